@@ -13,7 +13,7 @@ use mortarmq_types::{DeliveryId, Epoch, ProducerId, ProducerSeq, WallTime};
 use mortarmq_wire::frame::{MAX_ADDED_HEADERS, MAX_STORED_LEN};
 use mortarmq_wire::{RecordBody, write_body, write_body_with};
 
-use crate::letters::{is_letter_with, told_damage, unwrapped};
+use crate::letters::{Written, unwrapped, written};
 
 /// A record that the segment writer makes of another one.
 #[derive(Clone, Debug)]
@@ -95,16 +95,15 @@ impl CopyWork {
     /// P4, P11; docs/decisions/018-repair.md.
     pub(crate) fn given(&self, data: &Bytes) -> Result<Copied, &'static str> {
         let given = SegmentRecord::of_given(&self.place(), data)?;
-        let record = given.record.clone();
-        if (SegmentRecord { record: Bytes::new(), ..given }) != self.to {
+        if (SegmentRecord { record: Bytes::new(), ..given.clone() }) != self.to {
             return Err("another command wrote the record");
         }
-        let unreadable = told_damage(&record, &self.envelope);
-        let is_copy = is_letter_with(&record, &self.envelope, (self.to.key_hash, self.to.payload_bytes));
-        if unreadable.is_none() && !is_copy {
-            return Err("it is no dead letter of that message");
-        }
-        Ok(Copied { record: SegmentRecord { record, ..self.to.clone() }, unreadable })
+        let unreadable = match written(&given.record, &self.envelope, (given.key_hash, given.payload_bytes)) {
+            Some(Written::Message) => None,
+            Some(Written::Damage(reason)) => Some(reason),
+            None => return Err("it is no dead letter of that message"),
+        };
+        Ok(Copied { record: given, unreadable })
     }
 }
 

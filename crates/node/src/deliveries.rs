@@ -420,9 +420,10 @@ fn ready(batch: &mut Batch, path: Option<&Path>) -> (Vec<Delivery>, Vec<Unsent>)
     let mut messages = Vec::with_capacity(batch.messages.len());
     let mut unsent = Vec::new();
     let mut held_keys = Vec::new();
+    let partition = path.and_then(|path| path.partitions.get(batch.partition.index()));
     // Of the state and not of the record: a dead letter whose source was rotten has its place among its key, and no bytes of it.
     let key_of = |seq| {
-        let entry = path.and_then(|path| path.partitions.get(batch.partition.index())?.lease_of(seq));
+        let entry = partition.and_then(|partition| partition.lease_of(seq));
         entry.map(|entry| entry.key_hash).filter(|key| key.is_some())
     };
     for slot in std::mem::take(&mut batch.messages) {

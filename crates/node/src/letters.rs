@@ -71,29 +71,34 @@ pub(crate) fn unwrapped(record: &Bytes) -> Result<Record, String> {
     open_record(&whole.freeze()).map_err(|error| error.to_string())
 }
 
-/// Whether a record is a dead letter with this envelope, whose message has this key and makes it so large.
-pub(crate) fn is_letter_with(record: &Bytes, envelope: &Envelope, (key, payload_bytes): (KeyHash, u32)) -> bool {
-    let Ok(record) = open_record(record) else { return false };
-    let Ok((body, _)) = RecordBody::parse_stored(record.body(), record.has_headers) else { return false };
-    let headers: Vec<Pair<'_>> = body.headers().into_iter().flatten().collect();
-    let Ok((_, added)) = split(&headers) else { return false };
-    let expected = envelope.headers();
-    let is_equal = added.iter().zip(&expected).all(|((_, found), (_, value))| *found == value.as_bytes());
-    is_equal && key_hash(body.key()) == key && body.payload_len() == payload_bytes as usize
+/// What a dead letter holds that another node has written.
+#[derive(Debug, PartialEq, Eq)]
+pub(crate) enum Written {
+    /// The message.
+    Message,
+    /// What was wrong with the message's record there.
+    Damage(String),
 }
 
-/// What a dead letter of this envelope says of the damage, if its source could not be read where it was made.
-pub(crate) fn told_damage(record: &Bytes, envelope: &Envelope) -> Option<String> {
+/// What a record holds that is to be the dead letter with this envelope, whose message has this key and makes it so large; nothing if it is
+/// another record.
+pub(crate) fn written(record: &Bytes, envelope: &Envelope, (key, payload_bytes): (KeyHash, u32)) -> Option<Written> {
     let record = open_record(record).ok()?;
     let (body, _) = RecordBody::parse_stored(record.body(), record.has_headers).ok()?;
     let headers: Vec<Pair<'_>> = body.headers().into_iter().flatten().collect();
     let (own, added) = split(&headers).ok()?;
+    let is_of = |envelope: &Envelope| {
+        let expected = envelope.headers();
+        added.iter().zip(&expected).all(|((_, found), (_, value))| *found == value.as_bytes())
+    };
+    if is_of(envelope) {
+        let is_it = key_hash(body.key()) == key && body.payload_len() == payload_bytes as usize;
+        return is_it.then_some(Written::Message);
+    }
     let error = std::str::from_utf8(added[ERROR].1).ok().filter(|error| error.starts_with(CANNOT_BE_READ))?;
-    let told = Envelope { error: error.to_owned(), delivery: DeliveryId::ZERO, ..envelope.clone() };
-    let expected = told.headers();
-    let is_equal = added.iter().zip(&expected).all(|((_, found), (_, value))| *found == value.as_bytes());
     let is_empty = own.is_empty() && body.key().is_empty() && body.value().is_empty();
-    (is_equal && is_empty).then(|| error.to_owned())
+    let told = Envelope { error: error.to_owned(), delivery: DeliveryId::ZERO, ..envelope.clone() };
+    (is_empty && is_of(&told)).then_some(Written::Damage(told.error))
 }
 
 /// The message's own headers, and those of the broker.

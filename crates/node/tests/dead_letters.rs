@@ -77,16 +77,15 @@ fn dead_letters_of(rig: &Rig, topic: &str) -> TopicIncarnation {
 
 /// Flips a bit of a record's body.
 fn flip(rig: &Rig, topic: TopicIncarnation, seq: u64) {
-    let open = |ending: &str| {
+    let file = |ending: &str| {
         let ends = |path: &PathBuf| path.extension().is_some_and(|found| found == ending);
-        rig.disk.open(&files_of(&rig.disk, topic).into_keys().find(ends).expect("a file")).expect("it is there")
+        files_of(&rig.disk, topic).into_keys().find(ends).expect("a file")
     };
-    let (mut place, mut byte) = ([0; 4], [0]);
-    open("index").read_exact_at(&mut place, 32 + (seq - 1) * 24 + 12).expect("it has a line");
+    let (index, mut place) = (rig.disk.open(&file("index")).expect("it is there"), [0; 4]);
+    index.read_exact_at(&mut place, 32 + (seq - 1) * 24 + 12).expect("it has a line");
     // Behind the record's headers.
-    let (segment, offset) = (open("segment"), u64::from(u32::from_le_bytes(place)) + 48 + 20);
-    segment.read_exact_at(&mut byte, offset).expect("inside the file");
-    segment.write_all_at(&[byte[0] ^ 1], offset).expect("no crash");
+    let offset = u64::from(u32::from_le_bytes(place)) + 48 + 20;
+    rig.disk.flip_bit(&file("segment"), offset, 0).expect("inside the file");
 }
 
 /// The files of a topic with their bytes.

@@ -34,10 +34,7 @@ fn file(disk: &MemoryDisk, ending: &str) -> PathBuf {
 
 /// Changes a byte, or changes it back.
 fn flip(disk: &MemoryDisk, path: &Path, offset: u64) {
-    let file = disk.open(path).expect("the file is there");
-    let mut byte = [0];
-    file.read_exact_at(&mut byte, offset).expect("inside the file");
-    file.write_all_at(&[byte[0] ^ 0x10], offset).expect("no crash");
+    disk.flip_bit(path, offset, 4).expect("inside the file");
 }
 
 /// Where the record of a sequence ends in the segment, by the index: its last byte is one of its checksum.
