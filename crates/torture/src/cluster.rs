@@ -119,20 +119,21 @@ impl Cluster {
     pub(crate) fn books(&mut self) -> Outcome<(usize, Books)> {
         wait_for("a node leads", PATIENCE, || {
             self.check_alive()?;
-            Ok(self.books_now())
+            Ok(self.books_now().map(|((leader, _), books)| (leader, books)))
         })
     }
 
     /// The books and who leads, if somebody does. Any node may answer for the leader; where answers differ, the later term is
     /// right.
-    fn books_now(&self) -> Option<(usize, Books)> {
+    fn books_now(&self) -> Option<((usize, u64), Books)> {
         let told = self.up().into_iter().filter_map(|node| {
             let admin = &self.network.of(node).admin;
             let books = self.operator.books(admin)?;
-            let leader = self.operator.leader(admin)?;
-            (!books.stale).then_some((leader, books))
+            // The epoch of the books is that of the last command, and there may be none yet.
+            let office = self.operator.office(admin)?;
+            (!books.stale).then_some((office, books))
         });
-        told.max_by_key(|(_, books)| books.epoch)
+        told.max_by_key(|((_, epoch), _)| *epoch)
     }
 
     /// Has a node readmitted that runs with an empty folder, and waits until it votes.
@@ -156,13 +157,10 @@ impl Cluster {
     pub(crate) fn until_whole(&mut self) -> Outcome<(usize, u64)> {
         wait_for("all nodes follow the one that leads", PATIENCE, || {
             self.check_alive()?;
-            let Some((leader, _)) = self.books_now() else { return Ok(None) };
-            let admin = &self.network.of(leader).admin;
-            // Not the epoch of the books: that is the one of the last command, and there may be none yet.
-            let office = self.operator.office(admin).filter(|(told, _)| *told == leader);
-            let followers = self.operator.followers(admin).unwrap_or_default();
+            let Some((office, _)) = self.books_now() else { return Ok(None) };
+            let followers = self.operator.followers(&self.network.of(office.0).admin).unwrap_or_default();
             let is_whole = followers.len() == NODES - 1 && followers.iter().all(|follower| follower.is_near());
-            Ok(office.filter(|_| is_whole && self.up().len() == NODES))
+            Ok((is_whole && self.up().len() == NODES).then_some(office))
         })
     }
 

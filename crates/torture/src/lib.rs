@@ -34,7 +34,7 @@ pub use chance::Chance;
 pub use failure::Failure;
 pub use ground::{Disks, Ground, Links, Settings};
 pub use load::Counts;
-pub use run::{Cast, Run};
+pub use run::{Cast, Ending, Run};
 pub use runner::{Options, run};
 pub use scenario::{Class, Scenario};
 pub use wait::listen_for_stop;

@@ -4,9 +4,8 @@ use std::path::PathBuf;
 use std::process::ExitCode;
 
 use clap::Parser;
-use mortarmq_torture::measure::Ending;
 use mortarmq_torture::table::{self, Ended, Verdict};
-use mortarmq_torture::{Chance, Class, Failure, Options, Scenario, measure, room, scenarios};
+use mortarmq_torture::{Chance, Class, Ending, Failure, Options, Scenario, measure, room, scenarios};
 
 /// Real faults against three real nodes, judged by the checker
 #[derive(Debug, Parser)]

@@ -130,11 +130,6 @@ impl Operator {
         Self { agent: config.new_agent() }
     }
 
-    /// Who leads, by a node that knows it.
-    pub(crate) fn leader(&self, admin: &str) -> Option<usize> {
-        self.office(admin).map(|(leader, _)| leader)
-    }
-
     /// Who leads and in which epoch, by a node that knows it.
     pub(crate) fn office(&self, admin: &str) -> Option<(usize, u64)> {
         let told: LeaderTold = self.get(admin, "/v1/cluster/leader")?;

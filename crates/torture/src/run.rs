@@ -11,7 +11,6 @@ use crate::cluster::{Cluster, PATIENCE};
 use crate::disk::Disk;
 use crate::failure::{Failure, Outcome, ensure};
 use crate::load::{Answers, Failover, Load, Tally};
-use crate::measure::Ending;
 use crate::network::NODES;
 use crate::wait::{pass, wait_for};
 
@@ -45,6 +44,24 @@ pub struct Cast {
     pub leader: usize,
     /// The others.
     pub followers: [usize; 2],
+}
+
+/// How a leader ends.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Ending {
+    /// SIGKILL: the others notice that it is silent.
+    Kill,
+    /// SIGTERM, as an operator or an orchestrator stops a node: it hands its office over first.
+    Stop,
+}
+
+impl Ending {
+    pub(crate) const fn word(self) -> &'static str {
+        match self {
+            Self::Kill => "kill",
+            Self::Stop => "stop",
+        }
+    }
 }
 
 impl Run {

@@ -1,6 +1,6 @@
 //! The end of a run: every path is read until it is empty twice.
 
-use mortarmq_client::{ClientError, ConsumerOptions, PullOptions};
+use mortarmq_client::{ClientError, Consumer, ConsumerOptions, Delivery, PullOptions, SettleError};
 
 use super::consume::note;
 use super::site::{DLQ, DLQ_GROUP, GROUPS, Site, TOPIC};
@@ -21,27 +21,45 @@ pub(crate) async fn run(site: &Site) -> Result<(), ClientError> {
 async fn empty(site: &Site, topic: &str, group: &str, options: ConsumerOptions) -> Result<(), ClientError> {
     let client = site.connect("last", 0).await;
     let consumer = client.consumer(topic, group, options).await?;
+    let came = |delivery: &Delivery| {
+        // A dead letter counts for the path it died on.
+        let origin = delivery.headers.iter().rfind(|(name, _)| name == DIED_ON.as_bytes());
+        let origin = origin.filter(|_| topic == DLQ).map(|(_, path)| String::from_utf8_lossy(path).into_owned());
+        note(site, &origin.unwrap_or_else(|| format!("{topic}/{group}")), delivery);
+    };
+    let acked = |answer: Result<(), SettleError>| {
+        if answer.is_ok() {
+            site.tally.acked();
+        }
+        Ok::<_, ClientError>(())
+    };
+    pull_all(&consumer, came, acked).await?;
+    consumer.close().await?;
+    client.close().await;
+    Ok(())
+}
+
+/// Reads a path until it is empty twice, and acks what comes.
+///
+/// # Errors
+/// That of a pull, and what is made of that of an ack.
+pub(crate) async fn pull_all<E: From<ClientError>>(
+    consumer: &Consumer,
+    mut came: impl FnMut(&Delivery),
+    mut acked: impl FnMut(Result<(), SettleError>) -> Result<(), E>,
+) -> Result<(), E> {
     let mut empty_times = 0;
     while empty_times < 2 {
         let pull = PullOptions { max_messages: 256, wait_ms: 300, ..PullOptions::default() };
         let deliveries = consumer.pull(pull).await?;
         empty_times = if deliveries.is_empty() { empty_times + 1 } else { 0 };
-        for delivery in &deliveries {
-            // A dead letter counts for the path it died on.
-            let origin = delivery.headers.iter().rfind(|(name, _)| name == DIED_ON.as_bytes());
-            let origin = origin.filter(|_| topic == DLQ).map(|(_, path)| String::from_utf8_lossy(path).into_owned());
-            note(site, &origin.unwrap_or_else(|| format!("{topic}/{group}")), delivery);
-        }
+        deliveries.iter().for_each(&mut came);
         // Asked for together, so that they travel together.
         let receipts: Vec<_> = deliveries.iter().map(|delivery| delivery.ack()).collect();
         for receipt in receipts {
-            if receipt.await.is_ok() {
-                site.tally.acked();
-            }
+            acked(receipt.await.map(drop))?;
         }
     }
-    consumer.close().await?;
-    client.close().await;
     Ok(())
 }
 

@@ -24,6 +24,7 @@ use crate::failure::{Failure, Outcome, machine};
 use crate::network::Addresses;
 use crate::operator::{Books, GroupTold, Operator};
 use crate::wait::wait_for;
+pub(crate) use drain::pull_all;
 use mortal::Mortals;
 use probe::Probes;
 pub(crate) use probe::{Answers, Failover};

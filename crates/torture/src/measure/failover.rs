@@ -5,6 +5,7 @@ use std::time::Duration;
 use crate::failure::Failure;
 use crate::ground::Ground;
 use crate::load::Failover;
+use crate::run::{Ending, Run};
 use crate::runner::{Options, Place, Play, play};
 use crate::table::Ended;
 
@@ -17,22 +18,13 @@ pub struct Failovers {
     measured: Vec<Failover>,
 }
 
-/// How a leader ends.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Ending {
-    /// SIGKILL: the others notice that it is silent.
-    Kill,
-    /// SIGTERM, as an operator or an orchestrator stops a node: it hands its office over first.
-    Stop,
-}
-
 /// Ends the leader so many times, each time once the cluster is whole again.
 ///
 /// # Errors
 /// Only when somebody asked for the end; whatever else goes wrong is the verdict.
 pub fn failovers(times: u32, ending: Ending, options: &Options) -> Result<Failovers, Failure> {
     let mut measured = Vec::new();
-    let mut steps = |run: &mut crate::run::Run| {
+    let mut steps = |run: &mut Run| {
         for number in 1..=times {
             let failover = run.end_leader_measured(ending)?;
             let [first, all] = [failover.first, failover.all].map(|waited| waited.as_millis());
@@ -44,15 +36,6 @@ pub fn failovers(times: u32, ending: Ending, options: &Options) -> Result<Failov
     let place = Place { name: "failover", ground: Ground::PLAIN, round: 1 };
     let ended = play(Play { place, steps: &mut steps }, None, options)?;
     Ok(Failovers { ended, ending, measured })
-}
-
-impl Ending {
-    const fn word(self) -> &'static str {
-        match self {
-            Self::Kill => "kill",
-            Self::Stop => "stop",
-        }
-    }
 }
 
 impl Failovers {

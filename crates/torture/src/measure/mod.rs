@@ -7,5 +7,5 @@ mod pairs;
 mod slow_follower;
 mod witness;
 
-pub use failover::{Ending, Failovers, failovers};
+pub use failover::{Failovers, failovers};
 pub use slow_follower::{Extent, SlowFollower, slow_follower};

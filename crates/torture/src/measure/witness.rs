@@ -6,12 +6,13 @@ use std::error::Error;
 use std::time::Duration;
 
 use mortarmq_client::{
-    Client, ClientError, ClientOptions, Consumer, ConsumerOptions, Message, ProducerOptions, PullOptions, TopicOptions,
+    Client, ClientError, ClientOptions, Consumer, ConsumerOptions, Delivery, Message, ProducerOptions, TopicOptions,
 };
 use tokio::runtime::Runtime;
 
 use crate::conclude::check_settled;
 use crate::failure::{Failure, Outcome, ensure, machine};
+use crate::load::pull_all;
 use crate::network::Addresses;
 use crate::operator::{Books, PathBooks, TOKEN};
 
@@ -62,18 +63,8 @@ impl Witness {
             let client = self.connect().await?;
             let consumer = consumer(&client).await?;
             let mut came = BTreeSet::new();
-            let mut empty_times = 0;
-            while empty_times < 2 {
-                let pull = PullOptions { max_messages: 256, wait_ms: 300, ..PullOptions::default() };
-                let deliveries = consumer.pull(pull).await?;
-                empty_times = if deliveries.is_empty() { empty_times + 1 } else { 0 };
-                came.extend(deliveries.iter().map(|one| String::from_utf8_lossy(&one.value).into_owned()));
-                // Asked for together, so that they travel together.
-                let receipts: Vec<_> = deliveries.iter().map(|delivery| delivery.ack()).collect();
-                for receipt in receipts {
-                    receipt.await?;
-                }
-            }
+            let note = |one: &Delivery| _ = came.insert(String::from_utf8_lossy(&one.value).into_owned());
+            pull_all(&consumer, note, |answer| answer.map_err(Box::<dyn Error>::from)).await?;
             consumer.close().await?;
             client.close().await;
             Ok(came)
