@@ -86,7 +86,7 @@ pub(super) fn failed(error: io::Error) -> DialError {
     })
 }
 
-/// What the proofs of a handshake cover: its first message, and what nobody but the two ends of this session knows.
+/// What the proofs of a handshake cover: its first message, and what nobody but the two ends of this TLS connection knows.
 pub(super) fn bound(mut hello: Vec<u8>, stream: &Stream) -> io::Result<Vec<u8>> {
     hello.extend(stream.binding()?.iter().flatten());
     Ok(hello)
