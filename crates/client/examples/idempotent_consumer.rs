@@ -29,9 +29,12 @@ pub(crate) async fn main() -> Result<(), Box<dyn Error>> {
     let options = ConsumerOptions::default().set("session_ms", 1_000).set("retry_backoff_base_ms", 100);
     let mut consumer = client.consumer("orders", "bookkeeping", options).await?;
 
+    // One listener for all turns, and it is asked first: one made in each turn would miss what comes while an order is booked.
+    let mut ctrl_c = std::pin::pin!(tokio::signal::ctrl_c());
     loop {
         let next = tokio::select! {
-            _ = tokio::signal::ctrl_c() => break,
+            biased;
+            _ = &mut ctrl_c => break,
             next = consumer.next() => next,
         };
         let Some(delivery) = next else { break };

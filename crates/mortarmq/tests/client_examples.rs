@@ -150,6 +150,19 @@ fn p4_a_consumer_killed_between_effect_and_ack_has_one_effect_per_order() {
     assert_eq!(balances(&file), one_each(), "one effect per order");
 }
 
+#[test]
+fn a_consumer_that_is_interrupted_at_work_acks_what_it_has_booked_and_ends() {
+    // Goal: Ctrl-C is heard whenever it comes. Method: it comes while the consumer lingers between effect and ack.
+    let folder = tempfile::tempdir().expect("a temporary folder");
+    let broker = with_orders(folder.path());
+    let file = folder.path().join("effects.sqlite");
+    let environment = [("EFFECTS", file.to_str().expect("a plain name")), ("LINGER_MS", "500")];
+    let consumer = Example::start("idempotent_consumer", &broker, &environment);
+    consumer.line_with(": booked (");
+    let booked = 1 + consumer.interrupt().iter().filter(|line| line.contains(": booked (")).count() as u64;
+    assert_eq!(books(&broker, "bookkeeping"), [booked, 0, 20 - booked]);
+}
+
 /// What the effects say of each customer of the producer example.
 fn balances(file: &Path) -> Vec<(String, i64)> {
     let effects = Connection::open(file).expect("it is there");
