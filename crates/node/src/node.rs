@@ -105,8 +105,8 @@ pub struct Node {
     pub(crate) refused_back_pressure: u64,
     pub(crate) checkpoints: Checkpoints,
     pub(crate) disk: DiskState,
-    /// Whether this office was offered to others for want of room.
-    pub(crate) has_given_way: bool,
+    /// From when on the office may be offered to others for want of room.
+    pub(crate) gives_way_from: MonotonicTime,
     pub(crate) retention: Retaining,
     pub(crate) ages: Ages,
     pub(crate) catch_up: CatchUp,
@@ -203,7 +203,7 @@ impl Node {
             refused_back_pressure: 0,
             checkpoints,
             disk: DiskState::default(),
-            has_given_way: false,
+            gives_way_from: MonotonicTime::ZERO,
             retention: Retaining::default(),
             ages: Ages::default(),
             catch_up: CatchUp::default(),

@@ -42,7 +42,7 @@ impl Node {
 
     fn begin_office(&mut self, now: Now) {
         (self.leads, self.settled_in, self.first_batch_due) = (true, false, true);
-        self.has_given_way = false;
+        self.gives_way_from = now.monotonic;
         if self.config.has_peers() {
             self.clock.begin_office();
         }

@@ -168,11 +168,6 @@ impl Node {
         !self.config.has_peers() || self.replica.ticks_without_majority() < NO_MAJORITY_TICKS
     }
 
-    /// Whether a majority, with this node or without it, has room for more.
-    pub(crate) fn has_majority_with_room(&self, with_this_node: bool) -> bool {
-        self.replica.has_majority_with_room(NO_MAJORITY_TICKS, with_this_node)
-    }
-
     /// Whether what was proposed waits for its majority for so long that members cannot be blamed for being silent.
     pub(crate) fn is_halted(&self, now: MonotonicTime) -> bool {
         let waits = |since: MonotonicTime| now.since_ms(since) > STALL_MS;

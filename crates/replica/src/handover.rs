@@ -39,6 +39,8 @@ pub(crate) struct OfficeView {
     pub(crate) transfer_running: bool,
     /// Each follower and how far it has acknowledged.
     pub(crate) followers: Vec<(u64, u64)>,
+    /// Those of them whom no append brings up.
+    pub(crate) need_files: Vec<u64>,
 }
 
 /// What the leader does about its disk.
@@ -80,8 +82,7 @@ impl Handover {
     /// The follower that could lead soonest, of those that are heard: one with room, and of these the one that has
     /// acknowledged most.
     pub(crate) fn heir(&self, view: &OfficeView) -> Option<u64> {
-        let is_heard = |id: u64| self.silent_ticks(id, view.tick).is_some_and(|silent| silent <= FRESH_TICKS);
-        let heard = view.followers.iter().filter(|(id, _)| is_heard(*id));
+        let heard = view.followers.iter().filter(|(id, _)| self.is_heard(*id, view));
         let rank = |id: u64, acknowledged: u64| (!self.is_short_of_room(id), acknowledged, std::cmp::Reverse(id));
         heard.max_by_key(|(id, acknowledged)| rank(*id, *acknowledged)).map(|(id, _)| *id)
     }
@@ -99,8 +100,10 @@ impl Handover {
         }
         let working: Vec<(u64, u64)> = view.followers.iter().copied().filter(|f| self.works(*f, view)).collect();
         let voters = view.followers.len() + 1;
-        // They must be a majority without this node: its vote and its acknowledgements hang with its disk.
-        if working.len() < raft::majority(voters) {
+        // They must be a majority without this node: its vote and its acknowledgements hang with its disk. So does the checkpoint that
+        // some may wait for; those vote, and the next leader brings them up.
+        let waiting = view.need_files.iter().filter(|id| self.is_heard(**id, view)).count();
+        if working.is_empty() || working.len() + waiting < raft::majority(voters) {
             return OfficeStep::Stay;
         }
         if self.offered_in == Some(view.term) {
@@ -111,7 +114,14 @@ impl Handover {
         best.map_or(OfficeStep::Stay, |(id, _)| OfficeStep::HandTo(*id))
     }
 
+    fn is_heard(&self, id: u64, view: &OfficeView) -> bool {
+        self.silent_ticks(id, view.tick).is_some_and(|silent| silent <= FRESH_TICKS)
+    }
+
     fn works(&self, (id, acknowledged): (u64, u64), view: &OfficeView) -> bool {
+        if view.need_files.contains(&id) {
+            return false;
+        }
         let heard = self.heard.get(&id).copied().unwrap_or_default();
         let fresh = |tick: Option<u64>| tick.is_some_and(|tick| view.tick - tick <= FRESH_TICKS);
         fresh(heard.append) || (fresh(heard.any) && acknowledged >= view.last_log_index)
@@ -135,6 +145,7 @@ mod tests {
             last_log_index: 50,
             transfer_running: false,
             followers: vec![(2, 50), (3, 49)],
+            need_files: Vec::new(),
         }
     }
 
@@ -160,6 +171,17 @@ mod tests {
         handover.heard(3, 104, true);
         assert_eq!(handover.decide(&view(110)), OfficeStep::Stay, "300 ms are stale");
         assert_eq!(handover.decide(&OfficeView { oldest_unsynced_tick: None, ..view(110) }), OfficeStep::Stay);
+    }
+
+    #[test]
+    fn rule_2_who_waits_for_files_counts_for_the_majority_and_is_no_heir() {
+        let mut handover = Handover::default();
+        let needing = |need_files| OfficeView { need_files, ..view(110) };
+        handover.heard(2, 110, true);
+        assert_eq!(handover.decide(&needing(vec![3])), OfficeStep::Stay, "3 is not heard");
+        handover.heard(3, 110, false);
+        assert_eq!(handover.decide(&needing(vec![2, 3])), OfficeStep::Stay, "nobody could lead");
+        assert_eq!(handover.decide(&needing(vec![3])), OfficeStep::HandTo(2));
     }
 
     #[test]

@@ -31,7 +31,7 @@ impl Node {
         self.tick_readmissions(now);
         self.want_trimmed_files_gone(now);
         self.free_room(now);
-        self.give_way_for_room();
+        self.give_way_for_room(now);
         self.offer_snapshots(now);
         self.fetch_again(now);
         self.go_on_with_repairs(now);

@@ -9,6 +9,7 @@ use mortarmq_wire::ErrorCode;
 use crate::config::Now;
 use crate::node::Node;
 use crate::output::Output;
+use crate::peers::NO_MAJORITY_TICKS;
 use crate::reply::Failure;
 
 /// How the disk stands.
@@ -105,7 +106,7 @@ impl Node {
                 "the broker's disk is nearly full ({free_mib} MiB free); nothing was stored: free space where its data \
                  folder lies, or delete topics; acks and deliveries go on"
             )
-        } else if self.leads && self.config.has_peers() && !self.has_majority_with_room(true) {
+        } else if self.leads && self.config.has_peers() && !self.replica.has_majority_with_room(NO_MAJORITY_TICKS) {
             "the disks of so many nodes are nearly full that no majority has room; nothing was stored: free space there, or \
              delete topics; acks and deliveries go on"
                 .to_owned()
@@ -115,12 +116,11 @@ impl Node {
         Some(Failure { retry_after_ms: RETRY_AFTER_MS, ..Failure::new(ErrorCode::StorageHighWatermark, text) })
     }
 
-    /// A leader without room gives way to those that have it, once in an office: it goes on to follow, and takes what it can.
-    pub(super) fn give_way_for_room(&mut self) {
-        let may = self.leads && self.disk.is_low && self.config.has_peers() && !self.has_given_way;
-        if may && self.has_majority_with_room(false) {
-            // Whether somebody takes it or not, it is not offered again and again: nothing is proposed meanwhile.
-            self.has_given_way = self.replica.hand_over(None).is_ok();
+    /// A leader without room gives way to those that have it: it goes on to follow, and takes what it can.
+    pub(super) fn give_way_for_room(&mut self, now: Now) {
+        let may = self.leads && self.disk.is_low && now.monotonic >= self.gives_way_from;
+        if may && self.replica.has_heir_with_room(NO_MAJORITY_TICKS) && self.replica.hand_over(None).is_ok() {
+            self.gives_way_from = now.monotonic.after_ms(GIVE_WAY_AGAIN_MS);
         }
     }
 }
@@ -131,6 +131,8 @@ const fn early_checkpoint(last_bytes: u64) -> u64 {
     if amortised > EARLY_CHECKPOINT_BYTES { amortised } else { EARLY_CHECKPOINT_BYTES }
 }
 
+/// An offer of the office may be lost. Nothing is proposed for the 500 ms that it stands, so acks get twice as long before the next.
+const GIVE_WAY_AGAIN_MS: u64 = 1500;
 /// The driver looks at the disk once a second.
 const RETRY_AFTER_MS: u32 = 1000;
 /// So many times what the last checkpoint took is written to the journal before the next: it adds at most a quarter to that.

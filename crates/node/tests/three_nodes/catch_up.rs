@@ -7,6 +7,7 @@ use mortarmq_storage::Disk;
 
 use super::machine::{Crash, NodeOptions};
 use super::net::Shape;
+use super::quorum::set_room;
 use super::setup::{OPTIONS, loaded_for};
 use super::world::{Event, World};
 
@@ -51,6 +52,23 @@ fn p1_a_follower_that_was_away_for_long_fetches_what_it_lacks_and_holds_the_same
     world.start(behind);
     world.run_for(500);
     world.end();
+}
+
+#[test]
+fn p12_a_leader_whose_disk_gives_no_checkpoint_gives_way_though_a_follower_needs_one() {
+    for is_full in [true, false] {
+        let (mut world, leader, behind) = behind(6, LITTLE);
+        if is_full {
+            set_room(&mut world, leader, true);
+        } else {
+            (world.machines[leader].sync_us, world.machines[leader].holds_segments) = (60_000_000, true);
+        }
+        world.run_for(200);
+        let confirmed = world.record.published_us.len();
+        world.net.heal();
+        let goes_on = |world: &World| installed(world, behind) > 0 && world.record.published_us.len() > confirmed;
+        assert!(world.run_until(5000, goes_on), "two sound nodes wait for the third (full: {is_full})");
+    }
 }
 
 /// A short life in which a follower catches up, with a crash in it; whether the crash was met.

@@ -146,7 +146,7 @@ fn p2_a_leader_whose_followers_answer_and_acknowledge_nothing_refuses_what_it_co
     world.end();
 }
 
-fn set_room(world: &mut World, node: usize, is_low: bool) {
+pub(crate) fn set_room(world: &mut World, node: usize, is_low: bool) {
     let (now, free_bytes) = (world.now(node), if is_low { 1 << 20 } else { 1 << 40 });
     world.node_mut(node).expect("it runs").handle_disk(now, DiskState { is_low, free_bytes });
     world.dispatch(node);
@@ -208,6 +208,21 @@ fn rule_8_a_leader_without_room_gives_way_to_one_that_has_it() {
     assert_eq!(world.leader(), Some(heir));
     (0..3).for_each(|node| set_room(&mut world, node, false));
     world.end();
+}
+
+#[test]
+fn rule_8_a_leader_without_room_offers_the_office_again_if_the_offer_is_lost() {
+    let mut world = World::new(18, OPTIONS);
+    let leader = world.wait_for_leader();
+    world.run_for(500);
+    // Too short for an election, and long enough for the offer.
+    world.net.cut(Shape::Mute(leader));
+    set_room(&mut world, leader, true);
+    world.run_for(100);
+    world.net.heal();
+    world.run_for(700);
+    assert_eq!(world.leader(), Some(leader), "the offer was to be lost");
+    assert!(world.run_until(1200, |world| world.leader().is_some_and(|heir| heir != leader)), "P12");
 }
 
 #[test]

@@ -130,23 +130,29 @@ impl Replica {
         silent[raft::majority(self.members.voters().len()) - 1]
     }
 
-    /// Whether a majority that was heard within so many ticks and can acknowledge has room on its disks: with this node, or
-    /// without it.
+    /// Whether a majority that was heard within so many ticks and can acknowledge has room on its disks.
     ///
     /// # Source
     /// Failure rule 8: the leader goes by the fullest member of the best majority.
     #[must_use]
-    pub fn has_majority_with_room(&self, within_ticks: u64, with_this_node: bool) -> bool {
-        let is_heard = |id: u64| self.handover.silent_ticks(id, self.tick).is_some_and(|ticks| ticks < within_ticks);
-        let has_room = |id: &&u64| {
-            let id = **id;
-            if id == self.id() {
-                return with_this_node && !self.is_short_of_room;
-            }
-            is_heard(id) && !self.needs_files(id) && !self.handover.is_short_of_room(id)
-        };
-        let voters = self.members.voters();
-        voters.iter().filter(has_room).count() >= raft::majority(voters.len())
+    pub fn has_majority_with_room(&self, within_ticks: u64) -> bool {
+        let others = self.others_with_room(within_ticks).filter(|id| !self.needs_files(*id)).count();
+        others + usize::from(!self.is_short_of_room) >= raft::majority(self.members.voters().len())
+    }
+
+    /// Whether a majority without this replica has room, and one of it could lead. Who needs files counts: it votes, and gets them of a
+    /// leader that has room for a checkpoint, and of no other.
+    #[must_use]
+    pub fn has_heir_with_room(&self, within_ticks: u64) -> bool {
+        self.others_with_room(within_ticks).count() >= raft::majority(self.members.voters().len())
+            && self.others_with_room(within_ticks).any(|id| !self.needs_files(id))
+    }
+
+    fn others_with_room(&self, within_ticks: u64) -> impl Iterator<Item = u64> {
+        self.members.voters().iter().copied().filter(move |id| {
+            let is_heard = self.handover.silent_ticks(*id, self.tick).is_some_and(|ticks| ticks < within_ticks);
+            *id != self.id() && is_heard && !self.handover.is_short_of_room(*id)
+        })
     }
 
     /// The others, voters first, as this leader sees them; none where there is no office.
@@ -227,6 +233,7 @@ impl Replica {
             term: raft.term,
             last_log_index: raft.raft_log.last_index(),
             transfer_running: raft.lead_transferee.is_some(),
+            need_files: followers.clone().copied().filter(|id| self.needs_files(*id)).collect(),
             followers: followers.map(|id| (*id, self.matched(*id))).collect(),
         }
     }
