@@ -7,7 +7,7 @@
 //! A copy (dead letter) whose source nobody can give is asked for itself: whoever has let go of the source has written the copy before.
 //!
 //! # Invariants
-//! 1. At most [`OPEN_MAX`] places wait, and at most [`UNDER_WAY_MAX`] of them are asked for or written: memory is bounded.
+//! 1. At most [`OPEN_MAX`] places wait beside the one that the segment writer stands at, and at most [`UNDER_WAY_MAX`] of them are asked for or written: memory is bounded.
 //! 2. A message is held until its record was read again: a repair resumes it, and nothing else is concluded from it.
 //!
 //! # Source
@@ -144,6 +144,10 @@ impl Node {
     /// without which the segment writer goes no further, if there is one.
     pub fn handle_damage(&mut self, now: Now, stretch: Stretch, copy: Option<Stretch>) {
         self.turn(now);
+        if copy.is_some() && self.config.has_peers() {
+            // It has a place however many wait: without one the dead letter would lose a message that others have.
+            self.repairs.open.entry(stretch).or_default();
+        }
         self.want_repair(stretch, None);
         if let Some(repair) = self.repairs.open.get_mut(&stretch) {
             repair.copy = copy.or(repair.copy);

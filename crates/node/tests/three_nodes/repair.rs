@@ -5,7 +5,7 @@ use std::path::{Path, PathBuf};
 
 use mortarmq_node::{Request, Subscribe};
 use mortarmq_shard::{SettleItem, SettleKind, StartPolicy};
-use mortarmq_storage::{Disk, Scrub, ScrubStep, StoredRecord};
+use mortarmq_storage::{Disk, Scrub, ScrubStep, StoredRecord, Stretch};
 use mortarmq_types::{MemberId, Partition, Seq, TopicIncarnation};
 
 use super::machine::{Crash, DATA_DIR, NodeOptions};
@@ -245,6 +245,20 @@ fn p4_a_dead_letter_waits_for_the_repair_of_its_message_and_has_its_value_on_eve
         assert_eq!(letters_of(&world, node, topic).len(), 2, "node {node}");
     }
     world.check_equal();
+}
+
+#[test]
+fn p4_a_dead_letter_waits_for_its_message_however_much_else_is_damaged() {
+    let (mut world, topic, leader) = filled(26);
+    let now = world.now(leader);
+    // More than a node keeps in mind, and nobody can give it.
+    for seq in (1_000_000..1_001_100).map(Seq::new) {
+        let stretch = Stretch::Records { topic, partition: Partition::ZERO, seq };
+        world.node_mut(leader).expect("it runs").handle_damage(now, stretch, None);
+    }
+    dead_letter_two(&mut world, topic, leader, 5);
+    assert!(world.run_until(5000, |world| (0..3).all(|node| letters_of(world, node, topic).len() == 2)));
+    assert_eq!(letters_of(&world, leader, topic), letters_of(&world, (leader + 2) % 3, topic));
 }
 
 #[test]
