@@ -76,7 +76,7 @@ impl Node {
         // What is applied here has to be written here: memory is bounded on each node, and the leader sends it again.
         let is_behind = self.unwritten_bytes > self.unwritten_bytes_of_deliveries();
         if is_behind && message.has_entries() {
-            return;
+            return self.say_if_stuck();
         }
         self.hear_of_its_log(message.from());
         let epoch = message.epoch();

@@ -47,6 +47,11 @@ impl Node {
 
     /// Hears a message of the log while it is brought up: who leads, and nothing else of it.
     pub(crate) fn hear_while_rejoining(&mut self, now: Now, message: &PeerMessage) {
+        let is_outdated = message.is_a_leaders() && message.epoch() < self.replica.epoch();
+        if is_outdated && !Mutant::LaterEpochUntold.is_on() {
+            // This node stood for election, and nobody heard it. It can follow no earlier leader, so that one has to learn of the epoch.
+            return self.say(message.from(), Snapshot::default(), CatchUpWord::Lost);
+        }
         if self.is_installing() || !self.replica.follow(message) {
             return;
         }

@@ -7,13 +7,13 @@
 //! | at | field | meaning, and the fault it guards against |
 //! |---|---|---|
 //! | 0 | magic `MMQU`, version u16 | another protocol, another version |
-//! | 6 | kind u8, reserved u8 | 1 offer, 2 fetch, 3 piece, 4 gone, 5 ask, 6 sound, 7 none, 8 lost, 9 reaches; any other kind, and a reserved byte that is not 0, is refused |
+//! | 6 | kind u8, reserved u8 | 1 offer, 2 fetch, 3 piece, 4 gone, 5 ask, 6 sound, 7 none, 8 lost, 9 reaches, 10 stuck; any other kind, and a reserved byte that is not 0, is refused |
 //! | 8 | bytes u32 | its whole length |
 //! | 12 | shard u32 | a message of another shard |
 //! | 16 | from u64, to u64 | Raft ids, not 0 (failure rule 4) |
 //! | 32 | epoch u64 | the leader's: what another epoch says is no longer so |
 //! | 40 | log_index u64, term u64, snapshot_bytes u64 | which checkpoint, and how long its file is; 0 from kind 5 on |
-//! | 64 | offset u64 | of a fetch or a piece, in the file; from kind 5 on where in it the damage begins; of a reaches the log index |
+//! | 64 | offset u64 | of a fetch or a piece, in the file; from kind 5 on where in it the damage begins; of a reaches and a stuck the log index |
 //! | 72 | wanted_bytes u32 | of a fetch: at most [`PIECE_BYTES_MAX`]; of a none: 1 if it is damaged there, too |
 //! | 76 | file_bytes u16, reserved u16 | at most [`FILE_BYTES_MAX`] |
 //! | 80 | data_bytes u32 | of a piece: at most [`PIECE_BYTES_MAX`]; of a sound: at most [`SOUND_BYTES_MAX`] |
@@ -112,6 +112,11 @@ pub enum CatchUpWord {
         /// Its last entry.
         log_index: u64,
     },
+    /// A node to its leader: I take no more of the log, as what I have to write waits for bytes that nobody has. A snapshot helps.
+    Stuck {
+        /// The last entry that it has.
+        log_index: u64,
+    },
 }
 
 /// As much as is fetched at once, at most.
@@ -146,6 +151,7 @@ impl CatchUpMessage {
             }
             CatchUpWord::Lost => (KIND_LOST, nothing),
             CatchUpWord::Reaches { log_index } => (KIND_REACHES, ("", *log_index, 0, &[][..])),
+            CatchUpWord::Stuck { log_index } => (KIND_STUCK, ("", *log_index, 0, &[][..])),
         };
         let most = if kind == KIND_SOUND { SOUND_BYTES_MAX } else { PIECE_BYTES_MAX };
         assert!(file.len() <= FILE_BYTES_MAX, "a path of {} bytes", file.len());
@@ -200,6 +206,7 @@ impl CatchUpMessage {
         let file = String::from_utf8(left.split_to(file_bytes).to_vec()).map_err(|_| PeerBytesError::Pieces)?;
         let is_bare = file.is_empty() && left.is_empty() && offset == 0 && wanted_bytes == 0;
         let is_damage = !file.is_empty() && snapshot == Snapshot::default();
+        let is_log_index = file.is_empty() && left.is_empty() && wanted_bytes == 0 && snapshot == Snapshot::default();
         let is_within = |bytes: u64| offset.checked_add(bytes).is_some();
         let word = match kind {
             KIND_OFFER if is_bare => CatchUpWord::Offer,
@@ -216,12 +223,9 @@ impl CatchUpMessage {
                 CatchUpWord::None { file, at: offset, is_damaged: wanted_bytes == 1 }
             }
             KIND_LOST if is_bare && snapshot == Snapshot::default() => CatchUpWord::Lost,
-            KIND_REACHES
-                if file.is_empty() && left.is_empty() && wanted_bytes == 0 && snapshot == Snapshot::default() =>
-            {
-                CatchUpWord::Reaches { log_index: offset }
-            }
-            KIND_OFFER..=KIND_REACHES => return Err(PeerBytesError::Pieces),
+            KIND_REACHES if is_log_index => CatchUpWord::Reaches { log_index: offset },
+            KIND_STUCK if is_log_index => CatchUpWord::Stuck { log_index: offset },
+            KIND_OFFER..=KIND_STUCK => return Err(PeerBytesError::Pieces),
             found => return Err(PeerBytesError::Unknown { field: "kind", found }),
         };
         let is_named = from != 0 && to != 0;
@@ -242,6 +246,7 @@ const KIND_SOUND: u8 = 6;
 const KIND_NONE: u8 = 7;
 const KIND_LOST: u8 = 8;
 const KIND_REACHES: u8 = 9;
+const KIND_STUCK: u8 = 10;
 const HEADER_BYTES: usize = 84;
 const _: () = assert!(HEADER_BYTES == 8 + 2 * 4 + 7 * 8 + 4 + 2 * 2 + 4);
 
@@ -269,6 +274,7 @@ mod tests {
             CatchUpWord::None { file: file(), at: 32, is_damaged: true },
             CatchUpWord::Lost,
             CatchUpWord::Reaches { log_index: 99 },
+            CatchUpWord::Stuck { log_index: 99 },
         ];
         let snapshot = Snapshot { log_index: 100, term: 3, bytes: 4096 };
         let (from, to, epoch) = (0x1_0000_0001, 0x2_0000_0001, Epoch::new(9));

@@ -121,7 +121,8 @@ impl PeerMessage {
     }
 
     /// Whether only the leader of its epoch says this.
-    pub(crate) fn is_a_leaders(&self) -> bool {
+    #[must_use]
+    pub fn is_a_leaders(&self) -> bool {
         matches!(
             self.message.get_msg_type(),
             MessageType::MsgAppend | MessageType::MsgHeartbeat | MessageType::MsgTimeoutNow

@@ -129,6 +129,10 @@ mutants! {
     InstallBeforeFiles = "install-before-files";
     /// A snapshot that is installed knows nothing of producers (P3).
     DedupLostInSnapshot = "dedup-lost-in-snapshot";
+    /// A follower that takes no more of the log, for a copy that nobody has, does not tell its leader (P12).
+    StuckUntold = "stuck-untold";
+    /// A node that has lost what it had does not tell a leader of an earlier epoch of its own, and waits for ever (P12).
+    LaterEpochUntold = "later-epoch-untold";
 }
 
 impl Mutant {

@@ -10,7 +10,7 @@ use bytes::Bytes;
 use mortarmq_replica::{CatchUpWord, Membership, Snapshot};
 use mortarmq_shard::Shard;
 use mortarmq_storage::{CheckpointMeta, StagingStep};
-use mortarmq_types::MonotonicTime;
+use mortarmq_types::{MonotonicTime, Mutant};
 
 use super::{CatchUpDone, CatchUpWork};
 use crate::config::Now;
@@ -96,6 +96,15 @@ impl Fetching {
 }
 
 impl Node {
+    /// Entries were dropped, as too much waits for the segment writer. If that waits for a copy which nobody has any more, it would
+    /// stay so, while the leader believes that its log can bring this node up.
+    pub(crate) fn say_if_stuck(&mut self) {
+        let is_stuck = self.repairs.waits_in_vain() && !self.leads && !Mutant::StuckUntold.is_on();
+        if let Some(leader) = self.replica.leader().filter(|_| is_stuck) {
+            self.say(leader, Snapshot::default(), CatchUpWord::Stuck { log_index: self.replica.last_log_index() });
+        }
+    }
+
     /// The leader has a snapshot for this node.
     pub(super) fn take_offer(&mut self, now: Now, snapshot: Snapshot) {
         if !self.replica.lacks(snapshot.log_index, snapshot.term) {

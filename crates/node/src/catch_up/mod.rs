@@ -115,8 +115,14 @@ impl Node {
     pub fn handle_catch_up(&mut self, now: Now, message: CatchUpMessage) {
         self.turn(now);
         let is_of_member = self.replica.members().may_speak(message.from);
-        let is_for_me = is_of_member && message.to == self.replica.id() && message.epoch == self.replica.epoch();
+        let is_for_me = is_of_member && message.to == self.replica.id();
         if !is_for_me || self.is_installing() {
+            return;
+        }
+        if message.word == CatchUpWord::Lost && message.epoch > self.replica.epoch() {
+            return self.replica.handle_epoch(message.epoch);
+        }
+        if message.epoch != self.replica.epoch() {
             return;
         }
         let (from, snapshot) = (message.from, message.snapshot);
@@ -126,6 +132,7 @@ impl Node {
                 return self.serve(now, from, snapshot, (file, offset, bytes));
             }
             CatchUpWord::Lost => return self.serve_all(now, from),
+            CatchUpWord::Stuck { log_index } => return self.catch_up.serving.note_stuck(from, log_index),
             CatchUpWord::Gone if self.leads => return self.renew_offer(snapshot),
             _ => {}
         }
@@ -140,6 +147,7 @@ impl Node {
             CatchUpWord::Offer
             | CatchUpWord::Fetch { .. }
             | CatchUpWord::Lost
+            | CatchUpWord::Stuck { .. }
             | CatchUpWord::Ask { .. }
             | CatchUpWord::Sound { .. }
             | CatchUpWord::None { .. } => {}

@@ -27,6 +27,8 @@ pub(crate) struct Serving {
     used: MonotonicTime,
     /// Who has lost everything: how far the log reached when that was heard first, and when it was heard last.
     lost: BTreeMap<u64, (u64, MonotonicTime)>,
+    /// Who takes no more of the log, and the last entry that it has.
+    stuck: BTreeMap<u64, u64>,
     /// Reads that are under way, by their ticket, with who asked.
     reads: BTreeMap<u64, Asked>,
 }
@@ -40,6 +42,11 @@ struct Asked {
 }
 
 impl Serving {
+    /// A follower takes nothing behind this entry: it needs a snapshot, though the log is in memory for it.
+    pub(super) fn note_stuck(&mut self, follower: u64, log_index: u64) {
+        self.stuck.insert(follower, log_index);
+    }
+
     /// The checkpoint that is held.
     pub(crate) fn held(&self) -> Option<u64> {
         self.offered.map(|snapshot| snapshot.log_index)
@@ -49,11 +56,16 @@ impl Serving {
 impl Node {
     /// Offers a snapshot to those who need one, and ends the hold when nobody does.
     pub(crate) fn offer_snapshots(&mut self, now: Now) {
-        let behind = self.replica.followers().into_iter().filter(|follower| {
-            follower.lag_bytes.is_none() && follower.silent_ticks.is_some_and(|ticks| ticks < NO_MAJORITY_TICKS)
+        let mut heard = self.replica.followers();
+        heard.retain(|follower| follower.silent_ticks.is_some_and(|ticks| ticks < NO_MAJORITY_TICKS));
+        let (serving, applied) = (&mut self.catch_up.serving, self.replica.applied_log_index());
+        // Only a snapshot of more than it has can be installed. Whoever is forgotten too early says it again.
+        serving.stuck.retain(|id, last| {
+            *last < applied && heard.iter().any(|follower| follower.id == *id && follower.acknowledged <= *last)
         });
+        let behind =
+            heard.iter().filter(|follower| follower.lag_bytes.is_none() || serving.stuck.contains_key(&follower.id));
         let mut behind: Vec<u64> = behind.map(|follower| follower.id).collect();
-        let serving = &mut self.catch_up.serving;
         let leads = self.leads;
         serving.lost.retain(|_, (_, heard)| leads && now.monotonic.since_ms(*heard) < LOST_MS);
         behind.extend(serving.lost.keys());
@@ -79,6 +91,7 @@ impl Node {
         // One that has lost everything waits for what is not committed yet; nobody else does, whose word may be needed for that.
         let applied = self.replica.applied_log_index();
         let reaches = self.catch_up.serving.lost.values().map(|(reach, _)| *reach);
+        let reaches = reaches.chain(self.catch_up.serving.stuck.values().map(|last| last + 1));
         let reach = reaches.filter(|reach| *reach <= applied).max().unwrap_or(0);
         // One that does not know of the last change of members could not take whoever came by it for a member. Where nothing has happened
         // since one was of no use, the same one is all that there is: what it lists is repaired meanwhile.

@@ -4,6 +4,7 @@
 //! hears that this is persisted, and only then that all up to there is applied.
 
 use bytes::Bytes;
+use mortarmq_types::Epoch;
 use raft::StateRole;
 use raft::eraftpb::{Message, MessageType, Snapshot, SnapshotMetadata};
 
@@ -81,6 +82,15 @@ impl Replica {
             self.after_input();
         }
         self.leader() == Some(message.from())
+    }
+
+    /// A member that says nothing of the log knows of an epoch. If that is a later one, an office here is over, as it would be at any
+    /// word of that member's replica.
+    pub fn handle_epoch(&mut self, epoch: Epoch) {
+        if epoch.get() > self.raw.raft.term {
+            self.raw.raft.become_follower(epoch.get(), raft::INVALID_ID);
+            self.after_input();
+        }
     }
 
     /// While a follower fetches a snapshot that stands at an entry, what follows that entry stays in memory, within bounds.
