@@ -189,14 +189,15 @@ impl Server {
         let (watch_disk, watches) = watch_disk(Arc::clone(&room)).map_err(StartError::Thread)?;
         threads.extend([scrubs, watches]);
         let ((ready, is_ready), found) = (std_mpsc::sync_channel(1), messages(&node));
+        // Before it dials: the others dial back at once.
+        if let Some(entry) = &entry {
+            entry.open(events.clone());
+        }
         let peers = entry.as_ref().map(|entry| entry.links(&runtime)).unwrap_or_default();
         let channels = Channels { events: inbox, journal, segments, reads, courier, peers, ready };
         let shard_loop = ShardLoop::new(node, channels, Arc::clone(&status));
         // In front: the others end when its ends of their channels are gone.
         threads.insert(0, threads::spawn("shard-0", move || shard_loop.run()).map_err(StartError::Thread)?);
-        if let Some(entry) = &entry {
-            entry.open(events.clone());
-        }
         let shared = shared(events, &config, metrics, status, entry.as_ref());
         let ((stop, stopping), (alive, all_closed)) = (watch::channel(false), mpsc::channel(1));
         let process = Process { runtime, stop, all_closed, shared, room, watch_disk, scrub, threads, _lock: lock };

@@ -181,6 +181,7 @@ impl Link {
         };
         let Some(events) = events else { return Ok(()) };
         let Self { stream, keys, from, incarnation, lane } = self;
+        known.arrived(from);
         let (mut reader, mut writer) = split(stream);
         let (mut opener, mut sealer) = (Opener::new(&keys.of_dialler), Sealer::new(&keys.of_listener));
         let bytes_max = if lane == Lane::Log { LOG_BYTES_MAX } else { WORD_BYTES_MAX };

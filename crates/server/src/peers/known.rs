@@ -6,6 +6,7 @@ use std::sync::{Mutex, MutexGuard, PoisonError};
 
 use mortarmq_http::LinkStatus;
 use mortarmq_types::NodeId;
+use tokio::sync::watch;
 
 use super::card::Card;
 use super::outgoing::Dial;
@@ -31,6 +32,8 @@ struct Peer {
     sent_bytes: u64,
     /// Whether it was said in the log that both keep their data on one device.
     is_warned: bool,
+    /// Told of each link that it makes to this node.
+    arrivals: watch::Sender<()>,
 }
 
 impl Known {
@@ -49,7 +52,19 @@ impl Known {
         self.with(node, |peer| peer.links_up += 1);
     }
 
-    /// It is down again.
+    /// The other node has made a link to this one.
+    pub(crate) fn arrived(&self, node: NodeId) {
+        self.with(node, |peer| peer.arrivals.send_replace(()));
+    }
+
+    /// Is over once the other node has made a link to this one, counted from this call and not from the first poll.
+    pub(crate) fn next_arrival(&self, node: NodeId) -> impl Future<Output = ()> + use<> {
+        let mut arrivals = self.lock().entry(node).or_default().arrivals.subscribe();
+        // An error says that the node is ending.
+        async move { _ = arrivals.changed().await }
+    }
+
+    /// A link is down again.
     pub(crate) fn broke(&self, node: NodeId, error: &str) {
         self.with(node, |peer| {
             peer.links_up = peer.links_up.saturating_sub(1);

@@ -19,6 +19,8 @@ mod known;
 mod lives;
 mod messages;
 mod outgoing;
+#[cfg(test)]
+mod rig;
 mod tls;
 mod waiting_room;
 

@@ -48,7 +48,7 @@ impl PeerLinks {
                 let queue = Arc::new(Queue::new(lane));
                 let (own, dial, known) = (own.clone(), dial.clone(), Arc::clone(known));
                 let line = OutgoingLine { own, dial, lane, known, queue: Arc::clone(&queue) };
-                runtime.spawn(line.keep());
+                runtime.spawn(line.keep(pause));
                 queue
             };
             (dial.node, [queue(Lane::Words), queue(Lane::Log)])
@@ -179,10 +179,11 @@ struct OutgoingLine {
 }
 
 impl OutgoingLine {
-    async fn keep(self) {
+    async fn keep(self, pause: fn() -> Duration) {
         let _guard = AbortOnPanic;
         let mut said = None;
         while !self.queue.waiting().is_over {
+            let mut arrival = self.known.next_arrival(self.dial.node);
             match connect(&self.own, &self.dial, self.lane).await {
                 Ok((stream, keys)) => {
                     said = None;
@@ -190,6 +191,8 @@ impl OutgoingLine {
                     self.queue.set_up(true);
                     self.known.connected(self.dial.node);
                     let ended = self.run(stream, &keys).await;
+                    // Those of the time in which it was up say nothing of now.
+                    arrival = self.known.next_arrival(self.dial.node);
                     self.queue.set_up(false);
                     let text = ended.as_ref().err().map_or_else(String::new, ToString::to_string);
                     self.known.broke(self.dial.node, &text);
@@ -210,7 +213,8 @@ impl OutgoingLine {
                     }
                 }
             }
-            sleep(pause()).await;
+            // A node that dials this one is back. It may be handed the office in a moment, as in a rolling restart.
+            let _ = timeout(pause(), arrival).await;
         }
     }
 
@@ -342,3 +346,24 @@ const CONNECT_TIME: Duration = Duration::from_secs(1);
 const PATIENCE: Duration = Duration::from_secs(3);
 const PAUSE_LEAST_MS: u32 = 50;
 const PAUSE_JITTER_MS: u32 = 100;
+
+#[cfg(test)]
+mod tests {
+    use super::super::rig::{dial_to, listening, side};
+    use super::{Arc, Duration, Lane, OutgoingLine, Queue, connect, timeout};
+    use crate::inbox::inbox;
+
+    #[tokio::test]
+    async fn p12_a_node_that_is_back_is_dialled_as_soon_as_it_dials() {
+        // Method: node 0 has dialled node 1 in vain, and would pause for an hour.
+        let ((here, known), (there, _)) = (listening(0, None).await, listening(1, None).await);
+        let (to_here, dial, lane) = (dial_to(0, &here.listener), dial_to(1, &there.listener), Lane::Words);
+        here.gate.open(side(0), inbox().0);
+        tokio::spawn(here.run());
+        let line = OutgoingLine { own: side(0), dial, lane, known, queue: Arc::new(Queue::new(lane)) };
+        tokio::spawn(line.keep(|| Duration::from_secs(3600)));
+        drop(there.listener.accept().await.expect("it is dialled"));
+        let _link = connect(&side(1), &to_here, lane).await.expect("node 0 listens");
+        assert!(timeout(Duration::from_secs(30), there.listener.accept()).await.is_ok(), "it is not dialled again");
+    }
+}

@@ -1,21 +1,13 @@
 //! Method: a node that dials and one that is dialled over a socket of this machine, each with or without files of TLS.
 
-use std::net::SocketAddr;
-use std::sync::Arc;
-
 use mortarmq_transport::{Mutual, MutualFiles, Stream};
-use mortarmq_types::NodeId;
 use rcgen::{BasicConstraints, CertificateParams, IsCa, Issuer, KeyPair};
-use tokio::net::TcpListener;
 
-use super::super::handshake::{Keys, Lane, OwnSide, Secret};
-use super::super::incoming::{Gate, Link, meet};
-use super::super::known::Known;
-use super::super::lives::Lives;
+use super::super::handshake::{Keys, Lane};
+use super::super::incoming::{Link, PeerListener, meet};
 use super::super::outgoing::{Dial, DialError, connect};
-use super::{Threshold, TlsRefusal};
-use crate::config::{Cluster, PeerAddress};
-use crate::peers::card::Card;
+use super::super::rig::{dial_to, listening, side};
+use super::TlsRefusal;
 
 /// A CA of nodes, with its files.
 struct Ca {
@@ -47,30 +39,10 @@ impl Ca {
     }
 }
 
-fn side(node: u16) -> OwnSide {
-    let secret = Secret::new("a secret of the cluster").expect("long enough");
-    OwnSide {
-        node: NodeId::new(node),
-        incarnation: 1,
-        cluster: Some([7; 16]),
-        nodes: [0, 1].map(NodeId::new).to_vec(),
-        secret,
-        lives: Lives::default(),
-    }
-}
-
 /// Node 0, known as `localhost`, dials node 1, known as `127.0.0.1`.
 async fn dial(dialler: Option<Mutual>, listener: Option<Mutual>) -> (Result<(Stream, Keys), DialError>, Option<Link>) {
-    let socket = TcpListener::bind("127.0.0.1:0").await.expect("a free port");
-    let address: SocketAddr = socket.local_addr().expect("bound");
-    let peer = |id, peer: String| PeerAddress { id, client: peer.clone(), peer, http: None };
-    let peers = vec![peer(0, "localhost:1".to_owned()), peer(1, address.to_string())];
-    let secret = side(0).secret;
-    let threshold = Threshold::new(&Cluster { peers, listen_peer: address, secret, tls: None }, listener);
-    let card = Card { peers: [0; 8], device: [0; 8], version: String::new() };
-    let gate = Gate::new(side(1), Arc::new(Known::new(card, &[])));
-    let own = side(0);
-    let dial = Dial { node: NodeId::new(1), address: address.to_string(), tls: dialler };
+    let (PeerListener { listener: socket, gate, threshold }, _) = listening(1, listener).await;
+    let (own, dial) = (side(0), Dial { tls: dialler, ..dial_to(1, &socket) });
     let met = async { meet(socket.accept().await.expect("somebody comes").0, &gate, &threshold).await };
     let (dialled, met) = tokio::join!(connect(&own, &dial, Lane::Ask), met);
     (dialled, met.ok().flatten())
