@@ -21,9 +21,9 @@ pub fn shrink(plan: &Plan, tries: u64, told: &mut dyn FnMut(&Plan)) -> Option<Sh
     let mut shrinker = Shrinker { kind: kind_of(&failure), plan: plan.clone(), failure, tried: 1, tries };
     loop {
         let before = shrinker.plan.clone();
-        shrinker.drop_faults();
+        shrinker.drop_some(|plan| &mut plan.faults);
         told(&shrinker.plan);
-        shrinker.drop_steps();
+        shrinker.drop_some(|plan| &mut plan.steps);
         told(&shrinker.plan);
         shrinker.lower_settings();
         shrinker.end_early();
@@ -60,25 +60,15 @@ impl Shrinker {
         true
     }
 
-    fn drop_faults(&mut self) {
-        let mut place = self.plan.faults.len();
-        while place > 0 {
-            place -= 1;
-            let mut plan = self.plan.clone();
-            plan.faults.remove(place);
-            self.takes(plan);
-        }
-    }
-
-    /// Takes steps out, many at a time at first.
-    fn drop_steps(&mut self) {
-        let mut size = self.plan.steps.len().div_ceil(2).max(1);
+    /// Takes faults or steps out, many at a time at first.
+    fn drop_some<T>(&mut self, list: fn(&mut Plan) -> &mut Vec<T>) {
+        let mut size = list(&mut self.plan).len().div_ceil(2).max(1);
         loop {
             let mut from = 0;
-            while from < self.plan.steps.len() {
+            while from < list(&mut self.plan).len() {
                 let mut plan = self.plan.clone();
-                let to = (from + size).min(plan.steps.len());
-                plan.steps.drain(from..to);
+                let to = (from + size).min(list(&mut plan).len());
+                list(&mut plan).drain(from..to);
                 if !self.takes(plan) {
                     from = to;
                 }
@@ -94,6 +84,10 @@ impl Shrinker {
     fn lower_settings(&mut self) {
         let usual = Settings::default().rows();
         for (name, value) in self.plan.settings.rows() {
+            // Several nodes rely on their scrub: without it a plan would be broken whatever the broker does.
+            if name == "scrub_ms" && self.plan.settings.nodes > 1 {
+                continue;
+            }
             let usual = usual.iter().find(|(known, _)| *known == name).map_or(0, |(_, value)| *value);
             for simpler in simpler(name, value, usual) {
                 let mut plan = self.plan.clone();
