@@ -57,3 +57,13 @@ fn seeds_that_are_none_are_refused_rather_than_held() {
         assert!(done.stderr.contains("there is no seed in it"), "{}", done.stderr);
     }
 }
+
+#[test]
+fn of_many_seeds_those_of_one_size_can_be_played_alone() {
+    let of_one = (1..5).filter(|seed| mortarmq_sim::draw(*seed).settings.nodes == 1).count();
+    assert!(of_one < 4);
+    let done = run(&["sim", "--seeds", "1..5", "--nodes", "1"]);
+    assert_eq!(done.stdout, format!("{of_one} seeds, {of_one} held, 0 broke a promise\n"), "{}", done.stderr);
+    let done = run(&["sim", "--seeds", "1..5", "--nodes", "2"]);
+    assert_eq!(done.code, Some(2), "nothing was played, so nothing held: {}", done.stdout);
+}

@@ -32,8 +32,6 @@ pub struct Outcome {
     pub trace: Option<String>,
     /// The history of the topics that were there at the end.
     pub history: Vec<u8>,
-    /// How often each rule of the judge looked, and whether it had the order of all operations.
-    pub judged: Vec<(&'static str, u64)>,
 }
 
 /// What a run leaves behind, beside its verdict.
@@ -61,7 +59,7 @@ pub fn play(plan: &Plan, keep: Keep) -> Outcome {
         }
     };
     let mut failure = end.failure;
-    let mut judged = Vec::new();
+    let mut tally = end.tally;
     let mut history = Vec::new();
     for (place, part) in end.histories.finished().iter().enumerate() {
         if place == 0 {
@@ -72,16 +70,18 @@ pub fn play(plan: &Plan, keep: Keep) -> Outcome {
         }
         match judge(part) {
             Ok(report) => {
-                for line in &report.rules {
-                    judged.push((line.rule.name(), line.judged));
+                if place == 0 {
+                    tally
+                        .rules
+                        .extend(report.rules.iter().map(|line| (line.rule.name(), (line.judged, line.not_judged))));
                 }
                 failure = verdict(&report, &part.name, place == 0);
             }
             Err(error) => failure = Some(format!("the history cannot be read: {error}")),
         }
     }
-    let mut tally = end.tally;
     tally.clusters = u64::from(plan.settings.nodes > 1);
+    tally.singles = 1 - tally.clusters;
     Outcome {
         failure,
         digest: end.trace.digest(),
@@ -91,7 +91,6 @@ pub fn play(plan: &Plan, keep: Keep) -> Outcome {
         unreached: end.unreached,
         trace,
         history,
-        judged,
     }
 }
 
@@ -123,7 +122,6 @@ impl Outcome {
             unreached: Vec::new(),
             trace: None,
             history: Vec::new(),
-            judged: Vec::new(),
         }
     }
 }

@@ -372,6 +372,20 @@ pub enum FaultKind {
     },
     /// The office is handed to another node.
     HandOver,
+    /// No client reaches the node for a while; the other nodes do.
+    CutClients {
+        /// How long.
+        ms: u64,
+    },
+    /// The node is started with the disk of the next one, and then with its own again.
+    Swap,
+    /// All nodes end, and a majority from this one on comes back without its data: more than is promised to be survived.
+    Ruin {
+        /// How many of them have an empty disk; that of the others has rotted.
+        wiped: u64,
+        /// After how long their disks are put back.
+        ms: u64,
+    },
     /// The disk is replaced by an empty one; an operator has the node readmitted.
     Wipe {
         /// How long it is down.

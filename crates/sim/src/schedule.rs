@@ -194,7 +194,9 @@ fn fault(words: &[&str]) -> Result<Fault, String> {
     if number(node)? == 0 && !matches!(anchor, Anchor::At(_)) {
         return Err("what strikes at an operation of the disk strikes a certain node, from 1".to_owned());
     }
-    if matches!(*word, "rot" | "stop" | "cut" | "hand-over" | "wipe") && !matches!(anchor, Anchor::At(_)) {
+    if matches!(*word, "rot" | "stop" | "cut" | "hand-over" | "wipe" | "cut-clients" | "swap" | "ruin")
+        && !matches!(anchor, Anchor::At(_))
+    {
         return Err(format!("{word} strikes at a time"));
     }
     let mut fields = Fields::read(fields)?;
@@ -213,6 +215,9 @@ fn fault(words: &[&str]) -> Result<Fault, String> {
         "stop" => FaultKind::Stop { down_ms },
         "cut" => FaultKind::Cut { shape, ms: fields.take("ms"), flap_ms: fields.take("flap_ms") },
         "hand-over" => FaultKind::HandOver,
+        "cut-clients" => FaultKind::CutClients { ms: fields.take("ms") },
+        "swap" => FaultKind::Swap,
+        "ruin" => FaultKind::Ruin { wiped: fields.take("wiped"), ms: fields.take("ms") },
         "wipe" => FaultKind::Wipe { down_ms },
         "rot" => FaultKind::Rot { part, way, place: fields.take("place"), down_ms },
         other => return Err(format!("there is no fault {other}")),
@@ -233,13 +238,14 @@ fn kind_fields(kind: FaultKind) -> (String, Vec<(&'static str, u64)>) {
         }
         FaultKind::DiskFull { room_bytes, ms } => vec![("room_bytes", room_bytes), ("ms", ms)],
         FaultKind::SlowSync { us, ms } => vec![("us", us), ("ms", ms)],
-        FaultKind::Pause { ms } => vec![("ms", ms)],
+        FaultKind::Pause { ms } | FaultKind::CutClients { ms } => vec![("ms", ms)],
         FaultKind::ClockJump { to_ms } => vec![("to_ms", to_ms)],
         FaultKind::Stop { down_ms } => vec![("down_ms", down_ms)],
         FaultKind::Cut { shape, ms, flap_ms } => {
             return (format!("cut {shape}"), vec![("ms", ms), ("flap_ms", flap_ms)]);
         }
-        FaultKind::HandOver => vec![],
+        FaultKind::HandOver | FaultKind::Swap => vec![],
+        FaultKind::Ruin { wiped, ms } => vec![("wiped", wiped), ("ms", ms)],
         FaultKind::Wipe { down_ms } => vec![("down_ms", down_ms)],
         FaultKind::Rot { part, way, place, down_ms } => {
             return (format!("rot {part} {way}"), vec![("place", place), ("down_ms", down_ms)]);

@@ -11,10 +11,18 @@ use crate::world::NEWEST;
 pub fn draw(seed: u64) -> Plan {
     let mut chance = Random::of(seed, 0);
     let mut settings = settings(seed, &mut chance);
-    let mut steps = steps(&settings, &mut chance);
+    let is_long = Random::of(seed, 46).one_in(LONG_ONE_IN);
+    if is_long {
+        (settings.work_ms, settings.scrub_ms) = (LONG_MS, LONG_MS / 4);
+    }
+    let rounds = if is_long { LONG_ROUNDS } else { 1 };
+    let mut steps = (0..rounds).flat_map(|_| steps(&settings, &mut chance)).collect();
     draw_more(&mut settings, &mut steps);
     cluster::settle(&mut settings);
     steps.sort_by_key(|step| step.at_us);
+    if is_long {
+        return Plan { settings, steps, faults: Vec::new() };
+    }
     let mut faults = faults(&settings, &mut chance);
     if settings.nodes > 1 {
         cluster::spread(&settings, &mut faults);
@@ -22,6 +30,7 @@ pub fn draw(seed: u64) -> Plan {
     if faults.len() as u64 >= STORM {
         (settings.nack_permille, settings.dead_permille) = (150, 80);
     }
+    restart_loops(&settings, &mut faults);
     Plan { settings, steps, faults }
 }
 
@@ -171,6 +180,24 @@ fn faults(settings: &Settings, chance: &mut Random) -> Vec<Fault> {
     all
 }
 
+/// A write is torn, and so is what the next start writes to put that right. Faults that are drawn one by one meet like that once in
+/// thousands of lives.
+fn restart_loops(settings: &Settings, faults: &mut Vec<Fault>) {
+    let mut chance = Random::of(settings.seed, 44);
+    if !chance.one_in(8) {
+        return;
+    }
+    let node = chance.between(1, settings.nodes);
+    for number in 2..12 {
+        let at = Anchor::At(chance.between(50_000, settings.work_ms * 1000));
+        for anchor in [at, Anchor::Nth { site: Site::Recovery, number, operation: chance.below(10) }] {
+            let most = *chance.pick(&[24, 200]);
+            let kind = FaultKind::ShortWrite { bytes: chance.below(most), down_ms: 1, loses_power: chance.one_in(2) };
+            faults.push(Fault { node, anchor, kind });
+        }
+    }
+}
+
 /// What rots. Most worlds are spared, so that what others meet is not only rot.
 fn rots(end_us: u64, chance: &mut Random) -> Vec<Fault> {
     let count = *chance.pick(&[0, 0, 1, 3, 8, STORM]);
@@ -235,6 +262,12 @@ fn kind(which: u64, chance: &mut Random) -> FaultKind {
     }
 }
 
+/// Of so many lives one is long, and nothing fails in it.
+const LONG_ONE_IN: u64 = 150;
+/// How long: the windows of keys and of idle producers pass.
+const LONG_MS: u64 = 12 * 60_000;
+/// Its clients do the work of so many other lives.
+const LONG_ROUNDS: u64 = 4;
 /// So much rots in one life that hardly anything is spared.
 const STORM: u64 = 100;
 /// So many are what [`kind`] tells apart.

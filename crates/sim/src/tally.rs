@@ -2,6 +2,8 @@
 
 use std::collections::BTreeMap;
 
+use mortarmq_check::Rule;
+
 use crate::plan::{FaultKind, Site};
 
 /// Counts of one run, or of many.
@@ -9,7 +11,7 @@ use crate::plan::{FaultKind, Site};
 pub struct Tally {
     /// Faults that struck and that the node came through, by kind.
     pub faults: BTreeMap<String, u64>,
-    /// Faults outside of what one node can survive, which it refused to go on with, by kind.
+    /// Faults outside of what can be survived, which nodes refused to go on with, by kind.
     pub refused: BTreeMap<String, u64>,
     /// Faults at an operation of the disk, by what the node was doing.
     pub sites: BTreeMap<Site, u64>,
@@ -19,6 +21,8 @@ pub struct Tally {
     pub requests: u64,
     /// Operations of clients: publishes, deliveries, settles, acts.
     pub operations: u64,
+    /// Lives of one node.
+    pub singles: u64,
     /// Lives of several nodes.
     pub clusters: u64,
     /// How long it took from the loss of a leader to the next confirmed publish, while a majority without it was up and connected
@@ -31,6 +35,8 @@ pub struct Tally {
     pub lossy_failovers_ms: Vec<u64>,
     /// Looks at every invariant.
     pub checks: u64,
+    /// How often each rule of the judge looked, and how often it lacked what it needs, in the histories that were read to their end.
+    pub rules: BTreeMap<&'static str, (u64, u64)>,
 }
 
 impl Tally {
@@ -40,11 +46,15 @@ impl Tally {
 
     /// The node named what is wrong and did not go on: it did not come through that one.
     pub(crate) fn refuse(&mut self, kind: FaultKind) {
-        let name = kind.name();
-        if let Some(survived) = self.faults.get_mut(&name) {
+        if let Some(survived) = self.faults.get_mut(&kind.name()) {
             *survived -= 1;
         }
-        *self.refused.entry(name).or_default() += 1;
+        self.count_refusal(kind);
+    }
+
+    /// A fault struck that can only be refused.
+    pub(crate) fn count_refusal(&mut self, kind: FaultKind) {
+        *self.refused.entry(kind.name()).or_default() += 1;
     }
 
     pub(crate) fn struck_at(&mut self, site: Site) {
@@ -69,20 +79,29 @@ impl Tally {
         for (what, count) in &other.reached {
             *self.reached.entry(what).or_default() += count;
         }
+        for (rule, (judged, not_judged)) in &other.rules {
+            let sum = self.rules.entry(rule).or_default();
+            *sum = (sum.0 + judged, sum.1 + not_judged);
+        }
         self.requests += other.requests;
         self.operations += other.operations;
         self.checks += other.checks;
+        self.singles += other.singles;
         self.clusters += other.clusters;
         self.failovers_ms.extend(&other.failovers_ms);
         self.lossy_failovers_ms.extend(&other.lossy_failovers_ms);
     }
 
-    /// Rare states that so many lives should have met, and did not.
+    /// Rare states that so many lives should have met, and did not; and rules of the judge that never had a case.
     #[must_use]
     pub fn missed(&self) -> Vec<&'static str> {
         let of_several = if self.clusters > 0 { RARE_STATES_OF_SEVERAL } else { &[] };
-        let all = RARE_STATES.iter().chain(of_several);
-        all.filter(|what| !self.reached.contains_key(**what)).copied().collect()
+        let of_one = if self.singles > 0 { RARE_STATES_OF_ONE } else { &[] };
+        let all = RARE_STATES.iter().chain(of_one).chain(of_several);
+        // This broker has no transactions.
+        let idle =
+            self.rules.iter().filter(|(rule, (judged, _))| *judged == 0 && **rule != Rule::TornTransaction.name());
+        all.filter(|what| !self.reached.contains_key(**what)).chain(idle.map(|(rule, _)| rule)).copied().collect()
     }
 }
 
@@ -101,20 +120,28 @@ pub const RARE_STATES_OF_SEVERAL: &[&str] = &[
     "rotten record repaired",
     "began anew after rot",
     "wiped node rejoined",
+    "another node's disk was refused",
+    "a majority was lost, and nobody led",
+];
+
+/// What many runs must reach together in which a node is alone.
+pub const RARE_STATES_OF_ONE: &[&str] = &[
+    "dedup hit after a restart",
+    "ack retried after a lost answer",
+    "lease alive across a restart",
+    "dead letter around a restart",
+    "resumed after a restart",
+    "dead letter without its value",
+    "what cannot be read was purged",
 ];
 
 /// What many runs must reach together, or they prove little.
 pub const RARE_STATES: &[&str] = &[
     "torn tail cut",
-    "dedup hit after a restart",
-    "ack retried after a lost answer",
     "disk full and back",
     "redrive under load",
-    "lease alive across a restart",
-    "dead letter around a restart",
     "start from a checkpoint",
     "recovery cut",
-    "resumed after a restart",
     "read from disk",
     "a slow reader got nothing more",
     "lease half spent before it was sent",
@@ -132,8 +159,6 @@ pub const RARE_STATES: &[&str] = &[
     "a slow reader was turned out",
     "stopped with everything answered",
     "the journal waited for room",
-    "dead letter without its value",
-    "what cannot be read was purged",
     "rot refused",
     "a read met rot",
     "the scrub found rot",

@@ -28,6 +28,14 @@ fn every_promise_holds_in_simulated_lives() {
 }
 
 #[test]
+fn what_the_world_once_took_for_a_broken_promise_is_none() {
+    // A node that begins anew has no room for its journal; a leader ends in the turn in which it has answered.
+    for seed in [700_713, 711_082] {
+        assert_eq!(play(&draw(seed), Keep::default()).failure, None, "seed {seed}");
+    }
+}
+
+#[test]
 fn one_seed_always_does_the_same() {
     for seed in [2, 3] {
         let [one, other] = [(); 2].map(|()| play(&draw(seed), Keep::default()));

@@ -23,6 +23,9 @@ pub(crate) struct Args {
     /// Many seeds: from the first to before the last, or that many from 1 on
     #[arg(long, value_name = "N..M", value_parser = range, conflicts_with = "replay")]
     seeds: Option<Range>,
+    /// Of many seeds, only those whose world has so many nodes: 1, 3 or 5
+    #[arg(long, value_name = "N", requires = "seeds", conflicts_with_all = ["seed", "replay"])]
+    nodes: Option<u64>,
     /// Play a schedule again; it fails if one of its faults finds no moment to strike
     #[arg(long, value_name = "FILE")]
     replay: Option<PathBuf>,
@@ -114,8 +117,10 @@ fn one(args: &Args, plan: &Plan, is_kept: bool) -> Result<(), Failure> {
 fn many(args: &Args, Range(first, end): Range) -> Result<(), Failure> {
     let begun = cpu_time();
     let (mut tally, mut simulated_us, mut failed, mut first_broken) = (Tally::default(), 0, 0_u64, None);
-    for seed in first..end {
-        let plan = draw(seed);
+    let mut seeds = 0;
+    for plan in (first..end).map(draw).filter(|plan| args.nodes.is_none_or(|nodes| nodes == plan.settings.nodes)) {
+        let seed = plan.settings.seed;
+        seeds += 1;
         let outcome = played(&plan, false);
         tally.add(&outcome.tally);
         simulated_us += outcome.simulated_us;
@@ -131,7 +136,12 @@ fn many(args: &Args, Range(first, end): Range) -> Result<(), Failure> {
             }
         }
     }
-    let seeds = end.saturating_sub(first);
+    if seeds == 0 {
+        return Err(Failure::arguments(
+            "none of these seeds has so many nodes",
+            "give more seeds; worlds have 1, 3 or 5 nodes",
+        ));
+    }
     let mut out = std::io::stdout().lock();
     let held = seeds - failed;
     writeln!(out, "{} seeds, {} held, {failed} broke a promise", grouped(seeds), grouped(held))
@@ -183,6 +193,10 @@ fn report(met: &Met<'_>, args: &Args) -> Result<u64, Failure> {
     lines.extend(tally.refused.iter().map(|(kind, count)| format!("  {kind:<36} {}", grouped(*count))));
     lines.push("faults at an operation of the disk".to_owned());
     lines.extend(tally.sites.iter().map(|(site, count)| format!("  at {:<33} {}", site.word(), grouped(*count))));
+    lines.push("rules of the judge: cases judged, and not judged".to_owned());
+    for (rule, (judged, not_judged)) in &tally.rules {
+        lines.push(format!("  {rule:<36} {}, {}", grouped(*judged), grouped(*not_judged)));
+    }
     lines.push("states reached".to_owned());
     lines.extend(tally.reached.iter().map(|(what, count)| format!("  {what:<36} {}", grouped(*count))));
     let missed = tally.missed();

@@ -30,8 +30,6 @@ const SCRUB_LEAST_MS: u64 = 700;
 pub(super) fn spread(settings: &Settings, faults: &mut Vec<Fault>) {
     let mut chance = Random::of(settings.seed, 42);
     let end_us = settings.work_ms * 1000;
-    // What a full disk makes a node drop of its journal is brought to one that lacks it in another way: they cannot do that yet.
-    faults.retain(|fault| !matches!(fault.kind, FaultKind::DiskFull { .. }));
     for fault in faults.iter_mut() {
         let leads = matches!(fault.anchor, Anchor::At(_)) && chance.one_in(3);
         fault.node = if leads { 0 } else { chance.between(1, settings.nodes) };
@@ -53,6 +51,22 @@ pub(super) fn spread(settings: &Settings, faults: &mut Vec<Fault>) {
         stage_power_loss(settings, &mut chance, faults);
     }
     wipe(settings, faults);
+    mishaps(settings, faults);
+}
+
+/// Clients that lose a node, disks that are mixed up, and a majority that is lost.
+fn mishaps(settings: &Settings, faults: &mut Vec<Fault>) {
+    let mut chance = Random::of(settings.seed, 45);
+    for _ in 0..*chance.pick(&[0, 0, 1, 4]) {
+        let kind = match chance.below(3) {
+            0 => FaultKind::CutClients { ms: chance.between(100, 4_000) },
+            1 => FaultKind::Swap,
+            // Long enough for several elections.
+            _ => FaultKind::Ruin { wiped: chance.below(settings.nodes / 2 + 2), ms: 3_000 },
+        };
+        let anchor = Anchor::At(chance.between(500_000, settings.work_ms * 1000));
+        faults.push(Fault { node: chance.below(settings.nodes + 1), anchor, kind });
+    }
 }
 
 /// Disks that are replaced. They have a chance of their own: a world without any is as it was before.

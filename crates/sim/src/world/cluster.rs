@@ -81,6 +81,9 @@ impl World {
 
     /// A node won an office: nobody else ever has one of that epoch.
     pub(super) fn note_leader(&mut self, node: usize, epoch: Epoch) {
+        if self.is_ruined() {
+            self.fail(format!("P1: node {} leads though a majority has lost its data", node + 1));
+        }
         if let Some(before) = self.cluster.leaders.insert(epoch, node)
             && before != node
         {
@@ -94,6 +97,7 @@ impl World {
             return;
         }
         self.note_votes(node);
+        self.look_at_promises(node);
         let key = (node, self.nodes[node].life);
         let Some(process) = &self.nodes[node].process else { return };
         let moment = moment(&process.node);

@@ -342,6 +342,9 @@ impl World {
             | FaultKind::Wipe { .. }
             | FaultKind::Cut { .. }
             | FaultKind::HandOver
+            | FaultKind::CutClients { .. }
+            | FaultKind::Swap
+            | FaultKind::Ruin { .. }
             | FaultKind::Stop { .. } => self.disk_failed(node, "a fault struck"),
         }
     }

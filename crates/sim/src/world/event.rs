@@ -77,6 +77,7 @@ pub(crate) enum Event {
 pub(crate) enum Healed {
     DiskFull,
     SlowSync,
+    Ruin,
 }
 
 /// A client of the world.

@@ -15,6 +15,7 @@ use super::World;
 use super::event::{Event, Healed, Input};
 use super::node::{JournalState, Process, SegmentsState};
 use super::rot::can_rot_alive;
+use super::ruin::names_a_file;
 use crate::plan::{FaultKind, Part, Site};
 
 /// How a process ended.
@@ -28,7 +29,7 @@ struct Down {
 impl World {
     /// A fault strikes.
     pub(crate) fn strike(&mut self, node: usize, kind: FaultKind) {
-        if self.nodes[node].is_healed {
+        if self.nodes[node].is_healed || self.is_ruined() {
             return;
         }
         match kind {
@@ -70,16 +71,14 @@ impl World {
                 self.fault_began(node, "clock", self.now_us);
             }
             FaultKind::Stop { down_ms } => self.stop(node, kind, down_ms),
-            FaultKind::Cut { .. } | FaultKind::HandOver => self.strike_cluster(node, kind),
+            FaultKind::Cut { .. }
+            | FaultKind::CutClients { .. }
+            | FaultKind::HandOver
+            | FaultKind::Wipe { .. }
+            | FaultKind::Swap
+            | FaultKind::Ruin { .. } => self.strike_cluster(node, kind),
             // No more than one of several: the others have to have what it lost.
             FaultKind::Rot { .. } if self.has_peers() && !self.may_rot(node) => {}
-            FaultKind::Wipe { .. } => {
-                if self.has_peers() && self.nodes[node].process.is_some() && self.may_wipe(node) {
-                    self.tally.fault(kind);
-                    self.crash(node, down_of(kind));
-                    self.wipe(node);
-                }
-            }
             FaultKind::Rot { part, way, down_ms, .. } => {
                 let process = self.nodes[node].process.as_ref();
                 let end = process.map(|process| process.journal.end()).map(|(path, end)| (path.to_path_buf(), end));
@@ -103,11 +102,20 @@ impl World {
         if !self.has_peers() {
             return;
         }
-        self.tally.fault(kind);
         match kind {
             FaultKind::Cut { shape, ms, flap_ms } => self.cut_links(node, shape, ms, flap_ms),
-            _ => self.give(node, Input::HandOver),
+            FaultKind::CutClients { ms } => self.cut_clients(node, ms),
+            FaultKind::HandOver => self.give(node, Input::HandOver),
+            FaultKind::Wipe { .. } if self.nodes[node].process.is_some() && self.may_wipe(node) => {
+                self.crash(node, down_of(kind));
+                self.wipe(node);
+            }
+            // These two are refused, not survived.
+            FaultKind::Swap => return self.swap(node),
+            FaultKind::Ruin { wiped, ms } => return self.ruin(node, wiped, ms),
+            _ => return,
         }
+        self.tally.fault(kind);
     }
 
     /// A fault that lasted is over.
@@ -120,6 +128,7 @@ impl World {
                 }
             }
             Healed::SlowSync => self.nodes[node].slow_sync_us = None,
+            Healed::Ruin => self.end_ruin(),
         }
     }
 
@@ -143,7 +152,10 @@ impl World {
         self.check_all(node);
         self.note_crash(node);
         let machine = &mut self.nodes[node];
-        machine.process = None;
+        if let Some(process) = machine.process.take() {
+            // It may end in the middle of a turn in which it has applied and answered.
+            self.samples.note(self.now_us, process.node.position().commit_index);
+        }
         machine.down_since_us.get_or_insert(self.now_us);
         machine.life += 1;
         machine.armed = None;
@@ -211,7 +223,11 @@ impl World {
         self.nodes[node].enter(Site::Recovery);
         let before = self.damaged_files(node);
         let recovered = self.recover(node);
+        let says_full =
+            |error: &String| ["full", "no room", "no storage space"].iter().any(|word| error.contains(word));
+        let lacks_room = self.nodes[node].is_full && recovered.as_ref().is_err_and(says_full);
         if let Err(error) = &recovered
+            && !lacks_room
             && self.nodes[node].struck().is_none()
         {
             self.expect_unchanged(node, &before, error);
@@ -222,10 +238,7 @@ impl World {
                 self.tally.reach("recovery cut");
                 self.disk_failed(node, "recovery cut");
             }
-            Err(error)
-                if self.nodes[node].is_full
-                    && (error.contains("full") || error.contains("no room") || error.contains("no storage space")) =>
-            {
+            Err(_) if lacks_room => {
                 // It says so and ends; somebody starts it again.
                 self.tally.reach("a start was refused for want of room");
                 let disk = self.nodes[node].disk.after_process_kill();
@@ -234,6 +247,9 @@ impl World {
                 self.nodes[node].is_full = false;
                 self.at(self.now_us + 500_000, Event::Start { node });
             }
+            // It stays down until its disk is put back.
+            Err(error)
+                if self.nodes[node].disk_before_ruin.is_some() && names_a_file(&self.nodes[node].disk, &error) => {}
             Err(error) if self.is_refusal(node, &error) => {
                 self.at(self.now_us + MENDING_US, Event::Start { node });
             }
@@ -241,7 +257,7 @@ impl World {
         }
     }
 
-    fn recover(&mut self, node: usize) -> Result<(RecoveredNode, Arc<Room>, RoomNewsBox), String> {
+    pub(super) fn recover(&mut self, node: usize) -> Result<(RecoveredNode, Arc<Room>, RoomNewsBox), String> {
         let settings = self.settings.clone();
         let machine = &self.nodes[node];
         let disk: Arc<dyn Disk> = Arc::new(machine.disk.clone());
@@ -303,7 +319,7 @@ impl World {
         }
         if made.is_rejoining() {
             self.tally.reach("began anew after rot");
-            if self.nodes[node].rotten_dirs.is_empty() {
+            if self.nodes[node].rotten_dirs.is_empty() && self.nodes[node].disk_before_ruin.is_none() {
                 self.fail(format!("P11: node {} begins anew, and nothing of it has rotted", node + 1));
             }
         }
@@ -388,6 +404,9 @@ fn down_of(kind: FaultKind) -> Down {
         | FaultKind::Pause { .. }
         | FaultKind::Cut { .. }
         | FaultKind::HandOver
+        | FaultKind::CutClients { .. }
+        | FaultKind::Swap
+        | FaultKind::Ruin { .. }
         | FaultKind::ClockJump { .. } => Down { down_ms: 0, loses_power: false, is_new_boot: false },
     }
 }
@@ -410,6 +429,9 @@ impl FaultKind {
             Self::Stop { .. } => "stop",
             Self::Cut { .. } => "cut",
             Self::HandOver => "hand-over",
+            Self::CutClients { .. } => "cut-clients",
+            Self::Swap => "swap",
+            Self::Ruin { .. } => "ruin",
         }
     }
 

@@ -41,11 +41,12 @@ pub(crate) struct Link {
 }
 
 impl World {
-    /// Opens a connection of a client to the node whose turn it is; nothing if that is down.
+    /// Opens a connection of a client to the node whose turn it is; nothing if that is down or cannot be reached.
     pub(crate) fn open_link(&mut self, client: Client) -> Option<ConnectionId> {
         let node = self.target(client);
         let accepts = |process: &&Process| process.stopping.is_none() && (process.was_ready || self.has_peers());
-        if self.nodes[node].process.as_ref().filter(accepts).is_none() {
+        let machine = &self.nodes[node];
+        if machine.process.as_ref().filter(accepts).is_none() || machine.unreachable_until_us > self.now_us {
             self.turn_to_next(client);
             return None;
         }
@@ -88,6 +89,14 @@ impl World {
             return self.break_link(connection);
         }
         self.at(at_us, Event::Arrive { connection });
+    }
+
+    /// Clients lose a node for a while, which the other nodes go on to reach.
+    pub(super) fn cut_clients(&mut self, node: usize, ms: u64) {
+        let until_us = self.now_us + ms * 1000;
+        self.nodes[node].unreachable_until_us = until_us;
+        self.fault_began(node, "partition", until_us);
+        self.links_of(node).into_iter().for_each(|connection| self.break_link(connection));
     }
 
     /// A connection ends, in one of the ways in which connections do.

@@ -15,6 +15,7 @@ mod node;
 mod promises;
 mod readmit;
 mod rot;
+mod ruin;
 mod run;
 mod samples;
 mod stop;

@@ -62,6 +62,10 @@ pub(crate) struct Machine {
     pub(crate) rotten_dirs: BTreeSet<PathBuf>,
     /// The disk as it was some time before, if files are to become what they were.
     pub(crate) former: Option<MemoryDisk>,
+    /// What is put back, while it is one of a majority that has lost its data.
+    pub(crate) disk_before_ruin: Option<MemoryDisk>,
+    /// Until when no client reaches it.
+    pub(crate) unreachable_until_us: u64,
 }
 
 /// A fault that strikes at an operation of the disk.
@@ -176,7 +180,7 @@ impl Machine {
         let number = self.sites.entry(site).or_insert(0);
         *number += 1;
         let number = *number;
-        if self.is_healed || self.armed.is_some() {
+        if self.is_healed || self.armed.is_some() || self.disk_before_ruin.is_some() {
             return number;
         }
         let found = self.faults.iter().position(
@@ -208,6 +212,9 @@ impl Machine {
             | FaultKind::Wipe { .. }
             | FaultKind::Cut { .. }
             | FaultKind::HandOver
+            | FaultKind::CutClients { .. }
+            | FaultKind::Swap
+            | FaultKind::Ruin { .. }
             | FaultKind::Stop { .. } => return,
         }
         self.armed = Some(Armed { operation, kind, site });

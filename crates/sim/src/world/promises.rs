@@ -42,12 +42,15 @@ impl Promises {
 impl World {
     /// A node promises something to another.
     pub(super) fn note_promise(&mut self, node: usize, promise: Promise) {
+        if self.nodes[node].process.as_ref().is_some_and(|process| process.node.is_rejoining()) {
+            self.fail(format!("P1: node {} has lost what it had, and says {promise:?}", node + 1));
+        }
         if let Some(before) = self.nodes[node].promises.note(promise) {
             self.fail(format!("P1: node {} promised {before:?} and now says {promise:?}", node + 1));
         }
     }
 
-    /// A node that starts keeps all that it promised in the lives before.
+    /// A node keeps all that it promised, in the lives before too: when it starts, and once it has been brought up anew.
     pub(super) fn look_at_promises(&mut self, node: usize) {
         let machine = &self.nodes[node];
         let Some(process) = &machine.process else { return };

@@ -123,6 +123,10 @@ impl World {
         for other in (0..self.nodes.len()).filter(|other| *other != node) {
             let is_cut = self.peers.is_cut(node, other) || self.peers.is_cut(other, node);
             let machine = &self.nodes[other];
+            if machine.is_wiped && !is_cut {
+                let identity = Identity::read(&machine.disk, Path::new(DATA_DIR)).ok().flatten();
+                heard.insert(node_id(other), Told { standing: self::standing(identity.as_ref()).0, life_of_asker: 0 });
+            }
             let stands_still = machine.paused_until_us > self.now_us;
             let Some(process) = machine.process.as_ref().filter(|_| !is_cut && !stands_still) else { continue };
             let members = process.node.cluster_view().members;

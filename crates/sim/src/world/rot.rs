@@ -358,7 +358,7 @@ impl Damage {
 }
 
 /// The files of a part, in order.
-fn files_of(disk: &MemoryDisk, part: Part) -> Vec<PathBuf> {
+pub(super) fn files_of(disk: &MemoryDisk, part: Part) -> Vec<PathBuf> {
     let mut files = Vec::new();
     let _ = walk(disk, Path::new(DATA_DIR), &mut files);
     files.retain(|path| match part {

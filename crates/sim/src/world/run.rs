@@ -230,6 +230,7 @@ impl World {
             machine.disk.set_capacity(None);
             machine.is_full = false;
             machine.slow_sync_us = None;
+            machine.unreachable_until_us = 0;
         }
         let stalled: Vec<ConnectionId> =
             self.links.iter().filter(|(_, link)| link.stalled_until_us > self.now_us).map(|(id, _)| *id).collect();
@@ -369,6 +370,8 @@ fn machine(number: u64, plan: &Plan, chance: &mut Random) -> Machine {
         damages: Vec::new(),
         rotten_dirs: BTreeSet::new(),
         former: None,
+        disk_before_ruin: None,
+        unreachable_until_us: 0,
     }
 }
 
