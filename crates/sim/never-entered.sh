@@ -1,10 +1,10 @@
 #!/usr/bin/env bash
 # Which functions of the broker do 200 simulated lives never enter? Compares them with never-entered.txt, where each has a reason.
 # It builds everything once more, for measuring, and plays slowly: so it is no step of a usual run. It needs: rustup component add
-# llvm-tools
+# llvm-tools, or on the PATH the tools of the LLVM that `rustc -vV` names.
 set -euo pipefail
 cd "$(dirname "${BASH_SOURCE[0]}")/../.."
-tools=$(dirname "$(find "$(rustc --print sysroot)" -name llvm-profdata | head -1)")
+tools=$(dirname "$({ find "$(rustc --print sysroot)" -name llvm-profdata; command -v llvm-profdata; } | head -1)")
 if [ ! -x "$tools/llvm-profdata" ]; then
   echo 'llvm-profdata is missing: rustup component add llvm-tools' >&2
   exit 2
