@@ -331,11 +331,11 @@ mod tests {
         {
             assert_eq!(sealed_of(message, at, value), Err(PeerBytesError::Pieces), "{message} {at}");
         }
-        assert_eq!(sealed(6, 10), Err(PeerBytesError::Unknown { field: "kind", found: 10 }));
+        assert_eq!(sealed(6, 11), Err(PeerBytesError::Unknown { field: "kind", found: 11 }));
         assert_eq!(sealed(7, 1), Err(PeerBytesError::Unknown { field: "flags", found: 1 }));
         // Another kind, a fetch of more than a piece, lengths that do not add up, no UTF-8.
         for (at, value) in
-            [(6, 1), (6, 3), (6, 5), (6, 6), (6, 7), (6, 8), (6, 9), (72, 1), (77, 1), (80, 1), (84, 0xFF)]
+            [(6, 1), (6, 3), (6, 5), (6, 6), (6, 7), (6, 8), (6, 9), (6, 10), (72, 1), (77, 1), (80, 1), (84, 0xFF)]
         {
             assert_eq!(sealed(at, value), Err(PeerBytesError::Pieces), "{at}");
         }
