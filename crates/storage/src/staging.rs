@@ -7,14 +7,18 @@
 //! # Invariants
 //! 1. Nothing that the present state needs is touched before the install's durable step.
 //! 2. A file counts as there only if all its bytes are, and have the checksum that the checkpoint lists.
+//! 3. What an earlier process may have failed to sync is written again before it counts (`staging/inherited.rs`).
 
+mod inherited;
 mod install;
 
+use std::collections::BTreeSet;
 use std::io;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
 use bytes::Bytes;
+use mortarmq_types::Mutant;
 
 use crate::checkpoint::{
     CHECKPOINTS_DIR, CheckpointError, CheckpointFile, CheckpointMeta, LoadedCheckpoint, checkpoint_name,
@@ -30,6 +34,8 @@ pub struct Staging {
     disk: Arc<dyn Disk>,
     data_dir: PathBuf,
     open: Option<Open>,
+    /// The files of which this process has written every byte.
+    own: BTreeSet<PathBuf>,
 }
 
 /// What to do next.
@@ -98,7 +104,7 @@ impl Staging {
     /// Nothing is fetched yet.
     #[must_use]
     pub fn new(disk: Arc<dyn Disk>, data_dir: &Path) -> Self {
-        Self { disk, data_dir: data_dir.to_path_buf(), open: None }
+        Self { disk, data_dir: data_dir.to_path_buf(), open: None, own: BTreeSet::new() }
     }
 
     /// Begins with a checkpoint of so many bytes at a log entry, or goes on with it.
@@ -122,13 +128,14 @@ impl Staging {
         let Some(loaded) = &open.loaded else { return self.look_at_checkpoint() };
         let (place, mut looked_at_bytes) = (open.place, 0);
         let list: Vec<CheckpointFile> = loaded.files.list().iter().skip(place).cloned().collect();
-        for file in list {
+        for (place, file) in list.iter().enumerate() {
             if looked_at_bytes > CHECK_BYTES {
                 return Ok(StagingStep::Checking);
             }
             looked_at_bytes += file.bytes;
-            if !self.has(&file)? {
-                return self.want(file);
+            let Some(path) = self.find(file)? else { return self.want(file.clone()) };
+            if !self.was_synced(&path, list.get(place + 1))? && !self.write_again(&path)? {
+                return Ok(self.no_room());
             }
             if let Some(open) = &mut self.open {
                 open.place += 1;
@@ -155,10 +162,7 @@ impl Staging {
         }
         match wanted.handle.write_all_at(data, offset) {
             Ok(()) => wanted.have_bytes += data.len() as u64,
-            Err(error) if is_full(&error) => {
-                self.open = None;
-                return Ok(StagingStep::NoRoom);
-            }
+            Err(error) if is_full(&error) => return Ok(self.no_room()),
             Err(source) => return Err(failed("write", &wanted.path)(source)),
         }
         if wanted.have_bytes < wanted.file.bytes {
@@ -166,7 +170,14 @@ impl Staging {
         }
         let Some(wanted) = self.open.as_mut().and_then(|open| open.wanted.take()) else { return Ok(StagingStep::Lost) };
         if self.open.as_ref().is_some_and(|open| open.loaded.is_none()) {
-            return self.look_at_checkpoint();
+            return match self.look_at_checkpoint()? {
+                // All of it came, and is no checkpoint: asked for again, the same bytes would come.
+                StagingStep::Wants { .. } if !Mutant::RottenCheckpointUntold.is_on() => {
+                    self.open = None;
+                    Ok(StagingStep::Lost)
+                }
+                step => Ok(step),
+            };
         }
         if crc_of(&*wanted.handle, &wanted.path, wanted.file.bytes)? != wanted.file.crc {
             wanted.handle.set_len(0).map_err(failed("cut", &wanted.path))?;
@@ -184,6 +195,7 @@ impl Staging {
     /// # Errors
     /// The disk's.
     pub fn finish(&mut self, log_index: u64) -> Result<(), StagingError> {
+        self.own.clear();
         finish_install(&*self.disk, &self.data_dir, log_index)
     }
 
@@ -193,13 +205,14 @@ impl Staging {
     /// The disk's.
     pub fn abandon(&mut self) -> Result<(), StagingError> {
         self.open = None;
+        self.own.clear();
         install::sweep(&*self.disk, &self.data_dir)
     }
 
-    /// Whether all bytes of a listed file are here, in its place or beside it.
-    fn has(&self, file: &CheckpointFile) -> Result<bool, StagingError> {
+    /// Where all bytes of a listed file are, if they are here: in its place or beside it.
+    fn find(&self, file: &CheckpointFile) -> Result<Option<PathBuf>, StagingError> {
         let path = self.data_dir.join(&file.path);
-        let is_sound = |path: &Path, may_be_longer: bool| {
+        let is_sound = |path: &Path, may_be_longer: bool| -> Result<bool, StagingError> {
             let Some(handle) = self.opened(path)? else { return Ok(false) };
             let found = handle.len().map_err(failed("read", path))?;
             let fits = found == file.bytes || (may_be_longer && found > file.bytes);
@@ -207,13 +220,13 @@ impl Staging {
         };
         let beside = staged(&path);
         if !is_sound(&path, true)? {
-            return is_sound(&beside, false);
+            return Ok(is_sound(&beside, false)?.then_some(beside));
         }
         // Nobody has looked at what is beside it: it must not take its place.
         if self.opened(&beside)?.is_some() {
             self.disk.remove(&beside).map_err(failed("remove", &beside))?;
         }
-        Ok(true)
+        Ok(Some(path))
     }
 
     /// What of a file is to be fetched: behind what is staged of it.
@@ -228,6 +241,9 @@ impl Staging {
             // As long as it should be and not what it should be, or of another life.
             handle.set_len(0).map_err(failed("cut", &path))?;
             have_bytes = 0;
+        }
+        if !self.write_again(&path)? {
+            return Ok(self.no_room());
         }
         if let Some(open) = &mut self.open {
             open.wanted = Some(Wanted { file, handle, path, have_bytes });
@@ -252,10 +268,15 @@ impl Staging {
             && let Some(open) = &mut self.open
         {
             open.loaded = Some(loaded);
-            return Ok(StagingStep::Checking);
+            return Ok(if self.write_again(&path)? { StagingStep::Checking } else { self.no_room() });
         }
         let seq = mortarmq_types::Seq::ZERO;
         self.want(CheckpointFile { path: name, bytes, crc: 0, first_seq: seq, end_seq: seq })
+    }
+
+    fn no_room(&mut self) -> StagingStep {
+        self.open = None;
+        StagingStep::NoRoom
     }
 
     fn wants(&self) -> StagingStep {
@@ -281,10 +302,7 @@ impl Staging {
         });
         match made {
             Ok(()) => then(self),
-            Err(error) if is_full(&error) => {
-                self.open = None;
-                Ok(StagingStep::NoRoom)
-            }
+            Err(error) if is_full(&error) => Ok(self.no_room()),
             Err(source) => Err(failed("create", &path)(source)),
         }
     }

@@ -133,6 +133,12 @@ mutants! {
     StuckUntold = "stuck-untold";
     /// A node that has lost what it had does not tell a leader of an earlier epoch of its own, and waits for ever (P12).
     LaterEpochUntold = "later-epoch-untold";
+    /// What an earlier process has fetched is installed as it reads, though its sync may have failed (P1).
+    FailedSyncTrusted = "failed-sync-trusted";
+    /// A checkpoint that has rotted at the leader is fetched again and again, and the leader is not told (P12).
+    RottenCheckpointUntold = "rotten-checkpoint-untold";
+    /// The checkpoint for a follower ends before the empty entries with which offices begin, where the log does not go on (P12).
+    CheckpointShortOfLog = "checkpoint-short-of-log";
 }
 
 impl Mutant {

@@ -272,3 +272,58 @@ fn nothing_else_of_a_data_directory_is_given_to_others() {
     assert!(is_shared("checkpoints/00000000000000000003.checkpoint"));
     assert!(is_shared("topics/0000000000000001/0/00000000000000000001.segment"));
 }
+
+#[test]
+fn rule_2_what_was_fetched_survives_a_power_loss_though_an_earlier_process_failed_to_sync_it() {
+    // Method: each operation of an install fails in turn; the next process goes on with this checkpoint, or with one whose last
+    // files are longer.
+    let (_, first, first_bytes) = filled(40);
+    for log_index in [40, 41] {
+        let (_, leader, bytes) = filled(log_index);
+        for operation in 1.. {
+            let (disk, mut writer, _) = filled(20);
+            let mut staging = writer.staging();
+            fetch(&mut staging, &first.reader(), 40, first_bytes);
+            disk.fail_at(disk.operations() + operation);
+            staging.install(&mut writer).expect_err("it fails");
+            let disk = disk.after_process_kill();
+            if resume_install(&disk, data()).expect("sound").is_some() {
+                assert!(operation > 6, "the durable step came at operation {operation}");
+                break;
+            }
+            install_and_lose_power(&disk, &leader, log_index, bytes);
+        }
+    }
+}
+
+#[test]
+fn rule_2_a_node_that_begins_anew_does_not_trust_the_files_that_it_wrote_last() {
+    let (_, leader, bytes) = filled(21);
+    for operation in 0.. {
+        let (disk, mut writer, _) = filled(20);
+        writer.append(&[record(21)]).expect("appended");
+        writer.flush().expect("written");
+        disk.fail_at(disk.operations() + 1 + operation);
+        if writer.checkpoint(&CheckpointMeta { log_index: 20, ..CheckpointMeta::default() }, b"").is_ok() {
+            break;
+        }
+        let disk = disk.after_process_kill();
+        disk.create_new(&data().join(crate::repairing::FILE)).expect("made");
+        install_and_lose_power(&disk, &leader, 21, bytes);
+    }
+}
+
+/// A new process brings a disk to a leader's checkpoint; every record of it is there after a power loss.
+fn install_and_lose_power(disk: &MemoryDisk, leader: &SegmentWriter, log_index: u64, bytes: u64) {
+    let mut writer = open(disk);
+    let mut staging = writer.staging();
+    assert!(matches!(fetch(&mut staging, &leader.reader(), log_index, bytes).0, StagingStep::Whole { .. }));
+    assert_eq!(staging.install(&mut writer).expect("no crash"), None);
+    staging.finish(log_index).expect("no crash");
+    let found = disk.after_power_loss(1);
+    let loaded = load_checkpoint(&found, data()).expect("sound").expect("a checkpoint");
+    for file in loaded.files.list() {
+        let bytes = found.contents(&data().join(&file.path)).expect("it is there");
+        assert_eq!(crc32c::crc32c(&bytes), file.crc, "{}", file.path);
+    }
+}

@@ -1,0 +1,53 @@
+//! Bytes that an earlier process has left. If a sync of them failed, the system holds them for clean: they read back well, the next
+//! sync says `Ok`, and a power loss takes them. Nothing tells whether that was so, so they are written again.
+//!
+//! # Source
+//! Failure rule 2; Rebello et al., "Can Applications Recover from fsync Failures?" (USENIX ATC 2020).
+
+use std::path::Path;
+
+use mortarmq_types::Mutant;
+
+use super::{READ_BYTES, Staging, StagingError, failed, unstaged};
+use crate::checkpoint::CheckpointFile;
+use crate::disk::is_full;
+use crate::repairing::Repairing;
+
+impl Staging {
+    /// Whether all that earlier processes wrote of a file is known to have been synced. `next` is behind it in the checkpoint's list.
+    pub(super) fn was_synced(&self, path: &Path, next: Option<&CheckpointFile>) -> Result<bool, StagingError> {
+        if path.to_str().and_then(unstaged).is_some() {
+            return Ok(false);
+        }
+        // A start cuts every file to what its checkpoint has synced, unless that is what has rotted.
+        if !Repairing::is_begun(&*self.disk, &self.data_dir).map_err(failed("list", &self.data_dir))? {
+            return Ok(true);
+        }
+        // The writer begins a file only when it has synced the one before. So a node that begins anew does not write all it has again.
+        let next = next.map(|next| self.data_dir.join(&next.path));
+        match next.filter(|next| next.parent() == path.parent() && next.extension() == path.extension()) {
+            Some(next) => Ok(self.opened(&next)?.is_some()),
+            None => Ok(false),
+        }
+    }
+
+    /// Writes a file's bytes over themselves, unless this process has written them; says whether there was room for that.
+    pub(super) fn write_again(&mut self, path: &Path) -> Result<bool, StagingError> {
+        if self.own.contains(path) || Mutant::FailedSyncTrusted.is_on() {
+            return Ok(true);
+        }
+        let file = self.disk.open(path).map_err(failed("open", path))?;
+        let bytes = file.len().map_err(failed("read", path))?;
+        let mut buffer = Vec::new();
+        for offset in (0..bytes).step_by(READ_BYTES) {
+            buffer.resize(READ_BYTES.min(usize::try_from(bytes - offset).unwrap_or(READ_BYTES)), 0);
+            file.read_exact_at(&mut buffer, offset).map_err(failed("read", path))?;
+            match file.write_all_at(&buffer, offset) {
+                Err(error) if is_full(&error) => return Ok(false),
+                written => written.map_err(failed("write", path))?,
+            }
+        }
+        self.own.insert(path.to_path_buf());
+        Ok(true)
+    }
+}
