@@ -19,8 +19,6 @@ use crate::peers::NO_MAJORITY_TICKS;
 #[derive(Debug, Default)]
 pub(crate) struct Serving {
     offered: Option<Snapshot>,
-    /// The last that was of no use: bytes of it cannot be read, or are not what it lists.
-    unsound: u64,
     /// When it is offered next.
     next_offer: MonotonicTime,
     /// When somebody was last behind, or fetched something.
@@ -93,17 +91,14 @@ impl Node {
         let reaches = self.catch_up.serving.lost.values().map(|(reach, _)| *reach);
         let reaches = reaches.chain(self.catch_up.serving.stuck.values().map(|last| last + 1));
         let reach = reaches.filter(|reach| *reach <= applied).max().unwrap_or(0);
-        // One that does not know of the last change of members could not take whoever came by it for a member. Where nothing has happened
-        // since one was of no use, the same one is all that there is: what it lists is repaired meanwhile.
-        let newer = applied.min(self.catch_up.serving.unsound + 1);
-        let base = self.replica.base_log_index().max(reach).max(self.replica.changed_at()).max(newer);
+        // One that does not know of the last change of members could not take whoever came by it for a member.
+        let base = self.replica.base_log_index().max(reach).max(self.replica.changed_at());
         if let Some(offered) = self.catch_up.serving.offered.filter(|offered| offered.log_index >= base) {
             return Some(offered);
         }
-        // How long the file of one before this life is, nobody has said.
         let (log_index, term, bytes) = self.checkpoints.durable_as();
-        if log_index < base || bytes == 0 {
-            self.take_checkpoint();
+        if log_index < base || bytes == 0 || self.checkpoints.is_suspect {
+            self.take_checkpoint_to_offer();
             // By the time it is durable the log must still reach back to it.
             if let Some(writing) = self.checkpoints.writing {
                 self.replica.hold_log_from(Some(writing));
@@ -116,11 +111,10 @@ impl Node {
         Some(snapshot)
     }
 
-    /// A snapshot cannot be had, wherever that was noticed: a newer one may be without what is damaged.
+    /// A snapshot cannot be had, wherever that was noticed: a new one has a sound file, and may list nothing that is damaged.
     pub(super) fn renew_offer(&mut self, snapshot: Snapshot) {
-        let serving = &mut self.catch_up.serving;
-        if serving.offered == Some(snapshot) && !Mutant::UnsoundOffered.is_on() {
-            serving.unsound = snapshot.log_index;
+        if self.catch_up.serving.offered == Some(snapshot) && !Mutant::UnsoundOffered.is_on() {
+            self.checkpoints.is_suspect = snapshot.log_index == self.checkpoints.durable;
             self.end_hold();
         }
     }

@@ -21,6 +21,8 @@ pub(crate) struct Checkpoints {
     pub(crate) wanted_from: Option<MonotonicTime>,
     /// The entry that the last durable checkpoint covers.
     pub(crate) durable: u64,
+    /// Whether a follower could not use that one: its file may have rotted, so it is written again even if nothing was applied since.
+    pub(crate) is_suspect: bool,
     /// The last entry that was applied, and its term.
     pub(crate) applied: (u64, u64),
     /// The term of the entry of the image that is being written, and of the last durable one.
@@ -34,7 +36,7 @@ impl Checkpoints {
         Self { durable: log_index, applied, terms: (0, term), ..Self::default() }
     }
 
-    /// The last durable checkpoint: its entry, that one's term, and the size of its file; 0 if it was made before this life.
+    /// The last durable checkpoint: its entry, that one's term, and the size of its file; all 0 before the first.
     pub(crate) fn durable_as(&self) -> (u64, u64, u64) {
         (self.durable, self.terms.1, self.last_bytes)
     }
@@ -64,6 +66,7 @@ impl Node {
         self.checkpoints.durable = log_index;
         self.checkpoints.terms.1 = self.checkpoints.terms.0;
         self.checkpoints.last_bytes = bytes;
+        self.checkpoints.is_suspect = false;
         self.release_journal();
     }
 
@@ -73,13 +76,22 @@ impl Node {
         self.checkpoints.writing.is_some()
     }
 
+    /// Takes a checkpoint that the log in memory goes on from. That may have let go of the empty entries with which offices begin, which
+    /// are never handed out; and no other entry may be committed before a follower has this checkpoint.
+    pub(crate) fn take_checkpoint_to_offer(&mut self) {
+        if !Mutant::CheckpointShortOfLog.is_on() {
+            self.checkpoints.applied = (self.replica.applied_log_index(), self.replica.applied_epoch().get());
+        }
+        self.take_checkpoint();
+    }
+
     pub(crate) fn take_checkpoint(&mut self) {
         let (log_index, term) = self.checkpoints.applied;
         // What would be written is the state before, or one that the journal does not know yet.
         if self.is_installing()
             || self.is_rejoining()
             || self.checkpoints.writing.is_some()
-            || log_index <= self.checkpoints.durable
+            || (log_index <= self.checkpoints.durable && !self.checkpoints.is_suspect)
         {
             return;
         }
