@@ -105,7 +105,7 @@ pub struct Node {
     pub(crate) refused_back_pressure: u64,
     pub(crate) checkpoints: Checkpoints,
     pub(crate) disk: DiskState,
-    /// From when on the office may be offered to others for want of room.
+    /// From when on the office may be offered to others because of this disk.
     pub(crate) gives_way_from: MonotonicTime,
     pub(crate) retention: Retaining,
     pub(crate) ages: Ages,

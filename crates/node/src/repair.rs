@@ -24,6 +24,7 @@ use crate::catch_up::CatchUpWork;
 use crate::config::Now;
 use crate::node::Node;
 use crate::output::{Output, ReadJob, ReadResult};
+use crate::peers::PeerState;
 use crate::request::Unsent;
 use crate::stretches::Place;
 
@@ -192,6 +193,7 @@ impl Node {
         for stretch in all {
             self.go_on_with_repair(now, stretch, &mut under_way);
         }
+        self.give_way_if_stuck(now);
         if self.repairs.open.is_empty() && std::mem::take(&mut self.repairs.has_overflowed) && self.leads {
             // Some may be held for damage that was mended without a word of them.
             self.begin_retries();
@@ -230,6 +232,20 @@ impl Node {
                 self.say(peer, Snapshot::default(), CatchUpWord::Ask { file, at });
             }
             None => self.end_round(now, stretch),
+        }
+    }
+
+    /// A leader that waits for a copy which nobody has any more can read nothing that came after it, and gives no checkpoint. Only another
+    /// leader's helps it. The office goes round by node id, so that it comes to a sound node also where two wait like this.
+    fn give_way_if_stuck(&mut self, now: Now) {
+        if !self.leads || now.monotonic < self.gives_way_from.after_ms(STUCK_LEADS_MS) || !self.repairs.waits_in_vain()
+        {
+            return;
+        }
+        let able = self.peers().into_iter().filter(|peer| !peer.learns && peer.state == PeerState::Current);
+        if let Some(heir) = able.map(|peer| peer.node_id).min_by_key(|id| (*id < self.config.node_id, *id)) {
+            self.gives_way_from = now.monotonic;
+            self.begin_giving(now, Some(heir));
         }
     }
 
@@ -411,3 +427,5 @@ const PAUSE_MS: u64 = 2000;
 const PAUSES_DOUBLE: u32 = 7;
 /// How long a hold may take into the log once what it is for is mended.
 const MENDED_MS: u64 = 5000;
+/// A leader that is stuck keeps its office so long: if the next one is stuck too, what needs no read is served in between.
+const STUCK_LEADS_MS: u64 = 5000;

@@ -95,6 +95,12 @@ impl SegmentKeeper {
         self.ticket.is_some()
     }
 
+    /// Whether work stands behind a copy that cannot be made yet.
+    #[must_use]
+    pub fn has_backlog(&self) -> bool {
+        self.segments.has_backlog()
+    }
+
     /// Whether more work may join what waits before it is flushed.
     #[must_use]
     pub fn takes_more(&self) -> bool {

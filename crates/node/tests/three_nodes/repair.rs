@@ -354,6 +354,22 @@ fn p4_where_the_dead_letter_is_gone_too_the_leaders_checkpoint_is_installed_thou
 }
 
 #[test]
+fn p12_a_leader_that_waits_for_a_dead_letter_which_is_gone_everywhere_gives_way() {
+    let settings = r#"{"retention_bytes":3000,"retention_ms":0}"#;
+    let (mut world, topic, leader, stuck) = rotten_at_follower(32, SHORT, settings, 60);
+    let letters = world.node(leader).expect("it runs").shard().state().dead_letters_of(topic).expect("it has some");
+    let all_gone = |world: &World| is_gone(world, stuck, topic, 6) && is_gone(world, stuck, letters, 2);
+    assert!(world.run_until(20_000, all_gone), "the others let go of both");
+    world.machines[stuck].holds_segments = false;
+    let now = world.now(leader);
+    let heir = super::machine::node_id(stuck);
+    world.node_mut(leader).expect("it runs").handle_hand_over(now, Some(heir)).expect("it has the whole log");
+    world.dispatch(leader);
+    assert!(world.run_until(2000, |world| world.leader() == Some(stuck)));
+    assert!(world.run_until(8000, |world| world.leader() == Some((stuck + 1) % 3)), "it leads and can read nothing");
+}
+
+#[test]
 fn p11_a_dead_letter_is_not_taken_from_a_node_where_it_is_rotten() {
     let (mut world, topic, leader, follower) = gone_elsewhere(31);
     let letters = world.node(leader).expect("it runs").shard().state().dead_letters_of(topic).expect("it has some");
