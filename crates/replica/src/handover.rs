@@ -103,6 +103,7 @@ impl Handover {
         // They must be a majority without this node: its vote and its acknowledgements hang with its disk. So does the checkpoint that
         // some may wait for; those vote, and the next leader brings them up.
         let waiting = view.need_files.iter().filter(|id| self.is_heard(**id, view)).count();
+        // Who waits cannot lead: without a working follower there is nobody to give way to.
         if working.is_empty() || working.len() + waiting < raft::majority(voters) {
             return OfficeStep::Stay;
         }
