@@ -118,6 +118,8 @@ settings! {
     scrape_at_start = 0;
     /// Whether what rotted and let the node start is mended at the end; if not, an operator drops what cannot be read.
     mends = 1;
+    /// For how long one record is rotten on every one of several nodes, when work is over; 0 if none is.
+    ruined_record_ms = 0;
     /// Operations of clients that there must have been: what is missing at the end is published then.
     operations = 0;
     /// How often the scrub reads on, in milliseconds; 0 for never.

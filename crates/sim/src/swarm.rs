@@ -26,6 +26,7 @@ pub fn draw(seed: u64) -> Plan {
     let mut faults = faults(&settings, &mut chance);
     if settings.nodes > 1 {
         cluster::spread(&settings, &mut faults);
+        settings.ruined_record_ms = *Random::of(seed, 48).pick(&[0, 0, 1_500]);
     }
     if faults.len() as u64 >= STORM {
         (settings.nack_permille, settings.dead_permille) = (150, 80);

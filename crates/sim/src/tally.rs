@@ -33,6 +33,8 @@ pub struct Tally {
     pub failovers_ms: Vec<u64>,
     /// The same where one message in ten is lost.
     pub lossy_failovers_ms: Vec<u64>,
+    /// Of [`Tally::failovers_ms`], the part until the next leader could confirm; the rest is that of clients that look for it.
+    pub leaderless_ms: Vec<u64>,
     /// Looks at every invariant.
     pub checks: u64,
     /// How often each rule of the judge looked, and how often it lacked what it needs, in the histories that were read to their end.
@@ -89,6 +91,7 @@ impl Tally {
         self.singles += other.singles;
         self.clusters += other.clusters;
         self.failovers_ms.extend(&other.failovers_ms);
+        self.leaderless_ms.extend(&other.leaderless_ms);
         self.lossy_failovers_ms.extend(&other.lossy_failovers_ms);
     }
 
@@ -122,6 +125,8 @@ pub const RARE_STATES_OF_SEVERAL: &[&str] = &[
     "wiped node rejoined",
     "another node's disk was refused",
     "a majority was lost, and nobody led",
+    "rot on several nodes at once",
+    "a record rotted on every node, and was held",
 ];
 
 /// What many runs must reach together in which a node is alone.

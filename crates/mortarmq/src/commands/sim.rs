@@ -217,8 +217,9 @@ fn failovers(tally: &Tally) -> Vec<String> {
         Some(format!("failovers        {} {links}: {median} ms, at most {worst} ms", grouped(all.len() as u64)))
     };
     let carry = line(&tally.failovers_ms, "over links that carry");
+    let leaderless = line(&tally.leaderless_ms, "of these, until the next leader can confirm");
     let lose = line(&tally.lossy_failovers_ms, "over links that lose one message in ten");
-    carry.into_iter().chain(lose).collect()
+    [carry, leaderless, lose].into_iter().flatten().collect()
 }
 
 /// A promise was broken: the plan is shrunk, if that was asked for.

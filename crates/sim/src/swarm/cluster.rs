@@ -86,7 +86,7 @@ fn catch_up(settings: &Settings, chance: &mut Random) -> Fault {
     let anchor = Anchor::Nth { site, number: chance.between(1, most), operation: chance.below(operations) };
     let down_ms = *chance.pick(&[1, 30, 400]);
     let power = FaultKind::Power { down_ms, is_new_boot: chance.one_in(2) };
-    let kind = if chance.one_in(2) { power } else { FaultKind::Kill { down_ms } };
+    let kind = *chance.pick(&[power, FaultKind::Kill { down_ms }, FaultKind::IoError { down_ms, loses_power: false }]);
     Fault { node: chance.between(1, settings.nodes), anchor, kind }
 }
 

@@ -45,11 +45,9 @@ impl World {
 
     /// The node that leads the latest epoch and serves.
     pub(crate) fn leader(&self) -> Option<usize> {
-        let leads = |node: usize| {
-            let process = self.nodes[node].process.as_ref()?;
-            process.node.is_ready().then(|| (process.node.position().epoch, node))
-        };
-        (0..self.nodes.len()).filter_map(leads).max().map(|(_, node)| node)
+        // Not by its position: that has the epoch of the last batch, as has that of a former leader which stands still.
+        let serves = |node: &usize| self.nodes[*node].process.as_ref().is_some_and(|process| process.node.is_ready());
+        self.cluster.leaders.values().rev().copied().find(serves)
     }
 
     /// The node that led the latest epoch of which any is known.
@@ -147,19 +145,23 @@ impl World {
         let epoch = self.cluster.leaders.keys().next_back().copied().unwrap_or_default();
         // The next leader may be lost before it has confirmed anything: then it is that one that is waited for.
         let is_waited_for = self.cluster.loss.is_some_and(|loss| loss.epoch == epoch);
+        // One that stands still may have been replaced already.
+        let leader = leader.filter(|leader| self.last_leader() == Some(*leader));
         let Some(node) = leader.filter(|leader| !is_waited_for && self.is_lost(*leader)) else { return };
-        if self.can_go_on_without(node) {
+        if self.can_go_on_without(node, self.now_us) {
             self.cluster.loss = Some(Loss { since_us: self.now_us, node, epoch, served_us: None });
             // Whoever publishes meets it.
             (0..self.producers.len()).for_each(|number| self.publish(number, 1, 0, Default::default(), false));
         }
     }
 
-    /// A loss is none that counts any more when the others cannot go on either, or when the leader is back in its office.
+    /// A loss is none that counts any more when the others cannot go on either, when the leader is back in its office, or when the
+    /// next one is lost too.
     pub(super) fn forget_loss(&mut self) {
         let Some(loss) = self.cluster.loss else { return };
         let is_back = !self.is_lost(loss.node) && self.leader() == Some(loss.node);
-        if is_back || !self.can_go_on_without(loss.node) {
+        let is_next_lost = self.last_leader().is_some_and(|next| next != loss.node && self.is_lost(next));
+        if is_back || is_next_lost || !self.can_go_on_without(loss.node, loss.since_us) {
             self.cluster.loss = None;
         }
     }
@@ -177,16 +179,17 @@ impl World {
         self.cluster.loss = None;
     }
 
-    /// Whether a majority without a node is up, undisturbed, connected, and not being brought up.
-    fn can_go_on_without(&self, lost: usize) -> bool {
+    /// Whether a majority without a node has been up since a moment, and is undisturbed, connected, and not being brought up.
+    fn can_go_on_without(&self, lost: usize, since_us: u64) -> bool {
         let is_well = |node: &usize| {
             let machine = &self.nodes[*node];
-            machine.process.as_ref().is_some_and(|process| !process.node.is_rejoining())
+            machine.process.as_ref().is_some_and(|process| process.began_us <= since_us && !process.node.is_rejoining())
                 && machine.counts
                 && machine.paused_until_us <= self.now_us
                 && machine.slow_sync_us.is_none()
                 && machine.slow_until_us <= self.now_us
                 && !machine.is_full
+                && machine.unreachable_until_us <= self.now_us
                 && machine.fetches_in.is_none()
         };
         let well: Vec<usize> = (0..self.nodes.len()).filter(|node| *node != lost).filter(is_well).collect();
@@ -209,11 +212,13 @@ impl World {
     pub(crate) fn note_confirmed(&mut self, position: Position) {
         if let Some(loss) = self.cluster.loss.take_if(|loss| position.epoch > loss.epoch) {
             let took_ms = (self.now_us - loss.since_us) / 1000;
-            let is_lossy = self.settings.peer_lost_permille > LOST_SELDOM_PERMILLE;
-            let all = if is_lossy { &mut self.tally.lossy_failovers_ms } else { &mut self.tally.failovers_ms };
-            all.push(took_ms);
+            if self.settings.peer_lost_permille > LOST_SELDOM_PERMILLE {
+                return self.tally.lossy_failovers_ms.push(took_ms);
+            }
             let served_ms = (loss.served_us.unwrap_or(self.now_us) - loss.since_us) / 1000;
-            if !is_lossy && served_ms > FAILOVER_LIMIT_MS {
+            self.tally.failovers_ms.push(took_ms);
+            self.tally.leaderless_ms.push(served_ms);
+            if served_ms > FAILOVER_LIMIT_MS {
                 self.fail(format!("P12: {served_ms} ms from the loss of a leader until the next can confirm"));
             }
         }

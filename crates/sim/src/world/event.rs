@@ -65,7 +65,7 @@ pub(crate) enum Event {
     /// An answer reaches the operator.
     Answer { query: u64, reply: Box<mortarmq_node::QueryReply> },
     /// A member resumed a while ago: what it was owed is on its way.
-    LookResumed { connection: ConnectionId, life: u64, member: MemberId, owed: Vec<DeliveryId> },
+    LookResumed { connection: ConnectionId, era: u64, member: MemberId, owed: Vec<DeliveryId> },
     /// Work ends; everything is healed.
     EndOfWork,
     /// The books are looked at, to see whether anything is left.
@@ -78,6 +78,7 @@ pub(crate) enum Healed {
     DiskFull,
     SlowSync,
     Ruin,
+    RuinedRecord,
 }
 
 /// A client of the world.

@@ -27,20 +27,24 @@ impl World {
     /// A member has resumed and holds these deliveries: all else that is leased to it is sent to it, or given back.
     pub(crate) fn expect_sent(&mut self, connection: ConnectionId, member: MemberId, held: &BTreeSet<u64>) {
         let Some(link) = self.links.get(&connection) else { return };
-        let (node, life) = (link.node, link.life);
+        let (node, era) = (link.node, self.era());
         let owed: Vec<DeliveryId> =
             self.leased_to(node, member).into_iter().filter(|delivery| !held.contains(&delivery.get())).collect();
         if !owed.is_empty() {
             self.tally.reach("a resumed member was owed messages");
-            self.at(self.now_us + SENT_WITHIN_US, Event::LookResumed { connection, life, member, owed });
+            self.at(self.now_us + SENT_WITHIN_US, Event::LookResumed { connection, era, member, owed });
         }
     }
 
     /// Looks whether it was. What waits for a read, or for a reader that is slow, is on its way.
-    pub(crate) fn look_resumed(&mut self, connection: ConnectionId, life: u64, member: MemberId, owed: &[DeliveryId]) {
+    pub(crate) fn look_resumed(&mut self, connection: ConnectionId, era: u64, member: MemberId, owed: &[DeliveryId]) {
         let Some(link) = self.links.get(&connection).filter(|link| link.is_open) else { return };
         let machine = &self.nodes[link.node];
-        let Some(process) = machine.process.as_ref().filter(|_| machine.life == life) else { return };
+        // A subscription ends with the life or the office in which it began.
+        let goes_on = machine.life == link.life && self.era() == era;
+        let Some(process) = machine.process.as_ref().filter(|process| goes_on && process.node.is_leader()) else {
+            return;
+        };
         if machine.troubled_until_us > self.now_us || process.node.has_unsent(connection) {
             return;
         }
@@ -49,7 +53,7 @@ impl World {
         let Some(lost) = owed.iter().find(is_lost) else { return };
         if machine.damages.iter().any(|damage| damage.is_there(&machine.disk)) {
             // Its record may have rotted: that it is held is still on its way into the log, or it is being repaired.
-            let again = Event::LookResumed { connection, life, member, owed: owed.to_vec() };
+            let again = Event::LookResumed { connection, era, member, owed: owed.to_vec() };
             self.at(self.now_us + SENT_WITHIN_US, again);
         } else {
             self.fail(format!("P7: {member} has resumed and holds delivery {lost}, which is not sent to it"));

@@ -77,8 +77,9 @@ impl World {
             | FaultKind::Wipe { .. }
             | FaultKind::Swap
             | FaultKind::Ruin { .. } => self.strike_cluster(node, kind),
-            // No more than one of several: the others have to have what it lost.
-            FaultKind::Rot { .. } if self.has_peers() && !self.may_rot(node) => {}
+            // The others have to have what it lost.
+            FaultKind::Rot { .. } if !self.are_others_members(node) => {}
+            FaultKind::Rot { part, way, .. } if !can_rot_alive(part, way) && !self.may_rot(node) => {}
             FaultKind::Rot { part, way, down_ms, .. } => {
                 let process = self.nodes[node].process.as_ref();
                 let end = process.map(|process| process.journal.end()).map(|(path, end)| (path.to_path_buf(), end));
@@ -129,6 +130,7 @@ impl World {
             }
             Healed::SlowSync => self.nodes[node].slow_sync_us = None,
             Healed::Ruin => self.end_ruin(),
+            Healed::RuinedRecord => self.end_ruined_record(node),
         }
     }
 
@@ -183,6 +185,7 @@ impl World {
         let back_at_us = self.now_us + down.down_ms.max(1) * 1000;
         self.fault_began(node, kind, back_at_us);
         self.break_all(node);
+        self.forget_loss();
         self.at(back_at_us, Event::Start { node });
     }
 
@@ -329,6 +332,7 @@ impl World {
         let process = Process {
             reader: keeper.reader(),
             node: made,
+            began_us: self.now_us,
             journal: JournalKeeper::new(journal, Arc::clone(&room)),
             segments: keeper,
             room,

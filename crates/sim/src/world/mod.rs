@@ -4,6 +4,7 @@
 //! shard's loop, `disk_work.rs` the threads behind it, `link.rs` the connections, `net.rs` the links between nodes, `cluster.rs`
 //! what is true of all nodes together, `faults.rs` what fails.
 
+mod atlas;
 mod cluster;
 mod disk_work;
 mod event;

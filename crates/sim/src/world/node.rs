@@ -101,6 +101,7 @@ impl MachineClock {
 /// The process of a node: what the server has as threads.
 pub(crate) struct Process {
     pub(crate) node: Node,
+    pub(crate) began_us: u64,
     pub(crate) journal: JournalKeeper,
     pub(crate) segments: SegmentKeeper,
     pub(crate) reader: SegmentReader,

@@ -55,8 +55,11 @@ impl World {
 
     /// The promise that is all a node has until something is durable, if it is no more.
     pub(super) fn promise_of(&self, node: usize) -> Option<Identity> {
-        let found = Identity::read(&self.nodes[node].disk, Path::new(DATA_DIR)).ok().flatten();
-        found.filter(|identity| identity.state == IdentityState::Promise)
+        self.identity_of(node).filter(|identity| identity.state == IdentityState::Promise)
+    }
+
+    fn identity_of(&self, node: usize) -> Option<Identity> {
+        Identity::read(&self.nodes[node].disk, Path::new(DATA_DIR)).ok().flatten()
     }
 
     /// Something is durable, and nobody was told.
@@ -124,7 +127,7 @@ impl World {
             let is_cut = self.peers.is_cut(node, other) || self.peers.is_cut(other, node);
             let machine = &self.nodes[other];
             if machine.is_wiped && !is_cut {
-                let identity = Identity::read(&machine.disk, Path::new(DATA_DIR)).ok().flatten();
+                let identity = self.identity_of(other);
                 heard.insert(node_id(other), Told { standing: self::standing(identity.as_ref()).0, life_of_asker: 0 });
             }
             let stands_still = machine.paused_until_us > self.now_us;

@@ -57,12 +57,15 @@ impl World {
             Way::Old => machine.former.as_ref().and_then(|former| old(&disk, former, part, &files, place)),
         };
         let Some((path, harm)) = damage else { return };
-        let machine = &mut self.nodes[node];
         let struck = Damage { kind, path, harm };
-        if machine.damages.iter().filter(|damage| damage.path == struck.path).count() >= STRUCK_MAX {
-            // One more could no longer be told from what is written there later.
-            struck.mend(&machine.disk);
+        // One more could no longer be told from what is written there later.
+        let before = self.nodes[node].damages.iter().filter(|damage| damage.path == struck.path).count();
+        if before >= STRUCK_MAX || !self.is_within_budget(node, &struck) {
+            struck.mend(&disk);
             return;
+        }
+        if self.damages_beside(node).next().is_some() {
+            self.tally.reach("rot on several nodes at once");
         }
         let path = &struck.path;
         self.trace.note(self.now_us, "rot", &[node as u64]);
@@ -70,20 +73,6 @@ impl World {
         self.tally.fault(kind);
         self.nodes[node].rotten_dirs.extend(struck.path.parent().map(Path::to_path_buf));
         self.nodes[node].damages.push(struck);
-    }
-
-    /// Whether bytes of one of several nodes may rot: what the others have must be sound, and they must have everything.
-    pub(super) fn may_rot(&self, node: usize) -> bool {
-        let has_everything = |place: usize| {
-            let machine = &self.nodes[place];
-            let is_rejoining = machine.process.as_ref().is_some_and(|process| process.node.is_rejoining());
-            let is_begun = machine.disk.exists(&Path::new(DATA_DIR).join("repairing")).unwrap_or(true);
-            let is_rotten = machine.damages.iter().any(|damage| damage.is_there(&machine.disk));
-            !is_rotten && !is_rejoining && !is_begun
-        };
-        // Where the journal of one rots while another one is brought up, two of the disks are lost.
-        let is_whole = self.nodes.iter().all(|machine| machine.counts);
-        is_whole && (0..self.nodes.len()).all(|place| place == node || has_everything(place))
     }
 
     /// Whether a node refuses to go on because of what rotted, and names it. What it names is put right then.
@@ -321,8 +310,25 @@ impl World {
 }
 
 impl Damage {
+    /// Flips a bit in the last record of a segment.
+    pub(super) fn of_last_record(disk: &MemoryDisk, segment: &Path) -> Option<Self> {
+        let (path, harm) = flip(disk, &[segment.to_path_buf()], 0, None)?;
+        Some(Self { kind: FaultKind::Rot { part: Part::Segment, way: Way::Flip, place: 0, down_ms: 0 }, path, harm })
+    }
+
+    /// The file.
+    pub(super) fn path(&self) -> &Path {
+        &self.path
+    }
+
+    /// Whether it is repaired in place, by a node that goes on to vote.
+    pub(super) fn is_stretch(&self) -> bool {
+        matches!(self.kind, FaultKind::Rot { part: Part::Segment | Part::Index | Part::Ledger, .. })
+            && matches!(self.harm, Harm::Bit { offset, .. } if offset >= SEGMENT_HEADER_BYTES)
+    }
+
     /// Puts the bytes right; says whether they were still damaged.
-    fn mend(&self, disk: &MemoryDisk) -> bool {
+    pub(super) fn mend(&self, disk: &MemoryDisk) -> bool {
         let Ok(found) = disk.contents(&self.path) else { return false };
         match &self.harm {
             Harm::Bit { offset, bit, around_from, around } => {
@@ -467,6 +473,8 @@ fn choose(count: usize, place: u64) -> Option<usize> {
 
 /// Behind this no file has its header.
 const HEADER_BYTES: usize = 4096;
+/// The header of a segment, an index or a ledger file.
+const SEGMENT_HEADER_BYTES: u64 = 32;
 /// A place counts files up to here, then bytes and bits in one of them.
 const FILES_MAX: u64 = 1024;
 /// The bit of a place that says that it is among what was written last.

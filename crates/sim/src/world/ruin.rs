@@ -1,13 +1,16 @@
 //! More than several nodes promise to survive: a majority loses its data at once, or a node is given the disk of another. Nothing may be
 //! made of what is left: whoever has lost something refuses by name, and where that is a majority nobody leads (failure rules 3, 4 and 10).
+//! A record that has rotted on every node is held, and counted as unreadable.
 //!
 //! Then the disks are put back as they were, and the life goes on and is judged as a whole: a refusal has cost time and nothing else.
+
+use std::path::PathBuf;
 
 use mortarmq_storage::MemoryDisk;
 
 use super::World;
 use super::event::{Event, Healed};
-use super::rot::files_of;
+use super::rot::{Damage, files_of};
 use crate::plan::{FaultKind, Part};
 
 impl World {
@@ -52,6 +55,47 @@ impl World {
         self.tally.reach("a majority was lost, and nobody led");
     }
 
+    /// Work is over: a dead letter rots on every node, before its consumer comes. Any other message could die meanwhile, and would lose
+    /// its value for good.
+    pub(super) fn ruin_record(&mut self) {
+        let ms = self.settings.ruined_record_ms;
+        if ms == 0 || !self.has_peers() || self.operator.waits() || !self.is_sound() {
+            return;
+        }
+        let Some(segment) = self.segment_of_letters() else { return };
+        for machine in &mut self.nodes {
+            machine.damages.extend(Damage::of_last_record(&machine.disk, &segment));
+        }
+        self.trace.note(self.now_us, "rot everywhere", &[]);
+        self.trace.explain(|| segment.display().to_string());
+        let node = self.loss.below(self.nodes.len() as u64) as usize;
+        self.at(self.now_us + ms * 1000, Event::Heal { node, what: Healed::RuinedRecord });
+    }
+
+    /// The record is put right on one node, as from a copy of its disk. The others have to find it there.
+    pub(super) fn end_ruined_record(&mut self, node: usize) {
+        if self.main_node().is_some_and(|leader| leader.gauges().unreadable > 0) {
+            self.tally.reach("a record rotted on every node, and was held");
+        }
+        let machine = &self.nodes[node];
+        machine.damages.last().inspect(|damage| _ = damage.mend(&machine.disk));
+    }
+
+    /// A segment of dead letters that is the same on all nodes, while no letter is redriven.
+    fn segment_of_letters(&self) -> Option<PathBuf> {
+        let state = self.main_node()?.shard().state();
+        let mut partitions = state.paths.values().flat_map(|path| path.partitions.made());
+        if partitions.any(|(_, partition)| partition.sources().next().is_some()) {
+            return None;
+        }
+        let (letters, _) = state.topics.iter().find(|(_, topic)| topic.name.starts_with("$dlq."))?;
+        let disk = &self.nodes[0].disk;
+        let is_of_letters = |file: &PathBuf| file.iter().any(|name| *name == *letters.to_hex());
+        let segment = files_of(disk, Part::Segment).into_iter().rfind(is_of_letters)?;
+        let bytes = disk.contents(&segment).ok();
+        self.nodes.iter().all(|machine| machine.disk.contents(&segment).ok() == bytes).then_some(segment)
+    }
+
     /// A node is started with a copy of the next one's disk, and then with its own again.
     pub(super) fn swap(&mut self, node: usize) {
         if !self.is_sound() {
@@ -76,9 +120,9 @@ impl World {
         let is_well = |(node, machine): (usize, &super::Machine)| {
             let has_log =
                 machine.process.as_ref().is_some_and(|process| process.node.position().commit_index.get() > 0);
-            has_log && !machine.is_full && machine.fetches_in.is_none() && self.may_wipe(node)
+            has_log && !machine.is_full && machine.fetches_in.is_none() && self.may_rot(node)
         };
-        self.nodes.iter().enumerate().all(is_well)
+        self.nodes.iter().enumerate().all(is_well) && self.all_vote()
     }
 }
 

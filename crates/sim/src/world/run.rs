@@ -175,8 +175,8 @@ impl World {
             Event::Act { client, token } => self.act(client, token),
             Event::Answer { query: READMISSION, .. } => {}
             Event::Answer { query, reply } => self.answered(query, *reply),
-            Event::LookResumed { connection, life, member, owed } => {
-                self.look_resumed(connection, life, member, &owed);
+            Event::LookResumed { connection, era, member, owed } => {
+                self.look_resumed(connection, era, member, &owed);
             }
             Event::EndOfWork => self.end_work(),
             Event::Drained => self.look_drained(),
@@ -251,6 +251,7 @@ impl World {
         }
         self.operator.is_done = true;
         self.mend_at_the_end();
+        self.ruin_record();
         self.at(self.now_us + DRAIN_LOOK_US, Event::Drained);
     }
 
