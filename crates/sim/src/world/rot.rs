@@ -347,6 +347,10 @@ impl Damage {
 
     /// Whether the bytes are still damaged.
     pub(super) fn is_there(&self, disk: &MemoryDisk) -> bool {
+        if matches!(self.harm, Harm::File { .. }) {
+            // It is forgotten at the next start. Until then more rot may make the file yet another.
+            return true;
+        }
         let is_there = self.mend(disk);
         if is_there {
             self.strike_again(disk);
