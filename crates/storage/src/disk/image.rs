@@ -46,6 +46,15 @@ impl Image {
         self.pending.push(change);
     }
 
+    /// Makes a write that has ended early. The sector in which it ends reaches the device whole, with what a reader sees behind the
+    /// write: never with older bytes there, which it did not hold together with these.
+    pub(super) fn write_short(&mut self, offset: usize, bytes: &[u8]) {
+        let end = offset + bytes.len();
+        let sector_end = if bytes.is_empty() { end } else { end.next_multiple_of(SECTOR_BYTES) };
+        let behind = self.current.get(end..sector_end.min(self.current.len())).unwrap_or_default();
+        self.change(Change::Write { offset, bytes: [bytes, behind].concat() });
+    }
+
     /// Notes a change during which the power went.
     pub(super) fn catch(&mut self, change: Change) {
         self.caught = Some(change);

@@ -381,8 +381,7 @@ impl DiskFile for MemoryFile {
             }
             Fate::Failed => Err(failed_once()),
             Fate::Short(written) => {
-                let bytes = bytes[..written.of(offset, bytes.len())].to_vec();
-                lock(&self.image).change(Change::Write { offset, bytes });
+                lock(&self.image).write_short(offset, &bytes[..written.of(offset, bytes.len())]);
                 Err(failed_once())
             }
             Fate::PowerLost(mut random) => {

@@ -304,3 +304,19 @@ fn disks_have_one_digest_if_they_read_alike() {
     disk.rename(Path::new("file"), Path::new("other")).expect("renamed");
     assert_ne!(disk.digest(), written);
 }
+
+#[test]
+fn a_short_write_leaves_no_sector_that_no_reader_could_have_seen() {
+    let (disk, path) = (MemoryDisk::new(), Path::new("folder/file"));
+    crate::disk::create_dir_durable(&disk, Path::new("folder")).expect("made");
+    let file = disk.create_new(path).expect("made");
+    file.write_all_at(&[0; 512], 0).and_then(|()| file.sync_data()).expect("durable");
+    disk.sync_dir(Path::new("folder")).expect("durable");
+    file.write_all_at(&[7; 512], 0).expect("written");
+    disk.short_write_at(disk.operations() + 1, 61);
+    file.write_all_at(&[7; 512], 0).expect_err("it ends early");
+    for seed in 0..50 {
+        let found = disk.after_power_loss(seed).contents(path).expect("it is there");
+        assert!(found == [0; 512] || found == [7; 512], "seed {seed}: {found:?}");
+    }
+}
