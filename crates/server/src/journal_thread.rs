@@ -48,7 +48,7 @@ pub(crate) struct JournalWriter {
     pub(crate) metrics: Arc<Metrics>,
     pub(crate) room: Arc<Room>,
     pub(crate) status: Arc<Status>,
-    /// Kept until the first batch is durable, on a node whose folder holds no more than that.
+    /// Fulfilled with the first batch, on a node whose folder holds no more than that.
     pub(crate) promise: Option<Promise>,
 }
 
@@ -64,6 +64,9 @@ pub(crate) fn start(writer: JournalWriter) -> io::Result<(Sender<JournalJob>, Jo
 
 impl JournalWriter {
     fn write_all(mut self, jobs: &Receiver<JournalJob>) {
+        if let Some(mut promise) = self.promise.take() {
+            self.journal.fulfil_with_first_batch(move || promise.fulfil());
+        }
         while let Ok(job) = jobs.recv() {
             match job {
                 JournalJob::Append { ready_number, batch } => {
@@ -93,9 +96,6 @@ impl JournalWriter {
                     let (bytes, commands) = size(batch);
                     let took = begun.elapsed();
                     self.metrics.count_journal_write(took, bytes, commands);
-                    if let Some(Err(error)) = self.promise.take().map(Promise::fulfil) {
-                        end_after_disk_failure("the identity of the data", &error);
-                    }
                     return Some(took);
                 }
                 Ok(Some(full)) => full,

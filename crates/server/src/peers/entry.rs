@@ -112,7 +112,7 @@ pub(crate) struct Promise {
 
 impl Promise {
     /// Something is durable, and nobody was told: from now on an empty journal is a loss.
-    pub(crate) fn fulfil(mut self) -> Result<(), IdentityError> {
+    pub(crate) fn fulfil(&mut self) -> Result<(), IdentityError> {
         self.identity.fulfil(&*self.disk, &self.data_dir)?;
         self.gate.show(Standing::Member(self.identity.cluster_id));
         Ok(())

@@ -60,9 +60,6 @@ impl World {
                 let process = self.nodes[node].process.as_mut().expect("looked at above");
                 match process.journal.append(&batch) {
                     Ok(None) => {
-                        if let Err(error) = self.fulfil(node) {
-                            return self.disk_failed(node, &error);
-                        }
                         self.trace.note(self.now_us, "journal written", &[node as u64, number, ready_number]);
                         let written = Some((ready_number, Duration::from_micros(told_after_us.max(1))));
                         let done = Event::JournalDone { node, life, written };

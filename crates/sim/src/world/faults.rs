@@ -226,9 +226,7 @@ impl World {
         self.nodes[node].enter(Site::Recovery);
         let before = self.damaged_files(node);
         let recovered = self.recover(node);
-        let says_full =
-            |error: &String| ["full", "no room", "no storage space"].iter().any(|word| error.contains(word));
-        let lacks_room = self.nodes[node].is_full && recovered.as_ref().is_err_and(says_full);
+        let lacks_room = recovered.as_ref().is_err_and(|error| self.lacks_room(node, error));
         if let Err(error) = &recovered
             && !lacks_room
             && self.nodes[node].struck().is_none()
@@ -258,6 +256,11 @@ impl World {
             }
             Err(error) => self.fail(format!("P1: the node does not start: {error}")),
         }
+    }
+
+    /// Whether a start is refused for a disk that is full.
+    pub(super) fn lacks_room(&self, node: usize, error: &str) -> bool {
+        self.nodes[node].is_full && ["full", "no room", "no storage space"].iter().any(|word| error.contains(word))
     }
 
     pub(super) fn recover(&mut self, node: usize) -> Result<(RecoveredNode, Arc<Room>, RoomNewsBox), String> {
@@ -333,7 +336,7 @@ impl World {
             reader: keeper.reader(),
             node: made,
             began_us: self.now_us,
-            journal: JournalKeeper::new(journal, Arc::clone(&room)),
+            journal: self.with_promise(node, JournalKeeper::new(journal, Arc::clone(&room))),
             segments: keeper,
             room,
             room_news,
@@ -355,7 +358,6 @@ impl World {
             was_ready: false,
             led: false,
             scrub: Scrub::new(Arc::new(self.nodes[node].disk.clone()), PathBuf::from(DATA_DIR)),
-            promise: self.promise_of(node),
         };
         self.nodes[node].process = Some(process);
         self.look_at_promises(node);

@@ -7,7 +7,7 @@ use std::sync::{Arc, Mutex};
 use mortarmq_node::drive::{JournalKeeper, Room, SegmentKeeper, Turns, Waiting};
 use mortarmq_node::{DiskState, Node, Now, ReadJob};
 use mortarmq_shard::Image;
-use mortarmq_storage::{CheckpointMeta, Identity, JournalBatch, MemoryDisk, Scrub, SegmentReader};
+use mortarmq_storage::{CheckpointMeta, JournalBatch, MemoryDisk, Scrub, SegmentReader};
 use mortarmq_types::{CommitIndex, MonotonicTime, Position, WallTime};
 
 use super::event::Input;
@@ -127,8 +127,6 @@ pub(crate) struct Process {
     /// Whether it led, and its answers rested on its own epoch, after its last turn.
     pub(crate) led: bool,
     pub(crate) scrub: Scrub,
-    /// What becomes the identity when something is durable.
-    pub(crate) promise: Option<Identity>,
 }
 
 /// One thing for the journal to do, as in the server.

@@ -6,7 +6,9 @@
 use std::collections::BTreeMap;
 use std::path::Path;
 
-use mortarmq_node::drive::{Standing, Step, Told, ask_to_return, chain, find_as_peer, next_life, next_step, promise};
+use mortarmq_node::drive::{
+    JournalKeeper, Standing, Step, Told, ask_to_return, chain, find_as_peer, next_life, next_step, promise,
+};
 use mortarmq_node::{Act, Peer};
 use mortarmq_storage::{Identity, IdentityState, MemoryDisk};
 use mortarmq_types::NodeId;
@@ -53,21 +55,17 @@ impl World {
         self.trace.note(self.now_us, "wiped", &[node as u64]);
     }
 
-    /// The promise that is all a node has until something is durable, if it is no more.
-    pub(super) fn promise_of(&self, node: usize) -> Option<Identity> {
-        self.identity_of(node).filter(|identity| identity.state == IdentityState::Promise)
+    /// Has a journal fulfil the promise that is all a node has until something is durable, if it is no more.
+    pub(super) fn with_promise(&self, node: usize, mut journal: JournalKeeper) -> JournalKeeper {
+        if let Some(mut promise) = self.identity_of(node).filter(|identity| identity.state == IdentityState::Promise) {
+            let disk = self.nodes[node].disk.clone();
+            journal.fulfil_with_first_batch(move || promise.fulfil(&disk, Path::new(DATA_DIR)));
+        }
+        journal
     }
 
     fn identity_of(&self, node: usize) -> Option<Identity> {
         Identity::read(&self.nodes[node].disk, Path::new(DATA_DIR)).ok().flatten()
-    }
-
-    /// Something is durable, and nobody was told.
-    pub(super) fn fulfil(&mut self, node: usize) -> Result<(), String> {
-        let machine = &mut self.nodes[node];
-        let promise = machine.process.as_mut().and_then(|process| process.promise.take());
-        let Some(mut promise) = promise else { return Ok(()) };
-        promise.fulfil(&machine.disk, Path::new(DATA_DIR)).map_err(|error| chain(&error))
     }
 
     /// A node without data asks all that run and can be reached, and does what follows; it begins once it is admitted.
@@ -79,6 +77,8 @@ impl World {
                 self.start(node);
             }
             Ok(false) => self.at(self.now_us + ASK_US, Event::Start { node }),
+            // It says so and ends; somebody starts it again.
+            Err(error) if self.lacks_room(node, &error) => self.at(self.now_us + ASK_US, Event::Start { node }),
             Err(error) => self.fail(format!("rule 4: node {} cannot ask to be readmitted: {error}", node + 1)),
         }
     }

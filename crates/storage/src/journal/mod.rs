@@ -34,6 +34,7 @@ use bytes::Bytes;
 use mortarmq_types::ShardId;
 
 use crate::disk::{Disk, is_full};
+use crate::identity::IdentityError;
 use layout::BLOCK_BYTES;
 pub(crate) use name::is_journal_file;
 pub use release::Released;
@@ -256,6 +257,9 @@ pub enum JournalError {
         /// The file that could not be made or grow.
         path: PathBuf,
     },
+    /// The first batch is durable, and the promise could not be made an identity (failure rule 4).
+    #[error("the identity of the data could not be written")]
+    Identity(#[source] IdentityError),
     /// The disk does not give back what it holds. Nothing was changed.
     #[error("cannot read {} at offset {offset}", .path.display())]
     Unreadable {
@@ -317,6 +321,16 @@ pub enum JournalError {
         /// Why.
         source: RecoverStop,
     },
+}
+
+impl From<IdentityError> for JournalError {
+    fn from(error: IdentityError) -> Self {
+        match error {
+            // A sync that fails for want of room has failed (failure rule 2).
+            IdentityError::Io { doing, path, source } if doing != "sync" && is_full(&source) => Self::DiskFull { path },
+            error => Self::Identity(error),
+        }
+    }
 }
 
 impl JournalError {
