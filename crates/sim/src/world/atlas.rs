@@ -11,8 +11,8 @@ use std::path::Path;
 use mortarmq_storage::Repairing;
 
 use super::World;
+use super::damage::Damage;
 use super::faults::DATA_DIR;
-use super::rot::Damage;
 
 impl World {
     /// Whether anything of a node may rot: what the others have must be sound, and they must have everything.

@@ -6,6 +6,7 @@
 
 mod atlas;
 mod cluster;
+mod damage;
 mod disk_work;
 mod event;
 mod expected;
@@ -26,10 +27,10 @@ use std::collections::{BTreeMap, BinaryHeap};
 
 use mortarmq_types::{ConnectionId, TopicIncarnation};
 
+pub(crate) use damage::NEWEST;
 pub(crate) use event::{Client, Event, Input, ToClient};
 pub(crate) use link::Link;
 pub(crate) use node::{Machine, MachineClock};
-pub(crate) use rot::NEWEST;
 pub(crate) use samples::Samples;
 
 use crate::clients::consumer::Consumer;

@@ -10,9 +10,9 @@ use mortarmq_shard::Image;
 use mortarmq_storage::{CheckpointMeta, JournalBatch, MemoryDisk, Scrub, SegmentReader};
 use mortarmq_types::{CommitIndex, MonotonicTime, Position, WallTime};
 
+use super::damage::Damage;
 use super::event::Input;
 use super::promises::Promises;
-use super::rot::Damage;
 use crate::plan::{Fault, FaultKind, Site};
 
 /// A machine with a disk, and perhaps a node on it.

@@ -9,8 +9,8 @@ use std::path::PathBuf;
 use mortarmq_storage::MemoryDisk;
 
 use super::World;
+use super::damage::{Damage, files_of};
 use super::event::{Event, Healed};
-use super::rot::{Damage, files_of};
 use crate::plan::{FaultKind, Part};
 
 impl World {
