@@ -242,6 +242,12 @@ impl PathPartition {
         self.held.iter().map(|seq| (*seq, self.entry(*seq).previous))
     }
 
+    /// The delivery that found a message unreadable, if it is one of those.
+    #[must_use]
+    pub fn hold_of(&self, seq: Seq) -> Option<DeliveryId> {
+        self.held.contains(&seq).then(|| self.entry(seq).previous)
+    }
+
     /// Unsettled messages that were offered and are not packed: those that `max_passed_over` speaks of.
     #[must_use]
     pub fn passed_over(&self) -> u64 {

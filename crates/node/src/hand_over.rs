@@ -203,7 +203,7 @@ impl Node {
 }
 
 /// Why a follower could not take the office now.
-fn why_not(view: &PeerView) -> Option<String> {
+pub(crate) fn why_not(view: &PeerView) -> Option<String> {
     let node = view.node_id;
     if view.learns {
         return Some(format!("node {node} is being readmitted and cannot lead before"));

@@ -22,9 +22,9 @@ use mortarmq_types::{MonotonicTime, Partition, PathId, Seq};
 
 use crate::catch_up::CatchUpWork;
 use crate::config::Now;
+use crate::hand_over::why_not;
 use crate::node::Node;
 use crate::output::{Output, ReadJob, ReadResult};
-use crate::peers::PeerState;
 use crate::request::Unsent;
 use crate::stretches::Place;
 
@@ -35,8 +35,8 @@ pub(crate) struct Repairs {
     /// Reads for others, by their ticket, with who asked.
     reads: BTreeMap<u64, (u64, Stretch)>,
     repaired: u64,
-    /// Whether there was damage that found no place here.
-    has_overflowed: bool,
+    /// Who is held for damage that found no place here: never more than the paths have entries.
+    unplaced: BTreeSet<Held>,
 }
 
 /// A message that is held for want of its record.
@@ -82,10 +82,8 @@ enum Step {
     Writing {
         peer: u64,
     },
-    /// It is sound; those who are held for it are looked at for a while, as a hold may still be on its way into the log.
-    Mended {
-        at: MonotonicTime,
-    },
+    /// It is sound, and a hold for it may still be on its way into the log.
+    Mended,
 }
 
 /// Why another node was no help.
@@ -116,7 +114,7 @@ impl Repair {
 impl Repairs {
     /// How many places wait.
     pub(crate) fn open(&self) -> u64 {
-        self.open.values().filter(|repair| !matches!(repair.step, Step::Mended { .. })).count() as u64
+        self.open.values().filter(|repair| repair.step != Step::Mended).count() as u64
     }
 
     /// How many places were repaired.
@@ -164,11 +162,11 @@ impl Node {
         }
         let has_room = self.repairs.open.len() < OPEN_MAX;
         if !has_room && !self.repairs.open.contains_key(&stretch) {
-            self.repairs.has_overflowed = true;
+            self.repairs.unplaced.extend(held);
             return;
         }
         let repair = self.repairs.open.entry(stretch).or_default();
-        if matches!(repair.step, Step::Mended { .. }) {
+        if repair.step == Step::Mended {
             // It was read before that, or has rotted again.
             repair.step = Step::Waits;
         }
@@ -185,7 +183,7 @@ impl Node {
 
     /// Goes on with what waits.
     pub(crate) fn go_on_with_repairs(&mut self, now: Now) {
-        if self.repairs.open.is_empty() || self.is_installing() {
+        if (self.repairs.open.is_empty() && self.repairs.unplaced.is_empty()) || self.is_installing() {
             return;
         }
         let all: Vec<Stretch> = self.repairs.open.keys().copied().collect();
@@ -194,9 +192,10 @@ impl Node {
             self.go_on_with_repair(now, stretch, &mut under_way);
         }
         self.give_way_if_stuck(now);
-        if self.repairs.open.is_empty() && std::mem::take(&mut self.repairs.has_overflowed) && self.leads {
-            // Some may be held for damage that was mended without a word of them.
-            self.begin_retries();
+        if self.repairs.open.len() <= OPEN_MAX / 2 {
+            // Their damage was mended with that of others, or is found again and has a place then.
+            let unplaced = std::mem::take(&mut self.repairs.unplaced);
+            self.repairs.unplaced = self.resume_held(unplaced);
         }
     }
 
@@ -207,10 +206,12 @@ impl Node {
             Step::Writing { .. } => return,
             // What goes with its topic needs no repair.
             _ if !is_there => return self.end_repair(stretch),
-            Step::Mended { at } => {
-                self.resume_held(stretch);
-                let is_over = now.monotonic.since_ms(at) > MENDED_MS;
-                self.repairs.open.retain(|of, repair| *of != stretch || !(is_over || repair.held.is_empty()));
+            Step::Mended => {
+                let mut mended = self.repairs.open.remove(&stretch).expect("looked at above");
+                mended.held = self.resume_held(mended.held);
+                if !mended.held.is_empty() {
+                    self.repairs.open.insert(stretch, mended);
+                }
                 return;
             }
             Step::Asked { at, .. } if now.monotonic.since_ms(at) < ANSWER_MS => return,
@@ -231,6 +232,7 @@ impl Node {
                 let (file, at) = repair.wanted(stretch).name();
                 self.say(peer, Snapshot::default(), CatchUpWord::Ask { file, at });
             }
+            None if self.is_needless(stretch) => self.end_repair(stretch),
             None => self.end_round(now, stretch),
         }
     }
@@ -242,7 +244,7 @@ impl Node {
         {
             return;
         }
-        let able = self.peers().into_iter().filter(|peer| !peer.learns && peer.state == PeerState::Current);
+        let able = self.peers().into_iter().filter(|peer| why_not(peer).is_none());
         if let Some(heir) = able.map(|peer| peer.node_id).min_by_key(|id| (*id < self.config.node_id, *id)) {
             self.gives_way_from = now.monotonic;
             self.begin_giving(now, Some(heir));
@@ -255,6 +257,21 @@ impl Node {
         let (me, leader) = (self.replica.id(), self.replica.leader());
         let others = self.replica.members().ids();
         leader.into_iter().chain(others).find(|peer| *peer != me && !tried.contains_key(peer))
+    }
+
+    /// Whether retention has taken the record and nothing waits for it. The others let go of it too, so it would keep its place for ever.
+    fn is_needless(&self, stretch: Stretch) -> bool {
+        let Stretch::Records { topic, partition, seq } = stretch else { return false };
+        let state = self.shard.state();
+        let is_settled = |(path, partition, seq): &Held| {
+            state.paths.get(path).and_then(|path| path.partitions.get(partition.index())?.lease_of(*seq)).is_none()
+        };
+        let found = state.topics.get(&topic).and_then(|topic| topic.partitions.get(partition.index()));
+        found.is_some_and(|found| seq < found.kept.first_seq)
+            && self.repairs.open.get(&stretch).is_some_and(|repair| {
+                let is_gone = repair.tried.values().all(|lack| *lack == Lack::NotThere);
+                is_gone && repair.copy.is_none() && repair.held.iter().all(is_settled)
+            })
     }
 
     /// Nobody could help: they are asked for the copy, if one waits, and then again after a while. For what every one of them has damaged
@@ -284,28 +301,27 @@ impl Node {
         }
     }
 
-    /// Proposes that those who are held for it are tried again, as far as their hold is applied.
-    fn resume_held(&mut self, stretch: Stretch) {
-        let Some(repair) = self.repairs.open.get_mut(&stretch) else { return };
+    /// Proposes that those whose hold is applied are tried again. Gives back those who are leased still: their hold may be on its way,
+    /// and no time says for how long.
+    fn resume_held(&mut self, mut held: BTreeSet<Held>) -> BTreeSet<Held> {
         if !self.leads {
             // The next leader tries everything again.
-            repair.held.clear();
-            return;
+            return BTreeSet::new();
         }
         let paths = &self.shard.state().paths;
         let mut resumed = Vec::new();
-        repair.held.retain(|(id, partition, seq)| {
-            let Some(found) = paths.get(id).and_then(|path| path.partitions.get(partition.index())) else {
+        held.retain(|&(id, partition, seq)| {
+            let Some(found) = paths.get(&id).and_then(|path| path.partitions.get(partition.index())) else {
                 return false;
             };
-            let held = found.held().find(|(held, _)| held == seq);
-            resumed.extend(held.map(|(seq, delivery_id)| (*id, Unsent { partition: *partition, seq, delivery_id })));
-            held.is_none()
+            resumed.extend(found.hold_of(seq).map(|delivery_id| (id, Unsent { partition, seq, delivery_id })));
+            found.lease_of(seq).is_some_and(|entry| entry.lease().is_some())
         });
         if !resumed.is_empty() {
             self.retries.add(resumed.into_iter());
             self.add_retries();
         }
+        held
     }
 
     /// Hears a word about damage; gives back one about a snapshot.
@@ -386,7 +402,7 @@ impl Node {
                 repair.step = Step::Waits;
             }
             RepairOutcome::Repaired { .. } | RepairOutcome::Sound => {
-                repair.step = Step::Mended { at: now.monotonic };
+                repair.step = Step::Mended;
                 // Whoever did not know what stands there can go on.
                 let topic = stretch.topic();
                 let state = self.shard.state();
@@ -425,7 +441,5 @@ const ANSWER_MS: u64 = 2000;
 /// How long nobody is asked after nobody could help: twice as long each time, up to about 5 min.
 const PAUSE_MS: u64 = 2000;
 const PAUSES_DOUBLE: u32 = 7;
-/// How long a hold may take into the log once what it is for is mended.
-const MENDED_MS: u64 = 5000;
 /// A leader that is stuck keeps its office so long: if the next one is stuck too, what needs no read is served in between.
 const STUCK_LEADS_MS: u64 = 5000;

@@ -53,10 +53,15 @@ fn checkpoint_everywhere(world: &mut World) {
 
 /// A topic with messages that nobody has read, on the disks of all nodes.
 fn filled(seed: u64) -> (World, TopicIncarnation, usize) {
+    filled_for(seed, 600)
+}
+
+/// The same, with a message every 4 ms of this time.
+fn filled_for(seed: u64, ms: u64) -> (World, TopicIncarnation, usize) {
     let mut world = World::new(seed, FROM_DISK);
     let topic = world.declare("orders", 1);
     world.add_producer(topic, 1, 4000);
-    world.run_for(600);
+    world.run_for(ms);
     world.wind_down();
     world.run_for(500);
     checkpoint_everywhere(&mut world);
@@ -103,6 +108,34 @@ fn rule_3_a_record_that_rots_on_the_leader_is_repaired_from_a_follower_and_its_m
     assert!(world.node(leader).expect("it runs").gauges().unreadable >= 4, "they were held");
     world.end();
     assert!(world.record.deliveries() > 50);
+}
+
+/// Goal: a repair that is done long before its message's hold is committed resumes it all the same. Method: every journal is slow from
+/// the moment at which the record is found rotten, and when it is repaired all nodes stand still for a while.
+#[test]
+fn p4_a_message_is_resumed_however_late_its_hold_is_committed() {
+    for is_crowded in [false, true] {
+        let (mut world, topic, leader) = filled_for(21, 6000);
+        rot(&world, leader, &file(&world, leader, topic, ".segment"), begin_of(&world, leader, topic, 3) + 60, 8);
+        world.add_consumer(topic);
+        if is_crowded {
+            // So much else waits for its repair that this finds no place.
+            world.machines[leader].holds_segments = true;
+            let now = world.now(leader);
+            for seq in 0..1024 {
+                let stretch = Stretch::Records { topic, partition: Partition::new(0), seq: Seq::new(10 + seq) };
+                world.node_mut(leader).expect("it runs").handle_damage(now, stretch, None);
+            }
+        }
+        assert!(world.run_until(5000, |world| world.node(leader).expect("it runs").gauges().unreadable > 0));
+        world.machines.iter_mut().for_each(|machine| machine.sync_us = 350_000);
+        world.machines[leader].holds_segments = false;
+        assert!(world.run_until(1000, |world| world.node(leader).expect("it runs").gauges().repairing == 0));
+        let until_us = world.now_us + 6_000_000;
+        world.machines.iter_mut().for_each(|machine| machine.paused_until_us = until_us);
+        world.end();
+        assert_eq!(world.leader(), Some(leader), "a new leader would try everything again");
+    }
 }
 
 #[test]
@@ -326,6 +359,15 @@ fn p4_a_dead_letter_whose_message_is_rotten_here_and_gone_elsewhere_is_taken_fro
     checkpoint_everywhere(&mut world);
     assert_eq!(repaired(&world, follower), 0, "there was nothing to repair it from");
     world.check_equal();
+}
+
+#[test]
+fn rule_3_a_record_that_every_node_has_let_go_is_not_asked_for_for_ever() {
+    let (mut world, topic, _, follower) = gone_elsewhere(28);
+    world.machines[follower].holds_segments = false;
+    let (now, stretch) = (world.now(follower), Stretch::Records { topic, partition: Partition::ZERO, seq: Seq::FIRST });
+    world.node_mut(follower).expect("it runs").handle_damage(now, stretch, None);
+    assert!(world.run_until(10_000, |world| world.node(follower).expect("it runs").gauges().repairing == 0));
 }
 
 #[test]
