@@ -18,7 +18,6 @@ use mortarmq_storage::{JournalBatch, JournalEntry};
 use crate::event::Event;
 use crate::inbox::EventSender;
 use crate::metrics::Metrics;
-use crate::peers::Promise;
 use crate::room::{self, FULL_PAUSE};
 use crate::shared::Status;
 use crate::threads::{end_after_disk_failure, spawn};
@@ -48,8 +47,6 @@ pub(crate) struct JournalWriter {
     pub(crate) metrics: Arc<Metrics>,
     pub(crate) room: Arc<Room>,
     pub(crate) status: Arc<Status>,
-    /// Fulfilled with the first batch, on a node whose folder holds no more than that.
-    pub(crate) promise: Option<Promise>,
 }
 
 /// Starts the journal writer. It ends when its channel is closed.
@@ -64,9 +61,6 @@ pub(crate) fn start(writer: JournalWriter) -> io::Result<(Sender<JournalJob>, Jo
 
 impl JournalWriter {
     fn write_all(mut self, jobs: &Receiver<JournalJob>) {
-        if let Some(mut promise) = self.promise.take() {
-            self.journal.fulfil_with_first_batch(move || promise.fulfil());
-        }
         while let Ok(job) = jobs.recv() {
             match job {
                 JournalJob::Append { ready_number, batch } => {
@@ -186,7 +180,6 @@ mod tests {
             metrics: Arc::new(Metrics::new()),
             room: Arc::clone(&room),
             status: Arc::clone(&status),
-            promise: None,
         };
         let (jobs, thread) = start(writer).expect("a thread");
         Bench { disk, status, room, jobs, thread, events, sent: 0 }

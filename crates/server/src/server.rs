@@ -171,13 +171,13 @@ impl Server {
             metrics.count_torn_tail();
         }
         let (reads, mut threads) = read_pool::start(&segments.reader(), &events).map_err(StartError::Thread)?;
-        let journal = JournalWriter {
-            journal: JournalKeeper::new(journal, Arc::clone(&room)),
-            events: events.clone(),
-            metrics: Arc::clone(&metrics),
-            room: Arc::clone(&room),
-            status: Arc::clone(&status),
-            promise: entry.as_ref().and_then(|entry| entry.promise(&disk, &config.data_dir, identity)),
+        let mut journal = JournalKeeper::new(journal, Arc::clone(&room));
+        if let Some(mut promise) = entry.as_ref().and_then(|entry| entry.promise(&disk, &config.data_dir, identity)) {
+            journal.fulfil_with_first_batch(move || promise.fulfil());
+        }
+        let journal = {
+            let (metrics, room, status) = (Arc::clone(&metrics), Arc::clone(&room), Arc::clone(&status));
+            JournalWriter { journal, events: events.clone(), metrics, room, status }
         };
         let (journal, thread) = journal_thread::start(journal).map_err(StartError::Thread)?;
         threads.push(thread);

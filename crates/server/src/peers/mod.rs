@@ -25,7 +25,7 @@ mod tls;
 mod waiting_room;
 
 pub use assembly::AssemblyError;
-pub(crate) use entry::{Entry, Promise};
+pub(crate) use entry::Entry;
 pub(crate) use handshake::{Lane, OwnSide, Secret};
 pub(crate) use known::Known;
 pub(crate) use outgoing::{Dial, DialError, PeerLinks, connect};
