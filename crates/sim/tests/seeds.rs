@@ -31,8 +31,8 @@ fn every_promise_holds_in_simulated_lives() {
 fn what_the_world_once_took_for_a_broken_promise_is_none() {
     // A node that begins anew has no room for its journal; a leader ends in the turn in which it has answered; the majority
     // crashes in a failover; a leader that stands still seems to lead; a bit flips in a file that is an old one; a short write
-    // goes over one that is not synced.
-    for seed in [700_713, 711_082, 909_336, 910_136, 2_000_599, 3_002_210] {
+    // goes over one that is not synced; a member is over while its settles are not answered; a bit flips in what a power loss has left empty.
+    for seed in [700_713, 711_082, 909_336, 910_136, 2_000_599, 3_002_210, 4_013_750, 4_017_690, 4_017_903] {
         assert_eq!(play(&draw(seed), Keep::default()).failure, None, "seed {seed}");
     }
 }

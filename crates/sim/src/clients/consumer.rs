@@ -90,6 +90,13 @@ enum Expect {
     Left { call: u64 },
 }
 
+impl Expect {
+    /// Whether it is of a member's work, not of its coming or going.
+    const fn is_of_a_member(&self) -> bool {
+        matches!(self, Self::Settled(_) | Self::Heartbeat { .. })
+    }
+}
+
 /// One settle that waits for its answer.
 #[derive(Clone, Debug)]
 struct Said {
@@ -456,6 +463,9 @@ impl World {
                 let waits = consumer.expects.iter().any(|expect| !matches!(expect, Expect::Heartbeat { .. }));
                 if !consumer.is_joined && !waits {
                     self.find_topic(number);
+                } else if !consumer.is_joined && consumer.expects.iter().all(Expect::is_of_a_member) {
+                    // No answer to a member that is over makes it look again.
+                    self.find_later(number);
                 }
             }
             PULL => self.pull(number),

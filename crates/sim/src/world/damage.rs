@@ -3,6 +3,7 @@
 use std::io;
 use std::path::{Path, PathBuf};
 
+use mortarmq_storage::disk::SECTOR_BYTES;
 use mortarmq_storage::{Disk, MemoryDisk};
 
 use super::faults::DATA_DIR;
@@ -40,6 +41,17 @@ impl Damage {
     pub(super) fn is_stretch(&self) -> bool {
         matches!(self.kind, FaultKind::Rot { part: Part::Segment | Part::Index | Part::Ledger, .. })
             && matches!(self.harm, Harm::Bit { offset, .. } if offset >= SEGMENT_HEADER_BYTES)
+    }
+
+    /// Whether it has struck zeros that go on to the end of their sector, as a power loss leaves them of what was not synced. A start
+    /// writes there again, and a header or a position has so many zeros that it would be taken for this damage.
+    pub(super) fn is_in_hole(&self, disk: &MemoryDisk) -> bool {
+        let (Harm::Bit { offset, bit, .. }, Ok(found)) = (&self.harm, disk.contents(&self.path)) else { return false };
+        let place = *offset as usize;
+        let end = (place + 1).next_multiple_of(SECTOR_BYTES).min(found.len());
+        matches!(self.kind, FaultKind::Rot { part: Part::Segment | Part::Index | Part::Ledger, .. })
+            && found[place] == 1 << bit
+            && found[place + 1..end].iter().all(|byte| *byte == 0)
     }
 
     /// Puts the bytes right; says whether they were still damaged.

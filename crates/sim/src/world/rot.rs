@@ -44,7 +44,7 @@ impl World {
         let struck = Damage { kind, path, harm };
         // One more could no longer be told from what is written there later.
         let before = self.nodes[node].damages.iter().filter(|damage| damage.path == struck.path).count();
-        if before >= STRUCK_MAX || !self.is_within_budget(node, &struck) {
+        if before >= STRUCK_MAX || struck.is_in_hole(&disk) || !self.is_within_budget(node, &struck) {
             struck.mend(&disk);
             return;
         }
