@@ -1,7 +1,8 @@
 //! The contract's states of a pair, and the search for an order of its operations that walks them.
 //!
 //! With commit indexes on every answer the order is given and this is a replay; without, it is a memoised search: the same
-//! set of operations done, in the same state, is never looked at twice.
+//! set of operations done, in the same state, is never looked at twice. What only repeats something is taken as soon as it can be, and
+//! nothing else is tried there: n retries of one ack would be 2^n sets.
 //!
 //! # Source
 //! The life of a pair: absent → pending → leased → acked, dead or pending again. Wing and Gong's search for a linearization,
@@ -107,6 +108,12 @@ impl Step<'_> {
         }
     }
 
+    /// Whether it is allowed in this state, and changes neither this one nor any that follows.
+    fn changes_nothing(&self, pair: &Pair<'_>, state: &State) -> bool {
+        // Nothing is absent again, no settle is forgotten, and an extend never changes a state.
+        !matches!(self, Self::Delivery(..)) && self.apply(pair, state).as_ref() == Some(state)
+    }
+
     /// The state after it, if the contract allows it in this one.
     pub(crate) fn apply(&self, pair: &Pair<'_>, state: &State) -> Option<State> {
         match self {
@@ -209,10 +216,7 @@ impl<'a, 'p> Search<'a, 'p> {
                 return Answer::Order;
             }
             // The latest is pushed first, so that the earliest is tried first.
-            for index in (0..self.steps.len()).rev() {
-                if has(&done, index) || !self.is_next(&done, index) {
-                    continue;
-                }
+            for index in self.choices(&done, &state).into_iter().rev() {
                 if let Some(next) = self.steps[index].apply(self.pair, &state) {
                     let mut after = done.clone();
                     after[index / 64] |= 1 << (index % 64);
@@ -223,6 +227,20 @@ impl<'a, 'p> Search<'a, 'p> {
             }
         }
         Answer::NoOrder
+    }
+
+    /// The operations to try next, earliest first.
+    fn choices(&self, done: &Done, state: &State) -> Vec<usize> {
+        let next = (0..self.steps.len()).filter(|index| !has(done, *index) && self.is_next(done, *index));
+        let mut choices = Vec::new();
+        for index in next {
+            if self.steps[index].changes_nothing(self.pair, state) {
+                // An order that has it later is one with it here too.
+                return vec![index];
+            }
+            choices.push(index);
+        }
+        choices
     }
 
     fn is_complete(&self, done: &Done) -> bool {

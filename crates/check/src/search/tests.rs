@@ -239,3 +239,24 @@ fn a_search_that_takes_too_many_steps_is_given_up() {
     });
     assert!(found, "no search took more than two steps");
 }
+
+/// Goal: a client that repeats its settles through an outage is judged. Method: each settle that may or may not have happened is there
+/// forty times, which changes no answer.
+#[test]
+fn retries_of_a_settle_cost_few_steps() {
+    let context = Context::default();
+    let answer = |operations: &[Operation]| {
+        let case = Case::new(&context, 0, operations);
+        find_order(&case.pairs[0], &case.publishes, 100_000)
+    };
+    let times = |one: &Operation| match one {
+        Operation::Settle(settle) if settle.outcome == Outcome::Unknown => 40,
+        _ => 1,
+    };
+    for seed in 0..500 {
+        let mut once = operations(&mut Random(seed));
+        once.sort_by_key(|one| one.span().moment());
+        let repeated: Vec<_> = once.iter().flat_map(|one| std::iter::repeat_n(one.clone(), times(one))).collect();
+        assert_eq!(answer(&repeated), answer(&once), "seed {seed}");
+    }
+}
