@@ -97,7 +97,14 @@ fn one(args: &Args, plan: &Plan, is_kept: bool) -> Result<(), Failure> {
     if args.report {
         let first_broken = outcome.failure.as_ref().map(|_| seed);
         report(
-            &Met { tally: &outcome.tally, seeds: 1, simulated_us: outcome.simulated_us, begun, first_broken },
+            &Met {
+                tally: &outcome.tally,
+                seeds: 1,
+                simulated_us: outcome.simulated_us,
+                begun,
+                first_broken,
+                slowest: None,
+            },
             args,
         )?;
     }
@@ -117,13 +124,14 @@ fn one(args: &Args, plan: &Plan, is_kept: bool) -> Result<(), Failure> {
 fn many(args: &Args, Range(first, end): Range) -> Result<(), Failure> {
     let begun = cpu_time();
     let (mut tally, mut simulated_us, mut failed, mut first_broken) = (Tally::default(), 0, 0_u64, None);
-    let mut seeds = 0;
+    let (mut seeds, mut slowest) = (0, None);
     for plan in (first..end).map(draw).filter(|plan| args.nodes.is_none_or(|nodes| nodes == plan.settings.nodes)) {
         let seed = plan.settings.seed;
         seeds += 1;
         let outcome = played(&plan, false);
         tally.add(&outcome.tally);
         simulated_us += outcome.simulated_us;
+        slowest = slowest.max(outcome.tally.failovers_ms.iter().max().map(|ms| (*ms, seed)));
         if let Some(failure) = &outcome.failure {
             failed += 1;
             first_broken.get_or_insert(seed);
@@ -147,7 +155,7 @@ fn many(args: &Args, Range(first, end): Range) -> Result<(), Failure> {
     writeln!(out, "{} seeds, {} held, {failed} broke a promise", grouped(seeds), grouped(held))
         .map_err(Failure::from_stdout)?;
     drop(out);
-    let met = Met { tally: &tally, seeds, simulated_us, begun, first_broken };
+    let met = Met { tally: &tally, seeds, simulated_us, begun, first_broken, slowest: slowest.map(|(_, seed)| seed) };
     let missed = if args.report { report(&met, args)? } else { 0 };
     if failed + missed > 0 { Err(Failure::Verdict) } else { Ok(()) }
 }
@@ -160,6 +168,8 @@ struct Met<'a> {
     /// The processor's time when they began.
     begun: Duration,
     first_broken: Option<u64>,
+    /// Of many seeds, the one with the slowest failover over links that carry.
+    slowest: Option<u64>,
 }
 
 /// Prints what was met; how many rare states were missed.
@@ -180,6 +190,7 @@ fn report(met: &Met<'_>, args: &Args) -> Result<u64, Failure> {
         format!("checked          {} times, every invariant", grouped(tally.checks)),
     ];
     lines.extend(failovers(tally));
+    lines.extend(met.slowest.map(|seed| format!("slowest failover seed {seed}, of those over links that carry")));
     if let Some(name) = &args.mutant {
         let noticed =
             met.first_broken.map_or("not noticed".to_owned(), |seed| format!("noticed, first by seed {seed}"));
