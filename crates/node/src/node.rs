@@ -67,7 +67,7 @@ pub struct Node {
     pub(crate) streams: Streams,
     pub(crate) open: OpenBatch,
     /// Whether more is waited for: a batch is not closed before those have published that are expected to.
-    gathers: bool,
+    pub(crate) gathers: bool,
     /// Requests that did not fit the open batch.
     pub(crate) overflow: VecDeque<Parked>,
     pub(crate) overflow_bytes: u64,
@@ -139,9 +139,6 @@ pub(crate) struct ProposedBatch {
 
 /// What a full batch gets beyond its size, at most: the last command of each duty, and those of dead letters.
 const DUTIES_BYTES: usize = 1 << 20;
-
-/// Before a batch is held back, at most so many paths are looked at for who waits.
-const PATHS_LOOKED_AT: usize = 16;
 
 /// The driver ticks this often.
 pub const TICK_MS: u64 = 50;
@@ -293,37 +290,6 @@ impl Node {
             },
             other => self.handle_read_records(now, ticket, other),
         }
-    }
-
-    /// The driver waits for more, or does so no longer, before the next batch is written.
-    ///
-    /// # Source
-    /// DESIGN section 2: the writer may wait until about as many requests are there as the last batch answered; decision 013
-    /// says for whom and how long.
-    pub const fn handle_gathering(&mut self, gathers: bool) {
-        self.gathers = gathers;
-    }
-
-    /// For how many connections a batch waits while the driver gathers, before they publish; 0 if it is closed at once.
-    #[must_use]
-    pub fn missing(&self) -> u64 {
-        let missing = self.connections.missing();
-        // The first batch of an office waits for nobody, and when nothing that could come would go into it, it is over.
-        let is_over = self.open.is_full() || self.open.has_others() || !self.overflow.is_empty();
-        if missing == 0 || self.first_batch_due || is_over || self.is_anyone_waiting() { 0 } else { missing }
-    }
-
-    /// Whether somebody with credit waits for messages that are there, or that an ack in the open batch lets go. An ack of a
-    /// consumer that keeps up lets nothing go. More paths than a few are not looked at one by one.
-    fn is_anyone_waiting(&self) -> bool {
-        let mut moved = self.attention.iter().chain(self.open.settled.keys());
-        self.attention.len() + self.open.settled.len() > PATHS_LOOKED_AT || moved.any(|id| self.is_awaited(*id))
-    }
-
-    /// Whether anything that was asked is not proposed yet: it is in the batch that is collected, or waits for room in one.
-    #[must_use]
-    pub fn is_collecting(&self) -> bool {
-        !self.open.is_empty() || !self.overflow.is_empty()
     }
 
     /// Time passed.
