@@ -4,6 +4,7 @@
 use std::path::Path;
 use std::sync::Arc;
 
+use mortarmq_shard::ImageError;
 use mortarmq_storage::{
     CheckpointError, Disk, Journal, JournalBatch, JournalError, ReadError, Recovered, Repairing, SegmentWriter,
     StagingError,
@@ -83,7 +84,9 @@ fn is_rot(error: &RecoverError) -> bool {
             error,
             JournalError::Rotten { .. } | JournalError::Unreadable { .. } | JournalError::Missing { .. }
         ),
-        RecoverError::Node(NodeError::Image(_)) | RecoverError::Damaged { .. } => true,
+        // The checkpoint's own checksum has held: a newer build wrote this, and can read it.
+        RecoverError::Node(NodeError::Image(error)) => !matches!(error, ImageError::UnknownVersion { .. }),
+        RecoverError::Damaged { .. } => true,
         RecoverError::DataDir { .. }
         | RecoverError::NoRoom { .. }
         | RecoverError::Install(_)
@@ -103,4 +106,16 @@ fn is_rotten(error: &CheckpointError) -> bool {
             | CheckpointError::Rotten { .. }
             | CheckpointError::Reopen(ReadError::Corrupt { .. } | ReadError::Io { .. })
     )
+}
+
+#[cfg(test)]
+mod tests {
+    use super::{ImageError, NodeError, RecoverError, is_rot};
+
+    #[test]
+    fn p11_what_a_newer_build_has_written_is_not_set_aside_as_rotten() {
+        let is_set_aside = |error| is_rot(&RecoverError::Node(NodeError::Image(error)));
+        assert!(!is_set_aside(ImageError::UnknownVersion { found: 200 }));
+        assert!(is_set_aside(ImageError::NotAnImage));
+    }
 }
