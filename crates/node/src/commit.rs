@@ -8,6 +8,7 @@ use mortarmq_types::{CommitIndex, ConnectionId, Epoch, Mutant, Position, WallTim
 
 use crate::config::Now;
 use crate::copies::CopyWork;
+use crate::duties::apply_version::assert_supported;
 use crate::node::Node;
 use crate::open_batch::{NewSession, Waiter, WaiterKind};
 use crate::output::{Output, SegmentWork};
@@ -38,7 +39,7 @@ impl Node {
     /// Applies one committed entry.
     ///
     /// # Panics
-    /// When the entry cannot be read: it was written by another version, and this replica must not go on without it.
+    /// When the entry cannot be read, or needs later rules: it was written by another version, and this replica must not go on without it.
     pub(crate) fn handle_committed(&mut self, now: Now, entry: Entry) {
         if entry.kind != EntryKind::Normal || entry.data.is_empty() {
             return;
@@ -48,6 +49,7 @@ impl Node {
             Ok(applied) => applied,
             Err(error) => panic!("P11: committed log entry {} cannot be applied: {error}", entry.log_index),
         };
+        assert_supported(&self.config, &self.shard);
         let waiters = self.take_waiters(entry.log_index, epoch);
         let Applied { first_index, outcomes, effects, gone, stamp } = applied;
         self.carry_out(now, effects, epoch, stamp.wall);

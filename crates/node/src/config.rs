@@ -3,7 +3,7 @@
 use std::collections::BTreeSet;
 
 use mortarmq_replica::{Limits, Membership, ReplicaConfig};
-use mortarmq_shard::{DefaultKey, Defaults};
+use mortarmq_shard::{APPLY_VERSION_MAX, DefaultKey, Defaults};
 use mortarmq_types::{MonotonicTime, NodeId, ShardId, WallTime};
 
 /// Who a node is, and the bounds of its memory.
@@ -64,6 +64,8 @@ pub struct NodeConfig {
     pub initial: Defaults,
     /// Those of them that were set: [`crate::Node::initial_differences`] says where the catalog has others.
     pub initial_set: Vec<DefaultKey>,
+    /// The latest rules of `apply` that this node supports: [`APPLY_VERSION_MAX`], unless a test plays another build.
+    pub apply_version_max: u32,
 }
 
 impl NodeConfig {
@@ -87,6 +89,7 @@ impl NodeConfig {
             publish_timeout_ms: 5000,
             initial: Defaults::BUILD,
             initial_set: Vec::new(),
+            apply_version_max: APPLY_VERSION_MAX,
         }
     }
 

@@ -16,6 +16,7 @@ use crate::catch_up::CatchUp;
 use crate::clock::{ClusterClock, Ticks};
 use crate::config::{NodeConfig, Now, node_of};
 use crate::connections::Connections;
+use crate::duties::apply_version::ApplyVersions;
 use crate::duties::checkpoint::{Checkpoints, journal_bytes};
 use crate::duties::retain::Retaining;
 use crate::duties::room::DiskState;
@@ -111,6 +112,7 @@ pub struct Node {
     pub(crate) ages: Ages,
     pub(crate) catch_up: CatchUp,
     pub(crate) repairs: Repairs,
+    pub(crate) apply_versions: ApplyVersions,
     /// The state as it will be if all that is proposed commits; only [`Mutant::DedupBeforeCommit`] makes it.
     pub(crate) staged: Option<Box<Shard>>,
 }
@@ -205,6 +207,7 @@ impl Node {
             ages: Ages::default(),
             catch_up: CatchUp::default(),
             repairs: Repairs::default(),
+            apply_versions: ApplyVersions::default(),
             staged: None,
         }
     }

@@ -12,6 +12,7 @@ use mortarmq_types::{ClusterTime, Epoch, MonotonicTime, Mutant, ShardId, WallTim
 use crate::clock::ClusterClock;
 use crate::commit::{self, LEDGER_EVENT_BYTES};
 use crate::config::{NodeConfig, Now, PeersError};
+use crate::duties::apply_version::check_supported;
 use crate::duties::checkpoint::{Checkpoints, journal_bytes};
 use crate::node::Node;
 use crate::output::SegmentWork;
@@ -47,6 +48,14 @@ pub enum NodeError {
         /// What is wrong with it.
         #[source]
         source: CommandError,
+    },
+    /// The cluster applies its log by rules that this build does not have.
+    #[error("the cluster has apply_version {found}, and this build supports up to {supported}: start a newer build")]
+    ApplyVersion {
+        /// The version that is in force.
+        found: u32,
+        /// The latest of this build.
+        supported: u32,
     },
 }
 
@@ -111,6 +120,7 @@ impl NodeRecovery {
         replica.applied = meta.log_index;
         replica.applied_epoch = Epoch::new(meta.term);
         let shard = Shard::from_image(image).map_err(NodeError::Image)?;
+        check_supported(&config, &shard)?;
         Self::begin(config, replica, shard, Checkpoints::at(meta.log_index, meta.term))
     }
 
@@ -234,6 +244,7 @@ impl NodeRecovery {
         }
         let (epoch, log_index) = (Epoch::new(entry.term), entry.log_index);
         let applied = self.shard.apply(entry.data, epoch).map_err(|source| NodeError::Command { log_index, source })?;
+        check_supported(&self.config, &self.shard)?;
         for effect in applied.effects {
             match effect {
                 Effect::Append(append) => {

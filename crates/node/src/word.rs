@@ -64,7 +64,8 @@ impl PeerWord {
                         | CatchUpWord::Gone
                         | CatchUpWord::Lost
                         | CatchUpWord::Reaches { .. }
-                        | CatchUpWord::Stuck { .. } => 0,
+                        | CatchUpWord::Stuck { .. }
+                        | CatchUpWord::Supports { .. } => 0,
                     }
             }
             Self::Forward(message) => match &message.body {

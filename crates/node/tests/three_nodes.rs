@@ -5,6 +5,8 @@
 
 mod support;
 
+#[path = "three_nodes/apply_version.rs"]
+mod apply_version;
 #[path = "three_nodes/catch_up.rs"]
 mod catch_up;
 #[path = "three_nodes/clients.rs"]

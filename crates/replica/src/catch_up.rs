@@ -1,5 +1,5 @@
 //! What replicas say to each other about files, and its bytes: about a snapshot, when the log alone cannot bring a follower up, and about
-//! bytes that have rotted on one of them.
+//! bytes that have rotted on one of them. What a build supports is said the same way.
 //!
 //! All numbers are big-endian. A message names its own length and ends with a checksum of everything before, as one of Raft
 //! does (`peer_message/codec.rs`), from which its first four bytes tell it.
@@ -7,13 +7,13 @@
 //! | at | field | meaning, and the fault it guards against |
 //! |---|---|---|
 //! | 0 | magic `MMQU`, version u16 | another protocol, another version |
-//! | 6 | kind u8, reserved u8 | 1 offer, 2 fetch, 3 piece, 4 gone, 5 ask, 6 sound, 7 none, 8 lost, 9 reaches, 10 stuck; any other kind, and a reserved byte that is not 0, is refused |
+//! | 6 | kind u8, reserved u8 | 1 offer, 2 fetch, 3 piece, 4 gone, 5 ask, 6 sound, 7 none, 8 lost, 9 reaches, 10 stuck, 11 supports; any other kind, and a reserved byte that is not 0, is refused |
 //! | 8 | bytes u32 | its whole length |
 //! | 12 | shard u32 | a message of another shard |
 //! | 16 | from u64, to u64 | Raft ids, not 0 (failure rule 4) |
 //! | 32 | epoch u64 | the leader's: what another epoch says is no longer so |
 //! | 40 | log_index u64, term u64, snapshot_bytes u64 | which checkpoint, and how long its file is; 0 from kind 5 on |
-//! | 64 | offset u64 | of a fetch or a piece, in the file; from kind 5 on where in it the damage begins; of a reaches and a stuck the log index |
+//! | 64 | offset u64 | of a fetch or a piece, in the file; from kind 5 on where in it the damage begins; of a reaches and a stuck the log index; of a supports the version |
 //! | 72 | wanted_bytes u32 | of a fetch: at most [`PIECE_BYTES_MAX`]; of a none: 1 if it is damaged there, too |
 //! | 76 | file_bytes u16, reserved u16 | at most [`FILE_BYTES_MAX`] |
 //! | 80 | data_bytes u32 | of a piece: at most [`PIECE_BYTES_MAX`]; of a sound: at most [`SOUND_BYTES_MAX`] |
@@ -117,6 +117,11 @@ pub enum CatchUpWord {
         /// The last entry that it has.
         log_index: u64,
     },
+    /// A node to its leader: my build has later rules of `apply` than those in force.
+    Supports {
+        /// The latest.
+        apply_version: u32,
+    },
 }
 
 /// As much as is fetched at once, at most.
@@ -152,6 +157,7 @@ impl CatchUpMessage {
             CatchUpWord::Lost => (KIND_LOST, nothing),
             CatchUpWord::Reaches { log_index } => (KIND_REACHES, ("", *log_index, 0, &[][..])),
             CatchUpWord::Stuck { log_index } => (KIND_STUCK, ("", *log_index, 0, &[][..])),
+            CatchUpWord::Supports { apply_version } => (KIND_SUPPORTS, ("", u64::from(*apply_version), 0, &[][..])),
         };
         let most = if kind == KIND_SOUND { SOUND_BYTES_MAX } else { PIECE_BYTES_MAX };
         assert!(file.len() <= FILE_BYTES_MAX, "a path of {} bytes", file.len());
@@ -206,7 +212,7 @@ impl CatchUpMessage {
         let file = String::from_utf8(left.split_to(file_bytes).to_vec()).map_err(|_| PeerBytesError::Pieces)?;
         let is_bare = file.is_empty() && left.is_empty() && offset == 0 && wanted_bytes == 0;
         let is_damage = !file.is_empty() && snapshot == Snapshot::default();
-        let is_log_index = file.is_empty() && left.is_empty() && wanted_bytes == 0 && snapshot == Snapshot::default();
+        let is_number = file.is_empty() && left.is_empty() && wanted_bytes == 0 && snapshot == Snapshot::default();
         let is_within = |bytes: u64| offset.checked_add(bytes).is_some();
         let word = match kind {
             KIND_OFFER if is_bare => CatchUpWord::Offer,
@@ -223,9 +229,12 @@ impl CatchUpMessage {
                 CatchUpWord::None { file, at: offset, is_damaged: wanted_bytes == 1 }
             }
             KIND_LOST if is_bare && snapshot == Snapshot::default() => CatchUpWord::Lost,
-            KIND_REACHES if is_log_index => CatchUpWord::Reaches { log_index: offset },
-            KIND_STUCK if is_log_index => CatchUpWord::Stuck { log_index: offset },
-            KIND_OFFER..=KIND_STUCK => return Err(PeerBytesError::Pieces),
+            KIND_REACHES if is_number => CatchUpWord::Reaches { log_index: offset },
+            KIND_STUCK if is_number => CatchUpWord::Stuck { log_index: offset },
+            KIND_SUPPORTS if is_number => {
+                CatchUpWord::Supports { apply_version: u32::try_from(offset).map_err(|_| PeerBytesError::Pieces)? }
+            }
+            KIND_OFFER..=KIND_SUPPORTS => return Err(PeerBytesError::Pieces),
             found => return Err(PeerBytesError::Unknown { field: "kind", found }),
         };
         let is_named = from != 0 && to != 0;
@@ -247,6 +256,7 @@ const KIND_NONE: u8 = 7;
 const KIND_LOST: u8 = 8;
 const KIND_REACHES: u8 = 9;
 const KIND_STUCK: u8 = 10;
+const KIND_SUPPORTS: u8 = 11;
 const HEADER_BYTES: usize = 84;
 const _: () = assert!(HEADER_BYTES == 8 + 2 * 4 + 7 * 8 + 4 + 2 * 2 + 4);
 
@@ -275,6 +285,7 @@ mod tests {
             CatchUpWord::Lost,
             CatchUpWord::Reaches { log_index: 99 },
             CatchUpWord::Stuck { log_index: 99 },
+            CatchUpWord::Supports { apply_version: 2 },
         ];
         let snapshot = Snapshot { log_index: 100, term: 3, bytes: 4096 };
         let (from, to, epoch) = (0x1_0000_0001, 0x2_0000_0001, Epoch::new(9));
@@ -331,7 +342,7 @@ mod tests {
         {
             assert_eq!(sealed_of(message, at, value), Err(PeerBytesError::Pieces), "{message} {at}");
         }
-        assert_eq!(sealed(6, 11), Err(PeerBytesError::Unknown { field: "kind", found: 11 }));
+        assert_eq!(sealed(6, 12), Err(PeerBytesError::Unknown { field: "kind", found: 12 }));
         assert_eq!(sealed(7, 1), Err(PeerBytesError::Unknown { field: "flags", found: 1 }));
         // Another kind, a fetch of more than a piece, lengths that do not add up, no UTF-8.
         for (at, value) in

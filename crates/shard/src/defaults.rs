@@ -6,6 +6,9 @@
 use crate::settings::{AGE_MAX_MS, Range, Setting, SettingError, TopicSettings, nearest_of};
 use serde_json::{Map, Value};
 
+/// The latest rules of `apply` that this build has. It has all earlier ones too: a cluster begins with version 1, whatever its builds.
+pub const APPLY_VERSION_MAX: u32 = 1;
+
 /// The cluster's initial values.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Defaults {

@@ -33,7 +33,7 @@ pub use command::{
     Trim,
 };
 pub use dead_letter::Envelope;
-pub use defaults::{DefaultKey, Defaults, DefaultsPatch};
+pub use defaults::{APPLY_VERSION_MAX, DefaultKey, Defaults, DefaultsPatch};
 pub use effect::{AppendEffect, CopyEffect, DeliverEffect, Effect, LedgerEffect, MessagePlace};
 pub use idempotency::IdempotencyKey;
 pub use image::{Image, ImageError};

@@ -14,6 +14,7 @@ use mortarmq_types::{MonotonicTime, Mutant};
 
 use super::{CatchUpDone, CatchUpWork};
 use crate::config::Now;
+use crate::duties::apply_version::assert_supported;
 use crate::node::Node;
 use crate::output::Output;
 
@@ -216,7 +217,10 @@ impl Node {
         let members = members.filter(|_| meta.shard == self.config.shard);
         let is_it = (meta.log_index, meta.term) == (goal.log_index, goal.term);
         match (Shard::from_image(image), members) {
-            (Ok(shard), Some(members)) if is_it => fetching.whole = Some(Box::new(Whole { meta, members, shard })),
+            (Ok(shard), Some(members)) if is_it => {
+                assert_supported(&self.config, &shard);
+                fetching.whole = Some(Box::new(Whole { meta, members, shard }));
+            }
             _ => fetching.end(),
         }
     }

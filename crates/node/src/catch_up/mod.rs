@@ -133,6 +133,7 @@ impl Node {
             }
             CatchUpWord::Lost => return self.serve_all(now, from),
             CatchUpWord::Stuck { log_index } => return self.catch_up.serving.note_stuck(from, log_index),
+            CatchUpWord::Supports { apply_version } => return self.apply_versions.hear(now, from, apply_version),
             CatchUpWord::Gone if self.leads => return self.renew_offer(snapshot),
             _ => {}
         }
@@ -148,6 +149,7 @@ impl Node {
             | CatchUpWord::Fetch { .. }
             | CatchUpWord::Lost
             | CatchUpWord::Stuck { .. }
+            | CatchUpWord::Supports { .. }
             | CatchUpWord::Ask { .. }
             | CatchUpWord::Sound { .. }
             | CatchUpWord::None { .. } => {}

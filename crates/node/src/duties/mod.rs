@@ -1,5 +1,6 @@
 //! What the leader proposes by itself. One file per duty; here is only the list.
 
+pub(crate) mod apply_version;
 pub(crate) mod checkpoint;
 mod defaults;
 mod deliver;
@@ -15,6 +16,7 @@ impl Node {
     /// Adds what the leader has to propose to the batch that is about to be closed.
     pub(crate) fn add_leader_commands(&mut self, now: Now) {
         self.add_defaults();
+        self.add_apply_version(now);
         self.add_lost_members(now);
         self.add_retries();
         self.add_trims(now);
@@ -36,6 +38,7 @@ impl Node {
         self.fetch_again(now);
         self.go_on_with_repairs(now);
         self.ask_for_all(now);
+        self.tell_apply_version(now);
         self.ages.look(self.shard.state(), now.monotonic);
         let gone = self.shard.give_back();
         self.forget_gone(gone);

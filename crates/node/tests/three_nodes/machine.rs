@@ -27,6 +27,8 @@ pub(crate) struct Machine {
     pub(crate) paused_until_us: u64,
     /// How long a sync takes, about.
     pub(crate) sync_us: u64,
+    /// The build that is started on it.
+    pub(crate) apply_version_max: u32,
     /// Its disk stops at so many operations behind the beginning of a job, once.
     pub(crate) crash: Option<Crash>,
     /// Whether its segment writer stands still.
@@ -153,6 +155,7 @@ impl Machine {
             life: 0,
             paused_until_us: 0,
             sync_us: 300,
+            apply_version_max: mortarmq_shard::APPLY_VERSION_MAX,
             crash: None,
             holds_segments: false,
             journal_writes: 0,
@@ -172,6 +175,7 @@ impl Machine {
         let room = Arc::new(room.map_err(|error| format!("the reserve: {error}"))?);
         let mut config = NodeConfig::new(node_id(node), [self.clock.boot; 16], self.life * 100 + node as u64);
         config.data_incarnation = identity.incarnation;
+        config.apply_version_max = self.apply_version_max;
         config.peers = ids.iter().map(|id| Peer { node_id: *id, data_incarnation: 1 }).collect();
         config.checkpoint_after_bytes = options.checkpoint_after_bytes;
         config.recent_bytes = options.recent_bytes;

@@ -42,7 +42,7 @@ fn begin_of(world: &World, node: usize, topic: TopicIncarnation, seq: u64) -> u6
 }
 
 /// Every node makes a checkpoint.
-fn checkpoint_everywhere(world: &mut World) {
+pub(crate) fn checkpoint_everywhere(world: &mut World) {
     for node in 0..3 {
         let now = world.now(node);
         world.node_mut(node).expect("it runs").handle_checkpoint_wanted(now);

@@ -22,6 +22,7 @@ mod moves;
 mod publish;
 mod pull_again;
 mod purge_path;
+mod raise_apply_version;
 mod record;
 mod redrive;
 mod resume_member;
@@ -165,6 +166,7 @@ fn run(state: &mut State, command: Command, effects: &mut Vec<Effect>) -> Outcom
         Command::ChangeTopic(change) => change_topic::apply(state, &change),
         Command::ChangeGroup(change) => change_group::apply(state, &change, effects),
         Command::ChangeDefaults(patch) => change_defaults::apply(state, &patch, effects),
+        Command::RaiseApplyVersion { version } => raise_apply_version::apply(state, version),
     }
 }
 

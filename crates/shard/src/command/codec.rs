@@ -3,8 +3,8 @@
 use super::batch::{
     KIND_CHANGE_DEFAULTS, KIND_CHANGE_GROUP, KIND_CHANGE_TOPIC, KIND_CREATE_TOPIC, KIND_DELETE_GROUP,
     KIND_DELETE_TOPIC, KIND_DELIVER, KIND_DROP_DEAD, KIND_END_MEMBER, KIND_JOIN_GROUP, KIND_PUBLISH,
-    KIND_PUBLISH_BATCH, KIND_PURGE_PATH, KIND_REDRIVE, KIND_RESUME_MEMBER, KIND_SEEK_PATH, KIND_SET_DEFAULTS,
-    KIND_SETTLE, KIND_TRIM, close_command, open_command,
+    KIND_PUBLISH_BATCH, KIND_PURGE_PATH, KIND_RAISE_APPLY_VERSION, KIND_REDRIVE, KIND_RESUME_MEMBER, KIND_SEEK_PATH,
+    KIND_SET_DEFAULTS, KIND_SETTLE, KIND_TRIM, close_command, open_command,
 };
 use super::{
     ChangeGroup, ChangeTopic, Command, CreateTopic, Deliver, EndMember, Grant, ITEMS_MAX, JoinGroup, ResumeMember,
@@ -101,6 +101,7 @@ pub(super) fn encode(out: &mut BytesMut, command: &Command) {
                 out.put_u64(*value);
             }
         }),
+        Command::RaiseApplyVersion { version } => framed(out, KIND_RAISE_APPLY_VERSION, |out| out.put_u32(*version)),
     }
 }
 
@@ -147,6 +148,7 @@ pub(super) fn decode(bytes: Bytes) -> Result<Command, CommandError> {
             Command::ChangeGroup(ChangeGroup { path: PathId::new(fields.u64()?), settings: get_settings(&mut fields)? })
         }
         KIND_CHANGE_DEFAULTS => Command::ChangeDefaults(get_defaults_patch(&mut fields)?),
+        KIND_RAISE_APPLY_VERSION => Command::RaiseApplyVersion { version: fields.u32()? },
         found => return Err(CommandError::UnknownKind { found }),
     };
     if fields.is_empty() { Ok(command) } else { Err(CommandError::TrailingBytes) }

@@ -86,6 +86,11 @@ pub enum Command {
     ChangeGroup(ChangeGroup),
     /// Gives the cluster other initial values.
     ChangeDefaults(DefaultsPatch),
+    /// Puts later rules of `apply` in force.
+    RaiseApplyVersion {
+        /// What every member supports.
+        version: u32,
+    },
 }
 
 impl Command {
@@ -113,7 +118,8 @@ impl Command {
             | Self::ResumeMember(_)
             | Self::Trim(_)
             | Self::ChangeGroup(_)
-            | Self::ChangeDefaults(_) => 0,
+            | Self::ChangeDefaults(_)
+            | Self::RaiseApplyVersion { .. } => 0,
         }
     }
 }

@@ -362,3 +362,11 @@ fn groups_that_expire_at_once_go_one_in_a_batch_and_the_book_of_dead_letters_sta
         ChangeGroup { path: PathId::new(2), settings: SettingsPatch { values: vec![(Setting::ExpireIdleMs, 1000)] } };
     assert_eq!(bench.change(Command::ChangeGroup(letters)), Outcome::Refused(Refusal::DeadLetterGroup));
 }
+
+#[test]
+fn p10_the_apply_version_never_falls() {
+    let mut bench = Bench::ready();
+    bench.run(&[Command::SetDefaults(Defaults::BUILD)]);
+    bench.run(&[3, 2].map(|version| Command::RaiseApplyVersion { version }));
+    assert_eq!(bench.shard.state().defaults, Some(Defaults { apply_version: 3, ..Defaults::BUILD }));
+}

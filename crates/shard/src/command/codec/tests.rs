@@ -129,6 +129,7 @@ fn changes() -> Vec<Command> {
         Command::ChangeDefaults(DefaultsPatch {
             values: vec![(DefaultKey::Setting(Setting::Partitions), 8), (DefaultKey::ProducerWindow, 2048)],
         }),
+        Command::RaiseApplyVersion { version: 2 },
     ]
 }
 

@@ -306,6 +306,7 @@ impl Model {
             Command::ChangeTopic(change) => self.change_topic(change, seen),
             Command::ChangeGroup(change) => self.change_group(change, seen),
             Command::ChangeDefaults(patch) => self.change_defaults(patch, seen),
+            Command::RaiseApplyVersion { .. } => seen.expect(&Outcome::Done),
         }
     }
 

@@ -1,0 +1,12 @@
+//! `RaiseApplyVersion`: the commands behind this one are applied by later rules. The version never falls.
+
+use crate::outcome::Outcome;
+use crate::state::State;
+
+pub(super) fn apply(state: &mut State, version: u32) -> Outcome {
+    // Before the cluster has its initial values there is nothing to raise: its leader asks again.
+    if let Some(defaults) = &mut state.defaults {
+        defaults.apply_version = defaults.apply_version.max(version);
+    }
+    Outcome::Done
+}
