@@ -35,7 +35,8 @@ impl Prepared {
     /// When it cannot be written.
     pub(super) fn create(folder: &Path) -> io::Result<Self> {
         let mut file = OpenOptions::new().create(true).truncate(true).write(true).open(folder.join("floor-journal"))?;
-        let zeros = vec![0; 1 << 20];
+        // In pieces as large as the journal's: their size decides what the writes over them cost.
+        let zeros = vec![0; 256 << 10];
         for _ in 0..FILE_BYTES / zeros.len() {
             file.write_all(&zeros)?;
         }

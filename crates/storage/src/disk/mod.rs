@@ -17,6 +17,7 @@ mod real;
 mod window;
 
 use std::io;
+use std::ops::Range;
 use std::path::Path;
 use std::sync::Arc;
 
@@ -31,6 +32,18 @@ pub(crate) use window::Window;
 /// # Units
 /// Bytes.
 pub const SECTOR_BYTES: usize = 512;
+
+/// The most zeros that are written at once.
+///
+/// The page cache may keep what one write brought as one folio, and ext4 goes through all blocks of a folio whenever one of
+/// them is written or synced. After zeros in pieces of 4 MiB each small batch of the journal cost a third more processor time;
+/// pieces much smaller than this make large batches dearer.
+///
+/// # Units
+/// Bytes.
+/// # Source
+/// docs/performance.md, "One message on each of many connections".
+const ZERO_PIECE_BYTES: usize = 256 << 10;
 
 /// A file system, as little of it as the broker needs.
 ///
@@ -124,6 +137,21 @@ pub trait DiskFile: Send + Sync {
     /// # Errors
     /// The file system's; any part may have been written.
     fn write_all_at(&self, bytes: &[u8], offset: u64) -> io::Result<()>;
+
+    /// Writes zeros over a range of bytes, from its start on, in pieces that are cheap to write over.
+    ///
+    /// # Durability
+    /// None until [`DiskFile::sync_data`].
+    /// # Errors
+    /// As [`DiskFile::write_all_at`].
+    fn write_zeros(&self, range: Range<u64>) -> io::Result<()> {
+        static ZEROS: [u8; ZERO_PIECE_BYTES] = [0; ZERO_PIECE_BYTES];
+        for offset in range.clone().step_by(ZERO_PIECE_BYTES) {
+            let bytes = (range.end - offset).min(ZERO_PIECE_BYTES as u64);
+            self.write_all_at(&ZEROS[..bytes as usize], offset)?;
+        }
+        Ok(())
+    }
 
     /// Makes all bytes written so far, and the length, durable.
     ///

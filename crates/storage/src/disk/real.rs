@@ -122,18 +122,9 @@ impl DiskFile for RealFile {
 impl RealFile {
     /// Grows the file by zeros that are written, for file systems that cannot take room otherwise.
     fn fill(&self, bytes: u64) -> io::Result<()> {
-        let zeros = vec![0; FILL_STEP_BYTES as usize];
-        let mut length = self.len()?;
-        while length < bytes {
-            let step = (bytes - length).min(FILL_STEP_BYTES);
-            self.write_all_at(&zeros[..step as usize], length)?;
-            length += step;
-        }
-        Ok(())
+        self.write_zeros(self.len()?..bytes)
     }
 }
-
-const FILL_STEP_BYTES: u64 = 1 << 20;
 
 #[cfg(test)]
 mod tests {

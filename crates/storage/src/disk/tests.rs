@@ -5,7 +5,7 @@ use std::path::Path;
 
 use mortarmq_lossyfs::LossyFs;
 
-use super::{Disk, MemoryDisk, RealDisk, create_dir_durable};
+use super::{Disk, MemoryDisk, RealDisk, ZERO_PIECE_BYTES, create_dir_durable};
 
 /// Runs one part of the contract on a real folder, on one that can lose power, and in memory.
 fn on_every_disk(part: impl Fn(&dyn Disk, &Path)) {
@@ -49,6 +49,22 @@ fn bytes_written_at_an_offset_read_back_and_a_gap_is_zero() {
         assert_eq!(beyond.kind(), ErrorKind::UnexpectedEof);
         disk.remove(&path).expect("removed");
         file.read_exact_at(&mut [0; 3], 700).expect("an open handle outlives the name");
+    });
+}
+
+#[test]
+fn zeros_of_several_pieces_cover_their_range_and_nothing_else() {
+    on_every_disk(|disk, root| {
+        let file = disk.create_new(&root.join("zeros")).expect("created");
+        let mut expected = vec![7; 3 * ZERO_PIECE_BYTES];
+        file.write_all_at(&expected, 0).expect("written");
+        let end = 2 * ZERO_PIECE_BYTES + 9;
+        file.write_zeros(1..1).expect("nothing to write");
+        file.write_zeros(5..end as u64).expect("written");
+        expected[5..end].fill(0);
+        let mut found = vec![1; expected.len()];
+        file.read_exact_at(&mut found, 0).expect("read");
+        assert_eq!(found.iter().zip(&expected).position(|(found, expected)| found != expected), None);
     });
 }
 

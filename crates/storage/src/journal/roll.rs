@@ -135,12 +135,9 @@ impl JournalFile {
 
     /// Writes zeros, a step at a time; not synced.
     pub(super) fn zero(&self, mut from: u64, to: u64) -> Result<(), JournalError> {
-        let zeros = vec![0; to.saturating_sub(from).min(self.zero_step_bytes) as usize];
         while from < to {
             let now = (to - from).min(self.zero_step_bytes);
-            self.file
-                .write_all_at(&zeros[..now as usize], from)
-                .map_err(JournalError::io_or_full("write", &self.path))?;
+            self.file.write_zeros(from..from + now).map_err(JournalError::io_or_full("write", &self.path))?;
             from += now;
         }
         Ok(())

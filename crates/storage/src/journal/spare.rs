@@ -69,7 +69,7 @@ impl Journal {
         };
         let to = (from + self.options.zero_step_bytes).min(self.options.file_bytes);
         self.unfilled = Some(Unfilled { file: file.clone(), path: path.clone(), filled_bytes: to });
-        file.write_all_at(&vec![0; (to - from) as usize], from).map_err(JournalError::io("write", &path))?;
+        file.write_zeros(from..to).map_err(JournalError::io("write", &path))?;
         file.sync_data().map_err(JournalError::io("sync", &path))?;
         if to == self.options.file_bytes {
             self.unfilled = None;
