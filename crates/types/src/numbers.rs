@@ -17,11 +17,13 @@ macro_rules! number {
             pub const MAX: Self = Self(<$inner>::MAX);
 
             /// Wraps a plain number.
+            #[inline]
             pub const fn new(value: $inner) -> Self {
                 Self(value)
             }
 
             /// The plain number.
+            #[inline]
             pub const fn get(self) -> $inner {
                 self.0
             }
@@ -34,6 +36,7 @@ macro_rules! number {
         }
 
         impl From<$inner> for $name {
+            #[inline]
             fn from(value: $inner) -> Self {
                 Self(value)
             }
