@@ -9,7 +9,7 @@
 
 use std::collections::BTreeSet;
 
-use mortarmq_types::{Attempt, DeliveryId, MemberId, Seq};
+use mortarmq_types::{Attempt, ClusterTime, DeliveryId, MemberId, Seq};
 
 use crate::{
     ending::Failure,
@@ -88,11 +88,15 @@ impl PathPartition {
     /// Notes that a message cannot be leased, or is.
     pub(crate) fn make_unready(&mut self, seq: Seq) {
         let entry = self.entry(seq);
-        let (due, alone) = (entry.fell_due(), entry.alone);
+        self.leave_ready(seq, entry.fell_due(), entry.alone);
+    }
+
+    /// The same for one who has looked at its entry.
+    pub(crate) fn leave_ready(&mut self, seq: Seq, fell_due: ClusterTime, alone: bool) {
         if alone {
             self.lone.remove(&seq);
         } else {
-            self.ready.remove(&(due, seq));
+            self.ready.remove(&(fell_due, seq));
         }
     }
 

@@ -9,6 +9,7 @@
 //! 2. No key of a chunk is below the chunk's own, and none of the chunk before it is above that.
 //! 3. `len` is the number of entries.
 
+use std::cmp::Ordering;
 use std::ops::{Bound, RangeBounds};
 use std::sync::Arc;
 
@@ -52,7 +53,7 @@ impl<K: Ord + Copy, V: Clone> ChunkedMap<K, V> {
     #[must_use]
     pub fn get(&self, key: &K) -> Option<&V> {
         let (_, chunk) = self.chunk_around(*key)?;
-        let place = chunk.binary_search_by_key(key, |entry| entry.0).ok()?;
+        let place = search(chunk, |entry| entry.0.cmp(key)).ok()?;
         Some(&chunk[place].1)
     }
 
@@ -66,7 +67,7 @@ impl<K: Ord + Copy, V: Clone> ChunkedMap<K, V> {
     pub fn get_mut(&mut self, key: &K) -> Option<&mut V> {
         let bound = self.chunk_of(*key)?;
         let chunk = self.chunks.get_mut(&bound)?;
-        let place = chunk.binary_search_by_key(key, |entry| entry.0).ok()?;
+        let place = search(chunk, |entry| entry.0.cmp(key)).ok()?;
         Some(&mut Arc::make_mut(chunk)[place].1)
     }
 
@@ -144,7 +145,7 @@ impl<K: Ord + Copy, V: Clone> ChunkedMap<K, V> {
             return None;
         };
         let chunk = Arc::make_mut(self.chunks.get_mut(&bound).expect("found above"));
-        let place = match chunk.binary_search_by_key(&key, |entry| entry.0) {
+        let place = match search(chunk, |entry| entry.0.cmp(&key)) {
             Ok(place) => return Some(std::mem::replace(&mut chunk[place].1, value)),
             Err(place) => place,
         };
@@ -175,8 +176,8 @@ impl<K: Ord + Copy, V: Clone> ChunkedMap<K, V> {
 
     /// Takes an entry out. Returns its value, if it was there.
     pub fn remove(&mut self, key: &K) -> Option<V> {
-        let bound = self.chunk_of(*key)?;
-        let place = self.chunks.get(&bound)?.binary_search_by_key(key, |entry| entry.0).ok()?;
+        let (&bound, chunk) = self.chunk_around(*key)?;
+        let place = search(chunk, |entry| entry.0.cmp(key)).ok()?;
         let chunk = Arc::make_mut(self.chunks.get_mut(&bound)?);
         let (_, value) = chunk.remove(place);
         if chunk.capacity() >= chunk.len() + 2 * CHUNK_STEP {
@@ -186,7 +187,8 @@ impl<K: Ord + Copy, V: Clone> ChunkedMap<K, V> {
         self.len -= 1;
         if left == 0 {
             self.chunks.remove(&bound);
-        } else if left < Self::CHUNK_MAX / 4 {
+        } else if left < Self::CHUNK_MAX / 4 && (left + 1).is_power_of_two() {
+            // Each time that it has halved: to look for the one behind it costs more than to take an entry out.
             self.join(bound);
         }
         Some(value)
@@ -208,17 +210,18 @@ impl<K: Ord + Copy, V: Clone> ChunkedMap<K, V> {
         self.chunk_around(key).map(|(bound, _)| *bound)
     }
 
-    /// That chunk itself. Most keys are in the last one, and mostly there are no more than two: then no iterator is made, which
-    /// allocates.
+    /// That chunk itself. Most keys are in the last one, where they come, or in the first, where they go: then no iterator is
+    /// made, which allocates.
     fn chunk_around(&self, key: K) -> Option<(&K, &Chunk<K, V>)> {
         let (bound, last) = self.chunks.get_max()?;
         if *bound <= key {
             return Some((bound, last));
         }
-        match self.chunks.len() {
-            ..=2 => self.chunks.get_min().filter(|(bound, _)| *bound <= key).map(|(bound, chunk)| (bound, chunk)),
-            _ => self.chunks.range(..=key).next_back(),
+        let (bound, first) = self.chunks.get_min().filter(|(bound, _)| *bound <= key)?;
+        if self.chunks.len() == 2 || first.last().is_some_and(|entry| key <= entry.0) {
+            return Some((bound, first));
         }
+        self.chunks.range(..=key).next_back()
     }
 
     /// Asserts the invariants.
@@ -234,6 +237,17 @@ impl<K: Ord + Copy, V: Clone> ChunkedMap<K, V> {
             last = chunk.last().map(|entry| entry.0);
         }
         assert_eq!(self.len, self.chunks.values().map(|chunk| chunk.len()).sum::<usize>(), "invariant 3");
+    }
+}
+
+/// As `binary_search_by`, but it looks at both ends first: what is leased comes at one, and what is settled goes at the other.
+#[inline]
+pub(crate) fn search<T>(chunk: &[T], compare: impl Fn(&T) -> Ordering) -> Result<usize, usize> {
+    match chunk.last().map(&compare) {
+        None | Some(Ordering::Less) => Err(chunk.len()),
+        Some(Ordering::Equal) => Ok(chunk.len() - 1),
+        Some(Ordering::Greater) if compare(&chunk[0]).is_eq() => Ok(0),
+        Some(Ordering::Greater) => chunk.binary_search_by(compare),
     }
 }
 

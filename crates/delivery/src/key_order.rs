@@ -97,7 +97,10 @@ impl PathPartition {
     /// Adds a message to its key's queue: at the end, or where its sequence belongs if it comes late. What it overtakes there
     /// waits for it.
     pub(crate) fn join_key(&mut self, key: KeyHash, seq: Seq) {
-        if self.order == Order::Key && key.is_some() {
+        if !key.is_some() {
+            return;
+        }
+        if self.order == Order::Key {
             self.keyed.insert((key, seq));
         }
         // Ready can be the one behind it, or the one behind what is leased, if this call leased that.
@@ -137,6 +140,9 @@ impl PathPartition {
     /// key was leased together, so looking at the last before it and at any lease is enough. It must if anything behind it is
     /// leased already, by whichever call: it would follow what it should precede.
     pub(crate) fn must_wait(&self, key: KeyHash, seq: Seq, before: DeliveryId) -> bool {
+        if !key.is_some() {
+            return false;
+        }
         let is_older =
             |seq: &Seq| self.entries.get(seq).and_then(Entry::lease).is_none_or(|lease| lease.delivery_id <= before);
         let last_of =
@@ -157,6 +163,9 @@ impl PathPartition {
 
     /// The next unsettled message of the key after this one.
     pub(crate) fn next_of_key(&self, key: KeyHash, seq: Seq) -> Option<Seq> {
+        if !key.is_some() {
+            return None;
+        }
         let waiting = after(&self.keyed, key, seq).next();
         waiting.into_iter().chain(after(&self.leased_keys, key, seq).next()).min()
     }

@@ -440,19 +440,19 @@ impl PathPartition {
         let member = call.request.member;
         let deadline = call.request.now.lease.after_ms(call.rules.lease_ms);
         let ordered = self.order == Order::Key;
-        let key = self.entry(seq).key_hash;
-        self.make_unready(seq);
-        if self.keyed.remove(&(key, seq)) {
-            self.leased_keys.insert((key, seq));
-        }
         let (grant, granted_at) = (call.request.grant, call.request.granted_at);
         let (tenure, commit_low) = self.entries.tenures_mut().begin(Granted { member, grant, granted_at });
         let entry = self.entry_mut(seq);
         assert!(entry.is_waiting(), "P5: message {seq} is leased while it is {:?}", entry.state);
         assert!(entry.previous < delivery_id, "P10: delivery {delivery_id} of {seq} follows {}", entry.previous);
+        let (key, fell_due, alone) = (entry.key_hash, entry.fell_due(), entry.alone);
         entry.state = State::Leased(Lease { delivery_id, deadline, ordered, tenure, commit_low });
         let (attempt, cause, previous, size_bytes) = (entry.attempt, entry.cause, entry.previous, entry.size_bytes);
-        if entry.alone {
+        self.leave_ready(seq, fell_due, alone);
+        if self.keyed.remove(&(key, seq)) {
+            self.leased_keys.insert((key, seq));
+        }
+        if alone {
             self.lone_leases.insert((member, seq));
         }
         self.deadlines.insert((deadline, seq));

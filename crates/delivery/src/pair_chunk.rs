@@ -4,7 +4,7 @@
 //! 1. Cells rise, and each is the only one of its place.
 //! 2. Of a run all lie at or above its base, and less than 2^28 places from it.
 
-use crate::chunked::{CHUNK_STEP, add};
+use crate::chunked::{CHUNK_STEP, add, search};
 
 /// Up to four pairs with neighbouring sequences: the upper 60 bits say which four, each of the lower ones whether one of them
 /// is there. Without any, it is a place.
@@ -79,9 +79,9 @@ impl<A: Copy + Ord> Chunk<A> {
                 }
                 let way = (place.1 >> 4).checked_sub(*base >> 4).filter(|_| place.0 == *first);
                 let Some(way) = way.filter(|way| *way < RUN_PLACES) else { return Err(cells.len()) };
-                cells.binary_search_by(|cell| u64::from(cell >> 4).cmp(&way))
+                search(cells, |cell| u64::from(cell >> 4).cmp(&way))
             }
-            Self::Mixed(cells) => cells.binary_search_by(|cell| upper(*cell).cmp(&place)),
+            Self::Mixed(cells) => search(cells, |cell| upper(*cell).cmp(&place)),
         }
     }
 

@@ -52,7 +52,7 @@ impl Runs {
                 self.runs.insert(first, Run { count: run.count + 1 + following.count, ..run });
             }
             (Some((first, run)), None) => {
-                self.runs.insert(first, Run { count: run.count + 1, ..run });
+                self.runs.get_mut(&first).expect("found above").count = run.count + 1;
             }
             (None, Some((next, following))) if following.is_open(at) => {
                 self.remove(next, following);
@@ -149,6 +149,8 @@ impl Runs {
     /// The run that this settle would be the first of.
     fn run_starting_after(&self, seq: Seq, delivery_id: DeliveryId, kind: Kind) -> Option<(DeliveryId, Run)> {
         let next = DeliveryId::new(delivery_id.get().checked_add(1)?);
+        // Mostly none lies behind it, which is seen without a search.
+        self.runs.get_max().filter(|(last, _)| *last >= next)?;
         let run = self.runs.get(&next)?;
         (run.kind == kind && run.first_seq.get().checked_sub(1) == Some(seq.get())).then_some((next, *run))
     }

@@ -194,16 +194,16 @@ fn apply_64_publishes(given: (Leader, Bytes)) -> (Leader, Applied) {
 }
 
 #[library_benchmark]
-#[bench::without_keys(args = (deliveries(false)), config = limit(277_783))]
-#[bench::with_keys(args = (deliveries(true)), config = limit(473_959))]
+#[bench::without_keys(args = (deliveries(false)), config = limit(124_059))]
+#[bench::with_keys(args = (deliveries(true)), config = limit(411_137))]
 fn apply_deliver_of_64(given: (Leader, Bytes)) -> (Leader, Applied) {
     applied(given)
 }
 
 #[library_benchmark]
-#[bench::in_ranges(args = (settles(false, true)), config = limit(235_400))]
-#[bench::one_by_one(args = (settles(false, false)), config = limit(334_092))]
-#[bench::with_keys(args = (settles(true, false)), config = limit(494_778))]
+#[bench::in_ranges(args = (settles(false, true)), config = limit(142_829))]
+#[bench::one_by_one(args = (settles(false, false)), config = limit(236_185))]
+#[bench::with_keys(args = (settles(true, false)), config = limit(389_425))]
 fn apply_settle_of_64(given: (Leader, Bytes)) -> (Leader, Applied) {
     applied(given)
 }
