@@ -173,11 +173,21 @@ impl FileIdentity {
 }
 
 /// CRC32C that also covers where the bytes belong.
-pub(crate) fn crc_in_partition(topic: TopicIncarnation, partition: Partition, bytes: &[u8]) -> u32 {
-    let mut place = [0; 10];
-    place[..8].copy_from_slice(&topic.get().to_le_bytes());
-    place[8..].copy_from_slice(&partition.get().to_le_bytes());
-    crc32c::crc32c_append(crc32c::crc32c(&place), bytes)
+pub(crate) fn crc_in_partition<const BYTES: usize>(
+    topic: TopicIncarnation,
+    partition: Partition,
+    bytes: &[u8; BYTES],
+) -> u32 {
+    /// In one piece that begins at a word: what does not is summed byte by byte, which took three times as long.
+    #[repr(align(8))]
+    struct Covered([u8; PLACE_BYTES + POSITION_BYTES]);
+    const PLACE_BYTES: usize = 10;
+    const { assert!(BYTES <= POSITION_BYTES) };
+    let mut covered = Covered([0; _]);
+    covered.0[..8].copy_from_slice(&topic.get().to_le_bytes());
+    covered.0[8..PLACE_BYTES].copy_from_slice(&partition.get().to_le_bytes());
+    covered.0[PLACE_BYTES..PLACE_BYTES + BYTES].copy_from_slice(bytes);
+    crc32c::crc32c(&covered.0[..PLACE_BYTES + BYTES])
 }
 
 /// The header of a record.
