@@ -80,11 +80,11 @@ impl Node {
             .into_iter()
             .map(|unread| match self.recent.get(topic, partition, unread.lease.seq) {
                 // Whether its record is still there or not: what a redriven message is made of does not depend on memory.
-                _ if unread.lease.source.is_some() => Slot::Missing(Box::new(unread)),
+                _ if unread.lease.source.is_some() => Slot::Missing(unread),
                 Some(stored) => complete(&unread, topic, partition, stored, &mut held),
                 None => match self.ahead.take((path, partition), unread.lease.seq, is_shared) {
                     Some(stored) => complete(&unread, topic, partition, &stored, &mut held),
-                    None => Slot::Missing(Box::new(unread)),
+                    None => Slot::Missing(unread),
                 },
             })
             .collect();
@@ -93,6 +93,11 @@ impl Node {
         self.sends.push(destination, Pending::Messages(batch));
         self.advance(destination);
         self.sends.note_waiting(destination);
+        if let Some(from) = self.ahead.take_refill((path, partition)) {
+            let (to, max_bytes) = (from.plus(AHEAD_RECORDS), self.config.read_ahead_bytes);
+            let ticket = self.read(0, ReadJob::Records { topic, partition, from, to, max_bytes });
+            self.ahead.refilling(ticket, (path, partition));
+        }
     }
 
     /// A connection takes messages slower than they come, or keeps up again. Until then its members get no lease, and
@@ -353,7 +358,7 @@ fn complete(
             return Slot::Unreadable(unread.lease.seq);
         }
     };
-    Slot::Ready(Box::new(Delivery {
+    Slot::Ready(Delivery {
         topic,
         partition,
         seq: unread.lease.seq,
@@ -366,7 +371,7 @@ fn complete(
         published_at: stored.published_at,
         position: unread.position,
         record,
-    }))
+    })
 }
 
 /// Whether what is read for a path goes to several members.
@@ -435,7 +440,7 @@ fn ready(batch: &mut Batch, path: Option<&Path>) -> (Vec<Delivery>, Vec<Unsent>)
                 let (seq, delivery_id) = (delivery.seq, delivery.delivery_id);
                 unsent.push(Unsent { partition: batch.partition, seq, delivery_id });
             }
-            Slot::Ready(delivery) => messages.push(*delivery),
+            Slot::Ready(delivery) => messages.push(delivery),
             Slot::Missing(_) => unreachable!("a batch leaves only when no record is missing"),
         }
     }

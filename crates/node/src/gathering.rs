@@ -17,7 +17,7 @@ impl Node {
     pub fn missing(&self) -> u64 {
         let missing = self.connections.missing();
         // The first batch of an office waits for nobody, and when nothing that could come would go into it, it is over.
-        let is_over = self.open.is_full() || self.open.has_others() || !self.overflow.is_empty();
+        let is_over = self.open.len() >= GATHERED_BYTES || self.open.has_others() || !self.overflow.is_empty();
         if missing == 0 || self.first_batch_due || is_over || self.is_anyone_waiting() { 0 } else { missing }
     }
 
@@ -35,5 +35,7 @@ impl Node {
     }
 }
 
+/// A batch of that size waits for nobody: its bytes cost more than the write that more of them would share.
+const GATHERED_BYTES: usize = 128 << 10;
 /// Before a batch is held back, at most so many paths are looked at for who waits.
 const PATHS_LOOKED_AT: usize = 16;

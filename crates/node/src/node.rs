@@ -268,6 +268,7 @@ impl Node {
         self.turn(now);
         let Some(result) = self.served(ticket, result) else { return };
         let Some(result) = self.stretch_read(ticket, result) else { return };
+        let Some(result) = self.ahead.refilled(ticket, result) else { return };
         match result {
             ReadResult::Index(entries) => {
                 if let Some((path, _)) = self.stretches.read_done(ticket, &entries) {

@@ -50,9 +50,9 @@ pub(crate) struct Batch {
 #[derive(Debug)]
 pub(crate) enum Slot {
     /// Ready to leave.
-    Ready(Box<Delivery>),
+    Ready(Delivery),
     /// Its record is not in memory.
-    Missing(Box<Unread>),
+    Missing(Unread),
     /// Its record cannot be read: it is held.
     Unreadable(Seq),
 }

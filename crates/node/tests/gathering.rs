@@ -107,6 +107,14 @@ fn nobody_is_waited_for_who_does_not_use_to_come_back() {
 }
 
 #[test]
+fn a_batch_that_is_large_already_waits_for_nobody() {
+    let mut crowd = Crowd::eager(10);
+    assert_eq!(crowd.publish(0), 0, "it waits for the others");
+    let request = publish(crowd.topic, 100, 1..41, &[7; 4096]);
+    assert_eq!(crowd.ask(connection(1), request), 41);
+}
+
+#[test]
 fn nobody_is_waited_for_who_is_gone() {
     let mut crowd = Crowd::eager(2);
     assert_eq!(crowd.publish(0), 0, "it waits for the other");

@@ -177,6 +177,29 @@ fn a_backlog_beyond_memory_is_delivered_in_order_from_the_disk() {
 }
 
 #[test]
+fn no_delivery_of_a_long_backlog_waits_for_its_records() {
+    // Method: behind the first window, reads are done only once the deliveries of a batch were taken.
+    let options = RigOptions { recent_bytes: 1000, journal_file_bytes: 8 << 20, ..RigOptions::default() };
+    let mut rig = Rig::start(&MemoryDisk::new(), options).expect("a fresh disk");
+    rig.connect(CONNECTION);
+    let topic = rig.declare("orders", 1).expect("no crash");
+    for first in (1..3001).step_by(500) {
+        rig.ask(CONNECTION, vec![publish(topic, 9, first..first + 500, b"")]).expect("no crash");
+    }
+    rig.ask(CONNECTION, vec![subscribe(topic, "billing", 1, 70, 100)]).expect("no crash");
+    let mut delivered = rig.take_deliveries();
+    rig.slow = true;
+    for first in (101..2901).step_by(100) {
+        let acks = delivered.iter().map(|delivery| settle(1, delivery, SettleKind::Ack)).collect();
+        rig.ask(CONNECTION, acks).expect("no crash");
+        rig.finish_journal().and_then(|_| rig.pump()).expect("no crash");
+        delivered = rig.take_deliveries();
+        assert!(delivered.iter().map(number_of).eq(first..first + 100), "{} from {first} on", delivered.len());
+        while rig.finish_one(0).expect("no crash") {}
+    }
+}
+
+#[test]
 fn a_backlog_in_many_partitions_costs_few_reads_and_few_bytes_of_the_journal() {
     // Goal: what is read once serves several deliveries, and what a delivery carries is about what it leases.
     const PARTITIONS: u16 = 4;
