@@ -1,15 +1,17 @@
 //! The task that owns the socket: it connects, moves bytes between socket and engine, and connects again.
 
+use std::future::poll_fn;
 use std::io;
 use std::pin::Pin;
 use std::sync::Arc;
+use std::task::{Context, Poll};
 
 use bytes::{Buf, BytesMut};
 use mortarmq_transport::{Connector, Stream, TlsFault};
 use mortarmq_wire::frame::KEEPALIVE_TIMEOUT_MS;
 use mortarmq_wire::ops::{Connect, ConnectOk};
 use mortarmq_wire::{Op, Outcome, ServerFrame, Split, split_frame};
-use tokio::io::{AsyncReadExt, AsyncWriteExt, Interest};
+use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::TcpStream;
 use tokio::time::{Duration, Instant, Sleep, sleep, sleep_until, timeout};
 
@@ -279,21 +281,20 @@ async fn serve(shared: &Shared, connected: &mut Connected, options: &ClientOptio
         }
         arm(timer.as_mut(), turn.deadline.min(silent_at));
         let has_more = !write.is_empty() || stream.wants_write();
-        let interest = if has_more { Interest::READABLE | Interest::WRITABLE } else { Interest::READABLE };
+        let moved = poll_fn(|context| poll_moved(context, stream, read, has_more));
         tokio::select! {
-            ready = stream.ready(interest) => {
-                let ready = ready.map_err(|error| error.to_string())?;
-                if ready.is_readable() {
-                    let is_to_be_left = read_in(shared, stream, read, heard_at)?;
-                    if is_to_be_left && options.servers.len() > 1 {
+            moved = moved => match moved.map_err(|error| error.to_string())? {
+                Moved::Read(0) => return Err("the broker closed the connection".to_owned()),
+                Moved::Read(_) => {
+                    *heard_at = Instant::now();
+                    if take_in(shared, read, *heard_at)? && options.servers.len() > 1 {
                         return Err("this server takes nothing now".to_owned());
                     }
                 }
-                if ready.is_writable() {
-                    // There was no room: so the peer has taken what was written before, and lives.
-                    *heard_at = Instant::now();
-                }
-            }
+                // There was no room: so the peer has taken what was written before, and lives.
+                Moved::Writable => *heard_at = Instant::now(),
+                Moved::Nothing => {}
+            },
             // Others get to run first: what they add meanwhile goes out with the same write.
             () = shared.wake.notified(), if write.is_empty() => tokio::task::yield_now().await,
             () = timer.as_mut() => {
@@ -338,23 +339,37 @@ fn write_out(shared: &Shared, stream: &mut Stream, write: &mut BytesMut) -> Resu
     }
 }
 
-/// Reads a chunk and lets the engine take the frames that are whole. Says whether the server takes nothing now.
-fn read_in(shared: &Shared, stream: &mut Stream, read: &mut BytesMut, heard_at: &mut Instant) -> Result<bool, String> {
-    if read.capacity() - read.len() < READ_CHUNK / 4 {
-        read.reserve(READ_CHUNK);
+/// What a stream did, or can do.
+enum Moved {
+    /// So many bytes came; none at its end.
+    Read(usize),
+    /// It takes bytes again.
+    Writable,
+    /// It was read, and TLS has nothing whole yet.
+    Nothing,
+}
+
+/// Reads a chunk, or waits until what `has_more` can be written. A read that leaves room is not followed by one that finds nothing.
+fn poll_moved(
+    context: &mut Context<'_>,
+    stream: &mut Stream,
+    read: &mut BytesMut,
+    has_more: bool,
+) -> Poll<io::Result<Moved>> {
+    let room_bytes = if read.capacity() - read.len() < READ_CHUNK / 4 { READ_CHUNK } else { 0 };
+    match stream.poll_read_buf(context, room_bytes, read) {
+        Poll::Ready(Err(error)) if error.kind() == io::ErrorKind::WouldBlock => Poll::Ready(Ok(Moved::Nothing)),
+        Poll::Ready(read) => Poll::Ready(read.map(Moved::Read)),
+        Poll::Pending if has_more => stream.poll_writable(context).map_ok(|()| Moved::Writable),
+        Poll::Pending => Poll::Pending,
     }
-    match stream.try_read_buf(read) {
-        Ok(0) => Err("the broker closed the connection".to_owned()),
-        Ok(_) => {
-            *heard_at = Instant::now();
-            let (needed, is_to_be_left) =
-                shared.with(|engine| (engine.on_bytes(read, *heard_at), engine.is_to_be_left()));
-            read.reserve(needed?);
-            Ok(is_to_be_left)
-        }
-        Err(error) if error.kind() == io::ErrorKind::WouldBlock => Ok(false),
-        Err(error) => Err(error.to_string()),
-    }
+}
+
+/// Lets the engine take the frames that are whole. Says whether the server takes nothing now.
+fn take_in(shared: &Shared, read: &mut BytesMut, now: Instant) -> Result<bool, String> {
+    let (needed, is_to_be_left) = shared.with(|engine| (engine.on_bytes(read, now), engine.is_to_be_left()));
+    read.reserve(needed?);
+    Ok(is_to_be_left)
 }
 
 fn arm(timer: Pin<&mut Sleep>, deadline: Instant) {

@@ -119,6 +119,9 @@ pub(crate) struct Engine {
     /// Whether the connection task waits for something to send.
     is_writer_asleep: bool,
     must_wake: bool,
+    /// Whether settles wait for the connection task. Their frame is made when it can be written: made at once it would hold the
+    /// first ack alone, and all others of a window would wait for its answer.
+    has_settles: bool,
 }
 
 #[derive(Clone, Debug)]
@@ -158,6 +161,7 @@ impl Engine {
             resolve_at: None,
             is_writer_asleep: false,
             must_wake: false,
+            has_settles: false,
         }
     }
 
@@ -251,8 +255,7 @@ impl Engine {
 
     pub(crate) fn settle(&mut self, subscription: u32, item: Item) -> Result<(), ClientError> {
         let subscription = self.open_consumer(subscription)?;
-        subscription.settle(item);
-        self.pump_subscriptions();
+        self.has_settles |= subscription.settle(item);
         Ok(())
     }
 
@@ -304,6 +307,9 @@ impl Engine {
 
     /// Moves what is to be sent to `write`, and says when to come back at the latest.
     pub(crate) fn take_turn(&mut self, write: &mut BytesMut) -> Turn {
+        if std::mem::take(&mut self.has_settles) {
+            self.pump_subscriptions();
+        }
         std::mem::swap(&mut self.link.out, write);
         self.is_writer_asleep = write.is_empty();
         self.turn()
@@ -410,7 +416,7 @@ impl Engine {
     }
 
     fn takes_waking(&mut self) -> bool {
-        let has_news = self.is_writer_asleep && !self.link.out.is_empty();
+        let has_news = self.is_writer_asleep && (self.has_settles || !self.link.out.is_empty());
         if has_news {
             self.is_writer_asleep = false;
         }

@@ -24,7 +24,8 @@ use crate::delivery::{Delivery, Lease};
 
 #[derive(Debug, Default)]
 pub(crate) struct HandOver {
-    held: HashMap<MessageId, Held>,
+    /// Looked into eight times for each message, by numbers that the broker gives: a fast hash does. Keys are what producers choose.
+    held: hashbrown::HashMap<MessageId, Held>,
     keys: HashMap<Key, KeyLine>,
     ready: VecDeque<Delivery>,
     /// Runs of a key that the broker has ended and whose last messages may still be on their way here.

@@ -264,11 +264,13 @@ impl Subscription {
         }
     }
 
-    pub(crate) fn settle(&mut self, item: Item) {
+    /// Says whether a frame could go out now; otherwise the answer to the one before it takes this along.
+    pub(crate) fn settle(&mut self, item: Item) -> bool {
         if item.kind != SettleKind::Progress {
             self.hand_over.set_settling(item.message, item.delivery_id, true);
         }
         self.settles.push(item);
+        self.settles.wants_to_send()
     }
 
     /// From now on this is the window, also over later connections.

@@ -116,6 +116,24 @@ async fn settles_gather_while_one_is_under_way() {
     assert_eq!(fake.state().settled.len(), 100);
 }
 
+#[tokio::test]
+async fn acks_of_one_moment_leave_in_one_frame() {
+    // The first of them must not leave alone, with all others waiting for its answer.
+    let fake = Fake::start(&["orders"]).await;
+    (0..10).for_each(|number| fake.state().put("", &number.to_string()));
+    let client = connect(&fake).await;
+    let mut consumer = client.consumer("orders", "billing", ConsumerOptions::default()).await.unwrap();
+    let mut deliveries = Vec::new();
+    for _ in 0..10 {
+        deliveries.push(next(&mut consumer).await);
+    }
+    let receipts: Vec<_> = deliveries.into_iter().map(|delivery| delivery.ack()).collect();
+    for receipt in receipts {
+        assert_eq!(soon("a settle", receipt).await, Ok(()));
+    }
+    assert_eq!(fake.seen().into_iter().filter(|seen| matches!(seen, Seen::Settle { .. })).count(), 1);
+}
+
 /// What each SUB named as held; none if it did not resume.
 fn resumes(fake: &Fake) -> Vec<Option<Vec<u64>>> {
     let resumes = fake.seen().into_iter().filter_map(|seen| match seen {
