@@ -13,7 +13,7 @@ use tokio::sync::{OwnedSemaphorePermit, Semaphore, mpsc, watch};
 
 use crate::connection::line::Line;
 use crate::connection::session::Identity;
-use crate::connection::{intake::NO_OP, linger, serve};
+use crate::connection::{closing::linger, intake::NO_OP, serve};
 use crate::shared::Shared;
 use crate::threads::AbortOnPanic;
 use crate::turn_away::TurnAway;

@@ -8,7 +8,7 @@ use tokio::io::AsyncWriteExt;
 use tokio::net::TcpStream;
 use tokio::sync::Semaphore;
 
-use crate::connection::linger;
+use crate::connection::closing::linger;
 
 /// Turns connections away with one answer.
 pub(crate) struct TurnAway {

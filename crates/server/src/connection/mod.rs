@@ -9,6 +9,8 @@
 
 mod ack_latency;
 mod answers;
+mod bell;
+pub(crate) mod closing;
 pub(crate) mod deadlines;
 mod deliveries;
 mod expected;
@@ -23,17 +25,15 @@ use std::future::poll_fn;
 use std::io;
 use std::pin::pin;
 use std::sync::Arc;
+use std::task::{Context, Poll};
 use std::time::{Duration, Instant};
 
 use bytes::BytesMut;
 use mortarmq_http::access::WRONG_TOKEN_DELAY;
 use mortarmq_node::Failure;
-use mortarmq_transport::TlsFault;
 use mortarmq_types::{ConnectionId, NodeId};
 use mortarmq_wire::ops::ErrorAnswer;
 use mortarmq_wire::{ErrorCode, Op};
-use tokio::io::{AsyncReadExt, AsyncWriteExt};
-use tokio::net::TcpStream;
 use tokio::sync::watch;
 
 use crate::event::Event;
@@ -42,6 +42,8 @@ use crate::relay::{self, Moving};
 use crate::shared::Shared;
 use crate::web_socket::WebFault;
 use answers::Behind;
+use bell::Bell;
+use closing::{end_tls, linger};
 use deadlines::{Deadlines, Verdict};
 use deliveries::Backlog;
 use intake::{NO_OP, take_frames};
@@ -110,6 +112,17 @@ struct Connection {
     reject_at: Option<tokio::time::Instant>,
 }
 
+/// What seldom happens to a connection.
+#[derive(Clone, Copy, Debug)]
+enum Signal {
+    /// Too much waits for it.
+    PileTooHigh,
+    /// The node stops.
+    Stop,
+    /// Time-outs are to be looked at.
+    Check,
+}
+
 impl Connection {
     fn new(stream: Line, id: ConnectionId, identity: Identity, shared: Arc<Shared>, inbox: Inlet) -> Self {
         let grant = Grant::new(Arc::clone(&shared.receive_budget));
@@ -146,6 +159,7 @@ impl Connection {
         let (mut too_high, mut stop) = (pin!(pile.too_high()), pin!(asked_to_stop(stopping)));
         let mut check = tokio::time::interval(CHECK_PERIOD);
         check.set_missed_tick_behavior(tokio::time::MissedTickBehavior::Delay);
+        let bell = Bell::of_this_task().await;
         loop {
             self.flush()?;
             if self.is_done() {
@@ -164,7 +178,26 @@ impl Connection {
                 continue;
             }
             let wants = Wants { read: self.may_read(), write: self.is_blocked || self.stream.wants_write() };
+            let (may_turn_out, may_stop) = (!self.is_last_written, self.session.stage != Stage::Ending);
+            let mut poll_signal = |context: &mut Context<'_>| {
+                if may_turn_out && too_high.as_mut().poll(context).is_ready() {
+                    return Poll::Ready(Signal::PileTooHigh);
+                }
+                if may_stop && stop.as_mut().poll(context).is_ready() {
+                    return Poll::Ready(Signal::Stop);
+                }
+                check.poll_tick(context).map(|_| Signal::Check)
+            };
+            // What is rare comes first, or a busy connection would never come to it. The channel is emptied above in any case.
             tokio::select! {
+                biased;
+                signal = poll_fn(|_| bell.poll(&mut poll_signal)) => {
+                    if let Some(reason) = self.handle_signal(signal)? {
+                        return Ok(reason);
+                    }
+                }
+                () = self.grant.granted(), if self.grant.is_waiting() => {}
+                () = sleep_until(self.reject_at), if self.reject_at.is_some() => self.reject(),
                 moved = poll_fn(|context| self.stream.poll_moved(context, wants, &mut self.input)),
                     if wants.read || wants.write => match moved
                 {
@@ -178,22 +211,25 @@ impl Connection {
                     Some(message) => self.backlog.push(message),
                     None => return Ok("the node has stopped"),
                 },
-                () = &mut too_high, if !self.is_last_written => self.turn_out(),
-                () = self.grant.granted(), if self.grant.is_waiting() => {}
-                () = sleep_until(self.reject_at), if self.reject_at.is_some() => self.reject(),
-                () = &mut stop, if self.session.stage != Stage::Ending => self.end_requests(),
-                _ = check.tick() => {
-                    // What lies in the socket was sent in time, even if this task did not come to read it.
-                    if self.may_read() {
-                        self.read()?;
-                    }
-                    self.give_back_input();
-                    if let Some(reason) = self.check_deadlines() {
-                        return Ok(reason);
-                    }
-                }
             }
         }
+    }
+
+    /// Says why the connection ends, if it does.
+    fn handle_signal(&mut self, signal: Signal) -> io::Result<Option<&'static str>> {
+        match signal {
+            Signal::PileTooHigh => self.turn_out(),
+            Signal::Stop => self.end_requests(),
+            Signal::Check => {
+                // What lies in the socket was sent in time, even if this task did not come to read it.
+                if self.may_read() {
+                    self.read()?;
+                }
+                self.give_back_input();
+                return Ok(self.check_deadlines());
+            }
+        }
+        Ok(None)
     }
 
     fn has_room(&self) -> bool {
@@ -434,38 +470,6 @@ async fn asked_to_stop(mut stopping: watch::Receiver<bool>) {
     let _ = stopping.wait_for(|is_stopping| *is_stopping).await;
 }
 
-/// What a peer is told that TLS did not go on with: by TLS itself, or, if it does not speak it, in a frame.
-async fn end_tls(line: Line, error: &io::Error) {
-    let Some(fault) = TlsFault::of(error) else { return };
-    if fault != TlsFault::NotTls {
-        return linger(line.finish()).await;
-    }
-    let socket = match line.without_tls() {
-        Err(socket) => socket,
-        Ok(mut stream) => {
-            let text = "this address speaks TLS only; connect with TLS (command line: --tls-ca FILE)";
-            let mut out = BytesMut::new();
-            ErrorAnswer::new(ErrorCode::BadLength, NO_OP, text.as_bytes()).encode(&mut out);
-            // It fits what the system buffers. Where it does not, nobody reads it.
-            let _ = stream.try_write(&out);
-            stream.finish()
-        }
-    };
-    linger(socket).await;
-}
-
-/// Closes so that the peer can read the last frames: bytes of it that were never read would make the system drop them.
-pub(crate) async fn linger(mut stream: TcpStream) {
-    let drain = async {
-        stream.shutdown().await?;
-        let mut rest = vec![0; LINGER_READ_BYTES];
-        while stream.read(&mut rest).await? > 0 {}
-        io::Result::Ok(())
-    };
-    // Whatever goes wrong now, everything there was to say was said.
-    let _ = tokio::time::timeout(LINGER, drain).await;
-}
-
 /// How much one read takes at most, unless a frame is larger: enough for many small publishes, little for an idle
 /// connection.
 const READ_BYTES: usize = 64 << 10;
@@ -473,9 +477,6 @@ const READ_BYTES: usize = 64 << 10;
 const KEPT_INPUT_BYTES: usize = 256 << 10;
 /// How often time-outs are looked at.
 const CHECK_PERIOD: Duration = Duration::from_millis(250);
-/// How long a closed connection waits for its peer to close too.
-const LINGER: Duration = Duration::from_secs(1);
-const LINGER_READ_BYTES: usize = 4096;
 
 #[cfg(test)]
 mod tests {

@@ -22,7 +22,7 @@ use tokio::time::Instant;
 use super::messages::write_message;
 use super::outgoing::DialError;
 use crate::config::{Cluster, host_of};
-use crate::connection::linger;
+use crate::connection::closing::linger;
 
 /// Why the two ends of a link do not come together, as whoever dialled tells it.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]

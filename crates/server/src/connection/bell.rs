@@ -1,0 +1,85 @@
+//! What seldom happens is not asked for at every turn.
+//!
+//! A connection's task is woken twice for each request, and a task does not learn who woke it: it would ask its timer and its
+//! signals each time, each behind a lock. Given a bell in place of the task's waker, they are asked only once they have rung.
+
+use std::future::poll_fn;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
+use std::task::{Context, Poll, Wake, Waker};
+
+/// Wakes one task, and remembers that it did.
+pub(super) struct Bell {
+    has_rung: AtomicBool,
+    task: Waker,
+}
+
+impl Bell {
+    /// A bell of the task that awaits this, and of no other.
+    pub(super) async fn of_this_task() -> Arc<Self> {
+        let task = poll_fn(|context| Poll::Ready(context.waker().clone())).await;
+        Arc::new(Self { has_rung: AtomicBool::new(true), task })
+    }
+
+    /// Polls, unless that was pending last time and has not woken anybody since.
+    pub(super) fn poll<T>(self: &Arc<Self>, poll: impl FnOnce(&mut Context<'_>) -> Poll<T>) -> Poll<T> {
+        // Silenced before the poll, so that a ring during it is not lost. The load spares the usual case a write.
+        if !self.has_rung.load(Ordering::Acquire) || !self.has_rung.swap(false, Ordering::AcqRel) {
+            return Poll::Pending;
+        }
+        let polled = poll(&mut Context::from_waker(&Waker::from(Arc::clone(self))));
+        if polled.is_ready() {
+            // What is ready has left no waker.
+            self.has_rung.store(true, Ordering::Release);
+        }
+        polled
+    }
+}
+
+impl Wake for Bell {
+    fn wake(self: Arc<Self>) {
+        self.has_rung.store(true, Ordering::Release);
+        self.task.wake_by_ref();
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::future::poll_fn;
+    use std::task::Poll;
+    use std::time::Duration;
+
+    use super::Bell;
+
+    #[tokio::test]
+    async fn what_is_pending_is_asked_again_only_once_it_has_rung_and_what_was_ready_at_once() {
+        let bell = Bell::of_this_task().await;
+        let (sender, mut receiver) = tokio::sync::mpsc::unbounded_channel();
+        let mut asked = 0;
+        let mut ask = || {
+            let polled = bell.poll(|context| {
+                asked += 1;
+                receiver.poll_recv(context)
+            });
+            (polled, asked)
+        };
+        assert_eq!([ask(), ask()], [(Poll::Pending, 1); 2]);
+        sender.send(7).and_then(|()| sender.send(8)).expect("it is open");
+        assert_eq!([ask(), ask()], [(Poll::Ready(Some(7)), 2), (Poll::Ready(Some(8)), 3)]);
+        assert_eq!([ask(), ask()], [(Poll::Pending, 4); 2]);
+    }
+
+    #[tokio::test]
+    async fn a_ring_wakes_the_task() {
+        let (sender, mut receiver) = tokio::sync::mpsc::unbounded_channel();
+        let task = tokio::spawn(async move {
+            let bell = Bell::of_this_task().await;
+            poll_fn(|_| bell.poll(|context| receiver.poll_recv(context))).await
+        });
+        // It runs until it waits.
+        tokio::task::yield_now().await;
+        sender.send(7).expect("it is open");
+        let woken = tokio::time::timeout(Duration::from_secs(20), task).await.expect("it is woken");
+        assert_eq!(woken.expect("it does not panic"), Some(7));
+    }
+}
