@@ -36,6 +36,12 @@ impl Node {
         }
     }
 
+    /// Whether the segment writer should write now, and not collect more: a read waits for it, or it has enough for a large write.
+    #[must_use]
+    pub fn waits_for_segments(&self) -> bool {
+        !self.deferred_reads.is_empty() || self.unwritten_bytes >= WORTH_A_WRITE_BYTES
+    }
+
     /// Applies one committed entry.
     ///
     /// # Panics
@@ -233,6 +239,8 @@ impl Node {
     }
 }
 
+/// More would make a write no cheaper, and what is written no longer lies in the processor's cache.
+const WORTH_A_WRITE_BYTES: u64 = 1 << 20;
 /// About what one event takes in the ledger.
 pub(crate) const LEDGER_EVENT_BYTES: u64 = 128;
 

@@ -200,6 +200,29 @@ fn no_delivery_of_a_long_backlog_waits_for_its_records() {
 }
 
 #[test]
+fn the_segment_writer_is_hurried_for_a_read_that_waits_and_for_much_and_not_for_little() {
+    let mut rig = rig();
+    let topic = rig.declare("orders", 1).expect("no crash");
+    rig.slow = true;
+    let commit = |rig: &mut Rig, request| {
+        rig.ask(CONNECTION, vec![request])
+            .and_then(|_| rig.finish_journal())
+            .and_then(|_| rig.pump())
+            .expect("no crash");
+    };
+    commit(&mut rig, publish(topic, 9, 1..2, b""));
+    assert!(!rig.node.waits_for_segments());
+    let trace = Query::Trace { topic: "orders".to_owned(), partition: Partition::ZERO, seq: Seq::FIRST };
+    rig.node.handle_query(rig.now, 1, trace);
+    rig.pump().expect("no crash");
+    assert!(rig.node.waits_for_segments());
+    while rig.finish_one(0).expect("no crash") {}
+    assert!(!rig.node.waits_for_segments());
+    commit(&mut rig, publish(topic, 9, 2..302, &[7; 4096]));
+    assert!(rig.node.waits_for_segments());
+}
+
+#[test]
 fn a_backlog_in_many_partitions_costs_few_reads_and_few_bytes_of_the_journal() {
     // Goal: what is read once serves several deliveries, and what a delivery carries is about what it leases.
     const PARTITIONS: u16 = 4;

@@ -3,8 +3,8 @@
 //!
 //! | thread | file | what it does |
 //! |---|---|---|
-//! | the shard's loop | `shard_loop.rs` | owns the node: events in, outputs out; never blocks |
-//! | journal writer | `journal_thread.rs` | writes and fsyncs batches, one after the other |
+//! | the shard's | `shard_threads.rs` | turns the loop (`shard_loop.rs`: events in, outputs out), and writes and fsyncs its batches (`journal_writer.rs`) |
+//! | its stand-in | `shard_threads.rs` | turns the loop meanwhile, for what cannot wait |
 //! | segment writer | `segment_thread.rs` | appends records and ledger events behind the journal |
 //! | scrub | `scrub_thread.rs` | reads everything again, slowly, and names damage |
 //! | read pool | `read_pool.rs` | reads payloads for deliveries, peeks and traces |
@@ -25,7 +25,7 @@ mod courier;
 mod event;
 mod file_system;
 mod inbox;
-mod journal_thread;
+mod journal_writer;
 mod listener;
 mod machine;
 pub mod metrics;
@@ -41,6 +41,7 @@ mod scrub_thread;
 mod segment_thread;
 pub mod server;
 mod shard_loop;
+mod shard_threads;
 mod shared;
 mod standing;
 mod threads;

@@ -7,7 +7,7 @@
 
 use std::io;
 use std::sync::Arc;
-use std::sync::mpsc::{self, Receiver, RecvTimeoutError, Sender};
+use std::sync::mpsc::{self, Receiver, RecvTimeoutError, Sender, SyncSender};
 use std::thread::JoinHandle;
 use std::time::{Duration, Instant};
 
@@ -32,6 +32,35 @@ pub(crate) enum SegmentJob {
     CatchUp { work: CatchUpWork },
 }
 
+/// The loop's way to the segment writer.
+pub(crate) struct SegmentSender {
+    jobs: Sender<SegmentJob>,
+    hurry: SyncSender<()>,
+}
+
+/// The way, and its other ends: the jobs, and the word to hurry.
+pub(crate) fn channel() -> (SegmentSender, Receiver<SegmentJob>, Receiver<()>) {
+    let ((jobs, taken), (hurry, hurried)) = (mpsc::channel(), mpsc::sync_channel(1));
+    (SegmentSender { jobs, hurry }, taken, hurried)
+}
+
+impl SegmentSender {
+    /// Hands over a job. Work may wait for more; anything else is waited for.
+    pub(crate) fn send(&self, job: SegmentJob) {
+        let can_wait = matches!(job, SegmentJob::Work { .. });
+        self.jobs.send(job).expect("the segment thread ends after the loop");
+        if !can_wait {
+            self.hurry();
+        }
+    }
+
+    /// Ends the writer's rest, or its next one.
+    pub(crate) fn hurry(&self) {
+        // It was told already.
+        let _ = self.hurry.try_send(());
+    }
+}
+
 /// Starts the segment writer. It ends when its channel is closed, after all that was in it. `unwritten` names what the
 /// recovery left in `segments`.
 ///
@@ -42,11 +71,11 @@ pub(crate) fn start(
     unwritten: Option<u64>,
     events: EventSender,
     room: Arc<Room>,
-) -> io::Result<(Sender<SegmentJob>, JoinHandle<()>)> {
-    let (sender, jobs) = mpsc::channel();
+) -> io::Result<(SegmentSender, JoinHandle<()>)> {
+    let (sender, jobs, hurried) = channel();
     let keeper = SegmentKeeper::new(segments, unwritten, Arc::clone(&room));
     let behind = Behind { keeper, events, room, waiting: None, rests_until: None, told: None };
-    let thread = spawn("segments", move || behind.run(&jobs))?;
+    let thread = spawn("segments", move || behind.run(&jobs, &hurried))?;
     Ok((sender, thread))
 }
 
@@ -64,9 +93,10 @@ struct Behind {
 }
 
 impl Behind {
-    fn run(mut self, jobs: &Receiver<SegmentJob>) {
+    fn run(mut self, jobs: &Receiver<SegmentJob>, hurried: &Receiver<()>) {
         self.flush();
         loop {
+            self.rest(hurried);
             // Whoever has something to write again does not wait for ever for something to do.
             let job = if self.keeper.has_unwritten() {
                 jobs.recv_timeout(FULL_PAUSE)
@@ -80,10 +110,7 @@ impl Behind {
             };
             while let Some(job) = next.take() {
                 match job {
-                    SegmentJob::Work { ticket, work } => {
-                        self.rest();
-                        next = self.gather(ticket, work, jobs);
-                    }
+                    SegmentJob::Work { ticket, work } => next = self.gather(ticket, work, jobs),
                     SegmentJob::Checkpoint { meta, image, holds } => {
                         self.keeper.hold(holds);
                         self.checkpoint(&meta, &image);
@@ -99,11 +126,12 @@ impl Behind {
         }
     }
 
-    /// Sleeps until the next write is due. What comes meanwhile wakes nobody. A delivery does not wait for it: the node has
-    /// in memory what is not written, but for copies, whose bytes are made here.
-    fn rest(&mut self) {
+    /// Sleeps until the next write is due, or somebody waits for it. Work that comes meanwhile wakes nobody: the node has in
+    /// memory what is not written.
+    fn rest(&mut self, hurried: &Receiver<()>) {
         if let Some(until) = self.rests_until.take() {
-            std::thread::sleep(until.saturating_duration_since(Instant::now()));
+            // However it ends.
+            let _ = hurried.recv_timeout(until.saturating_duration_since(Instant::now()));
         }
     }
 
@@ -275,8 +303,9 @@ pub(crate) fn tell_unreadable(copies: &[UnreadableCopy]) {
     }
 }
 
-/// Between two writes: a batch of the journal is due about every 0.1 ms, and has a few records for each of many files.
-const PACE: Duration = Duration::from_millis(5);
+/// Between two writes that nobody waits for. A batch of the journal has a few records for each of many files, and a write to one
+/// costs as much as a hundred small records in it.
+const PACE: Duration = Duration::from_millis(50);
 
 #[cfg(test)]
 mod tests;

@@ -25,7 +25,7 @@ use crate::connection::session::Identity as ShownIdentity;
 use crate::courier::{Round, courier};
 use crate::event::Event;
 use crate::inbox::{EventSender, inbox};
-use crate::journal_thread::JournalWriter;
+use crate::journal_writer::JournalWriter;
 use crate::listener::{ClientDoor, ClientListener};
 use crate::metrics::Metrics;
 use crate::open_files::{Places, TooFewFiles, places};
@@ -34,7 +34,7 @@ use crate::recover::{Recovered, RecoverySummary, messages, recover};
 use crate::relay::{Doors, OperatorDoor, at_leader};
 use crate::shard_loop::{Channels, ShardLoop};
 use crate::shared::{Shared, Status};
-use crate::{journal_thread, read_pool, room, scrub_thread, segment_thread, threads};
+use crate::{read_pool, room, scrub_thread, segment_thread, shard_threads, threads};
 
 /// Starts nodes.
 #[derive(Clone, Copy, Debug)]
@@ -175,12 +175,14 @@ impl Server {
         if let Some(mut promise) = entry.as_ref().and_then(|entry| entry.promise(&disk, &config.data_dir, identity)) {
             journal.fulfil_with_first_batch(move || promise.fulfil());
         }
-        let journal = {
-            let (metrics, room, status) = (Arc::clone(&metrics), Arc::clone(&room), Arc::clone(&status));
-            JournalWriter { journal, events: events.clone(), metrics, room, status }
+        let mut writer = JournalWriter {
+            journal,
+            metrics: Arc::clone(&metrics),
+            room: Arc::clone(&room),
+            status: Arc::clone(&status),
         };
-        let (journal, thread) = journal_thread::start(journal).map_err(StartError::Thread)?;
-        threads.push(thread);
+        // Holds one batch at a time: the node has one write under way.
+        let (journal, jobs) = std_mpsc::channel();
         let (segments, thread) = segment_thread::start(segments, unwritten, events.clone(), Arc::clone(&room))
             .map_err(StartError::Thread)?;
         threads.push(thread);
@@ -197,7 +199,8 @@ impl Server {
         let channels = Channels { events: inbox, journal, segments, reads, courier, peers, ready };
         let shard_loop = ShardLoop::new(node, channels, Arc::clone(&status));
         // In front: the others end when its ends of their channels are gone.
-        threads.insert(0, threads::spawn("shard-0", move || shard_loop.run()).map_err(StartError::Thread)?);
+        let of_shard = shard_threads::start(shard_loop, jobs, move |job, later| writer.carry_out(job, later));
+        threads.splice(..0, of_shard.map_err(StartError::Thread)?);
         let shared = shared(events, &config, metrics, status, entry.as_ref());
         let ((stop, stopping), (alive, all_closed)) = (watch::channel(false), mpsc::channel(1));
         let process = Process { runtime, stop, all_closed, shared, room, watch_disk, scrub, threads, _lock: lock };

@@ -1,12 +1,12 @@
-//! The shard's loop: the one thread that owns the node. It takes events, gives them to the node with the clocks, and
-//! hands out what the node asks for. It never blocks on anything but its own inbox.
+//! The shard's loop: it owns the node. It takes events, gives them to the node with the clocks, and hands out what the node asks
+//! for. It never blocks on anything but its own inbox. Who turns it: [`crate::shard_threads`].
 
-use std::collections::HashMap;
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::sync::mpsc::{Sender, SyncSender};
 use std::time::{Duration, Instant};
 
+use hashbrown::HashMap;
 use mortarmq_node::drive::{SlowReader, Turns};
 use mortarmq_node::{Node, Now, Output, PeerWord, QueryReply};
 use mortarmq_types::{ConnectionId, Epoch, NodeId};
@@ -15,20 +15,20 @@ use tokio::sync::oneshot;
 use crate::clock::NodeClock;
 use crate::courier::Courier;
 use crate::event::{Event, ToConnection};
-use crate::inbox::{Inbox, Sleep};
-use crate::journal_thread::JournalJob;
+use crate::inbox::{Inbox, Presence, Rest, Sleep};
+use crate::journal_writer::JournalJob;
 use crate::outlet::Outlet;
 use crate::peers::PeerLinks;
 use crate::read_pool::ReadTask;
 use crate::recover::messages;
-use crate::segment_thread::SegmentJob;
+use crate::segment_thread::{SegmentJob, SegmentSender};
 use crate::shared::{OfficeStatus, Status};
 
 /// The loop's own end of every channel.
 pub(crate) struct Channels {
     pub(crate) events: Inbox,
     pub(crate) journal: Sender<JournalJob>,
-    pub(crate) segments: Sender<SegmentJob>,
+    pub(crate) segments: SegmentSender,
     pub(crate) reads: Sender<ReadTask>,
     pub(crate) courier: Courier,
     pub(crate) peers: PeerLinks,
@@ -70,22 +70,25 @@ impl ShardLoop {
         }
     }
 
-    /// Turns until a stop was asked for and everything that was begun is written.
-    pub(crate) fn run(mut self) {
-        while self.turn() {}
+    /// Where its two threads take turns.
+    pub(crate) fn presence(&self) -> Presence {
+        self.channels.events.presence()
     }
 
     /// Waits for something to do and does it; says whether there will be more.
-    fn turn(&mut self) -> bool {
-        let (at_most, sleep) = self.rest();
-        if !self.channels.events.wait(at_most, sleep) {
-            return false;
-        }
+    pub(crate) fn wait_and_turn(&mut self) -> bool {
+        let rest = self.rest();
+        self.channels.events.wait(rest) && self.turn()
+    }
+
+    /// Does what there is to do; `false` once a stop was asked for and everything that was begun is written.
+    pub(crate) fn turn(&mut self) -> bool {
         let now = self.clock.now();
         for _ in 0..EVENTS_PER_TURN {
             let Some(event) = self.channels.events.pop() else { break };
             self.handle(now, event);
         }
+        self.channels.events.end_turn();
         let outlets = &self.outlets;
         self.turns.relieve(&mut self.node, now, |connection| outlets.get(&connection).map(Outlet::queued_bytes));
         self.turns.before_outputs(&mut self.node, self.begun.elapsed());
@@ -97,6 +100,9 @@ impl ShardLoop {
             self.tell_office();
         }
         self.channels.courier.go();
+        if self.node.waits_for_segments() {
+            self.channels.segments.hurry();
+        }
         self.tell_status();
         !self.turns.is_stopped(&self.node, now)
     }
@@ -121,17 +127,18 @@ impl ShardLoop {
     }
 
     /// How long nothing needs to be done, and what is worth to be woken for.
-    fn rest(&self) -> (Duration, Sleep) {
-        let patience = || Duration::from_millis(self.turns.patience_ms(&self.node, self.clock.now().monotonic));
-        if self.turns.is_journal_busy() {
-            // What is asked meanwhile joins the batch behind the one that is being written. A write that takes long, as on a
-            // full disk, may take hours: looking every millisecond for what has come is then worth no more than being woken.
-            let is_soon_over = self.journal_since.elapsed() < WRITE_SOON_OVER;
-            return (patience(), if is_soon_over { Sleep::Writing } else { Sleep::Light });
+    pub(crate) fn rest(&self) -> Rest {
+        let patience = || Duration::from_millis(self.turns.patience_ms(&self.node, self.clock.monotonic()));
+        // What is asked meanwhile joins the batch behind the one that is being written. A write that takes long, as on a full
+        // disk, may take hours: looking again and again for what has come is then worth no more than being woken.
+        if self.turns.is_journal_busy() && self.journal_since.elapsed() < WRITE_SOON_OVER {
+            return Rest { at_most: patience().min(Rest::WRITING.at_most), ..Rest::WRITING };
         }
         match self.turns.missing(&self.node) {
-            publishers @ 1.. => (self.turns.gathering(self.begun.elapsed()), Sleep::Gathering { publishers }),
-            0 => (patience(), Sleep::Light),
+            0 => Rest { at_most: patience(), sleep: Sleep::Light },
+            publishers => {
+                Rest { at_most: self.turns.gathering(self.begun.elapsed()), sleep: Sleep::Gathering { publishers } }
+            }
         }
     }
 
@@ -195,28 +202,28 @@ impl ShardLoop {
                     self.turns.journal_begun();
                     self.journal_since = Instant::now();
                     let job = JournalJob::Append { ready_number, batch };
-                    self.channels.journal.send(job).expect("the journal thread ends after this loop");
+                    self.channels.journal.send(job).expect("its thread takes jobs until the loop has ended");
                 }
                 Output::Segments { ticket, work } => {
                     let job = SegmentJob::Work { ticket, work };
-                    self.channels.segments.send(job).expect("the segment thread ends after this loop");
+                    self.channels.segments.send(job);
                 }
                 Output::CatchUp { work } => {
                     let job = SegmentJob::CatchUp { work };
-                    self.channels.segments.send(job).expect("the segment thread ends after this loop");
+                    self.channels.segments.send(job);
                 }
                 Output::Checkpoint { meta, image, holds } => {
                     let job = SegmentJob::Checkpoint { meta, image, holds };
-                    self.channels.segments.send(job).expect("the segment thread ends after this loop");
+                    self.channels.segments.send(job);
                 }
                 Output::Members { membership, members } => {
                     self.channels.peers.tell_lives(&members);
                     let job = JournalJob::Membership { membership };
-                    self.channels.journal.send(job).expect("the journal thread ends after this loop");
+                    self.channels.journal.send(job).expect("its thread takes jobs until the loop has ended");
                 }
                 Output::ReleaseJournal { log_index, keep_bytes, frees_spares } => {
                     let job = JournalJob::Release { log_index, keep_bytes, frees_spares };
-                    self.channels.journal.send(job).expect("the journal thread ends after this loop");
+                    self.channels.journal.send(job).expect("its thread takes jobs until the loop has ended");
                 }
                 Output::Read { ticket, job } => {
                     let task = ReadTask { ticket, job };
@@ -315,11 +322,11 @@ mod tests {
     use crate::courier::{Round, courier};
     use crate::event::{Event, ToConnection};
     use crate::inbox::{EventSender, Sleep, inbox};
-    use crate::journal_thread::JournalJob;
+    use crate::journal_writer::JournalJob;
     use crate::outlet::{Inlet, Piles, outlet};
     use crate::peers::PeerLinks;
     use crate::read_pool::ReadTask;
-    use crate::segment_thread::SegmentJob;
+    use crate::segment_thread::{self, SegmentJob};
     use crate::shared::Status;
     use mortarmq_node::{Answer, NodeConfig, NodeRecovery, Reply, Request};
     use mortarmq_shard::PublishRunBuilder;
@@ -347,7 +354,7 @@ mod tests {
             let recovery = NodeRecovery::new(NodeConfig::new(NodeId::ZERO, [1; 16], 1)).expect("a valid configuration");
             let node = recovery.finish(NodeClock.now()).expect("nothing to recover");
             let ((events, inbox), (journal, written)) = (inbox(), channel());
-            let ((segments, worked), (reads, read)) = (channel(), channel());
+            let ((segments, worked, _), (reads, read)) = (segment_thread::channel(), channel());
             let ((courier, round), (ready, is_ready)) = (courier(), sync_channel(1));
             let peers = PeerLinks::default();
             let channels = Channels { events: inbox, journal, segments, reads, courier, peers, ready };
@@ -364,7 +371,7 @@ mod tests {
 
         /// A turn of the loop, then of those who write for it; whether the loop goes on.
         fn turn(&mut self) -> bool {
-            let goes_on = self.shard_loop.turn();
+            let goes_on = self.shard_loop.wait_and_turn();
             self.write();
             for job in self.segments.try_iter() {
                 self.events.send(match job {
@@ -423,15 +430,57 @@ mod tests {
         let topic = bench.declare();
         bench.ask(publishes(topic, 1));
         while !bench.shard_loop.turns.is_journal_busy() {
-            bench.shard_loop.turn();
+            bench.shard_loop.wait_and_turn();
         }
         bench.shard_loop.journal_since = Instant::now() + Duration::from_secs(3600);
-        assert_eq!(bench.shard_loop.rest().1, Sleep::Writing, "it has only just begun");
+        assert_eq!(bench.shard_loop.rest().sleep, Sleep::Writing, "it has only just begun");
         bench.shard_loop.journal_since = Instant::now();
         while bench.shard_loop.journal_since.elapsed() < WRITE_SOON_OVER {
             std::thread::yield_now();
         }
-        assert_eq!(bench.shard_loop.rest().1, Sleep::Light);
+        assert_eq!(bench.shard_loop.rest().sleep, Sleep::Light);
+    }
+
+    #[test]
+    fn rule_2_while_a_write_hangs_the_loop_goes_on_and_confirms_nothing() {
+        // Method: the shard's own threads, and a journal that writes when it is told to.
+        const LONG: Duration = Duration::from_secs(20);
+        let mut bench = Bench::new();
+        let topic = bench.declare();
+        bench.ask(publishes(topic, 1));
+        let Bench { shard_loop, events, journal, segments, mut inlet, _others } = bench;
+        let ((begins, begun), (go_on, may_go_on)) = (channel(), channel::<()>());
+        let write = move |job, _: &_| {
+            let JournalJob::Append { ready_number, .. } = job else { return None };
+            let _ = (begins.send(()), may_go_on.recv());
+            Some(Event::JournalWritten { ready_number, took: Duration::ZERO })
+        };
+        let threads = crate::shard_threads::start(shard_loop, journal, write).expect("two threads");
+        begun.recv_timeout(LONG).expect("the publish is being written");
+        let ((outlet, mut other), connection) = (outlet(&Arc::new(Piles::new(usize::MAX))), ConnectionId::new(2));
+        let wait_for_answer = |inlet: &mut Inlet| {
+            let since = Instant::now();
+            while inlet.try_recv().is_none() {
+                assert!(since.elapsed() < LONG, "no answer comes");
+                std::thread::yield_now();
+            }
+        };
+        events.send(Event::Connected { connection, outlet });
+        // The second one has nothing before it that cannot wait.
+        for _ in 0..2 {
+            events.send(Event::Requests { connection, requests: vec![Request::Ping] });
+            wait_for_answer(&mut other);
+        }
+        assert!(inlet.try_recv().is_none(), "P1: it is not on disk");
+        drop(go_on);
+        wait_for_answer(&mut inlet);
+        events.send(Event::Stop);
+        for job in segments {
+            if let SegmentJob::Checkpoint { meta, .. } = job {
+                events.send(Event::CheckpointWritten { log_index: meta.log_index, bytes: 1 });
+            }
+        }
+        threads.into_iter().for_each(|thread| thread.join().expect("both end with the loop"));
     }
 
     #[test]
@@ -440,13 +489,13 @@ mod tests {
         let topic = bench.declare();
         bench.ask(publishes(topic, 10));
         while !bench.shard_loop.turns.is_journal_busy() {
-            bench.shard_loop.turn();
+            bench.shard_loop.wait_and_turn();
         }
         // In one turn: the journal is idle, and the next batch has fewer publishes than this one.
         assert_eq!(bench.write(), 1);
         bench.ask(publishes(topic, 3));
         bench.events.send(Event::Stop);
-        assert!(bench.shard_loop.turn(), "three publishes are not answered yet");
+        assert!(bench.shard_loop.wait_and_turn(), "three publishes are not answered yet");
         assert_eq!((bench.shard_loop.node.is_collecting(), bench.write()), (false, 1), "they wait for no others");
         while bench.turn() {}
         assert_eq!(bench.replies().iter().filter(|reply| reply.result.is_ok()).count(), 13);

@@ -224,6 +224,8 @@ fn what_init_writes_for_three_machines_is_a_cluster_over_tls() {
     assert_eq!(sent.code, Some(0), "{}", sent.stderr);
     let got = ask(&nodes[2], &["sub", "orders", "--group", "g", "--count", "1"]);
     assert!(got.code == Some(0) && got.stdout.trim_end().ends_with("hello"), "{} {}", got.stdout, got.stderr);
+    // A node that runs would make its folder again for what it has still to write.
+    drop(nodes);
     // Nothing is written over, and nothing is left of what could not be written.
     std::fs::remove_dir_all(folder.path().join("node0")).expect("it is there");
     let again = init(&hosts.join(","));

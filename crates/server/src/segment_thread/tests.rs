@@ -1,4 +1,4 @@
-use super::{SegmentJob, start};
+use super::{SegmentJob, SegmentSender, start};
 use crate::event::Event;
 use crate::inbox::{Inbox, inbox};
 use crate::room;
@@ -16,7 +16,6 @@ use mortarmq_types::{
 };
 use std::path::Path;
 use std::sync::Arc;
-use std::sync::mpsc::Sender;
 use std::thread::JoinHandle;
 use std::time::Duration;
 
@@ -53,7 +52,7 @@ struct Bench {
     disk: MemoryDisk,
     room: Arc<Room>,
     reader: SegmentReader,
-    jobs: Sender<SegmentJob>,
+    jobs: SegmentSender,
     thread: JoinHandle<()>,
     events: Inbox,
 }
@@ -86,13 +85,13 @@ impl Bench {
     }
 
     fn send(&self, ticket: u64, work: Vec<SegmentWork>) {
-        self.jobs.send(SegmentJob::Work { ticket, work }).expect("the thread runs");
+        self.jobs.send(SegmentJob::Work { ticket, work });
     }
 
     fn checkpoint(&self, log_index: u64) {
         let meta = CheckpointMeta { log_index, ..CheckpointMeta::default() };
         let image = Box::new(Shard::default().image());
-        self.jobs.send(SegmentJob::Checkpoint { meta, image, holds: None }).expect("the thread runs");
+        self.jobs.send(SegmentJob::Checkpoint { meta, image, holds: None });
     }
 
     /// The next word of the writer; nothing within the time is none.
@@ -213,4 +212,15 @@ fn rule_8_a_full_disk_does_not_hold_up_a_stop() {
         std::iter::from_fn(|| bench.events.pop()).all(|event| matches!(event, Event::Disk { .. })),
         "and claims nothing"
     );
+}
+
+#[test]
+fn work_lets_the_writer_rest_and_a_checkpoint_does_not() {
+    let (sender, _jobs, hurried) = super::channel();
+    sender.send(SegmentJob::Work { ticket: 1, work: work(1, 1, 10) });
+    assert!(hurried.try_recv().is_err());
+    let image = Box::new(Shard::default().image());
+    sender.send(SegmentJob::Checkpoint { meta: CheckpointMeta::default(), image, holds: None });
+    sender.hurry();
+    assert_eq!(hurried.try_iter().count(), 1, "it is told once, however many wait");
 }

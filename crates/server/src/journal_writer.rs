@@ -1,13 +1,11 @@
-//! The journal writer: one thread, one batch after the other, each written and fsynced before it is told.
+//! The journal writer: one batch after the other, each written and fsynced before it is told.
 //!
 //! On a full disk it takes from the reserve. With that used up it waits for room: nothing is confirmed meanwhile, and
 //! nothing lost (failure rule 8).
 
-use std::io;
+use std::sync::Arc;
 use std::sync::atomic::Ordering;
-use std::sync::mpsc::{Receiver, RecvTimeoutError, Sender};
-use std::sync::{Arc, mpsc};
-use std::thread::JoinHandle;
+use std::sync::mpsc::{Receiver, RecvTimeoutError};
 use std::time::{Duration, Instant};
 
 use bytes::Bytes;
@@ -16,11 +14,10 @@ use mortarmq_shard::command::Batch;
 use mortarmq_storage::{JournalBatch, JournalEntry};
 
 use crate::event::Event;
-use crate::inbox::EventSender;
 use crate::metrics::Metrics;
 use crate::room::{self, FULL_PAUSE};
 use crate::shared::Status;
-use crate::threads::{end_after_disk_failure, spawn};
+use crate::threads::end_after_disk_failure;
 
 /// One thing for the journal to do.
 pub(crate) enum JournalJob {
@@ -40,44 +37,30 @@ pub(crate) enum JournalJob {
     },
 }
 
-/// What the thread works with.
+/// The journal, and who is told how it fares.
 pub(crate) struct JournalWriter {
     pub(crate) journal: JournalKeeper,
-    pub(crate) events: EventSender,
     pub(crate) metrics: Arc<Metrics>,
     pub(crate) room: Arc<Room>,
     pub(crate) status: Arc<Status>,
 }
 
-/// Starts the journal writer. It ends when its channel is closed.
-///
-/// A full disk does not hold up a stop: what could not be written then was claimed to nobody.
-pub(crate) fn start(writer: JournalWriter) -> io::Result<(Sender<JournalJob>, JoinHandle<()>)> {
-    // Holds one batch at a time: the node has one write under way.
-    let (sender, jobs) = mpsc::channel();
-    let thread = spawn("journal", move || writer.write_all(&jobs))?;
-    Ok((sender, thread))
-}
-
 impl JournalWriter {
-    fn write_all(mut self, jobs: &Receiver<JournalJob>) {
-        while let Ok(job) = jobs.recv() {
-            match job {
-                JournalJob::Append { ready_number, batch } => {
-                    let Some(took) = self.append(&batch, jobs) else {
-                        tracing::warn!("stopped without room for the last batch; nobody was told that it is stored");
-                        // The loop hands over work until it ends, and may rely on somebody taking it.
-                        jobs.iter().for_each(drop);
-                        return;
-                    };
-                    self.events.send(Event::JournalWritten { ready_number, took });
-                }
-                JournalJob::Release { log_index, keep_bytes, frees_spares } => {
-                    self.release(log_index, keep_bytes, frees_spares);
-                }
-                JournalJob::Membership { membership } => self.journal.set_membership(membership),
+    /// Carries out a job, and says what the loop is to be told of it. While it waits for room it carries out `later` ones too.
+    ///
+    /// A full disk does not hold up a stop: what could not be written then was claimed to nobody.
+    pub(crate) fn carry_out(&mut self, job: JournalJob, later: &Receiver<JournalJob>) -> Option<Event> {
+        match job {
+            JournalJob::Append { ready_number, batch } => match self.append(&batch, later) {
+                Some(took) => return Some(Event::JournalWritten { ready_number, took }),
+                None => tracing::warn!("stopped without room for the last batch; nobody was told that it is stored"),
+            },
+            JournalJob::Release { log_index, keep_bytes, frees_spares } => {
+                self.release(log_index, keep_bytes, frees_spares);
             }
+            JournalJob::Membership { membership } => self.journal.set_membership(membership),
         }
+        None
     }
 
     /// Writes a batch, when there is room; says how long the write took. None if it was not written, at a stop.
@@ -131,7 +114,7 @@ fn size(batch: &JournalBatch) -> (u64, u64) {
 
 #[cfg(test)]
 mod tests {
-    use super::{JournalJob, JournalWriter, start};
+    use super::{JournalJob, JournalWriter};
     use crate::event::Event;
     use crate::inbox::{Inbox, inbox};
     use crate::metrics::Metrics;
@@ -142,7 +125,7 @@ mod tests {
     use mortarmq_types::ShardId;
     use std::path::Path;
     use std::sync::atomic::Ordering;
-    use std::sync::mpsc::Sender;
+    use std::sync::mpsc::{Sender, channel};
     use std::sync::{Arc, Mutex};
     use std::thread::JoinHandle;
     use std::time::Duration;
@@ -174,14 +157,16 @@ mod tests {
         let room = Arc::new(room);
         let found = Journal::recover(shared, data, options(), bytes::Bytes::new(), None, &mut |_| Ok(()));
         let status = Arc::new(Status::new());
-        let writer = JournalWriter {
+        let mut writer = JournalWriter {
             journal: JournalKeeper::new(found.expect("a new journal").0, Arc::clone(&room)),
-            events: sender,
             metrics: Arc::new(Metrics::new()),
             room: Arc::clone(&room),
             status: Arc::clone(&status),
         };
-        let (jobs, thread) = start(writer).expect("a thread");
+        let (jobs, taken) = channel();
+        let thread = std::thread::spawn(move || {
+            taken.iter().filter_map(|job| writer.carry_out(job, &taken)).for_each(|event| sender.send(event));
+        });
         Bench { disk, status, room, jobs, thread, events, sent: 0 }
     }
 
