@@ -39,13 +39,17 @@ pub(crate) enum JournalJob {
 
 /// The journal, and who is told how it fares.
 pub(crate) struct JournalWriter {
-    pub(crate) journal: JournalKeeper,
-    pub(crate) metrics: Arc<Metrics>,
-    pub(crate) room: Arc<Room>,
-    pub(crate) status: Arc<Status>,
+    journal: JournalKeeper,
+    metrics: Arc<Metrics>,
+    room: Arc<Room>,
+    status: Arc<Status>,
 }
 
 impl JournalWriter {
+    pub(crate) fn new(journal: JournalKeeper, metrics: &Arc<Metrics>, room: &Arc<Room>, status: &Arc<Status>) -> Self {
+        Self { journal, metrics: Arc::clone(metrics), room: Arc::clone(room), status: Arc::clone(status) }
+    }
+
     /// Carries out a job, and says what the loop is to be told of it. While it waits for room it carries out `later` ones too.
     ///
     /// A full disk does not hold up a stop: what could not be written then was claimed to nobody.
@@ -157,12 +161,8 @@ mod tests {
         let room = Arc::new(room);
         let found = Journal::recover(shared, data, options(), bytes::Bytes::new(), None, &mut |_| Ok(()));
         let status = Arc::new(Status::new());
-        let mut writer = JournalWriter {
-            journal: JournalKeeper::new(found.expect("a new journal").0, Arc::clone(&room)),
-            metrics: Arc::new(Metrics::new()),
-            room: Arc::clone(&room),
-            status: Arc::clone(&status),
-        };
+        let journal = JournalKeeper::new(found.expect("a new journal").0, Arc::clone(&room));
+        let mut writer = JournalWriter::new(journal, &Arc::new(Metrics::new()), &room, &status);
         let (jobs, taken) = channel();
         let thread = std::thread::spawn(move || {
             taken.iter().filter_map(|job| writer.carry_out(job, &taken)).for_each(|event| sender.send(event));

@@ -9,7 +9,7 @@
 //! | scrub | `scrub_thread.rs` | reads everything again, slowly, and names damage |
 //! | read pool | `read_pool.rs` | reads payloads for deliveries, peeks and traces |
 //! | disk watch | `room.rs` | looks once a second how full the disk is |
-//! | tokio | `listener.rs`, `connection/`, `web_socket/`, `admin.rs` | sockets and frames, the operator routes |
+//! | tokio | `sockets.rs`, `listener.rs`, `connection/`, `web_socket/`, `admin.rs` | sockets and frames, the operator routes |
 //!
 //! Reading order: [`server`] (start and stop), `recover.rs` (journal to node), `event.rs`, `inbox.rs` and `shard_loop.rs`, then
 //! `connection/mod.rs` (one task per connection) with `connection/intake.rs` (frames to requests) and
@@ -43,6 +43,7 @@ pub mod server;
 mod shard_loop;
 mod shard_threads;
 mod shared;
+mod sockets;
 mod standing;
 mod threads;
 mod turn_away;
@@ -61,6 +62,7 @@ pub use mortarmq_node::drive::{ForeignData, RecoverError};
 pub use open_files::{FILES_WANTED, TooFewFiles, client_places};
 pub use peers::AssemblyError;
 pub use recover::RecoverySummary;
-pub use server::{Addresses, Running, Server, StartError, socket_threads};
+pub use server::{Addresses, Running, Server, StartError};
+pub use sockets::Sockets;
 pub use threads::EXIT_DISK_FAILED;
 pub use web_socket::Origins;

@@ -14,7 +14,7 @@ use mortarmq_storage::Recovered as Found;
 use mortarmq_storage::{DirectoryLock, Disk, Identity, LockError, RealDisk};
 use mortarmq_transport::{Acceptor, FileFault};
 use tokio::net::TcpListener;
-use tokio::runtime::Runtime;
+use tokio::runtime::Handle;
 use tokio::sync::{Semaphore, mpsc, watch};
 
 use crate::admin::{self, AdminHandle};
@@ -22,7 +22,7 @@ use crate::admin_listener::{AdminListener, Patient, give_time};
 use crate::certificates::Certificates;
 use crate::config::Config;
 use crate::connection::session::Identity as ShownIdentity;
-use crate::courier::{Round, courier};
+use crate::courier::courier;
 use crate::event::Event;
 use crate::inbox::{EventSender, inbox};
 use crate::journal_writer::JournalWriter;
@@ -34,6 +34,7 @@ use crate::recover::{Recovered, RecoverySummary, messages, recover};
 use crate::relay::{Doors, OperatorDoor, at_leader};
 use crate::shard_loop::{Channels, ShardLoop};
 use crate::shared::{Shared, Status};
+use crate::sockets::Sockets;
 use crate::{read_pool, room, scrub_thread, segment_thread, shard_threads, threads};
 
 /// Starts nodes.
@@ -63,7 +64,7 @@ pub struct Running {
 
 /// What has to be ended, in the order of its fields.
 struct Process {
-    runtime: Runtime,
+    runtime: Sockets,
     stop: watch::Sender<bool>,
     /// Says that all connections are closed.
     all_closed: mpsc::Receiver<()>,
@@ -161,7 +162,8 @@ impl Server {
         let (events, inbox) = inbox();
         let disk: Arc<dyn Disk> = Arc::new(RealDisk);
         let (courier, round) = courier();
-        let runtime = runtime(round).map_err(StartError::Thread)?;
+        let runtime = Sockets::start().map_err(StartError::Thread)?;
+        runtime.spawn(round.run());
         // First whose folder it is, so that nothing of another node's is touched. Only a new one is written to by that.
         let (identity, entry) = identity(&config, &*disk, &runtime, &certificates)?;
         let room = room(&config, &disk, &events)?;
@@ -175,12 +177,7 @@ impl Server {
         if let Some(mut promise) = entry.as_ref().and_then(|entry| entry.promise(&disk, &config.data_dir, identity)) {
             journal.fulfil_with_first_batch(move || promise.fulfil());
         }
-        let mut writer = JournalWriter {
-            journal,
-            metrics: Arc::clone(&metrics),
-            room: Arc::clone(&room),
-            status: Arc::clone(&status),
-        };
+        let mut writer = JournalWriter::new(journal, &metrics, &room, &status);
         // Holds one batch at a time: the node has one write under way.
         let (journal, jobs) = std_mpsc::channel();
         let (segments, thread) = segment_thread::start(segments, unwritten, events.clone(), Arc::clone(&room))
@@ -372,7 +369,7 @@ impl Process {
             // A panic in one of them has ended the process already.
             let _ = thread.join();
         }
-        runtime.shutdown_timeout(RUNTIME_TIME);
+        drop(runtime);
     }
 }
 
@@ -406,7 +403,7 @@ fn watch_disk(room: Arc<Room>) -> io::Result<(std_mpsc::Sender<()>, JoinHandle<(
 fn identity(
     config: &Config,
     disk: &dyn Disk,
-    runtime: &Runtime,
+    runtime: &Handle,
     certificates: &Certificates,
 ) -> Result<(Identity, Option<Entry>), StartError> {
     let Some(cluster) = &config.cluster else {
@@ -437,25 +434,6 @@ fn room(config: &Config, disk: &Arc<dyn Disk>, events: &EventSender) -> Result<A
     Ok(Arc::new(room))
 }
 
-/// How many threads carry the sockets: one core is left to the shard's loop. Public so that what a broker is measured
-/// against can run on as many.
-#[must_use]
-pub fn socket_threads() -> usize {
-    let cores = std::thread::available_parallelism().map_or(1, std::num::NonZero::get);
-    cores.saturating_sub(1).max(1)
-}
-
-/// What carries the sockets, and wakes them.
-fn runtime(round: Round) -> io::Result<Runtime> {
-    let runtime = tokio::runtime::Builder::new_multi_thread()
-        .worker_threads(socket_threads())
-        .thread_name("tokio")
-        .enable_all()
-        .build()?;
-    runtime.spawn(round.run());
-    Ok(runtime)
-}
-
 /// Waits for the first signal that asks for a stop.
 async fn stop_signal() -> io::Result<&'static str> {
     use tokio::signal::unix::{SignalKind, signal};
@@ -471,4 +449,3 @@ async fn stop_signal() -> io::Result<&'static str> {
 const READY_TIME: Duration = Duration::from_secs(30);
 /// How long a stop waits for connections.
 const CLOSE_TIME: Duration = Duration::from_secs(10);
-const RUNTIME_TIME: Duration = Duration::from_secs(1);

@@ -26,11 +26,7 @@ pub(crate) struct Args {
 
 /// Runs it until stdin is closed: when `bench` ends, however it ends, so does its floor.
 pub(crate) fn run(args: &Args) -> Result<(), Failure> {
-    let runtime = tokio::runtime::Builder::new_multi_thread()
-        .worker_threads(mortarmq_server::socket_threads())
-        .enable_all()
-        .build()
-        .map_err(|error| failed(&error))?;
+    let runtime = mortarmq_server::Sockets::start().map_err(|error| failed(&error))?;
     let floor = runtime.block_on(Floor::start(args.kind, &args.folder, &args.follower));
     let floor = floor.map_err(|error| failed(&error))?;
     note(format_args!("a floor for measuring ({:?}): it keeps no promise", args.kind));
@@ -50,7 +46,6 @@ pub(crate) fn run(args: &Args) -> Result<(), Failure> {
             return Err(failed(&error));
         }
     }
-    runtime.shutdown_background();
     Ok(())
 }
 

@@ -9,7 +9,7 @@ use mortarmq_storage::{Disk, Identity, IdentityError, IdentityState};
 use mortarmq_transport::Mutual;
 use mortarmq_types::NodeId;
 use tokio::net::TcpListener;
-use tokio::runtime::Runtime;
+use tokio::runtime::Handle;
 
 use super::assembly::{AssemblyError, assemble};
 use super::card::Card;
@@ -40,7 +40,7 @@ pub(crate) struct Entry {
 impl Entry {
     /// Listens. Nothing that is said is heard yet, but who asks what this node's folder holds is told.
     pub(crate) fn begin(
-        runtime: &Runtime,
+        runtime: &Handle,
         node: NodeId,
         cluster: &Cluster,
         data_dir: &Path,
@@ -76,8 +76,8 @@ impl Entry {
     }
 
     /// Begins to dial the others.
-    pub(crate) fn links(&self, runtime: &Runtime) -> PeerLinks {
-        PeerLinks::begin(&self.own, &self.others, &self.known, runtime.handle())
+    pub(crate) fn links(&self, runtime: &Handle) -> PeerLinks {
+        PeerLinks::begin(&self.own, &self.others, &self.known, runtime)
     }
 
     /// From now on the others are heard.

@@ -11,7 +11,7 @@ use axum::routing::get;
 use mortarmq_node::{ErrorCode, Failure};
 use mortarmq_transport::Acceptor;
 use tokio::net::TcpListener;
-use tokio::runtime::Runtime;
+use tokio::runtime::Handle;
 use tokio::task::JoinHandle;
 
 use crate::admin_listener::AdminListener;
@@ -40,7 +40,7 @@ pub(crate) struct WaitingRoom {
 impl WaitingRoom {
     /// Listens where the operator routes will be.
     pub(crate) fn open(
-        runtime: &Runtime,
+        runtime: &Handle,
         address: SocketAddr,
         acceptor: Option<Acceptor>,
         why: Why,
@@ -60,7 +60,7 @@ impl WaitingRoom {
     }
 
     /// The node begins: the address is free again.
-    pub(crate) fn close(self, runtime: &Runtime) {
+    pub(crate) fn close(self, runtime: &Handle) {
         self.task.abort();
         // Its socket goes with it.
         let _ = runtime.block_on(self.task);
