@@ -149,9 +149,8 @@ fn p5_each_command_that_serves_a_pull_has_a_number_of_its_own() {
     assert!(pulls.is_sorted_by(|earlier, later| earlier < later), "{pulls:?}");
 }
 
-#[test]
-fn a_backlog_beyond_memory_is_delivered_in_order_from_the_disk() {
-    // Goal: facts and records that are no longer in memory come from index and segment.
+/// A member with a window of 100 that has joined behind 3,000 messages, of which few are in memory.
+fn behind_a_backlog() -> Rig {
     let options = RigOptions { recent_bytes: 1000, journal_file_bytes: 8 << 20, ..RigOptions::default() };
     let mut rig = Rig::start(&MemoryDisk::new(), options).expect("a fresh disk");
     rig.connect(CONNECTION);
@@ -160,6 +159,13 @@ fn a_backlog_beyond_memory_is_delivered_in_order_from_the_disk() {
         rig.ask(CONNECTION, vec![publish(topic, 9, first..first + 500, b"")]).expect("no crash");
     }
     rig.ask(CONNECTION, vec![subscribe(topic, "billing", 1, 70, 100)]).expect("no crash");
+    rig
+}
+
+#[test]
+fn a_backlog_beyond_memory_is_delivered_in_order_from_the_disk() {
+    // Goal: facts and records that are no longer in memory come from index and segment.
+    let mut rig = behind_a_backlog();
     let mut numbers = Vec::new();
     while numbers.len() < 3000 {
         let delivered = rig.take_deliveries();
@@ -179,14 +185,7 @@ fn a_backlog_beyond_memory_is_delivered_in_order_from_the_disk() {
 #[test]
 fn no_delivery_of_a_long_backlog_waits_for_its_records() {
     // Method: behind the first window, reads are done only once the deliveries of a batch were taken.
-    let options = RigOptions { recent_bytes: 1000, journal_file_bytes: 8 << 20, ..RigOptions::default() };
-    let mut rig = Rig::start(&MemoryDisk::new(), options).expect("a fresh disk");
-    rig.connect(CONNECTION);
-    let topic = rig.declare("orders", 1).expect("no crash");
-    for first in (1..3001).step_by(500) {
-        rig.ask(CONNECTION, vec![publish(topic, 9, first..first + 500, b"")]).expect("no crash");
-    }
-    rig.ask(CONNECTION, vec![subscribe(topic, "billing", 1, 70, 100)]).expect("no crash");
+    let mut rig = behind_a_backlog();
     let mut delivered = rig.take_deliveries();
     rig.slow = true;
     for first in (101..2901).step_by(100) {
