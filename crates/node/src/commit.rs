@@ -239,7 +239,7 @@ impl Node {
     }
 }
 
-/// More would make a write no cheaper, and what is written no longer lies in the processor's cache.
+/// With so much a write is mostly its bytes: to collect more would only hold memory.
 const WORTH_A_WRITE_BYTES: u64 = 1 << 20;
 /// About what one event takes in the ledger.
 pub(crate) const LEDGER_EVENT_BYTES: u64 = 128;

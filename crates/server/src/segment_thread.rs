@@ -304,7 +304,7 @@ pub(crate) fn tell_unreadable(copies: &[UnreadableCopy]) {
 }
 
 /// Between two writes that nobody waits for. A batch of the journal has a few records for each of many files, and a write to one
-/// costs as much as a hundred small records in it.
+/// costs far more than a record in it.
 const PACE: Duration = Duration::from_millis(50);
 
 #[cfg(test)]

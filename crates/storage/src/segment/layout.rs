@@ -178,7 +178,7 @@ pub(crate) fn crc_in_partition<const BYTES: usize>(
     partition: Partition,
     bytes: &[u8; BYTES],
 ) -> u32 {
-    /// In one piece that begins at a word: what does not is summed byte by byte, which took three times as long.
+    /// In one piece that begins at a word: what does not is summed byte by byte.
     #[repr(align(8))]
     struct Covered([u8; PLACE_BYTES + POSITION_BYTES]);
     const PLACE_BYTES: usize = 10;
