@@ -74,9 +74,6 @@ async fn rule_3_a_record_that_rots_on_a_leader_or_a_follower_is_repaired_and_del
         // Two of the first records.
         flip(&segment, 32 + 60);
         flip(&segment, if node == rotten { 500 } else { 1200 });
-        if node == second {
-            cluster.more = &[];
-        }
         cluster.restart(node);
         cluster.leader();
     }
@@ -89,6 +86,10 @@ async fn rule_3_a_record_that_rots_on_a_leader_or_a_follower_is_repaired_and_del
         cluster.leader_among(&others(leader));
         cluster.restart(leader);
     }
+    // The scrub begins only now: a counter is that of one process, and from here on none is killed.
+    cluster.more = &[];
+    cluster.nodes[second].kill();
+    cluster.restart(second);
     assert_eq!(cluster.leader(), rotten, "it leads at last");
     consume(&client, 200).await;
     for node in [rotten, second] {
