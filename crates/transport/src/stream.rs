@@ -8,7 +8,7 @@ use std::task::{Context, Poll, ready};
 use bytes::BytesMut;
 use rustls::client::verify_server_name;
 use rustls::server::ParsedCertificate;
-use tokio::io::{AsyncRead, AsyncReadExt, AsyncWrite, Interest, ReadBuf, Ready};
+use tokio::io::{AsyncRead, AsyncReadExt, AsyncWrite, Interest, ReadBuf};
 use tokio::net::TcpStream;
 
 use crate::connector::server_name;
@@ -97,17 +97,6 @@ impl Stream {
     /// The system's.
     pub async fn writable(&self) -> io::Result<()> {
         self.socket.writable().await
-    }
-
-    /// Waits for one of both.
-    ///
-    /// # Errors
-    /// The system's.
-    pub async fn ready(&self, interest: Interest) -> io::Result<Ready> {
-        if interest.is_readable() && self.can_read_now() {
-            return Ok(Ready::READABLE);
-        }
-        self.socket.ready(interest).await
     }
 
     /// Reads what is there, at most the room that `into` has. 0 is the end: with TLS also one that was not announced, for
