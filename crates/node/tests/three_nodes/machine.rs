@@ -228,7 +228,7 @@ impl Machine {
 }
 
 impl Process {
-    /// The journal thread carries out its next job.
+    /// The journal writer carries out its next job.
     pub(crate) fn journal_step(&mut self) -> Result<Option<Told>, String> {
         match self.journal_jobs.pop_front() {
             None => Ok(None),

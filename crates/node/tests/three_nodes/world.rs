@@ -63,7 +63,7 @@ pub(crate) enum Event {
         to: usize,
         message: Bytes,
     },
-    /// The journal thread carries out its next job.
+    /// The journal writer carries out its next job.
     Journal {
         node: usize,
         life: u64,
@@ -414,7 +414,7 @@ impl World {
         self.poke_journal(node, true);
     }
 
-    /// Lets the journal thread begin, if it has something to do and is idle or has just ended.
+    /// Lets the journal writer begin, if it has something to do and is idle or has just ended.
     fn poke_journal(&mut self, node: usize, has_ended: bool) {
         let machine = &mut self.machines[node];
         let (life, sync_us) = (machine.life, machine.sync_us);

@@ -14,7 +14,7 @@ use super::node::{JournalJob, JournalState, SegmentJob, SegmentsState};
 use crate::plan::{FaultKind, Site};
 
 impl World {
-    /// Lets the journal thread begin, if it has something to do.
+    /// Lets the journal writer begin, if it has something to do.
     pub(crate) fn poke_journal(&mut self, node: usize) {
         let life = self.nodes[node].life;
         let sync_us = self.nodes[node].slow_sync_us.unwrap_or(self.settings.sync_us);
@@ -92,7 +92,7 @@ impl World {
         }
     }
 
-    /// The journal thread is done with a job.
+    /// The journal writer is done with a job.
     pub(crate) fn journal_done(&mut self, node: usize, written: Option<(u64, Duration)>) {
         let Some(process) = &mut self.nodes[node].process else { return };
         process.journal_state = JournalState::Idle;

@@ -26,9 +26,9 @@ pub(crate) enum Event {
     Turn { node: usize, life: u64 },
     /// Something reaches the shard's loop.
     Input { node: usize, life: u64, input: Input },
-    /// The journal thread carries out its next job.
+    /// The journal writer carries out its next job.
     Journal { node: usize, life: u64 },
-    /// The journal thread is done with a job that was carried out before.
+    /// The journal writer is done with a job that was carried out before.
     JournalDone { node: usize, life: u64, written: Option<(u64, Duration)> },
     /// The segment writer carries out what it has to do.
     Segments { node: usize, life: u64 },

@@ -135,7 +135,7 @@ pub(crate) enum JournalJob {
     Release { log_index: u64, keep_bytes: u64, frees_spares: bool },
 }
 
-/// What the journal thread is about.
+/// What the journal writer is about.
 pub(crate) enum JournalState {
     Idle,
     Busy,
