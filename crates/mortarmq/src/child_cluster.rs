@@ -1,13 +1,12 @@
 //! Three nodes of this binary as child processes, as one cluster: started in folders of their own, killed and started again one
 //! by one.
 
-use std::net::TcpListener;
 use std::path::Path;
 
 use mortarmq_client::{Client, ClientOptions, ReconnectOptions};
 
 use crate::admin::Admin;
-use crate::child_node::{ChildNode, Launch, Starting};
+use crate::child_node::{ChildNode, Launch, Starting, address};
 use crate::commands::leader::Leader;
 use crate::errors::Failure;
 use crate::session;
@@ -28,8 +27,6 @@ impl ChildCluster {
     /// When one cannot be started or does not become ready.
     pub(crate) fn start(folder: &Path) -> Result<Self, Failure> {
         let secret = random_text::<24>()?;
-        let mut ports = Ports::default();
-        let mut address = || ports.free().map(|port| format!("127.0.0.1:{port}"));
         let mut places = Vec::new();
         for _ in 0..NODES {
             // Of the others, of clients and of operators; they stay the same when a node is started again.
@@ -122,33 +119,5 @@ pub(crate) fn one_or_three(text: &str) -> Result<u16, String> {
     }
 }
 
-/// Ports that nobody listens on.
-#[derive(Default)]
-struct Ports {
-    taken: Vec<u16>,
-}
-
-impl Ports {
-    /// One more. Not one of those that the system gives to whoever connects: it could be given away before its node listens, or
-    /// while the node is down.
-    fn free(&mut self) -> Result<u16, Failure> {
-        for _ in 0..TRIES {
-            let drawn = getrandom::u32().map_err(|error| {
-                Failure::local(format!("no random numbers: {error}"), "try again on another machine")
-            })?;
-            let port = FIRST_PORT + u16::try_from(drawn % u32::from(PORTS)).expect("below a u16");
-            if !self.taken.contains(&port) && TcpListener::bind(("127.0.0.1", port)).is_ok() {
-                self.taken.push(port);
-                return Ok(port);
-            }
-        }
-        Err(Failure::local("no free ports on this machine", "end what listens on many ports, then repeat"))
-    }
-}
-
 /// As many as keep a majority when one is gone.
 pub(crate) const NODES: usize = 3;
-/// Where most systems have neither services nor ports of their own.
-const FIRST_PORT: u16 = 20_000;
-const PORTS: u16 = 10_000;
-const TRIES: u32 = 200;

@@ -51,7 +51,7 @@ impl ChildNode {
     /// # Errors
     /// When it cannot be started or does not become ready; the failure has the end of its log.
     pub(crate) fn start(data_dir: &Path) -> Result<Self, Failure> {
-        Self::begin(data_dir, FREE_PORT, FREE_PORT, Launch::default())?.ready()
+        Self::begin(data_dir, &address()?, &address()?, Launch::default())?.ready()
     }
 
     /// Starts a node at these addresses, and does not wait.
@@ -168,6 +168,15 @@ impl Starting {
     }
 }
 
+/// An address of this machine that stays a node's while it is down.
+///
+/// # Errors
+/// When there is none.
+pub(crate) fn address() -> Result<String, Failure> {
+    let none = |_| Failure::local("no free ports on this machine", "end what listens on many ports, then repeat");
+    crate::ports::claim().map(|port| format!("127.0.0.1:{port}")).map_err(none)
+}
+
 /// Reads lines to their end, also when nobody listens any more: the node must never find its pipe full.
 fn lines_of(stdout: impl std::io::Read + Send + 'static) -> mpsc::Receiver<String> {
     let (sender, lines) = mpsc::channel();
@@ -214,8 +223,6 @@ fn failed(error: &std::io::Error) -> Failure {
     Failure::local(format!("cannot run a node of this binary: {error}"), "check the temporary folder and the binary")
 }
 
-/// Any port of this machine that is free.
-const FREE_PORT: &str = "127.0.0.1:0";
 /// A start that replays a large journal is still shorter.
 const READY_LIMIT: Duration = Duration::from_secs(30);
 const STOP_PAUSE: Duration = Duration::from_millis(20);

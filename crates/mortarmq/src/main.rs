@@ -15,6 +15,7 @@ mod contexts;
 mod errors;
 mod floor;
 mod output;
+mod ports;
 #[cfg(test)]
 mod reference;
 mod session;

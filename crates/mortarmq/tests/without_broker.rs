@@ -2,12 +2,13 @@
 
 mod support;
 
-use support::run;
+use support::{free_port, run};
 
-/// A port that nobody listens on: it was free a moment ago.
-fn free_port() -> u16 {
+#[test]
+fn a_port_for_a_node_is_given_once_though_nobody_listens_on_it_and_not_at_all_when_somebody_does() {
+    assert!(!support::ports::try_claim(free_port()));
     let listener = std::net::TcpListener::bind("127.0.0.1:0").expect("a free port");
-    listener.local_addr().expect("it has an address").port()
+    assert!(!support::ports::try_claim(listener.local_addr().expect("bound").port()));
 }
 
 #[test]

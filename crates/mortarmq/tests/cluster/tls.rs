@@ -184,9 +184,7 @@ fn what_init_writes_for_three_machines_is_a_cluster_over_tls() {
     }
     let done = init(&hosts.join(","));
     assert_eq!(done.code, Some(0), "{}", done.stderr);
-    let listeners = hosts.map(|host| std::net::TcpListener::bind((host, 0)).expect("a free port"));
-    let addresses = listeners.each_ref().map(|listener| listener.local_addr().expect("bound").to_string());
-    drop(listeners);
+    let addresses = hosts.map(|host| format!("{host}:{}", support::free_port()));
     let peers: Vec<String> =
         (0..3).map(|id| format!(r#"{{"id":{id},"peer":"{}","client":"{}:7188"}}"#, addresses[id], hosts[id])).collect();
     let peers = format!("[{}]", peers.join(","));

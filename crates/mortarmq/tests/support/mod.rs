@@ -2,6 +2,9 @@
 
 #![allow(dead_code, unreachable_pub, reason = "every test file takes from here what it needs")]
 
+#[path = "../../src/ports.rs"]
+pub mod ports;
+
 use std::fs::File;
 use std::io::{BufRead, BufReader, Read, Seek, SeekFrom, Write};
 use std::path::{Path, PathBuf};
@@ -37,12 +40,12 @@ impl Broker {
 
     /// As [`Self::start`], with more flags for `serve`.
     pub fn start_with(dir: &Path, flags: &[&str]) -> Self {
-        Self::start_at(dir, "127.0.0.1:0", "127.0.0.1:0", flags)
+        Self::start_at(dir, &address(), &address(), flags)
     }
 
     /// As [`Self::start_with`], without waiting until it is ready.
     pub fn spawn_with(dir: &Path, flags: &[&str]) -> Self {
-        Self::spawn_at(dir, "127.0.0.1:0", "127.0.0.1:0", flags)
+        Self::spawn_at(dir, &address(), &address(), flags)
     }
 
     fn start_at(dir: &Path, client: &str, admin: &str, flags: &[&str]) -> Self {
@@ -53,7 +56,7 @@ impl Broker {
 
     /// As [`Self::spawn_with`], started in a folder of its own.
     pub fn spawn_in(folder: &Path, dir: &Path, flags: &[&str]) -> Self {
-        Self::spawn_from(Some(folder), dir, ["127.0.0.1:0"; 2], flags)
+        Self::spawn_from(Some(folder), dir, [&address(), &address()], flags)
     }
 
     fn spawn_at(dir: &Path, client: &str, admin: &str, flags: &[&str]) -> Self {
@@ -275,6 +278,15 @@ impl Drop for Broker {
         let _ = self.child.kill();
         let _ = self.child.wait();
     }
+}
+
+/// A port that nobody listens on, and that no other test is given.
+pub fn free_port() -> u16 {
+    ports::claim().expect("a free port")
+}
+
+fn address() -> String {
+    format!("127.0.0.1:{}", free_port())
 }
 
 /// Reads lines to their end, so that whoever prints them never waits.

@@ -1,0 +1,33 @@
+//! Ports for nodes that are started again where they were. The tests of the binary use this file too.
+//!
+//! A port that the system gives to whoever asks for any could be given to another before its node listens, or while the node is down.
+//! So these are of a range that most systems leave alone, and each is marked as taken by the UDP port of the same number, which no node
+//! needs: whoever else chooses this way passes it over, in this process or another.
+
+use std::hash::{BuildHasher, Hasher, RandomState};
+use std::io;
+use std::net::{Ipv4Addr, TcpStream, UdpSocket};
+
+/// A port that nobody listens on, on loopback. It stays claimed until this process ends.
+///
+/// # Errors
+/// `AddrInUse` when none is left, or the process may open nothing more.
+pub(crate) fn claim() -> io::Result<u16> {
+    let begin = (RandomState::new().build_hasher().finish() % u64::from(PORTS)) as u16;
+    let mut ports = (0..PORTS).map(|step| FIRST_PORT + (begin + step) % PORTS);
+    ports.find(|port| try_claim(*port)).ok_or_else(|| io::ErrorKind::AddrInUse.into())
+}
+
+/// Says whether this port was free, and is claimed now.
+pub(crate) fn try_claim(port: u16) -> bool {
+    let Ok(mark) = UdpSocket::bind((Ipv4Addr::LOCALHOST, port)) else { return false };
+    // Not by listening: a child that another thread starts at that moment would hold the port for a while.
+    let is_free = TcpStream::connect((Ipv4Addr::LOCALHOST, port)).is_err();
+    if is_free {
+        std::mem::forget(mark);
+    }
+    is_free
+}
+
+const FIRST_PORT: u16 = 20_000;
+const PORTS: u16 = 10_000;
