@@ -290,6 +290,9 @@ async fn serve(shared: &Shared, connected: &mut Connected, options: &ClientOptio
                     if take_in(shared, read, *heard_at)? && options.servers.len() > 1 {
                         return Err("this server takes nothing now".to_owned());
                     }
+                    if shared.with(|engine| engine.has_settles()) {
+                        tokio::task::yield_now().await;
+                    }
                 }
                 // There was no room: so the peer has taken what was written before, and lives.
                 Moved::Writable => *heard_at = Instant::now(),

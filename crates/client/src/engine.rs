@@ -13,23 +13,26 @@ mod effects;
 mod hand_over;
 mod line;
 mod link;
+mod overlap;
 mod settles;
+mod shared;
 mod subscription;
 mod topic;
 
 use std::collections::BTreeMap;
-use std::sync::{Arc, Mutex, MutexGuard, Weak};
+use std::sync::{Arc, Weak};
 use std::time::Duration;
 
 use bytes::{Bytes, BytesMut};
 use mortarmq_wire::ops::{Metadata, Ping};
 use mortarmq_wire::{List, Op, Outcome};
-use tokio::sync::{Notify, oneshot, watch};
+use tokio::sync::{Notify, oneshot};
 use tokio::time::Instant;
 
 pub(crate) use self::call::CallAnswer;
 pub(crate) use self::effects::{BatchResult, CallResult, DoneResult, PublishResult, SettleResult, Weight, Window};
 pub(crate) use self::settles::Item;
+pub(crate) use self::shared::Shared;
 pub(crate) use self::subscription::{Next, Settings};
 
 use self::call::Call;
@@ -43,61 +46,6 @@ use crate::message::Message;
 use crate::options::{ProducerOptions, PullOptions, ReconnectOptions};
 use crate::recording::Observed;
 use crate::settle::Home;
-
-/// The engine as handles and the connection task share it.
-#[derive(Debug)]
-pub(crate) struct Shared {
-    engine: Mutex<Engine>,
-    /// Wakes the connection task.
-    pub(crate) wake: Notify,
-    has_ended: watch::Sender<bool>,
-}
-
-impl Shared {
-    pub(crate) fn new(reconnect: ReconnectOptions, observed: Option<Observed>) -> Self {
-        Self {
-            engine: Mutex::new(Engine::new(reconnect, observed)),
-            wake: Notify::new(),
-            has_ended: watch::Sender::new(false),
-        }
-    }
-
-    /// Lets `act` work on the engine, then tells whoever is concerned.
-    pub(crate) fn with<T>(&self, act: impl FnOnce(&mut Engine) -> T) -> T {
-        let mut engine = self.lock();
-        let value = act(&mut engine);
-        let effects = std::mem::take(&mut engine.effects);
-        let is_woken = engine.takes_waking();
-        drop(engine);
-        effects.fire();
-        if is_woken {
-            self.wake.notify_one();
-        }
-        value
-    }
-
-    /// Waits until the connection task has ended.
-    pub(crate) async fn ended(&self) {
-        // The sender is part of `self`, so it cannot be gone.
-        let _ = self.has_ended.subscribe().wait_for(|has_ended| *has_ended).await;
-    }
-
-    /// Ends the client: whatever is still waited for is answered with `error`.
-    pub(crate) fn end(&self, error: &ClientError) {
-        self.with(|engine| engine.end(error));
-        self.has_ended.send_replace(true);
-    }
-
-    fn lock(&self) -> MutexGuard<'_, Engine> {
-        self.engine.lock().unwrap_or_else(|poisoned| {
-            // An invariant was broken under the lock. What waits is told that its outcome is unknown, and nothing else
-            // is done with a state that cannot be trusted.
-            let mut engine = poisoned.into_inner();
-            engine.end(&ClientError::Closed { outcome: Outcome::Unknown });
-            engine
-        })
-    }
-}
 
 #[derive(Debug)]
 pub(crate) struct Engine {
@@ -305,9 +253,15 @@ impl Engine {
         self.must_wake = true;
     }
 
+    /// Whether settles wait for the next turn.
+    pub(crate) const fn has_settles(&self) -> bool {
+        self.has_settles
+    }
+
     /// Moves what is to be sent to `write`, and says when to come back at the latest.
     pub(crate) fn take_turn(&mut self, write: &mut BytesMut) -> Turn {
         if std::mem::take(&mut self.has_settles) {
+            self.subscriptions.values_mut().for_each(Subscription::end_wait);
             self.pump_subscriptions();
         }
         std::mem::swap(&mut self.link.out, write);

@@ -16,7 +16,7 @@ use crate::errors::SettleError;
 
 /// Settles of one delivery, from any task. Each call asks for its settle at once; awaiting what it returns tells the answer,
 /// and not awaiting it changes nothing. The client repeats a settle until it is answered, also over a new connection, and
-/// what gathers while one is under way goes out together.
+/// what gathers while one is under way goes out together. Acks may be done in another order than they were asked for.
 impl Delivery {
     /// Confirms the message: it is done.
     ///

@@ -33,6 +33,9 @@ impl Engine {
         for line in self.lines.values_mut() {
             line.pump(&mut self.link);
         }
+        for subscription in self.subscriptions.values_mut() {
+            self.has_settles |= subscription.let_settles_wait();
+        }
         self.pump_subscriptions();
         self.forget_finished();
         Ok(needed)

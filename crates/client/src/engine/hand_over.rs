@@ -121,6 +121,11 @@ impl HandOver {
         self.held.values().map(|held| held.delivery_id)
     }
 
+    /// How many those are.
+    pub(crate) fn held_count(&self) -> usize {
+        self.held.len()
+    }
+
     pub(crate) fn has_ready(&self) -> bool {
         !self.ready.is_empty()
     }

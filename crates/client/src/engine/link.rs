@@ -33,7 +33,7 @@ impl Link {
 pub(crate) enum Sent {
     /// The producer line's entry with this index.
     Publish { line: u32, index: u64, op: Op },
-    /// The subscription's settles in flight.
+    /// The oldest of the subscription's frames of settles in flight.
     Settle { subscription: u32 },
     /// A sign of life of the subscription's member.
     Heartbeat { subscription: u32 },

@@ -1,4 +1,5 @@
-//! Settles on their way: gathered into SETTLE frames, one in flight at a time, repeated until each is answered.
+//! Settles on their way: gathered into SETTLE frames, repeated until each is answered. One frame is in flight at a time, or two
+//! of acks where that keeps consumer and broker at work together ([`Overlap`]).
 
 use std::collections::VecDeque;
 use std::sync::Arc;
@@ -9,8 +10,10 @@ use mortarmq_wire::frame::MAX_BATCH_ITEMS;
 use mortarmq_wire::ops::{Settle, SettleItem, SettleKind};
 use mortarmq_wire::{EncodeError, List, Outcome};
 use tokio::sync::oneshot;
+use tokio::time::Instant;
 
 use super::effects::{Effects, SettleResult};
+use super::overlap::{LEAST_HALF, Overlap};
 use crate::delivery::Delivery;
 use crate::recording::Scribe;
 
@@ -61,10 +64,18 @@ impl Item {
 
 /// # Invariants
 /// 1. An item is in the queue or in flight until it is answered for good; it is never dropped and never in both.
+/// 2. A frame leaves beside another only while all items are acks. A frame may be refused and the next one done, and only among acks
+///    does the order not matter.
 #[derive(Debug, Default)]
 pub(crate) struct Settles {
     queue: VecDeque<Item>,
-    in_flight: Vec<Item>,
+    /// The frames that are not answered, oldest first.
+    in_flight: VecDeque<Vec<Item>>,
+    /// How many of all items are no acks.
+    others: usize,
+    /// Whether something was asked for since the last frame left.
+    has_news: bool,
+    overlap: Overlap,
     scribe: Option<Scribe>,
 }
 
@@ -75,7 +86,14 @@ impl Settles {
 
     pub(crate) fn push(&mut self, item: Item) {
         let call_ns = self.scribe.as_ref().map_or(0, Scribe::now_ns);
+        self.others += usize::from(item.kind != SettleKind::Ack);
+        self.has_news = true;
         self.queue.push_back(Item { call_ns, ..item });
+    }
+
+    /// A delivery has come.
+    pub(crate) fn arrived(&mut self, now: Instant) {
+        self.overlap.arrived(now);
     }
 
     pub(crate) fn is_empty(&self) -> bool {
@@ -84,33 +102,57 @@ impl Settles {
 
     /// The deliveries that are to be settled.
     pub(crate) fn delivery_ids(&self) -> impl Iterator<Item = DeliveryId> {
-        self.in_flight.iter().chain(&self.queue).map(|item| item.delivery_id)
+        self.in_flight.iter().flatten().chain(&self.queue).map(|item| item.delivery_id)
     }
 
-    /// Whether a frame should go out now.
+    /// Whether a window travels in two halves.
+    pub(crate) const fn are_in_halves(&self) -> bool {
+        self.overlap.is_on() && self.others == 0
+    }
+
+    /// Whether a frame should go out now. The half that a frame has left behind waits for an answer or for news: right behind the
+    /// first it would share its sync, and both would come back as one.
     pub(crate) fn wants_to_send(&self) -> bool {
-        self.in_flight.is_empty() && !self.queue.is_empty()
+        match self.in_flight.len() {
+            0 => !self.queue.is_empty(),
+            1 => self.are_in_halves() && self.has_news && self.queue.len() >= LEAST_HALF,
+            _ => false,
+        }
     }
 
-    /// Appends a frame of what has gathered.
+    /// Appends a frame of what has gathered. `held` is how many deliveries the consumer holds, those being settled too.
     ///
     /// # Errors
     /// A frame that does not fit; error texts are cut short before they get here, so that cannot happen.
-    pub(crate) fn send(&mut self, subscription_id: u16, out: &mut BytesMut) -> Result<(), EncodeError> {
-        let count = self.queue.len().min(MAX_BATCH_ITEMS);
-        self.in_flight.extend(self.queue.drain(..count));
-        let items: Vec<SettleItem<'_>> = self.in_flight.iter().map(as_wire).collect();
-        Settle { subscription_id, items: List::from(&items[..]) }.encode(out)
+    pub(crate) fn send(
+        &mut self,
+        subscription_id: u16,
+        held: usize,
+        now: Instant,
+        out: &mut BytesMut,
+    ) -> Result<(), EncodeError> {
+        let share = if self.are_in_halves() { held.div_ceil(2).max(LEAST_HALF) } else { usize::MAX };
+        let count = self.queue.len().min(share).min(MAX_BATCH_ITEMS);
+        let frame: Vec<Item> = self.queue.drain(..count).collect();
+        let items: Vec<SettleItem<'_>> = frame.iter().map(as_wire).collect();
+        let encoded = Settle { subscription_id, items: List::from(&items[..]) }.encode(out);
+        self.in_flight.push_back(frame);
+        self.has_news = false;
+        self.overlap.sent(count, now);
+        encoded
     }
 
-    /// Hands out what was in flight, to be answered one by one.
-    pub(crate) fn take_in_flight(&mut self) -> Vec<Item> {
-        std::mem::take(&mut self.in_flight)
+    /// Hands out the oldest frame in flight, to be answered item by item.
+    pub(crate) fn take_frame(&mut self) -> Vec<Item> {
+        let frame = self.in_flight.pop_front().unwrap_or_default();
+        self.others -= frame.iter().filter(|item| item.kind != SettleKind::Ack).count();
+        frame
     }
 
     /// Puts back what was not answered for good, in front and in its order.
     pub(crate) fn put_back(&mut self, items: impl DoubleEndedIterator<Item = Item>) {
         for item in items.rev() {
+            self.others += usize::from(item.kind != SettleKind::Ack);
             self.queue.push_front(Item { is_repeat: true, ..item });
         }
     }
@@ -138,7 +180,12 @@ impl Settles {
     pub(crate) fn take_all(&mut self) -> Vec<Item> {
         let mut items = self.take_in_flight();
         items.extend(self.queue.drain(..));
+        self.others = 0;
         items
+    }
+
+    fn take_in_flight(&mut self) -> Vec<Item> {
+        (0..self.in_flight.len()).flat_map(|_| self.take_frame()).collect()
     }
 }
 
@@ -153,3 +200,6 @@ fn as_wire(item: &Item) -> SettleItem<'_> {
         error_text: &item.error_text,
     }
 }
+
+#[cfg(test)]
+mod tests;

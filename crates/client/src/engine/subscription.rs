@@ -7,18 +7,19 @@
 mod alive;
 mod answers;
 mod resume;
+mod settings;
 
 use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::BytesMut;
 use mortarmq_types::{CommitIndex, MemberId};
-use mortarmq_wire::ops::{
-    Credit, CreditMode, Heartbeat, HeartbeatState, Message, Pull, SettleKind, StartPolicy, Subscribe,
-};
+use mortarmq_wire::ops::{Credit, CreditMode, Heartbeat, HeartbeatState, Message, Pull, SettleKind, Subscribe};
 use mortarmq_wire::{List, Outcome};
 use tokio::sync::{Notify, oneshot};
 use tokio::time::Instant;
+
+pub(crate) use self::settings::Settings;
 
 use self::alive::Alive;
 use self::resume::Identity;
@@ -30,7 +31,7 @@ use super::topic::TopicUse;
 use crate::backoff::Backoff;
 use crate::delivery::Delivery;
 use crate::errors::{ClientError, SettleError};
-use crate::options::{ConsumerOptions, PullOptions, ReconnectOptions};
+use crate::options::{PullOptions, ReconnectOptions};
 use crate::recording::Scribe;
 use crate::settle::Home;
 
@@ -51,6 +52,8 @@ pub(crate) struct Subscription {
     is_credit_changed: bool,
     hand_over: HandOver,
     settles: Settles,
+    /// Whether settles wait until the handler has had its turn.
+    settles_wait: bool,
     /// Writes a history, if one is wanted; and since when what comes was asked for.
     scribe: Option<Scribe>,
     asked_ns: Option<u64>,
@@ -70,18 +73,6 @@ pub(crate) struct Subscription {
     closing: Option<Closing>,
     ended: Option<ClientError>,
     is_end_told: bool,
-}
-
-/// What a SUB says, each time.
-#[derive(Debug)]
-pub(crate) struct Settings {
-    group: String,
-    options: Vec<u8>,
-    start: StartPolicy,
-    credit_count: u16,
-    credit_bytes: u32,
-    is_renewing: bool,
-    heartbeat_every: Duration,
 }
 
 #[derive(Clone, Copy, Debug)]
@@ -117,24 +108,6 @@ pub(crate) enum Next {
     Wait,
 }
 
-impl Settings {
-    pub(crate) fn group(&self) -> &str {
-        &self.group
-    }
-
-    pub(crate) fn new(group: &str, options: ConsumerOptions) -> Self {
-        Self {
-            group: group.to_owned(),
-            start: options.start,
-            credit_count: options.credit_messages.unwrap_or(Subscribe::GROUP_CREDIT_COUNT),
-            credit_bytes: options.credit_bytes.unwrap_or(Subscribe::GROUP_CREDIT_BYTES),
-            is_renewing: options.renew,
-            heartbeat_every: Duration::from_millis(session_ms(&options.options_json) / 3),
-            options: options.options_json.into_bytes(),
-        }
-    }
-}
-
 impl Subscription {
     pub(crate) fn new(
         home: Home,
@@ -156,6 +129,7 @@ impl Subscription {
             is_credit_changed: false,
             hand_over: HandOver::default(),
             settles: Settles::new(scribe.clone()),
+            settles_wait: false,
             scribe,
             asked_ns: None,
             first_asked_ns: None,
@@ -218,10 +192,8 @@ impl Subscription {
         if std::mem::take(&mut self.is_credit_changed) {
             self.send_credit(member, link);
         }
-        if self.settles.wants_to_send() {
-            let sent = self.settles.send(member.subscription_id, &mut link.out);
-            sent.expect("1024 items with error texts of 1 KiB fit a frame");
-            link.sent.push_back(Sent::Settle { subscription: self.home.subscription });
+        if !self.settles_wait {
+            self.send_settles(member, link);
         }
         self.send_pull(member, &mut link.out);
         if let Some(closing) = &mut self.closing
@@ -245,6 +217,7 @@ impl Subscription {
         if self.closing.is_some() {
             self.settles.push(Item::of(&delivery, SettleKind::Release));
         } else {
+            self.settles.arrived(now);
             self.hand_over.arrived(delivery, now);
         }
     }
@@ -271,6 +244,18 @@ impl Subscription {
         }
         self.settles.push(item);
         self.settles.wants_to_send()
+    }
+
+    /// Something was read. Settles that could leave now wait if the handler has work, so that what it adds at once leaves with them:
+    /// else a window that was split once would stay so. Says whether they do.
+    pub(crate) fn let_settles_wait(&mut self) -> bool {
+        self.settles_wait = self.hand_over.has_ready() && self.settles.wants_to_send() && !self.settles.are_in_halves();
+        self.settles_wait
+    }
+
+    /// The handler has had its turn.
+    pub(crate) const fn end_wait(&mut self) {
+        self.settles_wait = false;
     }
 
     /// From now on this is the window, also over later connections.
@@ -386,6 +371,15 @@ impl Subscription {
         self.ended.as_ref()
     }
 
+    fn send_settles(&mut self, member: Member, link: &mut Link) {
+        if self.settles.wants_to_send() {
+            let (held, now) = (self.hand_over.held_count(), Instant::now());
+            let sent = self.settles.send(member.subscription_id, held, now, &mut link.out);
+            sent.expect("1024 items with error texts of 1 KiB fit a frame");
+            link.sent.push_back(Sent::Settle { subscription: self.home.subscription });
+        }
+    }
+
     fn send_credit(&mut self, member: Member, link: &mut Link) {
         let credit = Credit {
             subscription_id: member.subscription_id,
@@ -462,36 +456,5 @@ impl Member {
             assignment_epoch: self.assignment_epoch,
             state,
         }
-    }
-}
-
-/// The session time that the options ask for. Otherwise the shortest that a group can have: SUB does not tell which one this
-/// group was made with, and a member that is heard too rarely loses all it holds. Bad JSON is the broker's to judge.
-fn session_ms(options_json: &str) -> u64 {
-    let options: Option<serde_json::Value> = serde_json::from_str(options_json).ok();
-    let asked = options.and_then(|options| options.get("session_ms")?.as_u64());
-    asked.unwrap_or(SHORTEST_SESSION_MS).clamp(MIN_SESSION_MS, MAX_SESSION_MS)
-}
-
-/// The lowest value of the group key `session_ms` (docs/reference/operations.md).
-const SHORTEST_SESSION_MS: u64 = 1_000;
-/// Below this the heartbeats would be a flood.
-const MIN_SESSION_MS: u64 = 300;
-/// A connection is given up after 45 s of silence, so rarer heartbeats would save nothing.
-const MAX_SESSION_MS: u64 = 60_000;
-
-#[cfg(test)]
-mod tests {
-    use super::{SHORTEST_SESSION_MS, Settings};
-    use crate::options::ConsumerOptions;
-
-    #[test]
-    fn p5_heartbeats_come_often_enough_for_a_group_that_others_have_made() {
-        // SUB's OK does not tell the session time: with heartbeats for the default of 10 s, a group that was made with the
-        // shortest one lost this member, and all it held, again and again.
-        let every_ms = |options| Settings::new("billing", options).heartbeat_every.as_millis() as u64;
-        assert!(2 * every_ms(ConsumerOptions::default()) < SHORTEST_SESSION_MS, "one may be lost");
-        let told = ConsumerOptions::default().set("lease_ms", 60_000).set("session_ms", 30_000);
-        assert_eq!(every_ms(told), 10_000);
     }
 }

@@ -1,3 +1,5 @@
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
 use mortarmq_client::{Consumer, ConsumerOptions, Delivery, ErrorCode, PullOptions, SettleError};
@@ -132,6 +134,70 @@ async fn acks_of_one_moment_leave_in_one_frame() {
         assert_eq!(soon("a settle", receipt).await, Ok(()));
     }
     assert_eq!(fake.seen().into_iter().filter(|seen| matches!(seen, Seen::Settle { .. })).count(), 1);
+}
+
+/// How many items each SETTLE had.
+fn frame_sizes(fake: &Fake) -> Vec<usize> {
+    let size = |seen: &Seen| if let Seen::Settle { items } = seen { Some(items.len()) } else { None };
+    fake.state().seen.iter().filter_map(size).collect()
+}
+
+#[tokio::test]
+async fn a_window_that_was_split_by_chance_is_whole_again() {
+    // Else each part would pay for a sync of its own, for ever.
+    let fake = Fake::start(&["orders"]).await;
+    (0..11).for_each(|number| fake.state().put("", &number.to_string()));
+    let client = connect(&fake).await;
+    let options = ConsumerOptions { credit_messages: Some(10), ..ConsumerOptions::default() };
+    let mut consumer = client.consumer("orders", "billing", options).await.unwrap();
+    let mut receipts = vec![next(&mut consumer).await.ack()];
+    while frame_sizes(&fake).is_empty() {
+        tokio::task::yield_now().await;
+    }
+    for _ in 0..10 {
+        receipts.push(next(&mut consumer).await.ack());
+    }
+    for receipt in receipts {
+        assert_eq!(soon("a settle", receipt).await, Ok(()));
+    }
+    assert_eq!(frame_sizes(&fake), [1, 10]);
+}
+
+#[tokio::test]
+async fn p6_acks_in_two_halves_are_all_done_whatever_meets_one_of_them() {
+    // Method: a handler that is busy beside a broker that never syncs; a fault meets the third half in a row.
+    const HALF: usize = 64;
+    for fault in [Fault::CutBefore, Fault::CutAfter, Fault::Refuse(ErrorCode::Backpressure)] {
+        let mut in_a_row = 0;
+        let has_met = Arc::new(AtomicBool::new(false));
+        let meets = Arc::clone(&has_met);
+        let fake = Fake::start_with(&["orders"], move |seen| {
+            let Seen::Settle { items } = seen else { return Fault::None };
+            in_a_row = if items.len() == HALF { in_a_row + 1 } else { 0 };
+            if in_a_row == 3 && !meets.swap(true, Ordering::Relaxed) { fault } else { Fault::None }
+        })
+        .await;
+        (0..4 * HALF).for_each(|_| fake.state().put("", "a"));
+        let client = connect(&fake).await;
+        let options = ConsumerOptions { credit_messages: Some(2 * HALF as u16), ..ConsumerOptions::default() };
+        let mut consumer = client.consumer("orders", "billing", options).await.unwrap();
+        let mut receipts = Vec::new();
+        while receipts.len() < fake.state().stored.len() {
+            assert!(receipts.len() < 200 * HALF, "the window was never halved: {:?}", frame_sizes(&fake));
+            let delivery = next(&mut consumer).await;
+            // The handler's work, for which it keeps the thread.
+            std::thread::sleep(Duration::from_micros(50));
+            receipts.push(delivery.ack());
+            if !has_met.load(Ordering::Relaxed) {
+                fake.state().put("", "a");
+            }
+        }
+        let count = receipts.len();
+        for receipt in receipts {
+            assert_eq!(soon("a settle", receipt).await, Ok(()), "{fault:?}");
+        }
+        assert_eq!(fake.state().settled.len(), count, "{fault:?}: each was handed over once, and is settled");
+    }
 }
 
 /// What each SUB named as held; none if it did not resume.

@@ -114,7 +114,7 @@ impl Subscription {
     }
 
     pub(crate) fn settled(&mut self, result: &[u8], now: Instant, effects: &mut Effects) {
-        let items = self.settles.take_in_flight();
+        let items = self.settles.take_frame();
         let ok = match SettleOk::decode(result, items.len()) {
             Ok(ok) => ok,
             Err(reason) => {
@@ -140,7 +140,7 @@ impl Subscription {
 
     /// The whole SETTLE was refused.
     pub(crate) fn settles_failed(&mut self, error: ServerError, now: Instant, effects: &mut Effects) {
-        let items = self.settles.take_in_flight();
+        let items = self.settles.take_frame();
         let is_member_lost = error.known_code() == Some(ErrorCode::UnknownMember);
         if is_member_lost || self.is_retried(&error, now) {
             match error.outcome {
