@@ -18,18 +18,20 @@ pub(crate) struct Tail {
     fresh: Option<Arc<dyn DiskFile>>,
     written_bytes: u64,
     buffer: Vec<u8>,
+    /// How large the last write was. The next is about as large, and a buffer that doubles up to that copies all of it once more.
+    last_write_bytes: usize,
 }
 
 impl Tail {
     /// A file that does not exist yet; its header is the first that waits.
     pub(crate) fn new(identity: FileIdentity) -> Self {
         let buffer = identity.header().to_vec();
-        Self { identity, fresh: None, written_bytes: 0, buffer }
+        Self { identity, fresh: None, written_bytes: 0, buffer, last_write_bytes: 0 }
     }
 
     /// A file that a checkpoint lists and that goes on behind the listed bytes.
     pub(crate) fn restored(identity: FileIdentity, written_bytes: u64) -> Self {
-        Self { identity, fresh: None, written_bytes, buffer: Vec::new() }
+        Self { identity, fresh: None, written_bytes, buffer: Vec::new(), last_write_bytes: 0 }
     }
 
     /// The file's length once everything is written.
@@ -44,6 +46,9 @@ impl Tail {
 
     /// Adds bytes in memory.
     pub(crate) fn push(&mut self, bytes: &[u8]) {
+        if self.buffer.len() + bytes.len() > self.buffer.capacity().max(KEPT_BUFFER_BYTES) {
+            self.buffer.reserve(self.last_write_bytes.min(EXPECTED_MAX_BYTES));
+        }
         self.buffer.extend_from_slice(bytes);
     }
 
@@ -62,6 +67,7 @@ impl Tail {
             self.fresh = None;
             self.written_bytes += self.buffer.len() as u64;
             sink.written.wrote(self.identity, &self.buffer);
+            self.last_write_bytes = self.buffer.len();
             self.buffer.clear();
             self.buffer.shrink_to(KEPT_BUFFER_BYTES);
         }
@@ -97,3 +103,5 @@ fn failed_write(doing: &'static str, shared: &Shared, identity: FileIdentity) ->
 
 /// With thousands of partitions, what each keeps between flushes must be small.
 const KEPT_BUFFER_BYTES: usize = 16 << 10;
+/// No more room than this is made ahead.
+const EXPECTED_MAX_BYTES: usize = 1 << 20;
