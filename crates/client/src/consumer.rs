@@ -44,7 +44,7 @@ impl Consumer {
     pub async fn next(&mut self) -> Option<Result<Delivery, ClientError>> {
         loop {
             match self.take_next() {
-                Next::Delivery(delivery) => return Some(Ok(*delivery)),
+                Next::Delivery(delivery) => return Some(Ok(delivery)),
                 Next::Error(error) => return Some(Err(error)),
                 Next::End => return None,
                 // A wake-up that came in between is remembered.
@@ -97,7 +97,7 @@ impl Consumer {
         let mut taken = Vec::new();
         while taken.len() < usize::from(max_messages) {
             match self.take_next() {
-                Next::Delivery(delivery) => taken.push(*delivery),
+                Next::Delivery(delivery) => taken.push(delivery),
                 Next::Error(error) => return Err(error),
                 Next::End | Next::Wait => break,
             }

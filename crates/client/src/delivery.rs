@@ -79,11 +79,7 @@ impl Delivery {
     }
 
     pub(crate) fn of(message: &Message<'_>, home: &Home) -> Self {
-        // One copy, of which key, headers and value are parts: a slice of the receive buffer would keep all of it
-        // alive.
-        let bytes = Bytes::copy_from_slice(message.body.bytes());
-        let body = RecordBody::parse_stored(&bytes, message.body.has_headers()).map_or(message.body, |(body, _)| body);
-        let part = |part: &[u8]| if part.is_empty() { Bytes::new() } else { bytes.slice_ref(part) };
+        let (key, headers, value) = parts(&message.body);
         Self {
             partition: message.partition,
             seq: message.seq,
@@ -93,9 +89,9 @@ impl Delivery {
             previous: Some(message.previous_delivery_id).filter(|previous| *previous != DeliveryId::ZERO),
             producer_id: message.producer_id,
             producer_seq: message.producer_seq,
-            key: part(body.key()),
-            headers: body.headers().into_iter().flatten().map(|(name, value)| (part(name), part(value))).collect(),
-            value: part(body.value()),
+            key,
+            headers,
+            value,
             lease_ms: message.lease_ms,
             published_at: message.published_at,
             position: message.position,
@@ -105,6 +101,19 @@ impl Delivery {
             msg: None,
         }
     }
+}
+
+/// Key, headers and value, as parts of one copy: a slice of the receive buffer would keep all of it alive.
+fn parts(body: &RecordBody<'_>) -> (Bytes, Vec<(Bytes, Bytes)>, Bytes) {
+    if body.key().is_empty() && !body.has_headers() {
+        // A copy that is not shared needs no counter.
+        return (Bytes::new(), Vec::new(), Bytes::copy_from_slice(body.value()));
+    }
+    let bytes = Bytes::copy_from_slice(body.bytes());
+    let body = RecordBody::parse_stored(&bytes, body.has_headers()).map_or(*body, |(body, _)| body);
+    let part = |part: &[u8]| if part.is_empty() { Bytes::new() } else { bytes.slice_ref(part) };
+    let headers = body.headers().into_iter().flatten().map(|(name, value)| (part(name), part(value)));
+    (part(body.key()), headers.collect(), part(body.value()))
 }
 
 /// Whether a lease is known to be lost; shared by the delivery and the engine.

@@ -15,6 +15,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
+use hashbrown::hash_map::Entry;
 use mortarmq_types::{CommitIndex, DeliveryId, Partition};
 use mortarmq_wire::ops::SettleKind;
 use tokio::time::Instant;
@@ -24,7 +25,7 @@ use crate::delivery::{Delivery, Lease};
 
 #[derive(Debug, Default)]
 pub(crate) struct HandOver {
-    /// Looked into eight times for each message, by numbers that the broker gives: a fast hash does. Keys are what producers choose.
+    /// Looked into several times for each message, by numbers that the broker gives: a fast hash does. Keys are what producers choose.
     held: hashbrown::HashMap<MessageId, Held>,
     keys: HashMap<Key, KeyLine>,
     ready: VecDeque<Delivery>,
@@ -92,8 +93,11 @@ impl HandOver {
             self.releases.push(Item::of(&delivery, SettleKind::Release));
             return;
         }
-        self.hold(&delivery, key.clone(), now);
-        let Some(key) = key else { return self.make_ready(delivery) };
+        let Some(key) = key else {
+            self.hold(&delivery, None, Stage::Ready, now);
+            return self.ready.push_back(delivery);
+        };
+        self.hold(&delivery, Some(key.clone()), Stage::Waiting, now);
         let Some(line) = self.keys.get_mut(&key) else {
             self.keys.insert(key, KeyLine { head: id, waiting: VecDeque::new() });
             return self.make_ready(delivery);
@@ -136,16 +140,16 @@ impl HandOver {
             && held.delivery_id == delivery_id
         {
             held.is_settling = is_settling;
-            self.note_renewal(id);
+            held.note_renewal(&mut self.next_renewal);
         }
     }
 
     /// The broker has ended this delivery as asked. `goes_back`: it was no ack, so what left with it was ended too.
     pub(crate) fn settled(&mut self, id: MessageId, delivery_id: DeliveryId, goes_back: bool) {
-        if self.held.get(&id).is_none_or(|held| held.delivery_id != delivery_id) {
-            return;
-        }
-        let Some(held) = self.held.remove(&id) else { return };
+        let held = match self.held.entry(id) {
+            Entry::Occupied(held) if held.get().delivery_id == delivery_id => held.remove(),
+            _ => return,
+        };
         if held.stage == Stage::Ready {
             self.ready.retain(|ready| id_of(ready) != id);
         }
@@ -179,7 +183,7 @@ impl HandOver {
         } else {
             held.renew_at = now + (lease / 8).max(SHORTEST_WAIT);
         }
-        self.note_renewal(id);
+        held.note_renewal(&mut self.next_renewal);
     }
 
     /// When [`Self::renewals`] has something to do.
@@ -237,7 +241,7 @@ impl HandOver {
         items
     }
 
-    fn hold(&mut self, delivery: &Delivery, key: Option<Key>, now: Instant) {
+    fn hold(&mut self, delivery: &Delivery, key: Option<Key>, stage: Stage, now: Instant) {
         let id = id_of(delivery);
         let lease = Duration::from_millis(u64::from(delivery.lease_ms));
         let held = Held {
@@ -245,7 +249,7 @@ impl HandOver {
             ownership_epoch: delivery.ownership_epoch,
             commit_index: delivery.position.commit_index,
             key,
-            stage: Stage::Waiting,
+            stage,
             lease: Arc::clone(&delivery.lease),
             msg: delivery.msg.clone(),
             lease_ms: delivery.lease_ms,
@@ -254,8 +258,8 @@ impl HandOver {
             is_settling: false,
             is_renewing: false,
         };
+        held.note_renewal(&mut self.next_renewal);
         self.held.insert(id, held);
-        self.note_renewal(id);
     }
 
     fn make_ready(&mut self, delivery: Delivery) {
@@ -299,17 +303,15 @@ impl HandOver {
             held.stage = stage;
         }
     }
-
-    fn note_renewal(&mut self, id: MessageId) {
-        let Some(held) = self.held.get(&id) else { return };
-        if !held.is_settling && !held.is_renewing {
-            let next = self.next_renewal.unwrap_or(held.renew_at);
-            self.next_renewal = Some(next.min(held.renew_at));
-        }
-    }
 }
 
 impl Held {
+    fn note_renewal(&self, next: &mut Option<Instant>) {
+        if !self.is_settling && !self.is_renewing {
+            *next = Some(next.map_or(self.renew_at, |next| next.min(self.renew_at)));
+        }
+    }
+
     fn item(&self, message: MessageId, kind: SettleKind) -> Item {
         Item {
             kind,

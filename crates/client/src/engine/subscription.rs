@@ -102,7 +102,7 @@ struct Closing {
 /// What [`Subscription::next_delivery`] has.
 #[derive(Debug)]
 pub(crate) enum Next {
-    Delivery(Box<Delivery>),
+    Delivery(Delivery),
     Error(ClientError),
     End,
     Wait,
@@ -224,7 +224,7 @@ impl Subscription {
 
     pub(crate) fn next_delivery(&mut self) -> Next {
         if let Some(delivery) = self.hand_over.pop_ready() {
-            return Next::Delivery(Box::new(delivery));
+            return Next::Delivery(delivery);
         }
         match &self.ended {
             Some(error) if !self.is_end_told => {
