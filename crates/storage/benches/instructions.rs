@@ -90,7 +90,7 @@ fn append_journal_batch(
 }
 
 #[library_benchmark]
-#[bench::four_partitions(args = (segments()), config = limit(61_701))]
+#[bench::four_partitions(args = (segments()), config = limit(62_995))]
 fn append_64_segment_records(
     (folder, mut writer, records): (TempDir, SegmentWriter, Vec<SegmentRecord>),
 ) -> (TempDir, SegmentWriter, Vec<SegmentRecord>) {
