@@ -287,10 +287,11 @@ async fn serve(shared: &Shared, connected: &mut Connected, options: &ClientOptio
                 Moved::Read(0) => return Err("the broker closed the connection".to_owned()),
                 Moved::Read(_) => {
                     *heard_at = Instant::now();
-                    if take_in(shared, read, *heard_at)? && options.servers.len() > 1 {
+                    let taken = take_in(shared, read, *heard_at)?;
+                    if taken.is_to_be_left && options.servers.len() > 1 {
                         return Err("this server takes nothing now".to_owned());
                     }
-                    if shared.with(|engine| engine.has_settles()) {
+                    if taken.has_settles {
                         tokio::task::yield_now().await;
                     }
                 }
@@ -368,11 +369,22 @@ fn poll_moved(
     }
 }
 
-/// Lets the engine take the frames that are whole. Says whether the server takes nothing now.
-fn take_in(shared: &Shared, read: &mut BytesMut, now: Instant) -> Result<bool, String> {
-    let (needed, is_to_be_left) = shared.with(|engine| (engine.on_bytes(read, now), engine.is_to_be_left()));
+/// What follows from the frames of one read.
+struct Taken {
+    /// The server takes nothing now.
+    is_to_be_left: bool,
+    /// Settles wait for the next turn: handlers get to run first.
+    has_settles: bool,
+}
+
+/// Lets the engine take the frames that are whole.
+fn take_in(shared: &Shared, read: &mut BytesMut, now: Instant) -> Result<Taken, String> {
+    let (needed, taken) = shared.with(|engine| {
+        let needed = engine.on_bytes(read, now);
+        (needed, Taken { is_to_be_left: engine.is_to_be_left(), has_settles: engine.has_settles() })
+    });
     read.reserve(needed?);
-    Ok(is_to_be_left)
+    Ok(taken)
 }
 
 fn arm(timer: Pin<&mut Sleep>, deadline: Instant) {
