@@ -113,7 +113,7 @@ async fn settles_gather_while_one_is_under_way() {
     for receipt in receipts {
         assert_eq!(soon("a settle", receipt).await, Ok(()));
     }
-    let frames = fake.seen().into_iter().filter(|seen| matches!(seen, Seen::Settle { .. })).count();
+    let frames = frame_sizes(&fake).len();
     assert!(frames < 100, "{frames} frames for 100 settles");
     assert_eq!(fake.state().settled.len(), 100);
 }
@@ -133,7 +133,7 @@ async fn acks_of_one_moment_leave_in_one_frame() {
     for receipt in receipts {
         assert_eq!(soon("a settle", receipt).await, Ok(()));
     }
-    assert_eq!(fake.seen().into_iter().filter(|seen| matches!(seen, Seen::Settle { .. })).count(), 1);
+    assert_eq!(frame_sizes(&fake).len(), 1);
 }
 
 /// How many items each SETTLE had.
