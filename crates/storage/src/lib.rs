@@ -36,7 +36,7 @@ pub use checkpoint::{
     load_checkpoint,
 };
 pub use disk::{DirectoryLock, LockError};
-pub use disk::{Disk, DiskFile, MemoryDisk, PowerLossOutcomes, RealDisk};
+pub use disk::{Disk, DiskFile, MemoryDisk, PowerLossOutcomes, RealDisk, WriteBuffer};
 pub use identity::{Identity, IdentityError, IdentityState, has_data};
 pub use journal::{
     Clock, Covered, HardState, Journal, JournalBatch, JournalEntry, JournalError, JournalOptions, RecoverStop,

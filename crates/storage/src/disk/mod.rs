@@ -15,6 +15,7 @@ mod random;
 mod read_only;
 mod real;
 mod window;
+mod write_buffer;
 
 use std::io;
 use std::ops::Range;
@@ -26,6 +27,7 @@ pub use memory::{MemoryDisk, PowerLossOutcomes};
 pub(crate) use read_only::ReadOnly;
 pub use real::RealDisk;
 pub(crate) use window::Window;
+pub use write_buffer::WriteBuffer;
 
 /// The unit that a device writes whole or not at all.
 ///
@@ -137,6 +139,16 @@ pub trait DiskFile: Send + Sync {
     /// # Errors
     /// The file system's; any part may have been written.
     fn write_all_at(&self, bytes: &[u8], offset: u64) -> io::Result<()>;
+
+    /// Writes a buffer as [`DiskFile::write_all_at`] does; a large one may go past the system's cache.
+    ///
+    /// # Durability
+    /// None until [`DiskFile::sync_data`]: the device has a cache too.
+    /// # Errors
+    /// As [`DiskFile::write_all_at`].
+    fn write_buffer(&self, buffer: &WriteBuffer) -> io::Result<()> {
+        self.write_all_at(buffer, buffer.offset())
+    }
 
     /// Writes zeros over a range of bytes, from its start on, in pieces that are cheap to write over.
     ///

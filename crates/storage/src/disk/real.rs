@@ -2,14 +2,15 @@
 
 use std::fs::{File, OpenOptions};
 use std::io;
+use std::os::fd::AsRawFd;
 use std::os::unix::fs::FileExt;
 use std::path::Path;
 use std::sync::Arc;
 
-use rustix::fs::{FallocateFlags, fallocate, statvfs};
+use rustix::fs::{FallocateFlags, Mode, OFlags, fallocate, open, statvfs};
 use rustix::io::Errno;
 
-use super::{Disk, DiskFile, freeing};
+use super::{Disk, DiskFile, WriteBuffer, freeing};
 
 /// The operating system's file system.
 ///
@@ -91,6 +92,16 @@ impl DiskFile for RealFile {
         FileExt::write_all_at(&self.0, bytes, offset)
     }
 
+    /// # Source
+    /// docs/decisions/025-large-writes-are-direct.md.
+    fn write_buffer(&self, buffer: &WriteBuffer) -> io::Result<()> {
+        let offset = buffer.offset();
+        let Some(blocks) = buffer.direct_range() else { return self.write_all_at(buffer, offset) };
+        self.write_all_at(&buffer[..blocks.start], offset)?;
+        self.write_direct_at(&buffer[blocks.clone()], offset + blocks.start as u64)?;
+        self.write_all_at(&buffer[blocks.end..], offset + blocks.end as u64)
+    }
+
     fn sync_data(&self) -> io::Result<()> {
         self.0.sync_data()
     }
@@ -120,6 +131,25 @@ impl DiskFile for RealFile {
 }
 
 impl RealFile {
+    /// Writes past the page cache, and through it where that cannot be done.
+    ///
+    /// The flag belongs to a descriptor, and readers share this one. So another is opened, for this write only: the number of
+    /// open files stays what it is, and the file need not have kept its name.
+    ///
+    /// # Source
+    /// open(2): `EINVAL` from a file system without `O_DIRECT`. write(2): `EINVAL` where the alignment is not enough, before
+    /// anything is written. Any other error is that of a write which failed, and is not hidden by a second one (failure rule 2).
+    fn write_direct_at(&self, blocks: &[u8], offset: u64) -> io::Result<()> {
+        let path = format!("/proc/self/fd/{}", self.0.as_raw_fd());
+        let Ok(direct) = open(path, OFlags::WRONLY | OFlags::DIRECT | OFlags::CLOEXEC, Mode::empty()) else {
+            return self.write_all_at(blocks, offset);
+        };
+        match File::from(direct).write_all_at(blocks, offset) {
+            Err(error) if Errno::from_io_error(&error) == Some(Errno::INVAL) => self.write_all_at(blocks, offset),
+            written => written,
+        }
+    }
+
     /// Grows the file by zeros that are written, for file systems that cannot take room otherwise.
     fn fill(&self, bytes: u64) -> io::Result<()> {
         self.write_zeros(self.len()?..bytes)
@@ -128,7 +158,51 @@ impl RealFile {
 
 #[cfg(test)]
 mod tests {
-    use super::{DiskFile, RealFile};
+    use std::io::Write;
+
+    use super::{DiskFile, RealFile, WriteBuffer};
+    use crate::disk::write_buffer::DIRECT_MIN_BYTES;
+
+    /// What this thread had to fetch from a device so far; 0 where the system does not count it.
+    fn fetched_bytes() -> usize {
+        let counts = std::fs::read_to_string("/proc/thread-self/io").unwrap_or_default();
+        counts.lines().find_map(|line| line.strip_prefix("read_bytes: ")?.parse().ok()).unwrap_or(0)
+    }
+
+    /// How much of a file is not in the page cache.
+    fn uncached_bytes(file: &RealFile) -> usize {
+        let (mut all, before) = (vec![0; file.len().expect("length") as usize], fetched_bytes());
+        file.read_exact_at(&mut all, 0).expect("read");
+        fetched_bytes() - before
+    }
+
+    #[test]
+    fn a_large_buffer_goes_past_the_page_cache_and_a_small_one_into_it() {
+        let written = |bytes| {
+            let (file, mut buffer) = (RealFile(tempfile::tempfile().expect("a temporary file")), WriteBuffer::at(100));
+            buffer.push(&vec![7; bytes]);
+            file.write_buffer(&buffer).expect("written");
+            file
+        };
+        let dropped = written(DIRECT_MIN_BYTES / 2);
+        dropped.sync_data().expect("synced");
+        rustix::fs::fadvise(&dropped.0, 0, None, rustix::fs::Advice::DontNeed).expect("advised");
+        if uncached_bytes(&dropped) < DIRECT_MIN_BYTES / 2 {
+            return writeln!(std::io::stderr(), "SKIPPED: reads from a device are not counted here").expect("open");
+        }
+        // Reading may fetch a block of the file system's own.
+        assert!(uncached_bytes(&written(DIRECT_MIN_BYTES - 1)) < DIRECT_MIN_BYTES / 2);
+        assert!(uncached_bytes(&written(DIRECT_MIN_BYTES)) > DIRECT_MIN_BYTES / 2);
+    }
+
+    #[test]
+    fn what_a_device_does_not_take_directly_goes_through_the_page_cache() {
+        let file = RealFile(tempfile::tempfile().expect("a temporary file"));
+        file.write_direct_at(b"no whole block", 3).expect("written");
+        let mut found = [1; 17];
+        file.read_exact_at(&mut found, 0).expect("read");
+        assert_eq!(&found, b"\0\0\0no whole block");
+    }
 
     #[test]
     fn where_room_cannot_be_taken_zeros_are_written() {

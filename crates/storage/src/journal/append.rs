@@ -50,7 +50,7 @@ impl Journal {
         let hash = encode_batch(&mut self.buffer, &place, batch);
         assert_eq!(self.buffer.len() as u64, bytes, "a batch takes the room that was made for it");
         let file = &self.file;
-        file.file.write_all_at(&self.buffer, place.offset).map_err(JournalError::io("write", &file.path))?;
+        file.file.write_buffer(&self.buffer).map_err(JournalError::io("write", &file.path))?;
         sync(&*file.file).map_err(JournalError::io("sync", &file.path))?;
         self.file.position += bytes;
         self.file.newest_index = self.file.newest_index.max(batch.newest_index());
@@ -58,8 +58,7 @@ impl Journal {
         self.previous_hash = hash;
         self.hard_state = batch.hard_state;
         // One huge batch must not cost its memory for ever.
-        self.buffer.clear();
-        self.buffer.shrink_to(KEPT_BUFFER_BYTES);
+        self.buffer.restart(self.file.position, KEPT_BUFFER_BYTES);
         Ok(())
     }
 }

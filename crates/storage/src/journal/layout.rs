@@ -58,7 +58,7 @@ use bytes::{Buf, BufMut, Bytes};
 use xxhash_rust::xxh3::xxh3_64;
 
 use super::{Clock, HardState, JournalBatch, JournalEntry};
-use crate::disk::SECTOR_BYTES;
+use crate::disk::{SECTOR_BYTES, WriteBuffer};
 
 /// Batches begin and end at blocks of this size.
 pub(super) const BLOCK_BYTES: usize = 4096;
@@ -142,7 +142,7 @@ pub(super) enum Parsed<T> {
 
 /// Lays payload into sectors.
 struct Sectors<'a> {
-    image: &'a mut Vec<u8>,
+    image: &'a mut WriteBuffer,
     generation: u64,
     batch: u64,
     first_sector: u32,
@@ -154,7 +154,7 @@ impl Sectors<'_> {
             self.begin_sector_if_full();
             let room = SECTOR_BYTES - self.image.len() % SECTOR_BYTES;
             let (now, later) = payload.split_at(room.min(payload.len()));
-            self.image.extend_from_slice(now);
+            self.image.push(now);
             payload = later;
         }
     }
@@ -162,8 +162,7 @@ impl Sectors<'_> {
     fn finish(mut self) {
         while !self.image.len().is_multiple_of(BLOCK_BYTES) {
             self.begin_sector_if_full();
-            let end = self.image.len().next_multiple_of(SECTOR_BYTES);
-            self.image.resize(end, 0);
+            self.image.push_zeros(SECTOR_BYTES - self.image.len() % SECTOR_BYTES);
         }
     }
 
@@ -173,7 +172,7 @@ impl Sectors<'_> {
         }
         // Files are at most 2^40 bytes (MAX_FILE_BYTES), so a sector's number fits.
         let sector = self.first_sector + (self.image.len() / SECTOR_BYTES) as u32;
-        self.image.extend_from_slice(&mark_bytes(self.generation, self.batch, sector));
+        self.image.push(&mark_bytes(self.generation, self.batch, sector));
     }
 }
 
@@ -252,7 +251,7 @@ impl FileHeader {
             fields.put_u64_le(field);
         }
         fields.put_u32_le(0);
-        let mut image = Vec::with_capacity(BLOCK_BYTES);
+        let mut image = WriteBuffer::at(0);
         let mut sectors = Sectors { image: &mut image, generation: self.generation, batch: 0, first_sector: 0 };
         sectors.push(&fields);
         sectors.push(&self.membership);
@@ -260,7 +259,7 @@ impl FileHeader {
         assert_eq!(image.len(), BLOCK_BYTES, "the membership was checked to fit into one block");
         let crc = crc32c::crc32c(&image);
         image[FILE_CRC].copy_from_slice(&crc.to_le_bytes());
-        image
+        image.to_vec()
     }
 
     /// Reads block 0.
@@ -336,7 +335,7 @@ fn disk_bytes(payload_bytes: u64) -> Option<u64> {
 }
 
 /// Lays a batch into `image`, which is cleared first, and returns its hash, which the next batch names.
-pub(super) fn encode_batch(image: &mut Vec<u8>, place: &Place, batch: &JournalBatch) -> u64 {
+pub(super) fn encode_batch(image: &mut WriteBuffer, place: &Place, batch: &JournalBatch) -> u64 {
     let header = BatchHeader {
         place: *place,
         entry_count: batch.entries.len() as u32,
@@ -345,7 +344,8 @@ pub(super) fn encode_batch(image: &mut Vec<u8>, place: &Place, batch: &JournalBa
         hard_state: batch.hard_state,
         clock: batch.clock,
     };
-    image.clear();
+    image.restart(place.offset, usize::MAX);
+    image.reserve(disk_bytes(header.payload_bytes).unwrap_or(0) as usize);
     // One Place is written once, so its sector number was checked when room was made for it.
     let first_sector = (place.offset / SECTOR_BYTES as u64) as u32;
     let mut sectors = Sectors { image, generation: place.generations.present, batch: place.batch, first_sector };

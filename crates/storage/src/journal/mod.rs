@@ -33,7 +33,7 @@ use std::sync::Arc;
 use bytes::Bytes;
 use mortarmq_types::ShardId;
 
-use crate::disk::{Disk, is_full};
+use crate::disk::{Disk, WriteBuffer, is_full};
 use crate::identity::IdentityError;
 use layout::BLOCK_BYTES;
 pub(crate) use name::is_journal_file;
@@ -154,7 +154,7 @@ pub struct Journal {
     /// Of the last batch; 0 before the first.
     previous_hash: u64,
     /// The batch as it goes to disk; kept to spare the hot path an allocation.
-    buffer: Vec<u8>,
+    buffer: WriteBuffer,
     poisoned: bool,
 }
 

@@ -19,7 +19,7 @@ use super::{
     Covered, HardState, JOURNAL_DIR, Journal, JournalBatch, JournalError, JournalOptions, RecoverStop, Recovered,
     TornTail,
 };
-use crate::disk::{Disk, SECTOR_BYTES, Window, create_dir_durable};
+use crate::disk::{Disk, SECTOR_BYTES, Window, WriteBuffer, create_dir_durable};
 
 impl Journal {
     /// Opens the journal of a data directory, or begins one, and calls `on_batch` for every valid batch in order.
@@ -71,7 +71,7 @@ impl Journal {
             file,
             next_batch,
             previous_hash,
-            buffer: Vec::new(),
+            buffer: WriteBuffer::default(),
             poisoned: false,
             disk,
             dir,

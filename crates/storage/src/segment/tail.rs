@@ -9,15 +9,15 @@ use super::FlushError;
 use super::files::Shared;
 use super::layout::FileIdentity;
 use super::written::Sink;
-use crate::disk::{DiskFile, is_full};
+use crate::disk::{DiskFile, WriteBuffer, is_full};
 
 /// A growing file.
 pub(crate) struct Tail {
     pub(crate) identity: FileIdentity,
     /// The file from its creation to its first write: until then it has no header by which it could be opened.
     fresh: Option<Arc<dyn DiskFile>>,
-    written_bytes: u64,
-    buffer: Vec<u8>,
+    /// What waits; all before its offset is written.
+    buffer: WriteBuffer,
     /// How large the last write was. The next is about as large, and a buffer that doubles up to that copies all of it once more.
     last_write_bytes: usize,
 }
@@ -25,18 +25,19 @@ pub(crate) struct Tail {
 impl Tail {
     /// A file that does not exist yet; its header is the first that waits.
     pub(crate) fn new(identity: FileIdentity) -> Self {
-        let buffer = identity.header().to_vec();
-        Self { identity, fresh: None, written_bytes: 0, buffer, last_write_bytes: 0 }
+        let mut tail = Self::restored(identity, 0);
+        tail.push(&identity.header());
+        tail
     }
 
     /// A file that a checkpoint lists and that goes on behind the listed bytes.
     pub(crate) fn restored(identity: FileIdentity, written_bytes: u64) -> Self {
-        Self { identity, fresh: None, written_bytes, buffer: Vec::new(), last_write_bytes: 0 }
+        Self { identity, fresh: None, buffer: WriteBuffer::at(written_bytes), last_write_bytes: 0 }
     }
 
     /// The file's length once everything is written.
     pub(crate) fn bytes(&self) -> u64 {
-        self.written_bytes + self.buffer.len() as u64
+        self.buffer.offset() + self.buffer.len() as u64
     }
 
     /// How many bytes wait.
@@ -45,11 +46,20 @@ impl Tail {
     }
 
     /// Adds bytes in memory.
+    #[inline]
     pub(crate) fn push(&mut self, bytes: &[u8]) {
-        if self.buffer.len() + bytes.len() > self.buffer.capacity().max(KEPT_BUFFER_BYTES) {
-            self.buffer.reserve(self.last_write_bytes.min(EXPECTED_MAX_BYTES));
+        if bytes.len() > self.buffer.spare_bytes() {
+            self.make_room(bytes.len());
         }
-        self.buffer.extend_from_slice(bytes);
+        self.buffer.push(bytes);
+    }
+
+    /// A buffer that outgrows what is kept of it gets room for twice the last write at once.
+    #[cold]
+    fn make_room(&mut self, bytes: usize) {
+        if self.buffer.len() + bytes > KEPT_BUFFER_BYTES {
+            self.buffer.reserve((2 * self.last_write_bytes).min(EXPECTED_MAX_BYTES));
+        }
     }
 
     /// Writes what waits, in one write, and syncs the file if enough has gathered or it is `complete`.
@@ -57,19 +67,17 @@ impl Tail {
         let shared = sink.shared;
         if !self.buffer.is_empty() {
             let file = self.file(shared)?;
-            let offset = if Mutant::SegmentNotTruncated.is_on() {
-                file.len().map_err(failed_write("read", shared, self.identity))?
+            let written = if Mutant::SegmentNotTruncated.is_on() {
+                file.len().and_then(|end| file.write_all_at(&self.buffer, end))
             } else {
-                self.written_bytes
+                // Only a write that names its offset may be repeated after a full disk: it writes the same bytes there.
+                file.write_buffer(&self.buffer)
             };
-            // Only a write that names its offset may be repeated after a full disk: it writes the same bytes there.
-            file.write_all_at(&self.buffer, offset).map_err(failed_write("write", shared, self.identity))?;
+            written.map_err(failed_write("write", shared, self.identity))?;
             self.fresh = None;
-            self.written_bytes += self.buffer.len() as u64;
             sink.written.wrote(self.identity, &self.buffer);
             self.last_write_bytes = self.buffer.len();
-            self.buffer.clear();
-            self.buffer.shrink_to(KEPT_BUFFER_BYTES);
+            self.buffer.restart(self.bytes(), KEPT_BUFFER_BYTES);
         }
         let unsynced_bytes = sink.written.unsynced_bytes(self.identity);
         if unsynced_bytes >= sink.options.push_bytes || (complete && unsynced_bytes > 0) {
@@ -81,7 +89,7 @@ impl Tail {
     }
 
     fn file(&mut self, shared: &Shared) -> Result<Arc<dyn DiskFile>, FlushError> {
-        if self.written_bytes > 0 {
+        if self.buffer.offset() > 0 {
             return shared.open(self.identity).map_err(FlushError::Reopen);
         }
         if let Some(file) = &self.fresh {

@@ -1,7 +1,7 @@
 //! Failure rule 3, the rotten side: what was durable and is not as written is never cut and never skipped.
 
 use super::{batch, options, overwrite, path, read, recover, rotten, written};
-use crate::disk::{Disk, MemoryDisk, SECTOR_BYTES};
+use crate::disk::{Disk, MemoryDisk, SECTOR_BYTES, WriteBuffer};
 use crate::journal::layout::{BLOCK_BYTES, Generations, Mark, Place, VERSION, batch_hash, encode_batch};
 use crate::journal::{JournalBatch, JournalError};
 
@@ -110,7 +110,7 @@ fn rule_3_a_batch_made_for_another_place_is_rotten_although_its_checksums_are_ri
         (Place { batch: 3, ..place }, "batch 3 stands where batch 2 belongs"),
         (Place { offset: 4096, ..place }, "the first sector of batch 2 is damaged"),
     ];
-    let mut image = Vec::new();
+    let mut image = WriteBuffer::default();
     for (other, expected) in others {
         encode_batch(&mut image, &other, &batches[1]);
         overwrite(&disk, 1, 8192, &image);

@@ -2,7 +2,7 @@
 
 use super::release::recover_covered;
 use super::{batch, membership, overwrite, path, read, recover, rotten, written};
-use crate::disk::{Disk, MemoryDisk, SECTOR_BYTES};
+use crate::disk::{Disk, MemoryDisk, SECTOR_BYTES, WriteBuffer};
 use crate::journal::layout::{BLOCK_BYTES, FileHeader, Generations, Parsed, Place, encode_batch};
 use crate::journal::{JournalBatch, TornTail};
 
@@ -79,12 +79,12 @@ fn rule_3_an_older_generation_shows_that_a_block_did_not_arrive() {
     let earlier = Generations { present: 1, reused: 0 };
     let place =
         Place { shard: 7, file: 1, generations: earlier, offset: BLOCK_BYTES as u64, batch: 900, previous_hash: 5 };
-    let mut older = Vec::new();
+    let mut older = WriteBuffer::default();
     encode_batch(&mut older, &place, &batch(900, &[19_000]));
     assert_eq!(older.len(), 5 * BLOCK_BYTES);
     let newer = &file[BLOCK_BYTES..5 * BLOCK_BYTES];
     for arrived in 0..16usize {
-        let mut mixed = older.clone();
+        let mut mixed = older.to_vec();
         for block in (0..4).filter(|block| arrived >> block & 1 == 1) {
             let bytes = block * BLOCK_BYTES..(block + 1) * BLOCK_BYTES;
             mixed[bytes.clone()].copy_from_slice(&newer[bytes]);
