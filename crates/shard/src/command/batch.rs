@@ -45,7 +45,9 @@ const HEADER_BYTES: usize = 1 + 4 + 8 + 8 + 8;
 
 /// A piece of memory for the batches that come.
 const SHARED_BYTES: usize = 1 << 20;
-/// With less room than this, or than the last batch took, a new piece begins.
+/// After large batches it is larger, up to this.
+const SHARED_MAX_BYTES: usize = 6 << 20;
+/// With less room than this, or than the next batch may take, a new piece begins.
 const SHARED_LEAST_BYTES: usize = 4096;
 
 /// The times of a batch, given by the leader.
@@ -118,8 +120,10 @@ impl BatchBuilder {
         header.put_u64(stamp.wall.get());
         let bytes = self.buffer.split().freeze();
         // What is kept of a batch keeps all of its memory, room that was not used included. So batches share a piece of it.
-        if self.buffer.capacity() < bytes.len().max(SHARED_LEAST_BYTES) {
-            self.buffer = BytesMut::with_capacity(SHARED_BYTES.max(bytes.len()));
+        // One that outgrows its piece is copied, twice as a rule: there is room for one that is half as large again as this.
+        let expected = bytes.len() + bytes.len() / 2;
+        if self.buffer.capacity() < expected.max(SHARED_LEAST_BYTES) {
+            self.buffer = BytesMut::with_capacity((2 * expected).clamp(SHARED_BYTES, SHARED_MAX_BYTES));
         }
         self.buffer.put_bytes(0, HEADER_BYTES);
         self.count = 0;

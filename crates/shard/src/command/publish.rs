@@ -58,6 +58,11 @@ pub struct PublishRunBuilder {
 }
 
 impl PublishRunBuilder {
+    /// Makes room for so many records whose bodies take `body_bytes` together, so that none of them is moved as the run grows.
+    pub fn reserve(&mut self, records: usize, body_bytes: usize) {
+        self.buffer.reserve(records * AROUND_BODY_BYTES + body_bytes);
+    }
+
     /// Adds one publish.
     ///
     /// # Panics
@@ -182,6 +187,9 @@ impl PublishRunBuilder {
         Some(run)
     }
 }
+
+/// About what a command takes for each record beside its body.
+const AROUND_BODY_BYTES: usize = 64;
 
 fn put_target(out: &mut BytesMut, topic: TopicIncarnation, requested: Partition, producer_id: ProducerId) {
     out.put_u64(topic.get());

@@ -49,7 +49,9 @@ pub(crate) fn batch(session: &mut Session, frame_bytes: usize, batch: &PublishBa
             (sizes(&item.body), record(batch.producer_id, producer_seq, &item.body), asked)
         })
         .collect();
-    session.run_of(topic).add_asked_batch(topic, batch.partition, batch.producer_id, records.into_iter());
+    let run = session.run_of(topic);
+    run.reserve(records.len(), frame_bytes);
+    run.add_asked_batch(topic, batch.partition, batch.producer_id, records.into_iter());
     session.expected.push(op, frame_bytes);
 }
 
