@@ -2,10 +2,11 @@
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
-use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
 use std::time::{Duration, Instant};
 
-use mortarmq_client::{Client, ConsumerOptions, Message, ProducerOptions};
+use mortarmq_client::{Client, Consumer, ConsumerOptions, Message, ProducerOptions};
+use tokio::sync::oneshot;
 use tokio::task::JoinHandle;
 
 use super::support::wait_for;
@@ -14,14 +15,17 @@ use super::{Cluster, LONG, others};
 /// Publishes numbers one after the other, each once the one before is confirmed, and notes when each was.
 struct Publisher {
     stop: Arc<AtomicBool>,
+    /// How many are confirmed.
+    count: Arc<AtomicUsize>,
     task: JoinHandle<Vec<Instant>>,
 }
 
 impl Publisher {
     fn begin(client: Client) -> Self {
         let stop = Arc::new(AtomicBool::new(false));
+        let count = Arc::new(AtomicUsize::new(0));
         let task = tokio::spawn({
-            let stop = Arc::clone(&stop);
+            let (stop, count) = (Arc::clone(&stop), Arc::clone(&count));
             async move {
                 let producer = client.producer("orders", ProducerOptions::default()).await.expect("the topic exists");
                 let mut confirmed = Vec::new();
@@ -31,13 +35,20 @@ impl Publisher {
                     let message = Message { key: key.as_bytes(), ..Message::of(value.as_bytes()) };
                     producer.publish(message).await.expect("a majority is up");
                     confirmed.push(Instant::now());
+                    count.store(confirmed.len(), Ordering::Release);
                 }
                 producer.close().await;
                 client.close().await;
                 confirmed
             }
         });
-        Self { stop, task }
+        Self { stop, count, task }
+    }
+
+    /// Returns when so many more are confirmed than now.
+    fn wait_for_more(&self, more: usize) {
+        let wanted = self.count.load(Ordering::Acquire) + more;
+        wait_for(LONG, || (self.count.load(Ordering::Acquire) >= wanted).then_some(()));
     }
 
     async fn end(self) -> Vec<Instant> {
@@ -193,49 +204,58 @@ async fn p12_a_leader_that_is_stopped_holds_up_publishes_for_less_than_an_electi
     assert!(took[STOPS / 2] < Duration::from_millis(500), "P12: {took:?}");
 }
 
+/// How many publishes are confirmed before each stop of a rolling restart, and after the last, at least.
+const BETWEEN_STOPS: usize = 20;
+
+/// Acks numbers until as many different ones came as it is told at last; how often each came.
+async fn ack_all(mut consumer: Consumer, mut told: oneshot::Receiver<usize>) -> BTreeMap<u64, u32> {
+    let mut seen = BTreeMap::new();
+    let mut total = None;
+    while total.is_none_or(|total| seen.len() < total) {
+        tokio::select! {
+            told = &mut told, if total.is_none() => total = Some(told.expect("the test goes on")),
+            next = tokio::time::timeout(LONG, consumer.next()) => {
+                let next = next.unwrap_or_else(|_| panic!("P1: {} of {total:?} came", seen.len()));
+                let delivery = next.expect("goes on").expect("sound");
+                let number = std::str::from_utf8(&delivery.value).ok().and_then(|text| text.parse().ok());
+                *seen.entry(number.expect("a number")).or_default() += 1;
+                delivery.ack().await.expect("its lease is live");
+            }
+        }
+    }
+    consumer.close().await.expect("a majority is up");
+    seen
+}
+
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn p4_p9_a_rolling_restart_under_load_loses_nothing_and_no_ack_is_forgotten() {
     let mut cluster = Cluster::start();
     let client = cluster.client().await;
     client.declare_topic("orders", Default::default()).await.expect("a majority is up");
     let consuming = cluster.client().await;
-    let mut consumer =
-        consuming.consumer("orders", "billing", ConsumerOptions::default()).await.expect("the topic exists");
+    let consumer = consuming.consumer("orders", "billing", ConsumerOptions::default()).await.expect("the topic exists");
     let publisher = Publisher::begin(client);
-    let consumed = tokio::spawn(async move {
-        let mut seen: BTreeMap<u64, u32> = BTreeMap::new();
-        let mut last = Instant::now();
-        loop {
-            match tokio::time::timeout(Duration::from_millis(100), consumer.next()).await {
-                Ok(delivery) => {
-                    let delivery = delivery.expect("goes on").expect("sound");
-                    let number = std::str::from_utf8(&delivery.value).ok().and_then(|text| text.parse().ok());
-                    *seen.entry(number.expect("a number")).or_default() += 1;
-                    delivery.ack().await.expect("its lease is live");
-                    last = Instant::now();
-                }
-                Err(_) if last.elapsed() > Duration::from_secs(3) => break,
-                Err(_) => {}
-            }
-        }
-        consumer.close().await.expect("a majority is up");
-        consuming.close().await;
-        seen
-    });
+    let (tell_total, total) = oneshot::channel();
+    let consumed = tokio::spawn(ack_all(consumer, total));
     // Twice around: whoever leads is stopped like the others.
     for node in [0, 1, 2, 0, 1, 2] {
+        publisher.wait_for_more(BETWEEN_STOPS);
         // As docs/clusters.md says: one at a time, and the next when this one has all the others have.
         assert_eq!(cluster.nodes[node].stop(), Some(0));
         cluster.restart(node);
         wait_for(LONG, || cluster.is_whole().then_some(()));
     }
+    publisher.wait_for_more(BETWEEN_STOPS);
     let confirmed = publisher.end().await;
+    // A consumer that has ended has panicked, and the next line says so.
+    let _ = tell_total.send(confirmed.len());
     let seen = consumed.await.expect("it does not panic");
+    consuming.close().await;
     let wanted: BTreeMap<u64, u32> = (0..confirmed.len() as u64).map(|number| (number, 1)).collect();
-    assert!(confirmed.len() > 100, "{} were confirmed", confirmed.len());
     assert_eq!(seen, wanted, "each came once");
     let longest = confirmed.windows(2).map(|pair| pair[1] - pair[0]).max();
     println!("{} confirmed during a rolling restart, longest silence {longest:?}", confirmed.len());
+    // Nothing is left that could come again.
     let books = cluster.nodes[cluster.leader()].rows(&["balance"]);
     let count = confirmed.len();
     assert_eq!(books, format!("orders\tbilling\t{count}\t{count}\t0\t0\t0\t0\n"));
