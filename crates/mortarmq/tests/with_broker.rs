@@ -176,8 +176,8 @@ fn p4_delayed_messages_come_in_time_over_a_kill_and_expired_ones_are_counted() {
     // message for later, one for now, one that expires at once; a kill; then a consumer for two.
     let (_folder, mut broker) = broker();
     broker.rows(&["topics", "create", "orders", "--partitions", "1", "--set", "ttl_ms=600000"]);
-    broker.rows(&["pub", "orders", "later", "--delay", "4000"]);
     let published = std::time::Instant::now();
+    broker.rows(&["pub", "orders", "later", "--delay", "4000"]);
     broker.rows(&["pub", "orders", "stale", "--ttl", "1"]);
     broker.rows(&["pub", "orders", "now"]);
     broker.kill();

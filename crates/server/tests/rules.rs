@@ -220,12 +220,12 @@ fn only_heartbeat_sub_and_pull_renew_a_session() {
     let topic = client.declare("orders", ONE);
     client.publish(topic, b"work");
     let settings = "{\"session_ms\":1000,\"retry_backoff_base_ms\":0}";
+    let begun = Instant::now();
     let joined = client.subscribe_with(topic, "g", settings);
     let message = client.message();
     let mut other = node.client();
     let handle = other.declare("orders", "");
     let alive = other.subscribe_with(handle, "g", "");
-    let begun = Instant::now();
     while !other.has_message_within(Duration::from_millis(100)) {
         assert!(begun.elapsed() < Duration::from_secs(20), "it was never missed");
         other.heartbeat(&alive);
@@ -234,7 +234,11 @@ fn only_heartbeat_sub_and_pull_renew_a_session() {
             credit(&joined, CreditMode::Set, 1, 1000).encode(out);
             Ping.encode(out);
         });
-        while client.ok().0 != Op::Ping {}
+        // The session may end just before these arrive: then they are refused, and the message is on its way.
+        if (0..3).any(|_| client.answer().is_err()) {
+            assert!(begun.elapsed() >= Duration::from_millis(900), "refused while its session lasted");
+            break;
+        }
     }
     let again = other.message();
     assert_eq!((again.cause, again.attempt), (Cause::ConsumerLost, 2));
@@ -265,9 +269,9 @@ fn a_nack_releases_without_counting_and_its_delay_is_for_a_retry_alone() {
     let first = client.message();
     let mut nack = |message: &Received, reason, delay_ms| {
         let delivery = delivery_of(&joined, topic, message, 0);
+        let asked = Instant::now();
         client.send(|out| Nack { delivery, reason, delay_ms, error_text: b"why" }.encode(out).expect("it fits"));
         assert_eq!(client.ok().0, Op::Nack);
-        let asked = Instant::now();
         let next = client.message();
         (next, asked.elapsed())
     };

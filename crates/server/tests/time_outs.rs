@@ -75,9 +75,9 @@ fn the_time_outs_of_a_node_are_those_of_the_protocol() {
 #[test]
 fn a_connection_without_a_complete_frame_is_closed_without_an_err_and_one_that_pings_is_not() {
     let node = Node::start(|timeouts| timeouts.keepalive = LONGER);
+    let begun = Instant::now();
     let (mut silent, mut alive) = (node.client(), node.client());
     silent.stream.set_nonblocking(true).expect("a flag");
-    let begun = Instant::now();
     // Pings go on for several times as long as silence may last, and at least until the silent one is closed.
     let mut closed_after = None;
     while closed_after.is_none() || begun.elapsed() < 2 * LONGER {
@@ -119,8 +119,8 @@ fn rule_9_half_a_frame_that_brings_nothing_more_ends_its_connection_without_an_e
 fn rule_9_a_frame_that_is_never_complete_ends_its_connection_however_many_bytes_come() {
     let node = Node::start(|timeouts| (timeouts.half_frame_idle, timeouts.half_frame_total) = (SHORT, 3 * SHORT));
     let mut client = node.client();
-    client.write(&[0, 0, 0xFF, 0xFF, Op::Publish as u8]);
     let begun = Instant::now();
+    client.write(&[0, 0, 0xFF, 0xFF, Op::Publish as u8]);
     // A byte now and then, always in time for the shorter of the two. Writing to what is closed fails, sooner or later.
     let mut stream = client.stream.try_clone().expect("a handle");
     while stream.write_all(&[0]).is_ok() {
@@ -169,9 +169,9 @@ fn rule_9_a_peer_that_takes_nothing_of_what_is_sent_to_it_is_given_up() {
         is_shared: true,
         options: b"",
     };
+    let begun = Instant::now();
     stalled.send(|out| subscribe.encode(out).expect("it fits"));
     // It speaks all the time, so that it is not its silence that ends it, and it never reads.
-    let begun = Instant::now();
     while connections(&node) > 1 {
         assert!(begun.elapsed() < Duration::from_secs(20), "it was never given up");
         ping(&mut producer);
@@ -192,10 +192,10 @@ fn rule_9_a_large_frame_that_crawls_makes_room_for_one_that_does_not() {
     let topic = client.declare("orders", "{\"partitions\":1,\"max_message_bytes\":16000000}");
     // Two of them hold nearly all of the budget, and bring a byte now and then.
     let mut crawling: Vec<Client> = (0..2).map(|_| node.client()).collect();
+    let begun = Instant::now();
     for client in &mut crawling {
         client.write(&[0, 0xF0, 0, 0, Op::Publish as u8, 0, 1]);
     }
-    let begun = Instant::now();
     // It waits for room, and gets it when one of them is closed.
     assert_eq!(client.publish(topic, &vec![7; 15_000_000]).seq.get(), 1);
     assert!(begun.elapsed() >= SHORT, "there was room for it without that");

@@ -192,8 +192,8 @@ fn pings_of_a_web_socket_are_no_frames_and_keep_no_connection_alive() {
     config.timeouts.keepalive = Duration::from_millis(1600);
     let node = Server::start(config).expect("the node starts");
     let address = node.addresses().ws.expect("it listens");
-    let (mut browser, mut alive) = (Browser::connect(address), Browser::connect(address));
     let begun = std::time::Instant::now();
+    let (mut browser, mut alive) = (Browser::connect(address), Browser::connect(address));
     loop {
         assert_eq!(alive.ask(|out| Ping.encode(out)).0, Op::Ping);
         let answered = browser.socket.send(Web::Ping(b"there?".to_vec().into())).is_ok()
@@ -218,9 +218,9 @@ fn rule_9_a_handshake_that_is_not_done_in_time_ends_the_connection() {
     let node = Server::start(config).expect("the node starts");
     let address = node.addresses().ws.expect("it listens");
     for begun in ["", "GET / HTTP/1.1\r\nhost: a\r\n"] {
+        let since = std::time::Instant::now();
         let mut stream = TcpStream::connect(address).expect("the node listens");
         stream.set_read_timeout(Some(Duration::from_secs(20))).expect("a time-out");
-        let since = std::time::Instant::now();
         stream.write_all(begun.as_bytes()).expect("written");
         let mut told = Vec::new();
         stream.read_to_end(&mut told).expect("it ends");

@@ -111,28 +111,26 @@ impl Client {
         }
     }
 
-    /// The next answer, which is an OK: request op and result. Messages in front of it are kept.
-    pub fn ok(&mut self) -> (Op, Vec<u8>) {
+    /// The next answer: request op and result of an OK, or what an ERR says. Messages in front of it are kept.
+    pub fn answer(&mut self) -> Result<(Op, Vec<u8>), Refused> {
         loop {
             let (op, payload) = self.frame();
             match ServerFrame::decode(op, &payload).expect("a good frame") {
-                ServerFrame::Ok(OkAnswer { request_op, result }) => return (request_op, result.to_vec()),
+                ServerFrame::Ok(OkAnswer { request_op, result }) => return Ok((request_op, result.to_vec())),
                 ServerFrame::Message(message) => self.early.push_back(received(&message)),
-                ServerFrame::Error(error) => panic!("OK expected, got {:?}", refused(&error)),
+                ServerFrame::Error(error) => return Err(refused(&error)),
             }
         }
     }
 
-    /// The next answer, which is an ERR. Messages in front of it are kept.
+    /// The next answer, which is an OK.
+    pub fn ok(&mut self) -> (Op, Vec<u8>) {
+        self.answer().expect("OK expected")
+    }
+
+    /// The next answer, which is an ERR.
     pub fn err(&mut self) -> Refused {
-        loop {
-            let (op, payload) = self.frame();
-            match ServerFrame::decode(op, &payload).expect("a good frame") {
-                ServerFrame::Error(error) => return refused(&error),
-                ServerFrame::Message(message) => self.early.push_back(received(&message)),
-                ServerFrame::Ok(answer) => panic!("ERR expected, got OK to {}", answer.request_op),
-            }
-        }
+        self.answer().map(|(request_op, _)| request_op).expect_err("ERR expected")
     }
 
     /// The next message: one that was kept, or the next frame.
