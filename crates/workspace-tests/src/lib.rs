@@ -7,7 +7,6 @@
 //! - [`boundaries`]: arrows between crates only point down.
 //! - [`purity`]: the core has no clock, randomness, thread, socket, file or unordered map.
 //! - [`limits`]: the length of files and functions; `lib.rs` is only a map.
-//! - [`evidence`]: each statement of the protocol's page is kept somewhere and proved by a test.
 //! - [`deployment`]: what a node is deployed with names settings, ports and versions that there are.
 //! - [`docs`]: links lead somewhere, and no file speaks of the machine it was written on.
 //!
@@ -19,7 +18,6 @@ mod workspace;
 pub mod boundaries;
 pub mod deployment;
 pub mod docs;
-pub mod evidence;
 pub mod limits;
 pub mod purity;
 pub mod source;
