@@ -2,7 +2,7 @@
 //! panic, never more memory than there are bytes. The input: how it is used, then the bytes, or changes of good ones.
 #![no_main]
 
-#[path = "../../crates/shard/tests/random/mod.rs"]
+#[path = "../../crates/shard/tests/shard/random/mod.rs"]
 #[allow(dead_code, reason = "the shard's tests use more of it")]
 mod random;
 

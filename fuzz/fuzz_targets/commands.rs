@@ -4,7 +4,7 @@
 //! batch that is written out.
 #![no_main]
 
-#[path = "../../crates/shard/tests/random/mod.rs"]
+#[path = "../../crates/shard/tests/shard/random/mod.rs"]
 #[allow(dead_code, reason = "the shard's tests use more of it")]
 mod random;
 

@@ -1,0 +1,140 @@
+//! Requests of clients that ask a node which does not lead.
+
+use mortarmq_node::{Answer, ErrorCode, Outcome, Reply, Request};
+use mortarmq_types::{ConnectionId, TopicIncarnation};
+
+use super::clients::Client;
+use super::net::Shape;
+use super::setup::OPTIONS;
+use super::world::World;
+use crate::support::run_of;
+
+/// A producer that stays with its node.
+fn add_staying(world: &mut World, topic: TopicIncarnation, id: u64, node: usize, every_us: u64) {
+    let producer = world.add_producer(topic, id, every_us);
+    let Client::Producer(found) = &mut world.clients[producer] else { unreachable!("just added") };
+    (found.line.node, found.line.stays) = (node, true);
+}
+
+/// A connection of nobody to a node that does not lead.
+fn aside(world: &mut World) -> (usize, ConnectionId) {
+    let node = (world.wait_for_leader() + 1) % 3;
+    assert!(world.run_until(1000, |world| world.node(node).is_some_and(|node| node.leader().is_some())));
+    (node, world.connect(usize::MAX, node).expect("it runs"))
+}
+
+fn answers(world: &mut World, count: usize) -> Vec<Reply> {
+    assert!(world.run_until(10_000, |world| world.heard.len() >= count), "{:?}", world.heard);
+    world.heard.drain(..).map(|(_, reply)| reply).collect()
+}
+
+fn publish(topic: TopicIncarnation, producer: u64, number: u64) -> Request {
+    Request::Publish(run_of(topic, producer, number, b"7", b""))
+}
+
+#[test]
+fn p12_clients_are_served_by_whatever_node_they_ask() {
+    let mut world = World::new(50, OPTIONS);
+    let topic = world.declare("orders", 2);
+    for (id, node) in (1..=6).zip([0, 1, 2, 0, 1, 2]) {
+        add_staying(&mut world, topic, id, node, 2000);
+    }
+    world.add_consumer(topic);
+    world.run_for(3000);
+    assert!(world.record.published_us.len() > 2000, "{} publishes", world.record.published_us.len());
+    assert!(world.forwarded > 1000, "{} messages", world.forwarded);
+    assert!(!world.record.reached.contains_key("publish refused"), "{:?}", world.record.reached);
+    world.end();
+}
+
+#[test]
+fn p3_nothing_is_stored_twice_or_lost_by_its_forwarder_though_messages_are_and_leaders_change() {
+    // Goal: of numbered publishes and of others. Method: a network that loses one in twenty and doubles one in five, and a hand-over now and
+    // then. The record compares what is delivered with what was told, and no producer but the ones without numbers may hear
+    // that something is not known.
+    for seed in 51..54 {
+        let mut world = World::new(seed, OPTIONS);
+        let topic = world.declare("orders", 2);
+        for (id, node) in [(0, 0), (1, 0), (0, 1), (2, 1), (0, 2), (3, 2)] {
+            add_staying(&mut world, topic, id, node, 3000);
+        }
+        world.add_consumer(topic);
+        (world.net.lost_one_in, world.net.doubled_one_in, world.net.late_one_in) = (20, 5, 50);
+        for _ in 0..4 {
+            world.run_for(700);
+            let leader = world.wait_for_leader();
+            let now = world.now(leader);
+            let _ = world.node_mut(leader).expect("it leads").handle_hand_over(now, None);
+            world.dispatch(leader);
+        }
+        world.end();
+        assert!(world.record.published_us.len() > 200, "{} publishes", world.record.published_us.len());
+    }
+}
+
+#[test]
+fn what_is_declared_and_asked_elsewhere_is_answered_in_order_and_as_the_leader_says() {
+    let mut world = World::new(55, OPTIONS);
+    let (_, connection) = aside(&mut world);
+    let name = || "orders".to_owned();
+    let declare = |partitions| Request::Declare { name: name(), partitions, options: String::new() };
+    for request in [declare(3), declare(3), Request::Ping, Request::Metadata { names: Vec::new() }, declare(2)] {
+        world.send(connection, request);
+    }
+    let replies = answers(&mut world, 5);
+    let Ok(Answer::Declared { topic, partitions: 3, existed: false, .. }) = replies[0].result else {
+        panic!("{replies:?}")
+    };
+    assert!(matches!(replies[1].result, Ok(Answer::Declared { existed: true, .. })), "{replies:?}");
+    assert!(matches!(replies[2].result, Ok(Answer::Pong)), "{replies:?}");
+    let leader = world.wait_for_leader();
+    let Ok(Answer::Metadata(view)) = &replies[3].result else { panic!("{replies:?}") };
+    assert_eq!((usize::from(view.leader.get()), view.topics[0].topic), (leader, topic));
+    let refused = replies[4].result.as_ref().expect_err("it has three");
+    assert_eq!((refused.code, refused.outcome), (ErrorCode::TopicExistsMismatch, Outcome::Refused));
+    assert!(replies.is_sorted_by_key(|reply| reply.position), "P10: {replies:?}");
+    for request in [publish(topic, 7, 1), publish(topic, 7, 3), Request::Delete { name: name() }] {
+        world.send(connection, request);
+    }
+    let replies = answers(&mut world, 3);
+    assert!(matches!(replies[0].result, Ok(Answer::Published(_))), "{replies:?}");
+    assert_eq!(replies[1].result.as_ref().expect_err("2 is missing").code, ErrorCode::SeqGap);
+    assert!(matches!(replies[2].result, Ok(Answer::Deleted { existed: true })), "{replies:?}");
+}
+
+#[test]
+fn rule_6_when_the_leader_is_lost_what_it_may_have_stored_is_unknown() {
+    let mut world = World::new(56, OPTIONS);
+    let topic = world.declare("orders", 1);
+    let (_, connection) = aside(&mut world);
+    let leader = world.wait_for_leader();
+    // It takes what is forwarded, and nobody hears of it.
+    world.net.cut(Shape::Mute(leader));
+    for request in [publish(topic, 7, 1), publish(topic, 0, 0), publish(topic, 7, 2)] {
+        world.send(connection, request);
+    }
+    world.run_for(100);
+    assert!(world.heard.is_empty());
+    world.kill(leader);
+    // With a number or without: another leader may refuse what this one has stored, and nobody may be told that it is not (P2).
+    for reply in answers(&mut world, 3) {
+        let failure = reply.result.as_ref().expect_err("nobody knows");
+        assert_eq!((failure.code, failure.outcome), (ErrorCode::QuorumLost, Outcome::Unknown));
+    }
+}
+
+#[test]
+fn p2_without_a_leader_what_has_left_is_unknown_in_time_and_what_comes_then_is_refused() {
+    let mut world = World::new(57, OPTIONS);
+    let topic = world.declare("orders", 1);
+    let (node, connection) = aside(&mut world);
+    world.net.cut(Shape::Alone(node));
+    world.send(connection, publish(topic, 7, 1));
+    world.run_for(3000);
+    assert_eq!(world.node(node).expect("it runs").leader(), None);
+    world.send(connection, publish(topic, 7, 2));
+    let replies = answers(&mut world, 2);
+    let outcomes: Vec<_> =
+        replies.iter().map(|reply| reply.result.as_ref().expect_err("nobody leads").outcome).collect();
+    assert_eq!(outcomes, [Outcome::Unknown, Outcome::Refused]);
+}

@@ -1,0 +1,7 @@
+//! Integration tests of the Raft driver with one voter and with several.
+
+mod cluster;
+mod follower;
+mod members;
+mod one_voter;
+mod three_voters;

@@ -1,0 +1,8 @@
+//! Integration tests of the state machine: the contract model, arbitrary commands, snapshots and memory.
+
+mod any_command;
+mod contract;
+mod image;
+mod memory;
+mod passing;
+mod random;

@@ -1,0 +1,7 @@
+//! Runs each source rule on this workspace, and on samples that must fail it.
+
+mod boundaries;
+mod deployment;
+mod docs;
+mod limits;
+mod purity;
