@@ -2,7 +2,6 @@
 
 mod narad;
 mod raw;
-mod scan;
 mod text;
 mod unreadable;
 
@@ -39,10 +38,7 @@ pub fn parse_line<'a>(line: &'a [u8], dialect: &mut Dialect) -> Result<Record<'a
     if !line.starts_with(b"{") {
         return Err(Unreadable::Json { reason: "not an object".to_owned() });
     }
-    let mut raw = Raw::default();
-    if scan::scan(line, &mut raw).is_none() {
-        raw = serde_json::from_slice(line).map_err(|error| Unreadable::Json { reason: json_reason(&error) })?;
-    }
+    let mut raw = serde_json::from_slice(line).map_err(|error| Unreadable::Json { reason: json_reason(&error) })?;
     record(&mut raw, dialect)
 }
 
