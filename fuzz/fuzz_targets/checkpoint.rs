@@ -9,12 +9,13 @@ mod random;
 use std::path::Path;
 
 use bytes::{Bytes, BytesMut};
+use mortarmq_util::Rng;
 use libfuzzer_sys::fuzz_target;
 use mortarmq_shard::Shard;
 use mortarmq_shard::image::ImageError;
 use mortarmq_storage::{Disk, MemoryDisk, load_checkpoint};
 use mortarmq_types::Epoch;
-use random::{Random, batch};
+use random::batch;
 
 fuzz_target!(|input: &[u8]| {
     let Some((kind, rest)) = input.split_first() else { return };
@@ -48,7 +49,7 @@ fn image(bytes: Bytes) {
 /// it is a state that goes on without panic.
 fn changed_image(input: &[u8]) {
     let Some(([seed, steps], mut rest)) = input.split_first_chunk::<2>() else { return };
-    let mut random = Random::of(u64::from(*seed));
+    let mut random = Rng::new(u64::from(*seed));
     let (mut shard, mut time) = (Shard::default(), 0);
     for _ in 0..steps % 40 {
         let bytes = batch(&mut random, &mut time, shard.state());

@@ -9,14 +9,15 @@
 mod random;
 
 use bytes::{Bytes, BytesMut};
+use mortarmq_util::Rng;
 use libfuzzer_sys::fuzz_target;
 use mortarmq_shard::Shard;
 use mortarmq_types::Epoch;
-use random::{Random, batch};
+use random::batch;
 
 fuzz_target!(|input: &[u8]| {
     let Some((seed, mut rest)) = input.split_first_chunk::<4>() else { return };
-    let mut random = Random::of(u64::from(u32::from_be_bytes(*seed)));
+    let mut random = Rng::new(u64::from(u32::from_be_bytes(*seed)));
     let (mut shard, mut time) = (Shard::default(), 0);
     let mut steps = 0;
     while let Some((kind, behind)) = rest.split_first() {

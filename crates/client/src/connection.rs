@@ -8,6 +8,7 @@ use std::task::{Context, Poll};
 
 use bytes::{Buf, BytesMut};
 use mortarmq_transport::{Connector, Stream, TlsFault};
+use mortarmq_util::error_chain;
 use mortarmq_wire::frame::KEEPALIVE_TIMEOUT_MS;
 use mortarmq_wire::ops::{Connect, ConnectOk};
 use mortarmq_wire::{Op, Outcome, ServerFrame, Split, split_frame};
@@ -67,7 +68,8 @@ impl DialError {
 impl Dialer {
     pub(crate) fn new(options: ClientOptions) -> Result<Self, ClientError> {
         let connector = options.tls.as_ref().map(|tls| Connector::new(&tls.roots)).transpose();
-        let connector = connector.map_err(|error| ClientError::Tls { reason: chain(&error), remedy: ROOTS_REMEDY })?;
+        let connector =
+            connector.map_err(|error| ClientError::Tls { reason: error_chain(&error), remedy: ROOTS_REMEDY })?;
         Ok(Self { backoff: Backoff::new(&options.reconnect), next_server: 0, connector, options })
     }
 
@@ -234,11 +236,6 @@ fn tls_error(error: &io::Error) -> DialError {
         }
         Some(TlsFault::Broken { .. }) | None => DialError::Failed(error.to_string()),
     }
-}
-
-/// An error with its causes.
-fn chain(error: &dyn std::error::Error) -> String {
-    error.source().map_or_else(|| error.to_string(), |cause| format!("{error}: {}", chain(cause)))
 }
 
 /// Looks for the answer to CONNECT. Returns how many bytes it takes once it is there.

@@ -7,10 +7,10 @@ use std::collections::VecDeque;
 use std::ops::Range;
 
 use fuser::Errno;
+use mortarmq_util::Rng;
 
 use crate::blocks::Blocks;
 use crate::power::Loss;
-use crate::random::Random;
 
 /// The unit that a device writes whole or not at all.
 ///
@@ -125,7 +125,7 @@ impl File {
     }
 
     /// What a power loss leaves of the file.
-    pub(crate) fn survivor(self, random: &mut Random, loss: &mut Loss) -> Self {
+    pub(crate) fn survivor(self, random: &mut Rng, loss: &mut Loss) -> Self {
         let mut bytes = self.synced;
         for change in &self.pending {
             change.apply_partly(&mut bytes, random, loss);
@@ -161,7 +161,7 @@ impl Change {
     }
 
     /// Keeps the change, drops it, or (a write) keeps some of its sectors.
-    fn apply_partly(&self, image: &mut Vec<u8>, random: &mut Random, loss: &mut Loss) {
+    fn apply_partly(&self, image: &mut Vec<u8>, random: &mut Rng, loss: &mut Loss) {
         match self {
             Self::Write { offset, bytes } => write_partly(image, *offset, bytes, random, loss),
             Self::Length(length) if random.coin() => {
@@ -173,7 +173,7 @@ impl Change {
     }
 }
 
-fn write_partly(image: &mut Vec<u8>, offset: usize, bytes: &[u8], random: &mut Random, loss: &mut Loss) {
+fn write_partly(image: &mut Vec<u8>, offset: usize, bytes: &[u8], random: &mut Rng, loss: &mut Loss) {
     let fate = random.below(3);
     let (mut kept, mut dropped) = (0, 0);
     let end = offset + bytes.len();

@@ -28,7 +28,6 @@ mod mount;
 mod names;
 mod operations;
 mod power;
-mod random;
 mod state;
 mod sync;
 

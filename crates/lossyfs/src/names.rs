@@ -6,8 +6,9 @@
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::ffi::{OsStr, OsString};
 
+use mortarmq_util::Rng;
+
 use crate::power::Loss;
-use crate::random::Random;
 
 /// Pending changes of names above which the oldest becomes durable unasked, as a file system commits now and then. Bounds
 /// memory.
@@ -110,7 +111,7 @@ impl Names {
     }
 
     /// What a power loss leaves of every directory.
-    pub(crate) fn survivors(mut self, random: &mut Random, loss: &mut Loss) -> BTreeMap<u64, Listing> {
+    pub(crate) fn survivors(mut self, random: &mut Rng, loss: &mut Loss) -> BTreeMap<u64, Listing> {
         for change in std::mem::take(&mut self.pending) {
             if change.steps.is_empty() {
                 continue;

@@ -1,7 +1,8 @@
 //! What a power loss did, counted.
 
+use mortarmq_util::Rng;
+
 use crate::inodes::Inodes;
-use crate::random::Random;
 
 /// What became of everything that was pending when the power was lost. Of files whose name did not survive, only the name
 /// is counted.
@@ -50,6 +51,6 @@ impl Loss {
 /// Loses the power: what is left of the tree, and the count of what is not.
 pub(crate) fn lose_power(inodes: Inodes, seed: u64) -> (Inodes, Loss) {
     let mut loss = Loss::default();
-    let found = inodes.after_power_loss(&mut Random::new(seed), &mut loss);
+    let found = inodes.after_power_loss(&mut Rng::new(seed), &mut loss);
     (found, loss)
 }

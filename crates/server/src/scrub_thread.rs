@@ -9,12 +9,13 @@ use std::thread::JoinHandle;
 use std::time::Duration;
 
 use mortarmq_storage::{Disk, Finding, Scrub, ScrubStep, Stretch};
+use mortarmq_util::error_chain;
 
 use crate::config::Config;
 use crate::event::Event;
 use crate::inbox::EventSender;
 use crate::metrics::Metrics;
-use crate::threads::{chain, spawn};
+use crate::threads::spawn;
 
 /// Starts the scrub. It ends when the sender is dropped; a rate of 0 reads nothing. `on_damage` hears in every pass of what another node
 /// may have sound, within bounds.
@@ -75,7 +76,7 @@ impl Pace {
                     BETWEEN_PASSES
                 }
                 Err(error) => {
-                    tracing::warn!("the scrub could not go on: {}", chain(&error));
+                    tracing::warn!("the scrub could not go on: {}", error_chain(&error));
                     BETWEEN_PASSES
                 }
             };

@@ -3,7 +3,7 @@
 use std::io;
 use std::thread::{Builder, JoinHandle};
 
-pub(crate) use mortarmq_node::drive::chain;
+use mortarmq_util::error_chain;
 
 /// Starts a thread whose panic ends the process.
 pub(crate) fn spawn(name: &str, body: impl FnOnce() + Send + 'static) -> io::Result<JoinHandle<()>> {
@@ -34,7 +34,7 @@ pub const EXIT_DISK_FAILED: i32 = 74;
 
 /// Says why and ends the process.
 pub(crate) fn end_after_disk_failure(what: &str, error: &dyn std::error::Error) -> ! {
-    let chain = chain(error);
+    let chain = error_chain(error);
     tracing::error!("{what} failed: {chain}; the process ends, recovery decides at the next start");
     std::process::exit(EXIT_DISK_FAILED);
 }

@@ -16,7 +16,6 @@ mod clients;
 mod history;
 mod judge;
 pub mod plan;
-mod random;
 pub mod schedule;
 mod shrink;
 mod swarm;

@@ -2,16 +2,17 @@
 
 mod cluster;
 
+use mortarmq_util::Rng;
+
 use crate::plan::{Anchor, Deed, Fault, FaultKind, LinkEnd, Part, Plan, Settings, Site, Step, Way};
-use crate::random::Random;
 use crate::world::NEWEST;
 
 /// The plan of a seed.
 #[must_use]
 pub fn draw(seed: u64) -> Plan {
-    let mut chance = Random::of(seed, 0);
+    let mut chance = Rng::stream(seed, 0);
     let mut settings = settings(seed, &mut chance);
-    let is_long = Random::of(seed, 46).one_in(LONG_ONE_IN);
+    let is_long = Rng::stream(seed, 46).one_in(LONG_ONE_IN);
     if is_long {
         (settings.work_ms, settings.scrub_ms) = (LONG_MS, LONG_MS / 4);
     }
@@ -26,7 +27,7 @@ pub fn draw(seed: u64) -> Plan {
     let mut faults = faults(&settings, &mut chance);
     if settings.nodes > 1 {
         cluster::spread(&settings, &mut faults);
-        settings.ruined_record_ms = *Random::of(seed, 48).pick(&[0, 0, 1_500]);
+        settings.ruined_record_ms = *Rng::stream(seed, 48).pick(&[0, 0, 1_500]);
     }
     if faults.len() as u64 >= STORM {
         (settings.nack_permille, settings.dead_permille) = (150, 80);
@@ -35,7 +36,7 @@ pub fn draw(seed: u64) -> Plan {
     Plan { settings, steps, faults }
 }
 
-fn settings(seed: u64, chance: &mut Random) -> Settings {
+fn settings(seed: u64, chance: &mut Rng) -> Settings {
     let mut settings = Settings { seed, ..Settings::default() };
     settings.work_ms = chance.between(6_000, 20_000);
     settings.topics = chance.between(1, 2);
@@ -72,7 +73,7 @@ fn settings(seed: u64, chance: &mut Random) -> Settings {
 
 /// Settings that came later have a chance of their own, so that a seed keeps what it had before.
 fn draw_more(settings: &mut Settings, steps: &mut Vec<Step>) {
-    let mut chance = Random::of(settings.seed, 40);
+    let mut chance = Rng::stream(settings.seed, 40);
     settings.timeout_ms = *chance.pick(&[5_000, 5_000, 1_000, 200]);
     settings.recent_bytes_later = *chance.pick(&[0, 0, 500, 1 << 20]);
     let retention_bytes = *chance.pick(&[0, 0, 0, 3_000, 20_000]);
@@ -86,7 +87,7 @@ fn draw_more(settings: &mut Settings, steps: &mut Vec<Step>) {
         let what = Deed::Leave { consumer: chance.below(consumers), is_back_at_once: false };
         steps.push(Step { at_us: chance.between(100_000, settings.work_ms * 1000), what });
     }
-    let mut chance = Random::of(settings.seed, 43);
+    let mut chance = Rng::stream(settings.seed, 43);
     for step in steps {
         if let Deed::Leave { is_back_at_once, .. } = &mut step.what {
             *is_back_at_once = chance.one_in(2);
@@ -94,7 +95,7 @@ fn draw_more(settings: &mut Settings, steps: &mut Vec<Step>) {
     }
 }
 
-fn steps(settings: &Settings, chance: &mut Random) -> Vec<Step> {
+fn steps(settings: &Settings, chance: &mut Rng) -> Vec<Step> {
     let end_us = settings.work_ms * 1000;
     let mut steps = Vec::new();
     let messages = chance.between(1000, 1500);
@@ -150,17 +151,17 @@ fn steps(settings: &Settings, chance: &mut Random) -> Vec<Step> {
     steps
 }
 
-fn link_end(chance: &mut Random) -> LinkEnd {
+fn link_end(chance: &mut Rng) -> LinkEnd {
     *chance.pick(&[LinkEnd::Breaks, LinkEnd::BetweenFrames, LinkEnd::HalfClosed])
 }
 
-fn faults(settings: &Settings, chance: &mut Random) -> Vec<Fault> {
+fn faults(settings: &Settings, chance: &mut Rng) -> Vec<Fault> {
     let end_us = settings.work_ms * 1000;
     // Some lives are quiet, some are long with few faults, and in some the node hardly ever comes to rest.
     let count = *chance.pick(&[0, 1, 3, 12, 12, 30, 30, 60]);
     let mut all = rots(end_us, chance);
     // Each seed leaves some kinds out, but not all of them.
-    let drawn = chance.next();
+    let drawn = chance.next_u64();
     let has = |kinds: u64, which: u64| kinds >> which & 3 != 3;
     let kinds = if (0..KINDS).any(|which| has(drawn, which)) { drawn } else { 0 };
     all.extend((0..count).map(|_| {
@@ -184,7 +185,7 @@ fn faults(settings: &Settings, chance: &mut Random) -> Vec<Fault> {
 /// A write is torn, and so is what the next start writes to put that right. Faults that are drawn one by one meet like that once in
 /// thousands of lives.
 fn restart_loops(settings: &Settings, faults: &mut Vec<Fault>) {
-    let mut chance = Random::of(settings.seed, 44);
+    let mut chance = Rng::stream(settings.seed, 44);
     if !chance.one_in(8) {
         return;
     }
@@ -200,15 +201,15 @@ fn restart_loops(settings: &Settings, faults: &mut Vec<Fault>) {
 }
 
 /// What rots. Most worlds are spared, so that what others meet is not only rot.
-fn rots(end_us: u64, chance: &mut Random) -> Vec<Fault> {
+fn rots(end_us: u64, chance: &mut Rng) -> Vec<Fault> {
     let count = *chance.pick(&[0, 0, 1, 3, 8, STORM]);
-    let rot = |chance: &mut Random| {
+    let rot = |chance: &mut Rng| {
         if count == STORM {
             // So much of what was just written that also what is copied cannot be read.
             return FaultKind::Rot {
                 part: Part::Segment,
                 way: Way::Flip,
-                place: chance.next() >> 8 | NEWEST,
+                place: chance.next_u64() >> 8 | NEWEST,
                 down_ms: 0,
             };
         }
@@ -224,14 +225,14 @@ fn rots(end_us: u64, chance: &mut Random) -> Vec<Fault> {
         ]);
         let way = *chance.pick(&[Way::Flip, Way::Flip, Way::Cut, Way::Old]);
         let down_ms = *chance.pick(&[0, 1, 30]);
-        FaultKind::Rot { part, way, place: chance.next() >> 8, down_ms }
+        FaultKind::Rot { part, way, place: chance.next_u64() >> 8, down_ms }
     };
     (0..count)
         .map(|_| Fault { node: 1, anchor: Anchor::At(chance.between(500_000, end_us)), kind: rot(chance) })
         .collect()
 }
 
-fn nth(chance: &mut Random) -> Anchor {
+fn nth(chance: &mut Rng) -> Anchor {
     let (site, most, operations) = match chance.below(9) {
         0..4 => (Site::Journal, 1500, 4),
         4 | 5 => (Site::Segments, 400, 12),
@@ -244,7 +245,7 @@ fn nth(chance: &mut Random) -> Anchor {
     Anchor::Nth { site, number: chance.between(1, most), operation: chance.below(operations) }
 }
 
-fn kind(which: u64, chance: &mut Random) -> FaultKind {
+fn kind(which: u64, chance: &mut Rng) -> FaultKind {
     let down_ms = *chance.pick(&[1, 1, 5, 30, 30, 100, 400, 6_000]);
     match which {
         0 => FaultKind::Kill { down_ms },

@@ -4,9 +4,9 @@ use std::collections::BTreeMap;
 
 use mortarmq_node::Request;
 use mortarmq_types::TopicIncarnation;
+use mortarmq_util::Rng;
 
 use crate::plan::Settings;
-use crate::random::Random;
 
 /// All topics.
 pub(crate) struct Topics {
@@ -54,7 +54,7 @@ pub(crate) struct Incarnation {
 }
 
 impl Topics {
-    pub(crate) fn new(settings: &Settings, chance: &mut Random) -> Self {
+    pub(crate) fn new(settings: &Settings, chance: &mut Rng) -> Self {
         let all = (0..settings.topics.max(1)).map(|number| TopicPlan::new(number, settings, chance)).collect();
         Self { all, incarnations: BTreeMap::new() }
     }
@@ -135,7 +135,7 @@ impl Topics {
 }
 
 impl TopicPlan {
-    fn new(number: u64, settings: &Settings, chance: &mut Random) -> Self {
+    fn new(number: u64, settings: &Settings, chance: &mut Rng) -> Self {
         let name = if number == 0 { "orders".to_owned() } else { format!("parcels.{number}") };
         // With several groups, one that is made later would find what the others have settled gone.
         let lets_go = chance.one_in(3) && settings.groups <= 1;
@@ -150,7 +150,7 @@ impl TopicPlan {
 }
 
 impl GroupPlan {
-    fn new(number: u64, chance: &mut Random) -> Self {
+    fn new(number: u64, chance: &mut Rng) -> Self {
         let by_key = number == 0 || chance.one_in(2);
         let lease_ms = chance.between(1000, 4000);
         let session_ms = chance.between(1500, 5000);

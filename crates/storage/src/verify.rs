@@ -10,7 +10,6 @@
 //! checkpoint that was interrupted (what waits beside its place is read there), bytes behind the checkpoint
 //! that were not synced and are written anew from the journal.
 
-use std::error::Error;
 use std::io;
 use std::path::{Path, PathBuf};
 
@@ -188,17 +187,6 @@ impl<'a> Report<'a> {
 /// The names in a directory; none if it is not there.
 pub(crate) fn list(disk: &dyn Disk, dir: &Path) -> Result<Vec<String>, VerifyError> {
     checkpoint::list_if_there(disk, dir).map_err(|source| VerifyError::Io { path: dir.to_path_buf(), source })
-}
-
-/// An error and all its causes, as one text: a finding is where the chain ends.
-pub(crate) fn chain(error: &dyn Error) -> String {
-    let mut text = error.to_string();
-    let mut cause = error.source();
-    while let Some(error) = cause {
-        text = format!("{text}: {error}");
-        cause = error.source();
-    }
-    text
 }
 
 #[cfg(test)]

@@ -9,7 +9,6 @@
 //! What always must hold is in `conclude`. `load` is what the clients do meanwhile; `cluster`, `node`, `disk` and `network` are
 //! what is broken; [`room`] makes sure that nothing of it outlives the program.
 
-mod chance;
 mod cluster;
 mod conclude;
 mod disk;
@@ -30,7 +29,6 @@ pub mod room;
 pub mod scenarios;
 pub mod table;
 
-pub use chance::Chance;
 pub use failure::Failure;
 pub use ground::{Disks, Ground, Links, Settings};
 pub use load::Counts;

@@ -5,7 +5,7 @@ use std::process::ExitCode;
 
 use clap::Parser;
 use mortarmq_torture::table::{self, Ended, Verdict};
-use mortarmq_torture::{Chance, Class, Ending, Failure, Options, Scenario, measure, room, scenarios};
+use mortarmq_torture::{Class, Ending, Failure, Options, Scenario, measure, room, scenarios};
 
 /// Real faults against three real nodes, judged by the checker
 #[derive(Debug, Parser)]
@@ -171,7 +171,7 @@ fn begin(args: &GroundArgs) -> Result<Options, String> {
         eprintln!("without namespaces: {why}");
     }
     mortarmq_torture::listen_for_stop().map_err(told)?;
-    let seed = args.seed.unwrap_or_else(Chance::draw_seed);
+    let seed = args.seed.unwrap_or_else(|| u64::from(getrandom::u32().unwrap_or_default()));
     eprintln!("seed {seed}");
     Ok(Options { binary: binary(args)?, seed, keep: args.keep.clone() })
 }

@@ -5,8 +5,8 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use mortarmq_history::Fault;
+use mortarmq_util::Rng;
 
-use crate::chance::Chance;
 use crate::cluster::{Cluster, PATIENCE};
 use crate::disk::Disk;
 use crate::failure::{Failure, Outcome, ensure};
@@ -19,7 +19,7 @@ pub struct Run {
     // Clients end before the cluster they talk to.
     load: Load,
     cluster: Cluster,
-    chance: Chance,
+    chance: Rng,
     /// Faults that were begun.
     faults: u64,
     /// Those that last.
@@ -65,7 +65,7 @@ impl Ending {
 }
 
 impl Run {
-    pub(crate) const fn new(cluster: Cluster, load: Load, chance: Chance) -> Self {
+    pub(crate) const fn new(cluster: Cluster, load: Load, chance: Rng) -> Self {
         Self { load, cluster, chance, faults: 0, open: Vec::new(), out: Vec::new(), has_lost: false }
     }
 
@@ -332,7 +332,7 @@ impl Run {
     }
 
     /// Choices of the run.
-    pub(crate) const fn chance(&mut self) -> &mut Chance {
+    pub(crate) const fn chance(&mut self) -> &mut Rng {
         &mut self.chance
     }
 

@@ -3,7 +3,8 @@
 use std::path::{Path, PathBuf};
 use std::time::{Duration, Instant};
 
-use crate::chance::Chance;
+use mortarmq_util::Rng;
+
 use crate::cluster::Cluster;
 use crate::conclude::{conclude, judge};
 use crate::failure::{Failure, Outcome, machine};
@@ -108,13 +109,13 @@ fn in_folder(place: Place, options: &Options, work: impl FnOnce(&Path) -> Outcom
 }
 
 fn in_cluster(play: Play<'_>, options: &Options, folder: &Path, ended: &mut Ended) -> Outcome {
-    let mut chance = Chance::new(options.seed.wrapping_add(u64::from(play.place.round)));
+    let mut chance = Rng::at(options.seed.wrapping_add(u64::from(play.place.round)));
     let history = folder.join("history.jsonl.zst");
     let mut cluster = Cluster::start(&options.binary, folder, play.place.ground)?;
     let leader = cluster.leader()?;
     let (operator, addresses) = (cluster.operator().clone(), cluster.addresses());
     let told = |topic: &str, group: &str| operator.group(&addresses[leader].admin, topic, group);
-    let load = Load::start(play.place.name, addresses.clone(), &history, &operator, told, chance.apart())?;
+    let load = Load::start(play.place.name, addresses.clone(), &history, &operator, told, chance.fork())?;
     let mut run = Run::new(cluster, load, chance);
     let outcome = run.goes_on().and_then(|()| (play.steps)(&mut run)).and_then(|()| conclude(&mut run));
     ended.faults = run.faults();

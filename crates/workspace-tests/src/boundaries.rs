@@ -6,6 +6,7 @@ use crate::{Finding, Workspace};
 
 /// Every crate, lowest first. Test code may use any crate below its own.
 pub const ORDER: &[&str] = &[
+    "util",
     "types",
     "transport",
     "lossyfs",
@@ -28,23 +29,24 @@ pub const ORDER: &[&str] = &[
 
 /// The arrows that exist: a crate, and all it may depend on. `ARCHITECTURE.md` gives the reasons.
 pub const ARROWS: &[(&str, &[&str])] = &[
+    ("util", &[]),
     ("types", &[]),
     ("transport", &[]),
-    ("lossyfs", &[]),
+    ("lossyfs", &["util"]),
     ("history", &[]),
     ("wire", &["types"]),
-    ("client", &["types", "wire", "transport", "history"]),
+    ("client", &["util", "types", "wire", "transport", "history"]),
     ("delivery", &["types"]),
     ("shard", &["types", "delivery"]),
     ("replica", &["types"]),
-    ("storage", &["types"]),
-    ("node", &["types", "wire", "delivery", "shard", "replica", "storage"]),
+    ("storage", &["util", "types"]),
+    ("node", &["util", "types", "wire", "delivery", "shard", "replica", "storage"]),
     ("http", &["types", "delivery", "shard", "node"]),
-    ("server", &["types", "wire", "delivery", "shard", "replica", "storage", "node", "http", "transport"]),
+    ("server", &["util", "types", "wire", "delivery", "shard", "replica", "storage", "node", "http", "transport"]),
     ("check", &["history"]),
-    ("sim", &["types", "wire", "delivery", "shard", "replica", "storage", "node", "history", "check"]),
-    ("mortarmq", &["types", "wire", "transport", "client", "server", "history", "check", "sim"]),
-    ("torture", &["types", "wire", "client", "history", "check", "lossyfs"]),
+    ("sim", &["util", "types", "wire", "delivery", "shard", "replica", "storage", "node", "history", "check"]),
+    ("mortarmq", &["util", "types", "wire", "transport", "client", "server", "history", "check", "sim"]),
+    ("torture", &["util", "types", "wire", "client", "history", "check", "lossyfs"]),
     ("workspace-tests", &[]),
 ];
 

@@ -1,5 +1,7 @@
 //! The search against a slow and obvious one: every order of every choice of what may have happened.
 
+use mortarmq_util::Rng;
+
 use super::{Answer, find_order};
 use crate::context::Context;
 use crate::location::Location;
@@ -9,26 +11,16 @@ use crate::operation::{
 use crate::pair::Case;
 use crate::span::{NEVER, Span, Timed};
 
-/// A few numbers from a seed.
-struct Random(u64);
-
-impl Random {
-    fn below(&mut self, bound: u64) -> u64 {
-        self.0 = self.0.wrapping_mul(6_364_136_223_846_793_005).wrapping_add(1_442_695_040_888_963_407);
-        (self.0 >> 33) % bound
-    }
-}
-
 const PATH: u32 = 1;
 
-fn span(random: &mut Random, has_index: bool) -> Span {
+fn span(random: &mut Rng, has_index: bool) -> Span {
     let call = random.below(12);
     let ret = if random.below(12) == 0 { NEVER } else { call + random.below(6) };
     Span { call, ret, commit: (has_index && ret != NEVER).then(|| random.below(8)) }
 }
 
 /// A publish, up to three deliveries and up to three settles, at random times; most of them break the contract.
-fn operations(random: &mut Random) -> Vec<Operation> {
+fn operations(random: &mut Rng) -> Vec<Operation> {
     let has_index = random.below(2) == 0;
     let mut operations = Vec::new();
     let mut at = (1..).map(|line| Location::new(0, line));
@@ -92,7 +84,7 @@ fn operations(random: &mut Random) -> Vec<Operation> {
 }
 
 /// In every second case an operator redrove the path at some time; no delivery says that it comes from that.
-fn redrive(random: &mut Random) -> Option<Operate> {
+fn redrive(random: &mut Rng) -> Option<Operate> {
     (random.below(2) == 0).then(|| Operate {
         span: span(random, false),
         outcome: Outcome::Unknown,
@@ -212,7 +204,7 @@ fn the_search_agrees_with_trying_every_order() {
     let cases = std::env::var("MORTARMQ_CASES").ok().and_then(|text| text.parse().ok()).unwrap_or(20_000);
     let mut counts = [0_u64; 2];
     for seed in 0..cases {
-        let mut random = Random(seed);
+        let mut random = Rng::new(seed);
         let mut operations = operations(&mut random);
         operations.sort_by_key(|one| one.span().moment());
         let redrive = redrive(&mut random);
@@ -231,7 +223,7 @@ fn the_search_agrees_with_trying_every_order() {
 #[test]
 fn a_search_that_takes_too_many_steps_is_given_up() {
     let context = Context::default();
-    let mut random = Random(1);
+    let mut random = Rng::new(1);
     let found = (0..1_000).any(|_| {
         let operations = operations(&mut random);
         let case = Case::new(&context, 0, &operations);
@@ -254,7 +246,7 @@ fn retries_of_a_settle_cost_few_steps() {
         _ => 1,
     };
     for seed in 0..500 {
-        let mut once = operations(&mut Random(seed));
+        let mut once = operations(&mut Rng::new(seed));
         once.sort_by_key(|one| one.span().moment());
         let repeated: Vec<_> = once.iter().flat_map(|one| std::iter::repeat_n(one.clone(), times(one))).collect();
         assert_eq!(answer(&repeated), answer(&once), "seed {seed}");

@@ -3,9 +3,9 @@
 use std::collections::BTreeSet;
 
 use mortarmq_check::{Options, Rule};
+use mortarmq_util::Rng;
 use serde_json::{Value, json};
 
-use crate::support::random::Random;
 use crate::support::{expect, judge, without};
 
 /// One message of one key.
@@ -19,7 +19,7 @@ struct Message {
     ack: Option<(u64, u64, u64, bool)>,
 }
 
-fn messages(random: &mut Random) -> Vec<Message> {
+fn messages(random: &mut Rng) -> Vec<Message> {
     (0..2 + random.below(5))
         .map(|number| {
             let publish = (number * 2, number * 2 + 1);
@@ -102,7 +102,7 @@ fn p8_is_found_exactly_where_its_definition_says() {
     let cases = std::env::var("MORTARMQ_CASES").ok().and_then(|text| text.parse().ok()).unwrap_or(800);
     let mut sizes = [0_u64; 2];
     for seed in 0..cases {
-        let messages = messages(&mut Random::new(seed));
+        let messages = messages(&mut Rng::new(seed));
         for has_index in [true, false] {
             let all = records(&messages);
             let all = if has_index { all } else { without(&all, &["commit"]) };

@@ -3,10 +3,10 @@
 //! A mutator says which other rules may find it too; most say none.
 
 use mortarmq_check::Options;
+use mortarmq_util::Rng;
 use serde_json::{Value, json};
 
 use crate::support::broker::{Shape, history};
-use crate::support::random::Random;
 use crate::support::{expect, found, judge, without};
 
 const BILLING: &str = "orders/billing";
@@ -17,7 +17,7 @@ const LETTERS: &str = "$dlq.orders/default";
 const CASES: usize = 5;
 
 /// Breaks one rule; nothing, if this history has nothing to break.
-type Mutator = fn(&mut Vec<Value>, &mut Random) -> Option<()>;
+type Mutator = fn(&mut Vec<Value>, &mut Rng) -> Option<()>;
 
 /// Fields that a broker may be unable to give, in the order in which they are taken away: the modes in which each is judged.
 const FEWER: [&[&str]; 6] = [
@@ -35,7 +35,7 @@ fn breaks(rule: &str, others: &[&str], needs: &[&str], mutate: Mutator) {
     for seed in 0..4_000 {
         let shape = Shape { steps: 200, has_events: false, has_deaths: false };
         let mut records = history(seed, shape);
-        let mut random = Random::new(seed);
+        let mut random = Rng::new(seed);
         if mutate(&mut records, &mut random).is_none() {
             continue;
         }
@@ -77,7 +77,7 @@ fn places(records: &[Value], msg: &str, path: &str, op: &str) -> Vec<usize> {
 }
 
 /// A message that was delivered once on a path and acked ok once.
-fn simple(records: &[Value], random: &mut Random, path: &str) -> Option<(usize, usize)> {
+fn simple(records: &[Value], random: &mut Rng, path: &str) -> Option<(usize, usize)> {
     let all: Vec<(usize, usize)> = (0..records.len())
         .filter(|at| is(&records[*at], "deliver", path))
         .filter_map(|at| {
@@ -90,7 +90,7 @@ fn simple(records: &[Value], random: &mut Random, path: &str) -> Option<(usize, 
             (is_simple && records[at]["attempt"] == 1 && records[at]["cause"] == "first").then(|| (at, acked[0]))
         })
         .collect();
-    random.pick(&all).copied()
+    random.choose(&all).copied()
 }
 
 fn remove_books(records: &mut Vec<Value>) {
@@ -179,7 +179,7 @@ fn stored_twice_is_found_when_a_delivery_names_another_place() {
 }
 
 /// Delivers an acked message of the path without order once more.
-fn deliver_again(records: &[Value], random: &mut Random) -> Option<Value> {
+fn deliver_again(records: &[Value], random: &mut Rng) -> Option<Value> {
     let (delivery, _) = simple(records, random, AUDIT)?;
     let at = last_moment(records);
     let mut again = records[delivery].clone();
@@ -225,11 +225,11 @@ fn double_lease_is_found_when_a_delivery_comes_in_the_lease_of_another() {
 }
 
 /// A redelivery after a lease that ran out, on the path without order.
-fn expired(records: &[Value], random: &mut Random) -> Option<usize> {
+fn expired(records: &[Value], random: &mut Rng) -> Option<usize> {
     let all: Vec<usize> = (0..records.len())
         .filter(|at| is(&records[*at], "deliver", AUDIT) && records[*at]["cause"] == "lease_expired")
         .collect();
-    random.pick(&all).copied()
+    random.choose(&all).copied()
 }
 
 #[test]
@@ -337,7 +337,7 @@ fn sequence_is_found_when_two_messages_share_a_place() {
 fn balance_is_found_when_a_counter_is_off_by_one() {
     breaks("balance", &[], &[], |records, random| {
         let scrapes: Vec<usize> = (0..records.len()).filter(|at| records[*at]["op"] == "scrape").collect();
-        let at = *random.pick(&scrapes)?;
+        let at = *random.choose(&scrapes)?;
         records[at]["depth"] = json!(number(&records[at], "depth") + 1);
         Some(())
     });
@@ -349,7 +349,7 @@ fn balance_is_found_when_more_was_delivered_than_acked() {
         let scrapes: Vec<usize> = (0..records.len())
             .filter(|at| records[*at]["op"] == "scrape" && number(&records[*at], "depth") > 8)
             .collect();
-        let at = *random.pick(&scrapes)?;
+        let at = *random.choose(&scrapes)?;
         records[at]["depth"] = json!(number(&records[at], "depth") - 8);
         records[at]["delivered"] = json!(number(&records[at], "delivered") + 8);
         Some(())
@@ -361,7 +361,7 @@ fn going_back_is_found_when_a_counter_falls() {
     breaks("going-back", &[], &[], |records, random| {
         let scrapes: Vec<Value> =
             records.iter().filter(|record| record["op"] == "scrape" && number(record, "depth") > 0).cloned().collect();
-        let mut later = random.pick(&scrapes)?.clone();
+        let mut later = random.choose(&scrapes)?.clone();
         let ret = number(&later, "ret");
         later["call"] = json!(ret + 1);
         later["ret"] = json!(ret + 2);
@@ -391,7 +391,7 @@ fn commit_order_is_found_when_an_index_falls() {
     breaks("commit-order", &["balance", "no-linearization", "going-back"], &["commit"], |records, random| {
         let settles: Vec<usize> =
             (0..records.len()).filter(|at| records[*at]["op"] == "ack" && records[*at]["commit"].is_u64()).collect();
-        let at = *random.pick(&settles)?;
+        let at = *random.choose(&settles)?;
         let call = number(&records[at], "call");
         let told = records
             .iter()
@@ -420,7 +420,7 @@ fn dead_letter_is_found_when_it_is_taken_out() {
                 last.is_some_and(|last| records[last]["attempt"] == 3) && !is_told && !is_open
             })
             .collect();
-        let msg = random.pick(&dead)?.clone();
+        let msg = random.choose(&dead)?.clone();
         records.retain(|record| !(record["path"] == LETTERS && record["msg"] == msg.as_str()));
         remove_books(records);
         Some(())
@@ -456,7 +456,7 @@ fn torn_transaction_is_found_when_a_part_was_refused() {
                 .filter(|at| records[*at]["op"] == "publish" && records[*at]["outcome"] == outcome)
                 .collect()
         };
-        let (done, undone) = (*random.pick(&of("ok"))?, *random.pick(&of("refused"))?);
+        let (done, undone) = (*random.choose(&of("ok"))?, *random.choose(&of("refused"))?);
         records[done]["txn"] = json!("t-1");
         records[undone]["txn"] = json!("t-1");
         Some(())

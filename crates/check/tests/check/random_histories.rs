@@ -1,10 +1,10 @@
 //! A broker that keeps its contract is OK in every mode, whatever happens to it.
 
 use mortarmq_check::{Options, Verdict};
+use mortarmq_util::Rng;
 use serde_json::Value;
 
 use crate::support::broker::{Shape, history};
-use crate::support::random::Random;
 use crate::support::{expect, found, judge, without};
 
 /// So many seeds; `MORTARMQ_CASES` asks for more.
@@ -93,7 +93,7 @@ fn what_was_forgotten_is_judged_as_what_was_kept() {
 fn the_order_of_lines_does_not_matter() {
     for seed in seeds().step_by(3) {
         let mut records = history(seed, shape(seed));
-        let mut random = Random::new(seed);
+        let mut random = Rng::new(seed);
         for index in (1..records.len()).rev() {
             records.swap(index, random.below(index as u64 + 1) as usize);
         }
@@ -104,9 +104,9 @@ fn the_order_of_lines_does_not_matter() {
 
 /// Delivers an acked message again.
 fn spoil(records: &mut Vec<Value>, seed: u64) {
-    let mut random = Random::new(seed);
+    let mut random = Rng::new(seed);
     let delivered: Vec<Value> = records.iter().filter(|record| record["op"] == "deliver").cloned().collect();
-    let Some(again) = random.pick(&delivered) else { return };
+    let Some(again) = random.choose(&delivered) else { return };
     let mut again = again.clone();
     let at = records.iter().filter_map(|record| record["ret"].as_u64()).max().unwrap_or(0);
     again["call"] = (at + 10).into();

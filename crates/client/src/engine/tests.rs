@@ -82,13 +82,8 @@ fn busy() -> (Engine, Instant) {
 #[test]
 fn a_broker_that_answers_nonsense_costs_the_connection_and_never_a_panic() {
     // Method: frames of every op with random payloads, against an engine that waits for several answers.
-    let mut draw = 0x9E37_79B9_7F4A_7C15_u64;
-    let mut next = || {
-        draw ^= draw << 13;
-        draw ^= draw >> 7;
-        draw ^= draw << 17;
-        draw
-    };
+    let mut rng = mortarmq_util::Rng::new(1);
+    let mut next = || rng.next_u64();
     for round in 0..2000 {
         let (mut engine, now) = busy();
         for _ in 0..20 {

@@ -1,26 +1,14 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use mortarmq_client::{ConsumerOptions, ErrorCode, Message, Outcome, ProducerOptions};
+use mortarmq_util::Rng;
 
 use crate::fake::{Fake, Fault, Seen};
 use crate::{connect, soon};
 
-/// A small generator, so that a failing seed can be run again.
-#[derive(Clone, Copy)]
-struct Draw(u64);
-
-impl Draw {
-    fn below(&mut self, bound: u64) -> u64 {
-        self.0 ^= self.0 << 13;
-        self.0 ^= self.0 >> 7;
-        self.0 ^= self.0 << 17;
-        self.0 % bound
-    }
-}
-
 /// Cuts and refuses at random, also while a connection is set up.
 fn faults(seed: u64) -> impl FnMut(&Seen) -> Fault + Send + 'static {
-    let mut draw = Draw(seed.wrapping_mul(0x9E37_79B9_7F4A_7C15) | 1);
+    let mut draw = Rng::new(seed);
     move |seen| match (draw.below(60), seen) {
         (0, _) => Fault::CutBefore,
         (1, _) => Fault::CutAfter,

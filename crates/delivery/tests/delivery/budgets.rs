@@ -9,6 +9,7 @@ use mortarmq_delivery::{
     Order, PathPartition, PathRules, Settle,
 };
 use mortarmq_types::{Cause, ClusterTime, DeliveryId, KeyHash, LeaseTime, MemberId, Position, Seq};
+use mortarmq_util::Rng;
 use std::collections::BTreeMap;
 use std::ops::{Bound, Range};
 
@@ -75,19 +76,6 @@ const RULES: PathRules = PathRules {
     max_attempts: 3,
 };
 
-/// SplitMix64.
-struct Random(u64);
-
-impl Random {
-    fn below(&mut self, end: u64) -> u64 {
-        self.0 = self.0.wrapping_add(0x9E37_79B9_7F4A_7C15);
-        let mut mixed = self.0;
-        mixed = (mixed ^ (mixed >> 30)).wrapping_mul(0xBF58_476D_1CE4_E5B9);
-        mixed = (mixed ^ (mixed >> 27)).wrapping_mul(0x94D0_49BB_1331_11EB);
-        (mixed ^ (mixed >> 31)) % end
-    }
-}
-
 impl Life {
     fn new(finishes: bool) -> Self {
         let path = PathPartition::new(Seq::FIRST);
@@ -153,7 +141,7 @@ impl Life {
     }
 }
 
-fn step(random: &mut Random, messages: &mut Messages, time_ms: &mut u64) -> Step {
+fn step(random: &mut Rng, messages: &mut Messages, time_ms: &mut u64) -> Step {
     let last = messages.facts.len() as u64;
     let member = MemberId::new(1 + random.below(2));
     let seq = Seq::new(1 + random.below(last + 1));
@@ -174,7 +162,7 @@ fn step(random: &mut Random, messages: &mut Messages, time_ms: &mut u64) -> Step
     }
 }
 
-fn publish(random: &mut Random, messages: &mut Messages, time_ms: u64) {
+fn publish(random: &mut Rng, messages: &mut Messages, time_ms: u64) {
     for _ in 0..random.below(4) {
         let expires_at_ms = if random.below(6) == 0 { time_ms + 500 } else { 0 };
         let fact = Fact { key_hash: KeyHash::new(random.below(3)), size_bytes: 10, expires_at_ms };
@@ -195,7 +183,7 @@ fn first_seed() -> u64 {
 fn p4_p9_a_budget_of_steps_only_delays_what_is_done() {
     let mut calls_of_several: u32 = 0;
     for seed in first_seed()..first_seed() + 1000 {
-        let random = &mut Random(seed);
+        let random = &mut Rng::new(seed);
         let (mut messages, mut time_ms) = (Messages::default(), 0);
         let (mut at_once, mut in_steps) = (Life::new(true), Life::new(true));
         for _ in 0..60 {
@@ -221,7 +209,7 @@ fn p4_p9_whatever_comes_between_the_steps_of_a_move_it_ends_where_it_was_to_end(
     // Method: histories as above, but the other steps come between those of a move.
     let (mut between, mut purges): (u32, u32) = (0, 0);
     for seed in first_seed()..first_seed() + 1000 {
-        let random = &mut Random(seed);
+        let random = &mut Rng::new(seed);
         let (mut messages, mut time_ms) = (Messages::default(), 0);
         let mut life = Life::new(false);
         let mut purged_to = None;

@@ -1,12 +1,13 @@
 //! What a file keeps, without a mount.
 
+use mortarmq_util::Rng;
+
 use super::{File, MAX_PENDING_BYTES};
 use crate::power::Loss;
-use crate::random::Random;
 
 fn survivor(file: File, seed: u64) -> (Vec<u8>, Loss) {
     let mut loss = Loss::default();
-    (file.survivor(&mut Random::new(seed), &mut loss).current, loss)
+    (file.survivor(&mut Rng::new(seed), &mut loss).current, loss)
 }
 
 #[test]
@@ -58,7 +59,7 @@ fn a_cut_that_is_undone_brings_the_bytes_back_and_their_space() {
         file.set_len(0);
         assert_eq!(file.blocks().count(), 0);
         let mut loss = Loss::default();
-        let found = file.survivor(&mut Random::new(seed), &mut loss);
+        let found = file.survivor(&mut Rng::new(seed), &mut loss);
         assert_eq!(found.blocks().count(), loss.lengths_dropped * 3);
         brought_back += loss.lengths_dropped;
     }

@@ -2,10 +2,11 @@
 
 use std::ffi::OsStr;
 
+use mortarmq_util::Rng;
+
 use super::{Inodes, NewNode, ROOT};
 use crate::blocks::BLOCK_BYTES;
 use crate::power::lose_power;
-use crate::random::Random;
 
 const NAMES: [&str; 4] = ["a", "b", "c", "d"];
 const STEPS: usize = 400;
@@ -14,7 +15,7 @@ const CAPACITY_BLOCKS: u64 = 40;
 /// A tree that is changed at random, and what is open in it.
 struct Player {
     inodes: Inodes,
-    random: Random,
+    random: Rng,
     open: Vec<u64>,
 }
 
@@ -91,7 +92,7 @@ fn names_space_and_orphans_add_up_after_every_step_and_every_power_loss() {
     for seed in 0..60 {
         let mut inodes = Inodes::new(0, 0o755);
         inodes.set_capacity(Some(CAPACITY_BLOCKS));
-        let mut player = Player { inodes, random: Random::new(seed), open: Vec::new() };
+        let mut player = Player { inodes, random: Rng::new(seed), open: Vec::new() };
         for step in 0..STEPS {
             player.step();
             player.inodes.check();

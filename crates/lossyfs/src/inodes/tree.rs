@@ -4,11 +4,11 @@ use std::collections::BTreeMap;
 use std::ffi::OsStr;
 
 use fuser::Errno;
+use mortarmq_util::Rng;
 
 use super::{Inode, Inodes, Kind, NewNode, ROOT};
 use crate::names::Step;
 use crate::power::Loss;
-use crate::random::Random;
 
 /// The longest name, as in most file systems.
 ///
@@ -68,7 +68,7 @@ impl Inodes {
 
     /// What a power loss leaves: files and directories that a surviving name leads to, under new inode numbers, so that
     /// nothing a process or the kernel still holds can reach them.
-    pub(crate) fn after_power_loss(mut self, random: &mut Random, loss: &mut Loss) -> Self {
+    pub(crate) fn after_power_loss(mut self, random: &mut Rng, loss: &mut Loss) -> Self {
         let root_permissions = self.inodes.get(&ROOT).map_or(0o755, |root| root.permissions);
         let mut found = Self::new(self.last_inode, root_permissions);
         found.space.capacity_blocks = self.space.capacity_blocks;
@@ -96,7 +96,7 @@ impl Inodes {
         found
     }
 
-    fn adopt(&mut self, survivor: Inode, random: &mut Random, loss: &mut Loss) -> u64 {
+    fn adopt(&mut self, survivor: Inode, random: &mut Rng, loss: &mut Loss) -> u64 {
         self.last_inode += 1;
         match survivor.kind {
             Kind::Directory => self.insert(self.last_inode, NewNode::Directory, survivor.permissions),

@@ -3,9 +3,10 @@
 use std::collections::BTreeSet;
 use std::ffi::OsString;
 
+use mortarmq_util::Rng;
+
 use super::{Names, Step};
 use crate::power::Loss;
-use crate::random::Random;
 
 const LEFT: u64 = 1;
 const RIGHT: u64 = 2;
@@ -24,7 +25,7 @@ fn two_directories() -> Names {
 
 /// The names that survive in both directories.
 fn survivors(names: Names, seed: u64) -> Vec<String> {
-    let found = names.survivors(&mut Random::new(seed), &mut Loss::default());
+    let found = names.survivors(&mut Rng::new(seed), &mut Loss::default());
     let text = |directory: &u64, name: &OsString| format!("{directory}/{}", name.to_string_lossy());
     found.iter().flat_map(|(directory, listing)| listing.keys().map(|name| text(directory, name))).collect()
 }

@@ -3,7 +3,6 @@
 //! What its clients saw is recorded by the clients themselves; what the run promises, its faults, its counters and its end by
 //! this command, with the same recorder and clock.
 
-mod chance;
 mod consume;
 mod drain;
 mod faults;
@@ -14,9 +13,9 @@ mod produce;
 use std::path::PathBuf;
 use std::time::Duration;
 
+use mortarmq_util::Rng;
 use tokio::task::JoinSet;
 
-use self::chance::Chance;
 use self::faults::Mortal;
 use self::ground::{Ground, Phase};
 use crate::admin::AdminArgs;
@@ -65,7 +64,7 @@ async fn soak(args: &Args) -> Result<(), Failure> {
     let folder = tempfile::Builder::new().prefix("mortarmq-soak-").tempdir().map_err(|error| {
         Failure::local(format!("no temporary folder: {error}"), "set TMPDIR to a folder with free space")
     })?;
-    let seed = args.seed.unwrap_or_else(Chance::draw_seed);
+    let seed = args.seed.unwrap_or_else(|| u64::from(getrandom::u32().unwrap_or_default()));
     note(format_args!("seed {seed}"));
     let (node, server, admin) = match &args.server {
         Some(server) => {
@@ -102,7 +101,7 @@ async fn load(
     seed: u64,
     limit: Duration,
 ) -> Result<Option<ChildNode>, Failure> {
-    let mut chances = (0..).map(|number| Chance::new(seed.wrapping_add(number)));
+    let mut chances = (0..).map(|number| Rng::at(seed.wrapping_add(number)));
     let mut chance = || chances.next().expect("numbers do not end");
     let mut workers = JoinSet::new();
     for style in consume::STYLES {

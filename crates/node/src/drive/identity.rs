@@ -319,7 +319,7 @@ mod tests {
         let file = disk.open(&Path::new(DATA_DIR).join("identity")).expect("it was written");
         file.write_all_at(&[0xFF], 9).expect("no crash");
         let refused = claimed(&disk, 3).expect_err("damaged");
-        let said = crate::drive::chain(&refused);
+        let said = mortarmq_util::error_chain(&refused);
         assert!(said.contains("/data/identity is damaged at offset"), "{said}");
     }
 }

@@ -25,19 +25,6 @@ pub use segment_keeper::{Checkpointed, Flushed, PutOff, SegmentKeeper};
 pub use segments::{SegmentError, Segments, Stuck, UnreadableCopy};
 pub use turns::{SlowReader, Turns};
 
-/// An error with everything it was caused by, in one line.
-#[must_use]
-pub fn chain(error: &dyn std::error::Error) -> String {
-    let mut text = error.to_string();
-    let mut cause = error.source();
-    while let Some(source) = cause {
-        text.push_str(": ");
-        text.push_str(&source.to_string());
-        cause = source.source();
-    }
-    text
-}
-
 /// One flush writes about this much at most before it is told, so that memory stays small and readers near.
 pub const FLUSH_BYTES: u64 = 8 << 20;
 /// As much as a journal file is filled ahead.

@@ -2,14 +2,14 @@
 
 use mortarmq_storage::{ReadError, SegmentReader};
 use mortarmq_types::{Partition, Seq};
+use mortarmq_util::error_chain;
 
-use super::chain;
 use crate::output::{ReadJob, ReadResult};
 
 /// Carries out one read. What could not be read, or is not what was written, is `Failed`, and never served (P11).
 #[must_use]
 pub fn read(reader: &SegmentReader, job: &ReadJob) -> ReadResult {
-    try_read(reader, job).unwrap_or_else(|error| ReadResult::Failed(chain(&error)))
+    try_read(reader, job).unwrap_or_else(|error| ReadResult::Failed(error_chain(&error)))
 }
 
 fn try_read(reader: &SegmentReader, job: &ReadJob) -> Result<ReadResult, ReadError> {
@@ -33,7 +33,7 @@ fn try_read(reader: &SegmentReader, job: &ReadJob) -> Result<ReadResult, ReadErr
             let records = reader.read_records(topic, partition, seq, seq.next(), 0);
             let record = records.map(|records| records.into_iter().find(|record| record.seq == seq));
             let ledger = reader.read_ledger(topic, partition, seq)?;
-            Ok(ReadResult::Life { record: record.map_err(|error| chain(&error)), ledger })
+            Ok(ReadResult::Life { record: record.map_err(|error| error_chain(&error)), ledger })
         }
     }
 }

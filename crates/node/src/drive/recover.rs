@@ -9,10 +9,11 @@ use mortarmq_storage::{
     Repairing, RepairingError, SegmentOptions, SegmentWriter, StagingError, finish_install, load_checkpoint,
     resume_install,
 };
+use mortarmq_util::error_chain;
 
 use super::room::{Room, Use};
 use super::segments::{SegmentError, Segments, Stuck};
-use super::{FLUSH_BYTES, chain, rejoin};
+use super::{FLUSH_BYTES, rejoin};
 use crate::config::{NodeConfig, Now};
 use crate::node::Node;
 use crate::output::SegmentWork;
@@ -300,7 +301,7 @@ impl Behind {
 }
 
 pub(super) fn stop(error: &dyn std::error::Error) -> RecoverStop {
-    RecoverStop { reason: chain(error) }
+    RecoverStop { reason: error_chain(error) }
 }
 
 /// What a start on a full disk keeps in memory at most, as a node that runs does.

@@ -9,8 +9,8 @@ use mortarmq_storage::{
     CheckpointError, Disk, Journal, JournalBatch, JournalError, ReadError, Recovered, Repairing, SegmentWriter,
     StagingError,
 };
+use mortarmq_util::error_chain;
 
-use super::chain;
 use super::recover::{DriveOptions, RecoverError, RecoverStage, RecoverWatch, RecoveredNode};
 use super::segments::Segments;
 use crate::config::NodeConfig;
@@ -33,7 +33,7 @@ pub(super) fn begin(
     let Some(hard_state) = known.or_else(|| Journal::salvage(disk, data_dir, config.shard)) else {
         return Err(RecoverError::VoteLost { source: Box::new(error) });
     };
-    watch.note(RecoverStage::Rotten { reason: chain(&error) });
+    watch.note(RecoverStage::Rotten { reason: error_chain(&error) });
     Repairing::begin(disk, data_dir, hard_state).map_err(RecoverError::Repairing)
 }
 

@@ -11,8 +11,8 @@ use mortarmq_storage::{
     AppendError, CheckpointError, Disk, FlushError, RepairError, RepairOutcome, Repairing, RepairingError,
     SegmentReader, SegmentWriter, StagingError, Stretch,
 };
+use mortarmq_util::error_chain;
 
-use super::chain;
 use super::room::{Room, Use};
 use crate::copies::{Copied, CopyWork};
 use crate::output::SegmentWork;
@@ -226,7 +226,7 @@ impl Segments {
         }
         let read = reader.read_records(topic, partition, seq, seq.next(), usize::MAX);
         let source = read.map(|records| records.into_iter().find(|found| found.seq == seq).map(|found| found.record));
-        let source = source.map_err(|error| chain(&error));
+        let source = source.map_err(|error| error_chain(&error));
         let stretch = copy.source();
         if let Err(reason) = &source
             && self.has_peers

@@ -16,7 +16,6 @@ mod low_disk;
 mod one_node;
 mod operator;
 mod operator_crashes;
-mod random;
 mod random_lives;
 mod redrive;
 mod redrive_lives;

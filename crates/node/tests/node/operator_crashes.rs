@@ -12,6 +12,7 @@ use mortarmq_node::{Act, Answer, Delivery, Query, QueryAnswer, Request, SeekTarg
 use mortarmq_shard::{SettleCode, SettleKind};
 use mortarmq_storage::MemoryDisk;
 use mortarmq_types::{Cause, CommitIndex, DeliveryId, Partition, Seq, TopicIncarnation};
+use mortarmq_util::Rng;
 
 use crate::support::{CONNECTION, Crashed, Rig, RigOptions, number_of, publish, settle, subscribe};
 
@@ -241,19 +242,9 @@ fn p4_p6_p9_an_answered_act_holds_after_a_power_loss_at_every_disk_operation() {
     println!("{operations} disk operations, each cut twice");
 }
 
-/// A stream of numbers that a seed decides.
-struct Random(u64);
-
-impl Random {
-    fn below(&mut self, end: u64) -> u64 {
-        self.0 = self.0.wrapping_mul(6_364_136_223_846_793_005).wrapping_add(1_442_695_040_888_963_407);
-        (self.0 >> 33) % end
-    }
-}
-
 /// A random life of a path: what was done to it, and to which effect.
 struct Life {
-    random: Random,
+    random: Rng,
     rig: Rig,
     record: Record,
     subscription: u16,
@@ -344,7 +335,7 @@ fn p4_p6_p7_p9_acts_in_any_order_hold_over_deaths_at_any_moment() {
     for seed in first..first + lives {
         println!("seed {seed}");
         let rig = Rig::start(&MemoryDisk::new(), options()).expect("a fresh disk");
-        let random = Random(seed.wrapping_mul(0x9E37_79B9_7F4A_7C15));
+        let random = Rng::new(seed);
         let record = Record::default();
         let mut life = Life { random, rig, record, subscription: 0, options: options(), deaths: 0, replays: 0 };
         life.rig.connect(CONNECTION);

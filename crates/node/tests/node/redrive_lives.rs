@@ -10,6 +10,7 @@ use mortarmq_node::{Act, Answer, Delivery, LetterAction, LettersAct, Query, Quer
 use mortarmq_shard::{SettleCode, SettleKind};
 use mortarmq_storage::MemoryDisk;
 use mortarmq_types::{Cause, DeliveryId, Partition, Seq, TopicIncarnation};
+use mortarmq_util::Rng;
 use serde_json::Value;
 
 use crate::support::{CONNECTION, Crashed, Rig, RigOptions, number_of, publish, settle, subscribe};
@@ -87,17 +88,8 @@ impl Record {
     }
 }
 
-struct Random(u64);
-
-impl Random {
-    fn below(&mut self, end: u64) -> u64 {
-        self.0 = self.0.wrapping_mul(6_364_136_223_846_793_005).wrapping_add(1_442_695_040_888_963_407);
-        (self.0 >> 33) % end
-    }
-}
-
 struct Life {
-    random: Random,
+    random: Rng,
     rig: Rig,
     record: Record,
     topic: TopicIncarnation,
@@ -121,7 +113,7 @@ impl Life {
         rig.connect(CONNECTION);
         let settings = "{\"max_attempts\":2,\"retry_backoff_base_ms\":0}";
         let topic = rig.declare_with("orders", 1, settings).expect("no crash yet");
-        let (random, drops) = (Random(seed.wrapping_mul(0x9E37_79B9_7F4A_7C15)), !seed.is_multiple_of(3));
+        let (random, drops) = (Rng::new(seed), !seed.is_multiple_of(3));
         let (record, held) = (Record::default(), Vec::new());
         let mut life = Self { random, rig, record, topic, subscription: 0, options, held, is_mild: false, drops };
         life.join().expect("no crash yet");

@@ -8,6 +8,7 @@ use mortarmq_node::{Act, Answer, Delivery, DiskState, Query, QueryAnswer, Reques
 use mortarmq_shard::{SettleCode, SettleKind, StartPolicy, Times};
 use mortarmq_storage::{Disk, MemoryDisk};
 use mortarmq_types::{Cause, DropReason, MemberId, Partition, Seq, TopicIncarnation};
+use mortarmq_util::Rng;
 
 use crate::support::{CONNECTION, Crashed, Rig, RigOptions, number_of, publish, publish_timed, settle, subscribe};
 
@@ -509,23 +510,13 @@ fn first_seq_of(disk: &MemoryDisk, options: RigOptions) -> u64 {
     first_seq(&Rig::start(&disk.after_process_kill(), options).expect("a kill loses nothing written"))
 }
 
-/// A stream of numbers that a seed decides.
-struct Random(u64);
-
-impl Random {
-    fn below(&mut self, end: u64) -> u64 {
-        self.0 = self.0.wrapping_mul(6_364_136_223_846_793_005).wrapping_add(1_442_695_040_888_963_407);
-        (self.0 >> 33) % end
-    }
-}
-
 #[test]
 fn p4_p6_p9_p10_retention_among_acts_and_deaths_at_any_moment() {
     // Goal: trims, seeks back, checkpoints and deaths in any order break nothing. Method: random lives on a disk in memory,
     // judged as above.
     let (mut deaths, mut trims) = (0, 0);
     for seed in 1..=40 {
-        let mut random = Random(u64::wrapping_mul(seed, 0x9E37_79B9_7F4A_7C15));
+        let mut random = Rng::new(seed);
         let mut rig = Rig::start(&MemoryDisk::new(), TINY).expect("a fresh disk");
         rig.connect(CONNECTION);
         let topic = rig.declare_with("orders", 1, BY_BYTES).expect("no crash");
@@ -557,7 +548,7 @@ fn p4_p6_p9_p10_retention_among_acts_and_deaths_at_any_moment() {
     assert!(deaths > 100 && trims > 200, "the lives do little: {deaths} deaths, {trims} trims");
 }
 
-fn random_step(rig: &mut Rig, record: &mut Record, random: &mut Random, subscription: u16) -> Result<(), Crashed> {
+fn random_step(rig: &mut Rig, record: &mut Record, random: &mut Rng, subscription: u16) -> Result<(), Crashed> {
     let confirmed = record.confirmed;
     match random.below(20) {
         0..8 => record.publish(rig, confirmed + 1 + random.below(12))?,

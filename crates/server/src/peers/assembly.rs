@@ -13,6 +13,7 @@ use mortarmq_node::drive::{
 use mortarmq_storage::{Disk, Identity, IdentityState};
 use mortarmq_transport::sealed::{Opener, Sealer, read_length, read_payload};
 use mortarmq_types::NodeId;
+use mortarmq_util::error_chain;
 use tokio::io::AsyncWriteExt;
 use tokio::task::JoinSet;
 use tokio::time::{Instant, sleep, timeout};
@@ -21,7 +22,6 @@ use super::handshake::{Lane, OwnSide};
 use super::incoming::{Gate, read_told};
 use super::outgoing::{Dial, DialError, connect};
 use super::waiting_room::Why;
-use crate::threads::chain;
 
 /// Why a node does not come into its cluster.
 #[derive(Debug, thiserror::Error)]
@@ -132,7 +132,7 @@ fn reason(step: &Step, node: NodeId, failed: &BTreeMap<NodeId, DialError>) -> St
         Step::Wait(open) => open.as_slice(),
         Step::Begin(_) | Step::Promise(_) | Step::Ask { .. } | Step::Admitted | Step::Stop(_) => &[],
     };
-    let why = |node: &NodeId| failed.get(node).map_or_else(|| "is not as far".to_owned(), |error| chain(error));
+    let why = |node: &NodeId| failed.get(node).map_or_else(|| "is not as far".to_owned(), |error| error_chain(error));
     let open: Vec<String> = open.iter().map(|node| format!("node {node} ({})", why(node))).collect();
     format!("waiting for {}: a new cluster begins when all of its nodes are there", open.join(", "))
 }

@@ -10,6 +10,7 @@ use mortarmq_node::{Peer, PeerWord};
 use mortarmq_transport::sealed::{Opener, Sealer, read_length, read_payload};
 use mortarmq_transport::{Mutual, Stream};
 use mortarmq_types::{NodeId, ShardId};
+use mortarmq_util::error_chain;
 use tokio::io::{AsyncWriteExt, ReadHalf, WriteHalf, split};
 use tokio::net::TcpStream;
 use tokio::runtime::Handle;
@@ -22,7 +23,7 @@ use super::known::Known;
 use super::lives::Lives;
 use super::messages::{read_message, write_message};
 use super::tls::{self, TlsRefusal};
-use crate::threads::{AbortOnPanic, chain};
+use crate::threads::AbortOnPanic;
 
 /// The loop's end of all links; none on a node that is alone. Dropping it ends them.
 #[derive(Default)]
@@ -202,7 +203,7 @@ impl OutgoingLine {
                 }
                 // Once for each reason: it is dialled several times a second.
                 Err(error) => {
-                    let text = chain(&error);
+                    let text = error_chain(&error);
                     self.known.failed(self.dial.node, &text);
                     if matches!(error, DialError::Refused(Refusal::Replaced)) && self.known.replaced(&text) {
                         tracing::error!(peer = %self.dial.node, "{text}");

@@ -153,13 +153,8 @@ fn publish_for(client: &mut Client, topic: u16, goes_on: impl Fn(usize) -> bool)
 
 /// One stranger; its connection, if it stays to say nothing more.
 fn visit(address: SocketAddr, number: u64, tally: &Tally) -> Option<TcpStream> {
-    let mut random = number.wrapping_mul(0x9E37_79B9_7F4A_7C15) | 1;
-    let mut draw = |end: u64| {
-        random ^= random << 13;
-        random ^= random >> 7;
-        random ^= random << 17;
-        random % end
-    };
+    let mut rng = mortarmq_util::Rng::new(number);
+    let mut draw = |end: u64| rng.below(end);
     let Ok(mut stream) = TcpStream::connect(address) else {
         tally.left.fetch_add(1, Ordering::Relaxed);
         return None;

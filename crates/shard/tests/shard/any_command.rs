@@ -6,14 +6,15 @@
 
 use mortarmq_shard::{Shard, Topic};
 use mortarmq_types::{Epoch, Seq};
+use mortarmq_util::Rng;
 
-use crate::random::{Random, batch, first_seed};
+use crate::random::{batch, first_seed};
 
 #[test]
 fn any_command_that_decodes_applies_without_panic_and_the_invariants_hold() {
     let (mut trimmed, mut held_back) = (0, 0);
     for seed in first_seed()..first_seed() + 400 {
-        let mut random = Random::of(seed);
+        let mut random = Rng::new(seed);
         let mut shard = Shard::default();
         let mut time: u64 = 0;
         for _ in 0..60 {

@@ -7,9 +7,10 @@ use bytes::{Bytes, BytesMut};
 use mortarmq_delivery::{DuePosition, PathPartition};
 use mortarmq_shard::{Image, Shard};
 use mortarmq_types::{DropReason, Epoch};
+use mortarmq_util::Rng;
 use std::collections::BTreeMap;
 
-use crate::random::{Random, batch, first_seed};
+use crate::random::{batch, first_seed};
 
 /// An image can be encoded by any thread, for as long as it likes.
 const fn assert_sendable<T: Send + 'static>() {}
@@ -22,8 +23,8 @@ fn encoded(image: &Image) -> Bytes {
 }
 
 /// A shard after so many random batches.
-fn lived(seed: u64, batches: u32) -> (Shard, Random, u64) {
-    let (mut shard, mut random, mut time) = (Shard::default(), Random::of(seed), 0);
+fn lived(seed: u64, batches: u32) -> (Shard, Rng, u64) {
+    let (mut shard, mut random, mut time) = (Shard::default(), Rng::new(seed), 0);
     for _ in 0..batches {
         let bytes = batch(&mut random, &mut time, shard.state());
         shard.apply(bytes, Epoch::new(1)).expect("these commands decode");

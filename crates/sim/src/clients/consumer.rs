@@ -11,8 +11,8 @@ use mortarmq_history::Outcome;
 use mortarmq_node::{Answer, ErrorCode, Reply, Request, Subscribe};
 use mortarmq_shard::{Setting, StartPolicy};
 use mortarmq_types::{ConnectionId, MemberId, Partition, Seq, TopicIncarnation};
+use mortarmq_util::Rng;
 
-use crate::random::Random;
 use crate::topics::LETTERS_GROUP;
 use crate::world::{Client, Event, ToClient, World};
 
@@ -44,7 +44,7 @@ pub(crate) struct Consumer {
     next_heartbeat_us: u64,
     /// When it asked to join.
     joined_call_ns: u64,
-    chance: Random,
+    chance: Rng,
 }
 
 /// What lets a member go on elsewhere.
@@ -107,7 +107,7 @@ struct Said {
 }
 
 impl Consumer {
-    pub(crate) fn new(number: usize, topic: usize, group: Option<usize>, chance: Random) -> Self {
+    pub(crate) fn new(number: usize, topic: usize, group: Option<usize>, chance: Rng) -> Self {
         Self {
             number,
             topic,
@@ -210,7 +210,7 @@ impl World {
 
     /// Joins as a member that it was, or as a new one.
     fn join_as(&mut self, number: usize, resumed: Option<Member>) {
-        let (member, secret) = (self.net.next() >> 1 | 1, self.net.next() >> 1);
+        let (member, secret) = (self.net.next_u64() >> 1 | 1, self.net.next_u64() >> 1);
         let now_ns = self.now_ns();
         let consumer = &mut self.consumers[number];
         let (Some(connection), Some(topic)) = (consumer.connection, consumer.incarnation) else { return };

@@ -11,9 +11,9 @@ use mortarmq_node::{Answer, ErrorCode, Reply, Request};
 use mortarmq_shard::record::NewRecord;
 use mortarmq_shard::{Asked, IdempotencyKey, PublishRunBuilder, Published, Times};
 use mortarmq_types::{ConnectionId, Partition, ProducerId, ProducerSeq, TopicIncarnation};
+use mortarmq_util::Rng;
 
 use super::value::{body_of, value_of};
-use crate::random::Random;
 use crate::world::{Client, Event, ToClient, World};
 
 /// What makes a retry safe.
@@ -45,7 +45,7 @@ pub(crate) struct Producer {
     /// What was confirmed lately: number, message, key and place.
     confirmed: VecDeque<Confirmed>,
     retry_is_planned: bool,
-    chance: Random,
+    chance: Rng,
 }
 
 /// A message on its way.
@@ -82,7 +82,7 @@ enum Expect {
 }
 
 impl Producer {
-    pub(crate) fn new(number: usize, topic: usize, chance: Random) -> Self {
+    pub(crate) fn new(number: usize, topic: usize, chance: Rng) -> Self {
         let identity = match number % 4 {
             2 => Identity::Keyed,
             3 => Identity::Plain,

@@ -1,11 +1,12 @@
 //! What seeds draw for several nodes. It has a chance of its own: a seed of one node keeps what it had before.
 
+use mortarmq_util::Rng;
+
 use crate::plan::{Anchor, Fault, FaultKind, Settings, Shape, Site};
-use crate::random::Random;
 
 /// How many nodes there are, and what their links are like.
 pub(super) fn settle(settings: &mut Settings) {
-    let mut chance = Random::of(settings.seed, 41);
+    let mut chance = Rng::stream(settings.seed, 41);
     settings.nodes = *chance.pick(&[1, 1, 1, 3, 3, 5]);
     if settings.nodes == 1 {
         return;
@@ -28,7 +29,7 @@ const SCRUB_LEAST_MS: u64 = 700;
 
 /// Gives each fault its node, and adds those that only several nodes can have.
 pub(super) fn spread(settings: &Settings, faults: &mut Vec<Fault>) {
-    let mut chance = Random::of(settings.seed, 42);
+    let mut chance = Rng::stream(settings.seed, 42);
     let end_us = settings.work_ms * 1000;
     for fault in faults.iter_mut() {
         let leads = matches!(fault.anchor, Anchor::At(_)) && chance.one_in(3);
@@ -56,7 +57,7 @@ pub(super) fn spread(settings: &Settings, faults: &mut Vec<Fault>) {
 
 /// Clients that lose a node, disks that are mixed up, and a majority that is lost.
 fn mishaps(settings: &Settings, faults: &mut Vec<Fault>) {
-    let mut chance = Random::of(settings.seed, 45);
+    let mut chance = Rng::stream(settings.seed, 45);
     for _ in 0..*chance.pick(&[0, 0, 1, 4]) {
         let kind = match chance.below(3) {
             0 => FaultKind::CutClients { ms: chance.between(100, 4_000) },
@@ -71,7 +72,7 @@ fn mishaps(settings: &Settings, faults: &mut Vec<Fault>) {
 
 /// Disks that are replaced. They have a chance of their own: a world without any is as it was before.
 fn wipe(settings: &Settings, faults: &mut Vec<Fault>) {
-    let mut chance = Random::of(settings.seed, 43);
+    let mut chance = Rng::stream(settings.seed, 43);
     for _ in 0..*chance.pick(&[0, 0, 0, 1, 2]) {
         let node = if chance.one_in(4) { 0 } else { chance.between(1, settings.nodes) };
         let anchor = Anchor::At(chance.between(500_000, settings.work_ms * 1000));
@@ -81,7 +82,7 @@ fn wipe(settings: &Settings, faults: &mut Vec<Fault>) {
 }
 
 /// A node that catches up crashes at it.
-fn catch_up(settings: &Settings, chance: &mut Random) -> Fault {
+fn catch_up(settings: &Settings, chance: &mut Rng) -> Fault {
     let (site, most, operations) = if chance.one_in(2) { (Site::Fetch, 30, 4) } else { (Site::Install, 3, 60) };
     let anchor = Anchor::Nth { site, number: chance.between(1, most), operation: chance.below(operations) };
     let down_ms = *chance.pick(&[1, 30, 400]);
@@ -90,7 +91,7 @@ fn catch_up(settings: &Settings, chance: &mut Random) -> Fault {
     Fault { node: chance.between(1, settings.nodes), anchor, kind }
 }
 
-fn cut(chance: &mut Random) -> FaultKind {
+fn cut(chance: &mut Rng) -> FaultKind {
     let shape = *chance.pick(&Shape::ALL);
     let ms = *chance.pick(&[100, 700, 2_000, 6_000]);
     let flap_ms = *chance.pick(&[0, 0, 0, 60, 400]);
@@ -98,7 +99,7 @@ fn cut(chance: &mut Random) -> FaultKind {
 }
 
 /// All but one stand still or are cut off, the one loses its power with what it may have told, and the others go on.
-fn stage_power_loss(settings: &Settings, chance: &mut Random, faults: &mut Vec<Fault>) {
+fn stage_power_loss(settings: &Settings, chance: &mut Rng, faults: &mut Vec<Fault>) {
     let at_us = chance.between(300_000, settings.work_ms * 1000);
     let last = chance.between(1, settings.nodes);
     let ms = chance.between(100, 900);

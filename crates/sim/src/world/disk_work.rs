@@ -4,9 +4,10 @@
 use std::time::Duration;
 
 use bytes::BytesMut;
-use mortarmq_node::drive::{Checkpointed, Flushed, chain, read};
+use mortarmq_node::drive::{Checkpointed, Flushed, read};
 use mortarmq_node::{CatchUpDone, CatchUpWork, ReadJob, ReadResult};
 use mortarmq_storage::RepairOutcome;
+use mortarmq_util::error_chain;
 
 use super::World;
 use super::event::{Event, Input};
@@ -71,7 +72,7 @@ impl World {
                         self.tally.reach("the journal waited for room");
                         self.at(self.now_us + FULL_PAUSE_US, Event::Journal { node, life });
                     }
-                    Err(error) => return self.disk_failed(node, &chain(&error)),
+                    Err(error) => return self.disk_failed(node, &error_chain(&error)),
                 }
             }
             JournalJob::Release { log_index, keep_bytes, frees_spares } => {
@@ -88,7 +89,7 @@ impl World {
         let Some(process) = &mut self.nodes[node].process else { return };
         match process.journal.release(log_index, keep_bytes, frees_spares) {
             Ok(released) => self.trace.note(self.now_us, "released", &[node as u64, log_index, released.files]),
-            Err(error) => self.disk_failed(node, &chain(&error)),
+            Err(error) => self.disk_failed(node, &error_chain(&error)),
         }
     }
 
@@ -171,7 +172,7 @@ impl World {
             }
         }
         let Some(process) = &mut self.nodes[node].process else { return Ok(()) };
-        let done = process.segments.catch_up(work).map_err(|error| chain(&error))?;
+        let done = process.segments.catch_up(work).map_err(|error| error_chain(&error))?;
         match done {
             CatchUpDone::Finished if self.is_healing => self.tally.reach("snapshot installed"),
             CatchUpDone::Finished => self.tally.reach("snapshot installed under load"),
@@ -198,11 +199,11 @@ impl World {
     ) -> Result<Option<SegmentJob>, String> {
         self.nodes[node].enter(Site::Segments);
         let Some(process) = &mut self.nodes[node].process else { return Ok(None) };
-        process.segments.take(ticket, work).map_err(|error| chain(&error))?;
+        process.segments.take(ticket, work).map_err(|error| error_chain(&error))?;
         while process.segments.takes_more() {
             match process.segment_jobs.pop_front() {
                 Some(SegmentJob::Work { ticket, work }) => {
-                    process.segments.take(ticket, work).map_err(|error| chain(&error))?;
+                    process.segments.take(ticket, work).map_err(|error| error_chain(&error))?;
                 }
                 other => return Ok(other),
             }
@@ -212,7 +213,7 @@ impl World {
 
     fn flush(&mut self, node: usize, told: &mut Vec<Input>) -> Result<(), String> {
         let Some(process) = &mut self.nodes[node].process else { return Ok(()) };
-        match process.segments.flush().map_err(|error| chain(&error))? {
+        match process.segments.flush().map_err(|error| error_chain(&error))? {
             Flushed::Nothing => {}
             Flushed::Written { ticket } => told.push(Input::SegmentsWritten { ticket }),
             Flushed::NoRoom(_) => self.tally.reach("segments waited for room"),
@@ -233,7 +234,7 @@ impl World {
         told: &mut Vec<Input>,
     ) -> Result<(), String> {
         let Some(process) = &mut self.nodes[node].process else { return Ok(()) };
-        match process.segments.checkpoint(meta, image).map_err(|error| chain(&error))? {
+        match process.segments.checkpoint(meta, image).map_err(|error| error_chain(&error))? {
             Checkpointed::Written { ticket, checkpoint } => {
                 told.extend(ticket.map(|ticket| Input::SegmentsWritten { ticket }));
                 told.push(Input::CheckpointWritten { log_index: meta.log_index, bytes: checkpoint.bytes });

@@ -5,11 +5,12 @@ use std::sync::{Arc, Mutex};
 
 use mortarmq_node::drive::{
     DriveOptions, JournalKeeper, RecoverStage, RecoverWatch, RecoveredNode, Room, RoomNews, SegmentKeeper, SlowReader,
-    Turns, chain, claim, claim_as_peer, recover,
+    Turns, claim, claim_as_peer, recover,
 };
 use mortarmq_node::{NodeConfig, Now, Peer};
 use mortarmq_storage::{Disk, Identity, JournalOptions, Scrub, SegmentOptions};
 use mortarmq_types::{NodeId, ShardId};
+use mortarmq_util::error_chain;
 
 use super::World;
 use super::event::{Event, Healed, Input};
@@ -164,7 +165,7 @@ impl World {
         machine.paused_until_us = 0;
         machine.slow_until_us = 0;
         let kept = if down.loses_power {
-            machine.disk.after_power_loss(self.loss.next())
+            machine.disk.after_power_loss(self.loss.next_u64())
         } else {
             machine.disk.after_process_kill()
         };
@@ -274,7 +275,7 @@ impl World {
         } else {
             claim(&*disk, data_dir, node_id, || Ok(CLUSTER_ID))
         };
-        let identity = claimed.map_err(|error| chain(&error))?;
+        let identity = claimed.map_err(|error| error_chain(&error))?;
         let room_news: RoomNewsBox = Arc::default();
         let told = Arc::clone(&room_news);
         let teller = move |news: RoomNews<'_>| {
@@ -285,7 +286,7 @@ impl World {
         let room = Room::open(Arc::clone(&disk), data_dir, settings.reserve_bytes, settings.journal_file_bytes, teller);
         let room = Arc::new(room.map_err(|error| format!("the reserve: {error}"))?);
         room.check();
-        let mut config = NodeConfig::new(node_id, [machine.clock.boot; 16], self.loss.next());
+        let mut config = NodeConfig::new(node_id, [machine.clock.boot; 16], self.loss.next_u64());
         config.data_incarnation = identity.incarnation;
         let is_later = machine.life % 2 == 1 && settings.recent_bytes_later > 0;
         config.recent_bytes = if is_later { settings.recent_bytes_later } else { settings.recent_bytes };
@@ -308,7 +309,8 @@ impl World {
         let segments = SegmentOptions { push_bytes: settings.push_bytes, ..SegmentOptions::default() };
         let options = DriveOptions { journal, segments };
         let mut watch = Watch(self.nodes[node].clock.now(self.now_us));
-        let recovered = recover(&disk, data_dir, config, options, &room, &mut watch).map_err(|error| chain(&error))?;
+        let recovered =
+            recover(&disk, data_dir, config, options, &room, &mut watch).map_err(|error| error_chain(&error))?;
         Ok((recovered, room, room_news))
     }
 

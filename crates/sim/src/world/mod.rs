@@ -26,6 +26,7 @@ mod turn;
 use std::collections::{BTreeMap, BinaryHeap};
 
 use mortarmq_types::{ConnectionId, TopicIncarnation};
+use mortarmq_util::Rng;
 
 pub(crate) use damage::NEWEST;
 pub(crate) use event::{Client, Event, Input, ToClient};
@@ -38,7 +39,6 @@ use crate::clients::operator::Operator;
 use crate::clients::producer::Producer;
 use crate::history::Histories;
 use crate::plan::Settings;
-use crate::random::Random;
 use crate::tally::Tally;
 use crate::topics::Topics;
 use crate::trace::Trace;
@@ -84,11 +84,11 @@ pub(crate) struct World {
     pub(crate) failure: Option<String>,
     pub(crate) is_over: bool,
     /// Chance of ways and reactions.
-    pub(crate) net: Random,
+    pub(crate) net: Rng,
     /// Chance of how long the disk takes.
-    pub(crate) disk_chance: Random,
+    pub(crate) disk_chance: Rng,
     /// Chance of what a power loss leaves.
-    pub(crate) loss: Random,
+    pub(crate) loss: Rng,
 }
 
 /// An event and its moment. Of one moment, what was planned first comes first.

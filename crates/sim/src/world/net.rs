@@ -5,15 +5,15 @@ use std::collections::{BTreeMap, BTreeSet};
 use bytes::{Bytes, BytesMut};
 use mortarmq_node::PeerWord;
 use mortarmq_types::{NodeId, ShardId};
+use mortarmq_util::Rng;
 
 use super::World;
 use super::event::{Event, Input};
 use crate::plan::Shape;
-use crate::random::Random;
 
 /// All links between nodes.
 pub(crate) struct Net {
-    chance: Random,
+    chance: Rng,
     /// What is cut, by the fault that did it: from and to, and whether it is cut just now.
     cuts: BTreeMap<u64, (BTreeSet<(usize, usize)>, bool)>,
     last_cut: u64,
@@ -22,7 +22,7 @@ pub(crate) struct Net {
 }
 
 impl Net {
-    pub(crate) fn new(chance: Random) -> Self {
+    pub(crate) fn new(chance: Rng) -> Self {
         Self { chance, cuts: BTreeMap::new(), last_cut: 0, last_us: BTreeMap::new() }
     }
 

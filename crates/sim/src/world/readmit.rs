@@ -7,11 +7,12 @@ use std::collections::BTreeMap;
 use std::path::Path;
 
 use mortarmq_node::drive::{
-    JournalKeeper, Standing, Step, Told, ask_to_return, chain, find_as_peer, next_life, next_step, promise,
+    JournalKeeper, Standing, Step, Told, ask_to_return, find_as_peer, next_life, next_step, promise,
 };
 use mortarmq_node::{Act, Peer};
 use mortarmq_storage::{Identity, IdentityState, MemoryDisk};
 use mortarmq_types::NodeId;
+use mortarmq_util::error_chain;
 
 use super::World;
 use super::event::{Event, Input};
@@ -86,14 +87,14 @@ impl World {
     fn try_to_enter(&mut self, node: usize) -> Result<bool, String> {
         let (disk, dir) = (self.nodes[node].disk.clone(), Path::new(DATA_DIR));
         let ids: Vec<NodeId> = (0..self.nodes.len()).map(node_id).collect();
-        let failed = |error: &dyn std::error::Error| chain(error);
+        let failed = |error: &dyn std::error::Error| error_chain(error);
         let mut identity = find_as_peer(&disk, dir, node_id(node), &ids).map_err(|error| failed(&error))?;
         let own = standing(identity.as_ref());
         let heard = self.told_to(node, own);
         let others: Vec<NodeId> = ids.iter().copied().filter(|id| *id != node_id(node)).collect();
         match (next_step(node_id(node), own, &others, &heard), &mut identity) {
             (Step::Ask { cluster, above }, identity) => {
-                let life = next_life(above, self.loss.next() as u32).ok_or("no life is left")?;
+                let life = next_life(above, self.loss.next_u64() as u32).ok_or("no life is left")?;
                 match identity {
                     Some(identity) => identity.ask_as(&disk, dir, life).map_err(|error| failed(&error))?,
                     None => {

@@ -5,6 +5,7 @@ use std::collections::{BTreeMap, BTreeSet, BinaryHeap};
 use mortarmq_shard::Times;
 use mortarmq_storage::MemoryDisk;
 use mortarmq_types::{CommitIndex, ConnectionId, Position};
+use mortarmq_util::Rng;
 
 use super::cluster::{Cluster, PATIENCE_US};
 use super::event::{Client, Event, ToClient};
@@ -17,7 +18,6 @@ use crate::clients::operator::Operator;
 use crate::clients::producer::Producer;
 use crate::history::Histories;
 use crate::plan::{Anchor, Fault, FaultKind, Plan, Settings, Way};
-use crate::random::Random;
 use crate::tally::Tally;
 use crate::topics::Topics;
 use crate::trace::{Lines, Trace};
@@ -38,19 +38,19 @@ impl World {
     pub(crate) fn new(plan: &Plan, lines: Option<Lines>) -> Self {
         let settings = plan.settings.clone();
         let seed = settings.seed;
-        let topics = Topics::new(&settings, &mut Random::of(seed, 1));
-        let mut chance = Random::of(seed, 2);
+        let topics = Topics::new(&settings, &mut Rng::stream(seed, 1));
+        let mut chance = Rng::stream(seed, 2);
         let nodes = (0..settings.nodes.clamp(1, NODES_MAX)).map(|node| machine(node, plan, &mut chance)).collect();
         let consumers = consumers(&topics, &settings);
         let producers = (0..usize::try_from(settings.producers).expect("few"))
-            .map(|number| Producer::new(number, number % topics.len(), Random::of(seed, 500 + number as u64)))
+            .map(|number| Producer::new(number, number % topics.len(), Rng::stream(seed, 500 + number as u64)))
             .collect();
         let mut world = Self {
             now_us: 0,
             queue: BinaryHeap::new(),
             last_serial: 0,
             nodes,
-            peers: Net::new(Random::of(seed, 6)),
+            peers: Net::new(Rng::stream(seed, 6)),
             cluster: Cluster::default(),
             links: BTreeMap::new(),
             last_connection: 0,
@@ -74,9 +74,9 @@ impl World {
             open_before: String::new(),
             failure: None,
             is_over: false,
-            net: Random::of(seed, 3),
-            disk_chance: Random::of(seed, 4),
-            loss: Random::of(seed, 5),
+            net: Rng::stream(seed, 3),
+            disk_chance: Rng::stream(seed, 4),
+            loss: Rng::stream(seed, 5),
             settings,
         };
         world.plan_all(plan);
@@ -332,7 +332,7 @@ fn place_of(node: u64, nodes: usize) -> Option<usize> {
     (node > 0 || nodes == 1).then(|| usize::try_from(node.saturating_sub(1)).unwrap_or(0).min(nodes - 1))
 }
 
-fn machine(number: u64, plan: &Plan, chance: &mut Random) -> Machine {
+fn machine(number: u64, plan: &Plan, chance: &mut Rng) -> Machine {
     let settings = &plan.settings;
     let is_mine = |fault: &&Fault| {
         let nodes = settings.nodes.clamp(1, NODES_MAX);
@@ -381,7 +381,7 @@ fn consumers(topics: &Topics, settings: &Settings) -> Vec<Consumer> {
     let mut consumers = Vec::new();
     let mut add = |topic, group| {
         let number = consumers.len();
-        consumers.push(Consumer::new(number, topic, group, Random::of(settings.seed, 1000 + number as u64)));
+        consumers.push(Consumer::new(number, topic, group, Rng::stream(settings.seed, 1000 + number as u64)));
     };
     for (topic, group) in topics.all_groups() {
         (0..settings.consumers.max(1)).for_each(|_| add(topic, Some(group)));

@@ -2,6 +2,8 @@
 
 use std::path::Path;
 
+use mortarmq_util::error_chain;
+
 use super::walk::CheckpointWalk;
 use super::{
     CHECKPOINTS_DIR, CheckpointError, CheckpointFiles, checkpoint_numbers, checkpoint_path, install_path,
@@ -9,7 +11,7 @@ use super::{
 };
 use crate::disk::Disk;
 use crate::staging::unstaged;
-use crate::verify::{Report, VerifyError, chain, list};
+use crate::verify::{Report, VerifyError, list};
 
 /// The newest checkpoint of a data directory.
 pub(crate) struct Newest {
@@ -91,6 +93,6 @@ pub(crate) fn tell_damage(path: &Path, error: CheckpointError, report: &mut Repo
         CheckpointError::Unreadable { path, offset, source } => {
             report.damage(&path, offset, format!("it cannot be read: {source}"));
         }
-        error => report.damage(path, 0, chain(&error)),
+        error => report.damage(path, 0, error_chain(&error)),
     }
 }

@@ -5,8 +5,9 @@ mod outcomes;
 use std::ops::Range;
 use std::sync::Arc;
 
+use mortarmq_util::Rng;
+
 use super::SECTOR_BYTES;
-use super::random::Random;
 pub(super) use outcomes::ImageOutcomes;
 
 /// A file's bytes, with what a power loss may do to them.
@@ -83,7 +84,7 @@ impl Image {
     }
 
     /// What a power loss leaves of the file, as the generator decides.
-    pub(super) fn survivor(&self, random: &mut Random) -> Self {
+    pub(super) fn survivor(&self, random: &mut Rng) -> Self {
         let mut bytes = self.synced.to_vec();
         for change in self.unsynced() {
             change.apply_partly(&mut bytes, random);
@@ -138,7 +139,7 @@ impl Change {
     }
 
     /// Keeps the change, drops it, or (a write) keeps some of its sectors and a part of the length it gave the file.
-    fn apply_partly(&self, image: &mut Vec<u8>, random: &mut Random) {
+    fn apply_partly(&self, image: &mut Vec<u8>, random: &mut Rng) {
         let kept = random.below(3);
         match self {
             Self::Write { offset, bytes } if kept == 1 && !bytes.is_empty() => {

@@ -20,8 +20,9 @@ use std::path::{Component, Path, PathBuf};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
+use mortarmq_util::Rng;
+
 use super::image::{Change, Image};
-use super::random::Random;
 use super::{Disk, DiskFile, SECTOR_BYTES};
 pub use power_loss::PowerLossOutcomes;
 
@@ -101,7 +102,7 @@ enum Fate {
     /// As `Failed`, but a write writes so many bytes first.
     Short(ShortWrite),
     /// The power goes while it runs; the generator says how far it came.
-    PowerLost(Random),
+    PowerLost(Rng),
 }
 
 impl MemoryDisk {
@@ -281,7 +282,7 @@ impl State {
         self.operations += 1;
         if self.crash_at.is_some_and(|operation| self.operations >= operation) {
             self.power_lost = true;
-            return Ok(Fate::PowerLost(Random::new(self.operations)));
+            return Ok(Fate::PowerLost(Rng::new(self.operations)));
         }
         if let Some(bytes) = self.short_at.remove(&self.operations) {
             return Ok(Fate::Short(bytes));

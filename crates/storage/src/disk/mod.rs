@@ -11,7 +11,6 @@ mod freeing;
 mod image;
 mod lock;
 mod memory;
-mod random;
 mod read_only;
 mod real;
 mod window;

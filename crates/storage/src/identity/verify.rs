@@ -2,9 +2,11 @@
 
 use std::path::Path;
 
+use mortarmq_util::error_chain;
+
 use super::{IDENTITY_FILE, Identity, IdentityError, UNFINISHED_FILE};
 use crate::disk::Disk;
-use crate::verify::{Report, VerifyError, chain, list};
+use crate::verify::{Report, VerifyError, list};
 
 /// Checks the identity file, and what an interrupted start left beside it.
 pub(crate) fn verify(
@@ -41,7 +43,7 @@ pub(crate) fn check(disk: &dyn Disk, data_dir: &Path, has_data: bool, report: &m
         Err(IdentityError::Io { path, source, .. }) => {
             report.damaged_file(disk, &path, 0, format!("it cannot be read: {source}"));
         }
-        Err(error) => report.damaged_file(disk, &data_dir.join(IDENTITY_FILE), 0, chain(&error)),
+        Err(error) => report.damaged_file(disk, &data_dir.join(IDENTITY_FILE), 0, error_chain(&error)),
     }
     false
 }

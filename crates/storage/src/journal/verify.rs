@@ -4,6 +4,7 @@ use std::io;
 use std::path::Path;
 
 use mortarmq_types::ShardId;
+use mortarmq_util::error_chain;
 
 use super::layout::{BLOCK_BYTES, BatchHeader, FileHeader, Mark, Parsed};
 use super::name::{ListedFile, file_path, listed};
@@ -12,7 +13,7 @@ use super::roll::filled_bytes;
 use super::torn_tail::Tail;
 use super::{JOURNAL_DIR, JournalBatch, JournalError, JournalOptions};
 use crate::disk::{Disk, SECTOR_BYTES, Window};
-use crate::verify::{Report, VerifyError, chain, list};
+use crate::verify::{Report, VerifyError, list};
 
 /// Checks every file, and says whether there is any. `covered` is the log index of the checkpoint, if there is one.
 pub(crate) fn verify(
@@ -74,7 +75,7 @@ fn verify_file(replay: &mut Replay<'_>, disk: &dyn Disk, file: &ListedFile, repo
             JournalError::Unreadable { path, offset, source } => (path, offset, format!("it cannot be read: {source}")),
             error => {
                 let offset = if let JournalError::UnknownVersion { offset, .. } = &error { *offset } else { 0 };
-                report.damage(path, offset, chain(&error));
+                report.damage(path, offset, error_chain(&error));
                 replay.resume_at(1, 0);
                 return;
             }

@@ -3,10 +3,10 @@
 use std::time::{Duration, Instant};
 
 use mortarmq_client::{Consumer, ConsumerOptions, Delivery, PullOptions};
+use mortarmq_util::Rng;
 use tokio::task::JoinSet;
 
 use super::site::{AUDIT, BILLING, GROUPS, Group, LEASE_MS, Phase, Site, TOPIC, id_of};
-use crate::chance::Chance;
 
 /// How a consumer gets its messages and keeps its leases.
 #[derive(Clone, Copy, Debug)]
@@ -43,7 +43,7 @@ impl Style {
 ///
 /// # Errors
 /// When the consumer ends that nobody ended.
-pub(crate) async fn run(site: Site, style: Style, number: usize, mut chance: Chance) -> Result<(), String> {
+pub(crate) async fn run(site: Site, style: Style, number: usize, mut chance: Rng) -> Result<(), String> {
     let told = |error: &dyn std::fmt::Display| format!("a consumer of {}: {error}", style.group);
     let client = site.connect(style.group, number).await;
     let mut consumer = client.consumer(TOPIC, style.group, style.options()).await.map_err(|error| told(&error))?;
@@ -54,7 +54,7 @@ pub(crate) async fn run(site: Site, style: Style, number: usize, mut chance: Cha
             deliveries = next(&site, &mut consumer, style) => deliveries.map_err(|error| told(&error))?,
         };
         for delivery in deliveries {
-            settles.spawn(treat(site.clone(), delivery, style, chance.apart()));
+            settles.spawn(treat(site.clone(), delivery, style, chance.fork()));
         }
         while settles.try_join_next().is_some() {}
     }
@@ -95,7 +95,7 @@ pub(crate) async fn ack(site: &Site, delivery: &Delivery) {
 }
 
 /// What becomes of one message. How each settle is answered is in the history.
-async fn treat(site: Site, delivery: Delivery, style: Style, mut chance: Chance) {
+async fn treat(site: Site, delivery: Delivery, style: Style, mut chance: Rng) {
     if site.phase() > Phase::Load {
         return ack(&site, &delivery).await;
     }
@@ -145,7 +145,7 @@ pub(crate) async fn live(
     site: &Site,
     group: &'static str,
     life: Duration,
-    chance: &mut Chance,
+    chance: &mut Rng,
 ) -> Option<impl Sized + use<>> {
     let style = Style::pushed(group);
     let end = Instant::now() + life;

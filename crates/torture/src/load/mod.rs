@@ -16,10 +16,10 @@ use std::thread::JoinHandle;
 use std::time::Duration;
 
 use mortarmq_history::{Balance, End, Fault, Record};
+use mortarmq_util::Rng;
 use tokio::runtime::Runtime;
 use tokio::task::JoinSet;
 
-use crate::chance::Chance;
 use crate::failure::{Failure, Outcome, machine};
 use crate::network::Addresses;
 use crate::operator::{Books, GroupTold, Operator};
@@ -58,7 +58,7 @@ impl Load {
         history: &Path,
         operator: &Operator,
         told: impl Fn(&str, &str) -> Option<GroupTold>,
-        mut chance: Chance,
+        mut chance: Rng,
     ) -> Outcome<Self> {
         let site = Site::new(nodes, history)?;
         let runtime = tokio::runtime::Builder::new_multi_thread().worker_threads(2).enable_all().build();
@@ -70,10 +70,10 @@ impl Load {
         {
             let _entered = runtime.enter();
             for (number, style) in consume::STYLES.iter().enumerate() {
-                consumers.spawn(consume::run(site.clone(), *style, number, chance.apart()));
+                consumers.spawn(consume::run(site.clone(), *style, number, chance.fork()));
             }
             for number in 0..produce::PRODUCERS {
-                producers.spawn(produce::run(site.clone(), number, chance.apart()));
+                producers.spawn(produce::run(site.clone(), number, chance.fork()));
             }
             for number in 0..unnumbered::PRODUCERS {
                 producers.spawn(unnumbered::run(site.clone(), number));

@@ -2,9 +2,10 @@
 
 use std::thread::JoinHandle;
 
+use mortarmq_util::Rng;
+
 use super::consume::live;
 use super::site::{AUDIT, BILLING, Phase, Site};
-use crate::chance::Chance;
 use crate::failure::{Failure, Outcome, machine};
 
 /// Those that run now. None is alive after [`Mortals::join`], and what they held comes when their sessions have run out.
@@ -14,9 +15,9 @@ pub(crate) struct Mortals {
 
 impl Mortals {
     /// Starts one of each group.
-    pub(crate) fn start(site: &Site, chance: &mut Chance) -> Outcome<Self> {
+    pub(crate) fn start(site: &Site, chance: &mut Rng) -> Outcome<Self> {
         let start = |group| {
-            let (site, chance) = (site.clone(), chance.apart());
+            let (site, chance) = (site.clone(), chance.fork());
             let thread = std::thread::Builder::new().name(format!("mortal-{group}"));
             thread.spawn(move || live_and_die(&site, group, chance)).map_err(machine("no thread for a consumer"))
         };
@@ -32,7 +33,7 @@ impl Mortals {
     }
 }
 
-fn live_and_die(site: &Site, group: &'static str, mut chance: Chance) {
+fn live_and_die(site: &Site, group: &'static str, mut chance: Rng) {
     while site.phase() == Phase::Load {
         // Without a runtime nobody lives, which is no fault of the broker.
         let Ok(runtime) = tokio::runtime::Builder::new_current_thread().enable_all().build() else { return };

@@ -3,16 +3,16 @@
 use std::time::{Duration, Instant};
 
 use mortarmq_client::{Message, ProducerOptions, PublishError, Published};
+use mortarmq_util::Rng;
 use tokio::task::JoinSet;
 
 use super::site::{Phase, Site, TOPIC, value_of};
-use crate::chance::Chance;
 
 /// Publishes until the load is over, and waits for every answer.
 ///
 /// # Errors
 /// What no repeat helps against.
-pub(crate) async fn run(site: Site, number: usize, mut chance: Chance) -> Result<(), String> {
+pub(crate) async fn run(site: Site, number: usize, mut chance: Rng) -> Result<(), String> {
     let told = |error: &dyn std::fmt::Display| format!("producer {number}: {error}");
     let client = site.connect(&format!("producer-{number}"), number).await;
     let options = ProducerOptions { max_outstanding: OUTSTANDING, ..ProducerOptions::default() };
@@ -78,7 +78,7 @@ struct Draft {
 }
 
 impl Draft {
-    fn next(producer: usize, count: &mut u64, chance: &mut Chance) -> Self {
+    fn next(producer: usize, count: &mut u64, chance: &mut Rng) -> Self {
         let id = format!("p{producer}-{count}");
         *count += 1;
         let key = match chance.below(KEYS * 3 / 2) {

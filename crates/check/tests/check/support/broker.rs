@@ -5,9 +5,8 @@
 
 use std::collections::BTreeMap;
 
+use mortarmq_util::Rng;
 use serde_json::{Map, Value, json};
-
-use super::random::Random;
 
 const BILLING: &str = "orders/billing";
 const AUDIT: &str = "orders/audit";
@@ -84,7 +83,7 @@ struct Path {
 }
 
 struct Broker {
-    random: Random,
+    random: Rng,
     records: Vec<Value>,
     now: u64,
     commit: u64,
@@ -109,7 +108,7 @@ impl Broker {
             {"path":AUDIT,"topic":"orders","lease_ms":LEASE_MS,"max_attempts":0},
             {"path":LETTERS,"topic":"$dlq.orders","lease_ms":LEASE_MS,"max_attempts":0}]});
         Self {
-            random: Random::new(seed),
+            random: Rng::new(seed),
             records: vec![run],
             now: 1_000 * MILLISECOND,
             commit: 0,
@@ -276,7 +275,7 @@ impl Broker {
         let name = [BILLING, BILLING, AUDIT, LETTERS][self.random.below(4) as usize];
         let ready: Vec<usize> =
             (0..self.paths[name].pairs.len()).filter(|index| self.is_deliverable(name, *index)).collect();
-        let Some(first) = self.random.pick(&ready).copied() else { return };
+        let Some(first) = self.random.choose(&ready).copied() else { return };
         let client = self.consumer();
         let (call, ret) = self.call(0);
         let deliver = self.next_commit();
@@ -311,7 +310,7 @@ impl Broker {
                 _ => None,
             })
             .collect();
-        let Some((name, id)) = self.random.pick(&held).copied() else { return };
+        let Some((name, id)) = self.random.choose(&held).copied() else { return };
         let (_, ret) = self.call(0);
         let is_it =
             |record: &&Value| record["op"] == "deliver" && record["path"] == name && record["delivery_id"] == id;
@@ -488,7 +487,7 @@ impl Broker {
                 matches!(state, State::Leased { arrived: Some(arrived), .. } if *arrived < now)
             })
             .collect();
-        let Some(index) = self.random.pick(&held).copied() else { return };
+        let Some(index) = self.random.choose(&held).copied() else { return };
         let pair = self.paths[name].pairs[index].clone();
         let State::Leased { id, client, arrived: Some(arrived), .. } = pair.state else { return };
         let kind = match self.random.below(100) {
@@ -644,7 +643,7 @@ impl Broker {
         let dead: Vec<usize> = (0..self.paths[LETTERS].pairs.len())
             .filter(|index| self.paths[LETTERS].pairs[*index].state == State::Pending)
             .collect();
-        let Some(letter) = self.random.pick(&dead).copied() else { return };
+        let Some(letter) = self.random.choose(&dead).copied() else { return };
         let origin = self.paths[LETTERS].pairs[letter].origin.expect("a dead letter has an origin");
         let (call, ret) = self.call(0);
         let commit = self.next_commit();

@@ -4,7 +4,6 @@
 //! twice to stay hidden.
 
 pub(crate) mod broker;
-pub(crate) mod random;
 
 use std::io::Cursor;
 use std::path::Path;

@@ -3,6 +3,7 @@ use std::time::Duration;
 
 use bytes::BytesMut;
 use mortarmq_types::{CommitIndex, Epoch, Partition, Position, Seq, TopicIncarnation};
+use mortarmq_util::Rng;
 use mortarmq_wire::ops::{ErrorAnswer, PublishOk};
 use mortarmq_wire::{ErrorCode, Op, Outcome, Request, ServerFrame, Split, split_frame};
 use tokio::sync::oneshot;
@@ -339,22 +340,10 @@ fn another_topic_of_the_same_name_gets_nothing() {
     assert_eq!(outcomes, [Outcome::Unknown, Outcome::Refused]);
 }
 
-/// A small generator, so that a failing seed can be run again.
-struct Draw(u64);
-
-impl Draw {
-    fn below(&mut self, bound: u64) -> u64 {
-        self.0 ^= self.0 << 13;
-        self.0 ^= self.0 >> 7;
-        self.0 ^= self.0 << 17;
-        self.0 % bound
-    }
-}
-
 /// Goal: whatever is cut, refused, delayed or answered `unknown`, each receipt resolves and tells the truth. Method:
 /// a broker that follows rule 1, and a network that may deliver an attempt of a lost connection at any later time.
 fn faults(seed: u64) {
-    let mut draw = Draw(seed.wrapping_mul(0x9E37_79B9_7F4A_7C15) | 1);
+    let mut draw = Rng::new(seed);
     let mut bench = Bench::new(None);
     let mut limbo: VecDeque<Attempt> = VecDeque::new();
     for _ in 0..300 {

@@ -3,9 +3,9 @@
 use std::time::Duration;
 
 use mortarmq_client::{Consumer, ConsumerOptions, Delivery, PullOptions};
+use mortarmq_util::Rng;
 use tokio::task::JoinSet;
 
-use super::chance::Chance;
 use super::ground::{AUDIT, BILLING, GROUPS, Ground, Group, LEASE_MS, Phase, id_of};
 use crate::errors::Failure;
 use crate::session;
@@ -37,7 +37,7 @@ impl Style {
 }
 
 /// Consumes until everything is empty.
-pub(super) async fn run(ground: Ground, style: Style, mut chance: Chance) -> Result<(), Failure> {
+pub(super) async fn run(ground: Ground, style: Style, mut chance: Rng) -> Result<(), Failure> {
     let client = ground.connect(style.group).await?;
     let consumer = client.consumer(&ground.topic, style.group, style.options()).await;
     let mut consumer = consumer.map_err(|error| session::failure(&error))?;
@@ -73,7 +73,7 @@ pub(super) async fn next(consumer: &mut Consumer, is_pulling: bool) -> Result<Ve
 }
 
 /// What becomes of one message. How each settle is answered is in the history.
-async fn treat(delivery: Delivery, style: Style, is_calm: bool, mut chance: Chance) {
+async fn treat(delivery: Delivery, style: Style, is_calm: bool, mut chance: Rng) {
     if is_calm {
         let _ = delivery.ack().await;
         return;

@@ -7,8 +7,8 @@ use std::thread::JoinHandle;
 use std::time::{Duration, Instant};
 
 use mortarmq_history::Recorder;
+use mortarmq_util::Rng;
 
-use super::chance::Chance;
 use super::consume::{Style, next};
 use super::ground::{AUDIT, BILLING, Ground};
 use crate::child_node::ChildNode;
@@ -27,7 +27,7 @@ pub(super) struct Killed {
 }
 
 impl Killer {
-    pub(super) fn start(is_killing: bool, node: Option<ChildNode>, ground: &Ground, mut chance: Chance) -> Self {
+    pub(super) fn start(is_killing: bool, node: Option<ChildNode>, ground: &Ground, mut chance: Rng) -> Self {
         let (stop, stopped) = mpsc::channel();
         let recorder = ground.recorder.clone();
         let task = tokio::task::spawn_blocking(move || {
@@ -51,7 +51,7 @@ impl Killer {
     }
 }
 
-fn kill(node: &mut ChildNode, recorder: &Recorder, chance: &mut Chance) -> Result<(), Failure> {
+fn kill(node: &mut ChildNode, recorder: &Recorder, chance: &mut Rng) -> Result<(), Failure> {
     let call = Ground::now_ns();
     node.kill()?;
     std::thread::sleep(chance.ms(1, 400));
@@ -76,11 +76,11 @@ pub(super) struct Mortal {
 }
 
 impl Mortal {
-    pub(super) fn start_all(ground: &Ground, mut chance: Chance) -> Self {
+    pub(super) fn start_all(ground: &Ground, mut chance: Rng) -> Self {
         let stop = Arc::new(AtomicBool::new(false));
         let start = |group| {
             let (ground, stop) = (ground.clone(), Arc::clone(&stop));
-            let chance = Chance::new(chance.below(u64::MAX));
+            let chance = Rng::at(chance.below(u64::MAX));
             std::thread::spawn(move || live_and_die(&ground, group, &stop, chance))
         };
         let threads = [BILLING, AUDIT].map(start).into();
@@ -97,7 +97,7 @@ impl Mortal {
     }
 }
 
-fn live_and_die(ground: &Ground, group: &'static str, stop: &AtomicBool, mut chance: Chance) -> Result<(), Failure> {
+fn live_and_die(ground: &Ground, group: &'static str, stop: &AtomicBool, mut chance: Rng) -> Result<(), Failure> {
     while !stop.load(Ordering::Acquire) {
         let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build();
         let runtime = runtime.map_err(|error| super::failed(&error))?;
@@ -116,7 +116,7 @@ async fn live(
     ground: &Ground,
     group: &'static str,
     life: Duration,
-    chance: &mut Chance,
+    chance: &mut Rng,
 ) -> Result<impl Sized + use<>, Failure> {
     let client = ground.connect("mortal").await?;
     let style = Style { group, is_pulling: false, is_renewing: true };

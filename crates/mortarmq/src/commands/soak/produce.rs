@@ -3,15 +3,15 @@
 use std::time::Duration;
 
 use mortarmq_client::{Message, ProducerOptions, PublishError};
+use mortarmq_util::Rng;
 use tokio::task::JoinSet;
 
-use super::chance::Chance;
 use super::ground::{Ground, Phase, value_of};
 use crate::errors::Failure;
 use crate::session;
 
 /// Publishes until the load is over; returns how many were confirmed.
-pub(super) async fn run(ground: Ground, number: u32, rate: u32, mut chance: Chance) -> Result<u64, Failure> {
+pub(super) async fn run(ground: Ground, number: u32, rate: u32, mut chance: Rng) -> Result<u64, Failure> {
     let client = ground.connect(&format!("producer-{number}")).await?;
     let options = ProducerOptions { max_outstanding: 128, ..ProducerOptions::default() };
     let producer = client.producer(&ground.topic, options).await.map_err(|error| session::failure(&error))?;
@@ -55,7 +55,7 @@ struct Draft {
 }
 
 impl Draft {
-    fn next(producer: u32, count: &mut u64, chance: &mut Chance) -> Self {
+    fn next(producer: u32, count: &mut u64, chance: &mut Rng) -> Self {
         let id = format!("p{producer}-{count}");
         *count += 1;
         let key = match chance.below(KEYS * 3 / 2) {

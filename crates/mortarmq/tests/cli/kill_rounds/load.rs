@@ -5,11 +5,11 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
 use mortarmq_client::{Client, ClientOptions, ConsumerOptions, Delivery, Message, ProducerOptions, SettleError};
+use mortarmq_util::Rng;
 use tokio::runtime::Runtime;
 use tokio::task::JoinHandle;
 
 use crate::kill_rounds::message::{id_of, value_of};
-use crate::kill_rounds::random::Random;
 use crate::kill_rounds::record::{GROUPS, Record, path_of};
 
 const PRODUCERS: u64 = 3;
@@ -35,14 +35,14 @@ impl Load {
         let producers = (0..PRODUCERS)
             .map(|number| {
                 let (record, stop) = (Arc::clone(record), Arc::clone(&stop_producers));
-                runtime.spawn(produce(server.to_owned(), number, record, stop, Random::new(seed + number)))
+                runtime.spawn(produce(server.to_owned(), number, record, stop, Rng::new(seed + number)))
             })
             .collect();
         let mut consumers = Vec::new();
         for (group, count) in GROUPS.iter().zip(CONSUMERS) {
             for number in 0..count {
                 let (record, stop) = (Arc::clone(record), Arc::clone(&stop_consumers));
-                let random = Random::new(seed * 31 + number);
+                let random = Rng::new(seed * 31 + number);
                 consumers.push(runtime.spawn(consume(server.to_owned(), group, record, stop, random)));
             }
         }
@@ -81,7 +81,7 @@ async fn connect(server: String, name: &str) -> Client {
     Client::connect(options).await.expect("the broker runs")
 }
 
-async fn produce(server: String, number: u64, record: Arc<Record>, stop: Arc<AtomicBool>, mut random: Random) {
+async fn produce(server: String, number: u64, record: Arc<Record>, stop: Arc<AtomicBool>, mut random: Rng) {
     let client = connect(server, "kill-rounds-producer").await;
     let options = ProducerOptions { max_outstanding: 64, ..ProducerOptions::default() };
     let producer = client.producer("orders", options).await.expect("the topic exists");
@@ -123,7 +123,7 @@ async fn consume(
     group: &'static str,
     record: Arc<Record>,
     stop: Arc<tokio::sync::Notify>,
-    mut random: Random,
+    mut random: Rng,
 ) {
     let client = connect(server, "kill-rounds-consumer").await;
     let options = ConsumerOptions {

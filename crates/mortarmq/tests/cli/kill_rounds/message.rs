@@ -1,11 +1,11 @@
 //! What the messages of the test say: a name, and filler that follows from it, so that every byte of a delivery is known.
 
-use crate::kill_rounds::random::Random;
+use mortarmq_util::Rng;
 
 /// The value of the message of this name: up to 2 KiB.
 pub(crate) fn value_of(id: &str) -> Vec<u8> {
     let seed = id.bytes().fold(0, |seed: u64, byte| seed.wrapping_mul(257).wrapping_add(u64::from(byte)));
-    let filler = Random::new(seed).below(FILLER_BYTES_END);
+    let filler = Rng::new(seed).below(FILLER_BYTES_END);
     let letters = (0..filler).map(|at| b'a' + ((seed ^ at) % 26) as u8);
     id.bytes().chain(*b" ").chain(letters).collect()
 }

@@ -15,7 +15,6 @@ mod load;
 mod message;
 mod plan;
 mod power;
-mod random;
 mod record;
 mod rounds;
 

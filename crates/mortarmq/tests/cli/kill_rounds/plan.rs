@@ -1,6 +1,6 @@
 //! Which round aims at what, and how many must have hit.
 
-use crate::kill_rounds::random::Random;
+use mortarmq_util::Rng;
 
 /// What a kill is aimed at.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -36,7 +36,7 @@ pub(crate) struct Hits {
 impl Plan {
     /// The next round of so many. The first half has small files: a journal file keeps the size it was begun with, so that
     /// sizes that change with each round would all be the large one.
-    pub(crate) fn next(round: u64, rounds: u64, hits: &Hits, random: &mut Random) -> Self {
+    pub(crate) fn next(round: u64, rounds: u64, hits: &Hits, random: &mut Rng) -> Self {
         let has_small_files = round * 2 <= rounds + 1;
         let aim = if rounds < ROUNDS_WITH_FLOOR {
             match (has_small_files, round % 3) {
@@ -100,10 +100,9 @@ const LOG: [&str; 2] = ["--log-level", "debug"];
 #[cfg(test)]
 mod tests {
     use super::{Aim, Hits, Plan};
-    use crate::kill_rounds::random::Random;
 
     fn plans(rounds: u64) -> Vec<Plan> {
-        let mut random = Random::new(rounds);
+        let mut random = mortarmq_util::Rng::new(rounds);
         let mut hits = Hits::default();
         let plan = |round| {
             let plan = Plan::next(round, rounds, &hits, &mut random);

@@ -4,11 +4,12 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
+use mortarmq_util::Rng;
+
 use crate::kill_rounds::evidence::Stage;
 use crate::kill_rounds::ground::Ground;
 use crate::kill_rounds::load::Load;
 use crate::kill_rounds::plan::{Aim, Hits, Plan};
-use crate::kill_rounds::random::Random;
 use crate::kill_rounds::record::{Counts, Record};
 use crate::kill_rounds::{books, evidence};
 use crate::support::{self, Broker};
@@ -19,7 +20,7 @@ pub(crate) struct Rounds<G: Ground> {
     broker: Broker,
     record: Arc<Record>,
     load: Load,
-    random: Random,
+    random: Rng,
     hits: Hits,
     /// How many kills hit which state of what.
     states: BTreeMap<(&'static str, &'static str), u64>,
@@ -31,7 +32,7 @@ pub(crate) struct Rounds<G: Ground> {
 /// Plays so many rounds and the drain after them, and checks every promise on the way. `seed` repeats the choices of a
 /// run, not its moments.
 pub(crate) fn play(ground: impl Ground, rounds: u64, seed: u64) -> Hits {
-    let mut random = Random::new(seed);
+    let mut random = Rng::new(seed);
     let mut plan = Plan::next(1, rounds, &Hits::default(), &mut random);
     let broker = Broker::start_with(&ground.data_dir(), &plan.flags());
     let record = Arc::new(Record::default());

@@ -59,7 +59,7 @@ impl Life {
             1 => ("max_in_flight", (*self.random.pick(&[0, 0, 1, 5])).into()),
             2 => ("max_acked_ahead", (*self.random.pick(&[0, 0, 2, 10])).into()),
             3 => ("retry_backoff_base_ms", (*self.random.pick(&[0, 50, 400])).into()),
-            4 => ("lease_ms", self.random.between(1000, 5000).into()),
+            4 => ("lease_ms", self.random.range(1000, 5000).into()),
             _ => ("order", (*self.random.pick(&["key", "none"])).into()),
         };
         let name = self.record.topics[&topic].name.clone();

@@ -131,7 +131,7 @@ impl Life {
             .map(|(id, _)| *id)
             .collect();
         live.reverse();
-        let count = self.random.between(1, 16);
+        let count = self.random.range(1, 16);
         let mut ids: Vec<DeliveryId> = Vec::new();
         for _ in 0..count.min(live.len() as u64) {
             // Mostly in the order in which they came, as consumers do.
@@ -147,7 +147,7 @@ impl Life {
         let kind = match self.random.below(13) {
             0 => SettleKind::Nack { delay_ms: 0, error: "not now".to_owned() },
             1 => SettleKind::Nack {
-                delay_ms: u32::try_from(self.random.between(1, 2000)).expect("small"),
+                delay_ms: u32::try_from(self.random.range(1, 2000)).expect("small"),
                 error: String::new(),
             },
             2 => SettleKind::Release,
@@ -221,11 +221,10 @@ impl Life {
 
     pub(crate) fn pull(&mut self) {
         let Some(subscription) = self.random_subscription(None) else { return };
-        let max_messages = u16::try_from(self.random.between(1, 10)).expect("small");
-        let wait_ms =
-            if self.random.one_in(3) { 0 } else { u16::try_from(self.random.between(1, 3000)).expect("small") };
+        let max_messages = u16::try_from(self.random.range(1, 10)).expect("small");
+        let wait_ms = if self.random.one_in(3) { 0 } else { u16::try_from(self.random.range(1, 3000)).expect("small") };
         let max_bytes =
-            if self.random.one_in(4) { u32::try_from(self.random.between(1, 300)).expect("small") } else { 0 };
+            if self.random.one_in(4) { u32::try_from(self.random.range(1, 300)).expect("small") } else { 0 };
         let min_bytes = if self.random.one_in(4) { 200 } else { 0 };
         let step = self.step;
         let deadline = self.rig.now.monotonic.after_ms(u64::from(wait_ms));

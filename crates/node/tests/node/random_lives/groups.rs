@@ -1,7 +1,7 @@
 //! The groups of a life: few of them, with small limits, so that all of them are met. None has a limit of attempts: every
 //! message is owed until it is acked, or until its consumer says that it is dead and nobody redrives it.
 
-use crate::random::Random;
+use mortarmq_util::Rng;
 
 /// What a group is made with.
 #[derive(Clone, Debug)]
@@ -17,12 +17,12 @@ pub(crate) struct GroupOptions {
 }
 
 impl GroupOptions {
-    pub(crate) fn random(random: &mut Random, number: u64) -> Self {
+    pub(crate) fn random(random: &mut Rng, number: u64) -> Self {
         let by_key = number == 0 || random.one_in(2);
-        let lease_ms = random.between(1000, 5000);
-        let session_ms = random.between(1000, 4000);
-        let max_passed_over = if random.one_in(2) { random.between(1, 12) } else { 65_536 };
-        let max_in_flight = if random.one_in(3) { random.between(1, 6) } else { 0 };
+        let lease_ms = random.range(1000, 5000);
+        let session_ms = random.range(1000, 4000);
+        let max_passed_over = if random.one_in(2) { random.range(1, 12) } else { 65_536 };
+        let max_in_flight = if random.one_in(3) { random.range(1, 6) } else { 0 };
         let from_earliest = number != 1 || random.one_in(2);
         let backoff_ms = *random.pick(&[0, 20, 300]);
         let order = if by_key { "key" } else { "none" };
@@ -44,8 +44,8 @@ impl GroupOptions {
     }
 
     /// A group without small limits, for a flood.
-    pub(crate) fn unlimited(random: &mut Random) -> Self {
-        let (lease_ms, session_ms) = (30_000, random.between(1000, 3000));
+    pub(crate) fn unlimited(random: &mut Rng) -> Self {
+        let (lease_ms, session_ms) = (30_000, random.range(1000, 3000));
         let json = format!(
             "{{\"max_attempts\":0,\"order\":\"none\",\"session_ms\":{session_ms},\"retry_backoff_base_ms\":100}}"
         );

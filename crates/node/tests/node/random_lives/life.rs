@@ -5,9 +5,9 @@ use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use mortarmq_node::{Answer, Failure, Node, Outcome, Reply, Request};
 use mortarmq_storage::MemoryDisk;
 use mortarmq_types::{ConnectionId, DeliveryId, MemberId, MonotonicTime, TopicIncarnation, WallTime};
+use mortarmq_util::Rng;
 use mortarmq_wire::ErrorCode;
 
-use crate::random::Random;
 use crate::random_lives::changes::Change;
 use crate::random_lives::consumers::{SettleSaid, Subscription};
 use crate::random_lives::groups::GroupOptions;
@@ -18,7 +18,7 @@ use crate::support::{Crashed, Rig, RigOptions};
 
 /// A node and its clients.
 pub(crate) struct Life {
-    pub(crate) random: Random,
+    pub(crate) random: Rng,
     pub(crate) rig: Rig,
     pub(crate) record: Record,
     pub(crate) connections: BTreeMap<ConnectionId, Connection>,
@@ -95,7 +95,7 @@ pub(crate) fn options_of(name: &str) -> String {
 
 impl Life {
     pub(crate) fn new(seed: u64) -> Self {
-        let mut random = Random::new(seed);
+        let mut random = Rng::at(seed);
         let recent_bytes = *random.pick(&[200, 2000, 1 << 20]);
         let checkpoint_after_bytes = *random.pick(&[1 << 16, 1 << 18, 1 << 30]);
         // Of small files, and with marks that lie close together, in every other life.
@@ -160,7 +160,7 @@ impl Life {
                     self.restart(true);
                 } else {
                     self.armed = true;
-                    let operations = self.random.between(1, 12);
+                    let operations = self.random.range(1, 12);
                     self.rig.disk.crash_at(self.rig.disk.operations() + operations);
                 }
             }
@@ -188,11 +188,11 @@ impl Life {
             108..111 => return self.redrive_some(),
             0..6 => self.declare(connection),
             6..24 => {
-                let count = self.random.between(1, 12);
+                let count = self.random.range(1, 12);
                 self.publish_numbered(count);
             }
             24..29 => {
-                let count = self.random.between(1, 6);
+                let count = self.random.range(1, 6);
                 self.publish_unnumbered(connection, count);
             }
             29..33 => self.repeat_numbers(),
@@ -210,16 +210,16 @@ impl Life {
             79 => self.send(connection, Request::Metadata { names: Vec::new() }, vec![Expect::Metadata]),
             80..83 => return self.ask_something(),
             83..95 => {
-                let ms = self.random.between(1, 300);
+                let ms = self.random.range(1, 300);
                 self.pass(ms)?;
             }
             95..98 => {
-                let ms = self.random.between(300, 2500);
+                let ms = self.random.range(300, 2500);
                 self.pass_in_turns(ms)?;
             }
             98 => {
                 // A stall: nobody could settle, so this is no one's fault.
-                let ms = self.random.between(1100, 9000);
+                let ms = self.random.range(1100, 9000);
                 self.pass(ms)?;
                 self.record.reach("gap");
             }
@@ -272,13 +272,13 @@ impl Life {
         if self.random.one_in(3) {
             // Another boot: its clock begins anew, and how long it took nobody knows.
             self.options.boot += 1;
-            self.options.now.monotonic = MonotonicTime::new(self.random.between(1, 5_000_000));
+            self.options.now.monotonic = MonotonicTime::new(self.random.range(1, 5_000_000));
             self.record.reach("another boot");
         } else {
             self.options.now.monotonic = self.options.now.monotonic.after_ms(outage_ms);
             self.record.total_ms += outage_ms;
         }
-        self.options.now.wall = WallTime::new(self.random.between(1, 2_000_000_000_000));
+        self.options.now.wall = WallTime::new(self.random.range(1, 2_000_000_000_000));
         self.recover(may_be_cut);
     }
 
@@ -289,11 +289,11 @@ impl Life {
                 disk.after_process_kill()
             } else {
                 self.record.reach("power loss");
-                disk.after_power_loss(self.random.next())
+                disk.after_power_loss(self.random.next_u64())
             };
             let is_cut = may_be_cut && self.random.one_in(5);
             if is_cut {
-                disk.crash_at(disk.operations() + self.random.between(1, 15));
+                disk.crash_at(disk.operations() + self.random.range(1, 15));
             }
             match Rig::start(&disk, self.options) {
                 Ok(rig) => {
@@ -373,7 +373,7 @@ impl Life {
         let name = (*self.random.pick(&TOPICS)).to_owned();
         let known = self.record.topics.values().find(|topic| topic.name == name && !topic.delete_sent);
         let partitions =
-            known.map_or_else(|| u16::try_from(self.random.between(1, 4)).expect("few"), |topic| topic.partitions);
+            known.map_or_else(|| u16::try_from(self.random.range(1, 4)).expect("few"), |topic| topic.partitions);
         let request = Request::Declare { name: name.clone(), partitions, options: options_of(&name) };
         self.send(connection, request, vec![Expect::Declare { name, partitions }]);
     }

@@ -184,7 +184,7 @@ impl Life {
             return self.send_keyed(connection, message, &text);
         }
         let Some(topic) = self.random_topic() else { return };
-        for _ in 0..self.random.between(1, 4) {
+        for _ in 0..self.random.range(1, 4) {
             let message = self.new_message(topic, Partition::ANY);
             self.record.sent.get_mut(&message).expect("it was just made").once = true;
             self.keyed.push(message);
@@ -214,7 +214,7 @@ impl Life {
         };
         let delay_ms = match self.random.below(30) {
             0 => 8000,
-            1..=5 => self.random.between(1, 3000),
+            1..=5 => self.random.range(1, 3000),
             _ => 0,
         };
         let sent = Sent {

@@ -12,7 +12,7 @@ impl Life {
     /// An operator redrives what is dead of a topic, or some of it.
     pub(crate) fn redrive_some(&mut self) -> Result<(), Crashed> {
         let Some(topic) = self.random_topic() else { return Ok(()) };
-        let limit = self.random.one_in(2).then(|| self.random.between(1, 4));
+        let limit = self.random.one_in(2).then(|| self.random.range(1, 4));
         let act = self.redrive_of(topic, limit);
         self.begin_redrive(topic, Act::Letters(act))
     }

@@ -72,7 +72,7 @@ impl Life {
         let partition = self.random.below(u64::from(self.record.topics[&topic].partitions));
         let partition = mortarmq_types::Partition::new(u16::try_from(partition).expect("few"));
         let name = self.record.topics[&topic].name.clone();
-        let from = Seq::new(self.random.between(0, 20));
+        let from = Seq::new(self.random.range(0, 20));
         let Some(answer) = self.ask(Query::Peek { topic: name, partition, from, max: 30 })? else { return Ok(()) };
         let QueryAnswer::Peek(view) = answer else { panic!("a peek is answered with messages") };
         let mut next = from.max(Seq::FIRST);

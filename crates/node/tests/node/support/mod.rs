@@ -685,11 +685,5 @@ fn claim(disk: &MemoryDisk, data_dir: &Path) -> Result<(), Crashed> {
 }
 
 fn crashed(error: impl std::error::Error) -> Crashed {
-    let mut text = error.to_string();
-    let mut source = error.source();
-    while let Some(cause) = source {
-        text = format!("{text}: {cause}");
-        source = cause.source();
-    }
-    Crashed(text)
+    Crashed(mortarmq_util::error_chain(&error))
 }

@@ -2,16 +2,17 @@
 
 use std::collections::BTreeMap;
 
+use mortarmq_util::Rng;
+
 use super::clients::Client;
 use super::machine::NodeOptions;
 use super::net::Shape;
 use super::setup::OPTIONS;
 use super::world::{Event, World};
-use crate::random::Random;
 
 /// Plays a life; what it met.
 pub(crate) fn live(seed: u64, steps: u64) -> BTreeMap<String, u64> {
-    let (mut random, mut of_logs) = (Random::of(seed, 1), Random::of(seed, 5));
+    let (mut random, mut of_logs) = (Rng::stream(seed, 1), Rng::stream(seed, 5));
     let nodes = if random.one_in(4) { 5 } else { 3 };
     let options = NodeOptions {
         nodes,
@@ -26,13 +27,13 @@ pub(crate) fn live(seed: u64, steps: u64) -> BTreeMap<String, u64> {
     world.net.late_one_in = *random.pick(&[0, 100]);
     let topic = world.declare("orders", 2);
     for id in 0..3 {
-        let every_us = random.between(8000, 60_000);
+        let every_us = random.range(8000, 60_000);
         let producer = world.add_producer(topic, id, every_us);
         if let (true, Client::Producer(found)) = (random.one_in(2), &mut world.clients[producer]) {
             found.line.stays = true;
         }
     }
-    for _ in 0..random.between(1, 4) {
+    for _ in 0..random.range(1, 4) {
         world.add_consumer(topic);
     }
     for _ in 0..steps {
@@ -49,8 +50,8 @@ pub(crate) fn live(seed: u64, steps: u64) -> BTreeMap<String, u64> {
     world.record.reached
 }
 
-fn strike(world: &mut World, random: &mut Random, node: usize) {
-    let back_us = 1000 * random.between(50, 3000);
+fn strike(world: &mut World, random: &mut Rng, node: usize) {
+    let back_us = 1000 * random.range(50, 3000);
     match random.below(16) {
         0 => {
             let leader = world.leader().unwrap_or(node);
@@ -81,7 +82,7 @@ fn strike(world: &mut World, random: &mut Random, node: usize) {
         8 => {
             world.record.reach("pause");
             let node = if random.one_in(2) { world.leader().unwrap_or(node) } else { node };
-            let until_us = world.now_us + 1000 * random.between(50, 4000);
+            let until_us = world.now_us + 1000 * random.range(50, 4000);
             let paused_until_us = &mut world.machines[node].paused_until_us;
             *paused_until_us = until_us.max(*paused_until_us);
         }
@@ -119,7 +120,7 @@ fn strike(world: &mut World, random: &mut Random, node: usize) {
 }
 
 /// Cuts links in one of the shapes.
-fn cut(world: &mut World, random: &mut Random, node: usize) {
+fn cut(world: &mut World, random: &mut Rng, node: usize) {
     let other = (node + 1) % world.machines.len();
     let shape = match random.below(7) {
         0 => Shape::Alone(node),
@@ -136,8 +137,8 @@ fn cut(world: &mut World, random: &mut Random, node: usize) {
 }
 
 /// A consumer does nothing for a while: its session may end.
-fn sleep(world: &mut World, random: &mut Random) {
-    let until_us = world.now_us + 1000 * random.between(500, 6000);
+fn sleep(world: &mut World, random: &mut Rng) {
+    let until_us = world.now_us + 1000 * random.range(500, 6000);
     let consumers = world.clients.iter_mut().filter_map(|client| match client {
         Client::Consumer(consumer) => Some(consumer),
         Client::Producer(_) => None,

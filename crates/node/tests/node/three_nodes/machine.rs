@@ -6,7 +6,7 @@ use std::sync::Arc;
 
 use bytes::BytesMut;
 use mortarmq_node::drive::{
-    Checkpointed, DriveOptions, Flushed, JournalKeeper, PutOff, RecoverStage, RecoverWatch, Room, SegmentKeeper, chain,
+    Checkpointed, DriveOptions, Flushed, JournalKeeper, PutOff, RecoverStage, RecoverWatch, Room, SegmentKeeper,
     claim_as_peer, read, recover,
 };
 use mortarmq_node::{CatchUpDone, CatchUpWork, Node, NodeConfig, Now, Peer, ReadJob, ReadResult, SegmentWork};
@@ -16,6 +16,7 @@ use mortarmq_storage::{
     SegmentReader, Stretch,
 };
 use mortarmq_types::{MonotonicTime, NodeId, ShardId, WallTime};
+use mortarmq_util::error_chain;
 
 /// A machine, and what runs on it.
 pub(crate) struct Machine {
@@ -169,7 +170,8 @@ impl Machine {
         let disk: Arc<dyn Disk> = Arc::new(self.disk.clone());
         let data_dir = Path::new(DATA_DIR);
         let ids: Vec<NodeId> = (0..options.nodes).map(node_id).collect();
-        let identity = claim_as_peer(&*disk, data_dir, node_id(node), &ids, CLUSTER).map_err(|error| chain(&error))?;
+        let identity =
+            claim_as_peer(&*disk, data_dir, node_id(node), &ids, CLUSTER).map_err(|error| error_chain(&error))?;
         assert_ne!(identity.state, IdentityState::Asks, "rule 4: it was not admitted");
         let room = Room::open(Arc::clone(&disk), data_dir, 4 << 20, 1 << 20, |_| {});
         let room = Arc::new(room.map_err(|error| format!("the reserve: {error}"))?);
@@ -193,7 +195,7 @@ impl Machine {
         let segments = SegmentOptions { push_bytes: 1 << 16, ..SegmentOptions::default() };
         let mut watch = Watch(self.clock.now(now_us));
         let options = DriveOptions { journal, segments };
-        let made = recover(&disk, data_dir, config, options, &room, &mut watch).map_err(|error| chain(&error))?;
+        let made = recover(&disk, data_dir, config, options, &room, &mut watch).map_err(|error| error_chain(&error))?;
         let keeper = SegmentKeeper::new(made.segments, made.unwritten, Arc::clone(&room));
         self.process = Some(Process {
             reader: keeper.reader(),
@@ -233,15 +235,15 @@ impl Process {
         match self.journal_jobs.pop_front() {
             None => Ok(None),
             Some(JournalJob::Append { ready_number, batch }) => {
-                let full = self.journal.append(&batch).map_err(|error| chain(&error))?;
+                let full = self.journal.append(&batch).map_err(|error| error_chain(&error))?;
                 assert!(full.is_none(), "these disks have room");
                 if let Some((mut identity, disk)) = self.promise.take() {
-                    identity.fulfil(&*disk, Path::new(DATA_DIR)).map_err(|error| chain(&error))?;
+                    identity.fulfil(&*disk, Path::new(DATA_DIR)).map_err(|error| error_chain(&error))?;
                 }
                 Ok(Some(Told::Journal { ready_number }))
             }
             Some(JournalJob::Release { log_index, keep_bytes, frees_spares }) => {
-                self.journal.release(log_index, keep_bytes, frees_spares).map_err(|error| chain(&error))?;
+                self.journal.release(log_index, keep_bytes, frees_spares).map_err(|error| error_chain(&error))?;
                 Ok(None)
             }
         }
@@ -256,17 +258,17 @@ impl Process {
             }
             match job {
                 SegmentJob::Work { ticket, work } => {
-                    self.segments.take(ticket, work).map_err(|error| chain(&error))?;
+                    self.segments.take(ticket, work).map_err(|error| error_chain(&error))?;
                 }
                 SegmentJob::CatchUp { work } => {
-                    let done = self.segments.catch_up(work).map_err(|error| chain(&error))?;
+                    let done = self.segments.catch_up(work).map_err(|error| error_chain(&error))?;
                     told.push(Told::CatchUp { done });
                 }
                 SegmentJob::Checkpoint { meta, image, holds } => {
                     self.segments.hold(holds);
                     let mut bytes = BytesMut::new();
                     image.encode(&mut bytes);
-                    match self.segments.checkpoint(&meta, &bytes).map_err(|error| chain(&error))? {
+                    match self.segments.checkpoint(&meta, &bytes).map_err(|error| error_chain(&error))? {
                         Checkpointed::Written { ticket, checkpoint } => {
                             told.extend(ticket.map(|ticket| Told::Segments { ticket }));
                             told.push(Told::Checkpoint { log_index: meta.log_index, bytes: checkpoint.bytes });
@@ -279,7 +281,7 @@ impl Process {
                 }
             }
         }
-        match self.segments.flush().map_err(|error| chain(&error))? {
+        match self.segments.flush().map_err(|error| error_chain(&error))? {
             Flushed::Written { ticket } => told.push(Told::Segments { ticket }),
             Flushed::Damaged { stretch, copy, .. } => told.push(Told::Damaged { stretch, copy }),
             Flushed::Nothing => {}

@@ -1,10 +1,10 @@
 //! The links between nodes: each direction by itself can be cut, lose, double and delay.
 
-use crate::random::Random;
+use mortarmq_util::Rng;
 
 /// All links.
 pub(crate) struct Net {
-    random: Random,
+    random: Rng,
     /// From, to: whether nothing comes through.
     cut: Vec<Vec<bool>>,
     /// One message in so many is lost, and one comes twice; 0 is none.
@@ -34,7 +34,7 @@ pub(crate) enum Shape {
 }
 
 impl Net {
-    pub(crate) fn new(random: Random, nodes: usize) -> Self {
+    pub(crate) fn new(random: Rng, nodes: usize) -> Self {
         let cut = vec![vec![false; nodes]; nodes];
         Self { random, cut, lost_one_in: 0, doubled_one_in: 0, delay_us: 400, late_one_in: 0 }
     }

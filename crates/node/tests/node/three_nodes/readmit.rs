@@ -4,11 +4,12 @@
 use std::collections::BTreeMap;
 use std::path::Path;
 
-use mortarmq_node::drive::{Standing, Step, Told, ask_to_return, chain, find_as_peer, next_life, next_step};
+use mortarmq_node::drive::{Standing, Step, Told, ask_to_return, find_as_peer, next_life, next_step};
 use mortarmq_node::views::NodeView;
 use mortarmq_node::{Act, ErrorCode, Node, Peer, QueryAnswer};
 use mortarmq_storage::{Disk, Identity, IdentityState, MemoryDisk};
 use mortarmq_types::NodeId;
+use mortarmq_util::error_chain;
 
 use super::machine::{CLUSTER, DATA_DIR, NodeOptions, node_id};
 use super::net::Shape;
@@ -47,7 +48,7 @@ impl World {
     fn try_to_enter(&mut self, node: usize) -> Result<bool, String> {
         let (disk, dir) = (self.machines[node].disk.clone(), Path::new(DATA_DIR));
         let ids: Vec<NodeId> = (0..self.machines.len()).map(node_id).collect();
-        let mut identity = find_as_peer(&disk, dir, node_id(node), &ids).map_err(|error| chain(&error))?;
+        let mut identity = find_as_peer(&disk, dir, node_id(node), &ids).map_err(|error| error_chain(&error))?;
         let own = match &identity {
             None => (Standing::Empty, 0),
             Some(Identity { state: IdentityState::Asks, incarnation, .. }) => (Standing::Asks(CLUSTER), *incarnation),
@@ -58,10 +59,10 @@ impl World {
         };
         let heard = self.told_to(node, own);
         let others: Vec<NodeId> = ids.iter().copied().filter(|id| *id != node_id(node)).collect();
-        let failed = |error: &dyn std::error::Error| chain(error);
+        let failed = |error: &dyn std::error::Error| error_chain(error);
         match next_step(node_id(node), own, &others, &heard) {
             Step::Ask { cluster, above } => {
-                let life = next_life(above, self.random.next() as u32).expect("far from the last");
+                let life = next_life(above, self.random.next_u64() as u32).expect("far from the last");
                 match &mut identity {
                     None => {
                         ask_to_return(&disk, dir, node_id(node), &ids, (cluster, life)).map_err(|e| failed(&e))?;

@@ -10,12 +10,12 @@ use mortarmq_node::{
     CatchUpDone, CatchUpWord, Failure, Node, Now, Output, PeerWord, QueryReply, ReadJob, Reply, Request, TICK_MS,
 };
 use mortarmq_types::{ClusterTime, CommitIndex, ConnectionId, Epoch, NodeId, ShardId, WallTime};
+use mortarmq_util::Rng;
 
 use super::clients::{Client, Heard};
 use super::machine::{JournalJob, Machine, NodeOptions, SegmentJob, Told};
 use super::net::Net;
 use super::record::Record;
-use crate::random::Random;
 
 pub(crate) struct World {
     pub(crate) now_us: u64,
@@ -24,7 +24,7 @@ pub(crate) struct World {
     pub(crate) clients: Vec<Client>,
     pub(crate) record: Record,
     pub(crate) options: NodeOptions,
-    pub(crate) random: Random,
+    pub(crate) random: Rng,
     /// Answers to questions, by their number.
     pub(crate) answers: BTreeMap<u64, QueryReply>,
     /// Answers to pulls.
@@ -128,11 +128,11 @@ impl World {
         let mut world = Self {
             now_us: 0,
             machines: (0..options.nodes).map(Machine::new).collect(),
-            net: Net::new(Random::of(seed, 2), options.nodes),
+            net: Net::new(Rng::stream(seed, 2), options.nodes),
             clients: Vec::new(),
             record: Record::default(),
             options,
-            random: Random::of(seed, 3),
+            random: Rng::stream(seed, 3),
             answers: BTreeMap::new(),
             pulls_ended: Vec::new(),
             heard: Vec::new(),
@@ -310,7 +310,7 @@ impl World {
 
     /// The power of a machine goes.
     pub(crate) fn lose_power(&mut self, node: usize) {
-        let (seed, now_us) = (self.random.next(), self.now_us);
+        let (seed, now_us) = (self.random.next_u64(), self.now_us);
         self.machines[node].lose_power(seed, now_us);
         self.break_connections(node);
     }

@@ -11,6 +11,7 @@ use std::hash::{DefaultHasher, Hash, Hasher};
 
 use bytes::Bytes;
 use mortarmq_replica::{Output, PeerMessage};
+use mortarmq_util::Rng;
 
 use node::Node;
 
@@ -36,7 +37,7 @@ pub(crate) struct Cluster {
     pub(crate) crashes: u64,
     pub(crate) trace: u64,
     options: Options,
-    random: Random,
+    random: Rng,
     events: BTreeMap<(u64, u64), Event>,
     event_count: u64,
     proposals: u64,
@@ -72,7 +73,7 @@ impl Cluster {
             crashes: 0,
             trace: 0,
             options,
-            random: Random(options.seed),
+            random: Rng::new(options.seed),
             events: BTreeMap::new(),
             event_count: 0,
             proposals: 0,
@@ -180,7 +181,7 @@ impl Cluster {
         if self.nodes[place].is_up() {
             input(&mut self.nodes[place]);
             // A busy driver takes several inputs before it asks for outputs.
-            if !self.random.chance(1, 3) {
+            if !self.random.below(3) < 1 {
                 self.outputs(place);
             }
         }
@@ -217,7 +218,7 @@ impl Cluster {
             }
         }
         if let Some(life) = self.nodes[place].start_sync() {
-            let hangs = self.faulty && self.random.chance(5, 1000);
+            let hangs = self.faulty && self.random.below(1000) < 5;
             let ms = if hangs { 800 + self.random.below(1500) } else { 1 + self.random.below(20) };
             self.after(ms, Event::Synced(place, life));
         }
@@ -227,10 +228,10 @@ impl Cluster {
     fn send(&mut self, from: usize, to: u64, message: PeerMessage) {
         let to = VOTERS.iter().position(|id| *id == to).expect("only voters are spoken to");
         let cut = self.cut_off.is_some_and(|place| place == from || place == to);
-        if cut || (self.faulty && self.random.chance(3, 100)) {
+        if cut || (self.faulty && self.random.below(100) < 3) {
             return;
         }
-        if self.faulty && self.random.chance(2, 100) {
+        if self.faulty && self.random.below(100) < 2 {
             let late_ms = self.random.below(300);
             self.after(late_ms, Event::Deliver(to, message.clone()));
         }
@@ -243,7 +244,7 @@ impl Cluster {
             return;
         }
         self.crashes += 1;
-        let batch_survives = self.random.chance(1, 2);
+        let batch_survives = self.random.below(2) < 1;
         self.nodes[place].crash(batch_survives && !self.options.disk_lies);
         let (down_ms, pause_ms) = (50 + self.random.below(800), 500 + self.random.below(1200));
         self.after(down_ms, Event::Restart(place));
@@ -301,23 +302,6 @@ pub(crate) fn hash(value: &impl Hash) -> u64 {
     let mut hasher = DefaultHasher::new();
     value.hash(&mut hasher);
     hasher.finish()
-}
-
-/// SplitMix64: a seed means the same for ever.
-struct Random(u64);
-
-impl Random {
-    fn below(&mut self, end: u64) -> u64 {
-        self.0 = self.0.wrapping_add(0x9E37_79B9_7F4A_7C15);
-        let mut z = self.0;
-        z = (z ^ (z >> 30)).wrapping_mul(0xBF58_476D_1CE4_E5B9);
-        z = (z ^ (z >> 27)).wrapping_mul(0x94D0_49BB_1331_11EB);
-        (z ^ (z >> 31)) % end
-    }
-
-    fn chance(&mut self, of: u64, outcomes: u64) -> bool {
-        self.below(outcomes) < of
-    }
 }
 
 const VOTERS: [u64; 3] = [11, 22, 33];

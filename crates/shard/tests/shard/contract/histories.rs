@@ -7,12 +7,12 @@
 use crate::contract::compare::{compare, compare_files, compare_words};
 use crate::contract::model::Model;
 use crate::contract::op::{DELAYED_MAX, Op, WINDOW};
-use crate::contract::random::Random;
 use bytes::{Bytes, BytesMut};
 use mortarmq_delivery::{Entry, PathPartition};
 use mortarmq_shard::command::{STEPS_MAX, batch::Batch};
 use mortarmq_shard::{Applied, BatchBuilder, Command, Defaults, Shard, Stamp, State};
 use mortarmq_types::{ClusterTime, Epoch, Seq, WallTime};
+use mortarmq_util::Rng;
 use proptest::collection::vec;
 use proptest::prelude::{ProptestConfig, Strategy, TestCaseError, any, prop_oneof};
 use proptest::test_runner::{RngAlgorithm, TestError, TestRng, TestRunner};
@@ -243,15 +243,15 @@ fn begin(seed: u64) -> Result<Life, String> {
 
 /// One step, or several that lead to something rare.
 fn steps(seed: u64, ops: &[u64]) -> Vec<Step> {
-    let random = &mut Random::of(seed);
+    let random = &mut Rng::new(seed);
     let advance = match random.below(100) {
         0..62 => Advance::Ms(0),
-        62..80 => Advance::Ms(random.one_of(&[1, 50, 300, 300, 600])),
-        80..85 => Advance::Ms(random.one_of(&[999, 1000, 1001])),
+        62..80 => Advance::Ms(*random.pick(&[1, 50, 300, 300, 600])),
+        80..85 => Advance::Ms(*random.pick(&[999, 1000, 1001])),
         85..93 => Advance::NextDue { before_ms: 0 },
         93..96 => Advance::NextDue { before_ms: 1 },
-        96..99 => Advance::Ms(random.one_of(&[1500, 59_000, 61_000, 75_000])),
-        _ => Advance::Ms(random.one_of(&[1000, 1000, 700_000, 90_000_000])),
+        96..99 => Advance::Ms(*random.pick(&[1500, 59_000, 61_000, 75_000])),
+        _ => Advance::Ms(*random.pick(&[1000, 1000, 700_000, 90_000_000])),
     };
     let gap_ms = if random.below(12) == 0 { random.below(1500) } else { 0 };
     let image = random.below(8) == 0;
@@ -259,28 +259,28 @@ fn steps(seed: u64, ops: &[u64]) -> Vec<Step> {
     match random.below(31) {
         24 => {
             // The key of the second may come at the last moment of the first's window, at the first one after, or wherever it ends.
-            let [first, again] = Op::twice_under_a_key(random.next());
+            let [first, again] = Op::twice_under_a_key(random.next_u64());
             let later = Step {
-                advance: Advance::Ms(random.one_of(&[59_999, 60_000, 30_000])),
+                advance: Advance::Ms(*random.pick(&[59_999, 60_000, 30_000])),
                 gap_ms: 0,
                 image,
                 ops: vec![again],
             };
             vec![at_once(vec![first]), later]
         }
-        29..31 => vec![at_once(Op::waits_at_the_bound(random.next()))],
-        25..28 => vec![at_once(Op::trim_under_load(random.next()))],
+        29..31 => vec![at_once(Op::waits_at_the_bound(random.next_u64()))],
+        25..28 => vec![at_once(Op::trim_under_load(random.next_u64()))],
         28 if random.below(3) == 0 => {
-            let later = Step { advance: Advance::Ms(random.one_of(&[1999, 2000])), gap_ms: 0, image, ops: Vec::new() };
+            let later = Step { advance: Advance::Ms(*random.pick(&[1999, 2000])), gap_ms: 0, image, ops: Vec::new() };
             let gone = Step { advance: Advance::NextDue { before_ms: 0 }, gap_ms: 0, image: false, ops: Vec::new() };
-            vec![at_once(Op::abandon(random.next())), later, gone]
+            vec![at_once(Op::abandon(random.next_u64())), later, gone]
         }
         22 => {
-            let [pull, again] = Op::pulled_twice(random.next());
+            let [pull, again] = Op::pulled_twice(random.next_u64());
             vec![at_once(vec![pull]), Step { advance, gap_ms, image, ops: vec![again] }]
         }
-        0 | 23 => vec![Step { advance, gap_ms, image, ops: Op::back_twice(random.next()) }],
-        1 => Op::back_from_death(random.next()).into_iter().map(at_once).collect(),
+        0 | 23 => vec![Step { advance, gap_ms, image, ops: Op::back_twice(random.next_u64()) }],
+        1 => Op::back_from_death(random.next_u64()).into_iter().map(at_once).collect(),
         _ => vec![Step { advance, gap_ms, image, ops: ops.iter().map(|seed| Op::of(*seed)).collect() }],
     }
 }

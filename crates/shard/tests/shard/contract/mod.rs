@@ -6,5 +6,4 @@ mod compare;
 mod histories;
 mod model;
 mod op;
-mod random;
 mod small_scope;

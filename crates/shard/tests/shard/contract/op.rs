@@ -2,7 +2,6 @@
 //! there is when its turn comes. So a history that fails still says something when parts of it are left out.
 
 use crate::contract::model::{Model, Stands};
-use crate::contract::random::Random;
 use mortarmq_delivery::Fact;
 use mortarmq_shard::command::{
     Asked, ChangeGroup, ChangeTopic, CreateTopic, Deliver, DropDead, EndMember, Letter, Redrive, ResumeMember, Settle,
@@ -14,6 +13,7 @@ use mortarmq_shard::{
     Setting, SettingsPatch, SettleItem, SettleKind, StartPolicy, Stretch, Times,
 };
 use mortarmq_types::{DeliveryId, MemberId, Partition, PathId, ProducerId, ProducerSeq, Seq, TopicIncarnation};
+use mortarmq_util::Rng;
 
 /// Publishes that the shard remembers per line of numbers.
 pub(crate) const WINDOW: u32 = 4;
@@ -83,7 +83,7 @@ pub(crate) enum Pick {
 impl Op {
     /// The operation that a number decides.
     pub(crate) fn of(seed: u64) -> Self {
-        let random = &mut Random::of(seed);
+        let random = &mut Rng::new(seed);
         let any = random.below(1 << 20);
         match random.below(114) {
             0..30 => publish(random),
@@ -132,9 +132,9 @@ impl Op {
 
     /// A path moves back, something above its position is settled, and it moves back again: rare where each is by chance.
     pub(crate) fn back_twice(seed: u64) -> Vec<Self> {
-        let random = &mut Random::of(seed);
+        let random = &mut Rng::new(seed);
         let path = random.below(1 << 20);
-        let back = |random: &mut Random| Self::Seek {
+        let back = |random: &mut Rng| Self::Seek {
             path,
             target: SeekTarget::At(vec![(Partition::ZERO, Seq::new(1 + random.below(4)))]),
         };
@@ -144,9 +144,9 @@ impl Op {
 
     /// Messages die, others of their keys go out, and an operator brings the dead back: four batches.
     pub(crate) fn back_from_death(seed: u64) -> Vec<Vec<Self>> {
-        let random = &mut Random::of(seed);
+        let random = &mut Rng::new(seed);
         let deliver = |messages| Self::Deliver { member: 0, grant: HOT, messages, stretch: 2 };
-        let reject = |random: &mut Random| {
+        let reject = |random: &mut Rng| {
             let kind = SettleKind::DeadLetter { error: String::new() };
             let pick = random.below(1 << 16);
             (if random.below(2) == 0 { Pick::FirstOfKey(pick) } else { Pick::Live(pick) }, kind)
@@ -157,12 +157,12 @@ impl Op {
         if random.below(4) == 0 {
             back.insert(0, Self::DropDead { topic: 0, partition: partition(random), letters: picks(random) });
         }
-        vec![vec![deliver(20)], vec![die], vec![deliver(random.one_of(&[1, 3, 20]))], back]
+        vec![vec![deliver(20)], vec![die], vec![deliver(*random.pick(&[1, 3, 20]))], back]
     }
 
     /// A pull whose answer was lost, asked for again with its number.
     pub(crate) fn pulled_twice(seed: u64) -> [Self; 2] {
-        let random = &mut Random::of(seed);
+        let random = &mut Rng::new(seed);
         let member = random.below(1 << 20);
         let pull_id = random.below(1 << 10);
         [0, 1].map(|_| Self::Deliver {
@@ -175,7 +175,7 @@ impl Op {
 
     /// A message under a key, and the same key once more at the edge of its window: in it or out of it.
     pub(crate) fn twice_under_a_key(seed: u64) -> [Self; 2] {
-        let random = &mut Random::of(seed);
+        let random = &mut Rng::new(seed);
         let topic = random.below(1 << 20);
         [0, 1].map(|_| {
             let once = Some("edge");
@@ -186,7 +186,7 @@ impl Op {
 
     /// All members of a group leave, and nobody uses it any more.
     pub(crate) fn abandon(seed: u64) -> Vec<Self> {
-        let random = &mut Random::of(seed);
+        let random = &mut Rng::new(seed);
         let path = random.below(1 << 20);
         let settings = SettingsPatch { values: vec![(Setting::ExpireIdleMs, 2000)] };
         let mut ops = vec![Self::ChangeGroup { path, settings }];
@@ -196,9 +196,9 @@ impl Op {
 
     /// Numbered messages of one key, more than a tight shard keeps; the first is out, and the others wait for it.
     pub(crate) fn waits_at_the_bound(seed: u64) -> Vec<Self> {
-        let random = &mut Random::of(seed);
+        let random = &mut Rng::new(seed);
         let deliver = |messages| Self::Deliver { member: 0, grant: HOT, messages, stretch: 2 };
-        let publish = |random: &mut Random| {
+        let publish = |random: &mut Rng| {
             let record = Record { key: b"a", times: Times::default(), once: None, ..records(random).remove(0) };
             let (producer, number) = (1 + random.below(2), Number::Next);
             Self::Publish { topic: 0, to: Partition::ANY, producer, number, records: vec![record; 5] }
@@ -208,10 +208,10 @@ impl Op {
 
     /// Messages come and are leased, retention passes them, and their deliveries end.
     pub(crate) fn trim_under_load(seed: u64) -> Vec<Self> {
-        let random = &mut Random::of(seed);
-        let limit = SettingsPatch { values: vec![(Setting::RetentionBytes, random.one_of(&[60, 120, 300]))] };
+        let random = &mut Rng::new(seed);
+        let limit = SettingsPatch { values: vec![(Setting::RetentionBytes, *random.pick(&[60, 120, 300]))] };
         let trim = |number| Self::Trim { topic: 1, partition: Partition::new(number), below: u64::MAX };
-        let items = |random: &mut Random| (0..3).map(|_| (Pick::Live(random.below(1 << 16)), kind(random))).collect();
+        let items = |random: &mut Rng| (0..3).map(|_| (Pick::Live(random.below(1 << 16)), kind(random))).collect();
         vec![
             Self::ChangeTopic { topic: 0, settings: limit, more: false },
             publish(random),
@@ -232,8 +232,8 @@ impl Op {
 
     /// What every history begins with: two topics, and a group with two members on the first.
     pub(crate) fn beginning(seed: u64) -> Vec<Self> {
-        let random = &mut Random::of(seed);
-        let create = |random: &mut Random, name| Self::CreateTopic { name, settings: settings(random, true) };
+        let random = &mut Rng::new(seed);
+        let create = |random: &mut Rng, name| Self::CreateTopic { name, settings: settings(random, true) };
         let join = |member| Self::Join {
             topic: 0,
             group: 0,
@@ -435,7 +435,7 @@ fn any_topic(model: &Model, pick: u64) -> TopicIncarnation {
     found.unwrap_or(TopicIncarnation::new(77))
 }
 
-fn picks(random: &mut Random) -> Vec<u64> {
+fn picks(random: &mut Rng) -> Vec<u64> {
     (0..1 + random.below(3)).map(|_| random.below(1 << 16)).collect()
 }
 
@@ -468,34 +468,34 @@ fn pick_member(model: &Model, pick: u64) -> (PathId, MemberId) {
     (path, nth(pick / 150, members).unwrap_or(MemberId::new(9)))
 }
 
-fn settings(random: &mut Random, of_topic: bool) -> SettingsPatch {
+fn settings(random: &mut Rng, of_topic: bool) -> SettingsPatch {
     let mut patch = SettingsPatch::default();
     if !of_topic && random.below(2) == 0 {
         return patch;
     }
     if of_topic {
         patch.add(Setting::Partitions, 1 + random.below(2));
-        patch.add(Setting::TtlMs, random.one_of(&[0, 0, 0, 1500]));
+        patch.add(Setting::TtlMs, *random.pick(&[0, 0, 0, 1500]));
         patch.add(Setting::MaxMessageBytes, 40);
-        patch.add(Setting::RetentionMs, random.one_of(&[604_800_000, 604_800_000, 0, 3_600_000]));
-        patch.add(Setting::RetentionBytes, random.one_of(&[0, 0, 300, 1000]));
-        patch.add(Setting::KeepSettled, random.one_of(&[1, 1, 0]));
+        patch.add(Setting::RetentionMs, *random.pick(&[604_800_000, 604_800_000, 0, 3_600_000]));
+        patch.add(Setting::RetentionBytes, *random.pick(&[0, 0, 300, 1000]));
+        patch.add(Setting::KeepSettled, *random.pick(&[1, 1, 0]));
     }
-    patch.add(Setting::LeaseMs, random.one_of(&[1000, 1000, 1500]));
-    patch.add(Setting::MaxAttempts, random.one_of(&[0, 1, 2, 3]));
-    patch.add(Setting::RetryBackoffBaseMs, random.one_of(&[0, 100, 700]));
-    patch.add(Setting::RetryBackoffMaxMs, random.one_of(&[30_000, 300]));
-    patch.add(Setting::Order, random.one_of(&[1, 1, 1, 0]));
-    patch.add(Setting::MaxPassedOver, random.one_of(&[1000, 1000, 6, 2]));
-    patch.add(Setting::MaxInFlight, random.one_of(&[0, 0, 0, 3]));
-    patch.add(Setting::MaxAckedAhead, random.one_of(&[0, 0, 0, 0, 4, 1]));
+    patch.add(Setting::LeaseMs, *random.pick(&[1000, 1000, 1500]));
+    patch.add(Setting::MaxAttempts, *random.pick(&[0, 1, 2, 3]));
+    patch.add(Setting::RetryBackoffBaseMs, *random.pick(&[0, 100, 700]));
+    patch.add(Setting::RetryBackoffMaxMs, *random.pick(&[30_000, 300]));
+    patch.add(Setting::Order, *random.pick(&[1, 1, 1, 0]));
+    patch.add(Setting::MaxPassedOver, *random.pick(&[1000, 1000, 6, 2]));
+    patch.add(Setting::MaxInFlight, *random.pick(&[0, 0, 0, 3]));
+    patch.add(Setting::MaxAckedAhead, *random.pick(&[0, 0, 0, 0, 4, 1]));
     patch
 }
 
 /// Some settings other than they were, and now and then what cannot be changed.
-fn changes(random: &mut Random, of_topic: bool) -> SettingsPatch {
+fn changes(random: &mut Rng, of_topic: bool) -> SettingsPatch {
     let all = settings(random, true).values;
-    let expires = (Setting::ExpireIdleMs, random.one_of(&[0, 0, 0, 60_000]));
+    let expires = (Setting::ExpireIdleMs, *random.pick(&[0, 0, 0, 60_000]));
     let odd = match random.below(16) {
         0 => Some((Setting::Type, 0)),
         1 => Some((Setting::Partitions, 1)),
@@ -516,8 +516,8 @@ fn changes(random: &mut Random, of_topic: bool) -> SettingsPatch {
     patch
 }
 
-fn initial_value(random: &mut Random) -> (DefaultKey, u64) {
-    random.one_of(&[
+fn initial_value(random: &mut Rng) -> (DefaultKey, u64) {
+    *random.pick(&[
         (DefaultKey::Setting(Setting::LeaseMs), 2000),
         (DefaultKey::Setting(Setting::MaxAttempts), 2),
         (DefaultKey::Setting(Setting::Partitions), 3),
@@ -531,7 +531,7 @@ fn initial_value(random: &mut Random) -> (DefaultKey, u64) {
     ])
 }
 
-fn start(random: &mut Random) -> StartPolicy {
+fn start(random: &mut Rng) -> StartPolicy {
     match random.below(4) {
         0 | 1 => StartPolicy::Earliest,
         2 => StartPolicy::Latest,
@@ -539,7 +539,7 @@ fn start(random: &mut Random) -> StartPolicy {
     }
 }
 
-fn target(random: &mut Random) -> SeekTarget {
+fn target(random: &mut Rng) -> SeekTarget {
     match random.below(5) {
         0 => SeekTarget::Earliest,
         1 => SeekTarget::Latest,
@@ -549,11 +549,11 @@ fn target(random: &mut Random) -> SeekTarget {
     }
 }
 
-fn partition(random: &mut Random) -> Partition {
-    Partition::new(random.one_of(&[0, 0, 0, 0, 1, 1, 1, 2]))
+fn partition(random: &mut Rng) -> Partition {
+    Partition::new(*random.pick(&[0, 0, 0, 0, 1, 1, 1, 2]))
 }
 
-fn publish(random: &mut Random) -> Op {
+fn publish(random: &mut Rng) -> Op {
     let number = match random.below(15) {
         0..5 => Number::None,
         5..9 => Number::Next,
@@ -566,17 +566,17 @@ fn publish(random: &mut Random) -> Op {
     Op::Publish { topic: random.below(1 << 20), to, producer, number, records: records(random) }
 }
 
-fn records(random: &mut Random) -> Vec<Record> {
+fn records(random: &mut Rng) -> Vec<Record> {
     let count = if random.below(3) == 0 { 1 + random.below(5) } else { 1 };
     (0..count)
         .map(|_| Record {
-            key: random.one_of(&[b"", b"a", b"a", b"a", b"b"]),
+            key: *random.pick::<&[u8]>(&[b"", b"a", b"a", b"a", b"b"]),
             size: u32::try_from(1 + random.below(20)).expect("small"),
             times: Times {
-                delay_ms: random.one_of(&[0, 0, 0, 0, 50, 600, 1100]),
-                ttl_ms: random.one_of(&[0, 0, 0, 0, 0, 300, 700, 1600]),
+                delay_ms: *random.pick(&[0, 0, 0, 0, 50, 600, 1100]),
+                ttl_ms: *random.pick(&[0, 0, 0, 0, 0, 300, 700, 1600]),
             },
-            once: random.one_of(&[None, None, None, None, None, Some("a"), Some("b")]),
+            once: *random.pick(&[None, None, None, None, None, Some("a"), Some("b")]),
         })
         .collect()
 }
@@ -622,17 +622,17 @@ fn add_publish(
     builder.add_run(&run.take().expect("one was added"));
 }
 
-fn deliver(random: &mut Random) -> Op {
+fn deliver(random: &mut Rng) -> Op {
     let grant = if random.below(3) == 0 {
         Grant::Pull {
             node_incarnation: random.below(2),
-            pull_id: random.one_of(&[0, 1, 1, 1]),
-            max_bytes: random.one_of(&[0, 15, 40]),
+            pull_id: *random.pick(&[0, 1, 1, 1]),
+            max_bytes: *random.pick(&[0, 15, 40]),
         }
     } else {
-        Grant::Push { window_messages: random.one_of(&[2, 30, 30]), window_bytes: random.one_of(&[10, 60, 1000, 1000]) }
+        Grant::Push { window_messages: *random.pick(&[2, 30, 30]), window_bytes: *random.pick(&[10, 60, 1000, 1000]) }
     };
-    let messages = random.one_of(&[1, 2, 3, 20, 20]);
+    let messages = *random.pick(&[1, 2, 3, 20, 20]);
     Op::Deliver { member: random.below(1 << 20), grant, messages, stretch: random.below(1 << 10) }
 }
 
@@ -657,7 +657,7 @@ fn stretch_of(model: &Model, path: PathId, pick: u64) -> Option<Stretch> {
     Some(Stretch { partition: Partition::from_index(number), first: Seq::new(first), facts })
 }
 
-fn pick(random: &mut Random) -> Pick {
+fn pick(random: &mut Rng) -> Pick {
     let (one, other) = (random.below(1 << 16), random.below(60));
     match random.below(12) {
         0..5 => Pick::Live(one),
@@ -668,11 +668,11 @@ fn pick(random: &mut Random) -> Pick {
     }
 }
 
-fn kind(random: &mut Random) -> SettleKind {
-    let error = random.one_of(&["", "boom"]).to_owned();
+fn kind(random: &mut Rng) -> SettleKind {
+    let error = (*random.pick(&["", "boom"])).to_owned();
     match random.below(14) {
         0..6 => SettleKind::Ack,
-        6..9 => SettleKind::Nack { delay_ms: random.one_of(&[0, 0, 250]), error },
+        6..9 => SettleKind::Nack { delay_ms: *random.pick(&[0, 0, 250]), error },
         9 => SettleKind::DeadLetter { error },
         10 => SettleKind::Release,
         11 => SettleKind::Extend,

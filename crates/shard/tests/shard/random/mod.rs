@@ -14,23 +14,17 @@ use mortarmq_types::{
     ClusterTime, DeliveryId, KeyHash, MemberId, Partition, PathId, ProducerId, ProducerSeq, Seq, TopicIncarnation,
     WallTime,
 };
+use mortarmq_util::Rng;
 
-/// A stream of numbers that a seed decides.
-pub(crate) struct Random(u64);
+/// Random values for the fields of commands.
+trait Fields {
+    /// Mostly below `small`, sometimes near `u64::MAX`.
+    fn number(&mut self, small: u64) -> u64;
+    fn number_32(&mut self, small: u64) -> u32;
+    fn partition(&mut self) -> Partition;
+}
 
-impl Random {
-    /// The stream of a seed.
-    pub(crate) fn of(seed: u64) -> Self {
-        Self(seed.wrapping_mul(0x9E37_79B9_7F4A_7C15))
-    }
-
-    /// A number below `end`.
-    pub(crate) fn below(&mut self, end: u64) -> u64 {
-        self.0 = self.0.wrapping_mul(6_364_136_223_846_793_005).wrapping_add(1_442_695_040_888_963_407);
-        (self.0 >> 33) % end
-    }
-
-    /// Mostly small, sometimes at the other end of the scale.
+impl Fields for Rng {
     fn number(&mut self, small: u64) -> u64 {
         if self.below(40) == 0 { u64::MAX - self.below(3) } else { self.below(small) }
     }
@@ -44,7 +38,7 @@ impl Random {
     }
 }
 
-fn command(random: &mut Random) -> Command {
+fn command(random: &mut Rng) -> Command {
     let path = PathId::new(random.below(5));
     let member = MemberId::new(random.below(4));
     let name = ["orders", "Orders", "parcels", "$no"][usize::try_from(random.below(4)).expect("small")].to_owned();
@@ -98,7 +92,7 @@ fn command(random: &mut Random) -> Command {
     }
 }
 
-fn settings(random: &mut Random, of_topic: bool) -> SettingsPatch {
+fn settings(random: &mut Rng, of_topic: bool) -> SettingsPatch {
     let mut patch = SettingsPatch::default();
     if of_topic {
         patch.add(Setting::Partitions, 1 + random.below(3));
@@ -126,7 +120,7 @@ fn settings(random: &mut Random, of_topic: bool) -> SettingsPatch {
     patch
 }
 
-fn start(random: &mut Random) -> StartPolicy {
+fn start(random: &mut Rng) -> StartPolicy {
     match random.below(3) {
         0 => StartPolicy::Earliest,
         1 => StartPolicy::Latest,
@@ -134,7 +128,7 @@ fn start(random: &mut Random) -> StartPolicy {
     }
 }
 
-fn target(random: &mut Random) -> SeekTarget {
+fn target(random: &mut Rng) -> SeekTarget {
     match random.below(4) {
         0 => SeekTarget::Earliest,
         1 => SeekTarget::Latest,
@@ -142,7 +136,7 @@ fn target(random: &mut Random) -> SeekTarget {
     }
 }
 
-fn grant(random: &mut Random) -> Grant {
+fn grant(random: &mut Rng) -> Grant {
     if random.below(4) == 0 {
         return Grant::Pull {
             node_incarnation: random.below(20),
@@ -153,8 +147,8 @@ fn grant(random: &mut Random) -> Grant {
     Grant::Push { window_messages: random.number_32(50), window_bytes: random.number(2000) }
 }
 
-fn stretch(random: &mut Random) -> Stretch {
-    let fact = |random: &mut Random| Fact {
+fn stretch(random: &mut Rng) -> Stretch {
+    let fact = |random: &mut Rng| Fact {
         key_hash: KeyHash::new(random.below(4)),
         size_bytes: random.number_32(100),
         expires_at_ms: if random.below(4) == 0 { random.number(20_000) } else { 0 },
@@ -163,7 +157,7 @@ fn stretch(random: &mut Random) -> Stretch {
     Stretch { partition: random.partition(), first: Seq::new(1 + random.below(60)), facts }
 }
 
-fn item(random: &mut Random) -> SettleItem {
+fn item(random: &mut Rng) -> SettleItem {
     let kind = match random.below(9) {
         0 => SettleKind::Ack,
         1 => SettleKind::Nack { delay_ms: random.number_32(1000), error: "é".repeat(600) },
@@ -182,7 +176,7 @@ fn item(random: &mut Random) -> SettleItem {
     }
 }
 
-fn publish(random: &mut Random, builder: &mut BatchBuilder) {
+fn publish(random: &mut Rng, builder: &mut BatchBuilder) {
     let mut run = PublishRunBuilder::default();
     let topic = TopicIncarnation::new(random.below(4));
     let key = [&b""[..], b"a", b"b"][usize::try_from(random.below(3)).expect("small")];
@@ -197,7 +191,7 @@ fn publish(random: &mut Random, builder: &mut BatchBuilder) {
     if random.below(3) == 0 {
         let first = random.below(30);
         let numbers = first..first + 1 + random.below(5);
-        let asked = |random: &mut Random| Asked { times: times(random), idempotency_key: idempotency_key(random) };
+        let asked = |random: &mut Rng| Asked { times: times(random), idempotency_key: idempotency_key(random) };
         let records: Vec<_> = numbers.map(|at| ((bytes, 1), record(at * 3 + first % 3), asked(random))).collect();
         run.add_asked_batch(topic, random.partition(), ProducerId::new(first % 3), records.into_iter());
     } else {
@@ -208,19 +202,19 @@ fn publish(random: &mut Random, builder: &mut BatchBuilder) {
     builder.add_run(&run.take().expect("one was added"));
 }
 
-fn idempotency_key(random: &mut Random) -> Option<IdempotencyKey> {
+fn idempotency_key(random: &mut Rng) -> Option<IdempotencyKey> {
     (random.below(4) == 0).then(|| IdempotencyKey::of(&random.below(9).to_be_bytes()))
 }
 
 /// Mostly none; a delay or a life that ends within the history, or never.
-fn times(random: &mut Random) -> Times {
+fn times(random: &mut Rng) -> Times {
     let delay_ms = if random.below(4) == 0 { random.number(2000) } else { 0 };
     let ttl_ms = if random.below(6) == 0 { random.number(3000) } else { 0 };
     Times { delay_ms, ttl_ms }
 }
 
 /// Messages that are stored if the topic exists: without producer, or with one whose numbers go round.
-fn publish_next(random: &mut Random, builder: &mut BatchBuilder) {
+fn publish_next(random: &mut Rng, builder: &mut BatchBuilder) {
     let mut run = PublishRunBuilder::default();
     let topic = TopicIncarnation::new(1 + random.below(3));
     let key = [&b""[..], b"a", b"b"][usize::try_from(random.below(3)).expect("small")];
@@ -237,7 +231,7 @@ fn publish_next(random: &mut Random, builder: &mut BatchBuilder) {
 }
 
 /// Delivers to a member that exists, if one does.
-fn deliver_live(random: &mut Random, state: &State) -> Option<Command> {
+fn deliver_live(random: &mut Rng, state: &State) -> Option<Command> {
     let members: Vec<_> =
         state.paths.iter().flat_map(|(id, path)| path.members.keys().map(|member| (*id, *member))).collect();
     let place = usize::try_from(random.below(members.len().max(1) as u64)).expect("small");
@@ -247,7 +241,7 @@ fn deliver_live(random: &mut Random, state: &State) -> Option<Command> {
 }
 
 /// Settles a delivery that is live, if one is: random numbers alone hardly ever name one.
-fn settle_live(random: &mut Random, state: &State) -> Option<Command> {
+fn settle_live(random: &mut Rng, state: &State) -> Option<Command> {
     let mut live = Vec::new();
     for (id, path) in &state.paths {
         for (number, partition) in path.partitions.made() {
@@ -264,7 +258,7 @@ fn settle_live(random: &mut Random, state: &State) -> Option<Command> {
 }
 
 /// Lets messages go, mostly where there are some: as many as may, or up to any place.
-fn trim(random: &mut Random) -> Command {
+fn trim(random: &mut Rng) -> Command {
     let below = if random.below(2) == 0 { u64::MAX } else { random.number(60) };
     let topic = TopicIncarnation::new(1 + random.below(4));
     let partition = Partition::new(u16::try_from(random.below(3)).expect("small"));
@@ -272,7 +266,7 @@ fn trim(random: &mut Random) -> Command {
 }
 
 /// Redrives or drops dead letters, if there are any: what a redrive says of them is true, or not far from it.
-fn letters(random: &mut Random, state: &State) -> Command {
+fn letters(random: &mut Rng, state: &State) -> Command {
     let dead = state.topics.iter().filter(|(_, topic)| topic.holds_dead_letters());
     let places: Vec<_> = dead
         .flat_map(|(id, topic)| (0..).zip(&topic.partitions).map(|(number, found)| (*id, number, found.last_seq)))
@@ -290,7 +284,7 @@ fn letters(random: &mut Random, state: &State) -> Command {
             seqs: (0..random.below(3)).map(|_| Seq::new(random.number(last + 2))).collect(),
         });
     }
-    let letter = |random: &mut Random| Letter {
+    let letter = |random: &mut Rng| Letter {
         seq: Seq::new(random.number(last + 2)),
         path: PathId::new(random.below(1 + state.paths.keys().next_back().map_or(0, |path| path.get()))),
         origin: Seq::new(random.number(12)),
@@ -302,14 +296,14 @@ fn letters(random: &mut Random, state: &State) -> Command {
 }
 
 /// Moves a path that exists, if one does.
-fn seek_live(random: &mut Random, state: &State) -> Option<Command> {
+fn seek_live(random: &mut Rng, state: &State) -> Option<Command> {
     let place = usize::try_from(random.below(state.paths.len().max(1) as u64)).expect("small");
     let (path, _) = state.paths.iter().nth(place)?;
     Some(Command::SeekPath { path: *path, target: target(random) })
 }
 
 /// A batch of up to ten commands for a shard in this state; its stamp moves the time on.
-pub(crate) fn batch(random: &mut Random, time: &mut u64, state: &State) -> Bytes {
+pub(crate) fn batch(random: &mut Rng, time: &mut u64, state: &State) -> Bytes {
     let mut builder = BatchBuilder::default();
     for _ in 0..random.below(11) {
         match random.below(27) / 3 {

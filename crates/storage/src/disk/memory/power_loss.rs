@@ -9,10 +9,10 @@ use std::ops::Range;
 use std::path::PathBuf;
 use std::sync::{Arc, Mutex};
 
+use mortarmq_util::Rng;
 use xxhash_rust::xxh3::Xxh3;
 
 use super::super::image::{Image, ImageOutcomes};
-use super::super::random::Random;
 use super::{Directory, MemoryDisk, NameChange, Node, State, is_root, lock};
 
 impl MemoryDisk {
@@ -20,7 +20,7 @@ impl MemoryDisk {
     #[must_use]
     pub fn after_power_loss(&self, seed: u64) -> Self {
         let state = self.lock();
-        let mut random = Random::new(seed);
+        let mut random = Rng::new(seed);
         let mut found = State::default();
         let mut unvisited = roots();
         while let Some(path) = unvisited.pop() {
@@ -206,7 +206,7 @@ impl Directory {
         self.pending.iter().chain(&self.caught)
     }
 
-    fn survivors(&self, random: &mut Random) -> Names {
+    fn survivors(&self, random: &mut Rng) -> Names {
         let mut names = self.synced.clone();
         for change in self.unsynced() {
             if random.coin() {
