@@ -4,7 +4,7 @@ use axum::body::Body;
 use axum::http::header::CONTENT_TYPE;
 use axum::http::{HeaderValue, StatusCode};
 use axum::response::{IntoResponse, Response};
-use mortarmq_node::views::MovedView;
+use mortarmq_admin_api::{Committed, Moved};
 use mortarmq_node::{Act, Query, QueryAnswer};
 use serde::Serialize;
 
@@ -62,7 +62,7 @@ impl Mark {
 }
 
 /// Asks the node for a change; the position of its command, and what it did.
-pub(crate) async fn act(node: &impl NodeHandle, act: Act) -> Result<(mortarmq_types::Position, MovedView), Refusal> {
+pub(crate) async fn act(node: &impl NodeHandle, act: Act) -> Result<(mortarmq_types::Position, Moved), Refusal> {
     let (position, QueryAnswer::Moved(view)) = change(node, act).await? else { return Err(Refusal::other_answer()) };
     Ok((position, view))
 }
@@ -76,20 +76,9 @@ pub(crate) async fn change(
     Ok((reply.position, reply.result?))
 }
 
-/// What there is after a change, with the position of its command.
-#[derive(Serialize)]
-pub(crate) struct Changed<T> {
-    commit_index: u64,
-    epoch: u64,
-    #[serde(flatten)]
-    view: T,
-}
-
-impl<T: Serialize> Changed<T> {
-    /// Joins the two.
-    pub(crate) fn new(position: mortarmq_types::Position, view: T) -> Self {
-        Self { commit_index: position.commit_index.get(), epoch: position.epoch.get(), view }
-    }
+/// Adds the log position to a response.
+pub(crate) fn committed<T>(position: mortarmq_types::Position, view: T) -> Committed<T> {
+    Committed { commit_index: position.commit_index.get(), epoch: position.epoch.get(), view }
 }
 
 /// A view as one line of JSON.

@@ -3,8 +3,8 @@
 use axum::http::header::RETRY_AFTER;
 use axum::http::{HeaderValue, StatusCode};
 use axum::response::{IntoResponse, Response};
+use mortarmq_admin_api::ErrorBody;
 use mortarmq_node::{ErrorCode, Failure, Outcome};
-use serde::Serialize;
 
 use crate::answer::json_line;
 
@@ -14,15 +14,6 @@ pub(crate) struct Refusal {
     status: StatusCode,
     failure: Failure,
     is_stale: bool,
-}
-
-#[derive(Serialize)]
-struct Body<'a> {
-    error: &'a str,
-    code: &'static str,
-    outcome: &'static str,
-    #[serde(skip_serializing_if = "Option::is_none")]
-    stale: Option<bool>,
 }
 
 /// The answer to a request that is refused before any route takes it.
@@ -100,7 +91,8 @@ impl IntoResponse for Refusal {
     fn into_response(self) -> Response {
         let Failure { code, outcome, message, retry_after_ms } = &self.failure;
         let stale = self.is_stale.then_some(true);
-        let body = Body { error: cut(message), code: code.name(), outcome: outcome.word(), stale };
+        let body =
+            ErrorBody { error: cut(message).into(), code: code.name().into(), outcome: outcome.word().into(), stale };
         let line = serde_json::to_vec(&body).expect("three strings are always JSON");
         let mut response = json_line(self.status, line);
         if *retry_after_ms > 0 {

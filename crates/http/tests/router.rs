@@ -2,8 +2,8 @@
 
 mod support;
 
-use mortarmq_http::Role;
-use mortarmq_node::{Act, ErrorCode, Failure, LetterAction, LettersAct, Outcome, Query, SeekTarget};
+use mortarmq_admin_api::{DeadLetterAction, Role};
+use mortarmq_node::{Act, ErrorCode, Failure, LettersAct, Outcome, Query, SeekTarget};
 use mortarmq_types::{NodeId, Partition, Seq, WallTime};
 use support::{FakeNode, Server, message};
 
@@ -440,7 +440,7 @@ fn acts_have_the_documented_json_and_ask_for_what_was_written() {
         assert_eq!(acted.lock().expect("no test panics while it asks").take(), Some(act), "{method} {target} {body}");
     }
     let mut node = FakeNode::new();
-    node.moved.is_partial = true;
+    node.moved.partial = true;
     let answer = Server::of(node).send("POST", seek_route, JSON, br#"{"to":"earliest"}"#);
     assert_eq!(answer.line(), moved.replace('}', r#","partial":true}"#));
 }
@@ -600,7 +600,7 @@ fn p2_dead_letters_are_redriven_and_purged_as_they_are_named_and_nothing_is_take
     let told = r#"{"commit_index":8124,"epoch":3,"matched":9,"done":6,"refused":{"leased":1,"unsettled":2}}"#;
     let all = LettersAct {
         topic: "orders".to_owned(),
-        action: LetterAction::Redrive,
+        action: DeadLetterAction::Redrive,
         partition: None,
         sequences: Vec::new(),
         reason: None,
@@ -609,7 +609,7 @@ fn p2_dead_letters_are_redriven_and_purged_as_they_are_named_and_nothing_is_take
         dry_run: false,
     };
     let some = LettersAct {
-        action: LetterAction::Purge,
+        action: DeadLetterAction::Purge,
         partition: Some(Partition::new(1)),
         sequences: vec![Seq::new(4), Seq::new(9)],
         reason: Some("nacked".to_owned()),

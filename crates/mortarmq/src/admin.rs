@@ -2,9 +2,9 @@
 
 use std::time::Duration;
 
+use mortarmq_admin_api::{ErrorBody, Staleness, TopicPage};
 use mortarmq_transport::TlsFault;
 use mortarmq_wire::{ErrorCode, Outcome};
-use serde::Deserialize;
 use serde::de::DeserializeOwned;
 
 use crate::contexts::ContextArg;
@@ -230,7 +230,7 @@ impl Admin {
     }
 
     fn topic_names(&self) -> Result<Vec<String>, Failure> {
-        let topics: Topics = self.get(Route { path: &["v1", "topics"], query: &[] })?;
+        let topics: TopicPage = self.get(Route { path: &["v1", "topics"], query: &[] })?;
         Ok(topics.topics.into_iter().map(|topic| topic.name).collect())
     }
 
@@ -242,9 +242,7 @@ impl Admin {
         if (200..300).contains(&status) {
             return Ok(Ok(text));
         }
-        let mut refusal = Refusal::read(&text);
-        refusal.status = status;
-        Ok(Err(refusal))
+        Ok(Err(Refusal::read(status, &text)))
     }
 
     fn exchange(&self, route: Route<'_>, method: Method<'_>) -> Result<(u16, String), Failure> {
@@ -304,9 +302,9 @@ impl Admin {
     fn failure(&self, refusal: Refusal) -> Failure {
         let outcome = refusal.outcome();
         if let Some(code) = refusal.code() {
-            return Failure::answered(code, outcome, &refusal.error);
+            return Failure::answered(code, outcome, &refusal.body.error);
         }
-        let text = if refusal.error.is_empty() { "no reason given" } else { &refusal.error };
+        let text = if refusal.body.error.is_empty() { "no reason given" } else { &refusal.body.error };
         let what = format!("{} answered {}: {text}", self.base, refusal.status);
         let remedy = "check that --admin names the operator routes of a broker of this version";
         match outcome {
@@ -316,33 +314,30 @@ impl Admin {
     }
 }
 
-/// An error answer.
-#[derive(Debug, Default, Deserialize)]
-#[serde(default)]
+/// An error response.
+#[derive(Debug)]
 struct Refusal {
-    error: String,
-    code: String,
-    outcome: String,
-    #[serde(skip)]
+    body: ErrorBody,
     status: u16,
 }
 
 impl Refusal {
-    /// What is no answer of an operator route may still say in its first line what is wrong.
-    fn read(text: &str) -> Self {
-        serde_json::from_str(text).unwrap_or_else(|_| {
+    /// A body that is not from the admin API may still state the problem in its first line.
+    fn read(status: u16, text: &str) -> Self {
+        let body = serde_json::from_str(text).unwrap_or_else(|_| {
             let line = text.lines().next().unwrap_or_default();
             let is_text = line.len() <= MAX_LINE_BYTES && !line.starts_with('<');
-            Self { error: if is_text { line.to_owned() } else { String::new() }, ..Self::default() }
-        })
+            ErrorBody { error: if is_text { line.to_owned() } else { String::new() }, ..ErrorBody::default() }
+        });
+        Self { body, status }
     }
 
     fn code(&self) -> Option<ErrorCode> {
-        ErrorCode::from_name(&self.code)
+        ErrorCode::from_name(&self.body.code)
     }
 
     fn outcome(&self) -> Outcome {
-        match self.outcome.as_str() {
+        match self.body.outcome.as_str() {
             "refused" => Outcome::Refused,
             "unknown" => Outcome::Unknown,
             // Not our broker, or an answer that never reached it: a fault of the server leaves the outcome open.
@@ -350,16 +345,6 @@ impl Refusal {
             _ => Outcome::Refused,
         }
     }
-}
-
-#[derive(Deserialize)]
-struct Topics {
-    topics: Vec<Named>,
-}
-
-#[derive(Deserialize)]
-struct Named {
-    name: String,
 }
 
 /// Reads the address of operator routes. Its scheme may be left out: it follows from whether TLS is asked for.
@@ -379,13 +364,8 @@ pub(crate) fn url(text: &str) -> Result<String, String> {
 /// One path segment with everything but unreserved characters as `%XX`.
 /// Whether an answer says that it may be old.
 fn is_stale(text: &str) -> bool {
-    #[derive(Deserialize)]
-    struct Marked {
-        #[serde(default)]
-        stale: bool,
-    }
     // Few answers say anything of it, and some are long.
-    text.contains("\"stale\":true") && serde_json::from_str(text).is_ok_and(|Marked { stale }| stale)
+    text.contains("\"stale\":true") && serde_json::from_str(text).is_ok_and(|Staleness { stale }| stale)
 }
 
 fn encoded(segment: &str) -> String {
@@ -443,9 +423,9 @@ mod tests {
 
     #[test]
     fn what_is_no_json_is_told_by_its_first_line() {
-        assert_eq!(Refusal::read("this speaks TLS only\n").error, "this speaks TLS only");
-        assert_eq!(Refusal::read("<html>\n").error, "");
-        assert_eq!(Refusal::read("{\"error\":\"no\"}").error, "no");
+        assert_eq!(Refusal::read(400, "this speaks TLS only\n").body.error, "this speaks TLS only");
+        assert_eq!(Refusal::read(400, "<html>\n").body.error, "");
+        assert_eq!(Refusal::read(400, "{\"error\":\"no\"}").body.error, "no");
     }
 
     #[test]
@@ -457,7 +437,7 @@ mod tests {
 
     #[test]
     fn p2_answer_that_says_no_outcome_is_unknown_when_the_server_failed() {
-        let refusal = |outcome: &str, status| Refusal { outcome: outcome.to_owned(), status, ..Refusal::default() };
+        let refusal = |outcome: &str, status| Refusal::read(status, &format!(r#"{{"outcome":"{outcome}"}}"#));
         assert_eq!(refusal("", 502).outcome(), Outcome::Unknown);
         assert_eq!(refusal("", 404).outcome(), Outcome::Refused);
         assert_eq!(refusal("refused", 503).outcome(), Outcome::Refused);

@@ -3,11 +3,11 @@
 
 use std::path::Path;
 
+use mortarmq_admin_api::LeaderView;
 use mortarmq_client::{Client, ClientOptions, ReconnectOptions};
 
 use crate::admin::Admin;
 use crate::child_node::{ChildNode, Launch, Starting, address};
-use crate::commands::leader::Leader;
 use crate::errors::Failure;
 use crate::session;
 use crate::tokens::random_text;
@@ -93,9 +93,10 @@ impl ChildCluster {
         Ok(())
     }
 
-    fn ask_leader(&self, node: usize) -> Option<Leader> {
+    fn ask_leader(&self, node: usize) -> Option<LeaderView> {
         // One that hears no majority answers too; whoever asks again and again is not to be told so each time.
-        let (status, text) = Admin::new(&self.nodes[node].admin_args()).ok()?.text(Leader::ROUTE).ok()?;
+        let (status, text) =
+            Admin::new(&self.nodes[node].admin_args()).ok()?.text(crate::commands::leader::ROUTE).ok()?;
         (status == 200).then(|| serde_json::from_str(&text).ok())?
     }
 }

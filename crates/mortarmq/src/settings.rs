@@ -39,24 +39,13 @@ pub(crate) fn to_object(settings: &[Setting]) -> Value {
     Value::Object(object)
 }
 
-/// What a route answers that has changed settings: all of them, as they are now.
-#[derive(Debug, serde::Deserialize)]
-pub(crate) struct Changed {
-    settings: Map<String, Value>,
-}
-
-impl Changed {
-    /// Prints those that were given, as they are now.
-    ///
-    /// # Errors
-    /// When stdout cannot be written.
-    pub(crate) fn print(&self, given: &[Setting], args: RowArgs) -> Result<(), Failure> {
-        let mut rows = Rows::listed(&["setting", "value"], args);
-        for (key, value) in self.settings.iter().filter(|(key, _)| given.iter().any(|setting| setting.key == **key)) {
-            rows.push(vec![Cell::Text(key.clone()), Cell::json(value)])?;
-        }
-        rows.finish()
+/// Prints the new value of each setting that was given.
+pub(crate) fn print(settings: &Map<String, Value>, given: &[Setting], args: RowArgs) -> Result<(), Failure> {
+    let mut rows = Rows::listed(&["setting", "value"], args);
+    for (key, value) in settings.iter().filter(|(key, _)| given.iter().any(|setting| setting.key == **key)) {
+        rows.push(vec![Cell::Text(key.clone()), Cell::json(value)])?;
     }
+    rows.finish()
 }
 
 #[cfg(test)]

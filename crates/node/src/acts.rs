@@ -1,5 +1,6 @@
 //! What operators change: an act is looked up once a read index is confirmed, proposed, and answered when it is applied.
 
+use mortarmq_admin_api::Moved;
 use mortarmq_shard::{Command, Outcome, Refusal, SeekTarget};
 use mortarmq_types::{Partition, Position, WallTime};
 use mortarmq_wire::ErrorCode;
@@ -12,7 +13,6 @@ use crate::queries::{Asked, unknown_topic};
 use crate::refusal::{failure, not_leading};
 use crate::reply::{Failure, QueryAnswer};
 use crate::request::Act;
-use crate::views::MovedView;
 
 impl Node {
     /// An operator asks for a change. It is answered like a query, under a number of the same series.
@@ -51,7 +51,7 @@ impl Node {
         match self.commands_of(act) {
             Err(failure) => self.reply(query, Err(failure)),
             // A topic without groups owes nothing.
-            Ok(commands) if commands.is_empty() => self.reply(query, Ok(QueryAnswer::Moved(MovedView::default()))),
+            Ok(commands) if commands.is_empty() => self.reply(query, Ok(QueryAnswer::Moved(Moved::default()))),
             Ok(commands) => self.open.add_all(&commands, WaiterKind::Operator { query }),
         }
     }
@@ -119,13 +119,13 @@ impl Node {
     /// The commands of an act are applied; `position` is the last one's.
     pub(crate) fn act_applied(&mut self, query: u64, outcomes: Vec<Outcome>, position: Position) {
         let is_one = outcomes.len() == 1;
-        let mut sum = MovedView::default();
+        let mut sum = Moved::default();
         for outcome in outcomes {
             match outcome {
                 Outcome::Moved { replayed, dropped, is_partial } => {
                     sum.replayed += replayed;
                     sum.dropped += dropped;
-                    sum.is_partial |= is_partial;
+                    sum.partial |= is_partial;
                 }
                 // Of several groups, one that is gone by now owes nothing; a purge is refused for no other reason.
                 Outcome::Refused(Refusal::UnknownGroup) if !is_one => {}

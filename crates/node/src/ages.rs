@@ -13,10 +13,9 @@
 
 use std::collections::{BTreeMap, VecDeque};
 
+use mortarmq_admin_api::GroupStats;
 use mortarmq_shard::{Path, State, Topic};
 use mortarmq_types::{ClusterTime, MonotonicTime, Partition, Seq, TopicIncarnation};
-
-use crate::views::GroupStats;
 
 /// A partition of a topic.
 type Place = (TopicIncarnation, Partition);

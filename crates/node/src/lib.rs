@@ -83,5 +83,5 @@ pub use peers::{PeerState, PeerView};
 pub use recovery::{NodeError, NodeRecovery};
 pub use refusal::settle_code;
 pub use reply::{Answer, CreditGranted, Failure, QueryAnswer, QueryReply, Reply};
-pub use request::{Act, LetterAction, LettersAct, Query, Request, Subscribe, Unsent};
+pub use request::{Act, LettersAct, Query, Request, Subscribe, Unsent};
 pub use word::{PeerWord, PeerWordError};

@@ -2,6 +2,7 @@
 
 use std::collections::BTreeMap;
 
+use mortarmq_admin_api::{LeaderView, StatsView};
 use mortarmq_shard::Topic;
 use mortarmq_shard::names::dead_letter_name;
 use mortarmq_shard::record::open_record;
@@ -15,9 +16,7 @@ use crate::output::{Output, ReadJob, ReadResult};
 use crate::recent::Stored;
 use crate::reply::{Answer, Failure, QueryAnswer, QueryReply};
 use crate::request::{Act, Query};
-use crate::views::{
-    LeaderView, PeekView, PeekedMessage, StatsView, balance, dead_letters, defaults, groups, metadata, stats, topics,
-};
+use crate::views::{PeekView, PeekedMessage, balance, dead_letters, defaults, groups, metadata, stats, topics};
 
 /// Most messages of one peek, and about how many bytes.
 const PEEK_MAX: u32 = 1000;

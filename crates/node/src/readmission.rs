@@ -13,6 +13,7 @@
 
 use std::collections::BTreeMap;
 
+use mortarmq_admin_api::{ClusterView, NodeView, PendingReadmission};
 use mortarmq_replica::{Change, Follower, MemberRole};
 use mortarmq_types::{Epoch, MonotonicTime, NodeId};
 use mortarmq_wire::ErrorCode;
@@ -23,7 +24,6 @@ use crate::output::Output;
 use crate::peers::{NO_MAJORITY_TICKS, PeerView};
 use crate::refusal::{not_leading, unknown};
 use crate::reply::{Failure, QueryAnswer};
-use crate::views::{AskingView, ClusterView, NodeView};
 
 /// Nodes that ask, and what is done about them.
 #[derive(Debug, Default)]
@@ -265,12 +265,10 @@ impl Node {
         let members = self.replica.members();
         let mut listed: Vec<NodeView> = members.ids().map(|id| self.node_view(id, members.role(id), &views)).collect();
         listed.sort_by_key(|view| (view.id, view.incarnation));
-        let asking = self
-            .readmissions
-            .asking
-            .iter()
-            .flat_map(|(node, lives)| lives.keys().map(|life| AskingView { id: node.get(), incarnation: *life }));
-        let is_member = |asking: &AskingView| {
+        let asking = self.readmissions.asking.iter().flat_map(|(node, lives)| {
+            lives.keys().map(|life| PendingReadmission { id: node.get(), incarnation: *life })
+        });
+        let is_member = |asking: &PendingReadmission| {
             listed.iter().any(|view| (view.id, view.incarnation) == (asking.id, asking.incarnation))
         };
         let asking = asking.filter(|asking| !is_member(asking)).collect();
@@ -290,10 +288,10 @@ impl Node {
         NodeView {
             id: node_id.get(),
             incarnation: data_incarnation,
-            role,
+            role: role.to_owned(),
             leads: self.office.leader == Some(node_id),
             reached: is_self || view.is_some_and(|view| view.silent_ms.is_some_and(|ms| ms < SILENT_MS)),
-            state,
+            state: state.map(str::to_owned),
             lag_bytes: if is_self { Some(0) } else { view.and_then(|view| view.lag_bytes) },
             lag_entries: if is_self { Some(0) } else { view.map(|view| view.lag_entries) },
             silent_ms: view.and_then(|view| view.silent_ms),

@@ -11,6 +11,7 @@
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
+use mortarmq_admin_api::{DeadLetterAction, DeadLetterCounts};
 use mortarmq_shard::command::{DropDead, Letter, Redrive};
 use mortarmq_shard::dead_letter::DEAD_LETTER_GROUP;
 use mortarmq_shard::{Command, LetterCode, Outcome};
@@ -25,8 +26,7 @@ use crate::output::{ReadJob, ReadResult};
 use crate::queries::{check_partition, unknown_topic};
 use crate::refusal::{back_pressure, failure, unknown};
 use crate::reply::{Failure, QueryAnswer};
-use crate::request::{LetterAction, LettersAct};
-use crate::views::LettersView;
+use crate::request::LettersAct;
 
 /// What operators have under way, by the number of the act.
 #[derive(Debug, Default)]
@@ -49,7 +49,7 @@ struct Run {
     is_reading: bool,
     /// The partition and the letters of the command under way.
     is_proposed: bool,
-    view: LettersView,
+    view: DeadLetterCounts,
     /// Up to when the pace that was asked for is used up, in microseconds of this node's clock.
     paid_until_us: u64,
     position: Option<Position>,
@@ -98,8 +98,8 @@ impl Node {
         match self.new_run(asked) {
             Ok(Some(run)) => _ = self.redrives.runs.insert(query, run),
             Ok(None) => {
-                let mut view = LettersView::default();
-                asked.sequences.iter().for_each(|_| view.refuse(LetterCode::Unknown));
+                let mut view = DeadLetterCounts::default();
+                asked.sequences.iter().for_each(|_| refuse(&mut view, LetterCode::Unknown));
                 self.reply(query, Ok(QueryAnswer::Letters(view)));
             }
             Err(failure) => self.reply(query, Err(failure)),
@@ -138,7 +138,7 @@ impl Node {
             found: VecDeque::new(),
             is_reading: false,
             is_proposed: false,
-            view: LettersView::default(),
+            view: DeadLetterCounts::default(),
             paid_until_us: 0,
             position: None,
         };
@@ -258,7 +258,7 @@ impl Node {
             };
             match code {
                 Ok(LetterCode::Done) | Err(_) => {}
-                Ok(code) => run.view.count(code),
+                Ok(code) => count(&mut run.view, code),
             }
         }
     }
@@ -270,7 +270,7 @@ impl Node {
         run.is_proposed = false;
         run.position = Some(position);
         match outcome {
-            Outcome::Letters(codes) => codes.into_iter().for_each(|code| run.view.count(code)),
+            Outcome::Letters(codes) => codes.into_iter().for_each(|code| count(&mut run.view, code)),
             Outcome::Refused(refusal) => self.end_run(query, failure(&refusal)),
             other => unreachable!("dead letters are answered with codes or Refused, not {other:?}"),
         }
@@ -313,7 +313,7 @@ impl Run {
         let named: BTreeSet<Seq> = self.asked.sequences.iter().copied().collect();
         for seq in named {
             if seq == Seq::ZERO || seq > last_seq {
-                self.view.refuse(LetterCode::Unknown);
+                refuse(&mut self.view, LetterCode::Unknown);
                 continue;
             }
             match self.places.back_mut().filter(|place| place.to == seq) {
@@ -331,7 +331,7 @@ impl Run {
     /// Dead letters that are not there: told only if they were named.
     fn miss(&mut self, range: std::ops::Range<Seq>) {
         if !self.asked.sequences.is_empty() {
-            (0..range.end.above(range.start)).for_each(|_| self.view.refuse(LetterCode::Unknown));
+            (0..range.end.above(range.start)).for_each(|_| refuse(&mut self.view, LetterCode::Unknown));
         }
     }
 
@@ -341,16 +341,16 @@ impl Run {
         let wanted = self.asked.reason.as_deref();
         let is_other = match &open {
             Some(open) => wanted.is_some_and(|wanted| open.reason != wanted),
-            None => wanted.is_some() && self.asked.action == LetterAction::Purge,
+            None => wanted.is_some() && self.asked.action == DeadLetterAction::Purge,
         };
         if is_other {
             return;
         }
         let letter = open.and_then(|open| open.letter);
         match self.asked.action {
-            LetterAction::Purge => self.found.push_back(Found { partition, seq, letter: None }),
-            LetterAction::Redrive if letter.is_none() => return self.view.refuse(LetterCode::Unreadable),
-            LetterAction::Redrive => self.found.push_back(Found { partition, seq, letter }),
+            DeadLetterAction::Purge => self.found.push_back(Found { partition, seq, letter: None }),
+            DeadLetterAction::Redrive if letter.is_none() => return refuse(&mut self.view, LetterCode::Unreadable),
+            DeadLetterAction::Redrive => self.found.push_back(Found { partition, seq, letter }),
         }
         self.view.matched += 1;
     }
@@ -369,11 +369,11 @@ impl Run {
         let taken = self.found.drain(..count);
         let topic = self.dead_letters;
         let command = match self.asked.action {
-            LetterAction::Redrive => {
+            DeadLetterAction::Redrive => {
                 let letters = taken.filter_map(|found| found.letter).collect();
                 Command::Redrive(Redrive { topic, partition, letters })
             }
-            LetterAction::Purge => {
+            DeadLetterAction::Purge => {
                 let seqs = taken.map(|found| found.seq).collect();
                 Command::DropDead(DropDead { topic, partition, seqs })
             }
@@ -406,12 +406,19 @@ impl Run {
     }
 }
 
-impl LettersView {
-    /// Counts a dead letter that is meant and cannot be taken.
-    fn refuse(&mut self, code: LetterCode) {
-        self.matched += 1;
-        self.count(code);
+/// Counts the outcome for one dead letter.
+fn count(counts: &mut DeadLetterCounts, code: LetterCode) {
+    if code == LetterCode::Done {
+        counts.done += 1;
+    } else {
+        *counts.refused.entry(code.word().to_owned()).or_default() += 1;
     }
+}
+
+/// Counts a dead letter that matches the request but is never proposed.
+fn refuse(counts: &mut DeadLetterCounts, code: LetterCode) {
+    counts.matched += 1;
+    count(counts, code);
 }
 
 /// What one message takes of the time, at so many per second.

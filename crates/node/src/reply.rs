@@ -1,13 +1,14 @@
 //! What a node answers: one [`Reply`] per request, in the order of the requests, and one [`QueryReply`] per query.
 
+use mortarmq_admin_api::{
+    BalanceView, ClusterView, DeadLetterCounts, DefaultsView, GroupView, GroupsView, LeaderView, Moved, StatsView,
+    TopicView, TraceView,
+};
 use mortarmq_shard::{Published, SettleCode};
 use mortarmq_types::{MemberId, Position, TopicIncarnation};
 use mortarmq_wire::{ErrorCode, Outcome};
 
-use crate::views::{
-    BalanceView, ClusterView, DeadLettersView, DefaultsView, GroupView, GroupsView, LeaderView, LettersView,
-    MetadataView, MovedView, PeekView, StatsView, TopicView, TopicsView, TraceView,
-};
+use crate::views::{DeadLettersView, MetadataView, PeekView, TopicsView};
 
 /// The answer to one request.
 #[derive(Clone, Debug)]
@@ -132,9 +133,9 @@ pub enum QueryAnswer {
     /// To [`crate::Query::Members`] and [`crate::Act::Readmit`].
     Members(ClusterView),
     /// To every [`crate::Act`] that moves or ends a path.
-    Moved(MovedView),
+    Moved(Moved),
     /// To [`crate::Act::Letters`].
-    Letters(LettersView),
+    Letters(DeadLetterCounts),
     /// To [`crate::Act::ChangeGroup`]. [`crate::Act::ChangeTopic`] is answered with the topic.
     Group(GroupView),
     /// To [`crate::Act::DeleteTopic`].

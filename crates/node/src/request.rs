@@ -1,5 +1,6 @@
 //! What a driver asks of a node: requests of connections, and queries of operators.
 
+use mortarmq_admin_api::DeadLetterAction;
 use mortarmq_shard::{PublishRun, SeekTarget, SettleItem, StartPolicy};
 use mortarmq_types::{MemberId, NodeId, Partition, Seq, TopicIncarnation, WallTime};
 
@@ -320,7 +321,7 @@ pub struct LettersAct {
     /// The name of the topic they come from.
     pub topic: String,
     /// What is to be done.
-    pub action: LetterAction,
+    pub action: DeadLetterAction,
     /// Their partition; none is all of them.
     pub partition: Option<Partition>,
     /// Their sequences; none is every one that is not settled.
@@ -333,13 +334,4 @@ pub struct LettersAct {
     pub rate: Option<u32>,
     /// Whether they are only counted.
     pub dry_run: bool,
-}
-
-/// What is done with dead letters.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum LetterAction {
-    /// Their messages go back to the paths that they died on.
-    Redrive,
-    /// They leave the book of dead letters.
-    Purge,
 }

@@ -1,5 +1,6 @@
 //! The life of one message, read from its record and the ledger.
 
+use mortarmq_admin_api::{TraceEvent, TraceView};
 use mortarmq_shard::State;
 use mortarmq_shard::ledger::{LedgerEvent, LedgerKind};
 use mortarmq_shard::record::open_record;
@@ -12,7 +13,7 @@ use crate::output::ReadJob;
 use crate::queries::{Freshness, Reading, Wanted};
 use crate::recent::Stored;
 use crate::reply::{Failure, QueryAnswer};
-use crate::views::{TraceEvent, TraceView, trace};
+use crate::views::trace;
 
 impl Node {
     /// The first message of a partition that is kept; the first of all if there is no such topic.
@@ -60,7 +61,7 @@ impl Node {
         }
         let mut standing = trace::standing(self.shard.state(), reading.topic, reading.partition, seq);
         for row in &mut standing {
-            row.look_up(&events, seq >= kept_from);
+            trace::resolve_settled(row, &events, seq >= kept_from);
         }
         Ok(QueryAnswer::Trace(TraceView { events, standing }))
     }
@@ -92,7 +93,7 @@ fn stored_somehow(detail: String) -> TraceEvent {
         time_ms: 0,
         commit_index: 0,
         path: "-".to_owned(),
-        stage: "stored",
+        stage: "stored".to_owned(),
         delivery_id: None,
         attempt: None,
         member: None,
@@ -122,11 +123,11 @@ fn ledger_event(state: &State, topic: &str, event: &LedgerEvent) -> TraceEvent {
         time_ms: event.wall.get(),
         commit_index: event.commit_index.get(),
         path: format!("{topic}/{group}"),
-        stage,
+        stage: stage.to_owned(),
         delivery_id: (event.first_delivery.get() != 0).then(|| event.first_delivery.get()),
         attempt: (event.attempt.get() != 0).then(|| event.attempt.get()),
         member: (event.member.get() != 0).then(|| format!("{:016x}", event.member.get())),
-        cause,
+        cause: cause.map(str::to_owned),
         detail,
     }
 }

@@ -4,7 +4,8 @@ use std::path::PathBuf;
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
 
-use mortarmq_http::{Access, BrokerStatus, NodeHandle, Readiness};
+use mortarmq_admin_api::BrokerStatus;
+use mortarmq_http::{Access, NodeHandle, Readiness};
 use mortarmq_node::drive::Room;
 use mortarmq_node::{Act, Gauges, Query, QueryAnswer, QueryReply};
 use mortarmq_types::NodeId;

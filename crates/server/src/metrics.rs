@@ -15,10 +15,8 @@ mod tests;
 
 use std::time::Duration;
 
-/// What a scrape tells of the process.
-pub use mortarmq_http::{BrokerStatus, PeerStatus, Replication};
+use mortarmq_admin_api::{BrokerStatus, StatsView};
 use mortarmq_node::ErrorCode;
-use mortarmq_node::views::StatsView;
 use mortarmq_types::NodeId;
 use mortarmq_wire::Op;
 use prometheus_client::encoding::prometheus_text;

@@ -1,6 +1,6 @@
 //! How a node stands in its cluster, as its operators are told: its role, whether it is ready, how the others follow.
 
-use mortarmq_http::{PeerStatus, Replication, Role};
+use mortarmq_admin_api::{PeerStatus, Replication, Role};
 use mortarmq_node::{PeerState, PeerView};
 use mortarmq_types::NodeId;
 
@@ -63,14 +63,14 @@ pub(crate) fn degraded(office: &OfficeStatus) -> impl Iterator<Item = String> {
 
 fn replication(view: &PeerView) -> Replication {
     let PeerView { state, lag_entries, lag_bytes, silent_ms, .. } = *view;
-    Replication { state: state.word(), lag_entries, lag_bytes, silent_ms }
+    Replication { state: state.word().to_owned(), lag_entries, lag_bytes, silent_ms }
 }
 
 #[cfg(test)]
 mod tests {
     use super::{degraded, peers, role, why_not_ready};
     use crate::shared::OfficeStatus;
-    use mortarmq_http::Role;
+    use mortarmq_admin_api::Role;
     use mortarmq_node::{PeerState, PeerView};
     use mortarmq_types::NodeId;
 
@@ -117,7 +117,10 @@ mod tests {
             ]
         );
         let shown = peers(&[NodeId::new(1), NodeId::new(2)], &office, None);
-        assert_eq!(shown[0].replication.map(|known| (known.state, known.lag_bytes)), Some(("lagging", Some(70 << 20))));
-        assert_eq!((shown[1].id, shown[1].replication), (2, None), "it is not followed from here");
+        assert_eq!(
+            shown[0].replication.as_ref().map(|known| (&*known.state, known.lag_bytes)),
+            Some(("lagging", Some(70 << 20)))
+        );
+        assert_eq!((shown[1].id, shown[1].replication.as_ref()), (2, None), "it is not followed from here");
     }
 }

@@ -4,14 +4,16 @@ use std::path::{Path, PathBuf};
 use std::process::Command;
 use std::time::Duration;
 
+use mortarmq_admin_api::BalanceView;
+
 use crate::disk::Disk;
 use crate::failure::{Failure, Outcome, ensure};
 use crate::ground::{Ground, Settings};
 use crate::network::{Addresses, NODES, Network};
 use crate::node::Node;
-use crate::operator::{Books, Operator, TOKEN, TOKEN_SHA256};
-use crate::tools;
+use crate::operator::{Operator, TOKEN, TOKEN_SHA256};
 use crate::wait::wait_for;
+use crate::{operator, tools};
 
 /// Three nodes. Everything ends with this value.
 pub(crate) struct Cluster {
@@ -116,7 +118,7 @@ impl Cluster {
     }
 
     /// The books and who leads, once somebody does.
-    pub(crate) fn books(&mut self) -> Outcome<(usize, Books)> {
+    pub(crate) fn books(&mut self) -> Outcome<(usize, BalanceView)> {
         wait_for("a node leads", PATIENCE, || {
             self.check_alive()?;
             Ok(self.books_now().map(|((leader, _), books)| (leader, books)))
@@ -125,7 +127,7 @@ impl Cluster {
 
     /// The books and who leads, if somebody does. Any node may answer for the leader; where answers differ, the later term is
     /// right.
-    fn books_now(&self) -> Option<((usize, u64), Books)> {
+    fn books_now(&self) -> Option<((usize, u64), BalanceView)> {
         let told = self.up().into_iter().filter_map(|node| {
             let admin = &self.network.of(node).admin;
             let books = self.operator.books(admin)?;
@@ -159,7 +161,7 @@ impl Cluster {
             self.check_alive()?;
             let Some((office, _)) = self.books_now() else { return Ok(None) };
             let followers = self.operator.followers(&self.network.of(office.0).admin).unwrap_or_default();
-            let is_whole = followers.len() == NODES - 1 && followers.iter().all(|follower| follower.is_near());
+            let is_whole = followers.len() == NODES - 1 && followers.iter().all(operator::is_near);
             Ok((is_whole && self.up().len() == NODES).then_some(office))
         })
     }

@@ -2,13 +2,14 @@
 
 use std::path::Path;
 
+use mortarmq_admin_api::BalanceView;
 use mortarmq_check::{AsText, Options, Verdict, check};
 use mortarmq_history::{Limits, Operate, OperateKind, Reader, Record};
 
 use crate::cluster::Cluster;
 use crate::failure::{Failure, Outcome, ensure};
 use crate::load::Load;
-use crate::operator::Books;
+use crate::operator;
 use crate::run::Run;
 use crate::wait::wait_for;
 
@@ -37,15 +38,15 @@ pub(crate) fn conclude(run: &mut Run) -> Outcome {
 }
 
 /// The books balance, and nothing is left.
-pub(crate) fn check_settled(books: &Books) -> Outcome {
+pub(crate) fn check_settled(books: &BalanceView) -> Outcome {
     books.paths.iter().try_for_each(|path| {
-        let counters = path.counters();
+        let counters = operator::counters(path);
         ensure(counters.balances() && counters.depth == 0, || format!("P9: {}: {counters:?}", path.path()))
     })
 }
 
 /// The books are the same on whoever leads next; then all nodes stop, and nothing of what they keep is damaged.
-pub(crate) fn stop_all(cluster: &mut Cluster, leader: usize, books: &Books, standing: &[usize]) -> Outcome {
+pub(crate) fn stop_all(cluster: &mut Cluster, leader: usize, books: &BalanceView, standing: &[usize]) -> Outcome {
     hand_over(cluster, leader, books, standing)?;
     for node in standing {
         if cluster.up().contains(node) {
@@ -57,7 +58,7 @@ pub(crate) fn stop_all(cluster: &mut Cluster, leader: usize, books: &Books, stan
 }
 
 /// The books are settled, and everything that was confirmed came.
-fn compare(load: &Load, books: &Books) -> Outcome {
+fn compare(load: &Load, books: &BalanceView) -> Outcome {
     check_settled(books)?;
     for path in Load::paths() {
         let missing = load.tally().missing(&path);
@@ -70,7 +71,7 @@ fn compare(load: &Load, books: &Books) -> Outcome {
 }
 
 /// The leader stops as an operator stops it: the books are the same on whoever leads next.
-fn hand_over(cluster: &mut Cluster, leader: usize, books: &Books, standing: &[usize]) -> Outcome {
+fn hand_over(cluster: &mut Cluster, leader: usize, books: &BalanceView, standing: &[usize]) -> Outcome {
     cluster.take(leader)?.stop()?;
     if standing.len() < 3 {
         // One alone has no majority.
@@ -78,7 +79,7 @@ fn hand_over(cluster: &mut Cluster, leader: usize, books: &Books, standing: &[us
     }
     let (heir, told) = cluster.books()?;
     for (before, after) in books.paths.iter().zip(&told.paths) {
-        ensure(before.path() == after.path() && before.counters() == after.counters(), || {
+        ensure(before.path() == after.path() && operator::counters(before) == operator::counters(after), || {
             format!("P9: node {leader} told {before:?}, node {heir} tells {after:?}")
         })?;
     }

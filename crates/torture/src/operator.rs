@@ -2,8 +2,8 @@
 
 use std::time::Duration;
 
+use mortarmq_admin_api::{BalanceView, BrokerStatus, GroupView, LeaderView, NodeList, PathBalance, Replication};
 use mortarmq_history::Counters;
-use serde::Deserialize;
 use serde::de::DeserializeOwned;
 
 /// The token of every cluster here, for clients and operators.
@@ -11,106 +11,17 @@ pub(crate) const TOKEN: &str = "a-token-of-this-cluster-only";
 /// SHA-256 of [`TOKEN`], which is all that a node is told of it.
 pub(crate) const TOKEN_SHA256: &str = "39a04e0c468b0cb479a1ec5f8384d0eccc36465ef91bcf1810dc787a0d5db437";
 
-/// The books of all paths, from one node.
-#[derive(Clone, Debug, Deserialize)]
-pub(crate) struct Books {
-    pub(crate) commit_index: u64,
-    pub(crate) epoch: u64,
-    /// The node had no majority to ask: it may be old.
-    #[serde(default)]
-    pub(crate) stale: bool,
-    pub(crate) paths: Vec<PathBooks>,
+/// Whether it was just heard and has nearly all of the log.
+pub(crate) fn is_near(follower: &Replication) -> bool {
+    follower.state == "current"
+        && follower.lag_entries <= NEAR_ENTRIES
+        && follower.silent_ms.is_some_and(|silent_ms| silent_ms < NEAR_MS)
 }
 
-/// The books of one path.
-///
-/// # Units
-/// Messages.
-#[derive(Clone, Debug, Deserialize)]
-pub(crate) struct PathBooks {
-    pub(crate) topic: String,
-    pub(crate) group: String,
-    produced: u64,
-    delivered: u64,
-    dropped: u64,
-    dlq: u64,
-    depth: u64,
-}
-
-/// Who leads.
-#[derive(Clone, Debug, Deserialize)]
-struct LeaderTold {
-    leader_id: Option<usize>,
-    leader_epoch: u64,
-}
-
-/// Who belongs to the cluster.
-#[derive(Clone, Debug, Deserialize)]
-struct MembersTold {
-    members: Vec<MemberTold>,
-}
-
-#[derive(Clone, Debug, Deserialize)]
-struct MemberTold {
-    id: usize,
-    role: String,
-    status: String,
-}
-
-/// What a node says of the others.
-#[derive(Clone, Debug, Deserialize)]
-struct BrokerTold {
-    #[serde(default)]
-    peers: Vec<PeerTold>,
-}
-
-#[derive(Clone, Debug, Deserialize)]
-struct PeerTold {
-    replication: Option<Follower>,
-}
-
-/// How a node follows, as the one that leads tells it.
-#[derive(Clone, Debug, Deserialize)]
-pub(crate) struct Follower {
-    state: String,
-    lag_entries: u64,
-    silent_ms: Option<u64>,
-}
-
-impl Follower {
-    /// Whether it was just heard and has nearly all of the log.
-    pub(crate) fn is_near(&self) -> bool {
-        self.state == "current"
-            && self.lag_entries <= NEAR_ENTRIES
-            && self.silent_ms.is_some_and(|silent_ms| silent_ms < NEAR_MS)
-    }
-}
-
-/// What a group promises.
-#[derive(Clone, Debug, Deserialize)]
-pub(crate) struct GroupTold {
-    pub(crate) settings: GroupSettings,
-}
-
-/// The settings of a group that a history names.
-#[derive(Clone, Debug, Deserialize)]
-pub(crate) struct GroupSettings {
-    pub(crate) lease_ms: u64,
-    pub(crate) max_attempts: u32,
-    pub(crate) order: String,
-}
-
-impl PathBooks {
-    /// As a history names it.
-    pub(crate) fn path(&self) -> String {
-        format!("{}/{}", self.topic, self.group)
-    }
-
-    /// As a history has them.
-    pub(crate) const fn counters(&self) -> Counters {
-        let Self { produced, delivered, dropped, dlq, depth, .. } = self;
-        Counters { produced: *produced, delivered: *delivered, dropped: *dropped, dlq: *dlq, depth: *depth }
-    }
+/// The counters of a group, as a history records them.
+pub(crate) const fn counters(path: &PathBalance) -> Counters {
+    let PathBalance { produced, delivered, dropped, dlq, depth, .. } = *path;
+    Counters { produced, delivered, dropped, dlq, depth }
 }
 
 /// Asks the operator listeners. Its questions are short: a node that is paused or cut off answers none.
@@ -132,23 +43,23 @@ impl Operator {
 
     /// Who leads and in which epoch, by a node that knows it.
     pub(crate) fn office(&self, admin: &str) -> Option<(usize, u64)> {
-        let told: LeaderTold = self.get(admin, "/v1/cluster/leader")?;
-        told.leader_id.map(|leader| (leader, told.leader_epoch))
+        let told: LeaderView = self.get(admin, "/v1/cluster/leader")?;
+        told.leader_id.map(|leader| (usize::from(leader), told.leader_epoch))
     }
 
     /// How the others follow, by the node that leads.
-    pub(crate) fn followers(&self, admin: &str) -> Option<Vec<Follower>> {
-        let told: BrokerTold = self.get(admin, "/v1/broker")?;
+    pub(crate) fn followers(&self, admin: &str) -> Option<Vec<Replication>> {
+        let told: BrokerStatus = self.get(admin, "/v1/broker")?;
         Some(told.peers.into_iter().filter_map(|peer| peer.replication).collect())
     }
 
     /// The books as a node tells them, of its own or the leader's; nothing if there is no majority to ask, or no answer.
-    pub(crate) fn books(&self, admin: &str) -> Option<Books> {
+    pub(crate) fn books(&self, admin: &str) -> Option<BalanceView> {
         self.get(admin, "/v1/balance")
     }
 
     /// What a group promises, from the node that leads.
-    pub(crate) fn group(&self, admin: &str, topic: &str, group: &str) -> Option<GroupTold> {
+    pub(crate) fn group(&self, admin: &str, topic: &str, group: &str) -> Option<GroupView> {
         self.get(admin, &format!("/v1/topics/{}/groups/{group}", topic.replace('$', "%24")))
     }
 
@@ -164,9 +75,11 @@ impl Operator {
 
     /// Whether a node votes, and every other one that does knows it.
     pub(crate) fn votes(&self, admin: &str, node: usize) -> bool {
-        let members = self.get::<MembersTold>(admin, "/v1/cluster/members");
+        let members = self.get::<NodeList>(admin, "/v1/cluster/members");
         let members = members.map(|told| told.members).unwrap_or_default();
-        members.iter().any(|member| member.id == node && member.role == "voter" && member.status == "alive")
+        members
+            .iter()
+            .any(|member| usize::from(member.id) == node && member.role == "voter" && member.status == "alive")
     }
 
     /// Whether it was done.

@@ -8,6 +8,7 @@ use crate::{Finding, Workspace};
 pub const ORDER: &[&str] = &[
     "util",
     "types",
+    "admin-api",
     "transport",
     "lossyfs",
     "history",
@@ -31,6 +32,7 @@ pub const ORDER: &[&str] = &[
 pub const ARROWS: &[(&str, &[&str])] = &[
     ("util", &[]),
     ("types", &[]),
+    ("admin-api", &[]),
     ("transport", &[]),
     ("lossyfs", &["util"]),
     ("history", &[]),
@@ -40,13 +42,19 @@ pub const ARROWS: &[(&str, &[&str])] = &[
     ("shard", &["types", "delivery"]),
     ("replica", &["types"]),
     ("storage", &["util", "types"]),
-    ("node", &["util", "types", "wire", "delivery", "shard", "replica", "storage"]),
-    ("http", &["types", "delivery", "shard", "node"]),
-    ("server", &["util", "types", "wire", "delivery", "shard", "replica", "storage", "node", "http", "transport"]),
+    ("node", &["util", "types", "admin-api", "wire", "delivery", "shard", "replica", "storage"]),
+    ("http", &["types", "admin-api", "delivery", "shard", "node"]),
+    (
+        "server",
+        &["util", "types", "admin-api", "wire", "delivery", "shard", "replica", "storage", "node", "http", "transport"],
+    ),
     ("check", &["history"]),
-    ("sim", &["util", "types", "wire", "delivery", "shard", "replica", "storage", "node", "history", "check"]),
-    ("mortarmq", &["util", "types", "wire", "transport", "client", "server", "history", "check", "sim"]),
-    ("torture", &["util", "types", "wire", "client", "history", "check", "lossyfs"]),
+    (
+        "sim",
+        &["util", "types", "admin-api", "wire", "delivery", "shard", "replica", "storage", "node", "history", "check"],
+    ),
+    ("mortarmq", &["util", "types", "admin-api", "wire", "transport", "client", "server", "history", "check", "sim"]),
+    ("torture", &["util", "types", "admin-api", "wire", "client", "history", "check", "lossyfs"]),
     ("workspace-tests", &[]),
 ];
 

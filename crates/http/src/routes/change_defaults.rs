@@ -3,7 +3,7 @@
 use axum::extract::State;
 use mortarmq_node::{Act, QueryAnswer, Settings};
 
-use crate::answer::{Answer, Changed, change, json};
+use crate::answer::{Answer, change, committed, json};
 use crate::handle::NodeHandle;
 use crate::intake::JsonBody;
 use crate::refusal::Refusal;
@@ -12,5 +12,5 @@ pub(crate) async fn answer<H: NodeHandle>(State(node): State<H>, JsonBody(values
     let (position, QueryAnswer::Defaults(view)) = change(&node, Act::ChangeDefaults { values }).await? else {
         return Err(Refusal::other_answer());
     };
-    json(&Changed::new(position, view))
+    json(&committed(position, view))
 }

@@ -3,7 +3,7 @@
 use axum::extract::State;
 use mortarmq_node::{Act, QueryAnswer, Settings};
 
-use crate::answer::{Answer, Changed, change, json};
+use crate::answer::{Answer, change, committed, json};
 use crate::handle::NodeHandle;
 use crate::intake::JsonBody;
 use crate::parameters::Segments;
@@ -16,5 +16,5 @@ pub(crate) async fn answer<H: NodeHandle>(
 ) -> Answer {
     let changed = change(&node, Act::ChangeTopic { topic, settings }).await?;
     let (position, QueryAnswer::Topic(view)) = changed else { return Err(Refusal::other_answer()) };
-    json(&Changed::new(position, view))
+    json(&committed(position, view))
 }

@@ -3,7 +3,7 @@
 use axum::extract::State;
 use mortarmq_node::{Query, QueryAnswer};
 
-use crate::answer::{Answer, Changed, ask_with_position};
+use crate::answer::{Answer, ask_with_position, committed};
 use crate::handle::NodeHandle;
 use crate::refusal::Refusal;
 
@@ -11,5 +11,5 @@ pub(crate) async fn answer<H: NodeHandle>(State(node): State<H>) -> Answer {
     let (mark, position, QueryAnswer::Defaults(view)) = ask_with_position(&node, Query::Defaults).await? else {
         return Err(Refusal::other_answer());
     };
-    mark.json(&Changed::new(position, view))
+    mark.json(&committed(position, view))
 }

@@ -6,7 +6,6 @@
 use axum::extract::State;
 use mortarmq_node::views::DeadLetterView;
 use mortarmq_node::{Query, QueryAnswer};
-use serde::Serialize;
 
 use crate::answer::{Answer, ask};
 use crate::handle::NodeHandle;
@@ -14,23 +13,6 @@ use crate::page::{Page, list};
 use crate::parameters::{Parameters, Segments};
 use crate::payload::write_message;
 use crate::refusal::Refusal;
-
-/// What is told of a dead letter beside the message itself.
-#[derive(Serialize)]
-struct Told<'a> {
-    reason: &'a str,
-    attempts: u32,
-    origin: Origin<'a>,
-    error: &'a str,
-    standing: &'a str,
-}
-
-#[derive(Serialize)]
-struct Origin<'a> {
-    path: &'a str,
-    partition: u16,
-    sequence: u64,
-}
 
 pub(crate) async fn answer<H: NodeHandle>(
     State(node): State<H>,
@@ -47,11 +29,7 @@ pub(crate) async fn answer<H: NodeHandle>(
 }
 
 fn write_letter(out: &mut Vec<u8>, topic: &str, letter: &DeadLetterView) {
-    let origin =
-        Origin { path: &letter.origin_path, partition: letter.origin_partition, sequence: letter.origin_sequence };
-    let (reason, error, standing) = (&letter.reason, &letter.error, letter.standing);
-    let told = Told { reason, attempts: letter.attempts, origin, error, standing };
-    let mut json = serde_json::to_vec(&told).expect("numbers and strings are always JSON");
+    let mut json = serde_json::to_vec(&letter.info).expect("numbers and strings are always JSON");
     // The message is written by hand, for its exact bytes; it becomes the last field.
     json.pop();
     out.extend_from_slice(&json);

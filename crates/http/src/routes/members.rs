@@ -3,48 +3,13 @@
 use axum::extract::State;
 use axum::http::HeaderMap;
 use axum::http::header::HOST;
-use mortarmq_node::views::{AskingView, NodeView};
+use mortarmq_admin_api::{ListedNode, NodeList, NodeView};
 use mortarmq_node::{Query, QueryAnswer};
-use serde::Serialize;
 
 use crate::answer::{Answer, ask};
 use crate::handle::NodeHandle;
 use crate::parameters::Parameters;
 use crate::refusal::Refusal;
-
-#[derive(Serialize)]
-struct Members {
-    members: Vec<Member>,
-    /// Nodes whose data is gone and that wait to be readmitted.
-    #[serde(skip_serializing_if = "Vec::is_empty")]
-    asking: Vec<AskingView>,
-}
-
-#[derive(Serialize)]
-struct Member {
-    id: u16,
-    /// The address by which the client reached the node that answers; of another one where its links are dialled.
-    addr: String,
-    status: &'static str,
-    draining: bool,
-    /// Partitions that this node leads.
-    owned_partitions: u64,
-    outbound_moves: u64,
-    voter: bool,
-    leader: bool,
-    heartbeat_age_seconds: u64,
-    incarnation: u32,
-    role: &'static str,
-    #[serde(skip_serializing_if = "Option::is_none")]
-    state: Option<&'static str>,
-    #[serde(skip_serializing_if = "Option::is_none")]
-    lag_entries: Option<u64>,
-    #[serde(skip_serializing_if = "Option::is_none")]
-    lag_bytes: Option<u64>,
-    /// Stands in for the details that `detail=true` asks for.
-    #[serde(skip_serializing_if = "Option::is_none")]
-    status_error: Option<&'static str>,
-}
 
 pub(crate) async fn answer<H: NodeHandle>(State(node): State<H>, headers: HeaderMap, parameters: Parameters) -> Answer {
     let detail = parameters.flag("detail")?;
@@ -59,10 +24,10 @@ pub(crate) async fn answer<H: NodeHandle>(State(node): State<H>, headers: Header
     let here = headers.get(HOST).and_then(|host| host.to_str().ok()).unwrap_or_default();
     let member = |view: NodeView| {
         let peer = broker.peers.iter().find(|peer| peer.id == view.id).and_then(|peer| peer.link.as_ref());
-        Member {
+        ListedNode {
             id: view.id,
             addr: peer.map_or(here, |link| &link.address).to_owned(),
-            status: if view.reached { "alive" } else { "dead" },
+            status: if view.reached { "alive" } else { "dead" }.to_owned(),
             draining: false,
             owned_partitions: if view.leads { partitions } else { 0 },
             outbound_moves: 0,
@@ -74,9 +39,9 @@ pub(crate) async fn answer<H: NodeHandle>(State(node): State<H>, headers: Header
             state: view.state,
             lag_entries: view.lag_entries,
             lag_bytes: view.lag_bytes,
-            status_error: detail.then_some("node_status is not in this version"),
+            status_error: detail.then(|| "node_status is not in this version".to_owned()),
         }
     };
     let members = cluster.members.into_iter().map(member).collect();
-    mark.json(&Members { members, asking: cluster.asking })
+    mark.json(&NodeList { members, asking: cluster.asking })
 }

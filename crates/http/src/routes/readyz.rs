@@ -4,21 +4,13 @@
 //! spare the hop to the one that leads asks with `role=leader`.
 
 use axum::extract::State;
+use mortarmq_admin_api::{Ready, Role};
 use mortarmq_node::ErrorCode;
-use serde::Serialize;
 
 use crate::answer::{Answer, json};
-use crate::handle::{NodeHandle, Role};
+use crate::handle::NodeHandle;
 use crate::parameters::Parameters;
 use crate::refusal::Refusal;
-
-#[derive(Serialize)]
-struct Ready {
-    status: &'static str,
-    role: Role,
-    #[serde(skip_serializing_if = "Vec::is_empty")]
-    degraded: Vec<String>,
-}
 
 pub(crate) async fn answer<H: NodeHandle>(State(node): State<H>, parameters: Parameters) -> Answer {
     let wants_leader = match parameters.text("role")?.as_deref() {
@@ -36,5 +28,5 @@ pub(crate) async fn answer<H: NodeHandle>(State(node): State<H>, parameters: Par
     if wants_leader && readiness.role != Role::Leader {
         return Err(Refusal::new(ErrorCode::ReadOnlyDegraded, "this node is ready, and another one leads"));
     }
-    json(&Ready { status: "ready", role: readiness.role, degraded: readiness.degraded })
+    json(&Ready { status: "ready".to_owned(), role: readiness.role, degraded: readiness.degraded })
 }

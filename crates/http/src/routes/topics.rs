@@ -2,9 +2,8 @@
 
 use axum::Extension;
 use axum::extract::State;
-use mortarmq_node::views::topics::TopicSummary;
+use mortarmq_admin_api::{TopicPage, TopicSummary};
 use mortarmq_node::{Query, QueryAnswer};
-use serde::Serialize;
 
 use crate::access::Rights;
 use crate::answer::{Answer, ask};
@@ -15,13 +14,6 @@ use crate::refusal::Refusal;
 const LIMIT_DEFAULT: u64 = 100;
 /// A larger limit is treated as this one.
 const LIMIT_MAX: u64 = 1000;
-
-#[derive(Serialize)]
-struct Page {
-    topics: Vec<TopicSummary>,
-    /// The last name of the page; empty when nothing follows.
-    next_page_token: String,
-}
 
 pub(crate) async fn answer<H: NodeHandle>(
     State(node): State<H>,
@@ -37,7 +29,7 @@ pub(crate) async fn answer<H: NodeHandle>(
     mark.json(&page(view.topics, &after, limit, &rights))
 }
 
-fn page(mut topics: Vec<TopicSummary>, after: &str, limit: usize, rights: &Rights) -> Page {
+fn page(mut topics: Vec<TopicSummary>, after: &str, limit: usize, rights: &Rights) -> TopicPage {
     topics.retain(|topic| topic.name.as_str() > after);
     topics.sort_unstable_by(|one, other| one.name.cmp(&other.name));
     let has_more = topics.len() > limit;
@@ -45,5 +37,5 @@ fn page(mut topics: Vec<TopicSummary>, after: &str, limit: usize, rights: &Right
     let next_page_token = topics.last().filter(|_| has_more).map_or_else(String::new, |last| last.name.clone());
     // After the cut, so that whoever sees little does not make the node look through everything for one page.
     topics.retain(|topic| rights.may_see(&topic.name));
-    Page { topics, next_page_token }
+    TopicPage { topics, next_page_token }
 }

@@ -1,24 +1,13 @@
 //! `GET /v1/topics/{topic}/trace?partition=&sequence=`: the life of one message (P7).
 
 use axum::extract::State;
-use mortarmq_node::views::trace::TraceView;
 use mortarmq_node::{Query, QueryAnswer};
 use mortarmq_types::{Partition, Seq};
-use serde::Serialize;
 
-use crate::answer::{Answer, ask_with_position};
+use crate::answer::{Answer, ask_with_position, committed};
 use crate::handle::NodeHandle;
 use crate::parameters::{Parameters, Segments};
 use crate::refusal::Refusal;
-
-/// The life, and the position it is told at.
-#[derive(Serialize)]
-struct Life {
-    commit_index: u64,
-    epoch: u64,
-    #[serde(flatten)]
-    view: TraceView,
-}
 
 pub(crate) async fn answer<H: NodeHandle>(
     State(node): State<H>,
@@ -35,5 +24,5 @@ pub(crate) async fn answer<H: NodeHandle>(
     let (mark, position, QueryAnswer::Trace(view)) = ask_with_position(&node, question).await? else {
         return Err(Refusal::other_answer());
     };
-    mark.json(&Life { commit_index: position.commit_index.get(), epoch: position.epoch.get(), view })
+    mark.json(&committed(position, view))
 }

@@ -7,15 +7,14 @@ use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
 use bytes::{Bytes, BytesMut};
-use mortarmq_http::{Access, BrokerStatus, NodeHandle, Readiness, Role};
-use mortarmq_node::views::MovedView;
-use mortarmq_node::views::balance::TopicWithoutGroup;
-use mortarmq_node::views::trace::{TraceEvent, TraceStanding};
-use mortarmq_node::views::{
-    BalanceView, ClusterView, DeadLetterView, DeadLettersView, DefaultsView, GroupPartitionStats, GroupStats,
-    GroupView, GroupsView, LeaderView, LettersView, MemberView, NodeView, PartitionStats, PathBooks, PeekView,
-    PeekedMessage, StatsView, TopicPartitionView, TopicStats, TopicSummary, TopicView, TopicsView, TraceView,
+use mortarmq_admin_api::{
+    BalanceView, BrokerStatus, ClusterView, DeadLetterCounts, DeadLetterInfo, DefaultsView, GroupPartitionStats,
+    GroupStats, GroupView, GroupsView, LeaderView, MemberView, Moved, NodeView, Origin, PartitionStats, PathBalance,
+    Role, StatsView, TopicPartitionView, TopicStats, TopicSummary, TopicView, TopicWithoutGroup, TraceEvent,
+    TraceStanding, TraceView,
 };
+use mortarmq_http::{Access, NodeHandle, Readiness};
+use mortarmq_node::views::{DeadLetterView, DeadLettersView, PeekView, PeekedMessage, TopicsView};
 use mortarmq_node::{Act, ErrorCode, Failure, Query, QueryAnswer, QueryReply};
 use mortarmq_shard::record::{NewRecord, open_record, write_record};
 use mortarmq_types::{CommitIndex, Epoch, Position, ProducerId, ProducerSeq};
@@ -26,7 +25,7 @@ pub(crate) struct FakeNode {
     /// What was asked last.
     pub(crate) asked: Arc<Mutex<Option<Query>>>,
     pub(crate) acted: Arc<Mutex<Option<Act>>>,
-    pub(crate) moved: MovedView,
+    pub(crate) moved: Moved,
     /// What `/readyz` and `/healthz` rest on.
     pub(crate) readiness: Readiness,
     /// Whether it hears no majority.
@@ -45,7 +44,7 @@ impl FakeNode {
         Self {
             asked: Arc::default(),
             acted: Arc::default(),
-            moved: MovedView { replayed: 5, dropped: 7, is_partial: false },
+            moved: Moved { replayed: 5, dropped: 7, partial: false },
             readiness: Readiness { ready: true, role: Role::Leader, ..Readiness::default() },
             is_stale: false,
             failure: Failure::new(ErrorCode::Internal, "told to fail"),
@@ -80,8 +79,8 @@ impl NodeHandle for FakeNode {
             }
             Act::Readmit { node } => QueryAnswer::Members(cluster(node.get(), 77, "learner")),
             Act::Letters(_) => {
-                let refused = [("leased", 1), ("unsettled", 2)].into();
-                QueryAnswer::Letters(LettersView { matched: 9, done: 6, refused })
+                let refused = [("leased".to_owned(), 1), ("unsettled".to_owned(), 2)].into();
+                QueryAnswer::Letters(DeadLetterCounts { matched: 9, done: 6, refused })
             }
             Act::Purge { .. } | Act::Seek { .. } | Act::SeekTime { .. } | Act::DeleteGroup { .. } => {
                 QueryAnswer::Moved(self.moved)
@@ -96,7 +95,7 @@ impl NodeHandle for FakeNode {
     }
 
     fn broker(&self) -> BrokerStatus {
-        BrokerStatus { uptime_s: 61, connections: 2, ..BrokerStatus::alone(0, "0.1.0") }
+        BrokerStatus { uptime_s: 61, connections: 2, ..BrokerStatus::single(0, "0.1.0") }
     }
 
     fn readiness(&self) -> Readiness {
@@ -160,7 +159,7 @@ fn summary(name: &str) -> TopicSummary {
         name: name.to_owned(),
         id: "00000000000000a1".to_owned(),
         partitions: 2,
-        state: "active",
+        state: "active".to_owned(),
         created_epoch: 1,
         created_at: 1_700_000_000,
     }
@@ -196,8 +195,8 @@ fn group_stats() -> GroupStats {
         unreadable: 0,
         oldest_ready_s: 0,
         oldest_leased_s: 0,
-        retries_by: BTreeMap::from([("nacked", 4)]),
-        state: "active",
+        retries_by: BTreeMap::from([("nacked".to_owned(), 4)]),
+        state: "active".to_owned(),
         partitions: vec![GroupPartitionStats { partition: 0, floor: 376, depth: 125 }],
     }
 }
@@ -237,7 +236,7 @@ fn stats() -> StatsView {
 }
 
 fn balance() -> BalanceView {
-    let path = PathBooks {
+    let path = PathBalance {
         topic: "orders".to_owned(),
         group: "billing".to_owned(),
         produced: 2000,
@@ -247,7 +246,7 @@ fn balance() -> BalanceView {
         depth: 500,
     };
     let without_group = vec![TopicWithoutGroup { topic: "audit".to_owned(), messages: 7 }];
-    BalanceView { commit_index: 8123, epoch: 3, paths: vec![path], without_group }
+    BalanceView { commit_index: 8123, epoch: 3, paths: vec![path], without_group, stale: false }
 }
 
 fn trace() -> TraceView {
@@ -255,7 +254,7 @@ fn trace() -> TraceView {
         time_ms: 1_700_000_000_123,
         commit_index: 17,
         path: "-".to_owned(),
-        stage: "stored",
+        stage: "stored".to_owned(),
         delivery_id: None,
         attempt: None,
         member: None,
@@ -264,21 +263,19 @@ fn trace() -> TraceView {
     };
     TraceView {
         events: vec![event],
-        standing: vec![TraceStanding { path: "orders/billing".to_owned(), standing: "acked" }],
+        standing: vec![TraceStanding { path: "orders/billing".to_owned(), standing: "acked".to_owned() }],
     }
 }
 
 fn dead_letter(message: PeekedMessage) -> DeadLetterView {
-    DeadLetterView {
-        origin_path: "orders/billing".to_owned(),
-        origin_partition: 1,
-        origin_sequence: 40,
+    let info = DeadLetterInfo {
+        origin: Origin { path: "orders/billing".to_owned(), partition: 1, sequence: 40 },
         attempts: 5,
         reason: "nacked".to_owned(),
         error: "no such \"customer\"".to_owned(),
-        standing: "pending",
-        message,
-    }
+        standing: "pending".to_owned(),
+    };
+    DeadLetterView { info, message }
 }
 
 /// A stored message of producer 7 with its own number as producer number.
@@ -395,10 +392,10 @@ fn cluster(id: u16, incarnation: u32, role: &'static str) -> ClusterView {
     let member = NodeView {
         id,
         incarnation,
-        role,
+        role: role.to_owned(),
         leads,
         reached: leads,
-        state: leads.then_some("leading"),
+        state: leads.then(|| "leading".to_owned()),
         lag_bytes: lag,
         lag_entries: lag,
         silent_ms: None,

@@ -1,7 +1,7 @@
 //! `balance [TOPIC]`: the books of every path, at one commit index (P9).
 
+use mortarmq_admin_api::{BalanceView, PathBalance};
 use mortarmq_history::{Balance as EndBalance, Counters, End, Record};
-use serde::Deserialize;
 
 use crate::admin::{Admin, AdminArgs, Route};
 use crate::errors::Failure;
@@ -18,118 +18,60 @@ pub(crate) struct Args {
     rows: RowArgs,
 }
 
-/// The books of all paths that were asked for.
-#[derive(Clone, Debug, Deserialize)]
-pub(crate) struct Balance {
-    /// The last command the answer rests on.
-    pub(crate) commit_index: u64,
-    /// The leader's term.
-    pub(crate) epoch: u64,
-    /// One row per path.
-    pub(crate) paths: Vec<Books>,
-    /// Topics that no group reads yet.
-    #[serde(default)]
-    pub(crate) without_group: Vec<WithoutGroup>,
+/// As a history has them.
+pub(crate) const fn counters(path: &PathBalance) -> Counters {
+    Counters {
+        produced: path.produced,
+        delivered: path.delivered,
+        dropped: path.dropped,
+        dlq: path.dlq,
+        depth: path.depth,
+    }
 }
 
-/// The books of one path.
+/// Asks a broker.
+pub(crate) fn fetch(admin: &Admin, topic: Option<&str>) -> Result<BalanceView, Failure> {
+    let path = &["v1", "balance"];
+    match topic {
+        Some(name) => admin.get_of_topic(name, Route { path, query: &[("topic", name)] }),
+        None => admin.get(Route { path, query: &[] }),
+    }
+}
+
+/// How many paths do not balance.
+pub(crate) fn unbalanced(balance: &BalanceView) -> usize {
+    balance.paths.iter().filter(|books| books.difference() != 0).count()
+}
+
+/// The end of a history whose paths were all read until they were empty.
 ///
 /// # Units
-/// Messages.
-#[derive(Clone, Debug, Deserialize)]
-pub(crate) struct Books {
-    /// The topic's name.
-    pub(crate) topic: String,
-    /// The group's name.
-    pub(crate) group: String,
-    /// Messages the path owes or owed.
-    pub(crate) produced: u64,
-    /// Messages that were acked.
-    pub(crate) delivered: u64,
-    /// Messages that left by a stated rule.
-    pub(crate) dropped: u64,
-    /// Messages in the dead-letter topic.
-    pub(crate) dlq: u64,
-    /// Messages that are not settled.
-    pub(crate) depth: u64,
+/// `at_ns` is of the history's clock.
+pub(crate) fn end_record(balance: &BalanceView, at_ns: u64) -> Record<'static> {
+    let balance = balance
+        .paths
+        .iter()
+        .map(|books| EndBalance { path: format!("{}/{}", books.topic, books.group).into(), counters: counters(books) });
+    Record::End(End { at: at_ns, drained: true, balance: balance.collect() })
 }
 
-/// A topic without a group.
-#[derive(Clone, Debug, Deserialize)]
-pub(crate) struct WithoutGroup {
-    /// The topic's name.
-    pub(crate) topic: String,
-    /// Its messages.
-    pub(crate) messages: u64,
-}
-
-impl Books {
-    /// What the books lack or have too much; 0 when they balance.
-    pub(crate) fn difference(&self) -> i64 {
-        let right: i128 =
-            [self.delivered, self.dropped, self.dlq, self.depth].iter().map(|count| i128::from(*count)).sum();
-        let difference = i128::from(self.produced) - right;
-        // Counters of different paths cannot be so far apart; a broken answer must not look balanced.
-        i64::try_from(difference).unwrap_or(i64::MAX)
-    }
-
-    /// As a history has them.
-    pub(crate) const fn counters(&self) -> Counters {
-        Counters {
-            produced: self.produced,
-            delivered: self.delivered,
-            dropped: self.dropped,
-            dlq: self.dlq,
-            depth: self.depth,
-        }
-    }
-}
-
-impl Balance {
-    /// Asks a broker.
-    pub(crate) fn ask(admin: &Admin, topic: Option<&str>) -> Result<Self, Failure> {
-        let path = &["v1", "balance"];
-        match topic {
-            Some(name) => admin.get_of_topic(name, Route { path, query: &[("topic", name)] }),
-            None => admin.get(Route { path, query: &[] }),
-        }
-    }
-
-    /// How many paths do not balance.
-    pub(crate) fn unbalanced(&self) -> usize {
-        self.paths.iter().filter(|books| books.difference() != 0).count()
-    }
-
-    /// The end of a history whose paths were all read until they were empty.
-    ///
-    /// # Units
-    /// `at_ns` is of the history's clock.
-    pub(crate) fn end(&self, at_ns: u64) -> Record<'static> {
-        let balance = self.paths.iter().map(|books| EndBalance {
-            path: format!("{}/{}", books.topic, books.group).into(),
-            counters: books.counters(),
-        });
-        Record::End(End { at: at_ns, drained: true, balance: balance.collect() })
-    }
-
-    /// The line below the rows.
-    pub(crate) fn verdict(&self) -> String {
-        match self.unbalanced() {
-            0 => format!("books balance at commit index {} (epoch {})", self.commit_index, self.epoch),
-            count => format!("{count} paths do not balance"),
-        }
+/// The line below the rows.
+pub(crate) fn verdict(balance: &BalanceView) -> String {
+    match unbalanced(balance) {
+        0 => format!("books balance at commit index {} (epoch {})", balance.commit_index, balance.epoch),
+        count => format!("{count} paths do not balance"),
     }
 }
 
 /// Prints the books and the verdict.
 pub(crate) fn run(args: &Args) -> Result<(), Failure> {
-    let balance = Balance::ask(&Admin::new(&args.admin)?, args.topic.as_deref())?;
+    let balance = fetch(&Admin::new(&args.admin)?, args.topic.as_deref())?;
     print(&balance, args.rows)?;
-    if balance.unbalanced() == 0 { Ok(()) } else { Err(Failure::Verdict) }
+    if unbalanced(&balance) == 0 { Ok(()) } else { Err(Failure::Verdict) }
 }
 
 /// Prints the rows on stdout, the rest on stderr.
-pub(crate) fn print(balance: &Balance, rows: RowArgs) -> Result<(), Failure> {
+pub(crate) fn print(balance: &BalanceView, rows: RowArgs) -> Result<(), Failure> {
     let mut rows = Rows::listed(COLUMNS, rows);
     for books in &balance.paths {
         rows.push(row(books))?;
@@ -138,11 +80,11 @@ pub(crate) fn print(balance: &Balance, rows: RowArgs) -> Result<(), Failure> {
     for topic in &balance.without_group {
         note(format_args!("{}: {} messages, no group yet", topic.topic, topic.messages));
     }
-    note(balance.verdict());
+    note(verdict(balance));
     Ok(())
 }
 
-fn row(books: &Books) -> Vec<Cell> {
+fn row(books: &PathBalance) -> Vec<Cell> {
     vec![
         Cell::Text(books.topic.clone()),
         Cell::Text(books.group.clone()),
@@ -159,9 +101,9 @@ const COLUMNS: &[&str] = &["topic", "group", "produced", "delivered", "dropped",
 
 #[cfg(test)]
 mod tests {
-    use super::Balance;
+    use super::BalanceView;
 
-    fn balance(delivered: u64) -> Balance {
+    fn balance(delivered: u64) -> BalanceView {
         let books = serde_json::json!({"topic": "orders", "group": "billing", "produced": 10, "delivered": delivered,
             "dropped": 1, "dlq": 2, "depth": 3});
         let answer = serde_json::json!({"commit_index": 8123, "epoch": 3, "paths": [books]});
@@ -170,11 +112,11 @@ mod tests {
 
     #[test]
     fn p9_difference_is_seen_in_both_directions() {
-        assert_eq!(balance(4).verdict(), "books balance at commit index 8123 (epoch 3)");
+        assert_eq!(super::verdict(&balance(4)), "books balance at commit index 8123 (epoch 3)");
         for (delivered, difference) in [(3, 1), (5, -1)] {
             let balance = balance(delivered);
             assert_eq!(balance.paths[0].difference(), difference);
-            assert_eq!(balance.verdict(), "1 paths do not balance");
+            assert_eq!(super::verdict(&balance), "1 paths do not balance");
         }
         assert_ne!(balance(u64::MAX).paths[0].difference(), 0);
     }

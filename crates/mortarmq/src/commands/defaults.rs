@@ -1,7 +1,6 @@
 //! `defaults`: the initial values of the cluster, shown and changed.
 
-use serde::Deserialize;
-use serde_json::{Map, Value};
+use mortarmq_admin_api::DefaultsView;
 
 use crate::admin::{Admin, AdminArgs, Route};
 use crate::errors::Failure;
@@ -38,29 +37,24 @@ pub(crate) struct SetArgs {
     rows: RowArgs,
 }
 
-#[derive(Deserialize)]
-struct Defaults {
-    defaults: Map<String, Value>,
-}
-
 const ROUTE: Route<'_> = Route { path: &["v1", "defaults"], query: &[] };
 
 /// Carries out the subcommand: rows of two columns, setting and value.
 pub(crate) fn run(command: &Command) -> Result<(), Failure> {
     match command {
         Command::Show(args) => {
-            let found: Defaults = Admin::new(&args.admin)?.get(ROUTE)?;
+            let found: DefaultsView = Admin::new(&args.admin)?.get(ROUTE)?;
             print(&found, |_| true, args.rows)
         }
         Command::Set(args) => {
             let body = settings::to_object(&args.values);
-            let found: Defaults = Admin::new(&args.admin)?.patch(ROUTE, &body)?;
+            let found: DefaultsView = Admin::new(&args.admin)?.patch(ROUTE, &body)?;
             print(&found, |key| body.get(key).is_some(), args.rows)
         }
     }
 }
 
-fn print(found: &Defaults, is_shown: impl Fn(&str) -> bool, args: RowArgs) -> Result<(), Failure> {
+fn print(found: &DefaultsView, is_shown: impl Fn(&str) -> bool, args: RowArgs) -> Result<(), Failure> {
     let mut rows = Rows::listed(&["setting", "value"], args);
     for (key, value) in found.defaults.iter().filter(|(key, _)| is_shown(key)) {
         rows.push(vec![Cell::Text(key.clone()), Cell::json(value)])?;

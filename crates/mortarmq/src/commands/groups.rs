@@ -6,7 +6,7 @@ mod list;
 mod seek;
 mod set;
 
-use serde::Deserialize;
+use mortarmq_admin_api::Moved;
 
 use crate::errors::Failure;
 use crate::output::{Cell, RowArgs, Rows, note};
@@ -49,26 +49,14 @@ fn path_name(text: &str) -> Result<PathName, String> {
     }
 }
 
-/// What a seek or a deletion did.
-#[derive(Deserialize)]
-struct Moved {
-    #[serde(default)]
-    replayed: u64,
-    dropped: u64,
-    #[serde(default)]
-    partial: bool,
-}
-
-impl Moved {
-    fn print(&self, args: RowArgs) -> Result<(), Failure> {
-        let mut rows = Rows::listed(&["replayed", "dropped"], args);
-        rows.push(vec![Cell::Number(self.replayed), Cell::Number(self.dropped)])?;
-        rows.finish()?;
-        if self.partial {
-            note("the move goes on, and will concern more messages than these: see mortarmq balance");
-        }
-        Ok(())
+fn print_moved(moved: &Moved, args: RowArgs) -> Result<(), Failure> {
+    let mut rows = Rows::listed(&["replayed", "dropped"], args);
+    rows.push(vec![Cell::Number(moved.replayed), Cell::Number(moved.dropped)])?;
+    rows.finish()?;
+    if moved.partial {
+        note("the move goes on, and will concern more messages than these: see mortarmq balance");
     }
+    Ok(())
 }
 
 #[cfg(test)]

@@ -1,6 +1,6 @@
 //! `leader get` and `leader transfer`: who leads, under which epoch, with which quorum; and another node instead.
 
-use serde::Deserialize;
+use mortarmq_admin_api::{LeaderView, TransferRequest};
 
 use crate::admin::{Admin, AdminArgs, Route};
 use crate::errors::Failure;
@@ -36,45 +36,32 @@ pub(crate) struct TransferArgs {
     rows: RowArgs,
 }
 
-/// Who leads.
-#[derive(Clone, Copy, Debug, Deserialize)]
-pub(crate) struct Leader {
-    /// The node; none if none is known.
-    pub(crate) leader_id: Option<u16>,
-    /// Its term.
-    pub(crate) leader_epoch: u64,
-    /// 0 healthy, 1 soft, 2 read-only.
-    quorum_state: u8,
-}
+/// Where a node tells.
+pub(crate) const ROUTE: Route<'static> = Route { path: &["v1", "cluster", "leader"], query: &[] };
 
-impl Leader {
-    /// Where a node tells.
-    pub(crate) const ROUTE: Route<'static> = Route { path: &["v1", "cluster", "leader"], query: &[] };
-
-    fn print(self, rows: RowArgs) -> Result<(), Failure> {
-        let mut rows = Rows::listed(&["leader_id", "leader_epoch", "quorum_state"], rows);
-        rows.push(vec![
-            Cell::number(self.leader_id.map(u64::from)),
-            Cell::Number(self.leader_epoch),
-            Cell::Number(u64::from(self.quorum_state)),
-        ])?;
-        rows.finish()
-    }
+fn print(leader: LeaderView, rows: RowArgs) -> Result<(), Failure> {
+    let mut rows = Rows::listed(&["leader_id", "leader_epoch", "quorum_state"], rows);
+    rows.push(vec![
+        Cell::number(leader.leader_id.map(u64::from)),
+        Cell::Number(leader.leader_epoch),
+        Cell::Number(u64::from(leader.quorum_state)),
+    ])?;
+    rows.finish()
 }
 
 /// Carries out the subcommand.
 pub(crate) fn run(command: &Command) -> Result<(), Failure> {
     match command {
-        Command::Get(args) => Admin::new(&args.admin)?.get::<Leader>(Leader::ROUTE)?.print(args.rows),
+        Command::Get(args) => print(Admin::new(&args.admin)?.get(ROUTE)?, args.rows),
         Command::Transfer(args) => transfer(args),
     }
 }
 
 fn transfer(args: &TransferArgs) -> Result<(), Failure> {
     let route = Route { path: &["v1", "cluster", "leader", "transfer"], query: &[] };
-    let body = serde_json::json!({ "to": args.to });
-    let leader: Leader = Admin::new(&args.admin)?.post(route, &body, REMEDY)?;
-    leader.print(args.rows)?;
+    let body = serde_json::json!(TransferRequest { to: args.to });
+    let leader: LeaderView = Admin::new(&args.admin)?.post(route, &body, REMEDY)?;
+    print(leader, args.rows)?;
     note(format_args!("node {} leads", args.to));
     Ok(())
 }

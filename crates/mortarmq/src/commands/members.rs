@@ -2,7 +2,7 @@
 
 use std::time::{Duration, Instant};
 
-use serde::Deserialize;
+use mortarmq_admin_api::{ClusterView, ListedNode, NodeList, NodeView, PendingReadmission, ReadmitRequest};
 
 use crate::admin::{Admin, AdminArgs, Route};
 use crate::errors::Failure;
@@ -41,69 +41,38 @@ pub(crate) struct ReadmitArgs {
     rows: RowArgs,
 }
 
-/// The members of the cluster. A node of another version may not tell everything.
-#[derive(Clone, Debug, Default, Deserialize)]
-#[serde(default)]
-struct Members {
-    members: Vec<Member>,
-    asking: Vec<Asking>,
-}
+const ROUTE: Route<'static> = Route { path: &["v1", "cluster", "members"], query: &[] };
 
-#[derive(Clone, Debug, Default, Deserialize)]
-#[serde(default)]
-struct Member {
-    id: u16,
-    incarnation: u32,
-    role: String,
-    leader: bool,
-    /// As the list of members says it, and as an answer to a readmission does.
-    leads: bool,
-    status: String,
-    reached: bool,
-    state: Option<String>,
-    lag_entries: Option<u64>,
-    lag_bytes: Option<u64>,
-}
-
-#[derive(Clone, Debug, Deserialize)]
-struct Asking {
-    id: u16,
-}
-
-impl Members {
-    const ROUTE: Route<'static> = Route { path: &["v1", "cluster", "members"], query: &[] };
-
-    fn print(&self, args: RowArgs) -> Result<(), Failure> {
-        let mut rows = Rows::listed(COLUMNS, args);
-        for member in &self.members {
-            let is_reached = member.reached || member.status == "alive";
-            let role = if member.leader || member.leads { "leader" } else { &member.role };
-            rows.push(vec![
-                Cell::Number(u64::from(member.id)),
-                Cell::Number(u64::from(member.incarnation)),
-                Cell::Text(role.to_owned()),
-                Cell::Text(if is_reached { "yes" } else { "no" }.to_owned()),
-                Cell::text(member.state.as_deref()),
-                Cell::number(member.lag_entries),
-                Cell::number(member.lag_bytes),
-            ])?;
-        }
-        rows.finish()?;
-        for Asking { id } in &self.asking {
-            note(format_args!("node {id} has no data and waits to be readmitted: mortarmq members readmit {id}"));
-        }
-        Ok(())
+fn print(nodes: &NodeList, args: RowArgs) -> Result<(), Failure> {
+    let mut rows = Rows::listed(COLUMNS, args);
+    for member in &nodes.members {
+        let is_reached = member.status == "alive";
+        let role = if member.leader { "leader" } else { &member.role };
+        rows.push(vec![
+            Cell::Number(u64::from(member.id)),
+            Cell::Number(u64::from(member.incarnation)),
+            Cell::Text(role.to_owned()),
+            Cell::Text(if is_reached { "yes" } else { "no" }.to_owned()),
+            Cell::text(member.state.as_deref()),
+            Cell::number(member.lag_entries),
+            Cell::number(member.lag_bytes),
+        ])?;
     }
-
-    fn role(&self, id: u16) -> Option<&str> {
-        self.members.iter().find(|member| member.id == id).map(|member| member.role.as_str())
+    rows.finish()?;
+    for PendingReadmission { id, .. } in &nodes.asking {
+        note(format_args!("node {id} has no data and waits to be readmitted: mortarmq members readmit {id}"));
     }
+    Ok(())
+}
+
+fn role(nodes: &NodeList, id: u16) -> Option<&str> {
+    nodes.members.iter().find(|member| member.id == id).map(|member| member.role.as_str())
 }
 
 /// Carries out the subcommand.
 pub(crate) fn run(command: &Command) -> Result<(), Failure> {
     match command {
-        Command::List(args) => Admin::new(&args.admin)?.get::<Members>(Members::ROUTE)?.print(args.rows),
+        Command::List(args) => print(&Admin::new(&args.admin)?.get(ROUTE)?, args.rows),
         Command::Readmit(args) => readmit(args),
     }
 }
@@ -111,27 +80,37 @@ pub(crate) fn run(command: &Command) -> Result<(), Failure> {
 fn readmit(args: &ReadmitArgs) -> Result<(), Failure> {
     let (id, admin) = (args.id.to_string(), Admin::new(&args.admin)?);
     let route = Route { path: &["v1", "cluster", "members", &id, "readmit"], query: &[] };
-    let mut members: Members = admin.post(route, &serde_json::json!({}), REMEDY)?;
+    let mut members = as_list(admin.post(route, &serde_json::json!(ReadmitRequest {}), REMEDY)?);
     if args.no_wait {
-        members.print(args.rows)?;
+        print(&members, args.rows)?;
         note(format_args!("node {id} was admitted; it votes once it has what the others have: mortarmq members list"));
         return Ok(());
     }
     note(format_args!("node {id} was admitted, and is brought up by the others"));
     let mut heard = Instant::now();
     // For as long as that takes: it goes on without this command.
-    while members.role(args.id) != Some("voter") {
+    while role(&members, args.id) != Some("voter") {
         std::thread::sleep(LOOK_PAUSE);
-        match admin.get(Members::ROUTE) {
+        match admin.get(ROUTE) {
             Ok(found) => (members, heard) = (found, Instant::now()),
             // While the office changes hands nobody can tell.
             Err(failure) if heard.elapsed() > PATIENCE => return Err(failure),
             Err(_) => {}
         }
     }
-    members.print(args.rows)?;
+    print(&members, args.rows)?;
     note(format_args!("node {id} votes again, and every other voter knows it"));
     Ok(())
+}
+
+/// Converts the response of a readmission to the fields of the node list that are printed.
+fn as_list(cluster: ClusterView) -> NodeList {
+    let listed = |node: NodeView| {
+        let NodeView { id, incarnation, role, leads: leader, state, lag_bytes, lag_entries, .. } = node;
+        let status = if node.reached { "alive" } else { "dead" }.to_owned();
+        ListedNode { id, status, leader, incarnation, role, state, lag_entries, lag_bytes, ..ListedNode::default() }
+    };
+    NodeList { members: cluster.members.into_iter().map(listed).collect(), asking: cluster.asking }
 }
 
 const COLUMNS: &[&str] = &["id", "incarnation", "role", "reached", "state", "lag_entries", "lag_bytes"];

@@ -6,7 +6,7 @@ use std::time::Duration;
 use base64::Engine;
 use base64::engine::general_purpose::STANDARD;
 use bytes::Bytes;
-use serde::Deserialize;
+use mortarmq_admin_api::{Message, MessagePage, TopicView};
 
 use crate::admin::{Admin, AdminArgs, Route};
 use crate::errors::Failure;
@@ -32,28 +32,6 @@ pub(crate) struct Args {
     rows: RowArgs,
 }
 
-#[derive(Deserialize)]
-struct Peek {
-    messages: Vec<Message>,
-}
-
-/// A stored message as the operator routes tell it.
-#[derive(Deserialize)]
-pub(crate) struct Message {
-    pub(crate) partition: u16,
-    pub(crate) sequence: u64,
-    #[serde(default)]
-    key: String,
-    key_encoding: Option<String>,
-    /// The exact bytes; `payload` beside it is the same for readers and not read here.
-    value_base64: String,
-}
-
-#[derive(Deserialize)]
-struct Topic {
-    partitions: u16,
-}
-
 /// Prints the messages, partition by partition; with `--follow` in the order in which they are found.
 pub(crate) fn run(args: &Args) -> Result<(), Failure> {
     let admin = Admin::new(&args.admin)?;
@@ -77,37 +55,35 @@ pub(crate) fn partitions(admin: &Admin, topic: &str, only: Option<u16>) -> Resul
     if let Some(partition) = only {
         return Ok(vec![partition]);
     }
-    let topic: Topic = admin.get_of_topic(topic, Route { path: &["v1", "topics", topic], query: &[] })?;
-    Ok((0..topic.partitions).collect())
+    let topic: TopicView = admin.get_of_topic(topic, Route { path: &["v1", "topics", topic], query: &[] })?;
+    Ok((0..topic.summary.partitions).collect())
 }
 
 /// Prints what one question gives. Says whether there may be more.
 fn read_some(admin: &Admin, topic: &str, partition: u16, from: &mut u64, rows: &mut Rows) -> Result<bool, Failure> {
     let (number, first) = (partition.to_string(), from.to_string());
     let query = &[("partition", number.as_str()), ("from", first.as_str()), ("max", MAX_PER_QUESTION)];
-    let peek: Peek = admin.get_of_topic(topic, Route { path: &["v1", "topics", topic, "peek"], query })?;
+    let peek: MessagePage = admin.get_of_topic(topic, Route { path: &["v1", "topics", topic, "peek"], query })?;
     for message in &peek.messages {
         *from = (*from).max(message.sequence.saturating_add(1));
         let mut cells = vec![Cell::Number(u64::from(partition)), Cell::Number(message.sequence)];
-        cells.extend(message.cells()?);
+        cells.extend(self::cells(message)?);
         rows.push(cells)?;
     }
     Ok(!peek.messages.is_empty())
 }
 
-impl Message {
-    /// Its key and its value.
-    pub(crate) fn cells(&self) -> Result<[Cell; 2], Failure> {
-        Ok([Cell::Bytes(self.key()?), Cell::Bytes(self.value()?)])
-    }
+/// The key and the value of a message.
+pub(crate) fn cells(message: &Message) -> Result<[Cell; 2], Failure> {
+    Ok([Cell::Bytes(key(message)?), Cell::Bytes(value(message)?)])
+}
 
-    fn key(&self) -> Result<Bytes, Failure> {
-        decoded(self.key.clone(), self.key_encoding.as_deref())
-    }
+fn key(message: &Message) -> Result<Bytes, Failure> {
+    decoded(message.key.clone(), message.key_encoding.as_deref())
+}
 
-    fn value(&self) -> Result<Bytes, Failure> {
-        decoded(self.value_base64.clone(), Some("base64"))
-    }
+fn value(message: &Message) -> Result<Bytes, Failure> {
+    decoded(message.value_base64.clone(), Some("base64"))
 }
 
 fn decoded(text: String, encoding: Option<&str>) -> Result<Bytes, Failure> {
@@ -136,10 +112,13 @@ mod tests {
     fn key_and_value_have_the_bytes_that_were_stored() {
         let message = |json: &str| serde_json::from_str::<Message>(json).expect("the test's JSON is right");
         let found = message(r#"{"partition":0,"sequence":1,"key":"k\u00e9","payload":"\u00ff","value_base64":"/wA="}"#);
-        assert_eq!(found.value().expect("base64"), &b"\xff\x00"[..]);
-        assert_eq!(found.key().expect("text"), "k\u{e9}".as_bytes());
+        assert_eq!(super::value(&found).expect("base64"), &b"\xff\x00"[..]);
+        assert_eq!(super::key(&found).expect("text"), "k\u{e9}".as_bytes());
         let found = message(r#"{"partition":0,"sequence":1,"key":"/w==","key_encoding":"base64","value_base64":""}"#);
-        assert_eq!((found.key().expect("base64"), found.value().expect("base64")), (vec![0xff].into(), "".into()));
-        assert!(message(r#"{"partition":0,"sequence":1,"value_base64":"?"}"#).value().is_err());
+        assert_eq!(
+            (super::key(&found).expect("base64"), super::value(&found).expect("base64")),
+            (vec![0xff].into(), "".into())
+        );
+        assert!(super::value(&message(r#"{"partition":0,"sequence":1,"value_base64":"?"}"#)).is_err());
     }
 }

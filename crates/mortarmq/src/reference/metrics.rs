@@ -4,9 +4,11 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::fmt::Write as _;
 use std::time::Duration;
 
+use mortarmq_admin_api::{
+    BrokerStatus, GroupPartitionStats, GroupStats, PartitionStats, PeerStatus, Replication, StatsView, TopicStats,
+};
 use mortarmq_node::ErrorCode;
-use mortarmq_node::views::{GroupPartitionStats, GroupStats, PartitionStats, StatsView, TopicStats};
-use mortarmq_server::metrics::{BrokerStatus, Metrics, PeerStatus, Replication, Scrape};
+use mortarmq_server::metrics::{Metrics, Scrape};
 use mortarmq_types::NodeId;
 use mortarmq_wire::Op;
 
@@ -44,7 +46,7 @@ fn scrape() -> String {
         oldest_leased_s: 0,
         scheduled: 0,
         retries_by: BTreeMap::new(),
-        state: "active",
+        state: "active".to_owned(),
         partitions: vec![GroupPartitionStats { partition: 0, floor: 1, depth: 1 }],
     };
     let partition =
@@ -66,9 +68,9 @@ fn scrape() -> String {
         groups_expired: 0,
         topics: vec![topic],
     };
-    let follower = Replication { state: "current", lag_entries: 0, lag_bytes: Some(0), silent_ms: Some(0) };
+    let follower = Replication { state: "current".to_owned(), lag_entries: 0, lag_bytes: Some(0), silent_ms: Some(0) };
     let peers = vec![PeerStatus { id: 1, link: None, replication: Some(follower) }];
-    let broker = BrokerStatus { peers, ..BrokerStatus::alone(0, "0.1.0") };
+    let broker = BrokerStatus { peers, ..BrokerStatus::single(0, "0.1.0") };
     metrics.render(&Scrape {
         stats: Some(&stats),
         broker: &broker,

@@ -1,5 +1,6 @@
 //! Dead letters with what is known of them: `GET /v1/topics/{topic}/dlq`.
 
+use mortarmq_admin_api::{DeadLetterInfo, Origin};
 use mortarmq_shard::dead_letter::DEAD_LETTER_GROUP;
 use mortarmq_shard::{Path, State};
 use mortarmq_types::{Seq, TopicIncarnation};
@@ -19,21 +20,9 @@ pub struct DeadLettersView {
 /// One dead letter.
 #[derive(Clone, Debug)]
 pub struct DeadLetterView {
-    /// The path it died on: `topic/group`.
-    pub origin_path: String,
-    /// Its partition there.
-    pub origin_partition: u16,
-    /// Its sequence there.
-    pub origin_sequence: u64,
-    /// Attempts made.
-    pub attempts: u32,
-    /// The cause that ended the last one, or `rejected`.
-    pub reason: String,
-    /// What its consumer said; empty if it said nothing.
-    pub error: String,
-    /// Where it stands in the dead-letter topic's own book: the words of a trace, but `settled` for every settled one.
-    pub standing: &'static str,
-    /// Itself, in the dead-letter topic.
+    /// Why and where it failed.
+    pub info: DeadLetterInfo,
+    /// The message in the dead-letter topic.
     pub message: PeekedMessage,
 }
 
@@ -57,10 +46,12 @@ fn letter(path: Option<&Path>, message: PeekedMessage) -> DeadLetterView {
     };
     let seq = Seq::new(message.sequence);
     let partition = path.map(|path| &path.partitions[usize::from(message.partition)]);
-    DeadLetterView {
-        origin_path: header("mortarmq-dlq-path"),
-        origin_partition: header("mortarmq-dlq-partition").parse().unwrap_or_default(),
-        origin_sequence: header("mortarmq-dlq-sequence").parse().unwrap_or_default(),
+    let info = DeadLetterInfo {
+        origin: Origin {
+            path: header("mortarmq-dlq-path"),
+            partition: header("mortarmq-dlq-partition").parse().unwrap_or_default(),
+            sequence: header("mortarmq-dlq-sequence").parse().unwrap_or_default(),
+        },
         attempts: header("mortarmq-dlq-attempts").parse().unwrap_or_default(),
         reason: header("mortarmq-dlq-reason"),
         error: header("mortarmq-dlq-error"),
@@ -68,7 +59,8 @@ fn letter(path: Option<&Path>, message: PeekedMessage) -> DeadLetterView {
             // Acked, redriven or purged: only its history tells, which is not read for a list.
             "acked" => "settled",
             standing => standing,
-        },
-        message,
-    }
+        }
+        .to_owned(),
+    };
+    DeadLetterView { info, message }
 }

@@ -1,14 +1,7 @@
 //! The initial values of the cluster: `GET /v1/defaults`.
 
+use mortarmq_admin_api::DefaultsView;
 use mortarmq_shard::{DefaultKey, State};
-use serde::Serialize;
-
-/// All initial values.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize)]
-pub struct DefaultsView {
-    /// Key and value.
-    pub defaults: serde_json::Map<String, serde_json::Value>,
-}
 
 pub(crate) fn view(state: &State) -> DefaultsView {
     let defaults = state.defaults();

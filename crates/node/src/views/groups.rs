@@ -1,40 +1,10 @@
 //! The groups of a topic: `GET /v1/topics/{topic}/groups`.
 
+use mortarmq_admin_api::{GroupView, GroupsView, MemberView};
 use mortarmq_shard::settings::Scope;
 use mortarmq_shard::{Path, Setting, State, Topic};
-use serde::Serialize;
 
-use super::stats::{GroupStats, group_stats};
-
-/// All groups of a topic.
-#[derive(Clone, Debug, PartialEq, Serialize)]
-pub struct GroupsView {
-    /// By name.
-    pub groups: Vec<GroupView>,
-}
-
-/// One group.
-#[derive(Clone, Debug, PartialEq, Serialize)]
-pub struct GroupView {
-    /// Its counters, as in `/stats`.
-    #[serde(flatten)]
-    pub stats: GroupStats,
-    /// Its settings.
-    pub settings: serde_json::Map<String, serde_json::Value>,
-    /// Its members.
-    pub members: Vec<MemberView>,
-}
-
-/// One member.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize)]
-pub struct MemberView {
-    /// The member, 16 hex digits.
-    pub member: String,
-    /// Messages it holds by pushes.
-    pub held_messages: u32,
-    /// Bytes it holds by pushes.
-    pub held_bytes: u64,
-}
+use super::stats::group_stats;
 
 pub(crate) fn view(state: &State, topic: &Topic) -> GroupsView {
     GroupsView { groups: topic.paths.values().map(|id| group(state, &state.paths[id])).collect() }

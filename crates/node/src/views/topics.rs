@@ -1,61 +1,15 @@
 //! Topics: `GET /v1/topics` and `GET /v1/topics/{topic}`.
 
+use mortarmq_admin_api::{TopicPartitionView, TopicSummary, TopicView};
 use mortarmq_shard::settings::Scope;
 use mortarmq_shard::{Setting, State, Topic};
 use mortarmq_types::TopicIncarnation;
-use serde::Serialize;
 
 /// All topics.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize)]
+#[derive(Clone, Debug, PartialEq, Eq)]
 pub struct TopicsView {
     /// In the order in which they were made.
     pub topics: Vec<TopicSummary>,
-}
-
-/// What all answers say of a topic.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize)]
-pub struct TopicSummary {
-    /// The name.
-    pub name: String,
-    /// The incarnation, 16 hex digits.
-    pub id: String,
-    /// How many partitions.
-    pub partitions: u16,
-    /// `active`.
-    pub state: &'static str,
-    /// The leader's term when it was made.
-    pub created_epoch: u64,
-    /// When it was made, in seconds since 1970.
-    pub created_at: u64,
-}
-
-/// One topic.
-#[derive(Clone, Debug, PartialEq, Serialize)]
-pub struct TopicView {
-    /// What all answers say.
-    #[serde(flatten)]
-    pub summary: TopicSummary,
-    /// Its settings, and the defaults of its groups.
-    pub settings: serde_json::Map<String, serde_json::Value>,
-    /// Its partitions.
-    pub partition_stats: Vec<TopicPartitionView>,
-}
-
-/// One partition of a topic.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize)]
-pub struct TopicPartitionView {
-    /// The partition's number.
-    pub index: u16,
-    /// The node that leads it; absent when none is known.
-    pub leader: Option<u16>,
-    /// The first sequence kept; `last_seq` + 1 if there is none.
-    pub first_seq: u64,
-    /// The last sequence; 0 without messages.
-    pub last_seq: u64,
-    /// Unsettled messages of the path that has most of them.
-    pub depth: u64,
-    /// Bytes of the records that are kept.
-    pub size_bytes: u64,
 }
 
 /// Messages ever stored in a topic.
@@ -100,7 +54,7 @@ fn summary(id: TopicIncarnation, topic: &Topic) -> TopicSummary {
         name: topic.name.clone(),
         id: id.to_hex(),
         partitions: u16::try_from(topic.partitions.len()).expect("at most 1024 partitions"),
-        state: "active",
+        state: "active".to_owned(),
         created_epoch: topic.created_epoch.get(),
         created_at: topic.created_at.get() / 1000,
     }

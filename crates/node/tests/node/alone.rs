@@ -147,7 +147,8 @@ fn check(rig: &mut Rig, attempts: &BTreeMap<u64, u32>, poison: &[u64], max_attem
         max: 10,
     };
     let Ok(QueryAnswer::DeadLetters(letters)) = rig.query(letters).expect("no crash").result else { panic!("letters") };
-    let told: Vec<_> = letters.letters.iter().map(|letter| (letter.origin_sequence, letter.reason.as_str())).collect();
+    let told: Vec<_> =
+        letters.letters.iter().map(|letter| (letter.info.origin.sequence, letter.info.reason.as_str())).collect();
     let mut expected: Vec<_> = poison.iter().map(|number| (*number, "consumer_lost")).collect();
     let mut sorted = told.clone();
     sorted.sort_unstable();

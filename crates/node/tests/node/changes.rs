@@ -312,7 +312,7 @@ fn p4_a_group_that_nobody_uses_expires_by_itself_also_over_a_restart() {
     // The history of a message tells what became of it.
     let question = Query::Trace { topic: "orders".to_owned(), partition: Partition::ZERO, seq: Seq::new(9) };
     let Ok(QueryAnswer::Trace(view)) = rig.query(question).expect("no crash").result else { panic!("a trace") };
-    assert!(view.events.iter().any(|event| event.cause == Some("group_deleted")), "{:?}", view.events);
+    assert!(view.events.iter().any(|event| event.cause.as_deref() == Some("group_deleted")), "{:?}", view.events);
     rig.node.check();
 }
 

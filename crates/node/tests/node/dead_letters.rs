@@ -151,15 +151,19 @@ fn p7_the_trace_of_a_dead_message_tells_where_it_went_and_that_of_its_dead_lette
         view
     };
     let view = trace(&mut rig, "orders");
-    let told: Vec<_> = view.events.iter().map(|event| (event.stage, event.cause, event.detail.as_str())).collect();
+    let told: Vec<_> =
+        view.events.iter().map(|event| (event.stage.as_str(), event.cause.as_deref(), event.detail.as_str())).collect();
     assert_eq!(
         told[1..],
         [("leased", Some("first"), ""), ("dead", Some("rejected"), "sequence 1 of $dlq.orders: broken")]
     );
-    assert_eq!((view.standing[0].path.as_str(), view.standing[0].standing), ("orders/billing", "dead"));
+    assert_eq!((view.standing[0].path.as_str(), view.standing[0].standing.as_str()), ("orders/billing", "dead"));
     let view = trace(&mut rig, "$dlq.orders");
-    assert_eq!((view.events.len(), view.events[0].stage), (1, "stored"));
-    assert_eq!((view.standing[0].path.as_str(), view.standing[0].standing), ("$dlq.orders/default", "pending"));
+    assert_eq!((view.events.len(), view.events[0].stage.as_str()), (1, "stored"));
+    assert_eq!(
+        (view.standing[0].path.as_str(), view.standing[0].standing.as_str()),
+        ("$dlq.orders/default", "pending")
+    );
 }
 
 #[test]

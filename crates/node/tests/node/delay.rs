@@ -6,7 +6,7 @@ use mortarmq_storage::MemoryDisk;
 use mortarmq_types::{DropReason, MemberId, Partition, Seq, TopicIncarnation};
 use mortarmq_wire::ErrorCode;
 
-use crate::support::{CONNECTION, Rig, RigOptions, number_of, publish, publish_timed, settle};
+use crate::support::{CONNECTION, Rig, RigOptions, number_of, publish, publish_timed, settle, trace_of};
 
 const DAY_MS: u64 = 86_400_000;
 
@@ -257,11 +257,9 @@ fn p4_what_expired_is_dropped_and_counted_and_its_life_tells_so() {
     }
     rig.ask(CONNECTION, vec![settle(1, &first, SettleKind::Ack)]).expect("no crash");
     let standing = |rig: &mut Rig, seq| {
-        let (topic, partition, seq) = ("orders".to_owned(), Partition::ZERO, Seq::new(seq));
-        let reply = rig.query(Query::Trace { topic, partition, seq }).expect("no crash");
-        let Ok(QueryAnswer::Trace(view)) = reply.result else { panic!("a trace") };
-        let stages: Vec<_> = view.events.iter().map(|event| (event.stage, event.cause)).collect();
-        (stages, view.standing[0].standing)
+        let view = trace_of(rig, "orders", seq);
+        let stages: Vec<_> = view.events.iter().map(|event| (event.stage.as_str(), event.cause.as_deref())).collect();
+        (stages, view.standing[0].standing.as_str())
     };
     assert_eq!(standing(&mut rig, 1), (vec![("stored", None), ("dropped", Some("ttl"))], "dropped"));
     let (stages, last) = standing(&mut rig, 2);

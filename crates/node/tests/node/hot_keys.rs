@@ -7,7 +7,7 @@ use mortarmq_shard::SettleKind;
 use mortarmq_storage::MemoryDisk;
 use mortarmq_types::{ConnectionId, TopicIncarnation};
 
-use crate::support::{CONNECTION, Rig, RigOptions, number_of, publish, settle, subscribe};
+use crate::support::{CONNECTION, Rig, RigOptions, number_of, publish, settle, subscribe, trace_of};
 
 const OTHER: ConnectionId = ConnectionId::new(2);
 
@@ -39,10 +39,7 @@ fn consume(rig: &mut Rig, connection: ConnectionId) -> Vec<u64> {
 }
 
 fn standing(rig: &mut Rig, seq: u64) -> &'static str {
-    let (partition, seq) = (mortarmq_types::Partition::ZERO, mortarmq_types::Seq::new(seq));
-    let query = Query::Trace { topic: "orders".to_owned(), partition, seq };
-    let Ok(QueryAnswer::Trace(view)) = rig.query(query).expect("no crash").result else { panic!("a trace") };
-    view.standing[0].standing
+    &trace_of(rig, "orders", seq).standing[0].standing
 }
 
 fn depth(rig: &mut Rig) -> (u64, u64) {

@@ -305,7 +305,8 @@ fn p7_a_trace_tells_the_whole_life_of_a_message() {
         .expect("no crash");
     let trace = |seq| Query::Trace { topic: "orders".to_owned(), partition: Partition::ZERO, seq: Seq::new(seq) };
     let Ok(QueryAnswer::Trace(view)) = rig.query(trace(1)).expect("no crash").result else { panic!("a trace") };
-    let rows: Vec<_> = view.events.iter().map(|event| (event.stage, event.cause, event.detail.as_str())).collect();
+    let rows: Vec<_> =
+        view.events.iter().map(|event| (event.stage.as_str(), event.cause.as_deref(), event.detail.as_str())).collect();
     let follows = format!("follows delivery {}", first[0].delivery_id);
     assert_eq!(rows[0].0, "stored");
     assert_eq!(

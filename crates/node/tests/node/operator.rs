@@ -2,13 +2,13 @@
 
 use std::collections::BTreeSet;
 
-use mortarmq_node::views::MovedView;
+use mortarmq_admin_api::Moved;
 use mortarmq_node::{Act, Answer, Delivery, ErrorCode, Outcome, Query, QueryAnswer, QueryReply, Request, SeekTarget};
 use mortarmq_shard::{SettleCode, SettleKind};
 use mortarmq_storage::MemoryDisk;
 use mortarmq_types::{Cause, DeliveryId, Partition, Seq};
 
-use crate::support::{CONNECTION, Crashed, Rig, RigOptions, number_of, publish, settle, subscribe};
+use crate::support::{CONNECTION, Crashed, Rig, RigOptions, number_of, publish, settle, subscribe, trace_of};
 
 fn rig() -> Rig {
     let mut rig = Rig::start(&MemoryDisk::new(), RigOptions::default()).expect("a fresh disk");
@@ -35,7 +35,7 @@ fn delete() -> Act {
 /// Replayed and dropped.
 fn counts(reply: &QueryReply) -> (u64, u64) {
     match &reply.result {
-        Ok(QueryAnswer::Moved(MovedView { replayed, dropped, is_partial: false })) => (*replayed, *dropped),
+        Ok(QueryAnswer::Moved(Moved { replayed, dropped, partial: false })) => (*replayed, *dropped),
         other => panic!("an act is answered with counts, not {other:?}"),
     }
 }
@@ -61,10 +61,10 @@ fn ack(rig: &mut Rig, delivery: &Delivery) -> Result<SettleCode, Crashed> {
 
 /// The stages of a message's life with their causes, and where it stands.
 fn trace(rig: &mut Rig, seq: u64) -> (Vec<(&'static str, &'static str)>, &'static str) {
-    let question = Query::Trace { topic: "orders".to_owned(), partition: Partition::ZERO, seq: Seq::new(seq) };
-    let Ok(QueryAnswer::Trace(view)) = rig.query(question).expect("no crash").result else { panic!("a trace") };
-    let stages = view.events.iter().map(|event| (event.stage, event.cause.unwrap_or_default())).collect();
-    (stages, view.standing[0].standing)
+    let view = trace_of(rig, "orders", seq);
+    let stages =
+        view.events.iter().map(|event| (event.stage.as_str(), event.cause.as_deref().unwrap_or_default())).collect();
+    (stages, view.standing[0].standing.as_str())
 }
 
 #[test]

@@ -3,15 +3,13 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::{Path, PathBuf};
 
-use mortarmq_node::views::LettersView;
-use mortarmq_node::{
-    Act, Answer, Delivery, ErrorCode, LetterAction, LettersAct, Query, QueryAnswer, Request, SeekTarget,
-};
+use mortarmq_admin_api::{DeadLetterAction, DeadLetterCounts};
+use mortarmq_node::{Act, Answer, Delivery, ErrorCode, LettersAct, Query, QueryAnswer, Request, SeekTarget};
 use mortarmq_shard::{SettleCode, SettleKind};
 use mortarmq_storage::{Disk, MemoryDisk};
 use mortarmq_types::{Cause, DeliveryId, Partition, Seq, TopicIncarnation};
 
-use crate::support::{CONNECTION, Crashed, Rig, RigOptions, number_of, publish, settle, subscribe};
+use crate::support::{CONNECTION, Crashed, Rig, RigOptions, number_of, publish, settle, subscribe, trace_of};
 
 const TWICE: &str = "{\"max_attempts\":2,\"retry_backoff_base_ms\":0}";
 
@@ -51,7 +49,7 @@ fn say(rig: &mut Rig, delivery: &Delivery, kind: SettleKind) -> Result<SettleCod
     }
 }
 
-fn all(action: LetterAction) -> LettersAct {
+fn all(action: DeadLetterAction) -> LettersAct {
     LettersAct {
         topic: "orders".to_owned(),
         action,
@@ -64,19 +62,23 @@ fn all(action: LetterAction) -> LettersAct {
     }
 }
 
-fn named(action: LetterAction, sequences: &[u64]) -> LettersAct {
+fn named(action: DeadLetterAction, sequences: &[u64]) -> LettersAct {
     LettersAct { sequences: sequences.iter().map(|seq| Seq::new(*seq)).collect(), ..all(action) }
 }
 
-fn letters(rig: &mut Rig, act: LettersAct) -> LettersView {
+fn letters(rig: &mut Rig, act: LettersAct) -> DeadLetterCounts {
     match rig.act(Act::Letters(act)).expect("no crash").result {
         Ok(QueryAnswer::Letters(view)) => view,
         other => panic!("it is answered with counts, not {other:?}"),
     }
 }
 
-fn view(matched: u64, done: u64, refused: &[(&'static str, u64)]) -> LettersView {
-    LettersView { matched, done, refused: refused.iter().copied().collect() }
+fn view(matched: u64, done: u64, refused: &[(&'static str, u64)]) -> DeadLetterCounts {
+    DeadLetterCounts {
+        matched,
+        done,
+        refused: refused.iter().map(|(reason, count)| ((*reason).to_owned(), *count)).collect(),
+    }
 }
 
 /// Produced, delivered, dropped, dead and depth of a path.
@@ -127,7 +129,7 @@ fn p4_p7_p9_a_redriven_message_comes_as_it_was_with_cause_and_previous_delivery(
     let mut rig = rig_with(RigOptions::default());
     let (topic, dead) = with_dead(&mut rig, 3, b"anna");
     assert_eq!(books(&mut rig, "orders", "billing"), [3, 0, 0, 3, 0]);
-    assert_eq!(letters(&mut rig, named(LetterAction::Redrive, &[1])), view(1, 1, &[]));
+    assert_eq!(letters(&mut rig, named(DeadLetterAction::Redrive, &[1])), view(1, 1, &[]));
     assert_eq!(books(&mut rig, "orders", "billing"), [4, 0, 0, 3, 1]);
     assert_eq!(books(&mut rig, "$dlq.orders", "default"), [3, 0, 1, 0, 2]);
     let came = rig.take_deliveries().remove(0);
@@ -135,17 +137,17 @@ fn p4_p7_p9_a_redriven_message_comes_as_it_was_with_cause_and_previous_delivery(
     assert_eq!((came.attempt.get(), came.cause, came.previous), (1, Cause::Redriven, dead[0].delivery_id));
     assert_eq!(came.record, dead[0].record, "producer, key, headers and value are those that were published");
     // It is settled there, and owed here: neither is brought back twice.
-    assert_eq!(letters(&mut rig, named(LetterAction::Redrive, &[1])), view(1, 0, &[("settled", 1)]));
+    assert_eq!(letters(&mut rig, named(DeadLetterAction::Redrive, &[1])), view(1, 0, &[("settled", 1)]));
     let back = Act::Seek {
         topic: "$dlq.orders".to_owned(),
         group: "default".to_owned(),
         to: SeekTarget::At(vec![(Partition::ZERO, Seq::FIRST)]),
     };
     rig.act(back).expect("no crash");
-    let is_refused = letters(&mut rig, named(LetterAction::Redrive, &[1]));
+    let is_refused = letters(&mut rig, named(DeadLetterAction::Redrive, &[1]));
     assert_eq!(is_refused, view(1, 0, &[("unsettled", 1)]), "a second redrive is refused meanwhile");
     assert_eq!(say(&mut rig, &came, SettleKind::Ack).expect("no crash"), SettleCode::Done);
-    assert_eq!(letters(&mut rig, named(LetterAction::Redrive, &[1])), view(1, 1, &[]), "and done after that");
+    assert_eq!(letters(&mut rig, named(DeadLetterAction::Redrive, &[1])), view(1, 1, &[]), "and done after that");
     let again = rig.take_deliveries().remove(0);
     assert_eq!((number_of(&again), again.cause, again.previous), (1, Cause::Redriven, dead[0].delivery_id));
 }
@@ -159,7 +161,7 @@ fn p4_a_redriven_message_needs_its_own_record_no_more_and_dies_again_with_the_ri
     damage(&rig, topic);
     let mut previous = dead[0].delivery_id;
     for round in 1..=4_u64 {
-        assert_eq!(letters(&mut rig, all(LetterAction::Redrive)), view(1, 1, &[]), "round {round}");
+        assert_eq!(letters(&mut rig, all(DeadLetterAction::Redrive)), view(1, 1, &[]), "round {round}");
         let came = rig.take_deliveries().remove(0);
         assert_eq!((came.previous, &came.record), (previous, &dead[0].record), "round {round}");
         previous = came.delivery_id;
@@ -174,7 +176,7 @@ fn p4_a_redriven_message_needs_its_own_record_no_more_and_dies_again_with_the_ri
             panic!("dead letters are told")
         };
         let letter = &found.letters[0];
-        assert_eq!((letter.origin_sequence, letter.error.as_str()), (1, "still broken"));
+        assert_eq!((letter.info.origin.sequence, letter.info.error.as_str()), (1, "still broken"));
         assert_eq!((letter.message.headers.len(), &letter.message.value[..]), (8, b"1".as_slice()));
         let state = rig.node.shard().state();
         let partition = &state.topics[&dead_letters_of(&rig, "orders")].partitions[0];
@@ -207,7 +209,7 @@ fn p4_a_message_whose_record_retention_has_taken_is_redriven_from_its_dead_lette
     assert!(partition.kept.first_seq > dead.seq, "its record is trimmed");
     let first = Path::new("data/topics").join(topic.to_hex()).join("0").join(format!("{:020}.segment", 1));
     assert!(!segments_of(&rig.disk, topic).contains(&first), "and its file is gone");
-    assert_eq!(letters(&mut rig, all(LetterAction::Redrive)), view(1, 1, &[]));
+    assert_eq!(letters(&mut rig, all(DeadLetterAction::Redrive)), view(1, 1, &[]));
     let came = rig.take_deliveries().remove(0);
     assert_eq!((came.seq, came.cause, came.previous), (dead.seq, Cause::Redriven, dead.delivery_id));
     assert_eq!(came.record, dead.record);
@@ -221,7 +223,7 @@ fn rule_3_a_redriven_message_whose_dead_letter_rots_is_held_and_its_dead_letter_
     with_dead(&mut rig, 1, b"");
     let dead = dead_letters_of(&rig, "orders");
     rig.ask(CONNECTION, vec![Request::Heartbeat { subscription: 1, leave: true }]).expect("no crash");
-    assert_eq!(letters(&mut rig, all(LetterAction::Redrive)), view(1, 1, &[]));
+    assert_eq!(letters(&mut rig, all(DeadLetterAction::Redrive)), view(1, 1, &[]));
     damage(&rig, dead);
     let topic = rig.node.shard().state().topic_by_name("orders").expect("there").0;
     rig.ask(CONNECTION, vec![subscribe(topic, "billing", 2, 71, 100)]).expect("no crash");
@@ -236,11 +238,11 @@ fn p11_a_dead_letter_that_cannot_be_read_is_not_redriven_but_can_be_purged() {
     let mut rig = rig_with(forgetful());
     with_dead(&mut rig, 3, b"");
     damage(&rig, dead_letters_of(&rig, "orders"));
-    let dry = LettersAct { dry_run: true, ..all(LetterAction::Redrive) };
+    let dry = LettersAct { dry_run: true, ..all(DeadLetterAction::Redrive) };
     assert_eq!(letters(&mut rig, dry), view(3, 0, &[("unreadable", 3)]));
-    assert_eq!(letters(&mut rig, all(LetterAction::Redrive)), view(3, 0, &[("unreadable", 3)]));
-    assert_eq!(letters(&mut rig, named(LetterAction::Purge, &[2, 7])), view(2, 1, &[("unknown", 1)]));
-    assert_eq!(letters(&mut rig, all(LetterAction::Purge)), view(2, 2, &[]));
+    assert_eq!(letters(&mut rig, all(DeadLetterAction::Redrive)), view(3, 0, &[("unreadable", 3)]));
+    assert_eq!(letters(&mut rig, named(DeadLetterAction::Purge, &[2, 7])), view(2, 1, &[("unknown", 1)]));
+    assert_eq!(letters(&mut rig, all(DeadLetterAction::Purge)), view(2, 2, &[]));
     assert_eq!(books(&mut rig, "$dlq.orders", "default"), [3, 0, 3, 0, 0]);
 }
 
@@ -253,9 +255,9 @@ fn p11_a_message_that_died_without_its_bytes_is_not_redriven() {
     damage(&rig, topic);
     let delivery = rig.take_deliveries().remove(0);
     say(&mut rig, &delivery, reject("broken")).expect("no crash");
-    assert_eq!(letters(&mut rig, all(LetterAction::Redrive)), view(1, 0, &[("unreadable", 1)]));
+    assert_eq!(letters(&mut rig, all(DeadLetterAction::Redrive)), view(1, 0, &[("unreadable", 1)]));
     assert_eq!(books(&mut rig, "orders", "billing"), [1, 0, 0, 1, 0]);
-    assert_eq!(letters(&mut rig, all(LetterAction::Purge)), view(1, 1, &[]));
+    assert_eq!(letters(&mut rig, all(DeadLetterAction::Purge)), view(1, 1, &[]));
 }
 
 #[test]
@@ -266,7 +268,7 @@ fn p8_redriven_messages_keep_the_order_of_their_key() {
     rig.ask(CONNECTION, vec![Request::Heartbeat { subscription: 1, leave: true }]).expect("no crash");
     rig.ask(CONNECTION, vec![publish(topic, 9, 6..8, b"anna")]).expect("no crash");
     for seq in [4, 2, 5] {
-        assert_eq!(letters(&mut rig, named(LetterAction::Redrive, &[seq])), view(1, 1, &[]));
+        assert_eq!(letters(&mut rig, named(DeadLetterAction::Redrive, &[seq])), view(1, 1, &[]));
     }
     rig.ask(CONNECTION, vec![subscribe(topic, "billing", 1, 71, 1)]).expect("no crash");
     let mut came = Vec::new();
@@ -274,7 +276,7 @@ fn p8_redriven_messages_keep_the_order_of_their_key() {
         came.push(number_of(&delivery));
         if came.len() == 1 {
             // It takes its place before what is not offered yet, also while another one is held.
-            assert_eq!(letters(&mut rig, named(LetterAction::Redrive, &[3])), view(1, 1, &[]));
+            assert_eq!(letters(&mut rig, named(DeadLetterAction::Redrive, &[3])), view(1, 1, &[]));
         }
         say(&mut rig, &delivery, SettleKind::Ack).expect("no crash");
     }
@@ -304,7 +306,7 @@ fn letters_are_chosen_by_partition_reason_and_number_and_a_dry_run_only_counts()
     let with = |partition: Option<u16>, reason: Option<&str>| LettersAct {
         partition: partition.map(Partition::new),
         reason: reason.map(str::to_owned),
-        ..all(LetterAction::Redrive)
+        ..all(DeadLetterAction::Redrive)
     };
     let before = rig.node.position().commit_index;
     let sum = |wanted: &str| dead.iter().filter(|((_, reason), _)| *reason == wanted).map(|(_, count)| count).sum();
@@ -317,7 +319,7 @@ fn letters_are_chosen_by_partition_reason_and_number_and_a_dry_run_only_counts()
     let some = LettersAct { limit: Some(280), ..with(None, None) };
     assert_eq!(letters(&mut rig, some), view(280, 280, &[]));
     assert_eq!(letters(&mut rig, dry(with(None, None))), view(320, 0, &[]), "what is redriven is meant no more");
-    let purged = letters(&mut rig, LettersAct { action: LetterAction::Purge, ..with(Some(2), Some("rejected")) });
+    let purged = letters(&mut rig, LettersAct { action: DeadLetterAction::Purge, ..with(Some(2), Some("rejected")) });
     assert_eq!((purged.done, purged.matched), (purged.matched, purged.done));
     let left = letters(&mut rig, with(None, None));
     assert_eq!((left.matched, left.done), (320 - purged.done, 320 - purged.done));
@@ -329,12 +331,12 @@ fn letters_are_chosen_by_partition_reason_and_number_and_a_dry_run_only_counts()
         Err(failure) => failure.code,
         other => panic!("it is refused, not {other:?}"),
     };
-    assert_eq!(refused(&mut rig, named(LetterAction::Redrive, &[1])), ErrorCode::UnknownPartition, "of which one?");
+    assert_eq!(refused(&mut rig, named(DeadLetterAction::Redrive, &[1])), ErrorCode::UnknownPartition, "of which one?");
     assert_eq!(refused(&mut rig, with(Some(3), None)), ErrorCode::UnknownPartition);
-    let other = LettersAct { topic: "parcels".to_owned(), ..all(LetterAction::Purge) };
+    let other = LettersAct { topic: "parcels".to_owned(), ..all(DeadLetterAction::Purge) };
     assert_eq!(refused(&mut rig, other), ErrorCode::UnknownTopic);
     rig.declare("parcels", 1).expect("no crash");
-    let nothing = LettersAct { topic: "parcels".to_owned(), ..named(LetterAction::Purge, &[4]) };
+    let nothing = LettersAct { topic: "parcels".to_owned(), ..named(DeadLetterAction::Purge, &[4]) };
     assert_eq!(letters(&mut rig, nothing), view(1, 0, &[("unknown", 1)]), "nothing ever died there");
 }
 
@@ -344,11 +346,11 @@ fn a_second_redrive_of_a_topic_waits_for_the_first_and_a_rate_is_kept() {
     let mut rig = rig_with(RigOptions::default());
     with_dead(&mut rig, 60, b"");
     rig.ask(CONNECTION, vec![Request::Heartbeat { subscription: 1, leave: true }]).expect("no crash");
-    let slow = LettersAct { rate: Some(20), ..all(LetterAction::Redrive) };
+    let slow = LettersAct { rate: Some(20), ..all(DeadLetterAction::Redrive) };
     let query = rig.begin_act(Act::Letters(slow)).expect("no crash");
     let mut before = 0;
     for half in 1..=5_u64 {
-        let refused = rig.act(Act::Letters(all(LetterAction::Purge))).expect("no crash").result;
+        let refused = rig.act(Act::Letters(all(DeadLetterAction::Purge))).expect("no crash").result;
         assert!(matches!(&refused, Err(failure) if failure.code == ErrorCode::Backpressure), "{refused:?}");
         rig.pass(500).expect("no crash");
         let depth = books(&mut rig, "orders", "billing")[4];
@@ -358,14 +360,14 @@ fn a_second_redrive_of_a_topic_waits_for_the_first_and_a_rate_is_kept() {
     rig.pass(3000).expect("no crash");
     let answered = rig.queries.remove(&query).expect("it is done").result;
     assert!(matches!(&answered, Ok(QueryAnswer::Letters(found)) if *found == view(60, 60, &[])), "{answered:?}");
-    assert_eq!(letters(&mut rig, all(LetterAction::Purge)), view(0, 0, &[]), "the next one may begin");
+    assert_eq!(letters(&mut rig, all(DeadLetterAction::Purge)), view(0, 0, &[]), "the next one may begin");
 }
 
 #[test]
 fn a_redrive_ends_when_nobody_waits_for_it_and_can_be_asked_for_again() {
     let mut rig = rig_with(RigOptions::default());
     with_dead(&mut rig, 30, b"");
-    let slow = LettersAct { rate: Some(10), ..all(LetterAction::Redrive) };
+    let slow = LettersAct { rate: Some(10), ..all(DeadLetterAction::Redrive) };
     let query = rig.begin_act(Act::Letters(slow)).expect("no crash");
     rig.pass(1000).expect("no crash");
     rig.node.handle_query_gone(rig.now, query);
@@ -374,14 +376,14 @@ fn a_redrive_ends_when_nobody_waits_for_it_and_can_be_asked_for_again() {
     rig.pass(5000).expect("no crash");
     assert_eq!(books(&mut rig, "orders", "billing")[0] - 30, back, "nothing goes on");
     assert!(!rig.queries.contains_key(&query));
-    assert_eq!(letters(&mut rig, all(LetterAction::Redrive)), view(30 - back, 30 - back, &[]));
+    assert_eq!(letters(&mut rig, all(DeadLetterAction::Redrive)), view(30 - back, 30 - back, &[]));
 }
 
 #[test]
 fn p9_a_topic_that_is_deleted_meanwhile_ends_its_redrive() {
     let mut rig = rig_with(RigOptions::default());
     with_dead(&mut rig, 30, b"");
-    let slow = LettersAct { rate: Some(10), ..all(LetterAction::Redrive) };
+    let slow = LettersAct { rate: Some(10), ..all(DeadLetterAction::Redrive) };
     let query = rig.begin_act(Act::Letters(slow)).expect("no crash");
     rig.pass(300).expect("no crash");
     rig.ask(CONNECTION, vec![Request::Delete { name: "orders".to_owned() }]).expect("no crash");
@@ -394,11 +396,11 @@ fn p9_a_topic_that_is_deleted_meanwhile_ends_its_redrive() {
 fn p4_the_end_of_a_group_is_told_and_its_dead_letters_stay() {
     let mut rig = rig_with(RigOptions::default());
     let (topic, _) = with_dead(&mut rig, 2, b"");
-    assert_eq!(letters(&mut rig, named(LetterAction::Redrive, &[1])), view(1, 1, &[]));
+    assert_eq!(letters(&mut rig, named(DeadLetterAction::Redrive, &[1])), view(1, 1, &[]));
     let delete = Act::DeleteGroup { topic: "orders".to_owned(), group: "billing".to_owned() };
     rig.act(delete).expect("no crash");
     rig.ask(CONNECTION, vec![subscribe(topic, "billing", 2, 71, 1)]).expect("no crash");
-    assert_eq!(letters(&mut rig, all(LetterAction::Redrive)), view(1, 0, &[("group_gone", 1)]));
+    assert_eq!(letters(&mut rig, all(DeadLetterAction::Redrive)), view(1, 0, &[("group_gone", 1)]));
     let state = rig.node.shard().state();
     assert_eq!(state.topics[&dead_letters_of(&rig, "orders")].partitions[0].lowest_pin(), None);
 }
@@ -407,15 +409,16 @@ fn p4_the_end_of_a_group_is_told_and_its_dead_letters_stay() {
 fn p7_both_traces_tell_of_a_redrive() {
     let mut rig = rig_with(RigOptions::default());
     let (_, dead) = with_dead(&mut rig, 1, b"");
-    letters(&mut rig, all(LetterAction::Redrive));
+    letters(&mut rig, all(DeadLetterAction::Redrive));
     let trace = |rig: &mut Rig, topic: &str| {
-        let question = Query::Trace { topic: topic.to_owned(), partition: Partition::ZERO, seq: Seq::FIRST };
-        let Ok(QueryAnswer::Trace(view)) = rig.query(question).expect("no crash").result else {
-            panic!("a life is told")
-        };
-        let rows: Vec<_> =
-            view.events.into_iter().map(|event| (event.stage, event.cause, event.detail)).skip(1).collect();
-        (rows, view.standing[0].standing)
+        let view = trace_of(rig, topic, 1);
+        let rows: Vec<_> = view
+            .events
+            .iter()
+            .map(|event| (event.stage.as_str(), event.cause.as_deref(), event.detail.clone()))
+            .skip(1)
+            .collect();
+        (rows, view.standing[0].standing.as_str())
     };
     let follows = format!("follows delivery {}", dead[0].delivery_id);
     let (rows, standing) = trace(&mut rig, "orders");
@@ -439,7 +442,7 @@ fn p5_a_member_that_resumes_is_sent_a_redriven_message_again_from_its_dead_lette
     let mut rig = rig_with(forgetful());
     let (topic, dead) = with_dead(&mut rig, 1, b"anna");
     damage(&rig, topic);
-    letters(&mut rig, all(LetterAction::Redrive));
+    letters(&mut rig, all(DeadLetterAction::Redrive));
     let came = rig.take_deliveries().remove(0);
     rig.node.handle_disconnected(rig.now, CONNECTION);
     rig.connect(CONNECTION);
@@ -537,19 +540,19 @@ fn script(rig: &mut Rig, said: &mut Said) -> Result<(), Crashed> {
     for _ in 0..3 {
         said.handle(rig)?;
     }
-    said.act(rig, named(LetterAction::Redrive, &[2, 3, 4]))?;
+    said.act(rig, named(DeadLetterAction::Redrive, &[2, 3, 4]))?;
     checkpoint(rig)?;
     for _ in 0..3 {
         said.handle(rig)?;
     }
     said.may_be_purged = 1;
-    said.act(rig, named(LetterAction::Purge, &[5]))?;
-    said.act(rig, LettersAct { limit: Some(3), ..all(LetterAction::Redrive) })?;
+    said.act(rig, named(DeadLetterAction::Purge, &[5]))?;
+    said.act(rig, LettersAct { limit: Some(3), ..all(DeadLetterAction::Redrive) })?;
     for _ in 0..3 {
         said.handle(rig)?;
     }
     checkpoint(rig)?;
-    said.act(rig, all(LetterAction::Redrive))?;
+    said.act(rig, all(DeadLetterAction::Redrive))?;
     for _ in 0..3 {
         said.handle(rig)?;
     }
@@ -577,7 +580,7 @@ fn judge(rig: &mut Rig, said: &mut Said) {
             }
         }
         if round % 4 == 3 {
-            let found = letters(rig, all(LetterAction::Redrive));
+            let found = letters(rig, all(DeadLetterAction::Redrive));
             assert_eq!((found.matched, found.refused.len()), (found.done, 0), "{found:?}");
         }
         rig.pass(3000).expect("no crash");
@@ -637,7 +640,7 @@ fn p5_p8_slow_reads_and_writes_of_dead_letters_change_no_order() {
         (rig.slow, rig.writes_late) = (true, true);
         rig.node.handle_requests(rig.now, CONNECTION, vec![publish(topic, 9, 3..5, b"anna")]);
         rig.pump().expect("no crash");
-        let query = rig.begin_act(Act::Letters(all(LetterAction::Redrive))).expect("no crash");
+        let query = rig.begin_act(Act::Letters(all(DeadLetterAction::Redrive))).expect("no crash");
         let mut step = order;
         let mut came = Vec::new();
         for _ in 0..200 {

@@ -6,7 +6,8 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use mortarmq_node::{Act, Answer, Delivery, LetterAction, LettersAct, Query, QueryAnswer, Request, SeekTarget};
+use mortarmq_admin_api::DeadLetterAction;
+use mortarmq_node::{Act, Answer, Delivery, LettersAct, Query, QueryAnswer, Request, SeekTarget};
 use mortarmq_shard::{SettleCode, SettleKind};
 use mortarmq_storage::MemoryDisk;
 use mortarmq_types::{Cause, DeliveryId, Partition, Seq, TopicIncarnation};
@@ -193,7 +194,7 @@ impl Life {
         let state = self.rig.node.shard().state();
         let last = state.dead_letters_of(self.topic).map_or(0, |dead| state.topics[&dead].partitions[0].last_seq.get());
         let is_purge = self.random.below(6) == 0 && self.drops;
-        let action = if is_purge { LetterAction::Purge } else { LetterAction::Redrive };
+        let action = if is_purge { DeadLetterAction::Purge } else { DeadLetterAction::Redrive };
         let sequences = match self.random.below(3) {
             0 => Vec::new(),
             _ => (0..1 + self.random.below(3)).map(|_| Seq::new(self.random.below(last + 2))).collect(),
@@ -204,8 +205,8 @@ impl Life {
         let act = LettersAct { topic, action, partition, sequences, reason, limit, rate, dry_run };
         // Which messages they are of, nobody knows before it is done: those that are dead, not those that are acked.
         match action {
-            LetterAction::Purge => self.record.excused.extend(1..=self.record.sent),
-            LetterAction::Redrive => {
+            DeadLetterAction::Purge => self.record.excused.extend(1..=self.record.sent),
+            DeadLetterAction::Redrive => {
                 let many: Vec<u64> = (1..=self.record.sent).collect();
                 if self.record.replayed {
                     // What died, was replayed and acked has a dead letter all the same.
@@ -223,15 +224,15 @@ impl Life {
             self.record.reach(format!("refused: {reason}"));
         }
         assert!(!view.refused.contains_key("unreadable"), "{view:?}");
-        if action == LetterAction::Purge && view.done > 0 {
+        if action == DeadLetterAction::Purge && view.done > 0 {
             self.record.reach("purged");
         }
         self.note_redriven(&before, view.done, action);
         Ok(())
     }
 
-    fn note_redriven(&mut self, before: &BTreeSet<u64>, done: u64, action: LetterAction) {
-        if done == 0 || action == LetterAction::Purge {
+    fn note_redriven(&mut self, before: &BTreeSet<u64>, done: u64, action: DeadLetterAction) {
+        if done == 0 || action == DeadLetterAction::Purge {
             return;
         }
         let new: Vec<u64> = self.sources().difference(before).copied().collect();
@@ -382,7 +383,7 @@ impl Life {
                 if self.record.replayed {
                     self.record.acked.clear();
                 }
-                let (action, sequences) = (LetterAction::Redrive, Vec::new());
+                let (action, sequences) = (DeadLetterAction::Redrive, Vec::new());
                 let (partition, reason, limit, rate, dry_run) = (None, None, None, None, false);
                 let topic = "orders".to_owned();
                 let act = LettersAct { topic, action, partition, sequences, reason, limit, rate, dry_run };

@@ -4,12 +4,12 @@
 
 use std::path::{Path, PathBuf};
 
-use mortarmq_node::{Act, Query, QueryAnswer, Request, SeekTarget};
+use mortarmq_node::{Act, Request, SeekTarget};
 use mortarmq_shard::SettleKind;
 use mortarmq_storage::{Disk, MemoryDisk};
 use mortarmq_types::{Cause, Partition, Seq};
 
-use crate::support::{CONNECTION, Rig, RigOptions, number_of, publish, settle, subscribe};
+use crate::support::{CONNECTION, Rig, RigOptions, number_of, publish, settle, subscribe, trace_of};
 
 const NO_MEMORY: RigOptions = RigOptions { recent_bytes: 0, ..DEFAULT };
 const DEFAULT: RigOptions = RigOptions::DEFAULT;
@@ -63,11 +63,7 @@ fn drain(rig: &mut Rig) -> Vec<u64> {
 }
 
 fn standing(rig: &mut Rig, seq: u64) -> &'static str {
-    let (topic, partition, seq) = ("orders".to_owned(), Partition::ZERO, Seq::new(seq));
-    match rig.query(Query::Trace { topic, partition, seq }).expect("no crash").result {
-        Ok(QueryAnswer::Trace(view)) => view.standing[0].standing,
-        other => panic!("a trace, not {other:?}"),
-    }
+    &trace_of(rig, "orders", seq).standing[0].standing
 }
 
 #[test]

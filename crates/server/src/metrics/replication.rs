@@ -1,6 +1,6 @@
 //! The series about the other nodes: of a leader about those that follow it, and of any node about what it sent.
 
-use mortarmq_http::BrokerStatus;
+use mortarmq_admin_api::BrokerStatus;
 use mortarmq_types::NodeId;
 
 use super::series::Series;
@@ -12,7 +12,7 @@ pub(super) fn series(broker: &BrokerStatus) -> Vec<Series> {
     let mut catching_up = Series::gauge("mortarmq_replication_catching_up", CATCHING_UP);
     let mut silent = Series::gauge("mortarmq_replication_silent_seconds", "Seconds since a follower was heard");
     for peer in &broker.peers {
-        let Some(follower) = peer.replication else { continue };
+        let Some(follower) = &peer.replication else { continue };
         let node = peer.id.to_string();
         let labels = [("peer", node.as_str())];
         entries.add(&labels, follower.lag_entries);

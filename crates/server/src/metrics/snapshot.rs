@@ -4,7 +4,7 @@
 //! 1. Within one scrape, for every topic and group: obliged = delivered + dropped (over its reasons) + dlq + lag (P9).
 //! 2. Every path has every row, also at zero: a query that adds and compares series finds nothing where one is missing.
 
-use mortarmq_node::views::{GroupStats, StatsView, TopicStats};
+use mortarmq_admin_api::{GroupStats, StatsView, TopicStats};
 use mortarmq_types::{Cause, DropReason};
 
 use super::series::Series;

@@ -1,9 +1,8 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
-use mortarmq_http::BrokerStatus;
+use mortarmq_admin_api::{BrokerStatus, GroupPartitionStats, GroupStats, PartitionStats, StatsView, TopicStats};
 use mortarmq_node::ErrorCode;
-use mortarmq_node::views::{GroupPartitionStats, GroupStats, PartitionStats, StatsView, TopicStats};
 use mortarmq_types::NodeId;
 use mortarmq_wire::Op;
 
@@ -18,14 +17,14 @@ fn group(name: &str, books: [u64; 4], dropped_by: &[(&'static str, u64)]) -> Gro
         dropped: dropped_by.iter().map(|(_, count)| count).sum(),
         dlq,
         depth,
-        dropped_by: dropped_by.iter().copied().collect(),
+        dropped_by: dropped_by.iter().map(|(reason, count)| ((*reason).to_owned(), *count)).collect(),
         in_flight: 12,
         unreadable: 0,
         oldest_ready_s: 42,
         oldest_leased_s: 7,
         scheduled: 3,
-        retries_by: BTreeMap::from([("nacked", 4)]),
-        state: "active",
+        retries_by: BTreeMap::from([("nacked".to_owned(), 4)]),
+        state: "active".to_owned(),
         partitions: vec![
             GroupPartitionStats { partition: 0, floor: 376, depth: depth / 2 },
             GroupPartitionStats { partition: 1, floor: 1, depth: depth - depth / 2 },
@@ -66,7 +65,7 @@ fn stats() -> StatsView {
 }
 
 fn render(metrics: &Metrics, stats: Option<&StatsView>, per_partition: bool) -> String {
-    let broker = BrokerStatus { uptime_s: 61, connections: metrics.connections(), ..BrokerStatus::alone(0, "0.1.0") };
+    let broker = BrokerStatus { uptime_s: 61, connections: metrics.connections(), ..BrokerStatus::single(0, "0.1.0") };
     metrics.render(&Scrape {
         stats,
         broker: &broker,

@@ -4,7 +4,7 @@
 use std::collections::BTreeMap;
 use std::sync::{Mutex, MutexGuard, PoisonError};
 
-use mortarmq_http::LinkStatus;
+use mortarmq_admin_api::LinkStatus;
 use mortarmq_types::NodeId;
 use tokio::sync::watch;
 

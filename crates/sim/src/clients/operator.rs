@@ -4,8 +4,9 @@
 use std::borrow::Cow;
 use std::collections::{BTreeMap, VecDeque};
 
+use mortarmq_admin_api::DeadLetterAction;
 use mortarmq_history::{Balance, Counters, Operate, OperateKind, Outcome, Record, Scrape};
-use mortarmq_node::{Act, LetterAction, LettersAct, Query, QueryAnswer, QueryReply, SeekTarget};
+use mortarmq_node::{Act, LettersAct, Query, QueryAnswer, QueryReply, SeekTarget};
 use mortarmq_shard::Times;
 use mortarmq_types::{Position, TopicIncarnation};
 
@@ -156,8 +157,8 @@ impl World {
         };
         let act = match deed {
             // One at a time: the answer to many rests on the index of the last, and the first may be delivered before it.
-            Deed::Redrive { .. } => letters(LetterAction::Redrive, 1),
-            Deed::PurgeLetters { count, .. } => letters(LetterAction::Purge, count),
+            Deed::Redrive { .. } => letters(DeadLetterAction::Redrive, 1),
+            Deed::PurgeLetters { count, .. } => letters(DeadLetterAction::Purge, count),
             Deed::Purge { group, .. } => Act::Purge { topic: name.clone(), group: Some(group_name(group)) },
             Deed::Replay { group, .. } => {
                 Act::Seek { topic: name.clone(), group: group_name(group), to: SeekTarget::Earliest }

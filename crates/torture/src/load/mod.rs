@@ -15,6 +15,7 @@ use std::sync::Arc;
 use std::thread::JoinHandle;
 use std::time::Duration;
 
+use mortarmq_admin_api::{BalanceView, GroupView};
 use mortarmq_history::{Balance, End, Fault, Record};
 use mortarmq_util::Rng;
 use tokio::runtime::Runtime;
@@ -22,7 +23,8 @@ use tokio::task::JoinSet;
 
 use crate::failure::{Failure, Outcome, machine};
 use crate::network::Addresses;
-use crate::operator::{Books, GroupTold, Operator};
+use crate::operator;
+use crate::operator::Operator;
 use crate::wait::wait_for;
 pub(crate) use drain::pull_all;
 use mortal::Mortals;
@@ -57,7 +59,7 @@ impl Load {
         nodes: Vec<Addresses>,
         history: &Path,
         operator: &Operator,
-        told: impl Fn(&str, &str) -> Option<GroupTold>,
+        told: impl Fn(&str, &str) -> Option<GroupView>,
         mut chance: Rng,
     ) -> Outcome<Self> {
         let site = Site::new(nodes, history)?;
@@ -146,8 +148,8 @@ impl Load {
     }
 
     /// Messages that the groups are owed by these books; dead letters are read last.
-    pub(crate) fn owed(books: &Books) -> u64 {
-        books.paths.iter().filter(|path| path.topic == TOPIC).map(|path| path.counters().depth).sum()
+    pub(crate) fn owed(books: &BalanceView) -> u64 {
+        books.paths.iter().filter(|path| path.topic == TOPIC).map(|path| operator::counters(path).depth).sum()
     }
 
     /// Ends the consumers and reads every path until it is empty twice.
@@ -167,9 +169,10 @@ impl Load {
     }
 
     /// Writes the books of the end; the history is whole after this.
-    pub(crate) fn finish(&self, books: &Books, node: usize, call_ns: u64) -> Outcome {
+    pub(crate) fn finish(&self, books: &BalanceView, node: usize, call_ns: u64) -> Outcome {
         scrape::record(&self.site, books, node, call_ns, Self::now_ns());
-        let balance = books.paths.iter().map(|path| Balance { path: path.path().into(), counters: path.counters() });
+        let balance =
+            books.paths.iter().map(|path| Balance { path: path.path().into(), counters: operator::counters(path) });
         let end = End { at: Self::now_ns(), drained: true, balance: balance.collect() };
         self.site.recorder.record(&Record::End(end));
         let finished = self.site.recorder.clone().finish();

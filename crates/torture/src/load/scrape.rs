@@ -2,10 +2,12 @@
 
 use std::time::Duration;
 
+use mortarmq_admin_api::BalanceView;
 use mortarmq_history::{Record, Scrape};
 
 use super::site::{Phase, Site};
-use crate::operator::{Books, Operator};
+use crate::operator;
+use crate::operator::Operator;
 
 /// Reads until the end, also while nodes are down.
 pub(crate) fn run(site: &Site, operator: &Operator) {
@@ -25,7 +27,7 @@ fn scrape(site: &Site, operator: &Operator, node: usize) {
 }
 
 /// Writes what a node told into the history.
-pub(crate) fn record(site: &Site, books: &Books, node: usize, call: u64, ret: u64) {
+pub(crate) fn record(site: &Site, books: &BalanceView, node: usize, call: u64, ret: u64) {
     for path in &books.paths {
         site.recorder.record(&Record::Scrape(Scrape {
             path: path.path().into(),
@@ -34,7 +36,7 @@ pub(crate) fn record(site: &Site, books: &Books, node: usize, call: u64, ret: u6
             ret: Some(ret),
             commit: Some(books.commit_index),
             epoch: Some(books.epoch),
-            counters: path.counters(),
+            counters: operator::counters(path),
             stale: books.stale,
         }));
     }

@@ -5,17 +5,19 @@ use std::path::Path;
 use std::sync::Arc;
 use std::time::Duration;
 
+use mortarmq_admin_api::GroupView;
 use mortarmq_client::{
     Client, ClientError, ClientOptions, ConsumerOptions, Message, ProducerOptions, PullOptions, ReconnectOptions,
     Recording, TopicOptions,
 };
 use mortarmq_history::{Options, Order, PathInfo, Record, Recorder, Run, VERSION};
+use serde_json::Value;
 use tokio::sync::watch;
 
 use super::tally::Tally;
 use crate::failure::{Failure, Outcome};
 use crate::network::Addresses;
-use crate::operator::{GroupTold, TOKEN};
+use crate::operator::TOKEN;
 
 /// How far a run is.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
@@ -145,7 +147,7 @@ impl Site {
     }
 
     /// The run's record: what the broker says that the paths promise.
-    pub(crate) fn record_run(&self, name: &str, told: impl Fn(&str, &str) -> Option<GroupTold>) -> Outcome {
+    pub(crate) fn record_run(&self, name: &str, told: impl Fn(&str, &str) -> Option<GroupView>) -> Outcome {
         let mut paths = Vec::new();
         for (topic, group) in paths_of_all() {
             let told = told(topic, group)
@@ -153,9 +155,14 @@ impl Site {
             paths.push(PathInfo {
                 path: format!("{topic}/{group}").into(),
                 topic: Cow::Borrowed(topic),
-                lease_ms: Some(told.settings.lease_ms),
-                max_attempts: Some(told.settings.max_attempts),
-                order: Some(Order::from_word(&told.settings.order).unwrap_or(Order::None)),
+                lease_ms: told.settings.get("lease_ms").and_then(Value::as_u64),
+                max_attempts: told.settings.get("max_attempts").and_then(|value| value.as_u64()?.try_into().ok()),
+                order: Some(
+                    told.settings
+                        .get("order")
+                        .and_then(|value| Order::from_word(value.as_str()?))
+                        .unwrap_or(Order::None),
+                ),
                 dlq: (topic == TOPIC).then_some(Cow::Borrowed(DLQ)),
                 source: None,
             });

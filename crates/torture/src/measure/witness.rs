@@ -5,6 +5,7 @@ use std::collections::BTreeSet;
 use std::error::Error;
 use std::time::Duration;
 
+use mortarmq_admin_api::{BalanceView, PathBalance};
 use mortarmq_client::{
     Client, ClientError, ClientOptions, Consumer, ConsumerOptions, Delivery, Message, ProducerOptions, TopicOptions,
 };
@@ -14,7 +15,8 @@ use crate::conclude::check_settled;
 use crate::failure::{Failure, Outcome, ensure, machine};
 use crate::load::pull_all;
 use crate::network::Addresses;
-use crate::operator::{Books, PathBooks, TOKEN};
+use crate::operator;
+use crate::operator::TOKEN;
 
 /// A topic with a group, and what of it was confirmed.
 pub(super) struct Witness {
@@ -75,10 +77,10 @@ impl Witness {
     }
 
     /// The books know all of it, and are settled.
-    pub(super) fn check(&self, books: &Books) -> Outcome {
+    pub(super) fn check(&self, books: &BalanceView) -> Outcome {
         let all = self.confirmed.len() as u64;
-        let is_known = |path: &PathBooks| {
-            let counters = path.counters();
+        let is_known = |path: &PathBalance| {
+            let counters = operator::counters(path);
             path.topic == TOPIC && path.group == GROUP && [counters.produced, counters.delivered] == [all, all]
         };
         ensure(books.paths.iter().any(is_known), || {

@@ -3,12 +3,13 @@
 use std::borrow::Cow;
 use std::path::{Path, PathBuf};
 
+use mortarmq_admin_api::BalanceView;
 use mortarmq_check::{Report, check};
 use mortarmq_client::{Client, ClientOptions, Recording};
 use mortarmq_history::{Limits, Order, PathInfo, Reader, Record, Recorder, Run};
 
 use crate::child_node::ChildNode;
-use crate::commands::balance::Balance;
+use crate::commands::balance;
 use crate::errors::{Failure, chain};
 use crate::session;
 
@@ -50,8 +51,8 @@ impl History {
     }
 
     /// Ends it with the books, and judges it; strictly, no fault excuses anything.
-    pub(super) fn judge(self, balance: &Balance, is_strict: bool) -> Result<Report, Failure> {
-        self.recorder.record(&balance.end(Recording::now_ns()));
+    pub(super) fn judge(self, balance: &BalanceView, is_strict: bool) -> Result<Report, Failure> {
+        self.recorder.record(&balance::end_record(balance, Recording::now_ns()));
         self.recorder.finish().map_err(|error| unwritten(&error))?;
         let files = [self.file.clone()];
         let open = || Reader::open(&files, Limits::default());

@@ -86,10 +86,10 @@ fn conclude(node: &ChildNode, books: &Books, history: History, rows: RowArgs) ->
     let admin = Admin::new(&node.admin_args())?;
     if let Some((partition, sequence)) = books.redelivered {
         note(format_args!("\nmessage {sequence} of partition {partition} came twice; its life says why:"));
-        trace::print(&trace::Trace::ask(&admin, TOPIC, partition, sequence)?, rows)?;
+        trace::print(&trace::fetch(&admin, TOPIC, partition, sequence)?, rows)?;
     }
     note("\nthe node's books:");
-    let balance = balance::Balance::ask(&admin, Some(TOPIC))?;
+    let balance = balance::fetch(&admin, Some(TOPIC))?;
     balance::print(&balance, rows)?;
     let report = history.judge(&balance, false)?;
     let mut faults = books.faults(&balance);

@@ -6,6 +6,7 @@ mod work;
 
 use std::time::{Duration, Instant};
 
+use mortarmq_admin_api::BalanceView;
 use mortarmq_check::{AsText, Report, Verdict};
 use mortarmq_client::{ConsumerOptions, PullOptions, Recording, TopicOptions};
 use mortarmq_history::PathInfo;
@@ -18,8 +19,6 @@ use super::failed;
 use super::history::{History, path_info};
 use crate::admin::Admin;
 use crate::child_cluster::{ChildCluster, NODES};
-use crate::commands::balance::Balance;
-use crate::commands::broker::Broker;
 use crate::commands::{balance, trace};
 use crate::errors::Failure;
 use crate::output::{RowArgs, grouped, note};
@@ -152,7 +151,7 @@ impl Stage {
         note(format_args!(
             "\norder {DEAD_ORDER} was refused {MAX_ATTEMPTS} times and is a dead letter now; its life says why:"
         ));
-        trace::print(&trace::Trace::ask(&self.operator().await?, TOPIC, partition, sequence)?, rows)?;
+        trace::print(&trace::fetch(&self.operator().await?, TOPIC, partition, sequence)?, rows)?;
         let client = self.cluster.connect(self.history.options("operator")).await?;
         let options = ConsumerOptions { credit_messages: Some(0), ..ConsumerOptions::default() };
         let failure = |error| session::failure(&error);
@@ -209,16 +208,16 @@ impl Stage {
     }
 
     /// Everybody's books, of the node that leads.
-    fn books(&self) -> Result<Balance, Failure> {
+    fn books(&self) -> Result<BalanceView, Failure> {
         let (leader, _) = self.cluster.leader().ok_or_else(|| failed("nobody leads"))?;
-        Balance::ask(&Admin::new(&self.cluster.nodes[leader].admin_args())?, None)
+        balance::fetch(&Admin::new(&self.cluster.nodes[leader].admin_args())?, None)
     }
 
     /// Whether all followers have acknowledged all but so many entries of the log.
     fn followers_within(&self, entries: u64) -> Option<()> {
         let (leader, _) = self.cluster.leader()?;
         let admin = Admin::new(&self.cluster.nodes[leader].admin_args()).ok()?;
-        let known = Broker::ask(&admin).ok()?;
+        let known = crate::commands::broker::fetch(&admin).ok()?;
         let follows = known.peers.iter().filter_map(|peer| peer.replication.as_ref());
         let up_to_date = follows.filter(|follower| follower.state == "current" && follower.lag_entries <= entries);
         (up_to_date.count() + 1 == NODES).then_some(())

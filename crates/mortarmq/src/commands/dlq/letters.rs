@@ -1,9 +1,9 @@
 //! Reading dead letters from the operator routes: what `list` and `peek` share.
 
-use serde::Deserialize;
+use mortarmq_admin_api::{DeadLetter, DeadLetterPage};
 
 use crate::admin::{Admin, AdminArgs, Route};
-use crate::commands::peek::{Message, partitions};
+use crate::commands::peek::partitions;
 use crate::errors::Failure;
 use crate::output::{Cell, RowArgs};
 
@@ -30,32 +30,9 @@ pub(super) const COLUMNS: [&str; 6] = ["partition", "sequence", "reason", "attem
 pub(super) const COLUMNS_WITH_BYTES: [&str; 8] =
     ["partition", "sequence", "reason", "attempts", "origin", "error_text", "key", "value"];
 
-#[derive(Deserialize)]
-struct Letters {
-    dead_letters: Vec<Letter>,
-}
-
-/// One dead letter.
-#[derive(Deserialize)]
-pub(super) struct Letter {
-    reason: String,
-    attempts: u64,
-    origin: Origin,
-    error: String,
-    standing: String,
-    pub(super) message: Message,
-}
-
-#[derive(Deserialize)]
-struct Origin {
-    path: String,
-    partition: u16,
-    sequence: u64,
-}
-
 impl LetterArgs {
     /// Hands over every dead letter that is not settled, partition by partition.
-    pub(super) fn each(&self, mut take: impl FnMut(&Letter) -> Result<(), Failure>) -> Result<(), Failure> {
+    pub(super) fn each(&self, mut take: impl FnMut(&DeadLetter) -> Result<(), Failure>) -> Result<(), Failure> {
         let admin = Admin::new(&self.admin)?;
         for partition in partitions(&admin, &self.topic, self.partition)? {
             let number = partition.to_string();
@@ -64,10 +41,10 @@ impl LetterArgs {
                 let from = next.to_string();
                 let query = &[("partition", number.as_str()), ("from", from.as_str()), ("max", MAX_PER_QUESTION)];
                 let route = Route { path: &["v1", "topics", &self.topic, "dlq"], query };
-                let found: Letters = admin.get_of_topic(&self.topic, route)?;
+                let found: DeadLetterPage = admin.get_of_topic(&self.topic, route)?;
                 let Some(last) = found.dead_letters.last() else { break };
                 next = last.message.sequence.saturating_add(1);
-                for letter in found.dead_letters.iter().filter(|letter| letter.standing != SETTLED) {
+                for letter in found.dead_letters.iter().filter(|letter| letter.info.standing != SETTLED) {
                     take(letter)?;
                 }
             }
@@ -76,19 +53,18 @@ impl LetterArgs {
     }
 }
 
-impl Letter {
-    /// The cells of [`COLUMNS`]; the origin is told as the path and `PARTITION:SEQ`.
-    pub(super) fn cells(&self) -> Vec<Cell> {
-        let origin = format!("{} {}:{}", self.origin.path, self.origin.partition, self.origin.sequence);
-        vec![
-            Cell::Number(u64::from(self.message.partition)),
-            Cell::Number(self.message.sequence),
-            Cell::Text(self.reason.clone()),
-            Cell::Number(self.attempts),
-            Cell::Text(origin),
-            Cell::Text(self.error.clone()),
-        ]
-    }
+/// The cells of [`COLUMNS`]; the origin is told as the path and `PARTITION:SEQ`.
+pub(super) fn cells(letter: &DeadLetter) -> Vec<Cell> {
+    let origin =
+        format!("{} {}:{}", letter.info.origin.path, letter.info.origin.partition, letter.info.origin.sequence);
+    vec![
+        Cell::Number(u64::from(letter.message.partition)),
+        Cell::Number(letter.message.sequence),
+        Cell::Text(letter.info.reason.clone()),
+        Cell::Number(letter.info.attempts.into()),
+        Cell::Text(origin),
+        Cell::Text(letter.info.error.clone()),
+    ]
 }
 
 /// How the broker tells of one that is acked, redriven or purged.

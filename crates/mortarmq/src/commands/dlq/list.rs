@@ -14,6 +14,6 @@ pub(crate) struct Args {
 /// Prints one row per dead letter, partition by partition.
 pub(crate) fn run(args: &Args) -> Result<(), Failure> {
     let mut rows = Rows::streamed(&letters::COLUMNS, args.letters.rows);
-    args.letters.each(|letter| rows.push(letter.cells()))?;
+    args.letters.each(|letter| rows.push(super::letters::cells(letter)))?;
     rows.finish()
 }

@@ -15,8 +15,8 @@ pub(crate) struct Args {
 pub(crate) fn run(args: &Args) -> Result<(), Failure> {
     let mut rows = Rows::streamed(&letters::COLUMNS_WITH_BYTES, args.letters.rows);
     args.letters.each(|letter| {
-        let mut cells = letter.cells();
-        cells.extend(letter.message.cells()?);
+        let mut cells = super::letters::cells(letter);
+        cells.extend(crate::commands::peek::cells(&letter.message)?);
         rows.push(cells)
     })?;
     rows.finish()

@@ -1,5 +1,7 @@
 //! `dlq purge TOPIC`.
 
+use mortarmq_admin_api::DeadLetterAction;
+
 use super::settle::SettleArgs;
 use crate::errors::Failure;
 
@@ -12,5 +14,5 @@ pub(crate) struct Args {
 
 /// Prints how many were meant, how many are dropped, and how many stay.
 pub(crate) fn run(args: &Args) -> Result<(), Failure> {
-    args.letters.run("purge")
+    args.letters.run(DeadLetterAction::Purge)
 }

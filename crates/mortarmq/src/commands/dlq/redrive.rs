@@ -1,5 +1,7 @@
 //! `dlq redrive TOPIC`.
 
+use mortarmq_admin_api::DeadLetterAction;
+
 use super::settle::SettleArgs;
 use crate::errors::Failure;
 
@@ -12,5 +14,5 @@ pub(crate) struct Args {
 
 /// Prints how many were meant, how many are brought back, and how many stay.
 pub(crate) fn run(args: &Args) -> Result<(), Failure> {
-    args.letters.run("redrive")
+    args.letters.run(DeadLetterAction::Redrive)
 }

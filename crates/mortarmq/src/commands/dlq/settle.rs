@@ -1,8 +1,6 @@
 //! What `dlq redrive` and `dlq purge` share: which dead letters are meant, and what became of them.
 
-use std::collections::BTreeMap;
-
-use serde::Deserialize;
+use mortarmq_admin_api::{DeadLetterAction, DeadLetterCounts, DeadLetterRequest};
 use serde_json::json;
 
 use crate::admin::{Admin, AdminArgs, Route};
@@ -38,30 +36,20 @@ pub(super) struct SettleArgs {
     rows: RowArgs,
 }
 
-#[derive(Deserialize)]
-struct Settled {
-    matched: u64,
-    done: u64,
-    #[serde(default)]
-    refused: BTreeMap<String, u64>,
-}
-
 impl SettleArgs {
     /// Asks for it, and prints how many were meant, how many are done, and how many stay. Fails if some stay.
-    pub(super) fn run(&self, action: &str) -> Result<(), Failure> {
-        let mut body = json!({ "action": action, "dry_run": self.dry_run });
-        let mut add = |key: &str, value: Option<serde_json::Value>| {
-            if let Some(value) = value {
-                body[key] = value;
-            }
-        };
-        add("partition", self.partition.map(Into::into));
-        add("sequences", (!self.sequences.is_empty()).then(|| json!(self.sequences)));
-        add("reason", self.reason.clone().map(Into::into));
-        add("limit", self.limit.map(Into::into));
-        add("rate", self.rate.map(Into::into));
+    pub(super) fn run(&self, action: DeadLetterAction) -> Result<(), Failure> {
+        let body = json!(DeadLetterRequest {
+            action,
+            partition: self.partition,
+            sequences: (!self.sequences.is_empty()).then(|| self.sequences.clone()),
+            reason: self.reason.clone(),
+            limit: self.limit,
+            rate: self.rate,
+            dry_run: self.dry_run,
+        });
         let route = Route { path: &["v1", "topics", &self.topic, "dlq"], query: &[] };
-        let settled: Settled = Admin::patient(&self.admin)?.post_of_topic(&self.topic, route, &body)?;
+        let settled: DeadLetterCounts = Admin::patient(&self.admin)?.post_of_topic(&self.topic, route, &body)?;
         let stay: u64 = settled.refused.values().sum();
         let mut rows = Rows::listed(&["matched", "done", "refused"], self.rows);
         rows.push([settled.matched, settled.done, stay].map(Cell::Number).into())?;

@@ -1,27 +1,18 @@
 //! A running broker, by what its operator routes tell.
 
-use serde::Deserialize;
+use mortarmq_admin_api::{ErrorBody, Ready};
 
 use mortarmq_server::known_file_system;
 
 use super::histogram::Scrape;
 use super::{Row, cluster, limits};
 use crate::admin::{Admin, AdminArgs, Route};
-use crate::commands::broker::Broker;
 use crate::errors::Failure;
-
-#[derive(Deserialize)]
-struct Ready {
-    #[serde(default)]
-    degraded: Vec<String>,
-    #[serde(default)]
-    error: String,
-}
 
 /// Asks for version, readiness and metrics.
 pub(super) fn examine(args: &AdminArgs) -> Result<Vec<Row>, Failure> {
     let admin = Admin::new(args)?;
-    let broker = Broker::ask(&admin)?;
+    let broker = crate::commands::broker::fetch(&admin)?;
     let mut rows = vec![version(&broker.version), who_may(args)?, ready(&admin)?];
     rows.extend(cluster::examine(&broker));
     rows.extend(by_metrics(&Scrape::new(admin.text(METRICS)?.1)));
@@ -57,13 +48,16 @@ fn who_may(args: &AdminArgs) -> Result<Row, Failure> {
 fn ready(admin: &Admin) -> Result<Row, Failure> {
     const CHECK: &str = "ready";
     let (status, text) = admin.text(Route { path: &["readyz"], query: &[] })?;
-    let found: Option<Ready> = serde_json::from_str(&text).ok();
-    let found = found.unwrap_or_else(|| Ready { degraded: Vec::new(), error: format!("answered {status}") });
-    Ok(match (status, found.degraded.is_empty()) {
-        (200, true) => Row::ok(CHECK, "it serves"),
-        (200, false) => Row::finding(CHECK, format!("it serves, but: {}", found.degraded.join(", ")), RUNBOOKS),
-        _ => Row::finding(CHECK, found.error, RUNBOOKS),
-    })
+    if status != 200 {
+        let error =
+            serde_json::from_str(&text).map_or_else(|_| format!("answered {status}"), |body: ErrorBody| body.error);
+        return Ok(Row::finding(CHECK, error, RUNBOOKS));
+    }
+    let degraded = serde_json::from_str(&text).map(|ready: Ready| ready.degraded).unwrap_or_default();
+    if degraded.is_empty() {
+        return Ok(Row::ok(CHECK, "it serves"));
+    }
+    Ok(Row::finding(CHECK, format!("it serves, but: {}", degraded.join(", ")), RUNBOOKS))
 }
 
 fn by_metrics(scrape: &Scrape) -> Vec<Row> {

@@ -1,15 +1,17 @@
 //! The other nodes of a cluster, as the node that is asked knows them.
 
+use mortarmq_admin_api::{BrokerStatus, LinkStatus, PeerStatus};
+
 use super::Row;
-use crate::commands::broker::{Broker, Link, Peer};
+use crate::commands::broker::describe_peer;
 
 /// A row for each thing that may be wrong between the nodes; none for a node that is alone.
-pub(super) fn examine(broker: &Broker) -> Vec<Row> {
+pub(super) fn examine(broker: &BrokerStatus) -> Vec<Row> {
     if broker.peers.is_empty() {
         return Vec::new();
     }
     let mut rows: Vec<Row> = broker.peers.iter().map(reached).collect();
-    let known: Vec<(u16, &Link)> =
+    let known: Vec<(u16, &LinkStatus)> =
         broker.peers.iter().filter_map(|peer| Some((peer.id, peer.link.as_ref()?))).collect();
     rows.push(peer_tables(&known));
     rows.push(clocks(&known));
@@ -19,7 +21,7 @@ pub(super) fn examine(broker: &Broker) -> Vec<Row> {
     rows
 }
 
-fn reached(peer: &Peer) -> Row {
+fn reached(peer: &PeerStatus) -> Row {
     const CHECK: &str = "peer";
     let node = peer.id;
     let Some(link) = &peer.link else {
@@ -38,7 +40,7 @@ fn reached(peer: &Peer) -> Row {
     )
 }
 
-fn peer_tables(known: &[(u16, &Link)]) -> Row {
+fn peer_tables(known: &[(u16, &LinkStatus)]) -> Row {
     const CHECK: &str = "peer_tables";
     match nodes(known, |link| link.same_peers == Some(false)) {
         Some(other) => Row::finding(
@@ -50,9 +52,9 @@ fn peer_tables(known: &[(u16, &Link)]) -> Row {
     }
 }
 
-fn clocks(known: &[(u16, &Link)]) -> Row {
+fn clocks(known: &[(u16, &LinkStatus)]) -> Row {
     const CHECK: &str = "clocks";
-    let apart = |link: &Link| link.clock_ahead_ms.unwrap_or(0).unsigned_abs();
+    let apart = |link: &LinkStatus| link.clock_ahead_ms.unwrap_or(0).unsigned_abs();
     match nodes(known, |link| apart(link) > CLOCK_MS_MAX) {
         Some(_) => {
             let far = known.iter().filter(|(_, link)| apart(link) > CLOCK_MS_MAX);
@@ -72,7 +74,7 @@ fn clocks(known: &[(u16, &Link)]) -> Row {
     }
 }
 
-fn devices(known: &[(u16, &Link)]) -> Row {
+fn devices(known: &[(u16, &LinkStatus)]) -> Row {
     const CHECK: &str = "devices";
     match nodes(known, |link| link.same_device == Some(true)) {
         Some(other) => Row::finding(
@@ -84,7 +86,7 @@ fn devices(known: &[(u16, &Link)]) -> Row {
     }
 }
 
-fn versions(ours: &str, known: &[(u16, &Link)]) -> Row {
+fn versions(ours: &str, known: &[(u16, &LinkStatus)]) -> Row {
     const CHECK: &str = "versions";
     match nodes(known, |link| link.version.as_deref().is_some_and(|version| version != ours)) {
         Some(_) => {
@@ -100,12 +102,16 @@ fn versions(ours: &str, known: &[(u16, &Link)]) -> Row {
     }
 }
 
-fn follows(peer: &Peer) -> Option<Row> {
+fn follows(peer: &PeerStatus) -> Option<Row> {
     const CHECK: &str = "replication";
     let follower = peer.replication.as_ref()?;
     Some(match follower.state.as_str() {
-        "current" => Row::ok(CHECK, peer.told()),
-        _ => Row::finding(CHECK, peer.told(), "mortarmq broker status      (what to do: docs/runbooks, RB-1 and RB-5)"),
+        "current" => Row::ok(CHECK, describe_peer(peer)),
+        _ => Row::finding(
+            CHECK,
+            describe_peer(peer),
+            "mortarmq broker status      (what to do: docs/runbooks, RB-1 and RB-5)",
+        ),
     })
 }
 
@@ -114,7 +120,7 @@ fn keeps(nodes: &str) -> &'static str {
 }
 
 /// What is right of nobody is not known.
-fn said(known: &[(u16, &Link)], row: Row) -> Row {
+fn said(known: &[(u16, &LinkStatus)], row: Row) -> Row {
     if known.iter().any(|(_, link)| link.version.is_some()) {
         return row;
     }
@@ -126,7 +132,7 @@ fn said(known: &[(u16, &Link)], row: Row) -> Row {
 }
 
 /// Those of which something is true, by name.
-fn nodes(known: &[(u16, &Link)], is: impl Fn(&Link) -> bool) -> Option<String> {
+fn nodes(known: &[(u16, &LinkStatus)], is: impl Fn(&LinkStatus) -> bool) -> Option<String> {
     let found: Vec<String> =
         known.iter().filter(|(_, link)| is(link)).map(|(node, _)| format!("node {node}")).collect();
     (!found.is_empty()).then(|| found.join(" and "))
@@ -143,10 +149,10 @@ const CLOCK_MS_MAX: u64 = 1000;
 #[cfg(test)]
 mod tests {
     use super::examine;
-    use crate::commands::broker::Broker;
     use crate::commands::doctor::State;
+    use mortarmq_admin_api::BrokerStatus;
 
-    fn broker(peers: serde_json::Value) -> Broker {
+    fn broker(peers: serde_json::Value) -> BrokerStatus {
         let told = serde_json::json!({"node_id": 0, "uptime_s": 1, "connections": 0, "version": "1.0.0",
             "quorum_state": 0, "role": "leader", "leader_id": 0, "peers": peers});
         serde_json::from_value(told).expect("whole")

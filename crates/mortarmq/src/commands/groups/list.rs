@@ -1,6 +1,6 @@
 //! `groups list [TOPIC]`.
 
-use serde::Deserialize;
+use mortarmq_admin_api::StatsView;
 
 use crate::admin::{Admin, AdminArgs, Route};
 use crate::errors::Failure;
@@ -17,28 +17,10 @@ pub(crate) struct Args {
     rows: RowArgs,
 }
 
-#[derive(Deserialize)]
-struct Stats {
-    topics: Vec<Topic>,
-}
-
-#[derive(Deserialize)]
-struct Topic {
-    topic: String,
-    groups: Vec<Group>,
-}
-
-#[derive(Deserialize)]
-struct Group {
-    group: String,
-    depth: u64,
-    state: String,
-}
-
 /// Prints a row per group.
 pub(crate) fn run(args: &Args) -> Result<(), Failure> {
     let (admin, path) = (Admin::new(&args.admin)?, &["stats"]);
-    let stats: Stats = match &args.topic {
+    let stats: StatsView = match &args.topic {
         Some(topic) => admin.get_of_topic(topic, Route { path, query: &[("topic", topic)] })?,
         None => admin.get(Route { path, query: &[] })?,
     };

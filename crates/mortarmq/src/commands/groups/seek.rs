@@ -1,5 +1,6 @@
 //! `groups seek TOPIC/GROUP --to PLACE`.
 
+use mortarmq_admin_api::SeekRequest;
 use serde_json::{Value, json};
 
 use super::{Moved, PathName, path_name};
@@ -27,22 +28,26 @@ pub(crate) fn run(args: &Args) -> Result<(), Failure> {
     let PathName { topic, group } = &args.path;
     let route = Route { path: &["v1", "topics", topic, "groups", group, "seek"], query: &[] };
     let moved: Moved = Admin::new(&args.admin)?.post_of_topic(topic, route, &args.to)?;
-    moved.print(args.rows)
+    super::print_moved(&moved, args.rows)
 }
 
 /// Reads a place into the body of the request.
 fn place(text: &str) -> Result<Value, String> {
     if matches!(text, "earliest" | "latest") {
-        return Ok(json!({ "to": text }));
+        return Ok(json!(SeekRequest { to: Some(text.to_owned()), ..SeekRequest::default() }));
     }
     if let Some((partition, sequence)) = text.split_once(':')
         && let (Ok(partition), Ok(sequence)) = (partition.parse::<u16>(), sequence.parse::<u64>())
         && sequence > 0
     {
-        return Ok(json!({ "partition": partition, "sequence": sequence }));
+        return Ok(json!(SeekRequest {
+            partition: Some(partition),
+            sequence: Some(sequence),
+            ..SeekRequest::default()
+        }));
     }
     match text.parse::<u64>() {
-        Ok(time_ms) => Ok(json!({ "time_ms": time_ms })),
+        Ok(time_ms) => Ok(json!(SeekRequest { time_ms: Some(time_ms), ..SeekRequest::default() })),
         Err(_) => Err("write earliest, latest, PARTITION:SEQ (0:41), or milliseconds since 1970".to_owned()),
     }
 }

@@ -1,10 +1,12 @@
 //! `groups set TOPIC/GROUP KEY=VALUE …`.
 
+use mortarmq_admin_api::GroupView;
+
 use super::{PathName, path_name};
 use crate::admin::{Admin, AdminArgs, Route};
 use crate::errors::Failure;
 use crate::output::RowArgs;
-use crate::settings::{self, Changed, Setting};
+use crate::settings::{self, Setting};
 
 /// Change settings of a group, for all that happens from then on
 #[derive(Debug, clap::Args)]
@@ -26,6 +28,6 @@ pub(crate) fn run(args: &Args) -> Result<(), Failure> {
     let PathName { topic, group } = &args.path;
     let route = Route { path: &["v1", "topics", topic, "groups", group], query: &[] };
     let body = settings::to_object(&args.settings);
-    let changed: Changed = Admin::new(&args.admin)?.patch_of_topic(topic, route, &body)?;
-    changed.print(&args.settings, args.rows)
+    let changed: GroupView = Admin::new(&args.admin)?.patch_of_topic(topic, route, &body)?;
+    settings::print(&changed.settings, &args.settings, args.rows)
 }

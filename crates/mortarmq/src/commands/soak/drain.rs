@@ -47,13 +47,13 @@ pub(super) async fn run(ground: &Ground, rows: RowArgs) -> Result<(), Failure> {
     empty(ground, &ground.dlq, DLQ_GROUP, options).await?;
 
     let books = operate::books(ground)?;
-    ground.recorder.record(&books.end(Ground::now_ns()));
+    ground.recorder.record(&balance::end_record(&books, Ground::now_ns()));
     balance::print(&books, rows)?;
     let left: u64 = books.paths.iter().map(|books| books.depth).sum();
     if left > 0 {
         note(format_args!("{left} messages are left over"));
     }
-    if left == 0 && books.unbalanced() == 0 { Ok(()) } else { Err(Failure::Verdict) }
+    if left == 0 && balance::unbalanced(&books) == 0 { Ok(()) } else { Err(Failure::Verdict) }
 }
 
 async fn empty(ground: &Ground, topic: &str, group: &str, options: ConsumerOptions) -> Result<(), Failure> {

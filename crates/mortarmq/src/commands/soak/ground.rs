@@ -5,11 +5,12 @@ use std::path::Path;
 use std::sync::Arc;
 use std::time::Duration;
 
+use mortarmq_admin_api::GroupView;
 use mortarmq_client::{
     Client, ClientOptions, ConsumerOptions, Message, ProducerOptions, PullOptions, Recording, TopicOptions,
 };
 use mortarmq_history::{Options, Order, PathInfo, Record, Recorder, Run, VERSION};
-use serde::Deserialize;
+use serde_json::Value;
 use tokio::sync::watch;
 
 use crate::admin::{Admin, AdminArgs, Route};
@@ -147,14 +148,19 @@ impl Ground {
         let mut paths = Vec::new();
         for (topic, group) in GROUPS.iter().map(|group| (&self.topic, group.name)).chain([(&self.dlq, DLQ_GROUP)]) {
             let route = Route { path: &["v1", "topics", topic, "groups", group], query: &[] };
-            let told: Told = admin.get_of_topic(topic, route)?;
+            let view: GroupView = admin.get_of_topic(topic, route)?;
             let is_dlq = group == DLQ_GROUP;
             paths.push(PathInfo {
                 path: format!("{topic}/{group}").into(),
                 topic: Cow::Borrowed(topic),
-                lease_ms: Some(told.settings.lease_ms),
-                max_attempts: Some(told.settings.max_attempts),
-                order: Some(Order::from_word(&told.settings.order).unwrap_or(Order::None)),
+                lease_ms: view.settings.get("lease_ms").and_then(Value::as_u64),
+                max_attempts: view.settings.get("max_attempts").and_then(|value| value.as_u64()?.try_into().ok()),
+                order: Some(
+                    view.settings
+                        .get("order")
+                        .and_then(|value| Order::from_word(value.as_str()?))
+                        .unwrap_or(Order::None),
+                ),
                 dlq: (!is_dlq).then(|| Cow::Borrowed(&*self.dlq)),
                 source: None,
             });
@@ -176,18 +182,6 @@ impl Group {
             .set("retry_backoff_base_ms", 50)
             .set("retry_backoff_max_ms", 500)
     }
-}
-
-#[derive(Deserialize)]
-struct Told {
-    settings: Settings,
-}
-
-#[derive(Deserialize)]
-struct Settings {
-    lease_ms: u64,
-    max_attempts: u32,
-    order: String,
 }
 
 /// A value with its message's own id in front.

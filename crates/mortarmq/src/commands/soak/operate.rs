@@ -3,13 +3,14 @@
 use std::borrow::Cow;
 use std::time::Duration;
 
+use mortarmq_admin_api::{BalanceView, Committed, PathBalance};
 use mortarmq_history::{Operate, OperateKind, Outcome, Record, Scrape};
-use serde::Deserialize;
+use serde::de::IgnoredAny;
 use serde_json::{Value, json};
 
 use super::ground::{AUDIT, BILLING, Ground, Phase};
 use crate::admin::Route;
-use crate::commands::balance::{Balance, Books};
+use crate::commands::balance;
 use crate::errors::Failure;
 
 /// Reads the counters until the end, also while the node starts again.
@@ -17,14 +18,14 @@ pub(super) fn scrape(ground: &Ground) {
     let Ok(admin) = ground.operator() else { return };
     while ground.phase() < Phase::End {
         let call = Ground::now_ns();
-        if let Ok(balance) = Balance::ask(&admin, None) {
+        if let Ok(balance) = balance::fetch(&admin, None) {
             record_scrape(ground, &balance, call, Ground::now_ns());
         }
         std::thread::sleep(SCRAPE_EVERY);
     }
 }
 
-pub(super) fn record_scrape(ground: &Ground, balance: &Balance, call: u64, ret: u64) {
+pub(super) fn record_scrape(ground: &Ground, balance: &BalanceView, call: u64, ret: u64) {
     for books in balance.paths.iter().filter(|books| is_ours(ground, books)) {
         ground.recorder.record(&Record::Scrape(Scrape {
             path: format!("{}/{}", books.topic, books.group).into(),
@@ -33,13 +34,13 @@ pub(super) fn record_scrape(ground: &Ground, balance: &Balance, call: u64, ret: 
             ret: Some(ret),
             commit: Some(balance.commit_index),
             epoch: Some(balance.epoch),
-            counters: books.counters(),
+            counters: balance::counters(books),
             stale: false,
         }));
     }
 }
 
-pub(super) fn is_ours(ground: &Ground, books: &Books) -> bool {
+pub(super) fn is_ours(ground: &Ground, books: &PathBalance) -> bool {
     books.topic == *ground.topic || books.topic == *ground.dlq
 }
 
@@ -77,7 +78,8 @@ fn purge(ground: &Ground) {
 fn operate(ground: &Ground, kind: OperateKind, paths: &[&str], route: &str, body: &Value) {
     let call = Ground::now_ns();
     let route = Route { path: &["v1", "topics", &ground.topic, route], query: &[] };
-    let answer = ground.operator().and_then(|admin| admin.post_of_topic::<Answer>(&ground.topic, route, body));
+    let answer =
+        ground.operator().and_then(|admin| admin.post_of_topic::<Committed<IgnoredAny>>(&ground.topic, route, body));
     let ret = Ground::now_ns();
     // Without an answer nobody knows what was done; one that says no may follow an attempt that did something.
     let outcome = if answer.is_ok() { Outcome::Ok } else { Outcome::Unknown };
@@ -96,16 +98,9 @@ fn operate(ground: &Ground, kind: OperateKind, paths: &[&str], route: &str, body
     }
 }
 
-/// Where the answer to a change stands.
-#[derive(Deserialize)]
-struct Answer {
-    commit_index: u64,
-    epoch: u64,
-}
-
 /// What the broker owes by its own books.
-pub(super) fn books(ground: &Ground) -> Result<Balance, Failure> {
-    let mut balance = Balance::ask(&ground.operator()?, None)?;
+pub(super) fn books(ground: &Ground) -> Result<BalanceView, Failure> {
+    let mut balance = balance::fetch(&ground.operator()?, None)?;
     balance.paths.retain(|books| is_ours(ground, books));
     balance.without_group.clear();
     Ok(balance)

@@ -1,6 +1,6 @@
 //! `topics purge TOPIC [--group G]`.
 
-use serde::Deserialize;
+use mortarmq_admin_api::{Dropped, PurgeRequest};
 use serde_json::json;
 
 use crate::admin::{Admin, AdminArgs, Route};
@@ -21,16 +21,11 @@ pub(crate) struct Args {
     rows: RowArgs,
 }
 
-#[derive(Deserialize)]
-struct Purged {
-    dropped: u64,
-}
-
 /// Prints how much was dropped.
 pub(crate) fn run(args: &Args) -> Result<(), Failure> {
     let route = Route { path: &["v1", "topics", &args.topic, "purge"], query: &[] };
-    let body = json!({ "group": args.group });
-    let purged: Purged = Admin::new(&args.admin)?.post_of_topic(&args.topic, route, &body)?;
+    let body = json!(PurgeRequest { group: args.group.clone() });
+    let purged: Dropped = Admin::new(&args.admin)?.post_of_topic(&args.topic, route, &body)?;
     let mut rows = Rows::listed(&["dropped"], args.rows);
     rows.push(vec![Cell::Number(purged.dropped)])?;
     rows.finish()

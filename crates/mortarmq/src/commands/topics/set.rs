@@ -1,9 +1,11 @@
 //! `topics set NAME KEY=VALUE …`.
 
+use mortarmq_admin_api::TopicView;
+
 use crate::admin::{Admin, AdminArgs, Route};
 use crate::errors::Failure;
 use crate::output::RowArgs;
-use crate::settings::{self, Changed, Setting};
+use crate::settings::{self, Setting};
 
 /// Change settings of a topic, or the defaults of groups that it gets later
 #[derive(Debug, clap::Args)]
@@ -23,6 +25,6 @@ pub(crate) struct Args {
 pub(crate) fn run(args: &Args) -> Result<(), Failure> {
     let route = Route { path: &["v1", "topics", &args.name], query: &[] };
     let body = settings::to_object(&args.settings);
-    let changed: Changed = Admin::new(&args.admin)?.patch_of_topic(&args.name, route, &body)?;
-    changed.print(&args.settings, args.rows)
+    let changed: TopicView = Admin::new(&args.admin)?.patch_of_topic(&args.name, route, &body)?;
+    settings::print(&changed.settings, &args.settings, args.rows)
 }

@@ -1,8 +1,8 @@
 //! Dead letters, and operators that bring them back. A message dies only when its consumer says so; purges of dead letters,
 //! deaths by attempts, and consumers of dead letters are met in the lives of `redrive_lives.rs`.
 
-use mortarmq_node::views::BalanceView;
-use mortarmq_node::{Act, LetterAction, LettersAct, QueryAnswer};
+use mortarmq_admin_api::{BalanceView, DeadLetterAction};
+use mortarmq_node::{Act, LettersAct, QueryAnswer};
 use mortarmq_types::TopicIncarnation;
 
 use crate::random_lives::life::Life;
@@ -38,7 +38,7 @@ impl Life {
         record.redriven_from.get_or_insert(restarts);
         LettersAct {
             topic: record.name.clone(),
-            action: LetterAction::Redrive,
+            action: DeadLetterAction::Redrive,
             partition: None,
             sequences: Vec::new(),
             reason: None,

@@ -124,13 +124,13 @@ impl Life {
                     event.stage == "leased"
                         && event.delivery_id == Some(id.get())
                         && event.attempt == Some(known.attempt.get())
-                        && event.cause == Some(known.cause.word())
+                        && event.cause.as_deref() == Some(known.cause.word())
                         && event.commit_index == known.position.commit_index.get()
                         && event.member.as_deref() == Some(format!("{:016x}", known.member.get()).as_str())
                 });
                 assert!(told, "P7: delivery {id} {known:?} is not told: {view:?}");
             }
-            let standing = view.standing.iter().find(|row| row.path == path_name).map(|row| row.standing);
+            let standing = view.standing.iter().find(|row| row.path == path_name).map(|row| row.standing.as_str());
             if let Some(acked) = path.acked.get(&seen.place) {
                 let told =
                     events.iter().any(|event| event.stage == "acked" && event.delivery_id == Some(acked.by.get()));

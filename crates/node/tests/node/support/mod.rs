@@ -7,9 +7,10 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
 use bytes::{BufMut, BytesMut};
+use mortarmq_admin_api::TraceView;
 use mortarmq_node::{
-    Act, Delivery, Failure, Node, NodeConfig, NodeError, NodeRecovery, Now, Output, Query, QueryReply, ReadJob,
-    ReadResult, Reply, Request, SegmentWork, Subscribe,
+    Act, Delivery, Failure, Node, NodeConfig, NodeError, NodeRecovery, Now, Output, Query, QueryAnswer, QueryReply,
+    ReadJob, ReadResult, Reply, Request, SegmentWork, Subscribe,
 };
 use mortarmq_shard::record::NewRecord;
 use mortarmq_shard::{Image, PublishRun, PublishRunBuilder, SettleItem, SettleKind, StartPolicy, Times};
@@ -682,6 +683,15 @@ fn claim(disk: &MemoryDisk, data_dir: &Path) -> Result<(), Crashed> {
     Identity { cluster_id: [9; 16], node_id, incarnation, peers: vec![node_id], state: IdentityState::Made }
         .write(disk, data_dir)
         .map_err(crashed)
+}
+
+/// The trace of a message in partition 0. It is leaked, so that tests can return its texts and compare them with literals.
+pub(crate) fn trace_of(rig: &mut Rig, topic: &str, seq: u64) -> &'static TraceView {
+    let query = Query::Trace { topic: topic.to_owned(), partition: Partition::ZERO, seq: Seq::new(seq) };
+    match rig.query(query).expect("no crash").result {
+        Ok(QueryAnswer::Trace(view)) => Box::leak(Box::new(view)),
+        other => panic!("a trace, not {other:?}"),
+    }
 }
 
 fn crashed(error: impl std::error::Error) -> Crashed {

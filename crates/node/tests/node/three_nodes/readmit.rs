@@ -4,8 +4,8 @@
 use std::collections::BTreeMap;
 use std::path::Path;
 
+use mortarmq_admin_api::NodeView;
 use mortarmq_node::drive::{Standing, Step, Told, ask_to_return, find_as_peer, next_life, next_step};
-use mortarmq_node::views::NodeView;
 use mortarmq_node::{Act, ErrorCode, Node, Peer, QueryAnswer};
 use mortarmq_storage::{Disk, Identity, IdentityState, MemoryDisk};
 use mortarmq_types::NodeId;
@@ -336,7 +336,7 @@ fn rule_4_a_learner_whose_data_is_lost_again_is_replaced_by_a_third_life_without
     world.wipe(node);
     world.run_for(1000);
     let still = view(world.node(leader).expect("it leads"), node);
-    assert_eq!((second.role, still.role, still.incarnation), ("learner", "learner", second.incarnation));
+    assert_eq!((&*second.role, &*still.role, still.incarnation), ("learner", "learner", second.incarnation));
     let confirmed = world.record.published_us.len();
     world.start(node);
     world.readmit(node);

@@ -2,7 +2,9 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use crate::commands::balance::Balance;
+use mortarmq_admin_api::BalanceView;
+
+use crate::commands::balance;
 
 /// A message: partition and sequence.
 pub(super) type MessageId = (u16, u64);
@@ -41,7 +43,7 @@ impl Books {
     }
 
     /// What does not agree; nothing when all is well.
-    pub(super) fn faults(&self, balance: &Balance) -> Vec<String> {
+    pub(super) fn faults(&self, balance: &BalanceView) -> Vec<String> {
         let mut faults = Vec::new();
         let mut check = |count: usize, what: &str| {
             if count > 0 {
@@ -55,7 +57,7 @@ impl Books {
         check(self.acked.values().filter(|count| **count > 1).count(), "messages were acked twice (P6)");
         check(self.acked_and_back.len(), "messages came again after their ack (P6)");
         check(self.surplus.len(), "messages came after everything was acked (P6)");
-        check(balance.unbalanced(), "paths do not balance (P9)");
+        check(balance::unbalanced(balance), "paths do not balance (P9)");
         let agrees = |delivered: u64, depth: u64| delivered == self.confirmed.len() as u64 && depth == 0;
         if !balance.paths.iter().any(|books| agrees(books.delivered, books.depth)) {
             faults.push("the node's books say something else (P9)".to_owned());
@@ -67,9 +69,9 @@ impl Books {
 #[cfg(test)]
 mod tests {
     use super::Books;
-    use crate::commands::balance::Balance;
+    use mortarmq_admin_api::BalanceView;
 
-    fn balance(delivered: u64, depth: u64) -> Balance {
+    fn balance(delivered: u64, depth: u64) -> BalanceView {
         let path = serde_json::json!({"topic": "orders", "group": "g", "produced": delivered + depth,
             "delivered": delivered, "dropped": 0, "dlq": 0, "depth": depth});
         let answer = serde_json::json!({"commit_index": 1, "epoch": 1, "paths": [path]});

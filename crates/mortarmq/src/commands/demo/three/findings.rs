@@ -2,15 +2,17 @@
 
 use std::time::Duration;
 
+use mortarmq_admin_api::{BalanceView, PathBalance};
+
 use super::tally::Counts;
 use super::{BILLING, SHIPPING};
-use crate::commands::balance::{Balance, Books};
+use crate::commands::balance;
 use crate::output::grouped;
 
 /// All that is known at the end.
 pub(super) struct Findings<'a> {
     pub(super) counts: &'a Counts,
-    pub(super) balance: &'a Balance,
+    pub(super) balance: &'a BalanceView,
     /// From the kill to the first order that was sent after it and confirmed.
     pub(super) silence: Duration,
 }
@@ -72,11 +74,11 @@ impl Findings<'_> {
             check(once + dead == confirmed, format!("{group} acked {once} of {confirmed} orders (P1, P4)"));
             check(twice == 0, format!("{twice} orders were acked twice by {group} (P6)"));
             let books = self.balance.paths.iter().find(|books| books.group == group);
-            let agree = |books: &Books| (books.produced, books.delivered, books.dlq, books.depth);
+            let agree = |books: &PathBalance| (books.produced, books.delivered, books.dlq, books.depth);
             let wanted = (confirmed, confirmed - dead.min(confirmed), dead, 0);
             check(books.map(agree) == Some(wanted), format!("the books of {group} say something else (P9)"));
         }
-        let unbalanced = self.balance.unbalanced();
+        let unbalanced = balance::unbalanced(&self.balance);
         check(unbalanced == 0, format!("{unbalanced} paths do not balance (P9)"));
         let left: u64 = self.balance.paths.iter().map(|books| books.depth).sum();
         check(left == 0, format!("{left} messages are left over (P4)"));
@@ -92,9 +94,9 @@ mod tests {
     use std::time::{Duration, Instant};
 
     use super::{Findings, SILENCE_MAX};
-    use crate::commands::balance::Balance;
     use crate::commands::demo::three::tally::Counts;
     use crate::commands::demo::three::{BILLING, SHIPPING};
+    use mortarmq_admin_api::BalanceView;
 
     fn counts() -> Counts {
         let now = Instant::now();
@@ -105,7 +107,7 @@ mod tests {
         counts
     }
 
-    fn balance(billing: [u64; 4]) -> Balance {
+    fn balance(billing: [u64; 4]) -> BalanceView {
         let path = |topic: &str, group: &str, [produced, delivered, dlq, depth]: [u64; 4]| {
             serde_json::json!({"topic": topic, "group": group, "produced": produced, "delivered": delivered,
                 "dropped": 0, "dlq": dlq, "depth": depth})
@@ -115,7 +117,7 @@ mod tests {
         serde_json::from_value(serde_json::json!({"commit_index": 1, "epoch": 1, "paths": paths})).expect("whole")
     }
 
-    fn faults(counts: &Counts, balance: &Balance, silence: Duration) -> Vec<String> {
+    fn faults(counts: &Counts, balance: &BalanceView, silence: Duration) -> Vec<String> {
         Findings { counts, balance, silence }.faults()
     }
 

@@ -1,0 +1,64 @@
+//! `GET /v1/balance`: the counters of every consumer group, which balance in every response (P9).
+
+use serde::{Deserialize, Serialize};
+
+/// The counters of the requested groups at one commit index.
+#[derive(Clone, Debug, PartialEq, Eq, Deserialize, Serialize)]
+pub struct BalanceView {
+    /// The last command that the response reflects.
+    pub commit_index: u64,
+    /// The leader's term.
+    pub epoch: u64,
+    /// One row per consumer group.
+    pub paths: Vec<PathBalance>,
+    /// Topics that no group reads.
+    #[serde(default)]
+    pub without_group: Vec<TopicWithoutGroup>,
+    /// Whether the response may lag the committed state. The router writes this field; the node leaves it unset.
+    #[serde(default, skip_serializing)]
+    pub stale: bool,
+}
+
+/// The message counters of one consumer group.
+#[derive(Clone, Debug, PartialEq, Eq, Deserialize, Serialize)]
+pub struct PathBalance {
+    /// The topic's name.
+    pub topic: String,
+    /// The group's name.
+    pub group: String,
+    /// Messages ever enqueued for the group.
+    pub produced: u64,
+    /// Messages that were acked.
+    pub delivered: u64,
+    /// Messages that were dropped by a stated rule.
+    pub dropped: u64,
+    /// Messages that became dead letters.
+    pub dlq: u64,
+    /// Messages that are not settled.
+    pub depth: u64,
+}
+
+impl PathBalance {
+    /// The group as `topic/group`.
+    #[must_use]
+    pub fn path(&self) -> String {
+        format!("{}/{}", self.topic, self.group)
+    }
+
+    /// `produced` minus the other four counters; 0 if they balance.
+    #[must_use]
+    pub fn difference(&self) -> i64 {
+        let others: i128 = [self.delivered, self.dropped, self.dlq, self.depth].into_iter().map(i128::from).sum();
+        // Real counters are never this far apart, and a broken response must not look balanced.
+        i64::try_from(i128::from(self.produced) - others).unwrap_or(i64::MAX)
+    }
+}
+
+/// A topic that no group reads yet.
+#[derive(Clone, Debug, PartialEq, Eq, Deserialize, Serialize)]
+pub struct TopicWithoutGroup {
+    /// The topic's name.
+    pub topic: String,
+    /// Messages that it retains.
+    pub messages: u64,
+}

@@ -1,0 +1,112 @@
+//! `GET /v1/broker` and `GET /readyz`: the status of the node that responds.
+
+use serde::{Deserialize, Serialize};
+
+/// The status of one node. Missing fields get defaults, so that `doctor` can report the version of any release.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Deserialize, Serialize)]
+#[serde(default)]
+pub struct BrokerStatus {
+    /// The node.
+    pub node_id: u16,
+    /// Seconds since the process began to serve.
+    pub uptime_s: u64,
+    /// Open client connections.
+    pub connections: u64,
+    /// The version of the binary.
+    pub version: String,
+    /// 0 healthy, 1 degraded, 2 read-only.
+    pub quorum_state: u8,
+    /// The node's role in its cluster.
+    pub role: Role,
+    /// The leader, if one is known.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub leader_id: Option<u16>,
+    /// The other nodes, ordered by id.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub peers: Vec<PeerStatus>,
+}
+
+impl BrokerStatus {
+    /// The status of a leader without peers.
+    pub fn single(node_id: u16, version: impl Into<String>) -> Self {
+        Self { node_id, version: version.into(), role: Role::Leader, leader_id: Some(node_id), ..Self::default() }
+    }
+}
+
+/// A node's role in its cluster.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Deserialize, Serialize, strum::Display)]
+#[serde(rename_all = "snake_case")]
+#[strum(serialize_all = "snake_case")]
+pub enum Role {
+    /// It is the leader. A single node always is.
+    Leader,
+    /// It follows a leader.
+    Follower,
+    /// It knows no leader.
+    #[default]
+    None,
+}
+
+/// Another node of the cluster, as this node sees it.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Deserialize, Serialize)]
+pub struct PeerStatus {
+    /// The node.
+    pub id: u16,
+    /// The connection to it.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub link: Option<LinkStatus>,
+    /// Its replication progress; only the leader knows this.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub replication: Option<Replication>,
+}
+
+/// The link to another node. Values that the peer has not reported yet are omitted.
+#[derive(Clone, Debug, PartialEq, Eq, Deserialize, Serialize)]
+pub struct LinkStatus {
+    /// The address that is dialed.
+    pub address: String,
+    /// Whether the link is connected.
+    pub up: bool,
+    /// Why it is not connected.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub error: Option<String>,
+    /// The version of the peer's binary.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub version: Option<String>,
+    /// How far the peer's wall clock was ahead of this node's at its last heartbeat.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub clock_ahead_ms: Option<i64>,
+    /// Whether the peer lists the same nodes at the same addresses.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub same_peers: Option<bool>,
+    /// Whether the peer's data is on the same device as this node's.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub same_device: Option<bool>,
+}
+
+/// A follower's replication progress.
+#[derive(Clone, Debug, PartialEq, Eq, Deserialize, Serialize)]
+pub struct Replication {
+    /// `current`, `lagging`, `catching_up` or `silent`.
+    pub state: String,
+    /// Log entries that it has not acknowledged.
+    pub lag_entries: u64,
+    /// Log bytes that it lacks; omitted if that is more than the leader has in memory.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub lag_bytes: Option<u64>,
+    /// Milliseconds since its last message; omitted if there was none.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub silent_ms: Option<u64>,
+}
+
+/// The body of a successful readiness probe.
+#[derive(Clone, Debug, PartialEq, Eq, Deserialize, Serialize)]
+pub struct Ready {
+    /// `ready`.
+    pub status: String,
+    /// The node's role in its cluster.
+    pub role: Role,
+    /// Problems that do not stop the node from serving, one sentence each.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub degraded: Vec<String>,
+}

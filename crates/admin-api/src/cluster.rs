@@ -1,0 +1,123 @@
+//! `/v1/cluster`: the leader, the nodes, leadership transfer and readmission.
+
+use serde::{Deserialize, Serialize};
+
+/// The leader of the shard.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Deserialize, Serialize)]
+pub struct LeaderView {
+    /// The leader; `null` if none is known.
+    pub leader_id: Option<u16>,
+    /// Its term.
+    pub leader_epoch: u64,
+    /// 0 healthy, 1 degraded, 2 read-only.
+    pub quorum_state: u8,
+}
+
+/// The body of a leadership transfer.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Deserialize, Serialize)]
+#[serde(deny_unknown_fields)]
+pub struct TransferRequest {
+    /// The node that should become the leader.
+    pub to: u16,
+}
+
+/// The body of a readmission, which has no options.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Deserialize, Serialize)]
+#[serde(deny_unknown_fields)]
+pub struct ReadmitRequest {}
+
+/// The nodes of the cluster, as a readmission returns them.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Deserialize, Serialize)]
+pub struct ClusterView {
+    /// The nodes, ordered by id.
+    pub members: Vec<NodeView>,
+    /// Nodes that lost their data and wait to be readmitted.
+    pub asking: Vec<PendingReadmission>,
+}
+
+/// One node of the cluster.
+#[derive(Clone, Debug, PartialEq, Eq, Deserialize, Serialize)]
+pub struct NodeView {
+    /// The node.
+    pub id: u16,
+    /// The incarnation of its data.
+    pub incarnation: u32,
+    /// `voter`; `learner` (catching up, without a vote); or `promoting` (a voter that not all voters know of yet).
+    pub role: String,
+    /// Whether it is the leader.
+    pub leads: bool,
+    /// Whether the leader heard from it recently.
+    pub reached: bool,
+    /// `leading`, `current`, `lagging`, `silent` or `catching_up`; omitted without a leader.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub state: Option<String>,
+    /// Log bytes that it lacks, if known.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub lag_bytes: Option<u64>,
+    /// Log entries that it lacks, if known.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub lag_entries: Option<u64>,
+    /// Milliseconds since its last message, if known.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub silent_ms: Option<u64>,
+}
+
+/// A node that requests readmission.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Deserialize, Serialize)]
+pub struct PendingReadmission {
+    /// The node.
+    pub id: u16,
+    /// The incarnation that it would join as.
+    pub incarnation: u32,
+}
+
+/// The nodes of the cluster, as `GET /v1/cluster/members` returns them.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Deserialize, Serialize)]
+#[serde(default)]
+pub struct NodeList {
+    /// The nodes, ordered by id.
+    pub members: Vec<ListedNode>,
+    /// Nodes that lost their data and wait to be readmitted.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub asking: Vec<PendingReadmission>,
+}
+
+/// One node of a [`NodeList`].
+#[derive(Clone, Debug, Default, PartialEq, Eq, Deserialize, Serialize)]
+#[serde(default)]
+pub struct ListedNode {
+    /// The node.
+    pub id: u16,
+    /// The address in the request for the responding node, and the peer address for the others.
+    pub addr: String,
+    /// `alive` or `dead`.
+    pub status: String,
+    /// Always false.
+    pub draining: bool,
+    /// Partitions that this node leads.
+    pub owned_partitions: u64,
+    /// Always 0.
+    pub outbound_moves: u64,
+    /// Whether it votes.
+    pub voter: bool,
+    /// Whether it is the leader.
+    pub leader: bool,
+    /// Seconds since its last message.
+    pub heartbeat_age_seconds: u64,
+    /// The incarnation of its data.
+    pub incarnation: u32,
+    /// As [`NodeView::role`].
+    pub role: String,
+    /// `leading`, `current`, `lagging`, `silent` or `catching_up`; omitted without a leader.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub state: Option<String>,
+    /// Log entries that it lacks, if known.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub lag_entries: Option<u64>,
+    /// Log bytes that it lacks, if known.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub lag_bytes: Option<u64>,
+    /// Replaces the details that `detail=true` requests.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub status_error: Option<String>,
+}

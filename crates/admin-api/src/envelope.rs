@@ -1,0 +1,38 @@
+//! Parts that the responses of many routes share.
+
+use serde::{Deserialize, Serialize};
+
+/// A response together with the log position that it reflects.
+#[derive(Clone, Debug, PartialEq, Eq, Deserialize, Serialize)]
+pub struct Committed<T> {
+    /// The commit index.
+    pub commit_index: u64,
+    /// The leader's term.
+    pub epoch: u64,
+    /// The fields of the route's own response.
+    #[serde(flatten)]
+    pub view: T,
+}
+
+/// The marker that a node without a majority adds to its responses.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Deserialize, Serialize)]
+pub struct Staleness {
+    /// Whether the response may lag the committed state.
+    #[serde(default)]
+    pub stale: bool,
+}
+
+/// The body of every error response.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Deserialize, Serialize)]
+#[serde(default)]
+pub struct ErrorBody {
+    /// What went wrong.
+    pub error: String,
+    /// The name of the error code.
+    pub code: String,
+    /// `refused` or `unknown` (P2).
+    pub outcome: String,
+    /// Set if the error may rest on state that lags the committed state.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub stale: Option<bool>,
+}

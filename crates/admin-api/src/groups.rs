@@ -1,0 +1,82 @@
+//! `/v1/topics/{topic}/groups`: consumer groups, and the operations that move or empty them.
+
+use serde::{Deserialize, Serialize};
+use serde_json::{Map, Value};
+
+use crate::GroupStats;
+
+/// All groups of a topic.
+#[derive(Clone, Debug, PartialEq, Eq, Deserialize, Serialize)]
+pub struct GroupsView {
+    /// The groups, ordered by name.
+    pub groups: Vec<GroupView>,
+}
+
+/// One group.
+#[derive(Clone, Debug, PartialEq, Eq, Deserialize, Serialize)]
+pub struct GroupView {
+    /// Its counters, as in `/stats`.
+    #[serde(flatten)]
+    pub stats: GroupStats,
+    /// Its settings.
+    pub settings: Map<String, Value>,
+    /// Its consumers.
+    pub members: Vec<MemberView>,
+}
+
+/// One consumer of a group.
+#[derive(Clone, Debug, PartialEq, Eq, Deserialize, Serialize)]
+pub struct MemberView {
+    /// The member id, as 16 hex digits.
+    pub member: String,
+    /// Pushed messages that it holds.
+    pub held_messages: u32,
+    /// Pushed bytes that it holds.
+    pub held_bytes: u64,
+}
+
+/// The body of a seek: `to`, or `partition` with `sequence`, or `time_ms`.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Deserialize, Serialize)]
+#[serde(deny_unknown_fields)]
+pub struct SeekRequest {
+    /// `earliest` or `latest`.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub to: Option<String>,
+    /// The partition to move.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub partition: Option<u16>,
+    /// The next message to deliver there.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub sequence: Option<u64>,
+    /// A publish time, in milliseconds since 1970.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub time_ms: Option<u64>,
+}
+
+/// The result of a seek.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Deserialize, Serialize)]
+pub struct Moved {
+    /// Messages that will be delivered again.
+    #[serde(default)]
+    pub replayed: u64,
+    /// Messages that were skipped.
+    pub dropped: u64,
+    /// Whether the seek is still in progress and will affect more messages.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub partial: bool,
+}
+
+/// The body of a purge.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Deserialize, Serialize)]
+#[serde(deny_unknown_fields)]
+pub struct PurgeRequest {
+    /// The group to purge; all groups if omitted.
+    pub group: Option<String>,
+}
+
+/// The result of a purge, or of deleting a group.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Deserialize, Serialize)]
+pub struct Dropped {
+    /// Unsettled messages that were dropped.
+    pub dropped: u64,
+}

@@ -1,0 +1,29 @@
+//! Request and response bodies of the admin API, shared by the node, the router, the command line and torture.
+//!
+//! Field names and their JSON form are released (docs/reference/operations.md): add fields, and never rename or remove one. Give a new
+//! response field `#[serde(default)]`, so that a new command line can still read an older broker.
+
+mod balance;
+mod broker;
+mod cluster;
+mod envelope;
+mod groups;
+mod messages;
+mod stats;
+mod topics;
+mod trace;
+
+pub use balance::{BalanceView, PathBalance, TopicWithoutGroup};
+pub use broker::{BrokerStatus, LinkStatus, PeerStatus, Ready, Replication, Role};
+pub use cluster::{
+    ClusterView, LeaderView, ListedNode, NodeList, NodeView, PendingReadmission, ReadmitRequest, TransferRequest,
+};
+pub use envelope::{Committed, ErrorBody, Staleness};
+pub use groups::{Dropped, GroupView, GroupsView, MemberView, Moved, PurgeRequest, SeekRequest};
+pub use messages::{
+    DeadLetter, DeadLetterAction, DeadLetterCounts, DeadLetterInfo, DeadLetterPage, DeadLetterRequest, Message,
+    MessagePage, Origin,
+};
+pub use stats::{GroupPartitionStats, GroupStats, PartitionStats, StatsView, TopicStats};
+pub use topics::{DefaultsView, TopicPage, TopicPartitionView, TopicSummary, TopicView};
+pub use trace::{TraceEvent, TraceStanding, TraceView};

@@ -1,0 +1,121 @@
+//! Stored messages and dead letters: `peek`, and `/v1/topics/{topic}/dlq`.
+
+use std::collections::BTreeMap;
+
+use serde::{Deserialize, Serialize};
+
+/// One page of a peek.
+#[derive(Clone, Debug, PartialEq, Eq, Deserialize)]
+pub struct MessagePage {
+    /// The messages, ordered by sequence.
+    pub messages: Vec<Message>,
+}
+
+/// The fields of a stored message that identify it and give its exact bytes.
+///
+/// The router writes messages by hand, so that a JSON payload is returned byte for byte.
+#[derive(Clone, Debug, PartialEq, Eq, Deserialize)]
+pub struct Message {
+    /// The partition.
+    pub partition: u16,
+    /// The sequence.
+    pub sequence: u64,
+    /// The key; empty for none.
+    #[serde(default)]
+    pub key: String,
+    /// `base64` if the key is not UTF-8.
+    pub key_encoding: Option<String>,
+    /// The value.
+    pub value_base64: String,
+}
+
+/// One page of dead letters.
+#[derive(Clone, Debug, PartialEq, Eq, Deserialize)]
+pub struct DeadLetterPage {
+    /// The dead letters, ordered by sequence.
+    pub dead_letters: Vec<DeadLetter>,
+}
+
+/// One dead letter.
+#[derive(Clone, Debug, PartialEq, Eq, Deserialize)]
+pub struct DeadLetter {
+    /// Why and where it failed.
+    #[serde(flatten)]
+    pub info: DeadLetterInfo,
+    /// The message in the dead-letter topic.
+    pub message: Message,
+}
+
+/// Why and where a message became a dead letter.
+#[derive(Clone, Debug, PartialEq, Eq, Deserialize, Serialize)]
+pub struct DeadLetterInfo {
+    /// The cause that ended the last attempt, or `rejected`.
+    pub reason: String,
+    /// The number of attempts.
+    pub attempts: u32,
+    /// The original message.
+    pub origin: Origin,
+    /// The consumer's error text; empty if there was none.
+    pub error: String,
+    /// Its state in the dead-letter topic: as in a trace, but `settled` for every settled one.
+    pub standing: String,
+}
+
+/// The message that a dead letter was copied from.
+#[derive(Clone, Debug, PartialEq, Eq, Deserialize, Serialize)]
+pub struct Origin {
+    /// `topic/group`.
+    pub path: String,
+    /// Its partition.
+    pub partition: u16,
+    /// Its sequence.
+    pub sequence: u64,
+}
+
+/// The body of a redrive or purge of dead letters.
+#[derive(Clone, Debug, PartialEq, Eq, Deserialize, Serialize)]
+#[serde(deny_unknown_fields)]
+pub struct DeadLetterRequest {
+    /// What to do.
+    pub action: DeadLetterAction,
+    /// Only this partition.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub partition: Option<u16>,
+    /// Only these dead letters.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub sequences: Option<Vec<u64>>,
+    /// Only dead letters with this reason.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub reason: Option<String>,
+    /// At most this many.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub limit: Option<u64>,
+    /// At most this many per second.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub rate: Option<u32>,
+    /// Whether to count only, and change nothing.
+    #[serde(default)]
+    pub dry_run: bool,
+}
+
+/// What to do with dead letters.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Deserialize, Serialize)]
+#[serde(rename_all = "snake_case")]
+pub enum DeadLetterAction {
+    /// Return each to the group where it failed.
+    Redrive,
+    /// Drop each.
+    Purge,
+}
+
+/// The result of a redrive or purge of dead letters.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Deserialize, Serialize)]
+pub struct DeadLetterCounts {
+    /// Dead letters that matched the request.
+    pub matched: u64,
+    /// Those that were redriven or dropped; 0 for a dry run.
+    pub done: u64,
+    /// Those that stayed, or would stay, by reason.
+    #[serde(default)]
+    pub refused: BTreeMap<String, u64>,
+}

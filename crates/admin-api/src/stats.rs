@@ -1,0 +1,107 @@
+//! `GET /stats`: the counters of topics and groups, all from one snapshot.
+
+use std::collections::BTreeMap;
+
+use serde::{Deserialize, Serialize};
+
+/// The counters of the requested topics.
+#[derive(Clone, Debug, PartialEq, Eq, Deserialize, Serialize)]
+pub struct StatsView {
+    /// The node that responds.
+    pub node: u16,
+    /// The shard.
+    pub shard: u32,
+    /// The leader's term.
+    pub epoch: u64,
+    /// The last command that the response reflects.
+    pub commit_index: u64,
+    /// 0 healthy, 1 degraded, 2 read-only.
+    pub quorum_state: u8,
+    /// Whether the response may lag the committed state.
+    pub stale: bool,
+    /// Groups that were deleted because nobody used them.
+    pub groups_expired: u64,
+    /// One row per topic.
+    pub topics: Vec<TopicStats>,
+}
+
+/// The counters of one topic.
+#[derive(Clone, Debug, PartialEq, Eq, Deserialize, Serialize)]
+pub struct TopicStats {
+    /// The name.
+    pub topic: String,
+    /// The incarnation, as 16 hex digits.
+    pub id: String,
+    /// Messages ever stored.
+    pub produced: u64,
+    /// Its partitions.
+    pub partitions: Vec<PartitionStats>,
+    /// Its groups.
+    pub groups: Vec<GroupStats>,
+}
+
+/// The counters of one partition.
+#[derive(Clone, Debug, PartialEq, Eq, Deserialize, Serialize)]
+pub struct PartitionStats {
+    /// The partition's number.
+    pub partition: u16,
+    /// Its leader; `null` if none is known.
+    pub leader: Option<u16>,
+    /// The first retained sequence.
+    pub first_seq: u64,
+    /// The last sequence; 0 without messages.
+    pub last_seq: u64,
+    /// Bytes of the retained records.
+    pub bytes: u64,
+    /// Bytes of all records ever stored. For metrics only.
+    #[serde(skip)]
+    pub stored_bytes: u64,
+}
+
+/// The counters of one group.
+#[derive(Clone, Debug, PartialEq, Eq, Deserialize, Serialize)]
+pub struct GroupStats {
+    /// The group's name.
+    pub group: String,
+    /// Messages ever enqueued for the group.
+    pub produced: u64,
+    /// Messages that were acked.
+    pub delivered: u64,
+    /// Messages that were dropped by a stated rule.
+    pub dropped: u64,
+    /// Messages that became dead letters.
+    pub dlq: u64,
+    /// Messages that are not settled.
+    pub depth: u64,
+    /// Dropped messages by reason; zeros are omitted.
+    pub dropped_by: BTreeMap<String, u64>,
+    /// Messages under an active lease.
+    pub in_flight: u64,
+    /// Retries that are backing off, and delayed messages that are not due.
+    pub scheduled: u64,
+    /// Messages that are held because their record is corrupt.
+    pub unreadable: u64,
+    /// Age of the oldest deliverable message in seconds; 0 if none. For metrics only.
+    #[serde(skip)]
+    pub oldest_ready_s: u64,
+    /// Age of the oldest active lease in seconds; 0 if none. For metrics only.
+    #[serde(skip)]
+    pub oldest_leased_s: u64,
+    /// Redeliveries by cause; zeros are omitted.
+    pub retries_by: BTreeMap<String, u64>,
+    /// `active` if it has members, otherwise `empty`.
+    pub state: String,
+    /// Its partitions.
+    pub partitions: Vec<GroupPartitionStats>,
+}
+
+/// The counters of one group in one partition.
+#[derive(Clone, Debug, PartialEq, Eq, Deserialize, Serialize)]
+pub struct GroupPartitionStats {
+    /// The partition's number.
+    pub partition: u16,
+    /// The lowest unsettled sequence; `last_seq` + 1 if all are settled.
+    pub floor: u64,
+    /// Messages that are not settled.
+    pub depth: u64,
+}

@@ -1,0 +1,47 @@
+//! `GET /v1/topics/{topic}/trace`: the history of one message (P7).
+
+use serde::{Deserialize, Serialize};
+
+/// What happened to a message, in log order.
+#[derive(Clone, Debug, PartialEq, Eq, Deserialize, Serialize)]
+pub struct TraceView {
+    /// One row per event.
+    pub events: Vec<TraceEvent>,
+    /// Its current state in each group.
+    #[serde(default)]
+    pub standing: Vec<TraceStanding>,
+}
+
+/// One event of a message's history.
+#[derive(Clone, Debug, PartialEq, Eq, Deserialize, Serialize)]
+pub struct TraceEvent {
+    /// Wall-clock time in milliseconds since 1970, for display only.
+    pub time_ms: u64,
+    /// The command that caused the event.
+    pub commit_index: u64,
+    /// `topic/group`, or `-` for an event of the topic itself.
+    pub path: String,
+    /// `stored`, `leased`, `extended`, `lease_ended`, `acked`, `dead`, `dropped`, `redriven` or `replayed`.
+    pub stage: String,
+    /// The delivery, if the event has one.
+    pub delivery_id: Option<u64>,
+    /// The attempt, if known.
+    pub attempt: Option<u32>,
+    /// The member id as 16 hex digits, if the event has one.
+    pub member: Option<String>,
+    /// Why the message was delivered, its lease ended, it became a dead letter, or it was dropped.
+    pub cause: Option<String>,
+    /// The producer, the preceding delivery, the error text of a nack, or the position of a dead letter or redriven message.
+    #[serde(default)]
+    pub detail: String,
+}
+
+/// The state of a message in one group.
+#[derive(Clone, Debug, PartialEq, Eq, Deserialize, Serialize)]
+pub struct TraceStanding {
+    /// `topic/group`.
+    pub path: String,
+    /// `pending`, `leased`, `scheduled` (delayed or backing off), `unreadable` (corrupt record), `acked`, `dead`, `dropped`,
+    /// `not_owed` (before the group's start) or `gone` (past retention, and the ledger no longer shows how it was settled).
+    pub standing: String,
+}
