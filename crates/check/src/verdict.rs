@@ -9,7 +9,8 @@ use crate::rules::Rule;
 use crate::span::NEVER;
 
 /// One word for a history.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+#[derive(Debug, Clone, Copy, PartialEq, Eq, strum::IntoStaticStr)]
+#[strum(serialize_all = "UPPERCASE")]
 pub enum Verdict {
     /// Nothing was found, and everything is finished.
     Ok,
@@ -29,14 +30,7 @@ impl Verdict {
     /// The word that is printed.
     #[must_use]
     pub fn word(self) -> &'static str {
-        match self {
-            Self::Ok => "OK",
-            Self::Overdue => "OVERDUE",
-            Self::Stalled => "STALLED",
-            Self::Unknown => "UNKNOWN",
-            Self::Anomaly => "ANOMALY",
-            Self::Violation => "VIOLATION",
-        }
+        self.into()
     }
 
     /// Whether a program that asks should go on.

@@ -27,7 +27,8 @@ pub use users::{User, hash_password};
 pub const WRONG_TOKEN_DELAY: Duration = Duration::from_millis(100);
 
 /// What somebody may be allowed to do.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, serde::Deserialize)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, serde::Deserialize, strum::IntoStaticStr)]
+#[strum(serialize_all = "snake_case")]
 #[serde(rename_all = "lowercase")]
 pub enum Action {
     /// Publish to a topic.
@@ -43,13 +44,8 @@ pub enum Action {
 impl Action {
     /// As it is configured.
     #[must_use]
-    pub const fn word(self) -> &'static str {
-        match self {
-            Self::Produce => "produce",
-            Self::Consume => "consume",
-            Self::Create => "create",
-            Self::Admin => "admin",
-        }
+    pub fn word(self) -> &'static str {
+        self.into()
     }
 }
 

@@ -7,6 +7,7 @@ use axum::extract::rejection::PathRejection;
 use axum::extract::{FromRequestParts, Path};
 use axum::http::request::Parts;
 use mortarmq_node::ErrorCode;
+use percent_encoding::percent_decode_str;
 use serde::de::DeserializeOwned;
 
 use crate::refusal::Refusal;
@@ -118,27 +119,9 @@ impl Parameters {
 
 /// Decodes `application/x-www-form-urlencoded` text into bytes; `None` for a broken escape.
 fn decode(text: &str) -> Option<Vec<u8>> {
-    let mut bytes = Vec::with_capacity(text.len());
-    let mut rest = text.as_bytes();
-    while let [first, behind @ ..] = rest {
-        rest = behind;
-        match first {
-            b'+' => bytes.push(b' '),
-            b'%' => {
-                let [high, low, behind @ ..] = rest else {
-                    return None;
-                };
-                bytes.push(hex_digit(*high)? << 4 | hex_digit(*low)?);
-                rest = behind;
-            }
-            other => bytes.push(*other),
-        }
-    }
-    Some(bytes)
-}
-
-fn hex_digit(byte: u8) -> Option<u8> {
-    char::from(byte).to_digit(16).and_then(|digit| u8::try_from(digit).ok())
+    // The library passes a broken escape through as text, which would hide the caller's mistake.
+    let is_escape = |rest: &str| rest.as_bytes().get(..2).is_some_and(|hex| hex.iter().all(u8::is_ascii_hexdigit));
+    text.split('%').skip(1).all(is_escape).then(|| percent_decode_str(&text.replace('+', " ")).collect())
 }
 
 #[cfg(test)]

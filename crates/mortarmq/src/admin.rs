@@ -5,6 +5,7 @@ use std::time::Duration;
 use mortarmq_admin_api::{ErrorBody, Staleness, TopicPage};
 use mortarmq_transport::TlsFault;
 use mortarmq_wire::{ErrorCode, Outcome};
+use percent_encoding::{AsciiSet, NON_ALPHANUMERIC, utf8_percent_encode};
 use serde::de::DeserializeOwned;
 
 use crate::contexts::ContextArg;
@@ -361,23 +362,16 @@ pub(crate) fn url(text: &str) -> Result<String, String> {
     }
 }
 
-/// One path segment with everything but unreserved characters as `%XX`.
 /// Whether an answer says that it may be old.
 fn is_stale(text: &str) -> bool {
     // Few answers say anything of it, and some are long.
     text.contains("\"stale\":true") && serde_json::from_str(text).is_ok_and(|Staleness { stale }| stale)
 }
 
+/// Percent-encodes one path segment, except for unreserved characters and `$`.
 fn encoded(segment: &str) -> String {
-    let mut text = String::with_capacity(segment.len());
-    for byte in segment.bytes() {
-        if byte.is_ascii_alphanumeric() || b"-._~$".contains(&byte) {
-            text.push(char::from(byte));
-        } else {
-            text.push_str(&format!("%{byte:02X}"));
-        }
-    }
-    text
+    const ESCAPED: &AsciiSet = &NON_ALPHANUMERIC.remove(b'-').remove(b'.').remove(b'_').remove(b'~').remove(b'$');
+    utf8_percent_encode(segment, ESCAPED).to_string()
 }
 
 /// Longer than any answer takes that a broker still means to give.

@@ -12,7 +12,8 @@ use crate::refusal::not_leading;
 use crate::reply::Failure;
 
 /// How a follower stands.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, strum::IntoStaticStr)]
+#[strum(serialize_all = "snake_case")]
 pub enum PeerState {
     /// It has, or will soon have, all there is.
     Current,
@@ -21,6 +22,7 @@ pub enum PeerState {
     /// It is not heard.
     Silent,
     /// It lacks what the leader has no longer in memory: it is brought up by files. It goes on to vote and serves nothing.
+    #[strum(serialize = "catching_up")]
     CatchUpRequired,
 }
 
@@ -50,13 +52,8 @@ pub struct PeerView {
 impl PeerState {
     /// As routes and metrics name it.
     #[must_use]
-    pub const fn word(self) -> &'static str {
-        match self {
-            Self::Current => "current",
-            Self::Lagging => "lagging",
-            Self::Silent => "silent",
-            Self::CatchUpRequired => "catching_up",
-        }
+    pub fn word(self) -> &'static str {
+        self.into()
     }
 }
 

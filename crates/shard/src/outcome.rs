@@ -82,7 +82,8 @@ pub enum SettleCode {
 }
 
 /// The answer for one dead letter of a redrive or purge.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, strum::IntoStaticStr)]
+#[strum(serialize_all = "snake_case")]
 pub enum LetterCode {
     /// It left the book of dead letters.
     Done,
@@ -107,18 +108,8 @@ pub enum LetterCode {
 impl LetterCode {
     /// The word used in answers: why nothing was done.
     #[must_use]
-    pub const fn word(self) -> &'static str {
-        match self {
-            Self::Done => "done",
-            Self::Unknown => "unknown",
-            Self::Settled => "settled",
-            Self::Leased => "leased",
-            Self::Unsettled => "unsettled",
-            Self::GroupGone => "group_gone",
-            Self::Unreadable => "unreadable",
-            Self::Moving => "moving",
-            Self::Full => "full",
-        }
+    pub fn word(self) -> &'static str {
+        self.into()
     }
 }
 

@@ -285,7 +285,8 @@ pub enum Anchor {
 }
 
 /// What a node does with its disk.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, strum::IntoStaticStr)]
+#[strum(serialize_all = "kebab-case")]
 pub enum Site {
     /// Writes a batch to the journal.
     Journal,
@@ -304,7 +305,8 @@ pub enum Site {
 }
 
 /// What fails.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, strum::IntoStaticStr)]
+#[strum(serialize_all = "kebab-case")]
 pub enum FaultKind {
     /// The process dies; what was written is there.
     Kill {
@@ -354,6 +356,7 @@ pub enum FaultKind {
         ms: u64,
     },
     /// The wall clock jumps.
+    #[strum(serialize = "clock")]
     ClockJump {
         /// To so many milliseconds after 1970.
         to_ms: u64,
@@ -407,7 +410,8 @@ pub enum FaultKind {
 }
 
 /// What of a node's data rots.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, strum::Display)]
+#[strum(serialize_all = "kebab-case")]
 pub enum Part {
     /// A journal file.
     Journal,
@@ -424,7 +428,8 @@ pub enum Part {
 }
 
 /// How bytes rot.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, strum::Display)]
+#[strum(serialize_all = "kebab-case")]
 pub enum Way {
     /// One bit is another.
     Flip,
@@ -435,7 +440,8 @@ pub enum Way {
 }
 
 /// Which links between nodes carry nothing, as seen from the node of the fault.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, strum::Display)]
+#[strum(serialize_all = "kebab-case")]
 pub enum Shape {
     /// The node hears nobody and is heard by nobody.
     Alone,

@@ -267,55 +267,15 @@ impl Part {
         [Self::Journal, Self::Segment, Self::Index, Self::Ledger, Self::Checkpoint, Self::Identity];
 }
 
-impl std::fmt::Display for Part {
-    /// Its word in a schedule.
-    fn fmt(&self, out: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        out.write_str(match self {
-            Self::Journal => "journal",
-            Self::Segment => "segment",
-            Self::Index => "index",
-            Self::Ledger => "ledger",
-            Self::Checkpoint => "checkpoint",
-            Self::Identity => "identity",
-        })
-    }
-}
-
 impl Shape {
     /// Every shape.
     pub const ALL: [Self; 7] =
         [Self::Alone, Self::Halves, Self::Ring, Self::Bridge, Self::OneWay, Self::Mute, Self::Deaf];
 }
 
-impl std::fmt::Display for Shape {
-    /// Its word in a schedule.
-    fn fmt(&self, out: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        out.write_str(match self {
-            Self::Alone => "alone",
-            Self::Halves => "halves",
-            Self::Ring => "ring",
-            Self::Bridge => "bridge",
-            Self::OneWay => "one-way",
-            Self::Mute => "mute",
-            Self::Deaf => "deaf",
-        })
-    }
-}
-
 impl Way {
     /// Every way.
     pub const ALL: [Self; 3] = [Self::Flip, Self::Cut, Self::Old];
-}
-
-impl std::fmt::Display for Way {
-    /// Its word in a schedule.
-    fn fmt(&self, out: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        out.write_str(match self {
-            Self::Flip => "flip",
-            Self::Cut => "cut",
-            Self::Old => "old",
-        })
-    }
 }
 
 impl Site {
@@ -325,16 +285,8 @@ impl Site {
 
     /// Its word in a schedule.
     #[must_use]
-    pub const fn word(self) -> &'static str {
-        match self {
-            Self::Journal => "journal",
-            Self::Segments => "segments",
-            Self::Checkpoint => "checkpoint",
-            Self::Release => "release",
-            Self::Recovery => "recovery",
-            Self::Fetch => "fetch",
-            Self::Install => "install",
-        }
+    pub fn word(self) -> &'static str {
+        self.into()
     }
 }
 

@@ -60,7 +60,7 @@ impl Operator {
 
     /// What a group promises, from the node that leads.
     pub(crate) fn group(&self, admin: &str, topic: &str, group: &str) -> Option<GroupView> {
-        self.get(admin, &format!("/v1/topics/{}/groups/{group}", topic.replace('$', "%24")))
+        self.get(admin, &format!("/v1/topics/{topic}/groups/{group}"))
     }
 
     /// Has another node lead; whether it does.

@@ -47,7 +47,8 @@ pub struct Cast {
 }
 
 /// How a leader ends.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, strum::IntoStaticStr)]
+#[strum(serialize_all = "snake_case")]
 pub enum Ending {
     /// SIGKILL: the others notice that it is silent.
     Kill,
@@ -56,11 +57,8 @@ pub enum Ending {
 }
 
 impl Ending {
-    pub(crate) const fn word(self) -> &'static str {
-        match self {
-            Self::Kill => "kill",
-            Self::Stop => "stop",
-        }
+    pub(crate) fn word(self) -> &'static str {
+        self.into()
     }
 }
 

@@ -33,7 +33,8 @@ impl Scenario {
 }
 
 /// A kind of fault.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, clap::ValueEnum)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, clap::ValueEnum, strum::IntoStaticStr)]
+#[strum(serialize_all = "snake_case")]
 pub enum Class {
     /// Processes are killed (SIGKILL) and stopped (SIGTERM).
     Kill,
@@ -56,16 +57,7 @@ pub enum Class {
 impl Class {
     /// Its word on the command line.
     #[must_use]
-    pub const fn word(self) -> &'static str {
-        match self {
-            Self::Kill => "kill",
-            Self::Pause => "pause",
-            Self::Power => "power",
-            Self::Disk => "disk",
-            Self::Network => "network",
-            Self::Link => "link",
-            Self::Rot => "rot",
-            Self::Clock => "clock",
-        }
+    pub fn word(self) -> &'static str {
+        self.into()
     }
 }

@@ -24,28 +24,26 @@ pub struct Ended {
 }
 
 /// What is said of a run.
-#[derive(Clone, Debug, PartialEq, Eq)]
+#[derive(Clone, Debug, PartialEq, Eq, strum::IntoStaticStr)]
+#[strum(serialize_all = "UPPERCASE")]
 pub enum Verdict {
     /// Everything held.
     Ok,
     /// Something did not: what.
     Failed(String),
     /// Something did not that is known: what is known, and what was seen.
+    #[strum(serialize = "KNOWN FAILURE")]
     KnownFailure(&'static str, String),
     /// It was not run: what this machine lacks.
+    #[strum(serialize = "skipped")]
     Skipped(String),
 }
 
 impl Verdict {
     /// What the table shows.
     #[must_use]
-    pub const fn word(&self) -> &'static str {
-        match self {
-            Self::Ok => "OK",
-            Self::Failed(_) => "FAILED",
-            Self::KnownFailure(_, _) => "KNOWN FAILURE",
-            Self::Skipped(_) => "skipped",
-        }
+    pub fn word(&self) -> &'static str {
+        self.into()
     }
 
     /// Why, where there is something to say.

@@ -26,7 +26,8 @@ use crate::finding::Sink;
 use crate::pair::Case;
 
 /// A rule of the contract, as a client can see it broken.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, strum::IntoStaticStr)]
+#[strum(serialize_all = "kebab-case")]
 pub enum Rule {
     /// Published ok, and never seen again.
     Loss,
@@ -103,29 +104,7 @@ impl Rule {
     /// The rule's name.
     #[must_use]
     pub fn name(self) -> &'static str {
-        match self {
-            Self::Loss => "loss",
-            Self::Phantom => "phantom",
-            Self::RefusedDelivered => "refused-delivered",
-            Self::Misroute => "misroute",
-            Self::Corrupt => "corrupt",
-            Self::StoredTwice => "stored-twice",
-            Self::RedeliveredAfterAck => "redelivered-after-ack",
-            Self::DoubleLease => "double-lease",
-            Self::Unexplained => "unexplained",
-            Self::FalseCause => "false-cause",
-            Self::Order => "order",
-            Self::Attempts => "attempts",
-            Self::DeliveryId => "delivery-id",
-            Self::Sequence => "sequence",
-            Self::Balance => "balance",
-            Self::GoingBack => "going-back",
-            Self::CommitOrder => "commit-order",
-            Self::DeadLetter => "dead-letter",
-            Self::StaleAck => "stale-ack",
-            Self::TornTransaction => "torn-transaction",
-            Self::NoLinearization => "no-linearization",
-        }
+        self.into()
     }
 }
 

@@ -136,16 +136,9 @@ fn share(text: &str) -> Result<f64, String> {
 }
 
 fn duration(text: &str) -> Result<Duration, String> {
-    let digits = text.trim_end_matches(|letter: char| letter.is_ascii_alphabetic());
-    let number: u64 = digits.parse().map_err(|_| "a duration is a number and a unit: 500ms, 2s, 1m".to_owned())?;
-    let milliseconds = match &text[digits.len()..] {
-        "ms" => Some(number),
-        "s" => number.checked_mul(1_000),
-        "m" => number.checked_mul(60_000),
-        "h" => number.checked_mul(3_600_000),
-        _ => return Err("a duration ends in ms, s, m or h: 500ms, 2s".to_owned()),
-    };
-    milliseconds.map(Duration::from_millis).ok_or_else(|| "that is too long".to_owned())
+    let duration = humantime::parse_duration(text)
+        .map_err(|error| format!("{error}; a duration is a number and a unit: 500ms, 2s, 1m"))?;
+    u64::try_from(duration.as_millis()).map(|_| duration).map_err(|_| "that is too long".to_owned())
 }
 
 #[cfg(test)]

@@ -40,7 +40,8 @@ struct Row {
     command: Option<String>,
 }
 
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, strum::Display)]
+#[strum(serialize_all = "snake_case")]
 enum State {
     Ok,
     /// It will hurt.
@@ -63,14 +64,9 @@ impl Row {
     }
 
     fn cells(self) -> Vec<Cell> {
-        let state = match self.state {
-            State::Ok => "ok",
-            State::Finding => "finding",
-            State::Unknown => "unknown",
-        };
         vec![
             Cell::Text(self.check.to_owned()),
-            Cell::Text(state.to_owned()),
+            Cell::Text(self.state.to_string()),
             Cell::Text(self.detail),
             Cell::text(self.command.as_deref()),
         ]

@@ -244,19 +244,10 @@ fn read_secret(text: &str) -> Option<Option<Secret>> {
     if text == NO_FILE { Some(None) } else { Secret::new(text).map(Some) }
 }
 
-/// A plain number, or one with a unit of 1024s.
+/// Parses a whole number with an optional binary unit. Decimal units are rejected, because `64MB` is often meant as 64 MiB.
 fn bytes(text: &str) -> Option<u64> {
-    let digits_end = text.find(|character: char| !character.is_ascii_digit()).unwrap_or(text.len());
-    let (digits, unit) = text.split_at(digits_end);
-    let shift = match unit.trim() {
-        "" | "B" => 0,
-        "KiB" => 10,
-        "MiB" => 20,
-        "GiB" => 30,
-        "TiB" => 40,
-        _ => return None,
-    };
-    digits.parse::<u64>().ok()?.checked_mul(1 << shift)
+    let unit = text.trim_start_matches(|character: char| character.is_ascii_digit()).trim();
+    ["", "B", "KiB", "MiB", "GiB", "TiB"].contains(&unit).then(|| parse_size::parse_size(text.trim_end()).ok())?
 }
 
 fn address(text: &str) -> Option<SocketAddr> {

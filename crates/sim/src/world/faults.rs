@@ -422,25 +422,8 @@ fn down_of(kind: FaultKind) -> Down {
 impl FaultKind {
     /// The kind in one word, as in a schedule.
     #[must_use]
-    pub const fn word(self) -> &'static str {
-        match self {
-            Self::Kill { .. } => "kill",
-            Self::Power { .. } => "power",
-            Self::IoError { .. } => "io-error",
-            Self::ShortWrite { .. } => "short-write",
-            Self::DiskFull { .. } => "disk-full",
-            Self::SlowSync { .. } => "slow-sync",
-            Self::Pause { .. } => "pause",
-            Self::ClockJump { .. } => "clock",
-            Self::Rot { .. } => "rot",
-            Self::Wipe { .. } => "wipe",
-            Self::Stop { .. } => "stop",
-            Self::Cut { .. } => "cut",
-            Self::HandOver => "hand-over",
-            Self::CutClients { .. } => "cut-clients",
-            Self::Swap => "swap",
-            Self::Ruin { .. } => "ruin",
-        }
+    pub fn word(self) -> &'static str {
+        self.into()
     }
 
     /// The kind as reports have it.
