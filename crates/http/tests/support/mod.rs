@@ -1,8 +1,7 @@
 //! A node that answers from a table, a real server over it, and a client that shows the bytes of the answer.
 
 use std::collections::BTreeMap;
-use std::io::{Read as _, Write as _};
-use std::net::{SocketAddr, TcpStream};
+use std::net::SocketAddr;
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
@@ -331,16 +330,20 @@ impl Server {
 
     /// Sends a request with more header lines, each with its line end, and a body.
     pub(crate) fn send(&self, method: &str, target: &str, headers: &str, body: &[u8]) -> Answer {
-        let length = if body.is_empty() { String::new() } else { format!("Content-Length: {}\r\n", body.len()) };
-        let head =
-            format!("{method} {target} HTTP/1.1\r\nHost: broker:7190\r\nConnection: close\r\n{length}{headers}\r\n");
-        let mut stream = TcpStream::connect(self.address).expect("the server listens");
-        stream.set_read_timeout(Some(Duration::from_secs(30))).expect("a timeout can be set");
-        stream.write_all(head.as_bytes()).expect("the server takes the head");
-        stream.write_all(body).expect("the server takes the body");
-        let mut bytes = Vec::new();
-        stream.read_to_end(&mut bytes).expect("the server closes behind its answer");
-        Answer::parse(&bytes)
+        let url = format!("http://{}{target}", self.address);
+        let mut request = ureq::http::Request::builder().method(method).uri(url).header("host", "broker:7190");
+        for (name, value) in headers.lines().map(|line| line.split_once(": ").expect("a header line")) {
+            request = request.header(name, value);
+        }
+        let config = ureq::Agent::config_builder().http_status_as_error(false).proxy(None);
+        let agent = config.timeout_global(Some(Duration::from_secs(30))).build().new_agent();
+        let response = match body {
+            [] if method != "POST" => agent.run(request.body(()).expect("a request")),
+            _ => agent.run(request.body(body).expect("a request")),
+        };
+        let (head, mut body) = response.expect("the server responds").into_parts();
+        let headers = head.headers.iter().map(|(name, value)| (name.to_string(), value.to_str().expect("text").into()));
+        Answer { status: head.status.as_u16(), headers: headers.collect(), body: body.read_to_string().expect("text") }
     }
 }
 
@@ -354,18 +357,6 @@ pub(crate) struct Answer {
 }
 
 impl Answer {
-    fn parse(bytes: &[u8]) -> Self {
-        let text = String::from_utf8(bytes.to_vec()).expect("the answer is UTF-8");
-        let (head, body) = text.split_once("\r\n\r\n").unwrap_or_else(|| panic!("no end of the head in {text:?}"));
-        let mut lines = head.lines();
-        let status = lines.next().and_then(|line| line.split(' ').nth(1)).expect("a status line");
-        let headers = lines
-            .map(|line| line.split_once(": ").expect("a header line"))
-            .map(|(name, value)| (name.to_ascii_lowercase(), value.to_owned()))
-            .collect();
-        Self { status: status.parse().expect("the status is a number"), headers, body: body.to_owned() }
-    }
-
     /// A header's value, or nothing.
     pub(crate) fn header(&self, name: &str) -> &str {
         self.headers.get(name).map_or("", String::as_str)

@@ -1,8 +1,8 @@
 //! Who may do what, over real sockets: tokens, grants, and the configuration that `init` writes.
 
-use std::io::{Read, Write};
-use std::net::TcpStream;
 use std::time::{Duration, Instant};
+
+use ureq::tls::TlsConfig;
 
 use crate::support::{Broker, run, run_with};
 
@@ -113,7 +113,7 @@ fn a_wrong_token_gets_one_answer_everywhere_and_not_at_once() {
     assert_eq!(told.len(), 1, "{told:?}");
     // Whoever watches the process has no token.
     let health = asker.broker.get("/healthz").expect("it listens and answers");
-    assert!(health.starts_with("HTTP/1.1 200"), "{health}");
+    assert!(health.0 == 200, "{health:?}");
     let log = asker.broker.log_since_start();
     assert!(log.contains("its token is none of this node's"), "{log}");
     for secret in [OPS, "operator-secret-", "sha256"] {
@@ -193,16 +193,16 @@ fn lists_show_what_their_reader_may_see() {
     asker.must(OPS, &["sub", "secret-plans", "--group", "g", "--count", "1"]);
     for path in ["/v1/topics", "/stats", "/v1/balance", "/stats?topic=orders&topic=secret-plans"] {
         let all = get(&asker.broker, path, &format!("Bearer {OPS}"));
-        assert!(all.contains("\"orders\""), "{path}: {all}");
-        assert!(all.contains("secret-plans") || path.contains('?'), "{path}: {all}");
+        assert!(all.1.contains("\"orders\""), "{path}: {all:?}");
+        assert!(all.1.contains("secret-plans") || path.contains('?'), "{path}: {all:?}");
         let some = get(&asker.broker, path, &format!("Bearer {READER}"));
-        assert!(some.starts_with("HTTP/1.1 200") && some.contains("\"orders\""), "{path}: {some}");
-        assert!(!some.contains("secret-plans"), "{path}: {some}");
+        assert!(some.0 == 200 && some.1.contains("\"orders\""), "{path}: {some:?}");
+        assert!(!some.1.contains("secret-plans"), "{path}: {some:?}");
     }
     // The command counts what it is shown.
     assert_eq!(asker.must(READER, &["balance"]), "orders\tg\t1\t1\t0\t0\t0\t0\n");
     let one = get(&asker.broker, "/v1/balance?topic=secret-plans", &format!("Bearer {READER}"));
-    assert!(one.starts_with("HTTP/1.1 403"), "{one}");
+    assert!(one.0 == 403, "{one:?}");
 }
 
 #[test]
@@ -222,25 +222,18 @@ fn a_user_is_let_in_over_http_with_the_password_and_locked_after_five_wrong_ones
         use base64::Engine as _;
         format!("Basic {}", base64::engine::general_purpose::STANDARD.encode(format!("{name}:{password}")))
     };
-    assert!(get(&broker, "/v1/broker", &basic("ada", password)).starts_with("HTTP/1.1 200"));
-    assert!(get(&broker, "/v1/defaults", &basic("ada", password)).starts_with("HTTP/1.1 403"));
-    assert!(get(&broker, "/v1/broker", &format!("Bearer {password}")).starts_with("HTTP/1.1 401"));
+    assert_eq!(get(&broker, "/v1/broker", &basic("ada", password)).0, 200);
+    assert_eq!(get(&broker, "/v1/defaults", &basic("ada", password)).0, 403);
+    assert_eq!(get(&broker, "/v1/broker", &format!("Bearer {password}")).0, 401);
     for _ in 0..5 {
-        assert!(get(&broker, "/v1/broker", &basic("ada", "wrong password")).starts_with("HTTP/1.1 401"));
+        assert_eq!(get(&broker, "/v1/broker", &basic("ada", "wrong password")).0, 401);
     }
     let locked = get(&broker, "/v1/broker", &basic("ada", password));
-    assert!(locked.starts_with("HTTP/1.1 429") && locked.contains("too many failed"), "{locked}");
-    assert!(get(&broker, "/v1/broker", &basic("eve", password)).starts_with("HTTP/1.1 401"));
+    assert!(locked.0 == 429 && locked.1.contains("too many failed"), "{locked:?}");
+    assert_eq!(get(&broker, "/v1/broker", &basic("eve", password)).0, 401);
 }
 
-/// Status and body of a question.
-fn get(broker: &Broker, path: &str, authorization: &str) -> String {
-    let address = broker.admin_addr.trim_start_matches("http://");
-    let mut connection = TcpStream::connect(address).expect("it listens");
-    let request =
-        format!("GET {path} HTTP/1.1\r\nhost: a\r\nauthorization: {authorization}\r\nconnection: close\r\n\r\n");
-    connection.write_all(request.as_bytes()).expect("sent");
-    let mut answer = String::new();
-    connection.read_to_string(&mut answer).expect("answered");
-    answer
+/// Status and body of a GET.
+fn get(broker: &Broker, path: &str, authorization: &str) -> (u16, String) {
+    broker.get_with(path, Some(authorization), TlsConfig::default()).expect("it responds")
 }

@@ -38,8 +38,7 @@ fn kept(broker: &Broker) -> (u64, u64, u64) {
 }
 
 fn get(broker: &Broker, path: &str) -> String {
-    let text = broker.get(path).expect("it listens and answers");
-    text.split_once("\r\n\r\n").expect("a head and a body").1.to_owned()
+    broker.get(path).expect("it responds").1
 }
 
 /// The row of a path: produced, delivered, dropped, dlq, depth. It adds up.

@@ -1,15 +1,12 @@
 //! TLS as a user meets it: what `init` writes and prints, and what a command says when one side has another idea.
 
-use std::io::{Read, Write};
-use std::net::TcpStream;
 use std::os::unix::fs::PermissionsExt;
 use std::path::Path;
 use std::process::{Command, Stdio};
 use std::sync::Arc;
 
 use base64::Engine as _;
-use rustls::pki_types::pem::PemObject;
-use rustls::pki_types::{CertificateDer, ServerName};
+use ureq::tls::{Certificate, TlsConfig};
 
 use crate::support::{Broker, Done, mortarmq, run, run_with};
 
@@ -50,25 +47,13 @@ impl Begun {
         (words.next().expect("the name"), words.next().expect("the password"))
     }
 
-    /// What the operator routes answer over HTTPS to somebody with a name and a password: the line of the status.
-    fn status_for(&self, name: &str, password: &str, path: &str) -> String {
-        let mut roots = rustls::RootCertStore::empty();
-        roots.add(CertificateDer::from_pem_file(self.ca()).expect("a certificate")).expect("a CA");
+    /// The status of a GET over HTTPS with a user name and password.
+    fn status_for(&self, name: &str, password: &str, path: &str) -> u16 {
+        let ca = Certificate::from_pem(&std::fs::read(self.ca()).expect("the CA file")).expect("a certificate");
         let provider = Arc::new(rustls::crypto::ring::default_provider());
-        let config = rustls::ClientConfig::builder_with_provider(provider);
-        let config = config.with_safe_default_protocol_versions().expect("1.2, 1.3");
-        let config = config.with_root_certificates(roots).with_no_client_auth();
-        let name_of_host = ServerName::try_from("localhost").expect("a name");
-        let connection = rustls::ClientConnection::new(Arc::new(config), name_of_host).expect("a client");
-        let socket = TcpStream::connect(self.broker.admin_addr.trim_start_matches("https://")).expect("it listens");
-        let mut stream = rustls::StreamOwned::new(connection, socket);
+        let tls = TlsConfig::builder().unversioned_rustls_crypto_provider(provider).root_certs([ca].into()).build();
         let basic = base64::engine::general_purpose::STANDARD.encode(format!("{name}:{password}"));
-        let head = format!("host: localhost\r\nauthorization: Basic {basic}\r\nconnection: close\r\n\r\n");
-        stream.write_all(format!("GET {path} HTTP/1.1\r\n{head}").as_bytes()).expect("written");
-        let mut answer = Vec::new();
-        // Whether the end is announced is no matter here.
-        let _ = stream.read_to_end(&mut answer);
-        String::from_utf8_lossy(&answer).lines().next().unwrap_or_default().to_owned()
+        self.broker.get_with(path, Some(&format!("Basic {basic}")), tls).expect("it responds").0
     }
 
     fn ca(&self) -> String {
@@ -135,12 +120,12 @@ fn the_user_that_init_makes_is_let_in_over_https_with_the_password_and_nobody_el
     let begun = Begun::new();
     let (name, password) = begun.user();
     assert_eq!(name, "admin");
-    assert!(begun.status_for(name, password, "/v1/balance").ends_with("200 OK"));
+    assert_eq!(begun.status_for(name, password, "/v1/balance"), 200);
     // It may do everything: this asks for `admin`.
-    assert!(begun.status_for(name, password, "/v1/defaults").ends_with("200 OK"));
+    assert_eq!(begun.status_for(name, password, "/v1/defaults"), 200);
     for (name, password) in [(name, "another-password-24-long"), ("root", password), (name, "")] {
         let status = begun.status_for(name, password, "/v1/balance");
-        assert!(status.contains(" 401 "), "{name}: {status}");
+        assert_eq!(status, 401, "{name}");
     }
     let file = std::fs::read_to_string(begun.folder.path().join("mortarmq.toml")).expect("a file");
     assert!(file.contains("argon2id") && !file.contains(password), "a configuration has hashes only");

@@ -1,7 +1,6 @@
 //! What a node does with clients that take more than their part: each is held to a bound, and the others go on.
 
 use std::collections::BTreeSet;
-use std::io::{Read, Write};
 use std::net::TcpStream;
 use std::time::Duration;
 
@@ -11,7 +10,7 @@ use mortarmq_types::Cause;
 use mortarmq_wire::ops::{Message, Metadata, Ping, StartPolicy, Subscribe};
 use mortarmq_wire::{ErrorCode, List, Op, ServerFrame};
 
-use crate::support::{Client, config, connect_frame, start};
+use crate::support::{Client, config, connect_frame, get, start};
 
 /// One partition, and failures of consumers that are retried at once.
 const EAGER: &str = "{\"partitions\":1,\"retry_backoff_base_ms\":0}";
@@ -196,21 +195,15 @@ fn rule_9_the_admin_listener_has_a_bound_of_its_own_and_says_so() {
     let folder = tempfile::tempdir().expect("a temporary folder");
     let node = start_with(config(folder.path(), &[("max-connections", "2")]));
     let address = node.addresses().admin;
-    let ask = || {
-        let mut stream = TcpStream::connect(address).expect("the node listens");
-        stream.write_all(b"GET /healthz HTTP/1.1\r\nhost: x\r\nconnection: close\r\n\r\n").expect("written");
-        let mut answer = String::new();
-        stream.read_to_string(&mut answer).expect("an answer");
-        answer
-    };
-    assert!(ask().starts_with("HTTP/1.1 200"), "{}", ask());
+    let ask = || get(address, "/healthz", "");
+    assert_eq!(ask().0, 200, "{:?}", ask());
     let silent: Vec<TcpStream> = (0..2).map(|_| TcpStream::connect(address).expect("the node listens")).collect();
     let refused = ask();
-    assert!(refused.starts_with("HTTP/1.1 503") && refused.contains("max_connections"), "{refused}");
+    assert!(refused.0 == 503 && refused.1.contains("max_connections"), "{refused:?}");
     // Clients have places of their own.
     Client::connect(node.addresses().client);
     drop(silent);
-    while !ask().starts_with("HTTP/1.1 200") {}
+    while ask().0 != 200 {}
     node.stop();
 }
 

@@ -1,8 +1,6 @@
 //! A whole node over a socket: raw frames in and out, a stop, and a start on the same folder.
 
 use std::collections::BTreeMap;
-use std::io::{Read, Write};
-use std::net::{SocketAddr, TcpStream};
 use std::time::Duration;
 
 use bytes::BytesMut;
@@ -14,7 +12,7 @@ use mortarmq_wire::ops::{
 use mortarmq_wire::{ErrorCode, List, Op, Outcome, RecordBody, ServerFrame, write_body};
 
 use crate::support::{
-    Client, Received, ack_frame, config, connect_frame, declare_frame, heartbeat_frame, publish_frame,
+    Client, Received, ack_frame, config, connect_frame, declare_frame, get, heartbeat_frame, publish_frame,
     publish_frame_with, pull_of, start, subscribe_frame,
 };
 
@@ -459,8 +457,8 @@ fn p9_the_admin_listener_tells_health_and_metrics() {
     let message = client.message();
     assert_eq!(client.ack_all(subscription, &[message]), [0]);
     let admin = node.addresses().admin;
-    assert!(get(admin, "/readyz").starts_with("HTTP/1.1 200"));
-    let metrics = get(admin, "/metrics");
+    assert_eq!(get(admin, "/readyz", "").0, 200);
+    let metrics = get(admin, "/metrics", "").1;
     for row in [
         "mortarmq_topic_messages_produced_total{topic=\"orders\"} 1",
         "mortarmq_topic_messages_delivered_total{topic=\"orders\",group=\"billing\"} 1",
@@ -471,16 +469,6 @@ fn p9_the_admin_listener_tells_health_and_metrics() {
     ] {
         assert!(metrics.lines().any(|line| line == row), "{row} is missing in\n{metrics}");
     }
-    assert!(get(admin, "/v1/balance").contains("\"delivered\":1"));
+    assert!(get(admin, "/v1/balance", "").1.contains("\"delivered\":1"));
     node.stop();
-}
-
-/// A GET over a plain socket: the whole answer.
-fn get(address: SocketAddr, path: &str) -> String {
-    let mut stream = TcpStream::connect(address).expect("the admin listener listens");
-    let request = format!("GET {path} HTTP/1.1\r\nHost: {address}\r\nConnection: close\r\n\r\n");
-    stream.write_all(request.as_bytes()).expect("it takes the request");
-    let mut answer = String::new();
-    stream.read_to_string(&mut answer).expect("text");
-    answer
 }

@@ -1,8 +1,6 @@
 //! Statements of docs/reference/wire.md over a real socket, one test each, where no other test is named for them.
 
 use std::collections::BTreeSet;
-use std::io::{Read, Write};
-use std::net::TcpStream;
 use std::time::{Duration, Instant};
 
 use bytes::BytesMut;
@@ -16,8 +14,8 @@ use mortarmq_wire::ops::{
 use mortarmq_wire::{ErrorCode, List, Op, RecordBody, ServerFrame, write_body};
 
 use crate::support::{
-    Client, Received, ack_frame, config, heartbeat_frame, publish_frame, publish_frame_with, pull_of, settle_item,
-    subscribe_frame_with,
+    Client, Received, ack_frame, config, heartbeat_frame, metric, publish_frame, publish_frame_with, pull_of,
+    settle_item, subscribe_frame_with,
 };
 
 const ONE: &str = "{\"partitions\":1}";
@@ -513,18 +511,12 @@ fn publishes_that_cannot_be_repeated_are_counted() {
         batch(7, 2).encode(out).expect("it fits");
     });
     assert_eq!([client.ok().0, client.ok().0], [Op::PublishBatch; 2]);
-    assert_eq!(metric(&node, "mortarmq_publishes_not_idempotent_total"), 3, "one alone, and two of the first batch");
+    assert_eq!(
+        metric(node.running.addresses().admin, "mortarmq_publishes_not_idempotent_total"),
+        3,
+        "one alone, and two of the first batch"
+    );
     node.running.stop();
-}
-
-/// A row of a scrape.
-fn metric(node: &Node, name: &str) -> u64 {
-    let mut stream = TcpStream::connect(node.running.addresses().admin).expect("the node listens");
-    stream.write_all(b"GET /metrics HTTP/1.1\r\nhost: x\r\nconnection: close\r\n\r\n").expect("written");
-    let mut answer = String::new();
-    stream.read_to_string(&mut answer).expect("an answer");
-    let row = answer.lines().find_map(|line| line.strip_prefix(name)?.strip_prefix(' ')).expect("a row");
-    row.parse().expect("a number")
 }
 
 #[test]

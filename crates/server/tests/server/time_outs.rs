@@ -2,7 +2,6 @@
 //! 45 s is one that nobody runs.
 
 use std::io::{Read, Write};
-use std::net::TcpStream;
 use std::time::{Duration, Instant};
 
 use bytes::{BufMut, BytesMut};
@@ -11,7 +10,7 @@ use mortarmq_server::{Running, Server};
 use mortarmq_wire::Op;
 use mortarmq_wire::ops::{Ping, StartPolicy, Subscribe};
 
-use crate::support::{Client, config, publish_frame};
+use crate::support::{Client, config, metric, publish_frame};
 
 /// Longer than any of these tests takes.
 const NEVER: Duration = Duration::from_secs(3600);
@@ -223,12 +222,7 @@ fn connect_is_due_in_time_whatever_else_comes_and_its_time_out_is_told() {
     node.running.stop();
 }
 
-/// How many connections the node has, as it says itself.
+/// The number of connections that the node reports.
 fn connections(node: &Node) -> u64 {
-    let mut stream = TcpStream::connect(node.running.addresses().admin).expect("the node listens");
-    stream.write_all(b"GET /metrics HTTP/1.1\r\nhost: x\r\nconnection: close\r\n\r\n").expect("written");
-    let mut answer = String::new();
-    stream.read_to_string(&mut answer).expect("an answer");
-    let row = answer.lines().find_map(|line| line.strip_prefix("mortarmq_connections ")).expect("a row");
-    row.parse().expect("a number")
+    metric(node.running.addresses().admin, "mortarmq_connections")
 }

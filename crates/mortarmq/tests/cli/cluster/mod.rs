@@ -88,8 +88,7 @@ impl Cluster {
     /// The node that leads, once there is one among these.
     fn leader_among(&self, nodes: &[usize]) -> usize {
         let leads = "/readyz?role=leader";
-        let serves =
-            |node: &&usize| self.nodes[**node].get(leads).is_ok_and(|answer| answer.starts_with("HTTP/1.1 200"));
+        let serves = |node: &&usize| self.nodes[**node].get(leads).is_ok_and(|answer| answer.0 == 200);
         wait_for(LONG, || nodes.iter().find(serves).copied())
     }
 

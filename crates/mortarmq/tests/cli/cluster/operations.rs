@@ -103,7 +103,7 @@ async fn any_node_says_who_leads_and_the_leader_hands_over_or_says_why_not() {
     assert!(unknown.stderr.contains("none of this cluster; its nodes are 0, 1, 2"), "{}", unknown.stderr);
     // A node that is down cannot lead.
     cluster.nodes[leader].kill();
-    let metrics = || cluster.nodes[heir].get("/metrics").expect("it is up");
+    let metrics = || cluster.nodes[heir].get("/metrics").expect("it is up").1;
     let silent = format!("mortarmq_replication_silent_seconds{{peer=\"{leader}\"}} ");
     wait_for(LONG, || {
         let metrics = metrics();
@@ -114,7 +114,7 @@ async fn any_node_says_who_leads_and_the_leader_hands_over_or_says_why_not() {
     assert_eq!(down.code, Some(4));
     assert!(down.stderr.contains("it is down or cut off"), "{}", down.stderr);
     let ready = cluster.nodes[heir].get("/readyz").expect("it is up");
-    assert!(ready.starts_with("HTTP/1.1 200") && ready.contains(&format!("node {leader} was not heard")), "{ready}");
+    assert!(ready.0 == 200 && ready.1.contains(&format!("node {leader} was not heard")), "{ready:?}");
     let status = cluster.nodes[heir].run(&["broker", "status"]);
     assert!(status.stderr.contains(&format!("node {leader} follows: silent")), "{}", status.stderr);
     publisher.end().await;
@@ -173,7 +173,7 @@ async fn doctor_names_what_is_wrong_between_the_nodes_and_what_to_type() {
 }
 
 fn ready(cluster: &Cluster, node: usize, path: &str) -> bool {
-    cluster.nodes[node].get(path).is_ok_and(|answer| answer.starts_with("HTTP/1.1 200"))
+    cluster.nodes[node].get(path).is_ok_and(|answer| answer.0 == 200)
 }
 
 /// How often a leader is stopped.
@@ -264,7 +264,7 @@ async fn p4_p9_a_rolling_restart_under_load_loses_nothing_and_no_ack_is_forgotte
 impl Cluster {
     /// Whether each node hears the one that leads, and both others have its log but for what is on its way.
     fn is_whole(&self) -> bool {
-        let Ok(status) = self.nodes[self.leader()].get("/v1/broker") else { return false };
+        let Ok((_, status)) = self.nodes[self.leader()].get("/v1/broker") else { return false };
         let lags = status.split(r#""lag_entries":"#).skip(1).filter_map(|rest| rest.split([',', '}']).next());
         let lags: Vec<u64> = lags.filter_map(|lag| lag.parse().ok()).collect();
         (0..3).all(|node| ready(self, node, "/readyz")) && lags.len() == 2 && lags.iter().all(|lag| *lag <= 3)

@@ -31,7 +31,7 @@ impl Cluster {
         self.start_again(node);
     }
 
-    fn readiness(&self, node: usize) -> String {
+    fn readiness(&self, node: usize) -> (u16, String) {
         self.nodes[node].get("/readyz").unwrap_or_default()
     }
 
@@ -59,10 +59,10 @@ async fn rule_4_an_emptied_node_waits_is_readmitted_and_then_any_other_may_go() 
     let [node, third] = others(leader)[..] else { unreachable!("of three nodes two do not lead") };
     cluster.exchange(node, "old", None);
     let gone = "this node's data is gone";
-    let readiness = wait_for(LONG, || Some(cluster.readiness(node)).filter(|said| said.contains(gone)));
-    assert!(readiness.starts_with("HTTP/1.1 503"), "{readiness}");
-    assert!(readiness.contains(&format!("mortarmq members readmit {node}")), "{readiness}");
-    assert!(cluster.nodes[node].get("/healthz").is_ok_and(|answer| answer.starts_with("HTTP/1.1 200")));
+    let readiness = wait_for(LONG, || Some(cluster.readiness(node)).filter(|(_, body)| body.contains(gone)));
+    assert!(readiness.0 == 503, "{readiness:?}");
+    assert!(readiness.1.contains(&format!("mortarmq members readmit {node}")), "{readiness:?}");
+    assert!(cluster.nodes[node].get("/healthz").is_ok_and(|answer| answer.0 == 200));
     let log = cluster.nodes[node].log_since_start();
     assert!(log.contains(gone) && log.contains("must not vote"), "{log}");
     assert!(!Path::new(&cluster.data(node)).join("journal").exists(), "it has not begun");
@@ -113,8 +113,8 @@ async fn rule_4_an_emptied_node_waits_is_readmitted_and_then_any_other_may_go() 
 fn old_life_returns(cluster: &mut Cluster, node: usize) {
     cluster.exchange(node, "new", Some("old"));
     let replaced = "this node was replaced";
-    let readiness = wait_for(LONG, || Some(cluster.readiness(node)).filter(|said| said.contains(replaced)));
-    assert!(readiness.starts_with("HTTP/1.1 503"), "{readiness}");
+    let readiness = wait_for(LONG, || Some(cluster.readiness(node)).filter(|(_, body)| body.contains(replaced)));
+    assert!(readiness.0 == 503, "{readiness:?}");
     let log = cluster.nodes[node].log_since_start();
     assert!(log.contains(replaced) && !log.contains("this node leads"), "{log}");
     cluster.exchange(node, "old", Some("new"));

@@ -10,6 +10,8 @@ use std::process::{Child, Command, Output, Stdio};
 use std::sync::mpsc;
 use std::time::{Duration, Instant};
 
+use ureq::tls::TlsConfig;
+
 /// A running broker. It is killed with this value at the latest.
 pub(crate) struct Broker {
     child: Child,
@@ -114,16 +116,26 @@ impl Broker {
         (self.client_addr, self.admin_addr) = (client, admin);
     }
 
-    /// What its operator listener answers to a GET, head and body.
-    ///
-    /// # Errors
-    /// The socket's: it may be down.
-    pub(crate) fn get(&self, path: &str) -> std::io::Result<String> {
-        let mut stream = std::net::TcpStream::connect(self.admin_addr.trim_start_matches("http://"))?;
-        write!(stream, "GET {path} HTTP/1.1\r\nhost: x\r\nconnection: close\r\n\r\n")?;
-        let mut text = String::new();
-        stream.read_to_string(&mut text)?;
-        Ok(text)
+    /// Sends a GET to the admin listener and returns status and body. Fails if the broker is down.
+    pub(crate) fn get(&self, path: &str) -> Result<(u16, String), ureq::Error> {
+        self.get_with(path, None, TlsConfig::default())
+    }
+
+    /// As [`Self::get`], with an `Authorization` header and TLS settings.
+    pub(crate) fn get_with(
+        &self,
+        path: &str,
+        authorization: Option<&str>,
+        tls: TlsConfig,
+    ) -> Result<(u16, String), ureq::Error> {
+        let config = ureq::Agent::config_builder().http_status_as_error(false).proxy(None).tls_config(tls);
+        let scheme = if self.admin_addr.contains("://") { "" } else { "http://" };
+        let mut request = config.build().new_agent().get(format!("{scheme}{}{path}", self.admin_addr));
+        if let Some(authorization) = authorization {
+            request = request.header("authorization", authorization);
+        }
+        let mut response = request.call()?;
+        Ok((response.status().as_u16(), response.body_mut().read_to_string()?))
     }
 
     /// Whether it has printed `ready`. Once it was killed the answer is final.

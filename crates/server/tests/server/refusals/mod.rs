@@ -10,8 +10,7 @@ mod publish;
 mod settle;
 mod topics;
 
-use std::io::{Read, Write};
-use std::net::{SocketAddr, TcpStream};
+use std::net::SocketAddr;
 
 use bytes::{BufMut, BytesMut};
 use mortarmq_server::{Running, Server};
@@ -19,7 +18,7 @@ use mortarmq_wire::ops::{Connect, Ping};
 use mortarmq_wire::{ErrorCode, Op, Outcome};
 use serde_json::{Map, Value};
 
-use crate::support::{Client, config};
+use crate::support::{Client, config, get};
 
 /// One refusal.
 struct Row {
@@ -123,15 +122,9 @@ impl Node {
 
     /// What is stored: the last sequence of every partition, and every path's books.
     fn books(&self) -> Value {
-        let mut stream = TcpStream::connect(self.running.addresses().admin).expect("the node listens");
-        let token = String::from_utf8_lossy(self.token);
-        let head = format!("authorization: Bearer {token}\r\nhost: x\r\nconnection: close\r\n\r\n");
-        stream.write_all(format!("GET /stats HTTP/1.1\r\n{head}").as_bytes()).expect("written");
-        let mut answer = String::new();
-        stream.read_to_string(&mut answer).expect("an answer");
-        assert!(answer.starts_with("HTTP/1.1 200"), "{answer}");
-        let body = answer.split_once("\r\n\r\n").expect("a body").1;
-        let stats: Value = serde_json::from_str(body).expect("JSON");
+        let (status, body) = get(self.running.addresses().admin, "/stats", &String::from_utf8_lossy(self.token));
+        assert_eq!(status, 200, "{body}");
+        let stats: Value = serde_json::from_str(&body).expect("JSON");
         let topic = |topic: &Value| {
             let last: Vec<&Value> = items(&topic["partitions"]).iter().map(|found| &found["last_seq"]).collect();
             let book = |group: &Value| -> Map<String, Value> {

@@ -30,6 +30,24 @@ pub(crate) fn config(data_dir: &Path, more: &[(&str, &str)]) -> Config {
     Config::load(None, [], flags).expect("a good configuration").0
 }
 
+/// Sends a GET to the admin listener and returns status and body. An empty token sends no credentials.
+pub(crate) fn get(admin: SocketAddr, path: &str, token: &str) -> (u16, String) {
+    let config = ureq::Agent::config_builder().http_status_as_error(false).proxy(None);
+    let mut request = config.build().new_agent().get(format!("http://{admin}{path}")).header("connection", "close");
+    if !token.is_empty() {
+        request = request.header("authorization", format!("Bearer {token}"));
+    }
+    let mut response = request.call().expect("the node responds");
+    (response.status().as_u16(), response.body_mut().read_to_string().expect("text"))
+}
+
+/// The value of a metric without labels.
+pub(crate) fn metric(admin: SocketAddr, name: &str) -> u64 {
+    let (_, text) = get(admin, "/metrics", "");
+    let row = text.lines().find_map(|line| line.strip_prefix(name)?.strip_prefix(' ')).expect("a row");
+    row.parse().expect("a number")
+}
+
 /// A client that speaks raw frames.
 pub(crate) struct Client {
     pub(crate) stream: TcpStream,
