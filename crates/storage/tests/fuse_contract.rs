@@ -1,6 +1,5 @@
 //! The journal on a mounted file system that loses power: the same promises as on the disk in memory, through the kernel.
 
-use std::io::Write;
 use std::path::Path;
 use std::sync::Arc;
 use std::time::Duration;
@@ -9,6 +8,7 @@ use bytes::Bytes;
 use mortarmq_lossyfs::{Loss, LossyFs};
 use mortarmq_storage::{HardState, Journal, JournalBatch, JournalEntry, JournalError, JournalOptions, RealDisk};
 use mortarmq_types::ShardId;
+use mortarmq_util::testing::skip_test;
 
 /// Power losses in the life of one journal.
 const ROUNDS: u64 = 60;
@@ -85,8 +85,7 @@ fn p1_a_journal_on_a_mounted_file_system_loses_no_acknowledged_batch_over_many_p
     // Goal: P1 and failure rules 1, 2, 3 and 5 hold with the real system calls. Method: one journal, many power losses;
     // after each all acknowledged batches are there, at most one more, and nothing else.
     if let Err(missing) = LossyFs::is_available() {
-        writeln!(std::io::stderr(), "SKIPPED the journal on lossyfs: {missing}").expect("stderr is open");
-        return;
+        return skip_test(missing);
     }
     let folder = tempfile::tempdir().expect("a temporary directory");
     let fs = LossyFs::mount(folder.path()).expect("mounted");

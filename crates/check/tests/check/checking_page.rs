@@ -4,6 +4,7 @@ use std::process::Command;
 
 use mortarmq_check::{AsText, Options, Verdict, check};
 use mortarmq_history::{Limits, Reader};
+use mortarmq_util::testing::skip_test;
 
 #[test]
 fn the_example_records_a_history_that_is_ok() {
@@ -15,8 +16,7 @@ fn the_example_records_a_history_that_is_ok() {
     let history = folder.path().join("history.jsonl");
     let run = Command::new("python3").arg("-c").arg(program).arg(&history).output();
     let Ok(done) = run else {
-        println!("skipped: there is no python3");
-        return;
+        return skip_test("python3 is not installed");
     };
     assert!(done.status.success(), "{}", String::from_utf8_lossy(&done.stderr));
     let files = [history];

@@ -4,6 +4,8 @@
 use std::path::Path;
 use std::process::Command;
 
+use mortarmq_util::testing::skip_test;
+
 fn read(name: &str) -> String {
     let path = Path::new(env!("CARGO_MANIFEST_DIR")).join("../../ops").join(name);
     std::fs::read_to_string(path).expect("it is there")
@@ -29,7 +31,7 @@ fn promtool_plays_the_series_as_they_are_expected() {
     for args in [["check", "rules", "alerts.yaml"], ["test", "rules", "alerts.test.yaml"]] {
         let done = match Command::new("promtool").args(args).current_dir(&ops).output() {
             Ok(done) => done,
-            Err(error) => return println!("promtool is not here ({error}): nothing was played"),
+            Err(error) => return skip_test(format_args!("promtool cannot be run: {error}")),
         };
         let said = String::from_utf8_lossy(&done.stdout).into_owned() + &String::from_utf8_lossy(&done.stderr);
         assert!(done.status.success(), "promtool {args:?}: {said}");

@@ -6,6 +6,8 @@ use std::net::TcpListener;
 use std::path::Path;
 use std::process::Command;
 
+use mortarmq_util::testing::skip_test;
+
 use crate::support::{Broker, Done, run};
 
 /// The state and the command of each check.
@@ -118,8 +120,7 @@ impl Drop for SmallDisk {
 #[test]
 fn a_disk_that_is_too_small_is_found() {
     let Some(disk) = SmallDisk::mount() else {
-        eprintln!("not looked at: this needs root, mkfs.ext4 and loop devices");
-        return;
+        return skip_test("it needs root, mkfs.ext4 and loop devices");
     };
     let done = run(&["doctor", "--data-dir", text(&disk.0.path().join("at"))]);
     let found = rows(&done);

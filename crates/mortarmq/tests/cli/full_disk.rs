@@ -12,6 +12,7 @@ use std::time::Duration;
 use mortarmq_client::{
     Client, ClientOptions, Consumer, ConsumerOptions, Message, ProducerOptions, PublishError, ReconnectOptions,
 };
+use mortarmq_util::testing::skip_test;
 use mortarmq_wire::{ErrorCode, Outcome};
 use tokio::runtime::Runtime;
 
@@ -54,7 +55,7 @@ impl SmallDisk {
         match mounted {
             Ok(()) => Some(disk),
             Err(why) => {
-                eprintln!("NOTICE: not run, as it needs root, mkfs.ext4 and loop devices: {why}");
+                skip_test(format_args!("it needs root, mkfs.ext4 and loop devices: {why}"));
                 None
             }
         }

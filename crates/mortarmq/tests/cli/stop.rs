@@ -3,6 +3,7 @@
 use std::time::Duration;
 
 use mortarmq_lossyfs::LossyFs;
+use mortarmq_util::testing::skip_test;
 use rustix::process::Signal;
 use serde_json::Value;
 
@@ -26,8 +27,7 @@ fn one_signal_ends_a_node_gracefully_and_its_next_start_reads_a_checkpoint() {
 #[test]
 fn a_second_signal_ends_a_node_at_once_and_nothing_confirmed_is_lost() {
     if let Err(reason) = LossyFs::is_available() {
-        eprintln!("not looked at: {reason}");
-        return;
+        return skip_test(reason);
     }
     let folder = tempfile::tempdir().expect("a folder");
     let at = folder.path().join("disk");

@@ -1,6 +1,6 @@
 //! The contract of [`Disk`], run against every implementation.
 
-use std::io::{ErrorKind, Write};
+use std::io::ErrorKind;
 use std::ops::Range;
 use std::path::Path;
 use std::sync::atomic::{AtomicUsize, Ordering};
@@ -21,12 +21,10 @@ fn on_every_disk(part: impl Fn(&dyn Disk, &Path)) {
     part(&MemoryDisk::new(), Path::new(""));
 }
 
-/// Runs a test on a folder that can lose power, or writes a notice past the capture of the test harness.
+/// Runs a test on a directory that can lose power, or skips it if FUSE is missing.
 fn on_lossy_folder(test: impl Fn(&LossyFs, &Path)) {
     if let Err(missing) = LossyFs::is_available() {
-        let name = std::thread::current().name().unwrap_or("a test").to_owned();
-        writeln!(std::io::stderr(), "SKIPPED on lossyfs, {name}: {missing}").expect("stderr is open");
-        return;
+        return mortarmq_util::testing::skip_test(missing);
     }
     let folder = tempfile::tempdir().expect("a temporary directory");
     let fs = LossyFs::mount(folder.path()).expect("mounted");

@@ -7,6 +7,7 @@ use std::io::{self, Write};
 use std::path::{Path, PathBuf};
 
 use mortarmq_lossyfs::LossyFs;
+use mortarmq_util::testing::skip_test;
 use tempfile::TempDir;
 
 /// A mounted file system and the directory it is mounted over; dropped in this order.
@@ -47,11 +48,10 @@ impl Mounted {
     }
 }
 
-/// A fresh file system, or a notice (past the capture of the test harness) and nothing.
+/// A fresh file system, or `None` if the test has to be skipped.
 pub(crate) fn mounted() -> Option<Mounted> {
     if let Err(missing) = LossyFs::is_available() {
-        let test = std::thread::current().name().unwrap_or("a test").to_owned();
-        writeln!(io::stderr(), "SKIPPED {test}: {missing}").expect("stderr is open");
+        skip_test(missing);
         return None;
     }
     let folder = tempfile::tempdir().expect("a temporary directory");

@@ -18,6 +18,8 @@ mod power;
 mod record;
 mod rounds;
 
+use mortarmq_util::testing::skip_test;
+
 #[test]
 fn p1_p3_p6_p7_p9_p10_hold_through_kill_rounds() {
     let rounds = number("MORTARMQ_KILL_ROUNDS").unwrap_or(3);
@@ -29,8 +31,7 @@ fn p1_p3_p6_p7_p9_p10_hold_through_kill_rounds() {
 #[test]
 fn p1_p3_p6_p7_p9_p10_hold_through_power_losses() {
     if let Err(missing) = mortarmq_lossyfs::LossyFs::is_available() {
-        eprintln!("SKIPPED: no file system that loses power can be mounted here: {missing}");
-        return;
+        return skip_test(missing);
     }
     let rounds = number("MORTARMQ_POWER_ROUNDS").unwrap_or(2);
     let seed = number("MORTARMQ_SEED").unwrap_or_else(|| u64::from(std::process::id()));
