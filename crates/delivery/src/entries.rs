@@ -7,11 +7,9 @@ use std::{
 
 use mortarmq_types::Seq;
 
-use crate::{
-    chunked::ChunkedMap,
-    entry::{Entry, Lease, State},
-    tenure::{Granted, Tenures},
-};
+use crate::collections::chunked::ChunkedMap;
+use crate::entry::{Entry, Lease, State};
+use crate::tenure::{Granted, Tenures};
 
 /// Entries by sequence. Sharing all of them is two pointers.
 #[derive(Clone, Debug, Default)]

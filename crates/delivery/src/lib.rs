@@ -14,39 +14,32 @@
 //!
 //! Start reading at [`path_partition`] (the state and its invariants), then [`lease`], [`settle`] and [`ending`].
 
-mod alone;
 mod backoff;
-mod crowd;
 mod entries;
-mod key_order;
-mod pair_chunk;
-mod pair_set;
+mod ordering;
 mod runs;
-mod seq_set;
 mod tenure;
 
-pub mod books;
-pub mod chunked;
+pub mod admin;
+pub mod collections;
+pub mod counters;
 pub mod ending;
 pub mod entry;
-pub mod image;
 pub mod lease;
-pub mod moves;
 pub mod path_partition;
-pub mod redrive;
 pub mod rules;
 pub mod settle;
-pub mod trim;
+pub mod snapshot;
 
-pub use books::Books;
-pub use chunked::ChunkedMap;
+pub use admin::moves::{Fate, MoveCount, MoveUnderWay, Moved};
+pub use admin::redrive::{Redriven, Refused};
+pub use collections::chunked::ChunkedMap;
+pub use counters::Books;
 pub use ending::{Death, End, Ended};
 pub use entry::{Entry, Lease, State};
-pub use image::{ImageError, PathPartitionImage};
 pub use lease::{Delayed, Dropped, DuePosition, Fact, Facts, Handed, LeaseLimits, LeaseRequest, LeaseStop, Leased};
-pub use moves::{Fate, MoveCount, MoveUnderWay, Moved};
 pub use path_partition::PathPartition;
-pub use redrive::{Redriven, Refused};
 pub use rules::{Grant, Now, Order, PathRules};
 pub use settle::{Settle, SettleError, Settled};
+pub use snapshot::{ImageError, PathPartitionImage};
 pub use tenure::Granted;

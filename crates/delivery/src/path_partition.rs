@@ -36,17 +36,15 @@ use std::collections::BTreeSet;
 use imbl::{OrdMap, OrdSet};
 use mortarmq_types::{Cause, ClusterTime, CommitIndex, DeliveryId, DropReason, KeyHash, LeaseTime, MemberId, Seq};
 
-use crate::{
-    crowd::Packed,
-    entries::Entries,
-    entry::{Entry, Lease},
-    lease::{DuePosition, Facts},
-    moves::Moving,
-    pair_set::PairSet,
-    rules::{Now, Order, PathRules},
-    runs::Runs,
-    tenure::Granted,
-};
+use crate::admin::moves::Moving;
+use crate::collections::pair_set::PairSet;
+use crate::entries::Entries;
+use crate::entry::{Entry, Lease};
+use crate::lease::{DuePosition, Facts};
+use crate::ordering::hot_keys::Packed;
+use crate::rules::{Now, Order, PathRules};
+use crate::runs::Runs;
+use crate::tenure::Granted;
 
 /// One path in one partition: which messages are owed, who holds which, and what became of the others.
 ///

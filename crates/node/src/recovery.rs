@@ -9,14 +9,14 @@ use mortarmq_shard::{CommandError, Effect, ImageError, Shard};
 use mortarmq_storage::{CheckpointMeta, Clock, JournalBatch, JournalEntry, LoadedCheckpoint};
 use mortarmq_types::{ClusterTime, Epoch, MonotonicTime, Mutant, ShardId, WallTime, mutants};
 
-use crate::clock::ClusterClock;
-use crate::commit::{self, LEDGER_EVENT_BYTES};
-use crate::config::{NodeConfig, Now, PeersError};
-use crate::duties::apply_version::check_supported;
-use crate::duties::checkpoint::{Checkpoints, journal_bytes};
+use crate::api::config::{NodeConfig, Now, PeersError};
+use crate::api::output::SegmentWork;
 use crate::node::Node;
-use crate::output::SegmentWork;
-use crate::recent::Recent;
+use crate::read::recent::Recent;
+use crate::tasks::apply_version::check_supported;
+use crate::tasks::checkpoint::{Checkpoints, journal_bytes};
+use crate::write::clock::ClusterClock;
+use crate::write::commit::{self, LEDGER_EVENT_BYTES};
 
 /// Why a node cannot go on. The process says so and ends; a stopped node is better than a lying one.
 #[derive(Debug, thiserror::Error)]

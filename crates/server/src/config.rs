@@ -18,9 +18,9 @@ use mortarmq_http::access::User;
 use mortarmq_shard::{DefaultKey, Defaults};
 use mortarmq_types::NodeId;
 
-use crate::web_socket::Origins;
+use crate::client::web_socket::Origins;
 
-pub use crate::connection::deadlines::Timeouts;
+pub use crate::client::connection::deadlines::Timeouts;
 pub use keys::{KEYS, Key, Kind, Status};
 pub(crate) use peers::host_of;
 pub use peers::{Cluster, PeerAddress};

@@ -16,38 +16,14 @@
 //! `connection/answers.rs` (answers to frames). [`config`] is what a node is told.
 
 mod admin;
-mod admin_listener;
-mod certificates;
-mod clock;
+mod client;
+mod cluster;
 pub mod config;
-mod connection;
-mod courier;
-mod event;
-mod file_system;
-mod inbox;
-mod journal_writer;
-mod listener;
-mod machine;
+mod disk;
+mod host;
 pub mod metrics;
-mod open_files;
-mod outlet;
-mod peers;
-mod random;
-mod read_pool;
-mod recover;
-mod relay;
-mod room;
-mod scrub_thread;
-mod segment_thread;
+mod runtime;
 pub mod server;
-mod shard_loop;
-mod shard_threads;
-mod shared;
-mod sockets;
-mod standing;
-mod threads;
-mod turn_away;
-mod web_socket;
 
 /// Checking a data directory that no node uses, for the command that does it.
 pub use mortarmq_storage::{DirectoryLock, Finding, LockError, RealDisk, Summary, VerifyError, verify};
@@ -55,14 +31,14 @@ pub use mortarmq_storage::{DirectoryLock, Finding, LockError, RealDisk, Summary,
 /// Who may do what, for the commands that make tokens.
 pub use mortarmq_http::access;
 
+pub use client::sockets::Sockets;
+pub use client::web_socket::Origins;
+pub use cluster::peers::AssemblyError;
 pub use config::{Config, ConfigError, Origin, Source};
-pub use file_system::{FileSystem, Keeps, file_system, known_file_system};
-pub use machine::free_bytes;
+pub use disk::recovery::RecoverySummary;
+pub use host::file_system::{FileSystem, Keeps, file_system, known_file_system};
+pub use host::machine::free_bytes;
+pub use host::open_files::{FILES_WANTED, TooFewFiles, client_places};
 pub use mortarmq_node::drive::{ForeignData, RecoverError};
-pub use open_files::{FILES_WANTED, TooFewFiles, client_places};
-pub use peers::AssemblyError;
-pub use recover::RecoverySummary;
+pub use runtime::threads::EXIT_DISK_FAILED;
 pub use server::{Addresses, Running, Server, StartError};
-pub use sockets::Sockets;
-pub use threads::EXIT_DISK_FAILED;
-pub use web_socket::Origins;

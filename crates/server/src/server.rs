@@ -17,25 +17,26 @@ use tokio::net::TcpListener;
 use tokio::runtime::Handle;
 use tokio::sync::{Semaphore, mpsc, watch};
 
-use crate::admin::{self, AdminHandle};
-use crate::admin_listener::{AdminListener, Patient, give_time};
-use crate::certificates::Certificates;
+use crate::admin::handle::{self, AdminHandle};
+use crate::admin::listener::{AdminListener, Patient, give_time};
+use crate::client::connection::session::Identity as ShownIdentity;
+use crate::client::listener::{ClientDoor, ClientListener};
+use crate::client::sockets::Sockets;
+use crate::cluster::certificates::Certificates;
+use crate::cluster::peers::{AssemblyError, Entry, WaitingRoom, Why};
+use crate::cluster::relay::{Doors, OperatorDoor, at_leader};
 use crate::config::Config;
-use crate::connection::session::Identity as ShownIdentity;
-use crate::courier::courier;
-use crate::event::Event;
-use crate::inbox::{EventSender, inbox};
-use crate::journal_writer::JournalWriter;
-use crate::listener::{ClientDoor, ClientListener};
+use crate::disk::journal_writer::JournalWriter;
+use crate::disk::recovery::{Recovered, RecoverySummary, messages, recover};
+use crate::disk::{read_pool, scrub, segment_writer, space_watch};
+use crate::host::open_files::{Places, TooFewFiles, places};
 use crate::metrics::Metrics;
-use crate::open_files::{Places, TooFewFiles, places};
-use crate::peers::{AssemblyError, Entry, WaitingRoom, Why};
-use crate::recover::{Recovered, RecoverySummary, messages, recover};
-use crate::relay::{Doors, OperatorDoor, at_leader};
-use crate::shard_loop::{Channels, ShardLoop};
-use crate::shared::{Shared, Status};
-use crate::sockets::Sockets;
-use crate::{read_pool, room, scrub_thread, segment_thread, shard_threads, threads};
+use crate::runtime::event::Event;
+use crate::runtime::inbox::{EventSender, inbox};
+use crate::runtime::shard_loop::{Channels, ShardLoop};
+use crate::runtime::shared::{Shared, Status};
+use crate::runtime::wake_batcher::courier;
+use crate::runtime::{shard_threads, threads};
 
 /// Starts nodes.
 #[derive(Clone, Copy, Debug)]
@@ -180,10 +181,10 @@ impl Server {
         let mut writer = JournalWriter::new(journal, &metrics, &room, &status);
         // Holds one batch at a time: the node has one write under way.
         let (journal, jobs) = std_mpsc::channel();
-        let (segments, thread) = segment_thread::start(segments, unwritten, events.clone(), Arc::clone(&room))
+        let (segments, thread) = segment_writer::start(segments, unwritten, events.clone(), Arc::clone(&room))
             .map_err(StartError::Thread)?;
         threads.push(thread);
-        let scrub = scrub_thread::start_for(&config, disk, Arc::clone(&metrics), events.clone());
+        let scrub = scrub::start_for(&config, disk, Arc::clone(&metrics), events.clone());
         let (scrub, scrubs) = scrub.map_err(StartError::Thread)?;
         let (watch_disk, watches) = watch_disk(Arc::clone(&room)).map_err(StartError::Thread)?;
         threads.extend([scrubs, watches]);
@@ -306,8 +307,8 @@ impl Process {
         }
         self.runtime.spawn(clients.run());
         let handle = AdminHandle {
-            questions: Arc::new(Semaphore::new(admin::QUESTIONS_MAX)),
-            acts: Arc::new(Semaphore::new(admin::ACTS_MAX)),
+            questions: Arc::new(Semaphore::new(handle::QUESTIONS_MAX)),
+            acts: Arc::new(Semaphore::new(handle::ACTS_MAX)),
             node_id: config.node_id,
             links: entry.map(|entry| Arc::clone(&entry.known)),
             others: config.cluster.as_ref().map_or_else(Vec::new, |cluster| cluster.others(config.node_id)),
@@ -395,7 +396,7 @@ fn not_ready(config: &Config, room: &Room) -> StartError {
 /// Starts the watch of the disk; it ends when what it gives is dropped.
 fn watch_disk(room: Arc<Room>) -> io::Result<(std_mpsc::Sender<()>, JoinHandle<()>)> {
     let (watch, ended) = std_mpsc::channel();
-    let thread = threads::spawn("disk", move || room::watch(&room, &ended))?;
+    let thread = threads::spawn("disk", move || space_watch::watch(&room, &ended))?;
     Ok((watch, thread))
 }
 
@@ -428,7 +429,7 @@ fn new_cluster() -> io::Result<[u8; 16]> {
 /// Holds room before anything else is written, and tells the loop first of all how the disk stands.
 fn room(config: &Config, disk: &Arc<dyn Disk>, events: &EventSender) -> Result<Arc<Room>, StartError> {
     let (path, reserve_bytes) = (&config.data_dir, config.disk_reserve_bytes);
-    let room = room::open(Arc::clone(disk), path, reserve_bytes, config.journal_file_bytes, events.clone())
+    let room = space_watch::open(Arc::clone(disk), path, reserve_bytes, config.journal_file_bytes, events.clone())
         .map_err(|source| StartError::Reserve { path: path.clone(), source })?;
     room.check();
     Ok(Arc::new(room))

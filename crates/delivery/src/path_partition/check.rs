@@ -5,7 +5,11 @@ use std::collections::{BTreeMap, BTreeSet};
 use mortarmq_types::{Attempt, Cause, ClusterTime, DeliveryId, KeyHash, Seq};
 
 use super::PathPartition;
-use crate::{books::end_of, entry::State, key_order::Ahead, lease::DuePosition, pair_set::PairSet};
+use crate::collections::pair_set::PairSet;
+use crate::counters::end_of;
+use crate::entry::State;
+use crate::lease::DuePosition;
+use crate::ordering::key_order::Ahead;
 
 impl PathPartition {
     /// Checks every numbered invariant. Costs far more than any other call: for tests and the simulator.

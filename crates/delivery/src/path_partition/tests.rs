@@ -5,16 +5,14 @@ use std::panic::{AssertUnwindSafe, catch_unwind};
 use mortarmq_types::{Attempt, Cause, ClusterTime, DeliveryId, KeyHash, LeaseTime, MemberId, Position, Seq};
 
 use super::PathPartition;
-use crate::{
-    crowd::Waiting,
-    entry::State,
-    lease::{DuePosition, Fact, Facts, Handed, LeaseLimits, LeaseRequest},
-    moves::{MoveKind, Moving},
-    pair_set::PairSet,
-    rules::{Grant, Now, Order, PathRules},
-    runs::Kind,
-    settle::Settle,
-};
+use crate::admin::moves::{MoveKind, Moving};
+use crate::collections::pair_set::PairSet;
+use crate::entry::State;
+use crate::lease::{DuePosition, Fact, Facts, Handed, LeaseLimits, LeaseRequest};
+use crate::ordering::hot_keys::Waiting;
+use crate::rules::{Grant, Now, Order, PathRules};
+use crate::runs::Kind;
+use crate::settle::Settle;
 
 struct Keys;
 

@@ -4,24 +4,24 @@
 //! Reading order: `identity.rs` (whose data it is), `formation.rs` (how nodes with empty folders become a cluster), `recover.rs` (from a data directory to a node), `rejoin.rs` (from one whose journal has rotted), `journal_keeper.rs` and `segment_keeper.rs` (one batch,
 //! one flush, one checkpoint), `room.rs` (who gets what of the reserve when the disk is full), `read.rs`, `turns.rs` (what the loop decides between turns).
 
+mod disk_space;
 mod formation;
 mod identity;
-mod journal_keeper;
+mod journal_writer;
 mod read;
 mod recover;
 mod rejoin;
-mod room;
-mod segment_keeper;
+mod segment_writer;
 mod segments;
 mod turns;
 
+pub use disk_space::{Room, RoomNews, Use, Waiting};
 pub use formation::{Outsider, Standing, Step, Told, data_gone, next_step};
 pub use identity::{ForeignData, ask_to_return, claim, claim_as_peer, find_as_peer, next_life, promise};
-pub use journal_keeper::JournalKeeper;
+pub use journal_writer::JournalKeeper;
 pub use read::read;
 pub use recover::{DriveOptions, RecoverError, RecoverStage, RecoverWatch, RecoveredNode, recover};
-pub use room::{Room, RoomNews, Use, Waiting};
-pub use segment_keeper::{Checkpointed, Flushed, PutOff, SegmentKeeper};
+pub use segment_writer::{Checkpointed, Flushed, PutOff, SegmentKeeper};
 pub use segments::{SegmentError, Segments, Stuck, UnreadableCopy};
 pub use turns::{SlowReader, Turns};
 

@@ -4,7 +4,7 @@ use mortarmq_storage::{ReadError, SegmentReader};
 use mortarmq_types::{Partition, Seq};
 use mortarmq_util::error_chain;
 
-use crate::output::{ReadJob, ReadResult};
+use crate::api::output::{ReadJob, ReadResult};
 
 /// Carries out one read. What could not be read, or is not what was written, is `Failed`, and never served (P11).
 #[must_use]

@@ -11,12 +11,12 @@ use mortarmq_storage::{
 };
 use mortarmq_util::error_chain;
 
-use super::room::{Room, Use};
+use super::disk_space::{Room, Use};
 use super::segments::{SegmentError, Segments, Stuck};
 use super::{FLUSH_BYTES, rejoin};
-use crate::config::{NodeConfig, Now};
+use crate::api::config::{NodeConfig, Now};
+use crate::api::output::SegmentWork;
 use crate::node::Node;
-use crate::output::SegmentWork;
 use crate::recovery::{NodeError, NodeRecovery};
 
 /// How the files of a node are kept.
@@ -310,7 +310,7 @@ const UNWRITTEN_BYTES_MAX: u64 = 64 << 20;
 #[cfg(test)]
 mod tests {
     use super::{Behind, FLUSH_BYTES, NodeConfig, NodeRecovery, Room, Segments, UNWRITTEN_BYTES_MAX};
-    use crate::output::SegmentWork;
+    use crate::api::output::SegmentWork;
     use mortarmq_storage::{Disk, LedgerRecord, MemoryDisk, SegmentOptions, SegmentWriter};
     use mortarmq_types::{NodeId, Partition, Seq, TopicIncarnation};
     use std::path::Path;

@@ -13,7 +13,7 @@ use mortarmq_util::error_chain;
 
 use super::recover::{DriveOptions, RecoverError, RecoverStage, RecoverWatch, RecoveredNode};
 use super::segments::Segments;
-use crate::config::NodeConfig;
+use crate::api::config::NodeConfig;
 use crate::recovery::{NodeError, NodeRecovery};
 
 /// Sets aside what rotted, if that is what the error says and the vote is left; the error otherwise.

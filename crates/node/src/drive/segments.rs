@@ -13,9 +13,9 @@ use mortarmq_storage::{
 };
 use mortarmq_util::error_chain;
 
-use super::room::{Room, Use};
-use crate::copies::{Copied, CopyWork};
-use crate::output::SegmentWork;
+use super::disk_space::{Room, Use};
+use crate::api::output::SegmentWork;
+use crate::dead_letters::copies::{Copied, CopyWork};
 
 /// Why segment work could not be done.
 #[derive(Debug, thiserror::Error)]
@@ -283,9 +283,9 @@ fn bytes(item: &SegmentWork) -> u64 {
 #[cfg(test)]
 mod tests {
     use super::Segments;
-    use crate::copies::CopyWork;
+    use crate::api::output::SegmentWork;
+    use crate::dead_letters::copies::CopyWork;
     use crate::drive::{Room, Use};
-    use crate::output::SegmentWork;
     use bytes::BytesMut;
     use mortarmq_delivery::Death;
     use mortarmq_shard::record::{NewRecord, write_record};

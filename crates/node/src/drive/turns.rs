@@ -11,7 +11,7 @@ use std::time::Duration;
 
 use mortarmq_types::{ConnectionId, MonotonicTime};
 
-use crate::config::Now;
+use crate::api::config::Now;
 use crate::node::{Node, TICK_MS};
 
 /// From when on a connection counts as slow.

@@ -7,7 +7,7 @@ use mortarmq_types::NodeId;
 use serde::Deserialize;
 
 use super::{ConfigError, Source};
-use crate::peers::Secret;
+use crate::cluster::peers::Secret;
 
 /// A node of the cluster, as each of them has it in `peers`.
 #[derive(Clone, Debug, PartialEq, Eq, Deserialize)]
@@ -143,8 +143,8 @@ pub(super) const EXPECTED: &str =
 #[cfg(test)]
 mod tests {
     use super::{Cluster, check, read};
+    use crate::cluster::peers::Secret;
     use crate::config::Source;
-    use crate::peers::Secret;
     use mortarmq_types::NodeId;
 
     const TWO: &str =

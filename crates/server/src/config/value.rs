@@ -9,8 +9,8 @@ use mortarmq_http::access::{User, read_tokens, read_users};
 use super::keys::{Key, Kind};
 use super::peers::{self, PeerAddress};
 use super::{ConfigError, Source};
-use crate::peers::Secret;
-use crate::web_socket::Origins;
+use crate::client::web_socket::Origins;
+use crate::cluster::peers::Secret;
 
 /// The value of a key.
 #[derive(Clone, Debug, PartialEq, Eq)]

@@ -1,0 +1,5 @@
+//! Operations that change a path from outside: purge, seek, redrive and retention.
+
+pub mod moves;
+pub mod redrive;
+pub mod trim;

@@ -1,0 +1,6 @@
+//! Compact collections that hold the per-message state.
+
+pub mod chunked;
+pub(crate) mod pair_chunk;
+pub(crate) mod pair_set;
+pub(crate) mod seq_set;

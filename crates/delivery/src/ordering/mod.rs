@@ -1,0 +1,5 @@
+//! Per-key ordering, hot keys, and isolation of poison messages.
+
+pub(crate) mod hot_keys;
+pub(crate) mod isolation;
+pub(crate) mod key_order;

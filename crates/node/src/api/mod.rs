@@ -1,0 +1,10 @@
+//! The types that a driver exchanges with a node: configuration, requests, replies and outputs.
+
+pub(crate) mod config;
+pub(crate) mod handles;
+pub(crate) mod options;
+pub(crate) mod output;
+pub(crate) mod refusal;
+pub(crate) mod reply;
+pub(crate) mod request;
+pub mod views;

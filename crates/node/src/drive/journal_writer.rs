@@ -1,0 +1,120 @@
+//! The journal as a driver uses it: batches in order, with room from the reserve when the disk is full.
+
+use std::path::Path;
+use std::sync::Arc;
+
+use bytes::Bytes;
+use mortarmq_storage::{IdentityError, Journal, JournalBatch, JournalError, Released};
+
+use super::disk_space::{Room, Use};
+
+/// The journal and the room it may take.
+pub struct JournalKeeper {
+    journal: Journal,
+    room: Arc<Room>,
+    /// Kept until the first batch is durable, on a node whose folder holds no more than a promise.
+    fulfil: Option<Fulfil>,
+    /// Whether the batch that was given last is durable, and waits only for room for the identity.
+    is_written: bool,
+}
+
+/// Makes a promise the identity that it promised.
+type Fulfil = Box<dyn FnMut() -> Result<(), IdentityError> + Send>;
+
+impl JournalKeeper {
+    /// A journal that was recovered.
+    #[must_use]
+    pub fn new(journal: Journal, room: Arc<Room>) -> Self {
+        Self { journal, room, fulfil: None, is_written: false }
+    }
+
+    /// The folder holds a promise only: this is called when the first batch is durable, before that is said (failure rule 4), and
+    /// again if it found no room.
+    pub fn fulfil_with_first_batch(&mut self, fulfil: impl FnMut() -> Result<(), IdentityError> + Send + 'static) {
+        self.fulfil = Some(Box::new(fulfil));
+    }
+
+    /// The file that batches go to, and where in it the next one goes.
+    #[must_use]
+    pub fn end(&self) -> (&Path, u64) {
+        self.journal.end()
+    }
+
+    /// The members have changed: files that are begun from now on say so.
+    pub fn set_membership(&mut self, membership: Bytes) {
+        self.journal.set_membership(membership);
+    }
+
+    /// Writes a batch. Gives back what the journal said when there was no room, the reserve used up: that is no failed
+    /// write, the same batch is to be given again when there is some (failure rule 8).
+    ///
+    /// # Durability
+    /// With nothing given back, the batch.
+    /// # Errors
+    /// The disk's: the process says why and ends (failure rule 2).
+    pub fn append(&mut self, batch: &JournalBatch) -> Result<Option<JournalError>, JournalError> {
+        loop {
+            match self.try_to_append(batch) {
+                Ok(()) => return Ok(None),
+                Err(JournalError::DiskFull { .. }) if self.room.make(Use::Journal, 0) => {}
+                Err(full @ JournalError::DiskFull { .. }) => return Ok(Some(full)),
+                Err(error) => return Err(error),
+            }
+        }
+    }
+
+    fn try_to_append(&mut self, batch: &JournalBatch) -> Result<(), JournalError> {
+        let Some(fulfil) = &mut self.fulfil else { return self.journal.append(batch) };
+        if !self.is_written {
+            self.journal.append(batch)?;
+            self.is_written = true;
+        }
+        fulfil()?;
+        self.fulfil = None;
+        Ok(())
+    }
+
+    /// Lets files go that a checkpoint covers; spares too, but for one, when `frees_spares`.
+    ///
+    /// # Errors
+    /// The disk's: the process says why and ends (failure rule 2).
+    pub fn release(&mut self, log_index: u64, keep_bytes: u64, frees_spares: bool) -> Result<Released, JournalError> {
+        let released = self.journal.release(log_index, keep_bytes)?;
+        if frees_spares {
+            self.journal.drop_spares(SPARES_KEPT)?;
+        }
+        Ok(released)
+    }
+}
+
+/// With one at hand, the next journal file needs no room.
+const SPARES_KEPT: usize = 1;
+
+#[cfg(test)]
+mod tests {
+    use super::{Arc, Bytes, Journal, JournalBatch, JournalKeeper, Path, Room};
+    use crate::drive::promise;
+    use mortarmq_storage::{Disk, Identity, IdentityState, JournalOptions, MemoryDisk};
+    use mortarmq_types::{NodeId, ShardId};
+
+    #[test]
+    fn rule_8_the_first_batch_waits_for_room_for_the_identity_and_is_written_once() {
+        let (disk, data) = (MemoryDisk::new(), Path::new("data"));
+        let shared: Arc<dyn Disk> = Arc::new(disk.clone());
+        let mut promised = promise(&disk, data, NodeId::ZERO, &[0, 1, 2].map(NodeId::new), [1; 16]).expect("written");
+        let room = Room::open(Arc::clone(&shared), data, 0, 0, |_| {}).expect("opened");
+        let options = JournalOptions::new(ShardId::ZERO);
+        let (journal, _) =
+            Journal::recover(Arc::clone(&shared), data, options, Bytes::new(), None, &mut |_| Ok(())).expect("new");
+        let mut journal = JournalKeeper::new(journal, Arc::new(room));
+        journal.fulfil_with_first_batch(move || promised.fulfil(&*shared, data));
+        let state = || Identity::read(&disk, data).expect("sound").expect("there").state;
+
+        disk.set_capacity(Some(0));
+        assert!(journal.append(&JournalBatch::default()).expect("no failed write").is_some());
+        assert_eq!((state(), journal.end().1), (IdentityState::Promise, 8192));
+        disk.set_capacity(None);
+        assert!(journal.append(&JournalBatch::default()).expect("written").is_none());
+        assert_eq!((state(), journal.end().1), (IdentityState::Made, 8192));
+    }
+}

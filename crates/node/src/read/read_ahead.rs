@@ -1,0 +1,203 @@
+//! Records of a backlog that were read along with those that were asked for: what a path is leased next needs no read of its
+//! own, and leaves with the commit. When half of a long read is taken, the next one begins.
+//!
+//! # Invariants
+//! 1. At most [`PLACES_MAX`] places have records, each of at most one read and a half: memory is bounded however many paths lag.
+//! 2. The records of a place are in the order of their sequences.
+
+use mortarmq_types::{MonotonicTime, PathId, Seq};
+use std::collections::{BTreeMap, VecDeque};
+
+use crate::api::output::ReadResult;
+use crate::read::index_ranges::Place;
+use crate::read::recent::Stored;
+
+/// A read brings at most so many records more than it was asked for.
+pub(crate) const AHEAD_RECORDS: u64 = 1024;
+/// With so many places they hold 32 MiB by default; a path that lags beside them reads what it needs.
+const PLACES_MAX: usize = 64;
+/// A read that brought fewer has found the end of what is written, or records so large that each read is worth its wait.
+const LONG_READ_RECORDS: usize = 128;
+/// What nobody has asked for in between goes.
+const SWEEP_MS: u64 = 1000;
+
+/// The records that were read ahead.
+#[derive(Debug, Default)]
+pub(crate) struct ReadAhead {
+    places: BTreeMap<Place, Ahead>,
+    /// Reads that nobody waits for yet.
+    refills: BTreeMap<u64, Place>,
+    next_sweep: MonotonicTime,
+}
+
+/// Those of one path in one partition.
+#[derive(Debug, Default)]
+struct Ahead {
+    records: VecDeque<Stored>,
+    /// Whether it was asked for since the last sweep.
+    is_used: bool,
+    /// With fewer records what follows them is read; 0 once that was begun, or if little follows.
+    refill_below: usize,
+}
+
+impl ReadAhead {
+    /// Whether there is room for what is read ahead for a place.
+    pub(crate) fn has_room(&self, place: Place) -> bool {
+        self.places.len() < PLACES_MAX || self.places.contains_key(&place)
+    }
+
+    /// Keeps what was read, in the order of the sequences, in place of what is there.
+    pub(crate) fn keep(&mut self, place: Place, records: VecDeque<Stored>) {
+        if records.is_empty() || !self.has_room(place) {
+            self.places.remove(&place);
+            return;
+        }
+        let refill_below = refill_below(records.len());
+        self.places.insert(place, Ahead { records, is_used: true, refill_below });
+    }
+
+    /// From where on to read, if the place runs short. It says so once.
+    pub(crate) fn take_refill(&mut self, place: Place) -> Option<Seq> {
+        let ahead = self.places.get_mut(&place).filter(|ahead| ahead.records.len() < ahead.refill_below)?;
+        ahead.refill_below = 0;
+        ahead.records.back().map(|last| last.seq.next())
+    }
+
+    /// Notes that read.
+    pub(crate) fn refilling(&mut self, ticket: u64, place: Place) {
+        self.refills.insert(ticket, place);
+    }
+
+    /// Takes in what such a read brought; gives back the result of any other. What failed, or does not follow what is here, is
+    /// dropped: it is read when it is asked for, and damage is met then.
+    pub(crate) fn refilled(&mut self, ticket: u64, result: ReadResult) -> Option<ReadResult> {
+        let Some(place) = self.refills.remove(&ticket) else { return Some(result) };
+        let ReadResult::Records(records) = result else { return None };
+        let ahead = self.places.get_mut(&place)?;
+        if ahead.records.back()?.seq.next() == records.first()?.seq {
+            ahead.refill_below = refill_below(records.len());
+            ahead.records.extend(records.into_iter().map(Stored::from));
+        }
+        None
+    }
+
+    /// Takes a record, if it is here. Those before it are forgotten: a path goes on from where it is. What is `shared` among members gets
+    /// bytes of its own: one who reads slowly must not hold the whole read for each message that it does not take.
+    pub(crate) fn take(&mut self, place: Place, seq: Seq, is_shared: bool) -> Option<Stored> {
+        let ahead = self.places.get_mut(&place)?;
+        ahead.is_used = true;
+        while ahead.records.front().is_some_and(|record| record.seq < seq) {
+            ahead.records.pop_front();
+        }
+        let found = ahead.records.pop_front_if(|record| record.seq == seq);
+        if ahead.records.is_empty() {
+            self.places.remove(&place);
+        }
+        found.map(|stored| if is_shared { stored.alone() } else { stored })
+    }
+
+    /// Forgets what nobody has asked for lately.
+    pub(crate) fn sweep(&mut self, now: MonotonicTime) {
+        if now < self.next_sweep {
+            return;
+        }
+        self.next_sweep = now.after_ms(SWEEP_MS);
+        self.places.retain(|_, ahead| std::mem::take(&mut ahead.is_used));
+    }
+
+    /// Forgets a path that has caught up in a partition.
+    pub(crate) fn forget(&mut self, place: Place) {
+        self.places.remove(&place);
+    }
+
+    /// Forgets a path that is gone.
+    pub(crate) fn forget_path(&mut self, path: PathId) {
+        self.places.retain(|place, _| place.0 != path);
+    }
+}
+
+/// Half of a long read.
+const fn refill_below(read_records: usize) -> usize {
+    if read_records >= LONG_READ_RECORDS { read_records / 2 } else { 0 }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::{PLACES_MAX, ReadAhead, SWEEP_MS};
+    use crate::api::output::ReadResult;
+    use crate::read::recent::Stored;
+    use bytes::Bytes;
+    use mortarmq_storage::StoredRecord;
+    use mortarmq_types::{MonotonicTime, Partition, PathId, Position, Seq, WallTime};
+    use std::collections::VecDeque;
+
+    fn records(seqs: std::ops::Range<u64>) -> VecDeque<Stored> {
+        let stored = |seq| Stored {
+            seq: Seq::new(seq),
+            position: Position::default(),
+            published_at: WallTime::ZERO,
+            record: Bytes::new(),
+        };
+        seqs.map(stored).collect()
+    }
+
+    fn place(path: u64) -> (PathId, Partition) {
+        (PathId::new(path), Partition::ZERO)
+    }
+
+    fn take(ahead: &mut ReadAhead, path: u64, seq: u64) -> Option<u64> {
+        ahead.take(place(path), Seq::new(seq), path == 2).map(|stored| stored.seq.get())
+    }
+
+    #[test]
+    fn a_record_is_given_once_and_none_in_place_of_another() {
+        let mut ahead = ReadAhead::default();
+        ahead.keep(place(1), records(10..20));
+        assert_eq!(take(&mut ahead, 2, 10), None, "that is another path");
+        assert_eq!(take(&mut ahead, 1, 9), None, "it was not read");
+        assert_eq!((take(&mut ahead, 1, 10), take(&mut ahead, 1, 10)), (Some(10), None));
+        assert_eq!((take(&mut ahead, 1, 15), take(&mut ahead, 1, 12)), (Some(15), None), "it went on");
+        assert_eq!((take(&mut ahead, 1, 19), take(&mut ahead, 1, 20)), (Some(19), None));
+        assert!(ahead.places.is_empty(), "what is used up takes no place");
+    }
+
+    #[test]
+    fn only_what_follows_a_long_read_is_read_early_once_and_taken_in() {
+        let read = |seqs| {
+            let record = |Stored { seq, position, published_at, record }| {
+                let Position { epoch, commit_index } = position;
+                StoredRecord { seq, commit_index, epoch, published_at, record }
+            };
+            ReadResult::Records(records(seqs).into_iter().map(record).collect())
+        };
+        let mut ahead = ReadAhead::default();
+        ahead.keep(place(1), records(0..200));
+        ahead.keep(place(2), records(0..100));
+        assert!(take(&mut ahead, 1, 99).is_some() && take(&mut ahead, 2, 98).is_some());
+        assert_eq!((ahead.take_refill(place(1)), ahead.take_refill(place(2))), (None, None));
+        take(&mut ahead, 1, 100);
+        assert_eq!((ahead.take_refill(place(1)), ahead.take_refill(place(1))), (Some(Seq::new(200)), None));
+        (1..=3).for_each(|ticket| ahead.refilling(ticket, place(1)));
+        assert!(ahead.refilled(1, ReadResult::Failed("rot".to_owned())).is_none());
+        assert!(ahead.refilled(2, read(150..400)).is_none() && ahead.refilled(3, read(200..300)).is_none());
+        assert!(ahead.refilled(4, read(300..400)).is_some(), "that is somebody else's");
+        assert!(ahead.places[&place(1)].records.iter().map(|record| record.seq.get()).eq(101..300));
+    }
+
+    #[test]
+    fn rule_9_however_many_paths_lag_few_have_records_in_memory_and_none_that_nobody_asks_for() {
+        let mut ahead = ReadAhead::default();
+        for path in 0..200 {
+            ahead.keep(place(path), records(1..9));
+        }
+        assert_eq!(ahead.places.len(), PLACES_MAX);
+        assert!(ahead.has_room(place(0)) && !ahead.has_room(place(199)));
+        let at = |sweeps: u64| MonotonicTime::ZERO.after_ms(sweeps * SWEEP_MS);
+        ahead.sweep(at(1));
+        assert_eq!(take(&mut ahead, 3, 1), Some(1));
+        ahead.sweep(at(2));
+        assert_eq!(ahead.places.len(), 1, "the others were not asked for");
+        ahead.forget_path(PathId::new(3));
+        assert!(ahead.has_room(place(199)));
+    }
+}

@@ -1,0 +1,5 @@
+//! The admin listener and the health that it reports.
+
+pub(crate) mod handle;
+pub(crate) mod health;
+pub(crate) mod listener;

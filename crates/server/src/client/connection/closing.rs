@@ -1,0 +1,50 @@
+//! The end of a connection, once it is served no more.
+
+use std::io;
+use std::time::Duration;
+
+use bytes::BytesMut;
+use mortarmq_transport::TlsFault;
+use mortarmq_wire::ErrorCode;
+use mortarmq_wire::ops::ErrorAnswer;
+use tokio::io::{AsyncReadExt, AsyncWriteExt};
+use tokio::net::TcpStream;
+
+use super::frame_stream::Line;
+use super::intake::NO_OP;
+
+/// What a peer is told that TLS did not go on with: by TLS itself, or, if it does not speak it, in a frame.
+pub(super) async fn end_tls(line: Line, error: &io::Error) {
+    let Some(fault) = TlsFault::of(error) else { return };
+    if fault != TlsFault::NotTls {
+        return linger(line.finish()).await;
+    }
+    let socket = match line.without_tls() {
+        Err(socket) => socket,
+        Ok(mut stream) => {
+            let text = "this address speaks TLS only; connect with TLS (command line: --tls-ca FILE)";
+            let mut out = BytesMut::new();
+            ErrorAnswer::new(ErrorCode::BadLength, NO_OP, text.as_bytes()).encode(&mut out);
+            // It fits what the system buffers. Where it does not, nobody reads it.
+            let _ = stream.try_write(&out);
+            stream.finish()
+        }
+    };
+    linger(socket).await;
+}
+
+/// Closes so that the peer can read the last frames: bytes of it that were never read would make the system drop them.
+pub(crate) async fn linger(mut stream: TcpStream) {
+    let drain = async {
+        stream.shutdown().await?;
+        let mut rest = vec![0; LINGER_READ_BYTES];
+        while stream.read(&mut rest).await? > 0 {}
+        io::Result::Ok(())
+    };
+    // Whatever goes wrong now, everything there was to say was said.
+    let _ = tokio::time::timeout(LINGER, drain).await;
+}
+
+/// How long a closed connection waits for its peer to close too.
+const LINGER: Duration = Duration::from_secs(1);
+const LINGER_READ_BYTES: usize = 4096;

@@ -1,0 +1,7 @@
+//! The client listener and its connections.
+
+pub(crate) mod connection;
+pub(crate) mod listener;
+pub(crate) mod reject;
+pub(crate) mod sockets;
+pub(crate) mod web_socket;

@@ -1,0 +1,8 @@
+//! The threads that do disk I/O for the node.
+
+pub(crate) mod journal_writer;
+pub(crate) mod read_pool;
+pub(crate) mod recovery;
+pub(crate) mod scrub;
+pub(crate) mod segment_writer;
+pub(crate) mod space_watch;

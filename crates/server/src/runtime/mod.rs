@@ -1,0 +1,11 @@
+//! The shard's event loop, its threads, and the channels to and from it.
+
+pub(crate) mod clock;
+pub(crate) mod event;
+pub(crate) mod inbox;
+pub(crate) mod sender;
+pub(crate) mod shard_loop;
+pub(crate) mod shard_threads;
+pub(crate) mod shared;
+pub(crate) mod threads;
+pub(crate) mod wake_batcher;

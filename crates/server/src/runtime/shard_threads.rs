@@ -1,0 +1,76 @@
+//! The two threads of a shard. One turns the loop, and writes each batch of the journal itself; while it does, the other stands
+//! in for it where something cannot wait. So a publish is handed from thread to thread twice, not four times, and a disk that
+//! hangs holds up neither ticks nor peers nor answers that need no write.
+//!
+//! # Invariants
+//! 1. The loop is never held while the disk is waited for.
+//! 2. The stand-in turns it only while the shard's thread is away; that one looks for jobs before it sleeps, so none is left
+//!    lying that the stand-in's turn has made.
+//!
+//! # Source
+//! Failure rule 2; docs/decisions/023-the-loop-writes-the-journal.md.
+
+use std::io;
+use std::sync::mpsc::Receiver;
+use std::sync::{Arc, Mutex};
+use std::thread::JoinHandle;
+
+use crate::disk::journal_writer::JournalJob;
+use crate::runtime::event::Event;
+use crate::runtime::inbox::{Presence, Rest};
+use crate::runtime::shard_loop::ShardLoop;
+use crate::runtime::threads::spawn;
+
+/// The loop, until it has ended: with it go its ends of all channels, which ends the other threads.
+struct Seat {
+    shard_loop: Mutex<Option<ShardLoop>>,
+    presence: Presence,
+}
+
+/// Starts both threads; `jobs` is what the loop asks of the journal, and `carry_out` is
+/// [`JournalWriter::carry_out`](crate::disk::journal_writer::JournalWriter::carry_out). They end when the loop has, and all jobs are done.
+pub(crate) fn start(
+    shard_loop: ShardLoop,
+    jobs: Receiver<JournalJob>,
+    mut carry_out: impl FnMut(JournalJob, &Receiver<JournalJob>) -> Option<Event> + Send + 'static,
+) -> io::Result<[JoinHandle<()>; 2]> {
+    let seat = Arc::new(Seat { presence: shard_loop.presence(), shard_loop: Mutex::new(Some(shard_loop)) });
+    let (own, stand_in) = (Arc::clone(&seat), Arc::clone(&seat));
+    let stand_in = spawn("stand-in-0", move || stand_in.stand_in())?;
+    let turns_and_writes = move || {
+        while let Some(job) = own.turn_until_job(&jobs) {
+            own.presence.leave();
+            own.presence.come_back(carry_out(job, &jobs));
+        }
+    };
+    let thread = spawn("shard-0", turns_and_writes).inspect_err(|_| *seat.shard_loop.lock().expect(NO_PANIC) = None)?;
+    Ok([thread, stand_in])
+}
+
+impl Seat {
+    /// Turns the loop until the journal has something to do; none once the loop has ended and left nothing.
+    fn turn_until_job(&self, jobs: &Receiver<JournalJob>) -> Option<JournalJob> {
+        let mut shard_loop = self.shard_loop.lock().expect(NO_PANIC);
+        loop {
+            if let Ok(job) = jobs.try_recv() {
+                return Some(job);
+            }
+            if !shard_loop.as_mut()?.wait_and_turn() {
+                *shard_loop = None;
+            }
+        }
+    }
+
+    fn stand_in(&self) {
+        let mut rest = Rest::WRITING;
+        while self.presence.wait_as_stand_in(rest) {
+            rest = Rest::WRITING;
+            // If it is held, the shard's thread is back.
+            let Ok(mut shard_loop) = self.shard_loop.try_lock() else { continue };
+            shard_loop.take_if(|shard_loop| !shard_loop.turn());
+            rest = shard_loop.as_ref().map_or(rest, ShardLoop::rest);
+        }
+    }
+}
+
+const NO_PANIC: &str = "a panic in one of the threads ends the process";
