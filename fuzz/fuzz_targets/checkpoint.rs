@@ -12,7 +12,7 @@ use bytes::{Bytes, BytesMut};
 use mortarmq_util::Rng;
 use libfuzzer_sys::fuzz_target;
 use mortarmq_shard::Shard;
-use mortarmq_shard::image::ImageError;
+use mortarmq_shard::snapshot::ImageError;
 use mortarmq_storage::{Disk, MemoryDisk, load_checkpoint};
 use mortarmq_types::Epoch;
 use random::batch;
@@ -87,7 +87,7 @@ fn changed_image(input: &[u8]) {
     }
 }
 
-/// Where the bodies of an image's sections stand: docs in `crates/shard/src/image.rs`.
+/// Where the bodies of an image's sections stand: docs in `crates/shard/src/snapshot.rs`.
 fn bodies(image: &[u8]) -> Vec<std::ops::Range<usize>> {
     let (mut found, mut at) = (Vec::new(), 5);
     while at < image.len() {

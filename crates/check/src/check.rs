@@ -2,15 +2,15 @@
 
 use mortarmq_history::{ReadError, Reader, Record};
 
-use crate::context::Context;
-use crate::evidence;
-use crate::finish::Finished;
-use crate::intake::{Content, Item, take};
-use crate::judge::Judge;
-use crate::location::Location;
-use crate::names::Names;
-use crate::operation::{MsgId, Operation};
+use crate::model::context::Context;
+use crate::model::location::Location;
+use crate::model::names::Names;
+use crate::model::operation::{MsgId, Operation};
 use crate::options::Options;
+use crate::passes::checker::Judge;
+use crate::passes::evidence;
+use crate::passes::finish::Finished;
+use crate::passes::intake::{Content, Item, take};
 use crate::report::{Report, UnreadableLine};
 use crate::verdict;
 

@@ -2,8 +2,8 @@
 
 use hashbrown::HashSet;
 
-use crate::location::Location;
-use crate::operation::{MsgId, Name};
+use crate::model::location::Location;
+use crate::model::operation::{MsgId, Name};
 use crate::rules::Rule;
 
 /// Something a rule found in the records.

@@ -16,28 +16,14 @@
 //! The terms: `span` (certainly before), `lease`, `pair`; `search` has the states of a pair and looks for an order.
 //! Start with `span`, `pair` and a rule, such as `rules/double_lease`.
 
-mod books;
 mod check;
-mod context;
-mod evidence;
 mod finding;
-mod finish;
-mod intake;
-mod judge;
-mod keys;
-mod lease;
-mod location;
-mod look;
-mod message;
-mod names;
-mod operation;
+mod model;
 mod options;
-mod pair;
-mod recent;
+mod passes;
 mod report;
 mod rules;
 mod search;
-mod span;
 mod verdict;
 
 pub use check::{Progress, check};

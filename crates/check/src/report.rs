@@ -4,10 +4,10 @@ pub(crate) mod html;
 pub(crate) mod json;
 pub(crate) mod text;
 
-use crate::context::nanoseconds;
-use crate::evidence::Evidence;
 use crate::finding::{Found, Tally};
-use crate::names::Names;
+use crate::model::context::nanoseconds;
+use crate::model::names::Names;
+use crate::passes::evidence::Evidence;
 use crate::rules::Rule;
 use crate::verdict::{Facts, Verdict};
 

@@ -10,9 +10,9 @@
 
 use hashbrown::HashSet;
 
-use crate::operation::{Delivery, NackTo, Outcome, Publish, Settle, SettleKind};
-use crate::pair::{Pair, names};
-use crate::span::{Span, Timed};
+use crate::model::operation::{Delivery, NackTo, Outcome, Publish, Settle, SettleKind};
+use crate::model::pair::{Pair, names};
+use crate::model::span::{Span, Timed};
 
 /// What a search came to.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]

@@ -2,11 +2,11 @@
 
 use mortarmq_history as history;
 
-use crate::context::Context;
 use crate::finding::Sink;
-use crate::judge::Counts;
+use crate::model::context::Context;
+use crate::model::span::NEVER;
+use crate::passes::checker::Counts;
 use crate::rules::Rule;
-use crate::span::NEVER;
 
 /// One word for a history.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, strum::IntoStaticStr)]

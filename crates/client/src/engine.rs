@@ -7,13 +7,13 @@
 //! 2. Whatever somebody waits for is in a line, a subscription or a call until it is answered for good; the end of the
 //!    client answers all of it.
 
-mod answers;
 mod call;
+mod dispatch;
 mod effects;
-mod hand_over;
-mod line;
 mod link;
 mod overlap;
+mod producer_stream;
+mod responses;
 mod settles;
 mod shared;
 mod subscription;
@@ -37,8 +37,8 @@ pub(crate) use self::subscription::{Next, Settings};
 
 use self::call::Call;
 use self::effects::Effects;
-use self::line::Line;
 use self::link::{Link, Sent};
+use self::producer_stream::Line;
 use self::subscription::Subscription;
 use self::topic::TopicUse;
 use crate::errors::ClientError;

@@ -20,8 +20,8 @@ use axum::response::{IntoResponse as _, Response};
 use mortarmq_node::ErrorCode;
 use serde::de::DeserializeOwned;
 
-use crate::answer::text;
 use crate::refusal::Refusal;
+use crate::response::text;
 
 /// Names and values of the headers and the address together. The server below refuses more than 100 headers.
 const HEADER_BYTES_MAX: usize = 64 * 1024;

@@ -9,13 +9,13 @@
 //! Routes that change something are answered when the change is applied; `intake` keeps foreign web pages away from them.
 
 pub mod access;
-mod answer;
 mod handle;
 mod intake;
 mod page;
 mod parameters;
 mod payload;
 mod refusal;
+mod response;
 mod router;
 mod routes;
 

@@ -6,7 +6,7 @@ use axum::response::{IntoResponse, Response};
 use mortarmq_admin_api::ErrorBody;
 use mortarmq_node::{ErrorCode, Failure, Outcome};
 
-use crate::answer::json_line;
+use crate::response::json_line;
 
 /// An answer that is an error: `{"error","code","outcome"}`.
 #[derive(Debug)]

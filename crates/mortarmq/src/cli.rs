@@ -1,7 +1,7 @@
 //! The tree of commands.
 
 use crate::commands::{
-    balance, bench, bench_floor, broker, check, completion, config, context, defaults, demo, dlq, doctor, explain,
+    balance, bench, bench_baseline, broker, check, completion, config, context, defaults, demo, dlq, doctor, explain,
     groups, hash_password, hash_token, history, init, leader, members, peek, publish, serve, sim, soak, subscribe,
     topics, trace, verify, version,
 };
@@ -53,7 +53,7 @@ enum Command {
     Explain(explain::Args),
     Bench(Box<bench::Args>),
     #[command(hide = true)]
-    BenchFloor(bench_floor::Args),
+    BenchFloor(bench_baseline::Args),
     Soak(soak::Args),
     Demo(demo::Args),
     Completion(completion::Args),
@@ -93,7 +93,7 @@ impl Cli {
             Command::Sim(args) => sim::run(&args),
             Command::Explain(args) => explain::run(&args),
             Command::Bench(args) => bench::run(&args),
-            Command::BenchFloor(args) => bench_floor::run(&args),
+            Command::BenchFloor(args) => bench_baseline::run(&args),
             Command::Soak(args) => soak::run(&args),
             Command::Demo(args) => demo::run(&args),
             Command::Completion(args) => completion::run(&args),

@@ -6,6 +6,7 @@
 //! command ends is in [`errors`].
 
 mod admin;
+mod baseline;
 mod bench;
 mod child_cluster;
 mod child_node;
@@ -13,7 +14,6 @@ mod cli;
 mod commands;
 mod contexts;
 mod errors;
-mod floor;
 mod output;
 mod ports;
 #[cfg(test)]

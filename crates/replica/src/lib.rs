@@ -14,10 +14,10 @@
 //! (time-outs without randomness), [`membership`] (who votes, and how that changes), [`catch_up`] (what is said where the log does not reach), and [`peer_message`] (what a peer may say, and its bytes).
 
 mod election;
-mod handover;
 mod log_tail;
 mod reads;
 mod ready_queue;
+mod slow_disk;
 
 pub mod catch_up;
 pub mod config;

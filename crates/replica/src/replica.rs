@@ -9,7 +9,7 @@
 
 mod change;
 mod install;
-mod office;
+mod leadership;
 mod steps;
 
 use std::collections::VecDeque;
@@ -23,7 +23,6 @@ use thiserror::Error;
 
 use crate::config::ReplicaConfig;
 use crate::entry::HardState;
-use crate::handover::Handover;
 use crate::log_tail::LogTail;
 use crate::membership::{Change, Membership};
 use crate::output::Output;
@@ -31,9 +30,10 @@ use crate::peer_message::PeerMessage;
 use crate::reads::Reads;
 use crate::ready_queue::ReadyQueue;
 use crate::recovery::{Recovery, RecoveryError};
+use crate::slow_disk::Handover;
 
 pub use change::ChangeError;
-pub use office::{Follower, HandOverError};
+pub use leadership::{Follower, HandOverError};
 
 /// A member of one shard's Raft group.
 ///

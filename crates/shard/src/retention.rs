@@ -12,9 +12,9 @@
 //! 3. The marks lie not below it and not above the last message; their bytes, and those of what is gone, are some of the
 //!    partition's.
 
-use crate::marks::{Mark, MarkSteps, Marks};
 use crate::names::source_name;
 use crate::settings::{Defaults, Setting};
+use crate::state::marks::{Mark, MarkSteps, Marks};
 use crate::state::{PartitionState, State, Topic};
 use mortarmq_types::{ClusterTime, Partition, Seq, TopicIncarnation};
 

@@ -14,7 +14,6 @@
 
 mod clients;
 mod history;
-mod judge;
 pub mod plan;
 pub mod schedule;
 mod shrink;
@@ -22,10 +21,11 @@ mod swarm;
 mod tally;
 mod topics;
 mod trace;
+mod verdict;
 mod world;
 
-pub use judge::{Keep, Outcome, play};
 pub use plan::Plan;
 pub use shrink::{Shrunk, shrink};
 pub use swarm::draw;
 pub use tally::{RARE_STATES, RARE_STATES_OF_ONE, RARE_STATES_OF_SEVERAL, Tally};
+pub use verdict::{Keep, Outcome, play};

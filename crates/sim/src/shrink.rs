@@ -1,7 +1,7 @@
 //! Shrinking: a plan that breaks a promise is made as small as it stays broken in the same way.
 
-use crate::judge::{Keep, play};
 use crate::plan::{Anchor, Plan, Settings};
+use crate::verdict::{Keep, play};
 
 /// What a shrinking came to.
 #[derive(Debug)]

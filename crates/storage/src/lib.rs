@@ -19,6 +19,7 @@
 //! `journal/layout.rs` (the bytes), `journal/recover.rs` (torn or rotten), [`segment`] and [`checkpoint`].
 
 pub mod checkpoint;
+mod damaged_range;
 pub mod disk;
 mod identity;
 pub mod journal;
@@ -28,13 +29,13 @@ mod reserve;
 mod scrub;
 pub mod segment;
 mod staging;
-mod stretch;
 mod verify;
 
 pub use checkpoint::{
     CheckpointError, CheckpointFile, CheckpointFiles, CheckpointMeta, CheckpointWritten, LoadedCheckpoint,
     load_checkpoint,
 };
+pub use damaged_range::Stretch;
 pub use disk::{DirectoryLock, LockError};
 pub use disk::{Disk, DiskFile, MemoryDisk, PowerLossOutcomes, RealDisk, WriteBuffer};
 pub use identity::{Identity, IdentityError, IdentityState, has_data};
@@ -51,5 +52,4 @@ pub use segment::{
     SegmentReader, SegmentRecord, SegmentWriter, StoredRecord,
 };
 pub use staging::{Staging, StagingError, StagingStep, finish_install, resume_install};
-pub use stretch::Stretch;
 pub use verify::{Finding, FindingAt, Summary, VerifyError, verify};

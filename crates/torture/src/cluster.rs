@@ -1,19 +1,23 @@
 //! Three nodes of the real binary, their disks and their network.
 
+pub(crate) mod admin;
+pub(crate) mod disk;
+pub(crate) mod node;
+
 use std::path::{Path, PathBuf};
 use std::process::Command;
 use std::time::Duration;
 
 use mortarmq_admin_api::BalanceView;
 
-use crate::disk::Disk;
+use crate::cluster::admin::{Operator, TOKEN, TOKEN_SHA256};
+use crate::cluster::disk::Disk;
+use crate::cluster::node::Node;
 use crate::failure::{Failure, Outcome, ensure};
 use crate::ground::{Ground, Settings};
 use crate::network::{Addresses, NODES, Network};
-use crate::node::Node;
-use crate::operator::{Operator, TOKEN, TOKEN_SHA256};
+use crate::tools;
 use crate::wait::wait_for;
-use crate::{operator, tools};
 
 /// Three nodes. Everything ends with this value.
 pub(crate) struct Cluster {
@@ -161,7 +165,7 @@ impl Cluster {
             self.check_alive()?;
             let Some((office, _)) = self.books_now() else { return Ok(None) };
             let followers = self.operator.followers(&self.network.of(office.0).admin).unwrap_or_default();
-            let is_whole = followers.len() == NODES - 1 && followers.iter().all(operator::is_near);
+            let is_whole = followers.len() == NODES - 1 && followers.iter().all(admin::is_near);
             Ok((is_whole && self.up().len() == NODES).then_some(office))
         })
     }

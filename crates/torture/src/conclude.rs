@@ -7,9 +7,9 @@ use mortarmq_check::{AsText, Options, Verdict, check};
 use mortarmq_history::{Limits, Operate, OperateKind, Reader, Record};
 
 use crate::cluster::Cluster;
+use crate::cluster::admin;
 use crate::failure::{Failure, Outcome, ensure};
 use crate::load::Load;
-use crate::operator;
 use crate::run::Run;
 use crate::wait::wait_for;
 
@@ -40,7 +40,7 @@ pub(crate) fn conclude(run: &mut Run) -> Outcome {
 /// The books balance, and nothing is left.
 pub(crate) fn check_settled(books: &BalanceView) -> Outcome {
     books.paths.iter().try_for_each(|path| {
-        let counters = operator::counters(path);
+        let counters = admin::counters(path);
         ensure(counters.balances() && counters.depth == 0, || format!("P9: {}: {counters:?}", path.path()))
     })
 }
@@ -79,7 +79,7 @@ fn hand_over(cluster: &mut Cluster, leader: usize, books: &BalanceView, standing
     }
     let (heir, told) = cluster.books()?;
     for (before, after) in books.paths.iter().zip(&told.paths) {
-        ensure(before.path() == after.path() && operator::counters(before) == operator::counters(after), || {
+        ensure(before.path() == after.path() && admin::counters(before) == admin::counters(after), || {
             format!("P9: node {leader} told {before:?}, node {heir} tells {after:?}")
         })?;
     }

@@ -4,7 +4,7 @@ use mortarmq_lossyfs::LossyFs;
 
 pub use crate::network::Links;
 use crate::network::NODES;
-use crate::{room, tools};
+use crate::{sandbox, tools};
 
 /// What keeps the data of the nodes.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -79,8 +79,8 @@ impl Ground {
             return Some(why);
         }
         if self.links == Links::Spaces {
-            if !room::is_inside() {
-                return Some(room::missing().unwrap_or_else(|| "needs a room of its own (no --no-room)".to_owned()));
+            if !sandbox::is_inside() {
+                return Some(sandbox::missing().unwrap_or_else(|| "needs a room of its own (no --no-room)".to_owned()));
             }
             if let Some(program) = ["ip", "nft", "nsenter"].into_iter().find(|program| tools::find(program).is_none()) {
                 return Some(format!("needs {program} (iproute2, nftables, util-linux)"));

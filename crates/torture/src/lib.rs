@@ -7,17 +7,14 @@
 //! # Where to start reading
 //! A file of [`scenarios`], such as `scenarios/kill.rs`: what is done and what must hold. The verbs they are written in are in `run`.
 //! What always must hold is in `conclude`. `load` is what the clients do meanwhile; `cluster`, `node`, `disk` and `network` are
-//! what is broken; [`room`] makes sure that nothing of it outlives the program.
+//! what is broken; [`sandbox`] makes sure that nothing of it outlives the program.
 
 mod cluster;
 mod conclude;
-mod disk;
 mod failure;
 mod ground;
 mod load;
 mod network;
-mod node;
-mod operator;
 mod run;
 mod runner;
 mod scenario;
@@ -25,7 +22,7 @@ mod tools;
 mod wait;
 
 pub mod measure;
-pub mod room;
+pub mod sandbox;
 pub mod scenarios;
 pub mod table;
 

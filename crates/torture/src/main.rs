@@ -5,7 +5,7 @@ use std::process::ExitCode;
 
 use clap::Parser;
 use mortarmq_torture::table::{self, Ended, Verdict};
-use mortarmq_torture::{Class, Ending, Failure, Options, Scenario, measure, room, scenarios};
+use mortarmq_torture::{Class, Ending, Failure, Options, Scenario, measure, sandbox, scenarios};
 
 /// Real faults against three real nodes, judged by the checker
 #[derive(Debug, Parser)]
@@ -163,11 +163,11 @@ impl GroundArgs {
 /// Goes where nothing of it outlives the program, and says how everything is run.
 fn begin(args: &GroundArgs) -> Result<Options, String> {
     let told = |failure: Failure| failure.to_string();
-    if room::is_inside() {
-        room::furnish().map_err(told)?;
+    if sandbox::is_inside() {
+        sandbox::furnish().map_err(told)?;
     } else if !args.no_room {
         // In place of this process, if it can be.
-        let why = room::enter().map_err(told)?;
+        let why = sandbox::enter().map_err(told)?;
         eprintln!("without namespaces: {why}");
     }
     mortarmq_torture::listen_for_stop().map_err(told)?;

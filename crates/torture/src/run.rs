@@ -7,8 +7,8 @@ use std::time::{Duration, Instant};
 use mortarmq_history::Fault;
 use mortarmq_util::Rng;
 
+use crate::cluster::disk::Disk;
 use crate::cluster::{Cluster, PATIENCE};
-use crate::disk::Disk;
 use crate::failure::{Failure, Outcome, ensure};
 use crate::load::{Answers, Failover, Load, Tally};
 use crate::network::NODES;

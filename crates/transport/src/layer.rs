@@ -5,7 +5,7 @@ use std::io;
 use bytes::BufMut;
 use tokio::net::TcpStream;
 
-use crate::sealing::Sealing;
+use crate::mac_stream::Sealing;
 use crate::session::Session;
 
 /// TLS, or sealed frames.

@@ -12,13 +12,13 @@ mod acceptor;
 mod connector;
 mod fault;
 mod layer;
+mod mac_stream;
 mod mutual;
 mod pem;
-mod sealing;
 mod session;
 mod stream;
 
-pub mod sealed;
+pub mod mac;
 
 pub use acceptor::Acceptor;
 pub use connector::{Connector, Roots, is_host, provider};

@@ -14,8 +14,8 @@ use tokio::net::TcpStream;
 use crate::connector::server_name;
 use crate::fault::TlsFault;
 use crate::layer::Layer;
-use crate::sealed::{Opener, Sealer};
-use crate::sealing::Sealing;
+use crate::mac::{Opener, Sealer};
+use crate::mac_stream::Sealing;
 use crate::session::{BINDING_BYTES, Session};
 
 /// One TCP stream: plain, with TLS, or of sealed frames. Waiting is safe to cancel; nothing but a `try_` moves bytes.

@@ -5,10 +5,10 @@
 //! after `released`, and starts again at 1 after `redriven` and `replayed`.
 
 use super::Rule;
-use crate::context::Field;
 use crate::finding::{Found, Sink};
-use crate::operation::{Cause, Delivery, is_brought_back};
-use crate::pair::{Case, Pair};
+use crate::model::context::Field;
+use crate::model::operation::{Cause, Delivery, is_brought_back};
+use crate::model::pair::{Case, Pair};
 
 /// Judges one message.
 pub(crate) fn judge(case: &Case<'_>, sink: &mut Sink) {

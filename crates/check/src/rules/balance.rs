@@ -8,12 +8,12 @@
 use mortarmq_history::Counters;
 
 use super::Rule;
-use crate::books::{Acked, Acks, Books};
-use crate::context::{Context, Scrape};
 use crate::finding::{Found, Sink};
-use crate::location::Location;
-use crate::operation::Name;
-use crate::span::{NEVER, Span};
+use crate::model::context::{Context, Scrape};
+use crate::model::location::Location;
+use crate::model::operation::Name;
+use crate::model::span::{NEVER, Span};
+use crate::passes::counts::{Acked, Acks, Books};
 
 /// Judges every scrape and the end record.
 pub(crate) fn judge(context: &Context, books: &Books, sink: &mut Sink) {

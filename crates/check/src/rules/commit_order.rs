@@ -10,10 +10,10 @@ use std::collections::{BTreeMap, VecDeque};
 
 use super::Rule;
 use crate::finding::{Found, Sink};
-use crate::location::Location;
-use crate::operation::MsgId;
-use crate::recent::partition_from_end;
-use crate::span::Span;
+use crate::model::location::Location;
+use crate::model::operation::MsgId;
+use crate::model::span::Span;
+use crate::passes::recent::partition_from_end;
 
 /// The highest indexes up to now, and when each was told.
 #[derive(Debug, Default)]

@@ -4,9 +4,9 @@
 //! P11: bytes that are not what was stored are never served.
 
 use super::Rule;
-use crate::context::Field;
 use crate::finding::{Found, Sink};
-use crate::pair::Case;
+use crate::model::context::Field;
+use crate::model::pair::Case;
 
 /// Judges one message.
 pub(crate) fn judge(case: &Case<'_>, sink: &mut Sink) {

@@ -1,18 +1,18 @@
 //! `dead-letter`: a dead letter is missing, too early or there too often.
 //!
 //! This file judges one message; whether a path's books cover a pair whose dead letter was not seen is known at the end of
-//! the run, see [`crate::books`], which asks [`is_exhausted`].
+//! the run, see [`crate::passes::counts`], which asks [`is_exhausted`].
 //!
 //! # Source
 //! The life of a pair: a message is dead when its last attempt ended, or its consumer says so, and has exactly one dead
 //! letter then.
 
 use super::Rule;
-use crate::context::nanoseconds;
 use crate::finding::{Found, Sink};
-use crate::location::Location;
-use crate::operation::{Delivery, NackTo, Name, OperateKind, Outcome, Position, SettleKind};
-use crate::pair::{Case, Pair};
+use crate::model::context::nanoseconds;
+use crate::model::location::Location;
+use crate::model::operation::{Delivery, NackTo, Name, OperateKind, Outcome, Position, SettleKind};
+use crate::model::pair::{Case, Pair};
 
 /// Judges one message.
 pub(crate) fn judge(case: &Case<'_>, sink: &mut Sink) {

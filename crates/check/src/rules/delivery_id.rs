@@ -7,10 +7,10 @@
 //! P10: positions never go back. A reused id would let an old ack settle another delivery.
 
 use super::Rule;
-use crate::context::Field;
 use crate::finding::{Found, Sink};
-use crate::operation::Delivery;
-use crate::pair::{Case, Pair};
+use crate::model::context::Field;
+use crate::model::operation::Delivery;
+use crate::model::pair::{Case, Pair};
 
 /// Judges one message.
 pub(crate) fn judge(case: &Case<'_>, sink: &mut Sink) {

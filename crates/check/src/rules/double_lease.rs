@@ -5,9 +5,9 @@
 
 use super::Rule;
 use crate::finding::{Found, Sink};
-use crate::lease::certainly_overlap;
-use crate::operation::Settle;
-use crate::pair::{Case, Pair, names};
+use crate::model::lease::certainly_overlap;
+use crate::model::operation::Settle;
+use crate::model::pair::{Case, Pair, names};
 
 /// Judges one message.
 pub(crate) fn judge(case: &Case<'_>, sink: &mut Sink) {

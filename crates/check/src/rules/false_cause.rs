@@ -5,9 +5,9 @@
 
 use super::Rule;
 use crate::finding::{Found, Sink};
-use crate::lease::{LeaseEnd, is_behind_failed, lease_end, may_be_over};
-use crate::operation::{Cause, Delivery, NackTo, OperateKind, SettleKind};
-use crate::pair::{Case, Pair};
+use crate::model::lease::{LeaseEnd, is_behind_failed, lease_end, may_be_over};
+use crate::model::operation::{Cause, Delivery, NackTo, OperateKind, SettleKind};
+use crate::model::pair::{Case, Pair};
 
 /// Judges one message.
 pub(crate) fn judge(case: &Case<'_>, sink: &mut Sink) {
@@ -81,7 +81,7 @@ fn nacked(pair: &Pair<'_>, delivery: &Delivery) -> Answer {
     let has_nack = pair.settles.iter().any(|settle| {
         let is_of_it = match (settle.delivery_id, delivery.prev, followed) {
             (Some(named), Some(prev), _) => named == prev,
-            (_, _, Some(followed)) => crate::pair::names(settle, followed),
+            (_, _, Some(followed)) => crate::model::pair::names(settle, followed),
             _ => settle.delivery_id.is_none(),
         };
         is_nack(settle.kind) && settle.may_hold() && is_of_it && settle.span.may_precede(&delivery.span)

@@ -10,11 +10,11 @@ use std::collections::BTreeMap;
 use mortarmq_history::Counters;
 
 use super::Rule;
-use crate::context::{Context, Scrape};
 use crate::finding::{Found, Sink};
-use crate::location::Location;
-use crate::operation::Name;
-use crate::span::{NEVER, Span};
+use crate::model::context::{Context, Scrape};
+use crate::model::location::Location;
+use crate::model::operation::Name;
+use crate::model::span::{NEVER, Span};
 
 /// Judges the counters of every path.
 pub(crate) fn judge_counters(context: &Context, sink: &mut Sink) {

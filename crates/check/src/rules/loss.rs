@@ -1,15 +1,15 @@
 //! `loss`: published ok before the end of a drained run, and on some path never delivered, nor seen in the DLQ, nor counted
 //! as dead or dropped.
 //!
-//! This file says which pairs are in question; [`crate::books`] knows whether the path's counters cover them.
+//! This file says which pairs are in question; [`crate::passes::counts`] knows whether the path's counters cover them.
 //!
 //! # Source
 //! P1, P4: what was answered ok is delivered on every path, or counted.
 
 use super::Rule;
 use crate::finding::Found;
-use crate::operation::{Name, OperateKind};
-use crate::pair::Case;
+use crate::model::operation::{Name, OperateKind};
+use crate::model::pair::Case;
 
 /// What is found if nothing accounts for the message on a path it was never delivered on.
 pub(crate) fn candidate(case: &Case<'_>, path: Name) -> Option<Found> {

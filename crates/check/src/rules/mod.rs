@@ -23,7 +23,7 @@ pub(crate) mod torn_transaction;
 pub(crate) mod unexplained;
 
 use crate::finding::Sink;
-use crate::pair::Case;
+use crate::model::pair::Case;
 
 /// A rule of the contract, as a client can see it broken.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, strum::IntoStaticStr)]

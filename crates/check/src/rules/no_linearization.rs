@@ -5,8 +5,8 @@
 
 use super::Rule;
 use crate::finding::{Found, Sink};
-use crate::operation::Publish;
-use crate::pair::{Case, Pair};
+use crate::model::operation::Publish;
+use crate::model::pair::{Case, Pair};
 use crate::search::{Answer, find_order, steps};
 
 /// Judges one message that no other rule names.

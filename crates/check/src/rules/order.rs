@@ -3,7 +3,7 @@
 //! On a path with `order=key`: a delivery D of a later message was certainly before a delivery, or an ok settle or extend, of
 //! an earlier one, and nothing that the contract knows lets it pass. A settle that may be a repetition proves nothing: retention
 //! drops a message whose delivery has ended. This file judges the messages of one key exactly;
-//! which keys need that is found by [`crate::keys`], from a few numbers per message.
+//! which keys need that is found by [`crate::passes::keys`], from a few numbers per message.
 //!
 //! The messages of a key are sorted by sequence. Going back from a message, the latest event of all messages so far tells
 //! when to stop: nothing before it can have been overtaken. That is log-linear, but for messages given by one Deliver.
@@ -13,10 +13,10 @@
 
 use super::Rule;
 use crate::finding::{Found, Sink};
-use crate::location::Location;
-use crate::operation::{Delivery, MsgId, Name, Outcome, Position, Settle};
-use crate::pair::{Case, Pair, is_end};
-use crate::span::{NEVER, Span};
+use crate::model::location::Location;
+use crate::model::operation::{Delivery, MsgId, Name, Outcome, Position, Settle};
+use crate::model::pair::{Case, Pair, is_end};
+use crate::model::span::{NEVER, Span};
 
 /// A message of a key on an ordered path.
 pub(crate) struct Member<'c, 'a> {

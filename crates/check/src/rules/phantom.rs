@@ -5,7 +5,7 @@
 
 use super::Rule;
 use crate::finding::{Found, Sink};
-use crate::pair::Case;
+use crate::model::pair::Case;
 
 /// Judges one message.
 pub(crate) fn judge(case: &Case<'_>, sink: &mut Sink) {

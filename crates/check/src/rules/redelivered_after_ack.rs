@@ -10,9 +10,9 @@
 
 use super::Rule;
 use crate::finding::{Found, Sink};
-use crate::operation::{Delivery, Settle, is_brought_back};
-use crate::pair::{Case, Pair};
-use crate::span::Span;
+use crate::model::operation::{Delivery, Settle, is_brought_back};
+use crate::model::pair::{Case, Pair};
+use crate::model::span::Span;
 
 /// Judges one message.
 pub(crate) fn judge(case: &Case<'_>, sink: &mut Sink) {

@@ -5,8 +5,8 @@
 
 use super::Rule;
 use crate::finding::{Found, Sink};
-use crate::operation::Outcome;
-use crate::pair::Case;
+use crate::model::operation::Outcome;
+use crate::model::pair::Case;
 
 /// Judges one message.
 pub(crate) fn judge(case: &Case<'_>, sink: &mut Sink) {

@@ -13,10 +13,10 @@ use roaring::RoaringTreemap;
 
 use super::Rule;
 use crate::finding::{Found, Sink};
-use crate::location::Location;
-use crate::operation::{MsgId, Name, Publish};
-use crate::recent::partition_from_end;
-use crate::span::Span;
+use crate::model::location::Location;
+use crate::model::operation::{MsgId, Name, Publish};
+use crate::model::span::Span;
+use crate::passes::recent::partition_from_end;
 
 /// A place in a topic: topic, partition, sequence.
 pub(crate) type Place = (Name, u32, u64);

@@ -8,9 +8,9 @@
 
 use super::Rule;
 use crate::finding::{Found, Sink};
-use crate::lease::certainly_overlap;
-use crate::operation::{Delivery, Settle};
-use crate::pair::{Case, Pair};
+use crate::model::lease::certainly_overlap;
+use crate::model::operation::{Delivery, Settle};
+use crate::model::pair::{Case, Pair};
 
 /// Judges one message.
 pub(crate) fn judge(case: &Case<'_>, sink: &mut Sink) {

@@ -6,11 +6,11 @@
 //! P3: one producer identity and sequence is stored at most once.
 
 use super::Rule;
-use crate::context::Field;
 use crate::finding::{Found, Sink};
-use crate::location::Location;
-use crate::operation::{Name, Position};
-use crate::pair::Case;
+use crate::model::context::Field;
+use crate::model::location::Location;
+use crate::model::operation::{Name, Position};
+use crate::model::pair::Case;
 
 /// Judges one message.
 pub(crate) fn judge(case: &Case<'_>, sink: &mut Sink) {

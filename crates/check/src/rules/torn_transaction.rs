@@ -7,9 +7,9 @@ use std::collections::BTreeMap;
 
 use super::Rule;
 use crate::finding::{Found, Sink};
-use crate::location::Location;
-use crate::operation::{MsgId, Outcome, Publish, Settle};
-use crate::pair::{Case, Pair};
+use crate::model::location::Location;
+use crate::model::operation::{MsgId, Outcome, Publish, Settle};
+use crate::model::pair::{Case, Pair};
 
 /// What is known of each transaction, by the hash of its id.
 #[derive(Debug, Default)]

@@ -7,11 +7,11 @@
 //! P7: every delivery after the first names its cause and the delivery it follows.
 
 use super::Rule;
-use crate::context::Field;
 use crate::finding::{Found, Sink};
-use crate::location::Location;
-use crate::operation::{Cause, Delivery, OperateKind};
-use crate::pair::{Case, Pair};
+use crate::model::context::Field;
+use crate::model::location::Location;
+use crate::model::operation::{Cause, Delivery, OperateKind};
+use crate::model::pair::{Case, Pair};
 
 /// Judges one message.
 pub(crate) fn judge(case: &Case<'_>, sink: &mut Sink) {

@@ -3,13 +3,13 @@
 use mortarmq_util::Rng;
 
 use super::{Answer, find_order};
-use crate::context::Context;
-use crate::location::Location;
-use crate::operation::{
+use crate::model::context::Context;
+use crate::model::location::Location;
+use crate::model::operation::{
     Cause, Delivery, NackTo, Operate, OperateKind, Operation, Outcome, Publish, Settle, SettleKind,
 };
-use crate::pair::Case;
-use crate::span::{NEVER, Span, Timed};
+use crate::model::pair::Case;
+use crate::model::span::{NEVER, Span, Timed};
 
 const PATH: u32 = 1;
 

@@ -5,7 +5,7 @@
 //! until the broker says that its lease is lost.
 
 mod alive;
-mod answers;
+mod responses;
 mod resume;
 mod settings;
 
@@ -23,8 +23,8 @@ pub(crate) use self::settings::Settings;
 
 use self::alive::Alive;
 use self::resume::Identity;
+use super::dispatch::HandOver;
 use super::effects::{DoneResult, Effect, Effects};
-use super::hand_over::HandOver;
 use super::link::{Link, Sent};
 use super::settles::{Item, Settles};
 use super::topic::TopicUse;

@@ -5,10 +5,10 @@ use axum::extract::State;
 use mortarmq_node::{Query, QueryAnswer};
 
 use crate::access::Rights;
-use crate::answer::{Answer, ask};
 use crate::handle::NodeHandle;
 use crate::parameters::Parameters;
 use crate::refusal::Refusal;
+use crate::response::{Answer, ask};
 
 pub(crate) async fn answer<H: NodeHandle>(
     State(node): State<H>,

@@ -2,8 +2,8 @@
 
 use axum::extract::State;
 
-use crate::answer::{Answer, json};
 use crate::handle::NodeHandle;
+use crate::response::{Answer, json};
 
 pub(crate) async fn answer<H: NodeHandle>(State(node): State<H>) -> Answer {
     json(&node.broker())

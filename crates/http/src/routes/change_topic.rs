@@ -3,11 +3,11 @@
 use axum::extract::State;
 use mortarmq_node::{Act, QueryAnswer, Settings};
 
-use crate::answer::{Answer, change, committed, json};
 use crate::handle::NodeHandle;
 use crate::intake::JsonBody;
 use crate::parameters::Segments;
 use crate::refusal::Refusal;
+use crate::response::{Answer, change, committed, json};
 
 pub(crate) async fn answer<H: NodeHandle>(
     State(node): State<H>,

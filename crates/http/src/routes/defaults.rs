@@ -3,9 +3,9 @@
 use axum::extract::State;
 use mortarmq_node::{Query, QueryAnswer};
 
-use crate::answer::{Answer, ask_with_position, committed};
 use crate::handle::NodeHandle;
 use crate::refusal::Refusal;
+use crate::response::{Answer, ask_with_position, committed};
 
 pub(crate) async fn answer<H: NodeHandle>(State(node): State<H>) -> Answer {
     let (mark, position, QueryAnswer::Defaults(view)) = ask_with_position(&node, Query::Defaults).await? else {

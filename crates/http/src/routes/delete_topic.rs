@@ -5,10 +5,10 @@ use axum::http::StatusCode;
 use axum::response::IntoResponse as _;
 use mortarmq_node::{Act, QueryAnswer};
 
-use crate::answer::{Answer, change};
 use crate::handle::NodeHandle;
 use crate::parameters::Segments;
 use crate::refusal::Refusal;
+use crate::response::{Answer, change};
 
 pub(crate) async fn answer<H: NodeHandle>(State(node): State<H>, Segments(name): Segments<String>) -> Answer {
     let (_, QueryAnswer::Done) = change(&node, Act::DeleteTopic { name }).await? else {

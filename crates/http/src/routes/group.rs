@@ -3,10 +3,10 @@
 use axum::extract::State;
 use mortarmq_node::{ErrorCode, Query, QueryAnswer};
 
-use crate::answer::{Answer, ask};
 use crate::handle::NodeHandle;
 use crate::parameters::Segments;
 use crate::refusal::Refusal;
+use crate::response::{Answer, ask};
 
 pub(crate) async fn answer<H: NodeHandle>(
     State(node): State<H>,

@@ -4,8 +4,8 @@ use axum::extract::State;
 use axum::http::StatusCode;
 use serde_json::json;
 
-use crate::answer::{Answer, json_with_status};
 use crate::handle::NodeHandle;
+use crate::response::{Answer, json_with_status};
 
 pub(crate) async fn answer<H: NodeHandle>(State(node): State<H>) -> Answer {
     if node.readiness().stopping {

@@ -3,9 +3,9 @@
 use axum::extract::State;
 use mortarmq_node::{Query, QueryAnswer};
 
-use crate::answer::{Answer, ask};
 use crate::handle::NodeHandle;
 use crate::refusal::Refusal;
+use crate::response::{Answer, ask};
 
 pub(crate) async fn answer<H: NodeHandle>(State(node): State<H>) -> Answer {
     let (mark, QueryAnswer::Leader(view)) = ask(&node, Query::Leader).await? else {

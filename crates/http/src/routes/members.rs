@@ -6,10 +6,10 @@ use axum::http::header::HOST;
 use mortarmq_admin_api::{ListedNode, NodeList, NodeView};
 use mortarmq_node::{Query, QueryAnswer};
 
-use crate::answer::{Answer, ask};
 use crate::handle::NodeHandle;
 use crate::parameters::Parameters;
 use crate::refusal::Refusal;
+use crate::response::{Answer, ask};
 
 pub(crate) async fn answer<H: NodeHandle>(State(node): State<H>, headers: HeaderMap, parameters: Parameters) -> Answer {
     let detail = parameters.flag("detail")?;

@@ -4,8 +4,8 @@ use axum::extract::State;
 use axum::http::StatusCode;
 use axum::response::Response;
 
-use crate::answer::text;
 use crate::handle::NodeHandle;
+use crate::response::text;
 
 pub(crate) async fn answer<H: NodeHandle>(State(node): State<H>) -> Response {
     text(StatusCode::OK, "text/plain; version=0.0.4; charset=utf-8", node.metrics().await)

@@ -6,12 +6,12 @@
 use axum::extract::State;
 use mortarmq_node::{Query, QueryAnswer};
 
-use crate::answer::{Answer, ask};
 use crate::handle::NodeHandle;
 use crate::page::{Page, list};
 use crate::parameters::{Parameters, Segments};
 use crate::payload::write_message;
 use crate::refusal::Refusal;
+use crate::response::{Answer, ask};
 
 pub(crate) async fn answer<H: NodeHandle>(
     State(node): State<H>,

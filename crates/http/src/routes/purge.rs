@@ -4,10 +4,10 @@ use axum::extract::State;
 use mortarmq_admin_api::{Dropped, PurgeRequest};
 use mortarmq_node::Act;
 
-use crate::answer::{Answer, act, committed, json};
 use crate::handle::NodeHandle;
 use crate::intake::JsonBody;
 use crate::parameters::Segments;
+use crate::response::{Answer, act, committed, json};
 
 pub(crate) async fn answer<H: NodeHandle>(
     State(node): State<H>,

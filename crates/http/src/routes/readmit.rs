@@ -6,11 +6,11 @@ use mortarmq_admin_api::ReadmitRequest;
 use mortarmq_node::{Act, QueryAnswer};
 use mortarmq_types::NodeId;
 
-use crate::answer::{Answer, change, committed, json};
 use crate::handle::NodeHandle;
 use crate::intake::JsonBody;
 use crate::parameters::Segments;
 use crate::refusal::Refusal;
+use crate::response::{Answer, change, committed, json};
 
 pub(crate) async fn answer<H: NodeHandle>(
     State(node): State<H>,

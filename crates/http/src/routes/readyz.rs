@@ -7,10 +7,10 @@ use axum::extract::State;
 use mortarmq_admin_api::{Ready, Role};
 use mortarmq_node::ErrorCode;
 
-use crate::answer::{Answer, json};
 use crate::handle::NodeHandle;
 use crate::parameters::Parameters;
 use crate::refusal::Refusal;
+use crate::response::{Answer, json};
 
 pub(crate) async fn answer<H: NodeHandle>(State(node): State<H>, parameters: Parameters) -> Answer {
     let wants_leader = match parameters.text("role")?.as_deref() {

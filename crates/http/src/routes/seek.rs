@@ -5,11 +5,11 @@ use mortarmq_admin_api::SeekRequest;
 use mortarmq_node::{Act, SeekTarget};
 use mortarmq_types::{Partition, Seq, WallTime};
 
-use crate::answer::{Answer, act, committed, json};
 use crate::handle::NodeHandle;
 use crate::intake::JsonBody;
 use crate::parameters::Segments;
 use crate::refusal::Refusal;
+use crate::response::{Answer, act, committed, json};
 
 pub(crate) async fn answer<H: NodeHandle>(
     State(node): State<H>,

@@ -6,10 +6,10 @@ use mortarmq_admin_api::{TopicPage, TopicSummary};
 use mortarmq_node::{Query, QueryAnswer};
 
 use crate::access::Rights;
-use crate::answer::{Answer, ask};
 use crate::handle::NodeHandle;
 use crate::parameters::Parameters;
 use crate::refusal::Refusal;
+use crate::response::{Answer, ask};
 
 const LIMIT_DEFAULT: u64 = 100;
 /// A larger limit is treated as this one.

@@ -4,10 +4,10 @@ use axum::extract::State;
 use mortarmq_node::{Query, QueryAnswer};
 use mortarmq_types::{Partition, Seq};
 
-use crate::answer::{Answer, ask_with_position, committed};
 use crate::handle::NodeHandle;
 use crate::parameters::{Parameters, Segments};
 use crate::refusal::Refusal;
+use crate::response::{Answer, ask_with_position, committed};
 
 pub(crate) async fn answer<H: NodeHandle>(
     State(node): State<H>,

@@ -1,9 +1,9 @@
 //! `dlq`: what became of the messages of a topic that died.
 
-mod letters;
 mod list;
 mod peek;
 mod purge;
+mod read;
 mod redrive;
 mod settle;
 

@@ -2,7 +2,7 @@
 
 pub(crate) mod balance;
 pub(crate) mod bench;
-pub(crate) mod bench_floor;
+pub(crate) mod bench_baseline;
 pub(crate) mod broker;
 pub(crate) mod check;
 pub(crate) mod completion;

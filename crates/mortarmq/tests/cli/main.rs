@@ -1,30 +1,16 @@
 //! End-to-end tests of the `mortarmq` binary.
 
-mod access;
 mod alerts;
-mod changes;
-mod check;
 mod client_examples;
 mod cluster;
-mod contexts;
-mod dead_letters;
-mod doctor;
+mod commands;
 mod full_disk;
-mod history;
 mod kill_rounds;
 mod pages;
 mod poison;
 mod recorded;
-mod refusals;
 mod resume;
 mod retention;
-mod secrets;
-mod shows;
-mod sim;
-mod soak;
+mod security;
 mod stop;
 mod support;
-mod tls;
-mod verify;
-mod with_broker;
-mod without_broker;

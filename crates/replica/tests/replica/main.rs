@@ -2,6 +2,6 @@
 
 mod cluster;
 mod follower;
-mod members;
+mod membership;
 mod one_voter;
 mod three_voters;

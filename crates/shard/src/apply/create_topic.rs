@@ -1,7 +1,6 @@
 //! `CreateTopic`: makes a topic, or compares the settings that are given with those of the one that exists.
 
 use crate::command::CreateTopic;
-use crate::facts::FactWindow;
 use crate::idempotency::Keys;
 use crate::names::check_name;
 use crate::outcome::{Outcome, Refusal};
@@ -9,6 +8,7 @@ use crate::producer::Producers;
 use crate::retention::Kept;
 use crate::schedule::Schedule;
 use crate::settings::{Setting, TopicSettings};
+use crate::state::index_window::FactWindow;
 use crate::state::{PARTITIONS_MAX, PartitionState, State, Topic};
 use imbl::OrdMap;
 use mortarmq_types::{Seq, TopicIncarnation};

@@ -1,14 +1,14 @@
 //! `Deliver`: leases what is next on a path to a member, over its partitions in turn.
 
-use super::alone::{self, Share};
 use super::delayed;
+use super::isolation::{self, Share};
 use super::pull_again;
 use super::record::{Happened, record};
 use crate::command::{Deliver, Grant, STEPS_MAX};
 use crate::effect::{DeliverEffect, Effect};
-use crate::facts::FactView;
 use crate::ledger::LedgerKind;
 use crate::outcome::Outcome;
+use crate::state::index_window::FactView;
 use crate::state::{Asks, Member, Pulled, State, topic_of};
 use mortarmq_delivery::{Dropped, Handed, LeaseLimits, LeaseRequest, LeaseStop, Leased};
 use mortarmq_types::{
@@ -25,8 +25,8 @@ pub(super) fn apply(state: &mut State, deliver: &Deliver, effects: &mut Vec<Effe
         Asks::Stale => return nothing,
     }
     let mut room = Room::of(deliver, member);
-    super::room::make(state, 1);
-    match alone::share(state, deliver, effects) {
+    super::capacity::make(state, 1);
+    match isolation::share(state, deliver, effects) {
         Share::Others => {}
         Share::Alone => (room.alone, room.messages) = (true, room.messages.min(1)),
         Share::Nothing => return nothing,

@@ -3,7 +3,7 @@
 //! First the stamp moves the clock and ends what is due (a bounded number per batch, the rest in the next; every use
 //! checks its own deadline too), then the commands run. Any command that decodes applies without panic.
 
-mod alone;
+mod capacity;
 mod change_defaults;
 mod change_group;
 mod change_topic;
@@ -17,6 +17,7 @@ mod drop_dead;
 mod due;
 mod end_member;
 mod ends;
+mod isolation;
 mod join_group;
 mod moves;
 mod publish;
@@ -26,7 +27,6 @@ mod raise_apply_version;
 mod record;
 mod redrive;
 mod resume_member;
-mod room;
 mod seek_path;
 mod set_defaults;
 mod settle;

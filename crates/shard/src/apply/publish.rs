@@ -1,15 +1,15 @@
 //! `Publish` and `PublishBatch`: window, place, sequence. Publishing visits no path: what a path owes follows from the
 //! partition's last sequence.
 
-use super::room::{self, IDLE_LEAST_MS};
+use super::capacity::{self, IDLE_LEAST_MS};
 use crate::command::{Publish, PublishBatch, PublishRecord};
 use crate::effect::{AppendEffect, Effect};
 use crate::idempotency::{FirstUse, KEEP_LEAST_MS};
-use crate::marks::MarkSteps;
 use crate::outcome::{Outcome, Published, Refusal};
 use crate::producer::{LineKey, Remembered, Standing};
 use crate::settings::{Defaults, Setting};
 use crate::state::entries::Entries;
+use crate::state::marks::MarkSteps;
 use crate::state::timers::ByTopic;
 use crate::state::{State, Topic, topic_of};
 use mortarmq_delivery::{DuePosition, Fact};
@@ -17,7 +17,7 @@ use mortarmq_types::{ClusterTime, CommitIndex, Partition, ProducerId, ProducerSe
 use std::collections::{BTreeMap, BTreeSet};
 
 pub(super) fn apply(state: &mut State, publish: Publish, effects: &mut Vec<Effect>) -> Outcome {
-    room::make(state, ENTRIES_PER_RECORD);
+    capacity::make(state, ENTRIES_PER_RECORD);
     let mut admission = match Admission::open(state, publish.topic, publish.requested, publish.producer_id) {
         Ok(admission) => admission,
         Err(refusal) => return Outcome::Refused(refusal),
@@ -35,7 +35,7 @@ pub(super) fn apply(state: &mut State, publish: Publish, effects: &mut Vec<Effec
 /// All or nothing: every record is looked at before the first is stored. A batch may overlap the window: the part that
 /// is known is answered from it.
 pub(super) fn apply_batch(state: &mut State, batch: PublishBatch, effects: &mut Vec<Effect>) -> Outcome {
-    room::make(state, ENTRIES_PER_RECORD * batch.records.len() as u64);
+    capacity::make(state, ENTRIES_PER_RECORD * batch.records.len() as u64);
     let mut admission = match Admission::open(state, batch.topic, batch.requested, batch.producer_id) {
         Ok(admission) => admission,
         Err(refusal) => return Outcome::Refused(refusal),

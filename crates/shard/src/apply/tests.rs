@@ -1,7 +1,7 @@
 //! The state machine against the contract: each test applies batches as a leader would and looks at what comes out.
 
-mod alone;
-mod operator;
+mod isolation;
+mod operations;
 mod retention;
 
 use super::{Applied, Shard};

@@ -8,7 +8,7 @@ use super::batch::{
 };
 use super::{
     ChangeGroup, ChangeTopic, Command, CreateTopic, Deliver, EndMember, Grant, ITEMS_MAX, JoinGroup, ResumeMember,
-    STEPS_MAX, SeekTarget, Settle, SettleItem, SettleKind, StartPolicy, Stretch, Trim, letters, publish,
+    STEPS_MAX, SeekTarget, Settle, SettleItem, SettleKind, StartPolicy, Stretch, Trim, dead_letters, publish,
 };
 use crate::defaults::{DefaultKey, Defaults, DefaultsPatch};
 use crate::settings::{Setting, SettingsPatch, TopicSettings};
@@ -84,8 +84,8 @@ pub(super) fn encode(out: &mut BytesMut, command: &Command) {
             out.put_u16(trim.partition.get());
             out.put_u64(trim.below.get());
         }),
-        Command::Redrive(redrive) => framed(out, KIND_REDRIVE, |out| letters::put_redrive(out, redrive)),
-        Command::DropDead(drop) => framed(out, KIND_DROP_DEAD, |out| letters::put_drop_dead(out, drop)),
+        Command::Redrive(redrive) => framed(out, KIND_REDRIVE, |out| dead_letters::put_redrive(out, redrive)),
+        Command::DropDead(drop) => framed(out, KIND_DROP_DEAD, |out| dead_letters::put_drop_dead(out, drop)),
         Command::ChangeTopic(change) => framed(out, KIND_CHANGE_TOPIC, |out| {
             out.put_u64(change.topic.get());
             put_settings(out, &change.settings);
@@ -138,8 +138,8 @@ pub(super) fn decode(bytes: Bytes) -> Result<Command, CommandError> {
             partition: Partition::new(fields.u16()?),
             below: Seq::new(fields.u64()?),
         }),
-        KIND_REDRIVE => Command::Redrive(letters::get_redrive(&mut fields)?),
-        KIND_DROP_DEAD => Command::DropDead(letters::get_drop_dead(&mut fields)?),
+        KIND_REDRIVE => Command::Redrive(dead_letters::get_redrive(&mut fields)?),
+        KIND_DROP_DEAD => Command::DropDead(dead_letters::get_drop_dead(&mut fields)?),
         KIND_CHANGE_TOPIC => Command::ChangeTopic(ChangeTopic {
             topic: TopicIncarnation::new(fields.u64()?),
             settings: get_settings(&mut fields)?,

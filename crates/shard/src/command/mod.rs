@@ -6,7 +6,7 @@
 
 pub mod batch;
 pub mod codec;
-pub mod letters;
+pub mod dead_letters;
 pub mod publish;
 
 use crate::defaults::{Defaults, DefaultsPatch};
@@ -20,7 +20,7 @@ use mortarmq_types::{
 
 pub use batch::{Batch, BatchBuilder, Stamp};
 pub use codec::CommandError;
-pub use letters::{DropDead, Letter, Redrive};
+pub use dead_letters::{DropDead, Letter, Redrive};
 pub use publish::{PublishRun, PublishRunBuilder};
 
 /// Most items of one settle, and most records of one batch publish.

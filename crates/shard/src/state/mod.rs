@@ -23,6 +23,8 @@
 mod check;
 mod derive;
 pub mod entries;
+pub mod index_window;
+pub mod marks;
 mod member;
 pub mod path_partitions;
 pub mod paths;
@@ -30,13 +32,13 @@ pub(crate) mod pins;
 pub mod timers;
 
 use crate::dead_letter::DEAD_LETTER_GROUP;
-use crate::facts::{FactView, FactWindow};
 use crate::idempotency::Keys;
 use crate::names::{dead_letter_name, source_name};
 use crate::producer::Producers;
 use crate::retention::Kept;
 use crate::schedule::Schedule;
 use crate::settings::{Defaults, GroupSettings, Setting, TopicSettings};
+use crate::state::index_window::{FactView, FactWindow};
 use entries::Entries;
 use imbl::OrdMap;
 use mortarmq_delivery::{Books, DuePosition, Now, PathPartition};

@@ -2,7 +2,7 @@
 
 mod any_command;
 mod contract;
-mod image;
 mod memory;
 mod passing;
 mod random;
+mod snapshot;

@@ -1,8 +1,8 @@
 //! Producers: with an identity and numbers, with idempotency keys, and with neither. What has no certain answer is sent again
 //! where that is safe.
 
-mod answers;
 mod records;
+mod responses;
 
 use std::collections::VecDeque;
 

@@ -1,5 +1,11 @@
 //! What fails, and how a node comes back.
 
+pub(crate) mod atlas;
+pub(crate) mod corruption;
+pub(crate) mod damage;
+pub(crate) mod disaster;
+pub(crate) mod readmit;
+
 use std::path::{Path, PathBuf};
 use std::sync::{Arc, Mutex};
 
@@ -14,9 +20,9 @@ use mortarmq_util::error_chain;
 
 use super::World;
 use super::event::{Event, Healed, Input};
+use super::faults::corruption::can_rot_alive;
+use super::faults::disaster::names_a_file;
 use super::node::{JournalState, Process, SegmentsState};
-use super::rot::can_rot_alive;
-use super::ruin::names_a_file;
 use crate::plan::{FaultKind, Part, Site};
 
 /// How a process ended.

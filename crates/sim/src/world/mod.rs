@@ -4,9 +4,7 @@
 //! shard's loop, `disk_work.rs` the threads behind it, `link.rs` the connections, `net.rs` the links between nodes, `cluster.rs`
 //! what is true of all nodes together, `faults.rs` what fails.
 
-mod atlas;
 mod cluster;
-mod damage;
 mod disk_work;
 mod event;
 mod expected;
@@ -15,9 +13,6 @@ mod link;
 mod net;
 mod node;
 mod promises;
-mod readmit;
-mod rot;
-mod ruin;
 mod run;
 mod samples;
 mod stop;
@@ -28,8 +23,8 @@ use std::collections::{BTreeMap, BinaryHeap};
 use mortarmq_types::{ConnectionId, TopicIncarnation};
 use mortarmq_util::Rng;
 
-pub(crate) use damage::NEWEST;
 pub(crate) use event::{Client, Event, Input, ToClient};
+pub(crate) use faults::damage::NEWEST;
 pub(crate) use link::Link;
 pub(crate) use node::{Machine, MachineClock};
 pub(crate) use samples::Samples;

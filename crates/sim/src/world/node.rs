@@ -10,8 +10,8 @@ use mortarmq_shard::Image;
 use mortarmq_storage::{CheckpointMeta, JournalBatch, MemoryDisk, Scrub, SegmentReader};
 use mortarmq_types::{CommitIndex, MonotonicTime, Position, WallTime};
 
-use super::damage::Damage;
 use super::event::Input;
+use super::faults::damage::Damage;
 use super::promises::Promises;
 use crate::plan::{Fault, FaultKind, Site};
 

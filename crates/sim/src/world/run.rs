@@ -9,9 +9,9 @@ use mortarmq_util::Rng;
 
 use super::cluster::{Cluster, PATIENCE_US};
 use super::event::{Client, Event, ToClient};
+use super::faults::readmit::READMISSION;
 use super::net::Net;
 use super::promises::Promises;
-use super::readmit::READMISSION;
 use super::{Machine, MachineClock, Samples, World};
 use crate::clients::consumer::Consumer;
 use crate::clients::operator::Operator;

@@ -12,7 +12,7 @@
 mod faults;
 mod power_loss;
 
-mod room;
+mod capacity;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::io;
@@ -22,7 +22,7 @@ use std::time::Duration;
 
 use mortarmq_util::Rng;
 
-use super::image::{Change, Image};
+use super::contents::{Change, Image};
 use super::{Disk, DiskFile, SECTOR_BYTES};
 pub use power_loss::PowerLossOutcomes;
 

@@ -21,8 +21,8 @@ use super::layout::{
     closing_crc, record_fault,
 };
 use super::{IndexEntry, ReadError, SegmentReader, SegmentRecord, SegmentWriter};
+use crate::damaged_range::Stretch;
 use crate::ledger;
-use crate::stretch::Stretch;
 
 /// What came of a repair.
 #[derive(Clone, Debug, PartialEq, Eq)]

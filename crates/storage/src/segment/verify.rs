@@ -2,7 +2,7 @@
 //! the index against its segment.
 
 mod checked;
-mod lines;
+mod index;
 mod walk;
 
 use std::collections::{BTreeMap, BTreeSet};

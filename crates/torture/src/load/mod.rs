@@ -21,10 +21,10 @@ use mortarmq_util::Rng;
 use tokio::runtime::Runtime;
 use tokio::task::JoinSet;
 
+use crate::cluster::admin;
+use crate::cluster::admin::Operator;
 use crate::failure::{Failure, Outcome, machine};
 use crate::network::Addresses;
-use crate::operator;
-use crate::operator::Operator;
 use crate::wait::wait_for;
 pub(crate) use drain::pull_all;
 use mortal::Mortals;
@@ -149,7 +149,7 @@ impl Load {
 
     /// Messages that the groups are owed by these books; dead letters are read last.
     pub(crate) fn owed(books: &BalanceView) -> u64 {
-        books.paths.iter().filter(|path| path.topic == TOPIC).map(|path| operator::counters(path).depth).sum()
+        books.paths.iter().filter(|path| path.topic == TOPIC).map(|path| admin::counters(path).depth).sum()
     }
 
     /// Ends the consumers and reads every path until it is empty twice.
@@ -172,7 +172,7 @@ impl Load {
     pub(crate) fn finish(&self, books: &BalanceView, node: usize, call_ns: u64) -> Outcome {
         scrape::record(&self.site, books, node, call_ns, Self::now_ns());
         let balance =
-            books.paths.iter().map(|path| Balance { path: path.path().into(), counters: operator::counters(path) });
+            books.paths.iter().map(|path| Balance { path: path.path().into(), counters: admin::counters(path) });
         let end = End { at: Self::now_ns(), drained: true, balance: balance.collect() };
         self.site.recorder.record(&Record::End(end));
         let finished = self.site.recorder.clone().finish();

@@ -6,8 +6,8 @@ use mortarmq_admin_api::BalanceView;
 use mortarmq_history::{Record, Scrape};
 
 use super::site::{Phase, Site};
-use crate::operator;
-use crate::operator::Operator;
+use crate::cluster::admin;
+use crate::cluster::admin::Operator;
 
 /// Reads until the end, also while nodes are down.
 pub(crate) fn run(site: &Site, operator: &Operator) {
@@ -36,7 +36,7 @@ pub(crate) fn record(site: &Site, books: &BalanceView, node: usize, call: u64, r
             ret: Some(ret),
             commit: Some(books.commit_index),
             epoch: Some(books.epoch),
-            counters: operator::counters(path),
+            counters: admin::counters(path),
             stale: books.stale,
         }));
     }

@@ -15,9 +15,9 @@ use serde_json::Value;
 use tokio::sync::watch;
 
 use super::tally::Tally;
+use crate::cluster::admin::TOKEN;
 use crate::failure::{Failure, Outcome};
 use crate::network::Addresses;
-use crate::operator::TOKEN;
 
 /// How far a run is.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]

@@ -14,7 +14,7 @@ use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::TcpStream;
 
 use super::site::{Phase, Site, TOPIC, value_of};
-use crate::operator::TOKEN;
+use crate::cluster::admin::TOKEN;
 
 /// Publishes until the load is over. It goes to each node in turn, and on to the next after whatever goes wrong.
 pub(crate) async fn run(site: Site, number: usize) -> Result<(), String> {

@@ -11,12 +11,12 @@ use mortarmq_client::{
 };
 use tokio::runtime::Runtime;
 
+use crate::cluster::admin;
+use crate::cluster::admin::TOKEN;
 use crate::conclude::check_settled;
 use crate::failure::{Failure, Outcome, ensure, machine};
 use crate::load::pull_all;
 use crate::network::Addresses;
-use crate::operator;
-use crate::operator::TOKEN;
 
 /// A topic with a group, and what of it was confirmed.
 pub(super) struct Witness {
@@ -80,7 +80,7 @@ impl Witness {
     pub(super) fn check(&self, books: &BalanceView) -> Outcome {
         let all = self.confirmed.len() as u64;
         let is_known = |path: &PathBalance| {
-            let counters = operator::counters(path);
+            let counters = admin::counters(path);
             path.topic == TOPIC && path.group == GROUP && [counters.produced, counters.delivered] == [all, all]
         };
         ensure(books.paths.iter().any(is_known), || {

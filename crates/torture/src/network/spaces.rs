@@ -1,6 +1,6 @@
 //! A network namespace for each node, joined by a bridge; packets are dropped by `nft` where they come in.
 //!
-//! The namespaces stand in the room of the program ([`crate::room`]), whose end is theirs.
+//! The namespaces stand in the room of the program ([`crate::sandbox`]), whose end is theirs.
 
 use std::process::Command;
 

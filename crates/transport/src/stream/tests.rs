@@ -8,7 +8,7 @@ use tokio::net::{TcpListener, TcpStream};
 use tokio::time::timeout;
 
 use super::Stream;
-use crate::sealed::{Opener, Sealer};
+use crate::mac::{Opener, Sealer};
 use crate::{Acceptor, Connector, FileFault, Roots, TlsFault};
 
 /// A CA, and a certificate of `localhost` that it issued, as files.

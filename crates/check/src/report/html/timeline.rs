@@ -3,7 +3,7 @@
 use serde_json::Value;
 
 use super::{escaped, push as write};
-use crate::context::nanoseconds;
+use crate::model::context::nanoseconds;
 use crate::report::{FaultWindow, Finding, RecordLine};
 
 /// One record, as it is drawn.

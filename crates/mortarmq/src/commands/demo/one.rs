@@ -1,6 +1,6 @@
 //! One node: it is killed while its consumer holds messages, started again, and gives the rest.
 
-mod books;
+mod counters;
 mod load;
 
 use std::time::Instant;
@@ -9,7 +9,7 @@ use mortarmq_check::{AsText, Verdict};
 use mortarmq_client::{Recording, TopicOptions};
 use tempfile::TempDir;
 
-use self::books::Books;
+use self::counters::Books;
 use super::failed;
 use super::history::{History, path_info};
 use crate::admin::Admin;

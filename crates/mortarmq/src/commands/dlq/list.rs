@@ -1,6 +1,6 @@
 //! `dlq list TOPIC`.
 
-use super::letters::{self, LetterArgs};
+use super::read::{self, LetterArgs};
 use crate::errors::Failure;
 use crate::output::Rows;
 
@@ -13,7 +13,7 @@ pub(crate) struct Args {
 
 /// Prints one row per dead letter, partition by partition.
 pub(crate) fn run(args: &Args) -> Result<(), Failure> {
-    let mut rows = Rows::streamed(&letters::COLUMNS, args.letters.rows);
-    args.letters.each(|letter| rows.push(super::letters::cells(letter)))?;
+    let mut rows = Rows::streamed(&read::COLUMNS, args.letters.rows);
+    args.letters.each(|letter| rows.push(super::read::cells(letter)))?;
     rows.finish()
 }

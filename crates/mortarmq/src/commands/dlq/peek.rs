@@ -1,6 +1,6 @@
 //! `dlq peek TOPIC`: as `dlq list`, with key and value.
 
-use super::letters::{self, LetterArgs};
+use super::read::{self, LetterArgs};
 use crate::errors::Failure;
 use crate::output::Rows;
 
@@ -13,9 +13,9 @@ pub(crate) struct Args {
 
 /// Prints one row per dead letter, partition by partition.
 pub(crate) fn run(args: &Args) -> Result<(), Failure> {
-    let mut rows = Rows::streamed(&letters::COLUMNS_WITH_BYTES, args.letters.rows);
+    let mut rows = Rows::streamed(&read::COLUMNS_WITH_BYTES, args.letters.rows);
     args.letters.each(|letter| {
-        let mut cells = super::letters::cells(letter);
+        let mut cells = super::read::cells(letter);
         cells.extend(crate::commands::peek::cells(&letter.message)?);
         rows.push(cells)
     })?;

@@ -1,9 +1,9 @@
 //! Goal: three nodes as processes keep the contract when the one that leads is killed, stopped or emptied, and whoever connects without
 //! being one of them changes nothing. Method: the binary, three times, on ports of this machine.
 
+mod corruption;
 mod operations;
 mod readmit;
-mod rot;
 mod tls;
 
 use std::io::Write;

@@ -8,7 +8,7 @@
 //! `MORTARMQ_KILL_ROUNDS=20 MORTARMQ_POWER_ROUNDS=10 cargo test --profile ci -p mortarmq --test cli kill_rounds:: -- --nocapture` plays 20 rounds and 10;
 //! `MORTARMQ_SEED` repeats the choices (not the moments) of a run.
 
-mod books;
+mod counters;
 mod evidence;
 mod ground;
 mod load;

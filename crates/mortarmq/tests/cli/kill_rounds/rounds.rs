@@ -11,7 +11,7 @@ use crate::kill_rounds::ground::Ground;
 use crate::kill_rounds::load::Load;
 use crate::kill_rounds::plan::{Aim, Hits, Plan};
 use crate::kill_rounds::record::{Counts, Record};
-use crate::kill_rounds::{books, evidence};
+use crate::kill_rounds::{counters, evidence};
 use crate::support::{self, Broker};
 
 /// A broker that is killed again and again, and what the clients saw of it.
@@ -58,7 +58,7 @@ impl<G: Ground> Rounds<G> {
         self.broker.restart_with(&plan.flags());
         self.start_time = begun.elapsed();
         self.recovered.clone_from(&self.broker.found);
-        books::check(&self.broker, &self.record);
+        counters::check(&self.broker, &self.record);
     }
 
     /// Load, and a kill as it is planned.
@@ -169,9 +169,9 @@ impl<G: Ground> Rounds<G> {
     /// Drains everything, holds the books against the record for the last time, and reads the whole folder.
     fn finish(mut self) -> Hits {
         self.load.stop_producers();
-        self.wait_until("the drain", |rounds| books::depth(&rounds.broker) == 0);
+        self.wait_until("the drain", |rounds| counters::depth(&rounds.broker) == 0);
         self.load.stop();
-        let traces = books::check_final(&self.broker, &self.record);
+        let traces = counters::check_final(&self.broker, &self.record);
         self.broker.kill();
         let verified = support::run(&["verify", &self.broker.data_dir()]);
         assert_eq!(verified.code, Some(0), "P11: {}{}", verified.stdout, verified.stderr);

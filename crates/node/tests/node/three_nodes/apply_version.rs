@@ -2,10 +2,10 @@
 
 use mortarmq_replica::{CatchUpMessage, CatchUpWord, Snapshot};
 
-use super::machine::NodeOptions;
 use super::repair::checkpoint_everywhere;
-use super::setup::OPTIONS;
-use super::world::World;
+use super::rig::machine::NodeOptions;
+use super::rig::setup::OPTIONS;
+use super::rig::world::World;
 
 /// A cluster under load.
 fn working(options: NodeOptions) -> World {

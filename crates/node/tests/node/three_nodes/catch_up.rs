@@ -5,11 +5,11 @@ use std::path::Path;
 use mortarmq_node::PeerState;
 use mortarmq_storage::Disk;
 
-use super::machine::{Crash, NodeOptions};
-use super::net::Shape;
 use super::quorum::set_room;
-use super::setup::{OPTIONS, loaded_for};
-use super::world::{Event, World};
+use super::rig::machine::{Crash, NodeOptions};
+use super::rig::net::Shape;
+use super::rig::setup::{OPTIONS, loaded_for};
+use super::rig::world::{Event, World};
 
 /// Little log in memory and in the journal: whoever is away for a second needs files.
 const LITTLE: NodeOptions = NodeOptions { peer_lag_bytes: 20_000, journal_keep_bytes: 0, ..OPTIONS };

@@ -1,7 +1,7 @@
 //! How long nobody is confirmed anything: after a kill, at a graceful stop, and when the leader's disk hangs (P12).
 
-use super::setup::OPTIONS;
-use super::world::World;
+use super::rig::setup::OPTIONS;
+use super::rig::world::World;
 
 /// A cluster under load.
 fn loaded(seed: u64) -> World {

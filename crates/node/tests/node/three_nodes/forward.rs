@@ -3,10 +3,10 @@
 use mortarmq_node::{Answer, ErrorCode, Outcome, Reply, Request};
 use mortarmq_types::{ConnectionId, TopicIncarnation};
 
-use super::clients::Client;
-use super::net::Shape;
-use super::setup::OPTIONS;
-use super::world::World;
+use super::rig::clients::Client;
+use super::rig::net::Shape;
+use super::rig::setup::OPTIONS;
+use super::rig::world::World;
 use crate::support::run_of;
 
 /// A producer that stays with its node.

@@ -2,12 +2,12 @@
 
 use mortarmq_types::Cause;
 
-use super::clients::Client;
-use super::machine::{NodeOptions, node_id};
-use super::net::Shape;
-use super::producer::Producer;
-use super::setup::OPTIONS;
-use super::world::World;
+use super::rig::clients::Client;
+use super::rig::machine::{NodeOptions, node_id};
+use super::rig::net::Shape;
+use super::rig::producer::Producer;
+use super::rig::setup::OPTIONS;
+use super::rig::world::World;
 
 /// A cluster with one consumer that holds some messages for ever, and nothing else to do.
 fn holding(seed: u64) -> World {

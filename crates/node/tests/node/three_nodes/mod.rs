@@ -5,28 +5,21 @@
 
 mod apply_version;
 mod catch_up;
-mod clients;
-mod consumer;
-mod duties;
 mod failover;
 mod forward;
-mod hand_over;
 mod leases;
-mod life;
-mod machine;
-mod net;
-mod producer;
 mod quorum;
+mod random_run;
 mod readmit;
-mod record;
 mod rejoin;
 mod repair;
-mod setup;
-mod world;
+mod rig;
+mod tasks;
+mod transfer;
 
-use net::Shape;
-use setup::OPTIONS;
-use world::World;
+use rig::net::Shape;
+use rig::setup::OPTIONS;
+use rig::world::World;
 
 #[test]
 fn p1_every_node_has_the_same_state_and_the_same_files() {
@@ -106,7 +99,7 @@ fn every_promise_holds_in_random_lives_of_a_cluster() {
     let mut reached = std::collections::BTreeMap::<String, u64>::new();
     for seed in first..first + lives {
         let told = Told(seed);
-        for (what, times) in life::live(seed, STEPS) {
+        for (what, times) in random_run::live(seed, STEPS) {
             *reached.entry(what).or_default() += times;
         }
         std::mem::forget(told);

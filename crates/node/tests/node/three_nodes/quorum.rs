@@ -4,12 +4,12 @@ use mortarmq_node::{Answer, DiskState, PeerState, Query, QueryAnswer, Reply, Req
 use mortarmq_shard::StartPolicy;
 use mortarmq_types::{ConnectionId, MemberId, TopicIncarnation};
 
-use super::clients::Client;
-use super::machine::NodeOptions;
-use super::net::Shape;
-use super::producer::Producer;
-use super::setup::OPTIONS;
-use super::world::World;
+use super::rig::clients::Client;
+use super::rig::machine::NodeOptions;
+use super::rig::net::Shape;
+use super::rig::producer::Producer;
+use super::rig::setup::OPTIONS;
+use super::rig::world::World;
 
 fn quorum_states(world: &World) -> Vec<u8> {
     (0..world.machines.len()).map(|node| world.node(node).expect("it runs").quorum_state()).collect()

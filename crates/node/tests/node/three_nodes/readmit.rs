@@ -11,10 +11,10 @@ use mortarmq_storage::{Disk, Identity, IdentityState, MemoryDisk};
 use mortarmq_types::NodeId;
 use mortarmq_util::error_chain;
 
-use super::machine::{CLUSTER, DATA_DIR, NodeOptions, node_id};
-use super::net::Shape;
-use super::setup::{OPTIONS, loaded};
-use super::world::{Event, World};
+use super::rig::machine::{CLUSTER, DATA_DIR, NodeOptions, node_id};
+use super::rig::net::Shape;
+use super::rig::setup::{OPTIONS, loaded};
+use super::rig::world::{Event, World};
 
 impl World {
     /// The machine gets an empty disk. What it had is given back.

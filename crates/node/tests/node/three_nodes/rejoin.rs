@@ -5,10 +5,10 @@ use std::path::{Path, PathBuf};
 
 use mortarmq_storage::Disk;
 
-use super::machine::{Crash, DATA_DIR, NodeOptions};
-use super::net::Shape;
-use super::setup::{OPTIONS, loaded};
-use super::world::World;
+use super::rig::machine::{Crash, DATA_DIR, NodeOptions};
+use super::rig::net::Shape;
+use super::rig::setup::{OPTIONS, loaded};
+use super::rig::world::World;
 
 /// Checkpoints now and then, and a journal that goes on for a while behind them.
 const SHORT: NodeOptions = NodeOptions { checkpoint_after_bytes: 1_500_000, ..OPTIONS };

@@ -8,10 +8,10 @@ use mortarmq_shard::{SettleItem, SettleKind, StartPolicy};
 use mortarmq_storage::{Disk, Scrub, ScrubStep, StoredRecord, Stretch};
 use mortarmq_types::{MemberId, Partition, Seq, TopicIncarnation};
 
-use super::machine::{Crash, DATA_DIR, NodeOptions};
-use super::net::Shape;
-use super::setup::{GROUP, OPTIONS};
-use super::world::World;
+use super::rig::machine::{Crash, DATA_DIR, NodeOptions};
+use super::rig::net::Shape;
+use super::rig::setup::{GROUP, OPTIONS};
+use super::rig::world::World;
 
 /// Everything is read from the disk.
 const FROM_DISK: NodeOptions = NodeOptions { recent_bytes: 0, ..OPTIONS };
@@ -404,7 +404,7 @@ fn p12_a_leader_that_waits_for_a_dead_letter_which_is_gone_everywhere_gives_way(
     assert!(world.run_until(20_000, all_gone), "the others let go of both");
     world.machines[stuck].holds_segments = false;
     let now = world.now(leader);
-    let heir = super::machine::node_id(stuck);
+    let heir = super::rig::machine::node_id(stuck);
     world.node_mut(leader).expect("it runs").handle_hand_over(now, Some(heir)).expect("it has the whole log");
     world.dispatch(leader);
     assert!(world.run_until(2000, |world| world.leader() == Some(stuck)));

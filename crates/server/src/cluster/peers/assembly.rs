@@ -11,7 +11,7 @@ use mortarmq_node::drive::{
     ForeignData, Outsider, Standing, Step, Told, ask_to_return, data_gone, find_as_peer, next_life, next_step, promise,
 };
 use mortarmq_storage::{Disk, Identity, IdentityState};
-use mortarmq_transport::sealed::{Opener, Sealer, read_length, read_payload};
+use mortarmq_transport::mac::{Opener, Sealer, read_length, read_payload};
 use mortarmq_types::NodeId;
 use mortarmq_util::error_chain;
 use tokio::io::AsyncWriteExt;

@@ -9,7 +9,7 @@ use bytes::{BufMut, Bytes, BytesMut};
 use mortarmq_node::drive::{Standing, Told};
 use mortarmq_node::{Peer, PeerWord};
 use mortarmq_transport::Stream;
-use mortarmq_transport::sealed::{Opener, Sealer, read_length, read_payload};
+use mortarmq_transport::mac::{Opener, Sealer, read_length, read_payload};
 use mortarmq_types::NodeId;
 use tokio::io::{AsyncWriteExt, split};
 use tokio::net::{TcpListener, TcpStream};

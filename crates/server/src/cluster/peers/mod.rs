@@ -6,7 +6,7 @@
 //! of it is encrypted, and both ends show a certificate before anything else.
 //! What is lost with a link is said again by whoever needs it.
 //!
-//! Reading order: `entry.rs` (a node's way into its cluster), `tls.rs` (whether they are encrypted), `handshake.rs` (who connects to whom, and with which keys), `mortarmq_transport::sealed` (frames), `outgoing.rs` and `incoming.rs` (the
+//! Reading order: `entry.rs` (a node's way into its cluster), `tls.rs` (whether they are encrypted), `handshake.rs` (who connects to whom, and with which keys), `mortarmq_transport::mac` (frames), `outgoing.rs` and `incoming.rs` (the
 //! links), `assembly.rs` (how the nodes of a new cluster find each other), `lives.rs` (whose data counts), `card.rs` and `known.rs` (what nodes say of themselves, for
 //! their operators), `waiting_room.rs` (what operators are told before a node begins).
 

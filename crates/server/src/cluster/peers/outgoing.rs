@@ -7,7 +7,7 @@ use std::time::Duration;
 
 use bytes::BytesMut;
 use mortarmq_node::{Peer, PeerWord};
-use mortarmq_transport::sealed::{Opener, Sealer, read_length, read_payload};
+use mortarmq_transport::mac::{Opener, Sealer, read_length, read_payload};
 use mortarmq_transport::{Mutual, Stream};
 use mortarmq_types::{NodeId, ShardId};
 use mortarmq_util::error_chain;

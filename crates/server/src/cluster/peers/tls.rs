@@ -13,7 +13,7 @@ use std::net::IpAddr;
 use std::sync::{Mutex, PoisonError};
 use std::time::Duration;
 
-use mortarmq_transport::sealed::{Opener, Sealer};
+use mortarmq_transport::mac::{Opener, Sealer};
 use mortarmq_transport::{Mutual, Stream, TlsFault};
 use mortarmq_types::NodeId;
 use tokio::net::TcpStream;

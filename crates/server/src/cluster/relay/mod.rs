@@ -15,7 +15,7 @@ use std::io;
 use std::sync::Arc;
 
 use mortarmq_transport::Stream;
-use mortarmq_transport::sealed::{Opener, Sealer};
+use mortarmq_transport::mac::{Opener, Sealer};
 use mortarmq_types::NodeId;
 
 use crate::cluster::peers::{Dial, DialError, Lane, OwnSide, carried, connect};

@@ -5,9 +5,9 @@ use super::{Bench, MEMBER, PATH, TOPIC, join};
 use crate::apply::Shard;
 use crate::command::{Command, DropDead, Letter, Redrive, SeekTarget, SettleKind};
 use crate::effect::{Effect, MessagePlace};
-use crate::image::ImageError;
 use crate::ledger::LedgerKind;
 use crate::outcome::{LetterCode, Outcome, Refusal, SettleCode};
+use crate::snapshot::ImageError;
 use bytes::BytesMut;
 use mortarmq_delivery::Books;
 use mortarmq_types::{Attempt, Cause, DeliveryId, DropReason, KeyHash, MemberId, Partition, PathId, Seq};
@@ -241,7 +241,7 @@ fn p11_an_image_whose_sources_cannot_be_is_refused() {
         let topic = crate::state::topic_of(&mut state.topics, DEAD_LETTERS).expect("there");
         let partition = topic.partition_mut(0).expect("there");
         partition.last_seq = Seq::FIRST;
-        partition.facts = crate::facts::FactWindow::new(1);
+        partition.facts = crate::state::index_window::FactWindow::new(1);
         partition.facts.push(Seq::FIRST, partition_fact(), false);
         *state.paths.get_mut(&OWN_BOOK).expect("there").partitions.make(0) =
             mortarmq_delivery::PathPartition::new(Seq::FIRST);

@@ -6,7 +6,7 @@ use std::path::Path;
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
-use super::super::image::Image;
+use super::super::contents::Image;
 use super::{MemoryDisk, Node, ShortWrite, State, lock, normal};
 
 impl MemoryDisk {

@@ -12,7 +12,7 @@ use std::sync::{Arc, Mutex};
 use mortarmq_util::Rng;
 use xxhash_rust::xxh3::Xxh3;
 
-use super::super::image::{Image, ImageOutcomes};
+use super::super::contents::{Image, ImageOutcomes};
 use super::{Directory, MemoryDisk, NameChange, Node, State, is_root, lock};
 
 impl MemoryDisk {

@@ -1,12 +1,12 @@
 //! Tests of the journal: what goes in comes out, crashes lose nothing acknowledged, rot is never taken for a tear.
 
+mod corruption;
 mod crash;
 mod cut;
 mod every_subset;
 mod faults;
 mod full;
 mod release;
-mod rot;
 mod round_trip;
 mod torn;
 

@@ -7,10 +7,10 @@ use std::sync::Arc;
 use bytes::Bytes;
 use mortarmq_types::{CommitIndex, Epoch, KeyHash, Partition, Seq, TopicIncarnation, WallTime};
 
+use crate::damaged_range::Stretch;
 use crate::disk::{Disk, MemoryDisk};
 use crate::ledger::LedgerRecord;
 use crate::segment::{RepairOutcome, SegmentOptions, SegmentRecord, SegmentWriter};
-use crate::stretch::Stretch;
 
 const TOPIC: TopicIncarnation = TopicIncarnation::new(1);
 const RECORDS: u64 = 12;

@@ -6,7 +6,7 @@ use std::path::Path;
 use mortarmq_types::Seq;
 
 use super::checked::{Checked, Extent, Missing};
-use super::lines::Lines;
+use super::index::Lines;
 use crate::disk::Disk;
 use crate::ledger;
 use crate::segment::layout::{

@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use mortarmq_client::{Client, Consumer, ConsumerOptions, Delivery, Message, ProducerOptions};
 
-use super::books::{Books, MessageId};
+use super::counters::{Books, MessageId};
 use super::{GROUP, TOPIC};
 use crate::errors::Failure;
 use crate::session;

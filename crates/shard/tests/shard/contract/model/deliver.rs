@@ -2,8 +2,8 @@
 //! due time; then what was never offered, from the position on. While a path replays, what is to be offered again comes
 //! before what waits above it.
 
+use super::capacity::entries_of;
 use super::pulls::check_granted_at;
-use super::room::entries_of;
 use super::{Fate, Lease, Message, Messages, Model, Obligation, Open, Path, Seen, Stands, Told, Verdict, allowed};
 use mortarmq_delivery::Leased;
 use mortarmq_shard::command::Deliver;

@@ -8,6 +8,7 @@
 //!
 //! One command is one file and one arm of [`Model::run`].
 
+mod capacity;
 mod changes;
 mod deliver;
 mod effects;
@@ -18,9 +19,8 @@ mod publish;
 mod pulls;
 mod redrive;
 mod retention;
-mod room;
 mod settle;
-mod stamp;
+mod time;
 mod topics;
 
 use mortarmq_shard::{
@@ -71,7 +71,7 @@ pub(crate) struct Model {
     /// Where each partition begins after this batch, as the shard says: retention may go later than it could.
     kept_after: BTreeMap<(TopicIncarnation, usize), u64>,
     /// What the shard keeps of as much as it may, if the bound is near.
-    bound: Option<room::Bound>,
+    bound: Option<capacity::Bound>,
     /// Whether this batch deleted a group.
     pub(crate) group_went: bool,
     /// How often each case that matters was met.

@@ -1,0 +1,55 @@
+//! `POST /v1/topics/{topic}/dlq`: dead letters go back to where they died, or are dropped.
+//!
+//! It is answered when all are done, however long that takes at the rate that was asked for. A client that goes away ends it.
+
+use axum::extract::State;
+use mortarmq_admin_api::DeadLetterRequest;
+use mortarmq_node::{Act, LettersAct, QueryAnswer};
+use mortarmq_types::{Partition, Seq};
+
+use crate::handle::NodeHandle;
+use crate::intake::JsonBody;
+use crate::parameters::Segments;
+use crate::refusal::Refusal;
+use crate::response::{Answer, committed, json};
+
+pub(crate) async fn answer<H: NodeHandle>(
+    State(node): State<H>,
+    Segments(topic): Segments<String>,
+    JsonBody(request): JsonBody<DeadLetterRequest>,
+) -> Answer {
+    let reply = node.act(operation(request, topic)?).await.ok_or_else(Refusal::cut_off)?;
+    let QueryAnswer::Letters(view) = reply.result? else { return Err(Refusal::other_answer()) };
+    json(&committed(reply.position, view))
+}
+
+fn operation(request: DeadLetterRequest, topic: String) -> Result<Act, Refusal> {
+    let sequences = match request.sequences {
+        None => Vec::new(),
+        // Taken for no list at all, it would mean every dead letter.
+        Some(none) if none.is_empty() => {
+            return Err(Refusal::parameter("sequences=[] names nothing: leave it out for all dead letters"));
+        }
+        Some(many) if many.len() > SEQUENCES_MAX => {
+            let text = format!("{} sequences are too many: name at most {SEQUENCES_MAX}", many.len());
+            return Err(Refusal::parameter(text));
+        }
+        Some(some) => some.into_iter().map(Seq::new).collect(),
+    };
+    if request.rate == Some(0) {
+        return Err(Refusal::parameter("rate=0 is out of range: leave it out for no limit"));
+    }
+    Ok(Act::Letters(LettersAct {
+        topic,
+        action: request.action,
+        partition: request.partition.map(Partition::new),
+        sequences,
+        reason: request.reason,
+        limit: request.limit,
+        rate: request.rate,
+        dry_run: request.dry_run,
+    }))
+}
+
+/// As many as one command may name.
+const SEQUENCES_MAX: usize = 1024;

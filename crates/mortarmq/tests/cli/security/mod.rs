@@ -1,0 +1,5 @@
+//! Tests of credentials, grants and TLS.
+
+mod access;
+mod secrets;
+mod tls;

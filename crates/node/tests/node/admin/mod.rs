@@ -1,0 +1,7 @@
+//! Tests of admin queries and operations.
+
+mod ages;
+mod changes;
+mod crashes;
+mod deletion;
+mod operations;

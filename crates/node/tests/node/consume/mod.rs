@@ -1,0 +1,7 @@
+//! Tests of consumers and delivery.
+
+mod delay;
+mod hot_keys;
+mod isolation;
+mod resume;
+mod sessions;

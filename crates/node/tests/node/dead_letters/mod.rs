@@ -1,0 +1,5 @@
+//! Tests of dead letters and redrives.
+
+mod copies;
+mod redrive;
+mod redrive_runs;

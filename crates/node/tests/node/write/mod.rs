@@ -1,0 +1,4 @@
+//! Tests of the write path.
+
+mod idempotency;
+mod linger;

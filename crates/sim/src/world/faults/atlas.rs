@@ -1,0 +1,50 @@
+//! The fault atlas: where bytes of several nodes may rot, so that everything is still sound on a majority of them.
+//!
+//! A node may lose anything while all others have everything. Records, index entries and history may rot on every node at once, as long
+//! as no file does so on two and all go on writing.
+//!
+//! # Source
+//! P1, failure rule 3; docs/simulator.md.
+
+use std::path::Path;
+
+use mortarmq_storage::Repairing;
+
+use super::DATA_DIR;
+use super::damage::Damage;
+use crate::world::World;
+
+impl World {
+    /// Whether anything of a node may rot: what the others have must be sound, and they must have everything.
+    pub(crate) fn may_rot(&self, node: usize) -> bool {
+        self.are_others_members(node) && self.damages_beside(node).next().is_none()
+    }
+
+    /// Whether this damage of a node leaves a majority of sound copies of everything.
+    pub(crate) fn is_within_budget(&self, node: usize, damage: &Damage) -> bool {
+        // A segment and its index are repaired as one.
+        let is_apart = |other: &Damage| other.path().with_extension("") != damage.path().with_extension("");
+        // Whose writer waits for a repair has no copy to give of anything that came since.
+        let waits =
+            |place: usize| self.nodes[place].process.as_ref().is_some_and(|process| process.segments.has_backlog());
+        let may_join = damage.is_stretch() && !(0..self.nodes.len()).any(|place| place != node && waits(place));
+        self.damages_beside(node).all(|other| may_join && other.is_stretch() && is_apart(other))
+    }
+
+    /// Whether no other node is being brought up: were the journal of this one to rot meanwhile, two of the disks would be lost.
+    pub(crate) fn are_others_members(&self, node: usize) -> bool {
+        let is_member = |place: usize| {
+            let machine = &self.nodes[place];
+            let is_rejoining = machine.process.as_ref().is_some_and(|process| process.node.is_rejoining());
+            !is_rejoining && !Repairing::is_begun(&machine.disk, Path::new(DATA_DIR)).unwrap_or(true)
+        };
+        let is_whole = self.nodes.iter().all(|machine| machine.counts);
+        is_whole && (0..self.nodes.len()).all(|place| place == node || is_member(place))
+    }
+
+    /// What is rotten on all other nodes.
+    pub(crate) fn damages_beside(&self, node: usize) -> impl Iterator<Item = &Damage> {
+        let others = self.nodes.iter().enumerate().filter(move |(place, _)| *place != node);
+        others.flat_map(|(_, machine)| machine.damages.iter().filter(|damage| damage.is_there(&machine.disk)))
+    }
+}

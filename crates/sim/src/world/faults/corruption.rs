@@ -1,0 +1,299 @@
+//! Rot: bytes that were durable change or are gone. A single node has no other copy, so it must say what is damaged and end, or
+//! hold what it cannot read and go on with all else (failure rule 3, P11); a wrong answer is never right.
+//!
+//! What a start was refused for is put right, as from a copy of the disk, and the next start must find everything as it was:
+//! a refusal changes nothing.
+
+use std::borrow::Cow;
+use std::path::{Path, PathBuf};
+
+use mortarmq_history::{Operate, OperateKind, Outcome, Record};
+use mortarmq_node::ReadJob;
+use mortarmq_shard::MessagePlace;
+use mortarmq_storage::ScrubStep;
+use mortarmq_types::TopicIncarnation;
+
+use super::DATA_DIR;
+use super::damage::{Damage, Harm, cut, files_of, flip, old};
+use crate::clients::value::{Held, read_value};
+use crate::history::path_name;
+use crate::plan::{Deed, FaultKind, Part, Way};
+use crate::world::World;
+use crate::world::event::{Event, Input};
+
+/// Whether a node that runs may meet such rot: it never reads its journal again, and a file that it writes does not become another.
+pub(crate) fn can_rot_alive(part: Part, way: Way) -> bool {
+    part != Part::Journal && way == Way::Flip
+}
+
+impl World {
+    /// Bytes of a part rot, if there are any. What was written last is more at stake than the rest: of the journal its end is
+    /// known.
+    pub(crate) fn rot(&mut self, node: usize, kind: FaultKind, journal_end: Option<(PathBuf, u64)>) {
+        let FaultKind::Rot { part, way, place, .. } = kind else { return };
+        let journal_step_bytes = self.settings.journal_file_bytes / 4;
+        let machine = &mut self.nodes[node];
+        let disk = machine.disk.clone();
+        let files = files_of(&disk, part);
+        let damage = match way {
+            Way::Flip => flip(&disk, &files, place, journal_end),
+            Way::Cut => cut(&disk, &files, place, (part == Part::Journal).then_some(journal_step_bytes)),
+            Way::Old => machine.former.as_ref().and_then(|former| old(&disk, former, part, &files, place)),
+        };
+        let Some((path, harm)) = damage else { return };
+        let struck = Damage { kind, path, harm };
+        // One more could no longer be told from what is written there later.
+        let before = self.nodes[node].damages.iter().filter(|damage| damage.path == struck.path).count();
+        if before >= STRUCK_MAX || struck.is_in_hole(&disk) || !self.is_within_budget(node, &struck) {
+            struck.mend(&disk);
+            return;
+        }
+        if self.damages_beside(node).next().is_some() {
+            self.tally.reach("rot on several nodes at once");
+        }
+        let path = &struck.path;
+        self.trace.note(self.now_us, "rot", &[node as u64]);
+        self.trace.explain(|| path.display().to_string());
+        self.tally.fault(kind);
+        self.nodes[node].rotten_dirs.extend(struck.path.parent().map(Path::to_path_buf));
+        self.nodes[node].damages.push(struck);
+    }
+
+    /// Whether a node refuses to go on because of what rotted, and names it. What it names is put right then.
+    pub(crate) fn is_refusal(&mut self, node: usize, error: &str) -> bool {
+        let machine = &mut self.nodes[node];
+        let names = |damage: &Damage| error.contains(&*damage.path.to_string_lossy());
+        let Some(found) = machine.damages.iter().position(names) else { return false };
+        let says_where = ["offset", "version", "missing", "lost bytes", "cannot read", "damaged"];
+        if !says_where.iter().any(|word| error.contains(word)) {
+            return false;
+        }
+        let path = machine.damages[found].path.clone();
+        let (named, left) =
+            std::mem::take(&mut machine.damages).into_iter().partition::<Vec<_>, _>(|damage| damage.path == path);
+        machine.damages = left;
+        // One upon the other: the last goes first.
+        let (named, unmended): (Vec<_>, Vec<_>) =
+            named.into_iter().rev().partition(|damage| damage.mend(&machine.disk));
+        machine.damages.extend(unmended.into_iter().rev().filter(|damage| matches!(damage.harm, Harm::Bit { .. })));
+        if named.is_empty() {
+            self.fail(format!("P11: {} was changed before it was refused: {error}", path.display()));
+        }
+        self.trace.note(self.now_us, "refused", &[node as u64]);
+        self.trace.explain(|| error.to_owned());
+        named.iter().for_each(|damage| self.tally.refuse(damage.kind));
+        self.tally.reach("rot refused");
+        true
+    }
+
+    /// The files that are damaged, as they are.
+    pub(crate) fn damaged_files(&self, node: usize) -> Vec<(PathBuf, Option<Vec<u8>>)> {
+        let machine = &self.nodes[node];
+        let contents = |damage: &Damage| (damage.path.clone(), machine.disk.contents(&damage.path).ok());
+        machine.damages.iter().map(contents).collect()
+    }
+
+    /// A start that is refused has changed nothing of what it names (P11).
+    pub(crate) fn expect_unchanged(&mut self, node: usize, before: &[(PathBuf, Option<Vec<u8>>)], error: &str) {
+        let machine = &self.nodes[node];
+        let is_changed = |(path, contents): &&(PathBuf, Option<Vec<u8>>)| {
+            error.contains(&*path.to_string_lossy()) && machine.disk.contents(path).ok() != *contents
+        };
+        if let Some((path, _)) = before.iter().find(is_changed) {
+            self.fail(format!("P11: {} was changed by a start that refuses it: {error}", path.display()));
+        }
+    }
+
+    /// A node started with what rotted: in its journal it has written over it, or it never mattered, as where a file is another.
+    pub(crate) fn rot_let_it_start(&mut self, node: usize) {
+        let machine = &mut self.nodes[node];
+        let disk = &machine.disk;
+        let is_over = |damage: &Damage| match damage.harm {
+            Harm::Bit { .. } => matches!(damage.kind, FaultKind::Rot { part: Part::Journal, .. }),
+            Harm::File { .. } => true,
+        };
+        let (over, left) = std::mem::take(&mut machine.damages).into_iter().partition::<Vec<_>, _>(is_over);
+        // What is left of it in a file that is no journal file yet would be met when it becomes one, under another name.
+        over.iter().filter(|damage| matches!(damage.harm, Harm::Bit { .. })).for_each(|damage| _ = damage.mend(disk));
+        machine.damages = left;
+    }
+
+    /// Whether what a read says is what rotted.
+    pub(crate) fn is_rotten(&self, node: usize, reason: &str) -> bool {
+        self.nodes[node].damages.iter().any(|damage| reason.contains(&*damage.path.to_string_lossy()))
+    }
+
+    /// A dead letter was made of a message that cannot be read: it says so, and has no value.
+    pub(crate) fn letter_lost_its_value(&mut self, node: usize, from: MessagePlace, reason: &str) {
+        let state = self.nodes[node].process.as_ref().map(|process| process.node.shard().state());
+        if self.has_peers() && state.is_some_and(|state| !state.topics.contains_key(&from.topic)) {
+            // It goes with its topic and all dead letters of it, so nobody mends it any more.
+            return;
+        }
+        if !self.is_rotten(node, reason) || self.has_peers() {
+            return self.fail(format!("P4: a copy's source {from:?} cannot be read: {reason}"));
+        }
+        let machine = &self.nodes[node];
+        let Some(process) = &machine.process else { return };
+        // As the judge does, the world looks where nobody else can: what stood there before.
+        let mended: Vec<&Damage> = machine.damages.iter().rev().filter(|damage| damage.mend(&machine.disk)).collect();
+        let read = process.reader.read_records(from.topic, from.partition, from.seq, from.seq.next(), usize::MAX);
+        mended.into_iter().rev().for_each(|damage| damage.strike_again(&machine.disk));
+        let records = read.unwrap_or_default();
+        let record = records.first().and_then(|found| mortarmq_shard::record::open_record(&found.record).ok());
+        let Some(known) = record.and_then(|record| read_value(&record)) else {
+            let place = (from.topic, from.partition.get(), from.seq.get());
+            if self.delivered_where_it_rots(place).is_none() {
+                self.fail(format!("a dead letter lost its value, and the world does not know which: {from:?}"));
+            }
+            return;
+        };
+        self.tally.reach("dead letter without its value");
+        // The message of a letter of a letter is known by the place where it died first.
+        let place = self.origin(from.topic, &known).unwrap_or((from.topic, from.partition.get(), from.seq.get()));
+        self.lost_values.insert(place, known.message);
+    }
+
+    /// What cannot be read is taken back from its member, who never saw it, and with it what was leased behind it in its key.
+    pub(crate) fn record_taken_back(&mut self, job: &ReadJob) {
+        let ReadJob::Records { topic, .. } = *job else { return };
+        let (incarnation, groups) = match self.letters.get(&topic) {
+            Some(source) => (*source, vec![None]),
+            None => {
+                let Some(known) = self.topics.incarnation(topic) else { return };
+                (topic, (0..self.topics.get(known.topic).groups.len()).map(Some).collect())
+            }
+        };
+        for group in groups {
+            let Some(path) = path_name(&self.topics, incarnation, group) else { continue };
+            let record = Record::Operate(Operate {
+                client: None,
+                kind: OperateKind::Revoke,
+                path: Cow::Owned(path),
+                msg: None,
+                call: self.now_ns(),
+                ret: None,
+                outcome: Outcome::Unknown,
+                commit: None,
+                epoch: None,
+            });
+            self.histories.record(incarnation, &record);
+        }
+    }
+
+    /// The message of a dead letter that was made without its value.
+    pub(crate) fn lost_value(&self, letters: TopicIncarnation, known: &Held) -> Option<String> {
+        let place = self.origin(letters, known)?;
+        self.lost_values.get(&place).or_else(|| self.delivered_where_it_rots(place)).cloned()
+    }
+
+    /// What was delivered from a place whose partition was struck by rot. A start makes letters again without the world looking
+    /// on; what died was delivered before.
+    fn delivered_where_it_rots(&self, place: (TopicIncarnation, u16, u64)) -> Option<&String> {
+        let dir = Path::new(DATA_DIR).join("topics").join(place.0.to_hex()).join(place.1.to_string());
+        self.nodes[0].rotten_dirs.contains(&dir).then(|| self.delivered_from.get(&place))?
+    }
+
+    /// Where the message of a dead letter died.
+    fn origin(&self, letters: TopicIncarnation, known: &Held) -> Option<(TopicIncarnation, u16, u64)> {
+        let state = self.nodes[0].process.as_ref()?.node.shard().state();
+        let source = state.topics.get(&letters)?.name.strip_prefix("$dlq.")?;
+        let (topic, _) = state.topics.iter().find(|(_, topic)| topic.name == source)?;
+        let (partition, seq) = known.origin_place?;
+        Some((*topic, partition, seq))
+    }
+
+    /// Work is over: what rotted and let the node start is put right, and the node tries again what it could not read.
+    pub(crate) fn mend_at_the_end(&mut self) {
+        // Several nodes repair by themselves what is read.
+        if self.settings.mends == 0 || self.has_peers() {
+            return;
+        }
+        for node in 0..self.nodes.len() {
+            let machine = &mut self.nodes[node];
+            // One upon the other: the last goes first.
+            let damages = std::mem::take(&mut machine.damages).into_iter().rev();
+            let (mended, left): (Vec<_>, Vec<_>) = damages.partition(|damage| damage.mend(&machine.disk));
+            machine.damages = left;
+            if !mended.is_empty() {
+                self.restart(node);
+            }
+        }
+    }
+
+    /// Nothing moves any more, and nobody puts right what rotted, or nobody can: a dead letter that a start made again without its
+    /// value stays as it is, and so does a message that was made of it before. An operator drops what a path owes of it.
+    pub(crate) fn purge_unreadable(&mut self) {
+        if self.has_peers() {
+            return;
+        }
+        let Some(process) = &self.nodes[0].process else { return };
+        let state = process.node.shard().state();
+        let mut deeds = Vec::new();
+        for path in state.paths.values() {
+            let nobody_mends = self.settings.mends == 0;
+            let is_held = path.partitions.made().any(|(_, partition)| {
+                let is_redriven = |seq| partition.sources().any(|(redriven, _)| redriven == seq);
+                partition.held().any(|(seq, _)| nobody_mends || is_redriven(seq))
+            });
+            let Some(topic) = state.topics.get(&path.topic).filter(|_| is_held) else { continue };
+            let name = topic.name.strip_prefix("$dlq.").unwrap_or(&topic.name);
+            let places = 0..self.topics.len();
+            let Some(place) = places.into_iter().find(|place| self.topics.get(*place).name == name) else { continue };
+            let mut groups = self.topics.get(place).groups.iter();
+            let group =
+                topic.paths.iter().find(|(_, id)| state.paths.get(id).is_some_and(|found| std::ptr::eq(found, path)));
+            let number = group.and_then(|(group, _)| groups.position(|known| known.name == **group));
+            deeds.push(match number {
+                Some(group) if name == topic.name => Deed::Purge { topic: place as u64, group: group as u64 },
+                _ => Deed::PurgeLetters { topic: place as u64, count: 10_000 },
+            });
+        }
+        for deed in deeds {
+            self.tally.reach("what cannot be read was purged");
+            self.purge(deed);
+        }
+    }
+
+    /// Keeps the disk as it is now, for files that become what they were.
+    pub(crate) fn keep_former(&mut self, node: usize) {
+        if self.keeps_former && self.loss.one_in(3) {
+            self.nodes[node].former = Some(self.nodes[node].disk.after_process_kill());
+        }
+    }
+
+    /// The scrub reads on: it finds nothing but what rotted.
+    pub(crate) fn scrub(&mut self, node: usize) {
+        let Some(process) = &mut self.nodes[node].process else { return };
+        let mut found = Vec::new();
+        let step = process.scrub.step(SCRUB_STEP_BYTES, &mut |finding| found.push(finding));
+        let pause_ms = match step {
+            Ok(ScrubStep::Read { .. }) => 50,
+            Ok(ScrubStep::PassDone(_)) => {
+                self.tally.reach("everything scrubbed");
+                self.settings.scrub_ms
+            }
+            Err(_) if self.nodes[node].struck().is_some() => return self.after_disk(node),
+            Err(error) => return self.fail(format!("the scrub could not go on: {error}")),
+        };
+        for finding in found.into_iter().filter(|finding| finding.is_damage) {
+            if self.nodes[node].struck().is_some() {
+                continue;
+            }
+            if !self.nodes[node].damages.iter().any(|damage| damage.path == finding.path) {
+                return self.fail(format!("P11: the scrub finds damage where there is none: {finding:?}"));
+            }
+            self.tally.reach("the scrub found rot");
+            if let Some(stretch) = finding.stretch() {
+                self.give(node, Input::Damaged { stretch, copy: None });
+            }
+        }
+        let life = self.nodes[node].life;
+        self.at(self.now_us + pause_ms * 1000, Event::Scrub { node, life });
+    }
+}
+
+/// A file is struck so often at a time: what was done to it must be told from what is written there meanwhile.
+const STRUCK_MAX: usize = 2;
+/// Read by the scrub at once, as in the server.
+const SCRUB_STEP_BYTES: u64 = 256 << 10;

@@ -1,0 +1,227 @@
+//! Damage: which bytes of a disk rot and how, and how the world knows them again to put them right.
+
+use std::io;
+use std::path::{Path, PathBuf};
+
+use mortarmq_storage::disk::SECTOR_BYTES;
+use mortarmq_storage::{Disk, MemoryDisk};
+
+use super::DATA_DIR;
+use crate::plan::{FaultKind, Part, Way};
+
+/// Bytes that rotted.
+#[derive(Clone, Debug)]
+pub(crate) struct Damage {
+    pub(crate) kind: FaultKind,
+    pub(crate) path: PathBuf,
+    pub(crate) harm: Harm,
+}
+
+#[derive(Clone, Debug)]
+pub(crate) enum Harm {
+    /// A bit is another. Of the bytes around it, those that it stands among: elsewhere it is not this damage.
+    Bit { offset: u64, bit: u8, around_from: u64, around: Vec<u8> },
+    /// The file is another.
+    File { good: Vec<u8>, bad: Vec<u8> },
+}
+
+impl Damage {
+    /// Flips a bit in the last record of a segment.
+    pub(crate) fn of_last_record(disk: &MemoryDisk, segment: &Path) -> Option<Self> {
+        let (path, harm) = flip(disk, &[segment.to_path_buf()], 0, None)?;
+        Some(Self { kind: FaultKind::Rot { part: Part::Segment, way: Way::Flip, place: 0, down_ms: 0 }, path, harm })
+    }
+
+    /// The file.
+    pub(crate) fn path(&self) -> &Path {
+        &self.path
+    }
+
+    /// Whether it is repaired in place, by a node that goes on to vote.
+    pub(crate) fn is_stretch(&self) -> bool {
+        matches!(self.kind, FaultKind::Rot { part: Part::Segment | Part::Index | Part::Ledger, .. })
+            && matches!(self.harm, Harm::Bit { offset, .. } if offset >= SEGMENT_HEADER_BYTES)
+    }
+
+    /// Whether it has struck zeros that go on to the end of their sector, as a power loss leaves them of what was not synced. A start
+    /// writes there again, and a header or a position has so many zeros that it would be taken for this damage.
+    pub(crate) fn is_in_hole(&self, disk: &MemoryDisk) -> bool {
+        let (Harm::Bit { offset, bit, .. }, Ok(found)) = (&self.harm, disk.contents(&self.path)) else { return false };
+        let place = *offset as usize;
+        let end = (place + 1).next_multiple_of(SECTOR_BYTES).min(found.len());
+        matches!(self.kind, FaultKind::Rot { part: Part::Segment | Part::Index | Part::Ledger, .. })
+            && found[place] == 1 << bit
+            && found[place + 1..end].iter().all(|byte| *byte == 0)
+    }
+
+    /// Puts the bytes right; says whether they were still damaged.
+    pub(crate) fn mend(&self, disk: &MemoryDisk) -> bool {
+        let Ok(found) = disk.contents(&self.path) else { return false };
+        match &self.harm {
+            Harm::Bit { offset, bit, around_from, around } => {
+                let from = usize::try_from(*around_from).unwrap_or(usize::MAX);
+                let Some(found) = found.get(from..from.saturating_add(around.len())) else { return false };
+                let place = usize::try_from(offset - around_from).expect("a few bytes");
+                // Near by others may have struck since, or be mended.
+                let others = found.iter().zip(around).filter(|(found, struck)| found != struck).count();
+                found[place] == around[place]
+                    && others <= OTHERS_MAX
+                    && disk.flip_bit(&self.path, *offset, *bit).is_ok()
+            }
+            Harm::File { good, bad } => found == *bad && disk.replace(&self.path, good.clone()).is_ok(),
+        }
+    }
+
+    /// Whether the bytes are still damaged.
+    pub(crate) fn is_there(&self, disk: &MemoryDisk) -> bool {
+        if matches!(self.harm, Harm::File { .. }) {
+            // It is forgotten at the next start. Until then more rot may make the file yet another.
+            return true;
+        }
+        let is_there = self.mend(disk);
+        if is_there {
+            self.strike_again(disk);
+        }
+        is_there
+    }
+
+    pub(crate) fn strike_again(&self, disk: &MemoryDisk) {
+        let struck = match &self.harm {
+            Harm::Bit { offset, bit, .. } => disk.flip_bit(&self.path, *offset, *bit),
+            Harm::File { bad, .. } => disk.replace(&self.path, bad.clone()),
+        };
+        struck.expect("it was there a moment ago");
+    }
+}
+
+/// The files of a part, in order.
+pub(crate) fn files_of(disk: &MemoryDisk, part: Part) -> Vec<PathBuf> {
+    let mut files = Vec::new();
+    let _ = walk(disk, Path::new(DATA_DIR), &mut files);
+    files.retain(|path| match part {
+        Part::Identity => path.file_name().is_some_and(|name| name == "identity"),
+        Part::Journal | Part::Segment | Part::Index | Part::Ledger | Part::Checkpoint => {
+            path.extension().is_some_and(|extension| extension.to_string_lossy() == part.to_string())
+        }
+    });
+    files.sort();
+    files
+}
+
+fn walk(disk: &MemoryDisk, dir: &Path, files: &mut Vec<PathBuf>) -> io::Result<()> {
+    for name in disk.list(dir)? {
+        let path = dir.join(name);
+        match disk.open(&path) {
+            Ok(_) => files.push(path),
+            Err(error) if error.kind() == io::ErrorKind::IsADirectory => walk(disk, &path, files)?,
+            Err(error) => return Err(error),
+        }
+    }
+    Ok(())
+}
+
+/// The files that hold anything, and what.
+fn filled(disk: &MemoryDisk, files: &[PathBuf]) -> Vec<(PathBuf, Vec<u8>)> {
+    let contents = files.iter().filter_map(|path| Some((path.clone(), disk.contents(path).ok()?)));
+    contents.filter(|(_, bytes)| !bytes.is_empty()).collect()
+}
+
+pub(crate) fn flip(
+    disk: &MemoryDisk,
+    files: &[PathBuf],
+    place: u64,
+    journal_end: Option<(PathBuf, u64)>,
+) -> Option<(PathBuf, Harm)> {
+    let is_newest = place & NEWEST != 0;
+    let mut files = filled(disk, files);
+    if is_newest {
+        // The last of each folder.
+        let folders: Vec<Option<PathBuf>> =
+            files.iter().map(|(path, _)| path.parent().map(Path::to_path_buf)).collect();
+        let mut place = 0;
+        files.retain(|_| {
+            place += 1;
+            folders.get(place) != Some(&folders[place - 1])
+        });
+    }
+    let (path, bytes) = &files[choose(files.len(), place)?];
+    let place = place / FILES_MAX;
+    let (path, end) = match &journal_end {
+        Some((path, end)) if is_newest => (path, *end),
+        _ => (path, bytes.len() as u64),
+    };
+    let reach = if is_newest { end.min(NEWEST_BYTES) } else { end };
+    let offset = end - 1 - (place / 2 / 8).checked_rem(reach)?;
+    let bit = (place / 2 % 8) as u8;
+    disk.flip_bit(path, offset, bit).ok()?;
+    let around_from = offset.saturating_sub(AROUND_BYTES);
+    let bytes = disk.contents(path).ok()?;
+    let end = bytes.len().min((offset + AROUND_BYTES) as usize);
+    let around = bytes[around_from as usize..end].to_vec();
+    Some((path.clone(), Harm::Bit { offset, bit, around_from, around }))
+}
+
+pub(crate) fn cut(
+    disk: &MemoryDisk,
+    files: &[PathBuf],
+    place: u64,
+    journal_step_bytes: Option<u64>,
+) -> Option<(PathBuf, Harm)> {
+    let files = filled(disk, files);
+    let (file, place) = (choose(files.len(), place)?, place / FILES_MAX);
+    let (path, good) = &files[file];
+    // Some end within their header.
+    let within = if place.is_multiple_of(4) { good.len().min(HEADER_BYTES) } else { good.len() };
+    let length = place / 4 % within as u64;
+    if let Some(step_bytes) = journal_step_bytes
+        && file + 1 == files.len()
+        && length.is_multiple_of(step_bytes)
+    {
+        // A newest file that ends where it once ended shows nothing of what followed: one node cannot tell.
+        return None;
+    }
+    let bad = good[..usize::try_from(length).ok()?].to_vec();
+    disk.replace(path, bad.clone()).ok()?;
+    Some((path.clone(), Harm::File { good: good.clone(), bad }))
+}
+
+pub(crate) fn old(
+    disk: &MemoryDisk,
+    former: &MemoryDisk,
+    part: Part,
+    files: &[PathBuf],
+    place: u64,
+) -> Option<(PathBuf, Harm)> {
+    let mut changed: Vec<(PathBuf, Vec<u8>, Vec<u8>)> = Vec::new();
+    let formers = files_of(former, part);
+    for (path, good) in filled(disk, files) {
+        // A checkpoint never changes; what may stand in its place is the one before.
+        let before = if part == Part::Checkpoint { formers.first() } else { formers.iter().find(|old| **old == path) };
+        let bad = before.and_then(|before| former.contents(before).ok());
+        changed.extend(bad.filter(|bad| *bad != good).map(|bad| (path, good, bad)));
+    }
+    if part == Part::Journal && changed.last().map(|(path, ..)| path) == files.last() {
+        // Of the newest file nothing else tells how far it went: one node cannot tell.
+        changed.pop();
+    }
+    let (path, good, bad) = changed.swap_remove(choose(changed.len(), place)?);
+    disk.replace(&path, bad.clone()).ok()?;
+    Some((path, Harm::File { good, bad }))
+}
+
+fn choose(count: usize, place: u64) -> Option<usize> {
+    usize::try_from(place % FILES_MAX).ok()?.checked_rem(count)
+}
+
+/// Behind this no file has its header.
+const HEADER_BYTES: usize = 4096;
+/// The header of a segment, an index or a ledger file.
+const SEGMENT_HEADER_BYTES: u64 = 32;
+/// A place counts files up to here, then bytes and bits in one of them.
+const FILES_MAX: u64 = 1024;
+/// The bit of a place that says that it is among what was written last.
+pub(crate) const NEWEST: u64 = FILES_MAX;
+const NEWEST_BYTES: u64 = 4096;
+const AROUND_BYTES: u64 = 16;
+/// Bytes near by that may be others than when a bit rotted.
+const OTHERS_MAX: usize = 12;

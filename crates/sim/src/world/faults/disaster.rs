@@ -1,0 +1,146 @@
+//! More than several nodes promise to survive: a majority loses its data at once, or a node is given the disk of another. Nothing may be
+//! made of what is left: whoever has lost something refuses by name, and where that is a majority nobody leads (failure rules 3, 4 and 10).
+//! A record that has rotted on every node is held, and counted as unreadable.
+//!
+//! Then the disks are put back as they were, and the life goes on and is judged as a whole: a refusal has cost time and nothing else.
+
+use std::path::PathBuf;
+
+use mortarmq_storage::MemoryDisk;
+
+use super::damage::{Damage, files_of};
+use crate::plan::{FaultKind, Part};
+use crate::world::World;
+use crate::world::event::{Event, Healed};
+
+impl World {
+    /// All nodes end. Of a majority, from this node on, so many come back with an empty disk and the others with a rotten one.
+    pub(crate) fn ruin(&mut self, first: usize, wiped: u64, ms: u64) {
+        if !self.is_sound() {
+            return;
+        }
+        self.tally.count_refusal(FaultKind::Ruin { wiped, ms });
+        let nodes = self.nodes.len();
+        (0..nodes).for_each(|node| self.restart(node));
+        for place in 0..=nodes / 2 {
+            let node = (first + place) % nodes;
+            let machine = &mut self.nodes[node];
+            machine.disk_before_ruin = Some(machine.disk.after_process_kill());
+            if (place as u64) < wiped {
+                (machine.disk, machine.is_wiped) = (MemoryDisk::new(), true);
+            } else {
+                rot_beginning(&machine.disk);
+            }
+        }
+        self.at(self.now_us + ms * 1000, Event::Heal { node: first, what: Healed::Ruin });
+    }
+
+    /// Whether a majority is without its data.
+    pub(crate) fn is_ruined(&self) -> bool {
+        self.nodes.iter().any(|machine| machine.disk_before_ruin.is_some())
+    }
+
+    /// The disks are put back.
+    pub(crate) fn end_ruin(&mut self) {
+        for node in 0..self.nodes.len() {
+            let Some(disk) = self.nodes[node].disk_before_ruin.take() else { continue };
+            if self.nodes[node].process.as_ref().is_some_and(|process| !process.node.is_rejoining()) {
+                self.fail(format!("P1, P11: node {} has lost its data and does not say so", node + 1));
+            }
+            self.restart(node);
+            let machine = &mut self.nodes[node];
+            (machine.disk, machine.is_wiped) = (disk, false);
+            self.at(self.now_us + 1000, Event::Start { node });
+        }
+        self.tally.reach("a majority was lost, and nobody led");
+    }
+
+    /// Work is over: a dead letter rots on every node, before its consumer comes. Any other message could die meanwhile, and would lose
+    /// its value for good.
+    pub(crate) fn ruin_record(&mut self) {
+        let ms = self.settings.ruined_record_ms;
+        if ms == 0 || !self.has_peers() || self.operator.waits() || !self.is_sound() {
+            return;
+        }
+        let Some(segment) = self.segment_of_letters() else { return };
+        for machine in &mut self.nodes {
+            machine.damages.extend(Damage::of_last_record(&machine.disk, &segment));
+        }
+        self.trace.note(self.now_us, "rot everywhere", &[]);
+        self.trace.explain(|| segment.display().to_string());
+        let node = self.loss.below(self.nodes.len() as u64) as usize;
+        self.at(self.now_us + ms * 1000, Event::Heal { node, what: Healed::RuinedRecord });
+    }
+
+    /// The record is put right on one node, as from a copy of its disk. The others have to find it there.
+    pub(crate) fn end_ruined_record(&mut self, node: usize) {
+        if self.main_node().is_some_and(|leader| leader.gauges().unreadable > 0) {
+            self.tally.reach("a record rotted on every node, and was held");
+        }
+        let machine = &self.nodes[node];
+        machine.damages.last().inspect(|damage| _ = damage.mend(&machine.disk));
+    }
+
+    /// A segment of dead letters that is the same on all nodes, while no letter is redriven.
+    fn segment_of_letters(&self) -> Option<PathBuf> {
+        let state = self.main_node()?.shard().state();
+        let mut partitions = state.paths.values().flat_map(|path| path.partitions.made());
+        if partitions.any(|(_, partition)| partition.sources().next().is_some()) {
+            return None;
+        }
+        let (letters, _) = state.topics.iter().find(|(_, topic)| topic.name.starts_with("$dlq."))?;
+        let disk = &self.nodes[0].disk;
+        let is_of_letters = |file: &PathBuf| file.iter().any(|name| *name == *letters.to_hex());
+        let segment = files_of(disk, Part::Segment).into_iter().rfind(is_of_letters)?;
+        let bytes = disk.contents(&segment).ok();
+        self.nodes.iter().all(|machine| machine.disk.contents(&segment).ok() == bytes).then_some(segment)
+    }
+
+    /// A node is started with a copy of the next one's disk, and then with its own again.
+    pub(crate) fn swap(&mut self, node: usize) {
+        if !self.is_sound() {
+            return;
+        }
+        self.tally.count_refusal(FaultKind::Swap);
+        self.restart(node);
+        let owner = (node + 1) % self.nodes.len();
+        let foreign = self.nodes[owner].disk.after_process_kill();
+        let own = std::mem::replace(&mut self.nodes[node].disk, foreign.clone());
+        let (before, refusal) = (foreign.digest(), self.recover(node).err());
+        self.nodes[node].disk = own;
+        let names_owner = refusal.as_ref().is_some_and(|text| text.contains(&format!("belongs to node {owner} ")));
+        if !names_owner || foreign.digest() != before {
+            self.fail(format!("rule 10: node {} does not leave another's disk alone: {refusal:?}", node + 1));
+        }
+        self.tally.reach("another node's disk was refused");
+    }
+
+    /// Whether all nodes run and vote, and nothing is wrong with a disk: what is refused then is refused for this fault.
+    fn is_sound(&self) -> bool {
+        let is_well = |(node, machine): (usize, &crate::world::Machine)| {
+            let has_log =
+                machine.process.as_ref().is_some_and(|process| process.node.position().commit_index.get() > 0);
+            has_log && !machine.is_full && machine.fetches_in.is_none() && self.may_rot(node)
+        };
+        self.nodes.iter().enumerate().all(is_well) && self.all_vote()
+    }
+}
+
+/// Whether a start that is refused says which file it is refused for.
+pub(crate) fn names_a_file(disk: &MemoryDisk, error: &str) -> bool {
+    let mut files = [Part::Checkpoint, Part::Journal].into_iter().flat_map(|part| files_of(disk, part));
+    files.any(|file| error.contains(&*file.to_string_lossy()))
+}
+
+/// Flips a bit in what a start begins with: the checkpoint, or where there is none the first batch.
+fn rot_beginning(disk: &MemoryDisk) {
+    let checkpoint = files_of(disk, Part::Checkpoint).pop().map(|file| (file, IN_CHECKPOINT_HEADER));
+    let journal = files_of(disk, Part::Journal).into_iter().next().map(|file| (file, IN_FIRST_BATCH));
+    let (file, offset) = checkpoint.or(journal).expect("a node that has applied something has a journal");
+    disk.flip_bit(&file, offset, 0).expect("no such file is shorter");
+}
+
+/// An offset behind magic and version.
+const IN_CHECKPOINT_HEADER: u64 = 20;
+/// An offset in the block behind the file's header.
+const IN_FIRST_BATCH: u64 = 4096 + 100;
