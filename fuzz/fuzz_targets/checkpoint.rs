@@ -12,7 +12,7 @@ use bytes::{Bytes, BytesMut};
 use mortarmq_util::Rng;
 use libfuzzer_sys::fuzz_target;
 use mortarmq_shard::Shard;
-use mortarmq_shard::snapshot::ImageError;
+use mortarmq_shard::snapshot::SnapshotError;
 use mortarmq_storage::{Disk, MemoryDisk, load_checkpoint};
 use mortarmq_types::Epoch;
 use random::batch;
@@ -82,7 +82,7 @@ fn changed_image(input: &[u8]) {
     match Shard::from_image(again.freeze()) {
         Ok(shard) => shard.check(),
         // Counters are read up to 2^62; one that an image put just below has passed it by now. No real one comes near.
-        Err(ImageError::Field { found, .. }) if found >> 62 != 0 => {}
+        Err(SnapshotError::Field { found, .. }) if found >> 62 != 0 => {}
         Err(error) => panic!("its own image is refused: {error}"),
     }
 }

@@ -7,7 +7,7 @@ use crate::model::location::Location;
 use crate::model::names::Names;
 use crate::model::operation::{MsgId, Operation};
 use crate::options::Options;
-use crate::passes::checker::Judge;
+use crate::passes::checker::Checker;
 use crate::passes::evidence;
 use crate::passes::finish::Finished;
 use crate::passes::intake::{Content, Item, take};
@@ -56,14 +56,20 @@ pub fn check(
     };
     let Reading { judge, unreadable, counts } = reading;
     let Finished { sink, pairs, backlog } = finished;
-    let outcome =
-        verdict::Facts { context: &judge.context, counts: &judge.counts, read: counts, sink: &sink, pairs, backlog };
+    let outcome = verdict::VerdictInputs {
+        context: &judge.context,
+        counts: &judge.counts,
+        read: counts,
+        sink: &sink,
+        pairs,
+        backlog,
+    };
     Ok(Report::new(&outcome, &names, evidence, unreadable))
 }
 
 /// A first reading.
 struct Reading {
-    judge: Judge,
+    judge: Checker,
     /// The first lines that are no records.
     unreadable: Vec<UnreadableLine>,
     counts: mortarmq_history::Counts,
@@ -108,7 +114,7 @@ fn read(
 ) -> Result<Result<Reading, Again>, ReadError> {
     let keeps_all = window == Window::All;
     let keep_finished = if keeps_all { usize::MAX } else { options.keep_finished };
-    let mut judge = Judge::new(Context::new(Options { keep_finished, ..options.clone() }), keeps_all);
+    let mut judge = Checker::new(Context::new(Options { keep_finished, ..options.clone() }), keeps_all);
     let mut sorter = Sorter::new(window.records());
     let mut unreadable = Vec::new();
     loop {
@@ -217,15 +223,15 @@ impl Sorter {
     }
 
     /// Hands on the earlier half; whether nothing earlier had been missing before.
-    fn release(&mut self, judge: &mut Judge) -> bool {
+    fn release(&mut self, judge: &mut Checker) -> bool {
         self.hand_on(self.window, judge)
     }
 
-    fn release_all(&mut self, judge: &mut Judge) -> bool {
+    fn release_all(&mut self, judge: &mut Checker) -> bool {
         self.hand_on(self.order.len(), judge)
     }
 
-    fn hand_on(&mut self, count: usize, judge: &mut Judge) -> bool {
+    fn hand_on(&mut self, count: usize, judge: &mut Checker) -> bool {
         self.order.sort();
         let first = self.order.first().map(|((moment, _), _)| *moment);
         if first.zip(self.released_to).is_some_and(|(first, released_to)| first < released_to) {

@@ -9,7 +9,7 @@ use crate::model::context::nanoseconds;
 use crate::model::names::Names;
 use crate::passes::evidence::Evidence;
 use crate::rules::Rule;
-use crate::verdict::{Facts, Verdict};
+use crate::verdict::{Verdict, VerdictInputs};
 
 /// How the order of operations was known.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -141,7 +141,12 @@ pub struct FaultWindow {
 }
 
 impl Report {
-    pub(crate) fn new(facts: &Facts<'_>, names: &Names, evidence: Evidence, unreadable: Vec<UnreadableLine>) -> Self {
+    pub(crate) fn new(
+        facts: &VerdictInputs<'_>,
+        names: &Names,
+        evidence: Evidence,
+        unreadable: Vec<UnreadableLine>,
+    ) -> Self {
         let (verdict, reason) = facts.verdict();
         let counts = facts.counts;
         let is_witnessed = counts.without_index == 0 && counts.operations() > 0;
@@ -182,7 +187,7 @@ impl Report {
     }
 }
 
-fn finding(found: &Found, facts: &Facts<'_>, names: &Names, evidence: &Evidence) -> Finding {
+fn finding(found: &Found, facts: &VerdictInputs<'_>, names: &Names, evidence: &Evidence) -> Finding {
     let line = |(place, text): (&str, &str)| RecordLine { place: place.to_owned(), text: text.to_owned() };
     let mut places = found.records.clone();
     places.dedup();

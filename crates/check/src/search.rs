@@ -16,7 +16,7 @@ use crate::model::span::{Span, Timed};
 
 /// What a search came to.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) enum Answer {
+pub(crate) enum SearchResult {
     /// There is an order.
     Order,
     /// There is none.
@@ -60,10 +60,10 @@ pub(crate) struct State {
 }
 
 /// Looks for an order of a pair's operations that the contract allows.
-pub(crate) fn find_order(pair: &Pair<'_>, publishes: &[&Publish], limit: u64) -> Answer {
+pub(crate) fn find_order(pair: &Pair<'_>, publishes: &[&Publish], limit: u64) -> SearchResult {
     let steps = steps(pair, publishes);
     if is_plain(&steps) {
-        return Answer::Order;
+        return SearchResult::Order;
     }
     Search::new(pair, steps, limit).run(start(publishes))
 }
@@ -203,17 +203,17 @@ impl<'a, 'p> Search<'a, 'p> {
         Self { pair, steps, seen: HashSet::new(), left: limit }
     }
 
-    fn run(&mut self, start: State) -> Answer {
+    fn run(&mut self, start: State) -> SearchResult {
         let done = vec![0; self.steps.len().div_ceil(64)];
         // A stack of its own: a pair may have more operations than the thread's stack has room for.
         let mut stack = vec![(done, start)];
         while let Some((done, state)) = stack.pop() {
             if self.left == 0 {
-                return Answer::GivenUp;
+                return SearchResult::GivenUp;
             }
             self.left -= 1;
             if self.is_complete(&done) {
-                return Answer::Order;
+                return SearchResult::Order;
             }
             // The latest is pushed first, so that the earliest is tried first.
             for index in self.choices(&done, &state).into_iter().rev() {
@@ -226,7 +226,7 @@ impl<'a, 'p> Search<'a, 'p> {
                 }
             }
         }
-        Answer::NoOrder
+        SearchResult::NoOrder
     }
 
     /// The operations to try next, earliest first.

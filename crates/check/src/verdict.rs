@@ -41,7 +41,7 @@ impl Verdict {
 }
 
 /// Everything a verdict rests on.
-pub(crate) struct Facts<'a> {
+pub(crate) struct VerdictInputs<'a> {
     pub context: &'a Context,
     pub counts: &'a Counts,
     pub read: history::Counts,
@@ -50,7 +50,7 @@ pub(crate) struct Facts<'a> {
     pub backlog: u64,
 }
 
-impl Facts<'_> {
+impl VerdictInputs<'_> {
     /// The verdict, and why.
     pub(crate) fn verdict(&self) -> (Verdict, String) {
         if let Some(why) = self.unreadable() {

@@ -10,7 +10,7 @@ use tokio::sync::oneshot;
 
 use crate::connection::{self, Dialer};
 use crate::consumer::Consumer;
-use crate::engine::{CallAnswer, Settings, Shared};
+use crate::engine::{CallResponse, Settings, Shared};
 use crate::errors::ClientError;
 use crate::options::{ClientOptions, ConsumerOptions, ProducerOptions, TopicOptions};
 use crate::producer::Producer;
@@ -186,13 +186,13 @@ impl Client {
         self.handle.shared.ended().await;
     }
 
-    async fn declare(&self, request: &Declare<'_>) -> Result<CallAnswer, ClientError> {
+    async fn declare(&self, request: &Declare<'_>) -> Result<CallResponse, ClientError> {
         let mut frame = BytesMut::new();
         request.encode(&mut frame)?;
         self.call(Op::Declare, frame).await
     }
 
-    async fn call(&self, op: Op, frame: BytesMut) -> Result<CallAnswer, ClientError> {
+    async fn call(&self, op: Op, frame: BytesMut) -> Result<CallResponse, ClientError> {
         let (reply, answer) = oneshot::channel();
         self.handle.shared.with(|engine| engine.call(op, frame.freeze(), reply))?;
         answer.await.unwrap_or_else(|_| Err(closed(Outcome::Unknown)))

@@ -29,7 +29,7 @@ use mortarmq_wire::{List, Op, Outcome};
 use tokio::sync::{Notify, oneshot};
 use tokio::time::Instant;
 
-pub(crate) use self::call::CallAnswer;
+pub(crate) use self::call::CallResponse;
 pub(crate) use self::effects::{BatchResult, CallResult, DoneResult, PublishResult, SettleResult, Weight, Window};
 pub(crate) use self::settles::Item;
 pub(crate) use self::shared::Shared;
@@ -38,7 +38,7 @@ pub(crate) use self::subscription::{Next, Settings};
 use self::call::Call;
 use self::effects::Effects;
 use self::link::{Link, Sent};
-use self::producer_stream::Line;
+use self::producer_stream::ProducerStream;
 use self::subscription::Subscription;
 use self::topic::TopicUse;
 use crate::errors::ClientError;
@@ -50,7 +50,7 @@ use crate::settle::Home;
 #[derive(Debug)]
 pub(crate) struct Engine {
     link: Link,
-    lines: BTreeMap<u32, Line>,
+    lines: BTreeMap<u32, ProducerStream>,
     subscriptions: BTreeMap<u32, Subscription>,
     calls: BTreeMap<u64, Call>,
     next_id: u32,
@@ -134,7 +134,7 @@ impl Engine {
         self.check_open()?;
         let id = self.take_id();
         let scribe = self.observed.as_ref().map(|observed| observed.scribe(id, topic));
-        let line = Line::new(id, topic.to_owned(), options, &self.reconnect, scribe, opened);
+        let line = ProducerStream::new(id, topic.to_owned(), options, &self.reconnect, scribe, opened);
         let window = line.window();
         self.lines.insert(id, line);
         self.ask_for_topics();
@@ -380,12 +380,12 @@ impl Engine {
     fn is_finished(&self) -> bool {
         matches!(self.phase, Phase::Closing { .. })
             && self.calls.is_empty()
-            && self.lines.values().all(Line::is_idle)
+            && self.lines.values().all(ProducerStream::is_idle)
             && self.subscriptions.values().all(|subscription| subscription.ended().is_some())
     }
 
     fn deadline(&self) -> Instant {
-        let lines = self.lines.values().filter_map(Line::deadline);
+        let lines = self.lines.values().filter_map(ProducerStream::deadline);
         let subscriptions = self.subscriptions.values().filter_map(Subscription::deadline);
         let calls = self.calls.values().filter_map(Call::deadline);
         let earliest = lines.chain(subscriptions).chain(calls).chain(self.resolve_at).min();
@@ -426,7 +426,7 @@ impl Engine {
     }
 
     fn topic_uses(&mut self) -> impl Iterator<Item = &mut TopicUse> {
-        let lines = self.lines.values_mut().filter_map(Line::open_topic);
+        let lines = self.lines.values_mut().filter_map(ProducerStream::open_topic);
         lines.chain(self.subscriptions.values_mut().filter_map(Subscription::open_topic))
     }
 

@@ -21,12 +21,12 @@ use crate::message::Message;
 /// it has sent.
 #[derive(Clone, Debug)]
 pub struct Producer {
-    line: Arc<LineHandle>,
+    line: Arc<StreamHandle>,
 }
 
 /// What all clones of a producer hold.
 #[derive(Debug)]
-struct LineHandle {
+struct StreamHandle {
     handle: Arc<Handle>,
     line: u32,
     window: Arc<Window>,
@@ -56,7 +56,7 @@ pub struct Receipt {
 
 impl Producer {
     pub(crate) fn new(handle: Arc<Handle>, line: u32, window: Arc<Window>) -> Self {
-        Self { line: Arc::new(LineHandle { handle, line, window }) }
+        Self { line: Arc::new(StreamHandle { handle, line, window }) }
     }
 
     /// Sends a message. Waits only while `max_outstanding` messages, or 8 MiB of them, are unanswered.
@@ -110,7 +110,7 @@ impl Producer {
     }
 }
 
-impl Drop for LineHandle {
+impl Drop for StreamHandle {
     fn drop(&mut self) {
         self.handle.shared.with(|engine| engine.release_line(self.line));
     }

@@ -155,7 +155,7 @@ impl Scribe {
         producer_id: u64,
         first: u64,
         result: Result<&[Published], Outcome>,
-    ) -> Vec<Told> {
+    ) -> Vec<ObservedEvent> {
         let ret_ns = self.returned(result.map(drop));
         let event = |note: PublishNote| {
             let result = result.map(|published| published[note.at]);
@@ -168,7 +168,7 @@ impl Scribe {
     }
 
     /// A message has arrived that was asked for at `call_ns`.
-    pub(crate) fn delivered(&self, call_ns: u64, delivery: &Delivery) -> Option<Told> {
+    pub(crate) fn delivered(&self, call_ns: u64, delivery: &Delivery) -> Option<ObservedEvent> {
         // Behind a message's own headers, of which one may have that name too, the last is the broker's.
         let died_on = delivery.headers.iter().rfind(|(name, _)| name == DIED_ON.as_bytes());
         let origin = died_on.map(|(_, path)| String::from_utf8_lossy(path).into_owned());
@@ -190,7 +190,12 @@ impl Scribe {
     }
 
     /// The answer to a settle.
-    pub(crate) fn settled(&self, item: &Item, position: Option<Position>, result: Result<(), Outcome>) -> Option<Told> {
+    pub(crate) fn settled(
+        &self,
+        item: &Item,
+        position: Option<Position>,
+        result: Result<(), Outcome>,
+    ) -> Option<ObservedEvent> {
         let what = What::Settled {
             msg: item.msg.clone()?,
             delivery_id: item.delivery_id.get(),
@@ -202,7 +207,7 @@ impl Scribe {
     }
 
     /// The consumer has left, or nobody knows whether it has.
-    pub(crate) fn left(&self, call_ns: u64, position: Option<Position>, result: Result<(), Outcome>) -> Told {
+    pub(crate) fn left(&self, call_ns: u64, position: Option<Position>, result: Result<(), Outcome>) -> ObservedEvent {
         self.told(call_ns, self.returned(result), position, What::Left { result })
     }
 
@@ -211,20 +216,23 @@ impl Scribe {
         (result != Err(Outcome::Unknown)).then(|| self.now_ns())
     }
 
-    fn told(&self, call_ns: u64, ret_ns: Option<u64>, position: Option<Position>, what: What) -> Told {
+    fn told(&self, call_ns: u64, ret_ns: Option<u64>, position: Option<Position>, what: What) -> ObservedEvent {
         let (client, place) = (Arc::clone(&self.client), Arc::clone(&self.place));
-        Told { observer: Arc::clone(&self.observer), event: Event { client, place, call_ns, ret_ns, position, what } }
+        ObservedEvent {
+            observer: Arc::clone(&self.observer),
+            event: Event { client, place, call_ns, ret_ns, position, what },
+        }
     }
 }
 
 /// An event on its way to whoever observes.
 #[derive(Debug)]
-pub(crate) struct Told {
+pub(crate) struct ObservedEvent {
     observer: Arc<dyn Observer>,
     event: Event,
 }
 
-impl Told {
+impl ObservedEvent {
     pub(crate) fn tell(&self) {
         self.observer.observe(&self.event);
     }

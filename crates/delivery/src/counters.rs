@@ -9,7 +9,7 @@ use crate::path_partition::PathPartition;
 /// # Units
 /// Messages. All but `depth` only grow.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub struct Books {
+pub struct Counters {
     /// Messages that the path is or was obliged to deliver, counted from its start; one that it was obliged to deliver again
     /// counts again.
     pub produced: u64,
@@ -23,7 +23,7 @@ pub struct Books {
     pub depth: u64,
 }
 
-impl Books {
+impl Counters {
     /// What is missing on the right side: 0 unless the broker is wrong.
     #[must_use]
     pub const fn difference(&self) -> i128 {
@@ -43,9 +43,9 @@ impl PathPartition {
     /// # Source
     /// P9; DESIGN section 1, "Depth".
     #[must_use]
-    pub fn books(&self, last_seq: Seq) -> Books {
+    pub fn books(&self, last_seq: Seq) -> Counters {
         let end = end_of(last_seq);
-        Books {
+        Counters {
             produced: end.above(self.start) + self.again,
             delivered: self.delivered,
             dropped: self.dropped_by.iter().sum(),

@@ -2,7 +2,7 @@
 
 use mortarmq_types::{Attempt, Cause, ClusterTime, DeliveryId, KeyHash, LeaseTime, Mutant};
 
-use crate::{ending::Failure, lease::Fact};
+use crate::{ending::Failure, lease::MessageMeta};
 
 /// What a path remembers of a message that it has passed and that is not settled.
 ///
@@ -66,7 +66,7 @@ pub struct Lease {
 
 impl Entry {
     /// The entry of a message that was never delivered. `due` is 0 unless it was delayed.
-    pub(crate) const fn new(fact: Fact, due: ClusterTime) -> Self {
+    pub(crate) const fn new(fact: MessageMeta, due: ClusterTime) -> Self {
         Self {
             key_hash: fact.key_hash,
             size_bytes: fact.size_bytes,
@@ -81,13 +81,13 @@ impl Entry {
     }
 
     /// The entry of a message that the path is obliged to deliver once more: attempts start again.
-    pub(crate) fn replayed(fact: Fact) -> Self {
+    pub(crate) fn replayed(fact: MessageMeta) -> Self {
         Self { cause: Cause::Replayed, ..Self::new(fact, ClusterTime::ZERO) }
     }
 
     /// The entry of a dead message that an operator brought back: attempts start again, and its next delivery follows the one
     /// that it died by (P7).
-    pub(crate) fn redriven(fact: Fact, previous: DeliveryId) -> Self {
+    pub(crate) fn redriven(fact: MessageMeta, previous: DeliveryId) -> Self {
         Self { cause: Cause::Redriven, previous, ..Self::new(fact, ClusterTime::ZERO) }
     }
 

@@ -15,7 +15,7 @@ use crate::{
 
 /// What delivery must know of a message: 24 bytes, never its payload.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct Fact {
+pub struct MessageMeta {
     /// The hash of its key, [`KeyHash::NONE`] without one.
     pub key_hash: KeyHash,
     /// Key, headers and value, in bytes.
@@ -24,7 +24,7 @@ pub struct Fact {
     pub expires_at_ms: u64,
 }
 
-impl Fact {
+impl MessageMeta {
     /// Whether the message has lost its worth.
     #[must_use]
     pub const fn has_expired(&self, now: ClusterTime) -> bool {
@@ -47,7 +47,7 @@ pub struct Delayed {
     /// When it falls due, and which it is.
     pub at: DuePosition,
     /// What delivery must know of it.
-    pub fact: Fact,
+    pub fact: MessageMeta,
 }
 
 /// What a path asks its partition: the facts of messages that were never offered (the partition's newest, or a stretch in
@@ -55,9 +55,9 @@ pub struct Delayed {
 ///
 /// The schedule holds every delayed message until it has fallen due for every path. Unless an implementation says
 /// otherwise, nothing is delayed.
-pub trait Facts {
+pub trait MessageIndex {
     /// The facts of a message; `None` beyond what is known, where the lease then stops.
-    fn fact(&self, seq: Seq) -> Option<Fact>;
+    fn fact(&self, seq: Seq) -> Option<MessageMeta>;
 
     /// When a message falls due that stands in the schedule; `None` for every other.
     fn due_of(&self, seq: Seq) -> Option<ClusterTime> {
@@ -152,7 +152,7 @@ pub struct Dropped {
 
 /// What a call did.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub struct Handed {
+pub struct LeaseOutcome {
     /// The leases, in the order in which the member is to be given them; within a key that is the order of the sequences.
     pub leased: Vec<Leased>,
     /// What lost its worth before it could be offered, in the order in which it was found.
@@ -224,9 +224,9 @@ impl PathPartition {
         &mut self,
         request: &LeaseRequest,
         rules: &PathRules,
-        facts: &dyn Facts,
+        facts: &dyn MessageIndex,
         last_delivery_id: &mut DeliveryId,
-        handed: &mut Handed,
+        handed: &mut LeaseOutcome,
     ) -> LeaseStop {
         if self.moving.is_some() {
             // What an operator moves is offered again when it stands where it is to be.
@@ -250,9 +250,9 @@ impl PathPartition {
     fn serve(
         &mut self,
         call: &mut Call<'_>,
-        facts: &dyn Facts,
+        facts: &dyn MessageIndex,
         last_delivery_id: &mut DeliveryId,
-        handed: &mut Handed,
+        handed: &mut LeaseOutcome,
     ) -> LeaseStop {
         while let Some((due, seq)) = self.schedule.first()
             && due <= call.request.now.cluster
@@ -299,7 +299,12 @@ impl PathPartition {
     }
 
     /// Moves the second position over what is due: what was skipped takes its place among what was passed over.
-    fn pass_due(&mut self, call: &mut Call<'_>, facts: &dyn Facts, handed: &mut Handed) -> Result<(), LeaseStop> {
+    fn pass_due(
+        &mut self,
+        call: &mut Call<'_>,
+        facts: &dyn MessageIndex,
+        handed: &mut LeaseOutcome,
+    ) -> Result<(), LeaseStop> {
         let now = call.request.now.cluster;
         while let Some(Delayed { at, fact }) = facts.next_delayed(self.due_position).filter(|next| next.at.due <= now) {
             if call.steps_left == 0 {
@@ -336,7 +341,7 @@ impl PathPartition {
         seq: Seq,
         call: &mut Call<'_>,
         last_delivery_id: &mut DeliveryId,
-        handed: &mut Handed,
+        handed: &mut LeaseOutcome,
     ) -> Result<(), LeaseStop> {
         let entry = self.entry(seq);
         let (key, previous) = (entry.key_hash, entry.previous);
@@ -362,9 +367,9 @@ impl PathPartition {
     fn lease_new(
         &mut self,
         call: &mut Call<'_>,
-        facts: &dyn Facts,
+        facts: &dyn MessageIndex,
         last_delivery_id: &mut DeliveryId,
-        handed: &mut Handed,
+        handed: &mut LeaseOutcome,
     ) -> Result<(), LeaseStop> {
         let seq = self.position;
         if seq > call.request.last_seq {
@@ -428,13 +433,13 @@ impl PathPartition {
     }
 
     /// Books a message that has lost its worth.
-    fn expire(&mut self, seq: Seq, previous: DeliveryId, handed: &mut Handed) {
+    fn expire(&mut self, seq: Seq, previous: DeliveryId, handed: &mut LeaseOutcome) {
         let reason = DropReason::Ttl;
         self.dropped_by[usize::from(reason.number())] += u64::from(!Mutant::DropNotCounted.is_on());
         handed.dropped.push(Dropped { seq, reason, previous });
     }
 
-    fn grant(&mut self, seq: Seq, call: &mut Call<'_>, last_delivery_id: &mut DeliveryId, handed: &mut Handed) {
+    fn grant(&mut self, seq: Seq, call: &mut Call<'_>, last_delivery_id: &mut DeliveryId, handed: &mut LeaseOutcome) {
         *last_delivery_id = last_delivery_id.next();
         let delivery_id = *last_delivery_id;
         let member = call.request.member;

@@ -31,15 +31,18 @@ pub mod rules;
 pub mod settle;
 pub mod snapshot;
 
-pub use admin::moves::{Fate, MoveCount, MoveUnderWay, Moved};
+pub use admin::moves::{Fate, MoveCount, MoveInProgress, Moved};
 pub use admin::redrive::{Redriven, Refused};
 pub use collections::chunked::ChunkedMap;
-pub use counters::Books;
+pub use counters::Counters;
 pub use ending::{Death, End, Ended};
 pub use entry::{Entry, Lease, State};
-pub use lease::{Delayed, Dropped, DuePosition, Fact, Facts, Handed, LeaseLimits, LeaseRequest, LeaseStop, Leased};
+pub use lease::{
+    Delayed, Dropped, DuePosition, LeaseLimits, LeaseOutcome, LeaseRequest, LeaseStop, Leased, MessageIndex,
+    MessageMeta,
+};
 pub use path_partition::PathPartition;
 pub use rules::{Grant, Now, Order, PathRules};
 pub use settle::{Settle, SettleError, Settled};
-pub use snapshot::{ImageError, PathPartitionImage};
+pub use snapshot::{PathPartitionSnapshot, SnapshotError};
 pub use tenure::Granted;

@@ -40,7 +40,7 @@ use crate::admin::moves::Moving;
 use crate::collections::pair_set::PairSet;
 use crate::entries::Entries;
 use crate::entry::{Entry, Lease};
-use crate::lease::{DuePosition, Facts};
+use crate::lease::{DuePosition, MessageIndex};
 use crate::ordering::hot_keys::Packed;
 use crate::rules::{Now, Order, PathRules};
 use crate::runs::Runs;
@@ -360,7 +360,7 @@ impl PathPartition {
 
     /// Whether there is anything to look at for [`Self::lease`]; if not, it would lease nothing and change nothing.
     #[must_use]
-    pub fn may_lease(&self, last_seq: Seq, rules: &PathRules, facts: &dyn Facts, now: Now) -> bool {
+    pub fn may_lease(&self, last_seq: Seq, rules: &PathRules, facts: &dyn MessageIndex, now: Now) -> bool {
         let is_something_due = || {
             self.schedule.first().is_some_and(|(due, _)| due <= now.cluster)
                 || facts.next_delayed(self.due_position).is_some_and(|next| next.at.due <= now.cluster)

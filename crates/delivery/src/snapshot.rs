@@ -103,7 +103,7 @@ pub const IMAGE_VERSION: u8 = 1;
 
 /// Why bytes are not a path in a partition.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
-pub enum ImageError {
+pub enum SnapshotError {
     /// The bytes end inside a field.
     #[error("the bytes end inside a field")]
     TooShort,
@@ -125,7 +125,7 @@ pub enum ImageError {
 
 /// A path in a partition as it was at one moment. It shares entries and runs with the state it was taken of.
 #[derive(Clone, Debug)]
-pub struct PathPartitionImage {
+pub struct PathPartitionSnapshot {
     order: Order,
     start: Seq,
     position: Seq,
@@ -148,7 +148,7 @@ pub struct PathPartitionImage {
     runs: OrdMap<DeliveryId, Run>,
 }
 
-impl PathPartitionImage {
+impl PathPartitionSnapshot {
     /// Appends the state's bytes.
     pub fn encode(&self, out: &mut BytesMut) {
         out.put_u8(IMAGE_VERSION);
@@ -195,8 +195,8 @@ impl PathPartitionImage {
 impl PathPartition {
     /// The state as it is now: pointers and a few numbers, whatever it holds.
     #[must_use]
-    pub fn image(&self) -> PathPartitionImage {
-        PathPartitionImage {
+    pub fn image(&self) -> PathPartitionSnapshot {
+        PathPartitionSnapshot {
             order: self.order,
             start: self.start,
             position: self.position,
@@ -224,19 +224,19 @@ impl PathPartition {
     /// sequence from what it has [reached](Self::reached) on.
     ///
     /// # Errors
-    /// When the bytes are none that [`PathPartitionImage::encode`] could have written; what is left of them is then undefined.
-    pub fn decode(bytes: &mut Bytes) -> Result<Self, ImageError> {
+    /// When the bytes are none that [`PathPartitionSnapshot::encode`] could have written; what is left of them is then undefined.
+    pub fn decode(bytes: &mut Bytes) -> Result<Self, SnapshotError> {
         let mut fields = Fields { bytes };
         let version = fields.u8()?;
         if version != IMAGE_VERSION {
-            return Err(ImageError::UnknownVersion { found: version });
+            return Err(SnapshotError::UnknownVersion { found: version });
         }
         let (order, is_reordering) = match fields.u8()? {
             0 => (Order::None, false),
             1 => (Order::Key, false),
             2 => (Order::None, true),
             3 => (Order::Key, true),
-            found => return Err(ImageError::Field { field: "order", found: u64::from(found) }),
+            found => return Err(SnapshotError::Field { field: "order", found: u64::from(found) }),
         };
         let start = Seq::new(fields.u64_in("start", Seq::FIRST.get(), NUMBER_MAX)?);
         let position = Seq::new(fields.u64_in("position", start.get(), NUMBER_MAX)?);
@@ -289,25 +289,25 @@ fn put_run(out: &mut BytesMut, first: DeliveryId, run: &Run) {
 }
 
 /// The second position. Only both of its fields together are 0: no message has sequence 0.
-fn take_due_position(fields: &mut Fields<'_>) -> Result<DuePosition, ImageError> {
+fn take_due_position(fields: &mut Fields<'_>) -> Result<DuePosition, SnapshotError> {
     let due = ClusterTime::new(fields.u64()?);
     let seq = Seq::new(fields.u64_in("due_seq", 0, NUMBER_MAX)?);
     if (due == ClusterTime::ZERO) != (seq == Seq::ZERO) {
-        return Err(ImageError::Field { field: "due_seq", found: seq.get() });
+        return Err(SnapshotError::Field { field: "due_seq", found: seq.get() });
     }
     Ok(DuePosition { due, seq })
 }
 
 /// Retention's bound, below which only leased and redriven messages are unsettled.
-fn take_kept_from(fields: &mut Fields<'_>, path: &PathPartition) -> Result<Seq, ImageError> {
+fn take_kept_from(fields: &mut Fields<'_>, path: &PathPartition) -> Result<Seq, SnapshotError> {
     let kept_from = Seq::new(fields.u64_in("kept_from", Seq::FIRST.get(), path.due_start.get())?);
     match path.owed_below(kept_from) {
-        Some(seq) => Err(ImageError::Field { field: "state", found: seq.get() }),
+        Some(seq) => Err(SnapshotError::Field { field: "state", found: seq.get() }),
         None => Ok(kept_from),
     }
 }
 
-fn take_runs(fields: &mut Fields<'_>, start: Seq, position: Seq) -> Result<Vec<(DeliveryId, Run)>, ImageError> {
+fn take_runs(fields: &mut Fields<'_>, start: Seq, position: Seq) -> Result<Vec<(DeliveryId, Run)>, SnapshotError> {
     let count = fields.count("runs", RUN_BYTES)?;
     let mut runs = Vec::with_capacity(count);
     let mut lowest = 1;
@@ -317,14 +317,14 @@ fn take_runs(fields: &mut Fields<'_>, start: Seq, position: Seq) -> Result<Vec<(
         let run_count = fields.u64_in("count", 1, position.above(first_seq))?;
         lowest = first + run_count;
         if lowest > NUMBER_MAX + 1 {
-            return Err(ImageError::Field { field: "count", found: run_count });
+            return Err(SnapshotError::Field { field: "count", found: run_count });
         }
         let kind = match fields.u8()? {
             0 => Kind::Ack,
             1 => Kind::Nack,
             2 => Kind::Release,
             3 => Kind::DeadLetter,
-            found => return Err(ImageError::Field { field: "kind", found: u64::from(found) }),
+            found => return Err(SnapshotError::Field { field: "kind", found: u64::from(found) }),
         };
         let opened = ClusterTime::new(fields.u64()?);
         runs.push((DeliveryId::new(first), Run { first_seq, count: run_count, kind, opened }));
@@ -338,33 +338,33 @@ struct Fields<'a> {
 }
 
 impl Fields<'_> {
-    fn u8(&mut self) -> Result<u8, ImageError> {
-        self.bytes.try_get_u8().map_err(|_| ImageError::TooShort)
+    fn u8(&mut self) -> Result<u8, SnapshotError> {
+        self.bytes.try_get_u8().map_err(|_| SnapshotError::TooShort)
     }
 
-    fn u16(&mut self) -> Result<u16, ImageError> {
-        self.bytes.try_get_u16().map_err(|_| ImageError::TooShort)
+    fn u16(&mut self) -> Result<u16, SnapshotError> {
+        self.bytes.try_get_u16().map_err(|_| SnapshotError::TooShort)
     }
 
-    fn u32(&mut self) -> Result<u32, ImageError> {
-        self.bytes.try_get_u32().map_err(|_| ImageError::TooShort)
+    fn u32(&mut self) -> Result<u32, SnapshotError> {
+        self.bytes.try_get_u32().map_err(|_| SnapshotError::TooShort)
     }
 
-    fn u64(&mut self) -> Result<u64, ImageError> {
-        self.bytes.try_get_u64().map_err(|_| ImageError::TooShort)
+    fn u64(&mut self) -> Result<u64, SnapshotError> {
+        self.bytes.try_get_u64().map_err(|_| SnapshotError::TooShort)
     }
 
     /// A number within bounds, both included.
-    fn u64_in(&mut self, field: &'static str, least: u64, most: u64) -> Result<u64, ImageError> {
+    fn u64_in(&mut self, field: &'static str, least: u64, most: u64) -> Result<u64, SnapshotError> {
         let found = self.u64()?;
-        if found < least || found > most { Err(ImageError::Field { field, found }) } else { Ok(found) }
+        if found < least || found > most { Err(SnapshotError::Field { field, found }) } else { Ok(found) }
     }
 
     /// How many items of at least so many bytes follow; never more than there are bytes for.
-    fn count(&mut self, field: &'static str, least_bytes: usize) -> Result<usize, ImageError> {
+    fn count(&mut self, field: &'static str, least_bytes: usize) -> Result<usize, SnapshotError> {
         let found = self.u64()?;
         let most = self.bytes.len() / least_bytes;
-        usize::try_from(found).ok().filter(|count| *count <= most).ok_or(ImageError::Field { field, found })
+        usize::try_from(found).ok().filter(|count| *count <= most).ok_or(SnapshotError::Field { field, found })
     }
 }
 

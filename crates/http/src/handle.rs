@@ -3,7 +3,7 @@
 use std::future::Future;
 
 use mortarmq_admin_api::{BrokerStatus, Role};
-use mortarmq_node::{Act, Query, QueryReply};
+use mortarmq_node::{AdminOperation, Query, QueryReply};
 
 use crate::access::Access;
 
@@ -14,7 +14,7 @@ pub trait NodeHandle: Clone + Send + Sync + 'static {
 
     /// Asks the node for a change; answered when it is applied. `None`: the node is stopping, and whether the change was made
     /// is not known.
-    fn act(&self, act: Act) -> impl Future<Output = Option<QueryReply>> + Send;
+    fn act(&self, act: AdminOperation) -> impl Future<Output = Option<QueryReply>> + Send;
 
     /// Who may do what. Does not wait for the node.
     fn access(&self) -> &Access;

@@ -5,17 +5,17 @@ use axum::http::header::CONTENT_TYPE;
 use axum::http::{HeaderValue, StatusCode};
 use axum::response::{IntoResponse, Response};
 use mortarmq_admin_api::{Committed, Moved};
-use mortarmq_node::{Act, Query, QueryAnswer};
+use mortarmq_node::{AdminOperation, Query, QueryResponse};
 use serde::Serialize;
 
 use crate::handle::NodeHandle;
 use crate::refusal::Refusal;
 
 /// What a route returns.
-pub(crate) type Answer = Result<Response, Refusal>;
+pub(crate) type RouteResult = Result<Response, Refusal>;
 
 /// Asks the node.
-pub(crate) async fn ask(node: &impl NodeHandle, question: Query) -> Result<(Mark, QueryAnswer), Refusal> {
+pub(crate) async fn ask(node: &impl NodeHandle, question: Query) -> Result<(Mark, QueryResponse), Refusal> {
     let (mark, _, answer) = ask_with_position(node, question).await?;
     Ok((mark, answer))
 }
@@ -24,7 +24,7 @@ pub(crate) async fn ask(node: &impl NodeHandle, question: Query) -> Result<(Mark
 pub(crate) async fn ask_with_position(
     node: &impl NodeHandle,
     question: Query,
-) -> Result<(Mark, mortarmq_types::Position, QueryAnswer), Refusal> {
+) -> Result<(Mark, mortarmq_types::Position, QueryResponse), Refusal> {
     let reply = node.query(question).await.ok_or_else(Refusal::stopping)?;
     let mark = Mark { is_stale: reply.is_stale };
     let answer = reply.result.map_err(|failure| mark.refuse(failure.into()))?;
@@ -40,7 +40,7 @@ pub(crate) struct Mark {
 
 impl Mark {
     /// A view as one line of JSON.
-    pub(crate) fn json(self, view: &impl Serialize) -> Answer {
+    pub(crate) fn json(self, view: &impl Serialize) -> RouteResult {
         let line = serde_json::to_vec(view).map_err(|error| Refusal::internal(&error.to_string()))?;
         Ok(self.json_line(line))
     }
@@ -62,16 +62,19 @@ impl Mark {
 }
 
 /// Asks the node for a change; the position of its command, and what it did.
-pub(crate) async fn act(node: &impl NodeHandle, act: Act) -> Result<(mortarmq_types::Position, Moved), Refusal> {
-    let (position, QueryAnswer::Moved(view)) = change(node, act).await? else { return Err(Refusal::other_answer()) };
+pub(crate) async fn act(
+    node: &impl NodeHandle,
+    act: AdminOperation,
+) -> Result<(mortarmq_types::Position, Moved), Refusal> {
+    let (position, QueryResponse::Moved(view)) = change(node, act).await? else { return Err(Refusal::other_answer()) };
     Ok((position, view))
 }
 
 /// Asks the node for a change; the position of its command, and what there is now.
 pub(crate) async fn change(
     node: &impl NodeHandle,
-    act: Act,
-) -> Result<(mortarmq_types::Position, QueryAnswer), Refusal> {
+    act: AdminOperation,
+) -> Result<(mortarmq_types::Position, QueryResponse), Refusal> {
     let reply = node.act(act).await.ok_or_else(Refusal::cut_off)?;
     Ok((reply.position, reply.result?))
 }
@@ -82,12 +85,12 @@ pub(crate) fn committed<T>(position: mortarmq_types::Position, view: T) -> Commi
 }
 
 /// A view as one line of JSON.
-pub(crate) fn json(view: &impl Serialize) -> Answer {
+pub(crate) fn json(view: &impl Serialize) -> RouteResult {
     json_with_status(StatusCode::OK, view)
 }
 
 /// A view as one line of JSON, with a status of its own.
-pub(crate) fn json_with_status(status: StatusCode, view: &impl Serialize) -> Answer {
+pub(crate) fn json_with_status(status: StatusCode, view: &impl Serialize) -> RouteResult {
     let line = serde_json::to_vec(view).map_err(|error| Refusal::internal(&error.to_string()))?;
     Ok(json_line(status, line))
 }

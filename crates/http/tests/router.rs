@@ -3,7 +3,7 @@
 mod support;
 
 use mortarmq_admin_api::{DeadLetterAction, Role};
-use mortarmq_node::{Act, ErrorCode, Failure, LettersAct, Outcome, Query, SeekTarget};
+use mortarmq_node::{AdminOperation, DeadLetterOperation, ErrorCode, Failure, Outcome, Query, SeekTarget};
 use mortarmq_types::{NodeId, Partition, Seq, WallTime};
 use support::{FakeNode, Server, message};
 
@@ -191,7 +191,7 @@ fn a_hand_over_is_answered_with_who_leads_and_its_body_names_one_node() {
     let answer = server.send("POST", "/v1/cluster/leader/transfer", JSON, br#"{"to":2}"#);
     let expected = r#"{"commit_index":8124,"epoch":3,"leader_id":2,"leader_epoch":4,"quorum_state":0}"#;
     assert_eq!((answer.status, answer.line()), (200, expected));
-    assert_eq!(acted.lock().expect("as above").take(), Some(Act::HandOver { to: NodeId::new(2) }));
+    assert_eq!(acted.lock().expect("as above").take(), Some(AdminOperation::HandOver { to: NodeId::new(2) }));
     for body in [&b"{}"[..], br#"{"to":-1}"#, br#"{"to":65536}"#, br#"{"to":1,"now":true}"#, br#"{"to":"1"}"#] {
         let answer = server.send("POST", "/v1/cluster/leader/transfer", JSON, body);
         assert_eq!(answer.status, 400, "{answer:?}");
@@ -211,7 +211,7 @@ fn a_readmission_names_one_node_and_is_answered_with_the_members() {
             r#""reached":false}],"asking":[]}"#,
         );
         assert_eq!((answer.status, answer.line()), (200, expected));
-        assert_eq!(acted.lock().expect("as above").take(), Some(Act::Readmit { node: NodeId::new(2) }));
+        assert_eq!(acted.lock().expect("as above").take(), Some(AdminOperation::Readmit { node: NodeId::new(2) }));
     }
     for (id, body) in [("two", &b"{}"[..]), ("65536", b"{}"), ("-1", b"{}"), ("2", br#"{"now":true}"#)] {
         let answer = server.send("POST", &format!("/v1/cluster/members/{id}/readmit"), JSON, body);
@@ -418,11 +418,11 @@ fn acts_have_the_documented_json_and_ask_for_what_was_written() {
     let (topic, group) = (|| "orders".to_owned(), || "billing".to_owned());
     let purged = r#"{"commit_index":8124,"epoch":3,"dropped":7}"#;
     let moved = r#"{"commit_index":8124,"epoch":3,"replayed":5,"dropped":7}"#;
-    let purge = |group: Option<&str>| Act::Purge { topic: topic(), group: group.map(str::to_owned) };
-    let seek = |to| Act::Seek { topic: topic(), group: group(), to };
+    let purge = |group: Option<&str>| AdminOperation::Purge { topic: topic(), group: group.map(str::to_owned) };
+    let seek = |to| AdminOperation::Seek { topic: topic(), group: group(), to };
     let seek_route = "/v1/topics/orders/groups/billing/seek";
     let at = SeekTarget::At(vec![(Partition::new(3), Seq::new(41))]);
-    let since = Act::SeekTime { topic: topic(), group: group(), time: WallTime::new(1_700_000_000_000) };
+    let since = AdminOperation::SeekTime { topic: topic(), group: group(), time: WallTime::new(1_700_000_000_000) };
     let acts = [
         ("POST", "/v1/topics/orders/purge", "", purged, purge(None)),
         ("POST", "/v1/topics/orders/purge", "{}", purged, purge(None)),
@@ -432,7 +432,13 @@ fn acts_have_the_documented_json_and_ask_for_what_was_written() {
         ("POST", seek_route, r#"{"to":"latest"}"#, moved, seek(SeekTarget::Latest)),
         ("POST", seek_route, r#" {"sequence":41, "partition":3} "#, moved, seek(at)),
         ("POST", seek_route, r#"{"time_ms":1700000000000}"#, moved, since),
-        ("DELETE", "/v1/topics/orders/groups/billing", "", purged, Act::DeleteGroup { topic: topic(), group: group() }),
+        (
+            "DELETE",
+            "/v1/topics/orders/groups/billing",
+            "",
+            purged,
+            AdminOperation::DeleteGroup { topic: topic(), group: group() },
+        ),
     ];
     for (method, target, body, expected, act) in acts {
         let answer = server.send(method, target, JSON, body.as_bytes());
@@ -456,13 +462,13 @@ fn changes_of_settings_answer_with_what_there_is_now_and_the_position_of_the_cha
     let (topic, group) = (|| "orders".to_owned(), || "billing".to_owned());
     let body = r#"{"partitions":6,"lease_ms":2000}"#;
     let changes = [
-        ("/v1/topics/orders", body, named, Act::ChangeTopic { topic: topic(), settings: settings(body) }),
-        ("/v1/topics/orders", "", named, Act::ChangeTopic { topic: topic(), settings: settings("{}") }),
+        ("/v1/topics/orders", body, named, AdminOperation::ChangeTopic { topic: topic(), settings: settings(body) }),
+        ("/v1/topics/orders", "", named, AdminOperation::ChangeTopic { topic: topic(), settings: settings("{}") }),
         (
             "/v1/topics/orders/groups/billing",
             r#"{"order":"none"}"#,
             grouped,
-            Act::ChangeGroup { topic: topic(), group: group(), settings: settings(r#"{"order":"none"}"#) },
+            AdminOperation::ChangeGroup { topic: topic(), group: group(), settings: settings(r#"{"order":"none"}"#) },
         ),
     ];
     for (target, body, expected, act) in changes {
@@ -475,7 +481,7 @@ fn changes_of_settings_answer_with_what_there_is_now_and_the_position_of_the_cha
     let answer = server.send("PATCH", "/v1/defaults", JSON, br#"{"partition_default_count":4}"#);
     assert_eq!((answer.status, answer.line()), (200, defaults));
     let values = settings(r#"{"partition_default_count":4}"#);
-    assert_eq!(acted.lock().expect("as above").take(), Some(Act::ChangeDefaults { values }));
+    assert_eq!(acted.lock().expect("as above").take(), Some(AdminOperation::ChangeDefaults { values }));
     assert_eq!(server.get("/v1/defaults").line(), defaults.replace("8124", "8123"));
     let answer = server.send("PATCH", "/v1/topics/orders", JSON, b"[1]");
     assert_eq!((answer.status, acted.lock().expect("as above").take()), (400, None));
@@ -483,7 +489,7 @@ fn changes_of_settings_answer_with_what_there_is_now_and_the_position_of_the_cha
     assert_eq!(answer.status, 415, "no page can make a browser change something");
     let answer = server.send("DELETE", "/v1/topics/orders", "", b"");
     assert_eq!((answer.status, answer.body.as_str()), (204, ""));
-    assert_eq!(acted.lock().expect("as above").take(), Some(Act::DeleteTopic { name: topic() }));
+    assert_eq!(acted.lock().expect("as above").take(), Some(AdminOperation::DeleteTopic { name: topic() }));
     assert_eq!(server.send("DELETE", "/v1/topics/nowhere", "", b"").status, 404);
 }
 
@@ -598,7 +604,7 @@ fn p2_dead_letters_are_redriven_and_purged_as_they_are_named_and_nothing_is_take
     let acted = node.acted.clone();
     let server = Server::of(node);
     let told = r#"{"commit_index":8124,"epoch":3,"matched":9,"done":6,"refused":{"leased":1,"unsettled":2}}"#;
-    let all = LettersAct {
+    let all = DeadLetterOperation {
         topic: "orders".to_owned(),
         action: DeadLetterAction::Redrive,
         partition: None,
@@ -608,7 +614,7 @@ fn p2_dead_letters_are_redriven_and_purged_as_they_are_named_and_nothing_is_take
         rate: None,
         dry_run: false,
     };
-    let some = LettersAct {
+    let some = DeadLetterOperation {
         action: DeadLetterAction::Purge,
         partition: Some(Partition::new(1)),
         sequences: vec![Seq::new(4), Seq::new(9)],
@@ -628,7 +634,7 @@ fn p2_dead_letters_are_redriven_and_purged_as_they_are_named_and_nothing_is_take
     for (body, act) in asked {
         let answer = server.send("POST", "/v1/topics/orders/dlq", JSON, body.as_bytes());
         assert_eq!((answer.status, answer.line()), (200, told), "{body}");
-        assert_eq!(acted.lock().expect("no panic").take(), Some(Act::Letters(act)));
+        assert_eq!(acted.lock().expect("no panic").take(), Some(AdminOperation::Letters(act)));
     }
     let many = format!(r#"{{"action":"purge","sequences":[{}1]}}"#, "1,".repeat(1024));
     let wrong = [

@@ -393,7 +393,7 @@ mod tests {
     fn url_is_completed_or_refused() {
         let base = |text: &str, ca: &[&str]| {
             let args = [&["mortarmq", "--admin", text][..], ca].concat();
-            let args = Asked::try_parse_from(args).map_err(|error| error.to_string())?;
+            let args = Requested::try_parse_from(args).map_err(|error| error.to_string())?;
             args.admin.base().map_err(|_| "arguments".to_owned())
         };
         for text in ["127.0.0.1:7190", "http://127.0.0.1:7190", "http://127.0.0.1:7190/"] {
@@ -410,7 +410,7 @@ mod tests {
     }
 
     #[derive(clap::Parser)]
-    struct Asked {
+    struct Requested {
         #[command(flatten)]
         admin: AdminArgs,
     }

@@ -17,12 +17,12 @@ pub(crate) enum Failure {
     /// The log has told it.
     Logged(Exit),
     /// Something to tell.
-    Told(Box<Told>),
+    Told(Box<Report>),
 }
 
 /// What to tell, and with which exit code.
 #[derive(Debug)]
-pub(crate) struct Told {
+pub(crate) struct Report {
     exit: Exit,
     what: String,
     remedy: String,
@@ -117,7 +117,7 @@ impl Failure {
     /// The same with another second line.
     pub(crate) fn with_remedy(self, remedy: String) -> Self {
         match self {
-            Self::Told(told) => Self::Told(Box::new(Told { remedy, ..*told })),
+            Self::Told(told) => Self::Told(Box::new(Report { remedy, ..*told })),
             other @ (Self::PipeClosed | Self::Verdict | Self::Logged(_)) => other,
         }
     }
@@ -138,7 +138,7 @@ impl Failure {
     }
 
     fn told(exit: Exit, what: impl Into<String>, remedy: impl Into<String>) -> Self {
-        Self::Told(Box::new(Told { exit, what: what.into(), remedy: remedy.into() }))
+        Self::Told(Box::new(Report { exit, what: what.into(), remedy: remedy.into() }))
     }
 }
 

@@ -90,7 +90,7 @@ impl UserLine {
 }
 
 /// A token with what a configuration has of it.
-pub(crate) struct Drawn {
+pub(crate) struct GeneratedToken {
     /// What its holder shows.
     pub(crate) token: String,
     /// The entry of the configuration.
@@ -137,14 +137,14 @@ impl GrantLine {
 ///
 /// # Errors
 /// When this machine has no random numbers.
-pub(crate) fn draw(name: &str, grants: Vec<GrantLine>) -> Result<Drawn, Failure> {
+pub(crate) fn draw(name: &str, grants: Vec<GrantLine>) -> Result<GeneratedToken, Failure> {
     let token = format!("mq_{}", random_text::<32>()?);
     let line = TokenLine::of(name, token.as_bytes(), grants);
-    Ok(Drawn { token, line })
+    Ok(GeneratedToken { token, line })
 }
 
 /// A user whose password was drawn here, with what a configuration has of both.
-pub(crate) struct DrawnUser {
+pub(crate) struct GeneratedUser {
     /// What the user types.
     pub(crate) password: String,
     /// The entry of the configuration.
@@ -155,11 +155,11 @@ pub(crate) struct DrawnUser {
 ///
 /// # Errors
 /// When this machine has no random numbers.
-pub(crate) fn draw_user(name: &str, grants: Vec<GrantLine>) -> Result<DrawnUser, Failure> {
+pub(crate) fn draw_user(name: &str, grants: Vec<GrantLine>) -> Result<GeneratedUser, Failure> {
     let password = random_text::<18>()?;
     let hash = mortarmq_server::access::hash_password(password.as_bytes())
         .map_err(|reason| Failure::local(reason, "try again on another machine"))?;
-    Ok(DrawnUser { password, line: UserLine::new(name, hash, grants) })
+    Ok(GeneratedUser { password, line: UserLine::new(name, hash, grants) })
 }
 
 /// So many random bytes, in letters that need no quotes in a shell or an address.

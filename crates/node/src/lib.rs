@@ -5,7 +5,7 @@
 //! takes outputs ([`Node::poll_output`]) until there are none:
 //!
 //! 1. [`NodeRecovery`] takes the journal's batches, one by one, and becomes a [`Node`];
-//! 2. requests of connections ([`Request`]), queries ([`Query`]) and acts ([`Act`]) of operators come in; commands are collected in one
+//! 2. requests of connections ([`Request`]), queries ([`Query`]) and acts ([`AdminOperation`]) of operators come in; commands are collected in one
 //!    open batch while the journal writes the one before;
 //! 3. with other voters, what they say comes in ([`Node::handle_peer`]), and goes out ([`Output::SendPeer`]); what is asked of a node that
 //!    does not lead goes to the one that does ([`Node::handle_forward`], [`Output::SendForward`]);
@@ -32,17 +32,17 @@ pub use api::handles::Handles;
 pub use api::options::Settings;
 pub use api::output::{Delivery, Output, ReadJob, ReadResult, SegmentWork};
 pub use api::refusal::settle_code;
-pub use api::reply::{Answer, CreditGranted, Failure, QueryAnswer, QueryReply, Reply};
-pub use api::request::{Act, LettersAct, Query, Request, Subscribe, Unsent};
+pub use api::reply::{CreditGranted, Failure, QueryReply, QueryResponse, Reply, Response};
+pub use api::request::{AdminOperation, DeadLetterOperation, Query, Request, Subscribe, Unsent};
 pub use api::views;
 pub use cluster::catch_up::{CatchUpDone, CatchUpWork};
 pub use cluster::forward::codec::ForwardBytesError;
 pub use cluster::forward::message::{ForwardBody, ForwardMessage, StreamId};
-pub use cluster::peer_frame::{PeerWord, PeerWordError};
+pub use cluster::peer_frame::{PeerFrame, PeerFrameError};
 pub use cluster::peers::{PeerState, PeerView};
 pub use dead_letters::copies::{Copied, CopyWork};
 pub use inspect::Gauges;
-pub use mortarmq_replica::{CatchUpMessage, CatchUpWord, HandOverError, PeerMessage};
+pub use mortarmq_replica::{CatchUpBody, CatchUpMessage, PeerMessage, TransferError};
 pub use mortarmq_shard::{DefaultKey, Defaults, SeekTarget};
 pub use mortarmq_wire::{ErrorCode, Outcome};
 pub use node::{Node, TICK_MS};

@@ -18,17 +18,17 @@ use crate::api::output::{Output, ReadJob, ReadResult};
 use crate::api::request::Request;
 use crate::cluster::catch_up::CatchUp;
 use crate::cluster::forward::is_streams;
-use crate::cluster::forward::requests::Asks;
+use crate::cluster::forward::requests::ForwardedRequests;
 use crate::cluster::forward::streams::Streams;
-use crate::cluster::leadership::Office;
+use crate::cluster::leadership::Leadership;
 use crate::cluster::readmission::Readmissions;
 use crate::cluster::repair::Repairs;
-use crate::cluster::transfer::HandOvers;
+use crate::cluster::transfer::Transfers;
 use crate::consume::pulls::Pulls;
 use crate::consume::sends::Sends;
 use crate::consume::sessions::Sessions;
 use crate::dead_letters::redrives::Redrives;
-use crate::read::index_ranges::{FailedRead, Stretches};
+use crate::read::index_ranges::{FailedRead, IndexRanges};
 use crate::read::read_ahead::ReadAhead;
 use crate::read::recent::Recent;
 use crate::read::unreadable::{Retries, index_of};
@@ -57,14 +57,14 @@ pub struct Node {
     pub(crate) pulls: Pulls,
     pub(crate) recent: Recent,
     pub(crate) sends: Sends,
-    pub(crate) stretches: Stretches,
+    pub(crate) stretches: IndexRanges,
     pub(crate) ahead: ReadAhead,
     pub(crate) queries: Queries,
     pub(crate) redrives: Redrives,
-    pub(crate) hand_overs: HandOvers,
+    pub(crate) hand_overs: Transfers,
     pub(crate) readmissions: Readmissions,
     /// What this node forwards, and what it answers for others.
-    pub(crate) asks: Asks,
+    pub(crate) asks: ForwardedRequests,
     pub(crate) streams: Streams,
     pub(crate) open: OpenBatch,
     /// Whether more is waited for: a batch is not closed before those have published that are expected to.
@@ -82,7 +82,7 @@ pub struct Node {
     pub(crate) turns: BTreeMap<PathId, u64>,
     pub(crate) outputs: VecDeque<Output>,
     /// What the replica says of the office.
-    pub(crate) office: Office,
+    pub(crate) office: Leadership,
     /// Whether this node holds it.
     pub(crate) leads: bool,
     /// Whether the first batch of this leadership is applied: only then do answers rest on the present epoch.
@@ -166,13 +166,13 @@ impl Node {
             pulls: Pulls::default(),
             recent,
             sends: Sends::default(),
-            stretches: Stretches::default(),
+            stretches: IndexRanges::default(),
             ahead: ReadAhead::default(),
             queries: Queries::default(),
             redrives: Redrives::default(),
-            hand_overs: HandOvers::default(),
+            hand_overs: Transfers::default(),
             readmissions: Readmissions::default(),
-            asks: Asks::default(),
+            asks: ForwardedRequests::default(),
             streams: Streams::default(),
             open: OpenBatch::default(),
             gathers: false,
@@ -183,7 +183,7 @@ impl Node {
             looked_early: BTreeSet::new(),
             turns: BTreeMap::new(),
             outputs: VecDeque::new(),
-            office: Office::default(),
+            office: Leadership::default(),
             leads: false,
             settled_in: false,
             first_batch_due: false,
@@ -384,17 +384,17 @@ impl Node {
 
     /// Carries out one thing that the replica asks for; says whether there was one.
     fn poll_replica(&mut self, now: Now) -> bool {
-        use mortarmq_replica::Output as Asked;
+        use mortarmq_replica::Output as PendingQuery;
         let Some(asked) = self.replica.poll_output() else { return false };
         match asked {
-            Asked::Append { ready_number, hard_state, entries } => {
+            PendingQuery::Append { ready_number, hard_state, entries } => {
                 if self.config.has_peers() && !self.leads {
                     self.note_stamps(now, &entries);
                 }
                 self.journal_queue.push(ready_number, hard_state, entries);
                 self.write_journal(now);
             }
-            Asked::Committed { entries } => {
+            PendingQuery::Committed { entries } => {
                 for entry in entries {
                     let (log_index, term, bytes) = (entry.log_index, entry.term, journal_bytes(&entry));
                     let changes_members = entry.kind == EntryKind::ConfChange;
@@ -407,13 +407,13 @@ impl Node {
                     self.count_applied(log_index, term, bytes);
                 }
             }
-            Asked::ReadReady { token, .. } => self.answer_queries(token),
-            Asked::Role { leader, epoch, is_leader } => {
-                self.handle_role(now, Office { leader: leader.map(node_of), epoch, is_leader });
+            PendingQuery::ReadReady { token, .. } => self.answer_queries(token),
+            PendingQuery::Role { leader, epoch, is_leader } => {
+                self.handle_role(now, Leadership { leader: leader.map(node_of), epoch, is_leader });
             }
             // What a node says that has lost what it had is no vote and no acknowledgement.
-            Asked::Send { .. } if self.is_rejoining() && !Mutant::RejoinVotes.is_on() => {}
-            Asked::Send { to, message } => self.outputs.push_back(Output::SendPeer { to: node_of(to), message }),
+            PendingQuery::Send { .. } if self.is_rejoining() && !Mutant::RejoinVotes.is_on() => {}
+            PendingQuery::Send { to, message } => self.outputs.push_back(Output::SendPeer { to: node_of(to), message }),
         }
         true
     }

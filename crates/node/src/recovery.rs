@@ -5,7 +5,7 @@ use std::collections::VecDeque;
 use bytes::Bytes;
 use mortarmq_replica::{Entry, EntryKind, HardState, Membership, Recovery, Replica, ReplicaConfig};
 use mortarmq_shard::command::Batch;
-use mortarmq_shard::{CommandError, Effect, ImageError, Shard};
+use mortarmq_shard::{CommandError, Effect, Shard, SnapshotError};
 use mortarmq_storage::{CheckpointMeta, Clock, JournalBatch, JournalEntry, LoadedCheckpoint};
 use mortarmq_types::{ClusterTime, Epoch, MonotonicTime, Mutant, ShardId, WallTime, mutants};
 
@@ -29,7 +29,7 @@ pub enum NodeError {
     Recovery(#[source] mortarmq_replica::RecoveryError),
     /// The image in the checkpoint is not what was written, or of another version.
     #[error("the state in the checkpoint cannot be read")]
-    Image(#[source] ImageError),
+    Image(#[source] SnapshotError),
     /// The checkpoint or the journal belongs to another node, shard or set of voters.
     #[error("the {of} belongs to {found}, not to {expected}: is this the right data folder?")]
     Foreign {

@@ -52,12 +52,12 @@ pub struct CatchUpMessage {
     /// The snapshot it is about; none of it for a word about damage.
     pub snapshot: Snapshot,
     /// What is said.
-    pub word: CatchUpWord,
+    pub word: CatchUpBody,
 }
 
 /// What is said about a snapshot, or about damage.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub enum CatchUpWord {
+pub enum CatchUpBody {
     /// The leader: it can be had, and no append brings you up.
     Offer,
     /// The follower: these bytes, please.
@@ -145,19 +145,19 @@ impl CatchUpMessage {
     pub fn encode(&self, shard: ShardId, out: &mut BytesMut) {
         let nothing = ("", 0, 0, &[][..]);
         let (kind, (file, offset, wanted_bytes, data)) = match &self.word {
-            CatchUpWord::Offer => (KIND_OFFER, nothing),
-            CatchUpWord::Fetch { file, offset, bytes } => (KIND_FETCH, (file.as_str(), *offset, *bytes, &[][..])),
-            CatchUpWord::Piece { file, offset, data } => (KIND_PIECE, (file.as_str(), *offset, 0, &data[..])),
-            CatchUpWord::Gone => (KIND_GONE, nothing),
-            CatchUpWord::Ask { file, at } => (KIND_ASK, (file.as_str(), *at, 0, &[][..])),
-            CatchUpWord::Sound { file, at, data } => (KIND_SOUND, (file.as_str(), *at, 0, &data[..])),
-            CatchUpWord::None { file, at, is_damaged } => {
+            CatchUpBody::Offer => (KIND_OFFER, nothing),
+            CatchUpBody::Fetch { file, offset, bytes } => (KIND_FETCH, (file.as_str(), *offset, *bytes, &[][..])),
+            CatchUpBody::Piece { file, offset, data } => (KIND_PIECE, (file.as_str(), *offset, 0, &data[..])),
+            CatchUpBody::Gone => (KIND_GONE, nothing),
+            CatchUpBody::Ask { file, at } => (KIND_ASK, (file.as_str(), *at, 0, &[][..])),
+            CatchUpBody::Sound { file, at, data } => (KIND_SOUND, (file.as_str(), *at, 0, &data[..])),
+            CatchUpBody::None { file, at, is_damaged } => {
                 (KIND_NONE, (file.as_str(), *at, u32::from(*is_damaged), &[][..]))
             }
-            CatchUpWord::Lost => (KIND_LOST, nothing),
-            CatchUpWord::Reaches { log_index } => (KIND_REACHES, ("", *log_index, 0, &[][..])),
-            CatchUpWord::Stuck { log_index } => (KIND_STUCK, ("", *log_index, 0, &[][..])),
-            CatchUpWord::Supports { apply_version } => (KIND_SUPPORTS, ("", u64::from(*apply_version), 0, &[][..])),
+            CatchUpBody::Lost => (KIND_LOST, nothing),
+            CatchUpBody::Reaches { log_index } => (KIND_REACHES, ("", *log_index, 0, &[][..])),
+            CatchUpBody::Stuck { log_index } => (KIND_STUCK, ("", *log_index, 0, &[][..])),
+            CatchUpBody::Supports { apply_version } => (KIND_SUPPORTS, ("", u64::from(*apply_version), 0, &[][..])),
         };
         let most = if kind == KIND_SOUND { SOUND_BYTES_MAX } else { PIECE_BYTES_MAX };
         assert!(file.len() <= FILE_BYTES_MAX, "a path of {} bytes", file.len());
@@ -215,24 +215,24 @@ impl CatchUpMessage {
         let is_number = file.is_empty() && left.is_empty() && wanted_bytes == 0 && snapshot == Snapshot::default();
         let is_within = |bytes: u64| offset.checked_add(bytes).is_some();
         let word = match kind {
-            KIND_OFFER if is_bare => CatchUpWord::Offer,
-            KIND_GONE if is_bare => CatchUpWord::Gone,
+            KIND_OFFER if is_bare => CatchUpBody::Offer,
+            KIND_GONE if is_bare => CatchUpBody::Gone,
             KIND_FETCH if (1..=PIECE_BYTES_MAX).contains(&wanted_bytes) && left.is_empty() => {
-                CatchUpWord::Fetch { file, offset, bytes: wanted_bytes }
+                CatchUpBody::Fetch { file, offset, bytes: wanted_bytes }
             }
-            KIND_PIECE if wanted_bytes == 0 && !left.is_empty() => CatchUpWord::Piece { file, offset, data: left },
-            KIND_ASK if is_damage && wanted_bytes == 0 && left.is_empty() => CatchUpWord::Ask { file, at: offset },
+            KIND_PIECE if wanted_bytes == 0 && !left.is_empty() => CatchUpBody::Piece { file, offset, data: left },
+            KIND_ASK if is_damage && wanted_bytes == 0 && left.is_empty() => CatchUpBody::Ask { file, at: offset },
             KIND_SOUND if is_damage && wanted_bytes == 0 && !left.is_empty() => {
-                CatchUpWord::Sound { file, at: offset, data: left }
+                CatchUpBody::Sound { file, at: offset, data: left }
             }
             KIND_NONE if is_damage && wanted_bytes <= 1 && left.is_empty() => {
-                CatchUpWord::None { file, at: offset, is_damaged: wanted_bytes == 1 }
+                CatchUpBody::None { file, at: offset, is_damaged: wanted_bytes == 1 }
             }
-            KIND_LOST if is_bare && snapshot == Snapshot::default() => CatchUpWord::Lost,
-            KIND_REACHES if is_number => CatchUpWord::Reaches { log_index: offset },
-            KIND_STUCK if is_number => CatchUpWord::Stuck { log_index: offset },
+            KIND_LOST if is_bare && snapshot == Snapshot::default() => CatchUpBody::Lost,
+            KIND_REACHES if is_number => CatchUpBody::Reaches { log_index: offset },
+            KIND_STUCK if is_number => CatchUpBody::Stuck { log_index: offset },
             KIND_SUPPORTS if is_number => {
-                CatchUpWord::Supports { apply_version: u32::try_from(offset).map_err(|_| PeerBytesError::Pieces)? }
+                CatchUpBody::Supports { apply_version: u32::try_from(offset).map_err(|_| PeerBytesError::Pieces)? }
             }
             KIND_OFFER..=KIND_SUPPORTS => return Err(PeerBytesError::Pieces),
             found => return Err(PeerBytesError::Unknown { field: "kind", found }),
@@ -262,7 +262,7 @@ const _: () = assert!(HEADER_BYTES == 8 + 2 * 4 + 7 * 8 + 4 + 2 * 2 + 4);
 
 #[cfg(test)]
 mod tests {
-    use super::{CatchUpMessage, CatchUpWord, PIECE_BYTES_MAX, PeerBytesError, Snapshot};
+    use super::{CatchUpBody, CatchUpMessage, PIECE_BYTES_MAX, PeerBytesError, Snapshot};
     use crate::peer_message::PeerMessage;
     use bytes::{Bytes, BytesMut};
     use mortarmq_types::{Epoch, ShardId};
@@ -273,19 +273,19 @@ mod tests {
     fn all() -> Vec<CatchUpMessage> {
         let file = || "topics/0000000000000001/0/0001.ledger".to_owned();
         let words = [
-            CatchUpWord::Offer,
-            CatchUpWord::Fetch { file: file(), offset: 5, bytes: PIECE_BYTES_MAX },
-            CatchUpWord::Piece { file: file(), offset: 5, data: Bytes::from_static(b"abc") },
-            CatchUpWord::Gone,
+            CatchUpBody::Offer,
+            CatchUpBody::Fetch { file: file(), offset: 5, bytes: PIECE_BYTES_MAX },
+            CatchUpBody::Piece { file: file(), offset: 5, data: Bytes::from_static(b"abc") },
+            CatchUpBody::Gone,
         ];
         let about_damage = [
-            CatchUpWord::Ask { file: "topics/0000000000000001/0".to_owned(), at: 77 },
-            CatchUpWord::Sound { file: file(), at: 32, data: Bytes::from_static(b"abc") },
-            CatchUpWord::None { file: file(), at: 32, is_damaged: true },
-            CatchUpWord::Lost,
-            CatchUpWord::Reaches { log_index: 99 },
-            CatchUpWord::Stuck { log_index: 99 },
-            CatchUpWord::Supports { apply_version: 2 },
+            CatchUpBody::Ask { file: "topics/0000000000000001/0".to_owned(), at: 77 },
+            CatchUpBody::Sound { file: file(), at: 32, data: Bytes::from_static(b"abc") },
+            CatchUpBody::None { file: file(), at: 32, is_damaged: true },
+            CatchUpBody::Lost,
+            CatchUpBody::Reaches { log_index: 99 },
+            CatchUpBody::Stuck { log_index: 99 },
+            CatchUpBody::Supports { apply_version: 2 },
         ];
         let snapshot = Snapshot { log_index: 100, term: 3, bytes: 4096 };
         let (from, to, epoch) = (0x1_0000_0001, 0x2_0000_0001, Epoch::new(9));

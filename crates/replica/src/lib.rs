@@ -29,12 +29,12 @@ pub mod promise;
 pub mod recovery;
 pub mod replica;
 
-pub use catch_up::{CatchUpMessage, CatchUpWord, Snapshot};
+pub use catch_up::{CatchUpBody, CatchUpMessage, Snapshot};
 pub use config::{ConfigError, Limits, ReplicaConfig};
 pub use entry::{Entry, EntryKind, HardState};
-pub use membership::{Change, MemberRole, Membership};
+pub use membership::{Change, Membership, NodeRole};
 pub use output::Output;
 pub use peer_message::{PeerBytesError, PeerMessage, RefusedMessage};
 pub use promise::Promise;
 pub use recovery::{Recovery, RecoveryError};
-pub use replica::{ChangeError, Follower, HandOverError, NotLeader, ProposeError, Proposed, Replica};
+pub use replica::{ChangeError, Follower, NotLeader, ProposeError, Proposed, Replica, TransferError};

@@ -46,7 +46,7 @@ pub enum Change {
 
 /// What a member may do.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum MemberRole {
+pub enum NodeRole {
     /// It votes, and what it acknowledges counts.
     Voter,
     /// It is brought up; neither counts.
@@ -81,11 +81,11 @@ impl Membership {
 
     /// What an id may do; none of one that is no member.
     #[must_use]
-    pub fn role(&self, id: u64) -> Option<MemberRole> {
+    pub fn role(&self, id: u64) -> Option<NodeRole> {
         if self.voters.contains(&id) {
-            return Some(MemberRole::Voter);
+            return Some(NodeRole::Voter);
         }
-        self.learners.contains(&id).then_some(MemberRole::Learner)
+        self.learners.contains(&id).then_some(NodeRole::Learner)
     }
 
     /// The life of a node that is a member.
@@ -113,7 +113,7 @@ impl Membership {
                 }
             }
             Change::Promote { id } => {
-                if self.role(id) == Some(MemberRole::Learner) {
+                if self.role(id) == Some(NodeRole::Learner) {
                     self.learners.retain(|learner| *learner != id);
                     self.voters.push(id);
                     self.voters.sort_unstable();
@@ -126,8 +126,8 @@ impl Membership {
     pub(crate) fn steps_to(&self, to: &Self) -> Vec<ConfChangeSingle> {
         let gone = self.ids().filter(|id| to.role(*id).is_none()).map(|id| (ConfChangeType::RemoveNode, id));
         let come = to.ids().filter(|id| to.role(*id) != self.role(*id)).map(|id| match to.role(id) {
-            Some(MemberRole::Voter) => (ConfChangeType::AddNode, id),
-            Some(MemberRole::Learner) | None => (ConfChangeType::AddLearnerNode, id),
+            Some(NodeRole::Voter) => (ConfChangeType::AddNode, id),
+            Some(NodeRole::Learner) | None => (ConfChangeType::AddLearnerNode, id),
         });
         let single = |(kind, node_id)| {
             let mut single = ConfChangeSingle { node_id, ..ConfChangeSingle::default() };

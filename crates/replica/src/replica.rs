@@ -30,10 +30,10 @@ use crate::peer_message::PeerMessage;
 use crate::reads::Reads;
 use crate::ready_queue::ReadyQueue;
 use crate::recovery::{Recovery, RecoveryError};
-use crate::slow_disk::Handover;
+use crate::slow_disk::DiskWatch;
 
 pub use change::ChangeError;
-pub use leadership::{Follower, HandOverError};
+pub use leadership::{Follower, TransferError};
 
 /// A member of one shard's Raft group.
 ///
@@ -60,7 +60,7 @@ pub struct Replica {
     outputs: VecDeque<Output>,
     ready_queue: ReadyQueue,
     reads: Reads,
-    handover: Handover,
+    handover: DiskWatch,
     /// Whether this replica is about to stop, and wants no office.
     stands_aside: bool,
     /// For how many ticks no leader is known.
@@ -70,7 +70,7 @@ pub struct Replica {
     /// The term that is persisted here.
     durable_term: u64,
     /// What was last put out, or is known from the start.
-    office: Office,
+    office: Leadership,
     /// The last log index handed out as committed, entries without payload included.
     delivered: u64,
     /// The last log index handed out in an [`Output::Committed`].
@@ -123,7 +123,7 @@ pub(crate) struct Started {
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-struct Office {
+struct Leadership {
     leader: Option<u64>,
     epoch: Epoch,
     is_leader: bool,
@@ -158,12 +158,12 @@ impl Replica {
             outputs: VecDeque::new(),
             ready_queue: ReadyQueue::default(),
             reads: Reads::default(),
-            handover: Handover::default(),
+            handover: DiskWatch::default(),
             stands_aside: false,
             leaderless_ticks: 0,
             is_short_of_room: false,
             durable_term: hard_state.term,
-            office: Office { leader: None, epoch: Epoch::new(hard_state.term), is_leader: false },
+            office: Leadership { leader: None, epoch: Epoch::new(hard_state.term), is_leader: false },
             delivered: applied,
             delivered_payload: applied,
             applied,

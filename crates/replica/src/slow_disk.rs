@@ -8,7 +8,7 @@ use std::collections::BTreeMap;
 
 /// What the leader remembers of its followers' disks.
 #[derive(Debug, Default)]
-pub(crate) struct Handover {
+pub(crate) struct DiskWatch {
     heard: BTreeMap<u64, Heard>,
     /// The epoch in which the office was already offered.
     offered_in: Option<u64>,
@@ -26,7 +26,7 @@ struct Heard {
 
 /// What the leader knows when it decides.
 #[derive(Clone, Debug)]
-pub(crate) struct OfficeView {
+pub(crate) struct LeaderView {
     /// The present tick.
     pub(crate) tick: u64,
     /// The tick of the oldest append that is not persisted.
@@ -45,7 +45,7 @@ pub(crate) struct OfficeView {
 
 /// What the leader does about its disk.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum OfficeStep {
+pub(crate) enum LeaderStep {
     /// Nothing: the disk works, or nobody could do better, or an offer is running.
     Stay,
     /// Ask this follower to stand for election at once.
@@ -54,7 +54,7 @@ pub(crate) enum OfficeStep {
     StepDown,
 }
 
-impl Handover {
+impl DiskWatch {
     /// Notes a message of a follower.
     pub(crate) fn heard(&mut self, from: u64, tick: u64, acknowledges_append: bool) {
         let heard = self.heard.entry(from).or_default();
@@ -81,7 +81,7 @@ impl Handover {
 
     /// The follower that could lead soonest, of those that are heard: one with room, and of these the one that has
     /// acknowledged most.
-    pub(crate) fn heir(&self, view: &OfficeView) -> Option<u64> {
+    pub(crate) fn heir(&self, view: &LeaderView) -> Option<u64> {
         let heard = view.followers.iter().filter(|(id, _)| self.is_heard(*id, view));
         let rank = |id: u64, acknowledged: u64| (!self.is_short_of_room(id), acknowledged, std::cmp::Reverse(id));
         heard.max_by_key(|(id, acknowledged)| rank(*id, *acknowledged)).map(|(id, _)| *id)
@@ -93,10 +93,10 @@ impl Handover {
     /// Failure rule 2. A follower counts as working if it acknowledged an append lately, or if it is alive and has
     /// acknowledged all there is: without that second half an idle shard would never be handed over, because nothing is
     /// left to acknowledge after the 500 ms.
-    pub(crate) fn decide(&mut self, view: &OfficeView) -> OfficeStep {
+    pub(crate) fn decide(&mut self, view: &LeaderView) -> LeaderStep {
         let hangs = view.oldest_unsynced_tick.is_some_and(|since| view.tick - since >= HANGING_TICKS);
         if !hangs || view.transfer_running {
-            return OfficeStep::Stay;
+            return LeaderStep::Stay;
         }
         let working: Vec<(u64, u64)> = view.followers.iter().copied().filter(|f| self.works(*f, view)).collect();
         let voters = view.followers.len() + 1;
@@ -105,21 +105,21 @@ impl Handover {
         let waiting = view.need_files.iter().filter(|id| self.is_heard(**id, view)).count();
         // Who waits cannot lead: without a working follower there is nobody to give way to.
         if working.is_empty() || working.len() + waiting < raft::majority(voters) {
-            return OfficeStep::Stay;
+            return LeaderStep::Stay;
         }
         if self.offered_in == Some(view.term) {
-            return OfficeStep::StepDown;
+            return LeaderStep::StepDown;
         }
         self.offered_in = Some(view.term);
         let best = working.iter().max_by_key(|(id, acknowledged)| (*acknowledged, std::cmp::Reverse(*id)));
-        best.map_or(OfficeStep::Stay, |(id, _)| OfficeStep::HandTo(*id))
+        best.map_or(LeaderStep::Stay, |(id, _)| LeaderStep::HandTo(*id))
     }
 
-    fn is_heard(&self, id: u64, view: &OfficeView) -> bool {
+    fn is_heard(&self, id: u64, view: &LeaderView) -> bool {
         self.silent_ticks(id, view.tick).is_some_and(|silent| silent <= FRESH_TICKS)
     }
 
-    fn works(&self, (id, acknowledged): (u64, u64), view: &OfficeView) -> bool {
+    fn works(&self, (id, acknowledged): (u64, u64), view: &LeaderView) -> bool {
         if view.need_files.contains(&id) {
             return false;
         }
@@ -136,10 +136,10 @@ const FRESH_TICKS: u64 = 5;
 
 #[cfg(test)]
 mod tests {
-    use super::{Handover, OfficeStep, OfficeView};
+    use super::{DiskWatch, LeaderStep, LeaderView};
 
-    fn view(tick: u64) -> OfficeView {
-        OfficeView {
+    fn view(tick: u64) -> LeaderView {
+        LeaderView {
             tick,
             oldest_unsynced_tick: Some(100),
             term: 3,
@@ -152,42 +152,42 @@ mod tests {
 
     #[test]
     fn rule_2_a_leader_whose_disk_hangs_offers_the_office_once_and_then_steps_down() {
-        let mut handover = Handover::default();
+        let mut handover = DiskWatch::default();
         handover.heard(2, 109, true);
         handover.heard(3, 109, true);
-        assert_eq!(handover.decide(&view(109)), OfficeStep::Stay, "499 ms are no hang");
-        assert_eq!(handover.decide(&view(110)), OfficeStep::HandTo(2));
-        let running = OfficeView { transfer_running: true, ..view(111) };
-        assert_eq!(handover.decide(&running), OfficeStep::Stay);
-        assert_eq!(handover.decide(&view(112)), OfficeStep::StepDown);
-        assert_eq!(handover.decide(&OfficeView { term: 4, ..view(112) }), OfficeStep::HandTo(2), "a later office");
+        assert_eq!(handover.decide(&view(109)), LeaderStep::Stay, "499 ms are no hang");
+        assert_eq!(handover.decide(&view(110)), LeaderStep::HandTo(2));
+        let running = LeaderView { transfer_running: true, ..view(111) };
+        assert_eq!(handover.decide(&running), LeaderStep::Stay);
+        assert_eq!(handover.decide(&view(112)), LeaderStep::StepDown);
+        assert_eq!(handover.decide(&LeaderView { term: 4, ..view(112) }), LeaderStep::HandTo(2), "a later office");
     }
 
     #[test]
     fn rule_2_it_stays_while_the_others_are_as_slow_or_no_majority() {
-        let mut handover = Handover::default();
-        assert_eq!(handover.decide(&view(110)), OfficeStep::Stay, "nobody was heard");
+        let mut handover = DiskWatch::default();
+        assert_eq!(handover.decide(&view(110)), LeaderStep::Stay, "nobody was heard");
         handover.heard(2, 110, true);
-        assert_eq!(handover.decide(&view(110)), OfficeStep::Stay, "one of three cannot elect alone");
+        assert_eq!(handover.decide(&view(110)), LeaderStep::Stay, "one of three cannot elect alone");
         handover.heard(3, 104, true);
-        assert_eq!(handover.decide(&view(110)), OfficeStep::Stay, "300 ms are stale");
-        assert_eq!(handover.decide(&OfficeView { oldest_unsynced_tick: None, ..view(110) }), OfficeStep::Stay);
+        assert_eq!(handover.decide(&view(110)), LeaderStep::Stay, "300 ms are stale");
+        assert_eq!(handover.decide(&LeaderView { oldest_unsynced_tick: None, ..view(110) }), LeaderStep::Stay);
     }
 
     #[test]
     fn rule_2_who_waits_for_files_counts_for_the_majority_and_is_no_heir() {
-        let mut handover = Handover::default();
-        let needing = |need_files| OfficeView { need_files, ..view(110) };
+        let mut handover = DiskWatch::default();
+        let needing = |need_files| LeaderView { need_files, ..view(110) };
         handover.heard(2, 110, true);
-        assert_eq!(handover.decide(&needing(vec![3])), OfficeStep::Stay, "3 is not heard");
+        assert_eq!(handover.decide(&needing(vec![3])), LeaderStep::Stay, "3 is not heard");
         handover.heard(3, 110, false);
-        assert_eq!(handover.decide(&needing(vec![2, 3])), OfficeStep::Stay, "nobody could lead");
-        assert_eq!(handover.decide(&needing(vec![3])), OfficeStep::HandTo(2));
+        assert_eq!(handover.decide(&needing(vec![2, 3])), LeaderStep::Stay, "nobody could lead");
+        assert_eq!(handover.decide(&needing(vec![3])), LeaderStep::HandTo(2));
     }
 
     #[test]
     fn the_heir_is_heard_and_has_acknowledged_most() {
-        let mut handover = Handover::default();
+        let mut handover = DiskWatch::default();
         assert_eq!(handover.heir(&view(110)), None, "nobody was heard");
         handover.heard(3, 108, false);
         assert_eq!(handover.heir(&view(110)), Some(3), "2 has more and is silent");
@@ -198,11 +198,11 @@ mod tests {
 
     #[test]
     fn a_follower_that_has_acknowledged_all_and_is_alive_works() {
-        let mut handover = Handover::default();
+        let mut handover = DiskWatch::default();
         handover.heard(2, 110, false);
         handover.heard(3, 110, false);
-        assert_eq!(handover.decide(&view(110)), OfficeStep::Stay, "3 lacks an entry and acknowledges nothing");
-        let both = OfficeView { followers: vec![(2, 50), (3, 50)], ..view(110) };
-        assert_eq!(handover.decide(&both), OfficeStep::HandTo(2));
+        assert_eq!(handover.decide(&view(110)), LeaderStep::Stay, "3 lacks an entry and acknowledges nothing");
+        let both = LeaderView { followers: vec![(2, 50), (3, 50)], ..view(110) };
+        assert_eq!(handover.decide(&both), LeaderStep::HandTo(2));
     }
 }

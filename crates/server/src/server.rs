@@ -9,7 +9,7 @@ use std::sync::mpsc as std_mpsc;
 use std::thread::JoinHandle;
 use std::time::Duration;
 
-use mortarmq_node::drive::{self, ForeignData, JournalKeeper, RecoverError, RecoveredNode, Room, STEP_BYTES};
+use mortarmq_node::drive::{self, DiskSpace, ForeignData, JournalBatchWriter, RecoverError, RecoveredNode, STEP_BYTES};
 use mortarmq_storage::Recovered as Found;
 use mortarmq_storage::{DirectoryLock, Disk, Identity, LockError, RealDisk};
 use mortarmq_transport::{Acceptor, FileFault};
@@ -18,18 +18,18 @@ use tokio::runtime::Handle;
 use tokio::sync::{Semaphore, mpsc, watch};
 
 use crate::admin::handle::{self, AdminHandle};
-use crate::admin::listener::{AdminListener, Patient, give_time};
+use crate::admin::listener::{AdminListener, Unlimited, give_time};
 use crate::client::connection::session::Identity as ShownIdentity;
-use crate::client::listener::{ClientDoor, ClientListener};
+use crate::client::listener::{ClientHandler, ClientListener};
 use crate::client::sockets::Sockets;
 use crate::cluster::certificates::Certificates;
-use crate::cluster::peers::{AssemblyError, Entry, WaitingRoom, Why};
-use crate::cluster::relay::{Doors, OperatorDoor, at_leader};
+use crate::cluster::peers::{AssemblyError, Entry, StartupAdmin, Why};
+use crate::cluster::relay::{AdminHandler, Handlers, at_leader};
 use crate::config::Config;
 use crate::disk::journal_writer::JournalWriter;
 use crate::disk::recovery::{Recovered, RecoverySummary, messages, recover};
 use crate::disk::{read_pool, scrub, segment_writer, space_watch};
-use crate::host::open_files::{Places, TooFewFiles, places};
+use crate::host::open_files::{Permits, TooFewFiles, places};
 use crate::metrics::Metrics;
 use crate::runtime::event::Event;
 use crate::runtime::inbox::{EventSender, inbox};
@@ -70,7 +70,7 @@ struct Process {
     /// Says that all connections are closed.
     all_closed: mpsc::Receiver<()>,
     shared: Arc<Shared>,
-    room: Arc<Room>,
+    room: Arc<DiskSpace>,
     /// The watch of the disk ends with it.
     watch_disk: std_mpsc::Sender<()>,
     /// The scrub ends with it.
@@ -174,7 +174,7 @@ impl Server {
             metrics.count_torn_tail();
         }
         let (reads, mut threads) = read_pool::start(&segments.reader(), &events).map_err(StartError::Thread)?;
-        let mut journal = JournalKeeper::new(journal, Arc::clone(&room));
+        let mut journal = JournalBatchWriter::new(journal, Arc::clone(&room));
         if let Some(mut promise) = entry.as_ref().and_then(|entry| entry.promise(&disk, &config.data_dir, identity)) {
             journal.fulfil_with_first_batch(move || promise.fulfil());
         }
@@ -283,7 +283,7 @@ impl Process {
         &self,
         config: &Config,
         acceptor: Option<Acceptor>,
-        places: Places,
+        places: Permits,
         stopping: &watch::Receiver<bool>,
         alive: mpsc::Sender<()>,
         entry: Option<&Entry>,
@@ -297,7 +297,7 @@ impl Process {
             is_carried: false,
         };
         let shared = Arc::clone(&self.shared);
-        let door = ClientDoor::new(identity, Arc::clone(&shared), places.clients, stopping.clone(), &alive);
+        let door = ClientHandler::new(identity, Arc::clone(&shared), places.clients, stopping.clone(), &alive);
         let clients = ClientListener { listener, acceptor: acceptor.clone(), origins: None, door: door.clone(), alive };
         let mut ws = None;
         if let Some(address) = config.listen_ws {
@@ -326,11 +326,11 @@ impl Process {
         };
         let mut router = mortarmq_http::router(handle).layer(axum::middleware::from_fn(give_time));
         if let Some((entry, relay)) = entry.zip(self.shared.relay.clone()) {
-            let operators = OperatorDoor::new(router.clone(), places.admins);
-            entry.open_doors(Doors { clients: door, operators });
+            let operators = AdminHandler::new(router.clone(), places.admins);
+            entry.open_doors(Handlers { clients: door, operators });
             router = router.layer(axum::middleware::from_fn_with_state(relay, at_leader));
         }
-        let service = router.into_make_service_with_connect_info::<Patient>();
+        let service = router.into_make_service_with_connect_info::<Unlimited>();
         self.runtime.spawn(async move {
             let _guard = threads::AbortOnPanic;
             if let Err(error) = axum::serve(AdminListener::new(admin_listener, acceptor, places.admins), service)
@@ -387,14 +387,14 @@ fn shared(
 }
 
 /// Why the node did not serve in time.
-fn not_ready(config: &Config, room: &Room) -> StartError {
+fn not_ready(config: &Config, room: &DiskSpace) -> StartError {
     // The journal waits for room: the leader's first batch cannot be written.
     let is_full = room.is_full();
     if is_full { StartError::NoRoom { path: config.data_dir.clone(), bytes: STEP_BYTES } } else { StartError::NotReady }
 }
 
 /// Starts the watch of the disk; it ends when what it gives is dropped.
-fn watch_disk(room: Arc<Room>) -> io::Result<(std_mpsc::Sender<()>, JoinHandle<()>)> {
+fn watch_disk(room: Arc<DiskSpace>) -> io::Result<(std_mpsc::Sender<()>, JoinHandle<()>)> {
     let (watch, ended) = std_mpsc::channel();
     let thread = threads::spawn("disk", move || space_watch::watch(&room, &ended))?;
     Ok((watch, thread))
@@ -413,7 +413,7 @@ fn identity(
     };
     let mut entry = Entry::begin(runtime, config.node_id, cluster, &config.data_dir, certificates.peers())?;
     let why = Why::default();
-    let room = WaitingRoom::open(runtime, config.listen_admin, certificates.acceptor(), why.clone())?;
+    let room = StartupAdmin::open(runtime, config.listen_admin, certificates.acceptor(), why.clone())?;
     let identity = runtime.block_on(entry.identity(disk, &config.data_dir, &why));
     room.close(runtime);
     Ok((identity.map_err(StartError::Assembly)?, Some(entry)))
@@ -427,7 +427,7 @@ fn new_cluster() -> io::Result<[u8; 16]> {
 }
 
 /// Holds room before anything else is written, and tells the loop first of all how the disk stands.
-fn room(config: &Config, disk: &Arc<dyn Disk>, events: &EventSender) -> Result<Arc<Room>, StartError> {
+fn room(config: &Config, disk: &Arc<dyn Disk>, events: &EventSender) -> Result<Arc<DiskSpace>, StartError> {
     let (path, reserve_bytes) = (&config.data_dir, config.disk_reserve_bytes);
     let room = space_watch::open(Arc::clone(disk), path, reserve_bytes, config.journal_file_bytes, events.clone())
         .map_err(|source| StartError::Reserve { path: path.clone(), source })?;

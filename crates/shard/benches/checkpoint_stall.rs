@@ -15,8 +15,8 @@ use bytes::BytesMut;
 use mortarmq_shard::command::{CreateTopic, Deliver, Settle};
 use mortarmq_shard::record::NewRecord;
 use mortarmq_shard::{
-    BatchBuilder, Command, Defaults, Effect, Grant, JoinGroup, PublishRunBuilder, Setting, SettingsPatch, SettleItem,
-    SettleKind, Shard, Stamp, StartPolicy,
+    BatchBuilder, BatchTime, Command, Defaults, Effect, Grant, JoinGroup, PublishRunBuilder, Setting, SettingsPatch,
+    SettleItem, SettleKind, Shard, StartPolicy,
 };
 use mortarmq_types::{
     ClusterTime, DeliveryId, Epoch, MemberId, Partition, PathId, ProducerId, ProducerSeq, Seq, TopicIncarnation,
@@ -57,7 +57,7 @@ impl Bench {
             batch.add_run(&run);
         }
         self.time += 1;
-        let stamp = Stamp { time: ClusterTime::new(self.time), gap_ms: 0, wall: WallTime::ZERO };
+        let stamp = BatchTime { time: ClusterTime::new(self.time), gap_ms: 0, wall: WallTime::ZERO };
         let bytes = batch.close(stamp);
         let begun = Instant::now();
         let applied = self.shard.apply(bytes, Epoch::new(1)).expect("commands of this build");

@@ -4,7 +4,9 @@
 
 use mortarmq_shard::command::CreateTopic;
 use mortarmq_shard::record::NewRecord;
-use mortarmq_shard::{BatchBuilder, Command, Defaults, PublishRunBuilder, Setting, SettingsPatch, Shard, Stamp, Times};
+use mortarmq_shard::{
+    BatchBuilder, BatchTime, Command, Defaults, PublishRunBuilder, Setting, SettingsPatch, Shard, Times,
+};
 use mortarmq_types::{ClusterTime, Epoch, Partition, ProducerId, ProducerSeq, TopicIncarnation, WallTime};
 
 const MESSAGES: u64 = 1_000_000;
@@ -43,7 +45,7 @@ fn main() {
 }
 
 fn apply(shard: &mut Shard, batch: &mut BatchBuilder, time: u64) {
-    let stamp = Stamp { time: ClusterTime::new(time), gap_ms: 0, wall: WallTime::ZERO };
+    let stamp = BatchTime { time: ClusterTime::new(time), gap_ms: 0, wall: WallTime::ZERO };
     shard.apply(batch.close(stamp), Epoch::new(1)).expect("commands of this build");
 }
 

@@ -18,8 +18,8 @@ use gungraun::{Callgrind, EventKind, LibraryBenchmarkConfig, library_benchmark, 
 use mortarmq_shard::command::{CreateTopic, Deliver, Settle};
 use mortarmq_shard::record::NewRecord;
 use mortarmq_shard::{
-    Applied, BatchBuilder, Command, Defaults, Effect, Grant, JoinGroup, PublishRunBuilder, Setting, SettingsPatch,
-    SettleItem, SettleKind, Shard, Stamp, StartPolicy,
+    Applied, BatchBuilder, BatchTime, Command, Defaults, Effect, Grant, JoinGroup, PublishRunBuilder, Setting,
+    SettingsPatch, SettleItem, SettleKind, Shard, StartPolicy,
 };
 use mortarmq_types::{
     ClusterTime, DeliveryId, Epoch, MemberId, Partition, PathId, ProducerId, ProducerSeq, Seq, TopicIncarnation,
@@ -94,7 +94,7 @@ impl Leader {
     fn close(&mut self) -> Bytes {
         self.time_ms += 1;
         let wall = WallTime::new(1_700_000_000_000 + self.time_ms);
-        self.batch.close(Stamp { time: ClusterTime::new(self.time_ms), gap_ms: 0, wall })
+        self.batch.close(BatchTime { time: ClusterTime::new(self.time_ms), gap_ms: 0, wall })
     }
 
     fn apply(&mut self, bytes: Bytes) -> Applied {

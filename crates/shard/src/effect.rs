@@ -80,7 +80,7 @@ pub struct AppendEffect {
 
 /// Where a message lies.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct MessagePlace {
+pub struct MessageLocation {
     /// The topic.
     pub topic: TopicIncarnation,
     /// The partition.
@@ -94,9 +94,9 @@ pub struct MessagePlace {
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct CopyEffect {
     /// The message to copy.
-    pub from: MessagePlace,
+    pub from: MessageLocation,
     /// The place of the copy.
-    pub to: MessagePlace,
+    pub to: MessageLocation,
     /// The command that stored it; for what ended by itself, the last one before.
     pub commit_index: CommitIndex,
     /// For the index.

@@ -26,18 +26,18 @@ pub mod state;
 
 pub use apply::{Applied, Shard};
 pub use command::{
-    Asked, BatchBuilder, ChangeGroup, ChangeTopic, Command, CommandError, DropDead, Grant, JoinGroup, Letter,
-    PublishRun, PublishRunBuilder, Redrive, SeekTarget, SettleItem, SettleKind, Stamp, StartPolicy, Stretch, Times,
-    Trim,
+    BatchBuilder, BatchTime, ChangeGroup, ChangeTopic, Command, CommandError, DeadLetter, DropDead, Grant, IndexRange,
+    JoinGroup, PublishExtras, PublishRun, PublishRunBuilder, Redrive, SeekTarget, SettleItem, SettleKind, StartPolicy,
+    Times, Trim,
 };
 pub use dead_letter::Envelope;
 pub use defaults::{APPLY_VERSION_MAX, DefaultKey, Defaults, DefaultsPatch};
-pub use effect::{AppendEffect, CopyEffect, DeliverEffect, Effect, LedgerEffect, MessagePlace};
+pub use effect::{AppendEffect, CopyEffect, DeliverEffect, Effect, LedgerEffect, MessageLocation};
 pub use idempotency::IdempotencyKey;
-pub use outcome::{LetterCode, Outcome, Published, Refusal, SettleCode};
+pub use outcome::{DeadLetterCode, Outcome, Published, Refusal, SettleCode};
 pub use retention::Retention;
 pub use schedule::Schedule;
 pub use settings::{GroupSettings, Setting, SettingError, SettingsPatch, TopicSettings};
-pub use snapshot::{Image, ImageError};
+pub use snapshot::{SnapshotError, StateSnapshot};
 pub use state::paths::Gone;
 pub use state::{Path, State, Topic};

@@ -43,7 +43,7 @@ pub enum Outcome {
     /// Deliveries were settled: one code for each.
     Settled(Vec<SettleCode>),
     /// An operator redrove or dropped dead letters: one code for each.
-    Letters(Vec<LetterCode>),
+    Letters(Vec<DeadLetterCode>),
     /// An operator moved a path, or ended it.
     Moved {
         /// Messages that are owed once more.
@@ -84,7 +84,7 @@ pub enum SettleCode {
 /// The answer for one dead letter of a redrive or purge.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, strum::IntoStaticStr)]
 #[strum(serialize_all = "snake_case")]
-pub enum LetterCode {
+pub enum DeadLetterCode {
     /// It left the book of dead letters.
     Done,
     /// There is no such dead letter.
@@ -105,7 +105,7 @@ pub enum LetterCode {
     Full,
 }
 
-impl LetterCode {
+impl DeadLetterCode {
     /// The word used in answers: why nothing was done.
     #[must_use]
     pub fn word(self) -> &'static str {

@@ -9,7 +9,7 @@ use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::sync::Arc;
 
 /// Names one line of numbers within a topic.
-pub type LineKey = (Partition, ProducerId);
+pub type StreamKey = (Partition, ProducerId);
 
 /// Where a remembered publish went.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -58,13 +58,13 @@ pub struct Producers {
 
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 struct Bucket {
-    lines: BTreeMap<LineKey, Arc<Line>>,
-    idle: BTreeSet<(ClusterTime, LineKey)>,
+    lines: BTreeMap<StreamKey, Arc<ProducerStream>>,
+    idle: BTreeSet<(ClusterTime, StreamKey)>,
 }
 
 /// What is remembered of one line of numbers.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub(crate) struct Line {
+pub(crate) struct ProducerStream {
     /// The newest number.
     pub(crate) last: ProducerSeq,
     /// The newest publishes, oldest first; the last one is that of `last`.
@@ -89,7 +89,7 @@ impl Default for Producers {
 impl Producers {
     /// Looks a number up without changing anything.
     #[must_use]
-    pub fn standing(&self, key: LineKey, number: ProducerSeq, content_hash: u64) -> Standing {
+    pub fn standing(&self, key: StreamKey, number: ProducerSeq, content_hash: u64) -> Standing {
         let Some(line) = self.buckets[bucket_of(key)].lines.get(&key) else {
             return if number == ProducerSeq::new(1) { Standing::Next } else { Standing::Expired };
         };
@@ -108,7 +108,7 @@ impl Producers {
 
     /// Whether the line is known.
     #[must_use]
-    pub fn knows(&self, key: LineKey) -> bool {
+    pub fn knows(&self, key: StreamKey) -> bool {
         self.buckets[bucket_of(key)].lines.contains_key(&key)
     }
 
@@ -116,7 +116,7 @@ impl Producers {
     ///
     /// # Panics
     /// When the number is not the next one: [`Self::standing`] is asked first.
-    pub fn remember(&mut self, key: LineKey, number: ProducerSeq, what: Remembered, window: usize, now: ClusterTime) {
+    pub fn remember(&mut self, key: StreamKey, number: ProducerSeq, what: Remembered, window: usize, now: ClusterTime) {
         let place = bucket_of(key);
         let bucket = Arc::make_mut(&mut self.buckets[place]);
         let before = bucket.earliest();
@@ -171,7 +171,7 @@ impl Producers {
     }
 
     /// Every line, by rising key.
-    pub(crate) fn lines(&self) -> Vec<(LineKey, &Line)> {
+    pub(crate) fn lines(&self) -> Vec<(StreamKey, &ProducerStream)> {
         let mut lines: Vec<_> =
             self.buckets.iter().flat_map(|bucket| &bucket.lines).map(|(key, line)| (*key, &**line)).collect();
         lines.sort_unstable_by_key(|(key, _)| *key);
@@ -179,7 +179,7 @@ impl Producers {
     }
 
     /// Takes lines back that [`Self::lines`] gave. The caller has checked that no key comes twice.
-    pub(crate) fn restore(lines: Vec<(LineKey, Line)>) -> Self {
+    pub(crate) fn restore(lines: Vec<(StreamKey, ProducerStream)>) -> Self {
         let mut producers = Self::default();
         for (key, line) in lines {
             producers.entries += line.window.len() as u64;
@@ -237,7 +237,7 @@ impl Bucket {
     /// Remembers a publish and says how many older ones its line forgot.
     fn remember(
         &mut self,
-        key: LineKey,
+        key: StreamKey,
         number: ProducerSeq,
         what: Remembered,
         window: usize,
@@ -245,7 +245,7 @@ impl Bucket {
     ) -> u64 {
         let line = self.lines.entry(key).or_insert_with(|| {
             self.idle.insert((now, key));
-            Arc::new(Line { last: ProducerSeq::ZERO, window: VecDeque::new(), filed: now })
+            Arc::new(ProducerStream { last: ProducerSeq::ZERO, window: VecDeque::new(), filed: now })
         });
         let line = Arc::make_mut(line);
         assert_eq!(line.last.next(), number, "P3: a line of producer numbers has no hole");
@@ -269,7 +269,7 @@ impl Bucket {
 }
 
 /// The bucket of a line: the upper bits of a multiplicative hash, as producers may count their identities up by one.
-fn bucket_of((partition, producer): LineKey) -> usize {
+fn bucket_of((partition, producer): StreamKey) -> usize {
     let mixed = (producer.get() ^ u64::from(partition.get()).rotate_right(16)).wrapping_mul(0x9E37_79B9_7F4A_7C15);
     usize::try_from(mixed >> (64 - BUCKETS.ilog2())).expect("less than BUCKETS")
 }
@@ -281,7 +281,7 @@ mod tests {
     use super::{Producers, Remembered, Standing};
     use mortarmq_types::{ClusterTime, Partition, ProducerId, ProducerSeq, Seq};
 
-    const KEY: super::LineKey = (Partition::ANY, ProducerId::new(7));
+    const KEY: super::StreamKey = (Partition::ANY, ProducerId::new(7));
 
     fn at(number: u64) -> Remembered {
         Remembered { partition: Partition::ZERO, seq: Seq::new(number), content_hash: number * 10 }

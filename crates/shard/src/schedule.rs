@@ -9,7 +9,7 @@
 //! There are at most `max_delayed_per_partition` of them (failure rule 9). Both maps lie in chunks: full ones, as a million of these
 //! must not cost much more than what is known of them, and an image shares them.
 
-use mortarmq_delivery::{ChunkedMap, Delayed, DuePosition, Fact};
+use mortarmq_delivery::{ChunkedMap, Delayed, DuePosition, MessageMeta};
 use mortarmq_types::{ClusterTime, Seq};
 use std::ops::{Bound, Range, RangeBounds};
 
@@ -19,7 +19,7 @@ pub struct Schedule {
     /// In the order in which they fall due.
     order: ChunkedMap<DuePosition, ()>,
     /// When each falls due, and what is known of it.
-    messages: ChunkedMap<Seq, (ClusterTime, Fact)>,
+    messages: ChunkedMap<Seq, (ClusterTime, MessageMeta)>,
     /// That messages are due was told up to this time: paths look for themselves after that.
     told: ClusterTime,
 }
@@ -117,7 +117,7 @@ impl Schedule {
     }
 
     /// Adds a message.
-    pub(crate) fn add(&mut self, at: DuePosition, fact: Fact) {
+    pub(crate) fn add(&mut self, at: DuePosition, fact: MessageMeta) {
         let was_ordered = self.order.insert(at, ()).is_some();
         let was_known = self.messages.insert(at.seq, (at.due, fact)).is_some();
         assert!(!was_ordered && !was_known, "invariant 1: message {} is delayed twice", at.seq);
@@ -192,7 +192,7 @@ pub(crate) const fn all_until(time: ClusterTime) -> DuePosition {
 #[cfg(test)]
 mod tests {
     use super::{Schedule, all_until};
-    use mortarmq_delivery::{Delayed, DuePosition, Fact};
+    use mortarmq_delivery::{Delayed, DuePosition, MessageMeta};
     use mortarmq_types::{ClusterTime, KeyHash, Seq};
 
     fn at(due: u64, seq: u64) -> DuePosition {
@@ -202,8 +202,11 @@ mod tests {
     fn schedule() -> Schedule {
         let mut schedule = Schedule::default();
         for (due, seq) in [(30, 1), (10, 3), (10, 2), (40, 4)] {
-            let fact =
-                Fact { key_hash: KeyHash::NONE, size_bytes: u32::try_from(seq).expect("small"), expires_at_ms: 0 };
+            let fact = MessageMeta {
+                key_hash: KeyHash::NONE,
+                size_bytes: u32::try_from(seq).expect("small"),
+                expires_at_ms: 0,
+            };
             schedule.add(at(due, seq), fact);
             schedule.check(Seq::new(4));
         }

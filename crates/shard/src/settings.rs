@@ -53,8 +53,8 @@ macro_rules! settings {
 
             /// Its place in [`Self::ALL`]: apply asks for settings with every delivery and settle.
             const fn place(self) -> usize {
-                enum Place { $($variant,)+ }
-                match self { $(Self::$variant => Place::$variant as usize,)+ }
+                enum Slot { $($variant,)+ }
+                match self { $(Self::$variant => Slot::$variant as usize,)+ }
             }
 
             /// The setting with this number.

@@ -1,7 +1,7 @@
 //! An image of the state: what a checkpoint writes, and what a shard begins with again.
 //!
 //! [`Shard::image`] takes little more than pointers, so the loop goes on at once; what it changes while the image lives is
-//! copied first, piece by piece. [`Image::encode`] runs on another thread. [`Shard::from_image`] gives back the state that the
+//! copied first, piece by piece. [`StateSnapshot::encode`] runs on another thread. [`Shard::from_image`] gives back the state that the
 //! image was taken of, or names the section that is damaged.
 //!
 //! Only facts that nothing else tells are stored: names, the groups of a topic, timers, indexes and sums are made anew.
@@ -43,13 +43,13 @@ use crate::state::timers::ByTopic;
 use crate::state::{PARTITIONS_MAX, PATH_PARTITIONS_MAX, Path, State, Topic, dead_letters_fault};
 use bytes::{BufMut, Bytes, BytesMut};
 use head::Head;
-use mortarmq_delivery::{Granted, PathPartition, PathPartitionImage};
+use mortarmq_delivery::{Granted, PathPartition, PathPartitionSnapshot};
 use mortarmq_types::{CommitIndex, DeliveryId, MemberId, Mutant, Partition, PathId, TopicIncarnation};
 use section::{Body, Reader, Section};
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
-pub use section::ImageError;
+pub use section::SnapshotError;
 
 /// The version of the layout.
 pub const IMAGE_VERSION: u8 = 1;
@@ -59,22 +59,22 @@ pub const IMAGE_MAGIC: [u8; 4] = *b"MMQI";
 
 /// The state as it was at one commit index. It shares its sections with the shard until the shard changes them.
 #[derive(Clone, Debug)]
-pub struct Image {
+pub struct StateSnapshot {
     head: Head,
     topics: BTreeMap<TopicIncarnation, Arc<Topic>>,
-    paths: Vec<(PathId, PathImage)>,
+    paths: Vec<(PathId, PathSnapshot)>,
 }
 
 /// A path as it was, with what it had in each partition.
 #[derive(Clone, Debug)]
-struct PathImage {
+struct PathSnapshot {
     /// Without its partitions.
     path: Path,
     /// Those in which something is kept, by rising number.
-    partitions: Vec<(Partition, PathPartitionImage)>,
+    partitions: Vec<(Partition, PathPartitionSnapshot)>,
 }
 
-impl Image {
+impl StateSnapshot {
     /// The last command the image holds.
     #[must_use]
     pub fn commit_index(&self) -> CommitIndex {
@@ -115,21 +115,25 @@ impl Shard {
     /// # Source
     /// DESIGN section 4, "Threads".
     #[must_use]
-    pub fn image(&self) -> Image {
+    pub fn image(&self) -> StateSnapshot {
         let state = self.state();
         let path = |(id, path): (&PathId, &Path)| {
             let image = |(number, it): (usize, &PathPartition)| (Partition::from_index(number), it.image());
             let partitions = path.partitions.made().map(image).collect();
-            (*id, PathImage { path: path.without_partitions(), partitions })
+            (*id, PathSnapshot { path: path.without_partitions(), partitions })
         };
-        Image { head: Head::of(state), topics: state.topics.clone(), paths: state.paths.iter().map(path).collect() }
+        StateSnapshot {
+            head: Head::of(state),
+            topics: state.topics.clone(),
+            paths: state.paths.iter().map(path).collect(),
+        }
     }
 
     /// The shard whose image this is.
     ///
     /// # Errors
     /// When the bytes are no image of a known version, or damaged: with the section, its offset and the field (P11).
-    pub fn from_image(bytes: Bytes) -> Result<Self, ImageError> {
+    pub fn from_image(bytes: Bytes) -> Result<Self, SnapshotError> {
         let mut reader = Reader::open(bytes)?;
         let mut body = reader.section(Section::Shard)?;
         let (head, topic_ids, path_ids) = head::take(&mut body)?;
@@ -164,7 +168,7 @@ struct Loading {
 }
 
 impl Loading {
-    fn take_topic(&mut self, reader: &mut Reader, id: TopicIncarnation) -> Result<(), ImageError> {
+    fn take_topic(&mut self, reader: &mut Reader, id: TopicIncarnation) -> Result<(), SnapshotError> {
         let mut body = reader.section(Section::Topic(id))?;
         let mut found = topic::take(&mut body, &self.head)?;
         let partitions = topic::partitions_of(&found.settings);
@@ -191,7 +195,7 @@ impl Loading {
         Ok(())
     }
 
-    fn take_path(&mut self, reader: &mut Reader, id: PathId) -> Result<(), ImageError> {
+    fn take_path(&mut self, reader: &mut Reader, id: PathId) -> Result<(), SnapshotError> {
         let mut body = reader.section(Section::Path(id))?;
         let (mut found, numbers) = path::take(&mut body, &self.topics, &self.head)?;
         let incarnation = found.topic;
@@ -234,7 +238,7 @@ impl Loading {
     }
 
     /// Checks that the members hold what is leased to them, and that nobody else holds anything but those who are leaving.
-    fn check_members(&mut self, body: &Body, id: PathId, path: &Path) -> Result<(), ImageError> {
+    fn check_members(&mut self, body: &Body, id: PathId, path: &Path) -> Result<(), SnapshotError> {
         let leaving: BTreeSet<MemberId> =
             self.head.ending.iter().filter(|(path, ..)| *path == id).map(|(_, member, _)| *member).collect();
         if let Some(member) = path.members.keys().find(|member| leaving.contains(*member)) {
@@ -271,28 +275,28 @@ impl Loading {
     }
 
     /// Checks that no two live deliveries of the shard have one number (P5).
-    fn check_deliveries(&mut self) -> Result<(), ImageError> {
+    fn check_deliveries(&mut self) -> Result<(), SnapshotError> {
         self.live.sort_unstable();
         match self.live.windows(2).find(|pair| pair[0] == pair[1]) {
-            Some(pair) => Err(ImageError::DeliveredTwice { delivery: pair[0] }),
+            Some(pair) => Err(SnapshotError::DeliveredTwice { delivery: pair[0] }),
             None => Ok(()),
         }
     }
 
     /// Checks that dead-letter topics have what their sources need of them.
-    fn check_dead_letters(&self) -> Result<(), ImageError> {
+    fn check_dead_letters(&self) -> Result<(), SnapshotError> {
         for (id, topic) in &self.topics {
             if let Some(what) = dead_letters_fault(topic, &self.topics, &self.names, &self.paths) {
-                return Err(ImageError::DeadLetters { topic: *id, what });
+                return Err(SnapshotError::DeadLetters { topic: *id, what });
             }
         }
         Ok(())
     }
 
     /// Pins the dead letters that redriven messages are read from.
-    fn pin(&mut self) -> Result<(), ImageError> {
+    fn pin(&mut self) -> Result<(), SnapshotError> {
         let found = pins_of(&self.topics, &self.names, &self.paths);
-        let pins = found.map_err(|(path, letter)| ImageError::Source { path, letter })?;
+        let pins = found.map_err(|(path, letter)| SnapshotError::Source { path, letter })?;
         for ((id, number), pins) in pins {
             let topic = self.topics.get_mut(&id).expect("looked up just now");
             Arc::make_mut(&mut topic.partitions[number]).pins = pins;

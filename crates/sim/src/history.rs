@@ -16,11 +16,11 @@ pub(crate) struct Histories {
     faults: Vec<u8>,
     end: Vec<Balance<'static>>,
     is_drained: bool,
-    finished: Vec<Judged>,
+    finished: Vec<CheckableHistory>,
 }
 
 /// A history that can be judged.
-pub(crate) struct Judged {
+pub(crate) struct CheckableHistory {
     pub(crate) name: String,
     pub(crate) bytes: Vec<u8>,
 }
@@ -62,12 +62,12 @@ impl Histories {
             bytes.extend_from_slice(&self.faults);
             let balance = if is_drained { std::mem::take(&mut self.end) } else { Vec::new() };
             write_line(&mut bytes, &Record::End(End { at, drained: is_drained, balance }));
-            self.finished.push(Judged { name, bytes });
+            self.finished.push(CheckableHistory { name, bytes });
         }
     }
 
     /// What is to be judged.
-    pub(crate) fn finished(&self) -> &[Judged] {
+    pub(crate) fn finished(&self) -> &[CheckableHistory] {
         &self.finished
     }
 }

@@ -7,7 +7,7 @@ use std::path::Path;
 use mortarmq_check::{AsText, Options, Report, Verdict, check};
 use mortarmq_history::{Limits, ReadError, Reader, Source};
 
-use crate::history::Judged;
+use crate::history::CheckableHistory;
 use crate::plan::{Fault, Plan};
 use crate::tally::Tally;
 use crate::trace::Lines;
@@ -94,7 +94,7 @@ pub fn play(plan: &Plan, keep: Keep) -> Outcome {
     }
 }
 
-fn judge(part: &Judged) -> Result<Report, ReadError> {
+fn judge(part: &CheckableHistory) -> Result<Report, ReadError> {
     let open = || {
         let source = Source::from_reader(Path::new("history.jsonl"), Cursor::new(part.bytes.clone()))
             .expect("memory can be read");

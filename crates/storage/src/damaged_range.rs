@@ -10,7 +10,7 @@ use crate::verify::Finding;
 
 /// Where damaged bytes begin.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
-pub enum Stretch {
+pub enum DamagedRange {
     /// Records of a partition, with their index entries.
     Records {
         /// The topic's incarnation.
@@ -36,7 +36,7 @@ pub enum Stretch {
     },
 }
 
-impl Stretch {
+impl DamagedRange {
     /// The topic that it belongs to.
     #[must_use]
     pub const fn topic(&self) -> TopicIncarnation {
@@ -88,7 +88,7 @@ impl Finding {
     /// The stretch that another node may have sound; nothing if it is no damage of a partition's file, or where it begins cannot
     /// be told.
     #[must_use]
-    pub fn stretch(&self) -> Option<Stretch> {
+    pub fn stretch(&self) -> Option<DamagedRange> {
         let at = self.at.filter(|_| self.is_damage)?;
         let name = self.path.file_name()?.to_str()?;
         let (topic, partition) = (at.topic, at.partition);
@@ -97,7 +97,7 @@ impl Finding {
         let seq = match (identity.kind, at.seq) {
             (Kind::Ledger, _) => {
                 let offset = self.offset.max(FILE_HEADER_BYTES as u64);
-                return Some(Stretch::Ledger { topic, partition, number: identity.number, offset });
+                return Some(DamagedRange::Ledger { topic, partition, number: identity.number, offset });
             }
             (_, Some(seq)) => seq,
             (Kind::Index, None) => {
@@ -108,25 +108,25 @@ impl Finding {
             (Kind::Segment, None) if behind_header.is_none() => Seq::new(identity.number),
             (Kind::Segment, None) => return None,
         };
-        Some(Stretch::Records { topic, partition, seq })
+        Some(DamagedRange::Records { topic, partition, seq })
     }
 }
 
 #[cfg(test)]
 mod tests {
-    use super::Stretch;
+    use super::DamagedRange;
     use mortarmq_types::{Partition, Seq, TopicIncarnation};
 
     #[test]
     fn a_stretch_comes_back_from_its_name_and_no_other_name_is_one() {
         let (topic, partition) = (TopicIncarnation::new(0xAB), Partition::new(12));
         let all = [
-            Stretch::Records { topic, partition, seq: Seq::new(77) },
-            Stretch::Ledger { topic, partition, number: 3, offset: 4096 },
+            DamagedRange::Records { topic, partition, seq: Seq::new(77) },
+            DamagedRange::Ledger { topic, partition, number: 3, offset: 4096 },
         ];
         for stretch in all {
             let (file, at) = stretch.name();
-            assert_eq!(Stretch::of_name(&file, at), Some(stretch), "{file}");
+            assert_eq!(DamagedRange::of_name(&file, at), Some(stretch), "{file}");
         }
         let strange = [
             "",
@@ -139,6 +139,6 @@ mod tests {
             "topics/../identity",
             "identity",
         ];
-        strange.into_iter().for_each(|file| assert_eq!(Stretch::of_name(file, 1), None, "{file}"));
+        strange.into_iter().for_each(|file| assert_eq!(DamagedRange::of_name(file, 1), None, "{file}"));
     }
 }

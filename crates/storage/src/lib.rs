@@ -35,7 +35,7 @@ pub use checkpoint::{
     CheckpointError, CheckpointFile, CheckpointFiles, CheckpointMeta, CheckpointWritten, LoadedCheckpoint,
     load_checkpoint,
 };
-pub use damaged_range::Stretch;
+pub use damaged_range::DamagedRange;
 pub use disk::{DirectoryLock, LockError};
 pub use disk::{Disk, DiskFile, MemoryDisk, PowerLossOutcomes, RealDisk, WriteBuffer};
 pub use identity::{Identity, IdentityError, IdentityState, has_data};
@@ -48,7 +48,7 @@ pub use repairing::{Repairing, RepairingError};
 pub use reserve::{Reserve, ReserveOptions};
 pub use scrub::{PassDone, Scrub, ScrubStep};
 pub use segment::{
-    AppendError, FlushError, FolderError, IndexEntry, ReadError, RepairError, RepairOutcome, SegmentOptions,
+    AppendError, DirectoryError, FlushError, IndexEntry, ReadError, RepairError, RepairOutcome, SegmentOptions,
     SegmentReader, SegmentRecord, SegmentWriter, StoredRecord,
 };
 pub use staging::{Staging, StagingError, StagingStep, finish_install, resume_install};

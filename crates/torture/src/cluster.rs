@@ -10,7 +10,7 @@ use std::time::Duration;
 
 use mortarmq_admin_api::BalanceView;
 
-use crate::cluster::admin::{Operator, TOKEN, TOKEN_SHA256};
+use crate::cluster::admin::{AdminClient, TOKEN, TOKEN_SHA256};
 use crate::cluster::disk::Disk;
 use crate::cluster::node::Node;
 use crate::failure::{Failure, Outcome, ensure};
@@ -25,7 +25,7 @@ pub(crate) struct Cluster {
     nodes: Vec<Option<Node>>,
     disks: Vec<Disk>,
     network: Network,
-    operator: Operator,
+    operator: AdminClient,
     binary: PathBuf,
     folder: PathBuf,
     settings: Settings,
@@ -50,7 +50,7 @@ impl Cluster {
             nodes: (0..NODES).map(|_| None).collect(),
             disks: (0..NODES).map(disk).collect::<Outcome<_>>()?,
             network: Network::make(ground.links)?,
-            operator: Operator::new(),
+            operator: AdminClient::new(),
             binary: binary.to_path_buf(),
             folder: folder.to_path_buf(),
             settings: ground.settings,
@@ -227,7 +227,7 @@ impl Cluster {
     }
 
     /// Asks operators' questions.
-    pub(crate) fn operator(&self) -> &Operator {
+    pub(crate) fn operator(&self) -> &AdminClient {
         &self.operator
     }
 

@@ -10,7 +10,7 @@ use mortarmq_util::Rng;
 use crate::cluster::disk::Disk;
 use crate::cluster::{Cluster, PATIENCE};
 use crate::failure::{Failure, Outcome, ensure};
-use crate::load::{Answers, Failover, Load, Tally};
+use crate::load::{Failover, FirstResponses, Load, Tally};
 use crate::network::NODES;
 use crate::wait::{pass, wait_for};
 
@@ -310,7 +310,7 @@ impl Run {
     /// Ends the node that leads a whole cluster, some milliseconds after it was whole, and measures how long nobody is answered.
     pub(crate) fn end_leader_measured(&mut self, ending: Ending) -> Outcome<Failover> {
         self.until_whole()?;
-        let answers: Arc<Answers> = self.load.begin_probes();
+        let answers: Arc<FirstResponses> = self.load.begin_probes();
         self.until("every probe is answered", |_| answers.has_all())?;
         let wait = self.chance.ms(0, MOMENTS_MS);
         self.lasts(wait)?;

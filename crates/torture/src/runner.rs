@@ -27,7 +27,7 @@ pub struct Options {
 
 /// Where something is done.
 #[derive(Clone, Copy)]
-pub(crate) struct Place {
+pub(crate) struct Workspace {
     pub(crate) name: &'static str,
     pub(crate) ground: Ground,
     pub(crate) round: u32,
@@ -35,7 +35,7 @@ pub(crate) struct Place {
 
 /// What is played on a cluster under load.
 pub(crate) struct Play<'a> {
-    pub(crate) place: Place,
+    pub(crate) place: Workspace,
     /// What happens; then everything is healed, read until it is empty, and judged.
     pub(crate) steps: &'a mut dyn FnMut(&mut Run) -> Outcome,
 }
@@ -47,7 +47,7 @@ pub(crate) struct Play<'a> {
 pub fn run(scenario: &Scenario, round: u32, options: &Options) -> Result<Ended, Failure> {
     let Scenario { name, ground, known, .. } = *scenario;
     let mut steps = scenario.steps;
-    play(Play { place: Place { name, ground, round }, steps: &mut steps }, known, options)
+    play(Play { place: Workspace { name, ground, round }, steps: &mut steps }, known, options)
 }
 
 /// Plays, and judges what the clients saw.
@@ -78,7 +78,11 @@ pub(crate) fn play(play: Play<'_>, known: Option<&'static str>, options: &Option
 ///
 /// # Errors
 /// As [`run`].
-pub(crate) fn judged(place: Place, options: &Options, work: impl FnOnce(&Path) -> Outcome) -> Result<Verdict, Failure> {
+pub(crate) fn judged(
+    place: Workspace,
+    options: &Options,
+    work: impl FnOnce(&Path) -> Outcome,
+) -> Result<Verdict, Failure> {
     if let Some(missing) = place.ground.missing() {
         return Ok(Verdict::Skipped(missing));
     }
@@ -90,7 +94,7 @@ pub(crate) fn judged(place: Place, options: &Options, work: impl FnOnce(&Path) -
 }
 
 /// The folder of a run, which stays if it failed or is to be kept.
-fn in_folder(place: Place, options: &Options, work: impl FnOnce(&Path) -> Outcome) -> Outcome {
+fn in_folder(place: Workspace, options: &Options, work: impl FnOnce(&Path) -> Outcome) -> Outcome {
     if let Some(keep) = &options.keep {
         let folder = keep.join(format!("{}-{}", place.name, place.round));
         std::fs::create_dir_all(&folder).map_err(machine("cannot make the folder of a run"))?;

@@ -5,14 +5,14 @@ use std::io;
 use bytes::BufMut;
 use tokio::net::TcpStream;
 
-use crate::mac_stream::Sealing;
+use crate::mac_stream::MacStream;
 use crate::session::Session;
 
 /// TLS, or sealed frames.
 #[derive(Debug)]
 pub(crate) enum Layer {
     Tls(Box<Session>),
-    Sealed(Box<Sealing>),
+    Sealed(Box<MacStream>),
 }
 
 impl Layer {

@@ -12,19 +12,19 @@ use tokio::io::{AsyncRead, AsyncReadExt};
 
 /// Seals what one side says.
 #[derive(Debug)]
-pub struct Sealer {
+pub struct MacWriter {
     key: Hmac<Sha256>,
     number: u64,
 }
 
 /// Opens it on the other side.
 #[derive(Debug)]
-pub struct Opener {
+pub struct MacReader {
     key: Hmac<Sha256>,
     number: u64,
 }
 
-impl Sealer {
+impl MacWriter {
     /// Begins with frame 0.
     #[must_use]
     pub fn new(key: &[u8; 32]) -> Self {
@@ -48,7 +48,7 @@ impl Sealer {
     }
 }
 
-impl Opener {
+impl MacReader {
     /// Begins with frame 0.
     #[must_use]
     pub fn new(key: &[u8; 32]) -> Self {
@@ -97,7 +97,7 @@ pub async fn read_length(stream: &mut (impl AsyncRead + Unpin)) -> io::Result<us
 /// The stream's; and when it was not sealed by the other side, as the next one of this link.
 pub async fn read_payload(
     stream: &mut (impl AsyncRead + Unpin),
-    opener: &mut Opener,
+    opener: &mut MacReader,
     length: usize,
 ) -> io::Result<Bytes> {
     let mut rest = BytesMut::zeroed(length + SEAL_BYTES);
@@ -114,17 +114,17 @@ pub(crate) const SEAL_BYTES: usize = 16;
 
 #[cfg(test)]
 mod tests {
-    use super::{Opener, Sealer, read_length, read_payload};
+    use super::{MacReader, MacWriter, read_length, read_payload};
     use bytes::BytesMut;
 
     const KEY: [u8; 32] = [3; 32];
 
-    async fn opened(opener: &mut Opener, mut bytes: &[u8]) -> std::io::Result<Vec<u8>> {
+    async fn opened(opener: &mut MacReader, mut bytes: &[u8]) -> std::io::Result<Vec<u8>> {
         let length = read_length(&mut bytes).await?;
         Ok(read_payload(&mut bytes, opener, length).await?.to_vec())
     }
 
-    fn sealed(sealer: &mut Sealer, payload: &[u8]) -> Vec<u8> {
+    fn sealed(sealer: &mut MacWriter, payload: &[u8]) -> Vec<u8> {
         let mut out = BytesMut::new();
         sealer.seal(&mut out, |out| out.extend_from_slice(payload));
         out.to_vec()
@@ -132,7 +132,7 @@ mod tests {
 
     #[tokio::test]
     async fn what_is_sealed_is_opened_once_and_in_order() {
-        let (mut sealer, mut opener) = (Sealer::new(&KEY), Opener::new(&KEY));
+        let (mut sealer, mut opener) = (MacWriter::new(&KEY), MacReader::new(&KEY));
         let frames: Vec<_> =
             [&b"first"[..], b"", b"third"].iter().map(|payload| sealed(&mut sealer, payload)).collect();
         assert_eq!(opened(&mut opener, &frames[0]).await.expect("the first"), b"first");
@@ -140,16 +140,16 @@ mod tests {
         assert!(opened(&mut opener, &frames[2]).await.is_err(), "one was left out");
         assert_eq!(opened(&mut opener, &frames[1]).await.expect("the second"), b"");
         assert_eq!(opened(&mut opener, &frames[2]).await.expect("the third"), b"third");
-        assert!(opened(&mut Opener::new(&[4; 32]), &frames[0]).await.is_err(), "of another link or direction");
+        assert!(opened(&mut MacReader::new(&[4; 32]), &frames[0]).await.is_err(), "of another link or direction");
     }
 
     #[tokio::test]
     async fn a_frame_of_which_one_bit_was_changed_is_not_opened() {
-        let frame = sealed(&mut Sealer::new(&KEY), b"an entry");
+        let frame = sealed(&mut MacWriter::new(&KEY), b"an entry");
         for bit in 0..frame.len() * 8 {
             let mut changed = frame.clone();
             changed[bit / 8] ^= 1 << (bit % 8);
-            assert!(opened(&mut Opener::new(&KEY), &changed).await.is_err(), "bit {bit}");
+            assert!(opened(&mut MacReader::new(&KEY), &changed).await.is_err(), "bit {bit}");
         }
     }
 }

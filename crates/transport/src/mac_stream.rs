@@ -9,13 +9,13 @@ use std::io;
 use bytes::{Buf, BufMut, BytesMut};
 use tokio::net::TcpStream;
 
-use crate::mac::{LENGTH_BYTES, Opener, SEAL_BYTES, Sealer};
+use crate::mac::{LENGTH_BYTES, MacReader, MacWriter, SEAL_BYTES};
 
 /// One connection's frames.
 #[derive(Debug)]
-pub(crate) struct Sealing {
-    opener: Opener,
-    sealer: Sealer,
+pub(crate) struct MacStream {
+    opener: MacReader,
+    sealer: MacWriter,
     /// A frame of which something is missing.
     received: BytesMut,
     /// Opened, and not taken yet.
@@ -27,8 +27,8 @@ pub(crate) struct Sealing {
     has_announced: bool,
 }
 
-impl Sealing {
-    pub(crate) fn new(opener: Opener, sealer: Sealer) -> Self {
+impl MacStream {
+    pub(crate) fn new(opener: MacReader, sealer: MacWriter) -> Self {
         Self {
             opener,
             sealer,

@@ -14,8 +14,8 @@ use tokio::net::TcpStream;
 use crate::connector::server_name;
 use crate::fault::TlsFault;
 use crate::layer::Layer;
-use crate::mac::{Opener, Sealer};
-use crate::mac_stream::Sealing;
+use crate::mac::{MacReader, MacWriter};
+use crate::mac_stream::MacStream;
 use crate::session::{BINDING_BYTES, Session};
 
 /// One TCP stream: plain, with TLS, or of sealed frames. Waiting is safe to cancel; nothing but a `try_` moves bytes.
@@ -39,8 +39,8 @@ impl Stream {
 
     /// A stream of sealed frames, of two who share their keys: what each says, the other opens.
     #[must_use]
-    pub fn sealed(socket: TcpStream, opener: Opener, sealer: Sealer) -> Self {
-        Self { socket, layer: Some(Layer::Sealed(Box::new(Sealing::new(opener, sealer)))) }
+    pub fn sealed(socket: TcpStream, opener: MacReader, sealer: MacWriter) -> Self {
+        Self { socket, layer: Some(Layer::Sealed(Box::new(MacStream::new(opener, sealer)))) }
     }
 
     pub(crate) fn with_tls(socket: TcpStream, connection: rustls::Connection) -> Self {

@@ -15,19 +15,19 @@ use crate::model::names::Names;
 use crate::model::operation::{Delivery, MsgId, Name, Operation, Outcome};
 use crate::model::pair::Case;
 use crate::model::span::Timed;
-use crate::passes::counts::Books;
+use crate::passes::counts::PairCounts;
 use crate::passes::intake::{Content, Item};
 use crate::passes::keys::{Keys, group};
 use crate::passes::second_pass::{Wanted, place_of};
 use crate::rules::commit_order::CommitOrder;
 use crate::rules::going_back::Epochs;
 use crate::rules::no_linearization;
-use crate::rules::sequence::{Place, Sequences};
+use crate::rules::sequence::{Sequences, TopicPosition};
 use crate::rules::torn_transaction::Transactions;
 use crate::rules::{OF_A_MESSAGE, Rule};
 
 /// What one reading has learnt.
-pub(crate) struct Judge {
+pub(crate) struct Checker {
     pub names: Names,
     pub context: Context,
     pub sink: Sink,
@@ -41,7 +41,7 @@ pub(crate) struct Judge {
     pub commit_order: CommitOrder,
     pub epochs: Epochs,
     pub keys: Keys,
-    pub books: Books,
+    pub books: PairCounts,
     pub transactions: Transactions,
     pub wanted: Wanted,
     /// Of the wanted messages, those that were forgotten and came again, each with the number of records since.
@@ -64,7 +64,7 @@ pub(crate) struct Counts {
     pub to: u64,
 }
 
-impl Judge {
+impl Checker {
     /// Nothing read yet. `keeps_all` forgets nothing and blurs nothing.
     pub(crate) fn new(context: Context, keeps_all: bool) -> Self {
         Self {
@@ -79,7 +79,7 @@ impl Judge {
             commit_order: CommitOrder::new(keeps_all),
             epochs: Epochs::default(),
             keys: Keys::default(),
-            books: Books::default(),
+            books: PairCounts::default(),
             transactions: Transactions::default(),
             wanted: Wanted::default(),
             reopened: HashMap::new(),
@@ -251,7 +251,7 @@ fn infer_paths(context: &mut Context, message: &Message, operation: &Operation) 
     }
 }
 
-fn has_place(context: &Context, message: &Message, place: Place) -> bool {
+fn has_place(context: &Context, message: &Message, place: TopicPosition) -> bool {
     message.operations.iter().any(|operation| place_of(context, operation) == Some(place))
 }
 

@@ -13,19 +13,19 @@ use crate::model::context::{Context, PathInfo};
 use crate::model::operation::{MsgId, Name, OperateKind, Settle, is_brought_back};
 use crate::model::pair::{Case, Pair};
 use crate::model::span::{NEVER, Span};
-use crate::rules::dead_letter::{Letter, exhausted, is_of, letters, places};
+use crate::rules::dead_letter::{DeadLetter, exhausted, is_of, letters, places};
 use crate::rules::{Rule, loss};
 
 /// The books of all paths.
 #[derive(Debug, Default)]
-pub(crate) struct Books {
+pub(crate) struct PairCounts {
     /// By path.
-    pub paths: BTreeMap<Name, PathBook>,
+    pub paths: BTreeMap<Name, PathCounts>,
 }
 
 /// What is known of one path's pairs.
 #[derive(Debug, Default)]
-pub(crate) struct PathBook {
+pub(crate) struct PathCounts {
     /// Pairs published ok or delivered.
     pub pairs: u64,
     /// The acks of pairs, each a pair's that was or may have been acked.
@@ -111,10 +111,10 @@ pub(crate) struct Open {
     pub found: Option<Box<Found>>,
 }
 
-impl Books {
+impl PairCounts {
     /// Takes a message into the books.
     pub(crate) fn add(&mut self, case: &Case<'_>) {
-        let letters: Vec<Letter<'_>> = letters(case).collect();
+        let letters: Vec<DeadLetter<'_>> = letters(case).collect();
         for pair in &case.pairs {
             self.add_pair(case, pair, &letters);
         }
@@ -136,7 +136,7 @@ impl Books {
         }
     }
 
-    fn add_pair(&mut self, case: &Case<'_>, pair: &Pair<'_>, letters: &[Letter<'_>]) {
+    fn add_pair(&mut self, case: &Case<'_>, pair: &Pair<'_>, letters: &[DeadLetter<'_>]) {
         let book = self.paths.entry(pair.path).or_default();
         let is_published = case.ok_publishes().any(|publish| pair.info.owes(publish.topic) == Some(true));
         if pair.deliveries.is_empty() && pair.settles.is_empty() && !is_published {
@@ -144,7 +144,7 @@ impl Books {
         }
         book.pairs += 1;
         book.add_acks(case, pair);
-        let mine: Vec<&Letter<'_>> = letters.iter().filter(|letter| is_of(case, letter, pair)).collect();
+        let mine: Vec<&DeadLetter<'_>> = letters.iter().filter(|letter| is_of(case, letter, pair)).collect();
         let is_dead = !mine.is_empty();
         book.dead +=
             (places(&mine).len() as u64).max(u64::from(is_dead || pair.settles.iter().any(|s| s.is_ok_kill())));
@@ -163,7 +163,7 @@ impl Books {
         }
     }
 
-    fn add_unseen(&mut self, case: &Case<'_>, path: Name, letters: &[Letter<'_>]) {
+    fn add_unseen(&mut self, case: &Case<'_>, path: Name, letters: &[DeadLetter<'_>]) {
         let book = self.paths.entry(path).or_default();
         book.pairs += 1;
         let is_dead = letters.iter().any(|letter| match letter.delivery.origin {
@@ -178,7 +178,7 @@ impl Books {
     }
 }
 
-impl PathBook {
+impl PathCounts {
     /// Once for the pair, and once more for each time an operator brought it back and it was acked again.
     fn add_acks(&mut self, case: &Case<'_>, pair: &Pair<'_>) {
         // What an operator brought back may have been granted and never arrived, and come again for another cause.

@@ -5,7 +5,7 @@ use hashbrown::{HashMap, HashSet};
 use crate::finding::{Found, Sink};
 use crate::model::operation::{MsgId, Name, Operation};
 use crate::model::pair::Case;
-use crate::passes::checker::{Judge, failed_deliveries, judge_message};
+use crate::passes::checker::{Checker, failed_deliveries, judge_message};
 use crate::passes::keys::groups;
 use crate::passes::second_pass::{Seen, Wanted};
 use crate::rules::order::Member;
@@ -22,7 +22,7 @@ pub(crate) struct Finished {
     pub backlog: u64,
 }
 
-impl Judge {
+impl Checker {
     /// Everything has been read. `again` reads everything once more; it is asked only if something is wanted.
     ///
     /// # Errors

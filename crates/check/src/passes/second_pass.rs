@@ -10,13 +10,13 @@ use crate::model::location::Location;
 use crate::model::operation::{Delivery, MsgId, Name, Operation, Outcome, Position};
 use crate::model::span::Timed;
 use crate::passes::keys::{Group, group};
-use crate::rules::sequence::Place;
+use crate::rules::sequence::TopicPosition;
 
 /// What is looked for.
 #[derive(Debug, Default)]
 pub(crate) struct Wanted {
     pub msgs: HashSet<MsgId>,
-    pub places: HashSet<Place>,
+    pub places: HashSet<TopicPosition>,
     pub ids: HashSet<(Name, u64)>,
     pub groups: HashSet<Group>,
 }
@@ -25,7 +25,7 @@ pub(crate) struct Wanted {
 #[derive(Debug, Default)]
 pub(crate) struct Seen {
     pub messages: HashMap<MsgId, Vec<Operation>>,
-    pub places: HashMap<Place, Vec<(MsgId, Location)>>,
+    pub places: HashMap<TopicPosition, Vec<(MsgId, Location)>>,
     pub ids: HashMap<(Name, u64), Vec<(MsgId, Delivery)>>,
     /// Messages of wanted groups that were not wanted by themselves: they must be looked for once more.
     pub more: HashSet<MsgId>,
@@ -68,7 +68,7 @@ impl Seen {
 }
 
 /// The place of a topic that a record says its message has.
-pub(crate) fn place_of(context: &Context, operation: &Operation) -> Option<Place> {
+pub(crate) fn place_of(context: &Context, operation: &Operation) -> Option<TopicPosition> {
     let (topic, (partition, seq)) = match operation {
         Operation::Publish(publish) if publish.outcome == Outcome::Ok => (publish.topic, publish.position?),
         Operation::Publish(_) | Operation::Settle(_) => return None,

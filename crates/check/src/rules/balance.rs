@@ -13,10 +13,10 @@ use crate::model::context::{Context, Scrape};
 use crate::model::location::Location;
 use crate::model::operation::Name;
 use crate::model::span::{NEVER, Span};
-use crate::passes::counts::{Acked, Acks, Books};
+use crate::passes::counts::{Acked, Acks, PairCounts};
 
 /// Judges every scrape and the end record.
-pub(crate) fn judge(context: &Context, books: &Books, sink: &mut Sink) {
+pub(crate) fn judge(context: &Context, books: &PairCounts, sink: &mut Sink) {
     let none = Acks::default();
     let mut scrapes: Vec<&Scrape> = context.scrapes.iter().collect();
     scrapes.sort_by_key(|scrape| (scrape.path, scrape.at));

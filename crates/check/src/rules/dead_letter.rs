@@ -16,36 +16,36 @@ use crate::model::pair::{Case, Pair};
 
 /// Judges one message.
 pub(crate) fn judge(case: &Case<'_>, sink: &mut Sink) {
-    let letters: Vec<Letter<'_>> = letters(case).collect();
+    let letters: Vec<DeadLetter<'_>> = letters(case).collect();
     if letters.is_empty() {
         return;
     }
     for pair in case.pairs.iter().filter(|pair| !is_letter_path(pair)) {
-        let mine: Vec<&Letter<'_>> = letters.iter().filter(|letter| is_of(case, letter, pair)).collect();
+        let mine: Vec<&DeadLetter<'_>> = letters.iter().filter(|letter| is_of(case, letter, pair)).collect();
         judge_number(pair, &mine, sink);
         judge_time(case, pair, &mine, sink);
     }
 }
 
 /// A delivery on a dead-letter path.
-pub(crate) struct Letter<'a> {
+pub(crate) struct DeadLetter<'a> {
     pub delivery: &'a Delivery,
     /// The dead-letter topic; the path, where the topic is not known.
     topic: Name,
 }
 
 /// The message's dead letters, as they were delivered.
-pub(crate) fn letters<'a>(case: &Case<'a>) -> impl Iterator<Item = Letter<'a>> {
+pub(crate) fn letters<'a>(case: &Case<'a>) -> impl Iterator<Item = DeadLetter<'a>> {
     case.pairs.iter().flat_map(|pair| {
         let topic = pair.info.topic.unwrap_or(pair.path);
         let is_letter = is_letter_path(pair);
         let delivered = pair.deliveries.iter().filter(move |delivery| is_letter || delivery.origin.is_some());
-        delivered.map(move |delivery| Letter { delivery, topic })
+        delivered.map(move |delivery| DeadLetter { delivery, topic })
     })
 }
 
 /// Whether a dead letter may be of the pair: it names its path, or names none and the path has that topic as its DLQ.
-pub(crate) fn is_of(case: &Case<'_>, letter: &Letter<'_>, pair: &Pair<'_>) -> bool {
+pub(crate) fn is_of(case: &Case<'_>, letter: &DeadLetter<'_>, pair: &Pair<'_>) -> bool {
     match letter.delivery.origin {
         Some(origin) => origin == pair.path,
         None => case.context.path(pair.path).dlq == Some(letter.topic),
@@ -57,7 +57,7 @@ fn is_letter_path(pair: &Pair<'_>) -> bool {
 }
 
 /// The places of a pair's dead letters, each once, with the first record of it.
-pub(crate) fn places(letters: &[&Letter<'_>]) -> Vec<(Position, Location)> {
+pub(crate) fn places(letters: &[&DeadLetter<'_>]) -> Vec<(Position, Location)> {
     let mut places: Vec<(Position, Location)> = Vec::new();
     for letter in letters {
         if let Some(position) = letter.delivery.position
@@ -69,9 +69,9 @@ pub(crate) fn places(letters: &[&Letter<'_>]) -> Vec<(Position, Location)> {
     places
 }
 
-fn judge_number(pair: &Pair<'_>, letters: &[&Letter<'_>], sink: &mut Sink) {
+fn judge_number(pair: &Pair<'_>, letters: &[&DeadLetter<'_>], sink: &mut Sink) {
     // A letter that does not name its path may be of each path with that DLQ: it is counted where it is named alone.
-    let named: Vec<&Letter<'_>> =
+    let named: Vec<&DeadLetter<'_>> =
         letters.iter().copied().filter(|letter| letter.delivery.origin.is_some() || has_own_dlq(pair)).collect();
     if named.is_empty() {
         return;
@@ -101,7 +101,7 @@ fn has_own_dlq(pair: &Pair<'_>) -> bool {
 }
 
 /// Finds a dead letter that came before the attempts can have run out.
-fn judge_time(case: &Case<'_>, pair: &Pair<'_>, letters: &[&Letter<'_>], sink: &mut Sink) {
+fn judge_time(case: &Case<'_>, pair: &Pair<'_>, letters: &[&DeadLetter<'_>], sink: &mut Sink) {
     let Some(max_attempts) = pair.info.max_attempts else { return };
     let Some(letter) = letters.iter().min_by_key(|letter| letter.delivery.span.ret) else { return };
     if letter.delivery.origin.is_none() && !has_own_dlq(pair) {

@@ -22,7 +22,7 @@ pub(crate) fn judge(case: &Case<'_>, sink: &mut Sink) {
 }
 
 /// Whether a cause holds.
-enum Answer {
+enum CauseStatus {
     May,
     False(&'static str),
     NotKnown,
@@ -30,16 +30,16 @@ enum Answer {
 
 fn judge_cause(pair: &Pair<'_>, delivery: &Delivery, cause: Cause, sink: &mut Sink) {
     let answer = match cause {
-        Cause::First => Answer::May,
+        Cause::First => CauseStatus::May,
         Cause::LeaseExpired => lease_expired(pair, delivery),
         Cause::Nacked => nacked(pair, delivery),
         Cause::Redriven | Cause::Replayed | Cause::Released | Cause::ConsumerLost if !pair.context.is_complete => {
             // An operator's record, or another message's, that is read later may still justify it.
             sink.is_open = true;
-            Answer::NotKnown
+            CauseStatus::NotKnown
         }
         Cause::Redriven | Cause::Replayed | Cause::Released | Cause::ConsumerLost if !pair.context.has_operates() => {
-            Answer::NotKnown
+            CauseStatus::NotKnown
         }
         Cause::Redriven => operated(pair, delivery, OperateKind::Redrive, "Nobody redrove it."),
         Cause::Replayed => operated(pair, delivery, OperateKind::Replay, "Nobody moved the path back."),
@@ -47,9 +47,9 @@ fn judge_cause(pair: &Pair<'_>, delivery: &Delivery, cause: Cause, sink: &mut Si
         Cause::ConsumerLost => consumer_lost(pair, delivery),
     };
     match answer {
-        Answer::May => sink.judged(Rule::FalseCause),
-        Answer::NotKnown => sink.not_judged(Rule::FalseCause),
-        Answer::False(why) => {
+        CauseStatus::May => sink.judged(Rule::FalseCause),
+        CauseStatus::NotKnown => sink.not_judged(Rule::FalseCause),
+        CauseStatus::False(why) => {
             sink.judged(Rule::FalseCause);
             let text = format!("The cause is given as {}. {why}", cause.word());
             let found = Found::new(Rule::FalseCause, text).of(pair.msg).on(pair.path);
@@ -60,23 +60,23 @@ fn judge_cause(pair: &Pair<'_>, delivery: &Delivery, cause: Cause, sink: &mut Si
     }
 }
 
-fn lease_expired(pair: &Pair<'_>, delivery: &Delivery) -> Answer {
-    let Some(followed) = pair.followed(delivery) else { return Answer::NotKnown };
+fn lease_expired(pair: &Pair<'_>, delivery: &Delivery) -> CauseStatus {
+    let Some(followed) = pair.followed(delivery) else { return CauseStatus::NotKnown };
     match lease_end(pair, followed) {
-        LeaseEnd::NotKnown => Answer::NotKnown,
-        LeaseEnd::Shown => Answer::May,
+        LeaseEnd::NotKnown => CauseStatus::NotKnown,
+        LeaseEnd::Shown => CauseStatus::May,
         LeaseEnd::AtLeast(end) if delivery.span.ret < end => {
-            Answer::False("The lease before it certainly had not run out.")
+            CauseStatus::False("The lease before it certainly had not run out.")
         }
-        LeaseEnd::AtLeast(_) => Answer::May,
+        LeaseEnd::AtLeast(_) => CauseStatus::May,
     }
 }
 
-fn nacked(pair: &Pair<'_>, delivery: &Delivery) -> Answer {
+fn nacked(pair: &Pair<'_>, delivery: &Delivery) -> CauseStatus {
     let is_nack = |kind| matches!(kind, SettleKind::Nack(NackTo::Retry | NackTo::Dead));
     let followed = pair.followed(delivery);
     if delivery.prev.is_none() && followed.is_none() {
-        return Answer::NotKnown;
+        return CauseStatus::NotKnown;
     }
     let has_nack = pair.settles.iter().any(|settle| {
         let is_of_it = match (settle.delivery_id, delivery.prev, followed) {
@@ -86,15 +86,19 @@ fn nacked(pair: &Pair<'_>, delivery: &Delivery) -> Answer {
         };
         is_nack(settle.kind) && settle.may_hold() && is_of_it && settle.span.may_precede(&delivery.span)
     });
-    if has_nack { Answer::May } else { Answer::False("Nobody nacked the delivery before it.") }
+    if has_nack { CauseStatus::May } else { CauseStatus::False("Nobody nacked the delivery before it.") }
 }
 
-fn operated(pair: &Pair<'_>, delivery: &Delivery, kind: OperateKind, why: &'static str) -> Answer {
+fn operated(pair: &Pair<'_>, delivery: &Delivery, kind: OperateKind, why: &'static str) -> CauseStatus {
     let mut acts = pair.context.operates(kind, pair.path, pair.msg);
-    if acts.any(|operate| operate.span.may_precede(&delivery.span)) { Answer::May } else { Answer::False(why) }
+    if acts.any(|operate| operate.span.may_precede(&delivery.span)) {
+        CauseStatus::May
+    } else {
+        CauseStatus::False(why)
+    }
 }
 
-fn released(pair: &Pair<'_>, delivery: &Delivery) -> Answer {
+fn released(pair: &Pair<'_>, delivery: &Delivery) -> CauseStatus {
     let followed = certainly_followed(pair, delivery);
     let is_given_back = pair.settles.iter().any(|settle| {
         settle.kind == SettleKind::Nack(NackTo::Release)
@@ -105,29 +109,29 @@ fn released(pair: &Pair<'_>, delivery: &Delivery) -> Answer {
     let is_gone = is_gone(pair, followed, delivery, &[OperateKind::Leave, OperateKind::Revoke]);
     // What a broker holds back at a resume, because too little of its lease is left to be sent again, is given back.
     if is_given_back || is_gone || has_fault_since(pair, delivery) {
-        return Answer::May;
+        return CauseStatus::May;
     }
     let before = followed.or_else(|| pair.latest_before(delivery).filter(|_| delivery.prev.is_none()));
     if before.is_some_and(|before| is_behind_failed(pair, before)) {
-        return Answer::May;
+        return CauseStatus::May;
     }
     // What never arrived came to nobody knows whom, with nobody knows what, once the lease before it had ended.
     let may_be_of_unseen = followed.is_none() && before.is_none_or(|before| may_be_over(pair, before, delivery));
     if may_be_of_unseen {
-        return Answer::NotKnown;
+        return CauseStatus::NotKnown;
     }
-    Answer::False(
+    CauseStatus::False(
         "Nobody gave it back or left, nothing was made to fail, and no earlier message of its key failed in the same Deliver.",
     )
 }
 
-fn consumer_lost(pair: &Pair<'_>, delivery: &Delivery) -> Answer {
+fn consumer_lost(pair: &Pair<'_>, delivery: &Delivery) -> CauseStatus {
     if has_fault_since(pair, delivery)
         || is_gone(pair, certainly_followed(pair, delivery), delivery, &[OperateKind::Leave])
     {
-        return Answer::May;
+        return CauseStatus::May;
     }
-    Answer::False("No consumer left, and nothing was made to fail meanwhile.")
+    CauseStatus::False("No consumer left, and nothing was made to fail meanwhile.")
 }
 
 /// Whether something was made to fail since the delivery before.

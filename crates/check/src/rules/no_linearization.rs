@@ -7,7 +7,7 @@ use super::Rule;
 use crate::finding::{Found, Sink};
 use crate::model::operation::Publish;
 use crate::model::pair::{Case, Pair};
-use crate::search::{Answer, find_order, steps};
+use crate::search::{SearchResult, find_order, steps};
 
 /// Judges one message that no other rule names.
 pub(crate) fn judge(case: &Case<'_>, sink: &mut Sink) {
@@ -29,12 +29,12 @@ fn judge_pair(case: &Case<'_>, pair: &Pair<'_>, sink: &mut Sink) {
     let is_letter = pair.info.is_dead_letters || pair.deliveries.iter().any(|delivery| delivery.origin.is_some());
     let publishes: &[&Publish] = if is_letter || case.is_ambiguous { &[] } else { &case.publishes };
     match find_order(pair, publishes, case.context.options.search_steps) {
-        Answer::Order => sink.judged(Rule::NoLinearization),
-        Answer::GivenUp => {
+        SearchResult::Order => sink.judged(Rule::NoLinearization),
+        SearchResult::GivenUp => {
             sink.not_judged(Rule::NoLinearization);
             sink.given_up += 1;
         }
-        Answer::NoOrder => {
+        SearchResult::NoOrder => {
             sink.judged(Rule::NoLinearization);
             let text = "No order of its operations is one that the contract allows.".to_owned();
             let places = steps(pair, publishes).into_iter().map(|step| match step {

@@ -19,14 +19,14 @@ use crate::model::span::Span;
 use crate::passes::recent::partition_from_end;
 
 /// A place in a topic: topic, partition, sequence.
-pub(crate) type Place = (Name, u32, u64);
+pub(crate) type TopicPosition = (Name, u32, u64);
 
 /// The sequences of all partitions, up to now.
 #[derive(Debug, Default)]
 pub(crate) struct Sequences {
     partitions: HashMap<(Name, u32), Partition>,
     /// Places that a second message claims.
-    pub suspects: Vec<(Place, MsgId, Location)>,
+    pub suspects: Vec<(TopicPosition, MsgId, Location)>,
     /// Whether a publish could not be judged because too much had happened since its call.
     pub is_blurred: bool,
     /// Whether everything is kept, so that nothing is blurred.
@@ -59,7 +59,7 @@ impl Sequences {
     }
 
     /// A message is at a place, as a record says that is the first of its message to say so.
-    pub(crate) fn take_place(&mut self, place: Place, msg: MsgId, at: Location) {
+    pub(crate) fn take_place(&mut self, place: TopicPosition, msg: MsgId, at: Location) {
         let partition = self.partitions.entry((place.0, place.1)).or_default();
         if !partition.taken.insert(place.2) {
             self.suspects.push((place, msg, at));
@@ -139,7 +139,7 @@ impl Partition {
 const KEPT: usize = 32_768;
 
 /// Two messages at one place.
-pub(crate) fn shared(place: Place, earlier: (MsgId, Location), later: (MsgId, Location)) -> Found {
+pub(crate) fn shared(place: TopicPosition, earlier: (MsgId, Location), later: (MsgId, Location)) -> Found {
     let text = format!("Partition {} has two messages at sequence {}.", place.1, place.2);
     let mut found = Found::new(Rule::Sequence, text).of(later.0).by([earlier.1, later.1]);
     found.other = Some(earlier.0);

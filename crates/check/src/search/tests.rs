@@ -2,7 +2,7 @@
 
 use mortarmq_util::Rng;
 
-use super::{Answer, find_order};
+use super::{SearchResult, find_order};
 use crate::model::context::Context;
 use crate::model::location::Location;
 use crate::model::operation::{
@@ -212,10 +212,11 @@ fn the_search_agrees_with_trying_every_order() {
         redrive.iter().for_each(|redrive| context.add_operate(redrive.clone()));
         let case = Case::new(&context, 0, &operations);
         let pair = &case.pairs[0];
-        let expected = if has_order(&operations, redrive.as_ref()) { Answer::Order } else { Answer::NoOrder };
+        let expected =
+            if has_order(&operations, redrive.as_ref()) { SearchResult::Order } else { SearchResult::NoOrder };
         let answer = find_order(pair, &case.publishes, u64::MAX);
         assert_eq!(answer, expected, "seed {seed}: {operations:#?}");
-        counts[usize::from(answer == Answer::Order)] += 1;
+        counts[usize::from(answer == SearchResult::Order)] += 1;
     }
     assert!(counts.iter().all(|count| *count > cases / 50), "both answers must be common: {counts:?}");
 }
@@ -227,7 +228,7 @@ fn a_search_that_takes_too_many_steps_is_given_up() {
     let found = (0..1_000).any(|_| {
         let operations = operations(&mut random);
         let case = Case::new(&context, 0, &operations);
-        find_order(&case.pairs[0], &case.publishes, 2) == Answer::GivenUp
+        find_order(&case.pairs[0], &case.publishes, 2) == SearchResult::GivenUp
     });
     assert!(found, "no search took more than two steps");
 }

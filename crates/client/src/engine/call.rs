@@ -15,7 +15,7 @@ use crate::options::ReconnectOptions;
 
 /// An OK's result, undecoded.
 #[derive(Debug)]
-pub(crate) struct CallAnswer {
+pub(crate) struct CallResponse {
     pub(crate) result: Bytes,
     /// Whether an earlier attempt may have taken effect.
     pub(crate) is_repeat: bool,
@@ -67,7 +67,7 @@ impl Call {
     }
 
     pub(crate) fn answered(self, result: &[u8], effects: &mut Effects) {
-        let answer = CallAnswer { result: Bytes::copy_from_slice(result), is_repeat: self.may_be_done };
+        let answer = CallResponse { result: Bytes::copy_from_slice(result), is_repeat: self.may_be_done };
         effects.push(Effect::Answered(self.reply, Ok(answer)));
     }
 

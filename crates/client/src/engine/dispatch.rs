@@ -24,10 +24,10 @@ use super::settles::{Item, MessageId};
 use crate::delivery::{Delivery, Lease};
 
 #[derive(Debug, Default)]
-pub(crate) struct HandOver {
+pub(crate) struct Dispatcher {
     /// Looked into several times for each message, by numbers that the broker gives: a fast hash does. Keys are what producers choose.
     held: hashbrown::HashMap<MessageId, Held>,
-    keys: HashMap<Key, KeyLine>,
+    keys: HashMap<Key, KeyQueue>,
     ready: VecDeque<Delivery>,
     /// Runs of a key that the broker has ended and whose last messages may still be on their way here.
     ended: VecDeque<EndedRun>,
@@ -63,7 +63,7 @@ enum Stage {
 }
 
 #[derive(Debug)]
-struct KeyLine {
+struct KeyQueue {
     /// The one that is ready or with the handler.
     head: MessageId,
     waiting: VecDeque<Delivery>,
@@ -75,7 +75,7 @@ struct EndedRun {
     commit_index: CommitIndex,
 }
 
-impl HandOver {
+impl Dispatcher {
     /// Takes a delivery from the broker. One that is held already came again at a resume, and is not handed out twice.
     pub(crate) fn arrived(&mut self, delivery: Delivery, now: Instant) {
         let id = id_of(&delivery);
@@ -99,7 +99,7 @@ impl HandOver {
         };
         self.hold(&delivery, Some(key.clone()), Stage::Waiting, now);
         let Some(line) = self.keys.get_mut(&key) else {
-            self.keys.insert(key, KeyLine { head: id, waiting: VecDeque::new() });
+            self.keys.insert(key, KeyQueue { head: id, waiting: VecDeque::new() });
             return self.make_ready(delivery);
         };
         // A key that starts again lower down, by a later command, means that what waits from there on was ended.

@@ -5,15 +5,15 @@ use std::sync::Arc;
 
 use tokio::sync::{Notify, Semaphore, oneshot};
 
-use super::call::CallAnswer;
+use super::call::CallResponse;
 use crate::errors::{ClientError, PublishError, SettleError};
 use crate::producer::Published;
-use crate::recording::Told;
+use crate::recording::ObservedEvent;
 
 pub(crate) type PublishResult = Result<Published, PublishError>;
 pub(crate) type BatchResult = Result<Vec<Published>, PublishError>;
 pub(crate) type SettleResult = Result<(), SettleError>;
-pub(crate) type CallResult = Result<CallAnswer, ClientError>;
+pub(crate) type CallResult = Result<CallResponse, ClientError>;
 pub(crate) type DoneResult = Result<(), ClientError>;
 
 #[derive(Debug)]
@@ -25,7 +25,7 @@ pub(crate) enum Effect {
     Done(oneshot::Sender<DoneResult>, DoneResult),
     Room(Arc<Window>, Weight),
     Wake(Arc<Notify>),
-    Told(Box<Told>),
+    Told(Box<ObservedEvent>),
 }
 
 #[derive(Debug, Default)]
@@ -37,7 +37,7 @@ impl Effects {
     }
 
     /// Tells a history. Whoever waits for the same answer hears of it later, if this is called first.
-    pub(crate) fn tell(&mut self, told: impl IntoIterator<Item = Told>) {
+    pub(crate) fn tell(&mut self, told: impl IntoIterator<Item = ObservedEvent>) {
         self.0.extend(told.into_iter().map(|told| Effect::Told(Box::new(told))));
     }
 
@@ -97,7 +97,7 @@ pub(crate) struct Window {
 
 /// A place in a window, given back unless the publish keeps it.
 #[derive(Debug)]
-pub(crate) struct Place<'a> {
+pub(crate) struct WindowPermit<'a> {
     messages: tokio::sync::SemaphorePermit<'a>,
     bytes: tokio::sync::SemaphorePermit<'a>,
     pub(crate) weight: Weight,
@@ -114,7 +114,7 @@ impl Window {
     }
 
     /// Waits for room. What is larger than the whole window waits until it is empty.
-    pub(crate) async fn enter(&self, messages: usize, bytes: usize) -> Place<'_> {
+    pub(crate) async fn enter(&self, messages: usize, bytes: usize) -> WindowPermit<'_> {
         let weight = Weight {
             messages: u32::try_from(messages).unwrap_or(u32::MAX).min(self.max_messages),
             bytes: bytes.min(MAX_OUTSTANDING_BYTES) as u32,
@@ -123,7 +123,7 @@ impl Window {
         let unclosed = "the window's semaphores are never closed";
         let messages = self.messages.acquire_many(weight.messages).await.expect(unclosed);
         let bytes = self.bytes.acquire_many(weight.bytes).await.expect(unclosed);
-        Place { messages, bytes, weight }
+        WindowPermit { messages, bytes, weight }
     }
 
     /// Waits until nothing is unanswered.
@@ -137,7 +137,7 @@ impl Window {
     }
 }
 
-impl Place<'_> {
+impl WindowPermit<'_> {
     /// Keeps the room until the publish is answered.
     pub(crate) fn keep(self) {
         self.messages.forget();

@@ -38,7 +38,7 @@ use crate::producer::Published;
 use crate::recording::{PublishNote, Scribe};
 
 #[derive(Debug)]
-pub(crate) struct Line {
+pub(crate) struct ProducerStream {
     id: u32,
     topic: TopicUse,
     /// Who waits for the topic to be found.
@@ -59,7 +59,7 @@ pub(crate) struct Line {
     /// Something was refused or lost: nothing is sent until nothing is in flight.
     is_draining: bool,
     /// The lowest number that was given up.
-    gap: Option<Gap>,
+    gap: Option<AbandonedSeq>,
     /// Entries from this index on wait for a new identity.
     limit: Option<u64>,
     /// Whether the broker has stored something under this identity.
@@ -107,13 +107,13 @@ struct Cursor {
 
 /// A number that was given up.
 #[derive(Clone, Copy, Debug)]
-struct Gap {
+struct AbandonedSeq {
     number: u64,
     /// Whether it is certain that nothing was stored under it.
     is_certain: bool,
 }
 
-impl Line {
+impl ProducerStream {
     pub(crate) fn new(
         id: u32,
         topic: String,
@@ -404,7 +404,7 @@ impl Line {
     fn note_gap(&mut self, number: u64, is_certain: bool) {
         self.is_draining = true;
         if self.gap.is_none_or(|gap| number < gap.number) {
-            self.gap = Some(Gap { number, is_certain });
+            self.gap = Some(AbandonedSeq { number, is_certain });
         }
     }
 

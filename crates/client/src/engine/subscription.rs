@@ -23,7 +23,7 @@ pub(crate) use self::settings::Settings;
 
 use self::alive::Alive;
 use self::resume::Identity;
-use super::dispatch::HandOver;
+use super::dispatch::Dispatcher;
 use super::effects::{DoneResult, Effect, Effects};
 use super::link::{Link, Sent};
 use super::settles::{Item, Settles};
@@ -50,7 +50,7 @@ pub(crate) struct Subscription {
     is_credit_asked: bool,
     /// Whether the broker has to be told of another window.
     is_credit_changed: bool,
-    hand_over: HandOver,
+    hand_over: Dispatcher,
     settles: Settles,
     /// Whether settles wait until the handler has had its turn.
     settles_wait: bool,
@@ -127,7 +127,7 @@ impl Subscription {
             is_requested: false,
             is_credit_asked: false,
             is_credit_changed: false,
-            hand_over: HandOver::default(),
+            hand_over: Dispatcher::default(),
             settles: Settles::new(scribe.clone()),
             settles_wait: false,
             scribe,

@@ -27,7 +27,7 @@ use mortarmq_types::{Cause, DropReason, Mutant, Seq};
 use crate::counters::end_of;
 use crate::ending::{End, Ended};
 use crate::entry::{Entry, State};
-use crate::lease::{DuePosition, Facts};
+use crate::lease::{DuePosition, MessageIndex};
 use crate::path_partition::PathPartition;
 
 /// What a move did to messages in a row.
@@ -65,7 +65,7 @@ pub struct MoveCount {
 /// A move is not done yet; a seek has to wait for it.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 #[error("a purge or seek of this path is not done yet")]
-pub struct MoveUnderWay;
+pub struct MoveInProgress;
 
 /// A move that is not done yet.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -87,7 +87,7 @@ pub(crate) enum MoveKind {
 
 /// What one call of a move may cost, and what it reports.
 pub(crate) struct Steps<'a> {
-    pub(crate) facts: &'a dyn Facts,
+    pub(crate) facts: &'a dyn MessageIndex,
     pub(crate) left: &'a mut u32,
     pub(crate) moved: &'a mut Vec<Moved>,
     pub(crate) ended: &'a mut Vec<Ended>,
@@ -102,7 +102,7 @@ impl PathPartition {
     pub fn purge(
         &mut self,
         last_seq: Seq,
-        facts: &dyn Facts,
+        facts: &dyn MessageIndex,
         budget: &mut u32,
         moved: &mut Vec<Moved>,
         ended: &mut Vec<Ended>,
@@ -123,13 +123,13 @@ impl PathPartition {
         &mut self,
         to: Seq,
         last_seq: Seq,
-        facts: &dyn Facts,
+        facts: &dyn MessageIndex,
         budget: &mut u32,
         moved: &mut Vec<Moved>,
         ended: &mut Vec<Ended>,
-    ) -> Result<MoveCount, MoveUnderWay> {
+    ) -> Result<MoveCount, MoveInProgress> {
         if self.moving.is_some() {
-            return Err(MoveUnderWay);
+            return Err(MoveInProgress);
         }
         let to = to.min(end_of(last_seq)).max(self.kept_from);
         let told = moved.len();
@@ -157,7 +157,7 @@ impl PathPartition {
     pub fn delete(
         mut self,
         last_seq: Seq,
-        facts: &dyn Facts,
+        facts: &dyn MessageIndex,
         budget: &mut u32,
         moved: &mut Vec<Moved>,
         ended: &mut Vec<Ended>,
@@ -189,7 +189,13 @@ impl PathPartition {
 
     /// Goes on with a change of order, and then with a move, if there are such. Each message that was offered, and each of the
     /// schedule that was passed, takes one step of the budget.
-    pub fn go_on(&mut self, facts: &dyn Facts, budget: &mut u32, moved: &mut Vec<Moved>, ended: &mut Vec<Ended>) {
+    pub fn go_on(
+        &mut self,
+        facts: &dyn MessageIndex,
+        budget: &mut u32,
+        moved: &mut Vec<Moved>,
+        ended: &mut Vec<Ended>,
+    ) {
         self.take_order_steps(budget);
         self.take_steps(&mut Steps { facts, left: budget, moved, ended });
     }
@@ -360,7 +366,7 @@ impl PathPartition {
     }
 
     /// The highest message that may be unsettled: one that was offered, or stands in the schedule.
-    fn last_to_look_at(&self, among: Range<Seq>, facts: &dyn Facts) -> Option<Seq> {
+    fn last_to_look_at(&self, among: Range<Seq>, facts: &dyn MessageIndex) -> Option<Seq> {
         let passed = self.last_passed(among.clone());
         let first = among.start.max(self.due_start);
         let delayed = if first < among.end { facts.last_delayed(first..among.end) } else { None };

@@ -12,7 +12,7 @@ use mortarmq_types::{ClusterTime, DeliveryId, DropReason, KeyHash, Seq};
 
 use crate::counters::end_of;
 use crate::entry::{Entry, State};
-use crate::lease::{DuePosition, Fact, Facts};
+use crate::lease::{DuePosition, MessageIndex, MessageMeta};
 use crate::path_partition::PathPartition;
 use crate::rules::PathRules;
 
@@ -59,7 +59,7 @@ impl PathPartition {
     ///
     /// # Errors
     /// Why not.
-    pub fn check_drop(&self, seq: Seq, last_seq: Seq, facts: &dyn Facts) -> Result<(), Refused> {
+    pub fn check_drop(&self, seq: Seq, last_seq: Seq, facts: &dyn MessageIndex) -> Result<(), Refused> {
         if self.is_moving() {
             return Err(Refused::Moving);
         }
@@ -94,7 +94,7 @@ impl PathPartition {
         seq: Seq,
         reason: DropReason,
         last_seq: Seq,
-        facts: &dyn Facts,
+        facts: &dyn MessageIndex,
     ) -> Result<DeliveryId, Refused> {
         self.check_drop(seq, last_seq, facts)?;
         self.dropped_by[usize::from(reason.number())] += 1;
@@ -131,7 +131,12 @@ impl PathPartition {
     ///
     /// # Errors
     /// Why not.
-    pub fn check_redrive(&self, redriven: &Redriven, rules: &PathRules, facts: &dyn Facts) -> Result<(), Refused> {
+    pub fn check_redrive(
+        &self,
+        redriven: &Redriven,
+        rules: &PathRules,
+        facts: &dyn MessageIndex,
+    ) -> Result<(), Refused> {
         let seq = redriven.seq;
         if self.is_moving() {
             return Err(Refused::Moving);
@@ -153,12 +158,12 @@ impl PathPartition {
     /// When it cannot have died here, is unsettled, or may not be passed over too; the path stays as it is.
     /// # Source
     /// P4, P7, P8, P9; DESIGN section 2, "Dead letters, fan-out, delay".
-    pub fn redrive(&mut self, redriven: &Redriven, rules: &PathRules, facts: &dyn Facts) -> Result<(), Refused> {
+    pub fn redrive(&mut self, redriven: &Redriven, rules: &PathRules, facts: &dyn MessageIndex) -> Result<(), Refused> {
         self.check_redrive(redriven, rules, facts)?;
         let Redriven { seq, key_hash, size_bytes, previous, source } = *redriven;
         // Above the position its mark becomes an entry: the position skips the one as it skips the other.
         self.settled_ahead.remove(&seq);
-        self.entries.insert(seq, Entry::redriven(Fact { key_hash, size_bytes, expires_at_ms: 0 }, previous));
+        self.entries.insert(seq, Entry::redriven(MessageMeta { key_hash, size_bytes, expires_at_ms: 0 }, previous));
         self.sources.insert(seq, source);
         self.again += 1;
         self.join_key(key_hash, seq);

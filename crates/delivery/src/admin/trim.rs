@@ -14,7 +14,7 @@ use mortarmq_types::{DropReason, Mutant, Seq};
 
 use crate::admin::moves::{Moved, Steps};
 use crate::counters::end_of;
-use crate::lease::Facts;
+use crate::lease::MessageIndex;
 use crate::path_partition::PathPartition;
 
 impl PathPartition {
@@ -45,7 +45,14 @@ impl PathPartition {
     ///
     /// # Source
     /// P4, P9, P10; DESIGN section 2, "Retention" and "No command costs more than 1,024 steps".
-    pub fn trim(&mut self, below: Seq, last_seq: Seq, facts: &dyn Facts, budget: &mut u32, moved: &mut Vec<Moved>) {
+    pub fn trim(
+        &mut self,
+        below: Seq,
+        last_seq: Seq,
+        facts: &dyn MessageIndex,
+        budget: &mut u32,
+        moved: &mut Vec<Moved>,
+    ) {
         let below = below.min(end_of(last_seq));
         if self.moving.is_some() || below <= self.kept_from {
             return;
@@ -93,7 +100,7 @@ impl PathPartition {
     }
 
     /// The highest sequence, not above `below`, up to which so many steps reach.
-    fn affordable(&self, below: Seq, facts: &dyn Facts, steps: u32) -> Seq {
+    fn affordable(&self, below: Seq, facts: &dyn MessageIndex, steps: u32) -> Seq {
         // One more than can be afforded is where to stop.
         let most = steps as usize + 1;
         // What was offered above the position is skipped there, and dropped then.

@@ -17,7 +17,7 @@ use mortarmq_types::{Cause, DeliveryId, KeyHash, Seq};
 
 use crate::collections::pair_set::PairSet;
 use crate::entry::Entry;
-use crate::lease::Fact;
+use crate::lease::MessageMeta;
 use crate::path_partition::PathPartition;
 use crate::rules::{Order, PathRules};
 
@@ -126,7 +126,7 @@ impl PathPartition {
         assert!(entry.is_untouched(), "invariant 17: message {seq} is packed as {entry:?}");
         let Entry { key_hash, size_bytes, expires_at_ms, cause, .. } = *entry;
         let due = entry.fell_due();
-        let fact = Fact { key_hash, size_bytes, expires_at_ms };
+        let fact = MessageMeta { key_hash, size_bytes, expires_at_ms };
         let is_new = self.packed.insert(Waiting { seq, fact, due, is_replay: cause == Cause::Replayed });
         assert!(is_new, "invariant 17: message {seq} waits already");
     }
@@ -190,8 +190,8 @@ mod tests {
     use mortarmq_types::{Attempt, ClusterTime, DeliveryId, KeyHash, LeaseTime, MemberId, Position, Seq};
 
     use crate::{
-        Fact, Facts, Grant, Handed, LeaseLimits, LeaseRequest, Now, Order, PathPartition, PathRules, Redriven, Settle,
-        entry::Entry,
+        Grant, LeaseLimits, LeaseOutcome, LeaseRequest, MessageIndex, MessageMeta, Now, Order, PathPartition,
+        PathRules, Redriven, Settle, entry::Entry,
     };
     use mortarmq_types::Cause;
 
@@ -209,9 +209,9 @@ mod tests {
 
     struct OneKey;
 
-    impl Facts for OneKey {
-        fn fact(&self, _: Seq) -> Option<Fact> {
-            Some(Fact { key_hash: KeyHash::new(7), size_bytes: 1, expires_at_ms: 0 })
+    impl MessageIndex for OneKey {
+        fn fact(&self, _: Seq) -> Option<MessageMeta> {
+            Some(MessageMeta { key_hash: KeyHash::new(7), size_bytes: 1, expires_at_ms: 0 })
         }
     }
 
@@ -228,7 +228,7 @@ mod tests {
             granted_at,
             alone: false,
         };
-        let mut handed = Handed::default();
+        let mut handed = LeaseOutcome::default();
         path.lease(&request, &RULES, &OneKey, last_delivery_id, &mut handed);
         path.check(last_seq);
         handed.leased.iter().map(|leased| (leased.seq, leased.delivery_id)).collect()

@@ -14,7 +14,7 @@ use mortarmq_types::{Attempt, ClusterTime, DeliveryId, MemberId, Seq};
 use crate::{
     ending::Failure,
     entry::Entry,
-    lease::{Call, Handed, LeaseStop},
+    lease::{Call, LeaseOutcome, LeaseStop},
     path_partition::PathPartition,
     rules::PathRules,
 };
@@ -58,7 +58,7 @@ impl PathPartition {
         &mut self,
         call: &mut Call<'_>,
         last_delivery_id: &mut DeliveryId,
-        handed: &mut Handed,
+        handed: &mut LeaseOutcome,
     ) -> LeaseStop {
         while handed.leased.is_empty() && call.messages_left > 0 {
             if self.is_in_flight_full(call.rules) {

@@ -8,7 +8,7 @@ use super::PathPartition;
 use crate::admin::moves::{MoveKind, Moving};
 use crate::collections::pair_set::PairSet;
 use crate::entry::State;
-use crate::lease::{DuePosition, Fact, Facts, Handed, LeaseLimits, LeaseRequest};
+use crate::lease::{DuePosition, LeaseLimits, LeaseOutcome, LeaseRequest, MessageIndex, MessageMeta};
 use crate::ordering::hot_keys::Waiting;
 use crate::rules::{Grant, Now, Order, PathRules};
 use crate::runs::Kind;
@@ -16,9 +16,9 @@ use crate::settle::Settle;
 
 struct Keys;
 
-impl Facts for Keys {
-    fn fact(&self, seq: Seq) -> Option<Fact> {
-        Some(Fact { key_hash: KeyHash::new(seq.get() % 3), size_bytes: 1, expires_at_ms: 0 })
+impl MessageIndex for Keys {
+    fn fact(&self, seq: Seq) -> Option<MessageMeta> {
+        Some(MessageMeta { key_hash: KeyHash::new(seq.get() % 3), size_bytes: 1, expires_at_ms: 0 })
     }
 }
 
@@ -49,7 +49,7 @@ fn path() -> PathPartition {
         alone: false,
     };
     let (mut path, mut last_delivery_id) = (PathPartition::new(Seq::FIRST), DeliveryId::ZERO);
-    path.lease(&request, &rules, &Keys, &mut last_delivery_id, &mut Handed::default());
+    path.lease(&request, &rules, &Keys, &mut last_delivery_id, &mut LeaseOutcome::default());
     for (seq, how) in [(2, Settle::Ack), (3, Settle::Release), (5, Settle::Nack { delay_ms: 0 })] {
         path.settle(Seq::new(seq), DeliveryId::new(seq), how, &rules, now, &mut Vec::new()).expect("it is leased");
     }
@@ -158,7 +158,7 @@ fn check_finds_a_delayed_message_that_was_lost_or_came_twice() {
 #[test]
 fn check_finds_a_message_that_is_packed_where_it_cannot_be() {
     let packed = |path: &mut PathPartition, number: u64, key: u64| {
-        let fact = Fact { key_hash: KeyHash::new(key), size_bytes: 1, expires_at_ms: 0 };
+        let fact = MessageMeta { key_hash: KeyHash::new(key), size_bytes: 1, expires_at_ms: 0 };
         path.packed.insert(Waiting { seq: seq(number), fact, due: ClusterTime::ZERO, is_replay: false });
     };
     assert_found("invariant 17", |path| packed(path, 3, 1));

@@ -4,7 +4,7 @@ use bytes::{BufMut, BytesMut};
 use imbl::OrdSet;
 use mortarmq_types::Seq;
 
-use super::{Fields, ImageError, NUMBER_MAX};
+use super::{Fields, NUMBER_MAX, SnapshotError};
 use crate::admin::moves::{MoveKind, Moving};
 
 pub(super) fn put(out: &mut BytesMut, marks: &OrdSet<Seq>, moving: Option<Moving>) {
@@ -24,7 +24,7 @@ pub(super) fn put(out: &mut BytesMut, marks: &OrdSet<Seq>, moving: Option<Moving
     }
 }
 
-pub(super) fn take_marks(fields: &mut Fields<'_>, position: Seq) -> Result<Vec<Seq>, ImageError> {
+pub(super) fn take_marks(fields: &mut Fields<'_>, position: Seq) -> Result<Vec<Seq>, SnapshotError> {
     let count = fields.count("marks", 8)?;
     let mut marks = Vec::with_capacity(count);
     let mut lowest = position.get();
@@ -36,13 +36,13 @@ pub(super) fn take_marks(fields: &mut Fields<'_>, position: Seq) -> Result<Vec<S
     Ok(marks)
 }
 
-pub(super) fn take_moving(fields: &mut Fields<'_>, position: Seq) -> Result<Option<Moving>, ImageError> {
+pub(super) fn take_moving(fields: &mut Fields<'_>, position: Seq) -> Result<Option<Moving>, SnapshotError> {
     let kind = match fields.u8()? {
         0 => return Ok(None),
         1 => MoveKind::Purge,
         2 => MoveKind::Forwards,
         3 => MoveKind::Backwards,
-        found => return Err(ImageError::Field { field: "move", found: u64::from(found) }),
+        found => return Err(SnapshotError::Field { field: "move", found: u64::from(found) }),
     };
     let most = if kind == MoveKind::Backwards { position.get() - 1 } else { NUMBER_MAX };
     let to = Seq::new(fields.u64_in("to", Seq::FIRST.get(), most)?);

@@ -5,8 +5,8 @@ use std::ops::Range;
 use bytes::{BufMut, BytesMut};
 use mortarmq_types::{ClusterTime, KeyHash, Seq};
 
-use super::{Fields, ImageError};
-use crate::lease::Fact;
+use super::{Fields, SnapshotError};
+use crate::lease::MessageMeta;
 use crate::ordering::hot_keys::{Packed, Waiting};
 
 pub(super) fn put(out: &mut BytesMut, packed: &Packed) {
@@ -29,7 +29,7 @@ pub(super) fn put(out: &mut BytesMut, packed: &Packed) {
     }
 }
 
-pub(super) fn take(fields: &mut Fields<'_>, range: Range<Seq>, last_due: ClusterTime) -> Result<Packed, ImageError> {
+pub(super) fn take(fields: &mut Fields<'_>, range: Range<Seq>, last_due: ClusterTime) -> Result<Packed, SnapshotError> {
     let mut packed = Packed::default();
     let mut lowest_key = 1;
     for _ in 0..fields.count("packed keys", 8 + 8 + WAITING_LEAST_BYTES)? {
@@ -38,7 +38,7 @@ pub(super) fn take(fields: &mut Fields<'_>, range: Range<Seq>, last_due: Cluster
         lowest_key = key_hash.saturating_add(1);
         let count = fields.count("packed", WAITING_LEAST_BYTES)?;
         if count == 0 {
-            return Err(ImageError::Field { field: "packed", found: 0 });
+            return Err(SnapshotError::Field { field: "packed", found: 0 });
         }
         let mut lowest = range.start.get();
         for _ in 0..count {
@@ -46,7 +46,7 @@ pub(super) fn take(fields: &mut Fields<'_>, range: Range<Seq>, last_due: Cluster
             lowest = seq + 1;
             let waiting = take_waiting(fields, KeyHash::new(key_hash), Seq::new(seq), last_due)?;
             if !packed.insert(waiting) {
-                return Err(ImageError::Field { field: "packed", found: seq });
+                return Err(SnapshotError::Field { field: "packed", found: seq });
             }
         }
     }
@@ -58,16 +58,16 @@ fn take_waiting(
     key_hash: KeyHash,
     seq: Seq,
     last_due: ClusterTime,
-) -> Result<Waiting, ImageError> {
+) -> Result<Waiting, SnapshotError> {
     let size_bytes = fields.u32()?;
     let flags = fields.u8()?;
     let is_replay = flags & 4 != 0;
     if flags > 7 || (is_replay && flags & 2 != 0) {
-        return Err(ImageError::Field { field: "flags", found: u64::from(flags) });
+        return Err(SnapshotError::Field { field: "flags", found: u64::from(flags) });
     }
     let expires_at_ms = if flags & 1 == 0 { 0 } else { fields.u64_in("expires_at", 1, u64::MAX)? };
     let due = if flags & 2 == 0 { 0 } else { fields.u64_in("fell_due", 1, last_due.get())? };
-    let fact = Fact { key_hash, size_bytes, expires_at_ms };
+    let fact = MessageMeta { key_hash, size_bytes, expires_at_ms };
     Ok(Waiting { seq, fact, due: ClusterTime::new(due), is_replay })
 }
 

@@ -7,7 +7,7 @@ use std::{
 
 use mortarmq_types::{Cause, ClusterTime, DeliveryId, KeyHash, Position, Seq};
 
-use super::ImageError;
+use super::SnapshotError;
 use crate::entries::Entries;
 use crate::entry::{Entry, State};
 use crate::ordering::key_order::Ahead;
@@ -45,23 +45,23 @@ impl PathPartition {
         entries: Vec<(Seq, Entry)>,
         tenures: Tenures,
         marks: Vec<Seq>,
-    ) -> Result<(), ImageError> {
+    ) -> Result<(), SnapshotError> {
         self.index(&entries, &tenures)?;
         self.entries = Entries::new(entries.into_iter().collect(), tenures);
         if let Some(owed) = marks.iter().find(|seq| self.entries.contains_key(seq)) {
-            return Err(ImageError::Field { field: "mark", found: owed.get() });
+            return Err(SnapshotError::Field { field: "mark", found: owed.get() });
         }
         self.ahead = marks.len() as u64 + self.count_passed(self.position..Seq::MAX);
         self.settled_ahead = marks.into_iter().collect();
         if let Some((field, seq)) = self.packed_fault() {
-            return Err(ImageError::Field { field, found: seq.get() });
+            return Err(SnapshotError::Field { field, found: seq.get() });
         }
         self.check_balance()?;
         self.check_settled()
     }
 
     /// Makes the indexes of these entries.
-    fn index(&mut self, entries: &[(Seq, Entry)], tenures: &Tenures) -> Result<(), ImageError> {
+    fn index(&mut self, entries: &[(Seq, Entry)], tenures: &Tenures) -> Result<(), SnapshotError> {
         let (mut keyed, mut heads, mut schedule) = (Vec::new(), Vec::new(), Vec::new());
         let (mut deadlines, mut holders, mut held) = (Vec::new(), Vec::new(), Vec::new());
         let (mut leased_keys, mut lone_leases) = (Vec::new(), Vec::new());
@@ -76,7 +76,7 @@ impl PathPartition {
                 let before = ahead.entry(key).or_default();
                 is_first = before.is_empty();
                 if !before.leads(entry, tenures) {
-                    return Err(ImageError::Field { field: "ordered", found: 1 });
+                    return Err(SnapshotError::Field { field: "ordered", found: 1 });
                 }
                 before.push(entry);
             }
@@ -90,7 +90,7 @@ impl PathPartition {
                 State::Leased(lease) => {
                     // A message without a key stands in no queue; its lease is told as any other of its order.
                     if lease.ordered && !self.may_be_ordered(*seq) {
-                        return Err(ImageError::Field { field: "ordered", found: 1 });
+                        return Err(SnapshotError::Field { field: "ordered", found: 1 });
                     }
                     deadlines.push((lease.deadline, *seq));
                     let member = tenures.of(lease).member;
@@ -127,7 +127,7 @@ impl PathPartition {
     }
 
     /// Checks that every message up to what was offered is settled, unsettled, or to be replayed, and counted once (P9).
-    fn check_balance(&self) -> Result<(), ImageError> {
+    fn check_balance(&self) -> Result<(), SnapshotError> {
         // Each is at most a quarter of what 64 bits hold, and `ahead` counts messages from the position on.
         let dropped = self.dropped_by.iter().sum::<u64>();
         let settled = u128::from(self.delivered) + u128::from(dropped) + u128::from(self.dlq);
@@ -138,19 +138,19 @@ impl PathPartition {
             + u128::from(self.delayed);
         let produced = u128::from(self.replay_end.above(self.start)) + u128::from(self.again) + u128::from(beyond);
         if settled + owed != produced {
-            return Err(ImageError::Field { field: "delivered", found: self.delivered });
+            return Err(SnapshotError::Field { field: "delivered", found: self.delivered });
         }
         Ok(())
     }
 
     /// Checks that live deliveries are distinct and not settled, and that no acked message is owed but by a replay (P5, P6).
-    fn check_settled(&self) -> Result<(), ImageError> {
+    fn check_settled(&self) -> Result<(), SnapshotError> {
         let mut live: Vec<DeliveryId> =
             self.entries.values().filter_map(Entry::lease).map(|lease| lease.delivery_id).collect();
         live.sort_unstable();
         let twice = live.windows(2).find(|pair| pair[0] == pair[1]).map(|pair| pair[0]);
         if let Some(wrong) = twice.or_else(|| live.iter().copied().find(|id| self.runs.holds(*id))) {
-            return Err(ImageError::Field { field: "delivery_id", found: wrong.get() });
+            return Err(SnapshotError::Field { field: "delivery_id", found: wrong.get() });
         }
         let replayed: BTreeSet<Seq> = self.packed.iter().filter(|it| it.is_replay).map(|it| it.seq).collect();
         // What was acked and is packed all the same is owed once more.
@@ -168,11 +168,11 @@ impl PathPartition {
             for (seq, entry) in of_run {
                 let acked = first.plus(seq.above(run.first_seq));
                 if !came_back(entry, acked) {
-                    return Err(ImageError::Field { field: "seq", found: seq.get() });
+                    return Err(SnapshotError::Field { field: "seq", found: seq.get() });
                 }
             }
             if let Some(seq) = first_packed_new(run.first_seq..run.first_seq.plus(run.count)) {
-                return Err(ImageError::Field { field: "packed", found: seq.get() });
+                return Err(SnapshotError::Field { field: "packed", found: seq.get() });
             }
         }
         Ok(())

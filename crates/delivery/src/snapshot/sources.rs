@@ -4,7 +4,7 @@ use bytes::{BufMut, BytesMut};
 use imbl::OrdMap;
 use mortarmq_types::Seq;
 
-use super::{Fields, ImageError, NUMBER_MAX};
+use super::{Fields, NUMBER_MAX, SnapshotError};
 use crate::entries::Entries;
 
 pub(super) fn put(out: &mut BytesMut, sources: &OrdMap<Seq, Seq>) {
@@ -15,7 +15,7 @@ pub(super) fn put(out: &mut BytesMut, sources: &OrdMap<Seq, Seq>) {
     }
 }
 
-pub(super) fn take(fields: &mut Fields<'_>, entries: &Entries) -> Result<OrdMap<Seq, Seq>, ImageError> {
+pub(super) fn take(fields: &mut Fields<'_>, entries: &Entries) -> Result<OrdMap<Seq, Seq>, SnapshotError> {
     let count = fields.count("sources", 16)?;
     let mut sources = Vec::with_capacity(count);
     let mut lowest = Seq::FIRST.get();
@@ -24,7 +24,7 @@ pub(super) fn take(fields: &mut Fields<'_>, entries: &Entries) -> Result<OrdMap<
         lowest = seq + 1;
         let seq = Seq::new(seq);
         if !entries.contains_key(&seq) {
-            return Err(ImageError::Field { field: "source of", found: seq.get() });
+            return Err(SnapshotError::Field { field: "source of", found: seq.get() });
         }
         sources.push((seq, Seq::new(fields.u64_in("source", Seq::FIRST.get(), NUMBER_MAX)?)));
     }

@@ -6,11 +6,11 @@ use mortarmq_types::{
     Seq,
 };
 
-use super::{IMAGE_VERSION, ImageError, NUMBER_MAX, PathPartition};
+use super::{IMAGE_VERSION, NUMBER_MAX, PathPartition, SnapshotError};
 use crate::admin::moves::{MoveKind, Moving};
 use crate::admin::redrive::Redriven;
 use crate::entry::{Lease, State};
-use crate::lease::{DuePosition, Fact, Facts, Handed, LeaseLimits, LeaseRequest};
+use crate::lease::{DuePosition, LeaseLimits, LeaseOutcome, LeaseRequest, MessageIndex, MessageMeta};
 use crate::ordering::hot_keys::Waiting;
 use crate::rules::{Grant, Now, Order, PathRules};
 use crate::runs::Kind;
@@ -19,9 +19,9 @@ use crate::tenure::Granted;
 
 struct Keys;
 
-impl Facts for Keys {
-    fn fact(&self, seq: Seq) -> Option<Fact> {
-        Some(Fact { key_hash: KeyHash::new(seq.get() % 3), size_bytes: 10, expires_at_ms: 0 })
+impl MessageIndex for Keys {
+    fn fact(&self, seq: Seq) -> Option<MessageMeta> {
+        Some(MessageMeta { key_hash: KeyHash::new(seq.get() % 3), size_bytes: 10, expires_at_ms: 0 })
     }
 }
 
@@ -54,7 +54,7 @@ fn path() -> PathPartition {
         alone: false,
     };
     let (mut path, mut last_delivery_id) = (PathPartition::new(Seq::FIRST), DeliveryId::ZERO);
-    path.lease(&request, &RULES, &Keys, &mut last_delivery_id, &mut Handed::default());
+    path.lease(&request, &RULES, &Keys, &mut last_delivery_id, &mut LeaseOutcome::default());
     let nack = Settle::Nack { delay_ms: 0 };
     let settles = [(2, Settle::Ack), (3, Settle::Release), (4, Settle::Ack), (5, nack), (9, Settle::Hold)];
     for (seq, how) in settles {
@@ -89,13 +89,13 @@ fn crowded() -> PathPartition {
             granted_at: GRANTED_AT,
             alone: false,
         };
-        path.lease(&request, &RULES, &Keys, &mut last_delivery_id, &mut Handed::default());
+        path.lease(&request, &RULES, &Keys, &mut last_delivery_id, &mut LeaseOutcome::default());
     }
     path.settle(Seq::new(3), DeliveryId::new(3), Settle::Ack, &RULES, NOW, &mut Vec::new()).expect("it is leased");
     path.seek(Seq::FIRST, LAST_SEQ, &Keys, &mut 100, &mut Vec::new(), &mut Vec::new()).expect("nothing moves");
     for (seq, expires_at_ms, due, is_replay) in [(4, 0, 0, true), (7, 5000, 0, false), (10, 9000, 0, false)] {
         let waiting = path.packed.take(Seq::new(seq)).expect("it is packed");
-        let fact = Fact { expires_at_ms, ..waiting.fact };
+        let fact = MessageMeta { expires_at_ms, ..waiting.fact };
         path.packed.insert(Waiting { fact, due: ClusterTime::new(due), is_replay, ..waiting });
     }
     path.check(LAST_SEQ);
@@ -139,7 +139,7 @@ fn refused(damage: impl FnOnce(&mut PathPartition)) -> &'static str {
 fn refused_of(mut path: PathPartition, damage: impl FnOnce(&mut PathPartition)) -> &'static str {
     damage(&mut path);
     match PathPartition::decode(&mut encoded(&path)) {
-        Err(ImageError::Field { field, .. }) => field,
+        Err(SnapshotError::Field { field, .. }) => field,
         other => panic!("the damage is not seen: {other:?}"),
     }
 }
@@ -178,7 +178,7 @@ fn p11_a_version_that_is_not_known_is_refused() {
     bytes[0] = IMAGE_VERSION + 1;
     assert_eq!(
         PathPartition::decode(&mut bytes.freeze()),
-        Err(ImageError::UnknownVersion { found: IMAGE_VERSION + 1 })
+        Err(SnapshotError::UnknownVersion { found: IMAGE_VERSION + 1 })
     );
 }
 
@@ -276,7 +276,7 @@ fn p8_what_is_packed_where_it_cannot_be_is_refused() {
     let refused = |damage: fn(&mut PathPartition)| refused_of(crowded(), damage);
     let move_to = |path: &mut PathPartition, seq: u64, key: u64| {
         let waiting = path.packed.take(Seq::new(4)).expect("it is packed");
-        let fact = Fact { key_hash: KeyHash::new(key), ..waiting.fact };
+        let fact = MessageMeta { key_hash: KeyHash::new(key), ..waiting.fact };
         path.packed.insert(Waiting { seq: Seq::new(seq), fact, ..waiting });
     };
     assert_eq!(

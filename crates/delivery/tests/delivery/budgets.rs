@@ -5,8 +5,8 @@
 //! `MORTARMQ_SEED=N` begins with another seed.
 
 use mortarmq_delivery::{
-    Delayed, DuePosition, Ended, Fact, Facts, Fate, Grant, Handed, LeaseLimits, LeaseRequest, MoveCount, Moved, Now,
-    Order, PathPartition, PathRules, Settle,
+    Delayed, DuePosition, Ended, Fate, Grant, LeaseLimits, LeaseOutcome, LeaseRequest, MessageIndex, MessageMeta,
+    MoveCount, Moved, Now, Order, PathPartition, PathRules, Settle,
 };
 use mortarmq_types::{Cause, ClusterTime, DeliveryId, KeyHash, LeaseTime, MemberId, Position, Seq};
 use mortarmq_util::Rng;
@@ -16,12 +16,12 @@ use std::ops::{Bound, Range};
 /// What both paths read.
 #[derive(Default)]
 struct Messages {
-    facts: Vec<Fact>,
-    schedule: BTreeMap<DuePosition, Fact>,
+    facts: Vec<MessageMeta>,
+    schedule: BTreeMap<DuePosition, MessageMeta>,
 }
 
-impl Facts for Messages {
-    fn fact(&self, seq: Seq) -> Option<Fact> {
+impl MessageIndex for Messages {
+    fn fact(&self, seq: Seq) -> Option<MessageMeta> {
         self.facts.get(usize::try_from(seq.get() - 1).ok()?).copied()
     }
 
@@ -44,7 +44,7 @@ impl Facts for Messages {
 }
 
 /// One of the two, with what it reported last.
-struct Life {
+struct TestRun {
     path: PathPartition,
     last_delivery: DeliveryId,
     ended: Vec<Ended>,
@@ -76,7 +76,7 @@ const RULES: PathRules = PathRules {
     max_attempts: 3,
 };
 
-impl Life {
+impl TestRun {
     fn new(finishes: bool) -> Self {
         let path = PathPartition::new(Seq::FIRST);
         Self { path, last_delivery: DeliveryId::ZERO, ended: Vec::new(), moved: Vec::new(), finishes }
@@ -95,7 +95,7 @@ impl Life {
                 let (grant, granted_at) = (Grant::Push, Position::default());
                 let (may_pass_over, alone) = (true, false);
                 let request = LeaseRequest { member, grant, limits, may_pass_over, last_seq, now, granted_at, alone };
-                let mut handed = Handed::default();
+                let mut handed = LeaseOutcome::default();
                 self.path.lease(&request, &RULES, messages, &mut self.last_delivery, &mut handed);
             }
             Step::Settle { seq, how } => {
@@ -165,7 +165,7 @@ fn step(random: &mut Rng, messages: &mut Messages, time_ms: &mut u64) -> Step {
 fn publish(random: &mut Rng, messages: &mut Messages, time_ms: u64) {
     for _ in 0..random.below(4) {
         let expires_at_ms = if random.below(6) == 0 { time_ms + 500 } else { 0 };
-        let fact = Fact { key_hash: KeyHash::new(random.below(3)), size_bytes: 10, expires_at_ms };
+        let fact = MessageMeta { key_hash: KeyHash::new(random.below(3)), size_bytes: 10, expires_at_ms };
         messages.facts.push(fact);
         if random.below(5) == 0 {
             let due = ClusterTime::new(time_ms + 1 + random.below(900));
@@ -185,7 +185,7 @@ fn p4_p9_a_budget_of_steps_only_delays_what_is_done() {
     for seed in first_seed()..first_seed() + 1000 {
         let random = &mut Rng::new(seed);
         let (mut messages, mut time_ms) = (Messages::default(), 0);
-        let (mut at_once, mut in_steps) = (Life::new(true), Life::new(true));
+        let (mut at_once, mut in_steps) = (TestRun::new(true), TestRun::new(true));
         for _ in 0..60 {
             publish(random, &mut messages, time_ms);
             let step = step(random, &mut messages, &mut time_ms);
@@ -211,7 +211,7 @@ fn p4_p9_whatever_comes_between_the_steps_of_a_move_it_ends_where_it_was_to_end(
     for seed in first_seed()..first_seed() + 1000 {
         let random = &mut Rng::new(seed);
         let (mut messages, mut time_ms) = (Messages::default(), 0);
-        let mut life = Life::new(false);
+        let mut life = TestRun::new(false);
         let mut purged_to = None;
         for _ in 0..90 {
             publish(random, &mut messages, time_ms);

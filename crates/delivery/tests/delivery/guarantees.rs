@@ -7,8 +7,9 @@ use std::{
 };
 
 use mortarmq_delivery::{
-    Books, Death, Delayed, DuePosition, End, Ended, Fact, Facts, Fate, Grant, Handed, LeaseLimits, LeaseRequest,
-    LeaseStop, Leased, MoveUnderWay, Moved, Now, Order, PathPartition, PathRules, Settle, SettleError, Settled, State,
+    Counters, Death, Delayed, DuePosition, End, Ended, Fate, Grant, LeaseLimits, LeaseOutcome, LeaseRequest, LeaseStop,
+    Leased, MessageIndex, MessageMeta, MoveInProgress, Moved, Now, Order, PathPartition, PathRules, Settle,
+    SettleError, Settled, State,
 };
 use mortarmq_types::{Cause, ClusterTime, DeliveryId, DropReason, KeyHash, LeaseTime, MemberId, Position, Seq};
 
@@ -16,7 +17,7 @@ use mortarmq_types::{Cause, ClusterTime, DeliveryId, DropReason, KeyHash, LeaseT
 struct Bench {
     path: PathPartition,
     rules: PathRules,
-    facts: Vec<Fact>,
+    facts: Vec<MessageMeta>,
     known: usize,
     last_delivery_id: DeliveryId,
     cluster_ms: u64,
@@ -28,13 +29,13 @@ struct Bench {
     calls: Cell<u64>,
     ended: Vec<Ended>,
     /// What stands in the schedule.
-    schedule: BTreeMap<DuePosition, Fact>,
+    schedule: BTreeMap<DuePosition, MessageMeta>,
     /// What was dropped.
     dropped: Vec<u64>,
 }
 
-impl Facts for Bench {
-    fn fact(&self, seq: Seq) -> Option<Fact> {
+impl MessageIndex for Bench {
+    fn fact(&self, seq: Seq) -> Option<MessageMeta> {
         let place = usize::try_from(seq.get() - 1).unwrap();
         self.facts[..self.known.min(self.facts.len())].get(place).copied()
     }
@@ -65,7 +66,7 @@ const NO_LIMIT: LeaseLimits =
 impl Bench {
     /// One message of 10 bytes for each key.
     fn with_keys(keys: &[u64]) -> Self {
-        let fact = |key: &u64| Fact { key_hash: KeyHash::new(*key), size_bytes: 10, expires_at_ms: 0 };
+        let fact = |key: &u64| MessageMeta { key_hash: KeyHash::new(*key), size_bytes: 10, expires_at_ms: 0 };
         Self {
             path: PathPartition::new(Seq::FIRST),
             rules: PathRules {
@@ -129,7 +130,7 @@ impl Bench {
             alone: self.alone,
         };
         let mut path = self.path.clone();
-        let (mut id, mut handed) = (self.last_delivery_id, Handed::default());
+        let (mut id, mut handed) = (self.last_delivery_id, LeaseOutcome::default());
         let stop = path.lease(&request, &self.rules, &*self, &mut id, &mut handed);
         self.dropped.extend(handed.dropped.iter().map(|dropped| dropped.seq.get()));
         (self.path, self.last_delivery_id) = (path, id);
@@ -254,7 +255,7 @@ fn p4_due_retries_come_before_new_messages_lowest_first() {
 fn p4_a_path_owes_nothing_below_its_start_and_all_from_it_on() {
     let mut bench = Bench::with_keys(&[0, 0, 0]);
     bench.path = PathPartition::new(Seq::new(3));
-    assert_eq!(bench.path.books(Seq::new(1)), Books::default(), "a start ahead of the partition");
+    assert_eq!(bench.path.books(Seq::new(1)), Counters::default(), "a start ahead of the partition");
     assert_eq!(bench.path.floor(Seq::new(1), None), Seq::new(2));
     assert_eq!(bench.lease(A, 9), [3]);
     assert_eq!(PathPartition::new(Seq::ZERO), PathPartition::new(Seq::FIRST));
@@ -706,7 +707,7 @@ fn p4_a_message_is_dead_when_the_last_of_its_attempts_fails_for_a_cause_that_cou
         assert_eq!(bench.lease(A, 1), [1], "what does not count used up nothing");
         fail(&mut bench);
         assert_eq!(bench.take_ended(), [(1, End::Dead(Death::Exhausted(cause)))]);
-        let expected = Books { produced: 1, dlq: 1, ..Books::default() };
+        let expected = Counters { produced: 1, dlq: 1, ..Counters::default() };
         assert_eq!((bench.path.books(bench.last_seq()), bench.path.lease_of(Seq::FIRST)), (expected, None), "P9");
         bench.cluster_ms += 86_400_000;
         assert_eq!(bench.lease(B, 9), [0_u64; 0], "P6: dead is settled");
@@ -755,18 +756,18 @@ fn p4_a_lowered_limit_takes_effect_with_the_next_failure() {
 fn p9_the_books_balance_at_every_step() {
     let mut bench = Bench::with_keys(&[7, 7, 0, 8]);
     let books = |bench: &Bench| bench.path.books(bench.last_seq());
-    assert_eq!(books(&bench), Books { produced: 4, depth: 4, ..Books::default() });
+    assert_eq!(books(&bench), Counters { produced: 4, depth: 4, ..Counters::default() });
     bench.lease(A, 9);
     assert_eq!(books(&bench).depth, 4, "a leased message is owed");
     bench.settle(3, Settle::Ack);
     bench.settle(1, NACK);
     // An ack above the floor counts at once.
-    let expected = Books { produced: 4, delivered: 1, depth: 3, ..Books::default() };
+    let expected = Counters { produced: 4, delivered: 1, depth: 3, ..Counters::default() };
     assert_eq!((books(&bench), bench.path.floor(bench.last_seq(), None)), (expected, Seq::new(1)));
     bench.settle_as(3, 3, Settle::Ack).unwrap();
     assert_eq!(books(&bench), expected, "a repeated ack counts once");
-    assert_eq!(Books { dropped: 1, ..expected }.difference(), -1);
-    assert_eq!(Books { produced: u64::MAX, ..Books::default() }.difference(), i128::from(u64::MAX));
+    assert_eq!(Counters { dropped: 1, ..expected }.difference(), -1);
+    assert_eq!(Counters { produced: u64::MAX, ..Counters::default() }.difference(), i128::from(u64::MAX));
 }
 
 #[test]
@@ -897,7 +898,7 @@ fn p8_as_many_messages_fall_due_as_may_be_passed_over_and_nothing_new_passes_the
     bench.cluster_ms = 10;
     let (leased, stop) = bench.lease_with(A, NO_LIMIT);
     assert_eq!((leased.len(), stop, bench.path.delayed()), (2, LeaseStop::NothingReady, 1));
-    bench.facts.push(Fact { key_hash: KeyHash::NONE, size_bytes: 1, expires_at_ms: 0 });
+    bench.facts.push(MessageMeta { key_hash: KeyHash::NONE, size_bytes: 1, expires_at_ms: 0 });
     assert_eq!(bench.lease_with(A, NO_LIMIT), (vec![], LeaseStop::PassedOverFull));
     bench.settle(1, Settle::Ack);
     assert_eq!(bench.lease(A, 9), [5], "3 is due too, waits for 2, and takes no place");
@@ -985,7 +986,7 @@ fn p4_p9_a_purge_drops_all_of_any_backlog_by_arithmetic_and_what_was_offered_ste
     assert_eq!(bench.lease(A, 9), [0; 0]);
     let refused =
         bench.path.clone().seek(Seq::FIRST, bench.last_seq(), &bench, &mut 9, &mut Vec::new(), &mut Vec::new());
-    assert_eq!(refused, Err(MoveUnderWay));
+    assert_eq!(refused, Err(MoveInProgress));
     let id = bench.live_id(5);
     assert_eq!(bench.settle_as(5, id, Settle::Ack), Err(SettleError::Unknown));
     assert_eq!(bench.path.next_due(0), Some(ClusterTime::ZERO));

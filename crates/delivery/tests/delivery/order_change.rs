@@ -2,7 +2,8 @@
 
 use bytes::BytesMut;
 use mortarmq_delivery::{
-    Fact, Facts, Grant, Handed, LeaseLimits, LeaseRequest, LeaseStop, Now, Order, PathPartition, PathRules, Settle,
+    Grant, LeaseLimits, LeaseOutcome, LeaseRequest, LeaseStop, MessageIndex, MessageMeta, Now, Order, PathPartition,
+    PathRules, Settle,
 };
 use mortarmq_types::{ClusterTime, DeliveryId, KeyHash, LeaseTime, MemberId, Position, Seq};
 use proptest::{collection::vec, prelude::*};
@@ -10,9 +11,9 @@ use proptest::{collection::vec, prelude::*};
 /// Message n has key (n mod 3), 0 being none.
 struct Keys;
 
-impl Facts for Keys {
-    fn fact(&self, seq: Seq) -> Option<Fact> {
-        Some(Fact { key_hash: KeyHash::new(seq.get() % 3), size_bytes: 10, expires_at_ms: 0 })
+impl MessageIndex for Keys {
+    fn fact(&self, seq: Seq) -> Option<MessageMeta> {
+        Some(MessageMeta { key_hash: KeyHash::new(seq.get() % 3), size_bytes: 10, expires_at_ms: 0 })
     }
 }
 
@@ -32,13 +33,13 @@ const fn rules(order: Order, max_passed_over: u32) -> PathRules {
     }
 }
 
-struct Life {
+struct TestRun {
     path: PathPartition,
     rules: PathRules,
     last: DeliveryId,
 }
 
-impl Life {
+impl TestRun {
     fn new(max_passed_over: u32) -> Self {
         let rules = rules(Order::Key, max_passed_over);
         Self { path: PathPartition::new(Seq::FIRST), rules, last: DeliveryId::ZERO }
@@ -55,7 +56,7 @@ impl Life {
             granted_at: Position::default(),
             alone: false,
         };
-        let mut handed = Handed::default();
+        let mut handed = LeaseOutcome::default();
         let stop = self.path.lease(&request, &self.rules, &Keys, &mut self.last, &mut handed);
         self.path.check(LAST);
         (handed.leased.iter().map(|leased| leased.seq.get()).collect(), stop)
@@ -87,7 +88,7 @@ impl Life {
 
 #[test]
 fn p8_a_change_of_order_takes_a_step_for_each_message_and_nothing_is_leased_meanwhile() {
-    let mut life = Life::new(1000);
+    let mut life = TestRun::new(1000);
     assert_eq!(life.lease(1, 30, 1000).0.len(), 30);
     life.settle(3, Settle::Nack { delay_ms: 0 });
     let mut budget = 10;
@@ -112,7 +113,7 @@ fn p8_a_change_of_order_takes_a_step_for_each_message_and_nothing_is_leased_mean
 fn p8_a_change_of_order_takes_a_step_for_each_packed_message_too() {
     // Goal: a command costs no more than its steps, however much is packed. Method: keys 1 and 2 have one entry each, which is
     // leased, and 19 packed messages each; the change goes on in steps of three.
-    let mut life = Life::new(64);
+    let mut life = TestRun::new(64);
     assert_eq!(life.lease(1, 2, 5).0, [1, 2]);
     assert_eq!(life.lease(1, 20, 1000).0.len(), 20, "all without a key");
     assert_eq!((life.path.passed_over(), life.path.packed()), (22, 38));
@@ -161,7 +162,7 @@ proptest! {
         steps in vec(step(), 10..120),
         max_passed_over in prop_oneof![Just(1000_u32), Just(64), Just(192)],
     ) {
-        let mut life = Life::new(max_passed_over);
+        let mut life = TestRun::new(max_passed_over);
         for step in steps {
             match step {
                 Step::Lease { member, messages, steps } => {

@@ -3,8 +3,8 @@
 use axum::extract::State;
 
 use crate::handle::NodeHandle;
-use crate::response::{Answer, json};
+use crate::response::{RouteResult, json};
 
-pub(crate) async fn answer<H: NodeHandle>(State(node): State<H>) -> Answer {
+pub(crate) async fn answer<H: NodeHandle>(State(node): State<H>) -> RouteResult {
     json(&node.broker())
 }

@@ -1,15 +1,16 @@
 //! `PATCH /v1/defaults`: other initial values for the cluster.
 
 use axum::extract::State;
-use mortarmq_node::{Act, QueryAnswer, Settings};
+use mortarmq_node::{AdminOperation, QueryResponse, Settings};
 
 use crate::handle::NodeHandle;
 use crate::intake::JsonBody;
 use crate::refusal::Refusal;
-use crate::response::{Answer, change, committed, json};
+use crate::response::{RouteResult, change, committed, json};
 
-pub(crate) async fn answer<H: NodeHandle>(State(node): State<H>, JsonBody(values): JsonBody<Settings>) -> Answer {
-    let (position, QueryAnswer::Defaults(view)) = change(&node, Act::ChangeDefaults { values }).await? else {
+pub(crate) async fn answer<H: NodeHandle>(State(node): State<H>, JsonBody(values): JsonBody<Settings>) -> RouteResult {
+    let (position, QueryResponse::Defaults(view)) = change(&node, AdminOperation::ChangeDefaults { values }).await?
+    else {
         return Err(Refusal::other_answer());
     };
     json(&committed(position, view))

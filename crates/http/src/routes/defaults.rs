@@ -1,14 +1,14 @@
 //! `GET /v1/defaults`: the initial values of the cluster.
 
 use axum::extract::State;
-use mortarmq_node::{Query, QueryAnswer};
+use mortarmq_node::{Query, QueryResponse};
 
 use crate::handle::NodeHandle;
 use crate::refusal::Refusal;
-use crate::response::{Answer, ask_with_position, committed};
+use crate::response::{RouteResult, ask_with_position, committed};
 
-pub(crate) async fn answer<H: NodeHandle>(State(node): State<H>) -> Answer {
-    let (mark, position, QueryAnswer::Defaults(view)) = ask_with_position(&node, Query::Defaults).await? else {
+pub(crate) async fn answer<H: NodeHandle>(State(node): State<H>) -> RouteResult {
+    let (mark, position, QueryResponse::Defaults(view)) = ask_with_position(&node, Query::Defaults).await? else {
         return Err(Refusal::other_answer());
     };
     mark.json(&committed(position, view))

@@ -2,16 +2,16 @@
 
 use axum::extract::State;
 use mortarmq_admin_api::Dropped;
-use mortarmq_node::Act;
+use mortarmq_node::AdminOperation;
 
 use crate::handle::NodeHandle;
 use crate::parameters::Segments;
-use crate::response::{Answer, act, committed, json};
+use crate::response::{RouteResult, act, committed, json};
 
 pub(crate) async fn answer<H: NodeHandle>(
     State(node): State<H>,
     Segments((topic, group)): Segments<(String, String)>,
-) -> Answer {
-    let (position, view) = act(&node, Act::DeleteGroup { topic, group }).await?;
+) -> RouteResult {
+    let (position, view) = act(&node, AdminOperation::DeleteGroup { topic, group }).await?;
     json(&committed(position, Dropped { dropped: view.dropped }))
 }

@@ -5,22 +5,23 @@
 
 use axum::extract::State;
 use mortarmq_node::views::DeadLetterView;
-use mortarmq_node::{Query, QueryAnswer};
+use mortarmq_node::{Query, QueryResponse};
 
 use crate::handle::NodeHandle;
 use crate::page::{Page, list};
 use crate::parameters::{Parameters, Segments};
 use crate::payload::write_message;
 use crate::refusal::Refusal;
-use crate::response::{Answer, ask};
+use crate::response::{RouteResult, ask};
 
 pub(crate) async fn answer<H: NodeHandle>(
     State(node): State<H>,
     Segments(topic): Segments<String>,
     parameters: Parameters,
-) -> Answer {
+) -> RouteResult {
     let Page { partition, from, max } = Page::of(&parameters)?;
-    let (mark, QueryAnswer::DeadLetters(view)) = ask(&node, Query::DeadLetters { topic, partition, from, max }).await?
+    let (mark, QueryResponse::DeadLetters(view)) =
+        ask(&node, Query::DeadLetters { topic, partition, from, max }).await?
     else {
         return Err(Refusal::other_answer());
     };

@@ -5,9 +5,9 @@ use axum::http::StatusCode;
 use serde_json::json;
 
 use crate::handle::NodeHandle;
-use crate::response::{Answer, json_with_status};
+use crate::response::{RouteResult, json_with_status};
 
-pub(crate) async fn answer<H: NodeHandle>(State(node): State<H>) -> Answer {
+pub(crate) async fn answer<H: NodeHandle>(State(node): State<H>) -> RouteResult {
     if node.readiness().stopping {
         json_with_status(StatusCode::SERVICE_UNAVAILABLE, &json!({"status": "shutting down"}))
     } else {

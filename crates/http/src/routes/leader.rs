@@ -1,14 +1,14 @@
 //! `GET /v1/cluster/leader`: who leads.
 
 use axum::extract::State;
-use mortarmq_node::{Query, QueryAnswer};
+use mortarmq_node::{Query, QueryResponse};
 
 use crate::handle::NodeHandle;
 use crate::refusal::Refusal;
-use crate::response::{Answer, ask};
+use crate::response::{RouteResult, ask};
 
-pub(crate) async fn answer<H: NodeHandle>(State(node): State<H>) -> Answer {
-    let (mark, QueryAnswer::Leader(view)) = ask(&node, Query::Leader).await? else {
+pub(crate) async fn answer<H: NodeHandle>(State(node): State<H>) -> RouteResult {
+    let (mark, QueryResponse::Leader(view)) = ask(&node, Query::Leader).await? else {
         return Err(Refusal::other_answer());
     };
     mark.json(&view)

@@ -4,19 +4,23 @@ use axum::extract::State;
 use axum::http::HeaderMap;
 use axum::http::header::HOST;
 use mortarmq_admin_api::{ListedNode, NodeList, NodeView};
-use mortarmq_node::{Query, QueryAnswer};
+use mortarmq_node::{Query, QueryResponse};
 
 use crate::handle::NodeHandle;
 use crate::parameters::Parameters;
 use crate::refusal::Refusal;
-use crate::response::{Answer, ask};
+use crate::response::{RouteResult, ask};
 
-pub(crate) async fn answer<H: NodeHandle>(State(node): State<H>, headers: HeaderMap, parameters: Parameters) -> Answer {
+pub(crate) async fn answer<H: NodeHandle>(
+    State(node): State<H>,
+    headers: HeaderMap,
+    parameters: Parameters,
+) -> RouteResult {
     let detail = parameters.flag("detail")?;
-    let (_, QueryAnswer::Members(cluster)) = ask(&node, Query::Members).await? else {
+    let (_, QueryResponse::Members(cluster)) = ask(&node, Query::Members).await? else {
         return Err(Refusal::other_answer());
     };
-    let (mark, QueryAnswer::Topics(topics)) = ask(&node, Query::Topics).await? else {
+    let (mark, QueryResponse::Topics(topics)) = ask(&node, Query::Topics).await? else {
         return Err(Refusal::other_answer());
     };
     let partitions = topics.topics.iter().map(|topic| u64::from(topic.partitions)).sum();

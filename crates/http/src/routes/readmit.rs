@@ -3,23 +3,24 @@
 
 use axum::extract::State;
 use mortarmq_admin_api::ReadmitRequest;
-use mortarmq_node::{Act, QueryAnswer};
+use mortarmq_node::{AdminOperation, QueryResponse};
 use mortarmq_types::NodeId;
 
 use crate::handle::NodeHandle;
 use crate::intake::JsonBody;
 use crate::parameters::Segments;
 use crate::refusal::Refusal;
-use crate::response::{Answer, change, committed, json};
+use crate::response::{RouteResult, change, committed, json};
 
 pub(crate) async fn answer<H: NodeHandle>(
     State(node): State<H>,
     Segments(id): Segments<String>,
     JsonBody(ReadmitRequest {}): JsonBody<ReadmitRequest>,
-) -> Answer {
+) -> RouteResult {
     let readmitted = id.parse().map(NodeId::new);
     let readmitted = readmitted.map_err(|_| Refusal::parameter(format!("{id} is no node: write its id")))?;
-    let (position, QueryAnswer::Members(view)) = change(&node, Act::Readmit { node: readmitted }).await? else {
+    let (position, QueryResponse::Members(view)) = change(&node, AdminOperation::Readmit { node: readmitted }).await?
+    else {
         return Err(Refusal::other_answer());
     };
     json(&committed(position, view))

@@ -10,9 +10,9 @@ use mortarmq_node::ErrorCode;
 use crate::handle::NodeHandle;
 use crate::parameters::Parameters;
 use crate::refusal::Refusal;
-use crate::response::{Answer, json};
+use crate::response::{RouteResult, json};
 
-pub(crate) async fn answer<H: NodeHandle>(State(node): State<H>, parameters: Parameters) -> Answer {
+pub(crate) async fn answer<H: NodeHandle>(State(node): State<H>, parameters: Parameters) -> RouteResult {
     let wants_leader = match parameters.text("role")?.as_deref() {
         None => false,
         Some("leader") => true,

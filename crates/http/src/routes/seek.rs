@@ -2,25 +2,25 @@
 
 use axum::extract::State;
 use mortarmq_admin_api::SeekRequest;
-use mortarmq_node::{Act, SeekTarget};
+use mortarmq_node::{AdminOperation, SeekTarget};
 use mortarmq_types::{Partition, Seq, WallTime};
 
 use crate::handle::NodeHandle;
 use crate::intake::JsonBody;
 use crate::parameters::Segments;
 use crate::refusal::Refusal;
-use crate::response::{Answer, act, committed, json};
+use crate::response::{RouteResult, act, committed, json};
 
 pub(crate) async fn answer<H: NodeHandle>(
     State(node): State<H>,
     Segments((topic, group)): Segments<(String, String)>,
     JsonBody(request): JsonBody<SeekRequest>,
-) -> Answer {
+) -> RouteResult {
     let (position, view) = act(&node, operation(&request, topic, group)?).await?;
     json(&committed(position, view))
 }
 
-fn operation(request: &SeekRequest, topic: String, group: String) -> Result<Act, Refusal> {
+fn operation(request: &SeekRequest, topic: String, group: String) -> Result<AdminOperation, Refusal> {
     let to = match (request.to.as_deref(), request.partition, request.sequence, request.time_ms) {
         (Some("earliest"), None, None, None) => SeekTarget::Earliest,
         (Some("latest"), None, None, None) => SeekTarget::Latest,
@@ -34,11 +34,11 @@ fn operation(request: &SeekRequest, topic: String, group: String) -> Result<Act,
             SeekTarget::At(vec![(Partition::new(partition), Seq::new(sequence))])
         }
         (None, None, None, Some(time_ms)) => {
-            return Ok(Act::SeekTime { topic, group, time: WallTime::new(time_ms) });
+            return Ok(AdminOperation::SeekTime { topic, group, time: WallTime::new(time_ms) });
         }
         _ => return Err(Refusal::parameter(ONE_PLACE)),
     };
-    Ok(Act::Seek { topic, group, to })
+    Ok(AdminOperation::Seek { topic, group, to })
 }
 
 const ONE_PLACE: &str =

@@ -4,26 +4,26 @@
 
 use axum::extract::State;
 use mortarmq_admin_api::DeadLetterRequest;
-use mortarmq_node::{Act, LettersAct, QueryAnswer};
+use mortarmq_node::{AdminOperation, DeadLetterOperation, QueryResponse};
 use mortarmq_types::{Partition, Seq};
 
 use crate::handle::NodeHandle;
 use crate::intake::JsonBody;
 use crate::parameters::Segments;
 use crate::refusal::Refusal;
-use crate::response::{Answer, committed, json};
+use crate::response::{RouteResult, committed, json};
 
 pub(crate) async fn answer<H: NodeHandle>(
     State(node): State<H>,
     Segments(topic): Segments<String>,
     JsonBody(request): JsonBody<DeadLetterRequest>,
-) -> Answer {
+) -> RouteResult {
     let reply = node.act(operation(request, topic)?).await.ok_or_else(Refusal::cut_off)?;
-    let QueryAnswer::Letters(view) = reply.result? else { return Err(Refusal::other_answer()) };
+    let QueryResponse::Letters(view) = reply.result? else { return Err(Refusal::other_answer()) };
     json(&committed(reply.position, view))
 }
 
-fn operation(request: DeadLetterRequest, topic: String) -> Result<Act, Refusal> {
+fn operation(request: DeadLetterRequest, topic: String) -> Result<AdminOperation, Refusal> {
     let sequences = match request.sequences {
         None => Vec::new(),
         // Taken for no list at all, it would mean every dead letter.
@@ -39,7 +39,7 @@ fn operation(request: DeadLetterRequest, topic: String) -> Result<Act, Refusal> 
     if request.rate == Some(0) {
         return Err(Refusal::parameter("rate=0 is out of range: leave it out for no limit"));
     }
-    Ok(Act::Letters(LettersAct {
+    Ok(AdminOperation::Letters(DeadLetterOperation {
         topic,
         action: request.action,
         partition: request.partition.map(Partition::new),

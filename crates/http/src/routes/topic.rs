@@ -1,20 +1,20 @@
 //! `GET /v1/topics/{topic}[?partition=]`: one topic with its settings and partitions.
 
 use axum::extract::State;
-use mortarmq_node::{ErrorCode, Query, QueryAnswer};
+use mortarmq_node::{ErrorCode, Query, QueryResponse};
 
 use crate::handle::NodeHandle;
 use crate::parameters::{Parameters, Segments};
 use crate::refusal::Refusal;
-use crate::response::{Answer, ask};
+use crate::response::{RouteResult, ask};
 
 pub(crate) async fn answer<H: NodeHandle>(
     State(node): State<H>,
     Segments(name): Segments<String>,
     parameters: Parameters,
-) -> Answer {
+) -> RouteResult {
     let partition = parameters.number("partition", 0..=u64::from(u16::MAX))?;
-    let (mark, QueryAnswer::Topic(mut view)) = ask(&node, Query::Topic { name }).await? else {
+    let (mark, QueryResponse::Topic(mut view)) = ask(&node, Query::Topic { name }).await? else {
         return Err(Refusal::other_answer());
     };
     if let Some(wanted) = partition {

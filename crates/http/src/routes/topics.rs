@@ -3,13 +3,13 @@
 use axum::Extension;
 use axum::extract::State;
 use mortarmq_admin_api::{TopicPage, TopicSummary};
-use mortarmq_node::{Query, QueryAnswer};
+use mortarmq_node::{Query, QueryResponse};
 
 use crate::access::Rights;
 use crate::handle::NodeHandle;
 use crate::parameters::Parameters;
 use crate::refusal::Refusal;
-use crate::response::{Answer, ask};
+use crate::response::{RouteResult, ask};
 
 const LIMIT_DEFAULT: u64 = 100;
 /// A larger limit is treated as this one.
@@ -19,10 +19,10 @@ pub(crate) async fn answer<H: NodeHandle>(
     State(node): State<H>,
     Extension(rights): Extension<Rights>,
     parameters: Parameters,
-) -> Answer {
+) -> RouteResult {
     let limit = parameters.number("limit", 1..=u64::MAX)?.unwrap_or(LIMIT_DEFAULT).min(LIMIT_MAX);
     let after = parameters.text("page_token")?.unwrap_or_default();
-    let (mark, QueryAnswer::Topics(view)) = ask(&node, Query::Topics).await? else {
+    let (mark, QueryResponse::Topics(view)) = ask(&node, Query::Topics).await? else {
         return Err(Refusal::other_answer());
     };
     let limit = usize::try_from(limit).expect("at most LIMIT_MAX");

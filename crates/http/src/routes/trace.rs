@@ -1,19 +1,19 @@
 //! `GET /v1/topics/{topic}/trace?partition=&sequence=`: the life of one message (P7).
 
 use axum::extract::State;
-use mortarmq_node::{Query, QueryAnswer};
+use mortarmq_node::{Query, QueryResponse};
 use mortarmq_types::{Partition, Seq};
 
 use crate::handle::NodeHandle;
 use crate::parameters::{Parameters, Segments};
 use crate::refusal::Refusal;
-use crate::response::{Answer, ask_with_position, committed};
+use crate::response::{RouteResult, ask_with_position, committed};
 
 pub(crate) async fn answer<H: NodeHandle>(
     State(node): State<H>,
     Segments(topic): Segments<String>,
     parameters: Parameters,
-) -> Answer {
+) -> RouteResult {
     let partition = parameters.required("partition", 0..=u64::from(u16::MAX))?;
     let sequence = parameters.required("sequence", 1..=u64::MAX)?;
     let question = Query::Trace {
@@ -21,7 +21,7 @@ pub(crate) async fn answer<H: NodeHandle>(
         partition: Partition::new(u16::try_from(partition).expect("the range ends at 16 bits")),
         seq: Seq::new(sequence),
     };
-    let (mark, position, QueryAnswer::Trace(view)) = ask_with_position(&node, question).await? else {
+    let (mark, position, QueryResponse::Trace(view)) = ask_with_position(&node, question).await? else {
         return Err(Refusal::other_answer());
     };
     mark.json(&committed(position, view))

@@ -2,20 +2,20 @@
 
 use axum::extract::State;
 use mortarmq_admin_api::TransferRequest;
-use mortarmq_node::{Act, QueryAnswer};
+use mortarmq_node::{AdminOperation, QueryResponse};
 use mortarmq_types::NodeId;
 
 use crate::handle::NodeHandle;
 use crate::intake::JsonBody;
 use crate::refusal::Refusal;
-use crate::response::{Answer, change, committed, json};
+use crate::response::{RouteResult, change, committed, json};
 
 pub(crate) async fn answer<H: NodeHandle>(
     State(node): State<H>,
     JsonBody(request): JsonBody<TransferRequest>,
-) -> Answer {
-    let act = Act::HandOver { to: NodeId::new(request.to) };
-    let (position, QueryAnswer::Leader(view)) = change(&node, act).await? else {
+) -> RouteResult {
+    let act = AdminOperation::HandOver { to: NodeId::new(request.to) };
+    let (position, QueryResponse::Leader(view)) = change(&node, act).await? else {
         return Err(Refusal::other_answer());
     };
     json(&committed(position, view))

@@ -14,7 +14,7 @@ use mortarmq_admin_api::{
 };
 use mortarmq_http::{Access, NodeHandle, Readiness};
 use mortarmq_node::views::{DeadLetterView, DeadLettersView, PeekView, PeekedMessage, TopicsView};
-use mortarmq_node::{Act, ErrorCode, Failure, Query, QueryAnswer, QueryReply};
+use mortarmq_node::{AdminOperation, ErrorCode, Failure, Query, QueryReply, QueryResponse};
 use mortarmq_shard::record::{NewRecord, open_record, write_record};
 use mortarmq_types::{CommitIndex, Epoch, Position, ProducerId, ProducerSeq};
 
@@ -23,7 +23,7 @@ use mortarmq_types::{CommitIndex, Epoch, Position, ProducerId, ProducerSeq};
 pub(crate) struct FakeNode {
     /// What was asked last.
     pub(crate) asked: Arc<Mutex<Option<Query>>>,
-    pub(crate) acted: Arc<Mutex<Option<Act>>>,
+    pub(crate) acted: Arc<Mutex<Option<AdminOperation>>>,
     pub(crate) moved: Moved,
     /// What `/readyz` and `/healthz` rest on.
     pub(crate) readiness: Readiness,
@@ -63,27 +63,28 @@ impl NodeHandle for FakeNode {
         Some(QueryReply { position, is_stale: self.is_stale, result: self.answer(question) })
     }
 
-    async fn act(&self, act: Act) -> Option<QueryReply> {
+    async fn act(&self, act: AdminOperation) -> Option<QueryReply> {
         *self.acted.lock().expect("no test panics while it asks") = Some(act.clone());
         if self.readiness.stopping {
             return None;
         }
         let result = act.topic().map_or(Ok(()), |topic| self.check(topic)).map(|()| match &act {
-            Act::ChangeTopic { topic: name, .. } => QueryAnswer::Topic(topic(name)),
-            Act::ChangeGroup { .. } => QueryAnswer::Group(groups().groups.remove(0)),
-            Act::DeleteTopic { .. } => QueryAnswer::Done,
-            Act::ChangeDefaults { .. } => QueryAnswer::Defaults(defaults()),
-            Act::HandOver { to } => {
-                QueryAnswer::Leader(LeaderView { leader_id: Some(to.get()), leader_epoch: 4, quorum_state: 0 })
+            AdminOperation::ChangeTopic { topic: name, .. } => QueryResponse::Topic(topic(name)),
+            AdminOperation::ChangeGroup { .. } => QueryResponse::Group(groups().groups.remove(0)),
+            AdminOperation::DeleteTopic { .. } => QueryResponse::Done,
+            AdminOperation::ChangeDefaults { .. } => QueryResponse::Defaults(defaults()),
+            AdminOperation::HandOver { to } => {
+                QueryResponse::Leader(LeaderView { leader_id: Some(to.get()), leader_epoch: 4, quorum_state: 0 })
             }
-            Act::Readmit { node } => QueryAnswer::Members(cluster(node.get(), 77, "learner")),
-            Act::Letters(_) => {
+            AdminOperation::Readmit { node } => QueryResponse::Members(cluster(node.get(), 77, "learner")),
+            AdminOperation::Letters(_) => {
                 let refused = [("leased".to_owned(), 1), ("unsettled".to_owned(), 2)].into();
-                QueryAnswer::Letters(DeadLetterCounts { matched: 9, done: 6, refused })
+                QueryResponse::Letters(DeadLetterCounts { matched: 9, done: 6, refused })
             }
-            Act::Purge { .. } | Act::Seek { .. } | Act::SeekTime { .. } | Act::DeleteGroup { .. } => {
-                QueryAnswer::Moved(self.moved)
-            }
+            AdminOperation::Purge { .. }
+            | AdminOperation::Seek { .. }
+            | AdminOperation::SeekTime { .. }
+            | AdminOperation::DeleteGroup { .. } => QueryResponse::Moved(self.moved),
         });
         let position = Position { epoch: Epoch::new(3), commit_index: CommitIndex::new(8124) };
         Some(QueryReply { position, is_stale: false, result })
@@ -107,7 +108,7 @@ impl NodeHandle for FakeNode {
 }
 
 impl FakeNode {
-    fn answer(&self, question: Query) -> Result<QueryAnswer, Failure> {
+    fn answer(&self, question: Query) -> Result<QueryResponse, Failure> {
         match &question {
             Query::Stats { topic: Some(name) }
             | Query::Balance { topic: Some(name) }
@@ -124,23 +125,23 @@ impl FakeNode {
             | Query::Defaults => {}
         }
         Ok(match question {
-            Query::Stats { .. } => QueryAnswer::Stats(stats()),
-            Query::Balance { .. } => QueryAnswer::Balance(balance()),
+            Query::Stats { .. } => QueryResponse::Stats(stats()),
+            Query::Balance { .. } => QueryResponse::Balance(balance()),
             Query::Topics => {
                 let topics = ["orders", "audit", "zoo"].map(summary).into();
-                QueryAnswer::Topics(TopicsView { topics })
+                QueryResponse::Topics(TopicsView { topics })
             }
-            Query::Topic { name } => QueryAnswer::Topic(topic(&name)),
-            Query::Groups { .. } => QueryAnswer::Groups(groups()),
-            Query::Peek { topic, .. } => QueryAnswer::Peek(PeekView { topic, messages: self.messages.clone() }),
+            Query::Topic { name } => QueryResponse::Topic(topic(&name)),
+            Query::Groups { .. } => QueryResponse::Groups(groups()),
+            Query::Peek { topic, .. } => QueryResponse::Peek(PeekView { topic, messages: self.messages.clone() }),
             Query::DeadLetters { topic, .. } => {
                 let letters = self.messages.iter().cloned().map(dead_letter).collect();
-                QueryAnswer::DeadLetters(DeadLettersView { topic: format!("$dlq.{topic}"), letters })
+                QueryResponse::DeadLetters(DeadLettersView { topic: format!("$dlq.{topic}"), letters })
             }
-            Query::Trace { .. } => QueryAnswer::Trace(trace()),
-            Query::Defaults => QueryAnswer::Defaults(defaults()),
-            Query::Members => QueryAnswer::Members(cluster(0, 1, "voter")),
-            Query::Leader => QueryAnswer::Leader(LeaderView { leader_id: Some(0), leader_epoch: 3, quorum_state: 0 }),
+            Query::Trace { .. } => QueryResponse::Trace(trace()),
+            Query::Defaults => QueryResponse::Defaults(defaults()),
+            Query::Members => QueryResponse::Members(cluster(0, 1, "voter")),
+            Query::Leader => QueryResponse::Leader(LeaderView { leader_id: Some(0), leader_epoch: 3, quorum_state: 0 }),
         })
     }
 
@@ -324,12 +325,12 @@ impl Server {
     }
 
     /// Sends a GET.
-    pub(crate) fn get(&self, target: &str) -> Answer {
+    pub(crate) fn get(&self, target: &str) -> HttpResponse {
         self.send("GET", target, "", b"")
     }
 
     /// Sends a request with more header lines, each with its line end, and a body.
-    pub(crate) fn send(&self, method: &str, target: &str, headers: &str, body: &[u8]) -> Answer {
+    pub(crate) fn send(&self, method: &str, target: &str, headers: &str, body: &[u8]) -> HttpResponse {
         let url = format!("http://{}{target}", self.address);
         let mut request = ureq::http::Request::builder().method(method).uri(url).header("host", "broker:7190");
         for (name, value) in headers.lines().map(|line| line.split_once(": ").expect("a header line")) {
@@ -343,20 +344,24 @@ impl Server {
         };
         let (head, mut body) = response.expect("the server responds").into_parts();
         let headers = head.headers.iter().map(|(name, value)| (name.to_string(), value.to_str().expect("text").into()));
-        Answer { status: head.status.as_u16(), headers: headers.collect(), body: body.read_to_string().expect("text") }
+        HttpResponse {
+            status: head.status.as_u16(),
+            headers: headers.collect(),
+            body: body.read_to_string().expect("text"),
+        }
     }
 }
 
 /// An answer, taken apart.
 #[derive(Debug)]
-pub(crate) struct Answer {
+pub(crate) struct HttpResponse {
     pub(crate) status: u16,
     /// Names in lower case.
     pub(crate) headers: BTreeMap<String, String>,
     pub(crate) body: String,
 }
 
-impl Answer {
+impl HttpResponse {
     /// A header's value, or nothing.
     pub(crate) fn header(&self, name: &str) -> &str {
         self.headers.get(name).map_or("", String::as_str)

@@ -10,7 +10,7 @@ use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::TcpStream;
 use tokio::sync::mpsc::unbounded_channel;
 
-use super::desk::{ConnectionNumber, Desk, Frame, Outgoing, Outlet};
+use super::desk::{ConnectionNumber, Desk, Frame, Outgoing, ReplySender};
 use super::journal::Event;
 
 /// Who carries out requests.
@@ -61,7 +61,7 @@ async fn run(mut stream: TcpStream, number: ConnectionNumber, core: &Core) -> io
 }
 
 impl Core {
-    fn connected(&self, number: ConnectionNumber, outlet: Outlet) {
+    fn connected(&self, number: ConnectionNumber, outlet: ReplySender) {
         match self {
             Self::Echo(desk) => locked(desk).connected(number, outlet),
             // A writer that has ended has said why; the connection ends with its first request.

@@ -23,13 +23,13 @@ pub(super) struct Frame {
 
 /// Where a connection takes what is to be sent on it. Not bounded itself: answers are bounded by the requests that were
 /// read, of which a connection reads no more while it writes, and messages by credit.
-pub(super) type Outlet = UnboundedSender<BytesMut>;
+pub(super) type ReplySender = UnboundedSender<BytesMut>;
 
 /// The hub and the ways to its connections.
 #[derive(Debug, Default)]
 pub(super) struct Desk {
     pub(super) hub: Hub,
-    outlets: BTreeMap<ConnectionNumber, Outlet>,
+    outlets: BTreeMap<ConnectionNumber, ReplySender>,
 }
 
 /// Bytes for each connection.
@@ -39,7 +39,7 @@ pub(super) struct Outgoing {
 }
 
 impl Desk {
-    pub(super) fn connected(&mut self, connection: ConnectionNumber, outlet: Outlet) {
+    pub(super) fn connected(&mut self, connection: ConnectionNumber, outlet: ReplySender) {
         self.outlets.insert(connection, outlet);
     }
 

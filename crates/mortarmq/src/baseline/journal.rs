@@ -7,13 +7,13 @@ use std::os::unix::fs::FileExt;
 use std::path::Path;
 use std::sync::mpsc::{Receiver, Sender, SyncSender, sync_channel};
 
-use super::desk::{ConnectionNumber, Desk, Frame, Outgoing, Outlet};
+use super::desk::{ConnectionNumber, Desk, Frame, Outgoing, ReplySender};
 use super::links::Links;
 
 /// What a connection tells the writer.
 #[derive(Debug)]
 pub(super) enum Event {
-    Connected(ConnectionNumber, Outlet),
+    Connected(ConnectionNumber, ReplySender),
     Requests(ConnectionNumber, Vec<Frame>),
     Disconnected(ConnectionNumber),
 }

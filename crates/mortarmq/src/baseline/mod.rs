@@ -48,14 +48,14 @@ pub(crate) enum Kind {
 }
 
 /// A floor that runs. Its sockets live as long as the runtime that it was started in.
-pub(crate) struct Floor {
+pub(crate) struct Baseline {
     /// Where it takes clients.
     pub(crate) address: SocketAddr,
     /// Tells when the disk failed; nothing is answered from then on.
     pub(crate) failed: mpsc::Receiver<io::Error>,
 }
 
-impl Floor {
+impl Baseline {
     /// Starts one on a free port of this machine. The file is made in the folder, and filled, before it returns.
     ///
     /// # Errors

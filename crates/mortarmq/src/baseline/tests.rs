@@ -11,9 +11,9 @@ use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::{TcpListener, TcpStream};
 
 use super::follow::cut;
-use super::{Floor, Kind};
+use super::{Baseline, Kind};
 
-async fn client(floor: &Floor) -> Client {
+async fn client(floor: &Baseline) -> Client {
     let options = ClientOptions { servers: vec![floor.address.to_string()], ..ClientOptions::default() };
     Client::connect(options).await.expect("it listens")
 }
@@ -22,7 +22,7 @@ async fn client(floor: &Floor) -> Client {
 /// with a window that is smaller than the backlog, and acks.
 async fn serves_a_client(kind: Kind) {
     let folder = tempfile::tempdir().expect("a temporary folder");
-    let floor = Floor::start(kind, folder.path(), &[]).await.expect("a port");
+    let floor = Baseline::start(kind, folder.path(), &[]).await.expect("a port");
     let client = client(&floor).await;
     let made = client.declare_topic("orders", TopicOptions::partitions(4)).await.expect("a topic");
     assert!(!made.existed && made.partitions == 4);
@@ -62,7 +62,7 @@ async fn commit_serves_a_client() {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn messages_go_to_subscribers_in_turn_and_never_beyond_their_window() {
     let folder = tempfile::tempdir().expect("a temporary folder");
-    let floor = Floor::start(Kind::Commit, folder.path(), &[]).await.expect("a port");
+    let floor = Baseline::start(Kind::Commit, folder.path(), &[]).await.expect("a port");
     let (left, right) = (client(&floor).await, client(&floor).await);
     left.declare_topic("orders", TopicOptions::partitions(1)).await.expect("a topic");
     let options = || ConsumerOptions { credit_messages: Some(2), ..ConsumerOptions::default() };
@@ -129,7 +129,7 @@ async fn a_floor_of_three_answers_when_one_follower_has_the_batch_and_not_before
     let folder = tempfile::tempdir().expect("a temporary folder");
     let (mut one, mut other) = (Hand::new().await, Hand::new().await);
     let followers = [one.address(), other.address()];
-    let floor = Floor::start(Kind::Commit, folder.path(), &followers).await.expect("a port");
+    let floor = Baseline::start(Kind::Commit, folder.path(), &followers).await.expect("a port");
     let client = client(&floor).await;
     client.declare_topic("orders", TopicOptions::partitions(1)).await.expect("a topic");
     let producer = client.producer("orders", ProducerOptions::default()).await.expect("the topic is there");
@@ -156,10 +156,10 @@ async fn a_floor_of_three_answers_when_one_follower_has_the_batch_and_not_before
 async fn a_floor_of_three_serves_a_client_and_its_followers_have_what_it_has() {
     let folders = [(); 3].map(|()| tempfile::tempdir().expect("a temporary folder"));
     let [own, one, other] = folders.each_ref().map(tempfile::TempDir::path);
-    let first = Floor::start(Kind::Follow, one, &[]).await.expect("a port");
-    let second = Floor::start(Kind::Follow, other, &[]).await.expect("a port");
+    let first = Baseline::start(Kind::Follow, one, &[]).await.expect("a port");
+    let second = Baseline::start(Kind::Follow, other, &[]).await.expect("a port");
     let followers = [first.address, second.address];
-    let floor = Floor::start(Kind::Commit, own, &followers).await.expect("a port");
+    let floor = Baseline::start(Kind::Commit, own, &followers).await.expect("a port");
     let client = client(&floor).await;
     client.declare_topic("orders", TopicOptions::partitions(1)).await.expect("a topic");
     let producer = client.producer("orders", ProducerOptions::default()).await.expect("the topic is there");

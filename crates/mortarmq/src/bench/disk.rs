@@ -9,7 +9,7 @@ use std::time::{Duration, Instant};
 use super::Latency;
 
 /// What the disk did.
-pub(crate) struct DiskFloor {
+pub(crate) struct DiskBaseline {
     /// Blocks that were written and synced, one after another.
     pub(crate) syncs: u64,
     /// How long it took.
@@ -20,7 +20,7 @@ pub(crate) struct DiskFloor {
 
 /// Writes 4 KiB and calls fdatasync, over and over, in a file whose blocks were all written before: the cheapest durable
 /// write there is, and the way the journal writes.
-pub(crate) fn measure(folder: &Path, limit: Duration) -> std::io::Result<DiskFloor> {
+pub(crate) fn measure(folder: &Path, limit: Duration) -> std::io::Result<DiskBaseline> {
     let path = folder.join("floor-disk");
     let file = OpenOptions::new().create(true).truncate(true).write(true).open(&path)?;
     let floor = measure_in(file, BLOCKS, limit)?;
@@ -29,7 +29,7 @@ pub(crate) fn measure(folder: &Path, limit: Duration) -> std::io::Result<DiskFlo
 }
 
 /// The same in a file that is open, on so many blocks from its beginning.
-pub(crate) fn measure_in(mut file: File, blocks: u64, limit: Duration) -> std::io::Result<DiskFloor> {
+pub(crate) fn measure_in(mut file: File, blocks: u64, limit: Duration) -> std::io::Result<DiskBaseline> {
     let block = vec![0xA5; BLOCK_BYTES];
     for _ in 0..blocks {
         file.write_all(&block)?;
@@ -46,7 +46,7 @@ pub(crate) fn measure_in(mut file: File, blocks: u64, limit: Duration) -> std::i
         syncs += 1;
     }
     let elapsed = started.elapsed();
-    Ok(DiskFloor { syncs, elapsed, latency })
+    Ok(DiskBaseline { syncs, elapsed, latency })
 }
 
 const BLOCK_BYTES: usize = 4096;

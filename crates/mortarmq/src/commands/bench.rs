@@ -19,7 +19,7 @@ use self::measure::Extent;
 use self::phase::{Kind, Load, Phase, Profile};
 use self::report::{CLUSTER_COLUMNS, COLUMNS, Results, SHORT_COLUMNS};
 use self::target::{Side, Target};
-use crate::bench::{DiskFloor, measure_disk};
+use crate::bench::{DiskBaseline, measure_disk};
 use crate::child_cluster::one_or_three;
 use crate::errors::Failure;
 use crate::output::{Cell, RowArgs, Rows, grouped, note};
@@ -138,7 +138,7 @@ impl Bench {
         let folder = tempfile::Builder::new().prefix("mortarmq-bench-").tempdir().map_err(|error| no_folder(&error))?;
         let targets = args.targets(folder.path())?;
         let mut rows = args.rows();
-        let mut floors: Vec<DiskFloor> = Vec::new();
+        let mut floors: Vec<DiskBaseline> = Vec::new();
         let nodes = args.server.is_none().then(|| args.nodes());
         let mut results = vec![Results::of(nodes); self.phases.len()];
         for run in 0..self.runs {
@@ -253,7 +253,7 @@ impl Args {
     }
 }
 
-fn summary(floors: &[DiskFloor]) {
+fn summary(floors: &[DiskBaseline]) {
     let Some(last) = floors.last() else { return };
     let per_s = last.syncs as f64 / last.elapsed.as_secs_f64().max(f64::EPSILON);
     note(format_args!(

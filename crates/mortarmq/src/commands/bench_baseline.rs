@@ -6,7 +6,7 @@ use std::path::PathBuf;
 use std::sync::mpsc::{RecvTimeoutError, channel};
 use std::time::Duration;
 
-use crate::baseline::{Floor, Kind};
+use crate::baseline::{Baseline, Kind};
 use crate::errors::Failure;
 use crate::output::note;
 
@@ -27,7 +27,7 @@ pub(crate) struct Args {
 /// Runs it until stdin is closed: when `bench` ends, however it ends, so does its floor.
 pub(crate) fn run(args: &Args) -> Result<(), Failure> {
     let runtime = mortarmq_server::Sockets::start().map_err(|error| failed(&error))?;
-    let floor = runtime.block_on(Floor::start(args.kind, &args.folder, &args.follower));
+    let floor = runtime.block_on(Baseline::start(args.kind, &args.folder, &args.follower));
     let floor = floor.map_err(|error| failed(&error))?;
     note(format_args!("a floor for measuring ({:?}): it keeps no promise", args.kind));
     let banner = format!("client  {}\nready\n", floor.address);

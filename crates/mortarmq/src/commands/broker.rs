@@ -10,15 +10,15 @@ use crate::output::{Cell, RowArgs, Rows, note};
 #[derive(Debug, clap::Subcommand)]
 pub(crate) enum Command {
     /// Show node, uptime, connections, version, role and quorum; and on stderr how the other nodes stand
-    Status(AskArgs),
+    Status(QueryArgs),
     /// Show in which role the node serves, and on stderr what is worse than it should be; asks for no token. Exit code 4 when it
     /// does not serve, with the reason
-    Ready(AskArgs),
+    Ready(QueryArgs),
 }
 
 /// Arguments of both.
 #[derive(Debug, clap::Args)]
-pub(crate) struct AskArgs {
+pub(crate) struct QueryArgs {
     #[command(flatten)]
     admin: AdminArgs,
     #[command(flatten)]
@@ -49,7 +49,7 @@ pub(crate) fn run(command: &Command) -> Result<(), Failure> {
     }
 }
 
-fn ready(args: &AskArgs) -> Result<(), Failure> {
+fn ready(args: &QueryArgs) -> Result<(), Failure> {
     let ready: Ready = Admin::new(&args.admin)?.get(Route { path: &["readyz"], query: &[] })?;
     let mut rows = Rows::listed(&["role"], args.rows);
     rows.push(vec![Cell::Text(ready.role.to_string())])?;
@@ -58,7 +58,7 @@ fn ready(args: &AskArgs) -> Result<(), Failure> {
     Ok(())
 }
 
-fn status(args: &AskArgs) -> Result<(), Failure> {
+fn status(args: &QueryArgs) -> Result<(), Failure> {
     let broker = fetch(&Admin::new(&args.admin)?)?;
     let mut rows = Rows::listed(COLUMNS, args.rows);
     rows.push(vec![

@@ -11,7 +11,7 @@ use std::path::{Path, PathBuf};
 use self::certificates::{CA_FILE, CERTIFICATE_FILE, KEY_FILE};
 use crate::errors::Failure;
 use crate::output::shell_word;
-use crate::tokens::{Drawn, DrawnUser, GrantLine, draw, draw_user};
+use crate::tokens::{GeneratedToken, GeneratedUser, GrantLine, draw, draw_user};
 
 /// Write a configuration with two fresh tokens, a user and a certificate
 ///
@@ -36,9 +36,9 @@ pub(crate) struct Args {
 
 /// Who is let in.
 struct Credentials {
-    admin: Drawn,
-    app: Drawn,
-    user: DrawnUser,
+    admin: GeneratedToken,
+    app: GeneratedToken,
+    user: GeneratedUser,
 }
 
 impl Credentials {

@@ -62,7 +62,7 @@ async fn run(broker: &mut Broker, file: &Path) {
 
 /// What a history says of one message.
 #[derive(Default)]
-struct Life {
+struct MessageHistory {
     /// Where its publish was confirmed to be, and from which index on it can have been delivered.
     published: Option<(u32, u64, u64)>,
     /// By delivery: index, attempt, cause, the one before, and whether a nack of it was confirmed.
@@ -72,9 +72,9 @@ struct Life {
     acked: Vec<(u64, u64)>,
 }
 
-fn lives(file: &Path) -> BTreeMap<String, Life> {
+fn lives(file: &Path) -> BTreeMap<String, MessageHistory> {
     let mut reader = Reader::open(&[file.to_owned()], Limits::default()).expect("it is there");
-    let mut lives: BTreeMap<String, Life> = BTreeMap::new();
+    let mut lives: BTreeMap<String, MessageHistory> = BTreeMap::new();
     let mut leaves = 0;
     while let Some(line) = reader.next_line().expect("it can be read") {
         match line.content.expect("a judge can read every line") {

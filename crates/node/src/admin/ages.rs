@@ -18,21 +18,21 @@ use mortarmq_shard::{Path, State, Topic};
 use mortarmq_types::{ClusterTime, MonotonicTime, Partition, Seq, TopicIncarnation};
 
 /// A partition of a topic.
-type Place = (TopicIncarnation, Partition);
+type TopicPartition = (TopicIncarnation, Partition);
 
 /// When partitions and the log were how far.
 #[derive(Debug, Default)]
 pub(crate) struct Ages {
-    partitions: BTreeMap<Place, Timeline>,
+    partitions: BTreeMap<TopicPartition, Timeline>,
     commits: Timeline,
     /// The last tick.
     now: MonotonicTime,
     /// When the next round begins.
     next_look: MonotonicTime,
     /// Where this round goes on; none once it has seen all.
-    next_place: Option<Place>,
+    next_place: Option<TopicPartition>,
     /// Where it goes on to forget.
-    next_kept: Option<Place>,
+    next_kept: Option<TopicPartition>,
 }
 
 /// When a number that only grows was how high.
@@ -47,7 +47,7 @@ const LOOK_MS: u64 = 1000;
 const MOMENTS_MAX: usize = 64;
 /// So many partitions are looked at in one tick, in less than a millisecond: all that there may be within a second.
 const PLACES_PER_TICK: usize = 4096;
-const FIRST_PLACE: Place = (TopicIncarnation::new(0), Partition::ZERO);
+const FIRST_PLACE: TopicPartition = (TopicIncarnation::new(0), Partition::ZERO);
 /// Most messages of a path in a partition that are asked for their lease: those with the lowest sequences.
 const LEASES_MAX: usize = 4096;
 /// Most in all partitions of all groups together, so that an answer takes milliseconds.
@@ -66,7 +66,7 @@ fn share(path_partitions: usize) -> usize {
 }
 
 /// The partitions of all topics from one on, with how far they have come.
-fn places_from(state: &State, (topic, partition): Place) -> impl Iterator<Item = (Place, Seq)> {
+fn places_from(state: &State, (topic, partition): TopicPartition) -> impl Iterator<Item = (TopicPartition, Seq)> {
     state.topics.range(topic..).flat_map(move |(id, found)| {
         let seen = if *id == topic { partition.index() } else { 0 };
         let places = found.partitions.iter().enumerate().skip(seen);
@@ -92,7 +92,7 @@ impl Ages {
     }
 
     /// Looks at the first of these places; the next round goes on where this ends.
-    fn look_at(&mut self, mut places: impl Iterator<Item = (Place, Seq)>, now: MonotonicTime) {
+    fn look_at(&mut self, mut places: impl Iterator<Item = (TopicPartition, Seq)>, now: MonotonicTime) {
         for (place, last_seq) in places.by_ref().take(PLACES_PER_TICK) {
             if last_seq != Seq::ZERO {
                 self.partitions.entry(place).or_default().note(last_seq.get(), now);
@@ -169,8 +169,8 @@ impl Timeline {
 #[cfg(test)]
 mod tests {
     use super::{
-        Ages, FIRST_PLACE, LEASES_MAX, LEASES_MIN, LEASES_PER_ANSWER, LOOK_MS, MOMENTS_MAX, PLACES_PER_TICK, Place,
-        Timeline, places_from, share,
+        Ages, FIRST_PLACE, LEASES_MAX, LEASES_MIN, LEASES_PER_ANSWER, LOOK_MS, MOMENTS_MAX, PLACES_PER_TICK, Timeline,
+        TopicPartition, places_from, share,
     };
     use mortarmq_shard::State;
     use mortarmq_types::{MonotonicTime, Partition, Seq, TopicIncarnation};
@@ -207,13 +207,13 @@ mod tests {
 
     #[test]
     fn many_partitions_are_looked_at_in_several_ticks_and_each_once_a_round() {
-        let places: Vec<(Place, Seq)> = (1..=10)
+        let places: Vec<(TopicPartition, Seq)> = (1..=10)
             .flat_map(|topic| {
                 (0..1000).map(move |number| (TopicIncarnation::new(topic), Partition::from_index(number)))
             })
             .map(|place| (place, Seq::FIRST))
             .collect();
-        let from = |from: Place| places.iter().copied().skip_while(move |(place, _)| *place < from);
+        let from = |from: TopicPartition| places.iter().copied().skip_while(move |(place, _)| *place < from);
         let mut ages = Ages { next_place: Some(FIRST_PLACE), ..Ages::default() };
         let mut looked = Vec::new();
         while let Some(next) = ages.next_place {

@@ -11,8 +11,8 @@ use crate::admin::queries::unknown_topic;
 use crate::api::config::Now;
 use crate::api::options;
 use crate::api::refusal::failure;
-use crate::api::reply::{Failure, QueryAnswer};
-use crate::api::request::Act;
+use crate::api::reply::{Failure, QueryResponse};
+use crate::api::request::AdminOperation;
 use crate::api::views::{defaults, groups, topics};
 use crate::node::Node;
 use crate::write::open_batch::WaiterKind;
@@ -32,25 +32,25 @@ pub(crate) enum Change {
 
 impl Node {
     /// Proposes a change; says whether the act is one.
-    pub(crate) fn propose_change(&mut self, query: u64, act: &Act) -> bool {
+    pub(crate) fn propose_change(&mut self, query: u64, act: &AdminOperation) -> bool {
         let prepared = match act {
-            Act::ChangeTopic { topic, settings } => self.topic_change(topic, settings),
-            Act::ChangeGroup { topic, group, settings } => self.group_change(topic, group, settings),
-            Act::DeleteTopic { name } => {
+            AdminOperation::ChangeTopic { topic, settings } => self.topic_change(topic, settings),
+            AdminOperation::ChangeGroup { topic, group, settings } => self.group_change(topic, group, settings),
+            AdminOperation::DeleteTopic { name } => {
                 let command = Command::DeleteTopic { name: name.clone() };
                 Ok((command, Change::Delete { name: name.clone() }))
             }
-            Act::ChangeDefaults { values } => match DefaultsPatch::from_json(values) {
+            AdminOperation::ChangeDefaults { values } => match DefaultsPatch::from_json(values) {
                 Ok(patch) => Ok((Command::ChangeDefaults(patch), Change::Defaults)),
                 Err(error) => Err(options::refused(error)),
             },
-            Act::Purge { .. }
-            | Act::Seek { .. }
-            | Act::SeekTime { .. }
-            | Act::DeleteGroup { .. }
-            | Act::Letters(_)
-            | Act::HandOver { .. }
-            | Act::Readmit { .. } => return false,
+            AdminOperation::Purge { .. }
+            | AdminOperation::Seek { .. }
+            | AdminOperation::SeekTime { .. }
+            | AdminOperation::DeleteGroup { .. }
+            | AdminOperation::Letters(_)
+            | AdminOperation::HandOver { .. }
+            | AdminOperation::Readmit { .. } => return false,
         };
         match prepared {
             Ok((command, change)) => {
@@ -84,8 +84,8 @@ impl Node {
         let answer = match (outcome, change) {
             (Outcome::Refused(refusal), _) => Err(failure(&refusal)),
             (Outcome::TopicDeleted { topic: None }, Change::Delete { name }) => Err(unknown_topic(&name)),
-            (_, Change::Delete { .. }) => Ok(QueryAnswer::Done),
-            (_, Change::Defaults) => Ok(QueryAnswer::Defaults(defaults::view(self.shard.state()))),
+            (_, Change::Delete { .. }) => Ok(QueryResponse::Done),
+            (_, Change::Defaults) => Ok(QueryResponse::Defaults(defaults::view(self.shard.state()))),
             (_, Change::Topic { topic }) => self.topic_as_it_is(topic),
             (_, Change::Group { path }) => self.group_as_it_is(path),
         };
@@ -100,15 +100,15 @@ impl Node {
     }
 
     /// Whatever came after the change in its batch, too: it may be gone again.
-    fn topic_as_it_is(&self, id: TopicIncarnation) -> Result<QueryAnswer, Failure> {
+    fn topic_as_it_is(&self, id: TopicIncarnation) -> Result<QueryResponse, Failure> {
         let state = self.shard.state();
         let topic = state.topics.get(&id).ok_or_else(|| failure(&Refusal::UnknownTopic))?;
-        Ok(QueryAnswer::Topic(topics::describe(state, id, topic, self.office.leader.map(NodeId::get))))
+        Ok(QueryResponse::Topic(topics::describe(state, id, topic, self.office.leader.map(NodeId::get))))
     }
 
-    fn group_as_it_is(&self, path: PathId) -> Result<QueryAnswer, Failure> {
+    fn group_as_it_is(&self, path: PathId) -> Result<QueryResponse, Failure> {
         let state = self.shard.state();
         let found = state.paths.get(&path).ok_or_else(|| failure(&Refusal::UnknownGroup))?;
-        Ok(QueryAnswer::Group(groups::group(state, found)))
+        Ok(QueryResponse::Group(groups::group(state, found)))
     }
 }

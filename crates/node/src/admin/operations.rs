@@ -5,12 +5,12 @@ use mortarmq_shard::{Command, Outcome, Refusal, SeekTarget};
 use mortarmq_types::{Partition, Position, WallTime};
 use mortarmq_wire::ErrorCode;
 
-use crate::admin::queries::{Asked, unknown_topic};
+use crate::admin::queries::{PendingQuery, unknown_topic};
 use crate::api::config::Now;
 use crate::api::output::{ReadJob, ReadResult};
 use crate::api::refusal::{failure, not_leading};
-use crate::api::reply::{Failure, QueryAnswer};
-use crate::api::request::Act;
+use crate::api::reply::{Failure, QueryResponse};
+use crate::api::request::AdminOperation;
 use crate::node::Node;
 use crate::write::open_batch::WaiterKind;
 
@@ -20,29 +20,29 @@ impl Node {
     /// # Errors
     /// The answer is a refusal when this node does not lead or what is named does not exist; nothing is changed then. It
     /// says `unknown` when the change was proposed and its result is not known here (failure rule 6).
-    pub fn handle_act(&mut self, now: Now, query: u64, act: Act) {
+    pub fn handle_act(&mut self, now: Now, query: u64, act: AdminOperation) {
         self.turn(now);
-        if let Act::HandOver { to } = act {
+        if let AdminOperation::HandOver { to } = act {
             return self.begin_hand_over(now, query, to);
         }
-        if let Act::Readmit { node } = act {
+        if let AdminOperation::Readmit { node } = act {
             return self.begin_readmission(now, query, node);
         }
         match self.refusal_to_serve() {
-            None => self.queries.ask(Asked::Act { query, act }),
+            None => self.queries.ask(PendingQuery::Act { query, act }),
             Some(failure) => self.reply(query, Err(failure)),
         }
     }
 
     /// Proposes an act, as the state is now.
-    pub(crate) fn propose_act(&mut self, query: u64, act: &Act) {
-        if let Act::SeekTime { topic, group, time } = act {
+    pub(crate) fn propose_act(&mut self, query: u64, act: &AdminOperation) {
+        if let AdminOperation::SeekTime { topic, group, time } = act {
             if let Err(failure) = self.begin_seek(query, topic, group, *time) {
                 self.reply(query, Err(failure));
             }
             return;
         }
-        if let Act::Letters(asked) = act {
+        if let AdminOperation::Letters(asked) = act {
             return self.begin_letters(query, asked);
         }
         if self.propose_change(query, act) {
@@ -51,35 +51,37 @@ impl Node {
         match self.commands_of(act) {
             Err(failure) => self.reply(query, Err(failure)),
             // A topic without groups owes nothing.
-            Ok(commands) if commands.is_empty() => self.reply(query, Ok(QueryAnswer::Moved(Moved::default()))),
+            Ok(commands) if commands.is_empty() => self.reply(query, Ok(QueryResponse::Moved(Moved::default()))),
             Ok(commands) => self.open.add_all(&commands, WaiterKind::Operator { query }),
         }
     }
 
     /// The commands of an act: one for each path.
-    fn commands_of(&self, act: &Act) -> Result<Vec<Command>, Failure> {
+    fn commands_of(&self, act: &AdminOperation) -> Result<Vec<Command>, Failure> {
         let state = self.shard.state();
         let name = act.topic().unwrap_or_default();
         let (_, topic) = state.topic_by_name(name).ok_or_else(|| unknown_topic(name))?;
         let path = |group: &str| topic.paths.get(group).copied().ok_or_else(|| unknown_group(name, group));
         match act {
-            Act::Purge { group: None, .. } => {
+            AdminOperation::Purge { group: None, .. } => {
                 Ok(topic.paths.values().map(|path| Command::PurgePath { path: *path }).collect())
             }
-            Act::Purge { group: Some(group), .. } => Ok(vec![Command::PurgePath { path: path(group)? }]),
-            Act::Seek { group, to, .. } => {
+            AdminOperation::Purge { group: Some(group), .. } => Ok(vec![Command::PurgePath { path: path(group)? }]),
+            AdminOperation::Seek { group, to, .. } => {
                 let id = path(group)?;
                 check_target(to, topic.partitions.len())?;
                 Ok(vec![Command::SeekPath { path: id, target: to.clone() }])
             }
-            Act::SeekTime { .. } => unreachable!("its places are read first, see the caller"),
-            Act::Letters(_) => unreachable!("they are read first, see the caller"),
-            Act::ChangeTopic { .. }
-            | Act::ChangeGroup { .. }
-            | Act::DeleteTopic { .. }
-            | Act::ChangeDefaults { .. } => unreachable!("proposed as a change, see the caller"),
-            Act::HandOver { .. } | Act::Readmit { .. } => unreachable!("it is no command, see `handle_act`"),
-            Act::DeleteGroup { group, .. } => Ok(vec![Command::DeleteGroup { path: path(group)? }]),
+            AdminOperation::SeekTime { .. } => unreachable!("its places are read first, see the caller"),
+            AdminOperation::Letters(_) => unreachable!("they are read first, see the caller"),
+            AdminOperation::ChangeTopic { .. }
+            | AdminOperation::ChangeGroup { .. }
+            | AdminOperation::DeleteTopic { .. }
+            | AdminOperation::ChangeDefaults { .. } => unreachable!("proposed as a change, see the caller"),
+            AdminOperation::HandOver { .. } | AdminOperation::Readmit { .. } => {
+                unreachable!("it is no command, see `handle_act`")
+            }
+            AdminOperation::DeleteGroup { group, .. } => Ok(vec![Command::DeleteGroup { path: path(group)? }]),
         }
     }
 
@@ -133,7 +135,7 @@ impl Node {
                 other => unreachable!("a move is answered by Moved or Refused, not {other:?}"),
             }
         }
-        self.reply_at(query, position, Ok(QueryAnswer::Moved(sum)));
+        self.reply_at(query, position, Ok(QueryResponse::Moved(sum)));
     }
 }
 

@@ -12,8 +12,8 @@ use mortarmq_wire::{ErrorCode, RecordBody};
 use crate::admin::ages::leases_asked;
 use crate::api::config::Now;
 use crate::api::output::{Output, ReadJob, ReadResult};
-use crate::api::reply::{Answer, Failure, QueryAnswer, QueryReply};
-use crate::api::request::{Act, Query};
+use crate::api::reply::{Failure, QueryReply, QueryResponse, Response};
+use crate::api::request::{AdminOperation, Query};
 use crate::api::views::{PeekView, PeekedMessage, balance, dead_letters, defaults, groups, metadata, stats, topics};
 use crate::node::Node;
 use crate::read::recent::Stored;
@@ -26,9 +26,9 @@ const PEEK_BYTES: u64 = 4 << 20;
 #[derive(Debug, Default)]
 pub(crate) struct Queries {
     /// For the next read index.
-    waiting: Vec<Asked>,
+    waiting: Vec<PendingQuery>,
     /// For the read index that was asked for.
-    confirming: Option<(u64, Vec<Asked>)>,
+    confirming: Option<(u64, Vec<PendingQuery>)>,
     last_token: u64,
     /// For a read of a segment or ledger.
     pub(crate) reading: BTreeMap<u64, Reading>,
@@ -37,14 +37,14 @@ pub(crate) struct Queries {
 }
 
 #[derive(Debug)]
-pub(crate) enum Asked {
+pub(crate) enum PendingQuery {
     Query {
         query: u64,
         question: Query,
     },
     Act {
         query: u64,
-        act: Act,
+        act: AdminOperation,
     },
     Metadata {
         connection: ConnectionId,
@@ -93,18 +93,18 @@ pub(crate) enum Wanted {
 
 impl Queries {
     pub(crate) fn ask_metadata(&mut self, connection: ConnectionId, slot: u64, names: Vec<String>) {
-        self.ask(Asked::Metadata { connection, slot, names });
+        self.ask(PendingQuery::Metadata { connection, slot, names });
     }
 
-    pub(crate) fn ask(&mut self, asked: Asked) {
+    pub(crate) fn ask(&mut self, asked: PendingQuery) {
         self.waiting.push(asked);
     }
 
     /// Forgets a question or act that was not looked at yet, as nobody waits for its answer any more.
     pub(crate) fn forget(&mut self, gone: u64) {
-        let is_other = |asked: &Asked| match asked {
-            Asked::Query { query, .. } | Asked::Act { query, .. } => *query != gone,
-            Asked::Metadata { .. } | Asked::EmptyPull { .. } | Asked::Heartbeat { .. } => true,
+        let is_other = |asked: &PendingQuery| match asked {
+            PendingQuery::Query { query, .. } | PendingQuery::Act { query, .. } => *query != gone,
+            PendingQuery::Metadata { .. } | PendingQuery::EmptyPull { .. } | PendingQuery::Heartbeat { .. } => true,
         };
         self.waiting.retain(is_other);
         if let Some((_, asked)) = &mut self.confirming {
@@ -126,10 +126,10 @@ impl Node {
         if question == Query::Leader && !self.leads && self.office.leader.is_some() {
             // Who leads is known from its heartbeats, and by no log.
             let view = self.leader_view();
-            return self.reply(query, Ok(QueryAnswer::Leader(view)));
+            return self.reply(query, Ok(QueryResponse::Leader(view)));
         }
         match self.refusal_to_serve() {
-            None => self.queries.ask(Asked::Query { query, question }),
+            None => self.queries.ask(PendingQuery::Query { query, question }),
             Some(failure) => self.answer_without_index(query, &question, failure),
         }
     }
@@ -165,18 +165,18 @@ impl Node {
         let Some((_, asked)) = self.queries.confirming.take_if(|(asked, _)| *asked == token) else { return };
         for asked in asked {
             match asked {
-                Asked::Metadata { connection, slot, names } => {
+                PendingQuery::Metadata { connection, slot, names } => {
                     let view = metadata::view(self.shard.state(), self.config.node_id, self.replica.epoch(), &names);
-                    self.answer(connection, slot, Ok(Answer::Metadata(view)));
+                    self.answer(connection, slot, Ok(Response::Metadata(view)));
                 }
-                Asked::Query { query, question } => {
+                PendingQuery::Query { query, question } => {
                     if let Some(result) = self.look_up(query, &question, Freshness::Present) {
                         self.reply(query, result);
                     }
                 }
-                Asked::Act { query, act } => self.propose_act(query, &act),
-                Asked::EmptyPull { pull_id } => self.empty_pull_confirmed(pull_id),
-                Asked::Heartbeat { connection, slot } => self.answer(connection, slot, Ok(Answer::Heartbeat)),
+                PendingQuery::Act { query, act } => self.propose_act(query, &act),
+                PendingQuery::EmptyPull { pull_id } => self.empty_pull_confirmed(pull_id),
+                PendingQuery::Heartbeat { connection, slot } => self.answer(connection, slot, Ok(Response::Heartbeat)),
             }
         }
     }
@@ -186,13 +186,13 @@ impl Node {
         asked.extend(self.queries.confirming.take().into_iter().flat_map(|(_, asked)| asked));
         for asked in asked {
             match asked {
-                Asked::Metadata { connection, slot, .. } | Asked::Heartbeat { connection, slot } => {
+                PendingQuery::Metadata { connection, slot, .. } | PendingQuery::Heartbeat { connection, slot } => {
                     self.answer(connection, slot, Err(failure.clone()));
                 }
-                Asked::Query { query, question } => self.answer_without_index(query, &question, failure.clone()),
-                Asked::Act { query, .. } => self.reply(query, Err(failure.clone())),
+                PendingQuery::Query { query, question } => self.answer_without_index(query, &question, failure.clone()),
+                PendingQuery::Act { query, .. } => self.reply(query, Err(failure.clone())),
                 // The office ends, and every pull with it.
-                Asked::EmptyPull { .. } => {}
+                PendingQuery::EmptyPull { .. } => {}
             }
         }
     }
@@ -221,11 +221,11 @@ impl Node {
         self.reply_with(reading.query, reading.position, reading.freshness, answer);
     }
 
-    pub(crate) fn reply(&mut self, query: u64, result: Result<QueryAnswer, Failure>) {
+    pub(crate) fn reply(&mut self, query: u64, result: Result<QueryResponse, Failure>) {
         self.reply_at(query, self.position(), result);
     }
 
-    pub(crate) fn reply_at(&mut self, query: u64, position: Position, result: Result<QueryAnswer, Failure>) {
+    pub(crate) fn reply_at(&mut self, query: u64, position: Position, result: Result<QueryResponse, Failure>) {
         self.reply_with(query, position, Freshness::Present, result);
     }
 
@@ -234,7 +234,7 @@ impl Node {
         query: u64,
         position: Position,
         freshness: Freshness,
-        result: Result<QueryAnswer, Failure>,
+        result: Result<QueryResponse, Failure>,
     ) {
         let is_stale = freshness == Freshness::Stale;
         let reply = Box::new(QueryReply { position, is_stale, result });
@@ -247,7 +247,12 @@ impl Node {
     }
 
     /// Answers from the state, or begins a read and answers later (`None`).
-    fn look_up(&mut self, query: u64, question: &Query, freshness: Freshness) -> Option<Result<QueryAnswer, Failure>> {
+    fn look_up(
+        &mut self,
+        query: u64,
+        question: &Query,
+        freshness: Freshness,
+    ) -> Option<Result<QueryResponse, Failure>> {
         let leader = self.office.leader.map(NodeId::get);
         let state = self.shard.state();
         let topic = match question.topic() {
@@ -258,20 +263,20 @@ impl Node {
             None => None,
         };
         let answer = match question {
-            Query::Stats { .. } => QueryAnswer::Stats(self.stats(topic, freshness)),
-            Query::Balance { topic: name } => QueryAnswer::Balance(balance::view(state, name.as_deref())),
-            Query::Topics => QueryAnswer::Topics(topics::list(state)),
+            Query::Stats { .. } => QueryResponse::Stats(self.stats(topic, freshness)),
+            Query::Balance { topic: name } => QueryResponse::Balance(balance::view(state, name.as_deref())),
+            Query::Topics => QueryResponse::Topics(topics::list(state)),
             Query::Topic { .. } => {
                 let (id, topic) = topic.expect("a topic that does not exist was refused above");
-                QueryAnswer::Topic(topics::describe(state, id, topic, leader))
+                QueryResponse::Topic(topics::describe(state, id, topic, leader))
             }
             Query::Groups { .. } => {
                 let (_, topic) = topic.expect("a topic that does not exist was refused above");
-                QueryAnswer::Groups(groups::view(state, topic))
+                QueryResponse::Groups(groups::view(state, topic))
             }
-            Query::Defaults => QueryAnswer::Defaults(defaults::view(state)),
-            Query::Leader => QueryAnswer::Leader(self.leader_view()),
-            Query::Members => QueryAnswer::Members(self.cluster_view()),
+            Query::Defaults => QueryResponse::Defaults(defaults::view(state)),
+            Query::Leader => QueryResponse::Leader(self.leader_view()),
+            Query::Members => QueryResponse::Members(self.cluster_view()),
             Query::Peek { partition, from, max, .. } => {
                 let (id, topic) = topic.expect("a topic that does not exist was refused above");
                 let name = topic.name.clone();
@@ -289,7 +294,7 @@ impl Node {
                 }
                 let name = dead_letter_name(&topic.name);
                 let Some(dead) = state.dead_letters_of(id) else {
-                    return Some(Ok(QueryAnswer::DeadLetters(dead_letters::view(state, id, name, Vec::new()))));
+                    return Some(Ok(QueryResponse::DeadLetters(dead_letters::view(state, id, name, Vec::new()))));
                 };
                 let range = kept(&state.topics[&dead], *partition, *from);
                 let asker = (query, freshness);
@@ -341,7 +346,7 @@ impl Node {
         partition: Partition,
         range: std::ops::Range<Seq>,
         max: u32,
-    ) -> Option<Result<QueryAnswer, Failure>> {
+    ) -> Option<Result<QueryResponse, Failure>> {
         // The first sequence is whatever was asked for: it may lie at the end of the scale.
         let end = Seq::new(range.start.get().saturating_add(u64::from(max.min(PEEK_MAX)))).min(range.end);
         let in_memory = self.recent.first(topic, partition).unwrap_or(range.end);
@@ -371,12 +376,12 @@ impl Node {
         topic: TopicIncarnation,
         name: String,
         messages: Vec<PeekedMessage>,
-    ) -> QueryAnswer {
+    ) -> QueryResponse {
         match wanted {
             Wanted::DeadLetters => {
-                QueryAnswer::DeadLetters(dead_letters::view(self.shard.state(), topic, name, messages))
+                QueryResponse::DeadLetters(dead_letters::view(self.shard.state(), topic, name, messages))
             }
-            Wanted::Messages | Wanted::Life(_) => QueryAnswer::Peek(PeekView { topic: name, messages }),
+            Wanted::Messages | Wanted::Life(_) => QueryResponse::Peek(PeekView { topic: name, messages }),
         }
     }
 }

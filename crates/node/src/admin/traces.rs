@@ -10,7 +10,7 @@ use mortarmq_wire::ErrorCode;
 
 use crate::admin::queries::{Freshness, Reading, Wanted};
 use crate::api::output::ReadJob;
-use crate::api::reply::{Failure, QueryAnswer};
+use crate::api::reply::{Failure, QueryResponse};
 use crate::api::views::trace;
 use crate::node::Node;
 use crate::read::recent::Stored;
@@ -41,7 +41,7 @@ impl Node {
         reading: &Reading,
         record: Result<Option<StoredRecord>, String>,
         payloads: Vec<bytes::Bytes>,
-    ) -> Result<QueryAnswer, Failure> {
+    ) -> Result<QueryResponse, Failure> {
         let Wanted::Life(seq) = reading.wanted else {
             return Err(Failure::new(ErrorCode::Internal, "the read was answered with a life"));
         };
@@ -63,7 +63,7 @@ impl Node {
         for row in &mut standing {
             trace::resolve_settled(row, &events, seq >= kept_from);
         }
-        Ok(QueryAnswer::Trace(TraceView { events, standing }))
+        Ok(QueryResponse::Trace(TraceView { events, standing }))
     }
 }
 

@@ -2,9 +2,9 @@
 
 use bytes::Bytes;
 use mortarmq_replica::{CatchUpMessage, PeerMessage};
-use mortarmq_shard::Image;
+use mortarmq_shard::StateSnapshot;
 use mortarmq_shard::record::Record;
-use mortarmq_storage::{CheckpointMeta, JournalBatch, LedgerRecord, SegmentRecord, Stretch};
+use mortarmq_storage::{CheckpointMeta, DamagedRange, JournalBatch, LedgerRecord, SegmentRecord};
 use mortarmq_types::{
     Attempt, Cause, ConnectionId, DeliveryId, Epoch, MonotonicTime, NodeId, Partition, Position, Seq, TopicIncarnation,
     WallTime,
@@ -40,7 +40,7 @@ pub enum Output {
         /// What the checkpoint says of itself.
         meta: CheckpointMeta,
         /// The state; encoded on the writer's thread.
-        image: Box<Image>,
+        image: Box<StateSnapshot>,
         /// A checkpoint that a follower fetches: neither it nor what it lists goes with this one.
         holds: Option<u64>,
     },
@@ -220,7 +220,7 @@ pub enum ReadJob {
     /// What another node needs to repair what is damaged there.
     Stretch {
         /// Where its damage begins.
-        stretch: Stretch,
+        stretch: DamagedRange,
     },
     /// The first message of each partition that was published at a time or later.
     Since {

@@ -16,12 +16,12 @@ pub struct Reply {
     /// The position that the answer rests on.
     pub position: Position,
     /// What became of the request.
-    pub result: Result<Answer, Failure>,
+    pub result: Result<Response, Failure>,
 }
 
 /// A request that was carried out.
 #[derive(Clone, Debug)]
-pub enum Answer {
+pub enum Response {
     /// To [`crate::Request::Ping`].
     Pong,
     /// A topic exists.
@@ -106,12 +106,12 @@ pub struct QueryReply {
     /// Whether it may be older than what is committed: there was no majority to ask. It claims no order then.
     pub is_stale: bool,
     /// What was asked for.
-    pub result: Result<QueryAnswer, Failure>,
+    pub result: Result<QueryResponse, Failure>,
 }
 
 /// What was asked for.
 #[derive(Clone, Debug)]
-pub enum QueryAnswer {
+pub enum QueryResponse {
     /// To [`crate::Query::Stats`].
     Stats(StatsView),
     /// To [`crate::Query::Balance`].
@@ -128,18 +128,18 @@ pub enum QueryAnswer {
     DeadLetters(DeadLettersView),
     /// To [`crate::Query::Trace`].
     Trace(TraceView),
-    /// To [`crate::Query::Leader`] and [`crate::Act::HandOver`].
+    /// To [`crate::Query::Leader`] and [`crate::AdminOperation::HandOver`].
     Leader(LeaderView),
-    /// To [`crate::Query::Members`] and [`crate::Act::Readmit`].
+    /// To [`crate::Query::Members`] and [`crate::AdminOperation::Readmit`].
     Members(ClusterView),
-    /// To every [`crate::Act`] that moves or ends a path.
+    /// To every [`crate::AdminOperation`] that moves or ends a path.
     Moved(Moved),
-    /// To [`crate::Act::Letters`].
+    /// To [`crate::AdminOperation::Letters`].
     Letters(DeadLetterCounts),
-    /// To [`crate::Act::ChangeGroup`]. [`crate::Act::ChangeTopic`] is answered with the topic.
+    /// To [`crate::AdminOperation::ChangeGroup`]. [`crate::AdminOperation::ChangeTopic`] is answered with the topic.
     Group(GroupView),
-    /// To [`crate::Act::DeleteTopic`].
+    /// To [`crate::AdminOperation::DeleteTopic`].
     Done,
-    /// To [`crate::Query::Defaults`] and [`crate::Act::ChangeDefaults`].
+    /// To [`crate::Query::Defaults`] and [`crate::AdminOperation::ChangeDefaults`].
     Defaults(DefaultsView),
 }

@@ -223,7 +223,7 @@ impl Query {
 
 /// A change that an operator asks for. It is answered when it is applied.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub enum Act {
+pub enum AdminOperation {
     /// Drops everything that the groups of a topic owe, or one of them.
     Purge {
         /// The topic's name.
@@ -257,7 +257,7 @@ pub enum Act {
         group: String,
     },
     /// Redrives or purges dead letters. It is answered when all are done, however long that takes.
-    Letters(LettersAct),
+    Letters(DeadLetterOperation),
     /// Gives a topic other settings, or more partitions.
     ChangeTopic {
         /// The topic's name.
@@ -297,7 +297,7 @@ pub enum Act {
     },
 }
 
-impl Act {
+impl AdminOperation {
     /// The name of the topic that is concerned, if it is one.
     #[must_use]
     pub fn topic(&self) -> Option<&str> {
@@ -309,7 +309,7 @@ impl Act {
             | Self::ChangeTopic { topic, .. }
             | Self::ChangeGroup { topic, .. }
             | Self::DeleteTopic { name: topic }
-            | Self::Letters(LettersAct { topic, .. }) => Some(topic),
+            | Self::Letters(DeadLetterOperation { topic, .. }) => Some(topic),
             Self::ChangeDefaults { .. } | Self::HandOver { .. } | Self::Readmit { .. } => None,
         }
     }
@@ -317,7 +317,7 @@ impl Act {
 
 /// Dead letters that an operator means, and what is to be done with them.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct LettersAct {
+pub struct DeadLetterOperation {
     /// The name of the topic they come from.
     pub topic: String,
     /// What is to be done.

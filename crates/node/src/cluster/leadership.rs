@@ -12,7 +12,7 @@ use crate::read::unreadable::Retries;
 
 /// Who leads, as far as this node knows.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub(crate) struct Office {
+pub(crate) struct Leadership {
     pub(crate) leader: Option<NodeId>,
     pub(crate) epoch: Epoch,
     pub(crate) is_leader: bool,
@@ -20,7 +20,7 @@ pub(crate) struct Office {
 
 impl Node {
     /// The office changed, or who holds it became known.
-    pub(crate) fn handle_role(&mut self, now: Now, office: Office) {
+    pub(crate) fn handle_role(&mut self, now: Now, office: Leadership) {
         let before = std::mem::replace(&mut self.office, office);
         if before == office {
             return;
@@ -35,7 +35,7 @@ impl Node {
         if is_another || office.is_leader != before.is_leader {
             self.forward_anew(now);
         }
-        let Office { leader, epoch, is_leader } = office;
+        let Leadership { leader, epoch, is_leader } = office;
         self.outputs.push_back(Output::Role { leader, epoch, is_leader });
         self.tell_hand_overs();
     }

@@ -1,7 +1,7 @@
 //! What one node says to another: of the log, of a snapshot, or of requests that another answers. A driver carries the bytes.
 
 use bytes::{Bytes, BytesMut};
-use mortarmq_replica::{CatchUpMessage, CatchUpWord, PeerBytesError, PeerMessage};
+use mortarmq_replica::{CatchUpBody, CatchUpMessage, PeerBytesError, PeerMessage};
 use mortarmq_types::ShardId;
 use thiserror::Error;
 
@@ -13,7 +13,7 @@ use crate::node::Node;
 
 /// A message to or from another node.
 #[derive(Clone, Debug)]
-pub enum PeerWord {
+pub enum PeerFrame {
     /// Of the log and its leader.
     Log(PeerMessage),
     /// Of files: a snapshot, for whom the log does not bring up, or damaged bytes.
@@ -24,7 +24,7 @@ pub enum PeerWord {
 
 /// Why bytes are nothing that a node says. They must be dropped; what matters is said again.
 #[derive(Clone, Debug, PartialEq, Eq, Error)]
-pub enum PeerWordError {
+pub enum PeerFrameError {
     /// They are nothing of the log or of a snapshot.
     #[error(transparent)]
     Log(#[from] PeerBytesError),
@@ -33,7 +33,7 @@ pub enum PeerWordError {
     Forward(#[from] ForwardBytesError),
 }
 
-impl PeerWord {
+impl PeerFrame {
     /// Whether it may be large, or must not overtake another: a vote or a heartbeat never waits behind it.
     #[must_use]
     pub fn is_bulk(&self) -> bool {
@@ -54,18 +54,18 @@ impl PeerWord {
             Self::CatchUp(message) => {
                 size_of::<CatchUpMessage>()
                     + match &message.word {
-                        CatchUpWord::Piece { file, data, .. } | CatchUpWord::Sound { file, data, .. } => {
+                        CatchUpBody::Piece { file, data, .. } | CatchUpBody::Sound { file, data, .. } => {
                             file.len() + data.len()
                         }
-                        CatchUpWord::Fetch { file, .. }
-                        | CatchUpWord::Ask { file, .. }
-                        | CatchUpWord::None { file, .. } => file.len(),
-                        CatchUpWord::Offer
-                        | CatchUpWord::Gone
-                        | CatchUpWord::Lost
-                        | CatchUpWord::Reaches { .. }
-                        | CatchUpWord::Stuck { .. }
-                        | CatchUpWord::Supports { .. } => 0,
+                        CatchUpBody::Fetch { file, .. }
+                        | CatchUpBody::Ask { file, .. }
+                        | CatchUpBody::None { file, .. } => file.len(),
+                        CatchUpBody::Offer
+                        | CatchUpBody::Gone
+                        | CatchUpBody::Lost
+                        | CatchUpBody::Reaches { .. }
+                        | CatchUpBody::Stuck { .. }
+                        | CatchUpBody::Supports { .. } => 0,
                     }
             }
             Self::Forward(message) => match &message.body {
@@ -92,10 +92,10 @@ impl PeerWord {
     /// Reads what is exactly these bytes; each kind begins with a magic of its own.
     ///
     /// # Errors
-    /// [`PeerWordError`] for whatever [`PeerWord::encode`] does not write.
+    /// [`PeerFrameError`] for whatever [`PeerFrame::encode`] does not write.
     /// # Source
     /// P11.
-    pub fn decode(bytes: Bytes) -> Result<(ShardId, Self), PeerWordError> {
+    pub fn decode(bytes: Bytes) -> Result<(ShardId, Self), PeerFrameError> {
         if ForwardMessage::is_one(&bytes) {
             let (shard, message) = ForwardMessage::decode(bytes)?;
             return Ok((shard, Self::Forward(message)));
@@ -114,11 +114,11 @@ impl Node {
     ///
     /// # Panics
     /// As [`Node::handle_peer`].
-    pub fn handle_word(&mut self, now: Now, word: PeerWord) {
+    pub fn handle_word(&mut self, now: Now, word: PeerFrame) {
         match word {
-            PeerWord::Log(message) => self.handle_peer(now, message),
-            PeerWord::CatchUp(message) => self.handle_catch_up(now, *message),
-            PeerWord::Forward(message) => self.handle_forward(now, message),
+            PeerFrame::Log(message) => self.handle_peer(now, message),
+            PeerFrame::CatchUp(message) => self.handle_catch_up(now, *message),
+            PeerFrame::Forward(message) => self.handle_forward(now, message),
         }
     }
 }

@@ -1,6 +1,6 @@
 //! The other members: what they say, how this node stands with them, and handing the office over to one of them.
 
-use mortarmq_replica::{Entry, Follower, HandOverError, PeerMessage};
+use mortarmq_replica::{Entry, Follower, PeerMessage, TransferError};
 use mortarmq_shard::command::Batch;
 use mortarmq_types::{Epoch, MonotonicTime, Mutant, NodeId};
 use mortarmq_wire::ErrorCode;
@@ -101,8 +101,8 @@ impl Node {
     /// has, or 500 ms are over; the end comes as [`crate::Output::Role`].
     ///
     /// # Errors
-    /// [`HandOverError`]: nothing has changed.
-    pub fn handle_hand_over(&mut self, now: Now, to: Option<NodeId>) -> Result<NodeId, HandOverError> {
+    /// [`TransferError`]: nothing has changed.
+    pub fn handle_hand_over(&mut self, now: Now, to: Option<NodeId>) -> Result<NodeId, TransferError> {
         self.turn(now);
         self.hand_over_now(to)
     }

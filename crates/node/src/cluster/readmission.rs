@@ -14,14 +14,14 @@
 use std::collections::BTreeMap;
 
 use mortarmq_admin_api::{ClusterView, NodeView, PendingReadmission};
-use mortarmq_replica::{Change, Follower, MemberRole};
+use mortarmq_replica::{Change, Follower, NodeRole};
 use mortarmq_types::{Epoch, MonotonicTime, NodeId};
 use mortarmq_wire::ErrorCode;
 
 use crate::api::config::{Now, Peer, node_of, peer_of};
 use crate::api::output::Output;
 use crate::api::refusal::{not_leading, unknown};
-use crate::api::reply::{Failure, QueryAnswer};
+use crate::api::reply::{Failure, QueryResponse};
 use crate::cluster::peers::{NO_MAJORITY_TICKS, PeerView};
 use crate::node::Node;
 
@@ -255,7 +255,7 @@ impl Node {
 
     fn tell_cluster(&mut self, query: u64) {
         let view = self.cluster_view();
-        self.reply(query, Ok(QueryAnswer::Members(view)));
+        self.reply(query, Ok(QueryResponse::Members(view)));
     }
 
     /// The members as this node knows them; how they stand only their leader knows.
@@ -275,14 +275,14 @@ impl Node {
         ClusterView { members: listed, asking }
     }
 
-    fn node_view(&self, id: u64, role: Option<MemberRole>, views: &[PeerView]) -> NodeView {
+    fn node_view(&self, id: u64, role: Option<NodeRole>, views: &[PeerView]) -> NodeView {
         let Peer { node_id, data_incarnation } = peer_of(id);
         let (is_self, view) = (id == self.replica.id(), views.iter().find(|view| view.node_id == node_id));
         let is_promoted_here = self.readmissions_promoted(id);
         let role = match role {
-            Some(MemberRole::Voter) if is_promoted_here && !self.replica.is_change_known() => "promoting",
-            Some(MemberRole::Voter) => "voter",
-            Some(MemberRole::Learner) | None => "learner",
+            Some(NodeRole::Voter) if is_promoted_here && !self.replica.is_change_known() => "promoting",
+            Some(NodeRole::Voter) => "voter",
+            Some(NodeRole::Learner) | None => "learner",
         };
         let state = if is_self && self.leads { Some("leading") } else { view.map(|view| view.state.word()) };
         NodeView {

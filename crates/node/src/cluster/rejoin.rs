@@ -11,7 +11,7 @@
 //! # Source
 //! Failure rule 3; P1; docs/decisions/018-repair.md.
 
-use mortarmq_replica::{CatchUpWord, PeerMessage, Snapshot};
+use mortarmq_replica::{CatchUpBody, PeerMessage, Snapshot};
 use mortarmq_types::{Epoch, MonotonicTime, Mutant};
 
 use crate::api::config::Now;
@@ -50,7 +50,7 @@ impl Node {
         let is_outdated = message.is_a_leaders() && message.epoch() < self.replica.epoch();
         if is_outdated && !Mutant::LaterEpochUntold.is_on() {
             // This node stood for election, and nobody heard it. It can follow no earlier leader, so that one has to learn of the epoch.
-            return self.say(message.from(), Snapshot::default(), CatchUpWord::Lost);
+            return self.say(message.from(), Snapshot::default(), CatchUpBody::Lost);
         }
         if self.is_installing() || !self.replica.follow(message) {
             return;
@@ -68,7 +68,7 @@ impl Node {
         let Some(rejoin) = &mut self.catch_up.rejoin else { return };
         let Some(contact) = rejoin.contact.filter(|_| now.monotonic >= rejoin.next_word) else { return };
         rejoin.next_word = now.monotonic.after_ms(WORD_MS);
-        self.say(contact.leader, Snapshot::default(), CatchUpWord::Lost);
+        self.say(contact.leader, Snapshot::default(), CatchUpBody::Lost);
     }
 
     /// The leader says how far its log reached when it first heard of this node.

@@ -16,8 +16,8 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use bytes::Bytes;
-use mortarmq_replica::{CatchUpWord, Snapshot};
-use mortarmq_storage::{RepairOutcome, Stretch};
+use mortarmq_replica::{CatchUpBody, Snapshot};
+use mortarmq_storage::{DamagedRange, RepairOutcome};
 use mortarmq_types::{MonotonicTime, Partition, PathId, Seq};
 
 use crate::api::config::Now;
@@ -26,14 +26,14 @@ use crate::api::request::Unsent;
 use crate::cluster::catch_up::CatchUpWork;
 use crate::cluster::transfer::why_not;
 use crate::node::Node;
-use crate::read::index_ranges::Place;
+use crate::read::index_ranges::PathPartitionId;
 
 /// What a node does about damage, its own and that of others.
 #[derive(Debug, Default)]
 pub(crate) struct Repairs {
-    open: BTreeMap<Stretch, Repair>,
+    open: BTreeMap<DamagedRange, Repair>,
     /// Reads for others, by their ticket, with who asked.
-    reads: BTreeMap<u64, (u64, Stretch)>,
+    reads: BTreeMap<u64, (u64, DamagedRange)>,
     repaired: u64,
     /// Who is held for damage that found no place here: never more than the paths have entries.
     unplaced: BTreeSet<Held>,
@@ -47,13 +47,13 @@ pub(crate) type Held = (PathId, Partition, Seq);
 struct Repair {
     step: Step,
     /// What the others are asked for in this round.
-    question: Question,
+    question: RepairTarget,
     /// Who has not helped in this round.
     tried: BTreeMap<u64, Lack>,
     not_before: MonotonicTime,
     rounds: u32,
     /// Where the copy will stand without which the segment writer goes no further.
-    copy: Option<Stretch>,
+    copy: Option<DamagedRange>,
     /// Whether nobody had that copy when it was asked for last.
     is_in_vain: bool,
     held: BTreeSet<Held>,
@@ -61,7 +61,7 @@ struct Repair {
 
 /// What others are asked for.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-enum Question {
+enum RepairTarget {
     /// What is damaged.
     #[default]
     Source,
@@ -99,10 +99,10 @@ enum Lack {
 
 impl Repair {
     /// What others are asked for.
-    fn wanted(&self, stretch: Stretch) -> Stretch {
+    fn wanted(&self, stretch: DamagedRange) -> DamagedRange {
         match self.question {
-            Question::Source => stretch,
-            Question::Copy { .. } => self.copy.unwrap_or(stretch),
+            RepairTarget::Source => stretch,
+            RepairTarget::Copy { .. } => self.copy.unwrap_or(stretch),
         }
     }
 
@@ -141,7 +141,7 @@ impl Repairs {
 impl Node {
     /// Something of a segment, an index or a ledger is damaged here: other nodes are asked for it. `copy` is the place of the copy of it
     /// without which the segment writer goes no further, if there is one.
-    pub fn handle_damage(&mut self, now: Now, stretch: Stretch, copy: Option<Stretch>) {
+    pub fn handle_damage(&mut self, now: Now, stretch: DamagedRange, copy: Option<DamagedRange>) {
         self.turn(now);
         if copy.is_some() && self.config.has_peers() {
             // It has a place however many wait: without one the dead letter would lose a message that others have.
@@ -156,7 +156,7 @@ impl Node {
     }
 
     /// Notes damage; a message that is held for it is resumed when it is mended. Alone, a node has nobody to ask.
-    pub(crate) fn want_repair(&mut self, stretch: Stretch, held: Option<Held>) {
+    pub(crate) fn want_repair(&mut self, stretch: DamagedRange, held: Option<Held>) {
         if !self.config.has_peers() {
             return;
         }
@@ -174,10 +174,10 @@ impl Node {
     }
 
     /// Neither the index nor the record at a place says what the message there is.
-    pub(crate) fn want_place_repaired(&mut self, (path, partition): Place, seq: Seq) {
+    pub(crate) fn want_place_repaired(&mut self, (path, partition): PathPartitionId, seq: Seq) {
         let topic = self.shard.state().paths.get(&path).map(|path| path.topic);
         if let Some(topic) = topic {
-            self.want_repair(Stretch::Records { topic, partition, seq }, None);
+            self.want_repair(DamagedRange::Records { topic, partition, seq }, None);
         }
     }
 
@@ -186,7 +186,7 @@ impl Node {
         if (self.repairs.open.is_empty() && self.repairs.unplaced.is_empty()) || self.is_installing() {
             return;
         }
-        let all: Vec<Stretch> = self.repairs.open.keys().copied().collect();
+        let all: Vec<DamagedRange> = self.repairs.open.keys().copied().collect();
         let mut under_way = self.repairs.under_way();
         for stretch in all {
             self.go_on_with_repair(now, stretch, &mut under_way);
@@ -199,7 +199,7 @@ impl Node {
         }
     }
 
-    fn go_on_with_repair(&mut self, now: Now, stretch: Stretch, under_way: &mut usize) {
+    fn go_on_with_repair(&mut self, now: Now, stretch: DamagedRange, under_way: &mut usize) {
         let is_there = self.shard.state().topics.contains_key(&stretch.topic());
         let Some(repair) = self.repairs.open.get_mut(&stretch) else { return };
         match repair.step {
@@ -230,7 +230,7 @@ impl Node {
                 let repair = self.repairs.open.get_mut(&stretch).expect("looked at above");
                 repair.step = Step::Asked { peer, at: now.monotonic };
                 let (file, at) = repair.wanted(stretch).name();
-                self.say(peer, Snapshot::default(), CatchUpWord::Ask { file, at });
+                self.say(peer, Snapshot::default(), CatchUpBody::Ask { file, at });
             }
             None if self.is_needless(stretch) => self.end_repair(stretch),
             None => self.end_round(now, stretch),
@@ -252,7 +252,7 @@ impl Node {
     }
 
     /// Whom to ask next: the leader, then the others.
-    fn next_to_ask(&self, stretch: Stretch) -> Option<u64> {
+    fn next_to_ask(&self, stretch: DamagedRange) -> Option<u64> {
         let tried = &self.repairs.open.get(&stretch)?.tried;
         let (me, leader) = (self.replica.id(), self.replica.leader());
         let others = self.replica.members().ids();
@@ -260,8 +260,8 @@ impl Node {
     }
 
     /// Whether retention has taken the record and nothing waits for it. The others let go of it too, so it would keep its place for ever.
-    fn is_needless(&self, stretch: Stretch) -> bool {
-        let Stretch::Records { topic, partition, seq } = stretch else { return false };
+    fn is_needless(&self, stretch: DamagedRange) -> bool {
+        let DamagedRange::Records { topic, partition, seq } = stretch else { return false };
         let state = self.shard.state();
         let is_settled = |(path, partition, seq): &Held| {
             state.paths.get(path).and_then(|path| path.partitions.get(partition.index())?.lease_of(*seq)).is_none()
@@ -276,26 +276,26 @@ impl Node {
 
     /// Nobody could help: they are asked for the copy, if one waits, and then again after a while. For what every one of them has damaged
     /// and nobody has copied, nobody can wait.
-    fn end_round(&mut self, now: Now, stretch: Stretch) {
+    fn end_round(&mut self, now: Now, stretch: DamagedRange) {
         let others = self.replica.members().ids().count() - 1;
         let Some(repair) = self.repairs.open.get_mut(&stretch) else { return };
-        if repair.question == Question::Source && repair.copy.is_some() {
+        if repair.question == RepairTarget::Source && repair.copy.is_some() {
             let is_source_lost = repair.is_lack_of_all(others, |lack| lack == Lack::Damaged);
-            repair.question = Question::Copy { is_source_lost };
+            repair.question = RepairTarget::Copy { is_source_lost };
             return repair.tried.clear();
         }
-        let is_hopeless = repair.question == Question::Copy { is_source_lost: true }
+        let is_hopeless = repair.question == RepairTarget::Copy { is_source_lost: true }
             && repair.is_lack_of_all(others, |lack| lack != Lack::Silent);
         if is_hopeless && repair.copy.take().is_some() {
             self.outputs.push_back(Output::CatchUp { work: CatchUpWork::GiveUp { stretch } });
         }
-        (repair.question, repair.is_in_vain) = (Question::Source, repair.copy.is_some());
+        (repair.question, repair.is_in_vain) = (RepairTarget::Source, repair.copy.is_some());
         repair.tried.clear();
         repair.not_before = now.monotonic.after_ms(PAUSE_MS << repair.rounds.min(PAUSES_DOUBLE));
         repair.rounds = repair.rounds.saturating_add(1);
     }
 
-    fn end_repair(&mut self, stretch: Stretch) {
+    fn end_repair(&mut self, stretch: DamagedRange) {
         if self.repairs.open.remove(&stretch).is_some_and(|repair| repair.copy.is_some()) {
             self.outputs.push_back(Output::CatchUp { work: CatchUpWork::GiveUp { stretch } });
         }
@@ -325,10 +325,10 @@ impl Node {
     }
 
     /// Hears a word about damage; gives back one about a snapshot.
-    pub(crate) fn hear_of_damage(&mut self, now: Now, from: u64, word: CatchUpWord) -> Option<CatchUpWord> {
+    pub(crate) fn hear_of_damage(&mut self, now: Now, from: u64, word: CatchUpBody) -> Option<CatchUpBody> {
         let lack = match word {
-            CatchUpWord::Ask { file, at } => {
-                if let Some(stretch) = Stretch::of_name(&file, at)
+            CatchUpBody::Ask { file, at } => {
+                if let Some(stretch) = DamagedRange::of_name(&file, at)
                     && self.repairs.reads.len() < READS_MAX
                 {
                     let ticket = self.read(0, ReadJob::Stretch { stretch });
@@ -336,18 +336,18 @@ impl Node {
                 }
                 return None;
             }
-            CatchUpWord::Sound { file, at, data } => {
+            CatchUpBody::Sound { file, at, data } => {
                 if let Some((stretch, repair)) = self.asked(from, &file, at) {
                     repair.step = Step::Writing { peer: from };
                     let work = match repair.question {
-                        Question::Source => CatchUpWork::Repair { stretch, data },
-                        Question::Copy { .. } => CatchUpWork::TakeCopy { source: stretch, data },
+                        RepairTarget::Source => CatchUpWork::Repair { stretch, data },
+                        RepairTarget::Copy { .. } => CatchUpWork::TakeCopy { source: stretch, data },
                     };
                     self.outputs.push_back(Output::CatchUp { work });
                 }
                 return None;
             }
-            CatchUpWord::None { ref file, at, is_damaged } => {
+            CatchUpBody::None { ref file, at, is_damaged } => {
                 (file.clone(), at, if is_damaged { Lack::Damaged } else { Lack::NotThere })
             }
             other => return Some(other),
@@ -362,8 +362,8 @@ impl Node {
     }
 
     /// The repair for which another node was asked, if it was that one.
-    fn asked(&mut self, from: u64, file: &str, at: u64) -> Option<(Stretch, &mut Repair)> {
-        let wanted = Stretch::of_name(file, at)?;
+    fn asked(&mut self, from: u64, file: &str, at: u64) -> Option<(DamagedRange, &mut Repair)> {
+        let wanted = DamagedRange::of_name(file, at)?;
         let mut open = self.repairs.open.iter_mut().map(|(stretch, repair)| (*stretch, repair));
         open.find(|(stretch, repair)| {
             matches!(repair.step, Step::Asked { peer, .. } if peer == from) && repair.wanted(*stretch) == wanted
@@ -379,20 +379,20 @@ impl Node {
             _ => {
                 // It is damaged here, too. There may be a third that has it.
                 self.want_repair(stretch, None);
-                self.say(to, Snapshot::default(), CatchUpWord::None { file, at, is_damaged: true });
+                self.say(to, Snapshot::default(), CatchUpBody::None { file, at, is_damaged: true });
                 return None;
             }
         };
         let word = match found {
-            Some(data) => CatchUpWord::Sound { file, at, data },
-            None => CatchUpWord::None { file, at, is_damaged: false },
+            Some(data) => CatchUpBody::Sound { file, at, data },
+            None => CatchUpBody::None { file, at, is_damaged: false },
         };
         self.say(to, Snapshot::default(), word);
         None
     }
 
     /// The segment writer is done with what another node gave.
-    pub(crate) fn repair_done(&mut self, now: Now, stretch: Stretch, outcome: &RepairOutcome) {
+    pub(crate) fn repair_done(&mut self, now: Now, stretch: DamagedRange, outcome: &RepairOutcome) {
         self.repairs.repaired += u64::from(matches!(outcome, RepairOutcome::Repaired { .. }));
         let Some(repair) = self.repairs.open.get_mut(&stretch) else { return };
         let Step::Writing { peer } = repair.step else { return };
@@ -414,14 +414,14 @@ impl Node {
     }
 
     /// The segment writer is done with a copy that another node gave. Its source may still be damaged; then the scrub finds it.
-    pub(crate) fn copy_taken(&mut self, now: Now, source: Stretch, outcome: &RepairOutcome) {
+    pub(crate) fn copy_taken(&mut self, now: Now, source: DamagedRange, outcome: &RepairOutcome) {
         let Some(repair) = self.repairs.open.get_mut(&source) else { return };
         let Step::Writing { peer } = repair.step else { return };
         repair.step = Step::Waits;
         match outcome {
             RepairOutcome::Refused { .. } => _ = repair.tried.insert(peer, Lack::Damaged),
             RepairOutcome::Repaired { .. } | RepairOutcome::Sound => {
-                (repair.copy, repair.question) = (None, Question::Source);
+                (repair.copy, repair.question) = (None, RepairTarget::Source);
                 repair.tried.clear();
                 self.repairs.open.retain(|of, repair| *of != source || !repair.held.is_empty());
             }

@@ -4,13 +4,13 @@
 //! in hand, and asks another node to lead once that is applied; what comes in meanwhile waits, and goes to the next leader as
 //! what any follower forwards. Whoever publishes here notices a pause of some milliseconds and no error.
 
-use mortarmq_replica::HandOverError;
+use mortarmq_replica::TransferError;
 use mortarmq_types::{MonotonicTime, NodeId};
 use mortarmq_wire::ErrorCode;
 
 use crate::api::config::Now;
 use crate::api::refusal::not_leading;
-use crate::api::reply::{Failure, QueryAnswer};
+use crate::api::reply::{Failure, QueryResponse};
 use crate::cluster::forward::is_streams;
 use crate::cluster::forward::message::forwardable;
 use crate::cluster::peers::{PeerState, PeerView};
@@ -18,9 +18,9 @@ use crate::node::{Node, Parked};
 
 /// An office that is given away, and operators who wait for another node to lead.
 #[derive(Debug, Default)]
-pub(crate) struct HandOvers {
+pub(crate) struct Transfers {
     waiting: Vec<Waiting>,
-    giving: Option<Giving>,
+    giving: Option<OutgoingTransfer>,
     /// Until then a leader is expected that was asked to be one, and what is to be forwarded waits for it.
     heir_awaited_until: Option<MonotonicTime>,
 }
@@ -34,7 +34,7 @@ struct Waiting {
 
 /// This leader gives its office away.
 #[derive(Clone, Copy, Debug)]
-struct Giving {
+struct OutgoingTransfer {
     /// To whom; none is whoever could take it soonest, again and again.
     to: Option<NodeId>,
     since: MonotonicTime,
@@ -42,7 +42,7 @@ struct Giving {
     is_asked: bool,
 }
 
-impl HandOvers {
+impl Transfers {
     /// Nobody waits for this answer any more.
     pub(crate) fn forget(&mut self, query: u64) {
         self.waiting.retain(|waiting| waiting.query != query);
@@ -77,7 +77,7 @@ impl Node {
         // A node that is about to stop gives it to anybody, whomever it was to be given to before.
         let is_first = self.hand_overs.giving.is_none() || to.is_none();
         if self.leads && self.config.has_peers() && is_first {
-            self.hand_overs.giving = Some(Giving { to, since: now.monotonic, is_asked: false });
+            self.hand_overs.giving = Some(OutgoingTransfer { to, since: now.monotonic, is_asked: false });
         }
     }
 
@@ -88,7 +88,7 @@ impl Node {
         if !is_drained && now.monotonic.since_ms(giving.since) < DRAIN_MS {
             return false;
         }
-        self.hand_overs.giving = Some(Giving { is_asked: true, ..giving });
+        self.hand_overs.giving = Some(OutgoingTransfer { is_asked: true, ..giving });
         if giving.to.is_none() {
             self.replica.stand_aside();
         } else {
@@ -115,17 +115,17 @@ impl Node {
     /// The office is over.
     pub(crate) fn end_giving(&mut self, now: Now) {
         match self.hand_overs.giving.take() {
-            Some(Giving { is_asked: true, .. }) => {
+            Some(OutgoingTransfer { is_asked: true, .. }) => {
                 self.hand_overs.heir_awaited_until = Some(now.monotonic.after_ms(AWAIT_HEIR_MS));
             }
             // It was elected away before; it must not come back.
-            Some(Giving { to: None, .. }) => self.replica.stand_aside(),
+            Some(OutgoingTransfer { to: None, .. }) => self.replica.stand_aside(),
             Some(_) | None => {}
         }
     }
 
     /// Asks another node to lead, now.
-    pub(crate) fn hand_over_now(&mut self, to: Option<NodeId>) -> Result<NodeId, HandOverError> {
+    pub(crate) fn hand_over_now(&mut self, to: Option<NodeId>) -> Result<NodeId, TransferError> {
         // A node that is no member is none that anything can be handed to.
         let to = to.map(|node| self.replica.members().life_of(node.get().into()).unwrap_or(0));
         self.replica.hand_over(to).map(crate::api::config::node_of)
@@ -151,7 +151,7 @@ impl Node {
     /// Time passed for an office that is given away, and for those who wait for it.
     pub(crate) fn tick_hand_overs(&mut self, now: Now) {
         self.poll_giving(now);
-        let is_over = |giving: &Giving| {
+        let is_over = |giving: &OutgoingTransfer| {
             let is_given_up = giving.is_asked && giving.to.is_some() && !self.replica.is_handing_over();
             is_given_up || now.monotonic.since_ms(giving.since) >= GIVE_MS
         };
@@ -176,7 +176,7 @@ impl Node {
 
     fn tell_leader(&mut self, query: u64) {
         let view = self.leader_view();
-        self.reply(query, Ok(QueryAnswer::Leader(view)));
+        self.reply(query, Ok(QueryResponse::Leader(view)));
     }
 
     /// Whether a node could take the office.

@@ -3,7 +3,7 @@
 use mortarmq_delivery::{Leased, PathPartition};
 use mortarmq_shard::record::open_record;
 use mortarmq_shard::{DeliverEffect, Gone, Grant, Path};
-use mortarmq_storage::Stretch;
+use mortarmq_storage::DamagedRange;
 use mortarmq_types::{ConnectionId, Epoch, Mutant, Partition, PathId, Seq, TopicIncarnation};
 use std::collections::VecDeque;
 
@@ -12,7 +12,7 @@ use crate::api::output::{Delivery, Output, ReadJob, ReadResult};
 use crate::api::reply::Failure;
 use crate::api::request::Unsent;
 use crate::cluster::repair::Held;
-use crate::consume::sends::{Batch, Destination, Missing, Pending, RecordPlace, Slot, Unread};
+use crate::consume::sends::{Batch, Destination, Missing, Pending, RecordLocation, Slot, Unread};
 use crate::consume::sessions::SessionKey;
 use crate::dead_letters::envelope::unwrapped;
 use crate::node::Node;
@@ -228,14 +228,14 @@ impl Node {
     }
 
     /// Records of a path's messages, or of their dead letters, cannot be read.
-    fn want_records_repaired(&mut self, damaged: &[(RecordPlace, Held)]) {
+    fn want_records_repaired(&mut self, damaged: &[(RecordLocation, Held)]) {
         for (place, held) in damaged {
             let (path, partition, _) = held;
             let state = self.shard.state();
             let own = state.paths.get(path).map(|path| path.topic);
             let topic = own.and_then(|topic| if place.is_letter { state.dead_letters_of(topic) } else { Some(topic) });
             if let Some(topic) = topic {
-                self.want_repair(Stretch::Records { topic, partition: *partition, seq: place.seq }, Some(*held));
+                self.want_repair(DamagedRange::Records { topic, partition: *partition, seq: place.seq }, Some(*held));
             }
         }
     }

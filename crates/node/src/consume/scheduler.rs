@@ -3,7 +3,7 @@
 
 use mortarmq_delivery::PathPartition;
 use mortarmq_shard::command::{Deliver, STEPS_MAX};
-use mortarmq_shard::{Command, DeliverEffect, Grant, Outcome, Path, Stretch};
+use mortarmq_shard::{Command, DeliverEffect, Grant, IndexRange, Outcome, Path};
 use mortarmq_types::{MemberId, Mutant, Partition, PathId};
 use mortarmq_wire::ErrorCode;
 
@@ -93,7 +93,13 @@ impl Node {
         added
     }
 
-    fn add_deliver(&mut self, path: PathId, receiver: &Receiver, max_messages: u32, stretches: Vec<Stretch>) -> usize {
+    fn add_deliver(
+        &mut self,
+        path: PathId,
+        receiver: &Receiver,
+        max_messages: u32,
+        stretches: Vec<IndexRange>,
+    ) -> usize {
         let mut grant = receiver.grant;
         if let WaiterKind::Pull { pull_id } = receiver.waiter
             && let Grant::Pull { pull_id: carried, .. } = &mut grant
@@ -211,7 +217,7 @@ impl Node {
     /// Facts for the partitions in which the path lags further than the state remembers; reads on where they run short. All of
     /// them together hold `most` messages where there are so many, and a few more: what a command carries is written, synced
     /// and read again, whether it is leased or not. At most `stretches_max` of them, as each needs a command.
-    fn stretches_for(&mut self, id: PathId, mut most: usize, stretches_max: usize) -> Vec<Stretch> {
+    fn stretches_for(&mut self, id: PathId, mut most: usize, stretches_max: usize) -> Vec<IndexRange> {
         let path = &self.shard.state().paths[&id];
         let (topic, now) = (path.topic, self.shard.state().time);
         let mut lagging: Vec<_> = path
@@ -237,7 +243,7 @@ impl Node {
             // What is in memory needs no read, and may not be written yet.
             if let Some(facts) = self.recent.facts(topic, partition, position, facts_max, now) {
                 most = most.saturating_sub(facts.len());
-                stretches.push(Stretch { partition, first: position, facts });
+                stretches.push(IndexRange { partition, first: position, facts });
                 continue;
             }
             if let Some(from) = self.stretches.wants(place, position, base) {

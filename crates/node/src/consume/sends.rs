@@ -68,7 +68,7 @@ pub(crate) struct Unread {
 
 /// Where a record lies in a partition: in its topic, or in that of its dead letters.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) struct RecordPlace {
+pub(crate) struct RecordLocation {
     pub(crate) is_letter: bool,
     pub(crate) seq: Seq,
 }
@@ -76,15 +76,15 @@ pub(crate) struct RecordPlace {
 /// Records in a row that are to be read.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Missing {
-    pub(crate) first: RecordPlace,
+    pub(crate) first: RecordLocation,
     pub(crate) to: Seq,
 }
 
 impl Unread {
     /// Where its record is read: that of a redriven message lies in its dead letter.
-    pub(crate) fn place(&self) -> RecordPlace {
+    pub(crate) fn place(&self) -> RecordLocation {
         let source = self.lease.source;
-        RecordPlace { is_letter: source.is_some(), seq: source.unwrap_or(self.lease.seq) }
+        RecordLocation { is_letter: source.is_some(), seq: source.unwrap_or(self.lease.seq) }
     }
 
     /// This delivery as one whose record cannot be read.
@@ -115,7 +115,7 @@ impl Batch {
         let first = missing.next()?;
         let mut to = first.seq.next();
         for place in missing {
-            if place != (RecordPlace { seq: to, ..first }) {
+            if place != (RecordLocation { seq: to, ..first }) {
                 break;
             }
             to = to.next();

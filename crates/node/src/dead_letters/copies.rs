@@ -7,8 +7,8 @@ use bytes::{Bytes, BytesMut};
 use mortarmq_shard::dead_letter::ERROR_MAX_BYTES;
 use mortarmq_shard::ledger::longest_start;
 use mortarmq_shard::record::{NewRecord, open_record, write_record};
-use mortarmq_shard::{CopyEffect, Envelope, MessagePlace};
-use mortarmq_storage::{SegmentRecord, Stretch};
+use mortarmq_shard::{CopyEffect, Envelope, MessageLocation};
+use mortarmq_storage::{DamagedRange, SegmentRecord};
 use mortarmq_types::{DeliveryId, Epoch, ProducerId, ProducerSeq, WallTime};
 use mortarmq_wire::frame::{MAX_ADDED_HEADERS, MAX_STORED_LEN};
 use mortarmq_wire::{RecordBody, write_body, write_body_with};
@@ -19,7 +19,7 @@ use crate::dead_letters::envelope::{Written, unwrapped, written};
 #[derive(Clone, Debug)]
 pub struct CopyWork {
     /// The record to read. It was given to the writer before, but may still wait in its memory.
-    pub from: MessagePlace,
+    pub from: MessageLocation,
     /// The place of the copy, whose bytes are still missing.
     to: SegmentRecord,
     envelope: Envelope,
@@ -75,15 +75,15 @@ impl CopyWork {
     }
 
     /// Where its source stands.
-    pub(crate) fn source(&self) -> Stretch {
-        let MessagePlace { topic, partition, seq } = self.from;
-        Stretch::Records { topic, partition, seq }
+    pub(crate) fn source(&self) -> DamagedRange {
+        let MessageLocation { topic, partition, seq } = self.from;
+        DamagedRange::Records { topic, partition, seq }
     }
 
     /// Where the copy will stand, as another node that has written it is asked for it.
-    pub(crate) fn place(&self) -> Stretch {
+    pub(crate) fn place(&self) -> DamagedRange {
         let SegmentRecord { topic, partition, seq, .. } = self.to;
-        Stretch::Records { topic, partition, seq }
+        DamagedRange::Records { topic, partition, seq }
     }
 
     /// The copy as another node has written it: of the record that belongs here this node knows all but the message, and what it
@@ -146,11 +146,11 @@ const _: () = assert!(mortarmq_shard::dead_letter::DEAD_LETTER_MAX_BYTES as usiz
 
 #[cfg(test)]
 mod tests {
-    use super::{CopyWork, RecordBody, SegmentRecord, Stretch, whole};
+    use super::{CopyWork, DamagedRange, RecordBody, SegmentRecord, whole};
     use bytes::{Bytes, BytesMut};
     use mortarmq_delivery::{Death, End, Ended, Grant};
     use mortarmq_shard::record::{key_hash, open_record};
-    use mortarmq_shard::{CopyEffect, Envelope, MessagePlace};
+    use mortarmq_shard::{CopyEffect, Envelope, MessageLocation};
     use mortarmq_storage::{MemoryDisk, SegmentOptions, SegmentWriter};
     use mortarmq_types::{
         Attempt, Cause, CommitIndex, DeliveryId, Epoch, MemberId, Partition, PathId, ProducerId, ProducerSeq, Seq,
@@ -185,8 +185,11 @@ mod tests {
         };
         let envelope =
             Envelope::new((PathId::MAX, names.to_owned()), Partition::new(1023), &ended, reason, &"e".repeat(600));
-        let place =
-            |topic| MessagePlace { topic: TopicIncarnation::new(topic), partition: Partition::ZERO, seq: Seq::FIRST };
+        let place = |topic| MessageLocation {
+            topic: TopicIncarnation::new(topic),
+            partition: Partition::ZERO,
+            seq: Seq::FIRST,
+        };
         let copy = CopyEffect {
             from: place(1),
             to: place(2),
@@ -286,7 +289,7 @@ mod tests {
         let mut writer = SegmentWriter::open(disk, Path::new("data"), SegmentOptions::default()).expect("opened");
         writer.append(&[record]).expect("the first");
         writer.flush().expect("flushed");
-        let stretch = Stretch::Records { topic, partition, seq };
+        let stretch = DamagedRange::Records { topic, partition, seq };
         writer.reader().read_stretch_for_repair(&stretch).expect("sound").expect("just written")
     }
 

@@ -5,7 +5,7 @@
 
 use bytes::{Bytes, BytesMut};
 use mortarmq_shard::Envelope;
-use mortarmq_shard::command::Letter;
+use mortarmq_shard::command::DeadLetter;
 use mortarmq_shard::dead_letter::DEAD_LETTER_HEADERS;
 use mortarmq_shard::record::{NewRecord, Record, key_hash, open_record, write_record};
 use mortarmq_types::{DeliveryId, KeyHash, PathId, Seq};
@@ -18,18 +18,18 @@ type Pair<'a> = (&'a [u8], &'a [u8]);
 
 /// A dead letter, taken apart.
 #[derive(Debug)]
-pub(crate) struct OpenLetter {
+pub(crate) struct OpenedDeadLetter {
     /// Why the message is dead.
     pub(crate) reason: String,
     /// What a redrive has to say of it; nothing if it has no value, as its record could not be read when it died.
-    pub(crate) letter: Option<Letter>,
+    pub(crate) letter: Option<DeadLetter>,
 }
 
 /// Reads the envelope of a dead letter.
 ///
 /// # Errors
 /// Why the bytes are no dead letter.
-pub(crate) fn open_letter(seq: Seq, record: &Bytes) -> Result<OpenLetter, String> {
+pub(crate) fn open_letter(seq: Seq, record: &Bytes) -> Result<OpenedDeadLetter, String> {
     let record = open_record(record).map_err(|error| error.to_string())?;
     let (body, _) = RecordBody::parse_stored(record.body(), record.has_headers).map_err(|error| error.to_string())?;
     let headers: Vec<Pair<'_>> = body.headers().into_iter().flatten().collect();
@@ -38,7 +38,7 @@ pub(crate) fn open_letter(seq: Seq, record: &Bytes) -> Result<OpenLetter, String
     let number = |place: usize| text(place).parse::<u64>().map_err(|_| format!("{:?} is no number", text(place)));
     let added_bytes: usize = added.iter().map(|(name, value)| name.len() + value.len()).sum();
     let delivery = DeliveryId::new(number(DELIVERY)?);
-    let letter = Letter {
+    let letter = DeadLetter {
         seq,
         path: PathId::new(number(PATH_ID)?),
         origin: Seq::new(number(SEQUENCE)?),
@@ -46,7 +46,7 @@ pub(crate) fn open_letter(seq: Seq, record: &Bytes) -> Result<OpenLetter, String
         key_hash: key_hash(body.key()),
         size_bytes: u32::try_from(body.payload_len() - added_bytes).map_err(|error| error.to_string())?,
     };
-    Ok(OpenLetter { reason: text(REASON), letter: (delivery != DeliveryId::ZERO).then_some(letter) })
+    Ok(OpenedDeadLetter { reason: text(REASON), letter: (delivery != DeliveryId::ZERO).then_some(letter) })
 }
 
 /// The message of a dead letter as its producer sent it.

@@ -12,9 +12,9 @@
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
 use mortarmq_admin_api::{DeadLetterAction, DeadLetterCounts};
-use mortarmq_shard::command::{DropDead, Letter, Redrive};
+use mortarmq_shard::command::{DeadLetter, DropDead, Redrive};
 use mortarmq_shard::dead_letter::DEAD_LETTER_GROUP;
-use mortarmq_shard::{Command, LetterCode, Outcome};
+use mortarmq_shard::{Command, DeadLetterCode, Outcome};
 use mortarmq_types::{MonotonicTime, Partition, Position, Seq, TopicIncarnation};
 use mortarmq_wire::ErrorCode;
 
@@ -22,8 +22,8 @@ use crate::admin::queries::{check_partition, unknown_topic};
 use crate::api::config::Now;
 use crate::api::output::{ReadJob, ReadResult};
 use crate::api::refusal::{back_pressure, failure, unknown};
-use crate::api::reply::{Failure, QueryAnswer};
-use crate::api::request::LettersAct;
+use crate::api::reply::{Failure, QueryResponse};
+use crate::api::request::DeadLetterOperation;
 use crate::dead_letters::envelope::open_letter;
 use crate::node::Node;
 use crate::write::open_batch::WaiterKind;
@@ -38,12 +38,12 @@ pub(crate) struct Redrives {
 /// One redrive or purge.
 #[derive(Debug)]
 struct Run {
-    asked: LettersAct,
+    asked: DeadLetterOperation,
     /// The topic that the dead letters come from, and theirs.
     topic: TopicIncarnation,
     dead_letters: TopicIncarnation,
     /// What is still to be read.
-    places: VecDeque<Place>,
+    places: VecDeque<SeqRange>,
     /// What is to be proposed.
     found: VecDeque<Found>,
     is_reading: bool,
@@ -57,7 +57,7 @@ struct Run {
 
 /// Dead letters in a row.
 #[derive(Clone, Copy, Debug)]
-struct Place {
+struct SeqRange {
     partition: Partition,
     from: Seq,
     to: Seq,
@@ -68,7 +68,7 @@ struct Found {
     partition: Partition,
     seq: Seq,
     /// What a redrive says of it; a purge needs nothing.
-    letter: Option<Letter>,
+    letter: Option<DeadLetter>,
 }
 
 impl Redrives {
@@ -94,20 +94,20 @@ impl Node {
     }
 
     /// Begins a run.
-    pub(crate) fn begin_letters(&mut self, query: u64, asked: &LettersAct) {
+    pub(crate) fn begin_letters(&mut self, query: u64, asked: &DeadLetterOperation) {
         match self.new_run(asked) {
             Ok(Some(run)) => _ = self.redrives.runs.insert(query, run),
             Ok(None) => {
                 let mut view = DeadLetterCounts::default();
-                asked.sequences.iter().for_each(|_| refuse(&mut view, LetterCode::Unknown));
-                self.reply(query, Ok(QueryAnswer::Letters(view)));
+                asked.sequences.iter().for_each(|_| refuse(&mut view, DeadLetterCode::Unknown));
+                self.reply(query, Ok(QueryResponse::Letters(view)));
             }
             Err(failure) => self.reply(query, Err(failure)),
         }
     }
 
     /// What is to be done; nothing if the topic has no dead letters.
-    fn new_run(&self, asked: &LettersAct) -> Result<Option<Run>, Failure> {
+    fn new_run(&self, asked: &DeadLetterOperation) -> Result<Option<Run>, Failure> {
         let state = self.shard.state();
         let (topic, found) = state.topic_by_name(&asked.topic).ok_or_else(|| unknown_topic(&asked.topic))?;
         if let Some(partition) = asked.partition {
@@ -151,7 +151,7 @@ impl Node {
                 .map(|number| {
                     let found = &topic.partitions[number];
                     let from = found.floor(&book.partitions[number]);
-                    Place { partition: Partition::from_index(number), from, to: found.last_seq.next() }
+                    SeqRange { partition: Partition::from_index(number), from, to: found.last_seq.next() }
                 })
                 .collect();
         } else {
@@ -180,7 +180,7 @@ impl Node {
         if run.is_reading || run.is_full() || run.found.len() >= COMMAND_LETTERS {
             return;
         }
-        let Some(&Place { partition, from, to }) = run.places.front() else { return };
+        let Some(&SeqRange { partition, from, to }) = run.places.front() else { return };
         run.is_reading = true;
         let topic = run.dead_letters;
         let to = to.min(from.plus(COMMAND_LETTERS as u64));
@@ -195,7 +195,7 @@ impl Node {
         let Some(query) = self.redrives.reads.remove(&ticket) else { return };
         let Some(run) = self.redrives.runs.get_mut(&query) else { return };
         run.is_reading = false;
-        let Some(&Place { partition, from, to }) = run.places.front() else { return };
+        let Some(&SeqRange { partition, from, to }) = run.places.front() else { return };
         let end = to.min(from.plus(COMMAND_LETTERS as u64));
         let state = self.shard.state();
         let book =
@@ -257,7 +257,7 @@ impl Node {
                 None => state.drop_code(run.dead_letters, partition, seq),
             };
             match code {
-                Ok(LetterCode::Done) | Err(_) => {}
+                Ok(DeadLetterCode::Done) | Err(_) => {}
                 Ok(code) => count(&mut run.view, code),
             }
         }
@@ -287,7 +287,7 @@ impl Node {
         }
         let run = self.redrives.runs.remove(&query).expect("looked up just now");
         let position = run.position.unwrap_or_else(|| self.position());
-        self.reply_at(query, position, Ok(QueryAnswer::Letters(run.view)));
+        self.reply_at(query, position, Ok(QueryResponse::Letters(run.view)));
     }
 
     /// Ends a run where it is.
@@ -313,12 +313,12 @@ impl Run {
         let named: BTreeSet<Seq> = self.asked.sequences.iter().copied().collect();
         for seq in named {
             if seq == Seq::ZERO || seq > last_seq {
-                refuse(&mut self.view, LetterCode::Unknown);
+                refuse(&mut self.view, DeadLetterCode::Unknown);
                 continue;
             }
             match self.places.back_mut().filter(|place| place.to == seq) {
                 Some(place) => place.to = seq.next(),
-                None => self.places.push_back(Place { partition, from: seq, to: seq.next() }),
+                None => self.places.push_back(SeqRange { partition, from: seq, to: seq.next() }),
             }
         }
     }
@@ -331,13 +331,13 @@ impl Run {
     /// Dead letters that are not there: told only if they were named.
     fn miss(&mut self, range: std::ops::Range<Seq>) {
         if !self.asked.sequences.is_empty() {
-            (0..range.end.above(range.start)).for_each(|_| refuse(&mut self.view, LetterCode::Unknown));
+            (0..range.end.above(range.start)).for_each(|_| refuse(&mut self.view, DeadLetterCode::Unknown));
         }
     }
 
     /// Takes a dead letter, if it is one of those that are asked for. One that cannot be read has no reason, and can be dropped
     /// but not redriven.
-    fn take(&mut self, partition: Partition, seq: Seq, open: Option<crate::dead_letters::envelope::OpenLetter>) {
+    fn take(&mut self, partition: Partition, seq: Seq, open: Option<crate::dead_letters::envelope::OpenedDeadLetter>) {
         let wanted = self.asked.reason.as_deref();
         let is_other = match &open {
             Some(open) => wanted.is_some_and(|wanted| open.reason != wanted),
@@ -349,7 +349,7 @@ impl Run {
         let letter = open.and_then(|open| open.letter);
         match self.asked.action {
             DeadLetterAction::Purge => self.found.push_back(Found { partition, seq, letter: None }),
-            DeadLetterAction::Redrive if letter.is_none() => return refuse(&mut self.view, LetterCode::Unreadable),
+            DeadLetterAction::Redrive if letter.is_none() => return refuse(&mut self.view, DeadLetterCode::Unreadable),
             DeadLetterAction::Redrive => self.found.push_back(Found { partition, seq, letter }),
         }
         self.view.matched += 1;
@@ -407,8 +407,8 @@ impl Run {
 }
 
 /// Counts the outcome for one dead letter.
-fn count(counts: &mut DeadLetterCounts, code: LetterCode) {
-    if code == LetterCode::Done {
+fn count(counts: &mut DeadLetterCounts, code: DeadLetterCode) {
+    if code == DeadLetterCode::Done {
         counts.done += 1;
     } else {
         *counts.refused.entry(code.word().to_owned()).or_default() += 1;
@@ -416,7 +416,7 @@ fn count(counts: &mut DeadLetterCounts, code: LetterCode) {
 }
 
 /// Counts a dead letter that matches the request but is never proposed.
-fn refuse(counts: &mut DeadLetterCounts, code: LetterCode) {
+fn refuse(counts: &mut DeadLetterCounts, code: DeadLetterCode) {
     counts.matched += 1;
     count(counts, code);
 }

@@ -14,11 +14,11 @@ use super::STEP_BYTES;
 use crate::tasks::disk_space::DiskState;
 
 /// The room of one data directory. Threads share it.
-pub struct Room {
+pub struct DiskSpace {
     disk: Arc<dyn Disk>,
     data_dir: PathBuf,
     reserve: Reserve,
-    teller: Teller,
+    teller: Listener,
     /// How the disk stands, as the loop was told.
     told: Mutex<Option<DiskState>>,
     /// How many wait for room with the reserve used up.
@@ -26,11 +26,11 @@ pub struct Room {
 }
 
 /// Takes the news of a room.
-type Teller = Box<dyn Fn(RoomNews<'_>) + Send + Sync>;
+type Listener = Box<dyn Fn(DiskSpaceEvent<'_>) + Send + Sync>;
 
 /// What is worth saying about the room.
 #[derive(Debug)]
-pub enum RoomNews<'a> {
+pub enum DiskSpaceEvent<'a> {
     /// The loop must hear it: call `handle_disk`.
     State(DiskState),
     /// Room became short, with so much held in reserve.
@@ -79,7 +79,7 @@ pub enum Use {
     Segments,
 }
 
-impl Room {
+impl DiskSpace {
     /// Opens the reserve. Call it before anything else is written to the directory.
     ///
     /// # Errors
@@ -89,7 +89,7 @@ impl Room {
         data_dir: &Path,
         reserve_bytes: u64,
         journal_file_bytes: u64,
-        teller: impl Fn(RoomNews<'_>) + Send + Sync + 'static,
+        teller: impl Fn(DiskSpaceEvent<'_>) + Send + Sync + 'static,
     ) -> io::Result<Self> {
         let margin_bytes = LOW_BYTES_MAX.min(journal_file_bytes.max(reserve_bytes / 4));
         let options = ReserveOptions { bytes: reserve_bytes, margin_bytes };
@@ -115,12 +115,12 @@ impl Room {
         }
         let keep_bytes = if wanted_for == Use::Segments { self.reserve.options().bytes / 4 } else { 0 };
         let given = self.reserve.give(bytes.max(STEP_BYTES), keep_bytes).unwrap_or_else(|error| {
-            (self.teller)(RoomNews::CannotCut(&error));
+            (self.teller)(DiskSpaceEvent::CannotCut(&error));
             0
         });
         if given > 0 {
             let left_bytes = self.reserve.held_bytes();
-            (self.teller)(RoomNews::Given { bytes: given, left_bytes, wanted_for });
+            (self.teller)(DiskSpaceEvent::Given { bytes: given, left_bytes, wanted_for });
             self.tell();
         }
         given > 0
@@ -136,10 +136,10 @@ impl Room {
     /// Lets the reserve grow again where room allows, and tells the loop how the disk stands. To be called once a second.
     pub fn check(&self) {
         match self.reserve.refill() {
-            Ok(true) => (self.teller)(RoomNews::Grew { held_bytes: self.reserve.held_bytes() }),
+            Ok(true) => (self.teller)(DiskSpaceEvent::Grew { held_bytes: self.reserve.held_bytes() }),
             Ok(false) => {}
             // The next look tries again; a disk that fails ends the process where it matters.
-            Err(error) => (self.teller)(RoomNews::CannotGrow(&error)),
+            Err(error) => (self.teller)(DiskSpaceEvent::CannotGrow(&error)),
         }
         self.tell();
     }
@@ -156,13 +156,13 @@ impl Room {
         let has_news = is_low || told.is_none_or(|told| told.is_low);
         if has_news && *told != Some(state) {
             *told = Some(state);
-            (self.teller)(RoomNews::State(state));
+            (self.teller)(DiskSpaceEvent::State(state));
         }
         drop(told);
         let held_bytes = self.reserve.held_bytes();
         match (was_low, is_low) {
-            (false, true) => (self.teller)(RoomNews::Short { state, held_bytes }),
-            (true, false) => (self.teller)(RoomNews::Enough { state, held_bytes }),
+            (false, true) => (self.teller)(DiskSpaceEvent::Short { state, held_bytes }),
+            (true, false) => (self.teller)(DiskSpaceEvent::Enough { state, held_bytes }),
             _ => {}
         }
     }
@@ -190,7 +190,7 @@ impl Room {
 }
 
 /// Somebody waits for room.
-pub struct Waiting(Arc<Room>);
+pub struct Waiting(Arc<DiskSpace>);
 
 impl Drop for Waiting {
     fn drop(&mut self) {

@@ -22,7 +22,7 @@ pub enum Standing {
 
 /// What another node says.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct Told {
+pub struct PeerReport {
     /// What its own folder holds.
     pub standing: Standing,
     /// As which life the node that asks belongs to the cluster, as far as the other has applied the log; 0 where it does not know.
@@ -89,7 +89,7 @@ pub fn data_gone(node: NodeId, member: NodeId) -> String {
 /// What a node does next that has heard so much of the others. `own` is what its folder holds, with the life that it has, promised or asks
 /// as; `others` are all nodes of the cluster but this one.
 #[must_use]
-pub fn next_step(node: NodeId, own: (Standing, u32), others: &[NodeId], heard: &BTreeMap<NodeId, Told>) -> Step {
+pub fn next_step(node: NodeId, own: (Standing, u32), others: &[NodeId], heard: &BTreeMap<NodeId, PeerReport>) -> Step {
     let (own, life) = own;
     // Its log says all else; who has other data is found out by the links.
     if let Standing::Member(cluster) = own {
@@ -102,7 +102,7 @@ pub fn next_step(node: NodeId, own: (Standing, u32), others: &[NodeId], heard: &
 }
 
 /// What a node does that hears of a member: the cluster is there.
-fn beside_members(own: Standing, life: u32, others: &[NodeId], heard: &BTreeMap<NodeId, Told>) -> Option<Step> {
+fn beside_members(own: Standing, life: u32, others: &[NodeId], heard: &BTreeMap<NodeId, PeerReport>) -> Option<Step> {
     let mine = match own {
         Standing::Member(cluster) | Standing::Promised(cluster) | Standing::Asks(cluster) => Some(cluster),
         Standing::Empty => None,
@@ -137,7 +137,7 @@ fn beside_members(own: Standing, life: u32, others: &[NodeId], heard: &BTreeMap<
 }
 
 /// What a node does while nobody is known to have data.
-fn found(node: NodeId, own: Standing, others: &[NodeId], heard: &BTreeMap<NodeId, Told>) -> Step {
+fn found(node: NodeId, own: Standing, others: &[NodeId], heard: &BTreeMap<NodeId, PeerReport>) -> Step {
     let promised = match own {
         Standing::Promised(cluster) | Standing::Member(cluster) => Some(cluster),
         Standing::Empty => None,
@@ -177,7 +177,7 @@ fn found(node: NodeId, own: Standing, others: &[NodeId], heard: &BTreeMap<NodeId
 
 #[cfg(test)]
 mod tests {
-    use super::{Outsider, Standing, Step, Told, data_gone, next_step};
+    use super::{Outsider, PeerReport, Standing, Step, data_gone, next_step};
     use mortarmq_types::NodeId;
     use std::collections::BTreeMap;
 
@@ -190,9 +190,9 @@ mod tests {
 
     const LIFE: u32 = 1;
 
-    fn told(standing: Standing, life: u32) -> Told {
+    fn told(standing: Standing, life: u32) -> PeerReport {
         let life_of_asker = if matches!(standing, Standing::Member(_)) { life } else { 0 };
-        Told { standing, life_of_asker }
+        PeerReport { standing, life_of_asker }
     }
 
     /// What node `node` of three does that holds the first of these and has heard the others.

@@ -6,12 +6,12 @@ use std::sync::Arc;
 use bytes::Bytes;
 use mortarmq_storage::{IdentityError, Journal, JournalBatch, JournalError, Released};
 
-use super::disk_space::{Room, Use};
+use super::disk_space::{DiskSpace, Use};
 
 /// The journal and the room it may take.
-pub struct JournalKeeper {
+pub struct JournalBatchWriter {
     journal: Journal,
-    room: Arc<Room>,
+    room: Arc<DiskSpace>,
     /// Kept until the first batch is durable, on a node whose folder holds no more than a promise.
     fulfil: Option<Fulfil>,
     /// Whether the batch that was given last is durable, and waits only for room for the identity.
@@ -21,10 +21,10 @@ pub struct JournalKeeper {
 /// Makes a promise the identity that it promised.
 type Fulfil = Box<dyn FnMut() -> Result<(), IdentityError> + Send>;
 
-impl JournalKeeper {
+impl JournalBatchWriter {
     /// A journal that was recovered.
     #[must_use]
-    pub fn new(journal: Journal, room: Arc<Room>) -> Self {
+    pub fn new(journal: Journal, room: Arc<DiskSpace>) -> Self {
         Self { journal, room, fulfil: None, is_written: false }
     }
 
@@ -92,7 +92,7 @@ const SPARES_KEPT: usize = 1;
 
 #[cfg(test)]
 mod tests {
-    use super::{Arc, Bytes, Journal, JournalBatch, JournalKeeper, Path, Room};
+    use super::{Arc, Bytes, DiskSpace, Journal, JournalBatch, JournalBatchWriter, Path};
     use crate::drive::promise;
     use mortarmq_storage::{Disk, Identity, IdentityState, JournalOptions, MemoryDisk};
     use mortarmq_types::{NodeId, ShardId};
@@ -102,11 +102,11 @@ mod tests {
         let (disk, data) = (MemoryDisk::new(), Path::new("data"));
         let shared: Arc<dyn Disk> = Arc::new(disk.clone());
         let mut promised = promise(&disk, data, NodeId::ZERO, &[0, 1, 2].map(NodeId::new), [1; 16]).expect("written");
-        let room = Room::open(Arc::clone(&shared), data, 0, 0, |_| {}).expect("opened");
+        let room = DiskSpace::open(Arc::clone(&shared), data, 0, 0, |_| {}).expect("opened");
         let options = JournalOptions::new(ShardId::ZERO);
         let (journal, _) =
             Journal::recover(Arc::clone(&shared), data, options, Bytes::new(), None, &mut |_| Ok(())).expect("new");
-        let mut journal = JournalKeeper::new(journal, Arc::new(room));
+        let mut journal = JournalBatchWriter::new(journal, Arc::new(room));
         journal.fulfil_with_first_batch(move || promised.fulfil(&*shared, data));
         let state = || Identity::read(&disk, data).expect("sound").expect("there").state;
 

@@ -15,13 +15,13 @@ mod segment_writer;
 mod segments;
 mod turns;
 
-pub use disk_space::{Room, RoomNews, Use, Waiting};
-pub use formation::{Outsider, Standing, Step, Told, data_gone, next_step};
+pub use disk_space::{DiskSpace, DiskSpaceEvent, Use, Waiting};
+pub use formation::{Outsider, PeerReport, Standing, Step, data_gone, next_step};
 pub use identity::{ForeignData, ask_to_return, claim, claim_as_peer, find_as_peer, next_life, promise};
-pub use journal_writer::JournalKeeper;
+pub use journal_writer::JournalBatchWriter;
 pub use read::read;
 pub use recover::{DriveOptions, RecoverError, RecoverStage, RecoverWatch, RecoveredNode, recover};
-pub use segment_writer::{Checkpointed, Flushed, PutOff, SegmentKeeper};
+pub use segment_writer::{Checkpointed, Flushed, PutOff, SegmentWorkWriter};
 pub use segments::{SegmentError, Segments, Stuck, UnreadableCopy};
 pub use turns::{SlowReader, Turns};
 

@@ -5,13 +5,13 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
 use mortarmq_storage::{
-    CheckpointError, Covered, Disk, FolderError, Journal, JournalError, JournalOptions, RecoverStop, Recovered,
+    CheckpointError, Covered, DirectoryError, Disk, Journal, JournalError, JournalOptions, RecoverStop, Recovered,
     Repairing, RepairingError, SegmentOptions, SegmentWriter, StagingError, finish_install, load_checkpoint,
     resume_install,
 };
 use mortarmq_util::error_chain;
 
-use super::disk_space::{Room, Use};
+use super::disk_space::{DiskSpace, Use};
 use super::segments::{SegmentError, Segments, Stuck};
 use super::{FLUSH_BYTES, rejoin};
 use crate::api::config::{NodeConfig, Now};
@@ -107,7 +107,7 @@ pub enum RecoverError {
     Install(#[source] StagingError),
     /// The folder of the segments cannot be used.
     #[error("cannot prepare the segments")]
-    Folder(#[source] FolderError),
+    Folder(#[source] DirectoryError),
     /// The journal cannot be recovered.
     #[error("cannot recover the journal")]
     Journal(#[source] JournalError),
@@ -145,7 +145,7 @@ pub fn recover(
     data_dir: &Path,
     config: NodeConfig,
     options: DriveOptions,
-    room: &Room,
+    room: &DiskSpace,
     watch: &mut dyn RecoverWatch,
 ) -> Result<RecoveredNode, RecoverError> {
     let found = Repairing::read(&**disk, data_dir).map_err(RecoverError::Repairing)?;
@@ -184,7 +184,7 @@ fn recover_whole(
     data_dir: &Path,
     config: NodeConfig,
     options: DriveOptions,
-    room: &Room,
+    room: &DiskSpace,
     watch: &mut dyn RecoverWatch,
 ) -> Result<RecoveredNode, RecoverError> {
     let path = data_dir.to_path_buf();
@@ -222,7 +222,7 @@ fn recover_whole(
     if !is_new {
         watch.note(RecoverStage::Replaying);
     }
-    let mut behind = Behind::new(Segments::new(segments));
+    let mut behind = ReplayedSegments::new(Segments::new(segments));
     behind.segments.wait_for_repairs(has_peers);
     let recovered = Journal::recover(Arc::clone(disk), data_dir, options.journal, membership, covered, &mut |batch| {
         let work = recovery.handle_batch(batch).map_err(|error| stop(&error))?;
@@ -232,7 +232,7 @@ fn recover_whole(
     let (mut journal, found) = recovered.map_err(RecoverError::Journal)?;
     recovery.check_journal(&found.membership).map_err(RecoverError::Node)?;
     journal.set_membership(recovery.membership());
-    let Behind { mut segments, .. } = behind;
+    let ReplayedSegments { mut segments, .. } = behind;
     if let Some(covered) = covered.filter(|_| is_installed) {
         if let Some(batch) = recovery.begin_at_checkpoint(watch.now()).map_err(RecoverError::Node)? {
             journal.append(&batch).map_err(RecoverError::Journal)?;
@@ -250,7 +250,7 @@ fn recover_whole(
 }
 
 /// The segments while the journal is replayed.
-struct Behind {
+struct ReplayedSegments {
     segments: Segments,
     /// They are written when so much waits: a disk that is full need not be asked with every batch.
     flush_at_bytes: u64,
@@ -260,7 +260,7 @@ struct Behind {
     damaged: Option<String>,
 }
 
-impl Behind {
+impl ReplayedSegments {
     fn new(segments: Segments) -> Self {
         Self { segments, flush_at_bytes: FLUSH_BYTES, is_out_of_room: false, damaged: None }
     }
@@ -275,7 +275,12 @@ impl Behind {
         }
     }
 
-    fn take(&mut self, work: Vec<SegmentWork>, room: &Room, recovery: &mut NodeRecovery) -> Result<(), SegmentError> {
+    fn take(
+        &mut self,
+        work: Vec<SegmentWork>,
+        room: &DiskSpace,
+        recovery: &mut NodeRecovery,
+    ) -> Result<(), SegmentError> {
         self.segments.take(work, room)?;
         if self.segments.unwritten_bytes() < self.flush_at_bytes {
             return Ok(());
@@ -309,7 +314,7 @@ const UNWRITTEN_BYTES_MAX: u64 = 64 << 20;
 
 #[cfg(test)]
 mod tests {
-    use super::{Behind, FLUSH_BYTES, NodeConfig, NodeRecovery, Room, Segments, UNWRITTEN_BYTES_MAX};
+    use super::{DiskSpace, FLUSH_BYTES, NodeConfig, NodeRecovery, ReplayedSegments, Segments, UNWRITTEN_BYTES_MAX};
     use crate::api::output::SegmentWork;
     use mortarmq_storage::{Disk, LedgerRecord, MemoryDisk, SegmentOptions, SegmentWriter};
     use mortarmq_types::{NodeId, Partition, Seq, TopicIncarnation};
@@ -330,11 +335,11 @@ mod tests {
         let (disk, data) = (MemoryDisk::new(), Path::new("data"));
         disk.create_dir_all(data).expect("a folder");
         let shared: Arc<dyn Disk> = Arc::new(disk.clone());
-        let room = Room::open(Arc::clone(&shared), data, 16 * MIB, 0, |_| {}).expect("opened");
+        let room = DiskSpace::open(Arc::clone(&shared), data, 16 * MIB, 0, |_| {}).expect("opened");
         let segments = SegmentWriter::open(shared, data, SegmentOptions::default()).expect("an empty folder");
         let mut recovery = NodeRecovery::new(NodeConfig::new(NodeId::ZERO, [1; 16], 1)).expect("a new node");
         disk.set_capacity(Some(16 * MIB));
-        let mut behind = Behind::new(Segments::new(segments));
+        let mut behind = ReplayedSegments::new(Segments::new(segments));
         let mut taken = 0;
         let error = loop {
             match behind.take(work(), &room, &mut recovery) {

@@ -4,7 +4,7 @@
 use std::path::Path;
 use std::sync::Arc;
 
-use mortarmq_shard::ImageError;
+use mortarmq_shard::SnapshotError;
 use mortarmq_storage::{
     CheckpointError, Disk, Journal, JournalBatch, JournalError, ReadError, Recovered, Repairing, SegmentWriter,
     StagingError,
@@ -85,7 +85,7 @@ fn is_rot(error: &RecoverError) -> bool {
             JournalError::Rotten { .. } | JournalError::Unreadable { .. } | JournalError::Missing { .. }
         ),
         // The checkpoint's own checksum has held: a newer build wrote this, and can read it.
-        RecoverError::Node(NodeError::Image(error)) => !matches!(error, ImageError::UnknownVersion { .. }),
+        RecoverError::Node(NodeError::Image(error)) => !matches!(error, SnapshotError::UnknownVersion { .. }),
         RecoverError::Damaged { .. } => true,
         RecoverError::DataDir { .. }
         | RecoverError::NoRoom { .. }
@@ -110,12 +110,12 @@ fn is_rotten(error: &CheckpointError) -> bool {
 
 #[cfg(test)]
 mod tests {
-    use super::{ImageError, NodeError, RecoverError, is_rot};
+    use super::{NodeError, RecoverError, SnapshotError, is_rot};
 
     #[test]
     fn p11_what_a_newer_build_has_written_is_not_set_aside_as_rotten() {
         let is_set_aside = |error| is_rot(&RecoverError::Node(NodeError::Image(error)));
-        assert!(!is_set_aside(ImageError::UnknownVersion { found: 200 }));
-        assert!(is_set_aside(ImageError::NotAnImage));
+        assert!(!is_set_aside(SnapshotError::UnknownVersion { found: 200 }));
+        assert!(is_set_aside(SnapshotError::NotAnImage));
     }
 }

@@ -7,19 +7,19 @@
 use std::sync::Arc;
 
 use mortarmq_storage::{
-    CheckpointError, CheckpointMeta, CheckpointWritten, FlushError, SegmentReader, Staging, Stretch,
+    CheckpointError, CheckpointMeta, CheckpointWritten, DamagedRange, FlushError, SegmentReader, Staging,
 };
 
 use super::FLUSH_BYTES;
-use super::disk_space::{Room, Use};
+use super::disk_space::{DiskSpace, Use};
 use super::segments::{SegmentError, Segments, Stuck, UnreadableCopy};
 use crate::api::output::SegmentWork;
 use crate::cluster::catch_up::{CatchUpDone, CatchUpWork};
 
 /// The writer, and the last ticket that it has taken and not written.
-pub struct SegmentKeeper {
+pub struct SegmentWorkWriter {
     segments: Segments,
-    room: Arc<Room>,
+    room: Arc<DiskSpace>,
     ticket: Option<u64>,
     staging: Staging,
 }
@@ -39,9 +39,9 @@ pub enum Flushed {
     /// A copy waits until its source is repaired: call `handle_damage`, and flush again later. Nothing is lost.
     Damaged {
         /// The source.
-        stretch: Stretch,
+        stretch: DamagedRange,
         /// Where the copy will stand.
-        copy: Stretch,
+        copy: DamagedRange,
         /// What is wrong with it, with file and offset.
         reason: String,
     },
@@ -75,10 +75,10 @@ pub enum PutOff {
     },
 }
 
-impl SegmentKeeper {
+impl SegmentWorkWriter {
     /// A writer that was recovered; `unwritten` names what the recovery left in it.
     #[must_use]
-    pub fn new(segments: Segments, unwritten: Option<u64>, room: Arc<Room>) -> Self {
+    pub fn new(segments: Segments, unwritten: Option<u64>, room: Arc<DiskSpace>) -> Self {
         let staging = segments.writer.staging();
         Self { segments, room, ticket: unwritten, staging }
     }

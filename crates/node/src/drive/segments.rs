@@ -6,14 +6,14 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
 use bytes::Bytes;
-use mortarmq_shard::MessagePlace;
+use mortarmq_shard::MessageLocation;
 use mortarmq_storage::{
-    AppendError, CheckpointError, Disk, FlushError, RepairError, RepairOutcome, Repairing, RepairingError,
-    SegmentReader, SegmentWriter, StagingError, Stretch,
+    AppendError, CheckpointError, DamagedRange, Disk, FlushError, RepairError, RepairOutcome, Repairing,
+    RepairingError, SegmentReader, SegmentWriter, StagingError,
 };
 use mortarmq_util::error_chain;
 
-use super::disk_space::{Room, Use};
+use super::disk_space::{DiskSpace, Use};
 use crate::api::output::SegmentWork;
 use crate::dead_letters::copies::{Copied, CopyWork};
 
@@ -50,7 +50,7 @@ pub enum SegmentError {
 #[derive(Clone, Debug)]
 pub struct UnreadableCopy {
     /// The source.
-    pub from: MessagePlace,
+    pub from: MessageLocation,
     /// Why, with file and offset.
     pub reason: String,
 }
@@ -66,7 +66,7 @@ pub struct Segments {
     /// The data directory, if it says that the node is brought up anew.
     rejoins: Option<(Arc<dyn Disk>, PathBuf)>,
     /// A source that no node has.
-    given_up: Option<Stretch>,
+    given_up: Option<DamagedRange>,
 }
 
 /// Why the backlog does not move.
@@ -77,9 +77,9 @@ pub enum Stuck {
     /// A copy waits for the repair of its source.
     Damaged {
         /// The source.
-        stretch: Stretch,
+        stretch: DamagedRange,
         /// Where the copy will stand.
-        copy: Stretch,
+        copy: DamagedRange,
         /// What is wrong with the source, with file and offset.
         reason: String,
     },
@@ -116,12 +116,12 @@ impl Segments {
     }
 
     /// No node has this sound: what copies it goes on without.
-    pub(super) fn give_up(&mut self, stretch: Stretch) {
+    pub(super) fn give_up(&mut self, stretch: DamagedRange) {
         self.given_up = Some(stretch);
     }
 
     /// Takes the copy of a source as another node has written it, if that is what waits.
-    pub(super) fn take_copy(&mut self, source: Stretch, data: &Bytes) -> Result<RepairOutcome, SegmentError> {
+    pub(super) fn take_copy(&mut self, source: DamagedRange, data: &Bytes) -> Result<RepairOutcome, SegmentError> {
         let Some(SegmentWork::Copy(copy)) = self.backlog.front().filter(|item| source_of(item) == Some(source)) else {
             return Ok(RepairOutcome::Sound);
         };
@@ -159,7 +159,7 @@ impl Segments {
     }
 
     /// Takes work, in order.
-    pub(super) fn take(&mut self, work: Vec<SegmentWork>, room: &Room) -> Result<(), SegmentError> {
+    pub(super) fn take(&mut self, work: Vec<SegmentWork>, room: &DiskSpace) -> Result<(), SegmentError> {
         let mut work = work.into_iter();
         if self.backlog.is_empty() {
             for item in work.by_ref() {
@@ -175,7 +175,7 @@ impl Segments {
 
     /// Writes what waits, with room from the reserve if need be, and goes on with the backlog. Gives back why that does not move: no
     /// room is no failed write (failure rule 8), damage waits for its repair, and nothing is lost.
-    pub(super) fn flush(&mut self, room: &Room, wanted_for: Use) -> Result<Option<Stuck>, SegmentError> {
+    pub(super) fn flush(&mut self, room: &DiskSpace, wanted_for: Use) -> Result<Option<Stuck>, SegmentError> {
         loop {
             if let Some(full) = self.write(room, wanted_for)? {
                 return Ok(Some(Stuck::NoRoom(full)));
@@ -199,7 +199,7 @@ impl Segments {
     }
 
     /// Takes one thing; gives it back if it copies what there is no room to write, or what cannot be read.
-    fn take_one(&mut self, item: SegmentWork, room: &Room, wanted_for: Use) -> Result<Taken, SegmentError> {
+    fn take_one(&mut self, item: SegmentWork, room: &DiskSpace, wanted_for: Use) -> Result<Taken, SegmentError> {
         match item {
             SegmentWork::Append(record) => {
                 self.writer.append(std::slice::from_ref(&record)).map_err(SegmentError::Append)?;
@@ -216,8 +216,8 @@ impl Segments {
     }
 
     /// Makes a record of another one, which must be written before it can be read.
-    fn append_copy(&mut self, copy: Box<CopyWork>, room: &Room, wanted_for: Use) -> Result<Taken, SegmentError> {
-        let MessagePlace { topic, partition, seq } = copy.from;
+    fn append_copy(&mut self, copy: Box<CopyWork>, room: &DiskSpace, wanted_for: Use) -> Result<Taken, SegmentError> {
+        let MessageLocation { topic, partition, seq } = copy.from;
         let reader = self.writer.reader();
         if reader.end_seq(topic, partition) <= seq
             && let Some(full) = self.write(room, wanted_for)?
@@ -239,12 +239,12 @@ impl Segments {
         Ok(Taken::All)
     }
 
-    fn append_copied(&mut self, from: MessagePlace, copied: Copied) -> Result<(), SegmentError> {
+    fn append_copied(&mut self, from: MessageLocation, copied: Copied) -> Result<(), SegmentError> {
         self.unreadable.extend(copied.unreadable.map(|reason| UnreadableCopy { from, reason }));
         self.writer.append(std::slice::from_ref(&copied.record)).map_err(SegmentError::Append)
     }
 
-    fn write(&mut self, room: &Room, wanted_for: Use) -> Result<Option<FlushError>, SegmentError> {
+    fn write(&mut self, room: &DiskSpace, wanted_for: Use) -> Result<Option<FlushError>, SegmentError> {
         loop {
             match self.writer.flush() {
                 Ok(()) => return Ok(None),
@@ -267,7 +267,7 @@ enum Taken {
 }
 
 /// What an item copies.
-fn source_of(item: &SegmentWork) -> Option<Stretch> {
+fn source_of(item: &SegmentWork) -> Option<DamagedRange> {
     if let SegmentWork::Copy(copy) = item { Some(copy.source()) } else { None }
 }
 
@@ -285,11 +285,11 @@ mod tests {
     use super::Segments;
     use crate::api::output::SegmentWork;
     use crate::dead_letters::copies::CopyWork;
-    use crate::drive::{Room, Use};
+    use crate::drive::{DiskSpace, Use};
     use bytes::BytesMut;
     use mortarmq_delivery::Death;
     use mortarmq_shard::record::{NewRecord, write_record};
-    use mortarmq_shard::{CopyEffect, Envelope, MessagePlace};
+    use mortarmq_shard::{CopyEffect, Envelope, MessageLocation};
     use mortarmq_storage::{Disk, MemoryDisk, SegmentOptions, SegmentRecord, SegmentWriter};
     use mortarmq_types::{
         Attempt, CommitIndex, DeliveryId, Epoch, KeyHash, Partition, PathId, ProducerId, ProducerSeq, Seq,
@@ -298,11 +298,11 @@ mod tests {
     use std::path::Path;
     use std::sync::Arc;
 
-    fn place(topic: u64, seq: u64) -> MessagePlace {
-        MessagePlace { topic: TopicIncarnation::new(topic), partition: Partition::ZERO, seq: Seq::new(seq) }
+    fn place(topic: u64, seq: u64) -> MessageLocation {
+        MessageLocation { topic: TopicIncarnation::new(topic), partition: Partition::ZERO, seq: Seq::new(seq) }
     }
 
-    fn append(to: MessagePlace, value: &[u8]) -> SegmentWork {
+    fn append(to: MessageLocation, value: &[u8]) -> SegmentWork {
         let (mut body, mut record) = (BytesMut::new(), BytesMut::new());
         mortarmq_wire::write_body(&mut body, b"", None, value).expect("short");
         let (producer_id, producer_seq) = (ProducerId::ZERO, ProducerSeq::ZERO);
@@ -322,7 +322,7 @@ mod tests {
         })
     }
 
-    fn dead_letter(from: MessagePlace, to: MessagePlace) -> SegmentWork {
+    fn dead_letter(from: MessageLocation, to: MessageLocation) -> SegmentWork {
         let envelope = Envelope {
             path: "orders/billing".to_owned(),
             partition: from.partition,
@@ -343,7 +343,7 @@ mod tests {
         let (disk, data) = (MemoryDisk::new(), Path::new("data"));
         disk.create_dir_all(data).expect("a folder");
         let shared: Arc<dyn Disk> = Arc::new(disk.clone());
-        let room = Room::open(Arc::clone(&shared), data, 16 << 20, 0, |_| {}).expect("opened");
+        let room = DiskSpace::open(Arc::clone(&shared), data, 16 << 20, 0, |_| {}).expect("opened");
         let writer = SegmentWriter::open(shared, data, SegmentOptions::default()).expect("an empty folder");
         let reader = writer.reader();
         let mut segments = Segments::new(writer);

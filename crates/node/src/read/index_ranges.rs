@@ -1,8 +1,8 @@
 //! Facts of a backlog, read ahead from the segment index: what a `Deliver` brings along when a path lags further than
 //! the state remembers.
 
-use mortarmq_delivery::Fact;
-use mortarmq_shard::Stretch;
+use mortarmq_delivery::MessageMeta;
+use mortarmq_shard::IndexRange;
 use mortarmq_shard::command::STEPS_MAX;
 use mortarmq_types::{ClusterTime, Mutant, Partition, PathId, Seq};
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
@@ -13,21 +13,21 @@ pub(crate) const READ_ENTRIES: u32 = 4096;
 const REFILL_BELOW: usize = 2048;
 
 /// One path in one partition.
-pub(crate) type Place = (PathId, Partition);
+pub(crate) type PathPartitionId = (PathId, Partition);
 
 /// Read-ahead of all lagging paths.
 #[derive(Debug, Default)]
-pub(crate) struct Stretches {
-    places: BTreeMap<Place, Ahead>,
-    reads: BTreeMap<u64, UnderWay>,
+pub(crate) struct IndexRanges {
+    places: BTreeMap<PathPartitionId, Ahead>,
+    reads: BTreeMap<u64, PendingRead>,
     /// Those of them that read records, because the index is damaged.
     of_records: BTreeSet<u64>,
 }
 
 /// A read that is not answered yet.
 #[derive(Clone, Copy, Debug)]
-struct UnderWay {
-    place: Place,
+struct PendingRead {
+    place: PathPartitionId,
     from: Seq,
 }
 
@@ -35,9 +35,9 @@ struct UnderWay {
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum FailedRead {
     /// The path needs what was read: the records are read in place of the index.
-    OfIndex(Place),
+    OfIndex(PathPartitionId),
     /// The path needs what was read from there on, and neither index nor record says it.
-    OfRecords(Place, Seq),
+    OfRecords(PathPartitionId, Seq),
     /// The path has moved meanwhile, and needs another read.
     Moved(PathId),
 }
@@ -45,24 +45,30 @@ pub(crate) enum FailedRead {
 #[derive(Debug, Default)]
 struct Ahead {
     first: Seq,
-    facts: VecDeque<Fact>,
+    facts: VecDeque<MessageMeta>,
     reading: bool,
 }
 
-impl Stretches {
+impl IndexRanges {
     /// The facts from `position` on, as [`useful`] takes them; `None` if none are there yet.
-    pub(crate) fn stretch(&mut self, place: Place, position: Seq, most: usize, now: ClusterTime) -> Option<Stretch> {
+    pub(crate) fn stretch(
+        &mut self,
+        place: PathPartitionId,
+        position: Seq,
+        most: usize,
+        now: ClusterTime,
+    ) -> Option<IndexRange> {
         let ahead = self.places.get_mut(&place)?;
         ahead.drop_below(position);
         if ahead.facts.is_empty() || ahead.first != position {
             return None;
         }
         let facts = useful(ahead.facts.iter().copied(), most, now);
-        Some(Stretch { partition: place.1, first: position, facts })
+        Some(IndexRange { partition: place.1, first: position, facts })
     }
 
     /// Where to read on for a path at `position` whose facts are remembered from `base` on; `None` if enough is there.
-    pub(crate) fn wants(&mut self, place: Place, position: Seq, base: Seq) -> Option<Seq> {
+    pub(crate) fn wants(&mut self, place: PathPartitionId, position: Seq, base: Seq) -> Option<Seq> {
         let ahead = self.places.entry(place).or_default();
         ahead.drop_below(position);
         if ahead.facts.is_empty() || ahead.first != position {
@@ -74,13 +80,13 @@ impl Stretches {
     }
 
     /// Notes that the place is read from there on.
-    pub(crate) fn reading(&mut self, ticket: u64, place: Place, from: Seq) {
+    pub(crate) fn reading(&mut self, ticket: u64, place: PathPartitionId, from: Seq) {
         self.places.entry(place).or_default().reading = true;
-        self.reads.insert(ticket, UnderWay { place, from });
+        self.reads.insert(ticket, PendingRead { place, from });
     }
 
     /// Notes that the records are read in place of the index.
-    pub(crate) fn reading_records(&mut self, ticket: u64, place: Place, from: Seq) {
+    pub(crate) fn reading_records(&mut self, ticket: u64, place: PathPartitionId, from: Seq) {
         self.reading(ticket, place, from);
         self.of_records.insert(ticket);
     }
@@ -106,20 +112,24 @@ impl Stretches {
     }
 
     /// The message of which nothing is known yet.
-    pub(crate) fn next_unread(&self, place: Place) -> Option<Seq> {
+    pub(crate) fn next_unread(&self, place: PathPartitionId) -> Option<Seq> {
         let ahead = self.places.get(&place)?;
         Some(ahead.first.plus(ahead.facts.len() as u64))
     }
 
     /// Whether the path needs something else next than what was read. It was looked at while the read was under way, and
     /// began no other: somebody has to look at it again. One that stays where it is would only find the same again.
-    fn has_moved(&self, read: UnderWay) -> bool {
+    fn has_moved(&self, read: PendingRead) -> bool {
         self.next_unread(read.place).is_some_and(|next| next != read.from)
     }
 
     /// Takes in what was read; says whose it is if there is reason to look at it. What does not follow on is dropped and read
     /// again.
-    pub(crate) fn read_done(&mut self, ticket: u64, entries: &[mortarmq_storage::IndexEntry]) -> Option<Place> {
+    pub(crate) fn read_done(
+        &mut self,
+        ticket: u64,
+        entries: &[mortarmq_storage::IndexEntry],
+    ) -> Option<PathPartitionId> {
         let read = self.reads.remove(&ticket)?;
         self.of_records.remove(&ticket);
         let (place, has_moved) = (read.place, self.has_moved(read));
@@ -129,7 +139,7 @@ impl Stretches {
             let next = ahead.first.plus(ahead.facts.len() as u64);
             if entry.seq == next {
                 let expires_at_ms = entry.expires_at_ms;
-                ahead.facts.push_back(Fact {
+                ahead.facts.push_back(MessageMeta {
                     key_hash: entry.key_hash,
                     size_bytes: entry.payload_bytes,
                     expires_at_ms,
@@ -140,7 +150,7 @@ impl Stretches {
     }
 
     /// Forgets a path that has caught up, or is gone.
-    pub(crate) fn forget(&mut self, place: Place) {
+    pub(crate) fn forget(&mut self, place: PathPartitionId) {
         self.places.remove(&place);
     }
 
@@ -151,9 +161,9 @@ impl Stretches {
 
 /// As many facts as hold `most` messages that can be leased, and no more than one command can look at: those that have
 /// expired are only dropped on the way.
-pub(crate) fn useful(facts: impl Iterator<Item = Fact>, most: usize, now: ClusterTime) -> Vec<Fact> {
+pub(crate) fn useful(facts: impl Iterator<Item = MessageMeta>, most: usize, now: ClusterTime) -> Vec<MessageMeta> {
     let mut left = most;
-    let is_wanted = |fact: &Fact| {
+    let is_wanted = |fact: &MessageMeta| {
         let is_wanted = left > 0;
         left = left.saturating_sub(usize::from(!fact.has_expired(now)));
         is_wanted
@@ -181,7 +191,7 @@ mod tests {
     use mortarmq_storage::IndexEntry;
     use mortarmq_types::{ClusterTime, KeyHash, Partition, PathId, Seq};
 
-    use super::{FailedRead, Stretches};
+    use super::{FailedRead, IndexRanges};
 
     /// Messages of a key each, named by their sequence.
     fn entries(seqs: std::ops::Range<u64>) -> Vec<IndexEntry> {
@@ -190,7 +200,7 @@ mod tests {
         seqs.map(entry).collect()
     }
 
-    fn keys(stretches: &mut Stretches, position: u64) -> Option<(u64, Vec<u64>)> {
+    fn keys(stretches: &mut IndexRanges, position: u64) -> Option<(u64, Vec<u64>)> {
         let place = (PathId::new(1), Partition::ZERO);
         let stretch = stretches.stretch(place, Seq::new(position), 10, ClusterTime::ZERO)?;
         Some((stretch.first.get(), stretch.facts.iter().map(|fact| fact.key_hash.get()).collect()))
@@ -198,7 +208,7 @@ mod tests {
 
     #[test]
     fn p8_what_was_read_ahead_is_told_of_no_other_message_when_the_path_moves() {
-        let (mut stretches, place) = (Stretches::default(), (PathId::new(1), Partition::ZERO));
+        let (mut stretches, place) = (IndexRanges::default(), (PathId::new(1), Partition::ZERO));
         let base = Seq::new(1000);
         assert_eq!(stretches.wants(place, Seq::new(100), base), Some(Seq::new(100)));
         stretches.reading(7, place, Seq::new(100));
@@ -222,7 +232,7 @@ mod tests {
         // Where it stays, the same read would find the same again.
         for (moves_to, has_moved) in [(50, false), (60, true), (40, true)] {
             let reading = || {
-                let mut stretches = Stretches::default();
+                let mut stretches = IndexRanges::default();
                 assert_eq!(stretches.wants(place, Seq::new(50), base), Some(Seq::new(50)));
                 stretches.reading(7, place, Seq::new(50));
                 assert_eq!(stretches.wants(place, Seq::new(moves_to), base), None, "one read at a time");

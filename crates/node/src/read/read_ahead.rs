@@ -9,7 +9,7 @@ use mortarmq_types::{MonotonicTime, PathId, Seq};
 use std::collections::{BTreeMap, VecDeque};
 
 use crate::api::output::ReadResult;
-use crate::read::index_ranges::Place;
+use crate::read::index_ranges::PathPartitionId;
 use crate::read::recent::Stored;
 
 /// A read brings at most so many records more than it was asked for.
@@ -24,9 +24,9 @@ const SWEEP_MS: u64 = 1000;
 /// The records that were read ahead.
 #[derive(Debug, Default)]
 pub(crate) struct ReadAhead {
-    places: BTreeMap<Place, Ahead>,
+    places: BTreeMap<PathPartitionId, Ahead>,
     /// Reads that nobody waits for yet.
-    refills: BTreeMap<u64, Place>,
+    refills: BTreeMap<u64, PathPartitionId>,
     next_sweep: MonotonicTime,
 }
 
@@ -42,12 +42,12 @@ struct Ahead {
 
 impl ReadAhead {
     /// Whether there is room for what is read ahead for a place.
-    pub(crate) fn has_room(&self, place: Place) -> bool {
+    pub(crate) fn has_room(&self, place: PathPartitionId) -> bool {
         self.places.len() < PLACES_MAX || self.places.contains_key(&place)
     }
 
     /// Keeps what was read, in the order of the sequences, in place of what is there.
-    pub(crate) fn keep(&mut self, place: Place, records: VecDeque<Stored>) {
+    pub(crate) fn keep(&mut self, place: PathPartitionId, records: VecDeque<Stored>) {
         if records.is_empty() || !self.has_room(place) {
             self.places.remove(&place);
             return;
@@ -57,14 +57,14 @@ impl ReadAhead {
     }
 
     /// From where on to read, if the place runs short. It says so once.
-    pub(crate) fn take_refill(&mut self, place: Place) -> Option<Seq> {
+    pub(crate) fn take_refill(&mut self, place: PathPartitionId) -> Option<Seq> {
         let ahead = self.places.get_mut(&place).filter(|ahead| ahead.records.len() < ahead.refill_below)?;
         ahead.refill_below = 0;
         ahead.records.back().map(|last| last.seq.next())
     }
 
     /// Notes that read.
-    pub(crate) fn refilling(&mut self, ticket: u64, place: Place) {
+    pub(crate) fn refilling(&mut self, ticket: u64, place: PathPartitionId) {
         self.refills.insert(ticket, place);
     }
 
@@ -83,7 +83,7 @@ impl ReadAhead {
 
     /// Takes a record, if it is here. Those before it are forgotten: a path goes on from where it is. What is `shared` among members gets
     /// bytes of its own: one who reads slowly must not hold the whole read for each message that it does not take.
-    pub(crate) fn take(&mut self, place: Place, seq: Seq, is_shared: bool) -> Option<Stored> {
+    pub(crate) fn take(&mut self, place: PathPartitionId, seq: Seq, is_shared: bool) -> Option<Stored> {
         let ahead = self.places.get_mut(&place)?;
         ahead.is_used = true;
         while ahead.records.front().is_some_and(|record| record.seq < seq) {
@@ -106,7 +106,7 @@ impl ReadAhead {
     }
 
     /// Forgets a path that has caught up in a partition.
-    pub(crate) fn forget(&mut self, place: Place) {
+    pub(crate) fn forget(&mut self, place: PathPartitionId) {
         self.places.remove(&place);
     }
 

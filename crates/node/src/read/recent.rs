@@ -6,7 +6,7 @@
 //! 2. Per partition the records are consecutive and end at the last one appended.
 
 use bytes::Bytes;
-use mortarmq_delivery::Fact;
+use mortarmq_delivery::MessageMeta;
 use mortarmq_storage::StoredRecord;
 use mortarmq_types::{ClusterTime, Partition, Position, Seq, TopicIncarnation, WallTime};
 use std::collections::{BTreeMap, VecDeque};
@@ -46,7 +46,7 @@ impl From<StoredRecord> for Stored {
 #[derive(Debug)]
 struct Kept {
     stored: Stored,
-    fact: Fact,
+    fact: MessageMeta,
 }
 
 /// The newest records of all partitions.
@@ -77,7 +77,7 @@ impl Recent {
         topic: TopicIncarnation,
         partition: Partition,
         stored: Stored,
-        fact: Fact,
+        fact: MessageMeta,
         ticket: u64,
     ) {
         self.bytes += cost(&stored);
@@ -140,7 +140,7 @@ impl Recent {
         from: Seq,
         most: usize,
         now: ClusterTime,
-    ) -> Option<Vec<Fact>> {
+    ) -> Option<Vec<MessageMeta>> {
         let records = self.partitions.get(&(topic, partition))?;
         let place = place_of(records, from).filter(|place| *place < records.len())?;
         Some(useful(records.range(place..).map(|kept| kept.fact), most, now))
@@ -171,7 +171,7 @@ fn place_of(records: &VecDeque<Kept>, seq: Seq) -> Option<usize> {
 mod tests {
     use super::{COST_BYTES, Recent, Stored};
     use bytes::Bytes;
-    use mortarmq_delivery::Fact;
+    use mortarmq_delivery::MessageMeta;
     use mortarmq_types::{KeyHash, Partition, Position, Seq, TopicIncarnation, WallTime};
 
     #[test]
@@ -185,7 +185,7 @@ mod tests {
                 published_at: WallTime::ZERO,
                 record: Bytes::from_static(b"12345"),
             };
-            let fact = Fact { key_hash: KeyHash::NONE, size_bytes: 5, expires_at_ms: 0 };
+            let fact = MessageMeta { key_hash: KeyHash::NONE, size_bytes: 5, expires_at_ms: 0 };
             recent.push(topic, Partition::ZERO, stored, fact, seq);
         }
         recent.trim(1);

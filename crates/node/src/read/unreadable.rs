@@ -6,14 +6,14 @@ use std::collections::VecDeque;
 use mortarmq_shard::SettleKind;
 use mortarmq_shard::command::ITEMS_MAX;
 use mortarmq_shard::record::{key_hash, open_record};
-use mortarmq_storage::{IndexEntry, StoredRecord, Stretch};
+use mortarmq_storage::{DamagedRange, IndexEntry, StoredRecord};
 use mortarmq_types::{Partition, PathId};
 use mortarmq_wire::RecordBody;
 
 use crate::api::output::ReadJob;
 use crate::api::request::Unsent;
 use crate::node::Node;
-use crate::read::index_ranges::Place;
+use crate::read::index_ranges::PathPartitionId;
 
 /// A delivery that did not leave, because its record cannot be read.
 #[derive(Clone, Debug)]
@@ -77,7 +77,7 @@ impl Node {
     }
 
     /// The index of a backlog cannot be read where a path stands: what is needed of it is read from the records.
-    pub(crate) fn read_facts_from_records(&mut self, place: Place) {
+    pub(crate) fn read_facts_from_records(&mut self, place: PathPartitionId) {
         let (id, partition) = place;
         let Some(path) = self.shard.state().paths.get(&id) else { return };
         let topic = path.topic;
@@ -86,7 +86,7 @@ impl Node {
         let ticket = self.read(self.last_ticket, job);
         self.stretches.reading_records(ticket, place, from);
         // The records say what is needed now; the index is mended for the next who asks.
-        self.want_repair(Stretch::Records { topic, partition, seq: from }, None);
+        self.want_repair(DamagedRange::Records { topic, partition, seq: from }, None);
     }
 }
 

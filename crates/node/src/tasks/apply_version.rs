@@ -11,7 +11,7 @@
 
 use std::collections::BTreeMap;
 
-use mortarmq_replica::{CatchUpWord, Snapshot};
+use mortarmq_replica::{CatchUpBody, Snapshot};
 use mortarmq_shard::{Command, Defaults, Shard};
 use mortarmq_types::{MonotonicTime, NodeId};
 
@@ -50,7 +50,7 @@ impl Node {
             self.say(
                 leader,
                 Snapshot::default(),
-                CatchUpWord::Supports { apply_version: self.config.apply_version_max },
+                CatchUpBody::Supports { apply_version: self.config.apply_version_max },
             );
         }
     }

@@ -14,17 +14,17 @@ use crate::api::config::Now;
 use crate::node::Node;
 use crate::write::open_batch::WaiterKind;
 
-type Place = (TopicIncarnation, Partition);
+type TopicPartition = (TopicIncarnation, Partition);
 
 /// Where the leader stands.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct Retaining {
     /// The partition that is looked at next; the first of all if there is none.
-    next: Option<Place>,
+    next: Option<TopicPartition>,
     /// When it is.
     next_look: MonotonicTime,
     /// Partitions from which more is to go than the last command could take.
-    unfinished: Vec<Place>,
+    unfinished: Vec<TopicPartition>,
     /// Whether this round looks only at topics that need not keep what is settled.
     is_hurried: bool,
     /// Whether files may have become free since a checkpoint was asked for.
@@ -38,7 +38,7 @@ impl Retaining {
     }
 
     /// The partitions of this turn, in order.
-    fn look(&mut self, now: Now, state: &State) -> Vec<Place> {
+    fn look(&mut self, now: Now, state: &State) -> Vec<TopicPartition> {
         if now.monotonic < self.next_look {
             return Vec::new();
         }
@@ -50,7 +50,7 @@ impl Retaining {
             let from = if *id == first.0 { first.1.index() } else { 0 };
             (from..topic.partitions.len()).map(|number| (*id, Partition::from_index(number)))
         });
-        let turn: Vec<Place> = places.by_ref().take(LOOKS_MAX).collect();
+        let turn: Vec<TopicPartition> = places.by_ref().take(LOOKS_MAX).collect();
         self.next = places.next().or_else(|| {
             let last = state.topics.range(first.0..).nth(LOOKS_MAX);
             last.map(|(id, _)| (*id, Partition::ZERO))

@@ -1,6 +1,6 @@
 //! Waits that are over: pulls without messages, and requests that the journal does not get to in time.
 
-use crate::admin::queries::Asked;
+use crate::admin::queries::PendingQuery;
 use crate::api::config::Now;
 use crate::api::refusal::back_pressure;
 use crate::api::request::Request;
@@ -15,7 +15,7 @@ impl Node {
             let is_empty = self.pulls.get(id).is_some_and(|pull| pull.got_messages == 0);
             if is_empty && self.config.has_peers() {
                 self.pulls.confirms(id, true);
-                self.queries.ask(Asked::EmptyPull { pull_id: id });
+                self.queries.ask(PendingQuery::EmptyPull { pull_id: id });
             } else {
                 self.finish_pull(id);
             }

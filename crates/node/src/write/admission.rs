@@ -5,11 +5,11 @@ use mortarmq_shard::{Command, JoinGroup, Setting, SettleCode, SettleItem, Settle
 use mortarmq_types::{ConnectionId, MemberId, Mutant, PathId, Seq};
 use mortarmq_wire::{ErrorCode, Outcome};
 
-use crate::admin::queries::Asked;
+use crate::admin::queries::PendingQuery;
 use crate::api::config::Now;
 use crate::api::options::{self, GroupOptions};
 use crate::api::refusal::{back_pressure, failure, unknown};
-use crate::api::reply::{Answer, CreditGranted, Failure, Reply};
+use crate::api::reply::{CreditGranted, Failure, Reply, Response};
 use crate::api::request::{Request, Subscribe, Unsent};
 use crate::consume::pulls::Pull;
 use crate::consume::resume::secret_hash;
@@ -116,7 +116,7 @@ impl Node {
 
     fn add_request(&mut self, now: Now, connection: ConnectionId, slot: u64, request: Request) {
         match request {
-            Request::Ping => self.answer(connection, slot, Ok(Answer::Pong)),
+            Request::Ping => self.answer(connection, slot, Ok(Response::Pong)),
             Request::Refused(failure) => self.answer(connection, slot, Err(failure)),
             Request::Publish(run) => match self.refusal_for_space() {
                 // It waited for room in a batch meanwhile.
@@ -146,7 +146,7 @@ impl Node {
                 let mut waiter = WaiterKind::Connection { connection, slot };
                 if Mutant::AckBeforeCommit.is_on() && self.would_ack(path, &items) {
                     let codes = vec![SettleCode::Done; deliveries(&items) as usize];
-                    self.answer(connection, slot, Ok(Answer::Settled(codes)));
+                    self.answer(connection, slot, Ok(Response::Settled(codes)));
                     waiter = WaiterKind::Nobody;
                 }
                 self.open.add(&Command::Settle(Settle { path, items }), waiter);
@@ -208,10 +208,10 @@ impl Node {
         if !leave {
             if !self.sessions.renew(key, now.monotonic) {
                 if Mutant::HeartbeatUnconfirmed.is_on() {
-                    return self.answer(connection, slot, Ok(Answer::Heartbeat));
+                    return self.answer(connection, slot, Ok(Response::Heartbeat));
                 }
                 // A leader that stood still may be one no more, and the session over elsewhere: a majority says that it is not.
-                return self.queries.ask(Asked::Heartbeat { connection, slot });
+                return self.queries.ask(PendingQuery::Heartbeat { connection, slot });
             }
             // Its end is under way and not committed. OK would promise a session that is over with the next batch, and a
             // refusal would rest on what may still be lost. Behind that end nothing is left to end, and the log says so.
@@ -258,7 +258,13 @@ impl Node {
         found
     }
 
-    fn set_credit(&mut self, key: (PathId, MemberId), add: bool, messages: u16, bytes: u32) -> Result<Answer, Failure> {
+    fn set_credit(
+        &mut self,
+        key: (PathId, MemberId),
+        add: bool,
+        messages: u16,
+        bytes: u32,
+    ) -> Result<Response, Failure> {
         let (path, member) = key;
         let state = self.shard.state();
         let found = state.paths.get(&path).and_then(|path| Some((path, path.members.get(&member)?)));
@@ -279,7 +285,7 @@ impl Node {
         session.set_bytes(old_bytes.saturating_add(bytes).min(WINDOW_MAX_BYTES), bytes_of_group);
         session.credit_epoch += 1;
         self.attention.insert(path);
-        Ok(Answer::Credit(CreditGranted {
+        Ok(Response::Credit(CreditGranted {
             window_messages: u16::try_from(session.window_messages).expect("bounded above"),
             window_bytes: u32::try_from(session.window_bytes).expect("bounded above"),
             held_messages: u16::try_from(held.held_messages).unwrap_or(u16::MAX),
@@ -324,7 +330,7 @@ impl Node {
         }
     }
 
-    pub(crate) fn answer(&mut self, connection: ConnectionId, slot: u64, result: Result<Answer, Failure>) {
+    pub(crate) fn answer(&mut self, connection: ConnectionId, slot: u64, result: Result<Response, Failure>) {
         let reply = Reply { position: self.position(), result };
         self.connections.answer(connection, slot, reply);
     }

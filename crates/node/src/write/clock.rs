@@ -7,7 +7,7 @@
 
 use std::collections::VecDeque;
 
-use mortarmq_shard::Stamp;
+use mortarmq_shard::BatchTime;
 use mortarmq_types::{ClusterTime, Epoch, MonotonicTime, Mutant};
 
 use crate::api::config::Now;
@@ -168,14 +168,14 @@ impl ClusterClock {
     }
 
     /// The stamp of the batch that is closed now.
-    pub(crate) fn stamp(&mut self, now: Now) -> Stamp {
+    pub(crate) fn stamp(&mut self, now: Now) -> BatchTime {
         let time = self.time(now.monotonic).max(self.last_stamp);
         if std::mem::take(&mut self.is_new) {
             self.gap_ms = self.gap_ms.max(now.monotonic.since_ms(self.contact));
         }
         let gap_ms = std::mem::take(&mut self.gap_ms);
         self.last_stamp = time;
-        Stamp { time, gap_ms, wall: now.wall }
+        BatchTime { time, gap_ms, wall: now.wall }
     }
 
     /// Cluster time now.

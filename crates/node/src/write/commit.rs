@@ -1,6 +1,6 @@
 //! What a committed batch sets off: apply, then answers to those who wait, then effects.
 
-use mortarmq_delivery::Fact;
+use mortarmq_delivery::MessageMeta;
 use mortarmq_replica::{Entry, EntryKind};
 use mortarmq_shard::{AppendEffect, Applied, CopyEffect, Effect, LedgerEffect, Outcome, Setting, State};
 use mortarmq_storage::{LedgerRecord, SegmentRecord};
@@ -9,7 +9,7 @@ use mortarmq_types::{CommitIndex, ConnectionId, Epoch, Mutant, Position, WallTim
 use crate::api::config::Now;
 use crate::api::output::{Output, SegmentWork};
 use crate::api::refusal::failure;
-use crate::api::reply::{Answer, Failure, Reply};
+use crate::api::reply::{Failure, Reply, Response};
 use crate::consume::sessions::Session;
 use crate::dead_letters::copies::CopyWork;
 use crate::node::Node;
@@ -66,7 +66,7 @@ impl Node {
         if !waiters.is_empty() {
             self.connections.begin_round();
         }
-        self.tell(now, waiters, outcomes, Told { first_index, epoch });
+        self.tell(now, waiters, outcomes, Positions { first_index, epoch });
         self.attention.append(&mut self.looked_early);
     }
 
@@ -85,7 +85,7 @@ impl Node {
         Vec::new()
     }
 
-    fn tell(&mut self, now: Now, waiters: Vec<Waiter>, outcomes: Vec<Outcome>, mut told: Told) {
+    fn tell(&mut self, now: Now, waiters: Vec<Waiter>, outcomes: Vec<Outcome>, mut told: Positions) {
         let mut outcomes = outcomes.into_iter();
         for waiter in waiters {
             if let WaiterKind::Operator { query } = waiter.kind {
@@ -127,13 +127,13 @@ impl Node {
         (connection, slot): (ConnectionId, u64),
         wanted: &NewSession,
         outcome: Outcome,
-    ) -> Result<Answer, Failure> {
+    ) -> Result<Response, Failure> {
         let (path, member) = match outcome {
             Outcome::Joined { path, member } => (path, member),
             Outcome::Refused(refusal) => return Err(failure(&refusal)),
             other => unreachable!("a join is answered by Joined or Refused, not {other:?}"),
         };
-        let answer = Answer::Subscribed { subscription: wanted.subscription, member, secret: wanted.secret };
+        let answer = Response::Subscribed { subscription: wanted.subscription, member, secret: wanted.secret };
         // The batch that made or found the member may also have ended it, or deleted its topic: then that is over already.
         let found = self.shard.state().paths.get(&path).filter(|found| found.members.contains_key(&member));
         let Some(settings) = found.map(|found| found.settings.clone()) else { return Ok(answer) };
@@ -245,12 +245,12 @@ const WORTH_A_WRITE_BYTES: u64 = 1 << 20;
 pub(crate) const LEDGER_EVENT_BYTES: u64 = 128;
 
 /// Numbers the commands of a batch.
-struct Told {
+struct Positions {
     first_index: CommitIndex,
     epoch: Epoch,
 }
 
-impl Told {
+impl Positions {
     fn next(&mut self) -> Position {
         let position = Position { epoch: self.epoch, commit_index: self.first_index };
         self.first_index = self.first_index.next();
@@ -258,17 +258,17 @@ impl Told {
     }
 }
 
-fn answer(outcome: Outcome, state: &State) -> Result<Answer, Failure> {
+fn answer(outcome: Outcome, state: &State) -> Result<Response, Failure> {
     match outcome {
-        Outcome::Published(published) => Ok(Answer::Published(published)),
-        Outcome::PublishedBatch(published) => Ok(Answer::PublishedBatch(published)),
+        Outcome::Published(published) => Ok(Response::Published(published)),
+        Outcome::PublishedBatch(published) => Ok(Response::PublishedBatch(published)),
         Outcome::TopicDeclared { topic, partitions, existed } => {
             // None where the same batch deleted it again.
             let name = state.topics.get(&topic).map_or_else(String::new, |topic| topic.name.clone());
-            Ok(Answer::Declared { topic, name, partitions, existed })
+            Ok(Response::Declared { topic, name, partitions, existed })
         }
-        Outcome::TopicDeleted { topic } => Ok(Answer::Deleted { existed: topic.is_some() }),
-        Outcome::Settled(codes) => Ok(Answer::Settled(codes)),
+        Outcome::TopicDeleted { topic } => Ok(Response::Deleted { existed: topic.is_some() }),
+        Outcome::Settled(codes) => Ok(Response::Settled(codes)),
         Outcome::Refused(refusal) => Err(failure(&refusal)),
         // A connection waits for no other command than those above and its own leaving.
         Outcome::Done
@@ -276,7 +276,7 @@ fn answer(outcome: Outcome, state: &State) -> Result<Answer, Failure> {
         | Outcome::Delivered { .. }
         | Outcome::Moved { .. }
         | Outcome::Letters(_)
-        | Outcome::Changed => Ok(Answer::Heartbeat),
+        | Outcome::Changed => Ok(Response::Heartbeat),
     }
 }
 
@@ -285,7 +285,7 @@ pub(crate) fn keep(recent: &mut Recent, append: AppendEffect, epoch: Epoch, publ
     let position = Position { epoch, commit_index: append.commit_index };
     let stored = Stored { seq: append.seq, position, published_at, record: append.record };
     let (key_hash, size_bytes, expires_at_ms) = (append.key_hash, append.payload_bytes, append.expires_at_ms);
-    let fact = Fact { key_hash, size_bytes, expires_at_ms };
+    let fact = MessageMeta { key_hash, size_bytes, expires_at_ms };
     recent.push(append.topic, append.partition, stored, fact, ticket);
 }
 

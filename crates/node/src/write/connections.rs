@@ -10,7 +10,7 @@ use mortarmq_types::{ConnectionId, MemberId, PathId, Position};
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
 use crate::api::output::Output;
-use crate::api::reply::{Answer, Reply};
+use crate::api::reply::{Reply, Response};
 use crate::api::request::Unsent;
 use crate::write::returning_producers::Returns;
 
@@ -124,7 +124,7 @@ impl Connections {
 
     fn file(&mut self, connection: ConnectionId, slot: u64, known: Known) {
         let Some(open) = self.open.get_mut(&connection) else { return };
-        if matches!(known.reply.result, Ok(Answer::Published(_) | Answer::PublishedBatch(_))) {
+        if matches!(known.reply.result, Ok(Response::Published(_) | Response::PublishedBatch(_))) {
             self.returns.note_answered(&mut open.mark);
         }
         if open.file(slot, known) {
@@ -192,12 +192,12 @@ impl Connection {
 mod tests {
     use super::Connections;
     use crate::api::output::Output;
-    use crate::api::reply::{Answer, Reply};
+    use crate::api::reply::{Reply, Response};
     use mortarmq_types::{CommitIndex, ConnectionId, Epoch, Position};
 
     fn reply(number: u64) -> Reply {
         let position = Position { epoch: Epoch::ZERO, commit_index: CommitIndex::new(number) };
-        Reply { position, result: Ok(Answer::Pong) }
+        Reply { position, result: Ok(Response::Pong) }
     }
 
     fn sent(connections: &mut Connections) -> Vec<u64> {

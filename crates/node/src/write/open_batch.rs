@@ -120,7 +120,7 @@ impl OpenBatch {
     }
 
     /// Stamps the batch and hands over its bytes and those who wait for it.
-    pub(crate) fn close(&mut self, stamp: mortarmq_shard::Stamp) -> (bytes::Bytes, Vec<Waiter>) {
+    pub(crate) fn close(&mut self, stamp: mortarmq_shard::BatchTime) -> (bytes::Bytes, Vec<Waiter>) {
         self.published.clear();
         self.publishes = 0;
         self.has_others = false;
@@ -131,7 +131,7 @@ impl OpenBatch {
 
     /// Drops the batch because it can no longer be proposed, and hands over those who wait.
     pub(crate) fn abandon(&mut self) -> Vec<Waiter> {
-        self.close(mortarmq_shard::Stamp::default()).1
+        self.close(mortarmq_shard::BatchTime::default()).1
     }
 
     /// Called with every tick. Takes those who wait for it once the first of them has waited for so long; their commands

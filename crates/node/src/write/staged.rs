@@ -4,10 +4,10 @@
 //! [`Mutant::DedupBeforeCommit`]: mortarmq_types::Mutant::DedupBeforeCommit
 
 use bytes::Bytes;
-use mortarmq_shard::{BatchBuilder, Outcome, PublishRun, Stamp};
+use mortarmq_shard::{BatchBuilder, BatchTime, Outcome, PublishRun};
 use mortarmq_types::ConnectionId;
 
-use crate::api::reply::Answer;
+use crate::api::reply::Response;
 use crate::node::Node;
 
 impl Node {
@@ -24,14 +24,14 @@ impl Node {
         let Some(staged) = self.staged.as_ref().filter(|_| !self.proposed.is_empty()) else { return false };
         let (mut trial, mut builder) = (staged.clone(), BatchBuilder::default());
         builder.add_run(run);
-        let stamp = Stamp { time: trial.state().time, ..Stamp::default() };
+        let stamp = BatchTime { time: trial.state().time, ..BatchTime::default() };
         let Ok(applied) = trial.apply(builder.close(stamp), self.replica.epoch()) else { return false };
         let mut answers = Vec::with_capacity(applied.outcomes.len());
         for outcome in applied.outcomes {
             match outcome {
-                Outcome::Published(published) if published.deduplicated => answers.push(Answer::Published(published)),
+                Outcome::Published(published) if published.deduplicated => answers.push(Response::Published(published)),
                 Outcome::PublishedBatch(all) if all.iter().all(|published| published.deduplicated) => {
-                    answers.push(Answer::PublishedBatch(all));
+                    answers.push(Response::PublishedBatch(all));
                 }
                 _ => return false,
             }

@@ -1,6 +1,6 @@
 //! What a driver sees of one node: fsyncs, credit, order of answers, restarts.
 
-use mortarmq_node::{Answer, Outcome, Query, QueryAnswer, Request};
+use mortarmq_node::{Outcome, Query, QueryResponse, Request, Response};
 use mortarmq_shard::{SettleCode, SettleKind};
 use mortarmq_storage::{Disk, MemoryDisk};
 use mortarmq_types::{Cause, ConnectionId, Partition, Seq};
@@ -22,7 +22,7 @@ fn one_publish_that_finds_a_waiting_consumer_costs_one_fsync() {
     rig.ask(CONNECTION, vec![subscribe(topic, "billing", 1, 70, 10)]).expect("no crash");
     let before = rig.disk.syncs();
     let replies = rig.ask(CONNECTION, vec![publish(topic, 9, 1..2, b"")]).expect("no crash");
-    assert!(matches!(replies[0].result, Ok(Answer::Published(_))), "{replies:?}");
+    assert!(matches!(replies[0].result, Ok(Response::Published(_))), "{replies:?}");
     let delivered = rig.take_deliveries();
     assert_eq!((delivered.len(), number_of(&delivered[0])), (1, 1));
     assert_eq!(rig.disk.syncs() - before, 1, "publish and deliver share one fsync");
@@ -59,8 +59,8 @@ fn answers_come_in_the_order_of_the_requests() {
     let replies = rig.ask(CONNECTION, requests).expect("no crash");
     let codes: Vec<_> = replies.iter().map(|reply| reply.result.as_ref().err().map(|failure| failure.code)).collect();
     assert_eq!(codes, [None, None, None, None, Some(ErrorCode::UnknownMember), Some(ErrorCode::SeqGap)]);
-    assert!(matches!(replies[2].result, Ok(Answer::Metadata(_))));
-    assert!(matches!(replies[3].result, Ok(Answer::Pong)));
+    assert!(matches!(replies[2].result, Ok(Response::Metadata(_))));
+    assert!(matches!(replies[3].result, Ok(Response::Pong)));
     let indexes: Vec<u64> = replies[..2].iter().map(|reply| reply.position.commit_index.get()).collect();
     assert_eq!(indexes[1], indexes[0] + 1, "each publish has a commit index of its own");
 }
@@ -174,7 +174,8 @@ fn a_backlog_beyond_memory_is_delivered_in_order_from_the_disk() {
         rig.ask(CONNECTION, acks).expect("no crash");
     }
     assert!(numbers.iter().copied().eq(1..3001), "each once, in order");
-    let Ok(QueryAnswer::Balance(balance)) = rig.query(Query::Balance { topic: None }).expect("no crash").result else {
+    let Ok(QueryResponse::Balance(balance)) = rig.query(Query::Balance { topic: None }).expect("no crash").result
+    else {
         panic!("the books are told")
     };
     let books = &balance.paths[0];
@@ -271,7 +272,7 @@ fn p6_after_a_restart_acks_stay_final_leases_live_on_and_the_books_balance() {
     rig.connect(CONNECTION);
     // A retried publish is the same publish, also after the restart.
     let replies = rig.ask(CONNECTION, vec![publish(topic, 9, 6..7, b"")]).expect("no crash");
-    let Ok(Answer::Published(published)) = &replies[0].result else { panic!("{replies:?}") };
+    let Ok(Response::Published(published)) = &replies[0].result else { panic!("{replies:?}") };
     assert_eq!((published.seq, published.deduplicated), (Seq::new(6), true));
     rig.ask(CONNECTION, vec![subscribe(topic, "billing", 1, 71, 100)]).expect("no crash");
     let fresh = rig.take_deliveries();
@@ -280,7 +281,7 @@ fn p6_after_a_restart_acks_stay_final_leases_live_on_and_the_books_balance() {
     // A handle of the former process settles on any connection.
     let settle = settle_named(1, Partition::ZERO, held[1].seq, held[1].delivery_id, SettleKind::Ack);
     let replies = rig.ask(CONNECTION, vec![settle]).expect("no crash");
-    assert!(matches!(&replies[0].result, Ok(Answer::Settled(codes)) if codes == &[SettleCode::Done]));
+    assert!(matches!(&replies[0].result, Ok(Response::Settled(codes)) if codes == &[SettleCode::Done]));
     for _ in 0..6 {
         rig.pass(3000).expect("no crash");
         rig.ask(CONNECTION, vec![Request::Heartbeat { subscription: 1, leave: false }]).expect("no crash");
@@ -304,7 +305,7 @@ fn p7_a_trace_tells_the_whole_life_of_a_message() {
     rig.ask(CONNECTION, vec![settle(1, &second[0], SettleKind::Extend), settle(1, &second[0], SettleKind::Ack)])
         .expect("no crash");
     let trace = |seq| Query::Trace { topic: "orders".to_owned(), partition: Partition::ZERO, seq: Seq::new(seq) };
-    let Ok(QueryAnswer::Trace(view)) = rig.query(trace(1)).expect("no crash").result else { panic!("a trace") };
+    let Ok(QueryResponse::Trace(view)) = rig.query(trace(1)).expect("no crash").result else { panic!("a trace") };
     let rows: Vec<_> =
         view.events.iter().map(|event| (event.stage.as_str(), event.cause.as_deref(), event.detail.as_str())).collect();
     let follows = format!("follows delivery {}", first[0].delivery_id);
@@ -376,7 +377,7 @@ fn a_question_about_any_sequence_is_answered() {
     for seq in [0, 1, 3, 4, u64::MAX - 1, u64::MAX] {
         let (topic, partition, seq) = ("orders".to_owned(), Partition::ZERO, Seq::new(seq));
         let peek = Query::Peek { topic: topic.clone(), partition, from: seq, max: u32::MAX };
-        let Ok(QueryAnswer::Peek(view)) = rig.query(peek).expect("no crash").result else { panic!("a peek") };
+        let Ok(QueryResponse::Peek(view)) = rig.query(peek).expect("no crash").result else { panic!("a peek") };
         assert_eq!(view.messages.is_empty(), seq > Seq::new(3));
         let trace = rig.query(Query::Trace { topic, partition, seq }).expect("no crash").result;
         assert_eq!(trace.is_ok(), (1..=3).contains(&seq.get()));

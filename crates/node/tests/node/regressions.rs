@@ -1,6 +1,6 @@
 //! Schedules that once broke the node. Each stays, with a line of its story.
 
-use mortarmq_node::{Answer, Query, QueryAnswer, Request};
+use mortarmq_node::{Query, QueryResponse, Request, Response};
 use mortarmq_shard::{SettleItem, SettleKind};
 use mortarmq_storage::MemoryDisk;
 use mortarmq_types::{ConnectionId, DeliveryId, Partition, Seq};
@@ -21,8 +21,8 @@ fn a_topic_that_is_deleted_in_the_batch_of_a_subscribe_ends_the_subscription() {
     let topic = rig.declare("orders", 1).expect("no crash");
     let delete = Request::Delete { name: "orders".to_owned() };
     let replies = rig.ask(CONNECTION, vec![subscribe(topic, "billing", 1, 70, 10), delete]).expect("no crash");
-    assert!(matches!(replies[0].result, Ok(Answer::Subscribed { .. })), "{replies:?}");
-    assert!(matches!(replies[1].result, Ok(Answer::Deleted { existed: true })), "{replies:?}");
+    assert!(matches!(replies[0].result, Ok(Response::Subscribed { .. })), "{replies:?}");
+    assert!(matches!(replies[1].result, Ok(Response::Deleted { existed: true })), "{replies:?}");
     let replies = rig.ask(CONNECTION, vec![Request::Heartbeat { subscription: 1, leave: false }]).expect("no crash");
     assert_eq!(replies[0].result.as_ref().expect_err("it has ended").code, ErrorCode::UnknownMember);
 }
@@ -39,7 +39,7 @@ fn p3_a_producer_that_was_idle_for_days_goes_on_with_its_numbers() {
     let stored: Vec<(u64, bool)> = replies
         .iter()
         .map(|reply| match &reply.result {
-            Ok(Answer::Published(published)) => (published.seq.get(), published.deduplicated),
+            Ok(Response::Published(published)) => (published.seq.get(), published.deduplicated),
             other => panic!("{other:?}"),
         })
         .collect();
@@ -179,7 +179,7 @@ fn p10_one_commit_index_has_one_epoch_also_after_a_start_that_applies_no_command
     let mut rig = Rig::start(&rig.disk.after_power_loss(5), options).expect("a clean journal");
     rig.connect(CONNECTION);
     let scrape = rig.query(Query::Stats { topic: None }).expect("no crash");
-    let Ok(QueryAnswer::Stats(view)) = scrape.result else { panic!("stats") };
+    let Ok(QueryResponse::Stats(view)) = scrape.result else { panic!("stats") };
     assert_eq!(
         (scrape.position, view.commit_index, view.epoch),
         (before, before.commit_index.get(), before.epoch.get())

@@ -1,4 +1,4 @@
-use super::{Change, MemberRole, Membership};
+use super::{Change, Membership, NodeRole};
 use proptest::prelude::*;
 
 /// A life of a node's data.
@@ -69,7 +69,7 @@ fn rule_4_a_replaced_life_is_heard_no_more_and_its_successor_votes_only_once_it_
     let mut members = three();
     assert!(members.may_speak(old) && members.may_speak(new) && !members.may_speak(id(3, 1)));
     members.apply(Change::Replace { old, new });
-    assert_eq!((members.role(old), members.role(new)), (None, Some(MemberRole::Learner)));
+    assert_eq!((members.role(old), members.role(new)), (None, Some(NodeRole::Learner)));
     assert!(!members.may_speak(old) && members.may_speak(new));
     members.apply(Change::Promote { id: new });
     assert_eq!(members, Membership::new(vec![id(0, 1), id(1, 1), new], vec![]));
@@ -93,7 +93,7 @@ fn a_log_that_is_told_from_its_beginning_to_a_node_that_learns_from_the_start_en
     for (place, change) in log.into_iter().enumerate() {
         of_others.apply(change);
         own.apply(change);
-        assert!(place == 3 || own.role(third) == Some(MemberRole::Learner), "it never votes before");
+        assert!(place == 3 || own.role(third) == Some(NodeRole::Learner), "it never votes before");
     }
     assert_eq!(own, of_others);
 }

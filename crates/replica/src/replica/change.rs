@@ -8,7 +8,7 @@ use raft::eraftpb::{self, ConfChangeV2, EntryType};
 use thiserror::Error;
 
 use super::{ProposeError, Proposed, Replica};
-use crate::membership::{Change, MemberRole, Membership};
+use crate::membership::{Change, Membership, NodeRole};
 
 /// Why a change of members did not enter the log: nothing has changed.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Error)]
@@ -42,7 +42,7 @@ impl Replica {
             Change::Replace { old, new } => {
                 old != self.id() && self.members.role(old).is_some() && old < new && self.members.may_speak(new)
             }
-            Change::Promote { id } => self.members.role(id) == Some(MemberRole::Learner),
+            Change::Promote { id } => self.members.role(id) == Some(NodeRole::Learner),
         };
         if !fits {
             return Err(ChangeError::Members);

@@ -4,11 +4,11 @@ use mortarmq_types::Epoch;
 use raft::StateRole;
 use thiserror::Error;
 
-use super::{Office, Replica};
+use super::{Leadership, Replica};
 use crate::election::ELECTION_TICKS;
-use crate::membership::MemberRole;
+use crate::membership::NodeRole;
 use crate::output::Output;
-use crate::slow_disk::{OfficeStep, OfficeView};
+use crate::slow_disk::{LeaderStep, LeaderView};
 
 /// How a follower stands, as its leader sees it.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -38,7 +38,7 @@ pub struct Follower {
 
 /// Why the office was not given away.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Error)]
-pub enum HandOverError {
+pub enum TransferError {
     /// This replica has no office.
     #[error("this replica is not the leader")]
     NotLeader,
@@ -52,14 +52,14 @@ impl Replica {
     /// Until it has done so, or 500 ms are over, proposals are dropped; the end comes out as [`Output::Role`].
     ///
     /// # Errors
-    /// [`HandOverError`]: nothing has changed.
-    pub fn hand_over(&mut self, to: Option<u64>) -> Result<u64, HandOverError> {
+    /// [`TransferError`]: nothing has changed.
+    pub fn hand_over(&mut self, to: Option<u64>) -> Result<u64, TransferError> {
         if !self.is_leader() {
-            return Err(HandOverError::NotLeader);
+            return Err(TransferError::NotLeader);
         }
         let named = to.filter(|id| *id != self.id() && self.members.voters().contains(id));
         let heir = if to.is_some() { named } else { self.handover.heir(&self.office_view()) };
-        let heir = heir.ok_or(HandOverError::Nobody)?;
+        let heir = heir.ok_or(TransferError::Nobody)?;
         self.raw.transfer_leader(heir);
         self.after_input();
         Ok(heir)
@@ -171,7 +171,7 @@ impl Replica {
             let lag_bytes = if self.needs_files(id) { None } else { self.raw.store().bytes_above(has_until) };
             let lag_entries = self.raw.raft.raft_log.last_index().saturating_sub(has_until);
             let committed = self.raw.raft.prs().get(id).map_or(0, |progress| progress.committed_index);
-            let learns = self.members.role(id) == Some(MemberRole::Learner);
+            let learns = self.members.role(id) == Some(NodeRole::Learner);
             Follower { id, learns, acknowledged, committed, silent_ticks, lag_bytes, lag_entries }
         };
         self.members.ids().filter(|id| *id != self.id()).map(follower).collect()
@@ -184,14 +184,14 @@ impl Replica {
         raft.state == StateRole::Leader && next <= self.raw.store().base_index()
     }
 
-    pub(super) fn present_office(&self) -> Office {
+    pub(super) fn present_office(&self) -> Leadership {
         let raft = &self.raw.raft;
         if raft.term != self.durable_term {
             // A term that a crash could still take back is nobody's business yet.
-            return Office { leader: None, epoch: Epoch::new(self.durable_term), is_leader: false };
+            return Leadership { leader: None, epoch: Epoch::new(self.durable_term), is_leader: false };
         }
         let leader = (raft.leader_id != raft::INVALID_ID).then_some(raft.leader_id);
-        Office { leader, epoch: Epoch::new(raft.term), is_leader: raft.state == StateRole::Leader }
+        Leadership { leader, epoch: Epoch::new(raft.term), is_leader: raft.state == StateRole::Leader }
     }
 
     pub(super) fn note_office(&mut self) {
@@ -208,7 +208,7 @@ impl Replica {
             self.told_from = self.last_log_index() + 1;
         }
         self.office = office;
-        let Office { leader, epoch, is_leader } = office;
+        let Leadership { leader, epoch, is_leader } = office;
         self.outputs.push_back(Output::Role { leader, epoch, is_leader });
     }
 
@@ -218,16 +218,16 @@ impl Replica {
         }
         let view = self.office_view();
         match self.handover.decide(&view) {
-            OfficeStep::Stay => {}
-            OfficeStep::HandTo(follower) => self.raw.transfer_leader(follower),
-            OfficeStep::StepDown => self.raw.raft.become_follower(view.term, raft::INVALID_ID),
+            LeaderStep::Stay => {}
+            LeaderStep::HandTo(follower) => self.raw.transfer_leader(follower),
+            LeaderStep::StepDown => self.raw.raft.become_follower(view.term, raft::INVALID_ID),
         }
     }
 
-    fn office_view(&self) -> OfficeView {
+    fn office_view(&self) -> LeaderView {
         let raft = &self.raw.raft;
         let followers = self.members.voters().iter().filter(|id| **id != raft.id);
-        OfficeView {
+        LeaderView {
             tick: self.tick,
             oldest_unsynced_tick: self.ready_queue.oldest_tick(),
             term: raft.term,

@@ -5,7 +5,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use bytes::Bytes;
 use mortarmq_replica::{
-    Change, ChangeError, Entry, HardState, MemberRole, Membership, Output, ProposeError, Replica, ReplicaConfig,
+    Change, ChangeError, Entry, HardState, Membership, NodeRole, Output, ProposeError, Replica, ReplicaConfig,
 };
 use raft::eraftpb::MessageType;
 
@@ -14,7 +14,7 @@ const B: u64 = 2 << 32 | 1;
 const OLD: u64 = 3 << 32 | 1;
 const NEW: u64 = 3 << 32 | 900;
 
-struct Member {
+struct TestNode {
     replica: Replica,
     journal: Vec<(HardState, Vec<Entry>)>,
     applied: Vec<Bytes>,
@@ -24,7 +24,7 @@ struct Member {
 
 #[derive(Default)]
 struct Group {
-    members: BTreeMap<u64, Member>,
+    members: BTreeMap<u64, TestNode>,
     /// Between these nothing is carried, in this direction.
     cut: BTreeSet<(u64, u64)>,
     /// Kinds that are lost on the way, and from whom.
@@ -60,7 +60,7 @@ impl Group {
             applied.extend(recovery.handle_batch(*hard_state, entries.clone()).unwrap().into_iter().map(|e| e.data));
         }
         let replica = recovery.finish().unwrap();
-        self.members.insert(id, Member { replica, journal, applied, disk_works: true });
+        self.members.insert(id, TestNode { replica, journal, applied, disk_works: true });
     }
 
     /// The process dies, and begins again with what is on its disk.
@@ -118,7 +118,7 @@ impl Group {
     }
 
     fn leader(&self) -> Option<u64> {
-        let leads = |(id, member): (&u64, &Member)| member.replica.is_leader().then_some(*id);
+        let leads = |(id, member): (&u64, &TestNode)| member.replica.is_leader().then_some(*id);
         // One that is cut off may think so for a while.
         let epoch = |id: &u64| self.members[id].replica.epoch();
         self.members.iter().filter_map(leads).max_by_key(epoch)
@@ -188,7 +188,7 @@ fn rule_4_a_learner_stands_for_no_election_and_nobody_asks_for_its_vote() {
     group.ticks(100);
     assert!(group.members.values().all(|member| !member.replica.is_leader()), "one of two voters elects nobody");
     let epoch = group.of(B).epoch();
-    assert_eq!(group.of(NEW).members().role(NEW), Some(MemberRole::Learner));
+    assert_eq!(group.of(NEW).members().role(NEW), Some(NodeRole::Learner));
     assert!(group.of(NEW).epoch() <= epoch);
     group.cut.clear();
     group.ticks(60);

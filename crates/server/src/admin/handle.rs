@@ -6,8 +6,8 @@ use std::sync::atomic::Ordering;
 
 use mortarmq_admin_api::BrokerStatus;
 use mortarmq_http::{Access, NodeHandle, Readiness};
-use mortarmq_node::drive::Room;
-use mortarmq_node::{Act, Gauges, Query, QueryAnswer, QueryReply};
+use mortarmq_node::drive::DiskSpace;
+use mortarmq_node::{AdminOperation, Gauges, Query, QueryReply, QueryResponse};
 use mortarmq_types::NodeId;
 use tokio::sync::{Semaphore, oneshot, watch};
 
@@ -36,7 +36,7 @@ pub(crate) struct AdminHandle {
     pub(crate) metrics_enabled: bool,
     pub(crate) metrics_per_partition: bool,
     pub(crate) data_dir: PathBuf,
-    pub(crate) room: Arc<Room>,
+    pub(crate) room: Arc<DiskSpace>,
     pub(crate) stopping: watch::Receiver<bool>,
 }
 
@@ -48,7 +48,7 @@ impl NodeHandle for AdminHandle {
         answered.await.ok()
     }
 
-    async fn act(&self, act: Act) -> Option<QueryReply> {
+    async fn act(&self, act: AdminOperation) -> Option<QueryReply> {
         let _place = self.acts.acquire().await.ok()?;
         let (answer, answered) = oneshot::channel();
         self.shared.send(Event::Act { act, answer });
@@ -100,7 +100,7 @@ impl NodeHandle for AdminHandle {
         }
         let gauges = self.gauges().await.unwrap_or_default();
         let stats = match self.query(Query::Stats { topic: None }).await.map(|reply| reply.result) {
-            Some(Ok(QueryAnswer::Stats(stats))) => Some(stats),
+            Some(Ok(QueryResponse::Stats(stats))) => Some(stats),
             Some(_) | None => None,
         };
         let file_system = file_system(&self.data_dir).ok();

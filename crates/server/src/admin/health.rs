@@ -5,7 +5,7 @@ use mortarmq_node::{PeerState, PeerView};
 use mortarmq_types::NodeId;
 
 use crate::cluster::peers::Known;
-use crate::runtime::shared::OfficeStatus;
+use crate::runtime::shared::LeadershipStatus;
 
 /// What this node is.
 pub(crate) fn role(node: NodeId, leader: Option<NodeId>) -> Role {
@@ -17,7 +17,7 @@ pub(crate) fn role(node: NodeId, leader: Option<NodeId>) -> Role {
 }
 
 /// Why a node serves nothing; `serves` is whether it leads and has applied the end of its log.
-pub(crate) fn why_not_ready(role: Role, serves: bool, office: &OfficeStatus) -> Option<String> {
+pub(crate) fn why_not_ready(role: Role, serves: bool, office: &LeadershipStatus) -> Option<String> {
     match role {
         Role::Leader if serves => None,
         Role::Leader => Some("the node leads and is still applying the end of its log".to_owned()),
@@ -30,7 +30,7 @@ pub(crate) fn why_not_ready(role: Role, serves: bool, office: &OfficeStatus) -> 
 }
 
 /// The other nodes, by id.
-pub(crate) fn peers(others: &[NodeId], office: &OfficeStatus, links: Option<&Known>) -> Vec<PeerStatus> {
+pub(crate) fn peers(others: &[NodeId], office: &LeadershipStatus, links: Option<&Known>) -> Vec<PeerStatus> {
     let status = |node: &NodeId| {
         let view = office.peers.iter().find(|view| view.node_id == *node);
         let link = links.and_then(|links| links.status(*node));
@@ -40,7 +40,7 @@ pub(crate) fn peers(others: &[NodeId], office: &OfficeStatus, links: Option<&Kno
 }
 
 /// What is worse than it should be of how the others follow, one sentence each.
-pub(crate) fn degraded(office: &OfficeStatus) -> impl Iterator<Item = String> {
+pub(crate) fn degraded(office: &LeadershipStatus) -> impl Iterator<Item = String> {
     office.peers.iter().filter_map(|view| {
         let node = view.node_id;
         if view.learns {
@@ -69,7 +69,7 @@ fn replication(view: &PeerView) -> Replication {
 #[cfg(test)]
 mod tests {
     use super::{degraded, peers, role, why_not_ready};
-    use crate::runtime::shared::OfficeStatus;
+    use crate::runtime::shared::LeadershipStatus;
     use mortarmq_admin_api::Role;
     use mortarmq_node::{PeerState, PeerView};
     use mortarmq_types::NodeId;
@@ -85,8 +85,8 @@ mod tests {
             [None, Some(node), Some(other)].map(|leader| role(node, leader)),
             [Role::None, Role::Leader, Role::Follower]
         );
-        let well = OfficeStatus::default();
-        let behind = OfficeStatus { catches_up: true, ..OfficeStatus::default() };
+        let well = LeadershipStatus::default();
+        let behind = LeadershipStatus { catches_up: true, ..LeadershipStatus::default() };
         assert_eq!(why_not_ready(Role::Follower, false, &well), None);
         assert_eq!(why_not_ready(Role::Leader, true, &well), None);
         for (role, office) in [(Role::Follower, &behind), (Role::Leader, &well), (Role::None, &well)] {
@@ -96,7 +96,7 @@ mod tests {
 
     #[test]
     fn what_is_worse_than_it_should_be_is_told_of_each_node() {
-        let office = OfficeStatus {
+        let office = LeadershipStatus {
             peers: vec![
                 view(0, PeerState::Current, Some(0), Some(50)),
                 view(1, PeerState::Lagging, Some(70 << 20), Some(0)),
@@ -104,7 +104,7 @@ mod tests {
                 view(4, PeerState::Silent, Some(9), Some(1200)),
                 view(5, PeerState::Silent, Some(9), None),
             ],
-            ..OfficeStatus::default()
+            ..LeadershipStatus::default()
         };
         let told: Vec<String> = degraded(&office).collect();
         assert_eq!(

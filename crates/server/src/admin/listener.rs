@@ -72,7 +72,7 @@ impl axum::serve::Listener for AdminListener {
                         continue;
                     };
                     let Some(stream) = with_tls(self.acceptor.as_ref(), socket) else { continue };
-                    return (AdminStream::new(stream, Patience::DEFAULT, place), address);
+                    return (AdminStream::new(stream, IdleTimeouts::DEFAULT, place), address);
                 }
                 Err(error) => crate::client::listener::pause_after(&error).await,
             }
@@ -86,9 +86,9 @@ impl axum::serve::Listener for AdminListener {
 
 /// Whether the request under way on a connection may take as long as it takes.
 #[derive(Clone, Debug, Default)]
-pub(crate) struct Patient(Arc<AtomicBool>);
+pub(crate) struct Unlimited(Arc<AtomicBool>);
 
-impl Connected<IncomingStream<'_, AdminListener>> for Patient {
+impl Connected<IncomingStream<'_, AdminListener>> for Unlimited {
     fn connect_info(stream: IncomingStream<'_, AdminListener>) -> Self {
         stream.io().is_patient.clone()
     }
@@ -96,7 +96,7 @@ impl Connected<IncomingStream<'_, AdminListener>> for Patient {
 
 /// Gives a redrive or purge of dead letters its time: it goes at the pace that was asked for. The headers are read by then,
 /// and a body has a time limit of its own, so nobody holds the connection by sending slowly.
-pub(crate) async fn give_time(ConnectInfo(patient): ConnectInfo<Patient>, request: Request, next: Next) -> Response {
+pub(crate) async fn give_time(ConnectInfo(patient): ConnectInfo<Unlimited>, request: Request, next: Next) -> Response {
     let takes_long = request.method() == Method::POST && request.uri().path().ends_with("/dlq");
     patient.0.store(takes_long, Ordering::Relaxed);
     let response = next.run(request).await;
@@ -106,7 +106,7 @@ pub(crate) async fn give_time(ConnectInfo(patient): ConnectInfo<Patient>, reques
 
 /// How long a peer may do nothing.
 #[derive(Clone, Copy, Debug)]
-struct Patience {
+struct IdleTimeouts {
     /// Before its first byte, its handshake included.
     first: Duration,
     /// From the first byte of a request to the first byte of its answer.
@@ -117,7 +117,7 @@ struct Patience {
     idle: Duration,
 }
 
-impl Patience {
+impl IdleTimeouts {
     /// A request is at most some headers, which arrive at once, and a body that has 10 s; an answer takes a moment. Those
     /// who scrape once a minute keep their connection.
     const DEFAULT: Self = Self {
@@ -144,27 +144,27 @@ pub(crate) struct AdminStream {
     stream: Stream,
     /// The peer does not speak TLS, and was told that this is what is spoken here.
     is_told: bool,
-    patience: Patience,
+    patience: IdleTimeouts,
     phase: Phase,
-    is_patient: Patient,
+    is_patient: Unlimited,
     alarm: Pin<Box<Sleep>>,
     _place: OwnedSemaphorePermit,
 }
 
 impl AdminStream {
-    fn new(stream: Stream, patience: Patience, place: OwnedSemaphorePermit) -> Self {
+    fn new(stream: Stream, patience: IdleTimeouts, place: OwnedSemaphorePermit) -> Self {
         let alarm = Box::pin(sleep(patience.first));
-        let (phase, is_patient) = (Phase::Idle, Patient::default());
+        let (phase, is_patient) = (Phase::Idle, Unlimited::default());
         Self { stream, is_told: false, patience, phase, is_patient, alarm, _place: place }
     }
 
     /// The same for a stream that another node carries here.
     pub(crate) fn carried(stream: Stream, place: OwnedSemaphorePermit) -> Self {
-        Self::new(stream, Patience::DEFAULT, place)
+        Self::new(stream, IdleTimeouts::DEFAULT, place)
     }
 
     /// Whether it may take its time is for whoever answers to say.
-    pub(crate) fn patience(&self) -> Patient {
+    pub(crate) fn patience(&self) -> Unlimited {
         self.is_patient.clone()
     }
 
@@ -288,7 +288,7 @@ impl AsyncWrite for AdminStream {
 
 #[cfg(test)]
 mod tests {
-    use super::{AdminStream, Patience};
+    use super::{AdminStream, IdleTimeouts};
     use mortarmq_transport::{Acceptor, Connector, Roots, Stream};
     use std::io::ErrorKind;
     use std::sync::Arc;
@@ -300,7 +300,7 @@ mod tests {
     const SHORT: Duration = Duration::from_millis(40);
     const LONG: Duration = Duration::from_secs(60);
 
-    async fn pair(patience: Patience) -> (AdminStream, TcpStream) {
+    async fn pair(patience: IdleTimeouts) -> (AdminStream, TcpStream) {
         let listener = TcpListener::bind("127.0.0.1:0").await.expect("a free port");
         let address = listener.local_addr().expect("an address");
         let (peer, accepted) = tokio::join!(TcpStream::connect(address), listener.accept());
@@ -309,17 +309,17 @@ mod tests {
         (AdminStream::new(accepted, patience, place), peer.expect("connected"))
     }
 
-    const PATIENT: Patience = Patience { first: LONG, request: LONG, stall: LONG, idle: LONG };
+    const PATIENT: IdleTimeouts = IdleTimeouts { first: LONG, request: LONG, stall: LONG, idle: LONG };
 
     #[tokio::test]
     async fn rule_9_an_operator_connection_that_says_nothing_breaks() {
-        let (mut stream, _peer) = pair(Patience { first: SHORT, ..PATIENT }).await;
+        let (mut stream, _peer) = pair(IdleTimeouts { first: SHORT, ..PATIENT }).await;
         assert_eq!(stream.read_u8().await.expect_err("nothing comes").kind(), ErrorKind::TimedOut);
     }
 
     #[tokio::test]
     async fn rule_9_a_request_that_comes_byte_by_byte_breaks_its_connection() {
-        let (mut stream, mut peer) = pair(Patience { request: 4 * SHORT, ..PATIENT }).await;
+        let (mut stream, mut peer) = pair(IdleTimeouts { request: 4 * SHORT, ..PATIENT }).await;
         let drip = tokio::spawn(async move {
             while peer.write_all(b"G").await.is_ok() {
                 tokio::time::sleep(SHORT / 4).await;
@@ -336,7 +336,7 @@ mod tests {
 
     #[tokio::test]
     async fn rule_9_a_peer_that_does_not_read_its_answer_breaks_its_connection() {
-        let (mut stream, mut peer) = pair(Patience { stall: SHORT, ..PATIENT }).await;
+        let (mut stream, mut peer) = pair(IdleTimeouts { stall: SHORT, ..PATIENT }).await;
         peer.write_all(b"GET").await.expect("written");
         assert_eq!(stream.read_u8().await.expect("a byte"), b'G');
         let answer = vec![0; 64 << 20];
@@ -344,7 +344,7 @@ mod tests {
     }
 
     /// As `pair`, over TLS; the handshake is not done.
-    async fn tls_pair(patience: Patience) -> (AdminStream, Stream, tempfile::TempDir) {
+    async fn tls_pair(patience: IdleTimeouts) -> (AdminStream, Stream, tempfile::TempDir) {
         let folder = tempfile::tempdir().expect("a folder");
         let (certificate, key) = (folder.path().join("cert.pem"), folder.path().join("key.pem"));
         let made = rcgen::generate_simple_self_signed(vec!["localhost".to_owned()]).expect("a certificate");
@@ -365,7 +365,7 @@ mod tests {
 
     #[tokio::test]
     async fn rule_9_over_tls_a_peer_that_does_not_read_cannot_keep_its_connection() {
-        let (mut stream, mut peer, _folder) = tls_pair(Patience { stall: SHORT, ..PATIENT }).await;
+        let (mut stream, mut peer, _folder) = tls_pair(IdleTimeouts { stall: SHORT, ..PATIENT }).await;
         let (greeted, read) = tokio::join!(peer.handshake(), async {
             // Lets the handshake go on: nothing comes yet.
             tokio::time::timeout(SHORT, stream.read_u8()).await
@@ -386,7 +386,7 @@ mod tests {
 
     #[tokio::test]
     async fn over_tls_an_operator_who_reads_late_keeps_the_connection_for_the_next_request() {
-        let (mut stream, mut peer, _folder) = tls_pair(Patience { stall: 10 * SHORT, ..PATIENT }).await;
+        let (mut stream, mut peer, _folder) = tls_pair(IdleTimeouts { stall: 10 * SHORT, ..PATIENT }).await;
         let (greeted, read) = tokio::join!(peer.handshake(), tokio::time::timeout(SHORT, stream.read_u8()));
         greeted.expect("they agree");
         assert!(read.is_err(), "{read:?}");
@@ -406,7 +406,7 @@ mod tests {
 
     #[tokio::test]
     async fn rule_9_a_handshake_counts_for_the_time_to_the_first_byte() {
-        let (mut stream, mut peer, _folder) = tls_pair(Patience { first: 4 * SHORT, ..PATIENT }).await;
+        let (mut stream, mut peer, _folder) = tls_pair(IdleTimeouts { first: 4 * SHORT, ..PATIENT }).await;
         let (greeted, read) = tokio::join!(peer.handshake(), stream.read_u8());
         greeted.expect("they agree");
         assert_eq!(read.expect_err("nothing comes behind it").kind(), ErrorKind::TimedOut);
@@ -414,7 +414,7 @@ mod tests {
 
     #[tokio::test]
     async fn a_request_that_takes_its_time_keeps_its_connection_until_it_is_answered() {
-        let (mut stream, mut peer) = pair(Patience { request: SHORT, ..PATIENT }).await;
+        let (mut stream, mut peer) = pair(IdleTimeouts { request: SHORT, ..PATIENT }).await;
         peer.write_all(b"POST").await.expect("written");
         stream.read_exact(&mut [0; 4]).await.expect("a request");
         let patient = stream.is_patient.clone();
@@ -427,7 +427,7 @@ mod tests {
 
     #[tokio::test]
     async fn an_operator_who_asks_again_in_time_keeps_the_connection() {
-        let (mut stream, mut peer) = pair(Patience { first: SHORT, ..PATIENT }).await;
+        let (mut stream, mut peer) = pair(IdleTimeouts { first: SHORT, ..PATIENT }).await;
         for _ in 0..2 {
             peer.write_all(b"G").await.expect("written");
             assert_eq!(stream.read_u8().await.expect("a byte"), b'G');

@@ -12,7 +12,7 @@ use tokio::net::{TcpListener, TcpStream};
 use tokio::sync::{OwnedSemaphorePermit, Semaphore, mpsc, watch};
 
 use crate::client::connection::closing::linger;
-use crate::client::connection::frame_stream::Line;
+use crate::client::connection::frame_stream::FrameStream;
 use crate::client::connection::intake::NO_OP;
 use crate::client::connection::serve;
 use crate::client::connection::session::Identity;
@@ -23,7 +23,7 @@ use crate::runtime::threads::AbortOnPanic;
 
 /// What serves a client, whichever way it came.
 #[derive(Clone)]
-pub(crate) struct ClientDoor {
+pub(crate) struct ClientHandler {
     identity: Identity,
     shared: Arc<Shared>,
     max_connections: u32,
@@ -34,7 +34,7 @@ pub(crate) struct ClientDoor {
     carried_places: Arc<Semaphore>,
 }
 
-impl ClientDoor {
+impl ClientHandler {
     pub(crate) fn new(
         identity: Identity,
         shared: Arc<Shared>,
@@ -48,7 +48,7 @@ impl ClientDoor {
     }
 
     /// Serves a connection that has a place, until it ends.
-    async fn serve(self, line: Line, identity: Identity, place: OwnedSemaphorePermit) {
+    async fn serve(self, line: FrameStream, identity: Identity, place: OwnedSemaphorePermit) {
         // Once the listener has ended, whoever comes has come too late.
         let Some(alive) = self.alive.upgrade() else { return };
         let id = self.shared.next_connection();
@@ -65,7 +65,7 @@ impl ClientDoor {
             return linger(stream.finish()).await;
         };
         let identity = Identity { is_carried: true, ..self.identity.clone() };
-        self.clone().serve(Line::plain(stream), identity, place).await;
+        self.clone().serve(FrameStream::plain(stream), identity, place).await;
     }
 }
 
@@ -76,7 +76,7 @@ pub(crate) struct ClientListener {
     pub(crate) acceptor: Option<Acceptor>,
     /// With it frames travel in the messages of WebSockets, opened by pages of these origins.
     pub(crate) origins: Option<Arc<Origins>>,
-    pub(crate) door: ClientDoor,
+    pub(crate) door: ClientHandler,
     pub(crate) alive: mpsc::Sender<()>,
 }
 
@@ -125,8 +125,8 @@ impl ClientListener {
             let identity = self.door.identity.reached_at(stream.local_addr().ok().map(|address| address.ip()));
             let Some(stream) = with_tls(self.acceptor.as_ref(), stream) else { continue };
             let line = match &self.origins {
-                None => Line::plain(stream),
-                Some(origins) => Line::web(stream, Arc::clone(origins)),
+                None => FrameStream::plain(stream),
+                Some(origins) => FrameStream::web(stream, Arc::clone(origins)),
             };
             let serving = self.door.clone().serve(line, identity, place);
             tokio::spawn(async move {

@@ -9,7 +9,7 @@ use std::sync::mpsc::{Receiver, RecvTimeoutError};
 use std::time::{Duration, Instant};
 
 use bytes::Bytes;
-use mortarmq_node::drive::{JournalKeeper, Room};
+use mortarmq_node::drive::{DiskSpace, JournalBatchWriter};
 use mortarmq_shard::command::Batch;
 use mortarmq_storage::{JournalBatch, JournalEntry};
 
@@ -39,14 +39,19 @@ pub(crate) enum JournalJob {
 
 /// The journal, and who is told how it fares.
 pub(crate) struct JournalWriter {
-    journal: JournalKeeper,
+    journal: JournalBatchWriter,
     metrics: Arc<Metrics>,
-    room: Arc<Room>,
+    room: Arc<DiskSpace>,
     status: Arc<Status>,
 }
 
 impl JournalWriter {
-    pub(crate) fn new(journal: JournalKeeper, metrics: &Arc<Metrics>, room: &Arc<Room>, status: &Arc<Status>) -> Self {
+    pub(crate) fn new(
+        journal: JournalBatchWriter,
+        metrics: &Arc<Metrics>,
+        room: &Arc<DiskSpace>,
+        status: &Arc<Status>,
+    ) -> Self {
         Self { journal, metrics: Arc::clone(metrics), room: Arc::clone(room), status: Arc::clone(status) }
     }
 
@@ -124,7 +129,7 @@ mod tests {
     use crate::runtime::event::Event;
     use crate::runtime::inbox::{Inbox, inbox};
     use crate::runtime::shared::Status;
-    use mortarmq_node::drive::{JournalKeeper, Room};
+    use mortarmq_node::drive::{DiskSpace, JournalBatchWriter};
     use mortarmq_storage::{Covered, Disk, Journal, JournalBatch, JournalEntry, JournalOptions, MemoryDisk};
     use mortarmq_types::ShardId;
     use std::path::Path;
@@ -140,7 +145,7 @@ mod tests {
     struct Bench {
         disk: MemoryDisk,
         status: Arc<Status>,
-        room: Arc<Room>,
+        room: Arc<DiskSpace>,
         jobs: Sender<JournalJob>,
         thread: JoinHandle<()>,
         events: Inbox,
@@ -161,7 +166,7 @@ mod tests {
         let room = Arc::new(room);
         let found = Journal::recover(shared, data, options(), bytes::Bytes::new(), None, &mut |_| Ok(()));
         let status = Arc::new(Status::new());
-        let journal = JournalKeeper::new(found.expect("a new journal").0, Arc::clone(&room));
+        let journal = JournalBatchWriter::new(found.expect("a new journal").0, Arc::clone(&room));
         let mut writer = JournalWriter::new(journal, &Arc::new(Metrics::new()), &room, &status);
         let (jobs, taken) = channel();
         let thread = std::thread::spawn(move || {

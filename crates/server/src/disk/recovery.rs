@@ -4,7 +4,7 @@
 use std::sync::Arc;
 use std::time::Instant;
 
-use mortarmq_node::drive::{self, DriveOptions, RecoverError, RecoverStage, RecoverWatch, RecoveredNode, Room};
+use mortarmq_node::drive::{self, DiskSpace, DriveOptions, RecoverError, RecoverStage, RecoverWatch, RecoveredNode};
 use mortarmq_node::{Node, NodeConfig, Now, Peer};
 use mortarmq_storage::{Disk, Identity, JournalOptions, SegmentOptions, TornTail};
 use mortarmq_types::{NodeId, ShardId};
@@ -38,7 +38,7 @@ pub(crate) fn recover(
     config: &Config,
     identity: &Identity,
     disk: &Arc<dyn Disk>,
-    room: &Room,
+    room: &DiskSpace,
 ) -> Result<Recovered, StartError> {
     let begun = Instant::now();
     let file_bytes = config.journal_file_bytes;

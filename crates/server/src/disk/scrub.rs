@@ -8,7 +8,7 @@ use std::sync::mpsc::{self, Receiver, RecvTimeoutError, Sender};
 use std::thread::JoinHandle;
 use std::time::Duration;
 
-use mortarmq_storage::{Disk, Finding, Scrub, ScrubStep, Stretch};
+use mortarmq_storage::{DamagedRange, Disk, Finding, Scrub, ScrubStep};
 use mortarmq_util::error_chain;
 
 use crate::config::Config;
@@ -24,7 +24,7 @@ fn start(
     data_dir: PathBuf,
     bytes_per_s: u64,
     metrics: Arc<Metrics>,
-    on_damage: impl FnMut(Stretch) + Send + 'static,
+    on_damage: impl FnMut(DamagedRange) + Send + 'static,
 ) -> io::Result<(Sender<()>, JoinHandle<()>)> {
     let (sender, stopped) = mpsc::channel();
     let scrub = Scrub::new(disk, data_dir);
@@ -53,7 +53,7 @@ struct Pace {
 }
 
 impl Pace {
-    fn run(&self, mut scrub: Scrub, metrics: &Metrics, mut on_damage: impl FnMut(Stretch)) {
+    fn run(&self, mut scrub: Scrub, metrics: &Metrics, mut on_damage: impl FnMut(DamagedRange)) {
         let (mut told, mut named) = (BTreeSet::new(), 0);
         let step_bytes = STEP_BYTES.min(self.bytes_per_s);
         loop {

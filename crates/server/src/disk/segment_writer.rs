@@ -12,10 +12,10 @@ use std::thread::JoinHandle;
 use std::time::{Duration, Instant};
 
 use bytes::BytesMut;
-use mortarmq_node::drive::{Checkpointed, Flushed, Room, SegmentKeeper, Segments, UnreadableCopy, Waiting};
+use mortarmq_node::drive::{Checkpointed, DiskSpace, Flushed, SegmentWorkWriter, Segments, UnreadableCopy, Waiting};
 use mortarmq_node::{CatchUpDone, CatchUpWork, SegmentWork};
-use mortarmq_shard::Image;
-use mortarmq_storage::{CheckpointMeta, RepairOutcome, StagingStep, Stretch};
+use mortarmq_shard::StateSnapshot;
+use mortarmq_storage::{CheckpointMeta, DamagedRange, RepairOutcome, StagingStep};
 
 use crate::disk::space_watch::{self, FULL_PAUSE};
 use crate::runtime::event::Event;
@@ -27,7 +27,7 @@ pub(crate) enum SegmentJob {
     /// Work of one committed batch.
     Work { ticket: u64, work: Vec<SegmentWork> },
     /// A checkpoint of everything before it.
-    Checkpoint { meta: CheckpointMeta, image: Box<Image>, holds: Option<u64> },
+    Checkpoint { meta: CheckpointMeta, image: Box<StateSnapshot>, holds: Option<u64> },
     /// Something for a snapshot of another node, behind everything before it.
     CatchUp { work: CatchUpWork },
 }
@@ -70,29 +70,29 @@ pub(crate) fn start(
     segments: Segments,
     unwritten: Option<u64>,
     events: EventSender,
-    room: Arc<Room>,
+    room: Arc<DiskSpace>,
 ) -> io::Result<(SegmentSender, JoinHandle<()>)> {
     let (sender, jobs, hurried) = channel();
-    let keeper = SegmentKeeper::new(segments, unwritten, Arc::clone(&room));
-    let behind = Behind { keeper, events, room, waiting: None, rests_until: None, told: None };
+    let keeper = SegmentWorkWriter::new(segments, unwritten, Arc::clone(&room));
+    let behind = WriterState { keeper, events, room, waiting: None, rests_until: None, told: None };
     let thread = spawn("segments", move || behind.run(&jobs, &hurried))?;
     Ok((sender, thread))
 }
 
 /// The writer, and what it has taken and not written.
-struct Behind {
-    keeper: SegmentKeeper,
+struct WriterState {
+    keeper: SegmentWorkWriter,
     events: EventSender,
-    room: Arc<Room>,
+    room: Arc<DiskSpace>,
     /// There was no room for what waits in memory; when to try again.
     waiting: Option<(Waiting, Instant)>,
     /// Before that nothing is written again, so that many batches share one write to a file.
     rests_until: Option<Instant>,
     /// The damage that was told last as one that is waited for.
-    told: Option<Stretch>,
+    told: Option<DamagedRange>,
 }
 
-impl Behind {
+impl WriterState {
     fn run(mut self, jobs: &Receiver<SegmentJob>, hurried: &Receiver<()>) {
         self.flush();
         loop {
@@ -230,7 +230,7 @@ impl Behind {
 
     /// Encodes the image here, not on the loop, and makes the checkpoint durable. Without room for it the one before stays
     /// good.
-    fn checkpoint(&mut self, meta: &CheckpointMeta, image: &Image) {
+    fn checkpoint(&mut self, meta: &CheckpointMeta, image: &StateSnapshot) {
         let begun = Instant::now();
         tracing::debug!(log_index = meta.log_index, "checkpoint begun");
         let mut bytes = BytesMut::new();
@@ -262,7 +262,7 @@ impl Behind {
 }
 
 /// Tells the operator what came of a repair.
-fn tell_repaired(stretch: &Stretch, outcome: &RepairOutcome) {
+fn tell_repaired(stretch: &DamagedRange, outcome: &RepairOutcome) {
     let (file, at) = stretch.name();
     match outcome {
         RepairOutcome::Repaired { bytes } => {
@@ -276,7 +276,7 @@ fn tell_repaired(stretch: &Stretch, outcome: &RepairOutcome) {
 }
 
 /// Tells the operator what came of a dead letter whose message no other node has any more.
-fn tell_copy_taken(source: &Stretch, outcome: &RepairOutcome) {
+fn tell_copy_taken(source: &DamagedRange, outcome: &RepairOutcome) {
     let (file, at) = source.name();
     match outcome {
         RepairOutcome::Repaired { bytes } => {

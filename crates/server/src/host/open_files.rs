@@ -5,7 +5,7 @@ use rustix::process::{Resource, Rlimit, getrlimit, setrlimit};
 
 /// Places for connections.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) struct Places {
+pub(crate) struct Permits {
     /// Of each listener of clients.
     pub(crate) clients: u32,
     pub(crate) admins: u32,
@@ -22,7 +22,7 @@ pub struct TooFewFiles {
 }
 
 /// Raises the limit of open files as far as the system lets it, and divides what storage leaves.
-pub(crate) fn places(max_connections: u32, client_listeners: u32) -> Result<Places, TooFewFiles> {
+pub(crate) fn places(max_connections: u32, client_listeners: u32) -> Result<Permits, TooFewFiles> {
     let Rlimit { current, maximum } = getrlimit(Resource::Nofile);
     if current != maximum && setrlimit(Resource::Nofile, Rlimit { current: maximum, maximum }).is_err() {
         tracing::debug!("the limit of open files stays as it is");
@@ -55,13 +55,13 @@ pub(crate) fn limit() -> Option<u64> {
 }
 
 /// Clients come before operators, whose part is never nothing.
-fn divide(limit: u64, max_connections: u32, client_listeners: u32) -> Option<Places> {
+fn divide(limit: u64, max_connections: u32, client_listeners: u32) -> Option<Permits> {
     if limit < LIMIT_MIN {
         return None;
     }
     let room = u32::try_from(limit - RESERVED).unwrap_or(u32::MAX);
     let clients = max_connections.min((room - room / ADMIN_PART) / client_listeners);
-    Some(Places { clients, admins: max_connections.min(room - clients * client_listeners) })
+    Some(Permits { clients, admins: max_connections.min(room - clients * client_listeners) })
 }
 
 /// Storage keeps at most 256 segment files open, and 64 removed ones until their room is given back; journal, sockets that
@@ -75,21 +75,21 @@ pub const FILES_WANTED: u32 = 16_384;
 
 #[cfg(test)]
 mod tests {
-    use super::{LIMIT_MIN, Places, RESERVED, divide};
+    use super::{LIMIT_MIN, Permits, RESERVED, divide};
 
     #[test]
     fn rule_9_connections_never_take_the_file_handles_of_storage() {
         for limit in [LIMIT_MIN, 1024, 4096, 65_536, u64::MAX] {
             for wanted in [1, 100, 4096, u32::MAX] {
-                let Places { clients, admins } = divide(limit, wanted, 1).expect("enough");
+                let Permits { clients, admins } = divide(limit, wanted, 1).expect("enough");
                 assert!(clients > 0 && admins > 0, "{limit} {wanted}");
                 assert!(u64::from(clients) + u64::from(admins) + RESERVED <= limit, "{limit} {wanted}");
                 assert!(clients <= wanted && admins <= wanted, "{limit} {wanted}");
             }
         }
         assert_eq!(divide(LIMIT_MIN - 1, 1, 1), None);
-        assert_eq!(divide(16_384, 4096, 2), Some(Places { clients: 4096, admins: 4096 }));
-        assert_eq!(divide(8192, 4096, 2), Some(Places { clients: 3388, admins: 968 }));
-        assert_eq!(divide(16_384, 4096, 1), Some(Places { clients: 4096, admins: 4096 }));
+        assert_eq!(divide(16_384, 4096, 2), Some(Permits { clients: 4096, admins: 4096 }));
+        assert_eq!(divide(8192, 4096, 2), Some(Permits { clients: 3388, admins: 968 }));
+        assert_eq!(divide(16_384, 4096, 1), Some(Permits { clients: 4096, admins: 4096 }));
     }
 }

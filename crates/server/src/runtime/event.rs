@@ -3,19 +3,19 @@
 use std::time::Duration;
 
 use mortarmq_node::{
-    Act, CatchUpDone, Delivery, DiskState, Failure, Gauges, Peer, PeerWord, Query, QueryReply, ReadResult, Reply,
-    Request, Unsent,
+    AdminOperation, CatchUpDone, Delivery, DiskState, Failure, Gauges, Peer, PeerFrame, Query, QueryReply, ReadResult,
+    Reply, Request, Unsent,
 };
-use mortarmq_storage::Stretch;
+use mortarmq_storage::DamagedRange;
 use mortarmq_types::{ConnectionId, Position};
 use tokio::sync::{OwnedSemaphorePermit, oneshot};
 
-use crate::runtime::sender::Outlet;
+use crate::runtime::sender::ConnectionSender;
 
 /// One input of the shard's loop.
 pub(crate) enum Event {
     /// A connection is open; what is for it goes to `outlet`.
-    Connected { connection: ConnectionId, outlet: Outlet },
+    Connected { connection: ConnectionId, outlet: ConnectionSender },
     /// A connection is closed.
     Disconnected { connection: ConnectionId },
     /// Requests of a connection, in their order.
@@ -29,11 +29,11 @@ pub(crate) enum Event {
     /// A question of an operator.
     Query { question: Query, answer: oneshot::Sender<QueryReply> },
     /// A change that an operator asks for.
-    Act { act: Act, answer: oneshot::Sender<QueryReply> },
+    Act { act: AdminOperation, answer: oneshot::Sender<QueryReply> },
     /// What the node holds, for metrics.
     Gauges { answer: oneshot::Sender<Gauges> },
     /// What another node says; its place is free when it was heard.
-    Peer { word: Box<PeerWord>, place: OwnedSemaphorePermit },
+    Peer { word: Box<PeerFrame>, place: OwnedSemaphorePermit },
     /// A node whose data is gone asks to be readmitted.
     Asking { peer: Peer },
     /// A batch is durable; how long that took.
@@ -47,7 +47,7 @@ pub(crate) enum Event {
     /// What was to be done for a snapshot is done.
     CatchUpDone { done: CatchUpDone },
     /// Bytes of a segment, an index or a ledger are damaged; where the copy will stand with which the segment writer waits for them.
-    Damaged { stretch: Stretch, copy: Option<Stretch> },
+    Damaged { stretch: DamagedRange, copy: Option<DamagedRange> },
     /// The disk stands otherwise than it did.
     Disk { state: DiskState },
     /// A read is done.
@@ -60,7 +60,7 @@ pub(crate) enum Event {
 
 /// What waits of events that can wait.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub(crate) struct Patient {
+pub(crate) struct Deferrable {
     /// Events with a publish: one for each time that a connection was read.
     pub(crate) publishers: u64,
     /// Of all requests.
@@ -69,7 +69,7 @@ pub(crate) struct Patient {
     pub(crate) has_others: bool,
 }
 
-impl Patient {
+impl Deferrable {
     /// More came.
     pub(crate) const fn add(&mut self, more: Self) {
         self.publishers += more.publishers;
@@ -80,14 +80,14 @@ impl Patient {
 
 impl Event {
     /// What is in an event that can wait while the journal writes: it would change nothing before. None for all others.
-    pub(crate) fn patience(&self) -> Option<Patient> {
+    pub(crate) fn patience(&self) -> Option<Deferrable> {
         match self {
-            Self::Requests { requests, .. } => Some(Patient {
+            Self::Requests { requests, .. } => Some(Deferrable {
                 publishers: u64::from(requests.iter().any(is_publish)),
                 bytes: requests.iter().map(Request::held_bytes).sum(),
                 has_others: !requests.iter().all(is_publish),
             }),
-            Self::SegmentsWritten { .. } => Some(Patient::default()),
+            Self::SegmentsWritten { .. } => Some(Deferrable::default()),
             Self::Asking { .. }
             | Self::Connected { .. }
             | Self::NoMoreRequests { .. }

@@ -15,21 +15,21 @@ use std::mem::{swap, take};
 use std::sync::{Arc, Condvar, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
-use crate::runtime::event::{Event, Patient};
+use crate::runtime::event::{Deferrable, Event};
 
 /// The loop's end.
 pub(crate) struct Inbox {
-    door: Arc<Door>,
+    door: Arc<InboxState>,
     /// Taken, and not handled yet.
     taken: VecDeque<Event>,
 }
 
 /// The end of all others.
-pub(crate) struct EventSender(Arc<Door>);
+pub(crate) struct EventSender(Arc<InboxState>);
 
 /// Whether the shard's thread is at the loop: it says so here, and its stand-in waits here.
 #[derive(Clone)]
-pub(crate) struct Presence(Arc<Door>);
+pub(crate) struct Presence(Arc<InboxState>);
 
 /// What is worth to be woken for.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -56,8 +56,8 @@ impl Rest {
     pub(crate) const WRITING: Self = Self { at_most: PATIENCE, sleep: Sleep::Writing };
 }
 
-struct Door {
-    room: Mutex<Room>,
+struct InboxState {
+    room: Mutex<Capacity>,
     /// Where the shard's thread sleeps.
     woken: Condvar,
     /// Where its stand-in does.
@@ -65,10 +65,10 @@ struct Door {
 }
 
 #[derive(Default)]
-struct Room {
+struct Capacity {
     events: VecDeque<Event>,
     /// What of them can wait.
-    patient: Patient,
+    patient: Deferrable,
     /// Whether one of them cannot.
     is_urgent: bool,
     /// How the shard's thread sleeps, if it does and nobody has woken it.
@@ -87,13 +87,13 @@ struct Room {
 
 /// Both ends of a new inbox.
 pub(crate) fn inbox() -> (EventSender, Inbox) {
-    let room = Mutex::new(Room { senders: 1, is_open: true, ..Room::default() });
-    let door = Arc::new(Door { room, woken: Condvar::new(), called: Condvar::new() });
+    let room = Mutex::new(Capacity { senders: 1, is_open: true, ..Capacity::default() });
+    let door = Arc::new(InboxState { room, woken: Condvar::new(), called: Condvar::new() });
     (EventSender(Arc::clone(&door)), Inbox { door, taken: VecDeque::new() })
 }
 
-impl Room {
-    fn push(&mut self, event: Event, patience: Option<Patient>) {
+impl Capacity {
+    fn push(&mut self, event: Event, patience: Option<Deferrable>) {
         match patience {
             Some(patience) => self.patient.add(patience),
             None => self.is_urgent = true,
@@ -119,14 +119,14 @@ impl Room {
     }
 }
 
-impl Door {
-    fn room(&self) -> MutexGuard<'_, Room> {
+impl InboxState {
+    fn room(&self) -> MutexGuard<'_, Capacity> {
         // A panic elsewhere ends the process, so a poisoned lock means nothing here.
         self.room.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
     /// Wakes the one whose turn the next is. Whoever comes next need not do it again.
-    fn wake(&self, mut room: MutexGuard<'_, Room>) {
+    fn wake(&self, mut room: MutexGuard<'_, Capacity>) {
         *room.sleeper() = None;
         let bed = if room.is_away { &self.called } else { &self.woken };
         drop(room);
@@ -205,12 +205,12 @@ impl Inbox {
     }
 
     /// Takes all. The room of what was taken before is used again, unless a rush has made it large.
-    fn take(taken: &mut VecDeque<Event>, room: &mut Room) {
+    fn take(taken: &mut VecDeque<Event>, room: &mut Capacity) {
         if taken.capacity() > KEPT_EVENTS {
             *taken = VecDeque::new();
         }
         swap(taken, &mut room.events);
-        (room.patient, room.is_urgent) = (Patient::default(), false);
+        (room.patient, room.is_urgent) = (Deferrable::default(), false);
     }
 }
 

@@ -15,10 +15,10 @@ use tokio::task::coop::cooperative;
 use crate::runtime::event::ToConnection;
 
 /// The loop's end.
-pub(crate) struct Outlet(Arc<Queued>);
+pub(crate) struct ConnectionSender(Arc<Queued>);
 
 /// The connection's end.
-pub(crate) struct Inlet(Arc<Queued>);
+pub(crate) struct ConnectionReceiver(Arc<Queued>);
 
 /// Tells when too much has piled up in a channel.
 pub(crate) struct Pile(Arc<Queued>);
@@ -109,14 +109,14 @@ impl Queued {
 }
 
 /// Both ends of a new channel, which counts to `all`.
-pub(crate) fn outlet(all: &Arc<Piles>) -> (Outlet, Inlet) {
+pub(crate) fn outlet(all: &Arc<Piles>) -> (ConnectionSender, ConnectionReceiver) {
     let channel = Channel { messages: VecDeque::new(), waits: None, is_taken: true, is_fed: true };
     let (channel, bytes) = (Mutex::new(channel), AtomicUsize::new(0));
     let queued = Arc::new(Queued { channel, bytes, all: Arc::clone(all), too_many: Notify::new() });
-    (Outlet(Arc::clone(&queued)), Inlet(queued))
+    (ConnectionSender(Arc::clone(&queued)), ConnectionReceiver(queued))
 }
 
-impl Outlet {
+impl ConnectionSender {
     /// Sends; gives the message back if the connection is gone. Whoever waits for it is to be woken by the caller.
     pub(crate) fn send(&self, message: ToConnection) -> Result<Option<Waker>, ToConnection> {
         let bytes = size(&message);
@@ -138,7 +138,7 @@ impl Outlet {
     }
 }
 
-impl Drop for Outlet {
+impl Drop for ConnectionSender {
     fn drop(&mut self) {
         let mut channel = self.0.channel();
         channel.is_fed = false;
@@ -148,7 +148,7 @@ impl Drop for Outlet {
     }
 }
 
-impl Inlet {
+impl ConnectionReceiver {
     /// Waits for the next message; `None` once the loop has let go of the connection.
     pub(crate) async fn recv(&mut self) -> Option<ToConnection> {
         // A connection that is sent more and more gives way to others now and then.
@@ -189,7 +189,7 @@ impl Inlet {
     }
 }
 
-impl Drop for Inlet {
+impl Drop for ConnectionReceiver {
     fn drop(&mut self) {
         self.close();
     }
@@ -217,7 +217,7 @@ const SHARERS_MAX: usize = 32;
 
 #[cfg(test)]
 mod tests {
-    use super::{Inlet, KEPT_MESSAGES, PLACE_BYTES, Piles, outlet, size};
+    use super::{ConnectionReceiver, KEPT_MESSAGES, PLACE_BYTES, Piles, outlet, size};
     use crate::runtime::event::ToConnection;
     use bytes::BytesMut;
     use mortarmq_node::Delivery;
@@ -250,7 +250,7 @@ mod tests {
         ToConnection::Deliveries { subscription: 1, messages: vec![delivery] }
     }
 
-    async fn is_too_slow(inlet: &Inlet) -> bool {
+    async fn is_too_slow(inlet: &ConnectionReceiver) -> bool {
         let pile = inlet.pile();
         tokio::select! { biased; () = pile.too_high() => true, () = std::future::ready(()) => false }
     }

@@ -8,7 +8,7 @@ use std::time::{Duration, Instant};
 
 use hashbrown::HashMap;
 use mortarmq_node::drive::{SlowReader, Turns};
-use mortarmq_node::{Node, Now, Output, PeerWord, QueryReply};
+use mortarmq_node::{Node, Now, Output, PeerFrame, QueryReply};
 use mortarmq_types::{ConnectionId, Epoch, NodeId};
 use tokio::sync::oneshot;
 
@@ -20,9 +20,9 @@ use crate::disk::segment_writer::{SegmentJob, SegmentSender};
 use crate::runtime::clock::NodeClock;
 use crate::runtime::event::{Event, ToConnection};
 use crate::runtime::inbox::{Inbox, Presence, Rest, Sleep};
-use crate::runtime::sender::Outlet;
-use crate::runtime::shared::{OfficeStatus, Status};
-use crate::runtime::wake_batcher::Courier;
+use crate::runtime::sender::ConnectionSender;
+use crate::runtime::shared::{LeadershipStatus, Status};
+use crate::runtime::wake_batcher::WakeBatcher;
 
 /// The loop's own end of every channel.
 pub(crate) struct Channels {
@@ -30,7 +30,7 @@ pub(crate) struct Channels {
     pub(crate) journal: Sender<JournalJob>,
     pub(crate) segments: SegmentSender,
     pub(crate) reads: Sender<ReadTask>,
-    pub(crate) courier: Courier,
+    pub(crate) courier: WakeBatcher,
     pub(crate) peers: PeerLinks,
     /// Told once, when the node serves: how many messages there are. Only then is the end of the log applied.
     pub(crate) ready: SyncSender<u64>,
@@ -42,7 +42,7 @@ pub(crate) struct ShardLoop {
     channels: Channels,
     status: Arc<Status>,
     clock: NodeClock,
-    outlets: HashMap<ConnectionId, Outlet>,
+    outlets: HashMap<ConnectionId, ConnectionSender>,
     turns: Turns,
     /// What moments of the turns are counted from.
     begun: Instant,
@@ -90,7 +90,8 @@ impl ShardLoop {
         }
         self.channels.events.end_turn();
         let outlets = &self.outlets;
-        self.turns.relieve(&mut self.node, now, |connection| outlets.get(&connection).map(Outlet::queued_bytes));
+        self.turns
+            .relieve(&mut self.node, now, |connection| outlets.get(&connection).map(ConnectionSender::queued_bytes));
         self.turns.before_outputs(&mut self.node, self.begun.elapsed());
         self.dispatch_outputs(now);
         if self.turns.is_tick_due(&self.node, now) {
@@ -253,9 +254,9 @@ impl ShardLoop {
                 Output::GroupExpired { topic, group, dropped } => {
                     tracing::info!(topic, group, dropped, "group deleted: nobody used it for its expire_idle_ms");
                 }
-                Output::SendPeer { to, message } => self.channels.peers.send(to, PeerWord::Log(message)),
-                Output::SendCatchUp { to, message } => self.channels.peers.send(to, PeerWord::CatchUp(message)),
-                Output::SendForward { to, message } => self.channels.peers.send(to, PeerWord::Forward(message)),
+                Output::SendPeer { to, message } => self.channels.peers.send(to, PeerFrame::Log(message)),
+                Output::SendCatchUp { to, message } => self.channels.peers.send(to, PeerFrame::CatchUp(message)),
+                Output::SendForward { to, message } => self.channels.peers.send(to, PeerFrame::Forward(message)),
                 Output::Role { is_leader, leader, epoch } => {
                     self.tell_office();
                     self.tell_role(is_leader, leader, epoch);
@@ -266,7 +267,7 @@ impl ShardLoop {
 
     /// Tells the node of a connection that takes messages slower than they come.
     fn note_congestion(&mut self, now: Now, connection: ConnectionId) {
-        let queued_bytes = self.outlets.get(&connection).map_or(0, Outlet::queued_bytes);
+        let queued_bytes = self.outlets.get(&connection).map_or(0, ConnectionSender::queued_bytes);
         self.turns.congest(&mut self.node, now, connection, queued_bytes);
     }
 
@@ -289,7 +290,7 @@ impl ShardLoop {
 
     fn tell_office(&self) {
         let (leader, catches_up, peers) = (self.node.leader(), self.node.is_catching_up(), self.node.peers());
-        self.status.tell_office(OfficeStatus { leader, catches_up, peers }, self.node.is_leader());
+        self.status.tell_office(LeadershipStatus { leader, catches_up, peers }, self.node.is_leader());
     }
 
     fn tell_status(&mut self) {
@@ -325,10 +326,10 @@ mod tests {
     use crate::runtime::clock::NodeClock;
     use crate::runtime::event::{Event, ToConnection};
     use crate::runtime::inbox::{EventSender, Sleep, inbox};
-    use crate::runtime::sender::{Inlet, Piles, outlet};
+    use crate::runtime::sender::{ConnectionReceiver, Piles, outlet};
     use crate::runtime::shared::Status;
     use crate::runtime::wake_batcher::{Round, courier};
-    use mortarmq_node::{Answer, NodeConfig, NodeRecovery, Reply, Request};
+    use mortarmq_node::{NodeConfig, NodeRecovery, Reply, Request, Response};
     use mortarmq_shard::PublishRunBuilder;
     use mortarmq_shard::record::NewRecord;
     use mortarmq_types::{ConnectionId, NodeId, Partition, ProducerId, ProducerSeq, TopicIncarnation};
@@ -344,7 +345,7 @@ mod tests {
         events: EventSender,
         journal: Receiver<JournalJob>,
         segments: Receiver<SegmentJob>,
-        inlet: Inlet,
+        inlet: ConnectionReceiver,
         _others: (Receiver<ReadTask>, Receiver<u64>, Round),
     }
 
@@ -409,7 +410,7 @@ mod tests {
             loop {
                 self.turn();
                 if let Some(reply) = self.replies().pop() {
-                    let Ok(Answer::Declared { topic, .. }) = reply.result else { panic!("{reply:?}") };
+                    let Ok(Response::Declared { topic, .. }) = reply.result else { panic!("{reply:?}") };
                     return topic;
                 }
             }
@@ -458,7 +459,7 @@ mod tests {
         let threads = crate::runtime::shard_threads::start(shard_loop, journal, write).expect("two threads");
         begun.recv_timeout(LONG).expect("the publish is being written");
         let ((outlet, mut other), connection) = (outlet(&Arc::new(Piles::new(usize::MAX))), ConnectionId::new(2));
-        let wait_for_answer = |inlet: &mut Inlet| {
+        let wait_for_answer = |inlet: &mut ConnectionReceiver| {
             let since = Instant::now();
             while inlet.try_recv().is_none() {
                 assert!(since.elapsed() < LONG, "no answer comes");

@@ -49,12 +49,12 @@ pub(crate) struct Status {
     pub(crate) quorum_state: AtomicU8,
     /// One more than the number of the node that leads, if that is another one; else 0.
     led_by: AtomicU32,
-    office: Mutex<OfficeStatus>,
+    office: Mutex<LeadershipStatus>,
 }
 
 /// Who leads, and how the other nodes follow.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub(crate) struct OfficeStatus {
+pub(crate) struct LeadershipStatus {
     /// Whoever leads, if it is known.
     pub(crate) leader: Option<NodeId>,
     /// Whether this node is brought up by files of the one that leads.
@@ -74,12 +74,12 @@ impl Status {
     }
 
     /// Who leads, and how the others follow, as the loop last said.
-    pub(crate) fn office(&self) -> OfficeStatus {
+    pub(crate) fn office(&self) -> LeadershipStatus {
         self.office.lock().unwrap_or_else(PoisonError::into_inner).clone()
     }
 
     /// Tells who leads, and how the others follow.
-    pub(crate) fn tell_office(&self, office: OfficeStatus, is_leader: bool) {
+    pub(crate) fn tell_office(&self, office: LeadershipStatus, is_leader: bool) {
         let elsewhere = office.leader.filter(|_| !is_leader);
         self.led_by.store(elsewhere.map_or(0, |leader| u32::from(leader.get()) + 1), Ordering::Relaxed);
         *self.office.lock().unwrap_or_else(PoisonError::into_inner) = office;

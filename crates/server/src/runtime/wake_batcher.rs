@@ -10,7 +10,7 @@ use std::task::Waker;
 use tokio::sync::mpsc::{UnboundedReceiver, UnboundedSender, unbounded_channel};
 
 /// The loop's end: who is to be woken when the turn is over.
-pub(crate) struct Courier {
+pub(crate) struct WakeBatcher {
     wakers: Vec<Waker>,
     route: UnboundedSender<Vec<Waker>>,
 }
@@ -19,13 +19,13 @@ pub(crate) struct Courier {
 pub(crate) struct Round(UnboundedReceiver<Vec<Waker>>);
 
 /// Both ends. Nobody waits longer than until [`Round::run`] runs.
-pub(crate) fn courier() -> (Courier, Round) {
+pub(crate) fn courier() -> (WakeBatcher, Round) {
     // Not bounded itself: a connection that was not woken yet is in it once.
     let (route, rounds) = unbounded_channel();
-    (Courier { wakers: Vec::new(), route }, Round(rounds))
+    (WakeBatcher { wakers: Vec::new(), route }, Round(rounds))
 }
 
-impl Courier {
+impl WakeBatcher {
     /// Notes somebody to wake.
     pub(crate) fn note(&mut self, waker: Option<Waker>) {
         self.wakers.extend(waker);
@@ -69,7 +69,7 @@ mod tests {
         }
     }
 
-    fn note(courier: &mut super::Courier, count: &Arc<Count>, wakers: usize) {
+    fn note(courier: &mut super::WakeBatcher, count: &Arc<Count>, wakers: usize) {
         (0..wakers).for_each(|_| courier.note(Some(Waker::from(Arc::clone(count)))));
         courier.note(None);
     }

@@ -8,7 +8,7 @@ use crate::producer::Producers;
 use crate::retention::Kept;
 use crate::schedule::Schedule;
 use crate::settings::{Setting, TopicSettings};
-use crate::state::index_window::FactWindow;
+use crate::state::index_window::IndexWindow;
 use crate::state::{PARTITIONS_MAX, PartitionState, State, Topic};
 use imbl::OrdMap;
 use mortarmq_types::{Seq, TopicIncarnation};
@@ -70,7 +70,7 @@ pub(super) fn insert(state: &mut State, name: String, settings: TopicSettings) -
 
 /// A partition without messages.
 pub(super) fn empty_partition(facts_max: usize) -> PartitionState {
-    let (facts, schedule) = (FactWindow::new(facts_max), Schedule::default());
+    let (facts, schedule) = (IndexWindow::new(facts_max), Schedule::default());
     PartitionState { last_seq: Seq::ZERO, bytes: 0, facts, schedule, pins: OrdMap::new(), kept: Kept::default() }
 }
 

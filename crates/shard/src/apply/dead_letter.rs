@@ -6,13 +6,13 @@
 
 use super::{create_topic, join_group};
 use crate::dead_letter::{DEAD_LETTER_GROUP, Envelope};
-use crate::effect::{CopyEffect, Effect, MessagePlace};
+use crate::effect::{CopyEffect, Effect, MessageLocation};
 use crate::names::dead_letter_name;
 use crate::record::RECORD_OVERHEAD_BYTES;
 use crate::settings::{GroupSettings, Setting, SettingsPatch, TopicSettings};
 use crate::state::path_partitions::PathPartitions;
 use crate::state::{State, topic_of};
-use mortarmq_delivery::{Death, Ended, Fact, PathPartition};
+use mortarmq_delivery::{Death, Ended, MessageMeta, PathPartition};
 use mortarmq_types::{Partition, PathId, Seq, TopicIncarnation};
 
 /// Gives a dead message its place in the dead-letter topic, and says what its ledger is told of that.
@@ -47,7 +47,7 @@ pub(super) fn store(
     found.kept.note(seq, found.bytes, time, mark_steps);
     found.bytes += u64::from(payload_bytes) + RECORD_OVERHEAD_BYTES as u64;
     let facts_before = found.facts.len();
-    let fact = Fact { key_hash: ended.key_hash, size_bytes: payload_bytes, expires_at_ms: 0 };
+    let fact = MessageMeta { key_hash: ended.key_hash, size_bytes: payload_bytes, expires_at_ms: 0 };
     found.facts.push(seq, fact, has_room);
     let facts = found.facts.len();
     topic.facts = topic.facts - facts_before as u64 + facts as u64;
@@ -55,12 +55,12 @@ pub(super) fn store(
     let told = format!("sequence {seq} of {}", topic.name);
     // The record of a redriven message may be gone. Its dead letter is not: nothing that frees it comes before this copy.
     let from = match ended.source {
-        Some(seq) => MessagePlace { topic: target, partition, seq },
-        None => MessagePlace { topic: source, partition, seq: ended.seq },
+        Some(seq) => MessageLocation { topic: target, partition, seq },
+        None => MessageLocation { topic: source, partition, seq: ended.seq },
     };
     effects.push(Effect::Copy(Box::new(CopyEffect {
         from,
-        to: MessagePlace { topic: target, partition, seq },
+        to: MessageLocation { topic: target, partition, seq },
         commit_index,
         key_hash: ended.key_hash,
         payload_bytes,

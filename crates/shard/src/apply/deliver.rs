@@ -8,9 +8,9 @@ use crate::command::{Deliver, Grant, STEPS_MAX};
 use crate::effect::{DeliverEffect, Effect};
 use crate::ledger::LedgerKind;
 use crate::outcome::Outcome;
-use crate::state::index_window::FactView;
-use crate::state::{Asks, Member, Pulled, State, topic_of};
-use mortarmq_delivery::{Dropped, Handed, LeaseLimits, LeaseRequest, LeaseStop, Leased};
+use crate::state::index_window::IndexView;
+use crate::state::{GrantKind, Member, Pulled, State, topic_of};
+use mortarmq_delivery::{Dropped, LeaseLimits, LeaseOutcome, LeaseRequest, LeaseStop, Leased};
 use mortarmq_types::{
     Attempt, DeliveryId, MemberId, Mutant, Partition, PathId, Position, Seq, TopicIncarnation, mutants,
 };
@@ -20,11 +20,11 @@ pub(super) fn apply(state: &mut State, deliver: &Deliver, effects: &mut Vec<Effe
     let Some(path) = state.paths.get(&deliver.path) else { return nothing };
     let Some(member) = path.members.get(&deliver.member) else { return nothing };
     match member.asks(&deliver.grant) {
-        Asks::New => {}
-        Asks::Again(granted_at) => return pull_again::apply(state, deliver, granted_at, effects),
-        Asks::Stale => return nothing,
+        GrantKind::New => {}
+        GrantKind::Again(granted_at) => return pull_again::apply(state, deliver, granted_at, effects),
+        GrantKind::Stale => return nothing,
     }
-    let mut room = Room::of(deliver, member);
+    let mut room = Budget::of(deliver, member);
     super::capacity::make(state, 1);
     match isolation::share(state, deliver, effects) {
         Share::Others => {}
@@ -40,7 +40,7 @@ pub(super) fn apply(state: &mut State, deliver: &Deliver, effects: &mut Vec<Effe
             break;
         }
         let number = (first + offset) % partitions;
-        let Handed { leased, dropped, .. } = lease(state, deliver, number, &mut room);
+        let LeaseOutcome { leased, dropped, .. } = lease(state, deliver, number, &mut room);
         report_dropped(state, deliver.path, Partition::from_index(number), &dropped, effects);
         if leased.is_empty() {
             continue;
@@ -67,7 +67,7 @@ pub(super) fn apply(state: &mut State, deliver: &Deliver, effects: &mut Vec<Effe
 const DELIVER_MAX_BYTES: u64 = 16 << 20;
 
 /// What one `Deliver` may still lease.
-struct Room {
+struct Budget {
     messages: u32,
     bytes: u64,
     steps: u32,
@@ -79,7 +79,7 @@ struct Room {
     too_large: Option<u32>,
 }
 
-impl Room {
+impl Budget {
     fn of(deliver: &Deliver, member: &Member) -> Self {
         let messages = deliver.max_messages.min(STEPS_MAX);
         let (messages, bytes, empty_window) = match deliver.grant {
@@ -118,7 +118,7 @@ impl Room {
     }
 }
 
-fn lease(state: &mut State, deliver: &Deliver, number: usize, room: &mut Room) -> Handed {
+fn lease(state: &mut State, deliver: &Deliver, number: usize, room: &mut Budget) -> LeaseOutcome {
     let now = state.now();
     let may_pass_over = state.has_room();
     let path = &state.paths[&deliver.path];
@@ -126,9 +126,9 @@ fn lease(state: &mut State, deliver: &Deliver, number: usize, room: &mut Room) -
     let rules = path.settings.rules();
     let id = Partition::from_index(number);
     let stretch = deliver.stretch.as_ref().filter(|stretch| stretch.partition == id);
-    let facts = FactView { stretch, window: &partition.facts, schedule: &partition.schedule };
+    let facts = IndexView { stretch, window: &partition.facts, schedule: &partition.schedule };
     if !path.partitions[number].may_lease(partition.last_seq, &rules, &facts, now) {
-        return Handed::default();
+        return LeaseOutcome::default();
     }
     let request = LeaseRequest {
         member: deliver.member,
@@ -144,7 +144,7 @@ fn lease(state: &mut State, deliver: &Deliver, number: usize, room: &mut Room) -
         alone: room.alone,
     };
     let topic = path.topic;
-    let mut handed = Handed::default();
+    let mut handed = LeaseOutcome::default();
     let path = state.paths.get_mut(&deliver.path).expect("looked up by the caller");
     let path_partition = path.partitions.make(number);
     let before = (path_partition.position(), path_partition.due_position());

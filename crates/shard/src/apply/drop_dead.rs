@@ -1,11 +1,11 @@
 //! `DropDead`: single dead letters leave the book of their topic. Other groups that read it are not concerned.
 
 use super::record::{Happened, record};
-use super::redrive::{Book, book_of};
+use super::redrive::{DeadLetterPartition, book_of};
 use crate::command::DropDead;
 use crate::effect::Effect;
 use crate::ledger::LedgerKind;
-use crate::outcome::{LetterCode, Outcome};
+use crate::outcome::{DeadLetterCode, Outcome};
 use crate::state::State;
 use mortarmq_delivery::Refused;
 use mortarmq_types::{Attempt, DeliveryId, DropReason, MemberId, Seq};
@@ -21,7 +21,7 @@ pub(super) fn apply(state: &mut State, drop: &DropDead, effects: &mut Vec<Effect
         codes.push(match take_out(state, &book, *seq, DropReason::Purge) {
             Ok(previous) => {
                 dropped.push((*seq, previous));
-                LetterCode::Done
+                DeadLetterCode::Done
             }
             Err(refused) => refused.into(),
         });
@@ -34,7 +34,12 @@ pub(super) fn apply(state: &mut State, drop: &DropDead, effects: &mut Vec<Effect
 }
 
 /// Takes one dead letter out of its book. Says which delivery there was its last, 0 without one.
-pub(super) fn take_out(state: &mut State, book: &Book, seq: Seq, reason: DropReason) -> Result<DeliveryId, Refused> {
+pub(super) fn take_out(
+    state: &mut State,
+    book: &DeadLetterPartition,
+    seq: Seq,
+    reason: DropReason,
+) -> Result<DeliveryId, Refused> {
     let found = &state.topics[&book.topic].partitions[book.partition.index()];
     let path = state.paths.get_mut(&book.path).expect("invariant 7: every dead-letter topic has its book");
     let partition = path.partitions.make(book.partition.index());
@@ -54,7 +59,7 @@ pub(super) fn happened(seq: Seq, previous: DeliveryId, reason: DropReason, detai
     }
 }
 
-impl From<Refused> for LetterCode {
+impl From<Refused> for DeadLetterCode {
     fn from(refused: Refused) -> Self {
         match refused {
             Refused::Moving => Self::Moving,

@@ -2,7 +2,7 @@
 
 use super::moves::Steps;
 use super::{delayed, delete_group, ends};
-use crate::command::{STEPS_MAX, Stamp};
+use crate::command::{BatchTime, STEPS_MAX};
 use crate::effect::Effect;
 use crate::state::State;
 use mortarmq_delivery::PathPartition;
@@ -12,7 +12,7 @@ use mortarmq_types::{MemberId, Partition, PathId};
 ///
 /// A stamp never moves the clock back, and a gap is never longer than the time it lies in: leases are only ever
 /// lengthened by a stamp, never shortened (P5).
-pub(super) fn advance(state: &mut State, stamp: Stamp) -> Stamp {
+pub(super) fn advance(state: &mut State, stamp: BatchTime) -> BatchTime {
     let time = stamp.time.max(state.time);
     let gap_ms = stamp.gap_ms.min(time.since_ms(state.time));
     state.time = time;
@@ -21,7 +21,7 @@ pub(super) fn advance(state: &mut State, stamp: Stamp) -> Stamp {
     if gap_ms > 0 {
         state.retime_all();
     }
-    Stamp { time, gap_ms, wall: stamp.wall }
+    BatchTime { time, gap_ms, wall: stamp.wall }
 }
 
 /// Ends what is due and goes on with what an operator moves, at most [`STEPS_MAX`] steps; what is left stays due and goes on

@@ -32,7 +32,7 @@ mod set_defaults;
 mod settle;
 mod trim;
 
-use crate::command::{Batch, Command, CommandError, STEPS_MAX, Stamp};
+use crate::command::{Batch, BatchTime, Command, CommandError, STEPS_MAX};
 use crate::effect::Effect;
 use crate::outcome::Outcome;
 use crate::state::State;
@@ -59,7 +59,7 @@ pub struct Applied {
     /// state: another replica may say it at another time.
     pub gone: Vec<Gone>,
     /// The batch's stamp as it took effect.
-    pub stamp: Stamp,
+    pub stamp: BatchTime,
 }
 
 impl Shard {

@@ -6,13 +6,13 @@ use crate::command::{Publish, PublishBatch, PublishRecord};
 use crate::effect::{AppendEffect, Effect};
 use crate::idempotency::{FirstUse, KEEP_LEAST_MS};
 use crate::outcome::{Outcome, Published, Refusal};
-use crate::producer::{LineKey, Remembered, Standing};
+use crate::producer::{Remembered, Standing, StreamKey};
 use crate::settings::{Defaults, Setting};
 use crate::state::entries::Entries;
 use crate::state::marks::MarkSteps;
 use crate::state::timers::ByTopic;
 use crate::state::{State, Topic, topic_of};
-use mortarmq_delivery::{DuePosition, Fact};
+use mortarmq_delivery::{DuePosition, MessageMeta};
 use mortarmq_types::{ClusterTime, CommitIndex, Partition, ProducerId, ProducerSeq, Seq, TopicIncarnation};
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -164,7 +164,7 @@ impl<'a> Admission<'a> {
     }
 
     /// The line of a number; `None` for a publish that is not idempotent.
-    fn line(&self, number: ProducerSeq) -> Result<Option<LineKey>, Refusal> {
+    fn line(&self, number: ProducerSeq) -> Result<Option<StreamKey>, Refusal> {
         match (self.producer_id == ProducerId::ZERO, number == ProducerSeq::ZERO) {
             (true, true) => Ok(None),
             (false, false) => Ok(Some((self.requested, self.producer_id))),
@@ -173,7 +173,7 @@ impl<'a> Admission<'a> {
     }
 
     /// A new producer needs room; what may go has gone by now.
-    fn check_producer(&self, key: LineKey) -> Result<(), Refusal> {
+    fn check_producer(&self, key: StreamKey) -> Result<(), Refusal> {
         let limit = self.limits.state_entries_max;
         if self.topic.producers.knows(key) || self.kept() < limit {
             return Ok(());
@@ -241,7 +241,7 @@ impl<'a> Admission<'a> {
         state.last_seq = seq;
         state.kept.note(seq, state.bytes, self.now, self.mark_steps);
         state.bytes += record.record.len() as u64;
-        let fact = Fact { key_hash: record.key_hash, size_bytes: record.payload_bytes, expires_at_ms };
+        let fact = MessageMeta { key_hash: record.key_hash, size_bytes: record.payload_bytes, expires_at_ms };
         let facts_before = state.facts.len();
         state.facts.push(seq, fact, wanted);
         let facts = state.facts.len();

@@ -6,12 +6,12 @@
 
 use super::drop_dead::{happened, take_out};
 use super::record::{Happened, record};
-use crate::command::{Letter, Redrive};
+use crate::command::{DeadLetter, Redrive};
 use crate::dead_letter::DEAD_LETTER_GROUP;
 use crate::effect::Effect;
 use crate::ledger::LedgerKind;
 use crate::names::source_name;
-use crate::outcome::{LetterCode, Outcome, Refusal};
+use crate::outcome::{DeadLetterCode, Outcome, Refusal};
 use crate::state::{State, topic_of};
 use mortarmq_delivery::{Redriven, Refused};
 use mortarmq_types::{Attempt, DeliveryId, DropReason, MemberId, Partition, PathId, TopicIncarnation};
@@ -19,7 +19,7 @@ use std::collections::BTreeSet;
 
 /// Where dead letters are: a partition of a dead-letter topic, with the path that is its own book.
 #[derive(Clone, Copy, Debug)]
-pub(super) struct Book {
+pub(super) struct DeadLetterPartition {
     pub(super) topic: TopicIncarnation,
     pub(super) source: TopicIncarnation,
     pub(super) path: PathId,
@@ -27,7 +27,11 @@ pub(super) struct Book {
 }
 
 /// The book of a partition of a dead-letter topic.
-pub(super) fn book_of(state: &State, id: TopicIncarnation, partition: Partition) -> Result<Book, Refusal> {
+pub(super) fn book_of(
+    state: &State,
+    id: TopicIncarnation,
+    partition: Partition,
+) -> Result<DeadLetterPartition, Refusal> {
     let topic = state.topics.get(&id).ok_or(Refusal::UnknownTopic)?;
     // Of another topic nothing is a dead letter.
     let source = source_name(&topic.name).ok_or(Refusal::UnknownTopic)?;
@@ -37,7 +41,7 @@ pub(super) fn book_of(state: &State, id: TopicIncarnation, partition: Partition)
         let partitions = u16::try_from(count).expect("at most 1024 partitions");
         return Err(Refusal::UnknownPartition { requested: partition, partitions });
     }
-    Ok(Book { topic: id, source, path: topic.paths[DEAD_LETTER_GROUP], partition })
+    Ok(DeadLetterPartition { topic: id, source, path: topic.paths[DEAD_LETTER_GROUP], partition })
 }
 
 pub(super) fn apply(state: &mut State, redrive: &Redrive, effects: &mut Vec<Effect>) -> Outcome {
@@ -49,7 +53,7 @@ pub(super) fn apply(state: &mut State, redrive: &Redrive, effects: &mut Vec<Effe
     let mut codes = Vec::with_capacity(redrive.letters.len());
     for letter in &redrive.letters {
         let code = code_of(state, &book, letter);
-        if code == LetterCode::Done {
+        if code == DeadLetterCode::Done {
             bring_back(state, &book, letter, effects);
             moved.insert(letter.path);
         }
@@ -68,8 +72,8 @@ impl State {
         &self,
         topic: TopicIncarnation,
         partition: Partition,
-        letter: &Letter,
-    ) -> Result<LetterCode, Refusal> {
+        letter: &DeadLetter,
+    ) -> Result<DeadLetterCode, Refusal> {
         Ok(code_of(self, &book_of(self, topic, partition)?, letter))
     }
 
@@ -82,16 +86,18 @@ impl State {
         topic: TopicIncarnation,
         partition: Partition,
         seq: mortarmq_types::Seq,
-    ) -> Result<LetterCode, Refusal> {
+    ) -> Result<DeadLetterCode, Refusal> {
         let book = book_of(self, topic, partition)?;
         let found = &self.topics[&book.topic].partitions[partition.index()];
         let path = &self.paths[&book.path].partitions[partition.index()];
-        Ok(path.check_drop(seq, found.last_seq, &found.facts()).map_or_else(LetterCode::from, |()| LetterCode::Done))
+        Ok(path
+            .check_drop(seq, found.last_seq, &found.facts())
+            .map_or_else(DeadLetterCode::from, |()| DeadLetterCode::Done))
     }
 }
 
 /// Whether a dead letter can be redriven now.
-fn code_of(state: &State, book: &Book, letter: &Letter) -> LetterCode {
+fn code_of(state: &State, book: &DeadLetterPartition, letter: &DeadLetter) -> DeadLetterCode {
     let number = book.partition.index();
     let found = &state.topics[&book.topic].partitions[number];
     let in_book = &state.paths[&book.path].partitions[number];
@@ -99,23 +105,23 @@ fn code_of(state: &State, book: &Book, letter: &Letter) -> LetterCode {
         return refused.into();
     }
     let Some(path) = state.paths.get(&letter.path).filter(|path| path.topic == book.source) else {
-        return LetterCode::GroupGone;
+        return DeadLetterCode::GroupGone;
     };
     if letter.delivery > state.last_delivery {
-        return LetterCode::Unreadable;
+        return DeadLetterCode::Unreadable;
     }
     let facts = state.topics[&book.source].partitions[number].facts();
     match path.partitions[number].check_redrive(&redriven(letter), &path.settings.rules(), &facts) {
         // It holds the bytes of a message already, so its envelope has not always said the same.
-        Ok(()) if found.is_pinned(letter.seq) => LetterCode::Unreadable,
-        Ok(()) => LetterCode::Done,
+        Ok(()) if found.is_pinned(letter.seq) => DeadLetterCode::Unreadable,
+        Ok(()) => DeadLetterCode::Done,
         // A message that cannot have died there: the envelope is not what was written.
-        Err(Refused::Unknown) => LetterCode::Unreadable,
+        Err(Refused::Unknown) => DeadLetterCode::Unreadable,
         Err(refused) => refused.into(),
     }
 }
 
-fn bring_back(state: &mut State, book: &Book, letter: &Letter, effects: &mut Vec<Effect>) {
+fn bring_back(state: &mut State, book: &DeadLetterPartition, letter: &DeadLetter, effects: &mut Vec<Effect>) {
     let number = book.partition.index();
     let last = take_out(state, book, letter.seq, DropReason::Redriven).expect("it was checked just now");
     let facts = state.topics[&book.source].partitions[number].facts();
@@ -149,7 +155,7 @@ fn bring_back(state: &mut State, book: &Book, letter: &Letter, effects: &mut Vec
     record(state, letter.path, book.partition, [owed].into_iter(), effects);
 }
 
-const fn redriven(letter: &Letter) -> Redriven {
+const fn redriven(letter: &DeadLetter) -> Redriven {
     Redriven {
         seq: letter.origin,
         key_hash: letter.key_hash,

@@ -6,7 +6,7 @@ mod retention;
 
 use super::{Applied, Shard};
 use crate::command::{BatchBuilder, Command, CreateTopic, Deliver, EndMember, Grant, JoinGroup, PublishRunBuilder};
-use crate::command::{ResumeMember, Settle, SettleItem, SettleKind, Stamp, StartPolicy};
+use crate::command::{BatchTime, ResumeMember, Settle, SettleItem, SettleKind, StartPolicy};
 use crate::effect::{DeliverEffect, Effect};
 use crate::outcome::{Outcome, Published, Refusal, SettleCode};
 use crate::record::NewRecord;
@@ -43,7 +43,7 @@ impl Bench {
     }
 
     fn apply(&mut self, builder: &mut BatchBuilder, gap_ms: u64) -> Applied {
-        let stamp = Stamp { time: ClusterTime::new(self.time_ms), gap_ms, wall: WallTime::ZERO };
+        let stamp = BatchTime { time: ClusterTime::new(self.time_ms), gap_ms, wall: WallTime::ZERO };
         let applied = self.shard.apply(builder.close(stamp), Epoch::new(1)).expect("commands of this build");
         self.shard.check();
         applied

@@ -52,7 +52,7 @@ const SHARED_LEAST_BYTES: usize = 4096;
 
 /// The times of a batch, given by the leader.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub struct Stamp {
+pub struct BatchTime {
     /// Cluster time.
     pub time: ClusterTime,
     /// Milliseconds before it in which nobody could settle or renew: leases and sessions move by them.
@@ -111,7 +111,7 @@ impl BatchBuilder {
     }
 
     /// Stamps what was collected and hands it over; the builder is empty afterwards.
-    pub fn close(&mut self, stamp: Stamp) -> Bytes {
+    pub fn close(&mut self, stamp: BatchTime) -> Bytes {
         let mut header = &mut self.buffer[..HEADER_BYTES];
         header.put_u8(BATCH_VERSION);
         header.put_u32(self.count);
@@ -135,7 +135,7 @@ impl BatchBuilder {
 #[derive(Debug)]
 pub struct Batch {
     /// Its times.
-    pub stamp: Stamp,
+    pub stamp: BatchTime,
     /// Commands not read yet.
     pub left: u32,
     fields: Fields,
@@ -153,8 +153,11 @@ impl Batch {
             return Err(CommandError::UnknownVersion { found: version });
         }
         let left = fields.u32()?;
-        let stamp =
-            Stamp { time: ClusterTime::new(fields.u64()?), gap_ms: fields.u64()?, wall: WallTime::new(fields.u64()?) };
+        let stamp = BatchTime {
+            time: ClusterTime::new(fields.u64()?),
+            gap_ms: fields.u64()?,
+            wall: WallTime::new(fields.u64()?),
+        };
         Ok(Self { stamp, left, fields })
     }
 

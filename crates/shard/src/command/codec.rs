@@ -7,13 +7,13 @@ use super::batch::{
     KIND_SET_DEFAULTS, KIND_SETTLE, KIND_TRIM, close_command, open_command,
 };
 use super::{
-    ChangeGroup, ChangeTopic, Command, CreateTopic, Deliver, EndMember, Grant, ITEMS_MAX, JoinGroup, ResumeMember,
-    STEPS_MAX, SeekTarget, Settle, SettleItem, SettleKind, StartPolicy, Stretch, Trim, dead_letters, publish,
+    ChangeGroup, ChangeTopic, Command, CreateTopic, Deliver, EndMember, Grant, ITEMS_MAX, IndexRange, JoinGroup,
+    ResumeMember, STEPS_MAX, SeekTarget, Settle, SettleItem, SettleKind, StartPolicy, Trim, dead_letters, publish,
 };
 use crate::defaults::{DefaultKey, Defaults, DefaultsPatch};
 use crate::settings::{Setting, SettingsPatch, TopicSettings};
 use bytes::{Buf, BufMut, Bytes, BytesMut};
-use mortarmq_delivery::Fact;
+use mortarmq_delivery::MessageMeta;
 use mortarmq_types::{DeliveryId, KeyHash, MemberId, Partition, PathId, Seq, TopicIncarnation};
 
 /// Why bytes are not a batch or a command.
@@ -410,7 +410,7 @@ fn get_deliver(fields: &mut Fields) -> Result<Deliver, CommandError> {
     Ok(Deliver { path, member, grant, max_messages, stretch })
 }
 
-fn get_stretch(fields: &mut Fields) -> Result<Stretch, CommandError> {
+fn get_stretch(fields: &mut Fields) -> Result<IndexRange, CommandError> {
     let partition = Partition::new(fields.u16()?);
     let first = Seq::new(fields.u64()?);
     let count = fields.count("facts", STEPS_MAX as usize)?;
@@ -419,9 +419,13 @@ fn get_stretch(fields: &mut Fields) -> Result<Stretch, CommandError> {
         return Err(CommandError::Field { field: "first", found: first.get() });
     }
     let fact = |fields: &mut Fields| {
-        Ok(Fact { key_hash: KeyHash::new(fields.u64()?), size_bytes: fields.u32()?, expires_at_ms: fields.u64()? })
+        Ok(MessageMeta {
+            key_hash: KeyHash::new(fields.u64()?),
+            size_bytes: fields.u32()?,
+            expires_at_ms: fields.u64()?,
+        })
     };
-    Ok(Stretch { partition, first, facts: (0..count).map(|_| fact(fields)).collect::<Result<_, CommandError>>()? })
+    Ok(IndexRange { partition, first, facts: (0..count).map(|_| fact(fields)).collect::<Result<_, CommandError>>()? })
 }
 
 fn put_settle(out: &mut BytesMut, settle: &Settle) {

@@ -15,12 +15,12 @@ pub struct Redrive {
     /// The partition.
     pub partition: Partition,
     /// The dead letters, at most [`STEPS_MAX`]. Each is judged by itself.
-    pub letters: Vec<Letter>,
+    pub letters: Vec<DeadLetter>,
 }
 
 /// A dead letter, and what its record says.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct Letter {
+pub struct DeadLetter {
     /// Its sequence in the dead-letter topic.
     pub seq: Seq,
     /// The path that the message died on.
@@ -64,7 +64,7 @@ pub(super) fn get_redrive(fields: &mut Fields) -> Result<Redrive, CommandError> 
     let (topic, partition) = (TopicIncarnation::new(fields.u64()?), Partition::new(fields.u16()?));
     let count = fields.count("letters", STEPS_MAX as usize)?;
     let letter = |fields: &mut Fields| {
-        Ok(Letter {
+        Ok(DeadLetter {
             seq: Seq::new(fields.u64()?),
             path: PathId::new(fields.u64()?),
             origin: Seq::new(fields.u64()?),

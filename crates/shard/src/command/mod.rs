@@ -1,6 +1,6 @@
 //! Commands: everything that can change a shard, and their bytes in the log.
 //!
-//! A batch is one log entry: a [`Stamp`] and many commands. [`batch`] holds the batch's layout, [`publish`] the encoding
+//! A batch is one log entry: a [`BatchTime`] and many commands. [`batch`] holds the batch's layout, [`publish`] the encoding
 //! of publishes (made at the edge, copied once into the batch), [`codec`] the rest. Any bytes decode to a command or to a
 //! [`CommandError`]; any command that decodes applies without panic.
 
@@ -13,14 +13,14 @@ use crate::defaults::{Defaults, DefaultsPatch};
 use crate::idempotency::IdempotencyKey;
 use crate::settings::SettingsPatch;
 use bytes::Bytes;
-use mortarmq_delivery::Fact;
+use mortarmq_delivery::MessageMeta;
 use mortarmq_types::{
     DeliveryId, KeyHash, MemberId, Partition, PathId, ProducerId, ProducerSeq, Seq, TopicIncarnation,
 };
 
-pub use batch::{Batch, BatchBuilder, Stamp};
+pub use batch::{Batch, BatchBuilder, BatchTime};
 pub use codec::CommandError;
-pub use dead_letters::{DropDead, Letter, Redrive};
+pub use dead_letters::{DeadLetter, DropDead, Redrive};
 pub use publish::{PublishRun, PublishRunBuilder};
 
 /// Most items of one settle, and most records of one batch publish.
@@ -222,7 +222,7 @@ pub struct PublishRecord {
 
 /// What a publish may ask for beside being stored.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub struct Asked {
+pub struct PublishExtras {
     /// Of time.
     pub times: Times,
     /// To be stored once under this key.
@@ -324,18 +324,18 @@ pub struct Deliver {
     /// Most messages.
     pub max_messages: u32,
     /// Facts of messages that the state no longer keeps, read from the index by the leader.
-    pub stretch: Option<Stretch>,
+    pub stretch: Option<IndexRange>,
 }
 
 /// Facts of consecutive messages of one partition.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Stretch {
+pub struct IndexRange {
     /// The partition.
     pub partition: Partition,
     /// The sequence of the first fact.
     pub first: Seq,
     /// The facts, at most [`STEPS_MAX`].
-    pub facts: Vec<Fact>,
+    pub facts: Vec<MessageMeta>,
 }
 
 /// Ends or extends deliveries of one path.

@@ -5,7 +5,7 @@
 
 use super::batch::{KIND_PUBLISH, KIND_PUBLISH_BATCH, close_command, open_command};
 use super::codec::{self, CommandError, Fields};
-use super::{Asked, Command, ITEMS_MAX, Publish, PublishBatch, PublishRecord, Times};
+use super::{Command, ITEMS_MAX, Publish, PublishBatch, PublishExtras, PublishRecord, Times};
 use crate::idempotency::IdempotencyKey;
 use crate::record::{NewRecord, write_record};
 use bytes::{BufMut, Bytes, BytesMut};
@@ -90,7 +90,7 @@ impl PublishRunBuilder {
         record: &NewRecord<'_>,
         times: Times,
     ) {
-        self.add_asked(topic, requested, sizes, record, Asked { times, ..Asked::default() });
+        self.add_asked(topic, requested, sizes, record, PublishExtras { times, ..PublishExtras::default() });
     }
 
     /// As [`Self::add_timed`], with whatever else may be asked for.
@@ -103,7 +103,7 @@ impl PublishRunBuilder {
         requested: Partition,
         sizes: (u32, u32),
         record: &NewRecord<'_>,
-        asked: Asked,
+        asked: PublishExtras,
     ) {
         assert!(self.count == 0 || self.topic == topic, "a run holds publishes of one topic");
         self.topic = topic;
@@ -141,7 +141,7 @@ impl PublishRunBuilder {
         producer_id: ProducerId,
         records: impl ExactSizeIterator<Item = ((u32, u32), NewRecord<'a>, Times)>,
     ) {
-        let asked = |times| Asked { times, ..Asked::default() };
+        let asked = |times| PublishExtras { times, ..PublishExtras::default() };
         let records = records.map(|(sizes, record, times)| (sizes, record, asked(times)));
         self.add_asked_batch(topic, requested, producer_id, records);
     }
@@ -155,7 +155,7 @@ impl PublishRunBuilder {
         topic: TopicIncarnation,
         requested: Partition,
         producer_id: ProducerId,
-        records: impl ExactSizeIterator<Item = ((u32, u32), NewRecord<'a>, Asked)>,
+        records: impl ExactSizeIterator<Item = ((u32, u32), NewRecord<'a>, PublishExtras)>,
     ) {
         assert!(self.count == 0 || self.topic == topic, "a run holds publishes of one topic");
         let count = u16::try_from(records.len()).expect("ITEMS_MAX fits 16 bits");
@@ -200,8 +200,13 @@ fn put_target(out: &mut BytesMut, topic: TopicIncarnation, requested: Partition,
 /// Layout: producer_seq u64, key_hash u64, content_hash u64, payload_bytes u32, value_bytes u32, record (u32 length), flags
 /// u8, with bit 0 delay_ms u64, with bit 1 ttl_ms u64, with bit 2 the hash of the idempotency key (16 bytes). What is 0 is left
 /// out.
-fn put_record(out: &mut BytesMut, (payload_bytes, value_bytes): (u32, u32), record: &NewRecord<'_>, asked: Asked) {
-    let Asked { times, idempotency_key } = asked;
+fn put_record(
+    out: &mut BytesMut,
+    (payload_bytes, value_bytes): (u32, u32),
+    record: &NewRecord<'_>,
+    asked: PublishExtras,
+) {
+    let PublishExtras { times, idempotency_key } = asked;
     out.put_u64(record.producer_seq.get());
     let hashes_at = out.len();
     out.put_u64(0);
@@ -252,7 +257,7 @@ fn decode_record(fields: &mut Fields) -> Result<PublishRecord, CommandError> {
     let (producer_seq, key_hash) = (ProducerSeq::new(fields.u64()?), KeyHash::new(fields.u64()?));
     let (content_hash, payload_bytes, value_bytes) = (fields.u64()?, fields.u32()?, fields.u32()?);
     let record = fields.long_bytes()?;
-    let Asked { times, idempotency_key } = decode_asked(fields)?;
+    let PublishExtras { times, idempotency_key } = decode_asked(fields)?;
     Ok(PublishRecord {
         producer_seq,
         key_hash,
@@ -265,7 +270,7 @@ fn decode_record(fields: &mut Fields) -> Result<PublishRecord, CommandError> {
     })
 }
 
-fn decode_asked(fields: &mut Fields) -> Result<Asked, CommandError> {
+fn decode_asked(fields: &mut Fields) -> Result<PublishExtras, CommandError> {
     let flags = fields.u8()?;
     if flags & !(FLAG_DELAY | FLAG_TTL | FLAG_KEY) != 0 {
         return Err(CommandError::Field { field: "flags", found: u64::from(flags) });
@@ -282,5 +287,5 @@ fn decode_asked(fields: &mut Fields) -> Result<Asked, CommandError> {
         0 => None,
         _ => Some(IdempotencyKey::new(u128::from(fields.u64()?) << 64 | u128::from(fields.u64()?))),
     };
-    Ok(Asked { times, idempotency_key })
+    Ok(PublishExtras { times, idempotency_key })
 }

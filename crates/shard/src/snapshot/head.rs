@@ -23,7 +23,7 @@
 //! | topic count, topics | 8, n × 8 | incarnations, rising | a topic lost or doubled |
 //! | path count, paths | 8, n × 8 | path numbers, rising | a path lost or doubled (P4) |
 
-use super::ImageError;
+use super::SnapshotError;
 use super::section::{Body, NUMBER_MAX, put_settings};
 use crate::settings::{Defaults, TopicSettings};
 use crate::state::{PATHS_MAX, State};
@@ -105,7 +105,7 @@ pub(super) fn put<'a>(
     paths.for_each(|id| out.put_u64(id.get()));
 }
 
-pub(super) fn take(body: &mut Body) -> Result<(Head, Vec<TopicIncarnation>, Vec<PathId>), ImageError> {
+pub(super) fn take(body: &mut Body) -> Result<(Head, Vec<TopicIncarnation>, Vec<PathId>), SnapshotError> {
     let mut head = Head {
         commit_index: CommitIndex::new(body.u64_in("commit_index", 0, NUMBER_MAX)?),
         epoch: Epoch::new(body.u64()?),
@@ -143,7 +143,7 @@ pub(super) fn take(body: &mut Body) -> Result<(Head, Vec<TopicIncarnation>, Vec<
 }
 
 /// The path may be gone by now: what is left of its members goes when their turn comes.
-fn take_ending(body: &mut Body, last_path: PathId) -> Result<VecDeque<(PathId, MemberId, Cause)>, ImageError> {
+fn take_ending(body: &mut Body, last_path: PathId) -> Result<VecDeque<(PathId, MemberId, Cause)>, SnapshotError> {
     let count = body.count("ending", 17)?;
     let (mut ending, mut seen) = (VecDeque::with_capacity(count), BTreeSet::new());
     for _ in 0..count {
@@ -162,7 +162,7 @@ fn take_ending(body: &mut Body, last_path: PathId) -> Result<VecDeque<(PathId, M
 }
 
 /// Numbers from 1 to `most`, each above the one before.
-fn take_rising(body: &mut Body, field: &'static str, most: u64) -> Result<Vec<u64>, ImageError> {
+fn take_rising(body: &mut Body, field: &'static str, most: u64) -> Result<Vec<u64>, SnapshotError> {
     let count = body.count(field, 8)?;
     let mut numbers = Vec::with_capacity(count);
     let mut least = 1;

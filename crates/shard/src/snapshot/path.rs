@@ -24,7 +24,7 @@
 //!
 //! What it has in a partition is a format of its own: `image` in the delivery crate.
 
-use super::ImageError;
+use super::SnapshotError;
 use super::head::Head;
 use super::section::{Body, put_settings, put_text};
 use crate::names::check_name;
@@ -71,7 +71,7 @@ pub(super) fn take(
     body: &mut Body,
     topics: &BTreeMap<TopicIncarnation, Topic>,
     head: &Head,
-) -> Result<(Path, Vec<Partition>), ImageError> {
+) -> Result<(Path, Vec<Partition>), SnapshotError> {
     let incarnation = TopicIncarnation::new(body.u64()?);
     let topic = topics.get(&incarnation).ok_or_else(|| body.wrong("topic", incarnation.get()))?;
     let group = body.text("group")?;
@@ -97,7 +97,7 @@ pub(super) fn take(
 }
 
 /// Numbers of partitions, each above the one before, of as many as the topic has.
-fn take_numbers(body: &mut Body, of_topic: usize) -> Result<Vec<Partition>, ImageError> {
+fn take_numbers(body: &mut Body, of_topic: usize) -> Result<Vec<Partition>, SnapshotError> {
     let count = usize::from(body.u16()?);
     if count > of_topic {
         return Err(body.wrong("partition count", count as u64));
@@ -125,7 +125,7 @@ pub(super) fn left_out(topic: &Topic, numbers: &[Partition]) -> Option<usize> {
     found.find(is_left_out).map(|(number, _)| number)
 }
 
-fn take_members(body: &mut Body, head: &Head) -> Result<BTreeMap<MemberId, Member>, ImageError> {
+fn take_members(body: &mut Body, head: &Head) -> Result<BTreeMap<MemberId, Member>, SnapshotError> {
     let count = body.count("members", MEMBER_BYTES)?;
     if count > MEMBERS_MAX {
         return Err(body.wrong("members", count as u64));
@@ -144,7 +144,7 @@ fn take_members(body: &mut Body, head: &Head) -> Result<BTreeMap<MemberId, Membe
 }
 
 /// A command has a number from 1 on, so one without a number is none.
-fn take_pulled(body: &mut Body, head: &Head) -> Result<Option<Pulled>, ImageError> {
+fn take_pulled(body: &mut Body, head: &Head) -> Result<Option<Pulled>, SnapshotError> {
     let (node_incarnation, pull_id) = (body.u64()?, body.u64()?);
     let granted_at = Position { epoch: Epoch::new(body.u64()?), commit_index: CommitIndex::new(body.u64()?) };
     let is_none = granted_at.commit_index == CommitIndex::ZERO;
@@ -161,7 +161,7 @@ pub(super) fn take_partition(
     body: &mut Body,
     found: &PartitionState,
     head: &Head,
-) -> Result<PathPartition, ImageError> {
+) -> Result<PathPartition, SnapshotError> {
     let partition = body.deliveries()?;
     if partition.reached() > found.last_seq.next() {
         return Err(body.wrong("position", partition.reached().get()));

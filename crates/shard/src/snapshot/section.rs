@@ -40,7 +40,7 @@ impl std::fmt::Display for Section {
 /// # Units
 /// Offsets are bytes from the image's start to the section's.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
-pub enum ImageError {
+pub enum SnapshotError {
     /// The first bytes are not those of an image.
     #[error("these bytes are no image of a shard")]
     NotAnImage,
@@ -108,7 +108,7 @@ pub enum ImageError {
         /// Where it begins.
         offset: u64,
         /// Why.
-        source: mortarmq_delivery::ImageError,
+        source: mortarmq_delivery::SnapshotError,
     },
     /// A redriven message is read from a dead letter that is not there, or that another one is read from too.
     #[error("path {path}: {letter} is no dead letter that one message alone was redriven from")]
@@ -173,25 +173,25 @@ pub(super) struct Reader {
 
 impl Reader {
     /// Checks the first bytes.
-    pub(super) fn open(mut bytes: Bytes) -> Result<Self, ImageError> {
+    pub(super) fn open(mut bytes: Bytes) -> Result<Self, SnapshotError> {
         if !bytes.starts_with(&IMAGE_MAGIC) {
-            return Err(ImageError::NotAnImage);
+            return Err(SnapshotError::NotAnImage);
         }
         bytes.advance(IMAGE_MAGIC.len());
         match bytes.try_get_u8() {
             Ok(IMAGE_VERSION) => Ok(Self { bytes, offset: IMAGE_MAGIC.len() as u64 + 1 }),
-            Ok(found) => Err(ImageError::UnknownVersion { found }),
-            Err(_) => Err(ImageError::NotAnImage),
+            Ok(found) => Err(SnapshotError::UnknownVersion { found }),
+            Err(_) => Err(SnapshotError::NotAnImage),
         }
     }
 
     /// The next section, which must be this one; its checksum is looked at before anything else in it.
-    pub(super) fn section(&mut self, section: Section) -> Result<Body, ImageError> {
+    pub(super) fn section(&mut self, section: Section) -> Result<Body, SnapshotError> {
         let offset = self.offset;
-        let too_short = ImageError::TooShort { section, offset };
+        let too_short = SnapshotError::TooShort { section, offset };
         let Some((tag, mut rest)) = self.bytes.split_at_checked(TAG_BYTES) else { return Err(too_short) };
         if tag != section.tag() {
-            return Err(ImageError::WrongSection { section, offset });
+            return Err(SnapshotError::WrongSection { section, offset });
         }
         let length = rest.try_get_u64().ok().and_then(|length| usize::try_from(length).ok());
         let Some(length) = length.filter(|length| rest.len().checked_sub(CHECKSUM_BYTES) >= Some(*length)) else {
@@ -200,15 +200,15 @@ impl Reader {
         let whole = self.bytes.split_to(HEADER_BYTES + length);
         let checksum = self.bytes.get_u32();
         if crc32c::crc32c(&whole) != checksum {
-            return Err(ImageError::Checksum { section, offset });
+            return Err(SnapshotError::Checksum { section, offset });
         }
         self.offset += (whole.len() + CHECKSUM_BYTES) as u64;
         Ok(Body { bytes: whole.slice(HEADER_BYTES..), section, offset })
     }
 
     /// Checks that nothing is left.
-    pub(super) fn finish(self) -> Result<(), ImageError> {
-        if self.bytes.is_empty() { Ok(()) } else { Err(ImageError::TrailingSection { offset: self.offset }) }
+    pub(super) fn finish(self) -> Result<(), SnapshotError> {
+        if self.bytes.is_empty() { Ok(()) } else { Err(SnapshotError::TrailingSection { offset: self.offset }) }
     }
 }
 
@@ -221,37 +221,37 @@ pub(super) struct Body {
 }
 
 impl Body {
-    pub(super) fn u8(&mut self) -> Result<u8, ImageError> {
+    pub(super) fn u8(&mut self) -> Result<u8, SnapshotError> {
         self.bytes.try_get_u8().map_err(|_| self.too_short())
     }
 
-    pub(super) fn u16(&mut self) -> Result<u16, ImageError> {
+    pub(super) fn u16(&mut self) -> Result<u16, SnapshotError> {
         self.bytes.try_get_u16().map_err(|_| self.too_short())
     }
 
-    pub(super) fn u32(&mut self) -> Result<u32, ImageError> {
+    pub(super) fn u32(&mut self) -> Result<u32, SnapshotError> {
         self.bytes.try_get_u32().map_err(|_| self.too_short())
     }
 
-    pub(super) fn u64(&mut self) -> Result<u64, ImageError> {
+    pub(super) fn u64(&mut self) -> Result<u64, SnapshotError> {
         self.bytes.try_get_u64().map_err(|_| self.too_short())
     }
 
     /// A number within bounds, both included.
-    pub(super) fn u64_in(&mut self, field: &'static str, least: u64, most: u64) -> Result<u64, ImageError> {
+    pub(super) fn u64_in(&mut self, field: &'static str, least: u64, most: u64) -> Result<u64, SnapshotError> {
         let found = self.u64()?;
         if found < least || found > most { Err(self.wrong(field, found)) } else { Ok(found) }
     }
 
     /// How many items of at least so many bytes follow; never more than there are bytes for.
-    pub(super) fn count(&mut self, field: &'static str, least_bytes: usize) -> Result<usize, ImageError> {
+    pub(super) fn count(&mut self, field: &'static str, least_bytes: usize) -> Result<usize, SnapshotError> {
         let most = self.bytes.len().saturating_sub(8) / least_bytes;
         let found = self.u64()?;
         usize::try_from(found).ok().filter(|count| *count <= most).ok_or_else(|| self.wrong(field, found))
     }
 
     /// UTF-8 behind a u16 length.
-    pub(super) fn text(&mut self, field: &'static str) -> Result<String, ImageError> {
+    pub(super) fn text(&mut self, field: &'static str) -> Result<String, SnapshotError> {
         let length = usize::from(self.u16()?);
         if length > self.bytes.len() {
             return Err(self.too_short());
@@ -261,7 +261,7 @@ impl Body {
     }
 
     /// The settings that were listed.
-    pub(super) fn settings(&mut self) -> Result<SettingsPatch, ImageError> {
+    pub(super) fn settings(&mut self) -> Result<SettingsPatch, SnapshotError> {
         let count = self.u8()?;
         let mut patch = SettingsPatch::default();
         for _ in 0..count {
@@ -280,9 +280,9 @@ impl Body {
     }
 
     /// The fields of another format, which takes its own off the front.
-    pub(super) fn deliveries(&mut self) -> Result<mortarmq_delivery::PathPartition, ImageError> {
+    pub(super) fn deliveries(&mut self) -> Result<mortarmq_delivery::PathPartition, SnapshotError> {
         let (section, offset) = (self.section, self.offset);
-        mortarmq_delivery::PathPartition::decode(&mut self.bytes).map_err(|source| ImageError::Deliveries {
+        mortarmq_delivery::PathPartition::decode(&mut self.bytes).map_err(|source| SnapshotError::Deliveries {
             section,
             offset,
             source,
@@ -290,18 +290,18 @@ impl Body {
     }
 
     /// The error for a field's value.
-    pub(super) fn wrong(&self, field: &'static str, found: u64) -> ImageError {
-        ImageError::Field { section: self.section, offset: self.offset, field, found }
+    pub(super) fn wrong(&self, field: &'static str, found: u64) -> SnapshotError {
+        SnapshotError::Field { section: self.section, offset: self.offset, field, found }
     }
 
     /// Checks that every byte was read.
-    pub(super) fn finish(self) -> Result<(), ImageError> {
+    pub(super) fn finish(self) -> Result<(), SnapshotError> {
         let (section, offset) = (self.section, self.offset);
-        if self.bytes.is_empty() { Ok(()) } else { Err(ImageError::TrailingBytes { section, offset }) }
+        if self.bytes.is_empty() { Ok(()) } else { Err(SnapshotError::TrailingBytes { section, offset }) }
     }
 
-    fn too_short(&self) -> ImageError {
-        ImageError::TooShort { section: self.section, offset: self.offset }
+    fn too_short(&self) -> SnapshotError {
+        SnapshotError::TooShort { section: self.section, offset: self.offset }
     }
 }
 

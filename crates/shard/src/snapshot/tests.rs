@@ -1,19 +1,19 @@
 //! The bytes of version 1, every damage of them, and what random commands do not reach.
 
 use super::section::Section;
-use super::{IMAGE_VERSION, ImageError};
+use super::{IMAGE_VERSION, SnapshotError};
 use crate::apply::Shard;
 use crate::command::{BatchBuilder, Command, CreateTopic, Deliver, EndMember, Grant, JoinGroup, PublishRunBuilder};
-use crate::command::{Settle, SettleItem, SettleKind, Stamp, StartPolicy, Times};
+use crate::command::{BatchTime, Settle, SettleItem, SettleKind, StartPolicy, Times};
 use crate::record::NewRecord;
 use crate::retention::Kept;
 use crate::schedule::Schedule;
 use crate::settings::{Defaults, GroupSettings, Setting, SettingsPatch, TopicSettings};
-use crate::state::index_window::{FactView, FactWindow};
+use crate::state::index_window::{IndexView, IndexWindow};
 use crate::state::marks::{Mark, Marks};
 use crate::state::{Reserved, State, Topic, topic_of};
 use bytes::{Bytes, BytesMut};
-use mortarmq_delivery::{DuePosition, Fact};
+use mortarmq_delivery::{DuePosition, MessageMeta};
 use mortarmq_types::{
     Cause, ClusterTime, DeliveryId, Epoch, KeyHash, LeaseTime, MemberId, Partition, PathId, ProducerId, ProducerSeq,
     Seq, TopicIncarnation, WallTime,
@@ -62,7 +62,7 @@ fn small() -> Shard {
 }
 
 fn apply(shard: &mut Shard, builder: &mut BatchBuilder) {
-    let stamp = Stamp { time: ClusterTime::new(1000), gap_ms: 10, wall: WallTime::new(1_700_000_000_000) };
+    let stamp = BatchTime { time: ClusterTime::new(1000), gap_ms: 10, wall: WallTime::new(1_700_000_000_000) };
     shard.apply(builder.close(stamp), Epoch::new(3)).expect("commands of this build");
 }
 
@@ -110,7 +110,7 @@ fn refused(damage: impl FnOnce(&mut State)) -> (Section, &'static str) {
     let mut state = small().state().clone();
     damage(&mut state);
     match Shard::from_image(encoded(&Shard::of(state))) {
-        Err(ImageError::Field { section, field, .. }) => (section, field),
+        Err(SnapshotError::Field { section, field, .. }) => (section, field),
         other => panic!("the damage is not seen: {other:?}"),
     }
 }
@@ -161,14 +161,14 @@ fn p4_p11_a_path_without_a_partition_of_which_messages_are_gone_is_refused() {
         let mut state = small().state().clone();
         let partition = topic_of(&mut state.topics, TOPIC).expect("orders").partition_mut(1).expect("two");
         partition.last_seq = Seq::new(2);
-        partition.facts = FactWindow::restore(Seq::new(2), 10, Vec::new()).expect("none");
+        partition.facts = IndexWindow::restore(Seq::new(2), 10, Vec::new()).expect("none");
         partition.kept.first_seq = Seq::new(first_seq);
         assert_eq!(state.path_mut(PATH).expect("billing").partitions.pop(), Some(0));
         Shard::from_image(encoded(&Shard::of(state)))
     };
     left_out(1).expect("a partition in which nothing happened").check();
     match left_out(2) {
-        Err(ImageError::Field { section, field, .. }) => {
+        Err(SnapshotError::Field { section, field, .. }) => {
             assert_eq!((section, field), (Section::Path(PATH), "partition left out"));
         }
         other => panic!("the damage is not seen: {other:?}"),
@@ -188,13 +188,13 @@ fn p11_every_changed_byte_and_every_truncation_is_refused() {
     }
     let longer: Bytes = [&whole[..], b"0"].concat().into();
     let offset = whole.len() as u64;
-    assert_eq!(Shard::from_image(longer).err(), Some(ImageError::TrailingSection { offset }));
+    assert_eq!(Shard::from_image(longer).err(), Some(SnapshotError::TrailingSection { offset }));
 }
 
 #[test]
 fn p11_damage_is_named_by_its_section() {
     let mut bytes = BytesMut::from(&encoded(&small())[..]);
-    assert_eq!(Shard::from_image(Bytes::from_static(b"MMQX0")).err(), Some(ImageError::NotAnImage));
+    assert_eq!(Shard::from_image(Bytes::from_static(b"MMQX0")).err(), Some(SnapshotError::NotAnImage));
     let last = bytes.len() - 1;
     bytes[last] ^= 1;
     let error = Shard::from_image(bytes.clone().freeze()).expect_err("it is damaged").to_string();
@@ -202,7 +202,7 @@ fn p11_damage_is_named_by_its_section() {
     assert!(error.ends_with(" fails its checksum"), "{error}");
     bytes[4] = IMAGE_VERSION + 1;
     let error = Shard::from_image(bytes.freeze()).err();
-    assert_eq!(error, Some(ImageError::UnknownVersion { found: IMAGE_VERSION + 1 }));
+    assert_eq!(error, Some(SnapshotError::UnknownVersion { found: IMAGE_VERSION + 1 }));
 }
 
 #[test]
@@ -237,8 +237,8 @@ fn what_contradicts_another_section_is_refused() {
     let beyond = refused(|state| {
         // Back at the start, it remembers a position that the partition never had.
         let (far, moved, ended) = (Seq::new(9), &mut Vec::new(), &mut Vec::new());
-        let (window, schedule) = (FactWindow::new(1), state.topics[&TOPIC].partitions[0].schedule.clone());
-        let facts = FactView { stretch: None, window: &window, schedule: &schedule };
+        let (window, schedule) = (IndexWindow::new(1), state.topics[&TOPIC].partitions[0].schedule.clone());
+        let facts = IndexView { stretch: None, window: &window, schedule: &schedule };
         let place = state.path_mut(PATH).expect("there").partitions.make(0);
         place.seek(far, far, &facts, &mut 9, moved, ended).expect("nothing moves");
         place.seek(Seq::FIRST, far, &facts, &mut 9, moved, ended).expect("nothing moves");
@@ -262,7 +262,7 @@ fn p4_a_schedule_that_contradicts_its_partition_or_its_paths_is_refused() {
         })
     };
     fn add(schedule: &mut Schedule, due: u64, seq: u64) {
-        let fact = Fact { key_hash: KeyHash::NONE, size_bytes: 1, expires_at_ms: 0 };
+        let fact = MessageMeta { key_hash: KeyHash::NONE, size_bytes: 1, expires_at_ms: 0 };
         schedule.add(DuePosition { due: ClusterTime::new(due), seq: Seq::new(seq) }, fact);
     }
     let (partition, path) = (Section::Partition(TOPIC, Partition::ZERO), Section::PathPartition(PATH, Partition::ZERO));
@@ -331,7 +331,7 @@ fn p11_a_dead_letter_topic_that_does_not_fit_its_source_is_refused() {
         let mut state = good.state().clone();
         damage(&mut state);
         match Shard::from_image(encoded(&Shard::of(state))) {
-            Err(ImageError::DeadLetters { topic, what }) if topic == dead => what,
+            Err(SnapshotError::DeadLetters { topic, what }) if topic == dead => what,
             other => panic!("the damage is not seen: {other:?}"),
         }
     };

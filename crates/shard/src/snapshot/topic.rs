@@ -43,21 +43,21 @@
 //! | key count | 8 | idempotency keys that follow | |
 //! | keys | n × 44 | hash (16), partition (2), sequence (8), commit index (8), place among those of the command (2), first used (8, cluster time, ms); oldest first | a repeat that is stored again, or answered with another message (P3) |
 
-use super::ImageError;
+use super::SnapshotError;
 use super::head::Head;
 use super::section::{Body, NUMBER_MAX, put_settings, put_text};
 use crate::idempotency::{FirstUse, IdempotencyKey, Keys};
 use crate::names::{check_name, source_name};
-use crate::producer::{Line, LineKey, Producers, Remembered};
+use crate::producer::{ProducerStream, Producers, Remembered, StreamKey};
 use crate::retention::Kept;
 use crate::schedule::Schedule;
 use crate::settings::{Setting, TopicSettings};
-use crate::state::index_window::FactWindow;
+use crate::state::index_window::IndexWindow;
 use crate::state::marks::{Mark, Marks};
 use crate::state::{PartitionState, Topic};
 use bytes::{BufMut, BytesMut};
 use imbl::OrdMap;
-use mortarmq_delivery::{Delayed, DuePosition, Fact};
+use mortarmq_delivery::{Delayed, DuePosition, MessageMeta};
 use mortarmq_types::{
     ClusterTime, CommitIndex, Epoch, KeyHash, Mutant, Partition, ProducerId, ProducerSeq, Seq, WallTime,
 };
@@ -72,7 +72,7 @@ pub(super) fn put(out: &mut BytesMut, topic: &Topic) {
 }
 
 /// The topic without partitions and producers, which have sections of their own.
-pub(super) fn take(body: &mut Body, head: &Head) -> Result<Topic, ImageError> {
+pub(super) fn take(body: &mut Body, head: &Head) -> Result<Topic, SnapshotError> {
     let name = body.text("name")?;
     if check_name(source_name(&name).unwrap_or(&name)).is_err() {
         return Err(body.wrong("name", name.len() as u64));
@@ -130,7 +130,7 @@ fn put_kept(out: &mut BytesMut, kept: &Kept) {
     }
 }
 
-fn take_kept(body: &mut Body, last_seq: Seq, bytes: u64, head: &Head) -> Result<Kept, ImageError> {
+fn take_kept(body: &mut Body, last_seq: Seq, bytes: u64, head: &Head) -> Result<Kept, SnapshotError> {
     let first_seq = Seq::new(body.u64_in("first_seq", 1, last_seq.next().get())?);
     let gone_bytes = body.u64_in("gone_bytes", 0, bytes)?;
     let stored_at = ClusterTime::new(body.u64_in("stored_at", 0, head.time.get())?);
@@ -145,17 +145,17 @@ fn take_kept(body: &mut Body, last_seq: Seq, bytes: u64, head: &Head) -> Result<
     Ok(Kept { first_seq, gone_bytes, stored_at, marks })
 }
 
-fn put_fact(out: &mut BytesMut, fact: &Fact) {
+fn put_fact(out: &mut BytesMut, fact: &MessageMeta) {
     out.put_u64(fact.key_hash.get());
     out.put_u32(fact.size_bytes);
     out.put_u64(fact.expires_at_ms);
 }
 
-fn take_fact(body: &mut Body) -> Result<Fact, ImageError> {
-    Ok(Fact { key_hash: KeyHash::new(body.u64()?), size_bytes: body.u32()?, expires_at_ms: body.u64()? })
+fn take_fact(body: &mut Body) -> Result<MessageMeta, SnapshotError> {
+    Ok(MessageMeta { key_hash: KeyHash::new(body.u64()?), size_bytes: body.u32()?, expires_at_ms: body.u64()? })
 }
 
-fn take_schedule(body: &mut Body, last_seq: Seq, head: &Head) -> Result<Schedule, ImageError> {
+fn take_schedule(body: &mut Body, last_seq: Seq, head: &Head) -> Result<Schedule, SnapshotError> {
     let told = ClusterTime::new(body.u64_in("told", 0, head.time.get())?);
     let count = body.count("delayed", DELAYED_BYTES)?;
     let mut messages: Vec<Delayed> = Vec::with_capacity(count);
@@ -170,7 +170,7 @@ fn take_schedule(body: &mut Body, last_seq: Seq, head: &Head) -> Result<Schedule
     Schedule::restore(told, messages).ok_or_else(|| body.wrong("delayed", count as u64))
 }
 
-pub(super) fn take_partition(body: &mut Body, head: &Head) -> Result<PartitionState, ImageError> {
+pub(super) fn take_partition(body: &mut Body, head: &Head) -> Result<PartitionState, SnapshotError> {
     let last_seq = Seq::new(body.u64_in("last_seq", 0, NUMBER_MAX)?);
     let bytes = body.u64_in("bytes", 0, NUMBER_MAX)?;
     let limit = body.u64_in("fact limit", 1, u64::from(u32::MAX))?;
@@ -180,7 +180,7 @@ pub(super) fn take_partition(body: &mut Body, head: &Head) -> Result<PartitionSt
         facts.push(take_fact(body)?);
     }
     let limit = usize::try_from(limit).map_err(|_| body.wrong("fact limit", limit))?;
-    let facts = FactWindow::restore(last_seq, limit, facts).ok_or_else(|| body.wrong("facts", count as u64))?;
+    let facts = IndexWindow::restore(last_seq, limit, facts).ok_or_else(|| body.wrong("facts", count as u64))?;
     let schedule = take_schedule(body, last_seq, head)?;
     let kept = take_kept(body, last_seq, bytes, head)?;
     if let Some(gone) = schedule.first_among(Seq::ZERO..kept.first_seq) {
@@ -220,7 +220,7 @@ pub(super) fn put_keys(out: &mut BytesMut, keys: &Keys) {
 }
 
 /// The idempotency keys of a topic whose partitions are there.
-pub(super) fn take_keys(body: &mut Body, topic: &Topic, head: &Head) -> Result<Keys, ImageError> {
+pub(super) fn take_keys(body: &mut Body, topic: &Topic, head: &Head) -> Result<Keys, SnapshotError> {
     let count = body.count("keys", KEY_BYTES)?;
     let mut keys = Keys::default();
     let (mut before, mut earliest) = (None, 0);
@@ -245,9 +245,9 @@ pub(super) fn take_keys(body: &mut Body, topic: &Topic, head: &Head) -> Result<K
 }
 
 /// The producers of a topic whose partitions are there.
-pub(super) fn take_producers(body: &mut Body, topic: &Topic, head: &Head) -> Result<Producers, ImageError> {
+pub(super) fn take_producers(body: &mut Body, topic: &Topic, head: &Head) -> Result<Producers, SnapshotError> {
     let count = body.count("lines", LINE_LEAST_BYTES)?;
-    let mut lines: Vec<(LineKey, Line)> = Vec::with_capacity(count);
+    let mut lines: Vec<(StreamKey, ProducerStream)> = Vec::with_capacity(count);
     for _ in 0..count {
         let partition = Partition::new(body.u16()?);
         if partition != Partition::ANY && partition.index() >= topic.partitions.len() {
@@ -262,7 +262,7 @@ pub(super) fn take_producers(body: &mut Body, topic: &Topic, head: &Head) -> Res
     Ok(Producers::restore(lines))
 }
 
-fn take_line(body: &mut Body, topic: &Topic, head: &Head) -> Result<Line, ImageError> {
+fn take_line(body: &mut Body, topic: &Topic, head: &Head) -> Result<ProducerStream, SnapshotError> {
     let last = ProducerSeq::new(body.u64_in("last", 1, NUMBER_MAX)?);
     let filed = ClusterTime::new(body.u64_in("filed", 0, head.time.get())?);
     let count = body.count("window", REMEMBERED_BYTES)?;
@@ -279,7 +279,7 @@ fn take_line(body: &mut Body, topic: &Topic, head: &Head) -> Result<Line, ImageE
         let seq = Seq::new(body.u64_in("window seq", 1, placed.last_seq.get())?);
         window.push_back(Remembered { partition, seq, content_hash: body.u64()? });
     }
-    Ok(Line { last, window, filed })
+    Ok(ProducerStream { last, window, filed })
 }
 
 const KEY_BYTES: usize = 16 + 2 + 8 + 8 + 2 + 8;

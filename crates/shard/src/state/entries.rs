@@ -1,7 +1,7 @@
 //! What the shard keeps beside topics and groups, counted against `state_entries_max` (failure rule 9), and which of it is
 //! oldest. All of it follows from the rest of the state.
 
-use super::timers::{ByTopic, Place, Timers};
+use super::timers::{ByTopic, PathPartitionId, Timers};
 use mortarmq_types::{Partition, TopicIncarnation};
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -23,7 +23,7 @@ pub struct Entries {
     /// When the producer of each topic that is idle longest was last used.
     pub(crate) producer_ages: Timers<TopicIncarnation>,
     /// When the oldest run of settles of each place began.
-    pub(crate) run_ages: ByTopic<Place>,
+    pub(crate) run_ages: ByTopic<PathPartitionId>,
 }
 
 impl Entries {

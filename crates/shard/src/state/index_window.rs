@@ -1,9 +1,9 @@
 //! What a partition remembers of its newest messages, so that a path can place and order them without reading a disk.
 
-use crate::command::Stretch;
+use crate::command::IndexRange;
 use crate::schedule::Schedule;
 use imbl::Vector;
-use mortarmq_delivery::{Delayed, DuePosition, Fact, Facts};
+use mortarmq_delivery::{Delayed, DuePosition, MessageIndex, MessageMeta};
 use mortarmq_types::{ClusterTime, Seq};
 use std::ops::Range;
 
@@ -13,13 +13,13 @@ use std::ops::Range;
 /// 1. The facts are those of `base..=last_seq`, without a hole.
 /// 2. There are at most `limit` of them (failure rule 9): a path that lags further brings its facts along.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct FactWindow {
+pub struct IndexWindow {
     base: Seq,
-    facts: Vector<Fact>,
+    facts: Vector<MessageMeta>,
     limit: usize,
 }
 
-impl FactWindow {
+impl IndexWindow {
     /// An empty window of a partition without messages.
     #[must_use]
     pub fn new(limit: usize) -> Self {
@@ -27,7 +27,7 @@ impl FactWindow {
     }
 
     /// Remembers the next message. `wanted` is false when no path could ask for it.
-    pub fn push(&mut self, seq: Seq, fact: Fact, wanted: bool) {
+    pub fn push(&mut self, seq: Seq, fact: MessageMeta, wanted: bool) {
         if !wanted {
             self.facts.clear();
             self.base = seq.next();
@@ -80,18 +80,18 @@ impl FactWindow {
     }
 
     /// The facts, oldest first.
-    pub(crate) fn iter(&self) -> impl ExactSizeIterator<Item = &Fact> {
+    pub(crate) fn iter(&self) -> impl ExactSizeIterator<Item = &MessageMeta> {
         self.facts.iter()
     }
 
     /// Takes facts back that [`Self::iter`] gave; none if they are more than the limit or than there were messages.
-    pub(crate) fn restore(last_seq: Seq, limit: usize, facts: Vec<Fact>) -> Option<Self> {
+    pub(crate) fn restore(last_seq: Seq, limit: usize, facts: Vec<MessageMeta>) -> Option<Self> {
         let below = last_seq.get().checked_sub(facts.len() as u64)?;
         let fits = limit > 0 && facts.len() <= limit;
         fits.then(|| Self { base: Seq::new(below).next(), facts: facts.into(), limit })
     }
 
-    fn get(&self, seq: Seq) -> Option<Fact> {
+    fn get(&self, seq: Seq) -> Option<MessageMeta> {
         let place = seq.get().checked_sub(self.base.get())?;
         self.facts.get(usize::try_from(place).ok()?).copied()
     }
@@ -112,17 +112,17 @@ impl FactWindow {
 
 /// What one `Deliver` can use: the facts that came with it and those the partition remembers, and what is delayed.
 #[derive(Clone, Copy, Debug)]
-pub struct FactView<'a> {
+pub struct IndexView<'a> {
     /// What came with the command, if it speaks of this partition.
-    pub stretch: Option<&'a Stretch>,
+    pub stretch: Option<&'a IndexRange>,
     /// What the partition remembers.
-    pub window: &'a FactWindow,
+    pub window: &'a IndexWindow,
     /// What of the partition is delayed.
     pub schedule: &'a Schedule,
 }
 
-impl Facts for FactView<'_> {
-    fn fact(&self, seq: Seq) -> Option<Fact> {
+impl MessageIndex for IndexView<'_> {
+    fn fact(&self, seq: Seq) -> Option<MessageMeta> {
         self.window.get(seq).or_else(|| {
             let stretch = self.stretch?;
             let place = seq.get().checked_sub(stretch.first.get())?;
@@ -149,26 +149,26 @@ impl Facts for FactView<'_> {
 
 #[cfg(test)]
 mod tests {
-    use super::{FactView, FactWindow};
-    use crate::command::Stretch;
+    use super::{IndexView, IndexWindow};
+    use crate::command::IndexRange;
     use crate::schedule::Schedule;
-    use mortarmq_delivery::{Fact, Facts as _};
+    use mortarmq_delivery::{MessageIndex as _, MessageMeta};
     use mortarmq_types::{KeyHash, Partition, Seq};
 
-    fn fact(size_bytes: u32) -> Fact {
-        Fact { key_hash: KeyHash::NONE, size_bytes, expires_at_ms: 0 }
+    fn fact(size_bytes: u32) -> MessageMeta {
+        MessageMeta { key_hash: KeyHash::NONE, size_bytes, expires_at_ms: 0 }
     }
 
     #[test]
     fn facts_are_bounded_and_a_stretch_fills_in_below_them() {
-        let mut window = FactWindow::new(3);
+        let mut window = IndexWindow::new(3);
         for number in 1..=5 {
             window.push(Seq::new(number), fact(u32::try_from(number).expect("small")), true);
             window.check(Seq::new(number));
         }
         assert_eq!(window.base(), Seq::new(3));
-        let stretch = Stretch { partition: Partition::ZERO, first: Seq::new(1), facts: vec![fact(1), fact(2)] };
-        let view = FactView { stretch: Some(&stretch), window: &window, schedule: &Schedule::default() };
+        let stretch = IndexRange { partition: Partition::ZERO, first: Seq::new(1), facts: vec![fact(1), fact(2)] };
+        let view = IndexView { stretch: Some(&stretch), window: &window, schedule: &Schedule::default() };
         let sizes: Vec<Option<u32>> =
             (0..=6).map(|number| view.fact(Seq::new(number)).map(|fact| fact.size_bytes)).collect();
         assert_eq!(sizes, [None, Some(1), Some(2), Some(3), Some(4), Some(5), None]);

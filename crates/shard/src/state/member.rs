@@ -31,7 +31,7 @@ pub struct Pulled {
 
 /// What a `Deliver` is to the member that it is for.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum Asks {
+pub(crate) enum GrantKind {
     /// Something new.
     New,
     /// The last pull again: it gets what that leased.
@@ -42,13 +42,15 @@ pub(crate) enum Asks {
 
 impl Member {
     /// What this grant asks for. The numbers of one node rise; another node's, or those of another life, are new.
-    pub(crate) fn asks(&self, grant: &Grant) -> Asks {
-        let Grant::Pull { node_incarnation, pull_id, .. } = *grant else { return Asks::New };
-        let Some(last) = self.pulled.filter(|last| last.node_incarnation == node_incarnation) else { return Asks::New };
+    pub(crate) fn asks(&self, grant: &Grant) -> GrantKind {
+        let Grant::Pull { node_incarnation, pull_id, .. } = *grant else { return GrantKind::New };
+        let Some(last) = self.pulled.filter(|last| last.node_incarnation == node_incarnation) else {
+            return GrantKind::New;
+        };
         match pull_id.cmp(&last.pull_id) {
-            Ordering::Less => Asks::Stale,
-            Ordering::Equal => Asks::Again(last.granted_at),
-            Ordering::Greater => Asks::New,
+            Ordering::Less => GrantKind::Stale,
+            Ordering::Equal => GrantKind::Again(last.granted_at),
+            Ordering::Greater => GrantKind::New,
         }
     }
 }

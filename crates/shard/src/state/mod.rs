@@ -38,10 +38,10 @@ use crate::producer::Producers;
 use crate::retention::Kept;
 use crate::schedule::Schedule;
 use crate::settings::{Defaults, GroupSettings, Setting, TopicSettings};
-use crate::state::index_window::{FactView, FactWindow};
+use crate::state::index_window::{IndexView, IndexWindow};
 use entries::Entries;
 use imbl::OrdMap;
-use mortarmq_delivery::{Books, DuePosition, Now, PathPartition};
+use mortarmq_delivery::{Counters, DuePosition, Now, PathPartition};
 use mortarmq_types::{
     Cause, ClusterTime, CommitIndex, DeliveryId, Epoch, LeaseTime, MemberId, Partition, PathId, Position, Seq,
     TopicIncarnation, WallTime,
@@ -50,9 +50,9 @@ use path_partitions::PathPartitions;
 use paths::Paths;
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::sync::Arc;
-use timers::{ByTopic, Place};
+use timers::{ByTopic, PathPartitionId};
 
-pub(crate) use member::Asks;
+pub(crate) use member::GrantKind;
 pub use member::{Member, Pulled};
 
 /// Most members of one group.
@@ -90,7 +90,7 @@ pub struct State {
     pub paths: Paths,
     pub(crate) last_topic: TopicIncarnation,
     pub(crate) last_path: PathId,
-    pub(crate) timers: ByTopic<Place>,
+    pub(crate) timers: ByTopic<PathPartitionId>,
     /// When messages of a partition fall due that were delayed.
     pub(crate) delays: ByTopic<Partition>,
     /// Delayed messages of all partitions.
@@ -146,7 +146,7 @@ pub struct PartitionState {
     /// Bytes of all records; of a dead letter, whose record apply never sees, those of its payload and a record's frame.
     pub bytes: u64,
     /// What is remembered of the newest messages.
-    pub facts: FactWindow,
+    pub facts: IndexWindow,
     /// What was published with a delay and has not fallen due for every path.
     pub schedule: Schedule,
     /// Dead letters that hold the bytes of a redriven message, each with the path that owes it. Their segments stay.
@@ -256,11 +256,11 @@ impl State {
 
     /// The books of a path over all its partitions.
     #[must_use]
-    pub fn books(&self, path: &Path) -> Books {
+    pub fn books(&self, path: &Path) -> Counters {
         let topic = &self.topics[&path.topic];
         path.partitions_of(topic).map(|(partition, state)| partition.books(state.last_seq)).fold(
-            Books::default(),
-            |sum, books| Books {
+            Counters::default(),
+            |sum, books| Counters {
                 produced: sum.produced + books.produced,
                 delivered: sum.delivered + books.delivered,
                 dropped: sum.dropped + books.dropped,
@@ -291,8 +291,8 @@ impl State {
 
 impl PartitionState {
     /// What a path can ask it.
-    pub(crate) fn facts(&self) -> FactView<'_> {
-        FactView { stretch: None, window: &self.facts, schedule: &self.schedule }
+    pub(crate) fn facts(&self) -> IndexView<'_> {
+        IndexView { stretch: None, window: &self.facts, schedule: &self.schedule }
     }
 
     /// The lowest sequence that a path of this partition has not settled; `last_seq` + 1 if there is none.

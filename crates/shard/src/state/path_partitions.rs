@@ -17,14 +17,14 @@ use std::sync::LazyLock;
 #[derive(Clone, Debug, Default)]
 pub struct PathPartitions {
     /// Those that the topic had when the path was made.
-    first: Vec<Made>,
+    first: Vec<Materialized>,
     /// Of those that it got since, the ones in which something happened.
-    later: BTreeMap<usize, Made>,
+    later: BTreeMap<usize, Materialized>,
 }
 
 /// What the path has in one partition.
 #[derive(Clone, Debug, PartialEq, Eq)]
-struct Made {
+struct Materialized {
     here: PathPartition,
     /// Its entries, as they are counted for the shard.
     counted: u64,
@@ -36,7 +36,7 @@ static UNTOUCHED: LazyLock<PathPartition> = LazyLock::new(|| PathPartition::new(
 impl PathPartitions {
     /// Those of a path that is made now.
     pub(crate) fn new(first: impl Iterator<Item = PathPartition>) -> Self {
-        Self { first: first.map(Made::new).collect(), later: BTreeMap::new() }
+        Self { first: first.map(Materialized::new).collect(), later: BTreeMap::new() }
     }
 
     /// Those in which something is kept, with their numbers, rising.
@@ -66,15 +66,15 @@ impl PathPartitions {
         if number < self.first.len() {
             return &mut self.first[number].here;
         }
-        &mut self.later.entry(number).or_insert_with(|| Made::new(UNTOUCHED.clone())).here
+        &mut self.later.entry(number).or_insert_with(|| Materialized::new(UNTOUCHED.clone())).here
     }
 
     /// Adds what an image has of one, behind all that were added before.
     pub(crate) fn push(&mut self, number: usize, partition: PathPartition) {
         if number == self.first.len() && self.later.is_empty() {
-            self.first.push(Made::new(partition));
+            self.first.push(Materialized::new(partition));
         } else {
-            self.later.insert(number, Made::new(partition));
+            self.later.insert(number, Materialized::new(partition));
         }
     }
 
@@ -114,16 +114,16 @@ impl PathPartitions {
         assert!(self.first.len() <= count, "invariant 1: {} of {count}", self.first.len());
     }
 
-    fn made_at(&self, number: usize) -> Option<&Made> {
+    fn made_at(&self, number: usize) -> Option<&Materialized> {
         self.first.get(number).or_else(|| self.later.get(&number))
     }
 
-    fn made_at_mut(&mut self, number: usize) -> Option<&mut Made> {
+    fn made_at_mut(&mut self, number: usize) -> Option<&mut Materialized> {
         if number < self.first.len() { self.first.get_mut(number) } else { self.later.get_mut(&number) }
     }
 }
 
-impl Made {
+impl Materialized {
     const fn new(here: PathPartition) -> Self {
         Self { here, counted: 0 }
     }

@@ -9,7 +9,7 @@
 //! 1. A path is hidden exactly while its topic's remains are not taken apart.
 
 use super::entries::Entries;
-use super::timers::{Place, Timers};
+use super::timers::{PathPartitionId, Timers};
 use super::{Path, State, Topic};
 use mortarmq_types::{ClusterTime, MemberId, Partition, PathId, TopicIncarnation};
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
@@ -43,8 +43,8 @@ struct Remains {
     last_group: Option<String>,
     /// The path that is being taken apart.
     path: Option<(PathId, Path)>,
-    timers: Timers<Place>,
-    run_ages: Timers<Place>,
+    timers: Timers<PathPartitionId>,
+    run_ages: Timers<PathPartitionId>,
     idle: Timers<PathId>,
     delays: Timers<Partition>,
     with_facts: BTreeSet<Partition>,

@@ -5,7 +5,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::fmt::Debug;
 
 /// One path in one partition.
-pub type Place = (PathId, Partition);
+pub type PathPartitionId = (PathId, Partition);
 
 /// The earliest time of each place, and all of them in order.
 ///

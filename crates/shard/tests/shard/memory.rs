@@ -8,8 +8,8 @@
 use mortarmq_shard::command::{CreateTopic, Deliver, Settle};
 use mortarmq_shard::record::NewRecord;
 use mortarmq_shard::{
-    BatchBuilder, Command, Defaults, Grant, JoinGroup, PublishRunBuilder, Setting, SettingsPatch, SettleItem,
-    SettleKind, Shard, Stamp, StartPolicy,
+    BatchBuilder, BatchTime, Command, Defaults, Grant, JoinGroup, PublishRunBuilder, Setting, SettingsPatch,
+    SettleItem, SettleKind, Shard, StartPolicy,
 };
 use mortarmq_types::{
     ClusterTime, DeliveryId, Epoch, MemberId, Partition, PathId, ProducerId, ProducerSeq, Seq, TopicIncarnation,
@@ -92,7 +92,7 @@ fn join_with(batch: &mut BatchBuilder, member: MemberId, settings: SettingsPatch
 }
 
 fn apply(shard: &mut Shard, batch: &mut BatchBuilder, time_ms: u64) {
-    let stamp = Stamp { time: ClusterTime::new(1000 + time_ms), gap_ms: 0, wall: WallTime::ZERO };
+    let stamp = BatchTime { time: ClusterTime::new(1000 + time_ms), gap_ms: 0, wall: WallTime::ZERO };
     shard.apply(batch.close(stamp), Epoch::new(1)).expect("commands of this build");
 }
 

@@ -5,8 +5,8 @@
 use mortarmq_shard::command::{CreateTopic, Deliver, Settle};
 use mortarmq_shard::record::NewRecord;
 use mortarmq_shard::{
-    Applied, BatchBuilder, Command, Defaults, DeliverEffect, Effect, Grant, JoinGroup, PublishRunBuilder, Setting,
-    SettingsPatch, SettleItem, SettleKind, Shard, Stamp, StartPolicy, Times,
+    Applied, BatchBuilder, BatchTime, Command, Defaults, DeliverEffect, Effect, Grant, JoinGroup, PublishRunBuilder,
+    Setting, SettingsPatch, SettleItem, SettleKind, Shard, StartPolicy, Times,
 };
 use mortarmq_types::{
     ClusterTime, DeliveryId, Epoch, MemberId, Partition, PathId, ProducerId, ProducerSeq, Seq, TopicIncarnation,
@@ -28,7 +28,7 @@ struct Leader {
 
 impl Leader {
     fn apply(&mut self) -> Applied {
-        let stamp = Stamp { time: ClusterTime::new(self.time_ms), gap_ms: 0, wall: WallTime::ZERO };
+        let stamp = BatchTime { time: ClusterTime::new(self.time_ms), gap_ms: 0, wall: WallTime::ZERO };
         self.shard.apply(self.batch.close(stamp), Epoch::new(1)).expect("commands of this build")
     }
 

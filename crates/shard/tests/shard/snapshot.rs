@@ -5,7 +5,7 @@
 
 use bytes::{Bytes, BytesMut};
 use mortarmq_delivery::{DuePosition, PathPartition};
-use mortarmq_shard::{Image, Shard};
+use mortarmq_shard::{Shard, StateSnapshot};
 use mortarmq_types::{DropReason, Epoch};
 use mortarmq_util::Rng;
 use std::collections::BTreeMap;
@@ -14,9 +14,9 @@ use crate::random::{batch, first_seed};
 
 /// An image can be encoded by any thread, for as long as it likes.
 const fn assert_sendable<T: Send + 'static>() {}
-const _: () = assert_sendable::<Image>();
+const _: () = assert_sendable::<StateSnapshot>();
 
-fn encoded(image: &Image) -> Bytes {
+fn encoded(image: &StateSnapshot) -> Bytes {
     let mut bytes = BytesMut::new();
     image.encode(&mut bytes);
     bytes.freeze()
@@ -109,7 +109,7 @@ fn p10_an_image_stays_what_it_was_while_the_shard_goes_on() {
     for seed in first_seed()..first_seed() + 60 {
         let (mut shard, mut random, mut time) = lived(seed, 20);
         // The reference is encoded before anything can change behind the pointers.
-        let mut images: Vec<(Image, Bytes)> = Vec::new();
+        let mut images: Vec<(StateSnapshot, Bytes)> = Vec::new();
         for _ in 0..40 {
             if random.below(4) == 0 {
                 images.push((shard.image(), encoded(&shard.image())));

@@ -8,7 +8,7 @@ mod settles;
 use std::collections::{BTreeMap, VecDeque};
 
 use mortarmq_history::Outcome;
-use mortarmq_node::{Answer, ErrorCode, Reply, Request, Subscribe};
+use mortarmq_node::{ErrorCode, Reply, Request, Response, Subscribe};
 use mortarmq_shard::{Setting, StartPolicy};
 use mortarmq_types::{ConnectionId, MemberId, Partition, Seq, TopicIncarnation};
 use mortarmq_util::Rng;
@@ -85,7 +85,7 @@ enum What {
 enum Expect {
     Found,
     Joined { is_resume: bool },
-    Settled(Vec<Said>),
+    Settled(Vec<PendingSettle>),
     Heartbeat { call: u64 },
     Left { call: u64 },
 }
@@ -99,7 +99,7 @@ impl Expect {
 
 /// One settle that waits for its answer.
 #[derive(Clone, Debug)]
-struct Said {
+struct PendingSettle {
     delivery_id: u64,
     held: Held,
     what: What,
@@ -338,7 +338,7 @@ impl World {
     fn consumer_found(&mut self, number: usize, reply: Reply) {
         let topic = self.consumers[number].topic;
         match reply.result {
-            Ok(Answer::Declared { topic: incarnation, .. }) => {
+            Ok(Response::Declared { topic: incarnation, .. }) => {
                 if self.topics.learn(topic, incarnation) {
                     self.topic_is_new(incarnation);
                 }
@@ -347,7 +347,7 @@ impl World {
                     return self.join(number);
                 }
             }
-            Ok(Answer::Metadata(view)) => {
+            Ok(Response::Metadata(view)) => {
                 if let (Some(found), Some(source)) = (view.topics.first(), self.topics.get(topic).current) {
                     self.letters.insert(found.topic, source);
                     self.consumers[number].incarnation = Some(found.topic);
@@ -367,7 +367,7 @@ impl World {
 
     fn consumer_joined(&mut self, number: usize, is_resume: bool, reply: Reply) {
         match reply.result {
-            Ok(Answer::Subscribed { member, secret, .. }) => {
+            Ok(Response::Subscribed { member, secret, .. }) => {
                 let life = self.era();
                 let consumer = &mut self.consumers[number];
                 let Some(topic) = consumer.incarnation else { return };

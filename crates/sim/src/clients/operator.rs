@@ -6,7 +6,7 @@ use std::collections::{BTreeMap, VecDeque};
 
 use mortarmq_admin_api::DeadLetterAction;
 use mortarmq_history::{Balance, Counters, Operate, OperateKind, Outcome, Record, Scrape};
-use mortarmq_node::{Act, LettersAct, Query, QueryAnswer, QueryReply, SeekTarget};
+use mortarmq_node::{AdminOperation, DeadLetterOperation, Query, QueryReply, QueryResponse, SeekTarget};
 use mortarmq_shard::Times;
 use mortarmq_types::{Position, TopicIncarnation};
 
@@ -20,7 +20,7 @@ pub(crate) struct Operator {
     last_query: u64,
     /// Scrapes that wait: when they were asked, and of which node.
     scrapes: BTreeMap<u64, (u64, usize)>,
-    act: Option<Asked>,
+    act: Option<PendingOperation>,
     queue: VecDeque<Deed>,
     /// When it last began or ended to move a topic's paths.
     moved_us: BTreeMap<usize, u64>,
@@ -29,7 +29,7 @@ pub(crate) struct Operator {
 }
 
 /// An act that waits for its answer.
-struct Asked {
+struct PendingOperation {
     query: u64,
     node: usize,
     deed: Deed,
@@ -144,7 +144,7 @@ impl World {
             plan.groups[place].name.clone()
         };
         let letters = |action, limit| {
-            Act::Letters(LettersAct {
+            AdminOperation::Letters(DeadLetterOperation {
                 topic: name.clone(),
                 action,
                 partition: None,
@@ -159,14 +159,14 @@ impl World {
             // One at a time: the answer to many rests on the index of the last, and the first may be delivered before it.
             Deed::Redrive { .. } => letters(DeadLetterAction::Redrive, 1),
             Deed::PurgeLetters { count, .. } => letters(DeadLetterAction::Purge, count),
-            Deed::Purge { group, .. } => Act::Purge { topic: name.clone(), group: Some(group_name(group)) },
+            Deed::Purge { group, .. } => AdminOperation::Purge { topic: name.clone(), group: Some(group_name(group)) },
             Deed::Replay { group, .. } => {
-                Act::Seek { topic: name.clone(), group: group_name(group), to: SeekTarget::Earliest }
+                AdminOperation::Seek { topic: name.clone(), group: group_name(group), to: SeekTarget::Earliest }
             }
             Deed::Skip { group, .. } => {
-                Act::Seek { topic: name.clone(), group: group_name(group), to: SeekTarget::Latest }
+                AdminOperation::Seek { topic: name.clone(), group: group_name(group), to: SeekTarget::Latest }
             }
-            Deed::Delete { .. } => Act::DeleteTopic { name: name.clone() },
+            Deed::Delete { .. } => AdminOperation::DeleteTopic { name: name.clone() },
             _ => return,
         };
         if matches!(deed, Deed::Delete { .. }) {
@@ -183,7 +183,7 @@ impl World {
         let call = self.now_ns();
         let query = self.ask(node, |query| Input::Act { query, act });
         self.tally.operations += 1;
-        self.operator.act = Some(Asked { query, node, deed, topic, incarnation, call });
+        self.operator.act = Some(PendingOperation { query, node, deed, topic, incarnation, call });
     }
 
     /// An answer for the operator.
@@ -197,7 +197,7 @@ impl World {
     }
 
     fn scraped(&mut self, call: u64, node: usize, reply: &QueryReply) {
-        let Ok(QueryAnswer::Balance(view)) = &reply.result else { return };
+        let Ok(QueryResponse::Balance(view)) = &reply.result else { return };
         let ret = self.now_ns();
         for books in &view.paths {
             let Some((incarnation, path)) = self.path_at(&books.topic, &books.group, call) else { continue };
@@ -242,7 +242,7 @@ impl World {
     }
 
     /// An act is over, or nobody knows.
-    fn done(&mut self, asked: &Asked, reply: Option<QueryReply>) {
+    fn done(&mut self, asked: &PendingOperation, reply: Option<QueryReply>) {
         if moves_paths(asked.deed) {
             self.operator.moved_us.insert(asked.topic, self.now_us);
         }
@@ -272,7 +272,7 @@ impl World {
             }
             _ => return,
         };
-        if let (Deed::Redrive { .. }, Some(QueryReply { result: Ok(QueryAnswer::Letters(view)), .. })) =
+        if let (Deed::Redrive { .. }, Some(QueryReply { result: Ok(QueryResponse::Letters(view)), .. })) =
             (asked.deed, &reply)
             && view.done > 0
             && !self.is_healing

@@ -7,9 +7,9 @@ mod responses;
 use std::collections::VecDeque;
 
 use mortarmq_history::Outcome;
-use mortarmq_node::{Answer, ErrorCode, Reply, Request};
+use mortarmq_node::{ErrorCode, Reply, Request, Response};
 use mortarmq_shard::record::NewRecord;
-use mortarmq_shard::{Asked, IdempotencyKey, PublishRunBuilder, Published, Times};
+use mortarmq_shard::{IdempotencyKey, PublishExtras, PublishRunBuilder, Published, Times};
 use mortarmq_types::{ConnectionId, Partition, ProducerId, ProducerSeq, TopicIncarnation};
 use mortarmq_util::Rng;
 
@@ -151,7 +151,7 @@ impl Producer {
                 let payload_bytes = value_bytes + u32::try_from(key.len()).expect("small");
                 let idempotency_key = (self.identity == Identity::Keyed)
                     .then(|| IdempotencyKey::of(format!("m{}", sent.message).as_bytes()));
-                ((payload_bytes, value_bytes), record, Asked { times: sent.times, idempotency_key })
+                ((payload_bytes, value_bytes), record, PublishExtras { times: sent.times, idempotency_key })
             })
             .collect();
         if is_batch {
@@ -340,7 +340,7 @@ impl World {
     fn producer_declared(&mut self, number: usize, reply: Reply) {
         let topic = self.producers[number].topic;
         match reply.result {
-            Ok(Answer::Declared { topic: incarnation, .. }) => {
+            Ok(Response::Declared { topic: incarnation, .. }) => {
                 if self.topics.learn(topic, incarnation) {
                     self.topic_is_new(incarnation);
                 }

@@ -4,9 +4,10 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use mortarmq_node::{
-    Act, CatchUpDone, Delivery, DiskState, Failure, Peer, PeerWord, Query, ReadResult, Reply, Request, Unsent,
+    AdminOperation, CatchUpDone, Delivery, DiskState, Failure, Peer, PeerFrame, Query, ReadResult, Reply, Request,
+    Unsent,
 };
-use mortarmq_storage::Stretch;
+use mortarmq_storage::DamagedRange;
 use mortarmq_types::{ConnectionId, DeliveryId, MemberId};
 
 use crate::plan::{Deed, FaultKind};
@@ -121,7 +122,7 @@ pub(crate) enum Input {
     },
     Act {
         query: u64,
-        act: Act,
+        act: AdminOperation,
     },
     /// A node whose data is gone asks to be readmitted.
     Asking {
@@ -129,7 +130,7 @@ pub(crate) enum Input {
     },
     /// Another node says something.
     Peer {
-        word: Box<PeerWord>,
+        word: Box<PeerFrame>,
     },
     /// The office is to be handed over.
     HandOver,
@@ -153,8 +154,8 @@ pub(crate) enum Input {
         log_index: u64,
     },
     Damaged {
-        stretch: Stretch,
-        copy: Option<Stretch>,
+        stretch: DamagedRange,
+        copy: Option<DamagedRange>,
     },
     Disk {
         state: DiskState,

@@ -10,8 +10,8 @@ use std::path::{Path, PathBuf};
 use std::sync::{Arc, Mutex};
 
 use mortarmq_node::drive::{
-    DriveOptions, JournalKeeper, RecoverStage, RecoverWatch, RecoveredNode, Room, RoomNews, SegmentKeeper, SlowReader,
-    Turns, claim, claim_as_peer, recover,
+    DiskSpace, DiskSpaceEvent, DriveOptions, JournalBatchWriter, RecoverStage, RecoverWatch, RecoveredNode,
+    SegmentWorkWriter, SlowReader, Turns, claim, claim_as_peer, recover,
 };
 use mortarmq_node::{NodeConfig, Now, Peer};
 use mortarmq_storage::{Disk, Identity, JournalOptions, Scrub, SegmentOptions};
@@ -270,7 +270,7 @@ impl World {
         self.nodes[node].is_full && ["full", "no room", "no storage space"].iter().any(|word| error.contains(word))
     }
 
-    pub(super) fn recover(&mut self, node: usize) -> Result<(RecoveredNode, Arc<Room>, RoomNewsBox), String> {
+    pub(super) fn recover(&mut self, node: usize) -> Result<(RecoveredNode, Arc<DiskSpace>, DiskSpaceEvents), String> {
         let settings = self.settings.clone();
         let machine = &self.nodes[node];
         let disk: Arc<dyn Disk> = Arc::new(machine.disk.clone());
@@ -282,14 +282,15 @@ impl World {
             claim(&*disk, data_dir, node_id, || Ok(CLUSTER_ID))
         };
         let identity = claimed.map_err(|error| error_chain(&error))?;
-        let room_news: RoomNewsBox = Arc::default();
+        let room_news: DiskSpaceEvents = Arc::default();
         let told = Arc::clone(&room_news);
-        let teller = move |news: RoomNews<'_>| {
-            if let RoomNews::State(state) = news {
+        let teller = move |news: DiskSpaceEvent<'_>| {
+            if let DiskSpaceEvent::State(state) = news {
                 told.lock().expect("one thread").push(state);
             }
         };
-        let room = Room::open(Arc::clone(&disk), data_dir, settings.reserve_bytes, settings.journal_file_bytes, teller);
+        let room =
+            DiskSpace::open(Arc::clone(&disk), data_dir, settings.reserve_bytes, settings.journal_file_bytes, teller);
         let room = Arc::new(room.map_err(|error| format!("the reserve: {error}"))?);
         room.check();
         let mut config = NodeConfig::new(node_id, [machine.clock.boot; 16], self.loss.next_u64());
@@ -320,7 +321,7 @@ impl World {
         Ok((recovered, room, room_news))
     }
 
-    fn begin(&mut self, node: usize, recovered: RecoveredNode, room: Arc<Room>, room_news: RoomNewsBox) {
+    fn begin(&mut self, node: usize, recovered: RecoveredNode, room: Arc<DiskSpace>, room_news: DiskSpaceEvents) {
         let RecoveredNode { node: made, journal, segments, unwritten, is_new, checkpoint, found } = recovered;
         if found.torn.is_some() {
             self.tally.reach("torn tail cut");
@@ -339,12 +340,12 @@ impl World {
         }
         let position = made.position();
         self.trace.note(self.now_us, "start", &[node as u64, position.commit_index.get(), u64::from(is_new)]);
-        let keeper = SegmentKeeper::new(segments, unwritten, Arc::clone(&room));
+        let keeper = SegmentWorkWriter::new(segments, unwritten, Arc::clone(&room));
         let process = Process {
             reader: keeper.reader(),
             node: made,
             began_us: self.now_us,
-            journal: self.with_promise(node, JournalKeeper::new(journal, Arc::clone(&room))),
+            journal: self.with_promise(node, JournalBatchWriter::new(journal, Arc::clone(&room))),
             segments: keeper,
             room,
             room_news,
@@ -390,7 +391,7 @@ impl World {
 }
 
 /// What a room had to tell the loop and has not told yet.
-type RoomNewsBox = Arc<Mutex<Vec<mortarmq_node::DiskState>>>;
+type DiskSpaceEvents = Arc<Mutex<Vec<mortarmq_node::DiskState>>>;
 
 /// The clocks of a start.
 struct Watch(Now);

@@ -3,7 +3,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use bytes::{Bytes, BytesMut};
-use mortarmq_node::PeerWord;
+use mortarmq_node::PeerFrame;
 use mortarmq_types::{NodeId, ShardId};
 use mortarmq_util::Rng;
 
@@ -73,11 +73,11 @@ pub(crate) fn links_of(shape: Shape, node: usize, nodes: usize) -> BTreeSet<(usi
 
 impl World {
     /// A node says something to another.
-    pub(super) fn send_word(&mut self, from: usize, to: NodeId, word: &PeerWord) {
-        if matches!(word, PeerWord::Forward(_)) {
+    pub(super) fn send_word(&mut self, from: usize, to: NodeId, word: &PeerFrame) {
+        if matches!(word, PeerFrame::Forward(_)) {
             self.tally.reach("a request was forwarded");
         }
-        if let PeerWord::Log(message) = word
+        if let PeerFrame::Log(message) = word
             && let Some(promise) = message.promise()
         {
             self.note_promise(from, promise);
@@ -115,7 +115,7 @@ impl World {
 
     /// The bytes of a message arrive. Nobody is there to hear what comes to a node that is down.
     pub(super) fn peer_arrives(&mut self, to: usize, bytes: Bytes) {
-        match PeerWord::decode(bytes) {
+        match PeerFrame::decode(bytes) {
             Ok((_, word)) => self.give(to, Input::Peer { word: Box::new(word) }),
             Err(error) => self.fail(format!("P11: what one node says no other can read: {error}")),
         }

@@ -4,9 +4,9 @@ use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::path::PathBuf;
 use std::sync::{Arc, Mutex};
 
-use mortarmq_node::drive::{JournalKeeper, Room, SegmentKeeper, Turns, Waiting};
+use mortarmq_node::drive::{DiskSpace, JournalBatchWriter, SegmentWorkWriter, Turns, Waiting};
 use mortarmq_node::{DiskState, Node, Now, ReadJob};
-use mortarmq_shard::Image;
+use mortarmq_shard::StateSnapshot;
 use mortarmq_storage::{CheckpointMeta, JournalBatch, MemoryDisk, Scrub, SegmentReader};
 use mortarmq_types::{CommitIndex, MonotonicTime, Position, WallTime};
 
@@ -102,10 +102,10 @@ impl MachineClock {
 pub(crate) struct Process {
     pub(crate) node: Node,
     pub(crate) began_us: u64,
-    pub(crate) journal: JournalKeeper,
-    pub(crate) segments: SegmentKeeper,
+    pub(crate) journal: JournalBatchWriter,
+    pub(crate) segments: SegmentWorkWriter,
     pub(crate) reader: SegmentReader,
-    pub(crate) room: Arc<Room>,
+    pub(crate) room: Arc<DiskSpace>,
     pub(crate) room_news: Arc<Mutex<Vec<DiskState>>>,
     pub(crate) inbox: VecDeque<Input>,
     pub(crate) turns: Turns,
@@ -148,7 +148,7 @@ pub(crate) enum JournalState {
 /// One thing for the segment writer to do, as in the server.
 pub(crate) enum SegmentJob {
     Work { ticket: u64, work: Vec<mortarmq_node::SegmentWork> },
-    Checkpoint { meta: CheckpointMeta, image: Box<Image>, holds: Option<u64> },
+    Checkpoint { meta: CheckpointMeta, image: Box<StateSnapshot>, holds: Option<u64> },
     CatchUp { work: mortarmq_node::CatchUpWork },
 }
 

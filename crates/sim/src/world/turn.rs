@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use mortarmq_node::{Now, Output, PeerWord};
+use mortarmq_node::{Now, Output, PeerFrame};
 use mortarmq_types::ConnectionId;
 
 use super::World;
@@ -202,9 +202,9 @@ impl World {
                     let at_us = self.now_us + self.net.delay(20, self.settings.link_us);
                     self.at(at_us, Event::Answer { query, reply });
                 }
-                Output::SendPeer { to, message } => self.send_word(node, to, &PeerWord::Log(message)),
-                Output::SendCatchUp { to, message } => self.send_word(node, to, &PeerWord::CatchUp(message)),
-                Output::SendForward { to, message } => self.send_word(node, to, &PeerWord::Forward(message)),
+                Output::SendPeer { to, message } => self.send_word(node, to, &PeerFrame::Log(message)),
+                Output::SendCatchUp { to, message } => self.send_word(node, to, &PeerFrame::CatchUp(message)),
+                Output::SendForward { to, message } => self.send_word(node, to, &PeerFrame::Forward(message)),
                 Output::Role { epoch, is_leader, .. } => {
                     self.trace.note(self.now_us, "role", &[node as u64, epoch.get(), u64::from(is_leader)]);
                     if is_leader {
@@ -278,9 +278,9 @@ impl World {
             Input::Disk { state } => ("in disk", state.free_bytes),
             Input::ReadDone { ticket, .. } => ("in read", *ticket),
             Input::Peer { word } => match &**word {
-                PeerWord::Log(message) => ("in peer", message.from() >> 32),
-                PeerWord::CatchUp(message) => ("in catch-up", message.from >> 32),
-                PeerWord::Forward(message) => ("in forwarded", message.from >> 32),
+                PeerFrame::Log(message) => ("in peer", message.from() >> 32),
+                PeerFrame::CatchUp(message) => ("in catch-up", message.from >> 32),
+                PeerFrame::Forward(message) => ("in forwarded", message.from >> 32),
             },
             Input::HandOver => ("in hand over", 0),
             Input::StandAside => ("in stand aside", 0),
@@ -293,7 +293,7 @@ impl World {
             Input::ReadDone { result, .. } => self.trace.explain(|| short(format!("{result:?}"))),
             Input::Damaged { stretch, .. } => self.trace.explain(|| format!("{stretch:?}")),
             Input::Peer { word } => {
-                if let PeerWord::CatchUp(message) = &**word {
+                if let PeerFrame::CatchUp(message) = &**word {
                     self.trace.explain(|| short(format!("{:?} {:?}", message.snapshot, message.word)));
                 }
             }

@@ -8,11 +8,11 @@ use std::sync::Arc;
 use mortarmq_util::Rng;
 
 use super::SECTOR_BYTES;
-pub(super) use outcomes::ImageOutcomes;
+pub(super) use outcomes::ContentOutcomes;
 
 /// A file's bytes, with what a power loss may do to them.
 #[derive(Clone, Default)]
-pub(super) struct Image {
+pub(super) struct FileContents {
     /// What a power loss leaves for certain. Shared with copies of the disk until it changes.
     synced: Arc<Vec<u8>>,
     /// What a reader sees.
@@ -34,7 +34,7 @@ pub(super) enum Change {
     Length(usize),
 }
 
-impl Image {
+impl FileContents {
     /// A file of which all is durable.
     fn durable(bytes: Vec<u8>, unreadable: Range<usize>) -> Self {
         let bytes = Arc::new(bytes);

@@ -22,7 +22,7 @@ use std::time::Duration;
 
 use mortarmq_util::Rng;
 
-use super::contents::{Change, Image};
+use super::contents::{Change, FileContents};
 use super::{Disk, DiskFile, SECTOR_BYTES};
 pub use power_loss::PowerLossOutcomes;
 
@@ -58,7 +58,7 @@ struct Directory {
 
 #[derive(Clone)]
 enum Node {
-    File(Arc<Mutex<Image>>),
+    File(Arc<Mutex<FileContents>>),
     Directory,
 }
 
@@ -206,7 +206,7 @@ impl Disk for MemoryDisk {
         if state.directory(&parent)?.current.contains_key(&name) {
             return Err(io::ErrorKind::AlreadyExists.into());
         }
-        let image = Arc::new(Mutex::new(Image::default()));
+        let image = Arc::new(Mutex::new(FileContents::default()));
         state.change_name(&parent, NameChange::Put(name, Node::File(image.clone())))?;
         Ok(Arc::new(MemoryFile { state: self.state.clone(), image }))
     }
@@ -354,7 +354,7 @@ impl NameChange {
 
 struct MemoryFile {
     state: Arc<Mutex<State>>,
-    image: Arc<Mutex<Image>>,
+    image: Arc<Mutex<FileContents>>,
 }
 
 impl DiskFile for MemoryFile {

@@ -4,7 +4,7 @@ use std::io;
 
 use mortarmq_types::Mutant;
 
-use super::layout::{Place, batch_disk_bytes, encode_batch};
+use super::layout::{BatchPosition, batch_disk_bytes, encode_batch};
 use super::{Journal, JournalBatch, JournalError, MAX_FILE_BYTES};
 use crate::disk::{DiskFile, SECTOR_BYTES};
 
@@ -39,7 +39,7 @@ impl Journal {
             self.roll_over(bytes)?;
         }
         self.file.fill_ahead(bytes)?;
-        let place = Place {
+        let place = BatchPosition {
             shard: self.options.shard.get(),
             file: self.file.number,
             generations: self.file.generations,

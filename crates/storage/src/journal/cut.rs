@@ -21,12 +21,12 @@
 //! 4. No batch before the cut may be missing: the name is given once they are durable.
 //!
 //! # Source
-//! P1, P11, P12; failure rule 3; `docs/decisions/014-a-cut-is-said-by-the-name.md`.
+//! P1, P11, P12; failure rule 3; `docs/decisions/014-journal-truncation-marker.md`.
 
 use std::path::{Path, PathBuf};
 
 use super::JournalError;
-use super::layout::{BLOCK_BYTES, Mark, Place};
+use super::layout::{BLOCK_BYTES, BatchPosition, Mark};
 use super::name::{ListedFile, cut_path};
 use super::roll::JournalFile;
 use super::torn_tail::Tail;
@@ -36,7 +36,7 @@ use crate::disk::{Disk, SECTOR_BYTES, Window};
 ///
 /// # Errors
 /// [`JournalError::Rotten`] if it began to cut it further behind: a batch that was durable is not there.
-pub(super) fn is_under_way(file: &ListedFile, place: &Place) -> Result<bool, JournalError> {
+pub(super) fn is_under_way(file: &ListedFile, place: &BatchPosition) -> Result<bool, JournalError> {
     let Some(cut_at) = file.cut_at.filter(|cut_at| *cut_at >= place.offset) else { return Ok(false) };
     if cut_at > place.offset {
         let what =
@@ -50,7 +50,7 @@ pub(super) fn is_under_way(file: &ListedFile, place: &Place) -> Result<bool, Jou
 ///
 /// # Errors
 /// [`JournalError::Unreadable`].
-pub(super) fn remains(window: &mut Window, path: &Path, place: &Place) -> Result<Tail, JournalError> {
+pub(super) fn remains(window: &mut Window, path: &Path, place: &BatchPosition) -> Result<Tail, JournalError> {
     let mut end = place.offset + BLOCK_BYTES as u64;
     let mut offset = place.offset;
     while offset < window.sectors_end() {

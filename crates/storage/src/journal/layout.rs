@@ -188,7 +188,7 @@ fn mark_bytes(generation: u64, batch: u64, sector: u32) -> [u8; MARK_BYTES] {
 
 /// Whether the sector at `offset` may be what a write of the batch at `place` left that ended within it: it begins as that
 /// batch's does there, and goes on with what stood there before.
-pub(super) fn is_begun(sector: &[u8], place: &Place, offset: u64) -> bool {
+pub(super) fn is_begun(sector: &[u8], place: &BatchPosition, offset: u64) -> bool {
     // Files are at most 2^40 bytes (MAX_FILE_BYTES), so a sector's number fits.
     let number = (offset / SECTOR_BYTES as u64) as u32;
     let mark = mark_bytes(place.generations.present, place.batch, number);
@@ -300,7 +300,7 @@ impl FileHeader {
 
 /// Where a batch stands and what it follows: all of it is checked when the batch is read.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) struct Place {
+pub(super) struct BatchPosition {
     pub(super) shard: u32,
     pub(super) file: u64,
     pub(super) generations: Generations,
@@ -311,7 +311,7 @@ pub(super) struct Place {
 
 /// What a batch says of itself.
 pub(super) struct BatchHeader {
-    place: Place,
+    place: BatchPosition,
     entry_count: u32,
     payload_bytes: u64,
     first_index: u64,
@@ -335,7 +335,7 @@ fn disk_bytes(payload_bytes: u64) -> Option<u64> {
 }
 
 /// Lays a batch into `image`, which is cleared first, and returns its hash, which the next batch names.
-pub(super) fn encode_batch(image: &mut WriteBuffer, place: &Place, batch: &JournalBatch) -> u64 {
+pub(super) fn encode_batch(image: &mut WriteBuffer, place: &BatchPosition, batch: &JournalBatch) -> u64 {
     let header = BatchHeader {
         place: *place,
         entry_count: batch.entries.len() as u32,
@@ -417,12 +417,12 @@ impl BatchHeader {
         fields.copy_to_slice(&mut boot_id);
         let clock = Clock { boot_id, boot_ms: fields.get_u64_le() };
         let previous_hash = fields.get_u64_le();
-        let place = Place { shard, file, generations, offset, batch, previous_hash };
+        let place = BatchPosition { shard, file, generations, offset, batch, previous_hash };
         Parsed::Good(Self { place, entry_count, payload_bytes, first_index, hard_state, clock })
     }
 
     /// Where the batch says that it stands, and what it follows.
-    pub(super) fn place(&self) -> &Place {
+    pub(super) fn place(&self) -> &BatchPosition {
         &self.place
     }
 
@@ -432,13 +432,13 @@ impl BatchHeader {
     }
 
     /// Whether it is the header of a batch in an earlier use of the file, which then stood at the same place.
-    pub(super) fn is_of_earlier_use(&self, expected: &Place) -> bool {
+    pub(super) fn is_of_earlier_use(&self, expected: &BatchPosition) -> bool {
         let found = &self.place;
         found.file < expected.file && (found.shard, found.offset) == (expected.shard, expected.offset)
     }
 
     /// What makes this batch another than the one that belongs here, if anything.
-    pub(super) fn misplaced(&self, expected: &Place) -> Option<&'static str> {
+    pub(super) fn misplaced(&self, expected: &BatchPosition) -> Option<&'static str> {
         let found = &self.place;
         [
             (found.shard != expected.shard, "the batch is of another shard"),

@@ -9,7 +9,7 @@ use mortarmq_types::Mutant;
 
 use super::cut;
 use super::layout::{
-    BLOCK_BYTES, BatchHeader, FileHeader, Generations, MAX_MEMBERSHIP_BYTES, Mark, Parsed, Place, VERSION,
+    BLOCK_BYTES, BatchHeader, BatchPosition, FileHeader, Generations, MAX_MEMBERSHIP_BYTES, Mark, Parsed, VERSION,
 };
 use super::name::{ListedFile, file_path, listed};
 use super::roll::{JournalFile, OlderFile, filled_bytes};
@@ -266,7 +266,7 @@ impl<'a> Replay<'a> {
         check_partial_step(&mut window, path, batches_end)?;
         let (mut last_valid, mut end, mut newest_index) = (0, begin, 0);
         let tail = loop {
-            let place = Place {
+            let place = BatchPosition {
                 shard: header.shard,
                 file: header.file,
                 generations: header.generations(),
@@ -378,7 +378,7 @@ fn check_partial_step(window: &mut Window, path: &Path, batches_end: u64) -> Res
 }
 
 /// The batch at a place, if all of it is as it was written.
-fn read_batch(window: &mut Window, place: &Place, batches_end: u64) -> std::io::Result<Option<Found>> {
+fn read_batch(window: &mut Window, place: &BatchPosition, batches_end: u64) -> std::io::Result<Option<Found>> {
     let sector = window.read(place.offset, SECTOR_BYTES)?;
     if Mark::of(sector, place.generations, place.offset) != Mark::Batch(place.batch) {
         return Ok(None);

@@ -17,7 +17,7 @@ use std::path::Path;
 use mortarmq_types::Mutant;
 
 use super::JournalError;
-use super::layout::{BLOCK_BYTES, BatchHeader, Mark, Parsed, Place, VERSION, is_begun};
+use super::layout::{BLOCK_BYTES, BatchHeader, BatchPosition, Mark, Parsed, VERSION, is_begun};
 use crate::disk::{SECTOR_BYTES, Window};
 
 /// How a file's batches end.
@@ -39,7 +39,7 @@ pub(super) enum Tail {
 pub(super) fn judge(
     window: &mut Window,
     path: &Path,
-    place: &Place,
+    place: &BatchPosition,
     batches_end: u64,
     is_last_file: bool,
 ) -> Result<Tail, JournalError> {
@@ -53,7 +53,7 @@ pub(super) fn judge(
 fn judge_strictly(
     window: &mut Window,
     path: &Path,
-    place: &Place,
+    place: &BatchPosition,
     batches_end: u64,
     is_last_file: bool,
 ) -> Result<Tail, JournalError> {
@@ -120,7 +120,7 @@ enum First {
 }
 
 /// Whether a write may have ended within the first sector of the batch at `place`: none behind it was ever written.
-fn is_only_begun(window: &mut Window, path: &Path, place: &Place) -> Result<bool, JournalError> {
+fn is_only_begun(window: &mut Window, path: &Path, place: &BatchPosition) -> Result<bool, JournalError> {
     let first = window.read(place.offset, SECTOR_BYTES).map_err(JournalError::unreadable(path, place.offset))?;
     if !is_begun(first, place, place.offset) {
         return Ok(false);
@@ -137,7 +137,7 @@ fn is_only_begun(window: &mut Window, path: &Path, place: &Place) -> Result<bool
 }
 
 /// What the batch at `place` says of itself.
-fn first_sector(window: &mut Window, path: &Path, place: &Place) -> Result<First, JournalError> {
+fn first_sector(window: &mut Window, path: &Path, place: &BatchPosition) -> Result<First, JournalError> {
     let sector = window.read(place.offset, SECTOR_BYTES).map_err(JournalError::unreadable(path, place.offset))?;
     let rotten = |what: String| Err(JournalError::rotten(path, place.offset, what));
     match Mark::of(sector, place.generations, place.offset) {

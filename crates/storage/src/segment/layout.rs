@@ -237,12 +237,12 @@ impl PositionHeader {
 
 /// An index entry with the place of its record.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) struct IndexLine {
+pub(super) struct IndexRow {
     pub(super) entry: IndexEntry,
     pub(super) offset: u32,
 }
 
-impl IndexLine {
+impl IndexRow {
     pub(super) fn of(record: &SegmentRecord, offset: u32) -> Self {
         let entry = IndexEntry {
             seq: record.seq,

@@ -169,7 +169,7 @@ pub enum FlushError {
 
 /// Why files or folders could not be made or removed.
 #[derive(Debug, thiserror::Error)]
-pub enum FolderError {
+pub enum DirectoryError {
     /// The disk failed.
     #[error("cannot {doing} {}", .path.display())]
     Io {

@@ -8,7 +8,7 @@ use mortarmq_types::{Partition, Seq, TopicIncarnation, WallTime};
 
 use super::files::{Key, SegmentExtent, Shared, read_error};
 use super::layout::{
-    FILE_HEADER_BYTES, FileIdentity, INDEX_ENTRY_BYTES, IndexLine, Kind, POSITION_BYTES, PositionHeader, record_fault,
+    FILE_HEADER_BYTES, FileIdentity, INDEX_ENTRY_BYTES, IndexRow, Kind, POSITION_BYTES, PositionHeader, record_fault,
 };
 use super::{IndexEntry, ReadError, StoredRecord};
 use crate::ledger;
@@ -314,7 +314,7 @@ impl SegmentReader {
         segment: SegmentExtent,
         from: Seq,
         to: Seq,
-    ) -> Result<Vec<IndexLine>, ReadError> {
+    ) -> Result<Vec<IndexRow>, ReadError> {
         let identity = FileIdentity { topic, partition, kind: Kind::Index, number: segment.first_seq.get() };
         let path = || self.shared.path(&identity);
         let line_bytes = INDEX_ENTRY_BYTES as u64;
@@ -328,7 +328,7 @@ impl SegmentReader {
         }
         let mut lines = Vec::with_capacity(bytes.len() / INDEX_ENTRY_BYTES);
         for (line, seq) in bytes.chunks_exact(INDEX_ENTRY_BYTES).zip(from.get()..) {
-            match IndexLine::parse(line, Seq::new(seq), topic, partition) {
+            match IndexRow::parse(line, Seq::new(seq), topic, partition) {
                 Some(line) => lines.push(line),
                 None if !lines.is_empty() => break,
                 None => {

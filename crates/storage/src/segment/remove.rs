@@ -6,7 +6,7 @@ use std::path::{Path, PathBuf};
 use mortarmq_types::TopicIncarnation;
 
 use super::layout::FileIdentity;
-use super::{FolderError, SegmentWriter};
+use super::{DirectoryError, SegmentWriter};
 use crate::checkpoint::{CHECKPOINTS_DIR, CheckpointError, checkpoint_numbers, list_if_there};
 use crate::disk::Disk;
 use crate::journal::Journal;
@@ -33,11 +33,11 @@ impl SegmentWriter {
     /// Removes all files of all topics, for the replay of the whole journal to write them anew.
     ///
     /// # Errors
-    /// [`FolderError::JournalMissing`] if there are files and no journal to rebuild them from, and
-    /// [`FolderError::CheckpointThere`] if there is a checkpoint to restore them from: nothing was removed.
+    /// [`DirectoryError::JournalMissing`] if there are files and no journal to rebuild them from, and
+    /// [`DirectoryError::CheckpointThere`] if there is a checkpoint to restore them from: nothing was removed.
     /// # Source
     /// Failure rule 4: absence of metadata is never permission to delete data.
-    pub fn reset(&mut self) -> Result<(), FolderError> {
+    pub fn reset(&mut self) -> Result<(), DirectoryError> {
         let shared = self.shared.clone();
         let (disk, topics) = (&*shared.disk, &shared.topics);
         let names = disk.list(topics).map_err(failed("list", topics))?;
@@ -45,12 +45,12 @@ impl SegmentWriter {
         let checkpoints = data_dir.join(CHECKPOINTS_DIR);
         let saved = list_if_there(disk, &checkpoints).map_err(failed("list", &checkpoints))?;
         if !checkpoint_numbers(&saved).is_empty() {
-            return Err(FolderError::CheckpointThere { checkpoints });
+            return Err(DirectoryError::CheckpointThere { checkpoints });
         }
         if names.iter().any(|name| is_topic_name(name))
             && !Journal::exists(disk, data_dir).map_err(failed("list", data_dir))?
         {
-            return Err(FolderError::JournalMissing { topics: topics.clone() });
+            return Err(DirectoryError::JournalMissing { topics: topics.clone() });
         }
         self.forget_all();
         let removed = remove_unlisted(disk, topics, &|_| false);
@@ -122,7 +122,7 @@ pub(super) struct RemoveError {
     source: io::Error,
 }
 
-impl From<RemoveError> for FolderError {
+impl From<RemoveError> for DirectoryError {
     fn from(RemoveError { doing, path, source }: RemoveError) -> Self {
         Self::Io { doing, path, source }
     }
@@ -139,7 +139,7 @@ fn failed(doing: &'static str, path: &Path) -> impl FnOnce(io::Error) -> RemoveE
     move |source| RemoveError { doing, path, source }
 }
 
-pub(super) fn folder_error(doing: &'static str, path: &Path) -> impl FnOnce(io::Error) -> FolderError {
+pub(super) fn folder_error(doing: &'static str, path: &Path) -> impl FnOnce(io::Error) -> DirectoryError {
     let path = path.to_path_buf();
-    move |source| FolderError::Io { doing, path, source }
+    move |source| DirectoryError::Io { doing, path, source }
 }

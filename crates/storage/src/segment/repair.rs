@@ -17,11 +17,11 @@ use mortarmq_types::Seq;
 
 use super::files::{Key, SegmentExtent, Shared};
 use super::layout::{
-    FILE_HEADER_BYTES, FileIdentity, HeaderCheck, INDEX_ENTRY_BYTES, IndexLine, Kind, POSITION_BYTES, PositionHeader,
+    FILE_HEADER_BYTES, FileIdentity, HeaderCheck, INDEX_ENTRY_BYTES, IndexRow, Kind, POSITION_BYTES, PositionHeader,
     closing_crc, record_fault,
 };
 use super::{IndexEntry, ReadError, SegmentReader, SegmentRecord, SegmentWriter};
-use crate::damaged_range::Stretch;
+use crate::damaged_range::DamagedRange;
 use crate::ledger;
 
 /// What came of a repair.
@@ -59,10 +59,10 @@ impl SegmentReader {
     ///
     /// # Errors
     /// [`ReadError`] if it is damaged here, too.
-    pub fn read_stretch_for_repair(&self, stretch: &Stretch) -> Result<Option<Bytes>, ReadError> {
+    pub fn read_stretch_for_repair(&self, stretch: &DamagedRange) -> Result<Option<Bytes>, ReadError> {
         match *stretch {
-            Stretch::Records { topic, partition, seq } => self.sound_records((topic, partition), seq),
-            Stretch::Ledger { topic, partition, number, offset } => {
+            DamagedRange::Records { topic, partition, seq } => self.sound_records((topic, partition), seq),
+            DamagedRange::Ledger { topic, partition, number, offset } => {
                 ledger::sound_entries(&self.shared, (topic, partition), number, offset, GIVEN_BYTES)
             }
         }
@@ -104,10 +104,10 @@ impl SegmentRecord {
     /// Why it is no sound record of that place.
     /// # Source
     /// P11; docs/decisions/018-repair.md.
-    pub fn of_given(stretch: &Stretch, data: &Bytes) -> Result<Self, &'static str> {
-        let Stretch::Records { topic, partition, seq } = *stretch else { return Err("it is no record") };
+    pub fn of_given(stretch: &DamagedRange, data: &Bytes) -> Result<Self, &'static str> {
+        let DamagedRange::Records { topic, partition, seq } = *stretch else { return Err("it is no record") };
         let given = Given::parse(data, (topic, partition), seq)?;
-        let line = IndexLine::parse(&given.lines[..INDEX_ENTRY_BYTES], seq, topic, partition);
+        let line = IndexRow::parse(&given.lines[..INDEX_ENTRY_BYTES], seq, topic, partition);
         let position = PositionHeader::parse(&given.records, topic, partition);
         let (Some(line), Some(position)) = (line, position) else { return Err("it fails its checksum") };
         let PositionHeader { record_bytes, commit_index, epoch, published_at, .. } = position;
@@ -137,13 +137,13 @@ impl SegmentWriter {
     /// When a write or a sync fails. The writer takes nothing more, and the process must end (failure rule 2).
     /// # Source
     /// Failure rule 3; P11; docs/decisions/018-repair.md.
-    pub fn repair(&mut self, stretch: &Stretch, data: &Bytes) -> Result<RepairOutcome, RepairError> {
+    pub fn repair(&mut self, stretch: &DamagedRange, data: &Bytes) -> Result<RepairOutcome, RepairError> {
         if self.poisoned {
             return Ok(RepairOutcome::Refused { what: "an earlier write failed" });
         }
         let repaired = match *stretch {
-            Stretch::Records { topic, partition, seq } => self.repair_records((topic, partition), seq, data),
-            Stretch::Ledger { topic, partition, number, offset } => {
+            DamagedRange::Records { topic, partition, seq } => self.repair_records((topic, partition), seq, data),
+            DamagedRange::Ledger { topic, partition, number, offset } => {
                 ledger::repair(&self.shared, (topic, partition), number, offset, data)
             }
         };
@@ -200,7 +200,7 @@ impl Given {
         let (mut begin, mut ends, mut rest) = (0, Vec::new(), &records[..]);
         for (line, seq) in lines.chunks_exact(INDEX_ENTRY_BYTES).zip(first.get()..) {
             let seq = Seq::new(seq);
-            let line = IndexLine::parse(line, seq, topic, partition).ok_or("an index entry fails its checksum")?;
+            let line = IndexRow::parse(line, seq, topic, partition).ok_or("an index entry fails its checksum")?;
             let position = PositionHeader::parse(rest, topic, partition).ok_or("a position fails its checksum")?;
             let record = rest.get(POSITION_BYTES..).and_then(|rest| rest.get(..position.record_bytes as usize));
             let record = record.ok_or("a record is cut short")?;

@@ -10,7 +10,7 @@ use mortarmq_types::{CommitIndex, Epoch, KeyHash, Partition, Seq, ShardId, Topic
 use proptest::prelude::*;
 
 use super::{
-    AppendError, FlushError, FolderError, ReadError, SegmentOptions, SegmentReader, SegmentRecord, SegmentWriter,
+    AppendError, DirectoryError, FlushError, ReadError, SegmentOptions, SegmentReader, SegmentRecord, SegmentWriter,
     StoredRecord,
 };
 use crate::checkpoint::CheckpointMeta;
@@ -389,7 +389,7 @@ fn rule_4_a_reset_empties_the_topics_only_if_there_is_a_journal_to_rebuild_them_
     let before = partition_files(&disk, Path::new(DATA_DIR));
     let mut writer = open(&disk);
     let refused = writer.reset().expect_err("no journal");
-    assert!(matches!(refused, FolderError::JournalMissing { .. }), "{refused}");
+    assert!(matches!(refused, DirectoryError::JournalMissing { .. }), "{refused}");
     assert_eq!(partition_files(&disk, Path::new(DATA_DIR)), before);
     let journal_options = JournalOptions::new(ShardId::ZERO);
     let journal_disk: Arc<dyn Disk> = Arc::new(disk.clone());

@@ -7,11 +7,11 @@ use std::sync::Arc;
 use mortarmq_types::{Seq, TopicIncarnation};
 
 use super::files::{Key, SegmentExtent, Shared, View};
-use super::layout::{FileIdentity, IndexLine, Kind, POSITION_BYTES, PositionHeader, TOPICS_DIR, closing_crc};
+use super::layout::{FileIdentity, IndexRow, Kind, POSITION_BYTES, PositionHeader, TOPICS_DIR, closing_crc};
 use super::remove::folder_error;
 use super::tail::Tail;
 use super::written::{Sink, WrittenFiles};
-use super::{AppendError, FlushError, FolderError, SegmentOptions, SegmentReader, SegmentRecord};
+use super::{AppendError, DirectoryError, FlushError, SegmentOptions, SegmentReader, SegmentRecord};
 use crate::disk::{Disk, create_dir_durable};
 use crate::ledger::{LedgerRecord, LedgerTail};
 use crate::staging::Staging;
@@ -56,8 +56,8 @@ impl SegmentWriter {
     /// [`SegmentWriter::restore`] before the first append if there is a checkpoint, [`SegmentWriter::reset`] if not.
     ///
     /// # Errors
-    /// [`FolderError::Io`] if the directory for topics cannot be made.
-    pub fn open(disk: Arc<dyn Disk>, data_dir: &Path, options: SegmentOptions) -> Result<Self, FolderError> {
+    /// [`DirectoryError::Io`] if the directory for topics cannot be made.
+    pub fn open(disk: Arc<dyn Disk>, data_dir: &Path, options: SegmentOptions) -> Result<Self, DirectoryError> {
         let topics = data_dir.join(TOPICS_DIR);
         create_dir_durable(&*disk, &topics).map_err(folder_error("create", &topics))?;
         let segment_bytes = options.segment_bytes.clamp(1, MAX_SEGMENT_BYTES);
@@ -202,7 +202,7 @@ impl PartitionTail {
         let position = PositionHeader { record_bytes, seq, commit_index, epoch, published_at, record_crc };
         segment.records.push(&position.encode(topic, partition));
         segment.records.push(&record.record);
-        segment.index.push(&IndexLine::of(record, offset).encode(topic, partition));
+        segment.index.push(&IndexRow::of(record, offset).encode(topic, partition));
         segment.end_seq = record.seq.next();
         self.last_seq = record.seq;
         Ok(())

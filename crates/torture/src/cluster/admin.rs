@@ -26,11 +26,11 @@ pub(crate) const fn counters(path: &PathBalance) -> Counters {
 
 /// Asks the operator listeners. Its questions are short: a node that is paused or cut off answers none.
 #[derive(Clone, Debug)]
-pub(crate) struct Operator {
+pub(crate) struct AdminClient {
     agent: ureq::Agent,
 }
 
-impl Operator {
+impl AdminClient {
     pub(crate) fn new() -> Self {
         let config = ureq::Agent::config_builder()
             .timeout_global(Some(ANSWER_LIMIT))

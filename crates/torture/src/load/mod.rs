@@ -22,14 +22,14 @@ use tokio::runtime::Runtime;
 use tokio::task::JoinSet;
 
 use crate::cluster::admin;
-use crate::cluster::admin::Operator;
+use crate::cluster::admin::AdminClient;
 use crate::failure::{Failure, Outcome, machine};
 use crate::network::Addresses;
 use crate::wait::wait_for;
 pub(crate) use drain::pull_all;
 use mortal::Mortals;
 use probe::Probes;
-pub(crate) use probe::{Answers, Failover};
+pub(crate) use probe::{Failover, FirstResponses};
 pub(crate) use site::Phase;
 use site::{GROUPS, Site, TOPIC};
 pub use tally::Counts;
@@ -58,7 +58,7 @@ impl Load {
         name: &str,
         nodes: Vec<Addresses>,
         history: &Path,
-        operator: &Operator,
+        operator: &AdminClient,
         told: impl Fn(&str, &str) -> Option<GroupView>,
         mut chance: Rng,
     ) -> Outcome<Self> {
@@ -114,7 +114,7 @@ impl Load {
     }
 
     /// Lets producers begin that wait for each answer, one at each node; what they were answered.
-    pub(crate) fn begin_probes(&mut self) -> Arc<Answers> {
+    pub(crate) fn begin_probes(&mut self) -> Arc<FirstResponses> {
         let _entered = self.runtime.as_ref().expect("there until the drop").enter();
         let probes = Probes::begin(&self.site);
         let answers = Arc::clone(&probes.answers);

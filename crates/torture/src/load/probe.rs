@@ -14,14 +14,14 @@ use crate::network::NODES;
 
 /// The producers of one failure. Each begins at a node of its own, so one of them is always at the node that fails.
 pub(crate) struct Probes {
-    pub(crate) answers: Arc<Answers>,
+    pub(crate) answers: Arc<FirstResponses>,
     stop: watch::Sender<bool>,
     tasks: JoinSet<Result<(), String>>,
 }
 
 /// When each probe was first answered, in each epoch.
 #[derive(Debug, Default)]
-pub(crate) struct Answers {
+pub(crate) struct FirstResponses {
     firsts: Mutex<BTreeMap<(usize, u64), Instant>>,
 }
 
@@ -37,7 +37,7 @@ pub(crate) struct Failover {
 impl Probes {
     /// Begins; called inside a runtime.
     pub(crate) fn begin(site: &Site) -> Self {
-        let (answers, stop, mut tasks) = (Arc::<Answers>::default(), watch::Sender::new(false), JoinSet::new());
+        let (answers, stop, mut tasks) = (Arc::<FirstResponses>::default(), watch::Sender::new(false), JoinSet::new());
         let number = ROUNDS.fetch_add(1, Ordering::Relaxed);
         for node in 0..NODES {
             let (site, answers, stop) = (site.clone(), Arc::clone(&answers), stop.subscribe());
@@ -56,7 +56,7 @@ impl Probes {
     }
 }
 
-impl Answers {
+impl FirstResponses {
     fn note(&self, node: usize, epoch: u64, now: Instant) {
         self.lock().entry((node, epoch)).or_insert(now);
     }
@@ -89,7 +89,7 @@ async fn run(
     site: &Site,
     number: u64,
     node: usize,
-    answers: &Answers,
+    answers: &FirstResponses,
     mut stop: watch::Receiver<bool>,
 ) -> Result<(), String> {
     let name = format!("probe-{number}-{node}");
@@ -122,11 +122,11 @@ const PAUSE: Duration = Duration::from_millis(4);
 mod tests {
     use std::time::{Duration, Instant};
 
-    use super::{Answers, Failover};
+    use super::{Failover, FirstResponses};
 
     #[test]
     fn only_a_later_leader_ends_an_outage_and_the_last_probe_decides() {
-        let (answers, failed) = (Answers::default(), Instant::now());
+        let (answers, failed) = (FirstResponses::default(), Instant::now());
         let at = |ms| failed + Duration::from_millis(ms);
         (0..2).for_each(|node| answers.note(node, 5, failed));
         assert!(!answers.has_all());

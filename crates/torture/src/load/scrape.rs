@@ -7,10 +7,10 @@ use mortarmq_history::{Record, Scrape};
 
 use super::site::{Phase, Site};
 use crate::cluster::admin;
-use crate::cluster::admin::Operator;
+use crate::cluster::admin::AdminClient;
 
 /// Reads until the end, also while nodes are down.
-pub(crate) fn run(site: &Site, operator: &Operator) {
+pub(crate) fn run(site: &Site, operator: &AdminClient) {
     while site.phase() < Phase::End {
         for node in 0..site.nodes.len() {
             scrape(site, operator, node);
@@ -19,7 +19,7 @@ pub(crate) fn run(site: &Site, operator: &Operator) {
     }
 }
 
-fn scrape(site: &Site, operator: &Operator, node: usize) {
+fn scrape(site: &Site, operator: &AdminClient, node: usize) {
     let call = Site::now_ns();
     if let Some(books) = operator.books(&site.nodes[node].admin) {
         record(site, &books, node, call, Site::now_ns());

@@ -22,7 +22,7 @@ pub(crate) async fn run(site: Site, number: usize) -> Result<(), String> {
     let (mut count, mut node) = (0_u64, number);
     while site.phase() == Phase::Load {
         node += 1;
-        let Some(mut line) = Line::open(&site.nodes[node % site.nodes.len()].client, &name).await else {
+        let Some(mut line) = TopicConnection::open(&site.nodes[node % site.nodes.len()].client, &name).await else {
             tokio::time::sleep(AFTER_A_FAILURE).await;
             continue;
         };
@@ -39,32 +39,32 @@ pub(crate) async fn run(site: Site, number: usize) -> Result<(), String> {
 }
 
 /// A connection that has found the topic.
-struct Line {
+struct TopicConnection {
     stream: TcpStream,
     received: BytesMut,
     topic_id: u16,
 }
 
 /// What an answer said.
-enum Answer<T> {
+enum Response<T> {
     Ok(T),
     Refused,
     /// Nothing that can be understood, or too late.
     None,
 }
 
-impl Line {
+impl TopicConnection {
     async fn open(address: &str, name: &str) -> Option<Self> {
         let stream = tokio::time::timeout(ANSWER_LIMIT, TcpStream::connect(address)).await.ok()?.ok()?;
         let mut line = Self { stream, received: BytesMut::new(), topic_id: 0 };
         let mut frame = BytesMut::new();
         Connect { token: TOKEN.as_bytes(), client_name: name.as_bytes() }.encode(&mut frame).ok()?;
-        let Answer::Ok(()) = line.ask(Op::Connect, &frame, |_| Some(())).await else { return None };
+        let Response::Ok(()) = line.ask(Op::Connect, &frame, |_| Some(())).await else { return None };
         // Found, not made: it exists, with the same settings.
         let mut frame = BytesMut::new();
         Declare { topic: TOPIC, partition_count: 0, delete: false, options: b"{}" }.encode(&mut frame).ok()?;
         let answer = line.ask(Op::Declare, &frame, |result| DeclareOk::decode(result).ok()).await;
-        let Answer::Ok(declared) = answer else { return None };
+        let Response::Ok(declared) = answer else { return None };
         line.topic_id = declared.topic_id;
         Some(line)
     }
@@ -90,9 +90,9 @@ impl Line {
         let answer = self.ask(Op::Publish, &frame, |result| PublishOk::decode(result).ok()).await;
         let ret = Site::now_ns();
         let (outcome, stored) = match answer {
-            Answer::Ok(stored) => (Outcome::Ok, Some(stored)),
-            Answer::Refused => (Outcome::Refused, None),
-            Answer::None => (Outcome::Unknown, None),
+            Response::Ok(stored) => (Outcome::Ok, Some(stored)),
+            Response::Refused => (Outcome::Refused, None),
+            Response::None => (Outcome::Unknown, None),
         };
         if stored.is_some() {
             site.tally.published(id, called);
@@ -121,7 +121,7 @@ impl Line {
     }
 
     /// Sends a request and waits for its answer.
-    async fn ask<T>(&mut self, op: Op, frame: &[u8], read: impl Fn(&[u8]) -> Option<T>) -> Answer<T> {
+    async fn ask<T>(&mut self, op: Op, frame: &[u8], read: impl Fn(&[u8]) -> Option<T>) -> Response<T> {
         let asked = tokio::time::timeout(ANSWER_LIMIT, async {
             self.stream.write_all(frame).await.ok()?;
             loop {
@@ -133,11 +133,11 @@ impl Line {
                 }
             }
         });
-        asked.await.ok().flatten().unwrap_or(Answer::None)
+        asked.await.ok().flatten().unwrap_or(Response::None)
     }
 
     /// The answer, if it is there; nothing if what is there cannot be read.
-    fn take_answer<T>(&mut self, op: Op, read: impl Fn(&[u8]) -> Option<T>) -> Option<Option<Answer<T>>> {
+    fn take_answer<T>(&mut self, op: Op, read: impl Fn(&[u8]) -> Option<T>) -> Option<Option<Response<T>>> {
         loop {
             let Split::Frame { op: kind, payload, consumed } = split_frame(&self.received).ok()? else {
                 return Some(None);
@@ -145,10 +145,10 @@ impl Line {
             let answer = match (Op::from_number(kind)?, ServerFrame::decode(kind, payload)) {
                 // The node asks whether somebody is here; whoever publishes is.
                 (Op::Ping, _) => None,
-                (_, Ok(ServerFrame::Ok(ok))) if ok.request_op == op => Some(read(ok.result).map(Answer::Ok)?),
+                (_, Ok(ServerFrame::Ok(ok))) if ok.request_op == op => Some(read(ok.result).map(Response::Ok)?),
                 (_, Ok(ServerFrame::Error(error))) => Some(match error.outcome {
-                    mortarmq_wire::Outcome::Refused => Answer::Refused,
-                    mortarmq_wire::Outcome::Unknown => Answer::None,
+                    mortarmq_wire::Outcome::Refused => Response::Refused,
+                    mortarmq_wire::Outcome::Unknown => Response::None,
                 }),
                 _ => return None,
             };

@@ -6,7 +6,7 @@ use crate::failure::Failure;
 use crate::ground::Ground;
 use crate::load::Failover;
 use crate::run::{Ending, Run};
-use crate::runner::{Options, Place, Play, play};
+use crate::runner::{Options, Play, Workspace, play};
 use crate::table::Ended;
 
 /// What came of it.
@@ -33,7 +33,7 @@ pub fn failovers(times: u32, ending: Ending, options: &Options) -> Result<Failov
         }
         Ok(())
     };
-    let place = Place { name: "failover", ground: Ground::PLAIN, round: 1 };
+    let place = Workspace { name: "failover", ground: Ground::PLAIN, round: 1 };
     let ended = play(Play { place, steps: &mut steps }, None, options)?;
     Ok(Failovers { ended, ending, measured })
 }

@@ -8,13 +8,13 @@ use crate::table::grouped;
 /// Two stretches, one after the other.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct Pair {
-    pub(super) without: Stretch,
-    pub(super) with: Stretch,
+    pub(super) without: Interval,
+    pub(super) with: Interval,
 }
 
 /// One of them.
 #[derive(Clone, Copy, Debug)]
-pub(super) struct Stretch {
+pub(super) struct Interval {
     pub(super) published: Published,
     /// Syncs that the disk was asked for.
     pub(super) syncs: u64,
@@ -74,7 +74,7 @@ impl Limits {
     }
 }
 
-impl Stretch {
+impl Interval {
     fn shown(&self) -> String {
         let Published { per_s, p99_us, .. } = self.published;
         format!("{:>10}{:>12.2}{:>8}", grouped(per_s), p99_us as f64 / 1000.0, grouped(self.syncs))
@@ -91,12 +91,12 @@ fn median(mut ratios: Vec<f64>) -> Option<f64> {
 
 #[cfg(test)]
 mod tests {
-    use super::{Limits, Pair, Published, Stretch, median};
+    use super::{Interval, Limits, Pair, Published, median};
 
     const LIMITS: Limits = Limits { rate: 0.9, p99: 1.5 };
 
-    fn stretch(per_s: u64, p99_us: u64) -> Stretch {
-        Stretch { published: Published { messages: 10 * per_s, per_s, p99_us }, syncs: 1_234 }
+    fn stretch(per_s: u64, p99_us: u64) -> Interval {
+        Interval { published: Published { messages: 10 * per_s, per_s, p99_us }, syncs: 1_234 }
     }
 
     /// With 10,000 a second and 4 ms without.

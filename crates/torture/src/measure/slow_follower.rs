@@ -4,14 +4,14 @@ use std::path::Path;
 use std::time::{Duration, Instant};
 
 use super::bench;
-use super::pairs::{Limits, Pair, Stretch};
+use super::pairs::{Interval, Limits, Pair};
 use super::witness::Witness;
 use crate::cluster::Cluster;
 use crate::conclude::stop_all;
 use crate::failure::{Failure, Outcome, ensure};
 use crate::ground::Ground;
 use crate::network::NODES;
-use crate::runner::{Options, Place, judged};
+use crate::runner::{Options, Workspace, judged};
 use crate::table::{Verdict, grouped};
 
 /// How much is measured.
@@ -42,7 +42,7 @@ pub struct SlowFollower {
 pub fn slow_follower(extent: Extent, options: &Options) -> Result<SlowFollower, Failure> {
     let begun = Instant::now();
     let mut pairs = Vec::new();
-    let place = Place { name: NAME, ground: Ground::ONE_SLOW, round: 1 };
+    let place = Workspace { name: NAME, ground: Ground::ONE_SLOW, round: 1 };
     let verdict = judged(place, options, |folder| {
         let mut stand = Stand::start(&options.binary, folder, extent.seconds)?;
         for number in 1..=extent.pairs {
@@ -116,7 +116,7 @@ impl Stand {
 
     /// Publishing for a while to a leader whose followers lack nothing at the beginning, and until they lack nothing again. Nothing if
     /// the office moved.
-    fn stretch(&mut self, delay: Duration, office: (usize, u64)) -> Outcome<Option<Stretch>> {
+    fn stretch(&mut self, delay: Duration, office: (usize, u64)) -> Outcome<Option<Interval>> {
         let before = self.cluster.disk(SLOW).syncs()?;
         self.cluster.disk(SLOW).set_sync_delay(delay)?;
         let published = bench::publish(&mut self.cluster, office.0, self.seconds);
@@ -129,7 +129,7 @@ impl Stand {
         if self.cluster.until_whole()? != office {
             return Ok(None);
         }
-        Ok(Some(Stretch { published: published?, syncs }))
+        Ok(Some(Interval { published: published?, syncs }))
     }
 
     /// What was confirmed comes, the books balance here and on whoever leads next, and nothing is damaged.

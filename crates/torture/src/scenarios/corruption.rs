@@ -66,16 +66,16 @@ pub(super) const ALL: &[Scenario] = &[
 ];
 
 /// What is done to a file, and what the node does then.
-struct Rot {
+struct Corruption {
     /// Where in the data folder the files are, how their names end, and where in the newest of them a bit flips.
     folder: &'static str,
     ending: &'static str,
-    place: Place,
+    place: Offset,
     then: Then,
 }
 
 /// Where a bit flips.
-enum Place {
+enum Offset {
     /// At an offset.
     At(u64),
     /// In a block of the journal that was written in this use of the file.
@@ -96,14 +96,18 @@ const SET_ASIDE: Then = Then::IsRepaired { says: "the other nodes bring this one
 /// What a node says that has a piece of a file from another.
 const PUT_IN_PLACE: Then = Then::IsRepaired { says: "damage was repaired from another node" };
 
-const JOURNAL: Rot = Rot { folder: "journal", ending: ".journal", place: Place::UsedBlock, then: SET_ASIDE };
-const CHECKPOINT: Rot = Rot { folder: "checkpoints", ending: ".checkpoint", place: Place::At(300), then: SET_ASIDE };
-const IDENTITY: Rot = Rot { folder: "", ending: "identity", place: Place::At(9), then: Then::Refuses };
-const SEGMENT: Rot = Rot { folder: "topics", ending: ".segment", place: Place::At(200), then: PUT_IN_PLACE };
-const INDEX: Rot = Rot { folder: "topics", ending: ".index", place: Place::At(100), then: PUT_IN_PLACE };
-const LEDGER: Rot = Rot { folder: "topics", ending: ".ledger", place: Place::At(100), then: PUT_IN_PLACE };
+const JOURNAL: Corruption =
+    Corruption { folder: "journal", ending: ".journal", place: Offset::UsedBlock, then: SET_ASIDE };
+const CHECKPOINT: Corruption =
+    Corruption { folder: "checkpoints", ending: ".checkpoint", place: Offset::At(300), then: SET_ASIDE };
+const IDENTITY: Corruption = Corruption { folder: "", ending: "identity", place: Offset::At(9), then: Then::Refuses };
+const SEGMENT: Corruption =
+    Corruption { folder: "topics", ending: ".segment", place: Offset::At(200), then: PUT_IN_PLACE };
+const INDEX: Corruption = Corruption { folder: "topics", ending: ".index", place: Offset::At(100), then: PUT_IN_PLACE };
+const LEDGER: Corruption =
+    Corruption { folder: "topics", ending: ".ledger", place: Offset::At(100), then: PUT_IN_PLACE };
 
-fn rot(run: &mut Run, rot: &Rot) -> Outcome {
+fn rot(run: &mut Run, rot: &Corruption) -> Outcome {
     let node = run.cast()?.followers[0];
     let data = run.disk_of(node).data_dir();
     // What a checkpoint lists is read again, and not written anew from the journal.
@@ -116,8 +120,8 @@ fn rot(run: &mut Run, rot: &Rot) -> Outcome {
     let file = chosen(&data.join(rot.folder), rot.ending)?;
     let bit = u8::try_from(run.chance().below(8)).unwrap_or_default();
     let offset = match rot.place {
-        Place::At(offset) => offset,
-        Place::UsedBlock => used_block(&file)? + 100,
+        Offset::At(offset) => offset,
+        Offset::UsedBlock => used_block(&file)? + 100,
     };
     run.disk(node, "corrupt", |_| Disk::flip_bit(&file, offset, bit))?;
     match rot.then {

@@ -8,7 +8,7 @@ use tokio::net::{TcpListener, TcpStream};
 use tokio::time::timeout;
 
 use super::Stream;
-use crate::mac::{Opener, Sealer};
+use crate::mac::{MacReader, MacWriter};
 use crate::{Acceptor, Connector, FileFault, Roots, TlsFault};
 
 /// A CA, and a certificate of `localhost` that it issued, as files.
@@ -380,8 +380,8 @@ fn a_file_that_is_wrong_is_named_with_what_to_do() {
 async fn sealed_pair() -> (Stream, Stream) {
     let (ours, theirs) = sockets().await;
     let (first, second) = ([1; 32], [2; 32]);
-    let ours = Stream::sealed(ours, Opener::new(&second), Sealer::new(&first));
-    (ours, Stream::sealed(theirs, Opener::new(&first), Sealer::new(&second)))
+    let ours = Stream::sealed(ours, MacReader::new(&second), MacWriter::new(&first));
+    (ours, Stream::sealed(theirs, MacReader::new(&first), MacWriter::new(&second)))
 }
 
 #[tokio::test]
@@ -410,15 +410,15 @@ async fn sealed_streams_carry_bytes_of_any_length_both_ways_and_announce_their_e
 #[tokio::test]
 async fn p11_bytes_that_the_other_end_has_not_sealed_are_never_handed_out() {
     let (ours, theirs) = sockets().await;
-    let mut theirs = Stream::sealed(theirs, Opener::new(&[1; 32]), Sealer::new(&[2; 32]));
-    let mut stranger = Stream::sealed(ours, Opener::new(&[2; 32]), Sealer::new(&[3; 32]));
+    let mut theirs = Stream::sealed(theirs, MacReader::new(&[1; 32]), MacWriter::new(&[2; 32]));
+    let mut stranger = Stream::sealed(ours, MacReader::new(&[2; 32]), MacWriter::new(&[3; 32]));
     stranger.write_all(b"from somebody else").await.expect("written");
     stranger.flush().await.expect("written");
     let read = theirs.read_u8().await;
     assert_eq!(read.expect_err("it is refused").kind(), ErrorKind::InvalidData);
     // Nor a length that no frame has.
     let (mut ours, theirs) = sockets().await;
-    let mut theirs = Stream::sealed(theirs, Opener::new(&[1; 32]), Sealer::new(&[2; 32]));
+    let mut theirs = Stream::sealed(theirs, MacReader::new(&[1; 32]), MacWriter::new(&[2; 32]));
     ours.write_all(&u32::MAX.to_be_bytes()).await.expect("written");
     assert_eq!(theirs.read_u8().await.expect_err("it is refused").kind(), ErrorKind::InvalidData);
 }

@@ -8,7 +8,7 @@ use mortarmq_wire::ops::{Message, SettleKind};
 use mortarmq_wire::{RecordBody, write_body};
 use tokio::time::Instant;
 
-use super::{HandOver, MessageId};
+use super::{Dispatcher, MessageId};
 use crate::delivery::Delivery;
 use crate::settle::Home;
 
@@ -40,7 +40,7 @@ fn id(seq: u64) -> MessageId {
     MessageId { partition: Partition::new(0), seq: Seq::new(seq) }
 }
 
-fn handed(hand_over: &mut HandOver) -> Vec<Delivery> {
+fn handed(hand_over: &mut Dispatcher) -> Vec<Delivery> {
     std::iter::from_fn(|| hand_over.pop_ready()).collect()
 }
 
@@ -54,7 +54,7 @@ fn after(ms: u64) -> Duration {
 
 #[test]
 fn p8_next_message_of_a_key_is_handed_over_only_when_the_one_before_is_settled() {
-    let (mut hand_over, now) = (HandOver::default(), Instant::now());
+    let (mut hand_over, now) = (Dispatcher::default(), Instant::now());
     for (seq, key) in [(1, "a"), (2, "a"), (3, ""), (4, "b"), (5, "a"), (6, "")] {
         hand_over.arrived(delivery(seq, seq, key, 9), now);
     }
@@ -70,7 +70,7 @@ fn p8_next_message_of_a_key_is_handed_over_only_when_the_one_before_is_settled()
 
 #[test]
 fn p8_what_left_with_a_nacked_message_is_not_handed_over_and_given_back() {
-    let (mut hand_over, now) = (HandOver::default(), Instant::now());
+    let (mut hand_over, now) = (Dispatcher::default(), Instant::now());
     for (seq, commit_index) in [(1, 9), (2, 9), (4, 12)] {
         hand_over.arrived(delivery(seq, seq, "a", commit_index), now);
     }
@@ -87,7 +87,7 @@ fn p8_what_left_with_a_nacked_message_is_not_handed_over_and_given_back() {
 
 #[test]
 fn p5_later_delivery_of_a_message_takes_the_place_of_the_earlier_which_is_lost() {
-    let (mut hand_over, now) = (HandOver::default(), Instant::now());
+    let (mut hand_over, now) = (Dispatcher::default(), Instant::now());
     (1..=3).for_each(|seq| hand_over.arrived(delivery(seq, seq, "a", 9), now));
     let first = handed(&mut hand_over);
     hand_over.arrived(delivery(1, 11, "a", 20), now);
@@ -103,7 +103,7 @@ fn p5_later_delivery_of_a_message_takes_the_place_of_the_earlier_which_is_lost()
 
 #[test]
 fn p8_line_of_a_key_that_starts_again_lower_down_drops_what_waited_from_there_on() {
-    let (mut hand_over, now) = (HandOver::default(), Instant::now());
+    let (mut hand_over, now) = (Dispatcher::default(), Instant::now());
     (1..=3).for_each(|seq| hand_over.arrived(delivery(seq, seq, "a", 9), now));
     let _first = handed(&mut hand_over);
     // The nack of 1 is not answered yet, and the key goes on with 2 already: 1 went to the dead letters.
@@ -115,7 +115,7 @@ fn p8_line_of_a_key_that_starts_again_lower_down_drops_what_waited_from_there_on
 
 #[test]
 fn leases_are_renewed_at_their_half_until_they_are_settled() {
-    let (mut hand_over, start) = (HandOver::default(), Instant::now());
+    let (mut hand_over, start) = (Dispatcher::default(), Instant::now());
     for (seq, key) in [(1, "a"), (2, "a"), (3, "")] {
         hand_over.arrived(delivery(seq, seq, key, 9), start);
     }
@@ -143,7 +143,7 @@ fn leases_are_renewed_at_their_half_until_they_are_settled() {
 
 #[test]
 fn without_renewal_nothing_is_sent_and_what_the_handler_dropped_is_still_forgotten() {
-    let (mut hand_over, start) = (HandOver::default(), Instant::now());
+    let (mut hand_over, start) = (Dispatcher::default(), Instant::now());
     [(1, "a"), (2, "")].into_iter().for_each(|(seq, key)| hand_over.arrived(delivery(seq, seq, key, 9), start));
     let mut held = handed(&mut hand_over);
     drop(held.remove(0));
@@ -156,7 +156,7 @@ fn without_renewal_nothing_is_sent_and_what_the_handler_dropped_is_still_forgott
 
 #[test]
 fn closing_gives_back_all_but_what_is_being_settled() {
-    let (mut hand_over, now) = (HandOver::default(), Instant::now());
+    let (mut hand_over, now) = (Dispatcher::default(), Instant::now());
     for (seq, key) in [(1, "a"), (2, "a"), (3, ""), (4, "")] {
         hand_over.arrived(delivery(seq, seq, key, 9), now);
     }

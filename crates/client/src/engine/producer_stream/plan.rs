@@ -2,11 +2,11 @@
 
 use mortarmq_types::ProducerId;
 
-use super::{Cursor, Effects, Entry, Gap, Line};
+use super::{AbandonedSeq, Cursor, Effects, Entry, ProducerStream};
 use crate::backoff::random_producer_id;
 use crate::errors::ClientError;
 
-impl Line {
+impl ProducerStream {
     /// Goes back to the first unanswered entry, and settles what a given-up number means for those behind it.
     ///
     /// - Nothing was given up: the same numbers are sent again.
@@ -31,7 +31,7 @@ impl Line {
         }
     }
 
-    fn plan_behind(&mut self, gap: Gap) {
+    fn plan_behind(&mut self, gap: AbandonedSeq) {
         let is_behind = |entry: &Entry| entry.reply.is_some() && entry.number > gap.number;
         let behind = self.entries.iter().position(is_behind).unwrap_or(self.entries.len());
         let is_sure = |line: &Self| line.entries.range(behind..).all(|entry| !entry.may_be_stored);

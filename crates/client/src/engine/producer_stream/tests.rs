@@ -11,7 +11,7 @@ use tokio::time::Instant;
 
 use super::super::effects::{Effects, PublishResult, Weight};
 use super::super::link::{Link, Sent};
-use super::Line;
+use super::ProducerStream;
 use crate::errors::{ClientError, ServerError};
 use crate::message::Message;
 use crate::options::{ProducerOptions, ReconnectOptions};
@@ -61,7 +61,7 @@ impl Model {
 
 /// A line with a model broker behind it.
 struct Bench {
-    line: Line,
+    line: ProducerStream,
     link: Link,
     effects: Effects,
     scratch: BytesMut,
@@ -75,7 +75,7 @@ impl Bench {
     fn new(producer_id: Option<u64>) -> Self {
         let options = ProducerOptions { producer_id, ..ProducerOptions::default() };
         let reconnect = ReconnectOptions { initial_ms: 1, max_ms: 1, give_up_after: None };
-        let line = Line::new(0, "orders".to_owned(), &options, &reconnect, None, oneshot::channel().0);
+        let line = ProducerStream::new(0, "orders".to_owned(), &options, &reconnect, None, oneshot::channel().0);
         let mut bench = Self {
             line,
             link: Link::default(),

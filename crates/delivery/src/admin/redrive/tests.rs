@@ -8,7 +8,7 @@ use mortarmq_types::{
 use super::{Redriven, Refused};
 use crate::{
     ending::{End, Ended},
-    lease::{Fact, Facts, Handed, LeaseLimits, LeaseRequest, LeaseStop, Leased},
+    lease::{LeaseLimits, LeaseOutcome, LeaseRequest, LeaseStop, Leased, MessageIndex, MessageMeta},
     path_partition::PathPartition,
     rules::{Grant, Now, Order, PathRules},
     settle::{Settle, Settled},
@@ -17,10 +17,10 @@ use crate::{
 /// Odd messages have one key, even ones none.
 struct Keys;
 
-impl Facts for Keys {
-    fn fact(&self, seq: Seq) -> Option<Fact> {
+impl MessageIndex for Keys {
+    fn fact(&self, seq: Seq) -> Option<MessageMeta> {
         let key_hash = if seq.get() % 2 == 1 { KEY } else { KeyHash::NONE };
-        Some(Fact { key_hash, size_bytes: 10, expires_at_ms: 0 })
+        Some(MessageMeta { key_hash, size_bytes: 10, expires_at_ms: 0 })
     }
 }
 
@@ -54,7 +54,7 @@ impl Rig {
         let (may_pass_over, alone) = (true, false);
         let (grant, last_seq, now) = (Grant::Pull, LAST, NOW);
         let request = LeaseRequest { member, grant, limits, may_pass_over, last_seq, now, granted_at, alone };
-        let mut handed = Handed::default();
+        let mut handed = LeaseOutcome::default();
         let stop = self.path.lease(&request, &RULES, &Keys, &mut self.last_delivery, &mut handed);
         assert!(matches!(stop, LeaseStop::NothingReady | LeaseStop::LimitReached), "{stop:?}");
         self.check();

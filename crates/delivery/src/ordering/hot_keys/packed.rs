@@ -14,7 +14,7 @@ use imbl::OrdMap;
 use mortarmq_types::{ClusterTime, KeyHash, Seq};
 
 use crate::collections::seq_set::SeqSet;
-use crate::lease::Fact;
+use crate::lease::MessageMeta;
 
 /// Messages of any number of keys. Sharing them is cheap: what changes later is copied chunk by chunk.
 #[derive(Clone, Debug, Default)]
@@ -28,7 +28,7 @@ pub(crate) struct Packed {
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct Waiting {
     pub(crate) seq: Seq,
-    pub(crate) fact: Fact,
+    pub(crate) fact: MessageMeta,
     /// When it fell due, if it was delayed; 0 otherwise.
     pub(crate) due: ClusterTime,
     /// Whether it is owed once more.
@@ -227,7 +227,7 @@ impl Chunk {
     fn waiting(&self, key_hash: KeyHash, base: Seq, place: usize) -> Waiting {
         let (offset, size_bytes) = self.items[place];
         let Extra { expires_at_ms, due, is_replay } = self.extras.get(place).copied().unwrap_or_default();
-        let fact = Fact { key_hash, size_bytes, expires_at_ms };
+        let fact = MessageMeta { key_hash, size_bytes, expires_at_ms };
         Waiting { seq: base.plus(u64::from(offset)), fact, due, is_replay }
     }
 
@@ -292,11 +292,11 @@ mod tests {
     use proptest::prelude::*;
 
     use super::{Packed, Waiting};
-    use crate::lease::Fact;
+    use crate::lease::MessageMeta;
 
     fn waiting(key: u64, seq: u64) -> Waiting {
         let rare = |number: u64| if seq.is_multiple_of(50) { number } else { 0 };
-        let fact = Fact { key_hash: KeyHash::new(key), size_bytes: seq as u32, expires_at_ms: rare(seq) };
+        let fact = MessageMeta { key_hash: KeyHash::new(key), size_bytes: seq as u32, expires_at_ms: rare(seq) };
         Waiting { seq: Seq::new(seq), fact, due: ClusterTime::new(rare(7)), is_replay: rare(1) == 1 }
     }
 
@@ -338,7 +338,7 @@ mod tests {
         let mut packed = Packed::default();
         for seq in 1..=1_000_000 {
             packed.insert(Waiting {
-                fact: Fact { expires_at_ms: 0, ..waiting(1, seq).fact },
+                fact: MessageMeta { expires_at_ms: 0, ..waiting(1, seq).fact },
                 due: ClusterTime::ZERO,
                 is_replay: false,
                 ..waiting(1, seq)

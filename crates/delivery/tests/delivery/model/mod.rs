@@ -10,8 +10,9 @@ use std::{collections::BTreeMap, ops::Range};
 
 use bytes::BytesMut;
 use mortarmq_delivery::{
-    Delayed, DuePosition, Ended, Fact, Facts, Fate, Grant, Handed, LeaseLimits, LeaseRequest, LeaseStop, MoveCount,
-    MoveUnderWay, Moved, Now, Order, PathPartition, PathRules, Settle, SettleError, Settled, State,
+    Delayed, DuePosition, Ended, Fate, Grant, LeaseLimits, LeaseOutcome, LeaseRequest, LeaseStop, MessageIndex,
+    MessageMeta, MoveCount, MoveInProgress, Moved, Now, Order, PathPartition, PathRules, Settle, SettleError, Settled,
+    State,
 };
 use mortarmq_types::{Cause, ClusterTime, DeliveryId, DropReason, KeyHash, LeaseTime, MemberId, Position, Seq};
 use naive::{Model, Status, Why};
@@ -53,8 +54,8 @@ struct Known<'a> {
     to: u64,
 }
 
-impl Facts for Known<'_> {
-    fn fact(&self, seq: Seq) -> Option<Fact> {
+impl MessageIndex for Known<'_> {
+    fn fact(&self, seq: Seq) -> Option<MessageMeta> {
         (seq.get() <= self.to).then(|| self.model.message(seq.get()).fact)
     }
 
@@ -126,7 +127,7 @@ impl Pair<'_> {
         match command {
             Command::Publish { key, size_bytes, delay_ms, ttl_ms } => {
                 let expires_at_ms = if *ttl_ms == 0 { 0 } else { self.cluster_ms + ttl_ms };
-                let fact = Fact { key_hash: KeyHash::new(*key), size_bytes: *size_bytes, expires_at_ms };
+                let fact = MessageMeta { key_hash: KeyHash::new(*key), size_bytes: *size_bytes, expires_at_ms };
                 self.model.publish(fact, (*delay_ms > 0).then(|| self.cluster_ms + delay_ms));
             }
             Command::Lease { member, pull, alone, limits, known } => {
@@ -204,7 +205,7 @@ impl Pair<'_> {
             Some(to) => self.real.seek(Seq::new(to), last_seq, &facts, &mut real, &mut moved, &mut ended),
         };
         let Some(all) = self.model.begin(to) else {
-            assert_eq!(count, Err(MoveUnderWay));
+            assert_eq!(count, Err(MoveInProgress));
             return self.saw("move refused".to_owned());
         };
         let count = count.expect("nothing moves");
@@ -299,14 +300,14 @@ impl Pair<'_> {
             alone,
         };
         let to = self.model.position.saturating_add(known).min(self.model.last_seq());
-        let (mut real, mut model) = (Handed::default(), Handed::default());
+        let (mut real, mut model) = (LeaseOutcome::default(), LeaseOutcome::default());
         let facts = Known { model: &self.model, to };
         let idle = (!self.real.may_lease(last_seq, &self.rules, &facts, self.now())).then(|| self.real.clone());
         let stop = self.real.lease(&request, &self.rules, &facts, &mut self.real_last, &mut real);
         let model_stop = self.model.lease(&request, &self.rules, to, &mut self.model_last, &mut model);
         assert_eq!((stop, &real), (model_stop, &model), "what is leased and dropped");
         assert!(real.steps <= limits.steps);
-        let Handed { leased: real, dropped, .. } = real;
+        let LeaseOutcome { leased: real, dropped, .. } = real;
         for one in &dropped {
             let what = if one.previous == DeliveryId::ZERO { "new" } else { "passed" };
             self.saw(format!("dropped {what}"));

@@ -2,8 +2,8 @@
 //! of its deliveries, and every question answered by looking at all of them.
 
 use mortarmq_delivery::{
-    Death, Dropped, End, Ended, Fact, Grant, Handed, LeaseRequest, LeaseStop, Leased, Now, Order, PathPartition,
-    PathRules, Settle, SettleError, Settled, State,
+    Death, Dropped, End, Ended, Grant, LeaseOutcome, LeaseRequest, LeaseStop, Leased, MessageMeta, Now, Order,
+    PathPartition, PathRules, Settle, SettleError, Settled, State,
 };
 use mortarmq_types::{Attempt, Cause, ClusterTime, DeliveryId, DropReason, LeaseTime, MemberId, Seq};
 
@@ -31,7 +31,7 @@ pub(crate) struct Model {
 }
 
 pub(crate) struct Message {
-    pub(crate) fact: Fact,
+    pub(crate) fact: MessageMeta,
     pub(crate) status: Status,
     /// When it falls due, if it was published with a delay.
     pub(crate) due: Option<u64>,
@@ -132,7 +132,7 @@ impl Model {
         self.messages.len() as u64
     }
 
-    pub(crate) fn publish(&mut self, fact: Fact, due: Option<u64>) {
+    pub(crate) fn publish(&mut self, fact: MessageMeta, due: Option<u64>) {
         let (attempt, cause) = (1, Cause::First);
         let (deliveries, former) = (Vec::new(), Vec::new());
         let status = if due.is_some() { Status::Delayed } else { Status::Waiting };
@@ -312,7 +312,7 @@ impl Model {
         rules: &PathRules,
         known_to: u64,
         last_id: &mut u64,
-        handed: &mut Handed,
+        handed: &mut LeaseOutcome,
     ) -> LeaseStop {
         if self.moving.is_some() {
             return LeaseStop::NothingReady;
@@ -330,7 +330,7 @@ impl Model {
         known_to: u64,
         last_id: &mut u64,
         steps: &mut u32,
-        handed: &mut Handed,
+        handed: &mut LeaseOutcome,
     ) -> LeaseStop {
         self.adopt(rules.order);
         self.calls += 1;
@@ -397,7 +397,7 @@ impl Model {
         known_to: u64,
         rules: &PathRules,
         now: u64,
-        handed: &mut Handed,
+        handed: &mut LeaseOutcome,
     ) -> Result<Option<(u64, bool)>, LeaseStop> {
         let again = self.offered(call_from, false);
         if again.is_none() && self.is_skipped(self.position) {
@@ -451,7 +451,7 @@ impl Model {
         now: u64,
         rules: &PathRules,
         steps: &mut u32,
-        handed: &mut Handed,
+        handed: &mut LeaseOutcome,
     ) -> Result<bool, LeaseStop> {
         while let Some((_, seq)) = self.scheduled().first().copied().filter(|(due, _)| *due <= now) {
             *steps = steps.checked_sub(1).ok_or(LeaseStop::StepsSpent)?;
@@ -516,7 +516,7 @@ impl Model {
         known: Result<u64, LeaseStop>,
         rules: &PathRules,
         now: u64,
-        handed: &mut Handed,
+        handed: &mut LeaseOutcome,
     ) -> Result<Option<u64>, LeaseStop> {
         let seq = self.position;
         if seq > self.last_seq() {
@@ -542,7 +542,7 @@ impl Model {
         Ok(None)
     }
 
-    fn drop_expired(&mut self, seq: u64, handed: &mut Handed) {
+    fn drop_expired(&mut self, seq: u64, handed: &mut LeaseOutcome) {
         self.dropped.push(DropReason::Ttl);
         let message = self.message_mut(seq);
         message.status = Status::Dropped;

@@ -5,7 +5,7 @@ use std::time::Duration;
 use super::measure::Sample;
 use super::phase::{Kind, Load, Phase};
 use super::target::Side;
-use crate::bench::{DiskFloor, Latency, Spread, median};
+use crate::bench::{DiskBaseline, Latency, Spread, median};
 use crate::output::{Cell, grouped};
 
 /// The samples of a phase, in the order of the runs.
@@ -142,9 +142,9 @@ pub(super) fn short_of_several(phase: &Phase, results: &Results) -> Vec<Cell> {
 }
 
 /// What the disk does alone, as a result under the phases' columns.
-pub(super) fn disk(floors: &[DiskFloor]) -> (Phase, Results) {
+pub(super) fn disk(floors: &[DiskBaseline]) -> (Phase, Results) {
     let load = Load { producers: 1, lines: 1, outstanding: 1, batch: 1, value_bytes: 4096, ..Load::default() };
-    let sample = |floor: &DiskFloor| Sample {
+    let sample = |floor: &DiskBaseline| Sample {
         messages: floor.syncs,
         elapsed: floor.elapsed,
         latency: floor.latency.clone(),

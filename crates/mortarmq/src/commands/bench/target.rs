@@ -29,10 +29,10 @@ pub(super) enum Side {
 /// What is measured. Its processes end with it.
 pub(super) struct Target {
     pub(super) side: Side,
-    place: Place,
+    place: Deployment,
 }
 
-enum Place {
+enum Deployment {
     /// It runs already.
     Elsewhere(ServerArgs),
     /// Servers of our own; clients come to the first.
@@ -42,12 +42,12 @@ enum Place {
 }
 
 /// Who leads a cluster, and in which epoch.
-pub(super) type Office = (usize, u64);
+pub(super) type Leadership = (usize, u64);
 
 impl Target {
     /// A broker that runs already.
     pub(super) const fn running(server: ServerArgs) -> Self {
-        Self { side: Side::Broker, place: Place::Elsewhere(server) }
+        Self { side: Side::Broker, place: Deployment::Elsewhere(server) }
     }
 
     /// One of our own beside a broker of so many nodes, or that broker, in a folder below this one.
@@ -56,15 +56,15 @@ impl Target {
             ChildNode::start_floor(kind, &folder.join(name), followers)
         };
         let place = match side {
-            Side::Broker if nodes > 1 => Place::Cluster(ChildCluster::start(folder)?),
-            Side::Broker => Place::Servers(vec![ChildNode::start(&folder.join("data"))?]),
-            Side::Single => Place::Servers(vec![ChildNode::start(&folder.join("single"))?]),
-            Side::Echo => Place::Servers(vec![floor("echo", "echo", &[])?]),
+            Side::Broker if nodes > 1 => Deployment::Cluster(ChildCluster::start(folder)?),
+            Side::Broker => Deployment::Servers(vec![ChildNode::start(&folder.join("data"))?]),
+            Side::Single => Deployment::Servers(vec![ChildNode::start(&folder.join("single"))?]),
+            Side::Echo => Deployment::Servers(vec![floor("echo", "echo", &[])?]),
             Side::Commit => {
                 let followers = (1..nodes).map(|number| floor("follow", &format!("commit-{number}"), &[]));
                 let mut servers = followers.collect::<Result<Vec<_>, _>>()?;
                 servers.insert(0, floor("commit", "commit", &servers)?);
-                Place::Servers(servers)
+                Deployment::Servers(servers)
             }
         };
         Ok(Self { side, place })
@@ -83,14 +83,14 @@ impl Target {
     /// Where its nodes tell what they sent to each other; nowhere where there is one alone.
     pub(super) fn tellers(&self) -> Vec<AdminArgs> {
         match &self.place {
-            Place::Cluster(cluster) => cluster.nodes.iter().map(ChildNode::admin_args).collect(),
-            Place::Servers(_) | Place::Elsewhere(_) => Vec::new(),
+            Deployment::Cluster(cluster) => cluster.nodes.iter().map(ChildNode::admin_args).collect(),
+            Deployment::Servers(_) | Deployment::Elsewhere(_) => Vec::new(),
         }
     }
 
     /// Who leads, once somebody does; nothing where that is not ours to know.
-    pub(super) async fn office(&self) -> Result<Option<Office>, Failure> {
-        let Place::Cluster(cluster) = &self.place else { return Ok(None) };
+    pub(super) async fn office(&self) -> Result<Option<Leadership>, Failure> {
+        let Deployment::Cluster(cluster) = &self.place else { return Ok(None) };
         let begun = Instant::now();
         loop {
             if let Some(office) = cluster.leader() {
@@ -134,9 +134,9 @@ impl Target {
 
     async fn server(&self) -> Result<ServerArgs, Failure> {
         Ok(match &self.place {
-            Place::Elsewhere(server) => server.clone(),
-            Place::Servers(servers) => ServerArgs::at(&servers[0].client),
-            Place::Cluster(cluster) => {
+            Deployment::Elsewhere(server) => server.clone(),
+            Deployment::Servers(servers) => ServerArgs::at(&servers[0].client),
+            Deployment::Cluster(cluster) => {
                 let (leader, _) = self.office().await?.expect("a cluster is ours to know");
                 ServerArgs::at(&cluster.nodes[leader].client)
             }
@@ -145,9 +145,9 @@ impl Target {
 
     fn processes(&self) -> &[ChildNode] {
         match &self.place {
-            Place::Elsewhere(_) => &[],
-            Place::Servers(servers) => servers,
-            Place::Cluster(cluster) => &cluster.nodes,
+            Deployment::Elsewhere(_) => &[],
+            Deployment::Servers(servers) => servers,
+            Deployment::Cluster(cluster) => &cluster.nodes,
         }
     }
 }

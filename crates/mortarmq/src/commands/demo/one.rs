@@ -9,7 +9,7 @@ use mortarmq_check::{AsText, Verdict};
 use mortarmq_client::{Recording, TopicOptions};
 use tempfile::TempDir;
 
-use self::counters::Books;
+use self::counters::ObservedCounts;
 use super::failed;
 use super::history::{History, path_info};
 use crate::admin::Admin;
@@ -23,7 +23,7 @@ use crate::session;
 pub(super) async fn demo(folder: &TempDir, rows: RowArgs) -> Result<(), Failure> {
     let mut node = ChildNode::start(&folder.path().join("data"))?;
     note(format_args!("started a node in {} (process {}, {})", folder.path().display(), node.pid(), node.client));
-    let mut books = Books::default();
+    let mut books = ObservedCounts::default();
     let history = History::begin(folder.path(), vec![path_info(TOPIC, GROUP, MAX_ATTEMPTS)])?;
     before_the_kill(&mut node, &mut books, &history).await?;
     after_the_kill(&node, &mut books, &history).await?;
@@ -31,7 +31,7 @@ pub(super) async fn demo(folder: &TempDir, rows: RowArgs) -> Result<(), Failure>
 }
 
 /// Publishes everything, consumes half, and kills the node while the consumer holds messages.
-async fn before_the_kill(node: &mut ChildNode, books: &mut Books, history: &History) -> Result<(), Failure> {
+async fn before_the_kill(node: &mut ChildNode, books: &mut ObservedCounts, history: &History) -> Result<(), Failure> {
     let client = history.connect_to(&node.client, "first").await?;
     let declared = client.declare_topic(TOPIC, TopicOptions::partitions(PARTITIONS)).await;
     declared.map_err(|error| session::failure(&error))?;
@@ -61,7 +61,7 @@ async fn before_the_kill(node: &mut ChildNode, books: &mut Books, history: &Hist
 }
 
 /// Consumes what is left, also what the lost consumer held.
-async fn after_the_kill(node: &ChildNode, books: &mut Books, history: &History) -> Result<(), Failure> {
+async fn after_the_kill(node: &ChildNode, books: &mut ObservedCounts, history: &History) -> Result<(), Failure> {
     let client = history.connect_to(&node.client, "second").await?;
     let mut consumer = load::subscribe(&client).await?;
     note("consuming the rest; what the lost consumer held comes when its session has run out");
@@ -82,7 +82,7 @@ async fn after_the_kill(node: &ChildNode, books: &mut Books, history: &History) 
 }
 
 /// Compares what was confirmed with what came, asks the node for its own books, and judges what the clients saw.
-fn conclude(node: &ChildNode, books: &Books, history: History, rows: RowArgs) -> Result<(), Failure> {
+fn conclude(node: &ChildNode, books: &ObservedCounts, history: History, rows: RowArgs) -> Result<(), Failure> {
     let admin = Admin::new(&node.admin_args())?;
     if let Some((partition, sequence)) = books.redelivered {
         note(format_args!("\nmessage {sequence} of partition {partition} came twice; its life says why:"));

@@ -1,6 +1,6 @@
 //! `dlq list TOPIC`.
 
-use super::read::{self, LetterArgs};
+use super::read::{self, DeadLetterArgs};
 use crate::errors::Failure;
 use crate::output::Rows;
 
@@ -8,7 +8,7 @@ use crate::output::Rows;
 #[derive(Debug, clap::Args)]
 pub(crate) struct Args {
     #[command(flatten)]
-    letters: LetterArgs,
+    letters: DeadLetterArgs,
 }
 
 /// Prints one row per dead letter, partition by partition.

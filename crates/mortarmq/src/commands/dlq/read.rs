@@ -9,7 +9,7 @@ use crate::output::{Cell, RowArgs};
 
 /// Which dead letters are read, and how they are shown.
 #[derive(Debug, clap::Args)]
-pub(super) struct LetterArgs {
+pub(super) struct DeadLetterArgs {
     /// The topic they come from
     topic: String,
     /// Only this partition
@@ -30,7 +30,7 @@ pub(super) const COLUMNS: [&str; 6] = ["partition", "sequence", "reason", "attem
 pub(super) const COLUMNS_WITH_BYTES: [&str; 8] =
     ["partition", "sequence", "reason", "attempts", "origin", "error_text", "key", "value"];
 
-impl LetterArgs {
+impl DeadLetterArgs {
     /// Hands over every dead letter that is not settled, partition by partition.
     pub(super) fn each(&self, mut take: impl FnMut(&DeadLetter) -> Result<(), Failure>) -> Result<(), Failure> {
         let admin = Admin::new(&self.admin)?;

@@ -19,7 +19,7 @@ pub(crate) const CERTIFICATE_FILE: &str = "mortarmq-cert.pem";
 pub(crate) const KEY_FILE: &str = "mortarmq-key.pem";
 
 /// A CA and what it issued, all in PEM form.
-pub(super) struct Made {
+pub(super) struct Certificates {
     pub(super) ca: String,
     pub(super) issued: Vec<Issued>,
 }
@@ -31,13 +31,13 @@ pub(super) struct Issued {
 }
 
 /// Makes a CA, and a certificate for each list of names: hosts and IP addresses.
-pub(super) fn make(lists: &[Vec<String>]) -> Result<Made, Failure> {
+pub(super) fn make(lists: &[Vec<String>]) -> Result<Certificates, Failure> {
     try_make(lists).map_err(|error| {
         Failure::local(format!("no certificate can be made: {error}"), "give other names: --name HOST_OR_IP")
     })
 }
 
-fn try_make(lists: &[Vec<String>]) -> Result<Made, rcgen::Error> {
+fn try_make(lists: &[Vec<String>]) -> Result<Certificates, rcgen::Error> {
     let now = SystemTime::now();
     let begin = now.checked_sub(SKEW).unwrap_or(now).into();
     let end = (now + LIFE).into();
@@ -50,7 +50,7 @@ fn try_make(lists: &[Vec<String>]) -> Result<Made, rcgen::Error> {
     let ca_certificate = ca.self_signed(&ca_key)?;
     let issuer = Issuer::from_params(&ca, &ca_key);
     let issued = lists.iter().map(|names| issue(names, &ca, &issuer));
-    Ok(Made { ca: ca_certificate.pem(), issued: issued.collect::<Result<_, _>>()? })
+    Ok(Certificates { ca: ca_certificate.pem(), issued: issued.collect::<Result<_, _>>()? })
 }
 
 fn issue(names: &[String], ca: &CertificateParams, issuer: &Issuer<'_, &KeyPair>) -> Result<Issued, rcgen::Error> {

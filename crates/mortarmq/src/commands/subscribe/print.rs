@@ -45,16 +45,16 @@ pub(super) async fn consume(
 }
 
 /// The answer to the oldest ack. It stays in the queue until it is there, because `select!` may drop this future.
-async fn first(acks: &mut VecDeque<SettleReceipt>) -> Answer {
+async fn first(acks: &mut VecDeque<SettleReceipt>) -> SettleResponse {
     let answer = acks.front_mut().expect("the caller has looked").await;
     acks.pop_front();
     answer
 }
 
-type Answer = Result<(), SettleError>;
+type SettleResponse = Result<(), SettleError>;
 
 /// Whether the message is settled by this ack. One that has moved on is no failure: it will be delivered again.
-fn is_done(answer: Answer) -> Result<bool, Failure> {
+fn is_done(answer: SettleResponse) -> Result<bool, Failure> {
     match answer {
         Ok(()) => Ok(true),
         Err(SettleError::LeaseLost) => {

@@ -17,17 +17,17 @@ pub(crate) trait Ground {
 }
 
 /// A folder on a disk that goes on: what the process wrote before it was killed is there.
-pub(crate) struct Folder {
+pub(crate) struct PlainDirectory {
     parent: TempDir,
 }
 
-impl Folder {
+impl PlainDirectory {
     pub(crate) fn new() -> Self {
         Self { parent: tempfile::tempdir().expect("a temporary folder") }
     }
 }
 
-impl Ground for Folder {
+impl Ground for PlainDirectory {
     fn data_dir(&self) -> PathBuf {
         self.parent.path().join("data")
     }

@@ -25,7 +25,7 @@ fn p1_p3_p6_p7_p9_p10_hold_through_kill_rounds() {
     let rounds = number("MORTARMQ_KILL_ROUNDS").unwrap_or(3);
     let seed = number("MORTARMQ_SEED").unwrap_or_else(|| u64::from(std::process::id()));
     println!("{rounds} rounds, MORTARMQ_SEED={seed}");
-    rounds::play(ground::Folder::new(), rounds, seed).check(rounds);
+    rounds::play(ground::PlainDirectory::new(), rounds, seed).check(rounds);
 }
 
 #[test]

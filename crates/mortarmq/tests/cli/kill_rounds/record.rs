@@ -15,7 +15,7 @@ pub(crate) fn path_of(group: &str) -> usize {
     GROUPS.iter().position(|known| *known == group).unwrap_or_else(|| panic!("unknown group {group}"))
 }
 
-type Place = (u16, u64);
+type MessageId = (u16, u64);
 
 /// Everything that is known of one run.
 #[derive(Default)]
@@ -26,19 +26,19 @@ pub(crate) struct Record {
 #[derive(Default)]
 struct Inner {
     /// Where each message is stored; not known before its publish is confirmed.
-    sent: HashMap<String, Option<Place>>,
+    sent: HashMap<String, Option<MessageId>>,
     /// Which message a place belongs to.
-    owners: HashMap<Place, String>,
+    owners: HashMap<MessageId, String>,
     /// The last delivery of each message on each path.
-    last: HashMap<(usize, Place), Seen>,
+    last: HashMap<(usize, MessageId), Seen>,
     delivery_ids: HashSet<u64>,
-    acked: [HashSet<Place>; 2],
-    acks_sent: [HashSet<Place>; 2],
+    acked: [HashSet<MessageId>; 2],
+    acks_sent: [HashSet<MessageId>; 2],
     nacked: HashSet<u64>,
     /// Keys, and keyless places, of which something was nacked, given back or lost: later ones of the key come back too.
     disturbed: HashSet<(usize, Vec<u8>)>,
     released: HashSet<u64>,
-    repeated: Vec<(usize, Place, Cause)>,
+    repeated: Vec<(usize, MessageId, Cause)>,
     last_kill: Option<Instant>,
     counts: Counts,
 }
@@ -152,7 +152,7 @@ impl Record {
     pub(crate) fn some_repeated(&self, most: usize) -> Vec<(&'static str, u16, u64, &'static str)> {
         let inner = self.lock();
         let step = (inner.repeated.len() / most).max(1);
-        let row = |(path, place, cause): &(usize, Place, Cause)| (GROUPS[*path], place.0, place.1, cause.word());
+        let row = |(path, place, cause): &(usize, MessageId, Cause)| (GROUPS[*path], place.0, place.1, cause.word());
         inner.repeated.iter().step_by(step).take(most).map(row).collect()
     }
 
@@ -164,7 +164,7 @@ impl Record {
 
 impl Inner {
     /// P3 and P10: a message has one place, and a place one message.
-    fn claim(&mut self, id: &str, place: Place) {
+    fn claim(&mut self, id: &str, place: MessageId) {
         let known = self.sent.get_mut(id).unwrap_or_else(|| panic!("phantom: {id} was never sent"));
         assert!(known.is_none_or(|known| known == place), "P3: {id} is at {known:?} and at {place:?}");
         *known = Some(place);
@@ -173,7 +173,7 @@ impl Inner {
     }
 
     /// P7: a delivery after the first names the one it follows and a cause that is true.
-    fn judge(&mut self, path: usize, place: Place, delivery: &Delivery) {
+    fn judge(&mut self, path: usize, place: MessageId, delivery: &Delivery) {
         let cause = delivery.cause;
         // A delivery may have been granted and never have reached a handler: it waited in the client behind an earlier message
         // of its key that came back, or a kill cost its consumer the session. By itself a kill loses none: the consumer

@@ -7,7 +7,7 @@
 use std::collections::BTreeMap;
 
 use bytes::Bytes;
-use mortarmq_replica::{CatchUpWord, Membership, Snapshot};
+use mortarmq_replica::{CatchUpBody, Membership, Snapshot};
 use mortarmq_shard::Shard;
 use mortarmq_storage::{CheckpointMeta, StagingStep};
 use mortarmq_types::{MonotonicTime, Mutant};
@@ -102,7 +102,7 @@ impl Node {
     pub(crate) fn say_if_stuck(&mut self) {
         let is_stuck = self.repairs.waits_in_vain() && !self.leads && !Mutant::StuckUntold.is_on();
         if let Some(leader) = self.replica.leader().filter(|_| is_stuck) {
-            self.say(leader, Snapshot::default(), CatchUpWord::Stuck { log_index: self.replica.last_log_index() });
+            self.say(leader, Snapshot::default(), CatchUpBody::Stuck { log_index: self.replica.last_log_index() });
         }
     }
 
@@ -202,7 +202,7 @@ impl Node {
                 let goal = fetching.goal;
                 fetching.end();
                 if let (Some(goal), Some(leader)) = (goal, self.replica.leader().filter(|_| !self.leads)) {
-                    self.say(leader, goal, CatchUpWord::Gone);
+                    self.say(leader, goal, CatchUpBody::Gone);
                 }
             }
         }
@@ -255,7 +255,7 @@ impl Node {
 
     fn fetch(&mut self, leader: u64, goal: Snapshot, (file, offset, to): (&str, u64, u64)) {
         let bytes = u32::try_from(piece_bytes(offset, to)).expect("at most a piece");
-        self.say(leader, goal, CatchUpWord::Fetch { file: file.to_owned(), offset, bytes });
+        self.say(leader, goal, CatchUpBody::Fetch { file: file.to_owned(), offset, bytes });
     }
 
     /// Asks again for what did not come.

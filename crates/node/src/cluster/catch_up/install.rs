@@ -10,7 +10,7 @@ use super::fetch::{Phase, Whole};
 use crate::admin::ages::Ages;
 use crate::api::output::{Output, SegmentWork};
 use crate::node::Node;
-use crate::read::index_ranges::Stretches;
+use crate::read::index_ranges::IndexRanges;
 use crate::read::recent::Recent;
 use crate::read::unreadable::Retries;
 use crate::tasks::checkpoint::Checkpoints;
@@ -56,7 +56,7 @@ impl Node {
         }
         self.shard = shard;
         self.recent = Recent::new(self.config.recent_bytes);
-        self.stretches = Stretches::default();
+        self.stretches = IndexRanges::default();
         self.retention = Retaining::default();
         self.ages = Ages::default();
         self.retries = Retries::default();

@@ -12,8 +12,8 @@ mod install;
 mod serve;
 
 use bytes::Bytes;
-use mortarmq_replica::{CatchUpMessage, CatchUpWord, Snapshot};
-use mortarmq_storage::{RepairOutcome, StagingStep, Stretch};
+use mortarmq_replica::{CatchUpBody, CatchUpMessage, Snapshot};
+use mortarmq_storage::{DamagedRange, RepairOutcome, StagingStep};
 use mortarmq_types::NodeId;
 
 use crate::api::config::{Now, node_of};
@@ -54,21 +54,21 @@ pub enum CatchUpWork {
     /// Put another node's bytes in place of damaged ones.
     Repair {
         /// Where the damage begins.
-        stretch: Stretch,
+        stretch: DamagedRange,
         /// What the other node has there.
         data: Bytes,
     },
     /// Append a copy as another node has written it: nobody has its source.
     TakeCopy {
         /// The source.
-        source: Stretch,
+        source: DamagedRange,
         /// What the other node has where the copy stands.
         data: Bytes,
     },
     /// No node has it sound: what waits for it goes on without.
     GiveUp {
         /// Where the damage begins.
-        stretch: Stretch,
+        stretch: DamagedRange,
     },
 }
 
@@ -86,14 +86,14 @@ pub enum CatchUpDone {
     /// What came of a repair.
     Repaired {
         /// Where the damage began.
-        stretch: Stretch,
+        stretch: DamagedRange,
         /// What came of it.
         outcome: RepairOutcome,
     },
     /// What came of a copy that another node gave.
     CopyTaken {
         /// Its source.
-        source: Stretch,
+        source: DamagedRange,
         /// What came of it.
         outcome: RepairOutcome,
     },
@@ -119,7 +119,7 @@ impl Node {
         if !is_for_me || self.is_installing() {
             return;
         }
-        if message.word == CatchUpWord::Lost && message.epoch > self.replica.epoch() {
+        if message.word == CatchUpBody::Lost && message.epoch > self.replica.epoch() {
             return self.replica.handle_epoch(message.epoch);
         }
         if message.epoch != self.replica.epoch() {
@@ -128,31 +128,31 @@ impl Node {
         let (from, snapshot) = (message.from, message.snapshot);
         let Some(word) = self.hear_of_damage(now, from, message.word) else { return };
         match word {
-            CatchUpWord::Fetch { file, offset, bytes } => {
+            CatchUpBody::Fetch { file, offset, bytes } => {
                 return self.serve(now, from, snapshot, (file, offset, bytes));
             }
-            CatchUpWord::Lost => return self.serve_all(now, from),
-            CatchUpWord::Stuck { log_index } => return self.catch_up.serving.note_stuck(from, log_index),
-            CatchUpWord::Supports { apply_version } => return self.apply_versions.hear(now, from, apply_version),
-            CatchUpWord::Gone if self.leads => return self.renew_offer(snapshot),
+            CatchUpBody::Lost => return self.serve_all(now, from),
+            CatchUpBody::Stuck { log_index } => return self.catch_up.serving.note_stuck(from, log_index),
+            CatchUpBody::Supports { apply_version } => return self.apply_versions.hear(now, from, apply_version),
+            CatchUpBody::Gone if self.leads => return self.renew_offer(snapshot),
             _ => {}
         }
         if self.leads || self.replica.leader() != Some(from) {
             return;
         }
         match word {
-            CatchUpWord::Offer if self.may_take(snapshot) => self.take_offer(now, snapshot),
-            CatchUpWord::Reaches { log_index } => self.hear_reach(from, log_index),
-            CatchUpWord::Piece { file, offset, data } => self.take_piece(now, snapshot, &file, offset, data),
-            CatchUpWord::Gone => self.forget_snapshot(snapshot),
-            CatchUpWord::Offer
-            | CatchUpWord::Fetch { .. }
-            | CatchUpWord::Lost
-            | CatchUpWord::Stuck { .. }
-            | CatchUpWord::Supports { .. }
-            | CatchUpWord::Ask { .. }
-            | CatchUpWord::Sound { .. }
-            | CatchUpWord::None { .. } => {}
+            CatchUpBody::Offer if self.may_take(snapshot) => self.take_offer(now, snapshot),
+            CatchUpBody::Reaches { log_index } => self.hear_reach(from, log_index),
+            CatchUpBody::Piece { file, offset, data } => self.take_piece(now, snapshot, &file, offset, data),
+            CatchUpBody::Gone => self.forget_snapshot(snapshot),
+            CatchUpBody::Offer
+            | CatchUpBody::Fetch { .. }
+            | CatchUpBody::Lost
+            | CatchUpBody::Stuck { .. }
+            | CatchUpBody::Supports { .. }
+            | CatchUpBody::Ask { .. }
+            | CatchUpBody::Sound { .. }
+            | CatchUpBody::None { .. } => {}
         }
     }
 
@@ -182,7 +182,7 @@ impl Node {
         self.catch_up.fetching.is_under_way()
     }
 
-    pub(crate) fn say(&mut self, to: u64, snapshot: Snapshot, word: CatchUpWord) {
+    pub(crate) fn say(&mut self, to: u64, snapshot: Snapshot, word: CatchUpBody) {
         let (from, epoch) = (self.replica.id(), self.replica.epoch());
         let message = CatchUpMessage { from, to, epoch, snapshot, word };
         let to: NodeId = node_of(to);

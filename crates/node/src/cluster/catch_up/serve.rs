@@ -7,7 +7,7 @@
 use std::collections::BTreeMap;
 
 use bytes::Bytes;
-use mortarmq_replica::{CatchUpWord, Snapshot};
+use mortarmq_replica::{CatchUpBody, Snapshot};
 use mortarmq_types::{MonotonicTime, Mutant};
 
 use crate::api::config::Now;
@@ -28,11 +28,11 @@ pub(crate) struct Serving {
     /// Who takes no more of the log, and the last entry that it has.
     stuck: BTreeMap<u64, u64>,
     /// Reads that are under way, by their ticket, with who asked.
-    reads: BTreeMap<u64, Asked>,
+    reads: BTreeMap<u64, PieceRequest>,
 }
 
 #[derive(Debug)]
-struct Asked {
+struct PieceRequest {
     to: u64,
     snapshot: Snapshot,
     file: String,
@@ -80,7 +80,7 @@ impl Node {
         let Some(snapshot) = self.snapshot_to_offer() else { return };
         self.catch_up.serving.next_offer = now.monotonic.after_ms(OFFER_MS);
         for to in behind {
-            self.say(to, snapshot, CatchUpWord::Offer);
+            self.say(to, snapshot, CatchUpBody::Offer);
         }
     }
 
@@ -133,7 +133,7 @@ impl Node {
         let known = self.catch_up.serving.lost.entry(from).or_insert(reached);
         known.1 = now.monotonic;
         let log_index = known.0;
-        self.say(from, Snapshot::default(), CatchUpWord::Reaches { log_index });
+        self.say(from, Snapshot::default(), CatchUpBody::Reaches { log_index });
     }
 
     /// A node says something of its log, as one that has lost everything does not: should that happen to it again, the log reaches further.
@@ -147,27 +147,27 @@ impl Node {
             return;
         }
         if self.catch_up.serving.offered != Some(snapshot) {
-            return self.say(to, snapshot, CatchUpWord::Gone);
+            return self.say(to, snapshot, CatchUpBody::Gone);
         }
         self.catch_up.serving.used = now.monotonic;
         if self.catch_up.serving.reads.len() < READS_MAX {
             let ticket = self.read(0, ReadJob::File { file: file.clone(), offset, bytes });
-            self.catch_up.serving.reads.insert(ticket, Asked { to, snapshot, file, offset });
+            self.catch_up.serving.reads.insert(ticket, PieceRequest { to, snapshot, file, offset });
         }
     }
 
     /// Takes the result of a read if it was one for a follower; else gives it back.
     pub(crate) fn served(&mut self, ticket: u64, result: ReadResult) -> Option<ReadResult> {
-        let Some(Asked { to, snapshot, file, offset }) = self.catch_up.serving.reads.remove(&ticket) else {
+        let Some(PieceRequest { to, snapshot, file, offset }) = self.catch_up.serving.reads.remove(&ticket) else {
             return Some(result);
         };
         let data: Option<Bytes> = if let ReadResult::File(data) = result { Some(data) } else { None };
         if self.leads && self.catch_up.serving.offered == Some(snapshot) {
             match data {
-                Some(data) => self.say(to, snapshot, CatchUpWord::Piece { file, offset, data }),
+                Some(data) => self.say(to, snapshot, CatchUpBody::Piece { file, offset, data }),
                 None => {
                     self.renew_offer(snapshot);
-                    self.say(to, snapshot, CatchUpWord::Gone);
+                    self.say(to, snapshot, CatchUpBody::Gone);
                 }
             }
         }

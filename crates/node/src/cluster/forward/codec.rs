@@ -25,7 +25,7 @@ use mortarmq_wire::{ErrorCode, Outcome};
 use thiserror::Error;
 
 use super::message::{ForwardBody, ForwardMessage, StreamId};
-use crate::api::reply::{Answer, Failure, Reply};
+use crate::api::reply::{Failure, Reply, Response};
 use crate::api::request::Request;
 use crate::api::views::metadata::{MetadataView, TopicMetadata};
 
@@ -234,18 +234,18 @@ fn put_reply(out: &mut BytesMut, reply: &Reply) {
             out.put_u32(failure.retry_after_ms);
             put_text(out, &failure.message);
         }
-        Ok(Answer::Declared { topic, name, partitions, existed }) => {
+        Ok(Response::Declared { topic, name, partitions, existed }) => {
             out.put_u8(REPLY_DECLARED);
             out.put_u64(topic.get());
             put_text(out, name);
             out.put_u16(*partitions);
             out.put_u8(u8::from(*existed));
         }
-        Ok(Answer::Deleted { existed }) => {
+        Ok(Response::Deleted { existed }) => {
             out.put_u8(REPLY_DELETED);
             out.put_u8(u8::from(*existed));
         }
-        Ok(Answer::Metadata(view)) => {
+        Ok(Response::Metadata(view)) => {
             out.put_u8(REPLY_METADATA);
             out.put_u16(view.leader.get());
             out.put_u64(view.leader_epoch.get());
@@ -257,21 +257,21 @@ fn put_reply(out: &mut BytesMut, reply: &Reply) {
                 out.put_u64(topic.created_epoch.get());
             }
         }
-        Ok(Answer::Published(published)) => {
+        Ok(Response::Published(published)) => {
             out.put_u8(REPLY_PUBLISHED);
             put_published(out, published);
         }
-        Ok(Answer::PublishedBatch(published)) => {
+        Ok(Response::PublishedBatch(published)) => {
             out.put_u8(REPLY_BATCH);
             put_count(out, published.len());
             published.iter().for_each(|published| put_published(out, published));
         }
         Ok(
-            other @ (Answer::Pong
-            | Answer::Subscribed { .. }
-            | Answer::Credit(_)
-            | Answer::Settled(_)
-            | Answer::Heartbeat),
+            other @ (Response::Pong
+            | Response::Subscribed { .. }
+            | Response::Credit(_)
+            | Response::Settled(_)
+            | Response::Heartbeat),
         ) => {
             panic!("{other:?} is no answer to what is forwarded")
         }
@@ -358,20 +358,20 @@ impl Fields {
         let position = Position { epoch: Epoch::new(self.u64()?), commit_index: CommitIndex::new(self.u64()?) };
         let result = match self.u8()? {
             REPLY_FAILURE => Err(self.failure()?),
-            REPLY_DECLARED => Ok(Answer::Declared {
+            REPLY_DECLARED => Ok(Response::Declared {
                 topic: TopicIncarnation::new(self.u64()?),
                 name: self.text()?,
                 partitions: self.u16()?,
                 existed: self.flag("existed")?,
             }),
-            REPLY_DELETED => Ok(Answer::Deleted { existed: self.flag("existed")? }),
-            REPLY_METADATA => Ok(Answer::Metadata(MetadataView {
+            REPLY_DELETED => Ok(Response::Deleted { existed: self.flag("existed")? }),
+            REPLY_METADATA => Ok(Response::Metadata(MetadataView {
                 leader: NodeId::new(self.u16()?),
                 leader_epoch: Epoch::new(self.u64()?),
                 topics: self.list(Self::topic)?,
             })),
-            REPLY_PUBLISHED => Ok(Answer::Published(self.published()?)),
-            REPLY_BATCH => Ok(Answer::PublishedBatch(self.list(Self::published)?)),
+            REPLY_PUBLISHED => Ok(Response::Published(self.published()?)),
+            REPLY_BATCH => Ok(Response::PublishedBatch(self.list(Self::published)?)),
             other => return Err(ForwardBytesError::Unknown { field: "reply", found: u64::from(other) }),
         };
         Ok(Reply { position, result })

@@ -17,7 +17,7 @@ use crate::api::refusal::{back_pressure, unknown};
 use crate::api::reply::Reply;
 use crate::api::request::Request;
 use crate::cluster::forward::message::{ForwardBody, ForwardMessage, StreamId, forwardable};
-use crate::cluster::forward::requests::Told;
+use crate::cluster::forward::requests::Resolution;
 use crate::node::Node;
 use mortarmq_wire::ErrorCode;
 
@@ -115,8 +115,8 @@ impl Node {
         }
     }
 
-    fn tell_forwarded(&mut self, told: Told) {
-        let Told { connection, slot, places, replies } = told;
+    fn tell_forwarded(&mut self, told: Resolution) {
+        let Resolution { connection, slot, places, replies } = told;
         let Some(replies) = replies else {
             let text = "the node that led did not say what became of it; repeat with the same producer number: it is stored \
                         at most once";

@@ -16,7 +16,7 @@ use crate::cluster::forward::message::ForwardBody;
 
 /// What is under way.
 #[derive(Debug)]
-pub(crate) struct Asks {
+pub(crate) struct ForwardedRequests {
     pending: VecDeque<Pending>,
     bytes: u64,
     /// The number of the first that is pending.
@@ -51,7 +51,7 @@ struct Pending {
 
 /// What became of a request.
 #[derive(Debug)]
-pub(crate) struct Told {
+pub(crate) struct Resolution {
     pub(crate) connection: ConnectionId,
     pub(crate) slot: u64,
     pub(crate) places: u64,
@@ -67,7 +67,7 @@ pub(crate) struct Kept {
     pub(crate) request: Request,
 }
 
-impl Default for Asks {
+impl Default for ForwardedRequests {
     fn default() -> Self {
         Self {
             pending: VecDeque::new(),
@@ -83,7 +83,7 @@ impl Default for Asks {
     }
 }
 
-impl Asks {
+impl ForwardedRequests {
     /// Whether one more request has room.
     pub(crate) fn has_room(&self, request: &Request, most_bytes: u64) -> bool {
         let is_question = |request: &Request| matches!(request, Request::Metadata { .. });
@@ -143,7 +143,12 @@ impl Asks {
     }
 
     /// Takes answers of the leader of this epoch.
-    pub(crate) fn answered(&mut self, now: MonotonicTime, taken: u64, answers: Vec<(u64, Vec<Reply>)>) -> Vec<Told> {
+    pub(crate) fn answered(
+        &mut self,
+        now: MonotonicTime,
+        taken: u64,
+        answers: Vec<(u64, Vec<Reply>)>,
+    ) -> Vec<Resolution> {
         let last = self.front + self.pending.len() as u64 - 1;
         if taken > last {
             // Not of this stream, whatever it says.
@@ -165,7 +170,7 @@ impl Asks {
             if !std::mem::replace(&mut pending.is_answered, true) {
                 let Pending { connection, slot, places, .. } = *pending;
                 let is_whole = replies.len() as u64 == places;
-                told.push(Told { connection, slot, places, replies: Some(replies).filter(|_| is_whole) });
+                told.push(Resolution { connection, slot, places, replies: Some(replies).filter(|_| is_whole) });
             }
         }
         while let Some(done) = self.pending.pop_front_if(|pending| pending.is_done) {
@@ -176,7 +181,7 @@ impl Asks {
     }
 
     /// Time passed: what has waited too long is answered, and the leader is asked again for what it did not answer.
-    pub(crate) fn tick(&mut self, now: MonotonicTime, timeout_ms: u64) -> Vec<Told> {
+    pub(crate) fn tick(&mut self, now: MonotonicTime, timeout_ms: u64) -> Vec<Resolution> {
         let is_due = now.since_ms(self.since) >= ASK_AGAIN_MS;
         if is_due && (!self.pending.is_empty() || self.told < self.front - 1) {
             (self.sent, self.asks_again, self.since) = (self.taken, true, now);
@@ -190,7 +195,7 @@ impl Asks {
             if !std::mem::replace(&mut pending.is_answered, true) {
                 let Pending { connection, slot, places, .. } = *pending;
                 // What never left still may, while this leader is in office, to keep the numbers whole.
-                told.push(Told { connection, slot, places, replies: None });
+                told.push(Resolution { connection, slot, places, replies: None });
             }
         }
         told
@@ -198,7 +203,7 @@ impl Asks {
 
     /// Another epoch begins, or its leader became known: the numbers begin anew. Returns what is lost, and, if this node leads, what
     /// it has to answer itself.
-    pub(crate) fn begin_anew(&mut self, leads: bool) -> (Vec<Told>, Vec<Kept>) {
+    pub(crate) fn begin_anew(&mut self, leads: bool) -> (Vec<Resolution>, Vec<Kept>) {
         let (left, front) = (self.left, self.front);
         let (mut lost, mut kept) = (Vec::new(), Vec::new());
         for (number, pending) in (front..).zip(std::mem::take(self).pending) {
@@ -210,7 +215,7 @@ impl Asks {
             // repeats it under its number.
             let may_be_stored = number <= left && matches!(pending.request, Request::Publish(_));
             if may_be_stored || (number <= left && !pending.is_repeatable) {
-                lost.push(Told { connection, slot, places, replies: None });
+                lost.push(Resolution { connection, slot, places, replies: None });
             } else if leads {
                 kept.push(Kept { connection, slot, request: pending.request });
             } else {

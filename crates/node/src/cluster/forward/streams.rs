@@ -8,7 +8,7 @@ use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
 use mortarmq_types::ConnectionId;
 
-use crate::api::reply::{Answer, Reply};
+use crate::api::reply::{Reply, Response};
 use crate::api::request::Request;
 use crate::cluster::forward::message::ForwardBody;
 use crate::cluster::forward::requests::REQUESTS_MAX;
@@ -165,8 +165,8 @@ impl Stream {
 fn reply_bytes(reply: &Reply) -> usize {
     match &reply.result {
         Err(failure) => REPLY_BYTES + failure.message.len(),
-        Ok(Answer::Metadata(view)) => view.topics.iter().map(|topic| REPLY_BYTES + topic.name.len()).sum(),
-        Ok(Answer::PublishedBatch(published)) => published.len() * REPLY_BYTES,
+        Ok(Response::Metadata(view)) => view.topics.iter().map(|topic| REPLY_BYTES + topic.name.len()).sum(),
+        Ok(Response::PublishedBatch(published)) => published.len() * REPLY_BYTES,
         Ok(_) => REPLY_BYTES,
     }
 }

@@ -1,6 +1,6 @@
 //! What metrics tell of how long messages wait: nobody has to keep the time of each for it.
 
-use mortarmq_node::{Query, QueryAnswer, Request};
+use mortarmq_node::{Query, QueryResponse, Request};
 use mortarmq_shard::SettleKind;
 use mortarmq_storage::MemoryDisk;
 
@@ -9,7 +9,7 @@ use crate::support::{CONNECTION, Rig, RigOptions, publish, settle, subscribe};
 /// For how many seconds the oldest message has been ready, and the oldest lease has lasted.
 fn ages(rig: &mut Rig) -> (u64, u64) {
     let reply = rig.query(Query::Stats { topic: None }).expect("no crash");
-    let Ok(QueryAnswer::Stats(stats)) = reply.result else { panic!("stats") };
+    let Ok(QueryResponse::Stats(stats)) = reply.result else { panic!("stats") };
     let group = &stats.topics[0].groups[0];
     (group.oldest_ready_s, group.oldest_leased_s)
 }
@@ -70,7 +70,7 @@ fn where_there_are_many_partitions_each_is_looked_at_too() {
     rig.ask(CONNECTION, vec![publish(last, 9, 2..3, b"")]).expect("no crash");
     live(&mut rig, 10);
     let reply = rig.query(Query::Stats { topic: None }).expect("no crash");
-    let Ok(QueryAnswer::Stats(stats)) = reply.result else { panic!("stats") };
+    let Ok(QueryResponse::Stats(stats)) = reply.result else { panic!("stats") };
     let ready = stats.topics[4].groups[0].oldest_ready_s;
     assert!(is_about(ready, 30), "{ready}");
 }

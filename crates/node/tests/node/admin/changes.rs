@@ -2,7 +2,9 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use mortarmq_node::{Act, Answer, Delivery, ErrorCode, Outcome, Query, QueryAnswer, QueryReply, Request, Settings};
+use mortarmq_node::{
+    AdminOperation, Delivery, ErrorCode, Outcome, Query, QueryReply, QueryResponse, Request, Response, Settings,
+};
 use mortarmq_shard::{Setting, SettleCode, SettleKind};
 use mortarmq_storage::MemoryDisk;
 use mortarmq_types::{Cause, ConnectionId, Partition, Seq, TopicIncarnation};
@@ -19,12 +21,12 @@ fn settings(text: &str) -> Settings {
     serde_json::from_str(text).expect("an object")
 }
 
-fn set_topic(text: &str) -> Act {
-    Act::ChangeTopic { topic: "orders".to_owned(), settings: settings(text) }
+fn set_topic(text: &str) -> AdminOperation {
+    AdminOperation::ChangeTopic { topic: "orders".to_owned(), settings: settings(text) }
 }
 
-fn set_group(text: &str) -> Act {
-    Act::ChangeGroup { topic: "orders".to_owned(), group: "billing".to_owned(), settings: settings(text) }
+fn set_group(text: &str) -> AdminOperation {
+    AdminOperation::ChangeGroup { topic: "orders".to_owned(), group: "billing".to_owned(), settings: settings(text) }
 }
 
 fn refused(reply: &QueryReply) -> (ErrorCode, &str) {
@@ -40,7 +42,7 @@ fn refused(reply: &QueryReply) -> (ErrorCode, &str) {
 fn ack(rig: &mut Rig, connection: ConnectionId, delivery: &Delivery) -> Result<SettleCode, ErrorCode> {
     let replies = rig.ask(connection, vec![settle(1, delivery, SettleKind::Ack)]).expect("no crash");
     match &replies[0].result {
-        Ok(Answer::Settled(codes)) => Ok(codes[0]),
+        Ok(Response::Settled(codes)) => Ok(codes[0]),
         Err(failure) => Err(failure.code),
         other => panic!("a settle is answered with codes, not {other:?}"),
     }
@@ -55,7 +57,7 @@ fn p4_a_topic_grows_under_a_producer_and_a_consumer_that_notice_nothing_and_it_s
     rig.ask(CONNECTION, vec![subscribe(topic, "billing", 1, 70, 1000)]).expect("no crash");
     rig.ask(CONNECTION, vec![publish(topic, 9, 1..11, b"")]).expect("no crash");
     let reply = rig.act(set_topic(r#"{"partitions":3,"ttl_ms":60000}"#)).expect("no crash");
-    let Ok(QueryAnswer::Topic(view)) = &reply.result else { panic!("{reply:?}") };
+    let Ok(QueryResponse::Topic(view)) = &reply.result else { panic!("{reply:?}") };
     assert_eq!((view.summary.partitions, view.partition_stats.len()), (3, 3));
     assert_eq!((&view.settings["partitions"], &view.settings["ttl_ms"]), (&3.into(), &60_000.into()));
     assert_eq!(reply.position, rig.node.position());
@@ -79,7 +81,7 @@ fn p4_a_topic_grows_under_a_producer_and_a_consumer_that_notice_nothing_and_it_s
     let mut rig = Rig::start(&disk, RigOptions { boot: 2, ..RigOptions::default() }).expect("it recovers");
     let state = rig.node.shard().state();
     assert_eq!(state.topics[&topic].partitions.len(), 3);
-    let Ok(QueryAnswer::Balance(view)) = rig.query(Query::Balance { topic: None }).expect("no crash").result else {
+    let Ok(QueryResponse::Balance(view)) = rig.query(Query::Balance { topic: None }).expect("no crash").result else {
         panic!("the books are told")
     };
     assert_eq!((view.paths[0].produced, view.paths[0].delivered, view.paths[0].depth), (40, 20, 20), "P9");
@@ -96,7 +98,7 @@ fn p4_a_topic_with_more_groups_than_a_command_has_steps_grows_at_once() {
     let before = rig.node.position().commit_index;
     let reply = rig.act(set_topic(r#"{"partitions":20}"#)).expect("no crash");
     assert_eq!(rig.node.position().commit_index, before.next(), "by one command");
-    let Ok(QueryAnswer::Topic(view)) = &reply.result else { panic!("{reply:?}") };
+    let Ok(QueryResponse::Topic(view)) = &reply.result else { panic!("{reply:?}") };
     assert_eq!(view.summary.partitions, 20);
     // Every group is given what comes to the new ones.
     rig.ask(CONNECTION, vec![publish(topic, 9, 1..21, b"")]).expect("no crash");
@@ -116,7 +118,7 @@ fn windows_sessions_and_limits_of_a_group_follow_its_settings() {
     rig.ask(CONNECTION, vec![subscribe(topic, "billing", 1, 70, u16::MAX)]).expect("no crash");
     rig.ask(other, vec![subscribe(topic, "billing", 1, 71, 3)]).expect("no crash");
     let reply = rig.act(set_group(r#"{"credit_count":5,"session_ms":2000,"max_in_flight":6}"#)).expect("no crash");
-    let Ok(QueryAnswer::Group(view)) = &reply.result else { panic!("{reply:?}") };
+    let Ok(QueryResponse::Group(view)) = &reply.result else { panic!("{reply:?}") };
     assert_eq!((&view.settings["credit_count"], view.members.len()), (&5.into(), 2));
     rig.ask(CONNECTION, vec![publish(topic, 9, 1..31, b"")]).expect("no crash");
     let held = |rig: &Rig| -> Vec<u32> {
@@ -163,9 +165,13 @@ fn settings_that_cannot_be_are_refused_by_name_and_change_nothing() {
         assert!(message.starts_with(text), "{act:?}: {message}");
     }
     assert_eq!(rig.node.shard().state().topics[&topic].settings, before);
-    let nowhere = Act::ChangeTopic { topic: "ordres".to_owned(), settings: Settings::new() };
+    let nowhere = AdminOperation::ChangeTopic { topic: "ordres".to_owned(), settings: Settings::new() };
     assert_eq!(refused(&rig.act(nowhere).expect("no crash")).0, ErrorCode::UnknownTopic);
-    let nobody = Act::ChangeGroup { topic: "orders".to_owned(), group: "nobody".to_owned(), settings: Settings::new() };
+    let nobody = AdminOperation::ChangeGroup {
+        topic: "orders".to_owned(),
+        group: "nobody".to_owned(),
+        settings: Settings::new(),
+    };
     assert_eq!(refused(&rig.act(nobody).expect("no crash")).0, ErrorCode::UnknownGroup);
 }
 
@@ -212,7 +218,7 @@ fn p10_a_topic_that_is_deleted_under_load_and_made_again_has_nothing_of_the_form
         let first = life * 1000;
         let replies = rig.ask(CONNECTION, vec![publish_from(topic, life, first)]).expect("no crash");
         for (place, reply) in (1..).zip(&replies) {
-            let Ok(Answer::Published(published)) = &reply.result else { panic!("{reply:?}") };
+            let Ok(Response::Published(published)) = &reply.result else { panic!("{reply:?}") };
             assert_eq!((published.seq, published.deduplicated), (Seq::new(place), false), "life {life}");
         }
         let held = rig.take_deliveries();
@@ -238,7 +244,7 @@ fn p10_a_topic_that_is_deleted_under_load_and_made_again_has_nothing_of_the_form
             rig.catch_up().expect("no crash");
         } else {
             rig.ask(CONNECTION, requests).expect("no crash");
-            let act = Act::DeleteTopic { name: "orders".to_owned() };
+            let act = AdminOperation::DeleteTopic { name: "orders".to_owned() };
             rig.slow = false;
             rig.catch_up().expect("no crash");
             assert_eq!(refused(&rig.act(act).expect("no crash")).0, ErrorCode::UnknownTopic, "it is gone already");
@@ -279,10 +285,10 @@ fn a_topic_is_deleted_by_an_operator_with_all_that_is_its_own() {
     let held = rig.take_deliveries();
     let dead = settle(1, &held[0], SettleKind::DeadLetter { error: String::new() });
     rig.ask(CONNECTION, vec![dead]).expect("no crash");
-    let letters = Act::DeleteTopic { name: "$dlq.orders".to_owned() };
+    let letters = AdminOperation::DeleteTopic { name: "$dlq.orders".to_owned() };
     assert_eq!(refused(&rig.act(letters).expect("no crash")).0, ErrorCode::InvalidTopic);
-    let reply = rig.act(Act::DeleteTopic { name: "orders".to_owned() }).expect("no crash");
-    assert!(matches!(reply.result, Ok(QueryAnswer::Done)), "{reply:?}");
+    let reply = rig.act(AdminOperation::DeleteTopic { name: "orders".to_owned() }).expect("no crash");
+    assert!(matches!(reply.result, Ok(QueryResponse::Done)), "{reply:?}");
     assert_eq!(ack(&mut rig, CONNECTION, &held[1]), Err(ErrorCode::UnknownMember), "the subscription ended with it");
     assert!(rig.node.shard().state().topics.is_empty());
     let settings = rig.declare("orders", 4).expect("no crash");
@@ -311,7 +317,7 @@ fn p4_a_group_that_nobody_uses_expires_by_itself_also_over_a_restart() {
     assert_eq!((rig.node.shard().state().paths.len(), rig.node.shard().state().groups_expired), (0, 1));
     // The history of a message tells what became of it.
     let question = Query::Trace { topic: "orders".to_owned(), partition: Partition::ZERO, seq: Seq::new(9) };
-    let Ok(QueryAnswer::Trace(view)) = rig.query(question).expect("no crash").result else { panic!("a trace") };
+    let Ok(QueryResponse::Trace(view)) = rig.query(question).expect("no crash").result else { panic!("a trace") };
     assert!(view.events.iter().any(|event| event.cause.as_deref() == Some("group_deleted")), "{:?}", view.events);
     rig.node.check();
 }

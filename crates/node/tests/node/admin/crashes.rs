@@ -8,7 +8,7 @@
 
 use std::collections::BTreeSet;
 
-use mortarmq_node::{Act, Answer, Delivery, Query, QueryAnswer, Request, SeekTarget};
+use mortarmq_node::{AdminOperation, Delivery, Query, QueryResponse, Request, Response, SeekTarget};
 use mortarmq_shard::{SettleCode, SettleKind};
 use mortarmq_storage::MemoryDisk;
 use mortarmq_types::{Cause, CommitIndex, DeliveryId, Partition, Seq, TopicIncarnation};
@@ -65,7 +65,7 @@ impl Record {
             self.excused.insert(number_of(&delivery));
             let replies = rig.ask(CONNECTION, vec![settle(subscription, &delivery, SettleKind::Ack)])?;
             match &replies[0].result {
-                Ok(Answer::Settled(codes)) if codes[0] == SettleCode::Done => {
+                Ok(Response::Settled(codes)) if codes[0] == SettleCode::Done => {
                     self.settled.insert(number_of(&delivery));
                     self.held.remove(&number_of(&delivery));
                 }
@@ -83,7 +83,7 @@ impl Record {
             let key = keys[usize::try_from(number % 3).expect("small")];
             let replies = rig.ask(CONNECTION, vec![publish(self.topic, 9, number..number + 1, key)])?;
             assert!(
-                matches!(&replies[0].result, Ok(Answer::Published(stored)) if stored.seq.get() == number),
+                matches!(&replies[0].result, Ok(Response::Published(stored)) if stored.seq.get() == number),
                 "{replies:?}"
             );
             self.confirmed = number;
@@ -92,10 +92,10 @@ impl Record {
     }
 
     /// Sends an act. `may` are the messages that it may drop, `does` those that it has dropped once it is answered.
-    fn act(&mut self, rig: &mut Rig, act: Act, may: &[u64], does: &[u64]) -> Result<(), Crashed> {
+    fn act(&mut self, rig: &mut Rig, act: AdminOperation, may: &[u64], does: &[u64]) -> Result<(), Crashed> {
         self.excused.extend(may);
         let reply = rig.act(act)?;
-        assert!(matches!(&reply.result, Ok(QueryAnswer::Moved(_))), "{reply:?}");
+        assert!(matches!(&reply.result, Ok(QueryResponse::Moved(_))), "{reply:?}");
         assert!(reply.position.commit_index > self.commit_index, "P10: {reply:?}");
         self.commit_index = reply.position.commit_index;
         self.settled.extend(does);
@@ -106,7 +106,7 @@ impl Record {
     fn purge(&mut self, rig: &mut Rig) -> Result<(), Crashed> {
         // One that was sent and not confirmed may be stored, and gone with the others.
         let (may, all): (Vec<u64>, Vec<u64>) = ((1..=self.sent).collect(), (1..=self.confirmed).collect());
-        self.act(rig, Act::Purge { topic: "orders".to_owned(), group: None }, &may, &all)?;
+        self.act(rig, AdminOperation::Purge { topic: "orders".to_owned(), group: None }, &may, &all)?;
         self.held.clear();
         // What was on its way is nobody's now.
         rig.take_deliveries();
@@ -115,7 +115,7 @@ impl Record {
 
     fn seek(&mut self, rig: &mut Rig, to: u64, is_back: bool) -> Result<(), Crashed> {
         let at = SeekTarget::At(vec![(Partition::ZERO, Seq::new(to))]);
-        let act = Act::Seek { topic: "orders".to_owned(), group: "billing".to_owned(), to: at };
+        let act = AdminOperation::Seek { topic: "orders".to_owned(), group: "billing".to_owned(), to: at };
         if !is_back {
             // What is leased by now goes on.
             rig.take_deliveries().iter().for_each(|delivery| self.deliver(delivery));
@@ -136,7 +136,7 @@ impl Record {
         // What follows may be another group of the same name.
         self.deleted = true;
         self.settled.clear();
-        let act = Act::DeleteGroup { topic: "orders".to_owned(), group: "billing".to_owned() };
+        let act = AdminOperation::DeleteGroup { topic: "orders".to_owned(), group: "billing".to_owned() };
         let all: Vec<u64> = (1..=self.sent).collect();
         self.act(rig, act, &all, &[])?;
         self.excused.clear();
@@ -194,7 +194,7 @@ fn judge(rig: &mut Rig, record: &mut Record) -> Result<(), Crashed> {
     for number in 1..=record.confirmed {
         assert!(record.excused.contains(&number), "P4: {number} is owed and never came");
     }
-    let Ok(QueryAnswer::Balance(balance)) = rig.query(Query::Balance { topic: None })?.result else {
+    let Ok(QueryResponse::Balance(balance)) = rig.query(Query::Balance { topic: None })?.result else {
         panic!("the books are told")
     };
     let books = &balance.paths[0];
@@ -243,7 +243,7 @@ fn p4_p6_p9_an_answered_act_holds_after_a_power_loss_at_every_disk_operation() {
 }
 
 /// A random life of a path: what was done to it, and to which effect.
-struct Life {
+struct RandomRun {
     random: Rng,
     rig: Rig,
     record: Record,
@@ -253,7 +253,7 @@ struct Life {
     replays: u32,
 }
 
-impl Life {
+impl RandomRun {
     fn join(&mut self) -> Result<(), Crashed> {
         self.subscription += 1;
         let member = 100 + u64::from(self.subscription);
@@ -337,7 +337,7 @@ fn p4_p6_p7_p9_acts_in_any_order_hold_over_deaths_at_any_moment() {
         let rig = Rig::start(&MemoryDisk::new(), options()).expect("a fresh disk");
         let random = Rng::new(seed);
         let record = Record::default();
-        let mut life = Life { random, rig, record, subscription: 0, options: options(), deaths: 0, replays: 0 };
+        let mut life = RandomRun { random, rig, record, subscription: 0, options: options(), deaths: 0, replays: 0 };
         life.rig.connect(CONNECTION);
         life.record.topic = life.rig.declare_with("orders", 1, NOTHING_DIES).expect("no crash yet");
         life.join().expect("no crash yet");

@@ -4,7 +4,7 @@
 
 use std::collections::BTreeSet;
 
-use mortarmq_node::{Answer, ErrorCode, Query, QueryAnswer, Request};
+use mortarmq_node::{ErrorCode, Query, QueryResponse, Request, Response};
 use mortarmq_shard::SettleKind;
 use mortarmq_shard::command::STEPS_MAX;
 use mortarmq_storage::MemoryDisk;
@@ -58,11 +58,11 @@ fn p2_p9_a_topic_with_thousands_of_groups_is_deleted_under_load_in_turns_of_boun
     let replies = rig.ask(CONNECTION, requests).expect("no crash");
     let codes: Vec<_> = replies.iter().map(|reply| reply.result.as_ref().map_err(|failure| failure.code)).collect();
     assert_eq!(codes.len(), 3 + 3 + 1 + 3 + 3 + 1);
-    assert!(codes[..6].iter().all(|code| matches!(code, Ok(Answer::Published(_)))), "{codes:?}");
-    assert!(matches!(codes[6], Ok(Answer::Deleted { existed: true })), "{codes:?}");
+    assert!(codes[..6].iter().all(|code| matches!(code, Ok(Response::Published(_)))), "{codes:?}");
+    assert!(matches!(codes[6], Ok(Response::Deleted { existed: true })), "{codes:?}");
     assert!(codes[7..10].iter().all(|code| matches!(code, Err(ErrorCode::UnknownTopic))), "P2: {codes:?}");
-    assert!(codes[10..13].iter().all(|code| matches!(code, Ok(Answer::Published(_)))), "{codes:?}");
-    assert!(matches!(codes[13], Ok(Answer::Declared { existed: false, .. })), "the name is free at once: {codes:?}");
+    assert!(codes[10..13].iter().all(|code| matches!(code, Ok(Response::Published(_)))), "{codes:?}");
+    assert!(matches!(codes[13], Ok(Response::Declared { existed: false, .. })), "the name is free at once: {codes:?}");
     let state = rig.node.shard().state();
     assert_eq!((state.topics.len(), state.paths.len()), (2, 1), "all that is known is the others'");
     assert!(rig.node.shard().has_remains(), "and that was not all of the work");
@@ -79,7 +79,7 @@ fn p2_p9_a_topic_with_thousands_of_groups_is_deleted_under_load_in_turns_of_boun
         (turns, told) = (turns + 1, rig.pulls.len());
         if turns % 5 == 0 {
             let replies = rig.ask(CONNECTION, vec![Request::Ping]).expect("no crash");
-            assert!(matches!(replies[0].result, Ok(Answer::Pong)));
+            assert!(matches!(replies[0].result, Ok(Response::Pong)));
         }
     }
     // A place and its timer, at least: of each group in each partition.
@@ -125,7 +125,8 @@ fn p1_p10_a_deletion_that_a_restart_cuts_is_done_and_a_topic_made_again_is_anoth
         let given: Vec<_> =
             rig.take_deliveries().iter().filter(|it| it.topic == again).map(crate::support::number_of).collect();
         assert_eq!(given.iter().copied().collect::<BTreeSet<_>>(), (1..4).collect(), "its own messages only");
-        let Ok(QueryAnswer::Balance(view)) = rig.query(Query::Balance { topic: None }).expect("no crash").result else {
+        let Ok(QueryResponse::Balance(view)) = rig.query(Query::Balance { topic: None }).expect("no crash").result
+        else {
             panic!("the books are told")
         };
         assert_eq!(view.paths.len(), 2, "P9: {:?}", view.paths);

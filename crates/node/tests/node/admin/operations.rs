@@ -3,7 +3,9 @@
 use std::collections::BTreeSet;
 
 use mortarmq_admin_api::Moved;
-use mortarmq_node::{Act, Answer, Delivery, ErrorCode, Outcome, Query, QueryAnswer, QueryReply, Request, SeekTarget};
+use mortarmq_node::{
+    AdminOperation, Delivery, ErrorCode, Outcome, Query, QueryReply, QueryResponse, Request, Response, SeekTarget,
+};
 use mortarmq_shard::{SettleCode, SettleKind};
 use mortarmq_storage::MemoryDisk;
 use mortarmq_types::{Cause, DeliveryId, Partition, Seq};
@@ -16,33 +18,33 @@ fn rig() -> Rig {
     rig
 }
 
-fn purge() -> Act {
-    Act::Purge { topic: "orders".to_owned(), group: Some("billing".to_owned()) }
+fn purge() -> AdminOperation {
+    AdminOperation::Purge { topic: "orders".to_owned(), group: Some("billing".to_owned()) }
 }
 
-fn seek(to: SeekTarget) -> Act {
-    Act::Seek { topic: "orders".to_owned(), group: "billing".to_owned(), to }
+fn seek(to: SeekTarget) -> AdminOperation {
+    AdminOperation::Seek { topic: "orders".to_owned(), group: "billing".to_owned(), to }
 }
 
 fn at(seq: u64) -> SeekTarget {
     SeekTarget::At(vec![(Partition::ZERO, Seq::new(seq))])
 }
 
-fn delete() -> Act {
-    Act::DeleteGroup { topic: "orders".to_owned(), group: "billing".to_owned() }
+fn delete() -> AdminOperation {
+    AdminOperation::DeleteGroup { topic: "orders".to_owned(), group: "billing".to_owned() }
 }
 
 /// Replayed and dropped.
 fn counts(reply: &QueryReply) -> (u64, u64) {
     match &reply.result {
-        Ok(QueryAnswer::Moved(Moved { replayed, dropped, partial: false })) => (*replayed, *dropped),
+        Ok(QueryResponse::Moved(Moved { replayed, dropped, partial: false })) => (*replayed, *dropped),
         other => panic!("an act is answered with counts, not {other:?}"),
     }
 }
 
 /// Produced, delivered, dropped and depth of the one path there is; they add up.
 fn books(rig: &mut Rig) -> Result<[u64; 4], Crashed> {
-    let Ok(QueryAnswer::Balance(view)) = rig.query(Query::Balance { topic: None })?.result else {
+    let Ok(QueryResponse::Balance(view)) = rig.query(Query::Balance { topic: None })?.result else {
         panic!("the books are told")
     };
     let books = &view.paths[0];
@@ -54,7 +56,7 @@ fn books(rig: &mut Rig) -> Result<[u64; 4], Crashed> {
 fn ack(rig: &mut Rig, delivery: &Delivery) -> Result<SettleCode, Crashed> {
     let replies = rig.ask(CONNECTION, vec![settle(1, delivery, SettleKind::Ack)])?;
     match &replies[0].result {
-        Ok(Answer::Settled(codes)) => Ok(codes[0]),
+        Ok(Response::Settled(codes)) => Ok(codes[0]),
         other => panic!("a settle is answered with codes, not {other:?}"),
     }
 }
@@ -254,7 +256,7 @@ fn p4_a_group_deleted_under_load_is_gone_and_another_of_its_name_owes_everything
     }
     // Handles of the old group settle nothing of the new one.
     let late = rig.ask(CONNECTION, vec![settle(2, &more[0], SettleKind::Ack)]).expect("no crash");
-    assert!(matches!(&late[0].result, Ok(Answer::Settled(codes)) if codes[0] != SettleCode::Done), "{late:?}");
+    assert!(matches!(&late[0].result, Ok(Response::Settled(codes)) if codes[0] != SettleCode::Done), "{late:?}");
     assert_eq!(books(&mut rig).expect("no crash"), [60, 0, 0, 60]);
 }
 
@@ -268,9 +270,12 @@ fn p2_an_act_on_what_does_not_exist_changes_nothing_and_says_so() {
         failure.code
     };
     assert_eq!(refused(&mut rig, purge()), ErrorCode::UnknownGroup);
-    assert_eq!(refused(&mut rig, Act::Purge { topic: "ordres".to_owned(), group: None }), ErrorCode::UnknownTopic);
+    assert_eq!(
+        refused(&mut rig, AdminOperation::Purge { topic: "ordres".to_owned(), group: None }),
+        ErrorCode::UnknownTopic
+    );
     assert_eq!(refused(&mut rig, seek(SeekTarget::Latest)), ErrorCode::UnknownGroup);
-    let all = Act::Purge { topic: "orders".to_owned(), group: None };
+    let all = AdminOperation::Purge { topic: "orders".to_owned(), group: None };
     assert_eq!(counts(&rig.act(all.clone()).expect("no crash")), (0, 0), "a topic without groups owes nothing");
     let topic = rig.declare("orders", 2).expect("no crash");
     rig.ask(CONNECTION, vec![subscribe(topic, "billing", 1, 70, 0), subscribe(topic, "audit", 2, 71, 0)])
@@ -330,7 +335,7 @@ fn a_seek_by_time_goes_to_the_first_message_of_each_partition_since_then() {
     for delivery in rig.take_deliveries() {
         ack(&mut rig, &delivery).expect("no crash");
     }
-    let act = |time| Act::SeekTime { topic: "orders".to_owned(), group: "billing".to_owned(), time };
+    let act = |time| AdminOperation::SeekTime { topic: "orders".to_owned(), group: "billing".to_owned(), time };
     assert_eq!(counts(&rig.act(act(time)).expect("no crash")), (6, 0));
     let again: BTreeSet<u64> = rig.take_deliveries().iter().map(number_of).collect();
     assert_eq!(again, (11..17).collect());
@@ -338,7 +343,7 @@ fn a_seek_by_time_goes_to_the_first_message_of_each_partition_since_then() {
     assert_eq!(counts(&rig.act(act(later)).expect("no crash")), (0, 0), "what is leased goes on");
     rig.ask(CONNECTION, vec![Request::Heartbeat { subscription: 1, leave: true }]).expect("no crash");
     assert_eq!(counts(&rig.act(act(later)).expect("no crash")), (0, 6), "nothing is that young");
-    let nobody = Act::SeekTime { topic: "orders".to_owned(), group: "audit".to_owned(), time };
+    let nobody = AdminOperation::SeekTime { topic: "orders".to_owned(), group: "audit".to_owned(), time };
     let failure = rig.act(nobody).expect("no crash").result.expect_err("there is no such group");
     assert_eq!(failure.code, ErrorCode::UnknownGroup);
 }

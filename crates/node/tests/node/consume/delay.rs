@@ -1,6 +1,6 @@
 //! Messages that fall due later, and messages that lose their worth, as a driver sees them (P4, P8, P9).
 
-use mortarmq_node::{Answer, Query, QueryAnswer, Request, Subscribe};
+use mortarmq_node::{Query, QueryResponse, Request, Response, Subscribe};
 use mortarmq_shard::{SettleKind, StartPolicy, Times};
 use mortarmq_storage::MemoryDisk;
 use mortarmq_types::{DropReason, MemberId, Partition, Seq, TopicIncarnation};
@@ -38,13 +38,13 @@ fn join(rig: &mut Rig, topic: TopicIncarnation, group: &str, subscription: u16, 
         secret: 1,
     };
     let replies = rig.ask(CONNECTION, vec![Request::Subscribe(subscribe)]).expect("no crash");
-    assert!(matches!(replies[0].result, Ok(Answer::Subscribed { .. })), "{replies:?}");
+    assert!(matches!(replies[0].result, Ok(Response::Subscribed { .. })), "{replies:?}");
 }
 
 fn send(rig: &mut Rig, topic: TopicIncarnation, number: u64, key: &[u8], delay_ms: u64, ttl_ms: u64) {
     let request = publish_timed(topic, 0, number..number + 1, key, Times { delay_ms, ttl_ms });
     let replies = rig.ask(CONNECTION, vec![request]).expect("no crash");
-    assert!(matches!(replies[0].result, Ok(Answer::Published(_))), "{replies:?}");
+    assert!(matches!(replies[0].result, Ok(Response::Published(_))), "{replies:?}");
 }
 
 /// Waits with heartbeats, and gives the numbers that came, in order.
@@ -227,7 +227,7 @@ fn p2_more_delayed_messages_than_may_wait_are_refused_and_nothing_is_stored() {
     join(&mut rig, topic, "billing", 1, 100);
     let late = Times { delay_ms: 1000, ttl_ms: 0 };
     let replies = rig.ask(CONNECTION, vec![publish_timed(topic, 9, 1..13, b"", late)]).expect("no crash");
-    assert!(replies[..10].iter().all(|reply| matches!(reply.result, Ok(Answer::Published(_)))));
+    assert!(replies[..10].iter().all(|reply| matches!(reply.result, Ok(Response::Published(_)))));
     for (reply, code) in replies[10..].iter().zip([ErrorCode::Backpressure, ErrorCode::SeqGap]) {
         let failure = reply.result.as_ref().expect_err("it is refused");
         assert_eq!((failure.code, failure.outcome), (code, mortarmq_node::Outcome::Refused), "{failure:?}");
@@ -237,7 +237,7 @@ fn p2_more_delayed_messages_than_may_wait_are_refused_and_nothing_is_stored() {
     assert_eq!(state.topics[&topic].partitions[0].last_seq, Seq::new(10));
     assert_eq!(come_within(&mut rig, 1, 1000), (1..11).collect::<Vec<_>>());
     let replies = rig.ask(CONNECTION, vec![publish_timed(topic, 9, 11..13, b"", late)]).expect("no crash");
-    assert!(replies.iter().all(|reply| matches!(reply.result, Ok(Answer::Published(_)))), "its numbers are free");
+    assert!(replies.iter().all(|reply| matches!(reply.result, Ok(Response::Published(_)))), "its numbers are free");
 }
 
 #[test]
@@ -265,7 +265,7 @@ fn p4_what_expired_is_dropped_and_counted_and_its_life_tells_so() {
     let (stages, last) = standing(&mut rig, 2);
     assert_eq!((stages.last(), last), (Some(&("acked", None)), "acked"), "a leased message finishes its lease");
     assert_eq!(standing(&mut rig, 3), (vec![("stored", None)], "scheduled"));
-    let Ok(QueryAnswer::Stats(stats)) = rig.query(Query::Stats { topic: None }).expect("no crash").result else {
+    let Ok(QueryResponse::Stats(stats)) = rig.query(Query::Stats { topic: None }).expect("no crash").result else {
         panic!("stats")
     };
     let group = &stats.topics[0].groups[0];
@@ -282,7 +282,7 @@ fn drops_of(messages: u64) {
     let declare =
         Request::Declare { name: "orders".to_owned(), partitions: 1, options: r#"{"ttl_ms":1000}"#.to_owned() };
     let replies = rig.ask(CONNECTION, vec![declare]).expect("no crash");
-    let Ok(Answer::Declared { topic, .. }) = replies[0].result else { panic!("{replies:?}") };
+    let Ok(Response::Declared { topic, .. }) = replies[0].result else { panic!("{replies:?}") };
     for first in (0..messages).step_by(1000) {
         rig.ask(CONNECTION, vec![publish(topic, 0, first..first + 1000, b"k")]).expect("no crash");
     }

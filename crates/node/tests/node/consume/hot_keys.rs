@@ -2,7 +2,7 @@
 //! order is exact to the end (P4, P8, P9). Method: a whole node with real limits, a broker that crashes in between, with and
 //! without a checkpoint, and an index that is read for what the state forgot.
 
-use mortarmq_node::{Query, QueryAnswer, Request};
+use mortarmq_node::{Query, QueryResponse, Request};
 use mortarmq_shard::SettleKind;
 use mortarmq_storage::MemoryDisk;
 use mortarmq_types::{ConnectionId, TopicIncarnation};
@@ -44,7 +44,7 @@ fn standing(rig: &mut Rig, seq: u64) -> &'static str {
 
 fn depth(rig: &mut Rig) -> (u64, u64) {
     let query = Query::Stats { topic: Some("orders".to_owned()) };
-    let Ok(QueryAnswer::Stats(view)) = rig.query(query).expect("no crash").result else { panic!("stats") };
+    let Ok(QueryResponse::Stats(view)) = rig.query(query).expect("no crash").result else { panic!("stats") };
     let group = &view.topics[0].groups[0];
     assert_eq!(group.produced, group.delivered + group.dropped + group.dlq + group.depth, "P9");
     (group.delivered, group.depth)

@@ -4,7 +4,7 @@
 
 use std::collections::BTreeMap;
 
-use mortarmq_node::{Query, QueryAnswer, Request, Subscribe};
+use mortarmq_node::{Query, QueryResponse, Request, Subscribe};
 use mortarmq_shard::{SettleKind, StartPolicy};
 use mortarmq_storage::MemoryDisk;
 use mortarmq_types::{ConnectionId, MemberId, TopicIncarnation};
@@ -41,7 +41,7 @@ struct Path {
 
 fn books(rig: &mut Rig) -> Path {
     let query = Query::Stats { topic: Some("orders".to_owned()) };
-    let Ok(QueryAnswer::Stats(view)) = rig.query(query).expect("no crash").result else { panic!("stats") };
+    let Ok(QueryResponse::Stats(view)) = rig.query(query).expect("no crash").result else { panic!("stats") };
     let books = &view.topics[0].groups[0];
     Path { produced: books.produced, delivered: books.delivered, dlq: books.dlq }
 }
@@ -146,7 +146,9 @@ fn check(rig: &mut Rig, attempts: &BTreeMap<u64, u32>, poison: &[u64], max_attem
         from: mortarmq_types::Seq::FIRST,
         max: 10,
     };
-    let Ok(QueryAnswer::DeadLetters(letters)) = rig.query(letters).expect("no crash").result else { panic!("letters") };
+    let Ok(QueryResponse::DeadLetters(letters)) = rig.query(letters).expect("no crash").result else {
+        panic!("letters")
+    };
     let told: Vec<_> =
         letters.letters.iter().map(|letter| (letter.info.origin.sequence, letter.info.reason.as_str())).collect();
     let mut expected: Vec<_> = poison.iter().map(|number| (*number, "consumer_lost")).collect();

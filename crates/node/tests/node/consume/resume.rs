@@ -2,7 +2,7 @@
 //! what did not reach it comes again unchanged, and nobody else can take it over (P5, P7, wire rule 6). Method: connections
 //! that break at every stage of a delivery, and resumes that are right, late, wrong or doubled.
 
-use mortarmq_node::{Answer, Delivery, Failure, Output, Query, QueryAnswer, Request, Subscribe};
+use mortarmq_node::{Delivery, Failure, Output, Query, QueryResponse, Request, Response, Subscribe};
 use mortarmq_shard::{SettleCode, SettleKind, StartPolicy};
 use mortarmq_storage::MemoryDisk;
 use mortarmq_types::{Cause, ConnectionId, DeliveryId, MemberId, TopicIncarnation};
@@ -50,7 +50,7 @@ fn resume(topic: TopicIncarnation, subscription: u16, secret: u64, held: &[&Deli
 /// Resumes on a connection as the member that it is; must be answered OK with the former member and secret.
 fn resumed(rig: &mut Rig, connection: ConnectionId, topic: TopicIncarnation, held: &[&Delivery]) {
     let replies = rig.ask(connection, vec![resume(topic, 1, MEMBER, held)]).expect("no crash");
-    let Ok(Answer::Subscribed { subscription: 1, member, secret: MEMBER }) = replies[0].result else {
+    let Ok(Response::Subscribed { subscription: 1, member, secret: MEMBER }) = replies[0].result else {
         panic!("a resume repeats member and secret: {replies:?}")
     };
     assert_eq!(member, MemberId::new(MEMBER));
@@ -63,7 +63,7 @@ fn refused(rig: &mut Rig, connection: ConnectionId, request: Request) -> Failure
 
 fn acked(rig: &mut Rig, connection: ConnectionId, delivery: &Delivery) -> bool {
     let replies = rig.ask(connection, vec![settle(1, delivery, SettleKind::Ack)]).expect("no crash");
-    matches!(&replies[0].result, Ok(Answer::Settled(codes)) if codes == &[SettleCode::Done])
+    matches!(&replies[0].result, Ok(Response::Settled(codes)) if codes == &[SettleCode::Done])
 }
 
 /// What must be the same when a message is sent again: all but what is left of its lease.
@@ -85,7 +85,7 @@ fn reconnect(rig: &mut Rig) {
 /// How often the messages of the topic were delivered after their first time.
 fn redeliveries(rig: &mut Rig) -> u64 {
     let query = Query::Stats { topic: Some("orders".to_owned()) };
-    let Ok(QueryAnswer::Stats(view)) = rig.query(query).expect("no crash").result else { panic!("stats") };
+    let Ok(QueryResponse::Stats(view)) = rig.query(query).expect("no crash").result else { panic!("stats") };
     view.topics.iter().flat_map(|topic| &topic.groups).flat_map(|group| group.retries_by.values()).sum()
 }
 
@@ -364,7 +364,7 @@ fn the_answer_to_sub_leaves_before_any_message_of_the_subscription() {
         while let Some(output) = rig.node.poll_output(rig.now) {
             match output {
                 Output::Replies { replies, .. } => {
-                    let is_sub = |reply: &mortarmq_node::Reply| matches!(reply.result, Ok(Answer::Subscribed { .. }));
+                    let is_sub = |reply: &mortarmq_node::Reply| matches!(reply.result, Ok(Response::Subscribed { .. }));
                     is_answered |= replies.iter().any(is_sub);
                 }
                 Output::Deliveries { messages: sent, .. } => {

@@ -1,7 +1,7 @@
 //! Goal: `session_ms`, `credit_count` and `credit_bytes` of a group are what its members live by, wherever they are taken over.
 //! Method: values far from the defaults on both sides, for each way in which a session begins or a window is set.
 
-use mortarmq_node::{Act, Answer, CreditGranted, ErrorCode, Request, Settings, Subscribe};
+use mortarmq_node::{AdminOperation, CreditGranted, ErrorCode, Request, Response, Settings, Subscribe};
 use mortarmq_shard::{SettleKind, StartPolicy};
 use mortarmq_storage::MemoryDisk;
 use mortarmq_types::{MemberId, TopicIncarnation};
@@ -38,7 +38,7 @@ fn join(topic: TopicIncarnation, subscription: u16, (messages, bytes): (u16, u32
 fn set_group(rig: &mut Rig, text: &str) {
     let settings: Settings = serde_json::from_str(text).expect("an object");
     let (topic, group) = ("orders".to_owned(), "billing".to_owned());
-    let reply = rig.act(Act::ChangeGroup { topic, group, settings }).expect("no crash");
+    let reply = rig.act(AdminOperation::ChangeGroup { topic, group, settings }).expect("no crash");
     assert!(reply.result.is_ok(), "{reply:?}");
 }
 
@@ -62,7 +62,7 @@ fn ack_all(rig: &mut Rig) {
 fn credit(rig: &mut Rig, add: bool, messages: u16, bytes: u32) -> CreditGranted {
     let request = Request::Credit { subscription: 1, add, messages, bytes };
     match rig.ask(CONNECTION, vec![request]).expect("no crash").remove(0).result {
-        Ok(Answer::Credit(granted)) => granted,
+        Ok(Response::Credit(granted)) => granted,
         other => panic!("credit is granted, not {other:?}"),
     }
 }

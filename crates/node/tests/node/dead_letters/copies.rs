@@ -4,7 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::path::{Path, PathBuf};
 
 use mortarmq_node::views::peek::PeekedMessage;
-use mortarmq_node::{Answer, Delivery, Query, QueryAnswer, Request};
+use mortarmq_node::{Delivery, Query, QueryResponse, Request, Response};
 use mortarmq_shard::{SettleCode, SettleKind};
 use mortarmq_storage::{Disk, MemoryDisk};
 use mortarmq_types::{Cause, Partition, Seq, TopicIncarnation};
@@ -38,7 +38,7 @@ fn reject(error: &str) -> SettleKind {
 fn say(rig: &mut Rig, delivery: &Delivery, kind: SettleKind) -> Result<SettleCode, Crashed> {
     let replies = rig.ask(CONNECTION, vec![settle(1, delivery, kind)])?;
     match &replies[0].result {
-        Ok(Answer::Settled(codes)) => Ok(codes[0]),
+        Ok(Response::Settled(codes)) => Ok(codes[0]),
         other => panic!("a settle is answered with codes, not {other:?}"),
     }
 }
@@ -47,7 +47,7 @@ fn peek(rig: &mut Rig, topic: &str, partition: u16) -> Vec<PeekedMessage> {
     let partition = Partition::new(partition);
     let question = Query::Peek { topic: topic.to_owned(), partition, from: Seq::FIRST, max: 1000 };
     match rig.query(question).expect("no crash").result {
-        Ok(QueryAnswer::Peek(view)) => view.messages,
+        Ok(QueryResponse::Peek(view)) => view.messages,
         other => panic!("a peek is answered with messages, not {other:?}"),
     }
 }
@@ -61,7 +61,7 @@ fn added(message: &PeekedMessage) -> Vec<(String, String)> {
 /// Produced, delivered, dead and depth of a path.
 fn books(rig: &mut Rig, topic: &str, group: &str) -> [u64; 4] {
     let question = Query::Balance { topic: Some(topic.to_owned()) };
-    let Ok(QueryAnswer::Balance(view)) = rig.query(question).expect("no crash").result else {
+    let Ok(QueryResponse::Balance(view)) = rig.query(question).expect("no crash").result else {
         panic!("the books are told")
     };
     let path = view.paths.iter().find(|path| path.group == group).expect("the path is there");
@@ -145,7 +145,7 @@ fn p7_the_trace_of_a_dead_message_tells_where_it_went_and_that_of_its_dead_lette
     say(&mut rig, &delivered[0], reject("broken")).expect("no crash");
     let trace = |rig: &mut Rig, topic: &str| {
         let question = Query::Trace { topic: topic.to_owned(), partition: Partition::ZERO, seq: Seq::FIRST };
-        let Ok(QueryAnswer::Trace(view)) = rig.query(question).expect("no crash").result else {
+        let Ok(QueryResponse::Trace(view)) = rig.query(question).expect("no crash").result else {
             panic!("a life is told")
         };
         view
@@ -226,7 +226,7 @@ fn p4_a_peek_waits_for_dead_letters_that_are_not_written_yet() {
     assert_eq!(rig.record_reads, before, "there is nothing to read yet");
     rig.catch_up().expect("no crash");
     let found = rig.queries.remove(&99).expect("it is answered").result;
-    assert!(matches!(&found, Ok(QueryAnswer::Peek(view)) if view.messages.len() == 1), "{found:?}");
+    assert!(matches!(&found, Ok(QueryResponse::Peek(view)) if view.messages.len() == 1), "{found:?}");
 }
 
 /// The values of dead letters.
@@ -360,7 +360,7 @@ fn a_topic_deleted_right_after_takes_its_dead_letters_along_also_in_a_replay() {
 
 /// What was said in a script, and what was confirmed.
 #[derive(Default)]
-struct Said {
+struct ScriptLog {
     /// Numbers whose message was rejected, or whose last attempt was refused.
     killed: BTreeSet<u64>,
     /// Those of them where that was confirmed.
@@ -368,7 +368,7 @@ struct Said {
     acked: BTreeSet<u64>,
 }
 
-fn script(rig: &mut Rig, said: &mut Said) -> Result<(), Crashed> {
+fn script(rig: &mut Rig, said: &mut ScriptLog) -> Result<(), Crashed> {
     rig.connect(CONNECTION);
     let topic = rig.declare_with("orders", 2, AT_ONCE)?;
     rig.ask(CONNECTION, vec![subscribe(topic, "billing", 1, 70, 100)])?;
@@ -396,7 +396,7 @@ fn script(rig: &mut Rig, said: &mut Said) -> Result<(), Crashed> {
 }
 
 /// After the crash: a message is dead with exactly one dead letter, or it is owed; what was confirmed is dead.
-fn judge(rig: &mut Rig, said: &Said) {
+fn judge(rig: &mut Rig, said: &ScriptLog) {
     rig.connect(CONNECTION);
     let mut origins = BTreeMap::new();
     for partition in 0..2 {
@@ -452,7 +452,7 @@ fn p1_p6_p9_a_power_loss_at_any_operation_leaves_one_dead_letter_or_an_owed_mess
         if let Some(operation) = crash_at {
             disk.crash_at(operation);
         }
-        let (mut said, mut after) = (Said::default(), options);
+        let (mut said, mut after) = (ScriptLog::default(), options);
         if let Ok(mut rig) = Rig::start(&disk, options) {
             let ended = script(&mut rig, &mut said);
             assert_eq!(ended.is_err(), crash_at.is_some(), "{ended:?}");

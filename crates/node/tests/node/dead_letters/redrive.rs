@@ -4,7 +4,9 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::path::{Path, PathBuf};
 
 use mortarmq_admin_api::{DeadLetterAction, DeadLetterCounts};
-use mortarmq_node::{Act, Answer, Delivery, ErrorCode, LettersAct, Query, QueryAnswer, Request, SeekTarget};
+use mortarmq_node::{
+    AdminOperation, DeadLetterOperation, Delivery, ErrorCode, Query, QueryResponse, Request, Response, SeekTarget,
+};
 use mortarmq_shard::{SettleCode, SettleKind};
 use mortarmq_storage::{Disk, MemoryDisk};
 use mortarmq_types::{Cause, DeliveryId, Partition, Seq, TopicIncarnation};
@@ -44,13 +46,13 @@ fn reject(error: &str) -> SettleKind {
 fn say(rig: &mut Rig, delivery: &Delivery, kind: SettleKind) -> Result<SettleCode, Crashed> {
     let replies = rig.ask(CONNECTION, vec![settle(1, delivery, kind)])?;
     match &replies[0].result {
-        Ok(Answer::Settled(codes)) => Ok(codes[0]),
+        Ok(Response::Settled(codes)) => Ok(codes[0]),
         other => panic!("a settle is answered with codes, not {other:?}"),
     }
 }
 
-fn all(action: DeadLetterAction) -> LettersAct {
-    LettersAct {
+fn all(action: DeadLetterAction) -> DeadLetterOperation {
+    DeadLetterOperation {
         topic: "orders".to_owned(),
         action,
         partition: None,
@@ -62,13 +64,13 @@ fn all(action: DeadLetterAction) -> LettersAct {
     }
 }
 
-fn named(action: DeadLetterAction, sequences: &[u64]) -> LettersAct {
-    LettersAct { sequences: sequences.iter().map(|seq| Seq::new(*seq)).collect(), ..all(action) }
+fn named(action: DeadLetterAction, sequences: &[u64]) -> DeadLetterOperation {
+    DeadLetterOperation { sequences: sequences.iter().map(|seq| Seq::new(*seq)).collect(), ..all(action) }
 }
 
-fn letters(rig: &mut Rig, act: LettersAct) -> DeadLetterCounts {
-    match rig.act(Act::Letters(act)).expect("no crash").result {
-        Ok(QueryAnswer::Letters(view)) => view,
+fn letters(rig: &mut Rig, act: DeadLetterOperation) -> DeadLetterCounts {
+    match rig.act(AdminOperation::Letters(act)).expect("no crash").result {
+        Ok(QueryResponse::Letters(view)) => view,
         other => panic!("it is answered with counts, not {other:?}"),
     }
 }
@@ -84,7 +86,7 @@ fn view(matched: u64, done: u64, refused: &[(&'static str, u64)]) -> DeadLetterC
 /// Produced, delivered, dropped, dead and depth of a path.
 fn books(rig: &mut Rig, topic: &str, group: &str) -> [u64; 5] {
     let question = Query::Balance { topic: Some(topic.to_owned()) };
-    let Ok(QueryAnswer::Balance(view)) = rig.query(question).expect("no crash").result else {
+    let Ok(QueryResponse::Balance(view)) = rig.query(question).expect("no crash").result else {
         panic!("the books are told")
     };
     let path = view.paths.iter().find(|path| path.group == group).expect("the path is there");
@@ -138,7 +140,7 @@ fn p4_p7_p9_a_redriven_message_comes_as_it_was_with_cause_and_previous_delivery(
     assert_eq!(came.record, dead[0].record, "producer, key, headers and value are those that were published");
     // It is settled there, and owed here: neither is brought back twice.
     assert_eq!(letters(&mut rig, named(DeadLetterAction::Redrive, &[1])), view(1, 0, &[("settled", 1)]));
-    let back = Act::Seek {
+    let back = AdminOperation::Seek {
         topic: "$dlq.orders".to_owned(),
         group: "default".to_owned(),
         to: SeekTarget::At(vec![(Partition::ZERO, Seq::FIRST)]),
@@ -172,7 +174,7 @@ fn p4_a_redriven_message_needs_its_own_record_no_more_and_dies_again_with_the_ri
             from: Seq::new(round + 1),
             max: 9,
         };
-        let Ok(QueryAnswer::DeadLetters(found)) = rig.query(question).expect("no crash").result else {
+        let Ok(QueryResponse::DeadLetters(found)) = rig.query(question).expect("no crash").result else {
             panic!("dead letters are told")
         };
         let letter = &found.letters[0];
@@ -238,7 +240,7 @@ fn p11_a_dead_letter_that_cannot_be_read_is_not_redriven_but_can_be_purged() {
     let mut rig = rig_with(forgetful());
     with_dead(&mut rig, 3, b"");
     damage(&rig, dead_letters_of(&rig, "orders"));
-    let dry = LettersAct { dry_run: true, ..all(DeadLetterAction::Redrive) };
+    let dry = DeadLetterOperation { dry_run: true, ..all(DeadLetterAction::Redrive) };
     assert_eq!(letters(&mut rig, dry), view(3, 0, &[("unreadable", 3)]));
     assert_eq!(letters(&mut rig, all(DeadLetterAction::Redrive)), view(3, 0, &[("unreadable", 3)]));
     assert_eq!(letters(&mut rig, named(DeadLetterAction::Purge, &[2, 7])), view(2, 1, &[("unknown", 1)]));
@@ -302,8 +304,8 @@ fn letters_are_chosen_by_partition_reason_and_number_and_a_dry_run_only_counts()
         }
     }
     assert_eq!(dead.values().sum::<u64>(), 600, "{dead:?}");
-    let dry = |act: LettersAct| LettersAct { dry_run: true, ..act };
-    let with = |partition: Option<u16>, reason: Option<&str>| LettersAct {
+    let dry = |act: DeadLetterOperation| DeadLetterOperation { dry_run: true, ..act };
+    let with = |partition: Option<u16>, reason: Option<&str>| DeadLetterOperation {
         partition: partition.map(Partition::new),
         reason: reason.map(str::to_owned),
         ..all(DeadLetterAction::Redrive)
@@ -314,12 +316,13 @@ fn letters_are_chosen_by_partition_reason_and_number_and_a_dry_run_only_counts()
     assert_eq!(letters(&mut rig, dry(with(None, Some("rejected")))), view(sum("rejected"), 0, &[]));
     assert_eq!(letters(&mut rig, dry(with(Some(1), Some("nacked")))), view(dead[&(1, "nacked")], 0, &[]));
     assert_eq!(letters(&mut rig, dry(with(None, Some("bored")))), view(0, 0, &[]));
-    assert_eq!(letters(&mut rig, dry(LettersAct { limit: Some(0), ..with(None, None) })), view(0, 0, &[]));
+    assert_eq!(letters(&mut rig, dry(DeadLetterOperation { limit: Some(0), ..with(None, None) })), view(0, 0, &[]));
     assert_eq!(rig.node.position().commit_index, before, "nothing was proposed");
-    let some = LettersAct { limit: Some(280), ..with(None, None) };
+    let some = DeadLetterOperation { limit: Some(280), ..with(None, None) };
     assert_eq!(letters(&mut rig, some), view(280, 280, &[]));
     assert_eq!(letters(&mut rig, dry(with(None, None))), view(320, 0, &[]), "what is redriven is meant no more");
-    let purged = letters(&mut rig, LettersAct { action: DeadLetterAction::Purge, ..with(Some(2), Some("rejected")) });
+    let purged =
+        letters(&mut rig, DeadLetterOperation { action: DeadLetterAction::Purge, ..with(Some(2), Some("rejected")) });
     assert_eq!((purged.done, purged.matched), (purged.matched, purged.done));
     let left = letters(&mut rig, with(None, None));
     assert_eq!((left.matched, left.done), (320 - purged.done, 320 - purged.done));
@@ -327,16 +330,18 @@ fn letters_are_chosen_by_partition_reason_and_number_and_a_dry_run_only_counts()
     let [produced, _, _, died, depth] = books(&mut rig, "orders", "billing");
     assert_eq!((produced, died, depth), (1200 - purged.done, 600, 600 - purged.done));
 
-    let refused = |rig: &mut Rig, act: LettersAct| match rig.act(Act::Letters(act)).expect("no crash").result {
-        Err(failure) => failure.code,
-        other => panic!("it is refused, not {other:?}"),
-    };
+    let refused =
+        |rig: &mut Rig, act: DeadLetterOperation| match rig.act(AdminOperation::Letters(act)).expect("no crash").result
+        {
+            Err(failure) => failure.code,
+            other => panic!("it is refused, not {other:?}"),
+        };
     assert_eq!(refused(&mut rig, named(DeadLetterAction::Redrive, &[1])), ErrorCode::UnknownPartition, "of which one?");
     assert_eq!(refused(&mut rig, with(Some(3), None)), ErrorCode::UnknownPartition);
-    let other = LettersAct { topic: "parcels".to_owned(), ..all(DeadLetterAction::Purge) };
+    let other = DeadLetterOperation { topic: "parcels".to_owned(), ..all(DeadLetterAction::Purge) };
     assert_eq!(refused(&mut rig, other), ErrorCode::UnknownTopic);
     rig.declare("parcels", 1).expect("no crash");
-    let nothing = LettersAct { topic: "parcels".to_owned(), ..named(DeadLetterAction::Purge, &[4]) };
+    let nothing = DeadLetterOperation { topic: "parcels".to_owned(), ..named(DeadLetterAction::Purge, &[4]) };
     assert_eq!(letters(&mut rig, nothing), view(1, 0, &[("unknown", 1)]), "nothing ever died there");
 }
 
@@ -346,11 +351,11 @@ fn a_second_redrive_of_a_topic_waits_for_the_first_and_a_rate_is_kept() {
     let mut rig = rig_with(RigOptions::default());
     with_dead(&mut rig, 60, b"");
     rig.ask(CONNECTION, vec![Request::Heartbeat { subscription: 1, leave: true }]).expect("no crash");
-    let slow = LettersAct { rate: Some(20), ..all(DeadLetterAction::Redrive) };
-    let query = rig.begin_act(Act::Letters(slow)).expect("no crash");
+    let slow = DeadLetterOperation { rate: Some(20), ..all(DeadLetterAction::Redrive) };
+    let query = rig.begin_act(AdminOperation::Letters(slow)).expect("no crash");
     let mut before = 0;
     for half in 1..=5_u64 {
-        let refused = rig.act(Act::Letters(all(DeadLetterAction::Purge))).expect("no crash").result;
+        let refused = rig.act(AdminOperation::Letters(all(DeadLetterAction::Purge))).expect("no crash").result;
         assert!(matches!(&refused, Err(failure) if failure.code == ErrorCode::Backpressure), "{refused:?}");
         rig.pass(500).expect("no crash");
         let depth = books(&mut rig, "orders", "billing")[4];
@@ -359,7 +364,7 @@ fn a_second_redrive_of_a_topic_waits_for_the_first_and_a_rate_is_kept() {
     }
     rig.pass(3000).expect("no crash");
     let answered = rig.queries.remove(&query).expect("it is done").result;
-    assert!(matches!(&answered, Ok(QueryAnswer::Letters(found)) if *found == view(60, 60, &[])), "{answered:?}");
+    assert!(matches!(&answered, Ok(QueryResponse::Letters(found)) if *found == view(60, 60, &[])), "{answered:?}");
     assert_eq!(letters(&mut rig, all(DeadLetterAction::Purge)), view(0, 0, &[]), "the next one may begin");
 }
 
@@ -367,8 +372,8 @@ fn a_second_redrive_of_a_topic_waits_for_the_first_and_a_rate_is_kept() {
 fn a_redrive_ends_when_nobody_waits_for_it_and_can_be_asked_for_again() {
     let mut rig = rig_with(RigOptions::default());
     with_dead(&mut rig, 30, b"");
-    let slow = LettersAct { rate: Some(10), ..all(DeadLetterAction::Redrive) };
-    let query = rig.begin_act(Act::Letters(slow)).expect("no crash");
+    let slow = DeadLetterOperation { rate: Some(10), ..all(DeadLetterAction::Redrive) };
+    let query = rig.begin_act(AdminOperation::Letters(slow)).expect("no crash");
     rig.pass(1000).expect("no crash");
     rig.node.handle_query_gone(rig.now, query);
     let back = books(&mut rig, "orders", "billing")[0] - 30;
@@ -383,8 +388,8 @@ fn a_redrive_ends_when_nobody_waits_for_it_and_can_be_asked_for_again() {
 fn p9_a_topic_that_is_deleted_meanwhile_ends_its_redrive() {
     let mut rig = rig_with(RigOptions::default());
     with_dead(&mut rig, 30, b"");
-    let slow = LettersAct { rate: Some(10), ..all(DeadLetterAction::Redrive) };
-    let query = rig.begin_act(Act::Letters(slow)).expect("no crash");
+    let slow = DeadLetterOperation { rate: Some(10), ..all(DeadLetterAction::Redrive) };
+    let query = rig.begin_act(AdminOperation::Letters(slow)).expect("no crash");
     rig.pass(300).expect("no crash");
     rig.ask(CONNECTION, vec![Request::Delete { name: "orders".to_owned() }]).expect("no crash");
     rig.pass(3000).expect("no crash");
@@ -397,7 +402,7 @@ fn p4_the_end_of_a_group_is_told_and_its_dead_letters_stay() {
     let mut rig = rig_with(RigOptions::default());
     let (topic, _) = with_dead(&mut rig, 2, b"");
     assert_eq!(letters(&mut rig, named(DeadLetterAction::Redrive, &[1])), view(1, 1, &[]));
-    let delete = Act::DeleteGroup { topic: "orders".to_owned(), group: "billing".to_owned() };
+    let delete = AdminOperation::DeleteGroup { topic: "orders".to_owned(), group: "billing".to_owned() };
     rig.act(delete).expect("no crash");
     rig.ask(CONNECTION, vec![subscribe(topic, "billing", 2, 71, 1)]).expect("no crash");
     assert_eq!(letters(&mut rig, all(DeadLetterAction::Redrive)), view(1, 0, &[("group_gone", 1)]));
@@ -460,7 +465,7 @@ fn p5_a_member_that_resumes_is_sent_a_redriven_message_again_from_its_dead_lette
 
 /// What was said in a script, and what was confirmed.
 #[derive(Default)]
-struct Said {
+struct ScriptLog {
     confirmed: u64,
     acked: BTreeSet<u64>,
     may_be_acked: BTreeSet<u64>,
@@ -472,7 +477,7 @@ struct Said {
     last_delivery: DeliveryId,
 }
 
-impl Said {
+impl ScriptLog {
     fn deliver(&mut self, delivery: &Delivery) -> u64 {
         let number = number_of(delivery);
         assert_eq!(delivery.seq.get(), number, "its bytes are another message's");
@@ -501,9 +506,9 @@ impl Said {
         Ok(())
     }
 
-    fn act(&mut self, rig: &mut Rig, act: LettersAct) -> Result<u64, Crashed> {
-        let reply = rig.act(Act::Letters(act))?;
-        let Ok(QueryAnswer::Letters(found)) = reply.result else { panic!("counts, not {reply:?}") };
+    fn act(&mut self, rig: &mut Rig, act: DeadLetterOperation) -> Result<u64, Crashed> {
+        let reply = rig.act(AdminOperation::Letters(act))?;
+        let Ok(QueryResponse::Letters(found)) = reply.result else { panic!("counts, not {reply:?}") };
         assert_eq!((found.matched, found.refused.len()), (found.done, 0), "{found:?}");
         (self.produced, self.dropped) = counters(rig);
         self.acts += 1;
@@ -527,7 +532,7 @@ fn checkpoint(rig: &mut Rig) -> Result<(), Crashed> {
     rig.pump()
 }
 
-fn script(rig: &mut Rig, said: &mut Said) -> Result<(), Crashed> {
+fn script(rig: &mut Rig, said: &mut ScriptLog) -> Result<(), Crashed> {
     rig.connect(CONNECTION);
     let topic = rig.declare_with("orders", 1, TWICE)?;
     rig.ask(CONNECTION, vec![subscribe(topic, "billing", 1, 70, 100)])?;
@@ -547,7 +552,7 @@ fn script(rig: &mut Rig, said: &mut Said) -> Result<(), Crashed> {
     }
     said.may_be_purged = 1;
     said.act(rig, named(DeadLetterAction::Purge, &[5]))?;
-    said.act(rig, LettersAct { limit: Some(3), ..all(DeadLetterAction::Redrive) })?;
+    said.act(rig, DeadLetterOperation { limit: Some(3), ..all(DeadLetterAction::Redrive) })?;
     for _ in 0..3 {
         said.handle(rig)?;
     }
@@ -560,7 +565,7 @@ fn script(rig: &mut Rig, said: &mut Said) -> Result<(), Crashed> {
 }
 
 /// After the crash: counters never fell, everything is where it can be had, and nothing that is acked comes.
-fn judge(rig: &mut Rig, said: &mut Said) {
+fn judge(rig: &mut Rig, said: &mut ScriptLog) {
     rig.node.shard().check();
     let (produced, dropped) = counters(rig);
     assert!(produced >= said.produced && dropped >= said.dropped, "P1: an act that was answered is gone");
@@ -606,7 +611,7 @@ fn p1_p4_p6_p9_a_power_loss_at_any_operation_around_redrives_loses_nothing_and_b
         if let Some(operation) = crash_at {
             disk.crash_at(operation);
         }
-        let (mut said, mut after) = (Said::default(), options);
+        let (mut said, mut after) = (ScriptLog::default(), options);
         if let Ok(mut rig) = Rig::start(&disk, options) {
             let ended = script(&mut rig, &mut said);
             assert_eq!(ended.is_err(), crash_at.is_some(), "{ended:?}");
@@ -640,7 +645,7 @@ fn p5_p8_slow_reads_and_writes_of_dead_letters_change_no_order() {
         (rig.slow, rig.writes_late) = (true, true);
         rig.node.handle_requests(rig.now, CONNECTION, vec![publish(topic, 9, 3..5, b"anna")]);
         rig.pump().expect("no crash");
-        let query = rig.begin_act(Act::Letters(all(DeadLetterAction::Redrive))).expect("no crash");
+        let query = rig.begin_act(AdminOperation::Letters(all(DeadLetterAction::Redrive))).expect("no crash");
         let mut step = order;
         let mut came = Vec::new();
         for _ in 0..200 {
@@ -656,7 +661,7 @@ fn p5_p8_slow_reads_and_writes_of_dead_letters_change_no_order() {
             }
         }
         let answered = rig.queries.remove(&query).expect("it is done").result;
-        assert!(matches!(&answered, Ok(QueryAnswer::Letters(found)) if found.done == 2), "{answered:?}");
+        assert!(matches!(&answered, Ok(QueryResponse::Letters(found)) if found.done == 2), "{answered:?}");
         let at = |number| came.iter().position(|found| *found == number).expect("it came");
         assert!(at(1) < at(2) && at(3) < at(4), "order {order}: {came:?}");
         assert_eq!(rig.node.gauges().unreadable, 0, "order {order}");

@@ -7,7 +7,9 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use mortarmq_admin_api::DeadLetterAction;
-use mortarmq_node::{Act, Answer, Delivery, LettersAct, Query, QueryAnswer, Request, SeekTarget};
+use mortarmq_node::{
+    AdminOperation, DeadLetterOperation, Delivery, Query, QueryResponse, Request, Response, SeekTarget,
+};
 use mortarmq_shard::{SettleCode, SettleKind};
 use mortarmq_storage::MemoryDisk;
 use mortarmq_types::{Cause, DeliveryId, Partition, Seq, TopicIncarnation};
@@ -89,7 +91,7 @@ impl Record {
     }
 }
 
-struct Life {
+struct RandomRun {
     random: Rng,
     rig: Rig,
     record: Record,
@@ -103,7 +105,7 @@ struct Life {
     drops: bool,
 }
 
-impl Life {
+impl RandomRun {
     fn new(seed: u64) -> Self {
         let options = RigOptions {
             journal_file_bytes: 1 << 18,
@@ -135,7 +137,7 @@ impl Life {
         self.record.keys.insert(number, key.to_vec());
         self.record.sent = self.record.sent.max(number);
         let replies = self.rig.ask(CONNECTION, vec![publish(self.topic, 9, number..number + 1, key)])?;
-        let Ok(Answer::Published(stored)) = &replies[0].result else { panic!("it is stored, not {replies:?}") };
+        let Ok(Response::Published(stored)) = &replies[0].result else { panic!("it is stored, not {replies:?}") };
         assert_eq!(stored.seq.get(), number, "P3, P10");
         self.record.confirmed = number;
         Ok(())
@@ -168,7 +170,7 @@ impl Life {
             self.record.excused.insert(number);
         }
         let replies = self.rig.ask(CONNECTION, vec![settle(self.subscription, &delivery, kind.clone())])?;
-        let Ok(Answer::Settled(codes)) = &replies[0].result else { return Ok(()) };
+        let Ok(Response::Settled(codes)) = &replies[0].result else { return Ok(()) };
         if codes[0] != SettleCode::Done {
             return Ok(());
         }
@@ -202,7 +204,7 @@ impl Life {
         let limit = (self.random.below(2) == 0).then(|| 1 + self.random.below(3));
         let (partition, reason, rate, dry_run) = (None, None, None, false);
         let topic = "orders".to_owned();
-        let act = LettersAct { topic, action, partition, sequences, reason, limit, rate, dry_run };
+        let act = DeadLetterOperation { topic, action, partition, sequences, reason, limit, rate, dry_run };
         // Which messages they are of, nobody knows before it is done: those that are dead, not those that are acked.
         match action {
             DeadLetterAction::Purge => self.record.excused.extend(1..=self.record.sent),
@@ -216,8 +218,8 @@ impl Life {
             }
         }
         let before = self.sources();
-        let reply = self.rig.act(Act::Letters(act.clone()))?;
-        let Ok(QueryAnswer::Letters(view)) = reply.result else { panic!("counts, not {reply:?}") };
+        let reply = self.rig.act(AdminOperation::Letters(act.clone()))?;
+        let Ok(QueryResponse::Letters(view)) = reply.result else { panic!("counts, not {reply:?}") };
         let refused: u64 = view.refused.values().sum();
         assert_eq!(view.matched, view.done + refused, "{act:?}: {view:?}");
         for reason in view.refused.keys() {
@@ -268,7 +270,7 @@ impl Life {
         self.record.replayed = true;
         self.record.acked.clear();
         let at = SeekTarget::At(vec![(Partition::ZERO, Seq::new(to))]);
-        let act = Act::Seek { topic: topic.to_owned(), group: group.to_owned(), to: at };
+        let act = AdminOperation::Seek { topic: topic.to_owned(), group: group.to_owned(), to: at };
         self.rig.act(act)?;
         Ok(())
     }
@@ -286,7 +288,7 @@ impl Life {
         };
         let settings = std::iter::once((key.to_owned(), value)).collect();
         let (topic, group) = ("orders".to_owned(), "billing".to_owned());
-        self.rig.act(Act::ChangeGroup { topic, group, settings })?;
+        self.rig.act(AdminOperation::ChangeGroup { topic, group, settings })?;
         self.record.reach("settings changed");
         Ok(())
     }
@@ -300,7 +302,7 @@ impl Life {
             31 if self.drops => self.seek()?,
             32 if self.drops && self.random.below(4) == 0 => {
                 self.record.excused.extend(1..=self.record.sent);
-                self.rig.act(Act::Purge { topic: "orders".to_owned(), group: None })?;
+                self.rig.act(AdminOperation::Purge { topic: "orders".to_owned(), group: None })?;
                 self.record.reach("path purged");
                 self.rig.take_deliveries().iter().for_each(|delivery| _ = self.record.deliver(delivery));
                 self.held.clear();
@@ -311,7 +313,7 @@ impl Life {
                 self.record.acked.clear();
                 self.record.replayed = true;
                 let (topic, group) = ("orders".to_owned(), "billing".to_owned());
-                self.rig.act(Act::DeleteGroup { topic, group })?;
+                self.rig.act(AdminOperation::DeleteGroup { topic, group })?;
                 self.record.reach("group deleted");
                 self.take();
                 self.held.clear();
@@ -371,7 +373,7 @@ impl Life {
         let settings = [("max_passed_over", 65_536), ("max_in_flight", 0)]
             .map(|(key, value)| (key.to_owned(), Value::from(value)));
         let (topic, group, settings) = ("orders".to_owned(), "billing".to_owned(), settings.into_iter().collect());
-        self.rig.act(Act::ChangeGroup { topic, group, settings }).expect("no crash");
+        self.rig.act(AdminOperation::ChangeGroup { topic, group, settings }).expect("no crash");
         for round in 0..60 {
             self.take();
             while !self.held.is_empty() {
@@ -386,8 +388,8 @@ impl Life {
                 let (action, sequences) = (DeadLetterAction::Redrive, Vec::new());
                 let (partition, reason, limit, rate, dry_run) = (None, None, None, None, false);
                 let topic = "orders".to_owned();
-                let act = LettersAct { topic, action, partition, sequences, reason, limit, rate, dry_run };
-                self.rig.act(Act::Letters(act)).expect("no crash");
+                let act = DeadLetterOperation { topic, action, partition, sequences, reason, limit, rate, dry_run };
+                self.rig.act(AdminOperation::Letters(act)).expect("no crash");
             }
             self.rig.pass(3000).expect("no crash");
             let beat = Request::Heartbeat { subscription: self.subscription, leave: false };
@@ -397,7 +399,7 @@ impl Life {
             (1..=self.record.confirmed).filter(|number| !self.record.excused.contains(number)).collect();
         assert!(lost.is_empty(), "P4: {lost:?} are neither acked nor dropped");
         let question = Query::Balance { topic: Some("orders".to_owned()) };
-        let Ok(QueryAnswer::Balance(view)) = self.rig.query(question).expect("no crash").result else {
+        let Ok(QueryResponse::Balance(view)) = self.rig.query(question).expect("no crash").result else {
             panic!("the books are told")
         };
         let books = &view.paths[0];
@@ -417,7 +419,7 @@ fn p4_p6_p7_p9_redrives_keep_every_promise_in_random_lives() {
     let mut reached: BTreeMap<String, u64> = BTreeMap::new();
     for seed in first..first + lives {
         println!("seed {seed}");
-        let mut life = Life::new(seed);
+        let mut life = RandomRun::new(seed);
         for _ in 0..260 {
             if life.step().is_err() {
                 life.die();

@@ -2,7 +2,7 @@
 
 use std::path::Path;
 
-use mortarmq_node::{Answer, Query, QueryAnswer, Request};
+use mortarmq_node::{Query, QueryResponse, Request, Response};
 use mortarmq_shard::SettleKind;
 use mortarmq_storage::{Disk, MemoryDisk};
 use mortarmq_types::{Partition, Seq};
@@ -58,13 +58,13 @@ fn p1_a_start_goes_on_from_a_checkpoint_and_the_journal_before_it_is_gone() {
     rig.connect(CONNECTION);
     let replies = rig.ask(CONNECTION, vec![publish(topic, 9, 4000..4001, b"")]).expect("no crash");
     assert!(
-        matches!(&replies[0].result, Ok(Answer::Published(published)) if published.deduplicated),
+        matches!(&replies[0].result, Ok(Response::Published(published)) if published.deduplicated),
         "P3: {replies:?}"
     );
     let peek =
         |from| Query::Peek { topic: "orders".to_owned(), partition: Partition::ZERO, from: Seq::new(from), max: 3 };
     for from in [1, 1000, 1998] {
-        let Ok(QueryAnswer::Peek(view)) = rig.query(peek(from)).expect("no crash").result else { panic!("a peek") };
+        let Ok(QueryResponse::Peek(view)) = rig.query(peek(from)).expect("no crash").result else { panic!("a peek") };
         assert_eq!(view.messages.len(), 3, "P1: messages from {from} on are there");
     }
     rig.ask(CONNECTION, vec![subscribe(topic, "billing", 1, 71, 1000)]).expect("no crash");

@@ -6,14 +6,14 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Range;
 
-use mortarmq_node::{Answer, Delivery, Outcome, Query, QueryAnswer, Reply, Request};
+use mortarmq_node::{Delivery, Outcome, Query, QueryResponse, Reply, Request, Response};
 use mortarmq_shard::{SettleCode, SettleKind};
 use mortarmq_storage::MemoryDisk;
 use mortarmq_types::{Cause, DeliveryId, Partition, Seq, TopicIncarnation};
 
 use crate::support::{CONNECTION, Crashed, Doing, Rig, RigOptions, number_of, publish, settle, subscribe};
 
-type Place = (Partition, Seq);
+type MessageId = (Partition, Seq);
 
 /// What the clients saw, kept outside the broker.
 #[derive(Clone, Default)]
@@ -22,12 +22,12 @@ struct Record {
     /// Numbers that were sent, with their key.
     sent: BTreeMap<u64, &'static [u8]>,
     /// Where confirmed numbers are stored.
-    confirmed: BTreeMap<u64, Place>,
+    confirmed: BTreeMap<u64, MessageId>,
     /// Deliveries by message, in the order of their arrival.
-    delivered: BTreeMap<Place, Vec<Seen>>,
+    delivered: BTreeMap<MessageId, Vec<Seen>>,
     /// Messages whose ack was sent, and those whose ack was confirmed.
-    ack_sent: BTreeSet<Place>,
-    ack_confirmed: BTreeSet<Place>,
+    ack_sent: BTreeSet<MessageId>,
+    ack_confirmed: BTreeSet<MessageId>,
     /// Deliveries that were refused, and whether anything was ever given back.
     nacked: BTreeSet<DeliveryId>,
     released: bool,
@@ -45,7 +45,7 @@ impl Record {
     fn confirm(&mut self, numbers: impl Iterator<Item = u64>, replies: &[Reply]) {
         for (number, reply) in numbers.zip(replies) {
             match &reply.result {
-                Ok(Answer::Published(published)) => {
+                Ok(Response::Published(published)) => {
                     let place = (published.partition, published.seq);
                     let before = self.confirmed.insert(number, place);
                     assert!(
@@ -76,7 +76,7 @@ impl Record {
     }
 
     /// P7: every delivery after the first names its cause and the delivery it follows; none lies.
-    fn judge_cause(&self, place: Place, delivery: &Delivery) {
+    fn judge_cause(&self, place: MessageId, delivery: &Delivery) {
         let Some(last) = self.delivered.get(&place).and_then(|seen| seen.last()) else {
             // A delivery may have been granted by the process that died, and never have arrived.
             assert!(delivery.cause == Cause::First || self.restarted, "P7: {:?} before any delivery", delivery.cause);
@@ -148,12 +148,12 @@ fn handle(rig: &mut Rig, record: &mut Record, salt: u64) -> Result<(), Crashed> 
         let replies = rig.ask(CONNECTION, vec![settle(1, &delivery, kind)])?;
         match &replies[0].result {
             // A delivery ends with an earlier one of its key that is refused or given back.
-            Ok(Answer::Settled(codes)) if codes[0] == SettleCode::Done => {
+            Ok(Response::Settled(codes)) if codes[0] == SettleCode::Done => {
                 if is_ack {
                     record.ack_confirmed.insert(place);
                 }
             }
-            Ok(Answer::Settled(_)) => {}
+            Ok(Response::Settled(_)) => {}
             other => panic!("a settle is answered with codes, not {other:?}"),
         }
     }
@@ -170,7 +170,7 @@ fn judge(rig: &mut Rig, record: &mut Record) -> Result<(), Crashed> {
     for (number, key) in record.sent.clone() {
         let replies = rig.ask(connection, vec![publish(record.topic, 9, number..number + 1, key)])?;
         if record.confirmed.contains_key(&number) {
-            let known = matches!(&replies[0].result, Ok(Answer::Published(published)) if published.deduplicated);
+            let known = matches!(&replies[0].result, Ok(Response::Published(published)) if published.deduplicated);
             assert!(known, "P1: number {number} was confirmed and is gone: {:?}", replies[0].result);
         }
         record.confirm(number..number + 1, &replies);
@@ -182,7 +182,7 @@ fn judge(rig: &mut Rig, record: &mut Record) -> Result<(), Crashed> {
             let place = (delivery.partition, delivery.seq);
             record.ack_sent.insert(place);
             let replies = rig.ask(connection, vec![settle(1, &delivery, SettleKind::Ack)])?;
-            assert!(matches!(&replies[0].result, Ok(Answer::Settled(codes)) if codes[0] == SettleCode::Done));
+            assert!(matches!(&replies[0].result, Ok(Response::Settled(codes)) if codes[0] == SettleCode::Done));
             record.ack_confirmed.insert(place);
         }
         rig.pass(3000)?;
@@ -191,7 +191,7 @@ fn judge(rig: &mut Rig, record: &mut Record) -> Result<(), Crashed> {
     for (number, place) in &record.confirmed {
         assert!(record.ack_sent.contains(place), "P4: number {number} at {place:?} was never delivered");
     }
-    let Ok(QueryAnswer::Balance(balance)) = rig.query(Query::Balance { topic: None })?.result else {
+    let Ok(QueryResponse::Balance(balance)) = rig.query(Query::Balance { topic: None })?.result else {
         panic!("the books are told")
     };
     let books = &balance.paths[0];

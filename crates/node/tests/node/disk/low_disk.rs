@@ -1,6 +1,6 @@
 //! Failure rule 8 from the node's side: publishes are refused while room is short, everything else goes on.
 
-use mortarmq_node::{Answer, DiskState, ErrorCode, Failure, Outcome, Query, QueryAnswer, Request};
+use mortarmq_node::{DiskState, ErrorCode, Failure, Outcome, Query, QueryResponse, Request, Response};
 use mortarmq_shard::{SettleCode, SettleKind};
 use mortarmq_storage::MemoryDisk;
 use mortarmq_types::{Cause, ConnectionId, Partition, Seq};
@@ -27,21 +27,21 @@ fn tell(rig: &mut Rig, disk: DiskState) {
     rig.pump().expect("no crash");
 }
 
-fn ask(rig: &mut Rig, request: Request) -> Vec<Result<Answer, Failure>> {
+fn ask(rig: &mut Rig, request: Request) -> Vec<Result<Response, Failure>> {
     let replies = rig.ask(CONNECTION, vec![request]).expect("no crash");
     replies.into_iter().map(|reply| reply.result).collect()
 }
 
-fn codes(results: &[Result<Answer, Failure>]) -> Vec<(ErrorCode, Outcome)> {
-    let failure = |result: &Result<Answer, Failure>| match result {
+fn codes(results: &[Result<Response, Failure>]) -> Vec<(ErrorCode, Outcome)> {
+    let failure = |result: &Result<Response, Failure>| match result {
         Err(failure) => (failure.code, failure.outcome),
         Ok(answer) => panic!("not refused: {answer:?}"),
     };
     results.iter().map(failure).collect()
 }
 
-fn is_acked(results: &[Result<Answer, Failure>]) -> bool {
-    matches!(results, [Ok(Answer::Settled(codes))] if codes[..] == [SettleCode::Done])
+fn is_acked(results: &[Result<Response, Failure>]) -> bool {
+    matches!(results, [Ok(Response::Settled(codes))] if codes[..] == [SettleCode::Done])
 }
 
 #[test]
@@ -68,7 +68,7 @@ fn rule_8_publishes_are_refused_while_room_is_short_and_all_else_goes_on() {
     let other = rig.declare("other", 1).expect("topics can be made");
     assert!(matches!(
         ask(&mut rig, Request::Delete { name: "other".to_owned() })[..],
-        [Ok(Answer::Deleted { existed: true })]
+        [Ok(Response::Deleted { existed: true })]
     ));
     assert!(!rig.node.shard().state().topics.contains_key(&other));
     tell(&mut rig, FINE);
@@ -76,7 +76,7 @@ fn rule_8_publishes_are_refused_while_room_is_short_and_all_else_goes_on() {
     let seqs: Vec<u64> = stored
         .iter()
         .map(|result| match result {
-            Ok(Answer::Published(published)) if !published.deduplicated => published.seq.get(),
+            Ok(Response::Published(published)) if !published.deduplicated => published.seq.get(),
             other => panic!("publishes go on with the same numbers: {other:?}"),
         })
         .collect();
@@ -202,7 +202,7 @@ fn rule_6_whoever_waits_behind_a_journal_without_room_is_answered_truthfully() {
     rig.pump().expect("no crash");
     rig.catch_up().expect("no crash");
     assert!(!rig.replies.contains_key(&CONNECTION), "each is answered once");
-    let Ok(QueryAnswer::Balance(books)) = rig.query(Query::Balance { topic: None }).expect("no crash").result else {
+    let Ok(QueryResponse::Balance(books)) = rig.query(Query::Balance { topic: None }).expect("no crash").result else {
         panic!("a balance");
     };
     assert_eq!((books.paths[0].delivered, books.paths[0].depth), (2, 60_000), "P9: {books:?}");
@@ -318,7 +318,7 @@ fn rule_8_a_start_without_room_serves_what_it_could_not_write() {
     tell(&mut rig, FINE);
     assert_eq!(rig.node.gauges().unwritten_bytes, 0);
     let trace = Query::Trace { topic: "orders".to_owned(), partition: Partition::ZERO, seq: Seq::new(50) };
-    let Ok(QueryAnswer::Trace(life)) = rig.query(trace).expect("no crash").result else { panic!("a trace") };
+    let Ok(QueryResponse::Trace(life)) = rig.query(trace).expect("no crash").result else { panic!("a trace") };
     assert!(life.events.iter().any(|event| event.stage == "stored"), "{life:?}");
     assert!(life.events.iter().any(|event| event.stage == "acked" && event.path == "orders/audit"), "{life:?}");
 }

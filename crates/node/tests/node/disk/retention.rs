@@ -4,7 +4,9 @@
 use std::collections::BTreeSet;
 use std::path::PathBuf;
 
-use mortarmq_node::{Act, Answer, Delivery, DiskState, Query, QueryAnswer, Request, SeekTarget, Subscribe};
+use mortarmq_node::{
+    AdminOperation, Delivery, DiskState, Query, QueryResponse, Request, Response, SeekTarget, Subscribe,
+};
 use mortarmq_shard::{SettleCode, SettleKind, StartPolicy, Times};
 use mortarmq_storage::{Disk, MemoryDisk};
 use mortarmq_types::{Cause, DropReason, MemberId, Partition, Seq, TopicIncarnation};
@@ -37,7 +39,7 @@ fn join(rig: &mut Rig, topic: TopicIncarnation, group: &str, subscription: u16, 
         secret: 1,
     };
     let replies = rig.ask(CONNECTION, vec![Request::Subscribe(subscribe)]).expect("no crash");
-    assert!(matches!(replies[0].result, Ok(Answer::Subscribed { .. })), "{replies:?}");
+    assert!(matches!(replies[0].result, Ok(Response::Subscribed { .. })), "{replies:?}");
 }
 
 /// Time passes, with heartbeats of these subscriptions.
@@ -62,7 +64,7 @@ fn ack(rig: &mut Rig, subscription: u16, deliveries: &[Delivery]) {
     for delivery in deliveries {
         let replies = rig.ask(CONNECTION, vec![settle(subscription, delivery, SettleKind::Ack)]).expect("no crash");
         assert!(
-            matches!(&replies[0].result, Ok(Answer::Settled(codes)) if codes[0] == SettleCode::Done),
+            matches!(&replies[0].result, Ok(Response::Settled(codes)) if codes[0] == SettleCode::Done),
             "{replies:?}"
         );
     }
@@ -99,8 +101,8 @@ fn peek(rig: &mut Rig, from: u64) -> Vec<u64> {
         let from = Seq::new(all.last().map_or(from, |last| last + 1));
         let query = Query::Peek { topic: "orders".to_owned(), partition: Partition::ZERO, from, max: 1000 };
         match rig.query(query).expect("no crash").result {
-            Ok(QueryAnswer::Peek(page)) if page.messages.is_empty() => return all,
-            Ok(QueryAnswer::Peek(page)) => all.extend(page.messages.iter().map(|message| message.sequence)),
+            Ok(QueryResponse::Peek(page)) if page.messages.is_empty() => return all,
+            Ok(QueryResponse::Peek(page)) => all.extend(page.messages.iter().map(|message| message.sequence)),
             other => panic!("a peek is answered with messages, not {other:?}"),
         }
     }
@@ -125,12 +127,14 @@ fn p4_p9_messages_go_at_their_age_their_files_too_and_nothing_is_proposed_in_vai
     pass(&mut rig, 65_000, &[]);
     assert_eq!((rig.checkpoints, segments(&rig.disk, topic).len()), (1, 1), "the newest stays");
     assert!(bytes_on_disk(&rig.disk, topic) * 4 < before);
-    let Ok(QueryAnswer::Balance(balance)) = rig.query(Query::Balance { topic: None }).expect("no crash").result else {
+    let Ok(QueryResponse::Balance(balance)) = rig.query(Query::Balance { topic: None }).expect("no crash").result
+    else {
         panic!("the books are told")
     };
     let books = &balance.paths[0];
     assert_eq!((books.produced, books.delivered, books.dropped, books.depth), (500, 20, 480, 0));
-    let Ok(QueryAnswer::Topic(view)) = rig.query(Query::Topic { name: "orders".to_owned() }).expect("no crash").result
+    let Ok(QueryResponse::Topic(view)) =
+        rig.query(Query::Topic { name: "orders".to_owned() }).expect("no crash").result
     else {
         panic!("the topic is described")
     };
@@ -199,7 +203,7 @@ fn p7_of_a_message_that_is_gone_a_trace_tells_what_is_left() {
     let trace = |rig: &mut Rig, seq| {
         let query = Query::Trace { topic: "orders".to_owned(), partition: Partition::ZERO, seq: Seq::new(seq) };
         match rig.query(query).expect("no crash").result {
-            Ok(QueryAnswer::Trace(life)) => life,
+            Ok(QueryResponse::Trace(life)) => life,
             other => panic!("a trace is answered, not {other:?}"),
         }
     };
@@ -340,7 +344,8 @@ impl Record {
             let number = self.confirmed + 1;
             self.sent = self.sent.max(number);
             let replies = rig.ask(CONNECTION, vec![publish(self.topic, 9, number..number + 1, b"")])?;
-            let stored = |answer: &Answer| matches!(answer, Answer::Published(stored) if stored.seq.get() == number);
+            let stored =
+                |answer: &Response| matches!(answer, Response::Published(stored) if stored.seq.get() == number);
             assert!(replies[0].result.as_ref().is_ok_and(stored), "P3, P10: {replies:?}");
             self.confirmed = number;
         }
@@ -376,7 +381,7 @@ impl Record {
     fn ack(&mut self, rig: &mut Rig, subscription: u16, delivery: &Delivery) -> Result<(), Crashed> {
         self.excused.insert(number_of(delivery));
         let replies = rig.ask(CONNECTION, vec![settle(subscription, delivery, SettleKind::Ack)])?;
-        let done = |answer: &Answer| matches!(answer, Answer::Settled(codes) if codes[0] == SettleCode::Done);
+        let done = |answer: &Response| matches!(answer, Response::Settled(codes) if codes[0] == SettleCode::Done);
         assert!(replies[0].result.as_ref().is_ok_and(done), "P5: a live lease is acked, not {replies:?}");
         self.acked.insert(number_of(delivery));
         Ok(())
@@ -558,7 +563,7 @@ fn random_step(rig: &mut Rig, record: &mut Record, random: &mut Rng, subscriptio
             let to = SeekTarget::At(vec![(Partition::ZERO, Seq::new(1 + random.below(confirmed + 1)))]);
             // What it skips need not come, whether it is answered or not.
             record.excused.extend(1..=record.sent);
-            rig.act(Act::Seek { topic: "orders".to_owned(), group: "billing".to_owned(), to })?;
+            rig.act(AdminOperation::Seek { topic: "orders".to_owned(), group: "billing".to_owned(), to })?;
             record.held.clear();
             rig.take_deliveries();
         }

@@ -4,7 +4,7 @@
 
 use std::path::{Path, PathBuf};
 
-use mortarmq_node::{Act, Request, SeekTarget};
+use mortarmq_node::{AdminOperation, Request, SeekTarget};
 use mortarmq_shard::SettleKind;
 use mortarmq_storage::{Disk, MemoryDisk};
 use mortarmq_types::{Cause, Partition, Seq};
@@ -178,7 +178,7 @@ fn p4_a_path_that_is_moved_past_damage_while_it_is_read_goes_on_by_itself() {
         assert!(rig.finish_one(0).expect("no crash"), "the records are read in place of the index");
     }
     let to = SeekTarget::At(vec![(Partition::ZERO, Seq::new(4))]);
-    let act = Act::Seek { topic: "orders".to_owned(), group: "billing".to_owned(), to };
+    let act = AdminOperation::Seek { topic: "orders".to_owned(), group: "billing".to_owned(), to };
     rig.begin_act(act).expect("no crash");
     while rig.finish_journal().expect("no crash") {
         rig.pump().expect("no crash");

@@ -1,10 +1,10 @@
 //! Operators change settings while everything goes on: of topics, of groups, of the cluster.
 
-use mortarmq_node::{Act, ErrorCode, Settings};
+use mortarmq_node::{AdminOperation, ErrorCode, Settings};
 use mortarmq_types::TopicIncarnation;
 use serde_json::Value;
 
-use crate::random_runs::run::{Life, is_overdue};
+use crate::random_runs::run::{RandomRun, is_overdue};
 use crate::support::Crashed;
 
 /// A change that is not answered.
@@ -21,14 +21,14 @@ pub(crate) struct Change {
 /// Most partitions of a topic of these lives.
 const PARTITIONS_MAX: u16 = 6;
 
-impl Life {
+impl RandomRun {
     pub(crate) fn change_something(&mut self) -> Result<(), Crashed> {
         match self.random.below(10) {
             0..3 => self.change_topic(),
             3 => {
                 let window = *self.random.pick(&[60_000, 120_000, 300_000]);
                 let value = [("idempotency_window_ms", window.into()), ("lease_ms", 2000.into())];
-                self.begin_change(None, None, Act::ChangeDefaults { values: settings(&value) })
+                self.begin_change(None, None, AdminOperation::ChangeDefaults { values: settings(&value) })
             }
             _ => self.change_group(),
         }
@@ -42,7 +42,7 @@ impl Life {
         let more = (partitions < PARTITIONS_MAX && self.random.one_in(2)).then_some(partitions + 1);
         let mut values = vec![("keep_settled", self.random.one_in(2).into())];
         values.extend(more.map(|more| ("partitions", more.into())));
-        self.begin_change(Some(topic), more, Act::ChangeTopic { topic: name, settings: settings(&values) })
+        self.begin_change(Some(topic), more, AdminOperation::ChangeTopic { topic: name, settings: settings(&values) })
     }
 
     /// A group gets other limits, leases, backoff or another order. Whether it has them when the broker dies before it
@@ -76,11 +76,11 @@ impl Life {
         self.begin_change(
             Some(topic),
             None,
-            Act::ChangeGroup { topic: name, group, settings: settings(&[(key, value)]) },
+            AdminOperation::ChangeGroup { topic: name, group, settings: settings(&[(key, value)]) },
         )
     }
 
-    pub(crate) fn begin_redrive(&mut self, topic: TopicIncarnation, act: Act) -> Result<(), Crashed> {
+    pub(crate) fn begin_redrive(&mut self, topic: TopicIncarnation, act: AdminOperation) -> Result<(), Crashed> {
         let query = self.rig.begin_act(act)?;
         self.changes.push(Change { query, topic: Some(topic), partitions: None, is_redrive: true });
         Ok(())
@@ -90,7 +90,7 @@ impl Life {
         &mut self,
         topic: Option<TopicIncarnation>,
         partitions: Option<u16>,
-        act: Act,
+        act: AdminOperation,
     ) -> Result<(), Crashed> {
         let query = self.rig.begin_act(act)?;
         self.changes.push(Change { query, topic, partitions, is_redrive: false });

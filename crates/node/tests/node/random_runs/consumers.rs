@@ -1,6 +1,6 @@
 //! Members of groups: joining, settling, pulling, silence, leaving.
 
-use mortarmq_node::{Answer, Failure, Request, Subscribe, Unsent};
+use mortarmq_node::{Failure, Request, Response, Subscribe, Unsent};
 use mortarmq_shard::{SettleCode, SettleItem, SettleKind, StartPolicy};
 use mortarmq_types::{
     Cause, CommitIndex, ConnectionId, DeliveryId, MemberId, MonotonicTime, Position, TopicIncarnation,
@@ -11,7 +11,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use crate::random_runs::groups::GroupOptions;
 use crate::random_runs::record::{Acked, MemberRecord, PathName, PathRecord};
 use crate::random_runs::resumes::ComesAgain;
-use crate::random_runs::run::{Expect, Life, is_overdue};
+use crate::random_runs::run::{Expect, RandomRun, is_overdue};
 
 /// A subscription as its connection knows it.
 #[derive(Clone, Debug)]
@@ -41,14 +41,14 @@ pub(crate) struct OpenPull {
 
 /// What a settle said of one delivery, and whether anything was said before that can have ended it.
 #[derive(Clone, Debug)]
-pub(crate) struct SettleSaid {
+pub(crate) struct SentSettle {
     path: PathName,
     delivery: Option<DeliveryId>,
     kind: SettleKind,
     said_before: bool,
 }
 
-impl Life {
+impl RandomRun {
     pub(crate) fn subscribe(&mut self, connection: ConnectionId) {
         let Some(topic) = self.random_topic() else { return };
         if self.subscriptions.len() >= 8 {
@@ -188,7 +188,7 @@ impl Life {
             let first_seq = mortarmq_types::Seq::new(self.random.below(9));
             items.push(SettleItem { partition, first_seq, first_delivery, count: 1, kind: kind.clone() });
             let path = subscription.path.clone();
-            said.push(SettleSaid { path, delivery: None, kind: kind.clone(), said_before: true });
+            said.push(SentSettle { path, delivery: None, kind: kind.clone(), said_before: true });
         }
         let request = Request::Settle { subscription: subscription.handle, items };
         let expect = Expect::Settle { said, sent_ms: self.record.awake_ms };
@@ -196,7 +196,7 @@ impl Life {
     }
 
     /// Notes what is said before it is sent: whether it is answered or not, it may come true.
-    fn say(&mut self, path: &PathName, id: DeliveryId, kind: &SettleKind) -> SettleSaid {
+    fn say(&mut self, path: &PathName, id: DeliveryId, kind: &SettleKind) -> SentSettle {
         let seen = self.record.seen.get_mut(&id).expect("a delivery that arrived");
         let said_before = seen.said.ack || seen.said.nack || seen.said.release || seen.said.dead;
         if seen.path == *path {
@@ -216,7 +216,7 @@ impl Life {
                 SettleKind::Hold { .. } | SettleKind::Resume => unreachable!("what only the broker says"),
             }
         }
-        SettleSaid { path: path.clone(), delivery: Some(id), kind: kind.clone(), said_before }
+        SentSettle { path: path.clone(), delivery: Some(id), kind: kind.clone(), said_before }
     }
 
     pub(crate) fn pull(&mut self) {
@@ -357,10 +357,10 @@ impl Life {
         connection: ConnectionId,
         expect: Expect,
         position: Position,
-        result: Result<Answer, Failure>,
+        result: Result<Response, Failure>,
     ) {
         match (expect, result) {
-            (Expect::Subscribe { member }, Ok(Answer::Subscribed { member: made, .. })) => {
+            (Expect::Subscribe { member }, Ok(Response::Subscribed { member: made, .. })) => {
                 assert_eq!(member, made);
                 let path = self.record.members[&member].path.clone();
                 self.look_at_retention();
@@ -380,7 +380,7 @@ impl Life {
                 self.subscriptions.retain(|held| !is_other || held.member != member);
                 assert!(deleted || is_other, "a join was answered {failure:?}");
             }
-            (Expect::Settle { said, sent_ms }, Ok(Answer::Settled(codes))) => {
+            (Expect::Settle { said, sent_ms }, Ok(Response::Settled(codes))) => {
                 assert_eq!(said.len(), codes.len());
                 for (said, code) in said.iter().zip(codes) {
                     self.judge_code(said, code, sent_ms, position.commit_index);
@@ -395,8 +395,8 @@ impl Life {
                 let is_right = matches!(failure.code, ErrorCode::UnknownMember | ErrorCode::UnknownGroup);
                 assert!(is_right && (can_be_gone || deleted), "a settle was answered {failure:?} on {connection:?}");
             }
-            (Expect::Credit { .. }, Ok(Answer::Credit(_)))
-            | (Expect::Heartbeat { .. } | Expect::Leave { .. }, Ok(Answer::Heartbeat)) => {}
+            (Expect::Credit { .. }, Ok(Response::Credit(_)))
+            | (Expect::Heartbeat { .. } | Expect::Leave { .. }, Ok(Response::Heartbeat)) => {}
             (Expect::Credit { member } | Expect::Heartbeat { member } | Expect::Leave { member }, Err(failure)) => {
                 self.judge_gone(member, &failure)
             }
@@ -416,7 +416,7 @@ impl Life {
     }
 
     /// Wire rule 3: what one item of a settle was answered.
-    fn judge_code(&mut self, said: &SettleSaid, code: SettleCode, sent_ms: u64, commit_index: CommitIndex) {
+    fn judge_code(&mut self, said: &SentSettle, code: SettleCode, sent_ms: u64, commit_index: CommitIndex) {
         let Some(id) = said.delivery else {
             assert_ne!(code, SettleCode::Done, "a delivery that never was is settled");
             return;

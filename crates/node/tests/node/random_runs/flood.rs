@@ -3,7 +3,7 @@
 use mortarmq_node::Request;
 
 use crate::random_runs::groups::GroupOptions;
-use crate::random_runs::run::{Expect, Life};
+use crate::random_runs::run::{Expect, RandomRun};
 use crate::support::Crashed;
 use mortarmq_types::Partition;
 
@@ -11,7 +11,7 @@ use mortarmq_types::Partition;
 const MESSAGES: u64 = 2200;
 const BATCH: u64 = 550;
 
-impl Life {
+impl RandomRun {
     /// Publishes much, lets one member take all of it, and lets it go, by its own will or not; another one takes it over.
     pub(crate) fn flood(&mut self) -> Result<(), Crashed> {
         let connection = self.connect();

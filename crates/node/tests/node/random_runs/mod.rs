@@ -18,7 +18,7 @@ mod views;
 
 use std::collections::BTreeMap;
 
-use run::Life;
+use run::RandomRun;
 
 /// What the default lives must meet, or they prove little.
 const REACHED: &[&str] = &[
@@ -82,8 +82,8 @@ fn every_promise_holds_in_random_lives() {
     let (first, lives) = (number("MORTARMQ_SEED", 1), number("MORTARMQ_LIVES", 60));
     let mut reached: BTreeMap<&str, u64> = BTreeMap::new();
     for seed in first..first + lives {
-        let told = Told(seed);
-        let mut life = Life::new(seed);
+        let told = ReplayHint(seed);
+        let mut life = RandomRun::new(seed);
         life.live(STEPS);
         life.end();
         for (what, times) in &life.record.reached {
@@ -98,9 +98,9 @@ fn every_promise_holds_in_random_lives() {
 }
 
 /// Says how to play the life again if it ends in a panic.
-struct Told(u64);
+struct ReplayHint(u64);
 
-impl Drop for Told {
+impl Drop for ReplayHint {
     fn drop(&mut self) {
         let replay = "cargo test -p mortarmq-node --test node random_runs::";
         println!("play this life again: MORTARMQ_SEED={} MORTARMQ_LIVES=1 {replay}", self.0);

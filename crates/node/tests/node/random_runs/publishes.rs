@@ -3,16 +3,16 @@
 use bytes::{BufMut, BytesMut};
 use mortarmq_node::Request;
 use mortarmq_shard::record::NewRecord;
-use mortarmq_shard::{Asked, IdempotencyKey, PublishRunBuilder, Times};
+use mortarmq_shard::{IdempotencyKey, PublishExtras, PublishRunBuilder, Times};
 use mortarmq_types::{CommitIndex, ConnectionId, Partition, ProducerId, ProducerSeq, TopicIncarnation};
 use mortarmq_wire::ErrorCode;
 
 use crate::random_runs::record::Sent;
-use crate::random_runs::run::{Expect, Life};
+use crate::random_runs::run::{Expect, RandomRun};
 
 /// One line of numbers: a producer on a topic, with one partition as it stands in the request.
 #[derive(Debug)]
-pub(crate) struct Line {
+pub(crate) struct ProducerStream {
     pub(crate) topic: TopicIncarnation,
     requested: Partition,
     producer: u64,
@@ -25,12 +25,12 @@ pub(crate) struct Line {
 /// One publish: a producer number, and which message is sent under it.
 type Numbered = (u64, u64);
 
-impl Life {
+impl RandomRun {
     pub(crate) fn new_line(&mut self, topic: TopicIncarnation) {
         let requested = self.random_target(topic);
         self.last_producer += 1;
         let producer = self.last_producer;
-        self.lines.push(Line { topic, requested, producer, connection: None, messages: Vec::new() });
+        self.lines.push(ProducerStream { topic, requested, producer, connection: None, messages: Vec::new() });
     }
 
     /// A connection is gone: its lines go on elsewhere, and repeat there what was not confirmed.
@@ -199,7 +199,13 @@ impl Life {
         let idempotency_key = Some(IdempotencyKey::of(format!("message {message}").as_bytes()));
         let mut run = PublishRunBuilder::default();
         let sizes = (payload_bytes(&key, &body), value_bytes(&key, &body));
-        run.add_asked(topic, Partition::ANY, sizes, &record(0, 0, &key, &body), Asked { times, idempotency_key });
+        run.add_asked(
+            topic,
+            Partition::ANY,
+            sizes,
+            &record(0, 0, &key, &body),
+            PublishExtras { times, idempotency_key },
+        );
         let expect = Expect::Publish { messages: vec![message], errors: Vec::new() };
         self.send(connection, Request::Publish(run.take().expect("one message")), vec![expect]);
     }

@@ -10,7 +10,7 @@ use mortarmq_wire::ErrorCode;
 use crate::random_runs::groups::GroupOptions;
 use crate::random_runs::seen::Seen;
 
-pub(crate) type Place = (Partition, Seq);
+pub(crate) type MessageId = (Partition, Seq);
 pub(crate) type PathName = (TopicIncarnation, String);
 
 /// Everything that clients saw and said.
@@ -43,7 +43,7 @@ pub(crate) struct TopicRecord {
     pub(crate) partitions: u16,
     pub(crate) delete_sent: bool,
     /// What is stored where, as far as anybody was told.
-    pub(crate) messages: BTreeMap<Place, u64>,
+    pub(crate) messages: BTreeMap<MessageId, u64>,
     pub(crate) paths: BTreeMap<String, PathRecord>,
     /// Whether an operator asked for a redrive of its dead letters, and how often the broker had started by then.
     pub(crate) redriven_from: Option<u64>,
@@ -70,7 +70,7 @@ pub(crate) struct Sent {
     pub(crate) once: bool,
     /// Whether one request was told that it stored it.
     pub(crate) stored_told: bool,
-    pub(crate) confirmed: Option<Place>,
+    pub(crate) confirmed: Option<MessageId>,
     pub(crate) commit_index: CommitIndex,
 }
 
@@ -82,14 +82,14 @@ pub(crate) struct PathRecord {
     pub(crate) owes_after: Option<CommitIndex>,
     /// What was kept of the partitions when it had certainly begun: what lies below is not certain to be owed.
     pub(crate) kept_at_join: BTreeMap<Partition, Seq>,
-    pub(crate) acked: BTreeMap<Place, Acked>,
-    pub(crate) ack_sent: BTreeMap<Place, BTreeSet<DeliveryId>>,
+    pub(crate) acked: BTreeMap<MessageId, Acked>,
+    pub(crate) ack_sent: BTreeMap<MessageId, BTreeSet<DeliveryId>>,
     /// Deliveries of which a consumer said that no attempt will do.
-    pub(crate) dead_sent: BTreeMap<Place, BTreeSet<DeliveryId>>,
+    pub(crate) dead_sent: BTreeMap<MessageId, BTreeSet<DeliveryId>>,
     /// Those of them that were confirmed.
-    pub(crate) dead: BTreeSet<(Place, DeliveryId)>,
+    pub(crate) dead: BTreeSet<(MessageId, DeliveryId)>,
     /// Deliveries of each message, in the order of their numbers.
-    pub(crate) deliveries: BTreeMap<Place, BTreeSet<DeliveryId>>,
+    pub(crate) deliveries: BTreeMap<MessageId, BTreeSet<DeliveryId>>,
 }
 
 /// An ack that was confirmed.
@@ -116,7 +116,7 @@ pub(crate) struct MemberRecord {
 
 impl PathRecord {
     /// Whether a message can be settled: acked, or dead for the time being.
-    pub(crate) fn can_be_settled(&self, place: &Place) -> bool {
+    pub(crate) fn can_be_settled(&self, place: &MessageId) -> bool {
         self.ack_sent.contains_key(place) || self.dead_sent.contains_key(place)
     }
 }
@@ -151,7 +151,7 @@ impl Record {
     }
 
     /// A message is known to be stored at a place.
-    pub(crate) fn place(&mut self, number: u64, topic: TopicIncarnation, place: Place) {
+    pub(crate) fn place(&mut self, number: u64, topic: TopicIncarnation, place: MessageId) {
         let sent = &self.sent[&number];
         assert_eq!(sent.topic, topic, "number {number} comes from another topic");
         let by_request = sent.requested == Partition::ANY || sent.requested == place.0;
@@ -196,9 +196,9 @@ impl Record {
     }
 
     /// P10: the sequences of a partition grow with the log.
-    fn check_sequence(&self, topic: TopicIncarnation, place: Place, commit_index: CommitIndex) {
+    fn check_sequence(&self, topic: TopicIncarnation, place: MessageId, commit_index: CommitIndex) {
         let messages = &self.topics[&topic].messages;
-        let known = |found: Option<(&Place, &u64)>| {
+        let known = |found: Option<(&MessageId, &u64)>| {
             let (at, number) = found.filter(|(at, _)| at.0 == place.0)?;
             let sent = &self.sent[number];
             (sent.commit_index > CommitIndex::ZERO).then_some((*at, sent.commit_index))
@@ -240,7 +240,7 @@ impl Record {
     pub(crate) fn owes(&self, path: &PathRecord, number: u64) -> bool {
         let sent = &self.sent[&number];
         if path.options.from_earliest {
-            let is_kept = |place: Place| path.kept_at_join.get(&place.0).is_none_or(|kept| place.1 >= *kept);
+            let is_kept = |place: MessageId| path.kept_at_join.get(&place.0).is_none_or(|kept| place.1 >= *kept);
             let nothing_was_gone = || path.kept_at_join.values().all(|kept| *kept == Seq::FIRST);
             return path.owes_after.is_some() && sent.confirmed.map_or_else(nothing_was_gone, is_kept);
         }

@@ -2,19 +2,19 @@
 //! deaths by attempts, and consumers of dead letters are met in the lives of `redrive_lives.rs`.
 
 use mortarmq_admin_api::{BalanceView, DeadLetterAction};
-use mortarmq_node::{Act, LettersAct, QueryAnswer};
+use mortarmq_node::{AdminOperation, DeadLetterOperation, QueryResponse};
 use mortarmq_types::TopicIncarnation;
 
-use crate::random_runs::run::Life;
+use crate::random_runs::run::RandomRun;
 use crate::support::Crashed;
 
-impl Life {
+impl RandomRun {
     /// An operator redrives what is dead of a topic, or some of it.
     pub(crate) fn redrive_some(&mut self) -> Result<(), Crashed> {
         let Some(topic) = self.random_topic() else { return Ok(()) };
         let limit = self.random.one_in(2).then(|| self.random.range(1, 4));
         let act = self.redrive_of(topic, limit);
-        self.begin_redrive(topic, Act::Letters(act))
+        self.begin_redrive(topic, AdminOperation::Letters(act))
     }
 
     /// Redrives everything that is dead of these topics, by a disk that does not fail; says how many came back.
@@ -22,8 +22,8 @@ impl Life {
         let mut done = 0;
         for topic in topics {
             let act = self.redrive_of(*topic, None);
-            let reply = self.rig.act(Act::Letters(act))?;
-            let Ok(QueryAnswer::Letters(view)) = reply.result else { panic!("a redrive was answered {reply:?}") };
+            let reply = self.rig.act(AdminOperation::Letters(act))?;
+            let Ok(QueryResponse::Letters(view)) = reply.result else { panic!("a redrive was answered {reply:?}") };
             assert_eq!(view.matched, view.done + view.refused.values().sum::<u64>(), "{view:?}");
             let is_waiting = view.refused.keys().all(|reason| *reason == "full");
             assert!(is_waiting, "all of them can be redriven while nothing is unsettled: {view:?}");
@@ -32,11 +32,11 @@ impl Life {
         Ok(done)
     }
 
-    fn redrive_of(&mut self, topic: TopicIncarnation, limit: Option<u64>) -> LettersAct {
+    fn redrive_of(&mut self, topic: TopicIncarnation, limit: Option<u64>) -> DeadLetterOperation {
         let restarts = self.record.restarts;
         let record = self.record.topic_mut(topic);
         record.redriven_from.get_or_insert(restarts);
-        LettersAct {
+        DeadLetterOperation {
             topic: record.name.clone(),
             action: DeadLetterAction::Redrive,
             partition: None,

@@ -1,6 +1,6 @@
 //! Members that lost their connection and go on with another.
 
-use mortarmq_node::{Answer, Delivery, Failure, Request, Subscribe};
+use mortarmq_node::{Delivery, Failure, Request, Response, Subscribe};
 use mortarmq_shard::StartPolicy;
 use mortarmq_types::{ConnectionId, DeliveryId, MemberId, Position};
 use mortarmq_wire::ErrorCode;
@@ -8,7 +8,7 @@ use std::collections::BTreeSet;
 
 use crate::random_runs::consumers::Subscription;
 use crate::random_runs::record::PathName;
-use crate::random_runs::run::{Expect, Life};
+use crate::random_runs::run::{Expect, RandomRun};
 
 /// What a resume can bring.
 #[derive(Clone, Debug)]
@@ -30,7 +30,7 @@ pub(crate) struct Parted {
     restarts: u64,
 }
 
-impl Life {
+impl RandomRun {
     /// Takes subscriptions from their connections; members that joined can go on elsewhere.
     pub(crate) fn part(&mut self, is_gone: impl Fn(&Subscription) -> bool) {
         let (gone, stay) = std::mem::take(&mut self.subscriptions).into_iter().partition(is_gone);
@@ -110,9 +110,9 @@ impl Life {
         self.send(connection, request, vec![Expect::Resume { member, is_mine }]);
     }
 
-    pub(crate) fn judge_resume(&mut self, member: MemberId, is_mine: bool, result: Result<Answer, Failure>) {
+    pub(crate) fn judge_resume(&mut self, member: MemberId, is_mine: bool, result: Result<Response, Failure>) {
         match result {
-            Ok(Answer::Subscribed { member: found, secret, .. }) => {
+            Ok(Response::Subscribed { member: found, secret, .. }) => {
                 assert!(is_mine, "a wrong secret was taken");
                 assert_eq!((found, secret), (member, member.get()), "a resume repeats member and secret");
                 self.subscription_mut(member).expect("its connection is open").joined = true;

@@ -2,29 +2,29 @@
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
-use mortarmq_node::{Answer, Failure, Node, Outcome, Reply, Request};
+use mortarmq_node::{Failure, Node, Outcome, Reply, Request, Response};
 use mortarmq_storage::MemoryDisk;
 use mortarmq_types::{ConnectionId, DeliveryId, MemberId, MonotonicTime, TopicIncarnation, WallTime};
 use mortarmq_util::Rng;
 use mortarmq_wire::ErrorCode;
 
 use crate::random_runs::changes::Change;
-use crate::random_runs::consumers::{SettleSaid, Subscription};
+use crate::random_runs::consumers::{SentSettle, Subscription};
 use crate::random_runs::groups::GroupOptions;
-use crate::random_runs::publishes::Line;
+use crate::random_runs::publishes::ProducerStream;
 use crate::random_runs::record::{PathName, Record, TopicRecord};
 use crate::random_runs::resumes::Parted;
 use crate::support::{Crashed, Rig, RigOptions};
 
 /// A node and its clients.
-pub(crate) struct Life {
+pub(crate) struct RandomRun {
     pub(crate) random: Rng,
     pub(crate) rig: Rig,
     pub(crate) record: Record,
     pub(crate) connections: BTreeMap<ConnectionId, Connection>,
     pub(crate) subscriptions: Vec<Subscription>,
     pub(crate) parted: Vec<Parted>,
-    pub(crate) lines: Vec<Line>,
+    pub(crate) lines: Vec<ProducerStream>,
     pub(crate) groups: Vec<GroupOptions>,
     pub(crate) changes: Vec<Change>,
     pub(crate) changed_groups: BTreeSet<PathName>,
@@ -70,7 +70,7 @@ pub(crate) enum Expect {
         is_mine: bool,
     },
     Settle {
-        said: Vec<SettleSaid>,
+        said: Vec<SentSettle>,
         sent_ms: u64,
     },
     Credit {
@@ -93,7 +93,7 @@ pub(crate) fn options_of(name: &str) -> String {
     if name == TOPICS[1] { r#"{"keep_settled":false}"#.to_owned() } else { String::new() }
 }
 
-impl Life {
+impl RandomRun {
     pub(crate) fn new(seed: u64) -> Self {
         let mut random = Rng::at(seed);
         let recent_bytes = *random.pick(&[200, 2000, 1 << 20]);
@@ -414,7 +414,10 @@ impl Life {
     fn take(&mut self, connection: ConnectionId, expect: Expect, reply: Reply) {
         let is_command = matches!(
             &reply.result,
-            Ok(Answer::Published(_) | Answer::PublishedBatch(_) | Answer::Settled(_) | Answer::Subscribed { .. })
+            Ok(Response::Published(_)
+                | Response::PublishedBatch(_)
+                | Response::Settled(_)
+                | Response::Subscribed { .. })
         );
         self.record.note_position(reply.position, is_command);
         if is_command {
@@ -428,11 +431,11 @@ impl Life {
             return self.take_overdue(expect, &reply.result);
         }
         match (expect, reply.result) {
-            (Expect::Publish { messages, errors }, Ok(Answer::Published(published))) => {
+            (Expect::Publish { messages, errors }, Ok(Response::Published(published))) => {
                 assert!(errors.is_empty(), "P2, P3: {messages:?} was stored, {errors:?} was right");
                 self.record.confirm(messages[0], &published, position.commit_index);
             }
-            (Expect::Publish { messages, errors }, Ok(Answer::PublishedBatch(published))) => {
+            (Expect::Publish { messages, errors }, Ok(Response::PublishedBatch(published))) => {
                 assert!(errors.is_empty() && messages.len() == published.len());
                 for (message, published) in messages.iter().zip(&published) {
                     self.record.confirm(*message, published, position.commit_index);
@@ -443,22 +446,22 @@ impl Life {
                     self.record.refuse(message, &failure, &errors);
                 }
             }
-            (Expect::Declare { name, partitions }, Ok(Answer::Declared { topic, partitions: made, .. })) => {
+            (Expect::Declare { name, partitions }, Ok(Response::Declared { topic, partitions: made, .. })) => {
                 assert_eq!(partitions, made);
                 self.note_topic(topic, name, made);
             }
             // Two declares of a new topic may name different counts.
             (Expect::Declare { .. }, Err(failure)) => assert_eq!(failure.code, ErrorCode::TopicExistsMismatch),
-            (Expect::Delete { topic }, Ok(Answer::Deleted { .. })) => {
+            (Expect::Delete { topic }, Ok(Response::Deleted { .. })) => {
                 assert!(!self.node().shard().state().topics.contains_key(&topic), "a deleted topic is gone");
             }
-            (Expect::Ping, Ok(Answer::Pong)) | (Expect::Metadata, Ok(Answer::Metadata(_))) => {}
+            (Expect::Ping, Ok(Response::Pong)) | (Expect::Metadata, Ok(Response::Metadata(_))) => {}
             (expect, result) => self.take_consumer(connection, expect, position, result),
         }
     }
 
     /// The journal took too long: what was asked may have happened, and nobody will tell.
-    fn take_overdue(&mut self, expect: Expect, result: &Result<Answer, Failure>) {
+    fn take_overdue(&mut self, expect: Expect, result: &Result<Response, Failure>) {
         self.record.reach("overdue");
         self.record.lossy = true;
         match expect {

@@ -4,13 +4,13 @@ use mortarmq_node::Delivery;
 use mortarmq_types::{Attempt, Cause, DeliveryId, MemberId, MonotonicTime, Position};
 
 use crate::random_runs::consumers::Subscription;
-use crate::random_runs::record::{PathName, Place, Record};
+use crate::random_runs::record::{MessageId, PathName, Record};
 
 /// A delivery that arrived.
 #[derive(Clone, Debug)]
 pub(crate) struct Seen {
     pub(crate) path: PathName,
-    pub(crate) place: Place,
+    pub(crate) place: MessageId,
     pub(crate) member: MemberId,
     pub(crate) attempt: Attempt,
     pub(crate) cause: Cause,
@@ -21,14 +21,14 @@ pub(crate) struct Seen {
     pub(crate) since_ms: u64,
     /// The shortest that its group may have had when it began.
     pub(crate) lease_ms: u64,
-    pub(crate) said: Said,
+    pub(crate) said: SettleIntent,
     /// Whether a younger delivery of its message arrived first.
     pub(crate) stale: bool,
 }
 
 /// What was said of a delivery that can have ended it, whether or not it was answered.
 #[derive(Clone, Copy, Debug, Default)]
-pub(crate) struct Said {
+pub(crate) struct SettleIntent {
     pub(crate) ack: bool,
     pub(crate) nack: bool,
     pub(crate) release: bool,
@@ -69,7 +69,7 @@ impl Record {
             key,
             since_ms: self.awake_at(MonotonicTime::new(begun)).min(since_ms),
             lease_ms,
-            said: Said::default(),
+            said: SettleIntent::default(),
             stale: false,
         };
         self.check_number(delivery.delivery_id, &seen);

@@ -2,16 +2,16 @@
 
 use std::collections::BTreeSet;
 
-use mortarmq_node::{Query, QueryAnswer};
+use mortarmq_node::{Query, QueryResponse};
 use mortarmq_shard::{Setting, SettleKind};
 use mortarmq_types::{DeliveryId, Partition, Seq, TopicIncarnation};
 
 use crate::random_runs::redrives::judge_letters;
-use crate::random_runs::run::Life;
+use crate::random_runs::run::RandomRun;
 use crate::random_runs::seen::read_value;
 use crate::support::Crashed;
 
-impl Life {
+impl RandomRun {
     pub(crate) fn ask_something(&mut self) -> Result<(), Crashed> {
         match self.random.below(4) {
             0 => self.ask_stats(),
@@ -21,7 +21,7 @@ impl Life {
         }
     }
 
-    fn ask(&mut self, question: Query) -> Result<Option<QueryAnswer>, Crashed> {
+    fn ask(&mut self, question: Query) -> Result<Option<QueryResponse>, Crashed> {
         // What was asked before is answered before, so that the answer can be held against all of it.
         self.rig.catch_up()?;
         self.absorb();
@@ -33,7 +33,7 @@ impl Life {
 
     /// P9: the books add up, and lie between what was confirmed and what was said.
     pub(crate) fn ask_balance(&mut self) -> Result<(), Crashed> {
-        let Some(QueryAnswer::Balance(view)) = self.ask(Query::Balance { topic: None })? else {
+        let Some(QueryResponse::Balance(view)) = self.ask(Query::Balance { topic: None })? else {
             panic!("the books of all topics are told")
         };
         judge_letters(&view);
@@ -58,7 +58,9 @@ impl Life {
     }
 
     fn ask_stats(&mut self) -> Result<(), Crashed> {
-        let Some(QueryAnswer::Stats(view)) = self.ask(Query::Stats { topic: None })? else { panic!("stats are told") };
+        let Some(QueryResponse::Stats(view)) = self.ask(Query::Stats { topic: None })? else {
+            panic!("stats are told")
+        };
         for group in view.topics.iter().flat_map(|topic| &topic.groups) {
             let right = group.delivered + group.dropped + group.dlq + group.depth;
             assert_eq!(group.produced, right, "P9: {group:?}");
@@ -74,7 +76,7 @@ impl Life {
         let name = self.record.topics[&topic].name.clone();
         let from = Seq::new(self.random.range(0, 20));
         let Some(answer) = self.ask(Query::Peek { topic: name, partition, from, max: 30 })? else { return Ok(()) };
-        let QueryAnswer::Peek(view) = answer else { panic!("a peek is answered with messages") };
+        let QueryResponse::Peek(view) = answer else { panic!("a peek is answered with messages") };
         let mut next = from.max(Seq::FIRST);
         self.look_at_retention();
         if let Some(first) = view.messages.first().filter(|first| first.sequence > next.get()) {
@@ -108,7 +110,7 @@ impl Life {
         let Some(answer) = self.ask(Query::Trace { topic: name.clone(), partition, seq })? else {
             panic!("P7: {seen:?} has no trace")
         };
-        let QueryAnswer::Trace(view) = answer else { panic!("a trace is answered with a life") };
+        let QueryResponse::Trace(view) = answer else { panic!("a trace is answered with a life") };
         assert_eq!(view.events[0].stage, "stored", "P7: {view:?}");
         self.look_at_retention();
         if self.record.topics[&topic].kept.get(&partition).is_some_and(|kept| seq < *kept) {

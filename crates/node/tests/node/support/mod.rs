@@ -9,11 +9,11 @@ use std::sync::Arc;
 use bytes::{BufMut, BytesMut};
 use mortarmq_admin_api::TraceView;
 use mortarmq_node::{
-    Act, Delivery, Failure, Node, NodeConfig, NodeError, NodeRecovery, Now, Output, Query, QueryAnswer, QueryReply,
-    ReadJob, ReadResult, Reply, Request, SegmentWork, Subscribe,
+    AdminOperation, Delivery, Failure, Node, NodeConfig, NodeError, NodeRecovery, Now, Output, Query, QueryReply,
+    QueryResponse, ReadJob, ReadResult, Reply, Request, SegmentWork, Subscribe,
 };
 use mortarmq_shard::record::NewRecord;
-use mortarmq_shard::{Image, PublishRun, PublishRunBuilder, SettleItem, SettleKind, StartPolicy, Times};
+use mortarmq_shard::{PublishRun, PublishRunBuilder, SettleItem, SettleKind, StartPolicy, StateSnapshot, Times};
 use mortarmq_storage::{
     CheckpointMeta, Covered, Disk, Identity, IdentityState, Journal, JournalBatch, JournalOptions, MemoryDisk,
     RecoverStop, SegmentOptions, SegmentReader, SegmentWriter, has_data, load_checkpoint,
@@ -63,7 +63,7 @@ pub(crate) struct Rig {
     pub(crate) torn: bool,
     /// What each of the disk's operations since the start belonged to, if that is watched.
     pub(crate) doing: Option<BTreeMap<u64, Doing>>,
-    under_way: UnderWay,
+    under_way: PendingWork,
     journal: Journal,
     segments: SegmentWriter,
     reader: SegmentReader,
@@ -99,7 +99,7 @@ pub(crate) enum Doing {
 
 /// What journal, segment writer and read pool have to do.
 #[derive(Default)]
-struct UnderWay {
+struct PendingWork {
     journal: Option<(u64, JournalBatch)>,
     written: VecDeque<(u64, Vec<SegmentWork>)>,
     reads: VecDeque<(u64, ReadJob)>,
@@ -213,8 +213,10 @@ impl Rig {
             Journal::recover(shared, &data_dir, journal_options, membership, covered, &mut on_batch)
                 .map_err(crashed)?;
         let (node, left) = finish(recovery, &options).map_err(crashed)?;
-        let under_way =
-            UnderWay { written: left.into_iter().map(|ticket| (ticket, Vec::new())).collect(), ..UnderWay::default() };
+        let under_way = PendingWork {
+            written: left.into_iter().map(|ticket| (ticket, Vec::new())).collect(),
+            ..PendingWork::default()
+        };
         let reader = segments.reader();
         let mut rig = Self {
             disk: disk.clone(),
@@ -324,7 +326,7 @@ impl Rig {
         Ok(())
     }
 
-    fn write_checkpoint(&mut self, meta: &CheckpointMeta, image: &Image) -> Result<(), Crashed> {
+    fn write_checkpoint(&mut self, meta: &CheckpointMeta, image: &StateSnapshot) -> Result<(), Crashed> {
         let mut bytes = BytesMut::new();
         image.encode(&mut bytes);
         let begun = self.disk.operations();
@@ -488,14 +490,14 @@ impl Rig {
     }
 
     /// Asks for a change; the answer, once it is applied.
-    pub(crate) fn act(&mut self, act: Act) -> Result<QueryReply, Crashed> {
+    pub(crate) fn act(&mut self, act: AdminOperation) -> Result<QueryReply, Crashed> {
         let query = self.begin_act(act)?;
         self.catch_up()?;
         Ok(self.queries.remove(&query).expect("an act is answered"))
     }
 
     /// Asks for a change and does not wait; the number of its answer.
-    pub(crate) fn begin_act(&mut self, act: Act) -> Result<u64, Crashed> {
+    pub(crate) fn begin_act(&mut self, act: AdminOperation) -> Result<u64, Crashed> {
         self.last_query += 1;
         self.node.handle_act(self.now, self.last_query, act);
         self.pump()?;
@@ -515,7 +517,7 @@ impl Rig {
         let request = Request::Declare { name: name.to_owned(), partitions, options: options.to_owned() };
         let replies = self.ask(CONNECTION, vec![request])?;
         match &replies[0].result {
-            Ok(mortarmq_node::Answer::Declared { topic, .. }) => Ok(*topic),
+            Ok(mortarmq_node::Response::Declared { topic, .. }) => Ok(*topic),
             other => panic!("a declare is answered with a topic, not {other:?}"),
         }
     }
@@ -689,7 +691,7 @@ fn claim(disk: &MemoryDisk, data_dir: &Path) -> Result<(), Crashed> {
 pub(crate) fn trace_of(rig: &mut Rig, topic: &str, seq: u64) -> &'static TraceView {
     let query = Query::Trace { topic: topic.to_owned(), partition: Partition::ZERO, seq: Seq::new(seq) };
     match rig.query(query).expect("no crash").result {
-        Ok(QueryAnswer::Trace(view)) => Box::leak(Box::new(view)),
+        Ok(QueryResponse::Trace(view)) => Box::leak(Box::new(view)),
         other => panic!("a trace, not {other:?}"),
     }
 }

@@ -1,6 +1,6 @@
 //! Nodes of different builds: the rules of `apply` change when all support it, and a build that is too old stops and says why (P11).
 
-use mortarmq_replica::{CatchUpMessage, CatchUpWord, Snapshot};
+use mortarmq_replica::{CatchUpBody, CatchUpMessage, Snapshot};
 
 use super::repair::checkpoint_everywhere;
 use super::rig::machine::NodeOptions;
@@ -36,7 +36,7 @@ fn left_behind(options: NodeOptions) -> World {
     world.kill(2);
     world.run_for(2000);
     let leader = world.leader().expect("two are enough");
-    let (now, word) = (world.now(leader), CatchUpWord::Supports { apply_version: 2 });
+    let (now, word) = (world.now(leader), CatchUpBody::Supports { apply_version: 2 });
     let [from, to] = [2, leader].map(|node| (node as u64) << 32 | 1);
     let node = world.node_mut(leader).expect("it runs");
     let epoch = node.position().epoch;

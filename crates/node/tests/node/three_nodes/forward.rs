@@ -1,6 +1,6 @@
 //! Requests of clients that ask a node which does not lead.
 
-use mortarmq_node::{Answer, ErrorCode, Outcome, Reply, Request};
+use mortarmq_node::{ErrorCode, Outcome, Reply, Request, Response};
 use mortarmq_types::{ConnectionId, TopicIncarnation};
 
 use super::rig::clients::Client;
@@ -82,13 +82,13 @@ fn what_is_declared_and_asked_elsewhere_is_answered_in_order_and_as_the_leader_s
         world.send(connection, request);
     }
     let replies = answers(&mut world, 5);
-    let Ok(Answer::Declared { topic, partitions: 3, existed: false, .. }) = replies[0].result else {
+    let Ok(Response::Declared { topic, partitions: 3, existed: false, .. }) = replies[0].result else {
         panic!("{replies:?}")
     };
-    assert!(matches!(replies[1].result, Ok(Answer::Declared { existed: true, .. })), "{replies:?}");
-    assert!(matches!(replies[2].result, Ok(Answer::Pong)), "{replies:?}");
+    assert!(matches!(replies[1].result, Ok(Response::Declared { existed: true, .. })), "{replies:?}");
+    assert!(matches!(replies[2].result, Ok(Response::Pong)), "{replies:?}");
     let leader = world.wait_for_leader();
-    let Ok(Answer::Metadata(view)) = &replies[3].result else { panic!("{replies:?}") };
+    let Ok(Response::Metadata(view)) = &replies[3].result else { panic!("{replies:?}") };
     assert_eq!((usize::from(view.leader.get()), view.topics[0].topic), (leader, topic));
     let refused = replies[4].result.as_ref().expect_err("it has three");
     assert_eq!((refused.code, refused.outcome), (ErrorCode::TopicExistsMismatch, Outcome::Refused));
@@ -97,9 +97,9 @@ fn what_is_declared_and_asked_elsewhere_is_answered_in_order_and_as_the_leader_s
         world.send(connection, request);
     }
     let replies = answers(&mut world, 3);
-    assert!(matches!(replies[0].result, Ok(Answer::Published(_))), "{replies:?}");
+    assert!(matches!(replies[0].result, Ok(Response::Published(_))), "{replies:?}");
     assert_eq!(replies[1].result.as_ref().expect_err("2 is missing").code, ErrorCode::SeqGap);
-    assert!(matches!(replies[2].result, Ok(Answer::Deleted { existed: true })), "{replies:?}");
+    assert!(matches!(replies[2].result, Ok(Response::Deleted { existed: true })), "{replies:?}");
 }
 
 #[test]

@@ -98,7 +98,7 @@ fn every_promise_holds_in_random_lives_of_a_cluster() {
     let (first, lives) = (number("MORTARMQ_SEED", 1), number("MORTARMQ_LIVES", LIVES));
     let mut reached = std::collections::BTreeMap::<String, u64>::new();
     for seed in first..first + lives {
-        let told = Told(seed);
+        let told = ReplayHint(seed);
         for (what, times) in random_run::live(seed, STEPS) {
             *reached.entry(what).or_default() += times;
         }
@@ -114,9 +114,9 @@ const LIVES: u64 = 10;
 const STEPS: u64 = 12;
 
 /// Says how to play the life again if it ends in a panic.
-struct Told(u64);
+struct ReplayHint(u64);
 
-impl Drop for Told {
+impl Drop for ReplayHint {
     fn drop(&mut self) {
         let replay = "cargo test -p mortarmq-node --test node three_nodes::random_lives";
         println!("play this life again: MORTARMQ_SEED={} MORTARMQ_LIVES=1 {replay}", self.0);

@@ -1,6 +1,6 @@
 //! Without a majority: what is refused, what is answered all the same, and that nothing but the majority has to come back.
 
-use mortarmq_node::{Answer, DiskState, PeerState, Query, QueryAnswer, Reply, Request, Subscribe};
+use mortarmq_node::{DiskState, PeerState, Query, QueryResponse, Reply, Request, Response, Subscribe};
 use mortarmq_shard::StartPolicy;
 use mortarmq_types::{ConnectionId, MemberId, TopicIncarnation};
 
@@ -42,7 +42,7 @@ fn p12_without_a_majority_nothing_is_taken_or_leased_and_with_one_all_goes_on() 
     // A question is answered from what is here, and says so.
     let number = world.ask(1, Query::Stats { topic: Some("orders".to_owned()) });
     let reply = &world.answers[&number];
-    let Ok(QueryAnswer::Stats(stats)) = &reply.result else { panic!("{:?}", reply.result) };
+    let Ok(QueryResponse::Stats(stats)) = &reply.result else { panic!("{:?}", reply.result) };
     assert!(reply.is_stale && stats.stale && stats.quorum_state == 2 && stats.topics[0].produced > 0);
     world.run_for(2000);
     assert_eq!(confirmed, world.record.published_us.len(), "P1");
@@ -174,7 +174,7 @@ fn rule_8_publishes_stop_when_no_majority_has_room_and_what_frees_room_goes_on()
     world.run_for(1000);
     assert_eq!(world.record.published_us.len(), confirmed);
     assert!(world.record.reached.contains_key("STORAGE_HIGH_WATERMARK"), "{:?}", world.record.reached);
-    assert!(matches!(world.heard[..], [(_, Reply { result: Ok(Answer::Deleted { existed: true }), .. })]));
+    assert!(matches!(world.heard[..], [(_, Reply { result: Ok(Response::Deleted { existed: true }), .. })]));
     assert_eq!(world.leader(), Some(leader), "nobody could do better");
     // Nothing is written meanwhile, and the leader hears all the same that there is room again.
     others.iter().for_each(|node| set_room(&mut world, *node, false));
@@ -298,7 +298,7 @@ fn p7_a_leader_that_stood_still_does_not_say_that_a_session_goes_on() {
     world.heard.clear();
     world.send(connection, heartbeat());
     assert!(world.run_until(100, |world| world.heard.len() == 1));
-    assert!(matches!(world.heard[0].1.result, Ok(Answer::Heartbeat)), "{:?}", world.heard);
+    assert!(matches!(world.heard[0].1.result, Ok(Response::Heartbeat)), "{:?}", world.heard);
     world.net.cut(Shape::Alone(leader));
     world.machines[leader].paused_until_us = world.now_us + 2_000_000;
     world.send(connection, heartbeat());

@@ -5,8 +5,8 @@ use std::collections::BTreeMap;
 use std::path::Path;
 
 use mortarmq_admin_api::NodeView;
-use mortarmq_node::drive::{Standing, Step, Told, ask_to_return, find_as_peer, next_life, next_step};
-use mortarmq_node::{Act, ErrorCode, Node, Peer, QueryAnswer};
+use mortarmq_node::drive::{PeerReport, Standing, Step, ask_to_return, find_as_peer, next_life, next_step};
+use mortarmq_node::{AdminOperation, ErrorCode, Node, Peer, QueryResponse};
 use mortarmq_storage::{Disk, Identity, IdentityState, MemoryDisk};
 use mortarmq_types::NodeId;
 use mortarmq_util::error_chain;
@@ -83,7 +83,7 @@ impl World {
     }
 
     /// What the others say to one that asks, which they take note of.
-    fn told_to(&mut self, node: usize, (standing, life): (Standing, u32)) -> BTreeMap<NodeId, Told> {
+    fn told_to(&mut self, node: usize, (standing, life): (Standing, u32)) -> BTreeMap<NodeId, PeerReport> {
         let mut heard = BTreeMap::new();
         for other in (0..self.machines.len()).filter(|other| *other != node) {
             if self.net.carry(node, other).is_empty() || self.net.carry(other, node).is_empty() {
@@ -95,7 +95,7 @@ impl World {
                 found.handle_asking(now, Peer { node_id: node_id(node), data_incarnation: life });
             }
             let life_of_asker = view(found, node).incarnation;
-            heard.insert(node_id(other), Told { standing: Standing::Member(CLUSTER), life_of_asker });
+            heard.insert(node_id(other), PeerReport { standing: Standing::Member(CLUSTER), life_of_asker });
             self.dispatch(other);
         }
         heard
@@ -106,10 +106,10 @@ impl World {
         for _ in 0..200 {
             self.run_for(100);
             let Some(leader) = self.leader() else { continue };
-            let number = self.act(leader, Act::Readmit { node: node_id(node) });
+            let number = self.act(leader, AdminOperation::Readmit { node: node_id(node) });
             self.run_until(4000, |world| world.answers.contains_key(&number));
             match self.answers.get(&number).map(|answer| &answer.result) {
-                Some(Ok(QueryAnswer::Members(_))) => return,
+                Some(Ok(QueryResponse::Members(_))) => return,
                 Some(Ok(other)) => panic!("{other:?}"),
                 Some(Err(_)) | None => {}
             }
@@ -132,7 +132,7 @@ impl World {
     }
 
     fn refusal(&mut self, node: usize, readmitted: usize) -> (ErrorCode, String) {
-        let number = self.act(node, Act::Readmit { node: node_id(readmitted) });
+        let number = self.act(node, AdminOperation::Readmit { node: node_id(readmitted) });
         assert!(self.run_until(5000, |world| world.answers.contains_key(&number)));
         let failure = self.answers[&number].result.as_ref().expect_err("it cannot be readmitted");
         (failure.code, failure.message.clone())

@@ -5,7 +5,7 @@ use std::path::{Path, PathBuf};
 
 use mortarmq_node::{Request, Subscribe};
 use mortarmq_shard::{SettleItem, SettleKind, StartPolicy};
-use mortarmq_storage::{Disk, Scrub, ScrubStep, StoredRecord, Stretch};
+use mortarmq_storage::{DamagedRange, Disk, Scrub, ScrubStep, StoredRecord};
 use mortarmq_types::{MemberId, Partition, Seq, TopicIncarnation};
 
 use super::rig::machine::{Crash, DATA_DIR, NodeOptions};
@@ -123,7 +123,7 @@ fn p4_a_message_is_resumed_however_late_its_hold_is_committed() {
             world.machines[leader].holds_segments = true;
             let now = world.now(leader);
             for seq in 0..1024 {
-                let stretch = Stretch::Records { topic, partition: Partition::new(0), seq: Seq::new(10 + seq) };
+                let stretch = DamagedRange::Records { topic, partition: Partition::new(0), seq: Seq::new(10 + seq) };
                 world.node_mut(leader).expect("it runs").handle_damage(now, stretch, None);
             }
         }
@@ -286,7 +286,7 @@ fn p4_a_dead_letter_waits_for_its_message_however_much_else_is_damaged() {
     let now = world.now(leader);
     // More than a node keeps in mind, and nobody can give it.
     for seq in (1_000_000..1_001_100).map(Seq::new) {
-        let stretch = Stretch::Records { topic, partition: Partition::ZERO, seq };
+        let stretch = DamagedRange::Records { topic, partition: Partition::ZERO, seq };
         world.node_mut(leader).expect("it runs").handle_damage(now, stretch, None);
     }
     dead_letter_two(&mut world, topic, leader, 5);
@@ -365,7 +365,8 @@ fn p4_a_dead_letter_whose_message_is_rotten_here_and_gone_elsewhere_is_taken_fro
 fn rule_3_a_record_that_every_node_has_let_go_is_not_asked_for_for_ever() {
     let (mut world, topic, _, follower) = gone_elsewhere(28);
     world.machines[follower].holds_segments = false;
-    let (now, stretch) = (world.now(follower), Stretch::Records { topic, partition: Partition::ZERO, seq: Seq::FIRST });
+    let (now, stretch) =
+        (world.now(follower), DamagedRange::Records { topic, partition: Partition::ZERO, seq: Seq::FIRST });
     world.node_mut(follower).expect("it runs").handle_damage(now, stretch, None);
     assert!(world.run_until(10_000, |world| world.node(follower).expect("it runs").gauges().repairing == 0));
 }

@@ -1,6 +1,6 @@
 //! An office that is given away: nobody who publishes is refused by it, and whoever asked for it is told what became of it.
 
-use mortarmq_node::{Act, ErrorCode, Query, QueryAnswer};
+use mortarmq_node::{AdminOperation, ErrorCode, Query, QueryResponse};
 use mortarmq_types::NodeId;
 
 use super::rig::clients::Client;
@@ -27,7 +27,7 @@ fn node(id: usize) -> NodeId {
 
 /// Who leads, as a node answers.
 fn leader_by(world: &World, number: u64) -> Option<u16> {
-    let Ok(QueryAnswer::Leader(view)) = &world.answers[&number].result else { return None };
+    let Ok(QueryResponse::Leader(view)) = &world.answers[&number].result else { return None };
     view.leader_id
 }
 
@@ -42,7 +42,7 @@ fn p2_a_leader_that_gives_its_office_away_refuses_nobody_who_publishes_at_it() {
             world.dispatch(leader);
         } else {
             let heir = node((leader + 1) % 3);
-            let number = world.act(leader, Act::HandOver { to: heir });
+            let number = world.act(leader, AdminOperation::HandOver { to: heir });
             assert!(world.run_until(1000, |world| world.answers.contains_key(&number)), "seed {seed}");
             assert_eq!(leader_by(&world, number), Some(heir.get()), "seed {seed}");
             assert!(world.node(usize::from(heir.get())).expect("it runs").is_leader(), "seed {seed}");
@@ -64,8 +64,9 @@ fn who_cannot_lead_is_told_and_publishes_go_on() {
     let (silent, other) = ((leader + 1) % 3, (leader + 2) % 3);
     world.net.cut(Shape::Alone(silent));
     world.run_for(1000);
-    let asked = [node(silent), NodeId::new(7), node(leader)].map(|to| world.act(leader, Act::HandOver { to }));
-    let elsewhere = world.act(other, Act::HandOver { to: node(other) });
+    let asked =
+        [node(silent), NodeId::new(7), node(leader)].map(|to| world.act(leader, AdminOperation::HandOver { to }));
+    let elsewhere = world.act(other, AdminOperation::HandOver { to: node(other) });
     let known = world.ask(other, Query::Leader);
     world.run_for(100);
     let code = |number: u64| world.answers[&number].result.as_ref().err().map(|failure| failure.code);
@@ -88,7 +89,7 @@ fn an_heir_that_falls_silent_leaves_the_office_where_it_is_and_publishes_go_on()
     let heir = (leader + 1) % 3;
     world.net.cut(Shape::Alone(heir));
     // It was heard a moment ago.
-    let number = world.act(leader, Act::HandOver { to: node(heir) });
+    let number = world.act(leader, AdminOperation::HandOver { to: node(heir) });
     let begun_us = world.now_us;
     assert!(world.run_until(2000, |world| world.answers.contains_key(&number)));
     let failure = world.answers[&number].result.as_ref().expect_err("it cannot have taken it");

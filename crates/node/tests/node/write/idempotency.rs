@@ -5,9 +5,9 @@
 use std::collections::BTreeMap;
 
 use bytes::{BufMut, BytesMut};
-use mortarmq_node::{Answer, ErrorCode, Query, QueryAnswer, Request};
+use mortarmq_node::{ErrorCode, Query, QueryResponse, Request, Response};
 use mortarmq_shard::record::NewRecord;
-use mortarmq_shard::{Asked, IdempotencyKey, PublishRunBuilder};
+use mortarmq_shard::{IdempotencyKey, PublishExtras, PublishRunBuilder};
 use mortarmq_storage::MemoryDisk;
 use mortarmq_types::{Partition, ProducerId, ProducerSeq, TopicIncarnation};
 
@@ -27,19 +27,19 @@ fn publish_once(topic: TopicIncarnation, producer: (u64, u64), keys: &[u64], tex
         let (producer_id, producer_seq) = (ProducerId::new(producer.0), ProducerSeq::new(number));
         let record = NewRecord { producer_id, producer_seq, key: b"", has_headers: false, body: &body };
         let once = Some(IdempotencyKey::of(format!("key {key}").as_bytes()));
-        let asked = Asked { idempotency_key: once, ..Asked::default() };
+        let asked = PublishExtras { idempotency_key: once, ..PublishExtras::default() };
         run.add_asked(topic, Partition::ANY, (4, 4), &record, asked);
     }
     Request::Publish(run.take().expect("at least one key"))
 }
 
-type Place = (u16, u64);
+type MessageId = (u16, u64);
 
 /// Sends keys and holds each answer against the first of its key.
-fn send(rig: &mut Rig, first: &mut BTreeMap<u64, Place>, request: Request, keys: &[u64]) -> Result<(), Crashed> {
+fn send(rig: &mut Rig, first: &mut BTreeMap<u64, MessageId>, request: Request, keys: &[u64]) -> Result<(), Crashed> {
     let replies = rig.ask(CONNECTION, vec![request])?;
     for (key, reply) in keys.iter().zip(&replies) {
-        let Ok(Answer::Published(published)) = &reply.result else { panic!("{reply:?}") };
+        let Ok(Response::Published(published)) = &reply.result else { panic!("{reply:?}") };
         let place = (published.partition.get(), published.seq.get());
         match first.get(key) {
             Some(known) => assert_eq!((place, published.deduplicated), (*known, true), "P3: key {key}"),
@@ -49,7 +49,7 @@ fn send(rig: &mut Rig, first: &mut BTreeMap<u64, Place>, request: Request, keys:
     Ok(())
 }
 
-fn script(rig: &mut Rig, first: &mut BTreeMap<u64, Place>, topic: &mut TopicIncarnation) -> Result<(), Crashed> {
+fn script(rig: &mut Rig, first: &mut BTreeMap<u64, MessageId>, topic: &mut TopicIncarnation) -> Result<(), Crashed> {
     rig.connect(CONNECTION);
     *topic = rig.declare("orders", 3)?;
     for from in (0..KEYS).step_by(4) {
@@ -106,8 +106,8 @@ fn rule_9_at_the_bound_a_new_key_is_refused_by_name_and_the_known_ones_are_answe
     rig.connect(CONNECTION);
     let topic = rig.declare("orders", 1).expect("no crash");
     let values = serde_json::from_str(r#"{"state_entries_max":1000}"#).expect("an object");
-    let reply = rig.act(mortarmq_node::Act::ChangeDefaults { values }).expect("no crash");
-    assert!(matches!(&reply.result, Ok(QueryAnswer::Defaults(view)) if view.defaults["state_entries_max"] == 1000));
+    let reply = rig.act(mortarmq_node::AdminOperation::ChangeDefaults { values }).expect("no crash");
+    assert!(matches!(&reply.result, Ok(QueryResponse::Defaults(view)) if view.defaults["state_entries_max"] == 1000));
     let keys: Vec<u64> = (0..1001).collect();
     let replies = rig.ask(CONNECTION, vec![publish_once(topic, (0, 0), &keys, "x")]).expect("no crash");
     let refused = replies[1000].result.as_ref().expect_err("there is no room");
@@ -116,11 +116,13 @@ fn rule_9_at_the_bound_a_new_key_is_refused_by_name_and_the_known_ones_are_answe
     let replies = rig.ask(CONNECTION, vec![publish_once(topic, (0, 0), &keys[..1000], "y")]).expect("no crash");
     for (place, reply) in (1..).zip(&replies) {
         assert!(
-            matches!(&reply.result, Ok(Answer::Published(known)) if known.deduplicated && known.seq.get() == place),
+            matches!(&reply.result, Ok(Response::Published(known)) if known.deduplicated && known.seq.get() == place),
             "{reply:?}"
         );
     }
-    let Ok(QueryAnswer::Defaults(_)) = rig.query(Query::Defaults).expect("no crash").result else { panic!("defaults") };
+    let Ok(QueryResponse::Defaults(_)) = rig.query(Query::Defaults).expect("no crash").result else {
+        panic!("defaults")
+    };
     // A minute later they may go.
     rig.pass(61_000).expect("no crash");
     let replies = rig.ask(CONNECTION, vec![publish_once(topic, (0, 0), &[5000], "x")]).expect("no crash");

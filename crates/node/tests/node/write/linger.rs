@@ -11,14 +11,14 @@ use crate::support::{Rig, RigOptions, publish, settle, subscribe};
 const CONSUMER: ConnectionId = ConnectionId::new(1000);
 
 /// A node, and publishers with a connection each.
-struct Crowd {
+struct Publishers {
     rig: Rig,
     topic: TopicIncarnation,
     /// The next number of each.
     numbers: Vec<u64>,
 }
 
-impl Crowd {
+impl Publishers {
     /// Publishers of which each has come back whenever it was answered, and was answered just now.
     fn eager(publishers: usize) -> Self {
         let mut crowd = Self::new(publishers);
@@ -78,7 +78,7 @@ fn connection(publisher: usize) -> ConnectionId {
 
 #[test]
 fn a_batch_is_closed_when_all_are_back_that_were_answered_before() {
-    let mut crowd = Crowd::eager(10);
+    let mut crowd = Publishers::eager(10);
     assert_eq!(crowd.rig.node.missing(), 10);
     assert_eq!((0..9).map(|publisher| crowd.publish(publisher)).sum::<usize>(), 0);
     assert_eq!(crowd.rig.node.missing(), 1);
@@ -88,7 +88,7 @@ fn a_batch_is_closed_when_all_are_back_that_were_answered_before() {
 
 #[test]
 fn nobody_is_waited_for_who_does_not_use_to_come_back() {
-    let mut crowd = Crowd::new(30);
+    let mut crowd = Publishers::new(30);
     for _ in 0..20 {
         // Ten come back at once; the others take turns.
         crowd.round(0..15);
@@ -98,7 +98,7 @@ fn nobody_is_waited_for_who_does_not_use_to_come_back() {
     }
     let expected = crowd.rig.node.missing();
     assert!((8..=10).contains(&expected), "{expected}");
-    let mut crowd = Crowd::new(30);
+    let mut crowd = Publishers::new(30);
     for first in (0..30).cycle().step_by(10).take(30) {
         crowd.round(first..first + 10);
     }
@@ -107,7 +107,7 @@ fn nobody_is_waited_for_who_does_not_use_to_come_back() {
 
 #[test]
 fn a_batch_that_is_large_already_waits_for_nobody() {
-    let mut crowd = Crowd::eager(10);
+    let mut crowd = Publishers::eager(10);
     assert_eq!(crowd.publish(0), 0, "it waits for the others");
     let request = publish(crowd.topic, 100, 1..41, &[7; 4096]);
     assert_eq!(crowd.ask(connection(1), request), 41);
@@ -115,7 +115,7 @@ fn a_batch_that_is_large_already_waits_for_nobody() {
 
 #[test]
 fn nobody_is_waited_for_who_is_gone() {
-    let mut crowd = Crowd::eager(2);
+    let mut crowd = Publishers::eager(2);
     assert_eq!(crowd.publish(0), 0, "it waits for the other");
     let now = crowd.rig.now;
     crowd.rig.node.handle_disconnected(now, connection(1));
@@ -125,7 +125,7 @@ fn nobody_is_waited_for_who_is_gone() {
 
 #[test]
 fn nothing_is_held_back_once_the_driver_waits_no_more() {
-    let mut crowd = Crowd::eager(10);
+    let mut crowd = Publishers::eager(10);
     assert_eq!(crowd.publish(0), 0);
     crowd.rig.node.handle_gathering(false);
     crowd.rig.pump().expect("no crash");
@@ -135,7 +135,7 @@ fn nothing_is_held_back_once_the_driver_waits_no_more() {
 
 #[test]
 fn whoever_comes_alone_waits_for_nobody() {
-    let mut crowd = Crowd::eager(1);
+    let mut crowd = Publishers::eager(1);
     for _ in 0..10 {
         assert_eq!(crowd.publish(0), 1);
     }
@@ -143,7 +143,7 @@ fn whoever_comes_alone_waits_for_nobody() {
 
 #[test]
 fn a_delivery_for_new_credit_is_not_held_back() {
-    let mut crowd = Crowd::eager(10);
+    let mut crowd = Publishers::eager(10);
     crowd.rig.node.handle_gathering(false);
     crowd.rig.connect(CONSUMER);
     crowd.ask(CONSUMER, subscribe(crowd.topic, "billing", 1, 70, 4));
@@ -158,7 +158,7 @@ fn a_delivery_for_new_credit_is_not_held_back() {
 
 #[test]
 fn a_settle_is_not_held_back_as_its_consumer_waits_for_what_comes_next() {
-    let mut crowd = Crowd::eager(10);
+    let mut crowd = Publishers::eager(10);
     crowd.rig.node.handle_gathering(false);
     crowd.rig.connect(CONSUMER);
     crowd.ask(CONSUMER, subscribe(crowd.topic, "billing", 1, 70, 4));
@@ -173,7 +173,7 @@ fn a_settle_is_not_held_back_as_its_consumer_waits_for_what_comes_next() {
 #[test]
 fn an_ack_of_a_consumer_that_keeps_up_joins_the_batch_of_the_publishes_and_any_other_settle_ends_the_wait() {
     for kind in [SettleKind::Ack, SettleKind::Release] {
-        let mut crowd = Crowd::eager(10);
+        let mut crowd = Publishers::eager(10);
         crowd.rig.node.handle_gathering(false);
         crowd.rig.connect(CONSUMER);
         crowd.ask(CONSUMER, subscribe(crowd.topic, "billing", 1, 70, 1000));
@@ -197,7 +197,7 @@ fn an_ack_of_a_consumer_that_keeps_up_joins_the_batch_of_the_publishes_and_any_o
 
 #[test]
 fn a_batch_that_nothing_more_goes_into_is_not_held_back() {
-    let mut crowd = Crowd::eager(10);
+    let mut crowd = Publishers::eager(10);
     let (topic, key) = (crowd.topic, [7; 1024]);
     assert_eq!(crowd.publish(0), 0, "it waits for nine more");
     crowd.rig.connect(STRANGER);

@@ -10,11 +10,11 @@ use mortarmq_wire::ops::ErrorAnswer;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::TcpStream;
 
-use super::frame_stream::Line;
+use super::frame_stream::FrameStream;
 use super::intake::NO_OP;
 
 /// What a peer is told that TLS did not go on with: by TLS itself, or, if it does not speak it, in a frame.
-pub(super) async fn end_tls(line: Line, error: &io::Error) {
+pub(super) async fn end_tls(line: FrameStream, error: &io::Error) {
     let Some(fault) = TlsFault::of(error) else { return };
     if fault != TlsFault::NotTls {
         return linger(line.finish()).await;

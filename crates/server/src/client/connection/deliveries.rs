@@ -6,7 +6,7 @@ use mortarmq_node::{Delivery, Failure, Reply, Unsent};
 use mortarmq_types::{MonotonicTime, Position};
 
 use super::outbox::Outbox;
-use super::responses::{self, Behind};
+use super::responses::{self, AfterResponse};
 use super::session::{Session, Stage};
 use crate::runtime::clock::NodeClock;
 use crate::runtime::event::ToConnection;
@@ -43,8 +43,8 @@ impl Backlog {
     }
 
     /// Writes of the oldest message what fits the outbox.
-    pub(super) fn write_some(&mut self, session: &mut Session, outbox: &mut Outbox, clock: NodeClock) -> Behind {
-        let Some(step) = self.steps.front_mut() else { return Behind::GoesOn };
+    pub(super) fn write_some(&mut self, session: &mut Session, outbox: &mut Outbox, clock: NodeClock) -> AfterResponse {
+        let Some(step) = self.steps.front_mut() else { return AfterResponse::GoesOn };
         match step {
             Step::Replies(replies) => {
                 // One sample for all of them: the oldest waited longest.
@@ -53,11 +53,11 @@ impl Backlog {
                     session.metrics.count_commit(read_at.elapsed());
                 }
                 while let Some(reply) = replies.pop_front() {
-                    if responses::write_reply(session, reply, outbox.answers()) == Behind::Closes {
-                        return Behind::Closes;
+                    if responses::write_reply(session, reply, outbox.answers()) == AfterResponse::Closes {
+                        return AfterResponse::Closes;
                     }
                     if outbox.is_full() {
-                        return Behind::GoesOn;
+                        return AfterResponse::GoesOn;
                     }
                 }
             }
@@ -75,7 +75,7 @@ impl Backlog {
                         write_delivery(session, outbox, *subscription, &delivery, now);
                     }
                     if outbox.is_full() {
-                        return Behind::GoesOn;
+                        return AfterResponse::GoesOn;
                     }
                 }
             }
@@ -84,7 +84,7 @@ impl Backlog {
             }
         }
         self.steps.pop_front();
-        Behind::GoesOn
+        AfterResponse::GoesOn
     }
 
     /// Deliveries that were taken back from the outbox go back too.

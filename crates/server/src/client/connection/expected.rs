@@ -7,14 +7,14 @@ use std::time::Instant;
 /// The requests that are not answered yet, oldest first. Pulls take no place in the order and are only counted.
 #[derive(Debug)]
 pub(crate) struct Expected {
-    places: VecDeque<Place>,
+    places: VecDeque<ResponseSlot>,
     bytes: u64,
     read_at: Instant,
     pulls: usize,
 }
 
 #[derive(Clone, Copy, Debug)]
-struct Place {
+struct ResponseSlot {
     op: u8,
     bytes: u32,
     read_at: Instant,
@@ -38,7 +38,7 @@ impl Expected {
     /// A request was handed over. `op` is as it was read, `bytes` what its frame took.
     pub(crate) fn push(&mut self, op: u8, bytes: usize) {
         let bytes = u32::try_from(bytes).expect("a frame has at most 16 MiB");
-        self.places.push_back(Place { op, bytes, read_at: self.read_at });
+        self.places.push_back(ResponseSlot { op, bytes, read_at: self.read_at });
         self.bytes += u64::from(bytes);
     }
 

@@ -12,7 +12,7 @@ use super::READ_BYTES;
 use crate::client::web_socket::{Origins, WebSocket};
 
 /// A stream of frames. Its methods are those of [`Stream`].
-pub(crate) struct Line {
+pub(crate) struct FrameStream {
     stream: Stream,
     web: Option<Box<WebSocket>>,
 }
@@ -33,7 +33,7 @@ pub(crate) enum Moved {
     Writable(io::Result<()>),
 }
 
-impl Line {
+impl FrameStream {
     /// Frames on the stream itself.
     pub(crate) const fn plain(stream: Stream) -> Self {
         Self { stream, web: None }

@@ -39,22 +39,22 @@ use tokio::sync::watch;
 use crate::client::web_socket::WebFault;
 use crate::cluster::relay::{self, Moving};
 use crate::runtime::event::Event;
-use crate::runtime::sender::{Inlet, outlet};
+use crate::runtime::sender::{ConnectionReceiver, outlet};
 use crate::runtime::shared::Shared;
 use closing::{end_tls, linger};
 use deadlines::{Deadlines, Verdict};
 use deliveries::Backlog;
-use frame_stream::{Line, Moved, Wants};
+use frame_stream::{FrameStream, Moved, Wants};
 use intake::{NO_OP, take_frames};
 use outbox::Outbox;
 use receive_budget::Grant;
-use responses::Behind;
+use responses::AfterResponse;
 use session::{Identity, Session, Stage};
-use wake_flag::Bell;
+use wake_flag::WakeFlag;
 
 /// Serves one connection until it ends.
 pub(crate) async fn serve(
-    stream: Line,
+    stream: FrameStream,
     id: ConnectionId,
     identity: Identity,
     shared: Arc<Shared>,
@@ -88,10 +88,10 @@ pub(crate) async fn serve(
 }
 
 struct Connection {
-    stream: Line,
+    stream: FrameStream,
     id: ConnectionId,
     shared: Arc<Shared>,
-    inbox: Inlet,
+    inbox: ConnectionReceiver,
     session: Session,
     input: BytesMut,
     /// Nothing was read since time-outs were looked at.
@@ -124,7 +124,13 @@ enum Signal {
 }
 
 impl Connection {
-    fn new(stream: Line, id: ConnectionId, identity: Identity, shared: Arc<Shared>, inbox: Inlet) -> Self {
+    fn new(
+        stream: FrameStream,
+        id: ConnectionId,
+        identity: Identity,
+        shared: Arc<Shared>,
+        inbox: ConnectionReceiver,
+    ) -> Self {
         let grant = Grant::new(Arc::clone(&shared.receive_budget));
         let deadlines = Deadlines::new(shared.timeouts, Instant::now());
         // One hop: what was carried here goes no further.
@@ -159,7 +165,7 @@ impl Connection {
         let (mut too_high, mut stop) = (pin!(pile.too_high()), pin!(asked_to_stop(stopping)));
         let mut check = tokio::time::interval(CHECK_PERIOD);
         check.set_missed_tick_behavior(tokio::time::MissedTickBehavior::Delay);
-        let bell = Bell::of_this_task().await;
+        let bell = WakeFlag::of_this_task().await;
         loop {
             self.flush()?;
             if self.is_done() {
@@ -360,7 +366,7 @@ impl Connection {
                 }
             }
             let behind = self.backlog.write_some(&mut self.session, &mut self.outbox, self.shared.clock);
-            self.is_last_written = behind == Behind::Closes;
+            self.is_last_written = behind == AfterResponse::Closes;
             self.send_unsent();
         }
     }
@@ -480,12 +486,12 @@ const CHECK_PERIOD: Duration = Duration::from_millis(250);
 
 #[cfg(test)]
 mod tests {
-    use super::{Connection, Identity, Line, Stage, Verdict};
+    use super::{Connection, FrameStream, Identity, Stage, Verdict};
     use crate::config::Config;
     use crate::metrics::Metrics;
     use crate::runtime::event::Event;
     use crate::runtime::inbox::{Inbox, inbox};
-    use crate::runtime::sender::{Outlet, outlet};
+    use crate::runtime::sender::{ConnectionSender, outlet};
     use crate::runtime::shared::{Shared, Status};
     use mortarmq_node::{ErrorCode, Request, Unsent};
     use mortarmq_transport::Stream;
@@ -498,7 +504,7 @@ mod tests {
     struct Bench {
         connection: Connection,
         events: Inbox,
-        _ends: (TcpStream, Outlet),
+        _ends: (TcpStream, ConnectionSender),
     }
 
     async fn bench() -> Bench {
@@ -511,7 +517,7 @@ mod tests {
         let shared = Arc::new(Shared::new(sender, &config, Arc::new(Metrics::new()), Arc::new(Status::new())));
         let (outlet, inlet) = outlet(&shared.piles);
         let identity = Identity { node_id: NodeId::ZERO, client_address, poll_max_wait_ms: 1000, is_carried: false };
-        let line = Line::plain(Stream::plain(socket));
+        let line = FrameStream::plain(Stream::plain(socket));
         let connection = Connection::new(line, ConnectionId::new(1), identity, shared, inlet);
         Bench { connection, events, _ends: (peer, outlet) }
     }

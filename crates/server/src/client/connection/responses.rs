@@ -2,7 +2,7 @@
 
 use bytes::BytesMut;
 use mortarmq_node::views::MetadataView;
-use mortarmq_node::{Answer, Delivery, ErrorCode, Failure, Outcome, Reply, settle_code};
+use mortarmq_node::{Delivery, ErrorCode, Failure, Outcome, Reply, Response, settle_code};
 use mortarmq_shard::{Published, SettleCode};
 use mortarmq_types::{MonotonicTime, Position, TopicIncarnation};
 use mortarmq_wire::frame::WIRE_VERSION;
@@ -17,7 +17,7 @@ use crate::host::random;
 
 /// What is to become of the connection behind an answer.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum Behind {
+pub(crate) enum AfterResponse {
     /// It goes on.
     GoesOn,
     /// It closes once the answer is written.
@@ -25,14 +25,14 @@ pub(crate) enum Behind {
 }
 
 /// Appends the answer to the oldest open request.
-pub(crate) fn write_reply(session: &mut Session, reply: Reply, out: &mut BytesMut) -> Behind {
+pub(crate) fn write_reply(session: &mut Session, reply: Reply, out: &mut BytesMut) -> AfterResponse {
     let op = session.expected.pop();
     let position = reply.position;
     let failure = match reply.result {
         Ok(answer) => match write_answer(session, op, position, answer, out) {
             Ok(()) => {
                 count(session, op, None);
-                return Behind::GoesOn;
+                return AfterResponse::GoesOn;
             }
             Err(failure) => failure,
         },
@@ -40,7 +40,7 @@ pub(crate) fn write_reply(session: &mut Session, reply: Reply, out: &mut BytesMu
     };
     count(session, op, Some(failure.code));
     write_failure(op, 0, position, &failure, out);
-    if failure.code.closes() { Behind::Closes } else { Behind::GoesOn }
+    if failure.code.closes() { AfterResponse::Closes } else { AfterResponse::GoesOn }
 }
 
 /// Appends the answer to a pull.
@@ -99,30 +99,30 @@ fn write_answer(
     session: &mut Session,
     op: u8,
     position: Position,
-    answer: Answer,
+    answer: Response,
     out: &mut BytesMut,
 ) -> Result<(), Failure> {
     match answer {
-        Answer::Published(published) => {
+        Response::Published(published) => {
             if published.deduplicated {
                 session.metrics.count_deduplicated();
             }
             published_ok(published, position).encode(out);
         }
-        Answer::PublishedBatch(records) => return write_batch(&records, position, out),
-        Answer::Settled(codes) => return write_settled(op, &codes, position, out),
-        Answer::Pong if op == Op::Connect.number() => return write_connected(&session.identity, out),
-        Answer::Pong => PingOk.encode(out),
-        Answer::Declared { topic, name, partitions, existed } => {
+        Response::PublishedBatch(records) => return write_batch(&records, position, out),
+        Response::Settled(codes) => return write_settled(op, &codes, position, out),
+        Response::Pong if op == Op::Connect.number() => return write_connected(&session.identity, out),
+        Response::Pong => PingOk.encode(out),
+        Response::Declared { topic, name, partitions, existed } => {
             let topic_id = handle_of(session, topic, &name)?;
             DeclareOk { topic_id, partition_count: partitions, existed, incarnation: topic, position }.encode(out);
         }
-        Answer::Deleted { existed } => {
+        Response::Deleted { existed } => {
             let incarnation = TopicIncarnation::ZERO;
             DeclareOk { topic_id: 0, partition_count: 0, existed, incarnation, position }.encode(out);
         }
-        Answer::Metadata(view) => return write_metadata(session, &view, position, out),
-        Answer::Subscribed { subscription, member, secret } => {
+        Response::Metadata(view) => return write_metadata(session, &view, position, out),
+        Response::Subscribed { subscription, member, secret } => {
             if let Some(known) = session.subscriptions.get_mut(&subscription) {
                 known.member = Some(member);
             }
@@ -131,7 +131,7 @@ fn write_answer(
             SubscribeOk { subscription_id, member_id, membership_epoch, assignment_epoch, secret, position }
                 .encode(out);
         }
-        Answer::Credit(granted) => {
+        Response::Credit(granted) => {
             let answer = CreditOk {
                 granted_count: granted.window_messages,
                 granted_bytes: granted.window_bytes,
@@ -142,7 +142,7 @@ fn write_answer(
             };
             answer.encode(out);
         }
-        Answer::Heartbeat => HeartbeatOk { position }.encode(out),
+        Response::Heartbeat => HeartbeatOk { position }.encode(out),
     }
     Ok(())
 }

@@ -9,12 +9,12 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::task::{Context, Poll, Wake, Waker};
 
 /// Wakes one task, and remembers that it did.
-pub(super) struct Bell {
+pub(super) struct WakeFlag {
     has_rung: AtomicBool,
     task: Waker,
 }
 
-impl Bell {
+impl WakeFlag {
     /// A bell of the task that awaits this, and of no other.
     pub(super) async fn of_this_task() -> Arc<Self> {
         let task = poll_fn(|context| Poll::Ready(context.waker().clone())).await;
@@ -36,7 +36,7 @@ impl Bell {
     }
 }
 
-impl Wake for Bell {
+impl Wake for WakeFlag {
     fn wake(self: Arc<Self>) {
         self.has_rung.store(true, Ordering::Release);
         self.task.wake_by_ref();
@@ -49,11 +49,11 @@ mod tests {
     use std::task::Poll;
     use std::time::Duration;
 
-    use super::Bell;
+    use super::WakeFlag;
 
     #[tokio::test]
     async fn what_is_pending_is_asked_again_only_once_it_has_rung_and_what_was_ready_at_once() {
-        let bell = Bell::of_this_task().await;
+        let bell = WakeFlag::of_this_task().await;
         let (sender, mut receiver) = tokio::sync::mpsc::unbounded_channel();
         let mut asked = 0;
         let mut ask = || {
@@ -73,7 +73,7 @@ mod tests {
     async fn a_ring_wakes_the_task() {
         let (sender, mut receiver) = tokio::sync::mpsc::unbounded_channel();
         let task = tokio::spawn(async move {
-            let bell = Bell::of_this_task().await;
+            let bell = WakeFlag::of_this_task().await;
             poll_fn(|_| bell.poll(|context| receiver.poll_recv(context))).await
         });
         // It runs until it waits.

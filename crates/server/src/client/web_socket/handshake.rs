@@ -7,7 +7,7 @@ use super::{HEAD_BYTES_MAX, Origins};
 
 /// What becomes of what came so far.
 #[derive(Debug)]
-pub(super) enum Answer {
+pub(super) enum HandshakeResult {
     /// More of it is to come.
     Incomplete,
     /// From here on it is a WebSocket.
@@ -21,10 +21,10 @@ pub(super) enum Answer {
 }
 
 /// Judges the beginning of a connection.
-pub(super) fn answer(begun: &[u8], origins: &Origins) -> Answer {
+pub(super) fn answer(begun: &[u8], origins: &Origins) -> HandshakeResult {
     let (head_bytes, request) = match Request::try_parse(begun) {
         Ok(Some(parsed)) => parsed,
-        Ok(None) if begun.len() < HEAD_BYTES_MAX => return Answer::Incomplete,
+        Ok(None) if begun.len() < HEAD_BYTES_MAX => return HandshakeResult::Incomplete,
         Ok(None) => return refuse("431 Request Header Fields Too Large", "the head of the request is too long"),
         Err(_) => {
             return refuse("400 Bad Request", "this is no HTTP request; this address speaks WebSocket (listen_ws)");
@@ -42,24 +42,24 @@ pub(super) fn answer(begun: &[u8], origins: &Origins) -> Answer {
     let mut head = Vec::new();
     let written = create_response(&request).and_then(|response| write_response(&mut head, &response));
     match (written, String::from_utf8(head)) {
-        (Ok(()), Ok(text)) => Answer::Accept { head_bytes, text },
+        (Ok(()), Ok(text)) => HandshakeResult::Accept { head_bytes, text },
         (Err(error), _) => refuse("400 Bad Request", &format!("this address speaks WebSocket only: {error}")),
         (_, Err(_)) => refuse("400 Bad Request", "the request cannot be answered"),
     }
 }
 
-fn refuse(status: &str, reason: &str) -> Answer {
+fn refuse(status: &str, reason: &str) -> HandshakeResult {
     let length = reason.len() + 1;
     let text = format!(
         "HTTP/1.1 {status}\r\ncontent-type: text/plain\r\ncontent-length: {length}\r\nconnection: close\r\n\r\n{reason}\n"
     );
-    Answer::Refuse { text }
+    HandshakeResult::Refuse { text }
 }
 
 /// The answer to a connection for which there is no place.
 pub(crate) fn no_place(reason: &str) -> String {
     match refuse("503 Service Unavailable", reason) {
-        Answer::Refuse { text } | Answer::Accept { text, .. } => text,
-        Answer::Incomplete => String::new(),
+        HandshakeResult::Refuse { text } | HandshakeResult::Accept { text, .. } => text,
+        HandshakeResult::Incomplete => String::new(),
     }
 }

@@ -25,7 +25,7 @@ use bytes::{Buf, BytesMut};
 use mortarmq_transport::Stream;
 
 pub(crate) use fault::WebFault;
-use handshake::Answer;
+use handshake::HandshakeResult;
 pub(crate) use handshake::no_place;
 use incoming::Incoming;
 pub use origins::Origins;
@@ -122,13 +122,13 @@ impl WebSocket {
     fn take(&mut self, into: &mut BytesMut) {
         if self.stage == Stage::Handshake {
             match handshake::answer(&self.raw, &self.origins) {
-                Answer::Incomplete => return,
-                Answer::Accept { head_bytes, text } => {
+                HandshakeResult::Incomplete => return,
+                HandshakeResult::Accept { head_bytes, text } => {
                     self.raw.advance(head_bytes);
                     self.outgoing.put(text.as_bytes());
                     self.stage = Stage::Open;
                 }
-                Answer::Refuse { text } => {
+                HandshakeResult::Refuse { text } => {
                     self.outgoing.put(text.as_bytes());
                     self.stage = Stage::Refused;
                     return self.raw.clear();

@@ -5,7 +5,7 @@ use tungstenite::protocol::frame::FrameHeader;
 use tungstenite::protocol::frame::coding::{Control, Data, OpCode};
 
 use super::fault::WebFault;
-use super::handshake::{Answer, answer};
+use super::handshake::{HandshakeResult, answer};
 use super::incoming::Incoming;
 use super::{HEAD_BYTES_MAX, Origins};
 
@@ -131,18 +131,22 @@ fn only_a_request_to_become_a_web_socket_is_accepted() {
         let mut begun = request(more).into_bytes();
         let head = begun.len();
         begun.extend_from_slice(b"\x82");
-        let Answer::Accept { head_bytes, text } = answer(&begun, &origins) else { panic!("{more} is accepted") };
+        let HandshakeResult::Accept { head_bytes, text } = answer(&begun, &origins) else {
+            panic!("{more} is accepted")
+        };
         assert_eq!(head_bytes, head);
         // RFC 6455, 1.3.
         assert!(text.starts_with("HTTP/1.1 101") && text.contains("s3pPLMBiTxaQ9kYGzzhZRbK+xOo="), "{text}");
         for end in 0..head {
-            assert!(matches!(answer(&begun[..end], &origins), Answer::Incomplete), "cut at {end}");
+            assert!(matches!(answer(&begun[..end], &origins), HandshakeResult::Incomplete), "cut at {end}");
         }
     }
     // Any path; what it offers beyond that is not agreed on.
     let more = "sec-websocket-protocol: mqtt\r\nsec-websocket-extensions: permessage-deflate\r\n";
     let begun = request(more).replace("GET /", "GET /any/path?x=1");
-    let Answer::Accept { text, .. } = answer(begun.as_bytes(), &origins) else { panic!("{begun:?} is accepted") };
+    let HandshakeResult::Accept { text, .. } = answer(begun.as_bytes(), &origins) else {
+        panic!("{begun:?} is accepted")
+    };
     assert!(
         !text.to_lowercase().contains("websocket-protocol") && !text.to_lowercase().contains("extensions"),
         "{text}"
@@ -159,7 +163,9 @@ fn only_a_request_to_become_a_web_socket_is_accepted() {
         ("\0\0\0\x19\x01".to_owned(), "400"),
         (long, "431"),
     ] {
-        let Answer::Refuse { text } = answer(begun.as_bytes(), &origins) else { panic!("{begun:?} is refused") };
+        let HandshakeResult::Refuse { text } = answer(begun.as_bytes(), &origins) else {
+            panic!("{begun:?} is refused")
+        };
         assert!(text.starts_with(&format!("HTTP/1.1 {status}")), "{begun:?}: {text}");
     }
 }

@@ -8,10 +8,11 @@ use std::time::Duration;
 
 use bytes::BytesMut;
 use mortarmq_node::drive::{
-    ForeignData, Outsider, Standing, Step, Told, ask_to_return, data_gone, find_as_peer, next_life, next_step, promise,
+    ForeignData, Outsider, PeerReport, Standing, Step, ask_to_return, data_gone, find_as_peer, next_life, next_step,
+    promise,
 };
 use mortarmq_storage::{Disk, Identity, IdentityState};
-use mortarmq_transport::mac::{Opener, Sealer, read_length, read_payload};
+use mortarmq_transport::mac::{MacReader, MacWriter, read_length, read_payload};
 use mortarmq_types::NodeId;
 use mortarmq_util::error_chain;
 use tokio::io::AsyncWriteExt;
@@ -154,7 +155,7 @@ fn draw() -> io::Result<[u8; 16]> {
 }
 
 /// What the others' folders hold, and why others did not say.
-async fn ask_all(own: &OwnSide, others: &[Dial]) -> (BTreeMap<NodeId, Told>, BTreeMap<NodeId, DialError>) {
+async fn ask_all(own: &OwnSide, others: &[Dial]) -> (BTreeMap<NodeId, PeerReport>, BTreeMap<NodeId, DialError>) {
     let mut asked = JoinSet::new();
     for dial in others {
         let (own, dial) = (own.clone(), dial.clone());
@@ -170,14 +171,14 @@ async fn ask_all(own: &OwnSide, others: &[Dial]) -> (BTreeMap<NodeId, Told>, BTr
     (heard, failed)
 }
 
-async fn ask(own: &OwnSide, dial: &Dial) -> Result<Told, DialError> {
+async fn ask(own: &OwnSide, dial: &Dial) -> Result<PeerReport, DialError> {
     let (mut stream, keys) = connect(own, dial, Lane::Ask).await?;
     let asked = async {
         let mut out = BytesMut::new();
-        Sealer::new(&keys.of_dialler).seal(&mut out, |_| ());
+        MacWriter::new(&keys.of_dialler).seal(&mut out, |_| ());
         stream.write_all(&out).await?;
         stream.flush().await?;
-        let mut opener = Opener::new(&keys.of_listener);
+        let mut opener = MacReader::new(&keys.of_listener);
         let length = read_length(&mut stream).await?.min(ANSWER_MAX);
         let answer = read_payload(&mut stream, &mut opener, length).await?;
         read_told(&answer).ok_or_else(|| io::Error::new(io::ErrorKind::InvalidData, "an answer of no known kind"))

@@ -14,13 +14,13 @@ use tokio::runtime::Handle;
 use super::assembly::{AssemblyError, assemble};
 use super::card::Card;
 use super::handshake::OwnSide;
-use super::incarnations::Lives;
+use super::incarnations::Incarnations;
 use super::incoming::{Gate, PeerListener};
 use super::known::Known;
 use super::outgoing::{Dial, PeerLinks};
 use super::startup_admin::Why;
 use super::tls::Threshold;
-use crate::cluster::relay::{Doors, Relay};
+use crate::cluster::relay::{Handlers, Relay};
 use crate::config::{Cluster, PeerAddress};
 use crate::runtime::inbox::EventSender;
 use crate::runtime::shared::Status;
@@ -49,7 +49,7 @@ impl Entry {
         let failed = |source| StartError::Bind { key: "listen_peer", address: cluster.listen_peer, source };
         let listener = runtime.block_on(TcpListener::bind(cluster.listen_peer)).map_err(failed)?;
         let address = listener.local_addr().map_err(failed)?;
-        let (nodes, secret, lives) = (cluster.nodes(), cluster.secret.clone(), Lives::default());
+        let (nodes, secret, lives) = (cluster.nodes(), cluster.secret.clone(), Incarnations::default());
         let own = OwnSide { node, incarnation: 0, cluster: None, nodes, secret, lives };
         let others = cluster.peers.iter().filter(|peer| peer.id != node.get());
         let dial =
@@ -86,7 +86,7 @@ impl Entry {
     }
 
     /// This node serves: from now on it also serves those that came to another one.
-    pub(crate) fn open_doors(&self, doors: Doors) {
+    pub(crate) fn open_doors(&self, doors: Handlers) {
         self.gate.open_doors(doors);
     }
 
@@ -96,21 +96,26 @@ impl Entry {
     }
 
     /// What is to be done when the first batch is durable, if the folder holds a promise only.
-    pub(crate) fn promise(&self, disk: &Arc<dyn Disk>, data_dir: &Path, identity: Identity) -> Option<Promise> {
+    pub(crate) fn promise(
+        &self,
+        disk: &Arc<dyn Disk>,
+        data_dir: &Path,
+        identity: Identity,
+    ) -> Option<PendingBootstrap> {
         let (disk, data_dir, gate) = (Arc::clone(disk), data_dir.to_path_buf(), Arc::clone(&self.gate));
-        (identity.state == IdentityState::Promise).then_some(Promise { disk, data_dir, identity, gate })
+        (identity.state == IdentityState::Promise).then_some(PendingBootstrap { disk, data_dir, identity, gate })
     }
 }
 
 /// The promise to be one of a cluster, until something is durable.
-pub(crate) struct Promise {
+pub(crate) struct PendingBootstrap {
     disk: Arc<dyn Disk>,
     data_dir: PathBuf,
     identity: Identity,
     gate: Arc<Gate>,
 }
 
-impl Promise {
+impl PendingBootstrap {
     /// Something is durable, and nobody was told: from now on an empty journal is a loss.
     pub(crate) fn fulfil(&mut self) -> Result<(), IdentityError> {
         self.identity.fulfil(&*self.disk, &self.data_dir)?;

@@ -18,7 +18,7 @@ use hmac::{Hmac, KeyInit, Mac};
 use mortarmq_types::NodeId;
 use sha2::Sha256;
 
-use super::incarnations::Lives;
+use super::incarnations::Incarnations;
 
 /// The secret that the nodes of a cluster share.
 #[derive(Clone, PartialEq, Eq)]
@@ -89,7 +89,7 @@ pub(crate) struct OwnSide {
     pub(crate) nodes: Vec<NodeId>,
     pub(crate) secret: Secret,
     /// Which life of each node belongs to the cluster.
-    pub(crate) lives: Lives,
+    pub(crate) lives: Incarnations,
 }
 
 /// What whoever dials says first.
@@ -338,7 +338,7 @@ const DIALLER_SEALS: &str = "mortarmq peer 1: dialler seals";
 #[cfg(test)]
 mod tests {
     use super::{Hello, Lane, OwnSide, Refusal, Secret, Welcome, answered, proved};
-    use crate::cluster::peers::incarnations::Lives;
+    use crate::cluster::peers::incarnations::Incarnations;
     use mortarmq_node::Peer;
     use mortarmq_types::NodeId;
 
@@ -347,7 +347,7 @@ mod tests {
     fn node(node: u16) -> OwnSide {
         let nodes = [0, 1, 2].map(NodeId::new).to_vec();
         let secret = Secret::new("a secret of the cluster").expect("long enough");
-        let lives = Lives::default();
+        let lives = Incarnations::default();
         OwnSide { node: NodeId::new(node), incarnation: 1, cluster: Some(CLUSTER), nodes, secret, lives }
     }
 

@@ -8,9 +8,9 @@ use mortarmq_types::NodeId;
 
 /// Shared by the loop, which tells them, and by all links.
 #[derive(Clone, Debug, Default)]
-pub(crate) struct Lives(Arc<Mutex<BTreeMap<NodeId, u32>>>);
+pub(crate) struct Incarnations(Arc<Mutex<BTreeMap<NodeId, u32>>>);
 
-impl Lives {
+impl Incarnations {
     /// The members are these from now on.
     pub(crate) fn tell(&self, members: &[Peer]) {
         let mut lives = self.lock();

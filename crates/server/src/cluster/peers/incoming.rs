@@ -6,10 +6,10 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
 use bytes::{BufMut, Bytes, BytesMut};
-use mortarmq_node::drive::{Standing, Told};
-use mortarmq_node::{Peer, PeerWord};
+use mortarmq_node::drive::{PeerReport, Standing};
+use mortarmq_node::{Peer, PeerFrame};
 use mortarmq_transport::Stream;
-use mortarmq_transport::mac::{Opener, Sealer, read_length, read_payload};
+use mortarmq_transport::mac::{MacReader, MacWriter, read_length, read_payload};
 use mortarmq_types::NodeId;
 use tokio::io::{AsyncWriteExt, split};
 use tokio::net::{TcpListener, TcpStream};
@@ -23,7 +23,7 @@ use super::known::Known;
 use super::messages::{read_message, write_message};
 use super::tls::{Threshold, bound, carried};
 use crate::client::listener::pause_after;
-use crate::cluster::relay::Doors;
+use crate::cluster::relay::Handlers;
 use crate::runtime::event::Event;
 use crate::runtime::inbox::EventSender;
 use crate::runtime::threads::AbortOnPanic;
@@ -40,7 +40,7 @@ struct Shown {
     /// Where what is said goes, once the loop runs.
     events: Option<EventSender>,
     /// Who serves those that came to another node, once this one serves.
-    doors: Option<Arc<Doors>>,
+    doors: Option<Arc<Handlers>>,
 }
 
 impl Gate {
@@ -60,7 +60,7 @@ impl Gate {
     }
 
     /// This node serves: from now on it also serves those that came to another one.
-    pub(crate) fn open_doors(&self, doors: Doors) {
+    pub(crate) fn open_doors(&self, doors: Handlers) {
         self.shown().doors = Some(Arc::new(doors));
     }
 
@@ -183,7 +183,7 @@ impl Link {
         let Self { stream, keys, from, incarnation, lane } = self;
         known.arrived(from);
         let (mut reader, mut writer) = split(stream);
-        let (mut opener, mut sealer) = (Opener::new(&keys.of_dialler), Sealer::new(&keys.of_listener));
+        let (mut opener, mut sealer) = (MacReader::new(&keys.of_dialler), MacWriter::new(&keys.of_listener));
         let bytes_max = if lane == Lane::Log { LOG_BYTES_MAX } else { WORD_BYTES_MAX };
         let places = Arc::new(Semaphore::new(bytes_max));
         // When the other node is told that it is heard.
@@ -217,7 +217,7 @@ impl Link {
                 ));
             }
             sign_at.get_or_insert_with(|| Instant::now() + SIGN_PAUSE);
-            match PeerWord::decode(payload) {
+            match PeerFrame::decode(payload) {
                 Ok((_, word)) => events.send(Event::Peer { word: Box::new(word), place }),
                 Err(error) => tracing::warn!(peer = %from, %error, "dropped what another node said"),
             }
@@ -225,9 +225,9 @@ impl Link {
     }
 
     /// Serves somebody who came to the other node.
-    async fn serve(self, doors: &Doors) {
+    async fn serve(self, doors: &Handlers) {
         let Self { stream, keys, lane, .. } = self;
-        let stream = carried(stream, Opener::new(&keys.of_dialler), Sealer::new(&keys.of_listener));
+        let stream = carried(stream, MacReader::new(&keys.of_dialler), MacWriter::new(&keys.of_listener));
         match lane {
             Lane::Operators => doors.operators.serve(stream).await,
             _ => doors.clients.serve_relayed(stream).await,
@@ -237,7 +237,7 @@ impl Link {
     /// Says what this node's folder holds, once.
     async fn answer(self, gate: &Gate) -> io::Result<()> {
         let Self { mut stream, keys, from, incarnation, .. } = self;
-        let mut opener = Opener::new(&keys.of_dialler);
+        let mut opener = MacReader::new(&keys.of_dialler);
         let length = read_length(&mut stream).await?.min(QUESTION_MAX);
         read_payload(&mut stream, &mut opener, length).await?;
         let mut out = BytesMut::new();
@@ -250,8 +250,8 @@ impl Link {
             }
             (standing, shown.own.lives.of(from))
         };
-        let told = Told { standing, life_of_asker };
-        Sealer::new(&keys.of_listener).seal(&mut out, |out| put_told(out, told));
+        let told = PeerReport { standing, life_of_asker };
+        MacWriter::new(&keys.of_listener).seal(&mut out, |out| put_told(out, told));
         stream.write_all(&out).await?;
         stream.flush().await
     }
@@ -259,7 +259,7 @@ impl Link {
 
 /// An answer: kind u8, cluster 16 bytes; of a member, kind 3, the life u32 of the asking node that it knows of. Kind 2 is a member of
 /// before, which told none.
-fn put_told(out: &mut BytesMut, told: Told) {
+fn put_told(out: &mut BytesMut, told: PeerReport) {
     let (kind, cluster) = match told.standing {
         Standing::Empty => (0, [0; 16]),
         Standing::Promised(cluster) => (1, cluster),
@@ -274,7 +274,7 @@ fn put_told(out: &mut BytesMut, told: Told) {
 }
 
 /// What another node's folder holds, as it said.
-pub(super) fn read_told(bytes: &Bytes) -> Option<Told> {
+pub(super) fn read_told(bytes: &Bytes) -> Option<PeerReport> {
     let (kind, rest) = bytes.split_first()?;
     let (cluster, life) = rest.split_first_chunk::<16>()?;
     let (cluster, life) =
@@ -287,7 +287,7 @@ pub(super) fn read_told(bytes: &Bytes) -> Option<Told> {
         (4, None) => (Standing::Asks(cluster), 0),
         _ => return None,
     };
-    Some(Told { standing, life_of_asker })
+    Some(PeerReport { standing, life_of_asker })
 }
 
 /// Connections of which it is not known yet who they are.
@@ -303,7 +303,7 @@ const QUESTION_MAX: usize = 64;
 
 #[cfg(test)]
 mod tests {
-    use super::{Bytes, BytesMut, Standing, Told, put_told, read_told};
+    use super::{Bytes, BytesMut, PeerReport, Standing, put_told, read_told};
 
     #[test]
     fn what_a_node_is_told_comes_back_as_it_was_and_nothing_else_does() {
@@ -315,7 +315,7 @@ mod tests {
             (Standing::Asks(cluster), 0),
         ];
         for (standing, life_of_asker) in standings {
-            let (told, mut out) = (Told { standing, life_of_asker }, BytesMut::new());
+            let (told, mut out) = (PeerReport { standing, life_of_asker }, BytesMut::new());
             put_told(&mut out, told);
             let bytes = out.freeze();
             assert_eq!(read_told(&bytes), Some(told));

@@ -29,5 +29,5 @@ pub(crate) use entry::Entry;
 pub(crate) use handshake::{Lane, OwnSide, Secret};
 pub(crate) use known::Known;
 pub(crate) use outgoing::{Dial, DialError, PeerLinks, connect};
-pub(crate) use startup_admin::{WaitingRoom, Why};
+pub(crate) use startup_admin::{StartupAdmin, Why};
 pub(crate) use tls::carried;

@@ -6,8 +6,8 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
 use bytes::BytesMut;
-use mortarmq_node::{Peer, PeerWord};
-use mortarmq_transport::mac::{Opener, Sealer, read_length, read_payload};
+use mortarmq_node::{Peer, PeerFrame};
+use mortarmq_transport::mac::{MacReader, MacWriter, read_length, read_payload};
 use mortarmq_transport::{Mutual, Stream};
 use mortarmq_types::{NodeId, ShardId};
 use mortarmq_util::error_chain;
@@ -19,7 +19,7 @@ use tokio::time::{Instant, sleep, timeout};
 
 use super::card::{SIGN_MAX, wall_ms};
 use super::handshake::{Hello, Keys, Lane, OwnSide, Refusal, answered, nonce};
-use super::incarnations::Lives;
+use super::incarnations::Incarnations;
 use super::known::Known;
 use super::messages::{read_message, write_message};
 use super::tls::{self, TlsRefusal};
@@ -29,7 +29,7 @@ use crate::runtime::threads::AbortOnPanic;
 #[derive(Default)]
 pub(crate) struct PeerLinks {
     queues: BTreeMap<NodeId, [Arc<Queue>; 2]>,
-    lives: Lives,
+    lives: Incarnations,
 }
 
 /// A node to dial, and where.
@@ -48,7 +48,7 @@ impl PeerLinks {
             let queue = |lane| {
                 let queue = Arc::new(Queue::new(lane));
                 let (own, dial, known) = (own.clone(), dial.clone(), Arc::clone(known));
-                let line = OutgoingLine { own, dial, lane, known, queue: Arc::clone(&queue) };
+                let line = OutgoingLink { own, dial, lane, known, queue: Arc::clone(&queue) };
                 runtime.spawn(line.keep(pause));
                 queue
             };
@@ -68,7 +68,7 @@ impl PeerLinks {
     }
 
     /// Says something to another node. What there is no room for is dropped, as a network would.
-    pub(crate) fn send(&self, to: NodeId, word: PeerWord) {
+    pub(crate) fn send(&self, to: NodeId, word: PeerFrame) {
         let Some([words, log]) = self.queues.get(&to) else { return };
         let queue = if word.is_bulk() { log } else { words };
         queue.push(word);
@@ -93,7 +93,7 @@ struct Queue {
 
 #[derive(Default)]
 struct Waiting {
-    messages: VecDeque<PeerWord>,
+    messages: VecDeque<PeerFrame>,
     bytes: usize,
     is_up: bool,
     is_over: bool,
@@ -108,7 +108,7 @@ impl Queue {
         self.waiting.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    fn push(&self, message: PeerWord) {
+    fn push(&self, message: PeerFrame) {
         let mut waiting = self.waiting();
         let bytes = message.held_bytes();
         match self.lane {
@@ -141,9 +141,9 @@ impl Queue {
     }
 
     /// Seals what waits, but not much more than a buffer full; `false` once nothing more will come.
-    async fn take(&self, sealer: &mut Sealer, out: &mut BytesMut) -> bool {
+    async fn take(&self, sealer: &mut MacWriter, out: &mut BytesMut) -> bool {
         loop {
-            let taken: Vec<PeerWord> = {
+            let taken: Vec<PeerFrame> = {
                 let mut waiting = self.waiting();
                 if waiting.is_over {
                     return false;
@@ -171,7 +171,7 @@ impl Queue {
 }
 
 /// A link to another node, again and again.
-struct OutgoingLine {
+struct OutgoingLink {
     own: OwnSide,
     dial: Dial,
     lane: Lane,
@@ -179,7 +179,7 @@ struct OutgoingLine {
     queue: Arc<Queue>,
 }
 
-impl OutgoingLine {
+impl OutgoingLink {
     async fn keep(self, pause: fn() -> Duration) {
         let _guard = AbortOnPanic;
         let mut said = None;
@@ -222,10 +222,10 @@ impl OutgoingLine {
     /// Sends until the link breaks or nothing more will come.
     async fn run(&self, stream: Stream, keys: &Keys) -> io::Result<()> {
         let (reader, writer) = split(stream);
-        let answers = Answers(Mutex::new(None));
-        let opener = Opener::new(&keys.of_listener);
+        let answers = AckTimer(Mutex::new(None));
+        let opener = MacReader::new(&keys.of_listener);
         tokio::select! {
-            written = self.write(writer, Sealer::new(&keys.of_dialler), &answers) => written,
+            written = self.write(writer, MacWriter::new(&keys.of_dialler), &answers) => written,
             read = answers.read(reader, opener, |sign| self.heard(sign)) => read,
             () = answers.missed() => Err(io::Error::new(io::ErrorKind::TimedOut, "the other node answers nothing")),
         }
@@ -241,7 +241,7 @@ impl OutgoingLine {
         }
     }
 
-    async fn write(&self, mut writer: WriteHalf<Stream>, mut sealer: Sealer, answers: &Answers) -> io::Result<()> {
+    async fn write(&self, mut writer: WriteHalf<Stream>, mut sealer: MacWriter, answers: &AckTimer) -> io::Result<()> {
         let mut out = BytesMut::new();
         while self.queue.take(&mut sealer, &mut out).await {
             answers.owed();
@@ -258,9 +258,9 @@ impl OutgoingLine {
 }
 
 /// Since when the other node owes a sign that it reads: a connection through a network that swallows everything looks as any other.
-struct Answers(Mutex<Option<Instant>>);
+struct AckTimer(Mutex<Option<Instant>>);
 
-impl Answers {
+impl AckTimer {
     fn since(&self) -> MutexGuard<'_, Option<Instant>> {
         self.0.lock().unwrap_or_else(PoisonError::into_inner)
     }
@@ -269,7 +269,7 @@ impl Answers {
         self.since().get_or_insert_with(Instant::now);
     }
 
-    async fn read(&self, mut reader: ReadHalf<Stream>, mut opener: Opener, heard: impl Fn(&[u8])) -> io::Result<()> {
+    async fn read(&self, mut reader: ReadHalf<Stream>, mut opener: MacReader, heard: impl Fn(&[u8])) -> io::Result<()> {
         loop {
             let length = read_length(&mut reader).await?;
             let sign = read_payload(&mut reader, &mut opener, length.min(SIGN_MAX)).await?;
@@ -351,7 +351,7 @@ const PAUSE_JITTER_MS: u32 = 100;
 #[cfg(test)]
 mod tests {
     use super::super::rig::{dial_to, listening, side};
-    use super::{Arc, Duration, Lane, OutgoingLine, Queue, connect, timeout};
+    use super::{Arc, Duration, Lane, OutgoingLink, Queue, connect, timeout};
     use crate::runtime::inbox::inbox;
 
     #[tokio::test]
@@ -361,7 +361,7 @@ mod tests {
         let (to_here, dial, lane) = (dial_to(0, &here.listener), dial_to(1, &there.listener), Lane::Words);
         here.gate.open(side(0), inbox().0);
         tokio::spawn(here.run());
-        let line = OutgoingLine { own: side(0), dial, lane, known, queue: Arc::new(Queue::new(lane)) };
+        let line = OutgoingLink { own: side(0), dial, lane, known, queue: Arc::new(Queue::new(lane)) };
         tokio::spawn(line.keep(|| Duration::from_secs(3600)));
         drop(there.listener.accept().await.expect("it is dialled"));
         let _link = connect(&side(1), &to_here, lane).await.expect("node 0 listens");

@@ -8,7 +8,7 @@ use tokio::net::TcpListener;
 
 use super::card::Card;
 use super::handshake::{OwnSide, Secret};
-use super::incarnations::Lives;
+use super::incarnations::Incarnations;
 use super::incoming::{Gate, PeerListener};
 use super::known::Known;
 use super::outgoing::Dial;
@@ -24,7 +24,7 @@ pub(super) fn side(node: u16) -> OwnSide {
         cluster: Some([7; 16]),
         nodes: [0, 1].map(NodeId::new).to_vec(),
         secret,
-        lives: Lives::default(),
+        lives: Incarnations::default(),
     }
 }
 

@@ -33,11 +33,11 @@ impl Why {
 }
 
 /// The listener for operators until the node begins.
-pub(crate) struct WaitingRoom {
+pub(crate) struct StartupAdmin {
     task: JoinHandle<()>,
 }
 
-impl WaitingRoom {
+impl StartupAdmin {
     /// Listens where the operator routes will be.
     pub(crate) fn open(
         runtime: &Handle,

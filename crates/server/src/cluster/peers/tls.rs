@@ -13,7 +13,7 @@ use std::net::IpAddr;
 use std::sync::{Mutex, PoisonError};
 use std::time::Duration;
 
-use mortarmq_transport::mac::{Opener, Sealer};
+use mortarmq_transport::mac::{MacReader, MacWriter};
 use mortarmq_transport::{Mutual, Stream, TlsFault};
 use mortarmq_types::NodeId;
 use tokio::net::TcpStream;
@@ -93,7 +93,7 @@ pub(super) fn bound(mut hello: Vec<u8>, stream: &Stream) -> io::Result<Vec<u8>> 
 }
 
 /// What is carried for somebody: bytes in the stream's own TLS, else in sealed frames.
-pub(crate) fn carried(stream: Stream, opener: Opener, sealer: Sealer) -> Stream {
+pub(crate) fn carried(stream: Stream, opener: MacReader, sealer: MacWriter) -> Stream {
     if stream.is_tls() { stream } else { Stream::sealed(stream.finish(), opener, sealer) }
 }
 

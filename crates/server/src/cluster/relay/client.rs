@@ -18,7 +18,7 @@ use tokio::sync::watch;
 use tokio::time::{Duration, timeout};
 
 use super::Relay;
-use crate::client::connection::frame_stream::{Line, Moved, Wants};
+use crate::client::connection::frame_stream::{FrameStream, Moved, Wants};
 use crate::cluster::peers::Lane;
 
 /// What is told to the leader when a connection goes on there. Kept by every connection of one of several nodes.
@@ -117,17 +117,17 @@ async fn expect(
 /// Carries a connection to the node that leads until one of both ends it; `said` is what the client said and nobody took. Gives back the
 /// client's line, to be closed.
 pub(crate) async fn go_on(
-    mut near: Line,
+    mut near: FrameStream,
     mut said: BytesMut,
     moving: &Moving,
     to: NodeId,
     mut stopping: watch::Receiver<bool>,
-) -> (Line, io::Result<()>) {
+) -> (FrameStream, io::Result<()>) {
     let reached = async {
         let (mut far, mut heard) =
             (moving.relay.dial(to, Lane::Clients).await.map_err(io::Error::other)?, BytesMut::new());
         moving.introduce(&mut far, &mut heard).await?;
-        io::Result::Ok((Line::plain(far), heard))
+        io::Result::Ok((FrameStream::plain(far), heard))
     };
     let carried = async {
         let (mut far, mut heard) = timeout(INTRODUCTION_TIME, reached).await??;
@@ -141,7 +141,12 @@ pub(crate) async fn go_on(
 }
 
 /// Carries bytes both ways until the far end ends, or one of both breaks.
-async fn carry(near: &mut Line, far: &mut Line, said: &mut BytesMut, heard: &mut BytesMut) -> io::Result<()> {
+async fn carry(
+    near: &mut FrameStream,
+    far: &mut FrameStream,
+    said: &mut BytesMut,
+    heard: &mut BytesMut,
+) -> io::Result<()> {
     let mut is_near_ended = false;
     let mut is_far_ended = false;
     loop {
@@ -178,7 +183,7 @@ fn is_end(moved: Moved) -> io::Result<bool> {
 }
 
 /// Writes what the line takes.
-fn write(line: &mut Line, bytes: &mut BytesMut) -> io::Result<()> {
+fn write(line: &mut FrameStream, bytes: &mut BytesMut) -> io::Result<()> {
     let would_block = |error: io::Error| if error.kind() == io::ErrorKind::WouldBlock { Ok(()) } else { Err(error) };
     if line.wants_write()
         && let Err(error) = line.try_flush()

@@ -11,21 +11,21 @@ use mortarmq_transport::Stream;
 use tokio::sync::Semaphore;
 
 use crate::admin::listener::AdminStream;
-use crate::client::listener::ClientDoor;
+use crate::client::listener::ClientHandler;
 
 /// What serves clients and operators, however they came.
-pub(crate) struct Doors {
-    pub(crate) clients: ClientDoor,
-    pub(crate) operators: OperatorDoor,
+pub(crate) struct Handlers {
+    pub(crate) clients: ClientHandler,
+    pub(crate) operators: AdminHandler,
 }
 
 /// Serves requests of operators that another node carried here.
-pub(crate) struct OperatorDoor {
+pub(crate) struct AdminHandler {
     router: Router,
     places: Arc<Semaphore>,
 }
 
-impl OperatorDoor {
+impl AdminHandler {
     pub(crate) fn new(router: Router, most: u32) -> Self {
         Self { router, places: Arc::new(Semaphore::new(most as usize)) }
     }

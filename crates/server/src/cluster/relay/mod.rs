@@ -15,7 +15,7 @@ use std::io;
 use std::sync::Arc;
 
 use mortarmq_transport::Stream;
-use mortarmq_transport::mac::{Opener, Sealer};
+use mortarmq_transport::mac::{MacReader, MacWriter};
 use mortarmq_types::NodeId;
 
 use crate::cluster::peers::{Dial, DialError, Lane, OwnSide, carried, connect};
@@ -23,7 +23,7 @@ use crate::runtime::shared::Status;
 
 pub(crate) use admin::at_leader;
 pub(crate) use client::{Moving, go_on};
-pub(crate) use handlers::{Doors, OperatorDoor};
+pub(crate) use handlers::{AdminHandler, Handlers};
 
 /// The way to whichever node leads.
 pub(crate) struct Relay {
@@ -47,6 +47,6 @@ impl Relay {
         let unknown = || io::Error::new(io::ErrorKind::NotFound, "it is none of peers");
         let dial = self.others.iter().find(|dial| dial.node == to).ok_or_else(unknown)?;
         let (stream, keys) = connect(&self.own, dial, lane).await?;
-        Ok(carried(stream, Opener::new(&keys.of_listener), Sealer::new(&keys.of_dialler)))
+        Ok(carried(stream, MacReader::new(&keys.of_listener), MacWriter::new(&keys.of_dialler)))
     }
 }

@@ -4,7 +4,7 @@ use crate::runtime::event::Event;
 use crate::runtime::inbox::{Inbox, inbox};
 use bytes::BytesMut;
 use mortarmq_node::SegmentWork;
-use mortarmq_node::drive::{Room, Segments};
+use mortarmq_node::drive::{DiskSpace, Segments};
 use mortarmq_shard::Shard;
 use mortarmq_shard::record::{NewRecord, write_record};
 use mortarmq_storage::{
@@ -50,7 +50,7 @@ fn work(topic: u64, seq: u64, bytes: u64) -> Vec<SegmentWork> {
 
 struct Bench {
     disk: MemoryDisk,
-    room: Arc<Room>,
+    room: Arc<DiskSpace>,
     reader: SegmentReader,
     jobs: SegmentSender,
     thread: JoinHandle<()>,
@@ -95,12 +95,12 @@ impl Bench {
     }
 
     /// The next word of the writer; nothing within the time is none.
-    fn next(&mut self, within: Duration) -> Option<Told> {
+    fn next(&mut self, within: Duration) -> Option<Events> {
         loop {
             match self.events.next_within(within)? {
-                Event::SegmentsWritten { ticket } => return Some(Told::Written(ticket)),
-                Event::CheckpointWritten { log_index, .. } => return Some(Told::Checkpoint(log_index)),
-                Event::CheckpointPutOff { log_index } => return Some(Told::PutOff(log_index)),
+                Event::SegmentsWritten { ticket } => return Some(Events::Written(ticket)),
+                Event::CheckpointWritten { log_index, .. } => return Some(Events::Checkpoint(log_index)),
+                Event::CheckpointPutOff { log_index } => return Some(Events::PutOff(log_index)),
                 Event::Disk { .. } => {}
                 _ => panic!("no other word of the segment writer"),
             }
@@ -115,7 +115,7 @@ impl Bench {
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-enum Told {
+enum Events {
     Written(u64),
     Checkpoint(u64),
     PutOff(u64),
@@ -131,7 +131,7 @@ fn rule_8_a_full_disk_pauses_the_writer_until_there_is_room() {
     assert_eq!(bench.next(SHORT), None);
     assert!(bench.room.is_full());
     bench.disk.set_capacity(None);
-    assert_eq!(bench.next(LONG), Some(Told::Written(8)), "without another word from the loop");
+    assert_eq!(bench.next(LONG), Some(Events::Written(8)), "without another word from the loop");
     assert!(bench.is_readable(1, 1) && bench.is_readable(1, 2) && !bench.room.is_full());
 }
 
@@ -142,7 +142,7 @@ fn rule_8_segments_take_from_the_reserve_but_for_its_last_quarter() {
     let mut written = 0;
     loop {
         bench.send(written + 1, work(1, written + 1, MIB));
-        if bench.next(SHORT) != Some(Told::Written(written + 1)) {
+        if bench.next(SHORT) != Some(Events::Written(written + 1)) {
             break;
         }
         written += 1;
@@ -151,8 +151,8 @@ fn rule_8_segments_take_from_the_reserve_but_for_its_last_quarter() {
     assert_eq!((bench.room.reserve_bytes(), bench.room.is_low()), (4 * MIB, true));
     // The rest of it is for the checkpoint, which begins with what waits.
     bench.checkpoint(9);
-    assert_eq!(bench.next(LONG), Some(Told::Written(written + 1)));
-    assert_eq!(bench.next(LONG), Some(Told::Checkpoint(9)));
+    assert_eq!(bench.next(LONG), Some(Events::Written(written + 1)));
+    assert_eq!(bench.next(LONG), Some(Events::Checkpoint(9)));
     assert!(bench.is_readable(1, written + 1));
 }
 
@@ -160,22 +160,22 @@ fn rule_8_segments_take_from_the_reserve_but_for_its_last_quarter() {
 fn rule_8_a_checkpoint_without_room_is_put_off_and_the_one_before_stays_good() {
     let mut bench = Bench::new(0);
     bench.checkpoint(3);
-    assert_eq!(bench.next(LONG), Some(Told::Checkpoint(3)));
+    assert_eq!(bench.next(LONG), Some(Events::Checkpoint(3)));
     bench.leave(0);
     bench.checkpoint(5);
-    assert_eq!(bench.next(LONG), Some(Told::PutOff(5)), "and not waited for");
+    assert_eq!(bench.next(LONG), Some(Events::PutOff(5)), "and not waited for");
     let loaded = load_checkpoint(&bench.disk.after_process_kill(), data()).expect("good").expect("there");
     assert_eq!(loaded.meta.log_index, 3);
     bench.disk.set_capacity(None);
     bench.checkpoint(6);
-    assert_eq!(bench.next(LONG), Some(Told::Checkpoint(6)), "the writer goes on");
+    assert_eq!(bench.next(LONG), Some(Events::Checkpoint(6)), "the writer goes on");
 }
 
 #[test]
 fn rule_8_a_deleted_topic_makes_room_although_its_own_records_wait_for_some() {
     let mut bench = Bench::new(0);
     bench.send(1, work(1, 1, 8 * MIB));
-    assert_eq!(bench.next(LONG), Some(Told::Written(1)));
+    assert_eq!(bench.next(LONG), Some(Events::Written(1)));
     bench.leave(MIB);
     bench.send(2, work(1, 2, 8 * MIB));
     bench.send(3, work(2, 1, 2 * MIB));
@@ -185,15 +185,15 @@ fn rule_8_a_deleted_topic_makes_room_although_its_own_records_wait_for_some() {
     // What waited for the deleted topic is gone, the other still waits, and a checkpoint begins with it. So it is put off
     // until there is as much room as that needs; what the deleted topic held on disk is freed by it.
     let mut told = bench.next(LONG);
-    while told == Some(Told::PutOff(9)) {
+    while told == Some(Events::PutOff(9)) {
         bench.leave(3 * MIB);
         bench.checkpoint(9);
         told = bench.next(LONG);
     }
-    assert_eq!(told, Some(Told::Written(4)));
-    while told != Some(Told::Checkpoint(9)) {
+    assert_eq!(told, Some(Events::Written(4)));
+    while told != Some(Events::Checkpoint(9)) {
         told = bench.next(LONG);
-        if told == Some(Told::PutOff(9)) {
+        if told == Some(Events::PutOff(9)) {
             bench.checkpoint(9);
         }
     }

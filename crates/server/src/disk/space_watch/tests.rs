@@ -2,7 +2,7 @@ use super::{open, wait};
 use crate::runtime::event::Event;
 use crate::runtime::inbox::{Inbox, inbox};
 use mortarmq_node::DiskState;
-use mortarmq_node::drive::{Room, Use};
+use mortarmq_node::drive::{DiskSpace, Use};
 use mortarmq_storage::{Disk, DiskFile, MemoryDisk};
 use std::path::Path;
 use std::sync::Arc;
@@ -12,7 +12,7 @@ const MIB: u64 = 1 << 20;
 /// A disk of 64 MiB with a reserve of 16 MiB: room is short below 4 MiB, and no longer from 8 MiB on.
 struct Bench {
     disk: MemoryDisk,
-    room: Arc<Room>,
+    room: Arc<DiskSpace>,
     events: Inbox,
     filler: Arc<dyn DiskFile>,
 }

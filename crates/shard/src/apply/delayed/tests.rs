@@ -2,13 +2,13 @@
 
 use crate::apply::{Applied, Shard};
 use crate::command::{BatchBuilder, ChangeTopic, Command, CreateTopic, Deliver, Grant, JoinGroup, PublishRunBuilder};
-use crate::command::{SeekTarget, Settle, SettleItem, SettleKind, Stamp, StartPolicy, Stretch, Times};
+use crate::command::{BatchTime, IndexRange, SeekTarget, Settle, SettleItem, SettleKind, StartPolicy, Times};
 use crate::effect::Effect;
 use crate::ledger::{LedgerEvent, LedgerKind};
 use crate::outcome::{Outcome, Published, Refusal};
 use crate::record::NewRecord;
 use crate::settings::{Defaults, Setting, SettingsPatch};
-use mortarmq_delivery::{Books, Fact, Leased};
+use mortarmq_delivery::{Counters, Leased, MessageMeta};
 use mortarmq_types::{
     ClusterTime, DropReason, Epoch, KeyHash, MemberId, Partition, PathId, ProducerId, ProducerSeq, Seq,
     TopicIncarnation, WallTime,
@@ -43,7 +43,7 @@ impl Bench {
     }
 
     fn apply(&mut self, builder: &mut BatchBuilder) -> Applied {
-        let stamp = Stamp { time: ClusterTime::new(self.time_ms), gap_ms: 0, wall: WallTime::ZERO };
+        let stamp = BatchTime { time: ClusterTime::new(self.time_ms), gap_ms: 0, wall: WallTime::ZERO };
         let applied = self.shard.apply(builder.close(stamp), Epoch::new(1)).expect("commands of this build");
         self.shard.check();
         applied
@@ -104,7 +104,7 @@ impl Bench {
         self.run(&[Command::Settle(Settle { path, items: vec![item] })]);
     }
 
-    fn books(&self, path: PathId) -> Books {
+    fn books(&self, path: PathId) -> Counters {
         let state = self.shard.state();
         state.books(&state.paths[&path])
     }
@@ -227,8 +227,8 @@ fn p4_without_a_group_what_is_due_becomes_a_message_like_any_other() {
     assert_eq!((bench.delayed(), bench.next_due()), (1, Some(900)));
     bench.join("billing", StartPolicy::Earliest);
     // Nothing is remembered of it: the index tells, as of every message that nobody could have asked for.
-    let facts = vec![Fact { key_hash: KeyHash::NONE, size_bytes: 10, expires_at_ms: 0 }];
-    let stretch = Stretch { partition: Partition::ZERO, first: Seq::FIRST, facts };
+    let facts = vec![MessageMeta { key_hash: KeyHash::NONE, size_bytes: 10, expires_at_ms: 0 }];
+    let stretch = IndexRange { partition: Partition::ZERO, first: Seq::FIRST, facts };
     let grant = Grant::Push { window_messages: 9, window_bytes: 99 };
     let deliver = Deliver { path: PATH, member: MemberId::new(70), grant, max_messages: 9, stretch: Some(stretch) };
     bench.run(&[Command::Deliver(deliver)]);
@@ -264,7 +264,7 @@ fn p4_messages_without_a_life_of_their_own_have_the_topics_and_all_expire_in_clu
     let events = dropped(bench.deliver_effects(PATH));
     let told: Vec<_> = events.iter().map(|event| (event.first_seq.get(), event.count)).collect();
     assert_eq!(told, [(1, 1), (3, 1)], "2 is leased, and 4 never expires");
-    let expected = Books { produced: 4, dropped: 2, depth: 2, ..Books::default() };
+    let expected = Counters { produced: 4, dropped: 2, depth: 2, ..Counters::default() };
     assert_eq!(bench.books(PATH), expected);
 }
 
@@ -283,7 +283,7 @@ fn p4_an_expired_backlog_is_dropped_in_bounded_steps_as_one_event_each() {
         assert_eq!(events.len(), 1);
         assert_eq!((events[0].count, events[0].first_seq.get()), (count, first_seq));
     }
-    assert_eq!(bench.books(PATH), Books { produced: 3000, dropped: 3000, ..Books::default() });
+    assert_eq!(bench.books(PATH), Counters { produced: 3000, dropped: 3000, ..Counters::default() });
 }
 
 #[test]
@@ -304,8 +304,8 @@ fn p4_p9_what_a_purge_drops_of_the_delayed_never_comes_and_a_seek_back_brings_it
     );
     let sought = bench.run(&[Command::SeekPath { path: PATH, target: SeekTarget::Earliest }]);
     assert_eq!(sought.outcomes, [Outcome::Moved { replayed: 3, dropped: 0, is_partial: false }]);
-    let facts = vec![Fact { key_hash: KeyHash::NONE, size_bytes: 1, expires_at_ms: 0 }; 3];
-    let stretch = Some(Stretch { partition: Partition::ZERO, first: Seq::FIRST, facts });
+    let facts = vec![MessageMeta { key_hash: KeyHash::NONE, size_bytes: 1, expires_at_ms: 0 }; 3];
+    let stretch = Some(IndexRange { partition: Partition::ZERO, first: Seq::FIRST, facts });
     let grant = Grant::Push { window_messages: 5000, window_bytes: 1 << 20 };
     let member = MemberId::new(70);
     let applied = bench.run(&[Command::Deliver(Deliver { path: PATH, member, grant, max_messages: 9, stretch })]);

@@ -4,12 +4,12 @@ use super::{Bench, MEMBER, PATH, TOPIC, join};
 use crate::command::{BatchBuilder, Command, CreateTopic, Deliver, EndMember, Grant, JoinGroup, Settle, SettleItem};
 use crate::command::{SettleKind, StartPolicy};
 use crate::dead_letter::DEAD_LETTER_GROUP;
-use crate::effect::{CopyEffect, DeliverEffect, Effect, MessagePlace};
+use crate::effect::{CopyEffect, DeliverEffect, Effect, MessageLocation};
 use crate::ledger::LedgerKind;
 use crate::outcome::{Outcome, Refusal, SettleCode};
 use crate::settings::{Setting, SettingsPatch};
 use crate::state::{PARTITIONS_MAX, Path, Topic};
-use mortarmq_delivery::{Books, Death};
+use mortarmq_delivery::{Counters, Death};
 use mortarmq_types::{Cause, DeliveryId, MemberId, Partition, PathId, Seq, TopicIncarnation};
 
 pub(super) const DEAD_LETTERS: TopicIncarnation = TopicIncarnation::new(2);
@@ -58,7 +58,7 @@ impl Bench {
         &self.shard.state().paths[&id]
     }
 
-    pub(super) fn books_of(&self, id: PathId) -> Books {
+    pub(super) fn books_of(&self, id: PathId) -> Counters {
         self.shard.state().books(self.path(id))
     }
 
@@ -111,8 +111,8 @@ fn p4_the_command_that_settles_a_dead_message_stores_its_dead_letter() {
         let dead = LedgerKind::Dead(Death::Exhausted(Cause::Nacked));
         assert_eq!(told, [(dead, 5, "sequence 1 of $dlq.orders: no such customer")]);
         let copy = &copies(effects)[0];
-        assert_eq!(copy.from, MessagePlace { topic: TOPIC, partition: Partition::ZERO, seq: Seq::FIRST });
-        assert_eq!(copy.to, MessagePlace { topic: DEAD_LETTERS, partition: Partition::ZERO, seq: Seq::FIRST });
+        assert_eq!(copy.from, MessageLocation { topic: TOPIC, partition: Partition::ZERO, seq: Seq::FIRST });
+        assert_eq!(copy.to, MessageLocation { topic: DEAD_LETTERS, partition: Partition::ZERO, seq: Seq::FIRST });
         assert_eq!(copy.commit_index, bench.shard.state().commit_index, "the command that settled it");
         let headers = copy.envelope.headers();
         let values: Vec<&str> = headers.iter().map(|(_, value)| value.as_str()).collect();
@@ -120,9 +120,13 @@ fn p4_the_command_that_settles_a_dead_message_stores_its_dead_letter() {
         let added: usize = headers.iter().map(|(name, value)| name.len() + value.len()).sum();
         assert_eq!(copy.payload_bytes as usize, 10 + added, "its size is its source's and what is added");
     }
-    let expected = Books { produced: 2, dlq: 1, depth: 1, ..Books::default() };
+    let expected = Counters { produced: 2, dlq: 1, depth: 1, ..Counters::default() };
     assert_eq!(bench.books_of(PATH), expected, "P9");
-    assert_eq!(bench.books_of(OWN_BOOK), Books { produced: 1, depth: 1, ..Books::default() }, "owed from the first on");
+    assert_eq!(
+        bench.books_of(OWN_BOOK),
+        Counters { produced: 1, depth: 1, ..Counters::default() },
+        "owed from the first on"
+    );
     assert_eq!(bench.deliver(MEMBER, 9)[0].leases[0].seq, Seq::new(2), "P8: its key goes on");
 }
 
@@ -163,7 +167,7 @@ fn p4_leases_that_end_by_themselves_use_attempts_up_too() {
         let copies = copies(effects);
         assert_eq!((copies.len(), copies[0].envelope.reason), (1, Death::Exhausted(cause)));
         assert_eq!(copies[0].envelope.error, "", "nobody said anything");
-        assert_eq!(bench.books_of(PATH), Books { produced: 1, dlq: 1, ..Books::default() });
+        assert_eq!(bench.books_of(PATH), Counters { produced: 1, dlq: 1, ..Counters::default() });
     }
 }
 

@@ -3,7 +3,7 @@
 
 use super::{Bench, MEMBER, PATH, TOPIC, join, stored};
 use crate::apply::Shard;
-use crate::command::{Asked, BatchBuilder, Command, CreateTopic, PublishRunBuilder, SettleKind, Times};
+use crate::command::{BatchBuilder, Command, CreateTopic, PublishExtras, PublishRunBuilder, SettleKind, Times};
 use crate::defaults::{DefaultKey, Defaults, DefaultsPatch};
 use crate::idempotency::IdempotencyKey;
 use crate::outcome::{Outcome, Refusal};
@@ -17,8 +17,11 @@ const fn record(producer: u64, number: u64, body: &[u8]) -> NewRecord<'_> {
     NewRecord { producer_id, producer_seq, key: b"", has_headers: false, body }
 }
 
-fn under(key: &str) -> Asked {
-    Asked { idempotency_key: (!key.is_empty()).then(|| IdempotencyKey::of(key.as_bytes())), ..Asked::default() }
+fn under(key: &str) -> PublishExtras {
+    PublishExtras {
+        idempotency_key: (!key.is_empty()).then(|| IdempotencyKey::of(key.as_bytes())),
+        ..PublishExtras::default()
+    }
 }
 
 impl Bench {
@@ -156,7 +159,7 @@ fn rule_9_p3_at_the_bound_what_is_new_is_refused_by_name_and_nothing_inside_its_
     let limit = 10;
     let key = Outcome::Refused(Refusal::KeyQuota { limit });
     let producer = Outcome::Refused(Refusal::ProducerQuota { limit });
-    let late = Asked { times: Times { delay_ms: 5, ttl_ms: 0 }, ..Asked::default() };
+    let late = PublishExtras { times: Times { delay_ms: 5, ttl_ms: 0 }, ..PublishExtras::default() };
     let delayed = |bench: &mut Bench| {
         let mut run = PublishRunBuilder::default();
         run.add_asked(TOPIC, Partition::ANY, (9, 9), &record(0, 0, b"x"), late);

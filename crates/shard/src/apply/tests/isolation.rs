@@ -5,7 +5,7 @@
 use super::*;
 use crate::state::State;
 use bytes::BytesMut;
-use mortarmq_delivery::Books;
+use mortarmq_delivery::Counters;
 use std::collections::BTreeMap;
 use std::sync::atomic::{AtomicU64, Ordering};
 
@@ -13,13 +13,13 @@ const B: MemberId = MemberId::new(71);
 const C: MemberId = MemberId::new(72);
 
 /// Commands over a shard that restarts after each.
-struct Lives {
+struct Restarting {
     bench: Bench,
     /// Attempts that each message was charged, by sequence.
     charged: BTreeMap<u64, u32>,
 }
 
-impl Lives {
+impl Restarting {
     /// A topic with so many partitions, and a group without backoff.
     fn of(partitions: u64, group: &[(Setting, u64)]) -> Self {
         let mut bench = Bench { shard: Shard::default(), time_ms: 0 };
@@ -104,7 +104,7 @@ impl Lives {
         self.bench.shard.state()
     }
 
-    fn books(&self) -> Books {
+    fn books(&self) -> Counters {
         self.state().books(&self.state().paths[&PATH])
     }
 
@@ -134,7 +134,7 @@ fn pull(max_bytes: u64) -> Grant {
 
 /// Lets workers come one after another, each taking what it is given and acking it, unless it dies of it: of what it has in
 /// its hands nothing is acked before. Says how many died.
-fn work_until_done(lives: &mut Lives, grant: Grant, is_poison: impl Fn(u64) -> bool) -> u64 {
+fn work_until_done(lives: &mut Restarting, grant: Grant, is_poison: impl Fn(u64) -> bool) -> u64 {
     let mut died = 0;
     let mut worker = MEMBER;
     for _ in 0..2000 {
@@ -167,11 +167,11 @@ fn p4_a_message_that_kills_its_workers_dies_alone() {
     for grant in [push(256), pull(0)] {
         for (attempts, poison) in [(3, vec![100]), (5, vec![100]), (3, vec![1, 2, 256]), (5, vec![17, 18, 19, 20, 255])]
         {
-            let mut lives = Lives::of(1, &[(Setting::MaxAttempts, attempts)]);
+            let mut lives = Restarting::of(1, &[(Setting::MaxAttempts, attempts)]);
             lives.bench.publish(1..257, b"", b"order");
             let died = work_until_done(&mut lives, grant, |seq| poison.contains(&seq));
             let dead = poison.len() as u64;
-            let expected = Books { produced: 256, delivered: 256 - dead, dlq: dead, ..Books::default() };
+            let expected = Counters { produced: 256, delivered: 256 - dead, dlq: dead, ..Counters::default() };
             assert_eq!(lives.books(), expected);
             for seq in 1..=256 {
                 let charged = lives.charged.get(&seq).copied().unwrap_or(0);
@@ -190,7 +190,7 @@ fn p4_a_message_that_kills_its_workers_dies_alone() {
 #[test]
 fn p4_a_message_that_kills_its_workers_dies_alone_among_keys_partitions_and_limits() {
     for limit in [0, 1, 7] {
-        let mut lives = Lives::of(3, &[(Setting::MaxInFlight, limit), (Setting::MaxPassedOver, 20)]);
+        let mut lives = Restarting::of(3, &[(Setting::MaxInFlight, limit), (Setting::MaxPassedOver, 20)]);
         for number in 1..100 {
             lives.bench.publish(number..number + 1, format!("key-{}", number % 9).as_bytes(), b"order");
         }
@@ -205,11 +205,11 @@ fn p4_a_message_that_kills_its_workers_dies_alone_among_keys_partitions_and_limi
 
 #[test]
 fn the_one_that_holds_least_is_given_nothing_until_it_is_empty() {
-    let mut lives = Lives::of(1, &[]);
+    let mut lives = Restarting::of(1, &[]);
     lives.bench.publish(1..20, b"", b"order");
     lives.join(B);
     lives.join(C);
-    let window = |lives: &mut Lives, member, size| lives.deliver(member, push(size)).len();
+    let window = |lives: &mut Restarting, member, size| lives.deliver(member, push(size)).len();
     assert_eq!((window(&mut lives, MEMBER, 3), window(&mut lives, C, 2), window(&mut lives, B, 2)), (3, 2, 2));
     // 8 is in the hands of workers that die.
     for worker in [MemberId::new(90), MemberId::new(91)] {
@@ -236,7 +236,7 @@ fn the_one_that_holds_least_is_given_nothing_until_it_is_empty() {
 #[test]
 fn nobody_waits_for_one_that_asks_for_nothing_or_works_for_hours() {
     // `MEMBER` has the lowest id and is empty, and never asks: whoever asks takes its place.
-    let mut lives = Lives::suspects(&[]);
+    let mut lives = Restarting::suspects(&[]);
     lives.join(B);
     lives.join(C);
     assert_eq!(lives.push(C), [1], "an empty one that asks gets it, whoever is reserved");
@@ -260,7 +260,7 @@ fn nobody_waits_for_one_that_asks_for_nothing_or_works_for_hours() {
 
 #[test]
 fn a_reserved_member_that_holds_its_messages_for_hours_makes_room_for_the_next() {
-    let mut lives = Lives::of(1, &[]);
+    let mut lives = Restarting::of(1, &[]);
     lives.bench.publish(1..4, b"", b"order");
     lives.join(B);
     assert_eq!(lives.deliver(MEMBER, push(1)).len(), 1);
@@ -294,7 +294,7 @@ fn a_reserved_member_that_holds_its_messages_for_hours_makes_room_for_the_next()
 #[test]
 fn a_reserved_member_that_leaves_or_dies_makes_room_for_another() {
     for lost in [true, false] {
-        let mut lives = Lives::of(1, &[]);
+        let mut lives = Restarting::of(1, &[]);
         lives.bench.publish(1..4, b"", b"order");
         lives.join(B);
         assert_eq!((lives.deliver(MEMBER, push(1)).len(), lives.deliver(B, push(1)).len()), (1, 1));
@@ -319,7 +319,7 @@ fn a_reserved_member_that_leaves_or_dies_makes_room_for_another() {
 
 #[test]
 fn a_pull_gets_one_that_is_alone_when_its_member_holds_nothing() {
-    let mut lives = Lives::suspects(&[]);
+    let mut lives = Restarting::suspects(&[]);
     lives.join(MEMBER);
     assert_eq!(lives.deliver(MEMBER, pull(5)), [], "larger than the pull allows");
     assert_eq!(lives.deliver(MEMBER, pull(0)).len(), 1);
@@ -332,7 +332,7 @@ fn a_pull_gets_one_that_is_alone_when_its_member_holds_nothing() {
 
 #[test]
 fn a_purge_of_what_is_alone_sets_its_member_free() {
-    let mut lives = Lives::suspects(&[]);
+    let mut lives = Restarting::suspects(&[]);
     lives.join(MEMBER);
     assert_eq!(lives.push(MEMBER), [1]);
     lives.run(Command::PurgePath { path: PATH });
@@ -340,7 +340,7 @@ fn a_purge_of_what_is_alone_sets_its_member_free() {
     assert_eq!(lives.push(MEMBER), [3, 4]);
 }
 
-impl Lives {
+impl Restarting {
     /// Acks what is leased, but for one message.
     fn settle_all_but(&mut self, kept: u64) {
         let partition = &self.state().paths[&PATH].partitions[0];

@@ -2,12 +2,12 @@
 
 use super::{Bench, MEMBER, PATH, TOPIC, delivered, join};
 use crate::apply::Shard;
-use crate::command::{Command, Deliver, EndMember, Grant, STEPS_MAX, SeekTarget, SettleKind, Stretch};
+use crate::command::{Command, Deliver, EndMember, Grant, IndexRange, STEPS_MAX, SeekTarget, SettleKind};
 use crate::effect::Effect;
 use crate::ledger::LedgerKind;
 use crate::outcome::{Outcome, Refusal, SettleCode};
 use bytes::BytesMut;
-use mortarmq_delivery::{Books, Fact, Leased, PathPartition};
+use mortarmq_delivery::{Counters, Leased, MessageMeta, PathPartition};
 use mortarmq_types::{Cause, DeliveryId, DropReason, KeyHash, MemberId, Partition, PathId, Seq};
 
 const PURGE: Command = Command::PurgePath { path: PATH };
@@ -39,7 +39,7 @@ impl Bench {
         &self.shard.state().paths[&PATH].partitions[0]
     }
 
-    fn books(&self) -> Books {
+    fn books(&self) -> Counters {
         let state = self.shard.state();
         state.books(&state.paths[&PATH])
     }
@@ -59,8 +59,8 @@ impl Bench {
 
     /// Delivers with facts from `first` on, as a leader does for a path that lags.
     fn deliver_from(&mut self, first: u64) -> Vec<Leased> {
-        let fact = Fact { key_hash: KeyHash::NONE, size_bytes: 10, expires_at_ms: 0 };
-        let stretch = Some(Stretch { partition: Partition::ZERO, first: Seq::new(first), facts: vec![fact; 100] });
+        let fact = MessageMeta { key_hash: KeyHash::NONE, size_bytes: 10, expires_at_ms: 0 };
+        let stretch = Some(IndexRange { partition: Partition::ZERO, first: Seq::new(first), facts: vec![fact; 100] });
         let grant = Grant::Push { window_messages: 9000, window_bytes: 1 << 20 };
         let deliver = Deliver { path: PATH, member: MEMBER, grant, max_messages: 50, stretch };
         let delivered = delivered(self.run(&[Command::Deliver(deliver)]));

@@ -3,18 +3,18 @@
 use super::dead_letters::{DEAD_LETTERS, OWN_BOOK, copies, reject};
 use super::{Bench, MEMBER, PATH, TOPIC, join};
 use crate::apply::Shard;
-use crate::command::{Command, DropDead, Letter, Redrive, SeekTarget, SettleKind};
-use crate::effect::{Effect, MessagePlace};
+use crate::command::{Command, DeadLetter, DropDead, Redrive, SeekTarget, SettleKind};
+use crate::effect::{Effect, MessageLocation};
 use crate::ledger::LedgerKind;
-use crate::outcome::{LetterCode, Outcome, Refusal, SettleCode};
-use crate::snapshot::ImageError;
+use crate::outcome::{DeadLetterCode, Outcome, Refusal, SettleCode};
+use crate::snapshot::SnapshotError;
 use bytes::BytesMut;
-use mortarmq_delivery::Books;
+use mortarmq_delivery::Counters;
 use mortarmq_types::{Attempt, Cause, DeliveryId, DropReason, KeyHash, MemberId, Partition, PathId, Seq};
 
 /// What the envelope of dead letter `seq` says, if message `origin` died by this delivery.
-fn letter(seq: u64, origin: u64, delivery: DeliveryId) -> Letter {
-    Letter {
+fn letter(seq: u64, origin: u64, delivery: DeliveryId) -> DeadLetter {
+    DeadLetter {
         seq: Seq::new(seq),
         path: PATH,
         origin: Seq::new(origin),
@@ -25,17 +25,17 @@ fn letter(seq: u64, origin: u64, delivery: DeliveryId) -> Letter {
 }
 
 impl Bench {
-    fn redrive(&mut self, letters: Vec<Letter>) -> (Vec<LetterCode>, Vec<Effect>) {
+    fn redrive(&mut self, letters: Vec<DeadLetter>) -> (Vec<DeadLetterCode>, Vec<Effect>) {
         let command = Command::Redrive(Redrive { topic: DEAD_LETTERS, partition: Partition::ZERO, letters });
         self.letters(&command)
     }
 
-    fn drop_dead(&mut self, seqs: &[u64]) -> Vec<LetterCode> {
+    fn drop_dead(&mut self, seqs: &[u64]) -> Vec<DeadLetterCode> {
         let seqs = seqs.iter().map(|seq| Seq::new(*seq)).collect();
         self.letters(&Command::DropDead(DropDead { topic: DEAD_LETTERS, partition: Partition::ZERO, seqs })).0
     }
 
-    fn letters(&mut self, command: &Command) -> (Vec<LetterCode>, Vec<Effect>) {
+    fn letters(&mut self, command: &Command) -> (Vec<DeadLetterCode>, Vec<Effect>) {
         let applied = self.run(std::slice::from_ref(command));
         self.restart();
         match applied.outcomes.into_iter().next() {
@@ -83,9 +83,9 @@ fn p9_a_redrive_settles_the_dead_letter_and_owes_its_message_again_in_one_comman
     let mut bench = Bench::ready();
     let deliveries = bench.kill_all(3);
     let (codes, effects) = bench.redrive(vec![letter(2, 2, deliveries[1])]);
-    assert_eq!(codes, [LetterCode::Done]);
-    assert_eq!(bench.books_of(PATH), Books { produced: 4, dlq: 3, depth: 1, ..Books::default() });
-    assert_eq!(bench.books_of(OWN_BOOK), Books { produced: 3, dropped: 1, depth: 2, ..Books::default() });
+    assert_eq!(codes, [DeadLetterCode::Done]);
+    assert_eq!(bench.books_of(PATH), Counters { produced: 4, dlq: 3, depth: 1, ..Counters::default() });
+    assert_eq!(bench.books_of(OWN_BOOK), Counters { produced: 3, dropped: 1, depth: 2, ..Counters::default() });
     assert_eq!(bench.path(OWN_BOOK).partitions[0].dropped_by(DropReason::Redriven), 1);
     let left = (OWN_BOOK, LedgerKind::Dropped(DropReason::Redriven), 2, 0, "to orders/billing 0:2");
     let owed = (PATH, LedgerKind::Redriven, 2, deliveries[1].get(), "from sequence 2 of $dlq.orders");
@@ -100,7 +100,7 @@ fn p9_a_redrive_settles_the_dead_letter_and_owes_its_message_again_in_one_comman
     bench.restart();
     assert_eq!(bench.settle(2, lease.delivery_id, SettleKind::Ack), SettleCode::Done);
     assert_eq!(bench.lowest_pin(), None);
-    let expected = Books { produced: 4, delivered: 1, dlq: 3, ..Books::default() };
+    let expected = Counters { produced: 4, delivered: 1, dlq: 3, ..Counters::default() };
     assert_eq!(bench.books_of(PATH), expected);
     bench.restart();
 }
@@ -109,16 +109,16 @@ fn p9_a_redrive_settles_the_dead_letter_and_owes_its_message_again_in_one_comman
 fn a_second_redrive_waits_until_the_first_is_settled() {
     let mut bench = Bench::ready();
     let died_by = bench.kill_all(1)[0];
-    assert_eq!(bench.redrive(vec![letter(1, 1, died_by); 2]).0, [LetterCode::Done, LetterCode::Settled]);
+    assert_eq!(bench.redrive(vec![letter(1, 1, died_by); 2]).0, [DeadLetterCode::Done, DeadLetterCode::Settled]);
     let moved = bench.run(&[Command::SeekPath { path: OWN_BOOK, target: SeekTarget::Earliest }]);
     assert!(matches!(moved.outcomes[0], Outcome::Moved { replayed: 1, .. }), "{:?}", moved.outcomes);
-    assert_eq!(bench.redrive(vec![letter(1, 1, died_by)]).0, [LetterCode::Unsettled], "it waits there");
+    assert_eq!(bench.redrive(vec![letter(1, 1, died_by)]).0, [DeadLetterCode::Unsettled], "it waits there");
     let lease = bench.deliver(MEMBER, 1)[0].leases[0];
-    assert_eq!(bench.redrive(vec![letter(1, 1, died_by)]).0, [LetterCode::Unsettled], "it is leased there");
+    assert_eq!(bench.redrive(vec![letter(1, 1, died_by)]).0, [DeadLetterCode::Unsettled], "it is leased there");
     assert_eq!(bench.settle(1, lease.delivery_id, SettleKind::Ack), SettleCode::Done);
-    assert_eq!(bench.redrive(vec![letter(1, 1, died_by)]).0, [LetterCode::Done]);
-    assert_eq!(bench.books_of(PATH), Books { produced: 3, delivered: 1, dlq: 1, depth: 1, ..Books::default() });
-    assert_eq!(bench.books_of(OWN_BOOK), Books { produced: 2, dropped: 2, ..Books::default() });
+    assert_eq!(bench.redrive(vec![letter(1, 1, died_by)]).0, [DeadLetterCode::Done]);
+    assert_eq!(bench.books_of(PATH), Counters { produced: 3, delivered: 1, dlq: 1, depth: 1, ..Counters::default() });
+    assert_eq!(bench.books_of(OWN_BOOK), Counters { produced: 2, dropped: 2, ..Counters::default() });
 }
 
 #[test]
@@ -130,17 +130,17 @@ fn p4_a_redriven_message_that_dies_again_is_copied_from_its_dead_letter_which_is
     let (code, effects) = bench.settle_on(PATH, 1, lease.delivery_id, reject("still broken"));
     assert_eq!(code, SettleCode::Done);
     let copy = copies(effects).remove(0);
-    let place = |seq| MessagePlace { topic: DEAD_LETTERS, partition: Partition::ZERO, seq: Seq::new(seq) };
+    let place = |seq| MessageLocation { topic: DEAD_LETTERS, partition: Partition::ZERO, seq: Seq::new(seq) };
     assert_eq!((copy.from, copy.to, copy.unwraps), (place(1), place(2), true));
     assert_eq!((copy.envelope.seq.get(), copy.envelope.delivery), (1, lease.delivery_id));
     assert_eq!(copy.payload_bytes, copy.envelope.payload_bytes(10), "the first envelope is not part of it");
     assert_eq!(bench.lowest_pin(), None);
-    assert_eq!(bench.books_of(PATH), Books { produced: 2, dlq: 2, ..Books::default() });
-    assert_eq!(bench.redrive(vec![letter(2, 1, lease.delivery_id)]).0, [LetterCode::Done]);
+    assert_eq!(bench.books_of(PATH), Counters { produced: 2, dlq: 2, ..Counters::default() });
+    assert_eq!(bench.redrive(vec![letter(2, 1, lease.delivery_id)]).0, [DeadLetterCode::Done]);
     assert_eq!(bench.lowest_pin(), Some(2));
     // The older dead letter of the same message is no way around.
     bench.run(&[Command::SeekPath { path: OWN_BOOK, target: SeekTarget::Earliest }]);
-    assert_eq!(bench.redrive(vec![letter(1, 1, died_by)]).0, [LetterCode::Unsettled]);
+    assert_eq!(bench.redrive(vec![letter(1, 1, died_by)]).0, [DeadLetterCode::Unsettled]);
 }
 
 #[test]
@@ -153,8 +153,8 @@ fn each_letter_that_cannot_be_redriven_is_refused_by_name_and_the_others_go() {
     for lease in &held[1..] {
         bench.settle_on(OWN_BOOK, lease.seq.get(), lease.delivery_id, SettleKind::Release);
     }
-    let gone = Letter { path: PathId::new(77), ..letter(2, 2, deliveries[1]) };
-    let own = Letter { path: OWN_BOOK, ..letter(2, 2, deliveries[1]) };
+    let gone = DeadLetter { path: PathId::new(77), ..letter(2, 2, deliveries[1]) };
+    let own = DeadLetter { path: OWN_BOOK, ..letter(2, 2, deliveries[1]) };
     let future = letter(2, 2, DeliveryId::MAX);
     let letters = vec![
         letter(1, 1, deliveries[0]),
@@ -169,7 +169,7 @@ fn each_letter_that_cannot_be_redriven_is_refused_by_name_and_the_others_go() {
         letter(3, 2, deliveries[1]),
         letter(3, 3, deliveries[2]),
     ];
-    use LetterCode::{Done, GroupGone, Leased, Settled, Unknown, Unreadable, Unsettled};
+    use DeadLetterCode::{Done, GroupGone, Leased, Settled, Unknown, Unreadable, Unsettled};
     let expected =
         [Leased, Unknown, Unknown, GroupGone, GroupGone, Unreadable, Unreadable, Unreadable, Done, Unsettled, Done];
     let asked: Vec<_> = letters[..9]
@@ -179,7 +179,7 @@ fn each_letter_that_cannot_be_redriven_is_refused_by_name_and_the_others_go() {
     assert_eq!(asked, expected[..9], "a dry run says the same");
     assert_eq!(bench.redrive(letters).0, expected);
     assert_eq!(bench.drop_dead(&[1, 2, 4, 4, 5]), [Leased, Settled, Done, Settled, Unknown]);
-    assert_eq!(bench.books_of(OWN_BOOK), Books { produced: 4, dropped: 3, depth: 1, ..Books::default() });
+    assert_eq!(bench.books_of(OWN_BOOK), Counters { produced: 4, dropped: 3, depth: 1, ..Counters::default() });
     let elsewhere = Command::Redrive(Redrive { topic: TOPIC, partition: Partition::ZERO, letters: Vec::new() });
     assert_eq!(bench.run(&[elsewhere]).outcomes, [Outcome::Refused(Refusal::UnknownTopic)], "nothing there is dead");
     let drop = Command::DropDead(DropDead { topic: TOPIC, partition: Partition::ZERO, seqs: vec![Seq::FIRST] });
@@ -199,7 +199,7 @@ fn p4_every_end_of_a_redriven_message_frees_its_dead_letter() {
         let mut bench = Bench::ready();
         let deliveries = bench.kill_all(3);
         let letters = (0..3).map(|at| letter(at + 1, at + 1, deliveries[usize::try_from(at).expect("small")]));
-        assert_eq!(bench.redrive(letters.collect()).0, [LetterCode::Done; 3]);
+        assert_eq!(bench.redrive(letters.collect()).0, [DeadLetterCode::Done; 3]);
         bench.run(&[seek(SeekTarget::Earliest)]);
         assert_eq!(bench.lowest_pin(), Some(1), "a replay leaves it as it is");
         bench.run(&[end]);
@@ -220,7 +220,7 @@ fn p4_a_group_of_the_same_name_is_not_the_one_that_it_died_on() {
     let died_by = bench.kill_all(1)[0];
     bench.run(&[Command::DeleteGroup { path: PATH }]);
     bench.run(&[join("billing", MEMBER)]);
-    assert_eq!(bench.redrive(vec![letter(1, 1, died_by)]).0, [LetterCode::GroupGone]);
+    assert_eq!(bench.redrive(vec![letter(1, 1, died_by)]).0, [DeadLetterCode::GroupGone]);
     assert_eq!(bench.books_of(OWN_BOOK).depth, 1);
 }
 
@@ -241,14 +241,14 @@ fn p11_an_image_whose_sources_cannot_be_is_refused() {
         let topic = crate::state::topic_of(&mut state.topics, DEAD_LETTERS).expect("there");
         let partition = topic.partition_mut(0).expect("there");
         partition.last_seq = Seq::FIRST;
-        partition.facts = crate::state::index_window::FactWindow::new(1);
+        partition.facts = crate::state::index_window::IndexWindow::new(1);
         partition.facts.push(Seq::FIRST, partition_fact(), false);
         *state.paths.get_mut(&OWN_BOOK).expect("there").partitions.make(0) =
             mortarmq_delivery::PathPartition::new(Seq::FIRST);
     };
-    assert_eq!(damaged(cut), Some(ImageError::Source { path: PATH, letter: Seq::new(2) }));
+    assert_eq!(damaged(cut), Some(SnapshotError::Source { path: PATH, letter: Seq::new(2) }));
 }
 
-const fn partition_fact() -> mortarmq_delivery::Fact {
-    mortarmq_delivery::Fact { key_hash: KeyHash::NONE, size_bytes: 0, expires_at_ms: 0 }
+const fn partition_fact() -> mortarmq_delivery::MessageMeta {
+    mortarmq_delivery::MessageMeta { key_hash: KeyHash::NONE, size_bytes: 0, expires_at_ms: 0 }
 }

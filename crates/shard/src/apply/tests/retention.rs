@@ -2,7 +2,7 @@
 
 use super::{Bench, MEMBER, PATH, TOPIC, join};
 use crate::apply::{Applied, Shard};
-use crate::command::{BatchBuilder, Command, CreateTopic, EndMember, Letter, PublishRunBuilder, Redrive};
+use crate::command::{BatchBuilder, Command, CreateTopic, DeadLetter, EndMember, PublishRunBuilder, Redrive};
 use crate::command::{STEPS_MAX, SeekTarget, Settle, SettleItem, SettleKind, Times, Trim};
 use crate::effect::Effect;
 use crate::ledger::LedgerKind;
@@ -11,7 +11,7 @@ use crate::record::NewRecord;
 use crate::retention::Kept;
 use crate::settings::{Defaults, Setting, SettingsPatch};
 use bytes::BytesMut;
-use mortarmq_delivery::{Books, Leased, PathPartition};
+use mortarmq_delivery::{Counters, Leased, PathPartition};
 use mortarmq_types::{
     Cause, DeliveryId, DropReason, KeyHash, MemberId, Partition, PathId, ProducerId, ProducerSeq, Seq, TopicIncarnation,
 };
@@ -83,7 +83,7 @@ impl Bench {
         self.path_of(PATH).dropped_by(DropReason::Retention)
     }
 
-    fn books_by(&self, id: PathId) -> Books {
+    fn books_by(&self, id: PathId) -> Counters {
         let state = self.shard.state();
         state.books(&state.paths[&id])
     }
@@ -410,7 +410,7 @@ fn p4_a_redriven_message_outlasts_retention_and_its_dead_letter_holds_back_the_f
     let lease = bench.lease(1)[0];
     bench.settle(1, lease.delivery_id, SettleKind::DeadLetter { error: String::new() });
     let (path, origin, delivery, key_hash) = (PATH, Seq::new(1), lease.delivery_id, KeyHash::NONE);
-    let letter = Letter { seq: Seq::new(1), path, origin, delivery, key_hash, size_bytes: 10 };
+    let letter = DeadLetter { seq: Seq::new(1), path, origin, delivery, key_hash, size_bytes: 10 };
     bench.run(&[Command::Redrive(Redrive { topic: DEAD, partition: Partition::ZERO, letters: vec![letter] })]);
     bench.time_ms = WEEK_MS;
     let dead = Command::Trim(Trim { topic: DEAD, partition: Partition::ZERO, below: Seq::MAX });

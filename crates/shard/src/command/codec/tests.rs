@@ -1,16 +1,16 @@
 //! Commands survive their bytes, and no bytes make decoding panic.
 
 use crate::command::{
-    Asked, Batch, BatchBuilder, ChangeGroup, ChangeTopic, Command, CreateTopic, Deliver, DropDead, EndMember, Grant,
-    JoinGroup, Letter, PublishRunBuilder, Redrive, ResumeMember, SeekTarget, Settle, SettleItem, SettleKind, Stamp,
-    StartPolicy, Stretch, Times, Trim,
+    Batch, BatchBuilder, BatchTime, ChangeGroup, ChangeTopic, Command, CreateTopic, DeadLetter, Deliver, DropDead,
+    EndMember, Grant, IndexRange, JoinGroup, PublishExtras, PublishRunBuilder, Redrive, ResumeMember, SeekTarget,
+    Settle, SettleItem, SettleKind, StartPolicy, Times, Trim,
 };
 use crate::defaults::{DefaultKey, DefaultsPatch};
 use crate::idempotency::IdempotencyKey;
 use crate::record::NewRecord;
 use crate::settings::{Defaults, Setting, SettingsPatch};
 use bytes::Bytes;
-use mortarmq_delivery::Fact;
+use mortarmq_delivery::MessageMeta;
 use mortarmq_types::{
     ClusterTime, DeliveryId, KeyHash, MemberId, Partition, PathId, ProducerId, ProducerSeq, Seq, TopicIncarnation,
     WallTime,
@@ -35,8 +35,8 @@ fn others() -> Vec<Command> {
         kind,
     };
     let nack = SettleKind::Nack { delay_ms: 250, error: "no such customer".to_owned() };
-    let fact = Fact { key_hash: KeyHash::new(5), size_bytes: 7, expires_at_ms: 0 };
-    let stretch = Stretch { partition: Partition::new(1), first: Seq::new(41), facts: vec![fact; 3] };
+    let fact = MessageMeta { key_hash: KeyHash::new(5), size_bytes: 7, expires_at_ms: 0 };
+    let stretch = IndexRange { partition: Partition::new(1), first: Seq::new(41), facts: vec![fact; 3] };
     vec![
         Command::SetDefaults(Defaults::BUILD),
         Command::CreateTopic(CreateTopic {
@@ -99,7 +99,7 @@ fn letters() -> Vec<Command> {
         Command::Redrive(Redrive {
             topic: TopicIncarnation::new(2),
             partition: Partition::new(3),
-            letters: vec![Letter {
+            letters: vec![DeadLetter {
                 seq: Seq::new(4),
                 path: PathId::new(2),
                 origin: Seq::new(41),
@@ -137,8 +137,8 @@ fn all_samples() -> Vec<Command> {
     samples().into_iter().chain(changes()).collect()
 }
 
-fn stamp() -> Stamp {
-    Stamp { time: ClusterTime::new(5), gap_ms: 2, wall: WallTime::new(1_700_000_000_000) }
+fn stamp() -> BatchTime {
+    BatchTime { time: ClusterTime::new(5), gap_ms: 2, wall: WallTime::new(1_700_000_000_000) }
 }
 
 fn batch_of_all() -> Bytes {
@@ -160,7 +160,7 @@ fn batch_of_all() -> Bytes {
     run.add_timed(topic, Partition::ANY, (3, 2), &record(4), Times { delay_ms: 60_000, ttl_ms: 90_000 });
     let late = |number| ((3, 2), record(number), Times { ttl_ms: 7, ..Times::default() });
     run.add_timed_batch(topic, Partition::ANY, ProducerId::new(9), [5].map(late).into_iter());
-    let once = Asked { idempotency_key: Some(IdempotencyKey::of(b"order-7")), ..Asked::default() };
+    let once = PublishExtras { idempotency_key: Some(IdempotencyKey::of(b"order-7")), ..PublishExtras::default() };
     run.add_asked(topic, Partition::ANY, (3, 2), &record(6), once);
     builder.add_run(&run.take().expect("five commands were added"));
     builder.close(stamp())

@@ -3,15 +3,15 @@
 use super::{Gone, Remains};
 use crate::apply::{Applied, Shard};
 use crate::command::{
-    BatchBuilder, Command, CreateTopic, Deliver, EndMember, Grant, JoinGroup, PublishRunBuilder, STEPS_MAX, Settle,
-    SettleItem, SettleKind, Stamp, StartPolicy,
+    BatchBuilder, BatchTime, Command, CreateTopic, Deliver, EndMember, Grant, JoinGroup, PublishRunBuilder, STEPS_MAX,
+    Settle, SettleItem, SettleKind, StartPolicy,
 };
 use crate::effect::Effect;
 use crate::idempotency::IdempotencyKey;
 use crate::outcome::{Outcome, Refusal};
 use crate::record::NewRecord;
 use crate::settings::{Setting, SettingsPatch};
-use crate::{Asked, Times};
+use crate::{PublishExtras, Times};
 use bytes::BytesMut;
 use mortarmq_types::{
     ClusterTime, DeliveryId, Epoch, MemberId, Partition, PathId, ProducerId, ProducerSeq, Seq, TopicIncarnation,
@@ -30,7 +30,7 @@ const KEPT: TopicIncarnation = TopicIncarnation::new(2);
 
 impl Bench {
     fn apply(&mut self, builder: &mut BatchBuilder) -> Applied {
-        let stamp = Stamp { time: ClusterTime::new(self.time_ms), gap_ms: 0, wall: WallTime::ZERO };
+        let stamp = BatchTime { time: ClusterTime::new(self.time_ms), gap_ms: 0, wall: WallTime::ZERO };
         let applied = self.shard.apply(builder.close(stamp), Epoch::new(1)).expect("commands of this build");
         self.shard.check();
         applied
@@ -50,7 +50,7 @@ impl Bench {
             let record = NewRecord { producer_id, producer_seq, key: b"", has_headers: false, body: b"value" };
             let delay_ms = if number % 3 == 0 { 5000 } else { 0 };
             let key = Some(IdempotencyKey::of(&number.to_be_bytes()));
-            let asked = Asked { times: Times { delay_ms, ttl_ms: 0 }, idempotency_key: key };
+            let asked = PublishExtras { times: Times { delay_ms, ttl_ms: 0 }, idempotency_key: key };
             run.add_asked(topic, Partition::ANY, (10, 10), &record, asked);
         }
         let mut builder = BatchBuilder::default();

@@ -1,7 +1,7 @@
 //! Holds the shard against the model: every pair of every path, every counter (P9), and when it next has to be woken.
 
 use crate::contract::model::{Fate, Model, Obligation, Open, Path, Stands, Verdict, allowed};
-use mortarmq_delivery::{Books, DuePosition, Entry, Grant, PathPartition};
+use mortarmq_delivery::{Counters, DuePosition, Entry, Grant, PathPartition};
 use mortarmq_shard::{Effect, State};
 use mortarmq_types::{Cause, ClusterTime, DropReason, KeyHash, Partition, PathId, Seq, TopicIncarnation};
 use std::collections::BTreeMap;
@@ -145,7 +145,7 @@ fn compare_counters(
     let obligation = &path.partitions[number];
     let count = |test: &dyn Fn(&Open) -> bool| obligation.unsettled().filter(|(_, open)| test(open)).count() as u64;
     let dropped = |reason: &DropReason| obligation.count(Fate::Dropped(*reason));
-    let expected = Books {
+    let expected = Counters {
         produced: obligation.lives(),
         delivered: obligation.count(Fate::Acked),
         dropped: DropReason::ALL.iter().map(dropped).sum(),

@@ -10,7 +10,7 @@ use crate::contract::op::{DELAYED_MAX, Op, WINDOW};
 use bytes::{Bytes, BytesMut};
 use mortarmq_delivery::{Entry, PathPartition};
 use mortarmq_shard::command::{STEPS_MAX, batch::Batch};
-use mortarmq_shard::{Applied, BatchBuilder, Command, Defaults, Shard, Stamp, State};
+use mortarmq_shard::{Applied, BatchBuilder, BatchTime, Command, Defaults, Shard, State};
 use mortarmq_types::{ClusterTime, Epoch, Seq, WallTime};
 use mortarmq_util::Rng;
 use proptest::collection::vec;
@@ -88,7 +88,7 @@ enum Advance {
 
 /// A shard and its model.
 #[derive(Default)]
-struct Life {
+struct ModelRun {
     shard: Shard,
     model: Model,
     time: u64,
@@ -96,17 +96,17 @@ struct Life {
     is_tight: bool,
 }
 
-impl Life {
+impl ModelRun {
     /// Applies a batch to both and compares them.
     fn batch(&mut self, advance_ms: u64, gap_ms: u64, builder: &mut BatchBuilder) -> Result<(), String> {
         self.time += advance_ms;
-        let stamp = Stamp { time: ClusterTime::new(self.time), gap_ms, wall: WallTime::ZERO };
+        let stamp = BatchTime { time: ClusterTime::new(self.time), gap_ms, wall: WallTime::ZERO };
         let bytes = builder.close(stamp);
         let commands = commands(bytes.clone());
         let (before, needed) = (self.shard.state().clone(), self.model.needed());
         let mut applied = self.shard.apply(bytes, Epoch::new(1)).map_err(|error| error.to_string())?;
         self.finish_moves(stamp, &mut applied)?;
-        let expected = Stamp { gap_ms: gap_ms.min(advance_ms), ..stamp };
+        let expected = BatchTime { gap_ms: gap_ms.min(advance_ms), ..stamp };
         if applied.stamp != expected {
             return Err(format!("the stamp {expected:?} took effect as {:?}", applied.stamp));
         }
@@ -124,7 +124,7 @@ impl Life {
 
     /// A move of thousands goes on with the next stamps, in bounded steps, also from an image. The model makes it at once: it
     /// is judged by what all of it did.
-    fn finish_moves(&mut self, stamp: Stamp, applied: &mut Applied) -> Result<(), String> {
+    fn finish_moves(&mut self, stamp: BatchTime, applied: &mut Applied) -> Result<(), String> {
         let partitions = |state: &State| {
             state.paths.values().flat_map(|path| path.partitions.made().map(|(_, it)| it.clone())).collect::<Vec<_>>()
         };
@@ -221,8 +221,8 @@ pub(crate) fn commands(bytes: Bytes) -> Vec<Command> {
 }
 
 /// The first batch of every history: small limits, so that they are met.
-fn begin(seed: u64) -> Result<Life, String> {
-    let mut life = Life::default();
+fn begin(seed: u64) -> Result<ModelRun, String> {
+    let mut life = ModelRun::default();
     let mut builder = BatchBuilder::default();
     let is_tight = seed % 4 == 3;
     builder.add(&Command::SetDefaults(Defaults {
@@ -354,15 +354,16 @@ fn p8_one_key_with_ten_thousand_waiting_behind_a_lease_goes_on_as_the_model_says
         op.add(&life.model, &mut builder);
         life.batch(0, 0, &mut builder).unwrap_or_else(|text| panic!("{text}"));
     }
-    let waits = |life: &Life| {
+    let waits = |life: &ModelRun| {
         life.shard
             .state()
             .paths
             .values()
             .any(|path| path.partitions.made().any(|(_, it)| it.passed_over() + it.packed() >= 10_000))
     };
-    let position =
-        |life: &Life| life.shard.state().paths.values().next().map_or(0, |path| path.partitions[0].position().get());
+    let position = |life: &ModelRun| {
+        life.shard.state().paths.values().next().map_or(0, |path| path.partitions[0].position().get())
+    };
     for number in 0..110 {
         let before = position(&life);
         Op::on_hot_key(number).add(&life.model, &mut builder);

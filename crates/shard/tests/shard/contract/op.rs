@@ -2,15 +2,15 @@
 //! there is when its turn comes. So a history that fails still says something when parts of it are left out.
 
 use crate::contract::model::{Model, Stands};
-use mortarmq_delivery::Fact;
+use mortarmq_delivery::MessageMeta;
 use mortarmq_shard::command::{
-    Asked, ChangeGroup, ChangeTopic, CreateTopic, Deliver, DropDead, EndMember, Letter, Redrive, ResumeMember, Settle,
-    Trim,
+    ChangeGroup, ChangeTopic, CreateTopic, DeadLetter, Deliver, DropDead, EndMember, PublishExtras, Redrive,
+    ResumeMember, Settle, Trim,
 };
 use mortarmq_shard::record::NewRecord;
 use mortarmq_shard::{
-    BatchBuilder, Command, DefaultKey, DefaultsPatch, Grant, IdempotencyKey, JoinGroup, PublishRunBuilder, SeekTarget,
-    Setting, SettingsPatch, SettleItem, SettleKind, StartPolicy, Stretch, Times,
+    BatchBuilder, Command, DefaultKey, DefaultsPatch, Grant, IdempotencyKey, IndexRange, JoinGroup, PublishRunBuilder,
+    SeekTarget, Setting, SettingsPatch, SettleItem, SettleKind, StartPolicy, Times,
 };
 use mortarmq_types::{DeliveryId, MemberId, Partition, PathId, ProducerId, ProducerSeq, Seq, TopicIncarnation};
 use mortarmq_util::Rng;
@@ -447,7 +447,7 @@ fn pick_letters(model: &Model, pick: u64) -> TopicIncarnation {
 }
 
 /// A dead letter, mostly one that was not redriven.
-fn letter_of(model: &Model, topic: TopicIncarnation, partition: Partition, pick: u64) -> Option<Letter> {
+fn letter_of(model: &Model, topic: TopicIncarnation, partition: Partition, pick: u64) -> Option<DeadLetter> {
     let messages = model.topics.get(&topic)?.partitions.get(partition.index())?;
     let book = model.path_of(topic, "default").and_then(|path| model.paths.get(&path));
     let is_open = |seq: &u64| book.is_some_and(|book| book.partitions[partition.index()].open(*seq).is_some());
@@ -611,7 +611,7 @@ fn add_publish(
         // One in fifty values is larger than the topic takes.
         let value_bytes = if record.size == 20 { 41 } else { record.size };
         let idempotency_key = record.once.map(|key| IdempotencyKey::of(key.as_bytes()));
-        ((record.size, value_bytes), sent, Asked { times: record.times, idempotency_key })
+        ((record.size, value_bytes), sent, PublishExtras { times: record.times, idempotency_key })
     });
     let all: Vec<_> = all.collect();
     if let [(sizes, record, asked)] = &all[..] {
@@ -637,7 +637,7 @@ fn deliver(random: &mut Rng) -> Op {
 }
 
 /// True facts of a partition: mostly from its position on, sometimes from elsewhere, sometimes none.
-fn stretch_of(model: &Model, path: PathId, pick: u64) -> Option<Stretch> {
+fn stretch_of(model: &Model, path: PathId, pick: u64) -> Option<IndexRange> {
     let path = model.paths.get(&path)?;
     let number = index(pick, path.partitions.len());
     let messages = &model.topics[&path.topic].partitions[number];
@@ -651,10 +651,10 @@ fn stretch_of(model: &Model, path: PathId, pick: u64) -> Option<Stretch> {
     let last = messages.last().min(first + if messages.last() > 1000 { 1000 } else { 8 });
     let fact = |seq: u64| {
         let message = messages.get(seq);
-        Fact { key_hash: message.key, size_bytes: message.size, expires_at_ms: message.expiry }
+        MessageMeta { key_hash: message.key, size_bytes: message.size, expires_at_ms: message.expiry }
     };
     let facts = (first..=last).map(fact).collect();
-    Some(Stretch { partition: Partition::from_index(number), first: Seq::new(first), facts })
+    Some(IndexRange { partition: Partition::from_index(number), first: Seq::new(first), facts })
 }
 
 fn pick(random: &mut Rng) -> Pick {

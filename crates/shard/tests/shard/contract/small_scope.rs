@@ -21,8 +21,8 @@ use mortarmq_shard::command::{CreateTopic, Deliver, DropDead, EndMember, Redrive
 use mortarmq_shard::ledger::LedgerKind;
 use mortarmq_shard::record::NewRecord;
 use mortarmq_shard::{
-    Applied, BatchBuilder, Command, Effect, Grant, JoinGroup, LetterCode, Outcome, PublishRunBuilder, SeekTarget,
-    Setting, SettingsPatch, SettleCode, SettleItem, SettleKind, Shard, Stamp, StartPolicy, State, Times,
+    Applied, BatchBuilder, BatchTime, Command, DeadLetterCode, Effect, Grant, JoinGroup, Outcome, PublishRunBuilder,
+    SeekTarget, Setting, SettingsPatch, SettleCode, SettleItem, SettleKind, Shard, StartPolicy, State, Times,
 };
 use mortarmq_types::{
     Cause, ClusterTime, DeliveryId, DropReason, Epoch, KeyHash, MemberId, Partition, PathId, ProducerId, ProducerSeq,
@@ -41,7 +41,7 @@ struct World {
     steps: u64,
     deliveries: u64,
     /// What consumers, and the broker, may say about a delivery.
-    words: &'static [Word],
+    words: &'static [SettleVerb],
     /// How many messages a `Deliver` may ask for.
     asks: &'static [u32],
     /// What else may happen.
@@ -75,7 +75,7 @@ enum Action {
     Settle {
         seq: u64,
         delivery: u64,
-        word: Word,
+        word: SettleVerb,
     },
     /// Until the shard wants to be woken.
     Wait,
@@ -102,7 +102,7 @@ enum Action {
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-enum Word {
+enum SettleVerb {
     Ack,
     Nack,
     Reject,
@@ -153,7 +153,7 @@ struct Seen {
     id: u64,
     command: u64,
     ended: Option<End>,
-    settled: Option<Word>,
+    settled: Option<SettleVerb>,
 }
 
 /// What ended a delivery, as the ledger says.
@@ -264,7 +264,7 @@ impl World {
             _ => moment.shard.state().time,
         };
         let gap_ms = if action == Action::Hour { HOUR_MS } else { 0 };
-        let bytes = self.command(before, action).close(Stamp { time, gap_ms, wall: WallTime::ZERO });
+        let bytes = self.command(before, action).close(BatchTime { time, gap_ms, wall: WallTime::ZERO });
         let commands = commands(bytes.clone());
         let applied = moment.shard.apply(bytes, Epoch::new(1)).expect("it was encoded just now");
         moment.steps += 1;
@@ -484,9 +484,9 @@ impl Witness {
     }
 
     /// One dead letter leaves its book once: it goes back to where it died, if nothing is owed there, or is dropped.
-    fn judge_letter(&mut self, letter: u64, is_redrive: bool, code: LetterCode) {
+    fn judge_letter(&mut self, letter: u64, is_redrive: bool, code: DeadLetterCode) {
         let origin = self.letters[usize::try_from(letter - 1).expect("small")];
-        let is_done = code == LetterCode::Done;
+        let is_done = code == DeadLetterCode::Done;
         if is_done && !self.taken.insert(letter) {
             self.broken.insert("P6 settled is final");
         }
@@ -505,7 +505,7 @@ impl Witness {
         };
         for seq in 1..=self.keys.len() as u64 {
             let (Some((was, then)), Some((id, now))) = (lease(before, seq), lease(after, seq)) else { continue };
-            let is_extended = matches!(action, Action::Settle { seq: of, delivery, word: Word::Extend }
+            let is_extended = matches!(action, Action::Settle { seq: of, delivery, word: SettleVerb::Extend }
                 if of == seq && delivery == id.get());
             let expected = match action {
                 _ if is_extended => after.time.get() + LEASE_MS,
@@ -519,36 +519,36 @@ impl Witness {
     }
 
     /// The delivery is done now, or was settled by the same word before; else nothing is.
-    fn judge_settle(&mut self, seq: u64, delivery: u64, word: Word, code: SettleCode, world: &World) {
+    fn judge_settle(&mut self, seq: u64, delivery: u64, word: SettleVerb, code: SettleCode, world: &World) {
         let seen = self.deliveries.get_mut(&seq).and_then(|all| all.iter_mut().find(|seen| seen.id == delivery));
         let Some(seen) = seen else { return };
         let ended_so = match word {
-            Word::Ack => seen.ended == Some(End::Acked),
-            Word::Nack => matches!(seen.ended, Some(End::Dead | End::Failed(Cause::Nacked))),
-            Word::Reject => seen.ended == Some(End::Dead),
-            Word::Release | Word::Hold => seen.ended == Some(End::Failed(Cause::Released)),
-            Word::Extend => seen.ended.is_none(),
-            Word::Resume => self.held.get(&seq) == Some(&delivery),
+            SettleVerb::Ack => seen.ended == Some(End::Acked),
+            SettleVerb::Nack => matches!(seen.ended, Some(End::Dead | End::Failed(Cause::Nacked))),
+            SettleVerb::Reject => seen.ended == Some(End::Dead),
+            SettleVerb::Release | SettleVerb::Hold => seen.ended == Some(End::Failed(Cause::Released)),
+            SettleVerb::Extend => seen.ended.is_none(),
+            SettleVerb::Resume => self.held.get(&seq) == Some(&delivery),
         };
         match (word, code) {
             // These settle nothing, and are not remembered.
-            (Word::Extend | Word::Hold | Word::Resume, SettleCode::Done) => {
+            (SettleVerb::Extend | SettleVerb::Hold | SettleVerb::Resume, SettleCode::Done) => {
                 if !ended_so {
                     self.broken.insert("P6 settled is final");
                 }
                 match word {
-                    Word::Hold => _ = self.held.insert(seq, delivery),
-                    Word::Resume => _ = self.held.remove(&seq),
+                    SettleVerb::Hold => _ = self.held.insert(seq, delivery),
+                    SettleVerb::Resume => _ = self.held.remove(&seq),
                     _ => {}
                 }
                 return world.meet(match word {
-                    Word::Extend => "a lease that is extended",
-                    Word::Hold => "a message that cannot be read",
+                    SettleVerb::Extend => "a lease that is extended",
+                    SettleVerb::Hold => "a message that cannot be read",
                     _ => "a message that is tried again",
                 });
             }
-            (Word::Extend | Word::Hold | Word::Resume, _) => {
-                if ended_so && word != Word::Hold {
+            (SettleVerb::Extend | SettleVerb::Hold | SettleVerb::Resume, _) => {
+                if ended_so && word != SettleVerb::Hold {
                     self.broken.insert("P5 one lease");
                 }
                 return;
@@ -589,7 +589,7 @@ impl Witness {
     }
 }
 
-impl Word {
+impl SettleVerb {
     fn kind(self) -> SettleKind {
         match self {
             Self::Ack => SettleKind::Ack,
@@ -615,7 +615,7 @@ impl stateright::Model for World {
         builder.add(&Command::CreateTopic(CreateTopic { name: "orders".to_owned(), settings }));
         builder.add(&join(1));
         builder.add(&join(2));
-        let bytes = builder.close(Stamp { time: ClusterTime::new(1), gap_ms: 0, wall: WallTime::ZERO });
+        let bytes = builder.close(BatchTime { time: ClusterTime::new(1), gap_ms: 0, wall: WallTime::ZERO });
         let (mut shard, mut model) = (Shard::default(), Model::default());
         let commands = commands(bytes.clone());
         let applied = shard.apply(bytes, Epoch::new(1)).expect("it was encoded just now");
@@ -636,11 +636,11 @@ impl stateright::Model for World {
         }
         for (seq, seen) in &moment.witness.deliveries {
             let all = seen.iter().flat_map(|seen| self.words.iter().map(|word| (seen.id, *word)));
-            let of_broker = |word: Word| matches!(word, Word::Hold | Word::Resume);
+            let of_broker = |word: SettleVerb| matches!(word, SettleVerb::Hold | SettleVerb::Resume);
             // The broker speaks of what it has just found unreadable, or holds.
-            let is_apt = |delivery: u64, word: Word| match word {
-                Word::Hold => moment.witness.live(*seq).is_some_and(|seen| seen.id == delivery),
-                Word::Resume => moment.witness.held.contains_key(seq),
+            let is_apt = |delivery: u64, word: SettleVerb| match word {
+                SettleVerb::Hold => moment.witness.live(*seq).is_some_and(|seen| seen.id == delivery),
+                SettleVerb::Resume => moment.witness.held.contains_key(seq),
                 _ => !of_broker(word),
             };
             let apt = all.filter(|(delivery, word)| is_apt(*delivery, *word));
@@ -765,7 +765,7 @@ fn p3_to_p9_hold_in_every_history_of_three_messages_and_two_members() {
         settings: &[(Setting::LeaseMs, LEASE_MS), (Setting::MaxAttempts, 2), (Setting::RetryBackoffBaseMs, 0)],
         steps: steps(),
         deliveries: 5,
-        words: &[Word::Ack, Word::Nack],
+        words: &[SettleVerb::Ack, SettleVerb::Nack],
         asks: &[1, 2],
         also: &[],
         met: Mutex::default(),
@@ -788,7 +788,7 @@ fn p8_holds_in_every_history_in_which_a_message_is_delayed() {
         settings: &[(Setting::LeaseMs, LEASE_MS), (Setting::MaxAttempts, 0), (Setting::RetryBackoffBaseMs, 300)],
         steps: steps(),
         deliveries: 4,
-        words: &[Word::Ack, Word::Nack],
+        words: &[SettleVerb::Ack, SettleVerb::Nack],
         asks: &[1, 2],
         also: &[],
         met: Mutex::default(),
@@ -803,7 +803,7 @@ fn p4_to_p9_hold_in_every_history_in_which_an_operator_moves_the_path() {
         settings: &[(Setting::LeaseMs, LEASE_MS), (Setting::MaxAttempts, 2), (Setting::RetryBackoffBaseMs, 0)],
         steps: steps() - 2,
         deliveries: 3,
-        words: &[Word::Ack, Word::Nack],
+        words: &[SettleVerb::Ack, SettleVerb::Nack],
         asks: &[1, 2],
         also: &[Also::Move],
         met: Mutex::default(),
@@ -819,7 +819,7 @@ fn p4_to_p8_hold_in_every_history_in_which_deliveries_are_given_back_extended_an
         settings: &[(Setting::LeaseMs, LEASE_MS), (Setting::MaxAttempts, 2), (Setting::RetryBackoffBaseMs, 0)],
         steps: steps() - 1,
         deliveries: 5,
-        words: &[Word::Ack, Word::Release, Word::Extend, Word::Hold, Word::Resume],
+        words: &[SettleVerb::Ack, SettleVerb::Release, SettleVerb::Extend, SettleVerb::Hold, SettleVerb::Resume],
         asks: &[1, 3],
         also: &[],
         met: Mutex::default(),
@@ -841,7 +841,7 @@ fn p4_p6_p7_p9_hold_in_every_history_in_which_dead_letters_come_back_or_are_drop
         settings: &[(Setting::LeaseMs, LEASE_MS), (Setting::MaxAttempts, 0), (Setting::RetryBackoffBaseMs, 0)],
         steps: steps(),
         deliveries: 4,
-        words: &[Word::Ack, Word::Reject],
+        words: &[SettleVerb::Ack, SettleVerb::Reject],
         asks: &[2],
         also: &[Also::Redrive],
         met: Mutex::default(),
@@ -862,7 +862,7 @@ fn p4_p5_p9_p10_hold_in_every_history_in_which_retention_passes_the_path() {
         ],
         steps: steps() - 1,
         deliveries: 4,
-        words: &[Word::Ack, Word::Nack, Word::Extend],
+        words: &[SettleVerb::Ack, SettleVerb::Nack, SettleVerb::Extend],
         asks: &[1, 2],
         also: &[Also::Trim],
         met: Mutex::default(),

@@ -2,13 +2,13 @@
 //! not true.
 
 use bytes::Bytes;
-use mortarmq_delivery::Fact;
-use mortarmq_shard::command::{CreateTopic, Deliver, DropDead, EndMember, Letter, Redrive, ResumeMember, Settle};
+use mortarmq_delivery::MessageMeta;
+use mortarmq_shard::command::{CreateTopic, DeadLetter, Deliver, DropDead, EndMember, Redrive, ResumeMember, Settle};
 use mortarmq_shard::record::NewRecord;
 use mortarmq_shard::{
-    Asked, BatchBuilder, ChangeGroup, ChangeTopic, Command, DefaultKey, Defaults, DefaultsPatch, Grant, IdempotencyKey,
-    JoinGroup, PublishRunBuilder, SeekTarget, Setting, SettingsPatch, SettleItem, SettleKind, Stamp, StartPolicy,
-    State, Stretch, Times, Trim,
+    BatchBuilder, BatchTime, ChangeGroup, ChangeTopic, Command, DefaultKey, Defaults, DefaultsPatch, Grant,
+    IdempotencyKey, IndexRange, JoinGroup, PublishExtras, PublishRunBuilder, SeekTarget, Setting, SettingsPatch,
+    SettleItem, SettleKind, StartPolicy, State, Times, Trim,
 };
 use mortarmq_types::{
     ClusterTime, DeliveryId, KeyHash, MemberId, Partition, PathId, ProducerId, ProducerSeq, Seq, TopicIncarnation,
@@ -147,14 +147,14 @@ fn grant(random: &mut Rng) -> Grant {
     Grant::Push { window_messages: random.number_32(50), window_bytes: random.number(2000) }
 }
 
-fn stretch(random: &mut Rng) -> Stretch {
-    let fact = |random: &mut Rng| Fact {
+fn stretch(random: &mut Rng) -> IndexRange {
+    let fact = |random: &mut Rng| MessageMeta {
         key_hash: KeyHash::new(random.below(4)),
         size_bytes: random.number_32(100),
         expires_at_ms: if random.below(4) == 0 { random.number(20_000) } else { 0 },
     };
     let facts = (0..random.below(30)).map(|_| fact(random)).collect();
-    Stretch { partition: random.partition(), first: Seq::new(1 + random.below(60)), facts }
+    IndexRange { partition: random.partition(), first: Seq::new(1 + random.below(60)), facts }
 }
 
 fn item(random: &mut Rng) -> SettleItem {
@@ -191,12 +191,12 @@ fn publish(random: &mut Rng, builder: &mut BatchBuilder) {
     if random.below(3) == 0 {
         let first = random.below(30);
         let numbers = first..first + 1 + random.below(5);
-        let asked = |random: &mut Rng| Asked { times: times(random), idempotency_key: idempotency_key(random) };
+        let asked = |random: &mut Rng| PublishExtras { times: times(random), idempotency_key: idempotency_key(random) };
         let records: Vec<_> = numbers.map(|at| ((bytes, 1), record(at * 3 + first % 3), asked(random))).collect();
         run.add_asked_batch(topic, random.partition(), ProducerId::new(first % 3), records.into_iter());
     } else {
         let sizes = (bytes, random.number_32(9));
-        let asked = Asked { times: times(random), idempotency_key: idempotency_key(random) };
+        let asked = PublishExtras { times: times(random), idempotency_key: idempotency_key(random) };
         run.add_asked(topic, random.partition(), sizes, &record(random.below(60)), asked);
     }
     builder.add_run(&run.take().expect("one was added"));
@@ -224,7 +224,7 @@ fn publish_next(random: &mut Rng, builder: &mut BatchBuilder) {
             if producer == 0 { (0, 0) } else { (producer, number + random.below(2) * random.below(4)) };
         let (producer_id, producer_seq) = (ProducerId::new(producer_id), ProducerSeq::new(producer_seq));
         let record = NewRecord { producer_id, producer_seq, key, has_headers: false, body: b"not looked at" };
-        let asked = Asked { times: times(random), idempotency_key: idempotency_key(random) };
+        let asked = PublishExtras { times: times(random), idempotency_key: idempotency_key(random) };
         run.add_asked(topic, random.partition(), (9, 9), &record, asked);
     }
     builder.add_run(&run.take().expect("one was added"));
@@ -284,7 +284,7 @@ fn letters(random: &mut Rng, state: &State) -> Command {
             seqs: (0..random.below(3)).map(|_| Seq::new(random.number(last + 2))).collect(),
         });
     }
-    let letter = |random: &mut Rng| Letter {
+    let letter = |random: &mut Rng| DeadLetter {
         seq: Seq::new(random.number(last + 2)),
         path: PathId::new(random.below(1 + state.paths.keys().next_back().map_or(0, |path| path.get()))),
         origin: Seq::new(random.number(12)),
@@ -322,7 +322,7 @@ pub(crate) fn batch(random: &mut Rng, time: &mut u64, state: &State) -> Bytes {
     let steps = [0, 1, 300, 500, 900, 5000, 20_000, 90_000_000];
     *time = time.saturating_add(steps[usize::try_from(random.below(8)).expect("small")]);
     let odd = random.below(400) == 0;
-    builder.close(Stamp {
+    builder.close(BatchTime {
         time: ClusterTime::new(if odd { u64::MAX } else { *time }),
         gap_ms: match random.below(10) {
             0 => random.number(5000),

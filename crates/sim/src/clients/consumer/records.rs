@@ -6,7 +6,7 @@ use mortarmq_history::{Cause, Deliver, Extend, Nack, NackTo, Operate, OperateKin
 use mortarmq_node::Delivery;
 use mortarmq_types::{DeliveryId, TopicIncarnation};
 
-use super::{Said, What};
+use super::{PendingSettle, What};
 use crate::clients::value;
 use crate::history::path_name;
 use crate::world::World;
@@ -55,7 +55,7 @@ impl World {
     pub(super) fn record_settle(
         &mut self,
         number: usize,
-        said: &Said,
+        said: &PendingSettle,
         position: Option<mortarmq_types::Position>,
         outcome: Outcome,
         ret: Option<u64>,

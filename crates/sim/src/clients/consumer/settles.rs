@@ -1,12 +1,12 @@
 //! What a consumer does with what it is given.
 
 use mortarmq_history::Outcome;
-use mortarmq_node::{Answer, Delivery, ErrorCode, Failure, Reply, Request, Single, fold};
+use mortarmq_node::{Delivery, ErrorCode, Failure, Reply, Request, Response, Single, fold};
 use mortarmq_shard::{SettleCode, SettleKind};
 use mortarmq_types::{DeliveryId, MemberId};
 
 use super::records::cause;
-use super::{Expect, Held, SUBSCRIPTION, Said, What};
+use super::{Expect, Held, PendingSettle, SUBSCRIPTION, What};
 use crate::clients::value::{hash_of, read_value, value_of};
 use crate::world::{Client, Event, World};
 
@@ -177,7 +177,7 @@ impl World {
             };
             let (partition, seq) = (held.partition, held.seq);
             singles.push(Single { partition, seq, delivery_id: DeliveryId::new(delivery_id), kind });
-            said.push(Said { delivery_id, held, what, call });
+            said.push(PendingSettle { delivery_id, held, what, call });
         }
         if said.is_empty() {
             return;
@@ -188,10 +188,10 @@ impl World {
         self.send(connection, vec![request]);
     }
 
-    pub(super) fn settled(&mut self, number: usize, all: Vec<Said>, reply: Reply) {
+    pub(super) fn settled(&mut self, number: usize, all: Vec<PendingSettle>, reply: Reply) {
         let position = reply.position;
         match reply.result {
-            Ok(Answer::Settled(codes)) if codes.len() == all.len() => {
+            Ok(Response::Settled(codes)) if codes.len() == all.len() => {
                 let life = self.era();
                 for (said, code) in all.into_iter().zip(codes) {
                     let outcome = if code == SettleCode::Done { Outcome::Ok } else { Outcome::Refused };
@@ -210,7 +210,7 @@ impl World {
 
     /// An ack that comes within the lease is taken (P5): time in which the node is down is none, and a member that is there
     /// has what it holds. What an operator moves away meanwhile is another matter.
-    fn expect_lease_over(&mut self, number: usize, said: &Said, outcome: Outcome) {
+    fn expect_lease_over(&mut self, number: usize, said: &PendingSettle, outcome: Outcome) {
         let is_plain = outcome == Outcome::Refused && said.what == What::Ack && !said.held.was_retried;
         let (Some(until_us), Some(served_us)) = (said.held.served_until_us.filter(|_| is_plain), self.served_us())
         else {
@@ -223,7 +223,7 @@ impl World {
         }
     }
 
-    pub(super) fn note_settled(&mut self, said: &Said, outcome: Outcome, life: u64) {
+    pub(super) fn note_settled(&mut self, said: &PendingSettle, outcome: Outcome, life: u64) {
         let is_ok = outcome == Outcome::Ok;
         if is_ok && said.held.was_retried {
             self.tally.reach("ack retried after a lost answer");
@@ -243,7 +243,7 @@ impl World {
         }
     }
 
-    pub(super) fn settle_refused(&mut self, number: usize, all: Vec<Said>, failure: &Failure) {
+    pub(super) fn settle_refused(&mut self, number: usize, all: Vec<PendingSettle>, failure: &Failure) {
         let is_unknown = failure.outcome == mortarmq_node::Outcome::Unknown;
         let outcome = if is_unknown { Outcome::Unknown } else { Outcome::Refused };
         let ret = (!is_unknown).then(|| self.now_ns());

@@ -1,7 +1,7 @@
 //! What a producer makes of its answers.
 
 use mortarmq_history::Outcome;
-use mortarmq_node::{Answer, ErrorCode, Failure, Reply};
+use mortarmq_node::{ErrorCode, Failure, Reply, Response};
 use mortarmq_shard::Published;
 use mortarmq_types::Position;
 
@@ -12,10 +12,10 @@ impl World {
     pub(super) fn producer_published(&mut self, number: usize, messages: &[u64], reply: Reply) {
         let position = reply.position;
         match reply.result {
-            Ok(Answer::Published(published)) if messages.len() == 1 => {
+            Ok(Response::Published(published)) if messages.len() == 1 => {
                 self.confirmed(number, messages[0], published, position);
             }
-            Ok(Answer::PublishedBatch(all)) if all.len() == messages.len() => {
+            Ok(Response::PublishedBatch(all)) if all.len() == messages.len() => {
                 for (message, published) in messages.iter().zip(all) {
                     self.confirmed(number, *message, published, position);
                 }
@@ -99,7 +99,7 @@ impl World {
 
     pub(super) fn producer_repeated(&mut self, number: usize, message: u64, call: u64, reply: Reply) {
         match reply.result {
-            Ok(Answer::Published(published)) => {
+            Ok(Response::Published(published)) => {
                 let first = self.producers[number].confirmed.iter().find(|known| known.message == message);
                 if let Some(first) = first
                     && (!published.deduplicated

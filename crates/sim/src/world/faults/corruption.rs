@@ -9,7 +9,7 @@ use std::path::{Path, PathBuf};
 
 use mortarmq_history::{Operate, OperateKind, Outcome, Record};
 use mortarmq_node::ReadJob;
-use mortarmq_shard::MessagePlace;
+use mortarmq_shard::MessageLocation;
 use mortarmq_storage::ScrubStep;
 use mortarmq_types::TopicIncarnation;
 
@@ -124,7 +124,7 @@ impl World {
     }
 
     /// A dead letter was made of a message that cannot be read: it says so, and has no value.
-    pub(crate) fn letter_lost_its_value(&mut self, node: usize, from: MessagePlace, reason: &str) {
+    pub(crate) fn letter_lost_its_value(&mut self, node: usize, from: MessageLocation, reason: &str) {
         let state = self.nodes[node].process.as_ref().map(|process| process.node.shard().state());
         if self.has_peers() && state.is_some_and(|state| !state.topics.contains_key(&from.topic)) {
             // It goes with its topic and all dead letters of it, so nobody mends it any more.

@@ -7,9 +7,9 @@ use std::collections::BTreeMap;
 use std::path::Path;
 
 use mortarmq_node::drive::{
-    JournalKeeper, Standing, Step, Told, ask_to_return, find_as_peer, next_life, next_step, promise,
+    JournalBatchWriter, PeerReport, Standing, Step, ask_to_return, find_as_peer, next_life, next_step, promise,
 };
-use mortarmq_node::{Act, Peer};
+use mortarmq_node::{AdminOperation, Peer};
 use mortarmq_storage::{Identity, IdentityState, MemoryDisk};
 use mortarmq_types::NodeId;
 use mortarmq_util::error_chain;
@@ -57,7 +57,7 @@ impl World {
     }
 
     /// Has a journal fulfil the promise that is all a node has until something is durable, if it is no more.
-    pub(crate) fn with_promise(&self, node: usize, mut journal: JournalKeeper) -> JournalKeeper {
+    pub(crate) fn with_promise(&self, node: usize, mut journal: JournalBatchWriter) -> JournalBatchWriter {
         if let Some(mut promise) = self.identity_of(node).filter(|identity| identity.state == IdentityState::Promise) {
             let disk = self.nodes[node].disk.clone();
             journal.fulfil_with_first_batch(move || promise.fulfil(&disk, Path::new(DATA_DIR)));
@@ -122,21 +122,24 @@ impl World {
     }
 
     /// What the others say to one that asks, which they take note of.
-    fn told_to(&mut self, node: usize, (standing, life): (Standing, u32)) -> BTreeMap<NodeId, Told> {
+    fn told_to(&mut self, node: usize, (standing, life): (Standing, u32)) -> BTreeMap<NodeId, PeerReport> {
         let mut heard = BTreeMap::new();
         for other in (0..self.nodes.len()).filter(|other| *other != node) {
             let is_cut = self.peers.is_cut(node, other) || self.peers.is_cut(other, node);
             let machine = &self.nodes[other];
             if machine.is_wiped && !is_cut {
                 let identity = self.identity_of(other);
-                heard.insert(node_id(other), Told { standing: self::standing(identity.as_ref()).0, life_of_asker: 0 });
+                heard.insert(
+                    node_id(other),
+                    PeerReport { standing: self::standing(identity.as_ref()).0, life_of_asker: 0 },
+                );
             }
             let stands_still = machine.paused_until_us > self.now_us;
             let Some(process) = machine.process.as_ref().filter(|_| !is_cut && !stands_still) else { continue };
             let members = process.node.cluster_view().members;
             let known = members.iter().find(|member| usize::from(member.id) == node);
             let life_of_asker = known.map_or(0, |member| member.incarnation);
-            heard.insert(node_id(other), Told { standing: Standing::Member(CLUSTER_ID), life_of_asker });
+            heard.insert(node_id(other), PeerReport { standing: Standing::Member(CLUSTER_ID), life_of_asker });
             if matches!(standing, Standing::Asks(_)) {
                 let peer = Peer { node_id: node_id(node), data_incarnation: life };
                 self.give(other, Input::Asking { peer });
@@ -148,7 +151,7 @@ impl World {
     /// The operator tries, as whoever waits for an answer that does not come asks again.
     fn have_readmitted(&mut self, node: usize) {
         let Some(leader) = self.leader() else { return };
-        self.give(leader, Input::Act { query: READMISSION, act: Act::Readmit { node: node_id(node) } });
+        self.give(leader, Input::Act { query: READMISSION, act: AdminOperation::Readmit { node: node_id(node) } });
     }
 }
 

@@ -11,7 +11,7 @@ use super::{
 };
 use crate::checkpoint::CheckpointError;
 use crate::disk::{Disk, MemoryDisk};
-use crate::segment::{AppendError, FolderError, SegmentWriter};
+use crate::segment::{AppendError, DirectoryError, SegmentWriter};
 
 fn end_seq(writer: &SegmentWriter, topic: u64) -> u64 {
     writer.reader().end_seq(TopicIncarnation::new(topic), Partition::ZERO).get()
@@ -96,7 +96,7 @@ fn rule_4_nothing_is_cut_or_emptied_without_what_rebuilds_it() {
     let files = load(&disk).files;
     let before = files_below(&disk, Path::new(DATA_DIR));
     let refused = open_writer(&disk).reset().expect_err("there is a checkpoint");
-    assert!(matches!(refused, FolderError::CheckpointThere { .. }), "{refused}");
+    assert!(matches!(refused, DirectoryError::CheckpointThere { .. }), "{refused}");
     assert_eq!(files_below(&disk, Path::new(DATA_DIR)), before);
     let journal = Path::new(DATA_DIR).join("journal");
     for name in disk.list(&journal).expect("listed") {

@@ -6,11 +6,11 @@
 use std::collections::BTreeSet;
 use std::ops::Range;
 
-use super::{Change, Image, put, sectors};
+use super::{Change, FileContents, put, sectors};
 use crate::disk::SECTOR_BYTES;
 
 /// What may be left of a file.
-pub(in super::super) struct ImageOutcomes {
+pub(in super::super) struct ContentOutcomes {
     synced: std::sync::Arc<Vec<u8>>,
     unreadable: Range<usize>,
     shapes: Vec<Shape>,
@@ -24,9 +24,9 @@ struct Shape {
     count: usize,
 }
 
-impl Image {
+impl FileContents {
     /// All that a power loss may leave; none if that is more than `limit`.
-    pub(in super::super) fn outcomes(&self, limit: usize) -> Option<ImageOutcomes> {
+    pub(in super::super) fn outcomes(&self, limit: usize) -> Option<ContentOutcomes> {
         let changes: Vec<&Change> = self.unsynced().collect();
         let cuts = changes.iter().filter(|change| matches!(change, Change::Length(_))).count();
         if cuts > MAX_CUTS {
@@ -45,7 +45,7 @@ impl Image {
         }
         let total = shapes.iter().try_fold(0_usize, |total, shape| total.checked_add(shape.count))?;
         let (synced, unreadable) = (self.synced.clone(), self.unreadable.clone());
-        (total <= limit).then_some(ImageOutcomes { synced, unreadable, shapes })
+        (total <= limit).then_some(ContentOutcomes { synced, unreadable, shapes })
     }
 
     /// The outcomes of these changes, of which no cut is dropped.
@@ -111,14 +111,14 @@ impl Image {
     }
 }
 
-impl ImageOutcomes {
+impl ContentOutcomes {
     /// How many there are; at least one.
     pub(in super::super) fn count(&self) -> usize {
         self.shapes.iter().map(|shape| shape.count).sum()
     }
 
     /// One of them, by its number from 0 on.
-    pub(in super::super) fn nth(&self, number: usize) -> Image {
+    pub(in super::super) fn nth(&self, number: usize) -> FileContents {
         let mut choice = number;
         let mut shapes = self.shapes.iter();
         let shape = loop {
@@ -134,7 +134,7 @@ impl ImageOutcomes {
             put(&mut bytes, *start, &contents[choice % contents.len()]);
             choice /= contents.len();
         }
-        Image::durable(bytes, self.unreadable.clone())
+        FileContents::durable(bytes, self.unreadable.clone())
     }
 }
 

@@ -6,7 +6,7 @@ use std::path::Path;
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
-use super::super::contents::Image;
+use super::super::contents::FileContents;
 use super::{MemoryDisk, Node, ShortWrite, State, lock, normal};
 
 impl MemoryDisk {
@@ -66,7 +66,7 @@ impl MemoryDisk {
         self.lock().sync_latency = latency;
     }
 
-    fn image(&self, path: &Path) -> io::Result<Arc<Mutex<Image>>> {
+    fn image(&self, path: &Path) -> io::Result<Arc<Mutex<FileContents>>> {
         match self.lock().node(&normal(path)?)? {
             Some(Node::File(image)) => Ok(image),
             Some(Node::Directory) => Err(io::ErrorKind::IsADirectory.into()),

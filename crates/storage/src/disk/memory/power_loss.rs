@@ -12,7 +12,7 @@ use std::sync::{Arc, Mutex};
 use mortarmq_util::Rng;
 use xxhash_rust::xxh3::Xxh3;
 
-use super::super::contents::{Image, ImageOutcomes};
+use super::super::contents::{ContentOutcomes, FileContents};
 use super::{Directory, MemoryDisk, NameChange, Node, State, is_root, lock};
 
 impl MemoryDisk {
@@ -26,7 +26,7 @@ impl MemoryDisk {
         while let Some(path) = unvisited.pop() {
             let names = state.directories.get(&path).map(|dir| dir.survivors(&mut random)).unwrap_or_default();
             unvisited.extend(children(&path, &names));
-            let survivor = |image: &Mutex<Image>| lock(image).survivor(&mut random);
+            let survivor = |image: &Mutex<FileContents>| lock(image).survivor(&mut random);
             found.directories.insert(path, Directory::found(&names, survivor));
         }
         Self { state: Arc::new(Mutex::new(found)) }
@@ -70,7 +70,7 @@ impl MemoryDisk {
     #[must_use]
     pub fn after_process_kill(&self) -> Self {
         let state = self.lock();
-        let mut copies: BTreeMap<usize, Arc<Mutex<Image>>> = BTreeMap::new();
+        let mut copies: BTreeMap<usize, Arc<Mutex<FileContents>>> = BTreeMap::new();
         let mut copy = |node: &Node| match node {
             Node::Directory => Node::Directory,
             Node::File(image) => {
@@ -121,7 +121,7 @@ pub struct PowerLossOutcomes {
     /// What may be left of the names, each with the number of disks that have these names.
     trees: Vec<(Tree, usize)>,
     /// What may be left of each file, by the address of its image.
-    files: BTreeMap<usize, ImageOutcomes>,
+    files: BTreeMap<usize, ContentOutcomes>,
     /// The next disk, within the last of the trees.
     position: usize,
     left: usize,
@@ -135,7 +135,7 @@ impl Iterator for PowerLossOutcomes {
         let mut choice = self.position;
         let mut found = State::default();
         for (path, names) in tree {
-            let survivor = |image: &Mutex<Image>| {
+            let survivor = |image: &Mutex<FileContents>| {
                 let outcomes = &self.files[&address(image)];
                 let survivor = outcomes.nth(choice % outcomes.count());
                 choice /= outcomes.count();
@@ -189,7 +189,7 @@ impl State {
 
 impl Directory {
     /// A directory with these names, all durable, and of each file what survived.
-    fn found(names: &Names, mut survivor: impl FnMut(&Mutex<Image>) -> Image) -> Self {
+    fn found(names: &Names, mut survivor: impl FnMut(&Mutex<FileContents>) -> FileContents) -> Self {
         let survive = |(name, node): (&String, &Node)| {
             let node = match node {
                 Node::File(image) => Node::File(Arc::new(Mutex::new(survivor(image)))),
@@ -237,7 +237,7 @@ impl Directory {
 }
 
 impl Node {
-    fn file(&self) -> Option<&Arc<Mutex<Image>>> {
+    fn file(&self) -> Option<&Arc<Mutex<FileContents>>> {
         match self {
             Self::File(image) => Some(image),
             Self::Directory => None,
@@ -251,7 +251,7 @@ fn identity(names: &Names) -> Vec<(String, usize)> {
     names.iter().map(|(name, node)| (name.clone(), leads_to(node))).collect()
 }
 
-fn address(image: &Mutex<Image>) -> usize {
+fn address(image: &Mutex<FileContents>) -> usize {
     std::ptr::from_ref(image).addr()
 }
 

@@ -2,7 +2,7 @@
 
 use super::{batch, options, overwrite, path, read, recover, rotten, written};
 use crate::disk::{Disk, MemoryDisk, SECTOR_BYTES, WriteBuffer};
-use crate::journal::layout::{BLOCK_BYTES, Generations, Mark, Place, VERSION, batch_hash, encode_batch};
+use crate::journal::layout::{BLOCK_BYTES, BatchPosition, Generations, Mark, VERSION, batch_hash, encode_batch};
 use crate::journal::{JournalBatch, JournalError};
 
 /// Two files: one block of header each, then batches of one and two blocks in the first, of one block in the second.
@@ -95,7 +95,7 @@ fn rule_3_valid_bytes_in_the_wrong_place_are_rotten() {
 #[test]
 fn rule_3_a_batch_made_for_another_place_is_rotten_although_its_checksums_are_right() {
     let (batches, disk) = two_files();
-    let place = Place {
+    let place = BatchPosition {
         shard: 7,
         file: 1,
         generations: Generations { present: 1, reused: 0 },
@@ -104,11 +104,14 @@ fn rule_3_a_batch_made_for_another_place_is_rotten_although_its_checksums_are_ri
         previous_hash: batch_hash(&read(&disk, 1)[4096..8192]),
     };
     let others = [
-        (Place { shard: 8, ..place }, "the batch is of another shard"),
-        (Place { file: 2, ..place }, "the batch was written to another file"),
-        (Place { previous_hash: place.previous_hash + 1, ..place }, "the batch does not follow the one before it"),
-        (Place { batch: 3, ..place }, "batch 3 stands where batch 2 belongs"),
-        (Place { offset: 4096, ..place }, "the first sector of batch 2 is damaged"),
+        (BatchPosition { shard: 8, ..place }, "the batch is of another shard"),
+        (BatchPosition { file: 2, ..place }, "the batch was written to another file"),
+        (
+            BatchPosition { previous_hash: place.previous_hash + 1, ..place },
+            "the batch does not follow the one before it",
+        ),
+        (BatchPosition { batch: 3, ..place }, "batch 3 stands where batch 2 belongs"),
+        (BatchPosition { offset: 4096, ..place }, "the first sector of batch 2 is damaged"),
     ];
     let mut image = WriteBuffer::default();
     for (other, expected) in others {

@@ -3,7 +3,7 @@
 use super::release::recover_covered;
 use super::{batch, membership, overwrite, path, read, recover, rotten, written};
 use crate::disk::{Disk, MemoryDisk, SECTOR_BYTES, WriteBuffer};
-use crate::journal::layout::{BLOCK_BYTES, FileHeader, Generations, Parsed, Place, encode_batch};
+use crate::journal::layout::{BLOCK_BYTES, BatchPosition, FileHeader, Generations, Parsed, encode_batch};
 use crate::journal::{JournalBatch, TornTail};
 
 /// Where the second batch of these tests begins: behind header and first batch.
@@ -77,8 +77,14 @@ fn rule_3_an_older_generation_shows_that_a_block_did_not_arrive() {
     let file = read(&disk, 2);
     let Parsed::Good(header) = FileHeader::parse(&file[..BLOCK_BYTES]) else { panic!("a header") };
     let earlier = Generations { present: 1, reused: 0 };
-    let place =
-        Place { shard: 7, file: 1, generations: earlier, offset: BLOCK_BYTES as u64, batch: 900, previous_hash: 5 };
+    let place = BatchPosition {
+        shard: 7,
+        file: 1,
+        generations: earlier,
+        offset: BLOCK_BYTES as u64,
+        batch: 900,
+        previous_hash: 5,
+    };
     let mut older = WriteBuffer::default();
     encode_batch(&mut older, &place, &batch(900, &[19_000]));
     assert_eq!(older.len(), 5 * BLOCK_BYTES);

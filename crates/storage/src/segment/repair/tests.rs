@@ -7,7 +7,7 @@ use std::sync::Arc;
 use bytes::Bytes;
 use mortarmq_types::{CommitIndex, Epoch, KeyHash, Partition, Seq, TopicIncarnation, WallTime};
 
-use crate::damaged_range::Stretch;
+use crate::damaged_range::DamagedRange;
 use crate::disk::{Disk, MemoryDisk};
 use crate::ledger::LedgerRecord;
 use crate::segment::{RepairOutcome, SegmentOptions, SegmentRecord, SegmentWriter};
@@ -64,21 +64,21 @@ fn all(disk: &MemoryDisk) -> Vec<Vec<u8>> {
     names(disk).iter().map(|path| content(disk, path)).collect()
 }
 
-fn of_record(seq: u64) -> Stretch {
-    Stretch::Records { topic: TOPIC, partition: Partition::ZERO, seq: Seq::new(seq) }
+fn of_record(seq: u64) -> DamagedRange {
+    DamagedRange::Records { topic: TOPIC, partition: Partition::ZERO, seq: Seq::new(seq) }
 }
 
-fn of_ledger(number: u64, offset: u64) -> Stretch {
-    Stretch::Ledger { topic: TOPIC, partition: Partition::ZERO, number, offset }
+fn of_ledger(number: u64, offset: u64) -> DamagedRange {
+    DamagedRange::Ledger { topic: TOPIC, partition: Partition::ZERO, number, offset }
 }
 
 /// Everything that may be asked for: the header of the ledger's entries is 24 bytes.
-fn stretches(ledgers: usize) -> Vec<Stretch> {
+fn stretches(ledgers: usize) -> Vec<DamagedRange> {
     let entries = (0..RECORDS).flat_map(|entry| (1..=ledgers as u64).map(move |number| (number, 32 + entry * 33)));
     (1..=RECORDS).map(of_record).chain(entries.map(|(number, offset)| of_ledger(number, offset))).collect()
 }
 
-fn repair(writer: &mut SegmentWriter, from: &SegmentWriter, stretch: Stretch) -> RepairOutcome {
+fn repair(writer: &mut SegmentWriter, from: &SegmentWriter, stretch: DamagedRange) -> RepairOutcome {
     match from.reader().read_stretch_for_repair(&stretch).expect("sound") {
         Some(data) => writer.repair(&stretch, &data).expect("no crash"),
         None => RepairOutcome::Refused { what: "not there" },
@@ -151,7 +151,7 @@ fn p11_bytes_that_are_damaged_cut_or_of_another_place_are_refused() {
                 }
                 if all(&disk) != before {
                     // A part that is whole by itself was enough.
-                    assert!(matches!(stretch, Stretch::Ledger { .. }), "{stretch:?} at {at}");
+                    assert!(matches!(stretch, DamagedRange::Ledger { .. }), "{stretch:?} at {at}");
                     assert_eq!(content(&disk, &ledger)[56..60], [7; 4]);
                     file.write_all_at(&[0xFF; 4], 32 + 24).expect("no crash");
                 }

@@ -6,18 +6,18 @@ use mortarmq_types::Seq;
 
 use super::checked::{Extent, at};
 use crate::disk::{Disk, Window};
-use crate::segment::layout::{FILE_HEADER_BYTES, FileIdentity, INDEX_ENTRY_BYTES, IndexLine, TOPICS_DIR};
+use crate::segment::layout::{FILE_HEADER_BYTES, FileIdentity, INDEX_ENTRY_BYTES, IndexRow, TOPICS_DIR};
 use crate::verify::Report;
 
 /// An index that is read along with its segment. Damage in it is found by the walk through the index itself.
-pub(super) struct Lines {
+pub(super) struct IndexRows {
     identity: FileIdentity,
     path: PathBuf,
     window: Window,
     listed_bytes: u64,
 }
 
-impl Lines {
+impl IndexRows {
     /// Opens an index; nothing if that cannot be.
     pub(super) fn open(disk: &dyn Disk, data_dir: &Path, identity: FileIdentity, extent: Extent<'_>) -> Option<Self> {
         let path = extent.place(disk, identity.path(&data_dir.join(TOPICS_DIR)));
@@ -36,7 +36,7 @@ impl Lines {
     pub(super) fn offset(&mut self, seq: Seq) -> Option<u64> {
         let place = self.place(seq)?;
         let line = self.window.read(place, INDEX_ENTRY_BYTES).ok()?;
-        IndexLine::parse(line, seq, self.identity.topic, self.identity.partition).map(|line| u64::from(line.offset))
+        IndexRow::parse(line, seq, self.identity.topic, self.identity.partition).map(|line| u64::from(line.offset))
     }
 
     /// Tells a sound line that leads elsewhere than to its record.

@@ -6,18 +6,18 @@ use std::path::Path;
 use mortarmq_types::Seq;
 
 use super::checked::{Checked, Extent, Missing};
-use super::index::Lines;
+use super::index::IndexRows;
 use crate::disk::Disk;
 use crate::ledger;
 use crate::segment::layout::{
-    FILE_HEADER_BYTES, FileIdentity, INDEX_ENTRY_BYTES, IndexLine, Kind, POSITION_BYTES, PositionHeader, record_fault,
+    FILE_HEADER_BYTES, FileIdentity, INDEX_ENTRY_BYTES, IndexRow, Kind, POSITION_BYTES, PositionHeader, record_fault,
 };
 use crate::verify::Report;
 
 /// A check of one file that can pause behind every entry: whoever drives it says how fast it goes.
 pub(crate) struct Walk {
     checked: Checked,
-    lines: Option<Lines>,
+    lines: Option<IndexRows>,
     next: Next,
 }
 
@@ -53,7 +53,7 @@ impl Walk {
         let (first, begin) = (Seq::new(identity.number), FILE_HEADER_BYTES as u64);
         let (next, lines) = match (identity.kind, index) {
             (Kind::Segment, Some(extent)) => {
-                let lines = Lines::open(disk, data_dir, identity.of_kind(Kind::Index), extent);
+                let lines = IndexRows::open(disk, data_dir, identity.of_kind(Kind::Index), extent);
                 (Next::Record(first, begin), lines)
             }
             (Kind::Segment, None) => (Next::Record(first, begin), None),
@@ -118,7 +118,7 @@ impl Walk {
     fn line(&mut self, seq: Seq, offset: u64, report: &mut Report<'_>) -> io::Result<(Next, u64)> {
         let identity = self.checked.identity;
         let line = self.checked.read(offset, INDEX_ENTRY_BYTES)?;
-        if IndexLine::parse(line, seq, identity.topic, identity.partition).is_none() {
+        if IndexRow::parse(line, seq, identity.topic, identity.partition).is_none() {
             let what = format!("the line of record {seq} fails its checksum");
             if !self.checked.found(offset, None, what, report) {
                 return Ok((Next::Whole, INDEX_ENTRY_BYTES as u64));

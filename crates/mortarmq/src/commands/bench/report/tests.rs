@@ -6,7 +6,7 @@ use super::super::measure::Sample;
 use super::super::phase::{Kind, Load, Phase};
 use super::super::target::Side;
 use super::{CLUSTER_COLUMNS, COLUMNS, Results, SHORT_COLUMNS, disk, full, short, short_of_several};
-use crate::bench::{DiskFloor, Latency, Usage};
+use crate::bench::{DiskBaseline, Latency, Usage};
 use crate::output::Cell;
 
 fn latency(us: u64) -> Latency {
@@ -172,7 +172,7 @@ fn a_ratio_is_the_median_of_the_runs_and_not_a_ratio_of_medians() {
 
 #[test]
 fn what_was_not_measured_is_absent_and_not_zero() {
-    let floor = DiskFloor { syncs: 1000, elapsed: Duration::from_secs(1), latency: latency(100) };
+    let floor = DiskBaseline { syncs: 1000, elapsed: Duration::from_secs(1), latency: latency(100) };
     let (phase, results) = disk(&[floor]);
     let text = named(COLUMNS, &full(&phase, &results));
     for line in ["per_s = 1000\n", "p50_us = 100\n", "of_echo_pct = -\n", "peak_kib = -\n", "delivery_p50_us = -\n"] {

@@ -11,7 +11,7 @@ pub(super) type MessageId = (u16, u64);
 
 /// What was confirmed and what came.
 #[derive(Debug, Default)]
-pub(super) struct Books {
+pub(super) struct ObservedCounts {
     /// Publishes that were answered OK.
     pub(super) confirmed: BTreeSet<MessageId>,
     /// Acks that were answered OK, and how often.
@@ -26,7 +26,7 @@ pub(super) struct Books {
     pub(super) redelivered: Option<MessageId>,
 }
 
-impl Books {
+impl ObservedCounts {
     /// A message came.
     pub(super) fn came(&mut self, message: MessageId, attempt: u64) {
         if self.is_restarted && self.acked.contains_key(&message) {
@@ -68,7 +68,7 @@ impl Books {
 
 #[cfg(test)]
 mod tests {
-    use super::Books;
+    use super::ObservedCounts;
     use mortarmq_admin_api::BalanceView;
 
     fn balance(delivered: u64, depth: u64) -> BalanceView {
@@ -78,8 +78,8 @@ mod tests {
         serde_json::from_value(answer).expect("has all fields")
     }
 
-    fn good() -> Books {
-        let mut books = Books::default();
+    fn good() -> ObservedCounts {
+        let mut books = ObservedCounts::default();
         for message in [(0, 1), (1, 1)] {
             books.confirmed.insert(message);
             books.came(message, 1);

@@ -5,13 +5,13 @@ use std::time::Duration;
 
 use mortarmq_client::{Client, Consumer, ConsumerOptions, Delivery, Message, ProducerOptions};
 
-use super::counters::{Books, MessageId};
+use super::counters::{MessageId, ObservedCounts};
 use super::{GROUP, TOPIC};
 use crate::errors::Failure;
 use crate::session;
 
 /// Publishes messages of [`KEYS`] keys and waits until each is confirmed.
-pub(super) async fn publish(client: &Client, count: usize, books: &mut Books) -> Result<(), Failure> {
+pub(super) async fn publish(client: &Client, count: usize, books: &mut ObservedCounts) -> Result<(), Failure> {
     let producer =
         client.producer(TOPIC, ProducerOptions::default()).await.map_err(|error| session::failure(&error))?;
     let mut receipts = Vec::with_capacity(count);
@@ -34,7 +34,7 @@ pub(super) async fn subscribe(client: &Client) -> Result<Consumer, Failure> {
 }
 
 /// Takes and acks so many messages, and waits until each ack is answered.
-pub(super) async fn ack(consumer: &mut Consumer, count: usize, books: &mut Books) -> Result<(), Failure> {
+pub(super) async fn ack(consumer: &mut Consumer, count: usize, books: &mut ObservedCounts) -> Result<(), Failure> {
     let mut open = VecDeque::new();
     let (mut taken, mut settled) = (0, 0);
     while settled < count {

@@ -10,7 +10,7 @@ use mortarmq_wire::{ErrorCode, Outcome};
 use proptest::prelude::*;
 
 use super::{ForwardBody, ForwardBytesError, ForwardMessage};
-use crate::api::reply::{Answer, Failure, Reply};
+use crate::api::reply::{Failure, Reply, Response};
 use crate::api::request::Request;
 use crate::api::views::metadata::{MetadataView, TopicMetadata};
 use crate::cluster::forward::message::StreamId;
@@ -54,16 +54,17 @@ fn answers() -> ForwardMessage {
     let failure =
         Failure { outcome: Outcome::Unknown, retry_after_ms: 500, ..Failure::new(ErrorCode::QuorumLost, "not known") };
     let declared =
-        Answer::Declared { topic: TopicIncarnation::new(5), name: "orders".to_owned(), partitions: 4, existed: true };
+        Response::Declared { topic: TopicIncarnation::new(5), name: "orders".to_owned(), partitions: 4, existed: true };
     let results = [
         Ok(declared),
-        Ok(Answer::Deleted { existed: false }),
-        Ok(Answer::Metadata(view)),
-        Ok(Answer::PublishedBatch(vec![published(7), published(8)])),
+        Ok(Response::Deleted { existed: false }),
+        Ok(Response::Metadata(view)),
+        Ok(Response::PublishedBatch(vec![published(7), published(8)])),
         Err(failure),
     ];
     let mut answers: Vec<_> = (40..).zip(results).map(|(number, result)| (number, vec![reply(result)])).collect();
-    answers.push((45, vec![reply(Ok(Answer::Published(published(9)))), reply(Ok(Answer::Published(published(10))))]));
+    answers
+        .push((45, vec![reply(Ok(Response::Published(published(9)))), reply(Ok(Response::Published(published(10))))]));
     message(ForwardBody::Answers { taken: 46, answers })
 }
 

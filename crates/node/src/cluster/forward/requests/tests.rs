@@ -7,8 +7,8 @@ use mortarmq_types::{
 };
 use proptest::prelude::*;
 
-use super::{Asks, Told};
-use crate::api::reply::{Answer, Reply};
+use super::{ForwardedRequests, Resolution};
+use crate::api::reply::{Reply, Response};
 use crate::api::request::Request;
 use crate::cluster::forward::message::{ForwardBody, forwardable};
 use crate::cluster::forward::streams::Streams;
@@ -31,18 +31,18 @@ fn at(ms: u64) -> MonotonicTime {
     MonotonicTime::new(ms)
 }
 
-fn push(asks: &mut Asks, now: u64, slot: u64, request: Request) {
+fn push(asks: &mut ForwardedRequests, now: u64, slot: u64, request: Request) {
     let is_repeatable = forwardable(&request).expect("it is forwarded");
     asks.push(at(now), (CLIENT, slot), request, is_repeatable);
 }
 
-fn slots(told: &[Told]) -> Vec<(u64, bool)> {
+fn slots(told: &[Resolution]) -> Vec<(u64, bool)> {
     told.iter().map(|told| (told.slot, told.replies.is_some())).collect()
 }
 
 fn reply(seq: u64) -> Reply {
     let published = Published { partition: Partition::ZERO, seq: Seq::new(seq), deduplicated: false };
-    Reply { position: Position::default(), result: Ok(Answer::Published(published)) }
+    Reply { position: Position::default(), result: Ok(Response::Published(published)) }
 }
 
 #[test]
@@ -65,7 +65,7 @@ fn p3_what_has_an_identity_in_every_message_may_be_repeated_and_nothing_else_tha
 
 #[test]
 fn p2_of_a_lost_office_only_what_may_have_left_is_unknown_and_the_rest_goes_to_the_next() {
-    let mut asks = Asks::default();
+    let mut asks = ForwardedRequests::default();
     push(&mut asks, 0, 0, Request::Publish(run(0, 0, 1)));
     push(&mut asks, 0, 1, Request::Publish(run(7, 1, 1)));
     assert!(matches!(asks.poll(), Some(ForwardBody::Ask { first: 1, answered: 0, requests }) if requests.len() == 2));
@@ -84,7 +84,7 @@ fn p2_of_a_lost_office_only_what_may_have_left_is_unknown_and_the_rest_goes_to_t
 
 #[test]
 fn what_has_no_answer_in_time_is_unknown_once_and_the_numbers_stay_whole() {
-    let mut asks = Asks::default();
+    let mut asks = ForwardedRequests::default();
     push(&mut asks, 0, 0, Request::Publish(run(7, 1, 1)));
     push(&mut asks, 900, 1, Request::Publish(run(7, 2, 1)));
     assert!(asks.poll().is_some() && asks.poll().is_none());
@@ -103,7 +103,7 @@ proptest! {
     fn p3_each_request_is_taken_once_and_in_order_and_answered_once_whatever_the_network_does(
         fates in prop::collection::vec((0_u8..5, 0_u8..4, 1_u32..3), 20..150),
     ) {
-        let (mut asks, mut streams) = (Asks::default(), Streams::default());
+        let (mut asks, mut streams) = (ForwardedRequests::default(), Streams::default());
         // What is on its way, to the leader and back; and what the leader has taken and not answered.
         let (mut there, mut back, mut open) = (Vec::new(), Vec::new(), Vec::new());
         let (mut pushed, mut taken, mut answered) = (0_u64, Vec::new(), Vec::new());

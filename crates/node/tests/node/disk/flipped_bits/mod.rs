@@ -18,14 +18,14 @@ use units::{Kind, Unit, units};
 use crate::support::{Rig, RigOptions};
 
 /// A sound folder and what a node serves of it.
-struct Sound {
+struct Intact {
     disk: MemoryDisk,
     options: RigOptions,
     units: Vec<Unit>,
     served: Served,
 }
 
-impl Sound {
+impl Intact {
     fn new() -> Self {
         let (disk, options) = directory::build();
         let units = units(&disk);
@@ -73,7 +73,7 @@ fn text_names(unit: &Unit, byte: u64, text: &str) -> bool {
 /// Calls `check` for every byte of the units, on both cores, with the bit flipped on a copy of the disk; counts the bytes by
 /// the kind of unit and by what `check` says of them.
 fn sweep(
-    sound: &Sound,
+    sound: &Intact,
     wanted: fn(Kind) -> bool,
     check: impl Fn(&MemoryDisk, &Unit, u64) -> &'static str + Sync,
 ) -> BTreeMap<(Kind, &'static str), u64> {
@@ -99,7 +99,7 @@ fn sweep(
 
 #[test]
 fn the_folder_holds_everything_that_a_node_keeps() {
-    let sound = Sound::new();
+    let sound = Intact::new();
     let mut bytes: BTreeMap<Kind, u64> = BTreeMap::new();
     for unit in &sound.units {
         *bytes.entry(unit.kind).or_default() += unit.bytes.end - unit.bytes.start;
@@ -122,7 +122,7 @@ fn the_folder_holds_everything_that_a_node_keeps() {
 
 #[test]
 fn p11_verify_names_a_flipped_bit_in_every_byte_that_counts() {
-    let sound = Sound::new();
+    let sound = Intact::new();
     let counts = sweep(
         &sound,
         |_| true,
@@ -158,7 +158,7 @@ fn p11_verify_names_a_flipped_bit_in_every_byte_that_counts() {
 
 #[test]
 fn p11_a_start_refuses_a_flipped_bit_in_journal_and_checkpoint_and_no_unused_byte_changes_what_is_served() {
-    let sound = Sound::new();
+    let sound = Intact::new();
     let counts = sweep(
         &sound,
         |kind| kind.stops_the_start() || !kind.is_used(),
@@ -194,7 +194,7 @@ fn p11_a_start_refuses_a_flipped_bit_in_journal_and_checkpoint_and_no_unused_byt
 
 #[test]
 fn p11_a_read_names_a_flipped_bit_in_segment_index_and_ledger_and_never_serves_it() {
-    let sound = Sound::new();
+    let sound = Intact::new();
     let counts = sweep(
         &sound,
         |kind| kind.is_used() && !kind.stops_the_start(),
@@ -249,7 +249,7 @@ fn p11_a_read_names_a_flipped_bit_in_segment_index_and_ledger_and_never_serves_i
 fn p11_a_running_node_never_serves_a_flipped_bit_listed_or_not() {
     // One node, on whose disk one bit after the other flips and flips back. The headers of files that are open are not
     // read again.
-    let sound = Sound::new();
+    let sound = Intact::new();
     let mut rig = Rig::start(&sound.disk.after_process_kill(), sound.options).expect("a sound folder");
     let mut expected = reads::look(&mut rig).expect("no crash");
     let listed: BTreeMap<_, _> =

@@ -2,24 +2,24 @@
 
 use std::collections::BTreeMap;
 
-use mortarmq_node::{Query, QueryAnswer};
+use mortarmq_node::{Query, QueryResponse};
 use mortarmq_types::{Partition, Seq};
 
 use crate::support::{CONNECTION, Crashed, Rig, subscribe};
 
 /// A message: its topic's name, partition and sequence.
-pub(crate) type Place = (String, u16, u64);
+pub(crate) type MessageId = (String, u16, u64);
 
 /// What came of reading everything: what was served as text, or why it was not.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub(crate) struct Served {
-    pub(crate) peeks: BTreeMap<Place, Result<String, String>>,
+    pub(crate) peeks: BTreeMap<MessageId, Result<String, String>>,
     /// Without what the record itself tells.
-    pub(crate) traces: BTreeMap<Place, Result<String, String>>,
+    pub(crate) traces: BTreeMap<MessageId, Result<String, String>>,
     /// What the record tells of a message's life.
-    pub(crate) stored: BTreeMap<Place, Result<String, String>>,
+    pub(crate) stored: BTreeMap<MessageId, Result<String, String>>,
     /// What a new group was delivered.
-    pub(crate) deliveries: BTreeMap<Place, String>,
+    pub(crate) deliveries: BTreeMap<MessageId, String>,
     pub(crate) books: String,
 }
 
@@ -73,7 +73,7 @@ pub(crate) fn look(rig: &mut Rig) -> Result<Served, Crashed> {
                 served.peeks.insert(place.clone(), peeked(rig, peek, seq)?);
                 let trace = Query::Trace { topic: topic.clone(), partition, seq: Seq::new(seq) };
                 let life = match rig.query(trace)?.result {
-                    Ok(QueryAnswer::Trace(view)) => {
+                    Ok(QueryResponse::Trace(view)) => {
                         let (stored, others) = view.events.split_first().expect("it was stored");
                         let unreadable = stored.detail.strip_prefix("unreadable: ").map(str::to_owned);
                         served.stored.insert(place.clone(), unreadable.map_or_else(|| Ok(format!("{stored:?}")), Err));
@@ -87,7 +87,7 @@ pub(crate) fn look(rig: &mut Rig) -> Result<Served, Crashed> {
         }
     }
     served.books = match rig.query(Query::Balance { topic: None })?.result {
-        Ok(QueryAnswer::Balance(view)) => format!("{view:?}"),
+        Ok(QueryResponse::Balance(view)) => format!("{view:?}"),
         other => panic!("the books are told, not {other:?}"),
     };
     Ok(served)
@@ -95,7 +95,7 @@ pub(crate) fn look(rig: &mut Rig) -> Result<Served, Crashed> {
 
 fn peeked(rig: &mut Rig, peek: Query, seq: u64) -> Result<Result<String, String>, Crashed> {
     Ok(match rig.query(peek)?.result {
-        Ok(QueryAnswer::Peek(view)) => match &view.messages[..] {
+        Ok(QueryResponse::Peek(view)) => match &view.messages[..] {
             [message] if message.sequence == seq => Ok(format!("{message:?}")),
             other => panic!("P11: {seq} was asked for, and silently came {other:?}"),
         },

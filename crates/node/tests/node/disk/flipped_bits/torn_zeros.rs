@@ -4,7 +4,7 @@
 use std::ops::Range;
 use std::path::{Path, PathBuf};
 
-use mortarmq_node::{Query, QueryAnswer};
+use mortarmq_node::{Query, QueryResponse};
 use mortarmq_storage::{Disk, MemoryDisk};
 use mortarmq_types::{Partition, Seq};
 
@@ -94,7 +94,9 @@ impl LastBatch {
         publish(&mut rig, &Message { topic, partition: Partition::ZERO, number: 0, key: b"", headers: &[], value });
         let (from, max) = (Seq::new(self.seq), 2);
         let peek = Query::Peek { topic: "audit".to_owned(), partition: Partition::ZERO, from, max };
-        let Ok(QueryAnswer::Peek(view)) = rig.query(peek).expect("no crash").result else { panic!("{story}: a peek") };
+        let Ok(QueryResponse::Peek(view)) = rig.query(peek).expect("no crash").result else {
+            panic!("{story}: a peek")
+        };
         let values: Vec<&[u8]> = view.messages.iter().map(|message| &message.value[..]).collect();
         let zeros = [0; ZEROS];
         let expected: &[&[u8]] = if is_whole { &[&zeros, value] } else { &[value] };

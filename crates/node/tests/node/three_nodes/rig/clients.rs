@@ -27,7 +27,7 @@ pub(crate) enum Heard {
 
 /// The line to a node, and where to go next.
 #[derive(Debug)]
-pub(crate) struct Line {
+pub(crate) struct NodeConnection {
     pub(crate) me: usize,
     pub(crate) node: usize,
     pub(crate) connection: Option<ConnectionId>,
@@ -35,7 +35,7 @@ pub(crate) struct Line {
     pub(crate) stays: bool,
 }
 
-impl Line {
+impl NodeConnection {
     pub(crate) fn new(me: usize, node: usize) -> Self {
         Self { me, node, connection: None, stays: false }
     }
@@ -113,7 +113,7 @@ impl World {
 }
 
 impl Client {
-    fn line(&self) -> &Line {
+    fn line(&self) -> &NodeConnection {
         match self {
             Self::Producer(producer) => &producer.line,
             Self::Consumer(consumer) => &consumer.line,

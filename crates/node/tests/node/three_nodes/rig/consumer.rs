@@ -2,16 +2,16 @@
 
 use std::collections::{BTreeMap, VecDeque};
 
-use mortarmq_node::{Answer, Delivery, ErrorCode, Reply, Request, Subscribe};
+use mortarmq_node::{Delivery, ErrorCode, Reply, Request, Response, Subscribe};
 use mortarmq_shard::{SettleCode, SettleItem, SettleKind, StartPolicy};
 use mortarmq_types::{DeliveryId, MemberId, Partition, Seq, TopicIncarnation};
 
-use super::clients::{Line, PATIENCE_US};
-use super::record::{Place, Said};
+use super::clients::{NodeConnection, PATIENCE_US};
+use super::record::{MessageId, SettleIntent};
 use super::world::{Event, World};
 
 pub(crate) struct Consumer {
-    pub(crate) line: Line,
+    pub(crate) line: NodeConnection,
     topic: TopicIncarnation,
     /// Options of the group, as JSON without the braces.
     settings: &'static str,
@@ -19,7 +19,7 @@ pub(crate) struct Consumer {
     joined: bool,
     held: BTreeMap<DeliveryId, Held>,
     /// What was asked on this connection and is not answered, in order, with the time.
-    asked: VecDeque<(u64, Asked)>,
+    asked: VecDeque<(u64, Requested)>,
     heartbeat_us: u64,
     pub(crate) is_careful: bool,
     /// Whether it settles nothing.
@@ -30,14 +30,14 @@ pub(crate) struct Consumer {
 
 #[derive(Clone, Debug)]
 struct Held {
-    place: Place,
+    place: MessageId,
     settle_us: u64,
     wants: Option<SettleKind>,
     is_asked: bool,
 }
 
 #[derive(Clone, Debug)]
-enum Asked {
+enum Requested {
     Subscribe { member: u64 },
     Settle { delivery: DeliveryId, kind: SettleKind },
     Heartbeat,
@@ -46,7 +46,7 @@ enum Asked {
 impl Consumer {
     pub(crate) fn new(me: usize, node: usize, topic: TopicIncarnation, settings: &'static str) -> Self {
         Self {
-            line: Line::new(me, node),
+            line: NodeConnection::new(me, node),
             topic,
             settings,
             member: None,
@@ -78,7 +78,7 @@ impl Consumer {
         }
         if world.now_us >= self.heartbeat_us {
             self.heartbeat_us = world.now_us + SESSION_US / 3;
-            self.ask(world, Asked::Heartbeat, Request::Heartbeat { subscription: 1, leave: false });
+            self.ask(world, Requested::Heartbeat, Request::Heartbeat { subscription: 1, leave: false });
         }
         if self.holds {
             return;
@@ -110,11 +110,11 @@ impl Consumer {
             member: MemberId::new(member),
             secret: member,
         });
-        self.asked.push_back((world.now_us, Asked::Subscribe { member }));
+        self.asked.push_back((world.now_us, Requested::Subscribe { member }));
         world.send(connection, request);
     }
 
-    fn ask(&mut self, world: &mut World, asked: Asked, request: Request) {
+    fn ask(&mut self, world: &mut World, asked: Requested, request: Request) {
         let Some(connection) = self.line.connection else { return };
         self.asked.push_back((world.now_us, asked));
         world.send(connection, request);
@@ -134,16 +134,16 @@ impl Consumer {
         });
         let Some(kind) = kind else {
             self.held.remove(&id);
-            return world.record.said(id, Said::Forgotten);
+            return world.record.said(id, SettleIntent::Forgotten);
         };
         (held.wants, held.is_asked) = (Some(kind.clone()), true);
-        let Place { partition, seq } = held.place;
+        let MessageId { partition, seq } = held.place;
         world.record.said(
             id,
             match kind {
-                SettleKind::Ack => Said::Ack,
-                SettleKind::Nack { .. } => Said::Nack,
-                _ => Said::Release,
+                SettleKind::Ack => SettleIntent::Ack,
+                SettleKind::Nack { .. } => SettleIntent::Nack,
+                _ => SettleIntent::Release,
             },
         );
         let item = SettleItem {
@@ -154,12 +154,12 @@ impl Consumer {
             kind: kind.clone(),
         };
         let request = Request::Settle { subscription: 1, items: vec![item] };
-        self.ask(world, Asked::Settle { delivery: id, kind }, request);
+        self.ask(world, Requested::Settle { delivery: id, kind }, request);
     }
 
     pub(crate) fn got(&mut self, world: &mut World, message: Delivery, until_us: u64) {
         let Some(member) = self.member else { return };
-        let place = Place { partition: message.partition.get(), seq: message.seq.get() };
+        let place = MessageId { partition: message.partition.get(), seq: message.seq.get() };
         world.record.delivered(&message, member, until_us, world.now_us);
         let hold_us = 1000 + world.random.below(if self.is_careful { 20_000 } else { 400_000 });
         let held = Held { place, settle_us: world.now_us + hold_us, wants: None, is_asked: false };
@@ -169,7 +169,7 @@ impl Consumer {
     pub(crate) fn answered(&mut self, world: &mut World, reply: Reply) {
         let Some((asked_us, asked)) = self.asked.pop_front() else { return };
         match (asked, reply.result) {
-            (Asked::Subscribe { member }, Ok(Answer::Subscribed { member: made, .. })) => {
+            (Requested::Subscribe { member }, Ok(Response::Subscribed { member: made, .. })) => {
                 assert_eq!(made.get(), member, "the member that was asked for");
                 if self.member.replace(member) == Some(member) {
                     world.record.reach("resumed");
@@ -177,13 +177,13 @@ impl Consumer {
                 world.record.heard_of(member, asked_us);
                 self.joined = true;
             }
-            (Asked::Subscribe { .. }, Err(failure)) if failure.code == ErrorCode::UnknownMember => {
+            (Requested::Subscribe { .. }, Err(failure)) if failure.code == ErrorCode::UnknownMember => {
                 world.record.reach("too late to resume");
                 self.member = None;
                 self.held.clear();
                 self.go_elsewhere(world);
             }
-            (Asked::Settle { delivery, kind }, Ok(Answer::Settled(codes))) => {
+            (Requested::Settle { delivery, kind }, Ok(Response::Settled(codes))) => {
                 self.held.remove(&delivery);
                 match codes[..] {
                     [SettleCode::Done] => world.record.settled(delivery, &kind),
@@ -191,7 +191,7 @@ impl Consumer {
                     _ => panic!("one item has one code, not {codes:?}"),
                 }
             }
-            (Asked::Heartbeat, Ok(_)) => {
+            (Requested::Heartbeat, Ok(_)) => {
                 if let Some(member) = self.member {
                     world.record.heard_of(member, asked_us);
                 }

@@ -6,14 +6,14 @@ use std::sync::Arc;
 
 use bytes::BytesMut;
 use mortarmq_node::drive::{
-    Checkpointed, DriveOptions, Flushed, JournalKeeper, PutOff, RecoverStage, RecoverWatch, Room, SegmentKeeper,
-    claim_as_peer, read, recover,
+    Checkpointed, DiskSpace, DriveOptions, Flushed, JournalBatchWriter, PutOff, RecoverStage, RecoverWatch,
+    SegmentWorkWriter, claim_as_peer, read, recover,
 };
 use mortarmq_node::{CatchUpDone, CatchUpWork, Node, NodeConfig, Now, Peer, ReadJob, ReadResult, SegmentWork};
-use mortarmq_shard::Image;
+use mortarmq_shard::StateSnapshot;
 use mortarmq_storage::{
-    CheckpointMeta, Disk, Identity, IdentityState, JournalBatch, JournalOptions, MemoryDisk, SegmentOptions,
-    SegmentReader, Stretch,
+    CheckpointMeta, DamagedRange, Disk, Identity, IdentityState, JournalBatch, JournalOptions, MemoryDisk,
+    SegmentOptions, SegmentReader,
 };
 use mortarmq_types::{MonotonicTime, NodeId, ShardId, WallTime};
 use mortarmq_util::error_chain;
@@ -54,8 +54,8 @@ pub(crate) struct MachineClock {
 /// The process of a node.
 pub(crate) struct Process {
     pub(crate) node: Node,
-    pub(crate) journal: JournalKeeper,
-    pub(crate) segments: SegmentKeeper,
+    pub(crate) journal: JournalBatchWriter,
+    pub(crate) segments: SegmentWorkWriter,
     pub(crate) reader: SegmentReader,
     pub(crate) journal_jobs: VecDeque<JournalJob>,
     pub(crate) journal_is_busy: bool,
@@ -105,18 +105,18 @@ pub(crate) enum JournalJob {
 
 pub(crate) enum SegmentJob {
     Work { ticket: u64, work: Vec<SegmentWork> },
-    Checkpoint { meta: CheckpointMeta, image: Box<Image>, holds: Option<u64> },
+    Checkpoint { meta: CheckpointMeta, image: Box<StateSnapshot>, holds: Option<u64> },
     CatchUp { work: CatchUpWork },
 }
 
 /// What a step of a thread tells the loop.
-pub(crate) enum Told {
+pub(crate) enum ThreadEvent {
     Journal { ready_number: u64 },
     Segments { ticket: u64 },
     Checkpoint { log_index: u64, bytes: u64 },
     PutOff { log_index: u64 },
     CatchUp { done: CatchUpDone },
-    Damaged { stretch: Stretch, copy: Stretch },
+    Damaged { stretch: DamagedRange, copy: DamagedRange },
     Read { ticket: u64, result: ReadResult },
 }
 
@@ -173,7 +173,7 @@ impl Machine {
         let identity =
             claim_as_peer(&*disk, data_dir, node_id(node), &ids, CLUSTER).map_err(|error| error_chain(&error))?;
         assert_ne!(identity.state, IdentityState::Asks, "rule 4: it was not admitted");
-        let room = Room::open(Arc::clone(&disk), data_dir, 4 << 20, 1 << 20, |_| {});
+        let room = DiskSpace::open(Arc::clone(&disk), data_dir, 4 << 20, 1 << 20, |_| {});
         let room = Arc::new(room.map_err(|error| format!("the reserve: {error}"))?);
         let mut config = NodeConfig::new(node_id(node), [self.clock.boot; 16], self.life * 100 + node as u64);
         config.data_incarnation = identity.incarnation;
@@ -196,11 +196,11 @@ impl Machine {
         let mut watch = Watch(self.clock.now(now_us));
         let options = DriveOptions { journal, segments };
         let made = recover(&disk, data_dir, config, options, &room, &mut watch).map_err(|error| error_chain(&error))?;
-        let keeper = SegmentKeeper::new(made.segments, made.unwritten, Arc::clone(&room));
+        let keeper = SegmentWorkWriter::new(made.segments, made.unwritten, Arc::clone(&room));
         self.process = Some(Process {
             reader: keeper.reader(),
             node: made.node,
-            journal: JournalKeeper::new(made.journal, room),
+            journal: JournalBatchWriter::new(made.journal, room),
             segments: keeper,
             journal_jobs: VecDeque::new(),
             journal_is_busy: false,
@@ -231,7 +231,7 @@ impl Machine {
 
 impl Process {
     /// The journal writer carries out its next job.
-    pub(crate) fn journal_step(&mut self) -> Result<Option<Told>, String> {
+    pub(crate) fn journal_step(&mut self) -> Result<Option<ThreadEvent>, String> {
         match self.journal_jobs.pop_front() {
             None => Ok(None),
             Some(JournalJob::Append { ready_number, batch }) => {
@@ -240,7 +240,7 @@ impl Process {
                 if let Some((mut identity, disk)) = self.promise.take() {
                     identity.fulfil(&*disk, Path::new(DATA_DIR)).map_err(|error| error_chain(&error))?;
                 }
-                Ok(Some(Told::Journal { ready_number }))
+                Ok(Some(ThreadEvent::Journal { ready_number }))
             }
             Some(JournalJob::Release { log_index, keep_bytes, frees_spares }) => {
                 self.journal.release(log_index, keep_bytes, frees_spares).map_err(|error| error_chain(&error))?;
@@ -250,7 +250,11 @@ impl Process {
     }
 
     /// The segment thread carries out all that it has.
-    pub(crate) fn segment_step(&mut self, disk: &MemoryDisk, crash: &mut Option<Crash>) -> Result<Vec<Told>, String> {
+    pub(crate) fn segment_step(
+        &mut self,
+        disk: &MemoryDisk,
+        crash: &mut Option<Crash>,
+    ) -> Result<Vec<ThreadEvent>, String> {
         let mut told = Vec::new();
         while let Some(job) = self.segment_jobs.pop_front() {
             if let Some(crash) = crash {
@@ -262,7 +266,7 @@ impl Process {
                 }
                 SegmentJob::CatchUp { work } => {
                     let done = self.segments.catch_up(work).map_err(|error| error_chain(&error))?;
-                    told.push(Told::CatchUp { done });
+                    told.push(ThreadEvent::CatchUp { done });
                 }
                 SegmentJob::Checkpoint { meta, image, holds } => {
                     self.segments.hold(holds);
@@ -270,11 +274,11 @@ impl Process {
                     image.encode(&mut bytes);
                     match self.segments.checkpoint(&meta, &bytes).map_err(|error| error_chain(&error))? {
                         Checkpointed::Written { ticket, checkpoint } => {
-                            told.extend(ticket.map(|ticket| Told::Segments { ticket }));
-                            told.push(Told::Checkpoint { log_index: meta.log_index, bytes: checkpoint.bytes });
+                            told.extend(ticket.map(|ticket| ThreadEvent::Segments { ticket }));
+                            told.push(ThreadEvent::Checkpoint { log_index: meta.log_index, bytes: checkpoint.bytes });
                         }
                         Checkpointed::PutOff(PutOff::Damaged { .. }) => {
-                            told.push(Told::PutOff { log_index: meta.log_index });
+                            told.push(ThreadEvent::PutOff { log_index: meta.log_index });
                         }
                         Checkpointed::PutOff(error) => return Err(format!("these disks have room: {error}")),
                     }
@@ -282,8 +286,8 @@ impl Process {
             }
         }
         match self.segments.flush().map_err(|error| error_chain(&error))? {
-            Flushed::Written { ticket } => told.push(Told::Segments { ticket }),
-            Flushed::Damaged { stretch, copy, .. } => told.push(Told::Damaged { stretch, copy }),
+            Flushed::Written { ticket } => told.push(ThreadEvent::Segments { ticket }),
+            Flushed::Damaged { stretch, copy, .. } => told.push(ThreadEvent::Damaged { stretch, copy }),
             Flushed::Nothing => {}
             Flushed::NoRoom(error) => return Err(format!("these disks have room: {error}")),
         }
@@ -294,8 +298,8 @@ impl Process {
         Ok(told)
     }
 
-    pub(crate) fn read(&self, ticket: u64, job: &ReadJob) -> Told {
-        Told::Read { ticket, result: read(&self.reader, job) }
+    pub(crate) fn read(&self, ticket: u64, job: &ReadJob) -> ThreadEvent {
+        ThreadEvent::Read { ticket, result: read(&self.reader, job) }
     }
 }
 

@@ -1,26 +1,26 @@
 //! A producer: one message after another. With a producer number it repeats until it is answered; without one it tells the
 //! record what it knows and goes on.
 
-use mortarmq_node::{Answer, Outcome, Reply};
+use mortarmq_node::{Outcome, Reply, Response};
 use mortarmq_types::TopicIncarnation;
 
-use super::clients::{Line, PATIENCE_US};
+use super::clients::{NodeConnection, PATIENCE_US};
 use super::world::{Event, World};
 use crate::support::publish_one;
 
 pub(crate) struct Producer {
-    pub(crate) line: Line,
+    pub(crate) line: NodeConnection,
     topic: TopicIncarnation,
     /// 0 publishes without numbers.
     id: u64,
     last_seq: u64,
     every_us: u64,
-    under_way: Option<UnderWay>,
+    under_way: Option<InFlight>,
     pub(crate) stops: bool,
 }
 
 #[derive(Clone, Copy, Debug)]
-struct UnderWay {
+struct InFlight {
     value: u64,
     seq: u64,
     key: u64,
@@ -30,7 +30,7 @@ struct UnderWay {
 
 impl Producer {
     pub(crate) fn new(me: usize, node: usize, topic: TopicIncarnation, id: u64, every_us: u64) -> Self {
-        Self { line: Line::new(me, node), topic, id, last_seq: 0, every_us, under_way: None, stops: false }
+        Self { line: NodeConnection::new(me, node), topic, id, last_seq: 0, every_us, under_way: None, stops: false }
     }
 
     /// Stands where another client is looked at.
@@ -57,7 +57,7 @@ impl Producer {
             self.last_seq += 1;
             let value = world.record.new_value();
             let key = world.random.below(6);
-            self.under_way = Some(UnderWay { value, seq: self.last_seq, key, sent_us: None });
+            self.under_way = Some(InFlight { value, seq: self.last_seq, key, sent_us: None });
         }
         let Some(connection) = self.line.open(world) else { return self.wake_in(world, 10_000) };
         let Some(under_way) = &mut self.under_way else { return };
@@ -69,9 +69,9 @@ impl Producer {
     }
 
     pub(crate) fn answered(&mut self, world: &mut World, reply: Reply) {
-        let Some(UnderWay { value, sent_us: Some(_), .. }) = self.under_way else { return };
+        let Some(InFlight { value, sent_us: Some(_), .. }) = self.under_way else { return };
         match reply.result {
-            Ok(Answer::Published(published)) => {
+            Ok(Response::Published(published)) => {
                 let now_us = world.now_us;
                 world.record.published(value, published.partition, published.seq, published.deduplicated, now_us);
                 self.under_way = None;

@@ -10,7 +10,7 @@ use super::consumer::SESSION_US;
 use crate::support::number_of;
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
-pub(crate) struct Place {
+pub(crate) struct MessageId {
     pub(crate) partition: u16,
     pub(crate) seq: u64,
 }
@@ -24,11 +24,11 @@ pub(crate) struct Record {
     last_value: u64,
     keys: BTreeMap<u64, u64>,
     refused: BTreeSet<u64>,
-    places: BTreeMap<u64, Place>,
-    values: BTreeMap<Place, u64>,
-    messages: BTreeMap<Place, Message>,
+    places: BTreeMap<u64, MessageId>,
+    values: BTreeMap<MessageId, u64>,
+    messages: BTreeMap<MessageId, Message>,
     /// Which message a delivery is of.
-    deliveries: BTreeMap<DeliveryId, Place>,
+    deliveries: BTreeMap<DeliveryId, MessageId>,
     /// When each member last kept its session.
     heard_us: BTreeMap<u64, u64>,
 }
@@ -45,12 +45,12 @@ struct Seen {
     member: u64,
     attempt: u64,
     until_us: u64,
-    said: Option<Said>,
+    said: Option<SettleIntent>,
 }
 
 /// What a consumer said of a delivery, or will not say.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum Said {
+pub(crate) enum SettleIntent {
     Ack,
     Nack,
     Release,
@@ -77,7 +77,7 @@ impl Record {
 
     /// A publish was answered OK (P1, P3).
     pub(crate) fn published(&mut self, value: u64, partition: Partition, seq: Seq, deduplicated: bool, now_us: u64) {
-        let place = Place { partition: partition.get(), seq: seq.get() };
+        let place = MessageId { partition: partition.get(), seq: seq.get() };
         if deduplicated {
             self.reach("deduplicated");
         }
@@ -89,7 +89,7 @@ impl Record {
         self.refused.insert(value);
     }
 
-    pub(crate) fn is_at(&mut self, value: u64, place: Place) {
+    pub(crate) fn is_at(&mut self, value: u64, place: MessageId) {
         let other = *self.values.entry(place).or_insert(value);
         assert_eq!(other, value, "P1: {place:?} holds two messages");
         let first = *self.places.entry(value).or_insert(place);
@@ -103,10 +103,10 @@ impl Record {
         *heard_us = sent_us.max(*heard_us);
     }
 
-    pub(crate) fn said(&mut self, delivery: DeliveryId, said: Said) {
+    pub(crate) fn said(&mut self, delivery: DeliveryId, said: SettleIntent) {
         let seen = self.seen_mut(delivery);
         // What was said first may have been heard, whatever is said later.
-        if seen.said.is_none_or(|before| before == Said::Forgotten) {
+        if seen.said.is_none_or(|before| before == SettleIntent::Forgotten) {
             seen.said = Some(said);
         }
     }
@@ -129,7 +129,7 @@ impl Record {
 
     /// A message came (P2, P5, P6, P7, P8).
     pub(crate) fn delivered(&mut self, delivery: &Delivery, member: u64, until_us: u64, now_us: u64) {
-        let place = Place { partition: delivery.partition.get(), seq: delivery.seq.get() };
+        let place = MessageId { partition: delivery.partition.get(), seq: delivery.seq.get() };
         let (id, attempt) = (delivery.delivery_id, u64::from(delivery.attempt.get()));
         self.is_at(number_of(delivery), place);
         let message = self.messages.entry(place).or_default();
@@ -148,13 +148,15 @@ impl Record {
             let explained = !is_next
                 || match delivery.cause {
                     Cause::LeaseExpired => now_us + GRACE_US >= seen.until_us,
-                    Cause::Nacked => seen.said == Some(Said::Nack),
+                    Cause::Nacked => seen.said == Some(SettleIntent::Nack),
                     Cause::ConsumerLost => {
                         let heard_us = self.heard_us.get(&seen.member).copied().unwrap_or(0);
                         now_us + GRACE_US >= heard_us + SESSION_US
                     }
                     // Given back by its consumer, or with an earlier message of its key.
-                    Cause::Released => seen.said != Some(Said::Forgotten) || self.keys[&self.values[&place]] != 0,
+                    Cause::Released => {
+                        seen.said != Some(SettleIntent::Forgotten) || self.keys[&self.values[&place]] != 0
+                    }
                     Cause::First | Cause::Redriven | Cause::Replayed => false,
                 };
             assert!(
@@ -176,16 +178,16 @@ impl Record {
     }
 
     /// No message overtakes an earlier one of its key that is not settled (P8).
-    fn check_order(&self, place: Place, member: u64, now_us: u64) {
-        let key_of = |place: &Place| self.values.get(place).and_then(|value| self.keys.get(value)).copied();
+    fn check_order(&self, place: MessageId, member: u64, now_us: u64) {
+        let key_of = |place: &MessageId| self.values.get(place).and_then(|value| self.keys.get(value)).copied();
         let Some(key) = key_of(&place).filter(|key| *key != 0) else { return };
-        let first = Place { seq: 0, ..place };
+        let first = MessageId { seq: 0, ..place };
         for (earlier, message) in self.messages.range(first..place) {
             if key_of(earlier) != Some(key) || message.is_acked {
                 continue;
             }
             let Some(seen) = message.last.map(|last| &message.seen[&last]) else { continue };
-            let may_be_settled = seen.said == Some(Said::Ack);
+            let may_be_settled = seen.said == Some(SettleIntent::Ack);
             let goes_along = seen.member == member && seen.said.is_none() && now_us <= seen.until_us + GRACE_US;
             assert!(
                 may_be_settled || goes_along,

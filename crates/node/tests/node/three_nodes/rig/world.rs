@@ -7,13 +7,13 @@ use std::collections::BTreeMap;
 
 use bytes::{Buf, Bytes, BytesMut};
 use mortarmq_node::{
-    CatchUpDone, CatchUpWord, Failure, Node, Now, Output, PeerWord, QueryReply, ReadJob, Reply, Request, TICK_MS,
+    CatchUpBody, CatchUpDone, Failure, Node, Now, Output, PeerFrame, QueryReply, ReadJob, Reply, Request, TICK_MS,
 };
 use mortarmq_types::{ClusterTime, CommitIndex, ConnectionId, Epoch, NodeId, ShardId, WallTime};
 use mortarmq_util::Rng;
 
 use super::clients::{Client, Heard};
-use super::machine::{JournalJob, Machine, NodeOptions, SegmentJob, Told};
+use super::machine::{JournalJob, Machine, NodeOptions, SegmentJob, ThreadEvent};
 use super::net::Net;
 use super::record::Record;
 
@@ -81,7 +81,7 @@ pub(crate) enum Event {
     Told {
         node: usize,
         life: u64,
-        told: ToldBox,
+        told: BoxedThreadEvent,
     },
     Request {
         connection: ConnectionId,
@@ -114,9 +114,9 @@ pub(crate) enum Event {
 }
 
 /// What a thread told, which says nothing of itself.
-pub(crate) struct ToldBox(pub(crate) Told);
+pub(crate) struct BoxedThreadEvent(pub(crate) ThreadEvent);
 
-impl std::fmt::Debug for ToldBox {
+impl std::fmt::Debug for BoxedThreadEvent {
     fn fmt(&self, formatter: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
         formatter.write_str("told")
     }
@@ -207,7 +207,7 @@ impl World {
                     && let Some(process) = &self.machines[node].process
                 {
                     let told = process.read(ticket, &job);
-                    self.at(1, Event::Told { node, life, told: ToldBox(told) });
+                    self.at(1, Event::Told { node, life, told: BoxedThreadEvent(told) });
                 }
             }
             Event::Told { node, life, told } => self.tell(node, life, told.0),
@@ -243,14 +243,14 @@ impl World {
     /// A message of another node arrives.
     fn hear_peer(&mut self, from: usize, to: usize, message: Bytes) {
         let now = self.now(to);
-        let (_, word) = PeerWord::decode(message).expect("nothing is changed on the way");
-        if let PeerWord::CatchUp(message) = &word
-            && let CatchUpWord::Piece { file, offset, .. } = &message.word
+        let (_, word) = PeerFrame::decode(message).expect("nothing is changed on the way");
+        if let PeerFrame::CatchUp(message) = &word
+            && let CatchUpBody::Piece { file, offset, .. } = &message.word
         {
             *self.pieces.entry((file.clone(), *offset)).or_default() += 1;
         }
         if let Some(node) = self.node_mut(to) {
-            if let PeerWord::Log(message) = &word {
+            if let PeerFrame::Log(message) = &word {
                 assert_eq!(message.from() >> 32, from as u64, "a message names its sender");
             }
             node.handle_word(now, word);
@@ -371,7 +371,7 @@ impl World {
     }
 
     /// As [`Self::ask`], for something that is to be done.
-    pub(crate) fn act(&mut self, node: usize, act: mortarmq_node::Act) -> u64 {
+    pub(crate) fn act(&mut self, node: usize, act: mortarmq_node::AdminOperation) -> u64 {
         self.last_question += 1;
         let (number, now) = (self.last_question, self.now(node));
         self.node_mut(node).expect("it runs").handle_act(now, number, act);
@@ -409,7 +409,7 @@ impl World {
         };
         let told_after_us = self.random.below(sync_us / 2 + 1);
         if let Some(told) = told {
-            self.at(told_after_us, Event::Told { node, life, told: ToldBox(told) });
+            self.at(told_after_us, Event::Told { node, life, told: BoxedThreadEvent(told) });
         }
         self.poke_journal(node, true);
     }
@@ -443,34 +443,34 @@ impl World {
             Ok(told) => told,
             Err(error) => return self.crash(node, &error),
         };
-        if told.iter().any(|told| matches!(told, Told::Damaged { .. })) {
+        if told.iter().any(|told| matches!(told, ThreadEvent::Damaged { .. })) {
             // What waits is tried again.
             process.segments_are_busy = true;
             self.at(20_000, Event::Segments { node, life });
         }
         for told in told {
             let after_us = self.random.below(200);
-            self.at(after_us, Event::Told { node, life, told: ToldBox(told) });
+            self.at(after_us, Event::Told { node, life, told: BoxedThreadEvent(told) });
         }
     }
 
-    fn tell(&mut self, node: usize, life: u64, told: Told) {
+    fn tell(&mut self, node: usize, life: u64, told: ThreadEvent) {
         if self.machines[node].life != life {
             return;
         }
         let now = self.now(node);
-        if matches!(told, Told::CatchUp { done: CatchUpDone::Finished }) {
+        if matches!(told, ThreadEvent::CatchUp { done: CatchUpDone::Finished }) {
             self.record.reach("snapshot installed");
         }
         let Some(found) = self.node_mut(node) else { return };
         match told {
-            Told::Journal { ready_number } => found.handle_journal_written(now, ready_number),
-            Told::Segments { ticket } => found.handle_segments_written(now, ticket),
-            Told::Checkpoint { log_index, bytes } => found.handle_checkpoint_written(now, log_index, bytes),
-            Told::PutOff { log_index } => found.handle_checkpoint_put_off(now, log_index),
-            Told::Damaged { stretch, copy } => found.handle_damage(now, stretch, Some(copy)),
-            Told::CatchUp { done } => found.handle_catch_up_done(now, done),
-            Told::Read { ticket, result } => found.handle_read(now, ticket, result),
+            ThreadEvent::Journal { ready_number } => found.handle_journal_written(now, ready_number),
+            ThreadEvent::Segments { ticket } => found.handle_segments_written(now, ticket),
+            ThreadEvent::Checkpoint { log_index, bytes } => found.handle_checkpoint_written(now, log_index, bytes),
+            ThreadEvent::PutOff { log_index } => found.handle_checkpoint_put_off(now, log_index),
+            ThreadEvent::Damaged { stretch, copy } => found.handle_damage(now, stretch, Some(copy)),
+            ThreadEvent::CatchUp { done } => found.handle_catch_up_done(now, done),
+            ThreadEvent::Read { ticket, result } => found.handle_read(now, ticket, result),
         }
         self.dispatch(node);
     }
@@ -504,11 +504,11 @@ impl World {
                     let after_us = 20 + self.random.below(300);
                     self.at(after_us, Event::Read { node, life, ticket, job });
                 }
-                Output::SendPeer { to, message } => self.say(node, to, &PeerWord::Log(message)),
-                Output::SendCatchUp { to, message } => self.say(node, to, &PeerWord::CatchUp(message)),
+                Output::SendPeer { to, message } => self.say(node, to, &PeerFrame::Log(message)),
+                Output::SendCatchUp { to, message } => self.say(node, to, &PeerFrame::CatchUp(message)),
                 Output::SendForward { to, message } => {
                     self.forwarded += 1;
-                    self.say(node, to, &PeerWord::Forward(message));
+                    self.say(node, to, &PeerFrame::Forward(message));
                 }
                 Output::Replies { connection, replies } => {
                     replies.into_iter().for_each(|reply| self.hand(connection, Heard::Reply(reply)));
@@ -539,7 +539,7 @@ impl World {
         self.look(node);
     }
 
-    fn say(&mut self, from: usize, to: NodeId, word: &PeerWord) {
+    fn say(&mut self, from: usize, to: NodeId, word: &PeerFrame) {
         let mut bytes = BytesMut::new();
         word.encode(ShardId::ZERO, &mut bytes);
         let (to, message) = (usize::from(to.get()), bytes.freeze());

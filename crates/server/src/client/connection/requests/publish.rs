@@ -4,7 +4,7 @@ use mortarmq_http::Action;
 use mortarmq_node::Failure;
 use mortarmq_shard::record::NewRecord;
 use mortarmq_shard::settings::AGE_MAX_MS;
-use mortarmq_shard::{Asked, IdempotencyKey, Times};
+use mortarmq_shard::{IdempotencyKey, PublishExtras, Times};
 use mortarmq_types::{ProducerId, ProducerSeq, TopicIncarnation};
 use mortarmq_wire::ops::{Publish, PublishBatch, PublishOptions};
 use mortarmq_wire::{ErrorCode, Op, RecordBody};
@@ -33,7 +33,7 @@ pub(crate) fn one(session: &mut Session, frame_bytes: usize, publish: &Publish<'
 pub(crate) fn batch(session: &mut Session, frame_bytes: usize, batch: &PublishBatch<'_>) {
     let op = Op::PublishBatch.number();
     let asked = batch.records.iter().map(|record| asked_of("PUB_BATCH", &record.options));
-    let asked: Result<Vec<Asked>, Failure> = asked.collect();
+    let asked: Result<Vec<PublishExtras>, Failure> = asked.collect();
     let (topic, asked) = match asked.and_then(|asked| Ok((allowed(session, batch.topic_id)?, asked))) {
         Ok(found) => found,
         Err(failure) => return session.refuse(op, frame_bytes, failure),
@@ -79,7 +79,7 @@ fn sizes(body: &RecordBody<'_>) -> (u32, u32) {
 }
 
 /// The delay, the life and the idempotency key that a record asks for; 0 is none, and the topic's.
-fn asked_of(op: &str, options: &PublishOptions<'_>) -> Result<Asked, Failure> {
+fn asked_of(op: &str, options: &PublishOptions<'_>) -> Result<PublishExtras, Failure> {
     let times = Times { delay_ms: options.delay_ms.unwrap_or(0), ttl_ms: options.ttl_ms.unwrap_or(0) };
     for (field, ms) in [("delay_ms", times.delay_ms), ("ttl_ms", times.ttl_ms)] {
         if ms > AGE_MAX_MS {
@@ -87,14 +87,14 @@ fn asked_of(op: &str, options: &PublishOptions<'_>) -> Result<Asked, Failure> {
             return Err(Failure::new(ErrorCode::MalformedPayload, text));
         }
     }
-    Ok(Asked { times, idempotency_key: options.idempotency_key.map(IdempotencyKey::of) })
+    Ok(PublishExtras { times, idempotency_key: options.idempotency_key.map(IdempotencyKey::of) })
 }
 
 #[cfg(test)]
 mod tests {
     use super::{asked_of, numbers};
     use mortarmq_shard::settings::AGE_MAX_MS;
-    use mortarmq_shard::{Asked, IdempotencyKey, Times};
+    use mortarmq_shard::{IdempotencyKey, PublishExtras, Times};
     use mortarmq_types::{ProducerId, ProducerSeq};
     use mortarmq_wire::ops::PublishOptions;
 
@@ -112,10 +112,10 @@ mod tests {
     fn what_is_out_of_range_is_refused_by_name() {
         let of = |delay_ms, ttl_ms| PublishOptions { delay_ms, ttl_ms, idempotency_key: None };
         let text = |options| asked_of("PUB", &options).expect_err("it is refused").message;
-        assert_eq!(asked_of("PUB", &of(Some(0), None)).expect("no delay"), Asked::default());
+        assert_eq!(asked_of("PUB", &of(Some(0), None)).expect("no delay"), PublishExtras::default());
         let most = Times { delay_ms: AGE_MAX_MS, ttl_ms: AGE_MAX_MS };
         let asked = asked_of("PUB", &of(Some(AGE_MAX_MS), Some(AGE_MAX_MS))).expect("in range");
-        assert_eq!(asked, Asked { times: most, idempotency_key: None });
+        assert_eq!(asked, PublishExtras { times: most, idempotency_key: None });
         assert!(text(of(Some(AGE_MAX_MS + 1), None)).starts_with("PUB field delay_ms"));
         assert!(text(of(None, Some(u64::MAX))).starts_with("PUB field ttl_ms"));
         let with_key = PublishOptions { idempotency_key: Some(b"k"), ..PublishOptions::default() };

@@ -4,11 +4,11 @@
 
 use super::capacity::entries_of;
 use super::pulls::check_granted_at;
-use super::{Fate, Lease, Message, Messages, Model, Obligation, Open, Path, Seen, Stands, Told, Verdict, allowed};
+use super::{Fate, Lease, LedgerRow, Message, Messages, Model, Obligation, Open, Path, Seen, Stands, Verdict, allowed};
 use mortarmq_delivery::Leased;
 use mortarmq_shard::command::Deliver;
 use mortarmq_shard::ledger::LedgerKind;
-use mortarmq_shard::{DeliverEffect, Effect, Grant, Outcome, Setting, Stretch};
+use mortarmq_shard::{DeliverEffect, Effect, Grant, IndexRange, Outcome, Setting};
 use mortarmq_types::{Attempt, Cause, DeliveryId, DropReason, LeaseTime, MemberId, Partition, PathId, Seq};
 
 /// No command looks at more messages.
@@ -16,7 +16,7 @@ const STEPS_MAX: u64 = 1024;
 
 /// What one command may still lease.
 #[derive(Clone, Debug)]
-struct Room {
+struct Budget {
     messages: u64,
     bytes: u64,
     /// A message that is larger than the window is delivered alone, when the window is empty.
@@ -38,8 +38,8 @@ struct Call {
     /// Deliveries of this command have higher numbers.
     before: u64,
     last_delivery: u64,
-    room: Room,
-    told: Vec<Told>,
+    room: Budget,
+    told: Vec<LedgerRow>,
     /// A delayed message fell due while something of its key was leased.
     due_behind_lease: u64,
     /// Whether it is for one message that is delivered alone, and for nothing else.
@@ -186,7 +186,7 @@ impl Model {
             granted_at: self.commit_index,
             before: self.last_delivery,
             last_delivery: self.last_delivery,
-            room: Room { messages, bytes, alone, steps: STEPS_MAX, too_large: None },
+            room: Budget { messages, bytes, alone, steps: STEPS_MAX, too_large: None },
             told: Vec::new(),
             due_behind_lease: 0,
             lone: false,
@@ -303,7 +303,7 @@ impl Model {
     }
 }
 
-impl Room {
+impl Budget {
     fn is_spent(&self) -> bool {
         self.messages == 0 || self.steps == 0 || (self.bytes == 0 && !self.alone)
     }
@@ -324,7 +324,7 @@ struct InPartition<'a> {
     number: usize,
     limits: Limits,
     messages: &'a Messages,
-    stretch: Option<&'a Stretch>,
+    stretch: Option<&'a IndexRange>,
     obligation: &'a mut Obligation,
 }
 
@@ -520,7 +520,7 @@ impl InPartition<'_> {
         let previous = self.obligation.open(seq).map_or(0, |open| open.previous);
         self.obligation.end(seq, Fate::Dropped(DropReason::Ttl), self.limits.order, self.messages);
         let kind = LedgerKind::Dropped(DropReason::Ttl);
-        call.told.push(Told { previous, ..Told::new(call.id, self.number, kind, seq, 0) });
+        call.told.push(LedgerRow { previous, ..LedgerRow::new(call.id, self.number, kind, seq, 0) });
     }
 
     fn grant(&mut self, seq: u64, message: Message, call: &mut Call) -> Leased {
@@ -542,7 +542,12 @@ impl InPartition<'_> {
         call.room.take(message.size);
         let kind = LedgerKind::Leased(open.cause);
         let (attempt, previous, member) = (open.attempt, open.previous, call.member);
-        call.told.push(Told { attempt, previous, member, ..Told::new(call.id, self.number, kind, seq, delivery) });
+        call.told.push(LedgerRow {
+            attempt,
+            previous,
+            member,
+            ..LedgerRow::new(call.id, self.number, kind, seq, delivery)
+        });
         Leased {
             seq: Seq::new(seq),
             delivery_id: DeliveryId::new(delivery),

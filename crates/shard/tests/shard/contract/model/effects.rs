@@ -10,7 +10,7 @@ use std::collections::BTreeMap;
 
 /// One message in one event of the ledger.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) struct Told {
+pub(crate) struct LedgerRow {
     pub(super) path: PathId,
     pub(super) partition: usize,
     pub(super) kind: LedgerKind,
@@ -21,7 +21,7 @@ pub(crate) struct Told {
     pub(super) previous: u64,
 }
 
-impl Told {
+impl LedgerRow {
     pub(super) fn new(path: PathId, partition: usize, kind: LedgerKind, seq: u64, delivery: u64) -> Self {
         Self { path, partition, kind, seq, delivery, attempt: 0, member: MemberId::ZERO, previous: 0 }
     }
@@ -62,7 +62,7 @@ impl Model {
                 Effect::Ledger(ledger) if ledger.event.kind == LedgerKind::Dropped(DropReason::GroupDeleted) => {}
                 Effect::Ledger(ledger) => {
                     let event = &ledger.event;
-                    heard.extend((0..u64::from(event.count)).map(|place| Told {
+                    heard.extend((0..u64::from(event.count)).map(|place| LedgerRow {
                         path: event.path,
                         partition: ledger.partition.index(),
                         kind: event.kind,
@@ -79,8 +79,8 @@ impl Model {
         }
         allowed!(self.deaths.is_empty(), "P4: died without a dead letter: {:?}", self.deaths);
         let mut told = std::mem::take(&mut self.told);
-        told.sort_by_key(Told::order);
-        heard.sort_by_key(Told::order);
+        told.sort_by_key(LedgerRow::order);
+        heard.sort_by_key(LedgerRow::order);
         let difference = told.iter().zip(&heard).find(|(told, heard)| told != heard);
         allowed!(difference.is_none(), "P7: the ledger should hear and heard {difference:#?}");
         let (many, few) = if told.len() > heard.len() { (&told, &heard) } else { (&heard, &told) };

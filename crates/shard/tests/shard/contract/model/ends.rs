@@ -1,6 +1,6 @@
 //! How a delivery ends without an ack, and when that makes a message dead.
 
-use super::{Fate, Lease, Model, Stands, Told};
+use super::{Fate, Lease, LedgerRow, Model, Stands};
 use mortarmq_delivery::Death;
 use mortarmq_shard::{Setting, ledger::LedgerKind};
 use mortarmq_types::{Cause, DropReason, PathId};
@@ -144,7 +144,7 @@ impl Model {
         self.end_life(id, number, seq, Fate::Dropped(DropReason::Retention));
         self.tell_end(id, number, seq, lease, attempt, ended);
         let kind = LedgerKind::Dropped(DropReason::Retention);
-        self.told.push(Told { previous: lease.delivery, ..Told::new(id, number, kind, seq, 0) });
+        self.told.push(LedgerRow { previous: lease.delivery, ..LedgerRow::new(id, number, kind, seq, 0) });
         self.reach("trimmed message that goes when its lease ends");
     }
 
@@ -159,7 +159,7 @@ impl Model {
         kind: LedgerKind,
     ) {
         let (delivery, member) = (lease.delivery, lease.member);
-        self.told.push(Told { attempt, member, ..Told::new(id, number, kind, seq, delivery) });
+        self.told.push(LedgerRow { attempt, member, ..LedgerRow::new(id, number, kind, seq, delivery) });
     }
 }
 

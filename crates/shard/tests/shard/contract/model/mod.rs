@@ -31,7 +31,7 @@ use mortarmq_types::{
 };
 use std::collections::{BTreeMap, BTreeSet};
 
-pub(crate) use effects::Told;
+pub(crate) use effects::LedgerRow;
 
 /// What the model says when an answer is not allowed.
 pub(crate) type Verdict<T = ()> = Result<T, String>;
@@ -61,7 +61,7 @@ pub(crate) struct Model {
     /// The last pull of each member that got something.
     pulled: BTreeMap<(PathId, MemberId), pulls::Pulled>,
     /// What the ledger has to be told by the command that runs.
-    told: Vec<Told>,
+    told: Vec<LedgerRow>,
     /// What died by the command that runs, and has no dead letter yet.
     deaths: Vec<ends::DeadMessage>,
     /// Deliveries that ran out at the stamp of this batch.
@@ -84,7 +84,7 @@ pub(crate) struct Topic {
     pub(crate) name: String,
     pub(crate) settings: TopicSettings,
     pub(crate) partitions: Vec<Messages>,
-    lines: BTreeMap<(Partition, ProducerId), Line>,
+    lines: BTreeMap<(Partition, ProducerId), ProducerStream>,
     keys: BTreeMap<IdempotencyKey, FirstUse>,
     /// Whether what retention goes by is what it was when the topic was made.
     is_steady: bool,
@@ -119,7 +119,7 @@ pub(crate) struct Message {
 
 /// One line of producer numbers: every publish of it, ever.
 #[derive(Clone, Debug, Default)]
-struct Line {
+struct ProducerStream {
     stored: BTreeMap<u64, Stored>,
     /// Numbers up to here are out of the window.
     forgotten: u64,
@@ -239,12 +239,12 @@ pub(crate) struct Lease {
 #[derive(Clone, Copy, Debug)]
 struct Settled {
     delivery: u64,
-    word: Word,
+    word: SettleVerb,
     at: u64,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-enum Word {
+enum SettleVerb {
     Ack,
     Nack,
     Release,

@@ -1,6 +1,6 @@
 //! An operator purges a path, or moves it.
 
-use super::{Fate, Model, Open, Seen, Stands, Told, Verdict, allowed};
+use super::{Fate, LedgerRow, Model, Open, Seen, Stands, Verdict, allowed};
 use mortarmq_shard::ledger::LedgerKind;
 use mortarmq_shard::{Outcome, Refusal, SeekTarget};
 use mortarmq_types::{Cause, DropReason, Partition, PathId};
@@ -71,7 +71,7 @@ impl Model {
             ended.extend(lease.map(|lease| (*seq, lease, open.attempt)));
             self.end_life(id, number, *seq, Fate::Dropped(reason));
             dropped += 1;
-            self.told.push(Told::new(id, number, LedgerKind::Dropped(reason), *seq, 0));
+            self.told.push(LedgerRow::new(id, number, LedgerKind::Dropped(reason), *seq, 0));
         }
         let obligation = &mut self.paths.get_mut(&id).expect("the caller knows it").partitions[number];
         obligation.advance(to.max(obligation.position));
@@ -96,7 +96,7 @@ impl Model {
                 pair.open = Some(Open::new());
                 settled_above |= *seq >= above;
                 replayed += 1;
-                self.told.push(Told::new(id, number, LedgerKind::Replayed, *seq, 0));
+                self.told.push(LedgerRow::new(id, number, LedgerKind::Replayed, *seq, 0));
             }
         }
         obligation.position = to;

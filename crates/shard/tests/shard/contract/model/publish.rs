@@ -1,6 +1,6 @@
 //! Publishes: windows of producer numbers (P3), places, delays and lives.
 
-use super::{FirstUse, Line, Message, Model, Seen, Stored, Topic, Verdict, allowed, due_after};
+use super::{FirstUse, Message, Model, ProducerStream, Seen, Stored, Topic, Verdict, allowed, due_after};
 use mortarmq_shard::command::{Publish, PublishBatch, PublishRecord};
 use mortarmq_shard::{AppendEffect, Effect, IdempotencyKey, Outcome, Published, Refusal, Setting};
 use mortarmq_types::{Partition, ProducerId, TopicIncarnation};
@@ -346,7 +346,7 @@ impl Model {
         }
         let window = u64::from(self.defaults().producer_window);
         let topic = self.topics.get_mut(&request.topic).expect("it had no reason to be refused");
-        let line: &mut Line = topic.lines.entry((request.to, request.producer)).or_default();
+        let line: &mut ProducerStream = topic.lines.entry((request.to, request.producer)).or_default();
         let (partition, seq) = (answer.partition, answer.seq.get());
         line.stored.insert(number, Stored { partition, seq, content: record.content_hash });
         line.forgotten = line.forgotten.max(number.saturating_sub(window));
@@ -366,7 +366,7 @@ impl Model {
     }
 }
 
-impl Line {
+impl ProducerStream {
     fn last(&self) -> u64 {
         self.stored.last_key_value().map_or(0, |(number, _)| *number)
     }

@@ -1,9 +1,9 @@
 //! An operator takes single dead letters out of their book: they go back to the path that they died on, or are dropped.
 
-use super::{Fate, Model, Open, Seen, Told, Verdict, allowed};
-use mortarmq_shard::command::{DropDead, Letter, Redrive};
+use super::{Fate, LedgerRow, Model, Open, Seen, Verdict, allowed};
+use mortarmq_shard::command::{DeadLetter, DropDead, Redrive};
 use mortarmq_shard::ledger::LedgerKind;
-use mortarmq_shard::{LetterCode, Outcome, Refusal, Setting};
+use mortarmq_shard::{DeadLetterCode, Outcome, Refusal, Setting};
 use mortarmq_types::{Cause, DropReason, Partition, PathId, TopicIncarnation};
 
 /// What a dead letter says of its message.
@@ -28,7 +28,7 @@ impl Model {
         let mut codes = Vec::new();
         for letter in &redrive.letters {
             let code = self.redrive_code(book, number, letter);
-            if code == LetterCode::Done {
+            if code == DeadLetterCode::Done {
                 self.take_out(book, number, letter.seq.get(), DropReason::Redriven);
                 self.bring_back(number, letter);
             }
@@ -46,12 +46,12 @@ impl Model {
         let mut codes = Vec::new();
         for seq in &drop.seqs {
             let code = self.drop_code(book, number, seq.get());
-            if code == LetterCode::Done {
+            if code == DeadLetterCode::Done {
                 self.take_out(book, number, seq.get(), DropReason::Purge);
             }
             codes.push(code);
         }
-        let dropped = codes.iter().filter(|code| **code == LetterCode::Done).count();
+        let dropped = codes.iter().filter(|code| **code == DeadLetterCode::Done).count();
         (0..dropped).for_each(|_| self.reach("dead letter that is dropped by itself"));
         seen.expect(&Outcome::Letters(codes))
     }
@@ -66,26 +66,30 @@ impl Model {
         Ok(self.path_of(id, "default").expect("every dead-letter topic has its book"))
     }
 
-    fn drop_code(&self, book: PathId, number: usize, seq: u64) -> LetterCode {
+    fn drop_code(&self, book: PathId, number: usize, seq: u64) -> DeadLetterCode {
         match self.paths[&book].partitions[number].pairs.get(&seq) {
-            None => LetterCode::Unknown,
-            Some(pair) if pair.lease().is_some() => LetterCode::Leased,
-            Some(pair) if pair.open.is_none() => LetterCode::Settled,
-            Some(_) => LetterCode::Done,
+            None => DeadLetterCode::Unknown,
+            Some(pair) if pair.lease().is_some() => DeadLetterCode::Leased,
+            Some(pair) if pair.open.is_none() => DeadLetterCode::Settled,
+            Some(_) => DeadLetterCode::Done,
         }
     }
 
-    fn redrive_code(&self, book: PathId, number: usize, letter: &Letter) -> LetterCode {
+    fn redrive_code(&self, book: PathId, number: usize, letter: &DeadLetter) -> DeadLetterCode {
         let code = self.drop_code(book, number, letter.seq.get());
-        if code != LetterCode::Done {
+        if code != DeadLetterCode::Done {
             return code;
         }
-        let Some(path) = self.paths.get(&letter.path) else { return LetterCode::GroupGone };
+        let Some(path) = self.paths.get(&letter.path) else { return DeadLetterCode::GroupGone };
         let obligation = &path.partitions[number];
         if obligation.open(letter.origin.get()).is_some() {
-            return LetterCode::Unsettled;
+            return DeadLetterCode::Unsettled;
         }
-        if obligation.passed_over() >= path.get(Setting::MaxPassedOver) { LetterCode::Full } else { LetterCode::Done }
+        if obligation.passed_over() >= path.get(Setting::MaxPassedOver) {
+            DeadLetterCode::Full
+        } else {
+            DeadLetterCode::Done
+        }
     }
 
     /// A dead letter leaves its book. The position goes past what is settled, as far as one command may.
@@ -102,11 +106,11 @@ impl Model {
             }
             obligation.advance(position + 1);
         }
-        self.told.push(Told { previous, ..Told::new(book, number, LedgerKind::Dropped(reason), seq, 0) });
+        self.told.push(LedgerRow { previous, ..LedgerRow::new(book, number, LedgerKind::Dropped(reason), seq, 0) });
     }
 
     /// Its message is owed once more: it stands in its key's order from now on, and its life counts no more.
-    fn bring_back(&mut self, number: usize, letter: &Letter) {
+    fn bring_back(&mut self, number: usize, letter: &DeadLetter) {
         let (seq, previous) = (letter.origin.get(), letter.delivery.get());
         let path = self.paths.get_mut(&letter.path).expect("the caller found it");
         let messages = &self.topics[&path.topic].partitions[number];
@@ -116,7 +120,7 @@ impl Model {
         let pair = path.partitions[number].pairs.get_mut(&seq).expect("it died there");
         let source = Some(letter.seq.get());
         pair.open = Some(Open { offered: true, cause: Cause::Redriven, previous, source, ..Open::new() });
-        self.told.push(Told { previous, ..Told::new(letter.path, number, LedgerKind::Redriven, seq, 0) });
+        self.told.push(LedgerRow { previous, ..LedgerRow::new(letter.path, number, LedgerKind::Redriven, seq, 0) });
         self.reach("redrive");
         if behind_lease {
             self.reach("redrive while its key is leased");
@@ -131,13 +135,13 @@ impl Model {
     }
 
     /// What the log brings along of a dead letter.
-    pub(crate) fn letter(&self, topic: TopicIncarnation, partition: Partition, seq: u64) -> Verdict<Letter> {
+    pub(crate) fn letter(&self, topic: TopicIncarnation, partition: Partition, seq: u64) -> Verdict<DeadLetter> {
         let messages = self.topics.get(&topic).and_then(|topic| topic.partitions.get(partition.index()));
         let origin = messages.and_then(|messages| messages.origins.get(&seq));
         allowed!(origin.is_some(), "there is no dead letter {seq}");
         let origin = origin.expect("looked at above");
         let key_hash = messages.expect("looked at above").get(seq).key;
-        Ok(Letter {
+        Ok(DeadLetter {
             seq: seq.into(),
             path: origin.path,
             origin: origin.seq.into(),

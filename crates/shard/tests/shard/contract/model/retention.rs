@@ -1,7 +1,7 @@
 //! `Trim`: the oldest messages of a partition go. Which ones may, and at the latest when they must; how far it came in between is
 //! the shard's choice.
 
-use super::{Fate, Model, Seen, Stands, Told, Topic, Verdict, allowed};
+use super::{Fate, LedgerRow, Model, Seen, Stands, Topic, Verdict, allowed};
 use mortarmq_shard::command::Trim;
 use mortarmq_shard::ledger::LedgerKind;
 use mortarmq_shard::{Outcome, Refusal, Setting};
@@ -120,7 +120,7 @@ impl Model {
                 self.reach("trim of what is delayed");
             }
             self.end_life(id, number, seq, Fate::Dropped(DropReason::Retention));
-            self.told.push(Told::new(id, number, LedgerKind::Dropped(DropReason::Retention), seq, 0));
+            self.told.push(LedgerRow::new(id, number, LedgerKind::Dropped(DropReason::Retention), seq, 0));
         }
         let obligation = &mut self.paths.get_mut(&id).expect("the caller knows it").partitions[number];
         obligation.advance(below.max(obligation.position));

@@ -1,7 +1,7 @@
 //! A consumer settles deliveries, each named by its number (P6, wire rule 3).
 
 use super::ends::Failure;
-use super::{Fate, Model, Seen, Settled, Stands, Told, Verdict, Word, allowed};
+use super::{Fate, LedgerRow, Model, Seen, SettleVerb, Settled, Stands, Verdict, allowed};
 use mortarmq_shard::command::{Settle, SettleItem};
 use mortarmq_shard::ledger::LedgerKind;
 use mortarmq_shard::{Outcome, Refusal, Setting, SettleCode, SettleKind};
@@ -52,15 +52,15 @@ impl Model {
             };
         }
         let word = match &item.kind {
-            SettleKind::Ack => Some(Word::Ack),
-            SettleKind::DeadLetter { .. } if !nothing_dies => Some(Word::DeadLetter),
-            SettleKind::Nack { .. } | SettleKind::DeadLetter { .. } => Some(Word::Nack),
-            SettleKind::Release => Some(Word::Release),
+            SettleKind::Ack => Some(SettleVerb::Ack),
+            SettleKind::DeadLetter { .. } if !nothing_dies => Some(SettleVerb::DeadLetter),
+            SettleKind::Nack { .. } | SettleKind::DeadLetter { .. } => Some(SettleVerb::Nack),
+            SettleKind::Release => Some(SettleVerb::Release),
             SettleKind::Extend | SettleKind::Hold { .. } | SettleKind::Resume => None,
         };
         let Some(lease) = pair.lease().filter(|lease| lease.delivery == delivery) else {
             let answers = late_answers(pair, delivery, word, now);
-            if word == Some(Word::Ack) && self.expired_now.contains(&delivery) {
+            if word == Some(SettleVerb::Ack) && self.expired_now.contains(&delivery) {
                 self.reach("expiry and ack in one batch");
             }
             return answers;
@@ -91,7 +91,7 @@ impl Model {
                 let deadline = now - self.gaps + path.get(Setting::LeaseMs);
                 let open = path.partitions[number].pairs.get_mut(&seq).and_then(|pair| pair.open.as_mut());
                 open.expect("it is leased").stands = Stands::Leased(super::Lease { deadline, ..lease });
-                self.told.push(Told::new(id, number, LedgerKind::Extended, seq, delivery));
+                self.told.push(LedgerRow::new(id, number, LedgerKind::Extended, seq, delivery));
             }
             SettleKind::Resume => unreachable!("answered above"),
         }
@@ -101,7 +101,7 @@ impl Model {
 
 /// The answers to a settle whose delivery is not live: done, if it is the repetition of what ended it; else it changes
 /// nothing, and says whether the message was delivered again since.
-fn late_answers(pair: &super::Pair, delivery: u64, word: Option<Word>, now: u64) -> Vec<SettleCode> {
+fn late_answers(pair: &super::Pair, delivery: u64, word: Option<SettleVerb>, now: u64) -> Vec<SettleCode> {
     let ended_so = pair.settles.iter().find(|settled| settled.delivery == delivery && Some(settled.word) == word);
     let age = ended_so.map(|settled| now - settled.at);
     if age.is_some_and(|age| age <= REMEMBERED_MS) {
