@@ -21,8 +21,8 @@ fuzz_target!(|input: &[u8]| {
     let Some((kind, rest)) = input.split_first() else { return };
     match kind % 3 {
         0 => file(rest),
-        1 => image(Bytes::copy_from_slice(rest)),
-        _ => changed_image(rest),
+        1 => snapshot(Bytes::copy_from_slice(rest)),
+        _ => changed_snapshot(rest),
     }
 });
 
@@ -37,17 +37,17 @@ fn file(bytes: &[u8]) {
     }
 }
 
-fn image(bytes: Bytes) {
-    let Ok(shard) = Shard::from_image(bytes) else { return };
+fn snapshot(bytes: Bytes) {
+    let Ok(shard) = Shard::from_snapshot(bytes) else { return };
     shard.check();
     let mut again = BytesMut::new();
-    shard.image().encode(&mut again);
-    Shard::from_image(again.freeze()).expect("what was read is written so that it is read again");
+    shard.snapshot().encode(&mut again);
+    Shard::from_snapshot(again.freeze()).expect("what was read is written so that it is read again");
 }
 
 /// The image of a random state with bytes of its sections changed and their checksums made right again: it is refused, or
 /// it is a state that goes on without panic.
-fn changed_image(input: &[u8]) {
+fn changed_snapshot(input: &[u8]) {
     let Some(([seed, steps], mut rest)) = input.split_first_chunk::<2>() else { return };
     let mut random = Rng::new(u64::from(*seed));
     let (mut shard, mut time) = (Shard::default(), 0);
@@ -56,7 +56,7 @@ fn changed_image(input: &[u8]) {
         shard.apply(bytes, Epoch::new(1)).expect("these commands decode");
     }
     let mut out = BytesMut::new();
-    shard.image().encode(&mut out);
+    shard.snapshot().encode(&mut out);
     let bodies = bodies(&out);
     while let Some(([section, high, low, byte], behind)) = rest.split_first_chunk::<4>() {
         rest = behind;
@@ -69,7 +69,7 @@ fn changed_image(input: &[u8]) {
         let checksum = crc32c::crc32c(&out[body.start - HEADER_BYTES..body.end]);
         out[body.end..body.end + 4].copy_from_slice(&checksum.to_be_bytes());
     }
-    let Ok(mut shard) = Shard::from_image(out.freeze()) else { return };
+    let Ok(mut shard) = Shard::from_snapshot(out.freeze()) else { return };
     shard.check();
     time = shard.state().time.get();
     for _ in 0..8 {
@@ -78,8 +78,8 @@ fn changed_image(input: &[u8]) {
         shard.check();
     }
     let mut again = BytesMut::new();
-    shard.image().encode(&mut again);
-    match Shard::from_image(again.freeze()) {
+    shard.snapshot().encode(&mut again);
+    match Shard::from_snapshot(again.freeze()) {
         Ok(shard) => shard.check(),
         // Counters are read up to 2^62; one that an image put just below has passed it by now. No real one comes near.
         Err(SnapshotError::Field { found, .. }) if found >> 62 != 0 => {}
@@ -88,11 +88,11 @@ fn changed_image(input: &[u8]) {
 }
 
 /// Where the bodies of an image's sections stand: docs in `crates/shard/src/snapshot.rs`.
-fn bodies(image: &[u8]) -> Vec<std::ops::Range<usize>> {
+fn bodies(snapshot: &[u8]) -> Vec<std::ops::Range<usize>> {
     let (mut found, mut at) = (Vec::new(), 5);
-    while at < image.len() {
+    while at < snapshot.len() {
         let body = at + HEADER_BYTES;
-        let length = u64::from_be_bytes(image[body - 8..body].try_into().expect("8 bytes"));
+        let length = u64::from_be_bytes(snapshot[body - 8..body].try_into().expect("8 bytes"));
         let end = body + usize::try_from(length).expect("in memory");
         found.push(body..end);
         at = end + 4;

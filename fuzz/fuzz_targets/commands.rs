@@ -38,13 +38,13 @@ fuzz_target!(|input: &[u8]| {
             Err(_) => shard = before,
         }
     }
-    let mut image = BytesMut::new();
-    shard.image().encode(&mut image);
-    let restored = Shard::from_image(image.clone().freeze()).expect("its own image");
+    let mut snapshot = BytesMut::new();
+    shard.snapshot().encode(&mut snapshot);
+    let restored = Shard::from_snapshot(snapshot.clone().freeze()).expect("its own image");
     restored.check();
     let mut again = BytesMut::new();
-    restored.image().encode(&mut again);
-    assert_eq!(image, again, "an image that was read is written as the same");
+    restored.snapshot().encode(&mut again);
+    assert_eq!(snapshot, again, "an image that was read is written as the same");
 });
 
 /// A batch with some bytes changed: pairs of a place and a byte.

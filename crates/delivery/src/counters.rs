@@ -43,7 +43,7 @@ impl PathPartition {
     /// # Source
     /// P9; DESIGN section 1, "Depth".
     #[must_use]
-    pub fn books(&self, last_seq: Seq) -> Counters {
+    pub fn counters(&self, last_seq: Seq) -> Counters {
         let end = end_of(last_seq);
         Counters {
             produced: end.above(self.start) + self.again,

@@ -10,7 +10,7 @@
 //! 2. [`PathPartition::lease`], [`PathPartition::settle`] and [`PathPartition::end_member`], in the order of the commands;
 //! 3. [`PathPartition::next_due`] says when the next stamp is needed although no command arrives.
 //!
-//! A checkpoint asks for [`PathPartition::image`] between two batches, and encodes it elsewhere; [`PathPartition::decode`] gives the same state back.
+//! A checkpoint asks for [`PathPartition::snapshot`] between two batches, and encodes it elsewhere; [`PathPartition::decode`] gives the same state back.
 //!
 //! Start reading at [`path_partition`] (the state and its invariants), then [`lease`], [`settle`] and [`ending`].
 

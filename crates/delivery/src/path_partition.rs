@@ -52,7 +52,7 @@ use crate::tenure::Granted;
 /// commands come. The size grows with the unsettled messages below the position and the lately settled ones, never with
 /// the backlog.
 ///
-/// Entries and runs are persistent: [`Self::image`] shares them, and what changes while the image lives is copied node
+/// Entries and runs are persistent: [`Self::snapshot`] shares them, and what changes while the image lives is copied node
 /// by node, never as a whole.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct PathPartition {

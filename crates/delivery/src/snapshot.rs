@@ -7,7 +7,7 @@
 //!
 //! | field | bytes | meaning, unit | guards against |
 //! |---|---|---|---|
-//! | version | 1 | [`IMAGE_VERSION`] | a layout that this build would misread (P11) |
+//! | version | 1 | [`SNAPSHOT_VERSION`] | a layout that this build would misread (P11) |
 //! | order | 1 | the order in force: 0 none, 1 by key; 2 and 3 the same while the path is going over to it | a key queue where none was kept, or none where it was (P8) |
 //! | start | 8 | the first sequence owed, at least 1 | books that begin elsewhere (P9) |
 //! | position | 8 | all below was offered, dropped or skipped, sequence | messages skipped or offered again as new (P4, P10) |
@@ -99,7 +99,7 @@ use crate::rules::Order;
 use crate::runs::{Kind, Run, Runs};
 
 /// The version of the layout.
-pub const IMAGE_VERSION: u8 = 1;
+pub const SNAPSHOT_VERSION: u8 = 1;
 
 /// Why bytes are not a path in a partition.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
@@ -151,7 +151,7 @@ pub struct PathPartitionSnapshot {
 impl PathPartitionSnapshot {
     /// Appends the state's bytes.
     pub fn encode(&self, out: &mut BytesMut) {
-        out.put_u8(IMAGE_VERSION);
+        out.put_u8(SNAPSHOT_VERSION);
         out.put_u8(match (self.order, self.reordering) {
             (Order::None, None) => 0,
             (Order::Key, None) => 1,
@@ -195,7 +195,7 @@ impl PathPartitionSnapshot {
 impl PathPartition {
     /// The state as it is now: pointers and a few numbers, whatever it holds.
     #[must_use]
-    pub fn image(&self) -> PathPartitionSnapshot {
+    pub fn snapshot(&self) -> PathPartitionSnapshot {
         PathPartitionSnapshot {
             order: self.order,
             start: self.start,
@@ -228,7 +228,7 @@ impl PathPartition {
     pub fn decode(bytes: &mut Bytes) -> Result<Self, SnapshotError> {
         let mut fields = Fields { bytes };
         let version = fields.u8()?;
-        if version != IMAGE_VERSION {
+        if version != SNAPSHOT_VERSION {
             return Err(SnapshotError::UnknownVersion { found: version });
         }
         let (order, is_reordering) = match fields.u8()? {

@@ -191,7 +191,7 @@ fn a_hand_over_is_answered_with_who_leads_and_its_body_names_one_node() {
     let answer = server.send("POST", "/v1/cluster/leader/transfer", JSON, br#"{"to":2}"#);
     let expected = r#"{"commit_index":8124,"epoch":3,"leader_id":2,"leader_epoch":4,"quorum_state":0}"#;
     assert_eq!((answer.status, answer.line()), (200, expected));
-    assert_eq!(acted.lock().expect("as above").take(), Some(AdminOperation::HandOver { to: NodeId::new(2) }));
+    assert_eq!(acted.lock().expect("as above").take(), Some(AdminOperation::Transfer { to: NodeId::new(2) }));
     for body in [&b"{}"[..], br#"{"to":-1}"#, br#"{"to":65536}"#, br#"{"to":1,"now":true}"#, br#"{"to":"1"}"#] {
         let answer = server.send("POST", "/v1/cluster/leader/transfer", JSON, body);
         assert_eq!(answer.status, 400, "{answer:?}");
@@ -634,7 +634,7 @@ fn p2_dead_letters_are_redriven_and_purged_as_they_are_named_and_nothing_is_take
     for (body, act) in asked {
         let answer = server.send("POST", "/v1/topics/orders/dlq", JSON, body.as_bytes());
         assert_eq!((answer.status, answer.line()), (200, told), "{body}");
-        assert_eq!(acted.lock().expect("no panic").take(), Some(AdminOperation::Letters(act)));
+        assert_eq!(acted.lock().expect("no panic").take(), Some(AdminOperation::DeadLetters(act)));
     }
     let many = format!(r#"{{"action":"purge","sequences":[{}1]}}"#, "1,".repeat(1024));
     let wrong = [

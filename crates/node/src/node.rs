@@ -57,18 +57,18 @@ pub struct Node {
     pub(crate) pulls: Pulls,
     pub(crate) recent: Recent,
     pub(crate) sends: Sends,
-    pub(crate) stretches: IndexRanges,
+    pub(crate) ranges: IndexRanges,
     pub(crate) ahead: ReadAhead,
     pub(crate) queries: Queries,
     pub(crate) redrives: Redrives,
-    pub(crate) hand_overs: Transfers,
+    pub(crate) transfers: Transfers,
     pub(crate) readmissions: Readmissions,
     /// What this node forwards, and what it answers for others.
     pub(crate) asks: ForwardedRequests,
     pub(crate) streams: Streams,
     pub(crate) open: OpenBatch,
     /// Whether more is waited for: a batch is not closed before those have published that are expected to.
-    pub(crate) gathers: bool,
+    pub(crate) lingers: bool,
     /// Requests that did not fit the open batch.
     pub(crate) overflow: VecDeque<Parked>,
     pub(crate) overflow_bytes: u64,
@@ -82,7 +82,7 @@ pub struct Node {
     pub(crate) turns: BTreeMap<PathId, u64>,
     pub(crate) outputs: VecDeque<Output>,
     /// What the replica says of the office.
-    pub(crate) office: Leadership,
+    pub(crate) leadership: Leadership,
     /// Whether this node holds it.
     pub(crate) leads: bool,
     /// Whether the first batch of this leadership is applied: only then do answers rest on the present epoch.
@@ -140,7 +140,7 @@ pub(crate) struct ProposedBatch {
 }
 
 /// What a full batch gets beyond its size, at most: the last command of each duty, and those of dead letters.
-const DUTIES_BYTES: usize = 1 << 20;
+const TASKS_BYTES: usize = 1 << 20;
 
 /// The driver ticks this often.
 pub const TICK_MS: u64 = 50;
@@ -166,16 +166,16 @@ impl Node {
             pulls: Pulls::default(),
             recent,
             sends: Sends::default(),
-            stretches: IndexRanges::default(),
+            ranges: IndexRanges::default(),
             ahead: ReadAhead::default(),
             queries: Queries::default(),
             redrives: Redrives::default(),
-            hand_overs: Transfers::default(),
+            transfers: Transfers::default(),
             readmissions: Readmissions::default(),
             asks: ForwardedRequests::default(),
             streams: Streams::default(),
             open: OpenBatch::default(),
-            gathers: false,
+            lingers: false,
             overflow: VecDeque::new(),
             overflow_bytes: 0,
             proposed: VecDeque::new(),
@@ -183,7 +183,7 @@ impl Node {
             looked_early: BTreeSet::new(),
             turns: BTreeMap::new(),
             outputs: VecDeque::new(),
-            office: Leadership::default(),
+            leadership: Leadership::default(),
             leads: false,
             settled_in: false,
             first_batch_due: false,
@@ -267,20 +267,20 @@ impl Node {
     pub fn handle_read(&mut self, now: Now, ticket: u64, result: ReadResult) {
         self.turn(now);
         let Some(result) = self.served(ticket, result) else { return };
-        let Some(result) = self.stretch_read(ticket, result) else { return };
+        let Some(result) = self.range_read(ticket, result) else { return };
         let Some(result) = self.ahead.refilled(ticket, result) else { return };
         match result {
             ReadResult::Index(entries) => {
-                if let Some((path, _)) = self.stretches.read_done(ticket, &entries) {
+                if let Some((path, _)) = self.ranges.read_done(ticket, &entries) {
                     self.attention.insert(path);
                 }
             }
-            ReadResult::Records(records) if self.stretches.is_of_records(ticket) => {
-                if let Some((path, _)) = self.stretches.read_done(ticket, &index_of(&records)) {
+            ReadResult::Records(records) if self.ranges.is_of_records(ticket) => {
+                if let Some((path, _)) = self.ranges.read_done(ticket, &index_of(&records)) {
                     self.attention.insert(path);
                 }
             }
-            ReadResult::Failed(reason) => match self.stretches.read_failed(ticket) {
+            ReadResult::Failed(reason) => match self.ranges.read_failed(ticket) {
                 Some(FailedRead::OfIndex(place)) => self.read_facts_from_records(place),
                 // Neither index nor record says what key it has, so nothing may pass it (P8, P11).
                 Some(FailedRead::OfRecords(place, from)) => {
@@ -301,7 +301,7 @@ impl Node {
         self.turn(now);
         self.tick_replica(now.monotonic);
         self.ahead.sweep(now.monotonic);
-        self.run_timed_duties(now);
+        self.run_timed_tasks(now);
     }
 
     /// When the next tick is due at the latest; `None` if only the regular ones are.
@@ -422,7 +422,7 @@ impl Node {
     pub(crate) fn can_propose(&self) -> bool {
         let is_idle = self.leads && self.journal_writes == 0;
         // With all that the duties may add: what they have taken up is gone from where it waited, whatever the log says.
-        let most = self.open.len().max(BATCH_MAX_BYTES) + DUTIES_BYTES;
+        let most = self.open.len().max(BATCH_MAX_BYTES) + TASKS_BYTES;
         is_idle && self.has_majority() && self.replica.takes_proposal(most)
     }
 
@@ -434,10 +434,10 @@ impl Node {
 
     /// Proposes the open batch if the journal is idle and there is a reason to; says whether it did.
     fn close_batch(&mut self, now: Now) -> bool {
-        if !self.can_propose() || (self.gathers && self.missing() > 0) {
+        if !self.can_propose() || (self.lingers && self.missing() > 0) {
             return false;
         }
-        let gives_away = self.hand_overs.is_giving();
+        let gives_away = self.transfers.is_giving();
         if !gives_away {
             self.add_leader_commands(now);
         }

@@ -107,7 +107,7 @@ impl NodeRecovery {
     ///
     /// # Errors
     /// When the image cannot be read, or belongs to another node (P11).
-    pub fn from_checkpoint(config: NodeConfig, meta: &CheckpointMeta, image: Bytes) -> Result<Self, NodeError> {
+    pub fn from_checkpoint(config: NodeConfig, meta: &CheckpointMeta, snapshot: Bytes) -> Result<Self, NodeError> {
         mutants::leak_config(config.recent_bytes);
         let mut replica = config.replica().map_err(NodeError::Peers)?;
         let members = Membership::decode(&meta.membership).filter(|members| config.is_among(members));
@@ -119,7 +119,7 @@ impl NodeRecovery {
         replica.members = members;
         replica.applied = meta.log_index;
         replica.applied_epoch = Epoch::new(meta.term);
-        let shard = Shard::from_image(image).map_err(NodeError::Image)?;
+        let shard = Shard::from_snapshot(snapshot).map_err(NodeError::Image)?;
         check_supported(&config, &shard)?;
         Self::begin(config, replica, shard, Checkpoints::at(meta.log_index, meta.term))
     }
@@ -151,7 +151,7 @@ impl NodeRecovery {
 
     /// As [`Self::from_checkpoint`], of a file whose length is known: another node can be offered it.
     pub(crate) fn from_loaded(config: NodeConfig, loaded: LoadedCheckpoint) -> Result<Self, NodeError> {
-        let mut recovery = Self::from_checkpoint(config, &loaded.meta, loaded.image)?;
+        let mut recovery = Self::from_checkpoint(config, &loaded.meta, loaded.snapshot)?;
         recovery.checkpoints.last_bytes = loaded.bytes;
         Ok(recovery)
     }

@@ -88,7 +88,7 @@ pub enum CatchUpBody {
         at: u64,
     },
     /// Any node: here it is, as far as it is sound and needed at once.
-    Sound {
+    Intact {
         /// As it was asked for.
         file: String,
         /// As it was asked for.
@@ -150,7 +150,7 @@ impl CatchUpMessage {
             CatchUpBody::Piece { file, offset, data } => (KIND_PIECE, (file.as_str(), *offset, 0, &data[..])),
             CatchUpBody::Gone => (KIND_GONE, nothing),
             CatchUpBody::Ask { file, at } => (KIND_ASK, (file.as_str(), *at, 0, &[][..])),
-            CatchUpBody::Sound { file, at, data } => (KIND_SOUND, (file.as_str(), *at, 0, &data[..])),
+            CatchUpBody::Intact { file, at, data } => (KIND_SOUND, (file.as_str(), *at, 0, &data[..])),
             CatchUpBody::None { file, at, is_damaged } => {
                 (KIND_NONE, (file.as_str(), *at, u32::from(*is_damaged), &[][..]))
             }
@@ -223,7 +223,7 @@ impl CatchUpMessage {
             KIND_PIECE if wanted_bytes == 0 && !left.is_empty() => CatchUpBody::Piece { file, offset, data: left },
             KIND_ASK if is_damage && wanted_bytes == 0 && left.is_empty() => CatchUpBody::Ask { file, at: offset },
             KIND_SOUND if is_damage && wanted_bytes == 0 && !left.is_empty() => {
-                CatchUpBody::Sound { file, at: offset, data: left }
+                CatchUpBody::Intact { file, at: offset, data: left }
             }
             KIND_NONE if is_damage && wanted_bytes <= 1 && left.is_empty() => {
                 CatchUpBody::None { file, at: offset, is_damaged: wanted_bytes == 1 }
@@ -280,7 +280,7 @@ mod tests {
         ];
         let about_damage = [
             CatchUpBody::Ask { file: "topics/0000000000000001/0".to_owned(), at: 77 },
-            CatchUpBody::Sound { file: file(), at: 32, data: Bytes::from_static(b"abc") },
+            CatchUpBody::Intact { file: file(), at: 32, data: Bytes::from_static(b"abc") },
             CatchUpBody::None { file: file(), at: 32, is_damaged: true },
             CatchUpBody::Lost,
             CatchUpBody::Reaches { log_index: 99 },

@@ -70,7 +70,7 @@ pub struct Replica {
     /// The term that is persisted here.
     durable_term: u64,
     /// What was last put out, or is known from the start.
-    office: Leadership,
+    leadership: Leadership,
     /// The last log index handed out as committed, entries without payload included.
     delivered: u64,
     /// The last log index handed out in an [`Output::Committed`].
@@ -163,7 +163,7 @@ impl Replica {
             leaderless_ticks: 0,
             is_short_of_room: false,
             durable_term: hard_state.term,
-            office: Leadership { leader: None, epoch: Epoch::new(hard_state.term), is_leader: false },
+            leadership: Leadership { leader: None, epoch: Epoch::new(hard_state.term), is_leader: false },
             delivered: applied,
             delivered_payload: applied,
             applied,
@@ -183,7 +183,7 @@ impl Replica {
         self.give_way_if_the_disk_hangs();
         let is_leaderless = self.raw.raft.leader_id == raft::INVALID_ID;
         self.leaderless_ticks = if is_leaderless { self.leaderless_ticks + 1 } else { 0 };
-        self.decline_office();
+        self.decline_leadership();
         self.after_input();
     }
 
@@ -277,7 +277,7 @@ impl Replica {
             return Err(NotLeader { leader: self.leader() });
         }
         // A new office forgets the reads of the last one: it must begin before this read is asked for.
-        self.note_office();
+        self.note_leadership();
         self.reads.request(token);
         Ok(())
     }
@@ -309,7 +309,7 @@ impl Replica {
             if let Some(output) = self.outputs.pop_front() {
                 return Some(output);
             }
-            self.note_office();
+            self.note_leadership();
             if let Some((token, log_index)) = self.reads.pop_applied(self.applied) {
                 return Some(Output::ReadReady { token, log_index });
             }
@@ -331,19 +331,19 @@ impl Replica {
     /// Whether this replica is the leader, in an epoch that is durable here.
     #[must_use]
     pub fn is_leader(&self) -> bool {
-        self.present_office().is_leader
+        self.present_leadership().is_leader
     }
 
     /// The epoch, as far as it is durable here.
     #[must_use]
     pub fn epoch(&self) -> Epoch {
-        self.present_office().epoch
+        self.present_leadership().epoch
     }
 
     /// The leader of the epoch, if known.
     #[must_use]
     pub fn leader(&self) -> Option<u64> {
-        self.present_office().leader
+        self.present_leadership().leader
     }
 
     /// What it never forgets besides its entries, durable or not.
@@ -391,14 +391,14 @@ impl Replica {
         self.raw.store().check();
         self.check_members();
         assert!(self.durable_term <= self.raw.raft.term, "the durable term is ahead of the term");
-        assert!(!self.office.is_leader || self.office.leader == Some(self.id()), "a leader that names another");
+        assert!(!self.leadership.is_leader || self.leadership.leader == Some(self.id()), "a leader that names another");
     }
 }
 
 impl std::fmt::Debug for Replica {
     fn fmt(&self, formatter: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
         let mut shown = formatter.debug_struct("Replica");
-        shown.field("id", &self.id()).field("office", &self.present_office());
+        shown.field("id", &self.id()).field("office", &self.present_leadership());
         shown.field("last_log_index", &self.last_log_index()).field("committed", &self.committed_log_index());
         shown.field("delivered", &self.delivered).field("applied", &self.applied).finish_non_exhaustive()
     }

@@ -81,7 +81,7 @@ impl DiskWatch {
 
     /// The follower that could lead soonest, of those that are heard: one with room, and of these the one that has
     /// acknowledged most.
-    pub(crate) fn heir(&self, view: &LeaderView) -> Option<u64> {
+    pub(crate) fn transferee(&self, view: &LeaderView) -> Option<u64> {
         let heard = view.followers.iter().filter(|(id, _)| self.is_heard(*id, view));
         let rank = |id: u64, acknowledged: u64| (!self.is_short_of_room(id), acknowledged, std::cmp::Reverse(id));
         heard.max_by_key(|(id, acknowledged)| rank(*id, *acknowledged)).map(|(id, _)| *id)
@@ -188,12 +188,12 @@ mod tests {
     #[test]
     fn the_heir_is_heard_and_has_acknowledged_most() {
         let mut handover = DiskWatch::default();
-        assert_eq!(handover.heir(&view(110)), None, "nobody was heard");
+        assert_eq!(handover.transferee(&view(110)), None, "nobody was heard");
         handover.heard(3, 108, false);
-        assert_eq!(handover.heir(&view(110)), Some(3), "2 has more and is silent");
+        assert_eq!(handover.transferee(&view(110)), Some(3), "2 has more and is silent");
         handover.heard(2, 105, true);
-        assert_eq!(handover.heir(&view(110)), Some(2));
-        assert_eq!(handover.heir(&view(111)), Some(3), "300 ms are stale");
+        assert_eq!(handover.transferee(&view(110)), Some(2));
+        assert_eq!(handover.transferee(&view(111)), Some(3), "300 ms are stale");
     }
 
     #[test]

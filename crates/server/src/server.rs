@@ -35,7 +35,7 @@ use crate::runtime::event::Event;
 use crate::runtime::inbox::{EventSender, inbox};
 use crate::runtime::shard_loop::{Channels, ShardLoop};
 use crate::runtime::shared::{Shared, Status};
-use crate::runtime::wake_batcher::courier;
+use crate::runtime::wake_batcher::wake_batcher;
 use crate::runtime::{shard_threads, threads};
 
 /// Starts nodes.
@@ -162,7 +162,7 @@ impl Server {
         let (metrics, status) = (Arc::new(Metrics::new()), Arc::new(Status::new()));
         let (events, inbox) = inbox();
         let disk: Arc<dyn Disk> = Arc::new(RealDisk);
-        let (courier, round) = courier();
+        let (wake_batcher, round) = wake_batcher();
         let runtime = Sockets::start().map_err(StartError::Thread)?;
         runtime.spawn(round.run());
         // First whose folder it is, so that nothing of another node's is touched. Only a new one is written to by that.
@@ -194,7 +194,7 @@ impl Server {
             entry.open(events.clone());
         }
         let peers = entry.as_ref().map(|entry| entry.links(&runtime)).unwrap_or_default();
-        let channels = Channels { events: inbox, journal, segments, reads, courier, peers, ready };
+        let channels = Channels { events: inbox, journal, segments, reads, wake_batcher, peers, ready };
         let shard_loop = ShardLoop::new(node, channels, Arc::clone(&status));
         // In front: the others end when its ends of their channels are gone.
         let of_shard = shard_threads::start(shard_loop, jobs, move |job, later| writer.carry_out(job, later));

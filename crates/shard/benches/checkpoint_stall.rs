@@ -73,7 +73,7 @@ impl Bench {
 
     fn deliver() -> Command {
         let grant = Grant::Push { window_messages: u32::MAX, window_bytes: u64::MAX };
-        Command::Deliver(Deliver { path: PATH, member: MEMBER, grant, max_messages: 1024, stretch: None })
+        Command::Deliver(Deliver { path: PATH, member: MEMBER, grant, max_messages: 1024, range: None })
     }
 
     /// One batch as under load: publishes, deliveries and acks over all partitions. Says how long its apply took.
@@ -115,11 +115,11 @@ fn main() {
     bench.shard.check();
     let quiet = bench.longest(0);
     let begun = Instant::now();
-    let image = bench.shard.image();
+    let snapshot = bench.shard.snapshot();
     let taking = begun.elapsed();
     let encoding = std::thread::spawn(move || {
         let mut bytes = BytesMut::new();
-        image.encode(&mut bytes);
+        snapshot.encode(&mut bytes);
         // It lives as long as the steps below may need to show what it costs.
         std::thread::sleep(Duration::from_secs(2));
         bytes.len()

@@ -117,13 +117,7 @@ impl Leader {
 
     fn deliver(&mut self) {
         let grant = Grant::Push { window_messages: 1024, window_bytes: u64::MAX };
-        self.batch.add(&Command::Deliver(Deliver {
-            path: PATH,
-            member: MEMBER,
-            grant,
-            max_messages: 64,
-            stretch: None,
-        }));
+        self.batch.add(&Command::Deliver(Deliver { path: PATH, member: MEMBER, grant, max_messages: 64, range: None }));
     }
 
     /// Acks each by itself, or consecutive ones together, as a node folds them.

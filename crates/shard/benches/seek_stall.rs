@@ -84,7 +84,7 @@ impl Bench {
     /// Leases what there is, a thousand at a time, and acks all but each fourth, until as many are left.
     fn read(&mut self, unsettled: usize) {
         let grant = Grant::Push { window_messages: u32::MAX, window_bytes: u64::MAX };
-        let deliver = Deliver { path: BUSY, member: MEMBER, grant, max_messages: 1024, stretch: None };
+        let deliver = Deliver { path: BUSY, member: MEMBER, grant, max_messages: 1024, range: None };
         let mut left = 0;
         while left < unsettled {
             self.commands(&[Command::Deliver(deliver.clone())]);
@@ -112,8 +112,8 @@ impl Bench {
         // The longest tells of the machine as well, which may stop this thread; the median does not.
         batches.sort_unstable();
         let (median, longest) = (batches[batches.len() / 2], batches[batches.len() - 1]);
-        let books = |path| self.shard.state().books(&self.shard.state().paths[&path]);
-        let depth = [BUSY, LATE].map(|path| books(path).depth);
+        let counters = |path| self.shard.state().counters(&self.shard.state().paths[&path]);
+        let depth = [BUSY, LATE].map(|path| counters(path).depth);
         println!("{what}: {} batches, median {median:?}, longest {longest:?}; depth {depth:?}", batches.len());
     }
 

@@ -1,7 +1,7 @@
 //! An image of the state: what a checkpoint writes, and what a shard begins with again.
 //!
-//! [`Shard::image`] takes little more than pointers, so the loop goes on at once; what it changes while the image lives is
-//! copied first, piece by piece. [`StateSnapshot::encode`] runs on another thread. [`Shard::from_image`] gives back the state that the
+//! [`Shard::snapshot`] takes little more than pointers, so the loop goes on at once; what it changes while the image lives is
+//! copied first, piece by piece. [`StateSnapshot::encode`] runs on another thread. [`Shard::from_snapshot`] gives back the state that the
 //! image was taken of, or names the section that is damaged.
 //!
 //! Only facts that nothing else tells are stored: names, the groups of a topic, timers, indexes and sums are made anew.
@@ -13,7 +13,7 @@
 //! | field | bytes | meaning | guards against |
 //! |---|---|---|---|
 //! | magic | 4 | `MMQI` | another file taken for an image |
-//! | version | 1 | [`IMAGE_VERSION`]; an unknown one is refused | a layout that this build would misread (P11) |
+//! | version | 1 | [`SNAPSHOT_VERSION`]; an unknown one is refused | a layout that this build would misread (P11) |
 //! | sections | n | one for the shard; each topic with its partitions and producers; each path with its partitions | |
 //!
 //! A section:
@@ -52,10 +52,10 @@ use std::sync::Arc;
 pub use section::SnapshotError;
 
 /// The version of the layout.
-pub const IMAGE_VERSION: u8 = 1;
+pub const SNAPSHOT_VERSION: u8 = 1;
 
 /// The first bytes of an image.
-pub const IMAGE_MAGIC: [u8; 4] = *b"MMQI";
+pub const SNAPSHOT_MAGIC: [u8; 4] = *b"MMQI";
 
 /// The state as it was at one commit index. It shares its sections with the shard until the shard changes them.
 #[derive(Clone, Debug)]
@@ -83,8 +83,8 @@ impl StateSnapshot {
 
     /// Appends the image's bytes. It takes its time: for a thread of its own.
     pub fn encode(&self, out: &mut BytesMut) {
-        out.put_slice(&IMAGE_MAGIC);
-        out.put_u8(IMAGE_VERSION);
+        out.put_slice(&SNAPSHOT_MAGIC);
+        out.put_u8(SNAPSHOT_VERSION);
         let paths = self.paths.iter().map(|(id, _)| id);
         section::put(out, Section::Shard, |out| head::put(out, &self.head, self.topics.keys(), paths));
         for (id, found) in &self.topics {
@@ -115,11 +115,11 @@ impl Shard {
     /// # Source
     /// DESIGN section 4, "Threads".
     #[must_use]
-    pub fn image(&self) -> StateSnapshot {
+    pub fn snapshot(&self) -> StateSnapshot {
         let state = self.state();
         let path = |(id, path): (&PathId, &Path)| {
-            let image = |(number, it): (usize, &PathPartition)| (Partition::from_index(number), it.image());
-            let partitions = path.partitions.made().map(image).collect();
+            let snapshot = |(number, it): (usize, &PathPartition)| (Partition::from_index(number), it.snapshot());
+            let partitions = path.partitions.made().map(snapshot).collect();
             (*id, PathSnapshot { path: path.without_partitions(), partitions })
         };
         StateSnapshot {
@@ -133,7 +133,7 @@ impl Shard {
     ///
     /// # Errors
     /// When the bytes are no image of a known version, or damaged: with the section, its offset and the field (P11).
-    pub fn from_image(bytes: Bytes) -> Result<Self, SnapshotError> {
+    pub fn from_snapshot(bytes: Bytes) -> Result<Self, SnapshotError> {
         let mut reader = Reader::open(bytes)?;
         let mut body = reader.section(Section::Shard)?;
         let (head, topic_ids, path_ids) = head::take(&mut body)?;

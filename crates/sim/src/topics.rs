@@ -54,8 +54,8 @@ pub(crate) struct Incarnation {
 }
 
 impl Topics {
-    pub(crate) fn new(settings: &Settings, chance: &mut Rng) -> Self {
-        let all = (0..settings.topics.max(1)).map(|number| TopicPlan::new(number, settings, chance)).collect();
+    pub(crate) fn new(settings: &Settings, rng: &mut Rng) -> Self {
+        let all = (0..settings.topics.max(1)).map(|number| TopicPlan::new(number, settings, rng)).collect();
         Self { all, incarnations: BTreeMap::new() }
     }
 
@@ -135,36 +135,36 @@ impl Topics {
 }
 
 impl TopicPlan {
-    fn new(number: u64, settings: &Settings, chance: &mut Rng) -> Self {
+    fn new(number: u64, settings: &Settings, rng: &mut Rng) -> Self {
         let name = if number == 0 { "orders".to_owned() } else { format!("parcels.{number}") };
         // With several groups, one that is made later would find what the others have settled gone.
-        let lets_go = chance.one_in(3) && settings.groups <= 1;
+        let lets_go = rng.one_in(3) && settings.groups <= 1;
         let keep = lets_go.then(|| "\"keep_settled\":false".to_owned());
         let limit = (settings.retention_bytes > 0).then(|| format!("\"retention_bytes\":{}", settings.retention_bytes));
         let options: Vec<String> = keep.into_iter().chain(limit).collect();
         let options = if options.is_empty() { String::new() } else { format!("{{{}}}", options.join(",")) };
-        let groups = (0..settings.groups.max(1)).map(|group| GroupPlan::new(group, chance)).collect();
+        let groups = (0..settings.groups.max(1)).map(|group| GroupPlan::new(group, rng)).collect();
         let partitions = u16::try_from(settings.partitions.clamp(1, 64)).expect("few");
         Self { name, options, partitions, groups, current: None, is_ending: false }
     }
 }
 
 impl GroupPlan {
-    fn new(number: u64, chance: &mut Rng) -> Self {
-        let by_key = number == 0 || chance.one_in(2);
-        let lease_ms = chance.between(1000, 4000);
-        let session_ms = chance.between(1500, 5000);
-        let max_attempts = *chance.pick(&[0, 2, 3, 5]);
-        let max_passed_over = if chance.one_in(3) { chance.between(4, 40) } else { 65_536 };
-        let max_in_flight = if chance.one_in(4) { chance.between(2, 20) } else { 0 };
-        let backoff_ms = *chance.pick(&[0, 20, 200]);
+    fn new(number: u64, rng: &mut Rng) -> Self {
+        let by_key = number == 0 || rng.one_in(2);
+        let lease_ms = rng.between(1000, 4000);
+        let session_ms = rng.between(1500, 5000);
+        let max_attempts = *rng.pick(&[0, 2, 3, 5]);
+        let max_passed_over = if rng.one_in(3) { rng.between(4, 40) } else { 65_536 };
+        let max_in_flight = if rng.one_in(4) { rng.between(2, 20) } else { 0 };
+        let backoff_ms = *rng.pick(&[0, 20, 200]);
         let order = if by_key { "key" } else { "none" };
         let options = format!(
             "\"max_attempts\":{max_attempts},\"order\":\"{order}\",\"lease_ms\":{lease_ms},\"session_ms\":{session_ms},\
              \"max_passed_over\":{max_passed_over},\"max_in_flight\":{max_in_flight},\
              \"retry_backoff_base_ms\":{backoff_ms},\"retry_backoff_max_ms\":1500,\"start\":\"earliest\""
         );
-        let window = *chance.pick(&[0, 1, 8, 64, 256]);
+        let window = *rng.pick(&[0, 1, 8, 64, 256]);
         let name = format!("group-{number}");
         Self {
             name,

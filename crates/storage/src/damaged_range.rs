@@ -88,7 +88,7 @@ impl Finding {
     /// The stretch that another node may have sound; nothing if it is no damage of a partition's file, or where it begins cannot
     /// be told.
     #[must_use]
-    pub fn stretch(&self) -> Option<DamagedRange> {
+    pub fn range(&self) -> Option<DamagedRange> {
         let at = self.at.filter(|_| self.is_damage)?;
         let name = self.path.file_name()?.to_str()?;
         let (topic, partition) = (at.topic, at.partition);
@@ -124,9 +124,9 @@ mod tests {
             DamagedRange::Records { topic, partition, seq: Seq::new(77) },
             DamagedRange::Ledger { topic, partition, number: 3, offset: 4096 },
         ];
-        for stretch in all {
-            let (file, at) = stretch.name();
-            assert_eq!(DamagedRange::of_name(&file, at), Some(stretch), "{file}");
+        for range in all {
+            let (file, at) = range.name();
+            assert_eq!(DamagedRange::of_name(&file, at), Some(range), "{file}");
         }
         let strange = [
             "",

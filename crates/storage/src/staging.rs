@@ -57,7 +57,7 @@ pub enum StagingStep {
         /// What the checkpoint says of the state.
         meta: CheckpointMeta,
         /// The state.
-        image: Bytes,
+        snapshot: Bytes,
     },
     /// No room on disk; what was fetched stays. Begin again later (failure rule 8).
     NoRoom,
@@ -142,7 +142,7 @@ impl Staging {
             }
         }
         Ok(self.open.as_ref().and_then(|open| open.loaded.as_ref()).map_or(StagingStep::Lost, |loaded| {
-            StagingStep::Whole { meta: loaded.meta.clone(), image: loaded.image.clone() }
+            StagingStep::Whole { meta: loaded.meta.clone(), snapshot: loaded.snapshot.clone() }
         }))
     }
 

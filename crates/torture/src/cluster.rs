@@ -118,26 +118,26 @@ impl Cluster {
 
     /// The node that leads, once there is one: it answers from what a majority confirms.
     pub(crate) fn leader(&mut self) -> Outcome<usize> {
-        self.books().map(|(leader, _)| leader)
+        self.counters().map(|(leader, _)| leader)
     }
 
     /// The books and who leads, once somebody does.
-    pub(crate) fn books(&mut self) -> Outcome<(usize, BalanceView)> {
+    pub(crate) fn counters(&mut self) -> Outcome<(usize, BalanceView)> {
         wait_for("a node leads", PATIENCE, || {
             self.check_alive()?;
-            Ok(self.books_now().map(|((leader, _), books)| (leader, books)))
+            Ok(self.counters_now().map(|((leader, _), counters)| (leader, counters)))
         })
     }
 
     /// The books and who leads, if somebody does. Any node may answer for the leader; where answers differ, the later term is
     /// right.
-    fn books_now(&self) -> Option<((usize, u64), BalanceView)> {
+    fn counters_now(&self) -> Option<((usize, u64), BalanceView)> {
         let told = self.up().into_iter().filter_map(|node| {
             let admin = &self.network.of(node).admin;
-            let books = self.operator.books(admin)?;
+            let counters = self.operator.counters(admin)?;
             // The epoch of the books is that of the last command, and there may be none yet.
-            let office = self.operator.office(admin)?;
-            (!books.stale).then_some((office, books))
+            let leadership = self.operator.leadership(admin)?;
+            (!counters.stale).then_some((leadership, counters))
         });
         told.max_by_key(|((_, epoch), _)| *epoch)
     }
@@ -163,19 +163,19 @@ impl Cluster {
     pub(crate) fn until_whole(&mut self) -> Outcome<(usize, u64)> {
         wait_for("all nodes follow the one that leads", PATIENCE, || {
             self.check_alive()?;
-            let Some((office, _)) = self.books_now() else { return Ok(None) };
-            let followers = self.operator.followers(&self.network.of(office.0).admin).unwrap_or_default();
+            let Some((leadership, _)) = self.counters_now() else { return Ok(None) };
+            let followers = self.operator.followers(&self.network.of(leadership.0).admin).unwrap_or_default();
             let is_whole = followers.len() == NODES - 1 && followers.iter().all(admin::is_near);
-            Ok((is_whole && self.up().len() == NODES).then_some(office))
+            Ok((is_whole && self.up().len() == NODES).then_some(leadership))
         })
     }
 
     /// Waits until all nodes follow one that is not this one, which hands its office over if it has it. Who leads, and in which epoch.
     pub(crate) fn until_whole_below_another(&mut self, node: usize) -> Outcome<(usize, u64)> {
         wait_for(&format!("another node than {node} leads"), PATIENCE, || {
-            let office = self.until_whole()?;
-            if office.0 != node {
-                return Ok(Some(office));
+            let leadership = self.until_whole()?;
+            if leadership.0 != node {
+                return Ok(Some(leadership));
             }
             // What is refused is asked for again.
             self.operator.transfer(&self.network.of(node).admin, (node + 1) % NODES);

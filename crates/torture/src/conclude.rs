@@ -26,28 +26,28 @@ pub(crate) fn conclude(run: &mut Run) -> Outcome {
     wait_for("everything that is owed comes", DRAIN_LIMIT, || {
         cluster.check_alive()?;
         load.check_alive()?;
-        let (_, books) = cluster.books()?;
-        Ok((Load::owed(&books) == 0).then_some(()))
+        let (_, counters) = cluster.counters()?;
+        Ok((Load::owed(&counters) == 0).then_some(()))
     })?;
     load.drain()?;
     let call_ns = Load::now_ns();
-    let (leader, books) = cluster.books()?;
-    load.finish(&books, leader, call_ns)?;
-    compare(load, &books)?;
-    stop_all(cluster, leader, &books, &standing)
+    let (leader, counters) = cluster.counters()?;
+    load.finish(&counters, leader, call_ns)?;
+    compare(load, &counters)?;
+    stop_all(cluster, leader, &counters, &standing)
 }
 
 /// The books balance, and nothing is left.
-pub(crate) fn check_settled(books: &BalanceView) -> Outcome {
-    books.paths.iter().try_for_each(|path| {
+pub(crate) fn check_settled(counters: &BalanceView) -> Outcome {
+    counters.paths.iter().try_for_each(|path| {
         let counters = admin::counters(path);
         ensure(counters.balances() && counters.depth == 0, || format!("P9: {}: {counters:?}", path.path()))
     })
 }
 
 /// The books are the same on whoever leads next; then all nodes stop, and nothing of what they keep is damaged.
-pub(crate) fn stop_all(cluster: &mut Cluster, leader: usize, books: &BalanceView, standing: &[usize]) -> Outcome {
-    hand_over(cluster, leader, books, standing)?;
+pub(crate) fn stop_all(cluster: &mut Cluster, leader: usize, counters: &BalanceView, standing: &[usize]) -> Outcome {
+    transfer(cluster, leader, counters, standing)?;
     for node in standing {
         if cluster.up().contains(node) {
             cluster.take(*node)?.stop()?;
@@ -58,8 +58,8 @@ pub(crate) fn stop_all(cluster: &mut Cluster, leader: usize, books: &BalanceView
 }
 
 /// The books are settled, and everything that was confirmed came.
-fn compare(load: &Load, books: &BalanceView) -> Outcome {
-    check_settled(books)?;
+fn compare(load: &Load, counters: &BalanceView) -> Outcome {
+    check_settled(counters)?;
     for path in Load::paths() {
         let missing = load.tally().missing(&path);
         let first = &missing[..missing.len().min(5)];
@@ -71,19 +71,19 @@ fn compare(load: &Load, books: &BalanceView) -> Outcome {
 }
 
 /// The leader stops as an operator stops it: the books are the same on whoever leads next.
-fn hand_over(cluster: &mut Cluster, leader: usize, books: &BalanceView, standing: &[usize]) -> Outcome {
+fn transfer(cluster: &mut Cluster, leader: usize, counters: &BalanceView, standing: &[usize]) -> Outcome {
     cluster.take(leader)?.stop()?;
     if standing.len() < 3 {
         // One alone has no majority.
         return Ok(());
     }
-    let (heir, told) = cluster.books()?;
-    for (before, after) in books.paths.iter().zip(&told.paths) {
+    let (transferee, told) = cluster.counters()?;
+    for (before, after) in counters.paths.iter().zip(&told.paths) {
         ensure(before.path() == after.path() && admin::counters(before) == admin::counters(after), || {
-            format!("P9: node {leader} told {before:?}, node {heir} tells {after:?}")
+            format!("P9: node {leader} told {before:?}, node {transferee} tells {after:?}")
         })?;
     }
-    ensure(books.paths.len() == told.paths.len(), || format!("node {heir} knows other paths: {told:?}"))
+    ensure(counters.paths.len() == told.paths.len(), || format!("node {transferee} knows other paths: {told:?}"))
 }
 
 /// The checker's word on a history, as strictly as it can be: faults excuse nothing.

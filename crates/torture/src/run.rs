@@ -19,7 +19,7 @@ pub struct Run {
     // Clients end before the cluster they talk to.
     load: Load,
     cluster: Cluster,
-    chance: Rng,
+    rng: Rng,
     /// Faults that were begun.
     faults: u64,
     /// Those that last.
@@ -63,8 +63,8 @@ impl Ending {
 }
 
 impl Run {
-    pub(crate) const fn new(cluster: Cluster, load: Load, chance: Rng) -> Self {
-        Self { load, cluster, chance, faults: 0, open: Vec::new(), out: Vec::new(), has_lost: false }
+    pub(crate) const fn new(cluster: Cluster, load: Load, rng: Rng) -> Self {
+        Self { load, cluster, rng, faults: 0, open: Vec::new(), out: Vec::new(), has_lost: false }
     }
 
     /// Who leads and who follows, once somebody leads.
@@ -155,7 +155,7 @@ impl Run {
         }
         nodes.iter().try_for_each(|node| self.cluster.take(*node)?.kill())?;
         for node in nodes {
-            let seed = self.chance.below(u64::MAX);
+            let seed = self.rng.below(u64::MAX);
             self.has_lost |= self.cluster.disk(*node).lose_power(seed)?;
         }
         Ok(())
@@ -312,7 +312,7 @@ impl Run {
         self.until_whole()?;
         let answers: Arc<FirstResponses> = self.load.begin_probes();
         self.until("every probe is answered", |_| answers.has_all())?;
-        let wait = self.chance.ms(0, MOMENTS_MS);
+        let wait = self.rng.ms(0, MOMENTS_MS);
         self.lasts(wait)?;
         let (leader, epoch) = self.until_whole()?;
         let ended = Instant::now();
@@ -330,8 +330,8 @@ impl Run {
     }
 
     /// Choices of the run.
-    pub(crate) const fn chance(&mut self) -> &mut Rng {
-        &mut self.chance
+    pub(crate) const fn rng(&mut self) -> &mut Rng {
+        &mut self.rng
     }
 
     /// What the clients saw.

@@ -113,14 +113,14 @@ fn in_folder(place: Workspace, options: &Options, work: impl FnOnce(&Path) -> Ou
 }
 
 fn in_cluster(play: Play<'_>, options: &Options, folder: &Path, ended: &mut Ended) -> Outcome {
-    let mut chance = Rng::at(options.seed.wrapping_add(u64::from(play.place.round)));
+    let mut rng = Rng::at(options.seed.wrapping_add(u64::from(play.place.round)));
     let history = folder.join("history.jsonl.zst");
     let mut cluster = Cluster::start(&options.binary, folder, play.place.ground)?;
     let leader = cluster.leader()?;
     let (operator, addresses) = (cluster.operator().clone(), cluster.addresses());
     let told = |topic: &str, group: &str| operator.group(&addresses[leader].admin, topic, group);
-    let load = Load::start(play.place.name, addresses.clone(), &history, &operator, told, chance.fork())?;
-    let mut run = Run::new(cluster, load, chance);
+    let load = Load::start(play.place.name, addresses.clone(), &history, &operator, told, rng.fork())?;
+    let mut run = Run::new(cluster, load, rng);
     let outcome = run.goes_on().and_then(|()| (play.steps)(&mut run)).and_then(|()| conclude(&mut run));
     ended.faults = run.faults();
     ended.counts = run.tally().counts();

@@ -107,7 +107,7 @@ impl PathPartition {
         moved: &mut Vec<Moved>,
         ended: &mut Vec<Ended>,
     ) -> u64 {
-        let dropped = self.books(last_seq).depth;
+        let dropped = self.counters(last_seq).depth;
         self.begin(self.over_all(last_seq), &mut Steps { facts, left: budget, moved, ended });
         dropped
     }
@@ -162,7 +162,7 @@ impl PathPartition {
         moved: &mut Vec<Moved>,
         ended: &mut Vec<Ended>,
     ) -> u64 {
-        let dropped = self.books(last_seq).depth;
+        let dropped = self.counters(last_seq).depth;
         let moving = self.over_all(last_seq);
         self.go_forwards(moving, DropReason::GroupDeleted, &mut Steps { facts, left: budget, moved, ended });
         dropped

@@ -347,7 +347,7 @@ mod tests {
         ) {
             let (mut map, mut model) = (ChunkedMap::default(), BTreeMap::new());
             for (number, step) in steps.into_iter().enumerate() {
-                let image = (number % 16 == 0).then(|| (map.clone(), model.clone()));
+                let snapshot = (number % 16 == 0).then(|| (map.clone(), model.clone()));
                 match step {
                     Step::Insert(key) => {
                         assert_eq!(map.insert(u32::from(key), value), model.insert(u32::from(key), value));
@@ -368,8 +368,8 @@ mod tests {
                 }
                 map.check();
                 assert_eq!((map.len(), map.is_empty()), (model.len(), model.is_empty()));
-                if let Some((image, was)) = image {
-                    assert!(image.iter().eq(was.iter()), "a change shows in a copy that was taken before");
+                if let Some((snapshot, was)) = snapshot {
+                    assert!(snapshot.iter().eq(was.iter()), "a change shows in a copy that was taken before");
                 }
             }
             assert!(map.iter().eq(model.iter()) && map.iter().rev().eq(model.iter().rev()));

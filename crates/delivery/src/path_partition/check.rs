@@ -23,8 +23,8 @@ impl PathPartition {
         self.check_alone();
         self.check_packed();
         self.check_bounds(last_seq);
-        let books = self.books(last_seq);
-        assert_eq!(books.difference(), 0, "invariant 7, P9: {books:?}");
+        let counters = self.counters(last_seq);
+        assert_eq!(counters.difference(), 0, "invariant 7, P9: {counters:?}");
         self.check_deliveries();
     }
 

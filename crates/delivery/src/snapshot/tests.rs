@@ -6,7 +6,7 @@ use mortarmq_types::{
     Seq,
 };
 
-use super::{IMAGE_VERSION, NUMBER_MAX, PathPartition, SnapshotError};
+use super::{NUMBER_MAX, PathPartition, SNAPSHOT_VERSION, SnapshotError};
 use crate::admin::moves::{MoveKind, Moving};
 use crate::admin::redrive::Redriven;
 use crate::entry::{Lease, State};
@@ -127,7 +127,7 @@ fn trimmed() -> PathPartition {
 
 fn encoded(path: &PathPartition) -> Bytes {
     let mut bytes = BytesMut::new();
-    path.image().encode(&mut bytes);
+    path.snapshot().encode(&mut bytes);
     bytes.freeze()
 }
 
@@ -175,10 +175,10 @@ fn p6_a_repeated_ack_is_ok_after_a_restart() {
 #[test]
 fn p11_a_version_that_is_not_known_is_refused() {
     let mut bytes = BytesMut::from(&encoded(&path())[..]);
-    bytes[0] = IMAGE_VERSION + 1;
+    bytes[0] = SNAPSHOT_VERSION + 1;
     assert_eq!(
         PathPartition::decode(&mut bytes.freeze()),
-        Err(SnapshotError::UnknownVersion { found: IMAGE_VERSION + 1 })
+        Err(SnapshotError::UnknownVersion { found: SNAPSHOT_VERSION + 1 })
     );
 }
 
@@ -252,8 +252,8 @@ fn p6_what_was_set_going_goes_on_after_a_restart() {
     restored.go_on(&Keys, &mut 100, &mut moved, &mut ended);
     restored.check(LAST_SEQ);
     assert!(!restored.is_moving());
-    let books = restored.books(LAST_SEQ);
-    assert_eq!((books.produced, books.delivered, books.dropped, books.depth), (12, 3, 9, 0));
+    let counters = restored.counters(LAST_SEQ);
+    assert_eq!((counters.produced, counters.delivered, counters.dropped, counters.depth), (12, 3, 9, 0));
 }
 
 #[test]

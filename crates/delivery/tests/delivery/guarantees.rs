@@ -197,10 +197,10 @@ impl Bench {
         (count.replayed, count.dropped)
     }
 
-    fn books(&self) -> (u64, u64, u64, u64) {
-        let books = self.path.books(self.last_seq());
-        assert_eq!(books.difference(), 0, "P9: {books:?}");
-        (books.produced, books.delivered, books.dropped, books.depth)
+    fn counters(&self) -> (u64, u64, u64, u64) {
+        let counters = self.path.counters(self.last_seq());
+        assert_eq!(counters.difference(), 0, "P9: {counters:?}");
+        (counters.produced, counters.delivered, counters.dropped, counters.depth)
     }
 
     fn lease_all(&mut self, member: MemberId) -> Vec<(u64, Cause, u32, u64)> {
@@ -255,7 +255,7 @@ fn p4_due_retries_come_before_new_messages_lowest_first() {
 fn p4_a_path_owes_nothing_below_its_start_and_all_from_it_on() {
     let mut bench = Bench::with_keys(&[0, 0, 0]);
     bench.path = PathPartition::new(Seq::new(3));
-    assert_eq!(bench.path.books(Seq::new(1)), Counters::default(), "a start ahead of the partition");
+    assert_eq!(bench.path.counters(Seq::new(1)), Counters::default(), "a start ahead of the partition");
     assert_eq!(bench.path.floor(Seq::new(1), None), Seq::new(2));
     assert_eq!(bench.lease(A, 9), [3]);
     assert_eq!(PathPartition::new(Seq::ZERO), PathPartition::new(Seq::FIRST));
@@ -667,7 +667,7 @@ fn rule_3_what_cannot_be_read_is_held_its_key_waits_and_all_else_goes_on() {
     bench.settle(4, Settle::Ack);
     bench.cluster_ms += 86_400_000;
     assert_eq!(bench.lease(A, 5), [0_u64; 0], "however long it waits, it is neither delivered nor dropped");
-    assert_eq!((bench.path.unreadable(), bench.path.books(bench.last_seq()).depth), (1, 3), "P9");
+    assert_eq!((bench.path.unreadable(), bench.path.counters(bench.last_seq()).depth), (1, 3), "P9");
     assert_eq!(bench.settle_as(1, 99, Settle::Resume), Err(SettleError::Unknown), "another delivery");
     assert_eq!(bench.settle_as(1, 1, Settle::Resume), Ok(Settled::Done));
     let (leased, _) = bench.lease_with(A, NO_LIMIT);
@@ -708,7 +708,7 @@ fn p4_a_message_is_dead_when_the_last_of_its_attempts_fails_for_a_cause_that_cou
         fail(&mut bench);
         assert_eq!(bench.take_ended(), [(1, End::Dead(Death::Exhausted(cause)))]);
         let expected = Counters { produced: 1, dlq: 1, ..Counters::default() };
-        assert_eq!((bench.path.books(bench.last_seq()), bench.path.lease_of(Seq::FIRST)), (expected, None), "P9");
+        assert_eq!((bench.path.counters(bench.last_seq()), bench.path.lease_of(Seq::FIRST)), (expected, None), "P9");
         bench.cluster_ms += 86_400_000;
         assert_eq!(bench.lease(B, 9), [0_u64; 0], "P6: dead is settled");
     }
@@ -724,7 +724,7 @@ fn p6_a_dead_letter_is_final_its_repeat_is_ok_and_any_other_settle_changes_nothi
     for late in [Settle::Ack, NACK, Settle::Release, Settle::Extend] {
         assert_eq!(bench.settle_as(1, 1, late), Err(SettleError::Unknown));
     }
-    assert_eq!((bench.path.books(bench.last_seq()).dlq, bench.take_ended()), (1, Vec::new()));
+    assert_eq!((bench.path.counters(bench.last_seq()).dlq, bench.take_ended()), (1, Vec::new()));
 }
 
 #[test]
@@ -755,17 +755,17 @@ fn p4_a_lowered_limit_takes_effect_with_the_next_failure() {
 #[test]
 fn p9_the_books_balance_at_every_step() {
     let mut bench = Bench::with_keys(&[7, 7, 0, 8]);
-    let books = |bench: &Bench| bench.path.books(bench.last_seq());
-    assert_eq!(books(&bench), Counters { produced: 4, depth: 4, ..Counters::default() });
+    let counters = |bench: &Bench| bench.path.counters(bench.last_seq());
+    assert_eq!(counters(&bench), Counters { produced: 4, depth: 4, ..Counters::default() });
     bench.lease(A, 9);
-    assert_eq!(books(&bench).depth, 4, "a leased message is owed");
+    assert_eq!(counters(&bench).depth, 4, "a leased message is owed");
     bench.settle(3, Settle::Ack);
     bench.settle(1, NACK);
     // An ack above the floor counts at once.
     let expected = Counters { produced: 4, delivered: 1, depth: 3, ..Counters::default() };
-    assert_eq!((books(&bench), bench.path.floor(bench.last_seq(), None)), (expected, Seq::new(1)));
+    assert_eq!((counters(&bench), bench.path.floor(bench.last_seq(), None)), (expected, Seq::new(1)));
     bench.settle_as(3, 3, Settle::Ack).unwrap();
-    assert_eq!(books(&bench), expected, "a repeated ack counts once");
+    assert_eq!(counters(&bench), expected, "a repeated ack counts once");
     assert_eq!(Counters { dropped: 1, ..expected }.difference(), -1);
     assert_eq!(Counters { produced: u64::MAX, ..Counters::default() }.difference(), i128::from(u64::MAX));
 }
@@ -796,7 +796,7 @@ fn p4_a_delayed_message_is_skipped_stops_nobody_and_comes_when_it_is_due() {
     bench.delay(&[(1, 100), (3, 50)]);
     assert_eq!(lease_at(&mut bench, 0, 9), [2, 4], "neither position nor key waits");
     assert_eq!((bench.path.delayed(), bench.path.passed_over()), (2, 2), "nor is there an entry for it");
-    assert_eq!(bench.path.books(bench.last_seq()).depth, 4, "P9: it is owed all the time");
+    assert_eq!(bench.path.counters(bench.last_seq()).depth, 4, "P9: it is owed all the time");
     bench.settle(2, Settle::Ack);
     bench.settle(4, Settle::Ack);
     let lowest = Some(Seq::new(1));
@@ -805,7 +805,7 @@ fn p4_a_delayed_message_is_skipped_stops_nobody_and_comes_when_it_is_due() {
     assert_eq!(lease_at(&mut bench, 50, 9), [3]);
     assert_eq!(lease_at(&mut bench, 99, 9), [0; 0]);
     assert_eq!(lease_at(&mut bench, 100, 9), [1]);
-    assert_eq!((bench.path.delayed(), bench.path.books(bench.last_seq()).depth), (0, 2));
+    assert_eq!((bench.path.delayed(), bench.path.counters(bench.last_seq()).depth), (0, 2));
     // They may stand in the schedule as long as it likes, for other paths.
     assert_eq!(lease_at(&mut bench, 101, 9), [0; 0]);
 }
@@ -914,17 +914,17 @@ fn p4_what_has_expired_is_dropped_when_it_would_be_offered_and_counted() {
     }
     assert_eq!(lease_at(&mut bench, 9, 2), [1, 2], "it is not due to be dropped before its time");
     bench.cluster_ms = 20;
-    assert_eq!(bench.path.books(bench.last_seq()).dropped, 0, "there are no timers");
+    assert_eq!(bench.path.counters(bench.last_seq()).dropped, 0, "there are no timers");
     bench.settle(1, Settle::Ack);
-    assert_eq!(bench.path.books(bench.last_seq()).delivered, 1, "a leased message finishes its lease");
+    assert_eq!(bench.path.counters(bench.last_seq()).delivered, 1, "a leased message finishes its lease");
     bench.settle(2, NACK);
     assert_eq!(lease_at(&mut bench, 49, 1), [3], "2 was dropped, and what stands behind it in its key goes on");
     assert_eq!(bench.dropped, [2]);
     assert_eq!(bench.path.dropped_by(DropReason::Ttl), 1);
     bench.settle(3, Settle::Release);
     assert_eq!(lease_at(&mut bench, 50, 9), [4]);
-    let books = bench.path.books(bench.last_seq());
-    assert_eq!((books.delivered, books.dropped, books.depth, books.difference()), (1, 2, 1, 0), "P9");
+    let counters = bench.path.counters(bench.last_seq());
+    assert_eq!((counters.delivered, counters.dropped, counters.depth, counters.difference()), (1, 2, 1, 0), "P9");
 }
 
 #[test]
@@ -941,7 +941,7 @@ fn p4_a_backlog_that_has_expired_goes_in_steps_and_takes_no_room() {
         let (leased, stop) = bench.lease_with(A, limits);
         assert_eq!((leased.len(), stop, bench.dropped.len()), (0, end, dropped));
     }
-    assert_eq!((bench.path.passed_over(), bench.path.books(bench.last_seq()).depth), (0, 0));
+    assert_eq!((bench.path.passed_over(), bench.path.counters(bench.last_seq()).depth), (0, 0));
 }
 
 #[test]
@@ -981,7 +981,7 @@ fn p4_p9_a_purge_drops_all_of_any_backlog_by_arithmetic_and_what_was_offered_ste
     let told: Vec<_> = moved.iter().map(|range| (range.first.get(), range.count)).collect();
     assert_eq!(told, [(7, 999_994), (1, 1), (3, 2)]);
     assert!(moved.iter().all(|range| range.fate == fate));
-    assert_eq!(bench.books(), (1_000_000, 1, 999_997, 2));
+    assert_eq!(bench.counters(), (1_000_000, 1, 999_997, 2));
     // Until it is done nothing is leased, nothing else moves, and a settle finds no delivery.
     assert_eq!(bench.lease(A, 9), [0; 0]);
     let refused =
@@ -995,7 +995,7 @@ fn p4_p9_a_purge_drops_all_of_any_backlog_by_arithmetic_and_what_was_offered_ste
     bench.path = path;
     bench.ended.append(&mut ended);
     bench.path.check(bench.last_seq());
-    assert_eq!(bench.books(), (1_000_000, 1, 999_999, 0));
+    assert_eq!(bench.counters(), (1_000_000, 1, 999_999, 0));
     assert_eq!(bench.path.dropped_by(DropReason::Purge), 999_999);
     // Each live delivery ended once.
     let ended: Vec<u64> = bench.take_ended().iter().map(|(seq, _)| *seq).collect();
@@ -1011,7 +1011,7 @@ fn p6_p7_what_a_seek_brings_back_says_so_and_what_is_acked_after_it_stays_settle
     bench.settle(1, Settle::Ack);
     bench.settle(2, Settle::Ack);
     assert_eq!(bench.seek(1), (2, 0));
-    assert_eq!(bench.books(), (6, 2, 0, 4));
+    assert_eq!(bench.counters(), (6, 2, 0, 4));
     // 3 stays leased; acked now, it is not replayed although the position comes to it again.
     bench.settle(3, Settle::Ack);
     let again = [(1, Cause::Replayed, 1, 0), (2, Cause::Replayed, 1, 0), (4, Cause::First, 1, 0)];
@@ -1024,7 +1024,7 @@ fn p6_p7_what_a_seek_brings_back_says_so_and_what_is_acked_after_it_stays_settle
     for seq in [1, 2, 4] {
         bench.settle(seq, Settle::Ack);
     }
-    assert_eq!(bench.books(), (6, 6, 0, 0));
+    assert_eq!(bench.counters(), (6, 6, 0, 0));
 }
 
 #[test]
@@ -1069,11 +1069,11 @@ fn p4_p9_several_seeks_in_a_row_owe_and_drop_each_message_once() {
     assert_eq!(bench.seek(3), (2, 0), "3 and 5; 4 and 6 are unsettled");
     bench.settle(4, Settle::Ack);
     assert_eq!(bench.seek(2), (2, 0), "2, and 4 that was acked since");
-    assert_eq!(bench.books(), (14, 5, 0, 9));
+    assert_eq!(bench.counters(), (14, 5, 0, 9));
     assert_eq!(bench.seek(5), (0, 3), "2, 3 and 4 are skipped");
     assert_eq!(bench.seek(5), (0, 0));
     assert_eq!(bench.seek(99), (0, 5), "5 and what was never offered; 6 is leased");
-    assert_eq!(bench.books(), (14, 5, 8, 1));
+    assert_eq!(bench.counters(), (14, 5, 8, 1));
     assert_eq!(bench.path.dropped_by(DropReason::Seek), 8);
     bench.settle(6, NACK);
     assert_eq!(bench.lease(B, 9), [6], "what was leased goes on as usual");
@@ -1086,9 +1086,9 @@ fn p4_p9_several_seeks_in_a_row_owe_and_drop_each_message_once() {
 fn p9_a_path_that_began_late_owes_from_where_it_is_set_back_to() {
     let mut bench = Bench::with_keys(&[0; 5]);
     bench.path = PathPartition::new(Seq::new(4));
-    assert_eq!(bench.books(), (2, 0, 0, 2));
+    assert_eq!(bench.counters(), (2, 0, 0, 2));
     assert_eq!(bench.seek(2), (2, 0));
-    assert_eq!((bench.books(), bench.path.start()), ((4, 0, 0, 4), Seq::new(2)));
+    assert_eq!((bench.counters(), bench.path.start()), ((4, 0, 0, 4), Seq::new(2)));
     let causes: Vec<Cause> = bench.lease_all(A).iter().map(|told| told.1).collect();
     assert_eq!(causes, [Cause::Replayed, Cause::Replayed, Cause::First, Cause::First]);
 }
@@ -1116,12 +1116,12 @@ fn p4_p9_a_purge_drops_what_is_delayed_and_it_never_comes_unless_a_seek_brings_i
     let told: Vec<_> = moved.iter().map(|range| (range.first.get(), range.count)).collect();
     assert_eq!((count, told), (4, vec![(1, 1), (3, 1), (2, 1)]), "each that was passed is a step");
     assert_eq!(bench.purge(9).0, 1);
-    assert_eq!((bench.books(), bench.path.delayed()), ((4, 0, 4, 0), 0));
+    assert_eq!((bench.counters(), bench.path.delayed()), ((4, 0, 4, 0), 0));
     assert_eq!(lease_at(&mut bench, 50, 9), [0; 0], "1 has fallen due, and is settled");
     assert_eq!(bench.seek(1), (4, 0));
     let again: Vec<_> = bench.lease_all(A).iter().map(|told| (told.0, told.1)).collect();
     assert_eq!(again, [(1, Cause::Replayed), (2, Cause::Replayed), (4, Cause::Replayed)], "3 is not due yet");
-    assert_eq!((bench.books(), bench.path.delayed()), ((8, 0, 4, 4), 1));
+    assert_eq!((bench.counters(), bench.path.delayed()), ((8, 0, 4, 4), 1));
     assert_eq!(lease_at(&mut bench, 60, 9), [3]);
 }
 
@@ -1132,7 +1132,7 @@ fn p4_p9_a_seek_drops_what_is_delayed_below_its_target_and_leaves_what_is_delaye
     assert_eq!(lease_at(&mut bench, 0, 2), [1, 3]);
     assert_eq!(bench.seek(5), (0, 2), "2 and 4; 1 and 3 are leased");
     assert_eq!(lease_at(&mut bench, 0, 9), [5]);
-    assert_eq!((bench.books(), bench.path.delayed()), ((6, 0, 2, 4), 1));
+    assert_eq!((bench.counters(), bench.path.delayed()), ((6, 0, 2, 4), 1));
     bench.settle(5, Settle::Ack);
     let (mut path, mut moved) = (bench.path.clone(), Vec::new());
     let count = path.seek(Seq::new(5), bench.last_seq(), &bench, &mut 9, &mut moved, &mut Vec::new());
@@ -1171,7 +1171,7 @@ fn p6_what_expires_above_the_position_is_not_replayed() {
     bench.settle(2, NACK);
     assert_eq!(bench.seek(1), (1, 0));
     assert_eq!(lease_at(&mut bench, 10, 9), [1], "2 had to make room, and had expired");
-    assert_eq!((bench.dropped.clone(), bench.books()), (vec![2], (4, 1, 1, 2)));
+    assert_eq!((bench.dropped.clone(), bench.counters()), (vec![2], (4, 1, 1, 2)));
     assert_eq!(bench.lease(A, 9), [0; 0]);
 }
 
@@ -1205,7 +1205,7 @@ fn a_message_that_lost_two_workers_is_delivered_alone_until_one_says_something()
     assert_eq!(lease_alone(&mut bench, B, NO_LIMIT).0, [2]);
     bench.settle(2, Settle::Ack);
     assert_eq!(lease_alone(&mut bench, B, NO_LIMIT), (vec![], LeaseStop::NothingReady));
-    assert_eq!(bench.books(), (3, 1, 0, 2));
+    assert_eq!(bench.counters(), (3, 1, 0, 2));
 }
 
 #[test]
@@ -1270,7 +1270,7 @@ fn what_is_delivered_alone_keeps_to_all_limits_and_is_dropped_when_it_expires() 
     assert_eq!(lease_alone(&mut bench, B, NO_LIMIT).0, [1]);
     bench.settle(1, Settle::Ack);
     assert_eq!(lease_alone(&mut bench, B, NO_LIMIT), (vec![], LeaseStop::NothingReady));
-    assert_eq!((bench.dropped.clone(), bench.books()), (vec![2], (3, 2, 1, 0)));
+    assert_eq!((bench.dropped.clone(), bench.counters()), (vec![2], (3, 2, 1, 0)));
 }
 
 #[test]
@@ -1309,7 +1309,7 @@ fn p8_a_hot_key_never_stops_the_others_and_keeps_its_order() {
             break;
         }
     }
-    assert_eq!((others, bench.books()), (100_000, (110_000, 100_000, 0, 10_000)), "P9");
+    assert_eq!((others, bench.counters()), (100_000, (110_000, 100_000, 0, 10_000)), "P9");
     // 1 is leased, a 64th of 4096 are entries in all, the rest is packed.
     assert_eq!((bench.path.passed_over(), bench.path.packed()), (64, 9936));
     bench.settle(1, NACK);
@@ -1323,7 +1323,7 @@ fn p8_a_hot_key_never_stops_the_others_and_keeps_its_order() {
         }
     }
     assert!(order.iter().copied().eq((1..100_000).step_by(10)), "P8");
-    assert_eq!((bench.books(), bench.path.packed()), ((110_000, 110_000, 0, 0), 0));
+    assert_eq!((bench.counters(), bench.path.packed()), ((110_000, 110_000, 0, 0), 0));
 }
 
 #[test]
@@ -1338,19 +1338,19 @@ fn what_waits_behind_a_crowded_key_is_purged_sought_over_and_owed_again_like_all
         bench
     };
     let mut bench = crowded();
-    assert_eq!((bench.purge(9).0, bench.books()), (6, (6, 0, 6, 0)));
+    assert_eq!((bench.purge(9).0, bench.counters()), (6, (6, 0, 6, 0)));
     // Everything but what is leased, also what is packed behind it.
     let mut bench = crowded();
-    assert_eq!((bench.seek(7), bench.books()), ((0, 3), (6, 0, 3, 3)));
+    assert_eq!((bench.seek(7), bench.counters()), ((0, 3), (6, 0, 3, 3)));
     // A path that went back and goes forwards into the middle: what lies behind stays.
     let mut bench = crowded();
     bench.settle(3, Settle::Ack);
     assert_eq!(
-        (bench.seek(1), bench.books()),
+        (bench.seek(1), bench.counters()),
         ((1, 0), (7, 1, 0, 6)),
         "3 is owed once more, what is packed stays as it is"
     );
-    assert_eq!((bench.seek(5), bench.books()), ((0, 3), (7, 1, 3, 3)));
+    assert_eq!((bench.seek(5), bench.counters()), ((0, 3), (7, 1, 3, 3)));
     bench.settle(1, Settle::Ack);
     assert_eq!((bench.lease(A, 9), bench.path.lease_of(Seq::new(5)).unwrap().cause), (vec![5], Cause::First));
     // Nobody keeps order any more.
@@ -1364,7 +1364,7 @@ fn what_waits_behind_a_crowded_key_is_purged_sought_over_and_owed_again_like_all
     assert_eq!((bench.lease(A, 1), bench.lease(B, 9), bench.path.packed()), (vec![1], vec![], 2));
     bench.cluster_ms = 10;
     bench.settle(1, Settle::Ack);
-    assert_eq!((bench.lease(A, 9), bench.dropped.clone(), bench.books()), (vec![3], vec![2], (3, 1, 1, 1)));
+    assert_eq!((bench.lease(A, 9), bench.dropped.clone(), bench.counters()), (vec![3], vec![2], (3, 1, 1, 1)));
 }
 
 #[test]
@@ -1401,14 +1401,14 @@ fn p8_a_million_of_one_key_wait_while_all_others_pass_and_beyond_that_nothing_ne
     // 1,024 entries and 1,048,576 packed: the next one stops all.
     assert_eq!((stop, bench.path.passed_over(), bench.path.packed()), (LeaseStop::PassedOverFull, 1024, 1 << 20));
     assert_eq!(others, (1024 + (1 << 20)) / 10 - 1, "also the one right behind it");
-    let books = bench.books();
-    assert_eq!((books.1, books.3), (others, keys.len() as u64 - others), "P9");
+    let counters = bench.counters();
+    assert_eq!((counters.1, counters.3), (others, keys.len() as u64 - others), "P9");
     bench.settle(1, Settle::Ack);
     let mut hot_ones = 1;
-    while bench.books().3 > 0 {
+    while bench.counters().3 > 0 {
         let (leased, hot, stop) = take(&mut bench);
-        assert!(leased > 0 || stop == LeaseStop::StepsSpent, "{stop:?} with {:?}", bench.books());
+        assert!(leased > 0 || stop == LeaseStop::StepsSpent, "{stop:?} with {:?}", bench.counters());
         hot_ones += hot;
     }
-    assert_eq!((hot_ones, bench.books().1), (HOT, keys.len() as u64));
+    assert_eq!((hot_ones, bench.counters().1), (HOT, keys.len() as u64));
 }

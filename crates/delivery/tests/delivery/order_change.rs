@@ -79,7 +79,7 @@ impl TestRun {
 
     fn restore(&mut self) {
         let mut bytes = BytesMut::new();
-        self.path.image().encode(&mut bytes);
+        self.path.snapshot().encode(&mut bytes);
         let restored = PathPartition::decode(&mut bytes.freeze()).expect("its own bytes");
         assert_eq!(restored, self.path, "a change of order goes on where it was");
         self.path = restored;
@@ -194,7 +194,7 @@ proptest! {
             }
         }
         let mut rounds = 0;
-        while life.path.books(LAST).depth > 0 {
+        while life.path.counters(LAST).depth > 0 {
             life.lease(1, 100, 1000);
             let held = life.path.in_flight();
             for _ in 0..held {
@@ -204,7 +204,7 @@ proptest! {
                 Now { cluster: ClusterTime::new(1_000_000), ..NOW }, &mut 100, &life.rules, &mut Vec::new(),
             );
             rounds += 1;
-            prop_assert!(rounds < 200, "P4: {} messages never come", life.path.books(LAST).depth);
+            prop_assert!(rounds < 200, "P4: {} messages never come", life.path.counters(LAST).depth);
         }
     }
 }

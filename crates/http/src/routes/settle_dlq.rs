@@ -39,7 +39,7 @@ fn operation(request: DeadLetterRequest, topic: String) -> Result<AdminOperation
     if request.rate == Some(0) {
         return Err(Refusal::parameter("rate=0 is out of range: leave it out for no limit"));
     }
-    Ok(AdminOperation::Letters(DeadLetterOperation {
+    Ok(AdminOperation::DeadLetters(DeadLetterOperation {
         topic,
         action: request.action,
         partition: request.partition.map(Partition::new),

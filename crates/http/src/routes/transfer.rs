@@ -14,7 +14,7 @@ pub(crate) async fn answer<H: NodeHandle>(
     State(node): State<H>,
     JsonBody(request): JsonBody<TransferRequest>,
 ) -> RouteResult {
-    let act = AdminOperation::HandOver { to: NodeId::new(request.to) };
+    let act = AdminOperation::Transfer { to: NodeId::new(request.to) };
     let (position, QueryResponse::Leader(view)) = change(&node, act).await? else {
         return Err(Refusal::other_answer());
     };

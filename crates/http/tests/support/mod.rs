@@ -73,11 +73,11 @@ impl NodeHandle for FakeNode {
             AdminOperation::ChangeGroup { .. } => QueryResponse::Group(groups().groups.remove(0)),
             AdminOperation::DeleteTopic { .. } => QueryResponse::Done,
             AdminOperation::ChangeDefaults { .. } => QueryResponse::Defaults(defaults()),
-            AdminOperation::HandOver { to } => {
+            AdminOperation::Transfer { to } => {
                 QueryResponse::Leader(LeaderView { leader_id: Some(to.get()), leader_epoch: 4, quorum_state: 0 })
             }
             AdminOperation::Readmit { node } => QueryResponse::Members(cluster(node.get(), 77, "learner")),
-            AdminOperation::Letters(_) => {
+            AdminOperation::DeadLetters(_) => {
                 let refused = [("leased".to_owned(), 1), ("unsettled".to_owned(), 2)].into();
                 QueryResponse::Letters(DeadLetterCounts { matched: 9, done: 6, refused })
             }

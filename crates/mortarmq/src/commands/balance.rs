@@ -40,7 +40,7 @@ pub(crate) fn fetch(admin: &Admin, topic: Option<&str>) -> Result<BalanceView, F
 
 /// How many paths do not balance.
 pub(crate) fn unbalanced(balance: &BalanceView) -> usize {
-    balance.paths.iter().filter(|books| books.difference() != 0).count()
+    balance.paths.iter().filter(|counters| counters.difference() != 0).count()
 }
 
 /// The end of a history whose paths were all read until they were empty.
@@ -48,10 +48,7 @@ pub(crate) fn unbalanced(balance: &BalanceView) -> usize {
 /// # Units
 /// `at_ns` is of the history's clock.
 pub(crate) fn end_record(balance: &BalanceView, at_ns: u64) -> Record<'static> {
-    let balance = balance
-        .paths
-        .iter()
-        .map(|books| EndBalance { path: format!("{}/{}", books.topic, books.group).into(), counters: counters(books) });
+    let balance = balance.paths.iter().map(|path| EndBalance { path: path.path().into(), counters: counters(path) });
     Record::End(End { at: at_ns, drained: true, balance: balance.collect() })
 }
 
@@ -73,8 +70,8 @@ pub(crate) fn run(args: &Args) -> Result<(), Failure> {
 /// Prints the rows on stdout, the rest on stderr.
 pub(crate) fn print(balance: &BalanceView, rows: RowArgs) -> Result<(), Failure> {
     let mut rows = Rows::listed(COLUMNS, rows);
-    for books in &balance.paths {
-        rows.push(row(books))?;
+    for counters in &balance.paths {
+        rows.push(row(counters))?;
     }
     rows.finish()?;
     for topic in &balance.without_group {
@@ -84,16 +81,16 @@ pub(crate) fn print(balance: &BalanceView, rows: RowArgs) -> Result<(), Failure>
     Ok(())
 }
 
-fn row(books: &PathBalance) -> Vec<Cell> {
+fn row(counters: &PathBalance) -> Vec<Cell> {
     vec![
-        Cell::Text(books.topic.clone()),
-        Cell::Text(books.group.clone()),
-        Cell::Number(books.produced),
-        Cell::Number(books.delivered),
-        Cell::Number(books.dropped),
-        Cell::Number(books.dlq),
-        Cell::Number(books.depth),
-        Cell::Signed(books.difference()),
+        Cell::Text(counters.topic.clone()),
+        Cell::Text(counters.group.clone()),
+        Cell::Number(counters.produced),
+        Cell::Number(counters.delivered),
+        Cell::Number(counters.dropped),
+        Cell::Number(counters.dlq),
+        Cell::Number(counters.depth),
+        Cell::Signed(counters.difference()),
     ]
 }
 
@@ -104,9 +101,9 @@ mod tests {
     use super::BalanceView;
 
     fn balance(delivered: u64) -> BalanceView {
-        let books = serde_json::json!({"topic": "orders", "group": "billing", "produced": 10, "delivered": delivered,
+        let counters = serde_json::json!({"topic": "orders", "group": "billing", "produced": 10, "delivered": delivered,
             "dropped": 1, "dlq": 2, "depth": 3});
-        let answer = serde_json::json!({"commit_index": 8123, "epoch": 3, "paths": [books]});
+        let answer = serde_json::json!({"commit_index": 8123, "epoch": 3, "paths": [counters]});
         serde_json::from_value(answer).expect("has all fields")
     }
 

@@ -102,22 +102,22 @@ async fn load(
     limit: Duration,
 ) -> Result<Option<ChildNode>, Failure> {
     let mut chances = (0..).map(|number| Rng::at(seed.wrapping_add(number)));
-    let mut chance = || chances.next().expect("numbers do not end");
+    let mut rng = || chances.next().expect("numbers do not end");
     let mut workers = JoinSet::new();
     for style in consume::STYLES {
-        workers.spawn(consume::run(ground.clone(), *style, chance()));
+        workers.spawn(consume::run(ground.clone(), *style, rng()));
     }
     let mut producers = JoinSet::new();
     for number in 0..produce::PRODUCERS {
-        producers.spawn(produce::run(ground.clone(), number, args.rate, chance()));
+        producers.spawn(produce::run(ground.clone(), number, args.rate, rng()));
     }
     let scrapes = tokio::task::spawn_blocking({
         let ground = ground.clone();
         move || operate::scrape(&ground)
     });
-    let mortals = Mortal::start_all(ground, chance());
+    let mortals = Mortal::start_all(ground, rng());
     let operator = operate::run(ground.clone(), limit);
-    let killer = faults::Killer::start(args.kill, node, ground, chance());
+    let killer = faults::Killer::start(args.kill, node, ground, rng());
 
     let ends_early = async {
         while let Some(ended) = workers.join_next().await {

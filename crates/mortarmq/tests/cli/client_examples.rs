@@ -103,7 +103,7 @@ fn with_orders(folder: &Path) -> Broker {
 }
 
 /// Delivered, dead and unsettled messages of a group of the topic `orders`.
-fn books(broker: &Broker, group: &str) -> [u64; 3] {
+fn counters(broker: &Broker, group: &str) -> [u64; 3] {
     let rows = broker.rows(&["balance", "orders"]);
     let row = rows.lines().map(|row| row.split('\t').collect::<Vec<_>>()).find(|row| row[1] == group);
     let row = row.unwrap_or_else(|| panic!("no group {group} in {rows}"));
@@ -141,7 +141,7 @@ fn p4_a_consumer_killed_between_effect_and_ack_has_one_effect_per_order() {
     }
     let consumer = Example::start("idempotent_consumer", &broker, &working);
     let mut rest = vec![consumer.line_with(&format!("{}: was booked before (consumer_lost)", killed_at[1]))];
-    wait_for(LONG, || (books(&broker, "bookkeeping") == [20, 0, 0]).then_some(()));
+    wait_for(LONG, || (counters(&broker, "bookkeeping") == [20, 0, 0]).then_some(()));
     rest.extend(consumer.interrupt());
     let effects = Connection::open(&file).expect("it is there");
     let orders: i64 = effects.query_row("SELECT count(*) FROM booked", (), |row| row.get(0)).expect("a count");
@@ -159,7 +159,7 @@ fn a_consumer_that_is_interrupted_at_work_acks_what_it_has_booked_and_ends() {
     let consumer = Example::start("idempotent_consumer", &broker, &environment);
     consumer.line_with(": booked (");
     let booked = 1 + consumer.interrupt().iter().filter(|line| line.contains(": booked (")).count() as u64;
-    assert_eq!(books(&broker, "bookkeeping"), [booked, 0, 20 - booked]);
+    assert_eq!(counters(&broker, "bookkeeping"), [booked, 0, 20 - booked]);
 }
 
 /// What the effects say of each customer of the producer example.
@@ -195,9 +195,9 @@ fn p4_an_effect_that_fails_leaves_no_trace_of_its_order_and_is_tried_again() {
         .expect("tables");
     let environment = [("EFFECTS", file.to_str().expect("a plain name"))];
     let consumer = Example::start("idempotent_consumer", &broker, &environment);
-    wait_for(LONG, || (books_if_there(&broker, "bookkeeping") == Some([15, 0, 5])).then_some(()));
+    wait_for(LONG, || (counters_if_there(&broker, "bookkeeping") == Some([15, 0, 5])).then_some(()));
     wait_for(LONG, || effects.execute_batch("DROP TRIGGER fails").ok());
-    wait_for(LONG, || (books(&broker, "bookkeeping") == [20, 0, 0]).then_some(()));
+    wait_for(LONG, || (counters(&broker, "bookkeeping") == [20, 0, 0]).then_some(()));
     drop(consumer.interrupt());
     assert_eq!(balances(&file), one_each());
 }
@@ -210,7 +210,7 @@ fn p4_an_order_that_is_published_twice_has_one_effect_and_what_is_no_order_is_de
     let file = folder.path().join("effects.sqlite");
     let environment = [("EFFECTS", file.to_str().expect("a plain name"))];
     let consumer = Example::start("idempotent_consumer", &broker, &environment);
-    wait_for(LONG, || (books_if_there(&broker, "bookkeeping") == Some([20, 0, 0])).then_some(()));
+    wait_for(LONG, || (counters_if_there(&broker, "bookkeeping") == Some([20, 0, 0])).then_some(()));
     let effects = Connection::open(&file).expect("it is there");
     let order: String = effects
         .query_row("SELECT order_id FROM booked WHERE amount = 500", (), |row| row.get(0))
@@ -221,7 +221,7 @@ fn p4_an_order_that_is_published_twice_has_one_effect_and_what_is_no_order_is_de
     // No amount; no order id.
     broker.rows(&["pub", "orders", "much", "--key", "customer-1", "--header", "order-id=a"]);
     broker.rows(&["pub", "orders", "500", "--key", "customer-1"]);
-    wait_for(LONG, || (books(&broker, "bookkeeping") == [21, 2, 0]).then_some(()));
+    wait_for(LONG, || (counters(&broker, "bookkeeping") == [21, 2, 0]).then_some(()));
     drop(consumer.interrupt());
     assert_eq!(balances(&file), one_each());
 }
@@ -237,7 +237,7 @@ fn the_worker_example_acks_retries_and_gives_up_as_its_command_says() {
         echo "$amount $MESSAGE_KEY $MESSAGE_ATTEMPT" >> "$OUT""#;
     let environment = [("EXEC", command), ("OUT", out.to_str().expect("a plain name"))];
     let worker = Example::start("worker", &broker, &environment);
-    wait_for(LONG, || (books_if_there(&broker, "billing") == Some([19, 1, 0])).then_some(()));
+    wait_for(LONG, || (counters_if_there(&broker, "billing") == Some([19, 1, 0])).then_some(()));
     drop(worker.interrupt());
     let done = std::fs::read_to_string(&out).expect("commands ran");
     assert_eq!(done.lines().count(), 19, "{done}");
@@ -252,7 +252,7 @@ fn the_pull_example_takes_all_there_is_and_ends() {
     let broker = with_orders(folder.path());
     let lines = Example::start("pull", &broker, &[]).end();
     assert!(lines.iter().any(|line| line.contains("20 orders, 21000 in all")), "{lines:?}");
-    assert_eq!(books(&broker, "reports"), [20, 0, 0]);
+    assert_eq!(counters(&broker, "reports"), [20, 0, 0]);
 }
 
 #[test]
@@ -270,8 +270,8 @@ fn the_delayed_example_gets_each_message_when_it_is_due() {
 }
 
 /// As [`books`], before the group is made too.
-fn books_if_there(broker: &Broker, group: &str) -> Option<[u64; 3]> {
-    broker.rows(&["balance", "orders"]).contains(&format!("\t{group}\t")).then(|| books(broker, group))
+fn counters_if_there(broker: &Broker, group: &str) -> Option<[u64; 3]> {
+    broker.rows(&["balance", "orders"]).contains(&format!("\t{group}\t")).then(|| counters(broker, group))
 }
 
 const LONG: Duration = Duration::from_secs(30);

@@ -379,11 +379,11 @@ fn rule_8_with_the_reserve_used_up_acks_wait_and_go_on_when_there_is_room() {
 fn all_is_there_in_the_end(disk: &SmallDisk, broker: &mut Broker, load: &mut Load) {
     load.consume(broker, load.confirmed.len() - load.acked.len());
     assert_eq!(load.acked, load.confirmed, "P1, P4");
-    let books = broker.run(&["balance", "orders"]);
-    assert_eq!(books.code, Some(0), "P9: {}{}", books.stdout, books.stderr);
+    let counters = broker.run(&["balance", "orders"]);
+    assert_eq!(counters.code, Some(0), "P9: {}{}", counters.stdout, counters.stderr);
     let (produced, depth) = (load.confirmed.len().to_string(), "0".to_owned());
-    let row: Vec<&str> = books.stdout.trim().split('\t').collect();
-    assert_eq!((row[2], row[3], row[6]), (&*produced, &*produced, &*depth), "P9: {}", books.stdout);
+    let row: Vec<&str> = counters.stdout.trim().split('\t').collect();
+    assert_eq!((row[2], row[3], row[6]), (&*produced, &*produced, &*depth), "P9: {}", counters.stdout);
     assert_eq!(broker.stop(), Some(0));
     let found = run(&["verify", text(&disk.path())]);
     assert_eq!(found.code, Some(0), "{}{}", found.stdout, found.stderr);

@@ -42,7 +42,7 @@ fn get(broker: &Broker, path: &str) -> String {
 }
 
 /// The row of a path: produced, delivered, dropped, dlq, depth. It adds up.
-fn books(broker: &Broker, group: &str) -> [u64; 5] {
+fn counters(broker: &Broker, group: &str) -> [u64; 5] {
     let rows = broker.rows(&["balance", "orders"]);
     let row = rows.lines().find(|row| row.split('\t').nth(1) == Some(group)).expect("a row");
     let numbers: Vec<u64> = row.split('\t').skip(2).take(5).map(|text| text.parse().expect("a number")).collect();
@@ -82,14 +82,14 @@ fn p4_p9_files_of_what_is_beyond_retention_bytes_go_and_the_books_balance_over_a
     // Retention goes on until less than a step is too much; then nothing changes any more.
     let step = KEEP_BYTES / 64 + 2100;
     wait_for(LONG, || (kept(&broker).2 <= KEEP_BYTES + step).then_some(()));
-    let before = (kept(&broker), books(&broker, "billing"));
+    let before = (kept(&broker), counters(&broker, "billing"));
     assert_eq!((before.1[1], before.0.0), (10, before.1[2] + 11), "what is not acked is dropped, and no more");
     broker.kill();
     broker.restart_with(FLAGS);
-    assert_eq!((kept(&broker), books(&broker, "billing")), before);
+    assert_eq!((kept(&broker), counters(&broker, "billing")), before);
     assert_eq!(broker.stop(), Some(0));
     broker.restart_with(FLAGS);
-    assert_eq!((kept(&broker), books(&broker, "billing")), before);
+    assert_eq!((kept(&broker), counters(&broker, "billing")), before);
     let metrics = get(&broker, "/metrics");
     let dropped = format!("reason=\"retention\"}} {}\n", before.1[2]);
     assert!(metrics.contains(&dropped), "no {dropped:?}");
@@ -99,7 +99,7 @@ fn p4_p9_files_of_what_is_beyond_retention_bytes_go_and_the_books_balance_over_a
     assert_eq!(rows.lines().count() as u64, last + 1 - first);
     let traced = broker.run(&["trace", "orders", "0", "1"]);
     assert!(traced.stdout.contains("its record is gone: retention keeps this partition from sequence"), "{traced:?}");
-    assert_eq!(books(&broker, "audit"), [last + 1 - first, last + 1 - first, 0, 0, 0]);
+    assert_eq!(counters(&broker, "audit"), [last + 1 - first, last + 1 - first, 0, 0, 0]);
     assert_eq!(broker.stop(), Some(0));
     assert_eq!(crate::support::run(&["verify", data.to_str().expect("text")]).code, Some(0));
 }

@@ -48,8 +48,8 @@ impl Node {
             | AdminOperation::Seek { .. }
             | AdminOperation::SeekTime { .. }
             | AdminOperation::DeleteGroup { .. }
-            | AdminOperation::Letters(_)
-            | AdminOperation::HandOver { .. }
+            | AdminOperation::DeadLetters(_)
+            | AdminOperation::Transfer { .. }
             | AdminOperation::Readmit { .. } => return false,
         };
         match prepared {
@@ -103,7 +103,7 @@ impl Node {
     fn topic_as_it_is(&self, id: TopicIncarnation) -> Result<QueryResponse, Failure> {
         let state = self.shard.state();
         let topic = state.topics.get(&id).ok_or_else(|| failure(&Refusal::UnknownTopic))?;
-        Ok(QueryResponse::Topic(topics::describe(state, id, topic, self.office.leader.map(NodeId::get))))
+        Ok(QueryResponse::Topic(topics::describe(state, id, topic, self.leadership.leader.map(NodeId::get))))
     }
 
     fn group_as_it_is(&self, path: PathId) -> Result<QueryResponse, Failure> {

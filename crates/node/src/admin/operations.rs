@@ -22,14 +22,14 @@ impl Node {
     /// says `unknown` when the change was proposed and its result is not known here (failure rule 6).
     pub fn handle_act(&mut self, now: Now, query: u64, act: AdminOperation) {
         self.turn(now);
-        if let AdminOperation::HandOver { to } = act {
-            return self.begin_hand_over(now, query, to);
+        if let AdminOperation::Transfer { to } = act {
+            return self.begin_transfer(now, query, to);
         }
         if let AdminOperation::Readmit { node } = act {
             return self.begin_readmission(now, query, node);
         }
         match self.refusal_to_serve() {
-            None => self.queries.ask(PendingQuery::Act { query, act }),
+            None => self.queries.ask(PendingQuery::Operation { query, act }),
             Some(failure) => self.reply(query, Err(failure)),
         }
     }
@@ -42,7 +42,7 @@ impl Node {
             }
             return;
         }
-        if let AdminOperation::Letters(asked) = act {
+        if let AdminOperation::DeadLetters(asked) = act {
             return self.begin_letters(query, asked);
         }
         if self.propose_change(query, act) {
@@ -73,12 +73,12 @@ impl Node {
                 Ok(vec![Command::SeekPath { path: id, target: to.clone() }])
             }
             AdminOperation::SeekTime { .. } => unreachable!("its places are read first, see the caller"),
-            AdminOperation::Letters(_) => unreachable!("they are read first, see the caller"),
+            AdminOperation::DeadLetters(_) => unreachable!("they are read first, see the caller"),
             AdminOperation::ChangeTopic { .. }
             | AdminOperation::ChangeGroup { .. }
             | AdminOperation::DeleteTopic { .. }
             | AdminOperation::ChangeDefaults { .. } => unreachable!("proposed as a change, see the caller"),
-            AdminOperation::HandOver { .. } | AdminOperation::Readmit { .. } => {
+            AdminOperation::Transfer { .. } | AdminOperation::Readmit { .. } => {
                 unreachable!("it is no command, see `handle_act`")
             }
             AdminOperation::DeleteGroup { group, .. } => Ok(vec![Command::DeleteGroup { path: path(group)? }]),
@@ -100,7 +100,7 @@ impl Node {
     pub(crate) fn propose_seek(&mut self, ticket: u64, result: &ReadResult) -> bool {
         let Some((query, path)) = self.queries.seeking.remove(&ticket) else { return false };
         match result {
-            _ if !self.leads => self.reply(query, Err(not_leading(self.office.leader))),
+            _ if !self.leads => self.reply(query, Err(not_leading(self.leadership.leader))),
             ReadResult::Since(seqs) => {
                 let places = seqs.iter().enumerate().map(|(number, seq)| (Partition::from_index(number), *seq));
                 let command = Command::SeekPath { path, target: SeekTarget::At(places.collect()) };
@@ -109,9 +109,9 @@ impl Node {
             ReadResult::Failed(reason) => self.reply(query, Err(unreadable(reason))),
             ReadResult::Records(_)
             | ReadResult::Index(_)
-            | ReadResult::Life { .. }
+            | ReadResult::Trace { .. }
             | ReadResult::File(_)
-            | ReadResult::Stretch(_) => {
+            | ReadResult::Range(_) => {
                 self.reply(query, Err(unreadable("the read was answered with something else")));
             }
         }

@@ -42,7 +42,7 @@ pub(crate) enum PendingQuery {
         query: u64,
         question: Query,
     },
-    Act {
+    Operation {
         query: u64,
         act: AdminOperation,
     },
@@ -88,7 +88,7 @@ pub(crate) enum Freshness {
 pub(crate) enum Wanted {
     Messages,
     DeadLetters,
-    Life(Seq),
+    Trace(Seq),
 }
 
 impl Queries {
@@ -103,7 +103,7 @@ impl Queries {
     /// Forgets a question or act that was not looked at yet, as nobody waits for its answer any more.
     pub(crate) fn forget(&mut self, gone: u64) {
         let is_other = |asked: &PendingQuery| match asked {
-            PendingQuery::Query { query, .. } | PendingQuery::Act { query, .. } => *query != gone,
+            PendingQuery::Query { query, .. } | PendingQuery::Operation { query, .. } => *query != gone,
             PendingQuery::Metadata { .. } | PendingQuery::EmptyPull { .. } | PendingQuery::Heartbeat { .. } => true,
         };
         self.waiting.retain(is_other);
@@ -123,7 +123,7 @@ impl Node {
             }
             return;
         }
-        if question == Query::Leader && !self.leads && self.office.leader.is_some() {
+        if question == Query::Leader && !self.leads && self.leadership.leader.is_some() {
             // Who leads is known from its heartbeats, and by no log.
             let view = self.leader_view();
             return self.reply(query, Ok(QueryResponse::Leader(view)));
@@ -137,7 +137,7 @@ impl Node {
     /// Answers without a read index: as the state is here, where no majority is known that has a later one. Who can be asked
     /// otherwise is told.
     fn answer_without_index(&mut self, query: u64, question: &Query, failure: Failure) {
-        let has_other_leader = !self.leads && self.office.leader.is_some();
+        let has_other_leader = !self.leads && self.leadership.leader.is_some();
         if has_other_leader || !self.config.has_peers() {
             return self.reply(query, Err(failure));
         }
@@ -174,7 +174,7 @@ impl Node {
                         self.reply(query, result);
                     }
                 }
-                PendingQuery::Act { query, act } => self.propose_act(query, &act),
+                PendingQuery::Operation { query, act } => self.propose_act(query, &act),
                 PendingQuery::EmptyPull { pull_id } => self.empty_pull_confirmed(pull_id),
                 PendingQuery::Heartbeat { connection, slot } => self.answer(connection, slot, Ok(Response::Heartbeat)),
             }
@@ -190,7 +190,7 @@ impl Node {
                     self.answer(connection, slot, Err(failure.clone()));
                 }
                 PendingQuery::Query { query, question } => self.answer_without_index(query, &question, failure.clone()),
-                PendingQuery::Act { query, .. } => self.reply(query, Err(failure.clone())),
+                PendingQuery::Operation { query, .. } => self.reply(query, Err(failure.clone())),
                 // The office ends, and every pull with it.
                 PendingQuery::EmptyPull { .. } => {}
             }
@@ -212,9 +212,9 @@ impl Node {
                 let messages = found.filter_map(|stored| peeked(reading.partition, &stored)).collect();
                 Ok(self.tell_messages(reading.wanted, reading.topic, reading.name, messages))
             }
-            ReadResult::Life { record, ledger } => self.tell_life(&reading, record, ledger),
+            ReadResult::Trace { record, ledger } => self.tell_life(&reading, record, ledger),
             ReadResult::Failed(text) => Err(Failure::new(ErrorCode::Internal, text)),
-            ReadResult::Index(_) | ReadResult::Since(_) | ReadResult::File(_) | ReadResult::Stretch(_) => {
+            ReadResult::Index(_) | ReadResult::Since(_) | ReadResult::File(_) | ReadResult::Range(_) => {
                 Err(Failure::new(ErrorCode::Internal, "the read was answered with something else"))
             }
         };
@@ -242,7 +242,7 @@ impl Node {
     }
 
     pub(crate) fn leader_view(&self) -> LeaderView {
-        let (leader_id, leader_epoch) = (self.office.leader.map(NodeId::get), self.replica.epoch().get());
+        let (leader_id, leader_epoch) = (self.leadership.leader.map(NodeId::get), self.replica.epoch().get());
         LeaderView { leader_id, leader_epoch, quorum_state: self.quorum_state() }
     }
 
@@ -253,7 +253,7 @@ impl Node {
         question: &Query,
         freshness: Freshness,
     ) -> Option<Result<QueryResponse, Failure>> {
-        let leader = self.office.leader.map(NodeId::get);
+        let leader = self.leadership.leader.map(NodeId::get);
         let state = self.shard.state();
         let topic = match question.topic() {
             Some(name) => match state.topic_by_name(name) {
@@ -315,7 +315,7 @@ impl Node {
 
     fn stats(&self, only: Option<(TopicIncarnation, &Topic)>, freshness: Freshness) -> StatsView {
         let state = self.shard.state();
-        let leader = self.office.leader.map(NodeId::get);
+        let leader = self.leadership.leader.map(NodeId::get);
         let every = || state.topics.iter().map(|(id, topic)| (*id, &**topic)).collect();
         let shown: Vec<_> = only.map_or_else(every, |one| vec![one]);
         let leases_asked = leases_asked(shown.iter().map(|(_, topic)| *topic));
@@ -381,7 +381,7 @@ impl Node {
             Wanted::DeadLetters => {
                 QueryResponse::DeadLetters(dead_letters::view(self.shard.state(), topic, name, messages))
             }
-            Wanted::Messages | Wanted::Life(_) => QueryResponse::Peek(PeekView { topic: name, messages }),
+            Wanted::Messages | Wanted::Trace(_) => QueryResponse::Peek(PeekView { topic: name, messages }),
         }
     }
 }

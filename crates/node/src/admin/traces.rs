@@ -30,8 +30,8 @@ impl Node {
         partition: Partition,
         seq: Seq,
     ) {
-        let ticket = self.read(self.last_ticket, ReadJob::Life { topic, partition, seq });
-        let (position, wanted) = (self.position(), Wanted::Life(seq));
+        let ticket = self.read(self.last_ticket, ReadJob::Trace { topic, partition, seq });
+        let (position, wanted) = (self.position(), Wanted::Trace(seq));
         let reading = Reading { query, position, freshness, topic, name, partition, wanted };
         self.queries.reading.insert(ticket, reading);
     }
@@ -42,7 +42,7 @@ impl Node {
         record: Result<Option<StoredRecord>, String>,
         payloads: Vec<bytes::Bytes>,
     ) -> Result<QueryResponse, Failure> {
-        let Wanted::Life(seq) = reading.wanted else {
+        let Wanted::Trace(seq) = reading.wanted else {
             return Err(Failure::new(ErrorCode::Internal, "the read was answered with a life"));
         };
         let mut events = Vec::with_capacity(payloads.len() + 1);

@@ -40,7 +40,7 @@ pub enum Output {
         /// What the checkpoint says of itself.
         meta: CheckpointMeta,
         /// The state; encoded on the writer's thread.
-        image: Box<StateSnapshot>,
+        snapshot: Box<StateSnapshot>,
         /// A checkpoint that a follower fetches: neither it nor what it lists goes with this one.
         holds: Option<u64>,
     },
@@ -200,7 +200,7 @@ pub enum ReadJob {
         max: u32,
     },
     /// The record of one message, if it is written, and every ledger event that speaks of it.
-    Life {
+    Trace {
         /// The topic.
         topic: TopicIncarnation,
         /// The partition.
@@ -218,9 +218,9 @@ pub enum ReadJob {
         bytes: u32,
     },
     /// What another node needs to repair what is damaged there.
-    Stretch {
+    Range {
         /// Where its damage begins.
-        stretch: DamagedRange,
+        range: DamagedRange,
     },
     /// The first message of each partition that was published at a time or later.
     Since {
@@ -240,8 +240,8 @@ pub enum ReadResult {
     Records(Vec<mortarmq_storage::StoredRecord>),
     /// To [`ReadJob::Index`].
     Index(Vec<mortarmq_storage::IndexEntry>),
-    /// To [`ReadJob::Life`].
-    Life {
+    /// To [`ReadJob::Trace`].
+    Trace {
         /// The record, or why it cannot be read.
         record: Result<Option<mortarmq_storage::StoredRecord>, String>,
         /// The payloads of the ledger.
@@ -251,8 +251,8 @@ pub enum ReadResult {
     Since(Vec<Seq>),
     /// To [`ReadJob::File`]: all that were asked for.
     File(bytes::Bytes),
-    /// To [`ReadJob::Stretch`]: what is sound of it; nothing if it is not here.
-    Stretch(Option<bytes::Bytes>),
+    /// To [`ReadJob::Range`]: what is sound of it; nothing if it is not here.
+    Range(Option<bytes::Bytes>),
     /// The bytes are not what was written, or could not be read: they are never served (P11).
     Failed(String),
 }

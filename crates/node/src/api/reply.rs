@@ -128,13 +128,13 @@ pub enum QueryResponse {
     DeadLetters(DeadLettersView),
     /// To [`crate::Query::Trace`].
     Trace(TraceView),
-    /// To [`crate::Query::Leader`] and [`crate::AdminOperation::HandOver`].
+    /// To [`crate::Query::Leader`] and [`crate::AdminOperation::Transfer`].
     Leader(LeaderView),
     /// To [`crate::Query::Members`] and [`crate::AdminOperation::Readmit`].
     Members(ClusterView),
     /// To every [`crate::AdminOperation`] that moves or ends a path.
     Moved(Moved),
-    /// To [`crate::AdminOperation::Letters`].
+    /// To [`crate::AdminOperation::DeadLetters`].
     Letters(DeadLetterCounts),
     /// To [`crate::AdminOperation::ChangeGroup`]. [`crate::AdminOperation::ChangeTopic`] is answered with the topic.
     Group(GroupView),

@@ -257,7 +257,7 @@ pub enum AdminOperation {
         group: String,
     },
     /// Redrives or purges dead letters. It is answered when all are done, however long that takes.
-    Letters(DeadLetterOperation),
+    DeadLetters(DeadLetterOperation),
     /// Gives a topic other settings, or more partitions.
     ChangeTopic {
         /// The topic's name.
@@ -285,7 +285,7 @@ pub enum AdminOperation {
         values: Settings,
     },
     /// Hands the office over. It is answered when the other node leads, or does not.
-    HandOver {
+    Transfer {
         /// The node that is to lead.
         to: NodeId,
     },
@@ -309,8 +309,8 @@ impl AdminOperation {
             | Self::ChangeTopic { topic, .. }
             | Self::ChangeGroup { topic, .. }
             | Self::DeleteTopic { name: topic }
-            | Self::Letters(DeadLetterOperation { topic, .. }) => Some(topic),
-            Self::ChangeDefaults { .. } | Self::HandOver { .. } | Self::Readmit { .. } => None,
+            | Self::DeadLetters(DeadLetterOperation { topic, .. }) => Some(topic),
+            Self::ChangeDefaults { .. } | Self::Transfer { .. } | Self::Readmit { .. } => None,
         }
     }
 }

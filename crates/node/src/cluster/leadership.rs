@@ -20,31 +20,31 @@ pub(crate) struct Leadership {
 
 impl Node {
     /// The office changed, or who holds it became known.
-    pub(crate) fn handle_role(&mut self, now: Now, office: Leadership) {
-        let before = std::mem::replace(&mut self.office, office);
-        if before == office {
+    pub(crate) fn handle_role(&mut self, now: Now, leadership: Leadership) {
+        let before = std::mem::replace(&mut self.leadership, leadership);
+        if before == leadership {
             return;
         }
-        let is_another = before.epoch != office.epoch;
-        if self.leads && (is_another || !office.is_leader) {
-            self.end_office(now);
+        let is_another = before.epoch != leadership.epoch;
+        if self.leads && (is_another || !leadership.is_leader) {
+            self.end_leadership(now);
         }
-        if office.is_leader && !self.leads {
-            self.begin_office(now);
+        if leadership.is_leader && !self.leads {
+            self.begin_leadership(now);
         }
-        if is_another || office.is_leader != before.is_leader {
+        if is_another || leadership.is_leader != before.is_leader {
             self.forward_anew(now);
         }
-        let Leadership { leader, epoch, is_leader } = office;
+        let Leadership { leader, epoch, is_leader } = leadership;
         self.outputs.push_back(Output::Role { leader, epoch, is_leader });
-        self.tell_hand_overs();
+        self.tell_transfers();
     }
 
-    fn begin_office(&mut self, now: Now) {
+    fn begin_leadership(&mut self, now: Now) {
         (self.leads, self.settled_in, self.first_batch_due) = (true, false, true);
         self.gives_way_from = now.monotonic;
         if self.config.has_peers() {
-            self.clock.begin_office();
+            self.clock.begin_leadership();
         }
         self.sessions.clear();
         self.begin_sessions(now);
@@ -60,22 +60,22 @@ impl Node {
 
     /// Whoever waits for what was proposed is told that the result is not known; what was not proposed is refused. The
     /// members of this node's connections resume, here or elsewhere, as those of a connection that broke do.
-    fn end_office(&mut self, now: Now) {
+    fn end_leadership(&mut self, now: Now) {
         self.end_giving(now);
         self.end_readmissions();
         // Whatever else is proposed came later.
         let undeclared_ms = self.proposed.front().map_or(0, |batch| batch.gap_ms);
-        self.clock.end_office(self.last_heard(), undeclared_ms);
+        self.clock.end_leadership(self.last_heard(), undeclared_ms);
         (self.leads, self.settled_in, self.first_batch_due) = (false, false, false);
         while let Some(batch) = self.proposed.pop_front() {
             self.forget_waiters(batch.waiters);
         }
         let waiters = self.open.abandon();
         self.refuse_waiters(waiters);
-        let failure = not_leading(self.office.leader);
+        let failure = not_leading(self.leadership.leader);
         while let Some(parked) = self.overflow.pop_front() {
             self.overflow_bytes -= parked.bytes;
-            let Some(parked) = self.keep_for_heir(now, parked) else { continue };
+            let Some(parked) = self.keep_for_transferee(now, parked) else { continue };
             self.answer_all(parked.connection, parked.slot, parked.request.places(), &failure);
         }
         for destination in self.connections.take_subscriptions() {

@@ -54,7 +54,7 @@ impl PeerFrame {
             Self::CatchUp(message) => {
                 size_of::<CatchUpMessage>()
                     + match &message.word {
-                        CatchUpBody::Piece { file, data, .. } | CatchUpBody::Sound { file, data, .. } => {
+                        CatchUpBody::Piece { file, data, .. } | CatchUpBody::Intact { file, data, .. } => {
                             file.len() + data.len()
                         }
                         CatchUpBody::Fetch { file, .. }

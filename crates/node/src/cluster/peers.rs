@@ -102,9 +102,9 @@ impl Node {
     ///
     /// # Errors
     /// [`TransferError`]: nothing has changed.
-    pub fn handle_hand_over(&mut self, now: Now, to: Option<NodeId>) -> Result<NodeId, TransferError> {
+    pub fn handle_transfer(&mut self, now: Now, to: Option<NodeId>) -> Result<NodeId, TransferError> {
         self.turn(now);
-        self.hand_over_now(to)
+        self.transfer_now(to)
     }
 
     /// This node is about to stop: it stands for election only where nobody else could be elected, and asks others to take its
@@ -121,7 +121,7 @@ impl Node {
     /// Who leads, if it is known.
     #[must_use]
     pub fn leader(&self) -> Option<NodeId> {
-        self.office.leader
+        self.leadership.leader
     }
 
     /// How the others stand, on the node that leads; nothing elsewhere.
@@ -151,7 +151,7 @@ impl Node {
     #[must_use]
     pub fn quorum_state(&self) -> u8 {
         if !self.leads {
-            return if self.office.leader.is_some() { 0 } else { 2 };
+            return if self.leadership.leader.is_some() { 0 } else { 2 };
         }
         if !self.has_majority() || self.is_halted(self.clock.last_turn()) {
             return 2;
@@ -181,7 +181,7 @@ impl Node {
     /// proposed waits for too long for one.
     pub(crate) fn refusal_to_serve(&self) -> Option<Failure> {
         if !self.leads {
-            return Some(not_leading(self.office.leader));
+            return Some(not_leading(self.leadership.leader));
         }
         let text = if !self.has_majority() {
             "too few of the other nodes answer this one and can take what is written; nothing was stored: retry in a moment"

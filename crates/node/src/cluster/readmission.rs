@@ -104,7 +104,7 @@ impl Node {
             return Err(Failure::new(ErrorCode::MalformedPayload, text));
         };
         if !self.leads {
-            return Err(not_leading(self.office.leader));
+            return Err(not_leading(self.leadership.leader));
         }
         if node == self.config.node_id {
             return Err(not_readmitted(&format!("node {node} leads: it is up with its data")));
@@ -239,7 +239,7 @@ impl Node {
     pub(crate) fn end_readmissions(&mut self) {
         let (wanted, proposed) = (self.readmissions.wanted.take(), self.readmissions.proposed.take());
         if let Some(query) = wanted.and_then(|wanted| wanted.query) {
-            self.reply(query, Err(not_leading(self.office.leader)));
+            self.reply(query, Err(not_leading(self.leadership.leader)));
         }
         if let Some(query) = proposed.and_then(|proposed| proposed.query) {
             self.reply(query, Err(not_known()));
@@ -289,7 +289,7 @@ impl Node {
             id: node_id.get(),
             incarnation: data_incarnation,
             role: role.to_owned(),
-            leads: self.office.leader == Some(node_id),
+            leads: self.leadership.leader == Some(node_id),
             reached: is_self || view.is_some_and(|view| view.silent_ms.is_some_and(|ms| ms < SILENT_MS)),
             state: state.map(str::to_owned),
             lag_bytes: if is_self { Some(0) } else { view.and_then(|view| view.lag_bytes) },

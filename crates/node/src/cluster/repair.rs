@@ -83,7 +83,7 @@ enum Step {
         peer: u64,
     },
     /// It is sound, and a hold for it may still be on its way into the log.
-    Mended,
+    Repaired,
 }
 
 /// Why another node was no help.
@@ -99,10 +99,10 @@ enum Lack {
 
 impl Repair {
     /// What others are asked for.
-    fn wanted(&self, stretch: DamagedRange) -> DamagedRange {
+    fn wanted(&self, range: DamagedRange) -> DamagedRange {
         match self.question {
-            RepairTarget::Source => stretch,
-            RepairTarget::Copy { .. } => self.copy.unwrap_or(stretch),
+            RepairTarget::Source => range,
+            RepairTarget::Copy { .. } => self.copy.unwrap_or(range),
         }
     }
 
@@ -114,7 +114,7 @@ impl Repair {
 impl Repairs {
     /// How many places wait.
     pub(crate) fn open(&self) -> u64 {
-        self.open.values().filter(|repair| repair.step != Step::Mended).count() as u64
+        self.open.values().filter(|repair| repair.step != Step::Repaired).count() as u64
     }
 
     /// How many places were repaired.
@@ -141,32 +141,32 @@ impl Repairs {
 impl Node {
     /// Something of a segment, an index or a ledger is damaged here: other nodes are asked for it. `copy` is the place of the copy of it
     /// without which the segment writer goes no further, if there is one.
-    pub fn handle_damage(&mut self, now: Now, stretch: DamagedRange, copy: Option<DamagedRange>) {
+    pub fn handle_damage(&mut self, now: Now, range: DamagedRange, copy: Option<DamagedRange>) {
         self.turn(now);
         if copy.is_some() && self.config.has_peers() {
             // It has a place however many wait: without one the dead letter would lose a message that others have.
-            self.repairs.open.entry(stretch).or_default();
+            self.repairs.open.entry(range).or_default();
         }
-        self.want_repair(stretch, None);
-        if let Some(repair) = self.repairs.open.get_mut(&stretch) {
+        self.want_repair(range, None);
+        if let Some(repair) = self.repairs.open.get_mut(&range) {
             repair.copy = copy.or(repair.copy);
         } else if copy.is_some() {
-            self.outputs.push_back(Output::CatchUp { work: CatchUpWork::GiveUp { stretch } });
+            self.outputs.push_back(Output::CatchUp { work: CatchUpWork::GiveUp { range } });
         }
     }
 
     /// Notes damage; a message that is held for it is resumed when it is mended. Alone, a node has nobody to ask.
-    pub(crate) fn want_repair(&mut self, stretch: DamagedRange, held: Option<Held>) {
+    pub(crate) fn want_repair(&mut self, range: DamagedRange, held: Option<Held>) {
         if !self.config.has_peers() {
             return;
         }
         let has_room = self.repairs.open.len() < OPEN_MAX;
-        if !has_room && !self.repairs.open.contains_key(&stretch) {
+        if !has_room && !self.repairs.open.contains_key(&range) {
             self.repairs.unplaced.extend(held);
             return;
         }
-        let repair = self.repairs.open.entry(stretch).or_default();
-        if repair.step == Step::Mended {
+        let repair = self.repairs.open.entry(range).or_default();
+        if repair.step == Step::Repaired {
             // It was read before that, or has rotted again.
             repair.step = Step::Waits;
         }
@@ -188,8 +188,8 @@ impl Node {
         }
         let all: Vec<DamagedRange> = self.repairs.open.keys().copied().collect();
         let mut under_way = self.repairs.under_way();
-        for stretch in all {
-            self.go_on_with_repair(now, stretch, &mut under_way);
+        for range in all {
+            self.go_on_with_repair(now, range, &mut under_way);
         }
         self.give_way_if_stuck(now);
         if self.repairs.open.len() <= OPEN_MAX / 2 {
@@ -199,18 +199,18 @@ impl Node {
         }
     }
 
-    fn go_on_with_repair(&mut self, now: Now, stretch: DamagedRange, under_way: &mut usize) {
-        let is_there = self.shard.state().topics.contains_key(&stretch.topic());
-        let Some(repair) = self.repairs.open.get_mut(&stretch) else { return };
+    fn go_on_with_repair(&mut self, now: Now, range: DamagedRange, under_way: &mut usize) {
+        let is_there = self.shard.state().topics.contains_key(&range.topic());
+        let Some(repair) = self.repairs.open.get_mut(&range) else { return };
         match repair.step {
             Step::Writing { .. } => return,
             // What goes with its topic needs no repair.
-            _ if !is_there => return self.end_repair(stretch),
-            Step::Mended => {
-                let mut mended = self.repairs.open.remove(&stretch).expect("looked at above");
+            _ if !is_there => return self.end_repair(range),
+            Step::Repaired => {
+                let mut mended = self.repairs.open.remove(&range).expect("looked at above");
                 mended.held = self.resume_held(mended.held);
                 if !mended.held.is_empty() {
-                    self.repairs.open.insert(stretch, mended);
+                    self.repairs.open.insert(range, mended);
                 }
                 return;
             }
@@ -224,16 +224,16 @@ impl Node {
         if now.monotonic < repair.not_before || *under_way >= UNDER_WAY_MAX {
             return;
         }
-        match self.next_to_ask(stretch) {
+        match self.next_to_ask(range) {
             Some(peer) => {
                 *under_way += 1;
-                let repair = self.repairs.open.get_mut(&stretch).expect("looked at above");
+                let repair = self.repairs.open.get_mut(&range).expect("looked at above");
                 repair.step = Step::Asked { peer, at: now.monotonic };
-                let (file, at) = repair.wanted(stretch).name();
+                let (file, at) = repair.wanted(range).name();
                 self.say(peer, Snapshot::default(), CatchUpBody::Ask { file, at });
             }
-            None if self.is_needless(stretch) => self.end_repair(stretch),
-            None => self.end_round(now, stretch),
+            None if self.is_needless(range) => self.end_repair(range),
+            None => self.end_round(now, range),
         }
     }
 
@@ -245,30 +245,30 @@ impl Node {
             return;
         }
         let able = self.peers().into_iter().filter(|peer| why_not(peer).is_none());
-        if let Some(heir) = able.map(|peer| peer.node_id).min_by_key(|id| (*id < self.config.node_id, *id)) {
+        if let Some(transferee) = able.map(|peer| peer.node_id).min_by_key(|id| (*id < self.config.node_id, *id)) {
             self.gives_way_from = now.monotonic;
-            self.begin_giving(now, Some(heir));
+            self.begin_giving(now, Some(transferee));
         }
     }
 
     /// Whom to ask next: the leader, then the others.
-    fn next_to_ask(&self, stretch: DamagedRange) -> Option<u64> {
-        let tried = &self.repairs.open.get(&stretch)?.tried;
+    fn next_to_ask(&self, range: DamagedRange) -> Option<u64> {
+        let tried = &self.repairs.open.get(&range)?.tried;
         let (me, leader) = (self.replica.id(), self.replica.leader());
         let others = self.replica.members().ids();
         leader.into_iter().chain(others).find(|peer| *peer != me && !tried.contains_key(peer))
     }
 
     /// Whether retention has taken the record and nothing waits for it. The others let go of it too, so it would keep its place for ever.
-    fn is_needless(&self, stretch: DamagedRange) -> bool {
-        let DamagedRange::Records { topic, partition, seq } = stretch else { return false };
+    fn is_needless(&self, range: DamagedRange) -> bool {
+        let DamagedRange::Records { topic, partition, seq } = range else { return false };
         let state = self.shard.state();
         let is_settled = |(path, partition, seq): &Held| {
             state.paths.get(path).and_then(|path| path.partitions.get(partition.index())?.lease_of(*seq)).is_none()
         };
         let found = state.topics.get(&topic).and_then(|topic| topic.partitions.get(partition.index()));
         found.is_some_and(|found| seq < found.kept.first_seq)
-            && self.repairs.open.get(&stretch).is_some_and(|repair| {
+            && self.repairs.open.get(&range).is_some_and(|repair| {
                 let is_gone = repair.tried.values().all(|lack| *lack == Lack::NotThere);
                 is_gone && repair.copy.is_none() && repair.held.iter().all(is_settled)
             })
@@ -276,9 +276,9 @@ impl Node {
 
     /// Nobody could help: they are asked for the copy, if one waits, and then again after a while. For what every one of them has damaged
     /// and nobody has copied, nobody can wait.
-    fn end_round(&mut self, now: Now, stretch: DamagedRange) {
+    fn end_round(&mut self, now: Now, range: DamagedRange) {
         let others = self.replica.members().ids().count() - 1;
-        let Some(repair) = self.repairs.open.get_mut(&stretch) else { return };
+        let Some(repair) = self.repairs.open.get_mut(&range) else { return };
         if repair.question == RepairTarget::Source && repair.copy.is_some() {
             let is_source_lost = repair.is_lack_of_all(others, |lack| lack == Lack::Damaged);
             repair.question = RepairTarget::Copy { is_source_lost };
@@ -287,7 +287,7 @@ impl Node {
         let is_hopeless = repair.question == RepairTarget::Copy { is_source_lost: true }
             && repair.is_lack_of_all(others, |lack| lack != Lack::Silent);
         if is_hopeless && repair.copy.take().is_some() {
-            self.outputs.push_back(Output::CatchUp { work: CatchUpWork::GiveUp { stretch } });
+            self.outputs.push_back(Output::CatchUp { work: CatchUpWork::GiveUp { range } });
         }
         (repair.question, repair.is_in_vain) = (RepairTarget::Source, repair.copy.is_some());
         repair.tried.clear();
@@ -295,9 +295,9 @@ impl Node {
         repair.rounds = repair.rounds.saturating_add(1);
     }
 
-    fn end_repair(&mut self, stretch: DamagedRange) {
-        if self.repairs.open.remove(&stretch).is_some_and(|repair| repair.copy.is_some()) {
-            self.outputs.push_back(Output::CatchUp { work: CatchUpWork::GiveUp { stretch } });
+    fn end_repair(&mut self, range: DamagedRange) {
+        if self.repairs.open.remove(&range).is_some_and(|repair| repair.copy.is_some()) {
+            self.outputs.push_back(Output::CatchUp { work: CatchUpWork::GiveUp { range } });
         }
     }
 
@@ -328,20 +328,20 @@ impl Node {
     pub(crate) fn hear_of_damage(&mut self, now: Now, from: u64, word: CatchUpBody) -> Option<CatchUpBody> {
         let lack = match word {
             CatchUpBody::Ask { file, at } => {
-                if let Some(stretch) = DamagedRange::of_name(&file, at)
+                if let Some(range) = DamagedRange::of_name(&file, at)
                     && self.repairs.reads.len() < READS_MAX
                 {
-                    let ticket = self.read(0, ReadJob::Stretch { stretch });
-                    self.repairs.reads.insert(ticket, (from, stretch));
+                    let ticket = self.read(0, ReadJob::Range { range });
+                    self.repairs.reads.insert(ticket, (from, range));
                 }
                 return None;
             }
-            CatchUpBody::Sound { file, at, data } => {
-                if let Some((stretch, repair)) = self.asked(from, &file, at) {
+            CatchUpBody::Intact { file, at, data } => {
+                if let Some((range, repair)) = self.asked(from, &file, at) {
                     repair.step = Step::Writing { peer: from };
                     let work = match repair.question {
-                        RepairTarget::Source => CatchUpWork::Repair { stretch, data },
-                        RepairTarget::Copy { .. } => CatchUpWork::TakeCopy { source: stretch, data },
+                        RepairTarget::Source => CatchUpWork::Repair { range, data },
+                        RepairTarget::Copy { .. } => CatchUpWork::TakeCopy { source: range, data },
                     };
                     self.outputs.push_back(Output::CatchUp { work });
                 }
@@ -364,27 +364,27 @@ impl Node {
     /// The repair for which another node was asked, if it was that one.
     fn asked(&mut self, from: u64, file: &str, at: u64) -> Option<(DamagedRange, &mut Repair)> {
         let wanted = DamagedRange::of_name(file, at)?;
-        let mut open = self.repairs.open.iter_mut().map(|(stretch, repair)| (*stretch, repair));
-        open.find(|(stretch, repair)| {
-            matches!(repair.step, Step::Asked { peer, .. } if peer == from) && repair.wanted(*stretch) == wanted
+        let mut open = self.repairs.open.iter_mut().map(|(range, repair)| (*range, repair));
+        open.find(|(range, repair)| {
+            matches!(repair.step, Step::Asked { peer, .. } if peer == from) && repair.wanted(*range) == wanted
         })
     }
 
     /// Takes the result of a read if it was one for a repair elsewhere; else gives it back.
-    pub(crate) fn stretch_read(&mut self, ticket: u64, result: ReadResult) -> Option<ReadResult> {
-        let Some((to, stretch)) = self.repairs.reads.remove(&ticket) else { return Some(result) };
-        let (file, at) = stretch.name();
+    pub(crate) fn range_read(&mut self, ticket: u64, result: ReadResult) -> Option<ReadResult> {
+        let Some((to, range)) = self.repairs.reads.remove(&ticket) else { return Some(result) };
+        let (file, at) = range.name();
         let found: Option<Bytes> = match result {
-            ReadResult::Stretch(found) => found,
+            ReadResult::Range(found) => found,
             _ => {
                 // It is damaged here, too. There may be a third that has it.
-                self.want_repair(stretch, None);
+                self.want_repair(range, None);
                 self.say(to, Snapshot::default(), CatchUpBody::None { file, at, is_damaged: true });
                 return None;
             }
         };
         let word = match found {
-            Some(data) => CatchUpBody::Sound { file, at, data },
+            Some(data) => CatchUpBody::Intact { file, at, data },
             None => CatchUpBody::None { file, at, is_damaged: false },
         };
         self.say(to, Snapshot::default(), word);
@@ -392,9 +392,9 @@ impl Node {
     }
 
     /// The segment writer is done with what another node gave.
-    pub(crate) fn repair_done(&mut self, now: Now, stretch: DamagedRange, outcome: &RepairOutcome) {
+    pub(crate) fn repair_done(&mut self, now: Now, range: DamagedRange, outcome: &RepairOutcome) {
         self.repairs.repaired += u64::from(matches!(outcome, RepairOutcome::Repaired { .. }));
-        let Some(repair) = self.repairs.open.get_mut(&stretch) else { return };
+        let Some(repair) = self.repairs.open.get_mut(&range) else { return };
         let Step::Writing { peer } = repair.step else { return };
         match outcome {
             RepairOutcome::Refused { .. } => {
@@ -402,9 +402,9 @@ impl Node {
                 repair.step = Step::Waits;
             }
             RepairOutcome::Repaired { .. } | RepairOutcome::Sound => {
-                repair.step = Step::Mended;
+                repair.step = Step::Repaired;
                 // Whoever did not know what stands there can go on.
-                let topic = stretch.topic();
+                let topic = range.topic();
                 let state = self.shard.state();
                 let waits = state.paths.iter().filter(|(_, path)| path.topic == topic).map(|(id, _)| *id);
                 self.attention.extend(waits);

@@ -22,7 +22,7 @@ pub(crate) struct Transfers {
     waiting: Vec<Waiting>,
     giving: Option<OutgoingTransfer>,
     /// Until then a leader is expected that was asked to be one, and what is to be forwarded waits for it.
-    heir_awaited_until: Option<MonotonicTime>,
+    transferee_awaited_until: Option<MonotonicTime>,
 }
 
 #[derive(Clone, Copy, Debug)]
@@ -54,54 +54,54 @@ impl Transfers {
     }
 
     /// Whether another node was asked to lead and may be about to.
-    pub(crate) fn awaits_heir(&self, now: MonotonicTime) -> bool {
-        self.heir_awaited_until.is_some_and(|until| now < until)
+    pub(crate) fn awaits_transferee(&self, now: MonotonicTime) -> bool {
+        self.transferee_awaited_until.is_some_and(|until| now < until)
     }
 }
 
 impl Node {
     /// Asks another node to lead, and answers when it does.
-    pub(crate) fn begin_hand_over(&mut self, now: Now, query: u64, to: NodeId) {
-        if let Err(failure) = self.check_heir(to) {
+    pub(crate) fn begin_transfer(&mut self, now: Now, query: u64, to: NodeId) {
+        if let Err(failure) = self.check_transferee(to) {
             return self.reply(query, Err(failure));
         }
-        if self.office.leader == Some(to) {
+        if self.leadership.leader == Some(to) {
             return self.tell_leader(query);
         }
-        self.hand_overs.waiting.push(Waiting { query, to, since: now.monotonic });
+        self.transfers.waiting.push(Waiting { query, to, since: now.monotonic });
         self.begin_giving(now, Some(to));
     }
 
     /// From now on what comes in waits, and when what is under way is applied another node is asked to lead.
     pub(crate) fn begin_giving(&mut self, now: Now, to: Option<NodeId>) {
         // A node that is about to stop gives it to anybody, whomever it was to be given to before.
-        let is_first = self.hand_overs.giving.is_none() || to.is_none();
+        let is_first = self.transfers.giving.is_none() || to.is_none();
         if self.leads && self.config.has_peers() && is_first {
-            self.hand_overs.giving = Some(OutgoingTransfer { to, since: now.monotonic, is_asked: false });
+            self.transfers.giving = Some(OutgoingTransfer { to, since: now.monotonic, is_asked: false });
         }
     }
 
     /// Asks the other node once nothing is under way, or that has taken too long; says whether it did.
     pub(crate) fn poll_giving(&mut self, now: Now) -> bool {
-        let Some(giving) = self.hand_overs.giving.filter(|giving| !giving.is_asked) else { return false };
+        let Some(giving) = self.transfers.giving.filter(|giving| !giving.is_asked) else { return false };
         let is_drained = self.open.is_empty() && self.proposed.is_empty();
         if !is_drained && now.monotonic.since_ms(giving.since) < DRAIN_MS {
             return false;
         }
-        self.hand_overs.giving = Some(OutgoingTransfer { is_asked: true, ..giving });
+        self.transfers.giving = Some(OutgoingTransfer { is_asked: true, ..giving });
         if giving.to.is_none() {
             self.replica.stand_aside();
         } else {
             // Whatever keeps it from leading: the time is over soon.
-            let _ = self.hand_over_now(giving.to);
+            let _ = self.transfer_now(giving.to);
         }
         true
     }
 
     /// The office is over: a request that waited goes to the next leader, or comes back where it cannot.
-    pub(crate) fn keep_for_heir(&mut self, now: Now, parked: Parked) -> Option<Parked> {
+    pub(crate) fn keep_for_transferee(&mut self, now: Now, parked: Parked) -> Option<Parked> {
         let Parked { connection, slot, ref request, .. } = parked;
-        if !self.hand_overs.awaits_heir(now.monotonic) || is_streams(connection) {
+        if !self.transfers.awaits_transferee(now.monotonic) || is_streams(connection) {
             return Some(parked);
         }
         let Some(is_repeatable) = forwardable(request) else { return Some(parked) };
@@ -114,9 +114,9 @@ impl Node {
 
     /// The office is over.
     pub(crate) fn end_giving(&mut self, now: Now) {
-        match self.hand_overs.giving.take() {
+        match self.transfers.giving.take() {
             Some(OutgoingTransfer { is_asked: true, .. }) => {
-                self.hand_overs.heir_awaited_until = Some(now.monotonic.after_ms(AWAIT_HEIR_MS));
+                self.transfers.transferee_awaited_until = Some(now.monotonic.after_ms(AWAIT_TRANSFEREE_MS));
             }
             // It was elected away before; it must not come back.
             Some(OutgoingTransfer { to: None, .. }) => self.replica.stand_aside(),
@@ -125,21 +125,21 @@ impl Node {
     }
 
     /// Asks another node to lead, now.
-    pub(crate) fn hand_over_now(&mut self, to: Option<NodeId>) -> Result<NodeId, TransferError> {
+    pub(crate) fn transfer_now(&mut self, to: Option<NodeId>) -> Result<NodeId, TransferError> {
         // A node that is no member is none that anything can be handed to.
         let to = to.map(|node| self.replica.members().life_of(node.get().into()).unwrap_or(0));
-        self.replica.hand_over(to).map(crate::api::config::node_of)
+        self.replica.transfer(to).map(crate::api::config::node_of)
     }
 
     /// The office changed, or who holds it became known.
-    pub(crate) fn tell_hand_overs(&mut self) {
-        let Some(leader) = self.office.leader else { return };
-        self.hand_overs.heir_awaited_until = None;
-        for waiting in std::mem::take(&mut self.hand_overs.waiting) {
+    pub(crate) fn tell_transfers(&mut self) {
+        let Some(leader) = self.leadership.leader else { return };
+        self.transfers.transferee_awaited_until = None;
+        for waiting in std::mem::take(&mut self.transfers.waiting) {
             match leader {
                 leader if leader == waiting.to => self.tell_leader(waiting.query),
                 // It was not given away yet.
-                leader if leader == self.config.node_id => self.hand_overs.waiting.push(waiting),
+                leader if leader == self.config.node_id => self.transfers.waiting.push(waiting),
                 leader => {
                     let text = format!("node {leader} was elected instead of node {}", waiting.to);
                     self.reply(waiting.query, Err(not_handed_over(&text)));
@@ -149,19 +149,19 @@ impl Node {
     }
 
     /// Time passed for an office that is given away, and for those who wait for it.
-    pub(crate) fn tick_hand_overs(&mut self, now: Now) {
+    pub(crate) fn tick_transfers(&mut self, now: Now) {
         self.poll_giving(now);
         let is_over = |giving: &OutgoingTransfer| {
-            let is_given_up = giving.is_asked && giving.to.is_some() && !self.replica.is_handing_over();
+            let is_given_up = giving.is_asked && giving.to.is_some() && !self.replica.is_transferring();
             is_given_up || now.monotonic.since_ms(giving.since) >= GIVE_MS
         };
-        if self.hand_overs.giving.as_ref().is_some_and(is_over) {
+        if self.transfers.giving.as_ref().is_some_and(is_over) {
             // Nobody took it: what waits is served here.
-            self.hand_overs.giving = None;
+            self.transfers.giving = None;
             self.admit_overflow(now);
         }
-        let is_kept = self.leads && self.hand_overs.giving.is_none();
-        for waiting in std::mem::take(&mut self.hand_overs.waiting) {
+        let is_kept = self.leads && self.transfers.giving.is_none();
+        for waiting in std::mem::take(&mut self.transfers.waiting) {
             if is_kept {
                 let text = format!("node {} did not take the office in time; this node still leads", waiting.to);
                 self.reply(waiting.query, Err(not_handed_over(&text)));
@@ -169,7 +169,7 @@ impl Node {
                 let text = format!("after {GIVE_UP_MS} ms it is not known here who leads");
                 self.reply(waiting.query, Err(not_handed_over(&text)));
             } else {
-                self.hand_overs.waiting.push(waiting);
+                self.transfers.waiting.push(waiting);
             }
         }
     }
@@ -180,7 +180,7 @@ impl Node {
     }
 
     /// Whether a node could take the office.
-    fn check_heir(&self, to: NodeId) -> Result<(), Failure> {
+    fn check_transferee(&self, to: NodeId) -> Result<(), Failure> {
         let mut nodes: Vec<NodeId> = self.config.peers.iter().map(|peer| peer.node_id).collect();
         if nodes.is_empty() {
             nodes.push(self.config.node_id);
@@ -191,11 +191,11 @@ impl Node {
             let text = format!("node {to} is none of this cluster; its nodes are {}", nodes.join(", "));
             return Err(Failure::new(ErrorCode::MalformedPayload, text));
         }
-        if self.office.leader == Some(to) {
+        if self.leadership.leader == Some(to) {
             return Ok(());
         }
         if !self.leads {
-            return Err(not_leading(self.office.leader));
+            return Err(not_leading(self.leadership.leader));
         }
         let view = self.peers().into_iter().find(|view| view.node_id == to);
         view.and_then(|view| why_not(&view)).map_or(Ok(()), |text| Err(not_handed_over(&text)))
@@ -232,7 +232,7 @@ const DRAIN_MS: u64 = 100;
 /// The replica gives a hand-over up after 500 ms.
 const GIVE_MS: u64 = DRAIN_MS + 600;
 /// Whoever takes the office says so at once; else somebody is elected about then.
-const AWAIT_HEIR_MS: u64 = 1000;
+const AWAIT_TRANSFEREE_MS: u64 = 1000;
 /// Longer than any election takes.
 const GIVE_UP_MS: u64 = 3000;
 

@@ -179,10 +179,10 @@ impl Node {
             }
             ReadResult::Failed(reason) => (VecDeque::new(), reason),
             ReadResult::Index(_)
-            | ReadResult::Life { .. }
+            | ReadResult::Trace { .. }
             | ReadResult::Since(_)
             | ReadResult::File(_)
-            | ReadResult::Stretch(_) => {
+            | ReadResult::Range(_) => {
                 unreachable!("the read pool answers what it was asked")
             }
         };
@@ -325,7 +325,7 @@ impl Node {
     pub(crate) fn forget_path(&mut self, path: PathId) {
         self.attention.remove(&path);
         self.turns.remove(&path);
-        self.stretches.forget_path(path);
+        self.ranges.forget_path(path);
         self.ahead.forget_path(path);
         let members: Vec<_> = self.sessions.of_path(path);
         for key in members {

@@ -18,9 +18,9 @@ use crate::write::open_batch::WaiterKind;
 /// Most `Deliver` commands of one batch; the paths that are left have their turn in the next.
 const DELIVERS_MAX: usize = 256;
 /// Facts that stretches carry beyond the messages they are to lease: some are passed over.
-const STRETCH_MARGIN: usize = 64;
+const RANGE_MARGIN: usize = 64;
 /// Facts of every other partition that lags, so that none waits for one in which nothing can be leased.
-const STRETCH_LEAST: usize = 16;
+const RANGE_LEAST: usize = 16;
 
 /// One member, or one pull, that can be given messages.
 struct Receiver {
@@ -87,19 +87,13 @@ impl Node {
             }
             let max_messages = receiver.max_messages.min(u32::try_from(share).expect("clamped above"));
             planned += usize::try_from(receiver.room.min(u64::from(max_messages))).expect("at most STEPS_MAX");
-            let stretches = self.stretches_for(id, planned + STRETCH_MARGIN, most - added);
-            added += self.add_deliver(id, &receiver, max_messages, stretches);
+            let ranges = self.ranges_for(id, planned + RANGE_MARGIN, most - added);
+            added += self.add_deliver(id, &receiver, max_messages, ranges);
         }
         added
     }
 
-    fn add_deliver(
-        &mut self,
-        path: PathId,
-        receiver: &Receiver,
-        max_messages: u32,
-        stretches: Vec<IndexRange>,
-    ) -> usize {
+    fn add_deliver(&mut self, path: PathId, receiver: &Receiver, max_messages: u32, ranges: Vec<IndexRange>) -> usize {
         let mut grant = receiver.grant;
         if let WaiterKind::Pull { pull_id } = receiver.waiter
             && let Grant::Pull { pull_id: carried, .. } = &mut grant
@@ -107,22 +101,22 @@ impl Node {
         {
             *carried = number;
         }
-        let command = |stretch| {
+        let command = |range| {
             let member = receiver.member;
-            Command::Deliver(Deliver { path, member, grant, max_messages, stretch })
+            Command::Deliver(Deliver { path, member, grant, max_messages, range })
         };
         // A pull is one grant, so it gets one command; a window is looked at anew by each.
         let is_pull = matches!(receiver.grant, Grant::Pull { .. });
-        let mut stretches = stretches.into_iter();
-        let first = stretches.next();
+        let mut ranges = ranges.into_iter();
+        let first = ranges.next();
         self.open.add(&command(first), receiver.waiter.clone());
         let mut added = 1;
-        for stretch in stretches.filter(|_| !is_pull) {
+        for range in ranges.filter(|_| !is_pull) {
             if self.open.is_full() {
                 self.attention.insert(path);
                 break;
             }
-            self.open.add(&command(Some(stretch)), WaiterKind::Nobody);
+            self.open.add(&command(Some(range)), WaiterKind::Nobody);
             added += 1;
         }
         added
@@ -217,7 +211,7 @@ impl Node {
     /// Facts for the partitions in which the path lags further than the state remembers; reads on where they run short. All of
     /// them together hold `most` messages where there are so many, and a few more: what a command carries is written, synced
     /// and read again, whether it is leased or not. At most `stretches_max` of them, as each needs a command.
-    fn stretches_for(&mut self, id: PathId, mut most: usize, stretches_max: usize) -> Vec<IndexRange> {
+    fn ranges_for(&mut self, id: PathId, mut most: usize, ranges_max: usize) -> Vec<IndexRange> {
         let path = &self.shard.state().paths[&id];
         let (topic, now) = (path.topic, self.shard.state().time);
         let mut lagging: Vec<_> = path
@@ -232,21 +226,21 @@ impl Node {
             let first = usize::try_from(turn % lagging.len() as u64).expect("less than the number of partitions");
             lagging.rotate_left(first);
         }
-        let mut stretches = Vec::new();
+        let mut ranges = Vec::new();
         for (number, position, base) in lagging {
             let partition = Partition::from_index(number);
-            if stretches.len() >= stretches_max {
+            if ranges.len() >= ranges_max {
                 break;
             }
             let place = (id, partition);
-            let facts_max = most.clamp(STRETCH_LEAST, STEPS_MAX as usize);
+            let facts_max = most.clamp(RANGE_LEAST, STEPS_MAX as usize);
             // What is in memory needs no read, and may not be written yet.
             if let Some(facts) = self.recent.facts(topic, partition, position, facts_max, now) {
                 most = most.saturating_sub(facts.len());
-                stretches.push(IndexRange { partition, first: position, facts });
+                ranges.push(IndexRange { partition, first: position, facts });
                 continue;
             }
-            if let Some(from) = self.stretches.wants(place, position, base) {
+            if let Some(from) = self.ranges.wants(place, position, base) {
                 // What the state forgot may not be written yet: a read before that would find nothing, again and again.
                 // What is not in memory is written, or a copy under way; the former is found although the segment writer
                 // waits for room.
@@ -254,21 +248,21 @@ impl Node {
                 let copied = self.recent.needed_ticket(topic, partition);
                 let needed = if is_written { copied } else { self.last_ticket };
                 let ticket = self.read(needed, ReadJob::Index { topic, partition, from, max: READ_ENTRIES });
-                self.stretches.reading(ticket, place, from);
+                self.ranges.reading(ticket, place, from);
             }
-            if let Some(stretch) = self.stretches.stretch(place, position, facts_max, now) {
-                most = most.saturating_sub(stretch.facts.len());
-                stretches.push(stretch);
+            if let Some(range) = self.ranges.range(place, position, facts_max, now) {
+                most = most.saturating_sub(range.facts.len());
+                ranges.push(range);
             }
         }
-        stretches
+        ranges
     }
 
     fn forget_caught_up(&mut self, id: PathId) {
         let Some(path) = self.shard.state().paths.get(&id) else { return };
         for number in 0..self.shard.state().topics[&path.topic].partitions.len() {
             let place = (id, Partition::from_index(number));
-            self.stretches.forget(place);
+            self.ranges.forget(place);
             self.ahead.forget(place);
         }
     }

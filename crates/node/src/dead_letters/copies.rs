@@ -289,8 +289,8 @@ mod tests {
         let mut writer = SegmentWriter::open(disk, Path::new("data"), SegmentOptions::default()).expect("opened");
         writer.append(&[record]).expect("the first");
         writer.flush().expect("flushed");
-        let stretch = DamagedRange::Records { topic, partition, seq };
-        writer.reader().read_stretch_for_repair(&stretch).expect("sound").expect("just written")
+        let range = DamagedRange::Records { topic, partition, seq };
+        writer.reader().read_range_for_repair(&range).expect("sound").expect("just written")
     }
 
     #[test]

@@ -89,7 +89,7 @@ impl Node {
         self.turn(now);
         self.queries.forget(query);
         self.redrives.runs.remove(&query);
-        self.hand_overs.forget(query);
+        self.transfers.forget(query);
         self.readmissions.forget(query);
     }
 
@@ -168,7 +168,7 @@ impl Node {
             self.read_letters(query);
             let command = self.redrives.runs.get_mut(&query).and_then(|run| run.next_command(now.monotonic));
             if let Some(command) = command {
-                self.open.add(&command, WaiterKind::Letters { query });
+                self.open.add(&command, WaiterKind::Redrive { query });
             }
             self.finish_run(query);
         }
@@ -233,10 +233,10 @@ impl Node {
                 next = from.next();
             }
             ReadResult::Index(_)
-            | ReadResult::Life { .. }
+            | ReadResult::Trace { .. }
             | ReadResult::Since(_)
             | ReadResult::File(_)
-            | ReadResult::Stretch(_) => {
+            | ReadResult::Range(_) => {
                 return self
                     .end_run(query, Failure::new(ErrorCode::Internal, "the read was answered with something else"));
             }

@@ -28,12 +28,12 @@ fn try_read(reader: &SegmentReader, job: &ReadJob) -> Result<ReadResult, ReadErr
             ends.iter().enumerate().map(since).collect::<Result<_, _>>().map(ReadResult::Since)
         }
         ReadJob::File { ref file, offset, bytes } => reader.read_file(file, offset, bytes).map(ReadResult::File),
-        ReadJob::Stretch { ref stretch } => reader.read_stretch_for_repair(stretch).map(ReadResult::Stretch),
-        ReadJob::Life { topic, partition, seq } => {
+        ReadJob::Range { ref range } => reader.read_range_for_repair(range).map(ReadResult::Range),
+        ReadJob::Trace { topic, partition, seq } => {
             let records = reader.read_records(topic, partition, seq, seq.next(), 0);
             let record = records.map(|records| records.into_iter().find(|record| record.seq == seq));
             let ledger = reader.read_ledger(topic, partition, seq)?;
-            Ok(ReadResult::Life { record: record.map_err(|error| error_chain(&error)), ledger })
+            Ok(ReadResult::Trace { record: record.map_err(|error| error_chain(&error)), ledger })
         }
     }
 }

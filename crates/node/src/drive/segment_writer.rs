@@ -39,7 +39,7 @@ pub enum Flushed {
     /// A copy waits until its source is repaired: call `handle_damage`, and flush again later. Nothing is lost.
     Damaged {
         /// The source.
-        stretch: DamagedRange,
+        range: DamagedRange,
         /// Where the copy will stand.
         copy: DamagedRange,
         /// What is wrong with it, with file and offset.
@@ -127,7 +127,7 @@ impl SegmentWorkWriter {
         }
         Ok(match self.segments.flush(&self.room, Use::Segments)? {
             Some(Stuck::NoRoom(full)) => Flushed::NoRoom(full),
-            Some(Stuck::Damaged { stretch, copy, reason }) => Flushed::Damaged { stretch, copy, reason },
+            Some(Stuck::Damaged { range, copy, reason }) => Flushed::Damaged { range, copy, reason },
             None => self.ticket.take().map_or(Flushed::Nothing, |ticket| Flushed::Written { ticket }),
         })
     }
@@ -138,7 +138,7 @@ impl SegmentWorkWriter {
     /// When it says `Written`, the checkpoint and all files that it lists.
     /// # Errors
     /// The process says why and ends (failure rule 2).
-    pub fn checkpoint(&mut self, meta: &CheckpointMeta, image: &[u8]) -> Result<Checkpointed, SegmentError> {
+    pub fn checkpoint(&mut self, meta: &CheckpointMeta, snapshot: &[u8]) -> Result<Checkpointed, SegmentError> {
         if self.segments.has_backlog() {
             // It came before the image, so it goes before the checkpoint.
             match self.segments.flush(&self.room, Use::Checkpoint)? {
@@ -151,8 +151,8 @@ impl SegmentWorkWriter {
             }
         }
         loop {
-            let wanted_bytes = self.segments.unwritten_bytes() + image.len() as u64;
-            match self.segments.writer.checkpoint(meta, image) {
+            let wanted_bytes = self.segments.unwritten_bytes() + snapshot.len() as u64;
+            match self.segments.writer.checkpoint(meta, snapshot) {
                 // It begins with all that waits.
                 Ok(checkpoint) => return Ok(Checkpointed::Written { ticket: self.ticket.take(), checkpoint }),
                 Err(CheckpointError::DiskFull { .. }) if self.room.make(Use::Checkpoint, wanted_bytes) => {}
@@ -194,16 +194,16 @@ impl SegmentWorkWriter {
                 self.staging.abandon().map_err(SegmentError::CatchUp)?;
                 return Ok(CatchUpDone::Abandoned);
             }
-            CatchUpWork::Repair { stretch, data } => {
-                let outcome = self.segments.writer.repair(&stretch, &data).map_err(SegmentError::Repair)?;
-                return Ok(CatchUpDone::Repaired { stretch, outcome });
+            CatchUpWork::Repair { range, data } => {
+                let outcome = self.segments.writer.repair(&range, &data).map_err(SegmentError::Repair)?;
+                return Ok(CatchUpDone::Repaired { range, outcome });
             }
             CatchUpWork::TakeCopy { source, data } => {
                 let outcome = self.segments.take_copy(source, &data)?;
                 return Ok(CatchUpDone::CopyTaken { source, outcome });
             }
-            CatchUpWork::GiveUp { stretch } => {
-                self.segments.give_up(stretch);
+            CatchUpWork::GiveUp { range } => {
+                self.segments.give_up(range);
                 return Ok(CatchUpDone::GivenUp);
             }
         };

@@ -77,7 +77,7 @@ pub enum Stuck {
     /// A copy waits for the repair of its source.
     Damaged {
         /// The source.
-        stretch: DamagedRange,
+        range: DamagedRange,
         /// Where the copy will stand.
         copy: DamagedRange,
         /// What is wrong with the source, with file and offset.
@@ -116,8 +116,8 @@ impl Segments {
     }
 
     /// No node has this sound: what copies it goes on without.
-    pub(super) fn give_up(&mut self, stretch: DamagedRange) {
-        self.given_up = Some(stretch);
+    pub(super) fn give_up(&mut self, range: DamagedRange) {
+        self.given_up = Some(range);
     }
 
     /// Takes the copy of a source as another node has written it, if that is what waits.
@@ -227,12 +227,12 @@ impl Segments {
         let read = reader.read_records(topic, partition, seq, seq.next(), usize::MAX);
         let source = read.map(|records| records.into_iter().find(|found| found.seq == seq).map(|found| found.record));
         let source = source.map_err(|error| error_chain(&error));
-        let stretch = copy.source();
+        let range = copy.source();
         if let Err(reason) = &source
             && self.has_peers
-            && self.given_up != Some(stretch)
+            && self.given_up != Some(range)
         {
-            let stuck = Stuck::Damaged { stretch, copy: copy.place(), reason: reason.clone() };
+            let stuck = Stuck::Damaged { range, copy: copy.place(), reason: reason.clone() };
             return Ok(Taken::Not(SegmentWork::Copy(copy), stuck));
         }
         self.append_copied(copy.from, copy.make(source))?;

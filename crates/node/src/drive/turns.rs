@@ -3,7 +3,7 @@
 //!
 //! A turn: give the node what came in; [`Turns::relieve`]; [`Turns::before_outputs`]; carry out the outputs; if a
 //! [tick is due](Turns::is_tick_due), [`Turns::tick`], and carry out the outputs once more; end if it
-//! [is stopped](Turns::is_stopped), else rest for [`Turns::patience_ms`], or for [`Turns::gathering`] while the node
+//! [is stopped](Turns::is_stopped), else rest for [`Turns::patience_ms`], or for [`Turns::linger`] while the node
 //! [waits for publishers](Turns::missing).
 
 use std::collections::BTreeSet;
@@ -38,13 +38,13 @@ pub struct Turns {
     /// Until then the next batch may wait for more.
     gather_until: Duration,
     /// Whether the node was told so in this turn.
-    gathers: bool,
+    lingers: bool,
     /// Connections that take messages slower than they come.
     congested: BTreeSet<ConnectionId>,
     /// When a stop was asked for, the moment from which on nothing is waited for any more.
     stop_by: Option<MonotonicTime>,
     /// How long a stop waits for another node to take the office.
-    handing_over_until: Option<MonotonicTime>,
+    transferring_until: Option<MonotonicTime>,
 }
 
 impl Turns {
@@ -56,10 +56,10 @@ impl Turns {
             next_tick: MonotonicTime::ZERO,
             journal_writes: 0,
             gather_until: Duration::ZERO,
-            gathers: false,
+            lingers: false,
             congested: BTreeSet::new(),
             stop_by: None,
-            handing_over_until: None,
+            transferring_until: None,
         }
     }
 
@@ -86,13 +86,13 @@ impl Turns {
 
     /// Says whether the next batch is held back for more. Whoever stops waits for nobody who may come.
     pub const fn before_outputs(&mut self, node: &mut Node, at: Duration) {
-        self.gathers = self.stop_by.is_none() && !self.gathering(at).is_zero();
-        node.handle_gathering(self.gathers);
+        self.lingers = self.stop_by.is_none() && !self.linger(at).is_zero();
+        node.handle_linger(self.lingers);
     }
 
     /// How long the next batch waits for more.
     #[must_use]
-    pub const fn gathering(&self, at: Duration) -> Duration {
+    pub const fn linger(&self, at: Duration) -> Duration {
         self.gather_until.saturating_sub(at)
     }
 
@@ -100,7 +100,7 @@ impl Turns {
     /// more is waited for, and is to be told otherwise.
     #[must_use]
     pub fn missing(&self, node: &Node) -> u64 {
-        if self.gathers && !self.is_journal_busy() { node.missing() } else { 0 }
+        if self.lingers && !self.is_journal_busy() { node.missing() } else { 0 }
     }
 
     /// How long nothing needs to be done.
@@ -150,8 +150,8 @@ impl Turns {
     pub fn stop(&mut self, node: &mut Node, now: Now) {
         self.stop_by = Some(now.monotonic.after_ms(STOP_MS));
         // The others need not notice first that this node is gone. One that does not lead, or alone, has nothing to hand over.
-        if node.handle_hand_over(now, None).is_ok() {
-            self.handing_over_until = Some(now.monotonic.after_ms(HAND_OVER_MS));
+        if node.handle_transfer(now, None).is_ok() {
+            self.transferring_until = Some(now.monotonic.after_ms(TRANSFER_MS));
         }
         // What is applied by now need not be replayed at the next start.
         node.handle_checkpoint_wanted(now);
@@ -161,7 +161,7 @@ impl Turns {
     #[must_use]
     pub fn is_stopped(&self, node: &Node, now: Now) -> bool {
         let is_written = !self.is_journal_busy() && !node.is_collecting();
-        let hands_over = self.handing_over_until.is_some_and(|until| now.monotonic < until) && node.is_ready();
+        let hands_over = self.transferring_until.is_some_and(|until| now.monotonic < until) && node.is_ready();
         let is_idle = is_written && !node.is_writing_checkpoint() && !hands_over;
         self.stop_by.is_some_and(|stop_by| is_idle || now.monotonic >= stop_by)
     }
@@ -175,4 +175,4 @@ const GATHER_MAX: Duration = Duration::from_millis(1);
 /// How long a stop waits for the journal and its last checkpoint.
 const STOP_MS: u64 = 5000;
 /// The replica gives a hand-over up after 500 ms.
-const HAND_OVER_MS: u64 = 600;
+const TRANSFER_MS: u64 = 600;

@@ -51,7 +51,7 @@ struct Ahead {
 
 impl IndexRanges {
     /// The facts from `position` on, as [`useful`] takes them; `None` if none are there yet.
-    pub(crate) fn stretch(
+    pub(crate) fn range(
         &mut self,
         place: PathPartitionId,
         position: Seq,
@@ -200,30 +200,30 @@ mod tests {
         seqs.map(entry).collect()
     }
 
-    fn keys(stretches: &mut IndexRanges, position: u64) -> Option<(u64, Vec<u64>)> {
+    fn keys(ranges: &mut IndexRanges, position: u64) -> Option<(u64, Vec<u64>)> {
         let place = (PathId::new(1), Partition::ZERO);
-        let stretch = stretches.stretch(place, Seq::new(position), 10, ClusterTime::ZERO)?;
-        Some((stretch.first.get(), stretch.facts.iter().map(|fact| fact.key_hash.get()).collect()))
+        let range = ranges.range(place, Seq::new(position), 10, ClusterTime::ZERO)?;
+        Some((range.first.get(), range.facts.iter().map(|fact| fact.key_hash.get()).collect()))
     }
 
     #[test]
     fn p8_what_was_read_ahead_is_told_of_no_other_message_when_the_path_moves() {
-        let (mut stretches, place) = (IndexRanges::default(), (PathId::new(1), Partition::ZERO));
+        let (mut ranges, place) = (IndexRanges::default(), (PathId::new(1), Partition::ZERO));
         let base = Seq::new(1000);
-        assert_eq!(stretches.wants(place, Seq::new(100), base), Some(Seq::new(100)));
-        stretches.reading(7, place, Seq::new(100));
-        assert_eq!(stretches.read_done(7, &entries(100..103)), Some(place));
-        assert_eq!(keys(&mut stretches, 100), Some((100, vec![100, 101, 102])));
-        assert_eq!(keys(&mut stretches, 101), Some((101, vec![101, 102])));
+        assert_eq!(ranges.wants(place, Seq::new(100), base), Some(Seq::new(100)));
+        ranges.reading(7, place, Seq::new(100));
+        assert_eq!(ranges.read_done(7, &entries(100..103)), Some(place));
+        assert_eq!(keys(&mut ranges, 100), Some((100, vec![100, 101, 102])));
+        assert_eq!(keys(&mut ranges, 101), Some((101, vec![101, 102])));
         // Back by a seek: nothing that is known is what comes next.
-        assert_eq!(keys(&mut stretches, 50), None);
-        assert_eq!(stretches.wants(place, Seq::new(50), base), Some(Seq::new(50)));
-        stretches.reading(8, place, Seq::new(50));
+        assert_eq!(keys(&mut ranges, 50), None);
+        assert_eq!(ranges.wants(place, Seq::new(50), base), Some(Seq::new(50)));
+        ranges.reading(8, place, Seq::new(50));
         // And on by another one, while that is read.
-        assert_eq!(keys(&mut stretches, 60), None);
-        assert_eq!(stretches.read_done(8, &entries(50..53)), Some(place));
-        assert_eq!(keys(&mut stretches, 60), None);
-        assert_eq!(stretches.wants(place, Seq::new(60), base), Some(Seq::new(60)));
+        assert_eq!(keys(&mut ranges, 60), None);
+        assert_eq!(ranges.read_done(8, &entries(50..53)), Some(place));
+        assert_eq!(keys(&mut ranges, 60), None);
+        assert_eq!(ranges.wants(place, Seq::new(60), base), Some(Seq::new(60)));
     }
 
     #[test]
@@ -232,22 +232,22 @@ mod tests {
         // Where it stays, the same read would find the same again.
         for (moves_to, has_moved) in [(50, false), (60, true), (40, true)] {
             let reading = || {
-                let mut stretches = IndexRanges::default();
-                assert_eq!(stretches.wants(place, Seq::new(50), base), Some(Seq::new(50)));
-                stretches.reading(7, place, Seq::new(50));
-                assert_eq!(stretches.wants(place, Seq::new(moves_to), base), None, "one read at a time");
-                stretches
+                let mut ranges = IndexRanges::default();
+                assert_eq!(ranges.wants(place, Seq::new(50), base), Some(Seq::new(50)));
+                ranges.reading(7, place, Seq::new(50));
+                assert_eq!(ranges.wants(place, Seq::new(moves_to), base), None, "one read at a time");
+                ranges
             };
-            let mut stretches = reading();
-            assert_eq!(stretches.read_done(7, &[]), has_moved.then_some(place), "to {moves_to}");
-            assert_eq!(stretches.wants(place, Seq::new(moves_to), base), Some(Seq::new(moves_to)));
+            let mut ranges = reading();
+            assert_eq!(ranges.read_done(7, &[]), has_moved.then_some(place), "to {moves_to}");
+            assert_eq!(ranges.wants(place, Seq::new(moves_to), base), Some(Seq::new(moves_to)));
             let failed = if has_moved { FailedRead::Moved(place.0) } else { FailedRead::OfIndex(place) };
             assert_eq!(reading().read_failed(7), Some(failed), "to {moves_to}");
-            let mut stretches = reading();
-            stretches.reading_records(7, place, Seq::new(50));
+            let mut ranges = reading();
+            ranges.reading_records(7, place, Seq::new(50));
             let failed =
                 if has_moved { FailedRead::Moved(place.0) } else { FailedRead::OfRecords(place, Seq::new(50)) };
-            assert_eq!(stretches.read_failed(7), Some(failed), "to {moves_to}");
+            assert_eq!(ranges.read_failed(7), Some(failed), "to {moves_to}");
         }
     }
 }

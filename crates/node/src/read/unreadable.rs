@@ -81,10 +81,10 @@ impl Node {
         let (id, partition) = place;
         let Some(path) = self.shard.state().paths.get(&id) else { return };
         let topic = path.topic;
-        let Some(from) = self.stretches.next_unread(place) else { return };
+        let Some(from) = self.ranges.next_unread(place) else { return };
         let job = ReadJob::Records { topic, partition, from, to: from.plus(RECORDS_MAX), max_bytes: RECORDS_BYTES };
         let ticket = self.read(self.last_ticket, job);
-        self.stretches.reading_records(ticket, place, from);
+        self.ranges.reading_records(ticket, place, from);
         // The records say what is needed now; the index is mended for the next who asks.
         self.want_repair(DamagedRange::Records { topic, partition, seq: from }, None);
     }

@@ -105,12 +105,12 @@ impl Node {
             membership: self.replica.members().encode(),
             last_stamp_ms: state.time.get(),
         };
-        let image = Box::new(self.shard.image());
+        let snapshot = Box::new(self.shard.snapshot());
         self.checkpoints.journal_bytes = 0;
         self.checkpoints.writing = Some(log_index);
         self.checkpoints.terms.0 = term;
         let holds = self.catch_up.serving.held();
-        self.outputs.push_back(Output::Checkpoint { meta, image, holds });
+        self.outputs.push_back(Output::Checkpoint { meta, snapshot, holds });
     }
 }
 

@@ -119,7 +119,7 @@ impl Node {
     /// A leader without room gives way to those that have it: it goes on to follow, and takes what it can.
     pub(super) fn give_way_for_room(&mut self, now: Now) {
         let may = self.leads && self.disk.is_low && now.monotonic >= self.gives_way_from;
-        if may && self.replica.has_heir_with_room(NO_MAJORITY_TICKS) && self.replica.hand_over(None).is_ok() {
+        if may && self.replica.has_transferee_with_room(NO_MAJORITY_TICKS) && self.replica.transfer(None).is_ok() {
             self.gives_way_from = now.monotonic.after_ms(GIVE_WAY_AGAIN_MS);
         }
     }

@@ -24,11 +24,11 @@ impl Node {
     }
 
     /// What is due by time and needs no batch.
-    pub(crate) fn run_timed_duties(&mut self, now: Now) {
+    pub(crate) fn run_timed_tasks(&mut self, now: Now) {
         self.end_waits(now);
         self.answer_overdue(now);
         self.tick_forwarded(now);
-        self.tick_hand_overs(now);
+        self.tick_transfers(now);
         self.tick_readmissions(now);
         self.want_trimmed_files_gone(now);
         self.free_room(now);

@@ -41,7 +41,7 @@ impl Node {
             }
             return;
         }
-        if self.overflow.is_empty() && !self.open.is_full() && !self.hand_overs.is_giving() {
+        if self.overflow.is_empty() && !self.open.is_full() && !self.transfers.is_giving() {
             self.add_request(now, connection, slot, request);
             return;
         }
@@ -52,7 +52,7 @@ impl Node {
 
     /// Requests that waited for room join the batch that opens.
     pub(crate) fn admit_overflow(&mut self, now: Now) {
-        while !self.open.is_full() && !self.hand_overs.is_giving() {
+        while !self.open.is_full() && !self.transfers.is_giving() {
             let Some(parked) = self.overflow.pop_front() else { return };
             self.overflow_bytes -= parked.bytes;
             self.add_request(now, parked.connection, parked.slot, parked.request);
@@ -370,7 +370,7 @@ impl Node {
                     let message = if failure.outcome == Outcome::Unknown { text } else { &failure.message };
                     self.reply(query, Err(Failure { message: message.to_owned(), ..failure.clone() }));
                 }
-                WaiterKind::Letters { query } => {
+                WaiterKind::Redrive { query } => {
                     let text = "the last of them may be done or not; ask again";
                     let message = if failure.outcome == Outcome::Unknown { text } else { &failure.message };
                     self.end_run(query, Failure { message: message.to_owned(), ..failure.clone() });

@@ -121,7 +121,7 @@ impl ClusterClock {
 
     /// This node leads from now on: since a leader was last heard, or since what is not committed yet, nobody could settle or
     /// renew.
-    pub(crate) fn begin_office(&mut self) {
+    pub(crate) fn begin_leadership(&mut self) {
         if let Some(first) = self.uncommitted.front() {
             self.contact = self.contact.min(first.came);
         }
@@ -133,7 +133,7 @@ impl ClusterClock {
 
     /// This node leads no longer, and up to that moment members could settle and renew, but for so long a part of it that no
     /// applied stamp has declared a gap. What of its office comes later is one too, if it is the next leader itself.
-    pub(crate) fn end_office(&mut self, contact: MonotonicTime, undeclared_ms: u64) {
+    pub(crate) fn end_leadership(&mut self, contact: MonotonicTime, undeclared_ms: u64) {
         let gap_ms = std::mem::take(&mut self.gap_ms) + undeclared_ms;
         self.contact = self.contact.max(MonotonicTime::new(contact.get().saturating_sub(gap_ms)));
     }
@@ -237,14 +237,14 @@ mod tests {
         // The leader is heard all the while, but nothing of this node counted for what it took.
         clock.heard(Epoch::new(1), MonotonicTime::new(8000));
         clock.go_on_from((ClusterTime::new(15_000), Epoch::new(2)), MonotonicTime::new(5000));
-        clock.begin_office();
+        clock.begin_leadership();
         let stamp = clock.stamp(at(9000));
         assert_eq!((stamp.time, stamp.gap_ms), (ClusterTime::new(19_000), 4000));
         // Whom it hears afterwards had this node: that is a contact again.
         let mut clock = fresh();
         clock.go_on_from((ClusterTime::new(15_000), Epoch::new(2)), MonotonicTime::new(5000));
         clock.heard(Epoch::new(2), MonotonicTime::new(8000));
-        clock.begin_office();
+        clock.begin_leadership();
         assert_eq!(clock.stamp(at(9000)).gap_ms, 1000);
     }
 
@@ -288,13 +288,13 @@ mod tests {
         clock.committed(5);
         clock.heard(Epoch::new(1), MonotonicTime::new(1500));
         clock.turn(MonotonicTime::new(2400), false);
-        clock.begin_office();
+        clock.begin_leadership();
         let stamp = clock.stamp(at(2600));
         assert_eq!((stamp.time.get(), stamp.gap_ms), (71_600, 1100), "600 ms are over, of 1700 since the stamp");
         assert_eq!(clock.stamp(at(2700)).gap_ms, 0);
         // It is cut off at 3000, and gets the office back.
-        clock.end_office(MonotonicTime::new(3000), 0);
-        clock.begin_office();
+        clock.end_leadership(MonotonicTime::new(3000), 0);
+        clock.begin_leadership();
         let stamp = clock.stamp(at(4000));
         assert_eq!((stamp.time.get(), stamp.gap_ms), (73_000, 1000));
     }
@@ -305,7 +305,7 @@ mod tests {
         clock.received(5, ClusterTime::new(70_000), Epoch::new(1), MonotonicTime::new(1000));
         clock.committed(5);
         clock.heard(Epoch::new(2), MonotonicTime::new(21_000));
-        clock.begin_office();
+        clock.begin_leadership();
         assert_eq!(clock.stamp(at(21_500)).gap_ms, 20_500);
     }
 
@@ -317,7 +317,7 @@ mod tests {
         clock.turn(MonotonicTime::new(1000), false);
         clock.turn(MonotonicTime::new(11_000), false);
         clock.heard(Epoch::new(1), MonotonicTime::new(11_000));
-        clock.begin_office();
+        clock.begin_leadership();
         assert_eq!(clock.stamp(at(11_400)).gap_ms, 10_400);
     }
 
@@ -331,7 +331,7 @@ mod tests {
         // Another leader's entry takes the place of the last.
         clock.received(7, ClusterTime::new(3000), Epoch::new(2), MonotonicTime::new(3000));
         clock.heard(Epoch::new(2), MonotonicTime::new(21_000));
-        clock.begin_office();
+        clock.begin_leadership();
         assert_eq!(clock.stamp(at(21_500)).gap_ms, 20_000);
     }
 
@@ -345,7 +345,7 @@ mod tests {
             clock.received(6, ClusterTime::new(1500), Epoch::new(1), MonotonicTime::new(1500));
             clock.received(7, ClusterTime::new(9000), Epoch::new(1), MonotonicTime::new(1600));
             replace(&mut clock);
-            clock.begin_office();
+            clock.begin_leadership();
             let stamp = clock.stamp(at(3000));
             (stamp.time.get(), stamp.gap_ms)
         };
@@ -359,13 +359,13 @@ mod tests {
         assert_eq!(begin(&|clock| clock.replaced(7)), (3000, 1500));
         assert_eq!(begin(&|clock| clock.replaced(6)), (3000, 1400));
         // Also if this node led meanwhile, and nothing that it stamped came to a majority.
-        let after_an_office = |clock: &mut ClusterClock| {
-            clock.begin_office();
+        let after_an_leadership = |clock: &mut ClusterClock| {
+            clock.begin_leadership();
             assert_eq!(clock.stamp(at(1700)).time.get(), 9100);
-            clock.end_office(MonotonicTime::new(1700), 0);
+            clock.end_leadership(MonotonicTime::new(1700), 0);
             clock.replaced(6);
         };
-        assert_eq!(begin(&after_an_office).0, 3000);
+        assert_eq!(begin(&after_an_leadership).0, 3000);
     }
 
     #[test]
@@ -376,8 +376,8 @@ mod tests {
             clock.turn(MonotonicTime::new(1000), false);
             clock.turn(MonotonicTime::new(11_000), false);
             let undeclared_ms = if is_stamped { clock.stamp(at(11_000)).gap_ms } else { 0 };
-            clock.end_office(MonotonicTime::new(11_000), undeclared_ms);
-            clock.begin_office();
+            clock.end_leadership(MonotonicTime::new(11_000), undeclared_ms);
+            clock.begin_leadership();
             assert_eq!(clock.stamp(at(11_500)).gap_ms, 9500, "stamped: {is_stamped}");
         }
     }

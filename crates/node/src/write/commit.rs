@@ -111,7 +111,7 @@ impl Node {
                         self.connections.answer_applied(*connection, *slot, Reply { position, result });
                     }
                     WaiterKind::Pull { pull_id } => self.pull_delivered(now, *pull_id, &outcome),
-                    WaiterKind::Letters { query } => self.letters_applied(*query, outcome, position),
+                    WaiterKind::Redrive { query } => self.letters_applied(*query, outcome, position),
                     WaiterKind::Change { query, change } => {
                         self.change_applied(*query, (**change).clone(), outcome, position);
                     }

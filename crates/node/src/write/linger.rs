@@ -8,8 +8,8 @@ impl Node {
     /// # Source
     /// DESIGN section 2: the writer may wait until about as many requests are there as the last batch answered; decision 013
     /// says for whom and how long.
-    pub const fn handle_gathering(&mut self, gathers: bool) {
-        self.gathers = gathers;
+    pub const fn handle_linger(&mut self, lingers: bool) {
+        self.lingers = lingers;
     }
 
     /// For how many connections a batch waits while the driver gathers, before they publish; 0 if it is closed at once.

@@ -34,7 +34,7 @@ pub(crate) enum WaiterKind {
     /// Answer an operator once all of the commands are applied.
     Operator { query: u64 },
     /// Go on with a redrive or purge of dead letters.
-    Letters { query: u64 },
+    Redrive { query: u64 },
     /// Answer an operator with what a change has made.
     Change { query: u64, change: Box<Change> },
     /// Tell a parked pull how much it got.

@@ -178,8 +178,8 @@ fn a_backlog_beyond_memory_is_delivered_in_order_from_the_disk() {
     else {
         panic!("the books are told")
     };
-    let books = &balance.paths[0];
-    assert_eq!((books.produced, books.delivered, books.depth), (3000, 3000, 0));
+    let counters = &balance.paths[0];
+    assert_eq!((counters.produced, counters.delivered, counters.depth), (3000, 3000, 0));
 }
 
 #[test]

@@ -53,21 +53,21 @@ impl Replica {
     ///
     /// # Errors
     /// [`TransferError`]: nothing has changed.
-    pub fn hand_over(&mut self, to: Option<u64>) -> Result<u64, TransferError> {
+    pub fn transfer(&mut self, to: Option<u64>) -> Result<u64, TransferError> {
         if !self.is_leader() {
             return Err(TransferError::NotLeader);
         }
         let named = to.filter(|id| *id != self.id() && self.members.voters().contains(id));
-        let heir = if to.is_some() { named } else { self.handover.heir(&self.office_view()) };
-        let heir = heir.ok_or(TransferError::Nobody)?;
-        self.raw.transfer_leader(heir);
+        let transferee = if to.is_some() { named } else { self.handover.transferee(&self.leadership_view()) };
+        let transferee = transferee.ok_or(TransferError::Nobody)?;
+        self.raw.transfer_leader(transferee);
         self.after_input();
-        Ok(heir)
+        Ok(transferee)
     }
 
     /// Whether a follower was asked to take the office, and may still do so.
     #[must_use]
-    pub fn is_handing_over(&self) -> bool {
+    pub fn is_transferring(&self) -> bool {
         self.raw.raft.lead_transferee.is_some()
     }
 
@@ -80,12 +80,12 @@ impl Replica {
     /// nobody could write.
     pub fn stand_aside(&mut self) {
         self.stands_aside = !self.is_alone();
-        self.decline_office();
+        self.decline_leadership();
         self.after_input();
     }
 
     /// Gives up a candidacy, or offers the office to whoever could take it soonest.
-    pub(super) fn decline_office(&mut self) {
+    pub(super) fn decline_leadership(&mut self) {
         if !self.stands_aside {
             return;
         }
@@ -97,8 +97,8 @@ impl Replica {
                 self.raw.raft.become_follower(term, raft::INVALID_ID);
             }
             StateRole::Leader if self.raw.raft.lead_transferee.is_none() => {
-                let heir = self.handover.heir(&self.office_view());
-                heir.into_iter().for_each(|heir| self.raw.transfer_leader(heir));
+                let transferee = self.handover.transferee(&self.leadership_view());
+                transferee.into_iter().for_each(|transferee| self.raw.transfer_leader(transferee));
             }
             StateRole::PreCandidate | StateRole::Candidate | StateRole::Leader | StateRole::Follower => {}
         }
@@ -143,7 +143,7 @@ impl Replica {
     /// Whether a majority without this replica has room, and one of it could lead. Who needs files counts: it votes, and gets them of a
     /// leader that has room for a checkpoint, and of no other.
     #[must_use]
-    pub fn has_heir_with_room(&self, within_ticks: u64) -> bool {
+    pub fn has_transferee_with_room(&self, within_ticks: u64) -> bool {
         self.others_with_room(within_ticks).count() >= raft::majority(self.members.voters().len())
             && self.others_with_room(within_ticks).any(|id| !self.needs_files(id))
     }
@@ -184,7 +184,7 @@ impl Replica {
         raft.state == StateRole::Leader && next <= self.raw.store().base_index()
     }
 
-    pub(super) fn present_office(&self) -> Leadership {
+    pub(super) fn present_leadership(&self) -> Leadership {
         let raft = &self.raw.raft;
         if raft.term != self.durable_term {
             // A term that a crash could still take back is nobody's business yet.
@@ -194,21 +194,26 @@ impl Replica {
         Leadership { leader, epoch: Epoch::new(raft.term), is_leader: raft.state == StateRole::Leader }
     }
 
-    pub(super) fn note_office(&mut self) {
-        let office = self.present_office();
-        if office == self.office {
+    pub(super) fn note_leadership(&mut self) {
+        let leadership = self.present_leadership();
+        if leadership == self.leadership {
             return;
         }
-        assert!(office.epoch >= self.office.epoch, "P10: epoch {} after {}", office.epoch, self.office.epoch);
-        if office.epoch != self.office.epoch || !office.is_leader {
+        assert!(
+            leadership.epoch >= self.leadership.epoch,
+            "P10: epoch {} after {}",
+            leadership.epoch,
+            self.leadership.epoch
+        );
+        if leadership.epoch != self.leadership.epoch || !leadership.is_leader {
             self.reads.clear();
         }
-        if office.is_leader && !self.office.is_leader {
+        if leadership.is_leader && !self.leadership.is_leader {
             // What it has sent in this office so far may not say yet what is committed.
             self.told_from = self.last_log_index() + 1;
         }
-        self.office = office;
-        let Leadership { leader, epoch, is_leader } = office;
+        self.leadership = leadership;
+        let Leadership { leader, epoch, is_leader } = leadership;
         self.outputs.push_back(Output::Role { leader, epoch, is_leader });
     }
 
@@ -216,7 +221,7 @@ impl Replica {
         if self.raw.raft.state != StateRole::Leader || self.is_alone() {
             return;
         }
-        let view = self.office_view();
+        let view = self.leadership_view();
         match self.handover.decide(&view) {
             LeaderStep::Stay => {}
             LeaderStep::HandTo(follower) => self.raw.transfer_leader(follower),
@@ -224,7 +229,7 @@ impl Replica {
         }
     }
 
-    fn office_view(&self) -> LeaderView {
+    fn leadership_view(&self) -> LeaderView {
         let raft = &self.raw.raft;
         let followers = self.members.voters().iter().filter(|id| **id != raft.id);
         LeaderView {

@@ -219,11 +219,11 @@ fn the_change_goes_on_under_another_leader_and_survives_restarts() {
     group.admitted();
     group.start(NEW, of_new(), Vec::new());
     group.ticks(5);
-    group.of(A).hand_over(Some(B)).unwrap();
+    group.of(A).transfer(Some(B)).unwrap();
     group.ticks(10);
     assert_eq!(group.leader(), Some(B));
     assert!(group.of(B).followers().iter().any(|follower| follower.id == NEW && follower.learns));
-    assert!(group.of(B).hand_over(Some(NEW)).is_err(), "a learner cannot lead");
+    assert!(group.of(B).transfer(Some(NEW)).is_err(), "a learner cannot lead");
     group.restart(A, first());
     group.restart(NEW, of_new());
     group.ticks(30);

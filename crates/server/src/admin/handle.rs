@@ -61,36 +61,36 @@ impl NodeHandle for AdminHandle {
 
     fn broker(&self) -> BrokerStatus {
         let status = &self.shared.status;
-        let office = status.office();
+        let leadership = status.leadership();
         BrokerStatus {
             node_id: self.node_id.get(),
             uptime_s: status.started.elapsed().as_secs(),
             connections: self.shared.metrics.connections(),
             version: env!("CARGO_PKG_VERSION").to_owned(),
             quorum_state: status.quorum_state.load(Ordering::Relaxed),
-            role: role(self.node_id, office.leader),
-            leader_id: office.leader.map(NodeId::get),
-            peers: health::peers(&self.others, &office, self.links.as_deref()),
+            role: role(self.node_id, leadership.leader),
+            leader_id: leadership.leader.map(NodeId::get),
+            peers: health::peers(&self.others, &leadership, self.links.as_deref()),
         }
     }
 
     fn readiness(&self) -> Readiness {
         let stopping = *self.stopping.borrow();
         let status = &self.shared.status;
-        let office = status.office();
-        let role = role(self.node_id, office.leader);
+        let leadership = status.leadership();
+        let role = role(self.node_id, leadership.leader);
         let rejoining = status.is_rejoining.load(Ordering::Relaxed).then(|| {
             "the journal or the checkpoint has rotted, and the other nodes bring this one up: it neither votes nor acknowledges".to_owned()
         });
         let replaced = self.links.as_ref().and_then(|links| links.why_replaced());
         let unready = replaced
             .or(rejoining)
-            .or_else(|| health::why_not_ready(role, status.is_ready.load(Ordering::Relaxed), &office));
+            .or_else(|| health::why_not_ready(role, status.is_ready.load(Ordering::Relaxed), &leadership));
         let damaged = self.shared.metrics.scrub_damaged();
         let rotten = (damaged > 0).then(|| format!("the scrub found {damaged} damaged places: see the log"));
         let room = [("disk_low", self.room.is_low()), ("disk_full", self.room.is_full())];
         let room = room.into_iter().filter(|(_, holds)| *holds).map(|(name, _)| name.to_owned());
-        let degraded = room.chain(rotten).chain(health::degraded(&office)).collect();
+        let degraded = room.chain(rotten).chain(health::degraded(&leadership)).collect();
         Readiness { ready: unready.is_none() && !stopping, role, why: unready.unwrap_or_default(), degraded, stopping }
     }
 

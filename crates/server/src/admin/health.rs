@@ -17,11 +17,11 @@ pub(crate) fn role(node: NodeId, leader: Option<NodeId>) -> Role {
 }
 
 /// Why a node serves nothing; `serves` is whether it leads and has applied the end of its log.
-pub(crate) fn why_not_ready(role: Role, serves: bool, office: &LeadershipStatus) -> Option<String> {
+pub(crate) fn why_not_ready(role: Role, serves: bool, leadership: &LeadershipStatus) -> Option<String> {
     match role {
         Role::Leader if serves => None,
         Role::Leader => Some("the node leads and is still applying the end of its log".to_owned()),
-        Role::Follower if office.catches_up => {
+        Role::Follower if leadership.catches_up => {
             Some("the node is being brought up by files of the one that leads".to_owned())
         }
         Role::Follower => None,
@@ -30,9 +30,9 @@ pub(crate) fn why_not_ready(role: Role, serves: bool, office: &LeadershipStatus)
 }
 
 /// The other nodes, by id.
-pub(crate) fn peers(others: &[NodeId], office: &LeadershipStatus, links: Option<&Known>) -> Vec<PeerStatus> {
+pub(crate) fn peers(others: &[NodeId], leadership: &LeadershipStatus, links: Option<&Known>) -> Vec<PeerStatus> {
     let status = |node: &NodeId| {
-        let view = office.peers.iter().find(|view| view.node_id == *node);
+        let view = leadership.peers.iter().find(|view| view.node_id == *node);
         let link = links.and_then(|links| links.status(*node));
         PeerStatus { id: node.get(), link, replication: view.map(replication) }
     };
@@ -40,8 +40,8 @@ pub(crate) fn peers(others: &[NodeId], office: &LeadershipStatus, links: Option<
 }
 
 /// What is worse than it should be of how the others follow, one sentence each.
-pub(crate) fn degraded(office: &LeadershipStatus) -> impl Iterator<Item = String> {
-    office.peers.iter().filter_map(|view| {
+pub(crate) fn degraded(leadership: &LeadershipStatus) -> impl Iterator<Item = String> {
+    leadership.peers.iter().filter_map(|view| {
         let node = view.node_id;
         if view.learns {
             return Some(format!("node {node} is being readmitted: it does not vote yet"));
@@ -89,14 +89,14 @@ mod tests {
         let behind = LeadershipStatus { catches_up: true, ..LeadershipStatus::default() };
         assert_eq!(why_not_ready(Role::Follower, false, &well), None);
         assert_eq!(why_not_ready(Role::Leader, true, &well), None);
-        for (role, office) in [(Role::Follower, &behind), (Role::Leader, &well), (Role::None, &well)] {
-            assert!(why_not_ready(role, false, office).is_some(), "{role:?}");
+        for (role, leadership) in [(Role::Follower, &behind), (Role::Leader, &well), (Role::None, &well)] {
+            assert!(why_not_ready(role, false, leadership).is_some(), "{role:?}");
         }
     }
 
     #[test]
     fn what_is_worse_than_it_should_be_is_told_of_each_node() {
-        let office = LeadershipStatus {
+        let leadership = LeadershipStatus {
             peers: vec![
                 view(0, PeerState::Current, Some(0), Some(50)),
                 view(1, PeerState::Lagging, Some(70 << 20), Some(0)),
@@ -106,7 +106,7 @@ mod tests {
             ],
             ..LeadershipStatus::default()
         };
-        let told: Vec<String> = degraded(&office).collect();
+        let told: Vec<String> = degraded(&leadership).collect();
         assert_eq!(
             told,
             [
@@ -116,7 +116,7 @@ mod tests {
                 "node 5 was not heard since this node leads",
             ]
         );
-        let shown = peers(&[NodeId::new(1), NodeId::new(2)], &office, None);
+        let shown = peers(&[NodeId::new(1), NodeId::new(2)], &leadership, None);
         assert_eq!(
             shown[0].replication.as_ref().map(|known| (&*known.state, known.lag_bytes)),
             Some(("lagging", Some(70 << 20)))

@@ -43,7 +43,7 @@ pub(crate) fn start_for(
     metrics: Arc<Metrics>,
     events: EventSender,
 ) -> io::Result<(Sender<()>, JoinHandle<()>)> {
-    let on_damage = move |stretch| events.send(Event::Damaged { stretch, copy: None });
+    let on_damage = move |range| events.send(Event::Damaged { range, copy: None });
     start(disk, config.data_dir.clone(), config.scrub_bytes_per_s, metrics, on_damage)
 }
 
@@ -59,9 +59,9 @@ impl Pace {
         loop {
             let step = scrub.step(step_bytes, &mut |finding| {
                 tell(&finding, &mut told);
-                if let Some(stretch) = finding.stretch().filter(|_| named < TOLD_MAX) {
+                if let Some(range) = finding.range().filter(|_| named < TOLD_MAX) {
                     named += 1;
-                    on_damage(stretch);
+                    on_damage(range);
                 }
             });
             let pause = match step {

@@ -27,7 +27,7 @@ pub(crate) enum SegmentJob {
     /// Work of one committed batch.
     Work { ticket: u64, work: Vec<SegmentWork> },
     /// A checkpoint of everything before it.
-    Checkpoint { meta: CheckpointMeta, image: Box<StateSnapshot>, holds: Option<u64> },
+    Checkpoint { meta: CheckpointMeta, snapshot: Box<StateSnapshot>, holds: Option<u64> },
     /// Something for a snapshot of another node, behind everything before it.
     CatchUp { work: CatchUpWork },
 }
@@ -73,15 +73,15 @@ pub(crate) fn start(
     room: Arc<DiskSpace>,
 ) -> io::Result<(SegmentSender, JoinHandle<()>)> {
     let (sender, jobs, hurried) = channel();
-    let keeper = SegmentWorkWriter::new(segments, unwritten, Arc::clone(&room));
-    let behind = WriterState { keeper, events, room, waiting: None, rests_until: None, told: None };
+    let writer = SegmentWorkWriter::new(segments, unwritten, Arc::clone(&room));
+    let behind = WriterState { writer, events, room, waiting: None, rests_until: None, told: None };
     let thread = spawn("segments", move || behind.run(&jobs, &hurried))?;
     Ok((sender, thread))
 }
 
 /// The writer, and what it has taken and not written.
 struct WriterState {
-    keeper: SegmentWorkWriter,
+    writer: SegmentWorkWriter,
     events: EventSender,
     room: Arc<DiskSpace>,
     /// There was no room for what waits in memory; when to try again.
@@ -98,7 +98,7 @@ impl WriterState {
         loop {
             self.rest(hurried);
             // Whoever has something to write again does not wait for ever for something to do.
-            let job = if self.keeper.has_unwritten() {
+            let job = if self.writer.has_unwritten() {
                 jobs.recv_timeout(FULL_PAUSE)
             } else {
                 jobs.recv().map_err(|_| RecvTimeoutError::Disconnected)
@@ -111,9 +111,9 @@ impl WriterState {
             while let Some(job) = next.take() {
                 match job {
                     SegmentJob::Work { ticket, work } => next = self.gather(ticket, work, jobs),
-                    SegmentJob::Checkpoint { meta, image, holds } => {
-                        self.keeper.hold(holds);
-                        self.checkpoint(&meta, &image);
+                    SegmentJob::Checkpoint { meta, snapshot, holds } => {
+                        self.writer.hold(holds);
+                        self.checkpoint(&meta, &snapshot);
                     }
                     SegmentJob::CatchUp { work } => self.catch_up(work),
                 }
@@ -121,7 +121,7 @@ impl WriterState {
             }
             self.flush();
         }
-        if self.keeper.has_unwritten() {
+        if self.writer.has_unwritten() {
             tracing::warn!("stopped before all segments were written; the next start writes them from the journal");
         }
     }
@@ -139,7 +139,7 @@ impl WriterState {
     /// for its turn.
     fn gather(&mut self, ticket: u64, work: Vec<SegmentWork>, jobs: &Receiver<SegmentJob>) -> Option<SegmentJob> {
         self.take(ticket, work);
-        while self.keeper.takes_more() {
+        while self.writer.takes_more() {
             match jobs.try_recv() {
                 Ok(SegmentJob::Work { ticket, work }) => self.take(ticket, work),
                 Ok(checkpoint) => return Some(checkpoint),
@@ -150,7 +150,7 @@ impl WriterState {
     }
 
     fn take(&mut self, ticket: u64, work: Vec<SegmentWork>) {
-        if let Err(error) = self.keeper.take(ticket, work) {
+        if let Err(error) = self.writer.take(ticket, work) {
             end_after_disk_failure("the segment writer", &error);
         }
         self.tell_unreadable();
@@ -161,7 +161,7 @@ impl WriterState {
         if self.waiting.as_ref().is_some_and(|(_, again_at)| Instant::now() < *again_at) {
             return;
         }
-        match self.keeper.flush() {
+        match self.writer.flush() {
             Ok(Flushed::Nothing) => {}
             Ok(Flushed::Written { ticket }) => {
                 self.tell_written(ticket);
@@ -175,11 +175,11 @@ impl WriterState {
                 };
                 self.waiting = Some((waiting, Instant::now() + FULL_PAUSE));
             }
-            Ok(Flushed::Damaged { stretch, copy, reason }) => {
-                if self.told.replace(stretch) != Some(stretch) {
+            Ok(Flushed::Damaged { range, copy, reason }) => {
+                if self.told.replace(range) != Some(range) {
                     tracing::error!("a dead letter waits for the repair of its message: {reason}");
                 }
-                self.events.send(Event::Damaged { stretch, copy: Some(copy) });
+                self.events.send(Event::Damaged { range, copy: Some(copy) });
             }
             Err(error) => end_after_disk_failure("the segment writer", &error),
         }
@@ -192,7 +192,7 @@ impl WriterState {
     }
 
     fn tell_unreadable(&mut self) {
-        tell_unreadable(&self.keeper.take_unreadable());
+        tell_unreadable(&self.writer.take_unreadable());
     }
 
     fn catch_up(&mut self, work: CatchUpWork) {
@@ -203,7 +203,7 @@ impl WriterState {
                 "the log does not bring this node up: it fetches the leader's checkpoint and files"
             );
         }
-        match self.keeper.catch_up(work) {
+        match self.writer.catch_up(work) {
             Ok(done) => {
                 match &done {
                     CatchUpDone::Step(StagingStep::Whole { meta, .. }) => {
@@ -215,7 +215,7 @@ impl WriterState {
                     CatchUpDone::Step(StagingStep::NoRoom) => {
                         tracing::warn!("no room for the leader's files; it goes on when there is")
                     }
-                    CatchUpDone::Repaired { stretch, outcome } => tell_repaired(stretch, outcome),
+                    CatchUpDone::Repaired { range, outcome } => tell_repaired(range, outcome),
                     CatchUpDone::CopyTaken { source, outcome } => tell_copy_taken(source, outcome),
                     CatchUpDone::GivenUp => tracing::error!("no other node has what a dead letter waits for"),
                     CatchUpDone::Step(StagingStep::Wants { .. } | StagingStep::Checking | StagingStep::Lost)
@@ -230,13 +230,13 @@ impl WriterState {
 
     /// Encodes the image here, not on the loop, and makes the checkpoint durable. Without room for it the one before stays
     /// good.
-    fn checkpoint(&mut self, meta: &CheckpointMeta, image: &StateSnapshot) {
+    fn checkpoint(&mut self, meta: &CheckpointMeta, snapshot: &StateSnapshot) {
         let begun = Instant::now();
         tracing::debug!(log_index = meta.log_index, "checkpoint begun");
         let mut bytes = BytesMut::new();
-        image.encode(&mut bytes);
+        snapshot.encode(&mut bytes);
         let log_index = meta.log_index;
-        let event = match self.keeper.checkpoint(meta, &bytes) {
+        let event = match self.writer.checkpoint(meta, &bytes) {
             Ok(Checkpointed::Written { ticket, checkpoint }) => {
                 tracing::info!(
                     log_index,
@@ -262,8 +262,8 @@ impl WriterState {
 }
 
 /// Tells the operator what came of a repair.
-fn tell_repaired(stretch: &DamagedRange, outcome: &RepairOutcome) {
-    let (file, at) = stretch.name();
+fn tell_repaired(range: &DamagedRange, outcome: &RepairOutcome) {
+    let (file, at) = range.name();
     match outcome {
         RepairOutcome::Repaired { bytes } => {
             tracing::info!(file, at, bytes, "damage was repaired from another node");

@@ -8,8 +8,8 @@ use mortarmq_wire::Op;
 
 use super::{Metrics, Scrape};
 
-fn group(name: &str, books: [u64; 4], dropped_by: &[(&'static str, u64)]) -> GroupStats {
-    let [produced, delivered, dlq, depth] = books;
+fn group(name: &str, counters: [u64; 4], dropped_by: &[(&'static str, u64)]) -> GroupStats {
+    let [produced, delivered, dlq, depth] = counters;
     GroupStats {
         group: name.to_owned(),
         produced,

@@ -47,7 +47,7 @@ pub(crate) enum Event {
     /// What was to be done for a snapshot is done.
     CatchUpDone { done: CatchUpDone },
     /// Bytes of a segment, an index or a ledger are damaged; where the copy will stand with which the segment writer waits for them.
-    Damaged { stretch: DamagedRange, copy: Option<DamagedRange> },
+    Damaged { range: DamagedRange, copy: Option<DamagedRange> },
     /// The disk stands otherwise than it did.
     Disk { state: DiskState },
     /// A read is done.

@@ -435,20 +435,20 @@ mod tests {
 
     #[test]
     fn while_a_batch_gathers_publishers_wait_for_their_number_and_nothing_else_does() {
-        let gathering = Sleep::Gathering { publishers: 3 };
+        let linger = Sleep::Gathering { publishers: 3 };
         let (sender, mut inbox) = inbox();
-        assert!(!wakes(&sender, gathering, publishes(2)));
-        assert!(!wakes(&sender, gathering, publishes(2)));
-        assert!(!wakes(&sender, gathering, Event::SegmentsWritten { ticket: 1 }));
-        assert!(wakes(&sender, gathering, publishes(1)), "three were waited for");
+        assert!(!wakes(&sender, linger, publishes(2)));
+        assert!(!wakes(&sender, linger, publishes(2)));
+        assert!(!wakes(&sender, linger, Event::SegmentsWritten { ticket: 1 }));
+        assert!(wakes(&sender, linger, publishes(1)), "three were waited for");
         while inbox.pop().is_some() {}
-        assert!(!wakes(&sender, gathering, publishes(4)), "that is one");
-        assert!(wakes(&sender, gathering, ping(1)), "what is asked beside may end what the batch waits for");
+        assert!(!wakes(&sender, linger, publishes(4)), "that is one");
+        assert!(wakes(&sender, linger, ping(1)), "what is asked beside may end what the batch waits for");
         while inbox.pop().is_some() {}
         let mixed = vec![publish(1), Request::Ping, publish(1)];
-        assert!(wakes(&sender, gathering, Event::Requests { connection: ConnectionId::new(1), requests: mixed }));
+        assert!(wakes(&sender, linger, Event::Requests { connection: ConnectionId::new(1), requests: mixed }));
         while inbox.pop().is_some() {}
-        assert!(wakes(&sender, gathering, Event::Disconnected { connection: ConnectionId::new(1) }));
+        assert!(wakes(&sender, linger, Event::Disconnected { connection: ConnectionId::new(1) }));
     }
 
     #[test]

@@ -30,7 +30,7 @@ pub(crate) struct Channels {
     pub(crate) journal: Sender<JournalJob>,
     pub(crate) segments: SegmentSender,
     pub(crate) reads: Sender<ReadTask>,
-    pub(crate) courier: WakeBatcher,
+    pub(crate) wake_batcher: WakeBatcher,
     pub(crate) peers: PeerLinks,
     /// Told once, when the node serves: how many messages there are. Only then is the end of the log applied.
     pub(crate) ready: SyncSender<u64>,
@@ -98,9 +98,9 @@ impl ShardLoop {
             self.note_gone(now);
             self.turns.tick(&mut self.node, now);
             self.dispatch_outputs(now);
-            self.tell_office();
+            self.tell_leadership();
         }
-        self.channels.courier.go();
+        self.channels.wake_batcher.go();
         if self.node.waits_for_segments() {
             self.channels.segments.hurry();
         }
@@ -138,7 +138,7 @@ impl ShardLoop {
         match self.turns.missing(&self.node) {
             0 => Rest { at_most: patience(), sleep: Sleep::Light },
             publishers => {
-                Rest { at_most: self.turns.gathering(self.begun.elapsed()), sleep: Sleep::Gathering { publishers } }
+                Rest { at_most: self.turns.linger(self.begun.elapsed()), sleep: Sleep::Gathering { publishers } }
             }
         }
     }
@@ -160,7 +160,7 @@ impl ShardLoop {
             }
             Event::CheckpointPutOff { log_index } => self.node.handle_checkpoint_put_off(now, log_index),
             Event::CatchUpDone { done } => self.node.handle_catch_up_done(now, done),
-            Event::Damaged { stretch, copy } => self.node.handle_damage(now, stretch, copy),
+            Event::Damaged { range, copy } => self.node.handle_damage(now, range, copy),
             Event::Disk { state } => self.node.handle_disk(now, state),
             Event::ReadDone { ticket, result } => self.node.handle_read(now, ticket, result),
             Event::NoMoreRequests { connection } => self.node.handle_no_more_requests(now, connection),
@@ -213,8 +213,8 @@ impl ShardLoop {
                     let job = SegmentJob::CatchUp { work };
                     self.channels.segments.send(job);
                 }
-                Output::Checkpoint { meta, image, holds } => {
-                    let job = SegmentJob::Checkpoint { meta, image, holds };
+                Output::Checkpoint { meta, snapshot, holds } => {
+                    let job = SegmentJob::Checkpoint { meta, snapshot, holds };
                     self.channels.segments.send(job);
                 }
                 Output::Members { membership, members } => {
@@ -237,7 +237,7 @@ impl ShardLoop {
                 Output::Deliveries { connection, subscription, messages } => {
                     let message = ToConnection::Deliveries { subscription, messages };
                     match self.outlets.get(&connection).map(|outlet| outlet.send(message)) {
-                        Some(Ok(waker)) => self.channels.courier.note(waker),
+                        Some(Ok(waker)) => self.channels.wake_batcher.note(waker),
                         Some(Err(ToConnection::Deliveries { messages, .. })) => {
                             self.node.handle_refused(now, connection, subscription, &messages);
                         }
@@ -258,7 +258,7 @@ impl ShardLoop {
                 Output::SendCatchUp { to, message } => self.channels.peers.send(to, PeerFrame::CatchUp(message)),
                 Output::SendForward { to, message } => self.channels.peers.send(to, PeerFrame::Forward(message)),
                 Output::Role { is_leader, leader, epoch } => {
-                    self.tell_office();
+                    self.tell_leadership();
                     self.tell_role(is_leader, leader, epoch);
                 }
             }
@@ -284,13 +284,13 @@ impl ShardLoop {
     /// Sends to a connection. What is for one that is gone is dropped: nobody is left to read it.
     fn tell(&mut self, connection: ConnectionId, message: ToConnection) {
         if let Some(Ok(waker)) = self.outlets.get(&connection).map(|outlet| outlet.send(message)) {
-            self.channels.courier.note(waker);
+            self.channels.wake_batcher.note(waker);
         }
     }
 
-    fn tell_office(&self) {
+    fn tell_leadership(&self) {
         let (leader, catches_up, peers) = (self.node.leader(), self.node.is_catching_up(), self.node.peers());
-        self.status.tell_office(LeadershipStatus { leader, catches_up, peers }, self.node.is_leader());
+        self.status.tell_leadership(LeadershipStatus { leader, catches_up, peers }, self.node.is_leader());
     }
 
     fn tell_status(&mut self) {
@@ -328,7 +328,7 @@ mod tests {
     use crate::runtime::inbox::{EventSender, Sleep, inbox};
     use crate::runtime::sender::{ConnectionReceiver, Piles, outlet};
     use crate::runtime::shared::Status;
-    use crate::runtime::wake_batcher::{Round, courier};
+    use crate::runtime::wake_batcher::{Round, wake_batcher};
     use mortarmq_node::{NodeConfig, NodeRecovery, Reply, Request, Response};
     use mortarmq_shard::PublishRunBuilder;
     use mortarmq_shard::record::NewRecord;
@@ -356,9 +356,9 @@ mod tests {
             let node = recovery.finish(NodeClock.now()).expect("nothing to recover");
             let ((events, inbox), (journal, written)) = (inbox(), channel());
             let ((segments, worked, _), (reads, read)) = (segment_writer::channel(), channel());
-            let ((courier, round), (ready, is_ready)) = (courier(), sync_channel(1));
+            let ((wake_batcher, round), (ready, is_ready)) = (wake_batcher(), sync_channel(1));
             let peers = PeerLinks::default();
-            let channels = Channels { events: inbox, journal, segments, reads, courier, peers, ready };
+            let channels = Channels { events: inbox, journal, segments, reads, wake_batcher, peers, ready };
             let (outlet, inlet) = outlet(&Arc::new(Piles::new(usize::MAX)));
             events.send(Event::Connected { connection: CONNECTION, outlet });
             let shard_loop = ShardLoop::new(node, channels, Arc::new(Status::new()));

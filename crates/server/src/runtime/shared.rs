@@ -49,7 +49,7 @@ pub(crate) struct Status {
     pub(crate) quorum_state: AtomicU8,
     /// One more than the number of the node that leads, if that is another one; else 0.
     led_by: AtomicU32,
-    office: Mutex<LeadershipStatus>,
+    leadership: Mutex<LeadershipStatus>,
 }
 
 /// Who leads, and how the other nodes follow.
@@ -69,20 +69,20 @@ impl Status {
         let no = || AtomicBool::new(false);
         let (is_ready, is_rejoining, is_stopping) = (no(), no(), no());
         let (quorum_state, led_by) = (AtomicU8::new(READ_ONLY), AtomicU32::new(0));
-        let office = Mutex::default();
-        Self { started: Instant::now(), is_ready, is_rejoining, is_stopping, quorum_state, led_by, office }
+        let leadership = Mutex::default();
+        Self { started: Instant::now(), is_ready, is_rejoining, is_stopping, quorum_state, led_by, leadership }
     }
 
     /// Who leads, and how the others follow, as the loop last said.
-    pub(crate) fn office(&self) -> LeadershipStatus {
-        self.office.lock().unwrap_or_else(PoisonError::into_inner).clone()
+    pub(crate) fn leadership(&self) -> LeadershipStatus {
+        self.leadership.lock().unwrap_or_else(PoisonError::into_inner).clone()
     }
 
     /// Tells who leads, and how the others follow.
-    pub(crate) fn tell_office(&self, office: LeadershipStatus, is_leader: bool) {
-        let elsewhere = office.leader.filter(|_| !is_leader);
+    pub(crate) fn tell_leadership(&self, leadership: LeadershipStatus, is_leader: bool) {
+        let elsewhere = leadership.leader.filter(|_| !is_leader);
         self.led_by.store(elsewhere.map_or(0, |leader| u32::from(leader.get()) + 1), Ordering::Relaxed);
-        *self.office.lock().unwrap_or_else(PoisonError::into_inner) = office;
+        *self.leadership.lock().unwrap_or_else(PoisonError::into_inner) = leadership;
     }
 
     /// The other node that leads, if one does.

@@ -19,7 +19,7 @@ pub(crate) struct WakeBatcher {
 pub(crate) struct Round(UnboundedReceiver<Vec<Waker>>);
 
 /// Both ends. Nobody waits longer than until [`Round::run`] runs.
-pub(crate) fn courier() -> (WakeBatcher, Round) {
+pub(crate) fn wake_batcher() -> (WakeBatcher, Round) {
     // Not bounded itself: a connection that was not woken yet is in it once.
     let (route, rounds) = unbounded_channel();
     (WakeBatcher { wakers: Vec::new(), route }, Round(rounds))
@@ -56,7 +56,7 @@ const WORTH_A_ROUND: usize = 3;
 
 #[cfg(test)]
 mod tests {
-    use super::{WORTH_A_ROUND, courier};
+    use super::{WORTH_A_ROUND, wake_batcher};
     use std::sync::Arc;
     use std::sync::atomic::{AtomicUsize, Ordering};
     use std::task::{Wake, Waker};
@@ -69,36 +69,36 @@ mod tests {
         }
     }
 
-    fn note(courier: &mut super::WakeBatcher, count: &Arc<Count>, wakers: usize) {
-        (0..wakers).for_each(|_| courier.note(Some(Waker::from(Arc::clone(count)))));
-        courier.note(None);
+    fn note(wake_batcher: &mut super::WakeBatcher, count: &Arc<Count>, wakers: usize) {
+        (0..wakers).for_each(|_| wake_batcher.note(Some(Waker::from(Arc::clone(count)))));
+        wake_batcher.note(None);
     }
 
     #[tokio::test]
     async fn whoever_was_noted_is_woken_once_by_whichever_way() {
-        let (mut courier, round) = courier();
+        let (mut wake_batcher, round) = wake_batcher();
         let woken = Arc::new(Count(AtomicUsize::new(0)));
         let seen = || woken.0.load(Ordering::Relaxed);
-        note(&mut courier, &woken, WORTH_A_ROUND - 1);
+        note(&mut wake_batcher, &woken, WORTH_A_ROUND - 1);
         assert_eq!(seen(), 0, "not before the turn is over");
-        courier.go();
+        wake_batcher.go();
         assert_eq!(seen(), WORTH_A_ROUND - 1, "a few at once");
-        note(&mut courier, &woken, 64);
-        courier.go();
-        courier.go();
+        note(&mut wake_batcher, &woken, 64);
+        wake_batcher.go();
+        wake_batcher.go();
         assert_eq!(seen(), WORTH_A_ROUND - 1, "many by the round");
-        drop(courier);
+        drop(wake_batcher);
         round.run().await;
         assert_eq!(seen(), WORTH_A_ROUND - 1 + 64);
     }
 
     #[test]
     fn without_a_round_they_are_woken_all_the_same() {
-        let (mut courier, round) = courier();
+        let (mut wake_batcher, round) = wake_batcher();
         let woken = Arc::new(Count(AtomicUsize::new(0)));
         drop(round);
-        note(&mut courier, &woken, 64);
-        courier.go();
+        note(&mut wake_batcher, &woken, 64);
+        wake_batcher.go();
         assert_eq!(woken.0.load(Ordering::Relaxed), 64);
     }
 }

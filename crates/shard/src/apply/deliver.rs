@@ -125,8 +125,8 @@ fn lease(state: &mut State, deliver: &Deliver, number: usize, room: &mut Budget)
     let partition = &state.topics[&path.topic].partitions[number];
     let rules = path.settings.rules();
     let id = Partition::from_index(number);
-    let stretch = deliver.stretch.as_ref().filter(|stretch| stretch.partition == id);
-    let facts = IndexView { stretch, window: &partition.facts, schedule: &partition.schedule };
+    let range = deliver.range.as_ref().filter(|range| range.partition == id);
+    let facts = IndexView { range, window: &partition.facts, schedule: &partition.schedule };
     if !path.partitions[number].may_lease(partition.last_seq, &rules, &facts, now) {
         return LeaseOutcome::default();
     }

@@ -64,7 +64,7 @@ impl Bench {
 
     fn deliver(&mut self, member: MemberId, window: u32) -> Vec<DeliverEffect> {
         let grant = Grant::Push { window_messages: window, window_bytes: 1 << 20 };
-        let deliver = Deliver { path: PATH, member, grant, max_messages: 1024, stretch: None };
+        let deliver = Deliver { path: PATH, member, grant, max_messages: 1024, range: None };
         delivered(self.run(&[Command::Deliver(deliver)]))
     }
 
@@ -178,7 +178,7 @@ fn one_batch_publishes_delivers_and_counts_every_command() {
     let mut builder = BatchBuilder::default();
     builder.add_run(&run(1..4, b"", b"a").take().expect("three"));
     let grant = Grant::Push { window_messages: 2, window_bytes: 100 };
-    builder.add(&Command::Deliver(Deliver { path: PATH, member: MEMBER, grant, max_messages: 9, stretch: None }));
+    builder.add(&Command::Deliver(Deliver { path: PATH, member: MEMBER, grant, max_messages: 9, range: None }));
     let applied = bench.apply(&mut builder, 0);
     assert_eq!(applied.first_index, before.next());
     assert_eq!(bench.shard.state().commit_index, before.plus(4), "each command has an index of its own");
@@ -198,7 +198,7 @@ fn p6_an_ack_is_final_and_its_repeat_is_ok() {
     assert_eq!(bench.settle(1, lease.delivery_id, SettleKind::Release), SettleCode::Unknown);
     bench.time_ms += 3_600_000;
     assert!(bench.deliver(MEMBER, 9).is_empty());
-    assert_eq!(bench.shard.state().books(&bench.shard.state().paths[&PATH]).delivered, 1);
+    assert_eq!(bench.shard.state().counters(&bench.shard.state().paths[&PATH]).delivered, 1);
 }
 
 #[test]
@@ -260,7 +260,7 @@ fn p9_a_group_that_comes_late_owes_from_its_start_and_both_books_balance() {
     bench.run(&[Command::JoinGroup(latest)]);
     bench.publish(4..5, b"", b"a");
     let state = bench.shard.state();
-    let produced: Vec<u64> = state.paths.values().map(|path| state.books(path).produced).collect();
+    let produced: Vec<u64> = state.paths.values().map(|path| state.counters(path).produced).collect();
     assert_eq!(produced, [4, 4, 1]);
 }
 
@@ -365,7 +365,7 @@ fn a_pull_whose_bytes_hold_no_message_is_told_how_large_the_next_one_is() {
     let mut pull = |max_bytes| {
         pull_id += 1;
         let grant = Grant::Pull { node_incarnation: 1, pull_id, max_bytes };
-        Command::Deliver(Deliver { path: PATH, member: MEMBER, grant, max_messages: 10, stretch: None })
+        Command::Deliver(Deliver { path: PATH, member: MEMBER, grant, max_messages: 10, range: None })
     };
     let (under, exact, none) = (pull(99), pull(100), pull(0));
     let outcomes = bench.run(&[under, exact, none, pull(0)]).outcomes;

@@ -382,15 +382,15 @@ fn put_deliver(out: &mut BytesMut, deliver: &Deliver) {
         }
     }
     out.put_u32(deliver.max_messages);
-    let Some(stretch) = &deliver.stretch else {
+    let Some(range) = &deliver.range else {
         out.put_u8(0);
         return;
     };
     out.put_u8(1);
-    out.put_u16(stretch.partition.get());
-    out.put_u64(stretch.first.get());
-    out.put_u16(u16::try_from(stretch.facts.len()).expect("a stretch has at most STEPS_MAX facts"));
-    for fact in &stretch.facts {
+    out.put_u16(range.partition.get());
+    out.put_u64(range.first.get());
+    out.put_u16(u16::try_from(range.facts.len()).expect("a stretch has at most STEPS_MAX facts"));
+    for fact in &range.facts {
         out.put_u64(fact.key_hash.get());
         out.put_u32(fact.size_bytes);
         out.put_u64(fact.expires_at_ms);
@@ -406,11 +406,11 @@ fn get_deliver(fields: &mut Fields) -> Result<Deliver, CommandError> {
         found => return Err(CommandError::Field { field: "grant", found: u64::from(found) }),
     };
     let max_messages = fields.u32()?;
-    let stretch = if fields.flag("stretch")? { Some(get_stretch(fields)?) } else { None };
-    Ok(Deliver { path, member, grant, max_messages, stretch })
+    let range = if fields.flag("stretch")? { Some(get_range(fields)?) } else { None };
+    Ok(Deliver { path, member, grant, max_messages, range })
 }
 
-fn get_stretch(fields: &mut Fields) -> Result<IndexRange, CommandError> {
+fn get_range(fields: &mut Fields) -> Result<IndexRange, CommandError> {
     let partition = Partition::new(fields.u16()?);
     let first = Seq::new(fields.u64()?);
     let count = fields.count("facts", STEPS_MAX as usize)?;

@@ -324,7 +324,7 @@ pub struct Deliver {
     /// Most messages.
     pub max_messages: u32,
     /// Facts of messages that the state no longer keeps, read from the index by the leader.
-    pub stretch: Option<IndexRange>,
+    pub range: Option<IndexRange>,
 }
 
 /// Facts of consecutive messages of one partition.

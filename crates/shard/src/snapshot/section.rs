@@ -1,6 +1,6 @@
 //! Sections and their fields: written with length and checksum, read with every bound checked.
 
-use super::{IMAGE_MAGIC, IMAGE_VERSION};
+use super::{SNAPSHOT_MAGIC, SNAPSHOT_VERSION};
 use crate::settings::{Setting, SettingsPatch};
 use bytes::{Buf, BufMut, Bytes, BytesMut};
 use mortarmq_types::{DeliveryId, Partition, PathId, TopicIncarnation};
@@ -174,12 +174,12 @@ pub(super) struct Reader {
 impl Reader {
     /// Checks the first bytes.
     pub(super) fn open(mut bytes: Bytes) -> Result<Self, SnapshotError> {
-        if !bytes.starts_with(&IMAGE_MAGIC) {
+        if !bytes.starts_with(&SNAPSHOT_MAGIC) {
             return Err(SnapshotError::NotAnImage);
         }
-        bytes.advance(IMAGE_MAGIC.len());
+        bytes.advance(SNAPSHOT_MAGIC.len());
         match bytes.try_get_u8() {
-            Ok(IMAGE_VERSION) => Ok(Self { bytes, offset: IMAGE_MAGIC.len() as u64 + 1 }),
+            Ok(SNAPSHOT_VERSION) => Ok(Self { bytes, offset: SNAPSHOT_MAGIC.len() as u64 + 1 }),
             Ok(found) => Err(SnapshotError::UnknownVersion { found }),
             Err(_) => Err(SnapshotError::NotAnImage),
         }

@@ -1,7 +1,7 @@
 //! The bytes of version 1, every damage of them, and what random commands do not reach.
 
 use super::section::Section;
-use super::{IMAGE_VERSION, SnapshotError};
+use super::{SNAPSHOT_VERSION, SnapshotError};
 use crate::apply::Shard;
 use crate::command::{BatchBuilder, Command, CreateTopic, Deliver, EndMember, Grant, JoinGroup, PublishRunBuilder};
 use crate::command::{BatchTime, Settle, SettleItem, SettleKind, StartPolicy, Times};
@@ -91,7 +91,7 @@ fn run(numbers: std::ops::Range<u64>) -> PublishRunBuilder {
 
 fn deliver(max_messages: u32) -> Command {
     let grant = Grant::Push { window_messages: 2000, window_bytes: 1 << 20 };
-    Command::Deliver(Deliver { path: PATH, member: MEMBER, grant, max_messages, stretch: None })
+    Command::Deliver(Deliver { path: PATH, member: MEMBER, grant, max_messages, range: None })
 }
 
 fn item(partition: u16, seq: u64, delivery: u64, kind: SettleKind) -> SettleItem {
@@ -101,7 +101,7 @@ fn item(partition: u16, seq: u64, delivery: u64, kind: SettleKind) -> SettleItem
 
 fn encoded(shard: &Shard) -> Bytes {
     let mut bytes = BytesMut::new();
-    shard.image().encode(&mut bytes);
+    shard.snapshot().encode(&mut bytes);
     bytes.freeze()
 }
 
@@ -109,7 +109,7 @@ fn encoded(shard: &Shard) -> Bytes {
 fn refused(damage: impl FnOnce(&mut State)) -> (Section, &'static str) {
     let mut state = small().state().clone();
     damage(&mut state);
-    match Shard::from_image(encoded(&Shard::of(state))) {
+    match Shard::from_snapshot(encoded(&Shard::of(state))) {
         Err(SnapshotError::Field { section, field, .. }) => (section, field),
         other => panic!("the damage is not seen: {other:?}"),
     }
@@ -120,7 +120,7 @@ fn version_1_has_these_bytes() {
     // Frozen: these bytes stand in checkpoints. Another layout is another version.
     let hex: String = encoded(&small()).iter().map(|byte| format!("{byte:02x}")).collect();
     assert_eq!(hex, include_str!("v1.hex").split_whitespace().collect::<String>());
-    assert_eq!(Shard::from_image(encoded(&small())).expect("just written").state(), small().state());
+    assert_eq!(Shard::from_snapshot(encoded(&small())).expect("just written").state(), small().state());
 }
 
 #[test]
@@ -164,7 +164,7 @@ fn p4_p11_a_path_without_a_partition_of_which_messages_are_gone_is_refused() {
         partition.facts = IndexWindow::restore(Seq::new(2), 10, Vec::new()).expect("none");
         partition.kept.first_seq = Seq::new(first_seq);
         assert_eq!(state.path_mut(PATH).expect("billing").partitions.pop(), Some(0));
-        Shard::from_image(encoded(&Shard::of(state)))
+        Shard::from_snapshot(encoded(&Shard::of(state)))
     };
     left_out(1).expect("a partition in which nothing happened").check();
     match left_out(2) {
@@ -179,30 +179,30 @@ fn p4_p11_a_path_without_a_partition_of_which_messages_are_gone_is_refused() {
 fn p11_every_changed_byte_and_every_truncation_is_refused() {
     let whole = encoded(&small());
     for place in 0..whole.len() {
-        assert!(Shard::from_image(whole.slice(..place)).is_err(), "{place} bytes");
+        assert!(Shard::from_snapshot(whole.slice(..place)).is_err(), "{place} bytes");
         for change in [1, 0x10, 0x80, 0xFF] {
             let mut bytes = BytesMut::from(&whole[..]);
             bytes[place] ^= change;
-            assert!(Shard::from_image(bytes.freeze()).is_err(), "byte {place} changed by {change}");
+            assert!(Shard::from_snapshot(bytes.freeze()).is_err(), "byte {place} changed by {change}");
         }
     }
     let longer: Bytes = [&whole[..], b"0"].concat().into();
     let offset = whole.len() as u64;
-    assert_eq!(Shard::from_image(longer).err(), Some(SnapshotError::TrailingSection { offset }));
+    assert_eq!(Shard::from_snapshot(longer).err(), Some(SnapshotError::TrailingSection { offset }));
 }
 
 #[test]
 fn p11_damage_is_named_by_its_section() {
     let mut bytes = BytesMut::from(&encoded(&small())[..]);
-    assert_eq!(Shard::from_image(Bytes::from_static(b"MMQX0")).err(), Some(SnapshotError::NotAnImage));
+    assert_eq!(Shard::from_snapshot(Bytes::from_static(b"MMQX0")).err(), Some(SnapshotError::NotAnImage));
     let last = bytes.len() - 1;
     bytes[last] ^= 1;
-    let error = Shard::from_image(bytes.clone().freeze()).expect_err("it is damaged").to_string();
+    let error = Shard::from_snapshot(bytes.clone().freeze()).expect_err("it is damaged").to_string();
     assert!(error.starts_with("section path 1 in partition 1 at offset "), "{error}");
     assert!(error.ends_with(" fails its checksum"), "{error}");
-    bytes[4] = IMAGE_VERSION + 1;
-    let error = Shard::from_image(bytes.freeze()).err();
-    assert_eq!(error, Some(SnapshotError::UnknownVersion { found: IMAGE_VERSION + 1 }));
+    bytes[4] = SNAPSHOT_VERSION + 1;
+    let error = Shard::from_snapshot(bytes.freeze()).err();
+    assert_eq!(error, Some(SnapshotError::UnknownVersion { found: SNAPSHOT_VERSION + 1 }));
 }
 
 #[test]
@@ -238,7 +238,7 @@ fn what_contradicts_another_section_is_refused() {
         // Back at the start, it remembers a position that the partition never had.
         let (far, moved, ended) = (Seq::new(9), &mut Vec::new(), &mut Vec::new());
         let (window, schedule) = (IndexWindow::new(1), state.topics[&TOPIC].partitions[0].schedule.clone());
-        let facts = IndexView { stretch: None, window: &window, schedule: &schedule };
+        let facts = IndexView { range: None, window: &window, schedule: &schedule };
         let place = state.path_mut(PATH).expect("there").partitions.make(0);
         place.seek(far, far, &facts, &mut 9, moved, ended).expect("nothing moves");
         place.seek(Seq::FIRST, far, &facts, &mut 9, moved, ended).expect("nothing moves");
@@ -289,7 +289,7 @@ fn p7_members_that_are_leaving_go_on_leaving_after_a_restart() {
     builder.add(&deliver(1024));
     builder.add(&Command::EndMember(EndMember { path: PATH, member: MEMBER, lost: true }));
     apply(&mut shard, &mut builder);
-    let mut restored = Shard::from_image(encoded(&shard)).expect("just written");
+    let mut restored = Shard::from_snapshot(encoded(&shard)).expect("just written");
     assert_eq!(restored.state(), shard.state());
     assert!(
         restored.state().ending.iter().any(|(_, member, _)| *member == MEMBER),
@@ -325,12 +325,12 @@ fn with_a_dead_letter() -> Shard {
 #[test]
 fn p11_a_dead_letter_topic_that_does_not_fit_its_source_is_refused() {
     let good = with_a_dead_letter();
-    assert_eq!(Shard::from_image(encoded(&good)).expect("just written").state(), good.state());
+    assert_eq!(Shard::from_snapshot(encoded(&good)).expect("just written").state(), good.state());
     let dead = TOPIC.next();
     let refused = |damage: &dyn Fn(&mut State)| {
         let mut state = good.state().clone();
         damage(&mut state);
-        match Shard::from_image(encoded(&Shard::of(state))) {
+        match Shard::from_snapshot(encoded(&Shard::of(state))) {
             Err(SnapshotError::DeadLetters { topic, what }) if topic == dead => what,
             other => panic!("the damage is not seen: {other:?}"),
         }

@@ -80,8 +80,8 @@ impl State {
         let held: u64 = path.partitions.made().map(|(_, partition)| partition.in_flight()).sum();
         let pushed: u64 = path.members.values().map(|member| u64::from(member.held_messages)).sum();
         assert!(pushed <= held, "invariant 3: members hold {pushed} by pushes, {held} are leased");
-        let books = self.books(path);
-        assert_eq!(books.difference(), 0, "P9: {books:?}");
+        let counters = self.counters(path);
+        assert_eq!(counters.difference(), 0, "P9: {counters:?}");
         for (number, partition) in path.partitions.made() {
             let place = (id, Partition::from_index(number));
             let due = self.timers.time(path.topic, place);

@@ -114,7 +114,7 @@ impl IndexWindow {
 #[derive(Clone, Copy, Debug)]
 pub struct IndexView<'a> {
     /// What came with the command, if it speaks of this partition.
-    pub stretch: Option<&'a IndexRange>,
+    pub range: Option<&'a IndexRange>,
     /// What the partition remembers.
     pub window: &'a IndexWindow,
     /// What of the partition is delayed.
@@ -124,9 +124,9 @@ pub struct IndexView<'a> {
 impl MessageIndex for IndexView<'_> {
     fn fact(&self, seq: Seq) -> Option<MessageMeta> {
         self.window.get(seq).or_else(|| {
-            let stretch = self.stretch?;
-            let place = seq.get().checked_sub(stretch.first.get())?;
-            stretch.facts.get(usize::try_from(place).ok()?).copied()
+            let range = self.range?;
+            let place = seq.get().checked_sub(range.first.get())?;
+            range.facts.get(usize::try_from(place).ok()?).copied()
         })
     }
 
@@ -167,8 +167,8 @@ mod tests {
             window.check(Seq::new(number));
         }
         assert_eq!(window.base(), Seq::new(3));
-        let stretch = IndexRange { partition: Partition::ZERO, first: Seq::new(1), facts: vec![fact(1), fact(2)] };
-        let view = IndexView { stretch: Some(&stretch), window: &window, schedule: &Schedule::default() };
+        let range = IndexRange { partition: Partition::ZERO, first: Seq::new(1), facts: vec![fact(1), fact(2)] };
+        let view = IndexView { range: Some(&range), window: &window, schedule: &Schedule::default() };
         let sizes: Vec<Option<u32>> =
             (0..=6).map(|number| view.fact(Seq::new(number)).map(|fact| fact.size_bytes)).collect();
         assert_eq!(sizes, [None, Some(1), Some(2), Some(3), Some(4), Some(5), None]);

@@ -256,16 +256,16 @@ impl State {
 
     /// The books of a path over all its partitions.
     #[must_use]
-    pub fn books(&self, path: &Path) -> Counters {
+    pub fn counters(&self, path: &Path) -> Counters {
         let topic = &self.topics[&path.topic];
-        path.partitions_of(topic).map(|(partition, state)| partition.books(state.last_seq)).fold(
+        path.partitions_of(topic).map(|(partition, state)| partition.counters(state.last_seq)).fold(
             Counters::default(),
-            |sum, books| Counters {
-                produced: sum.produced + books.produced,
-                delivered: sum.delivered + books.delivered,
-                dropped: sum.dropped + books.dropped,
-                dlq: sum.dlq + books.dlq,
-                depth: sum.depth + books.depth,
+            |sum, counters| Counters {
+                produced: sum.produced + counters.produced,
+                delivered: sum.delivered + counters.delivered,
+                dropped: sum.dropped + counters.dropped,
+                dlq: sum.dlq + counters.dlq,
+                depth: sum.depth + counters.depth,
             },
         )
     }
@@ -292,7 +292,7 @@ impl State {
 impl PartitionState {
     /// What a path can ask it.
     pub(crate) fn facts(&self) -> IndexView<'_> {
-        IndexView { stretch: None, window: &self.facts, schedule: &self.schedule }
+        IndexView { range: None, window: &self.facts, schedule: &self.schedule }
     }
 
     /// The lowest sequence that a path of this partition has not settled; `last_seq` + 1 if there is none.

@@ -108,7 +108,7 @@ fn publish(batch: &mut BatchBuilder, numbers: std::ops::Range<u64>, key: impl Fn
 
 fn deliver(batch: &mut BatchBuilder, member: MemberId, max_messages: u32) {
     let grant = Grant::Push { window_messages: u32::MAX, window_bytes: u64::MAX };
-    batch.add(&Command::Deliver(Deliver { path: PATH, member, grant, max_messages, stretch: None }));
+    batch.add(&Command::Deliver(Deliver { path: PATH, member, grant, max_messages, range: None }));
 }
 
 /// Bytes of memory that messages take which were passed over one after another. With few keys all but the first of each wait
@@ -174,7 +174,7 @@ fn ready() -> u64 {
         publish(&mut batch, first..first + 1000, |number| number.to_string());
         apply(&mut shard, &mut batch, 0);
     }
-    assert_eq!(shard.state().books(&shard.state().paths[&PATH]).depth, 1_000_000);
+    assert_eq!(shard.state().counters(&shard.state().paths[&PATH]).depth, 1_000_000);
     resident_bytes()
 }
 

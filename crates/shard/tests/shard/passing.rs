@@ -52,7 +52,7 @@ impl Leader {
     /// What a member is given of at most so many, as sequence and delivery.
     fn deliver(&mut self, member: MemberId, max_messages: u32) -> Vec<(Seq, DeliveryId)> {
         let grant = Grant::Push { window_messages: 1024, window_bytes: u64::MAX };
-        self.batch.add(&Command::Deliver(Deliver { path: PATH, member, grant, max_messages, stretch: None }));
+        self.batch.add(&Command::Deliver(Deliver { path: PATH, member, grant, max_messages, range: None }));
         let of = |effect| if let Effect::Deliver(deliver) = effect { Some(deliver) } else { None };
         let given: Vec<DeliverEffect> = self.apply().effects.into_iter().filter_map(of).collect();
         given.iter().flat_map(|it| it.leases.iter().map(|lease| (lease.seq, lease.delivery_id))).collect()
@@ -94,8 +94,8 @@ fn p4_a_million_messages_pass_one_that_is_delayed_one_that_was_nacked_and_one_th
     assert_eq!((partition.in_flight(), partition.scheduled(), partition.delayed()), (1, 1, 1));
     assert_eq!(partition.passed_over(), 2, "the state knows of nothing that is done");
     assert_eq!(leader.shard.state().topics[&TOPIC].partitions[0].facts.len(), 0);
-    let books = leader.shard.state().books(&leader.shard.state().paths[&PATH]);
-    assert_eq!((books.produced, books.delivered, books.depth), (MILLION + 3, MILLION, 3), "P9");
+    let counters = leader.shard.state().counters(&leader.shard.state().paths[&PATH]);
+    assert_eq!((counters.produced, counters.delivered, counters.depth), (MILLION + 3, MILLION, 3), "P9");
     // Each of them comes at its time: the retry after an hour, the lease's end after six, the delay after a day.
     for (hours, expected) in [(1, 2), (7, 3), (25, 1)] {
         assert_eq!(leader.deliver(FAST, 9), []);
@@ -107,6 +107,6 @@ fn p4_a_million_messages_pass_one_that_is_delayed_one_that_was_nacked_and_one_th
         leader.settle(given[0], 1, SettleKind::Ack);
     }
     leader.shard.check();
-    let books = leader.shard.state().books(&leader.shard.state().paths[&PATH]);
-    assert_eq!((books.delivered, books.depth), (MILLION + 3, 0));
+    let counters = leader.shard.state().counters(&leader.shard.state().paths[&PATH]);
+    assert_eq!((counters.delivered, counters.depth), (MILLION + 3, 0));
 }

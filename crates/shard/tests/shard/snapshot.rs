@@ -16,9 +16,9 @@ use crate::random::{batch, first_seed};
 const fn assert_sendable<T: Send + 'static>() {}
 const _: () = assert_sendable::<StateSnapshot>();
 
-fn encoded(image: &StateSnapshot) -> Bytes {
+fn encoded(snapshot: &StateSnapshot) -> Bytes {
     let mut bytes = BytesMut::new();
-    image.encode(&mut bytes);
+    snapshot.encode(&mut bytes);
     bytes.freeze()
 }
 
@@ -86,20 +86,20 @@ fn p10_a_shard_from_its_image_goes_on_as_if_nothing_had_happened() {
             assert_eq!(as_applied.outcomes, applied.outcomes, "seed {seed}");
             assert_eq!(as_applied.effects, applied.effects, "seed {seed}");
             if random.below(6) == 0 {
-                let image = shard.image();
-                let bytes = encoded(&image);
-                assert_eq!(image.commit_index(), shard.state().commit_index);
-                twin = Shard::from_image(bytes.clone()).unwrap_or_else(|error| panic!("seed {seed}: {error}"));
+                let snapshot = shard.snapshot();
+                let bytes = encoded(&snapshot);
+                assert_eq!(snapshot.commit_index(), shard.state().commit_index);
+                twin = Shard::from_snapshot(bytes.clone()).unwrap_or_else(|error| panic!("seed {seed}: {error}"));
                 assert_eq!(twin.state(), shard.state(), "seed {seed}");
                 twin.check();
-                assert_eq!(encoded(&twin.image()), bytes, "seed {seed}: equal states give equal bytes");
+                assert_eq!(encoded(&twin.snapshot()), bytes, "seed {seed}: equal states give equal bytes");
                 for (what, is_there) in reached(&shard) {
                     *seen.entry(what).or_default() += u32::from(is_there);
                 }
             }
         }
         assert_eq!(twin.state(), shard.state(), "seed {seed}");
-        assert_eq!(encoded(&twin.image()), encoded(&shard.image()), "seed {seed}");
+        assert_eq!(encoded(&twin.snapshot()), encoded(&shard.snapshot()), "seed {seed}");
     }
     assert!(seen.values().all(|times| *times >= 20), "the images hardly hold some of this: {seen:?}");
 }
@@ -112,13 +112,13 @@ fn p10_an_image_stays_what_it_was_while_the_shard_goes_on() {
         let mut images: Vec<(StateSnapshot, Bytes)> = Vec::new();
         for _ in 0..40 {
             if random.below(4) == 0 {
-                images.push((shard.image(), encoded(&shard.image())));
+                images.push((shard.snapshot(), encoded(&shard.snapshot())));
             }
             let bytes = batch(&mut random, &mut time, shard.state());
             shard.apply(bytes, Epoch::new(1)).expect("these commands decode");
         }
-        for (image, bytes) in &images {
-            assert_eq!(encoded(image), bytes, "seed {seed}: image at {}", image.commit_index());
+        for (snapshot, bytes) in &images {
+            assert_eq!(encoded(snapshot), bytes, "seed {seed}: image at {}", snapshot.commit_index());
         }
     }
 }
@@ -130,7 +130,7 @@ fn p11_damage_under_a_right_checksum_is_refused_or_harmless() {
     let (mut refused, mut accepted) = (0, 0);
     for seed in first_seed()..first_seed() + 40 {
         let (shard, mut random, time) = lived(seed, 40);
-        let bytes = encoded(&shard.image());
+        let bytes = encoded(&shard.snapshot());
         let sections = sections(&bytes);
         for _ in 0..150 {
             let (start, end) = sections[usize::try_from(random.below(sections.len() as u64)).expect("small")];
@@ -143,7 +143,7 @@ fn p11_damage_under_a_right_checksum_is_refused_or_harmless() {
             changed[place] ^= 1 << random.below(8);
             let checksum = crc32c::crc32c(&changed[start..end]);
             changed[end..end + 4].copy_from_slice(&checksum.to_be_bytes());
-            let Ok(mut shard) = Shard::from_image(changed.freeze()) else {
+            let Ok(mut shard) = Shard::from_snapshot(changed.freeze()) else {
                 refused += 1;
                 continue;
             };

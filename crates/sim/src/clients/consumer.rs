@@ -44,7 +44,7 @@ pub(crate) struct Consumer {
     next_heartbeat_us: u64,
     /// When it asked to join.
     joined_call_ns: u64,
-    chance: Rng,
+    rng: Rng,
 }
 
 /// What lets a member go on elsewhere.
@@ -107,7 +107,7 @@ struct PendingSettle {
 }
 
 impl Consumer {
-    pub(crate) fn new(number: usize, topic: usize, group: Option<usize>, chance: Rng) -> Self {
+    pub(crate) fn new(number: usize, topic: usize, group: Option<usize>, rng: Rng) -> Self {
         Self {
             number,
             topic,
@@ -127,7 +127,7 @@ impl Consumer {
             heard_ns: 0,
             next_heartbeat_us: 0,
             joined_call_ns: 0,
-            chance,
+            rng,
         }
     }
 
@@ -191,7 +191,7 @@ impl World {
     }
 
     fn find_later(&mut self, number: usize) {
-        let at_us = self.now_us + self.consumers[number].chance.delay(20_000, 100_000);
+        let at_us = self.now_us + self.consumers[number].rng.delay(20_000, 100_000);
         self.at(at_us, Event::Act { client: Client::Consumer(number), token: FIND });
     }
 
@@ -300,7 +300,7 @@ impl World {
                 {
                     return;
                 }
-                let at_us = self.now_us + self.consumers[number].chance.delay(100, 5_000);
+                let at_us = self.now_us + self.consumers[number].rng.delay(100, 5_000);
                 self.at(at_us, Event::Act { client: Client::Consumer(number), token: PULL });
             }
         }
@@ -450,8 +450,8 @@ impl World {
             return;
         };
         consumer.pull_is_open = true;
-        let max_messages = *consumer.chance.pick(&[1, 5, 50]);
-        let wait_ms = *consumer.chance.pick(&[0, 20, 300]);
+        let max_messages = *consumer.rng.pick(&[1, 5, 50]);
+        let wait_ms = *consumer.rng.pick(&[0, 20, 300]);
         let request = Request::Pull { subscription: SUBSCRIPTION, max_messages, max_bytes: 0, min_bytes: 1, wait_ms };
         self.send(connection, vec![request]);
     }

@@ -144,7 +144,7 @@ impl World {
             plan.groups[place].name.clone()
         };
         let letters = |action, limit| {
-            AdminOperation::Letters(DeadLetterOperation {
+            AdminOperation::DeadLetters(DeadLetterOperation {
                 topic: name.clone(),
                 action,
                 partition: None,
@@ -199,18 +199,18 @@ impl World {
     fn scraped(&mut self, call: u64, node: usize, reply: &QueryReply) {
         let Ok(QueryResponse::Balance(view)) = &reply.result else { return };
         let ret = self.now_ns();
-        for books in &view.paths {
-            let Some((incarnation, path)) = self.path_at(&books.topic, &books.group, call) else { continue };
+        for counters in &view.paths {
+            let Some((incarnation, path)) = self.path_at(&counters.topic, &counters.group, call) else { continue };
             if reply.is_stale && path.contains('#') {
                 // It may be about the topic that had the name before.
                 continue;
             }
             let counters = Counters {
-                produced: books.produced,
-                delivered: books.delivered,
-                dropped: books.dropped,
-                dlq: books.dlq,
-                depth: books.depth,
+                produced: counters.produced,
+                delivered: counters.delivered,
+                dropped: counters.dropped,
+                dlq: counters.dlq,
+                depth: counters.depth,
             };
             let record = Record::Scrape(Scrape {
                 path: Cow::Owned(path),
@@ -321,13 +321,13 @@ impl World {
         let mut all = Vec::new();
         for topic in state.topics.values() {
             for (group, id) in &topic.paths {
-                let books = state.books(&state.paths[id]);
+                let counters = state.counters(&state.paths[id]);
                 let counters = Counters {
-                    produced: books.produced,
-                    delivered: books.delivered,
-                    dropped: books.dropped,
-                    dlq: books.dlq,
-                    depth: books.depth,
+                    produced: counters.produced,
+                    delivered: counters.delivered,
+                    dropped: counters.dropped,
+                    dlq: counters.dlq,
+                    depth: counters.depth,
                 };
                 if let Some((_, path)) = self.path_at(&topic.name, group, u64::MAX) {
                     all.push(Balance { path: Cow::Owned(path), counters });

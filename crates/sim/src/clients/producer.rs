@@ -45,7 +45,7 @@ pub(crate) struct Producer {
     /// What was confirmed lately: number, message, key and place.
     confirmed: VecDeque<Confirmed>,
     retry_is_planned: bool,
-    chance: Rng,
+    rng: Rng,
 }
 
 /// A message on its way.
@@ -82,7 +82,7 @@ enum Expect {
 }
 
 impl Producer {
-    pub(crate) fn new(number: usize, topic: usize, chance: Rng) -> Self {
+    pub(crate) fn new(number: usize, topic: usize, rng: Rng) -> Self {
         let identity = match number % 4 {
             2 => Identity::Keyed,
             3 => Identity::Plain,
@@ -101,7 +101,7 @@ impl Producer {
             last_seq: 0,
             confirmed: VecDeque::new(),
             retry_is_planned: false,
-            chance,
+            rng,
         }
     }
 
@@ -235,7 +235,7 @@ impl World {
         if producer.identity != Identity::Numbered || producer.confirmed.is_empty() {
             return;
         }
-        let place = usize::try_from(producer.chance.below(producer.confirmed.len() as u64)).expect("few");
+        let place = usize::try_from(producer.rng.below(producer.confirmed.len() as u64)).expect("few");
         let Confirmed { message, seq, key, times, .. } = producer.confirmed[place].clone();
         let sent =
             Sent { message, seq, key, times, call: Some(now_ns), first_life: 0, is_asked: true, may_be_stored: true };
@@ -321,7 +321,7 @@ impl World {
     fn plan_retry(&mut self, number: usize) {
         let producer = &mut self.producers[number];
         if !std::mem::replace(&mut producer.retry_is_planned, true) {
-            let at_us = self.now_us + producer.chance.delay(5_000, 60_000);
+            let at_us = self.now_us + producer.rng.delay(5_000, 60_000);
             self.at(at_us, Event::Act { client: Client::Producer(number), token: RETRY });
         }
     }

@@ -6,21 +6,21 @@ use crate::plan::{Anchor, Fault, FaultKind, Settings, Shape, Site};
 
 /// How many nodes there are, and what their links are like.
 pub(super) fn settle(settings: &mut Settings) {
-    let mut chance = Rng::stream(settings.seed, 41);
-    settings.nodes = *chance.pick(&[1, 1, 1, 3, 3, 5]);
+    let mut rng = Rng::stream(settings.seed, 41);
+    settings.nodes = *rng.pick(&[1, 1, 1, 3, 3, 5]);
     if settings.nodes == 1 {
         return;
     }
     // What rotted in a file that another node fetches is found by the scrub, which each node has.
     settings.scrub_ms = settings.scrub_ms.max(SCRUB_LEAST_MS);
-    settings.peer_us = *chance.pick(&[100, 400, 400, 5_000]);
-    settings.peer_lost_permille = *chance.pick(&[0, 0, 5, 100]);
-    settings.peer_doubled_permille = *chance.pick(&[0, 0, 20, 200]);
-    settings.peer_late_permille = *chance.pick(&[0, 0, 2, 20]);
-    settings.peer_overtakes = *chance.pick(&[0, 1]);
-    settings.peer_lag_bytes = *chance.pick(&[64 << 20, 64 << 20, 200_000, 20_000]);
+    settings.peer_us = *rng.pick(&[100, 400, 400, 5_000]);
+    settings.peer_lost_permille = *rng.pick(&[0, 0, 5, 100]);
+    settings.peer_doubled_permille = *rng.pick(&[0, 0, 20, 200]);
+    settings.peer_late_permille = *rng.pick(&[0, 0, 2, 20]);
+    settings.peer_overtakes = *rng.pick(&[0, 1]);
+    settings.peer_lag_bytes = *rng.pick(&[64 << 20, 64 << 20, 200_000, 20_000]);
     if settings.peer_lag_bytes < 1 << 20 {
-        settings.journal_keep_bytes = *chance.pick(&[0, 500_000]);
+        settings.journal_keep_bytes = *rng.pick(&[0, 500_000]);
     }
 }
 
@@ -29,27 +29,27 @@ const SCRUB_LEAST_MS: u64 = 700;
 
 /// Gives each fault its node, and adds those that only several nodes can have.
 pub(super) fn spread(settings: &Settings, faults: &mut Vec<Fault>) {
-    let mut chance = Rng::stream(settings.seed, 42);
+    let mut rng = Rng::stream(settings.seed, 42);
     let end_us = settings.work_ms * 1000;
     for fault in faults.iter_mut() {
-        let leads = matches!(fault.anchor, Anchor::At(_)) && chance.one_in(3);
-        fault.node = if leads { 0 } else { chance.between(1, settings.nodes) };
+        let leads = matches!(fault.anchor, Anchor::At(_)) && rng.one_in(3);
+        fault.node = if leads { 0 } else { rng.between(1, settings.nodes) };
     }
-    for _ in 0..*chance.pick(&[0, 1, 4, 12]) {
-        let node = if chance.one_in(2) { 0 } else { chance.between(1, settings.nodes) };
-        faults.push(Fault { node, anchor: Anchor::At(chance.between(50_000, end_us)), kind: cut(&mut chance) });
+    for _ in 0..*rng.pick(&[0, 1, 4, 12]) {
+        let node = if rng.one_in(2) { 0 } else { rng.between(1, settings.nodes) };
+        faults.push(Fault { node, anchor: Anchor::At(rng.between(50_000, end_us)), kind: cut(&mut rng) });
     }
-    for _ in 0..*chance.pick(&[0, 0, 1, 5]) {
-        let anchor = Anchor::At(chance.between(50_000, end_us));
+    for _ in 0..*rng.pick(&[0, 0, 1, 5]) {
+        let anchor = Anchor::At(rng.between(50_000, end_us));
         faults.push(Fault { node: 0, anchor, kind: FaultKind::HandOver });
     }
     if settings.peer_lag_bytes < 1 << 20 {
-        for _ in 0..*chance.pick(&[0, 1, 3]) {
-            faults.push(catch_up(settings, &mut chance));
+        for _ in 0..*rng.pick(&[0, 1, 3]) {
+            faults.push(catch_up(settings, &mut rng));
         }
     }
-    for _ in 0..*chance.pick(&[0, 0, 1, 2]) {
-        stage_power_loss(settings, &mut chance, faults);
+    for _ in 0..*rng.pick(&[0, 0, 1, 2]) {
+        stage_power_loss(settings, &mut rng, faults);
     }
     wipe(settings, faults);
     mishaps(settings, faults);
@@ -57,60 +57,60 @@ pub(super) fn spread(settings: &Settings, faults: &mut Vec<Fault>) {
 
 /// Clients that lose a node, disks that are mixed up, and a majority that is lost.
 fn mishaps(settings: &Settings, faults: &mut Vec<Fault>) {
-    let mut chance = Rng::stream(settings.seed, 45);
-    for _ in 0..*chance.pick(&[0, 0, 1, 4]) {
-        let kind = match chance.below(3) {
-            0 => FaultKind::CutClients { ms: chance.between(100, 4_000) },
+    let mut rng = Rng::stream(settings.seed, 45);
+    for _ in 0..*rng.pick(&[0, 0, 1, 4]) {
+        let kind = match rng.below(3) {
+            0 => FaultKind::CutClients { ms: rng.between(100, 4_000) },
             1 => FaultKind::Swap,
             // Long enough for several elections.
-            _ => FaultKind::Ruin { wiped: chance.below(settings.nodes / 2 + 2), ms: 3_000 },
+            _ => FaultKind::Ruin { wiped: rng.below(settings.nodes / 2 + 2), ms: 3_000 },
         };
-        let anchor = Anchor::At(chance.between(500_000, settings.work_ms * 1000));
-        faults.push(Fault { node: chance.below(settings.nodes + 1), anchor, kind });
+        let anchor = Anchor::At(rng.between(500_000, settings.work_ms * 1000));
+        faults.push(Fault { node: rng.below(settings.nodes + 1), anchor, kind });
     }
 }
 
 /// Disks that are replaced. They have a chance of their own: a world without any is as it was before.
 fn wipe(settings: &Settings, faults: &mut Vec<Fault>) {
-    let mut chance = Rng::stream(settings.seed, 43);
-    for _ in 0..*chance.pick(&[0, 0, 0, 1, 2]) {
-        let node = if chance.one_in(4) { 0 } else { chance.between(1, settings.nodes) };
-        let anchor = Anchor::At(chance.between(500_000, settings.work_ms * 1000));
-        let down_ms = *chance.pick(&[1, 300, 3_000]);
+    let mut rng = Rng::stream(settings.seed, 43);
+    for _ in 0..*rng.pick(&[0, 0, 0, 1, 2]) {
+        let node = if rng.one_in(4) { 0 } else { rng.between(1, settings.nodes) };
+        let anchor = Anchor::At(rng.between(500_000, settings.work_ms * 1000));
+        let down_ms = *rng.pick(&[1, 300, 3_000]);
         faults.push(Fault { node, anchor, kind: FaultKind::Wipe { down_ms } });
     }
 }
 
 /// A node that catches up crashes at it.
-fn catch_up(settings: &Settings, chance: &mut Rng) -> Fault {
-    let (site, most, operations) = if chance.one_in(2) { (Site::Fetch, 30, 4) } else { (Site::Install, 3, 60) };
-    let anchor = Anchor::Nth { site, number: chance.between(1, most), operation: chance.below(operations) };
-    let down_ms = *chance.pick(&[1, 30, 400]);
-    let power = FaultKind::Power { down_ms, is_new_boot: chance.one_in(2) };
-    let kind = *chance.pick(&[power, FaultKind::Kill { down_ms }, FaultKind::IoError { down_ms, loses_power: false }]);
-    Fault { node: chance.between(1, settings.nodes), anchor, kind }
+fn catch_up(settings: &Settings, rng: &mut Rng) -> Fault {
+    let (site, most, operations) = if rng.one_in(2) { (Site::Fetch, 30, 4) } else { (Site::Install, 3, 60) };
+    let anchor = Anchor::Nth { site, number: rng.between(1, most), operation: rng.below(operations) };
+    let down_ms = *rng.pick(&[1, 30, 400]);
+    let power = FaultKind::Power { down_ms, is_new_boot: rng.one_in(2) };
+    let kind = *rng.pick(&[power, FaultKind::Kill { down_ms }, FaultKind::IoError { down_ms, loses_power: false }]);
+    Fault { node: rng.between(1, settings.nodes), anchor, kind }
 }
 
-fn cut(chance: &mut Rng) -> FaultKind {
-    let shape = *chance.pick(&Shape::ALL);
-    let ms = *chance.pick(&[100, 700, 2_000, 6_000]);
-    let flap_ms = *chance.pick(&[0, 0, 0, 60, 400]);
+fn cut(rng: &mut Rng) -> FaultKind {
+    let shape = *rng.pick(&Shape::ALL);
+    let ms = *rng.pick(&[100, 700, 2_000, 6_000]);
+    let flap_ms = *rng.pick(&[0, 0, 0, 60, 400]);
     FaultKind::Cut { shape, ms, flap_ms: if flap_ms < ms { flap_ms } else { 0 } }
 }
 
 /// All but one stand still or are cut off, the one loses its power with what it may have told, and the others go on.
-fn stage_power_loss(settings: &Settings, chance: &mut Rng, faults: &mut Vec<Fault>) {
-    let at_us = chance.between(300_000, settings.work_ms * 1000);
-    let last = chance.between(1, settings.nodes);
-    let ms = chance.between(100, 900);
+fn stage_power_loss(settings: &Settings, rng: &mut Rng, faults: &mut Vec<Fault>) {
+    let at_us = rng.between(300_000, settings.work_ms * 1000);
+    let last = rng.between(1, settings.nodes);
+    let ms = rng.between(100, 900);
     let begins = Anchor::At(at_us);
-    if chance.one_in(2) {
+    if rng.one_in(2) {
         faults.push(Fault { node: last, anchor: begins, kind: FaultKind::Cut { shape: Shape::Alone, ms, flap_ms: 0 } });
     } else {
         let others = (1..=settings.nodes).filter(|node| *node != last);
         faults.extend(others.map(|node| Fault { node, anchor: begins, kind: FaultKind::Pause { ms } }));
     }
-    let down_ms = *chance.pick(&[30, 3_000]);
-    let kind = FaultKind::Power { down_ms, is_new_boot: chance.one_in(2) };
-    faults.push(Fault { node: last, anchor: Anchor::At(at_us + chance.between(1, ms) * 1000), kind });
+    let down_ms = *rng.pick(&[30, 3_000]);
+    let kind = FaultKind::Power { down_ms, is_new_boot: rng.one_in(2) };
+    faults.push(Fault { node: last, anchor: Anchor::At(at_us + rng.between(1, ms) * 1000), kind });
 }

@@ -283,7 +283,7 @@ fn moment(node: &Node) -> Moment {
 /// What stands for a whole state.
 fn digest(node: &Node) -> u64 {
     let mut bytes = BytesMut::new();
-    node.shard().image().encode(&mut bytes);
+    node.shard().snapshot().encode(&mut bytes);
     xxh3_64(&bytes)
 }
 

@@ -19,8 +19,8 @@ impl World {
     pub(crate) fn poke_journal(&mut self, node: usize) {
         let life = self.nodes[node].life;
         let sync_us = self.nodes[node].slow_sync_us.unwrap_or(self.settings.sync_us);
-        let took_us = self.disk_chance.delay(sync_us / 4 + 10, sync_us);
-        let is_early = self.disk_chance.one_in(2);
+        let took_us = self.disk_rng.delay(sync_us / 4 + 10, sync_us);
+        let is_early = self.disk_rng.one_in(2);
         let Some(process) = &mut self.nodes[node].process else { return };
         match &process.journal_state {
             JournalState::Busy => return,
@@ -108,7 +108,7 @@ impl World {
     pub(crate) fn poke_segments(&mut self, node: usize) {
         let life = self.nodes[node].life;
         let flush_us = self.nodes[node].slow_sync_us.unwrap_or(self.settings.flush_us);
-        let at_us = self.now_us + self.disk_chance.delay(flush_us / 8 + 10, flush_us);
+        let at_us = self.now_us + self.disk_rng.delay(flush_us / 8 + 10, flush_us);
         let Some(process) = &mut self.nodes[node].process else { return };
         if matches!(process.segments_state, SegmentsState::Idle) && !process.segment_jobs.is_empty() {
             process.segments_state = SegmentsState::Busy;
@@ -127,13 +127,13 @@ impl World {
                     self.gather(node, ticket, work).map(|checkpoint| next = checkpoint)
                 }
                 SegmentJob::CatchUp { work } => self.catch_up(node, work, &mut told),
-                SegmentJob::Checkpoint { meta, image, holds } => {
+                SegmentJob::Checkpoint { meta, snapshot, holds } => {
                     if let Some(process) = &mut self.nodes[node].process {
                         process.segments.hold(holds);
                     }
                     self.nodes[node].enter(Site::Checkpoint);
                     let mut bytes = BytesMut::new();
-                    image.encode(&mut bytes);
+                    snapshot.encode(&mut bytes);
                     self.checkpoint(node, &meta, &bytes, &mut told)
                 }
             };
@@ -145,7 +145,7 @@ impl World {
             return self.disk_failed(node, &error);
         }
         let life = self.nodes[node].life;
-        let later_us = self.disk_chance.delay(1, 200);
+        let later_us = self.disk_rng.delay(1, 200);
         for input in told {
             self.at(self.now_us + later_us, Event::Input { node, life, input });
         }
@@ -217,8 +217,8 @@ impl World {
             Flushed::Nothing => {}
             Flushed::Written { ticket } => told.push(Input::SegmentsWritten { ticket }),
             Flushed::NoRoom(_) => self.tally.reach("segments waited for room"),
-            Flushed::Damaged { stretch, copy, .. } => {
-                told.push(Input::Damaged { stretch, copy: Some(copy) });
+            Flushed::Damaged { range, copy, .. } => {
+                told.push(Input::Damaged { range, copy: Some(copy) });
                 self.tally.reach("a copy waited for a repair");
             }
         }
@@ -230,11 +230,11 @@ impl World {
         &mut self,
         node: usize,
         meta: &mortarmq_storage::CheckpointMeta,
-        image: &[u8],
+        snapshot: &[u8],
         told: &mut Vec<Input>,
     ) -> Result<(), String> {
         let Some(process) = &mut self.nodes[node].process else { return Ok(()) };
-        match process.segments.checkpoint(meta, image).map_err(|error| error_chain(&error))? {
+        match process.segments.checkpoint(meta, snapshot).map_err(|error| error_chain(&error))? {
             Checkpointed::Written { ticket, checkpoint } => {
                 told.extend(ticket.map(|ticket| Input::SegmentsWritten { ticket }));
                 told.push(Input::CheckpointWritten { log_index: meta.log_index, bytes: checkpoint.bytes });
@@ -283,7 +283,7 @@ impl World {
                 return self.after_disk(node);
             }
             // A snapshot that is held no more may be gone before the last read of it.
-            let is_for_peer = matches!(job, ReadJob::File { .. } | ReadJob::Stretch { .. });
+            let is_for_peer = matches!(job, ReadJob::File { .. } | ReadJob::Range { .. });
             if !is_for_peer && !self.is_rotten(node, reason) {
                 return self.fail(format!("P11: a read failed on a disk that is whole: {reason}: {job:?}"));
             }

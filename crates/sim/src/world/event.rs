@@ -154,7 +154,7 @@ pub(crate) enum Input {
         log_index: u64,
     },
     Damaged {
-        stretch: DamagedRange,
+        range: DamagedRange,
         copy: Option<DamagedRange>,
     },
     Disk {

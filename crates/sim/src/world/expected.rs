@@ -110,7 +110,7 @@ pub(crate) fn check_letters(state: &State) {
             let of_path = |path| state.paths[path].partitions.get(number);
             let last_seq = topic.partitions[number].last_seq;
             let died: u64 =
-                topic.paths.values().filter_map(of_path).map(|partition| partition.books(last_seq).dlq).sum();
+                topic.paths.values().filter_map(of_path).map(|partition| partition.counters(last_seq).dlq).sum();
             let place = Partition::from_index(number);
             assert_eq!(
                 died,

@@ -340,13 +340,13 @@ impl World {
         }
         let position = made.position();
         self.trace.note(self.now_us, "start", &[node as u64, position.commit_index.get(), u64::from(is_new)]);
-        let keeper = SegmentWorkWriter::new(segments, unwritten, Arc::clone(&room));
+        let writer = SegmentWorkWriter::new(segments, unwritten, Arc::clone(&room));
         let process = Process {
-            reader: keeper.reader(),
+            reader: writer.reader(),
             node: made,
             began_us: self.now_us,
             journal: self.with_promise(node, JournalBatchWriter::new(journal, Arc::clone(&room))),
-            segments: keeper,
+            segments: writer,
             room,
             room_news,
             inbox: std::collections::VecDeque::new(),

@@ -173,7 +173,7 @@ impl World {
     }
 
     /// The loop hands something over. What is for a connection that takes nothing comes back.
-    pub(crate) fn hand_over(&mut self, connection: ConnectionId, output: Output) -> Option<Output> {
+    pub(crate) fn transfer(&mut self, connection: ConnectionId, output: Output) -> Option<Output> {
         let way_us = self.net.delay(5, 30);
         let Some(link) = self.links.get_mut(&connection).filter(|link| link.is_open) else { return Some(output) };
         link.queued_bytes += bytes(&output);

@@ -81,7 +81,7 @@ pub(crate) struct World {
     /// Chance of ways and reactions.
     pub(crate) net: Rng,
     /// Chance of how long the disk takes.
-    pub(crate) disk_chance: Rng,
+    pub(crate) disk_rng: Rng,
     /// Chance of what a power loss leaves.
     pub(crate) loss: Rng,
 }

@@ -13,7 +13,7 @@ use crate::plan::Shape;
 
 /// All links between nodes.
 pub(crate) struct Net {
-    chance: Rng,
+    rng: Rng,
     /// What is cut, by the fault that did it: from and to, and whether it is cut just now.
     cuts: BTreeMap<u64, (BTreeSet<(usize, usize)>, bool)>,
     last_cut: u64,
@@ -22,8 +22,8 @@ pub(crate) struct Net {
 }
 
 impl Net {
-    pub(crate) fn new(chance: Rng) -> Self {
-        Self { chance, cuts: BTreeMap::new(), last_cut: 0, last_us: BTreeMap::new() }
+    pub(crate) fn new(rng: Rng) -> Self {
+        Self { rng, cuts: BTreeMap::new(), last_cut: 0, last_us: BTreeMap::new() }
     }
 
     /// Whether a direction carries nothing.
@@ -96,14 +96,14 @@ impl World {
         let (usual_us, overtakes) = (settings.peer_us, settings.peer_overtakes > 0);
         let is_lossy = !self.is_healing;
         let net = &mut self.peers;
-        if net.is_cut(from, to) || (is_lossy && net.chance.below(1000) < lost) {
+        if net.is_cut(from, to) || (is_lossy && net.rng.below(1000) < lost) {
             return;
         }
-        let copies = if is_lossy && net.chance.below(1000) < doubled { 2 } else { 1 };
+        let copies = if is_lossy && net.rng.below(1000) < doubled { 2 } else { 1 };
         for _ in 0..copies {
             let net = &mut self.peers;
-            let times = if is_lossy && net.chance.below(1000) < late { 100 } else { 1 };
-            let mut at_us = self.now_us + usual_us / 2 + net.chance.below(usual_us * times / 2 + 1);
+            let times = if is_lossy && net.rng.below(1000) < late { 100 } else { 1 };
+            let mut at_us = self.now_us + usual_us / 2 + net.rng.below(usual_us * times / 2 + 1);
             if !overtakes {
                 let last_us = net.last_us.entry((from, to)).or_default();
                 at_us = at_us.max(*last_us);

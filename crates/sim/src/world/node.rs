@@ -148,7 +148,7 @@ pub(crate) enum JournalState {
 /// One thing for the segment writer to do, as in the server.
 pub(crate) enum SegmentJob {
     Work { ticket: u64, work: Vec<mortarmq_node::SegmentWork> },
-    Checkpoint { meta: CheckpointMeta, image: Box<StateSnapshot>, holds: Option<u64> },
+    Checkpoint { meta: CheckpointMeta, snapshot: Box<StateSnapshot>, holds: Option<u64> },
     CatchUp { work: mortarmq_node::CatchUpWork },
 }
 

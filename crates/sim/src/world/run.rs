@@ -39,8 +39,8 @@ impl World {
         let settings = plan.settings.clone();
         let seed = settings.seed;
         let topics = Topics::new(&settings, &mut Rng::stream(seed, 1));
-        let mut chance = Rng::stream(seed, 2);
-        let nodes = (0..settings.nodes.clamp(1, NODES_MAX)).map(|node| machine(node, plan, &mut chance)).collect();
+        let mut rng = Rng::stream(seed, 2);
+        let nodes = (0..settings.nodes.clamp(1, NODES_MAX)).map(|node| machine(node, plan, &mut rng)).collect();
         let consumers = consumers(&topics, &settings);
         let producers = (0..usize::try_from(settings.producers).expect("few"))
             .map(|number| Producer::new(number, number % topics.len(), Rng::stream(seed, 500 + number as u64)))
@@ -75,7 +75,7 @@ impl World {
             failure: None,
             is_over: false,
             net: Rng::stream(seed, 3),
-            disk_chance: Rng::stream(seed, 4),
+            disk_rng: Rng::stream(seed, 4),
             loss: Rng::stream(seed, 5),
             settings,
         };
@@ -317,10 +317,10 @@ impl World {
             }
         }
         for path in state.paths.values() {
-            let books = state.books(path);
-            if books.depth > 0 {
+            let counters = state.counters(path);
+            if counters.depth > 0 {
                 let topic = state.topics.get(&path.topic).map_or("", |topic| topic.name.as_str());
-                open.push(format!("a path of {topic} owes {}", books.depth));
+                open.push(format!("a path of {topic} owes {}", counters.depth));
             }
         }
         open.join("; ")
@@ -332,7 +332,7 @@ fn place_of(node: u64, nodes: usize) -> Option<usize> {
     (node > 0 || nodes == 1).then(|| usize::try_from(node.saturating_sub(1)).unwrap_or(0).min(nodes - 1))
 }
 
-fn machine(number: u64, plan: &Plan, chance: &mut Rng) -> Machine {
+fn machine(number: u64, plan: &Plan, rng: &mut Rng) -> Machine {
     let settings = &plan.settings;
     let is_mine = |fault: &&Fault| {
         let nodes = settings.nodes.clamp(1, NODES_MAX);
@@ -343,7 +343,7 @@ fn machine(number: u64, plan: &Plan, chance: &mut Rng) -> Machine {
         disk: MemoryDisk::new(),
         clock: MachineClock {
             boot: 1,
-            boot_ms: chance.between(1, 100_000_000),
+            boot_ms: rng.between(1, 100_000_000),
             booted_at_us: 0,
             // Each is slow in its own way, and none is fast: a lease lasts at least as long as the world says.
             slow_ppm: settings.slow_clock_ppm * [1, 0, 2, 0, 1][usize::try_from(number).expect("few")],

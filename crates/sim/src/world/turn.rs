@@ -97,8 +97,8 @@ impl World {
         let mut patience_us = process.turns.patience_ms(&process.node, now) * 1000;
         if process.turns.missing(&process.node) > 0 {
             self.tally.reach("a batch was held back for more");
-            let gathering = process.turns.gathering(Duration::from_micros(self.now_us));
-            patience_us = u64::try_from(gathering.as_micros()).expect("at most a millisecond") + 1;
+            let linger = process.turns.linger(Duration::from_micros(self.now_us));
+            patience_us = u64::try_from(linger.as_micros()).expect("at most a millisecond") + 1;
         }
         let at_us = if process.inbox.is_empty() { self.now_us + patience_us } else { self.now_us + 1 };
         self.turn_by(node, at_us);
@@ -117,7 +117,7 @@ impl World {
             }
             Input::Peer { word } => target.handle_word(now, *word),
             Input::HandOver => {
-                if target.handle_hand_over(now, None).is_ok() {
+                if target.handle_transfer(now, None).is_ok() {
                     self.tally.reach("office handed over");
                 }
             }
@@ -126,7 +126,7 @@ impl World {
             Input::CheckpointWritten { log_index, bytes } => target.handle_checkpoint_written(now, log_index, bytes),
             Input::CatchUpDone { done } => target.handle_catch_up_done(now, *done),
             Input::CheckpointPutOff { log_index } => target.handle_checkpoint_put_off(now, log_index),
-            Input::Damaged { stretch, copy } => target.handle_damage(now, stretch, copy),
+            Input::Damaged { range, copy } => target.handle_damage(now, range, copy),
             Input::Disk { state } => target.handle_disk(now, state),
             Input::ReadDone { ticket, result } => target.handle_read(now, ticket, result),
             Input::TurnedOut { connection } => target.handle_turned_out(now, connection),
@@ -167,9 +167,9 @@ impl World {
                     process.segment_jobs.push_back(SegmentJob::CatchUp { work });
                     self.poke_segments(node);
                 }
-                Output::Checkpoint { meta, image, holds } => {
+                Output::Checkpoint { meta, snapshot, holds } => {
                     self.trace.note(self.now_us, "checkpoint", &[node as u64, meta.log_index, meta.commit_index.get()]);
-                    process.segment_jobs.push_back(SegmentJob::Checkpoint { meta, image, holds });
+                    process.segment_jobs.push_back(SegmentJob::Checkpoint { meta, snapshot, holds });
                     self.poke_segments(node);
                 }
                 Output::Members { membership, .. } => process.journal.set_membership(membership),
@@ -180,17 +180,17 @@ impl World {
                 Output::Read { ticket, job } => {
                     process.reads.insert(ticket, job);
                     let life = self.nodes[node].life;
-                    let at_us = self.now_us + self.disk_chance.delay(20, self.settings.read_us);
+                    let at_us = self.now_us + self.disk_rng.delay(20, self.settings.read_us);
                     self.at(at_us, Event::Read { node, life, ticket });
                 }
                 Output::Replies { connection, .. } | Output::PullEnded { connection, .. } => {
                     self.note_told(node, &output);
-                    self.hand_over(connection, output);
+                    self.transfer(connection, output);
                 }
                 Output::Deliveries { connection, subscription, .. } => {
                     self.note_told(node, &output);
                     self.expect_live(node, &output);
-                    if let Some(Output::Deliveries { messages, .. }) = self.hand_over(connection, output)
+                    if let Some(Output::Deliveries { messages, .. }) = self.transfer(connection, output)
                         && let Some(process) = &mut self.nodes[node].process
                     {
                         process.node.handle_refused(now, connection, subscription, &messages);
@@ -274,7 +274,7 @@ impl World {
             Input::CheckpointWritten { log_index, .. } => ("in checkpoint written", *log_index),
             Input::CatchUpDone { .. } => ("in catch-up done", 0),
             Input::CheckpointPutOff { log_index } => ("in checkpoint put off", *log_index),
-            Input::Damaged { stretch, .. } => ("in damaged", stretch.name().1),
+            Input::Damaged { range, .. } => ("in damaged", range.name().1),
             Input::Disk { state } => ("in disk", state.free_bytes),
             Input::ReadDone { ticket, .. } => ("in read", *ticket),
             Input::Peer { word } => match &**word {
@@ -291,7 +291,7 @@ impl World {
             Input::Requests { requests, .. } => self.trace.explain(|| short(format!("{requests:?}"))),
             Input::CatchUpDone { done } => self.trace.explain(|| short(format!("{done:?}"))),
             Input::ReadDone { result, .. } => self.trace.explain(|| short(format!("{result:?}"))),
-            Input::Damaged { stretch, .. } => self.trace.explain(|| format!("{stretch:?}")),
+            Input::Damaged { range, .. } => self.trace.explain(|| format!("{range:?}")),
             Input::Peer { word } => {
                 if let PeerFrame::CatchUp(message) = &**word {
                     self.trace.explain(|| short(format!("{:?} {:?}", message.snapshot, message.word)));
@@ -348,9 +348,9 @@ impl World {
         process.node.check();
         let state = process.node.shard().state();
         for path in state.paths.values() {
-            let books = state.books(path);
-            let sum = books.delivered + books.dropped + books.dlq + books.depth;
-            assert_eq!(books.produced, sum, "P9: {books:?}");
+            let counters = state.counters(path);
+            let sum = counters.delivered + counters.dropped + counters.dlq + counters.depth;
+            assert_eq!(counters.produced, sum, "P9: {counters:?}");
         }
         check_letters(state);
         self.tally.checks += 1;

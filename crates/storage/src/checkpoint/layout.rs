@@ -52,7 +52,7 @@ const LEAST_HEADER_BYTES: usize = 12;
 pub(crate) fn encode_head(
     meta: &CheckpointMeta,
     files: &[CheckpointFile],
-    image: &[u8],
+    snapshot: &[u8],
 ) -> Result<Vec<u8>, CheckpointError> {
     let within = |what, bytes: usize, limit: u64| {
         let bytes = bytes as u64;
@@ -78,10 +78,10 @@ pub(crate) fn encode_head(
     for field in [meta.log_index, meta.term, meta.commit_index.get(), meta.last_stamp_ms] {
         head.put_u64_le(field);
     }
-    for field in [files.len(), list.len(), image.len()] {
+    for field in [files.len(), list.len(), snapshot.len()] {
         head.put_u64_le(field as u64);
     }
-    for piece in [&meta.membership[..], &list, image] {
+    for piece in [&meta.membership[..], &list, snapshot] {
         head.put_u32_le(crc32c::crc32c(piece));
     }
     let crc = crc32c::crc32c(&head);
@@ -101,9 +101,9 @@ pub(crate) fn parse(path: &Path, log_index: u64, bytes: &Bytes) -> Result<Loaded
         piece.check(path, crc32c::crc32c(bytes))?;
     }
     let file_bytes = bytes.len() as u64;
-    let [(_, membership), (_, list), (_, image)] = pieces;
+    let [(_, membership), (_, list), (_, snapshot)] = pieces;
     let files = header.files(path, &list)?;
-    Ok(LoadedCheckpoint { meta: CheckpointMeta { membership, ..header.meta }, files, image, bytes: file_bytes })
+    Ok(LoadedCheckpoint { meta: CheckpointMeta { membership, ..header.meta }, files, snapshot, bytes: file_bytes })
 }
 
 /// One of the three pieces that follow a header: membership, list of files and image.
@@ -129,10 +129,10 @@ pub(super) struct Header {
     membership_bytes: u32,
     file_count: u64,
     list_bytes: u64,
-    image_bytes: u64,
+    snapshot_bytes: u64,
     membership_crc: u32,
     list_crc: u32,
-    image_crc: u32,
+    snapshot_crc: u32,
 }
 
 impl Header {
@@ -144,7 +144,7 @@ impl Header {
             return Err(damaged(path, 0, "the checkpoint was written under another name"));
         }
         let end = header.membership_end().checked_add(header.list_bytes);
-        let Some(end) = end.and_then(|list_end| list_end.checked_add(header.image_bytes)) else {
+        let Some(end) = end.and_then(|list_end| list_end.checked_add(header.snapshot_bytes)) else {
             return Err(damaged(path, 0, "the lengths make no sense"));
         };
         if file_bytes < end {
@@ -169,8 +169,8 @@ impl Header {
         let what = "the list of files fails its checksum";
         let list = Piece { start: membership_end, end: list_end, crc: self.list_crc, what };
         let what = "the image fails its checksum";
-        let image = Piece { start: list_end, end: list_end + self.image_bytes, crc: self.image_crc, what };
-        [membership, list, image]
+        let snapshot = Piece { start: list_end, end: list_end + self.snapshot_bytes, crc: self.snapshot_crc, what };
+        [membership, list, snapshot]
     }
 
     /// The files of a list whose checksum was found right.
@@ -206,10 +206,19 @@ impl Header {
         let (shard, membership_bytes) = (ShardId::new(fields.get_u32_le()), fields.get_u32_le());
         let mut next = || fields.get_u64_le();
         let (log_index, term, commit_index, last_stamp_ms) = (next(), next(), CommitIndex::new(next()), next());
-        let (file_count, list_bytes, image_bytes) = (next(), next(), next());
-        let (membership_crc, list_crc, image_crc) = (fields.get_u32_le(), fields.get_u32_le(), fields.get_u32_le());
+        let (file_count, list_bytes, snapshot_bytes) = (next(), next(), next());
+        let (membership_crc, list_crc, snapshot_crc) = (fields.get_u32_le(), fields.get_u32_le(), fields.get_u32_le());
         let meta = CheckpointMeta { shard, log_index, term, commit_index, membership: Bytes::new(), last_stamp_ms };
-        Ok(Self { meta, membership_bytes, file_count, list_bytes, image_bytes, membership_crc, list_crc, image_crc })
+        Ok(Self {
+            meta,
+            membership_bytes,
+            file_count,
+            list_bytes,
+            snapshot_bytes,
+            membership_crc,
+            list_crc,
+            snapshot_crc,
+        })
     }
 }
 

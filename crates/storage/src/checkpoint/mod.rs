@@ -102,7 +102,7 @@ pub struct LoadedCheckpoint {
     /// For [`crate::SegmentWriter::restore`].
     pub files: CheckpointFiles,
     /// The state, as the caller encoded it.
-    pub image: Bytes,
+    pub snapshot: Bytes,
     /// How long its file is.
     ///
     /// # Units

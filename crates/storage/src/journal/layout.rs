@@ -142,7 +142,7 @@ pub(super) enum Parsed<T> {
 
 /// Lays payload into sectors.
 struct Sectors<'a> {
-    image: &'a mut WriteBuffer,
+    snapshot: &'a mut WriteBuffer,
     generation: u64,
     batch: u64,
     first_sector: u32,
@@ -152,27 +152,27 @@ impl Sectors<'_> {
     fn push(&mut self, mut payload: &[u8]) {
         while !payload.is_empty() {
             self.begin_sector_if_full();
-            let room = SECTOR_BYTES - self.image.len() % SECTOR_BYTES;
+            let room = SECTOR_BYTES - self.snapshot.len() % SECTOR_BYTES;
             let (now, later) = payload.split_at(room.min(payload.len()));
-            self.image.push(now);
+            self.snapshot.push(now);
             payload = later;
         }
     }
 
     fn finish(mut self) {
-        while !self.image.len().is_multiple_of(BLOCK_BYTES) {
+        while !self.snapshot.len().is_multiple_of(BLOCK_BYTES) {
             self.begin_sector_if_full();
-            self.image.push_zeros(SECTOR_BYTES - self.image.len() % SECTOR_BYTES);
+            self.snapshot.push_zeros(SECTOR_BYTES - self.snapshot.len() % SECTOR_BYTES);
         }
     }
 
     fn begin_sector_if_full(&mut self) {
-        if !self.image.len().is_multiple_of(SECTOR_BYTES) {
+        if !self.snapshot.len().is_multiple_of(SECTOR_BYTES) {
             return;
         }
         // Files are at most 2^40 bytes (MAX_FILE_BYTES), so a sector's number fits.
-        let sector = self.first_sector + (self.image.len() / SECTOR_BYTES) as u32;
-        self.image.push(&mark_bytes(self.generation, self.batch, sector));
+        let sector = self.first_sector + (self.snapshot.len() / SECTOR_BYTES) as u32;
+        self.snapshot.push(&mark_bytes(self.generation, self.batch, sector));
     }
 }
 
@@ -198,20 +198,20 @@ pub(super) fn is_begun(sector: &[u8], place: &BatchPosition, offset: u64) -> boo
 }
 
 /// The payload of an image, marks taken out.
-fn payload_of(image: &[u8]) -> Vec<u8> {
-    let mut payload = Vec::with_capacity(image.len() / SECTOR_BYTES * SECTOR_PAYLOAD_BYTES);
-    for sector in image.chunks_exact(SECTOR_BYTES) {
+fn payload_of(snapshot: &[u8]) -> Vec<u8> {
+    let mut payload = Vec::with_capacity(snapshot.len() / SECTOR_BYTES * SECTOR_PAYLOAD_BYTES);
+    for sector in snapshot.chunks_exact(SECTOR_BYTES) {
         payload.extend_from_slice(&sector[MARK_BYTES..]);
     }
     payload
 }
 
 /// The CRC32C of an image with one field taken as zero.
-fn crc_without(image: &[u8], field: std::ops::Range<usize>) -> u32 {
+fn crc_without(snapshot: &[u8], field: std::ops::Range<usize>) -> u32 {
     const ZEROS: [u8; 8] = [0; 8];
-    let crc = crc32c::crc32c(&image[..field.start]);
+    let crc = crc32c::crc32c(&snapshot[..field.start]);
     let crc = crc32c::crc32c_append(crc, &ZEROS[..field.len()]);
-    crc32c::crc32c_append(crc, &image[field.end..])
+    crc32c::crc32c_append(crc, &snapshot[field.end..])
 }
 
 /// What a file says of itself.
@@ -251,15 +251,15 @@ impl FileHeader {
             fields.put_u64_le(field);
         }
         fields.put_u32_le(0);
-        let mut image = WriteBuffer::at(0);
-        let mut sectors = Sectors { image: &mut image, generation: self.generation, batch: 0, first_sector: 0 };
+        let mut snapshot = WriteBuffer::at(0);
+        let mut sectors = Sectors { snapshot: &mut snapshot, generation: self.generation, batch: 0, first_sector: 0 };
         sectors.push(&fields);
         sectors.push(&self.membership);
         sectors.finish();
-        assert_eq!(image.len(), BLOCK_BYTES, "the membership was checked to fit into one block");
-        let crc = crc32c::crc32c(&image);
-        image[FILE_CRC].copy_from_slice(&crc.to_le_bytes());
-        image.to_vec()
+        assert_eq!(snapshot.len(), BLOCK_BYTES, "the membership was checked to fit into one block");
+        let crc = crc32c::crc32c(&snapshot);
+        snapshot[FILE_CRC].copy_from_slice(&crc.to_le_bytes());
+        snapshot.to_vec()
     }
 
     /// Reads block 0.
@@ -335,7 +335,7 @@ fn disk_bytes(payload_bytes: u64) -> Option<u64> {
 }
 
 /// Lays a batch into `image`, which is cleared first, and returns its hash, which the next batch names.
-pub(super) fn encode_batch(image: &mut WriteBuffer, place: &BatchPosition, batch: &JournalBatch) -> u64 {
+pub(super) fn encode_batch(snapshot: &mut WriteBuffer, place: &BatchPosition, batch: &JournalBatch) -> u64 {
     let header = BatchHeader {
         place: *place,
         entry_count: batch.entries.len() as u32,
@@ -344,11 +344,11 @@ pub(super) fn encode_batch(image: &mut WriteBuffer, place: &BatchPosition, batch
         hard_state: batch.hard_state,
         clock: batch.clock,
     };
-    image.restart(place.offset, usize::MAX);
-    image.reserve(disk_bytes(header.payload_bytes).unwrap_or(0) as usize);
+    snapshot.restart(place.offset, usize::MAX);
+    snapshot.reserve(disk_bytes(header.payload_bytes).unwrap_or(0) as usize);
     // One Place is written once, so its sector number was checked when room was made for it.
     let first_sector = (place.offset / SECTOR_BYTES as u64) as u32;
-    let mut sectors = Sectors { image, generation: place.generations.present, batch: place.batch, first_sector };
+    let mut sectors = Sectors { snapshot, generation: place.generations.present, batch: place.batch, first_sector };
     sectors.push(&header.encode());
     for entry in &batch.entries {
         let mut fields = [0; ENTRY_HEADER_BYTES];
@@ -360,16 +360,16 @@ pub(super) fn encode_batch(image: &mut WriteBuffer, place: &BatchPosition, batch
         sectors.push(&entry.data);
     }
     sectors.finish();
-    let batch_crc = crc32c::crc32c(image).to_le_bytes();
-    image[BATCH_CRCS.start..BATCH_CRCS.start + 4].copy_from_slice(&batch_crc);
-    let header_crc = crc32c::crc32c(&image[MARK_BYTES..BATCH_CRCS.end - 4]).to_le_bytes();
-    image[BATCH_CRCS.end - 4..BATCH_CRCS.end].copy_from_slice(&header_crc);
-    batch_hash(image)
+    let batch_crc = crc32c::crc32c(snapshot).to_le_bytes();
+    snapshot[BATCH_CRCS.start..BATCH_CRCS.start + 4].copy_from_slice(&batch_crc);
+    let header_crc = crc32c::crc32c(&snapshot[MARK_BYTES..BATCH_CRCS.end - 4]).to_le_bytes();
+    snapshot[BATCH_CRCS.end - 4..BATCH_CRCS.end].copy_from_slice(&header_crc);
+    batch_hash(snapshot)
 }
 
 /// The hash of a batch, which the next one names.
-pub(super) fn batch_hash(image: &[u8]) -> u64 {
-    xxh3_64(&image[..SECTOR_BYTES])
+pub(super) fn batch_hash(snapshot: &[u8]) -> u64 {
+    xxh3_64(&snapshot[..SECTOR_BYTES])
 }
 
 impl BatchHeader {
@@ -452,12 +452,12 @@ impl BatchHeader {
     }
 
     /// Reads the whole batch; nothing if its checksum or its entries are not what was written.
-    pub(super) fn decode(&self, image: &[u8]) -> Option<JournalBatch> {
-        let crc = crc_without(image, BATCH_CRCS).to_le_bytes();
-        if crc != image[BATCH_CRCS.start..BATCH_CRCS.start + 4] {
+    pub(super) fn decode(&self, snapshot: &[u8]) -> Option<JournalBatch> {
+        let crc = crc_without(snapshot, BATCH_CRCS).to_le_bytes();
+        if crc != snapshot[BATCH_CRCS.start..BATCH_CRCS.start + 4] {
             return None;
         }
-        let mut payload = Bytes::from(payload_of(image));
+        let mut payload = Bytes::from(payload_of(snapshot));
         payload.truncate(usize::try_from(self.payload_bytes).ok()?);
         payload.advance(BATCH_HEADER_BYTES);
         let mut entries = Vec::new();

@@ -389,15 +389,15 @@ fn read_batch(window: &mut Window, place: &BatchPosition, batches_end: u64) -> s
     if header.misplaced(place).is_some() {
         return Ok(None);
     }
-    let image = window.read(place.offset, disk_bytes as usize)?;
+    let snapshot = window.read(place.offset, disk_bytes as usize)?;
     // The checksum does not see a sound mark in place of another, as each ends with its own.
     let is_of_batch = |(sector, offset)| Mark::of(sector, place.generations, offset) == Mark::Batch(place.batch);
     let offsets = (place.offset..).step_by(SECTOR_BYTES);
-    if !image.chunks_exact(SECTOR_BYTES).zip(offsets).all(is_of_batch) {
+    if !snapshot.chunks_exact(SECTOR_BYTES).zip(offsets).all(is_of_batch) {
         return Ok(None);
     }
-    let hash = super::layout::batch_hash(image);
-    Ok(header.decode(image).map(|batch| Found { batch, disk_bytes, hash }))
+    let hash = super::layout::batch_hash(snapshot);
+    Ok(header.decode(snapshot).map(|batch| Found { batch, disk_bytes, hash }))
 }
 
 /// What is wrong with a file that nobody but a stranger can have made: a journal renames, and never copies.

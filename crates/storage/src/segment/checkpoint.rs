@@ -29,11 +29,11 @@ impl SegmentWriter {
     /// poisons the writer: the process must end (failure rule 2).
     /// # Source
     /// DESIGN "Checkpoint"; failure rules 2, 5 and 8.
-    pub fn checkpoint(&mut self, meta: &CheckpointMeta, image: &[u8]) -> Result<CheckpointWritten, CheckpointError> {
+    pub fn checkpoint(&mut self, meta: &CheckpointMeta, snapshot: &[u8]) -> Result<CheckpointWritten, CheckpointError> {
         if self.poisoned {
             return Err(CheckpointError::Poisoned);
         }
-        let written = self.write_checkpoint(meta, image);
+        let written = self.write_checkpoint(meta, snapshot);
         self.poisoned = match &written {
             Ok(_) => false,
             Err(error) => !matches!(
@@ -44,7 +44,11 @@ impl SegmentWriter {
         written
     }
 
-    fn write_checkpoint(&mut self, meta: &CheckpointMeta, image: &[u8]) -> Result<CheckpointWritten, CheckpointError> {
+    fn write_checkpoint(
+        &mut self,
+        meta: &CheckpointMeta,
+        snapshot: &[u8],
+    ) -> Result<CheckpointWritten, CheckpointError> {
         let disk = self.shared.disk.clone();
         let data_dir = self.shared.topics.parent().expect("the topics lie in the data directory");
         let dir = data_dir.join(CHECKPOINTS_DIR);
@@ -60,12 +64,12 @@ impl SegmentWriter {
         })?;
         self.sync_written()?;
         let files = self.list_files();
-        let head = encode_head(meta, &files, image)?;
+        let head = encode_head(meta, &files, snapshot)?;
         // An earlier call left it when the disk was full.
         for name in names.iter().filter(|name| is_unfinished(name)) {
             remove(&*disk, &dir.join(name))?;
         }
-        write_file(&*disk, &dir, meta.log_index, &head, image)?;
+        write_file(&*disk, &dir, meta.log_index, &head, snapshot)?;
         let mut removed = 0;
         let held = self.held.filter(|held| older.contains(held));
         if held.is_none() {
@@ -81,7 +85,7 @@ impl SegmentWriter {
             remove(&*disk, &checkpoint_path(&dir, log_index))?;
             removed += 1;
         }
-        let bytes = (head.len() + image.len()) as u64;
+        let bytes = (head.len() + snapshot.len()) as u64;
         Ok(CheckpointWritten { bytes, files: files.len() as u64, removed })
     }
 
@@ -126,10 +130,16 @@ impl SegmentWriter {
 }
 
 /// Writes a checkpoint aside and gives it its name.
-fn write_file(disk: &dyn Disk, dir: &Path, log_index: u64, head: &[u8], image: &[u8]) -> Result<(), CheckpointError> {
+fn write_file(
+    disk: &dyn Disk,
+    dir: &Path,
+    log_index: u64,
+    head: &[u8],
+    snapshot: &[u8],
+) -> Result<(), CheckpointError> {
     let (aside, path) = (unfinished_path(dir, log_index), checkpoint_path(dir, log_index));
     let file = disk.create_new(&aside).map_err(CheckpointError::io_or_full("create", &aside))?;
-    let written = file.write_all_at(head, 0).and_then(|()| file.write_all_at(image, head.len() as u64));
+    let written = file.write_all_at(head, 0).and_then(|()| file.write_all_at(snapshot, head.len() as u64));
     if let Err(error) = written {
         let error = CheckpointError::io_or_full("write", &aside)(error);
         if matches!(error, CheckpointError::DiskFull { .. }) {

@@ -67,15 +67,15 @@ impl SegmentReader {
         let mut next = from;
         while let Some(segment) = self.segment_at(key, next).filter(|segment| next.max(segment.first_seq) < to) {
             next = next.max(segment.first_seq);
-            let end = to.min(segment.end_seq).min(next.plus(INDEX_STRETCH));
+            let end = to.min(segment.end_seq).min(next.plus(INDEX_RANGE));
             let limit = Limit { bytes: left_bytes, first_always: records.is_empty() };
-            match self.read_stretch(key, segment, next, end, limit) {
-                Ok(stretch) => {
-                    let Some(last) = stretch.last() else { break };
+            match self.read_range(key, segment, next, end, limit) {
+                Ok(range) => {
+                    let Some(last) = range.last() else { break };
                     next = last.seq.next();
-                    let read: u64 = stretch.iter().map(|record| (POSITION_BYTES + record.record.len()) as u64).sum();
+                    let read: u64 = range.iter().map(|record| (POSITION_BYTES + record.record.len()) as u64).sum();
                     left_bytes = left_bytes.saturating_sub(read);
-                    records.extend(stretch);
+                    records.extend(range);
                 }
                 Err(_) if !records.is_empty() || self.is_gone(key, segment) => break,
                 Err(error) => return Err(error),
@@ -130,7 +130,7 @@ impl SegmentReader {
         let mut next = from;
         while let Some(segment) = self.segment_at(key, next).filter(|_| entries.len() < max) {
             next = next.max(segment.first_seq);
-            let left = ((max - entries.len()) as u64).min(INDEX_STRETCH);
+            let left = ((max - entries.len()) as u64).min(INDEX_RANGE);
             match self.read_lines(key, segment, next, segment.end_seq.min(next.plus(left))) {
                 Ok(lines) => {
                     next = next.plus(lines.len() as u64);
@@ -184,7 +184,7 @@ impl SegmentReader {
     }
 
     /// Reads records of one segment with one read of it. Those before a damaged one are returned.
-    fn read_stretch(
+    fn read_range(
         &self,
         (topic, partition): Key,
         segment: SegmentExtent,
@@ -228,7 +228,7 @@ impl SegmentReader {
         match file.read_exact_at(&mut bytes, start) {
             // A later record may be what cannot be read, which is no reason to hold back this one.
             Err(_) if to > from.next() => {
-                return self.read_stretch((topic, partition), segment, from, from.next(), limit);
+                return self.read_range((topic, partition), segment, from, from.next(), limit);
             }
             read => read.map_err(|source| read_error(&path(), start, source))?,
         }
@@ -375,4 +375,4 @@ fn split_record(
 /// Index entries that are looked at, backwards, for one that is sound.
 const LINES_BACK: u64 = 64;
 /// Index entries read at once: 96 KiB.
-const INDEX_STRETCH: u64 = 4096;
+const INDEX_RANGE: u64 = 4096;

@@ -59,8 +59,8 @@ impl SegmentReader {
     ///
     /// # Errors
     /// [`ReadError`] if it is damaged here, too.
-    pub fn read_stretch_for_repair(&self, stretch: &DamagedRange) -> Result<Option<Bytes>, ReadError> {
-        match *stretch {
+    pub fn read_range_for_repair(&self, range: &DamagedRange) -> Result<Option<Bytes>, ReadError> {
+        match *range {
             DamagedRange::Records { topic, partition, seq } => self.sound_records((topic, partition), seq),
             DamagedRange::Ledger { topic, partition, number, offset } => {
                 ledger::sound_entries(&self.shared, (topic, partition), number, offset, GIVEN_BYTES)
@@ -104,8 +104,8 @@ impl SegmentRecord {
     /// Why it is no sound record of that place.
     /// # Source
     /// P11; docs/decisions/018-repair.md.
-    pub fn of_given(stretch: &DamagedRange, data: &Bytes) -> Result<Self, &'static str> {
-        let DamagedRange::Records { topic, partition, seq } = *stretch else { return Err("it is no record") };
+    pub fn of_given(range: &DamagedRange, data: &Bytes) -> Result<Self, &'static str> {
+        let DamagedRange::Records { topic, partition, seq } = *range else { return Err("it is no record") };
         let given = Given::parse(data, (topic, partition), seq)?;
         let line = IndexRow::parse(&given.lines[..INDEX_ENTRY_BYTES], seq, topic, partition);
         let position = PositionHeader::parse(&given.records, topic, partition);
@@ -137,11 +137,11 @@ impl SegmentWriter {
     /// When a write or a sync fails. The writer takes nothing more, and the process must end (failure rule 2).
     /// # Source
     /// Failure rule 3; P11; docs/decisions/018-repair.md.
-    pub fn repair(&mut self, stretch: &DamagedRange, data: &Bytes) -> Result<RepairOutcome, RepairError> {
+    pub fn repair(&mut self, range: &DamagedRange, data: &Bytes) -> Result<RepairOutcome, RepairError> {
         if self.poisoned {
             return Ok(RepairOutcome::Refused { what: "an earlier write failed" });
         }
-        let repaired = match *stretch {
+        let repaired = match *range {
             DamagedRange::Records { topic, partition, seq } => self.repair_records((topic, partition), seq, data),
             DamagedRange::Ledger { topic, partition, number, offset } => {
                 ledger::repair(&self.shared, (topic, partition), number, offset, data)

@@ -90,7 +90,7 @@ fn only_what_is_missing_is_fetched() {
     };
     let mut staging = writer.staging();
     let (step, fetched) = fetch(&mut staging, &reader, 40, bytes);
-    assert!(matches!(step, StagingStep::Whole { ref image, .. } if &image[..] == b"the state"), "{step:?}");
+    assert!(matches!(step, StagingStep::Whole { ref snapshot, .. } if &snapshot[..] == b"the state"), "{step:?}");
     assert!(fetched < all * 3 / 4, "{fetched} of {all} bytes, half of it was there");
     // A process that died in between fetches nothing again.
     let mut again = open(&disk.after_process_kill()).staging();

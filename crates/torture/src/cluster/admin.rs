@@ -42,7 +42,7 @@ impl AdminClient {
     }
 
     /// Who leads and in which epoch, by a node that knows it.
-    pub(crate) fn office(&self, admin: &str) -> Option<(usize, u64)> {
+    pub(crate) fn leadership(&self, admin: &str) -> Option<(usize, u64)> {
         let told: LeaderView = self.get(admin, "/v1/cluster/leader")?;
         told.leader_id.map(|leader| (usize::from(leader), told.leader_epoch))
     }
@@ -54,7 +54,7 @@ impl AdminClient {
     }
 
     /// The books as a node tells them, of its own or the leader's; nothing if there is no majority to ask, or no answer.
-    pub(crate) fn books(&self, admin: &str) -> Option<BalanceView> {
+    pub(crate) fn counters(&self, admin: &str) -> Option<BalanceView> {
         self.get(admin, "/v1/balance")
     }
 

@@ -43,7 +43,7 @@ impl Style {
 ///
 /// # Errors
 /// When the consumer ends that nobody ended.
-pub(crate) async fn run(site: Site, style: Style, number: usize, mut chance: Rng) -> Result<(), String> {
+pub(crate) async fn run(site: Site, style: Style, number: usize, mut rng: Rng) -> Result<(), String> {
     let told = |error: &dyn std::fmt::Display| format!("a consumer of {}: {error}", style.group);
     let client = site.connect(style.group, number).await;
     let mut consumer = client.consumer(TOPIC, style.group, style.options()).await.map_err(|error| told(&error))?;
@@ -54,7 +54,7 @@ pub(crate) async fn run(site: Site, style: Style, number: usize, mut chance: Rng
             deliveries = next(&site, &mut consumer, style) => deliveries.map_err(|error| told(&error))?,
         };
         for delivery in deliveries {
-            settles.spawn(treat(site.clone(), delivery, style, chance.fork()));
+            settles.spawn(treat(site.clone(), delivery, style, rng.fork()));
         }
         while settles.try_join_next().is_some() {}
     }
@@ -95,11 +95,11 @@ pub(crate) async fn ack(site: &Site, delivery: &Delivery) {
 }
 
 /// What becomes of one message. How each settle is answered is in the history.
-async fn treat(site: Site, delivery: Delivery, style: Style, mut chance: Rng) {
+async fn treat(site: Site, delivery: Delivery, style: Style, mut rng: Rng) {
     if site.phase() > Phase::Load {
         return ack(&site, &delivery).await;
     }
-    match chance.below(100) {
+    match rng.below(100) {
         0..6 => {
             let _ = delivery.nack(0, "not now").await;
         }
@@ -110,9 +110,9 @@ async fn treat(site: Site, delivery: Delivery, style: Style, mut chance: Rng) {
             let _ = delivery.dead_letter("no use").await;
         }
         10..16 => {
-            tokio::time::sleep(chance.ms(5, 100)).await;
+            tokio::time::sleep(rng.ms(5, 100)).await;
             let _ = delivery.extend().await;
-            tokio::time::sleep(chance.ms(5, 100)).await;
+            tokio::time::sleep(rng.ms(5, 100)).await;
             ack(&site, &delivery).await;
         }
         // Forgotten: its lease runs out. It is not dropped, for what a consumer does not name at a resume the broker may give
@@ -123,17 +123,17 @@ async fn treat(site: Site, delivery: Delivery, style: Style, mut chance: Rng) {
         }
         // Held for longer than a lease: one that is renewed stays this consumer's, also over the end of a leader.
         17 if style.is_renewing => {
-            tokio::time::sleep(Duration::from_millis(LEASE_MS) + chance.ms(100, 600)).await;
+            tokio::time::sleep(Duration::from_millis(LEASE_MS) + rng.ms(100, 600)).await;
             ack(&site, &delivery).await;
         }
         // Acked when the lease may have run out, and twice.
         17..20 if !style.is_renewing => {
-            tokio::time::sleep(Duration::from_millis(LEASE_MS) + chance.ms(100, 600)).await;
+            tokio::time::sleep(Duration::from_millis(LEASE_MS) + rng.ms(100, 600)).await;
             ack(&site, &delivery).await;
             let _ = delivery.ack().await;
         }
         20..30 => {
-            tokio::time::sleep(chance.ms(1, 50)).await;
+            tokio::time::sleep(rng.ms(1, 50)).await;
             ack(&site, &delivery).await;
         }
         _ => ack(&site, &delivery).await,
@@ -145,7 +145,7 @@ pub(crate) async fn live(
     site: &Site,
     group: &'static str,
     life: Duration,
-    chance: &mut Rng,
+    rng: &mut Rng,
 ) -> Option<impl Sized + use<>> {
     let style = Style::pushed(group);
     let end = Instant::now() + life;
@@ -156,7 +156,7 @@ pub(crate) async fn live(
     let mut held = Vec::new();
     while let Ok(Ok(deliveries)) = tokio::time::timeout(left(), next(site, &mut consumer, style)).await {
         for delivery in deliveries {
-            if chance.below(3) > 0 {
+            if rng.below(3) > 0 {
                 drop(delivery.ack());
             } else {
                 held.push(delivery);

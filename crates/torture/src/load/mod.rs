@@ -60,7 +60,7 @@ impl Load {
         history: &Path,
         operator: &AdminClient,
         told: impl Fn(&str, &str) -> Option<GroupView>,
-        mut chance: Rng,
+        mut rng: Rng,
     ) -> Outcome<Self> {
         let site = Site::new(nodes, history)?;
         let runtime = tokio::runtime::Builder::new_multi_thread().worker_threads(2).enable_all().build();
@@ -72,16 +72,16 @@ impl Load {
         {
             let _entered = runtime.enter();
             for (number, style) in consume::STYLES.iter().enumerate() {
-                consumers.spawn(consume::run(site.clone(), *style, number, chance.fork()));
+                consumers.spawn(consume::run(site.clone(), *style, number, rng.fork()));
             }
             for number in 0..produce::PRODUCERS {
-                producers.spawn(produce::run(site.clone(), number, chance.fork()));
+                producers.spawn(produce::run(site.clone(), number, rng.fork()));
             }
             for number in 0..unnumbered::PRODUCERS {
                 producers.spawn(unnumbered::run(site.clone(), number));
             }
         }
-        let mortals = Mortals::start(&site, &mut chance)?;
+        let mortals = Mortals::start(&site, &mut rng)?;
         let scrapes = std::thread::Builder::new().name("scrapes".to_owned()).spawn({
             let (site, operator) = (site.clone(), operator.clone());
             move || scrape::run(&site, &operator)
@@ -148,8 +148,8 @@ impl Load {
     }
 
     /// Messages that the groups are owed by these books; dead letters are read last.
-    pub(crate) fn owed(books: &BalanceView) -> u64 {
-        books.paths.iter().filter(|path| path.topic == TOPIC).map(|path| admin::counters(path).depth).sum()
+    pub(crate) fn owed(counters: &BalanceView) -> u64 {
+        counters.paths.iter().filter(|path| path.topic == TOPIC).map(|path| admin::counters(path).depth).sum()
     }
 
     /// Ends the consumers and reads every path until it is empty twice.
@@ -169,10 +169,10 @@ impl Load {
     }
 
     /// Writes the books of the end; the history is whole after this.
-    pub(crate) fn finish(&self, books: &BalanceView, node: usize, call_ns: u64) -> Outcome {
-        scrape::record(&self.site, books, node, call_ns, Self::now_ns());
+    pub(crate) fn finish(&self, counters: &BalanceView, node: usize, call_ns: u64) -> Outcome {
+        scrape::record(&self.site, counters, node, call_ns, Self::now_ns());
         let balance =
-            books.paths.iter().map(|path| Balance { path: path.path().into(), counters: admin::counters(path) });
+            counters.paths.iter().map(|path| Balance { path: path.path().into(), counters: admin::counters(path) });
         let end = End { at: Self::now_ns(), drained: true, balance: balance.collect() };
         self.site.recorder.record(&Record::End(end));
         let finished = self.site.recorder.clone().finish();

@@ -15,11 +15,11 @@ pub(crate) struct Mortals {
 
 impl Mortals {
     /// Starts one of each group.
-    pub(crate) fn start(site: &Site, chance: &mut Rng) -> Outcome<Self> {
+    pub(crate) fn start(site: &Site, rng: &mut Rng) -> Outcome<Self> {
         let start = |group| {
-            let (site, chance) = (site.clone(), chance.fork());
+            let (site, rng) = (site.clone(), rng.fork());
             let thread = std::thread::Builder::new().name(format!("mortal-{group}"));
-            thread.spawn(move || live_and_die(&site, group, chance)).map_err(machine("no thread for a consumer"))
+            thread.spawn(move || live_and_die(&site, group, rng)).map_err(machine("no thread for a consumer"))
         };
         Ok(Self { threads: [BILLING, AUDIT].into_iter().map(start).collect::<Outcome<_>>()? })
     }
@@ -33,15 +33,15 @@ impl Mortals {
     }
 }
 
-fn live_and_die(site: &Site, group: &'static str, mut chance: Rng) {
+fn live_and_die(site: &Site, group: &'static str, mut rng: Rng) {
     while site.phase() == Phase::Load {
         // Without a runtime nobody lives, which is no fault of the broker.
         let Ok(runtime) = tokio::runtime::Builder::new_current_thread().enable_all().build() else { return };
-        let life = chance.ms(300, 1_200);
-        let held = runtime.block_on(live(site, group, life, &mut chance));
+        let life = rng.ms(300, 1_200);
+        let held = runtime.block_on(live(site, group, life, &mut rng));
         // Its connection is a task of this runtime, and closes with it: the node hears nothing more.
         drop(runtime);
         drop(held);
-        std::thread::sleep(chance.ms(100, 500));
+        std::thread::sleep(rng.ms(100, 500));
     }
 }

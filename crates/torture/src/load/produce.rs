@@ -12,7 +12,7 @@ use super::site::{Phase, Site, TOPIC, value_of};
 ///
 /// # Errors
 /// What no repeat helps against.
-pub(crate) async fn run(site: Site, number: usize, mut chance: Rng) -> Result<(), String> {
+pub(crate) async fn run(site: Site, number: usize, mut rng: Rng) -> Result<(), String> {
     let told = |error: &dyn std::fmt::Display| format!("producer {number}: {error}");
     let client = site.connect(&format!("producer-{number}"), number).await;
     let options = ProducerOptions { max_outstanding: OUTSTANDING, ..ProducerOptions::default() };
@@ -23,8 +23,8 @@ pub(crate) async fn run(site: Site, number: usize, mut chance: Rng) -> Result<()
     let mut count = 0_u64;
     while site.phase() == Phase::Load {
         tick.tick().await;
-        let messages = if chance.below(50) == 0 { 1 + chance.below(4) } else { 1 };
-        let drafts: Vec<Draft> = (0..messages).map(|_| Draft::next(number, &mut count, &mut chance)).collect();
+        let messages = if rng.below(50) == 0 { 1 + rng.below(4) } else { 1 };
+        let drafts: Vec<Draft> = (0..messages).map(|_| Draft::next(number, &mut count, &mut rng)).collect();
         let called = Instant::now();
         if let [draft] = &*drafts {
             let receipt = producer.send(draft.message()).await.map_err(|error| told(&error))?;
@@ -78,15 +78,15 @@ struct Draft {
 }
 
 impl Draft {
-    fn next(producer: usize, count: &mut u64, chance: &mut Rng) -> Self {
+    fn next(producer: usize, count: &mut u64, rng: &mut Rng) -> Self {
         let id = format!("p{producer}-{count}");
         *count += 1;
-        let key = match chance.below(KEYS * 3 / 2) {
+        let key = match rng.below(KEYS * 3 / 2) {
             key if key < KEYS => format!("key-{key}"),
             _ => String::new(),
         };
-        let value = value_of(&id, usize::try_from(chance.below(MOST_FILLER_BYTES)).unwrap_or_default());
-        let delay_ms = (chance.below(25) == 0).then(|| 50 + chance.below(500));
+        let value = value_of(&id, usize::try_from(rng.below(MOST_FILLER_BYTES)).unwrap_or_default());
+        let delay_ms = (rng.below(25) == 0).then(|| 50 + rng.below(500));
         Self { id, key, value, delay_ms }
     }
 

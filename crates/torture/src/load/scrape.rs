@@ -21,23 +21,23 @@ pub(crate) fn run(site: &Site, operator: &AdminClient) {
 
 fn scrape(site: &Site, operator: &AdminClient, node: usize) {
     let call = Site::now_ns();
-    if let Some(books) = operator.books(&site.nodes[node].admin) {
-        record(site, &books, node, call, Site::now_ns());
+    if let Some(counters) = operator.counters(&site.nodes[node].admin) {
+        record(site, &counters, node, call, Site::now_ns());
     }
 }
 
 /// Writes what a node told into the history.
-pub(crate) fn record(site: &Site, books: &BalanceView, node: usize, call: u64, ret: u64) {
-    for path in &books.paths {
+pub(crate) fn record(site: &Site, counters: &BalanceView, node: usize, call: u64, ret: u64) {
+    for path in &counters.paths {
         site.recorder.record(&Record::Scrape(Scrape {
             path: path.path().into(),
             node: Some(node.to_string().into()),
             call,
             ret: Some(ret),
-            commit: Some(books.commit_index),
-            epoch: Some(books.epoch),
+            commit: Some(counters.commit_index),
+            epoch: Some(counters.epoch),
             counters: admin::counters(path),
-            stale: books.stale,
+            stale: counters.stale,
         }));
     }
 }

@@ -98,9 +98,9 @@ impl Stand {
     /// A pair in which one node led all the time, and not the slow one.
     fn pair(&mut self) -> Outcome<Pair> {
         loop {
-            let office = self.cluster.until_whole_below_another(SLOW)?;
-            if let Some(without) = self.stretch(Duration::ZERO, office)?
-                && let Some(with) = self.stretch(DELAY, office)?
+            let leadership = self.cluster.until_whole_below_another(SLOW)?;
+            if let Some(without) = self.stretch(Duration::ZERO, leadership)?
+                && let Some(with) = self.stretch(DELAY, leadership)?
             {
                 ensure(2 * with.syncs < without.syncs, || {
                     let [with, without] = [with.syncs, without.syncs];
@@ -116,17 +116,17 @@ impl Stand {
 
     /// Publishing for a while to a leader whose followers lack nothing at the beginning, and until they lack nothing again. Nothing if
     /// the office moved.
-    fn stretch(&mut self, delay: Duration, office: (usize, u64)) -> Outcome<Option<Interval>> {
+    fn stretch(&mut self, delay: Duration, leadership: (usize, u64)) -> Outcome<Option<Interval>> {
         let before = self.cluster.disk(SLOW).syncs()?;
         self.cluster.disk(SLOW).set_sync_delay(delay)?;
-        let published = bench::publish(&mut self.cluster, office.0, self.seconds);
+        let published = bench::publish(&mut self.cluster, leadership.0, self.seconds);
         let syncs = self.cluster.disk(SLOW).syncs()? - before;
         if published.is_ok() {
             self.witness.publish()?;
         }
         self.cluster.disk(SLOW).set_sync_delay(Duration::ZERO)?;
         // Where the office moved, nothing was measured, and a publish may have been left open.
-        if self.cluster.until_whole()? != office {
+        if self.cluster.until_whole()? != leadership {
             return Ok(None);
         }
         Ok(Some(Interval { published: published?, syncs }))
@@ -135,9 +135,9 @@ impl Stand {
     /// What was confirmed comes, the books balance here and on whoever leads next, and nothing is damaged.
     fn conclude(mut self) -> Outcome {
         self.witness.read()?;
-        let (leader, books) = self.cluster.books()?;
-        self.witness.check(&books)?;
-        stop_all(&mut self.cluster, leader, &books, &(0..NODES).collect::<Vec<_>>())
+        let (leader, counters) = self.cluster.counters()?;
+        self.witness.check(&counters)?;
+        stop_all(&mut self.cluster, leader, &counters, &(0..NODES).collect::<Vec<_>>())
     }
 }
 

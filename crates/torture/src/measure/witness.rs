@@ -77,16 +77,16 @@ impl Witness {
     }
 
     /// The books know all of it, and are settled.
-    pub(super) fn check(&self, books: &BalanceView) -> Outcome {
+    pub(super) fn check(&self, counters: &BalanceView) -> Outcome {
         let all = self.confirmed.len() as u64;
         let is_known = |path: &PathBalance| {
             let counters = admin::counters(path);
             path.topic == TOPIC && path.group == GROUP && [counters.produced, counters.delivered] == [all, all]
         };
-        ensure(books.paths.iter().any(is_known), || {
-            format!("P9: {all} messages were confirmed and read, and the books say otherwise: {books:?}")
+        ensure(counters.paths.iter().any(is_known), || {
+            format!("P9: {all} messages were confirmed and read, and the books say otherwise: {counters:?}")
         })?;
-        check_settled(books)
+        check_settled(counters)
     }
 
     async fn connect(&self) -> Result<Client, ClientError> {

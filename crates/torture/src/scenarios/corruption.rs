@@ -118,7 +118,7 @@ fn rot(run: &mut Run, rot: &Corruption) -> Outcome {
     })?;
     run.kill(node)?;
     let file = chosen(&data.join(rot.folder), rot.ending)?;
-    let bit = u8::try_from(run.chance().below(8)).unwrap_or_default();
+    let bit = u8::try_from(run.rng().below(8)).unwrap_or_default();
     let offset = match rot.place {
         Offset::At(offset) => offset,
         Offset::UsedBlock => used_block(&file)? + 100,

@@ -144,7 +144,7 @@ fn kill_catching_up(run: &mut Run) -> Outcome {
     for _ in 0..3 {
         run.start(away)?;
         run.says_itself(away, "it fetches the leader's checkpoint and files")?;
-        let pause = run.chance().ms(0, 150);
+        let pause = run.rng().ms(0, 150);
         run.lasts(pause)?;
         run.kill(away)?;
     }

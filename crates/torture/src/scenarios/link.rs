@@ -62,9 +62,9 @@ fn stall(run: &mut Run) -> Outcome {
 
 fn reset(run: &mut Run) -> Outcome {
     for _ in 0..40 {
-        let one = run.chance().below(3) as usize;
+        let one = run.rng().below(3) as usize;
         run.reset(one, (one + 1) % 3)?;
-        let pause = run.chance().ms(10, 200);
+        let pause = run.rng().ms(10, 200);
         run.lasts(pause)?;
     }
     run.goes_on()

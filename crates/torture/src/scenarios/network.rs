@@ -147,12 +147,12 @@ fn all_alone(run: &mut Run) -> Outcome {
 
 fn flapping(run: &mut Run) -> Outcome {
     for _ in 0..10 {
-        let node = run.chance().below(NODES as u64) as usize;
+        let node = run.rng().below(NODES as u64) as usize;
         run.isolate(node)?;
-        let cut = run.chance().ms(50, 900);
+        let cut = run.rng().ms(50, 900);
         run.lasts(cut)?;
         run.heal()?;
-        let whole = run.chance().ms(50, 600);
+        let whole = run.rng().ms(50, 600);
         run.lasts(whole)?;
     }
     run.goes_on()

@@ -60,7 +60,7 @@ fn pause_leader_briefly(run: &mut Run) -> Outcome {
     for _ in 0..5 {
         let leader = run.cast()?.leader;
         run.pause(leader)?;
-        let pause = run.chance().ms(50, 300);
+        let pause = run.rng().ms(50, 300);
         run.lasts(pause)?;
         run.resume(leader)?;
         run.goes_on()?;
@@ -112,10 +112,10 @@ fn pause_all(run: &mut Run) -> Outcome {
 fn pause_rolling(run: &mut Run) -> Outcome {
     run.pause(0)?;
     for node in [1, 2, 0, 1, 2] {
-        let pause = run.chance().ms(300, 1_500);
+        let pause = run.rng().ms(300, 1_500);
         run.lasts(pause)?;
         run.pause(node)?;
-        let both = run.chance().ms(50, 500);
+        let both = run.rng().ms(50, 500);
         run.lasts(both)?;
         run.resume((node + NODES - 1) % NODES)?;
     }

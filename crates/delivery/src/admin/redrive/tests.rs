@@ -93,7 +93,7 @@ impl Rig {
     fn check(&mut self) {
         self.path.check(LAST);
         let mut bytes = BytesMut::new();
-        self.path.image().encode(&mut bytes);
+        self.path.snapshot().encode(&mut bytes);
         let freed = self.path.take_freed();
         let restored = PathPartition::decode(&mut bytes.freeze()).expect("just written");
         assert_eq!(restored, self.path);
@@ -118,8 +118,8 @@ fn p9_a_message_that_was_never_offered_is_dropped_and_skipped() {
     assert_eq!(rig.drop_single(1), Err(Refused::Settled));
     assert_eq!(rig.drop_single(10), Err(Refused::Unknown));
     assert_eq!(rig.drop_single(0), Err(Refused::Unknown));
-    let books = rig.path.books(LAST);
-    assert_eq!((books.produced, books.dropped, books.depth), (9, 3, 6));
+    let counters = rig.path.counters(LAST);
+    assert_eq!((counters.produced, counters.dropped, counters.depth), (9, 3, 6));
     let leased = rig.lease(100);
     assert_eq!(seqs(&leased), [3, 4, 6, 7, 8, 9]);
     assert!(leased.iter().all(|lease| lease.cause == Cause::First));
@@ -128,7 +128,7 @@ fn p9_a_message_that_was_never_offered_is_dropped_and_skipped() {
     let count = rig.path.seek(Seq::FIRST, LAST, &Keys, &mut steps, &mut moved, &mut ended).expect("nothing moves");
     assert_eq!((count.replayed, count.is_partial), (3, false));
     rig.check();
-    assert_eq!(rig.path.books(LAST).produced, 12);
+    assert_eq!(rig.path.counters(LAST).produced, 12);
 }
 
 #[test]
@@ -140,14 +140,14 @@ fn p9_a_purge_or_seek_over_marks_counts_each_message_once() {
         rig.path.seek(to, LAST, &Keys, &mut steps, &mut moved, &mut ended).expect("nothing moves");
         rig.check();
         let told: u64 = moved.iter().map(|moved| moved.count).sum();
-        assert_eq!(told + 2, rig.path.books(LAST).dropped, "to {to}");
+        assert_eq!(told + 2, rig.path.counters(LAST).dropped, "to {to}");
         let dropped = rig.path.purge(LAST, &Keys, &mut steps, &mut moved, &mut ended);
         rig.check();
-        assert_eq!((rig.path.books(LAST).depth, rig.path.books(LAST).dropped), (0, 9));
+        assert_eq!((rig.path.counters(LAST).depth, rig.path.counters(LAST).dropped), (0, 9));
         assert_eq!(told + 2 + dropped, 9);
         rig.path.seek(Seq::FIRST, LAST, &Keys, &mut steps, &mut moved, &mut ended).expect("nothing moves");
         rig.check();
-        assert_eq!(rig.path.books(LAST).depth, 9);
+        assert_eq!(rig.path.counters(LAST).depth, 9);
     }
 }
 
@@ -165,8 +165,8 @@ fn p7_a_redriven_message_starts_again_and_follows_the_delivery_that_it_died_by()
     assert_eq!(rig.redrive(2, 0), Err(Refused::Unknown), "it was never delivered");
     assert_eq!(rig.redrive(2, died_by), Ok(()));
     assert_eq!(rig.redrive(2, died_by), Err(Refused::Unsettled), "a second redrive waits for the first");
-    let books = rig.path.books(LAST);
-    assert_eq!((books.produced, books.dlq, books.depth), (10, 1, 9));
+    let counters = rig.path.counters(LAST);
+    assert_eq!((counters.produced, counters.dlq, counters.depth), (10, 1, 9));
     let again = rig.lease(1)[0];
     assert_eq!((again.seq.get(), again.attempt, again.cause), (2, Attempt::FIRST, Cause::Redriven));
     assert_eq!((again.previous.get(), again.source), (died_by, Some(Seq::new(102))));
@@ -178,8 +178,8 @@ fn p7_a_redriven_message_starts_again_and_follows_the_delivery_that_it_died_by()
     let last = rig.lease(1)[0];
     rig.settle(&last, Settle::Ack);
     assert_eq!(rig.path.take_freed(), [Seq::new(102)]);
-    let books = rig.path.books(LAST);
-    assert_eq!((books.produced, books.delivered, books.dlq, books.depth), (11, 1, 2, 8));
+    let counters = rig.path.counters(LAST);
+    assert_eq!((counters.produced, counters.delivered, counters.dlq, counters.depth), (11, 1, 2, 8));
 }
 
 #[test]
@@ -289,5 +289,5 @@ fn p8_p9_a_message_behind_a_crowded_key_is_dropped_alone_and_one_that_comes_back
         leased.iter().for_each(|lease| _ = rig.settle(lease, Settle::Ack));
     }
     assert_eq!(order, [3, 5, 7, 9], "5 was owed once more by the seek, 7 by the redrive");
-    assert_eq!((rig.path.packed(), rig.path.books(LAST).depth), (0, 0));
+    assert_eq!((rig.path.packed(), rig.path.counters(LAST).depth), (0, 0));
 }

@@ -272,7 +272,7 @@ impl Pair<'_> {
     /// Goes on with the state that its bytes tell.
     fn restore(&mut self) {
         let mut bytes = BytesMut::new();
-        self.real.image().encode(&mut bytes);
+        self.real.snapshot().encode(&mut bytes);
         bytes.extend_from_slice(b"what follows");
         let mut bytes = bytes.freeze();
         let restored = PathPartition::decode(&mut bytes).expect("these bytes were just written");
@@ -413,16 +413,16 @@ impl Pair<'_> {
         let owes = |seq: u64| real.owes(Seq::new(seq), dues.get(&seq).copied());
         assert!((model.start..=model.last_seq()).all(|seq| owes(seq) == is_owed(&seq)));
         let unsettled = (model.start..=model.last_seq()).filter(is_owed).count() as u64;
-        let books = real.books(last_seq);
+        let counters = real.counters(last_seq);
         let dropped = model.dropped.len() as u64;
-        assert_eq!((books.depth, books.delivered, books.dropped), (unsettled, model.delivered, dropped), "P9");
-        assert_eq!(books.dlq, model.dlq, "P9");
+        assert_eq!((counters.depth, counters.delivered, counters.dropped), (unsettled, model.delivered, dropped), "P9");
+        assert_eq!(counters.dlq, model.dlq, "P9");
         for reason in DropReason::ALL {
             let dropped = model.dropped.iter().filter(|dropped| *dropped == reason).count() as u64;
             assert_eq!(real.dropped_by(*reason), dropped, "dropped by {reason}");
         }
-        assert_eq!(books.produced, (model.last_seq() + 1).saturating_sub(self.first_start) + model.replayed, "P9");
-        assert_eq!(books.difference(), 0, "P9");
+        assert_eq!(counters.produced, (model.last_seq() + 1).saturating_sub(self.first_start) + model.replayed, "P9");
+        assert_eq!(counters.difference(), 0, "P9");
         let floor = (model.start..=model.last_seq()).find(|seq| is_owed(seq));
         let lowest = delayed.first().map(|seq| Seq::new(*seq));
         assert_eq!(real.floor(last_seq, lowest).get(), floor.unwrap_or(model.last_seq() + 1));

@@ -82,7 +82,7 @@ impl Sample {
 
 /// Runs a phase on a topic of its own, which is deleted whatever comes of it.
 pub(super) async fn run(target: &Target, topic: String, phase: &Phase, extent: Extent) -> Result<Sample, Failure> {
-    let office = target.office().await?;
+    let leadership = target.leadership().await?;
     let client = target.make_topic(&topic).await?;
     let limit = extent.length + WARM_UP + PATIENCE;
     let measured = tokio::time::timeout(limit, on_topic(target, topic.clone(), phase, extent)).await;
@@ -92,10 +92,10 @@ pub(super) async fn run(target: &Target, topic: String, phase: &Phase, extent: E
         Err(Failure::unreachable(what, "look at the broker's log and at what else the machine does"))
     })?;
     deleted.map_err(|error| session::failure(&error))?;
-    let now = target.office().await?;
-    if now != office {
+    let now = target.leadership().await?;
+    if now != leadership {
         note(format_args!(
-            "phase {}: the leader changed meanwhile ({office:?} to {now:?}): its figures hold a failover",
+            "phase {}: the leader changed meanwhile ({leadership:?} to {now:?}): its figures hold a failover",
             phase.name
         ));
     }

@@ -89,12 +89,12 @@ impl Target {
     }
 
     /// Who leads, once somebody does; nothing where that is not ours to know.
-    pub(super) async fn office(&self) -> Result<Option<Leadership>, Failure> {
+    pub(super) async fn leadership(&self) -> Result<Option<Leadership>, Failure> {
         let Deployment::Cluster(cluster) = &self.place else { return Ok(None) };
         let begun = Instant::now();
         loop {
-            if let Some(office) = cluster.leader() {
-                return Ok(Some(office));
+            if let Some(leadership) = cluster.leader() {
+                return Ok(Some(leadership));
             }
             if begun.elapsed() > ELECTION_LIMIT {
                 let seconds = ELECTION_LIMIT.as_secs();
@@ -137,7 +137,7 @@ impl Target {
             Deployment::Elsewhere(server) => server.clone(),
             Deployment::Servers(servers) => ServerArgs::at(&servers[0].client),
             Deployment::Cluster(cluster) => {
-                let (leader, _) = self.office().await?.expect("a cluster is ours to know");
+                let (leader, _) = self.leadership().await?.expect("a cluster is ours to know");
                 ServerArgs::at(&cluster.nodes[leader].client)
             }
         })

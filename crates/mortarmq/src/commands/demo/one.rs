@@ -23,30 +23,34 @@ use crate::session;
 pub(super) async fn demo(folder: &TempDir, rows: RowArgs) -> Result<(), Failure> {
     let mut node = ChildNode::start(&folder.path().join("data"))?;
     note(format_args!("started a node in {} (process {}, {})", folder.path().display(), node.pid(), node.client));
-    let mut books = ObservedCounts::default();
+    let mut counters = ObservedCounts::default();
     let history = History::begin(folder.path(), vec![path_info(TOPIC, GROUP, MAX_ATTEMPTS)])?;
-    before_the_kill(&mut node, &mut books, &history).await?;
-    after_the_kill(&node, &mut books, &history).await?;
-    conclude(&node, &books, history, rows)
+    before_the_kill(&mut node, &mut counters, &history).await?;
+    after_the_kill(&node, &mut counters, &history).await?;
+    conclude(&node, &counters, history, rows)
 }
 
 /// Publishes everything, consumes half, and kills the node while the consumer holds messages.
-async fn before_the_kill(node: &mut ChildNode, books: &mut ObservedCounts, history: &History) -> Result<(), Failure> {
+async fn before_the_kill(
+    node: &mut ChildNode,
+    counters: &mut ObservedCounts,
+    history: &History,
+) -> Result<(), Failure> {
     let client = history.connect_to(&node.client, "first").await?;
     let declared = client.declare_topic(TOPIC, TopicOptions::partitions(PARTITIONS)).await;
     declared.map_err(|error| session::failure(&error))?;
     note(format_args!("created topic {TOPIC} with {PARTITIONS} partitions"));
 
     let started = Instant::now();
-    load::publish(&client, MESSAGES, books).await?;
+    load::publish(&client, MESSAGES, counters).await?;
     let took = started.elapsed().as_secs_f64();
-    let count = grouped(books.confirmed.len() as u64);
+    let count = grouped(counters.confirmed.len() as u64);
     note(format_args!("published {count} messages in {took:.1} s, each confirmed after its fsync"));
 
     let mut consumer = load::subscribe(&client).await?;
-    load::ack(&mut consumer, MESSAGES / 2, books).await?;
+    load::ack(&mut consumer, MESSAGES / 2, counters).await?;
     let held = load::hold(&mut consumer).await?;
-    let acked = grouped(books.acked.len() as u64);
+    let acked = grouped(counters.acked.len() as u64);
     note(format_args!("consumed and acked {acked}; the consumer holds {} more, not acked", held.len()));
 
     note(format_args!("kill -9 {}: the node and its consumer are gone", node.pid()));
@@ -61,20 +65,20 @@ async fn before_the_kill(node: &mut ChildNode, books: &mut ObservedCounts, histo
 }
 
 /// Consumes what is left, also what the lost consumer held.
-async fn after_the_kill(node: &ChildNode, books: &mut ObservedCounts, history: &History) -> Result<(), Failure> {
+async fn after_the_kill(node: &ChildNode, counters: &mut ObservedCounts, history: &History) -> Result<(), Failure> {
     let client = history.connect_to(&node.client, "second").await?;
     let mut consumer = load::subscribe(&client).await?;
     note("consuming the rest; what the lost consumer held comes when its session has run out");
     let started = Instant::now();
-    let left = books.confirmed.len() - books.acked.len();
-    books.is_restarted = true;
-    load::ack(&mut consumer, left, books).await?;
+    let left = counters.confirmed.len() - counters.acked.len();
+    counters.is_restarted = true;
+    load::ack(&mut consumer, left, counters).await?;
     let took = started.elapsed().as_secs_f64();
     note(format_args!("consumed and acked {} in {took:.1} s", grouped(left as u64)));
     // A message that should not come would come now. Empty twice, the path counts as drained.
     for _ in 0..2 {
         let surplus = load::hold(&mut consumer).await?;
-        books.surplus.extend(surplus.iter().map(load::message_id));
+        counters.surplus.extend(surplus.iter().map(load::message_id));
     }
     consumer.close().await.map_err(|error| session::failure(&error))?;
     client.close().await;
@@ -82,9 +86,9 @@ async fn after_the_kill(node: &ChildNode, books: &mut ObservedCounts, history: &
 }
 
 /// Compares what was confirmed with what came, asks the node for its own books, and judges what the clients saw.
-fn conclude(node: &ChildNode, books: &ObservedCounts, history: History, rows: RowArgs) -> Result<(), Failure> {
+fn conclude(node: &ChildNode, counters: &ObservedCounts, history: History, rows: RowArgs) -> Result<(), Failure> {
     let admin = Admin::new(&node.admin_args())?;
-    if let Some((partition, sequence)) = books.redelivered {
+    if let Some((partition, sequence)) = counters.redelivered {
         note(format_args!("\nmessage {sequence} of partition {partition} came twice; its life says why:"));
         trace::print(&trace::fetch(&admin, TOPIC, partition, sequence)?, rows)?;
     }
@@ -92,12 +96,12 @@ fn conclude(node: &ChildNode, books: &ObservedCounts, history: History, rows: Ro
     let balance = balance::fetch(&admin, Some(TOPIC))?;
     balance::print(&balance, rows)?;
     let report = history.judge(&balance, false)?;
-    let mut faults = books.faults(&balance);
+    let mut faults = counters.faults(&balance);
     if report.verdict != Verdict::Ok {
         faults.push(format!("what the clients saw breaks the contract:\n{}", AsText(&report)));
     }
     if faults.is_empty() {
-        let count = grouped(books.confirmed.len() as u64);
+        let count = grouped(counters.confirmed.len() as u64);
         note(format_args!(
             "\n{count} confirmed, {count} acked once each: none lost, none acked before the kill came again"
         ));

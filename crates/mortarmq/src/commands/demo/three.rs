@@ -99,9 +99,9 @@ impl Stage {
         let (killed, killed_ns) = (Instant::now(), Recording::now_ns());
         self.cluster.kill(leader)?;
         let silence = self.until(|stage| stage.tally.counts().confirmed_after(killed), "confirms an order").await?;
-        let (heir, epoch) = self.leader().await?;
+        let (transferee, epoch) = self.leader().await?;
         note(format_args!(
-            "the other two have elected node {heir} (epoch {epoch}); the next order was confirmed {:.2} s after the kill\n\
+            "the other two have elected node {transferee} (epoch {epoch}); the next order was confirmed {:.2} s after the kill\n\
              \x20 producer and consumers found it by themselves; what was not answered was repeated under its own number",
             silence.as_secs_f64()
         ));
@@ -136,8 +136,8 @@ impl Stage {
     async fn work_off(&self) -> Result<(), Failure> {
         note("\nthe producer stops; the consumers work off what is left");
         let owed = |stage: &Self| {
-            let books = stage.books().ok()?;
-            (books.paths.iter().filter(|path| path.topic == TOPIC).all(|path| path.depth == 0)).then_some(())
+            let counters = stage.counters().ok()?;
+            (counters.paths.iter().filter(|path| path.topic == TOPIC).all(|path| path.depth == 0)).then_some(())
         };
         self.until(owed, "has delivered everything").await?;
         // What should not come would come now.
@@ -180,11 +180,11 @@ impl Stage {
     async fn conclude(self, silence: Duration, rows: RowArgs) -> Result<(), Failure> {
         let (leader, _) = self.leader().await?;
         note(format_args!("\nthe books, as node {leader} has them:"));
-        let books = self.books()?;
-        balance::print(&books, rows)?;
+        let counters = self.counters()?;
+        balance::print(&counters, rows)?;
         let counts = self.tally.counts();
-        let report = self.history.judge(&books, true)?;
-        let findings = Findings { counts: &counts, balance: &books, silence };
+        let report = self.history.judge(&counters, true)?;
+        let findings = Findings { counts: &counts, balance: &counters, silence };
         let mut faults = findings.faults();
         if report.verdict != Verdict::Ok {
             faults.push(format!("what the clients saw breaks the contract:\n{}", AsText(&report)));
@@ -208,7 +208,7 @@ impl Stage {
     }
 
     /// Everybody's books, of the node that leads.
-    fn books(&self) -> Result<BalanceView, Failure> {
+    fn counters(&self) -> Result<BalanceView, Failure> {
         let (leader, _) = self.cluster.leader().ok_or_else(|| failed("nobody leads"))?;
         balance::fetch(&Admin::new(&self.cluster.nodes[leader].admin_args())?, None)
     }

@@ -37,7 +37,7 @@ impl Style {
 }
 
 /// Consumes until everything is empty.
-pub(super) async fn run(ground: Ground, style: Style, mut chance: Rng) -> Result<(), Failure> {
+pub(super) async fn run(ground: Ground, style: Style, mut rng: Rng) -> Result<(), Failure> {
     let client = ground.connect(style.group).await?;
     let consumer = client.consumer(&ground.topic, style.group, style.options()).await;
     let mut consumer = consumer.map_err(|error| session::failure(&error))?;
@@ -49,9 +49,9 @@ pub(super) async fn run(ground: Ground, style: Style, mut chance: Rng) -> Result
         };
         for delivery in deliveries {
             let is_calm = ground.phase() > Phase::Load;
-            settles.spawn(treat(delivery, style, is_calm, chance.clone()));
+            settles.spawn(treat(delivery, style, is_calm, rng.clone()));
             // Each message has choices of its own.
-            chance.below(1);
+            rng.below(1);
         }
         while settles.try_join_next().is_some() {}
     }
@@ -73,7 +73,7 @@ pub(super) async fn next(consumer: &mut Consumer, is_pulling: bool) -> Result<Ve
 }
 
 /// What becomes of one message. How each settle is answered is in the history.
-async fn treat(delivery: Delivery, style: Style, is_calm: bool, mut chance: Rng) {
+async fn treat(delivery: Delivery, style: Style, is_calm: bool, mut rng: Rng) {
     if is_calm {
         let _ = delivery.ack().await;
         return;
@@ -83,7 +83,7 @@ async fn treat(delivery: Delivery, style: Style, is_calm: bool, mut chance: Rng)
         let _ = delivery.nack(0, "poison").await;
         return;
     }
-    match chance.below(100) {
+    match rng.below(100) {
         0..8 => {
             let _ = delivery.nack(0, "not now").await;
         }
@@ -94,21 +94,21 @@ async fn treat(delivery: Delivery, style: Style, is_calm: bool, mut chance: Rng)
             let _ = delivery.dead_letter("no use").await;
         }
         14..20 => {
-            tokio::time::sleep(chance.ms(5, 100)).await;
+            tokio::time::sleep(rng.ms(5, 100)).await;
             let _ = delivery.extend().await;
-            tokio::time::sleep(chance.ms(5, 100)).await;
+            tokio::time::sleep(rng.ms(5, 100)).await;
             let _ = delivery.ack().await;
         }
         // Forgotten: its lease runs out.
         20 => drop(delivery),
         // Acked when the lease may have run out, and twice.
         21..24 if !style.is_renewing => {
-            tokio::time::sleep(Duration::from_millis(LEASE_MS) + chance.ms(100, 600)).await;
+            tokio::time::sleep(Duration::from_millis(LEASE_MS) + rng.ms(100, 600)).await;
             let _ = delivery.ack().await;
             let _ = delivery.ack().await;
         }
         24..30 => {
-            tokio::time::sleep(chance.ms(1, 50)).await;
+            tokio::time::sleep(rng.ms(1, 50)).await;
             let _ = delivery.ack().await;
         }
         _ => {

@@ -23,9 +23,14 @@ pub(super) async fn wait_until_empty(
             ended.map_err(|error| super::failed(&error))??;
         }
         let of_ground = ground.clone();
-        let asked = tokio::task::spawn_blocking(move || operate::books(&of_ground)).await;
-        let books = asked.map_err(|error| super::failed(&error))??;
-        let owed: u64 = books.paths.iter().filter(|books| books.topic == *ground.topic).map(|books| books.depth).sum();
+        let asked = tokio::task::spawn_blocking(move || operate::counters(&of_ground)).await;
+        let counters = asked.map_err(|error| super::failed(&error))??;
+        let owed: u64 = counters
+            .paths
+            .iter()
+            .filter(|counters| counters.topic == *ground.topic)
+            .map(|counters| counters.depth)
+            .sum();
         if owed == 0 {
             return Ok(());
         }
@@ -46,14 +51,14 @@ pub(super) async fn run(ground: &Ground, rows: RowArgs) -> Result<(), Failure> {
     let options = ConsumerOptions { credit_messages: Some(0), ..ConsumerOptions::default() };
     empty(ground, &ground.dlq, DLQ_GROUP, options).await?;
 
-    let books = operate::books(ground)?;
-    ground.recorder.record(&balance::end_record(&books, Ground::now_ns()));
-    balance::print(&books, rows)?;
-    let left: u64 = books.paths.iter().map(|books| books.depth).sum();
+    let counters = operate::counters(ground)?;
+    ground.recorder.record(&balance::end_record(&counters, Ground::now_ns()));
+    balance::print(&counters, rows)?;
+    let left: u64 = counters.paths.iter().map(|counters| counters.depth).sum();
     if left > 0 {
         note(format_args!("{left} messages are left over"));
     }
-    if left == 0 && balance::unbalanced(&books) == 0 { Ok(()) } else { Err(Failure::Verdict) }
+    if left == 0 && balance::unbalanced(&counters) == 0 { Ok(()) } else { Err(Failure::Verdict) }
 }
 
 async fn empty(ground: &Ground, topic: &str, group: &str, options: ConsumerOptions) -> Result<(), Failure> {

@@ -27,16 +27,16 @@ pub(super) struct Killed {
 }
 
 impl Killer {
-    pub(super) fn start(is_killing: bool, node: Option<ChildNode>, ground: &Ground, mut chance: Rng) -> Self {
+    pub(super) fn start(is_killing: bool, node: Option<ChildNode>, ground: &Ground, mut rng: Rng) -> Self {
         let (stop, stopped) = mpsc::channel();
         let recorder = ground.recorder.clone();
         let task = tokio::task::spawn_blocking(move || {
             let mut killed = Killed { node, kills: 0 };
             while is_killing
                 && let Some(node) = &mut killed.node
-                && let Err(RecvTimeoutError::Timeout) = stopped.recv_timeout(chance.ms(600, 1_800))
+                && let Err(RecvTimeoutError::Timeout) = stopped.recv_timeout(rng.ms(600, 1_800))
             {
-                kill(node, &recorder, &mut chance)?;
+                kill(node, &recorder, &mut rng)?;
                 killed.kills += 1;
             }
             Ok(killed)
@@ -51,10 +51,10 @@ impl Killer {
     }
 }
 
-fn kill(node: &mut ChildNode, recorder: &Recorder, chance: &mut Rng) -> Result<(), Failure> {
+fn kill(node: &mut ChildNode, recorder: &Recorder, rng: &mut Rng) -> Result<(), Failure> {
     let call = Ground::now_ns();
     node.kill()?;
-    std::thread::sleep(chance.ms(1, 400));
+    std::thread::sleep(rng.ms(1, 400));
     node.restart_in_place()?;
     recorder.record(&ChildNode::killed(0, call, Ground::now_ns()));
     Ok(())
@@ -76,12 +76,12 @@ pub(super) struct Mortal {
 }
 
 impl Mortal {
-    pub(super) fn start_all(ground: &Ground, mut chance: Rng) -> Self {
+    pub(super) fn start_all(ground: &Ground, mut rng: Rng) -> Self {
         let stop = Arc::new(AtomicBool::new(false));
         let start = |group| {
             let (ground, stop) = (ground.clone(), Arc::clone(&stop));
-            let chance = Rng::at(chance.below(u64::MAX));
-            std::thread::spawn(move || live_and_die(&ground, group, &stop, chance))
+            let rng = Rng::at(rng.below(u64::MAX));
+            std::thread::spawn(move || live_and_die(&ground, group, &stop, rng))
         };
         let threads = [BILLING, AUDIT].map(start).into();
         Self { stop, threads }
@@ -97,16 +97,16 @@ impl Mortal {
     }
 }
 
-fn live_and_die(ground: &Ground, group: &'static str, stop: &AtomicBool, mut chance: Rng) -> Result<(), Failure> {
+fn live_and_die(ground: &Ground, group: &'static str, stop: &AtomicBool, mut rng: Rng) -> Result<(), Failure> {
     while !stop.load(Ordering::Acquire) {
         let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build();
         let runtime = runtime.map_err(|error| super::failed(&error))?;
-        let life = chance.ms(300, 1_200);
-        let held = runtime.block_on(live(ground, group, life, &mut chance));
+        let life = rng.ms(300, 1_200);
+        let held = runtime.block_on(live(ground, group, life, &mut rng));
         // Its connection is a task of this runtime, and closes with it: the node hears nothing more.
         drop(runtime);
         drop(held?);
-        std::thread::sleep(chance.ms(100, 500));
+        std::thread::sleep(rng.ms(100, 500));
     }
     Ok(())
 }
@@ -116,7 +116,7 @@ async fn live(
     ground: &Ground,
     group: &'static str,
     life: Duration,
-    chance: &mut Rng,
+    rng: &mut Rng,
 ) -> Result<impl Sized + use<>, Failure> {
     let client = ground.connect("mortal").await?;
     let style = Style { group, is_pulling: false, is_renewing: true };
@@ -128,7 +128,7 @@ async fn live(
         tokio::time::timeout(end.saturating_duration_since(Instant::now()), next(&mut consumer, false)).await
     {
         for delivery in deliveries? {
-            if chance.below(3) > 0 {
+            if rng.below(3) > 0 {
                 drop(delivery.ack());
             } else {
                 held.push(delivery);

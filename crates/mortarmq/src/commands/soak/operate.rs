@@ -26,22 +26,22 @@ pub(super) fn scrape(ground: &Ground) {
 }
 
 pub(super) fn record_scrape(ground: &Ground, balance: &BalanceView, call: u64, ret: u64) {
-    for books in balance.paths.iter().filter(|books| is_ours(ground, books)) {
+    for counters in balance.paths.iter().filter(|counters| is_ours(ground, counters)) {
         ground.recorder.record(&Record::Scrape(Scrape {
-            path: format!("{}/{}", books.topic, books.group).into(),
+            path: format!("{}/{}", counters.topic, counters.group).into(),
             node: None,
             call,
             ret: Some(ret),
             commit: Some(balance.commit_index),
             epoch: Some(balance.epoch),
-            counters: balance::counters(books),
+            counters: balance::counters(counters),
             stale: false,
         }));
     }
 }
 
-pub(super) fn is_ours(ground: &Ground, books: &PathBalance) -> bool {
-    books.topic == *ground.topic || books.topic == *ground.dlq
+pub(super) fn is_ours(ground: &Ground, counters: &PathBalance) -> bool {
+    counters.topic == *ground.topic || counters.topic == *ground.dlq
 }
 
 /// Redrives again and again, and purges one path in the middle.
@@ -99,9 +99,9 @@ fn operate(ground: &Ground, kind: OperateKind, paths: &[&str], route: &str, body
 }
 
 /// What the broker owes by its own books.
-pub(super) fn books(ground: &Ground) -> Result<BalanceView, Failure> {
+pub(super) fn counters(ground: &Ground) -> Result<BalanceView, Failure> {
     let mut balance = balance::fetch(&ground.operator()?, None)?;
-    balance.paths.retain(|books| is_ours(ground, books));
+    balance.paths.retain(|counters| is_ours(ground, counters));
     balance.without_group.clear();
     Ok(balance)
 }

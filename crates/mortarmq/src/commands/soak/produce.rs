@@ -11,7 +11,7 @@ use crate::errors::Failure;
 use crate::session;
 
 /// Publishes until the load is over; returns how many were confirmed.
-pub(super) async fn run(ground: Ground, number: u32, rate: u32, mut chance: Rng) -> Result<u64, Failure> {
+pub(super) async fn run(ground: Ground, number: u32, rate: u32, mut rng: Rng) -> Result<u64, Failure> {
     let client = ground.connect(&format!("producer-{number}")).await?;
     let options = ProducerOptions { max_outstanding: 128, ..ProducerOptions::default() };
     let producer = client.producer(&ground.topic, options).await.map_err(|error| session::failure(&error))?;
@@ -21,8 +21,8 @@ pub(super) async fn run(ground: Ground, number: u32, rate: u32, mut chance: Rng)
     let (mut count, mut confirmed) = (0_u64, 0_u64);
     while ground.phase() == Phase::Load {
         tick.tick().await;
-        let messages = if chance.below(50) == 0 { 1 + chance.below(4) } else { 1 };
-        let drafts: Vec<Draft> = (0..messages).map(|_| Draft::next(number, &mut count, &mut chance)).collect();
+        let messages = if rng.below(50) == 0 { 1 + rng.below(4) } else { 1 };
+        let drafts: Vec<Draft> = (0..messages).map(|_| Draft::next(number, &mut count, &mut rng)).collect();
         let batch: Vec<Message<'_>> = drafts.iter().map(Draft::message).collect();
         if let [message] = &*batch {
             let receipt = producer.send(message.clone()).await.map_err(|error| session::failure(&error))?;
@@ -55,15 +55,15 @@ struct Draft {
 }
 
 impl Draft {
-    fn next(producer: u32, count: &mut u64, chance: &mut Rng) -> Self {
+    fn next(producer: u32, count: &mut u64, rng: &mut Rng) -> Self {
         let id = format!("p{producer}-{count}");
         *count += 1;
-        let key = match chance.below(KEYS * 3 / 2) {
+        let key = match rng.below(KEYS * 3 / 2) {
             key if key < KEYS => format!("key-{key}"),
             _ => String::new(),
         };
-        let value = value_of(&id, usize::try_from(chance.below(200)).unwrap_or_default());
-        let delay_ms = (chance.below(25) == 0).then(|| 50 + chance.below(500));
+        let value = value_of(&id, usize::try_from(rng.below(200)).unwrap_or_default());
+        let delay_ms = (rng.below(25) == 0).then(|| 50 + rng.below(500));
         Self { key, value, delay_ms }
     }
 

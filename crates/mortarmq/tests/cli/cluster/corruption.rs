@@ -95,8 +95,8 @@ async fn rule_3_a_record_that_rots_on_a_leader_or_a_follower_is_repaired_and_del
     for node in [rotten, second] {
         wait_for(LONG, || (metric(&cluster.nodes[node], "mortarmq_repaired_total") >= 2).then_some(()));
     }
-    let books = cluster.nodes[rotten].rows(&["balance"]);
-    assert!(books.contains("200"), "{books}");
+    let counters = cluster.nodes[rotten].rows(&["balance"]);
+    assert!(counters.contains("200"), "{counters}");
     let log = cluster.nodes[rotten].log_since_start();
     assert!(log.contains("damage was repaired from another node"), "{log}");
     for (path, bytes) in before {

@@ -154,8 +154,8 @@ async fn p1_p6_a_killed_leader_loses_nothing_and_no_ack_is_forgotten() {
     let leader = cluster.leader();
     cluster.nodes[leader].kill();
     let leader = cluster.leader_among(&others(leader));
-    let books = cluster.nodes[leader].rows(&["balance"]);
-    assert!(books.contains("200"), "{books}");
+    let counters = cluster.nodes[leader].rows(&["balance"]);
+    assert!(counters.contains("200"), "{counters}");
     consumer.close().await.expect("a majority is up");
     client.close().await;
 }
@@ -192,9 +192,9 @@ async fn p2_a_graceful_stop_hands_the_office_over() {
     publish(&client, 0, 10).await;
     let leader = cluster.leader();
     assert_eq!(cluster.nodes[leader].stop(), Some(0));
-    let heir = cluster.leader_among(&others(leader));
+    let transferee = cluster.leader_among(&others(leader));
     // Nobody had to notice first that it is gone.
-    let log = cluster.nodes[heir].log_since_start();
+    let log = cluster.nodes[transferee].log_since_start();
     assert!(!log.contains("no leader is known") || log.matches("this node leads").count() == 1, "{log}");
     publish(&client, 10, 10).await;
     client.close().await;
@@ -250,9 +250,9 @@ async fn p12_a_client_and_an_operator_of_one_node_are_served_whoever_leads() {
     publish(&client, 0, 50).await;
     let mut seen = take(&mut consumer, 50).await;
     // The books are the leader's, wherever they are asked for; what a node says of itself is its own.
-    let books = cluster.nodes[asked].rows(&["balance"]);
-    assert!(books.contains("orders\tbilling\t50\t50\t0\t0\t0\t0"), "{books}");
-    assert_eq!(books, cluster.nodes[leader].rows(&["balance"]));
+    let counters = cluster.nodes[asked].rows(&["balance"]);
+    assert!(counters.contains("orders\tbilling\t50\t50\t0\t0\t0\t0"), "{counters}");
+    assert_eq!(counters, cluster.nodes[leader].rows(&["balance"]));
     assert!(cluster.nodes[asked].rows(&["broker", "status"]).starts_with(&format!("{asked}\t")));
     cluster.nodes[asked].rows(&["groups", "seek", "orders/billing", "--to", "earliest"]);
     seen.extend(take(&mut consumer, 50).await);

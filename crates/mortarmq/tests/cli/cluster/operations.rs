@@ -86,16 +86,19 @@ async fn any_node_says_who_leads_and_the_leader_hands_over_or_says_why_not() {
         assert!(!ready(&cluster, node, "/readyz?role=leader"));
     }
     assert!(ready(&cluster, leader, "/readyz?role=leader"));
-    let heir = others(leader)[0];
+    let transferee = others(leader)[0];
     let publisher = Publisher::begin(client);
-    let done = cluster.nodes[leader].run(&["leader", "transfer", &heir.to_string()]);
+    let done = cluster.nodes[leader].run(&["leader", "transfer", &transferee.to_string()]);
     assert_eq!(done.code, Some(0), "{}{}", done.stdout, done.stderr);
     let (now, next_epoch) = leader_row(&done.stdout);
-    assert!(now == heir && next_epoch > epoch && done.stderr.contains(&format!("node {heir} leads")), "{done:?}");
+    assert!(
+        now == transferee && next_epoch > epoch && done.stderr.contains(&format!("node {transferee} leads")),
+        "{done:?}"
+    );
     // Done already is done, wherever it is asked for.
     for node in 0..3 {
-        wait_for(LONG, || (ask(&cluster, node).0 == heir).then_some(()));
-        let again = cluster.nodes[node].run(&["leader", "transfer", &heir.to_string()]);
+        wait_for(LONG, || (ask(&cluster, node).0 == transferee).then_some(()));
+        let again = cluster.nodes[node].run(&["leader", "transfer", &transferee.to_string()]);
         assert_eq!(again.code, Some(0), "{}{}", again.stdout, again.stderr);
     }
     let unknown = cluster.nodes[leader].run(&["leader", "transfer", "7"]);
@@ -103,19 +106,19 @@ async fn any_node_says_who_leads_and_the_leader_hands_over_or_says_why_not() {
     assert!(unknown.stderr.contains("none of this cluster; its nodes are 0, 1, 2"), "{}", unknown.stderr);
     // A node that is down cannot lead.
     cluster.nodes[leader].kill();
-    let metrics = || cluster.nodes[heir].get("/metrics").expect("it is up").1;
+    let metrics = || cluster.nodes[transferee].get("/metrics").expect("it is up").1;
     let silent = format!("mortarmq_replication_silent_seconds{{peer=\"{leader}\"}} ");
     wait_for(LONG, || {
         let metrics = metrics();
         let seconds = metrics.lines().find_map(|line| line.strip_prefix(&silent)).map(str::to_owned);
         seconds.is_some_and(|seconds| seconds != "0").then_some(())
     });
-    let down = cluster.nodes[heir].run(&["leader", "transfer", &leader.to_string()]);
+    let down = cluster.nodes[transferee].run(&["leader", "transfer", &leader.to_string()]);
     assert_eq!(down.code, Some(4));
     assert!(down.stderr.contains("it is down or cut off"), "{}", down.stderr);
-    let ready = cluster.nodes[heir].get("/readyz").expect("it is up");
+    let ready = cluster.nodes[transferee].get("/readyz").expect("it is up");
     assert!(ready.0 == 200 && ready.1.contains(&format!("node {leader} was not heard")), "{ready:?}");
-    let status = cluster.nodes[heir].run(&["broker", "status"]);
+    let status = cluster.nodes[transferee].run(&["broker", "status"]);
     assert!(status.stderr.contains(&format!("node {leader} follows: silent")), "{}", status.stderr);
     publisher.end().await;
 }
@@ -256,9 +259,9 @@ async fn p4_p9_a_rolling_restart_under_load_loses_nothing_and_no_ack_is_forgotte
     let longest = confirmed.windows(2).map(|pair| pair[1] - pair[0]).max();
     println!("{} confirmed during a rolling restart, longest silence {longest:?}", confirmed.len());
     // Nothing is left that could come again.
-    let books = cluster.nodes[cluster.leader()].rows(&["balance"]);
+    let counters = cluster.nodes[cluster.leader()].rows(&["balance"]);
     let count = confirmed.len();
-    assert_eq!(books, format!("orders\tbilling\t{count}\t{count}\t0\t0\t0\t0\n"));
+    assert_eq!(counters, format!("orders\tbilling\t{count}\t{count}\t0\t0\t0\t0\n"));
 }
 
 impl Cluster {

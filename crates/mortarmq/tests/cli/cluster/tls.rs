@@ -67,8 +67,8 @@ async fn p1_p6_p12_over_tls_nothing_is_lost_and_any_node_serves_whoever_leads() 
     publish(&client, 0, 50).await;
     let mut seen = take(&mut consumer, 50).await;
     let asked = others(leader)[0];
-    let books = cluster.nodes[asked].rows(&["balance"]);
-    assert!(books.contains("orders\tbilling\t50\t50\t0\t0\t0\t0"), "an operator is carried: {books}");
+    let counters = cluster.nodes[asked].rows(&["balance"]);
+    assert!(counters.contains("orders\tbilling\t50\t50\t0\t0\t0\t0"), "an operator is carried: {counters}");
     cluster.nodes[leader].kill();
     publish(&client, 50, 50).await;
     seen.extend(take(&mut consumer, 50).await);
@@ -76,8 +76,8 @@ async fn p1_p6_p12_over_tls_nothing_is_lost_and_any_node_serves_whoever_leads() 
     assert_eq!(seen, (0..100).collect::<Vec<u64>>(), "each came and was acked once");
     cluster.restart(leader);
     // It follows: with it and without another one there is a majority.
-    let heir = cluster.leader();
-    cluster.nodes[others(heir).into_iter().find(|node| *node != leader).expect("of three")].kill();
+    let transferee = cluster.leader();
+    cluster.nodes[others(transferee).into_iter().find(|node| *node != leader).expect("of three")].kill();
     publish(&client, 100, 10).await;
     consumer.close().await.expect("a majority is up");
     client.close().await;

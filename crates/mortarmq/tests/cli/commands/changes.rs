@@ -51,8 +51,8 @@ fn p4_settings_change_under_load_hold_after_a_crash_and_are_refused_by_name() {
     places.sort_unstable();
     places.dedup();
     assert_eq!(places.len(), 300, "each message once: no change and no crash costs a redelivery");
-    let books = broker.rows(&["balance", "orders"]);
-    assert_eq!(columns(books.trim_end())[2..], ["300", "300", "0", "0", "0", "0"]);
+    let counters = broker.rows(&["balance", "orders"]);
+    assert_eq!(columns(counters.trim_end())[2..], ["300", "300", "0", "0", "0", "0"]);
     for (args, text) in [
         (vec!["topics", "set", "orders", "partitions=2"], "partitions only grows: there are 4, 2 would be fewer"),
         (vec!["topics", "set", "orders", "leese_ms=1"], "did you mean \"lease_ms\"?"),

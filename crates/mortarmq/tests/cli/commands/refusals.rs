@@ -88,16 +88,16 @@ fn every_refusal_of_a_command_is_two_lines_with_its_exit_code_and_stores_nothing
     broker.rows(&["topics", "create", "orders", "--partitions", "2"]);
     broker.rows(&["pub", "orders", "hello"]);
     broker.rows(&["sub", "orders", "--group", "billing", "--count", "1"]);
-    let before = books(&broker);
+    let before = counters(&broker);
     for row in ROWS {
         judge(row, &broker.run(row.args));
-        assert_eq!(books(&broker), before, "{:?}: nothing was stored", row.args);
+        assert_eq!(counters(&broker), before, "{:?}: nothing was stored", row.args);
     }
     let too_large = vec![b'x'; (1 << 20) + 1];
     let args = &["pub", "orders", "-"];
     let what = &["the value has 1048577 bytes, the topic accepts 1048576 (TOO_LARGE, nothing was stored)"];
     judge(&refused(args, what, "send less"), &broker.run_with_stdin(args, &too_large));
-    assert_eq!(books(&broker), before, "nothing was stored");
+    assert_eq!(counters(&broker), before, "nothing was stored");
 }
 
 #[test]
@@ -143,7 +143,7 @@ fn judge(row: &Row, done: &Done) {
 }
 
 /// What is stored: every topic, its partitions' last sequences and settings, and every path's books.
-fn books(broker: &Broker) -> [String; 4] {
+fn counters(broker: &Broker) -> [String; 4] {
     [
         broker.rows(&["topics", "list"]),
         broker.rows(&["topics", "describe", "orders"]),

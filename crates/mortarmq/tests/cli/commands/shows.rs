@@ -25,9 +25,9 @@ fn demo_kills_the_leader_of_three_nodes_and_nothing_is_lost() {
         assert!(done.stderr.contains(part), "{part:?} is not in:\n{}", done.stderr);
     }
     let rows: Vec<Vec<&str>> = done.stdout.lines().map(|line| line.split('\t').collect()).collect();
-    let books = |group: &str| rows.iter().find(|row| row.len() == 8 && row[1] == group).expect(group);
-    assert_eq!(books("billing")[5..], ["1", "0", "0"], "one dead letter: {}", done.stdout);
-    assert_eq!(books("shipping")[4..], ["0", "0", "0", "0"], "{}", done.stdout);
+    let counters = |group: &str| rows.iter().find(|row| row.len() == 8 && row[1] == group).expect(group);
+    assert_eq!(counters("billing")[5..], ["1", "0", "0"], "one dead letter: {}", done.stdout);
+    assert_eq!(counters("shipping")[4..], ["0", "0", "0", "0"], "{}", done.stdout);
     assert!(done.stdout.contains("\tdead\t"), "the dead letter's life is told: {}", done.stdout);
 }
 

@@ -9,15 +9,15 @@ pub(crate) fn view(state: &State, topic: Option<&str>) -> BalanceView {
     let mut paths = Vec::new();
     for topic in &topics {
         for (group, id) in &topic.paths {
-            let books = state.books(&state.paths[id]);
+            let counters = state.counters(&state.paths[id]);
             paths.push(PathBalance {
                 topic: topic.name.clone(),
                 group: group.clone(),
-                produced: books.produced,
-                delivered: books.delivered,
-                dropped: books.dropped,
-                dlq: books.dlq,
-                depth: books.depth,
+                produced: counters.produced,
+                delivered: counters.delivered,
+                dropped: counters.dropped,
+                dlq: counters.dlq,
+                depth: counters.depth,
             });
         }
     }

@@ -29,7 +29,7 @@ pub(crate) fn topic_stats(state: &State, id: TopicIncarnation, topic: &Topic, le
 
 pub(crate) fn group_stats(state: &State, path: &Path) -> GroupStats {
     let topic = &state.topics[&path.topic];
-    let books = state.books(path);
+    let counters = state.counters(path);
     let dropped =
         |reason: DropReason| path.partitions.made().map(|(_, partition)| partition.dropped_by(reason)).sum::<u64>();
     let retries = |cause: Cause| path.partitions.made().map(|(_, partition)| partition.retries_by(cause)).sum::<u64>();
@@ -39,16 +39,16 @@ pub(crate) fn group_stats(state: &State, path: &Path) -> GroupStats {
         .map(|(number, (partition, found))| GroupPartitionStats {
             partition: u16::try_from(number).expect("at most 1024 partitions"),
             floor: found.floor(partition).get(),
-            depth: partition.books(found.last_seq).depth,
+            depth: partition.counters(found.last_seq).depth,
         })
         .collect();
     GroupStats {
         group: path.group.clone(),
-        produced: books.produced,
-        delivered: books.delivered,
-        dropped: books.dropped,
-        dlq: books.dlq,
-        depth: books.depth,
+        produced: counters.produced,
+        delivered: counters.delivered,
+        dropped: counters.dropped,
+        dlq: counters.dlq,
+        depth: counters.depth,
         dropped_by: DropReason::ALL
             .iter()
             .filter(|reason| dropped(**reason) > 0)

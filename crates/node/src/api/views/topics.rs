@@ -38,7 +38,7 @@ pub(crate) fn describe(state: &State, id: TopicIncarnation, topic: &Topic, leade
 
 fn partition(state: &State, topic: &Topic, number: usize, leader: Option<u16>) -> TopicPartitionView {
     let found = &topic.partitions[number];
-    let depths = topic.paths.values().map(|id| state.paths[id].partitions[number].books(found.last_seq).depth);
+    let depths = topic.paths.values().map(|id| state.paths[id].partitions[number].counters(found.last_seq).depth);
     TopicPartitionView {
         index: u16::try_from(number).expect("at most 1024 partitions"),
         leader,

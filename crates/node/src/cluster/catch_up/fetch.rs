@@ -192,7 +192,7 @@ impl Node {
                 fetching.wanted = Some(Wanted { file, from, to });
             }
             StagingStep::Checking => self.ask_writer(CatchUpWork::Check),
-            StagingStep::Whole { meta, image } => self.take_whole(meta, image),
+            StagingStep::Whole { meta, snapshot } => self.take_whole(meta, snapshot),
             StagingStep::NoRoom => {
                 fetching.end();
                 fetching.not_before = now.monotonic.after_ms(NO_ROOM_MS);
@@ -209,14 +209,14 @@ impl Node {
     }
 
     /// Everything is there; what cannot be this node's, or not be read, is never installed (P11).
-    fn take_whole(&mut self, meta: CheckpointMeta, image: Bytes) {
+    fn take_whole(&mut self, meta: CheckpointMeta, snapshot: Bytes) {
         let fetching = &mut self.catch_up.fetching;
         fetching.forget_pieces();
         let goal = fetching.goal.unwrap_or_default();
         let members = Membership::decode(&meta.membership).filter(|members| self.config.is_among(members));
         let members = members.filter(|_| meta.shard == self.config.shard);
         let is_it = (meta.log_index, meta.term) == (goal.log_index, goal.term);
-        match (Shard::from_image(image), members) {
+        match (Shard::from_snapshot(snapshot), members) {
             (Ok(shard), Some(members)) if is_it => {
                 assert_supported(&self.config, &shard);
                 fetching.whole = Some(Box::new(Whole { meta, members, shard }));

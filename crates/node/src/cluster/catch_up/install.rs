@@ -56,7 +56,7 @@ impl Node {
         }
         self.shard = shard;
         self.recent = Recent::new(self.config.recent_bytes);
-        self.stretches = IndexRanges::default();
+        self.ranges = IndexRanges::default();
         self.retention = Retaining::default();
         self.ages = Ages::default();
         self.retries = Retries::default();

@@ -54,7 +54,7 @@ pub enum CatchUpWork {
     /// Put another node's bytes in place of damaged ones.
     Repair {
         /// Where the damage begins.
-        stretch: DamagedRange,
+        range: DamagedRange,
         /// What the other node has there.
         data: Bytes,
     },
@@ -68,7 +68,7 @@ pub enum CatchUpWork {
     /// No node has it sound: what waits for it goes on without.
     GiveUp {
         /// Where the damage begins.
-        stretch: DamagedRange,
+        range: DamagedRange,
     },
 }
 
@@ -86,7 +86,7 @@ pub enum CatchUpDone {
     /// What came of a repair.
     Repaired {
         /// Where the damage began.
-        stretch: DamagedRange,
+        range: DamagedRange,
         /// What came of it.
         outcome: RepairOutcome,
     },
@@ -151,7 +151,7 @@ impl Node {
             | CatchUpBody::Stuck { .. }
             | CatchUpBody::Supports { .. }
             | CatchUpBody::Ask { .. }
-            | CatchUpBody::Sound { .. }
+            | CatchUpBody::Intact { .. }
             | CatchUpBody::None { .. } => {}
         }
     }
@@ -163,7 +163,7 @@ impl Node {
     pub fn handle_catch_up_done(&mut self, now: Now, done: CatchUpDone) {
         self.turn(now);
         match done {
-            CatchUpDone::Repaired { stretch, outcome } => self.repair_done(now, stretch, &outcome),
+            CatchUpDone::Repaired { range, outcome } => self.repair_done(now, range, &outcome),
             CatchUpDone::CopyTaken { source, outcome } => self.copy_taken(now, source, &outcome),
             CatchUpDone::GivenUp => {}
             done => self.fetched(now, done),

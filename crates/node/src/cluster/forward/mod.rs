@@ -26,7 +26,7 @@ impl Node {
     pub fn handle_forward(&mut self, now: Now, message: ForwardMessage) {
         self.turn(now);
         let is_known = self.replica.members().may_speak(message.from);
-        if message.to != self.config.raft_id() || !is_known || message.stream.epoch != self.office.epoch {
+        if message.to != self.config.raft_id() || !is_known || message.stream.epoch != self.leadership.epoch {
             return;
         }
         match message.body {
@@ -55,7 +55,7 @@ impl Node {
         (connection, slot): (ConnectionId, u64),
         request: Request,
     ) -> Option<Request> {
-        let has_leader = self.office.leader.is_some() || self.hand_overs.awaits_heir(now.monotonic);
+        let has_leader = self.leadership.leader.is_some() || self.transfers.awaits_transferee(now.monotonic);
         if self.leads || !has_leader || is_streams(connection) {
             return Some(request);
         }
@@ -92,12 +92,12 @@ impl Node {
     pub(crate) fn poll_forward(&mut self) -> Option<Output> {
         let (to, stream, body) = if self.leads {
             let ((to, incarnation), body) = self.streams.poll()?;
-            (to, StreamId { incarnation, epoch: self.office.epoch }, body)
+            (to, StreamId { incarnation, epoch: self.leadership.epoch }, body)
         } else {
-            let leader = self.office.leader?;
+            let leader = self.leadership.leader?;
             let to = self.replica.leader().filter(|id| crate::api::config::node_of(*id) == leader)?;
             let body = self.asks.poll()?;
-            (to, StreamId { incarnation: self.config.node_incarnation, epoch: self.office.epoch }, body)
+            (to, StreamId { incarnation: self.config.node_incarnation, epoch: self.leadership.epoch }, body)
         };
         let message = ForwardMessage { from: self.config.raft_id(), to, stream, body };
         Some(Output::SendForward { to: crate::api::config::node_of(to), message })

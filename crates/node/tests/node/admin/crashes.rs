@@ -197,8 +197,8 @@ fn judge(rig: &mut Rig, record: &mut Record) -> Result<(), Crashed> {
     let Ok(QueryResponse::Balance(balance)) = rig.query(Query::Balance { topic: None })?.result else {
         panic!("the books are told")
     };
-    let books = &balance.paths[0];
-    assert_eq!((books.depth, books.produced), (0, books.delivered + books.dropped), "P9: {books:?}");
+    let counters = &balance.paths[0];
+    assert_eq!((counters.depth, counters.produced), (0, counters.delivered + counters.dropped), "P9: {counters:?}");
     rig.node.shard().check();
     Ok(())
 }

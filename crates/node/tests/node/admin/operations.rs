@@ -43,14 +43,18 @@ fn counts(reply: &QueryReply) -> (u64, u64) {
 }
 
 /// Produced, delivered, dropped and depth of the one path there is; they add up.
-fn books(rig: &mut Rig) -> Result<[u64; 4], Crashed> {
+fn counters(rig: &mut Rig) -> Result<[u64; 4], Crashed> {
     let Ok(QueryResponse::Balance(view)) = rig.query(Query::Balance { topic: None })?.result else {
         panic!("the books are told")
     };
-    let books = &view.paths[0];
-    assert_eq!(books.produced, books.delivered + books.dropped + books.dlq + books.depth, "P9: {books:?}");
+    let counters = &view.paths[0];
+    assert_eq!(
+        counters.produced,
+        counters.delivered + counters.dropped + counters.dlq + counters.depth,
+        "P9: {counters:?}"
+    );
     rig.node.shard().check();
-    Ok([books.produced, books.delivered, books.dropped, books.depth])
+    Ok([counters.produced, counters.delivered, counters.dropped, counters.depth])
 }
 
 fn ack(rig: &mut Rig, delivery: &Delivery) -> Result<SettleCode, Crashed> {
@@ -82,7 +86,7 @@ fn p4_p9_a_purge_empties_a_path_that_is_at_work_and_its_consumers_go_on() {
     let reply = rig.act(purge()).expect("no crash");
     assert_eq!(counts(&reply), (0, 29));
     assert!(reply.position.commit_index > before.commit_index && reply.position.epoch == before.epoch, "{reply:?}");
-    assert_eq!(books(&mut rig).expect("no crash"), [30, 1, 29, 0]);
+    assert_eq!(counters(&mut rig).expect("no crash"), [30, 1, 29, 0]);
     for delivery in &held[1..] {
         assert_eq!(ack(&mut rig, delivery).expect("no crash"), SettleCode::Unknown, "a late settle changes nothing");
     }
@@ -128,7 +132,7 @@ fn p4_p9_a_purge_of_a_hundred_thousand_messages_is_answered_at_once_and_goes_on_
     rig.slow = false;
     rig.catch_up().expect("no crash");
     assert_eq!(counts(&rig.queries.remove(&ask).expect("answered")), (0, 100_000));
-    assert_eq!(books(&mut rig).expect("no crash"), [100_000, 0, 100_000, 0]);
+    assert_eq!(counters(&mut rig).expect("no crash"), [100_000, 0, 100_000, 0]);
 }
 
 /// Messages of the seek back below that are never acked before it.
@@ -171,7 +175,7 @@ fn p6_p7_p8_p9_a_seek_back_brings_acked_messages_again_also_over_restarts_in_its
         }
     }
     assert_eq!(counts(&rig.act(seek(at(11))).expect("no crash")), (27, 0), "30 lie behind, 3 of them are leased");
-    assert_eq!(books(&mut rig).expect("no crash"), [67, 37, 0, 30]);
+    assert_eq!(counters(&mut rig).expect("no crash"), [67, 37, 0, 30]);
     let (mut seen, mut acked) = (BTreeSet::new(), Vec::new());
     for life in 0..20_u64 {
         if acked.len() == 30 {
@@ -187,11 +191,11 @@ fn p6_p7_p8_p9_a_seek_back_brings_acked_messages_again_also_over_restarts_in_its
             rig.pump().expect("no crash");
         }
         rig.ask(CONNECTION, vec![Request::Heartbeat { subscription: 1, leave: true }]).expect("no crash");
-        let counted = books(&mut rig).expect("no crash");
+        let counted = counters(&mut rig).expect("no crash");
         let options = RigOptions { now: rig.now, ..RigOptions::default() };
         rig = Rig::start(&rig.disk.after_power_loss(life), options).expect("a clean stop");
         assert_eq!(rig.from_checkpoint, life >= 1);
-        assert_eq!(books(&mut rig).expect("no crash"), counted, "P9");
+        assert_eq!(counters(&mut rig).expect("no crash"), counted, "P9");
         rig.connect(CONNECTION);
         rig.ask(CONNECTION, vec![subscribe(topic, "billing", 1, 71 + life, 100)]).expect("no crash");
         // What is given back again and again backs off.
@@ -202,7 +206,7 @@ fn p6_p7_p8_p9_a_seek_back_brings_acked_messages_again_also_over_restarts_in_its
         let of_key: Vec<u64> = acked.iter().copied().filter(|number| key_of(*number) == *key).collect();
         assert!(of_key.is_sorted(), "P8: {of_key:?}");
     }
-    assert_eq!(books(&mut rig).expect("no crash"), [67, 67, 0, 0]);
+    assert_eq!(counters(&mut rig).expect("no crash"), [67, 67, 0, 0]);
     let life = trace(&mut rig, 12);
     let expected =
         [("stored", ""), ("leased", "first"), ("acked", ""), ("replayed", ""), ("leased", "replayed"), ("acked", "")];
@@ -217,12 +221,12 @@ fn p4_a_seek_forwards_skips_and_counts_what_it_skips() {
     rig.ask(CONNECTION, vec![publish(topic, 9, 1..21, b"")]).expect("no crash");
     let held = rig.take_deliveries();
     assert_eq!(counts(&rig.act(seek(at(16))).expect("no crash")), (0, 12), "4 to 15; 1 to 3 are leased");
-    assert_eq!(books(&mut rig).expect("no crash"), [20, 0, 12, 8]);
+    assert_eq!(counters(&mut rig).expect("no crash"), [20, 0, 12, 8]);
     assert_eq!(trace(&mut rig, 9), (vec![("stored", ""), ("dropped", "seek")], "dropped"));
     assert_eq!(ack(&mut rig, &held[2]).expect("no crash"), SettleCode::Done, "what is leased goes on");
     assert_eq!(rig.take_deliveries().iter().map(number_of).collect::<Vec<_>>(), [16]);
     assert_eq!(counts(&rig.act(seek(SeekTarget::Latest)).expect("no crash")), (0, 4));
-    assert_eq!(books(&mut rig).expect("no crash"), [20, 1, 16, 3]);
+    assert_eq!(counters(&mut rig).expect("no crash"), [20, 1, 16, 3]);
 }
 
 #[test]
@@ -257,7 +261,7 @@ fn p4_a_group_deleted_under_load_is_gone_and_another_of_its_name_owes_everything
     // Handles of the old group settle nothing of the new one.
     let late = rig.ask(CONNECTION, vec![settle(2, &more[0], SettleKind::Ack)]).expect("no crash");
     assert!(matches!(&late[0].result, Ok(Response::Settled(codes)) if codes[0] != SettleCode::Done), "{late:?}");
-    assert_eq!(books(&mut rig).expect("no crash"), [60, 0, 0, 60]);
+    assert_eq!(counters(&mut rig).expect("no crash"), [60, 0, 0, 60]);
 }
 
 #[test]
@@ -301,7 +305,7 @@ fn rule_6_an_act_whose_batch_takes_too_long_is_unknown_and_may_be_done_all_the_s
     assert!(failure.message.contains("look before you ask again"), "{failure:?}");
     rig.slow = false;
     rig.catch_up().expect("no crash");
-    assert_eq!(books(&mut rig).expect("no crash"), [10, 0, 10, 0]);
+    assert_eq!(counters(&mut rig).expect("no crash"), [10, 0, 10, 0]);
 }
 
 #[test]

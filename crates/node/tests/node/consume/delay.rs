@@ -99,7 +99,7 @@ fn passes_of(others: u64) {
     let state = rig.node.shard().state();
     let path = state.paths.values().next().expect("the group");
     assert_eq!((path.partitions[0].passed_over(), path.partitions[0].delayed()), (0, 1));
-    assert_eq!((state.books(path).delivered, state.books(path).depth), (others, 1), "P9");
+    assert_eq!((state.counters(path).delivered, state.counters(path).depth), (others, 1), "P9");
     assert_eq!(come_within(&mut rig, 1, DAY_MS - 1), [0_u64; 0]);
     assert_eq!(come_within(&mut rig, 1, 1), [0], "and not a millisecond later");
 }
@@ -290,8 +290,8 @@ fn drops_of(messages: u64) {
     let before = rig.node.shard().state().commit_index;
     join(&mut rig, topic, "billing", 1, 1);
     let state = rig.node.shard().state();
-    let books = state.books(state.paths.values().next().expect("the group"));
-    assert_eq!((books.dropped, books.depth), (messages, 0));
+    let counters = state.counters(state.paths.values().next().expect("the group"));
+    assert_eq!((counters.dropped, counters.depth), (messages, 0));
     let commands = state.commit_index.above(before);
     assert!(commands >= messages.div_ceil(1024), "{commands} commands dropped {messages} messages");
     assert!(commands <= messages / 500, "{commands} commands for {messages} messages");

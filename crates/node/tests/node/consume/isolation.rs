@@ -39,11 +39,11 @@ struct Path {
     dlq: u64,
 }
 
-fn books(rig: &mut Rig) -> Path {
+fn counters(rig: &mut Rig) -> Path {
     let query = Query::Stats { topic: Some("orders".to_owned()) };
     let Ok(QueryResponse::Stats(view)) = rig.query(query).expect("no crash").result else { panic!("stats") };
-    let books = &view.topics[0].groups[0];
-    Path { produced: books.produced, delivered: books.delivered, dlq: books.dlq }
+    let counters = &view.topics[0].groups[0];
+    Path { produced: counters.produced, delivered: counters.delivered, dlq: counters.dlq }
 }
 
 /// Fills the crew up with new workers.
@@ -132,9 +132,9 @@ fn work(workers: u64, window: u16, options: &str, poison: &[u64], crashes: bool)
 }
 
 fn check(rig: &mut Rig, attempts: &BTreeMap<u64, u32>, poison: &[u64], max_attempts: u32) {
-    let books = books(rig);
+    let counters = counters(rig);
     let dead = poison.len() as u64;
-    assert_eq!((books.produced, books.delivered, books.dlq), (MESSAGES, MESSAGES - dead, dead));
+    assert_eq!((counters.produced, counters.delivered, counters.dlq), (MESSAGES, MESSAGES - dead, dead));
     for (number, most) in attempts {
         // Charged twice, a message is delivered for the third time.
         let allowed = if poison.contains(number) { max_attempts } else { 3 };

@@ -59,7 +59,7 @@ fn added(message: &PeekedMessage) -> Vec<(String, String)> {
 }
 
 /// Produced, delivered, dead and depth of a path.
-fn books(rig: &mut Rig, topic: &str, group: &str) -> [u64; 4] {
+fn counters(rig: &mut Rig, topic: &str, group: &str) -> [u64; 4] {
     let question = Query::Balance { topic: Some(topic.to_owned()) };
     let Ok(QueryResponse::Balance(view)) = rig.query(question).expect("no crash").result else {
         panic!("the books are told")
@@ -133,8 +133,8 @@ fn p4_a_poison_message_dies_after_its_attempts_and_keeps_its_bytes_and_its_reaso
     let (delivery, path_id) = (headers.remove(6), headers.remove(6));
     assert_eq!((delivery.0.as_str(), path_id.0.as_str()), ("mortarmq-dlq-delivery", "mortarmq-dlq-path-id"));
     assert_eq!(headers, expected.map(|(name, value)| (name.to_owned(), value.to_owned())));
-    assert_eq!(books(&mut rig, "orders", "billing"), [3, 1, 1, 1]);
-    assert_eq!(books(&mut rig, "$dlq.orders", "default"), [1, 0, 0, 1]);
+    assert_eq!(counters(&mut rig, "orders", "billing"), [3, 1, 1, 1]);
+    assert_eq!(counters(&mut rig, "$dlq.orders", "default"), [1, 0, 0, 1]);
 }
 
 #[test]
@@ -176,8 +176,8 @@ fn p6_a_rejected_message_is_dead_at_once_and_once() {
     }
     assert_eq!(say(&mut rig, &delivered[0], SettleKind::Ack).expect("no crash"), SettleCode::Unknown);
     assert_eq!(added(&peek(&mut rig, "$dlq.orders", 0)[0])[4].1, "rejected");
-    assert_eq!(books(&mut rig, "orders", "billing"), [2, 0, 1, 1]);
-    assert_eq!(books(&mut rig, "$dlq.orders", "default"), [1, 0, 0, 1]);
+    assert_eq!(counters(&mut rig, "orders", "billing"), [2, 0, 1, 1]);
+    assert_eq!(counters(&mut rig, "$dlq.orders", "default"), [1, 0, 0, 1]);
 }
 
 #[test]
@@ -255,8 +255,8 @@ fn p9_a_dead_letter_that_is_settled_stays_where_it_is_in_both_books() {
     rig.pass(1500).expect("no crash");
     let again = rig.take_deliveries();
     assert_eq!((again[0].seq, again[0].cause), (delivered[1].seq, Cause::Nacked));
-    assert_eq!(books(&mut rig, "orders", "billing"), [2, 0, 2, 0]);
-    assert_eq!(books(&mut rig, "$dlq.orders", "default"), [2, 1, 0, 1]);
+    assert_eq!(counters(&mut rig, "orders", "billing"), [2, 0, 2, 0]);
+    assert_eq!(counters(&mut rig, "$dlq.orders", "default"), [2, 1, 0, 1]);
 }
 
 #[test]
@@ -302,7 +302,7 @@ fn p11_a_dead_message_whose_record_is_rotten_leaves_its_envelope_and_the_damage(
     );
     let error = &added(&found[0])[5].1;
     assert!(error.contains(".segment is damaged at offset") && error.ends_with("its consumer said: broken"), "{error}");
-    assert_eq!(books(&mut rig, "orders", "billing"), [2, 0, 1, 1]);
+    assert_eq!(counters(&mut rig, "orders", "billing"), [2, 0, 1, 1]);
     assert_eq!(say(&mut rig, &delivered[1], SettleKind::Ack).expect("no crash"), SettleCode::Stale, "P8: released");
     let again = rig.take_deliveries();
     assert_eq!(again.iter().map(number_of).collect::<Vec<_>>(), [2], "its key goes on");
@@ -425,7 +425,7 @@ fn judge(rig: &mut Rig, said: &ScriptLog) {
     if rig.node.shard().state().topic_by_name("orders").is_none() || rig.node.shard().state().paths.is_empty() {
         return;
     }
-    let [produced, delivered, dlq, depth] = books(rig, "orders", "billing");
+    let [produced, delivered, dlq, depth] = counters(rig, "orders", "billing");
     assert_eq!(dlq, origins.len() as u64, "P9: as many are counted as there are");
     assert!(delivered <= said.acked.len() as u64 && depth <= produced);
     // What is owed comes, and nothing that is dead does.
@@ -439,7 +439,7 @@ fn judge(rig: &mut Rig, said: &ScriptLog) {
             say(rig, &delivery, SettleKind::Ack).expect("no crash");
         }
     }
-    let [produced, delivered, dead, depth] = books(rig, "orders", "billing");
+    let [produced, delivered, dead, depth] = counters(rig, "orders", "billing");
     let lost: u64 = dead - dlq;
     assert_eq!((depth, produced - delivered - dlq), (0, lost), "P4: everything else was owed");
 }

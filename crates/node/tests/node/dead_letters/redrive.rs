@@ -69,7 +69,7 @@ fn named(action: DeadLetterAction, sequences: &[u64]) -> DeadLetterOperation {
 }
 
 fn letters(rig: &mut Rig, act: DeadLetterOperation) -> DeadLetterCounts {
-    match rig.act(AdminOperation::Letters(act)).expect("no crash").result {
+    match rig.act(AdminOperation::DeadLetters(act)).expect("no crash").result {
         Ok(QueryResponse::Letters(view)) => view,
         other => panic!("it is answered with counts, not {other:?}"),
     }
@@ -84,7 +84,7 @@ fn view(matched: u64, done: u64, refused: &[(&'static str, u64)]) -> DeadLetterC
 }
 
 /// Produced, delivered, dropped, dead and depth of a path.
-fn books(rig: &mut Rig, topic: &str, group: &str) -> [u64; 5] {
+fn counters(rig: &mut Rig, topic: &str, group: &str) -> [u64; 5] {
     let question = Query::Balance { topic: Some(topic.to_owned()) };
     let Ok(QueryResponse::Balance(view)) = rig.query(question).expect("no crash").result else {
         panic!("the books are told")
@@ -130,10 +130,10 @@ fn forgetful() -> RigOptions {
 fn p4_p7_p9_a_redriven_message_comes_as_it_was_with_cause_and_previous_delivery() {
     let mut rig = rig_with(RigOptions::default());
     let (topic, dead) = with_dead(&mut rig, 3, b"anna");
-    assert_eq!(books(&mut rig, "orders", "billing"), [3, 0, 0, 3, 0]);
+    assert_eq!(counters(&mut rig, "orders", "billing"), [3, 0, 0, 3, 0]);
     assert_eq!(letters(&mut rig, named(DeadLetterAction::Redrive, &[1])), view(1, 1, &[]));
-    assert_eq!(books(&mut rig, "orders", "billing"), [4, 0, 0, 3, 1]);
-    assert_eq!(books(&mut rig, "$dlq.orders", "default"), [3, 0, 1, 0, 2]);
+    assert_eq!(counters(&mut rig, "orders", "billing"), [4, 0, 0, 3, 1]);
+    assert_eq!(counters(&mut rig, "$dlq.orders", "default"), [3, 0, 1, 0, 2]);
     let came = rig.take_deliveries().remove(0);
     assert_eq!((came.topic, came.partition, came.seq), (topic, Partition::ZERO, dead[0].seq));
     assert_eq!((came.attempt.get(), came.cause, came.previous), (1, Cause::Redriven, dead[0].delivery_id));
@@ -216,7 +216,7 @@ fn p4_a_message_whose_record_retention_has_taken_is_redriven_from_its_dead_lette
     assert_eq!((came.seq, came.cause, came.previous), (dead.seq, Cause::Redriven, dead.delivery_id));
     assert_eq!(came.record, dead.record);
     assert_eq!(say(&mut rig, &came, SettleKind::Ack).expect("no crash"), SettleCode::Done);
-    assert_eq!(books(&mut rig, "orders", "billing"), [202, 201, 0, 1, 0]);
+    assert_eq!(counters(&mut rig, "orders", "billing"), [202, 201, 0, 1, 0]);
 }
 
 #[test]
@@ -232,7 +232,7 @@ fn rule_3_a_redriven_message_whose_dead_letter_rots_is_held_and_its_dead_letter_
     assert!(rig.take_deliveries().is_empty(), "P11");
     let state = rig.node.shard().state();
     assert_eq!(state.topics[&dead].partitions[0].lowest_pin(), Some(Seq::FIRST));
-    assert_eq!(books(&mut rig, "orders", "billing"), [2, 0, 0, 1, 1], "neither delivered nor dropped");
+    assert_eq!(counters(&mut rig, "orders", "billing"), [2, 0, 0, 1, 1], "neither delivered nor dropped");
 }
 
 #[test]
@@ -245,7 +245,7 @@ fn p11_a_dead_letter_that_cannot_be_read_is_not_redriven_but_can_be_purged() {
     assert_eq!(letters(&mut rig, all(DeadLetterAction::Redrive)), view(3, 0, &[("unreadable", 3)]));
     assert_eq!(letters(&mut rig, named(DeadLetterAction::Purge, &[2, 7])), view(2, 1, &[("unknown", 1)]));
     assert_eq!(letters(&mut rig, all(DeadLetterAction::Purge)), view(2, 2, &[]));
-    assert_eq!(books(&mut rig, "$dlq.orders", "default"), [3, 0, 3, 0, 0]);
+    assert_eq!(counters(&mut rig, "$dlq.orders", "default"), [3, 0, 3, 0, 0]);
 }
 
 #[test]
@@ -258,7 +258,7 @@ fn p11_a_message_that_died_without_its_bytes_is_not_redriven() {
     let delivery = rig.take_deliveries().remove(0);
     say(&mut rig, &delivery, reject("broken")).expect("no crash");
     assert_eq!(letters(&mut rig, all(DeadLetterAction::Redrive)), view(1, 0, &[("unreadable", 1)]));
-    assert_eq!(books(&mut rig, "orders", "billing"), [1, 0, 0, 1, 0]);
+    assert_eq!(counters(&mut rig, "orders", "billing"), [1, 0, 0, 1, 0]);
     assert_eq!(letters(&mut rig, all(DeadLetterAction::Purge)), view(1, 1, &[]));
 }
 
@@ -326,16 +326,18 @@ fn letters_are_chosen_by_partition_reason_and_number_and_a_dry_run_only_counts()
     assert_eq!((purged.done, purged.matched), (purged.matched, purged.done));
     let left = letters(&mut rig, with(None, None));
     assert_eq!((left.matched, left.done), (320 - purged.done, 320 - purged.done));
-    assert_eq!(books(&mut rig, "$dlq.orders", "default"), [600, 0, 600, 0, 0]);
-    let [produced, _, _, died, depth] = books(&mut rig, "orders", "billing");
+    assert_eq!(counters(&mut rig, "$dlq.orders", "default"), [600, 0, 600, 0, 0]);
+    let [produced, _, _, died, depth] = counters(&mut rig, "orders", "billing");
     assert_eq!((produced, died, depth), (1200 - purged.done, 600, 600 - purged.done));
 
-    let refused =
-        |rig: &mut Rig, act: DeadLetterOperation| match rig.act(AdminOperation::Letters(act)).expect("no crash").result
-        {
-            Err(failure) => failure.code,
-            other => panic!("it is refused, not {other:?}"),
-        };
+    let refused = |rig: &mut Rig, act: DeadLetterOperation| match rig
+        .act(AdminOperation::DeadLetters(act))
+        .expect("no crash")
+        .result
+    {
+        Err(failure) => failure.code,
+        other => panic!("it is refused, not {other:?}"),
+    };
     assert_eq!(refused(&mut rig, named(DeadLetterAction::Redrive, &[1])), ErrorCode::UnknownPartition, "of which one?");
     assert_eq!(refused(&mut rig, with(Some(3), None)), ErrorCode::UnknownPartition);
     let other = DeadLetterOperation { topic: "parcels".to_owned(), ..all(DeadLetterAction::Purge) };
@@ -352,13 +354,13 @@ fn a_second_redrive_of_a_topic_waits_for_the_first_and_a_rate_is_kept() {
     with_dead(&mut rig, 60, b"");
     rig.ask(CONNECTION, vec![Request::Heartbeat { subscription: 1, leave: true }]).expect("no crash");
     let slow = DeadLetterOperation { rate: Some(20), ..all(DeadLetterAction::Redrive) };
-    let query = rig.begin_act(AdminOperation::Letters(slow)).expect("no crash");
+    let query = rig.begin_act(AdminOperation::DeadLetters(slow)).expect("no crash");
     let mut before = 0;
     for half in 1..=5_u64 {
-        let refused = rig.act(AdminOperation::Letters(all(DeadLetterAction::Purge))).expect("no crash").result;
+        let refused = rig.act(AdminOperation::DeadLetters(all(DeadLetterAction::Purge))).expect("no crash").result;
         assert!(matches!(&refused, Err(failure) if failure.code == ErrorCode::Backpressure), "{refused:?}");
         rig.pass(500).expect("no crash");
-        let depth = books(&mut rig, "orders", "billing")[4];
+        let depth = counters(&mut rig, "orders", "billing")[4];
         assert!(depth <= half * 10 + 1 && depth > before, "half second {half}: {depth} are back");
         before = depth;
     }
@@ -373,13 +375,13 @@ fn a_redrive_ends_when_nobody_waits_for_it_and_can_be_asked_for_again() {
     let mut rig = rig_with(RigOptions::default());
     with_dead(&mut rig, 30, b"");
     let slow = DeadLetterOperation { rate: Some(10), ..all(DeadLetterAction::Redrive) };
-    let query = rig.begin_act(AdminOperation::Letters(slow)).expect("no crash");
+    let query = rig.begin_act(AdminOperation::DeadLetters(slow)).expect("no crash");
     rig.pass(1000).expect("no crash");
     rig.node.handle_query_gone(rig.now, query);
-    let back = books(&mut rig, "orders", "billing")[0] - 30;
+    let back = counters(&mut rig, "orders", "billing")[0] - 30;
     assert!((5..=11).contains(&back), "{back} are back after a second");
     rig.pass(5000).expect("no crash");
-    assert_eq!(books(&mut rig, "orders", "billing")[0] - 30, back, "nothing goes on");
+    assert_eq!(counters(&mut rig, "orders", "billing")[0] - 30, back, "nothing goes on");
     assert!(!rig.queries.contains_key(&query));
     assert_eq!(letters(&mut rig, all(DeadLetterAction::Redrive)), view(30 - back, 30 - back, &[]));
 }
@@ -389,7 +391,7 @@ fn p9_a_topic_that_is_deleted_meanwhile_ends_its_redrive() {
     let mut rig = rig_with(RigOptions::default());
     with_dead(&mut rig, 30, b"");
     let slow = DeadLetterOperation { rate: Some(10), ..all(DeadLetterAction::Redrive) };
-    let query = rig.begin_act(AdminOperation::Letters(slow)).expect("no crash");
+    let query = rig.begin_act(AdminOperation::DeadLetters(slow)).expect("no crash");
     rig.pass(300).expect("no crash");
     rig.ask(CONNECTION, vec![Request::Delete { name: "orders".to_owned() }]).expect("no crash");
     rig.pass(3000).expect("no crash");
@@ -507,24 +509,24 @@ impl ScriptLog {
     }
 
     fn act(&mut self, rig: &mut Rig, act: DeadLetterOperation) -> Result<u64, Crashed> {
-        let reply = rig.act(AdminOperation::Letters(act))?;
+        let reply = rig.act(AdminOperation::DeadLetters(act))?;
         let Ok(QueryResponse::Letters(found)) = reply.result else { panic!("counts, not {reply:?}") };
         assert_eq!((found.matched, found.refused.len()), (found.done, 0), "{found:?}");
-        (self.produced, self.dropped) = counters(rig);
+        (self.produced, self.dropped) = produced_and_dropped(rig);
         self.acts += 1;
         Ok(found.done)
     }
 }
 
 /// What the path produced, and what the book of its dead letters dropped.
-fn counters(rig: &Rig) -> (u64, u64) {
+fn produced_and_dropped(rig: &Rig) -> (u64, u64) {
     let state = rig.node.shard().state();
-    let books = |topic: &str, group: &str| {
+    let counters = |topic: &str, group: &str| {
         let (_, topic) = state.topic_by_name(topic)?;
-        Some(state.books(&state.paths[topic.paths.get(group)?]))
+        Some(state.counters(&state.paths[topic.paths.get(group)?]))
     };
-    let produced = books("orders", "billing").map_or(0, |books| books.produced);
-    (produced, books("$dlq.orders", "default").map_or(0, |books| books.dropped))
+    let produced = counters("orders", "billing").map_or(0, |counters| counters.produced);
+    (produced, counters("$dlq.orders", "default").map_or(0, |counters| counters.dropped))
 }
 
 fn checkpoint(rig: &mut Rig) -> Result<(), Crashed> {
@@ -567,7 +569,7 @@ fn script(rig: &mut Rig, said: &mut ScriptLog) -> Result<(), Crashed> {
 /// After the crash: counters never fell, everything is where it can be had, and nothing that is acked comes.
 fn judge(rig: &mut Rig, said: &mut ScriptLog) {
     rig.node.shard().check();
-    let (produced, dropped) = counters(rig);
+    let (produced, dropped) = produced_and_dropped(rig);
     assert!(produced >= said.produced && dropped >= said.dropped, "P1: an act that was answered is gone");
     rig.connect(CONNECTION);
     let Some((topic, _)) = rig.node.shard().state().topic_by_name("orders") else {
@@ -593,11 +595,11 @@ fn judge(rig: &mut Rig, said: &mut ScriptLog) {
     }
     let lost: Vec<u64> = (1..=said.confirmed).filter(|number| !said.may_be_acked.contains(number)).collect();
     assert!(lost.len() as u64 <= said.may_be_purged, "P4: {lost:?} are neither delivered nor dropped");
-    assert_eq!(books(rig, "orders", "billing")[4], 0, "P9");
+    assert_eq!(counters(rig, "orders", "billing")[4], 0, "P9");
     if let Some((dead, topic)) = rig.node.shard().state().topic_by_name("$dlq.orders") {
         assert_eq!(topic.partitions[0].lowest_pin(), None, "all are settled");
         assert!(dead > TopicIncarnation::ZERO);
-        assert_eq!(books(rig, "$dlq.orders", "default")[4], 0, "P9");
+        assert_eq!(counters(rig, "$dlq.orders", "default")[4], 0, "P9");
     }
     assert_eq!(rig.node.gauges().unreadable, 0);
     rig.node.shard().check();
@@ -645,7 +647,7 @@ fn p5_p8_slow_reads_and_writes_of_dead_letters_change_no_order() {
         (rig.slow, rig.writes_late) = (true, true);
         rig.node.handle_requests(rig.now, CONNECTION, vec![publish(topic, 9, 3..5, b"anna")]);
         rig.pump().expect("no crash");
-        let query = rig.begin_act(AdminOperation::Letters(all(DeadLetterAction::Redrive))).expect("no crash");
+        let query = rig.begin_act(AdminOperation::DeadLetters(all(DeadLetterAction::Redrive))).expect("no crash");
         let mut step = order;
         let mut came = Vec::new();
         for _ in 0..200 {

@@ -218,7 +218,7 @@ impl RandomRun {
             }
         }
         let before = self.sources();
-        let reply = self.rig.act(AdminOperation::Letters(act.clone()))?;
+        let reply = self.rig.act(AdminOperation::DeadLetters(act.clone()))?;
         let Ok(QueryResponse::Letters(view)) = reply.result else { panic!("counts, not {reply:?}") };
         let refused: u64 = view.refused.values().sum();
         assert_eq!(view.matched, view.done + refused, "{act:?}: {view:?}");
@@ -389,7 +389,7 @@ impl RandomRun {
                 let (partition, reason, limit, rate, dry_run) = (None, None, None, None, false);
                 let topic = "orders".to_owned();
                 let act = DeadLetterOperation { topic, action, partition, sequences, reason, limit, rate, dry_run };
-                self.rig.act(AdminOperation::Letters(act)).expect("no crash");
+                self.rig.act(AdminOperation::DeadLetters(act)).expect("no crash");
             }
             self.rig.pass(3000).expect("no crash");
             let beat = Request::Heartbeat { subscription: self.subscription, leave: false };
@@ -402,8 +402,8 @@ impl RandomRun {
         let Ok(QueryResponse::Balance(view)) = self.rig.query(question).expect("no crash").result else {
             panic!("the books are told")
         };
-        let books = &view.paths[0];
-        assert_eq!(books.depth, 0, "P4: {books:?}");
+        let counters = &view.paths[0];
+        assert_eq!(counters.depth, 0, "P4: {counters:?}");
         let state = self.rig.node.shard().state();
         if let Some(dead) = state.dead_letters_of(self.topic) {
             assert_eq!(state.topics[&dead].partitions[0].lowest_pin(), None, "a dead letter is kept for nobody");

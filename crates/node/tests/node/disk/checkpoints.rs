@@ -52,8 +52,9 @@ fn p1_a_start_goes_on_from_a_checkpoint_and_the_journal_before_it_is_gone() {
     let mut rig = Rig::start(&rig.disk.after_power_loss(7), RigOptions { now, ..options() }).expect("a clean stop");
     assert!(rig.from_checkpoint);
     let after = rig.node.shard().state();
-    let books = |state: &mortarmq_shard::State| state.paths.values().map(|path| state.books(path)).collect::<Vec<_>>();
-    assert_eq!(books(after), books(&before), "P9");
+    let counters =
+        |state: &mortarmq_shard::State| state.paths.values().map(|path| state.counters(path)).collect::<Vec<_>>();
+    assert_eq!(counters(after), counters(&before), "P9");
     assert_eq!(after.last_delivery, before.last_delivery, "P10");
     rig.connect(CONNECTION);
     let replies = rig.ask(CONNECTION, vec![publish(topic, 9, 4000..4001, b"")]).expect("no crash");

@@ -194,9 +194,9 @@ fn judge(rig: &mut Rig, record: &mut Record) -> Result<(), Crashed> {
     let Ok(QueryResponse::Balance(balance)) = rig.query(Query::Balance { topic: None })?.result else {
         panic!("the books are told")
     };
-    let books = &balance.paths[0];
+    let counters = &balance.paths[0];
     let stored = record.confirmed.len() as u64;
-    assert_eq!((books.produced, books.delivered, books.depth), (stored, stored, 0), "P9: {books:?}");
+    assert_eq!((counters.produced, counters.delivered, counters.depth), (stored, stored, 0), "P9: {counters:?}");
     Ok(())
 }
 

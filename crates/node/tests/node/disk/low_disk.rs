@@ -202,10 +202,11 @@ fn rule_6_whoever_waits_behind_a_journal_without_room_is_answered_truthfully() {
     rig.pump().expect("no crash");
     rig.catch_up().expect("no crash");
     assert!(!rig.replies.contains_key(&CONNECTION), "each is answered once");
-    let Ok(QueryResponse::Balance(books)) = rig.query(Query::Balance { topic: None }).expect("no crash").result else {
+    let Ok(QueryResponse::Balance(counters)) = rig.query(Query::Balance { topic: None }).expect("no crash").result
+    else {
         panic!("a balance");
     };
-    assert_eq!((books.paths[0].delivered, books.paths[0].depth), (2, 60_000), "P9: {books:?}");
+    assert_eq!((counters.paths[0].delivered, counters.paths[0].depth), (2, 60_000), "P9: {counters:?}");
     assert!(is_acked(&ask(&mut rig, settle(1, &deliveries[2], SettleKind::Ack))), "it holds its lease still");
 }
 

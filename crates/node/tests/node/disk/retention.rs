@@ -131,8 +131,8 @@ fn p4_p9_messages_go_at_their_age_their_files_too_and_nothing_is_proposed_in_vai
     else {
         panic!("the books are told")
     };
-    let books = &balance.paths[0];
-    assert_eq!((books.produced, books.delivered, books.dropped, books.depth), (500, 20, 480, 0));
+    let counters = &balance.paths[0];
+    assert_eq!((counters.produced, counters.delivered, counters.dropped, counters.depth), (500, 20, 480, 0));
     let Ok(QueryResponse::Topic(view)) =
         rig.query(Query::Topic { name: "orders".to_owned() }).expect("no crash").result
     else {
@@ -188,7 +188,7 @@ fn p5_what_a_consumer_holds_stays_with_its_file_until_it_is_done() {
     assert_eq!(rig.take_deliveries()[0].seq, Seq::new(201), "2 does not come again");
     let state = rig.node.shard().state();
     let path = state.paths.values().next().expect("billing");
-    assert_eq!((state.books(path).delivered, path.partitions[0].dropped_by(DropReason::Retention)), (1, 199));
+    assert_eq!((state.counters(path).delivered, path.partitions[0].dropped_by(DropReason::Retention)), (1, 199));
     assert_eq!(rig.node.gauges().unreadable, 0);
 }
 
@@ -249,8 +249,8 @@ fn rule_8_where_room_is_short_what_is_settled_goes_at_once() {
     pass(&mut rig, 100, &[1]);
     assert!(segments(&rig.disk, topic)[1] > first, "with a checkpoint of its own");
     assert_eq!(segments(&rig.disk, other)[0], 1);
-    let books = rig.node.shard().state().books(rig.node.shard().state().paths.values().next().expect("billing"));
-    assert_eq!((books.dropped, books.depth), (0, 50), "nothing is lost by it");
+    let counters = rig.node.shard().state().counters(rig.node.shard().state().paths.values().next().expect("billing"));
+    assert_eq!((counters.dropped, counters.depth), (0, 50), "nothing is lost by it");
 }
 
 #[test]
@@ -301,7 +301,7 @@ fn delayed_ones_stop_nobody(count: u64) {
     let state = rig.node.shard().state();
     let path = state.paths.values().next().expect("billing");
     assert_eq!(path.partitions[0].dropped_by(DropReason::Retention), count);
-    assert_eq!(state.books(path).difference(), 0);
+    assert_eq!(state.counters(path).difference(), 0);
 }
 
 #[test]
@@ -448,8 +448,8 @@ fn judge(rig: &mut Rig, record: &mut Record) {
         assert!(record.excused.contains(&number), "P4: {number} is owed and never came");
     }
     let state = rig.node.shard().state();
-    let books = state.books(state.paths.values().next().expect("billing"));
-    assert_eq!((books.depth, books.produced), (0, books.delivered + books.dropped), "P9: {books:?}");
+    let counters = state.counters(state.paths.values().next().expect("billing"));
+    assert_eq!((counters.depth, counters.produced), (0, counters.delivered + counters.dropped), "P9: {counters:?}");
     let kept: Vec<u64> = (record.first_seq..=record.confirmed).collect();
     assert_eq!(peek(rig, 1), kept, "P1: all that is kept is there");
     checkpoint(rig);

@@ -14,7 +14,7 @@ impl RandomRun {
         let Some(topic) = self.random_topic() else { return Ok(()) };
         let limit = self.random.one_in(2).then(|| self.random.range(1, 4));
         let act = self.redrive_of(topic, limit);
-        self.begin_redrive(topic, AdminOperation::Letters(act))
+        self.begin_redrive(topic, AdminOperation::DeadLetters(act))
     }
 
     /// Redrives everything that is dead of these topics, by a disk that does not fail; says how many came back.
@@ -22,7 +22,7 @@ impl RandomRun {
         let mut done = 0;
         for topic in topics {
             let act = self.redrive_of(*topic, None);
-            let reply = self.rig.act(AdminOperation::Letters(act))?;
+            let reply = self.rig.act(AdminOperation::DeadLetters(act))?;
             let Ok(QueryResponse::Letters(view)) = reply.result else { panic!("a redrive was answered {reply:?}") };
             assert_eq!(view.matched, view.done + view.refused.values().sum::<u64>(), "{view:?}");
             let is_waiting = view.refused.keys().all(|reason| *reason == "full");

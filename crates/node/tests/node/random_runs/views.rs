@@ -37,22 +37,25 @@ impl RandomRun {
             panic!("the books of all topics are told")
         };
         judge_letters(&view);
-        for books in view.paths {
-            let right = books.delivered + books.dropped + books.dlq + books.depth;
-            assert_eq!(books.produced, right, "P9: {books:?}");
-            let Some(topic) = self.topic_named(&books.topic) else { continue };
-            let Some(path) = self.record.topics[&topic].paths.get(&books.group) else { continue };
-            assert_eq!(books.dropped, 0, "nothing is dropped here: {books:?}");
+        for counters in view.paths {
+            let right = counters.delivered + counters.dropped + counters.dlq + counters.depth;
+            assert_eq!(counters.produced, right, "P9: {counters:?}");
+            let Some(topic) = self.topic_named(&counters.topic) else { continue };
+            let Some(path) = self.record.topics[&topic].paths.get(&counters.group) else { continue };
+            assert_eq!(counters.dropped, 0, "nothing is dropped here: {counters:?}");
             let died = path.dead_sent.values().map(|all| all.len() as u64).sum();
-            assert!((path.dead.len() as u64..=died).contains(&books.dlq), "P9: {died} can be dead, {books:?}");
+            assert!((path.dead.len() as u64..=died).contains(&counters.dlq), "P9: {died} can be dead, {counters:?}");
             let (least, most) = (path.acked.len() as u64, path.ack_sent.len() as u64);
-            assert!((least..=most).contains(&books.delivered), "P9: {least} to {most} were acked, {books:?}");
+            assert!((least..=most).contains(&counters.delivered), "P9: {least} to {most} were acked, {counters:?}");
             let of_topic = self.record.sent.values().filter(|sent| sent.topic == topic);
             let possible = of_topic.filter(|sent| sent.confirmed.is_some() || sent.maybe || sent.open > 0).count();
             // What is redriven is owed once more.
-            assert!(books.produced <= possible as u64 + books.dlq, "P9, P2: {possible} can be stored, {books:?}");
+            assert!(
+                counters.produced <= possible as u64 + counters.dlq,
+                "P9, P2: {possible} can be stored, {counters:?}"
+            );
             let owed = self.record.topics[&topic].messages.values().filter(|number| self.record.owes(path, **number));
-            assert!(books.produced >= owed.count() as u64, "P1, P9: {books:?}");
+            assert!(counters.produced >= owed.count() as u64, "P1, P9: {counters:?}");
         }
         Ok(())
     }
@@ -340,12 +343,17 @@ impl RandomRun {
         let state = self.node().shard().state();
         // A topic whose deletion was lost in a crash may still be there, and nobody consumes it.
         for (id, path) in state.paths.iter().filter(|(_, path)| alive.contains(&path.topic)) {
-            assert_eq!(state.books(path).depth, 0, "P4: path {id} {} is not drained", path.group);
+            assert_eq!(state.counters(path).depth, 0, "P4: path {id} {} is not drained", path.group);
         }
         for letters in alive.iter().filter_map(|topic| state.dead_letters_of(*topic)) {
             let topic = &state.topics[&letters];
-            let books = state.books(&state.paths[&topic.paths["default"]]);
-            assert_eq!((books.dropped, books.depth), (books.produced, 0), "P9: all of {} were redriven", topic.name);
+            let counters = state.counters(&state.paths[&topic.paths["default"]]);
+            assert_eq!(
+                (counters.dropped, counters.depth),
+                (counters.produced, 0),
+                "P9: all of {} were redriven",
+                topic.name
+            );
             assert!(topic.partitions.iter().all(|it| it.lowest_pin().is_none()), "a dead letter is kept for nobody");
         }
     }

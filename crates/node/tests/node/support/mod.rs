@@ -192,7 +192,7 @@ impl Rig {
         let mut recovery = match loaded {
             Some(loaded) => {
                 segments.restore(&loaded.files).map_err(crashed)?;
-                NodeRecovery::from_checkpoint(config, &loaded.meta, loaded.image).map_err(crashed)?
+                NodeRecovery::from_checkpoint(config, &loaded.meta, loaded.snapshot).map_err(crashed)?
             }
             None => {
                 segments.reset().map_err(crashed)?;
@@ -257,7 +257,7 @@ impl Rig {
         match job {
             ReadJob::Records { .. } => self.record_reads += 1,
             ReadJob::Index { .. } => self.index_reads += 1,
-            ReadJob::Life { .. } | ReadJob::Since { .. } | ReadJob::File { .. } | ReadJob::Stretch { .. } => {}
+            ReadJob::Trace { .. } | ReadJob::Since { .. } | ReadJob::File { .. } | ReadJob::Range { .. } => {}
         }
     }
 
@@ -303,7 +303,7 @@ impl Rig {
                     self.put_off += 1;
                     self.node.handle_checkpoint_put_off(self.now, meta.log_index);
                 }
-                Output::Checkpoint { meta, image, .. } => self.write_checkpoint(&meta, &image)?,
+                Output::Checkpoint { meta, snapshot, .. } => self.write_checkpoint(&meta, &snapshot)?,
                 Output::ReleaseJournal { log_index, keep_bytes, frees_spares } => {
                     self.releases.push((log_index, keep_bytes, frees_spares));
                     let begun = self.disk.operations();
@@ -326,9 +326,9 @@ impl Rig {
         Ok(())
     }
 
-    fn write_checkpoint(&mut self, meta: &CheckpointMeta, image: &StateSnapshot) -> Result<(), Crashed> {
+    fn write_checkpoint(&mut self, meta: &CheckpointMeta, snapshot: &StateSnapshot) -> Result<(), Crashed> {
         let mut bytes = BytesMut::new();
-        image.encode(&mut bytes);
+        snapshot.encode(&mut bytes);
         let begun = self.disk.operations();
         let written = self.segments.checkpoint(meta, &bytes).map_err(crashed)?;
         self.note(begun, Doing::Checkpoint);
@@ -442,17 +442,17 @@ impl Rig {
                 let seqs: Result<Vec<Seq>, _> = ends.iter().enumerate().map(since).collect();
                 seqs.map_or_else(failed, ReadResult::Since)
             }
-            ReadJob::Stretch { stretch } => {
-                self.reader.read_stretch_for_repair(&stretch).map_or_else(failed, ReadResult::Stretch)
+            ReadJob::Range { range } => {
+                self.reader.read_range_for_repair(&range).map_or_else(failed, ReadResult::Range)
             }
             ReadJob::File { file, offset, bytes } => {
                 self.reader.read_file(&file, offset, bytes).map_or_else(failed, ReadResult::File)
             }
-            ReadJob::Life { topic, partition, seq } => {
+            ReadJob::Trace { topic, partition, seq } => {
                 let record = self.reader.read_records(topic, partition, seq, seq.next(), usize::MAX);
                 let events = self.reader.read_ledger(topic, partition, seq);
                 let record = record.map(|mut records| records.pop()).map_err(|error| error.to_string());
-                events.map_or_else(failed, |ledger| ReadResult::Life { record, ledger })
+                events.map_or_else(failed, |ledger| ReadResult::Trace { record, ledger })
             }
         }
     }

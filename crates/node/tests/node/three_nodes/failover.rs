@@ -58,9 +58,9 @@ fn p12_a_leader_that_stops_in_peace_hands_over_in_50_ms() {
         let mut world = loaded(seed);
         let leader = world.wait_for_leader();
         let (now, from_us) = (world.now(leader), world.now_us);
-        let heir = world.node_mut(leader).expect("it runs").handle_hand_over(now, None).expect("others are heard");
+        let transferee = world.node_mut(leader).expect("it runs").handle_transfer(now, None).expect("others are heard");
         world.dispatch(leader);
-        assert!(world.run_until(1000, |world| world.leader() == Some(usize::from(heir.get()))), "seed {seed}");
+        assert!(world.run_until(1000, |world| world.leader() == Some(usize::from(transferee.get()))), "seed {seed}");
         world.kill(leader);
         world.run_for(300);
         silences.push(longest_silence_ms(&world, from_us));

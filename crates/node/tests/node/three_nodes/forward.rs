@@ -64,7 +64,7 @@ fn p3_nothing_is_stored_twice_or_lost_by_its_forwarder_though_messages_are_and_l
             world.run_for(700);
             let leader = world.wait_for_leader();
             let now = world.now(leader);
-            let _ = world.node_mut(leader).expect("it leads").handle_hand_over(now, None);
+            let _ = world.node_mut(leader).expect("it leads").handle_transfer(now, None);
             world.dispatch(leader);
         }
         world.end();

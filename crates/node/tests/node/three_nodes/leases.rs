@@ -126,9 +126,9 @@ fn p5_a_leader_that_is_heard_and_confirms_nothing_ends_no_lease() {
     // Method: of five nodes, three answer and drop what they are sent; one takes it, and leads when the leader is killed.
     let mut world = holding_with(40, NodeOptions { nodes: 5, unwritten_bytes_max: 4000, ..OPTIONS });
     let leader = world.wait_for_leader();
-    let heir = (leader + 1) % 5;
+    let transferee = (leader + 1) % 5;
     let topic = world.topic("orders");
-    for node in (0..5).filter(|node| *node != leader && *node != heir) {
+    for node in (0..5).filter(|node| *node != leader && *node != transferee) {
         world.machines[node].holds_segments = true;
     }
     let producers: Vec<usize> =
@@ -148,7 +148,7 @@ fn p5_a_leader_that_is_heard_and_confirms_nothing_ends_no_lease() {
     assert!(world.node(leader).expect("it runs").is_leader(), "it is heard");
     world.kill(leader);
     world.machines.iter_mut().for_each(|machine| machine.holds_segments = false);
-    assert!(world.run_until(5000, |world| world.leader() == Some(heir)), "it has most");
+    assert!(world.run_until(5000, |world| world.leader() == Some(transferee)), "it has most");
     world.start(leader);
     settles_under_its_first_leases(world);
 }

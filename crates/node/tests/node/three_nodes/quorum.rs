@@ -197,7 +197,7 @@ fn rule_8_a_leader_without_room_gives_way_to_one_that_has_it() {
     set_room(&mut world, leader, true);
     world.run_for(500);
     assert_ne!(world.leader(), Some(leader));
-    let heir = world.wait_for_leader();
+    let transferee = world.wait_for_leader();
     // With a second one full no majority has room, so there is nobody to give way to.
     let confirmed = world.record.published_us.len();
     world.run_for(200);
@@ -205,7 +205,7 @@ fn rule_8_a_leader_without_room_gives_way_to_one_that_has_it() {
     set_room(&mut world, full, true);
     set_room(&mut world, free, true);
     world.run_for(500);
-    assert_eq!(world.leader(), Some(heir));
+    assert_eq!(world.leader(), Some(transferee));
     (0..3).for_each(|node| set_room(&mut world, node, false));
     world.end();
 }
@@ -222,7 +222,7 @@ fn rule_8_a_leader_without_room_offers_the_office_again_if_the_offer_is_lost() {
     world.net.heal();
     world.run_for(700);
     assert_eq!(world.leader(), Some(leader), "the offer was to be lost");
-    assert!(world.run_until(1200, |world| world.leader().is_some_and(|heir| heir != leader)), "P12");
+    assert!(world.run_until(1200, |world| world.leader().is_some_and(|transferee| transferee != leader)), "P12");
 }
 
 #[test]

@@ -100,7 +100,7 @@ fn strike(world: &mut World, random: &mut Rng, node: usize) {
             if let Some(leader) = world.leader() {
                 let now = world.now(leader);
                 let leading = world.node_mut(leader).expect("it leads");
-                if leading.handle_hand_over(now, None).is_ok() {
+                if leading.handle_transfer(now, None).is_ok() {
                     world.record.reach("hand over");
                 }
                 world.dispatch(leader);

@@ -78,14 +78,14 @@ fn scrub(world: &mut World, node: usize) -> usize {
     let mut scrub = Scrub::new(std::sync::Arc::new(world.machines[node].disk.clone()), PathBuf::from(DATA_DIR));
     let mut found = Vec::new();
     loop {
-        let step = scrub.step(1 << 20, &mut |finding| found.extend(finding.stretch())).expect("the disk is there");
+        let step = scrub.step(1 << 20, &mut |finding| found.extend(finding.range())).expect("the disk is there");
         if let ScrubStep::PassDone(_) = step {
             break;
         }
     }
     let now = world.now(node);
-    for stretch in &found {
-        world.node_mut(node).expect("it runs").handle_damage(now, *stretch, None);
+    for range in &found {
+        world.node_mut(node).expect("it runs").handle_damage(now, *range, None);
     }
     world.dispatch(node);
     found.len()
@@ -123,8 +123,8 @@ fn p4_a_message_is_resumed_however_late_its_hold_is_committed() {
             world.machines[leader].holds_segments = true;
             let now = world.now(leader);
             for seq in 0..1024 {
-                let stretch = DamagedRange::Records { topic, partition: Partition::new(0), seq: Seq::new(10 + seq) };
-                world.node_mut(leader).expect("it runs").handle_damage(now, stretch, None);
+                let range = DamagedRange::Records { topic, partition: Partition::new(0), seq: Seq::new(10 + seq) };
+                world.node_mut(leader).expect("it runs").handle_damage(now, range, None);
             }
         }
         assert!(world.run_until(5000, |world| world.node(leader).expect("it runs").gauges().unreadable > 0));
@@ -286,8 +286,8 @@ fn p4_a_dead_letter_waits_for_its_message_however_much_else_is_damaged() {
     let now = world.now(leader);
     // More than a node keeps in mind, and nobody can give it.
     for seq in (1_000_000..1_001_100).map(Seq::new) {
-        let stretch = DamagedRange::Records { topic, partition: Partition::ZERO, seq };
-        world.node_mut(leader).expect("it runs").handle_damage(now, stretch, None);
+        let range = DamagedRange::Records { topic, partition: Partition::ZERO, seq };
+        world.node_mut(leader).expect("it runs").handle_damage(now, range, None);
     }
     dead_letter_two(&mut world, topic, leader, 5);
     assert!(world.run_until(5000, |world| (0..3).all(|node| letters_of(world, node, topic).len() == 2)));
@@ -365,9 +365,9 @@ fn p4_a_dead_letter_whose_message_is_rotten_here_and_gone_elsewhere_is_taken_fro
 fn rule_3_a_record_that_every_node_has_let_go_is_not_asked_for_for_ever() {
     let (mut world, topic, _, follower) = gone_elsewhere(28);
     world.machines[follower].holds_segments = false;
-    let (now, stretch) =
+    let (now, range) =
         (world.now(follower), DamagedRange::Records { topic, partition: Partition::ZERO, seq: Seq::FIRST });
-    world.node_mut(follower).expect("it runs").handle_damage(now, stretch, None);
+    world.node_mut(follower).expect("it runs").handle_damage(now, range, None);
     assert!(world.run_until(10_000, |world| world.node(follower).expect("it runs").gauges().repairing == 0));
 }
 
@@ -405,8 +405,8 @@ fn p12_a_leader_that_waits_for_a_dead_letter_which_is_gone_everywhere_gives_way(
     assert!(world.run_until(20_000, all_gone), "the others let go of both");
     world.machines[stuck].holds_segments = false;
     let now = world.now(leader);
-    let heir = super::rig::machine::node_id(stuck);
-    world.node_mut(leader).expect("it runs").handle_hand_over(now, Some(heir)).expect("it has the whole log");
+    let transferee = super::rig::machine::node_id(stuck);
+    world.node_mut(leader).expect("it runs").handle_transfer(now, Some(transferee)).expect("it has the whole log");
     world.dispatch(leader);
     assert!(world.run_until(2000, |world| world.leader() == Some(stuck)));
     assert!(world.run_until(8000, |world| world.leader() == Some((stuck + 1) % 3)), "it leads and can read nothing");

@@ -26,9 +26,9 @@ fn deserted(seed: u64) -> (World, TopicIncarnation) {
     }
     let leader = world.wait_for_leader();
     let now = world.now(leader);
-    let heir = world.node_mut(leader).expect("it runs").handle_hand_over(now, None).expect("others are heard");
+    let transferee = world.node_mut(leader).expect("it runs").handle_transfer(now, None).expect("others are heard");
     world.dispatch(leader);
-    assert!(world.run_until(1000, |world| world.leader() == Some(usize::from(heir.get()))));
+    assert!(world.run_until(1000, |world| world.leader() == Some(usize::from(transferee.get()))));
     (world, topic)
 }
 

@@ -41,11 +41,11 @@ fn p2_a_leader_that_gives_its_office_away_refuses_nobody_who_publishes_at_it() {
             world.node_mut(leader).expect("it runs").handle_stand_aside(now);
             world.dispatch(leader);
         } else {
-            let heir = node((leader + 1) % 3);
-            let number = world.act(leader, AdminOperation::HandOver { to: heir });
+            let transferee = node((leader + 1) % 3);
+            let number = world.act(leader, AdminOperation::Transfer { to: transferee });
             assert!(world.run_until(1000, |world| world.answers.contains_key(&number)), "seed {seed}");
-            assert_eq!(leader_by(&world, number), Some(heir.get()), "seed {seed}");
-            assert!(world.node(usize::from(heir.get())).expect("it runs").is_leader(), "seed {seed}");
+            assert_eq!(leader_by(&world, number), Some(transferee.get()), "seed {seed}");
+            assert!(world.node(usize::from(transferee.get())).expect("it runs").is_leader(), "seed {seed}");
         }
         world.run_for(1000);
         assert!(!world.node(leader).expect("it runs").is_leader(), "seed {seed}");
@@ -65,8 +65,8 @@ fn who_cannot_lead_is_told_and_publishes_go_on() {
     world.net.cut(Shape::Alone(silent));
     world.run_for(1000);
     let asked =
-        [node(silent), NodeId::new(7), node(leader)].map(|to| world.act(leader, AdminOperation::HandOver { to }));
-    let elsewhere = world.act(other, AdminOperation::HandOver { to: node(other) });
+        [node(silent), NodeId::new(7), node(leader)].map(|to| world.act(leader, AdminOperation::Transfer { to }));
+    let elsewhere = world.act(other, AdminOperation::Transfer { to: node(other) });
     let known = world.ask(other, Query::Leader);
     world.run_for(100);
     let code = |number: u64| world.answers[&number].result.as_ref().err().map(|failure| failure.code);
@@ -86,10 +86,10 @@ fn who_cannot_lead_is_told_and_publishes_go_on() {
 #[test]
 fn an_heir_that_falls_silent_leaves_the_office_where_it_is_and_publishes_go_on() {
     let (mut world, leader) = loaded(80);
-    let heir = (leader + 1) % 3;
-    world.net.cut(Shape::Alone(heir));
+    let transferee = (leader + 1) % 3;
+    world.net.cut(Shape::Alone(transferee));
     // It was heard a moment ago.
-    let number = world.act(leader, AdminOperation::HandOver { to: node(heir) });
+    let number = world.act(leader, AdminOperation::Transfer { to: node(transferee) });
     let begun_us = world.now_us;
     assert!(world.run_until(2000, |world| world.answers.contains_key(&number)));
     let failure = world.answers[&number].result.as_ref().expect_err("it cannot have taken it");

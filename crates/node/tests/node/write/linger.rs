@@ -25,7 +25,7 @@ impl Publishers {
         for _ in 0..20 {
             crowd.round(0..publishers);
         }
-        crowd.rig.node.handle_gathering(true);
+        crowd.rig.node.handle_linger(true);
         crowd
     }
 
@@ -40,7 +40,7 @@ impl Publishers {
 
     /// All of these publish at once, and one batch answers them.
     fn round(&mut self, publishers: Range<usize>) {
-        self.rig.node.handle_gathering(false);
+        self.rig.node.handle_linger(false);
         let count = publishers.len();
         for publisher in publishers {
             let (now, request) = (self.rig.now, self.next(publisher));
@@ -127,7 +127,7 @@ fn nobody_is_waited_for_who_is_gone() {
 fn nothing_is_held_back_once_the_driver_waits_no_more() {
     let mut crowd = Publishers::eager(10);
     assert_eq!(crowd.publish(0), 0);
-    crowd.rig.node.handle_gathering(false);
+    crowd.rig.node.handle_linger(false);
     crowd.rig.pump().expect("no crash");
     assert_eq!(crowd.replies(), 1);
     assert_eq!(crowd.publish(1), 1);
@@ -144,12 +144,12 @@ fn whoever_comes_alone_waits_for_nobody() {
 #[test]
 fn a_delivery_for_new_credit_is_not_held_back() {
     let mut crowd = Publishers::eager(10);
-    crowd.rig.node.handle_gathering(false);
+    crowd.rig.node.handle_linger(false);
     crowd.rig.connect(CONSUMER);
     crowd.ask(CONSUMER, subscribe(crowd.topic, "billing", 1, 70, 4));
     assert_eq!(crowd.rig.take_deliveries().len(), 4);
     crowd.round(0..10);
-    crowd.rig.node.handle_gathering(true);
+    crowd.rig.node.handle_linger(true);
     assert_eq!(crowd.publish(0), 0, "it waits for nine more");
     let more = Request::Credit { subscription: 1, add: true, messages: 3, bytes: 0 };
     assert_eq!(crowd.ask(CONSUMER, more), 2, "and takes the publish along");
@@ -159,12 +159,12 @@ fn a_delivery_for_new_credit_is_not_held_back() {
 #[test]
 fn a_settle_is_not_held_back_as_its_consumer_waits_for_what_comes_next() {
     let mut crowd = Publishers::eager(10);
-    crowd.rig.node.handle_gathering(false);
+    crowd.rig.node.handle_linger(false);
     crowd.rig.connect(CONSUMER);
     crowd.ask(CONSUMER, subscribe(crowd.topic, "billing", 1, 70, 4));
     let first = crowd.rig.take_deliveries();
     crowd.round(0..10);
-    crowd.rig.node.handle_gathering(true);
+    crowd.rig.node.handle_linger(true);
     assert_eq!(crowd.publish(0), 0, "it waits for nine more");
     assert_eq!(crowd.ask(CONSUMER, settle(1, &first[0], SettleKind::Ack)), 2);
     assert_eq!(crowd.rig.take_deliveries().len(), 1);
@@ -174,7 +174,7 @@ fn a_settle_is_not_held_back_as_its_consumer_waits_for_what_comes_next() {
 fn an_ack_of_a_consumer_that_keeps_up_joins_the_batch_of_the_publishes_and_any_other_settle_ends_the_wait() {
     for kind in [SettleKind::Ack, SettleKind::Release] {
         let mut crowd = Publishers::eager(10);
-        crowd.rig.node.handle_gathering(false);
+        crowd.rig.node.handle_linger(false);
         crowd.rig.connect(CONSUMER);
         crowd.ask(CONSUMER, subscribe(crowd.topic, "billing", 1, 70, 1000));
         let first = crowd.rig.take_deliveries();
@@ -182,7 +182,7 @@ fn an_ack_of_a_consumer_that_keeps_up_joins_the_batch_of_the_publishes_and_any_o
         // While it joined nobody published: who comes back is learned anew.
         (0..20).for_each(|_| crowd.round(0..10));
         crowd.rig.take_deliveries();
-        crowd.rig.node.handle_gathering(true);
+        crowd.rig.node.handle_linger(true);
         assert_eq!(crowd.publish(0), 0, "it waits for nine more");
         let is_ack = kind == SettleKind::Ack;
         let answers = crowd.ask(CONSUMER, settle(1, &first[0], kind));

@@ -165,7 +165,7 @@ impl Connection {
         let (mut too_high, mut stop) = (pin!(pile.too_high()), pin!(asked_to_stop(stopping)));
         let mut check = tokio::time::interval(CHECK_PERIOD);
         check.set_missed_tick_behavior(tokio::time::MissedTickBehavior::Delay);
-        let bell = WakeFlag::of_this_task().await;
+        let wake_flag = WakeFlag::of_this_task().await;
         loop {
             self.flush()?;
             if self.is_done() {
@@ -197,7 +197,7 @@ impl Connection {
             // What is rare comes first, or a busy connection would never come to it. The channel is emptied above in any case.
             tokio::select! {
                 biased;
-                signal = poll_fn(|_| bell.poll(&mut poll_signal)) => {
+                signal = poll_fn(|_| wake_flag.poll(&mut poll_signal)) => {
                     if let Some(reason) = self.handle_signal(signal)? {
                         return Ok(reason);
                     }

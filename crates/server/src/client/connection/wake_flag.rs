@@ -53,11 +53,11 @@ mod tests {
 
     #[tokio::test]
     async fn what_is_pending_is_asked_again_only_once_it_has_rung_and_what_was_ready_at_once() {
-        let bell = WakeFlag::of_this_task().await;
+        let wake_flag = WakeFlag::of_this_task().await;
         let (sender, mut receiver) = tokio::sync::mpsc::unbounded_channel();
         let mut asked = 0;
         let mut ask = || {
-            let polled = bell.poll(|context| {
+            let polled = wake_flag.poll(|context| {
                 asked += 1;
                 receiver.poll_recv(context)
             });
@@ -73,8 +73,8 @@ mod tests {
     async fn a_ring_wakes_the_task() {
         let (sender, mut receiver) = tokio::sync::mpsc::unbounded_channel();
         let task = tokio::spawn(async move {
-            let bell = WakeFlag::of_this_task().await;
-            poll_fn(|_| bell.poll(|context| receiver.poll_recv(context))).await
+            let wake_flag = WakeFlag::of_this_task().await;
+            poll_fn(|_| wake_flag.poll(|context| receiver.poll_recv(context))).await
         });
         // It runs until it waits.
         tokio::task::yield_now().await;

@@ -90,8 +90,8 @@ impl Bench {
 
     fn checkpoint(&self, log_index: u64) {
         let meta = CheckpointMeta { log_index, ..CheckpointMeta::default() };
-        let image = Box::new(Shard::default().image());
-        self.jobs.send(SegmentJob::Checkpoint { meta, image, holds: None });
+        let snapshot = Box::new(Shard::default().snapshot());
+        self.jobs.send(SegmentJob::Checkpoint { meta, snapshot, holds: None });
     }
 
     /// The next word of the writer; nothing within the time is none.
@@ -219,8 +219,8 @@ fn work_lets_the_writer_rest_and_a_checkpoint_does_not() {
     let (sender, _jobs, hurried) = super::channel();
     sender.send(SegmentJob::Work { ticket: 1, work: work(1, 1, 10) });
     assert!(hurried.try_recv().is_err());
-    let image = Box::new(Shard::default().image());
-    sender.send(SegmentJob::Checkpoint { meta: CheckpointMeta::default(), image, holds: None });
+    let snapshot = Box::new(Shard::default().snapshot());
+    sender.send(SegmentJob::Checkpoint { meta: CheckpointMeta::default(), snapshot, holds: None });
     sender.hurry();
     assert_eq!(hurried.try_iter().count(), 1, "it is told once, however many wait");
 }

@@ -121,7 +121,7 @@ impl Node {
     }
 
     /// What is stored: the last sequence of every partition, and every path's books.
-    fn books(&self) -> Value {
+    fn counters(&self) -> Value {
         let (status, body) = get(self.running.addresses().admin, "/stats", &String::from_utf8_lossy(self.token));
         assert_eq!(status, 200, "{body}");
         let stats: Value = serde_json::from_str(&body).expect("JSON");
@@ -131,8 +131,8 @@ impl Node {
                 let keys = ["group", "produced", "delivered", "dropped", "dlq", "depth"];
                 keys.iter().map(|key| ((*key).to_owned(), group[*key].clone())).collect()
             };
-            let books: Vec<_> = items(&topic["groups"]).iter().map(book).collect();
-            serde_json::json!({"topic": topic["topic"], "id": topic["id"], "last_seq": last, "books": books})
+            let counters: Vec<_> = items(&topic["groups"]).iter().map(book).collect();
+            serde_json::json!({"topic": topic["topic"], "id": topic["id"], "last_seq": last, "books": counters})
         };
         items(&stats["topics"]).iter().map(topic).collect()
     }
@@ -142,7 +142,7 @@ impl Node {
         // Shown when a test fails: the last one is the row that did.
         println!("row: {name}");
         let (mut client, request) = (row.ask)(self);
-        let before = self.books();
+        let before = self.counters();
         client.write(&request);
         let refused = client.err();
         assert_eq!(refused.code, Some(row.code), "{name}: {}", refused.text);
@@ -161,7 +161,7 @@ impl Node {
             client.send(|out| Ping.encode(out));
             assert_eq!(client.ok().0, Op::Ping, "{name}: the connection stays open");
         }
-        assert_eq!(self.books(), before, "{name}: nothing was stored");
+        assert_eq!(self.counters(), before, "{name}: nothing was stored");
     }
 }
 

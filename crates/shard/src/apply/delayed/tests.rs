@@ -84,7 +84,7 @@ impl Bench {
 
     fn deliver_effects(&mut self, path: PathId) -> Vec<Effect> {
         let grant = Grant::Push { window_messages: 5000, window_bytes: 1 << 20 };
-        let deliver = Deliver { path, member: MemberId::new(70), grant, max_messages: 1024, stretch: None };
+        let deliver = Deliver { path, member: MemberId::new(70), grant, max_messages: 1024, range: None };
         self.run(&[Command::Deliver(deliver)]).effects
     }
 
@@ -104,9 +104,9 @@ impl Bench {
         self.run(&[Command::Settle(Settle { path, items: vec![item] })]);
     }
 
-    fn books(&self, path: PathId) -> Counters {
+    fn counters(&self, path: PathId) -> Counters {
         let state = self.shard.state();
-        state.books(&state.paths[&path])
+        state.counters(&state.paths[&path])
     }
 
     fn delayed(&self) -> usize {
@@ -139,7 +139,7 @@ fn p4_a_delayed_message_has_its_sequence_at_once_and_is_delivered_when_it_is_due
     assert_eq!(bench.publish(0, b"", 500, 0), stored(1, false));
     assert_eq!(bench.publish(0, b"", 0, 0), stored(2, false));
     assert_eq!(bench.deliver(PATH).iter().map(|lease| lease.seq.get()).collect::<Vec<_>>(), [2]);
-    assert_eq!((bench.books(PATH).produced, bench.books(PATH).depth), (2, 2), "P9");
+    assert_eq!((bench.counters(PATH).produced, bench.counters(PATH).depth), (2, 2), "P9");
     assert_eq!(bench.next_due(), Some(500));
     assert_eq!(bench.deliver_at(499, PATH), [0; 0]);
     bench.time_ms = 500;
@@ -148,7 +148,7 @@ fn p4_a_delayed_message_has_its_sequence_at_once_and_is_delivered_when_it_is_due
     assert_eq!(bench.delayed(), 1, "it stays until the path has taken it");
     assert_ne!(bench.next_due(), Some(500), "but it is told once");
     assert_eq!(bench.deliver_at(501, PATH), [1]);
-    assert_eq!((bench.delayed(), bench.books(PATH).depth), (0, 2));
+    assert_eq!((bench.delayed(), bench.counters(PATH).depth), (0, 2));
 }
 
 #[test]
@@ -176,7 +176,7 @@ fn p2_a_batch_that_would_have_too_many_wait_is_refused_whole() {
     let mut bench = Bench::ready();
     let full = Refusal::DelayedFull { partition: Partition::ZERO, limit: 3 };
     assert_eq!(bench.publish_batch(&[5, 0, 5, 5, 5]), Outcome::Refused(full));
-    assert_eq!((bench.delayed(), bench.books(PATH).produced), (0, 0));
+    assert_eq!((bench.delayed(), bench.counters(PATH).produced), (0, 0));
     assert!(matches!(bench.publish_batch(&[5, 0, 5, 5]), Outcome::PublishedBatch(stored) if stored.len() == 4));
     assert_eq!(bench.delayed(), 3);
 }
@@ -212,7 +212,7 @@ fn p4_a_group_that_comes_later_gets_what_is_delayed_when_it_is_due_and_not_befor
     assert_eq!(bench.deliver_at(500, latest), [0; 0], "what lies below its start is nothing to it");
     assert_eq!(bench.deliver_at(500, LATER), [1, 3]);
     assert_eq!(bench.delayed(), 0);
-    let produced: Vec<u64> = [PATH, LATER, latest].iter().map(|path| bench.books(*path).produced).collect();
+    let produced: Vec<u64> = [PATH, LATER, latest].iter().map(|path| bench.counters(*path).produced).collect();
     assert_eq!(produced, [3, 3, 1]);
 }
 
@@ -228,9 +228,9 @@ fn p4_without_a_group_what_is_due_becomes_a_message_like_any_other() {
     bench.join("billing", StartPolicy::Earliest);
     // Nothing is remembered of it: the index tells, as of every message that nobody could have asked for.
     let facts = vec![MessageMeta { key_hash: KeyHash::NONE, size_bytes: 10, expires_at_ms: 0 }];
-    let stretch = IndexRange { partition: Partition::ZERO, first: Seq::FIRST, facts };
+    let range = IndexRange { partition: Partition::ZERO, first: Seq::FIRST, facts };
     let grant = Grant::Push { window_messages: 9, window_bytes: 99 };
-    let deliver = Deliver { path: PATH, member: MemberId::new(70), grant, max_messages: 9, stretch: Some(stretch) };
+    let deliver = Deliver { path: PATH, member: MemberId::new(70), grant, max_messages: 9, range: Some(range) };
     bench.run(&[Command::Deliver(deliver)]);
     let path = &bench.shard.state().paths[&PATH].partitions[0];
     assert_eq!((path.in_flight(), path.delayed()), (1, 1));
@@ -265,7 +265,7 @@ fn p4_messages_without_a_life_of_their_own_have_the_topics_and_all_expire_in_clu
     let told: Vec<_> = events.iter().map(|event| (event.first_seq.get(), event.count)).collect();
     assert_eq!(told, [(1, 1), (3, 1)], "2 is leased, and 4 never expires");
     let expected = Counters { produced: 4, dropped: 2, depth: 2, ..Counters::default() };
-    assert_eq!(bench.books(PATH), expected);
+    assert_eq!(bench.counters(PATH), expected);
 }
 
 #[test]
@@ -283,7 +283,7 @@ fn p4_an_expired_backlog_is_dropped_in_bounded_steps_as_one_event_each() {
         assert_eq!(events.len(), 1);
         assert_eq!((events[0].count, events[0].first_seq.get()), (count, first_seq));
     }
-    assert_eq!(bench.books(PATH), Counters { produced: 3000, dropped: 3000, ..Counters::default() });
+    assert_eq!(bench.counters(PATH), Counters { produced: 3000, dropped: 3000, ..Counters::default() });
 }
 
 #[test]
@@ -296,7 +296,7 @@ fn p4_p9_what_a_purge_drops_of_the_delayed_never_comes_and_a_seek_back_brings_it
     assert_eq!((bench.deliver_at(0, PATH), bench.deliver_at(0, LATER)), (vec![3], vec![3]));
     let purged = bench.run(&[Command::PurgePath { path: PATH }]);
     assert_eq!(purged.outcomes, [Outcome::Moved { replayed: 0, dropped: 3, is_partial: false }]);
-    assert_eq!((bench.books(PATH).depth, bench.books(LATER).depth, bench.delayed()), (0, 3, 2));
+    assert_eq!((bench.counters(PATH).depth, bench.counters(LATER).depth, bench.delayed()), (0, 3, 2));
     assert_eq!(
         (bench.deliver_at(500, PATH), bench.deliver_at(500, LATER)),
         (vec![], vec![1]),
@@ -305,12 +305,12 @@ fn p4_p9_what_a_purge_drops_of_the_delayed_never_comes_and_a_seek_back_brings_it
     let sought = bench.run(&[Command::SeekPath { path: PATH, target: SeekTarget::Earliest }]);
     assert_eq!(sought.outcomes, [Outcome::Moved { replayed: 3, dropped: 0, is_partial: false }]);
     let facts = vec![MessageMeta { key_hash: KeyHash::NONE, size_bytes: 1, expires_at_ms: 0 }; 3];
-    let stretch = Some(IndexRange { partition: Partition::ZERO, first: Seq::FIRST, facts });
+    let range = Some(IndexRange { partition: Partition::ZERO, first: Seq::FIRST, facts });
     let grant = Grant::Push { window_messages: 5000, window_bytes: 1 << 20 };
     let member = MemberId::new(70);
-    let applied = bench.run(&[Command::Deliver(Deliver { path: PATH, member, grant, max_messages: 9, stretch })]);
+    let applied = bench.run(&[Command::Deliver(Deliver { path: PATH, member, grant, max_messages: 9, range })]);
     assert_eq!(applied.outcomes, [Outcome::Delivered { count: 2, too_large: None }], "1 and 3: 2 is not due");
-    assert_eq!(bench.books(PATH).depth, 3);
+    assert_eq!(bench.counters(PATH).depth, 3);
     assert_eq!((bench.deliver_at(600, PATH), bench.deliver_at(600, LATER)), (vec![2], vec![2]));
     assert_eq!(bench.delayed(), 0);
 }

@@ -123,7 +123,7 @@ fn p4_p9_a_topic_grows_without_a_step_for_any_group_and_every_group_owes_what_is
     let of_later = made(&bench);
     assert_eq!(of_later, 2000 + 65, "publishing visits no path");
     let state = bench.shard.state();
-    assert!(state.paths.values().all(|path| state.books(path).depth == 199), "P9: everybody owes everything");
+    assert!(state.paths.values().all(|path| state.counters(path).depth == 199), "P9: everybody owes everything");
     let got = bench.deliver_places(500);
     let mut expected: Vec<_> = stored.iter().map(|append| (append.partition.get(), append.seq.get())).collect();
     expected.sort_unstable();
@@ -140,9 +140,9 @@ fn p4_p9_a_topic_grows_without_a_step_for_any_group_and_every_group_owes_what_is
         if ledger.event.kind == crate::ledger::LedgerKind::Dropped(mortarmq_types::DropReason::GroupDeleted))
     });
     assert!(told.count() >= 50, "the ledger of each partition is told");
-    let mut image = bytes::BytesMut::new();
-    bench.shard.image().encode(&mut image);
-    let restored = crate::Shard::from_image(image.freeze()).expect("it was just encoded");
+    let mut snapshot = bytes::BytesMut::new();
+    bench.shard.snapshot().encode(&mut snapshot);
+    let restored = crate::Shard::from_snapshot(snapshot.freeze()).expect("it was just encoded");
     assert_eq!(restored.state(), bench.shard.state());
     restored.check();
 }
@@ -169,9 +169,9 @@ fn rule_9_a_topic_that_grows_with_its_dead_letters_stays_within_what_a_start_acc
     assert_eq!(bench.shard.state().path_partitions_total, 257, "what is refused changes nothing");
     assert_eq!(bench.change(change_topic(TOPIC, &[(Setting::Partitions, 1020)])), DONE);
     assert_eq!(bench.shard.state().path_partitions_total, 257 * 1020);
-    let mut image = bytes::BytesMut::new();
-    bench.shard.image().encode(&mut image);
-    let restored = crate::Shard::from_image(image.freeze()).expect("what was accepted is restored");
+    let mut snapshot = bytes::BytesMut::new();
+    bench.shard.snapshot().encode(&mut snapshot);
+    let restored = crate::Shard::from_snapshot(snapshot.freeze()).expect("what was accepted is restored");
     assert_eq!(restored.state(), bench.shard.state());
 }
 
@@ -289,12 +289,12 @@ fn initial_values_count_for_what_is_made_later_and_for_the_bounds_at_once() {
     assert_eq!(bench.publish(100..101, b"", b"x"), [super::stored(100, true)]);
     let expired = Refusal::SeqExpired { found: mortarmq_types::ProducerSeq::new(36) };
     assert_eq!(bench.publish(36..37, b"", b"x"), [Outcome::Refused(expired)], "64 are remembered");
-    let image = |bench: &Bench| {
+    let snapshot = |bench: &Bench| {
         let mut bytes = bytes::BytesMut::new();
-        bench.shard.image().encode(&mut bytes);
+        bench.shard.snapshot().encode(&mut bytes);
         bytes.freeze()
     };
-    let restored = crate::apply::Shard::from_image(image(&bench)).expect("its own image");
+    let restored = crate::apply::Shard::from_snapshot(snapshot(&bench)).expect("its own image");
     assert_eq!(restored.state().defaults, bench.shard.state().defaults);
 }
 
@@ -323,8 +323,8 @@ fn p4_a_group_that_nobody_uses_expires_after_its_time_is_counted_and_never_while
     assert_eq!(expired(&bench.run(&[leave()])), None, "somebody used it in time: it begins anew");
     // It survives an image, and a time that is set later counts from when it became idle.
     let mut bytes = bytes::BytesMut::new();
-    bench.shard.image().encode(&mut bytes);
-    bench.shard = crate::apply::Shard::from_image(bytes.freeze()).expect("its own image");
+    bench.shard.snapshot().encode(&mut bytes);
+    bench.shard = crate::apply::Shard::from_snapshot(bytes.freeze()).expect("its own image");
     bench.time_ms = 110_999;
     assert_eq!(expired(&bench.run(&[])), None);
     bench.time_ms = 111_000;

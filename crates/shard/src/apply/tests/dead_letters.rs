@@ -58,8 +58,8 @@ impl Bench {
         &self.shard.state().paths[&id]
     }
 
-    pub(super) fn books_of(&self, id: PathId) -> Counters {
-        self.shard.state().books(self.path(id))
+    pub(super) fn counters_of(&self, id: PathId) -> Counters {
+        self.shard.state().counters(self.path(id))
     }
 
     pub(super) fn topic(&self, id: TopicIncarnation) -> &Topic {
@@ -68,7 +68,7 @@ impl Bench {
 
     pub(super) fn deliver_dead(&mut self, member: MemberId) -> Vec<DeliverEffect> {
         let grant = Grant::Push { window_messages: 9, window_bytes: 1 << 20 };
-        let deliver = Deliver { path: OWN_BOOK, member, grant, max_messages: 9, stretch: None };
+        let deliver = Deliver { path: OWN_BOOK, member, grant, max_messages: 9, range: None };
         super::delivered(self.run(&[Command::Deliver(deliver)]))
     }
 
@@ -121,9 +121,9 @@ fn p4_the_command_that_settles_a_dead_message_stores_its_dead_letter() {
         assert_eq!(copy.payload_bytes as usize, 10 + added, "its size is its source's and what is added");
     }
     let expected = Counters { produced: 2, dlq: 1, depth: 1, ..Counters::default() };
-    assert_eq!(bench.books_of(PATH), expected, "P9");
+    assert_eq!(bench.counters_of(PATH), expected, "P9");
     assert_eq!(
-        bench.books_of(OWN_BOOK),
+        bench.counters_of(OWN_BOOK),
         Counters { produced: 1, depth: 1, ..Counters::default() },
         "owed from the first on"
     );
@@ -167,7 +167,7 @@ fn p4_leases_that_end_by_themselves_use_attempts_up_too() {
         let copies = copies(effects);
         assert_eq!((copies.len(), copies[0].envelope.reason), (1, Death::Exhausted(cause)));
         assert_eq!(copies[0].envelope.error, "", "nobody said anything");
-        assert_eq!(bench.books_of(PATH), Counters { produced: 1, dlq: 1, ..Counters::default() });
+        assert_eq!(bench.counters_of(PATH), Counters { produced: 1, dlq: 1, ..Counters::default() });
     }
 }
 
@@ -185,7 +185,7 @@ fn p6_a_rejected_message_is_dead_once_however_often_that_is_said() {
     for late in [SettleKind::Ack, nack("late"), SettleKind::Release, SettleKind::Extend] {
         assert_eq!(bench.settle_on(PATH, 1, delivery, late).0, SettleCode::Unknown);
     }
-    assert_eq!(bench.books_of(PATH).dlq, 1);
+    assert_eq!(bench.counters_of(PATH).dlq, 1);
 }
 
 #[test]

@@ -53,8 +53,8 @@ impl Bench {
 
     fn restored(&mut self) {
         let mut bytes = BytesMut::new();
-        self.shard.image().encode(&mut bytes);
-        let restored = Shard::from_image(bytes.freeze()).expect("its own image");
+        self.shard.snapshot().encode(&mut bytes);
+        let restored = Shard::from_snapshot(bytes.freeze()).expect("its own image");
         assert_eq!(restored.state(), self.shard.state());
         self.shard = restored;
     }

@@ -45,8 +45,8 @@ impl Restarting {
     fn run(&mut self, command: Command) -> Applied {
         let applied = self.bench.run(&[command]);
         let mut bytes = BytesMut::new();
-        self.bench.shard.image().encode(&mut bytes);
-        let restored = Shard::from_image(bytes.freeze()).expect("just written");
+        self.bench.shard.snapshot().encode(&mut bytes);
+        let restored = Shard::from_snapshot(bytes.freeze()).expect("just written");
         assert_eq!(restored.state(), self.bench.shard.state());
         self.bench.shard = restored;
         for effect in &applied.effects {
@@ -76,7 +76,7 @@ impl Restarting {
     /// What a member is given, as partition, sequence and delivery; and what it then holds in all.
     fn deliver(&mut self, member: MemberId, grant: Grant) -> Vec<(Partition, Seq, DeliveryId)> {
         let grant = if let Grant::Pull { max_bytes, .. } = grant { pull(max_bytes) } else { grant };
-        let deliver = Deliver { path: PATH, member, grant, max_messages: 1024, stretch: None };
+        let deliver = Deliver { path: PATH, member, grant, max_messages: 1024, range: None };
         let given = delivered(self.run(Command::Deliver(deliver)));
         let one = |it: &DeliverEffect| -> Vec<_> {
             it.leases.iter().map(|lease| (it.partition, lease.seq, lease.delivery_id)).collect()
@@ -104,8 +104,8 @@ impl Restarting {
         self.bench.shard.state()
     }
 
-    fn books(&self) -> Counters {
-        self.state().books(&self.state().paths[&PATH])
+    fn counters(&self) -> Counters {
+        self.state().counters(&self.state().paths[&PATH])
     }
 
     /// Two messages, 1 and 2, that two workers died of. `MEMBER` is gone.
@@ -159,7 +159,7 @@ fn work_until_done(lives: &mut Restarting, grant: Grant, is_poison: impl Fn(u64)
         };
         lives.run(Command::Settle(Settle { path: PATH, items: given.iter().map(item).collect() }));
     }
-    panic!("the path does not come to an end: {:?}", lives.books());
+    panic!("the path does not come to an end: {:?}", lives.counters());
 }
 
 #[test]
@@ -172,7 +172,7 @@ fn p4_a_message_that_kills_its_workers_dies_alone() {
             let died = work_until_done(&mut lives, grant, |seq| poison.contains(&seq));
             let dead = poison.len() as u64;
             let expected = Counters { produced: 256, delivered: 256 - dead, dlq: dead, ..Counters::default() };
-            assert_eq!(lives.books(), expected);
+            assert_eq!(lives.counters(), expected);
             for seq in 1..=256 {
                 let charged = lives.charged.get(&seq).copied().unwrap_or(0);
                 if poison.contains(&seq) {
@@ -196,10 +196,10 @@ fn p4_a_message_that_kills_its_workers_dies_alone_among_keys_partitions_and_limi
         }
         let poison = |seq: u64| seq % 20 == 5;
         work_until_done(&mut lives, push(64), poison);
-        let books = lives.books();
-        assert_eq!((books.produced, books.depth, books.dropped), (99, 0, 0), "{books:?}");
+        let counters = lives.counters();
+        assert_eq!((counters.produced, counters.depth, counters.dropped), (99, 0, 0), "{counters:?}");
         let seqs = lives.state().topics[&TOPIC].partitions.iter().flat_map(|it| 1..=it.last_seq.get());
-        assert_eq!(books.dlq, seqs.filter(|seq| poison(*seq)).count() as u64, "none of the others is dead");
+        assert_eq!(counters.dlq, seqs.filter(|seq| poison(*seq)).count() as u64, "none of the others is dead");
     }
 }
 
@@ -313,7 +313,7 @@ fn a_reserved_member_that_leaves_or_dies_makes_room_for_another() {
         lives.ack([3]);
         assert_eq!(lives.push(B), [1]);
         lives.ack([1]);
-        assert_eq!(lives.books().delivered, 3);
+        assert_eq!(lives.counters().delivered, 3);
     }
 }
 
@@ -327,7 +327,7 @@ fn a_pull_gets_one_that_is_alone_when_its_member_holds_nothing() {
     lives.ack([1]);
     assert_eq!(lives.deliver(MEMBER, pull(0)).len(), 1);
     lives.ack([2]);
-    assert_eq!(lives.books().delivered, 2);
+    assert_eq!(lives.counters().delivered, 2);
 }
 
 #[test]

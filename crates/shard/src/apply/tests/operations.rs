@@ -39,9 +39,9 @@ impl Bench {
         &self.shard.state().paths[&PATH].partitions[0]
     }
 
-    fn books(&self) -> Counters {
+    fn counters(&self) -> Counters {
         let state = self.shard.state();
-        state.books(&state.paths[&PATH])
+        state.counters(&state.paths[&PATH])
     }
 
     /// Publishes 100,000 messages and leases three times 1,024 of them to a member.
@@ -60,9 +60,9 @@ impl Bench {
     /// Delivers with facts from `first` on, as a leader does for a path that lags.
     fn deliver_from(&mut self, first: u64) -> Vec<Leased> {
         let fact = MessageMeta { key_hash: KeyHash::NONE, size_bytes: 10, expires_at_ms: 0 };
-        let stretch = Some(IndexRange { partition: Partition::ZERO, first: Seq::new(first), facts: vec![fact; 100] });
+        let range = Some(IndexRange { partition: Partition::ZERO, first: Seq::new(first), facts: vec![fact; 100] });
         let grant = Grant::Push { window_messages: 9000, window_bytes: 1 << 20 };
-        let deliver = Deliver { path: PATH, member: MEMBER, grant, max_messages: 50, stretch };
+        let deliver = Deliver { path: PATH, member: MEMBER, grant, max_messages: 50, range };
         let delivered = delivered(self.run(&[Command::Deliver(deliver)]));
         delivered.into_iter().flat_map(|deliver| deliver.leases).collect()
     }
@@ -78,8 +78,8 @@ impl Bench {
             let steps = before - self.partition().passed_over();
             assert!(steps > 0 && steps <= u64::from(STEPS_MAX), "{steps} messages in one batch");
             let mut bytes = BytesMut::new();
-            self.shard.image().encode(&mut bytes);
-            self.shard = Shard::from_image(bytes.freeze()).expect("just written");
+            self.shard.snapshot().encode(&mut bytes);
+            self.shard = Shard::from_snapshot(bytes.freeze()).expect("just written");
             batches += 1;
         }
         batches
@@ -101,8 +101,8 @@ fn p4_p9_a_purge_of_a_large_backlog_takes_no_more_steps_in_a_batch_than_any_comm
     let refused = || Outcome::Refused(Refusal::MoveUnderWay);
     assert_eq!(bench.run(&others).outcomes, [refused(), refused()]);
     assert!(bench.finish() > 0, "a few are left for a batch of their own");
-    let books = bench.books();
-    assert_eq!((books.produced, books.delivered, books.dropped, books.depth), (100_000, 0, 100_000, 0));
+    let counters = bench.counters();
+    assert_eq!((counters.produced, counters.delivered, counters.dropped, counters.depth), (100_000, 0, 100_000, 0));
     let member = bench.shard.state().paths[&PATH].members[&MEMBER];
     assert_eq!((member.held_messages, member.held_bytes), (0, 0), "its credit is back");
     bench.publish(100_001..100_002, b"", b"x");
@@ -121,7 +121,7 @@ fn p9_a_seek_forwards_leaves_what_is_leased_and_drops_the_rest() {
     bench.run(&[]);
     bench.run(&[]);
     assert!(!bench.partition().is_moving(), "1,500 are dropped, and as many leases looked at");
-    assert_eq!(bench.books().depth, 1572);
+    assert_eq!(bench.counters().depth, 1572);
     assert_eq!(bench.settle(1501, DeliveryId::new(1501), SettleKind::Ack), SettleCode::Done);
     bench.run(&[Command::EndMember(EndMember { path: PATH, member: MEMBER, lost: false })]);
     let other = MemberId::new(71);
@@ -144,8 +144,8 @@ fn p7_a_seek_backwards_brings_messages_back_and_the_ledger_says_so() {
     let told: Vec<_> =
         again.iter().map(|one| (one.seq.get(), one.cause, one.attempt.get(), one.previous.get())).collect();
     assert_eq!(told, [(2, Cause::Replayed, 1, 0), (4, Cause::Replayed, 1, 0)]);
-    let books = bench.books();
-    assert_eq!((books.produced, books.delivered, books.depth), (7, 3, 4));
+    let counters = bench.counters();
+    assert_eq!((counters.produced, counters.delivered, counters.depth), (7, 3, 4));
     assert_eq!(bench.settle(2, leases[1].delivery_id, SettleKind::Ack), SettleCode::Done, "a repeated ack is still OK");
     assert_eq!(bench.partition().in_flight(), 4, "and settles nothing");
 }
@@ -163,8 +163,8 @@ fn p9_a_seek_over_many_unsettled_messages_goes_on_and_its_count_is_right_in_the_
     assert!(bench.deliver_from(1025).is_empty(), "nothing is offered before the path stands where it is to be");
     assert!(!bench.partition().is_moving());
     assert_eq!(bench.partition().position(), Seq::new(101));
-    let books = bench.books();
-    assert_eq!((books.produced, books.depth), (101_486, 100_000 - 1536 + 1486));
+    let counters = bench.counters();
+    assert_eq!((counters.produced, counters.depth), (101_486, 100_000 - 1536 + 1486));
     // Where every unsettled message lies above the target, the count is known at once.
     assert_eq!(
         bench.run(&[seek(SeekTarget::Earliest)]).outcomes,
@@ -193,7 +193,7 @@ fn p4_a_deleted_group_is_gone_with_its_timers_and_one_of_its_name_begins_anew() 
     assert_eq!(bench.run(&[join("billing", MEMBER)]).outcomes, [Outcome::Joined { path: id, member: MEMBER }]);
     assert!(bench.deliver(MEMBER, 9).is_empty(), "the number of the old path is nobody's");
     let state = bench.shard.state();
-    assert_eq!(state.books(&state.paths[&id]).depth, 100_000);
+    assert_eq!(state.counters(&state.paths[&id]).depth, 100_000);
 }
 
 #[test]

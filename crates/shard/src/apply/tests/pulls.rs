@@ -8,7 +8,7 @@ const OTHER: MemberId = MemberId::new(71);
 
 fn pull(member: MemberId, node_incarnation: u64, pull_id: u64, max_messages: u32) -> Command {
     let grant = Grant::Pull { node_incarnation, pull_id, max_bytes: 0 };
-    Command::Deliver(Deliver { path: PATH, member, grant, max_messages, stretch: None })
+    Command::Deliver(Deliver { path: PATH, member, grant, max_messages, range: None })
 }
 
 /// What a command gave, as (sequence, delivery, command that granted it).
@@ -31,8 +31,8 @@ fn given(bench: &mut Bench, command: Command) -> Vec<(u64, u64, u64)> {
     let is_new = all.iter().all(|one| one.granted_at.commit_index == commit_index);
     assert!(is_new || ledger == 0, "nothing was delivered that the ledger would have to tell");
     let mut bytes = BytesMut::new();
-    bench.shard.image().encode(&mut bytes);
-    let restored = Shard::from_image(bytes.freeze()).expect("just written");
+    bench.shard.snapshot().encode(&mut bytes);
+    let restored = Shard::from_snapshot(bytes.freeze()).expect("just written");
     assert_eq!(restored.state(), bench.shard.state());
     bench.shard = restored;
     bench.shard.check();

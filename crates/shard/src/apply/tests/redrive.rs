@@ -47,8 +47,8 @@ impl Bench {
     /// Goes on from an image, which must be the same state.
     fn restart(&mut self) {
         let mut bytes = BytesMut::new();
-        self.shard.image().encode(&mut bytes);
-        let restored = Shard::from_image(bytes.freeze()).expect("just written");
+        self.shard.snapshot().encode(&mut bytes);
+        let restored = Shard::from_snapshot(bytes.freeze()).expect("just written");
         assert_eq!(restored.state(), self.shard.state());
         self.shard = restored;
         self.shard.check();
@@ -84,8 +84,8 @@ fn p9_a_redrive_settles_the_dead_letter_and_owes_its_message_again_in_one_comman
     let deliveries = bench.kill_all(3);
     let (codes, effects) = bench.redrive(vec![letter(2, 2, deliveries[1])]);
     assert_eq!(codes, [DeadLetterCode::Done]);
-    assert_eq!(bench.books_of(PATH), Counters { produced: 4, dlq: 3, depth: 1, ..Counters::default() });
-    assert_eq!(bench.books_of(OWN_BOOK), Counters { produced: 3, dropped: 1, depth: 2, ..Counters::default() });
+    assert_eq!(bench.counters_of(PATH), Counters { produced: 4, dlq: 3, depth: 1, ..Counters::default() });
+    assert_eq!(bench.counters_of(OWN_BOOK), Counters { produced: 3, dropped: 1, depth: 2, ..Counters::default() });
     assert_eq!(bench.path(OWN_BOOK).partitions[0].dropped_by(DropReason::Redriven), 1);
     let left = (OWN_BOOK, LedgerKind::Dropped(DropReason::Redriven), 2, 0, "to orders/billing 0:2");
     let owed = (PATH, LedgerKind::Redriven, 2, deliveries[1].get(), "from sequence 2 of $dlq.orders");
@@ -101,7 +101,7 @@ fn p9_a_redrive_settles_the_dead_letter_and_owes_its_message_again_in_one_comman
     assert_eq!(bench.settle(2, lease.delivery_id, SettleKind::Ack), SettleCode::Done);
     assert_eq!(bench.lowest_pin(), None);
     let expected = Counters { produced: 4, delivered: 1, dlq: 3, ..Counters::default() };
-    assert_eq!(bench.books_of(PATH), expected);
+    assert_eq!(bench.counters_of(PATH), expected);
     bench.restart();
 }
 
@@ -117,8 +117,11 @@ fn a_second_redrive_waits_until_the_first_is_settled() {
     assert_eq!(bench.redrive(vec![letter(1, 1, died_by)]).0, [DeadLetterCode::Unsettled], "it is leased there");
     assert_eq!(bench.settle(1, lease.delivery_id, SettleKind::Ack), SettleCode::Done);
     assert_eq!(bench.redrive(vec![letter(1, 1, died_by)]).0, [DeadLetterCode::Done]);
-    assert_eq!(bench.books_of(PATH), Counters { produced: 3, delivered: 1, dlq: 1, depth: 1, ..Counters::default() });
-    assert_eq!(bench.books_of(OWN_BOOK), Counters { produced: 2, dropped: 2, ..Counters::default() });
+    assert_eq!(
+        bench.counters_of(PATH),
+        Counters { produced: 3, delivered: 1, dlq: 1, depth: 1, ..Counters::default() }
+    );
+    assert_eq!(bench.counters_of(OWN_BOOK), Counters { produced: 2, dropped: 2, ..Counters::default() });
 }
 
 #[test]
@@ -135,7 +138,7 @@ fn p4_a_redriven_message_that_dies_again_is_copied_from_its_dead_letter_which_is
     assert_eq!((copy.envelope.seq.get(), copy.envelope.delivery), (1, lease.delivery_id));
     assert_eq!(copy.payload_bytes, copy.envelope.payload_bytes(10), "the first envelope is not part of it");
     assert_eq!(bench.lowest_pin(), None);
-    assert_eq!(bench.books_of(PATH), Counters { produced: 2, dlq: 2, ..Counters::default() });
+    assert_eq!(bench.counters_of(PATH), Counters { produced: 2, dlq: 2, ..Counters::default() });
     assert_eq!(bench.redrive(vec![letter(2, 1, lease.delivery_id)]).0, [DeadLetterCode::Done]);
     assert_eq!(bench.lowest_pin(), Some(2));
     // The older dead letter of the same message is no way around.
@@ -179,7 +182,7 @@ fn each_letter_that_cannot_be_redriven_is_refused_by_name_and_the_others_go() {
     assert_eq!(asked, expected[..9], "a dry run says the same");
     assert_eq!(bench.redrive(letters).0, expected);
     assert_eq!(bench.drop_dead(&[1, 2, 4, 4, 5]), [Leased, Settled, Done, Settled, Unknown]);
-    assert_eq!(bench.books_of(OWN_BOOK), Counters { produced: 4, dropped: 3, depth: 1, ..Counters::default() });
+    assert_eq!(bench.counters_of(OWN_BOOK), Counters { produced: 4, dropped: 3, depth: 1, ..Counters::default() });
     let elsewhere = Command::Redrive(Redrive { topic: TOPIC, partition: Partition::ZERO, letters: Vec::new() });
     assert_eq!(bench.run(&[elsewhere]).outcomes, [Outcome::Refused(Refusal::UnknownTopic)], "nothing there is dead");
     let drop = Command::DropDead(DropDead { topic: TOPIC, partition: Partition::ZERO, seqs: vec![Seq::FIRST] });
@@ -221,7 +224,7 @@ fn p4_a_group_of_the_same_name_is_not_the_one_that_it_died_on() {
     bench.run(&[Command::DeleteGroup { path: PATH }]);
     bench.run(&[join("billing", MEMBER)]);
     assert_eq!(bench.redrive(vec![letter(1, 1, died_by)]).0, [DeadLetterCode::GroupGone]);
-    assert_eq!(bench.books_of(OWN_BOOK).depth, 1);
+    assert_eq!(bench.counters_of(OWN_BOOK).depth, 1);
 }
 
 #[test]
@@ -233,8 +236,8 @@ fn p11_an_image_whose_sources_cannot_be_is_refused() {
         let mut state = bench.shard.state().clone();
         damage(&mut state);
         let mut bytes = BytesMut::new();
-        Shard::of(state).image().encode(&mut bytes);
-        Shard::from_image(bytes.freeze()).err()
+        Shard::of(state).snapshot().encode(&mut bytes);
+        Shard::from_snapshot(bytes.freeze()).err()
     };
     assert_eq!(damaged(|_| ()), None);
     let cut = |state: &mut crate::state::State| {

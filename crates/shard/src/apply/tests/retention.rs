@@ -83,9 +83,9 @@ impl Bench {
         self.path_of(PATH).dropped_by(DropReason::Retention)
     }
 
-    fn books_by(&self, id: PathId) -> Counters {
+    fn counters_by(&self, id: PathId) -> Counters {
         let state = self.shard.state();
-        state.books(&state.paths[&id])
+        state.counters(&state.paths[&id])
     }
 
     /// Leases with a stamp at which nothing has run out, wherever the clock stands.
@@ -106,8 +106,8 @@ impl Bench {
 
     fn restore(&mut self) {
         let mut bytes = BytesMut::new();
-        self.shard.image().encode(&mut bytes);
-        let restored = Shard::from_image(bytes.freeze()).expect("just written");
+        self.shard.snapshot().encode(&mut bytes);
+        let restored = Shard::from_snapshot(bytes.freeze()).expect("just written");
         assert_eq!(restored.state(), self.shard.state());
         self.shard = restored;
     }
@@ -129,8 +129,8 @@ fn p4_p9_messages_go_at_their_age_and_not_before_whatever_a_command_says() {
     assert_eq!(told(&applied.effects), [(dropped, 1, 3), (dropped, 4, 7)], "no further than the command says");
     assert_eq!(files(&applied), [4, 11]);
     assert_eq!((bench.first_seq(), bench.path_of(PATH).position()), (11, Seq::new(11)));
-    let books = bench.books_by(PATH);
-    assert_eq!((books.produced, books.dropped, books.depth, books.difference()), (20, 10, 10, 0));
+    let counters = bench.counters_by(PATH);
+    assert_eq!((counters.produced, counters.dropped, counters.depth, counters.difference()), (20, 10, 10, 0));
     let partition = &bench.shard.state().topics[&TOPIC].partitions[0];
     assert_eq!((partition.kept_bytes() * 2, partition.bytes), (partition.bytes, partition.bytes));
     bench.time_ms = WEEK_MS * 3 / 2;
@@ -164,11 +164,11 @@ fn p5_p6_what_is_leased_stays_until_its_lease_ends_and_holds_back_the_files() {
     let applied = bench.run(&[trim()]);
     assert_eq!((files(&applied), bench.first_seq()), (vec![1], 9), "the record of 1 is still needed");
     assert_eq!(told(&applied.effects), [(LedgerKind::Dropped(DropReason::Retention), 6, 3)]);
-    assert_eq!(bench.books_by(PATH).depth, 5);
+    assert_eq!(bench.counters_by(PATH).depth, 5);
     bench.restore();
     assert_eq!(bench.settle(2, id(2), SettleKind::Extend), SettleCode::Done);
     assert_eq!(bench.settle(1, id(1), SettleKind::Ack), SettleCode::Done, "P6: it may be acked");
-    assert_eq!(bench.books_by(PATH).delivered, 1);
+    assert_eq!(bench.counters_by(PATH).delivered, 1);
     let nack = SettleKind::Nack { delay_ms: 0, error: "later".to_owned() };
     assert_eq!(bench.settle(2, id(2), nack.clone()), SettleCode::Done);
     assert_eq!(bench.settle(2, id(2), nack), SettleCode::Done, "and a settle may be repeated");
@@ -179,8 +179,8 @@ fn p5_p6_what_is_leased_stays_until_its_lease_ends_and_holds_back_the_files() {
     let (ended, dropped) = (LedgerKind::LeaseEnded(Cause::ConsumerLost), LedgerKind::Dropped(DropReason::Retention));
     assert_eq!(told(&lost.effects), [(ended, 4, 1), (dropped, 4, 1), (ended, 5, 1), (dropped, 5, 1)]);
     assert_eq!(files(&lost), [9], "nobody needs any of them");
-    let books = bench.books_by(PATH);
-    assert_eq!((books.produced, books.delivered, books.dropped, books.depth), (8, 1, 7, 0));
+    let counters = bench.counters_by(PATH);
+    assert_eq!((counters.produced, counters.delivered, counters.dropped, counters.depth), (8, 1, 7, 0));
     assert_eq!(bench.shard.state().next_due(), None);
 }
 
@@ -200,8 +200,12 @@ fn p4_a_lease_that_runs_out_ends_its_message_and_a_last_attempt_makes_a_dead_let
     let freed = place(|effect| matches!(effect, Effect::Trim { topic: TOPIC, .. }));
     assert!(place(copied) < freed && freed.is_some(), "the copy is made before its source may go");
     assert_eq!(files(&applied), [4]);
-    let books = bench.books_by(PATH);
-    assert_eq!((books.dropped, books.dlq, books.depth), (1, 2, 0), "given back, rejected, and the last attempt");
+    let counters = bench.counters_by(PATH);
+    assert_eq!(
+        (counters.dropped, counters.dlq, counters.depth),
+        (1, 2, 0),
+        "given back, rejected, and the last attempt"
+    );
 }
 
 #[test]
@@ -295,7 +299,7 @@ fn p10_no_group_and_no_seek_goes_below_what_is_kept() {
     bench.run(&[trim()]);
     assert_eq!((bench.first_seq(), bench.by_retention()), (6, 0), "what is settled is no loss");
     bench.run(&[join("audit", MemberId::new(71))]);
-    assert_eq!(bench.books_by(PathId::new(2)).produced, 5);
+    assert_eq!(bench.counters_by(PathId::new(2)).produced, 5);
     let seek = |target| Command::SeekPath { path: PATH, target };
     let outcome = bench.run(&[seek(SeekTarget::Latest), seek(SeekTarget::Earliest)]).outcomes.remove(1);
     assert_eq!(outcome, Outcome::Moved { replayed: 5, dropped: 0, is_partial: false });
@@ -337,7 +341,7 @@ fn p4_by_bytes_at_least_what_the_setting_promises_stays() {
         assert!(kept <= keep + 8192 && partition.kept_bytes() == kept, "{kept} bytes, told {}", partition.kept_bytes());
     }
     assert!(bench.first_seq() > 700);
-    assert_eq!(bench.books_by(PATH).dropped, bench.first_seq() - 1);
+    assert_eq!(bench.counters_by(PATH).dropped, bench.first_seq() - 1);
 }
 
 #[test]
@@ -382,7 +386,7 @@ fn p4_what_one_group_has_settled_stays_for_the_others() {
     bench.run(&[Command::DeleteGroup { path: PathId::new(2) }, trim()]);
     let first = bench.first_seq();
     assert!(first > 130 && first <= 151, "{first}");
-    assert_eq!((bench.by_retention(), bench.books_by(PATH).depth), (0, 50));
+    assert_eq!((bench.by_retention(), bench.counters_by(PATH).depth), (0, 50));
 }
 
 #[test]
@@ -398,9 +402,9 @@ fn p4_dead_letters_are_kept_as_long_as_the_messages_of_their_source() {
     bench.time_ms += 1;
     bench.run(&[trim]);
     assert_eq!(bench.kept(DEAD).first_seq, Seq::new(2));
-    let books = bench.books_by(PathId::new(2));
-    assert_eq!((books.produced, books.dropped, books.depth), (1, 1, 0), "its own book is right");
-    assert_eq!(bench.books_by(PATH).dlq, 1, "and so is that of its origin");
+    let counters = bench.counters_by(PathId::new(2));
+    assert_eq!((counters.produced, counters.dropped, counters.depth), (1, 1, 0), "its own book is right");
+    assert_eq!(bench.counters_by(PATH).dlq, 1, "and so is that of its origin");
 }
 
 #[test]
@@ -425,7 +429,7 @@ fn p4_a_redriven_message_outlasts_retention_and_its_dead_letter_holds_back_the_f
         applied.effects.iter().filter_map(of).collect::<Vec<_>>()
     };
     assert_eq!(freed(&applied), [1], "the dead letter is pinned");
-    assert_eq!((bench.books_by(PATH).depth, bench.by_retention()), (1, 1));
+    assert_eq!((bench.counters_by(PATH).depth, bench.by_retention()), (1, 1));
     bench.restore();
     let again = bench.lease(9)[0];
     assert_eq!((again.seq, again.cause, again.source), (origin, Cause::Redriven, Some(Seq::new(1))));
@@ -443,7 +447,7 @@ fn p4_a_redriven_message_outlasts_retention_and_its_dead_letter_holds_back_the_f
     };
     let applied = bench.run(&[Command::Settle(Settle { path: PATH, items: vec![item] })]);
     assert_eq!(freed(&applied), [2], "and then nobody needs the dead letter");
-    assert_eq!((bench.books_by(PATH).delivered, bench.books_by(PATH).depth), (1, 0));
+    assert_eq!((bench.counters_by(PATH).delivered, bench.counters_by(PATH).depth), (1, 0));
 }
 
 #[test]

@@ -36,7 +36,7 @@ fn others() -> Vec<Command> {
     };
     let nack = SettleKind::Nack { delay_ms: 250, error: "no such customer".to_owned() };
     let fact = MessageMeta { key_hash: KeyHash::new(5), size_bytes: 7, expires_at_ms: 0 };
-    let stretch = IndexRange { partition: Partition::new(1), first: Seq::new(41), facts: vec![fact; 3] };
+    let range = IndexRange { partition: Partition::new(1), first: Seq::new(41), facts: vec![fact; 3] };
     vec![
         Command::SetDefaults(Defaults::BUILD),
         Command::CreateTopic(CreateTopic {
@@ -58,14 +58,14 @@ fn others() -> Vec<Command> {
             member: MemberId::new(77),
             grant: Grant::Push { window_messages: 256, window_bytes: 1 << 21 },
             max_messages: 16,
-            stretch: Some(stretch),
+            range: Some(range),
         }),
         Command::Deliver(Deliver {
             path: PathId::new(2),
             member: MemberId::new(77),
             grant: Grant::Pull { node_incarnation: 1, pull_id: 2, max_bytes: 3 },
             max_messages: 1,
-            stretch: None,
+            range: None,
         }),
         Command::Settle(Settle {
             path: PathId::new(2),

@@ -107,9 +107,9 @@ impl Bench {
         hidden + paths.remains.iter().map(of_topic).sum::<usize>()
     }
 
-    fn image(&self) -> BytesMut {
+    fn snapshot(&self) -> BytesMut {
         let mut out = BytesMut::new();
-        self.shard.image().encode(&mut out);
+        self.shard.snapshot().encode(&mut out);
         out
     }
 }
@@ -132,14 +132,14 @@ fn join(topic: TopicIncarnation, group: &str, member: u64) -> Command {
 
 fn deliver(path: PathId, member: u64) -> Command {
     let grant = Grant::Push { window_messages: 100, window_bytes: 1 << 20 };
-    Command::Deliver(Deliver { path, member: MemberId::new(member), grant, max_messages: 100, stretch: None })
+    Command::Deliver(Deliver { path, member: MemberId::new(member), grant, max_messages: 100, range: None })
 }
 
 #[test]
 fn p9_a_topic_is_gone_with_its_command_whatever_hangs_on_it_and_memory_follows_in_bounded_steps() {
     // Goal: no command costs more than its steps. Method: 3,000 places and what belongs to them; what is left is counted.
     let mut bench = Bench::full(30, 100);
-    let image_before = bench.image().len();
+    let snapshot_before = bench.snapshot().len();
     let before = bench.pieces();
     assert_eq!(before, 0);
     let deleted = bench.delete();
@@ -153,7 +153,7 @@ fn p9_a_topic_is_gone_with_its_command_whatever_hangs_on_it_and_memory_follows_i
     assert_eq!(state.entries(), 9 + 9 + 9 + 3, "numbers, keys, facts and delayed messages of the other topic");
     assert!(state.timers.earliest().is_none(), "no lease of it ends");
     assert!(state.idle.earliest().is_none(), "no group of it expires");
-    assert!(bench.image().len() < image_before / 10, "an image has nothing of it");
+    assert!(bench.snapshot().len() < snapshot_before / 10, "an image has nothing of it");
     let (mut left, mut turns, mut gone) = (bench.pieces(), 1, deleted.gone);
     assert!(left > 3000 && left < 6000, "{left}");
     while bench.shard.has_remains() {
@@ -186,18 +186,18 @@ fn replicas_that_give_back_at_other_times_or_begin_from_an_image_stay_the_same()
     while given_back.shard.has_remains() {
         given_back.shard.give_back();
     }
-    let image = Shard::from_image(kept.image().freeze()).expect("it was just encoded");
-    let mut from_image = Bench { shard: image, time_ms: kept.time_ms };
+    let snapshot = Shard::from_snapshot(kept.snapshot().freeze()).expect("it was just encoded");
+    let mut from_snapshot = Bench { shard: snapshot, time_ms: kept.time_ms };
     let stranger = PathId::new(2);
     for time_ms in [1000, 6000, 40_000, 70_000, 700_000] {
         let mut seen = vec![];
-        for bench in [&mut kept, &mut given_back, &mut from_image] {
+        for bench in [&mut kept, &mut given_back, &mut from_snapshot] {
             bench.time_ms = time_ms;
             let commands = [create("orders", 4), join(OLD, "g1", 7), deliver(stranger, 1), deliver(PathId::new(1), 1)];
             let applied = bench.run(&commands);
-            seen.push((applied.outcomes, applied.effects, bench.shard.state().next_due(), bench.image()));
+            seen.push((applied.outcomes, applied.effects, bench.shard.state().next_due(), bench.snapshot()));
         }
-        assert_eq!(kept.shard.state(), from_image.shard.state(), "at {time_ms}");
+        assert_eq!(kept.shard.state(), from_snapshot.shard.state(), "at {time_ms}");
         assert!(seen[0] == seen[1] && seen[0] == seen[2], "at {time_ms}: {:?}", seen.iter().map(|it| &it.0));
         assert_eq!(seen[0].0[1], Outcome::Refused(Refusal::UnknownTopic), "its handle stands for nothing");
         assert_eq!(seen[0].0[2], Outcome::Delivered { count: 0, too_large: None });
@@ -295,7 +295,7 @@ fn rule_9_a_partition_costs_as_many_steps_as_its_entries_take() {
     let grant = Grant::Push { window_messages: 5000, window_bytes: 1 << 30 };
     for _ in 0..4 {
         let (path, member) = (PathId::new(1), MemberId::new(1));
-        bench.run(&[Command::Deliver(Deliver { path, member, grant, max_messages: 1024, stretch: None })]);
+        bench.run(&[Command::Deliver(Deliver { path, member, grant, max_messages: 1024, range: None })]);
     }
     let state = bench.shard.state();
     let (topic, path) = (&state.topics[&OLD].partitions[0], &state.paths[&PathId::new(1)].partitions[0]);
@@ -315,14 +315,14 @@ fn rule_9_a_partition_costs_as_many_steps_as_its_entries_take() {
 fn what_an_image_still_has_goes_with_the_image() {
     // Goal: giving back copies nothing that an image shares. Method: an image lives while its topic is deleted.
     let mut bench = Bench::full(3, 4);
-    let image = bench.shard.image();
-    let before = bench.image();
+    let snapshot = bench.shard.snapshot();
+    let before = bench.snapshot();
     bench.delete();
     while bench.shard.has_remains() {
         bench.shard.give_back();
     }
     let mut after = BytesMut::new();
-    image.encode(&mut after);
+    snapshot.encode(&mut after);
     assert_eq!(before, after, "the image is what it was");
     assert_ne!(DeliveryId::ZERO, bench.shard.state().last_delivery, "numbers go on (P10)");
 }

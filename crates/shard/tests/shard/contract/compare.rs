@@ -152,8 +152,8 @@ fn compare_counters(
         dlq: obligation.count(Fate::Dead),
         depth: count(&|_| true),
     };
-    let books = partition.books(last);
-    allowed!(books == expected, "P9: {books:?}, counted {expected:?}");
+    let counters = partition.counters(last);
+    allowed!(counters == expected, "P9: {counters:?}, counted {expected:?}");
     for reason in DropReason::ALL {
         let (found, counted) = (partition.dropped_by(*reason), dropped(reason));
         allowed!(found == counted, "P9: {found} dropped by {reason}, counted {counted}");

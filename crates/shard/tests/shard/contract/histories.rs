@@ -73,7 +73,7 @@ const LEAST: u64 = 100;
 struct Step {
     advance: Advance,
     gap_ms: u64,
-    image: bool,
+    snapshot: bool,
     ops: Vec<Op>,
 }
 
@@ -130,7 +130,7 @@ impl ModelRun {
         };
         while partitions(self.shard.state()).iter().any(PathPartition::is_moving) {
             let before = partitions(self.shard.state());
-            self.go_on_from_image()?;
+            self.go_on_from_snapshot()?;
             let bytes = BatchBuilder::default().close(stamp);
             let went_on = self.shard.apply(bytes, Epoch::new(1)).map_err(|error| error.to_string())?;
             self.shard.check();
@@ -168,20 +168,20 @@ impl ModelRun {
         }
         let (advance_ms, gap_ms) = moves.take().unwrap_or_default();
         self.batch(advance_ms, gap_ms, &mut builder)?;
-        if step.image {
-            self.go_on_from_image()?;
+        if step.snapshot {
+            self.go_on_from_snapshot()?;
         }
         Ok(())
     }
 
-    fn go_on_from_image(&mut self) -> Result<(), String> {
+    fn go_on_from_snapshot(&mut self) -> Result<(), String> {
         let encoded = |shard: &Shard| {
             let mut bytes = BytesMut::new();
-            shard.image().encode(&mut bytes);
+            shard.snapshot().encode(&mut bytes);
             bytes.freeze()
         };
         let bytes = encoded(&self.shard);
-        let twin = Shard::from_image(bytes.clone()).map_err(|error| format!("P10: the image: {error}"))?;
+        let twin = Shard::from_snapshot(bytes.clone()).map_err(|error| format!("P10: the image: {error}"))?;
         if twin.state() != self.shard.state() || encoded(&twin) != bytes {
             return Err("P10: a shard from its image is another".to_owned());
         }
@@ -254,8 +254,8 @@ fn steps(seed: u64, ops: &[u64]) -> Vec<Step> {
         _ => Advance::Ms(*random.pick(&[1000, 1000, 700_000, 90_000_000])),
     };
     let gap_ms = if random.below(12) == 0 { random.below(1500) } else { 0 };
-    let image = random.below(8) == 0;
-    let at_once = |ops| Step { advance: Advance::Ms(0), gap_ms: 0, image: false, ops };
+    let snapshot = random.below(8) == 0;
+    let at_once = |ops| Step { advance: Advance::Ms(0), gap_ms: 0, snapshot: false, ops };
     match random.below(31) {
         24 => {
             // The key of the second may come at the last moment of the first's window, at the first one after, or wherever it ends.
@@ -263,7 +263,7 @@ fn steps(seed: u64, ops: &[u64]) -> Vec<Step> {
             let later = Step {
                 advance: Advance::Ms(*random.pick(&[59_999, 60_000, 30_000])),
                 gap_ms: 0,
-                image,
+                snapshot,
                 ops: vec![again],
             };
             vec![at_once(vec![first]), later]
@@ -271,17 +271,18 @@ fn steps(seed: u64, ops: &[u64]) -> Vec<Step> {
         29..31 => vec![at_once(Op::waits_at_the_bound(random.next_u64()))],
         25..28 => vec![at_once(Op::trim_under_load(random.next_u64()))],
         28 if random.below(3) == 0 => {
-            let later = Step { advance: Advance::Ms(*random.pick(&[1999, 2000])), gap_ms: 0, image, ops: Vec::new() };
-            let gone = Step { advance: Advance::NextDue { before_ms: 0 }, gap_ms: 0, image: false, ops: Vec::new() };
+            let later =
+                Step { advance: Advance::Ms(*random.pick(&[1999, 2000])), gap_ms: 0, snapshot, ops: Vec::new() };
+            let gone = Step { advance: Advance::NextDue { before_ms: 0 }, gap_ms: 0, snapshot: false, ops: Vec::new() };
             vec![at_once(Op::abandon(random.next_u64())), later, gone]
         }
         22 => {
             let [pull, again] = Op::pulled_twice(random.next_u64());
-            vec![at_once(vec![pull]), Step { advance, gap_ms, image, ops: vec![again] }]
+            vec![at_once(vec![pull]), Step { advance, gap_ms, snapshot, ops: vec![again] }]
         }
-        0 | 23 => vec![Step { advance, gap_ms, image, ops: Op::back_twice(random.next_u64()) }],
+        0 | 23 => vec![Step { advance, gap_ms, snapshot, ops: Op::back_twice(random.next_u64()) }],
         1 => Op::back_from_death(random.next_u64()).into_iter().map(at_once).collect(),
-        _ => vec![Step { advance, gap_ms, image, ops: ops.iter().map(|seed| Op::of(*seed)).collect() }],
+        _ => vec![Step { advance, gap_ms, snapshot, ops: ops.iter().map(|seed| Op::of(*seed)).collect() }],
     }
 }
 

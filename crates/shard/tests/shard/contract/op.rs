@@ -32,7 +32,7 @@ pub(crate) enum Op {
     Join { topic: u64, group: u64, member: u64, settings: SettingsPatch, start: StartPolicy },
     EndMember { member: u64, lost: bool },
     Resume { member: u64, secret: u64 },
-    Deliver { member: u64, grant: Grant, messages: u32, stretch: u64 },
+    Deliver { member: u64, grant: Grant, messages: u32, range: u64 },
     Settle { path: u64, items: Vec<(Pick, SettleKind)> },
     Purge { path: u64 },
     Seek { path: u64, target: SeekTarget },
@@ -145,7 +145,7 @@ impl Op {
     /// Messages die, others of their keys go out, and an operator brings the dead back: four batches.
     pub(crate) fn back_from_death(seed: u64) -> Vec<Vec<Self>> {
         let random = &mut Rng::new(seed);
-        let deliver = |messages| Self::Deliver { member: 0, grant: HOT, messages, stretch: 2 };
+        let deliver = |messages| Self::Deliver { member: 0, grant: HOT, messages, range: 2 };
         let reject = |random: &mut Rng| {
             let kind = SettleKind::DeadLetter { error: String::new() };
             let pick = random.below(1 << 16);
@@ -169,7 +169,7 @@ impl Op {
             member,
             grant: Grant::Pull { node_incarnation: 1, pull_id, max_bytes: 0 },
             messages: 3,
-            stretch: 2,
+            range: 2,
         })
     }
 
@@ -197,7 +197,7 @@ impl Op {
     /// Numbered messages of one key, more than a tight shard keeps; the first is out, and the others wait for it.
     pub(crate) fn waits_at_the_bound(seed: u64) -> Vec<Self> {
         let random = &mut Rng::new(seed);
-        let deliver = |messages| Self::Deliver { member: 0, grant: HOT, messages, stretch: 2 };
+        let deliver = |messages| Self::Deliver { member: 0, grant: HOT, messages, range: 2 };
         let publish = |random: &mut Rng| {
             let record = Record { key: b"a", times: Times::default(), once: None, ..records(random).remove(0) };
             let (producer, number) = (1 + random.below(2), Number::Next);
@@ -216,7 +216,7 @@ impl Op {
             Self::ChangeTopic { topic: 0, settings: limit, more: false },
             publish(random),
             publish(random),
-            Self::Deliver { member: 0, grant: HOT, messages: 20, stretch: 2 },
+            Self::Deliver { member: 0, grant: HOT, messages: 20, range: 2 },
             publish(random),
             trim(0),
             trim(1),
@@ -264,7 +264,7 @@ impl Op {
             start: StartPolicy::Latest,
         };
         let purge = Self::DeleteGroup { path: 0 };
-        let deliver = || Self::Deliver { member: 0, grant: HOT, messages: 2, stretch: 2 };
+        let deliver = || Self::Deliver { member: 0, grant: HOT, messages: 2, range: 2 };
         let mut ops = vec![purge, join, publish(1), deliver()];
         ops.extend((0..thousands).map(|_| publish(1010)));
         ops.extend((0..thousands).map(|_| deliver()));
@@ -274,7 +274,7 @@ impl Op {
     /// Moves of the path that [`Self::hot_key`] left, each over thousands of messages.
     pub(crate) fn moves_of_thousands() -> Vec<Self> {
         let seek = |seq: u64| Self::Seek { path: 0, target: SeekTarget::At(vec![(Partition::ZERO, Seq::new(seq))]) };
-        let deliver = || Self::Deliver { member: 0, grant: HOT, messages: 2, stretch: 2 };
+        let deliver = || Self::Deliver { member: 0, grant: HOT, messages: 2, range: 2 };
         let fill = || [deliver(), deliver(), deliver(), deliver()];
         let nack = Self::Settle {
             path: 0,
@@ -314,7 +314,7 @@ impl Op {
             5 => settle(SettleKind::Nack { delay_ms: 1, error: String::new() }),
             7 => settle(SettleKind::Ack),
             8 => Self::Resume { member: 0, secret: 1 },
-            _ => Self::Deliver { member: 0, grant: HOT, messages: 2, stretch: 2 },
+            _ => Self::Deliver { member: 0, grant: HOT, messages: 2, range: 2 },
         }
     }
 
@@ -347,10 +347,10 @@ impl Op {
                 let secret_hash = if *secret == 0 { 99 } else { member.get() };
                 Command::ResumeMember(ResumeMember { topic, group, member, secret_hash })
             }
-            Self::Deliver { member, grant, messages, stretch } => {
+            Self::Deliver { member, grant, messages, range } => {
                 let (path, member) = pick_member(model, *member);
-                let stretch = stretch_of(model, path, *stretch);
-                Command::Deliver(Deliver { path, member, grant: *grant, max_messages: *messages, stretch })
+                let range = range_of(model, path, *range);
+                Command::Deliver(Deliver { path, member, grant: *grant, max_messages: *messages, range })
             }
             Self::Settle { path, items } => {
                 let path = pick_path(model, *path);
@@ -633,11 +633,11 @@ fn deliver(random: &mut Rng) -> Op {
         Grant::Push { window_messages: *random.pick(&[2, 30, 30]), window_bytes: *random.pick(&[10, 60, 1000, 1000]) }
     };
     let messages = *random.pick(&[1, 2, 3, 20, 20]);
-    Op::Deliver { member: random.below(1 << 20), grant, messages, stretch: random.below(1 << 10) }
+    Op::Deliver { member: random.below(1 << 20), grant, messages, range: random.below(1 << 10) }
 }
 
 /// True facts of a partition: mostly from its position on, sometimes from elsewhere, sometimes none.
-fn stretch_of(model: &Model, path: PathId, pick: u64) -> Option<IndexRange> {
+fn range_of(model: &Model, path: PathId, pick: u64) -> Option<IndexRange> {
     let path = model.paths.get(&path)?;
     let number = index(pick, path.partitions.len());
     let messages = &model.topics[&path.topic].partitions[number];

@@ -119,7 +119,7 @@ struct Moment {
     shard: Shard,
     model: Model,
     witness: Witness,
-    image: Vec<u8>,
+    snapshot: Vec<u8>,
     steps: u64,
     fault: Option<String>,
 }
@@ -170,13 +170,13 @@ enum End {
 
 impl PartialEq for Moment {
     fn eq(&self, other: &Self) -> bool {
-        self.image == other.image && self.fault == other.fault
+        self.snapshot == other.snapshot && self.fault == other.fault
     }
 }
 
 impl Hash for Moment {
     fn hash<H: Hasher>(&self, hasher: &mut H) {
-        self.image.hash(hasher);
+        self.snapshot.hash(hasher);
         self.fault.hash(hasher);
     }
 }
@@ -213,7 +213,7 @@ impl World {
                     member,
                     grant,
                     max_messages: messages,
-                    stretch: None,
+                    range: None,
                 }));
             }
             Action::Settle { seq, delivery, word } => {
@@ -278,10 +278,10 @@ impl World {
         moment.witness.hear(&applied, self);
         moment.witness.judge_answer(action, &applied, self);
         moment.witness.judge_leases(action, before.shard.state(), moment.shard.state());
-        moment.witness.judge_books(&moment.shard);
-        let mut image = BytesMut::new();
-        moment.shard.image().encode(&mut image);
-        moment.image = image.to_vec();
+        moment.witness.judge_counters(&moment.shard);
+        let mut snapshot = BytesMut::new();
+        moment.shard.snapshot().encode(&mut snapshot);
+        moment.snapshot = snapshot.to_vec();
         moment
     }
 }
@@ -564,20 +564,22 @@ impl Witness {
         }
     }
 
-    fn judge_books(&mut self, shard: &Shard) {
+    fn judge_counters(&mut self, shard: &Shard) {
         let state = shard.state();
         let Some(path) = state.paths.get(&PATH) else { return };
-        let books = state.books(path);
+        let counters = state.counters(path);
         let stored = self.keys.len() as u64;
         let depth = (stored + self.again) - (self.acked + self.dead + self.dropped);
         let expected = (stored + self.again, self.acked, self.dropped, self.dead, depth);
-        if (books.produced, books.delivered, books.dropped, books.dlq, books.depth) != expected {
+        if (counters.produced, counters.delivered, counters.dropped, counters.dlq, counters.depth) != expected {
             self.broken.insert("P9 balance");
         }
         if let Some(book) = state.paths.get(&BOOK) {
-            let (books, taken) = (state.books(book), self.taken.len() as u64);
+            let (counters, taken) = (state.counters(book), self.taken.len() as u64);
             let expected = (self.dead, taken, self.dead - taken);
-            if (books.produced, books.dropped, books.depth) != expected || self.letters.len() as u64 != self.dead {
+            if (counters.produced, counters.dropped, counters.depth) != expected
+                || self.letters.len() as u64 != self.dead
+            {
                 self.broken.insert("P9 balance");
             }
         }
@@ -620,7 +622,7 @@ impl stateright::Model for World {
         let commands = commands(bytes.clone());
         let applied = shard.apply(bytes, Epoch::new(1)).expect("it was encoded just now");
         let fault = model.apply(&commands, &applied).err();
-        vec![Moment { shard, model, witness: Witness::default(), image: Vec::new(), steps: 0, fault }]
+        vec![Moment { shard, model, witness: Witness::default(), snapshot: Vec::new(), steps: 0, fault }]
     }
 
     fn actions(&self, moment: &Moment, actions: &mut Vec<Action>) {

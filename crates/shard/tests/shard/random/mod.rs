@@ -86,7 +86,7 @@ fn command(random: &mut Rng) -> Command {
             member,
             grant: grant(random),
             max_messages: random.number_32(40),
-            stretch: (random.below(3) == 0).then(|| stretch(random)),
+            range: (random.below(3) == 0).then(|| range(random)),
         }),
         _ => Command::Settle(Settle { path, items: (0..random.below(5)).map(|_| item(random)).collect() }),
     }
@@ -147,7 +147,7 @@ fn grant(random: &mut Rng) -> Grant {
     Grant::Push { window_messages: random.number_32(50), window_bytes: random.number(2000) }
 }
 
-fn stretch(random: &mut Rng) -> IndexRange {
+fn range(random: &mut Rng) -> IndexRange {
     let fact = |random: &mut Rng| MessageMeta {
         key_hash: KeyHash::new(random.below(4)),
         size_bytes: random.number_32(100),
@@ -237,7 +237,7 @@ fn deliver_live(random: &mut Rng, state: &State) -> Option<Command> {
     let place = usize::try_from(random.below(members.len().max(1) as u64)).expect("small");
     let (path, member) = *members.get(place)?;
     let grant = Grant::Push { window_messages: 30, window_bytes: 1000 };
-    Some(Command::Deliver(Deliver { path, member, grant, max_messages: random.number_32(8), stretch: None }))
+    Some(Command::Deliver(Deliver { path, member, grant, max_messages: random.number_32(8), range: None }))
 }
 
 /// Settles a delivery that is live, if one is: random numbers alone hardly ever name one.

@@ -92,8 +92,8 @@ impl World {
         let settings = &self.settings;
         let is_healing = self.is_healing;
         let consumer = &mut self.consumers[number];
-        let mut at_us = self.now_us + consumer.chance.delay(10, settings.work_us);
-        let roll = consumer.chance.below(1000);
+        let mut at_us = self.now_us + consumer.rng.delay(10, settings.work_us);
+        let roll = consumer.rng.below(1000);
         let shares = [
             settings.nack_permille,
             settings.forget_permille,
@@ -110,12 +110,12 @@ impl World {
         });
         let is_letter = consumer.group.is_none();
         let what = match chosen.filter(|_| !is_healing && !is_letter) {
-            Some(0) => What::Nack { delay_ms: consumer.chance.below(50) },
+            Some(0) => What::Nack { delay_ms: consumer.rng.below(50) },
             Some(1) => return,
             Some(2) => What::Release,
             Some(3) => What::Dead,
             Some(4) => {
-                at_us = self.now_us + (lease_ms + consumer.chance.between(1, 400)) * 1000;
+                at_us = self.now_us + (lease_ms + consumer.rng.between(1, 400)) * 1000;
                 What::AckLate
             }
             Some(5) => What::AckTwice,
@@ -135,7 +135,7 @@ impl World {
         }
         let Some((id, what)) = consumer.plans.remove(&token) else { return };
         let mut all = vec![(id, what.clone())];
-        if what == What::Ack && consumer.chance.one_in(3) {
+        if what == What::Ack && consumer.rng.one_in(3) {
             // Acks of one go come in one request.
             let also: Vec<u64> =
                 consumer.plans.iter().filter(|(_, (_, what))| *what == What::Ack).map(|(token, _)| *token).collect();
@@ -147,7 +147,7 @@ impl World {
         match what {
             What::AckTwice => all.push((id, What::Ack)),
             What::Extend => {
-                let lease_us = consumer.chance.delay(1000, 200_000);
+                let lease_us = consumer.rng.delay(1000, 200_000);
                 let token = consumer.plan(id, What::Ack);
                 self.at(self.now_us + lease_us, Event::Act { client: Client::Consumer(number), token });
             }

@@ -88,7 +88,7 @@ impl World {
         let is_last = place + 1 == producer.open.len();
         let has_no_number = producer.identity != Identity::Numbered;
         // Some give up: what was refused is never stored (P2). A number that is given up is used for the next message.
-        let gives_up = !sent.may_be_stored && (has_no_number || is_last) && producer.chance.one_in(3);
+        let gives_up = !sent.may_be_stored && (has_no_number || is_last) && producer.rng.one_in(3);
         if gives_up || producer.identity == Identity::Plain {
             producer.open.remove(place);
             if is_last && !has_no_number {

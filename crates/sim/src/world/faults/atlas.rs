@@ -27,8 +27,8 @@ impl World {
         // Whose writer waits for a repair has no copy to give of anything that came since.
         let waits =
             |place: usize| self.nodes[place].process.as_ref().is_some_and(|process| process.segments.has_backlog());
-        let may_join = damage.is_stretch() && !(0..self.nodes.len()).any(|place| place != node && waits(place));
-        self.damages_beside(node).all(|other| may_join && other.is_stretch() && is_apart(other))
+        let may_join = damage.is_range() && !(0..self.nodes.len()).any(|place| place != node && waits(place));
+        self.damages_beside(node).all(|other| may_join && other.is_range() && is_apart(other))
     }
 
     /// Whether no other node is being brought up: were the journal of this one to rot meanwhile, two of the disks would be lost.

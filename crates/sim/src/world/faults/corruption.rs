@@ -284,8 +284,8 @@ impl World {
                 return self.fail(format!("P11: the scrub finds damage where there is none: {finding:?}"));
             }
             self.tally.reach("the scrub found rot");
-            if let Some(stretch) = finding.stretch() {
-                self.give(node, Input::Damaged { stretch, copy: None });
+            if let Some(range) = finding.range() {
+                self.give(node, Input::Damaged { range, copy: None });
             }
         }
         let life = self.nodes[node].life;

@@ -38,7 +38,7 @@ impl Damage {
     }
 
     /// Whether it is repaired in place, by a node that goes on to vote.
-    pub(crate) fn is_stretch(&self) -> bool {
+    pub(crate) fn is_range(&self) -> bool {
         matches!(self.kind, FaultKind::Rot { part: Part::Segment | Part::Index | Part::Ledger, .. })
             && matches!(self.harm, Harm::Bit { offset, .. } if offset >= SEGMENT_HEADER_BYTES)
     }

@@ -35,8 +35,8 @@ fn rule_3_a_flipped_bit_in_any_byte_of_a_checkpoint_is_named_and_refused() {
     let older = checkpoint_file(29);
     disk.create_new(&older).expect("created");
     let (path, bytes) = (checkpoint_file(30), read(&disk, &checkpoint_file(30)));
-    let image_at = bytes.len() - b"the state".len();
-    let pieces = [0, HEADER_BYTES, HEADER_BYTES + 16, image_at];
+    let snapshot_at = bytes.len() - b"the state".len();
+    let pieces = [0, HEADER_BYTES, HEADER_BYTES + 16, snapshot_at];
     for byte in 0..bytes.len() {
         for bit in 0..8 {
             let mut flipped = bytes.clone();

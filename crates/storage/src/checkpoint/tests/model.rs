@@ -114,23 +114,24 @@ impl State {
     }
 
     fn encode(&self) -> Vec<u8> {
-        let mut image = Vec::new();
-        image.put_u64_le(self.last_seqs.len() as u64);
+        let mut snapshot = Vec::new();
+        snapshot.put_u64_le(self.last_seqs.len() as u64);
         for ((topic, partition), last) in &self.last_seqs {
-            image.put_u64_le(*topic);
-            image.put_u16_le(*partition);
-            image.put_u64_le(*last);
+            snapshot.put_u64_le(*topic);
+            snapshot.put_u16_le(*partition);
+            snapshot.put_u64_le(*last);
         }
-        self.dropped.iter().for_each(|topic| image.put_u64_le(*topic));
-        image
+        self.dropped.iter().for_each(|topic| snapshot.put_u64_le(*topic));
+        snapshot
     }
 
-    fn decode(applied: u64, mut image: Bytes) -> Self {
-        let count = image.get_u64_le();
-        let last_seqs = (0..count).map(|_| ((image.get_u64_le(), image.get_u16_le()), image.get_u64_le())).collect();
+    fn decode(applied: u64, mut snapshot: Bytes) -> Self {
+        let count = snapshot.get_u64_le();
+        let last_seqs =
+            (0..count).map(|_| ((snapshot.get_u64_le(), snapshot.get_u16_le()), snapshot.get_u64_le())).collect();
         let mut dropped = BTreeSet::new();
-        while image.has_remaining() {
-            dropped.insert(image.get_u64_le());
+        while snapshot.has_remaining() {
+            dropped.insert(snapshot.get_u64_le());
         }
         Self { applied, last_seqs, dropped }
     }
@@ -150,7 +151,7 @@ impl Node {
             Some(loaded) => {
                 writer.restore(&loaded.files).map_err(|error| text(&error))?;
                 covered = Some(Covered { log_index: loaded.meta.log_index });
-                state = State::decode(loaded.meta.log_index, loaded.image);
+                state = State::decode(loaded.meta.log_index, loaded.snapshot);
             }
             None => writer.reset().map_err(|error| text(&error))?,
         }

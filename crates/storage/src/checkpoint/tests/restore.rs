@@ -23,7 +23,7 @@ fn a_checkpoint_says_what_it_was_given_and_lists_every_file_with_its_checksum() 
     assert_eq!(none, None);
     let (disk, _) = with_checkpoint();
     let loaded = load(&disk);
-    assert_eq!((loaded.meta, loaded.image), (meta(30), Bytes::from_static(b"the state")));
+    assert_eq!((loaded.meta, loaded.snapshot), (meta(30), Bytes::from_static(b"the state")));
     let on_disk = files_below(&disk, &topics());
     assert_eq!(loaded.files.list().len(), on_disk.len());
     for file in loaded.files.list() {
@@ -81,7 +81,7 @@ fn only_the_newest_checkpoint_stays_and_what_was_left_aside_goes() {
     assert_eq!(disk.list(&dir).expect("listed"), ["00000000000000000031.checkpoint"]);
     // The same place again replaces it; an earlier one would be a step back.
     writer.checkpoint(&meta(31), b"again").expect("a checkpoint");
-    assert_eq!(load(&disk).image, Bytes::from_static(b"again"));
+    assert_eq!(load(&disk).snapshot, Bytes::from_static(b"again"));
     let refused = writer.checkpoint(&meta(30), b"").expect_err("older");
     assert!(matches!(refused, CheckpointError::NotNewest { asked: 30, newest: 31 }), "{refused}");
     assert_eq!(disk.list(&dir).expect("listed"), ["00000000000000000031.checkpoint"]);
@@ -170,12 +170,12 @@ fn the_bytes_of_version_1_do_not_change() {
     let bytes = read(&disk, &checkpoint_file(42));
     let (header, rest) = bytes.split_at(super::super::layout::HEADER_BYTES);
     let (membership, rest) = rest.split_at(16);
-    let (list, image) = rest.split_at(rest.len() - 9);
+    let (list, snapshot) = rest.split_at(rest.len() - 9);
     let hex = |bytes: &[u8]| bytes.iter().map(|byte| format!("{byte:02x}")).collect::<String>();
     assert_eq!(hex(header), HEADER);
     assert_eq!(membership, b"nodes 1, 2 and 3");
     assert_eq!(hex(list), LIST);
-    assert_eq!(image, b"the state");
+    assert_eq!(snapshot, b"the state");
 }
 
 const HEADER: &str = "4d4d51430100580007000000100000002a000000000000000300000000000000540000000000000012040000000000000300000000000000e9000000000000000900000000000000afb6b5b6874d12c7b4e89d52a4e6f8a2";

@@ -73,14 +73,14 @@ fn of_ledger(number: u64, offset: u64) -> DamagedRange {
 }
 
 /// Everything that may be asked for: the header of the ledger's entries is 24 bytes.
-fn stretches(ledgers: usize) -> Vec<DamagedRange> {
+fn ranges(ledgers: usize) -> Vec<DamagedRange> {
     let entries = (0..RECORDS).flat_map(|entry| (1..=ledgers as u64).map(move |number| (number, 32 + entry * 33)));
     (1..=RECORDS).map(of_record).chain(entries.map(|(number, offset)| of_ledger(number, offset))).collect()
 }
 
-fn repair(writer: &mut SegmentWriter, from: &SegmentWriter, stretch: DamagedRange) -> RepairOutcome {
-    match from.reader().read_stretch_for_repair(&stretch).expect("sound") {
-        Some(data) => writer.repair(&stretch, &data).expect("no crash"),
+fn repair(writer: &mut SegmentWriter, from: &SegmentWriter, range: DamagedRange) -> RepairOutcome {
+    match from.reader().read_range_for_repair(&range).expect("sound") {
+        Some(data) => writer.repair(&range, &data).expect("no crash"),
         None => RepairOutcome::Refused { what: "not there" },
     }
 }
@@ -103,11 +103,11 @@ fn rule_3_a_change_at_any_place_is_repaired_from_another_node_and_nothing_else_i
                 file.write_all_at(&changed, offset as u64).expect("no crash");
                 // Handles are kept; a header is read when a file is opened.
                 writer.shared.close_files(|_| true);
-                for stretch in stretches(ledgers) {
-                    repair(&mut writer, &from, stretch);
+                for range in ranges(ledgers) {
+                    repair(&mut writer, &from, range);
                 }
                 assert_eq!(all(&disk), before, "{} at {offset}, {length} bytes", path.display());
-                let left = stretches(ledgers).into_iter().map(|stretch| repair(&mut writer, &from, stretch));
+                let left = ranges(ledgers).into_iter().map(|range| repair(&mut writer, &from, range));
                 assert!(left.into_iter().all(|outcome| !matches!(outcome, RepairOutcome::Repaired { .. })));
             }
         }
@@ -119,8 +119,8 @@ fn p11_what_another_node_says_otherwise_is_never_written_over_sound_bytes() {
     let (disk, mut writer) = written(|_| 7);
     let (_, other) = written(|_| 8);
     let before = all(&disk);
-    for stretch in stretches(1) {
-        assert!(!matches!(repair(&mut writer, &other, stretch), RepairOutcome::Repaired { .. }), "{stretch:?}");
+    for range in ranges(1) {
+        assert!(!matches!(repair(&mut writer, &other, range), RepairOutcome::Repaired { .. }), "{range:?}");
     }
     assert_eq!(all(&disk), before);
 }
@@ -137,21 +137,21 @@ fn p11_bytes_that_are_damaged_cut_or_of_another_place_are_refused() {
     let file = disk.open(&ledger).expect("it is there");
     file.write_all_at(&[0xFF; 4], 32 + 24).expect("no crash");
     let before = all(&disk);
-    let given = |stretch| from.reader().read_stretch_for_repair(&stretch).expect("sound").expect("there");
+    let given = |range| from.reader().read_range_for_repair(&range).expect("sound").expect("there");
     let mut refused = 0;
-    for stretch in [of_record(1), of_ledger(1, 32)] {
-        let whole = given(stretch);
+    for range in [of_record(1), of_ledger(1, 32)] {
+        let whole = given(range);
         // What comes behind the first entry is not needed, and its damage is told all the same.
         for at in 0..whole.len().min(60) {
             let mut changed = whole.to_vec();
             changed[at] ^= 1;
             for data in [Bytes::from(changed), whole.slice(..at)] {
-                if matches!(writer.repair(&stretch, &data).expect("no crash"), RepairOutcome::Refused { .. }) {
+                if matches!(writer.repair(&range, &data).expect("no crash"), RepairOutcome::Refused { .. }) {
                     refused += 1;
                 }
                 if all(&disk) != before {
                     // A part that is whole by itself was enough.
-                    assert!(matches!(stretch, DamagedRange::Ledger { .. }), "{stretch:?} at {at}");
+                    assert!(matches!(range, DamagedRange::Ledger { .. }), "{range:?} at {at}");
                     assert_eq!(content(&disk, &ledger)[56..60], [7; 4]);
                     file.write_all_at(&[0xFF; 4], 32 + 24).expect("no crash");
                 }
@@ -170,7 +170,7 @@ fn p11_bytes_that_are_damaged_cut_or_of_another_place_are_refused() {
 fn p1_a_crash_at_any_operation_of_a_repair_leaves_bytes_that_are_damaged_or_good() {
     let (good, from) = written(|_| 7);
     let before = all(&good);
-    for stretch in [of_record(3), of_ledger(1, 32 + 33)] {
+    for range in [of_record(3), of_ledger(1, 32 + 33)] {
         let mut operation = 0;
         loop {
             let (disk, mut writer) = written(|_| 7);
@@ -190,9 +190,9 @@ fn p1_a_crash_at_any_operation_of_a_repair_leaves_bytes_that_are_damaged_or_good
                     file.write_all_at(&[0xFF; 4], at as u64).and_then(|()| file.sync_data()).expect("no crash");
                 }
             }
-            let data = from.reader().read_stretch_for_repair(&stretch).expect("sound").expect("there");
+            let data = from.reader().read_range_for_repair(&range).expect("sound").expect("there");
             disk.crash_at(disk.operations() + operation);
-            let is_done = writer.repair(&stretch, &data).is_ok();
+            let is_done = writer.repair(&range, &data).is_ok();
             for seed in 0..6 {
                 let found = disk.after_power_loss(seed);
                 let options = SegmentOptions { segment_bytes: 600, push_bytes: 700 };
@@ -201,7 +201,7 @@ fn p1_a_crash_at_any_operation_of_a_repair_leaves_bytes_that_are_damaged_or_good
                 for (key, view) in writer.shared.views() {
                     reopened.shared.publish(key, |empty| *empty = view);
                 }
-                stretches(2).into_iter().for_each(|stretch| _ = repair(&mut reopened, &from, stretch));
+                ranges(2).into_iter().for_each(|range| _ = repair(&mut reopened, &from, range));
                 assert_eq!(all(&found), before, "operation {operation}, seed {seed}");
             }
             if is_done {

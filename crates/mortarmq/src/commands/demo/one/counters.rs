@@ -59,7 +59,7 @@ impl ObservedCounts {
         check(self.surplus.len(), "messages came after everything was acked (P6)");
         check(balance::unbalanced(balance), "paths do not balance (P9)");
         let agrees = |delivered: u64, depth: u64| delivered == self.confirmed.len() as u64 && depth == 0;
-        if !balance.paths.iter().any(|books| agrees(books.delivered, books.depth)) {
+        if !balance.paths.iter().any(|counters| agrees(counters.delivered, counters.depth)) {
             faults.push("the node's books say something else (P9)".to_owned());
         }
         faults
@@ -79,14 +79,14 @@ mod tests {
     }
 
     fn good() -> ObservedCounts {
-        let mut books = ObservedCounts::default();
+        let mut counters = ObservedCounts::default();
         for message in [(0, 1), (1, 1)] {
-            books.confirmed.insert(message);
-            books.came(message, 1);
-            books.settled(message);
+            counters.confirmed.insert(message);
+            counters.came(message, 1);
+            counters.settled(message);
         }
-        books.is_restarted = true;
-        books
+        counters.is_restarted = true;
+        counters
     }
 
     #[test]
@@ -106,11 +106,11 @@ mod tests {
         again.came((0, 1), 2);
         let mut surplus = good();
         surplus.surplus.insert((0, 1));
-        for (books, word) in
+        for (counters, word) in
             [(lost, "never came"), (strange, "never confirmed"), (twice, "twice"), (again, "again"), (surplus, "after")]
         {
-            let count = books.confirmed.len() as u64;
-            let faults = books.faults(&balance(count, 0));
+            let count = counters.confirmed.len() as u64;
+            let faults = counters.faults(&balance(count, 0));
             assert!(faults.len() == 1 && faults[0].contains(word), "{word}: {faults:?}");
         }
         assert_eq!(good().faults(&balance(1, 1)), ["the node's books say something else (P9)"]);

@@ -11,7 +11,7 @@ use crate::errors::Failure;
 use crate::session;
 
 /// Publishes messages of [`KEYS`] keys and waits until each is confirmed.
-pub(super) async fn publish(client: &Client, count: usize, books: &mut ObservedCounts) -> Result<(), Failure> {
+pub(super) async fn publish(client: &Client, count: usize, counters: &mut ObservedCounts) -> Result<(), Failure> {
     let producer =
         client.producer(TOPIC, ProducerOptions::default()).await.map_err(|error| session::failure(&error))?;
     let mut receipts = Vec::with_capacity(count);
@@ -22,7 +22,7 @@ pub(super) async fn publish(client: &Client, count: usize, books: &mut ObservedC
     }
     for receipt in receipts {
         let published = receipt.await.map_err(|error| session::failure(&error.error))?;
-        books.confirmed.insert((published.partition.get(), published.seq.get()));
+        counters.confirmed.insert((published.partition.get(), published.seq.get()));
     }
     Ok(())
 }
@@ -34,7 +34,7 @@ pub(super) async fn subscribe(client: &Client) -> Result<Consumer, Failure> {
 }
 
 /// Takes and acks so many messages, and waits until each ack is answered.
-pub(super) async fn ack(consumer: &mut Consumer, count: usize, books: &mut ObservedCounts) -> Result<(), Failure> {
+pub(super) async fn ack(consumer: &mut Consumer, count: usize, counters: &mut ObservedCounts) -> Result<(), Failure> {
     let mut open = VecDeque::new();
     let (mut taken, mut settled) = (0, 0);
     while settled < count {
@@ -44,7 +44,7 @@ pub(super) async fn ack(consumer: &mut Consumer, count: usize, books: &mut Obser
                 Ok(Some(delivery)) => {
                     let delivery = delivery.map_err(|error| session::failure(&error))?;
                     let message = message_id(&delivery);
-                    books.came(message, u64::from(delivery.attempt.get()));
+                    counters.came(message, u64::from(delivery.attempt.get()));
                     open.push_back((message, delivery.ack()));
                     taken += 1;
                     continue;
@@ -55,7 +55,7 @@ pub(super) async fn ack(consumer: &mut Consumer, count: usize, books: &mut Obser
         }
         let Some((message, receipt)) = open.pop_front() else { continue };
         if session::is_settled(receipt.await)? {
-            books.settled(message);
+            counters.settled(message);
             settled += 1;
         } else {
             taken -= 1;

@@ -73,14 +73,14 @@ impl Findings<'_> {
             let twice = acked.map_or(0, |acked| acked.values().filter(|count| **count > 1).count());
             check(once + dead == confirmed, format!("{group} acked {once} of {confirmed} orders (P1, P4)"));
             check(twice == 0, format!("{twice} orders were acked twice by {group} (P6)"));
-            let books = self.balance.paths.iter().find(|books| books.group == group);
-            let agree = |books: &PathBalance| (books.produced, books.delivered, books.dlq, books.depth);
+            let counters = self.balance.paths.iter().find(|counters| counters.group == group);
+            let agree = |counters: &PathBalance| (counters.produced, counters.delivered, counters.dlq, counters.depth);
             let wanted = (confirmed, confirmed - dead.min(confirmed), dead, 0);
-            check(books.map(agree) == Some(wanted), format!("the books of {group} say something else (P9)"));
+            check(counters.map(agree) == Some(wanted), format!("the books of {group} say something else (P9)"));
         }
         let unbalanced = balance::unbalanced(&self.balance);
         check(unbalanced == 0, format!("{unbalanced} paths do not balance (P9)"));
-        let left: u64 = self.balance.paths.iter().map(|books| books.depth).sum();
+        let left: u64 = self.balance.paths.iter().map(|counters| counters.depth).sum();
         check(left == 0, format!("{left} messages are left over (P4)"));
         faults
     }

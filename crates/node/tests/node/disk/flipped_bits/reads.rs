@@ -20,7 +20,7 @@ pub(crate) struct Served {
     pub(crate) stored: BTreeMap<MessageId, Result<String, String>>,
     /// What a new group was delivered.
     pub(crate) deliveries: BTreeMap<MessageId, String>,
-    pub(crate) books: String,
+    pub(crate) counters: String,
 }
 
 impl Served {
@@ -32,7 +32,7 @@ impl Served {
 
     /// Asserts that all that was served is what `sound` served.
     pub(crate) fn must_be_part_of(&self, sound: &Self, story: &dyn Fn() -> String) {
-        assert_eq!(self.books, sound.books, "{}: P9", story());
+        assert_eq!(self.counters, sound.counters, "{}: P9", story());
         assert_eq!(self.peeks.len(), sound.peeks.len(), "{}: a message is gone unnoticed", story());
         assert_eq!(self.traces.len(), sound.traces.len(), "{}: a life is gone unnoticed", story());
         let of_records = (&self.stored, &sound.stored);
@@ -86,7 +86,7 @@ pub(crate) fn look(rig: &mut Rig) -> Result<Served, Crashed> {
             }
         }
     }
-    served.books = match rig.query(Query::Balance { topic: None })?.result {
+    served.counters = match rig.query(Query::Balance { topic: None })?.result {
         Ok(QueryResponse::Balance(view)) => format!("{view:?}"),
         other => panic!("the books are told, not {other:?}"),
     };

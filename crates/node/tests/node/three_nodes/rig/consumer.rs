@@ -121,10 +121,10 @@ impl Consumer {
     }
 
     fn settle(&mut self, world: &mut World, id: DeliveryId) {
-        let chance = world.random.below(100);
+        let rng = world.random.below(100);
         let is_careful = self.is_careful;
         let Some(held) = self.held.get_mut(&id) else { return };
-        let kind = held.wants.clone().or(match chance {
+        let kind = held.wants.clone().or(match rng {
             _ if is_careful => Some(SettleKind::Ack),
             0..80 => Some(SettleKind::Ack),
             80..88 => Some(SettleKind::Nack { delay_ms: 0, error: "no".to_owned() }),

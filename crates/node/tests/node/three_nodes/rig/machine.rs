@@ -105,7 +105,7 @@ pub(crate) enum JournalJob {
 
 pub(crate) enum SegmentJob {
     Work { ticket: u64, work: Vec<SegmentWork> },
-    Checkpoint { meta: CheckpointMeta, image: Box<StateSnapshot>, holds: Option<u64> },
+    Checkpoint { meta: CheckpointMeta, snapshot: Box<StateSnapshot>, holds: Option<u64> },
     CatchUp { work: CatchUpWork },
 }
 
@@ -116,7 +116,7 @@ pub(crate) enum ThreadEvent {
     Checkpoint { log_index: u64, bytes: u64 },
     PutOff { log_index: u64 },
     CatchUp { done: CatchUpDone },
-    Damaged { stretch: DamagedRange, copy: DamagedRange },
+    Damaged { range: DamagedRange, copy: DamagedRange },
     Read { ticket: u64, result: ReadResult },
 }
 
@@ -196,12 +196,12 @@ impl Machine {
         let mut watch = Watch(self.clock.now(now_us));
         let options = DriveOptions { journal, segments };
         let made = recover(&disk, data_dir, config, options, &room, &mut watch).map_err(|error| error_chain(&error))?;
-        let keeper = SegmentWorkWriter::new(made.segments, made.unwritten, Arc::clone(&room));
+        let writer = SegmentWorkWriter::new(made.segments, made.unwritten, Arc::clone(&room));
         self.process = Some(Process {
-            reader: keeper.reader(),
+            reader: writer.reader(),
             node: made.node,
             journal: JournalBatchWriter::new(made.journal, room),
-            segments: keeper,
+            segments: writer,
             journal_jobs: VecDeque::new(),
             journal_is_busy: false,
             segment_jobs: VecDeque::new(),
@@ -268,10 +268,10 @@ impl Process {
                     let done = self.segments.catch_up(work).map_err(|error| error_chain(&error))?;
                     told.push(ThreadEvent::CatchUp { done });
                 }
-                SegmentJob::Checkpoint { meta, image, holds } => {
+                SegmentJob::Checkpoint { meta, snapshot, holds } => {
                     self.segments.hold(holds);
                     let mut bytes = BytesMut::new();
-                    image.encode(&mut bytes);
+                    snapshot.encode(&mut bytes);
                     match self.segments.checkpoint(&meta, &bytes).map_err(|error| error_chain(&error))? {
                         Checkpointed::Written { ticket, checkpoint } => {
                             told.extend(ticket.map(|ticket| ThreadEvent::Segments { ticket }));
@@ -287,7 +287,7 @@ impl Process {
         }
         match self.segments.flush().map_err(|error| error_chain(&error))? {
             Flushed::Written { ticket } => told.push(ThreadEvent::Segments { ticket }),
-            Flushed::Damaged { stretch, copy, .. } => told.push(ThreadEvent::Damaged { stretch, copy }),
+            Flushed::Damaged { range, copy, .. } => told.push(ThreadEvent::Damaged { range, copy }),
             Flushed::Nothing => {}
             Flushed::NoRoom(error) => return Err(format!("these disks have room: {error}")),
         }

@@ -140,14 +140,14 @@ impl World {
         }
         let mut depth = 0;
         for path in state.paths.values() {
-            let books = state.books(path);
+            let counters = state.counters(path);
             assert_eq!(
-                books.produced,
-                books.delivered + books.dropped + books.dlq + books.depth,
+                counters.produced,
+                counters.delivered + counters.dropped + counters.dlq + counters.depth,
                 "P9: the books of {} do not balance on node {node}",
                 path.group
             );
-            depth += books.depth;
+            depth += counters.depth;
         }
         Some(depth)
     }

@@ -468,7 +468,7 @@ impl World {
             ThreadEvent::Segments { ticket } => found.handle_segments_written(now, ticket),
             ThreadEvent::Checkpoint { log_index, bytes } => found.handle_checkpoint_written(now, log_index, bytes),
             ThreadEvent::PutOff { log_index } => found.handle_checkpoint_put_off(now, log_index),
-            ThreadEvent::Damaged { stretch, copy } => found.handle_damage(now, stretch, Some(copy)),
+            ThreadEvent::Damaged { range, copy } => found.handle_damage(now, range, Some(copy)),
             ThreadEvent::CatchUp { done } => found.handle_catch_up_done(now, done),
             ThreadEvent::Read { ticket, result } => found.handle_read(now, ticket, result),
         }
@@ -496,9 +496,9 @@ impl World {
                 Output::Members { membership, .. } => process.journal.set_membership(membership),
                 Output::Segments { ticket, work } => self.give_segments(node, SegmentJob::Work { ticket, work }),
                 Output::CatchUp { work } => self.give_segments(node, SegmentJob::CatchUp { work }),
-                Output::Checkpoint { meta, image, holds } => {
+                Output::Checkpoint { meta, snapshot, holds } => {
                     self.record.reach("checkpoint");
-                    self.give_segments(node, SegmentJob::Checkpoint { meta, image, holds });
+                    self.give_segments(node, SegmentJob::Checkpoint { meta, snapshot, holds });
                 }
                 Output::Read { ticket, job } => {
                     let after_us = 20 + self.random.below(300);
@@ -600,7 +600,7 @@ type Moment = (CommitIndex, Epoch, ClusterTime, u64, WallTime);
 /// What stands for a whole state.
 pub(crate) fn digest(node: &Node) -> u64 {
     let mut bytes = BytesMut::new();
-    node.shard().image().encode(&mut bytes);
+    node.shard().snapshot().encode(&mut bytes);
     // FNV-1a, eight bytes at a time: only equal bytes are asked for.
     let mut bytes = bytes.freeze();
     let mut hash = 0xCBF2_9CE4_8422_2325_u64 ^ bytes.len() as u64;

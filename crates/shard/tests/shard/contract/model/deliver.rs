@@ -212,9 +212,9 @@ impl Model {
             let passed = self.facts_passed(call.id, path);
             allowed!(self.may_pass(choice, (added, passed), due), "rule 9: whether messages may be passed over");
             let messages = &self.topics[&path.topic].partitions[number];
-            let stretch = deliver.stretch.as_ref().filter(|stretch| stretch.partition.index() == number);
+            let range = deliver.range.as_ref().filter(|range| range.partition.index() == number);
             let mut partition =
-                InPartition { number, limits, messages, stretch, obligation: &mut path.partitions[number] };
+                InPartition { number, limits, messages, range, obligation: &mut path.partitions[number] };
             let leased = partition.lease(call);
             if !leased.is_empty() {
                 path.turn = (number + 1) % partitions;
@@ -324,7 +324,7 @@ struct InPartition<'a> {
     number: usize,
     limits: Limits,
     messages: &'a Messages,
-    stretch: Option<&'a IndexRange>,
+    range: Option<&'a IndexRange>,
     obligation: &'a mut Obligation,
 }
 
@@ -501,9 +501,9 @@ impl InPartition<'_> {
 
     /// Whether the facts of a message are there: the partition's newest, or those that came along.
     fn is_known(&self, seq: u64) -> bool {
-        let brought = self.stretch.is_some_and(|stretch| {
-            let first = stretch.first.get();
-            (first..first + stretch.facts.len() as u64).contains(&seq)
+        let brought = self.range.is_some_and(|range| {
+            let first = range.first.get();
+            (first..first + range.facts.len() as u64).contains(&seq)
         });
         seq >= self.messages.known_from || brought
     }
