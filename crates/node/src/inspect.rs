@@ -35,32 +35,26 @@ impl Node {
     /// What the node holds right now.
     #[must_use]
     pub fn gauges(&self) -> Gauges {
+        let (sessions, pulls) = self.leading.as_ref().map(|leader| leader.dispatch.counts()).unwrap_or_default();
+        let (repairing, repaired) = self.cluster.repair_counts();
         Gauges {
-            pending_bytes: self.overflow_bytes
-                + self.open.len() as u64
-                + self.proposed.iter().map(|batch| batch.bytes).sum::<u64>(),
-            unwritten_bytes: self.unwritten_bytes,
-            recent_bytes: self.recent.bytes(),
-            connections: (self.connections.len() - self.streams.len()) as u64,
-            sessions: self.sessions.len() as u64,
-            pulls: self.pulls.len() as u64,
-            unreadable: self.unreadable,
-            back_pressure: self.refused_back_pressure,
-            repairing: self.repairs.open(),
-            repaired: self.repairs.repaired(),
+            pending_bytes: self.leading.as_ref().map_or(0, |leader| leader.proposer.pending_bytes()),
+            unwritten_bytes: self.writes.segments().unwritten_bytes(),
+            recent_bytes: self.reads.recent().bytes(),
+            connections: (self.connections.len() - self.forwarding_connections()) as u64,
+            sessions,
+            pulls,
+            unreadable: self.reads.unreadable(),
+            back_pressure: self.writes.back_pressure(),
+            repairing,
+            repaired,
         }
-    }
-
-    /// Whether this node leads.
-    #[must_use]
-    pub fn is_leader(&self) -> bool {
-        self.leads
     }
 
     /// Whether messages or the ends of pulls wait for a read, or for their connection to keep up.
     #[must_use]
     pub fn has_unsent(&self, connection: ConnectionId) -> bool {
-        self.sends.has_unsent(connection)
+        self.consumers.has_unsent(connection)
     }
 
     /// Which initial values were configured and are not the cluster's, with the configured value and the one in use. Right once
@@ -93,9 +87,10 @@ impl Node {
     pub fn check(&self) {
         self.shard.check();
         self.replica.check();
-        self.asks.check();
-        self.streams.check();
-        let unwritten: u64 = self.unwritten.iter().map(|(_, bytes)| bytes).sum();
-        assert_eq!(unwritten, self.unwritten_bytes, "unwritten bytes are those of the tickets that are not written");
+        self.check_cluster();
+        self.writes.segments().check();
+        if let Some(leader) = &self.leading {
+            leader.dispatch.check();
+        }
     }
 }

@@ -152,7 +152,7 @@ impl NodeRecovery {
     /// As [`Self::from_checkpoint`], of a file whose length is known: another node can be offered it.
     pub(crate) fn from_loaded(config: NodeConfig, loaded: LoadedCheckpoint) -> Result<Self, NodeError> {
         let mut recovery = Self::from_checkpoint(config, &loaded.meta, loaded.snapshot)?;
-        recovery.checkpoints.last_bytes = loaded.bytes;
+        recovery.checkpoints = recovery.checkpoints.with_bytes(loaded.bytes);
         Ok(recovery)
     }
 
@@ -217,7 +217,7 @@ impl NodeRecovery {
             let stamp = Batch::open(entry.data.clone())
                 .map_err(|source| NodeError::Command { log_index: entry.log_index, source })?
                 .stamp;
-            if entry.log_index > self.checkpoints.applied.0 {
+            if entry.log_index > self.checkpoints.applied_index() {
                 self.stamps.push_back((entry.log_index, stamp.time));
                 (self.stamped, brings_stamp) = (self.stamped.max(Epoch::new(entry.term)), true);
             }
@@ -230,9 +230,9 @@ impl NodeRecovery {
         let committed = self.recovery.handle_batch(hard_state, entries).map_err(NodeError::Recovery)?;
         let mut work = Vec::new();
         for entry in committed {
-            self.checkpoints.applied = (entry.log_index, entry.term);
+            self.checkpoints.note_applied(entry.log_index, entry.term, journal_bytes(&entry));
             while self.stamps.pop_front_if(|(first, _)| *first <= entry.log_index).is_some() {}
-            self.checkpoints.journal_bytes += journal_bytes(&entry);
+
             self.apply(entry, &mut work)?;
         }
         Ok(work)
@@ -251,7 +251,7 @@ impl NodeRecovery {
                     let wall = applied.stamp.wall;
                     work.push(commit::append_work(&append, epoch, wall));
                     self.unwritten.bytes += append.record.len() as u64;
-                    commit::keep(&mut self.unwritten.recent, append, epoch, wall, RECOVERY_TICKET);
+                    self.unwritten.recent.keep(append, epoch, wall, RECOVERY_TICKET);
                 }
                 Effect::Copy(copy) => {
                     self.unwritten.bytes += u64::from(copy.payload_bytes);
@@ -306,10 +306,9 @@ impl NodeRecovery {
     pub fn finish_unwritten(mut self, now: Now) -> Result<(Node, u64), NodeError> {
         let Unwritten { recent, bytes } = std::mem::replace(&mut self.unwritten, Unwritten::nothing(&self.config));
         let mut node = self.into_node(now)?;
-        node.recent = recent;
-        node.last_ticket = RECOVERY_TICKET;
-        node.unwritten.push_back((RECOVERY_TICKET, bytes));
-        node.unwritten_bytes = bytes;
+        node.reads.restore_recent(recent);
+        let ticket = node.writes.note_unwritten(bytes);
+        assert_eq!(ticket, RECOVERY_TICKET, "recovery hands out the first ticket");
         Ok((node, RECOVERY_TICKET))
     }
 
@@ -332,7 +331,9 @@ impl NodeRecovery {
             clock.waits(replica.last_log_index(), stamp, received.min(now.monotonic));
         }
         let mut node = Node::new(self.config, self.shard, replica, clock, self.checkpoints);
-        node.retention.has_freed = self.has_freed;
+        if self.has_freed {
+            node.tasks.note_trim();
+        }
         if node.config.has_peers() {
             node.tell_members();
         }

@@ -8,7 +8,6 @@ use mortarmq_types::{NodeId, PathId, Position, TopicIncarnation};
 
 use crate::admin::operations::unknown_group;
 use crate::admin::queries::unknown_topic;
-use crate::api::config::Now;
 use crate::api::options;
 use crate::api::refusal::failure;
 use crate::api::reply::{Failure, QueryResponse};
@@ -54,7 +53,7 @@ impl Node {
         };
         match prepared {
             Ok((command, change)) => {
-                self.open.add(&command, WaiterKind::Change { query, change: Box::new(change) });
+                self.add_command(&command, WaiterKind::Change { query, change: Box::new(change) });
             }
             Err(failure) => self.reply(query, Err(failure)),
         }
@@ -92,18 +91,11 @@ impl Node {
         self.reply_at(query, position, answer);
     }
 
-    /// The settings of a path changed: its sessions follow.
-    pub(crate) fn follow_settings(&mut self, now: Now, path: PathId) {
-        if let Some(found) = self.shard.state().paths.get(&path) {
-            self.sessions.change(path, &found.settings, now.monotonic);
-        }
-    }
-
     /// Whatever came after the change in its batch, too: it may be gone again.
     fn topic_as_it_is(&self, id: TopicIncarnation) -> Result<QueryResponse, Failure> {
         let state = self.shard.state();
         let topic = state.topics.get(&id).ok_or_else(|| failure(&Refusal::UnknownTopic))?;
-        Ok(QueryResponse::Topic(topics::describe(state, id, topic, self.leadership.leader.map(NodeId::get))))
+        Ok(QueryResponse::Topic(topics::describe(state, id, topic, self.leader().map(NodeId::get))))
     }
 
     fn group_as_it_is(&self, path: PathId) -> Result<QueryResponse, Failure> {

@@ -5,3 +5,35 @@ pub(crate) mod changes;
 pub(crate) mod operations;
 pub(crate) mod queries;
 pub(crate) mod traces;
+
+use std::collections::BTreeMap;
+
+use mortarmq_shard::State;
+use mortarmq_types::{MonotonicTime, PathId};
+
+use crate::admin::ages::Ages;
+use crate::admin::queries::Reading;
+
+/// Admin state that outlives a leadership. The leader's own is in [`queries::ReadIndexQueue`].
+#[derive(Debug, Default)]
+pub(crate) struct Admin {
+    /// The token of the last read index. It is never reused, so a late confirmation matches no newer request.
+    last_token: u64,
+    /// Peeks and traces that wait for a read, by its ticket.
+    reading: BTreeMap<u64, Reading>,
+    /// Seeks by time that wait for a read, by its ticket: the query and the path.
+    seeking: BTreeMap<u64, (u64, PathId)>,
+    ages: Ages,
+}
+
+impl Admin {
+    /// Samples the state for the age metrics. Called with every tick.
+    pub(crate) fn sample_ages(&mut self, state: &State, now: MonotonicTime) {
+        self.ages.look(state, now);
+    }
+
+    /// Forgets the samples of a state that a snapshot has replaced.
+    pub(crate) fn forget_ages(&mut self) {
+        self.ages = Ages::default();
+    }
+}

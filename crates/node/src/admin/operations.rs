@@ -29,7 +29,7 @@ impl Node {
             return self.begin_readmission(now, query, node);
         }
         match self.refusal_to_serve() {
-            None => self.queries.ask(PendingQuery::Operation { query, act }),
+            None => self.await_read_index(PendingQuery::Operation { query, act }),
             Some(failure) => self.reply(query, Err(failure)),
         }
     }
@@ -52,7 +52,7 @@ impl Node {
             Err(failure) => self.reply(query, Err(failure)),
             // A topic without groups owes nothing.
             Ok(commands) if commands.is_empty() => self.reply(query, Ok(QueryResponse::Moved(Moved::default()))),
-            Ok(commands) => self.open.add_all(&commands, WaiterKind::Operator { query }),
+            Ok(commands) => self.add_commands(&commands, WaiterKind::Operator { query }),
         }
     }
 
@@ -91,20 +91,20 @@ impl Node {
         let (topic, found) = state.topic_by_name(name).ok_or_else(|| unknown_topic(name))?;
         let path = found.paths.get(group).copied().ok_or_else(|| unknown_group(name, group))?;
         let ends = found.partitions.iter().map(|partition| partition.last_seq.next()).collect();
-        let ticket = self.read(self.last_ticket, ReadJob::Since { topic, ends, time });
-        self.queries.seeking.insert(ticket, (query, path));
+        let ticket = self.read(self.writes.segments().last_ticket(), ReadJob::Since { topic, ends, time });
+        self.admin.seeking.insert(ticket, (query, path));
         Ok(())
     }
 
     /// The places of a time were found: the seek is proposed. Says whether this read was one of those.
     pub(crate) fn propose_seek(&mut self, ticket: u64, result: &ReadResult) -> bool {
-        let Some((query, path)) = self.queries.seeking.remove(&ticket) else { return false };
+        let Some((query, path)) = self.admin.seeking.remove(&ticket) else { return false };
         match result {
-            _ if !self.leads => self.reply(query, Err(not_leading(self.leadership.leader))),
+            _ if !self.is_leader() => self.reply(query, Err(not_leading(self.leader()))),
             ReadResult::Since(seqs) => {
                 let places = seqs.iter().enumerate().map(|(number, seq)| (Partition::from_index(number), *seq));
                 let command = Command::SeekPath { path, target: SeekTarget::At(places.collect()) };
-                self.open.add_all(&[command], WaiterKind::Operator { query });
+                self.add_commands(&[command], WaiterKind::Operator { query });
             }
             ReadResult::Failed(reason) => self.reply(query, Err(unreadable(reason))),
             ReadResult::Records(_)

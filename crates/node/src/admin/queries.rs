@@ -1,12 +1,10 @@
 //! Questions: they rest on a read index of the present epoch, and those that wait share one. Peeks and traces then read.
 
-use std::collections::BTreeMap;
-
 use mortarmq_admin_api::{LeaderView, StatsView};
 use mortarmq_shard::Topic;
 use mortarmq_shard::names::dead_letter_name;
 use mortarmq_shard::record::open_record;
-use mortarmq_types::{ConnectionId, Mutant, NodeId, Partition, PathId, Position, Seq, TopicIncarnation};
+use mortarmq_types::{ConnectionId, Mutant, NodeId, Partition, Position, Seq, TopicIncarnation};
 use mortarmq_wire::{ErrorCode, RecordBody};
 
 use crate::admin::ages::leases_asked;
@@ -15,6 +13,7 @@ use crate::api::output::{Output, ReadJob, ReadResult};
 use crate::api::reply::{Failure, QueryReply, QueryResponse, Response};
 use crate::api::request::{AdminOperation, Query};
 use crate::api::views::{PeekView, PeekedMessage, balance, dead_letters, defaults, groups, metadata, stats, topics};
+use crate::cluster::leadership::LeaderState;
 use crate::node::Node;
 use crate::read::recent::Stored;
 
@@ -22,18 +21,13 @@ use crate::read::recent::Stored;
 const PEEK_MAX: u32 = 1000;
 const PEEK_BYTES: u64 = 4 << 20;
 
-/// Questions that wait.
+/// Queries that wait for a read index. Only a leader has any.
 #[derive(Debug, Default)]
-pub(crate) struct Queries {
-    /// For the next read index.
+pub(crate) struct ReadIndexQueue {
+    /// Queries that wait for the next read index.
     waiting: Vec<PendingQuery>,
-    /// For the read index that was asked for.
+    /// The token of the read index in flight, and the queries that wait for it.
     confirming: Option<(u64, Vec<PendingQuery>)>,
-    last_token: u64,
-    /// For a read of a segment or ledger.
-    pub(crate) reading: BTreeMap<u64, Reading>,
-    /// For the places of a time: the act and its path.
-    pub(crate) seeking: BTreeMap<u64, (u64, PathId)>,
 }
 
 #[derive(Debug)]
@@ -91,17 +85,9 @@ pub(crate) enum Wanted {
     Trace(Seq),
 }
 
-impl Queries {
-    pub(crate) fn ask_metadata(&mut self, connection: ConnectionId, slot: u64, names: Vec<String>) {
-        self.ask(PendingQuery::Metadata { connection, slot, names });
-    }
-
-    pub(crate) fn ask(&mut self, asked: PendingQuery) {
-        self.waiting.push(asked);
-    }
-
+impl ReadIndexQueue {
     /// Forgets a question or act that was not looked at yet, as nobody waits for its answer any more.
-    pub(crate) fn forget(&mut self, gone: u64) {
+    fn forget(&mut self, gone: u64) {
         let is_other = |asked: &PendingQuery| match asked {
             PendingQuery::Query { query, .. } | PendingQuery::Operation { query, .. } => *query != gone,
             PendingQuery::Metadata { .. } | PendingQuery::EmptyPull { .. } | PendingQuery::Heartbeat { .. } => true,
@@ -117,19 +103,19 @@ impl Node {
     /// A question of an operator.
     pub fn handle_query(&mut self, now: Now, query: u64, question: Query) {
         self.turn(now);
-        if Mutant::StaleRead.is_on() || (Mutant::ReadWithoutIndex.is_on() && self.leads) {
+        if Mutant::StaleRead.is_on() || (Mutant::ReadWithoutIndex.is_on() && self.is_leader()) {
             if let Some(result) = self.look_up(query, &question, Freshness::Present) {
                 self.reply(query, result);
             }
             return;
         }
-        if question == Query::Leader && !self.leads && self.leadership.leader.is_some() {
+        if question == Query::Leader && !self.is_leader() && self.leader().is_some() {
             // Who leads is known from its heartbeats, and by no log.
             let view = self.leader_view();
             return self.reply(query, Ok(QueryResponse::Leader(view)));
         }
         match self.refusal_to_serve() {
-            None => self.queries.ask(PendingQuery::Query { query, question }),
+            None => self.await_read_index(PendingQuery::Query { query, question }),
             Some(failure) => self.answer_without_index(query, &question, failure),
         }
     }
@@ -137,7 +123,7 @@ impl Node {
     /// Answers without a read index: as the state is here, where no majority is known that has a later one. Who can be asked
     /// otherwise is told.
     fn answer_without_index(&mut self, query: u64, question: &Query, failure: Failure) {
-        let has_other_leader = !self.leads && self.leadership.leader.is_some();
+        let has_other_leader = !self.is_leader() && self.leader().is_some();
         if has_other_leader || !self.config.has_peers() {
             return self.reply(query, Err(failure));
         }
@@ -146,23 +132,39 @@ impl Node {
         }
     }
 
-    /// Asks for a read index for all that wait; says whether it did.
+    /// The requester of a query or operation has gone. A redrive that is not finished stops where it is.
+    pub fn handle_query_gone(&mut self, now: Now, query: u64) {
+        self.turn(now);
+        self.forget_cluster_query(query);
+        if let Some(leader) = &mut self.leading {
+            leader.queries.forget(query);
+            leader.redrives.forget(query);
+        }
+    }
+
+    /// Queues a query until this leader has confirmed the next read index.
+    pub(crate) fn await_read_index(&mut self, query: PendingQuery) {
+        self.leader_state_mut().queries.waiting.push(query);
+    }
+
+    /// Requests one read index for all waiting queries. Returns whether it did.
     pub(crate) fn poll_queries(&mut self) -> bool {
-        if self.queries.waiting.is_empty() || self.queries.confirming.is_some() || !self.leads {
+        let Some(LeaderState { queries, .. }) = &mut self.leading else { return false };
+        if queries.waiting.is_empty() || queries.confirming.is_some() {
             return false;
         }
-        self.queries.last_token += 1;
-        let token = self.queries.last_token;
-        if self.replica.request_read(token).is_err() {
+        self.admin.last_token += 1;
+        if self.replica.request_read(self.admin.last_token).is_err() {
             return false;
         }
-        self.queries.confirming = Some((token, std::mem::take(&mut self.queries.waiting)));
+        queries.confirming = Some((self.admin.last_token, std::mem::take(&mut queries.waiting)));
         true
     }
 
     /// The read index is confirmed: the state as it is now may be told.
     pub(crate) fn answer_queries(&mut self, token: u64) {
-        let Some((_, asked)) = self.queries.confirming.take_if(|(asked, _)| *asked == token) else { return };
+        let Some(leader) = &mut self.leading else { return };
+        let Some((_, asked)) = leader.queries.confirming.take_if(|(asked, _)| *asked == token) else { return };
         for asked in asked {
             match asked {
                 PendingQuery::Metadata { connection, slot, names } => {
@@ -181,9 +183,10 @@ impl Node {
         }
     }
 
-    pub(crate) fn fail_queries(&mut self, failure: &Failure) {
-        let mut asked = std::mem::take(&mut self.queries.waiting);
-        asked.extend(self.queries.confirming.take().into_iter().flat_map(|(_, asked)| asked));
+    /// Responds to the queries of a leadership that has ended.
+    pub(crate) fn fail_queries(&mut self, queries: ReadIndexQueue, failure: &Failure) {
+        let mut asked = queries.waiting;
+        asked.extend(queries.confirming.into_iter().flat_map(|(_, asked)| asked));
         for asked in asked {
             match asked {
                 PendingQuery::Metadata { connection, slot, .. } | PendingQuery::Heartbeat { connection, slot } => {
@@ -199,13 +202,13 @@ impl Node {
 
     /// Takes what was read for a peek or a trace.
     pub(crate) fn handle_query_read(&mut self, ticket: u64, result: ReadResult) {
-        if self.redrives.is_reading(ticket) {
+        if self.leading.as_ref().is_some_and(|leader| leader.redrives.is_reading(ticket)) {
             return self.handle_letters_read(ticket, result);
         }
         if self.propose_seek(ticket, &result) {
             return;
         }
-        let Some(reading) = self.queries.reading.remove(&ticket) else { return };
+        let Some(reading) = self.admin.reading.remove(&ticket) else { return };
         let answer = match result {
             ReadResult::Records(records) => {
                 let found = records.into_iter().map(Stored::from);
@@ -242,7 +245,7 @@ impl Node {
     }
 
     pub(crate) fn leader_view(&self) -> LeaderView {
-        let (leader_id, leader_epoch) = (self.leadership.leader.map(NodeId::get), self.replica.epoch().get());
+        let (leader_id, leader_epoch) = (self.leader().map(NodeId::get), self.replica.epoch().get());
         LeaderView { leader_id, leader_epoch, quorum_state: self.quorum_state() }
     }
 
@@ -253,7 +256,7 @@ impl Node {
         question: &Query,
         freshness: Freshness,
     ) -> Option<Result<QueryResponse, Failure>> {
-        let leader = self.leadership.leader.map(NodeId::get);
+        let leader = self.leader().map(NodeId::get);
         let state = self.shard.state();
         let topic = match question.topic() {
             Some(name) => match state.topic_by_name(name) {
@@ -315,14 +318,14 @@ impl Node {
 
     fn stats(&self, only: Option<(TopicIncarnation, &Topic)>, freshness: Freshness) -> StatsView {
         let state = self.shard.state();
-        let leader = self.leadership.leader.map(NodeId::get);
+        let leader = self.leader().map(NodeId::get);
         let every = || state.topics.iter().map(|(id, topic)| (*id, &**topic)).collect();
         let shown: Vec<_> = only.map_or_else(every, |one| vec![one]);
         let leases_asked = leases_asked(shown.iter().map(|(_, topic)| *topic));
         let row = |(id, topic): (TopicIncarnation, &Topic)| {
             let mut row = stats::topic_stats(state, id, topic, leader);
             for (path, group) in topic.paths.values().zip(&mut row.groups) {
-                self.ages.tell(state, &state.paths[path], leases_asked, group);
+                self.admin.ages.tell(state, &state.paths[path], leases_asked, group);
             }
             row
         };
@@ -349,13 +352,13 @@ impl Node {
     ) -> Option<Result<QueryResponse, Failure>> {
         // The first sequence is whatever was asked for: it may lie at the end of the scale.
         let end = Seq::new(range.start.get().saturating_add(u64::from(max.min(PEEK_MAX)))).min(range.end);
-        let in_memory = self.recent.first(topic, partition).unwrap_or(range.end);
+        let in_memory = self.reads.recent().first(topic, partition).unwrap_or(range.end);
         if range.start >= in_memory || range.start >= end {
             let mut messages = Vec::new();
             let mut bytes = 0;
             let mut seq = range.start;
             while seq < end && bytes < PEEK_BYTES {
-                let Some(stored) = self.recent.get(topic, partition, seq) else { break };
+                let Some(stored) = self.reads.recent().get(topic, partition, seq) else { break };
                 bytes += stored.record.len() as u64;
                 messages.extend(peeked(partition, stored));
                 seq = seq.next();
@@ -363,10 +366,10 @@ impl Node {
             return Some(Ok(self.tell_messages(wanted, topic, name, messages)));
         }
         let (from, to) = (range.start, end.min(in_memory));
-        let needed = self.recent.needed_ticket(topic, partition);
+        let needed = self.reads.recent().needed_ticket(topic, partition);
         let ticket = self.read(needed, ReadJob::Records { topic, partition, from, to, max_bytes: PEEK_BYTES });
         let reading = Reading { query, position: self.position(), freshness, topic, name, partition, wanted };
-        self.queries.reading.insert(ticket, reading);
+        self.admin.reading.insert(ticket, reading);
         None
     }
 

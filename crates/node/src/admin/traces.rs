@@ -30,10 +30,10 @@ impl Node {
         partition: Partition,
         seq: Seq,
     ) {
-        let ticket = self.read(self.last_ticket, ReadJob::Trace { topic, partition, seq });
+        let ticket = self.read(self.writes.segments().last_ticket(), ReadJob::Trace { topic, partition, seq });
         let (position, wanted) = (self.position(), Wanted::Trace(seq));
         let reading = Reading { query, position, freshness, topic, name, partition, wanted };
-        self.queries.reading.insert(ticket, reading);
+        self.admin.reading.insert(ticket, reading);
     }
 
     pub(crate) fn tell_life(

@@ -1,16 +1,24 @@
-//! The office: what begins with it, and what becomes of everything that was under way when it ends.
+//! Becoming the leader and stepping down.
+//!
+//! Everything that only a leader needs is in one [`LeaderState`], which is created and dropped as a whole. No field can therefore
+//! leak from one leadership into the next.
 
-use mortarmq_shard::Setting;
-use mortarmq_types::{Epoch, Mutant, NodeId};
+use mortarmq_types::{Epoch, MonotonicTime, NodeId};
 
+use crate::admin::queries::ReadIndexQueue;
 use crate::api::config::Now;
 use crate::api::output::Output;
 use crate::api::refusal::not_leading;
-use crate::consume::sessions::Session;
+use crate::cluster::forward::streams::Streams;
+use crate::cluster::readmission::MembershipChange;
+use crate::cluster::transfer::OutgoingTransfer;
+use crate::consume::Dispatch;
+use crate::dead_letters::redrives::Redrives;
 use crate::node::Node;
 use crate::read::unreadable::Retries;
+use crate::write::proposer::Proposer;
 
-/// Who leads, as far as this node knows.
+/// The leader and the epoch, as far as this node knows.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub(crate) struct Leadership {
     pub(crate) leader: Option<NodeId>,
@@ -18,22 +26,64 @@ pub(crate) struct Leadership {
     pub(crate) is_leader: bool,
 }
 
+/// The state that exists only while this node leads. Each part belongs to one subsystem, which keeps its fields private.
+#[derive(Debug, Default)]
+pub(crate) struct LeaderState {
+    pub(crate) proposer: Proposer,
+    pub(crate) dispatch: Dispatch,
+    pub(crate) retries: Retries,
+    pub(crate) redrives: Redrives,
+    pub(crate) queries: ReadIndexQueue,
+    /// Requests that other nodes have forwarded.
+    pub(super) streams: Streams,
+    pub(super) membership: MembershipChange,
+    pub(super) transfer: Option<OutgoingTransfer>,
+    /// From this time on, a full disk or a stuck repair may start a transfer.
+    pub(super) gives_way_from: MonotonicTime,
+    /// Whether the first batch of this leadership is applied. Only then does the state include all that earlier leaders committed.
+    is_ready: bool,
+}
+
 impl Node {
-    /// The office changed, or who holds it became known.
+    /// Whether this node leads.
+    #[must_use]
+    pub const fn is_leader(&self) -> bool {
+        self.leading.is_some()
+    }
+
+    /// Whether this node leads and has applied a batch of its own epoch.
+    #[must_use]
+    pub fn is_ready(&self) -> bool {
+        self.leading.as_ref().is_some_and(|leader| leader.is_ready)
+    }
+
+    /// The leader's state, for code that only a leader can reach.
+    #[track_caller]
+    pub(crate) const fn leader_state(&self) -> &LeaderState {
+        self.leading.as_ref().expect("only a leader gets here")
+    }
+
+    /// As [`Self::leader_state`].
+    #[track_caller]
+    pub(crate) const fn leader_state_mut(&mut self) -> &mut LeaderState {
+        self.leading.as_mut().expect("only a leader gets here")
+    }
+
+    /// The replica reports a new epoch, leader or role.
     pub(crate) fn handle_role(&mut self, now: Now, leadership: Leadership) {
-        let before = std::mem::replace(&mut self.leadership, leadership);
+        let before = std::mem::replace(&mut self.cluster.leadership, leadership);
         if before == leadership {
             return;
         }
-        let is_another = before.epoch != leadership.epoch;
-        if self.leads && (is_another || !leadership.is_leader) {
+        let is_new_epoch = before.epoch != leadership.epoch;
+        if self.is_leader() && (is_new_epoch || !leadership.is_leader) {
             self.end_leadership(now);
         }
-        if leadership.is_leader && !self.leads {
+        if leadership.is_leader && !self.is_leader() {
             self.begin_leadership(now);
         }
-        if is_another || leadership.is_leader != before.is_leader {
-            self.forward_anew(now);
+        if is_new_epoch || leadership.is_leader != before.is_leader {
+            self.restart_forwarding(now);
         }
         let Leadership { leader, epoch, is_leader } = leadership;
         self.outputs.push_back(Output::Role { leader, epoch, is_leader });
@@ -41,72 +91,35 @@ impl Node {
     }
 
     fn begin_leadership(&mut self, now: Now) {
-        (self.leads, self.settled_in, self.first_batch_due) = (true, false, true);
-        self.gives_way_from = now.monotonic;
+        let leader = self.leading.insert(LeaderState { gives_way_from: now.monotonic, ..LeaderState::default() });
+        leader.proposer.force_batch();
         if self.config.has_peers() {
             self.clock.begin_leadership();
         }
-        self.sessions.clear();
         self.begin_sessions(now);
     }
 
-    /// The first batch of this leadership is applied, and with it the end of the log that the last leader left: what that
-    /// did is known only now.
+    /// The first batch of this leadership is applied, and with it the end of the previous leader's log.
     pub(crate) fn settle_in(&mut self, now: Now) {
-        self.settled_in = true;
+        self.leader_state_mut().is_ready = true;
         self.begin_sessions(now);
         self.begin_retries();
     }
 
-    /// Whoever waits for what was proposed is told that the result is not known; what was not proposed is refused. The
-    /// members of this node's connections resume, here or elsewhere, as those of a connection that broke do.
+    /// Responds to everything that is in flight, and drops the leader's state.
     fn end_leadership(&mut self, now: Now) {
-        self.end_giving(now);
+        self.end_transfer(now);
         self.end_readmissions();
-        // Whatever else is proposed came later.
-        let undeclared_ms = self.proposed.front().map_or(0, |batch| batch.gap_ms);
-        self.clock.end_leadership(self.last_heard(), undeclared_ms);
-        (self.leads, self.settled_in, self.first_batch_due) = (false, false, false);
-        while let Some(batch) = self.proposed.pop_front() {
-            self.forget_waiters(batch.waiters);
+        self.clock.end_leadership(self.last_heard(), self.leader_state().proposer.undeclared_gap_ms());
+        let failure = not_leading(self.leader());
+        self.abandon_writes(now, &failure);
+        self.end_subscriptions(&failure);
+        // Queries may now be answered from the local state, which must no longer show this node as the leader.
+        let Some(LeaderState { queries, streams, redrives, .. }) = self.leading.take() else { return };
+        self.fail_queries(queries, &failure);
+        for connection in streams.into_connections() {
+            self.connections.close(connection);
         }
-        let waiters = self.open.abandon();
-        self.refuse_waiters(waiters);
-        let failure = not_leading(self.leadership.leader);
-        while let Some(parked) = self.overflow.pop_front() {
-            self.overflow_bytes -= parked.bytes;
-            let Some(parked) = self.keep_for_transferee(now, parked) else { continue };
-            self.answer_all(parked.connection, parked.slot, parked.request.places(), &failure);
-        }
-        for destination in self.connections.take_subscriptions() {
-            self.sends.end(destination, &failure);
-            self.advance(destination);
-        }
-        for id in self.pulls.matching(|_| true) {
-            if let Some(pull) = self.pulls.remove(id) {
-                self.end_pull(pull.connection, pull.subscription, Err(failure.clone()));
-            }
-        }
-        self.fail_queries(&failure);
-        self.streams_end();
-        self.end_runs();
-        self.sessions.clear();
-        self.attention.clear();
-        self.looked_early.clear();
-        self.retries = Retries::default();
-    }
-
-    /// Every member that has no session gets a full session time from a new leader.
-    fn begin_sessions(&mut self, now: Now) {
-        for (id, path) in &self.shard.state().paths {
-            let session_ms = path.settings.get(Setting::SessionMs);
-            for member in path.members.keys() {
-                let key = (*id, *member);
-                if self.sessions.get(key).is_none() {
-                    let session_ms = if Mutant::MembersLostOnFailover.is_on() { 0 } else { session_ms };
-                    self.sessions.open(key, Session::new(None, session_ms, now.monotonic));
-                }
-            }
-        }
+        self.end_runs(redrives);
     }
 }

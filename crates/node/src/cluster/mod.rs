@@ -9,3 +9,58 @@ pub(crate) mod readmission;
 pub(crate) mod rejoin;
 pub(crate) mod repair;
 pub(crate) mod transfer;
+
+use mortarmq_types::MonotonicTime;
+
+use crate::cluster::catch_up::CatchUp;
+use crate::cluster::forward::requests::ForwardedRequests;
+use crate::cluster::leadership::Leadership;
+use crate::cluster::readmission::Readmissions;
+use crate::cluster::repair::Repairs;
+use crate::cluster::transfer::Transfers;
+use crate::node::Node;
+use crate::write::clock::Ticks;
+
+/// Cluster state that every node has, whether it leads or not.
+#[derive(Debug, Default)]
+pub(crate) struct Cluster {
+    leadership: Leadership,
+    ticks: Ticks,
+    next_raft_tick: MonotonicTime,
+    transfers: Transfers,
+    readmissions: Readmissions,
+    /// Requests that this node has forwarded to the leader.
+    forwarded: ForwardedRequests,
+    catch_up: CatchUp,
+    repairs: Repairs,
+}
+
+impl Cluster {
+    /// The number of damaged ranges that wait for repair, and of those that were repaired since the start.
+    pub(crate) fn repair_counts(&self) -> (u64, u64) {
+        (self.repairs.open(), self.repairs.repaired())
+    }
+}
+
+impl Node {
+    /// The requester of a transfer or readmission has gone.
+    pub(crate) fn forget_cluster_query(&mut self, query: u64) {
+        self.cluster.transfers.forget(query);
+        if let Some(leader) = &mut self.leading {
+            leader.membership.forget(query);
+        }
+    }
+
+    /// The number of connections that stand for other nodes.
+    pub(crate) fn forwarding_connections(&self) -> usize {
+        self.leading.as_ref().map_or(0, |leader| leader.streams.len())
+    }
+
+    /// Asserts the invariants of forwarding and catch-up.
+    pub(crate) fn check_cluster(&self) {
+        self.cluster.forwarded.check();
+        if let Some(leader) = &self.leading {
+            leader.streams.check();
+        }
+    }
+}

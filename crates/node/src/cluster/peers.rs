@@ -71,7 +71,7 @@ impl Node {
             return self.hear_while_rejoining(now, &message);
         }
         // What is applied here has to be written here: memory is bounded on each node, and the leader sends it again.
-        let is_behind = self.unwritten_bytes > self.unwritten_bytes_of_deliveries();
+        let is_behind = self.is_segment_writer_behind();
         if is_behind && message.has_entries() {
             return self.say_if_stuck();
         }
@@ -111,9 +111,9 @@ impl Node {
     /// office until one has. A driver calls this before it lets go of its clients, and once.
     pub fn handle_stand_aside(&mut self, now: Now) {
         self.turn(now);
-        match self.leads {
+        match self.is_leader() {
             // What is under way is seen through first.
-            true => self.begin_giving(now, None),
+            true => self.start_transfer(now, None),
             false => self.replica.stand_aside(),
         }
     }
@@ -121,7 +121,7 @@ impl Node {
     /// Who leads, if it is known.
     #[must_use]
     pub fn leader(&self) -> Option<NodeId> {
-        self.leadership.leader
+        self.cluster.leadership.leader
     }
 
     /// How the others stand, on the node that leads; nothing elsewhere.
@@ -150,8 +150,8 @@ impl Node {
     /// 0 healthy, 1 soft, 2 read-only.
     #[must_use]
     pub fn quorum_state(&self) -> u8 {
-        if !self.leads {
-            return if self.leadership.leader.is_some() { 0 } else { 2 };
+        if !self.is_leader() {
+            return if self.cluster.leadership.leader.is_some() { 0 } else { 2 };
         }
         if !self.has_majority() || self.is_halted(self.clock.last_turn()) {
             return 2;
@@ -168,20 +168,21 @@ impl Node {
     /// Whether what was proposed waits for its majority for so long that members cannot be blamed for being silent.
     pub(crate) fn is_halted(&self, now: MonotonicTime) -> bool {
         let waits = |since: MonotonicTime| now.since_ms(since) > STALL_MS;
-        self.config.has_peers() && self.leads && self.proposed.front().is_some_and(|batch| waits(batch.proposed_at))
+        self.config.has_peers()
+            && self.leading.as_ref().and_then(|leader| leader.proposer.oldest_proposed_at()).is_some_and(waits)
     }
 
     /// Until when members could settle, as far as this leader knows.
     pub(crate) fn last_heard(&self) -> MonotonicTime {
-        let heard = self.ticks.ago(self.replica.ticks_without_majority());
-        self.proposed.front().map_or(heard, |batch| heard.min(batch.proposed_at))
+        let heard = self.cluster.ticks.ago(self.replica.ticks_without_majority());
+        self.leader_state().proposer.oldest_proposed_at().map_or(heard, |proposed| heard.min(proposed))
     }
 
     /// Why this node takes nothing that the log would have to take: it does not lead, leads no majority, or what it
     /// proposed waits for too long for one.
     pub(crate) fn refusal_to_serve(&self) -> Option<Failure> {
-        if !self.leads {
-            return Some(not_leading(self.leadership.leader));
+        if !self.is_leader() {
+            return Some(not_leading(self.cluster.leadership.leader));
         }
         let text = if !self.has_majority() {
             "too few of the other nodes answer this one and can take what is written; nothing was stored: retry in a moment"
@@ -191,6 +192,17 @@ impl Node {
             return None;
         };
         Some(Failure { retry_after_ms: RETRY_AFTER_MS, ..Failure::new(ErrorCode::InSyncReplicasNotEnough, text) })
+    }
+
+    /// Lets time pass for the replica, which hears nobody while a snapshot is installed.
+    pub(crate) fn tick_replica(&mut self, now: MonotonicTime) {
+        if now >= self.cluster.next_raft_tick {
+            if !self.is_installing() && !self.is_rejoining() {
+                self.replica.handle_tick();
+                self.cluster.ticks.note(now);
+            }
+            self.cluster.next_raft_tick = now.after_ms(TICK_MS);
+        }
     }
 }
 

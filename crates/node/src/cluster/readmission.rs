@@ -30,6 +30,11 @@ use crate::node::Node;
 pub(crate) struct Readmissions {
     /// By node: the lives that it was heard asking as, and when last.
     asking: BTreeMap<NodeId, BTreeMap<u32, MonotonicTime>>,
+}
+
+/// The membership change that this leader is making.
+#[derive(Debug, Default)]
+pub(crate) struct MembershipChange {
     /// What is to be proposed as soon as the log takes it.
     wanted: Option<Wanted>,
     /// What was proposed and is not applied yet.
@@ -51,7 +56,12 @@ struct Proposal {
     query: Option<u64>,
 }
 
-impl Readmissions {
+impl MembershipChange {
+    /// Whether no change is waiting or in flight.
+    const fn is_idle(&self) -> bool {
+        self.wanted.is_none() && self.proposed.is_none()
+    }
+
     /// Nobody waits for this answer any more.
     pub(crate) fn forget(&mut self, query: u64) {
         for waiting in [
@@ -63,7 +73,9 @@ impl Readmissions {
             }
         }
     }
+}
 
+impl Readmissions {
     /// The lives that a node asks as at present.
     fn lives(&self, node: NodeId) -> impl Iterator<Item = u32> + '_ {
         self.asking.get(&node).into_iter().flat_map(|lives| lives.keys().copied())
@@ -78,7 +90,7 @@ impl Node {
         if !is_peer || peer.node_id == self.config.node_id || peer.data_incarnation == 0 {
             return;
         }
-        let lives = self.readmissions.asking.entry(peer.node_id).or_default();
+        let lives = self.cluster.readmissions.asking.entry(peer.node_id).or_default();
         if lives.len() < LIVES_MAX || lives.contains_key(&peer.data_incarnation) {
             lives.insert(peer.data_incarnation, now.monotonic);
         }
@@ -91,7 +103,8 @@ impl Node {
             // It was admitted before, and is on its way.
             Ok(None) => self.tell_cluster(query),
             Ok(Some(change)) => {
-                self.readmissions.wanted = Some(Wanted { change, query: Some(query), since: now.monotonic });
+                self.leader_state_mut().membership.wanted =
+                    Some(Wanted { change, query: Some(query), since: now.monotonic });
             }
         }
     }
@@ -103,8 +116,8 @@ impl Node {
             let text = format!("node {node} is none of this cluster; its nodes are {}", nodes.join(", "));
             return Err(Failure::new(ErrorCode::MalformedPayload, text));
         };
-        if !self.leads {
-            return Err(not_leading(self.leadership.leader));
+        if !self.is_leader() {
+            return Err(not_leading(self.cluster.leadership.leader));
         }
         if node == self.config.node_id {
             return Err(not_readmitted(&format!("node {node} leads: it is up with its data")));
@@ -112,7 +125,7 @@ impl Node {
         if let Some(failure) = self.refusal_to_serve() {
             return Err(failure);
         }
-        let lives: Vec<u32> = self.readmissions.lives(node).collect();
+        let lives: Vec<u32> = self.cluster.readmissions.lives(node).collect();
         let life = match lives[..] {
             [] if self.is_heard(old) => return Err(not_readmitted(&format!("node {node} is up with its data"))),
             [] => {
@@ -148,7 +161,7 @@ impl Node {
             let other = node_of(other);
             return Err(not_readmitted(&format!("node {other} is being readmitted: wait until it votes")));
         }
-        if self.readmissions.wanted.is_some() || self.readmissions.proposed.is_some() || !self.replica.takes_change() {
+        if !self.leader_state().membership.is_idle() || !self.replica.takes_change() {
             return Err(not_readmitted("another change of members is under way: try again in a moment"));
         }
         if !self.replica.has_majority_without(old, NO_MAJORITY_TICKS) {
@@ -168,26 +181,27 @@ impl Node {
 
     /// Time passed: a learner that has what the others have is to be promoted, and who asks no more is forgotten.
     pub(crate) fn tick_readmissions(&mut self, now: Now) {
-        self.readmissions.asking.retain(|_, lives| {
+        self.cluster.readmissions.asking.retain(|_, lives| {
             lives.retain(|_, heard| now.monotonic.since_ms(*heard) < ASKING_MS);
             !lives.is_empty()
         });
-        if !self.leads {
+        if !self.is_leader() {
             return;
         }
-        if let Some(wanted) = self.readmissions.wanted
+        if let Some(wanted) = self.leader_state_mut().membership.wanted
             && now.monotonic.since_ms(wanted.since) >= WANTED_MS
         {
-            self.readmissions.wanted = None;
+            self.leader_state_mut().membership.wanted = None;
             if let Some(query) = wanted.query {
                 self.reply(query, Err(not_readmitted("the log took no change in time: try again")));
             }
         }
-        let is_idle = self.readmissions.wanted.is_none() && self.readmissions.proposed.is_none();
-        if is_idle && self.settled_in && !self.replica.members().learners().is_empty() {
+        if self.leader_state().membership.is_idle() && self.is_ready() && !self.replica.members().learners().is_empty()
+        {
             let change = self.replica.followers().into_iter().find(|found| self.has_caught_up(found));
             let change = change.map(|follower| Change::Promote { id: follower.id });
-            self.readmissions.wanted = change.map(|change| Wanted { change, query: None, since: now.monotonic });
+            self.leader_state_mut().membership.wanted =
+                change.map(|change| Wanted { change, query: None, since: now.monotonic });
         }
     }
 
@@ -201,14 +215,17 @@ impl Node {
 
     /// Proposes a change of members when the log takes one; says whether it did.
     pub(crate) fn poll_change(&mut self, _now: Now) -> bool {
-        if self.readmissions.wanted.is_none() || !self.can_propose() || !self.replica.takes_change() {
+        if self.leading.as_ref().is_none_or(|leader| leader.membership.wanted.is_none())
+            || !self.can_propose()
+            || !self.replica.takes_change()
+        {
             return false;
         }
-        let Some(Wanted { change, query, .. }) = self.readmissions.wanted.take() else { return false };
+        let Some(Wanted { change, query, .. }) = self.leader_state_mut().membership.wanted.take() else { return false };
         match self.replica.propose_change(change) {
             Ok(proposed) => {
                 let (log_index, epoch) = (proposed.log_index, proposed.epoch);
-                self.readmissions.proposed = Some(Proposal { log_index, epoch, query });
+                self.leader_state_mut().membership.proposed = Some(Proposal { log_index, epoch, query });
             }
             Err(error) => {
                 if let Some(query) = query {
@@ -222,9 +239,10 @@ impl Node {
     /// A change of members is applied.
     pub(crate) fn members_changed(&mut self, log_index: u64, term: u64) {
         self.tell_members();
-        // What is proposed now tells the others that the change is committed.
-        self.first_batch_due |= self.leads;
-        let Some(proposal) = self.readmissions.proposed.take_if(|proposal| proposal.log_index <= log_index) else {
+        let Some(leader) = &mut self.leading else { return };
+        // The next batch tells the followers that the change is committed.
+        leader.proposer.force_batch();
+        let Some(proposal) = leader.membership.proposed.take_if(|proposal| proposal.log_index <= log_index) else {
             return;
         };
         let is_it = (proposal.log_index, proposal.epoch) == (log_index, Epoch::new(term));
@@ -237,9 +255,9 @@ impl Node {
 
     /// The office is over: whoever leads goes on with what is in the log.
     pub(crate) fn end_readmissions(&mut self) {
-        let (wanted, proposed) = (self.readmissions.wanted.take(), self.readmissions.proposed.take());
+        let MembershipChange { wanted, proposed } = std::mem::take(&mut self.leader_state_mut().membership);
         if let Some(query) = wanted.and_then(|wanted| wanted.query) {
-            self.reply(query, Err(not_leading(self.leadership.leader)));
+            self.reply(query, Err(not_leading(self.cluster.leadership.leader)));
         }
         if let Some(query) = proposed.and_then(|proposed| proposed.query) {
             self.reply(query, Err(not_known()));
@@ -265,7 +283,7 @@ impl Node {
         let members = self.replica.members();
         let mut listed: Vec<NodeView> = members.ids().map(|id| self.node_view(id, members.role(id), &views)).collect();
         listed.sort_by_key(|view| (view.id, view.incarnation));
-        let asking = self.readmissions.asking.iter().flat_map(|(node, lives)| {
+        let asking = self.cluster.readmissions.asking.iter().flat_map(|(node, lives)| {
             lives.keys().map(|life| PendingReadmission { id: node.get(), incarnation: *life })
         });
         let is_member = |asking: &PendingReadmission| {
@@ -284,12 +302,12 @@ impl Node {
             Some(NodeRole::Voter) => "voter",
             Some(NodeRole::Learner) | None => "learner",
         };
-        let state = if is_self && self.leads { Some("leading") } else { view.map(|view| view.state.word()) };
+        let state = if is_self && self.is_leader() { Some("leading") } else { view.map(|view| view.state.word()) };
         NodeView {
             id: node_id.get(),
             incarnation: data_incarnation,
             role: role.to_owned(),
-            leads: self.leadership.leader == Some(node_id),
+            leads: self.cluster.leadership.leader == Some(node_id),
             reached: is_self || view.is_some_and(|view| view.silent_ms.is_some_and(|ms| ms < SILENT_MS)),
             state: state.map(str::to_owned),
             lag_bytes: if is_self { Some(0) } else { view.and_then(|view| view.lag_bytes) },
@@ -300,7 +318,7 @@ impl Node {
 
     /// Whether the last change that this process has seen applied made this one a voter.
     fn readmissions_promoted(&self, id: u64) -> bool {
-        self.leads && self.replica.promoted() == Some(id)
+        self.is_leader() && self.replica.promoted() == Some(id)
     }
 }
 

@@ -36,13 +36,13 @@ struct Contact {
 impl Node {
     /// What this node had has rotted: it begins with nothing, and is brought up by the others.
     pub(crate) fn begin_rejoin(&mut self) {
-        self.catch_up.rejoin = Some(Rejoin::default());
+        self.cluster.catch_up.rejoin = Some(Rejoin::default());
     }
 
     /// Whether this node is brought up anew, because its journal or its checkpoint has rotted: it neither votes nor acknowledges.
     #[must_use]
     pub fn is_rejoining(&self) -> bool {
-        self.catch_up.rejoin.is_some()
+        self.cluster.catch_up.rejoin.is_some()
     }
 
     /// Hears a message of the log while it is brought up: who leads, and nothing else of it.
@@ -56,7 +56,7 @@ impl Node {
             return;
         }
         let found = Contact { leader: message.from(), epoch: message.epoch(), reach: None };
-        let Some(rejoin) = &mut self.catch_up.rejoin else { return };
+        let Some(rejoin) = &mut self.cluster.catch_up.rejoin else { return };
         if rejoin.contact.is_none_or(|known| (known.leader, known.epoch) != (found.leader, found.epoch)) {
             *rejoin = Rejoin { contact: Some(found), next_word: now.monotonic };
         }
@@ -65,7 +65,7 @@ impl Node {
 
     /// Tells the leader that this node lacks everything, now and then.
     pub(crate) fn ask_for_all(&mut self, now: Now) {
-        let Some(rejoin) = &mut self.catch_up.rejoin else { return };
+        let Some(rejoin) = &mut self.cluster.catch_up.rejoin else { return };
         let Some(contact) = rejoin.contact.filter(|_| now.monotonic >= rejoin.next_word) else { return };
         rejoin.next_word = now.monotonic.after_ms(WORD_MS);
         self.say(contact.leader, Snapshot::default(), CatchUpBody::Lost);
@@ -74,7 +74,7 @@ impl Node {
     /// The leader says how far its log reached when it first heard of this node.
     pub(crate) fn hear_reach(&mut self, from: u64, reach: u64) {
         let epoch = self.replica.epoch();
-        if let Some(contact) = self.catch_up.rejoin.as_mut().and_then(|rejoin| rejoin.contact.as_mut())
+        if let Some(contact) = self.cluster.catch_up.rejoin.as_mut().and_then(|rejoin| rejoin.contact.as_mut())
             && (contact.leader, contact.epoch) == (from, epoch)
         {
             contact.reach.get_or_insert(reach);
@@ -83,14 +83,14 @@ impl Node {
 
     /// Whether a snapshot of the leader may be taken: a node that lost what it had needs one that holds all that it can have promised.
     pub(crate) fn may_take(&self, snapshot: Snapshot) -> bool {
-        let Some(rejoin) = &self.catch_up.rejoin else { return true };
+        let Some(rejoin) = &self.cluster.catch_up.rejoin else { return true };
         let reach = rejoin.contact.and_then(|contact| contact.reach);
         reach.is_some_and(|reach| snapshot.log_index >= reach) || Mutant::RejoinTooEarly.is_on()
     }
 
     /// The install is over and the data directory says so: this node is one as any other.
     pub(crate) fn end_rejoin(&mut self) {
-        self.catch_up.rejoin = None;
+        self.cluster.catch_up.rejoin = None;
     }
 }
 

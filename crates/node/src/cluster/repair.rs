@@ -145,10 +145,10 @@ impl Node {
         self.turn(now);
         if copy.is_some() && self.config.has_peers() {
             // It has a place however many wait: without one the dead letter would lose a message that others have.
-            self.repairs.open.entry(range).or_default();
+            self.cluster.repairs.open.entry(range).or_default();
         }
         self.want_repair(range, None);
-        if let Some(repair) = self.repairs.open.get_mut(&range) {
+        if let Some(repair) = self.cluster.repairs.open.get_mut(&range) {
             repair.copy = copy.or(repair.copy);
         } else if copy.is_some() {
             self.outputs.push_back(Output::CatchUp { work: CatchUpWork::GiveUp { range } });
@@ -160,12 +160,12 @@ impl Node {
         if !self.config.has_peers() {
             return;
         }
-        let has_room = self.repairs.open.len() < OPEN_MAX;
-        if !has_room && !self.repairs.open.contains_key(&range) {
-            self.repairs.unplaced.extend(held);
+        let has_room = self.cluster.repairs.open.len() < OPEN_MAX;
+        if !has_room && !self.cluster.repairs.open.contains_key(&range) {
+            self.cluster.repairs.unplaced.extend(held);
             return;
         }
-        let repair = self.repairs.open.entry(range).or_default();
+        let repair = self.cluster.repairs.open.entry(range).or_default();
         if repair.step == Step::Repaired {
             // It was read before that, or has rotted again.
             repair.step = Step::Waits;
@@ -183,34 +183,34 @@ impl Node {
 
     /// Goes on with what waits.
     pub(crate) fn go_on_with_repairs(&mut self, now: Now) {
-        if (self.repairs.open.is_empty() && self.repairs.unplaced.is_empty()) || self.is_installing() {
+        if (self.cluster.repairs.open.is_empty() && self.cluster.repairs.unplaced.is_empty()) || self.is_installing() {
             return;
         }
-        let all: Vec<DamagedRange> = self.repairs.open.keys().copied().collect();
-        let mut under_way = self.repairs.under_way();
+        let all: Vec<DamagedRange> = self.cluster.repairs.open.keys().copied().collect();
+        let mut under_way = self.cluster.repairs.under_way();
         for range in all {
             self.go_on_with_repair(now, range, &mut under_way);
         }
         self.give_way_if_stuck(now);
-        if self.repairs.open.len() <= OPEN_MAX / 2 {
+        if self.cluster.repairs.open.len() <= OPEN_MAX / 2 {
             // Their damage was mended with that of others, or is found again and has a place then.
-            let unplaced = std::mem::take(&mut self.repairs.unplaced);
-            self.repairs.unplaced = self.resume_held(unplaced);
+            let unplaced = std::mem::take(&mut self.cluster.repairs.unplaced);
+            self.cluster.repairs.unplaced = self.resume_held(unplaced);
         }
     }
 
     fn go_on_with_repair(&mut self, now: Now, range: DamagedRange, under_way: &mut usize) {
         let is_there = self.shard.state().topics.contains_key(&range.topic());
-        let Some(repair) = self.repairs.open.get_mut(&range) else { return };
+        let Some(repair) = self.cluster.repairs.open.get_mut(&range) else { return };
         match repair.step {
             Step::Writing { .. } => return,
             // What goes with its topic needs no repair.
             _ if !is_there => return self.end_repair(range),
             Step::Repaired => {
-                let mut mended = self.repairs.open.remove(&range).expect("looked at above");
+                let mut mended = self.cluster.repairs.open.remove(&range).expect("looked at above");
                 mended.held = self.resume_held(mended.held);
                 if !mended.held.is_empty() {
-                    self.repairs.open.insert(range, mended);
+                    self.cluster.repairs.open.insert(range, mended);
                 }
                 return;
             }
@@ -227,7 +227,7 @@ impl Node {
         match self.next_to_ask(range) {
             Some(peer) => {
                 *under_way += 1;
-                let repair = self.repairs.open.get_mut(&range).expect("looked at above");
+                let repair = self.cluster.repairs.open.get_mut(&range).expect("looked at above");
                 repair.step = Step::Asked { peer, at: now.monotonic };
                 let (file, at) = repair.wanted(range).name();
                 self.say(peer, Snapshot::default(), CatchUpBody::Ask { file, at });
@@ -240,20 +240,20 @@ impl Node {
     /// A leader that waits for a copy which nobody has any more can read nothing that came after it, and gives no checkpoint. Only another
     /// leader's helps it. The office goes round by node id, so that it comes to a sound node also where two wait like this.
     fn give_way_if_stuck(&mut self, now: Now) {
-        if !self.leads || now.monotonic < self.gives_way_from.after_ms(STUCK_LEADS_MS) || !self.repairs.waits_in_vain()
-        {
+        let Some(leader) = &self.leading else { return };
+        if now.monotonic < leader.gives_way_from.after_ms(STUCK_LEADS_MS) || !self.cluster.repairs.waits_in_vain() {
             return;
         }
         let able = self.peers().into_iter().filter(|peer| why_not(peer).is_none());
         if let Some(transferee) = able.map(|peer| peer.node_id).min_by_key(|id| (*id < self.config.node_id, *id)) {
-            self.gives_way_from = now.monotonic;
-            self.begin_giving(now, Some(transferee));
+            self.leader_state_mut().gives_way_from = now.monotonic;
+            self.start_transfer(now, Some(transferee));
         }
     }
 
     /// Whom to ask next: the leader, then the others.
     fn next_to_ask(&self, range: DamagedRange) -> Option<u64> {
-        let tried = &self.repairs.open.get(&range)?.tried;
+        let tried = &self.cluster.repairs.open.get(&range)?.tried;
         let (me, leader) = (self.replica.id(), self.replica.leader());
         let others = self.replica.members().ids();
         leader.into_iter().chain(others).find(|peer| *peer != me && !tried.contains_key(peer))
@@ -268,7 +268,7 @@ impl Node {
         };
         let found = state.topics.get(&topic).and_then(|topic| topic.partitions.get(partition.index()));
         found.is_some_and(|found| seq < found.kept.first_seq)
-            && self.repairs.open.get(&range).is_some_and(|repair| {
+            && self.cluster.repairs.open.get(&range).is_some_and(|repair| {
                 let is_gone = repair.tried.values().all(|lack| *lack == Lack::NotThere);
                 is_gone && repair.copy.is_none() && repair.held.iter().all(is_settled)
             })
@@ -278,7 +278,7 @@ impl Node {
     /// and nobody has copied, nobody can wait.
     fn end_round(&mut self, now: Now, range: DamagedRange) {
         let others = self.replica.members().ids().count() - 1;
-        let Some(repair) = self.repairs.open.get_mut(&range) else { return };
+        let Some(repair) = self.cluster.repairs.open.get_mut(&range) else { return };
         if repair.question == RepairTarget::Source && repair.copy.is_some() {
             let is_source_lost = repair.is_lack_of_all(others, |lack| lack == Lack::Damaged);
             repair.question = RepairTarget::Copy { is_source_lost };
@@ -296,7 +296,7 @@ impl Node {
     }
 
     fn end_repair(&mut self, range: DamagedRange) {
-        if self.repairs.open.remove(&range).is_some_and(|repair| repair.copy.is_some()) {
+        if self.cluster.repairs.open.remove(&range).is_some_and(|repair| repair.copy.is_some()) {
             self.outputs.push_back(Output::CatchUp { work: CatchUpWork::GiveUp { range } });
         }
     }
@@ -304,7 +304,7 @@ impl Node {
     /// Proposes that those whose hold is applied are tried again. Gives back those who are leased still: their hold may be on its way,
     /// and no time says for how long.
     fn resume_held(&mut self, mut held: BTreeSet<Held>) -> BTreeSet<Held> {
-        if !self.leads {
+        if !self.is_leader() {
             // The next leader tries everything again.
             return BTreeSet::new();
         }
@@ -318,7 +318,7 @@ impl Node {
             found.lease_of(seq).is_some_and(|entry| entry.lease().is_some())
         });
         if !resumed.is_empty() {
-            self.retries.add(resumed.into_iter());
+            self.leader_state_mut().retries.add(resumed.into_iter());
             self.add_retries();
         }
         held
@@ -329,10 +329,10 @@ impl Node {
         let lack = match word {
             CatchUpBody::Ask { file, at } => {
                 if let Some(range) = DamagedRange::of_name(&file, at)
-                    && self.repairs.reads.len() < READS_MAX
+                    && self.cluster.repairs.reads.len() < READS_MAX
                 {
                     let ticket = self.read(0, ReadJob::Range { range });
-                    self.repairs.reads.insert(ticket, (from, range));
+                    self.cluster.repairs.reads.insert(ticket, (from, range));
                 }
                 return None;
             }
@@ -364,7 +364,7 @@ impl Node {
     /// The repair for which another node was asked, if it was that one.
     fn asked(&mut self, from: u64, file: &str, at: u64) -> Option<(DamagedRange, &mut Repair)> {
         let wanted = DamagedRange::of_name(file, at)?;
-        let mut open = self.repairs.open.iter_mut().map(|(range, repair)| (*range, repair));
+        let mut open = self.cluster.repairs.open.iter_mut().map(|(range, repair)| (*range, repair));
         open.find(|(range, repair)| {
             matches!(repair.step, Step::Asked { peer, .. } if peer == from) && repair.wanted(*range) == wanted
         })
@@ -372,7 +372,7 @@ impl Node {
 
     /// Takes the result of a read if it was one for a repair elsewhere; else gives it back.
     pub(crate) fn range_read(&mut self, ticket: u64, result: ReadResult) -> Option<ReadResult> {
-        let Some((to, range)) = self.repairs.reads.remove(&ticket) else { return Some(result) };
+        let Some((to, range)) = self.cluster.repairs.reads.remove(&ticket) else { return Some(result) };
         let (file, at) = range.name();
         let found: Option<Bytes> = match result {
             ReadResult::Range(found) => found,
@@ -393,8 +393,8 @@ impl Node {
 
     /// The segment writer is done with what another node gave.
     pub(crate) fn repair_done(&mut self, now: Now, range: DamagedRange, outcome: &RepairOutcome) {
-        self.repairs.repaired += u64::from(matches!(outcome, RepairOutcome::Repaired { .. }));
-        let Some(repair) = self.repairs.open.get_mut(&range) else { return };
+        self.cluster.repairs.repaired += u64::from(matches!(outcome, RepairOutcome::Repaired { .. }));
+        let Some(repair) = self.cluster.repairs.open.get_mut(&range) else { return };
         let Step::Writing { peer } = repair.step else { return };
         match outcome {
             RepairOutcome::Refused { .. } => {
@@ -404,10 +404,7 @@ impl Node {
             RepairOutcome::Repaired { .. } | RepairOutcome::Sound => {
                 repair.step = Step::Repaired;
                 // Whoever did not know what stands there can go on.
-                let topic = range.topic();
-                let state = self.shard.state();
-                let waits = state.paths.iter().filter(|(_, path)| path.topic == topic).map(|(id, _)| *id);
-                self.attention.extend(waits);
+                self.wake_topic(range.topic());
             }
         }
         self.go_on_with_repairs(now);
@@ -415,7 +412,7 @@ impl Node {
 
     /// The segment writer is done with a copy that another node gave. Its source may still be damaged; then the scrub finds it.
     pub(crate) fn copy_taken(&mut self, now: Now, source: DamagedRange, outcome: &RepairOutcome) {
-        let Some(repair) = self.repairs.open.get_mut(&source) else { return };
+        let Some(repair) = self.cluster.repairs.open.get_mut(&source) else { return };
         let Step::Writing { peer } = repair.step else { return };
         repair.step = Step::Waits;
         match outcome {
@@ -423,7 +420,7 @@ impl Node {
             RepairOutcome::Repaired { .. } | RepairOutcome::Sound => {
                 (repair.copy, repair.question) = (None, RepairTarget::Source);
                 repair.tried.clear();
-                self.repairs.open.retain(|of, repair| *of != source || !repair.held.is_empty());
+                self.cluster.repairs.open.retain(|of, repair| *of != source || !repair.held.is_empty());
             }
         }
         self.go_on_with_repairs(now);

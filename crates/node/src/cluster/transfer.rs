@@ -13,14 +13,15 @@ use crate::api::refusal::not_leading;
 use crate::api::reply::{Failure, QueryResponse};
 use crate::cluster::forward::is_streams;
 use crate::cluster::forward::message::forwardable;
-use crate::cluster::peers::{PeerState, PeerView};
-use crate::node::{Node, Parked};
+use crate::cluster::peers::{NO_MAJORITY_TICKS, PeerState, PeerView};
+use crate::node::Node;
+use crate::write::proposer::Parked;
 
 /// An office that is given away, and operators who wait for another node to lead.
 #[derive(Debug, Default)]
 pub(crate) struct Transfers {
     waiting: Vec<Waiting>,
-    giving: Option<OutgoingTransfer>,
+
     /// Until then a leader is expected that was asked to be one, and what is to be forwarded waits for it.
     transferee_awaited_until: Option<MonotonicTime>,
 }
@@ -34,7 +35,7 @@ struct Waiting {
 
 /// This leader gives its office away.
 #[derive(Clone, Copy, Debug)]
-struct OutgoingTransfer {
+pub(super) struct OutgoingTransfer {
     /// To whom; none is whoever could take it soonest, again and again.
     to: Option<NodeId>,
     since: MonotonicTime,
@@ -46,11 +47,6 @@ impl Transfers {
     /// Nobody waits for this answer any more.
     pub(crate) fn forget(&mut self, query: u64) {
         self.waiting.retain(|waiting| waiting.query != query);
-    }
-
-    /// Whether what comes in waits for the next leader.
-    pub(crate) const fn is_giving(&self) -> bool {
-        self.giving.is_some()
     }
 
     /// Whether another node was asked to lead and may be about to.
@@ -65,30 +61,45 @@ impl Node {
         if let Err(failure) = self.check_transferee(to) {
             return self.reply(query, Err(failure));
         }
-        if self.leadership.leader == Some(to) {
+        if self.cluster.leadership.leader == Some(to) {
             return self.tell_leader(query);
         }
-        self.transfers.waiting.push(Waiting { query, to, since: now.monotonic });
-        self.begin_giving(now, Some(to));
+        self.cluster.transfers.waiting.push(Waiting { query, to, since: now.monotonic });
+        self.start_transfer(now, Some(to));
     }
 
-    /// From now on what comes in waits, and when what is under way is applied another node is asked to lead.
-    pub(crate) fn begin_giving(&mut self, now: Now, to: Option<NodeId>) {
-        // A node that is about to stop gives it to anybody, whomever it was to be given to before.
-        let is_first = self.transfers.giving.is_none() || to.is_none();
-        if self.leads && self.config.has_peers() && is_first {
-            self.transfers.giving = Some(OutgoingTransfer { to, since: now.monotonic, is_asked: false });
+    /// Starts a transfer: new requests are parked, and once those in flight are applied the transferee is asked to lead.
+    pub(crate) fn start_transfer(&mut self, now: Now, to: Option<NodeId>) {
+        let Some(leader) = self.leading.as_mut().filter(|_| self.config.has_peers()) else { return };
+        // A node that is stopping transfers to any node, which overrides an earlier choice.
+        if leader.transfer.is_none() || to.is_none() {
+            leader.transfer = Some(OutgoingTransfer { to, since: now.monotonic, is_asked: false });
+        }
+    }
+
+    /// Whether this leader is transferring leadership, and parks new requests for the next leader.
+    pub(crate) fn is_transferring(&self) -> bool {
+        self.leading.as_ref().is_some_and(|leader| leader.transfer.is_some())
+    }
+
+    /// A leader whose disk is nearly full transfers leadership to a node that has free space.
+    pub(crate) fn give_way_for_room(&mut self, now: Now) {
+        let Some(leader) = &mut self.leading else { return };
+        let may = self.tasks.is_disk_low() && now.monotonic >= leader.gives_way_from;
+        if may && self.replica.has_transferee_with_room(NO_MAJORITY_TICKS) && self.replica.transfer(None).is_ok() {
+            leader.gives_way_from = now.monotonic.after_ms(GIVE_WAY_AGAIN_MS);
         }
     }
 
     /// Asks the other node once nothing is under way, or that has taken too long; says whether it did.
-    pub(crate) fn poll_giving(&mut self, now: Now) -> bool {
-        let Some(giving) = self.transfers.giving.filter(|giving| !giving.is_asked) else { return false };
-        let is_drained = self.open.is_empty() && self.proposed.is_empty();
+    pub(crate) fn poll_transfer(&mut self, now: Now) -> bool {
+        let Some(leader) = &mut self.leading else { return false };
+        let Some(giving) = leader.transfer.filter(|giving| !giving.is_asked) else { return false };
+        let is_drained = leader.proposer.batch().is_empty() && !leader.proposer.has_proposed();
         if !is_drained && now.monotonic.since_ms(giving.since) < DRAIN_MS {
             return false;
         }
-        self.transfers.giving = Some(OutgoingTransfer { is_asked: true, ..giving });
+        leader.transfer = Some(OutgoingTransfer { is_asked: true, ..giving });
         if giving.to.is_none() {
             self.replica.stand_aside();
         } else {
@@ -101,22 +112,22 @@ impl Node {
     /// The office is over: a request that waited goes to the next leader, or comes back where it cannot.
     pub(crate) fn keep_for_transferee(&mut self, now: Now, parked: Parked) -> Option<Parked> {
         let Parked { connection, slot, ref request, .. } = parked;
-        if !self.transfers.awaits_transferee(now.monotonic) || is_streams(connection) {
+        if !self.cluster.transfers.awaits_transferee(now.monotonic) || is_streams(connection) {
             return Some(parked);
         }
         let Some(is_repeatable) = forwardable(request) else { return Some(parked) };
-        if !self.asks.has_room(request, self.config.max_pending_bytes) {
+        if !self.cluster.forwarded.has_room(request, self.config.max_pending_bytes) {
             return Some(parked);
         }
-        self.asks.push(now.monotonic, (connection, slot), parked.request, is_repeatable);
+        self.cluster.forwarded.push(now.monotonic, (connection, slot), parked.request, is_repeatable);
         None
     }
 
     /// The office is over.
-    pub(crate) fn end_giving(&mut self, now: Now) {
-        match self.transfers.giving.take() {
+    pub(crate) fn end_transfer(&mut self, now: Now) {
+        match self.leader_state_mut().transfer.take() {
             Some(OutgoingTransfer { is_asked: true, .. }) => {
-                self.transfers.transferee_awaited_until = Some(now.monotonic.after_ms(AWAIT_TRANSFEREE_MS));
+                self.cluster.transfers.transferee_awaited_until = Some(now.monotonic.after_ms(AWAIT_TRANSFEREE_MS));
             }
             // It was elected away before; it must not come back.
             Some(OutgoingTransfer { to: None, .. }) => self.replica.stand_aside(),
@@ -133,13 +144,13 @@ impl Node {
 
     /// The office changed, or who holds it became known.
     pub(crate) fn tell_transfers(&mut self) {
-        let Some(leader) = self.leadership.leader else { return };
-        self.transfers.transferee_awaited_until = None;
-        for waiting in std::mem::take(&mut self.transfers.waiting) {
+        let Some(leader) = self.cluster.leadership.leader else { return };
+        self.cluster.transfers.transferee_awaited_until = None;
+        for waiting in std::mem::take(&mut self.cluster.transfers.waiting) {
             match leader {
                 leader if leader == waiting.to => self.tell_leader(waiting.query),
                 // It was not given away yet.
-                leader if leader == self.config.node_id => self.transfers.waiting.push(waiting),
+                leader if leader == self.config.node_id => self.cluster.transfers.waiting.push(waiting),
                 leader => {
                     let text = format!("node {leader} was elected instead of node {}", waiting.to);
                     self.reply(waiting.query, Err(not_handed_over(&text)));
@@ -150,18 +161,18 @@ impl Node {
 
     /// Time passed for an office that is given away, and for those who wait for it.
     pub(crate) fn tick_transfers(&mut self, now: Now) {
-        self.poll_giving(now);
+        self.poll_transfer(now);
         let is_over = |giving: &OutgoingTransfer| {
             let is_given_up = giving.is_asked && giving.to.is_some() && !self.replica.is_transferring();
             is_given_up || now.monotonic.since_ms(giving.since) >= GIVE_MS
         };
-        if self.transfers.giving.as_ref().is_some_and(is_over) {
+        if self.leading.as_ref().and_then(|leader| leader.transfer.as_ref()).is_some_and(is_over) {
             // Nobody took it: what waits is served here.
-            self.transfers.giving = None;
+            self.leader_state_mut().transfer = None;
             self.admit_overflow(now);
         }
-        let is_kept = self.leads && self.transfers.giving.is_none();
-        for waiting in std::mem::take(&mut self.transfers.waiting) {
+        let is_kept = self.is_leader() && !self.is_transferring();
+        for waiting in std::mem::take(&mut self.cluster.transfers.waiting) {
             if is_kept {
                 let text = format!("node {} did not take the office in time; this node still leads", waiting.to);
                 self.reply(waiting.query, Err(not_handed_over(&text)));
@@ -169,7 +180,7 @@ impl Node {
                 let text = format!("after {GIVE_UP_MS} ms it is not known here who leads");
                 self.reply(waiting.query, Err(not_handed_over(&text)));
             } else {
-                self.transfers.waiting.push(waiting);
+                self.cluster.transfers.waiting.push(waiting);
             }
         }
     }
@@ -191,11 +202,11 @@ impl Node {
             let text = format!("node {to} is none of this cluster; its nodes are {}", nodes.join(", "));
             return Err(Failure::new(ErrorCode::MalformedPayload, text));
         }
-        if self.leadership.leader == Some(to) {
+        if self.cluster.leadership.leader == Some(to) {
             return Ok(());
         }
-        if !self.leads {
-            return Err(not_leading(self.leadership.leader));
+        if !self.is_leader() {
+            return Err(not_leading(self.cluster.leadership.leader));
         }
         let view = self.peers().into_iter().find(|view| view.node_id == to);
         view.and_then(|view| why_not(&view)).map_or(Ok(()), |text| Err(not_handed_over(&text)))
@@ -235,6 +246,9 @@ const GIVE_MS: u64 = DRAIN_MS + 600;
 const AWAIT_TRANSFEREE_MS: u64 = 1000;
 /// Longer than any election takes.
 const GIVE_UP_MS: u64 = 3000;
+
+/// A transfer request may be lost. It blocks proposals for 500 ms, so acks get twice that time before the next attempt.
+const GIVE_WAY_AGAIN_MS: u64 = 1500;
 
 #[cfg(test)]
 mod tests {

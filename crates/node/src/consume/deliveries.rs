@@ -16,7 +16,8 @@ use crate::consume::sends::{Batch, Destination, Missing, Pending, RecordLocation
 use crate::consume::sessions::SessionKey;
 use crate::dead_letters::envelope::unwrapped;
 use crate::node::Node;
-use crate::read::read_ahead::{AHEAD_RECORDS, ReadAhead};
+use crate::read::Reads;
+use crate::read::read_ahead::AHEAD_RECORDS;
 use crate::read::recent::Stored;
 use crate::read::unreadable::HeldBack;
 
@@ -26,7 +27,7 @@ const READ_BYTES: u64 = 1 << 20;
 impl Node {
     /// Queues leased messages for their member. One that has no connection keeps them: it is sent them when it resumes.
     pub(crate) fn send(&mut self, deliver: DeliverEffect, epoch: Epoch) {
-        if !self.leads || epoch != self.replica.epoch() {
+        if !self.is_leader() || epoch != self.replica.epoch() {
             // What an earlier leader leased, it may have sent: nobody concludes from a dead node that its messages did
             // not arrive. Those leases run to their end, and their handles settle on any node.
             return;
@@ -38,7 +39,8 @@ impl Node {
             Grant::Push { .. } | Grant::Pull { .. } => None,
         };
         // A pull that is over, with its connection or because its answer took too long, leaves what it leased to its member.
-        let connected = || self.sessions.get((deliver.path, deliver.member)).and_then(|session| session.connection);
+        let connected =
+            || self.dispatch().sessions.get((deliver.path, deliver.member)).and_then(|session| session.connection);
         let Some(destination) = pull.or_else(connected) else { return };
         if self.connections.is_turned_out(destination.0) {
             let unsent = |lease: &Leased| Unsent {
@@ -78,11 +80,11 @@ impl Node {
         let is_shared = is_shared(self.shard.state().paths.get(&path));
         let messages = messages
             .into_iter()
-            .map(|unread| match self.recent.get(topic, partition, unread.lease.seq) {
+            .map(|unread| match self.reads.recent().get(topic, partition, unread.lease.seq) {
                 // Whether its record is still there or not: what a redriven message is made of does not depend on memory.
                 _ if unread.lease.source.is_some() => Slot::Missing(unread),
                 Some(stored) => complete(&unread, topic, partition, stored, &mut held),
-                None => match self.ahead.take((path, partition), unread.lease.seq, is_shared) {
+                None => match self.reads.take_ahead((path, partition), unread.lease.seq, is_shared) {
                     Some(stored) => complete(&unread, topic, partition, &stored, &mut held),
                     None => Slot::Missing(unread),
                 },
@@ -90,29 +92,23 @@ impl Node {
             .collect();
         self.hold(path, held);
         let batch = Batch { path, topic, partition, messages, read: None, has_waited: false };
-        self.sends.push(destination, Pending::Messages(batch));
+        self.consumers.sends.push(destination, Pending::Messages(batch));
         self.advance(destination);
-        self.sends.note_waiting(destination);
-        if let Some(from) = self.ahead.take_refill((path, partition)) {
-            let (to, max_bytes) = (from.plus(AHEAD_RECORDS), self.config.read_ahead_bytes);
-            let ticket = self.read(0, ReadJob::Records { topic, partition, from, to, max_bytes });
-            self.ahead.refilling(ticket, (path, partition));
-        }
+        self.consumers.sends.note_waiting(destination);
+        self.refill_read_ahead(topic, (path, partition));
     }
 
     /// A connection takes messages slower than they come, or keeps up again. Until then its members get no lease, and
     /// nothing is read for them: a slow reader costs little memory, and nobody else notices (failure rule 9).
     pub fn handle_congestion(&mut self, now: Now, connection: ConnectionId, is_congested: bool) {
         self.turn(now);
-        let Some(open) = self.connections.get_mut(connection) else { return };
-        open.is_congested = is_congested;
-        if is_congested {
+        if !self.connections.set_congested(connection, is_congested) || is_congested {
             return;
         }
-        self.attention.extend(open.subscriptions.values().map(|(path, _)| *path));
-        let lives: Vec<u16> = open.subscriptions.keys().copied().collect();
-        for destination in self.sends.waiting_of(connection) {
-            if !Mutant::LeaveKeepsQueue.is_on() || lives.contains(&destination.1) {
+        let live = self.connections.subscriptions(connection);
+        live.iter().for_each(|(_, (path, _))| self.wake_path(*path));
+        for destination in self.consumers.sends.waiting_of(connection) {
+            if !Mutant::LeaveKeepsQueue.is_on() || live.iter().any(|(subscription, _)| *subscription == destination.1) {
                 self.advance(destination);
             }
         }
@@ -122,12 +118,11 @@ impl Node {
     /// goes to others at once: whoever resumes it would be as slow.
     pub fn handle_turned_out(&mut self, now: Now, connection: ConnectionId) {
         self.turn(now);
-        let Some(open) = self.connections.get_mut(connection) else { return };
-        open.is_turned_out = true;
-        for (path, unsent) in std::mem::take(&mut open.refused) {
+        let Some(refused) = self.connections.turn_out(connection) else { return };
+        for (path, unsent) in refused {
             self.give_back(path, &unsent);
         }
-        for batch in self.sends.drop_connection(connection) {
+        for batch in self.consumers.sends.drop_connection(connection) {
             self.give_back(batch.path, &batch.unsent());
         }
     }
@@ -136,25 +131,24 @@ impl Node {
     /// [`Node::handle_disconnected`].
     pub fn handle_refused(&mut self, now: Now, connection: ConnectionId, subscription: u16, messages: &[Delivery]) {
         self.turn(now);
-        let Some(open) = self.connections.get_mut(connection) else { return };
-        let Some((path, _)) = open.subscriptions.get(&subscription).copied() else { return };
+        let Some((path, _)) = self.connections.member(connection, subscription) else { return };
         let unsent = |message: &Delivery| Unsent {
             partition: message.partition,
             seq: message.seq,
             delivery_id: message.delivery_id,
         };
         let unsent: Vec<Unsent> = messages.iter().map(unsent).collect();
-        if open.is_turned_out {
+        if self.connections.is_turned_out(connection) {
             return self.give_back(path, &unsent);
         }
-        open.refused.push((path, unsent));
+        self.connections.keep_refused(connection, path, unsent);
     }
 
     /// The answers of a connection leave: what waited for them to leave first follows.
     pub(crate) fn open_gates(&mut self, connection: ConnectionId) {
-        for (destination, slot) in self.sends.gates_of(connection) {
+        for (destination, slot) in self.consumers.sends.gates_of(connection) {
             if self.connections.is_answered(connection, slot) {
-                self.sends.open_gate(destination);
+                self.consumers.sends.open_gate(destination);
                 self.advance(destination);
             }
         }
@@ -163,13 +157,13 @@ impl Node {
     /// Ends a pull: its answer leaves behind its messages.
     pub(crate) fn end_pull(&mut self, connection: ConnectionId, subscription: u16, result: Result<u16, Failure>) {
         let destination = (connection, subscription);
-        self.sends.push(destination, Pending::PullEnded(result));
+        self.consumers.sends.push(destination, Pending::PullEnded(result));
         self.advance(destination);
     }
 
     /// Takes records that were read for a subscription, or for a query.
     pub(crate) fn handle_read_records(&mut self, _now: Now, ticket: u64, result: ReadResult) {
-        let Some(destination) = self.sends.read_done(ticket) else {
+        let Some(destination) = self.consumers.sends.read_done(ticket) else {
             return self.handle_query_read(ticket, result);
         };
         // In the order of their sequences.
@@ -188,7 +182,8 @@ impl Node {
         };
         let (mut held, mut damaged) = (Vec::new(), Vec::new());
         let mut of_path = None;
-        if let Some(Pending::Messages(batch)) = self.sends.queue_mut(destination).and_then(|queue| queue.front_mut())
+        if let Some(Pending::Messages(batch)) =
+            self.consumers.sends.queue_mut(destination).and_then(|queue| queue.front_mut())
             && batch.read == Some(ticket)
         {
             batch.read = None;
@@ -216,7 +211,7 @@ impl Node {
             if let Some(wanted) = wanted.filter(|wanted| !wanted.first.is_letter) {
                 let ahead = found.split_off(found.partition_point(|stored| stored.seq < wanted.to));
                 if is_there && !ahead.is_empty() {
-                    self.ahead.keep((batch.path, batch.partition), ahead);
+                    self.reads.keep_ahead((batch.path, batch.partition), ahead);
                 }
             }
         }
@@ -242,24 +237,24 @@ impl Node {
 
     /// Sends what is ready at the front of a subscription's order, and begins the read that the next step needs.
     pub(crate) fn advance(&mut self, destination: Destination) {
-        if self.connections.is_congested(destination.0) || self.sends.is_gated(destination) {
+        if self.connections.is_congested(destination.0) || self.consumers.sends.is_gated(destination) {
             return;
         }
         let mut read = None;
         let (mut held_back, mut held) = (Vec::new(), Vec::new());
-        while let Some(queue) = self.sends.queue_mut(destination) {
+        while let Some(queue) = self.consumers.sends.queue_mut(destination) {
             match queue.front_mut() {
                 None => break,
                 Some(Pending::Messages(batch)) if batch.read.is_some() => break,
                 Some(Pending::Messages(batch)) => {
                     held.push((
                         batch.path,
-                        fill(batch, &mut self.ahead, is_shared(self.shard.state().paths.get(&batch.path))),
+                        fill(batch, &mut self.reads, is_shared(self.shard.state().paths.get(&batch.path))),
                     ));
                     if let Some(Missing { first, to }) = batch.missing() {
                         let path = self.shard.state().paths.get(&batch.path);
                         let bytes = self.config.read_ahead_bytes;
-                        let reads_ahead = !first.is_letter && reads_ahead(batch, first.seq, path, bytes, &self.ahead);
+                        let reads_ahead = !first.is_letter && reads_ahead(batch, first.seq, path, bytes, &self.reads);
                         let partition = batch.partition;
                         let topic = match first.is_letter {
                             // Of a topic that is gone there is nothing to read, and nobody to send it to.
@@ -293,7 +288,7 @@ impl Node {
                 }
             }
         }
-        self.sends.tidy(destination);
+        self.consumers.sends.tidy(destination);
         for (path, held) in held {
             self.hold(path, held);
         }
@@ -302,10 +297,10 @@ impl Node {
         }
         if let Some(job) = read {
             let ReadJob::Records { topic, partition, .. } = job else { unreachable!("made above") };
-            let ticket = self.read(self.recent.needed_ticket(topic, partition), job);
-            self.sends.reading(ticket, destination);
+            let ticket = self.read(self.reads.recent().needed_ticket(topic, partition), job);
+            self.consumers.sends.reading(ticket, destination);
             if let Some(Pending::Messages(batch)) =
-                self.sends.queue_mut(destination).and_then(|queue| queue.front_mut())
+                self.consumers.sends.queue_mut(destination).and_then(|queue| queue.front_mut())
             {
                 batch.read = Some(ticket);
             }
@@ -322,20 +317,23 @@ impl Node {
         }
     }
 
+    /// Forgets a path that was deleted.
     pub(crate) fn forget_path(&mut self, path: PathId) {
-        self.attention.remove(&path);
-        self.turns.remove(&path);
-        self.ranges.forget_path(path);
-        self.ahead.forget_path(path);
-        let members: Vec<_> = self.sessions.of_path(path);
-        for key in members {
+        self.consumers.turns.remove(&path);
+        self.reads.forget_path(path);
+        let Some(leader) = &mut self.leading else { return };
+        leader.dispatch.attention.remove(&path);
+        for key in leader.dispatch.sessions.of_path(path) {
             self.forget_member(key);
         }
     }
 
+    /// Ends the subscription and the session of a member that is gone.
     pub(crate) fn forget_member(&mut self, key: SessionKey) {
-        self.end_subscription(key);
-        self.sessions.close(key);
+        if self.is_leader() {
+            self.end_subscription(key);
+            self.dispatch_mut().sessions.close(key);
+        }
     }
 }
 
@@ -380,14 +378,14 @@ fn is_shared(path: Option<&Path>) -> bool {
 }
 
 /// Takes what was read ahead. Hands over what cannot be read.
-fn fill(batch: &mut Batch, ahead: &mut ReadAhead, is_shared: bool) -> Vec<HeldBack> {
+fn fill(batch: &mut Batch, reads: &mut Reads, is_shared: bool) -> Vec<HeldBack> {
     let mut held = Vec::new();
     for slot in &mut batch.messages {
         let Slot::Missing(unread) = slot else { continue };
         if unread.place().is_letter {
             continue;
         }
-        if let Some(stored) = ahead.take((batch.path, batch.partition), unread.lease.seq, is_shared) {
+        if let Some(stored) = reads.take_ahead((batch.path, batch.partition), unread.lease.seq, is_shared) {
             *slot = complete(unread, batch.topic, batch.partition, &stored, &mut held);
         }
     }
@@ -396,7 +394,7 @@ fn fill(batch: &mut Batch, ahead: &mut ReadAhead, is_shared: bool) -> Vec<HeldBa
 
 /// Whether a read that begins there is to bring what comes next too: it reaches to where the path is, and what it is for is
 /// but a part of it.
-fn reads_ahead(batch: &Batch, first: Seq, path: Option<&Path>, bytes: u64, ahead: &ReadAhead) -> bool {
+fn reads_ahead(batch: &Batch, first: Seq, path: Option<&Path>, bytes: u64, reads: &Reads) -> bool {
     let sizes = batch.messages.iter().map(|slot| match slot {
         Slot::Missing(unread) => u64::from(unread.lease.size_bytes),
         Slot::Ready(_) | Slot::Unreadable(_) => 0,
@@ -405,7 +403,7 @@ fn reads_ahead(batch: &Batch, first: Seq, path: Option<&Path>, bytes: u64, ahead
     bytes > 0
         && sizes.sum::<u64>() <= bytes / 4
         && position.is_some_and(|position| position.above(first) <= AHEAD_RECORDS)
-        && ahead.has_room((batch.path, batch.partition))
+        && reads.has_room_ahead((batch.path, batch.partition))
 }
 
 /// Drops what has waited for so long that its lease has ended: it goes, or went, to somebody under another one. What was behind a

@@ -1,8 +1,149 @@
 //! Consumers: sessions, pulls, scheduling of leases, and sending leased messages.
 
 pub(crate) mod deliveries;
+pub(crate) mod join;
 pub(crate) mod pulls;
+pub(crate) mod requests;
 pub(crate) mod resume;
 pub(crate) mod scheduler;
 pub(crate) mod sends;
 pub(crate) mod sessions;
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use mortarmq_types::{ConnectionId, MonotonicTime, PathId, TopicIncarnation};
+
+use crate::api::config::Now;
+use crate::api::reply::Failure;
+use crate::consume::pulls::Pulls;
+use crate::consume::sends::Sends;
+use crate::consume::sessions::Sessions;
+use crate::node::Node;
+
+/// Consumer state that outlives a leadership.
+#[derive(Debug, Default)]
+pub(crate) struct Consumers {
+    sends: Sends,
+    /// The round-robin position among the receivers of each path.
+    turns: BTreeMap<PathId, u64>,
+    /// The last id of a pull or of its `Deliver`. The state deduplicates by it, so a process must never reuse one.
+    last_pull_id: u64,
+}
+
+/// Consumer state that only a leader has.
+#[derive(Debug, Default)]
+pub(crate) struct Dispatch {
+    sessions: Sessions,
+    pulls: Pulls,
+    /// Paths that may have something to deliver.
+    attention: BTreeSet<PathId>,
+    /// Paths that had nothing to deliver while batches were still in flight. They are checked again when one is applied.
+    looked_early: BTreeSet<PathId>,
+}
+
+impl Consumers {
+    /// Forgets the paths of a state that a snapshot has replaced.
+    pub(crate) fn forget_paths(&mut self) {
+        self.turns.clear();
+    }
+
+    /// Whether messages or pull responses wait to be sent on a connection.
+    pub(crate) fn has_unsent(&self, connection: ConnectionId) -> bool {
+        self.sends.has_unsent(connection)
+    }
+}
+
+impl Dispatch {
+    /// Extends every session by a time in which no heartbeat could be received.
+    pub(crate) const fn excuse(&mut self, stalled_ms: u64) {
+        self.sessions.excuse(stalled_ms);
+    }
+
+    /// When the next session expires.
+    pub(crate) fn next_session_deadline(&self) -> Option<MonotonicTime> {
+        self.sessions.next_deadline()
+    }
+
+    /// When the wait of the next pull is over.
+    pub(crate) fn next_pull_deadline(&self) -> Option<MonotonicTime> {
+        self.pulls.next_deadline()
+    }
+
+    /// The number of sessions and of parked pulls.
+    pub(crate) fn counts(&self) -> (u64, u64) {
+        (self.sessions.len() as u64, self.pulls.len() as u64)
+    }
+
+    /// A batch was applied: paths that were checked before its messages existed are checked again.
+    pub(crate) fn batch_applied(&mut self) {
+        self.attention.append(&mut self.looked_early);
+    }
+
+    /// Asserts the invariants of the sessions.
+    pub(crate) fn check(&self) {
+        self.sessions.check();
+    }
+}
+
+impl Node {
+    /// A connection closed. Its members keep their leases until their sessions expire, and unsent messages are sent when they resume.
+    pub fn handle_disconnected(&mut self, now: Now, connection: ConnectionId) {
+        self.turn(now);
+        let Some(members) = self.connections.close(connection) else { return };
+        self.consumers.sends.drop_connection(connection);
+        let Some(leader) = &mut self.leading else { return };
+        let Dispatch { sessions, pulls, .. } = &mut leader.dispatch;
+        for key in members {
+            if let Some(session) = sessions.get_mut(key)
+                && session.connection.is_some_and(|(held, _)| held == connection)
+            {
+                session.connection = None;
+            }
+        }
+        for id in pulls.matching(|pull| pull.connection == connection) {
+            pulls.remove(id);
+        }
+    }
+
+    /// A connection sends no more requests and closes after its responses. Its pulls stop waiting, because nobody may be left to
+    /// receive later messages.
+    pub fn handle_no_more_requests(&mut self, now: Now, connection: ConnectionId) {
+        self.turn(now);
+        if let Some(leader) = &mut self.leading {
+            leader.dispatch.pulls.wait_no_longer(connection, now.monotonic);
+        }
+    }
+
+    /// Marks a path as one that may have something to deliver. Only a leader delivers, so others ignore this.
+    pub(crate) fn wake_path(&mut self, path: PathId) {
+        if let Some(leader) = &mut self.leading {
+            leader.dispatch.attention.insert(path);
+        }
+    }
+
+    /// As [`Self::wake_path`], for every path of a topic.
+    pub(crate) fn wake_topic(&mut self, topic: TopicIncarnation) {
+        if let (Some(leader), Some(topic)) = (&mut self.leading, self.shard.state().topics.get(&topic)) {
+            leader.dispatch.attention.extend(topic.paths.values());
+        }
+    }
+
+    /// Ends all subscriptions and pulls when leadership ends. Their members resume as they do after a broken connection.
+    pub(crate) fn end_subscriptions(&mut self, failure: &Failure) {
+        for destination in self.connections.take_subscriptions() {
+            self.consumers.sends.end(destination, failure);
+            self.advance(destination);
+        }
+        for id in self.dispatch().pulls.matching(|_| true) {
+            self.fail_pull(id, failure);
+        }
+    }
+
+    fn dispatch(&self) -> &Dispatch {
+        &self.leader_state().dispatch
+    }
+
+    fn dispatch_mut(&mut self) -> &mut Dispatch {
+        &mut self.leader_state_mut().dispatch
+    }
+}

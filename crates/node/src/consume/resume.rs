@@ -34,7 +34,7 @@ impl Node {
         let (topic, group, member) = (subscribe.topic, subscribe.group, resume.member);
         let secret_hash = secret_hash(resume.secret);
         if let Some(path) = self.shard.state().path_of_member(topic, &group, member, secret_hash) {
-            self.sessions.renew((path, member), now.monotonic);
+            self.dispatch_mut().sessions.renew((path, member), now.monotonic);
         }
         let session = NewSession {
             subscription: subscribe.subscription,
@@ -44,25 +44,21 @@ impl Node {
             resumed: Some(Arc::new(resume.held)),
         };
         let command = Command::ResumeMember(ResumeMember { topic, group, member, secret_hash });
-        self.open.add(&command, WaiterKind::Join { connection, slot, session });
+        self.add_command(&command, WaiterKind::Join { connection, slot, session });
     }
 
     /// Ends the subscription of a member, on whatever connection it is: what waits there is not sent, and the next word
     /// that names it is told that it has ended.
     pub(crate) fn end_subscription(&mut self, key: SessionKey) {
         let gone = failure(&Refusal::UnknownMember);
-        if let Some(destination) = self.sessions.get(key).and_then(|session| session.connection) {
+        if let Some(destination) = self.dispatch().sessions.get(key).and_then(|session| session.connection) {
             let (connection, subscription) = destination;
-            if let Some(open) = self.connections.get_mut(connection) {
-                open.subscriptions.remove(&subscription);
-            }
-            self.sends.end(destination, &gone);
+            self.connections.unsubscribe(connection, subscription);
+            self.consumers.sends.end(destination, &gone);
             self.advance(destination);
         }
-        for id in self.pulls.matching(|pull| (pull.path, pull.member) == key) {
-            if let Some(pull) = self.pulls.remove(id) {
-                self.end_pull(pull.connection, pull.subscription, Err(gone.clone()));
-            }
+        for id in self.dispatch().pulls.matching(|pull| (pull.path, pull.member) == key) {
+            self.fail_pull(id, &gone);
         }
     }
 

@@ -3,9 +3,14 @@
 //! The state knows which members exist; all that stands here is the leader's own and starts anew with each leader: every
 //! member then has a full session time.
 
-use mortarmq_shard::{GroupSettings, Setting};
-use mortarmq_types::{ConnectionId, MemberId, MonotonicTime, PathId};
+use mortarmq_shard::command::EndMember;
+use mortarmq_shard::{Command, GroupSettings, Setting};
+use mortarmq_types::{ConnectionId, MemberId, MonotonicTime, Mutant, PathId};
 use std::collections::{BTreeMap, BTreeSet};
+
+use crate::api::config::Now;
+use crate::node::Node;
+use crate::write::open_batch::WaiterKind;
 
 /// A member of a path.
 pub(crate) type SessionKey = (PathId, MemberId);
@@ -58,10 +63,6 @@ impl Sessions {
         if let Some(session) = self.all.remove(&key) {
             self.silent.remove(&(session.deadline, key));
         }
-    }
-
-    pub(crate) fn clear(&mut self) {
-        *self = Self::default();
     }
 
     pub(crate) fn get_mut(&mut self, key: SessionKey) -> Option<&mut Session> {
@@ -133,6 +134,13 @@ impl Sessions {
         self.excused_ms += stalled_ms;
     }
 
+    /// Asserts invariant 1.
+    pub(super) fn check(&self) {
+        let waiting = self.all.iter().filter(|(_, session)| !session.ending);
+        let expected: BTreeSet<_> = waiting.map(|(key, session)| (session.deadline, *key)).collect();
+        assert_eq!(self.silent, expected, "invariant 1: each session is indexed once, under its deadline");
+    }
+
     /// A moment of the node's time as deadlines are kept. What was excused has passed, so there is no moment before it.
     fn filed(&self, moment: MonotonicTime) -> MonotonicTime {
         MonotonicTime::new(moment.since_ms(MonotonicTime::new(self.excused_ms)))
@@ -174,6 +182,38 @@ impl Session {
         }
         if self.has_group_bytes {
             self.window_bytes = settings.get(Setting::CreditBytes);
+        }
+    }
+}
+
+impl Node {
+    /// Gives every member without a session a full session time on this leader.
+    pub(crate) fn begin_sessions(&mut self, now: Now) {
+        let Some(leader) = &mut self.leading else { return };
+        let sessions = &mut leader.dispatch.sessions;
+        for (id, path) in &self.shard.state().paths {
+            let session_ms =
+                if Mutant::MembersLostOnFailover.is_on() { 0 } else { path.settings.get(Setting::SessionMs) };
+            for member in path.members.keys() {
+                if sessions.get((*id, *member)).is_none() {
+                    sessions.open((*id, *member), Session::new(None, session_ms, now.monotonic));
+                }
+            }
+        }
+    }
+
+    /// Applies the changed settings of a path to its sessions.
+    pub(crate) fn follow_settings(&mut self, now: Now, path: PathId) {
+        if let (Some(leader), Some(found)) = (&mut self.leading, self.shard.state().paths.get(&path)) {
+            leader.dispatch.sessions.change(path, &found.settings, now.monotonic);
+        }
+    }
+
+    /// Proposes the end of each member that was silent for its session time. Heartbeats themselves are not logged.
+    pub(crate) fn add_lost_members(&mut self, now: Now) {
+        while !self.batch().is_full() {
+            let Some((path, member)) = self.dispatch_mut().sessions.poll_lost(now.monotonic) else { return };
+            self.add_command(&Command::EndMember(EndMember { path, member, lost: true }), WaiterKind::Nobody);
         }
     }
 }

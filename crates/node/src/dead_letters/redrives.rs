@@ -78,25 +78,21 @@ impl Redrives {
         waiting.map(|run| MonotonicTime::new(run.paid_until_us.div_ceil(1000))).min()
     }
 
+    /// Stops a run whose requester has gone.
+    pub(crate) fn forget(&mut self, query: u64) {
+        self.runs.remove(&query);
+    }
+
     pub(crate) fn is_reading(&self, ticket: u64) -> bool {
         self.reads.contains_key(&ticket)
     }
 }
 
 impl Node {
-    /// Nobody waits for the answer to a query or act any more: a run that is not done ends where it is.
-    pub fn handle_query_gone(&mut self, now: Now, query: u64) {
-        self.turn(now);
-        self.queries.forget(query);
-        self.redrives.runs.remove(&query);
-        self.transfers.forget(query);
-        self.readmissions.forget(query);
-    }
-
     /// Begins a run.
     pub(crate) fn begin_letters(&mut self, query: u64, asked: &DeadLetterOperation) {
         match self.new_run(asked) {
-            Ok(Some(run)) => _ = self.redrives.runs.insert(query, run),
+            Ok(Some(run)) => _ = self.redrives().runs.insert(query, run),
             Ok(None) => {
                 let mut view = DeadLetterCounts::default();
                 asked.sequences.iter().for_each(|_| refuse(&mut view, DeadLetterCode::Unknown));
@@ -118,12 +114,12 @@ impl Node {
             let text = format!("topic {:?} has {count} partitions: say in which one the sequences are", asked.topic);
             return Err(Failure::new(ErrorCode::UnknownPartition, text));
         }
-        if self.redrives.runs.values().any(|run| run.topic == topic) {
+        if self.leader_state().redrives.runs.values().any(|run| run.topic == topic) {
             let text =
                 "a redrive or purge of dead letters of this topic goes on; nothing was changed: retry when it is done";
             return Err(Failure { retry_after_ms: BUSY_RETRY_AFTER_MS, ..back_pressure(text) });
         }
-        if self.redrives.runs.len() >= RUNS_MAX {
+        if self.leader_state().redrives.runs.len() >= RUNS_MAX {
             let text = format!(
                 "{RUNS_MAX} redrives or purges of dead letters go on; nothing was changed: retry when one is done"
             );
@@ -163,19 +159,19 @@ impl Node {
 
     /// Goes on with every run: reads what comes next, and proposes what the pace allows.
     pub(crate) fn add_letters(&mut self, now: Now) {
-        let queries: Vec<u64> = self.redrives.runs.keys().copied().collect();
+        let queries: Vec<u64> = self.redrives().runs.keys().copied().collect();
         for query in queries {
             self.read_letters(query);
-            let command = self.redrives.runs.get_mut(&query).and_then(|run| run.next_command(now.monotonic));
+            let command = self.redrives().runs.get_mut(&query).and_then(|run| run.next_command(now.monotonic));
             if let Some(command) = command {
-                self.open.add(&command, WaiterKind::Redrive { query });
+                self.add_command(&command, WaiterKind::Redrive { query });
             }
             self.finish_run(query);
         }
     }
 
     fn read_letters(&mut self, query: u64) {
-        let Some(run) = self.redrives.runs.get_mut(&query) else { return };
+        let Some(run) = self.redrives().runs.get_mut(&query) else { return };
         run.places.retain(|place| place.from < place.to);
         if run.is_reading || run.is_full() || run.found.len() >= COMMAND_LETTERS {
             return;
@@ -186,14 +182,15 @@ impl Node {
         let to = to.min(from.plus(COMMAND_LETTERS as u64));
         let job = ReadJob::Records { topic, partition, from, to, max_bytes: PAGE_BYTES };
         // Dead letters are copies: they can be read once the writer has made them.
-        let ticket = self.read(self.recent.needed_ticket(topic, partition), job);
-        self.redrives.reads.insert(ticket, query);
+        let ticket = self.read(self.reads.recent().needed_ticket(topic, partition), job);
+        self.redrives().reads.insert(ticket, query);
     }
 
     /// Takes a page of dead letters.
     pub(crate) fn handle_letters_read(&mut self, ticket: u64, result: ReadResult) {
-        let Some(query) = self.redrives.reads.remove(&ticket) else { return };
-        let Some(run) = self.redrives.runs.get_mut(&query) else { return };
+        let Some(leader) = &mut self.leading else { return };
+        let Some(query) = leader.redrives.reads.remove(&ticket) else { return };
+        let Some(run) = leader.redrives.runs.get_mut(&query) else { return };
         run.is_reading = false;
         let Some(&SeqRange { partition, from, to }) = run.places.front() else { return };
         let end = to.min(from.plus(COMMAND_LETTERS as u64));
@@ -249,7 +246,8 @@ impl Node {
 
     /// A dry run asks the state what would be done, and does nothing.
     fn try_dry(&mut self, query: u64) {
-        let Some(run) = self.redrives.runs.get_mut(&query).filter(|run| run.asked.dry_run) else { return };
+        let Some(leader) = &mut self.leading else { return };
+        let Some(run) = leader.redrives.runs.get_mut(&query).filter(|run| run.asked.dry_run) else { return };
         let state = self.shard.state();
         for Found { partition, seq, letter } in run.found.drain(..) {
             let code = match letter {
@@ -266,7 +264,7 @@ impl Node {
     /// A command of a run is applied.
     pub(crate) fn letters_applied(&mut self, query: u64, outcome: Outcome, position: Position) {
         // Whoever asked may have gone.
-        let Some(run) = self.redrives.runs.get_mut(&query) else { return };
+        let Some(run) = self.redrives().runs.get_mut(&query) else { return };
         run.is_proposed = false;
         run.position = Some(position);
         match outcome {
@@ -282,32 +280,45 @@ impl Node {
             let has_all = run.is_full() || run.places.is_empty();
             has_all && !run.is_reading && !run.is_proposed && run.found.is_empty()
         };
-        if !self.redrives.runs.get(&query).is_some_and(is_done) {
+        if !self.redrives().runs.get(&query).is_some_and(is_done) {
             return;
         }
-        let run = self.redrives.runs.remove(&query).expect("looked up just now");
+        let run = self.redrives().runs.remove(&query).expect("looked up just now");
         let position = run.position.unwrap_or_else(|| self.position());
         self.reply_at(query, position, Ok(QueryResponse::Letters(run.view)));
     }
 
-    /// Ends a run where it is.
+    /// Stops a run with an error.
     pub(crate) fn end_run(&mut self, query: u64, failure: Failure) {
-        let Some(run) = self.redrives.runs.remove(&query) else { return };
-        let done = run.view.done;
-        let message = format!("{}: {done} dead letters are done, and stay done", failure.message);
-        self.reply(query, Err(Failure { message, ..failure }));
+        if let Some(run) = self.redrives().runs.remove(&query) {
+            self.reply(query, Err(run.stopped(failure)));
+        }
     }
 
-    /// This node no longer leads.
-    pub(crate) fn end_runs(&mut self) {
-        let queries: Vec<u64> = self.redrives.runs.keys().copied().collect();
-        for query in queries {
-            self.end_run(query, unknown(ErrorCode::ReadOnlyDegraded, "this node no longer leads; ask again"));
+    /// Stops the runs of a leadership that has ended.
+    pub(crate) fn end_runs(&mut self, redrives: Redrives) {
+        for (query, run) in redrives.runs {
+            self.reply(
+                query,
+                Err(run.stopped(unknown(ErrorCode::ReadOnlyDegraded, "this node no longer leads; ask again"))),
+            );
         }
+    }
+
+    fn redrives(&mut self) -> &mut Redrives {
+        &mut self.leader_state_mut().redrives
     }
 }
 
 impl Run {
+    /// Adds the progress so far to the error that stops this run.
+    fn stopped(&self, failure: Failure) -> Failure {
+        Failure {
+            message: format!("{}: {} dead letters are done, and stay done", failure.message, self.view.done),
+            ..failure
+        }
+    }
+
     /// Names the places of sequences that were given, and refuses those that cannot be.
     fn name_places(&mut self, partition: Partition, last_seq: Seq) {
         let named: BTreeSet<Seq> = self.asked.sequences.iter().copied().collect();

@@ -7,6 +7,9 @@ use mortarmq_shard::command::STEPS_MAX;
 use mortarmq_types::{ClusterTime, Mutant, Partition, PathId, Seq};
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
+use crate::api::output::ReadJob;
+use crate::node::Node;
+
 /// Entries read at once.
 pub(crate) const READ_ENTRIES: u32 = 4096;
 /// Below that many entries the next ones are read.
@@ -185,6 +188,69 @@ impl Ahead {
         }
     }
 }
+
+impl Node {
+    /// Facts for the partitions in which the path lags further than the state remembers; reads on where they run short. All of
+    /// them together hold `most` messages where there are so many, and a few more: what a command carries is written, synced
+    /// and read again, whether it is leased or not. At most `stretches_max` of them, as each needs a command.
+    pub(crate) fn ranges_for(&mut self, id: PathId, turn: u64, mut most: usize, ranges_max: usize) -> Vec<IndexRange> {
+        let path = &self.shard.state().paths[&id];
+        let (topic, now) = (path.topic, self.shard.state().time);
+        let mut lagging: Vec<_> = path
+            .partitions_of(&self.shard.state().topics[&topic])
+            .enumerate()
+            .filter(|(_, (partition, found))| partition.position() < found.facts.base())
+            .map(|(number, (partition, found))| (number, partition.position(), found.facts.base()))
+            .collect();
+        if !lagging.is_empty() {
+            // Each has its turn to be the first, which carries the most.
+            let first = usize::try_from(turn % lagging.len() as u64).expect("less than the number of partitions");
+            lagging.rotate_left(first);
+        }
+        let mut ranges = Vec::new();
+        for (number, position, base) in lagging {
+            let partition = Partition::from_index(number);
+            if ranges.len() >= ranges_max {
+                break;
+            }
+            let place = (id, partition);
+            let facts_max = most.clamp(RANGE_LEAST, STEPS_MAX as usize);
+            // What is in memory needs no read, and may not be written yet.
+            if let Some(facts) = self.reads.recent.facts(topic, partition, position, facts_max, now) {
+                most = most.saturating_sub(facts.len());
+                ranges.push(IndexRange { partition, first: position, facts });
+                continue;
+            }
+            if let Some(from) = self.reads.ranges.wants(place, position, base) {
+                // What the state forgot may not be written yet: a read before that would find nothing, again and again.
+                // What is not in memory is written, or a copy under way; the former is found although the segment writer
+                // waits for room.
+                let is_written = self.reads.recent.first(topic, partition).is_none_or(|first| from < first);
+                let copied = self.reads.recent.needed_ticket(topic, partition);
+                let needed = if is_written { copied } else { self.writes.segments().last_ticket() };
+                let ticket = self.read(needed, ReadJob::Index { topic, partition, from, max: READ_ENTRIES });
+                self.reads.ranges.reading(ticket, place, from);
+            }
+            if let Some(range) = self.reads.ranges.range(place, position, facts_max, now) {
+                most = most.saturating_sub(range.facts.len());
+                ranges.push(range);
+            }
+        }
+        ranges
+    }
+
+    pub(crate) fn forget_caught_up(&mut self, id: PathId) {
+        let Some(path) = self.shard.state().paths.get(&id) else { return };
+        for number in 0..self.shard.state().topics[&path.topic].partitions.len() {
+            let place = (id, Partition::from_index(number));
+            self.reads.ranges.forget(place);
+            self.reads.ahead.forget(place);
+        }
+    }
+}
+
+/// Facts of every other partition that lags, so that none waits for one in which nothing can be leased.
+const RANGE_LEAST: usize = 16;
 
 #[cfg(test)]
 mod tests {

@@ -7,8 +7,9 @@
 
 use bytes::Bytes;
 use mortarmq_delivery::MessageMeta;
+use mortarmq_shard::AppendEffect;
 use mortarmq_storage::StoredRecord;
-use mortarmq_types::{ClusterTime, Partition, Position, Seq, TopicIncarnation, WallTime};
+use mortarmq_types::{ClusterTime, Epoch, Partition, Position, Seq, TopicIncarnation, WallTime};
 use std::collections::{BTreeMap, VecDeque};
 
 use crate::read::index_ranges::useful;
@@ -83,6 +84,15 @@ impl Recent {
         self.bytes += cost(&stored);
         self.order.push_back((topic, partition, ticket));
         self.partitions.entry((topic, partition)).or_default().push_back(Kept { stored, fact });
+    }
+
+    /// Keeps an appended message. `ticket` names the segment work that writes it.
+    pub(crate) fn keep(&mut self, append: AppendEffect, epoch: Epoch, published_at: WallTime, ticket: u64) {
+        let position = Position { epoch, commit_index: append.commit_index };
+        let stored = Stored { seq: append.seq, position, published_at, record: append.record };
+        let (key_hash, size_bytes, expires_at_ms) = (append.key_hash, append.payload_bytes, append.expires_at_ms);
+        let fact = MessageMeta { key_hash, size_bytes, expires_at_ms };
+        self.push(append.topic, append.partition, stored, fact, ticket);
     }
 
     /// Notes that the segment writer makes a record by this work.

@@ -45,7 +45,7 @@ impl Node {
             entry.and_then(|entry| entry.lease()).is_some_and(|live| live.delivery_id == lease.delivery_id)
         };
         held.retain(|held| is_live(&held.lease));
-        self.unreadable += held.len() as u64;
+        self.reads.unreadable += held.len() as u64;
         let said = held.into_iter().map(|held| (held.lease, SettleKind::Hold { error: held.reason }));
         self.settle_by_itself(path, said);
     }
@@ -59,20 +59,19 @@ impl Node {
             let lease = move |(seq, delivery_id)| Unsent { partition: partition_number, seq, delivery_id };
             partition.held().map(move |held| (id, lease(held)))
         });
-        self.retries.left = held.collect();
+        self.leader_state_mut().retries.left = held.collect();
     }
 
-    /// Adds some of them to the batch that is about to be closed; the rest joins the next ones.
+    /// Adds some of the retries to the open batch; the rest join later batches.
     pub(crate) fn add_retries(&mut self) {
         let mut budget = ITEMS_MAX;
-        while budget > 0
-            && !self.open.is_full()
-            && let Some(path) = self.retries.left.front().map(|(path, _)| *path)
-        {
-            let of_path = self.retries.left.iter().take(budget).take_while(|(of, _)| *of == path).count();
-            let tried: Vec<_> = self.retries.left.drain(..of_path).map(|(_, lease)| lease).collect();
+        while budget > 0 && !self.batch().is_full() {
+            let left = &mut self.leader_state_mut().retries.left;
+            let Some(&(path, _)) = left.front() else { return };
+            let of_path = left.iter().take(budget).take_while(|(of, _)| *of == path).count();
+            let tried: Vec<_> = left.drain(..of_path).map(|(_, lease)| (lease, SettleKind::Resume)).collect();
             budget -= of_path;
-            self.settle_by_itself(path, tried.into_iter().map(|lease| (lease, SettleKind::Resume)));
+            self.settle_by_itself(path, tried.into_iter());
         }
     }
 
@@ -81,10 +80,10 @@ impl Node {
         let (id, partition) = place;
         let Some(path) = self.shard.state().paths.get(&id) else { return };
         let topic = path.topic;
-        let Some(from) = self.ranges.next_unread(place) else { return };
+        let Some(from) = self.reads.ranges.next_unread(place) else { return };
         let job = ReadJob::Records { topic, partition, from, to: from.plus(RECORDS_MAX), max_bytes: RECORDS_BYTES };
-        let ticket = self.read(self.last_ticket, job);
-        self.ranges.reading_records(ticket, place, from);
+        let ticket = self.read(self.writes.segments().last_ticket(), job);
+        self.reads.ranges.reading_records(ticket, place, from);
         // The records say what is needed now; the index is mended for the next who asks.
         self.want_repair(DamagedRange::Records { topic, partition, seq: from }, None);
     }

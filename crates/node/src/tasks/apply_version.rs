@@ -18,6 +18,7 @@ use mortarmq_types::{MonotonicTime, NodeId};
 use crate::api::config::{NodeConfig, Now, node_of};
 use crate::node::Node;
 use crate::recovery::NodeError;
+use crate::tasks::Tasks;
 use crate::write::open_batch::WaiterKind;
 
 /// What a node knows of the versions that others support.
@@ -30,11 +31,6 @@ pub(crate) struct ApplyVersions {
 }
 
 impl ApplyVersions {
-    /// A member says what it supports.
-    pub(crate) fn hear(&mut self, now: Now, from: u64, version: u32) {
-        self.heard.insert(node_of(from), (version, now.monotonic));
-    }
-
     /// What a member supports, if it has said so lately: one that is silent may have been given its former build again.
     fn of(&self, now: Now, member: u64) -> Option<u32> {
         let (version, at) = self.heard.get(&node_of(member))?;
@@ -42,11 +38,18 @@ impl ApplyVersions {
     }
 }
 
+impl Tasks {
+    /// Records the highest version that another node supports.
+    pub(crate) fn hear_apply_version(&mut self, now: Now, from: u64, version: u32) {
+        self.apply_versions.heard.insert(node_of(from), (version, now.monotonic));
+    }
+}
+
 impl Node {
     /// A follower that supports more than is in force tells its leader.
     pub(super) fn tell_apply_version(&mut self, now: Now) {
-        if let Some(leader) = self.replica.leader().filter(|_| !self.leads && self.wants_later_version(now)) {
-            self.apply_versions.not_before = now.monotonic.after_ms(AGAIN_MS);
+        if let Some(leader) = self.replica.leader().filter(|_| !self.is_leader() && self.wants_later_version(now)) {
+            self.tasks.apply_versions.not_before = now.monotonic.after_ms(AGAIN_MS);
             self.say(
                 leader,
                 Snapshot::default(),
@@ -60,18 +63,18 @@ impl Node {
         if !self.wants_later_version(now) {
             return;
         }
-        let mut others = self.replica.members().ids().filter(|member| *member != self.replica.id());
-        let of_all = others.try_fold(self.config.apply_version_max, |least, member| {
-            Some(least.min(self.apply_versions.of(now, member)?))
+        let others = || self.replica.members().ids().filter(|member| *member != self.replica.id());
+        let of_all = others().try_fold(self.config.apply_version_max, |least, member| {
+            Some(least.min(self.tasks.apply_versions.of(now, member)?))
         });
         if let Some(version) = of_all.filter(|version| *version > in_force(&self.shard)) {
-            self.apply_versions.not_before = now.monotonic.after_ms(AGAIN_MS);
-            self.open.add(&Command::RaiseApplyVersion { version }, WaiterKind::Nobody);
+            self.tasks.apply_versions.not_before = now.monotonic.after_ms(AGAIN_MS);
+            self.add_command(&Command::RaiseApplyVersion { version }, WaiterKind::Nobody);
         }
     }
 
     fn wants_later_version(&self, now: Now) -> bool {
-        self.config.apply_version_max > in_force(&self.shard) && now.monotonic >= self.apply_versions.not_before
+        self.config.apply_version_max > in_force(&self.shard) && now.monotonic >= self.tasks.apply_versions.not_before
     }
 }
 

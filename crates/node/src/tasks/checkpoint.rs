@@ -1,6 +1,6 @@
 //! Checkpoints: after so much journal the state's image goes to the segment writer; once it is durable, old journal goes.
 
-use mortarmq_replica::Entry;
+use mortarmq_replica::{Entry, Snapshot};
 use mortarmq_storage::CheckpointMeta;
 use mortarmq_types::{MonotonicTime, Mutant};
 
@@ -12,19 +12,19 @@ use crate::node::Node;
 #[derive(Clone, Copy, Debug, Default)]
 pub(crate) struct Checkpoints {
     /// Journal since the last image, in bytes.
-    pub(crate) journal_bytes: u64,
+    pub(super) journal_bytes: u64,
     /// What the last durable checkpoint took on disk, in bytes; 0 before the first.
-    pub(crate) last_bytes: u64,
+    pub(super) last_bytes: u64,
     /// The entry of the image that is being written.
-    pub(crate) writing: Option<u64>,
+    pub(super) writing: Option<u64>,
     /// From when on one more is wanted that frees room.
-    pub(crate) wanted_from: Option<MonotonicTime>,
+    pub(super) wanted_from: Option<MonotonicTime>,
     /// The entry that the last durable checkpoint covers.
-    pub(crate) durable: u64,
+    pub(super) durable: u64,
     /// Whether a follower could not use that one: its file may have rotted, so it is written again even if nothing was applied since.
-    pub(crate) is_suspect: bool,
+    pub(super) is_suspect: bool,
     /// The last entry that was applied, and its term.
-    pub(crate) applied: (u64, u64),
+    pub(super) applied: (u64, u64),
     /// The term of the entry of the image that is being written, and of the last durable one.
     terms: (u64, u64),
 }
@@ -36,18 +36,39 @@ impl Checkpoints {
         Self { durable: log_index, applied, terms: (0, term), ..Self::default() }
     }
 
-    /// The last durable checkpoint: its entry, that one's term, and the size of its file; all 0 before the first.
-    pub(crate) fn durable_as(&self) -> (u64, u64, u64) {
-        (self.durable, self.terms.1, self.last_bytes)
+    /// Sets the size of the durable checkpoint's file.
+    pub(crate) const fn with_bytes(self, last_bytes: u64) -> Self {
+        Self { last_bytes, ..self }
+    }
+
+    /// Notes that an entry was applied, and how many journal bytes it took.
+    pub(crate) const fn note_applied(&mut self, log_index: u64, term: u64, bytes: u64) {
+        self.applied = (log_index, term);
+        self.journal_bytes += bytes;
+    }
+
+    /// The log index of the last applied entry.
+    pub(crate) const fn applied_index(&self) -> u64 {
+        self.applied.0
+    }
+
+    /// The log index of the checkpoint that is being written.
+    pub(crate) const fn writing(&self) -> Option<u64> {
+        self.writing
+    }
+
+    /// The last durable checkpoint, unless there is none or it is suspected to be corrupt.
+    pub(crate) fn offerable(&self) -> Option<Snapshot> {
+        let snapshot = Snapshot { log_index: self.durable, term: self.terms.1, bytes: self.last_bytes };
+        (self.last_bytes > 0 && !self.is_suspect).then_some(snapshot)
     }
 }
 
 impl Node {
     /// Notes that an entry was applied, and takes a checkpoint if enough journal has gathered.
     pub(crate) fn count_applied(&mut self, log_index: u64, term: u64, bytes: u64) {
-        self.checkpoints.applied = (log_index, term);
-        self.checkpoints.journal_bytes += bytes;
-        if self.checkpoints.journal_bytes >= self.checkpoint_after_bytes() {
+        self.tasks.checkpoints.note_applied(log_index, term, bytes);
+        if self.tasks.checkpoints.journal_bytes >= self.checkpoint_after_bytes() {
             self.take_checkpoint();
         }
     }
@@ -62,36 +83,36 @@ impl Node {
     /// `bytes` is what it takes on disk.
     pub fn handle_checkpoint_written(&mut self, now: Now, log_index: u64, bytes: u64) {
         self.turn(now);
-        assert_eq!(self.checkpoints.writing.take(), Some(log_index), "one checkpoint is written at a time");
-        self.checkpoints.durable = log_index;
-        self.checkpoints.terms.1 = self.checkpoints.terms.0;
-        self.checkpoints.last_bytes = bytes;
-        self.checkpoints.is_suspect = false;
+        assert_eq!(self.tasks.checkpoints.writing.take(), Some(log_index), "one checkpoint is written at a time");
+        self.tasks.checkpoints.durable = log_index;
+        self.tasks.checkpoints.terms.1 = self.tasks.checkpoints.terms.0;
+        self.tasks.checkpoints.last_bytes = bytes;
+        self.tasks.checkpoints.is_suspect = false;
         self.release_journal();
     }
 
     /// Whether a checkpoint is being written.
     #[must_use]
     pub fn is_writing_checkpoint(&self) -> bool {
-        self.checkpoints.writing.is_some()
+        self.tasks.checkpoints.writing.is_some()
     }
 
     /// Takes a checkpoint that the log in memory goes on from. That may have let go of the empty entries with which offices begin, which
     /// are never handed out; and no other entry may be committed before a follower has this checkpoint.
     pub(crate) fn take_checkpoint_to_offer(&mut self) {
         if !Mutant::CheckpointShortOfLog.is_on() {
-            self.checkpoints.applied = (self.replica.applied_log_index(), self.replica.applied_epoch().get());
+            self.tasks.checkpoints.applied = (self.replica.applied_log_index(), self.replica.applied_epoch().get());
         }
         self.take_checkpoint();
     }
 
     pub(crate) fn take_checkpoint(&mut self) {
-        let (log_index, term) = self.checkpoints.applied;
+        let (log_index, term) = self.tasks.checkpoints.applied;
         // What would be written is the state before, or one that the journal does not know yet.
         if self.is_installing()
             || self.is_rejoining()
-            || self.checkpoints.writing.is_some()
-            || (log_index <= self.checkpoints.durable && !self.checkpoints.is_suspect)
+            || self.tasks.checkpoints.writing.is_some()
+            || (log_index <= self.tasks.checkpoints.durable && !self.tasks.checkpoints.is_suspect)
         {
             return;
         }
@@ -106,11 +127,16 @@ impl Node {
             last_stamp_ms: state.time.get(),
         };
         let snapshot = Box::new(self.shard.snapshot());
-        self.checkpoints.journal_bytes = 0;
-        self.checkpoints.writing = Some(log_index);
-        self.checkpoints.terms.0 = term;
-        let holds = self.catch_up.serving.held();
+        self.tasks.checkpoints.journal_bytes = 0;
+        self.tasks.checkpoints.writing = Some(log_index);
+        self.tasks.checkpoints.terms.0 = term;
+        let holds = self.held_checkpoint();
         self.outputs.push_back(Output::Checkpoint { meta, snapshot, holds });
+    }
+
+    /// A follower could not use a checkpoint. If it is the durable one, it is written again even if nothing was applied since.
+    pub(crate) const fn suspect_checkpoint(&mut self, log_index: u64) {
+        self.tasks.checkpoints.is_suspect = log_index == self.tasks.checkpoints.durable;
     }
 }
 

@@ -7,8 +7,8 @@ use crate::write::open_batch::WaiterKind;
 
 impl Node {
     pub(super) fn add_defaults(&mut self) {
-        if self.first_batch_due && self.shard.state().defaults.is_none() {
-            self.open.add(&Command::SetDefaults(self.config.initial.clone()), WaiterKind::Nobody);
+        if self.leader_state().proposer.is_forced() && self.shard.state().defaults.is_none() {
+            self.add_command(&Command::SetDefaults(self.config.initial.clone()), WaiterKind::Nobody);
         }
     }
 }

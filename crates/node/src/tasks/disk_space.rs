@@ -31,14 +31,14 @@ impl Node {
     /// what is settled goes at once where a topic permits it.
     pub fn handle_disk(&mut self, now: Now, disk: DiskState) {
         self.turn(now);
-        let was_low = std::mem::replace(&mut self.disk, disk).is_low;
+        let was_low = std::mem::replace(&mut self.tasks.disk, disk).is_low;
         self.replica.handle_room(disk.is_low);
         if disk.is_low && !was_low {
-            if self.checkpoints.durable > 0 {
+            if self.tasks.checkpoints.durable > 0 {
                 self.release_journal();
             }
             self.want_checkpoint(now.monotonic);
-            self.retention.hurry();
+            self.tasks.retention.hurry();
             self.free_room(now);
         }
     }
@@ -46,36 +46,36 @@ impl Node {
     /// There was no room for the checkpoint: the one before stays good, and this one is tried again.
     pub fn handle_checkpoint_put_off(&mut self, now: Now, log_index: u64) {
         self.turn(now);
-        assert_eq!(self.checkpoints.writing.take(), Some(log_index), "one checkpoint is written at a time");
+        assert_eq!(self.tasks.checkpoints.writing.take(), Some(log_index), "one checkpoint is written at a time");
         self.want_checkpoint(now.monotonic.after_ms(CHECKPOINT_RETRY_MS));
     }
 
     /// Takes the checkpoint that frees room, once it is time for it.
     pub(super) fn free_room(&mut self, now: Now) {
-        let is_due = self.checkpoints.wanted_from.is_some_and(|from| from <= now.monotonic);
-        if is_due && self.checkpoints.writing.is_none() {
-            self.checkpoints.wanted_from = None;
+        let is_due = self.tasks.checkpoints.wanted_from.is_some_and(|from| from <= now.monotonic);
+        if is_due && self.tasks.checkpoints.writing.is_none() {
+            self.tasks.checkpoints.wanted_from = None;
             self.take_checkpoint();
         }
     }
 
     /// A checkpoint is to be taken from this moment on, or from an earlier one that was asked for.
     pub(crate) fn want_checkpoint(&mut self, from: MonotonicTime) {
-        let wanted_from = self.checkpoints.wanted_from.map_or(from, |earlier| earlier.min(from));
-        self.checkpoints.wanted_from = Some(wanted_from);
+        let wanted_from = self.tasks.checkpoints.wanted_from.map_or(from, |earlier| earlier.min(from));
+        self.tasks.checkpoints.wanted_from = Some(wanted_from);
     }
 
     /// The files of a deleted topic go with the next checkpoint: where room is short, that is now.
     pub(crate) fn note_topic_deleted(&mut self) {
-        if self.disk.is_low {
+        if self.tasks.disk.is_low {
             self.want_checkpoint(MonotonicTime::ZERO);
         }
     }
 
     /// Lets journal go that the last durable checkpoint covers.
     pub(crate) fn release_journal(&mut self) {
-        let (log_index, frees_spares) = (self.checkpoints.durable, self.disk.is_low);
-        let keep_bytes = if self.disk.is_low { 0 } else { self.config.kept_journal_bytes() };
+        let (log_index, frees_spares) = (self.tasks.checkpoints.durable, self.tasks.disk.is_low);
+        let keep_bytes = if self.tasks.disk.is_low { 0 } else { self.config.kept_journal_bytes() };
         self.outputs.push_back(Output::ReleaseJournal { log_index, keep_bytes, frees_spares });
     }
 
@@ -85,28 +85,22 @@ impl Node {
     /// has little to replay.
     pub(super) fn checkpoint_after_bytes(&self) -> u64 {
         let most = self.config.checkpoint_after_bytes;
-        if self.disk.is_low {
+        if self.tasks.disk.is_low {
             return most / LOW_CHECKPOINT_SHARE;
         }
-        early_checkpoint(self.checkpoints.last_bytes).min(most)
-    }
-
-    /// How many bytes of effects may wait for the segment writer before nothing more is leased: each lease adds to them.
-    pub(crate) fn unwritten_bytes_of_deliveries(&self) -> u64 {
-        let bytes = self.config.unwritten_bytes_max;
-        // Publishes, which stop at the bound itself, leave consumers a part of their own. On a full disk there are none.
-        if self.disk.is_low { bytes } else { bytes.saturating_mul(2) }
+        early_checkpoint(self.tasks.checkpoints.last_bytes).min(most)
     }
 
     /// The answer to a publish while room is short; nothing of it is stored.
     pub(crate) fn refusal_for_space(&self) -> Option<Failure> {
-        let text = if self.disk.is_low {
-            let free_mib = self.disk.free_bytes >> 20;
+        let text = if self.tasks.disk.is_low {
+            let free_mib = self.tasks.disk.free_bytes >> 20;
             format!(
                 "the broker's disk is nearly full ({free_mib} MiB free); nothing was stored: free space where its data \
                  folder lies, or delete topics; acks and deliveries go on"
             )
-        } else if self.leads && self.config.has_peers() && !self.replica.has_majority_with_room(NO_MAJORITY_TICKS) {
+        } else if self.is_leader() && self.config.has_peers() && !self.replica.has_majority_with_room(NO_MAJORITY_TICKS)
+        {
             "the disks of so many nodes are nearly full that no majority has room; nothing was stored: free space there, or \
              delete topics; acks and deliveries go on"
                 .to_owned()
@@ -114,14 +108,6 @@ impl Node {
             return None;
         };
         Some(Failure { retry_after_ms: RETRY_AFTER_MS, ..Failure::new(ErrorCode::StorageHighWatermark, text) })
-    }
-
-    /// A leader without room gives way to those that have it: it goes on to follow, and takes what it can.
-    pub(super) fn give_way_for_room(&mut self, now: Now) {
-        let may = self.leads && self.disk.is_low && now.monotonic >= self.gives_way_from;
-        if may && self.replica.has_transferee_with_room(NO_MAJORITY_TICKS) && self.replica.transfer(None).is_ok() {
-            self.gives_way_from = now.monotonic.after_ms(GIVE_WAY_AGAIN_MS);
-        }
     }
 }
 
@@ -131,8 +117,6 @@ const fn early_checkpoint(last_bytes: u64) -> u64 {
     if amortised > EARLY_CHECKPOINT_BYTES { amortised } else { EARLY_CHECKPOINT_BYTES }
 }
 
-/// An offer of the office may be lost. Nothing is proposed for the 500 ms that it stands, so acks get twice as long before the next.
-const GIVE_WAY_AGAIN_MS: u64 = 1500;
 /// The driver looks at the disk once a second.
 const RETRY_AFTER_MS: u32 = 1000;
 /// So many times what the last checkpoint took is written to the journal before the next: it adds at most a quarter to that.

@@ -5,11 +5,43 @@ pub(crate) mod checkpoint;
 mod defaults;
 pub(crate) mod disk_space;
 pub(crate) mod retention;
-mod session_expiry;
-mod timeouts;
 
 use crate::api::config::Now;
 use crate::node::Node;
+use crate::tasks::apply_version::ApplyVersions;
+use crate::tasks::checkpoint::Checkpoints;
+use crate::tasks::disk_space::DiskState;
+use crate::tasks::retention::Retaining;
+
+/// The state of the background tasks.
+#[derive(Debug)]
+pub(crate) struct Tasks {
+    checkpoints: Checkpoints,
+    disk: DiskState,
+    retention: Retaining,
+    apply_versions: ApplyVersions,
+}
+
+impl Tasks {
+    pub(crate) fn new(checkpoints: Checkpoints) -> Self {
+        let (disk, retention, apply_versions) = Default::default();
+        Self { checkpoints, disk, retention, apply_versions }
+    }
+
+    pub(crate) const fn checkpoints(&self) -> &Checkpoints {
+        &self.checkpoints
+    }
+
+    /// Whether the disk is nearly full.
+    pub(crate) const fn is_disk_low(&self) -> bool {
+        self.disk.is_low
+    }
+
+    /// Starts again from an installed snapshot.
+    pub(crate) fn restart_from(&mut self, checkpoints: Checkpoints) {
+        (self.checkpoints, self.retention) = (checkpoints, Retaining::default());
+    }
+}
 
 impl Node {
     /// Adds what the leader has to propose to the batch that is about to be closed.
@@ -25,7 +57,7 @@ impl Node {
 
     /// What is due by time and needs no batch.
     pub(crate) fn run_timed_tasks(&mut self, now: Now) {
-        self.end_waits(now);
+        self.expire_pulls(now);
         self.answer_overdue(now);
         self.tick_forwarded(now);
         self.tick_transfers(now);
@@ -38,7 +70,7 @@ impl Node {
         self.go_on_with_repairs(now);
         self.ask_for_all(now);
         self.tell_apply_version(now);
-        self.ages.look(self.shard.state(), now.monotonic);
+        self.admin.sample_ages(self.shard.state(), now.monotonic);
         let gone = self.shard.give_back();
         self.forget_gone(gone);
     }

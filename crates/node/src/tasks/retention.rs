@@ -12,6 +12,7 @@ use mortarmq_types::{MonotonicTime, Partition, TopicIncarnation};
 
 use crate::api::config::Now;
 use crate::node::Node;
+use crate::tasks::Tasks;
 use crate::write::open_batch::WaiterKind;
 
 type TopicPartition = (TopicIncarnation, Partition);
@@ -28,7 +29,7 @@ pub(crate) struct Retaining {
     /// Whether this round looks only at topics that need not keep what is settled.
     is_hurried: bool,
     /// Whether files may have become free since a checkpoint was asked for.
-    pub(crate) has_freed: bool,
+    has_freed: bool,
 }
 
 impl Retaining {
@@ -65,32 +66,39 @@ impl Retaining {
     }
 }
 
+impl Tasks {
+    /// Notes that a trim was applied, so that a checkpoint will remove the files that it freed.
+    pub(crate) const fn note_trim(&mut self) {
+        self.retention.has_freed = true;
+    }
+}
+
 impl Node {
     pub(super) fn add_trims(&mut self, now: Now) {
         if !self.is_ready() {
             return;
         }
-        let mut places = std::mem::take(&mut self.retention.unfinished);
+        let mut places = std::mem::take(&mut self.tasks.retention.unfinished);
         if places.is_empty() {
-            places = self.retention.look(now, self.shard.state());
+            places = self.tasks.retention.look(now, self.shard.state());
         }
         // Not the time of the last command: nobody may have sent one for long.
         let time = self.clock.time(now.monotonic);
         let mut left = TRIMS_MAX;
         for (topic, partition) in places {
             let Some(below) = self.shard.state().trimmable(topic, partition, time) else { continue };
-            if left > 0 && !self.open.is_full() {
+            if left > 0 && !self.batch().is_full() {
                 left -= 1;
-                self.open.add(&Command::Trim(Trim { topic, partition, below }), WaiterKind::Nobody);
+                self.add_command(&Command::Trim(Trim { topic, partition, below }), WaiterKind::Nobody);
             }
-            self.retention.unfinished.push((topic, partition));
+            self.tasks.retention.unfinished.push((topic, partition));
         }
     }
 
     /// A checkpoint is to take away the files that trims have freed: at once where room is short, else once in a while.
     pub(super) fn want_trimmed_files_gone(&mut self, now: Now) {
-        if std::mem::take(&mut self.retention.has_freed) {
-            let wait_ms = if self.disk.is_low { 0 } else { FILES_STAY_MS };
+        if std::mem::take(&mut self.tasks.retention.has_freed) {
+            let wait_ms = if self.tasks.disk.is_low { 0 } else { FILES_STAY_MS };
             self.want_checkpoint(now.monotonic.after_ms(wait_ms));
         }
     }

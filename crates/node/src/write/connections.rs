@@ -25,7 +25,7 @@ pub(crate) struct Connections {
 
 /// One connection.
 #[derive(Debug, Default)]
-pub(crate) struct Connection {
+struct Connection {
     /// The place of the next request.
     next_slot: u64,
     /// The place whose answer leaves next.
@@ -41,13 +41,13 @@ pub(crate) struct Connection {
     /// Whether it stands for another node.
     is_relay: bool,
     /// Whether it takes messages slower than they come: nothing more is leased to it or read for it meanwhile.
-    pub(crate) is_congested: bool,
+    is_congested: bool,
     /// Whether it is being ended because of that.
-    pub(crate) is_turned_out: bool,
+    is_turned_out: bool,
     /// What it would not take any more. If it is turned out this goes to others; else its members keep it.
-    pub(crate) refused: Vec<(PathId, Vec<Unsent>)>,
+    refused: Vec<(PathId, Vec<Unsent>)>,
     /// Its subscriptions.
-    pub(crate) subscriptions: BTreeMap<u16, (PathId, MemberId)>,
+    subscriptions: BTreeMap<u16, (PathId, MemberId)>,
 }
 
 /// An answer before its turn.
@@ -68,15 +68,62 @@ impl Connections {
         self.open.insert(connection, Connection { is_relay: true, ..Connection::default() });
     }
 
-    pub(crate) fn close(&mut self, connection: ConnectionId) -> Option<Connection> {
+    /// Closes a connection and returns the members that were subscribed on it; `None` if it was not open.
+    pub(crate) fn close(&mut self, connection: ConnectionId) -> Option<Vec<(PathId, MemberId)>> {
         self.answered.remove(&connection);
         let closed = self.open.remove(&connection)?;
         self.returns.note_gone(closed.mark);
-        Some(closed)
+        Some(closed.subscriptions.into_values().collect())
     }
 
-    pub(crate) fn get_mut(&mut self, connection: ConnectionId) -> Option<&mut Connection> {
-        self.open.get_mut(&connection)
+    pub(crate) fn is_open(&self, connection: ConnectionId) -> bool {
+        self.open.contains_key(&connection)
+    }
+
+    /// The member behind a subscription.
+    pub(crate) fn member(&self, connection: ConnectionId, subscription: u16) -> Option<(PathId, MemberId)> {
+        self.open.get(&connection)?.subscriptions.get(&subscription).copied()
+    }
+
+    /// All subscriptions of a connection, with their members.
+    pub(crate) fn subscriptions(&self, connection: ConnectionId) -> Vec<(u16, (PathId, MemberId))> {
+        let all = self.open.get(&connection).into_iter().flat_map(|open| &open.subscriptions);
+        all.map(|(subscription, member)| (*subscription, *member)).collect()
+    }
+
+    /// Adds a subscription. Returns whether the connection is open.
+    pub(crate) fn subscribe(
+        &mut self,
+        connection: ConnectionId,
+        subscription: u16,
+        member: (PathId, MemberId),
+    ) -> bool {
+        self.open.get_mut(&connection).map(|open| open.subscriptions.insert(subscription, member)).is_some()
+    }
+
+    pub(crate) fn unsubscribe(&mut self, connection: ConnectionId, subscription: u16) {
+        if let Some(open) = self.open.get_mut(&connection) {
+            open.subscriptions.remove(&subscription);
+        }
+    }
+
+    /// Records whether a connection reads too slowly. Returns whether it is open.
+    pub(crate) fn set_congested(&mut self, connection: ConnectionId, is_congested: bool) -> bool {
+        self.open.get_mut(&connection).map(|open| open.is_congested = is_congested).is_some()
+    }
+
+    /// Remembers deliveries that a closing connection did not accept.
+    pub(crate) fn keep_refused(&mut self, connection: ConnectionId, path: PathId, unsent: Vec<Unsent>) {
+        if let Some(open) = self.open.get_mut(&connection) {
+            open.refused.push((path, unsent));
+        }
+    }
+
+    /// Marks a connection as evicted for reading too slowly, and returns the deliveries that it did not accept.
+    pub(crate) fn turn_out(&mut self, connection: ConnectionId) -> Option<Vec<(PathId, Vec<Unsent>)>> {
+        let open = self.open.get_mut(&connection)?;
+        open.is_turned_out = true;
+        Some(std::mem::take(&mut open.refused))
     }
 
     pub(crate) fn is_congested(&self, connection: ConnectionId) -> bool {

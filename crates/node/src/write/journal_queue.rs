@@ -3,12 +3,13 @@
 //! # Invariants
 //! 1. Entries are written in the order in which they came, and the number of an append is reported once all of it is.
 //! 2. No batch says of an entry that it is committed before it is written.
+//! 3. One write is in flight at a time; what arrives meanwhile joins the next one (failure rule 3).
 
 use std::collections::VecDeque;
 
 use mortarmq_replica::{Entry, HardState};
 use mortarmq_storage::{Clock, JournalBatch};
-use mortarmq_types::Mutant;
+use mortarmq_types::{MonotonicTime, Mutant};
 
 use crate::api::config::Now;
 use crate::api::output::Output;
@@ -24,6 +25,8 @@ pub(crate) struct JournalQueue {
     last_number: u64,
     /// What the last piece said is committed.
     last_commit: u64,
+    /// When the write that is in flight began.
+    writing_since: Option<MonotonicTime>,
 }
 
 /// One append, or what is left of it.
@@ -48,8 +51,9 @@ impl JournalQueue {
         Self { last_commit, ..Self::default() }
     }
 
-    pub(crate) fn is_empty(&self) -> bool {
-        self.waiting.is_empty()
+    /// Whether a write is in flight.
+    pub(super) const fn is_writing(&self) -> bool {
+        self.writing_since.is_some()
     }
 
     pub(crate) fn push(&mut self, number: u64, hard_state: HardState, entries: Vec<Entry>) {
@@ -86,23 +90,41 @@ impl JournalQueue {
 }
 
 impl Node {
+    /// The journal has written and synced everything up to an append number.
+    pub fn handle_journal_written(&mut self, now: Now, ready_number: u64) {
+        self.turn(now);
+        let since = self.writes.journal.writing_since.take().expect("invariant 3: a write was in flight");
+        if !self.config.has_peers() {
+            // Nothing was committed meanwhile, so no consumer could settle.
+            self.clock.journal_took(now.monotonic.since_ms(since));
+        }
+        self.replica.handle_persisted(ready_number);
+        self.end_install();
+        self.write_journal(now);
+    }
+
+    /// Queues an append of the replica, and starts writing if the journal is idle.
+    pub(crate) fn append_to_journal(&mut self, now: Now, number: u64, hard_state: HardState, entries: Vec<Entry>) {
+        self.writes.journal.push(number, hard_state, entries);
+        self.write_journal(now);
+    }
+
     /// Whether nothing is on its way to the journal.
     pub(crate) fn is_journal_at_rest(&self) -> bool {
-        self.journal_writes == 0 && self.journal_queue.is_empty()
+        !self.writes.journal.is_writing() && self.writes.journal.waiting.is_empty()
     }
 
     /// Hands the journal the next batch, if it has none.
-    pub(crate) fn write_journal(&mut self, now: Now) {
-        if self.journal_writes > 0 {
+    fn write_journal(&mut self, now: Now) {
+        if self.writes.journal.is_writing() {
             return;
         }
-        let Some(Piece { number, hard_state, entries }) = self.journal_queue.pop() else { return };
+        let Some(Piece { number, hard_state, entries }) = self.writes.journal.pop() else { return };
         let vote = if Mutant::VoteNotPersisted.is_on() { 0 } else { hard_state.vote };
         let hard_state = mortarmq_storage::HardState { term: hard_state.term, vote, commit: hard_state.commit };
         let clock = Clock { boot_id: self.config.boot_id, boot_ms: now.monotonic.get() };
         let entries = entries.into_iter().map(to_journal).collect();
-        self.journal_writes += 1;
-        self.journal_since = now.monotonic;
+        self.writes.journal.writing_since = Some(now.monotonic);
         let batch = JournalBatch { number: 0, hard_state, clock, entries };
         self.outputs.push_back(Output::Journal { ready_number: number, batch });
     }

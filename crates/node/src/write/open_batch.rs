@@ -58,20 +58,20 @@ pub(crate) struct OpenBatch {
     builder: BatchBuilder,
     waiters: Vec<Waiter>,
     /// Topics that it publishes to, with the number of commands.
-    pub(crate) published: BTreeSet<TopicIncarnation>,
+    published: BTreeSet<TopicIncarnation>,
     /// Publishes in it.
-    pub(crate) publishes: u64,
+    publishes: u64,
     /// Whether it has anything but publishes and acks.
     has_others: bool,
     /// Paths whose deliveries it settles, and how many: their credit may be free when it is applied.
-    pub(crate) settled: BTreeMap<PathId, u64>,
+    settled: BTreeMap<PathId, u64>,
     /// Since when somebody has been seen to wait for it.
     waited_since: Option<MonotonicTime>,
 }
 
 impl OpenBatch {
     /// Adds one command.
-    pub(crate) fn add(&mut self, command: &Command, kind: WaiterKind) {
+    pub(super) fn add(&mut self, command: &Command, kind: WaiterKind) {
         let mut is_ack = false;
         if let Command::Settle(settle) = command {
             *self.settled.entry(settle.path).or_default() +=
@@ -84,7 +84,7 @@ impl OpenBatch {
     }
 
     /// Adds commands that are answered together.
-    pub(crate) fn add_all(&mut self, commands: &[Command], kind: WaiterKind) {
+    pub(super) fn add_all(&mut self, commands: &[Command], kind: WaiterKind) {
         commands.iter().for_each(|command| self.builder.add(command));
         self.has_others = true;
         let commands = u32::try_from(commands.len()).expect("a topic has at most PATHS_MAX groups");
@@ -92,7 +92,7 @@ impl OpenBatch {
     }
 
     /// Adds publishes.
-    pub(crate) fn add_run(&mut self, run: &PublishRun, kind: WaiterKind) {
+    pub(super) fn add_run(&mut self, run: &PublishRun, kind: WaiterKind) {
         self.builder.add_run(run);
         self.published.insert(run.topic);
         self.publishes += u64::from(run.count);
@@ -114,13 +114,28 @@ impl OpenBatch {
         self.has_others
     }
 
+    /// The topics that it publishes to.
+    pub(crate) const fn published(&self) -> &BTreeSet<TopicIncarnation> {
+        &self.published
+    }
+
+    /// The number of publishes in it.
+    pub(crate) const fn publishes(&self) -> u64 {
+        self.publishes
+    }
+
+    /// The number of deliveries that it settles, by path.
+    pub(crate) const fn settled(&self) -> &BTreeMap<PathId, u64> {
+        &self.settled
+    }
+
     /// Bytes so far.
     pub(crate) fn len(&self) -> usize {
         self.builder.len()
     }
 
     /// Stamps the batch and hands over its bytes and those who wait for it.
-    pub(crate) fn close(&mut self, stamp: mortarmq_shard::BatchTime) -> (bytes::Bytes, Vec<Waiter>) {
+    pub(super) fn close(&mut self, stamp: mortarmq_shard::BatchTime) -> (bytes::Bytes, Vec<Waiter>) {
         self.published.clear();
         self.publishes = 0;
         self.has_others = false;
@@ -130,13 +145,13 @@ impl OpenBatch {
     }
 
     /// Drops the batch because it can no longer be proposed, and hands over those who wait.
-    pub(crate) fn abandon(&mut self) -> Vec<Waiter> {
+    pub(super) fn abandon(&mut self) -> Vec<Waiter> {
         self.close(mortarmq_shard::BatchTime::default()).1
     }
 
     /// Called with every tick. Takes those who wait for it once the first of them has waited for so long; their commands
     /// stay in the batch. Whoever came later waits up to twice as long.
-    pub(crate) fn take_overdue(&mut self, now: MonotonicTime, timeout_ms: u64) -> Option<Vec<Waiter>> {
+    pub(super) fn take_overdue(&mut self, now: MonotonicTime, timeout_ms: u64) -> Option<Vec<Waiter>> {
         if self.waiters.iter().all(|waiter| matches!(waiter.kind, WaiterKind::Nobody)) {
             return None;
         }
@@ -150,7 +165,7 @@ impl OpenBatch {
 }
 
 /// Takes those who wait for commands, and leaves nobody in their place.
-pub(crate) fn orphan(waiters: &mut Vec<Waiter>) -> Vec<Waiter> {
+pub(super) fn orphan(waiters: &mut Vec<Waiter>) -> Vec<Waiter> {
     let commands = waiters.iter().map(|waiter| waiter.commands).sum();
     std::mem::replace(waiters, vec![Waiter { commands, kind: WaiterKind::Nobody }])
 }

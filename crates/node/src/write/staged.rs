@@ -13,15 +13,16 @@ use crate::node::Node;
 impl Node {
     /// Applies a batch that is proposed, ahead of its commit.
     pub(crate) fn stage(&mut self, data: &Bytes) {
-        let mut staged = self.staged.take().unwrap_or_else(|| Box::new(self.shard.clone()));
+        let mut staged = self.proposer_mut().staged.take().unwrap_or_else(|| Box::new(self.shard.clone()));
         // What cannot be read is told where it is committed.
         let _ = staged.apply(data.clone(), self.replica.epoch());
-        self.staged = Some(staged);
+        self.proposer_mut().staged = Some(staged);
     }
 
     /// Answers publishes that are all known there; says whether they were.
     pub(crate) fn answers_staged(&mut self, connection: ConnectionId, slot: u64, run: &PublishRun) -> bool {
-        let Some(staged) = self.staged.as_ref().filter(|_| !self.proposed.is_empty()) else { return false };
+        let proposer = &self.leader_state().proposer;
+        let Some(staged) = proposer.staged.as_ref().filter(|_| proposer.has_proposed()) else { return false };
         let (mut trial, mut builder) = (staged.clone(), BatchBuilder::default());
         builder.add_run(run);
         let stamp = BatchTime { time: trial.state().time, ..BatchTime::default() };

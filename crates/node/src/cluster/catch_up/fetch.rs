@@ -100,7 +100,7 @@ impl Node {
     /// Entries were dropped, as too much waits for the segment writer. If that waits for a copy which nobody has any more, it would
     /// stay so, while the leader believes that its log can bring this node up.
     pub(crate) fn say_if_stuck(&mut self) {
-        let is_stuck = self.repairs.waits_in_vain() && !self.leads && !Mutant::StuckUntold.is_on();
+        let is_stuck = self.cluster.repairs.waits_in_vain() && !self.is_leader() && !Mutant::StuckUntold.is_on();
         if let Some(leader) = self.replica.leader().filter(|_| is_stuck) {
             self.say(leader, Snapshot::default(), CatchUpBody::Stuck { log_index: self.replica.last_log_index() });
         }
@@ -114,7 +114,7 @@ impl Node {
             self.replica.install(snapshot.log_index, snapshot.term, &members);
             return self.abandon_snapshot();
         }
-        let fetching = &mut self.catch_up.fetching;
+        let fetching = &mut self.cluster.catch_up.fetching;
         let is_known = fetching.goal == Some(snapshot);
         if is_known || fetching.is_busy || now.monotonic < fetching.not_before {
             return;
@@ -127,7 +127,7 @@ impl Node {
 
     /// What was fetched is of no use: the log brought this node up.
     fn abandon_snapshot(&mut self) {
-        let fetching = &mut self.catch_up.fetching;
+        let fetching = &mut self.cluster.catch_up.fetching;
         if fetching.goal.is_some() && !fetching.is_busy {
             fetching.end();
             self.ask_writer(CatchUpWork::Abandon);
@@ -136,7 +136,7 @@ impl Node {
 
     /// The leader has a snapshot no more. What is staged serves the next.
     pub(super) fn forget_snapshot(&mut self, snapshot: Snapshot) {
-        let fetching = &mut self.catch_up.fetching;
+        let fetching = &mut self.cluster.catch_up.fetching;
         // What is whole needs no leader.
         if fetching.goal == Some(snapshot) && fetching.whole.is_none() {
             fetching.end();
@@ -145,7 +145,7 @@ impl Node {
 
     /// Bytes of a file came.
     pub(super) fn take_piece(&mut self, now: Now, snapshot: Snapshot, file: &str, offset: u64, data: Bytes) {
-        let fetching = &mut self.catch_up.fetching;
+        let fetching = &mut self.cluster.catch_up.fetching;
         let Some(wanted) = fetching.wanted.as_ref().filter(|wanted| wanted.file == file) else { return };
         if fetching.goal != Some(snapshot) || data.len() as u64 != piece_bytes(offset, wanted.to) {
             return;
@@ -158,7 +158,7 @@ impl Node {
 
     /// The segment writer is done.
     pub(super) fn fetched(&mut self, now: Now, done: CatchUpDone) {
-        let fetching = &mut self.catch_up.fetching;
+        let fetching = &mut self.cluster.catch_up.fetching;
         assert!(
             std::mem::replace(&mut fetching.is_busy, false),
             "invariant 1: nothing was asked of the segment writer"
@@ -183,7 +183,7 @@ impl Node {
     }
 
     fn take_step(&mut self, now: Now, step: StagingStep) {
-        let fetching = &mut self.catch_up.fetching;
+        let fetching = &mut self.cluster.catch_up.fetching;
         match step {
             StagingStep::Wants { file, from, to } => {
                 if fetching.wanted.as_ref().is_none_or(|wanted| wanted.file != file || wanted.from > from) {
@@ -201,7 +201,7 @@ impl Node {
                 // Bytes that rotted at the leader, of something that nobody else has any more, would come again for ever.
                 let goal = fetching.goal;
                 fetching.end();
-                if let (Some(goal), Some(leader)) = (goal, self.replica.leader().filter(|_| !self.leads)) {
+                if let (Some(goal), Some(leader)) = (goal, self.replica.leader().filter(|_| !self.is_leader())) {
                     self.say(leader, goal, CatchUpBody::Gone);
                 }
             }
@@ -210,7 +210,7 @@ impl Node {
 
     /// Everything is there; what cannot be this node's, or not be read, is never installed (P11).
     fn take_whole(&mut self, meta: CheckpointMeta, snapshot: Bytes) {
-        let fetching = &mut self.catch_up.fetching;
+        let fetching = &mut self.cluster.catch_up.fetching;
         fetching.forget_pieces();
         let goal = fetching.goal.unwrap_or_default();
         let members = Membership::decode(&meta.membership).filter(|members| self.config.is_among(members));
@@ -227,7 +227,7 @@ impl Node {
 
     /// Writes what is next, and asks for what the window has room for.
     fn go_on(&mut self, now: Now) {
-        let fetching = &mut self.catch_up.fetching;
+        let fetching = &mut self.cluster.catch_up.fetching;
         let (Some(goal), Some(wanted)) = (fetching.goal, fetching.wanted.as_ref()) else { return };
         let (from, to, file) = (wanted.from, wanted.to, wanted.file.clone());
         if !fetching.is_busy
@@ -236,7 +236,7 @@ impl Node {
             self.ask_writer(CatchUpWork::Write { offset: from, data });
         }
         let Some(leader) = self.replica.leader() else { return };
-        let fetching = &mut self.catch_up.fetching;
+        let fetching = &mut self.cluster.catch_up.fetching;
         let end = to.min(from.saturating_add(WINDOW_BYTES));
         let mut wanted = Vec::new();
         // While a piece is written, it is not asked for again.
@@ -261,7 +261,7 @@ impl Node {
     /// Asks again for what did not come.
     pub(crate) fn fetch_again(&mut self, now: Now) {
         let applied = self.replica.applied_log_index();
-        let fetching = &mut self.catch_up.fetching;
+        let fetching = &mut self.cluster.catch_up.fetching;
         if fetching.goal.is_none() && !fetching.is_busy && fetching.staged.is_some_and(|staged| staged <= applied) {
             // The log brought this node up after all.
             return self.ask_writer(CatchUpWork::Abandon);
@@ -269,7 +269,7 @@ impl Node {
         let (Some(goal), Some(wanted), Some(leader)) = (fetching.goal, &fetching.wanted, self.replica.leader()) else {
             return;
         };
-        if self.leads {
+        if self.leading.is_some() {
             return fetching.end();
         }
         let (file, to) = (wanted.file.clone(), wanted.to);
@@ -288,7 +288,7 @@ impl Node {
 
     /// Asks the segment writer for something, if it is idle.
     pub(super) fn ask_writer(&mut self, work: CatchUpWork) {
-        let is_busy = std::mem::replace(&mut self.catch_up.fetching.is_busy, true);
+        let is_busy = std::mem::replace(&mut self.cluster.catch_up.fetching.is_busy, true);
         assert!(!is_busy, "invariant 1: the segment writer is at work for a snapshot");
         self.outputs.push_back(Output::CatchUp { work });
     }

@@ -104,10 +104,10 @@ pub enum CatchUpDone {
 /// What a node does about snapshots.
 #[derive(Debug, Default)]
 pub(crate) struct CatchUp {
-    pub(crate) serving: Serving,
-    pub(crate) fetching: Fetching,
+    serving: Serving,
+    fetching: Fetching,
     /// Whether, and how far, this node is brought up anew.
-    pub(crate) rejoin: Option<Rejoin>,
+    pub(super) rejoin: Option<Rejoin>,
 }
 
 impl Node {
@@ -132,12 +132,12 @@ impl Node {
                 return self.serve(now, from, snapshot, (file, offset, bytes));
             }
             CatchUpBody::Lost => return self.serve_all(now, from),
-            CatchUpBody::Stuck { log_index } => return self.catch_up.serving.note_stuck(from, log_index),
-            CatchUpBody::Supports { apply_version } => return self.apply_versions.hear(now, from, apply_version),
-            CatchUpBody::Gone if self.leads => return self.renew_offer(snapshot),
+            CatchUpBody::Stuck { log_index } => return self.cluster.catch_up.serving.note_stuck(from, log_index),
+            CatchUpBody::Supports { apply_version } => return self.tasks.hear_apply_version(now, from, apply_version),
+            CatchUpBody::Gone if self.is_leader() => return self.renew_offer(snapshot),
             _ => {}
         }
-        if self.leads || self.replica.leader() != Some(from) {
+        if self.is_leader() || self.replica.leader() != Some(from) {
             return;
         }
         match word {
@@ -173,13 +173,13 @@ impl Node {
     /// How many snapshots this node has installed since its start.
     #[must_use]
     pub fn installed_snapshots(&self) -> u64 {
-        self.catch_up.fetching.installed
+        self.cluster.catch_up.fetching.installed
     }
 
     /// Whether this node fetches or installs a snapshot.
     #[must_use]
     pub fn is_catching_up(&self) -> bool {
-        self.catch_up.fetching.is_under_way()
+        self.cluster.catch_up.fetching.is_under_way()
     }
 
     pub(crate) fn say(&mut self, to: u64, snapshot: Snapshot, word: CatchUpBody) {

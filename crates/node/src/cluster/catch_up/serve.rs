@@ -44,19 +44,15 @@ impl Serving {
     pub(super) fn note_stuck(&mut self, follower: u64, log_index: u64) {
         self.stuck.insert(follower, log_index);
     }
-
-    /// The checkpoint that is held.
-    pub(crate) fn held(&self) -> Option<u64> {
-        self.offered.map(|snapshot| snapshot.log_index)
-    }
 }
 
 impl Node {
     /// Offers a snapshot to those who need one, and ends the hold when nobody does.
     pub(crate) fn offer_snapshots(&mut self, now: Now) {
+        let leads = self.is_leader();
         let mut heard = self.replica.followers();
         heard.retain(|follower| follower.silent_ticks.is_some_and(|ticks| ticks < NO_MAJORITY_TICKS));
-        let (serving, applied) = (&mut self.catch_up.serving, self.replica.applied_log_index());
+        let (serving, applied) = (&mut self.cluster.catch_up.serving, self.replica.applied_log_index());
         // Only a snapshot of more than it has can be installed. Whoever is forgotten too early says it again.
         serving.stuck.retain(|id, last| {
             *last < applied && heard.iter().any(|follower| follower.id == *id && follower.acknowledged <= *last)
@@ -64,21 +60,21 @@ impl Node {
         let behind =
             heard.iter().filter(|follower| follower.lag_bytes.is_none() || serving.stuck.contains_key(&follower.id));
         let mut behind: Vec<u64> = behind.map(|follower| follower.id).collect();
-        let leads = self.leads;
+
         serving.lost.retain(|_, (_, heard)| leads && now.monotonic.since_ms(*heard) < LOST_MS);
         behind.extend(serving.lost.keys());
         if !behind.is_empty() {
             serving.used = now.monotonic;
         }
-        let is_over = !self.leads || now.monotonic.since_ms(serving.used) > HOLD_MS || self.disk.is_low;
+        let is_over = !leads || now.monotonic.since_ms(serving.used) > HOLD_MS || self.tasks.is_disk_low();
         if is_over && serving.offered.is_some() {
             self.end_hold();
         }
-        if behind.is_empty() || is_over || now.monotonic < self.catch_up.serving.next_offer {
+        if behind.is_empty() || is_over || now.monotonic < self.cluster.catch_up.serving.next_offer {
             return;
         }
         let Some(snapshot) = self.snapshot_to_offer() else { return };
-        self.catch_up.serving.next_offer = now.monotonic.after_ms(OFFER_MS);
+        self.cluster.catch_up.serving.next_offer = now.monotonic.after_ms(OFFER_MS);
         for to in behind {
             self.say(to, snapshot, CatchUpBody::Offer);
         }
@@ -88,49 +84,47 @@ impl Node {
     fn snapshot_to_offer(&mut self) -> Option<Snapshot> {
         // One that has lost everything waits for what is not committed yet; nobody else does, whose word may be needed for that.
         let applied = self.replica.applied_log_index();
-        let reaches = self.catch_up.serving.lost.values().map(|(reach, _)| *reach);
-        let reaches = reaches.chain(self.catch_up.serving.stuck.values().map(|last| last + 1));
+        let reaches = self.cluster.catch_up.serving.lost.values().map(|(reach, _)| *reach);
+        let reaches = reaches.chain(self.cluster.catch_up.serving.stuck.values().map(|last| last + 1));
         let reach = reaches.filter(|reach| *reach <= applied).max().unwrap_or(0);
         // One that does not know of the last change of members could not take whoever came by it for a member.
         let base = self.replica.base_log_index().max(reach).max(self.replica.changed_at());
-        if let Some(offered) = self.catch_up.serving.offered.filter(|offered| offered.log_index >= base) {
+        if let Some(offered) = self.cluster.catch_up.serving.offered.filter(|offered| offered.log_index >= base) {
             return Some(offered);
         }
-        let (log_index, term, bytes) = self.checkpoints.durable_as();
-        if log_index < base || bytes == 0 || self.checkpoints.is_suspect {
+        let Some(snapshot) = self.tasks.checkpoints().offerable().filter(|snapshot| snapshot.log_index >= base) else {
             self.take_checkpoint_to_offer();
             // By the time it is durable the log must still reach back to it.
-            if let Some(writing) = self.checkpoints.writing {
+            if let Some(writing) = self.tasks.checkpoints().writing() {
                 self.replica.hold_log_from(Some(writing));
             }
             return None;
-        }
-        let snapshot = Snapshot { log_index, term, bytes };
-        self.catch_up.serving.offered = Some(snapshot);
-        self.replica.hold_log_from(Some(log_index));
+        };
+        self.cluster.catch_up.serving.offered = Some(snapshot);
+        self.replica.hold_log_from(Some(snapshot.log_index));
         Some(snapshot)
     }
 
     /// A snapshot cannot be had, wherever that was noticed: a new one has a sound file, and may list nothing that is damaged.
     pub(super) fn renew_offer(&mut self, snapshot: Snapshot) {
-        if self.catch_up.serving.offered == Some(snapshot) && !Mutant::UnsoundOffered.is_on() {
-            self.checkpoints.is_suspect = snapshot.log_index == self.checkpoints.durable;
+        if self.cluster.catch_up.serving.offered == Some(snapshot) && !Mutant::UnsoundOffered.is_on() {
+            self.suspect_checkpoint(snapshot.log_index);
             self.end_hold();
         }
     }
 
     fn end_hold(&mut self) {
-        self.catch_up.serving.offered = None;
+        self.cluster.catch_up.serving.offered = None;
         self.replica.hold_log_from(None);
     }
 
     /// A node says that it has lost everything: it is told how far the log reaches, and gets a checkpoint that holds all of that.
     pub(super) fn serve_all(&mut self, now: Now, from: u64) {
-        if !self.leads || self.replica.members().role(from).is_none() {
+        if !self.is_leader() || self.replica.members().role(from).is_none() {
             return;
         }
         let reached = (self.replica.last_log_index(), now.monotonic);
-        let known = self.catch_up.serving.lost.entry(from).or_insert(reached);
+        let known = self.cluster.catch_up.serving.lost.entry(from).or_insert(reached);
         known.1 = now.monotonic;
         let log_index = known.0;
         self.say(from, Snapshot::default(), CatchUpBody::Reaches { log_index });
@@ -138,31 +132,32 @@ impl Node {
 
     /// A node says something of its log, as one that has lost everything does not: should that happen to it again, the log reaches further.
     pub(crate) fn hear_of_its_log(&mut self, from: u64) {
-        self.catch_up.serving.lost.remove(&from);
+        self.cluster.catch_up.serving.lost.remove(&from);
     }
 
     /// A follower asks for bytes of a file.
     pub(super) fn serve(&mut self, now: Now, to: u64, snapshot: Snapshot, (file, offset, bytes): (String, u64, u32)) {
-        if !self.leads {
+        if !self.is_leader() {
             return;
         }
-        if self.catch_up.serving.offered != Some(snapshot) {
+        if self.cluster.catch_up.serving.offered != Some(snapshot) {
             return self.say(to, snapshot, CatchUpBody::Gone);
         }
-        self.catch_up.serving.used = now.monotonic;
-        if self.catch_up.serving.reads.len() < READS_MAX {
+        self.cluster.catch_up.serving.used = now.monotonic;
+        if self.cluster.catch_up.serving.reads.len() < READS_MAX {
             let ticket = self.read(0, ReadJob::File { file: file.clone(), offset, bytes });
-            self.catch_up.serving.reads.insert(ticket, PieceRequest { to, snapshot, file, offset });
+            self.cluster.catch_up.serving.reads.insert(ticket, PieceRequest { to, snapshot, file, offset });
         }
     }
 
     /// Takes the result of a read if it was one for a follower; else gives it back.
     pub(crate) fn served(&mut self, ticket: u64, result: ReadResult) -> Option<ReadResult> {
-        let Some(PieceRequest { to, snapshot, file, offset }) = self.catch_up.serving.reads.remove(&ticket) else {
+        let Some(PieceRequest { to, snapshot, file, offset }) = self.cluster.catch_up.serving.reads.remove(&ticket)
+        else {
             return Some(result);
         };
         let data: Option<Bytes> = if let ReadResult::File(data) = result { Some(data) } else { None };
-        if self.leads && self.catch_up.serving.offered == Some(snapshot) {
+        if self.is_leader() && self.cluster.catch_up.serving.offered == Some(snapshot) {
             match data {
                 Some(data) => self.say(to, snapshot, CatchUpBody::Piece { file, offset, data }),
                 None => {
@@ -172,6 +167,11 @@ impl Node {
             }
         }
         None
+    }
+
+    /// The log index of the checkpoint whose files must stay, because followers fetch them.
+    pub(crate) fn held_checkpoint(&self) -> Option<u64> {
+        self.cluster.catch_up.serving.offered.map(|snapshot| snapshot.log_index)
     }
 }
 

@@ -26,13 +26,13 @@ impl Node {
     pub fn handle_forward(&mut self, now: Now, message: ForwardMessage) {
         self.turn(now);
         let is_known = self.replica.members().may_speak(message.from);
-        if message.to != self.config.raft_id() || !is_known || message.stream.epoch != self.leadership.epoch {
+        if message.to != self.config.raft_id() || !is_known || message.stream.epoch != self.cluster.leadership.epoch {
             return;
         }
         match message.body {
-            ForwardBody::Ask { first, answered, requests } if self.leads => {
+            ForwardBody::Ask { first, answered, requests } if self.is_leader() => {
                 let key = (message.from, message.stream.incarnation);
-                let Some(taken) = self.streams.take(key, first, answered, requests) else { return };
+                let Some(taken) = self.leader_state_mut().streams.take(key, first, answered, requests) else { return };
                 if taken.is_new {
                     self.connections.open_relay(taken.connection);
                 }
@@ -40,7 +40,7 @@ impl Node {
                 taken.requests.into_iter().for_each(|request| self.admit(now, taken.connection, request));
             }
             ForwardBody::Answers { taken, answers } if message.stream.incarnation == self.config.node_incarnation => {
-                for told in self.asks.answered(now.monotonic, taken, answers) {
+                for told in self.cluster.forwarded.answered(now.monotonic, taken, answers) {
                     self.tell_forwarded(told);
                 }
             }
@@ -55,13 +55,14 @@ impl Node {
         (connection, slot): (ConnectionId, u64),
         request: Request,
     ) -> Option<Request> {
-        let has_leader = self.leadership.leader.is_some() || self.transfers.awaits_transferee(now.monotonic);
-        if self.leads || !has_leader || is_streams(connection) {
+        let has_leader =
+            self.cluster.leadership.leader.is_some() || self.cluster.transfers.awaits_transferee(now.monotonic);
+        if self.is_leader() || !has_leader || is_streams(connection) {
             return Some(request);
         }
         let Some(is_repeatable) = forwardable(&request) else { return Some(request) };
-        if self.asks.has_room(&request, self.config.max_pending_bytes) {
-            self.asks.push(now.monotonic, (connection, slot), request, is_repeatable);
+        if self.cluster.forwarded.has_room(&request, self.config.max_pending_bytes) {
+            self.cluster.forwarded.push(now.monotonic, (connection, slot), request, is_repeatable);
         } else {
             let failure = back_pressure("too much is on its way to the node that leads; nothing was stored: retry");
             self.answer_all(connection, slot, request.places(), &failure);
@@ -70,9 +71,8 @@ impl Node {
     }
 
     /// The office changed: what was forwarded to the last leader goes to the next one, or is answered.
-    pub(crate) fn forward_anew(&mut self, now: Now) {
-        self.streams_end();
-        let (lost, kept) = self.asks.begin_anew(self.leads);
+    pub(crate) fn restart_forwarding(&mut self, now: Now) {
+        let (lost, kept) = self.cluster.forwarded.begin_anew(self.leading.is_some());
         lost.into_iter().for_each(|told| self.tell_forwarded(told));
         for kept in kept {
             // This node leads now: nothing has to leave.
@@ -83,21 +83,21 @@ impl Node {
     /// Time passed for what is forwarded.
     pub(crate) fn tick_forwarded(&mut self, now: Now) {
         let timeout_ms = self.config.publish_timeout_ms;
-        for told in self.asks.tick(now.monotonic, timeout_ms) {
+        for told in self.cluster.forwarded.tick(now.monotonic, timeout_ms) {
             self.tell_forwarded(told);
         }
     }
 
     /// The next message about forwarded requests.
     pub(crate) fn poll_forward(&mut self) -> Option<Output> {
-        let (to, stream, body) = if self.leads {
-            let ((to, incarnation), body) = self.streams.poll()?;
-            (to, StreamId { incarnation, epoch: self.leadership.epoch }, body)
+        let (to, stream, body) = if let Some(leader) = &mut self.leading {
+            let ((to, incarnation), body) = leader.streams.poll()?;
+            (to, StreamId { incarnation, epoch: self.cluster.leadership.epoch }, body)
         } else {
-            let leader = self.leadership.leader?;
+            let leader = self.cluster.leadership.leader?;
             let to = self.replica.leader().filter(|id| crate::api::config::node_of(*id) == leader)?;
-            let body = self.asks.poll()?;
-            (to, StreamId { incarnation: self.config.node_incarnation, epoch: self.leadership.epoch }, body)
+            let body = self.cluster.forwarded.poll()?;
+            (to, StreamId { incarnation: self.config.node_incarnation, epoch: self.cluster.leadership.epoch }, body)
         };
         let message = ForwardMessage { from: self.config.raft_id(), to, stream, body };
         Some(Output::SendForward { to: crate::api::config::node_of(to), message })
@@ -105,14 +105,7 @@ impl Node {
 
     /// Keeps answers to what others forwarded, until they are sent.
     pub(crate) fn keep_for_forwarder(&mut self, connection: ConnectionId, replies: Vec<Reply>) {
-        self.streams.collect(connection, replies);
-    }
-
-    /// Whoever forwarded is answered no more: this node's office is over.
-    pub(crate) fn streams_end(&mut self) {
-        for connection in self.streams.end() {
-            self.connections.close(connection);
-        }
+        self.leader_state_mut().streams.collect(connection, replies);
     }
 
     fn tell_forwarded(&mut self, told: Resolution) {

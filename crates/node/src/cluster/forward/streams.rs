@@ -23,7 +23,7 @@ pub(crate) struct Streams {
     of: BTreeMap<ConnectionId, StreamKey>,
     /// Streams with something to say.
     unsaid: BTreeSet<StreamKey>,
-    /// Connections that were given, in all offices.
+    /// The number of connection ids that were handed out.
     connections: u64,
 }
 
@@ -97,10 +97,9 @@ impl Streams {
         Some((key, ForwardBody::Answers { taken: stream.taken, answers }))
     }
 
-    /// The office is over: nobody is answered any more. Returns the connections.
-    pub(crate) fn end(&mut self) -> Vec<ConnectionId> {
-        (self.all, self.unsaid) = (BTreeMap::new(), BTreeSet::new());
-        std::mem::take(&mut self.of).into_keys().collect()
+    /// The connections that stand for other nodes, to be closed when leadership ends.
+    pub(crate) fn into_connections(self) -> impl Iterator<Item = ConnectionId> {
+        self.of.into_keys()
     }
 
     /// Connections that stand for other nodes.

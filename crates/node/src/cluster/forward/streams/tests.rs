@@ -19,8 +19,7 @@ fn p3_an_earlier_process_of_a_forwarder_takes_nothing_from_a_later_one() {
     assert_eq!((late.requests.len(), late.is_new), (1, false));
     assert_eq!(streams.take((1, 11), 3, 0, asks(1)).expect("a stream").requests.len(), 0, "2 is missing");
     streams.check();
-    assert_eq!(streams.end().len(), 2);
-    assert!(streams.poll().is_none() && streams.len() == 0);
+    assert_eq!(streams.into_connections().count(), 2);
 }
 
 #[test]

@@ -1,0 +1,97 @@
+//! Joining a group: a subscribe request becomes a command, and its outcome opens a session.
+
+use mortarmq_shard::{Command, JoinGroup, Outcome, Setting, StartPolicy};
+use mortarmq_types::{ConnectionId, Mutant};
+use mortarmq_wire::ErrorCode;
+
+use crate::api::config::Now;
+use crate::api::options;
+use crate::api::options::GroupOptions;
+use crate::api::refusal::failure;
+use crate::api::reply::{Failure, Response};
+use crate::api::request::Subscribe;
+use crate::consume::resume::secret_hash;
+use crate::consume::sessions::Session;
+use crate::node::Node;
+use crate::write::open_batch::{NewSession, WaiterKind};
+
+impl Node {
+    pub(crate) fn add_subscribe(&mut self, now: Now, connection: ConnectionId, slot: u64, subscribe: Subscribe) {
+        let GroupOptions { settings, start, resume } = match options::group(&subscribe.options) {
+            Ok(read) => read,
+            Err(failure) => return self.answer(connection, slot, Err(failure)),
+        };
+        if let Some(resume) = resume {
+            return self.add_resume(now, connection, slot, subscribe, resume);
+        }
+        let names_none = matches!(&subscribe.start, StartPolicy::At(places) if places.is_empty());
+        if start.is_none() && names_none {
+            let text = "start_policy 2 needs the sequences: give \"start\": {\"PARTITION\": SEQUENCE} in the options";
+            return self.answer(connection, slot, Err(Failure::new(ErrorCode::InvalidTopic, text)));
+        }
+        let join = JoinGroup {
+            topic: subscribe.topic,
+            group: subscribe.group,
+            settings,
+            start: start.unwrap_or(subscribe.start),
+            member: subscribe.member,
+            secret_hash: secret_hash(subscribe.secret),
+        };
+        let session = NewSession {
+            subscription: subscribe.subscription,
+            secret: subscribe.secret,
+            credit_messages: subscribe.credit_messages,
+            credit_bytes: subscribe.credit_bytes,
+            resumed: None,
+        };
+        self.add_command(&Command::JoinGroup(join), WaiterKind::Join { connection, slot, session });
+    }
+
+    pub(crate) fn open_session(
+        &mut self,
+        now: Now,
+        (connection, slot): (ConnectionId, u64),
+        wanted: &NewSession,
+        outcome: Outcome,
+    ) -> Result<Response, Failure> {
+        let (path, member) = match outcome {
+            Outcome::Joined { path, member } => (path, member),
+            Outcome::Refused(refusal) => return Err(failure(&refusal)),
+            other => unreachable!("a join is answered by Joined or Refused, not {other:?}"),
+        };
+        let answer = Response::Subscribed { subscription: wanted.subscription, member, secret: wanted.secret };
+        // The batch that made or found the member may also have ended it, or deleted its topic: then that is over already.
+        let found = self.shard.state().paths.get(&path).filter(|found| found.members.contains_key(&member));
+        let Some(settings) = found.map(|found| found.settings.clone()) else { return Ok(answer) };
+        if wanted.resumed.is_some() {
+            self.end_subscription((path, member));
+        }
+        let is_open = self.connections.subscribe(connection, wanted.subscription, (path, member));
+        let destination = is_open.then_some((connection, wanted.subscription));
+        let mut session = Session::new(destination, settings.get(Setting::SessionMs), now.monotonic);
+        session.set_messages(u32::from(wanted.credit_messages), wanted.credit_messages == u16::MAX);
+        session.set_bytes(u64::from(wanted.credit_bytes), wanted.credit_bytes == u32::MAX);
+        session.follow(&settings);
+        self.dispatch_mut().sessions.open((path, member), session);
+        self.wake_path(path);
+        if let Some(destination) = destination {
+            self.consumers.sends.close_gate(destination, slot);
+            if let Some(held) = wanted.resumed.as_ref().filter(|_| !Mutant::ResumeSendsNothing.is_on()) {
+                self.send_again((path, member), destination, held);
+            }
+        }
+        Ok(answer)
+    }
+
+    /// A member whose join nobody waits for any more gets a session, so that it is lost in time and does not stay.
+    pub(crate) fn adopt(&mut self, now: Now, outcome: &Outcome) {
+        let Outcome::Joined { path, member } = outcome else { return };
+        let key = (*path, *member);
+        let found = self.shard.state().paths.get(path).filter(|found| found.members.contains_key(member));
+        let Some(found) = found.filter(|_| self.is_leader()) else { return };
+        let session_ms = found.settings.get(Setting::SessionMs);
+        if self.dispatch().sessions.get(key).is_none() {
+            self.dispatch_mut().sessions.open(key, Session::new(None, session_ms, now.monotonic));
+        }
+    }
+}

@@ -1,0 +1,90 @@
+//! Tracks the work that was handed to the segment writer and is not written yet. Each hand-off has a ticket, and tickets rise.
+
+use std::collections::VecDeque;
+
+use crate::api::config::Now;
+use crate::api::output::{Output, SegmentWork};
+use crate::node::Node;
+
+/// The tickets and sizes of unwritten segment work.
+#[derive(Debug, Default)]
+pub(crate) struct SegmentQueue {
+    last_ticket: u64,
+    written_ticket: u64,
+    /// Ticket and bytes of each unwritten hand-off, oldest first.
+    unwritten: VecDeque<(u64, u64)>,
+    unwritten_bytes: u64,
+}
+
+impl SegmentQueue {
+    /// The ticket after which everything that is applied can be read from the segments.
+    pub(crate) const fn last_ticket(&self) -> u64 {
+        self.last_ticket
+    }
+
+    pub(crate) const fn written_ticket(&self) -> u64 {
+        self.written_ticket
+    }
+
+    pub(crate) const fn unwritten_bytes(&self) -> u64 {
+        self.unwritten_bytes
+    }
+
+    pub(crate) fn is_empty(&self) -> bool {
+        self.unwritten.is_empty()
+    }
+
+    /// Adds a hand-off and returns its ticket.
+    pub(super) fn push(&mut self, bytes: u64) -> u64 {
+        self.last_ticket += 1;
+        self.unwritten.push_back((self.last_ticket, bytes));
+        self.unwritten_bytes += bytes;
+        self.last_ticket
+    }
+
+    pub(super) fn forget_unwritten(&mut self) {
+        self.unwritten.clear();
+        self.unwritten_bytes = 0;
+    }
+
+    /// Asserts that the byte count matches the queue.
+    pub(crate) fn check(&self) {
+        let unwritten: u64 = self.unwritten.iter().map(|(_, bytes)| bytes).sum();
+        assert_eq!(unwritten, self.unwritten_bytes, "unwritten bytes are those of the tickets that are not written");
+    }
+}
+
+impl Node {
+    /// The segment writer has written all work up to a ticket, so it can be read.
+    pub fn handle_segments_written(&mut self, now: Now, ticket: u64) {
+        self.turn(now);
+        let queue = &mut self.writes.segments;
+        let written = queue.written_ticket.max(ticket);
+        queue.written_ticket = written;
+        while let Some((_, bytes)) = queue.unwritten.pop_front_if(|(ticket, _)| *ticket <= written) {
+            queue.unwritten_bytes -= bytes;
+        }
+        self.resume_reads(written);
+    }
+
+    /// Whether the segment writer should write now instead of collecting more: a read waits, or there is enough for a large write.
+    pub fn waits_for_segments(&self) -> bool {
+        self.reads.has_deferred() || self.writes.segments.unwritten_bytes >= WORTH_A_WRITE_BYTES
+    }
+
+    /// Hands work to the segment writer under the next ticket.
+    pub(crate) fn write_segments(&mut self, work: Vec<SegmentWork>, bytes: u64) {
+        let ticket = self.writes.segments.push(bytes);
+        self.outputs.push_back(Output::Segments { ticket, work });
+    }
+
+    /// Whether so much waits for the segment writer that no more leases may be granted and no more entries taken from the leader.
+    pub(crate) fn is_segment_writer_behind(&self) -> bool {
+        // Publishes stop at the limit itself, which leaves a share to consumers. On a full disk there are no publishes.
+        let factor = if self.tasks.is_disk_low() { 1 } else { 2 };
+        self.writes.segments.unwritten_bytes > self.config.unwritten_bytes_max.saturating_mul(factor)
+    }
+}
+
+/// From this size on the bytes dominate the cost of a write, and collecting more would only hold memory.
+const WORTH_A_WRITE_BYTES: u64 = 1 << 20;
