@@ -1,9 +1,7 @@
 //! The node: its parts, its inputs, and the order in which outputs leave.
 //!
 //! # Invariants
-//! 1. One journal write is under way at a time; what arrives meanwhile joins the next batch (failure rule 3).
-//! 2. Every command of a proposed batch has someone who waits for its outcome, or nobody by intent.
-//! 3. Answers to writes rest on applied commands; answers to questions on a read index of the present epoch.
+//! 1. A response to a write rests on an applied command, and a response to a query on an applied read index.
 
 use std::collections::VecDeque;
 
@@ -182,7 +180,11 @@ impl Node {
                     self.count_applied(log_index, term, bytes);
                 }
             }
-            ReplicaOutput::ReadReady { token, .. } => self.answer_queries(token),
+            ReplicaOutput::ReadReady { token, log_index } => {
+                let applied = self.replica.applied_log_index();
+                assert!(log_index <= applied, "invariant 1: read index {log_index} is not applied, only {applied}");
+                self.answer_queries(token);
+            }
             ReplicaOutput::Role { leader, epoch, is_leader } => {
                 self.handle_role(now, Leadership { leader: leader.map(node_of), epoch, is_leader });
             }

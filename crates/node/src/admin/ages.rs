@@ -143,7 +143,12 @@ impl Timeline {
         if self.moments.len() == MOMENTS_MAX {
             self.thin(now);
         }
+        debug_assert!(
+            self.moments.back().is_none_or(|(_, last)| *last <= now),
+            "invariant 1: time went back to {now:?}"
+        );
         self.moments.push_back((number, now));
+        assert!(self.moments.len() <= MOMENTS_MAX, "invariant 1: a timeline has {} samples", self.moments.len());
     }
 
     /// Forgets the moment between whose neighbours the least time lies, measured by its age.

@@ -3,7 +3,7 @@
 //! Everything that only a leader needs is in one [`LeaderState`], which is created and dropped as a whole. No field can therefore
 //! leak from one leadership into the next.
 
-use mortarmq_types::{Epoch, MonotonicTime, NodeId};
+use mortarmq_types::{Epoch, MonotonicTime, Mutant, NodeId};
 
 use crate::admin::queries::ReadIndexQueue;
 use crate::api::config::Now;
@@ -91,6 +91,10 @@ impl Node {
     }
 
     fn begin_leadership(&mut self, now: Now) {
+        assert!(
+            !self.is_rejoining() || Mutant::RejoinVotes.is_on(),
+            "P1: a node that rebuilds from its peers cannot lead"
+        );
         let leader = self.leading.insert(LeaderState { gives_way_from: now.monotonic, ..LeaderState::default() });
         leader.proposer.force_batch();
         if self.config.has_peers() {

@@ -103,6 +103,7 @@ impl Node {
             // It was admitted before, and is on its way.
             Ok(None) => self.tell_cluster(query),
             Ok(Some(change)) => {
+                assert!(self.leader_state().membership.is_idle(), "invariant 1: another change is in flight");
                 self.leader_state_mut().membership.wanted =
                     Some(Wanted { change, query: Some(query), since: now.monotonic });
             }
@@ -225,7 +226,8 @@ impl Node {
         match self.replica.propose_change(change) {
             Ok(proposed) => {
                 let (log_index, epoch) = (proposed.log_index, proposed.epoch);
-                self.leader_state_mut().membership.proposed = Some(Proposal { log_index, epoch, query });
+                let earlier = self.leader_state_mut().membership.proposed.replace(Proposal { log_index, epoch, query });
+                assert!(earlier.is_none(), "invariant 1: {earlier:?} is still in flight");
             }
             Err(error) => {
                 if let Some(query) = query {

@@ -90,6 +90,7 @@ impl Node {
 
     /// The install is over and the data directory says so: this node is one as any other.
     pub(crate) fn end_rejoin(&mut self) {
+        assert!(self.installed_snapshots() > 0, "invariant 2: no snapshot was installed");
         self.cluster.catch_up.rejoin = None;
     }
 }

@@ -191,6 +191,8 @@ impl Node {
         for range in all {
             self.go_on_with_repair(now, range, &mut under_way);
         }
+        let in_flight = self.cluster.repairs.under_way();
+        assert!(in_flight <= UNDER_WAY_MAX, "invariant 1: {in_flight} repairs are in flight");
         self.give_way_if_stuck(now);
         if self.cluster.repairs.open.len() <= OPEN_MAX / 2 {
             // Their damage was mended with that of others, or is found again and has a place then.

@@ -191,7 +191,7 @@ impl Node {
         let Some(leader) = &mut self.leading else { return };
         let Some(query) = leader.redrives.reads.remove(&ticket) else { return };
         let Some(run) = leader.redrives.runs.get_mut(&query) else { return };
-        run.is_reading = false;
+        assert!(std::mem::take(&mut run.is_reading), "invariant 1: a read ended that the run did not start");
         let Some(&SeqRange { partition, from, to }) = run.places.front() else { return };
         let end = to.min(from.plus(COMMAND_LETTERS as u64));
         let state = self.shard.state();
@@ -265,7 +265,10 @@ impl Node {
     pub(crate) fn letters_applied(&mut self, query: u64, outcome: Outcome, position: Position) {
         // Whoever asked may have gone.
         let Some(run) = self.redrives().runs.get_mut(&query) else { return };
-        run.is_proposed = false;
+        assert!(
+            std::mem::take(&mut run.is_proposed),
+            "invariant 1: a command was applied that the run did not propose"
+        );
         run.position = Some(position);
         match outcome {
             Outcome::Letters(codes) => codes.into_iter().for_each(|code| count(&mut run.view, code)),
@@ -377,6 +380,8 @@ impl Run {
         if count == 0 {
             return None;
         }
+        let handled = self.view.done + self.view.refused.values().sum::<u64>();
+        assert!(self.found.len() as u64 + handled <= self.view.matched, "invariant 2: {:?}", self.view);
         let taken = self.found.drain(..count);
         let topic = self.dead_letters;
         let command = match self.asked.action {

@@ -53,7 +53,9 @@ impl ReadAhead {
             return;
         }
         let refill_below = refill_below(records.len());
+        debug_assert!(records.iter().is_sorted_by_key(|record| record.seq), "invariant 2: records are in order");
         self.places.insert(place, Ahead { records, is_used: true, refill_below });
+        assert!(self.places.len() <= PLACES_MAX, "invariant 1: {} paths have records read ahead", self.places.len());
     }
 
     /// From where on to read, if the place runs short. It says so once.

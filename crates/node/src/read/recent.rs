@@ -82,8 +82,16 @@ impl Recent {
         ticket: u64,
     ) {
         self.bytes += cost(&stored);
+        let last_ticket = self.order.back().map_or(0, |(.., ticket)| *ticket);
+        assert!(
+            ticket >= last_ticket,
+            "invariant 1: trimming needs tickets in order, and {ticket} follows {last_ticket}"
+        );
         self.order.push_back((topic, partition, ticket));
-        self.partitions.entry((topic, partition)).or_default().push_back(Kept { stored, fact });
+        let records = self.partitions.entry((topic, partition)).or_default();
+        let next = records.back().map_or(stored.seq, |last| last.stored.seq.next());
+        assert_eq!(stored.seq, next, "invariant 2: the records of a partition are consecutive");
+        records.push_back(Kept { stored, fact });
     }
 
     /// Keeps an appended message. `ticket` names the segment work that writes it.

@@ -174,6 +174,7 @@ impl ClusterClock {
             self.gap_ms = self.gap_ms.max(now.monotonic.since_ms(self.contact));
         }
         let gap_ms = std::mem::take(&mut self.gap_ms);
+        assert!(time >= self.last_stamp, "invariant 1: {time:?} is before {:?}", self.last_stamp);
         self.last_stamp = time;
         BatchTime { time, gap_ms, wall: now.wall }
     }

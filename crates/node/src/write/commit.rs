@@ -51,15 +51,16 @@ impl Node {
             if let WaiterKind::Operator { query } = waiter.kind {
                 let (mut taken, mut position) = (Vec::new(), self.position());
                 for _ in 0..waiter.commands {
-                    taken.push(outcomes.next().expect("invariant 2: a batch has an outcome for each of its commands"));
+                    taken.push(outcomes.next().expect("a batch has an outcome for each of its commands"));
                     position = told.next();
                 }
                 self.act_applied(query, taken, position);
                 continue;
             }
             for place in 0..waiter.commands {
-                let outcome = outcomes.next().expect("invariant 2: a batch has an outcome for each of its commands");
+                let outcome = outcomes.next().expect("a batch has an outcome for each of its commands");
                 let position = told.next();
+                assert!(position <= self.position(), "P1: a response would rest on {position:?}, which is not applied");
                 match &waiter.kind {
                     WaiterKind::Nobody => self.adopt(now, &outcome),
                     WaiterKind::Connection { connection, slot } => {

@@ -227,10 +227,15 @@ impl Connection {
     /// Lets the answer go whose turn has come. What was known earlier is told behind later positions, and holds there too.
     fn release(&mut self, Known { mut reply, is_exact }: Known) {
         self.head += 1;
-        self.told = self.told.max(reply.position);
+        let before = self.told;
+        self.told = before.max(reply.position);
         if !self.is_relay && !is_exact {
             reply.position = self.told;
         }
+        assert!(
+            self.is_relay || is_exact || reply.position >= before,
+            "invariant 2, P10: a position went back from {before:?}"
+        );
         self.replies.push(reply);
     }
 }

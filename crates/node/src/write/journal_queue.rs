@@ -57,6 +57,8 @@ impl JournalQueue {
     }
 
     pub(crate) fn push(&mut self, number: u64, hard_state: HardState, entries: Vec<Entry>) {
+        let last = self.waiting.back().map_or(self.last_number, |append| append.number);
+        assert!(number > last, "invariant 1: append {number} comes after append {last}");
         self.waiting.push_back(Append { number, hard_state, entries: entries.into() });
     }
 
@@ -85,7 +87,15 @@ impl JournalQueue {
             (self.last_number, self.last_commit) = (append.number, append.hard_state.commit);
             self.waiting.pop_front();
         }
-        Some(Piece { number: self.last_number, hard_state: hard_state?, entries })
+        let hard_state = hard_state?;
+        if let Some(last) = entries.last() {
+            assert!(
+                hard_state.commit <= last.log_index,
+                "invariant 2: {hard_state:?} commits past entry {}",
+                last.log_index
+            );
+        }
+        Some(Piece { number: self.last_number, hard_state, entries })
     }
 }
 

@@ -1,4 +1,7 @@
 //! The batch that is being collected, and who waits for it.
+//!
+//! # Invariants
+//! 1. Every command of the batch has exactly one waiter, which may be [`WaiterKind::Nobody`].
 
 use mortarmq_shard::{BatchBuilder, Command, PublishRun, SettleItem, SettleKind};
 use mortarmq_types::{ConnectionId, DeliveryId, MonotonicTime, PathId, TopicIncarnation};
@@ -136,6 +139,8 @@ impl OpenBatch {
 
     /// Stamps the batch and hands over its bytes and those who wait for it.
     pub(super) fn close(&mut self, stamp: mortarmq_shard::BatchTime) -> (bytes::Bytes, Vec<Waiter>) {
+        let awaited: u32 = self.waiters.iter().map(|waiter| waiter.commands).sum();
+        assert_eq!(awaited, self.builder.count(), "invariant 1: every command has one waiter");
         self.published.clear();
         self.publishes = 0;
         self.has_others = false;

@@ -1,7 +1,4 @@
 //! The leader's batches, from the open one to those that wait for their commit, and the requests that wait for space in a batch.
-//!
-//! # Invariants
-//! 1. Every command of a batch has exactly one waiter, which may be [`WaiterKind::Nobody`].
 
 use std::collections::VecDeque;
 

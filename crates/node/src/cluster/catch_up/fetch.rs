@@ -248,6 +248,12 @@ impl Node {
             }
             offset += piece_bytes(offset, to);
         }
+        let pieces =
+            fetching.asked.range(from..).map(|(at, _)| at).chain(fetching.arrived.range(from..).map(|(at, _)| at));
+        debug_assert!(
+            pieces.max().is_none_or(|last| *last < from + WINDOW_BYTES),
+            "invariant 2: a piece lies outside the window"
+        );
         for offset in wanted {
             self.fetch(leader, goal, (&file, offset, to));
         }

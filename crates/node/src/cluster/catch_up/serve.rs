@@ -100,6 +100,7 @@ impl Node {
             }
             return None;
         };
+        assert!(snapshot.log_index <= applied, "invariant 1: checkpoint {} is ahead of the log", snapshot.log_index);
         self.cluster.catch_up.serving.offered = Some(snapshot);
         self.replica.hold_log_from(Some(snapshot.log_index));
         Some(snapshot)
@@ -147,6 +148,10 @@ impl Node {
         if self.cluster.catch_up.serving.reads.len() < READS_MAX {
             let ticket = self.read(0, ReadJob::File { file: file.clone(), offset, bytes });
             self.cluster.catch_up.serving.reads.insert(ticket, PieceRequest { to, snapshot, file, offset });
+            assert!(
+                self.cluster.catch_up.serving.reads.len() <= READS_MAX,
+                "invariant 2: too many reads are in flight"
+            );
         }
     }
 

@@ -139,6 +139,7 @@ impl ForwardedRequests {
         self.left = self.left.max(self.sent);
         self.told = answered;
         self.asks_again = false;
+        self.assert_order();
         Some(ForwardBody::Ask { first, answered, requests })
     }
 
@@ -177,6 +178,7 @@ impl ForwardedRequests {
             self.bytes -= held_bytes(&done.request);
             self.front += 1;
         }
+        self.assert_order();
         told
     }
 
@@ -228,10 +230,14 @@ impl ForwardedRequests {
 
     /// Asserts what can be seen of the invariants.
     pub(crate) fn check(&self) {
+        self.assert_order();
+        assert_eq!(self.bytes, self.pending.iter().map(|pending| held_bytes(&pending.request)).sum::<u64>());
+    }
+
+    fn assert_order(&self) {
         let last = self.front + self.pending.len() as u64 - 1;
         assert!(self.front > 0 && self.taken <= self.sent && self.sent <= last, "invariant 2: {self:?}");
         assert!(self.front <= self.taken + 1, "invariant 2: {self:?}");
-        assert_eq!(self.bytes, self.pending.iter().map(|pending| held_bytes(&pending.request)).sum::<u64>());
     }
 }
 

@@ -146,6 +146,9 @@ impl Stream {
                 new.push(request);
             }
         }
+        let kept = self.waiting.len() + self.answers.len();
+        assert!(kept <= REQUESTS_MAX, "invariant 2: {kept} requests are kept");
+        assert_eq!(self.taken - self.answered, kept as u64, "invariant 1: each number is taken once");
         new
     }
 
