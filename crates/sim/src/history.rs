@@ -1,5 +1,5 @@
-//! What the clients of a world did and saw, as histories: one of the topics that are there at the end, and one of each
-//! that was deleted, which nobody can read to its end.
+//! Client histories of a run: one for all topics that exist at the end, and a separate one for each deleted topic, since a
+//! deleted topic cannot be drained.
 
 use std::borrow::Cow;
 use std::collections::BTreeMap;

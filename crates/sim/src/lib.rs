@@ -1,14 +1,14 @@
-//! The simulator: the node's own code on simulated disks, clocks and connections, with clients that behave badly and
-//! everything that can fail. One seed decides all of it, so whatever goes wrong goes wrong again.
+//! Deterministic simulation testing: the real node code runs on simulated disks, clocks and connections, with misbehaving clients
+//! and injected faults. One seed determines the whole run, so every failure is reproducible.
 //!
-//! It is the second driver of `mortarmq-node`, beside the server, and like it holds no rule of the contract. What clients
-//! did and saw is a history, which `mortarmq-check` judges; what the node holds is looked at by its own invariants.
+//! Like the server, this is a driver of `mortarmq-node` and implements no rule of the contract. `mortarmq-check` checks the
+//! history of client operations; the node's own invariants check its state.
 //!
-//! - [`plan`]: what is to happen, [`draw`] makes one of a seed;
-//! - `world/`: the machines and what moves them; `run.rs` is the way of a run, `turn.rs` the shard's loop, `disk_work.rs` the
-//!   threads that write and read, `link.rs` the connections, `faults.rs` what fails;
+//! - [`plan`]: the input of a run; [`draw`] generates one from a seed, `schedule.rs` is its text form, `shrink.rs` minimises it;
+//! - `world/`: the machines and the event loop; `run.rs` is the run's lifecycle, `turn.rs` the shard loop, `disk_work.rs` the I/O
+//!   threads, `link.rs` the client connections, `net.rs` the peer links, `faults.rs` and `faults/` the fault injection;
 //! - `clients/`: producers, consumers and an operator;
-//! - [`play`]: from a plan to its verdict; [`Tally`]: what was met on the way.
+//! - [`play`]: runs a plan and returns its verdict; [`Tally`]: coverage counters.
 //!
 //! Reading order: `plan.rs`, `world/mod.rs`, `world/run.rs`, `world/turn.rs`, `clients/producer.rs`.
 

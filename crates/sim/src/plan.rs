@@ -1,5 +1,5 @@
-//! What is to happen in a run: the settings of the world, what its clients do and when, and its faults. A plan and the
-//! code decide everything.
+//! The plan of a run: simulation settings, timed client actions and faults. For a given version of the code, the plan fully
+//! determines the run.
 
 /// Declares the settings, so that a schedule can name them.
 macro_rules! settings {

@@ -1,4 +1,4 @@
-//! Plans as text: a schedule is a file that anyone can read, change and replay.
+//! Schedules: the text format of a plan, which can be read, edited and replayed.
 //!
 //! ```text
 //! # What it is about, in any number of lines.
@@ -11,8 +11,8 @@
 //! fault 0 at 9800000 cut alone ms=900
 //! ```
 //!
-//! Times are microseconds. `fault NODE SITE NUMBER OPERATION` strikes at the disk operation with this number, from 0, of what
-//! the node does for the how-manieth time, from 1; node 0 is the one that leads then. What is not named is 0, and a setting that is not set has its default.
+//! Times are in microseconds. `fault NODE SITE NUMBER OPERATION` injects a fault at disk operation OPERATION (from 0) of the
+//! NUMBER-th run (from 1) of SITE on NODE. Node 0 is the current leader. Omitted fields are 0; omitted settings use defaults.
 
 use std::collections::BTreeMap;
 use std::fmt::Write as _;

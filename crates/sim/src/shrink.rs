@@ -1,4 +1,4 @@
-//! Shrinking: a plan that breaks a promise is made as small as it stays broken in the same way.
+//! Shrinking: minimises a failing plan while it still fails in the same way.
 
 use crate::plan::{Anchor, Plan, Settings};
 use crate::verdict::{Keep, play};

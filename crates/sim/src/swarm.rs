@@ -1,4 +1,4 @@
-//! Plans drawn from a seed: each seed has its own world, clients, faults and rates, sometimes no fault at all.
+//! Swarm testing: each seed generates a plan with its own settings, clients, fault kinds and rates. Some plans have no faults.
 
 mod cluster;
 

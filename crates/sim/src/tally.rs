@@ -1,4 +1,4 @@
-//! What a run met: faults by kind, rare states, and how much was done.
+//! Coverage counters of a run: faults by kind, rare states reached and operation counts.
 
 use std::collections::BTreeMap;
 

@@ -1,4 +1,4 @@
-//! The topics and groups of a world, and how histories name their incarnations.
+//! The topics and consumer groups of a run, and the names that histories use for their incarnations.
 
 use std::collections::BTreeMap;
 

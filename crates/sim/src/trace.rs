@@ -1,4 +1,4 @@
-//! The trace: every event and every output of a run, as a digest, and as lines if somebody wants to read them.
+//! The trace of a run: a digest of every event and output, and optionally a readable line for each.
 
 use std::cell::RefCell;
 use std::fmt::Write as _;

@@ -1,4 +1,4 @@
-//! A run from its plan to its verdict.
+//! Runs a plan and checks the result.
 
 use std::io::Cursor;
 use std::panic::{AssertUnwindSafe, catch_unwind};

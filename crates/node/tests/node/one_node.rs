@@ -1,4 +1,4 @@
-//! What a driver sees of one node: fsyncs, credit, order of answers, restarts.
+//! A single node as seen by its driver: fsyncs, credit, response order and restarts.
 
 use mortarmq_node::{Outcome, Query, QueryResponse, Request, Response};
 use mortarmq_shard::{SettleCode, SettleKind};

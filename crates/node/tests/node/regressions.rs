@@ -1,4 +1,4 @@
-//! Schedules that once broke the node. Each stays, with a line of its story.
+//! Regression tests: event sequences that exposed bugs in the node, with comments that describe the bugs.
 
 use mortarmq_node::{Query, QueryResponse, Request, Response};
 use mortarmq_shard::{SettleItem, SettleKind};

@@ -1,5 +1,5 @@
-//! Consumers: pushed to or pulling; they ack, refuse, renew, give back, forget, are late, ack twice; they lose connections and
-//! resume, leave and die.
+//! Simulated push and pull consumers. They ack, nack, renew, release, forget deliveries, ack late and ack twice; they also lose
+//! connections, resume, leave and crash.
 
 mod ends;
 mod records;

@@ -1,5 +1,5 @@
-//! The clients of a world: producers, consumers and an operator. They know what an answer told them and nothing else, and
-//! write down what they do and see.
+//! Simulated clients: producers, consumers and an operator. They learn about the broker only from its responses, and record
+//! their operations and observations in the history.
 
 pub(crate) mod consumer;
 pub(crate) mod operator;

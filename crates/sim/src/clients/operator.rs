@@ -1,5 +1,5 @@
-//! The operator: reads the books, brings dead letters back or drops them, moves and empties paths, deletes topics. One
-//! thing at a time, so that it is known what an answer is about.
+//! Simulated operator: reads the balance counters, redrives or purges dead letters, seeks and purges consumer groups, and deletes
+//! topics. It runs one operation at a time, so each response can be matched to its operation.
 
 use std::borrow::Cow;
 use std::collections::{BTreeMap, VecDeque};

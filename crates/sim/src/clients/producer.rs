@@ -1,5 +1,5 @@
-//! Producers: with an identity and numbers, with idempotency keys, and with neither. What has no certain answer is sent again
-//! where that is safe.
+//! Simulated producers of three kinds: with a producer id and sequence numbers, with idempotency keys, and with neither. A
+//! publish with an unknown outcome is retried where that is safe.
 
 mod records;
 mod responses;

@@ -1,4 +1,4 @@
-//! What a message holds: its number, so that a delivery is known without trusting the broker, and filling.
+//! Message payloads: a message number, which identifies a delivery without trusting the broker, followed by padding.
 
 use bytes::BytesMut;
 use mortarmq_shard::record::Record;

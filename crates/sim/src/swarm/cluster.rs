@@ -1,4 +1,4 @@
-//! What seeds draw for several nodes. It has a chance of its own: a seed of one node keeps what it had before.
+//! Plan generation for clusters. It uses separate RNG streams, so it does not affect the plans of single-node seeds.
 
 use mortarmq_util::Rng;
 

@@ -1,4 +1,4 @@
-//! Several nodes as one: who leads, what must be the same on all of them, and how long it takes until another leads.
+//! Cluster-wide checks: tracks the leader, compares state across nodes and measures failover time.
 
 use std::collections::BTreeMap;
 

@@ -1,5 +1,5 @@
-//! The threads that work with the disk: journal writer, segment writer, reads and the disk watch, each a step at a moment.
-//! How a step is taken is the node's (`mortarmq_node::drive`), as in the server.
+//! Simulated disk threads: journal writer, segment writer, readers and disk monitor, each advancing one step per event.
+//! The steps themselves are implemented in `mortarmq_node::drive` and shared with the server.
 
 use std::time::Duration;
 

@@ -1,4 +1,4 @@
-//! What can happen next, and what reaches a node.
+//! Simulation events, and the inputs delivered to nodes and clients.
 
 use std::time::Duration;
 

@@ -1,5 +1,5 @@
-//! What the world knows must be so, and neither a history nor a module's own invariants tell: what it planned itself, and what
-//! lies between two parts of the state.
+//! Checks that neither a history nor a module's own invariants cover: expectations that follow from the simulator's own plan, and
+//! invariants that span two parts of the state.
 
 use std::collections::BTreeSet;
 

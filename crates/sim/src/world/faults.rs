@@ -1,4 +1,4 @@
-//! What fails, and how a node comes back.
+//! Fault injection, and node restart and recovery.
 
 pub(crate) mod atlas;
 pub(crate) mod corruption;

@@ -1,4 +1,4 @@
-//! A connection between a client and a node: what is on its way, what waits for a slow reader, and what a break loses.
+//! Simulated client connections: data in flight, output queued for a slow reader, and data lost on a disconnect.
 
 use std::collections::{BTreeSet, VecDeque};
 

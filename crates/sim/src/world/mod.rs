@@ -1,8 +1,8 @@
-//! The world: one thread, a queue of events, machines with nodes, connections, clients. One plan decides everything.
+//! The world: a single-threaded discrete-event simulation of machines, nodes, connections and clients, determined by one plan.
 //!
-//! Time is in microseconds. Nothing happens between events; what takes time is an event that comes later. `turn.rs` is the
-//! shard's loop, `disk_work.rs` the threads behind it, `link.rs` the connections, `net.rs` the links between nodes, `cluster.rs`
-//! what is true of all nodes together, `faults.rs` what fails.
+//! Time is in microseconds. Nothing happens between events; work that takes time completes in a later event. `turn.rs` is the
+//! shard loop, `disk_work.rs` its I/O threads, `link.rs` the client connections, `net.rs` the peer links, `cluster.rs` the
+//! cluster-wide checks, and `faults.rs` and `faults/` the fault injection.
 
 mod cluster;
 mod disk_work;

@@ -1,4 +1,4 @@
-//! The links between nodes: each direction by itself takes its time, loses, doubles and delays, and can be cut.
+//! Simulated peer links. Each direction independently has latency, drops, duplicates and delays messages, and can be cut.
 
 use std::collections::{BTreeMap, BTreeSet};
 

@@ -1,4 +1,4 @@
-//! A node of the world: its disk and clock, which outlive it, and the process, which does not.
+//! A simulated machine: the node's process, and the disk and clock, which survive a restart.
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::path::PathBuf;

@@ -1,4 +1,4 @@
-//! What a node told the others, which it never forgets: its vote, and how far it holds the log.
+//! Checks that a node never forgets what it promised its peers: its vote and the log position it acknowledged.
 
 use mortarmq_replica::Promise;
 

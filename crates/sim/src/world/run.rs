@@ -1,4 +1,4 @@
-//! A run: the world is made of a plan, events happen, clients finish, and the end is judged.
+//! Lifecycle of a run: build the world from a plan, process events, let the clients finish and check the final state.
 
 use std::collections::{BTreeMap, BTreeSet, BinaryHeap};
 

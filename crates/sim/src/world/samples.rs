@@ -1,4 +1,4 @@
-//! When each command was applied, as closely as the world knows: a record's `call` is the last moment before it.
+//! Approximate apply time of each command. A history record's `call` is the last sampled time before its command was applied.
 
 use std::collections::VecDeque;
 

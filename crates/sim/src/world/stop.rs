@@ -1,5 +1,5 @@
-//! A stop that is asked for, as the server takes it: connections first, each with its last answers; then the loop, when what it
-//! began is written; then the threads behind it, with all that they were given.
+//! Graceful shutdown, in the same order as the server: first the connections, after their last responses; then the shard loop,
+//! once its pending writes are done; then the I/O threads, after finishing their queued work.
 
 use super::World;
 use super::event::{Event, Input};

@@ -1,4 +1,4 @@
-//! The shard's loop, as the server turns it: what came in, what goes out, a tick when it is due.
+//! The shard loop, driven as in the server: feeds inputs, dispatches outputs and ticks when due.
 
 use std::time::Duration;
 

@@ -1,5 +1,5 @@
-//! Goal: what the simulator found once is found again if it comes back. Method: each schedule that is kept is played, and no
-//! promise is broken; in a build with planted bugs, the one that its first line names is noticed by it.
+//! Goal: any bug that the simulator has found is caught if it returns. Method: replay every saved schedule and check that all
+//! guarantees hold; in a build with planted bugs, also check that each schedule detects the bug named on its first line.
 
 use std::path::Path;
 

@@ -1,7 +1,7 @@
-//! Goal: no seed breaks a promise, and one seed always does the same. Method: a share of seeds, each a world of its own, judged
-//! by every invariant of the node and by the judge of histories.
+//! Goal: no seed violates a guarantee, and each seed is deterministic. Method: run a range of seeds, each as a separate
+//! simulation, and check all node invariants and the client histories.
 //!
-//! `MORTARMQ_SIM_SEEDS=100..200` plays others.
+//! `MORTARMQ_SIM_SEEDS=100..200` selects other seeds.
 
 use std::path::Path;
 

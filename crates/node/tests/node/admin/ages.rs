@@ -1,4 +1,4 @@
-//! What metrics tell of how long messages wait: nobody has to keep the time of each for it.
+//! Age metrics for the oldest ready message and the oldest lease, which need no per-message timestamp in memory.
 
 use mortarmq_node::{Query, QueryResponse, Request};
 use mortarmq_shard::SettleKind;

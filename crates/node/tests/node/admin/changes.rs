@@ -1,4 +1,4 @@
-//! Settings and topics that change on a whole node, while producers publish and consumers hold what they were given.
+//! Changes to settings and topics on a full node, while producers publish and consumers hold leases.
 
 use std::collections::{BTreeMap, BTreeSet};
 

@@ -1,10 +1,10 @@
-//! Goal: whatever disk operation around an operator's act is the last one, an act that was answered holds, one that was not
-//! may hold or not, and nothing else changes: what is acked or dropped stays so unless an act brings it back, and what is
-//! owed comes. Method: play one script of seeks, a purge and a deletion with the power cut at each operation in turn,
-//! recover, and hold everything that comes against a record kept outside the broker; then random scripts with deaths at
-//! random moments.
+//! Goal: after a crash at any disk operation around an admin operation, a confirmed operation persists, an unconfirmed one may or
+//! may not, and nothing else changes: acked or dropped messages stay so unless an operation restores them, and unsettled messages
+//! are delivered. Method: run one script of seeks, a purge and a deletion with a power loss at each disk operation in turn,
+//! recover, and check every delivery against a model kept outside the broker; then run random scripts with crashes at random
+//! points.
 //!
-//! `MORTARMQ_LIVES=500` plays more of those; `MORTARMQ_SEED=N MORTARMQ_LIVES=1` plays one again.
+//! `MORTARMQ_LIVES=500` runs more random scripts; `MORTARMQ_SEED=N MORTARMQ_LIVES=1` replays one.
 
 use std::collections::BTreeSet;
 

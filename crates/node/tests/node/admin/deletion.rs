@@ -1,6 +1,6 @@
-//! Goal: the deletion of a large topic under load holds up nobody, keeps its promises from its command on, and leaves nothing
-//! behind. Method: 2,000 groups in 16 partitions, with a member and an open pull each, deleted among publishes and settles;
-//! pieces and turns are counted, never time.
+//! Goal: deleting a large topic under load blocks no client, keeps its guarantees from the delete command onward, and leaks
+//! nothing. Method: delete a topic with 16 partitions and 2,000 groups, each with a member and an open pull, amid publishes and
+//! settles. The tests count units of work and loop iterations, never elapsed time.
 
 use std::collections::BTreeSet;
 

@@ -1,4 +1,4 @@
-//! What an operator does to a path, on a whole node: purge, seek both ways, delete; with restarts and power losses around it.
+//! Consumer group admin operations on a full node: purge, seek in both directions and delete, with restarts and power losses.
 
 use std::collections::BTreeSet;
 

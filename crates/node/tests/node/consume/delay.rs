@@ -1,4 +1,4 @@
-//! Messages that fall due later, and messages that lose their worth, as a driver sees them (P4, P8, P9).
+//! Delayed messages and TTL expiry, as seen by a driver (P4, P8, P9).
 
 use mortarmq_node::{Query, QueryResponse, Request, Response, Subscribe};
 use mortarmq_shard::{SettleKind, StartPolicy, Times};

@@ -1,6 +1,6 @@
-//! Goal: one hot key stops nothing but itself: while thousands of its messages wait behind a lease, all others pass; and its
-//! order is exact to the end (P4, P8, P9). Method: a whole node with real limits, a broker that crashes in between, with and
-//! without a checkpoint, and an index that is read for what the state forgot.
+//! Goal: a hot key blocks only itself. While thousands of its messages wait on one lease, all other keys are delivered, and its
+//! order is preserved throughout (P4, P8, P9). Method: a full node with real limits that crashes midway, with and without a
+//! checkpoint, and reads entries evicted from the state back from the index.
 
 use mortarmq_node::{Query, QueryResponse, Request};
 use mortarmq_shard::SettleKind;

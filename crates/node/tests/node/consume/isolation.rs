@@ -1,6 +1,6 @@
-//! Goal: through leader, sessions and credit too, a message that kills its workers ends in the DLQ by itself, and what was
-//! in the same hands is charged at most two attempts (P4, wire rule 6). Method: members that are lost with 256 messages in
-//! their hands because of one, and a broker that crashes in between.
+//! Goal: poison message isolation works end to end, through the leader, sessions and credit. Only the message that crashes its
+//! workers ends in the DLQ, and messages leased along with it are charged at most two attempts (P4, wire rule 6). Method: one
+//! message crashes members that hold 256 leases, and the broker crashes in between.
 
 use std::collections::BTreeMap;
 

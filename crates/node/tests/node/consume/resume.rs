@@ -1,6 +1,6 @@
-//! Goal: a member is a session and not a connection: what it holds stays its own through broken connections and restarts,
-//! what did not reach it comes again unchanged, and nobody else can take it over (P5, P7, wire rule 6). Method: connections
-//! that break at every stage of a delivery, and resumes that are right, late, wrong or doubled.
+//! Goal: a member is a session, not a connection. It keeps its leases across disconnects and restarts, deliveries it missed are
+//! resent unchanged, and no other client can take it over (P5, P7, wire rule 6). Method: break connections at every stage of a
+//! delivery, and send valid, late, invalid and duplicate resumes.
 
 use mortarmq_node::{Delivery, Failure, Output, Query, QueryResponse, Request, Response, Subscribe};
 use mortarmq_shard::{SettleCode, SettleKind, StartPolicy};

@@ -1,5 +1,5 @@
-//! Goal: `session_ms`, `credit_count` and `credit_bytes` of a group are what its members live by, wherever they are taken over.
-//! Method: values far from the defaults on both sides, for each way in which a session begins or a window is set.
+//! Goal: a group's `session_ms`, `credit_count` and `credit_bytes` govern its members wherever these settings are picked up.
+//! Method: use values far above and below the defaults, for each way of starting a session or setting a credit window.
 
 use mortarmq_node::{AdminOperation, CreditGranted, ErrorCode, Request, Response, Settings, Subscribe};
 use mortarmq_shard::{SettleKind, StartPolicy};

@@ -1,4 +1,4 @@
-//! Messages that die: what the dead-letter topic then holds, byte for byte, whatever happens in between.
+//! Dead-lettering: checks the contents of the dead-letter topic byte for byte, including across crashes and corruption.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::{Path, PathBuf};

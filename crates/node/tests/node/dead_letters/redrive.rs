@@ -1,4 +1,4 @@
-//! Dead letters that are brought back or dropped: what their consumers then see, whatever happens in between.
+//! Redrive and purge of dead letters: checks what consumers then receive, including across crashes and corruption.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::{Path, PathBuf};

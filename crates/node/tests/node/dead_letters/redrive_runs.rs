@@ -1,8 +1,8 @@
-//! Goal: redrives and purges of dead letters keep every promise among everything else that can happen to a path. Method:
-//! random lives on a disk in memory, with deaths and power losses at random operations; what clients said and saw is held
-//! against every delivery, and a list names the rare states that the lives must meet.
+//! Goal: redrives and purges of dead letters keep every guarantee when mixed with all other activity on a consumer group. Method:
+//! random runs on an in-memory disk, with crashes and power losses at random operations. Every delivery is checked against what
+//! clients sent and observed, and the runs must reach a list of rare states.
 //!
-//! `MORTARMQ_LIVES=500` plays more of them; `MORTARMQ_SEED=N MORTARMQ_LIVES=1` plays one again.
+//! `MORTARMQ_LIVES=500` does more runs; `MORTARMQ_SEED=N MORTARMQ_LIVES=1` replays one.
 
 use std::collections::{BTreeMap, BTreeSet};
 

@@ -1,4 +1,4 @@
-//! Checkpoints from the node's side: what a start goes on from, what may go, and when.
+//! Checkpoints at node level: the state that recovery starts from, and which files may be deleted when.
 
 use std::path::Path;
 

@@ -1,7 +1,7 @@
-//! Goal: no crash, at whatever disk operation, loses what was confirmed, repeats what was acked, reuses a number, gives a
-//! false cause or leaves books that do not balance. Method: play one script with the power cut at each operation in turn,
-//! recover from what the disk may have kept (everything that is possible where that is not too much, else what some seeds
-//! say), and hold everything that comes against a record kept outside the broker.
+//! Goal: no crash at any disk operation loses a confirmed message, redelivers an acked one, reuses a number, reports a false
+//! cause or leaves the counters unbalanced. Method: run one script with a power loss at each operation in turn, recover from the
+//! disk states that could result (all of them where feasible, otherwise a seeded sample), and check every result against a model
+//! kept outside the broker.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Range;

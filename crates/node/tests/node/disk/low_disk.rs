@@ -1,4 +1,4 @@
-//! Failure rule 8 from the node's side: publishes are refused while room is short, everything else goes on.
+//! Failure rule 8 at node level: while disk space is low, publishes are rejected and everything else continues.
 
 use mortarmq_node::{DiskState, ErrorCode, Failure, Outcome, Query, QueryResponse, Request, Response};
 use mortarmq_shard::{SettleCode, SettleKind};

@@ -1,5 +1,5 @@
-//! Retention as a driver sees it: what goes and when, what stays for whom, that the files really go, and that no power loss
-//! around a trim loses what is kept or brings back what is gone (P4, P6, P9, P10).
+//! Retention as seen by a driver: which messages are removed and when, which are kept for whom, that files are really deleted,
+//! and that no power loss around a trim loses retained messages or restores removed ones (P4, P6, P9, P10).
 
 use std::collections::BTreeSet;
 use std::path::PathBuf;

@@ -1,6 +1,5 @@
-//! Goal: a record whose bytes have changed is never served, and stops nobody but its own key; a damaged index stops nobody
-//! (failure rule 3, P8, P11). Method: bytes of a segment or an index are changed under a node that reads everything from
-//! its disk, and changed back.
+//! Goal: a corrupt record is never served and blocks only its own key; a corrupt index blocks nothing (failure rule 3, P8, P11).
+//! Method: corrupt and later restore bytes of a segment or an index while the node serves every read from disk.
 
 use std::path::{Path, PathBuf};
 

@@ -1,4 +1,4 @@
-//! Operators change settings while everything goes on: of topics, of groups, of the cluster.
+//! Random changes to topic, group and cluster settings under load.
 
 use mortarmq_node::{AdminOperation, ErrorCode, Settings};
 use mortarmq_types::TopicIncarnation;

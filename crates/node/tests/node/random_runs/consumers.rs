@@ -1,4 +1,4 @@
-//! Members of groups: joining, settling, pulling, silence, leaving.
+//! Random consumer actions: joining, settling, pulling, going silent and leaving.
 
 use mortarmq_node::{Failure, Request, Response, Subscribe, Unsent};
 use mortarmq_shard::{SettleCode, SettleItem, SettleKind, StartPolicy};

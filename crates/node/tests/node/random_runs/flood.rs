@@ -1,4 +1,4 @@
-//! A member that holds more than one command may end: its leases end over several batches.
+//! A member that holds more leases than one command may end, so they end over several batches.
 
 use mortarmq_node::Request;
 

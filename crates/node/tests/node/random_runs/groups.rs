@@ -1,5 +1,5 @@
-//! The groups of a life: few of them, with small limits, so that all of them are met. None has a limit of attempts: every
-//! message is owed until it is acked, or until its consumer says that it is dead and nobody redrives it.
+//! The consumer groups of a run: few, and with small limits so that every limit is reached. None limits attempts, so a message
+//! stays unsettled until it is acked, or until its consumer dead-letters it and it is not redriven.
 
 use mortarmq_util::Rng;
 

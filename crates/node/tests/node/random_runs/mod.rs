@@ -1,8 +1,8 @@
-//! Goal: no life of a node, however disorderly its clients and its disk, breaks a promise. Method: seeded random lives on
-//! a disk in memory, with deaths and power losses at random operations; a record kept outside the broker in plain maps
-//! judges every answer and every delivery at once.
+//! Goal: a node keeps every guarantee however badly its clients and disk behave. Method: model-based testing with seeded random
+//! runs on an in-memory disk, with crashes and power losses at random operations. A model kept outside the broker in plain maps
+//! checks each response and delivery as it arrives.
 //!
-//! `MORTARMQ_LIVES=500` plays more of them; `MORTARMQ_SEED=N MORTARMQ_LIVES=1` plays one again.
+//! `MORTARMQ_LIVES=500` does more runs; `MORTARMQ_SEED=N MORTARMQ_LIVES=1` replays one.
 
 mod changes;
 mod consumers;

@@ -1,4 +1,4 @@
-//! Producers: numbered and not, one by one and in batches, with repetitions, gaps and foreign bytes.
+//! Random publishes: single or batched, with or without sequence numbers, with retries, gaps and numbers reused for other data.
 
 use bytes::{BufMut, BytesMut};
 use mortarmq_node::Request;

@@ -1,4 +1,4 @@
-//! What clients know, kept outside the broker in plain maps, and the promises about publishes.
+//! The model of what clients know, kept outside the broker in plain maps, and checks of the publish guarantees.
 
 use std::collections::{BTreeMap, BTreeSet};
 

@@ -1,5 +1,5 @@
-//! Dead letters, and operators that bring them back. A message dies only when its consumer says so; purges of dead letters,
-//! deaths by attempts, and consumers of dead letters are met in the lives of `redrive_lives.rs`.
+//! Dead letters and random redrives. Here a message is dead-lettered only at its consumer's request;
+//! `dead_letters/redrive_runs.rs` covers dead-letter purges, exhausted attempts and dead-letter consumers.
 
 use mortarmq_admin_api::{BalanceView, DeadLetterAction};
 use mortarmq_node::{AdminOperation, DeadLetterOperation, QueryResponse};

@@ -1,4 +1,4 @@
-//! Members that lost their connection and go on with another.
+//! Members that lose their connection and resume on a new one.
 
 use mortarmq_node::{Delivery, Failure, Request, Response, Subscribe};
 use mortarmq_shard::StartPolicy;

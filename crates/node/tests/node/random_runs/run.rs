@@ -1,4 +1,4 @@
-//! One life of a node: what is done to it at random, and how its answers are taken.
+//! One random run of a node: generates the actions and processes the responses.
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 

@@ -1,4 +1,4 @@
-//! Deliveries as their consumers see them, and the promises about them (P5 to P8, P10).
+//! Deliveries as observed by consumers, and checks of the delivery guarantees (P5 to P8, P10).
 
 use mortarmq_node::Delivery;
 use mortarmq_types::{Attempt, Cause, DeliveryId, MemberId, MonotonicTime, Position};

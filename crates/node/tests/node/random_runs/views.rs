@@ -1,4 +1,4 @@
-//! Questions to a living node, and what they must agree with (P7, P9); and that nothing waits that could go on.
+//! Queries to a running node, checked against the model (P7, P9), and a liveness check that no work waits when it could proceed.
 
 use std::collections::BTreeSet;
 

@@ -1,6 +1,6 @@
-//! A driver for tests: one node on a disk in memory, one thread, a clock that the test moves.
+//! Test driver: one node on an in-memory disk, on a single thread, with a clock that the test advances.
 //!
-//! It carries outputs out at once and in order, as the server's threads do one after another.
+//! It executes the node's outputs immediately and in order, as the server's threads would if they ran sequentially.
 
 use std::collections::{BTreeMap, VecDeque};
 use std::path::{Path, PathBuf};

@@ -1,4 +1,4 @@
-//! Nodes of different builds: the rules of `apply` change when all support it, and a build that is too old stops and says why (P11).
+//! Mixed builds: the `apply` version rises once all nodes support it, and a build that is too old stops and reports why (P11).
 
 use mortarmq_replica::{CatchUpBody, CatchUpMessage, Snapshot};
 

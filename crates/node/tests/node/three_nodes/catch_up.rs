@@ -1,4 +1,4 @@
-//! A follower that lacks more of the log than its leader has in memory: it fetches files, installs a snapshot and goes on.
+//! Snapshot catch-up: a follower that lags beyond the leader's in-memory log fetches files, installs a snapshot and continues.
 
 use std::path::Path;
 

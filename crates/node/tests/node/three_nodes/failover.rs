@@ -1,4 +1,4 @@
-//! How long nobody is confirmed anything: after a kill, at a graceful stop, and when the leader's disk hangs (P12).
+//! Failover time: how long publishes go unconfirmed after the leader is killed, stops gracefully or has a hung disk (P12).
 
 use super::rig::setup::OPTIONS;
 use super::rig::world::World;

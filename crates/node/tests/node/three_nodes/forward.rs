@@ -1,4 +1,4 @@
-//! Requests of clients that ask a node which does not lead.
+//! Forwarding of client requests from a follower to the leader.
 
 use mortarmq_node::{ErrorCode, Outcome, Reply, Request, Response};
 use mortarmq_types::{ConnectionId, TopicIncarnation};

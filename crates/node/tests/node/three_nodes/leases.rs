@@ -1,4 +1,4 @@
-//! Leases and sessions across offices (P5, P6).
+//! Leases and sessions across leader changes (P5, P6).
 
 use mortarmq_types::Cause;
 

@@ -1,7 +1,7 @@
-//! Goal: a shard on three or five nodes keeps every promise while its leader changes. Method: the real nodes, driven through
-//! `node::drive` on disks in memory, in simulated time, with links that can be cut in each direction, lose, double and
-//! delay; a record kept outside the broker judges every answer and every delivery at once, and the world compares the states
-//! of all nodes at every commit index.
+//! Goal: a shard on three or five nodes keeps every guarantee across leader changes. Method: real nodes run through `node::drive`
+//! on in-memory disks in simulated time, over links that can be cut per direction and can drop, duplicate and delay messages. A
+//! model kept outside the broker checks each response and delivery as it arrives, and the states of all nodes are compared at
+//! commit indexes that are multiples of 32.
 
 mod apply_version;
 mod catch_up;

@@ -1,4 +1,4 @@
-//! Without a majority: what is refused, what is answered all the same, and that nothing but the majority has to come back.
+//! Quorum loss: which requests are rejected, which are still served, and that restoring a majority is enough to recover.
 
 use mortarmq_node::{DiskState, PeerState, Query, QueryResponse, Reply, Request, Response, Subscribe};
 use mortarmq_shard::StartPolicy;

@@ -1,4 +1,4 @@
-//! A random life of a cluster: publishers and consumers, and whatever can go wrong between, on and under the nodes.
+//! One random run of a cluster: producers and consumers under network, process and disk faults.
 
 use std::collections::BTreeMap;
 

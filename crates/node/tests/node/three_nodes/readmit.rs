@@ -1,5 +1,5 @@
-//! A node whose data is gone is readmitted under load: it counts only once it is promoted, the change outlives its leader, and what is left of
-//! an earlier life of it is heard no more.
+//! Readmission under load of a node that lost its data: it counts toward the quorum only once promoted, the membership change
+//! survives a leader change, and any earlier incarnation of the node is ignored.
 
 use std::collections::BTreeMap;
 use std::path::Path;

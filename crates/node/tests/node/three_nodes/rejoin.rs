@@ -1,5 +1,5 @@
-//! A journal or a checkpoint that rots on one of three nodes: the node begins with nothing but its vote, votes and acknowledges nothing, and is
-//! brought up by the others (failure rule 3, P1).
+//! Journal or checkpoint corruption on one of three nodes: the node keeps only its recorded vote and rebuilds from its peers,
+//! neither voting nor acknowledging until done (failure rule 3, P1).
 
 use std::path::{Path, PathBuf};
 

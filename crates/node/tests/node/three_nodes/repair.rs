@@ -1,5 +1,5 @@
-//! Bytes that rot on one of three nodes: they are repaired from another, whatever file they stand in and whoever leads, and a message
-//! that was held for them is delivered (failure rule 3, P11).
+//! Corruption on one of three nodes is repaired from a peer, whichever file it is in and whichever node leads, and a message held
+//! because of it is then delivered (failure rule 3, P11).
 
 use std::path::{Path, PathBuf};
 

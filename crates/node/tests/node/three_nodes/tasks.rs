@@ -1,4 +1,4 @@
-//! What the leader proposes by itself while the log is nearly full.
+//! Proposals from the leader's background tasks while the log is nearly full.
 
 use mortarmq_node::Request;
 use mortarmq_types::TopicIncarnation;

@@ -1,4 +1,4 @@
-//! An office that is given away: nobody who publishes is refused by it, and whoever asked for it is told what became of it.
+//! Leadership transfer: it causes no publish to be rejected, and the requester is told the outcome.
 
 use mortarmq_node::{AdminOperation, ErrorCode, Query, QueryResponse};
 use mortarmq_types::NodeId;

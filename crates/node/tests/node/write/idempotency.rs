@@ -1,6 +1,6 @@
-//! Goal: whatever disk operation is the last one, a publish under an idempotency key is stored at most once, and one that was
-//! answered keeps its answer (P1, P3). Method: one script of publishes and repeats, with checkpoints, and the power cut at each
-//! operation in turn; after the recovery every key is sent again, by another producer and with other bytes.
+//! Goal: after a crash at any disk operation, a publish with an idempotency key is stored at most once, and a confirmed one keeps
+//! its response (P1, P3). Method: run one script of publishes, retries and checkpoints with a power loss at each operation in
+//! turn; after recovery, resend every key from another producer with a different payload.
 
 use std::collections::BTreeMap;
 

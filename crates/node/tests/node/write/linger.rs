@@ -1,4 +1,4 @@
-//! A batch waits for the connections that are expected to publish again, but only while the driver waits for them too.
+//! Group commit linger: a batch waits for connections that are expected to publish again, but only while the driver also waits.
 
 use mortarmq_node::Request;
 use mortarmq_shard::SettleKind;

@@ -1,4 +1,4 @@
-//! How a member ends: it leaves, dies, is told that it is over, or its node serves it no more.
+//! End of a consumer's membership: it leaves, crashes, learns that its session expired, or its node stops serving it.
 
 use mortarmq_history::Outcome;
 use mortarmq_node::{ErrorCode, Failure, Request};

@@ -1,4 +1,4 @@
-//! What a consumer writes down.
+//! History records written by a consumer.
 
 use std::borrow::Cow;
 

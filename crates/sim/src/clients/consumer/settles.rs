@@ -1,4 +1,4 @@
-//! What a consumer does with what it is given.
+//! A consumer's handling of deliveries: choosing, sending and retrying settles.
 
 use mortarmq_history::Outcome;
 use mortarmq_node::{Delivery, ErrorCode, Failure, Reply, Request, Response, Single, fold};

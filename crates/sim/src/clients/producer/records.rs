@@ -1,4 +1,4 @@
-//! What a producer writes down.
+//! History records written by a producer.
 
 use std::borrow::Cow;
 

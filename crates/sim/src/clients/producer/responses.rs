@@ -1,4 +1,4 @@
-//! What a producer makes of its answers.
+//! A producer's handling of publish responses.
 
 use mortarmq_history::Outcome;
 use mortarmq_node::{ErrorCode, Failure, Reply, Response};

@@ -1,7 +1,7 @@
-//! The fault atlas: where bytes of several nodes may rot, so that everything is still sound on a majority of them.
+//! The fault atlas: limits where a cluster's disks may be corrupted, so that all data stays intact on a majority of nodes.
 //!
-//! A node may lose anything while all others have everything. Records, index entries and history may rot on every node at once, as long
-//! as no file does so on two and all go on writing.
+//! A node may lose any data while all other nodes have everything. Records, index entries and ledger history may be corrupted on
+//! every node at once, provided that no file is corrupt on two nodes and all nodes are still writing.
 //!
 //! # Source
 //! P1, failure rule 3; docs/simulator.md.

@@ -1,8 +1,8 @@
-//! Rot: bytes that were durable change or are gone. A single node has no other copy, so it must say what is damaged and end, or
-//! hold what it cannot read and go on with all else (failure rule 3, P11); a wrong answer is never right.
+//! Corruption faults: durable bytes change or disappear. A single node has no other copy, so it must report the damage and exit,
+//! or hold the unreadable messages and keep serving the rest (failure rule 3, P11). It must never return a wrong response.
 //!
-//! What a start was refused for is put right, as from a copy of the disk, and the next start must find everything as it was:
-//! a refusal changes nothing.
+//! If a node refuses to start, the simulator restores the damaged file as if from a backup. The next start must then find all
+//! data as it was: a refused start modifies nothing.
 
 use std::borrow::Cow;
 use std::path::{Path, PathBuf};

@@ -1,4 +1,4 @@
-//! Damage: which bytes of a disk rot and how, and how the world knows them again to put them right.
+//! Disk damage: chooses which bytes to corrupt and how, and identifies them later in order to restore them.
 
 use std::io;
 use std::path::{Path, PathBuf};

@@ -1,8 +1,8 @@
-//! More than several nodes promise to survive: a majority loses its data at once, or a node is given the disk of another. Nothing may be
-//! made of what is left: whoever has lost something refuses by name, and where that is a majority nobody leads (failure rules 3, 4 and 10).
-//! A record that has rotted on every node is held, and counted as unreadable.
+//! Faults beyond a cluster's fault model: a majority loses its data at once, or a node gets another node's disk. The remaining
+//! data must not be used: each affected node refuses with a specific error, and if a majority is affected there is no leader
+//! (failure rules 3, 4 and 10). A record that is corrupt on every node is held and counted as unreadable.
 //!
-//! Then the disks are put back as they were, and the life goes on and is judged as a whole: a refusal has cost time and nothing else.
+//! The disks are then restored, and the run continues and is checked as a whole: a refusal must cost nothing but time.
 
 use std::path::PathBuf;
 

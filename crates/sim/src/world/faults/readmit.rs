@@ -1,7 +1,7 @@
-//! A disk that is replaced: the node has nothing, asks to be readmitted, and an operator of this world has it so.
+//! Disk replacement: a node starts with an empty disk and requests readmission, which a simulated operator approves.
 //!
-//! Only one node at a time, and only while all others vote, have everything and know it: two lost disks of three are more than is
-//! promised. Until the node votes again no other one's journal rots either.
+//! Only one node is wiped at a time, and only while all others are voters, have all data and know it: losing two disks of three
+//! is beyond the guarantees. No other node's journal is corrupted until the wiped node votes again.
 
 use std::collections::BTreeMap;
 use std::path::Path;

@@ -1,4 +1,4 @@
-//! A data folder made by a node: small, and with everything in it that a node keeps.
+//! Test fixture: a small data directory, written by a node, that contains every kind of data a node stores.
 
 use std::path::{Path, PathBuf};
 

@@ -1,6 +1,6 @@
-//! Goal: one flipped bit in any byte that counts is named with file and offset, and what it touches is never served (P11).
-//! Method: a node makes a small data folder with everything in it; then one bit of every byte is flipped in turn, and
-//! `verify`, a start and every read are held against what the sound folder gives.
+//! Goal: a single flipped bit in any byte in use is reported with file and offset, and the affected data is never served (P11).
+//! Method: a node writes a small data directory with every kind of data. One bit of each byte is flipped in turn, and the results
+//! of `verify`, startup and every read are compared with those for the intact directory.
 
 mod directory;
 mod reads;

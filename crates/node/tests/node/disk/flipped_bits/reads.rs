@@ -1,4 +1,4 @@
-//! Everything that a node serves of its messages, one by one.
+//! Reads everything that a node serves about its messages, one message at a time.
 
 use std::collections::BTreeMap;
 

@@ -1,5 +1,5 @@
-//! Goal: a value full of zeros in the last batch fools nothing: whatever subset of the batch's blocks or sectors is lost, it
-//! is torn and cut, never half there, and never called rotten; written whole, damage to it is rotten and never cut.
+//! Goal: an all-zero value cannot fool torn-write detection. If the last batch loses any subset of its blocks or sectors, it is
+//! truncated as torn, never partly kept or reported corrupt. If fully written and then damaged, it is corrupt and not truncated.
 
 use std::ops::Range;
 use std::path::{Path, PathBuf};

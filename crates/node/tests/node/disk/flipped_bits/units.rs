@@ -1,4 +1,4 @@
-//! What each byte of a data folder belongs to, read from docs/formats.md and not by the code that is tested.
+//! Maps each byte of a data directory to its on-disk structure, following docs/formats.md independently of the code under test.
 
 use std::collections::BTreeMap;
 use std::ops::Range;

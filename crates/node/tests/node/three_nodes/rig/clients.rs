@@ -1,4 +1,4 @@
-//! Clients: they find the leader by asking one node after another, and go elsewhere when nobody answers.
+//! Simulated clients: they find the leader by trying each node in turn, and move to another node on a timeout.
 
 use mortarmq_node::{Delivery, Reply};
 use mortarmq_types::ConnectionId;

@@ -1,4 +1,4 @@
-//! A consumer: a member that settles what it is sent, keeps its session alive, and resumes elsewhere when its node is gone.
+//! Simulated consumer: settles its deliveries, keeps its session alive, and resumes on another node when its node fails.
 
 use std::collections::{BTreeMap, VecDeque};
 

@@ -1,4 +1,4 @@
-//! A machine: disk and clock, which outlive the process, and the process, whose threads take one step at a time.
+//! Simulated machine: a disk and a clock that survive restarts, and a process whose threads advance one step at a time.
 
 use std::collections::VecDeque;
 use std::path::Path;

@@ -1,4 +1,4 @@
-//! The links between nodes: each direction by itself can be cut, lose, double and delay.
+//! Simulated peer links. Each direction can independently be cut, and can drop, duplicate and delay messages.
 
 use mortarmq_util::Rng;
 

@@ -1,5 +1,5 @@
-//! A producer: one message after another. With a producer number it repeats until it is answered; without one it tells the
-//! record what it knows and goes on.
+//! Simulated producer: publishes one message at a time. With a producer id it retries until the publish is confirmed; without one
+//! it reports the outcome, if known, to the model and moves on.
 
 use mortarmq_node::{Outcome, Reply, Response};
 use mortarmq_types::TopicIncarnation;

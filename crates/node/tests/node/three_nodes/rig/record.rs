@@ -1,4 +1,4 @@
-//! What clients did and saw, kept outside the broker: it judges every answer and every delivery at once.
+//! The model of what clients did and observed, kept outside the broker. It checks each response and delivery as it arrives.
 
 use std::collections::{BTreeMap, BTreeSet};
 

@@ -1,4 +1,4 @@
-//! What tests begin with: a cluster that leads, a topic, clients; and how they end.
+//! Test setup (a cluster with an elected leader, a topic and clients) and end-of-test checks.
 
 use mortarmq_node::Request;
 use mortarmq_types::{CommitIndex, TopicIncarnation};

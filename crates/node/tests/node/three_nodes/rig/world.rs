@@ -1,7 +1,7 @@
-//! The world: machines, links and clients, one event after another in simulated time. All of it is drawn from one seed.
+//! Discrete-event simulation of machines, links and clients. All randomness comes from one seed.
 //!
-//! After every turn of a node it looks: one leader per epoch, equal states at equal commit indexes, and nothing that was
-//! told goes back.
+//! Invariants checked as the nodes run: one leader per epoch, equal states at equal commit indexes (sampled), and nothing that a
+//! node has reported ever goes backwards.
 
 use std::collections::BTreeMap;
 
