@@ -1,4 +1,4 @@
-//! A small client of the operator routes. It blocks: a command that asks one question has nothing else to do.
+//! Small blocking client for the admin API. A command that sends one request has nothing else to do while it waits.
 
 use std::time::Duration;
 

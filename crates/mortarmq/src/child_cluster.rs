@@ -1,5 +1,5 @@
-//! Three nodes of this binary as child processes, as one cluster: started in folders of their own, killed and started again one
-//! by one.
+//! A three-node cluster of child processes of this binary. Each node has its own directory and can be killed and restarted
+//! individually.
 
 use std::path::Path;
 

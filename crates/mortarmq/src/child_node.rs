@@ -1,5 +1,5 @@
-//! A server of this binary as a child process: a node, for `bench`, `soak` and `demo`, started in a folder, killed, started again;
-//! and what `bench` measures it against. Several that make a cluster are in `child_cluster.rs`.
+//! Runs this binary as a child process: either a node for `bench`, `soak` and `demo`, which is started in a directory and can be
+//! killed and restarted, or a baseline server for `bench`. For a cluster of nodes, see `child_cluster.rs`.
 
 use std::borrow::Cow;
 use std::fs::File;

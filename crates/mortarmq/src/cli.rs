@@ -1,4 +1,4 @@
-//! The tree of commands.
+//! The command tree and its dispatcher.
 
 use crate::commands::{
     balance, bench, bench_baseline, broker, check, completion, config, context, defaults, demo, dlq, doctor, explain,

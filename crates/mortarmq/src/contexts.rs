@@ -1,7 +1,7 @@
-//! Contexts: brokers by name, in the user's config folder, so that nobody types addresses and tokens again and again.
+//! Contexts: named broker connection settings, stored in the user's config directory to avoid retyping addresses and tokens.
 //!
-//! A context gives the defaults of `--server`, `--admin`, `--token` and `--tls-ca`: a flag wins over the environment, that
-//! over the context, that over what is built in. A command that asks no broker never reads the file.
+//! A context supplies defaults for `--server`, `--admin`, `--token` and `--tls-ca`. Precedence, highest first: flag, environment,
+//! context, built-in default. Commands that do not contact a broker never read the file.
 
 mod defaults;
 

@@ -1,4 +1,4 @@
-//! How a command ends when it does not end well: two lines on stderr, what and what to do, and an exit code.
+//! Command failures: an exit code and two lines on stderr, the error and its remedy.
 
 use std::process::ExitCode;
 

@@ -1,9 +1,9 @@
-//! `mortarmq`: the broker and its tools in one binary.
-//!
-//! [`cli`] is the tree of commands; each command has a file of its own in [`commands`], with its arguments and its `run`.
-//! Commands that publish and consume are clients of the wire protocol ([`session`]), the others that ask a broker are
-//! clients of its operator routes ([`admin`]); where the broker is may stand in a context ([`contexts`]). Rows go to stdout through [`output`], everything else to stderr; how a
-//! command ends is in [`errors`].
+//! `mortarmq`: the broker and its tools in one binary. [`cli`] is the command tree; each command has a file in [`commands`]
+//! with its arguments and `run`. Commands that publish or consume use the wire protocol ([`session`]), other broker commands the
+//! admin API ([`admin`]). Connection settings may come from [`contexts`]. Rows go to stdout through [`output`], everything else
+//! to stderr; [`errors`] defines failures and exit codes. `settings`, `tls` and `tokens` hold shared arguments and credentials.
+//! `child_node`, `child_cluster` and `ports` run nodes as child processes. `bench` has the measurement tools and `baseline` the
+//! servers that the broker is compared with. `reference` (tests only) generates and checks docs/reference.
 
 mod admin;
 mod baseline;

@@ -1,8 +1,8 @@
-//! Ports for nodes that are started again where they were. The tests of the binary use this file too.
+//! Port allocation for nodes that restart on the same addresses. The binary's integration tests also include this file.
 //!
-//! A port that the system gives to whoever asks for any could be given to another before its node listens, or while the node is down.
-//! So these are of a range that most systems leave alone, and each is marked as taken by the UDP port of the same number, which no node
-//! needs: whoever else chooses this way passes it over, in this process or another.
+//! The OS could give an ephemeral port to another socket before the node listens or while it is down, so these ports come from a
+//! range that most systems leave unused. Each is claimed by binding the UDP port of the same number, which no node needs. Other
+//! users of this scheme, in this process or another, then skip it.
 
 use std::hash::{BuildHasher, Hasher, RandomState};
 use std::io;

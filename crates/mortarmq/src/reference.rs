@@ -1,7 +1,7 @@
-//! The pages of docs/reference that are printed from the code, and the pages that must agree with it.
+//! Generates pages of docs/reference from the code, and checks the other pages that must agree with the code.
 //!
-//! `MORTARMQ_WRITE_DOCS=1 cargo test -p mortarmq reference` writes the pages anew; without it a page that differs is a
-//! failure, so what is in the code and not in the page, or the other way round, cannot stay.
+//! `MORTARMQ_WRITE_DOCS=1 cargo test -p mortarmq reference` regenerates the pages. Without the variable, a page that differs
+//! fails the test, so the code and the pages cannot drift apart.
 
 mod commands;
 mod configuration;

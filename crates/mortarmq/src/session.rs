@@ -1,4 +1,4 @@
-//! The wire protocol as commands use it: options, a connection, and the client's errors as failures of a command.
+//! Wire protocol support for commands: connection options, connecting, and conversion of client errors to command failures.
 
 use std::future::Future;
 use std::time::Duration;

@@ -1,4 +1,4 @@
-//! `--set KEY=VALUE` and `set … KEY=VALUE`: settings as the JSON object that requests carry. Keys and ranges are judged by the server.
+//! Parses `--set KEY=VALUE` and `set … KEY=VALUE` into the JSON object sent in requests. The server validates keys and ranges.
 
 use serde_json::{Map, Value};
 

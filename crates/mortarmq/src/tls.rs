@@ -1,4 +1,4 @@
-//! `--tls-ca`: which broker a command believes to be the one it was told to talk to.
+//! `--tls-ca`: selects the CAs that a command trusts to verify the broker's certificate.
 
 use std::path::PathBuf;
 use std::sync::Arc;

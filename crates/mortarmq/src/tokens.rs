@@ -1,4 +1,4 @@
-//! Tokens that are drawn here, and the lines that a configuration has of them.
+//! Generates access tokens and passwords, and their config entries.
 
 use base64::Engine as _;
 use base64::engine::general_purpose::URL_SAFE_NO_PAD;

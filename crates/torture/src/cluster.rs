@@ -1,4 +1,4 @@
-//! Three nodes of the real binary, their disks and their network.
+//! A cluster of three nodes running the real binary, with their disks and network.
 
 pub(crate) mod admin;
 pub(crate) mod disk;

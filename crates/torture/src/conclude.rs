@@ -1,4 +1,4 @@
-//! The end of a run: everything is healed, read until it is empty, compared and judged.
+//! Final phase of a run: heals all faults, drains every consumer group, compares the counters and runs the checker.
 
 use std::path::Path;
 

@@ -1,4 +1,4 @@
-//! Why a run is not OK.
+//! Reasons why a run fails or is aborted.
 
 use std::io;
 

@@ -1,4 +1,4 @@
-//! What a scenario stands on, and whether this machine has it.
+//! The environment that a scenario needs (disks, links, settings, clock), and whether this machine can provide it.
 
 use mortarmq_lossyfs::LossyFs;
 

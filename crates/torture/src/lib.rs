@@ -1,13 +1,13 @@
-//! Real faults against three real nodes: named scenarios, each under the same load, each judged by the checker.
+//! Fault injection against a real three-node cluster: named scenarios, run under one workload and validated by the checker.
 //!
-//! Where the simulator plays the broker's code on simulated disks and clocks, this runs the binary as it is: processes are killed and
-//! paused, disks lose their power, fail and fill up, networks lose packets, bytes rot and clocks jump. It knows the broker as
-//! its clients and operators do: by its wire protocol, its operator routes, its log and its folder, and judges by what they saw.
+//! The simulator runs the broker's code on simulated disks and clocks; this crate runs the real binary. Processes are killed and
+//! paused, disks lose power, fail and fill up, networks drop packets, data is corrupted and clocks jump. The tests are black-box:
+//! they use only what clients and operators see: the wire protocol, the admin API, the log and the data directory.
 //!
-//! # Where to start reading
-//! A file of [`scenarios`], such as `scenarios/kill.rs`: what is done and what must hold. The verbs they are written in are in `run`.
-//! What always must hold is in `conclude`. `load` is what the clients do meanwhile; `cluster`, `node`, `disk` and `network` are
-//! what is broken; [`sandbox`] makes sure that nothing of it outlives the program.
+//! Start in [`scenarios`], e.g. `scenarios/kill.rs`: faults and assertions, written with the operations in `run`. `conclude` has
+//! the checks common to all runs and `load` the workload. Faults act on `cluster` (nodes, disks) and `network`; [`sandbox`] keeps
+//! them from outliving the program. `scenario` and `ground` define a scenario and its environment, `runner` runs it, and `table`
+//! prints the results. `measure` has the failover and slow-follower measurements; `failure`, `tools` and `wait` are helpers.
 
 mod cluster;
 mod conclude;

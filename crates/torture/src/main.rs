@@ -1,4 +1,4 @@
-//! `mortarmq-torture`: makes a cluster fail, and says whether it kept its word.
+//! `mortarmq-torture`: injects faults into a cluster and checks its guarantees (`list`, `run`, `failover`, `slow-follower`).
 
 use std::path::PathBuf;
 use std::process::ExitCode;

@@ -1,4 +1,4 @@
-//! One run of a scenario: the cluster under its load, and the verbs that scenarios are written in.
+//! One run of a scenario: the cluster under load, and the operations that scenarios are written with.
 
 use std::borrow::Cow;
 use std::sync::Arc;

@@ -1,4 +1,4 @@
-//! Runs scenarios, one after the other, and says what came of them.
+//! Runs scenarios sequentially and reports their results.
 
 use std::path::{Path, PathBuf};
 use std::time::{Duration, Instant};

@@ -1,7 +1,7 @@
-//! A room of its own for all that a run starts: namespaces of processes, mounts and network, made by `unshare`.
+//! Sandbox for everything a run starts: PID, mount and network namespaces, created by `unshare`.
 //!
-//! What is inside ends with the program, however it ends: processes are killed, disks unmounted and networks gone when the
-//! first process of the room is. Outside of it nothing is seen of them, and no port or firewall rule of the machine is touched.
+//! However the program ends, the exit of the sandbox's first process kills the other processes, unmounts the disks and removes
+//! the networks. They are isolated from the host, and no host port or firewall rule is touched.
 
 use std::os::unix::process::CommandExt;
 use std::process::Command;

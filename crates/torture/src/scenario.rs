@@ -1,4 +1,4 @@
-//! What a scenario is.
+//! The `Scenario` type and the classes of faults.
 
 use crate::failure::Failure;
 use crate::ground::Ground;

@@ -1,4 +1,4 @@
-//! What is printed: a line for each run, a table at the end, and the list of scenarios.
+//! Output formatting: one line per run, the final results table, and the list of scenarios.
 
 use std::fmt::Write as _;
 use std::time::Duration;

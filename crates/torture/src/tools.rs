@@ -1,4 +1,4 @@
-//! Programs of the system that a run uses, and whether they are there.
+//! Locates and runs the system programs that a run needs.
 
 use std::fs::File;
 use std::io::{Read, Seek};

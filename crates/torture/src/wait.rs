@@ -1,4 +1,4 @@
-//! Waiting for conditions, and being told to stop meanwhile.
+//! Waits for conditions; a stop signal interrupts any wait.
 
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::{Duration, Instant};

@@ -1,4 +1,4 @@
-//! Goal: docs/torture.md lists the scenarios that there are, and its results have the columns and the rows that are printed.
+//! Goal: docs/torture.md lists the current scenarios, and its results table has the columns and rows that the program prints.
 
 use std::path::Path;
 

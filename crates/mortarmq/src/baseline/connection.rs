@@ -1,4 +1,4 @@
-//! One connection: one task, as in the broker. It reads, hands over what came, and writes what comes back.
+//! Baseline connections: one task each, as in the broker. The task reads and dispatches requests and writes responses.
 
 use std::io;
 use std::sync::mpsc::SyncSender;

@@ -1,4 +1,4 @@
-//! Hands what connections sent to the hub, and what the hub answers to connections.
+//! Dispatcher between the connections and the hub: routes requests to the hub and its responses back to the connections.
 
 use std::collections::BTreeMap;
 use std::time::{Duration, SystemTime, UNIX_EPOCH};

@@ -1,5 +1,5 @@
-//! A follower of the commit floor: it takes the batches of the leader, writes all that is there with one write and one fdatasync,
-//! and says how far it is. Its sockets are carried by as many threads as the leader's, and its file is written by one of its own.
+//! Follower of the commit baseline: persists all pending batches from the leader with one write and one fdatasync, then
+//! acknowledges the last one. It uses as many socket threads as the leader, and a dedicated thread writes its file.
 
 use std::io;
 use std::sync::mpsc::{Receiver, Sender, SyncSender, sync_channel};

@@ -1,8 +1,8 @@
-//! Topics, subscribers with credit, and what waits for them.
+//! In-memory state of a baseline server: topics, subscribers with their credit, and queued messages.
 //!
 //! # Invariants
 //! 1. A subscriber holds no more messages than its window.
-//! 2. What waits is bounded by [`MAX_WAITING_BYTES`]; beyond it publishes are refused.
+//! 2. Queued messages are bounded by [`MAX_WAITING_BYTES`]; publishes beyond that are rejected.
 
 use std::collections::{BTreeMap, VecDeque};
 

@@ -1,5 +1,5 @@
-//! The prepared file, and the thread that writes it: takes what is there, one write, one fdatasync, then the answers. Where there
-//! are followers they are sent the batch first, so that they write while it does, and one of them must have it too.
+//! Group commit to a preallocated file: the writer thread takes all pending requests, does one write and one fdatasync, then
+//! responds. Followers, if any, are sent the batch first so that they write in parallel, and one of them must also persist it.
 
 use std::fs::{File, OpenOptions};
 use std::io::{self, Write};

@@ -1,5 +1,5 @@
-//! What the leader of the commit floor says to its followers, and what they answer. Each link is a task of the threads that carry
-//! the sockets, as in the broker.
+//! Leader side of replication in the commit baseline: sends batches to the followers and collects their acks. Each link is a task
+//! on the socket threads, as in the broker.
 
 use std::io;
 use std::net::SocketAddr;

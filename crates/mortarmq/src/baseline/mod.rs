@@ -1,21 +1,21 @@
-//! The floor of a broker on this machine: a server that speaks as much of the protocol as `bench` needs and holds none of
-//! the promises. What it costs is what sockets, frames and the disk cost; what a broker costs beyond it is the broker.
+//! Baseline servers for benchmarks: they implement as much of the protocol as `bench` needs and none of the broker's guarantees.
+//! They show the cost of sockets, framing and the disk on this machine; any cost beyond that is the broker's own overhead.
 //!
-//! | kind | what it does with a publish or a settle |
+//! | kind | handling of a publish or a settle |
 //! |---|---|
-//! | [`Kind::Echo`] | answers at once, from memory |
-//! | [`Kind::Commit`] | one thread takes what is there, writes it with one write and one fdatasync, then answers |
-//! | [`Kind::Follow`] | takes no clients, but the batches of a `Commit`: writes and syncs them as that does, and tells it |
+//! | [`Kind::Echo`] | responds immediately, from memory |
+//! | [`Kind::Commit`] | one thread takes all pending requests, persists them with one write and one fdatasync, then responds |
+//! | [`Kind::Follow`] | serves no clients; receives the batches of a `Commit`, writes and syncs them the same way, then acks |
 //!
-//! A `Commit` with followers is the floor of three nodes: it sends each batch to them before it writes its own file, and answers
-//! when that and one of theirs is on disk. The next batch is taken after that, so there is one at a time here too.
+//! A `Commit` with followers is the three-node baseline: it sends each batch to them before writing its own file, and responds
+//! once its copy and one follower's are on disk. Only then does it take the next batch, so here too only one is in flight.
 //!
-//! Both give a message to the next subscriber that has credit. With `Commit` that happens after the fsync that covers the
-//! message and the record of its delivery, and a settle is confirmed after its own. Nothing else is done: no numbers of
-//! producers are remembered, no leases end, nothing is delivered twice, and nothing is read back from disk.
+//! `Echo` and `Commit` deliver each message to the next subscriber with credit. `Commit` does so after the fsync that covers the
+//! message and its delivery record, and confirms a settle after the settle's own fsync. They do nothing else: producer sequence
+//! numbers are not tracked, leases never expire, nothing is redelivered, and nothing is read back from disk.
 //!
-//! `hub.rs` has the topics and subscribers, `desk.rs` hands what a connection sent to them, `journal.rs` is the prepared
-//! file and the thread that writes it, `connection.rs` the sockets; `links.rs` and `follow.rs` are the two ends between servers.
+//! `hub.rs` holds the topics and subscribers, `desk.rs` dispatches requests to them, `journal.rs` has the preallocated file and
+//! its writer thread, and `connection.rs` handles the sockets. `links.rs` and `follow.rs` are the two ends of replication.
 
 mod connection;
 mod desk;

@@ -1,4 +1,4 @@
-//! The floors, asked by the client that asks the broker.
+//! Tests of the baseline servers, using the same client library as for the broker.
 
 use std::net::SocketAddr;
 use std::path::Path;

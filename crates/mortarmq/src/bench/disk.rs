@@ -1,4 +1,4 @@
-//! The floor of the disk: what it can do without a broker, in the folder and in the run of the figures beside it.
+//! Disk baseline: raw write and fdatasync performance, measured in the same directory and run as the broker's results.
 
 use std::fs::{File, OpenOptions};
 use std::io::Write;

@@ -1,4 +1,4 @@
-//! Latencies, kept as a histogram.
+//! Latency histogram.
 
 use std::time::Duration;
 

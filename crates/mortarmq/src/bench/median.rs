@@ -1,4 +1,4 @@
-//! The middle of several runs, and how far they lie apart.
+//! Median and spread of several runs.
 
 /// A median and what lies around it.
 #[derive(Clone, Copy, Debug, PartialEq)]

@@ -1,5 +1,5 @@
-//! What `bench` measures with: latencies and rates of a span of time, the floor of the disk, a process's use of the
-//! machine, and the median of several runs.
+//! Measurement tools for `bench`: latency and throughput over an interval, the disk baseline, process resource usage, and the
+//! median of several runs.
 
 mod disk;
 mod latency;

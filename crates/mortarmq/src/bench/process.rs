@@ -1,4 +1,4 @@
-//! What a process has used of the machine, from `/proc`.
+//! CPU time and peak memory of a process, read from `/proc`.
 
 use std::time::Duration;
 

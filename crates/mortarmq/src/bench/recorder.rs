@@ -1,4 +1,4 @@
-//! What is done in a span of time: how much, how fast in each second of it, and how long each took.
+//! Records the work completed in a measurement interval: message count, throughput per second, and latency per request.
 
 use std::time::{Duration, Instant};
 

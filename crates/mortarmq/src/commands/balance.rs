@@ -1,4 +1,4 @@
-//! `balance [TOPIC]`: the books of every path, at one commit index (P9).
+//! `balance [TOPIC]`: prints the counters of every consumer group, all at one commit index (P9).
 
 use mortarmq_admin_api::{BalanceView, PathBalance};
 use mortarmq_history::{Balance as EndBalance, Counters, End, Record};

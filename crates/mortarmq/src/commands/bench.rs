@@ -1,7 +1,7 @@
-//! `bench`: throughput, latency and cost of a broker, next to floors that are measured in the same run: the disk alone, a
-//! server that only answers, and one that only writes, syncs and answers.
+//! `bench`: measures a broker's throughput, latency and cost against baselines from the same run: the disk alone, a server that
+//! only responds, and a server that only writes, syncs and responds.
 //!
-//! `phase.rs` has the phases, `measure.rs` runs one of them once, `report.rs` makes rows of the samples.
+//! `phase.rs` defines the phases, `measure.rs` runs one phase once, and `report.rs` turns the samples into rows.
 
 mod consume;
 mod measure;

@@ -1,4 +1,4 @@
-//! `bench-floor`: the server that `bench` measures a broker against; hidden, because it promises nothing.
+//! `bench-floor`: runs the baseline server that `bench` compares a broker with. The command is hidden: it gives no guarantees.
 
 use std::io::Read;
 use std::net::SocketAddr;

@@ -1,4 +1,4 @@
-//! `broker status` and `broker ready`: which node answers, how it stands in its cluster, and whether it serves.
+//! `broker status` and `broker ready`: show a node's identity, its state in the cluster, and whether it is ready to serve.
 
 use mortarmq_admin_api::{BrokerStatus, PeerStatus, Ready};
 

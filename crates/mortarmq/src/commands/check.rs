@@ -1,4 +1,4 @@
-//! `check HISTORY…`: judges what clients of any broker recorded.
+//! `check HISTORY…`: runs the checker on histories recorded by the clients of any broker.
 
 use std::io::{IsTerminal, Write};
 use std::path::PathBuf;

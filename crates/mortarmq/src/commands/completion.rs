@@ -1,4 +1,4 @@
-//! `completion SHELL`: a script for the shell, to be sourced.
+//! `completion SHELL`: prints a completion script for the shell to source.
 
 use std::io::Write;
 

@@ -1,4 +1,4 @@
-//! `config check` and `config show`: what a node would start with, without starting it.
+//! `config check` and `config show`: validate and print a node's configuration without starting the node.
 
 use std::io::Write;
 use std::path::PathBuf;

@@ -1,4 +1,4 @@
-//! `context add`, `use`, `list`, `remove`: brokers by name.
+//! `context add`, `use`, `list` and `remove`: manage contexts, which are named connection settings for brokers.
 
 use std::io::Read;
 

@@ -1,4 +1,4 @@
-//! `defaults`: the initial values of the cluster, shown and changed.
+//! `defaults`: shows and changes the cluster's default settings.
 
 use mortarmq_admin_api::DefaultsView;
 

@@ -1,7 +1,7 @@
-//! `demo`: publishes, consumes, kills a node in the middle, shows that nothing was lost and the books balance, and has what its
-//! clients saw judged.
+//! `demo`: publishes and consumes, kills a node midway, shows that nothing was lost and that the counters balance, and runs the
+//! checker on the clients' history.
 //!
-//! It says what it does while it does it, on stderr; the rows of the balance and of a trace go to stdout.
+//! Progress goes to stderr; the balance and trace rows go to stdout.
 
 mod history;
 mod one;

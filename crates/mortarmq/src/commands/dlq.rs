@@ -1,4 +1,4 @@
-//! `dlq`: what became of the messages of a topic that died.
+//! `dlq`: lists, reads, redrives and purges a topic's dead letters.
 
 mod list;
 mod peek;

@@ -1,4 +1,4 @@
-//! `doctor`: what about a machine or a running broker will hurt one day, each with the command that helps.
+//! `doctor`: checks a machine or a running broker for likely future problems, and suggests a command to fix each one.
 
 mod broker;
 mod cluster;

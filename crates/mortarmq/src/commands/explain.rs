@@ -1,4 +1,4 @@
-//! `explain CODE`: what an error code means and what to do, from the registry.
+//! `explain CODE`: prints an error code's meaning and remedy from the error registry.
 
 use std::io::Write;
 

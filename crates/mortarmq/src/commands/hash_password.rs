@@ -1,4 +1,4 @@
-//! `hash-password`: the line of a configuration for a user. A node knows hashes only.
+//! `hash-password`: prints the config entry for a user. Nodes store only password hashes.
 
 use std::io::{Read, Write};
 

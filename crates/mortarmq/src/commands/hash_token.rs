@@ -1,4 +1,4 @@
-//! `hash-token`: the line of a configuration for a token. A node knows digests only.
+//! `hash-token`: prints the config entry for an access token. Nodes store only token digests.
 
 use std::io::{Read, Write};
 

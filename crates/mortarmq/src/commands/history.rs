@@ -1,4 +1,4 @@
-//! `history`: what `check` reads, made smaller, repacked and counted.
+//! `history`: slices, converts and summarises the history files that `check` reads.
 
 mod convert;
 mod slice;

@@ -1,4 +1,4 @@
-//! `init`: a configuration with credentials and TLS, ready to be used; or one for each node of a cluster.
+//! `init`: writes a ready-to-use configuration with credentials and TLS, for a single node or for each node of a cluster.
 
 pub(crate) mod certificates;
 mod cluster;

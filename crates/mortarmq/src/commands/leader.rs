@@ -1,4 +1,4 @@
-//! `leader get` and `leader transfer`: who leads, under which epoch, with which quorum; and another node instead.
+//! `leader get` and `leader transfer`: show the leader, its epoch and the quorum state, or transfer leadership to another node.
 
 use mortarmq_admin_api::{LeaderView, TransferRequest};
 

@@ -1,4 +1,4 @@
-//! `members list` and `members readmit`: who belongs to the cluster, and a node whose data is gone comes back.
+//! `members list` and `members readmit`: list the cluster's nodes, or readmit a node that has lost its data.
 
 use std::time::{Duration, Instant};
 

@@ -1,4 +1,4 @@
-//! `peek TOPIC`: stored messages, read without a lease. Nothing is delivered, nothing is changed.
+//! `peek TOPIC`: reads stored messages without leasing them. It delivers nothing and changes no state.
 
 use std::collections::BTreeMap;
 use std::time::Duration;

@@ -1,4 +1,4 @@
-//! `pub TOPIC VALUE`: publishes in a pipeline, in order, each message under its producer number until it is answered.
+//! `pub TOPIC VALUE`: publishes in order, pipelined, retrying each message with its sequence number until it gets a response.
 
 mod source;
 

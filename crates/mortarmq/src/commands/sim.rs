@@ -1,4 +1,4 @@
-//! `sim`: the node's own code on simulated disks, clocks and connections.
+//! `sim`: deterministic simulation, running the real node code on simulated disks, clocks and connections.
 
 use std::io::Write;
 use std::path::{Path, PathBuf};

@@ -1,7 +1,7 @@
-//! `soak`: everything that clients and operators do, at once and badly, with a history for `check`.
+//! `soak`: runs all client and admin operations concurrently, with misbehaving clients, and records a history for `check`.
 //!
-//! What its clients saw is recorded by the clients themselves; what the run promises, its faults, its counters and its end by
-//! this command, with the same recorder and clock.
+//! The clients record their own observations. This command records the run's guarantees, faults, counters and final state, using
+//! the same recorder and clock.
 
 mod consume;
 mod drain;

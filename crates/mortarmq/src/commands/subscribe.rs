@@ -1,4 +1,4 @@
-//! `sub TOPIC --group G`: prints messages and acks them, or gives each to a command.
+//! `sub TOPIC --group G`: prints and acks messages, or passes each one to a command.
 
 mod exec;
 mod print;

@@ -1,4 +1,4 @@
-//! `topics`: make, delete, list, describe, purge and set.
+//! `topics`: create, delete, list, describe, purge and set.
 
 mod create;
 mod delete;

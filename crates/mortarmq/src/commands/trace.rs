@@ -1,4 +1,4 @@
-//! `trace TOPIC PARTITION SEQ`: the life of one message, with the cause of every delivery (P7).
+//! `trace TOPIC PARTITION SEQ`: prints the history of one message, with the cause of every delivery (P7).
 
 use mortarmq_admin_api::{TraceEvent, TraceView};
 

@@ -1,4 +1,4 @@
-//! `verify DATA_DIR`: reads all that a stopped node keeps, and names what is damaged (P11).
+//! `verify DATA_DIR`: reads all the data of a stopped node and reports any corruption (P11).
 
 use std::path::PathBuf;
 

@@ -1,4 +1,4 @@
-//! `version`: the version of this binary and of the protocol it speaks.
+//! `version`: prints the binary's version and its protocol version.
 
 use std::io::Write;
 

@@ -1,4 +1,4 @@
-//! A context as defaults of the arguments of a command: what the command line gives wins, then the environment.
+//! Applies a context as a command's argument defaults. The command line takes precedence, then the environment.
 
 use clap::{ArgMatches, Command, CommandFactory, FromArgMatches};
 

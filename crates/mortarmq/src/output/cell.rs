@@ -1,4 +1,4 @@
-//! One value of a row, and its text in each form.
+//! One cell of a row, and its rendering in each output format.
 
 use base64::Engine;
 use base64::engine::general_purpose::STANDARD;

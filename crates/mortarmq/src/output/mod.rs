@@ -1,7 +1,7 @@
-//! What commands print: rows on stdout, everything else on stderr.
+//! Command output: rows go to stdout, everything else to stderr.
 //!
 //! A row is a list of [`Cell`]s under fixed columns. [`Rows`] prints it as TSV on a pipe, as an aligned table on a
-//! terminal, or as one JSON object per line. Column order never changes; the tests of `rows.rs` hold the forms.
+//! terminal, or as one JSON object per line. Column order never changes; the tests in `rows.rs` pin the formats.
 
 mod cell;
 mod numbers;

@@ -1,4 +1,4 @@
-//! Numbers and times as people read them.
+//! Human-readable formatting of numbers and times.
 
 use std::time::{Duration, UNIX_EPOCH};
 

@@ -1,4 +1,4 @@
-//! Rows under fixed columns, as TSV, table or JSON.
+//! Prints rows with fixed columns as TSV, a table or JSON.
 
 use std::io::{IsTerminal, Write};
 

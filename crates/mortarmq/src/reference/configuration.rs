@@ -1,4 +1,4 @@
-//! docs/reference/configuration.md: every key of a node.
+//! docs/reference/configuration.md: every node configuration key.
 
 use mortarmq_server::config::{KEYS, Kind, Status};
 use std::fmt::Write as _;

@@ -1,4 +1,4 @@
-//! docs/reference/errors.md: every code of the registry.
+//! docs/reference/errors.md: every code in the error registry.
 
 use mortarmq_wire::ErrorCode;
 use mortarmq_wire::errors::Standing;

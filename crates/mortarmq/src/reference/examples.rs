@@ -1,4 +1,4 @@
-//! Commands in the pages of docs: each must be one that this binary takes.
+//! Checks that every example command in docs/concepts.md and the runbooks parses as a command line of this binary.
 
 use clap::CommandFactory;
 

@@ -1,4 +1,4 @@
-//! docs/reference/metrics.md: every metric of a scrape; and that dashboard and alerts speak of no others.
+//! docs/reference/metrics.md: every exported metric. Also checks that the dashboard and alerts use only metrics that exist.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt::Write as _;

@@ -1,4 +1,4 @@
-//! docs/reference/settings.md: every key of topics and groups.
+//! docs/reference/settings.md: every topic and group setting.
 
 use mortarmq_shard::settings::{Scope, Setting};
 use std::fmt::Write as _;

@@ -1,5 +1,5 @@
-//! The alert rules: each fires on the series it is for and not before. The series stand in ops/alerts.test.yaml, and `promtool`
-//! plays them; where it is not installed, only that no rule lacks them is tested.
+//! Tests that each alert rule fires on its test series, and not earlier. The series are in ops/alerts.test.yaml and `promtool`
+//! evaluates them. Without `promtool`, that test is skipped (it fails in CI) and the only check is that every rule has series.
 
 use std::path::Path;
 use std::process::Command;

@@ -1,8 +1,8 @@
-//! The examples of the Rust client, each in a process of its own, against the binary: they do what they say, and a consumer that
-//! keys its effects on a business id has one effect per order, also when it is killed between effect and ack (P4).
+//! Runs the Rust client's examples against the binary, each in its own process. Each must behave as documented, and a consumer
+//! that keys its side effects on a business id must apply one effect per order, even when killed between effect and ack (P4).
 //!
-//! Method: this file has the examples as modules. A process of one is this test binary started again, so that what runs is
-//! always what stands there.
+//! Method: this file includes the examples as modules and re-executes the test binary to run one, so the code that runs always
+//! matches the current source.
 
 #[path = "../../../client/examples/delayed.rs"]
 mod delayed;

@@ -1,6 +1,6 @@
-//! Failure rule 8 on the real binary and a real full disk: a small file system in a file, mounted through a loop device.
+//! Failure rule 8 with the real binary on a real full disk: a small file system image mounted through a loop device.
 //!
-//! That needs root and loop devices. Without them the test says so and passes.
+//! This needs root and loop devices. Without them the tests report that they are skipped, or fail if `CI` is set.
 
 use std::collections::BTreeSet;
 use std::fs::File;

@@ -1,9 +1,9 @@
-//! What the pages show is what a node prints: every command of README.md and docs/concepts.md with its output, and every command of
-//! the runbooks, against the binary.
+//! Checks the docs against the binary: runs every command in README.md and docs/concepts.md and compares its output, and runs
+//! every command in the runbooks.
 //!
-//! Method: a page is a story that was told out of order and with parts left out, so a test says in which order its commands ran, and
-//! what ran between them. Each command of the page must have its turn once. Times, ids, commit indexes and durations are other
-//! ones each time; all else must be the same, blanks between columns apart.
+//! Method: a page shows its commands out of order and omits steps, so each test specifies the order and the commands to run in
+//! between. Every command on the page must run exactly once. Times, ids, commit indexes and durations vary between runs;
+//! everything else must match, except for whitespace between columns.
 
 use std::fs::File;
 use std::io::Read;

@@ -1,6 +1,6 @@
-//! Goal: one message that kills whoever works on it ends in the DLQ with its reason, and none of the 255 that were in the
-//! same hands does, or is charged more than two attempts (P4, wire rule 6). Method: the binary, and consumer processes that
-//! are killed by what they run.
+//! Goal: a poison message, which kills every consumer that processes it, ends in the DLQ with its reason. None of the 255
+//! messages leased with it is dead-lettered or charged more than two attempts (P4, wire rule 6). Method: the binary, and
+//! consumer processes that are killed by the command they run.
 
 use std::collections::BTreeMap;
 use std::path::Path;

@@ -1,6 +1,6 @@
-//! Goal: what a client writes down of a run against a real broker that is killed in the middle has what a judge needs: each
-//! answer its position, each delivery its cause, each message its end. Method: the binary under SIGKILL, a client that records,
-//! and the history read back.
+//! Goal: the history that a client records against a real broker, killed midway, has everything the checker needs: a position for
+//! each response, a cause for each delivery, and a final outcome for each message. Method: SIGKILL the binary under a recording
+//! client, then read the history back.
 
 use std::collections::BTreeMap;
 use std::path::Path;

@@ -1,5 +1,5 @@
-//! Goal: a broker that is killed and starts again within the session time costs a consumer nothing: no redelivery of what it
-//! holds, and acks by the deliveries of before (P5, P7). Method: the binary under SIGKILL, and the Rust client.
+//! Goal: if a killed broker restarts within the session timeout, a consumer is unaffected: its leased messages are not
+//! redelivered, and it can ack deliveries from before the kill (P5, P7). Method: the binary under SIGKILL, and the Rust client.
 
 use std::collections::BTreeSet;
 use std::time::Duration;

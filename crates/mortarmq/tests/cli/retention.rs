@@ -1,4 +1,4 @@
-//! Retention on the real binary and a real disk: files go, room comes back, and the books balance over a kill and a stop.
+//! Retention with the real binary and disk: files are deleted, space is freed, and counters balance across a kill and a stop.
 
 use std::path::{Path, PathBuf};
 use std::time::Duration;

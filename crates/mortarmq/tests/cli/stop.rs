@@ -1,4 +1,4 @@
-//! How a node ends, and what it logs until then.
+//! Node shutdown, and the log output up to that point.
 
 use std::time::Duration;
 

@@ -1,4 +1,4 @@
-//! What an operator asks the nodes: the books, on whoever leads.
+//! Admin API client for the cluster: counters, leadership, replication state, leadership transfer and readmission.
 
 use std::time::Duration;
 

@@ -1,4 +1,4 @@
-//! Where a node keeps its data: a folder, or a disk that can lose what was not synced.
+//! A node's storage: a plain directory, or a disk that can lose unsynced writes.
 
 use std::os::unix::fs::FileExt;
 use std::path::{Path, PathBuf};

@@ -1,4 +1,4 @@
-//! Consumers, and what they do to their messages.
+//! Workload consumers, and how they handle each message.
 
 use std::time::{Duration, Instant};
 

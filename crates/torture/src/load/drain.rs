@@ -1,4 +1,4 @@
-//! The end of a run: every path is read until it is empty twice.
+//! Drains the cluster at the end of a run: reads every consumer group until it is found empty twice.
 
 use mortarmq_client::{ClientError, Consumer, ConsumerOptions, Delivery, PullOptions, SettleError};
 

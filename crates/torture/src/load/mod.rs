@@ -1,4 +1,4 @@
-//! The workload, one for all scenarios: producers with and without numbers, consumers of two groups, scrapes, all recorded.
+//! The recorded workload of all scenarios: producers with and without sequence numbers, consumers in two groups, and scrapes.
 
 mod consume;
 mod drain;

@@ -1,4 +1,4 @@
-//! Consumers that die with what they hold, without a word, again and again.
+//! Consumers that repeatedly crash while holding leases, without notifying the broker.
 
 use std::thread::JoinHandle;
 

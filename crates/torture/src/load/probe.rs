@@ -1,4 +1,4 @@
-//! Producers that always have one publish unanswered, one at each node: when a cluster goes on after a failure, to the millisecond.
+//! Probe producers, one per node, each always with one publish in flight. They measure failover time to the millisecond.
 
 use std::collections::BTreeMap;
 use std::sync::atomic::{AtomicU64, Ordering};

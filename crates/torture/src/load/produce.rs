@@ -1,4 +1,4 @@
-//! Producers with numbers: each message is repeated until it is answered, and stored once.
+//! Idempotent producers: each message has a sequence number, is retried until it gets a response, and is stored once.
 
 use std::time::{Duration, Instant};
 

@@ -1,4 +1,4 @@
-//! The counters of every path, read all the time from every node that answers.
+//! Continuously scrapes the counters of every consumer group from every node that responds.
 
 use std::time::Duration;
 

@@ -1,4 +1,4 @@
-//! What all clients of a run share: where the cluster is, the topic and its groups, the history.
+//! State shared by all clients of a run: the cluster's addresses, the topic and its groups, and the history.
 
 use std::borrow::Cow;
 use std::path::Path;

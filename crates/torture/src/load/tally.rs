@@ -1,4 +1,4 @@
-//! What the clients of a run saw, counted: for the table, and to know whether the cluster goes on.
+//! Counts of the clients' observations, used for the results table and to detect whether the cluster is making progress.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::{Mutex, MutexGuard, PoisonError};

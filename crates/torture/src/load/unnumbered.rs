@@ -1,6 +1,6 @@
-//! A producer without numbers: a publish whose answer is lost is never repeated, by nobody on the way either.
+//! A producer without sequence numbers: a publish whose response is lost is never retried, by the client or a forwarding node.
 //!
-//! The client library gives every producer numbers, so this one speaks the protocol itself: one connection, one publish at a time.
+//! The client library always uses sequence numbers, so this speaks the protocol itself: one connection, one publish at a time.
 
 use std::borrow::Cow;
 use std::time::{Duration, Instant};

@@ -1,4 +1,4 @@
-//! The broker's own `bench` as load: there is one generator of it, and one way to measure its latencies.
+//! Runs the broker's own `bench` as the load, so that there is only one load generator and one way to measure latency.
 
 use std::time::Duration;
 

@@ -1,4 +1,4 @@
-//! How long a cluster takes to go on when its leader is killed, again and again, under the load of the scenarios.
+//! Measures failover time by repeatedly killing or stopping the leader under the scenarios' workload.
 
 use std::time::Duration;
 

@@ -1,5 +1,5 @@
-//! What is measured of a cluster while something of it fails. Each is a command of the program: `failover` how long nobody is answered
-//! when the leader dies, `slow_follower` what a slow disk costs that nobody has to wait for.
+//! Measurements of a cluster under faults, each with its own command. `failover` measures how long publishes go unanswered after
+//! the leader dies; `slow_follower` measures the cost of a slow disk on a follower that the quorum does not need to wait for.
 
 mod bench;
 mod failover;

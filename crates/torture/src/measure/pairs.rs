@@ -1,4 +1,4 @@
-//! Pairs of stretches that differ in one thing: their ratios, the medians of these, and whether they keep within limits.
+//! Paired comparison of intervals that differ in one variable: per-pair ratios, their medians, and a check against limits.
 
 use std::fmt::Write as _;
 

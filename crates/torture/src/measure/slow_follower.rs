@@ -1,4 +1,4 @@
-//! What a follower with a slow disk costs those who publish: the same node on the same disk, without and with the delay, in turns.
+//! Measures the cost of a slow follower disk to producers: alternates runs without and with the delay on the same node and disk.
 
 use std::path::Path;
 use std::time::{Duration, Instant};

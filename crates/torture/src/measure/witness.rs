@@ -1,5 +1,5 @@
-//! Messages that are published while something is measured and read when all is over: so few that they do not disturb, so many that
-//! books without them would not balance.
+//! Canary messages, published during a measurement and consumed after it: too few to affect the results, but enough that the
+//! counters would not balance if they were lost.
 
 use std::collections::BTreeSet;
 use std::error::Error;

@@ -1,4 +1,4 @@
-//! How the nodes reach each other, and how that is broken.
+//! The network between the nodes, and the faults that can be injected into it.
 
 mod relays;
 mod spaces;

@@ -1,7 +1,7 @@
-//! A relay on every link between two nodes, which delays, holds and resets.
+//! A fault-injecting TCP proxy (relay) on every link between two nodes, which can delay, stall and reset connections.
 //!
-//! A node that dials another dials the relay of that pair. What is read is written in order, not before its delay has passed and
-//! not while the way is held: as on a long line, or one that hangs without anybody closing it.
+//! A node dials a peer through the relay for that pair. The relay forwards bytes in order, after their delay has passed and only
+//! while that direction is not stalled. This simulates a high-latency link, or one that hangs without being closed.
 
 use std::net::SocketAddr;
 use std::time::Duration;

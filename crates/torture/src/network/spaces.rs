@@ -1,6 +1,6 @@
-//! A network namespace for each node, joined by a bridge; packets are dropped by `nft` where they come in.
+//! One network namespace per node, joined by a bridge. `nft` rules drop packets on ingress.
 //!
-//! The namespaces stand in the room of the program ([`crate::sandbox`]), whose end is theirs.
+//! The namespaces are created inside the program's sandbox ([`crate::sandbox`]) and are destroyed with it.
 
 use std::process::Command;
 

@@ -1,4 +1,4 @@
-//! Wall clocks that jump: nothing but what is shown to people goes by them.
+//! Wall-clock jump scenario. The wall clock is used for display only, so jumps must affect nothing else.
 
 use std::time::Duration;
 

@@ -1,4 +1,4 @@
-//! Bytes of one node that rot, in every kind of file, and a disk that is wiped.
+//! Corruption scenarios: bit flips in each kind of file on one node, and a wiped disk.
 
 use std::collections::BTreeSet;
 use std::path::{Path, PathBuf};

@@ -1,4 +1,4 @@
-//! Disks that fail, stall and fill up, and become whole again.
+//! Disk scenarios: disks fail, stall or fill up, then recover.
 
 use std::time::Duration;
 

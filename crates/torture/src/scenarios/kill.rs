@@ -1,4 +1,4 @@
-//! Processes that are killed, of every role, one by one and together.
+//! Kill scenarios: nodes in every role are killed, individually and together.
 
 use std::time::Duration;
 

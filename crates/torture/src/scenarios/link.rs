@@ -1,4 +1,4 @@
-//! Links that are slow, that hang without being closed, and that are reset: a relay on each.
+//! Link scenarios: a relay on each link delays it, stalls it without closing it, or resets it.
 
 use std::time::Duration;
 

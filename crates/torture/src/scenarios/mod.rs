@@ -1,4 +1,4 @@
-//! All scenarios, a file for each class. Adding one touches its file only.
+//! All scenarios, with one file per fault class. Adding a scenario changes only that class's file.
 
 mod clock;
 mod corruption;

@@ -1,4 +1,4 @@
-//! Networks that lose packets between nodes: each node in a namespace of its own, rules of `nft` where packets come in.
+//! Network partition and packet loss scenarios: each node has its own namespace, with `nft` rules on ingress.
 
 use std::time::Duration;
 

@@ -1,4 +1,4 @@
-//! Processes that stand still, for less and for more than an election and a lease take.
+//! Pause scenarios: nodes are paused (SIGSTOP) for less and for more than the election timeout and the lease duration.
 
 use std::time::Duration;
 

@@ -1,4 +1,4 @@
-//! Power that is lost: what a node had not synced is kept, dropped or torn at sectors, in no order.
+//! Power-loss scenarios: a node's unsynced writes are kept, dropped or torn at sector boundaries, in arbitrary order.
 
 use std::time::Duration;
 

@@ -1,4 +1,4 @@
-//! Consuming: takes messages and acks them, many acks under way at once.
+//! Consumer load: receives and acks messages, with many acks in flight.
 
 use std::collections::VecDeque;
 use std::sync::Arc;

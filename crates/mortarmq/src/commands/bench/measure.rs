@@ -1,4 +1,4 @@
-//! One phase on one target, once.
+//! Runs one phase once against one target.
 
 use std::path::Path;
 use std::time::{Duration, Instant};

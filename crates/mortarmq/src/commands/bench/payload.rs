@@ -1,4 +1,4 @@
-//! What is published: values that say when, and keys.
+//! Generates the messages to publish: timestamped values, and keys.
 
 use std::time::{Duration, Instant};
 

@@ -1,4 +1,4 @@
-//! The phases: what each does, and which ones a profile has.
+//! Benchmark phases, and the profiles that select them.
 
 use clap::ValueEnum;
 

@@ -1,4 +1,4 @@
-//! Publishing: singles with some of them unanswered, or batches.
+//! Producer load: pipelined single publishes, or batches.
 
 use std::collections::VecDeque;
 use std::sync::Arc;

@@ -1,4 +1,4 @@
-//! The rows: medians of the runs, and how they stand to the floors that ran beside them.
+//! Result rows: medians over the runs, and ratios to the baselines measured in the same runs.
 
 use std::time::Duration;
 

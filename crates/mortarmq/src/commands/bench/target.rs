@@ -1,4 +1,4 @@
-//! What is measured: a broker of one node or three, and what stands beside it, each in processes of its own.
+//! Benchmark targets: a broker of one or three nodes and the servers it is compared with, each in separate processes.
 
 use std::path::Path;
 use std::time::{Duration, Instant};

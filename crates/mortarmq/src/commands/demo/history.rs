@@ -1,4 +1,4 @@
-//! What a demonstration's clients saw, recorded, and judged at the end.
+//! Records the history of the demo's clients and runs the checker on it at the end.
 
 use std::borrow::Cow;
 use std::path::{Path, PathBuf};

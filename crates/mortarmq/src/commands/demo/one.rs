@@ -1,4 +1,4 @@
-//! One node: it is killed while its consumer holds messages, started again, and gives the rest.
+//! Single-node demo: the node is killed while its consumer holds leases, then restarts and delivers the remaining messages.
 
 mod counters;
 mod load;

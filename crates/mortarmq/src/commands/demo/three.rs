@@ -1,4 +1,4 @@
-//! Three nodes: the one that leads is killed under load, the others go on, and it comes back.
+//! Three-node demo: the leader is killed under load, the other two nodes fail over, and the killed node rejoins.
 
 mod findings;
 mod tally;

@@ -1,4 +1,4 @@
-//! `dlq peek TOPIC`: as `dlq list`, with key and value.
+//! `dlq peek TOPIC`: like `dlq list`, but also prints keys and values.
 
 use super::read::{self, DeadLetterArgs};
 use crate::errors::Failure;

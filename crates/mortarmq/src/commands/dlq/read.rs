@@ -1,4 +1,4 @@
-//! Reading dead letters from the operator routes: what `list` and `peek` share.
+//! Reads dead letters through the admin API; shared by `dlq list` and `dlq peek`.
 
 use mortarmq_admin_api::{DeadLetter, DeadLetterPage};
 

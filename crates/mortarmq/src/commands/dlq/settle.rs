@@ -1,4 +1,4 @@
-//! What `dlq redrive` and `dlq purge` share: which dead letters are meant, and what became of them.
+//! Selects dead letters, sends the request and reports the outcome; shared by `dlq redrive` and `dlq purge`.
 
 use mortarmq_admin_api::{DeadLetterAction, DeadLetterCounts, DeadLetterRequest};
 use serde_json::json;

@@ -1,4 +1,4 @@
-//! A running broker, by what its operator routes tell.
+//! Checks of a running broker, through its admin API.
 
 use mortarmq_admin_api::{ErrorBody, Ready};
 

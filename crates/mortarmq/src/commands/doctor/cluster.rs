@@ -1,4 +1,4 @@
-//! The other nodes of a cluster, as the node that is asked knows them.
+//! Checks of the other cluster nodes, as reported by the queried node.
 
 use mortarmq_admin_api::{BrokerStatus, LinkStatus, PeerStatus};
 

@@ -1,4 +1,4 @@
-//! This machine, as a node with a configuration would find it. No broker is asked, and none is in the way.
+//! Checks of the local machine against a node configuration. They neither need a broker nor conflict with a running one.
 
 use std::path::{Path, PathBuf};
 use std::time::Duration;

@@ -1,4 +1,4 @@
-//! What a scrape tells: single values, and quantiles of its histograms.
+//! Reads single values and histogram quantiles from a Prometheus scrape.
 
 /// A scrape in the Prometheus text format.
 pub(super) struct Scrape(String);

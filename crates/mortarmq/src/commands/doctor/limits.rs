@@ -1,4 +1,4 @@
-//! What is judged alike on this machine and on a broker that is asked: one rule each, and the command that helps.
+//! Checks shared by the local and running-broker modes. Each has one rule and a suggested command.
 
 use std::path::Path;
 

@@ -1,4 +1,4 @@
-//! `groups describe TOPIC/GROUP`: a row per member.
+//! `groups describe TOPIC/GROUP`: prints one row per member.
 
 use mortarmq_admin_api::GroupView;
 

@@ -1,7 +1,7 @@
-//! A CA for one broker or the nodes of one cluster, for those without a CA of their own.
+//! Generates a private CA and certificates for one broker or for the nodes of one cluster, for operators who have no CA.
 //!
-//! The CA's key is forgotten at once: it can issue nothing else, and nobody can steal it. More certificates, or others, come
-//! from a CA of the operator's.
+//! The CA's key is discarded immediately, so it cannot issue anything else or be stolen. Additional or replacement certificates
+//! must come from the operator's own CA.
 
 use std::time::{Duration, SystemTime};
 

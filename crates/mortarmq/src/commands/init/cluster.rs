@@ -1,6 +1,6 @@
-//! The configurations of a cluster: one folder for each node, to be carried to its machine as it is.
+//! Writes the configuration of a cluster: one directory per node, to be copied unchanged to that node's machine.
 //!
-//! Files are named without their folder: a node finds them in the folder in which it is started, wherever that is by then.
+//! The configurations refer to files by bare name, so a node finds them in its working directory, wherever that is.
 
 use std::io::Write;
 use std::net::Ipv6Addr;

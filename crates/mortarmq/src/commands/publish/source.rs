@@ -1,4 +1,4 @@
-//! Where the values of `pub` come from.
+//! Sources of message values for `pub`: the command-line argument or stdin.
 
 use std::io::{BufRead, Read};
 

@@ -1,4 +1,4 @@
-//! One flag for each key of the configuration: the key with dashes. The table of keys is the server's.
+//! Generates one flag per configuration key, spelled with dashes. The server crate owns the table of keys.
 
 use clap::{Arg, ArgMatches, Command};
 use mortarmq_server::config::{KEYS, Key, Kind, Status};

@@ -1,4 +1,4 @@
-//! The node's log on stderr: text for people, or one JSON object per line for machines.
+//! Node logging to stderr, as human-readable text or as one JSON object per line.
 
 use std::fmt::Write as _;
 use std::io::IsTerminal;

@@ -1,4 +1,4 @@
-//! SIGHUP: the files of TLS are read again.
+//! Reloads the TLS files on SIGHUP.
 
 use mortarmq_server::Running;
 use tokio::signal::unix::{Signal, SignalKind, signal};

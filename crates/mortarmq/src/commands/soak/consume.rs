@@ -1,4 +1,4 @@
-//! Consumers of a soak, and what they do to their messages.
+//! Soak consumers, and how they handle each message.
 
 use std::time::Duration;
 

@@ -1,4 +1,4 @@
-//! The end of a soak: every path is read until it is empty twice, and the books are compared.
+//! Final phase of a soak: reads every consumer group until it is found empty twice, then compares the counters.
 
 use std::time::{Duration, Instant};
 

@@ -1,4 +1,4 @@
-//! What goes wrong on purpose: the node is killed, consumers die.
+//! Fault injection for a soak: node kills and consumer crashes.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};

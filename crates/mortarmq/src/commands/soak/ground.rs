@@ -1,4 +1,4 @@
-//! What all parts of a soak share: the broker, the topic and its paths, the history.
+//! State shared by all parts of a soak: the broker, the topic and its consumer groups, and the history.
 
 use std::borrow::Cow;
 use std::path::Path;

@@ -1,4 +1,4 @@
-//! What operators do meanwhile: they read the counters, bring dead letters back, and empty a path once.
+//! Admin operations during a soak: scraping the counters, redriving dead letters, and purging one consumer group once.
 
 use std::borrow::Cow;
 use std::time::Duration;

@@ -1,4 +1,4 @@
-//! Producers of a soak: keys and none, delays, batches.
+//! Soak producers: messages with and without keys, delayed messages, and batches.
 
 use std::time::Duration;
 

@@ -1,4 +1,4 @@
-//! `sub --exec CMD`: one process per message, several at once, never two for one key.
+//! `sub --exec CMD`: runs one process per message. Processes run concurrently, but never two for the same key.
 
 mod process;
 

@@ -1,4 +1,4 @@
-//! `sub` without a command: print, then ack. Acks are under way while the next messages are printed.
+//! `sub` without `--exec`: prints each message, then acks it. Acks stay in flight while the next messages are printed.
 
 use std::collections::VecDeque;
 

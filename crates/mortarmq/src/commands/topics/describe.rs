@@ -1,4 +1,4 @@
-//! `topics describe NAME`: its settings, then its partitions.
+//! `topics describe NAME`: prints the topic's settings, then its partitions.
 
 use mortarmq_admin_api::TopicView;
 

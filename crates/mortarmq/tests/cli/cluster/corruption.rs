@@ -1,4 +1,4 @@
-//! Bits that flip in the files of one of three nodes: what rots is repaired from the others, and no message is missed.
+//! Bit flips in the files of one of three nodes: corrupt data is repaired from the other nodes, and no message is missed.
 
 use std::fs::OpenOptions;
 use std::os::unix::fs::FileExt;

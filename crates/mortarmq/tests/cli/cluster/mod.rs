@@ -1,5 +1,5 @@
-//! Goal: three nodes as processes keep the contract when the one that leads is killed, stopped or emptied, and whoever connects without
-//! being one of them changes nothing. Method: the binary, three times, on ports of this machine.
+//! Goal: a three-node cluster keeps the contract when the leader is killed, stopped or wiped, and connections from outside the
+//! cluster's nodes change nothing. Method: three processes of the binary on local ports.
 
 mod corruption;
 mod operations;

@@ -1,4 +1,4 @@
-//! What operators do with a cluster that works: ask who leads, let another node lead, restart one after the other.
+//! Admin operations on a healthy cluster: querying the leader, leadership transfer, and rolling restart.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;

@@ -1,5 +1,5 @@
-//! A node whose folder was emptied waits until it is readmitted, is brought up by the others, and is as good as any from then on; what is left
-//! of its former folder is of no use any more.
+//! Readmission: a node whose data directory was wiped waits until it is readmitted, catches up from the others, and is then a
+//! full voter. Its old data directory can no longer be used.
 
 use std::path::{Path, PathBuf};
 

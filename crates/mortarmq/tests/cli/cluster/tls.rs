@@ -1,4 +1,4 @@
-//! Links over TLS: what goes through them, who is refused, and what both sides say.
+//! TLS on links between nodes: the traffic they carry, which peers are rejected, and the errors that both sides report.
 
 use std::path::{Path, PathBuf};
 

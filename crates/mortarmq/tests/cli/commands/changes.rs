@@ -1,4 +1,4 @@
-//! Settings that an operator changes on a running broker: the binary, its operator routes, and what holds after a crash.
+//! Changing settings on a running broker through the binary and its admin API, and their persistence across a crash.
 
 use std::process::Stdio;
 use std::time::Duration;

@@ -1,4 +1,4 @@
-//! `check` on files: what it prints, what it writes, and how it ends.
+//! `check` on history files: its output, the files it writes, and its exit code.
 
 use crate::support::run;
 

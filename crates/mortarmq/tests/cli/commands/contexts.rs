@@ -1,4 +1,4 @@
-//! Contexts: kept for their owner alone, in the right order between flag, environment and default, and never shown.
+//! Contexts: owner-only file permissions, precedence relative to flags, environment and defaults, and tokens never being printed.
 
 use std::os::unix::fs::PermissionsExt;
 use std::path::Path;

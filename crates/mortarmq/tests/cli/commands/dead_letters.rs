@@ -1,4 +1,4 @@
-//! Messages that die, with the real binary: from a command that fails to the rows of `dlq`, over a kill.
+//! Dead letters end to end with the real binary: from a failing consumer command to the `dlq` rows, across a kill.
 
 use std::time::Duration;
 

@@ -1,4 +1,4 @@
-//! `doctor` on real folders and on real brokers: what it finds, what it types, and its exit code.
+//! `doctor` on real directories and real brokers: its findings, the commands it suggests, and its exit code.
 
 use std::collections::BTreeMap;
 use std::io::{Read, Write};

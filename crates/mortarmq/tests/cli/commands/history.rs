@@ -1,4 +1,4 @@
-//! `history`: what is repacked is the same, what is counted is all, what is cut out is what was asked for.
+//! `history`: conversion is lossless, statistics count every record, and a slice contains the requested records.
 
 use std::path::Path;
 

@@ -1,5 +1,5 @@
-//! Every refusal that a command can meet: its exit code, its two lines, nothing on stdout, and nothing stored. One row per
-//! refusal; those of the protocol itself stand in `crates/server/tests/server/refusals`.
+//! Tests every rejection a command can get, one table row each: exit code, two lines on stderr, nothing stored, and empty stdout
+//! (except a `mismatch` row from `topics create`). Protocol-level rejections are in `crates/server/tests/server/refusals`.
 
 use crate::support::{Broker, Done, run_with};
 

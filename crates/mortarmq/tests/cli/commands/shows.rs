@@ -1,4 +1,4 @@
-//! The two commands that run a broker of their own: `demo` and `bench`.
+//! Tests of `demo` and `bench`, which start their own broker.
 
 use std::process::Stdio;
 use std::time::Duration;

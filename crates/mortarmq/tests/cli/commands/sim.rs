@@ -1,4 +1,4 @@
-//! The simulator as a command.
+//! Tests of the `sim` command.
 
 use crate::support::run;
 

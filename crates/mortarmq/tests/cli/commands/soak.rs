@@ -1,4 +1,4 @@
-//! A real soak with kills: its history is whole, and its books and those of the broker agree.
+//! A real soak with kills: its history is complete, and its counts match the broker's counters.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::{Path, PathBuf};

@@ -1,4 +1,4 @@
-//! `verify` on the folder of a real node: in use, killed, stopped, damaged.
+//! `verify` on a real node's data directory: while in use, after a kill, after a clean stop, and when corrupt.
 
 use std::collections::BTreeMap;
 use std::os::unix::fs::FileExt;

@@ -1,4 +1,4 @@
-//! The commands against a real broker: rows, exit codes, errors, and what is on disk after a kill.
+//! Commands against a real broker: rows, exit codes, errors, and the data that survives a kill.
 
 use std::io::{BufRead, BufReader, Read};
 use std::process::Stdio;

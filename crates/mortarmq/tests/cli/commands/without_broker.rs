@@ -1,4 +1,4 @@
-//! What needs no broker: arguments, exit codes, errors when nobody answers, and the registry of errors.
+//! Tests that need no broker: arguments, exit codes, errors for an unreachable broker, and the error registry.
 
 use crate::support::{free_port, run};
 

@@ -1,4 +1,4 @@
-//! The books of the broker against what the clients saw.
+//! Compares the broker's counters with the clients' observations.
 
 use crate::kill_rounds::record::{self, Record};
 use crate::support::Broker;

@@ -1,5 +1,5 @@
-//! What a broker was doing when it was stopped or killed, as its data folder and its log show it: what was aimed at does
-//! not count.
+//! Determines from the data directory and the log what the broker was doing when it was paused or killed. The intended target of
+//! the kill is ignored.
 
 use std::fs::File;
 use std::os::unix::fs::FileExt;

@@ -1,4 +1,4 @@
-//! Where the data of a run lies, and what happens to it at a kill.
+//! The storage that holds a run's data, and its behaviour on a kill.
 
 use std::path::{Path, PathBuf};
 

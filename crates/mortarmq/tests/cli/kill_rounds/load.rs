@@ -1,4 +1,4 @@
-//! Producers and consumers that go on through every kill.
+//! Producers and consumers that keep running across every kill.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};

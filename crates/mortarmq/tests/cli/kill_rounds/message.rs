@@ -1,4 +1,4 @@
-//! What the messages of the test say: a name, and filler that follows from it, so that every byte of a delivery is known.
+//! Test message values: an id plus filler derived from it, so that every byte of a delivery can be verified.
 
 use mortarmq_util::Rng;
 

@@ -1,12 +1,12 @@
-//! Goal: SIGKILL under load, also inside a checkpoint, a roll-over and a recovery, loses no acknowledged message, repeats
-//! no acked one, reuses no number, gives every repeat a true cause, and leaves books that balance. Method: real processes,
-//! real disk, and a record of what the clients saw kept in this process, against which every delivery and every restart
-//! is held. What a kill hit is told by what it left in the folder and the log, not by what it was aimed at.
+//! Goal: SIGKILL under load, including during a checkpoint, a journal roll-over or recovery, loses no confirmed message,
+//! redelivers no acked message, reuses no number, gives every redelivery a correct cause, and leaves the counters balanced.
+//! Method: real processes and a real disk. This process records the clients' observations and checks every delivery and restart
+//! against them. Each kill is classified by what it left in the data directory and the log, not by its intended target.
 //!
-//! A second run does the same on a file system that forgets at every kill what was not synced.
+//! A second test does the same on a file system that loses unsynced writes at every kill, simulating power loss.
 //!
-//! `MORTARMQ_KILL_ROUNDS=20 MORTARMQ_POWER_ROUNDS=10 cargo test --profile ci -p mortarmq --test cli kill_rounds:: -- --nocapture` plays 20 rounds and 10;
-//! `MORTARMQ_SEED` repeats the choices (not the moments) of a run.
+//! `MORTARMQ_KILL_ROUNDS=20 MORTARMQ_POWER_ROUNDS=10 cargo test --profile ci -p mortarmq --test cli kill_rounds:: -- --nocapture`
+//! runs 20 kill rounds and 10 power-loss rounds. `MORTARMQ_SEED` reproduces a run's random choices, but not its timing.
 
 mod counters;
 mod evidence;

@@ -1,4 +1,4 @@
-//! Which round aims at what, and how many must have hit.
+//! The kill target of each round, and the minimum number of kills that must hit each target.
 
 use mortarmq_util::Rng;
 

@@ -1,4 +1,4 @@
-//! A disk whose power goes at every kill.
+//! A disk that simulates power loss at every kill.
 
 use std::path::{Path, PathBuf};
 use std::process::Command;

@@ -1,4 +1,4 @@
-//! What the clients saw, kept outside the broker, and the judgement of every delivery against it.
+//! The clients' observations, kept outside the broker, and the validation of every delivery against them.
 
 use std::collections::{BTreeMap, HashMap, HashSet};
 use std::sync::{Mutex, MutexGuard, PoisonError};

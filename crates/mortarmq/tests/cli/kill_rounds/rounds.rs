@@ -1,4 +1,4 @@
-//! Rounds of start, load and kill on one data folder.
+//! Runs rounds of start, load and kill on one data directory.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;

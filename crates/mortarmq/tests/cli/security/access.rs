@@ -1,4 +1,4 @@
-//! Who may do what, over real sockets: tokens, grants, and the configuration that `init` writes.
+//! Authorization over real sockets: tokens, grants, and the configuration that `init` writes.
 
 use std::time::{Duration, Instant};
 

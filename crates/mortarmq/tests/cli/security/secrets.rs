@@ -1,4 +1,4 @@
-//! No secret is ever printed: a whole session with tokens, a password and a key in use, and every word of it looked through.
+//! Tests that no secret is ever printed: runs a full session with tokens, a password and a private key, then scans its output.
 
 use crate::support::{Broker, Done, run_with};
 

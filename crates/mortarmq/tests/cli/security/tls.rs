@@ -1,4 +1,4 @@
-//! TLS as a user meets it: what `init` writes and prints, and what a command says when one side has another idea.
+//! TLS from the user's side: the files and output of `init`, and a command's errors when client and broker settings do not match.
 
 use std::os::unix::fs::PermissionsExt;
 use std::path::Path;

@@ -1,4 +1,4 @@
-//! A broker of the binary under test, as a child process, and the commands that talk to it.
+//! Test helpers: run the binary under test as a child broker process, and run commands against it.
 
 #[path = "../../../src/ports.rs"]
 pub(crate) mod ports;

@@ -1,4 +1,4 @@
-//! Figures with known medians and ratios, and the rows they make.
+//! Tests of the result rows, using samples with known medians and ratios.
 
 use std::time::Duration;
 

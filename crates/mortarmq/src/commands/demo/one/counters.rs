@@ -1,4 +1,4 @@
-//! What the demonstration itself has seen, to be compared with what the node says.
+//! Client-side counts of the single-node demo, for comparison with the node's counters.
 
 use std::collections::{BTreeMap, BTreeSet};
 

@@ -1,4 +1,4 @@
-//! Publishing and consuming of the demonstration.
+//! Producer and consumer of the single-node demo.
 
 use std::collections::VecDeque;
 use std::time::Duration;

@@ -1,4 +1,4 @@
-//! What was promised, what was seen of it, and what does not agree.
+//! Results of the three-node demo: each guarantee, the observed behaviour, and any violations.
 
 use std::time::Duration;
 

@@ -1,4 +1,4 @@
-//! What the clients of the demonstration saw of each order, told by themselves and not by a node.
+//! Per-order observations of the three-node demo, recorded by the clients independently of the nodes.
 
 use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};

@@ -1,4 +1,4 @@
-//! The load: a producer of numbered orders, and consumers of two groups.
+//! Workload of the three-node demo: a producer of numbered orders, and consumers in two groups.
 
 use std::time::{Duration, Instant};
 

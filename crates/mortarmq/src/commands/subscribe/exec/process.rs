@@ -1,4 +1,4 @@
-//! One message given to one process.
+//! Runs one process for one message.
 
 use std::ffi::OsStr;
 use std::os::unix::ffi::OsStrExt;
