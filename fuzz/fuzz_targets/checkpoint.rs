@@ -1,5 +1,5 @@
-//! Any file in the place of a checkpoint, and any bytes in the place of a state's image, are read or refused; never a
-//! panic, never more memory than there are bytes. The input: how it is used, then the bytes, or changes of good ones.
+//! Fuzzes checkpoint and state snapshot decoding: any input is parsed or rejected, without a panic or allocating more than
+//! the input holds. Input: a mode byte, then raw bytes or mutations of a valid snapshot.
 #![no_main]
 
 #[path = "../../crates/shard/tests/shard/random/mod.rs"]

@@ -1,7 +1,7 @@
-//! Any command that decodes applies without panic and leaves a state whose invariants hold and whose image is read again.
+//! Fuzzes `apply`: any command that decodes applies without panic, and the state keeps its invariants and snapshot round trip.
 //!
-//! The input: a seed of random commands that are good, then steps: a good batch, a good batch with bytes changed, or a
-//! batch that is written out.
+//! Input: a seed for generating valid commands, then a series of steps, each a valid batch, a valid batch with mutated bytes,
+//! or a batch given as raw bytes.
 #![no_main]
 
 #[path = "../../crates/shard/tests/shard/random/mod.rs"]

@@ -1,4 +1,4 @@
-//! Any bytes, in any pieces: the same frames, no panic, and what was understood is written as something that says the same.
+//! Fuzzes frame decoding: any chunking gives the same frames, nothing panics, and decoded frames re-encode equivalently.
 #![no_main]
 
 use bytes::BytesMut;

@@ -1,5 +1,5 @@
-//! Any bytes in the place of a history, packed or plain, are read without panic; a line that is a record is written as one
-//! that says the same.
+//! Fuzzes the history reader: any input, compressed or plain, is read without panic, and every line that parses as a record
+//! re-encodes to an equal record.
 #![no_main]
 
 use std::io::Cursor;

@@ -1,5 +1,5 @@
-//! A journal is recovered or refused, whatever its file holds; and whatever a power loss leaves of a good one, every batch
-//! that was confirmed is read again (P1). The input: how it is used, then the file, or a script.
+//! Fuzzes journal recovery: any file is recovered or rejected, and after any power loss a valid journal returns every
+//! acknowledged batch (P1). Input: a mode byte, then raw file contents, mutations of a valid journal, or a script of appends.
 #![no_main]
 
 use std::path::Path;

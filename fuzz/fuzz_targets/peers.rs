@@ -1,5 +1,5 @@
-//! Any bytes: a message of a peer, about the log, a snapshot or what is forwarded, that is written the same, or none, and no panic.
-//! What a checksum hides is forged.
+//! Fuzzes decoding of Raft, catch-up and forwarding messages: any input is rejected or re-encodes identically, without panic.
+//! Each input is also tried with a valid magic, length and checksum patched in, to reach the code behind those checks.
 #![no_main]
 
 use bytes::{Bytes, BytesMut};

@@ -1,4 +1,4 @@
-//! How fast the file system is: `cargo run -p mortarmq-lossyfs --example speed`.
+//! Measures the file system's speed: `cargo run -p mortarmq-lossyfs --example speed`.
 
 use std::error::Error;
 use std::fs::File;

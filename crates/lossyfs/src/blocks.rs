@@ -1,4 +1,4 @@
-//! Which blocks of a file occupy space: a hole occupies none, as on a real disk, so a length is no reservation.
+//! Block allocation of one file. As on a real disk, holes occupy no space, so setting a length reserves nothing.
 
 use std::ops::Range;
 

@@ -1,4 +1,4 @@
-//! The faults a test has asked for.
+//! Fault injection settings: the writes and syncs that are to fail, and the sync delay.
 
 use std::collections::BTreeSet;
 use std::time::Duration;

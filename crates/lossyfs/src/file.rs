@@ -1,7 +1,7 @@
-//! One file: what is durable, what a reader sees, and the changes between the two.
+//! One file: its durable contents, its visible contents, and the pending changes between the two.
 //!
 //! # Invariants
-//! 1. `pending_bytes` is the sum of the bytes of all pending writes.
+//! 1. `pending_bytes` is the total size of all pending writes.
 
 use std::collections::VecDeque;
 use std::ops::Range;

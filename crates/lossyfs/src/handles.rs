@@ -1,4 +1,4 @@
-//! The files and directories that processes have open.
+//! The table of open file and directory handles.
 
 use std::collections::BTreeMap;
 use std::ffi::OsString;

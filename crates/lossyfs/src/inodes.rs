@@ -1,10 +1,10 @@
-//! The tree of files and directories: inodes, the names that lead to them, and the space they occupy.
+//! The inode table: files, directories, the names that link to them, and space accounting.
 //!
 //! # Invariants
-//! 1. `names` of an inode is how many names a reader sees lead to it.
-//! 2. `used_blocks` is the sum of the blocks of all inodes that have a name or are open. One that has neither is kept
-//!    only because a power loss may bring its name back, and occupies nothing.
-//! 3. An inode without a name is in `orphans`.
+//! 1. An inode's `names` is the number of visible names that link to it.
+//! 2. `used_blocks` is the sum of the blocks of all inodes that have a name or are open. An inode that is neither named nor
+//!    open occupies no space, and is kept only because a power loss may restore its name.
+//! 3. Every inode without a name is in `orphans`.
 
 mod contents;
 mod tree;

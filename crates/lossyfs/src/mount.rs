@@ -1,6 +1,6 @@
-//! Mounting, unmounting, and what a test asks of the file system while it is mounted.
+//! Mounting, unmounting, and the API through which a test controls the mounted file system.
 //!
-//! Mounted with mount(2) itself, not through `fusermount`: that needs root, and nothing installed.
+//! Mounting calls mount(2) directly instead of `fusermount`, so it requires root but no installed tools.
 
 use std::ffi::CString;
 use std::fs::{File, OpenOptions};

@@ -1,7 +1,7 @@
-//! The names in all directories: which are durable, which a reader sees, and the changes between the two.
+//! Directory entries of all directories: the durable ones, the visible ones, and the pending changes between the two.
 //!
-//! A change says what each name it touches leads to afterwards, so it can be kept whatever becomes of those before it. A
-//! rename is one change of two names: both happen or neither.
+//! A change records the resulting target of each name it touches, so it can survive a power loss independently of earlier
+//! changes. A rename is one atomic change to two names.
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::ffi::{OsStr, OsString};

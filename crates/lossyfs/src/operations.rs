@@ -1,7 +1,7 @@
-//! What the kernel asks of the file system.
+//! FUSE request handlers.
 //!
-//! Nothing is cached in the kernel: names and attributes are good for no time, and files are read and written past the
-//! page cache. So what a power loss dropped is never seen again. Locks (`flock`, `fcntl`) are the kernel's own.
+//! Kernel caching is disabled: entries and attributes have a TTL of zero, and file I/O bypasses the page cache. Data
+//! dropped by a power loss therefore never reappears. Locks (`flock`, `fcntl`) are left to the kernel.
 
 use std::ffi::OsStr;
 use std::sync::Arc;

@@ -1,4 +1,4 @@
-//! What a power loss did, counted.
+//! Simulated power loss, with counts of the pending changes that it kept, tore and dropped.
 
 use mortarmq_util::Rng;
 

@@ -1,4 +1,4 @@
-//! Everything the file system is, behind one lock.
+//! The complete file system state, under one lock.
 
 use std::ffi::OsStr;
 use std::sync::{Condvar, Mutex, MutexGuard, PoisonError};

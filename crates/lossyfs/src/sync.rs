@@ -1,7 +1,7 @@
-//! The way of an fsync: it begins, it may take long, it ends.
+//! The fsync path: start, optional delay, completion.
 //!
-//! What it covers becomes durable when it ends, so a power loss meanwhile may take all of it. The kernel holds the file's
-//! lock from its beginning to its end: nothing changes in the file meanwhile, and no two syncs of one file overlap.
+//! Data becomes durable only on completion, so a power loss during the sync may lose all of it. The kernel holds the file's
+//! lock for the whole sync: the file cannot change meanwhile, and two syncs of one file never overlap.
 
 use std::sync::Arc;
 use std::thread::Builder;

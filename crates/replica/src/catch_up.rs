@@ -1,24 +1,24 @@
-//! What replicas say to each other about files, and its bytes: about a snapshot, when the log alone cannot bring a follower up, and about
-//! bytes that have rotted on one of them. What a build supports is said the same way.
+//! Out-of-band replica messages and their wire format: snapshot transfer when the log alone cannot catch a follower up,
+//! repair of corrupt data, and announcement of the `apply` version that a build supports.
 //!
-//! All numbers are big-endian. A message names its own length and ends with a checksum of everything before, as one of Raft
-//! does (`peer_message/codec.rs`), from which its first four bytes tell it.
+//! Integers are big-endian. Like a Raft message (`peer_message/codec.rs`), each states its length and ends with a checksum;
+//! the magic tells the two apart. Kinds: 1 `Offer`, 2 `Fetch`, 3 `Piece`, 4 `Gone`, 5 `Ask`, 6 `Intact`, 7 `None`, 8
+//! `Lost`, 9 `Reaches`, 10 `Stuck`, 11 `Supports`.
 //!
-//! | at | field | meaning, and the fault it guards against |
+//! | offset | field | meaning, or the fault it detects |
 //! |---|---|---|
-//! | 0 | magic `MMQU`, version u16 | another protocol, another version |
-//! | 6 | kind u8, reserved u8 | 1 offer, 2 fetch, 3 piece, 4 gone, 5 ask, 6 sound, 7 none, 8 lost, 9 reaches, 10 stuck, 11 supports; any other kind, and a reserved byte that is not 0, is refused |
-//! | 8 | bytes u32 | its whole length |
-//! | 12 | shard u32 | a message of another shard |
-//! | 16 | from u64, to u64 | Raft ids, not 0 (failure rule 4) |
-//! | 32 | epoch u64 | the leader's: what another epoch says is no longer so |
-//! | 40 | log_index u64, term u64, snapshot_bytes u64 | which checkpoint, and how long its file is; 0 from kind 5 on |
-//! | 64 | offset u64 | of a fetch or a piece, in the file; from kind 5 on where in it the damage begins; of a reaches and a stuck the log index; of a supports the version |
-//! | 72 | wanted_bytes u32 | of a fetch: at most [`PIECE_BYTES_MAX`]; of a none: 1 if it is damaged there, too |
-//! | 76 | file_bytes u16, reserved u16 | at most [`FILE_BYTES_MAX`] |
-//! | 80 | data_bytes u32 | of a piece: at most [`PIECE_BYTES_MAX`]; of a sound: at most [`SOUND_BYTES_MAX`] |
-//! | 84 | file, data | the path in the data directory, UTF-8; the bytes |
-//! | end − 4 | crc u32 | CRC32C of all the above |
+//! | 0 | magic `MMQU`, version u16 | wrong protocol or version |
+//! | 6 | kind u8, reserved u8 | an unknown kind or a nonzero reserved byte is rejected |
+//! | 8 | bytes u32, shard u32 | total length; a message for another shard |
+//! | 16 | from u64, to u64 | nonzero Raft ids (failure rule 4) |
+//! | 32 | epoch u64 | the leader's epoch; a message from another epoch is stale |
+//! | 40 | log_index u64, term u64, snapshot_bytes u64 | identifies the checkpoint and gives its file size; 0 for kinds 5 and up |
+//! | 64 | offset u64 | kinds 2, 3: file offset; 5 to 7: start of the damage; 9, 10: log index; 11: version |
+//! | 72 | wanted_bytes u32 | `Fetch`: at most [`PIECE_BYTES_MAX`]; `None`: 1 if the sender's copy is damaged too |
+//! | 76 | file_bytes u16, reserved u16 | path length, at most [`FILE_BYTES_MAX`] |
+//! | 80 | data_bytes u32 | `Piece`: at most [`PIECE_BYTES_MAX`]; `Intact`: at most [`SOUND_BYTES_MAX`] |
+//! | 84 | file, data | UTF-8 path relative to the data directory; the payload |
+//! | end − 4 | crc u32 | CRC32C of all preceding bytes |
 
 use bytes::{Buf, BufMut, Bytes, BytesMut};
 use mortarmq_types::{Epoch, ShardId};

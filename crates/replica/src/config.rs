@@ -1,4 +1,4 @@
-//! What a replica is told at its start: who it is, who belongs to its group, what is applied, and its limits.
+//! Startup configuration of a replica: its id, the group's membership, the applied index, and limits.
 
 use mortarmq_types::Epoch;
 use thiserror::Error;

@@ -1,4 +1,4 @@
-//! Election time-outs without randomness: a pure function of place and epoch.
+//! Deterministic election timeouts: a pure function of the node's position in the peer list and the epoch.
 
 /// Ticks between two heartbeats of a leader.
 pub(crate) const HEARTBEAT_TICKS: usize = 2;

@@ -1,4 +1,4 @@
-//! What goes into the journal and comes back: entries and the hard state, free of the library's types.
+//! Log entries and hard state as written to and read from the journal, independent of the `raft` library's types.
 
 use bytes::Bytes;
 use mortarmq_types::Epoch;

@@ -1,17 +1,17 @@
-//! Raft driving for one shard, without I/O, clock or randomness.
+//! Sans-I/O Raft driver for one shard: no I/O, clock or randomness.
 //!
-//! This crate turns ticks, peer messages, proposals and disk completions into appends, sends and committed bytes. It
-//! knows nothing of what the bytes mean, of topics, files or sockets. Consensus itself is the `raft` library; what is
-//! here keeps its traps out of everybody else's way: what must be durable before what is said, in which order, and
-//! nothing that a replay of the same inputs would not repeat.
+//! The crate turns ticks, peer messages, proposals and disk completions into appends, sends and committed bytes. Payloads are
+//! opaque; it knows nothing of topics, files or sockets. Consensus comes from the `raft` library. This crate wraps it to enforce
+//! what must be durable before a message is sent, the order of those steps, and identical outputs for identical inputs.
 //!
-//! A driver starts with [`Replica::recover_begin`], feeds every journal batch to [`Recovery::handle_batch`] and applies
-//! what that returns, then takes the [`Replica`] from [`Recovery::finish`]. From then on it calls the `handle_*` inputs
-//! and [`Replica::propose`], and after them [`Replica::poll_output`] until that returns `None`.
+//! A driver calls [`Replica::recover_begin`], feeds every journal batch to [`Recovery::handle_batch`], applies what that returns,
+//! and takes the [`Replica`] from [`Recovery::finish`]. From then on it calls the `handle_*` inputs and [`Replica::propose`],
+//! followed by [`Replica::poll_output`] until that returns `None`.
 //!
-//! Read [`output`] first (what leaves), then [`replica`] (the loop), `ready_queue` (persist, then speak), [`recovery`]
-//! and `log_tail` (what is remembered), `reads` (the read index), `handover` (a leader whose disk hangs), `election`
-//! (time-outs without randomness), [`membership`] (who votes, and how that changes), [`catch_up`] (what is said where the log does not reach), and [`peer_message`] (what a peer may say, and its bytes).
+//! Read [`output`] first, then [`replica`] (the main loop), `ready_queue` (persist before sending), `promise` (durable claims in
+//! messages), [`recovery`], `entry` and `log_tail` (the log), `reads` (read index), `slow_disk` (a leader whose disk hangs),
+//! `election` (deterministic timeouts), [`membership`] (voters, learners and changes), [`catch_up`] (snapshot and repair
+//! messages), [`peer_message`] (Raft messages and their encoding) and `config` (startup settings and limits).
 
 mod election;
 mod log_tail;

@@ -1,9 +1,9 @@
-//! The end of the log in memory: what the library reads as its storage.
+//! The in-memory suffix of the log, which serves as the `raft` library's `Storage`.
 //!
 //! # Invariants
-//! 1. Entries follow one another without a gap from `base_index + 1` on.
-//! 2. Terms never fall along the log.
-//! 3. Only applied entries are forgotten, and of those at most `keep_bytes` are kept.
+//! 1. Entries are contiguous from `base_index + 1`.
+//! 2. Terms never decrease along the log.
+//! 3. Only applied entries are evicted, and at most `keep_bytes` of applied entries are kept.
 
 use std::collections::VecDeque;
 

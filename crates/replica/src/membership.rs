@@ -1,15 +1,15 @@
-//! Who belongs to a shard's group, and how that changes.
+//! Membership of a shard's Raft group: voters, learners and configuration changes.
 //!
-//! An id is made of a node (its upper 32 bits) and of which life of that node's data it is (the lower ones); lives only rise. The membership
-//! is a function of the log: of what a group begins with, and of its changes in their order. A node whose earlier life is the one that
-//! the group began with starts with itself as a learner; the change that admits it finds it there.
+//! A Raft id combines a node id (upper 32 bits) with the incarnation of that node's data (lower 32 bits); incarnations only
+//! increase. Membership is a function of the log: the initial members plus the changes, in order. A node whose earlier
+//! incarnation was an initial member starts with itself as a learner, so the change that admits it finds it already present.
 //!
 //! # Invariants
-//! 1. No id votes and learns.
-//! 2. A change adds or removes one voter at most: two majorities that follow one another have a voter in common.
+//! 1. No id is both a voter and a learner.
+//! 2. A change adds or removes at most one voter, so majorities of consecutive configurations overlap.
 //!
-//! As bytes, in journal heads and checkpoints: the voters' ids, big-endian and rising; with learners a zero, which is no id, and theirs. A build
-//! that knows no learners takes it for data of other nodes, and refuses it.
+//! Encoding, in journal headers and checkpoints: voter ids, big-endian and ascending; then, if there are learners, a zero
+//! (never a valid id) and the learner ids. A build without learner support sees this as data of other nodes and rejects it.
 
 use bytes::{Buf, BufMut, Bytes};
 use raft::eraftpb::{ConfChangeSingle, ConfChangeType, ConfState};

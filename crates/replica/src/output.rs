@@ -1,4 +1,4 @@
-//! What a replica asks of its driver.
+//! The actions and notifications that a replica hands to its driver.
 
 use mortarmq_types::Epoch;
 

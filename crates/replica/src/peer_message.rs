@@ -1,4 +1,4 @@
-//! What one replica says to another, checked once at the edge.
+//! Raft messages between replicas, validated once on receipt.
 
 mod codec;
 pub(crate) mod envelope;

@@ -1,4 +1,4 @@
-//! What a replica promises with what it says (failure rule 1).
+//! The durable state that a replica commits to by sending a vote or an append acknowledgement (failure rule 1).
 
 use mortarmq_types::Epoch;
 use raft::eraftpb::{Message, MessageType};

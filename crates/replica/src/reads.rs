@@ -1,4 +1,4 @@
-//! Reads that need the present epoch's read index: they wait, share one heartbeat round, and come out once applied.
+//! Linearizable reads (Raft read index): queued reads share one heartbeat round and are released once their index is applied.
 
 use std::collections::VecDeque;
 

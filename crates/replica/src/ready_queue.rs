@@ -1,10 +1,10 @@
-//! Persist, then speak: what waits for the disk, first in, first out.
+//! Persist before sending: a FIFO queue of Raft `Ready` rounds that are waiting for the disk.
 //!
 //! # Invariants
-//! 1. A message that promises durable state is released only after the append it came with and every earlier one are
-//!    persisted, also when it came with nothing to append itself: it may still acknowledge an earlier entry.
-//! 2. Every waiting group begins with an append; what needs no disk joins the group before it.
-//! 3. Numbers grow from the front to the back.
+//! 1. A message that promises durable state is released only after its own append and all earlier ones are persisted. This
+//!    holds even if its round appended nothing, because it may still acknowledge an earlier entry.
+//! 2. Every waiting group starts with an append; a round that needs no write joins the preceding group.
+//! 3. Round numbers increase from front to back.
 
 use std::collections::VecDeque;
 

@@ -1,10 +1,10 @@
-//! From journal batches to a running replica.
+//! Recovery: rebuilds a running replica from journal batches.
 //!
 //! # Invariants
-//! 1. A committed entry is handed out once, in log order, and never replaced afterwards.
-//! 2. Term and commit index never fall from batch to batch, and there is one vote per term (P10).
-//! 3. The log has no gap, and it meets the checkpoint at the applied index.
-//! 4. The members are those of the checkpoint and of the changes handed out behind it, and no others.
+//! 1. A committed entry is delivered once, in log order, and never replaced afterwards.
+//! 2. Term and commit index never decrease from batch to batch, and there is one vote per term (P10).
+//! 3. The log has no gaps and joins the checkpoint at the applied index.
+//! 4. The membership is exactly that of the checkpoint plus the changes delivered after it.
 
 use mortarmq_types::Epoch;
 use thiserror::Error;

@@ -1,11 +1,11 @@
-//! One replica of one shard: inputs in, outputs out.
+//! One replica of one shard, as a state machine that turns inputs into outputs.
 //!
 //! # Invariants
-//! 1. The term never goes back, nor does the commit index (P10).
+//! 1. Neither the term nor the commit index ever decreases (P10).
 //! 2. `applied <= delivered <= committed`, and each entry is delivered once, in order.
-//! 3. What promises durable state leaves only once that state is persisted (P1, failure rule 1).
-//! 4. The library's members are those that the applied log says.
-//! 5. This replica counts as leader only in a term that is durable here, and the epoch it shows is durable (P10).
+//! 3. A message that promises durable state is sent only after that state is persisted (P1, failure rule 1).
+//! 4. The `raft` library's membership matches the applied log.
+//! 5. This replica acts as leader only in a term that is durable locally, and the epoch it reports is durable (P10).
 
 mod change;
 mod install;

@@ -1,8 +1,8 @@
-//! A leader whose disk hangs gives the office away.
+//! Leadership transfer when the leader's disk hangs.
 //!
-//! The library applies only what the leader itself has persisted, so a leader with a hanging disk would hold up a
-//! majority that works. It hands the office over when those others could elect and commit without it, and otherwise
-//! stays: an election could then only make things worse.
+//! The `raft` library applies only entries that the leader itself has persisted, so a leader with a hung disk would block a
+//! healthy majority. The leader transfers leadership if the others could elect a leader and commit without it. Otherwise it
+//! stays, because an election could only make things worse.
 
 use std::collections::BTreeMap;
 

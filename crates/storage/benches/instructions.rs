@@ -1,8 +1,8 @@
-//! How many instructions a journal batch and segment records cost, in this process: what the kernel does is not counted. A
-//! count over its limit fails.
+//! Instruction-count benchmarks for appending a journal batch and segment records. Only user-space instructions are
+//! counted. A count above its limit fails the benchmark.
 //!
-//! `cargo bench --profile instructions -p mortarmq-storage --bench instructions`; docs/performance.md says what is needed, and
-//! how a limit is set anew.
+//! Run `cargo bench --profile instructions -p mortarmq-storage --bench instructions`. See docs/performance.md for
+//! prerequisites and for how to update a limit.
 
 #![allow(missing_docs, reason = "the macros make public items")]
 

@@ -1,7 +1,7 @@
-//! A stretch of a partition's files that is damaged, as one node names it to another to have its bytes.
+//! Identifies a damaged range of a partition's files, so that one node can request intact bytes from another.
 //!
-//! It begins with one entry and goes on for as many as are needed until sound bytes follow. It is named by what it holds and not by a
-//! place in a segment: replicas write equal files, but only what a record says of itself is checked.
+//! A range starts at one entry and extends until intact bytes follow. Records are addressed by sequence, not by segment
+//! offset: replicas write identical files, but only the identity that a record itself carries is verified.
 
 use mortarmq_types::{Partition, Seq, TopicIncarnation};
 

@@ -1,19 +1,19 @@
-//! The identity file: which node of which cluster a data directory belongs to (failure rule 4).
+//! The identity file: records which node of which cluster a data directory belongs to (failure rule 4).
 //!
-//! It is `data_dir/identity`, made once before anything else. One of several nodes begins with a promise, which its first
-//! durable batch makes an identity; one whose data is gone asks first to be readmitted, and promises once it is. Nothing else ever changes. All of it is one header,
-//! little-endian. Magic, version and length keep their places in every version, and the last field is the checksum of
-//! the whole, so that an unknown version is told from damage:
+//! `data_dir/identity` is created before any data. A cluster node is pending bootstrap until its first durable batch; one
+//! that lost its data first requests readmission as the stored incarnation. Only the state changes, and the incarnation
+//! until readmitted. The file is one little-endian header. Magic, version and length have the same offsets in every
+//! version, and the last field is a checksum of the whole, so an unknown version can be distinguished from damage:
 //!
-//! | at | field | meaning, and the fault it guards against |
+//! | offset | field | meaning, or the fault it detects |
 //! |---|---|---|
-//! | 0 | magic `MMQI`, version u16, header_bytes u16 | the file's exact length: one that was cut or went on is refused |
-//! | 8 | cluster_id 16 bytes | a folder of another cluster |
-//! | 24 | incarnation u32 | which of the node's folders it is, from 1: a new, empty one is not the old one |
-//! | 28 | node_id u16 | a folder of another node |
-//! | 30 | state u8, zero u8 | 1 identity, 2 promise: a node of a cluster that may have begun, whose journal is rightly empty, 3 asks: it has nothing, and asks to be readmitted as this incarnation |
-//! | 32 | peer_count u16, then u16 each | node ids, rising: a folder made with another set of peers |
-//! | end − 4 | crc u32 | CRC32C of all the above |
+//! | 0 | magic `MMQI`, version u16, header_bytes u16 | the exact file size; a truncated or extended file is rejected |
+//! | 8 | cluster_id 16 bytes | a directory of another cluster |
+//! | 24 | incarnation u32 | numbers the node's data directories from 1, so a new, empty one cannot pass for the old one |
+//! | 28 | node_id u16 | a directory of another node |
+//! | 30 | state u8, zero u8 | 1 final; 2 pending bootstrap (cluster may exist, empty journal is valid); 3 awaits readmission |
+//! | 32 | peer_count u16, then u16 each | node ids, ascending; detects a directory created with a different set of peers |
+//! | end − 4 | crc u32 | CRC32C of all preceding bytes |
 
 mod verify;
 

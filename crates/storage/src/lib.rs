@@ -1,22 +1,21 @@
 //! Journal, segments, ledger files and checkpoints; all I/O goes through a [`Disk`].
 //!
-//! This crate keeps bytes and gives them back, or says with file and offset why it cannot (P11). It knows nothing of
-//! what the bytes mean: entries, records, ledger payloads and images are opaque.
+//! The crate stores bytes and returns them unchanged, or fails with the file and offset of the damage (P11). Entries, records,
+//! ledger payloads and state snapshots are opaque to it.
 //!
-//! How it is driven: lock the data directory ([`DirectoryLock`]), open the [`Reserve`], read the directory's [`Identity`]
-//! or write one, [`load_checkpoint`], open a [`SegmentWriter`] and `restore` it (without a checkpoint, `reset` it), then
-//! [`Journal::recover`], whose callback rebuilds the segments batch by batch from the checkpoint on. From then on one
-//! thread owns the [`Journal`] (the only thing fsynced on the hot path), one owns the [`SegmentWriter`], and any number
-//! hold a clone of the [`SegmentReader`]. Once [`SegmentWriter::checkpoint`] has returned, [`Journal::release`] may free
-//! the files below it.
+//! Startup: lock the data directory ([`DirectoryLock`]), open the [`Reserve`], read or write the [`Identity`], call
+//! [`load_checkpoint`], open a [`SegmentWriter`] and `restore` it (or `reset` it if there is no checkpoint), then call
+//! [`Journal::recover`], whose callback rebuilds the segments batch by batch from the checkpoint on. After that, one thread owns
+//! the [`Journal`] (the only thing fsynced on the hot path), one owns the [`SegmentWriter`], and any number hold a clone of the
+//! [`SegmentReader`]. Once [`SegmentWriter::checkpoint`] returns, [`Journal::release`] may free the journal files it covers.
 //!
-//! A [`Staging`] brings a data directory to another node's checkpoint; a start asks [`resume_install`] before it loads its own.
+//! [`Staging`] fetches and installs another node's checkpoint; startup calls [`resume_install`] before loading the local one.
+//! `repairing` sets a corrupt journal or checkpoint aside for a rebuild from peers; `damaged_range` identifies bytes to repair.
 //!
-//! [`verify()`] reads a data directory that no node uses and names what is damaged; a [`Scrub`] does so bit by bit while
-//! a node uses it.
+//! [`verify()`] checks an offline data directory and reports damage; [`Scrub`] does so incrementally while a node is running.
 //!
-//! Start reading at [`disk`] (what a disk promises, and the one that loses power on command), then
-//! `journal/layout.rs` (the bytes), `journal/recover.rs` (torn or rotten), [`segment`] and [`checkpoint`].
+//! Start reading at [`disk`] (durability guarantees, and the in-memory disk that loses power on command), then
+//! `journal/layout.rs` (format), `journal/recover.rs` (torn write or corruption), [`segment`], `ledger` and [`checkpoint`].
 
 pub mod checkpoint;
 mod damaged_range;

@@ -1,23 +1,23 @@
-//! A data directory whose journal or checkpoint has rotted, and whose node is brought up anew by the others.
+//! On-disk state of a node whose journal or checkpoint is corrupt and that is rebuilding from its peers.
 //!
-//! What rotted is set aside under another name: it is neither cut nor read again, and goes when the node has everything from the others.
-//! The file `repairing` says that this was begun. It is written aside, synced and given its name:
+//! The corrupt files are quarantined by renaming: they are never truncated or read again, and are deleted when the rebuild is
+//! complete. The marker file `repairing` records that it has started; it is written under a temporary name, synced and renamed:
 //!
-//! | at | field | meaning |
+//! | offset | field | meaning |
 //! |---|---|---|
 //! | 0 | magic `MMQR`, version u16, length u16 | |
-//! | 8 | stage u8, zero \[7\] | 1 files are being set aside, 2 they are |
-//! | 16 | term u64, vote u64 | what the node must not forget: its vote |
+//! | 8 | stage u8, zero \[7\] | 1 quarantine in progress, 2 quarantine complete |
+//! | 16 | term u64, vote u64 | the node's vote, which must survive the rebuild |
 //! | 32 | crc u32 | CRC32C of the above |
 //!
-//! All integers are little-endian. In this order:
-//! 1. `repairing` with stage 1, durable;
-//! 2. every journal file, checkpoint and begun install gets the ending `.rotten`, and their directories are synced;
-//! 3. `repairing` with stage 2, durable. From now on a journal file is one of the new journal;
-//! 4. the node fetches and installs a checkpoint of its leader as any that is behind;
-//! 5. `repairing` goes, then what was set aside.
+//! All integers are little-endian. The steps, in order:
+//! 1. Durably write `repairing` with stage 1.
+//! 2. Add the suffix `.rotten` to every journal file, checkpoint and unfinished install, and sync their directories.
+//! 3. Durably write `repairing` with stage 2. From now on, any journal file belongs to the new journal.
+//! 4. Fetch and install a checkpoint from the leader, like any lagging follower.
+//! 5. Remove `repairing`, then the quarantined files.
 //!
-//! A start that finds stage 1 goes on with step 2; one that finds stage 2 and a checkpoint, or the install of one, has everything.
+//! At startup, stage 1 resumes at step 2. Stage 2 with a checkpoint, or with the install of one, means the rebuild is complete.
 
 use std::io;
 use std::path::{Path, PathBuf};

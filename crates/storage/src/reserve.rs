@@ -1,11 +1,11 @@
-//! The disk reserve: room that the broker holds for the time when the disk is full.
+//! The disk reserve: a preallocated ballast file that the broker shrinks when the disk is full.
 //!
-//! It is the file `data_dir/reserve`, on real blocks; nothing in it counts. Cutting it gives room to the journal, the
-//! segments and the checkpoints, so that acks, deliveries and deletes go on on a full disk (failure rule 8).
+//! `data_dir/reserve` occupies real blocks; its contents are meaningless. Truncating it frees space for the journal,
+//! segments and checkpoints, so that acks, deliveries and deletes continue on a full disk (failure rule 8).
 //!
 //! # Invariants
-//! 1. The file is never longer than was asked for, and `held_bytes` is its length.
-//! 2. It grows only into room beyond what must stay free, so that growing it never fills the disk.
+//! 1. The file never exceeds the requested size, and `held_bytes` is its length.
+//! 2. It grows only into space beyond the required free margin, so growing it never fills the disk.
 
 use std::io;
 use std::path::{Path, PathBuf};

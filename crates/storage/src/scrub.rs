@@ -1,14 +1,14 @@
-//! The scrub: reads again, in the background, what was written long ago, and names what is damaged.
+//! The scrub: rereads old data in the background and reports damage.
 //!
-//! A pass reads the identity file, the newest checkpoint, and of every file that it lists the listed bytes, by the code
-//! of [`crate::verify()`] (`checkpoint/walk.rs`, `segment/verify/walk.rs`). It works while a node uses the directory,
-//! and changes nothing. What stands behind the listed bytes is not looked at: it is being written, and the journal has
-//! it. The journal itself is read at every start.
+//! A pass reads the identity file, the newest checkpoint, and the listed bytes of every file in that checkpoint, using the
+//! same code as [`crate::verify()`] (`checkpoint/walk.rs`, `segment/verify/walk.rs`). It is read-only and runs while a node
+//! uses the directory. Bytes beyond the listed length are skipped: they are still being written, and the journal covers
+//! them. The journal itself is read at every startup.
 //!
 //! # Invariants
-//! 1. Listed bytes never change while they are listed (`checkpoint/mod.rs`), so what differs is damage.
-//! 2. A file that is gone is damage only if the newest checkpoint lists it: it goes only after a checkpoint without it
-//!    has its name.
+//! 1. Listed bytes never change while they are listed (`checkpoint/mod.rs`), so any difference is damage.
+//! 2. A missing file is damage only if the newest checkpoint lists it: a file is removed only after a checkpoint that omits
+//!    it has its final name.
 
 mod pass;
 

@@ -1,13 +1,13 @@
-//! Bringing a data directory to another's checkpoint: files come in pieces, wait beside the place they go to, and take it at once.
+//! Snapshot transfer: fetches another node's checkpoint and files in chunks, stages them, and installs them atomically.
 //!
-//! A file that is fetched is `NAME.staged` in the folder it goes to, the checkpoint `N.checkpoint.staged`. None of them means
-//! anything to a start, which leaves them alone, so that what was fetched need not be fetched again. How they take their places,
-//! and what a crash leaves, is in `staging/install.rs`.
+//! A fetched file is staged as `NAME.staged` in its destination directory, the checkpoint as `N.checkpoint.staged`. Startup
+//! ignores and keeps staged files, so they need not be fetched again. `staging/install.rs` describes the install and its
+//! crash safety.
 //!
 //! # Invariants
-//! 1. Nothing that the present state needs is touched before the install's durable step.
-//! 2. A file counts as there only if all its bytes are, and have the checksum that the checkpoint lists.
-//! 3. What an earlier process may have failed to sync is written again before it counts (`staging/inherited.rs`).
+//! 1. Nothing that the current state needs is modified before the install's commit point.
+//! 2. A file counts as fetched only if it is complete and has the checksum that the checkpoint lists.
+//! 3. Data that an earlier process may have failed to sync is rewritten before it counts (`staging/inherited.rs`).
 
 mod inherited;
 mod install;

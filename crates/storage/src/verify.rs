@@ -1,14 +1,13 @@
-//! Reading everything in a data directory and naming what is damaged, without changing anything.
+//! Offline verification: reads a whole data directory and reports damage, without modifying anything.
 //!
-//! What each kind of file needs is in its module: `checkpoint/verify.rs`, `journal/verify.rs`, `segment/verify.rs`,
-//! `ledger/verify.rs` and `identity/verify.rs`. They share the parsers of those who read in earnest, and the scan of the
-//! journal with its recovery; all of them are given a disk that cannot be written to. [`crate::Scrub`] walks through
-//! files by the same code, while a node uses them.
+//! Each file type has its own checker: `checkpoint/verify.rs`, `journal/verify.rs`, `segment/verify.rs`, `ledger/verify.rs`
+//! and `identity/verify.rs`. They share their parsers with the normal read paths and the journal scan with recovery, and
+//! all run on a read-only disk. [`crate::Scrub`] uses the same code to check files while a node is running.
 //!
-//! Damage is what a node would miss: it stops the start, or is held back as unreadable (failure rule 3). A note is what
-//! a crash leaves and the next start puts right: a torn last batch, a file that was begun, an install of another node's
-//! checkpoint that was interrupted (what waits beside its place is read there), bytes behind the checkpoint
-//! that were not synced and are written anew from the journal.
+//! A finding is either damage or a note. Damage affects data that a node needs: it prevents startup, or the data is
+//! withheld as unreadable (failure rule 3). A note is a crash leftover that the next startup fixes: a torn last batch, a
+//! partly created file, an interrupted install of another node's checkpoint (its files are checked where they are staged),
+//! or unsynced bytes after the checkpoint, which are rewritten from the journal.
 
 use std::io;
 use std::path::{Path, PathBuf};

@@ -1,4 +1,4 @@
-//! The journal on a mounted file system that loses power: the same promises as on the disk in memory, through the kernel.
+//! Tests that the journal's guarantees on the in-memory disk also hold through the kernel, on a FUSE mount that loses power.
 
 use std::path::Path;
 use std::sync::Arc;

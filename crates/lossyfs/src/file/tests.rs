@@ -1,4 +1,4 @@
-//! What a file keeps, without a mount.
+//! Unit tests of a file's durability across syncs and power loss, without a mount.
 
 use mortarmq_util::Rng;
 

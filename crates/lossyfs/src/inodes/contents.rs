@@ -1,4 +1,4 @@
-//! The bytes of files, within the space there is.
+//! Reading, writing and resizing files, subject to the file system's capacity.
 
 use std::ops::Range;
 

@@ -1,4 +1,4 @@
-//! The books of the tree hold after any operations.
+//! Tests that link counts, space accounting and orphans stay consistent under random operations.
 
 use std::ffi::OsStr;
 

@@ -1,4 +1,4 @@
-//! Making, removing and renaming, and what a power loss leaves of it all.
+//! Create, remove and rename, and the directory tree that survives a power loss.
 
 use std::collections::BTreeMap;
 use std::ffi::OsStr;

@@ -1,4 +1,4 @@
-//! What directories keep, without a mount.
+//! Unit tests of the durability of directory entries, without a mount.
 
 use std::collections::BTreeSet;
 use std::ffi::OsString;

@@ -1,4 +1,4 @@
-//! Faults on demand: each one happens, once, where it was asked for.
+//! Tests that each injected fault occurs exactly once, at the requested point.
 
 use std::io::ErrorKind::{InvalidInput, NotFound};
 use std::os::unix::fs::FileExt;

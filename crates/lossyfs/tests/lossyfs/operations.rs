@@ -1,4 +1,4 @@
-//! What a process sees while the power stays on: a file system like any other.
+//! Tests of ordinary file system behaviour, without power loss.
 
 use std::collections::BTreeSet;
 use std::fs::{File, OpenOptions};

@@ -1,4 +1,4 @@
-//! What a power loss keeps, drops and tears.
+//! Tests of which changes a power loss keeps, drops or tears.
 
 use std::collections::BTreeSet;
 use std::fs::File;

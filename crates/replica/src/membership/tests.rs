@@ -1,3 +1,4 @@
+//! Tests of membership changes and of the encodings of memberships and changes.
 use super::{Change, Membership, NodeRole};
 use proptest::prelude::*;
 

@@ -1,23 +1,23 @@
-//! The bytes of a peer message: our own, so that the library's parser never sees what came over a network.
+//! Wire format of Raft messages. It is a custom format so that the `raft` library's parser never sees network input.
 //!
-//! All numbers are big-endian. A message names its own length and ends with a checksum of everything before, so that what
-//! was cut, goes on or was changed on the way is refused as a whole. The log indexes of entries are not written: they
-//! follow one another from the message's own on.
+//! Integers are big-endian. A message states its own length and ends with a checksum of all preceding bytes, so one that is
+//! truncated, extended or altered in transit is rejected as a whole. Entry indexes are not encoded: they follow
+//! consecutively from the message's `index`.
 //!
-//! | at | field | meaning, and the fault it guards against |
+//! | offset | field | meaning, or the fault it detects |
 //! |---|---|---|
-//! | 0 | magic `MMQP`, version u16 | another protocol, another version |
-//! | 6 | kind u8, flags u8 | what it says; flags bit 0: refused, bit 1: the sender is short of room; any other kind or flag is refused |
-//! | 8 | bytes u32 | its whole length |
-//! | 12 | shard u32 | a message of another shard |
-//! | 16 | from u64, to u64 | Raft ids, not 0: an earlier life of a node's data is another voter (failure rule 4) |
-//! | 32 | term u64, log_term u64, index u64 | the sender's term; the entry before the first one that is sent |
-//! | 56 | commit u64, commit_term u64 | what the sender knows to be committed |
-//! | 72 | reject_hint u64, priority i64 | where to try next; the candidate's priority |
+//! | 0 | magic `MMQP`, version u16 | wrong protocol or version |
+//! | 6 | kind u8, flags u8 | message type; flag bit 0: reject, bit 1: sender is low on disk space; unknown values are rejected |
+//! | 8 | bytes u32 | total length |
+//! | 12 | shard u32 | a message for another shard |
+//! | 16 | from u64, to u64 | nonzero Raft ids; an earlier incarnation of a node is a different voter (failure rule 4) |
+//! | 32 | term u64, log_term u64, index u64 | the sender's term; term and index of the entry preceding those sent |
+//! | 56 | commit u64, commit_term u64 | the last entry that the sender knows to be committed |
+//! | 72 | reject_hint u64, priority i64 | the index to try next; the candidate's priority |
 //! | 88 | context_bytes u32, entry_count u32 | |
-//! | 96 | context | which round of reads a heartbeat is for, or what an election is for |
-//! | | per entry: term u64, data_bytes u32, data | in order; the highest bit of data_bytes: it changes members |
-//! | end − 4 | crc u32 | CRC32C of all the above |
+//! | 96 | context | the read round of a heartbeat, or the reason for an election |
+//! | | per entry: term u64, data_bytes u32, data | in log order; the top bit of data_bytes marks a membership change |
+//! | end − 4 | crc u32 | CRC32C of all preceding bytes |
 
 use bytes::{Buf, BufMut, Bytes, BytesMut};
 use mortarmq_types::ShardId;

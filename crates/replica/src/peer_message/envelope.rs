@@ -1,4 +1,4 @@
-//! What every message between replicas begins and ends with: magic, version, kind and flags, its whole length, and a checksum.
+//! The envelope shared by all messages between replicas: magic, version, kind, flags, total length and trailing checksum.
 
 use bytes::{Buf, Bytes};
 

@@ -1,3 +1,4 @@
+//! Tests of recovery from journal batches and checkpoints, including rejection of inconsistent ones.
 use bytes::Bytes;
 use mortarmq_types::Epoch;
 

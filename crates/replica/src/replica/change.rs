@@ -1,8 +1,8 @@
-//! Changes of the members: how one gets into the log, and when it is known to all.
+//! Membership changes: proposing one, and detecting when all voters know that it is committed.
 //!
-//! The library uses changed members from when the change is *applied*, and knows of one change at a time. So a majority of the old members
-//! may have committed a change of which the others that would elect somebody do not know yet that it is. Before they do, a leader whose disk
-//! is lost may leave nobody who can be elected; [`Replica::is_change_known`] says from when on that is over.
+//! The `raft` library allows one change at a time, effective when *applied*. A majority of the old members may therefore have
+//! committed a change while the voters needed for an election do not yet know that it is committed. Losing the leader's disk
+//! in that window may leave no electable node; [`Replica::is_change_known`] reports when the window has closed.
 
 use raft::eraftpb::{self, ConfChangeV2, EntryType};
 use thiserror::Error;

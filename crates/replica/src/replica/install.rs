@@ -1,7 +1,7 @@
-//! A replica that goes on from a snapshot: what it lacks of the log is in a checkpoint that was installed here.
+//! Snapshot installation: the replica resumes from a locally installed checkpoint that covers the entries it lacks.
 //!
-//! The library is told last: the checkpoint is durable, then the journal says that the log begins anew behind it, then the library
-//! hears that this is persisted, and only then that all up to there is applied.
+//! The `raft` library is notified last. First the checkpoint is durable, then the journal records that the log restarts
+//! after it, then the library is told that this is persisted, and only then that everything up to that index is applied.
 
 use bytes::Bytes;
 use mortarmq_types::Epoch;

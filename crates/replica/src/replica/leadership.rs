@@ -1,4 +1,4 @@
-//! The office: who leads, how its holder stands with the others, and how it is given away.
+//! Leadership: tracking the current leader, follower progress, and leadership transfer.
 
 use mortarmq_types::Epoch;
 use raft::StateRole;

@@ -1,4 +1,4 @@
-//! The steps between input and output: rounds of the library, what is let out when, and who leads.
+//! The steps between input and output: processing Raft `Ready` rounds, and releasing messages, committed entries and reads.
 
 use mortarmq_types::Mutant;
 use raft::eraftpb;

@@ -1,4 +1,4 @@
-//! One of three voters, spoken to by hand: persist, then speak (failure rule 1), and what it does not listen to.
+//! Tests of one of three voters with scripted messages: it persists before replying (failure rule 1) and ignores invalid input.
 
 use bytes::Bytes;
 use mortarmq_replica::{EntryKind, Limits, Membership, Output, PeerMessage, ProposeError, Replica, ReplicaConfig};

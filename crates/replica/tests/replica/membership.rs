@@ -1,5 +1,5 @@
-//! A member whose data is lost is replaced by a later life of it: who counts when, who is heard, and what is left when a leader goes in
-//! the middle. Disks are at once here; who talks to whom is chosen.
+//! Tests of replacing a node that lost its data with a later incarnation: when each counts toward a quorum, whose messages
+//! are accepted, and leader failure during the change. Disk writes complete instantly; each test controls connectivity.
 
 use std::collections::{BTreeMap, BTreeSet};
 

@@ -1,4 +1,4 @@
-//! A single voter: what it promises from an empty disk, through crashes, and at every point a crash can cut.
+//! Tests of a single voter's guarantees: starting from an empty disk, and recovering from a crash at every possible point.
 
 use bytes::Bytes;
 use mortarmq_replica::{Entry, HardState, Output, ProposeError, Replica, ReplicaConfig};

@@ -1,4 +1,4 @@
-//! Three voters under faults: one leader per epoch, one history, nothing committed lost, and every run replays.
+//! Tests of three voters under faults: one leader per epoch, one history, no committed entry lost, and deterministic replay.
 
 use std::panic::{AssertUnwindSafe, catch_unwind};
 

@@ -1,33 +1,33 @@
-//! The bytes of a checkpoint: a header, then membership, list of files and image, one behind the other and nothing
-//! after them. All integers are little-endian.
+//! Checkpoint file format: header, membership, file list and state snapshot (the image), back to back with no trailing
+//! bytes. All integers are little-endian.
 //!
-//! **The header** has 88 bytes. Magic, version and `header_bytes` keep their places in every version, and the last field
-//! is the header's checksum, so that an unknown version is told from a damaged known one:
+//! **The header** is 88 bytes. Magic, version and `header_bytes` have the same offsets in every version, and the last field
+//! is the header's checksum, so an unknown version can be distinguished from a damaged header of a known one:
 //!
-//! | at | field | meaning, and the fault it guards against |
+//! | offset | field | meaning, or the fault it detects |
 //! |---|---|---|
 //! | 0 | magic `MMQC`, version u16, header_bytes u16 | |
-//! | 8 | shard u32 | whose state it is |
-//! | 12 | membership_bytes u32 | length of what follows the header |
-//! | 16 | log_index u64 | the last entry applied; the file is named by it: a renamed file is refused |
+//! | 8 | shard u32 | the shard that the state belongs to |
+//! | 12 | membership_bytes u32 | length of the membership, which follows the header |
+//! | 16 | log_index u64 | the last applied entry; also the file's name, so a renamed file is rejected |
 //! | 24 | term u64 | that entry's term |
-//! | 32 | commit_index u64 | the last command applied |
-//! | 40 | last_stamp_ms u64 | the highest cluster time of any applied entry: time does not go back behind it |
-//! | 48 | file_count u64, list_bytes u64 | of the list of files |
-//! | 64 | image_bytes u64 | together with the above the file's exact length: one that was cut or went on is refused |
-//! | 72 | membership_crc u32, list_crc u32, image_crc u32 | CRC32C of each piece, so that damage is named by offset |
+//! | 32 | commit_index u64 | the last applied command |
+//! | 40 | last_stamp_ms u64 | the highest cluster time of any applied entry; cluster time never falls below it |
+//! | 48 | file_count u64, list_bytes u64 | number of entries and length of the file list |
+//! | 64 | image_bytes u64 | with the lengths above, gives the exact file size; a truncated or extended file is rejected |
+//! | 72 | membership_crc u32, list_crc u32, image_crc u32 | CRC32C of each section, so damage can be reported by offset |
 //! | 84 | crc u32 | CRC32C of the above |
 //!
-//! **The list** has an entry for each file of every partition, in the order of topic, partition, kind (segment, index,
-//! ledger) and number:
+//! **The file list** has one entry per file of every partition, sorted by topic, partition, kind (segment, index, ledger)
+//! and number:
 //!
-//! | at | field | meaning, and the fault it guards against |
+//! | offset | field | meaning, or the fault it detects |
 //! |---|---|---|
-//! | 0 | bytes u64 | the file's length then: what it has more was written behind the checkpoint and is cut |
-//! | 8 | crc u32 | CRC32C of these bytes, for whoever copies or checks the file as a whole |
+//! | 0 | bytes u64 | the file's length at the checkpoint; anything beyond was written later and is truncated |
+//! | 8 | crc u32 | CRC32C of those bytes, for copying or verifying the whole file |
 //! | 12 | path_bytes u16 | |
-//! | 14 | first_seq u64, end_seq u64 | what the file holds or speaks of: start needs not read it |
-//! | 30 | path | in the data directory, with `/` between the parts |
+//! | 14 | first_seq u64, end_seq u64 | the sequences that the file holds or refers to, so startup need not read it |
+//! | 30 | path | relative to the data directory, `/`-separated |
 //!
 //! **Membership** and **image** are opaque.
 

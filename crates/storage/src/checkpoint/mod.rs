@@ -1,16 +1,15 @@
-//! Checkpoints: the state at one place of the log and the files that belong to it, as one atomic unit.
+//! Checkpoints: an atomic snapshot of the state at one log index, together with the list of files that belong to it.
 //!
-//! They lie in `data_dir/checkpoints`, each in a file `LOG_INDEX.checkpoint` with 20 digits; the bytes are described in
-//! `layout.rs`. [`crate::SegmentWriter::checkpoint`] writes one, [`load_checkpoint`] reads the newest, and
-//! [`crate::SegmentWriter::restore`] brings the files back to where they were then. The journal from there on does the
-//! rest.
+//! Each is a file `data_dir/checkpoints/LOG_INDEX.checkpoint`, with a 20-digit index; `layout.rs` describes the format.
+//! [`crate::SegmentWriter::checkpoint`] writes one, [`load_checkpoint`] reads the newest, and
+//! [`crate::SegmentWriter::restore`] rolls the files back to it. Replaying the journal from that index completes recovery.
 //!
 //! # Invariants
-//! 1. A checkpoint has its name only when every byte it lists, every directory on the way to it and the checkpoint
-//!    itself are synced.
-//! 2. Nothing that a checkpoint lists is removed, and no journal file that it needs, before a newer one has its name
-//!    and that name is synced.
-//! 3. What a checkpoint lists of a file never changes: files only grow behind it.
+//! 1. A checkpoint gets its final name only after every byte it lists, every directory on the path to them, and the
+//!    checkpoint itself are synced.
+//! 2. No file that a checkpoint lists, and no journal file that it needs, is removed until a newer checkpoint has its final
+//!    name and that name is synced.
+//! 3. The bytes that a checkpoint lists never change: files are only appended to.
 
 mod layout;
 mod load;

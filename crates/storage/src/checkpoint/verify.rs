@@ -1,4 +1,4 @@
-//! Checking the checkpoint without taking anything up from it.
+//! Verifies the newest checkpoint without restoring from it.
 
 use std::path::Path;
 

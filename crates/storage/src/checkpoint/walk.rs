@@ -1,4 +1,4 @@
-//! Checking one checkpoint piece by piece, so that its image is never in memory as a whole.
+//! Incremental verification of one checkpoint, so that its state snapshot is never held in memory as a whole.
 
 use std::io;
 use std::path::{Path, PathBuf};

@@ -1,4 +1,4 @@
-//! One file of the disk in memory: what is durable, what a reader sees, and the changes between the two.
+//! One file of the in-memory disk: its durable contents, its visible contents, and the pending changes between the two.
 
 mod outcomes;
 

@@ -1,13 +1,13 @@
-//! Gives the room of removed files back one after the other.
+//! Deferred, rate-limited release of the disk space of removed files.
 //!
-//! A file system may have to tell its disk of every block that becomes free, and a checkpoint may let go of many gigabytes at
-//! once. Done in a row, that left a journal beside it one of forty of its writes, for as long as it took. So a large file
-//! loses its name at once and its blocks in its turn: until then it is held open, which no name, reader or listing notices.
+//! A file system may have to notify the device of every freed block (discard), and a checkpoint can remove many gigabytes at
+//! once. Freeing them back to back cuts a journal on the same disk to one fortieth of its write rate for the duration. So a large
+//! file is unlinked at once but held open until its turn to free its blocks. Lookups, readers and listings are unaffected.
 //!
-//! Where room is short, all of it comes back at once: it is worth more than a smooth second.
+//! When free space is low, everything is released immediately: the space matters more than smooth latency.
 //!
 //! # Invariants
-//! 1. At most [`WAITING_MAX`] files wait; what comes beyond gives its room back at once.
+//! 1. At most [`WAITING_MAX`] files are queued; any further file releases its space immediately.
 
 use std::fs::File;
 use std::io;

@@ -1,4 +1,4 @@
-//! One process per data directory.
+//! An exclusive lock that limits a data directory to one process.
 
 use std::fs::{File, OpenOptions, TryLockError};
 use std::io;

@@ -1,13 +1,12 @@
-//! A disk in memory that loses power on command.
+//! An in-memory disk for crash testing that loses power on command.
 //!
-//! Every file has two images, what a power loss leaves for certain (`synced`) and what a reader sees (`current`), and
-//! the changes between them; every directory has the same for its names. Each changing operation has a number, the
-//! first is 1; reads have none. A test plays a script once to learn how many operations it takes, then plays it again
-//! for each number with the power cut there, and looks at what the power loss may leave: everything
-//! ([`MemoryDisk::power_loss_outcomes`]) or, where that is too much, some of it ([`MemoryDisk::after_power_loss`]).
+//! Every file has durable contents (`synced`), visible contents (`current`) and the pending changes between them; every
+//! directory has the same for its names. Mutating operations are numbered from 1; reads are not numbered. A test runs a script
+//! once to count its operations, then reruns it once per operation with the power cut at that point. It checks every possible
+//! outcome ([`MemoryDisk::power_loss_outcomes`]) or, if there are too many, a sample ([`MemoryDisk::after_power_loss`]).
 //!
-//! Its faults: lost, torn and reordered writes and names (`memory/power_loss.rs`); operations that fail once, writes that
-//! end short, places that cannot be read, flipped bits, slow syncs (`memory/faults.rs`); a full disk.
+//! Injectable faults: lost, torn and reordered writes and name changes (`memory/power_loss.rs`); one-off operation failures,
+//! short writes, unreadable ranges, bit flips and slow syncs (`memory/faults.rs`); a full disk (`memory/capacity.rs`).
 
 mod faults;
 mod power_loss;

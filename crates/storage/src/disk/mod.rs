@@ -1,11 +1,11 @@
-//! What the rest of the crate may ask of a disk, and nothing more.
+//! The disk abstraction: the minimal file system interface that the rest of the crate uses.
 //!
-//! [`RealDisk`] is the operating system's; [`MemoryDisk`] keeps everything in memory, numbers its operations and can
-//! lose power at any of them. One contract suite (`disk/tests.rs`) runs against both.
+//! [`RealDisk`] uses the operating system. [`MemoryDisk`] keeps everything in memory, numbers its operations and can lose
+//! power at any of them. One contract suite (`disk/tests.rs`) runs against both.
 //!
-//! What a caller may rely on after a power loss, and no more: bytes of a file that were covered by a
-//! [`DiskFile::sync_data`] which returned `Ok`, and names that were covered by a [`Disk::sync_dir`] of their directory
-//! which returned `Ok`. A sector of 512 bytes is written whole or not at all; all else may be old, new or a mixture.
+//! After a power loss, a caller may rely only on file contents covered by a successful [`DiskFile::sync_data`], and on
+//! names covered by a successful [`Disk::sync_dir`] of their directory. A 512-byte sector is written atomically; everything
+//! else may be old, new or a mixture.
 
 mod contents;
 mod freeing;

@@ -1,4 +1,4 @@
-//! A disk that nothing can change.
+//! A read-only wrapper around another disk.
 
 use std::io;
 use std::path::Path;

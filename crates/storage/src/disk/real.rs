@@ -1,4 +1,4 @@
-//! The operating system's disk.
+//! The `Disk` implementation backed by the operating system's file system.
 
 use std::fs::{File, OpenOptions};
 use std::io;

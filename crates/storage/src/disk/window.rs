@@ -1,4 +1,4 @@
-//! Reads a file from front to back in large pieces.
+//! A sliding-window reader that scans a file sequentially in large chunks.
 
 use std::io;
 use std::sync::Arc;

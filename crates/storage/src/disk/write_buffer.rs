@@ -1,4 +1,4 @@
-//! Bytes on their way into a file, laid out so that a device can take them from where they are.
+//! A write buffer that is aligned for direct I/O (`O_DIRECT`), so the device can read it without a copy.
 
 use std::ops::{Deref, DerefMut, Range};
 

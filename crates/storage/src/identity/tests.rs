@@ -1,4 +1,4 @@
-//! Failure rule 4 and P11: an identity is there as a whole or not at all, and is never guessed at.
+//! Failure rule 4 and P11: the identity file is written atomically, and a missing or damaged identity is never guessed.
 
 use std::io;
 use std::path::{Path, PathBuf};

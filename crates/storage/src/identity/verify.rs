@@ -1,4 +1,4 @@
-//! Checking the identity file.
+//! Verifies the identity file.
 
 use std::path::Path;
 

@@ -1,24 +1,23 @@
-//! Cutting a torn batch off the newest file, so that a start that is cut itself leaves what the next one understands.
+//! Crash-safe truncation of a torn batch in the newest journal file: an interrupted attempt is resumed at the next startup.
 //!
-//! A batch is cut by zeros from its first byte to the file's end. They may arrive in part, and a write call may end at any
-//! byte. What lies there then is no batch and not zero, and **no bytes can tell it from damage**: zeros over a sector may
-//! leave a single bit of it, as a flipped bit in an unused sector does. So what is being done is said by the file's name,
-//! which is one or the other, whatever a crash hits, and needs no room on a full disk:
+//! A batch is truncated by writing zeros from its first byte to the end of the file. The zeros may persist only in part, and a
+//! write call may stop at any byte. The result is neither a batch nor zeros, and **its bytes are indistinguishable from
+//! corruption**: a partly zeroed sector may keep a single set bit, just like a bit flip in an unused sector. So the truncation
+//! is recorded in the file's name, which changes atomically and needs no space on a full disk:
 //!
-//! 1. The last valid batch is written again and synced: all before the cut is durable.
-//! 2. The file is renamed to `NNNNNNNN.cut-OFFSET`, and the directory synced. From here on nothing counts that stands
-//!    there: a start does not judge it and goes on with step 3.
-//! 3. The zeros are written and synced.
-//! 4. The file gets its name back, and the directory is synced. Only then a batch may go to it.
+//! 1. Rewrite and sync the last valid batch, so that everything before the truncation point is durable.
+//! 2. Rename the file to `NNNNNNNN.cut-OFFSET` and sync the directory. From now on the bytes from that offset are ignored:
+//!    startup does not validate them and resumes at step 3.
+//! 3. Write and sync the zeros.
+//! 4. Restore the file's name and sync the directory. Only then may a batch be appended to it.
 //!
 //! # Invariants
-//! 1. A file is written to where its batches end only if all there is zero, or the file has the other name. (In a file that
-//!    is used again a start leaves older batches behind the last where they are: zeros over them could end within a sector
-//!    as well.)
-//! 2. The other name is given to the newest file only, and only for a batch that was found torn: it was never acknowledged.
-//! 3. A valid batch where the name says the cut is was written after it: then the cut was done, and that it was has been
-//!    forgotten (a sync of the directory that failed). The name means nothing any more.
-//! 4. No batch before the cut may be missing: the name is given once they are durable.
+//! 1. The space after a file's last batch is written only if it is all zeros or the file has the marker name. (In a recycled
+//!    file, startup leaves older batches after the last one in place: zeroing them could also stop within a sector.)
+//! 2. Only the newest file gets the marker name, and only for a batch that was found torn, hence was never acknowledged.
+//! 3. A valid batch at the marker's offset was written after the truncation: the truncation completed, but the rename back was
+//!    lost (a failed directory sync). The marker is then stale.
+//! 4. No batch before the truncation point may be missing: the marker is set only once they are all durable.
 //!
 //! # Source
 //! P1, P11, P12; failure rule 3; `docs/decisions/014-journal-truncation-marker.md`.

@@ -1,56 +1,56 @@
-//! The bytes of a journal file.
+//! Journal file format.
 //!
-//! A file is a sequence of blocks of 4,096 bytes, a block eight sectors of 512, the unit that a device writes whole or
-//! not at all. **Every sector**, so every block too, begins with a mark of 24 bytes and carries 488 bytes of payload:
+//! A file is a sequence of 4,096-byte blocks, each of eight 512-byte sectors; a sector is the unit that a device writes
+//! atomically. **Every sector**, and so every block, starts with a 24-byte mark and carries 488 bytes of payload:
 //!
-//! | at | field | meaning, and the fault it guards against |
+//! | offset | field | meaning, or the fault it detects |
 //! |---|---|---|
-//! | 0 | generation u64 | which use of the file wrote this sector; an older one shows that a write did not arrive |
-//! | 8 | batch u64 | the batch the sector belongs to, so that a lost one is seen by those behind it; 0 in the file header |
-//! | 16 | sector u32 | its number in the file: valid bytes in the wrong place fail |
-//! | 20 | check u32 | CRC32C of the above: a flipped bit does not pass for an older generation |
+//! | 0 | generation u64 | the use of the file that wrote this sector; an older value reveals a lost write |
+//! | 8 | batch u64 | the batch that owns the sector, so later batches reveal a lost one; 0 in the file header |
+//! | 16 | sector u32 | the sector's number in the file; detects valid bytes at the wrong offset |
+//! | 20 | check u32 | CRC32C of the above, so a bit flip cannot pass for an older generation |
 //!
-//! The mark says of each sector whether it was written, whatever the payload is: zeros in a value prove nothing, only
-//! a sector that is zero throughout was never written. Payload is read with the marks taken out. All integers are
-//! little-endian. Magic, version and `header_bytes` keep their places in every version, and the last field of a header
-//! is its checksum, so that an unknown version is told from a damaged known one.
+//! The mark shows whether a sector was written, regardless of payload: zeros in a value prove nothing, and only an all-zero
+//! sector counts as never written. Payload is read with the marks removed. All integers are little-endian. Magic, version
+//! and `header_bytes` have the same offsets in every version, and the last field of a header is its checksum, so an unknown
+//! version can be distinguished from a damaged header of a known one.
 //!
-//! **Block 0 is the file header**; the rest of it, after the membership, is zero:
+//! **Block 0 is the file header**, zero-padded after the membership:
 //!
-//! | at | field | meaning |
+//! | offset | field | meaning |
 //! |---|---|---|
 //! | 0 | magic `MMQJ`, version u16, header_bytes u16 | |
-//! | 8 | shard u32 | whose log this is |
-//! | 12 | membership_bytes u32 | length of what follows the header |
-//! | 16 | file u64 | its number: a file renamed or copied is refused |
-//! | 24 | generation u64 | of every sector written in this use of the file; one more than the file before |
-//! | 32 | file_bytes u64 | how long the file may become |
-//! | 40 | zero_step_bytes u64 | it grows in these steps, so a file that was cut short is seen |
-//! | 48 | term u64, vote u64 | as they were when the file was begun, so that older files can go |
-//! | 64 | previous_batch u64 | the last batch of the file before; 0 in the first file |
-//! | 72 | previous_hash u64 | its hash: a file of another life of the journal does not follow |
-//! | 80 | reused_generation u64 | the newest generation in it before this use; 0 if it is new: then nothing older can stand there |
-//! | 88 | crc u32 | CRC32C of block 0, marks included, with this field zero |
+//! | 8 | shard u32 | the shard that the log belongs to |
+//! | 12 | membership_bytes u32 | length of the membership, which follows the header |
+//! | 16 | file u64 | the file's number; a renamed or copied file is rejected |
+//! | 24 | generation u64 | carried by every sector written in this use of the file; one more than the previous file's |
+//! | 32 | file_bytes u64 | maximum file size |
+//! | 40 | zero_step_bytes u64 | the file grows in steps of this size, so truncation is detectable |
+//! | 48 | term u64, vote u64 | their values when the file was started, so that older files can be released |
+//! | 64 | previous_batch u64 | the last batch of the previous file; 0 in the first file |
+//! | 72 | previous_hash u64 | that batch's hash; detects a file from another incarnation of the journal |
+//! | 80 | reused_generation u64 | the file's newest generation before this use; 0 for a new file, which cannot hold older data |
+//! | 88 | crc u32 | CRC32C of block 0, including marks, with this field zeroed |
 //! | 92 | membership | opaque, at most [`MAX_MEMBERSHIP_BYTES`] |
 //!
-//! **A batch** begins at a block and fills whole blocks; what follows its last entry is zero:
+//! **A batch** starts at a block boundary and fills whole blocks, zero-padded after its last entry:
 //!
-//! | at | field | meaning |
+//! | offset | field | meaning |
 //! |---|---|---|
 //! | 0 | magic `MMQB`, version u16, header_bytes u16 | |
 //! | 8 | shard u32, entry_count u32 | |
-//! | 16 | file u64, offset u64 | where it must stand |
-//! | 32 | batch u64 | its number |
-//! | 40 | payload_bytes u64 | header and entries, without marks and without the zeros at the end |
-//! | 48 | first_index u64 | of the first entry; 0 without entries |
+//! | 16 | file u64, offset u64 | the batch's required location |
+//! | 32 | batch u64 | the batch's number |
+//! | 40 | payload_bytes u64 | length of header and entries, excluding marks and padding |
+//! | 48 | first_index u64 | index of the first entry; 0 if there are none |
 //! | 56 | term u64, vote u64, commit u64 | the hard state once the batch is durable |
-//! | 80 | boot_id 16 bytes, boot_ms u64 | when it was written, by the boot clock |
-//! | 104 | previous_hash u64 | XXH3 of the first sector of the batch before, which holds that batch's checksum |
-//! | 112 | batch_crc u32 | CRC32C of all its blocks, marks and end included, with this field and the next zero |
-//! | 116 | header_crc u32 | CRC32C of the header up to here: its length can be trusted although the rest is torn |
+//! | 80 | boot_id 16 bytes, boot_ms u64 | time of writing, by the boot clock |
+//! | 104 | previous_hash u64 | XXH3 of the previous batch's first sector, which contains that batch's checksum |
+//! | 112 | batch_crc u32 | CRC32C of all the batch's blocks, including marks and padding, with this field and the next zeroed |
+//! | 116 | header_crc u32 | CRC32C of the header up to here, so the length can be trusted even if the rest is torn |
 //!
-//! A mark that stands in place of another sound one leaves `batch_crc` as it is: both end with their own CRC32C, so their
-//! difference has none. (A sector of an earlier use with the same payload would pass.) So each mark of a batch is compared.
+//! Replacing one valid mark with another leaves `batch_crc` unchanged: each ends with its own CRC32C, so the difference
+//! cancels out. (A stale sector with the same payload would pass.) Every mark of a batch is therefore checked individually.
 //!
 //! An entry is index u64, term u64, data_bytes u32, kind u8, then its data.
 

@@ -1,17 +1,17 @@
-//! The journal: the replicated log of every shard on this node, and the only thing that is fsynced on the hot path.
+//! The journal: the write-ahead log that stores a shard's Raft log, and the only thing fsynced on the hot path.
 //!
-//! It lies in `data_dir/journal`, in files `NNNNNNNN.journal` numbered from 1. Those that a checkpoint covers are freed
-//! from the oldest on (`release.rs`) and used again (`spare.rs`). The bytes are described in `layout.rs`,
-//! how a bad batch is judged in `torn_tail.rs`, how a torn one is cut in `cut.rs`.
+//! It lives in `data_dir/journal`, in files `NNNNNNNN.journal` numbered from 1. Files covered by a checkpoint are released
+//! oldest first (`release.rs`) and recycled (`spare.rs`). `layout.rs` describes the format, `torn_tail.rs` classifies an
+//! invalid batch as torn or corrupt, and `cut.rs` truncates a torn one.
 //!
 //! # Invariants
-//! 1. At most one batch is ever unsynced: [`Journal::append`] returns only after its fsync, and after any error but a
-//!    full disk the journal takes nothing more until it was recovered (failure rule 2). A full disk is met before
-//!    anything of the batch is written (failure rule 8).
-//! 2. A batch is written only where a synced file header and synced zeros (or an older generation) already are.
-//! 3. Batch numbers rise by one from 1, over all files; each batch names the hash of the one before it (P10).
-//! 4. A batch lies in one file, whole.
-//! 5. The files are numbered without a gap, and the one with the newest batch is among them.
+//! 1. At most one batch is ever unsynced: [`Journal::append`] returns only after its fsync, and after any error other than
+//!    a full disk the journal rejects all writes until it is recovered (failure rule 2). A full disk is detected before any
+//!    part of the batch is written (failure rule 8).
+//! 2. A batch is written only to a file with a synced header, and only over synced zeros or an older generation.
+//! 3. Batch numbers are consecutive from 1 across all files, and each batch contains the hash of its predecessor (P10).
+//! 4. A batch never spans files.
+//! 5. File numbers have no gaps, and the file with the newest batch is always present.
 
 mod append;
 mod cut;

@@ -1,7 +1,7 @@
-//! The names of journal files.
+//! Journal file names.
 //!
-//! A file is called by its number, `NNNNNNNN.journal`. While a start cuts a torn batch off the newest, that one is called
-//! `NNNNNNNN.cut-OFFSET`: nothing counts that stands from there on (`cut.rs` says why).
+//! A file is named by its number: `NNNNNNNN.journal`. While startup truncates a torn batch, the newest file is named
+//! `NNNNNNNN.cut-OFFSET`, and its bytes from that offset on are ignored (`cut.rs` explains why).
 
 use std::path::{Path, PathBuf};
 

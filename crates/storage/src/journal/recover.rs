@@ -1,4 +1,4 @@
-//! Opening the journal: every valid batch is handed out in order, a torn last one is cut, anything else stops it.
+//! Journal recovery: replays every valid batch in order, truncates a torn last batch, and fails on any other damage.
 
 use std::collections::VecDeque;
 use std::path::{Path, PathBuf};

@@ -1,4 +1,4 @@
-//! Freeing the files that a checkpoint covers.
+//! Releases journal files that a checkpoint covers.
 
 use super::spare::Spare;
 use super::{Journal, JournalError, OlderFile};

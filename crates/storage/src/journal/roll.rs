@@ -1,4 +1,4 @@
-//! Beginning a journal file and filling it with zeros ahead of its batches.
+//! Rolling over to a new journal file, and zero-filling it ahead of the write position.
 
 use std::path::{Path, PathBuf};
 use std::sync::Arc;

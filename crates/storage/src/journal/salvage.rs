@@ -1,7 +1,7 @@
-//! What can still be told of a journal that is damaged: the vote, if it was not hit.
+//! Salvages the hard state (term and vote) from a corrupt journal, if the damage did not reach it.
 //!
-//! Each batch repeats the hard state, so the newest batch has the newest. It is known to be the newest only if the last file's scan, past all
-//! that is damaged, comes to a sound batch and goes on from there to a sound end.
+//! Every batch repeats the hard state, so the newest batch has the current one. A batch is known to be the newest only if
+//! the scan of the last file, skipping all damage, reaches an intact batch and continues from there to a clean end.
 
 use std::path::Path;
 

@@ -1,11 +1,10 @@
-//! Files to begin next: a journal file that is no longer needed, or one that was filled with zeros ahead of time.
+//! Spare files for the next rollover: recycled journal files, or new ones zero-filled in advance.
 //!
-//! They are named `spare-NNNN`, from 1, and are exactly as long as a journal file may become. Nothing in them counts:
-//! one that is not as it should be is removed at the next start. A spare becomes a journal file in this order: its new
-//! header, with the new generation, is written over block 0 and synced; it is renamed; the directory is synced; only
-//! then a batch goes to it. So a journal file that was a spare has a sound header from the moment it has its name, and a
-//! crash before leaves a spare. (Renamed first, a file of an older number and generation could be the last of the
-//! journal, and would have to be told from one that is there by mistake.)
+//! Spares are named `spare-NNNN`, from 1, and have exactly the maximum journal file size. They hold no live data; an invalid
+//! one is removed at the next startup. A spare becomes a journal file in this order: write the header with the new generation
+//! over block 0 and sync it; rename the file; sync the directory; only then append a batch. A recycled file thus has a valid
+//! header from the moment it has a journal name, and an earlier crash leaves a spare. (If the rename came first, the last
+//! journal file could carry an older number and generation, and recovery would have to distinguish it from a misplaced file.)
 
 use std::path::{Path, PathBuf};
 use std::sync::Arc;

@@ -1,16 +1,16 @@
-//! Torn or rotten: what a place in the journal means that holds no valid batch.
+//! Distinguishes a torn write from corruption at a journal position that holds no valid batch.
 //!
 //! # Source
-//! Failure rule 3. A batch is *torn*, and may be cut, only if it is the last, starts where the last valid batch ends,
-//! nothing valid of this generation follows, and at least one of its sectors shows an older generation or zero: then a
-//! write never arrived, so the batch was never acknowledged. Anything else is *rotten* and is never cut.
+//! Failure rule 3. A batch is *torn*, and may be truncated, only if it is the last, starts where the last valid batch ends,
+//! is followed by nothing valid of this generation, and has at least one sector that is zero or of an older generation. A
+//! write was then lost, so the batch was never acknowledged. Anything else is *corrupt* and is never truncated.
 //!
-//! A device writes a sector whole or not at all, but a write call may end within one, and the process then ends. So a
-//! first sector that begins as it should and makes no sense is torn too if no other sector of the batch arrived. A batch
-//! that was acknowledged has at least seven more, so damage to one sector is never taken for that. A write that ends within
-//! the last sector of a batch leaves none that shows an older generation: that cannot be told from damage, and is refused
-//! (`docs/decisions/011-a-write-that-ends-within-a-sector.md`). What a start leaves that is hit while it cuts is not judged
-//! here: the file's name says what it is (`cut.rs`).
+//! A device writes a sector atomically, but a write call may stop within one, after which the process exits. So a first
+//! sector that starts correctly but is invalid also counts as torn if no other sector of the batch was written. An
+//! acknowledged batch has at least seven more sectors, so damage to a single sector is never mistaken for this case. A
+//! write that stops within a batch's last sector leaves no sector of an older generation; it is indistinguishable from
+//! corruption and is rejected (`docs/decisions/011-a-write-that-ends-within-a-sector.md`). An interrupted truncation is not
+//! classified here: the file's name identifies it (`cut.rs`).
 
 use std::path::Path;
 

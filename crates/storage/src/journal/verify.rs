@@ -1,4 +1,4 @@
-//! Checking the journal without opening it: the scan of recovery, which goes on behind what is damaged.
+//! Verifies the journal without opening it for writing, using the recovery scan but continuing past damage.
 
 use std::io;
 use std::path::Path;

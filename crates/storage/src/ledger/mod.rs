@@ -1,15 +1,15 @@
-//! The ledger: the history of every delivery and settle of a partition, kept apart from the records. A trace reads it.
+//! The ledger: a partition's history of deliveries and settles, stored separately from the records and read by traces.
 //!
-//! A ledger file opens as every file of a partition does (`segment/layout.rs`, magic `MMLQ`) and goes on with entries,
-//! each a header of 24 bytes and its payload. All integers are little-endian:
+//! A ledger file starts with the header common to all partition files (`segment/layout.rs`, magic `MMLQ`), followed by
+//! entries. Each entry is a 24-byte header and a payload. All integers are little-endian:
 //!
-//! | at | field | meaning, and the fault it guards against |
+//! | offset | field | meaning, or the fault it detects |
 //! |---|---|---|
-//! | 0 | payload_bytes u32 | the length of what follows the header |
-//! | 4 | count u32 | how many sequences the payload speaks of |
-//! | 8 | first_seq u64 | the first of them |
+//! | 0 | payload_bytes u32 | length of the payload, which follows the header |
+//! | 4 | count u32 | number of sequences that the payload covers |
+//! | 8 | first_seq u64 | the first of those sequences |
 //! | 16 | payload_crc u32 | CRC32C of the payload |
-//! | 20 | header_crc u32 | CRC32C of topic, partition and the above: a scan is not led astray by a damaged length |
+//! | 20 | header_crc u32 | CRC32C of topic, partition and the above, so a damaged length cannot misdirect a scan |
 
 mod layout;
 mod reader;

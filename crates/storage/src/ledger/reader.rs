@@ -1,4 +1,4 @@
-//! Finding a sequence's history again.
+//! Looks up the history of one sequence in the ledger.
 
 use bytes::Bytes;
 use mortarmq_types::{Partition, Seq, TopicIncarnation};

@@ -1,4 +1,4 @@
-//! Entries of a ledger that another node has sound.
+//! Ledger repair: reads intact entries for a peer, and overwrites damaged entries with a peer's copy.
 
 use bytes::{Bytes, BytesMut};
 use mortarmq_types::{Partition, TopicIncarnation};

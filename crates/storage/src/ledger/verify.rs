@@ -1,4 +1,4 @@
-//! Checking a ledger file.
+//! Verifies the entries of a ledger file.
 
 use std::io;
 

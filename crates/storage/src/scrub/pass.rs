@@ -1,4 +1,4 @@
-//! One pass of a scrub: what was read, and what comes next.
+//! The state of one scrub pass: progress so far and the next step.
 
 use std::collections::BTreeMap;
 use std::ops::Bound;

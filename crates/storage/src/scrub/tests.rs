@@ -1,4 +1,4 @@
-//! P11: damage of what was written long ago is found while a node goes on, and a node that goes on is no damage.
+//! P11: the scrub finds damage in old data while a node runs, and never reports the node's own activity as damage.
 
 use std::io;
 use std::path::{Path, PathBuf};

@@ -1,4 +1,4 @@
-//! Making a checkpoint: everything it lists is durable before it has a name, and nothing goes before that.
+//! Writes a checkpoint: all listed data is durable before it gets its final name, and no file is removed before that.
 
 use std::path::Path;
 

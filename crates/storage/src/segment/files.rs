@@ -1,4 +1,4 @@
-//! What writer and readers share: which bytes are written, and a bounded number of open files.
+//! State shared by the writer and readers: the written extent of each file, and a bounded cache of open files.
 
 use std::collections::BTreeMap;
 use std::io;

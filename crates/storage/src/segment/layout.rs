@@ -1,34 +1,34 @@
-//! The bytes of segment and index files, and the header they share with ledger files. All integers are little-endian.
+//! Segment and index file formats, and the header they share with ledger files. All integers are little-endian.
 //!
-//! **Every file** opens with 32 bytes:
+//! **Every file** starts with a 32-byte header:
 //!
-//! | at | field | meaning, and the fault it guards against |
+//! | offset | field | meaning, or the fault it detects |
 //! |---|---|---|
 //! | 0 | magic | `MMQS` segment, `MMQI` index, `MMLQ` ledger |
 //! | 4 | version u16, header_bytes u16 | |
-//! | 8 | topic u64 | the incarnation: a file of an earlier life of the topic is refused |
-//! | 16 | number u64 | the first sequence, or a ledger file's number: a renamed file is refused |
+//! | 8 | topic u64 | the topic's incarnation; a file from an earlier incarnation is rejected |
+//! | 16 | number u64 | the first sequence, or a ledger file's number; a renamed file is rejected |
 //! | 24 | partition u16, zero u16 | |
 //! | 28 | crc u32 | CRC32C of the above |
 //!
-//! **A segment** goes on with records, each a position header of 44 bytes and the record's bytes, unchanged:
+//! **A segment** continues with records, each a 44-byte position header followed by the record's unmodified bytes:
 //!
-//! | at | field | meaning |
+//! | offset | field | meaning |
 //! |---|---|---|
-//! | 0 | record_bytes u32 | the length of what follows the header |
-//! | 4 | crc u32 | CRC32C of topic, partition and all other fields: a record copied to another place fails |
+//! | 0 | record_bytes u32 | length of the record, which follows the header |
+//! | 4 | crc u32 | CRC32C of topic, partition and all other fields; detects a record copied to another location |
 //! | 8 | seq u64, commit_index u64, epoch u64, published_at u64 | |
-//! | 40 | record_crc u32 | the record's own closing checksum: a sound record under another's position fails |
+//! | 40 | record_crc u32 | the record's own trailing checksum; detects an intact record under another record's header |
 //!
-//! **An index** goes on with 24 bytes for each record of the segment of the same name, in order:
+//! **An index** continues with one 24-byte entry per record of the segment of the same name, in order:
 //!
-//! | at | field | meaning |
+//! | offset | field | meaning |
 //! |---|---|---|
-//! | 0 | key_hash u64 | 0 without a key |
+//! | 0 | key_hash u64 | 0 if there is no key |
 //! | 8 | payload_bytes u32 | |
-//! | 12 | offset u32 | where the record's position header begins in the segment |
+//! | 12 | offset u32 | offset of the record's position header in the segment |
 //! | 16 | expires_at u48 | milliseconds, 0 for never |
-//! | 22 | check u16 | the lower half of the CRC32C of topic, partition, seq and the above |
+//! | 22 | check u16 | low 16 bits of the CRC32C of topic, partition, seq and the above |
 
 use std::path::{Path, PathBuf};
 

@@ -1,16 +1,16 @@
-//! Segments: each partition's records in append order, with a dense index, written at apply and not fsynced.
+//! Segments: each partition's records in append order, with a dense index. They are written at apply, without an fsync per write.
 //!
-//! One [`SegmentWriter`] owns the files (the ledger's too); any number of [`SegmentReader`]s read what it has written.
-//! The files lie in `data_dir/topics/INCARNATION/PARTITION`, incarnation in 16 hex digits: `FIRST_SEQ.segment` and
-//! `FIRST_SEQ.index` with 20 digits, and `NNNN.ledger`. They are made when the first byte goes to them.
+//! One [`SegmentWriter`] owns the files, including the ledger's; any number of [`SegmentReader`]s read what it has written. The
+//! files live in `data_dir/topics/INCARNATION/PARTITION` (incarnation in 16 hex digits): `FIRST_SEQ.segment` and
+//! `FIRST_SEQ.index` (20 digits), and `NNNN.ledger`. Each is created on its first write.
 //!
 //! # Invariants
-//! 1. The sequences of a partition follow one another without a gap (P10).
-//! 2. A reader sees a record only after its bytes and its index entry were written.
-//! 3. Nothing is served whose position, index entry or record fails its checksum (P11).
-//! 4. After a failed write or sync the writer takes nothing more (failure rule 2). A full disk is no failed write: the
-//!    bytes stay in memory and [`SegmentWriter::flush`] may be called again (failure rule 8).
-//! 5. A file that the newest checkpoint lists keeps the listed bytes until a newer checkpoint is durable.
+//! 1. A partition's sequences are contiguous (P10).
+//! 2. A record becomes visible to readers only after its bytes and its index entry are written.
+//! 3. Nothing is served if its position header, index entry or record fails its checksum (P11).
+//! 4. After a failed write or sync, the writer rejects all further writes (failure rule 2). A full disk does not count as a
+//!    failed write: the bytes stay in memory and [`SegmentWriter::flush`] may be retried (failure rule 8).
+//! 5. A file listed in the newest checkpoint keeps its listed bytes until a newer checkpoint is durable.
 
 mod checkpoint;
 mod files;

@@ -1,4 +1,4 @@
-//! Reading records and index entries, from any thread, past the shard's loop.
+//! Reads records and index entries from any thread, bypassing the shard's event loop.
 
 use std::io;
 use std::sync::Arc;

@@ -1,4 +1,4 @@
-//! Removing files: those of topics that were dropped, and everything at a start without a checkpoint.
+//! Removes the files of dropped topics, and of all topics when starting without a checkpoint.
 
 use std::io;
 use std::path::{Path, PathBuf};

@@ -1,13 +1,13 @@
-//! Records that another node has sound: what is told of them, and how they take the place of damaged ones.
+//! Segment repair: reads intact records for a peer, and overwrites damaged records with a peer's copy.
 //!
-//! What is written is what stood there before it rotted, at the same place: a checkpoint's list stays true, and so do the running
-//! checksums of the writer. So nothing is made aside. A crash in the middle leaves some of the damaged bytes, which fail their
-//! checksum as before, and the repair begins anew.
+//! A repair writes the original bytes back in place, so the checkpoint's file list and the writer's running checksums stay
+//! valid and no temporary file is needed. A crash during a repair leaves some damaged bytes, which still fail their
+//! checksum, and the repair starts again.
 //!
 //! # Invariants
-//! 1. Bytes that are sound are not overwritten: another node that says something else there does not know better.
-//! 2. What is written passes the checks of a reader, begins where this node's own files say that the record begins, and ends where
-//!    they say that the next one does.
+//! 1. Intact bytes are never overwritten, even if a peer's copy differs.
+//! 2. Repaired bytes pass the reader's checks, start where this node's own files place the record, and end where they place
+//!    the next one.
 
 use std::io;
 use std::path::PathBuf;

@@ -1,4 +1,4 @@
-//! Going back to a checkpoint: every file is brought to the length that the checkpoint lists.
+//! Rolls the partition files back to a checkpoint by truncating each to its listed length.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::io;

@@ -1,4 +1,4 @@
-//! The end of a file that is being written: what is on disk, and what still waits in memory.
+//! The tail of a file being appended to: the written length, and the bytes still buffered in memory.
 
 use std::io;
 use std::sync::Arc;

@@ -1,4 +1,4 @@
-//! What is appended is read back as it was, after a flush and not before; what is damaged is never served.
+//! Tests that appended data reads back unchanged, only after a flush, and that damaged data is never served.
 
 mod faults;
 

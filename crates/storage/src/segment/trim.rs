@@ -1,5 +1,5 @@
-//! Trimming: records and history that nobody may ask for any more leave the views at once, and the disk with the next
-//! checkpoint, whole files at a time.
+//! Trimming of records and history that can no longer be requested. It removes whole files: from readers' views
+//! immediately, and from the disk at the next checkpoint.
 
 use mortarmq_types::{Mutant, Partition, Seq, TopicIncarnation};
 

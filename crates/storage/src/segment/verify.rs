@@ -1,5 +1,5 @@
-//! Checking the files of every partition: the listed bytes against the checkpoint, every entry by its own checksums, and
-//! the index against its segment.
+//! Verifies the files of every partition: listed bytes against the checkpoint, each entry against its own checksums, and
+//! each index against its segment.
 
 mod checked;
 mod index;

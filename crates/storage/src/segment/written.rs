@@ -1,4 +1,4 @@
-//! What was written of every file that is kept: what a checkpoint lists, and what it still has to sync.
+//! Length, checksum and sync state of every retained file: the data that a checkpoint lists and still has to sync.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::{Path, PathBuf};

@@ -1,5 +1,5 @@
-//! Bytes that an earlier process has left. If a sync of them failed, the system holds them for clean: they read back well, the next
-//! sync says `Ok`, and a power loss takes them. Nothing tells whether that was so, so they are written again.
+//! Rewrites data left by an earlier process. After a failed fsync the kernel marks the pages clean: they read back correctly and
+//! the next sync returns `Ok`, but a power loss drops them. This cannot be detected afterwards, so the data is written again.
 //!
 //! # Source
 //! Failure rule 2; Rebello et al., "Can Applications Recover from fsync Failures?" (USENIX ATC 2020).

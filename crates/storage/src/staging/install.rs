@@ -1,11 +1,11 @@
-//! The install: what was fetched takes its place, in an order that leaves one state or the other after a crash anywhere.
+//! Atomic install of a fetched checkpoint: a crash at any point leaves either the old state or the new one.
 //!
-//! 1. Listed files and their folders are synced.
-//! 2. `N.checkpoint.staged` becomes `N.checkpoint.install`, and the folder is synced. **Before this a start finds the former state,
-//!    and after it the new one**: it does what is left of the rest ([`resume_install`]).
-//! 3. Staged files get their names; the segment writer goes on from the list.
-//! 4. The caller writes to its journal that the log begins anew behind N.
-//! 5. [`finish_install`]: `N.checkpoint.install` becomes `N.checkpoint`, older checkpoints and what else was staged go.
+//! 1. Sync the listed files and their directories.
+//! 2. Rename `N.checkpoint.staged` to `N.checkpoint.install` and sync the directory. **This is the commit point**: before it,
+//!    startup finds the old state; after it, startup finds the new one and completes the remaining steps ([`resume_install`]).
+//! 3. Rename the staged files to their final names; the segment writer resumes from the checkpoint's file list.
+//! 4. The caller records in its journal that the log restarts after N.
+//! 5. [`finish_install`] renames `N.checkpoint.install` to `N.checkpoint` and removes older checkpoints and other staged files.
 
 use std::collections::BTreeSet;
 use std::io;

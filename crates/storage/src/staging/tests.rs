@@ -1,4 +1,4 @@
-//! Goal: a data directory comes to another's checkpoint whatever was there before, and a crash anywhere leaves one state or the other.
+//! Tests that a peer's checkpoint installs over any prior state, and that a crash at any point leaves the old or the new state.
 
 use std::path::Path;
 use std::sync::Arc;

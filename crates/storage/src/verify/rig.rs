@@ -1,4 +1,4 @@
-//! A data directory with something of everything, for the tests of those who read it as a whole.
+//! Test fixture: a data directory with every kind of file, for tests that read a whole directory.
 
 use std::path::{Path, PathBuf};
 use std::sync::Arc;

@@ -1,4 +1,4 @@
-//! P11: every byte that counts is read and checked, damage is told from what a crash leaves, and nothing is changed.
+//! P11: verification checks every live byte, distinguishes damage from crash leftovers, and modifies nothing.
 
 use std::path::Path;
 

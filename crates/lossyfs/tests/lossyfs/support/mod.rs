@@ -1,4 +1,4 @@
-//! What every test of the mounted file system needs.
+//! Shared fixtures for tests of the mounted file system.
 
 // Each test binary uses its own part of this.
 

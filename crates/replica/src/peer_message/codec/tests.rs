@@ -1,4 +1,4 @@
-//! The bytes of version 1, and that nothing else is read.
+//! Tests that the version 1 encoding is stable and that all other input is rejected.
 
 use bytes::{Bytes, BytesMut};
 use mortarmq_types::ShardId;

@@ -1,8 +1,8 @@
-//! Three replicas in one thread, with a virtual clock, a network that drops, doubles, delays and reorders, disks that
-//! take their time, and crashes that lose whatever was not synced. All of it is drawn from one seed.
+//! Deterministic simulation of three replicas in one thread, driven by one seed: a virtual clock, a network that drops,
+//! duplicates, delays and reorders messages, slow disks, and crashes that lose all unsynced writes.
 //!
-//! After every step the cluster checks: one leader per epoch; the same entries in the same order everywhere; a shown
-//! epoch never goes back; a read sees everything that was committed when it was asked.
+//! Checked after every step: at most one leader per epoch; the same entries in the same order on every replica; a reported
+//! epoch never decreases; a read sees everything that was committed when it was requested.
 
 mod node;
 

@@ -1,4 +1,4 @@
-//! One replica of the cluster with its disk and its state machine.
+//! One replica of the simulated cluster, with its disk and state machine.
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 

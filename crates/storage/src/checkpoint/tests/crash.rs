@@ -1,5 +1,5 @@
-//! Power loss and kills at every disk operation of a node that appends, checkpoints, drops a topic, frees journal files
-//! and begins recycled ones; then at every operation of its recovery.
+//! Injects a power loss or kill at every disk operation of a node that appends, checkpoints, drops a topic, and releases
+//! and recycles journal files; then at every operation of its recovery.
 
 use super::model::{Copies, Node, Op, Promised, Step, batch};
 use crate::disk::MemoryDisk;

@@ -1,4 +1,4 @@
-//! P11 and failure rule 3: a checkpoint that is not as it was written is named and refused, as are files that lost bytes.
+//! P11 and failure rule 3: a corrupt checkpoint, or a listed file that lost bytes, is reported and rejected.
 
 use std::path::{Path, PathBuf};
 

@@ -1,7 +1,7 @@
-//! Goal: no subset of the writes and names that were under way at a power loss loses what was promised, applies anything
-//! twice or stops the start. Method: a node in small writes so little between two checkpoints that all subsets can be gone
-//! through, at every operation of publishing, checkpoints, releasing, recycling and recovering, and then at every
-//! operation of the recovery from each.
+//! Goal: whichever subset of in-flight writes and name changes survives a power loss, nothing acknowledged is lost, nothing
+//! is applied twice, and startup succeeds. Method: a model node writes so little between checkpoints that all subsets can
+//! be enumerated, at every operation of publishing, checkpointing, releasing, recycling and recovering, and then at every
+//! operation of the recovery from each outcome.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::Path;

@@ -1,4 +1,4 @@
-//! Places that cannot be read and writes that end short, in checkpoints and in the files that they list.
+//! Tests of read errors and short writes in checkpoints and in the files they list.
 
 use std::path::Path;
 

@@ -1,4 +1,4 @@
-//! Tests of checkpoints: what they list comes back, damage is named, crashes lose nothing.
+//! Checkpoint tests and their fixtures: listed data is restored, damage is reported, and crashes lose nothing.
 
 mod crash;
 mod damage;

@@ -1,4 +1,4 @@
-//! A node in small: journal entries are applied to segments and ledger, and now and then it makes a checkpoint.
+//! A minimal model of a node: it applies journal entries to segments and the ledger, and periodically takes a checkpoint.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::{Path, PathBuf};

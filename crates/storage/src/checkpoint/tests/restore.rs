@@ -1,4 +1,4 @@
-//! What a checkpoint lists comes back as it was, and only that.
+//! Tests that restoring a checkpoint yields exactly the data it lists.
 
 use std::path::Path;
 

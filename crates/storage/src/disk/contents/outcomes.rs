@@ -1,7 +1,7 @@
-//! All that a power loss may leave of one file.
+//! Enumerates every state in which a power loss can leave one file.
 //!
-//! Sectors are independent of one another: what may stand in one follows from the writes that touch it, each kept or
-//! dropped. So the outcomes are counted, and made one by one, without going through all subsets of all writes.
+//! Sectors are independent: the possible contents of each follow from the writes that touch it, each kept or dropped.
+//! Outcomes can therefore be counted and generated one at a time, without iterating over all subsets of all writes.
 
 use std::collections::BTreeSet;
 use std::ops::Range;

@@ -1,4 +1,4 @@
-//! A disk in memory that has an end.
+//! The capacity limit of the in-memory disk.
 
 use std::io;
 

@@ -1,4 +1,4 @@
-//! Faults of the disk in memory besides power loss: short writes, places that cannot be read, flipped bits, slow syncs.
+//! Faults of the in-memory disk other than power loss: short writes, unreadable ranges, bit flips and slow syncs.
 
 use std::io;
 use std::ops::Range;

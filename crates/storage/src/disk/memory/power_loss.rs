@@ -1,8 +1,8 @@
-//! What a power loss and a kill leave of the disk in memory.
+//! The state of the in-memory disk after a power loss or a process kill.
 //!
-//! A power loss leaves what was synced, and of all else any part: each name change of a directory is kept or dropped for
-//! itself (a rename as a whole), so is each sector of each write, and a file that grew has any length in between, with
-//! zeros where nothing arrived. What is kept takes effect in the order in which it was asked for.
+//! A power loss preserves all synced data and any subset of the rest. Each name change (a rename is atomic) and each sector
+//! of each write is kept or dropped independently. A file that grew may have any intermediate length, with zeros where no
+//! write arrived. Surviving changes take effect in the order in which they were issued.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Range;

@@ -1,4 +1,4 @@
-//! What a power loss, a kill and a failed sync leave behind.
+//! Tests of the in-memory disk's state after a power loss, a process kill or a failed sync.
 
 use std::collections::BTreeSet;
 use std::path::Path;

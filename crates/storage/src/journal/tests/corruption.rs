@@ -1,4 +1,4 @@
-//! Failure rule 3, the rotten side: what was durable and is not as written is never cut and never skipped.
+//! Failure rule 3, corruption: durable data that has since changed is never truncated or skipped.
 
 use super::{batch, options, overwrite, path, read, recover, rotten, written};
 use crate::disk::{Disk, MemoryDisk, SECTOR_BYTES, WriteBuffer};

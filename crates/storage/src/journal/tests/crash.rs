@@ -1,4 +1,4 @@
-//! Power loss and kills at every disk operation; failed writes and syncs.
+//! Injects a power loss or kill at every disk operation of the journal, and write and sync failures.
 
 use super::{batch, recover};
 use crate::disk::MemoryDisk;

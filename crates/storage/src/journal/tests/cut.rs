@@ -1,4 +1,4 @@
-//! Cutting a torn batch (`cut.rs`): whatever hits the start that does it, and the one after it, the next one goes on.
+//! Tests of torn batch truncation (`cut.rs`): recovery succeeds even after repeated faults during the truncation.
 
 use std::collections::BTreeSet;
 use std::path::Path;

@@ -1,6 +1,6 @@
-//! Goal: no subset of the writes and names that were under way at a power loss loses an acknowledged batch, invents one or
-//! stops the start. Method: files so small that all subsets can be gone through, at every operation of appending, rolling
-//! over, releasing, recycling, preparing and recovering, and then at every operation of the recovery from each.
+//! Goal: whichever in-flight writes and name changes survive a power loss, no acknowledged batch is lost, none is invented,
+//! and startup succeeds. Method: use files small enough to enumerate all subsets, at every operation of appending, rolling
+//! over, releasing, recycling, preparing spares and recovering, and then at every operation of the recovery from each outcome.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::Path;

@@ -1,4 +1,4 @@
-//! Places that cannot be read and writes that end short: named, nothing handed out wrongly, nothing acknowledged lost.
+//! Tests of read errors and short writes: errors are reported, no bad data is returned, and nothing acknowledged is lost.
 
 use std::path::Path;
 

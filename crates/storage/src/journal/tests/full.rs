@@ -1,4 +1,4 @@
-//! Failure rule 8: a full disk is met before anything of a batch is written, and the journal goes on when there is room.
+//! Failure rule 8: a full disk is detected before any part of a batch is written, and appends resume once space is free.
 
 use std::path::Path;
 

@@ -1,4 +1,4 @@
-//! Tests of the journal: what goes in comes out, crashes lose nothing acknowledged, rot is never taken for a tear.
+//! Journal tests and their fixtures: batches round-trip, acknowledged ones survive crashes, corruption is never seen as torn.
 
 mod corruption;
 mod crash;

@@ -1,4 +1,4 @@
-//! Freeing files, using them again, and what of their earlier use is never taken for batches.
+//! Tests of releasing and recycling files; stale data in a recycled file is never mistaken for a batch.
 
 use std::path::{Path, PathBuf};
 use std::sync::Arc;

@@ -1,4 +1,4 @@
-//! What goes in comes out, over roll-overs and restarts.
+//! Tests that batches read back unchanged across rollovers and restarts.
 
 use std::path::Path;
 use std::sync::Arc;

@@ -1,4 +1,4 @@
-//! Failure rule 3, the torn side: a batch of which a write did not arrive is cut, and only that one.
+//! Failure rule 3, torn writes: a partly written last batch is truncated, and no other batch is.
 
 use super::release::recover_covered;
 use super::{batch, membership, overwrite, path, read, recover, rotten, written};

@@ -1,5 +1,5 @@
-//! Goal: whatever of a partition's files is damaged, another node's bytes make it what it was, and nothing else is ever written.
-//! Method: two data directories that were written alike; bytes of one are changed at every place, and repaired from the other.
+//! Goal: any damage to a partition's files is repaired exactly from a peer's bytes, and nothing else is ever written.
+//! Method: write two identical data directories, corrupt one at every offset, and repair it from the other.
 
 use std::path::{Path, PathBuf};
 use std::sync::Arc;

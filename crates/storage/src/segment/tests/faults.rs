@@ -1,4 +1,4 @@
-//! Places that cannot be read and writes that end short: what is sound is served, what is not is named.
+//! Tests of read errors and short writes: intact data is served, and damage is reported.
 
 use mortarmq_types::Seq;
 

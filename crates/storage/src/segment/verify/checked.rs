@@ -1,4 +1,4 @@
-//! A file of a partition while it is checked: how much of it counts, and what is said of damage in it.
+//! A partition file under verification: the extent to check, and how damage in it is reported.
 
 use std::io;
 use std::path::{Path, PathBuf};

@@ -1,4 +1,4 @@
-//! The lines of an index, as the walk through its segment needs them.
+//! Index entry lookups for cross-checking an index while its segment is verified.
 
 use std::path::{Path, PathBuf};
 

@@ -1,4 +1,4 @@
-//! The walk through a file of a partition, entry by entry.
+//! Incremental verification of one partition file, entry by entry.
 
 use std::io;
 use std::path::Path;
