@@ -1,7 +1,7 @@
-//! Who may do what: tokens and users, and the grants that each of them has. One rule for all listeners.
+//! Authentication and authorization: tokens, users and their grants. The same rules apply to every listener.
 //!
-//! Without a token or user nobody is asked for anything, and everybody may do everything: such a node listens on its own machine
-//! only. As soon as there is one, every listener asks.
+//! With no tokens or users configured, requests need no credentials, everything is allowed, and the node listens on loopback
+//! only. Once at least one is configured, every listener requires credentials.
 //!
 //! # Source
 //! docs/reference/operations.md, "Who may connect".

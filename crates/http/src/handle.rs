@@ -1,4 +1,4 @@
-//! What the router needs of the process that serves it.
+//! `NodeHandle`: the router's interface to the process that hosts it.
 
 use std::future::Future;
 

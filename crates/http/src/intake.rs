@@ -1,11 +1,11 @@
-//! What every request passes through before its route: limits on headers and body, and the guard against foreign pages.
+//! Middleware for every request: header and body size limits, and cross-site request forgery (CSRF) protection.
 //!
-//! A body is read before its route, up to a limit beyond which it is dropped, so that its client sees the answer and not a
-//! broken connection. It is kept only where a route could want it.
+//! The body is read before the route runs. An oversized body is drained, up to a limit, so that the client sees the error
+//! response instead of a broken connection. A body is kept only if it is small enough for a route to use.
 //!
-//! A web page must not be able to make a browser change something. A browser sends no JSON to a foreign site without asking
-//! that site first, and nobody here says yes: so a POST, PUT or PATCH with a body has to say that it is JSON or bytes, or
-//! carry a header that no page can add by itself. One without a body is let through unless it shows a browser.
+//! CSRF protection relies on the CORS preflight: a browser sends no cross-origin JSON without one, and this server never approves
+//! it. A POST, PUT or PATCH with a body must therefore have a JSON or octet-stream content type, or a custom header that a page
+//! cannot add without a preflight. One without a body is accepted unless its headers show that it comes from a browser.
 
 use std::future::poll_fn;
 use std::pin::Pin;

@@ -1,12 +1,12 @@
-//! The operator routes: a router over the node's queries (docs/reference/operations.md, "Operator routes").
+//! The admin API: an HTTP router over the node's queries and admin operations (docs/reference/operations.md, "Operator routes").
 //!
-//! What `mortarmq` asks a broker, curl can ask: a command has no route of its own. This crate turns a request into one
-//! [`mortarmq_node::Query`] or [`mortarmq_node::AdminOperation`] and its answer into one line of JSON. It knows nothing of frames, Raft, disks or threads;
-//! the driver gives it a [`NodeHandle`] and serves what [`router`] returns.
+//! The `mortarmq` CLI has no private routes, so curl can make the same requests. This crate turns a request into one
+//! [`mortarmq_node::Query`] or [`mortarmq_node::AdminOperation`] and the response into one line of JSON. It knows nothing of
+//! frames, Raft, disks or threads: the driver supplies a [`NodeHandle`] and serves what [`router`] returns.
 //!
-//! Start with [`router`] (which paths there are, and what every request passes through), then one file of `routes`
-//! (each is one route), then `refusal` (errors and their statuses) and `payload` (how stored bytes become JSON).
-//! Routes that change something are answered when the change is applied; `intake` keeps foreign web pages away from them.
+//! Start with [`router`] (route table and middleware), then `routes/` (one file per route), `refusal` (errors and HTTP statuses)
+//! and `payload` (stored bytes as JSON). `access` checks credentials; `parameters`, `page` and `response` are route helpers.
+//! Mutating routes respond once the change is applied; `intake` protects them from cross-site requests.
 
 pub mod access;
 mod handle;

@@ -1,4 +1,4 @@
-//! A stretch of a partition: how it is asked for, and how it is told as one JSON list.
+//! Pagination over a partition: parses the requested range and writes the items as one JSON list.
 
 use mortarmq_types::{Partition, Seq};
 

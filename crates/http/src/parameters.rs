@@ -1,4 +1,4 @@
-//! Path segments and query parameters, checked. Values are bytes until a route asks for text or a number.
+//! Validated path segments and query parameters. Values stay bytes until a route reads them as text or a number.
 
 use std::convert::Infallible;
 use std::ops::RangeInclusive;

@@ -1,7 +1,7 @@
-//! How stored bytes become JSON: key, value and headers of a message.
+//! JSON encoding of a stored message's key, value and headers.
 //!
-//! Storage is byte-exact, JSON is not. So a message tells its value twice: as `payload`, the way people want to read it,
-//! and as `value_base64`, from which a tool gets the exact bytes back.
+//! Storage is byte-exact and JSON is not, so the value appears twice: as `payload`, for people to read, and as `value_base64`,
+//! from which tools can recover the exact bytes.
 
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;

@@ -1,4 +1,4 @@
-//! Errors: their JSON, and the status of every code.
+//! Error responses: their JSON body, and the HTTP status of each error code.
 
 use axum::http::header::RETRY_AFTER;
 use axum::http::{HeaderValue, StatusCode};

@@ -1,4 +1,4 @@
-//! Answers: one line of JSON, or plain text.
+//! Helpers that call the node and build responses: one line of JSON, or plain text.
 
 use axum::body::Body;
 use axum::http::header::CONTENT_TYPE;

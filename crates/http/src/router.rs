@@ -1,4 +1,4 @@
-//! Which paths there are.
+//! The route table and middleware stack.
 
 use axum::Router;
 use axum::middleware;

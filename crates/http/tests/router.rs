@@ -1,4 +1,4 @@
-//! The routes over a real connection: their exact JSON, and every way a request can be wrong.
+//! Tests of the routes over a real connection: their exact JSON, and every kind of invalid request.
 
 mod support;
 

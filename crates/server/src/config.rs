@@ -1,7 +1,7 @@
-//! The node's configuration: one file, then environment, then flags; later wins.
+//! Node configuration, read from one file, then the environment, then flags. Later sources take precedence.
 //!
-//! Every key of docs/reference/operations.md is known. A key of something that this version does not have is refused by
-//! its name when it is set, an unknown key with the nearest valid one: a setting that does nothing would be a lie.
+//! Every key in docs/reference/operations.md is recognized, and no setting is silently ignored: setting a key for a feature that
+//! this version lacks is rejected with a specific error, and an unknown key is rejected with the nearest valid key as a hint.
 
 mod addresses;
 mod file;

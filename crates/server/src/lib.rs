@@ -1,19 +1,19 @@
-//! The driver: threads, TCP, the admin listener, metrics. It moves bytes, time and threads, and holds no rule of the
-//! contract: whatever could be right in one driver and wrong in another is decided in `mortarmq-node`.
+//! The production driver: threads, TCP, the admin listener and metrics. It supplies I/O, time and threads, and implements no rule
+//! of the contract: any decision that could be right in one driver and wrong in another belongs in `mortarmq-node`.
 //!
-//! | thread | file | what it does |
+//! | thread | location | role |
 //! |---|---|---|
-//! | the shard's | `shard_threads.rs` | turns the loop (`shard_loop.rs`: events in, outputs out), and writes and fsyncs its batches (`journal_writer.rs`) |
-//! | its stand-in | `shard_threads.rs` | turns the loop meanwhile, for what cannot wait |
-//! | segment writer | `segment_thread.rs` | appends records and ledger events behind the journal |
-//! | scrub | `scrub_thread.rs` | reads everything again, slowly, and names damage |
-//! | read pool | `read_pool.rs` | reads payloads for deliveries, peeks and traces |
-//! | disk watch | `room.rs` | looks once a second how full the disk is |
-//! | tokio | `sockets.rs`, `listener.rs`, `connection/`, `web_socket/`, `admin.rs` | sockets and frames, the operator routes |
+//! | shard | `runtime/shard_threads.rs` | runs `runtime/shard_loop.rs`; writes and fsyncs batches (`disk/journal_writer.rs`) |
+//! | standby | `runtime/shard_threads.rs` | runs the loop for urgent events during a journal write |
+//! | segment writer | `disk/segment_writer.rs` | appends records and ledger events after they are journaled |
+//! | scrub | `disk/scrub.rs` | slowly rereads all data and reports corruption |
+//! | read pool | `disk/read_pool.rs` | reads payloads for deliveries, peeks and traces |
+//! | disk watch | `disk/space_watch.rs` | checks free disk space once a second |
+//! | tokio | `client/`, `admin/`, `cluster/` | client sockets, frames and WebSocket; the admin API; peer links and proxying |
 //!
-//! Reading order: [`server`] (start and stop), `recover.rs` (journal to node), `event.rs`, `inbox.rs` and `shard_loop.rs`, then
-//! `connection/mod.rs` (one task per connection) with `connection/intake.rs` (frames to requests) and
-//! `connection/answers.rs` (answers to frames). [`config`] is what a node is told.
+//! Reading order: [`server`] (start and stop), `disk/recovery.rs` (journal to node), `event.rs`, `inbox.rs` and `shard_loop.rs`
+//! in `runtime/`, then in `client/connection/`: `mod.rs` (one task per connection), `intake.rs` (frames to requests) and
+//! `responses.rs` (responses to frames). The rest: [`config`] (node configuration), `metrics` (Prometheus), `host/` (OS queries).
 
 mod admin;
 mod client;

@@ -1,8 +1,8 @@
-//! The metrics of the process, in the Prometheus text format 0.0.4.
+//! Process metrics in the Prometheus text format 0.0.4.
 //!
-//! Two kinds. What threads count as they work lives in [`Metrics`] and grows from the start of the process. What the
-//! state machine counts is not counted a second time: each scrape copies it from one snapshot, so that the balance holds
-//! within the scrape (P9) and nothing falls after a restart (P10).
+//! There are two kinds. Counters that threads update live in [`Metrics`] and count from process start. The state machine's
+//! counters are not duplicated: each scrape copies them from one snapshot, so that the balance holds within a scrape (P9) and
+//! no counter decreases after a restart (P10).
 
 mod meters;
 mod replication;

@@ -1,4 +1,4 @@
-//! A whole node as one process: lock, recover, lead, listen, and the way back.
+//! Lifecycle of a node process: lock the data directory, recover, lead, listen, and shut down.
 
 use std::io;
 use std::net::SocketAddr;

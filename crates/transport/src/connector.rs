@@ -1,4 +1,4 @@
-//! The client's side of TLS: whom it trusts.
+//! The client side of TLS: its trusted CAs.
 
 use std::io;
 use std::path::{Path, PathBuf};

@@ -1,4 +1,4 @@
-//! What can go wrong with TLS: in the files, and with the peer.
+//! TLS errors: unusable certificate or key files, and failures with a peer.
 
 use std::io;
 use std::path::PathBuf;

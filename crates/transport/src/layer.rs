@@ -1,4 +1,4 @@
-//! What lies between a stream's bytes and the socket's, if anything does.
+//! The optional layer between a stream and its socket: TLS or MAC-protected frames.
 
 use std::io;
 

@@ -1,12 +1,12 @@
-//! One TCP stream, plain, with TLS or of sealed frames, and the certificates and keys that TLS needs.
+//! A TCP stream that is plain, TLS or MAC-protected, and the certificates and keys that TLS needs.
 //!
-//! It knows the sockets of tokio and nothing of frames, HTTP, brokers or clients. A [`Stream`] is driven as a
-//! `tokio::net::TcpStream` is: wait until it can be read or written, then try. Without TLS each call goes straight to the
-//! socket. With TLS, `session.rs` moves bytes between the socket and a `rustls::Connection`, without a task or a lock of its
-//! own, and `sealing.rs` between the socket and frames that two nodes seal. An [`Acceptor`] makes streams of a server from its certificate and key, a [`Connector`] those of a client from
-//! the CAs that it trusts ([`Roots`]), [`Mutual`] those of two nodes that show each other certificates.
+//! This crate knows tokio sockets and nothing of the wire protocol, HTTP, brokers or clients. A [`Stream`] is driven like a
+//! `tokio::net::TcpStream`: wait for readiness, then try. A plain stream passes each call straight to the socket. With TLS,
+//! `session.rs` moves bytes between the socket and a `rustls::Connection`, with no task or lock of its own; `mac_stream.rs` does
+//! the same for MAC-protected frames between nodes (`mac.rs`). An [`Acceptor`] creates server streams from a certificate and key,
+//! a [`Connector`] client streams from trusted CAs ([`Roots`]), and [`Mutual`] mutual TLS streams between nodes.
 //!
-//! Start with `stream.rs`, then `session.rs`, where back-pressure and the end of a connection are decided.
+//! Start with `stream.rs`, then `session.rs`, which handles back-pressure and connection shutdown.
 
 mod acceptor;
 mod connector;

@@ -1,7 +1,7 @@
-//! Frames that are numbered and sealed, so that none can be changed, left out, repeated or sent on another connection.
+//! Numbered, MAC-protected frames, which cannot be modified, dropped, replayed or moved to another connection undetected.
 //!
-//! A frame is its length as u32 big-endian, the payload, and the first 16 bytes of HMAC-SHA-256 over number, length and payload, under
-//! the key of its direction. The number begins at 0 and is not sent.
+//! A frame is its length (u32, big-endian), the payload, and the first 16 bytes of HMAC-SHA-256 over frame number, length and
+//! payload, under the key for its direction. The frame number starts at 0 and is not transmitted.
 
 use std::io;
 

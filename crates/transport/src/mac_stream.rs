@@ -1,8 +1,8 @@
-//! Sealed frames over a socket that never waits: bytes between frames and the socket.
+//! A byte stream carried in MAC-protected frames over a non-blocking socket.
 //!
 //! # Invariants
-//! 1. What was opened is handed out before more is read, so no more of it is kept here than one read of the socket brought.
-//! 2. Bytes are taken only while none wait for the socket.
+//! 1. Verified bytes are handed out before more are read, so at most one socket read's worth is buffered here.
+//! 2. Writes are accepted only while no bytes are waiting for the socket.
 
 use std::io;
 

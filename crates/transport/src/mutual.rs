@@ -1,7 +1,7 @@
-//! TLS between nodes: each shows a certificate of their CA, and each looks at the other's.
+//! Mutual TLS between nodes: each presents a certificate from the cluster's CA and verifies the other's.
 //!
-//! A certificate names the host by which the others know its node, so that one that was stolen is good for no other place. Nothing
-//! is resumed: whoever connects shows its certificate, each time.
+//! A certificate names the host by which peers know its node, so a stolen one cannot impersonate another node. Session resumption
+//! is disabled: every connection presents its certificate.
 
 use std::io;
 use std::path::PathBuf;

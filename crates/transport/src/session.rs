@@ -1,9 +1,9 @@
-//! TLS over a socket that never waits: bytes between a `rustls::Connection` and the socket.
+//! TLS over a non-blocking socket: moves bytes between a `rustls::Connection` and the socket.
 //!
 //! # Invariants
-//! 1. Plaintext is handed out before more is read, so no more of it is kept here than one read of the socket brought.
-//! 2. Plaintext is taken only while no ciphertext waits for the socket.
-//! 3. A server sends nothing to a peer whose first byte is not one of TLS.
+//! 1. Plaintext is handed out before more is read, so at most one socket read's worth is buffered here.
+//! 2. Plaintext is accepted for writing only while no ciphertext is waiting for the socket.
+//! 3. A server sends nothing to a peer whose first byte is not TLS.
 
 use std::io::{self, BufRead, IoSlice, Read, Write};
 

@@ -1,4 +1,4 @@
-//! The stream: what server and client read and write.
+//! `Stream`: the byte stream that server and client read and write.
 
 use std::future::Future;
 use std::io::{self, IoSlice};

@@ -1,4 +1,4 @@
-//! Arrows between crates only point down.
+//! Layering rule: a crate may depend only on crates below it.
 
 use std::io;
 

@@ -1,9 +1,9 @@
-//! What a node is deployed with says what is true of this version: settings that exist, the ports that are the defaults, the Rust
-//! that the workspace needs, its version.
+//! Checks that the deployment files match this version: their settings exist, their ports are the defaults, and their Rust and
+//! package versions are the workspace's.
 //!
-//! Settings are those of the tables of docs/reference/configuration.md and docs/reference/settings.md, which are printed from the
-//! code. In a file a setting is `MORTARMQ_` with its name in capitals, a key of TOML, a key below `config:` of the chart's values, or a
-//! flag of `mortarmq serve`.
+//! Valid settings come from the tables in docs/reference/configuration.md and docs/reference/settings.md, which are generated
+//! from the code. In a deployment file, a setting is `MORTARMQ_` plus its upper-case name, a TOML key, a key under `config:` in
+//! the Helm chart's values, or a flag of `mortarmq serve`.
 
 use std::collections::BTreeSet;
 use std::io;

@@ -1,4 +1,4 @@
-//! Links that lead somewhere, and no word of the machine that the text was written on.
+//! Checks that documentation links resolve, and that no file mentions a path specific to the author's machine.
 
 use std::fs;
 use std::io;

@@ -1,4 +1,4 @@
-//! One place where a rule is broken.
+//! `Finding`: one rule violation and its location.
 
 use std::fmt;
 

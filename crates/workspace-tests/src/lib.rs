@@ -1,16 +1,16 @@
-//! What the workspace promises about its own sources, as rules that a test can break.
+//! Lint rules for the workspace's own sources, enforced by tests.
 //!
-//! It knows nothing of the broker: it reads files. Each rule is a module with one `check` that takes the
-//! [`Workspace`] and returns [`Finding`]s; the tests in `tests/` run it on this repository, where it must find
-//! nothing, and on bad samples, where it must find something.
+//! This crate only reads files and knows nothing of the broker. Each rule is a module whose check functions take the
+//! [`Workspace`] and return [`Finding`]s. The tests in `tests/workspace/` run each rule on this repository, where it must find
+//! nothing, and on bad samples, where it must find a violation.
 //!
-//! - [`boundaries`]: arrows between crates only point down.
-//! - [`purity`]: the core has no clock, randomness, thread, socket, file or unordered map.
-//! - [`limits`]: the length of files and functions; `lib.rs` is only a map.
-//! - [`deployment`]: what a node is deployed with names settings, ports and versions that there are.
-//! - [`docs`]: links lead somewhere, and no file speaks of the machine it was written on.
+//! - [`boundaries`]: a crate depends only on crates below it.
+//! - [`purity`]: the core uses no clock, randomness, thread, socket, file or unordered map.
+//! - [`limits`]: files and functions stay within length limits; `lib.rs` holds no logic.
+//! - [`deployment`]: deployment files use existing settings and the current ports and versions.
+//! - [`docs`]: links resolve, and no file mentions a path specific to the author's machine.
 //!
-//! Start with [`source`]: it hides comments, strings and test code, so that the rules see code only.
+//! Start with [`source`]: it blanks comments, strings and test code, so that the rules see only code.
 
 mod finding;
 mod workspace;

@@ -1,4 +1,4 @@
-//! Files and functions that fit in a reader's head, and a `lib.rs` that is only a map.
+//! Length limits that keep files and functions readable, and the rule that `lib.rs` holds no logic.
 
 use std::io;
 

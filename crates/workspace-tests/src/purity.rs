@@ -1,6 +1,6 @@
-//! The core takes time, randomness and configuration as arguments, and does no I/O.
+//! Purity rule: the core crates take time, randomness and configuration as arguments, and do no I/O.
 //!
-//! The crates' `clippy.toml` say the same where clippy can see it; this rule also sees what is only named.
+//! Each crate's `clippy.toml` enforces the same for uses that clippy can see; this rule also catches mere mentions in code.
 
 use std::io;
 

@@ -1,7 +1,7 @@
-//! A small scanner of Rust text: enough to count braces and find words in code, and nothing more.
+//! A minimal scanner for Rust source, sufficient to match braces and find words in code.
 //!
-//! [`code_only`] blanks comments and the contents of strings and characters, so that what remains is code at the same
-//! place. It does not parse: a rule that needs to know what a name means belongs in clippy.
+//! [`code_only`] blanks comments and the contents of string and character literals, leaving the code at its original offsets.
+//! It does not parse: a rule that needs name resolution belongs in clippy.
 
 use std::ops::Range;
 

@@ -1,4 +1,4 @@
-//! The files of the repository, read once.
+//! Lists and reads the repository's files.
 
 use std::collections::BTreeSet;
 use std::fs;

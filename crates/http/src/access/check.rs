@@ -1,4 +1,4 @@
-//! Who sends a request, and whether they may: in front of every route.
+//! Middleware that authenticates and authorizes each request before it reaches its route.
 
 use axum::extract::{FromRequestParts as _, MatchedPath, Query, RawPathParams, Request, State};
 use axum::http::header::{AUTHORIZATION, WWW_AUTHENTICATE};

@@ -1,4 +1,4 @@
-//! Tokens and users as they are configured: `[{"name", "sha256" or "argon2", "grants": [{"action", "patterns"}]}]`.
+//! Parses configured tokens and users: `[{"name", "sha256" or "argon2", "grants": [{"action", "patterns"}]}]`.
 
 use std::collections::BTreeSet;
 

@@ -1,11 +1,11 @@
-//! Users with passwords, as HTTP's Basic authentication shows them.
+//! Password verification for HTTP Basic authentication.
 //!
-//! People choose passwords, so each is kept as an Argon2id hash, which takes tens of milliseconds and 19 MiB to try. Tries run
-//! one at a time and off the runtime. What was right once is remembered as a digest in memory, so a client that shows its
-//! password with every request does not pay again.
+//! Passwords are chosen by people, so each is stored as an Argon2id hash, which takes tens of milliseconds and 19 MiB to verify.
+//! Verifications run one at a time, off the async runtime. A verified password is cached in memory as a digest, so a client
+//! that sends it with every request pays that cost only once.
 //!
 //! # Source
-//! The rules for wrong passwords: docs/reference/operations.md, "Who may connect".
+//! Handling of wrong passwords: docs/reference/operations.md, "Who may connect".
 
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::{Duration, Instant};

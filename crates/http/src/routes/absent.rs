@@ -1,5 +1,5 @@
-//! Documented routes that come with a later version: they answer 501 and name themselves, so that nobody takes them for
-//! a typing error. A route that is built leaves this list.
+//! Documented routes that are not implemented yet. They return 501 and name the route, so that callers do not suspect a typo.
+//! Remove a route from this list when it is implemented.
 
 use axum::Router;
 use axum::routing::{MethodFilter, on};

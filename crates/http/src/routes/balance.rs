@@ -1,4 +1,4 @@
-//! `GET /v1/balance[?topic=]`: the books of every path. They add up in every answer (P9).
+//! `GET /v1/balance[?topic=]`: the balance counters of every consumer group. They add up in every response (P9).
 
 use axum::Extension;
 use axum::extract::State;

@@ -1,4 +1,4 @@
-//! `GET /v1/broker`: the process that answers.
+//! `GET /v1/broker`: status of the responding process.
 
 use axum::extract::State;
 

@@ -1,4 +1,4 @@
-//! `PATCH /v1/defaults`: other initial values for the cluster.
+//! `PATCH /v1/defaults`: changes the cluster's default settings.
 
 use axum::extract::State;
 use mortarmq_node::{AdminOperation, QueryResponse, Settings};

@@ -1,4 +1,4 @@
-//! `PATCH /v1/topics/{topic}/groups/{group}`: other settings for a group.
+//! `PATCH /v1/topics/{topic}/groups/{group}`: changes a consumer group's settings.
 
 use axum::extract::State;
 use mortarmq_node::{AdminOperation, QueryResponse, Settings};

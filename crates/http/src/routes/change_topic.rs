@@ -1,4 +1,4 @@
-//! `PATCH /v1/topics/{topic}`: other settings for a topic, or more partitions.
+//! `PATCH /v1/topics/{topic}`: changes a topic's settings or adds partitions.
 
 use axum::extract::State;
 use mortarmq_node::{AdminOperation, QueryResponse, Settings};

@@ -1,4 +1,4 @@
-//! `GET /v1/defaults`: the initial values of the cluster.
+//! `GET /v1/defaults`: the cluster's default settings.
 
 use axum::extract::State;
 use mortarmq_node::{Query, QueryResponse};

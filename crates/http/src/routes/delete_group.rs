@@ -1,4 +1,4 @@
-//! `DELETE /v1/topics/{topic}/groups/{group}`: ends a group, and drops what it owes.
+//! `DELETE /v1/topics/{topic}/groups/{group}`: deletes a consumer group and drops its unsettled messages.
 
 use axum::extract::State;
 use mortarmq_admin_api::Dropped;

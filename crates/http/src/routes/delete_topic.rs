@@ -1,4 +1,4 @@
-//! `DELETE /v1/topics/{topic}`: ends a topic, with its groups and dead letters.
+//! `DELETE /v1/topics/{topic}`: deletes a topic with its consumer groups and dead letters.
 
 use axum::extract::State;
 use axum::http::StatusCode;

@@ -1,7 +1,7 @@
-//! `GET /v1/topics/{topic}/dlq[?partition=&from=&max=]`: dead letters of a topic, with what is known of them.
+//! `GET /v1/topics/{topic}/dlq[?partition=&from=&max=]`: lists a topic's dead letters with their metadata.
 //!
-//! Settled ones are told too, with their standing. An answer may hold fewer than `max` although more are there; a reader
-//! goes on behind the last sequence until an answer holds none.
+//! Settled dead letters are included, with their status. A response may hold fewer than `max` even when more exist; continue
+//! after the last sequence until a response is empty.
 
 use axum::extract::State;
 use mortarmq_node::views::DeadLetterView;

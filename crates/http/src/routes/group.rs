@@ -1,4 +1,4 @@
-//! `GET /v1/topics/{topic}/groups/{group}`: one group.
+//! `GET /v1/topics/{topic}/groups/{group}`: describes one consumer group.
 
 use axum::extract::State;
 use mortarmq_node::{ErrorCode, Query, QueryResponse};

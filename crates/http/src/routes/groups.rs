@@ -1,4 +1,4 @@
-//! `GET /v1/topics/{topic}/groups`: the groups of one topic.
+//! `GET /v1/topics/{topic}/groups`: lists a topic's consumer groups.
 
 use axum::extract::State;
 use mortarmq_node::{Query, QueryResponse};

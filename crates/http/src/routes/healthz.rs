@@ -1,4 +1,4 @@
-//! `GET /healthz`: whether the process lives and means to go on.
+//! `GET /healthz`: liveness probe. Succeeds unless the process is shutting down.
 
 use axum::extract::State;
 use axum::http::StatusCode;

@@ -1,4 +1,4 @@
-//! `GET /v1/cluster/leader`: who leads.
+//! `GET /v1/cluster/leader`: the current leader.
 
 use axum::extract::State;
 use mortarmq_node::{Query, QueryResponse};

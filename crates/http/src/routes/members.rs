@@ -1,4 +1,4 @@
-//! `GET /v1/cluster/members[?detail=]`: the nodes of the cluster, and how they stand.
+//! `GET /v1/cluster/members[?detail=]`: lists the cluster's nodes and their status.
 
 use axum::extract::State;
 use axum::http::HeaderMap;

@@ -1,7 +1,7 @@
-//! `GET /v1/topics/{topic}/peek[?partition=&from=&max=]`: messages, without leasing any.
+//! `GET /v1/topics/{topic}/peek[?partition=&from=&max=]`: reads messages without leasing them.
 //!
-//! An answer may hold fewer messages than `max` although more are there; a reader goes on behind the last sequence until
-//! an answer holds none.
+//! A response may hold fewer than `max` messages even when more exist; continue after the last sequence until a response
+//! is empty.
 
 use axum::extract::State;
 use mortarmq_node::{Query, QueryResponse};

@@ -1,4 +1,4 @@
-//! `POST /v1/topics/{topic}/purge`: drops everything that its groups owe, or one of them.
+//! `POST /v1/topics/{topic}/purge`: drops the unsettled messages of one or all of the topic's consumer groups.
 
 use axum::extract::State;
 use mortarmq_admin_api::{Dropped, PurgeRequest};

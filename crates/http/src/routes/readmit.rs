@@ -1,5 +1,5 @@
-//! `POST /v1/cluster/members/{id}/readmit`: a node whose data is gone comes back, as the life that it asks as. Answered when it is admitted
-//! as a learner; that it was promoted, the list of members says.
+//! `POST /v1/cluster/members/{id}/readmit`: readmits a node that lost its data, under the incarnation that it requested.
+//! Responds once the node is admitted as a learner; the member list shows when it has been promoted.
 
 use axum::extract::State;
 use mortarmq_admin_api::ReadmitRequest;

@@ -1,7 +1,7 @@
-//! `GET /readyz[?role=leader]`: whether requests are served here, and what is worse than it should be.
+//! `GET /readyz[?role=leader]`: readiness probe. Reports whether this node serves requests, and anything that is degraded.
 //!
-//! Any node of a cluster that hears a leader serves any client, so a balancer may send them to all that are ready. Who would rather
-//! spare the hop to the one that leads asks with `role=leader`.
+//! Any node in contact with a leader serves any client, so a load balancer may use every ready node. To avoid the extra hop to
+//! the leader, probe with `role=leader`.
 
 use axum::extract::State;
 use mortarmq_admin_api::{Ready, Role};

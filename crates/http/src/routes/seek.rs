@@ -1,4 +1,4 @@
-//! `POST /v1/topics/{topic}/groups/{group}/seek`: a group goes on from another place.
+//! `POST /v1/topics/{topic}/groups/{group}/seek`: moves a consumer group to another position.
 
 use axum::extract::State;
 use mortarmq_admin_api::SeekRequest;

@@ -1,6 +1,6 @@
-//! `POST /v1/topics/{topic}/dlq`: dead letters go back to where they died, or are dropped.
+//! `POST /v1/topics/{topic}/dlq`: redrives dead letters to their source, or drops them.
 //!
-//! It is answered when all are done, however long that takes at the rate that was asked for. A client that goes away ends it.
+//! Responds when all are processed, however long that takes at the requested rate. The operation stops if the client disconnects.
 
 use axum::extract::State;
 use mortarmq_admin_api::DeadLetterRequest;

@@ -1,4 +1,4 @@
-//! `GET /v1/topics[?limit=&page_token=]`: all topics, by name, page by page.
+//! `GET /v1/topics[?limit=&page_token=]`: lists topics, sorted by name and paginated.
 
 use axum::Extension;
 use axum::extract::State;

@@ -1,4 +1,4 @@
-//! `GET /v1/topics/{topic}/trace?partition=&sequence=`: the life of one message (P7).
+//! `GET /v1/topics/{topic}/trace?partition=&sequence=`: the history of one message (P7).
 
 use axum::extract::State;
 use mortarmq_node::{Query, QueryResponse};

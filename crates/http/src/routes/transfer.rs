@@ -1,4 +1,4 @@
-//! `POST /v1/cluster/leader/transfer`: another node leads from now on. Answered when it does.
+//! `POST /v1/cluster/leader/transfer`: transfers leadership to another node. Responds once that node is the leader.
 
 use axum::extract::State;
 use mortarmq_admin_api::TransferRequest;

@@ -1,4 +1,4 @@
-//! A node that answers from a table, a real server over it, and a client that shows the bytes of the answer.
+//! Test fixtures: a fake node with canned responses, a real HTTP server on top, and a client that exposes the raw response.
 
 use std::collections::BTreeMap;
 use std::net::SocketAddr;

@@ -1,4 +1,4 @@
-//! The admin listener: what the operator routes ask of this process.
+//! The server's `NodeHandle` implementation, through which the admin API reaches the node and the process.
 
 use std::path::PathBuf;
 use std::sync::Arc;

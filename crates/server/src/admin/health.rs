@@ -1,4 +1,4 @@
-//! How a node stands in its cluster, as its operators are told: its role, whether it is ready, how the others follow.
+//! Node health as reported to operators: role, readiness, and the replication status of followers.
 
 use mortarmq_admin_api::{PeerStatus, Replication, Role};
 use mortarmq_node::{PeerState, PeerView};

@@ -1,7 +1,7 @@
-//! The sockets of the admin listener: so many and no more, and none that is held open by doing nothing.
+//! The admin listener's sockets, with a connection limit and idle timeouts.
 //!
-//! HTTP is spoken above; what can be told from the bytes alone is when a peer last moved. With TLS the bytes are those
-//! inside it: a handshake has to be through before the first of them is late.
+//! This layer sits below HTTP and sees only bytes, so its timeouts are based on the peer's last activity. With TLS it counts
+//! plaintext bytes, so the handshake must finish within the timeout for the first byte.
 
 use std::io::{self, IoSlice};
 use std::net::SocketAddr;

@@ -1,4 +1,4 @@
-//! The client listener: one task that accepts, one task per connection.
+//! The client listener: one accept task, plus one task per connection.
 
 use std::io;
 use std::sync::Arc;

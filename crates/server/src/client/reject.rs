@@ -1,4 +1,4 @@
-//! What becomes of a connection for which there is no place: it is told why, and closed.
+//! Rejects connections over the connection limit: sends the reason, then closes.
 
 use std::sync::Arc;
 use std::time::Duration;

@@ -1,4 +1,4 @@
-//! The threads that carry the sockets.
+//! The tokio runtime that runs all socket I/O.
 
 use std::io;
 use std::ops::Deref;

@@ -1,4 +1,4 @@
-//! What a node shows to those who connect over TLS, and what to the other nodes: read at the start, and again when asked for.
+//! The node's TLS certificates, for its listeners and for peer links. Loaded at startup and reloaded on request.
 
 use mortarmq_transport::{Acceptor, FileFault, Mutual, MutualFiles};
 

@@ -1,4 +1,4 @@
-//! Who may connect: without credentials, this machine only.
+//! Listen address validation: without credentials, only loopback addresses are allowed.
 
 use std::net::{IpAddr, Ipv4Addr, SocketAddr};
 

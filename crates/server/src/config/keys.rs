@@ -1,4 +1,4 @@
-//! The keys: one row each, with what they take, their default, and whether this version has what they are about.
+//! The table of configuration keys: each key's type, its default, and whether this version supports it.
 
 use super::value::Value;
 

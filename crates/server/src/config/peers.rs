@@ -1,4 +1,4 @@
-//! The nodes of a cluster: who they are, where they are reached, and the secret that they share.
+//! Cluster configuration: node ids, their addresses, and the shared secret.
 
 use std::net::SocketAddr;
 

@@ -1,3 +1,5 @@
+//! Tests of configuration loading: defaults, precedence, file formats and validation errors.
+
 use std::path::PathBuf;
 
 use mortarmq_shard::DefaultKey;

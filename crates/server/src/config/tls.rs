@@ -1,4 +1,4 @@
-//! The files of TLS: a certificate and its key, both or neither; and those of links between nodes, all or none.
+//! TLS file settings. A certificate and its key must be set together; the files for peer links must be all set or all unset.
 
 use std::path::PathBuf;
 

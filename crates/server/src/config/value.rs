@@ -1,4 +1,4 @@
-//! Values: typed once, when they are read.
+//! Configuration values, parsed into their types once at load time.
 
 use std::net::{IpAddr, Ipv4Addr, SocketAddr};
 use std::path::PathBuf;

@@ -1,7 +1,7 @@
-//! The journal writer: one batch after the other, each written and fsynced before it is told.
+//! The journal writer: writes and fsyncs batches one at a time, and reports each only once it is durable.
 //!
-//! On a full disk it takes from the reserve. With that used up it waits for room: nothing is confirmed meanwhile, and
-//! nothing lost (failure rule 8).
+//! On a full disk it draws on the reserve. Once the reserve is exhausted it waits for free space; meanwhile nothing is
+//! acknowledged and nothing is lost (failure rule 8).
 
 use std::sync::Arc;
 use std::sync::atomic::Ordering;

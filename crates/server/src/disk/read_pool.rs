@@ -1,4 +1,4 @@
-//! The read pool: payloads for deliveries, peeks and traces are read here, never in the shard's loop.
+//! The read thread pool. Payloads for deliveries, peeks and traces are read here, never on the shard loop.
 
 use std::io;
 use std::sync::mpsc::{self, Receiver, Sender};

@@ -1,5 +1,5 @@
-//! From a configuration to a node, and what the operator is told on the way. How a data directory becomes a node,
-//! `mortarmq_node::drive` decides.
+//! Startup recovery: builds a node from the configuration and logs progress for the operator. The recovery logic itself is in
+//! `mortarmq_node::drive`.
 
 use std::sync::Arc;
 use std::time::Instant;

@@ -1,4 +1,4 @@
-//! The scrub: reads everything again in the background, at a bounded rate, and says what is damaged (P11).
+//! The scrub thread: rereads all stored data in the background at a limited rate and reports corruption (P11).
 
 use std::collections::BTreeSet;
 use std::io;

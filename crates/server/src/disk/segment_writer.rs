@@ -1,9 +1,9 @@
-//! The segment writer: appends records and ledger events behind the journal, and makes checkpoints. No publish waits for
-//! it.
+//! The segment writer: appends records and ledger events after they are journaled, and writes checkpoints. No publish waits
+//! for it.
 //!
-//! On a full disk it takes from the reserve. With its part used up it keeps what it was given in memory, goes on taking
-//! work and tries again; a checkpoint is put off (failure rule 8). It never waits for room inside a job: the next one
-//! may be the checkpoint that makes some.
+//! On a full disk it draws on the reserve. Once its share is exhausted it buffers pending work in memory, keeps accepting jobs
+//! and retries; a checkpoint is postponed (failure rule 8). It never waits for space inside a job, because the next job may be
+//! the checkpoint that frees some.
 
 use std::io;
 use std::sync::Arc;

@@ -1,4 +1,4 @@
-//! The disk watch, and what of the room on the disk is logged. Who gets how much of it, `mortarmq_node::drive` decides.
+//! Monitors free disk space and logs changes in its state. The policy for allocating space is in `mortarmq_node::drive`.
 
 use std::io;
 use std::path::Path;

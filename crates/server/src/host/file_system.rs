@@ -1,4 +1,4 @@
-//! The file system a folder lies on, as far as it matters for what is kept there.
+//! Detects a directory's file system type and classifies its durability.
 
 use std::io;
 use std::path::Path;

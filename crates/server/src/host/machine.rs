@@ -1,4 +1,4 @@
-//! What the machine tells of this process, for metrics. What cannot be told is left out.
+//! Memory and disk usage of this process, for metrics. Values that the system cannot provide are omitted.
 
 use std::path::Path;
 use std::time::Duration;

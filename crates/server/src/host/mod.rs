@@ -1,4 +1,4 @@
-//! What the server needs from the operating system: resource usage, file systems, file limits and random numbers.
+//! Operating system queries: resource usage, file systems, file limits and random numbers.
 
 pub(crate) mod file_system;
 pub(crate) mod machine;

@@ -1,5 +1,5 @@
-//! How many connections there may be, so that they never take the file handles that storage needs: a segment file that
-//! cannot be opened ends the process (failure rule 2), and no number of clients may bring that about.
+//! Derives connection limits from the open file limit, so that connections never use the descriptors that storage needs. Failing
+//! to open a segment file terminates the process (failure rule 2), and no number of clients may cause that.
 
 use rustix::process::{Resource, Rlimit, getrlimit, setrlimit};
 

@@ -1,4 +1,4 @@
-//! The series about the other nodes: of a leader about those that follow it, and of any node about what it sent.
+//! Replication metrics: per-follower series on the leader, and traffic sent to each peer on every node.
 
 use mortarmq_admin_api::BrokerStatus;
 use mortarmq_types::NodeId;

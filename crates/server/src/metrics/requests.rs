@@ -1,4 +1,4 @@
-//! Requests by op and code: one counter for each pair, without a lock, because every request passes here.
+//! Request counters, one per pair of op and result code. They are lock-free because every request updates one.
 
 use std::sync::atomic::{AtomicU64, Ordering};
 

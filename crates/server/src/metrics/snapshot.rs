@@ -1,8 +1,8 @@
-//! The series of topics, groups and partitions: copies of one snapshot of the state machine.
+//! Topic, consumer group and partition series, copied from one snapshot of the state machine.
 //!
 //! # Invariants
-//! 1. Within one scrape, for every topic and group: obliged = delivered + dropped (over its reasons) + dlq + lag (P9).
-//! 2. Every path has every row, also at zero: a query that adds and compares series finds nothing where one is missing.
+//! 1. Within one scrape, for every topic and group: obliged = delivered + dropped (summed over reasons) + dlq + lag (P9).
+//! 2. Every group has every row, even at zero: a query that adds or compares series returns nothing if one is missing.
 
 use mortarmq_admin_api::{GroupStats, StatsView, TopicStats};
 use mortarmq_types::{Cause, DropReason};

@@ -1,3 +1,5 @@
+//! Tests of the scrape output: names, types, labels, format and the balance (P9).
+
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 

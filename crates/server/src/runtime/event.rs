@@ -1,4 +1,4 @@
-//! What reaches the shard's loop, and what it sends to connections.
+//! The shard loop's input events, and the messages that it sends to connections.
 
 use std::time::Duration;
 

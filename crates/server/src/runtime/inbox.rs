@@ -1,14 +1,14 @@
-//! The way into the shard's loop: many send, the loop takes all that is there at once.
+//! The shard loop's inbox: a multi-producer queue that the loop drains all at once, with wake-ups avoided where possible.
 //!
-//! A wake-up costs about as much as a message. While the shard's thread is away, writing the journal, a request can only join the
-//! next batch, so it wakes nobody: the thread finds it when it is back. Its stand-in is called for what cannot wait and when much
-//! has come, and looks by itself after [`PATIENCE`]. A batch that waits for connections to publish again is another matter:
-//! whatever else comes may be what it waits for.
+//! A wake-up costs about as much as handling a message. While the shard thread writes the journal, a request can only join the
+//! next batch, so it wakes no thread and is picked up after the write. The standby thread is woken for urgent events or a large
+//! backlog, and checks by itself after [`PATIENCE`]. Group commit linger is different: while a batch waits for connections to
+//! publish again, any other request may end the wait, so it wakes the loop.
 //!
 //! # Invariants
-//! 1. Events are taken in the order in which they were sent.
-//! 2. What cannot wait wakes one of the two at once, and with it everything before it.
-//! 3. While the shard's thread is away, the stand-in never sleeps without a bound.
+//! 1. Events are received in the order in which they were sent.
+//! 2. An urgent event wakes one of the two threads immediately, which also handles every event before it.
+//! 3. While the shard thread is writing the journal, the standby thread never sleeps without a timeout.
 
 use std::collections::VecDeque;
 use std::mem::{swap, take};

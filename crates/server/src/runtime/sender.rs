@@ -1,6 +1,6 @@
-//! The way from the shard's loop to one connection. The loop never waits, so the channel has no bound; what slow
-//! consumers let pile up in all channels together has one. Once it is passed, whoever holds more than an equal share is
-//! told to reconnect and keep up (failure rule 9).
+//! The channel from the shard loop to one connection. The loop must not block, so each channel is unbounded, but all channels
+//! share one byte budget for the backlog of slow consumers. When it is exceeded, connections holding more than an equal share
+//! are told to reconnect and keep up (failure rule 9).
 
 use std::collections::VecDeque;
 use std::future::poll_fn;

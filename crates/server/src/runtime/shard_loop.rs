@@ -1,5 +1,5 @@
-//! The shard's loop: it owns the node. It takes events, gives them to the node with the clocks, and hands out what the node asks
-//! for. It never blocks on anything but its own inbox. Who turns it: [`crate::runtime::shard_threads`].
+//! The shard's event loop, which owns the node. It feeds events and clock readings to the node and dispatches the node's outputs.
+//! It blocks only on its own inbox. The threads that run it are in [`crate::runtime::shard_threads`].
 
 use std::sync::Arc;
 use std::sync::atomic::Ordering;

@@ -1,11 +1,11 @@
-//! The two threads of a shard. One turns the loop, and writes each batch of the journal itself; while it does, the other stands
-//! in for it where something cannot wait. So a publish is handed from thread to thread twice, not four times, and a disk that
-//! hangs holds up neither ticks nor peers nor answers that need no write.
+//! A shard's two threads. The shard thread runs the event loop and writes each journal batch itself; during a write, the standby
+//! thread runs the loop for urgent events. A publish therefore crosses threads twice instead of four times, and a hung disk
+//! does not delay ticks, peer messages, or responses that need no write.
 //!
 //! # Invariants
-//! 1. The loop is never held while the disk is waited for.
-//! 2. The stand-in turns it only while the shard's thread is away; that one looks for jobs before it sleeps, so none is left
-//!    lying that the stand-in's turn has made.
+//! 1. The loop's lock is never held while waiting for the disk.
+//! 2. The standby thread runs the loop only while the shard thread is busy with the journal. The shard thread checks for jobs
+//!    before it sleeps, so a job created by the standby thread is never missed.
 //!
 //! # Source
 //! Failure rule 2; docs/decisions/023-the-loop-writes-the-journal.md.

@@ -1,4 +1,4 @@
-//! What all connections of a process share.
+//! State shared by all connections of a process.
 
 use std::sync::atomic::{AtomicBool, AtomicU8, AtomicU32, AtomicU64, Ordering};
 use std::sync::{Arc, Mutex, PoisonError};

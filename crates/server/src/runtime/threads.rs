@@ -1,4 +1,4 @@
-//! Threads that must not die alone: a panic in one of them ends the process.
+//! Spawns fail-stop threads: a panic in any of them aborts the process.
 
 use std::io;
 use std::thread::{Builder, JoinHandle};

@@ -1,8 +1,7 @@
-//! Wakes the connections for which the loop has something, all of a turn together.
+//! Batches the wake-ups of connection tasks, once per iteration of the shard loop.
 //!
-//! A wake-up from another thread costs a system call when the socket threads sleep, and a system that is busy runs the
-//! woken at once and the waker later, once for each. So the loop wakes one task, and this one, on a thread of the sockets,
-//! all others.
+//! A cross-thread wake-up costs a system call when the socket threads are asleep, and on a busy system each one lets the woken
+//! thread preempt the waker. So the loop wakes a single task, which runs on a socket thread and wakes all the others.
 
 use std::mem::take;
 use std::task::Waker;

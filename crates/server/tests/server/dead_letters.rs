@@ -1,4 +1,4 @@
-//! Dead letters over a socket: both ways to say that a message is dead, and what is read from the dead-letter topic.
+//! Dead letters over a socket: dead-lettering by SETTLE and by NACK, and consuming from the dead-letter topic.
 
 use mortarmq_wire::ops::{DeliveryRef, Metadata, MetadataOk, Nack, NackReason, Settle, SettleItem, SettleKind};
 use mortarmq_wire::{ErrorCode, List, Op};

@@ -1,4 +1,4 @@
-//! What a node does with clients that take more than their part: each is held to a bound, and the others go on.
+//! Resource limits: a client that exceeds its share is held to a limit, and other clients are still served.
 
 use std::collections::BTreeSet;
 use std::net::TcpStream;

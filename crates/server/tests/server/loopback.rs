@@ -1,4 +1,4 @@
-//! A whole node over a socket: raw frames in and out, a stop, and a start on the same folder.
+//! End-to-end tests of one node over a socket: raw frames, shutdown, and restart on the same data directory.
 
 use std::collections::BTreeMap;
 use std::time::Duration;

@@ -1,4 +1,4 @@
-//! What ends a PULL: as many messages or bytes as it asks for, a message that does not fit, or its time.
+//! Conditions that complete a PULL: its message or byte limit, a message that does not fit, or its timeout.
 
 use std::collections::BTreeMap;
 

@@ -1,4 +1,4 @@
-//! A member over sockets: it is a session, and neither a connection nor a process of the node.
+//! Session resumption over sockets: a member is a session that outlives both its connection and the node's process.
 
 use std::time::Duration;
 

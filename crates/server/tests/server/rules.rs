@@ -1,4 +1,4 @@
-//! Statements of docs/reference/wire.md over a real socket, one test each, where no other test is named for them.
+//! One socket-level test for each statement in docs/reference/wire.md that has no dedicated test elsewhere.
 
 use std::collections::BTreeSet;
 use std::time::{Duration, Instant};

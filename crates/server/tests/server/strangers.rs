@@ -1,9 +1,9 @@
-//! Many connections: idle ones, busy ones, and ten thousand that speak nonsense, slowly or in halves.
+//! Load tests with many connections: idle ones, busy ones, and up to ten thousand that send garbage, slow or partial frames.
 //!
-//! `MORTARMQ_STRANGERS=10000 cargo test --profile ci -p mortarmq-server --test server --locked strangers:: -- --nocapture` is the whole
-//! of it, and judges how long a client waits meanwhile: 500 come a second (`MORTARMQ_STRANGERS_PER_S`), since strangers who
-//! come as fast as this machine can make them take its processors, whatever the node does. Without it 400 come, and only counts
-//! are judged.
+//! By default 400 misbehaving clients connect and only counts are checked. The full run also checks a normal client's latency:
+//! `MORTARMQ_STRANGERS=10000 cargo test --profile ci -p mortarmq-server --test server --locked strangers:: -- --nocapture`
+//! It opens 500 connections per second (`MORTARMQ_STRANGERS_PER_S`), because unthrottled clients on the same machine would
+//! saturate its CPUs regardless of what the node does.
 
 use std::io::{Read, Write};
 use std::net::{SocketAddr, TcpStream};

@@ -1,5 +1,5 @@
-//! The time-outs of a connection over a real socket. They are those of the protocol but for their length: a test that waits
-//! 45 s is one that nobody runs.
+//! Connection timeouts over a real socket. The tests use the protocol's timeouts with shorter durations, because waiting 45 s
+//! would make them too slow to run routinely.
 
 use std::io::{Read, Write};
 use std::time::{Duration, Instant};

@@ -1,4 +1,4 @@
-//! TLS on both listeners: what goes through it, who is turned away, and what they are told.
+//! TLS on the client and admin listeners: accepted traffic, rejected peers, and the errors that they receive.
 
 use std::io::{ErrorKind, Read, Write};
 use std::net::{SocketAddr, TcpStream};

@@ -1,3 +1,5 @@
+//! Tests of mutual TLS between nodes: certificate validation and reloading.
+
 use std::io;
 use std::path::PathBuf;
 use std::time::Duration;

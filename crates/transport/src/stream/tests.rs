@@ -1,3 +1,5 @@
+//! Tests of TLS and MAC-protected streams over loopback sockets: data transfer, back-pressure, shutdown and errors.
+
 use std::io::{self, ErrorKind};
 use std::path::PathBuf;
 use std::time::Duration;

@@ -1,3 +1,5 @@
+//! Tests of the source scanner: blanking, function lengths and detection of test code.
+
 use super::{code_only, functions, test_module_files, without_tests, words};
 
 #[test]

@@ -1,4 +1,4 @@
-//! Arrows between crates only point down; `ARCHITECTURE.md` shows them.
+//! Tests that crates depend only on crates below them, as shown in `ARCHITECTURE.md`.
 
 use mortarmq_workspace_tests::boundaries::{ARROWS, ORDER, check, check_manifest};
 use mortarmq_workspace_tests::{Workspace, report};

@@ -1,4 +1,4 @@
-//! What a node is deployed with names settings, ports and versions of this workspace and no others.
+//! Tests that the deployment files use only this workspace's settings, ports and versions.
 
 use std::fs;
 use std::path::Path;

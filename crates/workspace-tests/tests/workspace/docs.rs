@@ -1,4 +1,4 @@
-//! Every link of the docs leads somewhere, and no file names a place of the machine it was written on.
+//! Tests that every documentation link resolves, and that no file mentions a path specific to the author's machine.
 
 use std::fs;
 

@@ -1,4 +1,4 @@
-//! A file has at most 500 lines without its tests, a function at most 70, and `lib.rs` is only a map.
+//! Tests the limits: at most 500 lines per file excluding tests, at most 70 per function, and no logic in `lib.rs`.
 
 use mortarmq_workspace_tests::limits::{MAX_FILE_LINES, MAX_FUNCTION_LINES, check, check_file};
 use mortarmq_workspace_tests::{RustFile, Workspace, report};

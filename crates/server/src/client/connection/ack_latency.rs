@@ -1,5 +1,4 @@
-//! How long messages take from publish to ack: a sample, as a clock and a table for every message would cost more than
-//! the figure is worth.
+//! Sampled publish-to-ack latency. A clock read and a table entry for every message would cost more than the metric is worth.
 
 use std::collections::BTreeMap;
 use std::time::Duration;

@@ -1,4 +1,4 @@
-//! The end of a connection, once it is served no more.
+//! Connection teardown: lingering close, and reporting TLS failures to the peer.
 
 use std::io;
 use std::time::Duration;

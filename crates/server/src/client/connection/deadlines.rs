@@ -1,4 +1,4 @@
-//! When a connection is given up: pure arithmetic over the moments at which things happened.
+//! Connection timeouts, computed as a pure function of event timestamps.
 
 use std::time::{Duration, Instant};
 

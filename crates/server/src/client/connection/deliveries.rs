@@ -1,4 +1,4 @@
-//! What came from the shard's loop and is not in the outbox yet, and which deliveries go back.
+//! Backlog of output from the shard loop that is not yet in the outbox, and the deliveries to release.
 
 use std::collections::{BTreeMap, VecDeque};
 

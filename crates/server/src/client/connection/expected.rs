@@ -1,5 +1,5 @@
-//! The answers that a connection waits for: the node answers in the order of the requests, this remembers what they
-//! were.
+//! FIFO queue of a connection's in-flight requests. The node responds in request order, so the queue matches each response to
+//! its request.
 
 use std::collections::VecDeque;
 use std::time::Instant;

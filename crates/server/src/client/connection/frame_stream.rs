@@ -1,4 +1,4 @@
-//! What a connection reads and writes: frames on a stream, or in the messages of a WebSocket over one.
+//! A connection's frame transport: either directly on a stream, or inside WebSocket messages.
 
 use std::io;
 use std::sync::Arc;

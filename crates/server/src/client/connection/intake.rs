@@ -1,4 +1,4 @@
-//! From received bytes to requests of the node: every complete frame of a read, in order.
+//! Decodes received bytes into node requests: every complete frame of a read, in order.
 
 use std::time::Instant;
 

@@ -1,11 +1,11 @@
-//! One client connection: one task that reads frames, hands them to the shard's loop, and writes what comes back.
+//! A client connection: one task that reads frames, passes them to the shard loop, and writes the responses and deliveries.
 //!
 //! # Invariants
-//! 1. Answers leave in the order of the requests; a closing ERR is the last frame.
-//! 2. A delivery of which no byte was written is given back if it is too late for its lease, or if the connection is ended
-//!    for taking its messages too slowly. Any other stays with its member, who is sent it again when it resumes.
-//! 3. What one connection keeps is bounded: one read and one frame in, [`outbox`]'s limit out, open requests by
-//!    [`expected`]. Messages in its channel are bounded by [`crate::runtime::sender`].
+//! 1. Responses are sent in request order; an ERR that closes the connection is the last frame.
+//! 2. A delivery with no byte written yet is released if it is too late for its lease, or if the connection is closed as a slow
+//!    consumer. Any other delivery stays with its member and is resent when the member resumes.
+//! 3. Memory per connection is bounded: input by one read and one frame, output by the limit in [`outbox`], in-flight requests by
+//!    [`expected`], and messages in its channel by [`crate::runtime::sender`].
 
 mod ack_latency;
 pub(crate) mod closing;

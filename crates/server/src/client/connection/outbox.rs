@@ -1,7 +1,7 @@
-//! The bytes on their way to a peer, and which messages among them can still be taken back.
+//! A connection's write buffer. It tracks which buffered messages are still unsent and can be withdrawn.
 //!
 //! # Invariants
-//! 1. `marks` names, in order, exactly the MSG frames of which no byte was handed to the system.
+//! 1. `marks` lists, in order, exactly the MSG frames of which no byte has been passed to the operating system.
 
 use std::collections::VecDeque;
 use std::ops::Range;

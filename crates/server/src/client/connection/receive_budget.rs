@@ -1,5 +1,5 @@
-//! The budget of large frames: a frame above 64 KiB takes its length from it before its bytes are read, so that many
-//! clients with large frames cannot take all memory together (failure rule 9).
+//! Shared memory budget for large frames. A frame over 64 KiB reserves its length before its bytes are read, so that many
+//! clients sending large frames cannot exhaust memory (failure rule 9).
 
 use std::future::Future;
 use std::pin::Pin;

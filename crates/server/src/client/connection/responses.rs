@@ -1,4 +1,4 @@
-//! From the node's answers to frames.
+//! Encodes the node's responses as frames.
 
 use bytes::BytesMut;
 use mortarmq_node::views::MetadataView;

@@ -1,4 +1,4 @@
-//! What a connection knows: its handles, the answers it waits for, and how far it has come.
+//! Per-connection protocol state: handles, in-flight requests and the connection's stage.
 
 use std::collections::BTreeMap;
 use std::net::{IpAddr, SocketAddr};

@@ -1,7 +1,7 @@
-//! What seldom happens is not asked for at every turn.
+//! A waker wrapper that avoids polling rarely ready futures on every wake-up.
 //!
-//! A connection's task is woken twice for each request, and a task does not learn who woke it: it would ask its timer and its
-//! signals each time, each behind a lock. Given a bell in place of the task's waker, they are asked only once they have rung.
+//! A connection's task wakes twice per request and cannot tell what woke it, so it would poll its timer and signals every time,
+//! taking a lock for each. With a `WakeFlag` in place of the task's waker, they are polled only after they have fired.
 
 use std::future::poll_fn;
 use std::sync::Arc;

@@ -1,4 +1,4 @@
-//! What a peer can do wrong between WebSocket and frames.
+//! Protocol errors by a peer in the WebSocket layer.
 
 use std::io;
 

@@ -1,4 +1,4 @@
-//! The HTTP request that becomes a WebSocket, and its answer.
+//! The WebSocket opening handshake: the HTTP upgrade request and its response.
 
 use tungstenite::handshake::machine::TryParse;
 use tungstenite::handshake::server::{Request, create_response, write_response};

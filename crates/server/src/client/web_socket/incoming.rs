@@ -1,4 +1,4 @@
-//! From the bytes of a WebSocket to those of frames, as they come.
+//! Streaming decoder from WebSocket bytes to wire protocol bytes.
 
 use std::io::Cursor;
 

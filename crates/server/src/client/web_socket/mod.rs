@@ -1,13 +1,13 @@
-//! WebSocket over a stream: bytes of frames in and out, one frame per binary message. Sans tasks: it is driven as a stream is.
+//! WebSocket transport: one wire protocol frame per binary message. It has no task of its own and is driven like a stream.
 //!
-//! A message is handed on as it comes, so that the connection's own time-outs and the receive budget see each byte of it:
-//! nothing of it is collected here.
+//! Messages are streamed through as they arrive and never reassembled here, so that the connection's timeouts and the receive
+//! budget see every byte.
 //!
 //! # Invariants
-//! 1. What is read of the stream is handed on by the same call, but for the beginning of a header (at most 14 bytes) and
-//!    the head of the handshake (at most [`HEAD_BYTES_MAX`]).
-//! 2. At most [`outgoing::BUFFERED_BYTES`] of messages wait for the stream: while any do, nothing more is taken.
-//! 3. A header is never written without a part of its message, so a message of which nothing was taken can be taken back.
+//! 1. Bytes read from the stream are passed on by the same call, except for a partial header (at most 14 bytes) and the
+//!    handshake's HTTP head (at most [`HEAD_BYTES_MAX`]).
+//! 2. At most [`outgoing::BUFFERED_BYTES`] of messages are buffered for the stream; while any are, no more are accepted.
+//! 3. A header is never written without part of its message, so a message with no byte accepted yet can still be withdrawn.
 //!
 //! # Source
 //! RFC 6455; docs/reference/wire.md, "WebSocket".

@@ -1,4 +1,4 @@
-//! Which pages may open a WebSocket: a browser says whose page asks, and sends it wherever that page wants.
+//! Origin allowlist for WebSocket connections. Browsers let any page connect to any host, but report the page's origin.
 
 use std::fmt;
 

@@ -1,4 +1,4 @@
-//! From the bytes of frames to those of a WebSocket: a binary message for each frame.
+//! Encoder from wire protocol bytes to WebSocket bytes: one binary message per frame.
 
 use std::io;
 

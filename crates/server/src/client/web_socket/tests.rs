@@ -1,4 +1,4 @@
-//! Bytes of a WebSocket, in every way they can be cut.
+//! Tests of the WebSocket handshake and decoder, with the input split into pieces of every size.
 
 use bytes::BytesMut;
 use tungstenite::protocol::frame::FrameHeader;

@@ -1,5 +1,5 @@
-//! How a node finds its place in its cluster before it recovers: it asks the others what their folders hold. What follows from the
-//! answers, `mortarmq_node::drive` decides.
+//! Cluster bootstrap, which runs before recovery: the node asks its peers for the state of their data directories.
+//! `mortarmq_node::drive` decides the next step from their responses.
 
 use std::collections::BTreeMap;
 use std::io;

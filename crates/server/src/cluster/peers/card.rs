@@ -1,8 +1,8 @@
-//! What a node says of itself with each sign of life: its version, its clock, its list of nodes and where its data lies. Nothing is
-//! decided by it; operators are told what would hurt one day.
+//! Node metadata sent with each link heartbeat: version, wall clock, peer list and storage device. It is used only to warn
+//! operators of latent problems and affects no decision.
 //!
-//! A sign is the payload of a sealed frame: wall clock u64 in milliseconds since 1970, digest of the list of nodes (8 bytes), digest
-//! of the device of the data folder (8), version (the rest, at most 32 bytes). An empty one says nothing.
+//! Payload of the MAC-protected frame: wall clock (u64, milliseconds since 1970), digest of the peer list (8 bytes), digest of
+//! the data directory's device (8 bytes), version (the rest, at most 32 bytes). An empty payload carries no metadata.
 
 use std::os::unix::fs::MetadataExt as _;
 use std::path::Path;

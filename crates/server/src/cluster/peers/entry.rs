@@ -1,4 +1,4 @@
-//! A node's way into its cluster: it listens for the others, finds out whose data it has, and makes its links.
+//! Startup sequence for joining the cluster: listen for peers, establish the data directory's identity, then open the links.
 
 use std::net::SocketAddr;
 use std::path::{Path, PathBuf};

@@ -1,17 +1,17 @@
-//! The first bytes of a link: who connects to whom, in which version, and the keys of both directions.
+//! The peer link handshake: mutual challenge-response authentication, version negotiation and one key per direction.
 //!
-//! Three messages of fixed shape, numbers big-endian, each behind its length as u16. Whoever dials says `hello`; the other answers `welcome` with
-//! a proof that it knows the secret; whoever dialled proves it too. All proofs and keys are HMAC-SHA-256 under the secret over a word of
-//! their own and both messages: they bind cluster, both nodes, the incarnations of their data, lane, direction, and a nonce of each.
+//! Three fixed-layout, big-endian messages, each with a u16 length prefix: the dialer's `hello`, the listener's `welcome` with
+//! proof of the shared secret, and the dialer's proof. Each proof and key is HMAC-SHA-256 under the secret, over its own label
+//! and both messages. It thus binds the cluster, both nodes, their incarnations, the lane, the direction and both nonces.
 //!
 //! | hello | welcome |
 //! |---|---|
-//! | magic `MMQL` u32 | version u16, the highest that both know |
-//! | lowest and highest version u16 each | verdict u8: 0 it may go on, else why not |
+//! | magic `MMQL` u32 | version u16, the highest that both support |
+//! | lowest and highest version u16 each | verdict u8: 0 if accepted, otherwise the rejection reason |
 //! | lane u8, from u16, to u16, incarnation u32 | node u16, incarnation u32 |
-//! | cluster 16 bytes, zeros on the lane for asking | cluster 16 bytes, or zeros |
+//! | cluster 16 bytes, zeros on the `Ask` lane | cluster 16 bytes, or zeros |
 //! | nonce 32 bytes | nonce 32 bytes |
-//! | peer_count u8, node ids u16 each, rising | proof 32 bytes |
+//! | peer_count u8, node ids u16 each, ascending | proof 32 bytes |
 
 use bytes::{Buf, BufMut};
 use hmac::{Hmac, KeyInit, Mac};

@@ -1,4 +1,4 @@
-//! Which life of each node's data belongs to the cluster, as far as this node has applied the log: an earlier one is heard no more.
+//! Each node's current incarnation, according to the log applied on this node. Earlier incarnations are fenced off.
 
 use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};

@@ -1,4 +1,4 @@
-//! What the other nodes say: the listener, and the task of each link that reads.
+//! Inbound peer links: the listener, and one reader task per link.
 
 use std::collections::BTreeMap;
 use std::io;

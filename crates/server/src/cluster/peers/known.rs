@@ -1,5 +1,5 @@
-//! What a node knows of its links to the others, for its operators: whether each is up, why not, and what the other node says of
-//! itself.
+//! Peer link status for operators: whether each link is up, the reason if it is down, and the metadata that the peer reports
+//! about itself.
 
 use std::collections::BTreeMap;
 use std::sync::{Mutex, MutexGuard, PoisonError};

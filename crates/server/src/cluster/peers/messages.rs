@@ -1,4 +1,4 @@
-//! The messages of a handshake: each behind its length as u16.
+//! Framing of handshake messages: each is prefixed with its length as u16.
 
 use std::io;
 

@@ -1,14 +1,14 @@
-//! The links to the other nodes: what they say arrives at the shard's loop, and what it says to them leaves.
+//! Peer links: the transport between the shard loop and the other nodes.
 //!
-//! A node dials each other one and only says something over the links that it dialled. So there are two pairs of them between any two
-//! nodes, in each direction one for the log and one for all else: votes, heartbeats and answers never wait behind entries. Whoever
-//! connects shows first that it knows the secret of the cluster and means this node; every frame is numbered and sealed. With the files of TLS all
-//! of it is encrypted, and both ends show a certificate before anything else.
-//! What is lost with a link is said again by whoever needs it.
+//! Each node dials every other node and sends messages only on links it dialed. Two nodes thus have four links: per direction,
+//! one for log entries and one for the rest, so that votes, heartbeats and responses never queue behind entries. The dialer
+//! first proves that it knows the cluster secret and is addressing this node. Every frame is numbered and has a MAC. With TLS
+//! configured, all traffic is encrypted and both ends present a certificate before anything else.
+//! Links do not retransmit: the layers above resend whatever they still need after a link breaks.
 //!
-//! Reading order: `entry.rs` (a node's way into its cluster), `tls.rs` (whether they are encrypted), `handshake.rs` (who connects to whom, and with which keys), `mortarmq_transport::mac` (frames), `outgoing.rs` and `incoming.rs` (the
-//! links), `assembly.rs` (how the nodes of a new cluster find each other), `lives.rs` (whose data counts), `card.rs` and `known.rs` (what nodes say of themselves, for
-//! their operators), `waiting_room.rs` (what operators are told before a node begins).
+//! Reading order: `entry.rs` (startup), `tls.rs` (encryption), `handshake.rs` (authentication, keys), `mortarmq_transport::mac`
+//! (frames), `outgoing.rs` and `incoming.rs` (the links), `assembly.rs` (cluster bootstrap), `incarnations.rs` (fencing),
+//! `card.rs` and `known.rs` (peer metadata and link status for operators), `startup_admin.rs` (admin responses during startup).
 
 mod assembly;
 mod card;

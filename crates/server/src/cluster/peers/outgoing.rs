@@ -1,4 +1,4 @@
-//! What this node says to the others: a queue for each of two links to each node, and the task that keeps a link up.
+//! Outbound peer links, two per peer. Each has a send queue and a task that keeps it connected.
 
 use std::collections::{BTreeMap, VecDeque};
 use std::io;

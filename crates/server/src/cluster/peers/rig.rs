@@ -1,4 +1,4 @@
-//! For tests of links: node 0, known as `localhost`, and node 1, known as `127.0.0.1`.
+//! Test fixtures for peer links: node 0 has the host name `localhost`, node 1 has `127.0.0.1`.
 
 use std::sync::Arc;
 

@@ -1,4 +1,4 @@
-//! What operators are told while a node waits for its place in its cluster: it lives, it is not ready, and why.
+//! Temporary admin listener used while a node waits to join its cluster. It reports that the node is live but not ready, and why.
 
 use std::net::SocketAddr;
 use std::sync::{Arc, Mutex, PoisonError};

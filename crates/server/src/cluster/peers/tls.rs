@@ -1,11 +1,11 @@
-//! Whether links are encrypted, and whose certificates make them: the same at both ends, or there is no link and both say why.
+//! Optional mutual TLS on peer links. Both ends must agree on TLS and the CA; otherwise there is no link and both report why.
 //!
-//! With the files of TLS both ends show a certificate first, and everything else takes place inside: the handshake, whose proofs
-//! then cover what only the two ends of this very session know, and the frames. A certificate names the host by which `peers` lists
-//! its node; whoever dials looks at that before it says anything, whoever is dialled once it knows which node the other claims to be.
+//! With TLS configured, both ends present certificates first; the peer handshake and all frames then run inside the session, and
+//! the handshake proofs are channel-bound to it. A certificate must name the host under which `peers` lists its node. The dialer
+//! checks this before it sends anything, the listener once it knows which node the dialer claims to be.
 //!
-//! An end that cannot go on says so with a notice, a message of `MMQN` and its number, where the answer to a hello is expected. Nobody
-//! can prove it, so nothing but a line in a log follows from it.
+//! An end that rejects the link sends a notice (`MMQN` and a reason code) in place of the response to `hello`. Notices are
+//! unauthenticated, so their only effect is a log line.
 
 use std::collections::BTreeMap;
 use std::io;

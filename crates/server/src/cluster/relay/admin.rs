@@ -1,4 +1,4 @@
-//! A request of an operator is answered by the node that leads.
+//! Proxies admin API requests to the leader, except those about this node itself.
 
 use std::io;
 use std::sync::Arc;

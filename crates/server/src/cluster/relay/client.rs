@@ -1,8 +1,8 @@
-//! A client's connection goes on at the node that leads.
+//! Proxies a client connection to the leader.
 //!
-//! It goes there with its first request that needs the leader, once everything before is answered. The leader is told what the client
-//! had said (CONNECT), and asked for the topics that it has handles of, in their order, so that these are the same there. From then on
-//! bytes are carried both ways, and neither end notices.
+//! Proxying starts at the first request that needs the leader, once all earlier requests are answered. This node replays the
+//! client's CONNECT and looks up the client's topics in handle order, so that the leader assigns the same handles. From then on
+//! bytes are copied in both directions, transparently to both ends.
 
 use std::future::poll_fn;
 use std::io;

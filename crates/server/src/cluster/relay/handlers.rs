@@ -1,4 +1,4 @@
-//! The leader's side: it serves those that came to another node as its own.
+//! The leader's side of proxying: serves proxied connections with the same handlers as direct ones.
 
 use std::sync::Arc;
 

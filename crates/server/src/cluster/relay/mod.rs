@@ -1,11 +1,11 @@
-//! Any node serves any client: what only the leader can answer is carried to it.
+//! Proxying to the leader, so that any node can serve any client.
 //!
-//! Publishes and what is answered once are forwarded by the node itself (docs/decisions/015-forwarding.md). Whoever consumes needs a
-//! connection that the leader knows, and an operator's request is a stream of its own: both are carried as they are, over a
-//! connection of their own to the leader's `listen_peer`, sealed or in TLS as all that nodes say to each other. What comes that way is never
-//! carried on: one hop. When the leader is another one, the carried connection ends, and the client resumes wherever it likes.
+//! The node itself forwards publishes and other single-response requests (docs/decisions/015-forwarding.md). A consumer needs a
+//! connection that the leader knows, and an admin request is its own stream, so both are proxied unchanged over a dedicated
+//! connection to the leader's `listen_peer`, protected by a MAC or TLS like all peer traffic. It is never proxied again (one hop
+//! at most). When the leader changes, the proxied connection closes and the client resumes at any node.
 //!
-//! Reading order: `client.rs` (a client's connection goes on at the leader), `operator.rs` (one request does), `doors.rs` (the leader's side).
+//! Reading order: `client.rs` (client connections), `admin.rs` (admin requests), `handlers.rs` (the leader's side).
 
 mod admin;
 mod client;

@@ -1,3 +1,5 @@
+//! Tests of the segment writer, mostly on a full disk (failure rule 8).
+
 use super::{SegmentJob, SegmentSender, start};
 use crate::disk::space_watch;
 use crate::runtime::event::Event;

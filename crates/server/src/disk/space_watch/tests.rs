@@ -1,3 +1,5 @@
+//! Tests of the disk space thresholds and the reserve (failure rule 8).
+
 use super::{open, wait};
 use crate::runtime::event::Event;
 use crate::runtime::inbox::{Inbox, inbox};

@@ -1,4 +1,4 @@
-//! Frames that are none, ops that are none, and what comes before or as CONNECT.
+//! Malformed frames, unknown ops, and errors before or in CONNECT.
 
 use bytes::BytesMut;
 use mortarmq_wire::ErrorCode::{

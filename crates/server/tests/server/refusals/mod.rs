@@ -1,8 +1,8 @@
-//! Every refusal of the wire protocol over a real socket: its code, its outcome, the op it answers, a text that says what
-//! to do, whether the connection stays, and that nothing was stored. One row per refusal, in the files beside this one.
+//! Table-driven tests of every wire protocol rejection over a real socket, one row each in the sibling files. A row checks the
+//! code, outcome and op, that the text says what to do, whether the connection stays open, and that nothing was stored.
 //!
-//! The disk that is full has a test of its own, with a real full disk (crates/mortarmq/tests/cli/full_disk.rs); a client
-//! without a place stands in `limits.rs`.
+//! Tested elsewhere: a full disk, using a real one (crates/mortarmq/tests/cli/full_disk.rs), and the connection limit
+//! (`limits.rs`).
 
 mod consume;
 mod early;

@@ -1,4 +1,4 @@
-//! A node on a free port, and a client that speaks raw frames.
+//! Test fixtures: a node on a free port, and a client that sends and receives raw frames.
 
 use std::collections::VecDeque;
 use std::io::{ErrorKind, Read, Write};

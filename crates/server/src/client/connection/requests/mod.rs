@@ -1,4 +1,4 @@
-//! What each op asks of the node. One file per group of ops; none of them decides anything that the node could decide.
+//! Translates each op into a node request, one file per group of ops. Any decision that the node can make is left to the node.
 
 pub(crate) mod consume;
 pub(crate) mod publish;

@@ -1,4 +1,4 @@
-//! SETTLE, ACK and NACK: one request of the node for all of them.
+//! SETTLE, ACK and NACK, which all map to the same node request.
 
 use mortarmq_node::{Failure, Request, Single, fold};
 use mortarmq_shard::SettleKind;

@@ -1,4 +1,4 @@
-//! Method: a node that dials and one that is dialled over a socket of this machine, each with or without files of TLS.
+//! Tests of a dialing and a listening node over a loopback socket, each with or without TLS configured.
 
 use mortarmq_transport::{Mutual, MutualFiles, Stream};
 use rcgen::{BasicConstraints, CertificateParams, IsCa, Issuer, KeyPair};
