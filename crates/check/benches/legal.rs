@@ -1,8 +1,8 @@
-//! How fast a legal history is judged, reading included, and in how much memory.
+//! Benchmark of checker throughput (parsing included) and memory use on a history without violations.
 //!
-//! `cargo bench -p mortarmq-check --bench legal -- 10000000` writes a history of so many operations to a temporary file, judges
-//! it on one core, and prints operations per second and the peak of resident memory. Without a number: 100,000, 1,000,000 and
-//! 10,000,000, each in a process of its own, so that the peaks do not mix.
+//! `cargo bench -p mortarmq-check --bench legal -- 10000000` writes a history of that many operations to a temporary file, checks
+//! it on one core, and prints operations per second and peak resident memory. Without a number it runs 100,000, 1,000,000 and
+//! 10,000,000 operations, each in its own process so that the peaks are measured separately.
 
 use std::io::{BufWriter, Write};
 use std::path::{Path, PathBuf};

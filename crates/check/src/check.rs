@@ -1,4 +1,4 @@
-//! Reads a history, sorts it, has it judged and reports.
+//! Entry point of the checker: reads a history, sorts its records, runs the passes and builds the report.
 
 use mortarmq_history::{ReadError, Reader, Record};
 

@@ -1,4 +1,4 @@
-//! What a rule found, and how often each rule looked.
+//! Findings produced by the rules, and per-rule counts of the checks made.
 
 use hashbrown::HashSet;
 

@@ -1,20 +1,20 @@
-//! The judge of histories: reads what clients of a broker recorded, and says whether the contract held.
+//! History checker: reads the operations that a broker's clients recorded and decides whether the contract held.
 //!
-//! It knows nothing of any broker's insides and shares no code with this one's: it judges any broker by what its clients saw.
-//! The format is `docs/reference/history.md`, the rules and verdicts are `docs/reference/verdicts.md`.
+//! This is a black-box checker. It shares no code with MortarMQ's broker and can check any broker from what its clients observed.
+//! See `docs/reference/history.md` for the input format and `docs/reference/verdicts.md` for the rules and verdicts.
 //!
-//! [`check`] is all there is to call. How it works, in the order of a record's way:
+//! [`check`] is the only entry point; `options` configures it. A record passes through these stages:
 //!
-//! 1. `check` reads the files and sorts records by when they were answered; `intake` makes them small (`operation`), and
-//!    puts what they say of the whole run into the `context`.
-//! 2. `judge` gathers the records of each message (`message`). When nothing more is expected of one, it is put together
-//!    (`pair`), all rules about one message are asked (`rules`, one file each), and it is forgotten.
-//! 3. `finish`: what a rule needs of forgotten messages is read a second time (`look`); then come the rules about keys
-//!    (`keys`, `rules/order`) and whole paths (`books`).
-//! 4. `verdict` makes one word of it, `evidence` fetches the records that prove it, `report` prints it.
+//! 1. `check` reads the files and sorts records by response time. `passes/intake` converts them to a compact form
+//!    (`model/operation`) and stores run-wide information in `model/context`.
+//! 2. `passes/checker` collects each message's records (`model/message`). Once no more are expected, it groups them by path
+//!    (`model/pair`), runs the per-message rules (`rules/`, one file each) and evicts the message from memory.
+//! 3. `passes/finish` rereads evicted messages that a rule still needs (`passes/second_pass`), then runs the rules about keys
+//!    (`passes/keys`, `rules/order`) and whole paths (`passes/counts`).
+//! 4. `verdict` reduces the findings (`finding`) to a verdict, `passes/evidence` fetches their records, and `report` prints them.
 //!
-//! The terms: `span` (certainly before), `lease`, `pair`; `search` has the states of a pair and looks for an order.
-//! Start with `span`, `pair` and a rule, such as `rules/double_lease`.
+//! A *path* is one consumer group on one topic; a *pair* is a (message, path). `model/span` defines "certainly before",
+//! `model/lease` bounds leases, and `search` checks linearizability. Read `span`, `pair` and `rules/double_lease` first.
 
 mod check;
 mod finding;

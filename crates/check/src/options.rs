@@ -1,4 +1,4 @@
-//! What the caller asks of a check.
+//! Checker options: the contract to check against, thresholds and limits.
 
 /// Which contract a broker is held to.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]

@@ -1,4 +1,4 @@
-//! What a check says, before it is printed.
+//! The result of a check, independent of the output format.
 
 pub(crate) mod html;
 pub(crate) mod json;

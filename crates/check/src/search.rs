@@ -1,12 +1,12 @@
-//! The contract's states of a pair, and the search for an order of its operations that walks them.
+//! Linearizability check for one pair: searches for an order of its operations that the contract's state machine accepts.
 //!
-//! With commit indexes on every answer the order is given and this is a replay; without, it is a memoised search: the same
-//! set of operations done, in the same state, is never looked at twice. What only repeats something is taken as soon as it can be, and
-//! nothing else is tried there: n retries of one ack would be 2^n sets.
+//! If every response carries a commit index, the order is known and is simply replayed. Otherwise the search is memoised: each
+//! combination of completed operations and state is visited once. An operation that only repeats an earlier one is taken as soon
+//! as it can be, without trying alternatives, because n retries of one ack would otherwise produce 2^n sets.
 //!
 //! # Source
-//! The life of a pair: absent → pending → leased → acked, dead or pending again. Wing and Gong's search for a linearization,
-//! with the memo of Lowe.
+//! The pair lifecycle: absent → pending → leased → acked, dead or pending again. Wing and Gong's linearizability search, with
+//! Lowe's memoisation.
 
 use hashbrown::HashSet;
 

@@ -1,4 +1,4 @@
-//! From what was found to one word.
+//! Reduces the findings of a check to a single verdict.
 
 use mortarmq_history as history;
 

@@ -1,4 +1,4 @@
-//! Publishes messages for later, and shows when each comes.
+//! Publishes delayed messages and prints when each one arrives.
 //!
 //!     cargo run -p mortarmq-client --example delayed
 

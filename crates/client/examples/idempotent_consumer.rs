@@ -1,10 +1,10 @@
-//! A consumer whose effects happen once each, though messages may come twice.
+//! An idempotent consumer: each side effect happens exactly once, although a message may be delivered twice.
 //!
-//! A broker cannot promise that: it does not know whether a consumer that died had done its work. So the consumer writes
-//! down, in the transaction of the effect itself, for which order it was. A message that comes again finds its order there.
-//! The order's own id is the key, not the message's sequence: an order that somebody published twice has one effect too.
+//! A broker cannot guarantee this, because it does not know whether a crashed consumer had finished its work. So the consumer
+//! records the order id in the same transaction as the side effect, and skips a redelivered message whose id is already there.
+//! The deduplication key is the order id, not the message's sequence, so an order published twice also takes effect once.
 //!
-//! Kill it with `kill -9` while it works, and start it again: the balance is right.
+//! Kill it with `kill -9` while it works and restart it: the balance is still correct.
 //!
 //!     cargo run -p mortarmq-client --example producer
 //!     EFFECTS=effects.sqlite cargo run -p mortarmq-client --example idempotent_consumer

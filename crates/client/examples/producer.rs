@@ -1,6 +1,6 @@
-//! Publishes twenty orders, all under way at once, and tells of each what became of it.
+//! Publishes twenty orders, all in flight at once, and prints the outcome of each.
 //!
-//! Run it twice: the second time nothing new is stored, because each order has an idempotency key.
+//! Run it twice: the second run stores nothing new, because each order has an idempotency key.
 //!
 //!     mortarmq serve --dev
 //!     cargo run -p mortarmq-client --example producer

@@ -1,4 +1,4 @@
-//! Asks for messages when it wants some, ten at a time, until there are none: a job that runs now and then.
+//! Pulls messages ten at a time until none are left, as a periodic batch job would.
 //!
 //!     cargo run -p mortarmq-client --example pull
 

@@ -1,7 +1,7 @@
-//! Gives each message to a command, four at once and never two of one key: on stdin the value, in the environment the key.
+//! Runs a command per message, four at a time and never two for one key. The value is on stdin and the key in the environment.
 //!
-//! Exit code 0 acks, 65 sends to the dead letters, and any other comes again later. When the lease is lost the command is
-//! killed: another worker has the message. Ctrl-C lets commands end that run, and gives the rest back.
+//! Exit code 0 acks the message, 65 dead-letters it, and any other nacks it for a retry. If the lease is lost the command
+//! is killed, because another worker has the message. Ctrl-C lets running commands finish and releases the remaining messages.
 //!
 //!     EXEC='wc -c' cargo run -p mortarmq-client --example worker
 

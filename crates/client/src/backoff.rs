@@ -1,4 +1,4 @@
-//! Waiting between attempts, and the randomness of a client.
+//! Exponential backoff with jitter, and the client's source of randomness.
 
 use std::time::Duration;
 

@@ -1,4 +1,4 @@
-//! The client: a connection, and what can be asked over it.
+//! The `Client` handle: one connection, and the requests that can be made over it.
 
 use std::sync::Arc;
 

@@ -1,4 +1,4 @@
-//! The task that owns the socket: it connects, moves bytes between socket and engine, and connects again.
+//! The task that owns the socket: it connects, moves bytes between the socket and the engine, and reconnects.
 
 use std::future::poll_fn;
 use std::io;

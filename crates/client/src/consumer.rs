@@ -1,4 +1,4 @@
-//! The consumer.
+//! The `Consumer` handle: a member of a consumer group that receives messages by push or pull.
 
 use std::sync::Arc;
 

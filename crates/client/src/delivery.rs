@@ -1,4 +1,4 @@
-//! A message as it reaches a consumer, and whether its lease still stands.
+//! A message as delivered to a consumer, and the state of its lease.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};

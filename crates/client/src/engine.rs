@@ -1,11 +1,11 @@
-//! Everything a client has under way, independent of the connection that carries it. No I/O: callers put work in and
-//! the connection task moves bytes, both under one lock that is held only for as long as it takes to write things
-//! down.
+//! The client's sans-I/O state machine: all outstanding work, independent of the connection that currently transports it.
+//! Callers submit work and the connection task moves bytes. Both do so under one lock, which is held only long enough to update
+//! the state.
 //!
 //! # Invariants
-//! 1. `link.sent` names, in order, exactly the requests of the present connection that are not answered.
-//! 2. Whatever somebody waits for is in a line, a subscription or a call until it is answered for good; the end of the
-//!    client answers all of it.
+//! 1. `link.sent` lists, in order, exactly the unanswered requests of the current connection.
+//! 2. Every awaited operation stays in a producer stream, a subscription or a call until it has a final response. When the
+//!    client shuts down, all of them are resolved.
 
 mod call;
 mod dispatch;

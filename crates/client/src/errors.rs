@@ -1,4 +1,4 @@
-//! What can go wrong, and the two questions a caller has: was it stored, and does a retry help?
+//! Client error types. They tell the caller whether the request took effect and whether a retry can help.
 
 use std::time::Duration;
 

@@ -1,4 +1,4 @@
-//! A client's history as a file that `mortarmq check` judges.
+//! Records a client's operations to a history file for `mortarmq check`.
 
 use std::borrow::Cow;
 use std::sync::Arc;

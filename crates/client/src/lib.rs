@@ -1,4 +1,4 @@
-//! The Rust client of MortarMQ's wire protocol: an idempotent producer, a consumer with lease renewal, reconnect.
+//! The Rust client for MortarMQ's wire protocol: an idempotent producer, a consumer with lease renewal, and automatic reconnect.
 //!
 //! # Publish
 //!
@@ -28,7 +28,7 @@
 //! # }
 //! ```
 //!
-//! A message can have a delay, a life and an idempotency key: see [`Message`].
+//! A message can have a delay, a TTL and an idempotency key: see [`Message`].
 //!
 //! # Consume
 //!
@@ -45,7 +45,7 @@
 //! # }
 //! ```
 //!
-//! Or with a loop of your own:
+//! Or with your own loop:
 //!
 //! ```no_run
 //! # async fn example(client: mortarmq_client::Client) -> Result<(), Box<dyn std::error::Error>> {
@@ -73,34 +73,34 @@
 //! # }
 //! ```
 //!
-//! [`Consumer::pull`] asks for messages instead of having them pushed. A message may come twice, for a stated cause
-//! ([`Delivery::cause`]): the example `idempotent_consumer` shows how its effect still happens once.
+//! [`Consumer::pull`] requests messages instead of having them pushed. A message may be delivered more than once, always with a
+//! cause ([`Delivery::cause`]). The `idempotent_consumer` example shows how to apply its side effect exactly once.
 //!
-//! # What an error says
+//! # Errors
 //!
-//! | | question | answer |
+//! | error | question | answer |
 //! |---|---|---|
-//! | [`PublishError`] | stored, not stored, or nobody knows? | `Ok` is stored; [`outcome`](PublishError::outcome): `Refused` is not stored and never will be, `Unknown` may be |
-//! | [`SettleError`] | is the message still mine? | [`has_moved_on`](SettleError::has_moved_on): no, drop the work |
-//! | each, and [`ClientError`] | does a retry help? | [`retry_helps`](ClientError::retry_helps) |
+//! | [`PublishError`] | Stored? | `Ok`: yes. [`outcome`](PublishError::outcome) `Refused`: no, definitively. `Unknown`: maybe. |
+//! | [`SettleError`] | Still holding the message? | Not if [`has_moved_on`](SettleError::has_moved_on): abandon the work. |
+//! | both, and [`ClientError`] | Can a retry help? | See [`retry_helps`](ClientError::retry_helps). |
 //!
-//! The client itself repeats whatever a repeat can help, under the same number, until it is answered, for as long as
-//! [`ReconnectOptions::give_up_after`] says (for ever, unless it is set). So an error that reaches you is mostly for you to act
-//! upon; its text says how.
+//! The client retries every retryable failure itself, with the same sequence number, until it gets a response or
+//! [`ReconnectOptions::give_up_after`] expires (by default it never gives up). An error that reaches you therefore usually needs
+//! action from you, and its message says what to do.
 //!
-//! # How it ends
+//! # Shutdown
 //!
-//! [`Client::close`], [`Producer::close`] and [`Consumer::close`] wait until everything is answered. Dropping a handle does the
-//! same in the background as long as the connection holds, and leaves no task behind.
+//! [`Client::close`], [`Producer::close`] and [`Consumer::close`] wait until every request has a response. Dropping a handle does
+//! the same in the background as long as the connection stays up, and leaks no task.
 //!
-//! # What is inside
+//! # Internals
 //!
-//! It knows the protocol (`mortarmq-wire`) and nothing of how a broker works inside. A [`Client`] is one connection,
-//! owned by one task (`connection.rs`); everything that must survive the loss of that connection, such as publishes
-//! that were not answered, deliveries that were not settled and requests under way, is in the engine behind it
-//! (`engine.rs`), which does no I/O. The handles ([`Client`], [`Producer`], [`Consumer`], [`Delivery`]) put work into
-//! the engine and wait for its answers. Read on in `engine/line.rs` (how a publish keeps its number until it is
-//! answered) and `engine/hand_over.rs` (how a key's messages reach the handler one after another).
+//! The crate knows the protocol (`mortarmq-wire`) and nothing of the broker's internals. A [`Client`] is one connection, owned by
+//! one task (`connection.rs`). All state that must survive a disconnect, such as unanswered publishes, unsettled deliveries and
+//! in-flight requests, is in the sans-I/O engine (`engine.rs`, `engine/`). The handles ([`Client`], [`Producer`], [`Consumer`],
+//! [`Delivery`]) submit work to the engine and await the results. `recording.rs` and `history.rs` record histories.
+//! Continue with `engine/producer_stream.rs` (how a publish keeps its sequence number until it gets a response),
+//! `engine/subscription.rs` (group membership) and `engine/dispatch.rs` (how a key's messages reach the handler one at a time).
 
 mod backoff;
 mod client;

@@ -1,4 +1,4 @@
-//! What a program publishes.
+//! The `Message` that an application publishes, and its encoding into PUB and PUB_BATCH frames.
 
 use std::ops::Range;
 

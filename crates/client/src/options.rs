@@ -1,4 +1,4 @@
-//! What a program may choose. Every default is the one that loses nothing.
+//! Options for clients, topics, producers and consumers. Every default is the choice that cannot lose messages.
 
 use std::time::Duration;
 

@@ -1,8 +1,8 @@
-//! What a client does and sees, for a history that is judged afterwards. Off unless the options say otherwise, and then one
-//! look at an empty `Option` per message.
+//! Hooks that report a client's operations for a history that is checked later. Recording is off unless the options enable it;
+//! when off, it costs one check of an empty `Option` per message.
 //!
-//! Calls are noted before anything is sent, returns when the answer is here: a judge may take what lies between for the
-//! time in which the broker did it. Everything is told before whoever waits for it.
+//! The call time is taken before anything is sent and the return time after the response arrives, so a checker may assume that
+//! the broker acted between the two. Each event is reported before the task that waits for it is woken.
 //!
 //! # Source
 //! docs/reference/history.md.

@@ -1,4 +1,4 @@
-//! Settling a delivery: asked for at once, answered when the broker has done it.
+//! Settling a delivery: the settle is queued immediately, and its receipt resolves when the broker has applied it.
 
 use std::pin::Pin;
 use std::sync::Weak;

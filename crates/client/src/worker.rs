@@ -1,4 +1,4 @@
-//! A consumer whose messages go to a handler, several at once.
+//! Worker pool for `Consumer::run`: passes a consumer's messages to a handler, several at a time.
 
 use std::collections::{BTreeMap, HashMap, VecDeque};
 use std::sync::Arc;

@@ -1,5 +1,5 @@
-//! How fast histories are read: `cargo run --release -p mortarmq-history --example reading -- FILE…`; without a file it
-//! makes one of a million operations first.
+//! Measures read throughput: `cargo run --release -p mortarmq-history --example reading -- FILE…`. Without a file it first
+//! generates a history of a million operations.
 
 use std::borrow::Cow;
 use std::path::PathBuf;

@@ -1,11 +1,11 @@
-//! Histories: what the clients of a broker did and saw, as lines of JSON.
+//! The history format: the operations that a broker's clients performed and the results they observed, as JSON Lines.
 //!
-//! This crate is the format alone: record types, a reader and a writer. It knows nothing of any broker, this one
-//! included, and judges nothing; that is the work of `check`, which reads what this crate reads. The format is described
-//! in `docs/reference/history.md`.
+//! This crate has only the format: record types, a reader and a writer. It is independent of any broker, including MortarMQ, and
+//! validates no guarantees; the `check` crate does that. The format is specified in `docs/reference/history.md`.
 //!
-//! - [`Record`] is one line; it borrows its texts from the line. [`record`] has its parts, [`words`] its words.
-//! - [`Reader`] reads one or more files, plain, zstd or gzip, in constant memory:
+//! - [`Record`] is one line and borrows its strings from it. [`record`] has the record types and [`words`] the enumerated values.
+//! - `source` decompresses a file and splits it into lines; `parse` turns a line into a record, and also reads Narad's format.
+//! - [`Reader`] reads one or more files (plain, zstd or gzip) in constant memory:
 //!
 //! ```no_run
 //! # fn main() -> Result<(), mortarmq_history::ReadError> {
@@ -24,11 +24,11 @@
 //! # }
 //! ```
 //!
-//! - [`Recorder`] writes a history while it happens; it makes a caller wait rather than drop a record.
+//! - [`Recorder`] writes a history during a run. It blocks the caller rather than drop a record.
 //!
-//! A line that is no record is an item like any other, so one bad line never ends a reading; only a file that cannot be
-//! opened or read does. The lines of one file come in its order; of several files, always the one whose next line was
-//! called first. That keeps their times together when each is roughly in order, and promises nothing when not.
+//! A malformed line is returned as an ordinary item, so it never ends the read; only a file that cannot be opened or read does.
+//! The lines of one file are returned in file order. Several files are merged by the call time of their next line, which keeps
+//! the output roughly in time order if each file is, and guarantees nothing otherwise.
 
 mod parse;
 mod reader;

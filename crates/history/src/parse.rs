@@ -1,4 +1,4 @@
-//! From a line to a record.
+//! Parses one line into a record.
 
 mod narad;
 mod raw;

@@ -1,4 +1,4 @@
-//! Reads histories: several files as one stream of records.
+//! The history reader: merges several files into one stream of records.
 
 use std::borrow::Cow;
 use std::cmp::Reverse;

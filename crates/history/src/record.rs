@@ -1,10 +1,10 @@
 //! The records of a history, as Rust types.
 //!
-//! A record borrows its texts from the line it was read from, where nothing in them is escaped: no allocation per line.
-//! An absent field and `null` are the same, `None`.
+//! A record borrows its strings from the line it was parsed from unless they contain escapes, so there is no allocation per line.
+//! An absent field and `null` both become `None`.
 //!
 //! # Units
-//! `call`, `ret` and `at` are nanoseconds of one clock, `*_ms` milliseconds.
+//! `call`, `ret` and `at` are nanoseconds on a single clock; `*_ms` fields are milliseconds.
 
 use std::borrow::Cow;
 

@@ -1,15 +1,15 @@
-//! Writes a history while it happens.
+//! The history writer, used while a run is in progress.
 //!
-//! A call to [`Recorder::record`] puts one line into a bounded buffer; a thread of its own packs what is there and writes
-//! it. What was written is whole lines: each zstd frame and each gzip member holds whole lines, and one is finished at
-//! least every [`Options::flush_every`]. A process that is killed loses what it recorded since, and tears at most the last
-//! line or frame.
+//! [`Recorder::record`] appends one line to a bounded buffer; a background thread compresses the buffer and writes it. Only whole
+//! lines are written: each zstd frame and each gzip member holds whole lines, and one is completed at least every
+//! [`Options::flush_every`]. A killed process loses the records since the last flush and leaves at most the last line or frame
+//! torn.
 //!
 //! # Invariants
-//! 1. `pending` holds whole lines, at most [`Options::buffer_bytes`] and one line.
-//! 2. No record is dropped while the file can be written: one that is missing would make the judge see a loss that never
-//!    was. A caller that is faster than the disk waits.
-//! 3. After the first error of the disk nothing more is written, and every `flush` and `finish` says so.
+//! 1. `pending` holds whole lines, at most [`Options::buffer_bytes`] plus one line.
+//! 2. No record is dropped while the file is writable, because a missing record would make the checker report a false loss.
+//!    A caller that is faster than the disk blocks.
+//! 3. After the first disk error nothing more is written, and every `flush` and `finish` returns the error.
 
 mod file;
 

@@ -1,4 +1,4 @@
-//! One file of a history as a stream of plain bytes, and as lines.
+//! One history file as a stream of decompressed bytes, and as lines.
 
 mod lines;
 

@@ -1,4 +1,4 @@
-//! The words of the format: fields that take one of a few values.
+//! The enumerations of the format: fields that take one of a fixed set of values.
 
 use serde::Serialize;
 

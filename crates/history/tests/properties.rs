@@ -1,5 +1,5 @@
-//! Goal: what is written is read back, and no bytes make the reader panic or lie about what it skipped.
-//! Method: random records and random bytes.
+//! Goal: records survive a write/read round trip, and no input makes the reader panic or misreport what it skipped.
+//! Method: property tests with random records and random bytes.
 
 use std::borrow::Cow;
 use std::io::Cursor;

@@ -1,7 +1,7 @@
-//! How many instructions frames cost, 100 of each at a time, with values of 256 bytes. A count over its limit fails.
+//! Instruction-count benchmarks of the codec, on 100 frames of each kind with 256-byte values. A count above its limit fails.
 //!
-//! `cargo bench --profile instructions -p mortarmq-wire --bench instructions`; docs/performance.md says what is needed, and how
-//! a limit is set anew.
+//! Run `cargo bench --profile instructions -p mortarmq-wire --bench instructions`. See docs/performance.md for the prerequisites
+//! and for how to update a limit.
 
 #![allow(
     missing_docs,

@@ -1,7 +1,7 @@
-//! Key, headers and value of a record: the same contiguous bytes in PUB, PUB_BATCH, MSG and in stored records.
+//! A record's key, headers and value: the same contiguous bytes in PUB, PUB_BATCH, MSG and stored records.
 //!
-//! `key (u16 len) | headers block, if the flag says so | value (u32 len)`. The headers block is `u16 count`, then per
-//! pair `name (u8 len)` and `value (u16 len)`.
+//! The layout is `key (u16 len) | headers block, if the flag is set | value (u32 len)`. The headers block is `u16 count`, then
+//! `name (u8 len)` and `value (u16 len)` for each header.
 
 use bytes::{BufMut, BytesMut};
 

@@ -1,4 +1,4 @@
-//! A cursor over a payload that never reads past its end.
+//! A bounds-checked cursor for reading the fields of a payload.
 
 use mortarmq_types::{CommitIndex, Epoch, Position};
 

@@ -1,4 +1,4 @@
-//! Two ways to append a frame: [`SizedFrame`] where the size is known before, [`FrameWriter`] for all others.
+//! Two ways to append a frame: [`SizedFrame`] when the size is known in advance, and [`FrameWriter`] otherwise.
 
 use bytes::{BufMut, BytesMut};
 use mortarmq_types::Position;

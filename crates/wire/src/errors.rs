@@ -1,6 +1,6 @@
-//! The registry of error codes: one row each, from which ERR frames, `explain` and the documentation are made.
+//! The error code registry: one row per code, from which ERR frames, `explain` output and the documentation are generated.
 //!
-//! Codes only grow and never change meaning; a retired code is never used again.
+//! The registry is append-only: a code never changes meaning, and a retired code is never reused.
 
 /// Whether the request may have taken effect (P2).
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]

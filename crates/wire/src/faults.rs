@@ -1,4 +1,4 @@
-//! What can be wrong with bytes that came in, and with values that are to go out.
+//! Codec error types: framing and decoding errors for incoming bytes, and encoding errors for outgoing values.
 
 use crate::errors::ErrorCode;
 use crate::frame::{MAX_BATCH_ITEMS, MAX_FRAME_LEN, WIRE_VERSION};

@@ -1,4 +1,4 @@
-//! Limits of the protocol, and cutting frames off a receive buffer.
+//! Protocol limits, and splitting length-prefixed frames off a receive buffer.
 //!
 //! A frame is `u32 length` (big-endian; counts the op byte and the payload), `u8 op`, payload.
 

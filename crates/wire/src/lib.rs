@@ -1,17 +1,17 @@
 //! Frames, ops and the error registry of the MortarMQ wire protocol, version 1 (docs/reference/wire.md).
 //!
-//! This crate turns bytes into typed values once, at the edge, and back. It does no I/O, keeps no state between calls
-//! and allocates nothing per field: what it decodes borrows from the receive buffer, what it encodes is appended to the
-//! caller's buffer. It knows nothing of topics, leases or sockets, only of `mortarmq-types`.
+//! This crate is a stateless, zero-copy codec: it converts between bytes and typed values once, at the network edge. It does no
+//! I/O and allocates nothing per field: decoded values borrow from the receive buffer, and encoded frames are appended to the
+//! caller's buffer. It knows nothing of topics, leases or sockets; within the workspace it depends only on `mortarmq-types`.
 //!
-//! How a connection is driven:
-//!
-//! 1. [`split_frame`] cuts one frame off the receive buffer, or says how many bytes are missing.
-//! 2. A server gives op and payload to [`Request::decode`], a client to [`ServerFrame::decode`].
+//! 1. [`split_frame`] splits one frame off the receive buffer, or reports how many bytes are missing.
+//! 2. A server passes the op and payload to [`Request::decode`], a client to [`ServerFrame::decode`].
 //! 3. Each op has a file in [`ops`] with its request, its OK result, and an `encode` that appends a whole frame.
 //!
-//! Read [`frame`] first (the limits), then [`body`] (key, headers and value, the same everywhere), then one op such as
-//! [`ops::publish`]. [`errors`] is the registry of error codes, from which `explain` and the documentation are printed.
+//! Read [`frame`] first (the limits), then [`body`] (key, headers and value, with one encoding everywhere), then one op such as
+//! [`ops::publish`]. [`errors`] is the error code registry, from which `explain` output and the documentation are generated.
+//! The other modules are `op` (opcodes), `names` (name validation), `list` (repeated fields), `faults` (codec errors), and the
+//! private `decode` and `encode` (field readers and frame writers).
 
 mod decode;
 mod encode;

@@ -1,4 +1,4 @@
-//! Repeated parts of a payload: read from wire bytes without allocating, or lent by a caller who encodes.
+//! Repeated fields of a payload: decoded from wire bytes without allocating, or borrowed from the caller for encoding.
 
 use crate::decode::Reader;
 use crate::encode::FrameWriter;

@@ -1,4 +1,4 @@
-//! The rules for names of topics and groups (docs/reference/operations.md).
+//! Validation of topic and group names (docs/reference/operations.md).
 
 use crate::faults::DecodeError;
 

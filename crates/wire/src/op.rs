@@ -1,4 +1,4 @@
-//! The numbers of the ops, and which side may send them.
+//! Opcodes, and which side may send each.
 
 /// Declares the ops once: number, name on the wire, and what they are for.
 macro_rules! ops {

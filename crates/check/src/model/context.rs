@@ -1,4 +1,4 @@
-//! What is known of the whole run: its paths, faults, operators' acts and end.
+//! Run-wide information: paths, faults, admin operations, scrapes and the end record.
 
 use hashbrown::HashMap;
 use mortarmq_history::Counters;

@@ -1,4 +1,4 @@
-//! How long a lease certainly ran, as its consumer can know.
+//! Lower bounds on the duration of a lease, derived from what its consumer observed.
 
 use crate::model::context::nanoseconds;
 use crate::model::operation::{Cause, Delivery, OperateKind, Outcome, SettleKind};

@@ -1,4 +1,4 @@
-//! Where a record stands: file and line, in eight bytes.
+//! The location of a record: file and line, packed into eight bytes.
 
 /// File and line of a record.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]

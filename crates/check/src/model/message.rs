@@ -1,4 +1,4 @@
-//! A message that is not judged yet, and when nothing more is expected of it.
+//! The records collected for a message that is not checked yet, and the test for when no more are expected.
 
 use crate::model::context::Context;
 use crate::model::operation::{MsgId, Name, Operation, Outcome, SettleKind};

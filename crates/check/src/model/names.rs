@@ -1,4 +1,4 @@
-//! Paths, topics and clients as numbers; message ids and keys as hashes.
+//! Interns path, topic and client names as numbers, and hashes message ids and keys.
 
 use hashbrown::HashTable;
 use xxhash_rust::xxh3::xxh3_64;

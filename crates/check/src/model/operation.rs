@@ -1,4 +1,4 @@
-//! What was recorded, small: names are numbers, message ids and keys are 64-bit hashes.
+//! Compact form of recorded operations: names are interned numbers, message ids and keys are 64-bit hashes.
 
 pub(crate) use mortarmq_history::{Cause, NackTo, OperateKind, Outcome};
 

@@ -1,4 +1,4 @@
-//! A pair, (message, path), with all its operations: the unit that is judged.
+//! A (message, path) pair with all its operations: the unit that the rules check.
 
 use crate::model::context::{Context, Field, PathInfo};
 use crate::model::operation::{

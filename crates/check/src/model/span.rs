@@ -1,4 +1,4 @@
-//! When an operation happened, and what can be said of the order of two.
+//! The time interval and commit index of an operation, and the "certainly before" relation between two operations.
 
 use crate::model::location::Location;
 

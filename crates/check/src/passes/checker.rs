@@ -1,8 +1,8 @@
-//! The first reading: takes records in the order of their answers, judges messages that are finished and forgets them.
+//! The first pass: consumes records in response order, checks finished messages and evicts them from memory.
 //!
 //! # Invariants
-//! 1. A message that was seen is open or forgotten.
-//! 2. A record of a forgotten message is never lost: the message is wanted for a second look.
+//! 1. Every message seen so far is either open or evicted.
+//! 2. A record of an evicted message is never lost: the message is marked for the second pass.
 
 use std::collections::VecDeque;
 

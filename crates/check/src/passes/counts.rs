@@ -1,7 +1,7 @@
-//! Each path's pairs, counted: what was acked when, what died, and what is unfinished.
+//! Per-path counts of pairs: acked (and when), dead-lettered and unfinished.
 //!
-//! Rules about one message cannot know whether a path's counters cover a message that was not seen again; that is decided
-//! here, when everything has been read.
+//! A per-message rule cannot tell whether a path's counters account for a message that was not seen again. That is decided
+//! here, after the whole history has been read.
 
 use std::collections::BTreeMap;
 use std::ops::Range;

@@ -1,4 +1,4 @@
-//! The records that prove what was found, as they stand in the files.
+//! Fetches the records that prove each finding, verbatim from the history files.
 
 use std::collections::{BTreeMap, BTreeSet};
 

@@ -1,4 +1,4 @@
-//! When everything has been read: judges what was kept, takes the second look, and asks the rules about whole paths.
+//! The final stage, after all input is read: checks the remaining messages, runs the second pass, then the per-path rules.
 
 use hashbrown::{HashMap, HashSet};
 

@@ -1,4 +1,4 @@
-//! From the records of a history to what the rules look at.
+//! Converts history records into the compact operations and run context that the rules use.
 
 use mortarmq_history as history;
 use mortarmq_history::{LineAt, Order, Record};

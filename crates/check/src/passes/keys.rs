@@ -1,7 +1,7 @@
-//! Which keys need a close look: a few numbers per message of a key, and none once it is sure that nothing overtook it.
+//! Pre-filter for the key order check: keeps a few numbers per keyed message, until it is certain that nothing overtook it.
 //!
-//! What is kept of a message is enough to be sure that nothing was overtaken, not to be sure that something was. A key that
-//! is not sure is looked at exactly, by [`crate::rules::order`], with all records of its messages.
+//! This summary can prove that no message was overtaken, but not that one was. A key that it cannot clear is checked exactly
+//! by [`crate::rules::order`], using all records of that key's messages.
 
 use hashbrown::{HashMap, HashSet};
 

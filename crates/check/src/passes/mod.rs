@@ -1,4 +1,4 @@
-//! The passes over a history: the first checks and forgets finished messages, the second rereads what findings need.
+//! The passes over a history: the first checks and evicts finished messages, the second rereads those that a rule still needs.
 
 pub(crate) mod checker;
 pub(crate) mod counts;

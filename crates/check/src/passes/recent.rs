@@ -1,4 +1,4 @@
-//! Looking things up in a long sorted queue, of which nearly always the newest part is asked for.
+//! Exponential search from the back of a long sorted queue, for lookups that nearly always hit the newest entries.
 
 use std::collections::VecDeque;
 

@@ -1,7 +1,7 @@
-//! The second look: what is needed of messages that were judged and forgotten.
+//! The second pass: rereads the records of messages that were already checked and evicted.
 //!
-//! The first reading forgets what is finished. Where a rule needs a forgotten message after all (it was delivered again, a
-//! message of its key overtook it, another has its place), the files are read once more, for these messages alone.
+//! The first pass evicts finished messages. If a rule needs one after all (it was redelivered, a message of its key overtook it,
+//! or another message has the same position), the files are read again and only the records of those messages are kept.
 
 use hashbrown::{HashMap, HashSet};
 

@@ -1,7 +1,7 @@
-//! A report as one page that needs no network: a timeline for each finding.
+//! Renders a report as a self-contained HTML page (no network access needed) with a timeline for each finding.
 //!
-//! The axis is not to scale: pauses are drawn by their logarithm, so that a lease of 30 s leaves room for calls of a
-//! microsecond. Numbers beside it are exact.
+//! The time axis is not to scale: gaps between events are drawn logarithmically, so that a 30 s lease leaves space for calls
+//! that take a microsecond. The numbers beside the axis are exact.
 
 mod timeline;
 

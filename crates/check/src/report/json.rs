@@ -1,4 +1,4 @@
-//! A report for programs: one JSON object. `schema/report.json` describes it.
+//! Renders a report as one JSON object, described by `schema/report.json`.
 
 use serde::Serialize;
 use serde_json::value::RawValue;

@@ -1,4 +1,4 @@
-//! A report for people, as text.
+//! Renders a report as human-readable text.
 
 use std::fmt;
 

@@ -1,8 +1,8 @@
-//! `attempts`: attempts are counted wrongly, or there are more than the path allows.
+//! `attempts`: a delivery's attempt number is wrong, or exceeds the path's limit.
 //!
 //! # Source
-//! The life of a pair: an attempt starts at 1, grows by one after `lease_expired`, `nacked` and `consumer_lost`, stays
-//! after `released`, and starts again at 1 after `redriven` and `replayed`.
+//! The pair lifecycle: the attempt number starts at 1, increases by one after `lease_expired`, `nacked` and `consumer_lost`, is
+//! unchanged after `released`, and resets to 1 after `redriven` and `replayed`.
 
 use super::Rule;
 use crate::finding::{Found, Sink};

@@ -1,6 +1,6 @@
-//! `balance`: a scrape or the end record does not add up, or its `delivered` is not what acks allow.
+//! `balance`: the counters of a scrape or of the end record do not add up, or `delivered` is outside the range that acks allow.
 //!
-//! At least the pairs with an ok ack certainly before it, at most those with an ok or unknown ack not certainly after it.
+//! Minimum: pairs with an ok ack certainly before the scrape. Maximum: pairs with an ok or unknown ack not certainly after it.
 //!
 //! # Source
 //! P9: `produced = delivered + dropped + dlq + depth`, at every scrape.

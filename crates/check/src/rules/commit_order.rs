@@ -1,10 +1,10 @@
-//! `commit-order`: an index lower than one whose answer had returned before the call, or one index with two epochs.
+//! `commit-order`: a commit index is lower than one returned before the call began, or one index appears with two epochs.
 //!
-//! The index is evidence to be checked, never an authority. Records come in the order of their answers, so what had returned
-//! before a call has been seen when the call's answer comes; only the highest index up to each moment is kept.
+//! The index is verified, never trusted. Records arrive in response order, so every response that preceded a call has been seen
+//! by the time that call's response is processed. Only the highest index up to each point in time is kept.
 //!
 //! # Source
-//! P10; the index is the position an answer rests on, so it cannot be behind what somebody had already been told.
+//! P10. The index is the log position that a response is based on, so it cannot be lower than one already returned to a client.
 
 use std::collections::{BTreeMap, VecDeque};
 

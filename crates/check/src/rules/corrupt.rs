@@ -1,7 +1,7 @@
-//! `corrupt`: the payload's hash differs from the publish.
+//! `corrupt`: the hash of a delivered payload differs from the published one.
 //!
 //! # Source
-//! P11: bytes that are not what was stored are never served.
+//! P11: bytes that differ from those stored are never served.
 
 use super::Rule;
 use crate::finding::{Found, Sink};

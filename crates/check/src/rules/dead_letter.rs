@@ -1,11 +1,11 @@
-//! `dead-letter`: a dead letter is missing, too early or there too often.
+//! `dead-letter`: a dead letter is missing, premature or duplicated.
 //!
-//! This file judges one message; whether a path's books cover a pair whose dead letter was not seen is known at the end of
-//! the run, see [`crate::passes::counts`], which asks [`is_exhausted`].
+//! This module checks one message. Whether a path's counters account for a pair whose dead letter was not seen is decided at the
+//! end of the run by [`crate::passes::counts`], which calls `exhausted`.
 //!
 //! # Source
-//! The life of a pair: a message is dead when its last attempt ended, or its consumer says so, and has exactly one dead
-//! letter then.
+//! The pair lifecycle: a message is dead-lettered when its last attempt has ended or its consumer requests it, and it then has
+//! exactly one dead letter.
 
 use super::Rule;
 use crate::finding::{Found, Sink};

@@ -1,10 +1,10 @@
-//! `delivery-id`: an id used twice on a path, or not growing per pair.
+//! `delivery-id`: a delivery id is used twice on a path, or does not increase within a pair.
 //!
-//! This file judges one message. That two messages of a path share an id is seen while records are read, see
-//! [`crate::ids`].
+//! This module checks one message. An id shared by two messages of a path is detected while records are read, using the per-path
+//! id sets in `model/context`, and reported by `passes/finish`.
 //!
 //! # Source
-//! P10: positions never go back. A reused id would let an old ack settle another delivery.
+//! P10: positions never decrease. A reused id would let an old ack settle a different delivery.
 
 use super::Rule;
 use crate::finding::{Found, Sink};

@@ -1,4 +1,4 @@
-//! `double-lease`: two deliveries of a pair whose leases certainly overlap.
+//! `double-lease`: the leases of two deliveries of a pair certainly overlap.
 //!
 //! # Source
 //! P5: at most one live lease per pair at any moment.

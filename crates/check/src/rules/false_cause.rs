@@ -1,4 +1,4 @@
-//! `false-cause`: a delivery says why it was made, and the records show that this cannot be why.
+//! `false-cause`: the records show that the cause stated by a delivery is impossible.
 //!
 //! # Source
 //! P7: every delivery after the first names its cause.

@@ -1,9 +1,9 @@
-//! `going-back`: a counter of a path, or an epoch, lower than one certainly seen before.
+//! `going-back`: a path's counter, or an epoch, is lower than a value certainly observed earlier.
 //!
-//! A redrive or replay adds to `produced`; nothing lowers a counter.
+//! A redrive or replay adds to `produced`; no operation decreases a counter.
 //!
 //! # Source
-//! P10: what is counted never goes back, across restarts too.
+//! P10: counters are monotonic, including across restarts.
 
 use std::collections::BTreeMap;
 

@@ -1,10 +1,10 @@
-//! `loss`: published ok before the end of a drained run, and on some path never delivered, nor seen in the DLQ, nor counted
-//! as dead or dropped.
+//! `loss`: a message was published ok before the end of a drained run, yet on some path it was never delivered, seen in the DLQ,
+//! or counted as dead or dropped.
 //!
-//! This file says which pairs are in question; [`crate::passes::counts`] knows whether the path's counters cover them.
+//! This module selects the candidate pairs; [`crate::passes::counts`] decides whether the path's counters account for them.
 //!
 //! # Source
-//! P1, P4: what was answered ok is delivered on every path, or counted.
+//! P1, P4: every acknowledged publish is delivered on every path, or is counted.
 
 use super::Rule;
 use crate::finding::Found;

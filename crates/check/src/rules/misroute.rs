@@ -1,9 +1,9 @@
-//! `misroute`: delivered on a path whose topic, or source, it was not published to.
+//! `misroute`: a message was delivered on a path without having been published to that path's topic or source topic.
 //!
-//! A dead letter is at home in its dead-letter topic.
+//! A dead letter delivered from its dead-letter topic is not misrouted.
 //!
 //! # Source
-//! P4: a message is owed on the paths of its topic.
+//! P4: a message must be delivered on the paths of its topic.
 
 use super::Rule;
 use crate::finding::{Found, Sink};

@@ -1,4 +1,4 @@
-//! The rules, one file each. This file is only the list.
+//! The list of rules. Each rule is implemented in its own file.
 
 pub(crate) mod attempts;
 pub(crate) mod balance;

@@ -1,7 +1,7 @@
-//! `no-linearization`: no order of the pair's operations walks the contract's states, and no other rule names the message.
+//! `no-linearization`: the contract allows no order of a pair's operations, and no other rule reports the message.
 //!
 //! # Source
-//! The life of a pair; see [`crate::search`].
+//! The pair lifecycle; see [`crate::search`].
 
 use super::Rule;
 use crate::finding::{Found, Sink};

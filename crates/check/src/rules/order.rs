@@ -1,15 +1,15 @@
 //! `order`: a later message of a key overtook an earlier one.
 //!
-//! On a path with `order=key`: a delivery D of a later message was certainly before a delivery, or an ok settle or extend, of
-//! an earlier one, and nothing that the contract knows lets it pass. A settle that may be a repetition proves nothing: retention
-//! drops a message whose delivery has ended. This file judges the messages of one key exactly;
-//! which keys need that is found by [`crate::passes::keys`], from a few numbers per message.
+//! On a path with `order=key`, a delivery of a later message was certainly before a delivery, ok settle or ok extend of an
+//! earlier one, and the contract makes no exception. A settle that may be a retry proves nothing, because retention can drop a
+//! message whose delivery has ended. This module checks the messages of one key exactly; [`crate::passes::keys`] selects the keys
+//! that need it, from a few numbers per message.
 //!
-//! The messages of a key are sorted by sequence. Going back from a message, the latest event of all messages so far tells
-//! when to stop: nothing before it can have been overtaken. That is log-linear, but for messages given by one Deliver.
+//! A key's messages are sorted by sequence. The scan goes backwards from each message and stops when the running maximum of event
+//! times shows that no earlier message can have been overtaken. This is O(n log n), except for messages leased by one `Deliver`.
 //!
 //! # Source
-//! P8: a later message of a key never overtakes an unsettled earlier one, also through redelivery.
+//! P8: a later message of a key never overtakes an unsettled earlier one, even through redelivery.
 
 use super::Rule;
 use crate::finding::{Found, Sink};

@@ -1,7 +1,7 @@
-//! `phantom`: a delivered message that no publish ever named.
+//! `phantom`: a delivered message does not appear in any publish.
 //!
 //! # Source
-//! P1, P2: what a broker delivers, a client has sent.
+//! P1, P2: a broker delivers only messages that a client sent.
 
 use super::Rule;
 use crate::finding::{Found, Sink};

@@ -1,12 +1,12 @@
-//! `redelivered-after-ack`: a delivery certainly after an ok ack of the pair.
+//! `redelivered-after-ack`: a delivery is certainly after an ok ack of the same pair.
 //!
-//! Explained if this delivery, or one of the pair that may lie between the ack and it, was redriven or replayed; with the
-//! contract `narad` also if it overlaps the window of a fault. A redelivery that an operator asked for may be granted and
-//! never arrive; then the next one says another cause, and names it as `prev`. Where a broker gives no causes, an operator's act
-//! that may lie between explains it.
+//! It is explained if this delivery, or another of the pair that may lie between the ack and it, was redriven or replayed.
+//! Under the `narad` contract it is also explained if it overlaps a fault window. A redelivery requested by an operator may be
+//! granted but never arrive; the next delivery then states a different cause and names the missing one as `prev`. If a broker
+//! reports no causes, an admin operation that may lie between the ack and the delivery explains it.
 //!
 //! # Source
-//! P6: settled is final.
+//! P6: a settle is final.
 
 use super::Rule;
 use crate::finding::{Found, Sink};

@@ -1,4 +1,4 @@
-//! `refused-delivered`: delivered although its only publishes were refused.
+//! `refused-delivered`: a message was delivered although all its publishes were refused.
 //!
 //! # Source
 //! P2: refusal is final.

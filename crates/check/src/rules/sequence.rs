@@ -1,10 +1,10 @@
 //! `sequence`: two messages share a (topic, partition, seq), or a later publish got a lower seq.
 //!
-//! Answers to a message published before are not compared. Publishes come in the order of their answers, so what had
-//! returned before a call has been seen when its answer comes.
+//! Responses to repeated publishes of a message are not compared. Publishes arrive in response order, so every response that
+//! preceded a call has been seen by the time that call's response is processed.
 //!
 //! # Source
-//! P10: sequences never go back, and none is given twice.
+//! P10: sequences never decrease, and none is assigned twice.
 
 use std::collections::VecDeque;
 

@@ -1,10 +1,10 @@
-//! `stale-ack`: an ok ack of a delivery though another of the pair certainly came after it and before the ack.
+//! `stale-ack`: an ack succeeded although another delivery of the pair certainly came between the acked delivery and the ack.
 //!
-//! Not if these two are a double lease, which is found by itself, or an earlier ack of the same delivery may have settled it:
-//! a settle may be answered ok again.
+//! Not reported if the two deliveries are a double lease, which has its own rule, or if an earlier ack of the same delivery may
+//! have settled it: a retried settle may succeed again.
 //!
 //! # Source
-//! P5, P6; failure rule 7. An ack names the delivery, so that a delayed one cannot settle a later attempt.
+//! P5, P6; failure rule 7. An ack names the delivery, so that a delayed ack cannot settle a later attempt.
 
 use super::Rule;
 use crate::finding::{Found, Sink};

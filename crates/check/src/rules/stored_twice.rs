@@ -1,9 +1,9 @@
-//! `stored-twice`: one message at two places of one topic, though it was published once or with one identity.
+//! `stored-twice`: a message is stored at two positions of one topic, although published once or under one producer identity.
 //!
-//! Dead-letter topics are left aside: a message may die more than once.
+//! Dead-letter topics are excluded, because a message may be dead-lettered more than once.
 //!
 //! # Source
-//! P3: one producer identity and sequence is stored at most once.
+//! P3: a publish with a given producer identity and sequence number is stored at most once.
 
 use super::Rule;
 use crate::finding::{Found, Sink};

@@ -1,7 +1,7 @@
-//! `torn-transaction`: of the records of one `TXN` some took effect and some did not.
+//! `torn-transaction`: some records of one `TXN` took effect and others did not.
 //!
 //! # Source
-//! A `TXN` is one command: all of it or nothing.
+//! A `TXN` is a single command, so it is atomic.
 
 use std::collections::BTreeMap;
 

@@ -1,7 +1,7 @@
-//! `unexplained`: a further delivery without a cause, with cause `first`, or with a `prev` that cannot be.
+//! `unexplained`: a redelivery has no cause, has cause `first`, or has an impossible `prev`.
 //!
-//! `prev` may name a delivery that was granted and never arrived: an id that the path's records do not contain, between
-//! the pair's latest recorded delivery and this one. If it names a recorded one, that must be the pair's latest before.
+//! `prev` may name a delivery that was granted but never arrived: an id that is absent from the path's records and lies between
+//! the pair's latest recorded delivery and this one. If it names a recorded delivery, that must be the pair's latest earlier one.
 //!
 //! # Source
 //! P7: every delivery after the first names its cause and the delivery it follows.

@@ -1,4 +1,4 @@
-//! The search against a slow and obvious one: every order of every choice of what may have happened.
+//! Compares the search with a brute-force reference that tries every order of every subset of operations that may have happened.
 
 use mortarmq_util::Rng;
 

@@ -1,4 +1,4 @@
-//! The example of `docs/checking.md` runs, and what it records is judged OK.
+//! Runs the example in `docs/checking.md` and checks that the history it records gets the verdict OK.
 
 use std::process::Command;
 

@@ -1,4 +1,4 @@
-//! P8 against its definition, pair by pair: the same messages are found in small random histories, most of them wrong.
+//! The P8 check must flag the same messages as P8's pairwise definition, on small random histories that are mostly invalid.
 
 use std::collections::BTreeSet;
 

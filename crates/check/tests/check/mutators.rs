@@ -1,6 +1,6 @@
-//! Each mutator breaks one rule in a history that keeps the contract, and that rule finds it.
+//! Mutation tests: each mutator breaks one rule in a valid history, and that rule must report it.
 //!
-//! A mutator says which other rules may find it too; most say none.
+//! A mutator lists the other rules that may also report it; most list none.
 
 use mortarmq_check::Options;
 use mortarmq_util::Rng;

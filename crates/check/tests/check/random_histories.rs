@@ -1,4 +1,4 @@
-//! A broker that keeps its contract is OK in every mode, whatever happens to it.
+//! Random histories of a correct model broker must get the verdict OK in every mode, whatever faults occur.
 
 use mortarmq_check::{Options, Verdict};
 use mortarmq_util::Rng;

@@ -1,4 +1,4 @@
-//! Verdicts, their order, and how they are printed.
+//! Tests of verdicts, their precedence and the report formats.
 
 use std::path::PathBuf;
 

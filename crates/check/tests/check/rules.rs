@@ -1,5 +1,5 @@
-//! Each rule has a history that breaks it and at least two that nearly do. They are files a person can read; the first record says
-//! what happened.
+//! Fixture tests: each rule has one history that violates it and at least two near misses. The fixtures are human-readable files
+//! whose first record describes the scenario.
 
 use std::path::PathBuf;
 

@@ -1,4 +1,4 @@
-//! A request that stands for itself (DECLARE, METADATA): repeated until it is answered.
+//! A standalone request (DECLARE, METADATA), retried until it gets a response.
 
 use std::time::Duration;
 

@@ -1,14 +1,14 @@
-//! What a consumer holds, and when each of it reaches the handler: a key's messages one after another, others freely.
+//! Tracks the deliveries that a consumer holds and dispatches them to the handler: serially per key, otherwise concurrently.
 //!
 //! # Invariants
-//! 1. Of one message at most one delivery is held: a later one takes the place of an earlier, whose lease is lost.
-//! 2. Of one key in one partition at most one delivery is ready or with the handler; the others wait behind it, in
-//!    the order in which they came.
-//! 3. Whatever is ready or waits is held.
+//! 1. At most one delivery of a message is held: a later delivery replaces an earlier one, whose lease is lost.
+//! 2. For each key in a partition, at most one delivery is ready or with the handler. The others are queued after it in
+//!    arrival order.
+//! 3. Every ready or queued delivery is held.
 //!
 //! # Source
-//! P5, P8. When a delivery is nacked, given back or lost, the broker ends those of its key that left with it (one
-//! `Deliver`, so one commit index) as released: they must not reach the handler any more.
+//! P5, P8. When a delivery is nacked, released or lost, the broker also releases the deliveries of the same key that were sent
+//! with it (one `Deliver`, so one commit index). Those must no longer reach the handler.
 
 use std::collections::{HashMap, VecDeque};
 use std::sync::Arc;

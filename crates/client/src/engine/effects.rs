@@ -1,5 +1,5 @@
-//! What the engine's decisions do to the tasks that wait for them, held back until its lock is free: a task that is
-//! woken inside the lock would run into it at once.
+//! Wake-ups and other side effects of the engine, deferred until its lock is released: a task woken while the lock is held
+//! would immediately contend for it. Also defines the window that bounds a producer's unanswered publishes.
 
 use std::sync::Arc;
 

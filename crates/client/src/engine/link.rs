@@ -1,4 +1,4 @@
-//! What belongs to the present connection only, and is gone with it.
+//! Per-connection state, discarded on disconnect: outgoing bytes and the requests that await a response.
 
 use std::collections::VecDeque;
 

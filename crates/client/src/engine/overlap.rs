@@ -1,9 +1,9 @@
-//! Whether a consumer's window travels as a whole or in two halves.
+//! Adaptive ack pipelining: decides whether a consumer's window is acked as a whole or in two halves.
 //!
-//! A consumer that acks a full window at once works in lockstep with the broker: each waits while the other works. With two halves
-//! under way both work at the same time, but the broker syncs its journal twice for a window. That pays where a sync is short beside
-//! the consumer's own work, and halves the rate where it is long. So it is decided by what is seen: the share of the time between two
-//! frames for which the consumer had work.
+//! A consumer that acks a full window at once runs in lockstep with the broker: each waits while the other works. With two halves
+//! in flight both work concurrently, but the broker syncs its journal twice per window. That helps when a sync is short compared
+//! with the consumer's own work, and halves throughput when it is long. So the choice follows a measurement: the fraction of the
+//! time between two frames during which the consumer had work.
 //!
 //! # Source
 //! docs/decisions/024-a-window-in-two-halves.md.

@@ -1,15 +1,15 @@
-//! A producer's line of numbers: every publish keeps its number until it is answered.
+//! The producer stream: pipelined idempotent publishes, each of which keeps its sequence number until it gets a response.
 //!
-//! Publishes are numbered 1, 2, 3 … in the order of the calls and sent without waiting. After a cut they are sent
-//! again in that order with the numbers they had. When the broker refuses one in the middle, what came behind it is
-//! answered `SEQ_GAP`; the line then waits until nothing is in flight and decides in `plan.rs` which numbers may be
-//! given anew.
+//! Publishes are numbered 1, 2, 3 … in call order and sent without waiting for responses. After a disconnect they are resent in
+//! the same order with the same numbers. If the broker refuses one in the middle of the pipeline, the publishes after it get
+//! `SEQ_GAP`. The stream then drains (waits until nothing is in flight), and `producer_stream/plan.rs` decides which numbers may
+//! be reassigned.
 //!
 //! # Invariants
-//! 1. The undone entries stand in the order of their calls, and their numbers rise.
-//! 2. An entry's number changes only when no attempt at it can ever be stored under the old one (rule 1 of
-//!    docs/reference/wire.md): each was answered `refused`, or a number below is never sent again under this identity.
-//! 3. While the line drains, nothing of it is sent.
+//! 1. Unfinished entries are in call order, and their sequence numbers increase.
+//! 2. An entry's number changes only when none of its attempts can ever be stored under the old number (rule 1 of
+//!    docs/reference/wire.md): either every attempt was `refused`, or a lower number is never sent again under this identity.
+//! 3. Nothing is sent while the stream drains.
 //!
 //! # Source
 //! P3; docs/reference/wire.md, rule 1.

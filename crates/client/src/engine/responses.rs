@@ -1,4 +1,4 @@
-//! What the broker sends, and whose it is.
+//! Handles frames from the broker and routes each to the request or subscription it belongs to.
 
 use bytes::{Buf, BytesMut};
 use mortarmq_types::TopicIncarnation;

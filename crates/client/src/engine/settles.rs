@@ -1,5 +1,5 @@
-//! Settles on their way: gathered into SETTLE frames, repeated until each is answered. One frame is in flight at a time, or two
-//! of acks where that keeps consumer and broker at work together ([`Overlap`]).
+//! Outstanding settles: batched into SETTLE frames and retried until each gets a response. One frame is in flight at a time, or
+//! two frames of acks when that lets the consumer and the broker work concurrently ([`Overlap`]).
 
 use std::collections::VecDeque;
 use std::sync::Arc;

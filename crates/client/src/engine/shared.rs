@@ -1,4 +1,4 @@
-//! The lock around the engine, and what is done when it is let go.
+//! The lock around the engine. Deferred effects run after it is released.
 
 use std::sync::{Mutex, MutexGuard};
 

@@ -1,8 +1,8 @@
-//! A consumer's side of a group: its member, what it holds, its settles and its one pull.
+//! The client side of a subscription: its group member, held deliveries, outstanding settles and at most one open pull.
 //!
-//! A member outlives its connection: after a cut the consumer resumes it, names what it holds, and is sent again what it
-//! does not. Where the broker has lost the member it joins anew, and what it held under the old one may still be settled
-//! until the broker says that its lease is lost.
+//! A member outlives its connection. After a disconnect the consumer resumes the member and lists the deliveries it holds;
+//! the broker resends the others. If the broker no longer knows the member, the consumer rejoins. Deliveries held under the old
+//! member can still be settled until the broker reports their leases as lost.
 
 mod alive;
 mod responses;

@@ -1,3 +1,5 @@
+//! Tests of the engine: keepalive PINGs and malformed responses from the broker.
+
 use std::sync::Weak;
 
 use bytes::{BufMut, BytesMut};

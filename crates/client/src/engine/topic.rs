@@ -1,4 +1,4 @@
-//! A topic as a producer or a subscription uses it: by name, pinned to one incarnation, with a handle per connection.
+//! A producer's or subscription's reference to a topic: by name, pinned to one incarnation, with a handle per connection.
 
 use mortarmq_types::{Position, TopicIncarnation};
 use mortarmq_wire::{ErrorCode, Op, Outcome};

@@ -1,3 +1,5 @@
+//! Consumer tests: per-key order, settles, lease renewal, session resumption, pulls and closing.
+
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;

@@ -1,3 +1,5 @@
+//! Randomised test: no publish receipt is lost when connections are cut at random points (P1, P2, P3).
+
 use std::collections::{BTreeMap, BTreeSet};
 
 use mortarmq_client::{ConsumerOptions, ErrorCode, Message, Outcome, ProducerOptions};

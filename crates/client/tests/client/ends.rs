@@ -1,4 +1,4 @@
-//! How clients end: asked to, dropped, or left alone.
+//! Tests of client shutdown (explicit close, dropped handles) and of failover from a dead or unresponsive server.
 
 use mortarmq_client::{Client, ClientOptions, ConsumerOptions, Message, Outcome, ProducerOptions};
 

@@ -1,5 +1,5 @@
-//! A small broker for tests: rule 1 for producers, one shared group with order by key, handles that differ from
-//! connection to connection, and faults by request.
+//! A small fake broker for tests: producer deduplication (rule 1 of docs/reference/wire.md), one shared group with per-key order,
+//! topic handles that differ between connections, and fault injection on request.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::{Arc, Mutex, MutexGuard};

@@ -1,4 +1,4 @@
-//! What a client writes down of itself.
+//! Tests of the history that a client records of its own operations.
 
 use std::path::Path;
 

@@ -1,4 +1,4 @@
-//! The client against a small broker over real sockets.
+//! Integration tests of the client against a fake broker over real sockets.
 
 mod consumer;
 mod cuts;

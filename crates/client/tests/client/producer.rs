@@ -1,3 +1,5 @@
+//! Producer tests: idempotent retries, refusals in a pipeline, batches, backpressure and closing.
+
 use mortarmq_client::{ErrorCode, Message, Outcome, ProducerOptions, Receipt};
 
 use crate::fake::{Fake, Fault, Seen};

@@ -1,3 +1,5 @@
+//! Tests of topic requests and connection setup: retries, refusals, server lists, rejected tokens and giving up.
+
 use std::time::Duration;
 
 use mortarmq_client::{

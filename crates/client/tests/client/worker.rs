@@ -1,4 +1,4 @@
-//! `Consumer::run`.
+//! Tests of `Consumer::run`.
 
 use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex};

@@ -1,5 +1,5 @@
-//! Narad's own records. Its `status` decides, never its `outcome`: the driver that writes both has been wrong about the
-//! second.
+//! Parses records in Narad's own format. The result is taken from `status`, never from `outcome`, because the driver that writes
+//! both has been known to get `outcome` wrong.
 
 use super::raw::{Raw, RawPaths};
 use super::text::Text;

@@ -1,4 +1,4 @@
-//! A line as it stands, before it is known what kind of record it is.
+//! The raw fields of a line, deserialised before its record type is known.
 
 use std::fmt;
 

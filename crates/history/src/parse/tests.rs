@@ -1,4 +1,4 @@
-//! Goal: every record of the format's page reads as what it says, and what is no record says why.
+//! Goal: the example records of `docs/reference/history.md` parse correctly, and malformed lines are rejected with a reason.
 
 use super::{Dialect, Unreadable, parse_line};
 use crate::record::Record;

@@ -1,4 +1,4 @@
-//! A text of a line, borrowed from it where nothing is escaped.
+//! A JSON string that is borrowed from its line unless it contains escapes.
 
 use std::borrow::Cow;
 use std::fmt;

@@ -1,4 +1,4 @@
-//! Why a line is not a record.
+//! The reasons why a line cannot be parsed as a record.
 
 use thiserror::Error;
 

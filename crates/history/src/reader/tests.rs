@@ -1,4 +1,4 @@
-//! Goal: a reading gives every whole record of every file, and says of the rest where it stands and why.
+//! Goal: the reader returns every complete record of every file, and reports the location and reason for everything else.
 
 use std::io::{self, Read, Write};
 use std::path::Path;

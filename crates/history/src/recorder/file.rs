@@ -1,4 +1,4 @@
-//! The file of a recorder: each append is one frame or member of whole lines.
+//! The recorder's output file. When compressed, each append is one zstd frame or gzip member of whole lines.
 
 use std::fs::File;
 use std::io::{self, Write};

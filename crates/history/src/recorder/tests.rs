@@ -1,5 +1,5 @@
-//! Goal: what was recorded is in the file, whole, whatever the packing and however many record at once; and a disk that
-//! fails is said.
+//! Goal: every recorded line reaches the file intact, with any compression and any number of concurrent writers, and disk errors
+//! are reported.
 
 use std::borrow::Cow;
 use std::path::Path;

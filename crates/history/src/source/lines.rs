@@ -1,9 +1,9 @@
-//! The lines of one file, one at a time, in a buffer that is used again.
+//! Reads the lines of one file, one at a time, into a reused buffer.
 //!
 //! # Invariants
-//! 1. `start <= scanned <= end <= buffer.len()`; `start..end` is read and not yet handed out, `start..scanned` holds no
-//!    newline.
-//! 2. The buffer never grows past the longest line and one read.
+//! 1. `start <= scanned <= end <= buffer.len()`; `start..end` has been read but not yet returned, and `start..scanned` contains
+//!    no newline.
+//! 2. The buffer never grows beyond the longest line plus one read.
 
 use std::io::{self, ErrorKind, Read};
 use std::ops::Range;

@@ -1,3 +1,5 @@
+//! Tests of record bodies: encoding, size limits, truncated input and appended headers.
+
 use bytes::BytesMut;
 
 use super::{RecordBody, write_body, write_body_with};

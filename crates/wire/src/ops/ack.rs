@@ -1,4 +1,4 @@
-//! ACK: confirms one delivery, or renews its lease.
+//! ACK: acknowledges one delivery, or renews its lease.
 
 use bytes::BytesMut;
 use mortarmq_types::{DeliveryId, Partition, Position, Seq};

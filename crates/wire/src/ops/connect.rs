@@ -1,4 +1,4 @@
-//! CONNECT: version and token, first on every connection.
+//! CONNECT: the handshake that opens every connection, with the protocol version and access token.
 
 use bytes::BytesMut;
 use mortarmq_types::NodeId;

@@ -1,4 +1,4 @@
-//! CREDIT: sets or raises a subscription's window.
+//! CREDIT: sets or increases a subscription's flow-control window.
 
 use bytes::BytesMut;
 use mortarmq_types::Position;

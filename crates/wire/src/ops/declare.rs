@@ -1,4 +1,4 @@
-//! DECLARE: creates, finds or deletes a topic.
+//! DECLARE: creates, looks up or deletes a topic.
 
 use bytes::BytesMut;
 use mortarmq_types::{Position, TopicIncarnation};

@@ -1,4 +1,4 @@
-//! ERR: answers a request, or ends a connection, with an error.
+//! ERR: an error response to a request, or an error that closes the connection.
 
 use bytes::BytesMut;
 use mortarmq_types::Position;

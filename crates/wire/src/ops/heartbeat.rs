@@ -1,4 +1,4 @@
-//! HEARTBEAT: renews or leaves a member's session.
+//! HEARTBEAT: renews a member's session, or leaves the group.
 
 use bytes::BytesMut;
 use mortarmq_types::{MemberId, Position};

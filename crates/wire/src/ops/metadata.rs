@@ -1,4 +1,4 @@
-//! METADATA: nodes and topics, and handles for the topics.
+//! METADATA: lists nodes and topics, and returns handles for the topics.
 
 use bytes::BytesMut;
 use mortarmq_types::{Epoch, NodeId, Position, TopicIncarnation};

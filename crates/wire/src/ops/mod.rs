@@ -1,4 +1,4 @@
-//! One file per op. This one is only the list.
+//! The list of ops and their dispatch. Each op is implemented in its own file.
 
 pub mod ack;
 pub mod connect;

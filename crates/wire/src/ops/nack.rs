@@ -1,4 +1,4 @@
-//! NACK: refuses one delivery.
+//! NACK: negatively acknowledges one delivery.
 
 use bytes::BytesMut;
 use mortarmq_types::Position;

@@ -1,4 +1,4 @@
-//! OK: answers a request with its result.
+//! OK: a success response with the result of a request.
 
 use crate::decode::Reader;
 use crate::faults::DecodeError;

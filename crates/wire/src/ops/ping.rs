@@ -1,4 +1,4 @@
-//! PING: a sign of life, allowed before CONNECT.
+//! PING: a keepalive, allowed before CONNECT.
 
 use bytes::BytesMut;
 

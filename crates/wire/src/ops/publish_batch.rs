@@ -1,4 +1,4 @@
-//! PUB_BATCH: publishes several records, all or nothing.
+//! PUB_BATCH: publishes several records atomically.
 
 use bytes::BytesMut;
 use mortarmq_types::{CommitIndex, Epoch, Partition, Position, ProducerId, ProducerSeq, Seq};

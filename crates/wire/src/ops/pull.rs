@@ -1,4 +1,4 @@
-//! PULL: asks once for messages. Its MSGs and its answer take no place in the order of answers.
+//! PULL: a one-shot request for messages. Its MSGs and its response are exempt from the in-order delivery of responses.
 
 use bytes::BytesMut;
 use mortarmq_types::{MemberId, Position};

@@ -1,4 +1,4 @@
-//! SUB: joins a group, and creates it when it is the first.
+//! SUB: joins a consumer group, creating the group if it does not exist.
 
 use bytes::BytesMut;
 use mortarmq_types::{MemberId, Partition, Position};

@@ -1,4 +1,4 @@
-//! What holds for all frames and for all bytes: a round trip changes nothing, no input panics, no split matters.
+//! Property tests: frames survive a round trip, no input causes a panic, and decoding does not depend on how the bytes are split.
 
 use std::sync::OnceLock;
 

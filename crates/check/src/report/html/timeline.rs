@@ -1,4 +1,4 @@
-//! The timeline of a finding: operations as bars, leases as bands, faults as shades.
+//! Draws the timeline of a finding: operations as bars, leases as bands, faults as shaded regions.
 
 use serde_json::Value;
 

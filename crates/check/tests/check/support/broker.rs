@@ -1,7 +1,7 @@
-//! A model of a broker that keeps its contract, and clients that use it at random.
+//! A model of a correct broker, driven by random clients.
 //!
-//! Everything takes effect at one instant, in the order of a commit index; a call lies around its instant. There are two
-//! paths, one ordered by key with dead letters and one without order, and the path of the dead letters.
+//! Each operation takes effect atomically, in commit index order, at an instant between its call and return. There are three
+//! paths: one ordered by key and with dead letters, one unordered, and one that consumes the dead letters.
 
 use std::collections::BTreeMap;
 

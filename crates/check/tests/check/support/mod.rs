@@ -1,7 +1,7 @@
-//! Histories of a broker that keeps its contract, made at random, and ways to judge them.
+//! Test support: generates random histories of a correct broker and runs the checker on them.
 //!
-//! The broker is a small model of its own: it shares nothing with the judge, so a misreading of the contract must be made
-//! twice to stay hidden.
+//! The broker is a small independent model that shares no code with the checker, so a misreading of the contract stays hidden
+//! only if it is made in both.
 
 pub(crate) mod broker;
 

@@ -1,3 +1,5 @@
+//! Tests of the dispatcher: per-key order, replaced deliveries, lease renewal and closing.
+
 use std::time::Duration;
 
 use bytes::BytesMut;

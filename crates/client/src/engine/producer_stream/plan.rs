@@ -1,4 +1,4 @@
-//! Which numbers may be given anew, decided when nothing of a line is in flight.
+//! Decides which sequence numbers may be reassigned, once the producer stream has nothing in flight.
 
 use mortarmq_types::ProducerId;
 

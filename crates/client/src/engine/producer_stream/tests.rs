@@ -1,3 +1,5 @@
+//! Tests of the producer stream: sequence numbers, retries and identity changes under refusals and disconnects.
+
 use std::collections::{BTreeMap, VecDeque};
 use std::time::Duration;
 

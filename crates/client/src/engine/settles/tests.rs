@@ -1,3 +1,5 @@
+//! Tests of settle batching: whole and half windows, retries after a disconnect, and the order of settles other than acks.
+
 use std::ops::Range;
 
 use bytes::{Bytes, BytesMut};

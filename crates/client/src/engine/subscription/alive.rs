@@ -1,4 +1,4 @@
-//! Since when the broker may have ended a consumer's session: what a history tells of an end that nobody announced.
+//! Tracks when a consumer's session was last known to be alive, so that a history can bound when it silently expired.
 
 use std::collections::VecDeque;
 

@@ -1,4 +1,4 @@
-//! What the broker's answers mean for a subscription.
+//! Applies the broker's responses to a subscription.
 
 use std::time::Duration;
 

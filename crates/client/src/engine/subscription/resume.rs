@@ -1,4 +1,4 @@
-//! How a consumer goes on as the member that it was.
+//! Session resumption: a reconnected consumer continues as the same group member.
 
 use std::collections::BTreeSet;
 

@@ -1,4 +1,4 @@
-//! What a consumer asks of its group.
+//! The subscription settings that a consumer sends with every SUB.
 
 use std::time::Duration;
 

@@ -1,3 +1,5 @@
+//! Tests of PUB and its OK result: optional fields, flags, producer identity and durability.
+
 use bytes::BytesMut;
 use mortarmq_types::{Partition, Position, ProducerId, ProducerSeq, Seq};
 

@@ -1,4 +1,4 @@
-//! What the tests of the public interface share.
+//! Helpers shared by the integration tests.
 
 use bytes::BytesMut;
 use mortarmq_wire::ops::ErrorAnswer;
