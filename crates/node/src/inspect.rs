@@ -1,4 +1,4 @@
-//! Looking at a node from outside: gauges for metrics, and its invariants.
+//! Introspection: gauges for metrics, and invariant checks.
 
 use mortarmq_replica::Promise;
 use mortarmq_shard::{DefaultKey, Shard};
@@ -6,10 +6,10 @@ use mortarmq_types::ConnectionId;
 
 use crate::node::Node;
 
-/// What a node holds right now.
+/// A node's current gauges and counters.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Gauges {
-    /// Bytes of requests that wait for the journal.
+    /// Bytes of requests waiting for the journal.
     pub pending_bytes: u64,
     /// Bytes of effects that the segment writer has not written.
     pub unwritten_bytes: u64,
@@ -17,7 +17,7 @@ pub struct Gauges {
     pub recent_bytes: u64,
     /// Open connections.
     pub connections: u64,
-    /// Sessions of members.
+    /// Consumer sessions.
     pub sessions: u64,
     /// Parked pulls.
     pub pulls: u64,
@@ -25,14 +25,14 @@ pub struct Gauges {
     pub unreadable: u64,
     /// Publishes refused with back-pressure since the start.
     pub back_pressure: u64,
-    /// Damaged places of segments, indexes and ledgers that other nodes are asked for.
+    /// Damaged ranges of segments, indexes and ledgers that are being repaired from other nodes.
     pub repairing: u64,
-    /// Those that were repaired since the start.
+    /// Damaged ranges repaired since the start.
     pub repaired: u64,
 }
 
 impl Node {
-    /// What the node holds right now.
+    /// Returns the current gauges.
     #[must_use]
     pub fn gauges(&self) -> Gauges {
         let (sessions, pulls) = self.leading.as_ref().map(|leader| leader.dispatch.counts()).unwrap_or_default();
@@ -51,14 +51,14 @@ impl Node {
         }
     }
 
-    /// Whether messages or the ends of pulls wait for a read, or for their connection to keep up.
+    /// Whether messages or pull responses are queued for a connection, waiting for a read or for congestion to clear.
     #[must_use]
     pub fn has_unsent(&self, connection: ConnectionId) -> bool {
         self.consumers.has_unsent(connection)
     }
 
-    /// Which initial values were configured and are not the cluster's, with the configured value and the one in use. Right once
-    /// the node [is ready](Node::is_ready).
+    /// Lists the configured initial values that differ from the cluster's, as (key, configured value, value in use).
+    /// Only accurate once the node [is ready](Node::is_ready).
     #[must_use]
     pub fn initial_differences(&self) -> Vec<(DefaultKey, u64, u64)> {
         let used = self.shard.state().defaults();
@@ -72,18 +72,18 @@ impl Node {
         &self.shard
     }
 
-    /// Whether it still keeps what it promised to another node. While the others bring it up anew it has not all of its log, and says
-    /// nothing that would rest on it.
+    /// Whether this node still honours a promise made to another node. Promises about the log are waived while it
+    /// rebuilds from peers: its log is incomplete then, and it sends nothing that depends on it.
     #[must_use]
     pub fn keeps(&self, promise: Promise) -> bool {
         let is_excused = self.is_rejoining() && matches!(promise, Promise::Log { .. });
         is_excused || self.replica.keeps(promise)
     }
 
-    /// Asserts every numbered invariant of the node's parts.
+    /// Asserts the numbered invariants of the node's subsystems.
     ///
     /// # Panics
-    /// When one does not hold.
+    /// If an invariant is violated.
     pub fn check(&self) {
         self.shard.check();
         self.replica.check();

@@ -1,18 +1,18 @@
-//! One shard on one node: joins the replica, the state machine and the storage. [`Node`] does no I/O itself; [`drive`] has
-//! the steps by which a driver carries out what it asks of the disk.
+//! One shard on one node: joins Raft, the state machine and storage. [`Node`] is sans-I/O: no sockets, clocks or threads.
 //!
-//! It knows nothing of sockets, clocks or threads. A driver feeds inputs (`handle_*`) with its clocks as arguments, then
-//! takes outputs ([`Node::poll_output`]) until there are none:
+//! A driver replays the journal through [`NodeRecovery`] to get a [`Node`]. It then passes each input and the current time to
+//! a `handle_*` method, and calls [`Node::poll_output`] until it returns `None`. Start reading at `node.rs` (the order of
+//! processing), then follow a publish through `write/admission.rs` and `write/commit.rs`.
 //!
-//! 1. [`NodeRecovery`] takes the journal's batches, one by one, and becomes a [`Node`];
-//! 2. requests of connections ([`Request`]), queries ([`Query`]) and acts ([`AdminOperation`]) of operators come in; commands are collected in one
-//!    open batch while the journal writes the one before;
-//! 3. with other voters, what they say comes in ([`Node::handle_peer`]), and goes out ([`Output::SendPeer`]); what is asked of a node that
-//!    does not lead goes to the one that does ([`Node::handle_forward`], [`Output::SendForward`]);
-//! 4. [`Output`]s go out: journal writes, segment work, reads, answers, deliveries.
-//!
-//! Reading order: `node.rs` (the order of things), `admit.rs` (what a request becomes), `commit.rs` (what an applied batch
-//! sets off), `office.rs` (what begins and ends with the leadership), `peers.rs` (how this node stands with the others), `catch_up` (a follower that the log does not bring up), `repair.rs` (bytes that have rotted here), `rejoin.rs` (a node whose journal has), `readmission.rs` (a node whose data is gone), `forward` (what another node answers), `resume.rs` (how a member goes on elsewhere), `duties` (what the leader proposes by itself), `request.rs`, `reply.rs` and `output.rs`.
+//! - `api`: inputs ([`Request`], [`Query`], [`AdminOperation`]) and [`Output`]s (disk writes, reads, responses, deliveries).
+//! - `write`: admission, group commit (one batch collects commands while the journal writes the previous one), and apply.
+//! - `consume`: consumer sessions and their resumption, pulls, lease scheduling, and sending messages.
+//! - `read`: caches of records and index entries, read-ahead, and unreadable records.
+//! - `dead_letters`: copying messages into the dead-letter topic, reading them, and redrives.
+//! - `admin`: queries and operations of the admin API.
+//! - `cluster`: leadership, peer messages, forwarding to the leader, catch-up, repair, rebuilding from peers, readmission.
+//! - `tasks`: background tasks such as checkpoints, retention, and handling low disk space.
+//! - [`drive`]: the steps that a driver uses to execute the disk outputs.
 
 mod admin;
 mod api;

@@ -1,7 +1,7 @@
-//! The node: its parts, its inputs, and the order in which outputs leave.
+//! The `Node` type: its subsystems, its inputs, and the order in which outputs are emitted.
 //!
 //! # Invariants
-//! 1. A response to a write rests on an applied command, and a response to a query on an applied read index.
+//! 1. A response to a write is based on an applied command, and a response to a query on an applied read index.
 
 use std::collections::VecDeque;
 
@@ -47,7 +47,7 @@ pub struct Node {
     pub(crate) leading: Option<LeaderState>,
 }
 
-/// The driver ticks this often.
+/// The interval between the driver's ticks, in milliseconds.
 pub const TICK_MS: u64 = 50;
 
 impl Node {
@@ -75,12 +75,12 @@ impl Node {
         }
     }
 
-    /// A client connected.
+    /// Registers a new client connection.
     pub fn handle_connected(&mut self, connection: ConnectionId) {
         self.connections.open(connection);
     }
 
-    /// Requests of a connection, in the order in which they came.
+    /// Handles the requests of a connection, in arrival order.
     pub fn handle_requests(&mut self, now: Now, connection: ConnectionId, requests: Vec<Request>) {
         self.turn(now);
         for request in requests {
@@ -88,7 +88,7 @@ impl Node {
         }
     }
 
-    /// Time passed.
+    /// Advances timers and runs the periodic tasks.
     pub fn handle_tick(&mut self, now: Now) {
         self.turn(now);
         self.tick_replica(now.monotonic);
@@ -99,7 +99,7 @@ impl Node {
     /// The latest time for the next tick; `None` if the regular ticks are enough.
     #[must_use]
     pub fn next_wake(&self) -> Option<MonotonicTime> {
-        // The memory of deleted topics is freed a little with each turn.
+        // Each turn of the loop frees part of the memory of deleted topics.
         let remains = self.shard.has_remains().then_some(MonotonicTime::ZERO);
         let Some(LeaderState { dispatch, redrives, .. }) = &self.leading else { return remains };
         let due = self.next_due().map(|time| self.clock.monotonic(time));
@@ -108,7 +108,7 @@ impl Node {
         [remains, batch.filter(|_| self.can_propose()), dispatch.next_pull_deadline()].into_iter().flatten().min()
     }
 
-    /// What to do next; `None` until the next input.
+    /// Returns the next output, or `None` if there is nothing to do until the next input.
     pub fn poll_output(&mut self, now: Now) -> Option<Output> {
         loop {
             if let Some(output) = self.outputs.pop_front() {
@@ -134,21 +134,21 @@ impl Node {
             if self.poll_transfer(now) || self.poll_change(now) {
                 continue;
             }
-            // What the leader looks for may be a read and no command.
+            // Closing a batch may start a read without proposing a command, so check the outputs again.
             if !self.close_batch(now) && !self.poll_queries() && self.outputs.is_empty() && !self.begin_install() {
                 return None;
             }
         }
     }
 
-    /// The position that answers rest on now: the last applied command and the term it was applied in, which is not this
-    /// leader's before its first command. So no commit index ever has two epochs.
+    /// The position that responses are currently based on: the last applied command and its epoch. Until a new leader's
+    /// first command is applied this is an earlier epoch, so a commit index is never reported with two epochs.
     #[must_use]
     pub fn position(&self) -> Position {
         self.shard.state().position()
     }
 
-    /// Notes that the loop turned; a turn that took too long excuses everybody who could not be heard.
+    /// Records a turn of the loop. After a stall, extends every session by the time in which no heartbeat could arrive.
     pub(crate) fn turn(&mut self, now: Now) {
         let stalled_ms = self.clock.turn(now.monotonic, self.is_halted(now.monotonic));
         if let Some(leader) = &mut self.leading {
@@ -156,7 +156,7 @@ impl Node {
         }
     }
 
-    /// Carries out one thing that the replica asks for; says whether there was one.
+    /// Executes one output of the replica. Returns whether there was one.
     fn poll_replica(&mut self, now: Now) -> bool {
         use mortarmq_replica::Output as ReplicaOutput;
         let Some(asked) = self.replica.poll_output() else { return false };
@@ -188,7 +188,7 @@ impl Node {
             ReplicaOutput::Role { leader, epoch, is_leader } => {
                 self.handle_role(now, Leadership { leader: leader.map(node_of), epoch, is_leader });
             }
-            // What a node says that has lost what it had is no vote and no acknowledgement.
+            // A node that lost its log must not vote or acknowledge while it rebuilds from peers.
             ReplicaOutput::Send { .. } if self.is_rejoining() && !Mutant::RejoinVotes.is_on() => {}
             ReplicaOutput::Send { to, message } => {
                 self.outputs.push_back(Output::SendPeer { to: node_of(to), message })

@@ -1,4 +1,4 @@
-//! From the journal to a running node: every batch is replayed, and the segments are written anew by what it sets off.
+//! Crash recovery: replays the journal to build a running node. The effects of the replayed batches rewrite the segments.
 
 use std::collections::VecDeque;
 
@@ -18,70 +18,70 @@ use crate::tasks::checkpoint::{Checkpoints, journal_bytes};
 use crate::write::clock::ClusterClock;
 use crate::write::commit::{self, LEDGER_EVENT_BYTES};
 
-/// Why a node cannot go on. The process says so and ends; a stopped node is better than a lying one.
+/// A fatal error. The process reports it and exits, because stopping is safer than serving wrong results.
 #[derive(Debug, thiserror::Error)]
 pub enum NodeError {
     /// The configured peers cannot be the voters of the shard.
     #[error("the peers cannot be the voters of this shard")]
     Peers(#[source] PeersError),
-    /// The journal does not fit together.
+    /// The journal is inconsistent.
     #[error("the journal does not fit together")]
     Recovery(#[source] mortarmq_replica::RecoveryError),
-    /// The image in the checkpoint is not what was written, or of another version.
+    /// The checkpoint's state snapshot is corrupt, or was written by another version.
     #[error("the state in the checkpoint cannot be read")]
     Image(#[source] SnapshotError),
     /// The checkpoint or the journal belongs to another node, shard or set of voters.
     #[error("the {of} belongs to {found}, not to {expected}: is this the right data folder?")]
     Foreign {
-        /// What of it.
+        /// The kind of file: checkpoint or journal.
         of: &'static str,
-        /// Whose it is.
+        /// The owner recorded in the file.
         found: String,
-        /// Who starts.
+        /// The identity of the node that is starting.
         expected: String,
     },
     /// A log entry was written by another version.
     #[error("log entry {log_index} cannot be read: start the version that wrote it")]
     Command {
-        /// The entry.
+        /// The entry's log index.
         log_index: u64,
-        /// What is wrong with it.
+        /// The decoding error.
         #[source]
         source: CommandError,
     },
-    /// The cluster applies its log by rules that this build does not have.
+    /// The cluster's apply version is newer than this build supports.
     #[error("the cluster has apply_version {found}, and this build supports up to {supported}: start a newer build")]
     ApplyVersion {
-        /// The version that is in force.
+        /// The version in effect.
         found: u32,
-        /// The latest of this build.
+        /// The highest version that this build supports.
         supported: u32,
     },
 }
 
-/// A node that is being recovered: feed it the journal's batches in order, then [`NodeRecovery::finish`].
+/// A node under recovery: feed it the journal's batches in order, then call [`NodeRecovery::finish`].
 #[derive(Debug)]
 pub struct NodeRecovery {
     config: NodeConfig,
     recovery: Recovery,
     shard: Shard,
-    /// The stamps of the log's entries that are not known to be committed.
+    /// Log index and timestamp of each entry that is not known to be committed.
     stamps: VecDeque<(u64, ClusterTime)>,
-    /// The latest epoch of a leader that stamped.
+    /// The latest epoch whose leader has logged a timestamp.
     stamped: Epoch,
-    /// For [`Mutant::DelayByWallClock`] alone.
+    /// Only used by [`Mutant::DelayByWallClock`].
     last_wall: WallTime,
     last_clock: Option<Clock>,
     checkpoints: Checkpoints,
     unwritten: Unwritten,
-    /// Whether files wait for a checkpoint that takes them away.
+    /// Whether a trim has freed files that the next checkpoint should remove.
     has_freed: bool,
 }
 
-/// What was handed to the segment writer and not said to be written.
+/// Work handed to the segment writer and not yet reported as written.
 #[derive(Debug)]
 struct Unwritten {
-    /// Its records: what cannot be read from a segment must be here.
+    /// The records of that work. A record that cannot be read from a segment yet must be here.
     recent: Recent,
     bytes: u64,
 }
@@ -93,20 +93,20 @@ impl Unwritten {
 }
 
 impl NodeRecovery {
-    /// A node with nothing recovered yet.
+    /// Starts recovery from an empty state.
     ///
     /// # Errors
-    /// When the configuration cannot be used.
+    /// If the configuration is invalid.
     pub fn new(config: NodeConfig) -> Result<Self, NodeError> {
         mutants::leak_config(config.recent_bytes);
         let replica = config.replica().map_err(NodeError::Peers)?;
         Self::begin(config, replica, Shard::default(), Checkpoints::default())
     }
 
-    /// A node that goes on from a checkpoint; the journal's batches follow, from wherever the journal begins.
+    /// Starts recovery from a checkpoint. Feed it all of the journal's batches, including those that the checkpoint covers.
     ///
     /// # Errors
-    /// When the image cannot be read, or belongs to another node (P11).
+    /// If the snapshot cannot be decoded, or belongs to another node (P11).
     pub fn from_checkpoint(config: NodeConfig, meta: &CheckpointMeta, snapshot: Bytes) -> Result<Self, NodeError> {
         mutants::leak_config(config.recent_bytes);
         let mut replica = config.replica().map_err(NodeError::Peers)?;
@@ -133,7 +133,7 @@ impl NodeRecovery {
         let recovery = Replica::recover_begin(replica).map_err(NodeError::Recovery)?;
         let unwritten = Unwritten::nothing(&config);
         let (last_wall, last_clock, has_freed) = (shard.state().wall, None, false);
-        // A leader's first entry is no stamp of it.
+        // A leader's first entry carries no timestamp, so use the epoch of the last applied command.
         let stamped = shard.state().position().epoch;
         Ok(Self {
             config,
@@ -149,18 +149,18 @@ impl NodeRecovery {
         })
     }
 
-    /// As [`Self::from_checkpoint`], of a file whose length is known: another node can be offered it.
+    /// Like [`Self::from_checkpoint`], but also records the file's length, so that the checkpoint can be offered to followers.
     pub(crate) fn from_loaded(config: NodeConfig, loaded: LoadedCheckpoint) -> Result<Self, NodeError> {
         let mut recovery = Self::from_checkpoint(config, &loaded.meta, loaded.snapshot)?;
         recovery.checkpoints = recovery.checkpoints.with_bytes(loaded.bytes);
         Ok(recovery)
     }
 
-    /// The checkpoint was installed and the install not finished: what the journal has to say before the node starts, if it does
-    /// not say it yet.
+    /// Completes an interrupted snapshot install. Returns the batch that must be journaled before the node starts, or
+    /// `None` if the journal already records the install.
     ///
     /// # Errors
-    /// When the journal is of another node.
+    /// If the journal belongs to another node.
     pub(crate) fn begin_at_checkpoint(&mut self, now: Now) -> Result<Option<JournalBatch>, NodeError> {
         let begun = self.recovery.begin_at_checkpoint().map_err(NodeError::Recovery)?;
         let clock = Clock { boot_id: self.config.boot_id, boot_ms: now.monotonic.get() };
@@ -171,7 +171,7 @@ impl NodeRecovery {
         }))
     }
 
-    /// The size at which segments and ledger files are begun anew, once the cluster's initial values are known.
+    /// The size at which segment and ledger files roll over; `None` until the cluster's initial values are known.
     ///
     /// # Units
     /// Bytes.
@@ -180,14 +180,14 @@ impl NodeRecovery {
         self.shard.state().defaults.as_ref().map(|defaults| defaults.segment_max_bytes)
     }
 
-    /// The membership that opens each journal file that is begun now: by the checkpoint, and by what was replayed.
+    /// The membership for the header of a new journal file: the checkpoint's, updated by the replayed entries.
     #[must_use]
     pub fn membership(&self) -> Bytes {
         self.recovery.members().encode()
     }
 
-    /// Looks at the members that stand at the head of the newest journal file. They may have changed since; other nodes than the configured
-    /// ones, or another life of this one, make it another's.
+    /// Validates the membership in the header of the newest journal file. It may be out of date, but if it names nodes
+    /// other than the configured ones, or another incarnation of this node, the journal is foreign.
     ///
     /// # Errors
     /// [`NodeError::Foreign`].
@@ -199,17 +199,17 @@ impl NodeRecovery {
         Err(NodeError::Foreign { of: "journal", found, expected })
     }
 
-    /// Takes one batch of the journal; the driver gives the work to the segment writer.
+    /// Replays one journal batch. The driver passes the returned work to the segment writer.
     ///
     /// # Errors
-    /// When the batch does not follow the ones before, or holds a command that this build does not know.
+    /// If the batch does not follow the previous ones, or contains a command that this build does not know.
     pub fn handle_batch(&mut self, batch: JournalBatch) -> Result<Vec<SegmentWork>, NodeError> {
         let hard_state =
             HardState { term: batch.hard_state.term, vote: batch.hard_state.vote, commit: batch.hard_state.commit };
         let entries = batch.entries.into_iter().map(from_journal).collect::<Vec<_>>();
         let mut brings_stamp = false;
         for entry in &entries {
-            // A stamp that another leader replaced never was.
+            // Discard the timestamps of entries that a later leader overwrote.
             while self.stamps.pop_back_if(|(last, _)| *last >= entry.log_index).is_some() {}
             if entry.kind != EntryKind::Normal || entry.data.is_empty() {
                 continue;
@@ -223,7 +223,7 @@ impl NodeRecovery {
             }
             self.last_wall = stamp.wall;
         }
-        // One of several may have stood for election since it last heard its leader, in vain; that is no word of a leader.
+        // In a cluster, a batch without a timestamp may come from a failed election, so it does not prove contact with a leader.
         if brings_stamp || !self.config.has_peers() {
             self.last_clock = Some(batch.clock);
         }
@@ -271,7 +271,7 @@ impl NodeRecovery {
                     self.has_freed = true;
                     work.push(SegmentWork::Trim { topic, partition, below });
                 }
-                // Nobody was connected to the process that is gone: what it had to send and tell is void.
+                // The previous process's connections are gone, so there is nobody to deliver to or notify.
                 Effect::Deliver(_)
                 | Effect::PathDeleted(_)
                 | Effect::MemberEnded { .. }
@@ -284,25 +284,25 @@ impl NodeRecovery {
         Ok(())
     }
 
-    /// The segment writer has written all work so far. Call it now and then: what is not written is kept in memory.
+    /// Reports that the segment writer has written all work so far. Call it periodically: unwritten records are kept in memory.
     pub fn handle_segments_written(&mut self) {
         self.unwritten = Unwritten::nothing(&self.config);
     }
 
-    /// The recovered node, when all work is written. A voter that is alone stands for election at once.
+    /// Returns the recovered node. All segment work must be written first. A sole voter starts an election immediately.
     ///
     /// # Errors
-    /// When the journal's end does not fit its beginning.
+    /// If the end of the journal is inconsistent with its beginning.
     pub fn finish(mut self, now: Now) -> Result<Node, NodeError> {
         self.handle_segments_written();
         self.into_node(now)
     }
 
-    /// As [`Self::finish`], when the disk is full and the segment writer still has work: it is done when
-    /// [`Node::handle_segments_written`] is called with the ticket that comes with the node (failure rule 8).
+    /// Like [`Self::finish`], for when the disk is full and the segment writer still has work (failure rule 8). Once
+    /// that work is written, call [`Node::handle_segments_written`] with the returned ticket.
     ///
     /// # Errors
-    /// As [`Self::finish`].
+    /// Same as [`Self::finish`].
     pub fn finish_unwritten(mut self, now: Now) -> Result<(Node, u64), NodeError> {
         let Unwritten { recent, bytes } = std::mem::replace(&mut self.unwritten, Unwritten::nothing(&self.config));
         let mut node = self.into_node(now)?;
@@ -314,7 +314,7 @@ impl NodeRecovery {
 
     fn into_node(self, now: Now) -> Result<Node, NodeError> {
         let received = match self.last_clock {
-            // Within one boot the boot clock tells how long the process was gone; across a boot nothing does.
+            // Within one boot, the boot clock measures how long the process was down. Across a reboot that is unknown.
             Some(clock) if clock.boot_id == self.config.boot_id => MonotonicTime::new(clock.boot_ms),
             _ => now.monotonic,
         };
@@ -341,7 +341,7 @@ impl NodeRecovery {
     }
 }
 
-/// A shard with its voters, each as node and incarnation.
+/// Formats a shard and its voters, each as node id and incarnation.
 fn named(shard: ShardId, membership: &[u8]) -> String {
     let voter = |id: &[u8]| {
         let (node, incarnation) = id.split_at(id.len() / 2);
@@ -370,7 +370,7 @@ pub(crate) fn to_journal(entry: Entry) -> JournalEntry {
     JournalEntry { index: entry.log_index, term: entry.term, kind, data: entry.data }
 }
 
-/// Names what the recovery left to the segment writer.
+/// The ticket of the segment work that recovery left unwritten.
 const RECOVERY_TICKET: u64 = 1;
 
 const KIND_NORMAL: u8 = 0;

@@ -1,4 +1,4 @@
-//! Leased messages on their way out: from memory at once, from their segment after a read, in order per subscription.
+//! Sends leased messages, in order per subscription: immediately if the record is in memory, otherwise after a segment read.
 
 use mortarmq_delivery::{Leased, PathPartition};
 use mortarmq_shard::record::open_record;
@@ -21,15 +21,15 @@ use crate::read::read_ahead::AHEAD_RECORDS;
 use crate::read::recent::Stored;
 use crate::read::unreadable::HeldBack;
 
-/// Bytes of records read at once for one subscription, where none are read ahead.
+/// The size limit of one read for a subscription, without read-ahead.
 const READ_BYTES: u64 = 1 << 20;
 
 impl Node {
-    /// Queues leased messages for their member. One that has no connection keeps them: it is sent them when it resumes.
+    /// Queues leased messages for their member. A disconnected member keeps its leases, and gets the messages when it resumes.
     pub(crate) fn send(&mut self, deliver: DeliverEffect, epoch: Epoch) {
         if !self.is_leader() || epoch != self.replica.epoch() {
-            // What an earlier leader leased, it may have sent: nobody concludes from a dead node that its messages did
-            // not arrive. Those leases run to their end, and their handles settle on any node.
+            // An earlier leader may have sent the messages that it leased; its failure does not prove that they never
+            // arrived. Those leases run until they expire, and their handles can be settled on any node.
             return;
         }
         let pull = match deliver.grant {
@@ -38,7 +38,7 @@ impl Node {
             }
             Grant::Push { .. } | Grant::Pull { .. } => None,
         };
-        // A pull that is over, with its connection or because its answer took too long, leaves what it leased to its member.
+        // If the pull has ended through a disconnect or a timeout, its leases stay with the member.
         let connected =
             || self.dispatch().sessions.get((deliver.path, deliver.member)).and_then(|session| session.connection);
         let Some(destination) = pull.or_else(connected) else { return };
@@ -54,7 +54,7 @@ impl Node {
         let state = self.shard.state();
         let (now, begun) = (state.now(), self.clock.monotonic(state.time));
         let unread = |lease: Leased| {
-            // Of a lease that is told again a part is over already.
+            // A lease that is reported a second time has already partly elapsed.
             let left_ms = lease.deadline.since_ms(now.lease);
             Unread {
                 lease,
@@ -67,7 +67,7 @@ impl Node {
         self.queue(destination, deliver.path, deliver.topic, deliver.partition, messages);
     }
 
-    /// Puts messages of one partition behind all others of a subscription, and sends what can be sent.
+    /// Appends messages of one partition to a subscription's queue, and sends what is ready.
     pub(crate) fn queue(
         &mut self,
         destination: Destination,
@@ -81,7 +81,7 @@ impl Node {
         let messages = messages
             .into_iter()
             .map(|unread| match self.reads.recent().get(topic, partition, unread.lease.seq) {
-                // Whether its record is still there or not: what a redriven message is made of does not depend on memory.
+                // Always read a redriven message from its dead letter, so that its content does not depend on the cache.
                 _ if unread.lease.source.is_some() => Slot::Missing(unread),
                 Some(stored) => complete(&unread, topic, partition, stored, &mut held),
                 None => match self.reads.take_ahead((path, partition), unread.lease.seq, is_shared) {
@@ -98,8 +98,8 @@ impl Node {
         self.refill_read_ahead(topic, (path, partition));
     }
 
-    /// A connection takes messages slower than they come, or keeps up again. Until then its members get no lease, and
-    /// nothing is read for them: a slow reader costs little memory, and nobody else notices (failure rule 9).
+    /// Reports that a connection has become congested, or has recovered. While it is congested its members get no
+    /// leases and no reads, so a slow consumer costs little memory and does not affect others (failure rule 9).
     pub fn handle_congestion(&mut self, now: Now, connection: ConnectionId, is_congested: bool) {
         self.turn(now);
         if !self.connections.set_congested(connection, is_congested) || is_congested {
@@ -114,8 +114,8 @@ impl Node {
         }
     }
 
-    /// A connection is being ended because it takes its messages too slowly. It is leased nothing more, and what is not sent
-    /// goes to others at once: whoever resumes it would be as slow.
+    /// Reports that a connection is being evicted for reading too slowly. It gets no more leases, and its unsent
+    /// messages are released to other members immediately, because a resumed session would be just as slow.
     pub fn handle_turned_out(&mut self, now: Now, connection: ConnectionId) {
         self.turn(now);
         let Some(refused) = self.connections.turn_out(connection) else { return };
@@ -127,8 +127,8 @@ impl Node {
         }
     }
 
-    /// A connection takes nothing any more: it is being ended, and why is told next, by [`Node::handle_turned_out`] or
-    /// [`Node::handle_disconnected`].
+    /// Reports messages that a closing connection did not accept. The driver then reports why it closes, through
+    /// [`Node::handle_turned_out`] or [`Node::handle_disconnected`].
     pub fn handle_refused(&mut self, now: Now, connection: ConnectionId, subscription: u16, messages: &[Delivery]) {
         self.turn(now);
         let Some((path, _)) = self.connections.member(connection, subscription) else { return };
@@ -144,7 +144,7 @@ impl Node {
         self.connections.keep_refused(connection, path, unsent);
     }
 
-    /// The answers of a connection leave: what waited for them to leave first follows.
+    /// Called when a connection's responses are sent: unblocks the subscriptions that waited for their SUB response.
     pub(crate) fn open_gates(&mut self, connection: ConnectionId) {
         for (destination, slot) in self.consumers.sends.gates_of(connection) {
             if self.connections.is_answered(connection, slot) {
@@ -154,19 +154,19 @@ impl Node {
         }
     }
 
-    /// Ends a pull: its answer leaves behind its messages.
+    /// Ends a pull. Its response is queued after its messages.
     pub(crate) fn end_pull(&mut self, connection: ConnectionId, subscription: u16, result: Result<u16, Failure>) {
         let destination = (connection, subscription);
         self.consumers.sends.push(destination, Pending::PullEnded(result));
         self.advance(destination);
     }
 
-    /// Takes records that were read for a subscription, or for a query.
+    /// Handles records that were read for a subscription or a query.
     pub(crate) fn handle_read_records(&mut self, _now: Now, ticket: u64, result: ReadResult) {
         let Some(destination) = self.consumers.sends.read_done(ticket) else {
             return self.handle_query_read(ticket, result);
         };
-        // In the order of their sequences.
+        // Sorted by sequence.
         let (mut found, reason): (VecDeque<Stored>, _) = match result {
             ReadResult::Records(records) => {
                 (records.into_iter().map(Stored::from).collect(), "the record is not in its segment".to_owned())
@@ -188,7 +188,7 @@ impl Node {
         {
             batch.read = None;
             let wanted = batch.missing();
-            // What went with its topic is not rotten.
+            // A record that was deleted with its topic is not corrupt.
             let is_there = self.shard.state().topics.contains_key(&batch.topic);
             let is_shared = is_shared(self.shard.state().paths.get(&batch.path));
             of_path = is_there.then_some(batch.path);
@@ -202,7 +202,7 @@ impl Node {
                     }
                     *slot = complete(unread, batch.topic, batch.partition, &found[at], &mut held);
                 } else if wanted.first == place && found.front().is_none_or(|first| first.seq >= wanted.to) {
-                    // Asked for and not found: the bytes are rotten. They are not served (P11), and the message is held.
+                    // Requested but not returned: the record is corrupt. It is not served (P11), and the message is held.
                     held.push(unread.held_in(batch.partition, reason.clone()));
                     damaged.push((place, (batch.path, batch.partition, seq)));
                     *slot = Slot::Unreadable(seq);
@@ -222,7 +222,7 @@ impl Node {
         self.advance(destination);
     }
 
-    /// Records of a path's messages, or of their dead letters, cannot be read.
+    /// Requests repair of unreadable records, in a path's topic or in its dead-letter topic.
     fn want_records_repaired(&mut self, damaged: &[(RecordLocation, Held)]) {
         for (place, held) in damaged {
             let (path, partition, _) = held;
@@ -235,7 +235,7 @@ impl Node {
         }
     }
 
-    /// Sends what is ready at the front of a subscription's order, and begins the read that the next step needs.
+    /// Sends what is ready at the front of a subscription's queue, and starts the read that the next item needs.
     pub(crate) fn advance(&mut self, destination: Destination) {
         if self.connections.is_congested(destination.0) || self.consumers.sends.is_gated(destination) {
             return;
@@ -257,7 +257,7 @@ impl Node {
                         let reads_ahead = !first.is_letter && reads_ahead(batch, first.seq, path, bytes, &self.reads);
                         let partition = batch.partition;
                         let topic = match first.is_letter {
-                            // Of a topic that is gone there is nothing to read, and nobody to send it to.
+                            // If the topic was deleted, there is nothing to read and no recipient.
                             true => self.shard.state().dead_letters_of(batch.topic).unwrap_or_default(),
                             false => batch.topic,
                         };
@@ -307,7 +307,7 @@ impl Node {
         }
     }
 
-    /// Lets go of what was deleted with its topic. Until then it is a path like any other that is not there.
+    /// Forgets members and paths that were deleted with their topic. Until then they are treated like any missing path.
     pub(crate) fn forget_gone(&mut self, gone: Vec<Gone>) {
         for one in gone {
             match one {
@@ -337,7 +337,7 @@ impl Node {
     }
 }
 
-/// Joins a lease with its record, whose checksum is verified once more before it leaves.
+/// Combines a lease with its record, verifying the record's checksum once more before it is sent.
 fn complete(
     unread: &Unread,
     topic: TopicIncarnation,
@@ -372,12 +372,12 @@ fn complete(
     })
 }
 
-/// Whether what is read for a path goes to several members.
+/// Whether several members share the records read for a path.
 fn is_shared(path: Option<&Path>) -> bool {
     path.is_some_and(|path| path.members.len() > 1)
 }
 
-/// Takes what was read ahead. Hands over what cannot be read.
+/// Fills a batch from the read-ahead cache. Returns the deliveries whose records are unreadable.
 fn fill(batch: &mut Batch, reads: &mut Reads, is_shared: bool) -> Vec<HeldBack> {
     let mut held = Vec::new();
     for slot in &mut batch.messages {
@@ -392,8 +392,8 @@ fn fill(batch: &mut Batch, reads: &mut Reads, is_shared: bool) -> Vec<HeldBack> 
     held
 }
 
-/// Whether a read that begins there is to bring what comes next too: it reaches to where the path is, and what it is for is
-/// but a part of it.
+/// Whether a read from `first` should read ahead: the extra records would reach the path's position, and the missing
+/// ones take at most a quarter of `bytes`.
 fn reads_ahead(batch: &Batch, first: Seq, path: Option<&Path>, bytes: u64, reads: &Reads) -> bool {
     let sizes = batch.messages.iter().map(|slot| match slot {
         Slot::Missing(unread) => u64::from(unread.lease.size_bytes),
@@ -406,8 +406,8 @@ fn reads_ahead(batch: &Batch, first: Seq, path: Option<&Path>, bytes: u64, reads
         && reads.has_room_ahead((batch.path, batch.partition))
 }
 
-/// Drops what has waited for so long that its lease has ended: it goes, or went, to somebody under another one. What was behind a
-/// message that is held ends with it (P8).
+/// Drops messages whose leases ended while they were queued; they are redelivered under new leases. The leases of
+/// messages queued after a held one end together with it (P8).
 fn drop_ended(batch: &mut Batch, path: Option<&Path>) {
     let partition = path.and_then(|path| path.partitions.get(batch.partition.index()));
     let is_live = |delivery: &Delivery| {
@@ -417,14 +417,14 @@ fn drop_ended(batch: &mut Batch, path: Option<&Path>) {
     batch.messages.retain(|slot| !matches!(slot, Slot::Ready(delivery) if !is_live(delivery)));
 }
 
-/// What of a batch can be sent, and what goes back: behind a message whose record cannot be read, later ones of its key
-/// must not overtake it (P8). They are given back and come when it does; all else goes on.
+/// Splits a batch into messages to send and leases to release. Later messages of the same key must not overtake one
+/// whose record is unreadable (P8), so they are released and delivered after it. All others are sent.
 fn ready(batch: &mut Batch, path: Option<&Path>) -> (Vec<Delivery>, Vec<Unsent>) {
     let mut messages = Vec::with_capacity(batch.messages.len());
     let mut unsent = Vec::new();
     let mut held_keys = Vec::new();
     let partition = path.and_then(|path| path.partitions.get(batch.partition.index()));
-    // Of the state and not of the record: a dead letter whose source was rotten has its place among its key, and no bytes of it.
+    // Take the key from the state: a dead letter with a corrupt source is still ordered by its key, but lacks the key's bytes.
     let key_of = |seq| {
         let entry = partition.and_then(|partition| partition.lease_of(seq));
         entry.map(|entry| entry.key_hash).filter(|key| key.is_some())

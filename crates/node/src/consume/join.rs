@@ -60,7 +60,7 @@ impl Node {
             other => unreachable!("a join is answered by Joined or Refused, not {other:?}"),
         };
         let answer = Response::Subscribed { subscription: wanted.subscription, member, secret: wanted.secret };
-        // The batch that made or found the member may also have ended it, or deleted its topic: then that is over already.
+        // The batch that created or resumed the member may also have ended it or deleted its topic. Then no session is needed.
         let found = self.shard.state().paths.get(&path).filter(|found| found.members.contains_key(&member));
         let Some(settings) = found.map(|found| found.settings.clone()) else { return Ok(answer) };
         if wanted.resumed.is_some() {
@@ -83,7 +83,7 @@ impl Node {
         Ok(answer)
     }
 
-    /// A member whose join nobody waits for any more gets a session, so that it is lost in time and does not stay.
+    /// Opens a session for a member whose join has no waiter any more, so that the member expires instead of staying forever.
     pub(crate) fn adopt(&mut self, now: Now, outcome: &Outcome) {
         let Outcome::Joined { path, member } = outcome else { return };
         let key = (*path, *member);

@@ -86,7 +86,7 @@ impl Dispatch {
 }
 
 impl Node {
-    /// A connection closed. Its members keep their leases until their sessions expire, and unsent messages are sent when they resume.
+    /// A connection closed. Its members keep their leases until their sessions expire, and get unsent messages on resume.
     pub fn handle_disconnected(&mut self, now: Now, connection: ConnectionId) {
         self.turn(now);
         let Some(members) = self.connections.close(connection) else { return };

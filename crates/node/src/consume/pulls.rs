@@ -1,7 +1,7 @@
-//! Parked pulls: one-shot grants of clients that poll.
+//! Long polling: a pull is a one-shot grant that is parked until messages arrive or its wait ends.
 //!
-//! A pull that waits for more than the first messages is served by several commands. Each has a number of its own, as the
-//! state gives whatever comes twice under one number the same leases and never new ones.
+//! A pull that waits for more than its first messages is served by several `Deliver` commands. Each needs its own id,
+//! because the state deduplicates by id: a repeated id gets the same leases, never new ones.
 
 use mortarmq_shard::{DeliverEffect, Outcome};
 use mortarmq_types::{ConnectionId, MemberId, MonotonicTime, PathId};
@@ -14,11 +14,11 @@ use crate::api::reply::Failure;
 use crate::consume::sends::Destination;
 use crate::node::Node;
 
-/// Pulls that wait, by number.
+/// The parked pulls, by id.
 #[derive(Debug, Default)]
 pub(crate) struct Pulls {
     waiting: BTreeMap<u64, Pull>,
-    /// The pulls that a `Deliver` is on its way for, by its number.
+    /// Maps the id of each in-flight `Deliver` to its pull.
     proposed: BTreeMap<u64, u64>,
 }
 
@@ -33,22 +33,22 @@ pub(crate) struct Pull {
     pub(crate) max_bytes: u64,
     pub(crate) min_bytes: u64,
     pub(crate) deadline: MonotonicTime,
-    /// What it got so far.
+    /// The totals leased to it so far.
     pub(crate) got_messages: u32,
     pub(crate) got_bytes: u64,
-    /// The number of the `Deliver` that is on its way for it: it ends only after that one.
+    /// The id of its in-flight `Deliver`. The pull does not expire before that is applied.
     pub(crate) proposed: Option<u64>,
-    /// Whether its path was looked at since it came: an empty answer rests on a look, not on the clock alone.
+    /// Whether its path was checked since it arrived. An empty response is based on a check, not only on a timeout.
     pub(crate) looked: bool,
-    /// Whether a read index is asked for: an empty answer is no command's result.
+    /// Whether it waits for a read index, which an empty response needs because no command produces it.
     pub(crate) confirms: bool,
 }
 
-/// A pull whose wait is over may wait that much longer for a look, when the journal or the segment writer is slow.
+/// How long an expired pull may still wait for its path to be checked, when the journal or the segment writer is slow.
 const LOOK_WITHIN_MS: u64 = 1000;
 
 impl Pull {
-    /// Whether it has what it asked for.
+    /// Whether the pull has reached its minimum or one of its limits.
     pub(crate) fn is_filled(&self) -> bool {
         let enough = self.got_messages > 0 && self.got_bytes >= self.min_bytes;
         let full = self.max_bytes != 0 && self.got_bytes >= self.max_bytes;
@@ -57,7 +57,7 @@ impl Pull {
 }
 
 impl Pulls {
-    /// Parks a pull; `None` if its subscription has one open already.
+    /// Parks a pull and returns its id; `None` if its subscription already has one.
     pub(crate) fn park(&mut self, pull: Pull, last_id: &mut u64) -> Option<u64> {
         let twin = |other: &Pull| (other.connection, other.subscription) == (pull.connection, pull.subscription);
         if self.waiting.values().any(twin) {
@@ -78,7 +78,7 @@ impl Pulls {
         Some(pull)
     }
 
-    /// Notes that a `Deliver` is on its way for a pull, and gives it a number.
+    /// Records that a `Deliver` is in flight for a pull, and returns a new id for that command.
     pub(crate) fn propose(&mut self, id: u64, last_id: &mut u64) -> Option<u64> {
         let pull = self.waiting.get_mut(&id)?;
         *last_id += 1;
@@ -87,19 +87,19 @@ impl Pulls {
         Some(*last_id)
     }
 
-    /// Notes that the `Deliver` that was on its way for a pull is applied.
+    /// Records that a pull's in-flight `Deliver` was applied.
     pub(crate) fn applied(&mut self, id: u64) {
         if let Some(number) = self.waiting.get_mut(&id).and_then(|pull| pull.proposed.take()) {
             self.proposed.remove(&number);
         }
     }
 
-    /// The pull that a `Deliver` of this number is for.
+    /// The pull that the `Deliver` with this id serves.
     pub(crate) fn of_number(&mut self, number: u64) -> Option<&mut Pull> {
         self.waiting.get_mut(self.proposed.get(&number)?)
     }
 
-    /// The pulls of a path that no `Deliver` is on its way for.
+    /// The pulls of a path that have no `Deliver` in flight.
     pub(crate) fn of_path(&self, path: PathId) -> Vec<u64> {
         self.waiting
             .iter()
@@ -108,33 +108,33 @@ impl Pulls {
             .collect()
     }
 
-    /// Ends the wait of the pulls of a connection. What is there when they are looked for they still get.
+    /// Ends the wait of a connection's pulls. They still get the messages that are available when their path is checked.
     pub(crate) fn wait_no_longer(&mut self, connection: ConnectionId, now: MonotonicTime) {
         for pull in self.waiting.values_mut().filter(|pull| pull.connection == connection) {
             pull.deadline = pull.deadline.min(now);
         }
     }
 
-    /// The pulls that were parked by a connection, or by a member.
+    /// The ids of the pulls that satisfy a predicate.
     pub(crate) fn matching(&self, wanted: impl Fn(&Pull) -> bool) -> Vec<u64> {
         self.waiting.iter().filter(|(_, pull)| wanted(pull)).map(|(id, _)| *id).collect()
     }
 
-    /// Notes that a path was looked at for whoever waits there.
+    /// Marks all pulls of a path as checked.
     pub(crate) fn looked_at(&mut self, path: PathId) {
         for pull in self.waiting.values_mut().filter(|pull| pull.path == path) {
             pull.looked = true;
         }
     }
 
-    /// Notes whether a read index is asked for a pull.
+    /// Records whether a pull waits for a read index.
     pub(crate) fn confirms(&mut self, id: u64, confirms: bool) {
         if let Some(pull) = self.waiting.get_mut(&id) {
             pull.confirms = confirms;
         }
     }
 
-    /// The pulls whose wait is over and that nothing is on its way for.
+    /// The pulls whose wait is over and that have no `Deliver` or read index in flight.
     pub(crate) fn expired(&self, now: MonotonicTime) -> Vec<u64> {
         self.matching(|pull| {
             pull.proposed.is_none()
@@ -158,7 +158,7 @@ impl Pulls {
 }
 
 impl Node {
-    /// Counts what the pull got that this `Deliver` was for; says where it goes.
+    /// Adds the leases of a `Deliver` to its pull's totals, and returns the pull's destination.
     pub(crate) fn note_pulled(&mut self, number: u64, deliver: &DeliverEffect) -> Option<Destination> {
         let pull = self.dispatch_mut().pulls.of_number(number)?;
         pull.got_messages += u32::try_from(deliver.leases.len()).expect("at most STEPS_MAX messages");
@@ -166,7 +166,7 @@ impl Node {
         Some((pull.connection, pull.subscription))
     }
 
-    /// A `Deliver` of a pull is applied: it is answered if it has enough or has waited long enough, else it waits on.
+    /// Handles a pull's applied `Deliver`. The pull ends if it is filled or its wait is over; otherwise it stays parked.
     pub(crate) fn pull_delivered(&mut self, now: Now, pull_id: u64, outcome: &Outcome) {
         self.dispatch_mut().pulls.applied(pull_id);
         let Some(pull) = self.dispatch().pulls.get(pull_id) else { return };
@@ -181,9 +181,9 @@ impl Node {
             self.dispatch_mut().pulls.remove(pull_id);
             return self.end_pull(connection, subscription, Err(Failure::new(ErrorCode::MessageExceedsCredit, text)));
         }
-        // What comes next does not fit behind what it got: waiting on would bring nothing.
+        // The next message does not fit into the remaining bytes, so waiting longer would gain nothing.
         let is_full = matches!(outcome, Outcome::Delivered { too_large: Some(_), .. });
-        // If it waits on, its path is looked at again when it moves. It may just have done so, by this very command.
+        // If the pull stays parked, its path is checked again when it moves, which this very command may have caused.
         if is_full || pull.is_filled() || pull.deadline <= now.monotonic {
             self.finish_pull(pull_id);
         }
@@ -195,8 +195,8 @@ impl Node {
         self.end_pull(pull.connection, pull.subscription, Ok(count));
     }
 
-    /// Ends the pulls whose wait is over. In a cluster, an empty response first needs a read index: a deposed leader does not know
-    /// what has been published since.
+    /// Ends the pulls whose wait is over. In a cluster, an empty response first needs a read index: a deposed leader does
+    /// not know what has been published since.
     pub(crate) fn expire_pulls(&mut self, now: Now) {
         let Some(leader) = &self.leading else { return };
         for id in leader.dispatch.pulls.expired(now.monotonic) {

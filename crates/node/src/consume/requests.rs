@@ -15,7 +15,7 @@ use crate::node::Node;
 use crate::write::open_batch::WaiterKind;
 
 impl Node {
-    /// Leases that a connection could not send are given back; they do not count (failure rule 7).
+    /// Releases leases that a connection could not send. They do not count as attempts (failure rule 7).
     pub fn handle_unsent(&mut self, now: Now, connection: ConnectionId, subscription: u16, unsent: Vec<Unsent>) {
         self.turn(now);
         let Some((path, _)) = self.connections.member(connection, subscription) else { return };
@@ -26,7 +26,7 @@ impl Node {
         self.settle_by_itself(path, unsent.iter().map(|lease| (*lease, SettleKind::Release)));
     }
 
-    /// Adds what the broker itself says about deliveries of a path.
+    /// Adds settles that the broker itself issues for deliveries of a path.
     pub(crate) fn settle_by_itself(&mut self, path: PathId, said: impl Iterator<Item = (Unsent, SettleKind)>) {
         let item = |(lease, kind): (Unsent, SettleKind)| SettleItem {
             partition: lease.partition,
@@ -36,7 +36,7 @@ impl Node {
             kind,
         };
         if !self.is_leader() {
-            // The next leader knows nothing of it: those leases run to their end.
+            // The next leader does not learn of these settles, so the leases run until they expire.
             return;
         }
         let mut said = said.map(item).peekable();
@@ -61,30 +61,30 @@ impl Node {
                 if Mutant::HeartbeatUnconfirmed.is_on() {
                     return self.answer(connection, slot, Ok(Response::Heartbeat));
                 }
-                // A leader that stood still may be one no more, and the session over elsewhere: a majority says that it is not.
+                // A stalled leader may have been deposed, and the session ended elsewhere. A read index rules that out.
                 return self.await_read_index(PendingQuery::Heartbeat { connection, slot });
             }
-            // Its end is under way and not committed. OK would promise a session that is over with the next batch, and a
-            // refusal would rest on what may still be lost. Behind that end nothing is left to end, and the log says so.
+            // Its end is proposed but uncommitted. OK would confirm a session that ends with the next batch, and a
+            // refusal would rely on an entry that may be lost. A second `EndMember` gets the refusal from the log.
             let command = Command::EndMember(EndMember { path, member, lost: true });
             return self.add_command(&command, WaiterKind::Connection { connection, slot });
         }
         if Mutant::LeaveKeepsQueue.is_on() {
             self.consumers.sends.take_for_fresh((connection, subscription));
         } else {
-            // Nobody is to be sent what waits for it: its leases go back, and the number may stand for another member soon.
+            // Drop its queued messages: its leases are released, and the subscription id may soon belong to another member.
             self.end_subscription(key);
         }
         self.connections.unsubscribe(connection, subscription);
         if let Some(session) = self.dispatch_mut().sessions.get_mut(key) {
-            // What is leased to it from here on goes back with the rest when it is gone.
+            // Leases granted from now on are released with the others when the member ends.
             session.connection = None;
         }
         let command = Command::EndMember(EndMember { path, member, lost: false });
         self.add_command(&command, WaiterKind::Connection { connection, slot });
     }
 
-    /// The path and member of a subscription; answers the request if there is none.
+    /// Returns the path and member of a subscription. If it is unknown, responds with an error.
     pub(crate) fn subscription(
         &mut self,
         connection: ConnectionId,
@@ -120,7 +120,7 @@ impl Node {
         };
         let (old_messages, old_bytes) =
             if add { (u64::from(session.window_messages), session.window_bytes) } else { (0, 0) };
-        // What the wire cannot say back is not granted: 16 and 32 bits less the values that mean "the group's".
+        // Cap the window at what the protocol can report: 16 and 32 bits, less the values that mean "the group's setting".
         let messages = u32::try_from((old_messages + messages).min(WINDOW_MAX_MESSAGES)).expect("bounded");
         session.set_messages(messages, of_group);
         session.set_bytes(old_bytes.saturating_add(bytes).min(WINDOW_MAX_BYTES), bytes_of_group);

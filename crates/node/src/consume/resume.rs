@@ -1,8 +1,8 @@
-//! A member is a session, not a connection: it goes on where its secret is shown, and is sent again what it does not hold.
+//! Session resumption: a member presents its secret on a new connection, and is sent the leased messages that it lacks.
 //!
-//! While a member has no connection it keeps its leases, those too whose messages were never written to its connection:
-//! nobody can know which of them arrived. They run on unchanged, and end with the session (`consumer_lost`) if nobody
-//! resumes it.
+//! A disconnected member keeps all of its leases, even those whose messages were never written to the connection,
+//! because the broker cannot know which ones arrived. The leases run unchanged, and end with the session
+//! (`consumer_lost`) if it is not resumed.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -22,7 +22,7 @@ use crate::node::Node;
 use crate::write::open_batch::{NewSession, WaiterKind};
 
 impl Node {
-    /// Asks the log whether the member is still there. Whoever shows its secret is heard until that is answered.
+    /// Proposes a resume, so that the log decides whether the member still exists. A valid secret renews the session meanwhile.
     pub(crate) fn add_resume(
         &mut self,
         now: Now,
@@ -47,8 +47,8 @@ impl Node {
         self.add_command(&command, WaiterKind::Join { connection, slot, session });
     }
 
-    /// Ends the subscription of a member, on whatever connection it is: what waits there is not sent, and the next word
-    /// that names it is told that it has ended.
+    /// Ends a member's subscription on whichever connection it has. Queued messages are dropped, and the next request
+    /// that names the subscription is told that it has ended.
     pub(crate) fn end_subscription(&mut self, key: SessionKey) {
         let gone = failure(&Refusal::UnknownMember);
         if let Some(destination) = self.dispatch().sessions.get(key).and_then(|session| session.connection) {
@@ -62,11 +62,11 @@ impl Node {
         }
     }
 
-    /// Sends every live lease of a member that it does not hold, unchanged: only what is left of the lease is new. Credit
-    /// does not hold them back, as they have their place in the window already.
+    /// Resends each live lease of a member that is not in `held`, unchanged except for the remaining lease time. Credit
+    /// does not limit this, because these leases already count against the window.
     ///
     /// # Source
-    /// Wire rule 6; failure rule 7: one that is not written by the half of what was left at the resume is given back.
+    /// Wire rule 6; failure rule 7: a lease is released if it is not written within half of the time it had left at the resume.
     pub(crate) fn send_again(&mut self, key: SessionKey, destination: Destination, held: &BTreeSet<DeliveryId>) {
         let (id, member) = key;
         let state = self.shard.state();
@@ -81,7 +81,7 @@ impl Node {
                 let Some(lease) = entry.lease().filter(|lease| !held.contains(&lease.delivery_id)) else { continue };
                 let left_ms = lease.deadline.since_ms(now.lease);
                 if left_ms == 0 {
-                    // It is over; the next batch ends it.
+                    // The lease has expired; the next batch ends it.
                     continue;
                 }
                 let (attempt, cause, previous, size_bytes) =
@@ -109,10 +109,10 @@ impl Node {
     }
 }
 
-/// What the log holds of a secret.
+/// The hash of a secret, which the log stores instead of the secret.
 pub(crate) fn secret_hash(secret: u64) -> u64 {
     mortarmq_shard::record::key_hash(&secret.to_be_bytes()).get()
 }
 
-/// Records that are in memory together for one subscription, about: a message is sent as part of a whole batch.
+/// The approximate record bytes in memory at once for one subscription: a message is only sent with its whole batch.
 const BATCH_BYTES: u64 = 1 << 20;

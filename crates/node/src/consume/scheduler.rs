@@ -1,5 +1,5 @@
-//! `Deliver`: messages for members with credit and for parked pulls. It joins the batch of the publishes that feed it
-//! and of the settles that free its credit, so that a message costs one fsync from producer to consumer.
+//! Lease scheduling: proposes `Deliver` commands for members with credit and for parked pulls. A `Deliver` shares a batch with
+//! the publishes that feed it and the settles that free its credit, so a message costs one fsync from producer to consumer.
 
 use mortarmq_delivery::PathPartition;
 use mortarmq_shard::command::{Deliver, STEPS_MAX};
@@ -11,9 +11,9 @@ use crate::node::Node;
 
 use crate::write::open_batch::WaiterKind;
 
-/// Most `Deliver` commands of one batch; the paths that are left have their turn in the next.
+/// The most `Deliver` commands per batch. The remaining paths are served in the next one.
 const DELIVERS_MAX: usize = 256;
-/// Facts that stretches carry beyond the messages they are to lease: some are passed over.
+/// Extra index entries to include beyond the messages to lease, because some messages are skipped.
 const RANGE_MARGIN: usize = 64;
 
 /// One member, or one pull, that can be given messages.
@@ -21,7 +21,7 @@ struct Receiver {
     member: MemberId,
     grant: Grant,
     max_messages: u32,
-    /// About how many it can be given once the open batch is applied.
+    /// The approximate number of messages that it can take once the open batch is applied.
     room: u64,
     waiter: WaiterKind,
 }
@@ -50,8 +50,8 @@ impl Node {
         }
     }
 
-    /// Adds the `Deliver`s of one path, at most `most`; says how many. What is left over is looked at again when they are
-    /// applied, as all of them that do something tell.
+    /// Adds at most `most` `Deliver` commands for one path, and returns how many. Leftover messages are scheduled
+    /// later: every `Deliver` that makes progress wakes its path when it is applied.
     fn add_path(&mut self, id: PathId, most: usize) -> usize {
         self.dispatch_mut().pulls.looked_at(id);
         let Some(path) = self.shard.state().paths.get(&id) else { return 0 };
@@ -102,7 +102,7 @@ impl Node {
             let member = receiver.member;
             Command::Deliver(Deliver { path, member, grant, max_messages, range })
         };
-        // A pull is one grant, so it gets one command; a window is looked at anew by each.
+        // A pull is a single grant, so it gets one command. A push window is re-evaluated by each command.
         let is_pull = matches!(receiver.grant, Grant::Pull { .. });
         let mut ranges = ranges.into_iter();
         let first = ranges.next();
@@ -127,8 +127,8 @@ impl Node {
             || attention.iter().chain(settled.keys()).any(|id| self.is_awaited(*id))
     }
 
-    /// Whether somebody waits for messages of the path that are there, whatever is published next; for a parked pull that is
-    /// not looked at.
+    /// Whether a consumer waits for messages that the path already has, regardless of further publishes. Any parked
+    /// pull counts, even if no message is available.
     fn is_awaited(&self, id: PathId) -> bool {
         let Some(path) = self.shard.state().paths.get(&id) else { return false };
         if path.members.len() > MEMBERS_LOOKED_AT {
@@ -138,7 +138,7 @@ impl Node {
             || (self.may_lease(id, path) > 0 && !self.receivers(id).is_empty())
     }
 
-    /// About how many messages the path could lease once the open batch is applied, but for those that it publishes.
+    /// Estimates how many messages the path can lease once the open batch is applied, excluding that batch's publishes.
     fn may_lease(&self, id: PathId, path: &Path) -> u64 {
         let state = self.shard.state();
         let topic = &state.topics[&path.topic];
@@ -150,7 +150,7 @@ impl Node {
                 continue;
             }
             if partition.is_moving() {
-                // It leases nothing until it stands where it is to be; then the path is looked at again.
+                // A partition leases nothing until its move is complete, which wakes the path again.
                 continue;
             }
             waiting += partition.ready_messages();
@@ -163,7 +163,7 @@ impl Node {
                 waiting += found.last_seq.next().above(partition.position());
             }
             if self.batch().settled().contains_key(&id) {
-                // A settle may free what waits behind its key, or room below the limit.
+                // A settle may unblock later messages of its key, or free capacity under the limit.
                 let idle = partition.passed_over().saturating_sub(still(partition));
                 waiting += idle + u64::from(!may_offer);
             }
@@ -171,7 +171,7 @@ impl Node {
         waiting
     }
 
-    /// Parked pulls first, then members whose window has room, now or once the open batch is applied.
+    /// Lists parked pulls first, then members that have credit now or may have once the open batch is applied.
     fn receivers(&self, id: PathId) -> Vec<Receiver> {
         let path = &self.shard.state().paths[&id];
         let mut receivers = Vec::new();
@@ -215,12 +215,12 @@ impl Node {
     }
 }
 
-/// Messages that no settle of others sets free.
+/// The number of messages that settling other messages cannot unblock.
 fn still(partition: &PathPartition) -> u64 {
     partition.in_flight() + partition.scheduled() + partition.unreadable()
 }
 
-/// Of a path with more members, whether one of them waits is not looked at while a batch gathers: it is taken for so.
+/// Before a batch lingers, a path with more members than this is assumed to have a waiting consumer, without checking.
 const MEMBERS_LOOKED_AT: usize = 64;
 
 /// Before a batch lingers, at most this many paths are checked for waiting consumers.

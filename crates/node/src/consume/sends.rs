@@ -1,5 +1,5 @@
-//! Leased messages on their way to a connection: those whose record is in memory leave at once, the others after a read.
-//! Per subscription they leave in the order of their leases.
+//! Per-subscription send queues for leased messages, in lease order. A message whose record is in memory is sent
+//! immediately; the others wait for a read.
 
 use mortarmq_types::{ConnectionId, Partition, PathId, Seq, TopicIncarnation};
 use std::collections::{BTreeMap, VecDeque};
@@ -9,26 +9,26 @@ use crate::api::reply::Failure;
 use crate::api::request::Unsent;
 use crate::read::unreadable::HeldBack;
 
-/// Where messages go.
+/// A connection and a subscription id on it.
 pub(crate) type Destination = (ConnectionId, u16);
 
-/// Everything that waits for a read, and what waits behind it.
+/// The send queues: messages that wait for a read, and everything queued after them.
 #[derive(Debug, Default)]
 pub(crate) struct Sends {
     queues: BTreeMap<Destination, VecDeque<Pending>>,
-    /// Which queue a read belongs to.
+    /// The queue that each in-flight read belongs to, by ticket.
     reads: BTreeMap<u64, Destination>,
-    /// Subscriptions from which nothing leaves before the answer to their SUB: only that tells the client of them. Each
-    /// with the place of the answer.
+    /// Subscriptions that are blocked until their SUB response is sent, with the slot of that response. The client does
+    /// not know a subscription before then.
     gates: BTreeMap<Destination, u64>,
 }
 
-/// One step of a subscription's order.
+/// One item in a subscription's queue.
 #[derive(Debug)]
 pub(crate) enum Pending {
     /// Messages of one partition; those without a record wait for a read.
     Messages(Batch),
-    /// The end of a pull, behind its messages.
+    /// The response that ends a pull, queued after its messages.
     PullEnded(Result<u16, Failure>),
 }
 
@@ -40,20 +40,20 @@ pub(crate) struct Batch {
     pub(crate) partition: Partition,
     /// The messages; the record is missing until it is read.
     pub(crate) messages: Vec<Slot>,
-    /// The read that is under way for it.
+    /// The ticket of its in-flight read.
     pub(crate) read: Option<u64>,
-    /// Whether it did not leave at once: some of its leases may have ended since.
+    /// Whether it had to wait in the queue, in which case some of its leases may have ended.
     pub(crate) has_waited: bool,
 }
 
 /// One message of a batch.
 #[derive(Debug)]
 pub(crate) enum Slot {
-    /// Ready to leave.
+    /// Ready to send.
     Ready(Delivery),
     /// Its record is not in memory.
     Missing(Unread),
-    /// Its record cannot be read: it is held.
+    /// Its record cannot be read, so the message is held.
     Unreadable(Seq),
 }
 
@@ -66,14 +66,14 @@ pub(crate) struct Unread {
     pub(crate) position: mortarmq_types::Position,
 }
 
-/// Where a record lies in a partition: in its topic, or in that of its dead letters.
+/// The location of a record within a partition: in the topic itself, or in its dead-letter topic.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct RecordLocation {
     pub(crate) is_letter: bool,
     pub(crate) seq: Seq,
 }
 
-/// Records in a row that are to be read.
+/// A range of consecutive records to read.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Missing {
     pub(crate) first: RecordLocation,
@@ -81,13 +81,13 @@ pub(crate) struct Missing {
 }
 
 impl Unread {
-    /// Where its record is read: that of a redriven message lies in its dead letter.
+    /// The location of its record. A redriven message is read from its dead letter.
     pub(crate) fn place(&self) -> RecordLocation {
         let source = self.lease.source;
         RecordLocation { is_letter: source.is_some(), seq: source.unwrap_or(self.lease.seq) }
     }
 
-    /// This delivery as one whose record cannot be read.
+    /// Describes this delivery as held because its record cannot be read.
     pub(crate) fn held_in(&self, partition: Partition, reason: String) -> HeldBack {
         let lease = Unsent { partition, seq: self.lease.seq, delivery_id: self.lease.delivery_id };
         HeldBack { lease, reason }
@@ -95,7 +95,7 @@ impl Unread {
 }
 
 impl Batch {
-    /// What of it is still to be sent.
+    /// The leases of the batch that are still to be sent.
     pub(crate) fn unsent(&self) -> Vec<Unsent> {
         let lease = |slot: &Slot| match slot {
             Slot::Ready(delivery) => Some((delivery.seq, delivery.delivery_id)),
@@ -125,29 +125,29 @@ impl Batch {
 }
 
 impl Sends {
-    /// Adds a step behind all others of its subscription.
+    /// Appends an item to a subscription's queue.
     pub(crate) fn push(&mut self, destination: Destination, pending: Pending) {
         self.queues.entry(destination).or_default().push_back(pending);
     }
 
-    /// The steps of a subscription.
+    /// The queue of a subscription.
     pub(crate) fn queue_mut(&mut self, destination: Destination) -> Option<&mut VecDeque<Pending>> {
         self.queues.get_mut(&destination)
     }
 
-    /// Whether anything waits for a connection.
+    /// Whether anything is queued for a connection.
     pub(crate) fn has_unsent(&self, connection: ConnectionId) -> bool {
         self.queues.range((connection, 0)..=(connection, u16::MAX)).any(|(_, queue)| !queue.is_empty())
     }
 
-    /// Notes that what was put behind all others of a subscription did not leave at once.
+    /// Records that the last item in a subscription's queue was not sent immediately.
     pub(crate) fn note_waiting(&mut self, destination: Destination) {
         if let Some(Pending::Messages(batch)) = self.queues.get_mut(&destination).and_then(VecDeque::back_mut) {
             batch.has_waited = true;
         }
     }
 
-    /// What [`Mutant::LeaveKeepsQueue`](mortarmq_types::Mutant::LeaveKeepsQueue) does with what waits for a member that leaves.
+    /// For [`Mutant::LeaveKeepsQueue`](mortarmq_types::Mutant::LeaveKeepsQueue): marks a leaving member's queue as not delayed.
     pub(crate) fn take_for_fresh(&mut self, destination: Destination) {
         for pending in self.queues.get_mut(&destination).into_iter().flatten() {
             if let Pending::Messages(batch) = pending {
@@ -156,7 +156,7 @@ impl Sends {
         }
     }
 
-    /// The subscriptions of a connection for which something waits, those that have ended included.
+    /// The subscriptions of a connection that have a queue, including those that have ended.
     pub(crate) fn waiting_of(&self, connection: ConnectionId) -> Vec<Destination> {
         self.queues.range((connection, 0)..=(connection, u16::MAX)).map(|(destination, _)| *destination).collect()
     }
@@ -168,17 +168,17 @@ impl Sends {
         }
     }
 
-    /// Notes that a read was begun for a subscription.
+    /// Records that a read was started for a subscription.
     pub(crate) fn reading(&mut self, ticket: u64, destination: Destination) {
         self.reads.insert(ticket, destination);
     }
 
-    /// The subscription that a read was begun for.
+    /// Completes a read, and returns the subscription that it was started for.
     pub(crate) fn read_done(&mut self, ticket: u64) -> Option<Destination> {
         self.reads.remove(&ticket)
     }
 
-    /// Lets nothing of a subscription leave before the answer in this place of its connection.
+    /// Blocks a subscription until the response in this slot of its connection is sent.
     pub(crate) fn close_gate(&mut self, destination: Destination, slot: u64) {
         self.gates.insert(destination, slot);
     }
@@ -196,7 +196,7 @@ impl Sends {
         gates.map(|(destination, slot)| (*destination, *slot)).collect()
     }
 
-    /// Drops the messages of a subscription that has ended; the pulls that wait behind them are answered with why.
+    /// Drops the messages of an ended subscription. Pull responses in its queue become the error `why`.
     pub(crate) fn end(&mut self, destination: Destination, why: &Failure) {
         let Some(queue) = self.queues.get_mut(&destination) else { return };
         queue.retain(|pending| matches!(pending, Pending::PullEnded(_)));
@@ -205,7 +205,7 @@ impl Sends {
         }
     }
 
-    /// Drops everything of a connection; hands over the batches that were not sent.
+    /// Drops all queues and gates of a connection, and returns the unsent batches.
     pub(crate) fn drop_connection(&mut self, connection: ConnectionId) -> Vec<Batch> {
         self.gates.retain(|destination, _| destination.0 != connection);
         let keys: Vec<_> = self.queues.range((connection, 0)..=(connection, u16::MAX)).map(|(key, _)| *key).collect();

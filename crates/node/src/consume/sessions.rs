@@ -1,7 +1,7 @@
-//! Sessions of members on the leader: where they are connected, their windows, and until when they may be silent.
+//! Consumer sessions on the leader: each member's connection, credit window and heartbeat deadline.
 //!
-//! The state knows which members exist; all that stands here is the leader's own and starts anew with each leader: every
-//! member then has a full session time.
+//! The replicated state only records which members exist. Sessions are local to the leader, and a new leader gives
+//! every member a full session timeout.
 
 use mortarmq_shard::command::EndMember;
 use mortarmq_shard::{Command, GroupSettings, Setting};
@@ -19,33 +19,33 @@ pub(crate) type SessionKey = (PathId, MemberId);
 ///
 /// # Invariants
 /// 1. `silent` holds each session once, under its deadline, unless its end is proposed.
-/// 2. Deadlines are kept in the node's time less all that was excused: so an excuse concerns every session, and costs nothing
-///    for any.
+/// 2. Deadlines are stored as monotonic time minus the total downtime (`excused_ms`), so extending all sessions after a
+///    stall takes constant time.
 #[derive(Debug, Default)]
 pub(crate) struct Sessions {
     all: BTreeMap<SessionKey, Session>,
     silent: BTreeSet<(MonotonicTime, SessionKey)>,
-    /// For how long nobody could be heard, in all.
+    /// The total time during which no heartbeat could be received.
     excused_ms: u64,
 }
 
 /// One session.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Session {
-    /// Where its messages go; none after the connection broke.
+    /// The destination of its messages; `None` while disconnected.
     pub(crate) connection: Option<(ConnectionId, u16)>,
-    /// Messages it may hold by pushes.
+    /// The push credit window, in messages.
     pub(crate) window_messages: u32,
-    /// Bytes it may hold by pushes.
+    /// The push credit window, in bytes.
     pub(crate) window_bytes: u64,
-    /// Changes of the window.
+    /// The number of changes to the window.
     pub(crate) credit_epoch: u64,
-    /// Whether its window of messages is its group's, and follows it.
+    /// Whether the message window follows the group's setting.
     has_group_messages: bool,
-    /// Whether its window of bytes is its group's, and follows it.
+    /// Whether the byte window follows the group's setting.
     has_group_bytes: bool,
     session_ms: u64,
-    /// As invariant 2 says, once it is filed.
+    /// Offset as in invariant 2, once the session is in `Sessions`.
     deadline: MonotonicTime,
     ending: bool,
 }
@@ -90,7 +90,7 @@ impl Sessions {
         self.all.range((path, MemberId::ZERO)..=(path, MemberId::MAX)).map(|(key, _)| *key).collect()
     }
 
-    /// Gives a session its full time again; says whether its end is proposed, and this was too late.
+    /// Restarts a session's timeout. Returns `true` if it is too late, because the session's end is already proposed.
     pub(crate) fn renew(&mut self, key: SessionKey, now: MonotonicTime) -> bool {
         let now = self.filed(now);
         let Some(session) = self.all.get_mut(&key) else { return false };
@@ -103,7 +103,7 @@ impl Sessions {
         false
     }
 
-    /// The settings of a group changed: its sessions have its windows, where they took those, and begin anew with its time.
+    /// Applies a group's changed settings: updates the windows that follow the group, and restarts each session's timeout.
     pub(crate) fn change(&mut self, path: PathId, settings: &GroupSettings, now: MonotonicTime) {
         for key in self.of_path(path) {
             let session = self.all.get_mut(&key).expect("a session of the path");
@@ -113,7 +113,7 @@ impl Sessions {
         }
     }
 
-    /// A session that was silent too long; it comes out once, its end is then proposed.
+    /// Returns an expired session, each only once. The caller proposes its end.
     pub(crate) fn poll_lost(&mut self, now: MonotonicTime) -> Option<SessionKey> {
         let &(deadline, key) = self.silent.first()?;
         if deadline > self.filed(now) {
@@ -124,12 +124,12 @@ impl Sessions {
         Some(key)
     }
 
-    /// When the next session would be lost.
+    /// When the next session expires.
     pub(crate) fn next_deadline(&self) -> Option<MonotonicTime> {
         self.silent.first().map(|(deadline, _)| deadline.after_ms(self.excused_ms))
     }
 
-    /// Nobody could be heard for that long, so nobody was silent.
+    /// Extends every session by a time in which no heartbeat could be received.
     pub(crate) const fn excuse(&mut self, stalled_ms: u64) {
         self.excused_ms += stalled_ms;
     }
@@ -141,7 +141,7 @@ impl Sessions {
         assert_eq!(self.silent, expected, "invariant 1: each session is indexed once, under its deadline");
     }
 
-    /// A moment of the node's time as deadlines are kept. What was excused has passed, so there is no moment before it.
+    /// Converts monotonic time to the scale of stored deadlines. The downtime has already elapsed, so this cannot go below zero.
     fn filed(&self, moment: MonotonicTime) -> MonotonicTime {
         MonotonicTime::new(moment.since_ms(MonotonicTime::new(self.excused_ms)))
     }
@@ -164,17 +164,17 @@ impl Session {
         }
     }
 
-    /// Sets the window of messages: this many, or as many as its group says.
+    /// Sets the message window, and whether it follows the group's setting.
     pub(crate) const fn set_messages(&mut self, messages: u32, is_the_groups: bool) {
         (self.window_messages, self.has_group_messages) = (messages, is_the_groups);
     }
 
-    /// Sets the window of bytes: this many, or as many as its group says.
+    /// Sets the byte window, and whether it follows the group's setting.
     pub(crate) const fn set_bytes(&mut self, bytes: u64, is_the_groups: bool) {
         (self.window_bytes, self.has_group_bytes) = (bytes, is_the_groups);
     }
 
-    /// Takes over what the group's settings say of its windows.
+    /// Updates the windows that follow the group's settings.
     pub(crate) fn follow(&mut self, settings: &GroupSettings) {
         if self.has_group_messages {
             let messages = settings.get(Setting::CreditCount);
@@ -239,7 +239,7 @@ mod tests {
         assert_eq!(sessions.poll_lost(at(6000)), Some(keys[2]));
         assert_eq!(sessions.poll_lost(at(6600)), Some(keys[1]));
         assert_eq!(sessions.poll_lost(at(60_000)), None, "each is lost once");
-        // What was excused before a session began is nothing to it.
+        // Downtime before a session began does not extend it.
         sessions.open(keys[0], Session::new(None, 1000, at(61_000)));
         assert_eq!(sessions.next_deadline(), Some(at(62_000)));
         sessions.excuse(500);

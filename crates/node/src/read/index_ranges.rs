@@ -1,5 +1,5 @@
-//! Facts of a backlog, read ahead from the segment index: what a `Deliver` brings along when a path lags further than
-//! the state remembers.
+//! Read-ahead of segment index entries for backlogs. When a path lags beyond the index entries that the state keeps,
+//! its `Deliver` commands carry the entries that they need.
 
 use mortarmq_delivery::MessageMeta;
 use mortarmq_shard::IndexRange;
@@ -10,9 +10,9 @@ use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use crate::api::output::ReadJob;
 use crate::node::Node;
 
-/// Entries read at once.
+/// Index entries per read.
 pub(crate) const READ_ENTRIES: u32 = 4096;
-/// Below that many entries the next ones are read.
+/// The next read starts when fewer entries than this remain.
 const REFILL_BELOW: usize = 2048;
 
 /// One path in one partition.
@@ -23,23 +23,23 @@ pub(crate) type PathPartitionId = (PathId, Partition);
 pub(crate) struct IndexRanges {
     places: BTreeMap<PathPartitionId, Ahead>,
     reads: BTreeMap<u64, PendingRead>,
-    /// Those of them that read records, because the index is damaged.
+    /// The tickets of reads that fetch records instead, because the index is damaged.
     of_records: BTreeSet<u64>,
 }
 
-/// A read that is not answered yet.
+/// An in-flight read.
 #[derive(Clone, Copy, Debug)]
 struct PendingRead {
     place: PathPartitionId,
     from: Seq,
 }
 
-/// What a failed read means for its path.
+/// The consequence of a failed read for its path.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum FailedRead {
-    /// The path needs what was read: the records are read in place of the index.
+    /// The index read failed and the path still needs it: read the records instead.
     OfIndex(PathPartitionId),
-    /// The path needs what was read from there on, and neither index nor record says it.
+    /// The path needs the entries from this sequence on, and neither the index nor the records are readable.
     OfRecords(PathPartitionId, Seq),
     /// The path has moved meanwhile, and needs another read.
     Moved(PathId),
@@ -53,7 +53,7 @@ struct Ahead {
 }
 
 impl IndexRanges {
-    /// The facts from `position` on, as [`useful`] takes them; `None` if none are there yet.
+    /// The index entries from `position` on, limited by [`useful`]; `None` if none are cached yet.
     pub(crate) fn range(
         &mut self,
         place: PathPartitionId,
@@ -70,7 +70,7 @@ impl IndexRanges {
         Some(IndexRange { partition: place.1, first: position, facts })
     }
 
-    /// Where to read on for a path at `position` whose facts are remembered from `base` on; `None` if enough is there.
+    /// Where the next read starts, for a path at `position` when the state has entries from `base` on; `None` if none is needed.
     pub(crate) fn wants(&mut self, place: PathPartitionId, position: Seq, base: Seq) -> Option<Seq> {
         let ahead = self.places.entry(place).or_default();
         ahead.drop_below(position);
@@ -82,20 +82,20 @@ impl IndexRanges {
         (!ahead.reading && ahead.facts.len() < REFILL_BELOW && next < base).then_some(next)
     }
 
-    /// Notes that the place is read from there on.
+    /// Records an in-flight index read that starts at `from`.
     pub(crate) fn reading(&mut self, ticket: u64, place: PathPartitionId, from: Seq) {
         self.places.entry(place).or_default().reading = true;
         self.reads.insert(ticket, PendingRead { place, from });
     }
 
-    /// Notes that the records are read in place of the index.
+    /// Records an in-flight read of records in place of the index.
     pub(crate) fn reading_records(&mut self, ticket: u64, place: PathPartitionId, from: Seq) {
         self.reading(ticket, place, from);
         self.of_records.insert(ticket);
     }
 
-    /// A read failed. Says what follows, if it was one of these. If it was one of records, there is no other way, and it is
-    /// tried again when the path is looked at next.
+    /// Handles a failed read; `None` if the ticket belongs to another subsystem. A failed read of records has no
+    /// fallback, and is retried when the path is next checked.
     pub(crate) fn read_failed(&mut self, ticket: u64) -> Option<FailedRead> {
         let read = self.reads.remove(&ticket)?;
         let of_records = self.of_records.remove(&ticket);
@@ -109,25 +109,25 @@ impl IndexRanges {
         })
     }
 
-    /// Whether a read is one of records in place of the index.
+    /// Whether a read fetches records in place of the index.
     pub(crate) fn is_of_records(&self, ticket: u64) -> bool {
         self.of_records.contains(&ticket)
     }
 
-    /// The message of which nothing is known yet.
+    /// The first sequence whose index entry is not cached.
     pub(crate) fn next_unread(&self, place: PathPartitionId) -> Option<Seq> {
         let ahead = self.places.get(&place)?;
         Some(ahead.first.plus(ahead.facts.len() as u64))
     }
 
-    /// Whether the path needs something else next than what was read. It was looked at while the read was under way, and
-    /// began no other: somebody has to look at it again. One that stays where it is would only find the same again.
+    /// Whether the path now needs a different range than was read. If so it must be woken, because it could not start
+    /// another read while this one was in flight. Waking a path that has not moved would only repeat the same read.
     fn has_moved(&self, read: PendingRead) -> bool {
         self.next_unread(read.place).is_some_and(|next| next != read.from)
     }
 
-    /// Takes in what was read; says whose it is if there is reason to look at it. What does not follow on is dropped and read
-    /// again.
+    /// Caches the result of a read, and returns its path and partition if the path should be woken. Entries that do not
+    /// continue the cached range are dropped and read again later.
     pub(crate) fn read_done(
         &mut self,
         ticket: u64,
@@ -152,7 +152,7 @@ impl IndexRanges {
         (has_moved || !entries.is_empty()).then_some(place)
     }
 
-    /// Forgets a path that has caught up, or is gone.
+    /// Forgets a path that has caught up or was deleted.
     pub(crate) fn forget(&mut self, place: PathPartitionId) {
         self.places.remove(&place);
     }
@@ -162,8 +162,8 @@ impl IndexRanges {
     }
 }
 
-/// As many facts as hold `most` messages that can be leased, and no more than one command can look at: those that have
-/// expired are only dropped on the way.
+/// Takes enough index entries to cover `most` leasable messages, up to the step limit of one command. Expired messages
+/// do not count toward `most`, because the command only drops them.
 pub(crate) fn useful(facts: impl Iterator<Item = MessageMeta>, most: usize, now: ClusterTime) -> Vec<MessageMeta> {
     let mut left = most;
     let is_wanted = |fact: &MessageMeta| {
@@ -175,8 +175,8 @@ pub(crate) fn useful(facts: impl Iterator<Item = MessageMeta>, most: usize, now:
 }
 
 impl Ahead {
-    /// Forgets what the path has passed. One that an operator moved back stands before what was read: nothing of that is what
-    /// comes next.
+    /// Drops the entries that the path has passed. If an admin operation moved the path back before the cached range,
+    /// drops all of them.
     fn drop_below(&mut self, position: Seq) {
         let gone = usize::try_from(position.above(self.first)).unwrap_or(usize::MAX);
         if gone >= self.facts.len() || (position < self.first && !Mutant::ReadAheadKept.is_on()) {
@@ -190,9 +190,9 @@ impl Ahead {
 }
 
 impl Node {
-    /// Facts for the partitions in which the path lags further than the state remembers; reads on where they run short. All of
-    /// them together hold `most` messages where there are so many, and a few more: what a command carries is written, synced
-    /// and read again, whether it is leased or not. At most `stretches_max` of them, as each needs a command.
+    /// Returns index ranges for the partitions in which the path lags beyond the state's entries, and starts reads where the
+    /// cache runs low. Together they cover only a little more than `most` messages, if available, because a command's entries are
+    /// written, synced and reread even if they are not leased. At most `ranges_max` are returned, as each needs a command.
     pub(crate) fn ranges_for(&mut self, id: PathId, turn: u64, mut most: usize, ranges_max: usize) -> Vec<IndexRange> {
         let path = &self.shard.state().paths[&id];
         let (topic, now) = (path.topic, self.shard.state().time);
@@ -203,7 +203,7 @@ impl Node {
             .map(|(number, (partition, found))| (number, partition.position(), found.facts.base()))
             .collect();
         if !lagging.is_empty() {
-            // Each has its turn to be the first, which carries the most.
+            // Rotate which partition comes first, because the first range gets the most entries.
             let first = usize::try_from(turn % lagging.len() as u64).expect("less than the number of partitions");
             lagging.rotate_left(first);
         }
@@ -215,16 +215,16 @@ impl Node {
             }
             let place = (id, partition);
             let facts_max = most.clamp(RANGE_LEAST, STEPS_MAX as usize);
-            // What is in memory needs no read, and may not be written yet.
+            // Records in memory need no read, and may not be written yet.
             if let Some(facts) = self.reads.recent.facts(topic, partition, position, facts_max, now) {
                 most = most.saturating_sub(facts.len());
                 ranges.push(IndexRange { partition, first: position, facts });
                 continue;
             }
             if let Some(from) = self.reads.ranges.wants(place, position, base) {
-                // What the state forgot may not be written yet: a read before that would find nothing, again and again.
-                // What is not in memory is written, or a copy under way; the former is found although the segment writer
-                // waits for room.
+                // Entries that the state has evicted may not be written yet, and reading too early would repeatedly
+                // find nothing. A record that is not in memory is either written or a copy in flight, so wait only for
+                // copies: written records stay readable while the segment writer waits for disk space.
                 let is_written = self.reads.recent.first(topic, partition).is_none_or(|first| from < first);
                 let copied = self.reads.recent.needed_ticket(topic, partition);
                 let needed = if is_written { copied } else { self.writes.segments().last_ticket() };
@@ -249,7 +249,7 @@ impl Node {
     }
 }
 
-/// Facts of every other partition that lags, so that none waits for one in which nothing can be leased.
+/// The minimum entries for each lagging partition, so that one with nothing leasable cannot starve the others.
 const RANGE_LEAST: usize = 16;
 
 #[cfg(test)]
@@ -259,7 +259,7 @@ mod tests {
 
     use super::{FailedRead, IndexRanges};
 
-    /// Messages of a key each, named by their sequence.
+    /// Index entries whose key hash equals their sequence.
     fn entries(seqs: std::ops::Range<u64>) -> Vec<IndexEntry> {
         let entry =
             |seq| IndexEntry { seq: Seq::new(seq), key_hash: KeyHash::new(seq), payload_bytes: 1, expires_at_ms: 0 };
@@ -281,11 +281,11 @@ mod tests {
         assert_eq!(ranges.read_done(7, &entries(100..103)), Some(place));
         assert_eq!(keys(&mut ranges, 100), Some((100, vec![100, 101, 102])));
         assert_eq!(keys(&mut ranges, 101), Some((101, vec![101, 102])));
-        // Back by a seek: nothing that is known is what comes next.
+        // A seek moves the path back, so no cached entry applies.
         assert_eq!(keys(&mut ranges, 50), None);
         assert_eq!(ranges.wants(place, Seq::new(50), base), Some(Seq::new(50)));
         ranges.reading(8, place, Seq::new(50));
-        // And on by another one, while that is read.
+        // Another seek moves it forward while that read is in flight.
         assert_eq!(keys(&mut ranges, 60), None);
         assert_eq!(ranges.read_done(8, &entries(50..53)), Some(place));
         assert_eq!(keys(&mut ranges, 60), None);
@@ -295,7 +295,7 @@ mod tests {
     #[test]
     fn p4_a_path_that_moved_while_a_read_brought_nothing_is_looked_at_again_and_no_other() {
         let (place, base) = ((PathId::new(1), Partition::ZERO), Seq::new(1000));
-        // Where it stays, the same read would find the same again.
+        // If the path has not moved, the same read would give the same result.
         for (moves_to, has_moved) in [(50, false), (60, true), (40, true)] {
             let reading = || {
                 let mut ranges = IndexRanges::default();

@@ -122,7 +122,7 @@ impl Node {
             }
             ReadResult::Failed(reason) => match self.reads.ranges.read_failed(ticket) {
                 Some(FailedRead::OfIndex(place)) => self.read_facts_from_records(place),
-                // Neither index nor record says what key it has, so nothing may pass it (P8, P11).
+                // Neither the index nor the record gives the message's key, so no later message may overtake it (P8, P11).
                 Some(FailedRead::OfRecords(place, from)) => {
                     self.reads.unreadable += 1;
                     self.want_place_repaired(place, from);

@@ -1,9 +1,9 @@
-//! Records of a backlog that were read along with those that were asked for: what a path is leased next needs no read of its
-//! own, and leaves with the commit. When half of a long read is taken, the next one begins.
+//! Record read-ahead for backlogs: a read fetches more than was requested, so a path's next messages are sent as soon
+//! as their leases commit. The next read starts when half of a long read has been consumed.
 //!
 //! # Invariants
-//! 1. At most [`PLACES_MAX`] places have records, each of at most one read and a half: memory is bounded however many paths lag.
-//! 2. The records of a place are in the order of their sequences.
+//! 1. At most [`PLACES_MAX`] (path, partition) pairs have a buffer, each of at most 1.5 reads: memory is bounded for any lag.
+//! 2. The records in a buffer are sorted by sequence.
 
 use mortarmq_types::{MonotonicTime, PathId, Seq};
 use std::collections::{BTreeMap, VecDeque};
@@ -12,41 +12,41 @@ use crate::api::output::ReadResult;
 use crate::read::index_ranges::PathPartitionId;
 use crate::read::recent::Stored;
 
-/// A read brings at most so many records more than it was asked for.
+/// The most records that a read fetches beyond the requested ones.
 pub(crate) const AHEAD_RECORDS: u64 = 1024;
-/// With so many places they hold 32 MiB by default; a path that lags beside them reads what it needs.
+/// The most buffers, which hold 32 MiB in total by default. Further lagging paths read only what they need.
 const PLACES_MAX: usize = 64;
-/// A read that brought fewer has found the end of what is written, or records so large that each read is worth its wait.
+/// A read with fewer records is not refilled early: it hit the end of the written data, or its records are worth a wait each.
 const LONG_READ_RECORDS: usize = 128;
-/// What nobody has asked for in between goes.
+/// A buffer that is not used between two sweeps is dropped.
 const SWEEP_MS: u64 = 1000;
 
 /// The records that were read ahead.
 #[derive(Debug, Default)]
 pub(crate) struct ReadAhead {
     places: BTreeMap<PathPartitionId, Ahead>,
-    /// Reads that nobody waits for yet.
+    /// In-flight refill reads, by ticket. No delivery waits for them yet.
     refills: BTreeMap<u64, PathPartitionId>,
     next_sweep: MonotonicTime,
 }
 
-/// Those of one path in one partition.
+/// The buffer of one path in one partition.
 #[derive(Debug, Default)]
 struct Ahead {
     records: VecDeque<Stored>,
-    /// Whether it was asked for since the last sweep.
+    /// Whether it was used since the last sweep.
     is_used: bool,
-    /// With fewer records what follows them is read; 0 once that was begun, or if little follows.
+    /// A refill starts when fewer records than this remain; 0 once it has started, or after a short read.
     refill_below: usize,
 }
 
 impl ReadAhead {
-    /// Whether there is room for what is read ahead for a place.
+    /// Whether this path and partition has a buffer, or can get one.
     pub(crate) fn has_room(&self, place: PathPartitionId) -> bool {
         self.places.len() < PLACES_MAX || self.places.contains_key(&place)
     }
 
-    /// Keeps what was read, in the order of the sequences, in place of what is there.
+    /// Replaces a buffer with these records, which must be sorted by sequence.
     pub(crate) fn keep(&mut self, place: PathPartitionId, records: VecDeque<Stored>) {
         if records.is_empty() || !self.has_room(place) {
             self.places.remove(&place);
@@ -58,20 +58,20 @@ impl ReadAhead {
         assert!(self.places.len() <= PLACES_MAX, "invariant 1: {} paths have records read ahead", self.places.len());
     }
 
-    /// From where on to read, if the place runs short. It says so once.
+    /// The sequence to refill from, if the buffer runs low. Each refill is returned only once.
     pub(crate) fn take_refill(&mut self, place: PathPartitionId) -> Option<Seq> {
         let ahead = self.places.get_mut(&place).filter(|ahead| ahead.records.len() < ahead.refill_below)?;
         ahead.refill_below = 0;
         ahead.records.back().map(|last| last.seq.next())
     }
 
-    /// Notes that read.
+    /// Records an in-flight refill read.
     pub(crate) fn refilling(&mut self, ticket: u64, place: PathPartitionId) {
         self.refills.insert(ticket, place);
     }
 
-    /// Takes in what such a read brought; gives back the result of any other. What failed, or does not follow what is here, is
-    /// dropped: it is read when it is asked for, and damage is met then.
+    /// Buffers the result of a refill, and returns the result of any other read unchanged. A failed or non-contiguous
+    /// refill is dropped: its records are read on demand, and any corruption is detected then.
     pub(crate) fn refilled(&mut self, ticket: u64, result: ReadResult) -> Option<ReadResult> {
         let Some(place) = self.refills.remove(&ticket) else { return Some(result) };
         let ReadResult::Records(records) = result else { return None };
@@ -83,8 +83,8 @@ impl ReadAhead {
         None
     }
 
-    /// Takes a record, if it is here. Those before it are forgotten: a path goes on from where it is. What is `shared` among members gets
-    /// bytes of its own: one who reads slowly must not hold the whole read for each message that it does not take.
+    /// Takes a record if it is buffered, and drops earlier ones, which the path has passed. With `is_shared` the record
+    /// is copied, so that a slow member's queued messages do not each pin the buffer of a whole read.
     pub(crate) fn take(&mut self, place: PathPartitionId, seq: Seq, is_shared: bool) -> Option<Stored> {
         let ahead = self.places.get_mut(&place)?;
         ahead.is_used = true;
@@ -98,7 +98,7 @@ impl ReadAhead {
         found.map(|stored| if is_shared { stored.alone() } else { stored })
     }
 
-    /// Forgets what nobody has asked for lately.
+    /// Drops the buffers that were not used since the last sweep.
     pub(crate) fn sweep(&mut self, now: MonotonicTime) {
         if now < self.next_sweep {
             return;
@@ -112,13 +112,13 @@ impl ReadAhead {
         self.places.remove(&place);
     }
 
-    /// Forgets a path that is gone.
+    /// Forgets a deleted path.
     pub(crate) fn forget_path(&mut self, path: PathId) {
         self.places.retain(|place, _| place.0 != path);
     }
 }
 
-/// Half of a long read.
+/// The refill threshold: half of a long read, or 0 after a short one.
 const fn refill_below(read_records: usize) -> usize {
     if read_records >= LONG_READ_RECORDS { read_records / 2 } else { 0 }
 }

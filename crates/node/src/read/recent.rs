@@ -1,9 +1,9 @@
-//! The newest records, in memory: a consumer that keeps up reads no disk, and what is not written yet can be sent.
+//! Tail cache of the newest records: a consumer that keeps up needs no disk reads, and unwritten records can be sent.
 //!
 //! # Invariants
-//! 1. What the segment writer has not written is here, or it is a copy, whose bytes only the writer makes: then the work
-//!    that writes it is known here. So a record that is not here can be read from its segment, once that work is done.
-//! 2. Per partition the records are consecutive and end at the last one appended.
+//! 1. Every unwritten record is cached, except copies, whose bytes only the segment writer produces; for those the
+//!    ticket is tracked. So any record that is not cached can be read from its segment once that ticket is written.
+//! 2. Per partition, the records are consecutive and end at the last one appended.
 
 use bytes::Bytes;
 use mortarmq_delivery::MessageMeta;
@@ -18,7 +18,7 @@ use crate::read::index_ranges::useful;
 #[derive(Clone, Debug)]
 pub(crate) struct Stored {
     pub(crate) seq: Seq,
-    /// The command that stored it.
+    /// The position of the command that stored it.
     pub(crate) position: Position,
     pub(crate) published_at: WallTime,
     /// The encoded record.
@@ -26,7 +26,7 @@ pub(crate) struct Stored {
 }
 
 impl Stored {
-    /// With bytes of its own: it holds nothing else that was read with it.
+    /// Copies the record's bytes, so that it does not pin the buffer that it was read into.
     pub(crate) fn alone(self) -> Self {
         Self { record: Bytes::copy_from_slice(&self.record), ..self }
     }
@@ -43,7 +43,7 @@ impl From<StoredRecord> for Stored {
     }
 }
 
-/// A record, and what a path needs to know of it to take it.
+/// A cached record, with the index entry that a path needs to lease it.
 #[derive(Debug)]
 struct Kept {
     stored: Stored,
@@ -54,17 +54,17 @@ struct Kept {
 #[derive(Debug)]
 pub(crate) struct Recent {
     partitions: BTreeMap<(TopicIncarnation, Partition), VecDeque<Kept>>,
-    /// In the order of appending: whose record, and by which work it is written.
+    /// The eviction queue, in append order: each record's partition, and the ticket of the segment work that writes it.
     order: VecDeque<(TopicIncarnation, Partition, u64)>,
-    /// Where copies are not written yet: by which work the last of them is.
+    /// For each partition with unwritten copies, the ticket that writes the last one.
     copies: BTreeMap<(TopicIncarnation, Partition), u64>,
-    /// With what each of them costs beside its record.
+    /// The total size of the cached records, including their overhead.
     bytes: u64,
     limit_bytes: u64,
 }
 
-/// What a record costs here beside its bytes: its places, with the room that their queues keep, and what stands around it in
-/// the command that brought it.
+/// The overhead per cached record: its two queue entries, spare queue capacity, and the framing around it in the
+/// command that carried it.
 const COST_BYTES: u64 = 2 * (size_of::<Kept>() + size_of::<(TopicIncarnation, Partition, u64)>()) as u64;
 
 impl Recent {
@@ -94,7 +94,7 @@ impl Recent {
         records.push_back(Kept { stored, fact });
     }
 
-    /// Keeps an appended message. `ticket` names the segment work that writes it.
+    /// Caches an appended message. `ticket` names the segment work that writes it.
     pub(crate) fn keep(&mut self, append: AppendEffect, epoch: Epoch, published_at: WallTime, ticket: u64) {
         let position = Position { epoch, commit_index: append.commit_index };
         let stored = Stored { seq: append.seq, position, published_at, record: append.record };
@@ -103,17 +103,17 @@ impl Recent {
         self.push(append.topic, append.partition, stored, fact, ticket);
     }
 
-    /// Notes that the segment writer makes a record by this work.
+    /// Records that the segment work `ticket` copies a record into a partition.
     pub(crate) fn note_copy(&mut self, topic: TopicIncarnation, partition: Partition, ticket: u64) {
         self.copies.insert((topic, partition), ticket);
     }
 
-    /// The work that must be done before a record of the partition that is not here can be read.
+    /// The ticket that must be written before an uncached record of the partition can be read.
     pub(crate) fn needed_ticket(&self, topic: TopicIncarnation, partition: Partition) -> u64 {
         self.copies.get(&(topic, partition)).copied().unwrap_or(0)
     }
 
-    /// Forgets the oldest records beyond the limit that are written.
+    /// Evicts the oldest written records until the cache is within its limit.
     pub(crate) fn trim(&mut self, written_ticket: u64) {
         self.copies.retain(|_, ticket| *ticket > written_ticket);
         while self.bytes > self.limit_bytes {
@@ -122,7 +122,7 @@ impl Recent {
                 return;
             }
             self.order.pop_front();
-            // A deleted topic's records went at once, with their places.
+            // A deleted topic's records and queue entries were already removed.
             let Some(records) = self.partitions.get_mut(&(topic, partition)) else { continue };
             if let Some(gone) = records.pop_front() {
                 self.bytes -= cost(&gone.stored);
@@ -141,7 +141,7 @@ impl Recent {
             self.partitions.remove(&place);
         }
         self.copies.retain(|(of, _), _| *of != topic);
-        // Its places go too: topics that come and go below the limit would leave them behind for ever.
+        // Remove its queue entries too. Below the limit nothing is evicted, so short-lived topics would leak them.
         self.order.retain(|(held, ..)| *held != topic);
     }
 
@@ -150,7 +150,7 @@ impl Recent {
         records.get(place_of(records, seq)?).map(|kept| &kept.stored)
     }
 
-    /// The facts of consecutive messages from `from` on, as [`useful`] takes them; `None` if that message is not here.
+    /// The index entries of consecutive messages from `from` on, limited by [`useful`]; `None` if `from` is not cached.
     pub(crate) fn facts(
         &self,
         topic: TopicIncarnation,
@@ -164,7 +164,7 @@ impl Recent {
         Some(useful(records.range(place..).map(|kept| kept.fact), most, now))
     }
 
-    /// The first sequence of a partition that is here.
+    /// The first cached sequence of a partition.
     pub(crate) fn first(&self, topic: TopicIncarnation, partition: Partition) -> Option<Seq> {
         Some(self.partitions.get(&(topic, partition))?.front()?.stored.seq)
     }
@@ -174,12 +174,12 @@ impl Recent {
     }
 }
 
-/// What a record takes of the limit.
+/// The bytes that a record counts toward the limit.
 fn cost(stored: &Stored) -> u64 {
     stored.record.len() as u64 + COST_BYTES
 }
 
-/// Where a message stands among those of its partition; it may lie behind their end.
+/// The index of a sequence in its partition's queue. It may be past the end.
 fn place_of(records: &VecDeque<Kept>, seq: Seq) -> Option<usize> {
     let first = records.front()?.stored.seq;
     usize::try_from(seq.get().checked_sub(first.get())?).ok()

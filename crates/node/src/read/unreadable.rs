@@ -1,5 +1,5 @@
-//! Records that cannot be read: their messages are held, neither delivered nor dropped, and tried again by the next
-//! leader (failure rule 3). A damaged index entry holds nothing: what it says is read from its record.
+//! Unreadable records: their messages are held, neither delivered nor dropped, and the next leader retries them
+//! (failure rule 3). A damaged index entry does not hold its message, because the entry is rebuilt from the record.
 
 use std::collections::VecDeque;
 
@@ -15,29 +15,29 @@ use crate::api::request::Unsent;
 use crate::node::Node;
 use crate::read::index_ranges::PathPartitionId;
 
-/// A delivery that did not leave, because its record cannot be read.
+/// A delivery that was not sent because its record cannot be read.
 #[derive(Clone, Debug)]
 pub(crate) struct HeldBack {
     pub(crate) lease: Unsent,
-    /// Why, with file and offset.
+    /// The error, with file and offset.
     pub(crate) reason: String,
 }
 
-/// Held messages that are to be tried again.
+/// Held messages that are queued for a retry.
 #[derive(Debug, Default)]
 pub(crate) struct Retries {
     left: VecDeque<(PathId, Unsent)>,
 }
 
 impl Retries {
-    /// Adds some.
+    /// Queues held messages for a retry.
     pub(crate) fn add(&mut self, held: impl Iterator<Item = (PathId, Unsent)>) {
         self.left.extend(held);
     }
 }
 
 impl Node {
-    /// Holds messages of a path. One whose lease has ended meanwhile may have been let go of: then nothing is damaged.
+    /// Holds messages of a path. Ended leases are skipped: their records may have been removed, which is not corruption.
     pub(crate) fn hold(&mut self, path: PathId, mut held: Vec<HeldBack>) {
         let found = self.shard.state().paths.get(&path);
         let is_live = |lease: &Unsent| {
@@ -50,7 +50,7 @@ impl Node {
         self.settle_by_itself(path, said);
     }
 
-    /// A new leader tries everything again that was held: its disk may be sound, or may have been mended.
+    /// Queues all held messages for a retry on a new leader, whose disk may be intact or may have been repaired.
     pub(crate) fn begin_retries(&mut self) {
         let paths = self.shard.state().paths.iter();
         let partitions = paths.flat_map(|(id, path)| path.partitions.made().map(|found| (*id, found)));
@@ -75,7 +75,7 @@ impl Node {
         }
     }
 
-    /// The index of a backlog cannot be read where a path stands: what is needed of it is read from the records.
+    /// Falls back to reading records when the index is unreadable at a lagging path's position.
     pub(crate) fn read_facts_from_records(&mut self, place: PathPartitionId) {
         let (id, partition) = place;
         let Some(path) = self.shard.state().paths.get(&id) else { return };
@@ -84,12 +84,12 @@ impl Node {
         let job = ReadJob::Records { topic, partition, from, to: from.plus(RECORDS_MAX), max_bytes: RECORDS_BYTES };
         let ticket = self.read(self.writes.segments().last_ticket(), job);
         self.reads.ranges.reading_records(ticket, place, from);
-        // The records say what is needed now; the index is mended for the next who asks.
+        // The records serve this read; repair the index for later ones.
         self.want_repair(DamagedRange::Records { topic, partition, seq: from }, None);
     }
 }
 
-/// What the index says of records, taken from themselves, up to the first that says nothing.
+/// Rebuilds index entries from records, stopping at the first record that cannot be decoded.
 pub(crate) fn index_of(records: &[StoredRecord]) -> Vec<IndexEntry> {
     let entry = |stored: &StoredRecord| {
         let record = open_record(&stored.record).ok()?;
@@ -100,6 +100,6 @@ pub(crate) fn index_of(records: &[StoredRecord]) -> Vec<IndexEntry> {
     records.iter().map_while(entry).collect()
 }
 
-/// Of records, as much is read at once as is likely to hold a few good index entries more.
+/// The limits of one fallback read, which is likely to extend a few entries past the damaged part of the index.
 const RECORDS_MAX: u64 = 256;
 const RECORDS_BYTES: u64 = 1 << 20;

@@ -1,10 +1,10 @@
-//! The rules of `apply` have a version, which is part of the state. A leader raises it once every member supports a later one, and a
-//! node that does not support it stops: so builds can be mixed, and replicas never differ.
+//! Feature gating for rolling upgrades. The state stores the version of the `apply` rules. The leader raises it once every
+//! node supports a later one, and a node that does not support it stops, so replicas on mixed builds never diverge.
 //!
-//! A follower says what it supports only while that is more than is in force. Nodes of one build say nothing.
+//! A follower reports its highest version only while that exceeds the one in effect, so there is no traffic in the steady state.
 //!
 //! # Invariants
-//! 1. Nothing leaves a node, for a client or a disk, that rests on a state of a version which it does not support.
+//! 1. A node emits nothing, to a client or to disk, that is based on a state whose version it does not support.
 //!
 //! # Source
 //! P11; docs/decisions/022-apply-version.md.
@@ -21,17 +21,17 @@ use crate::recovery::NodeError;
 use crate::tasks::Tasks;
 use crate::write::open_batch::WaiterKind;
 
-/// What a node knows of the versions that others support.
+/// The apply versions that other nodes have reported.
 #[derive(Debug, Default)]
 pub(crate) struct ApplyVersions {
-    /// What each has said last, and when.
+    /// Each node's last reported version, and when it arrived.
     heard: BTreeMap<NodeId, (u32, MonotonicTime)>,
-    /// Before this, nothing is said or proposed again.
+    /// The earliest time for the next report or proposal.
     not_before: MonotonicTime,
 }
 
 impl ApplyVersions {
-    /// What a member supports, if it has said so lately: one that is silent may have been given its former build again.
+    /// The version that a node supports, if it reported one recently. A silent node may have been downgraded.
     fn of(&self, now: Now, member: u64) -> Option<u32> {
         let (version, at) = self.heard.get(&node_of(member))?;
         (now.monotonic.since_ms(*at) <= BELIEVED_MS).then_some(*version)
@@ -46,7 +46,7 @@ impl Tasks {
 }
 
 impl Node {
-    /// A follower that supports more than is in force tells its leader.
+    /// On a follower, reports the highest supported version to the leader if it exceeds the one in effect.
     pub(super) fn tell_apply_version(&mut self, now: Now) {
         if let Some(leader) = self.replica.leader().filter(|_| !self.is_leader() && self.wants_later_version(now)) {
             self.tasks.apply_versions.not_before = now.monotonic.after_ms(AGAIN_MS);
@@ -58,7 +58,7 @@ impl Node {
         }
     }
 
-    /// Proposes the latest version that all members support, if it is not in force. One that learns counts too: it applies as voters do.
+    /// Proposes the highest version that all nodes support, if it is newer. Learners count too, because they apply the log.
     pub(super) fn add_apply_version(&mut self, now: Now) {
         if !self.wants_later_version(now) {
             return;
@@ -78,7 +78,7 @@ impl Node {
     }
 }
 
-/// Whether a node can go on from a state.
+/// Checks that this build supports the state's apply version.
 ///
 /// # Errors
 /// [`NodeError::ApplyVersion`].
@@ -87,7 +87,7 @@ pub(crate) fn check_supported(config: &NodeConfig, shard: &Shard) -> Result<(), 
     if found > supported { Err(NodeError::ApplyVersion { found, supported }) } else { Ok(()) }
 }
 
-/// Stops a running node at a state that it cannot go on from (invariant 1), as at a command that it does not know.
+/// Panics if a running node reaches an unsupported apply version (invariant 1), as it does on an unknown command.
 pub(crate) fn assert_supported(config: &NodeConfig, shard: &Shard) {
     if let Err(error) = check_supported(config, shard) {
         panic!("P11: {error}");
@@ -98,7 +98,7 @@ fn in_force(shard: &Shard) -> u32 {
     shard.state().defaults.as_ref().map_or(Defaults::BUILD.apply_version, |defaults| defaults.apply_version)
 }
 
-/// A word or a proposal may be lost: so often it is repeated.
+/// The retry interval for reports and proposals, either of which can be lost.
 const AGAIN_MS: u64 = 250;
-/// How long a member's word holds.
+/// How long a node's report stays valid.
 const BELIEVED_MS: u64 = 4 * AGAIN_MS;

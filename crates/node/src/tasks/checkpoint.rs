@@ -1,4 +1,4 @@
-//! Checkpoints: after so much journal the state's image goes to the segment writer; once it is durable, old journal goes.
+//! Checkpoints: after enough journal, the segment writer persists a state snapshot. Once it is durable, old journal is released.
 
 use mortarmq_replica::{Entry, Snapshot};
 use mortarmq_storage::CheckpointMeta;
@@ -8,29 +8,29 @@ use crate::api::config::Now;
 use crate::api::output::Output;
 use crate::node::Node;
 
-/// Where the next checkpoint stands.
+/// Checkpoint progress.
 #[derive(Clone, Copy, Debug, Default)]
 pub(crate) struct Checkpoints {
-    /// Journal since the last image, in bytes.
+    /// Journal bytes applied since the last snapshot.
     pub(super) journal_bytes: u64,
-    /// What the last durable checkpoint took on disk, in bytes; 0 before the first.
+    /// The file size of the last durable checkpoint, in bytes; 0 before the first.
     pub(super) last_bytes: u64,
-    /// The entry of the image that is being written.
+    /// The log index of the checkpoint being written.
     pub(super) writing: Option<u64>,
-    /// From when on one more is wanted that frees room.
+    /// When an extra checkpoint is due to free disk space.
     pub(super) wanted_from: Option<MonotonicTime>,
-    /// The entry that the last durable checkpoint covers.
+    /// The log index of the last durable checkpoint.
     pub(super) durable: u64,
-    /// Whether a follower could not use that one: its file may have rotted, so it is written again even if nothing was applied since.
+    /// Whether a follower could not use that checkpoint. It may be corrupt, so it is rewritten even if nothing was applied since.
     pub(super) is_suspect: bool,
-    /// The last entry that was applied, and its term.
+    /// Log index and term of the last applied entry.
     pub(super) applied: (u64, u64),
-    /// The term of the entry of the image that is being written, and of the last durable one.
+    /// The terms of the checkpoint being written and of the last durable one.
     terms: (u64, u64),
 }
 
 impl Checkpoints {
-    /// Behind a checkpoint that is durable.
+    /// Starts from a durable checkpoint.
     pub(crate) fn at(log_index: u64, term: u64) -> Self {
         let applied = (log_index, term);
         Self { durable: log_index, applied, terms: (0, term), ..Self::default() }
@@ -65,7 +65,7 @@ impl Checkpoints {
 }
 
 impl Node {
-    /// Notes that an entry was applied, and takes a checkpoint if enough journal has gathered.
+    /// Records an applied entry, and takes a checkpoint if enough journal has accumulated.
     pub(crate) fn count_applied(&mut self, log_index: u64, term: u64, bytes: u64) {
         self.tasks.checkpoints.note_applied(log_index, term, bytes);
         if self.tasks.checkpoints.journal_bytes >= self.checkpoint_after_bytes() {
@@ -79,8 +79,7 @@ impl Node {
         self.take_checkpoint();
     }
 
-    /// A checkpoint is durable: journal that it covers may go.
-    /// `bytes` is what it takes on disk.
+    /// Reports that a checkpoint is durable, which releases the journal that it covers. `bytes` is its size on disk.
     pub fn handle_checkpoint_written(&mut self, now: Now, log_index: u64, bytes: u64) {
         self.turn(now);
         assert_eq!(self.tasks.checkpoints.writing.take(), Some(log_index), "one checkpoint is written at a time");
@@ -97,8 +96,8 @@ impl Node {
         self.tasks.checkpoints.writing.is_some()
     }
 
-    /// Takes a checkpoint that the log in memory goes on from. That may have let go of the empty entries with which offices begin, which
-    /// are never handed out; and no other entry may be committed before a follower has this checkpoint.
+    /// Takes a checkpoint that reaches the in-memory log. That log may have dropped the empty entries that start each epoch,
+    /// which the replica never outputs, and no further entry may be able to commit until a follower has this checkpoint.
     pub(crate) fn take_checkpoint_to_offer(&mut self) {
         if !Mutant::CheckpointShortOfLog.is_on() {
             self.tasks.checkpoints.applied = (self.replica.applied_log_index(), self.replica.applied_epoch().get());
@@ -108,7 +107,7 @@ impl Node {
 
     pub(crate) fn take_checkpoint(&mut self) {
         let (log_index, term) = self.tasks.checkpoints.applied;
-        // What would be written is the state before, or one that the journal does not know yet.
+        // During an install or a rebuild, the state is either obsolete or not yet recorded in the journal.
         if self.is_installing()
             || self.is_rejoining()
             || self.tasks.checkpoints.writing.is_some()
@@ -140,10 +139,10 @@ impl Node {
     }
 }
 
-/// What an entry takes of the journal, about.
+/// The approximate size of an entry in the journal.
 pub(crate) fn journal_bytes(entry: &Entry) -> u64 {
     entry.data.len() as u64 + ENTRY_OVERHEAD_BYTES
 }
 
-/// A batch takes whole blocks, and each sector carries marks.
+/// A journal batch is padded to whole blocks, and each sector carries marks.
 const ENTRY_OVERHEAD_BYTES: u64 = 4096;

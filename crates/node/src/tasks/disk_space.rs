@@ -1,7 +1,7 @@
-//! A disk that is nearly full: publishes are refused, everything that ends obligations goes on, and the node frees what it
-//! can by itself (failure rule 8).
+//! Low disk space (failure rule 8): publishes are refused, everything that settles or removes messages continues, and
+//! the node frees as much space as it can.
 //!
-//! How full the disk is, the driver finds out; what follows from it is decided here.
+//! The driver measures free space; this module holds the policy.
 
 use mortarmq_types::MonotonicTime;
 use mortarmq_wire::ErrorCode;
@@ -12,12 +12,12 @@ use crate::api::reply::Failure;
 use crate::cluster::peers::NO_MAJORITY_TICKS;
 use crate::node::Node;
 
-/// How the disk stands.
+/// The driver's measurement of free disk space.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct DiskState {
-    /// Whether room is short. The driver says so from a bound on, and takes it back only well above it.
+    /// Whether space is low. It has hysteresis: the driver sets it at a threshold, and clears it only well above that.
     pub is_low: bool,
-    /// What can still be written, what is held in reserve not counted.
+    /// Free space, excluding the reserve.
     ///
     /// # Units
     /// Bytes.
@@ -25,10 +25,10 @@ pub struct DiskState {
 }
 
 impl Node {
-    /// The disk stands otherwise than it did.
+    /// Reports a change in free disk space.
     ///
-    /// When room becomes short, a checkpoint is taken and all journal that it covers goes, also what is kept otherwise; and
-    /// what is settled goes at once where a topic permits it.
+    /// When space becomes low, the node takes a checkpoint and releases all journal that it covers, including the part
+    /// that is normally retained. It also trims settled messages immediately in topics that allow it.
     pub fn handle_disk(&mut self, now: Now, disk: DiskState) {
         self.turn(now);
         let was_low = std::mem::replace(&mut self.tasks.disk, disk).is_low;
@@ -43,14 +43,14 @@ impl Node {
         }
     }
 
-    /// There was no room for the checkpoint: the one before stays good, and this one is tried again.
+    /// Reports that a checkpoint did not fit on disk. The previous one stays valid, and this one is retried later.
     pub fn handle_checkpoint_put_off(&mut self, now: Now, log_index: u64) {
         self.turn(now);
         assert_eq!(self.tasks.checkpoints.writing.take(), Some(log_index), "one checkpoint is written at a time");
         self.want_checkpoint(now.monotonic.after_ms(CHECKPOINT_RETRY_MS));
     }
 
-    /// Takes the checkpoint that frees room, once it is time for it.
+    /// Takes the checkpoint that was requested to free space, once it is due.
     pub(super) fn free_room(&mut self, now: Now) {
         let is_due = self.tasks.checkpoints.wanted_from.is_some_and(|from| from <= now.monotonic);
         if is_due && self.tasks.checkpoints.writing.is_none() {
@@ -59,30 +59,30 @@ impl Node {
         }
     }
 
-    /// A checkpoint is to be taken from this moment on, or from an earlier one that was asked for.
+    /// Requests a checkpoint at `from`. An earlier pending request takes precedence.
     pub(crate) fn want_checkpoint(&mut self, from: MonotonicTime) {
         let wanted_from = self.tasks.checkpoints.wanted_from.map_or(from, |earlier| earlier.min(from));
         self.tasks.checkpoints.wanted_from = Some(wanted_from);
     }
 
-    /// The files of a deleted topic go with the next checkpoint: where room is short, that is now.
+    /// The next checkpoint removes a deleted topic's files. If space is low, requests that checkpoint immediately.
     pub(crate) fn note_topic_deleted(&mut self) {
         if self.tasks.disk.is_low {
             self.want_checkpoint(MonotonicTime::ZERO);
         }
     }
 
-    /// Lets journal go that the last durable checkpoint covers.
+    /// Releases the journal that the last durable checkpoint covers.
     pub(crate) fn release_journal(&mut self) {
         let (log_index, frees_spares) = (self.tasks.checkpoints.durable, self.tasks.disk.is_low);
         let keep_bytes = if self.tasks.disk.is_low { 0 } else { self.config.kept_journal_bytes() };
         self.outputs.push_back(Output::ReleaseJournal { log_index, keep_bytes, frees_spares });
     }
 
-    /// After how much journal the next checkpoint is taken: the journal is the room that the node can free.
+    /// The journal bytes after which the next checkpoint is taken. The journal is the space that the node can free by itself.
     ///
-    /// A small one is taken early. Then few journal files are ever filled with zeros, they are used again soon, and a start
-    /// has little to replay.
+    /// Small checkpoints are taken early, so that few journal files are ever zero-filled, they are recycled soon, and a
+    /// restart has little to replay.
     pub(super) fn checkpoint_after_bytes(&self) -> u64 {
         let most = self.config.checkpoint_after_bytes;
         if self.tasks.disk.is_low {
@@ -91,7 +91,7 @@ impl Node {
         early_checkpoint(self.tasks.checkpoints.last_bytes).min(most)
     }
 
-    /// The answer to a publish while room is short; nothing of it is stored.
+    /// The error for a publish while disk space is low; nothing of the publish is stored.
     pub(crate) fn refusal_for_space(&self) -> Option<Failure> {
         let text = if self.tasks.disk.is_low {
             let free_mib = self.tasks.disk.free_bytes >> 20;
@@ -111,21 +111,21 @@ impl Node {
     }
 }
 
-/// After how much journal a checkpoint is taken if the last one took so many bytes.
+/// The journal bytes after which to take a checkpoint, given the size of the last one.
 const fn early_checkpoint(last_bytes: u64) -> u64 {
     let amortised = last_bytes.saturating_mul(CHECKPOINT_SHARE);
     if amortised > EARLY_CHECKPOINT_BYTES { amortised } else { EARLY_CHECKPOINT_BYTES }
 }
 
-/// The driver looks at the disk once a second.
+/// The driver checks free space once a second.
 const RETRY_AFTER_MS: u32 = 1000;
-/// So many times what the last checkpoint took is written to the journal before the next: it adds at most a quarter to that.
+/// Journal bytes written between checkpoints, as a multiple of the last one's size: checkpoints add at most 25% to the writes.
 const CHECKPOINT_SHARE: u64 = 4;
-/// Half as much journal as one of its files has by default: a file is free again before the second behind it begins.
+/// Half the default journal file size, so that file N is free for reuse before file N + 2 is started.
 const EARLY_CHECKPOINT_BYTES: u64 = 32 << 20;
-/// Without room for a checkpoint, somebody has to make some first.
+/// The retry delay for a checkpoint that did not fit: space has to be freed first.
 const CHECKPOINT_RETRY_MS: u64 = 5000;
-/// By default a checkpoint after every 64 MiB of journal, which is one file.
+/// Divides the checkpoint interval while space is low. By default that gives 64 MiB, which is one journal file.
 const LOW_CHECKPOINT_SHARE: u64 = 8;
 
 #[cfg(test)]

@@ -1,4 +1,4 @@
-//! What the leader proposes by itself. One file per duty; here is only the list.
+//! Background tasks: commands that the leader proposes by itself, and each node's periodic work. This file only lists them.
 
 pub(crate) mod apply_version;
 pub(crate) mod checkpoint;
@@ -44,7 +44,7 @@ impl Tasks {
 }
 
 impl Node {
-    /// Adds what the leader has to propose to the batch that is about to be closed.
+    /// Adds the leader's own commands to the batch that is about to be closed.
     pub(crate) fn add_leader_commands(&mut self, now: Now) {
         self.add_defaults();
         self.add_apply_version(now);
@@ -55,7 +55,7 @@ impl Node {
         self.add_delivers();
     }
 
-    /// What is due by time and needs no batch.
+    /// Runs the periodic tasks that do not need a batch.
     pub(crate) fn run_timed_tasks(&mut self, now: Now) {
         self.expire_pulls(now);
         self.answer_overdue(now);

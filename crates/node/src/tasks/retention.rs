@@ -1,10 +1,10 @@
-//! Retention: the leader looks at one partition after another, and proposes a `Trim` where messages may go.
+//! Retention: the leader scans the partitions incrementally, and proposes a `Trim` where messages can be removed.
 //!
-//! A look is cheap, and there are so many in a turn at most; a round over all partitions begins once in a while. A partition
-//! that one command was not enough for is looked at again with the next batch, so the rest of the shard goes on between.
-//! Where room is short, what is settled goes first, and at once (failure rule 8).
+//! A scan starts periodically, and each step checks a bounded number of partitions, which is cheap. A partition that
+//! needs more than one command is checked again in the next batch, so other work on the shard continues in between.
+//! When disk space is low, settled messages are trimmed first and immediately (failure rule 8).
 //!
-//! The files that a trim frees go with the next checkpoint, so one is taken some time after.
+//! Only a checkpoint removes the files that a trim frees, so one is scheduled after a trim.
 
 use mortarmq_shard::command::Trim;
 use mortarmq_shard::{Command, State};
@@ -17,28 +17,28 @@ use crate::write::open_batch::WaiterKind;
 
 type TopicPartition = (TopicIncarnation, Partition);
 
-/// Where the leader stands.
+/// The progress of the retention scan.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct Retaining {
-    /// The partition that is looked at next; the first of all if there is none.
+    /// The next partition to check; `None` starts from the first.
     next: Option<TopicPartition>,
-    /// When it is.
+    /// When the next step is due.
     next_look: MonotonicTime,
-    /// Partitions from which more is to go than the last command could take.
+    /// Partitions that may have more to trim than the last command could remove.
     unfinished: Vec<TopicPartition>,
-    /// Whether this round looks only at topics that need not keep what is settled.
+    /// Whether this scan covers only topics that need not keep settled messages.
     is_hurried: bool,
-    /// Whether files may have become free since a checkpoint was asked for.
+    /// Whether a trim may have freed files since a checkpoint was last requested.
     has_freed: bool,
 }
 
 impl Retaining {
-    /// Room is short: begins a round at once, with what is settled.
+    /// Restarts the scan immediately because disk space is low, beginning with topics that can drop settled messages.
     pub(crate) fn hurry(&mut self) {
         (self.next, self.next_look, self.is_hurried) = (None, MonotonicTime::ZERO, true);
     }
 
-    /// The partitions of this turn, in order.
+    /// Returns the partitions to check in this step, in order.
     fn look(&mut self, now: Now, state: &State) -> Vec<TopicPartition> {
         if now.monotonic < self.next_look {
             return Vec::new();
@@ -57,7 +57,7 @@ impl Retaining {
             last.map(|(id, _)| (*id, Partition::ZERO))
         });
         if self.next.is_none() {
-            // The round is over. What a hurried one left out has its turn at once.
+            // The scan is complete. After a hurried scan, a full one starts immediately to cover the skipped topics.
             let pause_ms = if self.is_hurried { 0 } else { ROUND_PAUSE_MS };
             self.next_look = now.monotonic.after_ms(pause_ms);
             self.is_hurried = false;
@@ -82,7 +82,7 @@ impl Node {
         if places.is_empty() {
             places = self.tasks.retention.look(now, self.shard.state());
         }
-        // Not the time of the last command: nobody may have sent one for long.
+        // Use the clock, not the last command's timestamp, which can be old on an idle shard.
         let time = self.clock.time(now.monotonic);
         let mut left = TRIMS_MAX;
         for (topic, partition) in places {
@@ -95,7 +95,7 @@ impl Node {
         }
     }
 
-    /// A checkpoint is to take away the files that trims have freed: at once where room is short, else once in a while.
+    /// Schedules a checkpoint to remove the files that trims have freed: immediately if space is low, otherwise after a delay.
     pub(super) fn want_trimmed_files_gone(&mut self, now: Now) {
         if std::mem::take(&mut self.tasks.retention.has_freed) {
             let wait_ms = if self.tasks.disk.is_low { 0 } else { FILES_STAY_MS };
@@ -104,13 +104,13 @@ impl Node {
     }
 }
 
-/// Partitions, or topics without any to look at, of one turn.
+/// The most partitions that one step checks, and the most topics that it visits, skipped ones included.
 const LOOKS_MAX: usize = 64;
-/// How long until the next turn of a round.
+/// The interval between the steps of a scan.
 const LOOK_EVERY_MS: u64 = 100;
-/// How long between two rounds: nothing is so old that a second matters.
+/// The pause between scans. Retention does not need sub-second precision.
 const ROUND_PAUSE_MS: u64 = 1000;
-/// Trims of one batch: each takes up to a thousand steps.
+/// The most trims per batch. Each takes up to a thousand steps to apply.
 const TRIMS_MAX: usize = 4;
-/// Whole files go, so few trims free any; a checkpoint writes the whole state.
+/// The delay from a trim to its checkpoint. Few trims free a whole file, and a checkpoint writes the entire state.
 const FILES_STAY_MS: u64 = 60_000;

@@ -1,4 +1,4 @@
-//! What becomes of a request: a command in the open batch, an answer at once, or a refusal before anything is proposed.
+//! Admission control: a request becomes a command in the open batch, gets an immediate response, or is refused up front.
 
 use mortarmq_shard::command::{CreateTopic, ITEMS_MAX, Settle};
 use mortarmq_shard::{Command, SettleCode, SettleItem, SettleKind};
@@ -17,7 +17,7 @@ use crate::node::Node;
 use crate::write::open_batch::{Waiter, WaiterKind};
 
 impl Node {
-    /// Takes one request in.
+    /// Admits one request.
     pub(crate) fn admit(&mut self, now: Now, connection: ConnectionId, request: Request) {
         if let Request::Pull { subscription, max_messages, max_bytes, min_bytes, wait_ms } = request {
             let wanted = PullWanted { subscription, max_messages, max_bytes, min_bytes, wait_ms };
@@ -31,7 +31,7 @@ impl Node {
         self.admit_at(now, connection, slot, request);
     }
 
-    /// Takes a request in whose place in the order of answers is known.
+    /// Admits a request that already has a slot in its connection's response order.
     pub(crate) fn admit_at(&mut self, now: Now, connection: ConnectionId, slot: u64, request: Request) {
         let places = request.places();
         if let Some(failure) = self.refuse_early(&request) {
@@ -49,7 +49,7 @@ impl Node {
         }
     }
 
-    /// Requests that waited for room join the batch that opens.
+    /// Moves parked requests into the new open batch.
     pub(crate) fn admit_overflow(&mut self, now: Now) {
         while !self.batch().is_full() && !self.is_transferring() {
             let Some(parked) = self.proposer_mut().unpark_if(|_| true) else { return };
@@ -57,7 +57,7 @@ impl Node {
         }
     }
 
-    /// What is refused before it is proposed. Nothing of it is stored, and a retry is safe (P2).
+    /// Returns the error for a request that is refused before it is proposed. Nothing is stored, so a retry is safe (P2).
     fn refuse_early(&mut self, request: &Request) -> Option<Failure> {
         let is_local = matches!(request, Request::Ping | Request::Refused(_) | Request::Credit { .. });
         if !is_local && let Some(failure) = self.refusal_to_serve() {
@@ -84,7 +84,7 @@ impl Node {
             Request::Ping => self.answer(connection, slot, Ok(Response::Pong)),
             Request::Refused(failure) => self.answer(connection, slot, Err(failure)),
             Request::Publish(run) => match self.refusal_for_space() {
-                // It waited for room in a batch meanwhile.
+                // Disk space may have run low while the request was parked.
                 Some(failure) => self.answer_all(connection, slot, u64::from(run.count), &failure),
                 None if Mutant::DedupBeforeCommit.is_on() && self.answers_staged(connection, slot, &run) => {}
                 None => self.proposer_mut().open.add_run(&run, WaiterKind::Connection { connection, slot }),
@@ -102,7 +102,7 @@ impl Node {
             Request::Metadata { names } => self.await_read_index(PendingQuery::Metadata { connection, slot, names }),
             Request::Subscribe(subscribe) => self.add_subscribe(now, connection, slot, subscribe),
             Request::Settle { items, .. } if deliveries(&items) > ITEMS_MAX as u64 || items.len() > ITEMS_MAX => {
-                // A log that holds such a command could not be read again.
+                // Such a command could not be decoded from the log.
                 let text = format!("a settle names at most {ITEMS_MAX} deliveries");
                 self.answer(connection, slot, Err(Failure::new(ErrorCode::MalformedPayload, text)));
             }
@@ -129,7 +129,7 @@ impl Node {
         }
     }
 
-    /// Whether these are acks of live leases, as far as the state knows now: what [`Mutant::AckBeforeCommit`] confirms.
+    /// Whether all items ack live leases in the current state. [`Mutant::AckBeforeCommit`] confirms those before the commit.
     fn would_ack(&self, path: PathId, items: &[SettleItem]) -> bool {
         let Some(path) = self.shard.state().paths.get(&path) else { return false };
         items.iter().all(|item| {
@@ -154,14 +154,14 @@ impl Node {
         }
     }
 
-    /// Answers those whose batch could not be proposed: nothing of it was stored.
+    /// Refuses the waiters of a batch that could not be proposed: nothing was stored.
     pub(crate) fn refuse_waiters(&mut self, waiters: Vec<Waiter>) {
         let failure =
             Failure::new(ErrorCode::ReadOnlyDegraded, "this node does not lead now; nothing was stored: retry");
         self.fail_waiters(waiters, &failure);
     }
 
-    /// Answers those whose batch was proposed and whose result will not be known here (failure rule 6).
+    /// Responds `unknown` to the waiters of a proposed batch whose result this node cannot report (failure rule 6).
     pub(crate) fn forget_waiters(&mut self, waiters: Vec<Waiter>) {
         let text = "the result is not known; repeat with the same producer number: it is stored at most once";
         let mut failure = unknown(ErrorCode::QuorumLost, text);

@@ -1,9 +1,9 @@
-//! Cluster time on this node: how the leader stamps its batches, and what it declares a gap.
+//! Cluster time: the leader's batch timestamps, and the downtime (`gap_ms`) they declare, during which leases do not run.
 //!
 //! # Invariants
-//! 1. Stamps never go back.
-//! 2. A stamp's gap is never too short. It may be longer than the time since the stamp before: apply takes of it what fits
-//!    behind the stamp that was applied last, and whether one before was lost it alone knows.
+//! 1. Timestamps never decrease.
+//! 2. Declared downtime is never too short. It may exceed the time since the previous timestamp: `apply` caps it at the
+//!    time since the last applied one, because only `apply` knows whether a timestamp in between was lost.
 
 use std::collections::VecDeque;
 
@@ -12,7 +12,7 @@ use mortarmq_types::{ClusterTime, Epoch, MonotonicTime, Mutant};
 
 use crate::api::config::Now;
 
-/// The longest turn of the driver's loop in which members could still settle and renew. What exceeds it is a gap.
+/// The longest turn of the driver's loop that still lets members settle and renew. Any excess counts as downtime.
 pub(crate) const STALL_MS: u64 = 1000;
 
 /// Maps the node's own clock to cluster time.
@@ -23,32 +23,32 @@ pub(crate) struct ClusterClock {
     last_stamp: ClusterTime,
     last_turn: MonotonicTime,
     gap_ms: u64,
-    /// Until when members could settle and renew, as far as this node knows: a leader was heard that had stamped, or this
-    /// node led.
+    /// The last time at which members are known to have been able to settle and renew: this node was the leader, or
+    /// heard from a leader that had logged a timestamp.
     contact: MonotonicTime,
-    /// The latest epoch of which a stamp came into the log.
+    /// The latest epoch with a timestamp in the log.
     stamped: Epoch,
-    /// Until then what is heard may have waited while this node stood still, and is no witness.
+    /// Messages received before this time may have been queued while this node was stalled, so they do not prove contact.
     deaf_until: MonotonicTime,
-    /// Stamped entries in the log that are not known to be committed: since the first of them came nobody was confirmed
-    /// anything.
+    /// Timestamped log entries that are not known to be committed. No client has had a confirmation since the first of
+    /// them arrived.
     uncommitted: VecDeque<Uncommitted>,
-    /// Whether an office has begun, and nothing was stamped in it.
+    /// Whether this node has become leader and has not issued a timestamp yet.
     is_new: bool,
 }
 
-/// A stamped entry that another leader may still replace.
+/// A timestamped entry that another leader may still overwrite.
 #[derive(Clone, Copy, Debug)]
 struct Uncommitted {
     log_index: u64,
     came: MonotonicTime,
-    /// What stood before it, and stands again when it is replaced: anchor and last stamp.
+    /// The anchor and last timestamp before this entry, restored if it is overwritten.
     before: (ClusterTime, MonotonicTime, ClusterTime),
 }
 
 impl ClusterClock {
-    /// A clock that goes on from the highest stamp in the log, which was received at `received`; since then nobody could
-    /// settle or renew. It was a leader of the epoch `stamped` that gave it.
+    /// Creates a clock that continues from the highest timestamp in the log, which the leader of epoch `stamped` issued
+    /// and this node received at `received`. The time since then is downtime.
     pub(crate) fn after(
         (last_stamp, stamped): (ClusterTime, Epoch),
         received: MonotonicTime,
@@ -69,31 +69,31 @@ impl ClusterClock {
         }
     }
 
-    /// The leader of an epoch was heard. Before its first stamp it takes nothing, and the time since the leader before is
-    /// still to be declared a gap; if that stamp never comes, by the next leader.
+    /// Records contact with an epoch's leader. This only counts after its first timestamp: until then it accepts nothing,
+    /// and the downtime since its predecessor is undeclared. If that timestamp never comes, the next leader declares it.
     pub(crate) fn heard(&mut self, epoch: Epoch, now: MonotonicTime) {
         if epoch <= self.stamped && now >= self.deaf_until {
             self.contact = self.contact.max(now);
         }
     }
 
-    /// An entry of the log, with this stamp of a leader of this epoch, came in.
+    /// Records a received log entry, with its timestamp and the epoch of the leader that issued it.
     pub(crate) fn received(&mut self, log_index: u64, stamp: ClusterTime, epoch: Epoch, now: MonotonicTime) {
         self.stamped = self.stamped.max(epoch);
         self.waits(log_index, stamp, now);
         self.heard(epoch, now);
     }
 
-    /// What stood in the log from this index on is replaced. A stamp that was replaced never was: time that only it told of
-    /// is not over, or leases would end by it.
+    /// Rolls back the timestamps of the entries from this index on, which were overwritten. Time that only they
+    /// reported must not count as elapsed, or it would expire leases.
     pub(crate) fn replaced(&mut self, log_index: u64) {
         while let Some(gone) = self.uncommitted.pop_back_if(|last| last.log_index >= log_index) {
             (self.anchor_cluster, self.anchor_monotonic, self.last_stamp) = gone.before;
         }
     }
 
-    /// The state is another leader's now, up to this entry and this stamp, which was given before `offered`. Whoever lacked the
-    /// log acknowledged nothing, so what it heard of its leader since then proves nothing: all of that time is a gap.
+    /// Continues from an installed snapshot, whose last timestamp was issued before `offered`. This node acknowledged
+    /// nothing while it lacked the log, so contact with the leader since then proves nothing: all of that time is downtime.
     pub(crate) fn go_on_from(&mut self, (stamp, epoch): (ClusterTime, Epoch), offered: MonotonicTime) {
         self.replaced(0);
         self.stamped = self.stamped.max(epoch);
@@ -103,10 +103,10 @@ impl ClusterClock {
         }
     }
 
-    /// An entry with this stamp, that came in at this moment, is not known to be committed; what is stamped goes on from it.
+    /// Records an entry that arrived at `came` and is not known to be committed. Later timestamps continue from its timestamp.
     pub(crate) fn waits(&mut self, log_index: u64, stamp: ClusterTime, came: MonotonicTime) {
         self.replaced(log_index);
-        // The first of them counts. A stamp that could not be taken back is not gone by: then time lags, and ends nothing.
+        // Downtime needs only the oldest entry. Skip a timestamp that cannot be rolled back: lagging time expires nothing.
         if self.uncommitted.len() < UNCOMMITTED_MAX {
             let before = (self.anchor_cluster, self.anchor_monotonic, self.last_stamp);
             self.uncommitted.push_back(Uncommitted { log_index, came, before });
@@ -114,13 +114,13 @@ impl ClusterClock {
         }
     }
 
-    /// All entries up to this one are committed.
+    /// Records that all entries up to this index are committed.
     pub(crate) fn committed(&mut self, log_index: u64) {
         while self.uncommitted.pop_front_if(|first| first.log_index <= log_index).is_some() {}
     }
 
-    /// This node leads from now on: since a leader was last heard, or since what is not committed yet, nobody could settle or
-    /// renew.
+    /// Called when this node becomes leader. Downtime runs from the last contact with a leader or from the arrival of
+    /// the oldest uncommitted entry, whichever is earlier.
     pub(crate) fn begin_leadership(&mut self) {
         if let Some(first) = self.uncommitted.front() {
             self.contact = self.contact.min(first.came);
@@ -131,15 +131,15 @@ impl ClusterClock {
         }
     }
 
-    /// This node leads no longer, and up to that moment members could settle and renew, but for so long a part of it that no
-    /// applied stamp has declared a gap. What of its office comes later is one too, if it is the next leader itself.
+    /// Called when this node stops leading. Members could settle and renew until `contact`, less any downtime that no applied
+    /// timestamp declared. If this node is also the next leader, it declares the rest of its old leadership as downtime too.
     pub(crate) fn end_leadership(&mut self, contact: MonotonicTime, undeclared_ms: u64) {
         let gap_ms = std::mem::take(&mut self.gap_ms) + undeclared_ms;
         self.contact = self.contact.max(MonotonicTime::new(contact.get().saturating_sub(gap_ms)));
     }
 
-    /// Notes that the loop turned. Returns for how long since the turn before nobody could be heard: all of it while nothing
-    /// is committed, else what was too long.
+    /// Records a turn of the loop, and returns the downtime since the previous turn: the whole interval if commits are
+    /// stalled (`is_halted`), otherwise the part above `STALL_MS`.
     pub(crate) fn turn(&mut self, now: MonotonicTime, is_halted: bool) -> u64 {
         let bearable_ms = if is_halted { 0 } else { STALL_MS };
         let stalled_ms = now.since_ms(self.last_turn).saturating_sub(bearable_ms);
@@ -151,23 +151,23 @@ impl ClusterClock {
         stalled_ms
     }
 
-    /// When the loop turned last.
+    /// The time of the loop's last turn.
     pub(crate) const fn last_turn(&self) -> MonotonicTime {
         self.last_turn
     }
 
-    /// The last stamp.
+    /// The last timestamp.
     pub(crate) const fn last_stamp(&self) -> ClusterTime {
         self.last_stamp
     }
 
-    /// Notes how long the journal took for a batch. Turns that were too long meanwhile may be counted twice: what is too much
-    /// lengthens leases and never shortens them.
+    /// Records how long a journal write took. A loop stall during the write may be counted twice, which is safe: excess
+    /// downtime lengthens leases and never shortens them.
     pub(crate) fn journal_took(&mut self, took_ms: u64) {
         self.gap_ms += took_ms.saturating_sub(STALL_MS);
     }
 
-    /// The stamp of the batch that is closed now.
+    /// Issues the timestamp for the batch that is being closed.
     pub(crate) fn stamp(&mut self, now: Now) -> BatchTime {
         let time = self.time(now.monotonic).max(self.last_stamp);
         if std::mem::take(&mut self.is_new) {
@@ -179,18 +179,18 @@ impl ClusterClock {
         BatchTime { time, gap_ms, wall: now.wall }
     }
 
-    /// Cluster time now.
+    /// The current cluster time.
     pub(crate) fn time(&self, now: MonotonicTime) -> ClusterTime {
         self.anchor_cluster.after_ms(now.since_ms(self.anchor_monotonic))
     }
 
-    /// When this node's clock shows a cluster time.
+    /// Converts a cluster time to this node's monotonic time.
     pub(crate) fn monotonic(&self, time: ClusterTime) -> MonotonicTime {
         self.anchor_monotonic.after_ms(time.since_ms(self.anchor_cluster))
     }
 }
 
-/// When the node's own ticks were: what is told in ticks is told in time. After a stall there are fewer than time has passed.
+/// The times of recent ticks, for converting tick counts to time. Multiplying would be wrong, because a stall skips ticks.
 #[derive(Debug, Default)]
 pub(crate) struct Ticks {
     last: VecDeque<MonotonicTime>,
@@ -202,18 +202,18 @@ impl Ticks {
         self.last.truncate(TICKS_MAX);
     }
 
-    /// The earliest moment that may be called so many ticks ago.
+    /// The earliest time that can be described as `ticks` ticks ago.
     pub(crate) fn ago(&self, ticks: u64) -> MonotonicTime {
         let place = usize::try_from(ticks).unwrap_or(usize::MAX);
         self.last.get(place).copied().unwrap_or(MonotonicTime::ZERO)
     }
 }
 
-/// Far more than a leader has under way.
+/// Far more entries than a leader has in flight.
 const UNCOMMITTED_MAX: usize = 4096;
-/// After a stall, what had come in meanwhile is heard within this time.
+/// After a stall, the messages that queued up during it are processed within this time.
 const DEAF_MS: u64 = 500;
-/// An office ends after twenty ticks of silence at the latest.
+/// A leader steps down after at most twenty ticks without hearing from a majority.
 const TICKS_MAX: usize = 64;
 
 #[cfg(test)]
@@ -235,13 +235,13 @@ mod tests {
         let mut clock = fresh();
         clock.received(5, ClusterTime::new(10_000), Epoch::new(1), MonotonicTime::new(1000));
         clock.waits(6, ClusterTime::new(10_050), MonotonicTime::new(1100));
-        // The leader is heard all the while, but nothing of this node counted for what it took.
+        // The leader stays in contact, but this node does not count toward its quorum.
         clock.heard(Epoch::new(1), MonotonicTime::new(8000));
         clock.go_on_from((ClusterTime::new(15_000), Epoch::new(2)), MonotonicTime::new(5000));
         clock.begin_leadership();
         let stamp = clock.stamp(at(9000));
         assert_eq!((stamp.time, stamp.gap_ms), (ClusterTime::new(19_000), 4000));
-        // Whom it hears afterwards had this node: that is a contact again.
+        // Contact after the install counts again, because this node is back in the quorum.
         let mut clock = fresh();
         clock.go_on_from((ClusterTime::new(15_000), Epoch::new(2)), MonotonicTime::new(5000));
         clock.heard(Epoch::new(2), MonotonicTime::new(8000));
@@ -293,7 +293,7 @@ mod tests {
         let stamp = clock.stamp(at(2600));
         assert_eq!((stamp.time.get(), stamp.gap_ms), (71_600, 1100), "600 ms are over, of 1700 since the stamp");
         assert_eq!(clock.stamp(at(2700)).gap_ms, 0);
-        // It is cut off at 3000, and gets the office back.
+        // The node is partitioned at 3000, and is then re-elected.
         clock.end_leadership(MonotonicTime::new(3000), 0);
         clock.begin_leadership();
         let stamp = clock.stamp(at(4000));
@@ -329,7 +329,7 @@ mod tests {
             clock.received(log_index, ClusterTime::new(at), Epoch::new(1), MonotonicTime::new(at));
         }
         clock.committed(5);
-        // Another leader's entry takes the place of the last.
+        // Another leader overwrites the last entry.
         clock.received(7, ClusterTime::new(3000), Epoch::new(2), MonotonicTime::new(3000));
         clock.heard(Epoch::new(2), MonotonicTime::new(21_000));
         clock.begin_leadership();
@@ -338,7 +338,7 @@ mod tests {
 
     #[test]
     fn p5_time_that_only_a_stamp_told_of_that_was_replaced_is_not_over() {
-        // The leader of epoch 1 stood still: the stamp in which it says so came to this node alone, and another leads.
+        // The leader of epoch 1 stalled. The timestamp that reports this reached only this node, and another leader took over.
         let begin = |replace: &dyn Fn(&mut ClusterClock)| {
             let mut clock = fresh();
             clock.received(5, ClusterTime::new(1000), Epoch::new(1), MonotonicTime::new(1000));
@@ -350,16 +350,16 @@ mod tests {
             let stamp = clock.stamp(at(3000));
             (stamp.time.get(), stamp.gap_ms)
         };
-        // By a stamp that tells of less.
+        // Overwritten by an earlier timestamp.
         let by_stamp = |clock: &mut ClusterClock| {
             clock.received(6, ClusterTime::new(1400), Epoch::new(2), MonotonicTime::new(2000));
             clock.committed(6);
         };
         assert_eq!(begin(&by_stamp), (2400, 1000));
-        // By an entry without a stamp: what the log holds before it counts.
+        // Overwritten by an entry without a timestamp: the preceding entries count.
         assert_eq!(begin(&|clock| clock.replaced(7)), (3000, 1500));
         assert_eq!(begin(&|clock| clock.replaced(6)), (3000, 1400));
-        // Also if this node led meanwhile, and nothing that it stamped came to a majority.
+        // The same holds if this node led in between and none of its timestamps reached a majority.
         let after_an_leadership = |clock: &mut ClusterClock| {
             clock.begin_leadership();
             assert_eq!(clock.stamp(at(1700)).time.get(), 9100);
@@ -371,7 +371,7 @@ mod tests {
 
     #[test]
     fn p5_a_stall_that_no_applied_stamp_tells_of_is_a_gap_of_the_next_office_too() {
-        // One stall is told by no stamp, and another by a stamp that was lost.
+        // In one case no timestamp declares the stall; in the other, the timestamp that does is lost.
         for is_stamped in [false, true] {
             let mut clock = fresh();
             clock.turn(MonotonicTime::new(1000), false);

@@ -1,4 +1,4 @@
-//! What a committed batch sets off: apply, then answers to those who wait, then effects.
+//! Handling of a committed batch: applies it, executes its effects, and responds to its waiters.
 
 use mortarmq_replica::{Entry, EntryKind};
 use mortarmq_shard::{AppendEffect, Applied, CopyEffect, Effect, LedgerEffect, Outcome, State};
@@ -18,7 +18,7 @@ impl Node {
     /// Applies one committed entry.
     ///
     /// # Panics
-    /// When the entry cannot be read, or needs later rules: it was written by another version, and this replica must not go on without it.
+    /// If the entry cannot be decoded or needs a later apply version. Another build wrote it, and a replica must not skip it.
     pub(crate) fn handle_committed(&mut self, now: Now, entry: Entry) {
         if entry.kind != EntryKind::Normal || entry.data.is_empty() {
             return;
@@ -119,7 +119,7 @@ impl Node {
                 }
                 Effect::PathDeleted(path) => self.forget_path(path),
                 Effect::MemberEnded { path, member } => self.forget_member((path, member)),
-                // One node tells of it.
+                // Only the leader reports it.
                 Effect::GroupExpired { .. } if !self.is_leader() => {}
                 Effect::GroupExpired { topic, group, dropped } => {
                     let topic = self.shard.state().topics.get(&topic).map(|topic| topic.name.clone());
@@ -137,10 +137,10 @@ impl Node {
     }
 }
 
-/// About what one event takes in the ledger.
+/// The approximate size of one ledger event.
 pub(crate) const LEDGER_EVENT_BYTES: u64 = 128;
 
-/// Numbers the commands of a batch.
+/// Assigns positions to the commands of a batch.
 struct Positions {
     first_index: CommitIndex,
     epoch: Epoch,
@@ -159,14 +159,14 @@ fn answer(outcome: Outcome, state: &State) -> Result<Response, Failure> {
         Outcome::Published(published) => Ok(Response::Published(published)),
         Outcome::PublishedBatch(published) => Ok(Response::PublishedBatch(published)),
         Outcome::TopicDeclared { topic, partitions, existed } => {
-            // None where the same batch deleted it again.
+            // The name is empty if the same batch also deleted the topic.
             let name = state.topics.get(&topic).map_or_else(String::new, |topic| topic.name.clone());
             Ok(Response::Declared { topic, name, partitions, existed })
         }
         Outcome::TopicDeleted { topic } => Ok(Response::Deleted { existed: topic.is_some() }),
         Outcome::Settled(codes) => Ok(Response::Settled(codes)),
         Outcome::Refused(refusal) => Err(failure(&refusal)),
-        // A connection waits for no other command than those above and its own leaving.
+        // Apart from the commands above, a connection only waits for the end of its own member.
         Outcome::Done
         | Outcome::Joined { .. }
         | Outcome::Delivered { .. }

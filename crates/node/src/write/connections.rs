@@ -1,10 +1,10 @@
-//! Connections: the order of their answers, and their subscriptions.
+//! Per-connection state: response ordering and subscriptions.
 //!
 //! # Invariants
-//! 1. Answers leave in the order of the requests, whatever the order in which they become known.
-//! 2. The positions that a connection is told never go back (P10), but for two: what became of a command is told its position,
-//!    also behind an answer that took longer, or it would seem later than what followed from it, a delivery; and a connection that
-//!    stands for another node, and so for many clients, is told each as it is.
+//! 1. Responses are sent in request order, regardless of the order in which they complete.
+//! 2. Positions reported to a connection never decrease (P10), with two exceptions. A command's result carries its
+//!    exact position even after a slower response, or it would appear later than a delivery that it caused. A relay
+//!    connection, which carries many clients of another node, gets every position unchanged.
 
 use mortarmq_types::{ConnectionId, MemberId, PathId, Position};
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
@@ -18,7 +18,7 @@ use crate::write::returning_producers::Returns;
 #[derive(Debug, Default)]
 pub(crate) struct Connections {
     open: BTreeMap<ConnectionId, Connection>,
-    /// Connections with answers to send.
+    /// Connections with responses to send.
     answered: BTreeSet<ConnectionId>,
     returns: Returns,
 }
@@ -26,35 +26,35 @@ pub(crate) struct Connections {
 /// One connection.
 #[derive(Debug, Default)]
 struct Connection {
-    /// The place of the next request.
+    /// The slot of the next request.
     next_slot: u64,
-    /// The place whose answer leaves next.
+    /// The slot whose response is sent next.
     head: u64,
-    /// Answers that are known before their turn, from `head` on.
+    /// Reorder buffer: responses that completed out of order, indexed from `head`.
     early: VecDeque<Option<Known>>,
-    /// Answers whose turn has come.
+    /// Responses that are ready to send.
     replies: Vec<Reply>,
-    /// The round in which a publish of it was answered, until it publishes again.
+    /// The round in which its last publish was acknowledged; cleared if it publishes again in that round.
     mark: u64,
-    /// The highest position told.
+    /// The highest position reported so far.
     told: Position,
-    /// Whether it stands for another node.
+    /// Whether it carries requests forwarded by another node.
     is_relay: bool,
-    /// Whether it takes messages slower than they come: nothing more is leased to it or read for it meanwhile.
+    /// Whether it reads too slowly. Meanwhile it gets no new leases, and no records are read for it.
     is_congested: bool,
-    /// Whether it is being ended because of that.
+    /// Whether it is being evicted for reading too slowly.
     is_turned_out: bool,
-    /// What it would not take any more. If it is turned out this goes to others; else its members keep it.
+    /// Deliveries that it did not accept while closing. On eviction they are released; otherwise its members keep them.
     refused: Vec<(PathId, Vec<Unsent>)>,
     /// Its subscriptions.
     subscriptions: BTreeMap<u16, (PathId, MemberId)>,
 }
 
-/// An answer before its turn.
+/// A completed response that waits for earlier ones.
 #[derive(Debug)]
 struct Known {
     reply: Reply,
-    /// Whether its position is that of its command.
+    /// Whether its position is that of its command, and so must not be raised.
     is_exact: bool,
 }
 
@@ -63,7 +63,7 @@ impl Connections {
         self.open.insert(connection, Connection::default());
     }
 
-    /// A connection that stands for another node.
+    /// Opens a connection for the requests that another node forwards.
     pub(crate) fn open_relay(&mut self, connection: ConnectionId) {
         self.open.insert(connection, Connection { is_relay: true, ..Connection::default() });
     }
@@ -138,7 +138,7 @@ impl Connections {
         self.open.len()
     }
 
-    /// Ends the subscriptions of all connections; hands over which there were.
+    /// Ends the subscriptions of all connections, and returns them.
     pub(crate) fn take_subscriptions(&mut self) -> Vec<(ConnectionId, u16)> {
         let of = |(id, open): (&ConnectionId, &mut Connection)| {
             let taken = std::mem::take(&mut open.subscriptions);
@@ -148,7 +148,7 @@ impl Connections {
         self.open.iter_mut().flat_map(of).collect()
     }
 
-    /// Takes the next `count` places of a connection, for publishes or anything else; `None` if it is closed.
+    /// Reserves a connection's next `count` response slots and returns the first; `None` if the connection is closed.
     pub(crate) fn take_slots(&mut self, connection: ConnectionId, count: u64, publishes: bool) -> Option<u64> {
         let open = self.open.get_mut(&connection)?;
         if publishes {
@@ -159,12 +159,12 @@ impl Connections {
         Some(slot)
     }
 
-    /// Files the answer of one place, which rests on the state as it is. Answers to connections that are gone are dropped.
+    /// Queues a response that is based on the current state. Responses to closed connections are dropped.
     pub(crate) fn answer(&mut self, connection: ConnectionId, slot: u64, reply: Reply) {
         self.file(connection, slot, Known { reply, is_exact: false });
     }
 
-    /// Files what became of the command of one place, with its position.
+    /// Queues the result of a command, with the command's exact position.
     pub(crate) fn answer_applied(&mut self, connection: ConnectionId, slot: u64, reply: Reply) {
         self.file(connection, slot, Known { reply, is_exact: true });
     }
@@ -179,22 +179,22 @@ impl Connections {
         }
     }
 
-    /// A batch is applied; its answers follow.
+    /// Starts a new round: a batch was applied, and its responses follow.
     pub(crate) const fn begin_round(&mut self) {
         self.returns.begin_round();
     }
 
-    /// How many connections that were answered last are expected to publish again soon and have not done so yet.
+    /// The number of connections acknowledged in this round that are expected to publish again soon and have not yet.
     pub(crate) const fn missing(&self) -> u64 {
         self.returns.missing()
     }
 
-    /// Whether the answer in this place has had its turn.
+    /// Whether the response in this slot has left the reorder buffer.
     pub(crate) fn is_answered(&self, connection: ConnectionId, slot: u64) -> bool {
         self.open.get(&connection).is_none_or(|open| open.head > slot)
     }
 
-    /// The answers of one connection whose turn has come.
+    /// Takes the responses that are ready for one connection.
     pub(crate) fn poll(&mut self) -> Option<Output> {
         let connection = self.answered.pop_first()?;
         let replies = std::mem::take(&mut self.open.get_mut(&connection)?.replies);
@@ -203,7 +203,7 @@ impl Connections {
 }
 
 impl Connection {
-    /// Files an answer; says whether any answer's turn has come.
+    /// Queues a response. Returns whether any response is ready to send.
     fn file(&mut self, slot: u64, known: Known) -> bool {
         assert!(slot >= self.head && slot < self.next_slot, "invariant 1: place {slot} is answered once, in its turn");
         if slot == self.head && self.early.is_empty() {
@@ -224,7 +224,7 @@ impl Connection {
         !self.replies.is_empty()
     }
 
-    /// Lets the answer go whose turn has come. What was known earlier is told behind later positions, and holds there too.
+    /// Releases the next response. Unless it is exact, its position is raised to the highest reported, where it is still valid.
     fn release(&mut self, Known { mut reply, is_exact }: Known) {
         self.head += 1;
         let before = self.told;

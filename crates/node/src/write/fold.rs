@@ -1,4 +1,4 @@
-//! Folding: the items of a SETTLE become runs, so that the log carries one item where a worker acked many in a row.
+//! Run-length encoding of SETTLE items, so that consecutive acks take one item in the log.
 
 use mortarmq_shard::{SettleItem, SettleKind};
 use mortarmq_types::{DeliveryId, Partition, Seq};
@@ -8,16 +8,16 @@ use mortarmq_types::{DeliveryId, Partition, Seq};
 pub struct Single {
     /// The message's partition.
     pub partition: Partition,
-    /// Its place there.
+    /// The message's sequence in that partition.
     pub seq: Seq,
-    /// The delivery that is meant.
+    /// The delivery to settle.
     pub delivery_id: DeliveryId,
-    /// What becomes of it.
+    /// How to settle it.
     pub kind: SettleKind,
 }
 
-/// Folds consecutive acks of consecutive sequences and deliveries of one partition. The order stays, so that the codes,
-/// one for each delivery, are those of the items as they were sent.
+/// Merges adjacent acks with consecutive sequences and delivery ids in one partition. Order is preserved, so the result
+/// codes, one per delivery, match the items as the client sent them.
 #[must_use]
 pub fn fold(singles: impl IntoIterator<Item = Single>) -> Vec<SettleItem> {
     let mut items: Vec<SettleItem> = Vec::new();
@@ -39,7 +39,7 @@ pub fn fold(singles: impl IntoIterator<Item = Single>) -> Vec<SettleItem> {
     items
 }
 
-/// Whether a delivery is the next of a run. Numbers that would wrap follow nothing: they come from a client.
+/// Whether a delivery continues a run. The numbers come from a client, so they may overflow; that ends the run.
 fn follows(run: &SettleItem, single: &Single) -> bool {
     let count = u64::from(run.count);
     run.kind == SettleKind::Ack

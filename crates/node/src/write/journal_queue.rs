@@ -1,8 +1,8 @@
-//! What waits for the journal while it writes: a follower is sent entries faster than it can sync them one by one.
+//! Group commit for journal appends: a follower receives entries faster than it could sync them one by one.
 //!
 //! # Invariants
-//! 1. Entries are written in the order in which they came, and the number of an append is reported once all of it is.
-//! 2. No batch says of an entry that it is committed before it is written.
+//! 1. Entries are written in arrival order, and an append's number is reported only once the whole append is written.
+//! 2. No batch marks an entry as committed before that entry is written.
 //! 3. One write is in flight at a time; what arrives meanwhile joins the next one (failure rule 3).
 
 use std::collections::VecDeque;
@@ -21,15 +21,15 @@ use crate::write::open_batch::BATCH_MAX_BYTES;
 #[derive(Debug, Default)]
 pub(crate) struct JournalQueue {
     waiting: VecDeque<Append>,
-    /// The last number that was handed out: a piece that does not end an append goes under it.
+    /// The number of the last complete append. A piece that does not complete an append reports this number.
     last_number: u64,
-    /// What the last piece said is committed.
+    /// The commit index in the last piece.
     last_commit: u64,
     /// When the write that is in flight began.
     writing_since: Option<MonotonicTime>,
 }
 
-/// One append, or what is left of it.
+/// One append, or its unwritten remainder.
 #[derive(Debug)]
 struct Append {
     number: u64,
@@ -37,7 +37,7 @@ struct Append {
     entries: VecDeque<Entry>,
 }
 
-/// What is written and synced at once.
+/// The unit that is written and synced at once.
 #[derive(Debug, PartialEq)]
 pub(crate) struct Piece {
     pub(crate) number: u64,
@@ -46,7 +46,7 @@ pub(crate) struct Piece {
 }
 
 impl JournalQueue {
-    /// A queue behind what is durable, up to this commit index.
+    /// Creates an empty queue for a journal that is durable up to this commit index.
     pub(crate) fn behind(last_commit: u64) -> Self {
         Self { last_commit, ..Self::default() }
     }
@@ -62,14 +62,14 @@ impl JournalQueue {
         self.waiting.push_back(Append { number, hard_state, entries: entries.into() });
     }
 
-    /// The next batch: as many appends as make about one batch of a leader, and part of one that is larger.
+    /// Takes the next piece: whole appends up to about the size of a leader's batch, and part of an append that does not fit.
     pub(crate) fn pop(&mut self) -> Option<Piece> {
         let mut entries: Vec<Entry> = Vec::new();
         let (mut bytes, mut hard_state) = (0, None);
         while let Some(append) = self.waiting.front_mut() {
             let replaces = |first: &Entry| entries.last().is_some_and(|last: &Entry| first.log_index <= last.log_index);
             if append.entries.front().is_some_and(replaces) {
-                // Another leader's suffix: the entries of a batch follow one another.
+                // Another leader's suffix starts a new batch, because the entries of a batch must be consecutive.
                 break;
             }
             while let Some(entry) =
@@ -79,7 +79,7 @@ impl JournalQueue {
                 entries.push(entry);
             }
             if !append.entries.is_empty() {
-                // Vote and term may come early, but not the commit index.
+                // Vote and term may be written ahead of the entries, but the commit index may not.
                 hard_state = Some(HardState { commit: self.last_commit, ..append.hard_state });
                 break;
             }
@@ -119,12 +119,12 @@ impl Node {
         self.write_journal(now);
     }
 
-    /// Whether nothing is on its way to the journal.
+    /// Whether no journal write is queued or in flight.
     pub(crate) fn is_journal_at_rest(&self) -> bool {
         !self.writes.journal.is_writing() && self.writes.journal.waiting.is_empty()
     }
 
-    /// Hands the journal the next batch, if it has none.
+    /// Starts the next journal write, unless one is in flight.
     fn write_journal(&mut self, now: Now) {
         if self.writes.journal.is_writing() {
             return;

@@ -1,4 +1,4 @@
-//! Whom a batch waits for before it is closed.
+//! Group commit linger: delays closing a batch until recently acknowledged producers publish again.
 
 use crate::cluster::leadership::LeaderState;
 use crate::node::Node;
@@ -26,5 +26,5 @@ impl Node {
     }
 }
 
-/// A batch of that size waits for nobody: its bytes cost more than the write that more of them would share.
+/// A batch of this size does not linger: writing its bytes costs more than the fixed cost that further publishes would share.
 const LINGER_MAX_BYTES: usize = 128 << 10;

@@ -1,4 +1,4 @@
-//! The batch that is being collected, and who waits for it.
+//! The batch that is being collected, and the waiters for its commands.
 //!
 //! # Invariants
 //! 1. Every command of the batch has exactly one waiter, which may be [`WaiterKind::Nobody`].
@@ -10,48 +10,48 @@ use std::sync::Arc;
 
 use crate::admin::changes::Change;
 
-/// A batch is closed at this size; what comes next waits for the next one.
+/// A batch is full at this size; further requests wait for the next one.
 ///
 /// # Units
 /// Bytes.
 pub(crate) const BATCH_MAX_BYTES: usize = 4 << 20;
 
-/// Who waits for one command, or for several in a row.
+/// The recipient of the outcomes of one or more consecutive commands.
 #[derive(Clone, Debug)]
 pub(crate) struct Waiter {
-    /// How many commands of the batch.
+    /// The number of commands.
     pub(crate) commands: u32,
-    /// What to do with their outcomes.
+    /// How to handle their outcomes.
     pub(crate) kind: WaiterKind,
 }
 
-/// What to do with outcomes.
+/// How to handle the outcome of a command.
 #[derive(Clone, Debug)]
 pub(crate) enum WaiterKind {
-    /// Nothing: a duty of the leader.
+    /// No response: the leader proposed the command itself, or its waiter has timed out.
     Nobody,
-    /// Answer a connection; the places follow one another from `slot`.
+    /// Respond to a connection, in consecutive slots starting at `slot`.
     Connection { connection: ConnectionId, slot: u64 },
-    /// Answer a connection, and open the session of the member that a join made or a resume found.
+    /// Respond to a connection, and open a session for the member that joined or resumed.
     Join { connection: ConnectionId, slot: u64, session: NewSession },
-    /// Answer an operator once all of the commands are applied.
+    /// Respond to an admin operation once all of its commands are applied.
     Operator { query: u64 },
-    /// Go on with a redrive or purge of dead letters.
+    /// Continue a redrive or purge of dead letters.
     Redrive { query: u64 },
-    /// Answer an operator with what a change has made.
+    /// Respond to an admin request with the result of its change.
     Change { query: u64, change: Box<Change> },
-    /// Tell a parked pull how much it got.
+    /// Update a parked pull with the result of its `Deliver`.
     Pull { pull_id: u64 },
 }
 
-/// What a session needs to know beside what the join tells.
+/// Session parameters that are not part of the join's outcome.
 #[derive(Clone, Debug)]
 pub(crate) struct NewSession {
     pub(crate) subscription: u16,
     pub(crate) secret: u64,
     pub(crate) credit_messages: u16,
     pub(crate) credit_bytes: u32,
-    /// For a resume: the deliveries that the member holds. What else is leased to it is sent again.
+    /// For a resume: the deliveries that the client already has. The member's other leases are sent again.
     pub(crate) resumed: Option<Arc<BTreeSet<DeliveryId>>>,
 }
 
@@ -60,15 +60,15 @@ pub(crate) struct NewSession {
 pub(crate) struct OpenBatch {
     builder: BatchBuilder,
     waiters: Vec<Waiter>,
-    /// Topics that it publishes to, with the number of commands.
+    /// The topics that it publishes to.
     published: BTreeSet<TopicIncarnation>,
-    /// Publishes in it.
+    /// The number of publishes in it.
     publishes: u64,
     /// Whether it has anything but publishes and acks.
     has_others: bool,
-    /// Paths whose deliveries it settles, and how many: their credit may be free when it is applied.
+    /// The number of deliveries that it settles, by path. Applying it may free their credit.
     settled: BTreeMap<PathId, u64>,
-    /// Since when somebody has been seen to wait for it.
+    /// When a tick first found a waiter in it.
     waited_since: Option<MonotonicTime>,
 }
 
@@ -86,7 +86,7 @@ impl OpenBatch {
         self.waiters.push(Waiter { commands: 1, kind });
     }
 
-    /// Adds commands that are answered together.
+    /// Adds commands that share one response.
     pub(super) fn add_all(&mut self, commands: &[Command], kind: WaiterKind) {
         commands.iter().for_each(|command| self.builder.add(command));
         self.has_others = true;
@@ -102,7 +102,7 @@ impl OpenBatch {
         self.waiters.push(Waiter { commands: run.count, kind });
     }
 
-    /// Whether nothing more goes in.
+    /// Whether the batch has reached its size limit.
     pub(crate) fn is_full(&self) -> bool {
         self.builder.len() >= BATCH_MAX_BYTES
     }
@@ -111,8 +111,8 @@ impl OpenBatch {
         self.builder.is_empty()
     }
 
-    /// Whether it has anything but publishes and acks. Any other settle may bring a message back, and who asks anything else
-    /// waits for the answer alone.
+    /// Whether it has anything but publishes and acks, and so should not linger: any other settle may make a message
+    /// deliverable again, and any other request would only be delayed.
     pub(crate) const fn has_others(&self) -> bool {
         self.has_others
     }
@@ -132,12 +132,12 @@ impl OpenBatch {
         &self.settled
     }
 
-    /// Bytes so far.
+    /// The current size in bytes.
     pub(crate) fn len(&self) -> usize {
         self.builder.len()
     }
 
-    /// Stamps the batch and hands over its bytes and those who wait for it.
+    /// Timestamps and closes the batch. Returns its bytes and its waiters.
     pub(super) fn close(&mut self, stamp: mortarmq_shard::BatchTime) -> (bytes::Bytes, Vec<Waiter>) {
         let awaited: u32 = self.waiters.iter().map(|waiter| waiter.commands).sum();
         assert_eq!(awaited, self.builder.count(), "invariant 1: every command has one waiter");
@@ -149,13 +149,13 @@ impl OpenBatch {
         (self.builder.close(stamp), std::mem::take(&mut self.waiters))
     }
 
-    /// Drops the batch because it can no longer be proposed, and hands over those who wait.
+    /// Drops the batch because it can no longer be proposed, and returns its waiters.
     pub(super) fn abandon(&mut self) -> Vec<Waiter> {
         self.close(mortarmq_shard::BatchTime::default()).1
     }
 
-    /// Called with every tick. Takes those who wait for it once the first of them has waited for so long; their commands
-    /// stay in the batch. Whoever came later waits up to twice as long.
+    /// Called on every tick. Takes all waiters once the oldest has waited `timeout_ms`; their commands stay in the
+    /// batch. The timeout restarts when the batch is proposed, so a request can wait up to twice as long.
     pub(super) fn take_overdue(&mut self, now: MonotonicTime, timeout_ms: u64) -> Option<Vec<Waiter>> {
         if self.waiters.iter().all(|waiter| matches!(waiter.kind, WaiterKind::Nobody)) {
             return None;
@@ -169,7 +169,7 @@ impl OpenBatch {
     }
 }
 
-/// Takes those who wait for commands, and leaves nobody in their place.
+/// Takes the waiters, and leaves one `Nobody` waiter that covers all of their commands.
 pub(super) fn orphan(waiters: &mut Vec<Waiter>) -> Vec<Waiter> {
     let commands = waiters.iter().map(|waiter| waiter.commands).sum();
     std::mem::replace(waiters, vec![Waiter { commands, kind: WaiterKind::Nobody }])

@@ -1,19 +1,19 @@
-//! Who comes back: of the connections whose publishes a batch answered, how many publish again before the next one is
-//! applied. It tells whether a batch is worth to be held back for them.
+//! The estimator for group commit linger: a moving average of the share of connections that publish again between their
+//! acknowledgement and the next applied batch. It predicts whether holding a batch open for them pays off.
 //!
 //! # Invariants
 //! 1. `returned <= answered`, and `expected <= answered`.
 
-/// The rounds of answers and returns; a round begins with each batch that is applied.
+/// Counts acknowledged and returning connections per round. Each applied batch with waiters starts a round.
 #[derive(Debug)]
 pub(crate) struct Returns {
-    /// Names this round; 0 names none.
+    /// The id of the current round; 0 means no round.
     round: u64,
-    /// Connections that the batch of this round answered.
+    /// Connections with a publish acknowledged in this round.
     answered: u64,
-    /// Those of them that have published again.
+    /// How many of those have published again.
     returned: u64,
-    /// Of how many in [`WHOLE`] that is expected, by the rounds before.
+    /// The share that is expected to return, out of [`WHOLE`], estimated from earlier rounds.
     share: u64,
 }
 
@@ -24,11 +24,11 @@ impl Default for Returns {
 }
 
 impl Returns {
-    /// The next batch is applied, and is about to be answered. What was seen of the last one is learned: a quarter of it counts
-    /// at once, so that one that is different does not change much.
+    /// Starts a round, before the responses of an applied batch. The last round enters the exponential moving average
+    /// with a weight of 1/4, so that one outlier changes little.
     pub(crate) const fn begin_round(&mut self) {
         if let Some(share) = (self.returned * WHOLE).checked_div(self.answered) {
-            // Rounded up, so that a share that stays is reached.
+            // Round up, so that the average reaches a constant share.
             self.share = (self.share * 3 + share).div_ceil(4);
             assert!(self.share <= WHOLE, "invariant 1: more connections are expected than were answered");
         }
@@ -37,7 +37,7 @@ impl Returns {
         self.returned = 0;
     }
 
-    /// A connection's publish is answered; `mark` is the connection's.
+    /// Records an acknowledged publish. `mark` is the connection's round marker.
     pub(crate) const fn note_answered(&mut self, mark: &mut u64) {
         if *mark != self.round {
             *mark = self.round;
@@ -45,7 +45,7 @@ impl Returns {
         }
     }
 
-    /// A connection publishes.
+    /// Records that a connection publishes.
     pub(crate) const fn note_published(&mut self, mark: &mut u64) {
         if *mark == self.round {
             *mark = 0;
@@ -54,7 +54,7 @@ impl Returns {
         }
     }
 
-    /// A connection is gone: it will not come back.
+    /// Records that a connection closed, so it is no longer expected.
     pub(crate) const fn note_gone(&mut self, mark: u64) {
         if mark == self.round {
             self.answered -= 1;
@@ -68,14 +68,14 @@ impl Returns {
     }
 }
 
-/// All of them.
+/// The fixed-point value of a 100% share.
 const WHOLE: u64 = 256;
 
 #[cfg(test)]
 mod tests {
     use super::Returns;
 
-    /// A round in which all of these are answered and the first so many come back; how many were expected.
+    /// Runs a round in which all connections are acknowledged and the first `back` return. Returns how many were expected.
     fn round(returns: &mut Returns, marks: &mut [u64], back: usize) -> u64 {
         returns.begin_round();
         marks.iter_mut().for_each(|mark| returns.note_answered(mark));

@@ -67,7 +67,7 @@ impl Node {
         self.resume_reads(written);
     }
 
-    /// Whether the segment writer should write now instead of collecting more: a read waits, or there is enough for a large write.
+    /// Whether the segment writer should stop collecting and write: a read waits, or there is enough for a large write.
     pub fn waits_for_segments(&self) -> bool {
         self.reads.has_deferred() || self.writes.segments.unwritten_bytes >= WORTH_A_WRITE_BYTES
     }
@@ -78,7 +78,7 @@ impl Node {
         self.outputs.push_back(Output::Segments { ticket, work });
     }
 
-    /// Whether so much waits for the segment writer that no more leases may be granted and no more entries taken from the leader.
+    /// Whether the segment writer's backlog is so large that no more leases may be granted, nor entries accepted from the leader.
     pub(crate) fn is_segment_writer_behind(&self) -> bool {
         // Publishes stop at the limit itself, which leaves a share to consumers. On a full disk there are no publishes.
         let factor = if self.tasks.is_disk_low() { 1 } else { 2 };

@@ -1,5 +1,5 @@
-//! What [`Mutant::DedupBeforeCommit`] does: retries are looked up in the state that the proposed batches will make, so a retry
-//! of what is under way is told that it is stored. Nobody calls it in a build without planted bugs.
+//! The planted bug [`Mutant::DedupBeforeCommit`]: deduplicates against the state that the proposed batches would produce, so
+//! a retry of an uncommitted publish is reported as stored. Builds without planted bugs never call this code.
 //!
 //! [`Mutant::DedupBeforeCommit`]: mortarmq_types::Mutant::DedupBeforeCommit
 
@@ -11,15 +11,15 @@ use crate::api::reply::Response;
 use crate::node::Node;
 
 impl Node {
-    /// Applies a batch that is proposed, ahead of its commit.
+    /// Applies a proposed batch to the staged state, before it commits.
     pub(crate) fn stage(&mut self, data: &Bytes) {
         let mut staged = self.proposer_mut().staged.take().unwrap_or_else(|| Box::new(self.shard.clone()));
-        // What cannot be read is told where it is committed.
+        // A decoding error is reported when the batch commits.
         let _ = staged.apply(data.clone(), self.replica.epoch());
         self.proposer_mut().staged = Some(staged);
     }
 
-    /// Answers publishes that are all known there; says whether they were.
+    /// Responds to a run of publishes if all are duplicates in the staged state. Returns whether they were.
     pub(crate) fn answers_staged(&mut self, connection: ConnectionId, slot: u64, run: &PublishRun) -> bool {
         let proposer = &self.leader_state().proposer;
         let Some(staged) = proposer.staged.as_ref().filter(|_| proposer.has_proposed()) else { return false };
