@@ -1,15 +1,15 @@
-//! How long messages have waited, for metrics.
+//! Approximate message ages for metrics, by sampling.
 //!
-//! The state knows no time of a message: that would be 8 bytes for each of them. So the node looks once a second how far each
-//! partition and the log have come, and keeps some of those moments. Where there are many partitions it looks at some with each
-//! tick, so that nobody waits for that. What came before the node started, retention's marks tell of: at least so old.
+//! The state holds no per-message timestamp, which would cost 8 bytes each. Instead the node samples each partition's last
+//! sequence and the commit index once a second, and keeps a thinned history. Large numbers of partitions are spread over several
+//! ticks so that no request waits. For messages from before the node started, the retention marks give a lower bound.
 //!
 //! # Invariants
-//! 1. Numbers and moments of a timeline rise, and there are at most [`MOMENTS_MAX`] of them.
-//! 2. An age is never too high, and too low by a fourth of itself at most, or by three seconds. What came before the node started
-//!    counts as old as the node. The first lease is looked for among the messages that are asked.
-//! 3. A tick looks at [`PLACES_PER_TICK`] partitions at most. An answer asks at most [`LEASES_PER_ANSWER`] messages for their
-//!    lease, or [`LEASES_MIN`] in each partition of each group if that is more.
+//! 1. Values and times in a timeline increase, and it holds at most [`MOMENTS_MAX`] samples.
+//! 2. An age is never too high, and too low by at most a quarter or three seconds. Anything from before the node started counts
+//!    as being as old as the node. The oldest lease is searched only among the messages that are scanned.
+//! 3. A tick samples at most [`PLACES_PER_TICK`] partitions. A response scans at most [`LEASES_PER_ANSWER`] messages for leases,
+//!    or [`LEASES_MIN`] per partition of each group if that is more.
 
 use std::collections::{BTreeMap, VecDeque};
 
@@ -20,52 +20,52 @@ use mortarmq_types::{ClusterTime, MonotonicTime, Partition, Seq, TopicIncarnatio
 /// A partition of a topic.
 type TopicPartition = (TopicIncarnation, Partition);
 
-/// When partitions and the log were how far.
+/// Sampled progress of the partitions and the log over time.
 #[derive(Debug, Default)]
 pub(crate) struct Ages {
     partitions: BTreeMap<TopicPartition, Timeline>,
     commits: Timeline,
-    /// The last tick.
+    /// Time of the last tick.
     now: MonotonicTime,
-    /// When the next round begins.
+    /// Start of the next sampling round.
     next_look: MonotonicTime,
-    /// Where this round goes on; none once it has seen all.
+    /// The next partition to sample in this round; `None` once the round is complete.
     next_place: Option<TopicPartition>,
-    /// Where it goes on to forget.
+    /// The next timeline to check for a deleted topic.
     next_kept: Option<TopicPartition>,
 }
 
-/// When a number that only grows was how high.
+/// Timestamped samples of a monotonic counter.
 #[derive(Debug, Default)]
 struct Timeline {
     moments: VecDeque<(u64, MonotonicTime)>,
 }
 
-/// How often the node looks at each.
+/// Sampling interval.
 const LOOK_MS: u64 = 1000;
-/// Most moments of a timeline: 1 KiB. A week in steps of a fourth takes about 50.
+/// Maximum samples per timeline (1 KiB). Covering a week in 25% steps takes about 50.
 const MOMENTS_MAX: usize = 64;
-/// So many partitions are looked at in one tick, in less than a millisecond: all that there may be within a second.
+/// Partitions sampled per tick. Takes under a millisecond, and covers the maximum number of partitions within a second.
 const PLACES_PER_TICK: usize = 4096;
 const FIRST_PLACE: TopicPartition = (TopicIncarnation::new(0), Partition::ZERO);
-/// Most messages of a path in a partition that are asked for their lease: those with the lowest sequences.
+/// Maximum messages scanned for leases per group and partition, starting from the lowest sequence.
 const LEASES_MAX: usize = 4096;
-/// Most in all partitions of all groups together, so that an answer takes milliseconds.
+/// Maximum over all partitions of all groups, so that a response takes only milliseconds.
 const LEASES_PER_ANSWER: usize = 65_536;
-/// But so many in each.
+/// Minimum per group and partition; overrides the total.
 const LEASES_MIN: usize = 4;
 
-/// How many messages of each path in a partition an answer about these topics asks for their lease.
+/// The number of messages to scan for leases, per group and partition, in a response about these topics.
 pub(crate) fn leases_asked<'a>(topics: impl Iterator<Item = &'a Topic>) -> usize {
     share(topics.map(|topic| topic.paths.len() * topic.partitions.len()).sum())
 }
 
-/// The share of each of so many.
+/// Divides the scan budget among `path_partitions` group partitions.
 fn share(path_partitions: usize) -> usize {
     (LEASES_PER_ANSWER / path_partitions.max(1)).clamp(LEASES_MIN, LEASES_MAX)
 }
 
-/// The partitions of all topics from one on, with how far they have come.
+/// Iterates over the partitions of all topics from the given one, each with its last sequence.
 fn places_from(state: &State, (topic, partition): TopicPartition) -> impl Iterator<Item = (TopicPartition, Seq)> {
     state.topics.range(topic..).flat_map(move |(id, found)| {
         let seen = if *id == topic { partition.index() } else { 0 };
@@ -75,13 +75,13 @@ fn places_from(state: &State, (topic, partition): TopicPartition) -> impl Iterat
 }
 
 impl Ages {
-    /// Called with every tick. Looks, if it is time to: at some partitions, and with the next tick at more.
+    /// Called on every tick. Starts a round when one is due, and samples the next batch of partitions.
     pub(crate) fn look(&mut self, state: &State, now: MonotonicTime) {
         self.now = now;
         if now >= self.next_look {
             self.next_look = now.after_ms(LOOK_MS);
             self.commits.note(state.commit_index.get(), now);
-            // A round that is under way goes on.
+            // An unfinished round continues instead of restarting.
             self.next_place.get_or_insert(FIRST_PLACE);
             self.next_kept.get_or_insert(FIRST_PLACE);
         }
@@ -91,7 +91,7 @@ impl Ages {
         }
     }
 
-    /// Looks at the first of these places; the next round goes on where this ends.
+    /// Samples one tick's worth of `places` and records where the next tick continues.
     fn look_at(&mut self, mut places: impl Iterator<Item = (TopicPartition, Seq)>, now: MonotonicTime) {
         for (place, last_seq) in places.by_ref().take(PLACES_PER_TICK) {
             if last_seq != Seq::ZERO {
@@ -101,7 +101,7 @@ impl Ages {
         self.next_place = places.next().map(|(place, _)| place);
     }
 
-    /// Forgets some of those whose topic is gone.
+    /// Checks one tick's worth of timelines and drops those of deleted topics.
     fn forget_gone(&mut self, is_there: impl Fn(TopicIncarnation) -> bool) {
         let Some(from) = self.next_kept else { return };
         let mut kept = self.partitions.range(from..).map(|(place, _)| *place);
@@ -112,7 +112,7 @@ impl Ages {
         }
     }
 
-    /// Tells a group how long its oldest messages have waited. So many in each partition are asked for their lease.
+    /// Fills in the ages of a group's oldest ready and leased messages, scanning `leases_asked` messages per partition.
     pub(crate) fn tell(&self, state: &State, path: &Path, leases_asked: usize, stats: &mut GroupStats) {
         let now = self.now;
         let topic = &state.topics[&path.topic];
@@ -135,7 +135,7 @@ impl Ages {
 }
 
 impl Timeline {
-    /// The number is so high now.
+    /// Records the counter's current value.
     fn note(&mut self, number: u64, now: MonotonicTime) {
         if self.moments.back().is_some_and(|(last, _)| *last >= number) {
             return;
@@ -151,11 +151,11 @@ impl Timeline {
         assert!(self.moments.len() <= MOMENTS_MAX, "invariant 1: a timeline has {} samples", self.moments.len());
     }
 
-    /// Forgets the moment between whose neighbours the least time lies, measured by its age.
+    /// Drops the sample whose neighbours are closest together relative to their age.
     fn thin(&mut self, now: MonotonicTime) {
         let between = |at: usize| {
             let (before, behind) = (self.moments[at - 1].1, self.moments[at + 1].1);
-            // In 1,024ths, so that it takes no floats.
+            // Fixed point (1/1024), to avoid floats.
             behind.since_ms(before).saturating_mul(1024) / now.since_ms(behind).max(1)
         };
         let nearest = (1..self.moments.len() - 1).min_by_key(|at| between(*at));
@@ -164,7 +164,7 @@ impl Timeline {
         }
     }
 
-    /// How long ago the number was reached; 0 if that was not seen yet.
+    /// Time since the counter reached `number`; 0 if no sample has reached it yet.
     fn age_ms(&self, number: u64, now: MonotonicTime) -> u64 {
         let reached = self.moments.partition_point(|(seen, _)| *seen < number);
         self.moments.get(reached).map_or(0, |(_, at)| now.since_ms(*at))
@@ -184,7 +184,7 @@ mod tests {
     fn an_age_is_never_too_high_and_too_low_by_a_fourth_at_most_after_a_week_of_traffic() {
         let mut timeline = Timeline::default();
         let week = 7 * 24 * 3600;
-        // One message a second; each second is looked at.
+        // One message and one sample per second.
         for second in 0..=week {
             timeline.note(second + 1, MonotonicTime::new(second * 1000));
         }
@@ -196,7 +196,7 @@ mod tests {
             assert!(told <= age && told + age / 4 + 2 >= age, "{told} for {age} s");
             age += 1 + age / 50;
         }
-        // What was there when the node began to look is as old as that at least.
+        // A message that existed at the first sample is at least as old as that sample.
         assert_eq!(timeline.age_ms(1, now), week * 1000);
         assert_eq!(timeline.age_ms(week + 2, now), 0, "it has just come");
     }
@@ -226,7 +226,7 @@ mod tests {
             looked.push(ages.partitions.len());
         }
         assert_eq!(looked, [PLACES_PER_TICK, 2 * PLACES_PER_TICK, 10_000]);
-        // What is gone is forgotten as slowly, and nothing else.
+        // Timelines of deleted topics are dropped at the same bounded rate, and no others are.
         ages.next_kept = Some(FIRST_PLACE);
         while ages.next_kept.is_some() {
             let before = ages.partitions.len();

@@ -1,5 +1,4 @@
-//! What operators change of settings, and topics that they delete: proposed once a read index is confirmed, and answered with
-//! what there is when it is applied.
+//! Settings changes and topic deletion: proposed once a read index is confirmed, and answered with the state after apply.
 
 use mortarmq_shard::command::{ChangeGroup, ChangeTopic};
 use mortarmq_shard::settings::Scope;
@@ -16,21 +15,21 @@ use crate::api::views::{defaults, groups, topics};
 use crate::node::Node;
 use crate::write::open_batch::WaiterKind;
 
-/// A change that is under way.
+/// A change in flight.
 #[derive(Clone, Debug)]
 pub(crate) enum Change {
-    /// A topic gets other settings.
+    /// Changes a topic's settings.
     Topic { topic: TopicIncarnation },
-    /// A group gets other settings.
+    /// Changes a group's settings.
     Group { path: PathId },
-    /// A topic goes.
+    /// Deletes a topic.
     Delete { name: String },
-    /// The cluster gets other initial values.
+    /// Changes the cluster defaults.
     Defaults,
 }
 
 impl Node {
-    /// Proposes a change; says whether the act is one.
+    /// Proposes `act` if it is one of these changes, and returns whether it is.
     pub(crate) fn propose_change(&mut self, query: u64, act: &AdminOperation) -> bool {
         let prepared = match act {
             AdminOperation::ChangeTopic { topic, settings } => self.topic_change(topic, settings),
@@ -78,7 +77,7 @@ impl Node {
         Ok((Command::ChangeGroup(ChangeGroup { path, settings }), Change::Group { path }))
     }
 
-    /// The command of a change is applied.
+    /// Responds to a change whose command has been applied.
     pub(crate) fn change_applied(&mut self, query: u64, change: Change, outcome: Outcome, position: Position) {
         let answer = match (outcome, change) {
             (Outcome::Refused(refusal), _) => Err(failure(&refusal)),
@@ -91,7 +90,7 @@ impl Node {
         self.reply_at(query, position, answer);
     }
 
-    /// Whatever came after the change in its batch, too: it may be gone again.
+    /// Describes the topic including later commands of the same batch, which may have deleted it.
     fn topic_as_it_is(&self, id: TopicIncarnation) -> Result<QueryResponse, Failure> {
         let state = self.shard.state();
         let topic = state.topics.get(&id).ok_or_else(|| failure(&Refusal::UnknownTopic))?;

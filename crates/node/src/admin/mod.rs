@@ -19,9 +19,9 @@ use crate::admin::queries::Reading;
 pub(crate) struct Admin {
     /// The token of the last read index. It is never reused, so a late confirmation matches no newer request.
     last_token: u64,
-    /// Peeks and traces that wait for a read, by its ticket.
+    /// Peeks and traces that wait for a disk read, by read ticket.
     reading: BTreeMap<u64, Reading>,
-    /// Seeks by time that wait for a read, by its ticket: the query and the path.
+    /// Seeks by time that wait for a disk read: the query and the group, by read ticket.
     seeking: BTreeMap<u64, (u64, PathId)>,
     ages: Ages,
 }

@@ -1,4 +1,4 @@
-//! What operators change: an act is looked up once a read index is confirmed, proposed, and answered when it is applied.
+//! Admin operations: each is resolved once a read index is confirmed, then proposed, and answered when it is applied.
 
 use mortarmq_admin_api::Moved;
 use mortarmq_shard::{Command, Outcome, Refusal, SeekTarget};
@@ -15,11 +15,11 @@ use crate::node::Node;
 use crate::write::open_batch::WaiterKind;
 
 impl Node {
-    /// An operator asks for a change. It is answered like a query, under a number of the same series.
+    /// Handles an admin operation. It is answered like a query and shares the sequence of query numbers.
     ///
     /// # Errors
-    /// The answer is a refusal when this node does not lead or what is named does not exist; nothing is changed then. It
-    /// says `unknown` when the change was proposed and its result is not known here (failure rule 6).
+    /// The response is a refusal, and nothing changes, if this node is not the leader or the target does not exist. It is
+    /// `unknown` if the change was proposed and this node does not know the result (failure rule 6).
     pub fn handle_act(&mut self, now: Now, query: u64, act: AdminOperation) {
         self.turn(now);
         if let AdminOperation::Transfer { to } = act {
@@ -34,7 +34,7 @@ impl Node {
         }
     }
 
-    /// Proposes an act, as the state is now.
+    /// Resolves an operation against the current state and proposes it.
     pub(crate) fn propose_act(&mut self, query: u64, act: &AdminOperation) {
         if let AdminOperation::SeekTime { topic, group, time } = act {
             if let Err(failure) = self.begin_seek(query, topic, group, *time) {
@@ -50,13 +50,13 @@ impl Node {
         }
         match self.commands_of(act) {
             Err(failure) => self.reply(query, Err(failure)),
-            // A topic without groups owes nothing.
+            // A topic without groups has nothing to purge.
             Ok(commands) if commands.is_empty() => self.reply(query, Ok(QueryResponse::Moved(Moved::default()))),
             Ok(commands) => self.add_commands(&commands, WaiterKind::Operator { query }),
         }
     }
 
-    /// The commands of an act: one for each path.
+    /// Builds the commands of an operation, one per group.
     fn commands_of(&self, act: &AdminOperation) -> Result<Vec<Command>, Failure> {
         let state = self.shard.state();
         let name = act.topic().unwrap_or_default();
@@ -85,7 +85,7 @@ impl Node {
         }
     }
 
-    /// Looks for the messages of a time, off the loop. What is published meanwhile is behind all of them.
+    /// Looks up each partition's sequence for `time`, off the loop. Messages published meanwhile come after all of them.
     fn begin_seek(&mut self, query: u64, name: &str, group: &str, time: WallTime) -> Result<(), Failure> {
         let state = self.shard.state();
         let (topic, found) = state.topic_by_name(name).ok_or_else(|| unknown_topic(name))?;
@@ -96,7 +96,7 @@ impl Node {
         Ok(())
     }
 
-    /// The places of a time were found: the seek is proposed. Says whether this read was one of those.
+    /// Proposes a seek by time once its sequences are found. Returns whether the read belonged to such a seek.
     pub(crate) fn propose_seek(&mut self, ticket: u64, result: &ReadResult) -> bool {
         let Some((query, path)) = self.admin.seeking.remove(&ticket) else { return false };
         match result {
@@ -118,7 +118,7 @@ impl Node {
         true
     }
 
-    /// The commands of an act are applied; `position` is the last one's.
+    /// Responds to an operation whose commands have been applied; `position` is that of the last command.
     pub(crate) fn act_applied(&mut self, query: u64, outcomes: Vec<Outcome>, position: Position) {
         let is_one = outcomes.len() == 1;
         let mut sum = Moved::default();
@@ -129,7 +129,7 @@ impl Node {
                     sum.dropped += dropped;
                     sum.partial |= is_partial;
                 }
-                // Of several groups, one that is gone by now owes nothing; a purge is refused for no other reason.
+                // In a purge of several groups, one deleted meanwhile has nothing to purge. No other refusal is possible.
                 Outcome::Refused(Refusal::UnknownGroup) if !is_one => {}
                 Outcome::Refused(refusal) => return self.reply_at(query, position, Err(failure(&refusal))),
                 other => unreachable!("a move is answered by Moved or Refused, not {other:?}"),
@@ -139,7 +139,7 @@ impl Node {
     }
 }
 
-/// Names the partition before it is proposed: the command would be refused, and its text knows no names.
+/// Rejects a seek to an unknown partition before it is proposed; apply would reject it too.
 fn check_target(to: &SeekTarget, count: usize) -> Result<(), Failure> {
     let SeekTarget::At(places) = to else { return Ok(()) };
     let Some((unknown, _)) = places.iter().find(|(partition, _)| partition.index() >= count) else { return Ok(()) };
@@ -147,7 +147,7 @@ fn check_target(to: &SeekTarget, count: usize) -> Result<(), Failure> {
     Err(failure(&Refusal::UnknownPartition { requested: *unknown, partitions }))
 }
 
-/// Nothing was proposed, so nothing was moved.
+/// The error for a failed time lookup. It is a refusal, because nothing was proposed.
 fn unreadable(reason: &str) -> Failure {
     let text = format!("a message of that time cannot be looked for: {reason}; nothing was moved");
     Failure { outcome: mortarmq_wire::Outcome::Refused, ..Failure::new(ErrorCode::Internal, text) }

@@ -1,4 +1,4 @@
-//! Questions: they rest on a read index of the present epoch, and those that wait share one. Peeks and traces then read.
+//! Linearizable queries via a Raft read index. Waiting queries share one; peeks and traces then read the records.
 
 use mortarmq_admin_api::{LeaderView, StatsView};
 use mortarmq_shard::Topic;
@@ -17,7 +17,7 @@ use crate::cluster::leadership::LeaderState;
 use crate::node::Node;
 use crate::read::recent::Stored;
 
-/// Most messages of one peek, and about how many bytes.
+/// Limits of one peek: messages, and approximate bytes.
 const PEEK_MAX: u32 = 1000;
 const PEEK_BYTES: u64 = 4 << 20;
 
@@ -45,18 +45,18 @@ pub(crate) enum PendingQuery {
         slot: u64,
         names: Vec<String>,
     },
-    /// A pull that got nothing is over.
+    /// A pull that has ended without messages.
     EmptyPull {
         pull_id: u64,
     },
-    /// A member's sign of life, which counts from when it came.
+    /// A consumer heartbeat. It counts from its arrival, not from the confirmation.
     Heartbeat {
         connection: ConnectionId,
         slot: u64,
     },
 }
 
-/// A question that waits for a read.
+/// A query that waits for a disk read.
 #[derive(Debug)]
 pub(crate) struct Reading {
     pub(crate) query: u64,
@@ -68,16 +68,16 @@ pub(crate) struct Reading {
     pub(crate) wanted: Wanted,
 }
 
-/// What an answer claims.
+/// The consistency of a response.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Freshness {
-    /// It rests on a read index of the present epoch.
+    /// Confirmed by a read index of the current epoch.
     Present,
-    /// It is what this node has, and may be older than what is committed.
+    /// Taken from the local state, which may lag the committed state.
     Stale,
 }
 
-/// What becomes of what is read.
+/// The kind of response to build from a read.
 #[derive(Clone, Copy, Debug)]
 pub(crate) enum Wanted {
     Messages,
@@ -86,7 +86,7 @@ pub(crate) enum Wanted {
 }
 
 impl ReadIndexQueue {
-    /// Forgets a question or act that was not looked at yet, as nobody waits for its answer any more.
+    /// Removes a queued query or operation whose requester has gone.
     fn forget(&mut self, gone: u64) {
         let is_other = |asked: &PendingQuery| match asked {
             PendingQuery::Query { query, .. } | PendingQuery::Operation { query, .. } => *query != gone,
@@ -100,7 +100,7 @@ impl ReadIndexQueue {
 }
 
 impl Node {
-    /// A question of an operator.
+    /// Handles an admin query.
     pub fn handle_query(&mut self, now: Now, query: u64, question: Query) {
         self.turn(now);
         if Mutant::StaleRead.is_on() || (Mutant::ReadWithoutIndex.is_on() && self.is_leader()) {
@@ -110,7 +110,7 @@ impl Node {
             return;
         }
         if question == Query::Leader && !self.is_leader() && self.leader().is_some() {
-            // Who leads is known from its heartbeats, and by no log.
+            // The leader is known from its heartbeats, so this needs no read index.
             let view = self.leader_view();
             return self.reply(query, Ok(QueryResponse::Leader(view)));
         }
@@ -120,8 +120,8 @@ impl Node {
         }
     }
 
-    /// Answers without a read index: as the state is here, where no majority is known that has a later one. Who can be asked
-    /// otherwise is told.
+    /// Responds without a read index. If no majority with a newer state is known, it serves the local state, marked stale. If
+    /// another leader is known, or this node has no peers, it returns `failure`.
     fn answer_without_index(&mut self, query: u64, question: &Query, failure: Failure) {
         let has_other_leader = !self.is_leader() && self.leader().is_some();
         if has_other_leader || !self.config.has_peers() {
@@ -161,7 +161,7 @@ impl Node {
         true
     }
 
-    /// The read index is confirmed: the state as it is now may be told.
+    /// Serves the queries whose read index is confirmed from the current state.
     pub(crate) fn answer_queries(&mut self, token: u64) {
         let Some(leader) = &mut self.leading else { return };
         let Some((_, asked)) = leader.queries.confirming.take_if(|(asked, _)| *asked == token) else { return };
@@ -194,13 +194,13 @@ impl Node {
                 }
                 PendingQuery::Query { query, question } => self.answer_without_index(query, &question, failure.clone()),
                 PendingQuery::Operation { query, .. } => self.reply(query, Err(failure.clone())),
-                // The office ends, and every pull with it.
+                // All pulls end with the leadership.
                 PendingQuery::EmptyPull { .. } => {}
             }
         }
     }
 
-    /// Takes what was read for a peek or a trace.
+    /// Handles a finished read for a peek, trace, seek by time, or dead-letter run.
     pub(crate) fn handle_query_read(&mut self, ticket: u64, result: ReadResult) {
         if self.leading.as_ref().is_some_and(|leader| leader.redrives.is_reading(ticket)) {
             return self.handle_letters_read(ticket, result);
@@ -249,7 +249,7 @@ impl Node {
         LeaderView { leader_id, leader_epoch, quorum_state: self.quorum_state() }
     }
 
-    /// Answers from the state, or begins a read and answers later (`None`).
+    /// Responds from the state, or starts a read and returns `None` to respond later.
     fn look_up(
         &mut self,
         query: u64,
@@ -350,7 +350,7 @@ impl Node {
         range: std::ops::Range<Seq>,
         max: u32,
     ) -> Option<Result<QueryResponse, Failure>> {
-        // The first sequence is whatever was asked for: it may lie at the end of the scale.
+        // The start comes from the request and may be close to `u64::MAX`.
         let end = Seq::new(range.start.get().saturating_add(u64::from(max.min(PEEK_MAX)))).min(range.end);
         let in_memory = self.reads.recent().first(topic, partition).unwrap_or(range.end);
         if range.start >= in_memory || range.start >= end {
@@ -405,7 +405,7 @@ pub(crate) fn check_partition(topic: &Topic, partition: Partition) -> Result<(),
     Err(Failure::new(ErrorCode::UnknownPartition, text))
 }
 
-/// What is kept of a partition that exists, from a sequence on.
+/// The retained sequences of an existing partition, starting at `from`.
 fn kept(topic: &Topic, partition: Partition, from: Seq) -> std::ops::Range<Seq> {
     let found = &topic.partitions[partition.index()];
     from.max(found.kept.first_seq)..found.last_seq.next()
@@ -427,7 +427,7 @@ fn check_message(topic: &Topic, partition: Partition, seq: Seq) -> Result<(), Fa
     Err(Failure::new(ErrorCode::UnknownPartition, text))
 }
 
-/// A stored record as a peek tells it; nothing if its bytes are not what was written (P11).
+/// Converts a stored record for a peek; `None` if it is corrupt (P11).
 fn peeked(partition: Partition, stored: &Stored) -> Option<PeekedMessage> {
     let record = open_record(&stored.record).ok()?;
     let (body, _) = RecordBody::parse_stored(record.body(), record.has_headers).ok()?;

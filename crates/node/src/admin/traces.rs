@@ -1,4 +1,4 @@
-//! The life of one message, read from its record and the ledger.
+//! Traces: the history of one message, read from its record and the ledger.
 
 use mortarmq_admin_api::{TraceEvent, TraceView};
 use mortarmq_shard::State;
@@ -16,13 +16,13 @@ use crate::node::Node;
 use crate::read::recent::Stored;
 
 impl Node {
-    /// The first message of a partition that is kept; the first of all if there is no such topic.
+    /// The first retained sequence of a partition, or `Seq::FIRST` if the topic does not exist.
     fn kept_from(&self, topic: TopicIncarnation, partition: Partition) -> Seq {
         let topic = self.shard.state().topics.get(&topic);
         topic.map_or(Seq::FIRST, |topic| topic.partitions[partition.index()].kept.first_seq)
     }
 
-    /// A trace reads the ledger once all that is applied is written to it.
+    /// Starts a trace. The ledger is read once everything applied so far has been written to it.
     pub(crate) fn begin_trace(
         &mut self,
         (query, freshness): (u64, Freshness),
@@ -77,7 +77,7 @@ fn stored_event(stored: &Stored) -> TraceEvent {
     TraceEvent { time_ms, commit_index, ..stored_somehow(detail) }
 }
 
-/// Retention has passed a message, and its record is gone.
+/// The `stored` event of a message whose record retention has removed.
 fn gone_event(kept_from: Seq) -> TraceEvent {
     let text = "its record is gone: retention keeps this partition from sequence";
     stored_somehow(format!("{text} {kept_from} on"))
@@ -87,7 +87,7 @@ fn unreadable_event(reason: &str) -> TraceEvent {
     stored_somehow(format!("unreadable: {reason}"))
 }
 
-/// That a message was stored is known; when, and by whom, stands in the record.
+/// A `stored` event without time or producer, which only the record holds.
 fn stored_somehow(detail: String) -> TraceEvent {
     TraceEvent {
         time_ms: 0,

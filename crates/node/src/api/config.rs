@@ -1,4 +1,4 @@
-//! What a node is told at its start, and the two clocks that come with every input.
+//! A node's startup configuration, and the two clock readings that accompany every input.
 
 use std::collections::BTreeSet;
 

@@ -1,4 +1,4 @@
-//! The handles of one connection: small numbers that stand for topics and subscriptions.
+//! Per-connection handles: small integers that identify topics and subscriptions.
 
 use mortarmq_types::TopicIncarnation;
 use std::collections::BTreeMap;

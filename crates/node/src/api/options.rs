@@ -1,4 +1,4 @@
-//! Reading the JSON options of DECLARE and SUB.
+//! Parsing of the JSON options of DECLARE and SUB.
 
 use std::collections::BTreeSet;
 

@@ -1,4 +1,4 @@
-//! What a node asks of its driver. Outputs are carried out in order, except that reads may take their time.
+//! The outputs that a node emits for its driver. The driver executes them in order, except that reads may complete later.
 
 use bytes::Bytes;
 use mortarmq_replica::{CatchUpMessage, PeerMessage};

@@ -1,4 +1,4 @@
-//! The state machine's refusals as a client sees them: a code of the registry and a text that says what to do.
+//! Maps state machine refusals to client errors: a code from the error registry and a message that says what to do.
 
 use mortarmq_shard::{Refusal, SettleCode};
 use mortarmq_types::NodeId;

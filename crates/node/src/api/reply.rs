@@ -1,4 +1,4 @@
-//! What a node answers: one [`Reply`] per request, in the order of the requests, and one [`QueryReply`] per query.
+//! A node's responses: one [`Reply`] per request, in request order, and one [`QueryReply`] per query.
 
 use mortarmq_admin_api::{
     BalanceView, ClusterView, DeadLetterCounts, DefaultsView, GroupView, GroupsView, LeaderView, Moved, StatsView,

@@ -1,4 +1,4 @@
-//! What a driver asks of a node: requests of connections, and queries of operators.
+//! The inputs that a driver passes to a node: client requests, and admin queries and operations.
 
 use mortarmq_admin_api::DeadLetterAction;
 use mortarmq_shard::{PublishRun, SeekTarget, SettleItem, StartPolicy};

@@ -51,12 +51,12 @@ impl Node {
         }
     }
 
-    /// The number of connections that stand for other nodes.
+    /// The number of virtual connections that represent forwarding nodes.
     pub(crate) fn forwarding_connections(&self) -> usize {
         self.leading.as_ref().map_or(0, |leader| leader.streams.len())
     }
 
-    /// Asserts the invariants of forwarding and catch-up.
+    /// Asserts the invariants of forwarding.
     pub(crate) fn check_cluster(&self) {
         self.cluster.forwarded.check();
         if let Some(leader) = &self.leading {

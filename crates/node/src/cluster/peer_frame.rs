@@ -1,4 +1,4 @@
-//! What one node says to another: of the log, of a snapshot, or of requests that another answers. A driver carries the bytes.
+//! Messages between nodes: log replication, catch-up and forwarded requests. The driver transports the bytes.
 
 use bytes::{Bytes, BytesMut};
 use mortarmq_replica::{CatchUpBody, CatchUpMessage, PeerBytesError, PeerMessage};
@@ -14,27 +14,27 @@ use crate::node::Node;
 /// A message to or from another node.
 #[derive(Clone, Debug)]
 pub enum PeerFrame {
-    /// Of the log and its leader.
+    /// Log replication and leader election.
     Log(PeerMessage),
-    /// Of files: a snapshot, for whom the log does not bring up, or damaged bytes.
+    /// File transfer: a snapshot for a follower that cannot catch up from the log, or repair data.
     CatchUp(Box<CatchUpMessage>),
-    /// Of requests that a node does not answer itself, and of their answers.
+    /// Forwarded requests and their responses.
     Forward(ForwardMessage),
 }
 
-/// Why bytes are nothing that a node says. They must be dropped; what matters is said again.
+/// A peer frame could not be decoded. The caller must drop it; anything important is retransmitted.
 #[derive(Clone, Debug, PartialEq, Eq, Error)]
 pub enum PeerFrameError {
-    /// They are nothing of the log or of a snapshot.
+    /// Not a valid log or catch-up message.
     #[error(transparent)]
     Log(#[from] PeerBytesError),
-    /// They are nothing of forwarded requests.
+    /// Not a valid forwarding message.
     #[error(transparent)]
     Forward(#[from] ForwardBytesError),
 }
 
 impl PeerFrame {
-    /// Whether it may be large, or must not overtake another: a vote or a heartbeat never waits behind it.
+    /// Whether the frame may be large or must stay in order. Votes and heartbeats never queue behind such frames.
     #[must_use]
     pub fn is_bulk(&self) -> bool {
         match self {
@@ -43,7 +43,7 @@ impl PeerFrame {
         }
     }
 
-    /// About how much memory it holds.
+    /// Approximate memory held by the frame.
     ///
     /// # Units
     /// Bytes.
@@ -80,7 +80,7 @@ impl PeerFrame {
         }
     }
 
-    /// Appends its bytes.
+    /// Appends the encoded frame to `out`.
     pub fn encode(&self, shard: ShardId, out: &mut BytesMut) {
         match self {
             Self::Log(message) => message.encode(shard, out),
@@ -89,10 +89,10 @@ impl PeerFrame {
         }
     }
 
-    /// Reads what is exactly these bytes; each kind begins with a magic of its own.
+    /// Decodes a frame that spans exactly `bytes`. Each kind starts with its own magic number.
     ///
     /// # Errors
-    /// [`PeerFrameError`] for whatever [`PeerFrame::encode`] does not write.
+    /// [`PeerFrameError`] for any input that [`PeerFrame::encode`] does not produce.
     /// # Source
     /// P11.
     pub fn decode(bytes: Bytes) -> Result<(ShardId, Self), PeerFrameError> {
@@ -110,7 +110,7 @@ impl PeerFrame {
 }
 
 impl Node {
-    /// Another node says something.
+    /// Handles a frame from another node.
     ///
     /// # Panics
     /// As [`Node::handle_peer`].

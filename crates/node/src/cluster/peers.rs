@@ -1,4 +1,4 @@
-//! The other members: what they say, how this node stands with them, and handing the office over to one of them.
+//! Peers: incoming Raft messages, follower and quorum health, and the driver's entry points for leadership transfer.
 
 use mortarmq_replica::{Entry, Follower, PeerMessage, TransferError};
 use mortarmq_shard::command::Batch;
@@ -11,17 +11,17 @@ use crate::api::reply::Failure;
 use crate::node::{Node, TICK_MS};
 use crate::write::clock::STALL_MS;
 
-/// How a follower stands.
+/// The replication state of a follower.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, strum::IntoStaticStr)]
 #[strum(serialize_all = "snake_case")]
 pub enum PeerState {
-    /// It has, or will soon have, all there is.
+    /// Up to date, or nearly so.
     Current,
-    /// It lacks a lot, and no write waits for it.
+    /// Far behind; no write waits for it.
     Lagging,
-    /// It is not heard.
+    /// Not responding.
     Silent,
-    /// It lacks what the leader has no longer in memory: it is brought up by files. It goes on to vote and serves nothing.
+    /// Needs entries that the leader no longer has in memory, so it catches up from a snapshot. It votes but serves nothing.
     #[strum(serialize = "catching_up")]
     CatchUpRequired,
 }
@@ -31,18 +31,18 @@ pub enum PeerState {
 pub struct PeerView {
     /// The node.
     pub node_id: NodeId,
-    /// Whether it is being readmitted, and neither votes nor counts.
+    /// Whether it is a learner being readmitted, which neither votes nor counts toward the quorum.
     pub learns: bool,
-    /// How it stands.
+    /// Its replication state.
     pub state: PeerState,
-    /// What it lacks of the log; `None` where that is more than is in memory for it.
+    /// Replication lag; `None` if it needs entries that are no longer in memory.
     ///
     /// # Units
     /// Bytes.
     pub lag_bytes: Option<u64>,
-    /// How many entries of the log it has not acknowledged.
+    /// The number of log entries it has not acknowledged.
     pub lag_entries: u64,
-    /// How long it said nothing; `None` if it never said anything to this leader's process.
+    /// Time since its last message; `None` if this leader's process has never received one.
     ///
     /// # Units
     /// Milliseconds, in steps of the replica's clock.
@@ -50,7 +50,7 @@ pub struct PeerView {
 }
 
 impl PeerState {
-    /// As routes and metrics name it.
+    /// The name used in the admin API and in metrics.
     #[must_use]
     pub fn word(self) -> &'static str {
         self.into()
@@ -58,10 +58,10 @@ impl PeerState {
 }
 
 impl Node {
-    /// A message of another voter. One that is not for this node is dropped.
+    /// Handles a Raft message from a peer. Drops it if it is addressed to another node.
     ///
     /// # Panics
-    /// When a peer proves that this node has forgotten what it promised: it must not go on (failure rule 4).
+    /// If a peer proves that this node has lost state it acknowledged: it must not continue (failure rule 4).
     pub fn handle_peer(&mut self, now: Now, message: PeerMessage) {
         self.turn(now);
         if self.is_installing() {
@@ -70,26 +70,26 @@ impl Node {
         if self.is_rejoining() && !Mutant::RejoinVotes.is_on() {
             return self.hear_while_rejoining(now, &message);
         }
-        // What is applied here has to be written here: memory is bounded on each node, and the leader sends it again.
+        // Backpressure: applied entries stay in memory until written, so drop new ones. The leader resends them.
         let is_behind = self.is_segment_writer_behind();
         if is_behind && message.has_entries() {
             return self.say_if_stuck();
         }
         self.hear_of_its_log(message.from());
         let epoch = message.epoch();
-        // Whoever drops what the leader says is no witness that others could settle.
+        // A node that drops the leader's entries has no evidence that consumers could settle.
         if self.replica.handle_message(message) && !is_behind {
             self.clock.heard(epoch, now.monotonic);
         }
     }
 
-    /// A leader's entries came in: what they say of the time is known from now on, whether they are committed or not.
+    /// Records the timestamps of entries received from the leader, whether or not they are committed.
     pub(crate) fn note_stamps(&mut self, now: Now, entries: &[Entry]) {
         if let Some(first) = entries.first() {
             self.clock.replaced(first.log_index);
         }
         for entry in entries.iter().filter(|entry| !entry.data.is_empty()) {
-            // One that this build cannot read stops it when it is committed.
+            // An entry that this build cannot decode stops the node later, when it is committed.
             if let Ok(batch) = Batch::open(entry.data.clone()) {
                 let (time, epoch) = (batch.stamp.time, Epoch::new(entry.term));
                 self.clock.received(entry.log_index, time, epoch, now.monotonic);
@@ -97,8 +97,8 @@ impl Node {
         }
     }
 
-    /// Asks another node to take the office: the one that is named, or the one that could soonest. Nothing is proposed until it
-    /// has, or 500 ms are over; the end comes as [`crate::Output::Role`].
+    /// Transfers leadership to `to`, or else to the follower that can take over soonest. Nothing is proposed until the transfer
+    /// completes or 500 ms pass. The result arrives as [`crate::Output::Role`].
     ///
     /// # Errors
     /// [`TransferError`]: nothing has changed.
@@ -107,24 +107,24 @@ impl Node {
         self.transfer_now(to)
     }
 
-    /// This node is about to stop: it stands for election only where nobody else could be elected, and asks others to take its
-    /// office until one has. A driver calls this before it lets go of its clients, and once.
+    /// Prepares for shutdown: the node campaigns only if no other node could be elected, and keeps trying to transfer leadership
+    /// until it succeeds. The driver calls this once, before it disconnects its clients.
     pub fn handle_stand_aside(&mut self, now: Now) {
         self.turn(now);
         match self.is_leader() {
-            // What is under way is seen through first.
+            // Requests in flight are finished first.
             true => self.start_transfer(now, None),
             false => self.replica.stand_aside(),
         }
     }
 
-    /// Who leads, if it is known.
+    /// The leader, if known.
     #[must_use]
     pub fn leader(&self) -> Option<NodeId> {
         self.cluster.leadership.leader
     }
 
-    /// How the others stand, on the node that leads; nothing elsewhere.
+    /// The state of each follower; empty unless this node is the leader.
     #[must_use]
     pub fn peers(&self) -> Vec<PeerView> {
         let view = |follower: Follower| {
@@ -147,7 +147,7 @@ impl Node {
         self.replica.followers().into_iter().map(view).collect()
     }
 
-    /// 0 healthy, 1 soft, 2 read-only.
+    /// 0 healthy, 1 soft (a follower lags), 2 read-only.
     #[must_use]
     pub fn quorum_state(&self) -> u8 {
         if !self.is_leader() {
@@ -160,26 +160,26 @@ impl Node {
         u8::from(self.replica.followers().iter().any(lags))
     }
 
-    /// Whether a majority that can acknowledge was heard lately.
+    /// Whether a majority of nodes that can acknowledge writes has responded recently.
     pub(crate) fn has_majority(&self) -> bool {
         !self.config.has_peers() || self.replica.ticks_without_majority() < NO_MAJORITY_TICKS
     }
 
-    /// Whether what was proposed waits for its majority for so long that members cannot be blamed for being silent.
+    /// Whether a proposal has waited so long for a majority that silent consumers must not be timed out.
     pub(crate) fn is_halted(&self, now: MonotonicTime) -> bool {
         let waits = |since: MonotonicTime| now.since_ms(since) > STALL_MS;
         self.config.has_peers()
             && self.leading.as_ref().and_then(|leader| leader.proposer.oldest_proposed_at()).is_some_and(waits)
     }
 
-    /// Until when members could settle, as far as this leader knows.
+    /// The last time at which consumers could settle, as far as this leader knows.
     pub(crate) fn last_heard(&self) -> MonotonicTime {
         let heard = self.cluster.ticks.ago(self.replica.ticks_without_majority());
         self.leader_state().proposer.oldest_proposed_at().map_or(heard, |proposed| heard.min(proposed))
     }
 
-    /// Why this node takes nothing that the log would have to take: it does not lead, leads no majority, or what it
-    /// proposed waits for too long for one.
+    /// The reason to reject requests that need the log, if any: this node is not the leader, has no majority, or a proposal has
+    /// waited too long for one.
     pub(crate) fn refusal_to_serve(&self) -> Option<Failure> {
         if !self.is_leader() {
             return Some(not_leading(self.cluster.leadership.leader));
@@ -194,7 +194,7 @@ impl Node {
         Some(Failure { retry_after_ms: RETRY_AFTER_MS, ..Failure::new(ErrorCode::InSyncReplicasNotEnough, text) })
     }
 
-    /// Lets time pass for the replica, which hears nobody while a snapshot is installed.
+    /// Ticks the replica, except during a snapshot install or a rebuild from peers, when it receives no messages.
     pub(crate) fn tick_replica(&mut self, now: MonotonicTime) {
         if now >= self.cluster.next_raft_tick {
             if !self.is_installing() && !self.is_rejoining() {
@@ -206,7 +206,7 @@ impl Node {
     }
 }
 
-/// A majority that said nothing for so long is missing: three heartbeats, 300 ms. The replica gives up its office later.
+/// Silence after which the majority counts as lost: three heartbeats, 300 ms. The replica steps down later.
 pub(crate) const NO_MAJORITY_TICKS: u64 = 6;
-/// About as long as it takes to elect somebody else.
+/// About the duration of an election.
 const RETRY_AFTER_MS: u32 = 500;

@@ -1,12 +1,12 @@
-//! A node whose data is gone comes back: an operator has it admitted as a later life, and it is promoted when it has what the others have.
+//! Readmission of a node that lost its data: it rejoins as a Raft learner with a new incarnation and is promoted once caught up.
 //!
-//! Such a node draws a number above that of every life it hears of, makes it durable, and asks the others as that life until one of them says
-//! that it was admitted. The operator names the node; which life is meant the leader knows from who asks. One entry of the log takes the old
-//! life out and the new one in as a learner; the promotion is a second one, proposed by whichever node leads.
+//! The node generates an incarnation above every one it hears of, persists it, and polls its peers under it until one reports
+//! that it was admitted. The operator names only the node; the leader takes the incarnation from these requests. One log entry
+//! replaces the old incarnation with the new one as a learner. A second, proposed by whichever node is leader, promotes it.
 //!
 //! # Invariants
-//! 1. One change of members is under way at a time.
-//! 2. Nothing here is remembered beyond the office but what nodes ask: who is a learner stands in the log.
+//! 1. At most one membership change is in flight.
+//! 2. Only the nodes' readmission requests outlive a leadership; the log records which nodes are learners.
 //!
 //! # Source
 //! Failure rule 4; docs/decisions/019-readmission.md.
@@ -25,26 +25,26 @@ use crate::api::reply::{Failure, QueryResponse};
 use crate::cluster::peers::{NO_MAJORITY_TICKS, PeerView};
 use crate::node::Node;
 
-/// Nodes that ask, and what is done about them.
+/// Pending readmission requests.
 #[derive(Debug, Default)]
 pub(crate) struct Readmissions {
-    /// By node: the lives that it was heard asking as, and when last.
+    /// By node: the incarnations that request readmission, each with the time of its last request.
     asking: BTreeMap<NodeId, BTreeMap<u32, MonotonicTime>>,
 }
 
 /// The membership change that this leader is making.
 #[derive(Debug, Default)]
 pub(crate) struct MembershipChange {
-    /// What is to be proposed as soon as the log takes it.
+    /// The change to propose as soon as the log accepts it.
     wanted: Option<Wanted>,
-    /// What was proposed and is not applied yet.
+    /// The change that is proposed but not yet applied.
     proposed: Option<Proposal>,
 }
 
 #[derive(Clone, Copy, Debug)]
 struct Wanted {
     change: Change,
-    /// Who waits for it, if it is an operator.
+    /// The operator's query, if one waits for the change.
     query: Option<u64>,
     since: MonotonicTime,
 }
@@ -62,7 +62,7 @@ impl MembershipChange {
         self.wanted.is_none() && self.proposed.is_none()
     }
 
-    /// Nobody waits for this answer any more.
+    /// Detaches a query whose requester has gone.
     pub(crate) fn forget(&mut self, query: u64) {
         for waiting in [
             self.wanted.as_mut().map(|wanted| &mut wanted.query),
@@ -76,14 +76,14 @@ impl MembershipChange {
 }
 
 impl Readmissions {
-    /// The lives that a node asks as at present.
+    /// The incarnations of `node` that currently request readmission.
     fn lives(&self, node: NodeId) -> impl Iterator<Item = u32> + '_ {
         self.asking.get(&node).into_iter().flat_map(|lives| lives.keys().copied())
     }
 }
 
 impl Node {
-    /// A node with an empty folder asks to be readmitted, as this life.
+    /// Records a readmission request from a node with an empty data directory, under the incarnation in `peer`.
     pub fn handle_asking(&mut self, now: Now, peer: Peer) {
         self.turn(now);
         let is_peer = self.config.peers.iter().any(|known| known.node_id == peer.node_id);
@@ -96,11 +96,11 @@ impl Node {
         }
     }
 
-    /// An operator has a node readmitted.
+    /// Handles an operator's request to readmit a node.
     pub(crate) fn begin_readmission(&mut self, now: Now, query: u64, node: NodeId) {
         match self.check_readmission(node) {
             Err(failure) => self.reply(query, Err(failure)),
-            // It was admitted before, and is on its way.
+            // The node is already admitted and is catching up.
             Ok(None) => self.tell_cluster(query),
             Ok(Some(change)) => {
                 assert!(self.leader_state().membership.is_idle(), "invariant 1: another change is in flight");
@@ -110,7 +110,7 @@ impl Node {
         }
     }
 
-    /// What admits a node, nothing if that is done, or why it cannot be.
+    /// Validates a readmission. Returns the change that admits the node, or `None` if it is already admitted.
     fn check_readmission(&self, node: NodeId) -> Result<Option<Change>, Failure> {
         let Some(old) = self.replica.members().life_of(node.get().into()).filter(|_| self.config.has_peers()) else {
             let nodes: Vec<String> = self.replica.members().ids().map(|id| node_of(id).to_string()).collect();
@@ -180,7 +180,7 @@ impl Node {
         self.replica.followers().iter().any(is_it)
     }
 
-    /// Time passed: a learner that has what the others have is to be promoted, and who asks no more is forgotten.
+    /// Expires old requests and changes that were not proposed in time, and schedules the promotion of a caught-up learner.
     pub(crate) fn tick_readmissions(&mut self, now: Now) {
         self.cluster.readmissions.asking.retain(|_, lives| {
             lives.retain(|_, heard| now.monotonic.since_ms(*heard) < ASKING_MS);
@@ -206,7 +206,7 @@ impl Node {
         }
     }
 
-    /// Whether a learner has about all there is, and knows what is committed beyond its own admission.
+    /// Whether a learner is nearly up to date and knows that its own admission is committed.
     fn has_caught_up(&self, follower: &Follower) -> bool {
         let admitted = self.replica.changed_at();
         let is_heard = follower.silent_ticks.is_some_and(|ticks| ticks < NO_MAJORITY_TICKS);
@@ -214,7 +214,7 @@ impl Node {
         follower.learns && is_heard && has_log && follower.acknowledged.min(follower.committed) >= admitted.max(1)
     }
 
-    /// Proposes a change of members when the log takes one; says whether it did.
+    /// Proposes the waiting membership change once the log accepts one. Returns whether it tried.
     pub(crate) fn poll_change(&mut self, _now: Now) -> bool {
         if self.leading.as_ref().is_none_or(|leader| leader.membership.wanted.is_none())
             || !self.can_propose()
@@ -238,7 +238,7 @@ impl Node {
         true
     }
 
-    /// A change of members is applied.
+    /// Handles an applied membership change.
     pub(crate) fn members_changed(&mut self, log_index: u64, term: u64) {
         self.tell_members();
         let Some(leader) = &mut self.leading else { return };
@@ -255,7 +255,7 @@ impl Node {
         }
     }
 
-    /// The office is over: whoever leads goes on with what is in the log.
+    /// Fails waiting operators when leadership ends. The next leader continues from the log.
     pub(crate) fn end_readmissions(&mut self) {
         let MembershipChange { wanted, proposed } = std::mem::take(&mut self.leader_state_mut().membership);
         if let Some(query) = wanted.and_then(|wanted| wanted.query) {
@@ -266,7 +266,7 @@ impl Node {
         }
     }
 
-    /// Tells the driver who belongs to the group.
+    /// Reports the current membership to the driver.
     pub(crate) fn tell_members(&mut self) {
         let members = self.replica.members();
         let (membership, members) = (members.encode(), members.ids().map(peer_of).collect());
@@ -278,7 +278,7 @@ impl Node {
         self.reply(query, Ok(QueryResponse::Members(view)));
     }
 
-    /// The members as this node knows them; how they stand only their leader knows.
+    /// The membership as this node knows it. Only the leader knows the state and lag of the other nodes.
     #[must_use]
     pub fn cluster_view(&self) -> ClusterView {
         let views = self.peers();
@@ -318,13 +318,13 @@ impl Node {
         }
     }
 
-    /// Whether the last change that this process has seen applied made this one a voter.
+    /// Whether this node is the leader and the last change that this process applied promoted `id` to voter.
     fn readmissions_promoted(&self, id: u64) -> bool {
         self.is_leader() && self.replica.promoted() == Some(id)
     }
 }
 
-/// Nothing has changed.
+/// The error for a rejected readmission; nothing has changed.
 fn not_readmitted(why: &str) -> Failure {
     Failure::new(ErrorCode::MutationFenced, format!("the node was not readmitted: {why}"))
 }
@@ -334,12 +334,12 @@ fn not_known() -> Failure {
     unknown(ErrorCode::MutationFenced, text)
 }
 
-/// Whoever asks does so several times a second.
+/// Lifetime of a readmission request. A waiting node repeats it several times a second.
 const ASKING_MS: u64 = 3000;
-/// More than anybody starts by mistake.
+/// Incarnations tracked per node; more than the processes anyone would start by mistake.
 const LIVES_MAX: usize = 8;
-/// How long the log may take to take a change.
+/// Timeout for the log to accept a change.
 const WANTED_MS: u64 = 3000;
-/// What a learner may lack when it is promoted: some batches that are on their way.
+/// Maximum lag of a learner at promotion: a few batches in flight.
 const LAG_ENTRIES_MAX: u64 = 64;
 const SILENT_MS: u64 = NO_MAJORITY_TICKS * crate::node::TICK_MS;

@@ -1,12 +1,12 @@
-//! A node whose journal or checkpoint has rotted: it is brought up anew by the others, and until then it is no witness of anything.
+//! Rebuilding from peers after the journal or checkpoint is corrupted.
 //!
-//! It may have acknowledged what it no longer has. So it neither votes nor acknowledges, whatever it hears, until it has installed a
-//! checkpoint of its leader that stands at or behind the last entry that this leader had when it first heard of it, in an epoch not below
-//! any that this node has known. Why that is enough is in the decision.
+//! The node may have acknowledged entries that it no longer has. It therefore neither votes nor acknowledges until it has
+//! installed a leader's checkpoint at or after the last entry that leader had when it first heard of the loss. The leader's epoch
+//! must not be below any that this node has known. The decision record explains why this is sufficient.
 //!
 //! # Invariants
-//! 1. While this lasts, no message of the replica leaves, no time passes for it, and it hears nobody but of who leads.
-//! 2. It ends with the install, once the data directory says so.
+//! 1. During the rebuild the replica sends nothing, is not ticked, and learns only the leader and epoch from messages.
+//! 2. The rebuild ends with the install, once the data directory records it.
 //!
 //! # Source
 //! Failure rule 3; P1; docs/decisions/018-repair.md.
@@ -17,10 +17,10 @@ use mortarmq_types::{Epoch, MonotonicTime, Mutant};
 use crate::api::config::Now;
 use crate::node::Node;
 
-/// How far a node is that is brought up anew.
+/// The progress of a rebuild.
 #[derive(Debug, Default)]
 pub(crate) struct Rejoin {
-    /// The leader that was asked, its epoch, and how far its log reached then.
+    /// The leader that was contacted, its epoch, and its last log index at that time.
     contact: Option<Contact>,
     next_word: MonotonicTime,
 }
@@ -29,27 +29,27 @@ pub(crate) struct Rejoin {
 struct Contact {
     leader: u64,
     epoch: Epoch,
-    /// Nothing before the leader has answered.
+    /// `None` until the leader has responded.
     reach: Option<u64>,
 }
 
 impl Node {
-    /// What this node had has rotted: it begins with nothing, and is brought up by the others.
+    /// Starts a rebuild from peers, with empty state, because the local data is corrupt.
     pub(crate) fn begin_rejoin(&mut self) {
         self.cluster.catch_up.rejoin = Some(Rejoin::default());
     }
 
-    /// Whether this node is brought up anew, because its journal or its checkpoint has rotted: it neither votes nor acknowledges.
+    /// Whether this node is rebuilding from peers after journal or checkpoint corruption. It neither votes nor acknowledges.
     #[must_use]
     pub fn is_rejoining(&self) -> bool {
         self.cluster.catch_up.rejoin.is_some()
     }
 
-    /// Hears a message of the log while it is brought up: who leads, and nothing else of it.
+    /// Handles a Raft message during a rebuild: notes the leader and ignores the rest.
     pub(crate) fn hear_while_rejoining(&mut self, now: Now, message: &PeerMessage) {
         let is_outdated = message.is_a_leaders() && message.epoch() < self.replica.epoch();
         if is_outdated && !Mutant::LaterEpochUntold.is_on() {
-            // This node stood for election, and nobody heard it. It can follow no earlier leader, so that one has to learn of the epoch.
+            // This node raised its epoch in an election no peer saw. It cannot follow an older leader, so it sends its epoch.
             return self.say(message.from(), Snapshot::default(), CatchUpBody::Lost);
         }
         if self.is_installing() || !self.replica.follow(message) {
@@ -63,7 +63,7 @@ impl Node {
         self.ask_for_all(now);
     }
 
-    /// Tells the leader that this node lacks everything, now and then.
+    /// Periodically sends `Lost` to the leader, to report that this node has no data.
     pub(crate) fn ask_for_all(&mut self, now: Now) {
         let Some(rejoin) = &mut self.cluster.catch_up.rejoin else { return };
         let Some(contact) = rejoin.contact.filter(|_| now.monotonic >= rejoin.next_word) else { return };
@@ -71,7 +71,7 @@ impl Node {
         self.say(contact.leader, Snapshot::default(), CatchUpBody::Lost);
     }
 
-    /// The leader says how far its log reached when it first heard of this node.
+    /// Handles the leader's reply to `Lost`: its last log index when it first received `Lost` from this node.
     pub(crate) fn hear_reach(&mut self, from: u64, reach: u64) {
         let epoch = self.replica.epoch();
         if let Some(contact) = self.cluster.catch_up.rejoin.as_mut().and_then(|rejoin| rejoin.contact.as_mut())
@@ -81,14 +81,14 @@ impl Node {
         }
     }
 
-    /// Whether a snapshot of the leader may be taken: a node that lost what it had needs one that holds all that it can have promised.
+    /// Whether the leader's snapshot is acceptable. A rebuilding node needs one that covers all it may have acknowledged.
     pub(crate) fn may_take(&self, snapshot: Snapshot) -> bool {
         let Some(rejoin) = &self.cluster.catch_up.rejoin else { return true };
         let reach = rejoin.contact.and_then(|contact| contact.reach);
         reach.is_some_and(|reach| snapshot.log_index >= reach) || Mutant::RejoinTooEarly.is_on()
     }
 
-    /// The install is over and the data directory says so: this node is one as any other.
+    /// Ends the rebuild once the data directory records the install. The node then takes part normally.
     pub(crate) fn end_rejoin(&mut self) {
         assert!(self.installed_snapshots() > 0, "invariant 2: no snapshot was installed");
         self.cluster.catch_up.rejoin = None;

@@ -1,14 +1,15 @@
-//! Damage of segments, indexes and ledgers that another node can mend: a node asks one other at a time for the bytes, and its segment
-//! writer checks them and puts them in place (failure rule 3).
+//! Repair of corrupt segments, indexes and ledgers from peers (failure rule 3). A node requests the bytes from one peer at a
+//! time, and its segment writer validates them and writes them in place.
 //!
-//! Damage is found by a read for a delivery, by a copy whose source cannot be read, by the scrub, and by a read for another node that asks.
-//! Any node asks and any node answers; the leader is asked first. Nothing is remembered across a restart: what is damaged is found again.
+//! Damage is detected by a delivery read, a copy with an unreadable source, the scrub, or a read for a peer. Any node can request
+//! and serve repairs; the leader is tried first. Nothing is persisted: after a restart, damage is detected again.
 //!
-//! A copy (dead letter) whose source nobody can give is asked for itself: whoever has let go of the source has written the copy before.
+//! If no peer has the source of a copy (dead letter), the copy is requested: a node writes it before it deletes the source.
 //!
 //! # Invariants
-//! 1. At most [`OPEN_MAX`] places wait beside the one that the segment writer stands at, and at most [`UNDER_WAY_MAX`] of them are asked for or written: memory is bounded.
-//! 2. A message is held until its record was read again: a repair resumes it, and nothing else is concluded from it.
+//! 1. Memory is bounded: at most [`OPEN_MAX`] ranges are open, besides the one that blocks the segment writer, and at most
+//!    [`UNDER_WAY_MAX`] of them are being requested or written.
+//! 2. A message is held until its record has been read again. A repair only resumes it and implies nothing else.
 //!
 //! # Source
 //! Failure rule 3; P11; docs/decisions/018-repair.md.
@@ -28,77 +29,77 @@ use crate::cluster::transfer::why_not;
 use crate::node::Node;
 use crate::read::index_ranges::PathPartitionId;
 
-/// What a node does about damage, its own and that of others.
+/// Open repairs of this node, and repair reads for peers.
 #[derive(Debug, Default)]
 pub(crate) struct Repairs {
     open: BTreeMap<DamagedRange, Repair>,
-    /// Reads for others, by their ticket, with who asked.
+    /// Reads for peers, by read ticket, with the requester.
     reads: BTreeMap<u64, (u64, DamagedRange)>,
     repaired: u64,
-    /// Who is held for damage that found no place here: never more than the paths have entries.
+    /// Held messages whose damage did not fit in `open`. Bounded by the number of entries that the groups have.
     unplaced: BTreeSet<Held>,
 }
 
-/// A message that is held for want of its record.
+/// A message that is held because its record is unreadable.
 pub(crate) type Held = (PathId, Partition, Seq);
 
-/// One damaged place.
+/// The repair of one damaged range.
 #[derive(Debug, Default)]
 struct Repair {
     step: Step,
-    /// What the others are asked for in this round.
+    /// The data requested in this round.
     question: RepairTarget,
-    /// Who has not helped in this round.
+    /// The peers that could not help in this round.
     tried: BTreeMap<u64, Lack>,
     not_before: MonotonicTime,
     rounds: u32,
-    /// Where the copy will stand without which the segment writer goes no further.
+    /// The location of the copy that blocks the segment writer, if any.
     copy: Option<DamagedRange>,
-    /// Whether nobody had that copy when it was asked for last.
+    /// Whether no peer had that copy in the last round.
     is_in_vain: bool,
     held: BTreeSet<Held>,
 }
 
-/// What others are asked for.
+/// The data to request from peers.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 enum RepairTarget {
-    /// What is damaged.
+    /// The damaged range itself.
     #[default]
     Source,
-    /// The copy of it. `is_source_lost` says that what every other node has of the source is damaged, too.
+    /// Its copy. `is_source_lost` means that the source is damaged on every peer too.
     Copy { is_source_lost: bool },
 }
 
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 enum Step {
-    /// Nobody is asked.
+    /// No request is in flight.
     #[default]
     Waits,
     Asked {
         peer: u64,
         at: MonotonicTime,
     },
-    /// What this one has is being written.
+    /// The data from `peer` is being written.
     Writing {
         peer: u64,
     },
-    /// It is sound, and a hold for it may still be on its way into the log.
+    /// The range is intact again, but a hold for it may not be applied yet.
     Repaired,
 }
 
-/// Why another node was no help.
+/// The reason why a peer could not help.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Lack {
-    /// It does not answer.
+    /// It did not respond.
     Silent,
-    /// It has not written it yet, or has let it go.
+    /// It has not written the data yet, or has deleted it.
     NotThere,
-    /// What it has is damaged, or does not fit.
+    /// Its data is damaged or does not match.
     Damaged,
 }
 
 impl Repair {
-    /// What others are asked for.
+    /// The range to request from peers.
     fn wanted(&self, range: DamagedRange) -> DamagedRange {
         match self.question {
             RepairTarget::Source => range,
@@ -112,22 +113,22 @@ impl Repair {
 }
 
 impl Repairs {
-    /// How many places wait.
+    /// The number of ranges waiting for repair.
     pub(crate) fn open(&self) -> u64 {
         self.open.values().filter(|repair| repair.step != Step::Repaired).count() as u64
     }
 
-    /// How many places were repaired.
+    /// The number of ranges repaired.
     pub(crate) const fn repaired(&self) -> u64 {
         self.repaired
     }
 
-    /// Whether the segment writer waits for a copy that was asked for and that nobody had.
+    /// Whether the segment writer is blocked on a copy that no peer could supply.
     pub(crate) fn waits_in_vain(&self) -> bool {
         self.open.values().any(|repair| repair.copy.is_some() && repair.is_in_vain && repair.step == Step::Waits)
     }
 
-    /// The files are others now: what is damaged is found again.
+    /// Drops all open repairs after a snapshot has replaced the files. Remaining damage is detected again.
     pub(crate) fn forget(&mut self) {
         self.open.clear();
     }
@@ -139,12 +140,12 @@ impl Repairs {
 }
 
 impl Node {
-    /// Something of a segment, an index or a ledger is damaged here: other nodes are asked for it. `copy` is the place of the copy of it
-    /// without which the segment writer goes no further, if there is one.
+    /// Reports local damage in a segment, index or ledger, to be repaired from peers. If the damage blocks the segment writer
+    /// from writing a copy, `copy` is the location of that copy.
     pub fn handle_damage(&mut self, now: Now, range: DamagedRange, copy: Option<DamagedRange>) {
         self.turn(now);
         if copy.is_some() && self.config.has_peers() {
-            // It has a place however many wait: without one the dead letter would lose a message that others have.
+            // Exempt from `OPEN_MAX`: otherwise the dead letter would lose a message that peers still have.
             self.cluster.repairs.open.entry(range).or_default();
         }
         self.want_repair(range, None);
@@ -155,7 +156,7 @@ impl Node {
         }
     }
 
-    /// Notes damage; a message that is held for it is resumed when it is mended. Alone, a node has nobody to ask.
+    /// Registers damage; `held` is resumed after the repair. Does nothing on a node without peers.
     pub(crate) fn want_repair(&mut self, range: DamagedRange, held: Option<Held>) {
         if !self.config.has_peers() {
             return;
@@ -167,13 +168,13 @@ impl Node {
         }
         let repair = self.cluster.repairs.open.entry(range).or_default();
         if repair.step == Step::Repaired {
-            // It was read before that, or has rotted again.
+            // The failed read predates the repair, or the range is corrupt again.
             repair.step = Step::Waits;
         }
         repair.held.extend(held);
     }
 
-    /// Neither the index nor the record at a place says what the message there is.
+    /// Requests repair of a message whose index entry and record are both unreadable.
     pub(crate) fn want_place_repaired(&mut self, (path, partition): PathPartitionId, seq: Seq) {
         let topic = self.shard.state().paths.get(&path).map(|path| path.topic);
         if let Some(topic) = topic {
@@ -181,7 +182,7 @@ impl Node {
         }
     }
 
-    /// Goes on with what waits.
+    /// Advances all open repairs.
     pub(crate) fn go_on_with_repairs(&mut self, now: Now) {
         if (self.cluster.repairs.open.is_empty() && self.cluster.repairs.unplaced.is_empty()) || self.is_installing() {
             return;
@@ -195,7 +196,7 @@ impl Node {
         assert!(in_flight <= UNDER_WAY_MAX, "invariant 1: {in_flight} repairs are in flight");
         self.give_way_if_stuck(now);
         if self.cluster.repairs.open.len() <= OPEN_MAX / 2 {
-            // Their damage was mended with that of others, or is found again and has a place then.
+            // Their damage was repaired with other ranges, or will be detected again now that there is capacity.
             let unplaced = std::mem::take(&mut self.cluster.repairs.unplaced);
             self.cluster.repairs.unplaced = self.resume_held(unplaced);
         }
@@ -206,7 +207,7 @@ impl Node {
         let Some(repair) = self.cluster.repairs.open.get_mut(&range) else { return };
         match repair.step {
             Step::Writing { .. } => return,
-            // What goes with its topic needs no repair.
+            // Data of a deleted topic needs no repair.
             _ if !is_there => return self.end_repair(range),
             Step::Repaired => {
                 let mut mended = self.cluster.repairs.open.remove(&range).expect("looked at above");
@@ -239,8 +240,8 @@ impl Node {
         }
     }
 
-    /// A leader that waits for a copy which nobody has any more can read nothing that came after it, and gives no checkpoint. Only another
-    /// leader's helps it. The office goes round by node id, so that it comes to a sound node also where two wait like this.
+    /// Transfers leadership if this leader is blocked on a copy that no node has: it can neither read past it nor checkpoint, and
+    /// needs another leader's checkpoint. Round-robin by node id reaches a healthy node even if two are blocked.
     fn give_way_if_stuck(&mut self, now: Now) {
         let Some(leader) = &self.leading else { return };
         if now.monotonic < leader.gives_way_from.after_ms(STUCK_LEADS_MS) || !self.cluster.repairs.waits_in_vain() {
@@ -253,7 +254,7 @@ impl Node {
         }
     }
 
-    /// Whom to ask next: the leader, then the others.
+    /// The next peer to try: the leader first, then the others.
     fn next_to_ask(&self, range: DamagedRange) -> Option<u64> {
         let tried = &self.cluster.repairs.open.get(&range)?.tried;
         let (me, leader) = (self.replica.id(), self.replica.leader());
@@ -261,7 +262,7 @@ impl Node {
         leader.into_iter().chain(others).find(|peer| *peer != me && !tried.contains_key(peer))
     }
 
-    /// Whether retention has taken the record and nothing waits for it. The others let go of it too, so it would keep its place for ever.
+    /// Whether retention has removed the record and nothing waits for it. Peers delete it too, so the repair would never end.
     fn is_needless(&self, range: DamagedRange) -> bool {
         let DamagedRange::Records { topic, partition, seq } = range else { return false };
         let state = self.shard.state();
@@ -276,8 +277,8 @@ impl Node {
             })
     }
 
-    /// Nobody could help: they are asked for the copy, if one waits, and then again after a while. For what every one of them has damaged
-    /// and nobody has copied, nobody can wait.
+    /// Ends a round in which no peer could help. Requests the copy next, if one is waiting, and otherwise retries with backoff.
+    /// Gives up on the copy if the source is damaged on every peer and none has the copy.
     fn end_round(&mut self, now: Now, range: DamagedRange) {
         let others = self.replica.members().ids().count() - 1;
         let Some(repair) = self.cluster.repairs.open.get_mut(&range) else { return };
@@ -303,11 +304,11 @@ impl Node {
         }
     }
 
-    /// Proposes that those whose hold is applied are tried again. Gives back those who are leased still: their hold may be on its way,
-    /// and no time says for how long.
+    /// Proposes a retry for each message whose hold is applied. Returns those that are still leased: their hold may be in flight,
+    /// and no timeout bounds that.
     fn resume_held(&mut self, mut held: BTreeSet<Held>) -> BTreeSet<Held> {
         if !self.is_leader() {
-            // The next leader tries everything again.
+            // The next leader retries all held messages.
             return BTreeSet::new();
         }
         let paths = &self.shard.state().paths;
@@ -326,7 +327,7 @@ impl Node {
         held
     }
 
-    /// Hears a word about damage; gives back one about a snapshot.
+    /// Handles a repair message. Returns any other catch-up message to the caller.
     pub(crate) fn hear_of_damage(&mut self, now: Now, from: u64, word: CatchUpBody) -> Option<CatchUpBody> {
         let lack = match word {
             CatchUpBody::Ask { file, at } => {
@@ -363,7 +364,7 @@ impl Node {
         None
     }
 
-    /// The repair for which another node was asked, if it was that one.
+    /// The repair that is waiting for this range from peer `from`, if any.
     fn asked(&mut self, from: u64, file: &str, at: u64) -> Option<(DamagedRange, &mut Repair)> {
         let wanted = DamagedRange::of_name(file, at)?;
         let mut open = self.cluster.repairs.open.iter_mut().map(|(range, repair)| (*range, repair));
@@ -372,14 +373,14 @@ impl Node {
         })
     }
 
-    /// Takes the result of a read if it was one for a repair elsewhere; else gives it back.
+    /// Consumes the result of a read for a peer's repair. Returns any other result to the caller.
     pub(crate) fn range_read(&mut self, ticket: u64, result: ReadResult) -> Option<ReadResult> {
         let Some((to, range)) = self.cluster.repairs.reads.remove(&ticket) else { return Some(result) };
         let (file, at) = range.name();
         let found: Option<Bytes> = match result {
             ReadResult::Range(found) => found,
             _ => {
-                // It is damaged here, too. There may be a third that has it.
+                // The range is damaged here too. A third node may have it intact.
                 self.want_repair(range, None);
                 self.say(to, Snapshot::default(), CatchUpBody::None { file, at, is_damaged: true });
                 return None;
@@ -393,7 +394,7 @@ impl Node {
         None
     }
 
-    /// The segment writer is done with what another node gave.
+    /// Handles the segment writer's result for repair data from a peer.
     pub(crate) fn repair_done(&mut self, now: Now, range: DamagedRange, outcome: &RepairOutcome) {
         self.cluster.repairs.repaired += u64::from(matches!(outcome, RepairOutcome::Repaired { .. }));
         let Some(repair) = self.cluster.repairs.open.get_mut(&range) else { return };
@@ -405,14 +406,14 @@ impl Node {
             }
             RepairOutcome::Repaired { .. } | RepairOutcome::Sound => {
                 repair.step = Step::Repaired;
-                // Whoever did not know what stands there can go on.
+                // Wake the groups that were blocked on the unreadable entry.
                 self.wake_topic(range.topic());
             }
         }
         self.go_on_with_repairs(now);
     }
 
-    /// The segment writer is done with a copy that another node gave. Its source may still be damaged; then the scrub finds it.
+    /// Handles the segment writer's result for a copy from a peer. If the source is still damaged, the scrub will find it.
     pub(crate) fn copy_taken(&mut self, now: Now, source: DamagedRange, outcome: &RepairOutcome) {
         let Some(repair) = self.cluster.repairs.open.get_mut(&source) else { return };
         let Step::Writing { peer } = repair.step else { return };
@@ -429,16 +430,16 @@ impl Node {
     }
 }
 
-/// Damaged places that are known at a time. What finds no room is found again.
+/// Maximum damaged ranges tracked at once. Damage beyond that is detected again later.
 const OPEN_MAX: usize = 1024;
-/// Asked for, or being written, at a time: a record is up to 16 MiB.
+/// Maximum ranges being requested or written at once; a record can be 16 MiB.
 const UNDER_WAY_MAX: usize = 4;
-/// Reads for others at a time.
+/// Maximum concurrent reads for peers.
 const READS_MAX: usize = 4;
-/// Whoever has not answered by then is not waited for.
+/// Timeout for a peer's response.
 const ANSWER_MS: u64 = 2000;
-/// How long nobody is asked after nobody could help: twice as long each time, up to about 5 min.
+/// Initial backoff after a round in which no peer could help. It doubles each time, up to 256 s.
 const PAUSE_MS: u64 = 2000;
 const PAUSES_DOUBLE: u32 = 7;
-/// A leader that is stuck keeps its office so long: if the next one is stuck too, what needs no read is served in between.
+/// Time a blocked leader waits before a transfer. If the next is blocked too, requests that need no read are served meanwhile.
 const STUCK_LEADS_MS: u64 = 5000;

@@ -1,8 +1,8 @@
-//! Giving the office away: nothing that was asked is lost by it, and an operator who asked for it is told what became of it.
+//! Leadership transfer without losing requests. An operator who requested the transfer receives its result.
 //!
-//! While a replica hands over, what is proposed is dropped. So a leader that gives its office away proposes first what it has
-//! in hand, and asks another node to lead once that is applied; what comes in meanwhile waits, and goes to the next leader as
-//! what any follower forwards. Whoever publishes here notices a pause of some milliseconds and no error.
+//! The replica drops proposals during a transfer. The leader therefore first proposes its open batch, and starts the Raft
+//! transfer once that is applied. Requests that arrive meanwhile are parked, then forwarded to the next leader as any follower
+//! would. Producers on this node see a pause of a few milliseconds and no error.
 
 use mortarmq_replica::TransferError;
 use mortarmq_types::{MonotonicTime, NodeId};
@@ -17,12 +17,12 @@ use crate::cluster::peers::{NO_MAJORITY_TICKS, PeerState, PeerView};
 use crate::node::Node;
 use crate::write::proposer::Parked;
 
-/// An office that is given away, and operators who wait for another node to lead.
+/// Transfer state that outlives a leadership: the waiting operators, and the wait for the transferee.
 #[derive(Debug, Default)]
 pub(crate) struct Transfers {
     waiting: Vec<Waiting>,
 
-    /// Until then a leader is expected that was asked to be one, and what is to be forwarded waits for it.
+    /// Until this time, requests to be forwarded wait for the transferee to become leader.
     transferee_awaited_until: Option<MonotonicTime>,
 }
 
@@ -33,30 +33,30 @@ struct Waiting {
     since: MonotonicTime,
 }
 
-/// This leader gives its office away.
+/// A transfer that this leader is making.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct OutgoingTransfer {
-    /// To whom; none is whoever could take it soonest, again and again.
+    /// The transferee; `None` keeps trying whichever follower can take over soonest.
     to: Option<NodeId>,
     since: MonotonicTime,
-    /// Whether the other node was asked.
+    /// Whether the Raft transfer has been started.
     is_asked: bool,
 }
 
 impl Transfers {
-    /// Nobody waits for this answer any more.
+    /// Removes a query whose requester has gone.
     pub(crate) fn forget(&mut self, query: u64) {
         self.waiting.retain(|waiting| waiting.query != query);
     }
 
-    /// Whether another node was asked to lead and may be about to.
+    /// Whether a transferee was asked to lead and may be about to.
     pub(crate) fn awaits_transferee(&self, now: MonotonicTime) -> bool {
         self.transferee_awaited_until.is_some_and(|until| now < until)
     }
 }
 
 impl Node {
-    /// Asks another node to lead, and answers when it does.
+    /// Handles an operator's transfer request, and responds once `to` is the leader.
     pub(crate) fn begin_transfer(&mut self, now: Now, query: u64, to: NodeId) {
         if let Err(failure) = self.check_transferee(to) {
             return self.reply(query, Err(failure));
@@ -91,7 +91,7 @@ impl Node {
         }
     }
 
-    /// Asks the other node once nothing is under way, or that has taken too long; says whether it did.
+    /// Starts the Raft transfer once requests in flight have drained or `DRAIN_MS` has passed. Returns whether it did.
     pub(crate) fn poll_transfer(&mut self, now: Now) -> bool {
         let Some(leader) = &mut self.leading else { return false };
         let Some(giving) = leader.transfer.filter(|giving| !giving.is_asked) else { return false };
@@ -103,13 +103,13 @@ impl Node {
         if giving.to.is_none() {
             self.replica.stand_aside();
         } else {
-            // Whatever keeps it from leading: the time is over soon.
+            // An error needs no handling: `tick_transfers` soon ends the transfer.
             let _ = self.transfer_now(giving.to);
         }
         true
     }
 
-    /// The office is over: a request that waited goes to the next leader, or comes back where it cannot.
+    /// Forwards a parked request to the next leader when leadership ends. Returns the request if it cannot be forwarded.
     pub(crate) fn keep_for_transferee(&mut self, now: Now, parked: Parked) -> Option<Parked> {
         let Parked { connection, slot, ref request, .. } = parked;
         if !self.cluster.transfers.awaits_transferee(now.monotonic) || is_streams(connection) {
@@ -123,33 +123,33 @@ impl Node {
         None
     }
 
-    /// The office is over.
+    /// Ends the outgoing transfer when leadership ends.
     pub(crate) fn end_transfer(&mut self, now: Now) {
         match self.leader_state_mut().transfer.take() {
             Some(OutgoingTransfer { is_asked: true, .. }) => {
                 self.cluster.transfers.transferee_awaited_until = Some(now.monotonic.after_ms(AWAIT_TRANSFEREE_MS));
             }
-            // It was elected away before; it must not come back.
+            // This stopping node lost leadership before the transfer started, and must not be re-elected.
             Some(OutgoingTransfer { to: None, .. }) => self.replica.stand_aside(),
             Some(_) | None => {}
         }
     }
 
-    /// Asks another node to lead, now.
+    /// Starts the Raft transfer immediately, without draining.
     pub(crate) fn transfer_now(&mut self, to: Option<NodeId>) -> Result<NodeId, TransferError> {
-        // A node that is no member is none that anything can be handed to.
+        // An unknown node maps to id 0, which the replica rejects.
         let to = to.map(|node| self.replica.members().life_of(node.get().into()).unwrap_or(0));
         self.replica.transfer(to).map(crate::api::config::node_of)
     }
 
-    /// The office changed, or who holds it became known.
+    /// Responds to waiting operators after the leader has changed or become known.
     pub(crate) fn tell_transfers(&mut self) {
         let Some(leader) = self.cluster.leadership.leader else { return };
         self.cluster.transfers.transferee_awaited_until = None;
         for waiting in std::mem::take(&mut self.cluster.transfers.waiting) {
             match leader {
                 leader if leader == waiting.to => self.tell_leader(waiting.query),
-                // It was not given away yet.
+                // The transfer has not happened yet.
                 leader if leader == self.config.node_id => self.cluster.transfers.waiting.push(waiting),
                 leader => {
                     let text = format!("node {leader} was elected instead of node {}", waiting.to);
@@ -159,7 +159,7 @@ impl Node {
         }
     }
 
-    /// Time passed for an office that is given away, and for those who wait for it.
+    /// Advances the outgoing transfer, and times out the transfer and waiting operators.
     pub(crate) fn tick_transfers(&mut self, now: Now) {
         self.poll_transfer(now);
         let is_over = |giving: &OutgoingTransfer| {
@@ -167,7 +167,7 @@ impl Node {
             is_given_up || now.monotonic.since_ms(giving.since) >= GIVE_MS
         };
         if self.leading.as_ref().and_then(|leader| leader.transfer.as_ref()).is_some_and(is_over) {
-            // Nobody took it: what waits is served here.
+            // No node took over, so serve the parked requests here.
             self.leader_state_mut().transfer = None;
             self.admit_overflow(now);
         }
@@ -190,7 +190,7 @@ impl Node {
         self.reply(query, Ok(QueryResponse::Leader(view)));
     }
 
-    /// Whether a node could take the office.
+    /// Checks that `to` could become the leader.
     fn check_transferee(&self, to: NodeId) -> Result<(), Failure> {
         let mut nodes: Vec<NodeId> = self.config.peers.iter().map(|peer| peer.node_id).collect();
         if nodes.is_empty() {
@@ -213,7 +213,7 @@ impl Node {
     }
 }
 
-/// Why a follower could not take the office now.
+/// The reason why a follower cannot become the leader now, if any.
 pub(crate) fn why_not(view: &PeerView) -> Option<String> {
     let node = view.node_id;
     if view.learns {
@@ -233,16 +233,16 @@ pub(crate) fn why_not(view: &PeerView) -> Option<String> {
     }
 }
 
-/// The office stays where it is, and nothing else has changed.
+/// The error for a transfer that did not happen; nothing else has changed.
 fn not_handed_over(why: &str) -> Failure {
     Failure::new(ErrorCode::MutationFenced, format!("the office was not handed over: {why}"))
 }
 
-/// A batch that was begun is applied by then, unless the disk or the others are slow.
+/// Time for a batch in flight to be applied, unless the disk or the peers are slow.
 const DRAIN_MS: u64 = 100;
-/// The replica gives a hand-over up after 500 ms.
+/// Timeout of the whole transfer. The replica aborts its part after 500 ms.
 const GIVE_MS: u64 = DRAIN_MS + 600;
-/// Whoever takes the office says so at once; else somebody is elected about then.
+/// A transferee announces itself immediately; otherwise an election finishes in about this time.
 const AWAIT_TRANSFEREE_MS: u64 = 1000;
 /// Longer than any election takes.
 const GIVE_UP_MS: u64 = 3000;

@@ -1,7 +1,7 @@
-//! Copies: records that the segment writer makes of others, in the order of apply. Dead letters are the only ones yet.
+//! Copies: records that the segment writer derives from other records, in apply order. Only dead letters use them.
 //!
-//! Apply says where the bytes lie and what is added; here the new record is made. It is a function of the source's bytes
-//! and the effect, so a replay makes the same record again.
+//! Apply gives the source location and the headers to add; this module builds the new record. The record is a pure function of
+//! the source bytes and the effect, so a replay produces the same record.
 
 use bytes::{Bytes, BytesMut};
 use mortarmq_shard::dead_letter::ERROR_MAX_BYTES;
@@ -15,29 +15,29 @@ use mortarmq_wire::{RecordBody, write_body, write_body_with};
 
 use crate::dead_letters::envelope::{Written, unwrapped, written};
 
-/// A record that the segment writer makes of another one.
+/// A job for the segment writer: derive a record from another one.
 #[derive(Clone, Debug)]
 pub struct CopyWork {
-    /// The record to read. It was given to the writer before, but may still wait in its memory.
+    /// The source record. The writer has already received it, but may still hold it in memory.
     pub from: MessageLocation,
-    /// The place of the copy, whose bytes are still missing.
+    /// The copy's location and metadata, without the record bytes.
     to: SegmentRecord,
     envelope: Envelope,
-    /// Whether the source is a dead letter too.
+    /// Whether the source is itself a dead letter.
     unwraps: bool,
 }
 
-/// A record that was made.
+/// A finished copy.
 #[derive(Clone, Debug)]
 pub struct Copied {
-    /// What is to be appended.
+    /// The record to append.
     pub record: SegmentRecord,
-    /// Why the source could not be read, with file and offset; the record then says so and holds nothing else.
+    /// Why the source was unreadable, with file and offset. The record then holds this error instead of the message.
     pub unreadable: Option<String>,
 }
 
 impl CopyWork {
-    /// What an effect orders.
+    /// Creates the job for a copy effect.
     #[must_use]
     pub fn of(copy: CopyEffect, epoch: Epoch, published_at: WallTime) -> Self {
         let to = SegmentRecord {
@@ -55,11 +55,11 @@ impl CopyWork {
         Self { from: copy.from, to, envelope: copy.envelope, unwraps: copy.unwraps }
     }
 
-    /// Makes the record of what was read: the source's record, nothing, or why it cannot be read.
+    /// Builds the copy from the result of reading the source: its bytes, `None` if it is missing, or the read error.
     ///
-    /// A message whose bytes are rotten has left its path all the same: the command that settled it is committed. Its dead
-    /// letter has its place, its envelope, no value, and the damage in place of the error text. Wrong bytes are never
-    /// copied (P11), and nothing is lost in silence (P4).
+    /// A corrupt message has still left its group, because the command that settled it is committed. Its dead letter keeps its
+    /// position and envelope, has no value, and reports the damage in the error text. Corrupt bytes are never copied (P11), and
+    /// nothing is lost silently (P4).
     #[must_use]
     pub fn make(self, source: Result<Option<Bytes>, String>) -> Copied {
         let made = match source {
@@ -74,23 +74,23 @@ impl CopyWork {
         Copied { record: SegmentRecord { record, ..self.to }, unreadable }
     }
 
-    /// Where its source stands.
+    /// The location of the source.
     pub(crate) fn source(&self) -> DamagedRange {
         let MessageLocation { topic, partition, seq } = self.from;
         DamagedRange::Records { topic, partition, seq }
     }
 
-    /// Where the copy will stand, as another node that has written it is asked for it.
+    /// The location of the copy, used to request it from a peer that has already written it.
     pub(crate) fn place(&self) -> DamagedRange {
         let SegmentRecord { topic, partition, seq, .. } = self.to;
         DamagedRange::Records { topic, partition, seq }
     }
 
-    /// The copy as another node has written it: of the record that belongs here this node knows all but the message, and what it
-    /// knows must be there. A node that could not read the source either has a copy that tells so; then it is that one.
+    /// Validates a copy received from a peer. This node knows everything about the record except the message itself, and all of
+    /// that must match. If the peer could not read the source either, its copy reports the damage and is accepted as such.
     ///
     /// # Errors
-    /// Why that is another record.
+    /// The reason why the data is not the expected record.
     /// # Source
     /// P4, P11; docs/decisions/018-repair.md.
     pub(crate) fn given(&self, data: &Bytes) -> Result<Copied, &'static str> {
@@ -107,8 +107,7 @@ impl CopyWork {
     }
 }
 
-/// The record of a dead letter: its source's, with the envelope's headers behind its own. A source that is a dead letter loses
-/// its own envelope first.
+/// Builds a dead letter: the source record with the envelope headers after its own. `unwraps` strips an old envelope first.
 fn dead_letter(source: &Bytes, envelope: &Envelope, unwraps: bool) -> Result<Bytes, String> {
     let record = if unwraps { unwrapped(source)? } else { open_record(source).map_err(|error| error.to_string())? };
     let (body, _) = RecordBody::parse(record.body(), record.has_headers).map_err(|error| error.to_string())?;
@@ -119,11 +118,11 @@ fn dead_letter(source: &Bytes, envelope: &Envelope, unwraps: bool) -> Result<Byt
     Ok(whole(record.producer_id, record.producer_seq, body.key(), &out))
 }
 
-/// The record of a dead letter whose source cannot be read.
+/// Builds the dead letter for an unreadable source.
 fn letter_without_value(envelope: &Envelope, reason: &str) -> Bytes {
     let told = format!("{CANNOT_BE_READ}{reason}; its consumer said: {}", envelope.error);
     let error = longest_start(&told, ERROR_MAX_BYTES).to_owned();
-    // There is nothing to redrive, so there is no delivery that a redrive could follow.
+    // There is nothing to redrive, so no delivery id is recorded for a redrive to follow.
     let headers = Envelope { error, delivery: DeliveryId::ZERO, ..envelope.clone() }.headers();
     let added = headers.each_ref().map(|(name, value)| (name.as_bytes(), value.as_bytes()));
     let mut out = BytesMut::new();
@@ -137,10 +136,10 @@ fn whole(producer_id: ProducerId, producer_seq: ProducerSeq, key: &[u8], body: &
     out.freeze()
 }
 
-/// How the error text of a dead letter begins whose source could not be read.
+/// Prefix of the error text of a dead letter whose source was unreadable.
 pub(crate) const CANNOT_BE_READ: &str = "the record of the dead message cannot be read: ";
 
-// The state machine, which knows nothing of frames, counts with the same limits.
+// The state machine does not depend on the wire format, but must use the same limits.
 const _: () = assert!(mortarmq_shard::dead_letter::DEAD_LETTER_HEADERS <= MAX_ADDED_HEADERS);
 const _: () = assert!(mortarmq_shard::dead_letter::DEAD_LETTER_MAX_BYTES as usize == MAX_STORED_LEN);
 
@@ -162,10 +161,10 @@ mod tests {
     use std::sync::Arc;
 
     type Pairs<'a> = &'a [(&'a [u8], &'a [u8])];
-    /// Key, headers, value, and the path.
+    /// Key, headers, value, and the `topic/group` name.
     type Case<'a> = (&'a [u8], Option<Pairs<'a>>, &'a [u8], &'a str);
 
-    /// A source record, and the copy that a state machine orders when it dies.
+    /// A source record, and the copy job that the state machine emits when it is dead-lettered.
     fn dying(key: &[u8], headers: Option<Pairs<'_>>, value: &[u8], names: &str) -> (Bytes, CopyWork) {
         let mut body = BytesMut::new();
         write_body(&mut body, key, headers, value).expect("within the limits of a publish");
@@ -213,8 +212,8 @@ mod tests {
 
     #[test]
     fn a_dead_letter_has_the_size_that_the_state_machine_counted() {
-        // Goal: windows of bytes are right although apply never sees a record. Method: messages with and without headers,
-        // and one at every limit at once, with the longest names there are.
+        // Goal: byte windows are correct although apply never sees a record. Method: messages with and without headers, and one
+        // at every limit at once, with the longest possible names.
         let most = vec![b'v'; MAX_HEADERS_LEN / MAX_HEADERS - 1];
         let all = [(b"n".as_slice(), most.as_slice()); MAX_HEADERS];
         let value = vec![0; MAX_VALUE_LEN - MAX_KEY_LEN - MAX_HEADERS_LEN];
@@ -240,7 +239,7 @@ mod tests {
             assert_eq!(pairs[own + 4], (b"mortarmq-dlq-reason".as_slice(), b"consumer_lost".as_slice()));
             assert_eq!(pairs.len(), own + 8);
 
-            // It says all that a redrive needs, and the message comes out as it went in.
+            // The envelope has everything a redrive needs, and the message round-trips unchanged.
             let opened =
                 crate::dead_letters::envelope::open_letter(Seq::new(3), &copied.record.record).expect("a dead letter");
             let letter = opened.letter.expect("it can be redriven");
@@ -282,7 +281,7 @@ mod tests {
         assert!(copy.make(Ok(Some(empty))).unreadable.is_some(), "a record without a body is no message");
     }
 
-    /// What a node that has written this record gives of its place.
+    /// The repair data that a node which has written this record returns for its location.
     fn given_of(record: SegmentRecord) -> Bytes {
         let (topic, partition, seq) = (record.topic, record.partition, record.seq);
         let disk = Arc::new(MemoryDisk::new());
@@ -295,8 +294,7 @@ mod tests {
 
     #[test]
     fn p11_from_another_node_only_the_copy_that_belongs_there_is_taken() {
-        // Goal: a copy is what this node would have made, but for the message, which it cannot know. Method: one thing of it
-        // after the other is another.
+        // Goal: an accepted copy matches the local one in all but the message, which is unknown. Method: vary each field.
         let (source, copy) = dying(b"key", Some(&[(b"a", b"1")]), b"value", "orders/billing");
         let made = copy.clone().make(Ok(Some(source.clone()))).record;
         let data = given_of(made.clone());

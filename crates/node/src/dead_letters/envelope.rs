@@ -1,7 +1,7 @@
-//! Reading dead letters: what an envelope says, and the message without it.
+//! Parsing of dead letters: reads the envelope and recovers the original message.
 //!
-//! The broker's headers stand behind the message's own, in a fixed number and order; a message may well have headers of the
-//! same names from an earlier life, so only the last ones count.
+//! The broker's headers follow the message's own, in a fixed number and order. A message may already carry headers with the same
+//! names from an earlier dead-lettering, so only the last ones count.
 
 use bytes::{Bytes, BytesMut};
 use mortarmq_shard::Envelope;
@@ -16,19 +16,19 @@ use crate::dead_letters::copies::CANNOT_BE_READ;
 /// A header: name and value.
 type Pair<'a> = (&'a [u8], &'a [u8]);
 
-/// A dead letter, taken apart.
+/// A parsed dead letter.
 #[derive(Debug)]
 pub(crate) struct OpenedDeadLetter {
-    /// Why the message is dead.
+    /// The reason why the message was dead-lettered.
     pub(crate) reason: String,
-    /// What a redrive has to say of it; nothing if it has no value, as its record could not be read when it died.
+    /// The fields that a redrive needs; `None` if the source record was unreadable, so the dead letter has no value.
     pub(crate) letter: Option<DeadLetter>,
 }
 
 /// Reads the envelope of a dead letter.
 ///
 /// # Errors
-/// Why the bytes are no dead letter.
+/// The reason why the bytes are not a dead letter.
 pub(crate) fn open_letter(seq: Seq, record: &Bytes) -> Result<OpenedDeadLetter, String> {
     let record = open_record(record).map_err(|error| error.to_string())?;
     let (body, _) = RecordBody::parse_stored(record.body(), record.has_headers).map_err(|error| error.to_string())?;
@@ -52,7 +52,7 @@ pub(crate) fn open_letter(seq: Seq, record: &Bytes) -> Result<OpenedDeadLetter, 
 /// The message of a dead letter as its producer sent it.
 ///
 /// # Errors
-/// Why the bytes are no dead letter, or have no message.
+/// The reason why the bytes are not a dead letter, or hold no message.
 pub(crate) fn unwrapped(record: &Bytes) -> Result<Record, String> {
     let record = open_record(record).map_err(|error| error.to_string())?;
     let (body, _) = RecordBody::parse_stored(record.body(), record.has_headers).map_err(|error| error.to_string())?;
@@ -71,17 +71,16 @@ pub(crate) fn unwrapped(record: &Bytes) -> Result<Record, String> {
     open_record(&whole.freeze()).map_err(|error| error.to_string())
 }
 
-/// What a dead letter holds that another node has written.
+/// The content of a dead letter written by a peer.
 #[derive(Debug, PartialEq, Eq)]
 pub(crate) enum Written {
     /// The message.
     Message,
-    /// What was wrong with the message's record there.
+    /// The error that the peer got when it read the source record.
     Damage(String),
 }
 
-/// What a record holds that is to be the dead letter with this envelope, whose message has this key and makes it so large; nothing if it is
-/// another record.
+/// Classifies `record` if it is the dead letter with this envelope, key hash and payload size; otherwise returns `None`.
 pub(crate) fn written(record: &Bytes, envelope: &Envelope, (key, payload_bytes): (KeyHash, u32)) -> Option<Written> {
     let record = open_record(record).ok()?;
     let (body, _) = RecordBody::parse_stored(record.body(), record.has_headers).ok()?;
@@ -101,7 +100,7 @@ pub(crate) fn written(record: &Bytes, envelope: &Envelope, (key, payload_bytes):
     (is_empty && is_of(&told)).then_some(Written::Damage(told.error))
 }
 
-/// The message's own headers, and those of the broker.
+/// Splits headers into the message's own and the broker's.
 fn split<'a, 'b>(headers: &'b [Pair<'a>]) -> Result<(&'b [Pair<'a>], &'b [Pair<'a>]), String> {
     let own = headers.len().checked_sub(DEAD_LETTER_HEADERS);
     let parts = own.map(|own| headers.split_at(own));
@@ -110,7 +109,7 @@ fn split<'a, 'b>(headers: &'b [Pair<'a>]) -> Result<(&'b [Pair<'a>], &'b [Pair<'
         .ok_or_else(|| "it has no envelope of a dead letter".to_owned())
 }
 
-/// What [`mortarmq_shard::Envelope::headers`] adds, in its order.
+/// The names of the headers that [`mortarmq_shard::Envelope::headers`] adds, in order.
 const NAMES: [&str; DEAD_LETTER_HEADERS] = [
     "mortarmq-dlq-path",
     "mortarmq-dlq-partition",

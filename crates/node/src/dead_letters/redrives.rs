@@ -1,13 +1,13 @@
-//! Redrives and purges of dead letters: an operator names them or says which, and the node reads them, page by page, and
-//! proposes what is to be done with each, at the pace that was asked for.
+//! Redrives and purges of dead letters. An operator lists sequences or gives a filter; the node reads the dead letters page by
+//! page and proposes commands for them at the requested rate.
 //!
-//! A run takes its time, and may be cut off at any moment: what is done is done, and what is not stays a dead letter, so the same
-//! request can simply be made again. One topic has one run at a time; there is one command of it in the log at a time. What
-//! became of the dead letters between the read and the command, apply judges.
+//! A run can be long and may be interrupted at any point. Finished work stays done and the rest remain dead letters, so the same
+//! request can be retried. A topic has one run at a time, and a run has one command in the log at a time. Apply revalidates each
+//! dead letter, which may have changed between the read and the command.
 //!
 //! # Invariants
-//! 1. A run has at most one read and at most one command under way.
-//! 2. What is found is matched, and not done or refused yet.
+//! 1. A run has at most one read and at most one command in flight.
+//! 2. Every entry in `found` is counted as matched, and not yet as done or refused.
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
@@ -28,7 +28,7 @@ use crate::dead_letters::envelope::open_letter;
 use crate::node::Node;
 use crate::write::open_batch::WaiterKind;
 
-/// What operators have under way, by the number of the act.
+/// The runs in progress, by query number.
 #[derive(Debug, Default)]
 pub(crate) struct Redrives {
     runs: BTreeMap<u64, Run>,
@@ -39,23 +39,23 @@ pub(crate) struct Redrives {
 #[derive(Debug)]
 struct Run {
     asked: DeadLetterOperation,
-    /// The topic that the dead letters come from, and theirs.
+    /// The source topic and its dead-letter topic.
     topic: TopicIncarnation,
     dead_letters: TopicIncarnation,
-    /// What is still to be read.
+    /// Ranges still to be read.
     places: VecDeque<SeqRange>,
-    /// What is to be proposed.
+    /// Dead letters waiting to be proposed.
     found: VecDeque<Found>,
     is_reading: bool,
-    /// The partition and the letters of the command under way.
+    /// Whether a command is in flight.
     is_proposed: bool,
     view: DeadLetterCounts,
-    /// Up to when the pace that was asked for is used up, in microseconds of this node's clock.
+    /// The time up to which the rate limit is used up, in microseconds of this node's clock.
     paid_until_us: u64,
     position: Option<Position>,
 }
 
-/// Dead letters in a row.
+/// A contiguous range of dead letters.
 #[derive(Clone, Copy, Debug)]
 struct SeqRange {
     partition: Partition,
@@ -67,12 +67,12 @@ struct SeqRange {
 struct Found {
     partition: Partition,
     seq: Seq,
-    /// What a redrive says of it; a purge needs nothing.
+    /// The fields that a redrive needs; `None` in a purge.
     letter: Option<DeadLetter>,
 }
 
 impl Redrives {
-    /// When the next command may be proposed that waits for nothing but its time.
+    /// The earliest time at which a run that waits only for its rate limit may propose again.
     pub(crate) fn next_wake(&self) -> Option<MonotonicTime> {
         let waiting = self.runs.values().filter(|run| !run.is_proposed && !run.found.is_empty());
         waiting.map(|run| MonotonicTime::new(run.paid_until_us.div_ceil(1000))).min()
@@ -89,7 +89,7 @@ impl Redrives {
 }
 
 impl Node {
-    /// Begins a run.
+    /// Starts a run.
     pub(crate) fn begin_letters(&mut self, query: u64, asked: &DeadLetterOperation) {
         match self.new_run(asked) {
             Ok(Some(run)) => _ = self.redrives().runs.insert(query, run),
@@ -102,7 +102,7 @@ impl Node {
         }
     }
 
-    /// What is to be done; nothing if the topic has no dead letters.
+    /// Validates the request and plans the run; `None` if the topic has no dead letters.
     fn new_run(&self, asked: &DeadLetterOperation) -> Result<Option<Run>, Failure> {
         let state = self.shard.state();
         let (topic, found) = state.topic_by_name(&asked.topic).ok_or_else(|| unknown_topic(&asked.topic))?;
@@ -157,7 +157,7 @@ impl Node {
         Ok(Some(run))
     }
 
-    /// Goes on with every run: reads what comes next, and proposes what the pace allows.
+    /// Advances every run: reads the next page and proposes as much as the rate limit allows.
     pub(crate) fn add_letters(&mut self, now: Now) {
         let queries: Vec<u64> = self.redrives().runs.keys().copied().collect();
         for query in queries {
@@ -181,12 +181,12 @@ impl Node {
         let topic = run.dead_letters;
         let to = to.min(from.plus(COMMAND_LETTERS as u64));
         let job = ReadJob::Records { topic, partition, from, to, max_bytes: PAGE_BYTES };
-        // Dead letters are copies: they can be read once the writer has made them.
+        // Dead letters are copies, so they are readable only after the segment writer has built them.
         let ticket = self.read(self.reads.recent().needed_ticket(topic, partition), job);
         self.redrives().reads.insert(ticket, query);
     }
 
-    /// Takes a page of dead letters.
+    /// Handles a page of dead letters that has been read.
     pub(crate) fn handle_letters_read(&mut self, ticket: u64, result: ReadResult) {
         let Some(leader) = &mut self.leading else { return };
         let Some(query) = leader.redrives.reads.remove(&ticket) else { return };
@@ -205,7 +205,7 @@ impl Node {
         let is_named = !run.asked.sequences.is_empty();
         match result {
             ReadResult::Records(records) => {
-                // It reads up to a number of bytes; only if there is nothing at all, nothing more is to come.
+                // Reads are limited by bytes, so only an empty result means that the rest of the range is missing.
                 let is_empty = records.is_empty();
                 for stored in records {
                     if run.is_full() {
@@ -223,7 +223,7 @@ impl Node {
                 }
             }
             ReadResult::Failed(_) => {
-                // The first of them is rotten; what follows may be sound.
+                // The first record is corrupt; the following ones may be intact.
                 if is_named || book.owes(from, None) {
                     run.take(partition, from, None);
                 }
@@ -244,7 +244,7 @@ impl Node {
         self.try_dry(query);
     }
 
-    /// A dry run asks the state what would be done, and does nothing.
+    /// For a dry run, checks against the state which dead letters would be refused. Proposes nothing.
     fn try_dry(&mut self, query: u64) {
         let Some(leader) = &mut self.leading else { return };
         let Some(run) = leader.redrives.runs.get_mut(&query).filter(|run| run.asked.dry_run) else { return };
@@ -261,9 +261,9 @@ impl Node {
         }
     }
 
-    /// A command of a run is applied.
+    /// Records the outcome of a run's applied command.
     pub(crate) fn letters_applied(&mut self, query: u64, outcome: Outcome, position: Position) {
-        // Whoever asked may have gone.
+        // The requester may have gone.
         let Some(run) = self.redrives().runs.get_mut(&query) else { return };
         assert!(
             std::mem::take(&mut run.is_proposed),
@@ -277,7 +277,7 @@ impl Node {
         }
     }
 
-    /// Answers a run that has nothing left to do.
+    /// Responds to a run that has nothing left to do.
     fn finish_run(&mut self, query: u64) {
         let is_done = |run: &Run| {
             let has_all = run.is_full() || run.places.is_empty();
@@ -322,7 +322,7 @@ impl Run {
         }
     }
 
-    /// Names the places of sequences that were given, and refuses those that cannot be.
+    /// Groups the requested sequences into ranges, and refuses those that cannot exist.
     fn name_places(&mut self, partition: Partition, last_seq: Seq) {
         let named: BTreeSet<Seq> = self.asked.sequences.iter().copied().collect();
         for seq in named {
@@ -337,20 +337,19 @@ impl Run {
         }
     }
 
-    /// Whether as many are matched as were asked for.
+    /// Whether the request's limit has been reached.
     fn is_full(&self) -> bool {
         self.asked.limit.is_some_and(|limit| self.view.matched >= limit)
     }
 
-    /// Dead letters that are not there: told only if they were named.
+    /// Counts missing dead letters as refused, but only if they were requested by sequence.
     fn miss(&mut self, range: std::ops::Range<Seq>) {
         if !self.asked.sequences.is_empty() {
             (0..range.end.above(range.start)).for_each(|_| refuse(&mut self.view, DeadLetterCode::Unknown));
         }
     }
 
-    /// Takes a dead letter, if it is one of those that are asked for. One that cannot be read has no reason, and can be dropped
-    /// but not redriven.
+    /// Queues a dead letter if it matches the request. An unreadable one has no `reason`, and can be purged but not redriven.
     fn take(&mut self, partition: Partition, seq: Seq, open: Option<crate::dead_letters::envelope::OpenedDeadLetter>) {
         let wanted = self.asked.reason.as_deref();
         let is_other = match &open {
@@ -369,7 +368,7 @@ impl Run {
         self.view.matched += 1;
     }
 
-    /// What may be proposed now: dead letters of one partition.
+    /// The next command, if one may be proposed now. It covers dead letters of one partition.
     fn next_command(&mut self, now: MonotonicTime) -> Option<Command> {
         if self.is_proposed || self.asked.dry_run {
             return None;
@@ -399,8 +398,7 @@ impl Run {
         Some(command)
     }
 
-    /// How many the pace allows now: one at once, and the others as their time comes. What could not be done in time is made up
-    /// for, but for no more than the last second.
+    /// Token bucket: how many dead letters are allowed now. The first is immediate; unused allowance accrues for up to 1 s.
     fn allowance(&mut self, now: MonotonicTime) -> usize {
         let Some(rate) = self.asked.rate else { return usize::MAX };
         let now_us = now.get().saturating_mul(1000);
@@ -437,16 +435,16 @@ fn refuse(counts: &mut DeadLetterCounts, code: DeadLetterCode) {
     count(counts, code);
 }
 
-/// What one message takes of the time, at so many per second.
+/// Microseconds per message at `rate` messages per second.
 fn cost_us(rate: u32) -> u64 {
     (1_000_000 / u64::from(rate.max(1))).max(1)
 }
 
-/// Redrives and purges at a time: each may take its time, and holds a page of dead letters in memory.
+/// Maximum concurrent redrives and purges. Each can be long and holds a page of dead letters in memory.
 const RUNS_MAX: usize = 8;
-/// Dead letters of one command, and of one page: well below the steps that a command may take, so that no run stalls others.
+/// Dead letters per command and per page. Well below a command's step limit, so that a run does not stall other work.
 const COMMAND_LETTERS: usize = 256;
-/// Bytes read at once, about.
+/// Approximate size of one read.
 const PAGE_BYTES: u64 = 1 << 20;
-/// Whoever is told that another run goes on asks again after this long.
+/// Retry delay suggested to a request that is rejected because of other runs.
 const BUSY_RETRY_AFTER_MS: u32 = 1000;

@@ -1,7 +1,6 @@
-//! Room on the disk: who meets a full disk gets some from the reserve, and the loop is told when room is short.
+//! Disk space management: a writer that hits a full disk gets space from the reserve, and the loop is notified of low space.
 //!
-//! Nothing here is on the way of a request: the reserve is touched when a write was refused for lack of room, and by a
-//! look once a second.
+//! This is off the request path: the reserve is touched only when a write fails for lack of space, and by a check once a second.
 
 use std::io;
 use std::path::{Path, PathBuf};

@@ -1,7 +1,7 @@
-//! How nodes with empty folders become a cluster, and why an emptied one does not become a voter (failure rule 4).
+//! Cluster bootstrap from empty data directories. Also keeps a node that lost its data from becoming a voter (failure rule 4).
 //!
-//! Each node asks all others what they hold until it may begin. The one with the lowest id draws the cluster's number and promises; each
-//! that sees a promise promises the same; who sees that all have promised begins. A promise is durable before anybody is told of it.
+//! Each node polls all peers for their state until it may start. The lowest id generates the cluster id and persists a pending
+//! bootstrap; each node that sees one persists the same, before reporting it. A node starts once it sees that all have one.
 
 use std::collections::BTreeMap;
 

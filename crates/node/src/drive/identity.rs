@@ -1,4 +1,4 @@
-//! Whose data a folder holds (failure rule 4).
+//! The identity of a data directory: the cluster, node and incarnation that own it (failure rule 4).
 
 use std::io;
 use std::path::{Path, PathBuf};

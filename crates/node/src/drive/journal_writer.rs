@@ -1,4 +1,4 @@
-//! The journal as a driver uses it: batches in order, with room from the reserve when the disk is full.
+//! The driver's journal writer: appends batches in order, and takes space from the reserve when the disk is full.
 
 use std::path::Path;
 use std::sync::Arc;

@@ -1,8 +1,9 @@
-//! What both drivers do with the outputs that go to the disk, one step at a time and through a `Disk`: which thread takes
-//! the steps, when, and what of it is logged, is the driver's.
+//! Disk work shared by both drivers: executes a node's disk outputs one step at a time through a `Disk`. The driver decides which
+//! thread runs each step, when, and what is logged.
 //!
-//! Reading order: `identity.rs` (whose data it is), `formation.rs` (how nodes with empty folders become a cluster), `recover.rs` (from a data directory to a node), `rejoin.rs` (from one whose journal has rotted), `journal_keeper.rs` and `segment_keeper.rs` (one batch,
-//! one flush, one checkpoint), `room.rs` (who gets what of the reserve when the disk is full), `read.rs`, `turns.rs` (what the loop decides between turns).
+//! Reading order: `identity.rs` (data directory ownership), `formation.rs` (cluster bootstrap), `recover.rs` (recovery),
+//! `rejoin.rs` (recovery with a corrupt journal), `journal_writer.rs` and `segment_writer.rs` (batches, flushes, checkpoints),
+//! `disk_space.rs` (sharing the reserve on a full disk), `read.rs`, `turns.rs` (the loop's decisions between turns).
 
 mod disk_space;
 mod formation;

@@ -1,4 +1,4 @@
-//! Reads: payloads for deliveries, peeks and traces.
+//! Executes read jobs, such as payloads for deliveries, peeks and traces.
 
 use mortarmq_storage::{ReadError, SegmentReader};
 use mortarmq_types::{Partition, Seq};

@@ -1,4 +1,4 @@
-//! From a data directory to a node: the journal is replayed, and the segments are written anew on the way.
+//! Recovery: builds a node from its data directory by replaying the journal, which also rewrites the segments.
 
 use std::io;
 use std::path::{Path, PathBuf};

@@ -1,5 +1,5 @@
-//! A start that finds the journal or the checkpoint of one of several nodes rotten: what rotted is set aside, and the node begins with
-//! nothing but its vote (failure rule 3). Alone, a node has nobody who could bring it up, and stops by name.
+//! Startup with a corrupt journal or checkpoint (failure rule 3). A clustered node sets the corrupt files aside and starts with
+//! only its vote. A single node has no peer to rebuild from, and stops with a specific error.
 
 use std::path::Path;
 use std::sync::Arc;

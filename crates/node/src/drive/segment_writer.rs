@@ -1,8 +1,8 @@
-//! The segment writer as a driver uses it: what it has taken and not written, and when that is told.
+//! The driver's segment writer: tracks work that is accepted but not yet written, and reports when it is written.
 //!
-//! On a full disk it takes from the reserve. With its part used up it keeps what it was given in memory, goes on taking
-//! work and is to be flushed again later; a checkpoint is put off (failure rule 8). It never waits for room: the next job
-//! may be the checkpoint that makes some.
+//! On a full disk it takes space from the reserve. Once its share is used up, it buffers work in memory, keeps accepting more and
+//! must be flushed again later; checkpoints are deferred (failure rule 8). It never blocks on free space, because the next job
+//! may be the checkpoint that frees some.
 
 use std::sync::Arc;
 

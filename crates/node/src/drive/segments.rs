@@ -1,5 +1,5 @@
-//! The segment writer with what it cannot take yet: a copy waits until its source can be read, and all behind it with it,
-//! as the order of the log is the order of the files.
+//! The segment writer and its backlog. A copy waits until its source is readable, and blocks all later work, because the files
+//! must be written in log order.
 
 use std::collections::VecDeque;
 use std::path::{Path, PathBuf};

@@ -1,10 +1,10 @@
-//! What a driver's loop keeps in mind from one turn to the next, and what it decides by it: when a tick is due, how long the
-//! next batch is held back for more, who reads too slowly, when a stop is over.
+//! The state that a driver's loop keeps between turns, and the decisions based on it: when to tick, the group commit linger,
+//! slow-reader detection, and when a shutdown is complete.
 //!
-//! A turn: give the node what came in; [`Turns::relieve`]; [`Turns::before_outputs`]; carry out the outputs; if a
-//! [tick is due](Turns::is_tick_due), [`Turns::tick`], and carry out the outputs once more; end if it
-//! [is stopped](Turns::is_stopped), else rest for [`Turns::patience_ms`], or for [`Turns::linger`] while the node
-//! [waits for publishers](Turns::missing).
+//! One turn: pass the inputs to the node; [`Turns::relieve`]; [`Turns::before_outputs`]; execute the outputs. If a
+//! [tick is due](Turns::is_tick_due), call [`Turns::tick`] and execute the outputs again. Exit if the node
+//! [is stopped](Turns::is_stopped); otherwise sleep for [`Turns::patience_ms`], or for [`Turns::linger`] while the node
+//! [waits for producers](Turns::missing).
 
 use std::collections::BTreeSet;
 use std::time::Duration;

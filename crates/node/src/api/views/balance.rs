@@ -1,4 +1,4 @@
-//! The books of all paths: `GET /v1/balance`. They add up in every answer (P9).
+//! Builds `GET /v1/balance` from the state: the counters of all consumer groups. They add up in every response (P9).
 
 use mortarmq_admin_api::{BalanceView, PathBalance, TopicWithoutGroup};
 use mortarmq_shard::State;

@@ -1,4 +1,4 @@
-//! Dead letters with what is known of them: `GET /v1/topics/{topic}/dlq`.
+//! Builds the result of `GET /v1/topics/{topic}/dlq`: dead letters and their details.
 
 use mortarmq_admin_api::{DeadLetterInfo, Origin};
 use mortarmq_shard::dead_letter::DEAD_LETTER_GROUP;

@@ -1,4 +1,4 @@
-//! The initial values of the cluster: `GET /v1/defaults`.
+//! Builds `GET /v1/defaults` from the state: the cluster's default settings.
 
 use mortarmq_admin_api::DefaultsView;
 use mortarmq_shard::{DefaultKey, State};

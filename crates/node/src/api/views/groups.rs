@@ -1,4 +1,4 @@
-//! The groups of a topic: `GET /v1/topics/{topic}/groups`.
+//! Builds `GET /v1/topics/{topic}/groups` from the state: the consumer groups of a topic.
 
 use mortarmq_admin_api::{GroupView, GroupsView, MemberView};
 use mortarmq_shard::settings::Scope;

@@ -1,4 +1,4 @@
-//! What METADATA tells a client.
+//! Builds the METADATA response from the state.
 
 use mortarmq_shard::State;
 use mortarmq_types::{Epoch, NodeId, TopicIncarnation};

@@ -1,4 +1,4 @@
-//! Answers to queries as data: the shapes of the operator routes. One file per question makes them from the state.
+//! Builds query responses from the state, one file per query. The JSON types of the admin API are in the `admin-api` crate.
 
 pub(crate) mod balance;
 pub mod dead_letters;

@@ -1,4 +1,4 @@
-//! Messages without leases: `GET /v1/topics/{topic}/peek`.
+//! The result of `GET /v1/topics/{topic}/peek`: messages read without leasing them.
 
 use bytes::Bytes;
 use mortarmq_shard::record::Record;

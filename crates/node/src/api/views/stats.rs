@@ -1,4 +1,4 @@
-//! Counters of topics and groups, from one snapshot: `GET /stats`. The balance holds in every answer.
+//! Builds `GET /stats`: topic and group counters from one consistent state, so the balance holds in every response.
 
 use mortarmq_admin_api::{GroupPartitionStats, GroupStats, PartitionStats, TopicStats};
 use mortarmq_shard::{Path, State, Topic};

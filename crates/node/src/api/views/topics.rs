@@ -1,4 +1,4 @@
-//! Topics: `GET /v1/topics` and `GET /v1/topics/{topic}`.
+//! Builds `GET /v1/topics` and `GET /v1/topics/{topic}` from the state.
 
 use mortarmq_admin_api::{TopicPartitionView, TopicSummary, TopicView};
 use mortarmq_shard::settings::Scope;

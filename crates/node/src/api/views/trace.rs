@@ -1,4 +1,4 @@
-//! The life of one message: `GET /v1/topics/{topic}/trace` (P7).
+//! Builds a message's current status in each consumer group, for `GET /v1/topics/{topic}/trace` (P7).
 
 use mortarmq_admin_api::{TraceEvent, TraceStanding};
 use mortarmq_delivery::{PathPartition, State as Standing};

@@ -1,8 +1,8 @@
-//! The follower's half: it asks for what it lacks of a snapshot, piece by piece.
+//! The follower's side of catch-up: fetches the missing parts of a snapshot in pieces, with a sliding window.
 //!
 //! # Invariants
-//! 1. One [`CatchUpWork`] is under way at a time.
-//! 2. At most [`WINDOW_BYTES`] are asked for, or here and not written.
+//! 1. At most one [`CatchUpWork`] is in flight.
+//! 2. At most [`WINDOW_BYTES`] are requested, or received and not yet written.
 
 use std::collections::BTreeMap;
 
@@ -18,25 +18,25 @@ use crate::api::output::Output;
 use crate::node::Node;
 use crate::tasks::apply_version::assert_supported;
 
-/// What a follower knows of the snapshot that it fetches.
+/// A follower's progress in fetching a snapshot.
 #[derive(Debug, Default)]
 pub(crate) struct Fetching {
     goal: Option<Snapshot>,
-    /// When that was offered first.
+    /// The time at which `goal` was first offered.
     pub(super) offered: MonotonicTime,
-    /// Whether the segment writer is at work for it.
+    /// Whether a job for the snapshot is in flight at the segment writer.
     is_busy: bool,
     wanted: Option<Wanted>,
-    /// What is asked for: offset, and when it was asked for last.
+    /// Requested pieces by offset, with the time of the last request.
     asked: BTreeMap<u64, MonotonicTime>,
-    /// What came and is not written yet.
+    /// Pieces received but not yet written.
     arrived: BTreeMap<u64, Bytes>,
-    /// All of it is there.
+    /// Set once the snapshot is complete.
     pub(super) whole: Option<Box<Whole>>,
     pub(super) phase: Phase,
-    /// Before that nothing is begun: there was no room.
+    /// After running out of disk space, no fetch starts before this time.
     not_before: MonotonicTime,
-    /// The snapshot of which something may be staged.
+    /// The log index of the snapshot that may have staged files.
     staged: Option<u64>,
     pub(crate) installed: u64,
 }
@@ -49,15 +49,15 @@ pub(super) struct Whole {
     pub(super) shard: Shard,
 }
 
-/// How far the install is.
+/// The phase of the install.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub(super) enum Phase {
-    /// Not begun.
+    /// Not started.
     #[default]
     Fetching,
-    /// The files take their places.
+    /// The files are being moved into place.
     Files,
-    /// The journal is to say so.
+    /// The journal is recording the install.
     Journal { log_index: u64 },
 }
 
@@ -74,12 +74,12 @@ impl Fetching {
         self.goal.is_some()
     }
 
-    /// Whether all is there and nothing is asked of the segment writer.
+    /// Whether the snapshot is complete and ready to install, with no job at the segment writer.
     pub(super) fn is_whole(&self) -> bool {
         self.whole.is_some() && !self.is_busy && self.phase == Phase::Fetching
     }
 
-    /// How long the checkpoint's file is.
+    /// The size of the checkpoint file.
     pub(super) fn goal_bytes(&self) -> u64 {
         self.goal.map_or(0, |goal| goal.bytes)
     }
@@ -97,8 +97,8 @@ impl Fetching {
 }
 
 impl Node {
-    /// Entries were dropped, as too much waits for the segment writer. If that waits for a copy which nobody has any more, it would
-    /// stay so, while the leader believes that its log can bring this node up.
+    /// Called after entries were dropped because of the segment writer's backlog. Sends `Stuck` if the writer is blocked on a
+    /// copy that no node has: the backlog would never clear, while the leader assumes that its log is enough for this node.
     pub(crate) fn say_if_stuck(&mut self) {
         let is_stuck = self.cluster.repairs.waits_in_vain() && !self.is_leader() && !Mutant::StuckUntold.is_on();
         if let Some(leader) = self.replica.leader().filter(|_| is_stuck) {
@@ -106,10 +106,10 @@ impl Node {
         }
     }
 
-    /// The leader has a snapshot for this node.
+    /// Handles the leader's offer of a snapshot.
     pub(super) fn take_offer(&mut self, now: Now, snapshot: Snapshot) {
         if !self.replica.lacks(snapshot.log_index, snapshot.term) {
-            // The leader does not know: a snapshot that was installed before a crash is acknowledged like this.
+            // The leader does not know that this node has it, e.g. from an install before a crash. This acknowledges it.
             let members = self.replica.members().clone();
             self.replica.install(snapshot.log_index, snapshot.term, &members);
             return self.abandon_snapshot();
@@ -125,7 +125,7 @@ impl Node {
         self.ask_writer(CatchUpWork::Begin { log_index: snapshot.log_index, bytes: snapshot.bytes });
     }
 
-    /// What was fetched is of no use: the log brought this node up.
+    /// Discards the fetched data, because this node has caught up from the log.
     fn abandon_snapshot(&mut self) {
         let fetching = &mut self.cluster.catch_up.fetching;
         if fetching.goal.is_some() && !fetching.is_busy {
@@ -134,16 +134,16 @@ impl Node {
         }
     }
 
-    /// The leader has a snapshot no more. What is staged serves the next.
+    /// Stops fetching a snapshot that the leader no longer has. Staged files are reused for the next one.
     pub(super) fn forget_snapshot(&mut self, snapshot: Snapshot) {
         let fetching = &mut self.cluster.catch_up.fetching;
-        // What is whole needs no leader.
+        // A complete snapshot no longer depends on the leader.
         if fetching.goal == Some(snapshot) && fetching.whole.is_none() {
             fetching.end();
         }
     }
 
-    /// Bytes of a file came.
+    /// Handles a received piece of a file.
     pub(super) fn take_piece(&mut self, now: Now, snapshot: Snapshot, file: &str, offset: u64, data: Bytes) {
         let fetching = &mut self.cluster.catch_up.fetching;
         let Some(wanted) = fetching.wanted.as_ref().filter(|wanted| wanted.file == file) else { return };
@@ -156,7 +156,7 @@ impl Node {
         self.go_on(now);
     }
 
-    /// The segment writer is done.
+    /// Handles the segment writer's result for a snapshot job.
     pub(super) fn fetched(&mut self, now: Now, done: CatchUpDone) {
         let fetching = &mut self.cluster.catch_up.fetching;
         assert!(
@@ -198,7 +198,7 @@ impl Node {
                 fetching.not_before = now.monotonic.after_ms(NO_ROOM_MS);
             }
             StagingStep::Lost => {
-                // Bytes that rotted at the leader, of something that nobody else has any more, would come again for ever.
+                // Tell the leader, or it would forever resend bytes that are corrupt there and that no other node has.
                 let goal = fetching.goal;
                 fetching.end();
                 if let (Some(goal), Some(leader)) = (goal, self.replica.leader().filter(|_| !self.is_leader())) {
@@ -208,7 +208,7 @@ impl Node {
         }
     }
 
-    /// Everything is there; what cannot be this node's, or not be read, is never installed (P11).
+    /// Validates a complete snapshot. One that does not belong to this node or cannot be decoded is never installed (P11).
     fn take_whole(&mut self, meta: CheckpointMeta, snapshot: Bytes) {
         let fetching = &mut self.cluster.catch_up.fetching;
         fetching.forget_pieces();
@@ -225,7 +225,7 @@ impl Node {
         }
     }
 
-    /// Writes what is next, and asks for what the window has room for.
+    /// Writes the next piece, and requests as many more as fit in the window.
     fn go_on(&mut self, now: Now) {
         let fetching = &mut self.cluster.catch_up.fetching;
         let (Some(goal), Some(wanted)) = (fetching.goal, fetching.wanted.as_ref()) else { return };
@@ -239,7 +239,7 @@ impl Node {
         let fetching = &mut self.cluster.catch_up.fetching;
         let end = to.min(from.saturating_add(WINDOW_BYTES));
         let mut wanted = Vec::new();
-        // While a piece is written, it is not asked for again.
+        // Do not request the piece that is being written again.
         let mut offset = if fetching.is_busy { from + piece_bytes(from, to) } else { from };
         while offset < end {
             if !fetching.asked.contains_key(&offset) && !fetching.arrived.contains_key(&offset) {
@@ -264,12 +264,12 @@ impl Node {
         self.say(leader, goal, CatchUpBody::Fetch { file: file.to_owned(), offset, bytes });
     }
 
-    /// Asks again for what did not come.
+    /// Requests again the pieces that did not arrive in time.
     pub(crate) fn fetch_again(&mut self, now: Now) {
         let applied = self.replica.applied_log_index();
         let fetching = &mut self.cluster.catch_up.fetching;
         if fetching.goal.is_none() && !fetching.is_busy && fetching.staged.is_some_and(|staged| staged <= applied) {
-            // The log brought this node up after all.
+            // This node has caught up from the log after all.
             return self.ask_writer(CatchUpWork::Abandon);
         }
         let (Some(goal), Some(wanted), Some(leader)) = (fetching.goal, &fetching.wanted, self.replica.leader()) else {
@@ -292,7 +292,7 @@ impl Node {
         self.go_on(now);
     }
 
-    /// Asks the segment writer for something, if it is idle.
+    /// Sends a job to the segment writer, which must have no snapshot job in flight.
     pub(super) fn ask_writer(&mut self, work: CatchUpWork) {
         let is_busy = std::mem::replace(&mut self.cluster.catch_up.fetching.is_busy, true);
         assert!(!is_busy, "invariant 1: the segment writer is at work for a snapshot");
@@ -300,15 +300,15 @@ impl Node {
     }
 }
 
-/// How many bytes the piece at an offset has, in a file that ends at `to`. Pieces begin where they are asked for.
+/// The size of the piece at `offset` in a file that ends at `to`. Pieces start at the requested offset and are not aligned.
 fn piece_bytes(offset: u64, to: u64) -> u64 {
     to.saturating_sub(offset).min(PIECE_BYTES)
 }
 
-/// As much is asked for at once.
+/// Maximum bytes per request.
 const PIECE_BYTES: u64 = 128 << 10;
-/// As much is asked for, or here and not written.
+/// Maximum bytes requested, or received and not yet written.
 const WINDOW_BYTES: u64 = 1 << 20;
 const RETRY_MS: u64 = 400;
-/// Without room, somebody has to make some first.
+/// Backoff after running out of disk space, to allow time for some to be freed.
 const NO_ROOM_MS: u64 = 5000;

@@ -1,7 +1,7 @@
-//! The install: a follower that has a snapshot whole goes on from it.
+//! Snapshot install: a follower replaces its state with a fully fetched snapshot.
 //!
-//! It begins when nothing is under way, and until it is over the node hears nobody: what comes in between would speak of a log that
-//! is no longer there. Peers see a node that stands still for a moment.
+//! The install starts once nothing is in flight. Until it ends the node ignores its peers, whose messages would refer to a log
+//! that no longer exists. To them the node appears briefly stalled.
 
 use mortarmq_types::{ClusterTime, Mutant};
 
@@ -17,7 +17,7 @@ impl Node {
         self.cluster.catch_up.fetching.phase != Phase::Fetching
     }
 
-    /// Begins the install, if all is there and nothing is under way; says whether it did.
+    /// Starts the install if the snapshot is complete and nothing is in flight. Returns whether it started or abandoned it.
     pub(crate) fn begin_install(&mut self) -> bool {
         if !self.cluster.catch_up.fetching.is_whole() || self.is_leader() || !self.is_at_rest() {
             return false;
@@ -33,15 +33,15 @@ impl Node {
         true
     }
 
-    /// Nothing is on its way to the journal, the segment writer or the checkpoint, nor in the replica. What waits for a copy that nobody
-    /// has any more would be on its way for ever, and the snapshot holds all that comes of it.
+    /// Whether nothing is in flight in the journal, the segment writer, a checkpoint or the replica. Segment work blocked on a
+    /// copy that no node has is ignored: it would never finish, and the snapshot contains all of its results.
     fn is_at_rest(&self) -> bool {
         let is_written = self.writes.segments().is_empty() || self.cluster.repairs.waits_in_vain();
         let is_written = is_written && !self.is_writing_checkpoint();
         is_written && self.is_journal_at_rest() && self.replica.is_at_rest()
     }
 
-    /// A start finds the new state: this node goes on from it, too.
+    /// Switches to the snapshot's state in memory, now that a restart would recover it from disk.
     pub(super) fn go_on_from_snapshot(&mut self) {
         let whole = self.cluster.catch_up.fetching.whole.take().expect("the phase says so");
         let offered = self.cluster.catch_up.fetching.offered;
@@ -58,7 +58,7 @@ impl Node {
         let bytes = self.cluster.catch_up.fetching.goal_bytes();
         self.tasks.restart_from(Checkpoints::at(meta.log_index, meta.term).with_bytes(bytes));
         self.go_on_with_segments();
-        // The leader gave that stamp before it offered the snapshot; what was heard since is no word of one who had this node.
+        // The timestamp predates the offer. Contact since then proves nothing, because this node acknowledged nothing.
         let stamped = self.shard.state().position().epoch;
         self.clock.go_on_from((ClusterTime::new(meta.last_stamp_ms), stamped), offered);
         let began = self.replica.install(meta.log_index, meta.term, &members);
@@ -67,7 +67,7 @@ impl Node {
         self.cluster.catch_up.fetching.phase = Phase::Journal { log_index: meta.log_index };
     }
 
-    /// The command that said how large segments are may lie in what was skipped.
+    /// Reapplies the segment size, because the command that set it may be among the skipped entries.
     fn go_on_with_segments(&mut self) {
         let Some(bytes) = self.shard.state().defaults.as_ref().map(|defaults| defaults.segment_max_bytes) else {
             return;
@@ -75,7 +75,7 @@ impl Node {
         self.write_segments(vec![SegmentWork::SegmentBytes(bytes)], 0);
     }
 
-    /// The journal wrote something: if that was what an install waited for, it is over.
+    /// Called after a journal write. Finishes the install if it was waiting for that write.
     pub(crate) fn end_install(&mut self) {
         let Phase::Journal { log_index } = self.cluster.catch_up.fetching.phase else { return };
         if self.replica.applied_log_index() < log_index {

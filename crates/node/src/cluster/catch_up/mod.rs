@@ -1,11 +1,11 @@
-//! A follower that lacks more of the log than its leader has in memory is brought up by files.
+//! Snapshot catch-up for a follower that needs log entries which the leader no longer has in memory.
 //!
-//! The leader's half is in `serve.rs`: what it offers, and what stays for it. The follower's is in `fetch.rs` and, once all is there,
-//! `install.rs`. Neither works with the disk: what is to be done there goes out as [`CatchUpWork`] and comes back as
-//! [`CatchUpDone`]; what the leader reads is a [`crate::ReadJob::File`].
+//! `serve.rs` is the leader's side: it offers a checkpoint and pins its files. `fetch.rs` and `install.rs` are the follower's
+//! side. Neither side does I/O: disk jobs go out as [`CatchUpWork`] and return as [`CatchUpDone`], and the leader reads with
+//! [`crate::ReadJob::File`].
 //!
 //! # Source
-//! DESIGN "Catch-up"; docs/decisions/016-catch-up.md.
+//! docs/decisions/016-catch-up.md.
 
 mod fetch;
 mod install;
@@ -23,95 +23,95 @@ use crate::node::Node;
 use fetch::Fetching;
 use serve::Serving;
 
-/// One thing for the segment writer to do for a snapshot, behind all work before it; then call `handle_catch_up_done`.
+/// A catch-up or repair job for the segment writer, run after all earlier work. Report the result to `handle_catch_up_done`.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum CatchUpWork {
-    /// See what there is of a checkpoint, and what is wanted first.
+    /// Check which parts of a checkpoint are already present, and which to fetch first.
     Begin {
         /// Its log index.
         log_index: u64,
-        /// How long its file is.
+        /// The size of its file.
         bytes: u64,
     },
-    /// Go on looking.
+    /// Continue checking the local files.
     Check,
-    /// Write bytes of the file that is wanted.
+    /// Write a piece of the file being fetched.
     Write {
-        /// Where in it.
+        /// The offset in the file.
         offset: u64,
         /// The bytes.
         data: Bytes,
     },
-    /// Install what is whole.
+    /// Install the complete snapshot.
     Install,
-    /// The journal has its entry: give the checkpoint its name.
+    /// The journal has recorded the install: rename the checkpoint to its final name.
     Finish {
         /// Its log index.
         log_index: u64,
     },
-    /// Remove what was fetched.
+    /// Remove the fetched files.
     Abandon,
-    /// Put another node's bytes in place of damaged ones.
+    /// Overwrite damaged bytes with a peer's.
     Repair {
-        /// Where the damage begins.
+        /// The start of the damage.
         range: DamagedRange,
-        /// What the other node has there.
+        /// The peer's data for that range.
         data: Bytes,
     },
-    /// Append a copy as another node has written it: nobody has its source.
+    /// Append a copy as a peer has written it, because no node has its source.
     TakeCopy {
         /// The source.
         source: DamagedRange,
-        /// What the other node has where the copy stands.
+        /// The peer's data at the copy's location.
         data: Bytes,
     },
-    /// No node has it sound: what waits for it goes on without.
+    /// No node has the range intact: the work that waits for it continues without it.
     GiveUp {
-        /// Where the damage begins.
+        /// The start of the damage.
         range: DamagedRange,
     },
 }
 
-/// What came of it.
+/// The result of a `CatchUpWork` job.
 #[derive(Clone, Debug)]
 pub enum CatchUpDone {
-    /// How far the fetching is.
+    /// The progress of the fetch.
     Step(StagingStep),
-    /// The checkpoint's files are in place, and a start finds the new state.
+    /// The checkpoint's files are in place, and a restart would recover the new state.
     Installed,
-    /// The checkpoint has its name.
+    /// The checkpoint has its final name.
     Finished,
-    /// Nothing is staged any more.
+    /// The staged files are removed.
     Abandoned,
-    /// What came of a repair.
+    /// A repair has finished.
     Repaired {
-        /// Where the damage began.
+        /// The start of the damage.
         range: DamagedRange,
-        /// What came of it.
+        /// The result.
         outcome: RepairOutcome,
     },
-    /// What came of a copy that another node gave.
+    /// A copy from a peer has been processed.
     CopyTaken {
         /// Its source.
         source: DamagedRange,
-        /// What came of it.
+        /// The result.
         outcome: RepairOutcome,
     },
-    /// What waited for a repair goes on without.
+    /// The work that waited for a repair continues without it.
     GivenUp,
 }
 
-/// What a node does about snapshots.
+/// A node's catch-up state, as leader and as follower.
 #[derive(Debug, Default)]
 pub(crate) struct CatchUp {
     serving: Serving,
     fetching: Fetching,
-    /// Whether, and how far, this node is brought up anew.
+    /// The progress of a rebuild from peers, if one is running.
     pub(super) rejoin: Option<Rejoin>,
 }
 
 impl Node {
-    /// Another node says something about a snapshot or about damage. What is not of the present leader, or not for this node, is dropped.
+    /// Handles a catch-up or repair message. Drops it if it is for another node or epoch, or is snapshot data from a non-leader.
     pub fn handle_catch_up(&mut self, now: Now, message: CatchUpMessage) {
         self.turn(now);
         let is_of_member = self.replica.members().may_speak(message.from);
@@ -156,10 +156,10 @@ impl Node {
         }
     }
 
-    /// What the segment writer was asked to do for a snapshot is done.
+    /// Handles the segment writer's result for a `CatchUpWork` job.
     ///
     /// # Panics
-    /// When nothing was asked of it.
+    /// If it is the result of a snapshot job and none is in flight.
     pub fn handle_catch_up_done(&mut self, now: Now, done: CatchUpDone) {
         self.turn(now);
         match done {
@@ -170,13 +170,13 @@ impl Node {
         }
     }
 
-    /// How many snapshots this node has installed since its start.
+    /// The number of snapshots that this node has installed since it started.
     #[must_use]
     pub fn installed_snapshots(&self) -> u64 {
         self.cluster.catch_up.fetching.installed
     }
 
-    /// Whether this node fetches or installs a snapshot.
+    /// Whether this node is fetching or installing a snapshot.
     #[must_use]
     pub fn is_catching_up(&self) -> bool {
         self.cluster.catch_up.fetching.is_under_way()

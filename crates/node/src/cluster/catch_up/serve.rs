@@ -1,8 +1,8 @@
-//! The leader's half: which checkpoint it offers to those whom no append brings up, and what stays for them.
+//! The leader's side of catch-up: offers a checkpoint to followers that cannot catch up from the log, and pins it for them.
 //!
 //! # Invariants
-//! 1. What is offered is a durable checkpoint of this node that its log in memory goes on from, when it is offered first.
-//! 2. At most [`READS_MAX`] reads for followers are under way.
+//! 1. When first offered, a snapshot is a durable checkpoint of this node from which the in-memory log continues.
+//! 2. At most [`READS_MAX`] reads for followers are in flight.
 
 use std::collections::BTreeMap;
 
@@ -15,19 +15,19 @@ use crate::api::output::{ReadJob, ReadResult};
 use crate::cluster::peers::NO_MAJORITY_TICKS;
 use crate::node::Node;
 
-/// What a leader remembers of snapshots.
+/// The leader's state for serving snapshots.
 #[derive(Debug, Default)]
 pub(crate) struct Serving {
     offered: Option<Snapshot>,
-    /// When it is offered next.
+    /// The time of the next offer.
     next_offer: MonotonicTime,
-    /// When somebody was last behind, or fetched something.
+    /// The last time a follower needed a snapshot or fetched a piece.
     used: MonotonicTime,
-    /// Who has lost everything: how far the log reached when that was heard first, and when it was heard last.
+    /// Nodes that sent `Lost`: the last log index at their first `Lost`, and the time of their latest.
     lost: BTreeMap<u64, (u64, MonotonicTime)>,
-    /// Who takes no more of the log, and the last entry that it has.
+    /// Followers that accept no more entries, each with its last log index.
     stuck: BTreeMap<u64, u64>,
-    /// Reads that are under way, by their ticket, with who asked.
+    /// Reads in flight, by read ticket, with the requester.
     reads: BTreeMap<u64, PieceRequest>,
 }
 
@@ -40,20 +40,20 @@ struct PieceRequest {
 }
 
 impl Serving {
-    /// A follower takes nothing behind this entry: it needs a snapshot, though the log is in memory for it.
+    /// Records that a follower accepts nothing after `log_index`. It needs a snapshot although the entries are in memory.
     pub(super) fn note_stuck(&mut self, follower: u64, log_index: u64) {
         self.stuck.insert(follower, log_index);
     }
 }
 
 impl Node {
-    /// Offers a snapshot to those who need one, and ends the hold when nobody does.
+    /// Offers a snapshot to the followers that need one, and unpins it when none does.
     pub(crate) fn offer_snapshots(&mut self, now: Now) {
         let leads = self.is_leader();
         let mut heard = self.replica.followers();
         heard.retain(|follower| follower.silent_ticks.is_some_and(|ticks| ticks < NO_MAJORITY_TICKS));
         let (serving, applied) = (&mut self.cluster.catch_up.serving, self.replica.applied_log_index());
-        // Only a snapshot of more than it has can be installed. Whoever is forgotten too early says it again.
+        // A follower can install only a snapshot ahead of its log. One that is removed too early sends `Stuck` again.
         serving.stuck.retain(|id, last| {
             *last < applied && heard.iter().any(|follower| follower.id == *id && follower.acknowledged <= *last)
         });
@@ -80,21 +80,21 @@ impl Node {
         }
     }
 
-    /// The snapshot that the log in memory goes on from; if there is none, one is made.
+    /// Returns a snapshot from which the in-memory log continues. If there is none, starts a checkpoint.
     fn snapshot_to_offer(&mut self) -> Option<Snapshot> {
-        // One that has lost everything waits for what is not committed yet; nobody else does, whose word may be needed for that.
+        // A rebuilding node waits for uncommitted entries. Other followers must not: their acks may be needed to commit them.
         let applied = self.replica.applied_log_index();
         let reaches = self.cluster.catch_up.serving.lost.values().map(|(reach, _)| *reach);
         let reaches = reaches.chain(self.cluster.catch_up.serving.stuck.values().map(|last| last + 1));
         let reach = reaches.filter(|reach| *reach <= applied).max().unwrap_or(0);
-        // One that does not know of the last change of members could not take whoever came by it for a member.
+        // With a snapshot from before the last membership change, the follower would not recognize the node that it added.
         let base = self.replica.base_log_index().max(reach).max(self.replica.changed_at());
         if let Some(offered) = self.cluster.catch_up.serving.offered.filter(|offered| offered.log_index >= base) {
             return Some(offered);
         }
         let Some(snapshot) = self.tasks.checkpoints().offerable().filter(|snapshot| snapshot.log_index >= base) else {
             self.take_checkpoint_to_offer();
-            // By the time it is durable the log must still reach back to it.
+            // Pin the log, so that it still reaches back to the checkpoint once that is durable.
             if let Some(writing) = self.tasks.checkpoints().writing() {
                 self.replica.hold_log_from(Some(writing));
             }
@@ -106,7 +106,7 @@ impl Node {
         Some(snapshot)
     }
 
-    /// A snapshot cannot be had, wherever that was noticed: a new one has a sound file, and may list nothing that is damaged.
+    /// Withdraws a snapshot that either side found unreadable. A new one has an intact file and may list no damaged files.
     pub(super) fn renew_offer(&mut self, snapshot: Snapshot) {
         if self.cluster.catch_up.serving.offered == Some(snapshot) && !Mutant::UnsoundOffered.is_on() {
             self.suspect_checkpoint(snapshot.log_index);
@@ -119,7 +119,7 @@ impl Node {
         self.replica.hold_log_from(None);
     }
 
-    /// A node says that it has lost everything: it is told how far the log reaches, and gets a checkpoint that holds all of that.
+    /// Handles `Lost`: replies with the last log index, and later offers a checkpoint that covers it.
     pub(super) fn serve_all(&mut self, now: Now, from: u64) {
         if !self.is_leader() || self.replica.members().role(from).is_none() {
             return;
@@ -131,12 +131,12 @@ impl Node {
         self.say(from, Snapshot::default(), CatchUpBody::Reaches { log_index });
     }
 
-    /// A node says something of its log, as one that has lost everything does not: should that happen to it again, the log reaches further.
+    /// Clears a node's `Lost` record on a Raft message, which a rebuilding node never sends. A second loss needs a newer index.
     pub(crate) fn hear_of_its_log(&mut self, from: u64) {
         self.cluster.catch_up.serving.lost.remove(&from);
     }
 
-    /// A follower asks for bytes of a file.
+    /// Handles a follower's request for a piece of a file.
     pub(super) fn serve(&mut self, now: Now, to: u64, snapshot: Snapshot, (file, offset, bytes): (String, u64, u32)) {
         if !self.is_leader() {
             return;
@@ -155,7 +155,7 @@ impl Node {
         }
     }
 
-    /// Takes the result of a read if it was one for a follower; else gives it back.
+    /// Consumes the result of a read for a follower. Returns any other result to the caller.
     pub(crate) fn served(&mut self, ticket: u64, result: ReadResult) -> Option<ReadResult> {
         let Some(PieceRequest { to, snapshot, file, offset }) = self.cluster.catch_up.serving.reads.remove(&ticket)
         else {
@@ -174,17 +174,17 @@ impl Node {
         None
     }
 
-    /// The log index of the checkpoint whose files must stay, because followers fetch them.
+    /// The log index of the checkpoint whose files are pinned because followers are fetching them.
     pub(crate) fn held_checkpoint(&self) -> Option<u64> {
         self.cluster.catch_up.serving.offered.map(|snapshot| snapshot.log_index)
     }
 }
 
-/// Reads for followers at a time: a window of two of them.
+/// Maximum concurrent reads for followers: two full fetch windows.
 const READS_MAX: usize = 16;
-/// Whoever lost everything says so more often than that.
+/// Lifetime of a `Lost` record. A rebuilding node repeats `Lost` more often than this.
 const LOST_MS: u64 = 3000;
-/// How often it is offered.
+/// Interval between offers.
 const OFFER_MS: u64 = 500;
-/// How long it is held after somebody last needed it.
+/// How long a snapshot stays pinned after a follower last needed it.
 const HOLD_MS: u64 = 10_000;

@@ -1,22 +1,29 @@
-//! The bytes of a message about forwarded requests.
+//! The wire format of forwarding messages.
 //!
-//! All numbers are big-endian; a text is its length as u32 and UTF-8. A message names its own length and ends with a checksum of
-//! everything before. Publishes are checked command by command: they go into the log as they are.
+//! Integers are big-endian; a string is a u32 length followed by UTF-8. A message carries its own length and ends with a checksum
+//! of all preceding bytes. Publishes are validated command by command, because they enter the log unchanged.
 //!
-//! | at | field | meaning, and the fault it guards against |
+//! | offset | field | meaning, or the fault it guards against |
 //! |---|---|---|
 //! | 0 | magic `MMQF`, version u16 | another protocol, another version |
-//! | 6 | kind u8, flags u8 | 1 requests, 2 answers; no flag has a meaning, any other value is refused |
-//! | 8 | bytes u32 | its whole length |
-//! | 12 | shard u32 | a message of another shard |
-//! | 16 | from u64, to u64 | Raft ids: an earlier life of a node's data is another |
-//! | 32 | incarnation u64, epoch u64 | the stream: nothing of an earlier process or office is taken |
-//! | 48 | number u64 | of the first request; or the highest that is taken |
-//! | 56 | answered u64 | up to where the forwarder has the answers; 0 in answers |
-//! | 64 | count u32 | requests, or answers |
-//! | 68 | requests | kind u8: 1 topic u64, commands u32, their bytes (u32 length); 2 name, partitions u16, options; 3 name; 4 count u32, names |
-//! | | answers | number u64, places u32, and for each epoch u64, commit_index u64, kind u8: 0 code u16, outcome u8, retry_after_ms u32, text; 1 topic u64, name, partitions u16, existed u8; 2 existed u8; 3 leader u16, leader_epoch u64, count u32, each topic u64, name, partitions u16, created_epoch u64; 4 a published message; 5 count u32 of them: partition u16, sequence u64, deduplicated u8 |
+//! | 6 | kind u8, flags u8 | kind 1 is requests, 2 is responses; no flags are defined; other values are rejected |
+//! | 8 | bytes u32 | total length |
+//! | 12 | shard u32 | a message for another shard |
+//! | 16 | from u64, to u64 | Raft ids, which differ between incarnations of a node's data |
+//! | 32 | incarnation u64, epoch u64 | the stream; guards against messages from an earlier process or leadership |
+//! | 48 | number u64 | the first request's number; in responses, the highest accepted |
+//! | 56 | answered u64 | the forwarder has all responses up to this number; 0 in responses |
+//! | 64 | count u32 | number of requests or responses |
+//! | 68 | requests or responses | see below |
 //! | end − 4 | crc u32 | CRC32C of all the above |
+//!
+//! A request is kind u8, then by kind: (1) topic u64, commands u32, their bytes with a u32 length; (2) name, partitions u16,
+//! options; (3) name; (4) count u32, names.
+//!
+//! A response is number u64 and slots u32. Each slot is epoch u64, `commit_index` u64, kind u8, then by kind: (0) code u16,
+//! outcome u8, `retry_after_ms` u32, text; (1) topic u64, name, partitions u16, existed u8; (2) existed u8; (3) leader u16,
+//! `leader_epoch` u64, count u32, and per topic: topic u64, name, partitions u16, `created_epoch` u64; (4) one publish result:
+//! partition u16, sequence u64, deduplicated u8; (5) count u32, publish results.
 
 use bytes::{Buf, BufMut, Bytes, BytesMut};
 use mortarmq_shard::{CommandError, PublishRun, Published};
@@ -29,18 +36,18 @@ use crate::api::reply::{Failure, Reply, Response};
 use crate::api::request::Request;
 use crate::api::views::metadata::{MetadataView, TopicMetadata};
 
-/// Why bytes are no message about forwarded requests. They must be dropped; what matters is said again.
+/// A forwarding message could not be decoded. The caller must drop it; anything important is retransmitted.
 #[derive(Clone, Debug, PartialEq, Eq, Error)]
 pub enum ForwardBytesError {
-    /// They are not as many as they say, or too few for anything.
+    /// The length differs from the length field, or is below the minimum.
     #[error("a forwarding message of {found} bytes should have {expected}")]
     Length {
-        /// How many there are.
+        /// The actual length.
         found: usize,
-        /// How many there should be.
+        /// The expected length.
         expected: u64,
     },
-    /// They do not begin as a message does.
+    /// The magic number is wrong.
     #[error("a forwarding message begins with {found:08x}, not with MMQF")]
     Magic {
         /// The first four bytes.
@@ -52,10 +59,10 @@ pub enum ForwardBytesError {
         /// The version found.
         found: u16,
     },
-    /// They were changed on the way.
+    /// The checksum does not match.
     #[error("a forwarding message whose checksum does not fit")]
     Checksum,
-    /// A value that this version has no meaning for.
+    /// A field has a value that this version does not define.
     #[error("a forwarding message with the unknown {field} {found}")]
     Unknown {
         /// The field.
@@ -63,28 +70,28 @@ pub enum ForwardBytesError {
         /// The value found.
         found: u64,
     },
-    /// The pieces do not add up to the whole, though the checksum fits.
+    /// The fields do not add up to the message length, although the checksum matches.
     #[error("a forwarding message whose pieces do not fit its length")]
     Pieces,
-    /// A text is no text.
+    /// A string is not valid UTF-8.
     #[error("a forwarding message with a text that is not UTF-8")]
     Text,
-    /// A publish is none.
+    /// A publish command is malformed.
     #[error("a forwarding message with a publish that cannot be read")]
     Publish(#[source] CommandError),
 }
 
 impl ForwardMessage {
-    /// Whether bytes begin as a message of this kind does.
+    /// Whether `bytes` start with the magic number of a forwarding message.
     #[must_use]
     pub fn is_one(bytes: &[u8]) -> bool {
         bytes.starts_with(&MAGIC.to_be_bytes())
     }
 
-    /// Appends the bytes of the message.
+    /// Appends the encoded message to `out`.
     ///
     /// # Panics
-    /// When it holds a request that is not forwarded, or an answer to one.
+    /// If the message holds a kind of request that is never forwarded, or a response to one.
     pub fn encode(&self, shard: ShardId, out: &mut BytesMut) {
         let begin = out.len();
         let (kind, number, answered, count) = match &self.body {
@@ -117,12 +124,12 @@ impl ForwardMessage {
         out.put_u32(crc);
     }
 
-    /// Reads a message that is exactly these bytes.
+    /// Decodes a message that spans exactly `bytes`.
     ///
     /// # Errors
-    /// [`ForwardBytesError`] for whatever [`ForwardMessage::encode`] does not write.
+    /// [`ForwardBytesError`] for any input that [`ForwardMessage::encode`] does not produce.
     /// # Source
-    /// P11: what a publish says goes into the log.
+    /// P11: the content of a publish goes into the log.
     pub fn decode(bytes: Bytes) -> Result<(ShardId, Self), ForwardBytesError> {
         let mut fields = Fields(open(bytes)?);
         fields.0.advance(KIND_AT);
@@ -137,7 +144,7 @@ impl ForwardMessage {
         let stream = StreamId { incarnation: fields.u64()?, epoch: Epoch::new(fields.u64()?) };
         let (number, answered) = (fields.u64()?, fields.u64()?);
         let body = match kind {
-            // So that no number behind it overflows.
+            // The upper bound keeps the following request numbers from overflowing.
             KIND_ASK if number == 0 || number > NUMBER_MAX => {
                 return Err(ForwardBytesError::Unknown { field: "number", found: number });
             }
@@ -153,7 +160,7 @@ impl ForwardMessage {
     }
 }
 
-/// Checks what a message says of itself as a whole; the bytes without the checksum.
+/// Validates magic, version, length and checksum. Returns the bytes without the checksum.
 fn open(mut bytes: Bytes) -> Result<Bytes, ForwardBytesError> {
     let found = bytes.len();
     let least = HEADER_BYTES + CRC_BYTES;
@@ -284,7 +291,7 @@ fn put_published(out: &mut BytesMut, published: &Published) {
     out.put_u8(u8::from(published.deduplicated));
 }
 
-/// What is left to read.
+/// A cursor over the remaining bytes.
 struct Fields(Bytes);
 
 type Read<T> = Result<T, ForwardBytesError>;
@@ -323,7 +330,7 @@ impl Fields {
         String::from_utf8(self.take(count)?.to_vec()).map_err(|_| ForwardBytesError::Text)
     }
 
-    /// A list. Each item takes some of the bytes that are there, and room is made as they come.
+    /// Reads a list. The count is untrusted, so memory is allocated per item, and each item consumes input.
     fn list<T>(&mut self, mut item: impl FnMut(&mut Self) -> Read<T>) -> Read<Vec<T>> {
         let count = self.u32()?;
         let mut list = Vec::new();
@@ -414,7 +421,7 @@ const HEADER_BYTES: usize = 68;
 const CRC_BYTES: usize = 4;
 const KIND_ASK: u8 = 1;
 const KIND_ANSWERS: u8 = 2;
-/// No office lasts for so many requests.
+/// More requests than any leadership will see.
 const NUMBER_MAX: u64 = 1 << 62;
 
 const REQUEST_PUBLISH: u8 = 1;

@@ -1,4 +1,4 @@
-//! What two nodes say to each other about forwarded requests.
+//! The messages of the forwarding protocol.
 
 use mortarmq_types::Epoch;
 
@@ -8,51 +8,50 @@ use crate::api::request::Request;
 /// A message about forwarded requests.
 #[derive(Clone, Debug)]
 pub struct ForwardMessage {
-    /// Who says it, as a Raft id: an earlier life of a node's data is another.
+    /// The sender's Raft id, which differs between incarnations of a node's data.
     pub from: u64,
-    /// Who it is for.
+    /// The recipient's Raft id.
     pub to: u64,
-    /// What it is about.
+    /// The stream that the message belongs to.
     pub stream: StreamId,
-    /// What it says.
+    /// The payload.
     pub body: ForwardBody,
 }
 
-/// What one process of a node forwards in one epoch.
+/// Identifies the requests that one process of a node forwards in one epoch.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct StreamId {
-    /// The forwarder's process.
+    /// The incarnation of the forwarder's process.
     pub incarnation: u64,
-    /// The epoch whose leader answers: nobody else does, and none outlives it.
+    /// The epoch of the stream. Only its leader responds, and the stream ends with it.
     pub epoch: Epoch,
 }
 
-/// What a message says.
+/// The payload of a forwarding message.
 #[derive(Clone, Debug)]
 pub enum ForwardBody {
-    /// Requests, numbered from `first` on. None at all asks for what is missing of the answers.
+    /// Requests, numbered from `first`. An empty list asks for the missing responses to be resent.
     Ask {
         /// The number of the first request.
         first: u64,
-        /// Up to this number the forwarder has every answer.
+        /// Cumulative ack: the forwarder has every response up to this number.
         answered: u64,
         /// The requests.
         requests: Vec<Request>,
     },
-    /// Answers to some of them.
+    /// Responses to some of the requests.
     Answers {
-        /// Up to this number every request is taken in.
+        /// Cumulative ack: the leader has accepted every request up to this number.
         taken: u64,
-        /// Numbers, and the answers to all places of each.
+        /// Request numbers, each with the replies for all of its slots.
         answers: Vec<(u64, Vec<Reply>)>,
     },
 }
 
-/// Whether a request is forwarded at all (`None`: it is not), and whether it may be repeated when it is not known what became
-/// of it.
+/// Returns `None` if the request is never forwarded, and otherwise whether it is safe to retry when its outcome is unknown.
 pub(crate) fn forwardable(request: &Request) -> Option<bool> {
     match request {
-        // The edge encoded them; what cannot be read has no identity.
+        // This node encoded the commands itself. Any that fail to decode count as not idempotent.
         Request::Publish(run) => Some(run.check().unwrap_or(false)),
         Request::Metadata { .. } => Some(true),
         Request::Declare { .. } | Request::Delete { .. } => Some(false),

@@ -1,8 +1,8 @@
-//! Forwarding: a node that does not lead hands what its clients ask to the one that does, and its answers back.
+//! Request forwarding: a follower passes its clients' requests to the leader and relays the responses.
 //!
-//! What one node forwards in one epoch is a stream: numbered, taken by the leader in order and once, and answered by number
-//! (decision 015). `message.rs` and `codec.rs` are what travels, `asks.rs` is the side that forwards, `streams.rs` the side
-//! that answers; here is what a node does with both.
+//! The requests that one node forwards in one epoch form a stream: they are numbered, accepted by the leader in order and exactly
+//! once, and answered by number (decision 015). `message.rs` and `codec.rs` define the messages, `requests.rs` is the forwarder's
+//! side and `streams.rs` the leader's. This file connects both to the node.
 
 pub(crate) mod codec;
 pub(crate) mod message;
@@ -22,7 +22,7 @@ use crate::node::Node;
 use mortarmq_wire::ErrorCode;
 
 impl Node {
-    /// A message of another node about forwarded requests. One that is not for this node, or of another epoch, is dropped.
+    /// Handles a forwarding message from a peer. Drops it if it is for another node or epoch.
     pub fn handle_forward(&mut self, now: Now, message: ForwardMessage) {
         self.turn(now);
         let is_known = self.replica.members().may_speak(message.from);
@@ -36,7 +36,7 @@ impl Node {
                 if taken.is_new {
                     self.connections.open_relay(taken.connection);
                 }
-                // What came is taken in as that of any client; the answers find their way back by the connection.
+                // Admit the requests like any client's. The connection id routes the responses back to the stream.
                 taken.requests.into_iter().for_each(|request| self.admit(now, taken.connection, request));
             }
             ForwardBody::Answers { taken, answers } if message.stream.incarnation == self.config.node_incarnation => {
@@ -48,7 +48,7 @@ impl Node {
         }
     }
 
-    /// Forwards a request, if this node does not lead and knows who does; or gives it back.
+    /// Forwards a request if this node is not the leader and one is known or expected. Otherwise returns the request.
     pub(crate) fn forward(
         &mut self,
         now: Now,
@@ -70,17 +70,17 @@ impl Node {
         None
     }
 
-    /// The office changed: what was forwarded to the last leader goes to the next one, or is answered.
+    /// After a leadership change, sends the pending requests to the new leader or responds to them.
     pub(crate) fn restart_forwarding(&mut self, now: Now) {
         let (lost, kept) = self.cluster.forwarded.begin_anew(self.leading.is_some());
         lost.into_iter().for_each(|told| self.tell_forwarded(told));
         for kept in kept {
-            // This node leads now: nothing has to leave.
+            // This node is now the leader, so it serves the request itself.
             self.admit_at(now, kept.connection, kept.slot, kept.request);
         }
     }
 
-    /// Time passed for what is forwarded.
+    /// Runs the timeout and retransmission timers of forwarded requests.
     pub(crate) fn tick_forwarded(&mut self, now: Now) {
         let timeout_ms = self.config.publish_timeout_ms;
         for told in self.cluster.forwarded.tick(now.monotonic, timeout_ms) {
@@ -88,7 +88,7 @@ impl Node {
         }
     }
 
-    /// The next message about forwarded requests.
+    /// The next forwarding message to send.
     pub(crate) fn poll_forward(&mut self) -> Option<Output> {
         let (to, stream, body) = if let Some(leader) = &mut self.leading {
             let ((to, incarnation), body) = leader.streams.poll()?;
@@ -103,7 +103,7 @@ impl Node {
         Some(Output::SendForward { to: crate::api::config::node_of(to), message })
     }
 
-    /// Keeps answers to what others forwarded, until they are sent.
+    /// Buffers the responses to forwarded requests until they are sent.
     pub(crate) fn keep_for_forwarder(&mut self, connection: ConnectionId, replies: Vec<Reply>) {
         self.leader_state_mut().streams.collect(connection, replies);
     }
@@ -115,7 +115,7 @@ impl Node {
                         at most once";
             let failure = unknown(ErrorCode::QuorumLost, text);
             for place in 0..places {
-                // Nothing was looked up. What was asked behind it, and is answered already, would be told this node's position.
+                // No state was read. This node's position would also raise those of later, already completed responses.
                 let (position, result) = (Position::default(), Err(failure.clone()));
                 self.connections.answer(connection, slot + place, Reply { position, result });
             }
@@ -127,7 +127,7 @@ impl Node {
     }
 }
 
-/// Whether a connection stands for another node, and not for a client.
+/// Whether a connection represents a forwarding node rather than a client.
 pub(crate) const fn is_streams(connection: ConnectionId) -> bool {
     connection.get() >= streams::FIRST_CONNECTION
 }

@@ -1,8 +1,7 @@
-//! The side that forwards: what is under way to the leader, and what of it has to be said again.
+//! The forwarder's side: tracks the requests in flight to the leader and retransmits them (go-back-N).
 //!
 //! # Invariants
-//! 1. Requests are numbered from 1 in each epoch, in the order in which they came, without a gap: the front is the first that
-//!    has no answer.
+//! 1. In each epoch, requests are numbered from 1 in arrival order, without gaps. `front` is the first without a response.
 //! 2. `front - 1 <= taken <= sent <= last`.
 //! 3. Each request is answered once.
 
@@ -14,24 +13,24 @@ use crate::api::reply::Reply;
 use crate::api::request::Request;
 use crate::cluster::forward::message::ForwardBody;
 
-/// What is under way.
+/// The requests in flight.
 #[derive(Debug)]
 pub(crate) struct ForwardedRequests {
     pending: VecDeque<Pending>,
     bytes: u64,
-    /// The number of the first that is pending.
+    /// The number of the first pending request.
     front: u64,
-    /// Up to here the leader has taken them.
+    /// The highest number that the leader has accepted.
     taken: u64,
-    /// Up to here they were sent.
+    /// The highest number sent.
     sent: u64,
-    /// The highest number that was ever sent in this epoch: what goes back to `taken` may have left all the same.
+    /// The highest number ever sent in this epoch. Unlike `sent`, it is not reset to `taken` for a retransmission.
     left: u64,
-    /// Up to here the leader knows that the answers came.
+    /// The highest number whose response has been acknowledged to the leader.
     told: u64,
-    /// Whether the leader is to be asked although no request waits to be sent.
+    /// Whether to send a message even if no request is waiting.
     asks_again: bool,
-    /// When the leader was last asked, or answered.
+    /// Start of the retransmission timer: the last retry, or the last progress by the leader.
     since: MonotonicTime,
 }
 
@@ -43,23 +42,23 @@ struct Pending {
     request: Request,
     is_repeatable: bool,
     since: MonotonicTime,
-    /// Whether its client was answered. It stays until all before it are, and as long as the leader has to take it.
+    /// Whether the client was answered. The entry stays until the leader has answered it and all before it.
     is_answered: bool,
     /// Whether the leader has answered.
     is_done: bool,
 }
 
-/// What became of a request.
+/// The outcome of a forwarded request.
 #[derive(Debug)]
 pub(crate) struct Resolution {
     pub(crate) connection: ConnectionId,
     pub(crate) slot: u64,
     pub(crate) places: u64,
-    /// The answers; `None` if it may have left and nobody says what became of it.
+    /// The replies; `None` if the request may have been sent and its outcome is unknown.
     pub(crate) replies: Option<Vec<Reply>>,
 }
 
-/// A request that this node answers itself now.
+/// A request that this node now serves itself, as the leader.
 #[derive(Debug)]
 pub(crate) struct Kept {
     pub(crate) connection: ConnectionId,
@@ -84,7 +83,7 @@ impl Default for ForwardedRequests {
 }
 
 impl ForwardedRequests {
-    /// Whether one more request has room.
+    /// Whether there is capacity for one more request.
     pub(crate) fn has_room(&self, request: &Request, most_bytes: u64) -> bool {
         let is_question = |request: &Request| matches!(request, Request::Metadata { .. });
         let questions = || self.pending.iter().filter(|pending| is_question(&pending.request)).count();
@@ -143,7 +142,7 @@ impl ForwardedRequests {
         Some(ForwardBody::Ask { first, answered, requests })
     }
 
-    /// Takes answers of the leader of this epoch.
+    /// Handles responses from the leader of this epoch.
     pub(crate) fn answered(
         &mut self,
         now: MonotonicTime,
@@ -152,7 +151,7 @@ impl ForwardedRequests {
     ) -> Vec<Resolution> {
         let last = self.front + self.pending.len() as u64 - 1;
         if taken > last {
-            // Not of this stream, whatever it says.
+            // The leader cannot have accepted more than exists, so the message is not from this stream.
             return Vec::new();
         }
         if taken > self.taken {
@@ -182,7 +181,7 @@ impl ForwardedRequests {
         told
     }
 
-    /// Time passed: what has waited too long is answered, and the leader is asked again for what it did not answer.
+    /// Times out overdue requests, and schedules a retransmission of those that the leader has not answered.
     pub(crate) fn tick(&mut self, now: MonotonicTime, timeout_ms: u64) -> Vec<Resolution> {
         let is_due = now.since_ms(self.since) >= ASK_AGAIN_MS;
         if is_due && (!self.pending.is_empty() || self.told < self.front - 1) {
@@ -191,20 +190,20 @@ impl ForwardedRequests {
         let mut told = Vec::new();
         for pending in &mut self.pending {
             if now.since_ms(pending.since) < timeout_ms {
-                // They came one after the other.
+                // Requests are in arrival order, so the rest are newer.
                 break;
             }
             if !std::mem::replace(&mut pending.is_answered, true) {
                 let Pending { connection, slot, places, .. } = *pending;
-                // What never left still may, while this leader is in office, to keep the numbers whole.
+                // Even an unsent request may still go to this leader, to keep the numbering free of gaps.
                 told.push(Resolution { connection, slot, places, replies: None });
             }
         }
         told
     }
 
-    /// Another epoch begins, or its leader became known: the numbers begin anew. Returns what is lost, and, if this node leads, what
-    /// it has to answer itself.
+    /// Restarts the numbering when a new epoch begins or its leader becomes known. Returns the requests with an unknown outcome
+    /// and, if this node is the leader, those that it must serve itself.
     pub(crate) fn begin_anew(&mut self, leads: bool) -> (Vec<Resolution>, Vec<Kept>) {
         let (left, front) = (self.left, self.front);
         let (mut lost, mut kept) = (Vec::new(), Vec::new());
@@ -213,8 +212,8 @@ impl ForwardedRequests {
             if pending.is_answered {
                 continue;
             }
-            // Stored once, and refused when it is repeated, a publish would be told that nothing was stored (P2): its producer
-            // repeats it under its number.
+            // A sent publish is not retried here: if it was stored and the retry were rejected, the producer would be told that
+            // nothing was stored (P2). The producer retries it with the same sequence number.
             let may_be_stored = number <= left && matches!(pending.request, Request::Publish(_));
             if may_be_stored || (number <= left && !pending.is_repeatable) {
                 lost.push(Resolution { connection, slot, places, replies: None });
@@ -228,7 +227,7 @@ impl ForwardedRequests {
         (lost, kept)
     }
 
-    /// Asserts what can be seen of the invariants.
+    /// Asserts the invariants that can be checked from the current state.
     pub(crate) fn check(&self) {
         self.assert_order();
         assert_eq!(self.bytes, self.pending.iter().map(|pending| held_bytes(&pending.request)).sum::<u64>());
@@ -245,13 +244,13 @@ fn held_bytes(request: &Request) -> u64 {
     (request.held_bytes() + size_of::<Pending>() - size_of::<Request>()) as u64
 }
 
-/// As many as a leader keeps answers for.
+/// Maximum pending requests, equal to the number of responses that the leader keeps per stream.
 pub(crate) const REQUESTS_MAX: usize = 4096;
-/// Their answers may be long, and wait at the leader until they are fetched.
+/// Maximum pending metadata requests. Their responses can be large, and the leader keeps them until acknowledged.
 const QUESTIONS_MAX: usize = 64;
-/// One message carries about as much, or one request.
+/// Approximate maximum size of a message. A larger request is sent alone.
 const MESSAGE_BYTES: u64 = 1 << 20;
-/// Without a word of the leader it is asked again: twice what its heartbeats take.
+/// Retransmission timeout: twice the leader's heartbeat interval.
 const ASK_AGAIN_MS: u64 = 200;
 
 #[cfg(test)]

@@ -1,8 +1,8 @@
-//! The side that answers: one stream from each process of another node, in the epoch that this node leads.
+//! The leader's side of forwarding: one stream per peer process, for the duration of this leadership.
 //!
 //! # Invariants
-//! 1. A number is taken once, and only after the one before it.
-//! 2. The answers of a stream are kept until its forwarder has them, and there are at most [`REQUESTS_MAX`] numbers between.
+//! 1. Each request number is accepted once, and in order.
+//! 2. Responses are kept until the forwarder acknowledges them; at most [`REQUESTS_MAX`] requests are unacknowledged.
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
@@ -13,15 +13,15 @@ use crate::api::request::Request;
 use crate::cluster::forward::message::ForwardBody;
 use crate::cluster::forward::requests::REQUESTS_MAX;
 
-/// Who forwards: a node's Raft id, and its process.
+/// Identifies a forwarder: its Raft id and its process incarnation.
 pub(crate) type StreamKey = (u64, u64);
 
-/// All streams of the present office.
+/// All streams of the current leadership.
 #[derive(Debug, Default)]
 pub(crate) struct Streams {
     all: BTreeMap<StreamKey, Stream>,
     of: BTreeMap<ConnectionId, StreamKey>,
-    /// Streams with something to say.
+    /// Streams with a message to send.
     unsaid: BTreeSet<StreamKey>,
     /// The number of connection ids that were handed out.
     connections: u64,
@@ -31,19 +31,19 @@ pub(crate) struct Streams {
 struct Stream {
     connection: ConnectionId,
     taken: u64,
-    /// Up to here the forwarder has the answers.
+    /// The highest number whose response the forwarder has acknowledged.
     answered: u64,
-    /// What is taken and not answered: numbers, and how many answers are missing.
+    /// Accepted but unanswered requests: the number, and how many replies are missing.
     waiting: VecDeque<(u64, u64)>,
-    /// Answers to the first of those.
+    /// The replies collected so far for the first of those.
     part: Vec<Reply>,
-    /// Answers that the forwarder may not have.
+    /// Responses that the forwarder has not acknowledged.
     answers: VecDeque<(u64, Vec<Reply>)>,
-    /// Up to here they were sent.
+    /// The highest number whose response has been sent.
     said: u64,
 }
 
-/// What a message brings that is new.
+/// The new requests in a message.
 #[derive(Debug)]
 pub(crate) struct Taken {
     pub(crate) connection: ConnectionId,
@@ -53,7 +53,7 @@ pub(crate) struct Taken {
 }
 
 impl Streams {
-    /// Takes what follows of a stream; `None` if there are too many streams of that node.
+    /// Accepts the next in-order requests of a stream. Returns `None` if that node has too many streams.
     pub(crate) fn take(&mut self, key: StreamKey, first: u64, answered: u64, requests: Vec<Request>) -> Option<Taken> {
         let is_new = !self.all.contains_key(&key);
         if is_new {
@@ -71,7 +71,7 @@ impl Streams {
         Some(Taken { connection: stream.connection, is_new, requests })
     }
 
-    /// Keeps answers of a stream's connection, which come in the order of its requests.
+    /// Buffers the replies for a stream's connection. They arrive in request order.
     pub(crate) fn collect(&mut self, connection: ConnectionId, replies: Vec<Reply>) {
         let Some(key) = self.of.get(&connection) else { return };
         let Some(stream) = self.all.get_mut(key) else { return };
@@ -97,17 +97,17 @@ impl Streams {
         Some((key, ForwardBody::Answers { taken: stream.taken, answers }))
     }
 
-    /// The connections that stand for other nodes, to be closed when leadership ends.
+    /// The virtual connections of the streams, to be closed when leadership ends.
     pub(crate) fn into_connections(self) -> impl Iterator<Item = ConnectionId> {
         self.of.into_keys()
     }
 
-    /// Connections that stand for other nodes.
+    /// The number of virtual connections.
     pub(crate) fn len(&self) -> usize {
         self.of.len()
     }
 
-    /// Asserts what can be seen of the invariants.
+    /// Asserts the invariants that can be checked from the current state.
     pub(crate) fn check(&self) {
         for stream in self.all.values() {
             let kept = stream.waiting.len() + stream.answers.len();
@@ -128,12 +128,12 @@ impl Stream {
     }
 
     fn take(&mut self, first: u64, answered: u64, requests: Vec<Request>) -> Vec<Request> {
-        // A forwarder cannot have more than there is.
+        // Clamp the ack to the responses that exist.
         let answered = answered.min(self.taken - self.waiting.len() as u64);
         while self.answers.pop_front_if(|(number, _)| *number <= answered).is_some() {}
         self.answered = self.answered.max(answered);
         if requests.is_empty() || first <= self.taken {
-            // It asks again, so some of what was said is lost.
+            // A retransmission means that some responses were lost, so resend them.
             self.said = self.answered;
         }
         self.said = self.said.max(self.answered);
@@ -163,7 +163,7 @@ impl Stream {
     }
 }
 
-/// What an answer takes in a message, about.
+/// The approximate encoded size of a reply.
 fn reply_bytes(reply: &Reply) -> usize {
     match &reply.result {
         Err(failure) => REPLY_BYTES + failure.message.len(),
@@ -173,13 +173,13 @@ fn reply_bytes(reply: &Reply) -> usize {
     }
 }
 
-/// About.
+/// Approximate size of a reply without its strings.
 const REPLY_BYTES: usize = 32;
-/// One message carries about as much, or one answer.
+/// Approximate maximum size of a message. It always holds at least one waiting response.
 const MESSAGE_BYTES: usize = 1 << 20;
-/// The connections of drivers have lower numbers.
+/// The first virtual connection id. Drivers use lower ids.
 pub(crate) const FIRST_CONNECTION: u64 = 1 << 63;
-/// Streams of one node in one epoch: each needs a start of its process.
+/// Maximum streams per node and epoch. Each new one takes a restart of that node's process.
 const STREAMS_MAX: usize = 64;
 
 #[cfg(test)]

@@ -1,4 +1,4 @@
-//! The bytes of version 1, and that nothing else is read.
+//! Golden bytes of version 1, and rejection of all other input.
 
 use bytes::{Bytes, BytesMut};
 use mortarmq_shard::record::NewRecord;
@@ -74,7 +74,7 @@ fn bytes_of(message: &ForwardMessage) -> Bytes {
     out.freeze()
 }
 
-/// The same bytes with a checksum that fits.
+/// The same bytes with a valid checksum.
 fn forged(mut bytes: Vec<u8>) -> Bytes {
     let end = bytes.len() - 4;
     let crc = crc32c::crc32c(&bytes[..end]);
@@ -118,8 +118,8 @@ fn p11_a_message_that_is_cut_goes_on_or_was_changed_is_refused() {
 
 #[test]
 fn p11_a_publish_that_the_log_could_not_be_read_with_is_refused_though_the_checksum_fits() {
-    // Goal: no peer can put into the log what stops every replica. Method: each byte of the command in turn, with a checksum
-    // that fits: what is still read is a publish to the topic that is named.
+    // Goal: no peer can put an entry into the log that stops every replica. Method: change each byte of the command in turn and
+    // fix the checksum; anything that still decodes is a publish to the named topic.
     let sent = message(ForwardBody::Ask { first: 1, answered: 0, requests: vec![publish()] });
     let whole = bytes_of(&sent);
     let mut refused = 0;

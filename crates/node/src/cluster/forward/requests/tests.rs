@@ -1,4 +1,4 @@
-//! One side against the other, over a network that loses, doubles and turns round.
+//! Runs the forwarder against the leader's side over a network that drops, duplicates and reorders messages.
 
 use mortarmq_shard::record::NewRecord;
 use mortarmq_shard::{PublishRun, PublishRunBuilder, Published};
@@ -76,7 +76,7 @@ fn p2_of_a_lost_office_only_what_may_have_left_is_unknown_and_the_rest_goes_to_t
     let Some(ForwardBody::Ask { first: 1, requests, .. }) = asks.poll() else { panic!("one is left") };
     assert_eq!(requests.len(), 1);
     push(&mut asks, 0, 3, Request::Metadata { names: Vec::new() });
-    // This node leads itself now: what never left before has left by now.
+    // This node is now the leader. The request that was unsent at the previous change has been sent since.
     let (lost, kept) = asks.begin_anew(true);
     assert_eq!((slots(&lost), kept.iter().map(|kept| kept.slot).collect::<Vec<_>>()), (vec![(2, false)], vec![3]));
     assert!(asks.poll().is_none());
@@ -104,7 +104,7 @@ proptest! {
         fates in prop::collection::vec((0_u8..5, 0_u8..4, 1_u32..3), 20..150),
     ) {
         let (mut asks, mut streams) = (ForwardedRequests::default(), Streams::default());
-        // What is on its way, to the leader and back; and what the leader has taken and not answered.
+        // Messages in flight to and from the leader, and the requests that it has accepted but not answered.
         let (mut there, mut back, mut open) = (Vec::new(), Vec::new(), Vec::new());
         let (mut pushed, mut taken, mut answered) = (0_u64, Vec::new(), Vec::new());
         let mut connection = None;
@@ -112,13 +112,13 @@ proptest! {
         for (step, (fate, which, count)) in (0_u64..).zip(fates.iter().copied().chain(healing)) {
             let is_healing = step >= fates.len() as u64;
             if !is_healing {
-                // It waits for two places, or one.
+                // The request occupies one or two slots.
                 push(&mut asks, step * 50, pushed, Request::Publish(run(0, 0, count)));
                 pushed += u64::from(count);
             }
             prop_assert!(asks.tick(at(step * 50), u64::MAX).is_empty());
             while let Some(body) = asks.poll() {
-                // 1: lost; 2: doubled.
+                // 1: dropped; 2: duplicated.
                 (0..[1, 0, 2, 1, 1][usize::from(fate)]).for_each(|_| there.push(body.clone()));
             }
             if !there.is_empty() {

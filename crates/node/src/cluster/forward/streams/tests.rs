@@ -1,4 +1,4 @@
-//! What the leader takes, and what not.
+//! Tests which forwarded requests the leader accepts.
 
 use super::{FIRST_CONNECTION, STREAMS_MAX, Streams};
 use crate::api::request::Request;
@@ -14,7 +14,7 @@ fn p3_an_earlier_process_of_a_forwarder_takes_nothing_from_a_later_one() {
     let second = streams.take((1, 11), 1, 0, asks(1)).expect("a stream");
     assert!(first.is_new && second.is_new && first.connection != second.connection);
     assert_eq!((first.requests.len(), second.requests.len()), (2, 1));
-    // What of the first comes late is known.
+    // A late message from the first process is deduplicated.
     let late = streams.take((1, 10), 1, 0, asks(3)).expect("a stream");
     assert_eq!((late.requests.len(), late.is_new), (1, false));
     assert_eq!(streams.take((1, 11), 3, 0, asks(1)).expect("a stream").requests.len(), 0, "2 is missing");
@@ -32,7 +32,7 @@ fn rule_9_a_node_has_so_many_streams_and_a_stream_so_many_numbers() {
     let other = streams.take((2, 0), 1, 0, asks(5000)).expect("another node");
     assert_eq!(other.requests.len(), super::REQUESTS_MAX);
     assert!(other.connection.get() >= FIRST_CONNECTION);
-    // A forwarder that says it has what was never said has none of it.
+    // An ack for responses that were never sent is ignored.
     assert!(streams.take((2, 0), 5000, u64::MAX, asks(1)).expect("a stream").requests.is_empty());
     streams.check();
 }
