@@ -1,4 +1,4 @@
-//! How long a message waits before it is delivered again.
+//! Exponential backoff with deterministic jitter: the delay before a redelivery.
 
 use mortarmq_types::{DeliveryId, Seq};
 

@@ -1,4 +1,4 @@
-//! The books of a path in a partition, which add up at every moment (P9).
+//! Message counters of a path in a partition, which balance at all times (P9).
 
 use mortarmq_types::{Cause, DropReason, Seq};
 

@@ -1,5 +1,5 @@
-//! How a delivery ends without an ack: its time ran out, it was refused or given back, its member went away. And when that
-//! was one time too many: the message is dead.
+//! Deliveries that end without an ack: lease expiry, nack, release or loss of the member. A message that has used up its attempts
+//! is dead-lettered.
 
 use mortarmq_types::{Attempt, Cause, ClusterTime, DeliveryId, DropReason, KeyHash, MemberId, Mutant, Seq};
 

@@ -1,4 +1,4 @@
-//! The entries of a path in a partition, by sequence, and what their leases have in common.
+//! The entries of a path in a partition, keyed by sequence, with the data that their leases share (tenures).
 
 use std::{
     ops::{Deref, DerefMut},

@@ -1,4 +1,4 @@
-//! One message below the path's position that is not settled.
+//! An entry: the state of one unsettled message that the path's position has passed.
 
 use mortarmq_types::{Attempt, Cause, ClusterTime, DeliveryId, KeyHash, LeaseTime, Mutant};
 

@@ -1,4 +1,4 @@
-//! Granting leases: what a member is given next. Here messages fall due and lose their worth: there are no timers for it.
+//! Granting leases: selects a member's next messages. Delays and TTLs are evaluated here, lazily, instead of by timers.
 
 use std::ops::Range;
 

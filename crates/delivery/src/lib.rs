@@ -1,18 +1,18 @@
-//! One path (consumer group) in one partition: leases, settles, retries, dead letters, order by key, and the books.
+//! Delivery state of one path (consumer group) in one partition: leases, settles, retries, dead letters, key order and counters.
 //!
-//! [`PathPartition`] is a pure state machine. It knows nothing of topics, disks or sockets, and has no clock: time, the
-//! group's settings and what is known of the messages come with every call, so that equal calls give equal states on
-//! every replica. It holds no payload and no entry for a message that was never offered: a backlog costs nothing here.
+//! [`PathPartition`] is a pure state machine, independent of topics, disks, sockets and clocks. Each call passes in the time, the
+//! group's settings and message metadata, so equal calls produce equal states on every replica. It stores no payloads and no
+//! entry for a message that was never offered, so a backlog costs no memory here. For each applied batch, a driver calls:
 //!
-//! How a driver calls it, once per applied batch:
+//! 1. [`PathPartition::end_due`], to end the leases that have expired at the batch's timestamp;
+//! 2. [`PathPartition::lease`], [`PathPartition::settle`] and [`PathPartition::end_member`], in command order;
+//! 3. [`PathPartition::next_due`], to learn when the next batch is needed even if no command arrives.
 //!
-//! 1. [`PathPartition::end_due`] ends the leases that ran out at the batch's stamp;
-//! 2. [`PathPartition::lease`], [`PathPartition::settle`] and [`PathPartition::end_member`], in the order of the commands;
-//! 3. [`PathPartition::next_due`] says when the next stamp is needed although no command arrives.
+//! Checkpoints take [`PathPartition::snapshot`] between batches and encode it elsewhere; [`PathPartition::decode`] restores it.
 //!
-//! A checkpoint asks for [`PathPartition::snapshot`] between two batches, and encodes it elsewhere; [`PathPartition::decode`] gives the same state back.
-//!
-//! Start reading at [`path_partition`] (the state and its invariants), then [`lease`], [`settle`] and [`ending`].
+//! Start at [`path_partition`] (state and invariants), then [`lease`], [`settle`] and [`ending`]. Other directories: `admin`
+//! (purge, seek, redrive, retention), `ordering` (key order, hot keys, poison messages), `collections` (compact maps and sets)
+//! and `snapshot` (the checkpoint encoding).
 
 mod backoff;
 mod entries;

@@ -1,33 +1,33 @@
 //! The state of one path in one partition.
 //!
 //! # Invariants
-//! 1. All entries lie between the start and the end of the replay, which is at least the position and not above what was
-//!    published (P10).
-//! 2. The leased entries are exactly those with a deadline, and those with a holder (P5).
+//! 1. All entries lie between `start` and `replay_end`, which is at least the position and not beyond the published messages
+//!    (P10).
+//! 2. The leased entries are exactly those with a deadline, and exactly those with a holder (P5).
 //! 3. The scheduled entries are exactly those with a due time.
-//! 4. Under key order the keyed entries are exactly those in a key's queue; otherwise no queue has any. While the order
-//!    changes, the new order holds below one message, and the former from there on. A queue has two parts: what is leased in
-//!    key order, and all else.
-//! 5. The ready messages are exactly the waiting ones that no earlier message of their key holds back, nor a lease of
-//!    their key that was granted in key order (P8).
-//! 6. Before a lease that was granted in key order, all that is unsettled in its key is leased to the same member, by
-//!    earlier deliveries of key order, or was brought back or fell due since and waits for that lease (P8).
-//! 7. The books balance (P9).
-//! 8. A message is on its first delivery, or on its first since a replay, exactly if there is none before; its live
-//!    delivery is younger than the one before, and no two live deliveries have one number (P7).
-//! 9. What is remembered of settles is consistent in itself, and names no live delivery (P6).
-//! 10. The held entries are exactly those among the held; each was delivered before (failure rule 3).
-//! 11. What is marked as settled ahead lies at or above the position, was published, and has no entry; with the entries
-//!     there it is what the position will skip.
-//! 12. The leased keys are exactly the keyed messages whose lease was granted in key order, and no others are in both parts.
-//! 13. The delayed messages that were skipped are as many as stand in the partition's schedule behind the due position, from
-//!     the due start to below the position, and have no entry (P4, P9). [`PathPartition::check_delayed`] asserts it: the
-//!     schedule is not part of this state. The due start lies between the start and the position.
-//! 14. What has a source has an entry: a redriven message until it is settled.
-//! 15. Retention's bound does not lie above the due start, and below it only leased and redriven messages are unsettled.
-//! 16. What is delivered alone is at its third attempt or a later one; its leases are exactly those among the lone leases.
-//! 17. Packed are only messages with a key that stand in its queue, behind its first entry. They have no entry, and count
-//!     like those (P8, P9).
+//! 4. Under key order, the keyed entries are exactly those in a key's queue; otherwise all queues are empty. During a change of
+//!    order, the new order applies below some sequence and the old one from there on. A queue has two parts: messages leased in
+//!    key order, and all others.
+//! 5. The ready messages are exactly the waiting ones that are blocked neither by an earlier message of their key nor by a lease
+//!    on their key that was granted in key order (P8).
+//! 6. Every unsettled message of a key that precedes a lease granted in key order is either leased to the same member by an
+//!    earlier key-ordered delivery, or was enqueued again or became due since and waits for that lease (P8).
+//! 7. The counters balance (P9).
+//! 8. A message has no previous delivery if and only if it is on its first delivery, or its first since a replay. Its live
+//!    delivery is newer than the previous one, and no two live deliveries have the same id (P7).
+//! 9. The record of recent settles is internally consistent and contains no live delivery (P6).
+//! 10. The held (unreadable) entries are exactly those in `held`; each has been delivered before (failure rule 3).
+//! 11. Every message in `settled_ahead` is at or above the position, was published and has no entry. These messages and the
+//!     entries at or above the position are exactly the ones that the position will skip.
+//! 12. `leased_keys` holds exactly the keyed messages leased in key order, and no message is in both parts of a queue.
+//! 13. `delayed` counts the skipped delayed messages: those in the partition's schedule after the due position, with a sequence
+//!     in `due_start..position`. They have no entry (P4, P9). [`PathPartition::check_delayed`] asserts this, because the schedule
+//!     is not part of this state. `due_start` lies between `start` and the position.
+//! 14. Every message in `sources` has an entry: it was redriven and is not yet settled.
+//! 15. The retention bound is not above `due_start`, and only leased and redriven messages are unsettled below it.
+//! 16. An isolated message is on its third or a later attempt; `lone_leases` holds exactly the leases of isolated messages.
+//! 17. A packed message has a key and is in that key's queue, after the key's first entry. It has no entry of its own, but is
+//!     counted like a message that has one (P8, P9).
 
 mod check;
 

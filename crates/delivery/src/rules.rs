@@ -1,4 +1,4 @@
-//! What every call brings along: the group's settings and the time.
+//! Inputs passed with every call: the group's settings and the current time.
 
 use mortarmq_types::{ClusterTime, LeaseTime};
 

@@ -1,11 +1,11 @@
-//! Which settles were answered lately, so that one repeated is answered the same way.
+//! Recent settles, remembered so that a repeated settle gets the same response.
 //!
-//! Deliveries that were leased together have consecutive sequences and numbers, and are mostly settled alike. They are
-//! kept as runs: one entry for any number of them.
+//! They are run-length encoded: deliveries leased together have consecutive sequences and ids and are usually settled the same
+//! way, so one entry covers any number of them.
 //!
 //! # Invariants
 //! 1. No delivery is in two runs.
-//! 2. Every run is in the age index exactly once, by its time of opening.
+//! 2. Every run is in the age index exactly once, under the time it was opened.
 
 use std::collections::BTreeSet;
 

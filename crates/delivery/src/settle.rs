@@ -1,5 +1,5 @@
-//! What a consumer says about a message it holds: done, refused, hopeless, given back, still at work. And what the broker says about
-//! one that it cannot read.
+//! Settling a delivery: a consumer acks, nacks, dead-letters, releases or extends it. The broker itself holds a message that it
+//! cannot read, and resumes it later.
 
 use mortarmq_types::{DeliveryId, Mutant, Seq};
 

@@ -1,84 +1,82 @@
-//! The bytes of a path in a partition, as a checkpoint keeps them.
+//! Checkpoint encoding of a path in a partition.
 //!
-//! Only facts that nothing else tells are stored. Every index (deadlines, holders, schedule, ready messages, key queues,
-//! ages of settles) is made anew, so that no damage can set an index against its entries. Equal states give equal bytes.
-//!
-//! All numbers are big-endian. The bytes carry no checksum: the section of the shard's image that holds them does.
+//! Only non-derivable data is stored. All indexes (deadlines, holders, schedule, ready messages, key queues, settle ages) are
+//! rebuilt on load, so corruption cannot make an index disagree with its entries. Equal states encode to equal bytes. Numbers are
+//! big-endian and times are in ms. There is no checksum here: the enclosing section of the shard snapshot has one.
 //!
 //! | field | bytes | meaning, unit | guards against |
 //! |---|---|---|---|
 //! | version | 1 | [`SNAPSHOT_VERSION`] | a layout that this build would misread (P11) |
-//! | order | 1 | the order in force: 0 none, 1 by key; 2 and 3 the same while the path is going over to it | a key queue where none was kept, or none where it was (P8) |
-//! | start | 8 | the first sequence owed, at least 1 | books that begin elsewhere (P9) |
-//! | position | 8 | all below was offered, dropped or skipped, sequence | messages skipped or offered again as new (P4, P10) |
-//! | replay_end | 8 | the highest position ever, at least `position` | a replay cut off, or first deliveries told as replays (P7) |
-//! | due | 8 | second position: when what it passed last fell due, cluster time, ms; 0 before the first | a delayed message due twice or never (P4) |
-//! | due_seq | 8 | that message | the same |
-//! | due_start | 8 | what the schedule holds below was never owed or is settled; in start..=position | a dropped message that comes all the same (P6) |
-//! | delayed | 8 | messages from there to below the position that stand in the partition's schedule behind the second one | the same (P9) |
-//! | delivered | 8 | messages acked | an entry lost with the bytes: delivered + dropped + dlq + entries + packed + delayed must be replay_end − start + again less what is to be replayed (P9) |
-//! | dropped | 7 × 8 | messages that left by a stated rule, by number of reason | counters that fall (P10) |
-//! | dlq | 8 | messages moved to the dead-letter topic | the same |
-//! | again | 8 | messages that the path was obliged to deliver once more | the same |
-//! | retries | 7 × 8 | deliveries after a message's first, by number of cause; 0 for `first` | counters that fall (P10) |
-//! | entry count | 8 | entries that follow | entries cut off at the end |
-//! | entries | n | unsettled messages that were offered or fell due, by rising sequence | a message forgotten (P4) |
-//! | packed key count | 8 | keys that follow, by rising hash | messages cut off |
-//! | packed | n | for each the key's hash (8), a count (8), and its packed messages by rising sequence | a message forgotten (P4), or delivered before its key's earlier ones (P8) |
-//! | run count | 8 | runs that follow | runs cut off at the end |
-//! | runs | n × 33 | settles that may be repeated, by rising delivery | a repeated ack refused after a restart (P6) |
-//! | mark count | 8 | marks that follow | marks cut off at the end |
-//! | marks | n × 8 | messages from `position` on that are settled: since the position moved back, or one by one, by rising sequence | a settled message offered (P6) |
-//! | move | 1 | what goes on: 0 nothing, 1 a purge, 2 a seek forwards, 3 a seek backwards | a purge that stops half-way (P4) |
-//! | to | 8 | if something goes on: where to | the same |
-//! | from | 8 | if something goes on: what lies below was looked at | the same |
-//! | reordering | 8 | if `order` is 2 or 3: what lies below stands as it says, the rest as before | a key that overtakes itself (P8) |
-//! | source count | 8 | sources that follow | sources cut off at the end |
-//! | sources | n × 16 | redriven messages, each one of the entries, by rising sequence, with their dead letters | bytes that are gone before their message is settled (P4) |
-//! | kept_from | 8 | retention has dropped what was unsettled below but for what is leased; at most `due_start` | what was dropped owed again (P6, P10) |
+//! | order | 1 | 0 none, 1 by key; 2 and 3 likewise, while changing to that order | spurious or missing key queues (P8) |
+//! | start | 8 | first sequence that the path must deliver, at least 1 | counters that start elsewhere (P9) |
+//! | position | 8 | all sequences below were offered, dropped or skipped | messages skipped or offered again as new (P4, P10) |
+//! | replay_end | 8 | highest position ever, ≥ `position` | a truncated replay; first deliveries reported as replays (P7) |
+//! | due | 8 | due position: cluster time of the last due message passed, or 0 | a delayed message due twice or never (P4) |
+//! | due_seq | 8 | sequence of that message | as above |
+//! | due_start | 8 | the schedule below is settled or never enqueued; in start..=position | delivering a dropped message (P6) |
+//! | delayed | 8 | messages of due_start..position in the partition's schedule after the due position | as above (P9) |
+//! | delivered | 8 | messages acked | a lost entry: see the balance below (P9) |
+//! | dropped | 7 × 8 | messages dropped by a documented rule, by reason number | decreasing counters (P10) |
+//! | dlq | 8 | messages moved to the dead-letter topic | as above |
+//! | again | 8 | messages that were enqueued again | as above |
+//! | retries | 7 × 8 | redeliveries, by cause number; 0 for `first` | decreasing counters (P10) |
+//! | entry count | 8 | number of entries | truncated entries |
+//! | entries | n | unsettled messages that were offered or became due, by ascending sequence | a lost message (P4) |
+//! | packed key count | 8 | number of keys, which follow by ascending hash | truncated messages |
+//! | packed | n | per key: hash (8), count (8), packed messages by ascending sequence | loss (P4) or reordering in a key (P8) |
+//! | run count | 8 | number of runs | truncated runs |
+//! | runs | n × 33 | settles that may be repeated, by ascending delivery id | a repeated ack rejected after a restart (P6) |
+//! | mark count | 8 | number of marks | truncated marks |
+//! | marks | n × 8 | sequences ≥ `position` settled singly or since a seek back, ascending | offering a settled message (P6) |
+//! | move | 1 | move in progress: 0 none, 1 purge, 2 seek forwards, 3 seek backwards | a purge that stops halfway (P4) |
+//! | to | 8 | during a move only: its target | as above |
+//! | from | 8 | during a move only: all sequences below were processed | as above |
+//! | reordering | 8 | if `order` is 2 or 3: the new order applies below, the old one from here | reordering in a key (P8) |
+//! | source count | 8 | number of sources | truncated sources |
+//! | sources | n × 16 | redriven entries and their dead letters, by ascending sequence | a payload deleted while unsettled (P4) |
+//! | kept_from | 8 | retention dropped all below, except leases; ≤ `due_start` | a dropped message enqueued again (P6, P10) |
 //!
-//! An entry:
+//! Balance: delivered + dropped + dlq + entries + packed + delayed = replay_end − start + again − messages still to be replayed.
 //!
+//! # Entry
 //! | field | bytes | meaning, unit | guards against |
 //! |---|---|---|---|
-//! | seq | 8 | the message, in start..replay_end | |
-//! | key_hash | 8 | its key, 0 without one | a later message of the key overtaking it (P8) |
-//! | size_bytes | 4 | key, headers and value, bytes | a byte window that is over- or undercounted |
-//! | expires_at | 8 | cluster time, ms; 0 = never | a message delivered after its worth |
-//! | fell_due | 8 | waiting only, else 0: cluster time, ms, at most `due`; 0 unless it was delayed and never delivered | a message of its key left before it (P8) |
-//! | attempt | 4 | this or the next attempt, at least 1 | attempts that start again |
-//! | cause | 1 | number of the cause of this or the next delivery | a delivery without explanation (P7) |
-//! | previous | 8 | the delivery before, 0 exactly for the causes `first` and `replayed` | the same (P7) |
-//! | given_back | 2 | releases in a row | a message that spins |
-//! | alone | 1 | 1 if it is delivered alone, from attempt 3 on | a message that kills its workers with its neighbours in their hands |
+//! | seq | 8 | the message's sequence, in start..replay_end | |
+//! | key_hash | 8 | hash of its key; 0 if none | a later message of the key overtaking it (P8) |
+//! | size_bytes | 4 | size of key, headers and value in bytes | a miscounted byte window |
+//! | expires_at | 8 | cluster time; 0 = never | delivery after the TTL |
+//! | fell_due | 8 | cluster time, ≤ `due`; 0 unless waiting, delayed and never delivered | being overtaken within its key (P8) |
+//! | attempt | 4 | the current or next attempt, at least 1 | a reset attempt count |
+//! | cause | 1 | cause number of the current or next delivery | an unexplained delivery (P7) |
+//! | previous | 8 | the previous delivery; 0 exactly for the causes `first` and `replayed` | as above (P7) |
+//! | given_back | 2 | consecutive releases | a tight redelivery loop |
+//! | alone | 1 | 1 if isolated, from attempt 3 on | a poison message crashing workers that hold other messages |
 //! | state | 1 | 0 waiting, 1 scheduled, 2 leased, 3 held | |
-//! | due | 8 | scheduled only: cluster time, ms | a retry that never comes (P4) |
-//! | delivery_id | 8 | leased only: younger than `previous`, unique | a late settle taken for this delivery's (P5) |
-//! | member | 8 | leased only: who holds it | a lease that outlives its session |
-//! | grant | 1 | leased only: 0 push, 1 pull | credit returned that was never taken |
-//! | deadline | 8 | leased only: lease time, ms | a lease that never ends (P4) or ends early (P5) |
-//! | ordered | 1 | leased only: 1 if granted in key order | a key that resumes in its middle (P8) |
-//! | granted_at | 8, 8 | leased only: leader epoch and commit index of the command | a message sent again as of another run of its key (P8) |
+//! | due | 8 | scheduled only: cluster time | a retry that never happens (P4) |
+//! | delivery_id | 8 | leased only: newer than `previous`, unique | a late settle applied to this delivery (P5) |
+//! | member | 8 | leased only: the holder | a lease that outlives its session |
+//! | grant | 1 | leased only: 0 push, 1 pull | returning credit that was never taken |
+//! | deadline | 8 | leased only: lease time | a lease that never ends (P4) or ends early (P5) |
+//! | ordered | 1 | leased only: 1 if granted in key order | a key that resumes in the middle of its queue (P8) |
+//! | granted_at | 8, 8 | leased only: the command's epoch and commit index | a resend tied to another run of its key (P8) |
 //!
-//! A packed message waits behind the entries of its key and was never delivered:
-//!
+//! # Packed message (queued after its key's entries, never delivered)
 //! | field | bytes | meaning, unit | guards against |
 //! |---|---|---|---|
-//! | seq | 8 | the message, in start..replay_end, above the first entry of its key | |
-//! | size_bytes | 4 | key, headers and value, bytes | a byte window that is over- or undercounted |
-//! | flags | 1 | bit 0: it expires; bit 1: it was delayed; bit 2: it is owed once more | a cause that is not true (P7) |
-//! | expires_at | 8 | if it expires: cluster time, ms, not 0 | a message delivered after its worth |
-//! | fell_due | 8 | if it was delayed: cluster time, ms, 1 to `due` | another order among keys |
+//! | seq | 8 | the message's sequence, in start..replay_end, above the first entry of its key | |
+//! | size_bytes | 4 | size of key, headers and value in bytes | a miscounted byte window |
+//! | flags | 1 | bit 0: has a TTL; bit 1: was delayed; bit 2: was enqueued again | a wrong cause (P7) |
+//! | expires_at | 8 | only with a TTL: cluster time, not 0 | delivery after the TTL |
+//! | fell_due | 8 | only if it was delayed: cluster time, 1 to `due` | a different order among keys |
 //!
-//! A run:
-//!
+//! # Run
 //! | field | bytes | meaning, unit | guards against |
 //! |---|---|---|---|
-//! | first_delivery | 8 | the lowest delivery of the run | |
-//! | first_seq | 8 | its message, in start..replay_end | an answer given to another message |
-//! | count | 8 | deliveries and messages, at least 1 | runs that overlap |
+//! | first_delivery | 8 | lowest delivery id of the run | |
+//! | first_seq | 8 | sequence of that delivery's message, in start..replay_end | a response for the wrong message |
+//! | count | 8 | number of deliveries and messages, at least 1 | overlapping runs |
 //! | kind | 1 | 0 ack, 1 nack, 2 release, 3 dead letter | a settle repeated as another kind |
-//! | opened | 8 | when the oldest was settled, cluster time, ms | a window of less than a minute |
+//! | opened | 8 | cluster time of the oldest settle | a window shorter than a minute |
 
 mod entries;
 mod moves;

@@ -1,10 +1,10 @@
-//! What the leases of a path have in common, kept once: who holds them, how they were asked for, and in which epoch.
+//! Interning of lease data. A tenure stores once the fields that many leases share: member, grant type (push or pull) and epoch.
 //!
-//! A path may have 65,536 live leases and more, but they are held by at most some thousands of members. Of what a lease says of
-//! its holder, it keeps the number of a tenure, and the lower half of the commit index that granted it.
+//! A path can have 65,536 live leases or more, but at most a few thousand members hold them. To identify its holder and grant, a
+//! lease stores only a tenure number and the lower half of the commit index that granted it.
 //!
 //! # Invariants
-//! 1. Each tenure has one number, and a number is free exactly if no live lease has it.
+//! 1. Each tenure has one number, and a number is free if and only if no live lease uses it.
 
 use std::collections::BTreeMap;
 

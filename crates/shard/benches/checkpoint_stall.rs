@@ -1,5 +1,5 @@
-//! How long the loop is held up by a checkpoint: an image of a state with a million entries is taken, and while it lives,
-//! and is encoded elsewhere, work goes on that touches every partition. Prints the longest step with and without an image.
+//! Measures how long a checkpoint stalls the shard loop. Takes a snapshot of a state with a million entries and, while another
+//! thread encodes it, applies work that touches every partition. Prints the longest step with and without a snapshot.
 //!
 //! `cargo bench -p mortarmq-shard --bench checkpoint_stall`; the goal is 2 ms.
 

@@ -1,4 +1,4 @@
-//! What a delayed message costs in memory: a million are published, and the resident size before and after is compared.
+//! Measures memory per delayed message: publishes a million and compares the resident set size before and after.
 //!
 //! `cargo bench -p mortarmq-shard --bench delayed_memory`, on Linux.
 

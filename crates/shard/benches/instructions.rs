@@ -1,8 +1,8 @@
-//! How many instructions commands cost when they are applied, 64 messages in a batch as under load: publish, deliver and
-//! settle, and building the batch. A count over its limit fails.
+//! Instruction counts for applying publish, deliver and settle commands and for building a batch, with 64 messages per batch as
+//! under load. A count above its limit fails the benchmark.
 //!
-//! `cargo bench --profile instructions -p mortarmq-shard --bench instructions`; docs/performance.md says what is needed, and
-//! how a limit is set anew.
+//! `cargo bench --profile instructions -p mortarmq-shard --bench instructions`; docs/performance.md lists the prerequisites and
+//! explains how to update a limit.
 
 #![allow(
     missing_docs,

@@ -1,6 +1,6 @@
-//! How long the loop is held up when an operator moves a group over ten million messages: seeks both ways and a purge, with
-//! and without tens of thousands of messages that were offered and are not settled. Prints the median and the longest
-//! batch of each, the ones with which it goes on among them.
+//! Measures how long the shard loop stalls when a group is moved over ten million messages: seeks in both directions and a purge,
+//! with and without tens of thousands of offered, unsettled messages. Prints the median and the longest batch of each case,
+//! including the follow-up batches that continue the move.
 //!
 //! `cargo bench -p mortarmq-shard --bench seek_stall`; no batch should take 2 ms.
 

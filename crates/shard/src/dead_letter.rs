@@ -1,21 +1,21 @@
-//! Dead letters: what the broker adds to a message that left its path, and how large that makes it.
+//! Dead letters: the headers that the broker adds to a dead-lettered message, and the resulting size.
 //!
-//! Apply never sees a message's bytes. It says where they lie and what is added to them ([`Envelope`]); the segment
-//! writer copies them. So that windows of bytes stay right, the size of the dead letter is arithmetic: the size of its
-//! source, which the path knows, and the names and values of the headers that are added.
+//! Apply never reads a payload. It emits the record's location and the headers to add ([`Envelope`]); the segment writer makes
+//! the copy. To keep byte windows accurate, the size is computed from the source's size, which the path knows, plus the added
+//! header names and values. These headers follow the message's own; if a name occurs twice, the last one is the broker's.
 //!
 //! | header | value |
 //! |---|---|
-//! | `mortarmq-dlq-path` | the path it died on, `topic/group` |
-//! | `mortarmq-dlq-partition` | its partition there |
-//! | `mortarmq-dlq-sequence` | its sequence there |
-//! | `mortarmq-dlq-attempts` | attempts made |
-//! | `mortarmq-dlq-reason` | the cause that ended the last one, or `rejected` |
-//! | `mortarmq-dlq-error` | the error text that its consumer gave with the last settle; empty if it gave none |
-//! | `mortarmq-dlq-delivery` | the delivery that it died by: a redrive follows it. 0 if its record could not be read when it died: then there is nothing to redrive |
-//! | `mortarmq-dlq-path-id` | the number of that path, which no later group of the same name has |
+//! | `mortarmq-dlq-path` | the original path, `topic/group` |
+//! | `mortarmq-dlq-partition` | the original partition |
+//! | `mortarmq-dlq-sequence` | the original sequence |
+//! | `mortarmq-dlq-attempts` | number of attempts made |
+//! | `mortarmq-dlq-reason` | the cause that ended the last attempt, or `rejected` |
+//! | `mortarmq-dlq-error` | the error text from the consumer's last settle; empty if none |
+//! | `mortarmq-dlq-delivery` | id of the final delivery, which a redrive follows as its previous delivery |
+//! | `mortarmq-dlq-path-id` | id of the original path, which no later group of the same name shares |
 //!
-//! They stand behind the message's own headers. Where a name stands twice, the last is the broker's.
+//! `mortarmq-dlq-delivery` is 0 if the record was unreadable when it was dead-lettered; there is then nothing to redrive.
 
 use mortarmq_delivery::{Death, Ended};
 use mortarmq_types::{Attempt, DeliveryId, Partition, PathId, Seq};

@@ -1,7 +1,7 @@
-//! The initial values of the cluster: written to the catalog by its first leader, changed only by a command.
+//! Cluster defaults: written to the catalog by the first leader, and changed only by a command.
 //!
-//! They are the settings of topics and groups that name none of their own, and bounds of the shard. One table of keys and
-//! ranges serves the configuration of a node, `defaults set` and its route.
+//! They comprise the settings for topics and groups that specify none, and the shard's limits. One table of keys and ranges
+//! serves the node configuration, `defaults set` and its admin API route.
 
 use crate::settings::{AGE_MAX_MS, Range, Setting, SettingError, TopicSettings, nearest_of};
 use serde_json::{Map, Value};

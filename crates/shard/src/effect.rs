@@ -1,4 +1,4 @@
-//! What apply asks its driver to do. Effects of one batch are in order; none of them is needed for the state itself.
+//! Effects: the actions that apply asks its driver to perform. A batch's effects are ordered; the state depends on none of them.
 
 use crate::command::Grant;
 use crate::dead_letter::Envelope;

@@ -1,7 +1,7 @@
-//! Idempotency keys (P3): what makes a publish under one key of a topic happen once, whoever sends it.
+//! Idempotency keys (P3): deduplicate publishes to a topic that carry the same key, from any producer.
 //!
-//! A key is known by a hash. Inside its window a publish under it is answered as the first was, whatever its bytes. It is
-//! kept at least a minute, and up to `idempotency_window_ms` while there is room.
+//! Keys are stored as hashes. Within the window, a publish with a known key gets the first publish's response, whatever its
+//! content. A key is kept for at least a minute, and up to `idempotency_window_ms` while capacity allows.
 
 use imbl::OrdMap;
 use mortarmq_types::{ClusterTime, CommitIndex, Partition, Seq};

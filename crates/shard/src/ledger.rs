@@ -1,22 +1,22 @@
-//! The history of deliveries: what a trace reads. Kept per partition, apart from the records.
-//!
-//! An event speaks of a run of consecutive messages whose deliveries were alike, so that a busy path costs a few bytes
-//! per message. The live state does not depend on it.
+//! The ledger: the delivery history that a trace reads. It is stored per partition, separately from the records, and the live
+//! state does not depend on it. Events are run-length encoded: one covers consecutive messages with similar deliveries, so a busy
+//! path costs a few bytes per message.
 //!
 //! | field | bytes | meaning |
 //! |---|---|---|
-//! | version | 1 | [`LEDGER_VERSION`]; an unknown one is refused (P11) |
+//! | version | 1 | [`LEDGER_VERSION`]; an unknown version is rejected (P11) |
 //! | kind | 1 | 1 leased, 2 extended, 3 lease ended, 4 acked, 5 dead, 6 dropped, 7 redriven, 8 replayed |
-//! | cause | 1 | why it was delivered (leased), why it ended (lease ended), what ended the last attempt (dead; 0: its consumer said so), number of the reason (dropped); 0 otherwise |
-//! | path | 8 | which obligation |
-//! | first_seq, count | 8, 4 | the messages; of dropped and replayed ones up to 2³² − 1 in one event |
-//! | first_delivery | 8 | the delivery of the first; the others follow. 0 if no delivery is meant (dropped, replayed) |
-//! | attempt | 4 | of each |
-//! | member | 8 | who held it |
-//! | previous | 8 | the delivery that this one follows (leased, dropped, redriven; runs of one only); 0 for none |
+//! | cause | 1 | leased, lease ended: its cause; dead: the last attempt's, 0 if rejected; dropped: reason number; else 0 |
+//! | path | 8 | the path's id |
+//! | first_seq, count | 8, 4 | the range of messages; up to 2³² − 1 in one dropped or replayed event |
+//! | first_delivery | 8 | delivery id of the first message; the others are consecutive. 0 if there is none (dropped, replayed) |
+//! | attempt | 4 | the attempt of each delivery |
+//! | member | 8 | the lease holder |
+//! | previous | 8 | the preceding delivery (leased, dropped, redriven; runs of one only); 0 for none |
 //! | time, wall | 8, 8 | cluster time of the batch; the leader's wall clock, for display |
-//! | commit_index, epoch | 8, 8 | the command |
-//! | detail | n | UTF-8: the error text of a nack; of a dead message, where its dead letter is, and the error text; of a redriven one, which dead letter it was, and of that, what it became |
+//! | commit_index, epoch | 8, 8 | log position of the command |
+//! | detail | n | UTF-8. Nack: the error text. Dead message: the location of its dead letter, and the error text. |
+//! | | | Redriven message: the dead letter it came from. Redriven dead letter: the message it became. |
 
 use bytes::{Buf, BufMut, Bytes, BytesMut};
 use mortarmq_delivery::Death;

@@ -1,11 +1,11 @@
-//! The replicated state machine of one shard: topics, partitions, producer windows, paths and their deliveries.
+//! The replicated state machine of one shard: topics, partitions, producer windows, paths (consumer groups) and their deliveries.
 //!
-//! It knows nothing of Raft, disks or sockets. [`Shard::apply`] is a pure function of the state and one committed batch:
-//! no clock, no randomness, no I/O, no node configuration. It answers with one [`Outcome`] per command and a list of
-//! [`Effect`]s for the driver to carry out.
+//! The crate is independent of Raft, disks and sockets. [`Shard::apply`] is a pure function of the state and one committed batch:
+//! no clock, randomness, I/O or node configuration. It returns one [`Outcome`] per command and [`Effect`]s for the driver to run.
 //!
-//! Reading order: [`command`] (what may change), [`state`] (what there is), [`mod@apply`] (one file per command),
-//! [`outcome`] and [`effect`] (what comes out), [`dead_letter`] (what is added to a dead message), [`mod@image`] (what a checkpoint keeps), [`record`] (the bytes of a message), [`ledger`] (what a trace reads).
+//! Reading order: [`command`] (inputs), [`state`] (data and invariants), [`mod@apply`] (one file per command), [`outcome`] and
+//! [`effect`] (outputs), [`dead_letter`] (dead-letter headers), `snapshot` (checkpoint format), [`record`] (message format),
+//! [`ledger`] (delivery history for traces).
 
 pub mod apply;
 pub mod command;

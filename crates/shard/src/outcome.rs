@@ -1,4 +1,4 @@
-//! What apply answers: one [`Outcome`] per command. Refusals are data; their text and code are made at the edge.
+//! Results of apply: one [`Outcome`] per command. Rejections are plain data; the protocol layer adds their text and error code.
 
 use crate::names::NameError;
 use mortarmq_types::{MemberId, Partition, PathId, ProducerSeq, Seq, TopicIncarnation};

@@ -1,8 +1,8 @@
-//! Producer windows (P3): what makes a retried publish the same publish.
+//! Producer deduplication windows (P3), which make a retried publish idempotent.
 //!
-//! A line of numbers belongs to (topic, partition as it stands in the request, producer). It remembers, for its newest
-//! numbers, where each message went and a hash of its content, so that a retry gets the first answer and two producers
-//! with one identity are told apart.
+//! A producer stream is identified by (topic, partition as given in the request, producer). For its newest sequence numbers it
+//! remembers where each message was stored and a hash of its content, so that a retry gets the original response and two
+//! producers that share an id are detected.
 
 use mortarmq_types::{ClusterTime, Partition, ProducerId, ProducerSeq, Seq};
 use std::collections::{BTreeMap, BTreeSet, VecDeque};

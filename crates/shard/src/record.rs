@@ -1,13 +1,13 @@
-//! The bytes of one message as journal, peer frame and segment carry them: made once at the edge, never re-encoded.
+//! Record format: one message as stored in the journal, peer frames and segments. Encoded once on arrival and never re-encoded.
 //!
 //! | field | bytes | meaning, and the fault it guards against |
 //! |---|---|---|
-//! | version | 1 | [`RECORD_VERSION`]; an unknown one is refused, not guessed at (P11) |
-//! | flags | 1 | bit 0: the body holds a headers block |
-//! | producer_id | 8 | big-endian; given back in every delivery, so that a consumer can tell who sent it |
+//! | version | 1 | [`RECORD_VERSION`]; an unknown version is rejected, not guessed at (P11) |
+//! | flags | 1 | bit 0: the body contains a headers block |
+//! | producer_id | 8 | big-endian; included in every delivery, so that a consumer can identify the sender |
 //! | producer_seq | 8 | big-endian |
 //! | body | n | key, headers, value: exactly the bytes that PUB carried and MSG will carry |
-//! | checksum | 4 | CRC32C of everything before it, little-endian: a flipped bit anywhere on the way is found |
+//! | checksum | 4 | CRC32C of all preceding bytes, little-endian: detects a bit flip anywhere end to end |
 
 use bytes::{BufMut, Bytes, BytesMut};
 use hash32::Hasher as _;

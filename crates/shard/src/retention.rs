@@ -1,16 +1,16 @@
-//! How long messages are kept, and which of them may go.
+//! Retention policy: how long messages are kept, and which can be removed.
 //!
-//! A topic keeps each message for `retention_ms`, and of each partition the newest `retention_bytes`; what is older, or
-//! beyond, goes with a `Trim`, whether it is settled or not. With `keep_settled: false` goes also what every path has settled.
-//! A dead-letter topic keeps its messages as its source does.
+//! A topic keeps each message for `retention_ms`, and the newest `retention_bytes` of each partition. A `Trim` removes messages
+//! beyond either limit, settled or not. With `keep_settled: false`, it also removes messages that every path has settled. A
+//! dead-letter topic uses the retention of its source.
 //!
-//! Apply looks at these rules itself, at the moment of the command: a `Trim` says only how far it is to go at most.
+//! Apply evaluates these rules itself when the command is applied: a `Trim` gives only an upper bound.
 //!
 //! # Invariants
-//! 1. What a partition keeps begins not above the next message to come, and never goes back (P10).
-//! 2. Nothing is delayed below it, and no path's bound lies below it.
-//! 3. The marks lie not below it and not above the last message; their bytes, and those of what is gone, are some of the
-//!    partition's.
+//! 1. A partition's first retained sequence is at most the next sequence to be assigned, and never decreases (P10).
+//! 2. No delayed message and no path's retention bound is below the first retained sequence.
+//! 3. The marks lie between the first retained sequence and the last message. Their byte counts, and the count of removed bytes,
+//!    do not exceed the partition's total.
 
 use crate::names::source_name;
 use crate::settings::{Defaults, Setting};

@@ -1,13 +1,13 @@
-//! What of a partition falls due later: the messages that were published with a delay.
+//! A partition's delay queue: the messages that were published with a delay.
 //!
 //! # Invariants
-//! 1. Both maps hold the same messages, each once, and no message beyond the partition's last.
-//! 2. A message stays until it has fallen due for every path of the topic; without paths, until it is due. Who reads it
-//!    skips what stands here and is still ahead of him, whatever the order in which he reads the rest.
+//! 1. Both maps hold the same messages, each once, and none beyond the partition's last sequence.
+//! 2. A message stays until it has become due for every path of the topic or, with no paths, until it is due. A path skips the
+//!    messages here that are still ahead of its due position, in whatever order it reads the others.
 //!
-//! A message of which every path has been told is one like any other: who comes later reads it in the order of sequences.
-//! There are at most `max_delayed_per_partition` of them (failure rule 9). Both maps lie in chunks: full ones, as a million of these
-//! must not cost much more than what is known of them, and an image shares them.
+//! Once every path has passed it, a delayed message is an ordinary message: a path created later reads it in sequence order. The
+//! schedule holds at most `max_delayed_per_partition` messages (failure rule 9). Both maps use full chunks, so that a million
+//! messages cost little more than their metadata, and a snapshot shares the chunks.
 
 use mortarmq_delivery::{ChunkedMap, Delayed, DuePosition, MessageMeta};
 use mortarmq_types::{ClusterTime, Seq};

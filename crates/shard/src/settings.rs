@@ -1,7 +1,7 @@
-//! Topic and group settings: one table of keys, ranges and defaults, and the values made from it.
+//! Topic and group settings: one table of keys, ranges and defaults, and the typed values built from it.
 //!
-//! The same keys stand in DECLARE and SUB options, in `--set KEY=VALUE`, in HTTP bodies and in `describe`. All values are
-//! whole numbers, `true`/`false`, or one of two words; they travel in commands as `(Setting, u64)`.
+//! The same keys are used in DECLARE and SUB options, `--set KEY=VALUE`, HTTP bodies and `describe`. Every value is an integer,
+//! `true`/`false`, or one of two names; commands carry them as `(Setting, u64)`.
 
 pub use crate::defaults::Defaults;
 use mortarmq_delivery::{Order, PathRules};

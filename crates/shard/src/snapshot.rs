@@ -1,35 +1,35 @@
-//! An image of the state: what a checkpoint writes, and what a shard begins with again.
+//! State snapshots: the data that a checkpoint writes and a shard restarts from.
 //!
-//! [`Shard::snapshot`] takes little more than pointers, so the loop goes on at once; what it changes while the image lives is
-//! copied first, piece by piece. [`StateSnapshot::encode`] runs on another thread. [`Shard::from_snapshot`] gives back the state that the
-//! image was taken of, or names the section that is damaged.
+//! [`Shard::snapshot`] is copy-on-write and clones little more than pointers, so the loop continues immediately; data that
+//! changes while the snapshot exists is copied in small pieces. [`StateSnapshot::encode`] runs on another thread.
+//! [`Shard::from_snapshot`] restores the original state, or reports which section is corrupt.
 //!
-//! Only facts that nothing else tells are stored: names, the groups of a topic, timers, indexes and sums are made anew.
-//! Equal states give equal bytes, on every replica, so that images can be compared by a hash.
+//! Only non-derivable data is stored: name lookups, a topic's groups, timers, indexes and sums are rebuilt on load. Equal states
+//! encode to equal bytes on every replica, so snapshots can be compared by hash.
 //!
 //! # Layout
 //! All numbers are big-endian.
 //!
 //! | field | bytes | meaning | guards against |
 //! |---|---|---|---|
-//! | magic | 4 | `MMQI` | another file taken for an image |
-//! | version | 1 | [`SNAPSHOT_VERSION`]; an unknown one is refused | a layout that this build would misread (P11) |
+//! | magic | 4 | `MMQI` | another file mistaken for a snapshot |
+//! | version | 1 | [`SNAPSHOT_VERSION`]; an unknown version is rejected | a layout that this build would misread (P11) |
 //! | sections | n | one for the shard; each topic with its partitions and producers; each path with its partitions | |
 //!
 //! A section:
 //!
 //! | field | bytes | meaning | guards against |
 //! |---|---|---|---|
-//! | kind | 1 | 1 shard, 2 topic, 3 partition, 4 producers, 5 path, 6 path partition | sections in the wrong place |
-//! | owner | 8 | incarnation of the topic or number of the path; 0 for the shard | the same |
-//! | number | 2 | partition; 0 where there is none | the same |
-//! | length | 8 | bytes of the body | reading on in the wrong place |
+//! | kind | 1 | 1 shard, 2 topic, 3 partition, 4 producers, 5 path, 6 path partition | misplaced sections |
+//! | owner | 8 | topic incarnation or path id; 0 for the shard | as above |
+//! | number | 2 | partition; 0 if not applicable | as above |
+//! | length | 8 | size of the body in bytes | reading on from the wrong offset |
 //! | body | n | see [`head`], [`topic`], [`path`] | |
-//! | checksum | 4 | CRC32C of all fields before | damage of any byte (P11) |
+//! | checksum | 4 | CRC32C of all preceding fields | corruption of any byte (P11) |
 //!
-//! The order is fixed and the shard's section lists topics and paths, so a section that is missing, twice or too many is
-//! found. Bodies are checked field by field on top: what is accepted passes [`Shard::check`], and no command that follows
-//! can break an assertion by what the image said.
+//! The section order is fixed and the shard section lists all topics and paths, so a missing, duplicate or extra section is
+//! detected. Bodies are also validated field by field: an accepted snapshot passes [`Shard::check`], and its contents cannot make
+//! a later command fail an assertion.
 
 pub mod head;
 pub mod path;

@@ -1,4 +1,4 @@
-//! Why a message is delivered, and why it left a path: the words of promises P4 and P7.
+//! Delivery causes and drop reasons: why a message is delivered and why it left a path (guarantees P4 and P7).
 
 /// Declares an enum whose variants have a stable number and a stable word.
 macro_rules! words {

@@ -1,4 +1,4 @@
-//! What names things: shards, nodes, topics, partitions, paths, members, producers, keys.
+//! Identifiers of shards, nodes, topics, partitions, paths, members, producers and keys.
 
 use crate::numbers::{number, step};
 

@@ -1,8 +1,8 @@
-//! Positions and quantities of MortarMQ, and their text forms.
+//! Newtypes for MortarMQ's positions, identifiers and quantities, and their text forms.
 //!
-//! This is the lowest crate: it knows nothing of any other and holds no logic. A plain `u64` can be a sequence, a
-//! delivery number or a time; the types here keep the compiler between them. Read [`position`] first (what orders
-//! things), then [`identity`] (what names things), [`time`], and [`cause`] (why a delivery ended or a message left).
+//! This is the lowest crate: it depends on no other and holds no logic. A plain `u64` could be a sequence, a delivery id or a
+//! time; these types let the compiler catch a mix-up. Read [`position`] first (ordering), then [`identity`] (ids), [`time`] and
+//! [`cause`] (why a delivery ended or a message was dropped). `mutants` lists the bugs for mutation testing.
 
 mod numbers;
 

@@ -1,7 +1,7 @@
-//! Planted bugs: each breaks one rule on purpose, so that it is known that the simulator and the judge would notice.
+//! Mutation testing: each mutant is a deliberate bug that breaks one rule, to show that the simulator and the checker detect it.
 //!
-//! They are there with the feature `mutants` only, and one at most is chosen, at run time. Without the feature
-//! [`Mutant::is_on`] is `false` for the compiler, and nothing of a bug is in the binary.
+//! Mutants are compiled in only with the `mutants` feature, and at most one is selected, at run time. Without the feature,
+//! [`Mutant::is_on`] is `false` at compile time and the binary contains no mutant code.
 
 #[cfg(feature = "mutants")]
 use std::sync::atomic::{AtomicU8, AtomicU64, Ordering};

@@ -1,4 +1,4 @@
-//! The macro behind every number type: one definition of how they are made, read and printed.
+//! The macro that defines every numeric newtype: construction, access and formatting.
 
 /// Declares a newtype over an unsigned integer with the traits that all positions and quantities share.
 macro_rules! number {

@@ -1,4 +1,4 @@
-//! What orders things: sequences, commit indexes, epochs, delivery numbers.
+//! Ordered positions: sequences, commit indexes, epochs and delivery ids.
 
 use crate::numbers::{number, step};
 

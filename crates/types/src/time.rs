@@ -1,4 +1,4 @@
-//! Times of four clocks that must never be mixed. All are milliseconds.
+//! Timestamp types for four clocks that must never be mixed. All are in milliseconds.
 
 use crate::numbers::number;
 

@@ -1,24 +1,24 @@
-//! An operator's acts on a path: it is purged, or its position moves.
+//! Purge and seek: admin operations that empty a path or move its position.
 //!
-//! What was never offered is dropped, or owed once more, by arithmetic: the position moves and the counters follow. Every
-//! unsettled message that was offered is a step, and a call takes only so many. What is left goes on with
-//! [`PathPartition::go_on`], at the next stamps, and until then the path leases nothing: it is not yet where it is to be.
+//! Messages that were never offered are dropped or enqueued again by arithmetic: the position moves and the counters follow. Each
+//! offered, unsettled message costs one step, and a call has a step budget. [`PathPartition::go_on`] continues the remainder in
+//! later batches. The path grants no leases until the move is complete.
 //!
-//! - **Purge**: all that is unsettled up to the end is dropped. A live delivery of it ends, and a settle that comes later
-//!   changes nothing: the operator wants the path empty, and says so once.
-//! - **Seek forwards**: what lies below the target and is not leased is dropped. What is leased goes on as usual: it may
-//!   be acked, and comes again if it is not. Only what fails before the move came by is dropped with the rest.
-//! - **Seek backwards**: from the target up to what was ever offered, everything that is settled is owed once more, at
-//!   attempt 1; so is what gets settled before the move is done. What is unsettled stays as it is, and a lease goes on. The
-//!   position passes all of it again in the order of the sequences, and a message joins its key's queue when the position
-//!   comes to it: it waits for what is leased of its key, and what waits behind it waits for it (P8).
+//! - **Purge** drops every unsettled message up to the end. Live deliveries end and a late settle has no effect, so one purge is
+//!   enough to empty the path.
+//! - **Seek forwards** drops the messages below the target that are not leased. A leased message continues as usual: it can be
+//!   acked, and is redelivered otherwise. It is dropped only if its delivery fails before the move reaches it.
+//! - **Seek backwards** enqueues again, at attempt 1, every settled message from the target up to the highest one ever offered,
+//!   including those settled while the move is in progress. Unsettled messages and leases are unchanged. The position passes the
+//!   range again in sequence order, and a message joins its key's queue when the position reaches it: it waits for leased
+//!   messages of its key, and the messages queued after it wait for it (P8).
 //!
-//! A delayed message that is not due for the path is unsettled like any other, and each that stands in the partition's
-//! schedule among what the position has passed is a step too. What is dropped of them stays in the schedule, for other
-//! paths and for a seek back: the due start says that it is nothing to this path. A seek backwards over it owes it once
-//! more, when it is due: nothing comes before its time.
+//! A delayed message that is not yet due for the path counts as unsettled, and each one in the partition's schedule that the
+//! position has passed also costs a step. A dropped delayed message stays in the schedule for other paths and for a later seek
+//! backwards; `due_start` records that it no longer concerns this path. A seek backwards over it enqueues it again for its due
+//! time: it is never delivered early.
 //!
-//! Several of them in a row are right by construction: each speaks of what the path owes when it comes.
+//! Consecutive operations compose correctly: each is defined on the messages that are unsettled when it is applied.
 
 use std::ops::Range;
 

@@ -1,12 +1,12 @@
-//! An operator's acts on single messages: one is dropped, or brought back after it died.
+//! Admin operations on single messages: drop one, or redrive one that was dead-lettered.
 //!
-//! A dead letter that is redriven or purged leaves its own path one by one, whatever was offered there: what was not leaves a
-//! mark behind, which the position skips when it comes by. A mark is 8 bytes of state; there are at most [`MARKS_MAX`].
+//! A redriven or purged dead letter leaves its own path individually, whether or not it was offered there. If it was not, it
+//! leaves a mark that the position skips later. A mark takes 8 bytes of state; there are at most [`MARKS_MAX`].
 //!
-//! A redriven message is owed once more under its old sequence, at attempt 1. It takes its place in its key's order now, as
-//! a delayed one does when it falls due: it waits for what is leased of its key, and what waits behind it waits for it (P8).
-//! It does not lose its worth: whoever brings it back wants it delivered. Its bytes are those of its dead letter, which
-//! [`PathPartition::sources`] names until the message is settled, in whichever way; then [`PathPartition::take_freed`] does.
+//! A redriven message is enqueued again under its original sequence, at attempt 1. It joins its key's queue at that moment, like
+//! a delayed message that becomes due: it waits for leased messages of its key, and those queued after it wait for it (P8). It
+//! has no TTL, because a redrive is an explicit request to deliver it. Its payload is read from its dead letter, which
+//! [`PathPartition::sources`] lists until the message is settled in any way; [`PathPartition::take_freed`] then returns it.
 
 use mortarmq_types::{ClusterTime, DeliveryId, DropReason, KeyHash, Seq};
 

@@ -1,14 +1,14 @@
-//! Retention passes a path: what it owes below a sequence is dropped, but for what is under a lease, or redriven.
+//! Retention on a path: drops the unsettled messages below a sequence, except leased and redriven ones.
 //!
-//! A lease goes on: it may be acked, and extended. When it ends in another way, its message is dropped then, as it would have
-//! been before, unless that was its last attempt or its consumer says that no attempt will do: then it is dead, as ever.
+//! A lease continues and can be acked or extended. If it ends any other way, the message is dropped then, unless that was its
+//! last attempt or the consumer rejected it: in those cases it is dead-lettered as usual.
 //!
-//! A redriven message stays too, and comes again: its bytes are those of its dead letter, which is pinned until it is settled.
+//! A redriven message also stays and is redelivered: its payload is in its dead letter, which is pinned until it is settled.
 //!
-//! A call drops from the lowest sequence on, as far as its steps reach, and the bound is where it has come to. So there is
-//! nothing between two calls that is not done: whatever happens there, the path owes what lies from its bound on, and what
-//! it has out below. What was never offered goes by arithmetic; an unsettled message that was offered, a mark of a replay,
-//! and a delayed message that was skipped are a step each.
+//! A call drops from the lowest sequence upwards until its step budget is spent, and the retention bound is the sequence it
+//! reached. A trim is therefore never half done: between calls, the path's unsettled messages are those from the bound on, plus
+//! the leased and redriven ones below it. Messages that were never offered are dropped by arithmetic; each offered unsettled
+//! message, replay mark and skipped delayed message costs one step.
 
 use mortarmq_types::{DropReason, Mutant, Seq};
 

@@ -1,12 +1,11 @@
-//! A sorted map that keeps its entries close together, and that an image can share.
+//! A sorted map stored in dense copy-on-write chunks, which a snapshot can share.
 //!
-//! A B-tree whose nodes split in the middle is half empty where keys come in rising order, as sequences do. Here entries lie
-//! in chunks that grow by small steps and are full when the next one begins. Of a map that is shared, a change copies one
-//! chunk.
+//! A B-tree that splits nodes in the middle stays half empty when keys arrive in ascending order, as sequences do. Here a chunk
+//! grows in small increments and is full before the next one starts. Changing a shared map copies one chunk.
 //!
 //! # Invariants
-//! 1. No chunk is empty or larger than its limit, 128 entries or about 4 KiB, and the entries of a chunk rise.
-//! 2. No key of a chunk is below the chunk's own, and none of the chunk before it is above that.
+//! 1. No chunk is empty or larger than its limit (128 entries or about 4 KiB), and the entries of a chunk are in ascending order.
+//! 2. A chunk's index key is not above any key in the chunk, and not below any key in the previous chunk.
 //! 3. `len` is the number of entries.
 
 use std::cmp::Ordering;

@@ -1,8 +1,8 @@
-//! A chunk of an index: cells, rising. Where all have one first number, as what a member holds, a cell takes 4 bytes, else 16.
+//! A `PairSet` chunk of sorted cells. A cell takes 4 bytes if all share their first component (e.g. one member), otherwise 16.
 //!
 //! # Invariants
-//! 1. Cells rise, and each is the only one of its place.
-//! 2. Of a run all lie at or above its base, and less than 2^28 places from it.
+//! 1. Cells are in ascending order, and no two occupy the same slot (group of four adjacent sequences).
+//! 2. In a `Run` chunk, every cell is at or above the base and less than 2^28 slots from it.
 
 use crate::collections::chunked::{CHUNK_STEP, add, search};
 

@@ -1,14 +1,14 @@
-//! An index: messages in the order of something else, such as a time, a key or a member.
+//! A secondary index: a sorted set of (value, sequence) pairs that orders messages by time, key or member.
 //!
-//! Pairs stand in sorted vectors, which are full when they came in order: a tree of pairs would be half empty then. A pair
-//! takes no more room than its two numbers, 4 bytes where a chunk has one first number only, and up to four pairs take no
-//! more than one, if they have the same first number and their sequences are neighbours: what was leased together mostly is. [`ChunkedMap`](crate::ChunkedMap) is much the same
-//! and can be shared; but then even the smallest takes kilobytes, and a path has six indexes in each partition.
+//! Sorted vectors fill completely on in-order inserts, where a tree would stay half empty. A pair takes at most the size of its
+//! two numbers, or 4 bytes in a chunk with a single first component. Up to four pairs with the same first component and adjacent
+//! sequences (typical when leased together) share a cell. [`ChunkedMap`](crate::ChunkedMap) is similar and shareable, but even
+//! the smallest takes kilobytes, and a path has six indexes per partition.
 //!
 //! # Invariants
-//! 1. Chunks follow one another: each holds, rising, what lies from its base to below the next one's.
-//! 2. No chunk is empty or larger than [`CHUNK`]; of two neighbours one at least has a quarter of that, or both together
-//!    have more than half.
+//! 1. Chunks do not overlap: each holds, in ascending order, the pairs from its base up to but excluding the next chunk's base.
+//! 2. No chunk is empty or larger than [`CHUNK`]. Of two adjacent chunks, at least one holds a quarter of that, or both together
+//!    hold more than half.
 //! 3. `len` is the number of pairs.
 //! 4. No cell is empty.
 

@@ -1,4 +1,4 @@
-//! A set of sequences that lie close together: a bit each.
+//! A bitset of sequences that lie close together.
 
 use std::ops::Range;
 

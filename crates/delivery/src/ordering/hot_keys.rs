@@ -1,13 +1,13 @@
-//! Crowded keys: when more messages wait for one key than a bound, those beyond it are packed.
+//! Hot keys: when more messages wait for one key than a limit allows, the excess is stored in packed form.
 //!
-//! A message that waits for its key is an entry like any other, and of these a path has at most `max_passed_over`. One hot
-//! key would fill that and stop all others. So of each key only so many messages are entries, the earliest; what waits
-//! behind them was never delivered, is all alike, and takes a few bytes. When an entry of the key leaves, the next message
-//! takes its place, so the earliest message of a key is always an entry. Packed messages do not count for `max_passed_over`.
+//! A message that waits for its key is an ordinary entry, and a path has at most `max_passed_over` entries. One hot key could use
+//! them all and block every other key. So only the earliest messages of each key are entries. The later ones were never delivered
+//! and have the same state, so they take a few bytes each. When an entry of the key is removed, the next packed message replaces
+//! it, so a key's earliest message is always an entry. Packed messages do not count toward `max_passed_over`.
 //!
-//! Everything that concerns all unsettled messages concerns them too: they are in the depth, they are dropped by a purge or
-//! a seek forwards, and stay what they are in a seek backwards; one that expired is found when it becomes an entry and
-//! would be offered.
+//! In all other respects packed messages are ordinary unsettled messages: they count toward the depth, a purge or a seek forwards
+//! drops them, and a seek backwards leaves them unchanged. Expiry is detected once the message is an entry and about to be
+//! offered.
 
 mod packed;
 

@@ -1,11 +1,11 @@
-//! Messages that are delivered alone, because they may kill whoever works on them (wire rule 6).
+//! Poison message isolation: a message that may crash its consumer is delivered on its own (wire rule 6).
 //!
-//! When a worker dies with 256 messages in its hands, nobody knows which of them did it: all are charged an attempt. What
-//! was twice among those is delivered alone from its third attempt on, so that the one that kills uses up its attempts by
-//! itself, and those beside it are done one after another.
+//! When a worker crashes while holding 256 messages, the culprit is unknown, so all are charged an attempt. A message that this
+//! has happened to twice is isolated from its third attempt on. The poison message then uses up its attempts on its own, and the
+//! others are processed one at a time.
 //!
-//! Here is only which messages these are, and that a call which asks for one gets one and nothing else. Who asks, so that
-//! its member holds nothing beside it, is decided where the whole path is known.
+//! This module tracks which messages are isolated, and ensures that a call requesting one gets exactly one and nothing else. The
+//! shard crate, which sees the whole path, chooses the member, so that it holds no other message.
 
 use std::collections::BTreeSet;
 

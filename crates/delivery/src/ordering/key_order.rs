@@ -1,14 +1,14 @@
-//! Order by key: which message of a key may leave, and which end together (P8).
+//! Per-key FIFO ordering: decides which message of a key can be leased, and which deliveries end together (P8).
 //!
-//! Under [`Order::Key`] every unsettled keyed message stands in its key's queue, lowest sequence first. Only the head can
-//! be leased, once nothing of the key is leased any more, and what one call leases behind it. Under [`Order::None`] the
-//! queues are empty, so nothing is ever held back and nothing follows: no caller asks which order is in force.
+//! Under [`Order::Key`], every unsettled keyed message is in its key's queue, lowest sequence first. Only the head can be leased,
+//! and only while no message of the key is leased; the same call may also lease its successors. Under [`Order::None`] the queues
+//! are empty, so no message is held back or ends with another, and callers need not check which order is in force.
 //!
-//! A change of the order moves the messages one by one, lowest first; meanwhile some stand in queues and others do not, and
-//! nothing is leased.
+//! Changing the order migrates the messages one at a time, lowest first. Meanwhile only some of them are in queues, and no leases
+//! are granted.
 //!
-//! A message that an operator brings back joins its key's queue when it is offered again, and one that was delayed when it
-//! falls due. It may stand before messages that are leased: it waits for those, and what waits behind it waits for it.
+//! A redriven or replayed message joins its key's queue when it is offered again, and a delayed one when it becomes due. It may
+//! sort before leased messages: it then waits for them, and the messages queued after it wait for it.
 
 use std::ops::Bound;
 

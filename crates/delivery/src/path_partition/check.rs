@@ -1,4 +1,4 @@
-//! The invariants of a path in a partition, asserted.
+//! Assertions of the `PathPartition` invariants.
 
 use std::collections::{BTreeMap, BTreeSet};
 

@@ -1,4 +1,4 @@
-//! Proves that `check` sees each kind of damage: a check that cannot fail is a defect.
+//! Tests that `check` detects each kind of corruption: a check that cannot fail is a defect.
 
 use std::panic::{AssertUnwindSafe, catch_unwind};
 

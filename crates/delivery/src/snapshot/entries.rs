@@ -1,4 +1,4 @@
-//! Unsettled messages that were offered, in bytes.
+//! Snapshot encoding of entries: unsettled messages that were offered.
 
 use std::ops::Range;
 

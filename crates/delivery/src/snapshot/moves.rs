@@ -1,4 +1,4 @@
-//! The fields of what an operator set going: which messages the position skips, and a move that is not done.
+//! Snapshot encoding of admin operation state: the messages that the position skips, and a purge or seek in progress.
 
 use bytes::{BufMut, BytesMut};
 use imbl::OrdSet;

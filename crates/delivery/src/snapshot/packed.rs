@@ -1,4 +1,4 @@
-//! The fields of what waits behind crowded keys.
+//! Snapshot encoding of the packed messages of hot keys.
 
 use std::ops::Range;
 

@@ -1,4 +1,4 @@
-//! From the facts that an image stores to a state: its indexes are made anew, and what contradicts itself is refused.
+//! Restores the state from decoded snapshot fields: rebuilds the indexes and rejects inconsistent data.
 
 use std::{
     collections::{BTreeMap, BTreeSet},

@@ -1,4 +1,4 @@
-//! The fields of what was redriven: where its bytes lie.
+//! Snapshot encoding of sources: the dead letters that hold the payloads of redriven messages.
 
 use bytes::{BufMut, BytesMut};
 use imbl::OrdMap;

@@ -1,4 +1,4 @@
-//! Bytes that survive, bytes that are refused, and the bytes of version 1.
+//! Snapshot tests: round trips, rejection of invalid input, and the golden bytes of version 1.
 
 use bytes::{Bytes, BytesMut};
 use mortarmq_types::{

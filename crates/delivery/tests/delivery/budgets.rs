@@ -1,8 +1,8 @@
-//! Goal: a budget of steps only delays. What an operator moves, what is due and what a lost member held end in the same state
-//! and with the same reports, however many calls it takes (P4, P6, P9). Method: two paths live the same random history; one
-//! has no limit, the other one to three steps a call, and is called until it is done.
+//! Goal: a step budget only delays work. Purges and seeks, due deadlines and the cleanup after a lost member reach the same state
+//! and report the same events, however many calls they take (P4, P6, P9). Method: two paths run the same random history; one has
+//! no limit, the other gets one to three steps per call and is called until it is done.
 //!
-//! `MORTARMQ_SEED=N` begins with another seed.
+//! `MORTARMQ_SEED=N` sets the first seed.
 
 use mortarmq_delivery::{
     Delayed, DuePosition, Ended, Fate, Grant, LeaseLimits, LeaseOutcome, LeaseRequest, MessageIndex, MessageMeta,

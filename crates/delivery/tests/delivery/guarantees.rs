@@ -1,4 +1,4 @@
-//! The contract's promises, one by one, as far as one path in one partition keeps them.
+//! Tests of the contract's guarantees, one at a time, as far as they apply to one path in one partition.
 
 use std::{
     cell::Cell,

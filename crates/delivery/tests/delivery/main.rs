@@ -1,4 +1,4 @@
-//! Integration tests of delivery: the guarantees, memory and step budgets, and a reference model.
+//! Integration tests of delivery: the guarantees, step budgets, changes of order, and a reference model.
 
 mod budgets;
 mod guarantees;

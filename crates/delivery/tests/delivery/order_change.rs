@@ -1,4 +1,4 @@
-//! A group's order changes while messages are out: in steps, and without one message of a key overtaking another (P8).
+//! Tests of changing a group's order with messages in flight: it is incremental and never reorders a key's messages (P8).
 
 use bytes::BytesMut;
 use mortarmq_delivery::{

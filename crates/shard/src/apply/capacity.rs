@@ -1,8 +1,8 @@
-//! Room among the entries of the shard (failure rule 9): what may go when it keeps as many as it may.
+//! Eviction when the shard reaches its entry limit (failure rule 9).
 //!
-//! In this order: facts, which can be read again; producers that were idle for over ten minutes; idempotency keys and runs of
-//! settles over a minute old. Nothing inside its promised time is forgotten (P3, P6): where nothing may go, new entries are
-//! refused.
+//! In order, it evicts cached index entries, which can be read again; producers idle for over ten minutes; and idempotency keys
+//! and settle runs older than a minute. Nothing is evicted within its guaranteed window (P3, P6): if nothing can be evicted, new
+//! entries are rejected.
 
 use crate::apply::Shard;
 use crate::command::STEPS_MAX;

@@ -1,5 +1,5 @@
-//! `ChangeDefaults`: other initial values of the cluster. They count for topics and groups made from then on, and for the bounds
-//! of the shard at once: what is beyond a smaller bound stays, and nothing is added to it.
+//! `ChangeDefaults`: changes the cluster defaults. They apply to topics and groups created afterwards, and to the shard's limits
+//! immediately. State that exceeds a lowered limit is kept, but cannot grow.
 
 use crate::defaults::{DefaultKey, Defaults, DefaultsPatch};
 use crate::effect::Effect;

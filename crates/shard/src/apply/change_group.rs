@@ -1,8 +1,7 @@
-//! `ChangeGroup`: other settings for a group, for all that happens from then on.
+//! `ChangeGroup`: changes a group's settings from this command on.
 //!
-//! What is leased keeps its lease; attempts, backoff and limits are looked at when they are next needed. Another order is a
-//! step for each unsettled message that was offered, and goes on with the next batches (see `follow_order` in the delivery
-//! crate).
+//! Existing leases are unaffected; attempts, backoff and limits are read when next needed. Changing the order costs one step per
+//! offered, unsettled message and continues in later batches (see `follow_order` in the delivery crate).
 
 use super::moves;
 use crate::command::ChangeGroup;

@@ -1,9 +1,9 @@
-//! `ChangeTopic`: other settings for a topic, and more partitions.
+//! `ChangeTopic`: changes a topic's settings or adds partitions.
 //!
-//! The settings take effect for what happens from then on. Group keys are the defaults of groups made later; those that exist
-//! keep theirs. A topic only ever gets more partitions, and its dead-letter topic grows with it: every group of both owes the
-//! new ones from their first message on. That follows from there being nothing of them in the group, so no group is visited:
-//! what a partition takes is a step, however many groups there are (see [`crate::state::path_partitions`]).
+//! Settings apply from this command on. Group-scoped settings are defaults for groups created later; existing groups keep theirs.
+//! The partition count only grows, and the dead-letter topic grows with it. Every group of both topics consumes the new
+//! partitions from their first message. A group with no state for a partition does so implicitly, so no group is visited: a new
+//! partition costs one step, however many groups there are (see [`crate::state::path_partitions`]).
 
 use super::create_topic::{FACTS_MAX, empty_partition};
 use crate::command::ChangeTopic;

@@ -1,4 +1,4 @@
-//! `CreateTopic`: makes a topic, or compares the settings that are given with those of the one that exists.
+//! `CreateTopic`: creates a topic or, if it exists, compares the given settings with its current ones.
 
 use crate::command::CreateTopic;
 use crate::idempotency::Keys;

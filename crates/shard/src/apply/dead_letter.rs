@@ -1,8 +1,8 @@
-//! A message is dead: the command that settles it on its path also stores its dead letter.
+//! Dead-lettering: the command that settles a dead message on its path also stores its dead letter.
 //!
-//! The dead-letter topic is made with the first one. It has the partitions of its source and goes with it; neither it nor
-//! its group `default` counts for the catalog's limits, as a message must never be lost to one: there is at most one
-//! such topic for each topic that was made.
+//! The dead-letter topic is created with the first dead letter. It has the same partitions as its source and is deleted with it.
+//! Neither it nor its group `default` counts toward the catalog limits, because a limit must never lose a message. Their number
+//! is still bounded: there is at most one such topic per created topic.
 
 use super::{create_topic, join_group};
 use crate::dead_letter::{DEAD_LETTER_GROUP, Envelope};

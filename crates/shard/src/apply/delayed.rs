@@ -1,4 +1,4 @@
-//! Messages that fall due: their topic is told once, and forgets them when every path has passed them.
+//! Delayed messages that become due: notifies their topic once, and unschedules them when every path has passed them.
 
 use crate::command::STEPS_MAX;
 use crate::effect::Effect;

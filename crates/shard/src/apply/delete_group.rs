@@ -1,7 +1,7 @@
-//! `DeleteGroup`: ends a path. What it owed is dropped with it, and its name can be used again, for another path.
+//! `DeleteGroup`: deletes a path and drops its unsettled messages. The name can be reused for a new path.
 //!
-//! Its counters go with it, as those of a deleted topic do. The ledger, which the topic keeps, is told of everything that was
-//! never offered and of what was as far as the steps reach.
+//! Its counters are deleted too, like those of a deleted topic. The ledger, which belongs to the topic, records all dropped
+//! messages that were never offered, and as many of the offered ones as the step budget allows.
 
 use super::moves::{self, Steps};
 use super::{delayed, trim};

@@ -1,8 +1,8 @@
-//! `DeleteTopic`: ends one life of a topic, with its paths and its dead letters. Its name can be used again at once, for
-//! another incarnation.
+//! `DeleteTopic`: deletes one incarnation of a topic, with its paths and dead letters. The name can be reused immediately for a
+//! new incarnation.
 //!
-//! However much hangs on it, that is one step: from this command on nothing of it is found, counted, or due. What it takes in
-//! memory is given back afterwards, piece by piece (see [`crate::state::paths`]).
+//! Deletion is one step regardless of size: from this command on, nothing of the topic is visible, counted or due. Its memory is
+//! freed incrementally afterwards (see [`crate::state::paths`]).
 
 use crate::effect::Effect;
 use crate::names::is_reserved;

@@ -1,4 +1,4 @@
-//! `Deliver`: leases what is next on a path to a member, over its partitions in turn.
+//! `Deliver`: leases a path's next messages to a member, visiting the partitions round-robin.
 
 use super::delayed;
 use super::isolation::{self, Share};

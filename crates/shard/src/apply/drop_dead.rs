@@ -1,4 +1,4 @@
-//! `DropDead`: single dead letters leave the book of their topic. Other groups that read it are not concerned.
+//! `DropDead`: drops single dead letters from the dead-letter topic's `default` group. Other groups are unaffected.
 
 use super::record::{Happened, record};
 use super::redrive::{DeadLetterPartition, book_of};

@@ -1,4 +1,4 @@
-//! The stamp: moves the clock, and ends what is due at it.
+//! Applies a batch's timestamp: advances the clock and processes the deadlines that are due.
 
 use super::moves::Steps;
 use super::{delayed, delete_group, ends};

@@ -1,4 +1,4 @@
-//! `EndMember`: a session is over, because its member left or was silent too long.
+//! `EndMember`: ends a session because the member left or timed out.
 
 use super::due;
 use crate::command::{EndMember, STEPS_MAX};

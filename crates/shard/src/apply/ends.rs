@@ -1,4 +1,4 @@
-//! What follows when deliveries end: credit, dead letters, the ledger, and a word to the driver.
+//! Accounting for ended deliveries: returns credit, stores dead letters, records ledger events and notifies the driver.
 
 use super::record::{Happened, record};
 use super::{dead_letter, trim};

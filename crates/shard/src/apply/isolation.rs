@@ -1,15 +1,15 @@
-//! Who is given what is to be delivered alone (wire rule 6).
+//! Poison message isolation: chooses the member that receives an isolated message (wire rule 6).
 //!
-//! A message that may kill its workers is leased to a member that holds nothing, and that is given nothing more until it is
-//! settled. Of a path at most one member is in that case at a time: the others go on with everything else.
+//! A message that may crash its consumer is leased to a member that holds nothing, and that member gets nothing else until the
+//! message is settled. At most one member per path is in this state at a time; the others continue with all other messages.
 //!
-//! Some member must become empty for it. So one is *reserved*: the one that holds least, of several the lowest id. It is
-//! given nothing more until it is empty. That alone could wait for ever, for a member that asks for nothing, or works for
-//! hours. So nobody insists on the reserved one: whoever asks and is empty gets the message; a member that asks takes the
-//! place of one that is empty and does not; and after the time of a lease, in which whoever does not extend its leases
-//! becomes empty, the next one by id is reserved.
+//! Some member must drain first, so one is *reserved*: the member that holds the fewest messages, with ties going to the lowest
+//! id. It gets no more messages until it is empty. That alone could wait forever on a member that requests nothing or works for
+//! hours, so the reservation is not binding: any empty member that requests messages gets the isolated one; a requesting member
+//! takes over the reservation from one that is empty but not requesting; and after one lease duration, in which a member that
+//! does not extend its leases drains, the reservation passes to the next id.
 //!
-//! What a pull was given counts like what was pushed: it is in the hands of the same worker.
+//! Pulled messages count like pushed ones, because the same worker holds both.
 
 use crate::command::Deliver;
 use crate::effect::Effect;

@@ -1,4 +1,4 @@
-//! `JoinGroup`: makes a member, and its group if there is none. A group on a topic is one path.
+//! `JoinGroup`: creates a member, and its group if needed. A group on a topic is one path.
 
 use crate::command::{JoinGroup, StartPolicy};
 use crate::names::check_name;

@@ -1,7 +1,7 @@
-//! Apply: a pure function of the state and one committed batch. One file per command; here is only the order.
+//! Apply: a pure function of the state and one committed batch. Each command has its own file; this one sequences and dispatches.
 //!
-//! First the stamp moves the clock and ends what is due (a bounded number per batch, the rest in the next; every use
-//! checks its own deadline too), then the commands run. Any command that decodes applies without panic.
+//! The batch's timestamp first advances the clock and processes due deadlines (a bounded number per batch and the rest in the
+//! next, so every use also checks its own deadline). Then the commands run. Any command that decodes applies without a panic.
 
 mod capacity;
 mod change_defaults;

@@ -1,4 +1,4 @@
-//! An operator moves a path: what of it is counted, told to the ledger, and goes on with the next batches.
+//! Shared code of purge and seek: counts the moved messages, records them in the ledger, and continues in later batches.
 
 use super::ends;
 use crate::command::STEPS_MAX;

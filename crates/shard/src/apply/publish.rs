@@ -1,5 +1,5 @@
-//! `Publish` and `PublishBatch`: window, place, sequence. Publishing visits no path: what a path owes follows from the
-//! partition's last sequence.
+//! `Publish` and `PublishBatch`: deduplicate, choose a partition and assign a sequence. Publishing visits no path: a path's
+//! backlog is derived from the partition's last sequence.
 
 use super::capacity::{self, IDLE_LEAST_MS};
 use crate::command::{Publish, PublishBatch, PublishRecord};

@@ -1,5 +1,5 @@
-//! A pull that came twice, because its node sent it again or because somebody else passed it on: it gets the same leases, those
-//! that are still live, and never new ones.
+//! Idempotent pulls: a pull that arrives twice, because its node resent it or another node forwarded it, gets those of its
+//! original leases that are still live, and never new ones.
 
 use crate::command::{Deliver, STEPS_MAX};
 use crate::effect::{DeliverEffect, Effect};

@@ -1,4 +1,4 @@
-//! `PurgePath`: everything that a path owes is dropped. What is published from now on is owed as ever.
+//! `PurgePath`: drops all unsettled messages of a path. Messages published afterwards are delivered as usual.
 
 use super::moves;
 use crate::effect::Effect;

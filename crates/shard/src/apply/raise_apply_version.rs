@@ -1,4 +1,4 @@
-//! `RaiseApplyVersion`: the commands behind this one are applied by later rules. The version never falls.
+//! `RaiseApplyVersion`: applies the commands after this one under a newer version of the rules. The version never decreases.
 
 use crate::outcome::Outcome;
 use crate::state::State;

@@ -1,4 +1,4 @@
-//! What the ledger is told of deliveries: consecutive ones that were alike become one event.
+//! Records deliveries in the ledger, merging consecutive similar ones into one event.
 
 use crate::effect::{Effect, LedgerEffect};
 use crate::ledger::{DETAIL_MAX_BYTES, LedgerEvent, LedgerKind, longest_start};

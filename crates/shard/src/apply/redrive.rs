@@ -1,8 +1,8 @@
-//! `Redrive`: dead messages go back to the paths that they died on.
+//! `Redrive`: returns dead letters to the paths on which they were dead-lettered.
 //!
-//! For each, one step settles its dead letter in the dead-letter topic's own book (`dropped`, reason `redriven`), owes the
-//! message once more where it died, and pins the dead letter, which holds its bytes until it is settled there. Each is judged by
-//! itself, and refused with a reason.
+//! For each one, a single step settles the dead letter in the dead-letter topic's `default` group (`dropped`, reason `redriven`),
+//! enqueues the message again on its original path, and pins the dead letter, which holds the payload until the message is
+//! settled there. Each dead letter is validated separately, and a rejection carries a reason.
 
 use super::drop_dead::{happened, take_out};
 use super::record::{Happened, record};

@@ -1,4 +1,4 @@
-//! `ResumeMember`: finds a member again for whoever knows its secret.
+//! `ResumeMember`: looks up an existing member for a client that presents its secret.
 
 use crate::command::ResumeMember;
 use crate::outcome::{Outcome, Refusal};

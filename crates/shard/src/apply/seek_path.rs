@@ -1,4 +1,4 @@
-//! `SeekPath`: a path goes on from another place. Forwards drops what it skips, backwards owes it once more.
+//! `SeekPath`: moves a path's position. Seeking forwards drops the skipped messages; seeking backwards enqueues messages again.
 
 use super::moves;
 use crate::command::SeekTarget;

@@ -1,4 +1,4 @@
-//! `SetDefaults`: the first leader writes the cluster's initial values; a later one changes nothing.
+//! `SetDefaults`: the first leader writes the cluster defaults; the same command from a later leader has no effect.
 
 use crate::effect::Effect;
 use crate::outcome::Outcome;

@@ -1,4 +1,4 @@
-//! `Settle`: acks, refuses, dead-letters, gives back or extends deliveries, each named by its number (P6, wire rule 3).
+//! `Settle`: acks, nacks, dead-letters, releases or extends deliveries, each identified by its delivery id (P6, wire rule 3).
 
 use super::ends;
 use super::record::{Happened, record};

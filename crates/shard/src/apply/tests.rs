@@ -1,4 +1,4 @@
-//! The state machine against the contract: each test applies batches as a leader would and looks at what comes out.
+//! Contract tests of the state machine. Each test applies batches as a leader would and checks the outcomes and effects.
 
 mod isolation;
 mod operations;

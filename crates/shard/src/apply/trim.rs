@@ -1,11 +1,11 @@
-//! `Trim`: the oldest messages of a partition go, as far as its topic's settings permit at this moment (P4).
+//! `Trim`: removes a partition's oldest messages, as far as the topic's settings allow when the command is applied (P4).
 //!
-//! A path that owes some of them drops them first, by reason `retention`; then nothing is kept below the lowest bound of all
-//! paths. A path, a message that was offered, and a delayed message are a step each. What the steps do not reach stays as it
-//! was, for the next command; there is no state between two of them.
+//! Each path first drops those that it has not settled, with reason `retention`; then the partition discards everything below the
+//! lowest bound of all paths. Each path, offered message and delayed message costs one step. Work beyond the step budget is left
+//! for the next command; no progress state is kept between commands.
 //!
-//! The records go with their files, once nobody needs them: a live lease, and a redriven message whose bytes they are, hold
-//! back the files, not the trim.
+//! Records are deleted with their files once they are no longer needed. A live lease, or a redriven message whose payload they
+//! hold, delays file deletion but not the trim.
 
 use super::deliver;
 use super::moves::Steps;

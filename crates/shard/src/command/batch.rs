@@ -1,15 +1,15 @@
-//! A batch: one log entry with a stamp and many commands.
+//! A batch: one log entry holding a timestamp and many commands.
 //!
 //! | field | bytes | meaning |
 //! |---|---|---|
-//! | version | 1 | [`BATCH_VERSION`]; an unknown one is refused |
-//! | count | 4 | commands that follow |
+//! | version | 1 | [`BATCH_VERSION`]; an unknown version is rejected |
+//! | count | 4 | number of commands |
 //! | time | 8 | cluster time of the batch, milliseconds |
-//! | gap | 8 | milliseconds before it in which nobody could settle or renew |
+//! | gap | 8 | downtime before the batch, in which no client could settle or renew, milliseconds |
 //! | wall | 8 | the leader's wall clock, for display |
-//! | commands | n | each: length u32 (of what follows), kind u8, fields |
+//! | commands | n | each: length u32 (of the rest), kind u8, fields |
 //!
-//! All numbers are big-endian. The journal's checksum covers the bytes.
+//! All numbers are big-endian. The journal's checksum covers these bytes.
 
 use super::Command;
 use super::codec::{self, CommandError, Fields};

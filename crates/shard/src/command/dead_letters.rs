@@ -1,6 +1,6 @@
-//! Commands on single dead letters, and their bytes.
+//! Commands on single dead letters, and their encoding.
 //!
-//! Apply never sees a record, so a redrive brings along what the envelopes of its dead letters say.
+//! Apply never reads a record, so a redrive command carries the envelope fields of its dead letters.
 
 use super::STEPS_MAX;
 use super::codec::{CommandError, Fields};

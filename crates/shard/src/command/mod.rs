@@ -1,8 +1,8 @@
-//! Commands: everything that can change a shard, and their bytes in the log.
+//! Commands: every operation that can change a shard, and its encoding in the log.
 //!
-//! A batch is one log entry: a [`BatchTime`] and many commands. [`batch`] holds the batch's layout, [`publish`] the encoding
-//! of publishes (made at the edge, copied once into the batch), [`codec`] the rest. Any bytes decode to a command or to a
-//! [`CommandError`]; any command that decodes applies without panic.
+//! A batch is one log entry: a [`BatchTime`] and many commands. [`batch`] defines the batch layout, [`publish`] encodes publishes
+//! (once, at the connection; they are then copied once into the batch), and [`codec`] encodes the rest. Any input decodes to a
+//! command or a [`CommandError`]; any command that decodes applies without a panic.
 
 pub mod batch;
 pub mod codec;

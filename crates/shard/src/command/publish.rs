@@ -1,7 +1,7 @@
-//! Publishes, encoded at the edge: the connection writes whole commands, the shard's loop copies them into its batch.
+//! Encoding of publishes. The connection encodes complete commands, and the shard loop only copies them into its batch.
 //!
-//! A record is encoded once, together with its command. A pipelined connection hands over all publishes of one read as
-//! one [`PublishRun`], which the loop appends with a single copy.
+//! A record is encoded once, together with its command. A pipelined connection submits all publishes from one socket read as one
+//! [`PublishRun`], which the loop appends with a single copy.
 
 use super::batch::{KIND_PUBLISH, KIND_PUBLISH_BATCH, close_command, open_command};
 use super::codec::{self, CommandError, Fields};

@@ -1,27 +1,27 @@
-//! The shard's own section: clocks, counters, the cluster's defaults, and what topics and paths there are.
+//! The shard section of a snapshot: clocks, counters, cluster defaults, and the lists of topics and paths.
 //!
 //! | field | bytes | meaning, unit | guards against |
 //! |---|---|---|---|
 //! | commit_index | 8 | the last applied command | a command applied twice or never (P10) |
-//! | epoch | 8 | the leader's term of the last command | a term that goes back (P10) |
-//! | time | 8 | cluster time, ms | time that goes back: leases that run too long |
+//! | epoch | 8 | leader term of the last command | a decreasing term (P10) |
+//! | time | 8 | cluster time, ms | time going backwards, which would prolong leases |
 //! | wall | 8 | the leader's wall clock, ms since 1970, for display | |
-//! | gaps | 8 | sum of all gaps, ms, at most `time` | leases ended by an outage (P5) |
-//! | last_delivery | 8 | the last delivery number given | a number given again (P10) |
-//! | last_topic | 8 | the last incarnation given | an incarnation used again |
-//! | last_path | 8 | the last path number given | a path number used again |
+//! | gaps | 8 | total downtime, ms, at most `time` | leases ended by an outage (P5) |
+//! | last_delivery | 8 | the last delivery id assigned | a reused delivery id (P10) |
+//! | last_topic | 8 | the last incarnation assigned | a reused incarnation |
+//! | last_path | 8 | the last path id assigned | a reused path id |
 //! | has_defaults | 1 | 1 if the defaults follow | |
-//! | apply_version, producer_window | 4, 4 | rules of apply; publishes per producer | replicas that differ |
-//! | producer_idle | 8 | ms | the same |
-//! | state_entries_max, segment_max_bytes | 8, 8 | entries; bytes | the same |
-//! | max_delayed_per_partition | 8 | messages | the same |
-//! | idempotency_window | 8 | ms | the same |
-//! | settings | 1 + n × 9 | those of topics that name none of their own; as in a topic | the same |
-//! | groups_expired | 8 | groups that nobody used and that were deleted | a counter that falls (P10) |
-//! | ending count | 8 | members that are leaving | |
-//! | ending | n × 17 | path (8), member (8), number of the cause (1), first come first | leases of members that are gone |
-//! | topic count, topics | 8, n × 8 | incarnations, rising | a topic lost or doubled |
-//! | path count, paths | 8, n × 8 | path numbers, rising | a path lost or doubled (P4) |
+//! | apply_version, producer_window | 4, 4 | version of the apply rules; publishes remembered per producer | diverging replicas |
+//! | producer_idle | 8 | ms | as above |
+//! | state_entries_max, segment_max_bytes | 8, 8 | entries; bytes | as above |
+//! | max_delayed_per_partition | 8 | messages | as above |
+//! | idempotency_window | 8 | ms | as above |
+//! | settings | 1 + n × 9 | defaults for topics that specify none; encoded as in a topic | as above |
+//! | groups_expired | 8 | number of groups deleted for being idle | a decreasing counter (P10) |
+//! | ending count | 8 | number of members that are leaving | |
+//! | ending | n × 17 | path (8), member (8), cause number (1), in FIFO order | leases held by departed members |
+//! | topic count, topics | 8, n × 8 | incarnations, ascending | a lost or duplicate topic |
+//! | path count, paths | 8, n × 8 | path ids, ascending | a lost or duplicate path (P4) |
 
 use super::SnapshotError;
 use super::section::{Body, NUMBER_MAX, put_settings};

@@ -1,28 +1,28 @@
-//! The sections of a path: itself with its members, and what it has in each partition.
+//! The snapshot sections of a path: one for the path and its members, and one for its state in each partition.
 //!
-//! A path:
+//! The path section:
 //!
 //! | field | bytes | meaning, unit | guards against |
 //! |---|---|---|---|
-//! | topic | 8 | incarnation of its topic | an obligation on another topic (P4) |
-//! | group | 2 + n | UTF-8 behind its length | two paths of one group |
-//! | settings | 1 + n × 9 | count, then number and value of each, rising; one that is not listed is the topic's | values out of range |
-//! | idle_since | 8 | since when it has no members, cluster time, ms; 0 if it has some | a group that expires early, or never |
-//! | cursor | 8 | the partition that the next `Deliver` looks at first | replicas that deliver differently |
-//! | reserved | 8 | the member that is to become empty for a message that is delivered alone; 0 = none | one that kills its workers with others in their hands |
-//! | since | 8 | if one is: since when, lease time, ms | a member kept empty for ever |
-//! | partition count | 2 | partitions in which something is kept; what the path has in any other of its topic is that of a new one | |
-//! | partitions | n × 2 | their numbers, rising | what a path has lost, or taken for another partition's (P4) |
-//! | member count | 8 | members that follow, by rising number | |
-//! | member | 8 | the member's number, not 0 | a session lost or doubled |
-//! | secret_hash | 8 | hash of the secret by which it can resume | a session taken over |
-//! | held_messages | 4 | messages it holds by pushes | credit lost or given twice |
-//! | held_bytes | 8 | bytes it holds by pushes | the same |
-//! | node_incarnation | 8 | of its last pull that leased something: the node that took it, in its life of then; 0 without one | a pull that comes again and is given new messages (P5) |
-//! | pull_id | 8 | that pull's number on the node; 0 without one | the same |
-//! | granted_at | 8, 8 | leader epoch and commit index of the command that served it; 0, 0 without one | the same |
+//! | topic | 8 | incarnation of its topic | a path attached to the wrong topic (P4) |
+//! | group | 2 + n | length-prefixed UTF-8 | two paths for one group |
+//! | settings | 1 + n × 9 | count, then (number, value) pairs, ascending; unlisted ones are the topic's | values out of range |
+//! | idle_since | 8 | cluster time, ms, since which it has no members; 0 if it has some | a group that expires early or never |
+//! | cursor | 8 | the partition that the next `Deliver` tries first | replicas that deliver differently |
+//! | reserved | 8 | the member being drained for an isolated message; 0 = none | a poison message leased along with others |
+//! | since | 8 | only if a member is reserved: since when, lease time, ms | a member kept empty forever |
+//! | partition count | 2 | partitions with stored state; in the topic's other partitions the path has its initial state | |
+//! | partitions | n × 2 | their numbers, ascending | state lost or attributed to the wrong partition (P4) |
+//! | member count | 8 | number of members, which follow by ascending id | |
+//! | member | 8 | the member's id, not 0 | a lost or duplicate session |
+//! | secret_hash | 8 | hash of the secret needed to resume | session hijacking |
+//! | held_messages | 4 | pushed messages that it holds | credit lost or granted twice |
+//! | held_bytes | 8 | pushed bytes that it holds | as above |
+//! | node_incarnation | 8 | of the node that took its last nonempty pull; 0 if none | a repeated pull getting new messages (P5) |
+//! | pull_id | 8 | that pull's id on the node; 0 if none | as above |
+//! | granted_at | 8, 8 | leader epoch and commit index of the command that served it; 0, 0 if none | as above |
 //!
-//! What it has in a partition is a format of its own: `image` in the delivery crate.
+//! The per-partition state has its own format: see `snapshot` in the delivery crate.
 
 use super::SnapshotError;
 use super::head::Head;

@@ -1,4 +1,4 @@
-//! Sections and their fields: written with length and checksum, read with every bound checked.
+//! Snapshot section framing and fields: written with a length and checksum, read with full bounds checking.
 
 use super::{SNAPSHOT_MAGIC, SNAPSHOT_VERSION};
 use crate::settings::{Setting, SettingsPatch};

@@ -1,4 +1,4 @@
-//! The bytes of version 1, every damage of them, and what random commands do not reach.
+//! Snapshot tests: the golden bytes of version 1, every corruption of them, and cases that random commands do not reach.
 
 use super::section::Section;
 use super::{SNAPSHOT_VERSION, SnapshotError};

@@ -1,47 +1,47 @@
-//! The sections of a topic: itself, its partitions, its producers. Its groups follow from the paths, and so do the dead letters
-//! that are pinned: they are the sources of what the paths redrive.
+//! The snapshot sections of a topic: the topic itself, its partitions and its producers. Its groups are derived from the paths,
+//! as are its pinned dead letters, which are the sources of the paths' redriven messages. Times are cluster time in ms unless
+//! noted.
 //!
-//! A topic:
-//!
+//! # Topic
 //! | field | bytes | meaning, unit | guards against |
 //! |---|---|---|---|
-//! | name | 2 + n | UTF-8 behind its length, as written when it was made | two topics under one name |
-//! | settings | 1 + n × 9 | count, then number and value of each, rising; one that is not listed has its default | values out of range |
-//! | created_epoch | 8 | the leader's term when it was made | |
-//! | created_at | 8 | wall clock when it was made, ms since 1970, for display | |
-//! | round_robin | 8 | the partition that took the last keyless message | replicas that place differently |
+//! | name | 2 + n | length-prefixed UTF-8, as spelled at creation | two topics with one name |
+//! | settings | 1 + n × 9 | count, then (number, value) pairs, ascending; unlisted ones use the default | values out of range |
+//! | created_epoch | 8 | leader term at creation | |
+//! | created_at | 8 | wall clock at creation, ms since 1970, for display | |
+//! | round_robin | 8 | the partition that received the last keyless message | replicas that choose different partitions |
 //!
-//! A partition (their number is the setting `partitions`):
-//!
+//! # Partition (the setting `partitions` gives their count)
 //! | field | bytes | meaning, unit | guards against |
 //! |---|---|---|---|
-//! | last_seq | 8 | the last sequence given | a sequence given again (P10) |
-//! | bytes | 8 | bytes of all records; of a dead letter, those of its payload and of an empty record | |
-//! | fact limit | 8 | facts kept at most, at least 1 | memory without bound (failure rule 9) |
-//! | fact count | 8 | facts of the newest messages, up to `last_seq` | |
-//! | facts | n × 20 | key hash (8), size in bytes (4), expiry in ms (8), oldest first | order by key and windows that differ (P8) |
-//! | told | 8 | delayed messages that fell due were told up to here, cluster time, ms | a message that falls due and nobody looks (P4) |
-//! | delayed count | 8 | delayed messages | |
-//! | delayed | n × 36 | due (8, cluster time, ms), sequence (8), then as a fact; by rising due and sequence | a message delivered early, or forgotten (P4) |
-//! | first_seq | 8 | the first message that is kept; at most `last_seq` + 1 | what retention dropped owed again (P10) |
-//! | gone_bytes | 8 | bytes of the records before the last mark up to there | |
-//! | stored_at | 8 | when the last message was stored, cluster time, ms | messages dropped before their time (P4) |
-//! | mark count | 8 | marks of messages that are kept | |
-//! | marks | n × 24 | sequence (8), when the message before it was stored (8, cluster time, ms), bytes of all records before it (8); rising | the same |
+//! | last_seq | 8 | the last sequence assigned | a reused sequence (P10) |
+//! | bytes | 8 | total size of all records; a dead letter counts as its payload plus an empty record | |
+//! | fact limit | 8 | maximum number of cached index entries, at least 1 | unbounded memory (failure rule 9) |
+//! | fact count | 8 | number of index entries, for the newest messages up to `last_seq` | |
+//! | facts | n × 20 | key hash (8), size in bytes (4), expiry (8); oldest first | diverging key order and windows (P8) |
+//! | told | 8 | time up to which delayed messages were announced as due | a due message that goes unnoticed (P4) |
+//! | delayed count | 8 | number of delayed messages | |
+//! | delayed | n × 36 | due time (8), sequence (8), index entry (20); ascending by due, sequence | early or no delivery (P4) |
+//! | first_seq | 8 | first retained message; at most `last_seq` + 1 | messages dropped by retention being enqueued again (P10) |
+//! | gone_bytes | 8 | size of the records before the last mark at or below `first_seq` | |
+//! | stored_at | 8 | when the last message was stored | messages dropped too early (P4) |
+//! | mark count | 8 | number of marks on retained messages | |
+//! | marks | n × 24 | sequence (8), when the previous message was stored (8), bytes before it (8); ascending | as above |
 //!
-//! The producers of a topic:
-//!
+//! # Producers
 //! | field | bytes | meaning, unit | guards against |
 //! |---|---|---|---|
-//! | line count | 8 | lines that follow, by rising partition and producer | |
-//! | partition | 2 | as it stands in the requests; 65535 if the broker chose | a number taken for another line's (P3) |
-//! | producer | 8 | who sends, not 0 | the same |
-//! | last | 8 | the newest number | a retry stored again (P3) |
-//! | filed | 8 | when it was last used, cluster time, ms | a window that is too short (P3) |
-//! | window count | 8 | publishes remembered, 1 to `last` | the same |
-//! | window | n × 18 | partition (2), sequence (8), content hash (8), oldest first | an answer that names another message (P3) |
-//! | key count | 8 | idempotency keys that follow | |
-//! | keys | n × 44 | hash (16), partition (2), sequence (8), commit index (8), place among those of the command (2), first used (8, cluster time, ms); oldest first | a repeat that is stored again, or answered with another message (P3) |
+//! | line count | 8 | number of producer streams, which follow by ascending partition and producer | |
+//! | partition | 2 | as given in the requests; 65535 if the broker chose | a sequence number matched to the wrong stream (P3) |
+//! | producer | 8 | the producer's id, not 0 | as above |
+//! | last | 8 | the newest sequence number | a retry stored twice (P3) |
+//! | filed | 8 | when the stream was last used | a window that is too short (P3) |
+//! | window count | 8 | number of remembered publishes, 1 to `last` | as above |
+//! | window | n × 18 | partition (2), sequence (8), content hash (8); oldest first | a response for the wrong message (P3) |
+//! | key count | 8 | number of idempotency keys | |
+//! | keys | n × 44 | see below; oldest first | a repeat stored twice, or a response for the wrong message (P3) |
+//!
+//! An idempotency key is: hash (16), partition (2), sequence (8), commit index (8), index within the command (2), first use (8).
 
 use super::SnapshotError;
 use super::head::Head;

@@ -1,4 +1,4 @@
-//! The invariants of the shard, asserted.
+//! Assertions of the shard's invariants.
 
 use super::entries::Entries;
 use super::{Path, State, dead_letters_fault};

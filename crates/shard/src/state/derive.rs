@@ -1,4 +1,4 @@
-//! What follows from the rest of the state, and is kept in step with it: timers, and how much is kept.
+//! Keeps derived state (timers and entry counts) consistent with the rest of the state.
 
 use super::State;
 use mortarmq_types::{Partition, PathId, TopicIncarnation};

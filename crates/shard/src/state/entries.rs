@@ -1,5 +1,5 @@
-//! What the shard keeps beside topics and groups, counted against `state_entries_max` (failure rule 9), and which of it is
-//! oldest. All of it follows from the rest of the state.
+//! Accounting of the state that counts toward `state_entries_max` (failure rule 9), which excludes the topics and groups
+//! themselves, and of which entries are oldest. All of it is derived from the rest of the state.
 
 use super::timers::{ByTopic, PathPartitionId, Timers};
 use mortarmq_types::{Partition, TopicIncarnation};

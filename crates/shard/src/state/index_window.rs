@@ -1,4 +1,4 @@
-//! What a partition remembers of its newest messages, so that a path can place and order them without reading a disk.
+//! In-memory index entries of a partition's newest messages, so that a path can assign and order them without a disk read.
 
 use crate::command::IndexRange;
 use crate::schedule::Schedule;

@@ -1,13 +1,13 @@
-//! How old and how large the beginning of a partition is, as far as retention must know it.
+//! Retention marks: a sparse index of the age and cumulative size of a partition's messages.
 //!
-//! A partition marks a message now and then: its sequence, when the message before it was stored (cluster time), and the
-//! bytes of all records before it. What lies before a mark is at least as old as that, so retention trims at marks: a message
-//! goes up to one step later than it could, never earlier. The end of the partition is as good as a mark, and is known
-//! beside them.
+//! A partition periodically marks a message with its sequence, the cluster time at which the previous message was stored, and the
+//! total bytes of all earlier records. Everything before a mark is at least that old, so retention trims at marks: a message is
+//! removed up to one mark interval late, never early. The end of the partition serves as an implicit mark and is tracked
+//! separately.
 //!
 //! # Invariants
-//! 1. Sequences, times and bytes of the marks rise.
-//! 2. There are at most [`MARKS_MAX`] of them: when there would be more, the one that matters least goes.
+//! 1. The marks ascend in sequence, time and bytes.
+//! 2. There are at most [`MARKS_MAX`] marks; beyond that, the least useful one is removed.
 
 use imbl::Vector;
 use mortarmq_types::{ClusterTime, Seq};

@@ -1,4 +1,4 @@
-//! A member of a path, and the pull that it was given something by last.
+//! A member of a path, and its most recent pull that was granted leases.
 
 use crate::command::Grant;
 use mortarmq_types::Position;

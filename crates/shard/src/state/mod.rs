@@ -1,24 +1,24 @@
-//! The state of a shard: its clock and counters, the catalog of topics, and the paths.
+//! The state of a shard: its clock and counters, the topic catalog, and the paths.
 //!
 //! # Invariants
-//! 1. Names and topics refer to each other one to one; each path belongs to exactly one topic, under its group's name.
-//! 2. Counters never go back: commit index, delivery numbers, incarnations, path numbers (P10).
-//! 3. A member's held messages and bytes are those of its pushed deliveries.
+//! 1. Names and topics map one to one; each path belongs to exactly one topic, under its group's name.
+//! 2. Counters never decrease: commit index, delivery ids, incarnations, path ids (P10).
+//! 3. A member's held message and byte counts equal those of its pushed deliveries.
 //! 4. On every path: produced = delivered + dropped + dlq + depth (P9).
-//! 5. The timer of each place is what the path has due there.
-//! 6. The delay timer of each partition is when its messages next fall due of which nobody was told; the delayed messages of
-//!    all partitions are counted.
-//! 7. A dead-letter topic has a source with as many partitions and a group `default`; no path of it has a limit of attempts.
-//! 8. The pinned dead letters of a topic are exactly the sources of its paths' redriven messages, each of one.
-//! 9. A path is idle exactly while it has no members; its idle timer is when it has been so for `expire_idle_ms`.
-//! 10. What is kept is counted: producers' publishes, delayed messages, idempotency keys, facts, and what paths have.
-//! 11. A member that holds a message which was delivered alone holds nothing else, and of a path at most one does; while one
-//!     does nobody is reserved. Who is reserved is a member.
-//! 12. Nothing is known of a topic that is deleted but what waits to be given back ([`paths`]).
+//! 5. The timer of each (path, partition) is the path's next due time in that partition.
+//! 6. A partition's delay timer is the next due time among its delayed messages that have not been announced as due. The delayed
+//!    messages of all partitions are counted.
+//! 7. A dead-letter topic has a source with the same partition count, and a group `default`; none of its paths limits attempts.
+//! 8. A topic's pinned dead letters are exactly the sources of its paths' redriven messages, each the source of one message.
+//! 9. A path is idle exactly while it has no members; its idle timer fires when it has been idle for `expire_idle_ms`.
+//! 10. All entries are counted: producers' publishes, delayed messages, idempotency keys, index entries and path entries.
+//! 11. A member that holds an isolated message holds nothing else. A path has at most one such member, and while it has one, no
+//!     member is reserved. A reserved member is a current member.
+//! 12. Nothing remains of a deleted topic except memory waiting to be freed ([`paths`]).
 //!
-//! An image of the state shares what grows with the work: topics and their partitions stand behind `Arc`, so do the
-//! buckets and lines of producers; facts, unsettled messages and runs of settles are persistent collections. What changes
-//! while the image lives is copied first, piece by piece: no step of the loop pays for a whole.
+//! Snapshots are copy-on-write and share everything that grows with load. Topics, partitions, producer buckets and producer
+//! streams are behind `Arc`; index entries, unsettled messages and settle runs are in persistent collections. Data that changes
+//! while a snapshot exists is copied in small pieces, so no step of the loop pays for a full copy.
 
 mod check;
 mod derive;

@@ -1,11 +1,11 @@
-//! What a path has in the partitions of its topic.
+//! The per-partition state of a path, created lazily.
 //!
-//! A partition that the topic got after the path was made is made here when something first happens to the path in it. Until
-//! then the path owes all of it, from its first message on, and has settled nothing: everybody is told so, and nothing needs
-//! to be kept. So a topic grows without a step for any of its groups, however many they are.
+//! For a partition added after the path was created, state is allocated only when something first happens to the path there.
+//! Until then, readers see a default state: the path starts at the partition's first message and has settled nothing. Adding
+//! partitions to a topic therefore costs no step per group, however many groups there are.
 //!
 //! # Invariants
-//! 1. The numbers of `later` lie behind `first`.
+//! 1. The partition numbers in `later` are above those in `first`.
 
 use mortarmq_delivery::PathPartition;
 use mortarmq_types::Seq;

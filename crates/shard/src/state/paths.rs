@@ -1,12 +1,11 @@
-//! All paths by number, and what is left of those that went with their topic.
+//! All paths by id, and deferred freeing of the paths of deleted topics.
 //!
-//! A topic that is deleted leaves the state in one step, whatever hangs on it: its paths are hidden from then on, and no
-//! counter, timer or image knows them. What they take in memory is given back piece by piece
-//! ([`Shard::give_back`](crate::Shard::give_back)). It is no part of the state: states that differ in it alone are equal, an
-//! image has none of it, and no outcome and no effect depends on it.
+//! A deleted topic leaves the state in one step, regardless of size: its paths are hidden from then on and appear in no counter,
+//! timer or snapshot. Their memory is freed incrementally ([`Shard::give_back`](crate::Shard::give_back)). This garbage is not
+//! part of the state: states that differ only in it are equal, snapshots exclude it, and no outcome or effect depends on it.
 //!
 //! # Invariants
-//! 1. A path is hidden exactly while its topic's remains are not taken apart.
+//! 1. A path is hidden exactly while its deleted topic's data is waiting to be freed.
 
 use super::entries::Entries;
 use super::timers::{PathPartitionId, Timers};

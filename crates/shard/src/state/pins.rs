@@ -1,4 +1,4 @@
-//! Dead letters whose bytes a redriven message still needs.
+//! Pinned dead letters: those whose payload a redriven message still needs.
 
 use super::paths::Paths;
 use super::{PartitionState, State, Topic, topic_of};

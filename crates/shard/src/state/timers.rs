@@ -1,4 +1,4 @@
-//! When each place next has something to end, to wake or to tell.
+//! Timer queues: the next time at which each path or partition has an expiry, wake-up or notification due.
 
 use mortarmq_types::{ClusterTime, Partition, PathId, TopicIncarnation};
 use std::collections::{BTreeMap, BTreeSet};

@@ -1,8 +1,8 @@
-//! Goal: any command that decodes applies without panic, and leaves a state whose invariants hold (DESIGN: assertions
-//! speak of the state, never of a command's fields). Method: random commands over few names and numbers, so that they
-//! meet; with odd stamps, limits at both ends, and facts that are not true.
+//! Goal: any command that decodes applies without a panic and preserves the invariants (assertions are about the state, never
+//! about a command's fields). Method: random commands drawn from few names and ids, so that they interact, with unusual
+//! timestamps, boundary values and false index entries.
 //!
-//! `MORTARMQ_SEED=N` begins with another seed.
+//! `MORTARMQ_SEED=N` sets the first seed.
 
 use mortarmq_shard::{Shard, Topic};
 use mortarmq_types::{Epoch, Seq};

@@ -1,6 +1,6 @@
-//! Goal: what a backlog costs in memory (failure rule 9): a million ready messages next to nothing, and each message that a
-//! path has passed over at most 128 bytes, with all its indexes, however it waits. Method: the resident size of a process,
-//! one for each case, so that none can use again what another has left.
+//! Goal: a backlog has bounded memory cost (failure rule 9). A million ready messages cost almost nothing, and each message that
+//! a path has passed over costs at most 128 bytes including indexes, in any waiting state. Method: measure the resident set size,
+//! with one process per case so that no case reuses memory freed by another.
 //!
 //! `cargo test -p mortarmq-shard --test shard memory:: -- --nocapture` prints the figures.
 #![cfg(target_os = "linux")]

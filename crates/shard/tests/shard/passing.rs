@@ -1,6 +1,6 @@
-//! Goal: nothing that waits for its time stops anything else (P4, P9): a million messages pass one that is delayed for a day,
-//! one that was nacked with an hour's delay, and one that is leased for hours, and all three still come. Method: the state
-//! machine under the commands of a leader, a thousand messages at a time.
+//! Goal: no head-of-line blocking (P4, P9). A million messages overtake one delayed for a day, one nacked with an hour's delay
+//! and one leased for hours, and all three are still delivered. Method: apply a leader's commands to the state machine, a
+//! thousand messages at a time.
 
 use mortarmq_shard::command::{CreateTopic, Deliver, Settle};
 use mortarmq_shard::record::NewRecord;

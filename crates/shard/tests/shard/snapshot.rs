@@ -1,7 +1,7 @@
-//! Goal: a checkpoint loses nothing and changes nothing, and no damage of one is believed (P10, P11). Method: random
-//! commands; at random moments the shard's image goes through its bytes, and what comes out lives on beside the shard.
+//! Goal: a checkpoint loses and changes nothing, and a corrupt one is never trusted (P10, P11). Method: random commands; at
+//! random points the shard's snapshot is encoded and decoded, and the restored copy then runs alongside the original.
 //!
-//! `MORTARMQ_SEED=N` begins with another seed.
+//! `MORTARMQ_SEED=N` sets the first seed.
 
 use bytes::{Bytes, BytesMut};
 use mortarmq_delivery::{DuePosition, PathPartition};

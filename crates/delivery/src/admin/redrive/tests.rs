@@ -1,4 +1,4 @@
-//! Single messages that are dropped or brought back: the books, the order, and what is kept for how long.
+//! Tests of dropping and redriving single messages: counters, ordering, and how long marks and sources are kept.
 
 use bytes::BytesMut;
 use mortarmq_types::{

@@ -1,9 +1,9 @@
-//! Messages that wait behind a crowded key, packed: 8 bytes each, and a bit.
+//! Packed storage for messages queued on a hot key: 8 bytes and one bit each.
 //!
 //! # Invariants
-//! 1. Chunks of a key follow one another: each holds, by rising sequence, what lies from its base to below the next one's.
+//! 1. A key's chunks do not overlap: each holds, in ascending order, the sequences from its base to just below the next base.
 //! 2. No chunk is empty or larger than [`CHUNK`].
-//! 3. `seqs` are exactly the sequences in the chunks, and none is there twice.
+//! 3. `seqs` holds exactly the sequences in the chunks, and none occurs twice.
 
 use std::{
     ops::{Bound, Range},

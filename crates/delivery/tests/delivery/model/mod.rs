@@ -1,7 +1,7 @@
-//! Drives [`PathPartition`] and a naive model of the contract with the same random commands, and compares every answer,
-//! every lease, every end and every counter. Now and then the real state goes through its bytes and on from there.
+//! Model-based test: runs the same random commands on [`PathPartition`] and a naive model of the contract, and compares every
+//! response, lease, ended delivery and counter. The real state is occasionally encoded and restored, and continues from the copy.
 //!
-//! A failure prints the shortest history that was found. `PROPTEST_RNG_SEED=N` tries other histories.
+//! A failure prints the shortest failing history found. `PROPTEST_RNG_SEED=N` tries other histories.
 
 mod moves;
 mod naive;

@@ -1,4 +1,4 @@
-//! Purges and seeks of the naive model, message by message.
+//! Purge and seek in the naive model, one message at a time.
 
 use mortarmq_delivery::{End, Ended, Fate};
 use mortarmq_types::{Cause, DropReason};

@@ -1,5 +1,5 @@
-//! The contract of one path in one partition, written as plainly as possible: one list of messages, each with the list
-//! of its deliveries, and every question answered by looking at all of them.
+//! Naive reference model of the contract for one path in one partition: one list of messages, each with a list of its deliveries.
+//! Every query is a full scan.
 
 use mortarmq_delivery::{
     Death, Dropped, End, Ended, Grant, LeaseOutcome, LeaseRequest, LeaseStop, Leased, MessageMeta, Now, Order,

@@ -1,4 +1,4 @@
-//! Delays and lives of messages against the contract: each test applies batches as a leader would.
+//! Contract tests of message delays and TTLs. Each test applies batches as a leader would.
 
 use crate::apply::{Applied, Shard};
 use crate::command::{BatchBuilder, ChangeTopic, Command, CreateTopic, Deliver, Grant, JoinGroup, PublishRunBuilder};

@@ -1,5 +1,4 @@
-//! Settings that change while a topic and its groups are at work: what they do from then on, what they leave as it is, and
-//! what they cost in one batch.
+//! Tests of changing settings while a topic and its groups are in use: what changes, what is unaffected, and the cost per batch.
 
 use super::{Bench, MEMBER, PATH, TOPIC, join, run_to};
 use crate::command::{

@@ -1,4 +1,4 @@
-//! Messages that die: where they go, what is told of it, and what the dead-letter topic is.
+//! Tests of dead-lettering: where messages go, which events are reported, and how the dead-letter topic behaves.
 
 use super::{Bench, MEMBER, PATH, TOPIC, join};
 use crate::command::{BatchBuilder, Command, CreateTopic, Deliver, EndMember, Grant, JoinGroup, Settle, SettleItem};

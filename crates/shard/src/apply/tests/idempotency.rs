@@ -1,5 +1,5 @@
-//! Idempotency keys and the bound of what the shard keeps: what is stored once, what is refused, and that nothing inside its
-//! promised time is forgotten (P3, failure rule 9).
+//! Tests of idempotency keys and the shard's entry limit: deduplication, rejections, and that nothing is evicted within its
+//! guaranteed window (P3, failure rule 9).
 
 use super::{Bench, MEMBER, PATH, TOPIC, join, stored};
 use crate::apply::Shard;

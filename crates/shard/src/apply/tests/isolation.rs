@@ -1,6 +1,6 @@
-//! Goal: a message that kills its workers ends in the dead-letter topic by itself: what was in the same hands is charged at
-//! most two attempts, and no state of members, windows, keys or limits makes anybody wait for ever (P4, wire rule 6).
-//! Method: workers that die of certain messages, with a restart between any two batches.
+//! Goal: a poison message reaches the dead-letter topic on its own. Messages held by the same worker are charged at most two
+//! attempts, and no combination of members, windows, keys or limits causes starvation (P4, wire rule 6). Method: workers that
+//! crash on certain messages, with a shard restart between any two batches.
 
 use super::*;
 use crate::state::State;

@@ -1,4 +1,4 @@
-//! An operator's acts: purge, seek, delete. What they cost in one batch, what they count, and what the ledger is told.
+//! Tests of the admin operations purge, seek and delete: cost per batch, counters and ledger events.
 
 use super::{Bench, MEMBER, PATH, TOPIC, delivered, join};
 use crate::apply::Shard;

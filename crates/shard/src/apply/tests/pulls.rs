@@ -1,5 +1,5 @@
-//! Goal: a pull that comes twice gets the same leases and never new ones, whatever happened between (P5). Method: `Deliver`
-//! commands of one pull over a shard that restarts after each batch.
+//! Goal: a repeated pull gets the same leases and never new ones, whatever happened in between (P5). Method: apply the `Deliver`
+//! commands of one pull to a shard that restarts after each batch.
 
 use super::*;
 use bytes::BytesMut;

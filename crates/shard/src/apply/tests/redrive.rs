@@ -1,4 +1,4 @@
-//! Dead messages that are brought back, or dropped one by one.
+//! Tests of redriving and dropping single dead letters.
 
 use super::dead_letters::{DEAD_LETTERS, OWN_BOOK, copies, reject};
 use super::{Bench, MEMBER, PATH, TOPIC, join};

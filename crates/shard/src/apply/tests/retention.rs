@@ -1,4 +1,4 @@
-//! Retention: what may go, what a trim drops and what it leaves, what it costs, and when the files may go.
+//! Tests of retention: which messages are eligible, what a trim drops and keeps, its cost, and when files can be deleted.
 
 use super::{Bench, MEMBER, PATH, TOPIC, join};
 use crate::apply::{Applied, Shard};

@@ -1,4 +1,4 @@
-//! Commands survive their bytes, and no bytes make decoding panic.
+//! Codec tests: commands round-trip, and no input makes decoding panic.
 
 use crate::command::{
     Batch, BatchBuilder, BatchTime, ChangeGroup, ChangeTopic, Command, CreateTopic, DeadLetter, Deliver, DropDead,

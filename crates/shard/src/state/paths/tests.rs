@@ -1,4 +1,4 @@
-//! Topics that are deleted: gone in one step, and given back in many.
+//! Tests of topic deletion: the topic disappears in one step, and its memory is freed over many.
 
 use super::{Gone, Remains};
 use crate::apply::{Applied, Shard};

@@ -1,4 +1,4 @@
-//! Holds the shard against the model: every pair of every path, every counter (P9), and when it next has to be woken.
+//! Compares the shard with the model: every (message, path) pair, every counter (P9), and the next wake-up time.
 
 use crate::contract::model::{Fate, Model, Obligation, Open, Path, Stands, Verdict, allowed};
 use mortarmq_delivery::{Counters, DuePosition, Entry, Grant, PathPartition};

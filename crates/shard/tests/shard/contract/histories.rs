@@ -1,8 +1,8 @@
-//! Goal: P3 to P10 as `docs/contract.md` states them hold for every history. Method: the same random commands for the shard
-//! (as the leader's encoded batches) and for the model; after every batch each answer, each delivery, each pair and each
-//! counter is compared. Now and then the shard goes on from its own image. A history that fails is shrunk before it is told.
+//! Goal: P3 to P10, as stated in `docs/contract.md`, hold for every history. Method: the shard (as the leader's encoded batches)
+//! and the model run the same random commands; after each batch, every response, delivery, (message, path) pair and counter is
+//! compared. The shard is occasionally restored from its own snapshot. A failing history is shrunk before it is reported.
 //!
-//! `MORTARMQ_SEED=N` begins with another seed, `MORTARMQ_CASES=N` lives another number of histories.
+//! `MORTARMQ_SEED=N` sets the first seed, and `MORTARMQ_CASES=N` the number of histories.
 
 use crate::contract::compare::{compare, compare_files, compare_words};
 use crate::contract::model::Model;

@@ -1,6 +1,6 @@
-//! The state machine against a model of its contract: [`model`] is the contract as maps and lists, [`compare`] holds the two
-//! against one another after every batch, [`op`] says what may happen. [`histories`] lives random histories, [`small_scope`]
-//! every history of a small world.
+//! Model-based tests of the state machine. [`model`] implements the contract with maps and lists, [`compare`] checks the shard
+//! against it after every batch, and [`op`] defines the operations. [`histories`] runs random histories; [`small_scope`] runs
+//! every history of a small configuration.
 
 mod compare;
 mod histories;

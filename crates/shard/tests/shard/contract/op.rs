@@ -1,5 +1,5 @@
-//! What may happen to a shard, said so that it means something whatever happened before: an operation picks among what
-//! there is when its turn comes. So a history that fails still says something when parts of it are left out.
+//! Operations for generated histories. Each picks its target from the state at the time it runs, so it is valid after any prefix,
+//! and a failing history stays meaningful when shrinking removes parts of it.
 
 use crate::contract::model::{Model, Stands};
 use mortarmq_delivery::MessageMeta;

@@ -1,17 +1,16 @@
-//! Goal: P3 to P9 hold in every history of a small world, whatever the order of commands. Method: an exhaustive search
-//! (crate `stateright`) over the real shard: from each state every command that could come, also repeated, late and out of
-//! order, up to a number of steps. Two judges look at each step: the model of the contract, and a witness that knows only
-//! what was answered, delivered and told, with each promise in a few lines.
+//! Goal: P3 to P9 hold in every history of a small configuration, in any command order. Method: bounded model checking (crate
+//! `stateright`) of the real shard. From each state it tries every possible command, including repeated, late and out-of-order
+//! ones, up to a depth limit. Two checkers validate each step: the contract model, and a witness that sees only responses,
+//! deliveries and reported events and states each guarantee in a few lines.
 //!
-//! The worlds, each to its end, with up to 10 commands and two members: three messages, two of one key, acked, refused and
-//! lost (10 commands, 5 deliveries); the first of three delayed (10, 4); an operator who purges and moves the path (8, 3); three
-//! messages of one key given back, extended, unreadable and tried again, also the one in the middle (9, 5); dead letters that come
-//! back or are dropped (10, 4); retention that passes the path, an hour in which leases stand still included (9, 4). Each says how
-//! many states it went through.
+//! Each configuration is searched exhaustively, with two members and up to 10 commands, and prints its state count: three
+//! messages, two with the same key, acked, nacked and lost (10 commands, 5 deliveries); the first of three delayed (10, 4); purge
+//! and seek (8, 3); three messages of one key released, extended, unreadable and retried, including the middle one (9, 5); dead
+//! letters redriven or dropped (10, 4); retention overtaking the path, including an hour in which lease time is paused (9, 4).
 //!
-//! `MORTARMQ_STEPS=12` searches histories of 12 commands: each more takes about three times as long.
+//! `MORTARMQ_STEPS=12` searches histories of 12 commands; each extra command roughly triples the run time.
 //!
-//! Two states are one if their images are. A command that changes nothing is judged, and not followed.
+//! Two states are equal if their snapshots are. A command that changes nothing is checked but not explored further.
 
 use crate::contract::compare::compare;
 use crate::contract::histories::{commands, from_environment};

@@ -1,5 +1,5 @@
-//! Random commands over few names and numbers, so that they meet; with odd stamps, limits at both ends, and facts that are
-//! not true.
+//! Random command generator. Uses few names and ids, so that commands interact, and includes unusual timestamps, boundary values
+//! and false index entries.
 
 use bytes::Bytes;
 use mortarmq_delivery::MessageMeta;

@@ -1,7 +1,7 @@
-//! Room among the entries of the shard (failure rule 9): what goes when it keeps as many as it may, and what is refused.
+//! Model of the shard's entry limit (failure rule 9): which entries are evicted at the limit, and which requests are rejected.
 //!
-//! How many it keeps is looked at before and after the command, which then stands in a batch of its own: that the count is right
-//! is an invariant which the shard asserts. What follows from it is the contract's.
+//! The entry count is read from the shard before and after the command, which then gets a batch of its own. The shard asserts as
+//! an invariant that the count is correct; the model checks the consequences that the contract specifies.
 
 use super::{Model, Obligation, Path, Verdict, allowed};
 use mortarmq_shard::{Refusal, State};

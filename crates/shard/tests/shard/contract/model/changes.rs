@@ -1,4 +1,4 @@
-//! Settings change: of a topic, of a group, of the cluster. A topic grows; a group that nobody uses goes.
+//! Model of changes to topic, group and cluster settings, of adding partitions, and of idle group expiry.
 
 use super::{Messages, Model, Obligation, Seen, Stands, Verdict, allowed};
 use mortarmq_shard::command::{ChangeGroup, ChangeTopic};

@@ -1,6 +1,6 @@
-//! `Deliver`: what is next on a path. Retries that are due come first, lowest first; then delayed messages that fell due, by
-//! due time; then what was never offered, from the position on. While a path replays, what is to be offered again comes
-//! before what waits above it.
+//! Model of `Deliver`: selects the next messages of a path. Due retries come first, lowest sequence first; then delayed messages
+//! that are due, by due time; then messages never offered, from the position on. During a replay, the messages to be offered
+//! again precede those waiting at higher sequences.
 
 use super::capacity::entries_of;
 use super::pulls::check_granted_at;

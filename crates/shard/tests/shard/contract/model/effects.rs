@@ -1,4 +1,4 @@
-//! What a command is seen to do beside its answer: what the ledger hears, and which dead letters are made.
+//! Model of a command's observable effects besides its response: ledger events and dead letters.
 
 use super::redrive::Origin;
 use super::{Message, Messages, Model, Obligation, Pair, Path, Topic, Verdict, allowed};

@@ -1,4 +1,4 @@
-//! How a delivery ends without an ack, and when that makes a message dead.
+//! Model of deliveries that end without an ack, and of when that dead-letters the message.
 
 use super::{Fate, Lease, LedgerRow, Model, Stands};
 use mortarmq_delivery::Death;

@@ -1,4 +1,4 @@
-//! Groups and their members: they join, leave, are lost, resume; a group is deleted.
+//! Model of groups and members: join, leave, session loss, resume and group deletion.
 
 use super::ends::Failure;
 use super::{Fate, Model, Obligation, Path, Seen, Topic, Verdict, allowed};

@@ -1,12 +1,12 @@
-//! The contract as maps and lists, with no cleverness: what `docs/contract.md` and `docs/reference/wire.md` promise, written
-//! from them and not from the code.
+//! Reference model of the contract, in plain maps and lists. It is written from the guarantees in `docs/contract.md` and
+//! `docs/reference/wire.md`, not from the implementation.
 //!
-//! A path knows a pair for every message of its topic. A pair keeps every life it had: the fates of those that are over, and
-//! what stands in the open one. Counters are never kept, only counted. Where the contract leaves a choice (how long a backoff is within its
-//! range, how soon an idle producer or a key past its window is forgotten, how soon goes what retention lets go, in which order
-//! what dies at one stamp gets its dead letters), the model checks that the answer is allowed and goes on from it.
+//! A path has a `Pair` for every message of its topic. A pair keeps its full history: the outcome of each finished enqueue and
+//! the state of the open one. Counters are computed, never stored. Where the contract leaves a choice (the backoff within its
+//! range, how soon an idle producer or an expired idempotency key is forgotten, how soon retention removes eligible messages, the
+//! order of dead letters created at one timestamp), the model checks that the shard's choice is allowed and adopts it.
 //!
-//! One command is one file and one arm of [`Model::run`].
+//! Each command has one file and one arm of [`Model::run`].
 
 mod capacity;
 mod changes;

@@ -1,4 +1,4 @@
-//! An operator purges a path, or moves it.
+//! Model of purge and seek.
 
 use super::{Fate, LedgerRow, Model, Open, Seen, Stands, Verdict, allowed};
 use mortarmq_shard::ledger::LedgerKind;

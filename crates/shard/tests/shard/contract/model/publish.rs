@@ -1,4 +1,4 @@
-//! Publishes: windows of producer numbers (P3), places, delays and lives.
+//! Model of publishing: producer deduplication windows (P3), partition assignment, delays and TTLs.
 
 use super::{FirstUse, Message, Model, ProducerStream, Seen, Stored, Topic, Verdict, allowed, due_after};
 use mortarmq_shard::command::{Publish, PublishBatch, PublishRecord};

@@ -1,4 +1,4 @@
-//! Pulls that come again: they get the same leases, and never new ones.
+//! Model of repeated pulls: they get the same leases, never new ones.
 
 use super::deliver::Hand;
 use super::{Model, Path, Seen, Stands, Verdict, allowed};

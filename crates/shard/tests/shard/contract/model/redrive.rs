@@ -1,4 +1,4 @@
-//! An operator takes single dead letters out of their book: they go back to the path that they died on, or are dropped.
+//! Model of admin operations on single dead letters: redrive to the original path, or drop.
 
 use super::{Fate, LedgerRow, Model, Open, Seen, Verdict, allowed};
 use mortarmq_shard::command::{DeadLetter, DropDead, Redrive};

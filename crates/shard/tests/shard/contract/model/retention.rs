@@ -1,5 +1,5 @@
-//! `Trim`: the oldest messages of a partition go. Which ones may, and at the latest when they must; how far it came in between is
-//! the shard's choice.
+//! Model of `Trim`, which removes a partition's oldest messages: which ones may be removed, and by when they must be. Between
+//! those bounds, the shard chooses how far to go.
 
 use super::{Fate, LedgerRow, Model, Seen, Stands, Topic, Verdict, allowed};
 use mortarmq_shard::command::Trim;

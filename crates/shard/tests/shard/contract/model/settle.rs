@@ -1,4 +1,4 @@
-//! A consumer settles deliveries, each named by its number (P6, wire rule 3).
+//! Model of settling deliveries, each identified by its delivery id (P6, wire rule 3).
 
 use super::ends::Failure;
 use super::{Fate, LedgerRow, Model, Seen, SettleVerb, Settled, Stands, Verdict, allowed};

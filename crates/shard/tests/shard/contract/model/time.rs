@@ -1,4 +1,4 @@
-//! The stamp of a batch: time goes on, and what is due ends.
+//! Model of a batch's timestamp: advances the clock and processes the deadlines that are due.
 
 use super::{Model, Stands, ends::Failure};
 use mortarmq_shard::Applied;

@@ -1,4 +1,4 @@
-//! Topics are declared and deleted.
+//! Model of topic creation and deletion.
 
 use super::{Model, Seen, Topic, Verdict, allowed};
 use mortarmq_shard::command::CreateTopic;
