@@ -10,6 +10,7 @@ use mortarmq_node::{Delivery, Outcome, Query, QueryResponse, Reply, Request, Res
 use mortarmq_shard::{SettleCode, SettleKind};
 use mortarmq_storage::MemoryDisk;
 use mortarmq_types::{Cause, DeliveryId, Partition, Seq, TopicIncarnation};
+use mortarmq_util::testing::Sample;
 
 use crate::support::{CONNECTION, Crashed, Doing, Rig, RigOptions, number_of, publish, settle, subscribe};
 
@@ -250,6 +251,11 @@ fn play(options: RigOptions, crash_at: Option<u64>) -> Played {
     Played { disk, record, after, doing }
 }
 
+/// The crashes that are tried.
+fn sample() -> Sample {
+    Sample::one_in(4)
+}
+
 /// What a survey of crashes went through.
 #[derive(Default)]
 struct Survey {
@@ -264,7 +270,7 @@ impl Survey {
     fn must_have_hit(&self, least: &[(Doing, u64)]) {
         for (doing, least) in least {
             let crashes = self.crashes.get(doing).map_or(0, |(crashes, _)| *crashes);
-            assert!(crashes >= *least, "{doing:?} is hardly hit: {:?}", self.crashes);
+            assert!(crashes >= sample().share(*least), "{doing:?} is hardly hit: {:?}", self.crashes);
         }
     }
 
@@ -300,8 +306,14 @@ fn survey(options: RigOptions, limit: &dyn Fn(Doing, u64) -> usize, seeds: Range
     assert!(rig.from_checkpoint, "the script goes over a checkpoint");
     judge(&mut rig, &mut record).expect("this disk does not fail");
     assert!(record.confirmed.len() == 40 && !record.nacked.is_empty() && record.released, "the script does its work");
-    let mut survey = Survey::default();
+    let (mut survey, mut counts) = (Survey::default(), BTreeMap::new());
     for (operation, doing) in doing {
+        // Each kind of operation is sampled by itself, so that rare kinds are hit too.
+        let count = counts.entry(doing).or_insert(0);
+        *count += 1;
+        if !sample().includes(*count) {
+            continue;
+        }
         let played = play(options, Some(operation));
         let seeds = operation * 31 + seeds.start..operation * 31 + seeds.end;
         let limit = limit(doing, operation);
@@ -357,7 +369,10 @@ fn p1_p6_p7_p9_p10_hold_whatever_subset_of_what_was_under_way_survives_a_power_l
     survey.must_have_hit(&all_outcomes);
     for (doing, least) in all_outcomes {
         let (crashes, exhaustive) = survey.crashes[&doing];
-        assert!(exhaustive >= least, "{doing:?}: only {exhaustive} of {crashes} gone through in all outcomes");
+        assert!(
+            exhaustive >= sample().share(least),
+            "{doing:?}: only {exhaustive} of {crashes} gone through in all outcomes"
+        );
     }
 }
 
@@ -367,7 +382,7 @@ fn p1_p6_hold_when_recovery_itself_is_cut_at_every_operation() {
     let Played { doing, .. } = play(options, None);
     let (mut cut, mut exhaustive) = (0, 0);
     let mut survey = Survey::default();
-    let mut cut_at = BTreeMap::new();
+    let (mut cut_at, mut case) = (BTreeMap::new(), 0);
     for (operation, doing) in doing.into_iter().filter(|(operation, _)| operation % 23 == 5) {
         let played = play(options, Some(operation));
         for step in 1.. {
@@ -375,6 +390,10 @@ fn p1_p6_hold_when_recovery_itself_is_cut_at_every_operation() {
             kept.crash_at(step);
             if Rig::start(&kept, played.after).is_ok() {
                 break;
+            }
+            case += 1;
+            if !sample().includes(case) {
+                continue;
             }
             let story = format!("operation {operation}, then recovery at {step}");
             exhaustive += u64::from(survey.judge_all((&kept, 40, 0..3), &played, &story));
@@ -387,7 +406,10 @@ fn p1_p6_hold_when_recovery_itself_is_cut_at_every_operation() {
         "{cut} recoveries cut, {exhaustive} of them gone through in all outcomes, after crashes that hit {cut_at:?}; \
          {outcomes} outcomes, {judged} judged"
     );
-    assert!(cut > 200 && exhaustive > 50, "only {cut} recoveries were cut, {exhaustive} in all outcomes");
+    assert!(
+        cut > sample().share(200) && exhaustive > sample().share(50),
+        "only {cut} recoveries were cut, {exhaustive} in all outcomes"
+    );
     assert!(cut_at.len() >= 5, "after crashes that hit {cut_at:?} only");
 }
 

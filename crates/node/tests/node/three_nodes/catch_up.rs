@@ -4,6 +4,7 @@ use std::path::Path;
 
 use mortarmq_node::PeerState;
 use mortarmq_storage::Disk;
+use mortarmq_util::testing::Sample;
 
 use super::quorum::set_room;
 use super::rig::machine::{Crash, NodeOptions};
@@ -99,12 +100,12 @@ fn p1_a_crash_at_any_operation_of_an_install_leaves_a_node_that_goes_on() {
     // Goal: whatever of the install a crash leaves, the next start finds the old state or the new one, and the node ends up with
     // what the others have. Method: the same life, with the disk of the follower stopped at each of its operations from the
     // beginning of the install on, up to some that come after it; a kill and a power loss by turns.
-    let mut met = 0;
-    for operation in 1..=OPERATIONS {
+    let (sample, mut met) = (Sample::one_in(3), 0);
+    for operation in sample.of(1..=OPERATIONS) {
         let crash = Crash { pieces: None, operation, is_power: operation % 2 == 0, is_armed: false };
         met += u64::from(crashed(7, crash));
     }
-    assert!(met > OPERATIONS * 2 / 3, "{met} crashes");
+    assert!(met >= sample.share(OPERATIONS * 2 / 3 + 1), "{met} crashes");
 }
 
 #[test]

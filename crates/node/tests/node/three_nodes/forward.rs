@@ -2,6 +2,7 @@
 
 use mortarmq_node::{ErrorCode, Outcome, Reply, Request, Response};
 use mortarmq_types::{ConnectionId, TopicIncarnation};
+use mortarmq_util::testing::Sample;
 
 use super::rig::clients::Client;
 use super::rig::net::Shape;
@@ -52,7 +53,7 @@ fn p3_nothing_is_stored_twice_or_lost_by_its_forwarder_though_messages_are_and_l
     // Goal: of numbered publishes and of others. Method: a network that loses one in twenty and doubles one in five, and a hand-over now and
     // then. The record compares what is delivered with what was told, and no producer but the ones without numbers may hear
     // that something is not known.
-    for seed in 51..54 {
+    for seed in Sample::one_in(3).of(51..54) {
         let mut world = World::new(seed, OPTIONS);
         let topic = world.declare("orders", 2);
         for (id, node) in [(0, 0), (1, 0), (0, 1), (2, 1), (0, 2), (3, 2)] {

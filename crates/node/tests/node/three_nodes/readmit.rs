@@ -10,6 +10,7 @@ use mortarmq_node::{AdminOperation, ErrorCode, Node, Peer, QueryResponse};
 use mortarmq_storage::{Disk, Identity, IdentityState, MemoryDisk};
 use mortarmq_types::NodeId;
 use mortarmq_util::error_chain;
+use mortarmq_util::testing::Sample;
 
 use super::rig::machine::{CLUSTER, DATA_DIR, NodeOptions, node_id};
 use super::rig::net::Shape;
@@ -151,7 +152,7 @@ const BY_FILES: NodeOptions =
 
 #[test]
 fn rule_4_a_wiped_node_is_readmitted_under_load_and_then_any_other_may_go() {
-    for (seed, options) in [(91, OPTIONS), (92, BY_FILES)] {
+    for (seed, options) in Sample::one_in(2).of([(91, OPTIONS), (92, BY_FILES)]) {
         let (mut world, leader, node) = loaded(seed, options);
         let third = 3 - leader - node;
         world.wipe(node);
@@ -268,8 +269,8 @@ fn rule_4_an_earlier_life_whose_disk_comes_back_is_heard_no_more() {
 
 #[test]
 fn rule_4_a_crash_at_any_operation_of_its_beginning_leaves_a_node_that_asks_or_is_brought_up() {
-    let mut met = 0;
-    for operation in (0..48).step_by(3) {
+    let (sample, mut met) = (Sample::one_in(4), 0);
+    for operation in sample.of((0..48).step_by(3)) {
         let (mut world, _, node) = loaded(99, BY_FILES);
         world.wipe(node);
         let disk = world.machines[node].disk.clone();
@@ -282,7 +283,7 @@ fn rule_4_a_crash_at_any_operation_of_its_beginning_leaves_a_node_that_asks_or_i
         world.run_for(300);
         world.end();
     }
-    assert!(met > 8, "{met}");
+    assert!(met >= sample.share(9), "{met}");
 }
 
 #[test]

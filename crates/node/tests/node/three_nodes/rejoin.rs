@@ -4,6 +4,7 @@
 use std::path::{Path, PathBuf};
 
 use mortarmq_storage::Disk;
+use mortarmq_util::testing::Sample;
 
 use super::rig::machine::{Crash, DATA_DIR, NodeOptions};
 use super::rig::net::Shape;
@@ -226,8 +227,8 @@ fn rule_3_where_the_vote_may_be_lost_too_the_node_is_refused_by_name() {
 
 #[test]
 fn p1_a_crash_at_any_operation_of_such_a_start_leaves_a_node_that_is_brought_up() {
-    let mut met = 0;
-    for operation in (0..40).step_by(2) {
+    let (sample, mut met) = (Sample::one_in(4), 0);
+    for operation in sample.of((0..40).step_by(2)) {
         let (mut world, _, node) = loaded(40, SHORT);
         world.kill(node);
         rot(&world, node, "journal");
@@ -246,13 +247,13 @@ fn p1_a_crash_at_any_operation_of_such_a_start_leaves_a_node_that_is_brought_up(
         assert!(world.run_until(10_000, |world| !is_rejoining(world, node)), "{operation}");
         world.end();
     }
-    assert!(met > 7, "{met}");
+    assert!(met >= sample.share(8), "{met}");
 }
 
 #[test]
 fn p1_a_crash_at_any_operation_of_the_install_that_follows_leaves_a_node_that_is_brought_up() {
-    let mut met = 0;
-    for operation in (1..60).step_by(4) {
+    let (sample, mut met) = (Sample::one_in(4), 0);
+    for operation in sample.of((1..60).step_by(4)) {
         let (mut world, _, node) = loaded(41, SHORT);
         world.kill(node);
         rot(&world, node, "journal");
@@ -266,5 +267,5 @@ fn p1_a_crash_at_any_operation_of_the_install_that_follows_leaves_a_node_that_is
         world.run_for(100);
         world.end();
     }
-    assert!(met > 7, "{met}");
+    assert!(met >= sample.share(8), "{met}");
 }

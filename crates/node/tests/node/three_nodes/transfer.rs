@@ -2,6 +2,7 @@
 
 use mortarmq_node::{AdminOperation, ErrorCode, Query, QueryResponse};
 use mortarmq_types::NodeId;
+use mortarmq_util::testing::Sample;
 
 use super::rig::clients::Client;
 use super::rig::net::Shape;
@@ -33,7 +34,7 @@ fn leader_by(world: &World, number: u64) -> Option<u16> {
 
 #[test]
 fn p2_a_leader_that_gives_its_office_away_refuses_nobody_who_publishes_at_it() {
-    for seed in 60..66 {
+    for seed in Sample::one_in(3).of(60..66) {
         let (mut world, leader) = loaded(seed);
         let confirmed = world.record.published_us.len();
         if seed % 2 == 0 {

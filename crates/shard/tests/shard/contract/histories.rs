@@ -13,6 +13,7 @@ use mortarmq_shard::command::{STEPS_MAX, batch::Batch};
 use mortarmq_shard::{Applied, BatchBuilder, BatchTime, Command, Defaults, Shard, State};
 use mortarmq_types::{ClusterTime, Epoch, Seq, WallTime};
 use mortarmq_util::Rng;
+use mortarmq_util::testing::is_full_search;
 use proptest::collection::vec;
 use proptest::prelude::{ProptestConfig, Strategy, TestCaseError, any, prop_oneof};
 use proptest::test_runner::{RngAlgorithm, TestError, TestRng, TestRunner};
@@ -67,6 +68,8 @@ const CASES_THAT_MATTER: &[&str] = &[
 ];
 
 const LEAST: u64 = 100;
+/// The number of histories in the full search.
+const FULL_CASES: u64 = 1500;
 
 /// One batch: how time goes on, and what happens then.
 #[derive(Clone, Debug)]
@@ -308,7 +311,7 @@ pub(crate) fn from_environment(name: &str, default: u64) -> u64 {
 #[test]
 fn p3_to_p10_the_shard_and_the_model_agree_on_every_answer_delivery_and_counter() {
     let seed = from_environment("MORTARMQ_SEED", 1);
-    let cases = from_environment("MORTARMQ_CASES", 1500);
+    let cases = from_environment("MORTARMQ_CASES", if is_full_search() { FULL_CASES } else { FULL_CASES / 5 });
     let config = ProptestConfig {
         cases: u32::try_from(cases).expect("fewer than 2^32 cases"),
         failure_persistence: None,
@@ -339,9 +342,11 @@ fn p3_to_p10_the_shard_and_the_model_agree_on_every_answer_delivery_and_counter(
     for what in CASES_THAT_MATTER {
         println!("{:>8}  {what}", reached.get(what).copied().unwrap_or(0));
     }
-    let missed = |what: &&&str| reached.get(**what).copied().unwrap_or(0) < LEAST;
+    // A sample has its share of the bound, halved because its counts vary more.
+    let least = if cases >= FULL_CASES { LEAST } else { LEAST * cases / FULL_CASES / 2 };
+    let missed = |what: &&&str| reached.get(**what).copied().unwrap_or(0) < least;
     let missed: Vec<_> = CASES_THAT_MATTER.iter().filter(missed).collect();
-    assert!(missed.is_empty(), "reached less than {LEAST} times, a test of nothing: {missed:?}");
+    assert!(missed.is_empty(), "reached less than {least} times, a test of nothing: {missed:?}");
 }
 
 #[test]

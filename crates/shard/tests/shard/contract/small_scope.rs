@@ -27,6 +27,7 @@ use mortarmq_types::{
     Cause, ClusterTime, DeliveryId, DropReason, Epoch, KeyHash, MemberId, Partition, PathId, ProducerId, ProducerSeq,
     Seq, TopicIncarnation, WallTime,
 };
+use mortarmq_util::testing::is_full_search;
 use stateright::{Checker as _, Property};
 use std::collections::{BTreeMap, BTreeSet};
 use std::hash::{Hash, Hasher};
@@ -732,9 +733,9 @@ fn join(member: u64) -> Command {
     })
 }
 
-/// How many commands a history has at most.
+/// The most commands in a history. The default run has one fewer than the full search.
 fn steps() -> u64 {
-    from_environment("MORTARMQ_STEPS", 10)
+    from_environment("MORTARMQ_STEPS", if is_full_search() { 10 } else { 9 })
 }
 
 /// Searches a world to its end, and tells how large it was.

@@ -12,6 +12,7 @@ use std::path::Path;
 use std::sync::Mutex;
 
 use mortarmq_storage::{Finding, MemoryDisk, verify};
+use mortarmq_util::testing::Sample;
 use reads::Served;
 use units::{Kind, Unit, units};
 
@@ -45,6 +46,9 @@ fn findings(disk: &MemoryDisk) -> Vec<Finding> {
     findings
 }
 
+/// By default one byte in this many is flipped. It is a prime, so that the sample does not align with sectors or fields.
+const SAMPLE: u64 = 13;
+
 /// One of a byte's bits, another for each byte and the same in every run.
 fn bit_of(offset: u64) -> u8 {
     (offset.wrapping_mul(0x9E37_79B9_7F4A_7C15) >> 61) as u8
@@ -70,7 +74,7 @@ fn text_names(unit: &Unit, byte: u64, text: &str) -> bool {
     digits.parse().is_ok_and(|offset| names(unit, byte, offset))
 }
 
-/// Calls `check` for every byte of the units, on both cores, with the bit flipped on a copy of the disk; counts the bytes by
+/// Calls `check` for every sampled byte of the units, on both cores, with the bit flipped on a copy of the disk; counts the bytes by
 /// the kind of unit and by what `check` says of them.
 fn sweep(
     sound: &Intact,
@@ -78,13 +82,14 @@ fn sweep(
     check: impl Fn(&MemoryDisk, &Unit, u64) -> &'static str + Sync,
 ) -> BTreeMap<(Kind, &'static str), u64> {
     const THREADS: u64 = 2;
+    let sample = Sample::one_in(SAMPLE);
     let counts = Mutex::new(BTreeMap::new());
     std::thread::scope(|scope| {
         for thread in 0..THREADS {
             let (counts, check) = (&counts, &check);
             scope.spawn(move || {
                 for unit in sound.units.iter().filter(|unit| wanted(unit.kind)) {
-                    for byte in unit.bytes.clone().filter(|byte| byte % THREADS == thread) {
+                    for byte in unit.bytes.clone().filter(|byte| byte % THREADS == thread && sample.includes(*byte)) {
                         let disk = sound.disk.after_process_kill();
                         disk.flip_bit(&unit.path, byte, bit_of(byte)).expect("there");
                         let what = check(&disk, unit, byte);
@@ -259,12 +264,16 @@ fn p11_a_running_node_never_serves_a_flipped_bit_listed_or_not() {
         .into_iter()
         .filter(|unit| unit.path.starts_with("data/topics") && !is_header(unit))
         .collect();
-    let mut not_listed = 0;
+    let (sample, mut case, mut not_listed) = (Sample::one_in(SAMPLE), 0, 0);
     for unit in of_topics {
         let is_not_listed = listed.get(&(unit.path.clone(), unit.begin)) == Some(&Kind::NotListed);
         // One value is large, and its bytes are much alike.
         let step = if unit.bytes.end - unit.bytes.start > 1000 { 16 } else { 1 };
         for byte in unit.bytes.clone().step_by(step) {
+            case += 1;
+            if !sample.includes(case) {
+                continue;
+            }
             rig.disk.flip_bit(&unit.path, byte, bit_of(byte)).expect("there");
             let served = reads::look(&mut rig).expect("no crash");
             let story = || format!("{unit:?}, byte {byte}");
@@ -277,6 +286,6 @@ fn p11_a_running_node_never_serves_a_flipped_bit_listed_or_not() {
             not_listed += u64::from(is_not_listed);
         }
     }
-    assert!(not_listed > 800, "only {not_listed} bytes that no checkpoint lists");
+    assert!(not_listed > sample.share(800), "only {not_listed} bytes that no checkpoint lists");
     assert_eq!(reads::look(&mut rig).expect("no crash").peeks, expected.peeks, "all bits are flipped back");
 }
