@@ -7,8 +7,8 @@ COPY . .
 # The folder for the data is made here: the image below has no shell, and a volume takes over whose it is.
 RUN --mount=type=cache,target=/usr/local/cargo/registry \
     --mount=type=cache,target=/src/target \
-    cargo build --release --locked --package mortarmq --bin mortarmq \
-    && cp target/release/mortarmq /usr/local/bin/mortarmq \
+    cargo build --profile dist --locked --package mortarmq --bin mortarmq \
+    && cp target/dist/mortarmq /usr/local/bin/mortarmq \
     && mkdir /data
 
 # The C library of the same Debian, certificates of public CAs, and nothing else: no shell, no package manager.
