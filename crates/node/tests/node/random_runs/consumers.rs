@@ -135,7 +135,7 @@ impl RandomRun {
         let mut ids: Vec<DeliveryId> = Vec::new();
         for _ in 0..count.min(live.len() as u64) {
             // Mostly in the order in which they came, as consumers do.
-            let place = if self.random.one_in(4) { self.random.below(live.len() as u64) } else { 0 };
+            let place = if self.random.one_in(4) { self.random.range(0, live.len() as u64) } else { 0 };
             ids.push(live.remove(usize::try_from(place).expect("small")));
         }
         if self.random.one_in(5) || ids.is_empty() {

@@ -77,7 +77,7 @@ impl RandomRun {
         if known == 0 {
             return;
         }
-        let first = self.random.below(known).max(known.saturating_sub(500));
+        let first = self.random.range(0, known).max(known.saturating_sub(500));
         let messages: Vec<Numbered> =
             (first..known.min(first + 3)).map(|at| (at + 1, self.message_at(place, at))).collect();
         let target = self.target(place);
@@ -110,7 +110,7 @@ impl RandomRun {
 
     /// A line with a connection; what it was not answered is repeated first, with the same numbers.
     fn open_line(&mut self) -> Option<(usize, ConnectionId)> {
-        let place = usize::try_from(self.random.below(self.lines.len() as u64)).expect("a length");
+        let place = usize::try_from(self.random.range(0, self.lines.len() as u64)).expect("a length");
         let topic = self.lines.get(place)?.topic;
         if self.record.topics[&topic].delete_sent {
             self.lines.swap_remove(place);

@@ -48,7 +48,7 @@ impl RandomRun {
         if self.parted.is_empty() || self.subscriptions.len() >= 8 {
             return;
         }
-        let place = usize::try_from(self.random.below(self.parted.len() as u64)).expect("few");
+        let place = usize::try_from(self.random.range(0, self.parted.len() as u64)).expect("few");
         let is_mine = !self.random.one_in(8);
         let parted = if is_mine { self.parted.remove(place) } else { self.parted[place].clone() };
         let Parted { path, member, window: before, restarts } = parted;

@@ -8,11 +8,11 @@ use super::rig::clients::Client;
 use super::rig::machine::NodeOptions;
 use super::rig::net::Shape;
 use super::rig::setup::OPTIONS;
-use super::rig::world::{Event, World};
+use super::rig::world::{Event, World, rng_of};
 
 /// Plays a life; what it met.
 pub(crate) fn live(seed: u64, steps: u64) -> BTreeMap<String, u64> {
-    let (mut random, mut of_logs) = (Rng::stream(seed, 1), Rng::stream(seed, 5));
+    let (mut random, mut of_logs) = (rng_of(seed, 1), rng_of(seed, 5));
     let nodes = if random.one_in(4) { 5 } else { 3 };
     let options = NodeOptions {
         nodes,

@@ -181,7 +181,7 @@ impl Cluster {
         if self.nodes[place].is_up() {
             input(&mut self.nodes[place]);
             // A busy driver takes several inputs before it asks for outputs.
-            if !self.random.below(3) < 1 {
+            if !self.random.one_in(3) {
                 self.outputs(place);
             }
         }
@@ -228,10 +228,10 @@ impl Cluster {
     fn send(&mut self, from: usize, to: u64, message: PeerMessage) {
         let to = VOTERS.iter().position(|id| *id == to).expect("only voters are spoken to");
         let cut = self.cut_off.is_some_and(|place| place == from || place == to);
-        if cut || (self.faulty && self.random.below(100) < 3) {
+        if cut || (self.faulty && self.random.percent(3)) {
             return;
         }
-        if self.faulty && self.random.below(100) < 2 {
+        if self.faulty && self.random.percent(2) {
             let late_ms = self.random.below(300);
             self.after(late_ms, Event::Deliver(to, message.clone()));
         }
@@ -244,7 +244,7 @@ impl Cluster {
             return;
         }
         self.crashes += 1;
-        let batch_survives = self.random.below(2) < 1;
+        let batch_survives = self.random.one_in(2);
         self.nodes[place].crash(batch_survives && !self.options.disk_lies);
         let (down_ms, pause_ms) = (50 + self.random.below(800), 500 + self.random.below(1200));
         self.after(down_ms, Event::Restart(place));

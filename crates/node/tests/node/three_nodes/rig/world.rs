@@ -128,11 +128,11 @@ impl World {
         let mut world = Self {
             now_us: 0,
             machines: (0..options.nodes).map(Machine::new).collect(),
-            net: Net::new(Rng::stream(seed, 2), options.nodes),
+            net: Net::new(rng_of(seed, 2), options.nodes),
             clients: Vec::new(),
             record: Record::default(),
             options,
-            random: Rng::stream(seed, 3),
+            random: rng_of(seed, 3),
             answers: BTreeMap::new(),
             pulls_ended: Vec::new(),
             heard: Vec::new(),
@@ -616,3 +616,8 @@ const CLIENT_US: u64 = 150;
 const COMPARE_EVERY: u64 = 32;
 /// A node checks its invariants after so many turns: that looks at all that it holds.
 const CHECK_EVERY: u64 = 512;
+
+/// The generator of one part of a world. Tests rely on what their seeds produce, so this must not change.
+pub(crate) fn rng_of(seed: u64, part: u64) -> Rng {
+    Rng::new(Rng::at(seed).next_u64() ^ part.wrapping_mul(0xD605_BBB5_8C8A_BBB9))
+}
