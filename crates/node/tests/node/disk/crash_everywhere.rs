@@ -251,9 +251,12 @@ fn play(options: RigOptions, crash_at: Option<u64>) -> Played {
     Played { disk, record, after, doing }
 }
 
-/// The crashes that are tried.
-fn sample() -> Sample {
-    Sample::one_in(4)
+/// The crashes that are tried for one kind of operation. Rare kinds are never sampled.
+fn sample(doing: Doing) -> Sample {
+    match doing {
+        Doing::Recovery | Doing::Append | Doing::Segments | Doing::Checkpoint => Sample::one_in(4),
+        Doing::RollOver | Doing::Recycling | Doing::Release => Sample::one_in(1),
+    }
 }
 
 /// What a survey of crashes went through.
@@ -270,7 +273,7 @@ impl Survey {
     fn must_have_hit(&self, least: &[(Doing, u64)]) {
         for (doing, least) in least {
             let crashes = self.crashes.get(doing).map_or(0, |(crashes, _)| *crashes);
-            assert!(crashes >= sample().share(*least), "{doing:?} is hardly hit: {:?}", self.crashes);
+            assert!(crashes >= sample(*doing).share(*least), "{doing:?} is hardly hit: {:?}", self.crashes);
         }
     }
 
@@ -308,10 +311,9 @@ fn survey(options: RigOptions, limit: &dyn Fn(Doing, u64) -> usize, seeds: Range
     assert!(record.confirmed.len() == 40 && !record.nacked.is_empty() && record.released, "the script does its work");
     let (mut survey, mut counts) = (Survey::default(), BTreeMap::new());
     for (operation, doing) in doing {
-        // Each kind of operation is sampled by itself, so that rare kinds are hit too.
         let count = counts.entry(doing).or_insert(0);
         *count += 1;
-        if !sample().includes(*count) {
+        if !sample(doing).includes(*count) {
             continue;
         }
         let played = play(options, Some(operation));
@@ -370,7 +372,7 @@ fn p1_p6_p7_p9_p10_hold_whatever_subset_of_what_was_under_way_survives_a_power_l
     for (doing, least) in all_outcomes {
         let (crashes, exhaustive) = survey.crashes[&doing];
         assert!(
-            exhaustive >= sample().share(least),
+            exhaustive >= sample(doing).share(least),
             "{doing:?}: only {exhaustive} of {crashes} gone through in all outcomes"
         );
     }
@@ -392,7 +394,7 @@ fn p1_p6_hold_when_recovery_itself_is_cut_at_every_operation() {
                 break;
             }
             case += 1;
-            if !sample().includes(case) {
+            if !sample(Doing::Recovery).includes(case) {
                 continue;
             }
             let story = format!("operation {operation}, then recovery at {step}");
@@ -407,7 +409,7 @@ fn p1_p6_hold_when_recovery_itself_is_cut_at_every_operation() {
          {outcomes} outcomes, {judged} judged"
     );
     assert!(
-        cut > sample().share(200) && exhaustive > sample().share(50),
+        cut > sample(Doing::Recovery).share(200) && exhaustive > sample(Doing::Recovery).share(50),
         "only {cut} recoveries were cut, {exhaustive} in all outcomes"
     );
     assert!(cut_at.len() >= 5, "after crashes that hit {cut_at:?} only");

@@ -570,7 +570,7 @@ fn records(random: &mut Rng) -> Vec<Record> {
     let count = if random.below(3) == 0 { 1 + random.below(5) } else { 1 };
     (0..count)
         .map(|_| Record {
-            key: *random.pick::<&[u8]>(&[b"", b"a", b"a", b"a", b"b"]),
+            key: random.pick::<&[u8]>(&[b"", b"a", b"a", b"a", b"b"]),
             size: u32::try_from(1 + random.below(20)).expect("small"),
             times: Times {
                 delay_ms: *random.pick(&[0, 0, 0, 0, 50, 600, 1100]),

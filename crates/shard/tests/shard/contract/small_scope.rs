@@ -803,7 +803,8 @@ fn p4_to_p9_hold_in_every_history_in_which_an_operator_moves_the_path() {
     let world = World {
         messages: &[(b"a", 0), (b"a", 0), (b"", 0)],
         settings: &[(Setting::LeaseMs, LEASE_MS), (Setting::MaxAttempts, 2), (Setting::RetryBackoffBaseMs, 0)],
-        steps: steps() - 2,
+        // Shorter histories do not reach the cases that this search must meet.
+        steps: (steps() - 2).max(8),
         deliveries: 3,
         words: &[SettleVerb::Ack, SettleVerb::Nack],
         asks: &[1, 2],
