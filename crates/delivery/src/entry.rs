@@ -2,7 +2,8 @@
 
 use mortarmq_types::{Attempt, Cause, ClusterTime, DeliveryId, KeyHash, LeaseTime, Mutant};
 
-use crate::{ending::Failure, lease::MessageMeta};
+use crate::ending::Failure;
+use crate::message_index::MessageMeta;
 
 /// What a path remembers of a message that it has passed and that is not settled.
 ///

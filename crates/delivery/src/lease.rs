@@ -1,88 +1,14 @@
 //! Granting leases: selects a member's next messages. Delays and TTLs are evaluated here, lazily, instead of by timers.
 
-use std::ops::Range;
-
 use mortarmq_types::{
     Attempt, Cause, ClusterTime, DeliveryId, DropReason, KeyHash, LeaseTime, MemberId, Mutant, Position, Seq,
 };
 
-use crate::{
-    entry::{Entry, Lease, State, has_expired},
-    path_partition::PathPartition,
-    rules::{Grant, Now, Order, PathRules},
-    tenure::Granted,
-};
-
-/// What delivery must know of a message: 24 bytes, never its payload.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct MessageMeta {
-    /// The hash of its key, [`KeyHash::NONE`] without one.
-    pub key_hash: KeyHash,
-    /// Key, headers and value, in bytes.
-    pub size_bytes: u32,
-    /// When the message loses its worth, cluster time in milliseconds; 0 = never.
-    pub expires_at_ms: u64,
-}
-
-impl MessageMeta {
-    /// Whether the message has lost its worth.
-    #[must_use]
-    pub const fn has_expired(&self, now: ClusterTime) -> bool {
-        has_expired(self.expires_at_ms, now)
-    }
-}
-
-/// A place in a partition's schedule, and the order in which messages fall due.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash)]
-pub struct DuePosition {
-    /// When the message falls due.
-    pub due: ClusterTime,
-    /// The message.
-    pub seq: Seq,
-}
-
-/// A message that stands in its partition's schedule.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct Delayed {
-    /// When it falls due, and which it is.
-    pub at: DuePosition,
-    /// What delivery must know of it.
-    pub fact: MessageMeta,
-}
-
-/// What a path asks its partition: the facts of messages that were never offered (the partition's newest, or a stretch in
-/// the command), and its schedule.
-///
-/// The schedule holds every delayed message until it has fallen due for every path. Unless an implementation says
-/// otherwise, nothing is delayed.
-pub trait MessageIndex {
-    /// The facts of a message; `None` beyond what is known, where the lease then stops.
-    fn fact(&self, seq: Seq) -> Option<MessageMeta>;
-
-    /// When a message falls due that stands in the schedule; `None` for every other.
-    fn due_of(&self, seq: Seq) -> Option<ClusterTime> {
-        let _ = seq;
-        None
-    }
-
-    /// The first message of the schedule behind a place.
-    fn next_delayed(&self, after: DuePosition) -> Option<Delayed> {
-        let _ = after;
-        None
-    }
-
-    /// The message of the schedule with the lowest sequence among these.
-    fn first_delayed(&self, among: Range<Seq>) -> Option<DuePosition> {
-        let _ = among;
-        None
-    }
-
-    /// The message of the schedule with the highest sequence among these.
-    fn last_delayed(&self, among: Range<Seq>) -> Option<DuePosition> {
-        let _ = among;
-        None
-    }
-}
+use crate::entry::{Entry, Lease, State};
+use crate::message_index::{Delayed, MessageIndex};
+use crate::path_partition::PathPartition;
+use crate::rules::{Grant, Now, Order, PathRules};
+use crate::tenure::Granted;
 
 /// Who asks for messages, and for how many.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

@@ -26,6 +26,7 @@ pub mod counters;
 pub mod ending;
 pub mod entry;
 pub mod lease;
+pub mod message_index;
 pub mod path_partition;
 pub mod rules;
 pub mod settle;
@@ -37,10 +38,8 @@ pub use collections::chunked::ChunkedMap;
 pub use counters::Counters;
 pub use ending::{Death, End, Ended};
 pub use entry::{Entry, Lease, State};
-pub use lease::{
-    Delayed, Dropped, DuePosition, LeaseLimits, LeaseOutcome, LeaseRequest, LeaseStop, Leased, MessageIndex,
-    MessageMeta,
-};
+pub use lease::{Dropped, LeaseLimits, LeaseOutcome, LeaseRequest, LeaseStop, Leased};
+pub use message_index::{Delayed, DuePosition, MessageIndex, MessageMeta};
 pub use path_partition::PathPartition;
 pub use rules::{Grant, Now, Order, PathRules};
 pub use settle::{Settle, SettleError, Settled};

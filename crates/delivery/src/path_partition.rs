@@ -40,7 +40,7 @@ use crate::admin::moves::Moving;
 use crate::collections::pair_set::PairSet;
 use crate::entries::Entries;
 use crate::entry::{Entry, Lease};
-use crate::lease::{DuePosition, MessageIndex};
+use crate::message_index::{DuePosition, MessageIndex};
 use crate::ordering::hot_keys::Packed;
 use crate::rules::{Now, Order, PathRules};
 use crate::runs::Runs;

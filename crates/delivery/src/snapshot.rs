@@ -90,7 +90,7 @@ use mortarmq_types::{Cause, ClusterTime, DeliveryId, DropReason, Seq};
 
 use crate::admin::moves::Moving;
 use crate::entries::Entries;
-use crate::lease::DuePosition;
+use crate::message_index::DuePosition;
 use crate::ordering::hot_keys::Packed;
 use crate::path_partition::PathPartition;
 use crate::rules::Order;

@@ -27,7 +27,7 @@ use mortarmq_types::{Cause, DropReason, Mutant, Seq};
 use crate::counters::end_of;
 use crate::ending::{End, Ended};
 use crate::entry::{Entry, State};
-use crate::lease::{DuePosition, MessageIndex};
+use crate::message_index::{DuePosition, MessageIndex};
 use crate::path_partition::PathPartition;
 
 /// What a move did to messages in a row.

@@ -12,7 +12,7 @@ use mortarmq_types::{ClusterTime, DeliveryId, DropReason, KeyHash, Seq};
 
 use crate::counters::end_of;
 use crate::entry::{Entry, State};
-use crate::lease::{DuePosition, MessageIndex, MessageMeta};
+use crate::message_index::{DuePosition, MessageIndex, MessageMeta};
 use crate::path_partition::PathPartition;
 use crate::rules::PathRules;
 

@@ -14,7 +14,7 @@ use mortarmq_types::{DropReason, Mutant, Seq};
 
 use crate::admin::moves::{Moved, Steps};
 use crate::counters::end_of;
-use crate::lease::MessageIndex;
+use crate::message_index::MessageIndex;
 use crate::path_partition::PathPartition;
 
 impl PathPartition {

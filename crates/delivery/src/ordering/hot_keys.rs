@@ -17,7 +17,7 @@ use mortarmq_types::{Cause, DeliveryId, KeyHash, Seq};
 
 use crate::collections::pair_set::PairSet;
 use crate::entry::Entry;
-use crate::lease::MessageMeta;
+use crate::message_index::MessageMeta;
 use crate::path_partition::PathPartition;
 use crate::rules::{Order, PathRules};
 

@@ -8,7 +8,7 @@ use super::PathPartition;
 use crate::collections::pair_set::PairSet;
 use crate::counters::end_of;
 use crate::entry::State;
-use crate::lease::DuePosition;
+use crate::message_index::DuePosition;
 use crate::ordering::key_order::Ahead;
 
 impl PathPartition {

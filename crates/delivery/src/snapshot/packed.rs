@@ -6,7 +6,7 @@ use bytes::{BufMut, BytesMut};
 use mortarmq_types::{ClusterTime, KeyHash, Seq};
 
 use super::{Fields, SnapshotError};
-use crate::lease::MessageMeta;
+use crate::message_index::MessageMeta;
 use crate::ordering::hot_keys::{Packed, Waiting};
 
 pub(super) fn put(out: &mut BytesMut, packed: &Packed) {

@@ -6,13 +6,12 @@ use mortarmq_types::{
 };
 
 use super::{Redriven, Refused};
-use crate::{
-    ending::{End, Ended},
-    lease::{LeaseLimits, LeaseOutcome, LeaseRequest, LeaseStop, Leased, MessageIndex, MessageMeta},
-    path_partition::PathPartition,
-    rules::{Grant, Now, Order, PathRules},
-    settle::{Settle, Settled},
-};
+use crate::ending::{End, Ended};
+use crate::lease::{LeaseLimits, LeaseOutcome, LeaseRequest, LeaseStop, Leased};
+use crate::message_index::{MessageIndex, MessageMeta};
+use crate::path_partition::PathPartition;
+use crate::rules::{Grant, Now, Order, PathRules};
+use crate::settle::{Settle, Settled};
 
 /// Odd messages have one key, even ones none.
 struct Keys;

@@ -14,7 +14,7 @@ use imbl::OrdMap;
 use mortarmq_types::{ClusterTime, KeyHash, Seq};
 
 use crate::collections::seq_set::SeqSet;
-use crate::lease::MessageMeta;
+use crate::message_index::MessageMeta;
 
 /// Messages of any number of keys. Sharing them is cheap: what changes later is copied chunk by chunk.
 #[derive(Clone, Debug, Default)]
@@ -292,7 +292,7 @@ mod tests {
     use proptest::prelude::*;
 
     use super::{Packed, Waiting};
-    use crate::lease::MessageMeta;
+    use crate::message_index::MessageMeta;
 
     fn waiting(key: u64, seq: u64) -> Waiting {
         let rare = |number: u64| if seq.is_multiple_of(50) { number } else { 0 };

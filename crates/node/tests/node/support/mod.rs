@@ -213,10 +213,8 @@ impl Rig {
             Journal::recover(shared, &data_dir, journal_options, membership, covered, &mut on_batch)
                 .map_err(crashed)?;
         let (node, left) = finish(recovery, &options).map_err(crashed)?;
-        let under_way = PendingWork {
-            written: left.into_iter().map(|ticket| (ticket, Vec::new())).collect(),
-            ..PendingWork::default()
-        };
+        let written = left.into_iter().map(|ticket| (ticket, Vec::new())).collect();
+        let under_way = PendingWork { written, ..PendingWork::default() };
         let reader = segments.reader();
         let mut rig = Self {
             disk: disk.clone(),
