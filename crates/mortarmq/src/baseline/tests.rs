@@ -168,7 +168,7 @@ async fn a_floor_of_three_serves_a_client_and_its_followers_have_what_it_has() {
     }
     let copies = |folder: &Path| {
         let file = std::fs::read(folder.join("floor-journal")).expect("it is there");
-        file.windows(22).filter(|bytes| *bytes == b"a message of the floor").count()
+        String::from_utf8_lossy(&file).matches("a message of the floor").count()
     };
     assert_eq!(copies(own), 100);
     let (of_one, of_other) = (copies(one), copies(other));

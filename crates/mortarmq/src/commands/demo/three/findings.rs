@@ -78,7 +78,7 @@ impl Findings<'_> {
             let wanted = (confirmed, confirmed - dead.min(confirmed), dead, 0);
             check(counters.map(agree) == Some(wanted), format!("the books of {group} say something else (P9)"));
         }
-        let unbalanced = balance::unbalanced(&self.balance);
+        let unbalanced = balance::unbalanced(self.balance);
         check(unbalanced == 0, format!("{unbalanced} paths do not balance (P9)"));
         let left: u64 = self.balance.paths.iter().map(|counters| counters.depth).sum();
         check(left == 0, format!("{left} messages are left over (P4)"));
