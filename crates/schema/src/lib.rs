@@ -1,1 +1,19 @@
-//! JSON Schema for topics.
+//! JSON Schema for topics: compilation, validation and the compatibility check between versions.
+//!
+//! The `jsonschema` crate evaluates schemas. This crate bounds its stack, time and memory, because schemas and payloads
+//! both come from clients: `outline` and `expansion` limit the shape of a schema, and `metered` limits one validation.
+
+mod compare;
+mod error;
+mod expansion;
+mod json;
+mod metered;
+mod number;
+mod outline;
+mod schema;
+mod stack;
+
+pub use compare::{Change, compare};
+pub use error::{Incompatible, SchemaError, Violation};
+pub use outline::DOCUMENT_BYTES_MAX;
+pub use schema::Schema;

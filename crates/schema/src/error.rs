@@ -1,0 +1,38 @@
+//! The errors. Their messages go to clients, so they are short and quote no payload value or reference target.
+
+/// The reason why a document is not accepted as a schema.
+#[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
+#[error("invalid schema: {0}")]
+pub struct SchemaError(pub(crate) String);
+
+/// The reason why a schema rejects a payload.
+#[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
+#[error("schema: {0}")]
+pub struct Violation(pub(crate) String);
+
+/// The reason why a schema cannot follow the previous version.
+#[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
+#[error("schema is not backward compatible: {0}")]
+pub struct Incompatible(pub(crate) String);
+
+impl SchemaError {
+    pub(crate) fn at(keyword: &str, pointer: &str, problem: &str) -> Self {
+        Self(describe(keyword, pointer, problem))
+    }
+}
+
+/// Formats a problem with a keyword at a JSON Pointer.
+pub(crate) fn describe(keyword: &str, pointer: &str, problem: &str) -> String {
+    let place = if pointer.is_empty() { "the root".to_owned() } else { quote(pointer) };
+    format!("{} at {place} {problem}", quote(keyword))
+}
+
+/// Quotes a client's text, shortened and without control characters.
+pub(crate) fn quote(text: &str) -> String {
+    let kept = &text[..text.floor_char_boundary(QUOTE_BYTES_MAX)];
+    let ellipsis = if kept.len() < text.len() { "..." } else { "" };
+    format!("'{}{ellipsis}'", kept.replace(char::is_control, "?"))
+}
+
+/// A message has at most three quotes and must fit in 2 KiB.
+const QUOTE_BYTES_MAX: usize = 512;

@@ -1,0 +1,176 @@
+//! A compiled schema and the validation of payloads.
+
+use std::collections::BTreeSet;
+use std::fmt;
+
+use jsonschema::error::ValidationErrorKind;
+use jsonschema::{PatternOptions, ValidationError, Validator};
+use serde_json::Value;
+
+use crate::error::{SchemaError, Violation, describe, quote};
+use crate::expansion::{Expansion, SUBSCHEMA_SIZE};
+use crate::json::{self, Parsed};
+use crate::metered::{Budget, Enum, Metered, View};
+use crate::outline::{Outline, anchor_in_id, parse_document};
+use crate::stack::{INLINE_NESTING_MAX, on_large_stack};
+
+/// One compiled version of a topic's schema.
+pub struct Schema {
+    /// `None` only while the schema is dropped.
+    validator: Option<Validator<Metered>>,
+    expansion: Expansion,
+    subschemas: usize,
+    /// The bits of the numbers that a payload may be compared with, as floats.
+    numbers: BTreeSet<u64>,
+    has_multiple_of: bool,
+}
+
+impl Schema {
+    /// Compiles a schema document. No reference is ever fetched.
+    ///
+    /// # Errors
+    ///
+    /// The document is not a valid JSON Schema, refers outside itself, or exceeds a limit.
+    pub fn compile(document: &str) -> Result<Self, SchemaError> {
+        on_large_stack(|| {
+            let root = parse_document(document)?;
+            let outline = Outline::new(&root)?;
+            let expansion = Expansion::largest(&outline)?;
+            let mut numbers = BTreeSet::new();
+            collect_numbers(&root, &mut numbers);
+            Ok(Self {
+                validator: Some(build(&outline)?),
+                expansion,
+                subschemas: outline.subschemas.len(),
+                numbers,
+                has_multiple_of: outline.subschemas.values().any(|schema| schema.get("multipleOf").is_some()),
+            })
+        })
+        .map_err(SchemaError)?
+    }
+
+    /// Checks that a payload is one JSON text that the schema accepts.
+    ///
+    /// # Errors
+    ///
+    /// The payload is not JSON, violates the schema, or exceeds a limit.
+    pub fn validate(&self, payload: &[u8]) -> Result<(), Violation> {
+        let text = str::from_utf8(payload).map_err(|_| Violation("payload is not valid UTF-8".to_owned()))?;
+        let parsed = json::parse(text, PAYLOAD_DEPTH_MAX).map_err(|problem| Violation(format!("payload {problem}")))?;
+        // Rounding keeps the order of numbers, so it can only change a comparison that ends in a tie, or a division.
+        let matters = |rounded: f64| self.has_multiple_of || self.numbers.contains(&rounded.to_bits());
+        if let Some((offset, _)) = parsed.rounded.iter().find(|(_, rounded)| matters(*rounded)) {
+            return Err(Violation(format!(
+                "payload has a number at byte {offset} with too many digits to check exactly"
+            )));
+        }
+        let budget = Budget {
+            steps: STEPS_MIN.saturating_add(payload.len().saturating_mul(STEPS_PER_BYTE)),
+            steps_per_child: 1 + self.expansion.count / SUBSCHEMAS_PER_STEP,
+        };
+        let nesting = (parsed.depth + 1) * self.expansion.depth;
+        let evaluate = || self.evaluate(&parsed, budget, nesting);
+        if nesting <= INLINE_NESTING_MAX { evaluate() } else { on_large_stack(evaluate).map_err(Violation)? }
+    }
+
+    fn evaluate(&self, payload: &Parsed, budget: Budget, nesting: usize) -> Result<(), Violation> {
+        let validator = self.validator.as_ref().expect("only drop takes the validator");
+        match budget.run(|| validator.is_valid(View(&payload.value))) {
+            Some(true) => return Ok(()),
+            Some(false) => {}
+            None => return Err(Violation("payload is too costly to validate against this schema".to_owned())),
+        }
+        // The library builds an error for each failed branch, and each holds its paths in the payload and the schema.
+        let path_bytes = payload.depth * payload.key_bytes_max;
+        let can_explain = nesting <= EXPLAINED_NESTING_MAX
+            && path_bytes.saturating_mul(self.expansion.count * SUBSCHEMA_SIZE) <= EXPLAINED_BYTES_MAX;
+        let error =
+            can_explain.then(|| budget.run(|| validator.validate(View(&payload.value)).err())).flatten().flatten();
+        Err(Violation(error.map_or_else(|| "payload does not match the schema".to_owned(), |error| explain(&error))))
+    }
+}
+
+impl fmt::Debug for Schema {
+    fn fmt(&self, formatter: &mut fmt::Formatter<'_>) -> fmt::Result {
+        formatter.debug_struct("Schema").field("subschemas", &self.subschemas).finish_non_exhaustive()
+    }
+}
+
+impl Drop for Schema {
+    fn drop(&mut self) {
+        // Dropping a validator recurses along its references.
+        if self.subschemas > INLINE_NESTING_MAX {
+            let _ = on_large_stack(|| self.validator = None);
+            // If no thread could start, a leak is better than an overflow.
+            std::mem::forget(self.validator.take());
+        }
+    }
+}
+
+fn build(outline: &Outline<'_>) -> Result<Validator<Metered>, SchemaError> {
+    // Without a base URI, the library can resolve a reference only in this document, as the outline does.
+    let document = outline.without(|keyword, value| {
+        keyword == "$schema"
+            || keyword == outline.id_keyword() && value.as_str().is_some_and(|id| anchor_in_id(id).is_none())
+    });
+    jsonschema::options_for::<Metered>()
+        .with_draft(outline.draft)
+        .offline()
+        .should_validate_formats(true)
+        // Older drafts would parse JSON inside strings, outside this crate's limits.
+        .without_content_media_type_support("application/json")
+        .with_pattern_options(PatternOptions::regex().size_limit(REGEX_BYTES_MAX).dfa_size_limit(REGEX_BYTES_MAX))
+        .with_keyword("enum", |_, values, _| Ok(Box::new(Enum::new(values))))
+        .build(&document)
+        .map_err(|error| {
+            let pointer = error.instance_path().as_str();
+            match error.kind() {
+                ValidationErrorKind::Referencing(_) => {
+                    SchemaError("a '$ref' or an anchor cannot be resolved".to_owned())
+                }
+                ValidationErrorKind::Format { format } if format == "regex" => SchemaError::at(
+                    "pattern",
+                    pointer,
+                    "is invalid, too large, or uses look-around or a back-reference",
+                ),
+                kind => SchemaError::at(kind.keyword(), pointer, "fails in the meta-schema"),
+            }
+        })
+}
+
+fn explain(error: &ValidationError<'_>) -> String {
+    let problem = match error.kind() {
+        ValidationErrorKind::Required { property: Value::String(name) } => format!("fails: {} is missing", quote(name)),
+        ValidationErrorKind::AdditionalProperties { unexpected: names }
+        | ValidationErrorKind::UnevaluatedProperties { unexpected: names }
+            if !names.is_empty() =>
+        {
+            format!("fails: {} is not allowed", quote(&names[0]))
+        }
+        _ => "fails".to_owned(),
+    };
+    let keyword = match error.kind() {
+        ValidationErrorKind::FalseSchema => error.schema_path().as_str().rsplit('/').next().unwrap_or("false"),
+        kind => kind.keyword(),
+    };
+    describe(keyword, error.instance_path().as_str(), &problem)
+}
+
+fn collect_numbers(value: &Value, numbers: &mut BTreeSet<u64>) {
+    numbers.extend(value.as_f64().map(f64::to_bits));
+    json::children(value).for_each(|child| collect_numbers(child, numbers));
+}
+
+const PAYLOAD_DEPTH_MAX: usize = 256;
+
+/// The size of a pattern's automaton, which bounds the time to match one byte.
+const REGEX_BYTES_MAX: usize = 256 << 10;
+
+// A step is one read of a value or of a byte in a string. An ordinary schema needs a few steps per payload byte.
+const STEPS_MIN: usize = 1 << 20;
+const STEPS_PER_BYTE: usize = 64;
+const SUBSCHEMAS_PER_STEP: usize = 16;
+
+// Beyond these, a rejection does not name its keyword, because finding it could take too much memory.
+const EXPLAINED_NESTING_MAX: usize = 1100;
+const EXPLAINED_BYTES_MAX: usize = 256 << 20;
