@@ -1,7 +1,7 @@
 //! The compatibility check between two versions of a schema.
 //!
-//! The check is structural and fails closed: each keyword of the new version must follow from the old version by a known
-//! rule. Dropping a keyword is allowed unless that changes the meaning of one that remains.
+//! The check is structural and fails closed: each keyword of the new version must follow from the old version by a
+//! known rule. Dropping a keyword is allowed unless that changes the meaning of one that remains.
 
 use std::collections::{BTreeSet, HashSet};
 
@@ -91,7 +91,8 @@ impl<'a> Failure<'a> {
 struct Check<'a> {
     old: Outline<'a>,
     new: Outline<'a>,
-    /// The claims that are proven or in progress. Assuming the latter is sound, because every cycle descends into a child.
+    /// The claims that are proven or in progress. Assuming the latter is sound, because every cycle descends into a
+    /// child.
     assumed: BTreeSet<Claim>,
     /// The same claims in order, so that a failure can retract those that may depend on it.
     trail: Vec<Claim>,
@@ -227,7 +228,8 @@ impl<'a> Check<'a> {
         }
     }
 
-    /// Proves that each old `anyOf` branch is covered by a new one, or that each new `allOf` branch follows from an old one.
+    /// Proves that each old `anyOf` branch is covered by a new one, or that each new `allOf` branch follows from an old
+    /// one.
     fn branches(&mut self, old: &'a Value, keyword: &'a str, value: &'a Value, relation: Relation) -> Outcome<'a> {
         let (Some(before), Some(after)) = (old[keyword].as_array(), value.as_array()) else {
             return Err(Failure::new(keyword, "was added"));

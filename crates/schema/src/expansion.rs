@@ -1,7 +1,7 @@
 //! Limits on the subschemas that apply to a single value once references are expanded.
 //!
-//! The step budget in `metered` can only stop a validation when it reads the payload. These limits bound the work between
-//! two reads.
+//! The step budget in `metered` can only stop a validation when it reads the payload. These limits bound the work
+//! between two reads.
 
 use std::collections::BTreeMap;
 

@@ -1,7 +1,8 @@
 //! Parsing and comparing JSON values.
 //!
-//! `serde_json` checks the syntax, but this module builds the tree. `Value`'s own deserializer stops at 128 levels, rounds
-//! numbers silently, and replaces an object whose key is its private `RawValue` marker with the JSON in that member.
+//! `serde_json` checks the syntax, but this module builds the tree. `Value`'s own deserializer stops at 128 levels,
+//! rounds numbers silently, and replaces an object whose key is its private `RawValue` marker with the JSON in that
+//! member.
 
 use std::fmt::Write;
 

@@ -10,6 +10,7 @@ mod json;
 mod metered;
 mod number;
 mod outline;
+mod pattern;
 mod schema;
 mod stack;
 

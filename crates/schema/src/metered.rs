@@ -1,7 +1,8 @@
 //! A view of the payload that charges the validator for every read.
 //!
-//! The library cannot be interrupted. Instead, once the budget is spent, all strings and containers appear empty, so the
-//! validation ends quickly and its result is discarded. The budget counts steps rather than time, so all nodes agree.
+//! The library cannot be interrupted. Instead, once the budget is spent, all strings and containers appear empty, so
+//! the validation ends quickly and its result is discarded. The budget counts steps rather than time, so all nodes
+//! agree.
 
 use std::borrow::Cow;
 use std::cell::Cell;
@@ -12,6 +13,7 @@ use jsonschema::{JsonType, Keyword, ValidationError};
 use serde_json::{Map, Number, Value};
 
 use crate::json;
+use crate::pattern::Width;
 
 /// The limit on one validation.
 #[derive(Clone, Copy)]
@@ -19,6 +21,8 @@ pub(crate) struct Budget {
     pub(crate) steps: usize,
     /// The charge for visiting an element or member. It covers the subschemas that never read it.
     pub(crate) steps_per_child: usize,
+    /// The patterns that a member's name may be matched against.
+    pub(crate) name_width: Width,
 }
 
 impl Budget {
@@ -26,6 +30,7 @@ impl Budget {
     pub(crate) fn run<T>(self, work: impl FnOnce() -> T) -> Option<T> {
         STEPS_LEFT.set(self.steps);
         STEPS_PER_CHILD.set(self.steps_per_child);
+        NAME_WIDTH.set(self.name_width);
         HAS_FAILED.set(false);
         Some(work()).filter(|_| STEPS_LEFT.get() > 0)
     }
@@ -160,7 +165,8 @@ impl<'a> Iterator for View<serde_json::map::Iter<'a>> {
 
     fn next(&mut self) -> Option<Self::Item> {
         let (name, member) = self.0.next()?;
-        charge(STEPS_PER_CHILD.get() + name.len()).then_some((name, View(member)))
+        let steps = NAME_WIDTH.get().steps(name.len()).saturating_add(STEPS_PER_CHILD.get() + name.len());
+        charge(steps).then_some((name, View(member)))
     }
 }
 
@@ -192,7 +198,7 @@ impl<'a> Keyword<'a, Metered> for Enum {
 }
 
 /// Spends steps and returns whether the validation may go on reading.
-fn charge(steps: usize) -> bool {
+pub(crate) fn charge(steps: usize) -> bool {
     if HAS_FAILED.get() {
         return false;
     }
@@ -205,5 +211,6 @@ fn charge(steps: usize) -> bool {
 thread_local! {
     static STEPS_LEFT: Cell<usize> = const { Cell::new(0) };
     static STEPS_PER_CHILD: Cell<usize> = const { Cell::new(0) };
+    static NAME_WIDTH: Cell<Width> = const { Cell::new(Width::ZERO) };
     static HAS_FAILED: Cell<bool> = const { Cell::new(false) };
 }

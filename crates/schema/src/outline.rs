@@ -2,8 +2,8 @@
 //!
 //! # Invariants
 //!
-//! Every reference names a subschema of the same document, and the document is a single resource if it has references. A
-//! dynamic reference therefore has one possible target, like a plain one.
+//! Every reference names a subschema of the same document, and the document is a single resource if it has references.
+//! A dynamic reference therefore has one possible target, like a plain one.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -23,6 +23,7 @@ pub(crate) struct Outline<'a> {
     /// The subschemas by JSON Pointer.
     pub(crate) subschemas: BTreeMap<String, &'a Value>,
     anchors: BTreeMap<&'a str, &'a Value>,
+    /// The distinct values of `pattern` and keys of `patternProperties`.
     patterns: BTreeSet<&'a str>,
 }
 

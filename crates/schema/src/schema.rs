@@ -1,10 +1,10 @@
 //! A compiled schema and the validation of payloads.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
 
 use jsonschema::error::ValidationErrorKind;
-use jsonschema::{PatternOptions, ValidationError, Validator};
+use jsonschema::{ValidationError, Validator};
 use serde_json::Value;
 
 use crate::error::{SchemaError, Violation, describe, quote};
@@ -12,6 +12,7 @@ use crate::expansion::{Expansion, SUBSCHEMA_SIZE};
 use crate::json::{self, Parsed};
 use crate::metered::{Budget, Enum, Metered, View};
 use crate::outline::{Outline, anchor_in_id, parse_document};
+use crate::pattern::{self, Pattern, Width};
 use crate::stack::{INLINE_NESTING_MAX, on_large_stack};
 
 /// One compiled version of a topic's schema.
@@ -20,6 +21,7 @@ pub struct Schema {
     validator: Option<Validator<Metered>>,
     expansion: Expansion,
     subschemas: usize,
+    name_width: Width,
     /// The bits of the numbers that a payload may be compared with, as floats.
     numbers: BTreeSet<u64>,
     has_multiple_of: bool,
@@ -42,6 +44,7 @@ impl Schema {
                 validator: Some(build(&outline)?),
                 expansion,
                 subschemas: outline.subschemas.len(),
+                name_width: name_patterns(&outline).map(Width::of).fold(Width::ZERO, Width::plus),
                 numbers,
                 has_multiple_of: outline.subschemas.values().any(|schema| schema.get("multipleOf").is_some()),
             })
@@ -67,6 +70,7 @@ impl Schema {
         let budget = Budget {
             steps: STEPS_MIN.saturating_add(payload.len().saturating_mul(STEPS_PER_BYTE)),
             steps_per_child: 1 + self.expansion.count / SUBSCHEMAS_PER_STEP,
+            name_width: self.name_width,
         };
         let nesting = (parsed.depth + 1) * self.expansion.depth;
         let evaluate = || self.evaluate(&parsed, budget, nesting);
@@ -113,13 +117,19 @@ fn build(outline: &Outline<'_>) -> Result<Validator<Metered>, SchemaError> {
         keyword == "$schema"
             || keyword == outline.id_keyword() && value.as_str().is_some_and(|id| anchor_in_id(id).is_none())
     });
+    let patterns = compile_patterns(outline)?;
     jsonschema::options_for::<Metered>()
         .with_draft(outline.draft)
         .offline()
         .should_validate_formats(true)
         // Older drafts would parse JSON inside strings, outside this crate's limits.
         .without_content_media_type_support("application/json")
-        .with_pattern_options(PatternOptions::regex().size_limit(REGEX_BYTES_MAX).dfa_size_limit(REGEX_BYTES_MAX))
+        .with_pattern_options(pattern::options())
+        .with_format("regex", pattern::regex_format())
+        .with_keyword("pattern", move |_, source, _| match source.as_str().and_then(|source| patterns.get(source)) {
+            Some(pattern) => Ok(Box::new(pattern.clone())),
+            None => Err(ValidationError::schema("not a string")),
+        })
         .with_keyword("enum", |_, values, _| Ok(Box::new(Enum::new(values))))
         .build(&document)
         .map_err(|error| {
@@ -128,14 +138,29 @@ fn build(outline: &Outline<'_>) -> Result<Validator<Metered>, SchemaError> {
                 ValidationErrorKind::Referencing(_) => {
                     SchemaError("a '$ref' or an anchor cannot be resolved".to_owned())
                 }
-                ValidationErrorKind::Format { format } if format == "regex" => SchemaError::at(
-                    "pattern",
-                    pointer,
-                    "is invalid, too large, or uses look-around or a back-reference",
-                ),
+                ValidationErrorKind::Format { format } if format == "regex" => {
+                    SchemaError::at("pattern", pointer, BAD_PATTERN)
+                }
                 kind => SchemaError::at(kind.keyword(), pointer, "fails in the meta-schema"),
             }
         })
+}
+
+fn compile_patterns(outline: &Outline<'_>) -> Result<BTreeMap<String, Pattern>, SchemaError> {
+    let mut patterns = BTreeMap::new();
+    for (pointer, schema) in &outline.subschemas {
+        if let Some(source) = schema["pattern"].as_str().filter(|source| !patterns.contains_key(*source)) {
+            let pattern = Pattern::compile(source).ok_or_else(|| SchemaError::at("pattern", pointer, BAD_PATTERN))?;
+            patterns.insert(source.to_owned(), pattern);
+        }
+    }
+    Ok(patterns)
+}
+
+/// Returns the distinct keys of all `patternProperties`.
+fn name_patterns<'a>(outline: &Outline<'a>) -> impl Iterator<Item = &'a str> {
+    let members = outline.subschemas.values().flat_map(|schema| json::members(&schema["patternProperties"]));
+    members.map(|(source, _)| source).collect::<BTreeSet<_>>().into_iter()
 }
 
 fn explain(error: &ValidationError<'_>) -> String {
@@ -163,8 +188,7 @@ fn collect_numbers(value: &Value, numbers: &mut BTreeSet<u64>) {
 
 const PAYLOAD_DEPTH_MAX: usize = 256;
 
-/// The size of a pattern's automaton, which bounds the time to match one byte.
-const REGEX_BYTES_MAX: usize = 256 << 10;
+const BAD_PATTERN: &str = "is invalid, too large, or uses look-around or a back-reference";
 
 // A step is one read of a value or of a byte in a string. An ordinary schema needs a few steps per payload byte.
 const STEPS_MIN: usize = 1 << 20;

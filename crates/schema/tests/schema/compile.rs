@@ -1,0 +1,127 @@
+use mortarmq_schema::{DOCUMENT_BYTES_MAX, Schema, SchemaError};
+use serde_json::{Value, json};
+
+use crate::{DRAFT_4, DRAFT_7, assert_refused, chain, compiled, nested};
+
+fn compile(document: Value) -> Result<Schema, SchemaError> {
+    Schema::compile(&document.to_string())
+}
+
+#[test]
+fn document_is_an_object_or_true_within_the_limits() {
+    for document in ["false", "null", "1", "\"a\"", "[]"] {
+        assert_refused(Schema::compile(document), "object or true");
+    }
+    let padded = |bytes: usize| format!("true{}", " ".repeat(bytes - 4));
+    Schema::compile(&padded(DOCUMENT_BYTES_MAX)).unwrap();
+    assert_refused(Schema::compile(&padded(DOCUMENT_BYTES_MAX + 1)), "maximum of 262144");
+    Schema::compile(&nested(r#"{"items":"#, "true", "}", 64)).unwrap();
+    assert_refused(Schema::compile(&nested(r#"{"items":"#, "true", "}", 65)), "deeper than 64");
+    assert_refused(Schema::compile("{"), "not valid JSON");
+    assert_refused(Schema::compile(r#"{"maximum":0.10000000000000000001}"#), "number at byte 11");
+    assert_refused(compile(json!({"properties": {"a": {"type": "text"}}})), "/properties/a/type");
+    assert_refused(compile(json!({"enum": 1})), "/enum");
+    assert_refused(compile(json!({"$schema": "https://secret.invalid/"})), "$schema");
+    assert_refused(compile(json!({"items": {"$schema": DRAFT_4}})), "$schema");
+    let objects = json!({"const": vec![json!({"": 0}); 30_000]}).to_string();
+    assert_refused(Schema::compile(&nested(r#"{"items":"#, &objects, "}", 30)), "memory");
+}
+
+#[test]
+fn external_reference_is_refused_anywhere_and_not_echoed() {
+    for target in ["https://secret.invalid/a.json", "file:///secret", "secret.json#/a", ""] {
+        for reference in [json!({"$ref": target}), json!({"$dynamicRef": target})] {
+            for document in [
+                json!({"$defs": {"unused": reference}}),
+                json!({"properties": {"const": {"anyOf": [reference]}}}),
+                json!({"x-extension": [{"a": reference}]}),
+                json!({"$schema": DRAFT_7, "$ref": "#/definitions/a", "definitions": {"a": {}}, "not": reference}),
+                reference,
+            ] {
+                assert_refused(compile(document), "outside the document");
+            }
+        }
+    }
+    assert_refused(compile(json!({"$ref": "#/secret"})), "does not point");
+    assert_refused(compile(json!({"$ref": "#/default", "default": {}})), "does not point");
+    assert_refused(compile(json!({"items": {"$id": "https://secret.invalid/", "$ref": "#"}})), "$id");
+    compiled(&json!({"properties": {"$ref": {"type": "string"}}, "const": {"$ref": "data"}}));
+}
+
+#[test]
+fn local_references_resolve_in_every_form() {
+    let draft_2019 = "https://json-schema.org/draft/2019-09/schema";
+    for mut document in [
+        json!({"items": {"$ref": "#/$defs/a~1b%20c"}, "$defs": {"a/b c": {"type": "array"}}}),
+        json!({"items": {"$ref": "#a"}, "$defs": {"b": {"$anchor": "a", "type": "array"}}}),
+        json!({"items": {"$dynamicRef": "#a"}, "$dynamicAnchor": "a"}),
+        json!({"items": {"$ref": "#"}, "$id": "https://json-schema.org/draft/2020-12/schema"}),
+        json!({"items": {"$recursiveRef": "#"}, "$recursiveAnchor": true, "$schema": draft_2019}),
+        json!({"items": {"$ref": "#a"}, "definitions": {"b": {"$id": "#a", "type": "array"}}, "$schema": DRAFT_7}),
+        json!({"items": {"$ref": "#a"}, "definitions": {"b": {"id": "#a", "type": "array"}}, "$schema": DRAFT_4}),
+    ] {
+        document["type"] = json!("array");
+        let schema = compiled(&document);
+        assert_eq!(schema.validate(b"[[]]"), Ok(()), "{document}");
+        assert_refused(schema.validate(b"[1]"), "'type' at '/0'");
+    }
+}
+
+#[test]
+fn reference_cycle_must_descend() {
+    let root = json!({"$ref": "#"});
+    for document in [
+        json!({"allOf": [root]}),
+        json!({"anyOf": [true, root]}),
+        json!({"oneOf": [root]}),
+        json!({"not": root}),
+        json!({"if": root}),
+        json!({"if": true, "else": root}),
+        json!({"dependentSchemas": {"a": root}}),
+        json!({"$dynamicAnchor": "a", "not": {"$dynamicRef": "#a"}}),
+        chain(5, |next| next, root.clone()),
+        root,
+    ] {
+        assert_refused(compile(document), "cycle");
+    }
+}
+
+#[test]
+fn reference_chains_and_doubling_are_bounded() {
+    compiled(&chain(30, |next| next, json!(true)));
+    assert_refused(compile(chain(31, |next| next, json!(true))), "more than 32");
+    assert_refused(compile(chain(7000, |next| next, json!(true))), "more than 32");
+    for keyword in ["allOf", "anyOf", "oneOf"] {
+        assert_refused(compile(chain(14, |next| json!({keyword: [next, next]}), json!(true))), "too costly");
+        assert_refused(compile(chain(100, |next| json!({keyword: [next, next]}), json!(true))), "more than");
+    }
+    let unevaluated = nested(r#"{"unevaluatedProperties":false,"allOf":["#, "true", "]}", 25);
+    assert_refused(Schema::compile(&unevaluated), "too costly");
+}
+
+#[test]
+fn long_descending_chain_compiles_and_drops() {
+    let schema = compiled(&chain(5000, |next| json!({"items": next}), json!(false)));
+    assert_eq!(schema.validate(nested("[", "", "]", 256).as_bytes()), Ok(()));
+    let schema = compiled(&chain(60, |next| json!({"items": next}), json!(false)));
+    assert_refused(schema.validate(nested("[", "", "]", 61).as_bytes()), "/0/0");
+    let link = |next| json!({"properties": {"a": next, "b": next}, "unevaluatedProperties": next});
+    let schema = compiled(&chain(1000, link, json!(false)));
+    assert_eq!(schema.validate(br#"{"a":{"c":1}}"#), Ok(()));
+}
+
+#[test]
+fn patterns_must_be_linear_and_small() {
+    for pattern in ["(?=a)", "(?<!a)b", r"(a)\1", "(", "((a|b){1000}){1000}", &nested("(", "a", ")", 500)] {
+        assert_refused(compile(json!({"pattern": pattern})), "pattern");
+        assert_refused(compile(json!({"patternProperties": {pattern: {"type": "null"}}})), "pattern");
+        assert_refused(compile(json!({"patternProperties": {pattern: {}}, "additionalProperties": false})), "pattern");
+    }
+    let patterns: Vec<_> = (0..129).map(|index| json!({"pattern": format!("a{index}")})).collect();
+    assert_refused(compile(json!({"anyOf": patterns})), "128 patterns");
+    for pattern in [r"^\p{L}+$", r"^[\w.-]{1,255}$", "^.{1,100}$"] {
+        assert_eq!(compiled(&json!({"pattern": pattern})).validate(b"\"abc\""), Ok(()));
+    }
+    let payload = format!("\"{}!\"", "a".repeat(100_000));
+    assert_refused(compiled(&json!({"pattern": "^(a+)+$"})).validate(payload.as_bytes()), "'pattern'");
+}
