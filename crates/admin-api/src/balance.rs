@@ -1,9 +1,10 @@
 //! `GET /v1/balance`: the counters of every consumer group, which balance in every response (P9).
 
 use serde::{Deserialize, Serialize};
+use utoipa::ToSchema;
 
 /// The counters of the requested groups at one commit index.
-#[derive(Clone, Debug, PartialEq, Eq, Deserialize, Serialize)]
+#[derive(Clone, Debug, PartialEq, Eq, Deserialize, Serialize, ToSchema)]
 pub struct BalanceView {
     /// The last command that the response reflects.
     pub commit_index: u64,
@@ -20,7 +21,7 @@ pub struct BalanceView {
 }
 
 /// The message counters of one consumer group.
-#[derive(Clone, Debug, PartialEq, Eq, Deserialize, Serialize)]
+#[derive(Clone, Debug, PartialEq, Eq, Deserialize, Serialize, ToSchema)]
 pub struct PathBalance {
     /// The topic's name.
     pub topic: String,
@@ -55,7 +56,7 @@ impl PathBalance {
 }
 
 /// A topic that no group reads yet.
-#[derive(Clone, Debug, PartialEq, Eq, Deserialize, Serialize)]
+#[derive(Clone, Debug, PartialEq, Eq, Deserialize, Serialize, ToSchema)]
 pub struct TopicWithoutGroup {
     /// The topic's name.
     pub topic: String,

@@ -1,9 +1,10 @@
 //! `GET /v1/broker` and `GET /readyz`: the status of the node that responds.
 
 use serde::{Deserialize, Serialize};
+use utoipa::ToSchema;
 
 /// The status of one node. Missing fields get defaults, so that `doctor` can report the version of any release.
-#[derive(Clone, Debug, Default, PartialEq, Eq, Deserialize, Serialize)]
+#[derive(Clone, Debug, Default, PartialEq, Eq, Deserialize, Serialize, ToSchema)]
 #[serde(default)]
 pub struct BrokerStatus {
     /// The node.
@@ -34,7 +35,7 @@ impl BrokerStatus {
 }
 
 /// A node's role in its cluster.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Deserialize, Serialize, strum::Display)]
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Deserialize, Serialize, strum::Display, ToSchema)]
 #[serde(rename_all = "snake_case")]
 #[strum(serialize_all = "snake_case")]
 pub enum Role {
@@ -48,7 +49,7 @@ pub enum Role {
 }
 
 /// Another node of the cluster, as this node sees it.
-#[derive(Clone, Debug, Default, PartialEq, Eq, Deserialize, Serialize)]
+#[derive(Clone, Debug, Default, PartialEq, Eq, Deserialize, Serialize, ToSchema)]
 pub struct PeerStatus {
     /// The node.
     pub id: u16,
@@ -61,7 +62,7 @@ pub struct PeerStatus {
 }
 
 /// The link to another node. Values that the peer has not reported yet are omitted.
-#[derive(Clone, Debug, PartialEq, Eq, Deserialize, Serialize)]
+#[derive(Clone, Debug, PartialEq, Eq, Deserialize, Serialize, ToSchema)]
 pub struct LinkStatus {
     /// The address that is dialed.
     pub address: String,
@@ -85,7 +86,7 @@ pub struct LinkStatus {
 }
 
 /// A follower's replication progress.
-#[derive(Clone, Debug, PartialEq, Eq, Deserialize, Serialize)]
+#[derive(Clone, Debug, PartialEq, Eq, Deserialize, Serialize, ToSchema)]
 pub struct Replication {
     /// `current`, `lagging`, `catching_up` or `silent`.
     pub state: String,
@@ -100,7 +101,7 @@ pub struct Replication {
 }
 
 /// The body of a successful readiness probe.
-#[derive(Clone, Debug, PartialEq, Eq, Deserialize, Serialize)]
+#[derive(Clone, Debug, PartialEq, Eq, Deserialize, Serialize, ToSchema)]
 pub struct Ready {
     /// `ready`.
     pub status: String,

@@ -1,9 +1,10 @@
 //! `/v1/cluster`: the leader, the nodes, leadership transfer and readmission.
 
 use serde::{Deserialize, Serialize};
+use utoipa::ToSchema;
 
 /// The leader of the shard.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, Deserialize, Serialize)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Deserialize, Serialize, ToSchema)]
 pub struct LeaderView {
     /// The leader; `null` if none is known.
     pub leader_id: Option<u16>,
@@ -14,7 +15,7 @@ pub struct LeaderView {
 }
 
 /// The body of a leadership transfer.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, Deserialize, Serialize)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Deserialize, Serialize, ToSchema)]
 #[serde(deny_unknown_fields)]
 pub struct TransferRequest {
     /// The node that should become the leader.
@@ -22,12 +23,12 @@ pub struct TransferRequest {
 }
 
 /// The body of a readmission, which has no options.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, Deserialize, Serialize)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Deserialize, Serialize, ToSchema)]
 #[serde(deny_unknown_fields)]
 pub struct ReadmitRequest {}
 
 /// The nodes of the cluster, as a readmission returns them.
-#[derive(Clone, Debug, Default, PartialEq, Eq, Deserialize, Serialize)]
+#[derive(Clone, Debug, Default, PartialEq, Eq, Deserialize, Serialize, ToSchema)]
 pub struct ClusterView {
     /// The nodes, ordered by id.
     pub members: Vec<NodeView>,
@@ -36,7 +37,7 @@ pub struct ClusterView {
 }
 
 /// One node of the cluster.
-#[derive(Clone, Debug, PartialEq, Eq, Deserialize, Serialize)]
+#[derive(Clone, Debug, PartialEq, Eq, Deserialize, Serialize, ToSchema)]
 pub struct NodeView {
     /// The node.
     pub id: u16,
@@ -63,7 +64,7 @@ pub struct NodeView {
 }
 
 /// A node that requests readmission.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, Deserialize, Serialize)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Deserialize, Serialize, ToSchema)]
 pub struct PendingReadmission {
     /// The node.
     pub id: u16,
@@ -72,7 +73,7 @@ pub struct PendingReadmission {
 }
 
 /// The nodes of the cluster, as `GET /v1/cluster/members` returns them.
-#[derive(Clone, Debug, Default, PartialEq, Eq, Deserialize, Serialize)]
+#[derive(Clone, Debug, Default, PartialEq, Eq, Deserialize, Serialize, ToSchema)]
 #[serde(default)]
 pub struct NodeList {
     /// The nodes, ordered by id.
@@ -83,12 +84,15 @@ pub struct NodeList {
 }
 
 /// One node of a [`NodeList`].
-#[derive(Clone, Debug, Default, PartialEq, Eq, Deserialize, Serialize)]
+#[derive(Clone, Debug, Default, PartialEq, Eq, Deserialize, Serialize, ToSchema)]
 #[serde(default)]
 pub struct ListedNode {
-    /// The node.
+    /// The node: a number on `listen_admin`, and its decimal text on `listen_http`.
+    #[serde(deserialize_with = "number_or_text")]
+    #[schema(value_type = Value)]
     pub id: u16,
-    /// The address in the request for the responding node, and the peer address for the others.
+    /// On `listen_http`, the node's `http` address. On `listen_admin`, the address in the request for the responding node, and the
+    /// peer address for the others.
     pub addr: String,
     /// `alive` or `dead`.
     pub status: String,
@@ -120,4 +124,11 @@ pub struct ListedNode {
     /// Replaces the details that `detail=true` requests.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub status_error: Option<String>,
+}
+
+fn number_or_text<'de, D: serde::Deserializer<'de>>(deserializer: D) -> Result<u16, D::Error> {
+    match serde_json::Value::deserialize(deserializer)? {
+        serde_json::Value::String(text) => text.parse().map_err(serde::de::Error::custom),
+        number => u16::deserialize(number).map_err(serde::de::Error::custom),
+    }
 }

@@ -1,9 +1,10 @@
 //! Parts that the responses of many routes share.
 
 use serde::{Deserialize, Serialize};
+use utoipa::ToSchema;
 
 /// A response together with the log position that it reflects.
-#[derive(Clone, Debug, PartialEq, Eq, Deserialize, Serialize)]
+#[derive(Clone, Debug, PartialEq, Eq, Deserialize, Serialize, ToSchema)]
 pub struct Committed<T> {
     /// The commit index.
     pub commit_index: u64,
@@ -15,7 +16,7 @@ pub struct Committed<T> {
 }
 
 /// The marker that a node without a majority adds to its responses.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, Deserialize, Serialize)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Deserialize, Serialize, ToSchema)]
 pub struct Staleness {
     /// Whether the response may lag the committed state.
     #[serde(default)]
@@ -23,7 +24,7 @@ pub struct Staleness {
 }
 
 /// The body of every error response.
-#[derive(Clone, Debug, Default, PartialEq, Eq, Deserialize, Serialize)]
+#[derive(Clone, Debug, Default, PartialEq, Eq, Deserialize, Serialize, ToSchema)]
 #[serde(default)]
 pub struct ErrorBody {
     /// The error message.
@@ -35,4 +36,7 @@ pub struct ErrorBody {
     /// Set if the error may be based on stale state.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub stale: Option<bool>,
+    /// Set if an ack failed because the same handle had already acked the message.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub acked: Option<bool>,
 }

@@ -2,18 +2,19 @@
 
 use serde::{Deserialize, Serialize};
 use serde_json::{Map, Value};
+use utoipa::ToSchema;
 
 use crate::GroupStats;
 
 /// All groups of a topic.
-#[derive(Clone, Debug, PartialEq, Eq, Deserialize, Serialize)]
+#[derive(Clone, Debug, PartialEq, Eq, Deserialize, Serialize, ToSchema)]
 pub struct GroupsView {
     /// The groups, ordered by name.
     pub groups: Vec<GroupView>,
 }
 
 /// One group.
-#[derive(Clone, Debug, PartialEq, Eq, Deserialize, Serialize)]
+#[derive(Clone, Debug, PartialEq, Eq, Deserialize, Serialize, ToSchema)]
 pub struct GroupView {
     /// Its counters, as in `/stats`.
     #[serde(flatten)]
@@ -25,7 +26,7 @@ pub struct GroupView {
 }
 
 /// One consumer of a group.
-#[derive(Clone, Debug, PartialEq, Eq, Deserialize, Serialize)]
+#[derive(Clone, Debug, PartialEq, Eq, Deserialize, Serialize, ToSchema)]
 pub struct MemberView {
     /// The member id, as 16 hex digits.
     pub member: String,
@@ -36,7 +37,7 @@ pub struct MemberView {
 }
 
 /// The body of a seek: `to`, or `partition` with `sequence`, or `time_ms`.
-#[derive(Clone, Debug, Default, PartialEq, Eq, Deserialize, Serialize)]
+#[derive(Clone, Debug, Default, PartialEq, Eq, Deserialize, Serialize, ToSchema)]
 #[serde(deny_unknown_fields)]
 pub struct SeekRequest {
     /// `earliest` or `latest`.
@@ -54,7 +55,7 @@ pub struct SeekRequest {
 }
 
 /// The result of a seek.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Deserialize, Serialize)]
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Deserialize, Serialize, ToSchema)]
 pub struct Moved {
     /// Messages that will be delivered again.
     #[serde(default)]
@@ -67,7 +68,7 @@ pub struct Moved {
 }
 
 /// The body of a purge.
-#[derive(Clone, Debug, Default, PartialEq, Eq, Deserialize, Serialize)]
+#[derive(Clone, Debug, Default, PartialEq, Eq, Deserialize, Serialize, ToSchema)]
 #[serde(deny_unknown_fields)]
 pub struct PurgeRequest {
     /// The group to purge; all groups if omitted.
@@ -75,7 +76,7 @@ pub struct PurgeRequest {
 }
 
 /// The result of a purge, or of deleting a group.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, Deserialize, Serialize)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Deserialize, Serialize, ToSchema)]
 pub struct Dropped {
     /// Unsettled messages that were dropped.
     pub dropped: u64,

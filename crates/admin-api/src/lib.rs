@@ -10,9 +10,11 @@ mod cluster;
 mod envelope;
 mod groups;
 mod messages;
+mod schemas;
 mod stats;
 mod topics;
 mod trace;
+mod users;
 
 pub use balance::{BalanceView, PathBalance, TopicWithoutGroup};
 pub use broker::{BrokerStatus, LinkStatus, PeerStatus, Ready, Replication, Role};
@@ -25,6 +27,8 @@ pub use messages::{
     DeadLetter, DeadLetterAction, DeadLetterCounts, DeadLetterInfo, DeadLetterPage, DeadLetterRequest, Message,
     MessagePage, Origin,
 };
+pub use schemas::{JsonText, SchemaHistory, SchemaVersion};
 pub use stats::{GroupPartitionStats, GroupStats, PartitionStats, StatsView, TopicStats};
 pub use topics::{DefaultsView, TopicPage, TopicPartitionView, TopicSummary, TopicView};
 pub use trace::{TraceEvent, TraceStanding, TraceView};
+pub use users::{Action, Grant, GrantsRequest, PasswordRequest, UserRequest, UserView};

@@ -3,6 +3,7 @@
 use std::collections::BTreeMap;
 
 use serde::{Deserialize, Serialize};
+use utoipa::ToSchema;
 
 /// One page of a peek.
 #[derive(Clone, Debug, PartialEq, Eq, Deserialize)]
@@ -12,8 +13,6 @@ pub struct MessagePage {
 }
 
 /// The fields of a stored message that identify it and give its exact bytes.
-///
-/// The router writes messages by hand, so that a JSON payload is returned byte for byte.
 #[derive(Clone, Debug, PartialEq, Eq, Deserialize)]
 pub struct Message {
     /// The partition.
@@ -47,7 +46,7 @@ pub struct DeadLetter {
 }
 
 /// Why and where a message became a dead letter.
-#[derive(Clone, Debug, PartialEq, Eq, Deserialize, Serialize)]
+#[derive(Clone, Debug, PartialEq, Eq, Deserialize, Serialize, ToSchema)]
 pub struct DeadLetterInfo {
     /// The cause that ended the last attempt, or `rejected`.
     pub reason: String,
@@ -62,7 +61,7 @@ pub struct DeadLetterInfo {
 }
 
 /// The message that a dead letter was copied from.
-#[derive(Clone, Debug, PartialEq, Eq, Deserialize, Serialize)]
+#[derive(Clone, Debug, PartialEq, Eq, Deserialize, Serialize, ToSchema)]
 pub struct Origin {
     /// `topic/group`.
     pub path: String,
@@ -73,7 +72,7 @@ pub struct Origin {
 }
 
 /// The body of a redrive or purge of dead letters.
-#[derive(Clone, Debug, PartialEq, Eq, Deserialize, Serialize)]
+#[derive(Clone, Debug, PartialEq, Eq, Deserialize, Serialize, ToSchema)]
 #[serde(deny_unknown_fields)]
 pub struct DeadLetterRequest {
     /// The action to take.
@@ -99,7 +98,7 @@ pub struct DeadLetterRequest {
 }
 
 /// The action to take on dead letters.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, Deserialize, Serialize)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Deserialize, Serialize, ToSchema)]
 #[serde(rename_all = "snake_case")]
 pub enum DeadLetterAction {
     /// Return each to the group where it failed.
@@ -109,7 +108,7 @@ pub enum DeadLetterAction {
 }
 
 /// The result of a redrive or purge of dead letters.
-#[derive(Clone, Debug, Default, PartialEq, Eq, Deserialize, Serialize)]
+#[derive(Clone, Debug, Default, PartialEq, Eq, Deserialize, Serialize, ToSchema)]
 pub struct DeadLetterCounts {
     /// Dead letters that matched the request.
     pub matched: u64,

@@ -3,9 +3,10 @@
 use std::collections::BTreeMap;
 
 use serde::{Deserialize, Serialize};
+use utoipa::ToSchema;
 
 /// The counters of the requested topics.
-#[derive(Clone, Debug, PartialEq, Eq, Deserialize, Serialize)]
+#[derive(Clone, Debug, PartialEq, Eq, Deserialize, Serialize, ToSchema)]
 pub struct StatsView {
     /// The node that responds.
     pub node: u16,
@@ -26,7 +27,7 @@ pub struct StatsView {
 }
 
 /// The counters of one topic.
-#[derive(Clone, Debug, PartialEq, Eq, Deserialize, Serialize)]
+#[derive(Clone, Debug, PartialEq, Eq, Deserialize, Serialize, ToSchema)]
 pub struct TopicStats {
     /// The name.
     pub topic: String,
@@ -41,7 +42,7 @@ pub struct TopicStats {
 }
 
 /// The counters of one partition.
-#[derive(Clone, Debug, PartialEq, Eq, Deserialize, Serialize)]
+#[derive(Clone, Debug, PartialEq, Eq, Deserialize, Serialize, ToSchema)]
 pub struct PartitionStats {
     /// The partition's number.
     pub partition: u16,
@@ -59,7 +60,7 @@ pub struct PartitionStats {
 }
 
 /// The counters of one group.
-#[derive(Clone, Debug, PartialEq, Eq, Deserialize, Serialize)]
+#[derive(Clone, Debug, PartialEq, Eq, Deserialize, Serialize, ToSchema)]
 pub struct GroupStats {
     /// The group's name.
     pub group: String,
@@ -96,7 +97,7 @@ pub struct GroupStats {
 }
 
 /// The counters of one group in one partition.
-#[derive(Clone, Debug, PartialEq, Eq, Deserialize, Serialize)]
+#[derive(Clone, Debug, PartialEq, Eq, Deserialize, Serialize, ToSchema)]
 pub struct GroupPartitionStats {
     /// The partition's number.
     pub partition: u16,

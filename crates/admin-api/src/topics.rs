@@ -2,9 +2,12 @@
 
 use serde::{Deserialize, Serialize};
 use serde_json::{Map, Value};
+use utoipa::ToSchema;
+
+use crate::schemas::JsonText;
 
 /// One page of the topic list.
-#[derive(Clone, Debug, PartialEq, Eq, Deserialize, Serialize)]
+#[derive(Clone, Debug, PartialEq, Eq, Deserialize, Serialize, ToSchema)]
 pub struct TopicPage {
     /// The topics, ordered by name.
     pub topics: Vec<TopicSummary>,
@@ -13,7 +16,7 @@ pub struct TopicPage {
 }
 
 /// The fields that every response about a topic has.
-#[derive(Clone, Debug, PartialEq, Eq, Deserialize, Serialize)]
+#[derive(Clone, Debug, PartialEq, Eq, Deserialize, Serialize, ToSchema)]
 pub struct TopicSummary {
     /// The name.
     pub name: String,
@@ -27,22 +30,49 @@ pub struct TopicSummary {
     pub created_epoch: u64,
     /// When it was created, in seconds since 1970.
     pub created_at: u64,
+    /// How long messages are kept; 0 for ever.
+    #[serde(default)]
+    pub retention_ms: u64,
+    /// The `lease_ms` of its queue, the group `default`.
+    #[serde(default)]
+    pub visibility_timeout_ms: u64,
+    /// The `max_in_flight` of its queue.
+    #[serde(default)]
+    pub max_in_flight_per_partition: u64,
+    /// The `max_acked_ahead` of its queue.
+    #[serde(default)]
+    pub max_acked_ahead_per_partition: u64,
+    /// The user or token that created it over HTTP.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub owner: Option<String>,
+    /// `standalone`.
+    #[serde(default)]
+    pub role: String,
 }
 
 /// One topic.
-#[derive(Clone, Debug, PartialEq, Eq, Deserialize, Serialize)]
+#[derive(Clone, Debug, PartialEq, Eq, Deserialize, Serialize, ToSchema)]
 pub struct TopicView {
     /// Its name and size.
     #[serde(flatten)]
     pub summary: TopicSummary,
     /// Its settings, and the defaults of its groups.
     pub settings: Map<String, Value>,
+    /// The version of its schema; 0 without one.
+    #[serde(default)]
+    pub schema_version: u32,
+    /// Its current JSON Schema.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub schema: Option<JsonText>,
     /// Its partitions.
     pub partition_stats: Vec<TopicPartitionView>,
+    /// Set if no leader is known, so that the partitions' figures may be out of date.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub partial: bool,
 }
 
 /// One partition of a topic.
-#[derive(Clone, Debug, PartialEq, Eq, Deserialize, Serialize)]
+#[derive(Clone, Debug, PartialEq, Eq, Deserialize, Serialize, ToSchema)]
 pub struct TopicPartitionView {
     /// The partition's number.
     pub index: u16,
@@ -56,10 +86,31 @@ pub struct TopicPartitionView {
     pub depth: u64,
     /// Bytes of the retained records.
     pub size_bytes: u64,
+    /// The number of segment files, estimated from the size.
+    #[serde(default)]
+    pub segments: u64,
+    /// The offset of the first retained message: `first_seq` - 1.
+    #[serde(default)]
+    pub oldest_offset: u64,
+    /// The offset that the next message gets.
+    #[serde(default)]
+    pub next_offset: u64,
+    /// Equal to `next_offset`, because only committed messages have an offset.
+    #[serde(default)]
+    pub high_watermark: u64,
+    /// The leader's id as text; empty if none is known.
+    #[serde(default)]
+    pub owner_node: String,
+    /// `ok`, or `owner_unavailable` if no leader is known.
+    #[serde(default)]
+    pub status: String,
+    /// `unknown` if no leader is known.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub owner_liveness: Option<String>,
 }
 
 /// The cluster's default settings.
-#[derive(Clone, Debug, PartialEq, Eq, Deserialize, Serialize)]
+#[derive(Clone, Debug, PartialEq, Eq, Deserialize, Serialize, ToSchema)]
 pub struct DefaultsView {
     /// Values by key.
     pub defaults: Map<String, Value>,

@@ -1,9 +1,10 @@
 //! `GET /v1/topics/{topic}/trace`: the history of one message (P7).
 
 use serde::{Deserialize, Serialize};
+use utoipa::ToSchema;
 
 /// The history of a message, in log order.
-#[derive(Clone, Debug, PartialEq, Eq, Deserialize, Serialize)]
+#[derive(Clone, Debug, PartialEq, Eq, Deserialize, Serialize, ToSchema)]
 pub struct TraceView {
     /// One row per event.
     pub events: Vec<TraceEvent>,
@@ -13,7 +14,7 @@ pub struct TraceView {
 }
 
 /// One event of a message's history.
-#[derive(Clone, Debug, PartialEq, Eq, Deserialize, Serialize)]
+#[derive(Clone, Debug, PartialEq, Eq, Deserialize, Serialize, ToSchema)]
 pub struct TraceEvent {
     /// Wall-clock time in milliseconds since 1970, for display only.
     pub time_ms: u64,
@@ -37,7 +38,7 @@ pub struct TraceEvent {
 }
 
 /// The state of a message in one group.
-#[derive(Clone, Debug, PartialEq, Eq, Deserialize, Serialize)]
+#[derive(Clone, Debug, PartialEq, Eq, Deserialize, Serialize, ToSchema)]
 pub struct TraceStanding {
     /// `topic/group`.
     pub path: String,

@@ -1,16 +1,17 @@
-//! The admin API: an HTTP router over the node's queries and admin operations (docs/reference/http-api.md).
+//! The HTTP API: the work queue and the admin routes (docs/reference/http-api.md).
 //!
-//! The `mortarmq` CLI has no private routes, so curl can make the same requests. This crate turns a request into one
-//! [`mortarmq_node::Query`] or [`mortarmq_node::AdminOperation`] and the response into one line of JSON. It knows nothing of
-//! frames, Raft, disks or threads: the driver supplies a [`NodeHandle`] and serves what [`router`] returns.
+//! This crate only translates between HTTP and the queue service, which authorizes and routes every request. The `mortarmq` CLI
+//! has no private routes, so curl can make the same requests. The driver supplies an [`Api`] and serves what [`router`] returns.
 //!
-//! Start with [`router`] (route table and middleware), then `routes/` (one file per route), `refusal` (errors and HTTP statuses)
-//! and `payload` (stored bytes as JSON). `access` checks credentials; `parameters`, `page` and `response` are route helpers.
-//! Mutating routes respond once the change is applied; `intake` protects them from cross-site requests.
+//! Start with [`router`] (the route table, from which `openapi` builds its document) and `intake` (the checks before every route),
+//! then `routes/` (one file per route). `refusal` maps errors to statuses, and `payload` writes stored bytes as JSON.
 
-pub mod access;
-mod handle;
+mod api;
+mod body;
+mod cross_site;
+mod duration;
 mod intake;
+mod openapi;
 mod page;
 mod parameters;
 mod payload;
@@ -19,7 +20,8 @@ mod response;
 mod router;
 mod routes;
 
-pub use access::{Access, Action, Grant, Rights, Token};
-pub use handle::{NodeHandle, Readiness};
+pub use api::{Api, Listener, Options, Process, Readiness};
+pub use cross_site::CrossSiteGuard;
+pub use intake::ClientAddress;
 pub use refusal::{refused, status};
 pub use router::router;

@@ -1,6 +1,8 @@
-//! Pagination over a partition: parses the requested range and writes the items as one JSON list.
+//! Pagination over a partition: parses the requested range and limits the size of a page.
 
 use mortarmq_types::{Partition, Seq};
+use serde::Serialize;
+use serde_json::value::RawValue;
 
 use crate::parameters::Parameters;
 use crate::refusal::Refusal;
@@ -34,18 +36,16 @@ impl Page {
     }
 }
 
-/// Writes a JSON object with one list. The size limit may truncate the list; the client continues after the last item.
-pub(crate) fn list<T>(name: &str, items: &[T], mut write: impl FnMut(&mut Vec<u8>, &T)) -> Vec<u8> {
-    let mut line = format!("{{\"{name}\":[").into_bytes();
-    for (number, item) in items.iter().enumerate() {
-        if line.len() > ANSWER_BYTES_MAX {
+/// Serializes items until the size limit is reached. The client continues after the last one.
+pub(crate) fn within_limit(items: impl Iterator<Item = impl Serialize>) -> Result<Vec<Box<RawValue>>, Refusal> {
+    let (mut page, mut bytes) = (Vec::new(), 0);
+    for item in items {
+        if bytes > ANSWER_BYTES_MAX {
             break;
         }
-        if number > 0 {
-            line.push(b',');
-        }
-        write(&mut line, item);
+        let text = serde_json::value::to_raw_value(&item).map_err(|error| Refusal::internal(&error.to_string()))?;
+        bytes += text.get().len();
+        page.push(text);
     }
-    line.extend_from_slice(b"]}");
-    line
+    Ok(page)
 }

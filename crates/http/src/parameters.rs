@@ -6,6 +6,7 @@ use std::ops::RangeInclusive;
 use axum::extract::rejection::PathRejection;
 use axum::extract::{FromRequestParts, Path};
 use axum::http::request::Parts;
+use axum::http::{HeaderMap, Uri};
 use mortarmq_node::ErrorCode;
 use percent_encoding::percent_decode_str;
 use serde::de::DeserializeOwned;
@@ -36,42 +37,62 @@ where
 
 /// The query parameters, in order and undecoded. Parameters that a route does not read are ignored.
 pub(crate) struct Parameters {
-    pairs: Vec<(String, String)>,
+    uri: Uri,
+}
+
+/// The request's headers, taken instead of copied. It must be the last extractor that reads them.
+pub(crate) struct Headers(pub(crate) HeaderMap);
+
+impl<S: Send + Sync> FromRequestParts<S> for Headers {
+    type Rejection = Infallible;
+
+    async fn from_request_parts(parts: &mut Parts, _state: &S) -> Result<Self, Infallible> {
+        Ok(Self(std::mem::take(&mut parts.headers)))
+    }
 }
 
 impl<S: Send + Sync> FromRequestParts<S> for Parameters {
     type Rejection = Infallible;
 
     async fn from_request_parts(parts: &mut Parts, _state: &S) -> Result<Self, Infallible> {
-        Ok(Self::parse(parts.uri.query().unwrap_or_default()))
+        Ok(Self { uri: parts.uri.clone() })
     }
 }
 
 impl Parameters {
-    fn parse(query: &str) -> Self {
-        let pairs = query
-            .split('&')
-            .filter(|pair| !pair.is_empty())
-            .map(|pair| pair.split_once('=').unwrap_or((pair, "")))
-            .map(|(name, value)| (name.to_owned(), value.to_owned()))
-            .collect();
-        Self { pairs }
+    /// The undecoded values of a parameter.
+    fn values(&self, name: &str) -> impl Iterator<Item = &str> {
+        let pairs =
+            self.uri.query().unwrap_or_default().split('&').map(|pair| pair.split_once('=').unwrap_or((pair, "")));
+        let is_named = move |found: &str| {
+            found == name || (found.contains('%') && decode(found).as_deref() == Some(name.as_bytes()))
+        };
+        pairs.filter(move |(found, _)| is_named(found)).map(|(_, value)| value)
+    }
+
+    /// How often a parameter is given.
+    pub(crate) fn count(&self, name: &str) -> usize {
+        self.values(name).count()
     }
 
     /// A parameter's decoded value; the first one if it is repeated.
     ///
     /// # Errors
-    /// An invalid percent escape, or invalid UTF-8.
+    /// An invalid percent escape.
+    pub(crate) fn bytes(&self, name: &str) -> Result<Option<Vec<u8>>, Refusal> {
+        let broken = || Refusal::parameter(format!("{name} has an invalid percent escape; write % as %25"));
+        self.values(name).next().map(|value| decode(value).ok_or_else(broken)).transpose()
+    }
+
+    /// As [`Self::bytes`], for a value that must be UTF-8.
     pub(crate) fn text(&self, name: &str) -> Result<Option<String>, Refusal> {
-        let Some((_, value)) = self.pairs.iter().find(|(found, _)| decode(found).as_deref() == Some(name.as_bytes()))
-        else {
-            return Ok(None);
-        };
-        let bytes = decode(value)
-            .ok_or_else(|| Refusal::parameter(format!("{name} has an invalid percent escape; write % as %25")))?;
-        let text = String::from_utf8(bytes)
-            .map_err(|_| Refusal::parameter(format!("{name} is not valid UTF-8; send percent-encoded UTF-8")))?;
-        Ok(Some(text))
+        let invalid = |_| Refusal::parameter(format!("{name} is not valid UTF-8; send percent-encoded UTF-8"));
+        self.bytes(name)?.map(|bytes| String::from_utf8(bytes).map_err(invalid)).transpose()
+    }
+
+    /// As [`Self::number`], but an empty value counts as none.
+    pub(crate) fn number_unless_empty(&self, name: &str, range: RangeInclusive<u64>) -> Result<Option<u64>, Refusal> {
+        if self.values(name).next().is_none_or(str::is_empty) { Ok(None) } else { self.number(name, range) }
     }
 
     /// An integer parameter.
@@ -128,6 +149,12 @@ fn decode(text: &str) -> Option<Vec<u8>> {
 #[cfg(test)]
 mod tests {
     use super::{Parameters, decode};
+
+    impl Parameters {
+        fn parse(query: &str) -> Self {
+            Self { uri: format!("/?{}", query.replace(' ', "%20")).parse().unwrap() }
+        }
+    }
 
     #[test]
     fn escapes_and_plus_are_decoded_to_bytes() {

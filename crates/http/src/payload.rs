@@ -1,100 +1,171 @@
-//! JSON encoding of a stored message's key, value and headers.
+//! The JSON form of a message.
 //!
-//! Storage is byte-exact and JSON is not, so the value appears twice: as `payload`, for people to read, and as `value_base64`,
-//! from which tools can recover the exact bytes.
+//! Storage is byte-exact and JSON is not. A payload that is JSON is written verbatim, with its digits, field order and white space.
+//! Other text becomes a string, and other bytes become Base64.
+
+use std::borrow::Cow;
 
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
+use mortarmq_node::Delivery;
 use mortarmq_node::views::PeekedMessage;
+use mortarmq_shard::record::Record;
+use mortarmq_types::{Position, Seq};
+use mortarmq_wire::RecordBody;
 use serde::Serialize;
+use serde_json::value::RawValue;
+use utoipa::ToSchema;
 
-/// JSON nested deeper than this is returned as a string, so that a published value cannot overflow a recursive parser.
-const NESTING_MAX: usize = 9_000;
-
-/// Appends one message as a JSON object.
-///
-/// The object is built by hand because a value that is valid JSON must be returned byte for byte, which no serializer
-/// guarantees: numbers keep their digits, and objects keep their field order and whitespace.
-///
-/// # Source
-/// docs/reference/http-api.md.
-pub(crate) fn write_message(out: &mut Vec<u8>, topic: &str, message: &PeekedMessage) {
-    out.push(b'{');
-    field(out, "topic", topic);
-    field(out, "partition", &message.partition);
-    field(out, "offset", &message.sequence.saturating_sub(1));
-    field(out, "sequence", &message.sequence);
-    if !message.key.is_empty() {
-        write_key(out, &message.key);
-    }
-    write_payload(out, &message.value);
-    field(out, "value_base64", &STANDARD.encode(&message.value));
-    field(out, "timestamp", &(message.published_at_ms / 1000));
-    field(out, "commit_index", &message.commit_index);
-    field(out, "epoch", &message.epoch);
-    field(out, "producer_id", &message.record.producer_id.get());
-    field(out, "producer_seq", &message.record.producer_seq.get());
-    if !message.headers.is_empty() {
-        let headers: Vec<Header> = message.headers.iter().map(|(name, value)| Header::new(name, value)).collect();
-        field(out, "headers", &headers);
-    }
-    out.push(b'}');
+/// A stored message.
+#[derive(Serialize, ToSchema)]
+pub(crate) struct Message<'a> {
+    topic: &'a str,
+    partition: u16,
+    /// The sequence minus 1.
+    offset: u64,
+    sequence: u64,
+    /// Absent if the message has no key.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    key: Option<Cow<'a, str>>,
+    /// `base64` if the key is not UTF-8.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    key_encoding: Option<&'static str>,
+    /// The value as it was stored if it is JSON, `null` if it is empty, and otherwise a string.
+    #[schema(value_type = Value)]
+    payload: Payload<'a>,
+    /// `base64` if the value is not UTF-8.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    payload_encoding: Option<&'static str>,
+    /// The exact bytes of the value. Only peeks and dead letters have it.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    value_base64: Option<String>,
+    /// When it was stored, in seconds since 1970.
+    timestamp: u64,
+    #[serde(flatten)]
+    lease: Option<Lease<'a>>,
+    /// The command that leased the message or, without a lease, that stored it.
+    commit_index: u64,
+    epoch: u64,
+    producer_id: u64,
+    producer_seq: u64,
+    /// A list, because names may repeat and their order matters.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    headers: Vec<Header<'a>>,
 }
 
-/// One header. Headers are a list, not an object, because names may repeat and order matters.
-#[derive(Serialize)]
-struct Header {
-    name: String,
+/// The fields of a message that was leased.
+#[derive(Serialize, ToSchema)]
+pub(crate) struct Lease<'a> {
+    /// Identifies the lease in an ack.
+    pub(crate) receipt_handle: String,
+    pub(crate) group: &'a str,
+    /// The time that is left to settle or extend the lease.
+    pub(crate) lease_ms: u64,
+    pub(crate) delivery_id: u64,
+    /// Counts from 1.
+    pub(crate) attempt: u64,
+    /// Why the message is delivered, such as `first` or `lease_expired`.
+    pub(crate) cause: &'static str,
+    /// The delivery that this one follows; 0 for none.
+    pub(crate) previous_delivery_id: u64,
+}
+
+/// One header of a message. A part that is not UTF-8 is in Base64, and marked by its encoding.
+#[derive(Serialize, ToSchema)]
+struct Header<'a> {
+    name: Cow<'a, str>,
     #[serde(skip_serializing_if = "Option::is_none")]
     name_encoding: Option<&'static str>,
-    value: String,
+    value: Cow<'a, str>,
     #[serde(skip_serializing_if = "Option::is_none")]
     value_encoding: Option<&'static str>,
 }
 
-impl Header {
-    fn new(name: &[u8], value: &[u8]) -> Self {
-        let (name, name_encoding) = text_or_base64(name);
-        let (value, value_encoding) = text_or_base64(value);
-        Self { name, name_encoding, value, value_encoding }
+#[derive(Serialize)]
+#[serde(untagged)]
+enum Payload<'a> {
+    Json(&'a RawValue),
+    Text(Cow<'a, str>),
+}
+
+impl<'a> Message<'a> {
+    /// A message that was read without a lease.
+    pub(crate) fn stored(topic: &'a str, message: &'a PeekedMessage) -> Self {
+        let position = Position { epoch: message.epoch.into(), commit_index: message.commit_index.into() };
+        Self::new(
+            topic,
+            (message.partition, message.sequence.into()),
+            message.published_at_ms,
+            position,
+            &message.record,
+        )
+    }
+
+    /// As [`Self::stored`], with the exact bytes of the value.
+    pub(crate) fn exact(topic: &'a str, message: &'a PeekedMessage) -> Self {
+        Self { value_base64: Some(STANDARD.encode(&message.value)), ..Self::stored(topic, message) }
+    }
+
+    /// A leased message.
+    pub(crate) fn delivered(topic: &'a str, delivery: &'a Delivery, lease: Lease<'a>) -> Self {
+        let Delivery { partition, seq, published_at, position, ref record, .. } = *delivery;
+        Self { lease: Some(lease), ..Self::new(topic, (partition.get(), seq), published_at.get(), position, record) }
+    }
+
+    fn new(
+        topic: &'a str,
+        (partition, seq): (u16, Seq),
+        stored_at_ms: u64,
+        position: Position,
+        record: &'a Record,
+    ) -> Self {
+        let parsed = RecordBody::parse_stored(record.body(), record.has_headers);
+        let (body, _) = parsed.expect("P11: the body was valid when it was published, and its checksum matches");
+        let (key, key_encoding) = text_or_base64(body.key());
+        let (payload, payload_encoding) = payload_of(body.value());
+        let header = |(name, value)| {
+            let ((name, name_encoding), (value, value_encoding)) = (text_or_base64(name), text_or_base64(value));
+            Header { name, name_encoding, value, value_encoding }
+        };
+        Self {
+            topic,
+            partition,
+            offset: seq.get().saturating_sub(1),
+            sequence: seq.get(),
+            key: Some(key).filter(|key| !key.is_empty()),
+            key_encoding,
+            payload,
+            payload_encoding,
+            value_base64: None,
+            timestamp: stored_at_ms / 1000,
+            lease: None,
+            commit_index: position.commit_index.get(),
+            epoch: position.epoch.get(),
+            producer_id: record.producer_id.get(),
+            producer_seq: record.producer_seq.get(),
+            headers: body.headers().into_iter().flatten().map(header).collect(),
+        }
     }
 }
 
-fn write_key(out: &mut Vec<u8>, key: &[u8]) {
-    let (text, encoding) = text_or_base64(key);
-    field(out, "key", &text);
-    if let Some(encoding) = encoding {
-        field(out, "key_encoding", encoding);
-    }
-}
-
-fn write_payload(out: &mut Vec<u8>, value: &[u8]) {
-    if value.is_empty() {
-        raw_field(out, "payload", b"null");
-        return;
-    }
-    if std::str::from_utf8(value).is_ok_and(is_json) {
-        raw_field(out, "payload", value);
-        return;
-    }
+fn payload_of(value: &[u8]) -> (Payload<'_>, Option<&'static str>) {
     let (text, encoding) = text_or_base64(value);
-    field(out, "payload", &text);
-    if let Some(encoding) = encoding {
-        field(out, "payload_encoding", encoding);
-    }
-}
-
-fn text_or_base64(bytes: &[u8]) -> (String, Option<&'static str>) {
-    match std::str::from_utf8(bytes) {
-        Ok(text) => (text.to_owned(), None),
-        Err(_) => (STANDARD.encode(bytes), Some("base64")),
-    }
-}
-
-/// Whether a text is exactly one JSON value, nested at most [`NESTING_MAX`] deep.
-fn is_json(text: &str) -> bool {
     // The parser skips a value without recursion, so depth costs no stack here.
-    nesting(text) <= NESTING_MAX && serde_json::from_str::<serde::de::IgnoredAny>(text).is_ok()
+    let json = match text {
+        Cow::Borrowed("") => Some(RawValue::NULL),
+        Cow::Borrowed(text) if text.len() <= NESTING_MAX || nesting(text) <= NESTING_MAX => {
+            serde_json::from_str(text).ok()
+        }
+        Cow::Borrowed(_) | Cow::Owned(_) => None,
+    };
+    (json.map_or(Payload::Text(text), Payload::Json), encoding)
+}
+
+fn text_or_base64(bytes: &[u8]) -> (Cow<'_, str>, Option<&'static str>) {
+    match std::str::from_utf8(bytes) {
+        Ok(text) => (text.into(), None),
+        Err(_) => (STANDARD.encode(bytes).into(), Some("base64")),
+    }
 }
 
 /// The nesting depth of a JSON text. The result is meaningless for invalid JSON.
@@ -117,36 +188,17 @@ fn nesting(text: &str) -> usize {
     deepest
 }
 
-fn field(out: &mut Vec<u8>, name: &str, value: &(impl Serialize + ?Sized)) {
-    let json = serde_json::to_vec(value).expect("numbers, strings and lists always serialize");
-    raw_field(out, name, &json);
-}
-
-fn raw_field(out: &mut Vec<u8>, name: &str, json: &[u8]) {
-    if out.last() != Some(&b'{') {
-        out.push(b',');
-    }
-    out.push(b'"');
-    out.extend_from_slice(name.as_bytes());
-    out.extend_from_slice(b"\":");
-    out.extend_from_slice(json);
-}
+/// JSON nested deeper than this is returned as a string, so that a published value cannot overflow a recursive parser.
+const NESTING_MAX: usize = 9_000;
 
 #[cfg(test)]
 mod tests {
-    use super::{NESTING_MAX, write_key, write_payload};
+    use super::{NESTING_MAX, payload_of, text_or_base64};
 
     fn payload(value: &[u8]) -> String {
-        let mut out = b"{".to_vec();
-        write_payload(&mut out, value);
-        String::from_utf8(out).expect("JSON is UTF-8").split_off(1)
-    }
-
-    fn key(value: &[u8]) -> String {
-        let mut out = b"{".to_vec();
-        write_key(&mut out, value);
-        out.push(b'}');
-        String::from_utf8(out).expect("JSON is UTF-8")
+        let (payload, encoding) = payload_of(value);
+        let encoding = encoding.map_or_else(String::new, |name| format!(r#","payload_encoding":"{name}""#));
+        format!(r#""payload":{}{encoding}"#, serde_json::to_string(&payload).unwrap())
     }
 
     #[test]
@@ -154,7 +206,7 @@ mod tests {
         for text in
             [r#"{"a": 1.0}"#, "[1,2]", r#""""#, "null", "true", "1e999", "-0", " {\"b\":1,\"a\":2} ", r#""\ud800""#]
         {
-            assert_eq!(payload(text.as_bytes()), format!("\"payload\":{text}"));
+            assert_eq!(payload(text.as_bytes()), format!("\"payload\":{}", text.trim()));
         }
     }
 
@@ -182,9 +234,8 @@ mod tests {
     }
 
     #[test]
-    fn no_key_can_make_the_answer_something_else_than_json() {
-        assert_eq!(key(b"a\"b\n"), r#"{"key":"a\"b\n"}"#);
-        assert_eq!(key(&[0x00, 0x01, 0x83, 0xFF]), r#"{"key":"AAGD/w==","key_encoding":"base64"}"#);
-        assert_eq!(key(b"\x01"), r#"{"key":"\u0001"}"#);
+    fn a_key_that_is_not_text_is_base64() {
+        assert_eq!(text_or_base64(b"a\"b\n"), ("a\"b\n".into(), None));
+        assert_eq!(text_or_base64(&[0x00, 0x01, 0x83, 0xFF]), ("AAGD/w==".into(), Some("base64")));
     }
 }

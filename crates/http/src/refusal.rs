@@ -14,6 +14,7 @@ pub(crate) struct Refusal {
     status: StatusCode,
     failure: Failure,
     is_stale: bool,
+    is_acked: bool,
 }
 
 /// The response to a request that is rejected before it reaches a route.
@@ -41,25 +42,49 @@ impl Refusal {
         Self::new(ErrorCode::UnknownOp, format!("{method} {path} is not implemented in this version"))
     }
 
-    /// The node is shutting down. Used only for queries, so nothing has changed.
+    /// The node is shutting down, and nothing has changed.
     pub(crate) fn stopping() -> Self {
         Self::new(ErrorCode::ReadOnlyDegraded, "shutting down; retry when the node is back")
-    }
-
-    /// The node stopped before it reported the result of a change (failure rule 6).
-    pub(crate) fn cut_off() -> Self {
-        let text = "shutting down; the change may or may not have been applied: check when the node is back";
-        let mut failure = Failure::new(ErrorCode::ReadOnlyDegraded, text);
-        failure.outcome = Outcome::Unknown;
-        failure.into()
     }
 
     /// The request could be a cross-site request forgery.
     pub(crate) fn cross_site() -> Self {
         let text = "rejected as a possible cross-site request; add Content-Type: application/json, \
                     Content-Type: application/octet-stream or an X-Narad-Client header";
-        let failure = Failure::new(ErrorCode::MalformedPayload, text);
-        Self { status: StatusCode::UNSUPPORTED_MEDIA_TYPE, failure, is_stale: false }
+        Self::media_type(text)
+    }
+
+    /// The request's content type or encoding is not accepted.
+    pub(crate) fn media_type(text: &str) -> Self {
+        Self { status: StatusCode::UNSUPPORTED_MEDIA_TYPE, ..Self::parameter(text) }
+    }
+
+    /// Attributes the error to one message of a batch.
+    pub(crate) fn in_message(mut self, index: usize) -> Self {
+        self.failure.message.insert_str(0, &format!("message {index}: "));
+        self
+    }
+
+    /// Marks the error of an ack whose handle has already acked its message.
+    pub(crate) const fn acked(mut self) -> Self {
+        self.is_acked = true;
+        self
+    }
+
+    /// The status and the body of the response.
+    pub(crate) fn into_parts(self) -> (StatusCode, ErrorBody) {
+        let Failure { code, outcome, message, .. } = self.failure;
+        let (stale, acked) = (self.is_stale.then_some(true), self.is_acked.then_some(true));
+        (
+            self.status,
+            ErrorBody {
+                error: cut(&message).into(),
+                code: code.name().into(),
+                outcome: outcome.word().into(),
+                stale,
+                acked,
+            },
+        )
     }
 
     /// A bug in the broker. Queries change nothing, so the outcome is still `refused`.
@@ -83,19 +108,16 @@ impl Refusal {
 
 impl From<Failure> for Refusal {
     fn from(failure: Failure) -> Self {
-        Self { status: status(failure.code, failure.outcome), failure, is_stale: false }
+        Self { status: status(failure.code, failure.outcome), failure, is_stale: false, is_acked: false }
     }
 }
 
 impl IntoResponse for Refusal {
     fn into_response(self) -> Response {
-        let Failure { code, outcome, message, retry_after_ms } = &self.failure;
-        let stale = self.is_stale.then_some(true);
-        let body =
-            ErrorBody { error: cut(message).into(), code: code.name().into(), outcome: outcome.word().into(), stale };
-        let line = serde_json::to_vec(&body).expect("three strings always serialize");
-        let mut response = json_line(self.status, line);
-        if *retry_after_ms > 0 {
+        let retry_after_ms = self.failure.retry_after_ms.max(u32::from(self.status == StatusCode::SERVICE_UNAVAILABLE));
+        let (status, body) = self.into_parts();
+        let mut response = json_line(status, serde_json::to_vec(&body).expect("strings and flags always serialize"));
+        if retry_after_ms > 0 {
             // Round up to whole seconds, so that the client does not retry too early.
             response.headers_mut().insert(RETRY_AFTER, HeaderValue::from(retry_after_ms.div_ceil(1000)));
         }
@@ -129,11 +151,12 @@ fn status_of_code(code: ErrorCode) -> StatusCode {
         | ErrorCode::UnsupportedVersion
         | ErrorCode::UnknownPartition
         | ErrorCode::InvalidTopic
+        | ErrorCode::SchemaRefused
         | ErrorCode::ProducerSeqInvalid
         | ErrorCode::MessageExceedsCredit => StatusCode::BAD_REQUEST,
         ErrorCode::NotAuthenticated | ErrorCode::AuthFailed | ErrorCode::AuthTimeout => StatusCode::UNAUTHORIZED,
         ErrorCode::Forbidden => StatusCode::FORBIDDEN,
-        ErrorCode::UnknownTopic | ErrorCode::UnknownGroup => StatusCode::NOT_FOUND,
+        ErrorCode::UnknownTopic | ErrorCode::UnknownGroup | ErrorCode::UnknownUser => StatusCode::NOT_FOUND,
         ErrorCode::SeqGap
         | ErrorCode::SeqExpired
         | ErrorCode::StaleGeneration
@@ -143,10 +166,14 @@ fn status_of_code(code: ErrorCode) -> StatusCode {
         | ErrorCode::DlqPathOverflow
         | ErrorCode::TopicExistsMismatch
         | ErrorCode::GroupExistsMismatch
+        | ErrorCode::SchemaConflict
+        | ErrorCode::UserExists
         | ErrorCode::MutationFenced => StatusCode::CONFLICT,
-        ErrorCode::StaleOwner | ErrorCode::UnknownDelivery | ErrorCode::UnknownMember | ErrorCode::LeaseExpired => {
-            StatusCode::GONE
-        }
+        ErrorCode::StaleOwner
+        | ErrorCode::UnknownDelivery
+        | ErrorCode::UnknownMember
+        | ErrorCode::LeaseExpired
+        | ErrorCode::OffsetGone => StatusCode::GONE,
         ErrorCode::TooLarge => StatusCode::PAYLOAD_TOO_LARGE,
         ErrorCode::ProducerEpochStale => StatusCode::MISDIRECTED_REQUEST,
         ErrorCode::MaxWaitingPulls
@@ -169,6 +196,7 @@ fn status_of_code(code: ErrorCode) -> StatusCode {
         | ErrorCode::MetadataQuarantined
         | ErrorCode::StorageHighWatermark
         | ErrorCode::ReadOnlyDegraded
+        | ErrorCode::UpgradeRequired
         | ErrorCode::InSyncReplicasNotEnough
         | ErrorCode::DivergentCommitted => StatusCode::SERVICE_UNAVAILABLE,
     }

@@ -8,24 +8,24 @@ use mortarmq_admin_api::{Committed, Moved};
 use mortarmq_node::{AdminOperation, Query, QueryResponse};
 use serde::Serialize;
 
-use crate::handle::NodeHandle;
+use crate::intake::Context;
 use crate::refusal::Refusal;
 
 /// The return type of a route.
 pub(crate) type RouteResult = Result<Response, Refusal>;
 
 /// Runs a query on the node.
-pub(crate) async fn ask(node: &impl NodeHandle, question: Query) -> Result<(Mark, QueryResponse), Refusal> {
+pub(crate) async fn ask(node: &Context, question: Query) -> Result<(Mark, QueryResponse), Refusal> {
     let (mark, _, answer) = ask_with_position(node, question).await?;
     Ok((mark, answer))
 }
 
 /// Runs a query on the node, and also returns the log position that the response reflects.
 pub(crate) async fn ask_with_position(
-    node: &impl NodeHandle,
+    node: &Context,
     question: Query,
 ) -> Result<(Mark, mortarmq_types::Position, QueryResponse), Refusal> {
-    let reply = node.query(question).await.ok_or_else(Refusal::stopping)?;
+    let reply = node.queue().query(&node.caller, question).await;
     let mark = Mark { is_stale: reply.is_stale };
     let answer = reply.result.map_err(|failure| mark.refuse(failure.into()))?;
     Ok((mark, reply.position, answer))
@@ -41,18 +41,13 @@ pub(crate) struct Mark {
 impl Mark {
     /// Serializes a view as one line of JSON.
     pub(crate) fn json(self, view: &impl Serialize) -> RouteResult {
-        let line = serde_json::to_vec(view).map_err(|error| Refusal::internal(&error.to_string()))?;
-        Ok(self.json_line(line))
-    }
-
-    /// Builds a response from an already serialized JSON object.
-    pub(crate) fn json_line(self, mut line: Vec<u8>) -> Response {
+        let mut line = serde_json::to_vec(view).map_err(|error| Refusal::internal(&error.to_string()))?;
         if self.is_stale {
             let rest = line.split_off(1);
             line.extend_from_slice(br#""stale":true,"#);
             line.extend_from_slice(&rest);
         }
-        json_line(StatusCode::OK, line)
+        Ok(json_line(StatusCode::OK, line))
     }
 
     /// Applies the same staleness to an error derived from the response.
@@ -62,21 +57,17 @@ impl Mark {
 }
 
 /// Runs an admin operation that moves or empties groups. Returns its log position and the affected message counts.
-pub(crate) async fn act(
-    node: &impl NodeHandle,
-    act: AdminOperation,
-) -> Result<(mortarmq_types::Position, Moved), Refusal> {
+pub(crate) async fn act(node: &Context, act: AdminOperation) -> Result<(mortarmq_types::Position, Moved), Refusal> {
     let (position, QueryResponse::Moved(view)) = change(node, act).await? else { return Err(Refusal::other_answer()) };
     Ok((position, view))
 }
 
 /// Runs an admin operation. Returns its log position and the node's response.
 pub(crate) async fn change(
-    node: &impl NodeHandle,
+    node: &Context,
     act: AdminOperation,
 ) -> Result<(mortarmq_types::Position, QueryResponse), Refusal> {
-    let reply = node.act(act).await.ok_or_else(Refusal::cut_off)?;
-    Ok((reply.position, reply.result?))
+    Ok(node.queue().admin(&node.caller, act).await?)
 }
 
 /// Adds the log position to a response.
@@ -99,16 +90,21 @@ pub(crate) fn json_with_status(status: StatusCode, view: &impl Serialize) -> Rou
 /// so the server sends Content-Length.
 pub(crate) fn json_line(status: StatusCode, mut line: Vec<u8>) -> Response {
     line.push(b'\n');
-    with_type(status, "application/json", line)
+    with_type(status, "application/json", line.into())
+}
+
+/// Builds a 200 response from a complete line of JSON.
+pub(crate) fn json_body(line: Body) -> Response {
+    with_type(StatusCode::OK, "application/json", line)
 }
 
 /// Plain text.
 pub(crate) fn text(status: StatusCode, content_type: &'static str, text: String) -> Response {
-    with_type(status, content_type, text.into_bytes())
+    with_type(status, content_type, text.into())
 }
 
-fn with_type(status: StatusCode, content_type: &'static str, body: Vec<u8>) -> Response {
-    let mut response = (status, Body::from(body)).into_response();
+fn with_type(status: StatusCode, content_type: &'static str, body: Body) -> Response {
+    let mut response = (status, body).into_response();
     response.headers_mut().insert(CONTENT_TYPE, HeaderValue::from_static(content_type));
     response
 }

@@ -1,52 +1,63 @@
-//! The route table and middleware stack.
+//! The route table. Each handler's annotation gives its method and path, both to the router and to the OpenAPI document.
 
-use axum::Router;
-use axum::middleware;
-use axum::routing::{get, post};
+use std::sync::{Arc, LazyLock};
 
-use crate::handle::NodeHandle;
-use crate::{access, intake, routes};
+use axum::routing::get;
+use axum::{Extension, Router, middleware};
+use utoipa::OpenApi as _;
+use utoipa_axum::router::OpenApiRouter;
+use utoipa_axum::routes;
 
-/// Builds the admin API of one node: its routes and middleware.
+use crate::api::{Api, Listener};
+use crate::response::json_line;
+use crate::routes::{self as to, queue, users};
+use crate::{intake, openapi};
+
+/// Builds the HTTP API of one listener.
 ///
-/// Documented routes that are not implemented yet return 501. An unknown path returns 404, and a method that the path does
-/// not support returns 405.
-pub fn router<H: NodeHandle>(handle: H) -> Router {
-    let router = Router::new()
-        .route("/healthz", get(routes::healthz::answer::<H>))
-        .route("/readyz", get(routes::readyz::answer::<H>))
-        .route("/metrics", get(routes::metrics::answer::<H>))
-        .route("/stats", get(routes::stats::answer::<H>))
-        .route("/v1/topics", get(routes::topics::answer::<H>))
-        .route(
-            "/v1/topics/{topic}",
-            get(routes::topic::answer::<H>)
-                .patch(routes::change_topic::answer::<H>)
-                .delete(routes::delete_topic::answer::<H>),
-        )
-        .route("/v1/topics/{topic}/groups", get(routes::groups::answer::<H>))
-        .route(
-            "/v1/topics/{topic}/groups/{group}",
-            get(routes::group::answer::<H>)
-                .patch(routes::change_group::answer::<H>)
-                .delete(routes::delete_group::answer::<H>),
-        )
-        .route("/v1/topics/{topic}/groups/{group}/seek", post(routes::seek::answer::<H>))
-        .route("/v1/topics/{topic}/purge", post(routes::purge::answer::<H>))
-        .route("/v1/topics/{topic}/peek", get(routes::peek::answer::<H>))
-        .route("/v1/topics/{topic}/dlq", get(routes::dlq::answer::<H>).post(routes::settle_dlq::answer::<H>))
-        .route("/v1/topics/{topic}/trace", get(routes::trace::answer::<H>))
-        .route("/v1/balance", get(routes::balance::answer::<H>))
-        .route("/v1/defaults", get(routes::defaults::answer::<H>).patch(routes::change_defaults::answer::<H>))
-        .route("/v1/broker", get(routes::broker::answer::<H>))
-        .route("/v1/cluster/leader", get(routes::leader::answer::<H>))
-        .route("/v1/cluster/leader/transfer", post(routes::transfer::answer::<H>))
-        .route("/v1/cluster/members", get(routes::members::answer::<H>))
-        .route("/v1/cluster/members/{id}/readmit", post(routes::readmit::answer::<H>));
-    routes::absent::add(router)
+/// Reserved routes that are not implemented return 501. An unknown path returns 404, and a method that the path does not support
+/// returns 405.
+pub fn router(api: Arc<Api>, listener: Listener) -> Router {
+    static DOCUMENT: LazyLock<Vec<u8>> = LazyLock::new(|| openapi::finish(table(Listener::Http).into_openapi()));
+    let document = || async { json_line(axum::http::StatusCode::OK, DOCUMENT.clone()) };
+    to::absent::add(Router::from(table(listener)))
+        .route("/v1/openapi.json", get(document))
         .fallback(intake::unknown_path)
         .method_not_allowed_fallback(intake::wrong_method)
-        .layer(middleware::from_fn_with_state(handle.clone(), access::check::<H>))
-        .layer(middleware::from_fn(intake::check))
-        .with_state(handle)
+        .layer(middleware::from_fn_with_state(Arc::clone(&api), intake::check))
+        .with_state(api)
+}
+
+fn table(listener: Listener) -> OpenApiRouter<Arc<Api>> {
+    let members = OpenApiRouter::new().routes(routes!(to::members::answer)).layer(Extension(listener));
+    OpenApiRouter::with_openapi(openapi::Base::openapi())
+        .routes(routes!(queue::produce::answer))
+        .routes(routes!(queue::produce_batch::answer))
+        .routes(routes!(queue::consume::answer))
+        .routes(routes!(queue::ack::answer))
+        .routes(routes!(to::topics::answer, to::create_topic::answer))
+        .routes(routes!(to::topic::answer, to::change_topic::answer, to::delete_topic::answer))
+        .routes(routes!(to::schema::answer))
+        .routes(routes!(to::groups::answer))
+        .routes(routes!(to::group::answer, to::change_group::answer, to::delete_group::answer))
+        .routes(routes!(to::seek::answer))
+        .routes(routes!(to::purge::answer))
+        .routes(routes!(to::peek::answer))
+        .routes(routes!(to::dlq::answer, to::settle_dlq::answer))
+        .routes(routes!(to::trace::answer))
+        .routes(routes!(users::list_users, users::create_user))
+        .routes(routes!(users::describe_user, users::delete_user))
+        .routes(routes!(users::set_grants))
+        .routes(routes!(users::set_password))
+        .routes(routes!(to::healthz::answer))
+        .routes(routes!(to::readyz::answer))
+        .routes(routes!(to::metrics::answer))
+        .routes(routes!(to::stats::answer))
+        .routes(routes!(to::balance::answer))
+        .routes(routes!(to::defaults::answer, to::change_defaults::answer))
+        .routes(routes!(to::broker::answer))
+        .routes(routes!(to::leader::answer))
+        .routes(routes!(to::transfer::answer))
+        .routes(routes!(to::readmit::answer))
+        .merge(members)
 }

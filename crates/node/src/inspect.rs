@@ -19,7 +19,7 @@ pub struct Gauges {
     pub connections: u64,
     /// Consumer sessions.
     pub sessions: u64,
-    /// Parked pulls.
+    /// Parked pulls and receives.
     pub pulls: u64,
     /// Records that could not be read since the start.
     pub unreadable: u64,
@@ -88,6 +88,7 @@ impl Node {
         self.shard.check();
         self.replica.check();
         self.check_cluster();
+        self.check_calls();
         self.writes.segments().check();
         if let Some(leader) = &self.leading {
             leader.dispatch.check();

@@ -7,6 +7,7 @@
 //! - `api`: inputs ([`Request`], [`Query`], [`AdminOperation`]) and [`Output`]s (disk writes, reads, responses, deliveries).
 //! - `write`: admission, group commit (one batch collects commands while the journal writes the previous one), and apply.
 //! - `consume`: consumer sessions and their resumption, pulls, lease scheduling, and sending messages.
+//! - `calls`: routing and retries of [`Call`]s, the requests that belong to no connection.
 //! - `read`: caches of records and index entries, read-ahead, and unreadable records.
 //! - `dead_letters`: copying messages into the dead-letter topic, reading them, and redrives.
 //! - `admin`: queries and operations of the admin API.
@@ -16,6 +17,7 @@
 
 mod admin;
 mod api;
+mod calls;
 mod cluster;
 mod consume;
 mod dead_letters;
@@ -27,14 +29,16 @@ mod recovery;
 mod tasks;
 mod write;
 
+pub use api::call::{Call, CallReply, CallResponse, GroupName, Receipt, Receive, Received, Settlement};
 pub use api::config::{NodeConfig, Now, PEERS_MAX, Peer, PeersError};
 pub use api::handles::Handles;
 pub use api::options::Settings;
 pub use api::output::{Delivery, Output, ReadJob, ReadResult, SegmentWork};
 pub use api::refusal::settle_code;
 pub use api::reply::{CreditGranted, Failure, QueryReply, QueryResponse, Reply, Response};
-pub use api::request::{AdminOperation, DeadLetterOperation, Query, Request, Subscribe, Unsent};
+pub use api::request::{AdminOperation, CatalogChange, DeadLetterOperation, Query, Request, Subscribe, Unsent};
 pub use api::views;
+pub use calls::frame::{CallFrame, CallFrameError};
 pub use cluster::catch_up::{CatchUpDone, CatchUpWork};
 pub use cluster::forward::codec::ForwardBytesError;
 pub use cluster::forward::message::{ForwardBody, ForwardMessage, StreamId};

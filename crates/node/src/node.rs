@@ -13,6 +13,7 @@ use crate::admin::Admin;
 use crate::api::config::{NodeConfig, Now, node_of};
 use crate::api::output::Output;
 use crate::api::request::Request;
+use crate::calls::Calls;
 use crate::cluster::Cluster;
 use crate::cluster::forward::is_streams;
 use crate::cluster::leadership::{LeaderState, Leadership};
@@ -39,6 +40,7 @@ pub struct Node {
     pub(crate) connections: Connections,
     pub(crate) writes: Writes,
     pub(crate) consumers: Consumers,
+    pub(crate) calls: Calls,
     pub(crate) reads: Reads,
     pub(crate) admin: Admin,
     pub(crate) cluster: Cluster,
@@ -69,6 +71,7 @@ impl Node {
             outputs: VecDeque::new(),
             connections: Connections::default(),
             consumers: Consumers::default(),
+            calls: Calls::default(),
             admin: Admin::default(),
             cluster: Cluster::default(),
             leading: None,
@@ -116,9 +119,12 @@ impl Node {
         }
         loop {
             if let Some(output) = self.outputs.pop_front() {
-                return Some(output);
+                match self.divert(output) {
+                    Some(output) => return Some(output),
+                    None => continue,
+                }
             }
-            if self.poll_replica(now) {
+            if self.poll_replica(now) || self.poll_calls(now) {
                 continue;
             }
             if let Some(output) = self.connections.poll() {
@@ -132,14 +138,15 @@ impl Node {
                 }
                 return Some(output);
             }
-            if let Some(output) = self.poll_forward() {
+            if let Some(output) = self.poll_forward().or_else(|| self.poll_links()) {
                 return Some(output);
             }
             if self.poll_transfer(now) || self.poll_change(now) {
                 continue;
             }
             // Closing a batch may start a read without proposing a command, so check the outputs again.
-            if !self.close_batch(now) && !self.poll_queries() && self.outputs.is_empty() && !self.begin_install() {
+            let has_moved = self.close_batch(now) || self.poll_queries() || self.poll_calls(now);
+            if !has_moved && self.outputs.is_empty() && !self.begin_install() {
                 return None;
             }
         }

@@ -14,8 +14,8 @@ mod value;
 use std::net::SocketAddr;
 use std::path::{Path, PathBuf};
 
-use mortarmq_http::Token;
-use mortarmq_http::access::User;
+use mortarmq_service::access::Token;
+use mortarmq_service::access::User;
 use mortarmq_shard::{DefaultKey, Defaults};
 use mortarmq_types::NodeId;
 
@@ -43,6 +43,14 @@ pub struct Config {
     pub ws_origins: Origins,
     /// The address for metrics, health checks and the admin API. Port 0 picks a free port.
     pub listen_admin: SocketAddr,
+    /// The address of the HTTP API for applications, unless it is off. Port 0 picks a free port.
+    pub listen_http: Option<SocketAddr>,
+    /// Whether `listen_http` was set explicitly. If not, the node starts even if the address is in use.
+    pub is_listen_http_set: bool,
+    /// The options of the HTTP API.
+    pub http: mortarmq_http::Options,
+    /// The limits per identity.
+    pub limits: mortarmq_service::Limits,
     /// The data directory.
     pub data_dir: PathBuf,
     /// The size at which a new journal file is started.
@@ -97,9 +105,9 @@ pub struct Config {
     pub timeouts: Timeouts,
     /// Access tokens and their grants. With no tokens or users, everything is allowed, on loopback only.
     pub tokens: Vec<Token>,
-    /// HTTP users and their grants.
+    /// HTTP users and their grants, including the root user if `admin_password` is set.
     pub users: Vec<User>,
-    /// If set, the client, WebSocket and admin listeners accept only TLS.
+    /// If set, the client, WebSocket, HTTP and admin listeners accept only TLS.
     pub tls: Option<TlsFiles>,
     /// Whether `/metrics` returns metrics.
     pub metrics_enabled: bool,
@@ -238,6 +246,12 @@ impl Config {
                 settings.set(&key, value::Given::Json(value), Source::File(path.to_path_buf()))?;
             }
         }
+        // The alias comes first, so that the variable with the broker's own prefix takes precedence.
+        let (alias, environment): (Vec<_>, Vec<_>) =
+            environment.into_iter().partition(|(name, _)| name == PASSWORD_ALIAS);
+        for (name, text) in alias {
+            settings.set("admin_password", value::Given::Text(text), Source::Environment(name))?;
+        }
         for (name, text) in environment {
             let Some(key) = name.strip_prefix(ENVIRONMENT_PREFIX).map(str::to_ascii_lowercase) else { continue };
             if CLIENT_VARIABLES.contains(&key.as_str()) {
@@ -316,12 +330,18 @@ impl Settings {
         let find = |name: &str| self.set.iter().find(|(key, _, _)| key.name == name);
         let value =
             |name: &'static str| find(name).map_or_else(|| keys::default_of(name), |(_, value, _)| value.clone());
-        let (tokens, users) = (value("tokens").tokens(), value("users").users());
+        let (tokens, mut users) = (value("tokens").tokens(), value("users").users());
+        if let Value::Root(Some(root)) = value("admin_password") {
+            users.retain(|user| user.name != root.name);
+            users.push(root);
+        }
         let has_credentials = !tokens.is_empty() || !users.is_empty();
         let address =
             |name: &'static str| addresses::check(name, value(name).address(), find(name).is_some(), has_credentials);
-        let listen_ws = value("listen_ws").optional_address();
-        let listen_ws = listen_ws.map(|at| addresses::check("listen_ws", at, true, has_credentials)).transpose()?;
+        let optional = |name| {
+            value(name).optional_address().map(|at| addresses::check(name, at, true, has_credentials)).transpose()
+        };
+        let count = |name| u32::try_from(value(name).number()).expect("the key's range fits in 32 bits");
         let node_id = NodeId::new(u16::try_from(value("node_id").number()).expect("the key's range fits in 16 bits"));
         let source = |name| find(name).map_or(Source::Default, |(_, _, source)| source.clone());
         let peers = (value("peers").peers(), source("peers"));
@@ -331,7 +351,17 @@ impl Settings {
             node_id,
             cluster: peers::check(node_id, peers, value("listen_peer").address(), secret, peer_tls)?,
             listen_client: address("listen_client")?,
-            listen_ws,
+            listen_ws: optional("listen_ws")?,
+            listen_http: optional("listen_http")?,
+            is_listen_http_set: find("listen_http").is_some(),
+            http: mortarmq_http::Options {
+                max_wait_ms: value("http_max_wait_ms").number(),
+                cross_site_guard: value("http_cross_site_guard").word().parse().expect("the key lists the modes"),
+            },
+            limits: mortarmq_service::Limits {
+                produces_per_identity: count("max_produces_per_identity"),
+                consumes_per_identity: count("max_consumes_per_identity"),
+            },
             ws_origins: value("ws_origins").origins(),
             listen_admin: address("listen_admin")?,
             data_dir: value("data_dir").path(),
@@ -345,7 +375,7 @@ impl Settings {
             poll_max_wait_ms: value("poll_max_wait_ms").number(),
             publish_timeout_ms: value("publish_timeout_ms").number(),
             max_pending_bytes: value("max_pending_bytes").number(),
-            max_connections: u32::try_from(value("max_connections").number()).expect("the key's range fits in 32 bits"),
+            max_connections: count("max_connections"),
             receive_budget_bytes: value("receive_budget_bytes").number(),
             send_budget_bytes: SEND_BUDGET_BYTES,
             timeouts: Timeouts::PROTOCOL,
@@ -371,6 +401,12 @@ impl Config {
     #[must_use]
     pub fn asks_for_credentials(&self) -> bool {
         !self.tokens.is_empty() || !self.users.is_empty()
+    }
+
+    /// The number of listeners that share the file descriptors for clients.
+    #[must_use]
+    pub fn client_listeners(&self) -> u32 {
+        1 + u32::from(self.listen_ws.is_some()) + u32::from(self.listen_http.is_some())
     }
 
     /// The effective value as text. An address is shown as it will be bound.
@@ -399,6 +435,8 @@ fn nearest_hint(nearest: &Option<&'static str>) -> String {
 }
 
 const SEND_BUDGET_BYTES: u64 = 256 << 20;
+/// The variable under which deployments of Narad pass the root password.
+const PASSWORD_ALIAS: &str = "NARAD_ADMIN_PASSWORD";
 const ENVIRONMENT_PREFIX: &str = "MORTARMQ_";
 /// Environment variables that belong to the command line, not to the node.
 const CLIENT_VARIABLES: &[&str] = &["server", "admin", "token", "tls_ca", "context", "config"];

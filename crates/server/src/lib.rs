@@ -29,7 +29,7 @@ pub mod server;
 pub use mortarmq_storage::{DirectoryLock, Finding, LockError, RealDisk, Summary, VerifyError, verify};
 
 /// Access control, for the commands that create tokens.
-pub use mortarmq_http::access;
+pub use mortarmq_service::access;
 
 pub use client::sockets::Sockets;
 pub use client::web_socket::Origins;
@@ -39,6 +39,7 @@ pub use disk::recovery::RecoverySummary;
 pub use host::file_system::{FileSystem, Keeps, file_system, known_file_system};
 pub use host::machine::free_bytes;
 pub use host::open_files::{FILES_WANTED, TooFewFiles, client_places};
+pub use mortarmq_http::CrossSiteGuard;
 pub use mortarmq_node::drive::{ForeignData, RecoverError};
 pub use runtime::threads::EXIT_DISK_FAILED;
 pub use server::{Addresses, Running, Server, StartError};

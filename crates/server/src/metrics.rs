@@ -105,6 +105,11 @@ impl Metrics {
         self.requests.count(op, code);
     }
 
+    /// Counts an HTTP response. The route is its template, or empty for an unknown path.
+    pub fn count_http_request(&self, method: &'static str, route: &str, status: u16) {
+        self.requests.count_http(method, route, status);
+    }
+
     /// Counts a deduplicated publish (P3).
     pub fn count_deduplicated(&self) {
         self.meters.deduplicated.inc();

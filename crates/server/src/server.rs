@@ -9,6 +9,7 @@ use std::sync::mpsc as std_mpsc;
 use std::thread::JoinHandle;
 use std::time::Duration;
 
+use mortarmq_http::{Api, Listener};
 use mortarmq_node::drive::{self, DiskSpace, ForeignData, JournalBatchWriter, RecoverError, RecoveredNode, STEP_BYTES};
 use mortarmq_storage::Recovered as Found;
 use mortarmq_storage::{DirectoryLock, Disk, Identity, LockError, RealDisk};
@@ -18,13 +19,14 @@ use tokio::runtime::Handle;
 use tokio::sync::{Semaphore, mpsc, watch};
 
 use crate::admin::handle::{self, AdminHandle};
-use crate::admin::listener::{AdminListener, Unlimited, give_time};
+use crate::admin::listener::AdminListener;
+use crate::admin::serve::HttpServer;
 use crate::client::connection::session::Identity as ShownIdentity;
 use crate::client::listener::{ClientHandler, ClientListener};
 use crate::client::sockets::Sockets;
 use crate::cluster::certificates::Certificates;
 use crate::cluster::peers::{AssemblyError, Entry, StartupAdmin, Why};
-use crate::cluster::relay::{AdminHandler, Handlers, at_leader};
+use crate::cluster::relay::{AdminHandler, Handlers};
 use crate::config::Config;
 use crate::disk::journal_writer::JournalWriter;
 use crate::disk::recovery::{Recovered, RecoverySummary, messages, recover};
@@ -51,6 +53,8 @@ pub struct Addresses {
     pub ws: Option<SocketAddr>,
     /// Metrics, health checks and the admin API.
     pub admin: SocketAddr,
+    /// The HTTP API for applications, unless it is off or its default port is in use.
+    pub http: Option<SocketAddr>,
     /// Links from other nodes, in a cluster.
     pub peer: Option<SocketAddr>,
 }
@@ -66,7 +70,6 @@ pub struct Running {
 /// The resources to shut down, in field order.
 struct Process {
     runtime: Sockets,
-    stop: watch::Sender<bool>,
     /// Closes once all connections are closed.
     all_closed: mpsc::Receiver<()>,
     shared: Arc<Shared>,
@@ -157,8 +160,7 @@ impl Server {
         // Load the certificates first, so that a bad file fails the start before anything is modified.
         let certificates = Certificates::read(&config)?;
         let lock = DirectoryLock::acquire(&config.data_dir).map_err(StartError::Lock)?;
-        let places =
-            places(config.max_connections, 1 + u32::from(config.listen_ws.is_some())).map_err(StartError::OpenFiles)?;
+        let places = places(config.max_connections, config.client_listeners()).map_err(StartError::OpenFiles)?;
         let (metrics, status) = (Arc::new(Metrics::new()), Arc::new(Status::new()));
         let (events, inbox) = inbox();
         let disk: Arc<dyn Disk> = Arc::new(RealDisk);
@@ -200,8 +202,8 @@ impl Server {
         let of_shard = shard_threads::start(shard_loop, jobs, move |job, later| writer.carry_out(job, later));
         threads.splice(..0, of_shard.map_err(StartError::Thread)?);
         let shared = shared(events, &config, metrics, status, entry.as_ref());
-        let ((stop, stopping), (alive, all_closed)) = (watch::channel(false), mpsc::channel(1));
-        let process = Process { runtime, stop, all_closed, shared, room, watch_disk, scrub, threads, _lock: lock };
+        let (stopping, (alive, all_closed)) = (shared.stop.subscribe(), mpsc::channel(1));
+        let process = Process { runtime, all_closed, shared, room, watch_disk, scrub, threads, _lock: lock };
         // A cluster node does not wait here. It serves once there is a leader, and reports its own readiness.
         let counted = if entry.is_some() { Ok(found) } else { is_ready.recv_timeout(READY_TIME) };
         let listening = match counted {
@@ -296,8 +298,7 @@ impl Process {
             poll_max_wait_ms: u16::try_from(config.poll_max_wait_ms).unwrap_or(u16::MAX),
             is_carried: false,
         };
-        let shared = Arc::clone(&self.shared);
-        let door = ClientHandler::new(identity, Arc::clone(&shared), places.clients, stopping.clone(), &alive);
+        let door = ClientHandler::new(identity, Arc::clone(&self.shared), places.clients, stopping.clone(), &alive);
         let clients = ClientListener { listener, acceptor: acceptor.clone(), origins: None, door: door.clone(), alive };
         let mut ws = None;
         if let Some(address) = config.listen_ws {
@@ -306,41 +307,57 @@ impl Process {
             ws = Some(bound);
         }
         self.runtime.spawn(clients.run());
+        let http = self.listen_http(config, (admin_listener, acceptor), places, entry, door)?;
+        Ok(Addresses { client, ws, admin, http, peer: None })
+    }
+
+    /// Serves the HTTP API on the admin listener and on `listen_http`, and returns the latter's address.
+    fn listen_http(
+        &self,
+        config: &Config,
+        (admin_listener, acceptor): (TcpListener, Option<Acceptor>),
+        places: Permits,
+        entry: Option<&Entry>,
+        clients: ClientHandler,
+    ) -> Result<Option<SocketAddr>, StartError> {
         let handle = AdminHandle {
-            questions: Arc::new(Semaphore::new(handle::QUESTIONS_MAX)),
-            acts: Arc::new(Semaphore::new(handle::ACTS_MAX)),
+            scrapes: Semaphore::new(handle::SCRAPES_MAX),
             node_id: config.node_id,
             links: entry.map(|entry| Arc::clone(&entry.known)),
-            others: config.cluster.as_ref().map_or_else(Vec::new, |cluster| cluster.others(config.node_id)),
-            shared,
+            peers: config.cluster.as_ref().map_or_else(Vec::new, |cluster| cluster.peers.clone()),
+            shared: Arc::clone(&self.shared),
             metrics_enabled: config.metrics_enabled,
             metrics_per_partition: config.metrics_per_partition,
             data_dir: config.data_dir.clone(),
             room: Arc::clone(&self.room),
-            stopping: stopping.clone(),
+            stopping: self.shared.stop.subscribe(),
         };
-        let mut stopping = stopping.clone();
-        let stopped = async move {
-            // An error means that the sender is gone, which also ends the wait.
-            let _ = stopping.wait_for(|is_stopping| *is_stopping).await;
+        let api = Api::new(Arc::clone(&self.shared.queue), handle, config.http);
+        let server = |listener| HttpServer {
+            router: mortarmq_http::router(Arc::clone(&api), listener),
+            relay: self.shared.relay.clone(),
+            stopping: self.shared.stop.subscribe(),
         };
-        let mut router = mortarmq_http::router(handle).layer(axum::middleware::from_fn(give_time));
-        if let Some((entry, relay)) = entry.zip(self.shared.relay.clone()) {
-            let operators = AdminHandler::new(router.clone(), places.admins);
-            entry.open_doors(Handlers { clients: door, operators });
-            router = router.layer(axum::middleware::from_fn_with_state(relay, at_leader));
+        let admin = server(Listener::Admin);
+        if let Some(entry) = entry {
+            let operators = AdminHandler::new(HttpServer { relay: None, ..admin.clone() }, places.admins);
+            entry.open_doors(Handlers { clients, operators });
         }
-        let service = router.into_make_service_with_connect_info::<Unlimited>();
-        self.runtime.spawn(async move {
-            let _guard = threads::AbortOnPanic;
-            if let Err(error) = axum::serve(AdminListener::new(admin_listener, acceptor, places.admins), service)
-                .with_graceful_shutdown(stopped)
-                .await
-            {
-                tracing::error!(%error, "the admin listener failed");
+        self.runtime.spawn(admin.listen(AdminListener::new(admin_listener, acceptor.clone(), places.admins)));
+        let (listener, bound) = match config.listen_http.map(|address| self.bind("listen_http", address)) {
+            Some(Ok(bound)) => bound,
+            // An upgrade must not stop a node because of a port that its configuration never mentioned.
+            Some(Err(StartError::Bind { address, source, .. })) if !config.is_listen_http_set => {
+                tracing::warn!(
+                    "cannot listen on {address} (listen_http): {source}; listen_admin serves the same routes"
+                );
+                return Ok(None);
             }
-        });
-        Ok(Addresses { client, ws, admin, peer: None })
+            Some(Err(error)) => return Err(error),
+            None => return Ok(None),
+        };
+        self.runtime.spawn(server(Listener::Http).listen(AdminListener::new(listener, acceptor, places.clients)));
+        Ok(Some(bound))
     }
 
     fn bind(&self, key: &'static str, address: SocketAddr) -> Result<(TcpListener, SocketAddr), StartError> {
@@ -352,9 +369,9 @@ impl Process {
 
     /// Shuts down in order: connections, shard loop, storage threads, runtime. The directory lock is released last.
     fn end(self) {
-        let Self { runtime, stop, mut all_closed, shared, room: _, watch_disk, scrub, threads, _lock } = self;
+        let Self { runtime, mut all_closed, shared, room: _, watch_disk, scrub, threads, _lock } = self;
         shared.send(Event::StandAside);
-        stop.send_replace(true);
+        shared.stop.send_replace(true);
         let closed = runtime.block_on(async {
             // Nothing is ever sent; the channel closes with the last connection.
             tokio::time::timeout(CLOSE_TIME, all_closed.recv()).await

@@ -1,1 +1,25 @@
-//! The protocol-neutral queue service.
+//! The queue service: publish, receive, settle, queries and admin operations, independent of any protocol.
+//!
+//! A protocol adapter, such as the HTTP API, only translates requests and responses. This crate authenticates callers, checks
+//! grants, ownership, per-identity limits and schemas, and turns each request into a [`mortarmq_node::Call`], which the node routes
+//! to the leader. The wire protocol keeps its own sessions, but uses the same [`access`] rules and schema validation.
+//!
+//! Start with [`Queue`] in `queue.rs`. Its operations are in `messages`, `admin`, `topics` and `users`.
+
+pub mod access;
+mod admin;
+mod backend;
+mod limits;
+mod login;
+mod messages;
+mod queue;
+mod schemas;
+mod topics;
+mod users;
+
+pub use backend::Backend;
+pub use limits::{Limits, Permit};
+pub use login::{Caller, Credentials};
+pub use messages::{Message, Messages, Publish, Receive};
+pub use queue::Queue;
+pub use topics::{NewTopic, TopicChange};

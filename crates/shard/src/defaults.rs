@@ -6,9 +6,8 @@
 use crate::settings::{AGE_MAX_MS, Range, Setting, SettingError, TopicSettings, nearest_of};
 use serde_json::{Map, Value};
 
-/// The highest apply version that a node advertises. A cluster starts at version 1, whatever its builds. The commands of version 2
-/// apply, but nothing proposes them yet, and raising a cluster's version would prevent a rollback.
-pub const APPLY_VERSION_MAX: u32 = 1;
+/// The highest apply version that this build supports. A cluster starts at version 1, whatever its builds.
+pub const APPLY_VERSION_MAX: u32 = 2;
 
 /// The cluster defaults.
 #[derive(Clone, Debug, PartialEq, Eq)]

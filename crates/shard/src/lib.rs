@@ -5,9 +5,10 @@
 //!
 //! Reading order: [`command`] (inputs), [`state`] (data and invariants), [`mod@apply`] (one file per command), [`outcome`] and
 //! [`effect`] (outputs), [`dead_letter`] (dead-letter headers), `snapshot` (checkpoint format), [`record`] (message format),
-//! [`ledger`] (delivery history for traces).
+//! [`ledger`] (delivery history for traces), [`catalog`] (owners, schemas and users).
 
 pub mod apply;
+pub mod catalog;
 pub mod command;
 pub mod dead_letter;
 pub mod defaults;
@@ -17,6 +18,7 @@ pub mod ledger;
 pub mod names;
 pub mod outcome;
 pub mod producer;
+pub mod queue;
 pub mod record;
 pub mod retention;
 pub mod schedule;
@@ -25,10 +27,11 @@ pub mod snapshot;
 pub mod state;
 
 pub use apply::{Applied, Shard};
+pub use catalog::{Catalog, Listing, StoredUser};
 pub use command::{
-    BatchBuilder, BatchTime, ChangeGroup, ChangeTopic, Command, CommandError, CreateGroup, DeadLetter, DropDead, Grant,
-    IndexRange, JoinGroup, PublishExtras, PublishRun, PublishRunBuilder, Redrive, SeekTarget, SettleItem, SettleKind,
-    StartPolicy, Take, Times, Trim,
+    BatchBuilder, BatchTime, ChangeGroup, ChangeQueue, ChangeTopic, ChangeUser, Command, CommandError, CreateGroup,
+    CreateQueue, DeadLetter, DropDead, Grant, IndexRange, JoinGroup, NextSchema, PublishExtras, PublishRun,
+    PublishRunBuilder, Redrive, SeekTarget, SettleItem, SettleKind, StartPolicy, Take, Times, Trim, UserChange,
 };
 pub use dead_letter::Envelope;
 pub use defaults::{APPLY_VERSION_MAX, DefaultKey, Defaults, DefaultsPatch};

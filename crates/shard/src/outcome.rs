@@ -67,7 +67,7 @@ pub enum Outcome {
 }
 
 /// The location of a published message.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, serde::Deserialize, serde::Serialize)]
 pub struct Published {
     /// The partition.
     pub partition: Partition,
@@ -160,11 +160,36 @@ pub enum Refusal {
     #[error("{0}")]
     Name(NameError),
     /// An existing topic's name differs only in case.
-    #[error("topic {existing:?} already exists, and topic names must differ in more than case")]
+    #[error("the name differs only in letter case from the existing topic {existing:?}")]
     NameCase {
         /// The name that exists.
         existing: String,
     },
+    /// The name is taken, and the command only creates.
+    #[error("topic already exists")]
+    TopicExists,
+    /// A publish was validated against, or a schema is based on, a version that is not the current one.
+    #[error("schema version conflict: the request is based on version {found}, but the topic is at version {current}")]
+    SchemaVersion {
+        /// The version that the command names.
+        found: u32,
+        /// The topic's version.
+        current: u32,
+    },
+    /// A schema would exceed a limit.
+    #[error("the schema would exceed the limit of {limit} {what}")]
+    SchemaQuota {
+        /// The resource that would exceed its limit.
+        what: &'static str,
+        /// The limit.
+        limit: usize,
+    },
+    /// The catalog has no such user.
+    #[error("user not found")]
+    UnknownUser,
+    /// The user's name is taken.
+    #[error("user already exists")]
+    UserExists,
     /// The topic exists with different settings.
     #[error("the topic already exists with different settings: {}", differences.join("; "))]
     TopicMismatch {
@@ -275,7 +300,7 @@ pub enum Refusal {
         /// The limit.
         limit: usize,
     },
-    /// The shard has reached its limit of partitions or groups.
+    /// The shard has reached its limit of partitions, groups or users.
     #[error("the shard has reached its limit of {limit} {what}")]
     CatalogQuota {
         /// The resource that reached its limit.

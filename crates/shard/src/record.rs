@@ -51,7 +51,7 @@ pub struct RecordSummary {
 }
 
 /// A stored record that has been verified.
-#[derive(Clone, Debug, PartialEq, Eq)]
+#[derive(Clone, Debug, PartialEq, Eq, serde::Deserialize, serde::Serialize)]
 pub struct Record {
     /// The producer.
     pub producer_id: ProducerId,

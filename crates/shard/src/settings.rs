@@ -224,6 +224,11 @@ impl SettingsPatch {
         self.values.iter().find(|(named, _)| *named == setting).map(|(_, value)| *value)
     }
 
+    /// The group settings in the patch.
+    pub fn of_groups(&self) -> impl Iterator<Item = (Setting, u64)> {
+        self.values.iter().copied().filter(|(setting, _)| setting.scope() == Scope::Group)
+    }
+
     /// Adds a setting, unless the patch already has a value for it.
     pub fn add(&mut self, setting: Setting, value: u64) {
         if self.get(setting).is_none() {
@@ -353,6 +358,10 @@ impl TopicSettings {
     #[must_use]
     pub fn new(defaults: &Self, patch: &SettingsPatch) -> Self {
         Self { values: overlay(|setting| defaults.get(setting), patch) }
+    }
+
+    pub(crate) fn partitions(&self) -> usize {
+        usize::try_from(self.get(Setting::Partitions)).expect("at most 1024 partitions")
     }
 
     pub(crate) fn set(&mut self, setting: Setting, value: u64) {

@@ -13,30 +13,32 @@
 //! | field | bytes | meaning | guards against |
 //! |---|---|---|---|
 //! | magic | 4 | `MMQI` | another file mistaken for a snapshot |
-//! | version | 1 | [`SNAPSHOT_VERSION`]; an unknown version is rejected | a layout that this build would misread (P11) |
-//! | sections | n | one for the shard; each topic with its partitions and producers; each path with its partitions | |
+//! | version | 1 | 1, or 2 from apply version 2 on; others are rejected | a layout that this build would misread (P11) |
+//! | sections | n | the shard; each topic with partitions and producers; each path with partitions; in version 2, the catalog | |
 //!
 //! A section:
 //!
 //! | field | bytes | meaning | guards against |
 //! |---|---|---|---|
-//! | kind | 1 | 1 shard, 2 topic, 3 partition, 4 producers, 5 path, 6 path partition | misplaced sections |
+//! | kind | 1 | 1 shard, 2 topic, 3 partition, 4 producers, 5 path, 6 path partition, 7 catalog | misplaced sections |
 //! | owner | 8 | topic incarnation or path id; 0 for the shard | as above |
 //! | number | 2 | partition; 0 if not applicable | as above |
 //! | length | 8 | size of the body in bytes | reading on from the wrong offset |
-//! | body | n | see [`head`], [`topic`], [`path`] | |
+//! | body | n | see [`head`], [`topic`], [`path`], [`catalog`] | |
 //! | checksum | 4 | CRC32C of all preceding fields | corruption of any byte (P11) |
 //!
 //! The section order is fixed and the shard section lists all topics and paths, so a missing, duplicate or extra section is
 //! detected. Bodies are also validated field by field: an accepted snapshot passes [`Shard::check`], and its contents cannot make
 //! a later command fail an assertion.
 
+pub mod catalog;
 pub mod head;
 pub mod path;
 pub mod section;
 pub mod topic;
 
 use crate::apply::Shard;
+use crate::catalog::{Catalog, Listing};
 use crate::state::paths::Paths;
 use crate::state::pins::pins_of;
 use crate::state::timers::ByTopic;
@@ -51,8 +53,8 @@ use std::sync::Arc;
 
 pub use section::SnapshotError;
 
-/// The version of the layout.
-pub const SNAPSHOT_VERSION: u8 = 1;
+/// The newest version of the layout. A state at apply version 1 is written in version 1, which older builds can install.
+pub const SNAPSHOT_VERSION: u8 = 2;
 
 /// The first bytes of a snapshot.
 pub const SNAPSHOT_MAGIC: [u8; 4] = *b"MMQI";
@@ -63,6 +65,7 @@ pub struct StateSnapshot {
     head: Head,
     topics: BTreeMap<TopicIncarnation, Arc<Topic>>,
     paths: Vec<(PathId, PathSnapshot)>,
+    catalog: Arc<Catalog>,
 }
 
 /// A snapshot of a group and its per-partition state.
@@ -84,7 +87,8 @@ impl StateSnapshot {
     /// Appends the encoded snapshot to `out`. This is slow, so call it on a separate thread.
     pub fn encode(&self, out: &mut BytesMut) {
         out.put_slice(&SNAPSHOT_MAGIC);
-        out.put_u8(SNAPSHOT_VERSION);
+        let version = self.head.layout_version();
+        out.put_u8(version);
         let paths = self.paths.iter().map(|(id, _)| id);
         section::put(out, Section::Shard, |out| head::put(out, &self.head, self.topics.keys(), paths));
         for (id, found) in &self.topics {
@@ -106,6 +110,9 @@ impl StateSnapshot {
                 section::put(out, place, |out| partition.encode(out));
             }
         }
+        if version >= 2 {
+            section::put(out, Section::Catalog, |out| catalog::put(out, &self.catalog));
+        }
     }
 }
 
@@ -124,6 +131,7 @@ impl Shard {
             head: Head::of(state),
             topics: state.topics.clone(),
             paths: state.paths.iter().map(path).collect(),
+            catalog: Arc::clone(&state.catalog),
         }
     }
 
@@ -135,6 +143,9 @@ impl Shard {
         let mut reader = Reader::open(bytes)?;
         let mut body = reader.section(Section::Shard)?;
         let (head, topic_ids, path_ids) = head::take(&mut body)?;
+        if reader.version != head.layout_version() {
+            return Err(body.wrong("version", u64::from(reader.version)));
+        }
         body.finish()?;
         let mut loading = Loading { head, ..Loading::default() };
         for id in topic_ids {
@@ -142,6 +153,9 @@ impl Shard {
         }
         for id in path_ids {
             loading.take_path(&mut reader, id)?;
+        }
+        if reader.version >= 2 {
+            loading.take_catalog(&mut reader)?;
         }
         reader.finish()?;
         loading.check_deliveries()?;
@@ -157,6 +171,7 @@ struct Loading {
     head: Head,
     topics: BTreeMap<TopicIncarnation, Topic>,
     names: BTreeMap<String, TopicIncarnation>,
+    catalog: Catalog,
     paths: Paths,
     partitions_total: usize,
     paths_total: usize,
@@ -189,8 +204,19 @@ impl Loading {
         found.producers = topic::take_producers(&mut body, &found, &self.head)?;
         found.keys = topic::take_keys(&mut body, &found, &self.head)?;
         body.finish()?;
+        self.catalog.list(found.name.clone(), Listing { id, ..Listing::default() });
         self.topics.insert(id, found);
         Ok(())
+    }
+
+    fn take_catalog(&mut self, reader: &mut Reader) -> Result<(), SnapshotError> {
+        let mut body = reader.section(Section::Catalog)?;
+        catalog::take(&mut body, &mut self.catalog)?;
+        for (_, listing) in self.catalog.topics() {
+            self.topics.get_mut(&listing.id).expect("listed when it was read").schema_version =
+                listing.schema_version();
+        }
+        body.finish()
     }
 
     fn take_path(&mut self, reader: &mut Reader, id: PathId) -> Result<(), SnapshotError> {
@@ -322,6 +348,7 @@ impl Loading {
             producer_entries: self.topics.values().map(|topic| topic.producers.entries()).sum(),
             topics: self.topics.into_iter().map(|(id, topic)| (id, Arc::new(topic))).collect(),
             names: self.names,
+            catalog: Arc::new(self.catalog),
             paths: self.paths,
             last_topic: head.last_topic,
             last_path: head.last_path,

@@ -141,6 +141,10 @@ mutants! {
     /// The checkpoint offered to a follower omits the empty entries that start each epoch, leaving a gap before the
     /// leader's log (P12).
     CheckpointShortOfLog = "checkpoint-short-of-log";
+    /// An ack that arrives as a call is confirmed when it is proposed, before it commits (P6).
+    CallAckBeforeCommit = "call-ack-before-commit";
+    /// A receive that is retried after a change of leader uses a new holder, and so leases messages twice.
+    RetriedReceiveLeasesTwice = "retried-receive-leases-twice";
 }
 
 impl Mutant {

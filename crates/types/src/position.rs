@@ -50,7 +50,7 @@ number! {
 step!(ProducerSeq(u64));
 
 /// The log position that a response is based on. Clients and checkers use it to order events without clocks.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, serde::Deserialize, serde::Serialize)]
 pub struct Position {
     /// The leader epoch at the time of the response.
     pub epoch: Epoch,

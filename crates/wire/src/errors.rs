@@ -216,6 +216,14 @@ registry! {
         [StaysOpen, Refused, RetryIsVain, Client] TOO_LARGE:
         "the message or request exceeds a size limit",
         "reduce its size";
+    SchemaRefused = 0x000e
+        [StaysOpen, Refused, RetryIsVain, Client] SCHEMA_REFUSED:
+        "the message does not match the topic's schema, or a schema is invalid or incompatible",
+        "correct the message or the schema";
+    UpgradeRequired = 0x000f
+        [StaysOpen, Refused, RetryHelps, Client] UPGRADE_REQUIRED:
+        "the request needs a feature that some nodes of the cluster lack",
+        "finish upgrading every node";
     SeqGap = 0x0010
         [StaysOpen, Refused, RetryIsVain, Client] SEQ_GAP:
         "the producer's sequence number is higher than expected",
@@ -232,6 +240,22 @@ registry! {
         [StaysOpen, Refused, RetryIsVain, Client] PRODUCER_SEQ_INVALID:
         "a sequence number was reused for different content, or only one of producer_id and producer_seq is 0",
         "give each producer its own ID and number its messages from 1";
+    SchemaConflict = 0x0014
+        [StaysOpen, Refused, RetryIsVain, Client] SCHEMA_CONFLICT:
+        "the topic's schema has changed since it was read, or a limit on schemas is reached",
+        "read the current schema, and base the change on it";
+    UnknownUser = 0x0015
+        [StaysOpen, Refused, RetryIsVain, Client] UNKNOWN_USER:
+        "the user does not exist",
+        "check the name";
+    UserExists = 0x0016
+        [StaysOpen, Refused, RetryIsVain, Client] USER_EXISTS:
+        "the user's name is taken, or the user is defined in the configuration",
+        "choose another name, or edit the configuration";
+    OffsetGone = 0x0017
+        [StaysOpen, Refused, RetryIsVain, Client] OFFSET_GONE:
+        "the message at this offset is no longer retained, or cannot be read",
+        "continue at a later offset";
     StaleGeneration = 0x0020
         [StaysOpen, Refused, RetryHelps, Client] STALE_GENERATION:
         "the group's partition assignment has changed",
@@ -424,7 +448,7 @@ mod tests {
         }
         assert!(ErrorCode::ALL.windows(2).all(|pair| pair[0].number() < pair[1].number()));
         assert_eq!(ErrorCode::from_number(0), None);
-        assert_eq!(ErrorCode::from_number(0x000E), None);
+        assert_eq!(ErrorCode::from_number(0x001F), None);
         assert_eq!(ErrorCode::from_name("quorum_lost"), Some(ErrorCode::QuorumLost));
         assert_eq!(ErrorCode::from_name("QUORUM"), None);
     }

@@ -1,14 +1,19 @@
 //! `PATCH /v1/defaults`: changes the cluster's default settings.
 
-use axum::extract::State;
+use mortarmq_admin_api::{Committed, DefaultsView};
 use mortarmq_node::{AdminOperation, QueryResponse, Settings};
 
-use crate::handle::NodeHandle;
-use crate::intake::JsonBody;
+use crate::body::JsonBody;
+use crate::intake::Context;
 use crate::refusal::Refusal;
 use crate::response::{RouteResult, change, committed, json};
 
-pub(crate) async fn answer<H: NodeHandle>(State(node): State<H>, JsonBody(values): JsonBody<Settings>) -> RouteResult {
+/// Change the defaults
+#[utoipa::path(patch, path = "/v1/defaults", operation_id = "change_defaults", tag = "cluster",
+    request_body = Object,
+    responses((status = 200, description = "The defaults after the change.", body = Committed<DefaultsView>)),
+)]
+pub(crate) async fn answer(node: Context, JsonBody(values): JsonBody<Settings>) -> RouteResult {
     let (position, QueryResponse::Defaults(view)) = change(&node, AdminOperation::ChangeDefaults { values }).await?
     else {
         return Err(Refusal::other_answer());

@@ -1,16 +1,25 @@
 //! `PATCH /v1/topics/{topic}/groups/{group}`: changes a consumer group's settings.
 
-use axum::extract::State;
+use mortarmq_admin_api::{Committed, GroupView};
 use mortarmq_node::{AdminOperation, QueryResponse, Settings};
+use mortarmq_shard::settings::Scope;
 
-use crate::handle::NodeHandle;
-use crate::intake::JsonBody;
+use super::topic_fields::{documented_body, settings_schema};
+use crate::body::JsonBody;
+use crate::intake::Context;
 use crate::parameters::Segments;
 use crate::refusal::Refusal;
 use crate::response::{RouteResult, change, committed, json};
 
-pub(crate) async fn answer<H: NodeHandle>(
-    State(node): State<H>,
+documented_body!(GroupSettings, settings_schema(Scope::Group));
+
+/// Change a group
+#[utoipa::path(patch, path = "/v1/topics/{topic}/groups/{group}", operation_id = "change_group", tag = "groups",
+    request_body = GroupSettings,
+    responses((status = 200, description = "The group after the change.", body = Committed<GroupView>)),
+)]
+pub(crate) async fn answer(
+    node: Context,
     Segments((topic, group)): Segments<(String, String)>,
     JsonBody(settings): JsonBody<Settings>,
 ) -> RouteResult {

@@ -1,18 +1,19 @@
 //! `DELETE /v1/topics/{topic}`: deletes a topic with its consumer groups and dead letters.
 
-use axum::extract::State;
 use axum::http::StatusCode;
 use axum::response::IntoResponse as _;
-use mortarmq_node::{AdminOperation, QueryResponse};
 
-use crate::handle::NodeHandle;
-use crate::parameters::Segments;
-use crate::refusal::Refusal;
-use crate::response::{RouteResult, change};
+use crate::intake::Context;
+use crate::parameters::{Parameters, Segments};
+use crate::response::RouteResult;
 
-pub(crate) async fn answer<H: NodeHandle>(State(node): State<H>, Segments(name): Segments<String>) -> RouteResult {
-    let (_, QueryResponse::Done) = change(&node, AdminOperation::DeleteTopic { name }).await? else {
-        return Err(Refusal::other_answer());
-    };
+/// Delete a topic
+#[utoipa::path(delete, path = "/v1/topics/{topic}", operation_id = "delete_topic", tag = "topics",
+    responses((status = 204, description = "The topic is deleted, with its groups and dead letters.")),
+)]
+pub(crate) async fn answer(node: Context, Segments(name): Segments<String>, parameters: Parameters) -> RouteResult {
+    // Some clients send it. A delete never needs force.
+    parameters.flag("force")?;
+    node.queue().delete_topic(&node.caller, name).await?;
     Ok(StatusCode::NO_CONTENT.into_response())
 }

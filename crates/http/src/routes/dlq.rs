@@ -3,38 +3,53 @@
 //! Settled dead letters are included, with their status. A response may hold fewer than `max` even when more exist; continue
 //! after the last sequence until a response is empty.
 
-use axum::extract::State;
-use mortarmq_node::views::DeadLetterView;
+use mortarmq_admin_api::DeadLetterInfo;
 use mortarmq_node::{Query, QueryResponse};
+use serde::Serialize;
+use serde_json::value::RawValue;
+use utoipa::ToSchema;
 
-use crate::handle::NodeHandle;
-use crate::page::{Page, list};
+use crate::intake::Context;
+use crate::page::{Page, within_limit};
 use crate::parameters::{Parameters, Segments};
-use crate::payload::write_message;
+use crate::payload::Message;
 use crate::refusal::Refusal;
 use crate::response::{RouteResult, ask};
 
-pub(crate) async fn answer<H: NodeHandle>(
-    State(node): State<H>,
-    Segments(topic): Segments<String>,
-    parameters: Parameters,
-) -> RouteResult {
+/// A page of dead letters.
+#[derive(Serialize, ToSchema)]
+struct DeadLetters {
+    #[schema(value_type = Vec<DeadLetter>)]
+    dead_letters: Vec<Box<RawValue>>,
+}
+
+/// A message with the reason that it failed.
+#[derive(Serialize, ToSchema)]
+struct DeadLetter<'a> {
+    #[serde(flatten)]
+    info: DeadLetterInfo,
+    message: Message<'a>,
+}
+
+/// List dead letters
+#[utoipa::path(get, path = "/v1/topics/{topic}/dlq", operation_id = "list_dead_letters", tag = "messages",
+    params(
+        ("partition" = Option<u16>, Query),
+        ("from" = Option<u64>, Query, description = "The first sequence."),
+        ("max" = Option<u32>, Query, description = "At most 1000."),
+    ),
+    responses((status = 200, description = "The dead letters, including settled ones.", body = DeadLetters)),
+)]
+pub(crate) async fn answer(node: Context, Segments(topic): Segments<String>, parameters: Parameters) -> RouteResult {
     let Page { partition, from, max } = Page::of(&parameters)?;
     let (mark, QueryResponse::DeadLetters(view)) =
         ask(&node, Query::DeadLetters { topic, partition, from, max }).await?
     else {
         return Err(Refusal::other_answer());
     };
-    let letters = list("dead_letters", &view.letters, |out, letter| write_letter(out, &view.topic, letter));
-    Ok(mark.json_line(letters))
-}
-
-fn write_letter(out: &mut Vec<u8>, topic: &str, letter: &DeadLetterView) {
-    let mut json = serde_json::to_vec(&letter.info).expect("numbers and strings always serialize");
-    // Reopen the object and append the message by hand, to preserve its exact bytes.
-    json.pop();
-    out.extend_from_slice(&json);
-    out.extend_from_slice(br#","message":"#);
-    write_message(out, topic, &letter.message);
-    out.push(b'}');
+    let letters = view
+        .letters
+        .iter()
+        .map(|letter| DeadLetter { info: letter.info.clone(), message: Message::exact(&view.topic, &letter.message) });
+    mark.json(&DeadLetters { dead_letters: within_limit(letters)? })
 }

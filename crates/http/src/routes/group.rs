@@ -1,17 +1,18 @@
 //! `GET /v1/topics/{topic}/groups/{group}`: describes one consumer group.
 
-use axum::extract::State;
+use mortarmq_admin_api::GroupView;
 use mortarmq_node::{ErrorCode, Query, QueryResponse};
 
-use crate::handle::NodeHandle;
+use crate::intake::Context;
 use crate::parameters::Segments;
 use crate::refusal::Refusal;
 use crate::response::{RouteResult, ask};
 
-pub(crate) async fn answer<H: NodeHandle>(
-    State(node): State<H>,
-    Segments((topic, group)): Segments<(String, String)>,
-) -> RouteResult {
+/// Describe a group
+#[utoipa::path(get, path = "/v1/topics/{topic}/groups/{group}", operation_id = "describe_group", tag = "groups",
+    responses((status = 200, description = "The group.", body = GroupView)),
+)]
+pub(crate) async fn answer(node: Context, Segments((topic, group)): Segments<(String, String)>) -> RouteResult {
     let (mark, QueryResponse::Groups(view)) = ask(&node, Query::Groups { topic: topic.clone() }).await? else {
         return Err(Refusal::other_answer());
     };

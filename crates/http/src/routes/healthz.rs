@@ -1,14 +1,21 @@
 //! `GET /healthz`: liveness probe. Succeeds unless the process is shutting down.
 
+use std::sync::Arc;
+
 use axum::extract::State;
 use axum::http::StatusCode;
 use serde_json::json;
 
-use crate::handle::NodeHandle;
+use crate::api::Api;
 use crate::response::{RouteResult, json_with_status};
 
-pub(crate) async fn answer<H: NodeHandle>(State(node): State<H>) -> RouteResult {
-    if node.readiness().stopping {
+/// Probe liveness
+#[utoipa::path(get, path = "/healthz", operation_id = "healthz", tag = "monitoring",
+    responses((status = 200, description = "The process is not shutting down.", body = Object),
+        (status = 503, description = "The process is shutting down.", body = Object)),
+)]
+pub(crate) async fn answer(State(api): State<Arc<Api>>) -> RouteResult {
+    if api.process.readiness().stopping {
         json_with_status(StatusCode::SERVICE_UNAVAILABLE, &json!({"status": "shutting down"}))
     } else {
         json_with_status(StatusCode::OK, &json!({"status": "ok"}))

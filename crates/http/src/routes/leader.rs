@@ -1,13 +1,17 @@
 //! `GET /v1/cluster/leader`: the current leader.
 
-use axum::extract::State;
+use mortarmq_admin_api::LeaderView;
 use mortarmq_node::{Query, QueryResponse};
 
-use crate::handle::NodeHandle;
+use crate::intake::Context;
 use crate::refusal::Refusal;
 use crate::response::{RouteResult, ask};
 
-pub(crate) async fn answer<H: NodeHandle>(State(node): State<H>) -> RouteResult {
+/// Show the leader
+#[utoipa::path(get, path = "/v1/cluster/leader", operation_id = "leader", tag = "cluster",
+    responses((status = 200, description = "The current leader.", body = LeaderView)),
+)]
+pub(crate) async fn answer(node: Context) -> RouteResult {
     let (mark, QueryResponse::Leader(view)) = ask(&node, Query::Leader).await? else {
         return Err(Refusal::other_answer());
     };

@@ -1,18 +1,27 @@
 //! `GET /v1/cluster/members[?detail=]`: lists the cluster's nodes and their status.
 
-use axum::extract::State;
+use axum::Extension;
 use axum::http::HeaderMap;
 use axum::http::header::HOST;
 use mortarmq_admin_api::{ListedNode, NodeList, NodeView};
 use mortarmq_node::{Query, QueryResponse};
 
-use crate::handle::NodeHandle;
+use crate::api::Listener;
+use crate::intake::Context;
 use crate::parameters::Parameters;
 use crate::refusal::Refusal;
 use crate::response::{RouteResult, ask};
 
-pub(crate) async fn answer<H: NodeHandle>(
-    State(node): State<H>,
+/// List nodes
+#[utoipa::path(get, path = "/v1/cluster/members", operation_id = "list_members", tag = "cluster",
+    params(
+        ("detail" = Option<bool>, Query),
+    ),
+    responses((status = 200, description = "The cluster's nodes.", body = NodeList)),
+)]
+pub(crate) async fn answer(
+    node: Context,
+    Extension(listener): Extension<Listener>,
     headers: HeaderMap,
     parameters: Parameters,
 ) -> RouteResult {
@@ -24,13 +33,21 @@ pub(crate) async fn answer<H: NodeHandle>(
         return Err(Refusal::other_answer());
     };
     let partitions = topics.topics.iter().map(|topic| u64::from(topic.partitions)).sum();
-    let broker = node.broker();
+    let broker = node.api.process.broker();
     let here = headers.get(HOST).and_then(|host| host.to_str().ok()).unwrap_or_default();
     let member = |view: NodeView| {
         let peer = broker.peers.iter().find(|peer| peer.id == view.id).and_then(|peer| peer.link.as_ref());
+        let addr = match listener {
+            Listener::Admin => peer.map_or(here, |link| &link.address).to_owned(),
+            Listener::Http => node
+                .api
+                .process
+                .http_address(view.id)
+                .unwrap_or_else(|| if view.id == broker.node_id { here } else { "" }.to_owned()),
+        };
         ListedNode {
             id: view.id,
-            addr: peer.map_or(here, |link| &link.address).to_owned(),
+            addr,
             status: if view.reached { "alive" } else { "dead" }.to_owned(),
             draining: false,
             owned_partitions: if view.leads { partitions } else { 0 },
@@ -47,5 +64,14 @@ pub(crate) async fn answer<H: NodeHandle>(
         }
     };
     let members = cluster.members.into_iter().map(member).collect();
-    mark.json(&NodeList { members, asking: cluster.asking })
+    let list = NodeList { members, asking: cluster.asking };
+    if listener == Listener::Admin {
+        return mark.json(&list);
+    }
+    // Work queue clients read an id as text, and the command line as a number.
+    let mut list = serde_json::json!(list);
+    for member in list["members"].as_array_mut().into_iter().flatten() {
+        member["id"] = member["id"].to_string().into();
+    }
+    mark.json(&list)
 }

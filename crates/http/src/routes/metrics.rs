@@ -1,12 +1,15 @@
 //! `GET /metrics`: counters for Prometheus.
 
-use axum::extract::State;
 use axum::http::StatusCode;
 use axum::response::Response;
 
-use crate::handle::NodeHandle;
+use crate::intake::Context;
 use crate::response::text;
 
-pub(crate) async fn answer<H: NodeHandle>(State(node): State<H>) -> Response {
-    text(StatusCode::OK, "text/plain; version=0.0.4; charset=utf-8", node.metrics().await)
+/// Export metrics
+#[utoipa::path(get, path = "/metrics", operation_id = "metrics", tag = "monitoring",
+    responses((status = 200, description = "The Prometheus text format.", body = String, content_type = "text/plain")),
+)]
+pub(crate) async fn answer(node: Context) -> Response {
+    text(StatusCode::OK, "text/plain; version=0.0.4; charset=utf-8", node.api.process.metrics().await)
 }

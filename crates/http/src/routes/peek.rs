@@ -3,25 +3,40 @@
 //! A response may hold fewer than `max` messages even when more exist; continue after the last sequence until a response
 //! is empty.
 
-use axum::extract::State;
 use mortarmq_node::{Query, QueryResponse};
+use serde::Serialize;
+use serde_json::value::RawValue;
+use utoipa::ToSchema;
 
-use crate::handle::NodeHandle;
-use crate::page::{Page, list};
+use crate::intake::Context;
+use crate::page::{Page, within_limit};
 use crate::parameters::{Parameters, Segments};
-use crate::payload::write_message;
+use crate::payload::Message;
 use crate::refusal::Refusal;
 use crate::response::{RouteResult, ask};
 
-pub(crate) async fn answer<H: NodeHandle>(
-    State(node): State<H>,
-    Segments(topic): Segments<String>,
-    parameters: Parameters,
-) -> RouteResult {
+/// A page of messages.
+#[derive(Serialize, ToSchema)]
+struct Peeked {
+    #[schema(value_type = Vec<Message>)]
+    messages: Vec<Box<RawValue>>,
+}
+
+/// Read messages without leasing them
+#[utoipa::path(get, path = "/v1/topics/{topic}/peek", operation_id = "peek", tag = "messages",
+    params(
+        ("partition" = Option<u16>, Query),
+        ("from" = Option<u64>, Query, description = "The first sequence."),
+        ("max" = Option<u32>, Query, description = "At most 1000."),
+    ),
+    responses((status = 200, description = "The messages. There may be more.", body = Peeked)),
+)]
+pub(crate) async fn answer(node: Context, Segments(topic): Segments<String>, parameters: Parameters) -> RouteResult {
     let Page { partition, from, max } = Page::of(&parameters)?;
     let (mark, QueryResponse::Peek(view)) = ask(&node, Query::Peek { topic, partition, from, max }).await? else {
         return Err(Refusal::other_answer());
     };
-    let messages = list("messages", &view.messages, |out, message| write_message(out, &view.topic, message));
-    Ok(mark.json_line(messages))
+    mark.json(&Peeked {
+        messages: within_limit(view.messages.iter().map(|message| Message::exact(&view.topic, message)))?,
+    })
 }

@@ -1,16 +1,20 @@
 //! `POST /v1/topics/{topic}/purge`: drops the unsettled messages of one or all of the topic's consumer groups.
 
-use axum::extract::State;
-use mortarmq_admin_api::{Dropped, PurgeRequest};
+use mortarmq_admin_api::{Committed, Dropped, PurgeRequest};
 use mortarmq_node::AdminOperation;
 
-use crate::handle::NodeHandle;
-use crate::intake::JsonBody;
+use crate::body::JsonBody;
+use crate::intake::Context;
 use crate::parameters::Segments;
 use crate::response::{RouteResult, act, committed, json};
 
-pub(crate) async fn answer<H: NodeHandle>(
-    State(node): State<H>,
+/// Drop unsettled messages
+#[utoipa::path(post, path = "/v1/topics/{topic}/purge", operation_id = "purge", tag = "groups",
+    request_body = PurgeRequest,
+    responses((status = 200, description = "The number of messages dropped.", body = Committed<Dropped>)),
+)]
+pub(crate) async fn answer(
+    node: Context,
     Segments(topic): Segments<String>,
     JsonBody(request): JsonBody<PurgeRequest>,
 ) -> RouteResult {

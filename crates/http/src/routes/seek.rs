@@ -1,18 +1,22 @@
 //! `POST /v1/topics/{topic}/groups/{group}/seek`: moves a consumer group to another position.
 
-use axum::extract::State;
-use mortarmq_admin_api::SeekRequest;
+use mortarmq_admin_api::{Committed, Moved, SeekRequest};
 use mortarmq_node::{AdminOperation, SeekTarget};
 use mortarmq_types::{Partition, Seq, WallTime};
 
-use crate::handle::NodeHandle;
-use crate::intake::JsonBody;
+use crate::body::JsonBody;
+use crate::intake::Context;
 use crate::parameters::Segments;
 use crate::refusal::Refusal;
 use crate::response::{RouteResult, act, committed, json};
 
-pub(crate) async fn answer<H: NodeHandle>(
-    State(node): State<H>,
+/// Move a group
+#[utoipa::path(post, path = "/v1/topics/{topic}/groups/{group}/seek", operation_id = "seek", tag = "groups",
+    request_body = SeekRequest,
+    responses((status = 200, description = "The numbers of messages replayed and dropped.", body = Committed<Moved>)),
+)]
+pub(crate) async fn answer(
+    node: Context,
     Segments((topic, group)): Segments<(String, String)>,
     JsonBody(request): JsonBody<SeekRequest>,
 ) -> RouteResult {

@@ -2,25 +2,30 @@
 //!
 //! Responds when all are processed, however long that takes at the requested rate. The operation stops if the client disconnects.
 
-use axum::extract::State;
-use mortarmq_admin_api::DeadLetterRequest;
+use mortarmq_admin_api::{Committed, DeadLetterCounts, DeadLetterRequest};
 use mortarmq_node::{AdminOperation, DeadLetterOperation, QueryResponse};
 use mortarmq_types::{Partition, Seq};
 
-use crate::handle::NodeHandle;
-use crate::intake::JsonBody;
+use crate::body::JsonBody;
+use crate::intake::Context;
 use crate::parameters::Segments;
 use crate::refusal::Refusal;
-use crate::response::{RouteResult, committed, json};
+use crate::response::{RouteResult, change, committed, json};
 
-pub(crate) async fn answer<H: NodeHandle>(
-    State(node): State<H>,
+/// Redrive or purge dead letters
+#[utoipa::path(post, path = "/v1/topics/{topic}/dlq", operation_id = "settle_dead_letters", tag = "messages",
+    request_body = DeadLetterRequest,
+    responses((status = 200, description = "All selected dead letters are processed.", body = Committed<DeadLetterCounts>)),
+)]
+pub(crate) async fn answer(
+    node: Context,
     Segments(topic): Segments<String>,
     JsonBody(request): JsonBody<DeadLetterRequest>,
 ) -> RouteResult {
-    let reply = node.act(operation(request, topic)?).await.ok_or_else(Refusal::cut_off)?;
-    let QueryResponse::Letters(view) = reply.result? else { return Err(Refusal::other_answer()) };
-    json(&committed(reply.position, view))
+    let (position, QueryResponse::Letters(view)) = change(&node, operation(request, topic)?).await? else {
+        return Err(Refusal::other_answer());
+    };
+    json(&committed(position, view))
 }
 
 fn operation(request: DeadLetterRequest, topic: String) -> Result<AdminOperation, Refusal> {

@@ -1,18 +1,21 @@
 //! `GET /v1/topics/{topic}[?partition=]`: one topic with its settings and partitions.
 
-use axum::extract::State;
+use mortarmq_admin_api::TopicView;
 use mortarmq_node::{ErrorCode, Query, QueryResponse};
 
-use crate::handle::NodeHandle;
+use crate::intake::Context;
 use crate::parameters::{Parameters, Segments};
 use crate::refusal::Refusal;
 use crate::response::{RouteResult, ask};
 
-pub(crate) async fn answer<H: NodeHandle>(
-    State(node): State<H>,
-    Segments(name): Segments<String>,
-    parameters: Parameters,
-) -> RouteResult {
+/// Describe a topic
+#[utoipa::path(get, path = "/v1/topics/{topic}", operation_id = "describe_topic", tag = "topics",
+    params(
+        ("partition" = Option<u16>, Query, description = "Shows only this partition."),
+    ),
+    responses((status = 200, description = "The topic with its settings, schema and partitions.", body = TopicView)),
+)]
+pub(crate) async fn answer(node: Context, Segments(name): Segments<String>, parameters: Parameters) -> RouteResult {
     let partition = parameters.number("partition", 0..=u64::from(u16::MAX))?;
     let (mark, QueryResponse::Topic(mut view)) = ask(&node, Query::Topic { name }).await? else {
         return Err(Refusal::other_answer());

@@ -1,12 +1,9 @@
 //! `GET /v1/topics[?limit=&page_token=]`: lists topics, sorted by name and paginated.
 
-use axum::Extension;
-use axum::extract::State;
 use mortarmq_admin_api::{TopicPage, TopicSummary};
 use mortarmq_node::{Query, QueryResponse};
 
-use crate::access::Rights;
-use crate::handle::NodeHandle;
+use crate::intake::Context;
 use crate::parameters::Parameters;
 use crate::refusal::Refusal;
 use crate::response::{RouteResult, ask};
@@ -15,27 +12,32 @@ const LIMIT_DEFAULT: u64 = 100;
 /// A larger limit is treated as this one.
 const LIMIT_MAX: u64 = 1000;
 
-pub(crate) async fn answer<H: NodeHandle>(
-    State(node): State<H>,
-    Extension(rights): Extension<Rights>,
-    parameters: Parameters,
-) -> RouteResult {
+/// List topics
+#[utoipa::path(get, path = "/v1/topics", operation_id = "list_topics", tag = "topics",
+    params(
+        ("limit" = Option<u32>, Query, description = "At most 1000."),
+        ("page_token" = Option<String>, Query),
+    ),
+    responses((status = 200, description = "One page, ordered by name.", body = TopicPage)),
+)]
+pub(crate) async fn answer(node: Context, parameters: Parameters) -> RouteResult {
     let limit = parameters.number("limit", 1..=u64::MAX)?.unwrap_or(LIMIT_DEFAULT).min(LIMIT_MAX);
     let after = parameters.text("page_token")?.unwrap_or_default();
     let (mark, QueryResponse::Topics(view)) = ask(&node, Query::Topics).await? else {
         return Err(Refusal::other_answer());
     };
     let limit = usize::try_from(limit).expect("at most LIMIT_MAX");
-    mark.json(&page(view.topics, &after, limit, &rights))
+    let catalog = node.queue().catalog();
+    mark.json(&page(view.topics, &after, limit, |name| node.caller.may_see(&catalog, name)))
 }
 
-fn page(mut topics: Vec<TopicSummary>, after: &str, limit: usize, rights: &Rights) -> TopicPage {
+fn page(mut topics: Vec<TopicSummary>, after: &str, limit: usize, may_see: impl Fn(&str) -> bool) -> TopicPage {
     topics.retain(|topic| topic.name.as_str() > after);
     topics.sort_unstable_by(|one, other| one.name.cmp(&other.name));
     let has_more = topics.len() > limit;
     topics.truncate(limit);
     let next_page_token = topics.last().filter(|_| has_more).map_or_else(String::new, |last| last.name.clone());
     // Filter after truncating, so that a client with few grants cannot make the node check every topic for one page.
-    topics.retain(|topic| rights.may_see(&topic.name));
+    topics.retain(|topic| may_see(&topic.name));
     TopicPage { topics, next_page_token }
 }

@@ -12,11 +12,17 @@ use mortarmq_admin_api::{
     Role, StatsView, TopicPartitionView, TopicStats, TopicSummary, TopicView, TopicWithoutGroup, TraceEvent,
     TraceStanding, TraceView,
 };
-use mortarmq_http::{Access, NodeHandle, Readiness};
+use mortarmq_http::{Api, CrossSiteGuard, Listener, Options, Process, Readiness};
 use mortarmq_node::views::{DeadLetterView, DeadLettersView, PeekView, PeekedMessage, TopicsView};
-use mortarmq_node::{AdminOperation, ErrorCode, Failure, Query, QueryReply, QueryResponse};
+use mortarmq_node::{
+    AdminOperation, Call, CallReply, CallResponse, ErrorCode, Failure, Query, QueryReply, QueryResponse,
+};
+use mortarmq_service::access::Access;
+use mortarmq_service::{Backend, Limits, Queue};
+use mortarmq_shard::Catalog;
 use mortarmq_shard::record::{NewRecord, open_record, write_record};
-use mortarmq_types::{CommitIndex, Epoch, Position, ProducerId, ProducerSeq};
+use mortarmq_types::{CommitIndex, Epoch, MonotonicTime, Position, ProducerId, ProducerSeq};
+use tokio::sync::{oneshot, watch};
 
 /// A node with canned responses. Topic `orders` exists, `broken` fails as configured, and no others exist.
 #[derive(Clone)]
@@ -35,6 +41,7 @@ pub(crate) struct FakeNode {
     pub(crate) access: Access,
     /// The messages that peek returns.
     pub(crate) messages: Vec<PeekedMessage>,
+    pub(crate) stopping: watch::Receiver<bool>,
 }
 
 impl FakeNode {
@@ -49,12 +56,13 @@ impl FakeNode {
             failure: Failure::new(ErrorCode::Internal, "told to fail"),
             access: Access::default(),
             messages: vec![message(42, b"k1", b"{\"n\": 1}")],
+            stopping: watch::channel(false).1,
         }
     }
 }
 
-impl NodeHandle for FakeNode {
-    async fn query(&self, question: Query) -> Option<QueryReply> {
+impl FakeNode {
+    fn query(&self, question: Query) -> Option<QueryReply> {
         *self.asked.lock().expect("no test panics while it asks") = Some(question.clone());
         if self.readiness.stopping {
             return None;
@@ -63,7 +71,7 @@ impl NodeHandle for FakeNode {
         Some(QueryReply { position, is_stale: self.is_stale, result: self.answer(question) })
     }
 
-    async fn act(&self, act: AdminOperation) -> Option<QueryReply> {
+    fn act(&self, act: AdminOperation) -> Option<QueryReply> {
         *self.acted.lock().expect("no test panics while it asks") = Some(act.clone());
         if self.readiness.stopping {
             return None;
@@ -71,7 +79,7 @@ impl NodeHandle for FakeNode {
         let result = act.topic().map_or(Ok(()), |topic| self.check(topic)).map(|()| match &act {
             AdminOperation::ChangeTopic { topic: name, .. } => QueryResponse::Topic(topic(name)),
             AdminOperation::ChangeGroup { .. } => QueryResponse::Group(groups().groups.remove(0)),
-            AdminOperation::DeleteTopic { .. } => QueryResponse::Done,
+            AdminOperation::DeleteTopic { .. } | AdminOperation::Catalog(_) => QueryResponse::Done,
             AdminOperation::ChangeDefaults { .. } => QueryResponse::Defaults(defaults()),
             AdminOperation::Transfer { to } => {
                 QueryResponse::Leader(LeaderView { leader_id: Some(to.get()), leader_epoch: 4, quorum_state: 0 })
@@ -89,11 +97,44 @@ impl NodeHandle for FakeNode {
         let position = Position { epoch: Epoch::new(3), commit_index: CommitIndex::new(8124) };
         Some(QueryReply { position, is_stale: false, result })
     }
+}
 
-    fn access(&self) -> &Access {
-        &self.access
+impl Backend for FakeNode {
+    fn submit(&self, call: Call, sender: oneshot::Sender<CallReply>) -> u64 {
+        let reply = match call {
+            Call::Query(query) => self.query(query),
+            Call::Admin(operation) => self.act(operation),
+            _ => None,
+        };
+        if let Some(QueryReply { position, is_stale, result }) = reply {
+            let result = result.map(|response| CallResponse::Query(Box::new(response)));
+            sender.send(CallReply { position, is_stale, result }).expect("the caller waits");
+        }
+        0
     }
 
+    fn abandon(&self, _id: u64) {}
+
+    fn detach(&self, _call: Call) {}
+
+    fn catalog(&self) -> Arc<Catalog> {
+        Arc::default()
+    }
+
+    fn is_upgraded(&self) -> bool {
+        false
+    }
+
+    fn now(&self) -> MonotonicTime {
+        MonotonicTime::ZERO
+    }
+
+    fn stopping(&self) -> &watch::Receiver<bool> {
+        &self.stopping
+    }
+}
+
+impl Process for FakeNode {
     fn broker(&self) -> BrokerStatus {
         BrokerStatus { uptime_s: 61, connections: 2, ..BrokerStatus::single(0, "0.1.0") }
     }
@@ -102,9 +143,17 @@ impl NodeHandle for FakeNode {
         self.readiness.clone()
     }
 
-    async fn metrics(&self) -> String {
-        "mortarmq_connections 2\n".to_owned()
+    fn http_address(&self, _node: u16) -> Option<String> {
+        None
     }
+
+    fn metrics(&self) -> std::pin::Pin<Box<dyn Future<Output = String> + Send + '_>> {
+        Box::pin(async { "mortarmq_connections 2\n".to_owned() })
+    }
+
+    fn count_request(&self, _method: &'static str, _route: &str, _status: u16) {}
+
+    fn count_publish(&self, _deduplicated: u64, _not_idempotent: u64) {}
 }
 
 impl FakeNode {
@@ -162,6 +211,12 @@ fn summary(name: &str) -> TopicSummary {
         state: "active".to_owned(),
         created_epoch: 1,
         created_at: 1_700_000_000,
+        retention_ms: 0,
+        visibility_timeout_ms: 30_000,
+        max_in_flight_per_partition: 1024,
+        max_acked_ahead_per_partition: 1024,
+        owner: None,
+        role: "standalone".to_owned(),
     }
 }
 
@@ -173,11 +228,21 @@ fn topic(name: &str) -> TopicView {
         last_seq: 500,
         depth: 125,
         size_bytes: 140_000,
+        segments: 1,
+        oldest_offset: 0,
+        next_offset: 500,
+        high_watermark: 500,
+        owner_node: "0".to_owned(),
+        status: "ok".to_owned(),
+        owner_liveness: None,
     };
     TopicView {
         summary: summary(name),
         settings: [("retention_ms".to_owned(), serde_json::json!(0))].into_iter().collect(),
         partition_stats: vec![partition(0), partition(1)],
+        schema_version: 0,
+        schema: None,
+        partial: false,
     }
 }
 
@@ -320,7 +385,9 @@ impl Server {
             .block_on(tokio::net::TcpListener::bind(("127.0.0.1", 0)))
             .expect("the loopback address has a free port");
         let address = listener.local_addr().expect("a bound listener has an address");
-        runtime.spawn(async move { axum::serve(listener, mortarmq_http::router(node)).await });
+        let queue = Arc::new(Queue::new(Arc::new(node.clone()), node.access.clone(), Limits::default()));
+        let api = Api::new(queue, node, Options { max_wait_ms: 0, cross_site_guard: CrossSiteGuard::Standard });
+        runtime.spawn(async move { axum::serve(listener, mortarmq_http::router(api, Listener::Admin)).await });
         Self { address, _runtime: runtime }
     }
 

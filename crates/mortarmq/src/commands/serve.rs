@@ -169,7 +169,7 @@ fn banner(config: &Config, running: &Running) -> String {
     } else {
         format!("recovered {} messages in {:.1} s", grouped(recovery.messages), recovery.seconds)
     };
-    let Addresses { client, ws, admin, peer } = running.addresses();
+    let Addresses { client, ws, admin, peer, .. } = running.addresses();
     let port = client.port();
     let server = match client.ip() {
         _ if port == session::DEFAULT_CLIENT_PORT => String::new(),

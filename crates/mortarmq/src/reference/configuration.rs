@@ -49,7 +49,7 @@ fn values(kind: Kind) -> String {
         Kind::Flag => "`true`, `false`".to_owned(),
         Kind::Word(names) => names.iter().map(|name| format!("`{name}`")).collect::<Vec<_>>().join(", "),
         Kind::Tokens | Kind::Users | Kind::Origins | Kind::Peers => "list".to_owned(),
-        Kind::Secret => "string or `none`".to_owned(),
+        Kind::Secret | Kind::Password => "string or `none`".to_owned(),
     }
 }
 

@@ -26,6 +26,10 @@ pub(crate) enum Change {
     Delete { name: String },
     /// Changes the cluster defaults.
     Defaults,
+    /// Creates a topic.
+    Create,
+    /// Creates, changes or deletes a user.
+    User,
 }
 
 impl Node {
@@ -42,6 +46,7 @@ impl Node {
                 Ok(patch) => Ok((Command::ChangeDefaults(patch), Change::Defaults)),
                 Err(error) => Err(options::refused(error)),
             },
+            AdminOperation::Catalog(change) => self.catalog_change(change.clone()),
             AdminOperation::Purge { .. }
             | AdminOperation::Seek { .. }
             | AdminOperation::SeekTime { .. }
@@ -82,7 +87,8 @@ impl Node {
         let answer = match (outcome, change) {
             (Outcome::Refused(refusal), _) => Err(failure(&refusal)),
             (Outcome::TopicDeleted { topic: None }, Change::Delete { name }) => Err(unknown_topic(&name)),
-            (_, Change::Delete { .. }) => Ok(QueryResponse::Done),
+            (Outcome::TopicDeclared { topic, .. }, Change::Create) => self.topic_as_it_is(topic),
+            (_, Change::Delete { .. } | Change::User | Change::Create) => Ok(QueryResponse::Done),
             (_, Change::Defaults) => Ok(QueryResponse::Defaults(defaults::view(self.shard.state()))),
             (_, Change::Topic { topic }) => self.topic_as_it_is(topic),
             (_, Change::Group { path }) => self.group_as_it_is(path),

@@ -1,6 +1,7 @@
 //! Queries and operations of the admin API.
 
 pub(crate) mod ages;
+mod catalog;
 pub(crate) mod changes;
 pub(crate) mod operations;
 pub(crate) mod queries;

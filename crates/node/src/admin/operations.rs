@@ -79,6 +79,7 @@ impl Node {
             AdminOperation::ChangeTopic { .. }
             | AdminOperation::ChangeGroup { .. }
             | AdminOperation::DeleteTopic { .. }
+            | AdminOperation::Catalog(_)
             | AdminOperation::ChangeDefaults { .. } => unreachable!("the caller proposes this operation as a change"),
             AdminOperation::Transfer { .. } | AdminOperation::Readmit { .. } => {
                 unreachable!("this operation has no command, see `handle_act`")

@@ -49,7 +49,11 @@ pub(crate) enum PendingQuery {
     EmptyPull {
         pull_id: u64,
     },
-    /// A consumer heartbeat. It counts from its arrival, not from the confirmation.
+    /// A receive whose wait has ended without messages.
+    EmptyTake {
+        slot: u64,
+    },
+    /// A consumer heartbeat, which counts from its arrival and not from the confirmation, or a [`crate::Call::Sync`].
     Heartbeat {
         connection: ConnectionId,
         slot: u64,
@@ -90,7 +94,10 @@ impl ReadIndexQueue {
     fn forget(&mut self, gone: u64) {
         let is_other = |asked: &PendingQuery| match asked {
             PendingQuery::Query { query, .. } | PendingQuery::Operation { query, .. } => *query != gone,
-            PendingQuery::Metadata { .. } | PendingQuery::EmptyPull { .. } | PendingQuery::Heartbeat { .. } => true,
+            PendingQuery::Metadata { .. }
+            | PendingQuery::EmptyPull { .. }
+            | PendingQuery::EmptyTake { .. }
+            | PendingQuery::Heartbeat { .. } => true,
         };
         self.waiting.retain(is_other);
         if let Some((_, asked)) = &mut self.confirming {
@@ -178,6 +185,7 @@ impl Node {
                 }
                 PendingQuery::Operation { query, act } => self.propose_act(query, &act),
                 PendingQuery::EmptyPull { pull_id } => self.empty_pull_confirmed(pull_id),
+                PendingQuery::EmptyTake { slot } => self.empty_take_confirmed(slot),
                 PendingQuery::Heartbeat { connection, slot } => self.answer(connection, slot, Ok(Response::Heartbeat)),
             }
         }
@@ -194,8 +202,8 @@ impl Node {
                 }
                 PendingQuery::Query { query, question } => self.answer_without_index(query, &question, failure.clone()),
                 PendingQuery::Operation { query, .. } => self.reply(query, Err(failure.clone())),
-                // All pulls end with the leadership.
-                PendingQuery::EmptyPull { .. } => {}
+                // All pulls and receives end with the leadership.
+                PendingQuery::EmptyPull { .. } | PendingQuery::EmptyTake { .. } => {}
             }
         }
     }

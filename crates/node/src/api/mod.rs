@@ -1,7 +1,9 @@
 //! The types that a driver exchanges with a node: configuration, requests, replies and outputs.
 
+pub(crate) mod call;
 pub(crate) mod config;
 pub(crate) mod handles;
+mod numbered;
 pub(crate) mod options;
 pub(crate) mod output;
 pub(crate) mod refusal;

@@ -9,9 +9,13 @@ use mortarmq_types::{
     Attempt, Cause, ConnectionId, DeliveryId, Epoch, MonotonicTime, NodeId, Partition, Position, Seq, TopicIncarnation,
     WallTime,
 };
+use serde::{Deserialize, Serialize};
 
+use crate::api::call::CallReply;
 use crate::api::config::Peer;
+use crate::api::numbered;
 use crate::api::reply::{Failure, QueryReply, Reply};
+use crate::calls::frame::CallFrame;
 use crate::cluster::catch_up::CatchUpWork;
 use crate::cluster::forward::message::ForwardMessage;
 use crate::dead_letters::copies::CopyWork;
@@ -137,6 +141,20 @@ pub enum Output {
         /// The message.
         message: ForwardMessage,
     },
+    /// Send to another node immediately; it calls `handle_call_frame`. Lost frames are resent.
+    SendCalls {
+        /// The node.
+        to: NodeId,
+        /// The frame.
+        frame: CallFrame,
+    },
+    /// Reply to a call.
+    Call {
+        /// The call's id.
+        id: u64,
+        /// The reply.
+        reply: CallReply,
+    },
     /// The node won or lost leadership, or learned which node is the leader.
     Role {
         /// The leader, if it is known.
@@ -258,7 +276,7 @@ pub enum ReadResult {
 }
 
 /// One leased message to send.
-#[derive(Clone, Debug)]
+#[derive(Clone, Debug, Deserialize, Serialize)]
 pub struct Delivery {
     /// The topic.
     pub topic: TopicIncarnation,
@@ -271,6 +289,7 @@ pub struct Delivery {
     /// The attempt number.
     pub attempt: Attempt,
     /// Why it is delivered.
+    #[serde(with = "numbered")]
     pub cause: Cause,
     /// The previous delivery; 0 for none.
     pub previous: DeliveryId,

@@ -13,7 +13,10 @@ pub(crate) fn failure(refusal: &Refusal) -> Failure {
         Refusal::UnknownPartition { .. } => ErrorCode::UnknownPartition,
         Refusal::UnknownGroup => ErrorCode::UnknownGroup,
         Refusal::UnknownMember | Refusal::HolderInUse => ErrorCode::UnknownMember,
-        Refusal::ApplyVersion { .. } => ErrorCode::UnsupportedVersion,
+        Refusal::ApplyVersion { .. } => ErrorCode::UpgradeRequired,
+        Refusal::SchemaVersion { .. } | Refusal::SchemaQuota { .. } => ErrorCode::SchemaConflict,
+        Refusal::UnknownUser => ErrorCode::UnknownUser,
+        Refusal::UserExists => ErrorCode::UserExists,
         Refusal::MoveUnderWay => return back_pressure(&format!("{refusal}: retry later")),
         Refusal::Name(_)
         | Refusal::DeadLetterTopic
@@ -22,7 +25,9 @@ pub(crate) fn failure(refusal: &Refusal) -> Failure {
         | Refusal::DeadLetterPartitions
         | Refusal::Fixed { .. }
         | Refusal::FewerPartitions { .. } => ErrorCode::InvalidTopic,
-        Refusal::NameCase { .. } | Refusal::TopicMismatch { .. } => ErrorCode::TopicExistsMismatch,
+        Refusal::NameCase { .. } | Refusal::TopicExists | Refusal::TopicMismatch { .. } => {
+            ErrorCode::TopicExistsMismatch
+        }
         Refusal::GroupMismatch { .. } => ErrorCode::GroupExistsMismatch,
         Refusal::TooLarge { .. } => ErrorCode::TooLarge,
         Refusal::SeqGap { .. } => ErrorCode::SeqGap,
@@ -38,7 +43,7 @@ pub(crate) fn failure(refusal: &Refusal) -> Failure {
     let advice = match refusal {
         Refusal::UnknownTopic => "; create it: mortarmq topics create NAME",
         Refusal::UnknownMember | Refusal::UnknownGroup => "; subscribe again",
-        Refusal::ApplyVersion { .. } => "; upgrade every node",
+        Refusal::ApplyVersion { .. } => "; nothing was stored: upgrade every node",
         Refusal::SeqGap { .. } => "; publish the missing sequence number first, or start a new producer",
         Refusal::SeqExpired { .. } => "; start a new producer",
         Refusal::DelayedFull { .. } | Refusal::DelayQuota { .. } => {

@@ -7,7 +7,9 @@ use mortarmq_admin_api::{
 use mortarmq_shard::{Published, SettleCode};
 use mortarmq_types::{MemberId, Position, TopicIncarnation};
 use mortarmq_wire::{ErrorCode, Outcome};
+use serde::{Deserialize, Serialize};
 
+use crate::api::numbered;
 use crate::api::views::{DeadLettersView, MetadataView, PeekView, TopicsView};
 
 /// The reply to one request.
@@ -79,11 +81,13 @@ pub struct CreditGranted {
 }
 
 /// A request that was rejected, or whose outcome is unknown.
-#[derive(Clone, Debug, PartialEq, Eq)]
+#[derive(Clone, Debug, PartialEq, Eq, Deserialize, Serialize)]
 pub struct Failure {
     /// The registry's code.
+    #[serde(with = "numbered")]
     pub code: ErrorCode,
     /// Whether the request had no effect or its outcome is unknown (P2).
+    #[serde(with = "numbered")]
     pub outcome: Outcome,
     /// The cause and the remedy.
     pub message: String,
@@ -110,7 +114,7 @@ pub struct QueryReply {
 }
 
 /// The response to a successful query or admin operation.
-#[derive(Clone, Debug)]
+#[derive(Clone, Debug, Deserialize, Serialize)]
 pub enum QueryResponse {
     /// For [`crate::Query::Stats`].
     Stats(StatsView),
@@ -138,7 +142,7 @@ pub enum QueryResponse {
     Letters(DeadLetterCounts),
     /// For [`crate::AdminOperation::ChangeGroup`]. [`crate::AdminOperation::ChangeTopic`] returns the topic.
     Group(GroupView),
-    /// For [`crate::AdminOperation::DeleteTopic`].
+    /// For the deletion of a topic and every change of a user.
     Done,
     /// For [`crate::Query::Defaults`] and [`crate::AdminOperation::ChangeDefaults`].
     Defaults(DefaultsView),

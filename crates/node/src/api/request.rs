@@ -1,8 +1,9 @@
 //! The inputs that a driver passes to a node: client requests, and admin queries and operations.
 
 use mortarmq_admin_api::DeadLetterAction;
-use mortarmq_shard::{PublishRun, SeekTarget, SettleItem, StartPolicy};
-use mortarmq_types::{MemberId, NodeId, Partition, Seq, TopicIncarnation, WallTime};
+use mortarmq_shard::{ChangeUser, NextSchema, PublishRun, SeekTarget, SettleItem, StartPolicy};
+use mortarmq_types::{MemberId, NodeId, Partition, PathId, Seq, TopicIncarnation, WallTime};
+use serde::{Deserialize, Serialize};
 
 use crate::api::options::Settings;
 use crate::api::reply::Failure;
@@ -68,6 +69,13 @@ pub enum Request {
         /// The items.
         items: Vec<SettleItem>,
     },
+    /// Settles deliveries of a group without a subscription. The node makes this request for a [`crate::Call::Settle`].
+    SettleGroup {
+        /// The group.
+        path: PathId,
+        /// The items, as for [`Request::Settle`].
+        items: Vec<SettleItem>,
+    },
     /// Keeps a session alive, or ends it.
     Heartbeat {
         /// The subscription.
@@ -89,7 +97,7 @@ impl Request {
     pub fn held_bytes(&self) -> usize {
         let variable = match self {
             Self::Publish(run) => run.commands.len(),
-            Self::Settle { items, .. } => items.len() * size_of::<SettleItem>(),
+            Self::Settle { items, .. } | Self::SettleGroup { items, .. } => items.len() * size_of::<SettleItem>(),
             Self::Declare { options, .. } => options.len(),
             Self::Subscribe(subscribe) => subscribe.options.len(),
             Self::Metadata { names } => names.iter().map(String::len).sum(),
@@ -139,7 +147,7 @@ pub struct Unsent {
 }
 
 /// An operator's query. The response is based on a read index of the current epoch.
-#[derive(Clone, Debug, PartialEq, Eq)]
+#[derive(Clone, Debug, PartialEq, Eq, Deserialize, Serialize)]
 pub enum Query {
     /// Counters of all topics, or of one.
     Stats {
@@ -219,7 +227,7 @@ impl Query {
 }
 
 /// A change requested by an operator. The response is sent once it is applied.
-#[derive(Clone, Debug, PartialEq, Eq)]
+#[derive(Clone, Debug, PartialEq, Eq, Deserialize, Serialize)]
 pub enum AdminOperation {
     /// Drops the unsettled messages of one or all of a topic's groups.
     Purge {
@@ -281,6 +289,8 @@ pub enum AdminOperation {
         /// Keys and their values.
         values: Settings,
     },
+    /// Changes the catalog. Needs apply version 2.
+    Catalog(CatalogChange),
     /// Transfers leadership. The response is sent once the transferee is the leader or the transfer has failed.
     Transfer {
         /// The transferee.
@@ -307,13 +317,51 @@ impl AdminOperation {
             | Self::ChangeGroup { topic, .. }
             | Self::DeleteTopic { name: topic }
             | Self::DeadLetters(DeadLetterOperation { topic, .. }) => Some(topic),
-            Self::ChangeDefaults { .. } | Self::Transfer { .. } | Self::Readmit { .. } => None,
+            Self::Catalog(_) | Self::ChangeDefaults { .. } | Self::Transfer { .. } | Self::Readmit { .. } => None,
         }
     }
 }
 
+/// A change of topics, schemas or users. It names an existing topic by incarnation, because the caller was authorized for that one.
+#[derive(Clone, Debug, PartialEq, Eq, Deserialize, Serialize)]
+pub enum CatalogChange {
+    /// Creates a topic with its queue, the group `default`.
+    CreateTopic {
+        /// The topic's name, which must be free.
+        name: String,
+        /// Topic settings. Group settings among them also apply to the queue.
+        settings: Settings,
+        /// Settings of the queue alone.
+        queue: Settings,
+        /// The name of the creator, if credentials are required.
+        owner: Option<String>,
+        /// The first schema, already compiled successfully.
+        schema: Option<String>,
+    },
+    /// Changes a topic's settings, its queue and its schema atomically.
+    ChangeTopic {
+        /// The topic.
+        topic: TopicIncarnation,
+        /// Topic settings.
+        settings: Settings,
+        /// Settings of the queue.
+        queue: Settings,
+        /// The next schema, already found to be compatible.
+        schema: Option<NextSchema>,
+    },
+    /// Deletes a topic.
+    DeleteTopic {
+        /// The topic.
+        topic: TopicIncarnation,
+        /// Its name, for the error if it is gone.
+        name: String,
+    },
+    /// Creates, changes or deletes a user.
+    User(ChangeUser),
+}
+
 /// A selection of dead letters, and the action to take on them.
-#[derive(Clone, Debug, PartialEq, Eq)]
+#[derive(Clone, Debug, PartialEq, Eq, Deserialize, Serialize)]
 pub struct DeadLetterOperation {
     /// The name of the source topic.
     pub topic: String,

@@ -9,6 +9,7 @@ use crate::admin::queries::ReadIndexQueue;
 use crate::api::config::Now;
 use crate::api::output::Output;
 use crate::api::refusal::not_leading;
+use crate::calls::links::Downlinks;
 use crate::cluster::forward::streams::Streams;
 use crate::cluster::readmission::MembershipChange;
 use crate::cluster::transfer::OutgoingTransfer;
@@ -36,6 +37,8 @@ pub(crate) struct LeaderState {
     pub(crate) queries: ReadIndexQueue,
     /// Requests that other nodes have forwarded.
     pub(super) streams: Streams,
+    /// The links on which other nodes send calls.
+    pub(crate) downlinks: Downlinks,
     pub(super) membership: MembershipChange,
     pub(super) transfer: Option<OutgoingTransfer>,
     /// From this time on, a full disk or a stuck repair may start a transfer.
@@ -85,6 +88,8 @@ impl Node {
         if is_new_epoch || leadership.is_leader != before.is_leader {
             self.restart_forwarding(now);
         }
+        self.close_uplink(now);
+        self.retry_calls();
         let Leadership { leader, epoch, is_leader } = leadership;
         self.outputs.push_back(Output::Role { leader, epoch, is_leader });
         self.tell_transfers();
@@ -108,6 +113,7 @@ impl Node {
         self.leader_state_mut().is_ready = true;
         self.begin_sessions(now);
         self.begin_retries();
+        self.retry_calls();
     }
 
     /// Responds to everything that is in flight, and drops the leader's state.

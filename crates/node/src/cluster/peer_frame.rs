@@ -1,4 +1,4 @@
-//! Messages between nodes: log replication, catch-up and forwarded requests. The driver transports the bytes.
+//! Messages between nodes: log replication, catch-up, forwarded requests and calls. The driver transports the bytes.
 
 use bytes::{Bytes, BytesMut};
 use mortarmq_replica::{CatchUpBody, CatchUpMessage, PeerBytesError, PeerMessage};
@@ -7,6 +7,7 @@ use thiserror::Error;
 
 use crate::api::config::Now;
 use crate::api::request::Request;
+use crate::calls::frame::{CallFrame, CallFrameError};
 use crate::cluster::forward::codec::ForwardBytesError;
 use crate::cluster::forward::message::{ForwardBody, ForwardMessage};
 use crate::node::Node;
@@ -20,6 +21,8 @@ pub enum PeerFrame {
     CatchUp(Box<CatchUpMessage>),
     /// Forwarded requests and their responses.
     Forward(ForwardMessage),
+    /// Calls and their replies.
+    Calls(CallFrame),
 }
 
 /// A peer frame could not be decoded. The caller must drop it; anything important is retransmitted.
@@ -31,6 +34,9 @@ pub enum PeerFrameError {
     /// Not a valid forwarding message.
     #[error(transparent)]
     Forward(#[from] ForwardBytesError),
+    /// Not a valid frame of calls.
+    #[error(transparent)]
+    Calls(#[from] CallFrameError),
 }
 
 impl PeerFrame {
@@ -39,7 +45,7 @@ impl PeerFrame {
     pub fn is_bulk(&self) -> bool {
         match self {
             Self::Log(message) => message.is_of_log(),
-            Self::CatchUp(_) | Self::Forward(_) => true,
+            Self::CatchUp(_) | Self::Forward(_) | Self::Calls(_) => true,
         }
     }
 
@@ -68,6 +74,7 @@ impl PeerFrame {
                         | CatchUpBody::Supports { .. } => 0,
                     }
             }
+            Self::Calls(frame) => frame.held_bytes(),
             Self::Forward(message) => match &message.body {
                 ForwardBody::Ask { requests, .. } => {
                     size_of::<ForwardMessage>() + requests.iter().map(Request::held_bytes).sum::<usize>()
@@ -86,6 +93,7 @@ impl PeerFrame {
             Self::Log(message) => message.encode(shard, out),
             Self::CatchUp(message) => message.encode(shard, out),
             Self::Forward(message) => message.encode(shard, out),
+            Self::Calls(frame) => frame.encode(shard, out),
         }
     }
 
@@ -99,6 +107,10 @@ impl PeerFrame {
         if ForwardMessage::is_one(&bytes) {
             let (shard, message) = ForwardMessage::decode(bytes)?;
             return Ok((shard, Self::Forward(message)));
+        }
+        if CallFrame::is_one(&bytes) {
+            let (shard, frame) = CallFrame::decode(bytes)?;
+            return Ok((shard, Self::Calls(frame)));
         }
         if CatchUpMessage::is_one(&bytes) {
             let (shard, message) = CatchUpMessage::decode(bytes)?;
@@ -119,6 +131,7 @@ impl Node {
             PeerFrame::Log(message) => self.handle_peer(now, message),
             PeerFrame::CatchUp(message) => self.handle_catch_up(now, *message),
             PeerFrame::Forward(message) => self.handle_forward(now, message),
+            PeerFrame::Calls(frame) => self.handle_call_frame(now, frame),
         }
     }
 }

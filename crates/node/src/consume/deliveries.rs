@@ -36,7 +36,8 @@ impl Node {
             Grant::Pull { node_incarnation, pull_id, .. } if node_incarnation == self.config.node_incarnation => {
                 self.note_pulled(pull_id, &deliver)
             }
-            Grant::Push { .. } | Grant::Pull { .. } | Grant::Take(_) => None,
+            Grant::Take(_) => return self.dispatch_mut().takes.keep_granted(deliver),
+            Grant::Push { .. } | Grant::Pull { .. } => None,
         };
         // If the pull has ended through a disconnect or a timeout, its leases stay with the member.
         let connected =
@@ -51,6 +52,11 @@ impl Node {
             let unsent: Vec<Unsent> = deliver.leases.iter().map(unsent).collect();
             return self.give_back(deliver.path, &unsent);
         }
+        self.send_to(destination, deliver);
+    }
+
+    /// Queues the messages that a command of the last applied batch has leased.
+    pub(super) fn send_to(&mut self, destination: Destination, deliver: DeliverEffect) {
         let state = self.shard.state();
         let (now, begun) = (state.now(), self.clock.monotonic(state.time));
         let unread = |lease: Leased| {
@@ -94,7 +100,9 @@ impl Node {
         let batch = Batch { path, topic, partition, messages, read: None, has_waited: false };
         self.consumers.sends.push(destination, Pending::Messages(batch));
         self.advance(destination);
-        self.consumers.sends.note_waiting(destination);
+        if !self.keeps_expired(destination) {
+            self.consumers.sends.note_waiting(destination);
+        }
         self.refill_read_ahead(topic, (path, partition));
     }
 
@@ -321,9 +329,12 @@ impl Node {
     pub(crate) fn forget_path(&mut self, path: PathId) {
         self.consumers.turns.remove(&path);
         self.reads.forget_path(path);
-        let Some(leader) = &mut self.leading else { return };
-        leader.dispatch.attention.remove(&path);
-        for key in leader.dispatch.sessions.of_path(path) {
+        if !self.is_leader() {
+            return;
+        }
+        self.end_takes_of(path);
+        self.dispatch_mut().attention.remove(&path);
+        for key in self.dispatch().sessions.of_path(path) {
             self.forget_member(key);
         }
     }

@@ -1,4 +1,4 @@
-//! Consumers: sessions, pulls, scheduling of leases, and sending leased messages.
+//! Consumers: sessions, pulls, waiting receives, scheduling of leases, and sending leased messages.
 
 pub(crate) mod deliveries;
 pub(crate) mod join;
@@ -8,6 +8,7 @@ pub(crate) mod resume;
 pub(crate) mod scheduler;
 pub(crate) mod sends;
 pub(crate) mod sessions;
+pub(crate) mod takes;
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -18,6 +19,7 @@ use crate::api::reply::Failure;
 use crate::consume::pulls::Pulls;
 use crate::consume::sends::Sends;
 use crate::consume::sessions::Sessions;
+use crate::consume::takes::Takes;
 use crate::node::Node;
 
 /// Consumer state that outlives a leadership.
@@ -35,6 +37,7 @@ pub(crate) struct Consumers {
 pub(crate) struct Dispatch {
     sessions: Sessions,
     pulls: Pulls,
+    takes: Takes,
     /// Paths that may have something to deliver.
     attention: BTreeSet<PathId>,
     /// Paths that had nothing to deliver while batches were still in flight. They are checked again when one is applied.
@@ -45,6 +48,13 @@ impl Consumers {
     /// Forgets the paths of a state that a snapshot has replaced.
     pub(crate) fn forget_paths(&mut self) {
         self.turns.clear();
+    }
+
+    /// Advances a path's round-robin position, and returns it.
+    fn next_turn(&mut self, path: PathId) -> u64 {
+        let turn = self.turns.entry(path).or_default();
+        *turn = turn.wrapping_add(1);
+        *turn
     }
 
     /// Whether messages or pull responses wait to be sent on a connection.
@@ -64,24 +74,26 @@ impl Dispatch {
         self.sessions.next_deadline()
     }
 
-    /// When the wait of the next pull is over.
+    /// When the wait of the next pull or receive is over.
     pub(crate) fn next_pull_deadline(&self) -> Option<MonotonicTime> {
-        self.pulls.next_deadline()
+        self.pulls.next_deadline().into_iter().chain(self.takes.next_deadline()).min()
     }
 
-    /// The number of sessions and of parked pulls.
+    /// The number of sessions and of parked pulls and receives.
     pub(crate) fn counts(&self) -> (u64, u64) {
-        (self.sessions.len() as u64, self.pulls.len() as u64)
+        (self.sessions.len() as u64, (self.pulls.len() + self.takes.len()) as u64)
     }
 
     /// A batch was applied: paths that were checked before its messages existed are checked again.
     pub(crate) fn batch_applied(&mut self) {
         self.attention.append(&mut self.looked_early);
+        self.takes.batch_applied();
     }
 
-    /// Asserts the invariants of the sessions.
+    /// Asserts the invariants of the sessions and receives.
     pub(crate) fn check(&self) {
         self.sessions.check();
+        self.takes.check();
     }
 }
 
@@ -137,6 +149,7 @@ impl Node {
         for id in self.dispatch().pulls.matching(|_| true) {
             self.fail_pull(id, failure);
         }
+        self.end_takes(failure);
     }
 
     fn dispatch(&self) -> &Dispatch {

@@ -3,6 +3,7 @@
 
 use mortarmq_delivery::PathPartition;
 use mortarmq_shard::command::{Deliver, STEPS_MAX};
+use mortarmq_shard::state::PartitionState;
 use mortarmq_shard::{Command, Grant, IndexRange, Path};
 use mortarmq_types::{MemberId, Mutant, PathId};
 
@@ -30,7 +31,7 @@ impl Node {
     /// Adds a `Deliver` for every receiver of a path that may have something to deliver.
     pub(crate) fn add_delivers(&mut self) {
         let Some(LeaderState { proposer, dispatch, .. }) = &mut self.leading else { return };
-        for topic in proposer.batch().published() {
+        for topic in proposer.batch().published().keys() {
             if let Some(topic) = self.shard.state().topics.get(topic) {
                 dispatch.attention.extend(topic.paths.values());
             }
@@ -46,6 +47,11 @@ impl Node {
                 self.wake_path(id);
                 continue;
             }
+            left -= self.add_takes(id, left);
+            if left == 0 {
+                self.wake_path(id);
+                continue;
+            }
             left = left.saturating_sub(self.add_path(id, left));
         }
     }
@@ -55,10 +61,12 @@ impl Node {
     fn add_path(&mut self, id: PathId, most: usize) -> usize {
         self.dispatch_mut().pulls.looked_at(id);
         let Some(path) = self.shard.state().paths.get(&id) else { return 0 };
-        let published = if self.batch().published().contains(&path.topic) { self.batch().publishes() } else { 0 };
+        let published = if self.batch().published().contains_key(&path.topic) { self.batch().publishes() } else { 0 };
         let waiting = self.may_lease(id, path) + published;
         if waiting == 0 {
-            if self.leader_state().proposer.has_proposed() && !Mutant::LookedEarlyForgotten.is_on() {
+            // Receives are woken by the append itself.
+            let is_early = self.leader_state().proposer.has_proposed() && !path.members.is_empty();
+            if is_early && !Mutant::LookedEarlyForgotten.is_on() {
                 self.dispatch_mut().looked_early.insert(id);
             }
             self.forget_caught_up(id);
@@ -68,9 +76,7 @@ impl Node {
         if receivers.is_empty() {
             return 0;
         }
-        let turn = self.consumers.turns.entry(id).or_default();
-        *turn = turn.wrapping_add(1);
-        let turn = *turn;
+        let turn = self.consumers.next_turn(id);
         let first = usize::try_from(turn % receivers.len() as u64).expect("less than the number of receivers");
         receivers.rotate_left(first);
         receivers.truncate(most);
@@ -83,7 +89,7 @@ impl Node {
             }
             let max_messages = receiver.max_messages.min(u32::try_from(share).expect("clamped above"));
             planned += usize::try_from(receiver.room.min(u64::from(max_messages))).expect("at most STEPS_MAX");
-            let ranges = self.ranges_for(id, turn, planned + RANGE_MARGIN, most - added);
+            let ranges = self.ranges_among(id, turn, planned + RANGE_MARGIN, most - added, |_| true);
             added += self.add_deliver(id, &receiver, max_messages, ranges);
         }
         added
@@ -135,38 +141,43 @@ impl Node {
             return true;
         }
         !self.dispatch().pulls.of_path(id).is_empty()
-            || (self.may_lease(id, path) > 0 && !self.receivers(id).is_empty())
+            || (self.may_lease(id, path) > 0
+                && (self.dispatch().takes.has_queued(id) || !self.receivers(id).is_empty()))
     }
 
     /// Estimates how many messages the path can lease once the open batch is applied, excluding that batch's publishes.
     fn may_lease(&self, id: PathId, path: &Path) -> u64 {
-        let state = self.shard.state();
-        let topic = &state.topics[&path.topic];
-        let rules = path.settings.rules();
-        let flight = path.settings.get(mortarmq_shard::Setting::MaxInFlight);
-        let mut waiting = 0;
-        for (partition, found) in path.partitions_of(topic) {
-            if flight != 0 && partition.in_flight() >= flight && !self.batch().settled().contains_key(&id) {
-                continue;
-            }
-            if partition.is_moving() {
-                // A partition leases nothing until its move is complete, which wakes the path again.
-                continue;
-            }
-            waiting += partition.ready_messages();
-            let may_offer = partition.may_offer(&rules);
-            if partition.has_room(&rules) {
-                let due = found.schedule.places_after(partition.due_position()).take_while(|at| at.due <= state.time);
-                waiting += due.take(STEPS_MAX as usize).count() as u64;
-            }
-            if may_offer {
-                waiting += found.last_seq.next().above(partition.position());
-            }
-            if self.batch().settled().contains_key(&id) {
-                // A settle may unblock later messages of its key, or free capacity under the limit.
-                let idle = partition.passed_over().saturating_sub(still(partition));
-                waiting += idle + u64::from(!may_offer);
-            }
+        let topic = &self.shard.state().topics[&path.topic];
+        path.partitions_of(topic).map(|(partition, found)| self.may_lease_in(id, path, partition, found)).sum()
+    }
+
+    /// As [`Self::may_lease`], for one partition.
+    pub(super) fn may_lease_in(
+        &self,
+        id: PathId,
+        path: &Path,
+        partition: &PathPartition,
+        found: &PartitionState,
+    ) -> u64 {
+        let (rules, has_settles) = (path.settings.rules(), self.batch().settled().contains_key(&id));
+        let is_at_limit = rules.max_in_flight != 0 && partition.in_flight() >= u64::from(rules.max_in_flight);
+        // A partition leases nothing until its move is complete, which wakes the path again.
+        if (is_at_limit && !has_settles) || partition.is_moving() {
+            return 0;
+        }
+        let mut waiting = partition.ready_messages();
+        let may_offer = partition.may_offer(&rules);
+        if partition.has_room(&rules) {
+            let now = self.shard.state().time;
+            let due = found.schedule.places_after(partition.due_position()).take_while(|at| at.due <= now);
+            waiting += due.take(STEPS_MAX as usize).count() as u64;
+        }
+        if may_offer {
+            waiting += found.last_seq.next().above(partition.position());
+        }
+        if has_settles {
+            // A settle may unblock later messages of its key, or free capacity under the limit.
+            waiting += partition.passed_over().saturating_sub(still(partition)) + u64::from(!may_offer);
         }
         waiting
     }

@@ -151,7 +151,8 @@ impl Turns {
     /// Whether a shutdown was requested and all work in flight is written or has timed out.
     #[must_use]
     pub fn is_stopped(&self, node: &Node, now: Now) -> bool {
-        let is_written = !self.is_journal_busy() && !node.is_collecting();
+        let is_written =
+            !self.is_journal_busy() && !node.is_collecting() && (self.stop_by.is_none() || !node.has_writing_calls());
         let hands_over = self.transferring_until.is_some_and(|until| now.monotonic < until) && node.is_ready();
         let is_idle = is_written && !node.is_writing_checkpoint() && !hands_over;
         self.stop_by.is_some_and(|stop_by| is_idle || now.monotonic >= stop_by)

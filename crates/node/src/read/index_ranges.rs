@@ -109,6 +109,11 @@ impl IndexRanges {
         })
     }
 
+    /// Whether a read is in flight for any partition of a path.
+    pub(crate) fn is_reading(&self, path: PathId) -> bool {
+        self.places.range((path, Partition::ZERO)..=(path, Partition::MAX)).any(|(_, ahead)| ahead.reading)
+    }
+
     /// Whether a read fetches records in place of the index.
     pub(crate) fn is_of_records(&self, ticket: u64) -> bool {
         self.of_records.contains(&ticket)
@@ -190,16 +195,23 @@ impl Ahead {
 }
 
 impl Node {
-    /// Returns index ranges for the partitions in which the path lags beyond the state's entries, and starts reads where the
-    /// cache runs low. Together they cover only a little more than `most` messages, if available, because a command's entries are
+    /// Returns index ranges for the wanted partitions in which the path lags beyond the state's entries, and starts reads where
+    /// the cache runs low. They cover only a little more than `most` messages, if available, because a command's entries are
     /// written, synced and reread even if they are not leased. At most `ranges_max` are returned, as each needs a command.
-    pub(crate) fn ranges_for(&mut self, id: PathId, turn: u64, mut most: usize, ranges_max: usize) -> Vec<IndexRange> {
+    pub(crate) fn ranges_among(
+        &mut self,
+        id: PathId,
+        turn: u64,
+        mut most: usize,
+        ranges_max: usize,
+        is_wanted: impl Fn(usize) -> bool,
+    ) -> Vec<IndexRange> {
         let path = &self.shard.state().paths[&id];
         let (topic, now) = (path.topic, self.shard.state().time);
         let mut lagging: Vec<_> = path
             .partitions_of(&self.shard.state().topics[&topic])
             .enumerate()
-            .filter(|(_, (partition, found))| partition.position() < found.facts.base())
+            .filter(|(number, (partition, found))| partition.position() < found.facts.base() && is_wanted(*number))
             .map(|(number, (partition, found))| (number, partition.position(), found.facts.base()))
             .collect();
         if !lagging.is_empty() {

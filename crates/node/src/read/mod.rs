@@ -91,6 +91,11 @@ impl Reads {
         (self.recent, self.ranges) = (Recent::new(recent_bytes), IndexRanges::default());
     }
 
+    /// Whether index entries are being read for a path.
+    pub(crate) fn is_reading_index(&self, path: PathId) -> bool {
+        self.ranges.is_reading(path)
+    }
+
     /// Whether a read waits for the segment writer.
     pub(crate) fn has_deferred(&self) -> bool {
         !self.deferred.is_empty()

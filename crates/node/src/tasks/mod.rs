@@ -58,7 +58,9 @@ impl Node {
     /// Runs the periodic tasks that do not need a batch.
     pub(crate) fn run_timed_tasks(&mut self, now: Now) {
         self.expire_pulls(now);
+        self.expire_takes(now);
         self.answer_overdue(now);
+        self.tick_calls(now);
         self.tick_forwarded(now);
         self.tick_transfers(now);
         self.tick_readmissions(now);

@@ -11,6 +11,7 @@ use crate::api::options;
 use crate::api::refusal::{back_pressure, unknown};
 use crate::api::reply::{Failure, Reply, Response};
 use crate::api::request::Request;
+use crate::calls::serve::CALLS;
 use crate::cluster::leadership::LeaderState;
 use crate::consume::requests::PullWanted;
 use crate::node::Node;
@@ -108,14 +109,9 @@ impl Node {
             }
             Request::Settle { subscription, items } => {
                 let Some((path, _)) = self.subscription(connection, slot, subscription) else { return };
-                let mut waiter = WaiterKind::Connection { connection, slot };
-                if Mutant::AckBeforeCommit.is_on() && self.would_ack(path, &items) {
-                    let codes = vec![SettleCode::Done; deliveries(&items) as usize];
-                    self.answer(connection, slot, Ok(Response::Settled(codes)));
-                    waiter = WaiterKind::Nobody;
-                }
-                self.add_command(&Command::Settle(Settle { path, items }), waiter);
+                self.add_settle(connection, slot, path, items);
             }
+            Request::SettleGroup { path, items } => self.add_settle(connection, slot, path, items),
             Request::Credit { subscription, add, messages, bytes } => {
                 let Some(key) = self.subscription(connection, slot, subscription) else { return };
                 let result = self.set_credit(key, add, messages, bytes);
@@ -127,6 +123,17 @@ impl Node {
             }
             Request::Pull { .. } => unreachable!("a pull has no response slot, and the caller parks it"),
         }
+    }
+
+    fn add_settle(&mut self, connection: ConnectionId, slot: u64, path: PathId, items: Vec<SettleItem>) {
+        let mut waiter = WaiterKind::Connection { connection, slot };
+        let mutant = if connection == CALLS { Mutant::CallAckBeforeCommit } else { Mutant::AckBeforeCommit };
+        if mutant.is_on() && self.would_ack(path, &items) {
+            let codes = vec![SettleCode::Done; deliveries(&items) as usize];
+            self.answer(connection, slot, Ok(Response::Settled(codes)));
+            waiter = WaiterKind::Nobody;
+        }
+        self.add_command(&Command::Settle(Settle { path, items }), waiter);
     }
 
     /// Whether all items ack live leases in the current state. [`Mutant::AckBeforeCommit`] confirms those before the commit.
@@ -163,7 +170,8 @@ impl Node {
 
     /// Responds `unknown` to the waiters of a proposed batch whose result this node cannot report (failure rule 6).
     pub(crate) fn forget_waiters(&mut self, waiters: Vec<Waiter>) {
-        let text = "the result is unknown; retry with the same sequence number: the message is stored at most once";
+        let text =
+            "the result is unknown; a retry with the same sequence number or idempotency key is stored at most once";
         let mut failure = unknown(ErrorCode::QuorumLost, text);
         if Mutant::TimeoutRefused.is_on() {
             failure.outcome = Outcome::Refused;
@@ -189,6 +197,7 @@ impl Node {
                     self.end_run(query, Failure { message: message.to_owned(), ..failure.clone() });
                 }
                 WaiterKind::Pull { pull_id } => self.fail_pull(pull_id, failure),
+                WaiterKind::Take { slot } => self.fail_take(slot, failure.clone()),
             }
         }
     }

@@ -1,14 +1,15 @@
 //! Handling of a committed batch: applies it, executes its effects, and responds to its waiters.
 
 use mortarmq_replica::{Entry, EntryKind};
-use mortarmq_shard::{AppendEffect, Applied, CopyEffect, Effect, LedgerEffect, Outcome, SettleCode, State};
+use mortarmq_shard::{AppendEffect, Applied, CopyEffect, Effect, LedgerEffect, Outcome, Refusal, SettleCode, State};
 use mortarmq_storage::{LedgerRecord, SegmentRecord};
-use mortarmq_types::{CommitIndex, Epoch, Position, WallTime};
+use mortarmq_types::{CommitIndex, ConnectionId, Epoch, Position, WallTime};
 
 use crate::api::config::Now;
 use crate::api::output::{Output, SegmentWork};
-use crate::api::refusal::failure;
+use crate::api::refusal::{back_pressure, failure};
 use crate::api::reply::{Failure, Reply, Response};
+use crate::calls::serve::CALLS;
 use crate::dead_letters::copies::CopyWork;
 use crate::node::Node;
 use crate::tasks::apply_version::assert_supported;
@@ -64,7 +65,7 @@ impl Node {
                 match &waiter.kind {
                     WaiterKind::Nobody => self.adopt(now, &outcome),
                     WaiterKind::Connection { connection, slot } => {
-                        let reply = Reply { position, result: answer(outcome, self.shard.state()) };
+                        let reply = Reply { position, result: answer(outcome, self.shard.state(), *connection) };
                         self.connections.answer_applied(*connection, slot + u64::from(place), reply);
                     }
                     WaiterKind::Join { connection, slot, session } => {
@@ -72,6 +73,7 @@ impl Node {
                         self.connections.answer_applied(*connection, *slot, Reply { position, result });
                     }
                     WaiterKind::Pull { pull_id } => self.pull_delivered(now, *pull_id, &outcome),
+                    WaiterKind::Take { slot } => self.take_applied(*slot, outcome, position.commit_index),
                     WaiterKind::Redrive { query } => self.letters_applied(*query, outcome, position),
                     WaiterKind::Change { query, change } => {
                         self.change_applied(*query, (**change).clone(), outcome, position);
@@ -88,10 +90,13 @@ impl Node {
         }
         let ticket = self.writes.segments().last_ticket() + 1;
         let mut work = Vec::new();
-        let mut bytes = 0;
+        let (mut bytes, mut last_topic) = (0, None);
         for effect in effects {
             match effect {
                 Effect::Append(append) => {
+                    if last_topic.replace(append.topic) != Some(append.topic) {
+                        self.wake_takers(append.topic);
+                    }
                     bytes += append.record.len() as u64;
                     work.push(append_work(&append, epoch, wall));
                     self.reads.keep_append(append, epoch, wall, ticket);
@@ -154,7 +159,7 @@ impl Positions {
     }
 }
 
-fn answer(outcome: Outcome, state: &State) -> Result<Response, Failure> {
+fn answer(outcome: Outcome, state: &State, connection: ConnectionId) -> Result<Response, Failure> {
     match outcome {
         Outcome::Published(published) => Ok(Response::Published(published)),
         Outcome::PublishedBatch(published) => Ok(Response::PublishedBatch(published)),
@@ -164,10 +169,15 @@ fn answer(outcome: Outcome, state: &State) -> Result<Response, Failure> {
             Ok(Response::Declared { topic, name, partitions, existed })
         }
         Outcome::TopicDeleted { topic } => Ok(Response::Deleted { existed: topic.is_some() }),
+        Outcome::Settled(codes) if connection == CALLS => Ok(Response::Settled(codes)),
         Outcome::Settled(mut codes) => {
             // On the wire, a repeated settle gets the same response as the first (wire rule 3).
             codes.iter_mut().filter(|code| **code == SettleCode::Again).for_each(|code| *code = SettleCode::Done);
             Ok(Response::Settled(codes))
+        }
+        // The client cannot know the schema's version. A retry is validated against the new one.
+        Outcome::Refused(Refusal::SchemaVersion { .. }) if connection != CALLS => {
+            Err(back_pressure("the topic's schema has just changed; nothing was stored: retry"))
         }
         Outcome::Refused(refusal) => Err(failure(&refusal)),
         // Apart from the commands above, a connection only waits for the end of its own member.

@@ -12,6 +12,7 @@ use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use crate::api::output::Output;
 use crate::api::reply::{Reply, Response};
 use crate::api::request::Unsent;
+use crate::calls::serve::CALLS;
 use crate::write::returning_producers::Returns;
 
 /// All connections of the node.
@@ -20,6 +21,8 @@ pub(crate) struct Connections {
     open: BTreeMap<ConnectionId, Connection>,
     /// Connections with responses to send.
     answered: BTreeSet<ConnectionId>,
+    /// Responses on the connection [`CALLS`], by slot. They leave in the order in which they complete.
+    call_replies: VecDeque<(u64, Reply)>,
     returns: Returns,
 }
 
@@ -170,13 +173,30 @@ impl Connections {
     }
 
     fn file(&mut self, connection: ConnectionId, slot: u64, known: Known) {
+        let is_publish = matches!(known.reply.result, Ok(Response::Published(_) | Response::PublishedBatch(_)));
+        if connection == CALLS {
+            if is_publish {
+                self.returns.note_call_answered();
+            }
+            return self.call_replies.push_back((slot, known.reply));
+        }
         let Some(open) = self.open.get_mut(&connection) else { return };
-        if matches!(known.reply.result, Ok(Response::Published(_) | Response::PublishedBatch(_))) {
+        if is_publish {
             self.returns.note_answered(&mut open.mark);
         }
         if open.file(slot, known) {
             self.answered.insert(connection);
         }
+    }
+
+    /// Records that a publish arrived as a call.
+    pub(crate) const fn note_call_published(&mut self) {
+        self.returns.note_call_published();
+    }
+
+    /// Takes the next response to a call.
+    pub(crate) fn poll_call_reply(&mut self) -> Option<(u64, Reply)> {
+        self.call_replies.pop_front()
     }
 
     /// Starts a new round: a batch was applied, and its responses follow.

@@ -42,6 +42,8 @@ pub(crate) enum WaiterKind {
     Change { query: u64, change: Box<Change> },
     /// Update a parked pull with the result of its `Deliver`.
     Pull { pull_id: u64 },
+    /// Update a waiting receive with the result of its command.
+    Take { slot: u64 },
 }
 
 /// Session parameters that are not part of the join's outcome.
@@ -60,8 +62,8 @@ pub(crate) struct NewSession {
 pub(crate) struct OpenBatch {
     builder: BatchBuilder,
     waiters: Vec<Waiter>,
-    /// The topics that it publishes to.
-    published: BTreeSet<TopicIncarnation>,
+    /// The number of its publishes, by topic.
+    published: BTreeMap<TopicIncarnation, u64>,
     /// The number of publishes in it.
     publishes: u64,
     /// Whether it has anything but publishes and acks.
@@ -97,7 +99,7 @@ impl OpenBatch {
     /// Adds publishes.
     pub(super) fn add_run(&mut self, run: &PublishRun, kind: WaiterKind) {
         self.builder.add_run(run);
-        self.published.insert(run.topic);
+        *self.published.entry(run.topic).or_default() += u64::from(run.count);
         self.publishes += u64::from(run.count);
         self.waiters.push(Waiter { commands: run.count, kind });
     }
@@ -117,8 +119,8 @@ impl OpenBatch {
         self.has_others
     }
 
-    /// The topics that it publishes to.
-    pub(crate) const fn published(&self) -> &BTreeSet<TopicIncarnation> {
+    /// The number of its publishes, by topic.
+    pub(crate) const fn published(&self) -> &BTreeMap<TopicIncarnation, u64> {
         &self.published
     }
 

@@ -13,13 +13,15 @@ pub(crate) struct Returns {
     answered: u64,
     /// How many of those have published again.
     returned: u64,
+    /// Calls acknowledged in this round that no new call has matched yet. Calls have no connection that identifies them.
+    calls_away: u64,
     /// The share that is expected to return, out of [`WHOLE`], estimated from earlier rounds.
     share: u64,
 }
 
 impl Default for Returns {
     fn default() -> Self {
-        Self { round: 1, answered: 0, returned: 0, share: 0 }
+        Self { round: 1, answered: 0, returned: 0, calls_away: 0, share: 0 }
     }
 }
 
@@ -35,6 +37,7 @@ impl Returns {
         self.round += 1;
         self.answered = 0;
         self.returned = 0;
+        self.calls_away = 0;
     }
 
     /// Records an acknowledged publish. `mark` is the connection's round marker.
@@ -51,6 +54,20 @@ impl Returns {
             *mark = 0;
             self.returned += 1;
             assert!(self.returned <= self.answered, "invariant 1: more connections returned than got a response");
+        }
+    }
+
+    /// Records an acknowledged publish call.
+    pub(crate) const fn note_call_answered(&mut self) {
+        self.answered += 1;
+        self.calls_away += 1;
+    }
+
+    /// Records a new publish call, which counts as the return of an acknowledged one.
+    pub(crate) const fn note_call_published(&mut self) {
+        if self.calls_away > 0 {
+            self.calls_away -= 1;
+            self.returned += 1;
         }
     }
 

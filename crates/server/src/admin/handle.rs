@@ -1,18 +1,21 @@
-//! The server's `NodeHandle` implementation, through which the admin API reaches the node and the process.
+//! The process as the HTTP API sees it: its status, readiness and metrics.
 
 use std::path::PathBuf;
+use std::pin::Pin;
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
+use std::time::Duration;
 
 use mortarmq_admin_api::BrokerStatus;
-use mortarmq_http::{Access, NodeHandle, Readiness};
+use mortarmq_http::{Process, Readiness};
 use mortarmq_node::drive::DiskSpace;
-use mortarmq_node::{AdminOperation, Gauges, Query, QueryReply, QueryResponse};
+use mortarmq_node::{Gauges, Query, QueryReply, QueryResponse};
 use mortarmq_types::NodeId;
 use tokio::sync::{Semaphore, oneshot, watch};
 
 use crate::admin::health::{self, role};
 use crate::cluster::peers::Known;
+use crate::config::PeerAddress;
 use crate::host::file_system::file_system;
 use crate::host::machine;
 use crate::host::open_files;
@@ -20,19 +23,16 @@ use crate::metrics::Scrape;
 use crate::runtime::event::Event;
 use crate::runtime::shared::Shared;
 
-/// The admin API's view of the node and its process.
-#[derive(Clone)]
+/// The HTTP API's view of the process.
 pub(crate) struct AdminHandle {
     pub(crate) node_id: NodeId,
-    /// The other nodes of the cluster.
-    pub(crate) others: Vec<NodeId>,
-    /// The status of the links to those nodes.
+    /// All nodes of the cluster; empty for a single node.
+    pub(crate) peers: Vec<PeerAddress>,
+    /// The status of the links to the other nodes.
     pub(crate) links: Option<Arc<Known>>,
     pub(crate) shared: Arc<Shared>,
-    /// Limits concurrent queries: a response about thousands of topics is large and expensive to build.
-    pub(crate) questions: Arc<Semaphore>,
-    /// Limits concurrent admin operations. Separate, because they wait for the journal and must not block queries.
-    pub(crate) acts: Arc<Semaphore>,
+    /// Limits concurrent scrapes: the counters of thousands of topics are large and expensive to collect.
+    pub(crate) scrapes: Semaphore,
     pub(crate) metrics_enabled: bool,
     pub(crate) metrics_per_partition: bool,
     pub(crate) data_dir: PathBuf,
@@ -40,28 +40,13 @@ pub(crate) struct AdminHandle {
     pub(crate) stopping: watch::Receiver<bool>,
 }
 
-impl NodeHandle for AdminHandle {
-    async fn query(&self, question: Query) -> Option<QueryReply> {
-        let _place = self.questions.acquire().await.ok()?;
-        let (answer, answered) = oneshot::channel();
-        self.shared.send(Event::Query { question, answer });
-        answered.await.ok()
-    }
-
-    async fn act(&self, act: AdminOperation) -> Option<QueryReply> {
-        let _place = self.acts.acquire().await.ok()?;
-        let (answer, answered) = oneshot::channel();
-        self.shared.send(Event::Act { act, answer });
-        answered.await.ok()
-    }
-
-    fn access(&self) -> &Access {
-        &self.shared.access
-    }
-
+impl Process for AdminHandle {
     fn broker(&self) -> BrokerStatus {
         let status = &self.shared.status;
         let leadership = status.leadership();
+        let mut others: Vec<NodeId> =
+            self.peers.iter().map(|peer| NodeId::new(peer.id)).filter(|id| *id != self.node_id).collect();
+        others.sort_unstable();
         BrokerStatus {
             node_id: self.node_id.get(),
             uptime_s: status.started.elapsed().as_secs(),
@@ -70,7 +55,7 @@ impl NodeHandle for AdminHandle {
             quorum_state: status.quorum_state.load(Ordering::Relaxed),
             role: role(self.node_id, leadership.leader),
             leader_id: leadership.leader.map(NodeId::get),
-            peers: health::peers(&self.others, &leadership, self.links.as_deref()),
+            peers: health::peers(&others, &leadership, self.links.as_deref()),
         }
     }
 
@@ -86,18 +71,45 @@ impl NodeHandle for AdminHandle {
         let unready = replaced
             .or(rejoining)
             .or_else(|| health::why_not_ready(role, status.is_ready.load(Ordering::Relaxed), &leadership));
+        // A new cluster activates version 2 within moments. One that is being upgraded cannot, and must become ready anyway.
+        let is_upgraded = status.is_upgraded.load(Ordering::Relaxed);
+        let is_activating = !is_upgraded && status.first_led_at.get().is_none_or(|at| at.elapsed() < ACTIVATION_TIME);
+        let unready =
+            unready.or_else(|| is_activating.then(|| "waiting for all nodes to activate apply_version 2".to_owned()));
+        let outdated =
+            (!is_upgraded).then(|| "the HTTP work queue is unavailable until every node is upgraded".to_owned());
         let damaged = self.shared.metrics.scrub_damaged();
         let corrupt = (damaged > 0).then(|| format!("the scrub found {damaged} corrupt ranges; see the log"));
         let room = [("disk_low", self.room.is_low()), ("disk_full", self.room.is_full())];
         let room = room.into_iter().filter(|(_, holds)| *holds).map(|(name, _)| name.to_owned());
-        let degraded = room.chain(corrupt).chain(health::degraded(&leadership)).collect();
+        let degraded = room.chain(corrupt).chain(outdated).chain(health::degraded(&leadership)).collect();
         Readiness { ready: unready.is_none() && !stopping, role, why: unready.unwrap_or_default(), degraded, stopping }
     }
 
-    async fn metrics(&self) -> String {
+    fn http_address(&self, node: u16) -> Option<String> {
+        self.peers.iter().find(|peer| peer.id == node)?.http.clone()
+    }
+
+    fn metrics(&self) -> Pin<Box<dyn Future<Output = String> + Send + '_>> {
+        Box::pin(self.scrape())
+    }
+
+    fn count_request(&self, method: &'static str, route: &str, status: u16) {
+        self.shared.metrics.count_http_request(method, route, status);
+    }
+
+    fn count_publish(&self, deduplicated: u64, not_idempotent: u64) {
+        (0..deduplicated).for_each(|_| self.shared.metrics.count_deduplicated());
+        self.shared.metrics.count_not_idempotent(not_idempotent);
+    }
+}
+
+impl AdminHandle {
+    async fn scrape(&self) -> String {
         if !self.metrics_enabled {
             return "# metrics are disabled (metrics_enabled = false)\n".to_owned();
         }
+        let _slot = self.scrapes.acquire().await;
         let gauges = self.gauges().await.unwrap_or_default();
         let stats = match self.query(Query::Stats { topic: None }).await.map(|reply| reply.result) {
             Some(Ok(QueryResponse::Stats(stats))) => Some(stats),
@@ -125,9 +137,13 @@ impl NodeHandle for AdminHandle {
             per_partition: self.metrics_per_partition,
         })
     }
-}
 
-impl AdminHandle {
+    async fn query(&self, question: Query) -> Option<QueryReply> {
+        let (answer, answered) = oneshot::channel();
+        self.shared.send(Event::Query { question, answer });
+        answered.await.ok()
+    }
+
     async fn gauges(&self) -> Option<Gauges> {
         let (answer, answered) = oneshot::channel();
         self.shared.send(Event::Gauges { answer });
@@ -135,8 +151,7 @@ impl AdminHandle {
     }
 }
 
-/// The maximum number of admin queries in flight in the shard loop.
-pub(crate) const QUESTIONS_MAX: usize = 4;
-
-/// The maximum number of admin operations in flight in the shard loop.
-pub(crate) const ACTS_MAX: usize = 16;
+/// The most scrapes in progress.
+pub(crate) const SCRAPES_MAX: usize = 4;
+/// Several rounds of the exchange in which the nodes agree on an apply version.
+const ACTIVATION_TIME: Duration = Duration::from_secs(2);

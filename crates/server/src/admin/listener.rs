@@ -1,4 +1,4 @@
-//! The admin listener's sockets, with a connection limit and idle timeouts.
+//! The sockets of the HTTP listeners, with a connection limit and idle timeouts.
 //!
 //! This layer sits below HTTP and sees only bytes, so its timeouts are based on the peer's last activity. With TLS it counts
 //! plaintext bytes, so the handshake must finish within the timeout for the first byte.
@@ -11,12 +11,6 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::task::{Context, Poll, ready};
 use std::time::Duration;
 
-use axum::extract::connect_info::Connected;
-use axum::extract::{ConnectInfo, Request};
-use axum::http::Method;
-use axum::middleware::Next;
-use axum::response::Response;
-use axum::serve::IncomingStream;
 use mortarmq_transport::{Acceptor, Stream, TlsFault};
 use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 use tokio::net::{TcpListener, TcpStream};
@@ -26,7 +20,7 @@ use tokio::time::{Instant, Sleep, sleep};
 use crate::client::listener::with_tls;
 use crate::client::reject::TurnAway;
 
-/// Accepts admin API connections.
+/// Accepts HTTP connections.
 pub(crate) struct AdminListener {
     listener: TcpListener,
     /// If set, the listener accepts only TLS.
@@ -88,20 +82,10 @@ impl axum::serve::Listener for AdminListener {
 #[derive(Clone, Debug, Default)]
 pub(crate) struct Unlimited(Arc<AtomicBool>);
 
-impl Connected<IncomingStream<'_, AdminListener>> for Unlimited {
-    fn connect_info(stream: IncomingStream<'_, AdminListener>) -> Self {
-        stream.io().is_patient.clone()
+impl Unlimited {
+    pub(crate) fn set(&self, is_exempt: bool) {
+        self.0.store(is_exempt, Ordering::Relaxed);
     }
-}
-
-/// Exempts a dead-letter redrive or purge from the request timeout, because it runs at the requested rate. The headers are
-/// already read and the body has its own timeout, so a slow sender cannot hold the connection open.
-pub(crate) async fn give_time(ConnectInfo(patient): ConnectInfo<Unlimited>, request: Request, next: Next) -> Response {
-    let takes_long = request.method() == Method::POST && request.uri().path().ends_with("/dlq");
-    patient.0.store(takes_long, Ordering::Relaxed);
-    let response = next.run(request).await;
-    patient.0.store(false, Ordering::Relaxed);
-    response
 }
 
 /// Limits on a peer's inactivity.
@@ -139,7 +123,7 @@ enum Phase {
     Stalled,
 }
 
-/// An admin connection. I/O fails once the peer has been inactive for too long.
+/// An HTTP connection. I/O fails once the peer has been inactive for too long.
 pub(crate) struct AdminStream {
     stream: Stream,
     /// Whether the peer connected without TLS and was told that TLS is required.

@@ -3,3 +3,4 @@
 pub(crate) mod handle;
 pub(crate) mod health;
 pub(crate) mod listener;
+pub(crate) mod serve;

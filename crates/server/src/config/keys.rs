@@ -46,6 +46,8 @@ pub enum Kind {
     Peers,
     /// A secret, or `none`.
     Secret,
+    /// A password, or `none`.
+    Password,
 }
 
 /// Whether a key can be set.
@@ -58,7 +60,6 @@ pub enum Status {
 }
 
 const TLS_CA: &str = "this version does not support client certificates";
-const QUEUE_API: &str = "this version has no HTTP queue API; the admin API is on listen_admin";
 
 /// Every configuration key, in display order.
 pub const KEYS: &[Key] = &[
@@ -72,7 +73,7 @@ pub const KEYS: &[Key] = &[
         "peers",
         Kind::Peers,
         "[]",
-        "All nodes of the cluster as `{id, peer, client}`, the same on every node; empty for a single node",
+        "All nodes of the cluster as `{id, peer, client, http}` (`http` is optional), the same on every node; empty for a single node",
     ),
     ready(
         "listen_client",
@@ -87,7 +88,36 @@ pub const KEYS: &[Key] = &[
         "Address for connections from other nodes; used only with `peers`",
     ),
     ready("listen_admin", Kind::Address, "127.0.0.1:7190", "Address for the admin API, metrics and health checks"),
-    not_yet("listen_http", QUEUE_API),
+    ready(
+        "listen_http",
+        Kind::AddressOrOff,
+        "127.0.0.1:7191",
+        "Address for the HTTP API of applications; if the default is in use, the node starts without it",
+    ),
+    ready(
+        "http_max_wait_ms",
+        Kind::Number(0, 300_000),
+        "10000",
+        "Longest time that an HTTP consume waits for messages",
+    ),
+    ready(
+        "http_cross_site_guard",
+        Kind::Word(&["strict", "standard", "browser"]),
+        "standard",
+        "HTTP writes that need a JSON or binary content type: all, those with a body or browser headers, or only the latter",
+    ),
+    ready(
+        "max_consumes_per_identity",
+        Kind::Number(0, 1_000_000),
+        "1024",
+        "HTTP consumes in flight per credential, or per address without one; a batch counts as its `max`, and 0 means no limit",
+    ),
+    ready(
+        "max_produces_per_identity",
+        Kind::Number(0, 1_000_000),
+        "0",
+        "The same limit for the messages of HTTP produces",
+    ),
     ready("listen_ws", Kind::AddressOrOff, "off", "Address for the wire protocol over WebSocket"),
     ready(
         "ws_origins",
@@ -139,7 +169,7 @@ pub const KEYS: &[Key] = &[
         "max_connections",
         Kind::Number(1, 1_000_000),
         "4096",
-        "Connection limit for each client and admin listener; reduced if the open file limit is too low",
+        "Connection limit for each listener; reduced if the open file limit is too low",
     ),
     // The minimum must fit the largest frame, which could otherwise never be received.
     ready(
@@ -152,7 +182,7 @@ pub const KEYS: &[Key] = &[
         "tls_cert",
         Kind::File,
         "none",
-        "PEM certificate chain, leaf first; the client, WebSocket and admin listeners then require TLS",
+        "PEM certificate chain, leaf first; the client, WebSocket, HTTP and admin listeners then require TLS",
     ),
     ready("tls_key", Kind::File, "none", "PEM private key for `tls_cert` (RSA, ECDSA or Ed25519); set both or neither"),
     not_yet("tls_ca", TLS_CA),
@@ -178,6 +208,12 @@ pub const KEYS: &[Key] = &[
     ),
     ready("tokens", Kind::Tokens, "[]", "Access tokens as `{name, sha256, grants}`, from `mortarmq hash-token`"),
     ready("users", Kind::Users, "[]", "HTTP Basic users as `{name, argon2, grants}`, from `mortarmq hash-password`"),
+    ready(
+        "admin_password",
+        Kind::Password,
+        "none",
+        "Password of the root user `admin`, in place of an entry in `users`; `NARAD_ADMIN_PASSWORD` also sets it",
+    ),
     ready("metrics_enabled", Kind::Flag, "true", "Export Prometheus metrics at `/metrics`"),
     ready("metrics_per_partition", Kind::Flag, "true", "Include the series that have a `partition` label"),
     ready(

@@ -19,7 +19,7 @@ pub struct PeerAddress {
     pub peer: String,
     /// The host and port for clients.
     pub client: String,
-    /// The host and port for an HTTP queue API, which this version lacks. Only validated and compared between nodes.
+    /// The host and port at which clients reach `listen_http`, for the list of members.
     #[serde(default)]
     pub http: Option<String>,
 }

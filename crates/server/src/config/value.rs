@@ -3,8 +3,8 @@
 use std::net::{IpAddr, Ipv4Addr, SocketAddr};
 use std::path::PathBuf;
 
-use mortarmq_http::Token;
-use mortarmq_http::access::{User, read_tokens, read_users};
+use mortarmq_service::access::Token;
+use mortarmq_service::access::{Action, Grant, ROOT, User, hash_password, read_tokens, read_users};
 
 use super::keys::{Key, Kind};
 use super::peers::{self, PeerAddress};
@@ -39,6 +39,8 @@ pub enum Value {
     Peers(Vec<PeerAddress>),
     /// A secret, or none.
     Secret(Option<Secret>),
+    /// The root user that a password defines, or none. Only the hash is kept.
+    Root(Option<User>),
 }
 
 /// A value as it was written.
@@ -69,6 +71,7 @@ impl Given {
             Kind::Tokens => Some(read_tokens(&text).map(Value::Tokens)),
             Kind::Users => Some(read_users(&text).map(Value::Users)),
             Kind::Secret => Some(read_secret(&text).ok_or_else(|| key.kind.expected()).map(Value::Secret)),
+            Kind::Password => Some(read_root(&text).map(Value::Root)),
             _ => None,
         };
         if let Some(read) = secret {
@@ -117,6 +120,7 @@ impl Value {
             Kind::Users => read_users(text).ok().map(Self::Users),
             Kind::Peers => peers::read(text).ok().map(Self::Peers),
             Kind::Secret => read_secret(text).map(Self::Secret),
+            Kind::Password => read_root(text).ok().map(Self::Root),
             Kind::Word(words) => words.iter().find(|word| **word == text).map(|word| Self::Word(word)),
         }
     }
@@ -208,8 +212,8 @@ impl std::fmt::Display for Value {
                 let nodes: Vec<String> = peers.iter().map(|peer| format!("{} at {}", peer.id, peer.peer)).collect();
                 write!(formatter, "[{}]", nodes.join(", "))
             }
-            Self::Secret(Some(_)) => formatter.write_str("[...]"),
-            Self::Secret(None) => formatter.write_str(NO_FILE),
+            Self::Secret(Some(_)) | Self::Root(Some(_)) => formatter.write_str("[...]"),
+            Self::Secret(None) | Self::Root(None) => formatter.write_str(NO_FILE),
         }
     }
 }
@@ -233,6 +237,7 @@ impl Kind {
             Self::Users => "expected a list of entries from `mortarmq hash-password`".to_owned(),
             Self::Peers => peers::EXPECTED.to_owned(),
             Self::Secret => "expected a random string of at least 16 and at most 1024 bytes, or none".to_owned(),
+            Self::Password => "expected a password, or none".to_owned(),
         }
     }
 }
@@ -241,6 +246,14 @@ impl Kind {
 const OFF: &str = "off";
 /// The value for no file. A file with this name must be written `./none`.
 const NO_FILE: &str = "none";
+
+fn read_root(password: &str) -> Result<Option<User>, String> {
+    if password == NO_FILE {
+        return Ok(None);
+    }
+    let grants = vec![Grant { action: Action::Admin, patterns: Vec::new() }];
+    Ok(Some(User { name: ROOT.to_owned(), hash: hash_password(password.as_bytes())?, grants }))
+}
 
 fn read_secret(text: &str) -> Option<Option<Secret>> {
     if text == NO_FILE { Some(None) } else { Secret::new(text).map(Some) }

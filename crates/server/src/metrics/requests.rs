@@ -1,6 +1,8 @@
-//! Request counters, one per pair of op and result code. They are lock-free because every request updates one.
+//! Request counters: by op and result code for the wire protocol, and by route and status for HTTP.
 
+use std::collections::BTreeMap;
 use std::sync::atomic::{AtomicU64, Ordering};
+use std::sync::{Mutex, PoisonError};
 
 use mortarmq_node::ErrorCode;
 use mortarmq_wire::Op;
@@ -12,6 +14,8 @@ use super::series::Series;
 pub(super) struct Requests {
     /// One row per op, holding OK and then every code, in registry order.
     counts: Vec<AtomicU64>,
+    /// HTTP responses by route template, method and status.
+    http: Mutex<BTreeMap<String, BTreeMap<(&'static str, u16), u64>>>,
 }
 
 /// OK and every code.
@@ -20,7 +24,27 @@ const COLUMNS: usize = 1 + ErrorCode::ALL.len();
 impl Requests {
     /// Creates the counters at zero.
     pub(super) fn new() -> Self {
-        Self { counts: (0..Op::ALL.len() * COLUMNS).map(|_| AtomicU64::new(0)).collect() }
+        Self { counts: (0..Op::ALL.len() * COLUMNS).map(|_| AtomicU64::new(0)).collect(), http: Mutex::default() }
+    }
+
+    /// Counts one HTTP response.
+    pub(super) fn count_http(&self, method: &'static str, route: &str, status: u16) {
+        let mut routes = self.http.lock().unwrap_or_else(PoisonError::into_inner);
+        match routes.get_mut(route) {
+            Some(counts) => *counts.entry((method, status)).or_default() += 1,
+            None => drop(routes.insert(route.to_owned(), [((method, status), 1)].into())),
+        }
+    }
+
+    fn http_series(&self) -> Series {
+        let mut series =
+            Series::counter("mortarmq_http_requests", "HTTP responses by route template, method and status");
+        for (route, counts) in &*self.http.lock().unwrap_or_else(PoisonError::into_inner) {
+            for ((method, status), count) in counts {
+                series.add(&[("route", route), ("method", method), ("status", &status.to_string())], *count);
+            }
+        }
+        series
     }
 
     /// Counts one request.
@@ -49,6 +73,7 @@ impl Requests {
         let total = |name, help, count| Series::counter(name, help).with(&[], count);
         vec![
             requests,
+            self.http_series(),
             total("mortarmq_backpressure", "Requests rejected with BACKPRESSURE", pushed_back),
             total(
                 "mortarmq_publishes_refused_for_space",

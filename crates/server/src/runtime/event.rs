@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use mortarmq_node::{
-    AdminOperation, CatchUpDone, Delivery, DiskState, Failure, Gauges, Peer, PeerFrame, Query, QueryReply, ReadResult,
+    Call, CallReply, CatchUpDone, Delivery, DiskState, Failure, Gauges, Peer, PeerFrame, Query, QueryReply, ReadResult,
     Reply, Request, Unsent,
 };
 use mortarmq_storage::DamagedRange;
@@ -26,10 +26,14 @@ pub(crate) enum Event {
     TurnedOut { connection: ConnectionId },
     /// Unsent deliveries that a connection releases.
     Unsent { connection: ConnectionId, subscription: u16, unsent: Vec<Unsent> },
-    /// An admin query.
+    /// A call of the queue service.
+    Call { id: u64, call: Box<Call>, reply: oneshot::Sender<CallReply> },
+    /// Nobody waits for a call any longer.
+    CallAbandoned { id: u64 },
+    /// A call whose reply nobody waits for.
+    DetachedCall { call: Box<Call> },
+    /// A query about this node's own state, for metrics. Unlike a call, it never goes to another node.
     Query { question: Query, answer: oneshot::Sender<QueryReply> },
-    /// An admin operation.
-    Act { act: AdminOperation, answer: oneshot::Sender<QueryReply> },
     /// A request for the node's gauges, for metrics.
     Gauges { answer: oneshot::Sender<Gauges> },
     /// A message from a peer. The permit is released once the message is handled.
@@ -87,6 +91,14 @@ impl Event {
                 bytes: requests.iter().map(Request::held_bytes).sum(),
                 has_others: !requests.iter().all(is_publish),
             }),
+            Self::Call { call, .. } if matches!(**call, Call::Publish(_) | Call::Settle { .. } | Call::Receive(_)) => {
+                let is_publish = matches!(**call, Call::Publish(_));
+                Some(Deferrable {
+                    publishers: u64::from(is_publish),
+                    bytes: call.held_bytes(),
+                    has_others: !is_publish,
+                })
+            }
             Self::SegmentsWritten { .. } => Some(Deferrable::default()),
             Self::Asking { .. }
             | Self::Connected { .. }
@@ -95,7 +107,9 @@ impl Event {
             | Self::TurnedOut { .. }
             | Self::Unsent { .. }
             | Self::Query { .. }
-            | Self::Act { .. }
+            | Self::Call { .. }
+            | Self::CallAbandoned { .. }
+            | Self::DetachedCall { .. }
             | Self::Gauges { .. }
             | Self::Peer { .. }
             | Self::StandAside

@@ -1,5 +1,6 @@
 //! The shard's event loop, its threads, and the channels to and from it.
 
+pub(crate) mod backend;
 pub(crate) mod clock;
 pub(crate) mod event;
 pub(crate) mod inbox;

@@ -8,7 +8,8 @@ use std::time::{Duration, Instant};
 
 use hashbrown::HashMap;
 use mortarmq_node::drive::{SlowReader, Turns};
-use mortarmq_node::{Node, Now, Output, PeerFrame, QueryReply};
+use mortarmq_node::{CallReply, CallResponse, Node, Now, Output, PeerFrame, QueryReply};
+use mortarmq_shard::Catalog;
 use mortarmq_types::{ConnectionId, Epoch, NodeId};
 use tokio::sync::oneshot;
 
@@ -48,6 +49,9 @@ pub(crate) struct ShardLoop {
     begun: Instant,
     questions: HashMap<u64, oneshot::Sender<QueryReply>>,
     last_question: u64,
+    calls: HashMap<u64, oneshot::Sender<CallReply>>,
+    /// The catalog that was last published to the other threads.
+    catalog: Arc<Catalog>,
     /// When the last journal write started.
     journal_since: Instant,
     is_ready_told: bool,
@@ -65,6 +69,8 @@ impl ShardLoop {
             begun: Instant::now(),
             questions: HashMap::new(),
             last_question: 0,
+            calls: HashMap::new(),
+            catalog: Arc::default(),
             journal_since: Instant::now(),
             is_ready_told: false,
         }
@@ -182,11 +188,15 @@ impl ShardLoop {
                 self.questions.insert(self.last_question, answer);
                 self.node.handle_query(now, self.last_question, question);
             }
-            Event::Act { act, answer } => {
-                self.last_question += 1;
-                self.questions.insert(self.last_question, answer);
-                self.node.handle_act(now, self.last_question, act);
+            Event::Call { id, call, reply } => {
+                self.calls.insert(id, reply);
+                self.node.handle_call(now, id, *call);
             }
+            Event::CallAbandoned { id } => {
+                self.calls.remove(&id);
+                self.node.handle_call_abandoned(now, id);
+            }
+            Event::DetachedCall { call } => self.node.handle_detached_call(now, *call),
             Event::Gauges { answer } => {
                 // The requester may be gone.
                 let _ = answer.send(self.node.gauges());
@@ -258,11 +268,36 @@ impl ShardLoop {
                 Output::SendPeer { to, message } => self.channels.peers.send(to, PeerFrame::Log(message)),
                 Output::SendCatchUp { to, message } => self.channels.peers.send(to, PeerFrame::CatchUp(message)),
                 Output::SendForward { to, message } => self.channels.peers.send(to, PeerFrame::Forward(message)),
+                Output::SendCalls { to, frame } => self.channels.peers.send(to, PeerFrame::Calls(frame)),
+                Output::Call { id, reply } => self.reply_to_call(now, id, reply),
                 Output::Role { is_leader, leader, epoch } => {
                     self.tell_leadership();
                     self.tell_role(is_leader, leader, epoch);
                 }
             }
+        }
+    }
+
+    /// Sends a reply, or releases its messages if the caller has gone.
+    fn reply_to_call(&mut self, now: Now, id: u64, reply: CallReply) {
+        // The caller may look at the catalog next, and must not find it older than the reply.
+        self.publish_catalog();
+        let unsent = match self.calls.remove(&id) {
+            Some(sender) => sender.send(reply).err(),
+            None => Some(reply),
+        };
+        if let Some(CallReply { result: Ok(CallResponse::Received(received)), .. }) = unsent
+            && let Some(release) = received.release()
+        {
+            self.node.handle_detached_call(now, release);
+        }
+    }
+
+    fn publish_catalog(&mut self) {
+        let catalog = &self.node.shard().state().catalog;
+        if !Arc::ptr_eq(catalog, &self.catalog) {
+            self.catalog = Arc::clone(catalog);
+            self.status.set_catalog(Arc::clone(catalog));
         }
     }
 
@@ -272,7 +307,7 @@ impl ShardLoop {
         self.turns.congest(&mut self.node, now, connection, queued_bytes);
     }
 
-    /// Notifies the node of admin requests whose caller has gone, which cancels long-running operations.
+    /// Notifies the node of queries whose caller has gone.
     fn note_gone(&mut self, now: Now) {
         let gone: Vec<u64> =
             self.questions.iter().filter(|(_, answer)| answer.is_closed()).map(|(query, _)| *query).collect();
@@ -295,6 +330,8 @@ impl ShardLoop {
     }
 
     fn tell_status(&mut self) {
+        self.publish_catalog();
+        self.status.is_upgraded.store(self.node.takes_calls(), Ordering::Relaxed);
         let is_ready = self.node.is_ready();
         self.status.is_ready.store(is_ready, Ordering::Relaxed);
         if self.status.is_rejoining.swap(self.node.is_rejoining(), Ordering::Relaxed) && !self.node.is_rejoining() {

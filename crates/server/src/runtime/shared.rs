@@ -1,18 +1,21 @@
 //! State shared by all connections of a process.
 
 use std::sync::atomic::{AtomicBool, AtomicU8, AtomicU32, AtomicU64, Ordering};
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::{Arc, Mutex, OnceLock, PoisonError, RwLock};
 use std::time::Instant;
 
-use mortarmq_http::Access;
 use mortarmq_node::PeerView;
+use mortarmq_service::Queue;
+use mortarmq_service::access::Access;
+use mortarmq_shard::Catalog;
 use mortarmq_types::{ConnectionId, NodeId};
-use tokio::sync::Semaphore;
+use tokio::sync::{Semaphore, watch};
 
 use crate::client::connection::deadlines::Timeouts;
 use crate::cluster::relay::Relay;
 use crate::config::Config;
 use crate::metrics::Metrics;
+use crate::runtime::backend::LoopBackend;
 use crate::runtime::clock::NodeClock;
 use crate::runtime::event::Event;
 use crate::runtime::inbox::EventSender;
@@ -23,8 +26,10 @@ pub(crate) struct Shared {
     events: EventSender,
     last_connection: AtomicU64,
     pub(crate) clock: NodeClock,
-    /// The access control rules.
-    pub(crate) access: Arc<Access>,
+    /// The queue service, which also holds the access rules and the schemas.
+    pub(crate) queue: Arc<Queue>,
+    /// Set to true when a shutdown begins.
+    pub(crate) stop: watch::Sender<bool>,
     pub(crate) receive_budget: Arc<Semaphore>,
     /// The connection timeouts.
     pub(crate) timeouts: Timeouts,
@@ -50,6 +55,11 @@ pub(crate) struct Status {
     /// The leader's id plus one if another node is the leader; otherwise 0.
     led_by: AtomicU32,
     leadership: Mutex<LeadershipStatus>,
+    /// When this process first knew of a leader.
+    pub(crate) first_led_at: OnceLock<Instant>,
+    /// Whether apply version 2 is in force.
+    pub(crate) is_upgraded: AtomicBool,
+    catalog: RwLock<Arc<Catalog>>,
 }
 
 /// The current leader and the replication status of its followers.
@@ -69,8 +79,28 @@ impl Status {
         let no = || AtomicBool::new(false);
         let (is_ready, is_rejoining, is_stopping) = (no(), no(), no());
         let (quorum_state, led_by) = (AtomicU8::new(READ_ONLY), AtomicU32::new(0));
-        let leadership = Mutex::default();
-        Self { started: Instant::now(), is_ready, is_rejoining, is_stopping, quorum_state, led_by, leadership }
+        let (leadership, first_led_at, is_upgraded, catalog) = Default::default();
+        Self {
+            started: Instant::now(),
+            is_ready,
+            is_rejoining,
+            is_stopping,
+            quorum_state,
+            led_by,
+            leadership,
+            first_led_at,
+            is_upgraded,
+            catalog,
+        }
+    }
+
+    /// The catalog that the shard loop last published.
+    pub(crate) fn catalog(&self) -> Arc<Catalog> {
+        Arc::clone(&self.catalog.read().unwrap_or_else(PoisonError::into_inner))
+    }
+
+    pub(crate) fn set_catalog(&self, catalog: Arc<Catalog>) {
+        *self.catalog.write().unwrap_or_else(PoisonError::into_inner) = catalog;
     }
 
     /// The leadership status that the shard loop last published.
@@ -80,6 +110,9 @@ impl Status {
 
     /// Publishes the leadership status.
     pub(crate) fn tell_leadership(&self, leadership: LeadershipStatus, is_leader: bool) {
+        if leadership.leader.is_some() {
+            self.first_led_at.get_or_init(Instant::now);
+        }
         let elsewhere = leadership.leader.filter(|_| !is_leader);
         self.led_by.store(elsewhere.map_or(0, |leader| u32::from(leader.get()) + 1), Ordering::Relaxed);
         *self.leadership.lock().unwrap_or_else(PoisonError::into_inner) = leadership;
@@ -99,11 +132,15 @@ impl Shared {
         let permits = usize::try_from(config.receive_budget_bytes).unwrap_or(usize::MAX).min(Semaphore::MAX_PERMITS);
         let receive_budget = Arc::new(Semaphore::new(permits));
         let piles = Arc::new(Piles::new(usize::try_from(config.send_budget_bytes).unwrap_or(usize::MAX)));
+        let (stop, stopping) = watch::channel(false);
+        let backend = Arc::new(LoopBackend::new(events.clone(), Arc::clone(&status), stopping));
+        let access = Access::new(config.tokens.clone(), config.users.clone());
         Self {
             events,
             last_connection: AtomicU64::new(0),
             clock: NodeClock,
-            access: Arc::new(Access::new(config.tokens.clone(), config.users.clone())),
+            queue: Arc::new(Queue::new(backend, access, config.limits)),
+            stop,
             receive_budget,
             timeouts: config.timeouts,
             piles,

@@ -13,29 +13,41 @@ use crate::state::{PARTITIONS_MAX, PATH_PARTITIONS_MAX, State, Topic, topic_of};
 use mortarmq_types::TopicIncarnation;
 use std::sync::Arc;
 
-pub(super) fn apply(state: &mut State, change: &ChangeTopic) -> Outcome {
-    let Some(topic) = state.topics.get(&change.topic) else { return Outcome::Refused(Refusal::UnknownTopic) };
-    if let Err(refusal) = check(topic, &change.settings) {
-        return Outcome::Refused(refusal);
-    }
-    let (have, dead_letters) = (topic.partitions.len(), state.dead_letters_of(change.topic));
-    let wanted = change.settings.get(Setting::Partitions).map_or(have, |count| usize::try_from(count).unwrap_or(have));
-    // The dead-letter topic grows too, so the groups of both topics count.
-    let groups = topic.counted_paths() + dead_letters.map_or(0, |id| state.topics[&id].counted_paths());
-    if let Err(refusal) = check_room(state, groups, wanted - have) {
-        return Outcome::Refused(refusal);
-    }
-    let topic = topic_of(&mut state.topics, change.topic).expect("looked up above");
-    topic.settings.change(&change.settings);
-    state.partitions_total += wanted - have;
-    grow(state, change.topic, wanted);
-    if let Some(dead_letters) = dead_letters {
-        grow(state, dead_letters, wanted);
+pub(super) fn apply(state: &mut State, wanted: &ChangeTopic) -> Outcome {
+    match check(state, wanted) {
+        Ok(partitions) => change(state, wanted, partitions),
+        Err(refusal) => return Outcome::Refused(refusal),
     }
     Outcome::Changed
 }
 
-fn check(topic: &Topic, patch: &SettingsPatch) -> Result<(), Refusal> {
+/// Validates a change, and returns the partition count after it.
+pub(super) fn check(state: &State, change: &ChangeTopic) -> Result<usize, Refusal> {
+    let topic = state.topics.get(&change.topic).ok_or(Refusal::UnknownTopic)?;
+    check_settings(topic, &change.settings)?;
+    let have = topic.partitions.len();
+    let wanted = change.settings.get(Setting::Partitions).map_or(have, |count| usize::try_from(count).unwrap_or(have));
+    check_room(state, groups(state, change.topic), wanted - have)?;
+    Ok(wanted)
+}
+
+/// The number of groups that gain a partition when the topic does. Its dead-letter topic grows too, so those groups count.
+pub(super) fn groups(state: &State, topic: TopicIncarnation) -> usize {
+    [Some(topic), state.dead_letters_of(topic)].into_iter().flatten().map(|id| state.topics[&id].counted_paths()).sum()
+}
+
+/// Applies a change that [`check`] has accepted.
+pub(super) fn change(state: &mut State, change: &ChangeTopic, partitions: usize) {
+    let topic = topic_of(&mut state.topics, change.topic).expect("looked up by the check");
+    topic.settings.change(&change.settings);
+    state.partitions_total += partitions - topic.partitions.len();
+    grow(state, change.topic, partitions);
+    if let Some(dead_letters) = state.dead_letters_of(change.topic) {
+        grow(state, dead_letters, partitions);
+    }
+}
+
+fn check_settings(topic: &Topic, patch: &SettingsPatch) -> Result<(), Refusal> {
     if let Some((fixed, _)) = patch.values.iter().find(|(setting, _)| setting.is_fixed()) {
         return Err(Refusal::Fixed { key: fixed.key() });
     }

@@ -31,17 +31,23 @@ pub(super) fn add(state: &mut State, create: CreateGroup) -> Result<PathId, Refu
     if topic.holds_dead_letters() && create.settings.get(Setting::MaxAttempts).is_some_and(|attempts| attempts != 0) {
         return Err(Refusal::DeadLetterAttempts);
     }
-    if state.paths_total >= PATHS_MAX {
-        return Err(Refusal::CatalogQuota { what: "groups", limit: PATHS_MAX });
-    }
-    if state.path_partitions_total + topic.partitions.len() > PATH_PARTITIONS_MAX {
-        return Err(Refusal::CatalogQuota { what: "group partitions", limit: PATH_PARTITIONS_MAX });
-    }
+    check_room(state, topic.partitions.len())?;
     let kept = |number: usize| topic.partitions[number].kept.first_seq;
     let partition = |number| PathPartition::kept(start(&create.start, topic, number), kept(number));
     let partitions = PathPartitions::new((0..topic.partitions.len()).map(partition));
     let settings = GroupSettings::new(&topic.settings, &create.settings);
     Ok(insert(state, create.topic, create.group, settings, partitions))
+}
+
+/// Checks that the catalog can take one more group, and this many group partitions.
+pub(super) fn check_room(state: &State, partitions: usize) -> Result<(), Refusal> {
+    if state.paths_total >= PATHS_MAX {
+        return Err(Refusal::CatalogQuota { what: "groups", limit: PATHS_MAX });
+    }
+    if state.path_partitions_total + partitions > PATH_PARTITIONS_MAX {
+        return Err(Refusal::CatalogQuota { what: "group partitions", limit: PATH_PARTITIONS_MAX });
+    }
+    Ok(())
 }
 
 /// Adds a group to an existing topic, without validation.

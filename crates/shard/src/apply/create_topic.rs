@@ -1,5 +1,6 @@
 //! `CreateTopic`: creates a topic or, if it exists, compares the given settings with its current ones.
 
+use crate::catalog::Listing;
 use crate::command::CreateTopic;
 use crate::idempotency::Keys;
 use crate::names::check_name;
@@ -7,7 +8,7 @@ use crate::outcome::{Outcome, Refusal};
 use crate::producer::Producers;
 use crate::retention::Kept;
 use crate::schedule::Schedule;
-use crate::settings::{Setting, TopicSettings};
+use crate::settings::TopicSettings;
 use crate::state::index_window::IndexWindow;
 use crate::state::{PARTITIONS_MAX, PartitionState, State, Topic};
 use imbl::OrdMap;
@@ -18,35 +19,40 @@ use std::sync::Arc;
 /// The index entries cached per partition: the number of messages that a group may pass over by default.
 pub(super) const FACTS_MAX: usize = 65_536;
 
-pub(super) fn apply(state: &mut State, create: CreateTopic) -> Outcome {
-    if let Err(error) = check_name(&create.name) {
-        return Outcome::Refused(Refusal::Name(error));
-    }
-    let lower = create.name.to_ascii_lowercase();
-    if let Some(incarnation) = state.names.get(&lower) {
-        let topic = &state.topics[incarnation];
-        if topic.name != create.name {
-            return Outcome::Refused(Refusal::NameCase { existing: topic.name.clone() });
-        }
+pub(super) fn apply(state: &mut State, create: CreateTopic) -> Result<Outcome, Refusal> {
+    if let Some(incarnation) = find(state, &create.name)? {
+        let topic = &state.topics[&incarnation];
         let differences = create.settings.differences(|setting| topic.settings.get(setting));
         if !differences.is_empty() {
-            return Outcome::Refused(Refusal::TopicMismatch { differences });
+            return Err(Refusal::TopicMismatch { differences });
         }
-        return Outcome::TopicDeclared { topic: *incarnation, partitions: count(topic), existed: true };
+        return Ok(Outcome::TopicDeclared { topic: incarnation, partitions: count(topic), existed: true });
     }
     let settings = TopicSettings::new(&state.defaults().settings, &create.settings);
-    let partitions = usize::try_from(settings.get(Setting::Partitions)).expect("at most 1024 partitions");
-    if state.partitions_total + partitions > PARTITIONS_MAX {
-        return Outcome::Refused(Refusal::CatalogQuota { what: "partitions", limit: PARTITIONS_MAX });
+    let topic = add(state, create.name, settings)?;
+    Ok(Outcome::TopicDeclared { topic, partitions: count(&state.topics[&topic]), existed: false })
+}
+
+/// Validates the name of a new topic, and returns the topic that already has it.
+pub(super) fn find(state: &State, name: &str) -> Result<Option<TopicIncarnation>, Refusal> {
+    check_name(name).map_err(Refusal::Name)?;
+    let Some(incarnation) = state.names.get(&name.to_ascii_lowercase()) else { return Ok(None) };
+    let existing = &state.topics[incarnation].name;
+    if existing == name { Ok(Some(*incarnation)) } else { Err(Refusal::NameCase { existing: existing.clone() }) }
+}
+
+/// Creates a topic that [`find`] did not find, if the partition limit allows it.
+pub(super) fn add(state: &mut State, name: String, settings: TopicSettings) -> Result<TopicIncarnation, Refusal> {
+    if state.partitions_total + settings.partitions() > PARTITIONS_MAX {
+        return Err(Refusal::CatalogQuota { what: "partitions", limit: PARTITIONS_MAX });
     }
-    state.partitions_total += partitions;
-    let topic = insert(state, create.name, settings);
-    Outcome::TopicDeclared { topic, partitions: count(&state.topics[&topic]), existed: false }
+    state.partitions_total += settings.partitions();
+    Ok(insert(state, name, settings))
 }
 
 /// Creates a topic whose name and settings are already validated.
 pub(super) fn insert(state: &mut State, name: String, settings: TopicSettings) -> TopicIncarnation {
-    let partitions = usize::try_from(settings.get(Setting::Partitions)).expect("at most 1024 partitions");
+    let partitions = settings.partitions();
     state.last_topic = state.last_topic.next();
     // All partitions share one empty state. Each gets its own copy with its first message.
     let empty = Arc::new(empty_partition(FACTS_MAX));
@@ -62,7 +68,9 @@ pub(super) fn insert(state: &mut State, name: String, settings: TopicSettings) -
         round_robin: 0,
         facts: 0,
         delayed: 0,
+        schema_version: 0,
     };
+    Arc::make_mut(&mut state.catalog).list(topic.name.clone(), Listing { id: state.last_topic, ..Listing::default() });
     state.names.insert(topic.name.to_ascii_lowercase(), state.last_topic);
     state.topics.insert(state.last_topic, Arc::new(topic));
     state.last_topic

@@ -1,5 +1,5 @@
-//! `DeleteTopic`: deletes one incarnation of a topic, with its paths and dead letters. The name can be reused immediately for a
-//! new incarnation.
+//! `DeleteTopic` and `DeleteIncarnation`: delete a topic with its groups and dead letters. The name can be reused immediately
+//! for a new incarnation.
 //!
 //! Deletion is one step regardless of size: from this command on, nothing of the topic is visible, counted or due. Its memory is
 //! freed incrementally afterwards (see [`crate::state::paths`]).
@@ -11,10 +11,15 @@ use crate::state::State;
 use mortarmq_types::TopicIncarnation;
 
 pub(super) fn apply(state: &mut State, name: &str, effects: &mut Vec<Effect>) -> Outcome {
-    let Some((incarnation, topic)) = state.topic_by_name(name) else {
-        return Outcome::TopicDeleted { topic: None };
-    };
-    if is_reserved(name) {
+    match state.topic_by_name(name) {
+        Some((incarnation, _)) => apply_to(state, incarnation, effects),
+        None => Outcome::TopicDeleted { topic: None },
+    }
+}
+
+pub(super) fn apply_to(state: &mut State, incarnation: TopicIncarnation, effects: &mut Vec<Effect>) -> Outcome {
+    let Some(topic) = state.topics.get(&incarnation) else { return Outcome::TopicDeleted { topic: None } };
+    if is_reserved(&topic.name) {
         return Outcome::Refused(Refusal::DeadLetterTopic);
     }
     let partitions = topic.partitions.len();

@@ -7,6 +7,7 @@ mod capacity;
 mod change_defaults;
 mod change_group;
 mod change_topic;
+mod change_user;
 mod create_group;
 mod create_topic;
 mod dead_letter;
@@ -24,6 +25,7 @@ mod moves;
 mod publish;
 mod pull_again;
 mod purge_path;
+mod queue;
 mod raise_apply_version;
 mod record;
 mod redrive;
@@ -149,16 +151,20 @@ impl Shard {
 
 fn run(state: &mut State, command: Command, effects: &mut Vec<Effect>) -> Outcome {
     match command {
-        // Publishes are the hot path and exist in every version, so they come before the version check.
+        // Publishes are the hot path, so they skip the version check. Nothing depends on it: under version 1, no topic has a schema.
         Command::Publish(publish) => publish::apply(state, publish, effects),
         Command::PublishBatch(batch) => publish::apply_batch(state, batch, effects),
         _ if let Some(refusal) = refusal_for_version(state, &command) => Outcome::Refused(refusal),
         Command::SetDefaults(defaults) => set_defaults::apply(state, defaults, effects),
-        Command::CreateTopic(create) => create_topic::apply(state, create),
+        Command::CreateTopic(create) => create_topic::apply(state, create).unwrap_or_else(Outcome::Refused),
         Command::DeleteTopic { name } => delete_topic::apply(state, &name, effects),
         Command::JoinGroup(join) => join_group::apply(state, join),
         Command::EndMember(end) => end_member::apply(state, end, effects),
         Command::CreateGroup(create) => create_group::apply(state, create),
+        Command::CreateQueue(create) => queue::create(state, create).unwrap_or_else(Outcome::Refused),
+        Command::ChangeQueue(change) => queue::change(state, change, effects).unwrap_or_else(Outcome::Refused),
+        Command::DeleteIncarnation { topic } => delete_topic::apply_to(state, topic, effects),
+        Command::ChangeUser(change) => change_user::apply(state, change).unwrap_or_else(Outcome::Refused),
         Command::Deliver(deliver) => match deliver.grant {
             Grant::Push { .. } | Grant::Pull { .. } => deliver::apply(state, &deliver, effects),
             Grant::Take(take) => take::apply(state, &deliver, take, effects),

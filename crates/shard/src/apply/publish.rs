@@ -153,8 +153,12 @@ impl<'a> Admission<'a> {
 
     fn check_target(&self, record: &PublishRecord) -> Result<(), Refusal> {
         let partitions = u16::try_from(self.topic.partitions.len()).expect("at most 1024 partitions");
-        if self.requested != Partition::ANY && self.requested.get() >= partitions {
-            return Err(Refusal::UnknownPartition { requested: self.requested, partitions });
+        let requested = record.partition.unwrap_or(self.requested);
+        if requested != Partition::ANY && requested.get() >= partitions {
+            return Err(Refusal::UnknownPartition { requested, partitions });
+        }
+        if record.schema_version != self.topic.schema_version {
+            return Err(Refusal::SchemaVersion { found: record.schema_version, current: self.topic.schema_version });
         }
         let limit = self.topic.settings.get(Setting::MaxMessageBytes);
         if u64::from(record.value_bytes) > limit {
@@ -277,8 +281,9 @@ impl<'a> Admission<'a> {
 
     /// Chooses the partition: the requested one, else by key, else by idempotency key, else round-robin.
     fn place(&self, record: &PublishRecord, round_robin: &mut u64) -> Partition {
-        if self.requested != Partition::ANY {
-            return self.requested;
+        let requested = record.partition.unwrap_or(self.requested);
+        if requested != Partition::ANY {
+            return requested;
         }
         let partitions = self.topic.partitions.len() as u64;
         let number = match record.idempotency_key {

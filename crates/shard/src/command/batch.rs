@@ -41,6 +41,10 @@ pub(super) const KIND_CHANGE_GROUP: u8 = 18;
 pub(super) const KIND_CHANGE_DEFAULTS: u8 = 19;
 pub(super) const KIND_RAISE_APPLY_VERSION: u8 = 20;
 pub(super) const KIND_CREATE_GROUP: u8 = 21;
+pub(super) const KIND_CREATE_QUEUE: u8 = 22;
+pub(super) const KIND_CHANGE_QUEUE: u8 = 23;
+pub(super) const KIND_DELETE_INCARNATION: u8 = 24;
+pub(super) const KIND_CHANGE_USER: u8 = 25;
 
 const HEADER_BYTES: usize = 1 + 4 + 8 + 8 + 8;
 

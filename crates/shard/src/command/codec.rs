@@ -1,16 +1,17 @@
 //! Encoding and decoding of commands. Decoding checks every length and range and never panics.
 
 use super::batch::{
-    KIND_CHANGE_DEFAULTS, KIND_CHANGE_GROUP, KIND_CHANGE_TOPIC, KIND_CREATE_GROUP, KIND_CREATE_TOPIC,
-    KIND_DELETE_GROUP, KIND_DELETE_TOPIC, KIND_DELIVER, KIND_DROP_DEAD, KIND_END_MEMBER, KIND_JOIN_GROUP, KIND_PUBLISH,
-    KIND_PUBLISH_BATCH, KIND_PURGE_PATH, KIND_RAISE_APPLY_VERSION, KIND_REDRIVE, KIND_RESUME_MEMBER, KIND_SEEK_PATH,
-    KIND_SET_DEFAULTS, KIND_SETTLE, KIND_TRIM, close_command, open_command,
+    KIND_CHANGE_DEFAULTS, KIND_CHANGE_GROUP, KIND_CHANGE_QUEUE, KIND_CHANGE_TOPIC, KIND_CHANGE_USER, KIND_CREATE_GROUP,
+    KIND_CREATE_QUEUE, KIND_CREATE_TOPIC, KIND_DELETE_GROUP, KIND_DELETE_INCARNATION, KIND_DELETE_TOPIC, KIND_DELIVER,
+    KIND_DROP_DEAD, KIND_END_MEMBER, KIND_JOIN_GROUP, KIND_PUBLISH, KIND_PUBLISH_BATCH, KIND_PURGE_PATH,
+    KIND_RAISE_APPLY_VERSION, KIND_REDRIVE, KIND_RESUME_MEMBER, KIND_SEEK_PATH, KIND_SET_DEFAULTS, KIND_SETTLE,
+    KIND_TRIM, close_command, open_command,
 };
 use super::deliver::{get_deliver, put_deliver};
 use super::settle::{get_settle, put_settle};
 use super::{
     ChangeGroup, ChangeTopic, Command, CreateGroup, CreateTopic, EndMember, ITEMS_MAX, JoinGroup, ResumeMember,
-    SeekTarget, StartPolicy, Trim, dead_letters, publish,
+    SeekTarget, StartPolicy, Trim, catalog, dead_letters, publish,
 };
 use crate::defaults::{DefaultKey, Defaults, DefaultsPatch};
 use crate::settings::{LEASE_MAX_MS, Setting, SettingsPatch, TopicSettings};
@@ -106,6 +107,10 @@ pub(super) fn encode(out: &mut BytesMut, command: &Command) {
         Command::CreateGroup(create) => framed(out, KIND_CREATE_GROUP, |out| {
             put_group(out, create.topic, &create.group, &create.settings, &create.start);
         }),
+        Command::CreateQueue(create) => framed(out, KIND_CREATE_QUEUE, |out| catalog::put_create_queue(out, create)),
+        Command::ChangeQueue(change) => framed(out, KIND_CHANGE_QUEUE, |out| catalog::put_change_queue(out, change)),
+        Command::DeleteIncarnation { topic } => framed(out, KIND_DELETE_INCARNATION, |out| out.put_u64(topic.get())),
+        Command::ChangeUser(change) => framed(out, KIND_CHANGE_USER, |out| catalog::put_change_user(out, change)),
     }
 }
 
@@ -154,6 +159,10 @@ pub(super) fn decode(bytes: Bytes) -> Result<Command, CommandError> {
         KIND_CHANGE_DEFAULTS => Command::ChangeDefaults(get_defaults_patch(&mut fields)?),
         KIND_RAISE_APPLY_VERSION => Command::RaiseApplyVersion { version: fields.u32()? },
         KIND_CREATE_GROUP => Command::CreateGroup(get_group(&mut fields)?),
+        KIND_CREATE_QUEUE => Command::CreateQueue(catalog::get_create_queue(&mut fields)?),
+        KIND_CHANGE_QUEUE => Command::ChangeQueue(catalog::get_change_queue(&mut fields)?),
+        KIND_DELETE_INCARNATION => Command::DeleteIncarnation { topic: TopicIncarnation::new(fields.u64()?) },
+        KIND_CHANGE_USER => Command::ChangeUser(catalog::get_change_user(&mut fields)?),
         found => return Err(CommandError::UnknownKind { found }),
     };
     if fields.is_empty() { Ok(command) } else { Err(CommandError::TrailingBytes) }
@@ -246,7 +255,7 @@ pub(super) fn put_text(out: &mut BytesMut, text: &str) {
     out.put_slice(&text.as_bytes()[..end]);
 }
 
-fn put_settings(out: &mut BytesMut, patch: &SettingsPatch) {
+pub(super) fn put_settings(out: &mut BytesMut, patch: &SettingsPatch) {
     out.put_u8(u8::try_from(patch.values.len()).expect("each setting is named at most once"));
     for (setting, value) in &patch.values {
         out.put_u8(*setting as u8);
@@ -254,7 +263,7 @@ fn put_settings(out: &mut BytesMut, patch: &SettingsPatch) {
     }
 }
 
-fn get_settings(fields: &mut Fields) -> Result<SettingsPatch, CommandError> {
+pub(super) fn get_settings(fields: &mut Fields) -> Result<SettingsPatch, CommandError> {
     let count = usize::from(fields.u8()?);
     let mut patch = SettingsPatch::default();
     for _ in 0..count {

@@ -5,6 +5,7 @@
 //! command or a [`CommandError`]; any command that decodes applies without a panic.
 
 pub mod batch;
+mod catalog;
 pub mod codec;
 pub mod dead_letters;
 mod deliver;
@@ -18,6 +19,7 @@ use bytes::Bytes;
 use mortarmq_types::{KeyHash, MemberId, Partition, PathId, ProducerId, ProducerSeq, Seq, TopicIncarnation};
 
 pub use batch::{Batch, BatchBuilder, BatchTime};
+pub use catalog::{ChangeQueue, ChangeUser, CreateQueue, NextSchema, UserChange};
 pub use codec::CommandError;
 pub use dead_letters::{DeadLetter, DropDead, Redrive};
 pub use deliver::{Deliver, Grant, IndexRange, Take};
@@ -94,6 +96,17 @@ pub enum Command {
     },
     /// Creates a group without a member, unless it exists. Needs apply version 2.
     CreateGroup(CreateGroup),
+    /// Creates a topic with its owner, schema and queue. Needs apply version 2.
+    CreateQueue(CreateQueue),
+    /// Changes a topic, its queue and its schema together. Needs apply version 2.
+    ChangeQueue(ChangeQueue),
+    /// Deletes one incarnation of a topic, and not a later one with its name. Needs apply version 2.
+    DeleteIncarnation {
+        /// The topic.
+        topic: TopicIncarnation,
+    },
+    /// Creates, changes or deletes a user. Needs apply version 2.
+    ChangeUser(ChangeUser),
 }
 
 impl Command {
@@ -103,7 +116,14 @@ impl Command {
     pub fn apply_version(&self) -> u32 {
         let is_timed = |item: &SettleItem| matches!(item.kind, SettleKind::ExtendFor { .. });
         match self {
-            Self::CreateGroup(_) | Self::Deliver(Deliver { grant: Grant::Take(_), .. }) => 2,
+            Self::CreateGroup(_)
+            | Self::CreateQueue(_)
+            | Self::ChangeQueue(_)
+            | Self::DeleteIncarnation { .. }
+            | Self::ChangeUser(_)
+            | Self::Deliver(Deliver { grant: Grant::Take(_), .. }) => 2,
+            Self::Publish(publish) if publish.record.is_of_version_2() => 2,
+            Self::PublishBatch(batch) if batch.records.iter().any(PublishRecord::is_of_version_2) => 2,
             Self::Settle(settle) if settle.items.iter().any(is_timed) => 2,
             Self::SetDefaults(_)
             | Self::CreateTopic(_)
@@ -137,6 +157,7 @@ impl Command {
             Self::JoinGroup(_) | Self::CreateGroup(_) => all + 5,
             // The partitions of the topic and of its dead-letter topic.
             Self::ChangeTopic(_) => 2 * all,
+            Self::CreateQueue(_) | Self::ChangeQueue(_) => 3 * all + 5,
             Self::Publish(_) => OF_A_MESSAGE,
             Self::PublishBatch(batch) => OF_A_MESSAGE * batch.records.len(),
             // Per message: the group's partition state, its timer and the entry. A lease that expires at once also costs a settle.
@@ -150,6 +171,8 @@ impl Command {
             Self::SetDefaults(_)
             | Self::CreateTopic(_)
             | Self::DeleteTopic { .. }
+            | Self::DeleteIncarnation { .. }
+            | Self::ChangeUser(_)
             | Self::EndMember(_)
             | Self::DeleteGroup { .. }
             | Self::ResumeMember(_)
@@ -162,7 +185,7 @@ impl Command {
 }
 
 /// The position that a seek moves a group to.
-#[derive(Clone, Debug, PartialEq, Eq)]
+#[derive(Clone, Debug, PartialEq, Eq, serde::Deserialize, serde::Serialize)]
 pub enum SeekTarget {
     /// The earliest retained message, in all partitions.
     Earliest,
@@ -253,8 +276,18 @@ pub struct PublishRecord {
     pub times: Times,
     /// The key that deduplicates the message, if any.
     pub idempotency_key: Option<IdempotencyKey>,
+    /// See [`PublishExtras::partition`].
+    pub partition: Option<Partition>,
+    /// See [`PublishExtras::schema_version`].
+    pub schema_version: u32,
     /// The encoded record (see [`crate::record`]).
     pub record: Bytes,
+}
+
+impl PublishRecord {
+    const fn is_of_version_2(&self) -> bool {
+        self.partition.is_some() || self.schema_version != 0
+    }
 }
 
 /// The optional parameters of a publish.
@@ -264,6 +297,11 @@ pub struct PublishExtras {
     pub times: Times,
     /// The key that deduplicates the message, if any.
     pub idempotency_key: Option<IdempotencyKey>,
+    /// The message's own partition, which overrides that of its batch. Needs apply version 2.
+    pub partition: Option<Partition>,
+    /// The schema version that validated the message, which must still be the topic's; 0 for none. Other values need apply
+    /// version 2.
+    pub schema_version: u32,
 }
 
 /// A message's delay and TTL, measured from when it is stored.

@@ -12,7 +12,7 @@ use bytes::{BufMut, Bytes, BytesMut};
 use mortarmq_types::{KeyHash, Partition, ProducerId, ProducerSeq, TopicIncarnation};
 
 /// Encoded publishes of one topic, in the order in which they were sent.
-#[derive(Clone, Debug)]
+#[derive(Clone, Debug, serde::Deserialize, serde::Serialize)]
 pub struct PublishRun {
     /// The topic of all the publishes.
     pub topic: TopicIncarnation,
@@ -198,15 +198,15 @@ fn put_target(out: &mut BytesMut, topic: TopicIncarnation, requested: Partition,
 }
 
 /// Layout: producer_seq u64, key_hash u64, content_hash u64, payload_bytes u32, value_bytes u32, record (u32 length), flags
-/// u8, then delay_ms u64 if bit 0 is set, ttl_ms u64 if bit 1 is, and the idempotency key's hash (16 bytes) if bit 2 is.
-/// A delay or TTL of 0 is omitted.
+/// u8, then delay_ms u64 if bit 0 is set, ttl_ms u64 if bit 1 is, the idempotency key's hash (16 bytes) if bit 2 is,
+/// partition u16 if bit 3 is, and schema_version u32 if bit 4 is. A delay, TTL or schema version of 0 is omitted.
 fn put_record(
     out: &mut BytesMut,
     (payload_bytes, value_bytes): (u32, u32),
     record: &NewRecord<'_>,
     asked: PublishExtras,
 ) {
-    let PublishExtras { times, idempotency_key } = asked;
+    let PublishExtras { times, idempotency_key, partition, schema_version } = asked;
     out.put_u64(record.producer_seq.get());
     let hashes_at = out.len();
     out.put_u64(0);
@@ -221,16 +221,26 @@ fn put_record(
     out[length_at..length_at + 4].copy_from_slice(&summary.record_bytes.to_be_bytes());
     let given = [(FLAG_DELAY, times.delay_ms), (FLAG_TTL, times.ttl_ms)].into_iter().filter(|(_, ms)| *ms != 0);
     let flags: u8 = given.clone().map(|(flag, _)| flag).sum();
-    out.put_u8(flags | if idempotency_key.is_some() { FLAG_KEY } else { 0 });
+    let flag = |is_set: bool, flag: u8| if is_set { flag } else { 0 };
+    let of_version_2 = flag(partition.is_some(), FLAG_PARTITION) | flag(schema_version != 0, FLAG_SCHEMA);
+    out.put_u8(flags | flag(idempotency_key.is_some(), FLAG_KEY) | of_version_2);
     given.for_each(|(_, ms)| out.put_u64(ms));
     if let Some(key) = idempotency_key {
         out.put_u128(key.get());
+    }
+    if let Some(partition) = partition {
+        out.put_u16(partition.get());
+    }
+    if schema_version != 0 {
+        out.put_u32(schema_version);
     }
 }
 
 const FLAG_DELAY: u8 = 1;
 const FLAG_TTL: u8 = 2;
 const FLAG_KEY: u8 = 4;
+const FLAG_PARTITION: u8 = 8;
+const FLAG_SCHEMA: u8 = 16;
 
 pub(super) fn decode_publish(fields: &mut Fields) -> Result<Publish, CommandError> {
     Ok(Publish {
@@ -257,7 +267,7 @@ fn decode_record(fields: &mut Fields) -> Result<PublishRecord, CommandError> {
     let (producer_seq, key_hash) = (ProducerSeq::new(fields.u64()?), KeyHash::new(fields.u64()?));
     let (content_hash, payload_bytes, value_bytes) = (fields.u64()?, fields.u32()?, fields.u32()?);
     let record = fields.long_bytes()?;
-    let PublishExtras { times, idempotency_key } = decode_asked(fields)?;
+    let PublishExtras { times, idempotency_key, partition, schema_version } = decode_asked(fields)?;
     Ok(PublishRecord {
         producer_seq,
         key_hash,
@@ -266,13 +276,18 @@ fn decode_record(fields: &mut Fields) -> Result<PublishRecord, CommandError> {
         value_bytes,
         times,
         idempotency_key,
+        partition,
+        schema_version,
         record,
     })
 }
 
 fn decode_asked(fields: &mut Fields) -> Result<PublishExtras, CommandError> {
     let flags = fields.u8()?;
-    if flags & !(FLAG_DELAY | FLAG_TTL | FLAG_KEY) != 0 {
+    if flags == 0 {
+        return Ok(PublishExtras::default());
+    }
+    if flags & !(FLAG_DELAY | FLAG_TTL | FLAG_KEY | FLAG_PARTITION | FLAG_SCHEMA) != 0 {
         return Err(CommandError::Field { field: "flags", found: u64::from(flags) });
     }
     let mut given = |flag, field| match flags & flag {
@@ -287,5 +302,12 @@ fn decode_asked(fields: &mut Fields) -> Result<PublishExtras, CommandError> {
         0 => None,
         _ => Some(IdempotencyKey::new(u128::from(fields.u64()?) << 64 | u128::from(fields.u64()?))),
     };
-    Ok(PublishExtras { times, idempotency_key })
+    let partition = if flags & FLAG_PARTITION == 0 { None } else { Some(Partition::new(fields.u16()?)) };
+    let schema_version = match flags & FLAG_SCHEMA {
+        0 => 0,
+        _ => Some(fields.u32()?)
+            .filter(|version| *version != 0)
+            .ok_or(CommandError::Field { field: "schema_version", found: 0 })?,
+    };
+    Ok(PublishExtras { times, idempotency_key, partition, schema_version })
 }

@@ -30,7 +30,7 @@ pub struct SettleItem {
 }
 
 /// The action that a settle applies to its deliveries.
-#[derive(Clone, Debug, PartialEq, Eq)]
+#[derive(Clone, Debug, PartialEq, Eq, serde::Deserialize, serde::Serialize)]
 pub enum SettleKind {
     /// Finishes the message: it is never delivered again.
     Ack,

@@ -50,6 +50,11 @@ pub(super) struct Head {
 }
 
 impl Head {
+    /// The version of the layout in which this state is written.
+    pub(super) fn layout_version(&self) -> u8 {
+        if self.defaults.as_ref().is_some_and(|defaults| defaults.apply_version >= 2) { 2 } else { 1 }
+    }
+
     pub(super) fn of(state: &State) -> Self {
         Self {
             commit_index: state.commit_index,

@@ -20,6 +20,8 @@ pub enum Section {
     Path(PathId),
     /// A group's state in one partition.
     PathPartition(PathId, Partition),
+    /// Owners, schemas and users.
+    Catalog,
 }
 
 impl std::fmt::Display for Section {
@@ -31,6 +33,7 @@ impl std::fmt::Display for Section {
             Self::Producers(topic) => write!(formatter, "the producers of topic {}", topic.to_hex()),
             Self::Path(path) => write!(formatter, "group {path}"),
             Self::PathPartition(path, number) => write!(formatter, "partition {number} of group {path}"),
+            Self::Catalog => write!(formatter, "the catalog"),
         }
     }
 }
@@ -141,6 +144,7 @@ impl Section {
             Self::Producers(topic) => (4, topic.get(), 0),
             Self::Path(path) => (5, path.get(), 0),
             Self::PathPartition(path, number) => (6, path.get(), number.get()),
+            Self::Catalog => (7, 0, 0),
         };
         let mut tag = [kind; TAG_BYTES];
         tag[1..9].copy_from_slice(&u64::to_be_bytes(owner));
@@ -166,6 +170,8 @@ pub(super) fn put(out: &mut BytesMut, section: Section, fill: impl FnOnce(&mut B
 pub(super) struct Reader {
     bytes: Bytes,
     offset: u64,
+    /// The layout version.
+    pub(super) version: u8,
 }
 
 impl Reader {
@@ -176,7 +182,7 @@ impl Reader {
         }
         bytes.advance(SNAPSHOT_MAGIC.len());
         match bytes.try_get_u8() {
-            Ok(SNAPSHOT_VERSION) => Ok(Self { bytes, offset: SNAPSHOT_MAGIC.len() as u64 + 1 }),
+            Ok(version @ 1..=SNAPSHOT_VERSION) => Ok(Self { bytes, offset: SNAPSHOT_MAGIC.len() as u64 + 1, version }),
             Ok(found) => Err(SnapshotError::UnknownVersion { found }),
             Err(_) => Err(SnapshotError::NotAnImage),
         }
@@ -250,6 +256,16 @@ impl Body {
     /// Reads UTF-8 text with a u16 length prefix.
     pub(super) fn text(&mut self, field: &'static str) -> Result<String, SnapshotError> {
         let length = usize::from(self.u16()?);
+        self.text_of(field, length)
+    }
+
+    /// Reads UTF-8 text with a u64 length prefix.
+    pub(super) fn long_text(&mut self, field: &'static str) -> Result<String, SnapshotError> {
+        let length = self.count(field, 1)?;
+        self.text_of(field, length)
+    }
+
+    fn text_of(&mut self, field: &'static str, length: usize) -> Result<String, SnapshotError> {
         if length > self.bytes.len() {
             return Err(self.too_short());
         }
@@ -304,7 +320,7 @@ impl Body {
 
 /// Writes text of at most 65,535 bytes with a length prefix. It is only used for names, which are much shorter.
 pub(super) fn put_text(out: &mut BytesMut, text: &str) {
-    out.put_u16(u16::try_from(text.len()).expect("names have at most 200 bytes"));
+    out.put_u16(u16::try_from(text.len()).expect("the text came from a command, with a 16-bit length"));
     out.put_slice(text.as_bytes());
 }
 

@@ -91,6 +91,7 @@ pub(super) fn take(body: &mut Body, head: &Head) -> Result<Topic, SnapshotError>
         round_robin: body.u64_in("round_robin", 0, u64::from(partitions) - 1)?,
         facts: 0,
         delayed: 0,
+        schema_version: 0,
     })
 }
 

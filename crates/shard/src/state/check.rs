@@ -11,7 +11,11 @@ impl State {
     /// If an invariant is violated.
     pub fn check(&self) {
         assert_eq!(self.names.len(), self.topics.len(), "invariant 1");
+        assert_eq!(self.catalog.topics().len(), self.topics.len(), "catalog invariant 1");
+        self.catalog.check();
         for (incarnation, topic) in &self.topics {
+            let listed = self.catalog.topic(&topic.name).map(|listing| (listing.id, listing.schema_version()));
+            assert_eq!(listed, Some((*incarnation, topic.schema_version)), "catalog invariant 1");
             assert_eq!(self.names.get(&topic.name.to_ascii_lowercase()), Some(incarnation), "invariant 1");
             assert!(topic.paths.iter().all(|(_, path)| self.paths[path].topic == *incarnation), "invariant 1");
             topic.producers.check();

@@ -31,6 +31,7 @@ pub mod paths;
 pub(crate) mod pins;
 pub mod timers;
 
+use crate::catalog::Catalog;
 use crate::dead_letter::DEAD_LETTER_GROUP;
 use crate::idempotency::Keys;
 use crate::names::{dead_letter_name, source_name};
@@ -86,6 +87,8 @@ pub struct State {
     pub topics: BTreeMap<TopicIncarnation, Arc<Topic>>,
     /// Incarnations by lower-case name.
     pub names: BTreeMap<String, TopicIncarnation>,
+    /// Owners, schemas and users. The pointer changes whenever a shared catalog does.
+    pub catalog: Arc<Catalog>,
     /// Groups by id.
     pub paths: Paths,
     pub(crate) last_topic: TopicIncarnation,
@@ -136,6 +139,8 @@ pub struct Topic {
     pub(crate) facts: u64,
     /// The number of delayed messages in all partitions.
     pub(crate) delayed: u64,
+    /// A copy of its listing's schema version, which every publish checks.
+    pub(crate) schema_version: u32,
 }
 
 /// One partition of a topic.

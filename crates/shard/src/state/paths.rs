@@ -149,6 +149,7 @@ impl State {
     pub(crate) fn unlink(&mut self, id: TopicIncarnation) -> Arc<Topic> {
         let topic = self.topics.remove(&id).expect("invariant 1: a name refers to a topic");
         self.names.remove(&topic.name.to_ascii_lowercase());
+        Arc::make_mut(&mut self.catalog).unlist(&topic.name);
         let Entries { with_facts, run_ages, .. } = &mut self.entries;
         let remains = Remains {
             id,

@@ -151,7 +151,11 @@ impl Producer {
                 let payload_bytes = value_bytes + u32::try_from(key.len()).expect("small");
                 let idempotency_key = (self.identity == Identity::Keyed)
                     .then(|| IdempotencyKey::of(format!("m{}", sent.message).as_bytes()));
-                ((payload_bytes, value_bytes), record, PublishExtras { times: sent.times, idempotency_key })
+                (
+                    (payload_bytes, value_bytes),
+                    record,
+                    PublishExtras { times: sent.times, idempotency_key, ..PublishExtras::default() },
+                )
             })
             .collect();
         if is_batch {

@@ -205,6 +205,8 @@ impl World {
                 Output::SendPeer { to, message } => self.send_word(node, to, &PeerFrame::Log(message)),
                 Output::SendCatchUp { to, message } => self.send_word(node, to, &PeerFrame::CatchUp(message)),
                 Output::SendForward { to, message } => self.send_word(node, to, &PeerFrame::Forward(message)),
+                Output::SendCalls { to, frame } => self.send_word(node, to, &PeerFrame::Calls(frame)),
+                Output::Call { .. } => unreachable!("no simulated client makes calls"),
                 Output::Role { epoch, is_leader, .. } => {
                     self.trace.note(self.now_us, "role", &[node as u64, epoch.get(), u64::from(is_leader)]);
                     if is_leader {
@@ -281,6 +283,7 @@ impl World {
                 PeerFrame::Log(message) => ("in peer", message.from() >> 32),
                 PeerFrame::CatchUp(message) => ("in catch-up", message.from >> 32),
                 PeerFrame::Forward(message) => ("in forwarded", message.from >> 32),
+                PeerFrame::Calls(frame) => ("in calls", frame.from >> 32),
             },
             Input::HandOver => ("in hand over", 0),
             Input::StandAside => ("in stand aside", 0),

@@ -72,7 +72,8 @@ fn accepted(kind: Kind) -> String {
         | Kind::Tokens
         | Kind::Users
         | Kind::Peers
-        | Kind::Secret => String::new(),
+        | Kind::Secret
+        | Kind::Password => String::new(),
     }
 }
 
@@ -85,7 +86,7 @@ const fn value_name(kind: Kind) -> &'static str {
         Kind::File => "FILE",
         Kind::Flag => "BOOL",
         Kind::Word(..) => "NAME",
-        Kind::Secret => "SECRET",
+        Kind::Secret | Kind::Password => "SECRET",
         Kind::Tokens | Kind::Users | Kind::Origins | Kind::Peers => "JSON",
     }
 }

@@ -4,12 +4,13 @@ use mortarmq_admin_api::{DeadLetterInfo, Origin};
 use mortarmq_shard::dead_letter::DEAD_LETTER_GROUP;
 use mortarmq_shard::{Path, State};
 use mortarmq_types::{Seq, TopicIncarnation};
+use serde::{Deserialize, Serialize};
 
 use super::peek::PeekedMessage;
 use super::trace::standing_of;
 
 /// The dead letters of one partition, starting at the requested sequence.
-#[derive(Clone, Debug)]
+#[derive(Clone, Debug, Deserialize, Serialize)]
 pub struct DeadLettersView {
     /// The dead-letter topic's name.
     pub topic: String,
@@ -18,7 +19,7 @@ pub struct DeadLettersView {
 }
 
 /// One dead letter.
-#[derive(Clone, Debug)]
+#[derive(Clone, Debug, Deserialize, Serialize)]
 pub struct DeadLetterView {
     /// Why and where it failed.
     pub info: DeadLetterInfo,

@@ -2,9 +2,10 @@
 
 use bytes::Bytes;
 use mortarmq_shard::record::Record;
+use serde::{Deserialize, Serialize};
 
 /// The messages found, starting at the requested sequence.
-#[derive(Clone, Debug)]
+#[derive(Clone, Debug, Deserialize, Serialize)]
 pub struct PeekView {
     /// The topic's name.
     pub topic: String,
@@ -13,7 +14,7 @@ pub struct PeekView {
 }
 
 /// One stored message.
-#[derive(Clone, Debug)]
+#[derive(Clone, Debug, Deserialize, Serialize)]
 pub struct PeekedMessage {
     /// The partition.
     pub partition: u16,

@@ -1,12 +1,14 @@
 //! Builds `GET /v1/topics` and `GET /v1/topics/{topic}` from the state.
 
-use mortarmq_admin_api::{TopicPartitionView, TopicSummary, TopicView};
+use mortarmq_admin_api::{JsonText, TopicPartitionView, TopicSummary, TopicView};
+use mortarmq_shard::queue::{QUEUE_GROUP, queue_settings};
 use mortarmq_shard::settings::Scope;
-use mortarmq_shard::{Setting, State, Topic};
+use mortarmq_shard::{GroupSettings, Setting, SettingsPatch, State, Topic};
 use mortarmq_types::TopicIncarnation;
+use serde::{Deserialize, Serialize};
 
 /// All topics.
-#[derive(Clone, Debug, PartialEq, Eq)]
+#[derive(Clone, Debug, PartialEq, Eq, Deserialize, Serialize)]
 pub struct TopicsView {
     /// The topics, in creation order.
     pub topics: Vec<TopicSummary>,
@@ -23,7 +25,7 @@ pub(crate) fn kept_messages(topic: &Topic) -> u64 {
 }
 
 pub(crate) fn list(state: &State) -> TopicsView {
-    TopicsView { topics: state.topics.iter().map(|(id, topic)| summary(*id, topic)).collect() }
+    TopicsView { topics: state.topics.iter().map(|(id, topic)| summary(state, *id, topic)).collect() }
 }
 
 pub(crate) fn describe(state: &State, id: TopicIncarnation, topic: &Topic, leader: Option<u16>) -> TopicView {
@@ -33,7 +35,17 @@ pub(crate) fn describe(state: &State, id: TopicIncarnation, topic: &Topic, leade
         .map(|setting| (setting.key().to_owned(), setting.show(state.topic_setting(topic, *setting))))
         .collect();
     let partition_stats = (0..topic.partitions.len()).map(|number| partition(state, topic, number, leader)).collect();
-    TopicView { summary: summary(id, topic), settings, partition_stats }
+    let listing = state.catalog.topic(&topic.name).expect("every topic is in the catalog");
+    let (schema_version, schema) =
+        (listing.schema_version(), listing.schemas.last().map(|text| JsonText::from(&**text)));
+    TopicView {
+        summary: summary(state, id, topic),
+        settings,
+        schema_version,
+        schema,
+        partition_stats,
+        partial: leader.is_none(),
+    }
 }
 
 fn partition(state: &State, topic: &Topic, number: usize, leader: Option<u16>) -> TopicPartitionView {
@@ -46,10 +58,20 @@ fn partition(state: &State, topic: &Topic, number: usize, leader: Option<u16>) -
         last_seq: found.last_seq.get(),
         depth: depths.max().unwrap_or(0),
         size_bytes: found.kept_bytes(),
+        segments: found.kept_bytes().div_ceil(state.defaults().segment_max_bytes.max(1)).max(1),
+        oldest_offset: found.kept.first_seq.get() - 1,
+        next_offset: found.last_seq.get(),
+        high_watermark: found.last_seq.get(),
+        owner_node: leader.map(|leader| leader.to_string()).unwrap_or_default(),
+        status: if leader.is_some() { "ok" } else { "owner_unavailable" }.to_owned(),
+        owner_liveness: leader.is_none().then(|| "unknown".to_owned()),
     }
 }
 
-fn summary(id: TopicIncarnation, topic: &Topic) -> TopicSummary {
+fn summary(state: &State, id: TopicIncarnation, topic: &Topic) -> TopicSummary {
+    // Until the queue exists, report the settings that it will get.
+    let planned = || GroupSettings::new(&topic.settings, &queue_settings(&topic.settings, SettingsPatch::default()));
+    let queue = topic.paths.get(QUEUE_GROUP).map_or_else(planned, |path| state.paths[path].settings.clone());
     TopicSummary {
         name: topic.name.clone(),
         id: id.to_hex(),
@@ -57,5 +79,11 @@ fn summary(id: TopicIncarnation, topic: &Topic) -> TopicSummary {
         state: "active".to_owned(),
         created_epoch: topic.created_epoch.get(),
         created_at: topic.created_at.get() / 1000,
+        retention_ms: state.topic_setting(topic, Setting::RetentionMs),
+        visibility_timeout_ms: queue.get(Setting::LeaseMs),
+        max_in_flight_per_partition: queue.get(Setting::MaxInFlight),
+        max_acked_ahead_per_partition: queue.get(Setting::MaxAckedAhead),
+        owner: state.catalog.topic(&topic.name).and_then(|listing| listing.owner.clone()),
+        role: "standalone".to_owned(),
     }
 }

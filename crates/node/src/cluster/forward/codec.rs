@@ -226,6 +226,7 @@ fn put_request(out: &mut BytesMut, request: &Request) {
         | Request::Credit { .. }
         | Request::Pull { .. }
         | Request::Settle { .. }
+        | Request::SettleGroup { .. }
         | Request::Heartbeat { .. }) => panic!("{other:?} is not forwarded"),
     }
 }

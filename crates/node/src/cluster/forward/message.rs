@@ -61,6 +61,7 @@ pub(crate) fn forwardable(request: &Request) -> Option<bool> {
         | Request::Credit { .. }
         | Request::Pull { .. }
         | Request::Settle { .. }
+        | Request::SettleGroup { .. }
         | Request::Heartbeat { .. } => None,
     }
 }

@@ -204,7 +204,7 @@ impl RandomRun {
             Partition::ANY,
             sizes,
             &record(0, 0, &key, &body),
-            PublishExtras { times, idempotency_key },
+            PublishExtras { times, idempotency_key, ..PublishExtras::default() },
         );
         let expect = Expect::Publish { messages: vec![message], errors: Vec::new() };
         self.send(connection, Request::Publish(run.take().expect("one message")), vec![expect]);

@@ -314,6 +314,8 @@ impl Rig {
                 Output::GroupExpired { topic, group, dropped } => self.expired.push((topic, group, dropped)),
                 Output::SendPeer { .. }
                 | Output::SendForward { .. }
+                | Output::SendCalls { .. }
+                | Output::Call { .. }
                 | Output::SendCatchUp { .. }
                 | Output::CatchUp { .. }
                 | Output::Members { .. }

@@ -17,7 +17,7 @@ pub(crate) struct Taken {
     pub(crate) frames: usize,
     /// The total length of the trailing partial frame; 0 if there is none.
     pub(crate) pending_bytes: usize,
-    /// Whether input was left undecoded because too many requests are outstanding.
+    /// Whether input was left undecoded because too many requests are outstanding, or a publish is being validated.
     pub(crate) is_held: bool,
     /// The node to which the next frame and all later ones must be proxied.
     pub(crate) moves_to: Option<NodeId>,
@@ -26,10 +26,11 @@ pub(crate) struct Taken {
 /// Consumes complete frames from `input` until too many requests are outstanding. Appends unordered responses to `out`.
 pub(crate) fn take_frames(session: &mut Session, input: &mut BytesMut, out: &mut BytesMut, now: Instant) -> Taken {
     session.expected.handle_read(now);
+    session.has_schemas = session.queue.catalog().has_schemas();
     let mut taken = Taken::default();
     let mut at = 0;
     while !matches!(session.stage, Stage::Ending | Stage::Rejected) {
-        if session.expected.is_full() {
+        if session.expected.is_full() || session.validation.is_running() {
             taken.is_held = at < input.len();
             break;
         }
@@ -40,8 +41,10 @@ pub(crate) fn take_frames(session: &mut Session, input: &mut BytesMut, out: &mut
                     break;
                 }
                 take_frame(session, op, payload, consumed, out);
-                at += consumed;
-                taken.frames += 1;
+                if !session.validation.is_running() {
+                    at += consumed;
+                    taken.frames += 1;
+                }
             }
             Ok(Split::Incomplete { needed }) => {
                 let begun = &input[at..];
@@ -124,18 +127,16 @@ pub(super) fn failure_of(error: &DecodeError) -> Failure {
 mod tests {
     use super::{Taken, take_frames};
     use crate::client::connection::session::{Identity, Session};
-    use crate::metrics::Metrics;
     use bytes::BytesMut;
     use mortarmq_types::NodeId;
     use mortarmq_wire::List;
     use mortarmq_wire::ops::{Connect, Metadata, Ping};
-    use std::sync::Arc;
     use std::time::Instant;
 
     fn greeted() -> Session {
         let client_address = ([127, 0, 0, 1], 7188).into();
         let identity = Identity { node_id: NodeId::new(0), client_address, poll_max_wait_ms: 0, is_carried: false };
-        let mut session = Session::new(identity, Arc::default(), Arc::new(Metrics::new()));
+        let mut session = Session::for_tests(identity);
         let mut input = BytesMut::new();
         Connect { token: b"", client_name: b"" }.encode(&mut input).expect("it fits");
         assert_eq!(take(&mut session, &mut input).frames, 1);

@@ -19,6 +19,7 @@ pub(crate) mod receive_budget;
 mod requests;
 mod responses;
 pub(crate) mod session;
+mod validation;
 mod wake_flag;
 
 use std::future::poll_fn;
@@ -29,8 +30,8 @@ use std::task::{Context, Poll};
 use std::time::{Duration, Instant};
 
 use bytes::BytesMut;
-use mortarmq_http::access::WRONG_TOKEN_DELAY;
 use mortarmq_node::Failure;
+use mortarmq_service::access::WRONG_TOKEN_DELAY;
 use mortarmq_types::{ConnectionId, NodeId};
 use mortarmq_wire::ops::ErrorAnswer;
 use mortarmq_wire::{ErrorCode, Op};
@@ -136,7 +137,7 @@ impl Connection {
         // One hop at most: a proxied connection is never proxied again.
         let relay = shared.relay.as_ref().filter(|_| !identity.is_carried);
         let moving = relay.map(|relay| Box::new(Moving::new(Arc::clone(relay))));
-        let mut session = Session::new(identity, Arc::clone(&shared.access), Arc::clone(&shared.metrics));
+        let mut session = Session::new(identity, Arc::clone(&shared.queue), Arc::clone(&shared.metrics));
         session.moving = moving;
         Self {
             stream,
@@ -203,6 +204,7 @@ impl Connection {
                     }
                 }
                 () = self.grant.granted(), if self.grant.is_waiting() => {}
+                () = self.session.validation.finish(), if self.session.validation.is_running() => {}
                 () = sleep_until(self.reject_at), if self.reject_at.is_some() => self.reject(),
                 moved = poll_fn(|context| self.stream.poll_moved(context, wants, &mut self.input)),
                     if wants.read || wants.write => match moved
@@ -240,7 +242,10 @@ impl Connection {
 
     fn has_room(&self) -> bool {
         let takes_more = matches!(self.session.stage, Stage::BeforeConnect | Stage::Open);
-        !self.session.expected.is_full() && !self.outbox.is_full() && takes_more
+        !self.session.expected.is_full()
+            && !self.outbox.is_full()
+            && takes_more
+            && !self.session.validation.is_running()
     }
 
     fn may_read(&self) -> bool {

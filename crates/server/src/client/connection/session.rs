@@ -5,13 +5,15 @@ use std::net::{IpAddr, SocketAddr};
 use std::sync::Arc;
 use std::time::Instant;
 
-use mortarmq_http::{Access, Action, Rights};
 use mortarmq_node::{ErrorCode, Failure, Handles, Request};
+use mortarmq_service::Queue;
+use mortarmq_service::access::{Action, Rights};
 use mortarmq_shard::PublishRunBuilder;
 use mortarmq_types::{MemberId, NodeId, TopicIncarnation};
 
 use super::ack_latency::AckLatency;
 use super::expected::Expected;
+use super::validation::Validation;
 use crate::cluster::relay::Moving;
 use crate::metrics::Metrics;
 
@@ -22,9 +24,12 @@ pub(crate) struct Session {
     pub(crate) stage: Stage,
     /// The client's permissions; `None` before CONNECT.
     pub(crate) rights: Option<Rights>,
-    pub(crate) access: Arc<Access>,
+    pub(crate) queue: Arc<Queue>,
+    pub(crate) validation: Validation,
+    /// Whether any topic had a schema when the current input was read.
+    pub(crate) has_schemas: bool,
     pub(crate) handles: Handles,
-    /// The client's permissions on each topic that has a handle; empty if authentication is off.
+    /// The client's permissions on each topic that has a handle.
     topic_rights: BTreeMap<TopicIncarnation, TopicRights>,
     pub(crate) subscriptions: BTreeMap<u16, Subscription>,
     pub(crate) expected: Expected,
@@ -91,13 +96,15 @@ pub(crate) struct Subscription {
 }
 
 impl Session {
-    pub(crate) fn new(identity: Identity, access: Arc<Access>, metrics: Arc<Metrics>) -> Self {
+    pub(crate) fn new(identity: Identity, queue: Arc<Queue>, metrics: Arc<Metrics>) -> Self {
         Self {
             identity,
             metrics,
             stage: Stage::BeforeConnect,
             rights: None,
-            access,
+            queue,
+            validation: Validation::Idle,
+            has_schemas: false,
             handles: Handles::default(),
             topic_rights: BTreeMap::new(),
             subscriptions: BTreeMap::new(),
@@ -116,12 +123,23 @@ impl Session {
         if let Some(moving) = &mut self.moving {
             moving.name(handle, topic, name);
         }
-        if !self.access.is_open() {
-            let may = |action| self.rights.as_ref().is_some_and(|rights| rights.may(action, name));
-            let (produce, consume) = (may(Action::Produce), may(Action::Consume));
-            self.topic_rights.insert(topic, TopicRights { name: name.into(), produce, consume });
-        }
+        let may = |action| self.rights.as_ref().is_some_and(|rights| rights.may(action, name));
+        let (produce, consume) = (may(Action::Produce), may(Action::Consume));
+        self.topic_rights.insert(topic, TopicRights { name: name.into(), produce, consume });
         Some(handle)
+    }
+
+    /// Validates the values of a publish, and returns their schema version. `None` means that the frame must wait.
+    pub(crate) fn validate<'a>(
+        &mut self,
+        topic: TopicIncarnation,
+        values: impl Iterator<Item = &'a [u8]> + Clone,
+    ) -> Option<Result<u32, Failure>> {
+        if !self.has_schemas && matches!(self.validation, Validation::Idle) {
+            return Some(Ok(0));
+        }
+        let name = self.topic_rights.get(&topic).map_or("", |rights| &rights.name);
+        self.validation.check(&self.queue, (topic, name), values)
     }
 
     /// Whether the client may see the topic.
@@ -139,7 +157,7 @@ impl Session {
 
     /// Checks the cached permission to publish to or consume from a topic. Called for every publish.
     pub(crate) fn check_topic(&self, action: Action, topic: TopicIncarnation) -> Result<(), Failure> {
-        if self.access.is_open() {
+        if self.queue.access().is_open() {
             return Ok(());
         }
         let Some(rights) = self.topic_rights.get(&topic) else { return Err(forbidden(action, "")) };
@@ -207,4 +225,15 @@ fn forbidden(action: Action, name: &str) -> Failure {
         ),
     };
     Failure::new(ErrorCode::Forbidden, text)
+}
+
+#[cfg(test)]
+impl Session {
+    /// A session of a node with the default configuration and no shard loop.
+    pub(crate) fn for_tests(identity: Identity) -> Self {
+        use crate::runtime::shared::{Shared, Status};
+        let (config, _) = crate::Config::load(None, [], []).expect("the defaults");
+        let shared = Shared::new(crate::runtime::inbox::inbox().0, &config, Arc::default(), Arc::new(Status::new()));
+        Self::new(identity, shared.queue, shared.metrics)
+    }
 }

@@ -1,12 +1,11 @@
-//! Proxies admin API requests to the leader, except those about this node itself.
+//! Proxies admin API requests to the leader while a cluster is being upgraded, because an older leader does not understand calls.
 
 use std::io;
-use std::sync::Arc;
+use std::sync::atomic::Ordering;
 
 use axum::body::Body;
-use axum::extract::{Request, State};
+use axum::extract::Request;
 use axum::http::header::{CONNECTION, HeaderValue};
-use axum::middleware::Next;
 use axum::response::Response;
 use hyper::client::conn::http1;
 use hyper_util::rt::TokioIo;
@@ -16,17 +15,26 @@ use mortarmq_types::NodeId;
 use super::Relay;
 use crate::cluster::peers::Lane;
 
-/// Handles requests about this node locally, and proxies all others to the leader.
-pub(crate) async fn at_leader(State(relay): State<Arc<Relay>>, request: Request, next: Next) -> Response {
-    match relay.leader() {
-        Some(leader) if !is_of_this_node(request.uri().path()) => carry(&relay, leader, request).await,
-        _ => next.run(request).await,
+impl Relay {
+    /// The leader, if a request for this path must be proxied to it.
+    pub(crate) fn admin_target(&self, path: &str) -> Option<NodeId> {
+        self.leader().filter(|_| !self.status.is_upgraded.load(Ordering::Relaxed) && !is_served_here(path))
+    }
+
+    /// Proxies one request over a new connection.
+    pub(crate) async fn proxy(&self, leader: NodeId, request: Request) -> Response {
+        carry(self, leader, request).await
     }
 }
 
-/// Whether the route reports on this node itself. Only the leader answers the other routes.
-fn is_of_this_node(path: &str) -> bool {
-    matches!(path, "/healthz" | "/readyz" | "/metrics" | "/v1/broker" | "/v1/cluster/leader")
+/// Whether the route reports on this node itself, or belongs to the work queue, which waits for the upgrade to complete.
+fn is_served_here(path: &str) -> bool {
+    let action = path.strip_prefix("/v1/topics/").and_then(|rest| rest.split_once('/')).map(|(_, action)| action);
+    matches!(action, Some("produce" | "produce/batch" | "consume" | "ack"))
+        || matches!(
+            path,
+            "/healthz" | "/readyz" | "/metrics" | "/v1/broker" | "/v1/cluster/leader" | "/v1/openapi.json"
+        )
 }
 
 async fn carry(relay: &Relay, leader: NodeId, request: Request) -> Response {

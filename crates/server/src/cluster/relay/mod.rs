@@ -1,9 +1,9 @@
 //! Proxying to the leader, so that any node can serve any client.
 //!
-//! The node itself forwards publishes and other single-response requests (docs/internals/replication.md). A consumer needs a
-//! connection that the leader knows, and an admin request is its own stream, so both are proxied unchanged over a dedicated
-//! connection to the leader's `listen_peer`, protected by a MAC or TLS like all peer traffic. It is never proxied again (one hop
-//! at most). When the leader changes, the proxied connection closes and the client resumes at any node.
+//! The node itself forwards publishes and routes calls (docs/internals/replication.md). A wire consumer needs a connection that the
+//! leader knows, so it is proxied unchanged over a dedicated connection to the leader's `listen_peer`, protected by a MAC or TLS
+//! like all peer traffic. So are admin requests until every node is upgraded. Nothing is proxied twice.
+//! When the leader changes, the proxied connection closes and the client resumes at any node.
 //!
 //! Reading order: `client.rs` (client connections), `admin.rs` (admin requests), `handlers.rs` (the leader's side).
 
@@ -21,7 +21,6 @@ use mortarmq_types::NodeId;
 use crate::cluster::peers::{Dial, DialError, Lane, OwnSide, carried, connect};
 use crate::runtime::shared::Status;
 
-pub(crate) use admin::at_leader;
 pub(crate) use client::{Moving, go_on};
 pub(crate) use handlers::{AdminHandler, Handlers};
 

@@ -50,7 +50,11 @@ impl Bench {
             let record = NewRecord { producer_id, producer_seq, key: b"", has_headers: false, body: b"value" };
             let delay_ms = if number % 3 == 0 { 5000 } else { 0 };
             let key = Some(IdempotencyKey::of(&number.to_be_bytes()));
-            let asked = PublishExtras { times: Times { delay_ms, ttl_ms: 0 }, idempotency_key: key };
+            let asked = PublishExtras {
+                times: Times { delay_ms, ttl_ms: 0 },
+                idempotency_key: key,
+                ..PublishExtras::default()
+            };
             run.add_asked(topic, Partition::ANY, (10, 10), &record, asked);
         }
         let mut builder = BatchBuilder::default();

@@ -657,7 +657,11 @@ fn add_publish(
         // One value in fifty exceeds the topic's size limit.
         let value_bytes = if record.size == 20 { 41 } else { record.size };
         let idempotency_key = record.once.map(|key| IdempotencyKey::of(key.as_bytes()));
-        ((record.size, value_bytes), sent, PublishExtras { times: record.times, idempotency_key })
+        (
+            (record.size, value_bytes),
+            sent,
+            PublishExtras { times: record.times, idempotency_key, ..PublishExtras::default() },
+        )
     });
     let all: Vec<_> = all.collect();
     if let [(sizes, record, asked)] = &all[..] {

@@ -220,12 +220,20 @@ fn publish(random: &mut Rng, builder: &mut BatchBuilder) {
     if random.below(3) == 0 {
         let first = random.below(30);
         let numbers = first..first + 1 + random.below(5);
-        let asked = |random: &mut Rng| PublishExtras { times: times(random), idempotency_key: idempotency_key(random) };
+        let asked = |random: &mut Rng| PublishExtras {
+            times: times(random),
+            idempotency_key: idempotency_key(random),
+            ..PublishExtras::default()
+        };
         let records: Vec<_> = numbers.map(|at| ((bytes, 1), record(at * 3 + first % 3), asked(random))).collect();
         run.add_asked_batch(topic, random.partition(), ProducerId::new(first % 3), records.into_iter());
     } else {
         let sizes = (bytes, random.number_32(9));
-        let asked = PublishExtras { times: times(random), idempotency_key: idempotency_key(random) };
+        let asked = PublishExtras {
+            times: times(random),
+            idempotency_key: idempotency_key(random),
+            ..PublishExtras::default()
+        };
         run.add_asked(topic, random.partition(), sizes, &record(random.below(60)), asked);
     }
     builder.add_run(&run.take().expect("one was added"));
@@ -253,7 +261,11 @@ fn publish_next(random: &mut Rng, builder: &mut BatchBuilder) {
             if producer == 0 { (0, 0) } else { (producer, number + random.below(2) * random.below(4)) };
         let (producer_id, producer_seq) = (ProducerId::new(producer_id), ProducerSeq::new(producer_seq));
         let record = NewRecord { producer_id, producer_seq, key, has_headers: false, body: b"not looked at" };
-        let asked = PublishExtras { times: times(random), idempotency_key: idempotency_key(random) };
+        let asked = PublishExtras {
+            times: times(random),
+            idempotency_key: idempotency_key(random),
+            ..PublishExtras::default()
+        };
         run.add_asked(topic, random.partition(), (9, 9), &record, asked);
     }
     builder.add_run(&run.take().expect("one was added"));

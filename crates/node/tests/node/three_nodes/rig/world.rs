@@ -506,6 +506,8 @@ impl World {
                 }
                 Output::SendPeer { to, message } => self.say(node, to, &PeerFrame::Log(message)),
                 Output::SendCatchUp { to, message } => self.say(node, to, &PeerFrame::CatchUp(message)),
+                Output::SendCalls { to, frame } => self.say(node, to, &PeerFrame::Calls(frame)),
+                Output::Call { .. } => unreachable!("this rig makes no calls"),
                 Output::SendForward { to, message } => {
                     self.forwarded += 1;
                     self.say(node, to, &PeerFrame::Forward(message));

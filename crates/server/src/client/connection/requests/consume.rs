@@ -1,8 +1,8 @@
 //! SUB, CREDIT, PULL and HEARTBEAT.
 
 use bytes::BytesMut;
-use mortarmq_http::Action;
 use mortarmq_node::{Failure, Request, Subscribe as NodeSubscribe};
+use mortarmq_service::access::Action;
 use mortarmq_shard::StartPolicy;
 use mortarmq_types::MemberId;
 use mortarmq_wire::ops::{
@@ -109,7 +109,6 @@ fn check_member(session: &Session, subscription: u16, named: MemberId) -> Result
 
 #[cfg(test)]
 mod tests {
-    use std::sync::Arc;
 
     use mortarmq_node::Request;
     use mortarmq_types::{NodeId, TopicIncarnation};
@@ -118,14 +117,13 @@ mod tests {
 
     use super::subscribe;
     use crate::client::connection::session::{Identity, Session};
-    use crate::metrics::Metrics;
 
     #[test]
     fn rule_9_a_connection_has_at_most_65535_subscriptions() {
         let client_address = ([127, 0, 0, 1], 7188).into();
         let identity = Identity { node_id: NodeId::new(0), client_address, poll_max_wait_ms: 0, is_carried: false };
-        let mut session = Session::new(identity, Arc::default(), Arc::new(Metrics::new()));
-        session.rights = session.access.rights_of(b"");
+        let mut session = Session::for_tests(identity);
+        session.rights = session.queue.access().rights_of(b"");
         let topic_id = session.handle_of(TopicIncarnation::new(1), "orders").expect("the first");
         let (credit_count, credit_bytes) = (0, Subscribe::GROUP_CREDIT_BYTES);
         let wanted = Subscribe {

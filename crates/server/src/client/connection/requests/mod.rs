@@ -21,7 +21,7 @@ pub(crate) fn connect(session: &mut Session, frame_bytes: usize, connect: &Conne
         return session.refuse(op, frame_bytes, Failure::new(ErrorCode::MalformedPayload, text));
     }
     let client_name = connect.client_name.escape_ascii();
-    let Some(rights) = session.access.rights_of(connect.token) else {
+    let Some(rights) = session.queue.access().rights_of(connect.token) else {
         tracing::warn!(%client_name, "client rejected: unknown token");
         session.stage = Stage::Rejected;
         return;

@@ -1,7 +1,7 @@
 //! PUB and PUB_BATCH: the record is encoded here, once, together with its command.
 
-use mortarmq_http::Action;
 use mortarmq_node::Failure;
+use mortarmq_service::access::Action;
 use mortarmq_shard::record::NewRecord;
 use mortarmq_shard::settings::AGE_MAX_MS;
 use mortarmq_shard::{IdempotencyKey, PublishExtras, Times};
@@ -19,6 +19,11 @@ pub(crate) fn one(session: &mut Session, frame_bytes: usize, publish: &Publish<'
     let (topic, asked) = match asked.and_then(|asked| Ok((allowed(session, publish.topic_id)?, asked))) {
         Ok(found) => found,
         Err(failure) => return session.refuse(op, frame_bytes, failure),
+    };
+    let asked = match session.validate(topic, std::iter::once(publish.body.value())) {
+        Some(Ok(schema_version)) => PublishExtras { schema_version, ..asked },
+        Some(Err(failure)) => return session.refuse(op, frame_bytes, failure),
+        None => return,
     };
     if publish.producer_id == ProducerId::ZERO && publish.options.idempotency_key.is_none() {
         session.metrics.count_not_idempotent(1);
@@ -38,6 +43,11 @@ pub(crate) fn batch(session: &mut Session, frame_bytes: usize, batch: &PublishBa
         Ok(found) => found,
         Err(failure) => return session.refuse(op, frame_bytes, failure),
     };
+    let schema_version = match session.validate(topic, batch.records.iter().map(|record| record.body.value())) {
+        Some(Ok(schema_version)) => schema_version,
+        Some(Err(failure)) => return session.refuse(op, frame_bytes, failure),
+        None => return,
+    };
     if batch.producer_id == ProducerId::ZERO {
         let without_key = batch.records.iter().filter(|record| record.options.idempotency_key.is_none());
         session.metrics.count_not_idempotent(without_key.count() as u64);
@@ -46,7 +56,11 @@ pub(crate) fn batch(session: &mut Session, frame_bytes: usize, batch: &PublishBa
     let records: Vec<_> = numbered
         .zip(asked)
         .map(|((item, producer_seq), asked)| {
-            (sizes(&item.body), record(batch.producer_id, producer_seq, &item.body), asked)
+            (
+                sizes(&item.body),
+                record(batch.producer_id, producer_seq, &item.body),
+                PublishExtras { schema_version, ..asked },
+            )
         })
         .collect();
     let run = session.run_of(topic);
@@ -87,7 +101,11 @@ fn asked_of(op: &str, options: &PublishOptions<'_>) -> Result<PublishExtras, Fai
             return Err(Failure::new(ErrorCode::MalformedPayload, text));
         }
     }
-    Ok(PublishExtras { times, idempotency_key: options.idempotency_key.map(IdempotencyKey::of) })
+    Ok(PublishExtras {
+        times,
+        idempotency_key: options.idempotency_key.map(IdempotencyKey::of),
+        ..PublishExtras::default()
+    })
 }
 
 #[cfg(test)]
@@ -115,7 +133,7 @@ mod tests {
         assert_eq!(asked_of("PUB", &of(Some(0), None)).expect("no delay"), PublishExtras::default());
         let most = Times { delay_ms: AGE_MAX_MS, ttl_ms: AGE_MAX_MS };
         let asked = asked_of("PUB", &of(Some(AGE_MAX_MS), Some(AGE_MAX_MS))).expect("in range");
-        assert_eq!(asked, PublishExtras { times: most, idempotency_key: None });
+        assert_eq!(asked, PublishExtras { times: most, idempotency_key: None, ..PublishExtras::default() });
         assert!(text(of(Some(AGE_MAX_MS + 1), None)).starts_with("PUB field delay_ms"));
         assert!(text(of(None, Some(u64::MAX))).starts_with("PUB field ttl_ms"));
         let with_key = PublishOptions { idempotency_key: Some(b"k"), ..PublishOptions::default() };

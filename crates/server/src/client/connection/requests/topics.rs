@@ -1,7 +1,7 @@
 //! DECLARE and METADATA.
 
-use mortarmq_http::Action;
 use mortarmq_node::{Failure, Request};
+use mortarmq_service::access::Action;
 use mortarmq_wire::ops::{Declare, Metadata};
 use mortarmq_wire::{DecodeError, ErrorCode, Op};
 

@@ -318,6 +318,10 @@ impl Model {
                 }
                 seen.expect(&Outcome::Done)
             }
+            Command::CreateQueue(_)
+            | Command::ChangeQueue(_)
+            | Command::DeleteIncarnation { .. }
+            | Command::ChangeUser(_) => unreachable!("no history has catalog commands"),
             Command::CreateGroup(create) => self.create_group(create, seen),
         }
     }

@@ -4,7 +4,7 @@ use std::collections::BTreeSet;
 
 use serde::Deserialize;
 
-use super::users::is_usable;
+use super::passwords::is_usable;
 use super::{Action, Grant, Token, User};
 
 #[derive(Deserialize)]
@@ -12,7 +12,7 @@ use super::{Action, Grant, Token, User};
 struct TokenEntry {
     name: String,
     sha256: String,
-    grants: Vec<GrantEntry>,
+    grants: Vec<Grant>,
 }
 
 #[derive(Deserialize)]
@@ -20,15 +20,7 @@ struct TokenEntry {
 struct UserEntry {
     name: String,
     argon2: String,
-    grants: Vec<GrantEntry>,
-}
-
-#[derive(Deserialize)]
-#[serde(deny_unknown_fields)]
-struct GrantEntry {
-    action: Action,
-    #[serde(default)]
-    patterns: Vec<String>,
+    grants: Vec<Grant>,
 }
 
 /// Parses the `tokens` configuration key.
@@ -86,14 +78,16 @@ fn token_of(entry: TokenEntry) -> Result<Token, String> {
     Ok(Token { name: entry.name, digest, grants: grants_of(entry.grants)? })
 }
 
-fn grants_of(grants: Vec<GrantEntry>) -> Result<Vec<Grant>, String> {
+fn grants_of(grants: Vec<Grant>) -> Result<Vec<Grant>, String> {
     if grants.is_empty() {
         return Err("no grants; add at least one".to_owned());
     }
-    grants.into_iter().map(grant_of).collect()
+    grants.iter().try_for_each(check_grant)?;
+    Ok(grants)
 }
 
-fn grant_of(GrantEntry { action, patterns }: GrantEntry) -> Result<Grant, String> {
+/// Checks that a grant has the patterns that its action needs, and that they are valid.
+pub(crate) fn check_grant(Grant { action, patterns }: &Grant) -> Result<(), String> {
     match action {
         Action::Admin if !patterns.is_empty() => {
             return Err("the admin action takes no patterns; remove them".to_owned());
@@ -108,7 +102,7 @@ fn grant_of(GrantEntry { action, patterns }: GrantEntry) -> Result<Grant, String
             "invalid pattern {bad:?}: expected 1 to {PATTERN_BYTES_MAX} characters of A-Z a-z 0-9 . _ -, optionally \
              ending in *"
         )),
-        None => Ok(Grant { action, patterns }),
+        None => Ok(()),
     }
 }
 
@@ -135,7 +129,8 @@ fn digest(hex: &str) -> Option<[u8; 32]> {
 
 const SHAPE: &str = r#"[{"name": N, "sha256": H, "grants": [{"action": A, "patterns": [P, ...]}, ...]}, ...]"#;
 const USERS_SHAPE: &str = r#"[{"name": N, "argon2": H, "grants": [{"action": A, "patterns": [P, ...]}, ...]}, ...]"#;
-const NAME_BYTES_MAX: usize = 64;
+/// The longest name of a user or token.
+pub(crate) const NAME_BYTES_MAX: usize = 64;
 const PATTERN_BYTES_MAX: usize = 255;
 
 #[cfg(test)]

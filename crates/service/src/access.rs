@@ -6,9 +6,8 @@
 //! # Source
 //! docs/operating/security.md.
 
-mod check;
+mod passwords;
 mod read;
-mod users;
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -16,46 +15,17 @@ use std::time::Duration;
 use sha2::{Digest as _, Sha256};
 use subtle::ConstantTimeEq as _;
 
-pub(crate) use check::check;
+pub use mortarmq_admin_api::{Action, Grant};
+use passwords::Passwords;
+pub use passwords::{User, hash_password};
+pub(crate) use read::{NAME_BYTES_MAX, check_grant};
 pub use read::{read_tokens, read_users};
-pub(crate) use users::Denied;
-use users::{SharedUsers, Users};
-pub use users::{User, hash_password};
+
+/// The name of the root user: the configured user or token that may give the `admin` grant to others.
+pub const ROOT: &str = "admin";
 
 /// Delay before a wrong token is rejected, on every listener. It slows down guessing without affecting other clients.
 pub const WRONG_TOKEN_DELAY: Duration = Duration::from_millis(100);
-
-/// An action that a grant can allow.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, serde::Deserialize, strum::IntoStaticStr)]
-#[strum(serialize_all = "snake_case")]
-#[serde(rename_all = "lowercase")]
-pub enum Action {
-    /// Publish to a topic.
-    Produce,
-    /// Subscribe to a topic, settle and peek.
-    Consume,
-    /// Create a topic.
-    Create,
-    /// Everything.
-    Admin,
-}
-
-impl Action {
-    /// The action's name in the configuration.
-    #[must_use]
-    pub fn word(self) -> &'static str {
-        self.into()
-    }
-}
-
-/// One permission.
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Grant {
-    /// The allowed action.
-    pub action: Action,
-    /// The topics that it applies to: exact names, or `prefix*`. Empty for `admin`.
-    pub patterns: Vec<String>,
-}
 
 /// A configured token. The node stores only its digest, never the token itself.
 #[derive(Clone, PartialEq, Eq)]
@@ -75,20 +45,19 @@ impl std::fmt::Debug for Token {
     }
 }
 
-/// All tokens and users of a node.
+/// The configured tokens and users of a node.
 #[derive(Clone)]
 pub struct Access {
     tokens: Vec<([u8; 32], Arc<Holder>)>,
-    users: SharedUsers,
-    /// One per user, in the order of `users`.
-    holders: Vec<Arc<Holder>>,
+    users: Vec<(User, Rights)>,
+    pub(crate) passwords: Arc<Passwords>,
 }
 
 /// Omits digests and hashes, because debug output ends up in logs.
 impl std::fmt::Debug for Access {
     fn fmt(&self, formatter: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
         let tokens: Vec<&Holder> = self.tokens.iter().map(|(_, holder)| &**holder).collect();
-        formatter.debug_struct("Access").field("tokens", &tokens).field("users", &self.holders).finish_non_exhaustive()
+        formatter.debug_struct("Access").field("tokens", &tokens).field("users", &self.users).finish_non_exhaustive()
     }
 }
 
@@ -106,8 +75,11 @@ impl Access {
         let holder = |name: &str, grants: &[Grant]| Arc::new(Holder { name: name.to_owned(), grants: grants.to_vec() });
         Self {
             tokens: tokens.iter().map(|token| (token.digest, holder(&token.name, &token.grants))).collect(),
-            holders: users.iter().map(|user| holder(&user.name, &user.grants)).collect(),
-            users: Arc::new(Users::new(users)),
+            passwords: Arc::new(Passwords::new(users.first())),
+            users: users
+                .iter()
+                .map(|user| (user.clone(), Rights { holder: Some(holder(&user.name, &user.grants)) }))
+                .collect(),
         }
     }
 
@@ -135,11 +107,24 @@ impl Access {
         found
     }
 
-    /// Verifies a user's password and returns the user's rights.
-    pub(crate) async fn rights_of_user(&self, name: &str, password: &[u8]) -> Result<Rights, Denied> {
-        let place = self.users.check(name, password).await?;
-        Ok(Rights { holder: Some(Arc::clone(&self.holders[place])) })
+    /// A configured user and its rights.
+    pub(crate) fn user(&self, name: &str) -> Option<&(User, Rights)> {
+        self.users.iter().find(|(user, _)| user.name == name)
     }
+
+    pub(crate) fn user_names(&self) -> impl Iterator<Item = &str> {
+        self.users.iter().map(|(user, _)| user.name.as_str())
+    }
+
+    /// Whether a configured user or token has this name.
+    pub(crate) fn defines(&self, name: &str) -> bool {
+        self.user(name).is_some() || self.tokens.iter().any(|(_, holder)| holder.name == name)
+    }
+}
+
+/// Decodes the grants of a user in the catalog. Grants that this build cannot read allow nothing.
+pub(crate) fn stored_grants(json: &str) -> Vec<Grant> {
+    serde_json::from_str(json).unwrap_or_default()
 }
 
 impl Default for Access {
@@ -166,6 +151,11 @@ impl Rights {
     #[must_use]
     pub const fn all() -> Self {
         Self { holder: None }
+    }
+
+    /// The rights of a user in the catalog.
+    pub(crate) fn of_stored(name: &str, grants: &str) -> Self {
+        Self { holder: Some(Arc::new(Holder { name: name.to_owned(), grants: stored_grants(grants) })) }
     }
 
     /// The name of the token or user; `None` if no credentials are required.

@@ -1,0 +1,51 @@
+//! `POST /v1/topics`: creates a topic with its queue, owner and schema.
+
+use axum::http::StatusCode;
+use mortarmq_admin_api::{Committed, TopicView};
+use mortarmq_service::NewTopic;
+use mortarmq_shard::Setting;
+use mortarmq_shard::settings::LEASE_MAX_MS;
+use utoipa::openapi::schema::{ObjectBuilder, Type};
+
+use super::topic_fields::{TopicFields, documented_body, integer, lease_for, topic_schema};
+use crate::body::RawBody;
+use crate::intake::Context;
+use crate::refusal::Refusal;
+use crate::response::{RouteResult, committed, json_with_status};
+
+documented_body!(
+    CreateTopic,
+    topic_schema()
+        .property("name", ObjectBuilder::new().schema_type(Type::String).pattern(Some("^[A-Za-z0-9._-]{1,200}$")))
+        .required("name")
+        .property("visibility_timeout_ms", integer(LEASE_MAX_MS, "The `lease_ms` of the group `default`; 0 for 30 s."))
+);
+
+/// Create a topic
+#[utoipa::path(post, path = "/v1/topics", operation_id = "create_topic", tag = "topics",
+    request_body = CreateTopic,
+    responses((status = 201, description = "The topic exists, and every node serves it.", body = Committed<TopicView>)),
+)]
+pub(crate) async fn answer(node: Context, body: RawBody) -> RouteResult {
+    let mut fields = TopicFields::of(&body)?;
+    let name = fields.string("name")?.ok_or_else(|| Refusal::parameter("name required"))?;
+    // The owner is always the caller.
+    fields.string("owner")?;
+    let delay_ms = fields.number("fanout_delay_ms")?;
+    if fields.string("parent")?.is_some_and(|parent| !parent.is_empty()) {
+        return Err(Refusal::absent("POST", "/v1/topics with a parent"));
+    }
+    if delay_ms.is_some_and(|delay_ms| delay_ms > 0) {
+        return Err(Refusal::parameter("fanout_delay_ms needs a parent"));
+    }
+    let mut queue = fields.caps(|_| None)?;
+    if let Some(timeout_ms @ 1..) = fields.number("visibility_timeout_ms")? {
+        queue.insert(Setting::LeaseMs.key().to_owned(), lease_for(timeout_ms)?.into());
+    }
+    let schema = fields.raw("schema").map(str::to_owned);
+    let mut settings = fields.into_settings()?;
+    settings.retain(|key, value| !(value.is_null() && Setting::ALL.iter().any(|setting| setting.key() == key)));
+    settings.retain(|key, value| !(key == Setting::Partitions.key() && *value == 0));
+    let (position, view) = node.queue().create_topic(&node.caller, NewTopic { name, settings, queue, schema }).await?;
+    json_with_status(StatusCode::CREATED, &committed(position, view))
+}

@@ -1,0 +1,164 @@
+//! `POST /v1/topics/{topic}/ack`: acks, nacks, extends, releases or dead-letters one lease or a batch of them.
+
+use axum::http::StatusCode;
+use axum::response::IntoResponse as _;
+use mortarmq_node::{ErrorCode, Failure, Outcome, Settlement};
+use mortarmq_shard::SettleKind;
+use mortarmq_shard::settings::LEASE_MAX_MS;
+use serde::{Deserialize, Serialize};
+use utoipa::ToSchema;
+
+use super::{group_of, handle, lease_of, with_position};
+use crate::body::{self, Bounded, RawBody};
+use crate::intake::Context;
+use crate::parameters::{Parameters, Segments};
+use crate::refusal::Refusal;
+use crate::response::{RouteResult, json};
+
+/// The leases to settle, if the query names none.
+#[derive(Deserialize, ToSchema)]
+#[serde(deny_unknown_fields)]
+struct AckBatch {
+    #[schema(value_type = Vec<String>, required = true, min_items = 1, max_items = 100)]
+    receipt_handles: Option<Bounded<String, 100>>,
+}
+
+/// The results of a batch, in the order of its handles.
+#[derive(Serialize, ToSchema)]
+struct AckResults {
+    results: Vec<AckResult>,
+}
+
+/// The response that a request with only this handle would get.
+#[derive(Serialize, ToSchema)]
+struct AckResult {
+    status: u16,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    error: Option<String>,
+    /// Set if the same handle had already acked the message.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    acked: Option<bool>,
+}
+
+/// Ack, nack or extend
+///
+/// Without `extend` or `settle`, acks the message, which is then never delivered again. The status 410 means that the handle
+/// names no live lease.
+#[utoipa::path(post, path = "/v1/topics/{topic}/ack", operation_id = "ack", tag = "queue",
+    params(
+        ("receipt_handle" = Option<String>, Query, example = "0:0:1", description = "The lease. Omit it to send a batch."),
+        ("group" = Option<String>, Query, description = "The group that the message was consumed in."),
+        ("extend" = Option<String>, Query, pattern = "^(true|1|0|false)$", description = "`true` renews the lease; `0` nacks."),
+        ("settle" = Option<String>, Query, pattern = "^(ack|nack|release|dead)$",
+            description = "`nack` retries after the group's backoff, `release` counts no attempt, and `dead` dead-letters."),
+        ("lease_ms" = Option<u32>, Query, maximum = 43_200_000, description = "The new duration of an extended lease."),
+        ("delay_ms" = Option<u32>, Query, maximum = 43_200_000, description = "The delay before a nacked message returns."),
+        ("reason" = Option<String>, Query, description = "The error text of a nack or dead letter."),
+    ),
+    request_body = Option<AckBatch>,
+    responses(
+        (status = 204, description = "The action is committed."),
+        (status = 200, description = "The results of a batch.", body = AckResults),
+    ),
+)]
+pub(crate) async fn answer(
+    node: Context,
+    Segments(topic): Segments<String>,
+    parameters: Parameters,
+    body: RawBody,
+) -> RouteResult {
+    let (kind, group, single) = (kind_of(&parameters)?, group_of(&parameters)?, parameters.text("receipt_handle")?);
+    let is_single = single.is_some();
+    let handles = match single {
+        Some(handle) => Vec::from_iter((!handle.is_empty()).then_some(handle)),
+        None => body::parse::<AckBatch>(body.bytes()?)?.receipt_handles.map(|handles| handles.0).unwrap_or_default(),
+    };
+    if handles.is_empty() {
+        return Err(Refusal::parameter(
+            "receipt_handle required: send it in the query, or receipt_handles in the body",
+        ));
+    }
+    let receipts: Vec<_> = handles.iter().map(|text| handle::parse(text)).collect();
+    let malformed = || Refusal::parameter("receipt handle is malformed");
+    if is_single && receipts[0].is_none() {
+        return Err(malformed());
+    }
+    let items: Vec<_> = receipts.iter().flatten().map(|receipt| (*receipt, kind.clone())).collect();
+    let (position, settlements) = node.queue().settle(&node.caller, &topic, &group, &items).await?;
+    let mut settlements = settlements.into_iter();
+    let mut results = receipts.iter().map(|receipt| match receipt.and_then(|_| settlements.next()) {
+        Some(settlement) => outcome_of(settlement, &kind),
+        None => Err(malformed()),
+    });
+    let response = match is_single {
+        true => results.try_for_each(|result| result).map(|()| StatusCode::NO_CONTENT).into_response(),
+        false => json(&AckResults { results: results.map(batch_result).collect() })?,
+    };
+    Ok(with_position(response, position))
+}
+
+/// The action that the query asks for. A parameter that the action would ignore is an error, because it suggests a mistake.
+fn kind_of(parameters: &Parameters) -> Result<SettleKind, Refusal> {
+    let (extend, settle) =
+        (parameters.text("extend")?.unwrap_or_default(), parameters.text("settle")?.unwrap_or_default());
+    let delay_ms = parameters.number_unless_empty("delay_ms", 0..=LEASE_MAX_MS)?;
+    let delay_ms = delay_ms.map(|delay_ms| u32::try_from(delay_ms).expect("the range fits in 32 bits"));
+    let mut reason = parameters.text("reason")?.filter(|reason| !reason.is_empty());
+    reason.iter_mut().for_each(|reason| reason.truncate(reason.floor_char_boundary(REASON_BYTES_MAX)));
+    let extend = match extend.as_str() {
+        "" | "false" => None,
+        "true" | "1" => Some(true),
+        "0" => Some(false),
+        _ => return Err(Refusal::parameter("invalid extend: expected true to extend the lease, or 0 to nack")),
+    };
+    Ok(match (extend, settle.as_str(), lease_of(parameters)?, delay_ms, reason) {
+        (None, "" | "ack", None, None, None) => SettleKind::Ack,
+        (Some(true), "", None, None, None) => SettleKind::Extend,
+        (Some(true), "", Some(lease_ms), None, None) => SettleKind::ExtendFor { lease_ms },
+        (Some(false), "", None, None | Some(0), None) => SettleKind::ExtendFor { lease_ms: 0 },
+        // A delay of 0 would select the group's backoff, but this form returns the message at once.
+        (Some(false), "", None, delay_ms, reason) => {
+            SettleKind::Nack { delay_ms: delay_ms.unwrap_or(0).max(1), error: reason.unwrap_or_default() }
+        }
+        (None | Some(false), "nack", None, delay_ms, reason) => {
+            SettleKind::Nack { delay_ms: delay_ms.unwrap_or(0), error: reason.unwrap_or_default() }
+        }
+        (None, "release", None, None, None) => SettleKind::Release,
+        (None | Some(false), "dead", None, None, reason) => {
+            SettleKind::DeadLetter { error: reason.unwrap_or_default() }
+        }
+        (_, "" | "ack" | "nack" | "release" | "dead", ..) => {
+            let text =
+                "conflicting parameters: lease_ms needs extend=true, delay_ms a nack, and reason a nack or settle=dead";
+            return Err(Refusal::parameter(text));
+        }
+        _ => return Err(Refusal::parameter("invalid settle: expected ack, nack, release or dead")),
+    })
+}
+
+fn outcome_of(settlement: Settlement, kind: &SettleKind) -> Result<(), Refusal> {
+    let gone = || {
+        let text = "receipt handle no longer matches an active reservation";
+        Refusal::from(Failure { outcome: Outcome::Refused, ..Failure::new(ErrorCode::UnknownDelivery, text) })
+    };
+    match settlement {
+        Settlement::Done => Ok(()),
+        Settlement::Again if *kind == SettleKind::Ack => Err(gone().acked()),
+        Settlement::Again | Settlement::Gone => Err(gone()),
+        Settlement::Unknown => {
+            let text =
+                "the lease has ended, possibly by this request: the leader changed before it reported the result";
+            Err(Refusal::new(ErrorCode::QuorumLost, text))
+        }
+    }
+}
+
+fn batch_result(result: Result<(), Refusal>) -> AckResult {
+    match result.map_err(Refusal::into_parts) {
+        Ok(()) => AckResult { status: StatusCode::NO_CONTENT.as_u16(), error: None, acked: None },
+        Err((status, body)) => AckResult { status: status.as_u16(), error: Some(body.error), acked: body.acked },
+    }
+}
+
+/// A longer error text is truncated. It is stored once for each lease of the request.
+const REASON_BYTES_MAX: usize = 1024;

@@ -1,0 +1,167 @@
+//! `GET /v1/topics/{topic}/consume`: leases messages, or replays one by its offset.
+
+use axum::body::Body;
+use axum::http::header::{ALLOW, CACHE_CONTROL};
+use axum::http::{HeaderValue, Method, StatusCode};
+use axum::response::{IntoResponse as _, Response};
+use bytes::Bytes;
+use mortarmq_node::{Delivery, GroupName, Received};
+use mortarmq_service::{Messages, Permit, Receive};
+use mortarmq_types::{MonotonicTime, Partition, Seq};
+use serde::Serialize;
+use utoipa::ToSchema;
+
+use super::{group_of, handle, lease_of, partition_of};
+use crate::body::SMALL_BYTES;
+use crate::cross_site::names_its_client;
+use crate::duration;
+use crate::intake::{Context, wrong_method};
+use crate::parameters::{Headers, Parameters, Segments};
+use crate::payload::{Lease, Message};
+use crate::refusal::Refusal;
+use crate::response::{RouteResult, json, json_body};
+
+/// One message, or a list of them if the request has `max`.
+#[derive(Serialize, ToSchema)]
+#[serde(untagged)]
+enum Consumed<'a> {
+    One(Box<Message<'a>>),
+    Batch { messages: Vec<Message<'a>> },
+}
+
+/// Consume messages
+///
+/// Leases the next message. Unless it is acked before its lease ends, it is delivered again.
+#[utoipa::path(get, path = "/v1/topics/{topic}/consume", operation_id = "consume", tag = "queue",
+    params(
+        ("wait" = Option<String>, Query, example = "10s", description = "How long to wait for a message."),
+        ("max" = Option<u32>, Query, minimum = 1, maximum = 100, description = "Returns a batch. Needs `X-Narad-Client`."),
+        ("group" = Option<String>, Query, description = "The consumer group, created on first use; `default` if absent."),
+        ("lease_ms" = Option<u32>, Query, maximum = 43_200_000, description = "Overrides the group's lease duration."),
+        ("partition" = Option<u16>, Query, description = "Consumes only from this partition."),
+        ("offset" = Option<u64>, Query, description = "Reads this message of `partition` without leasing it."),
+        ("X-Narad-Client" = Option<String>, Header, description = "Any text. It shows that no web page sent the request."),
+    ),
+    responses(
+        (status = 200, description = "The messages.", body = Consumed),
+        (status = 204, description = "No message became available in time."),
+    ),
+)]
+pub(crate) async fn answer(
+    node: Context,
+    method: Method,
+    Segments(topic): Segments<String>,
+    parameters: Parameters,
+    Headers(headers): Headers,
+) -> RouteResult {
+    let (max, partition) = (parameters.number_unless_empty("max", 1..=100)?, partition_of(&parameters)?);
+    if max.is_some() && !names_its_client(&headers) {
+        return Err(Refusal::parameter("a batch consume needs a non-empty X-Narad-Client header"));
+    }
+    drop(headers);
+    // The router passes HEAD to every GET route, but its messages would be leased and never seen.
+    if method == Method::HEAD {
+        return Ok(([(ALLOW, "GET")], wrong_method(method).await).into_response());
+    }
+    let wait_ms = match parameters.text("wait")?.filter(|text| !text.is_empty()) {
+        Some(text) => duration::parse_ms(&text)
+            .ok_or_else(|| Refusal::parameter("invalid wait: expected a duration such as 500ms or 10s"))?,
+        None => 0,
+    };
+    if let Some(offset) = parameters.number_unless_empty("offset", 0..=i64::MAX.unsigned_abs())? {
+        return match (partition, max) {
+            (None, _) => Err(Refusal::parameter("partition required for replay-mode consume")),
+            (_, Some(_)) => Err(Refusal::parameter("max cannot be combined with offset")),
+            (Some(partition), None) => Box::pin(replay(&node, &topic, partition, Seq::new(offset + 1))).await,
+        };
+    }
+    let (group, max_wait_ms) = (group_of(&parameters)?, node.api.options.max_wait_ms);
+    let terms = Receive {
+        group: &group,
+        max_messages: max.map_or(1, |max| u32::try_from(max).expect("at most 100")),
+        max_bytes: PAYLOAD_BYTES_MAX,
+        wait_ms: wait_ms.min(max_wait_ms),
+        lease_ms: lease_of(&parameters)?,
+        partition,
+    };
+    let messages = node.queue().receive(&node.caller, &topic, terms).await?;
+    let mut response = respond(&node, &topic, messages, max.is_some());
+    // A cached response would hand one lease to two consumers.
+    response.headers_mut().insert(CACHE_CONTROL, HeaderValue::from_static("no-store"));
+    if wait_ms > max_wait_ms {
+        let used = duration::format_ms(max_wait_ms).try_into().expect("digits and letters are a valid header");
+        response.headers_mut().insert("x-narad-wait-clamped", used);
+    }
+    Ok(response)
+}
+
+async fn replay(node: &Context, topic: &str, partition: Partition, seq: Seq) -> RouteResult {
+    match node.queue().replay(&node.caller, topic, partition, seq).await? {
+        Some(message) => json(&Consumed::One(Box::new(Message::stored(topic, &message)))),
+        None => Ok(StatusCode::NO_CONTENT.into_response()),
+    }
+}
+
+fn respond(node: &Context, topic: &str, Messages { received, now, permit }: Messages, is_batch: bool) -> Response {
+    let Received { group, mut messages } = received;
+    if messages.is_empty() {
+        return StatusCode::NO_CONTENT.into_response();
+    }
+    // Escapes can make a payload six times as long. Messages that do not fit are released, the newest first.
+    let (mut line, mut count) = (render(topic, &group, &messages, now, is_batch), messages.len());
+    while line.len() > RESPONSE_BYTES_MAX && count > 1 {
+        count /= 2;
+        line = render(topic, &group, &messages[..count], now, is_batch);
+    }
+    node.queue().release(Received { group, messages: messages.split_off(count) });
+    json_body(if line.len() > SMALL_BYTES {
+        Body::from(Bytes::from_owner(Counted { line, _permit: permit }))
+    } else {
+        line.into()
+    })
+}
+
+fn render<'a>(
+    topic: &'a str,
+    group: &'a GroupName,
+    deliveries: &'a [Delivery],
+    now: MonotonicTime,
+    is_batch: bool,
+) -> Vec<u8> {
+    let message = |delivery: &'a Delivery| {
+        let Delivery { delivery_id, attempt, cause, previous, lease_until, .. } = *delivery;
+        let lease = Lease {
+            receipt_handle: handle::format(group.receipt(delivery)),
+            group: &group.name,
+            lease_ms: lease_until.since_ms(now),
+            delivery_id: delivery_id.get(),
+            attempt: attempt.get().into(),
+            cause: cause.word(),
+            previous_delivery_id: previous.get(),
+        };
+        Message::delivered(topic, delivery, lease)
+    };
+    let consumed = match deliveries {
+        [one] if !is_batch => Consumed::One(Box::new(message(one))),
+        all => Consumed::Batch { messages: all.iter().map(message).collect() },
+    };
+    let mut line = Vec::with_capacity(deliveries.iter().map(|delivery| delivery.record.body().len() + 512).sum());
+    serde_json::to_writer(&mut line, &consumed).expect("numbers, strings and lists always serialize");
+    line.push(b'\n');
+    line
+}
+
+/// A large response, which counts toward its caller's limit until it is written.
+struct Counted {
+    line: Vec<u8>,
+    _permit: Permit,
+}
+
+impl AsRef<[u8]> for Counted {
+    fn as_ref(&self) -> &[u8] {
+        &self.line
+    }
+}
+
+const PAYLOAD_BYTES_MAX: u64 = 4 << 20;
+const RESPONSE_BYTES_MAX: usize = 8 << 20;

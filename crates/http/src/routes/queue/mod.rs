@@ -1,0 +1,40 @@
+//! The routes of the work queue: produce, consume and ack.
+
+pub(crate) mod ack;
+pub(crate) mod consume;
+mod handle;
+mod options;
+pub(crate) mod produce;
+pub(crate) mod produce_batch;
+
+use axum::response::Response;
+use mortarmq_shard::queue::QUEUE_GROUP;
+use mortarmq_shard::settings::LEASE_MAX_MS;
+use mortarmq_types::{Partition, Position};
+
+use crate::parameters::Parameters;
+use crate::refusal::Refusal;
+
+/// The `group` parameter. Without it, a request uses the topic's queue.
+fn group_of(parameters: &Parameters) -> Result<String, Refusal> {
+    Ok(parameters.text("group")?.filter(|group| !group.is_empty()).unwrap_or_else(|| QUEUE_GROUP.to_owned()))
+}
+
+/// The `partition` parameter. The node checks it against the topic.
+fn partition_of(parameters: &Parameters) -> Result<Option<Partition>, Refusal> {
+    let number = parameters.number_unless_empty("partition", 0..=u64::from(Partition::ANY.get() - 1))?;
+    Ok(number.map(|number| Partition::new(u16::try_from(number).expect("the range fits in 16 bits"))))
+}
+
+/// The `lease_ms` parameter.
+fn lease_of(parameters: &Parameters) -> Result<Option<u32>, Refusal> {
+    let lease_ms = parameters.number_unless_empty("lease_ms", 0..=LEASE_MAX_MS)?;
+    Ok(lease_ms.map(|lease_ms| u32::try_from(lease_ms).expect("the range fits in 32 bits")))
+}
+
+/// Adds the log position that a response confirms.
+fn with_position(mut response: Response, position: Position) -> Response {
+    response.headers_mut().insert("mortar-commit-index", position.commit_index.get().into());
+    response.headers_mut().insert("mortar-epoch", position.epoch.get().into());
+    response
+}

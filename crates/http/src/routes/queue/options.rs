@@ -1,0 +1,108 @@
+//! The request headers of a produce, and the step that both produce routes end with.
+
+use axum::http::HeaderMap;
+use bytes::Bytes;
+use mortarmq_service::Publish;
+use mortarmq_shard::{Published, Times};
+use mortarmq_types::{Position, ProducerId, ProducerSeq};
+use utoipa::IntoParams;
+
+use crate::intake::Context;
+use crate::refusal::Refusal;
+
+/// The options that a produce takes from its headers. `Mortar-Header-<name>`, `traceparent`, `tracestate` and `ce-*` are stored
+/// with the message.
+#[derive(Debug, Default, IntoParams)]
+#[into_params(parameter_in = Header)]
+pub(super) struct ProduceOptions {
+    /// A repeat of this key within 5 minutes stores nothing, and returns the first result.
+    #[param(rename = "Idempotency-Key", value_type = Option<String>, min_length = 1, max_length = 255)]
+    pub(super) idempotency_key: Option<Vec<u8>>,
+    /// A random number that identifies the producer.
+    #[param(rename = "Mortar-Producer-Id", minimum = 1)]
+    producer_id: Option<u64>,
+    /// The producer's number for the first message, counting from 1 per topic. A repeat stores nothing.
+    #[param(rename = "Mortar-Producer-Seq", minimum = 1)]
+    producer_seq: Option<u64>,
+    /// Delivers the message no earlier than this.
+    #[param(rename = "Mortar-Delay-Ms")]
+    delay_ms: Option<u64>,
+    /// Drops the message if it is not delivered within this time.
+    #[param(rename = "Mortar-Ttl-Ms")]
+    ttl_ms: Option<u64>,
+}
+
+impl ProduceOptions {
+    pub(super) fn of(headers: &HeaderMap) -> Result<Self, Refusal> {
+        let mut options = Self::default();
+        for (name, value) in headers {
+            let number = || {
+                let parsed = value.to_str().ok().and_then(|text| text.parse::<i64>().ok()?.try_into().ok());
+                parsed.ok_or_else(|| {
+                    Refusal::parameter(format!("header {name} must be an integer from 0 to {}", i64::MAX))
+                })
+            };
+            let was_set = match name.as_str() {
+                "idempotency-key" => {
+                    options.idempotency_key.replace(check_idempotency_key(value.as_bytes())?.to_vec()).is_some()
+                }
+                "mortar-producer-id" => options.producer_id.replace(number()?).is_some(),
+                "mortar-producer-seq" => options.producer_seq.replace(number()?).is_some(),
+                "mortar-delay-ms" => options.delay_ms.replace(number()?).is_some(),
+                "mortar-ttl-ms" => options.ttl_ms.replace(number()?).is_some(),
+                _ => false,
+            };
+            if was_set {
+                return Err(Refusal::parameter(format!("header {name} is given twice")));
+            }
+        }
+        Ok(options)
+    }
+
+    pub(super) fn producer(&self) -> Result<Option<(ProducerId, ProducerSeq)>, Refusal> {
+        match (self.producer_id, self.producer_seq) {
+            (None, None) => Ok(None),
+            (Some(id @ 1..), Some(seq @ 1..)) => Ok(Some((id.into(), seq.into()))),
+            _ => Err(Refusal::parameter(
+                "send both Mortar-Producer-Id and Mortar-Producer-Seq, each at least 1, or neither",
+            )),
+        }
+    }
+
+    pub(super) fn times(&self) -> Times {
+        Times { delay_ms: self.delay_ms.unwrap_or(0), ttl_ms: self.ttl_ms.unwrap_or(0) }
+    }
+}
+
+pub(super) fn check_idempotency_key(key: &[u8]) -> Result<&[u8], Refusal> {
+    if (1..=255).contains(&key.len()) {
+        Ok(key)
+    } else {
+        Err(Refusal::parameter("an idempotency key has 1 to 255 bytes"))
+    }
+}
+
+/// The request headers that are stored with a message, under lower-case names.
+pub(super) fn stored_headers(headers: &HeaderMap) -> Vec<(Bytes, Bytes)> {
+    let stored = |(name, value): (&axum::http::HeaderName, &axum::http::HeaderValue)| {
+        let name = name.as_str();
+        let is_standard = matches!(name, "traceparent" | "tracestate") || name.starts_with("ce-");
+        let name = name.strip_prefix("mortar-header-").or(is_standard.then_some(name))?;
+        Some((Bytes::copy_from_slice(name.as_bytes()), Bytes::copy_from_slice(value.as_bytes())))
+    };
+    headers.iter().filter_map(stored).collect()
+}
+
+/// Publishes, and counts the result.
+pub(super) async fn publish(
+    node: &Context,
+    topic: &str,
+    publish: Publish,
+) -> Result<(Position, Vec<Published>), Refusal> {
+    let (position, published) = node.queue().publish(&node.caller, topic, &publish).await?;
+    let deduplicated = published.iter().filter(|message| message.deduplicated).count();
+    let plain =
+        publish.messages.iter().filter(|message| publish.producer.is_none() && message.idempotency_key.is_none());
+    node.api.process.count_publish(deduplicated as u64, plain.count() as u64);
+    Ok((position, published))
+}

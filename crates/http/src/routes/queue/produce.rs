@@ -1,0 +1,62 @@
+//! `POST /v1/topics/{topic}/produce`: stores one message.
+
+use axum::http::{HeaderValue, StatusCode};
+use axum::response::IntoResponse as _;
+use mortarmq_service::{Message, Publish};
+use mortarmq_shard::IdempotencyKey;
+
+use super::options::{ProduceOptions, publish, stored_headers};
+use super::{partition_of, with_position};
+use crate::body::RawBody;
+use crate::intake::Context;
+use crate::parameters::{Headers, Parameters, Segments};
+use crate::refusal::Refusal;
+use crate::response::RouteResult;
+
+/// Produce a message
+///
+/// The body is stored byte for byte.
+#[utoipa::path(post, path = "/v1/topics/{topic}/produce", operation_id = "produce", tag = "queue",
+    params(
+        ("key" = Option<String>, Query, description = "At most 255 bytes. Messages with one key go to one partition."),
+        ("partition" = Option<u16>, Query, description = "Overrides the key's partition."),
+        ProduceOptions,
+    ),
+    request_body(content((String = "application/octet-stream"), (serde_json::Value = "application/json"))),
+    responses((status = 202, description = "A majority of the nodes has fsynced the message.", headers(
+        ("Mortar-Partition" = u16), ("Mortar-Sequence" = u64), ("Mortar-Deduplicated" = bool),
+        ("Mortar-Commit-Index" = u64), ("Mortar-Epoch" = u64),
+    ))),
+)]
+pub(crate) async fn answer(
+    node: Context,
+    Segments(topic): Segments<String>,
+    parameters: Parameters,
+    body: RawBody,
+    Headers(headers): Headers,
+) -> RouteResult {
+    if let Some(name) = ["key", "partition"].into_iter().find(|name| parameters.count(name) > 1) {
+        return Err(Refusal::parameter(format!("{name} is given twice")));
+    }
+    let options = ProduceOptions::of(&headers)?;
+    let message = Message {
+        key: parameters.bytes("key")?.unwrap_or_default().into(),
+        value: body.bytes()?.clone(),
+        headers: stored_headers(&headers),
+        partition: partition_of(&parameters)?,
+        times: options.times(),
+        idempotency_key: options.idempotency_key.as_deref().map(IdempotencyKey::of),
+    };
+    if message.value.is_empty() {
+        return Err(Refusal::parameter("message required: send it as the request body"));
+    }
+    let one = Publish { messages: vec![message], producer: options.producer()?, is_batch: false };
+    let (position, published) = publish(&node, &topic, one).await?;
+    let [stored] = published[..] else { return Err(Refusal::other_answer()) };
+    let mut response = with_position(StatusCode::ACCEPTED.into_response(), position);
+    let headers = response.headers_mut();
+    headers.insert("mortar-partition", stored.partition.get().into());
+    headers.insert("mortar-sequence", stored.seq.get().into());
+    headers.insert("mortar-deduplicated", HeaderValue::from_static(if stored.deduplicated { "true" } else { "false" }));
+    Ok(response)
+}

@@ -1,0 +1,122 @@
+//! The body of a request that creates or changes a topic: settings, and the fields of the work queue API.
+
+use mortarmq_node::Settings;
+use mortarmq_shard::Setting;
+use mortarmq_shard::settings::{LEASE_MAX_MS, Scope};
+use serde_json::Value;
+use serde_json::value::RawValue;
+use utoipa::openapi::schema::{AdditionalProperties, ObjectBuilder, SchemaType, Type};
+
+use crate::body::{self, Fields, RawBody};
+use crate::refusal::Refusal;
+
+/// The fields that are not taken yet.
+pub(super) struct TopicFields<'a>(Vec<(String, &'a RawValue)>);
+
+impl<'a> TopicFields<'a> {
+    pub(super) fn of(body: &'a RawBody) -> Result<Self, Refusal> {
+        Ok(Self(body::parse::<Fields>(body.bytes()?)?.0))
+    }
+
+    /// Takes a field's text. If it is repeated, the last one counts.
+    pub(super) fn raw(&mut self, name: &str) -> Option<&'a str> {
+        self.0.extract_if(.., |(found, _)| found == name).last().map(|(_, value)| value.get())
+    }
+
+    pub(super) fn string(&mut self, name: &str) -> Result<Option<String>, Refusal> {
+        let invalid = |_| Refusal::parameter(format!("{name} must be a string"));
+        self.raw(name).map_or(Ok(None), |text| serde_json::from_str(text).map_err(invalid))
+    }
+
+    pub(super) fn number(&mut self, name: &str) -> Result<Option<u64>, Refusal> {
+        let invalid = |_| Refusal::parameter(format!("{name} must be an integer of at least 0"));
+        self.raw(name).map_or(Ok(None), |text| serde_json::from_str(text).map_err(invalid))
+    }
+
+    /// Takes the two caps of the queue, as its settings. A cap of 0 becomes `default`, or is left out.
+    pub(super) fn caps(&mut self, default: impl Fn(Setting) -> Option<u64>) -> Result<Settings, Refusal> {
+        let mut queue = Settings::new();
+        for (name, setting) in CAPS {
+            let cap = self.number(name)?.and_then(|cap| if cap == 0 { default(setting) } else { Some(cap) });
+            if cap.is_some_and(|cap| !setting.accepts(cap)) {
+                return Err(Refusal::parameter(format!("{name} must be {}", setting.range().accepted())));
+            }
+            queue.extend(cap.map(|cap| (setting.key().to_owned(), cap.into())));
+        }
+        Ok(queue)
+    }
+
+    /// The remaining fields, which the node validates as settings.
+    pub(super) fn into_settings(self) -> Result<Settings, Refusal> {
+        let parse = |(name, value): (String, &RawValue)| {
+            // No setting has a long value, and parsing one could take many times its size.
+            let value = if value.get().len() > VALUE_BYTES_MAX { "\"...\"" } else { value.get() };
+            let invalid = |error| Refusal::parameter(format!("invalid value for {name}: {error}"));
+            serde_json::from_str::<Value>(value).map_err(invalid).map(|value| (name, value))
+        };
+        self.0.into_iter().map(parse).collect()
+    }
+}
+
+/// The OpenAPI schema of the settings of a scope.
+pub(super) fn settings_schema(scope: Scope) -> ObjectBuilder {
+    let settings = Setting::ALL.iter().filter(|setting| scope == Scope::Topic || setting.scope() == scope);
+    settings.fold(
+        ObjectBuilder::new().additional_properties(Some(AdditionalProperties::FreeForm(false))),
+        |all, setting| {
+            let kind = match setting.show(setting.default_value()) {
+                Value::Bool(_) => Type::Boolean,
+                Value::String(_) => Type::String,
+                _ => Type::Integer,
+            };
+            let description = format!("{} Accepts {}.", setting.meaning(), setting.range().accepted());
+            all.property(setting.key(), ObjectBuilder::new().schema_type(kind).description(Some(description)))
+        },
+    )
+}
+
+/// The OpenAPI schema of the fields that both requests have.
+pub(super) fn topic_schema() -> ObjectBuilder {
+    let document = ObjectBuilder::new().schema_type(SchemaType::from_iter([Type::Object, Type::Boolean]));
+    let all =
+        settings_schema(Scope::Topic).property("schema", document.description(Some("A JSON Schema for the messages.")));
+    CAPS.into_iter().fold(all, |all, (name, setting)| {
+        all.property(name, integer(1_000_000, &format!("The `{}` of the group `default`; 0 for 1024.", setting.key())))
+    })
+}
+
+pub(super) fn integer(maximum: u64, description: &str) -> ObjectBuilder {
+    ObjectBuilder::new()
+        .schema_type(Type::Integer)
+        .minimum(Some(0))
+        .maximum(Some(maximum))
+        .description(Some(description))
+}
+
+/// The lease duration for a `visibility_timeout_ms`.
+pub(super) fn lease_for(timeout_ms: u64) -> Result<u64, Refusal> {
+    if timeout_ms > LEASE_MAX_MS {
+        return Err(Refusal::parameter(format!("visibility_timeout_ms may be at most {LEASE_MAX_MS} (12 hours)")));
+    }
+    Ok(timeout_ms.max(1000))
+}
+
+const CAPS: [(&str, Setting); 2] =
+    [("max_in_flight_per_partition", Setting::MaxInFlight), ("max_acked_ahead_per_partition", Setting::MaxAckedAhead)];
+const VALUE_BYTES_MAX: usize = 256;
+
+/// Declares a type that stands for a request body in the OpenAPI document, with a schema that is built at run time.
+macro_rules! documented_body {
+    ($name:ident, $schema:expr) => {
+        struct $name;
+
+        impl utoipa::PartialSchema for $name {
+            fn schema() -> utoipa::openapi::RefOr<utoipa::openapi::Schema> {
+                $schema.into()
+            }
+        }
+
+        impl utoipa::ToSchema for $name {}
+    };
+}
+pub(super) use documented_body;

@@ -1,0 +1,167 @@
+//! Calls: requests that belong to no connection. Any node accepts them and routes them to the leader.
+
+use mortarmq_shard::{PublishRun, Published, SettleKind};
+use mortarmq_types::{DeliveryId, MemberId, Partition, Position, Seq, TopicIncarnation};
+use serde::{Deserialize, Serialize};
+
+use crate::api::output::Delivery;
+use crate::api::reply::{Failure, QueryResponse};
+use crate::api::request::{AdminOperation, Query};
+
+/// A request with exactly one reply.
+#[derive(Clone, Debug, Deserialize, Serialize)]
+pub enum Call {
+    /// Stores the messages of one publish command, atomically.
+    Publish(PublishRun),
+    /// Leases messages, waiting for the first one if necessary.
+    Receive(Receive),
+    /// Ends or extends leases.
+    Settle {
+        /// The group that holds the leases.
+        group: GroupName,
+        /// At most [`ITEMS_MAX`](mortarmq_shard::command::ITEMS_MAX) leases, each with its action.
+        items: Vec<(Receipt, SettleKind)>,
+    },
+    /// Runs a query.
+    Query(Query),
+    /// Runs an admin operation.
+    Admin(AdminOperation),
+    /// Waits until this node has applied everything that was committed before the call. Its catalog is then current.
+    Sync,
+}
+
+/// A consumer group of one topic incarnation. The group need not exist.
+#[derive(Clone, Debug, PartialEq, Eq, Deserialize, Serialize)]
+pub struct GroupName {
+    /// The topic.
+    pub topic: TopicIncarnation,
+    /// The group's name.
+    pub name: String,
+}
+
+/// The terms of a receive. A group that does not exist is created, starting at the earliest message.
+#[derive(Clone, Debug, Deserialize, Serialize)]
+pub struct Receive {
+    /// The group.
+    pub group: GroupName,
+    /// 63 random bits, not 0. A retry under the same holder gets the leases of the first attempt instead of new ones.
+    pub holder: MemberId,
+    /// The most messages.
+    pub max_messages: u32,
+    /// The most bytes; 0 for no limit. The first message may exceed it.
+    pub max_bytes: u64,
+    /// How long to wait for the first message.
+    pub wait_ms: u64,
+    /// The lease duration; `None` for the group's. With 0, the messages are sent although their leases are over.
+    pub lease_ms: Option<u32>,
+    /// The only partition to lease from, if any.
+    pub partition: Option<Partition>,
+}
+
+/// Identifies a lease. It needs no secret, because the caller's grant authorizes a settle.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Deserialize, Serialize)]
+pub struct Receipt {
+    /// The message's partition.
+    pub partition: Partition,
+    /// The message's sequence.
+    pub seq: Seq,
+    /// The delivery id, masked so that the receipt matches no lease of another topic, group or message.
+    pub nonce: u64,
+}
+
+/// The reply to a call.
+#[derive(Clone, Debug, Deserialize, Serialize)]
+pub struct CallReply {
+    /// The log position that the reply reflects.
+    pub position: Position,
+    /// Whether a query was answered from local state, because no quorum was reachable.
+    pub is_stale: bool,
+    /// The result of the call.
+    pub result: Result<CallResponse, Failure>,
+}
+
+/// The response to a successful call.
+#[derive(Clone, Debug, Deserialize, Serialize)]
+pub enum CallResponse {
+    /// For [`Call::Publish`]: the location of each message.
+    Published(Vec<Published>),
+    /// For [`Call::Receive`]. The driver must send the messages or make the call that [`Received::release`] returns.
+    Received(Received),
+    /// For [`Call::Settle`]: one result per item.
+    Settled(Vec<Settlement>),
+    /// For [`Call::Query`] and [`Call::Admin`].
+    Query(Box<QueryResponse>),
+    /// For [`Call::Sync`].
+    Synced,
+}
+
+/// The messages that a receive has leased; none if its wait ended first.
+#[derive(Clone, Debug, Deserialize, Serialize)]
+pub struct Received {
+    /// The group.
+    pub group: GroupName,
+    /// The messages.
+    pub messages: Vec<Delivery>,
+}
+
+/// The result of settling one receipt.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Deserialize, Serialize)]
+pub enum Settlement {
+    /// This call applied the action.
+    Done,
+    /// An earlier call had applied the same action.
+    Again,
+    /// The receipt names no live lease, and this call changed nothing.
+    Gone,
+    /// The receipt names no live lease, possibly because an interrupted attempt of this call ended it (failure rule 6).
+    Unknown,
+}
+
+impl Call {
+    /// Its approximate memory footprint in bytes.
+    #[must_use]
+    pub fn held_bytes(&self) -> usize {
+        let text = |kind: &SettleKind| match kind {
+            SettleKind::Nack { error, .. } | SettleKind::DeadLetter { error } => error.len(),
+            _ => 0,
+        };
+        let variable = match self {
+            Self::Publish(run) => run.commands.len(),
+            Self::Settle { items, .. } => items.iter().map(|item| size_of_val(item) + text(&item.1)).sum(),
+            Self::Receive(_) | Self::Query(_) | Self::Admin(_) | Self::Sync => 0,
+        };
+        variable + size_of::<Self>()
+    }
+}
+
+impl GroupName {
+    /// The receipt for a delivery to this group.
+    #[must_use]
+    pub fn receipt(&self, delivery: &Delivery) -> Receipt {
+        let Delivery { partition, seq, delivery_id, .. } = *delivery;
+        Receipt { partition, seq, nonce: delivery_id.get() ^ self.mask(partition, seq) }
+    }
+
+    /// The delivery that a receipt names in this group.
+    #[must_use]
+    pub fn delivery_id(&self, receipt: Receipt) -> DeliveryId {
+        DeliveryId::new(receipt.nonce ^ self.mask(receipt.partition, receipt.seq))
+    }
+
+    /// 63 bits that every node computes alike. Changing this function would invalidate the receipts of live leases.
+    fn mask(&self, partition: Partition, seq: Seq) -> u64 {
+        let message = [self.topic.get(), u64::from(partition.get()), seq.get()].map(u64::to_be_bytes);
+        let seed = xxhash_rust::xxh3::xxh3_64(self.name.as_bytes());
+        xxhash_rust::xxh3::xxh3_64_with_seed(message.as_flattened(), seed) >> 1
+    }
+}
+
+impl Received {
+    /// The call that returns the messages to their group without counting an attempt; `None` if there are none.
+    #[must_use]
+    pub fn release(self) -> Option<Call> {
+        let release = |message| (self.group.receipt(message), SettleKind::Release);
+        let items: Vec<_> = self.messages.iter().map(release).collect();
+        (!items.is_empty()).then_some(Call::Settle { group: self.group, items })
+    }
+}

@@ -1,0 +1,172 @@
+//! One end of a reliable, ordered stream of items over a peer link, which may lose, repeat or reorder frames.
+//!
+//! Items are encoded into a byte stream, which is cut into numbered chunks and sent with go-back-N retransmission. Chunks keep a
+//! large reply from exceeding the link's frame limit or delaying log replication for long.
+//!
+//! # Invariants
+//! 1. The other end reads each item at most once, and in order.
+
+use std::collections::VecDeque;
+
+use bytes::{Buf as _, BufMut as _, Bytes, BytesMut};
+use serde::Serialize;
+use serde::de::DeserializeOwned;
+
+/// The sending and receiving state of one end.
+#[derive(Debug, Default)]
+pub(super) struct Channel {
+    /// Encoded items that are not cut into chunks yet.
+    unsent: BytesMut,
+    /// Chunks that the other end has not acknowledged. The first has the number `acked`.
+    chunks: VecDeque<Bytes>,
+    chunk_bytes: usize,
+    acked: u64,
+    /// The number of the next chunk to send. A retransmission resets it to `acked`.
+    next: u64,
+    /// Ticks since the other end last acknowledged a chunk.
+    stalled_ticks: u32,
+    /// The number of chunks received.
+    received: u64,
+    /// Received bytes that do not form a complete item yet.
+    partial: BytesMut,
+    /// Bytes received since this end last sent an acknowledgement.
+    unacked_bytes: usize,
+    /// Whether to send a segment even without data.
+    owes_segment: bool,
+}
+
+/// The part of a frame that a channel reads and writes.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub(super) struct Segment {
+    /// Cumulative acknowledgement: the number of chunks that the sender has received.
+    pub(super) received: u64,
+    /// The number of the chunk in `data`.
+    pub(super) number: u64,
+    /// A chunk, or nothing.
+    pub(super) data: Bytes,
+}
+
+impl Channel {
+    /// Queues an item: a u32 length, then MessagePack with named fields, so that a later version can add some.
+    pub(super) fn send(&mut self, item: &impl Serialize) {
+        let start = self.unsent.len();
+        self.unsent.put_u32(0);
+        rmp_serde::encode::write_named(&mut (&mut self.unsent).writer(), item).expect("calls and replies serialize");
+        let length = u32::try_from(self.unsent.len() - start - 4).expect("an item is far smaller than 4 GiB");
+        self.unsent[start..start + 4].copy_from_slice(&length.to_be_bytes());
+    }
+
+    /// The bytes that the other end has not acknowledged.
+    pub(super) fn backlog(&self) -> usize {
+        self.unsent.len() + self.chunk_bytes
+    }
+
+    /// Has the next poll return a segment even without data, which shows the other end that this one is alive.
+    pub(super) const fn keep_alive(&mut self) {
+        self.owes_segment = true;
+    }
+
+    /// The next segment to send.
+    pub(super) fn poll(&mut self) -> Option<Segment> {
+        let index = usize::try_from(self.next - self.acked).expect("at most the number of chunks");
+        if index == self.chunks.len() && !self.unsent.is_empty() && self.chunk_bytes < WINDOW_BYTES {
+            let chunk = self.unsent.split_to(self.unsent.len().min(CHUNK_BYTES)).freeze();
+            self.chunk_bytes += chunk.len();
+            self.chunks.push_back(chunk);
+        }
+        let data = self.chunks.get(index).cloned();
+        // Small amounts are acknowledged with the next data or tick, which halves the frames of a busy channel.
+        if !std::mem::take(&mut self.owes_segment) && data.is_none() && self.unacked_bytes < WINDOW_BYTES / 4 {
+            return None;
+        }
+        let number = self.next;
+        self.next += u64::from(data.is_some());
+        self.unacked_bytes = 0;
+        Some(Segment { received: self.received, number, data: data.unwrap_or_default() })
+    }
+
+    /// Takes in a segment from the other end.
+    pub(super) fn handle(&mut self, segment: &Segment) {
+        while self.acked < segment.received
+            && let Some(chunk) = self.chunks.pop_front()
+        {
+            self.chunk_bytes -= chunk.len();
+            self.acked += 1;
+            self.stalled_ticks = 0;
+        }
+        self.next = self.next.max(self.acked);
+        self.unacked_bytes += segment.data.len();
+        if segment.number == self.received && !segment.data.is_empty() {
+            self.received += 1;
+            self.partial.extend_from_slice(&segment.data);
+        }
+    }
+
+    /// The next complete item. After an error, the channel must be closed.
+    pub(super) fn next_item<T: DeserializeOwned>(&mut self) -> Option<Result<T, rmp_serde::decode::Error>> {
+        let length = (&self.partial[..]).try_get_u32().ok()? as usize;
+        let item = rmp_serde::from_slice(self.partial.get(4..4 + length)?);
+        self.partial.advance(4 + length);
+        if self.partial.is_empty() && length > CHUNK_BYTES {
+            self.partial = BytesMut::new();
+        }
+        Some(item)
+    }
+
+    /// Runs the retransmission and delayed acknowledgement timers.
+    pub(super) fn tick(&mut self) {
+        self.owes_segment |= self.unacked_bytes > 0;
+        self.stalled_ticks = if self.chunks.is_empty() { 0 } else { self.stalled_ticks + 1 };
+        if self.stalled_ticks >= RESEND_TICKS {
+            (self.next, self.stalled_ticks) = (self.acked, 0);
+        }
+    }
+}
+
+const CHUNK_BYTES: usize = 256 << 10;
+/// The most bytes in flight, and so the most that one retransmission repeats.
+const WINDOW_BYTES: usize = 4 << 20;
+/// 200 ms, several times the delay of an acknowledgement.
+const RESEND_TICKS: u32 = 4;
+
+#[cfg(test)]
+mod tests {
+    use super::{CHUNK_BYTES, Channel, Segment, WINDOW_BYTES};
+    use bytes::Bytes;
+    use mortarmq_util::Rng;
+
+    #[test]
+    fn items_arrive_once_and_in_order_although_segments_are_lost_repeated_and_reordered() {
+        for seed in 0..20 {
+            let mut random = Rng::new(seed);
+            let size = |number: usize| if number.is_multiple_of(50) { 3 * CHUNK_BYTES } else { number };
+            let items: Vec<Bytes> = (0..200).map(|number| vec![number as u8; size(number)].into()).collect();
+            let (mut ends, mut network) = ([Channel::default(), Channel::default()], Vec::<(usize, Segment)>::new());
+            let (mut unsent, mut arrived) = (items.iter(), Vec::<Bytes>::new());
+            for _ in 0..5000 {
+                unsent.next().into_iter().for_each(|item| ends[0].send(item));
+                for (from, end) in ends.iter_mut().enumerate() {
+                    if random.below(4) == 0 {
+                        end.tick();
+                    }
+                    network.extend(std::iter::from_fn(|| end.poll()).map(|segment| (1 - from, segment)));
+                }
+                while !network.is_empty() {
+                    let (to, segment) = network.remove(usize::from(network.len() > 1 && random.below(10) == 0));
+                    (0..[0, 2, 1, 1, 1, 1][random.below(6) as usize]).for_each(|_| ends[to].handle(&segment));
+                }
+                arrived.extend(std::iter::from_fn(|| ends[1].next_item::<Bytes>()).map(Result::unwrap));
+            }
+            assert!(arrived == items, "seed {seed}: {} of {} items", arrived.len(), items.len());
+            assert_eq!(ends[0].backlog(), 0, "seed {seed}");
+        }
+    }
+
+    #[test]
+    fn a_silent_receiver_is_sent_one_window() {
+        let mut channel = Channel::default();
+        channel.send(&Bytes::from(vec![0; 3 * WINDOW_BYTES]));
+        let sent: usize = std::iter::from_fn(|| channel.poll()).map(|segment| segment.data.len()).sum();
+        assert_eq!(sent, WINDOW_BYTES);
+    }
+}

@@ -1,0 +1,49 @@
+//! Calls: the requests of the queue service, which belong to no connection and may arrive at any node.
+//!
+//! `origin` routes each call to the leader and decides what a failed attempt means. `serve` runs it there, through the same
+//! admission, scheduling and read paths as a connection's request. `links`, `channel` and `frame` carry it between the two nodes.
+
+mod channel;
+pub(crate) mod frame;
+pub(crate) mod links;
+mod origin;
+pub(crate) mod serve;
+
+use mortarmq_types::MonotonicTime;
+
+use crate::api::config::Now;
+use crate::calls::links::Uplink;
+use crate::calls::origin::Origin;
+use crate::calls::serve::Served;
+use crate::node::{Node, TICK_MS};
+
+/// The state of calls that outlives a leadership. The leader's own is in [`links::Downlinks`] and in `consume`.
+#[derive(Debug, Default)]
+pub(crate) struct Calls {
+    origin: Origin,
+    served: Served,
+    uplink: Option<Uplink>,
+    links_opened: u64,
+    next_tick: MonotonicTime,
+}
+
+impl Node {
+    /// Runs the timers of calls and links, at most once per [`TICK_MS`].
+    pub(crate) fn tick_calls(&mut self, now: Now) {
+        if now.monotonic >= self.calls.next_tick {
+            self.calls.next_tick = now.monotonic.after_ms(TICK_MS);
+            self.tick_links(now);
+            self.tick_origin(now);
+        }
+    }
+
+    /// Moves calls along that can make progress. Returns whether any did.
+    pub(crate) fn poll_calls(&mut self, now: Now) -> bool {
+        self.poll_served(now) || self.poll_origin(now) || self.poll_overdue_takes(now)
+    }
+
+    /// Asserts the invariants of calls.
+    pub(crate) fn check_calls(&self) {
+        self.calls.origin.check();
+    }
+}

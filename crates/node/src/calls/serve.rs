@@ -1,0 +1,270 @@
+//! The node that serves a call: turns it into a request, and the request's results into one reply.
+//!
+//! Each served call gets a slot. The slot stands in for the response slot of a connection, the id of a query, or the destination
+//! of deliveries, so calls need no paths of their own through admission, queries and sending.
+
+use std::collections::{BTreeMap, VecDeque};
+
+use mortarmq_shard::command::ITEMS_MAX;
+use mortarmq_shard::settings::LEASE_MAX_MS;
+use mortarmq_shard::{Refusal, SettleCode, SettleKind};
+use mortarmq_types::{ConnectionId, MonotonicTime, Position};
+use mortarmq_wire::ErrorCode;
+
+use super::frame::LinkId;
+use crate::admin::queries::PendingQuery;
+use crate::api::call::{Call, CallReply, CallResponse, GroupName, Receipt, Received, Settlement};
+use crate::api::config::Now;
+use crate::api::output::Output;
+use crate::api::refusal::{failure, not_leading};
+use crate::api::reply::{Failure, Reply, Response};
+use crate::api::request::Request;
+use crate::consume::sends::Destination;
+use crate::node::Node;
+use crate::write::fold::{Single, fold};
+
+/// The connection on which all calls are admitted. Its responses are not ordered.
+pub(crate) const CALLS: ConnectionId = ConnectionId::MAX;
+
+/// The calls that this node is serving.
+#[derive(Debug, Default)]
+pub(super) struct Served {
+    slots: BTreeMap<u64, Serving>,
+    last_slot: u64,
+    /// The slots of calls that can be abandoned, by [`Caller::key`].
+    abandonable: BTreeMap<(Option<(u64, u64, u64)>, u64), u64>,
+    finished: VecDeque<(u64, CallReply)>,
+}
+
+/// The sender of a call.
+#[derive(Clone, Copy, Debug)]
+pub(super) struct Caller {
+    /// The Raft id of its node and the link; `None` for this node.
+    pub(super) link: Option<(u64, LinkId)>,
+    /// The call's id on that node.
+    pub(super) id: u64,
+}
+
+#[derive(Debug)]
+struct Serving {
+    caller: Caller,
+    arrived_at: MonotonicTime,
+    kind: Kind,
+}
+
+#[derive(Debug)]
+enum Kind {
+    Publish,
+    Settle {
+        items: usize,
+    },
+    /// A query or an admin operation.
+    Query,
+    Sync,
+    /// A receive, with the messages whose records have been read.
+    Receive {
+        received: Received,
+        keeps_expired: bool,
+    },
+}
+
+impl Caller {
+    fn key(self) -> (Option<(u64, u64, u64)>, u64) {
+        (self.link.map(|(from, link)| (from, link.incarnation, link.serial)), self.id)
+    }
+}
+
+impl Node {
+    /// Starts serving a call.
+    pub(super) fn serve_call(&mut self, now: Now, caller: Caller, call: Call, is_retry: bool) {
+        let kind = match &call {
+            Call::Publish(_) => Kind::Publish,
+            Call::Settle { items, .. } => Kind::Settle { items: items.len() },
+            Call::Query(_) | Call::Admin(_) => Kind::Query,
+            Call::Sync => Kind::Sync,
+            Call::Receive(receive) => Kind::Receive {
+                received: Received { group: receive.group.clone(), messages: Vec::new() },
+                keeps_expired: receive.lease_ms == Some(0),
+            },
+        };
+        let served = &mut self.calls.served;
+        served.last_slot += 1;
+        let slot = served.last_slot;
+        if matches!(kind, Kind::Query | Kind::Receive { .. }) {
+            served.abandonable.insert(caller.key(), slot);
+        }
+        let refusal = match kind {
+            // These check for themselves, and a query may be answered without a quorum.
+            Kind::Query => None,
+            // A new leader's state may lack topics and groups that exist.
+            _ if !self.is_ready() => Some(not_leading(None)),
+            _ => self.refusal_to_serve().or_else(|| malformed(&call, caller.link.is_some())),
+        };
+        self.calls.served.slots.insert(slot, Serving { caller, arrived_at: now.monotonic, kind });
+        if let Some(failure) = refusal {
+            return self.fail_served(slot, failure);
+        }
+        match call {
+            Call::Publish(run) => {
+                self.connections.note_call_published();
+                self.admit_at(now, CALLS, slot, Request::Publish(run));
+            }
+            // The caller knows the incarnation, so it was committed before this ready leader's state and has been deleted since.
+            Call::Settle { group, .. } if !self.shard.state().topics.contains_key(&group.topic) => {
+                self.fail_served(slot, failure(&Refusal::UnknownTopic));
+            }
+            Call::Settle { group, items } => self.admit_at(now, CALLS, slot, self.settle_request(&group, items)),
+            Call::Receive(receive) => self.admit_take(now, slot, receive, is_retry),
+            Call::Query(query) => self.handle_query(now, FIRST_ID + slot, query),
+            Call::Admin(operation) => self.handle_act(now, FIRST_ID + slot, operation),
+            Call::Sync => self.await_read_index(PendingQuery::Heartbeat { connection: CALLS, slot }),
+        }
+    }
+
+    /// Builds the request for a settle. It goes through the log even if the group is unknown, because a deposed leader may not
+    /// know a group that exists.
+    fn settle_request(&self, group: &GroupName, items: Vec<(Receipt, SettleKind)>) -> Request {
+        let topic = self.shard.state().topics.get(&group.topic);
+        let path = topic.and_then(|topic| topic.paths.get(&group.name)).copied().unwrap_or_default();
+        let single = |(receipt, kind): (Receipt, SettleKind)| Single {
+            partition: receipt.partition,
+            seq: receipt.seq,
+            delivery_id: group.delivery_id(receipt),
+            kind,
+        };
+        Request::SettleGroup { path, items: fold(items.into_iter().map(single)) }
+    }
+
+    /// The caller of a receive, query or admin operation has gone.
+    pub(super) fn abandon_served(&mut self, now: Now, caller: Caller) {
+        let Some(slot) = self.calls.served.abandonable.remove(&caller.key()) else { return };
+        if matches!(self.calls.served.slots[&slot].kind, Kind::Receive { .. }) {
+            return self.abandon_take(slot);
+        }
+        self.handle_query_gone(now, FIRST_ID + slot);
+        self.fail_served(slot, not_leading(None));
+    }
+
+    /// Abandons the calls of a link that has closed. Their leases stay, because the replies may have arrived.
+    pub(super) fn abandon_link(&mut self, now: Now, link: (u64, LinkId)) {
+        let key = |id| Caller { link: Some(link), id }.key();
+        let ids: Vec<u64> =
+            self.calls.served.abandonable.range(key(0)..=key(u64::MAX)).map(|((_, id), _)| *id).collect();
+        ids.into_iter().for_each(|id| self.abandon_served(now, Caller { link: Some(link), id }));
+    }
+
+    pub(crate) fn fail_served(&mut self, slot: u64, failure: Failure) {
+        self.calls.served.finished.push_back((slot, self.failed(failure)));
+    }
+
+    /// Whether the messages for this destination are sent even if their leases are over.
+    pub(crate) fn keeps_expired(&self, (connection, _): Destination) -> bool {
+        let serving = slot_of(connection.get()).and_then(|slot| self.calls.served.slots.get(&slot));
+        serving.is_some_and(|serving| matches!(serving.kind, Kind::Receive { keeps_expired: true, .. }))
+    }
+
+    /// Keeps an output that belongs to a call, and returns any other.
+    pub(crate) fn divert(&mut self, output: Output) -> Option<Output> {
+        let served = &mut self.calls.served;
+        match output {
+            Output::Query { query, reply } if let Some(slot) = slot_of(query) => {
+                let result = reply.result.map(|response| CallResponse::Query(Box::new(response)));
+                served
+                    .finished
+                    .push_back((slot, CallReply { position: reply.position, is_stale: reply.is_stale, result }));
+            }
+            Output::Deliveries { connection, messages, .. } if let Some(slot) = slot_of(connection.get()) => {
+                if let Some(Serving { kind: Kind::Receive { received, .. }, .. }) = served.slots.get_mut(&slot) {
+                    received.messages.extend(messages);
+                }
+            }
+            Output::PullEnded { connection, position, .. } if let Some(slot) = slot_of(connection.get()) => {
+                served.finish_receive(slot, position);
+            }
+            other => return Some(other),
+        }
+        None
+    }
+
+    /// Passes one finished call to its caller. Returns whether there was one.
+    pub(super) fn poll_served(&mut self, now: Now) -> bool {
+        let served = &mut self.calls.served;
+        let applied = self.connections.poll_call_reply().map(|(slot, reply)| (slot, served.reply_of(slot, reply)));
+        let Some((slot, reply)) = applied.or_else(|| served.finished.pop_front()) else { return false };
+        // An abandoned query may still be answered.
+        let Some(Serving { caller, kind, .. }) = served.slots.remove(&slot) else { return true };
+        if matches!(kind, Kind::Query | Kind::Receive { .. }) {
+            served.abandonable.remove(&caller.key());
+        }
+        match (caller.link, &mut self.leading) {
+            (None, _) => self.attempt_ended(now, caller.id, reply),
+            (Some(link), Some(leader)) => leader.downlinks.reply(link, caller.id, &reply),
+            (Some(_), None) => {}
+        }
+        true
+    }
+}
+
+impl Served {
+    fn finish_receive(&mut self, slot: u64, position: Position) {
+        let Some(Serving { kind: Kind::Receive { received, .. }, arrived_at, .. }) = self.slots.get_mut(&slot) else {
+            return;
+        };
+        let mut messages = std::mem::take(&mut received.messages);
+        for message in &mut messages {
+            // Monotonic clocks differ between nodes, so the reply counts from the call's arrival.
+            message.lease_until = MonotonicTime::new(message.lease_until.since_ms(*arrived_at));
+            message.send_before = MonotonicTime::new(message.send_before.since_ms(*arrived_at));
+        }
+        let result = Ok(CallResponse::Received(Received { group: received.group.clone(), messages }));
+        self.finished.push_back((slot, CallReply { position, is_stale: false, result }));
+    }
+
+    /// Converts the reply to a publish, settle or sync.
+    fn reply_of(&self, slot: u64, Reply { position, result }: Reply) -> CallReply {
+        let settlement = |code| match code {
+            SettleCode::Done => Settlement::Done,
+            SettleCode::Again => Settlement::Again,
+            SettleCode::Stale | SettleCode::Unknown => Settlement::Gone,
+        };
+        let result = match (result, self.slots.get(&slot).map(|serving| &serving.kind)) {
+            (Ok(Response::Published(published)), _) => Ok(CallResponse::Published(vec![published])),
+            (Ok(Response::PublishedBatch(published)), _) => Ok(CallResponse::Published(published)),
+            (Ok(Response::Settled(codes)), _) => Ok(CallResponse::Settled(codes.into_iter().map(settlement).collect())),
+            (Ok(_), _) => Ok(CallResponse::Synced),
+            (Err(failure), Some(Kind::Settle { items })) if failure.code == ErrorCode::UnknownGroup => {
+                Ok(CallResponse::Settled(vec![Settlement::Gone; *items]))
+            }
+            (Err(failure), _) => Err(failure),
+        };
+        CallReply { position, is_stale: false, result }
+    }
+}
+
+/// The send queue of a receive.
+pub(crate) const fn destination(slot: u64) -> Destination {
+    (ConnectionId::new(FIRST_ID + slot), 0)
+}
+
+/// The slot that a query id or a destination's connection id stands for, if any.
+fn slot_of(id: u64) -> Option<u64> {
+    id.checked_sub(FIRST_ID).filter(|slot| *slot < FIRST_ID)
+}
+
+/// Rejects a call whose command could not be decoded from the log (P11). This node's own publishes are known to be valid.
+fn malformed(call: &Call, is_remote: bool) -> Option<Failure> {
+    let is_too_long = |lease_ms: u32| u64::from(lease_ms) > LEASE_MAX_MS;
+    let is_invalid = |kind: &SettleKind| matches!(kind, SettleKind::ExtendFor { lease_ms } if is_too_long(*lease_ms));
+    let text = match call {
+        Call::Publish(run) if run.count != 1 || (is_remote && run.check().is_err()) => "the publish is malformed",
+        Call::Settle { items, .. } if items.len() > ITEMS_MAX => "a settle may name at most 1024 receipts",
+        Call::Settle { items, .. } if items.iter().any(|(_, kind)| is_invalid(kind)) => LEASE_TOO_LONG,
+        Call::Receive(receive) if receive.lease_ms.is_some_and(is_too_long) => LEASE_TOO_LONG,
+        _ => return None,
+    };
+    Some(Failure::new(ErrorCode::MalformedPayload, text))
+}
+
+/// Drivers use lower ids for their queries and connections.
+const FIRST_ID: u64 = 1 << 62;
+const LEASE_TOO_LONG: &str = "a lease may last at most 12 hours";

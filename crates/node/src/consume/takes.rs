@@ -1,0 +1,393 @@
+//! Waiting receives: the leader parks each one until a `Take` leases messages to it or its wait ends.
+//!
+//! Receives are indexed by group and by deadline, so no event visits those of other groups. A group gets only as many `Take`
+//! commands as it has messages for.
+//!
+//! # Invariants
+//! 1. A receive is in its group's queue exactly while no command is in flight for it.
+//! 2. An empty reply rests on a read index, or on a command, that is later than the receive's arrival.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use mortarmq_shard::command::{Deliver, STEPS_MAX};
+use mortarmq_shard::queue::{QUEUE_GROUP, queue_settings};
+use mortarmq_shard::{
+    Command, CreateGroup, DeliverEffect, Grant, IndexRange, Outcome, Refusal, Setting, SettingsPatch, StartPolicy, Take,
+};
+use mortarmq_types::{CommitIndex, MonotonicTime, Partition, PathId, TopicIncarnation};
+
+use crate::admin::queries::{PendingQuery, check_partition};
+use crate::api::call::Receive;
+use crate::api::config::Now;
+use crate::api::refusal::{failure, not_leading};
+use crate::api::reply::Failure;
+use crate::calls::serve::destination;
+use crate::node::Node;
+use crate::write::open_batch::WaiterKind;
+
+/// The receives that wait at the leader, by the slot of their call. Slots ascend in order of arrival.
+#[derive(Debug, Default)]
+pub(crate) struct Takes {
+    waits: BTreeMap<u64, Wait>,
+    queued: BTreeSet<(Line, u64)>,
+    /// The number of messages that commands in flight are expected to lease.
+    promised: BTreeMap<Line, u64>,
+    deadlines: BTreeSet<(MonotonicTime, u64)>,
+    /// Receives whose wait is over, and whether to check them again.
+    overdue: BTreeSet<u64>,
+    is_check_due: bool,
+    /// The leases of the batch that is being applied, until the outcomes of their commands are handled.
+    granted: BTreeMap<CommitIndex, Vec<DeliverEffect>>,
+}
+
+/// The queue in which a receive waits: its group, and its partition or [`Partition::ANY`].
+type Line = (PathId, Partition);
+
+#[derive(Debug)]
+struct Wait {
+    receive: Receive,
+    /// The group is 0 until it is created.
+    line: Line,
+    deadline: MonotonicTime,
+    /// The number of messages that its command in flight is expected to lease.
+    proposed: Option<u64>,
+    confirmation: Confirmation,
+}
+
+/// The evidence that this node was still the leader after a receive's wait had ended.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+enum Confirmation {
+    Missing,
+    Requested,
+    Present,
+}
+
+impl Takes {
+    pub(super) fn next_deadline(&self) -> Option<MonotonicTime> {
+        self.deadlines.first().map(|(deadline, _)| *deadline)
+    }
+
+    pub(super) fn len(&self) -> usize {
+        self.waits.len()
+    }
+
+    /// The first queued receive of a group, in this line or a later one.
+    fn first_from(&self, line: Line) -> Option<(Line, u64)> {
+        self.queued.range((line, 0)..).next().copied().filter(|((path, _), _)| *path == line.0)
+    }
+
+    pub(super) fn has_queued(&self, path: PathId) -> bool {
+        self.first_from((path, Partition::ZERO)).is_some()
+    }
+
+    pub(super) fn keep_granted(&mut self, deliver: DeliverEffect) {
+        self.granted.entry(deliver.commit_index).or_default().push(deliver);
+    }
+
+    /// Leases that are still here belong to calls that timed out. Their retries collect them.
+    pub(super) fn batch_applied(&mut self) {
+        self.granted.clear();
+        self.is_check_due = true;
+    }
+
+    /// Records that a receive's command is no longer in flight.
+    fn land(&mut self, slot: u64) -> Option<&mut Wait> {
+        let wait = self.waits.get_mut(&slot)?;
+        if let Some(count) = wait.proposed.take()
+            && let Some(promised) = self.promised.get_mut(&wait.line)
+        {
+            *promised -= count;
+            if *promised == 0 {
+                self.promised.remove(&wait.line);
+            }
+        }
+        Some(wait)
+    }
+
+    fn remove(&mut self, slot: u64) -> Option<Wait> {
+        self.land(slot);
+        let wait = self.waits.remove(&slot)?;
+        self.queued.remove(&(wait.line, slot));
+        self.deadlines.remove(&(wait.deadline, slot));
+        self.overdue.remove(&slot);
+        Some(wait)
+    }
+
+    pub(super) fn check(&self) {
+        let idle = self.waits.iter().filter(|(_, wait)| wait.proposed.is_none());
+        let idle: BTreeSet<_> = idle.map(|(slot, wait)| (wait.line, *slot)).collect();
+        assert_eq!(self.queued, idle, "invariant 1");
+    }
+}
+
+impl Node {
+    /// Parks a receive on a leader that is ready.
+    pub(crate) fn admit_take(&mut self, now: Now, slot: u64, receive: Receive, is_retry: bool) {
+        let state = self.shard.state();
+        let Some(topic) = state.topics.get(&receive.group.topic) else {
+            return self.fail_served(slot, failure(&Refusal::UnknownTopic));
+        };
+        let refusal = receive.partition.and_then(|partition| check_partition(topic, partition).err());
+        if let Some(failure) = refusal.or_else(|| self.is_transferring().then(|| not_leading(None))) {
+            return self.fail_served(slot, failure);
+        }
+        let path = topic.paths.get(&receive.group.name).copied();
+        let create = path.is_none().then(|| {
+            let (given, group) = (SettingsPatch::default(), receive.group.name.clone());
+            let settings = if group == QUEUE_GROUP { queue_settings(&topic.settings, given) } else { given };
+            Command::CreateGroup(CreateGroup {
+                topic: receive.group.topic,
+                group,
+                settings,
+                start: StartPolicy::Earliest,
+            })
+        });
+        // Only a command counts as activity, so a group that is polled but empty needs one now and then.
+        let may_expire = path.map(|path| &state.paths[&path]).is_some_and(|path| {
+            let after_ms = path.settings.get(Setting::ExpireIdleMs);
+            let idle_ms = path.idle_since.map_or(0, |since| self.clock.time(now.monotonic).since_ms(since));
+            after_ms != 0 && idle_ms.saturating_add(receive.wait_ms) >= after_ms / 2
+        });
+        let line = (path.unwrap_or_default(), receive.partition.unwrap_or(Partition::ANY));
+        let (deadline, takes) = (now.monotonic.after_ms(receive.wait_ms), self.takes_mut());
+        if receive.wait_ms == 0 {
+            takes.overdue.insert(slot);
+        } else {
+            takes.deadlines.insert((deadline, slot));
+        }
+        takes
+            .waits
+            .insert(slot, Wait { receive, line, deadline, proposed: Some(0), confirmation: Confirmation::Missing });
+        match create {
+            Some(create) => self.add_command(&create, WaiterKind::Take { slot }),
+            // A retry must reach the log even if nothing is ready, in order to collect the leases of its first attempt.
+            None if is_retry || may_expire => {
+                self.propose_take(slot, 0, None);
+                self.wake_path(line.0);
+            }
+            None => {
+                self.requeue(slot);
+                self.wake_path(line.0);
+            }
+        }
+    }
+
+    fn requeue(&mut self, slot: u64) {
+        let takes = self.takes_mut();
+        if let Some(line) = takes.land(slot).map(|wait| wait.line) {
+            takes.queued.insert((line, slot));
+            takes.is_check_due = true;
+        }
+    }
+
+    fn propose_take(&mut self, slot: u64, expected: u64, range: Option<IndexRange>) {
+        let takes = self.takes_mut();
+        let wait = takes.waits.get_mut(&slot).expect("the caller found the receive");
+        wait.proposed = Some(expected);
+        takes.queued.remove(&(wait.line, slot));
+        if expected > 0 {
+            *takes.promised.entry(wait.line).or_default() += expected;
+        }
+        let Receive { holder, max_messages, max_bytes, lease_ms, partition, .. } = wait.receive;
+        let grant = Grant::Take(Take { max_bytes, lease_ms, partition });
+        let command = Command::Deliver(Deliver { path: wait.line.0, member: holder, grant, max_messages, range });
+        self.add_command(&command, WaiterKind::Take { slot });
+    }
+
+    /// Adds at most `most` commands for the receives that a group has messages for, and returns how many.
+    pub(super) fn add_takes(&mut self, path: PathId, most: usize) -> usize {
+        let (mut next, mut added) = (self.takes().first_from((path, Partition::ZERO)), 0);
+        while let Some((line @ (_, partition), _)) = next {
+            let (stored, partitions) = self.takeable(line);
+            let promised = self.takes().promised.get(&line).copied().unwrap_or(0);
+            // The partitions of the open batch's publishes are not known yet. Pinned receives wait until it is applied.
+            let topic =
+                self.shard.state().paths.get(&path).filter(|_| partition == Partition::ANY).map(|path| path.topic);
+            let published = topic.and_then(|topic| self.batch().published().get(&topic)).copied().unwrap_or(0);
+            let (ready, mut planned) = (stored.saturating_sub(promised) + published, 0);
+            let turn = self.consumers.next_turn(path);
+            while let Some((_, slot)) =
+                self.takes().first_from(line).filter(|(found, _)| *found == line && planned < ready)
+            {
+                if added >= most || self.batch().is_full() {
+                    self.wake_path(path);
+                    return added;
+                }
+                let wanted = self.takes().waits[&slot].receive.max_messages.clamp(1, STEPS_MAX);
+                let expected = u64::from(wanted).min(ready - planned);
+                planned += expected;
+                let entries = usize::try_from(promised + planned).unwrap_or(usize::MAX);
+                let range = self.ranges_among(path, turn, entries, 1, |number| partitions.contains(&number)).pop();
+                self.propose_take(slot, expected, range);
+                added += 1;
+            }
+            next =
+                partition.get().checked_add(1).and_then(|after| self.takes().first_from((path, Partition::new(after))));
+        }
+        added
+    }
+
+    /// Estimates how many stored messages the receives of a line can lease, and lists the partitions that have any.
+    fn takeable(&self, (id, only): Line) -> (u64, BTreeSet<usize>) {
+        let state = self.shard.state();
+        let Some(path) = state.paths.get(&id) else { return (0, BTreeSet::new()) };
+        let (limit, freed) = (path.settings.get(Setting::MaxInFlight), self.batch().settled().get(&id).copied());
+        let (mut total, mut partitions) = (0, BTreeSet::new());
+        for (number, (partition, found)) in path.partitions_of(&state.topics[&path.topic]).enumerate() {
+            if only != Partition::ANY && only.index() != number {
+                continue;
+            }
+            let room =
+                if limit == 0 { u64::MAX } else { (limit + freed.unwrap_or(0)).saturating_sub(partition.in_flight()) };
+            let count = self.may_lease_in(id, path, partition, found).min(room);
+            total += count;
+            partitions.extend((count > 0).then_some(number));
+        }
+        (total, partitions)
+    }
+
+    /// Handles the applied command of a receive: sends its messages, or parks it again.
+    pub(crate) fn take_applied(&mut self, slot: u64, outcome: Outcome, commit_index: CommitIndex) {
+        let takes = self.takes_mut();
+        let granted = takes.granted.remove(&commit_index);
+        let Some(wait) = takes.land(slot) else { return };
+        let topic = wait.receive.group.topic;
+        match (outcome, granted) {
+            (Outcome::Refused(refusal), _) => self.fail_take(slot, self.explain(topic, &refusal)),
+            (Outcome::GroupDeclared { path, .. }, _) => {
+                // Later commands of the same batch may have deleted the group. A take then reports that.
+                wait.line.0 = path;
+                self.propose_take(slot, 0, None);
+                self.wake_path(path);
+            }
+            (_, Some(granted)) => {
+                takes.remove(slot);
+                granted.into_iter().for_each(|deliver| self.send_to(destination(slot), deliver));
+                self.end_pull(destination(slot).0, 0, Ok(0));
+            }
+            _ if wait.receive.max_messages == 0 => self.finish_empty(slot),
+            _ => {
+                let path = wait.line.0;
+                self.requeue(slot);
+                if self.shard.state().paths.get(&path).is_none() {
+                    self.fail_take(slot, self.explain(topic, &Refusal::UnknownGroup));
+                }
+            }
+        }
+    }
+
+    /// The error for a refusal. A missing group is reported as a missing topic if that is the cause.
+    fn explain(&self, topic: TopicIncarnation, refusal: &Refusal) -> Failure {
+        failure(if self.shard.state().topics.contains_key(&topic) { refusal } else { &Refusal::UnknownTopic })
+    }
+
+    /// Ends a receive with an error. Other receives may get the messages that it was promised.
+    pub(crate) fn fail_take(&mut self, slot: u64, failure: Failure) {
+        if let Some(wait) = self.takes_mut().remove(slot) {
+            self.wake_path(wait.line.0);
+            self.fail_served(slot, failure);
+        }
+    }
+
+    fn finish_empty(&mut self, slot: u64) {
+        if self.takes_mut().remove(slot).is_some() {
+            self.end_pull(destination(slot).0, 0, Ok(0));
+        }
+    }
+
+    /// Ends a receive whose caller has gone. If its command is in flight, the caller's node releases what that leases.
+    pub(crate) fn abandon_take(&mut self, slot: u64) {
+        match self.leading.as_mut().and_then(|leader| leader.dispatch.takes.waits.get_mut(&slot)) {
+            Some(wait) if wait.proposed.is_some() => wait.receive.max_messages = 0,
+            Some(_) => self.finish_empty(slot),
+            None => {}
+        }
+    }
+
+    /// Ends the queued receives of a group that was deleted.
+    pub(super) fn end_takes_of(&mut self, path: PathId) {
+        while let Some((_, slot)) = self.takes().first_from((path, Partition::ZERO)) {
+            self.fail_take(slot, self.explain(self.takes().waits[&slot].receive.group.topic, &Refusal::UnknownGroup));
+        }
+    }
+
+    /// Ends all receives when leadership ends. Those with a command in flight have already failed with its batch.
+    pub(super) fn end_takes(&mut self, failure: &Failure) {
+        while let Some(slot) = self.takes().waits.keys().next().copied() {
+            self.fail_take(slot, failure.clone());
+        }
+    }
+
+    /// Wakes the groups of a topic that have waiting receives, because messages were stored in it.
+    pub(crate) fn wake_takers(&mut self, topic: TopicIncarnation) {
+        let Some(dispatch) = self.leading.as_mut().map(|leader| &mut leader.dispatch) else { return };
+        if let Some(topic) = self.shard.state().topics.get(&topic).filter(|_| !dispatch.takes.queued.is_empty()) {
+            dispatch.attention.extend(topic.paths.values().filter(|path| dispatch.takes.has_queued(**path)));
+        }
+    }
+
+    /// Marks the receives whose wait is over.
+    pub(crate) fn expire_takes(&mut self, now: Now) {
+        let Some(takes) = self.leading.as_mut().map(|leader| &mut leader.dispatch.takes) else { return };
+        while let Some(&(_, slot)) = takes.deadlines.first().filter(|(deadline, _)| *deadline <= now.monotonic) {
+            takes.deadlines.pop_first();
+            takes.overdue.insert(slot);
+        }
+        takes.is_check_due = true;
+    }
+
+    /// Ends the overdue receives for which there is nothing. Returns whether any was checked.
+    pub(crate) fn poll_overdue_takes(&mut self, now: Now) -> bool {
+        let Some(takes) = self.leading.as_mut().map(|leader| &mut leader.dispatch.takes) else { return false };
+        if !std::mem::take(&mut takes.is_check_due) || takes.overdue.is_empty() {
+            return false;
+        }
+        let mut is_empty: BTreeMap<Line, bool> = BTreeMap::new();
+        for slot in takes.overdue.clone() {
+            let Wait { line, deadline, proposed: None, confirmation, .. } = self.takes().waits[&slot] else { continue };
+            let is_late = deadline.after_ms(LOOK_WITHIN_MS) <= now.monotonic;
+            if !is_late && !*is_empty.entry(line).or_insert_with(|| self.has_nothing_for(line)) {
+                continue;
+            }
+            match confirmation {
+                Confirmation::Requested => {}
+                // A deposed leader does not know what has been published since.
+                Confirmation::Missing if self.config.has_peers() => {
+                    self.confirm_take(slot, Confirmation::Requested);
+                    self.await_read_index(PendingQuery::EmptyTake { slot });
+                }
+                Confirmation::Missing | Confirmation::Present => self.finish_empty(slot),
+            }
+        }
+        true
+    }
+
+    /// Whether a line has no messages, or the scheduler has done all that it can to lease them.
+    fn has_nothing_for(&self, line: Line) -> bool {
+        let is_busy = self.dispatch().attention.contains(&line.0)
+            || self.takes().promised.contains_key(&line)
+            || self.reads.is_reading_index(line.0);
+        !is_busy || self.takeable(line).0 == 0
+    }
+
+    /// The read index that an overdue receive asked for is confirmed.
+    pub(crate) fn empty_take_confirmed(&mut self, slot: u64) {
+        self.confirm_take(slot, Confirmation::Present);
+        self.takes_mut().is_check_due = true;
+    }
+
+    fn confirm_take(&mut self, slot: u64, confirmation: Confirmation) {
+        self.takes_mut().waits.entry(slot).and_modify(|wait| wait.confirmation = confirmation);
+    }
+
+    fn takes(&self) -> &Takes {
+        &self.dispatch().takes
+    }
+
+    fn takes_mut(&mut self) -> &mut Takes {
+        &mut self.dispatch_mut().takes
+    }
+}
+
+/// How long an overdue receive may still wait for messages that exist, when the journal or an index read is slow.
+const LOOK_WITHIN_MS: u64 = 1000;

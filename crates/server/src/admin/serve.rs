@@ -1,0 +1,81 @@
+//! Serves the HTTP API on a listener's connections, and on those that another node proxies to this one.
+
+use std::convert::Infallible;
+use std::net::IpAddr;
+use std::sync::Arc;
+
+use axum::Router;
+use axum::body::Body;
+use axum::http::header::CONNECTION;
+use axum::http::{HeaderValue, Method, Request};
+use axum::serve::Listener as _;
+use hyper::body::Incoming;
+use hyper::server::conn::http1;
+use hyper::service::{Service as _, service_fn};
+use hyper_util::rt::TokioIo;
+use hyper_util::service::TowerToHyperService;
+use mortarmq_http::ClientAddress;
+use tokio::sync::watch;
+
+use crate::admin::listener::{AdminListener, AdminStream};
+use crate::cluster::relay::Relay;
+use crate::runtime::threads::AbortOnPanic;
+
+/// The handler of one listener's connections.
+#[derive(Clone)]
+pub(crate) struct HttpServer {
+    pub(crate) router: Router,
+    /// The proxy to a leader of an older version; `None` on a single node, and for connections that are already proxied.
+    pub(crate) relay: Option<Arc<Relay>>,
+    pub(crate) stopping: watch::Receiver<bool>,
+}
+
+impl HttpServer {
+    /// Accepts connections until the node stops.
+    pub(crate) async fn listen(mut self, mut listener: AdminListener) {
+        let _guard = AbortOnPanic;
+        loop {
+            let (stream, peer) = tokio::select! {
+                accepted = listener.accept() => accepted,
+                _ = self.stopping.wait_for(|is_stopping| *is_stopping) => return,
+            };
+            tokio::spawn(self.clone().serve(stream, peer.ip().to_canonical()));
+        }
+    }
+
+    /// Serves one connection. If the client closes it, the request in progress is dropped, which ends a consume's wait.
+    pub(crate) async fn serve(self, stream: AdminStream, address: IpAddr) {
+        let (router, patience) = (TowerToHyperService::new(self.router), stream.patience());
+        let (relay, stopping, patience, router) = (&self.relay, &self.stopping, &patience, &router);
+        let answer = |mut request: Request<Incoming>| async move {
+            request.extensions_mut().insert(ClientAddress(address));
+            patience.set(takes_long(&request));
+            let mut response =
+                match relay.as_ref().and_then(|relay| Some((relay, relay.admin_target(request.uri().path())?))) {
+                    Some((relay, leader)) => Box::pin(relay.proxy(leader, request.map(Body::new))).await,
+                    None => router.call(request).await?,
+                };
+            patience.set(false);
+            if *stopping.borrow() {
+                response.headers_mut().insert(CONNECTION, HeaderValue::from_static("close"));
+            }
+            Ok::<_, Infallible>(response)
+        };
+        // The stream has its own timeouts.
+        let mut builder = http1::Builder::new();
+        builder.header_read_timeout(None).max_buf_size(BUFFER_BYTES_MAX);
+        if let Err(error) = builder.serve_connection(TokioIo::new(stream), service_fn(answer)).await {
+            tracing::debug!(%error, "HTTP connection failed");
+        }
+    }
+}
+
+/// Whether a request is exempt from the request timeout: a consume waits, and a redrive runs at the requested rate. The headers
+/// are already read and the body has its own timeout, so a slow sender cannot hold the connection open.
+fn takes_long<B>(request: &Request<B>) -> bool {
+    let path = request.uri().path();
+    path.ends_with("/consume") || (request.method() == Method::POST && path.ends_with("/dlq"))
+}
+
+/// Bounds a connection's read buffer. It leaves room for headers beyond the router's limit, so that the router reports those.
+const BUFFER_BYTES_MAX: usize = 128 << 10;

@@ -1,0 +1,75 @@
+//! Limits on the requests that one identity may have in flight on this node.
+
+use std::collections::HashMap;
+use std::net::IpAddr;
+use std::sync::{Arc, Mutex};
+
+use mortarmq_node::{ErrorCode, Failure};
+
+use crate::login::Caller;
+use crate::queue::lock;
+
+/// The limits per identity. A batch counts as its number of messages, and 0 means no limit.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub struct Limits {
+    /// Publishes in flight.
+    pub produces_per_identity: u32,
+    /// Receives in flight.
+    pub consumes_per_identity: u32,
+}
+
+/// Counts toward an identity's limit until it is dropped.
+#[derive(Debug)]
+pub struct Permit(Option<(Counts, Identity, u32)>);
+
+/// The requests of one kind that are in flight.
+pub(crate) struct InFlight {
+    kind: &'static str,
+    limit: u32,
+    counts: Counts,
+}
+
+type Counts = Arc<Mutex<HashMap<Identity, u32>>>;
+
+/// A credential's name, or the client's address if no credentials are required.
+#[derive(Clone, Debug, PartialEq, Eq, Hash)]
+enum Identity {
+    Name(String),
+    Address(IpAddr),
+}
+
+impl InFlight {
+    pub(crate) fn new(kind: &'static str, limit: u32) -> Self {
+        Self { kind, limit, counts: Counts::default() }
+    }
+
+    /// Counts a request for this many messages. One that exceeds the limit by itself takes all of it.
+    pub(crate) fn admit(&self, caller: &Caller, messages: usize) -> Result<Permit, Failure> {
+        let Self { kind, limit, counts } = self;
+        if *limit == 0 {
+            return Ok(Permit(None));
+        }
+        let weight = u32::try_from(messages).unwrap_or(u32::MAX).clamp(1, *limit);
+        let identity =
+            caller.rights.name().map_or(Identity::Address(caller.address), |name| Identity::Name(name.to_owned()));
+        let mut all = lock(counts);
+        let count = all.entry(identity.clone()).or_default();
+        if *count + weight > *limit {
+            let text = format!("too many in-flight {kind} requests for this identity (limit {limit} per node)");
+            return Err(Failure::new(ErrorCode::RateLimited, text));
+        }
+        *count += weight;
+        Ok(Permit(Some((Arc::clone(counts), identity, weight))))
+    }
+}
+
+impl Drop for Permit {
+    fn drop(&mut self) {
+        let Some((counts, identity, weight)) = &self.0 else { return };
+        let mut all = lock(counts);
+        match all.get_mut(identity) {
+            Some(count) if *count > *weight => *count -= weight,
+            _ => drop(all.remove(identity)),
+        }
+    }
+}

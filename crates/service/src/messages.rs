@@ -1,0 +1,285 @@
+//! The operations on messages: publish, receive, settle and replay.
+
+use std::sync::Arc;
+
+use bytes::{Bytes, BytesMut};
+use mortarmq_node::views::PeekedMessage;
+use mortarmq_node::{
+    Call, CallResponse, ErrorCode, Failure, GroupName, Outcome, Query, QueryResponse, Receipt, Received, Settlement,
+};
+use mortarmq_shard::command::ITEMS_MAX;
+use mortarmq_shard::names::check_name;
+use mortarmq_shard::record::NewRecord;
+use mortarmq_shard::settings::AGE_MAX_MS;
+use mortarmq_shard::{
+    IdempotencyKey, Listing, PublishExtras, PublishRun, PublishRunBuilder, Published, SettleKind, Times,
+};
+use mortarmq_types::{MemberId, MonotonicTime, Partition, Position, ProducerId, ProducerSeq, Seq};
+use mortarmq_wire::{RecordBody, write_body};
+
+use crate::access::Action;
+use crate::limits::Permit;
+use crate::login::Caller;
+use crate::queue::{Queue, mismatch, stopping};
+use crate::schemas::in_message;
+
+/// A publish: its messages are stored atomically.
+#[derive(Clone, Debug, Default)]
+pub struct Publish {
+    /// The messages: at least one, and at most 1,024.
+    pub messages: Vec<Message>,
+    /// The producer and the first message's sequence number (P3). All of a producer's publishes to a topic share one sequence.
+    pub producer: Option<(ProducerId, ProducerSeq)>,
+    /// Whether an error about one message starts with its index.
+    pub is_batch: bool,
+}
+
+/// A message to publish.
+#[derive(Clone, Debug, Default)]
+pub struct Message {
+    /// The key; empty for none.
+    pub key: Bytes,
+    /// The value.
+    pub value: Bytes,
+    /// Names and values of the headers.
+    pub headers: Vec<(Bytes, Bytes)>,
+    /// The partition, unless the broker chooses it.
+    pub partition: Option<Partition>,
+    /// The delay and TTL.
+    pub times: Times,
+    /// The key that deduplicates the message (P3).
+    pub idempotency_key: Option<IdempotencyKey>,
+}
+
+/// The terms of a receive.
+#[derive(Clone, Copy, Debug)]
+pub struct Receive<'a> {
+    /// The consumer group, which is created on first use.
+    pub group: &'a str,
+    /// The most messages.
+    pub max_messages: u32,
+    /// The most bytes; 0 for no limit. The first message may exceed it.
+    pub max_bytes: u64,
+    /// How long to wait for the first message.
+    pub wait_ms: u64,
+    /// The lease duration; `None` for the group's.
+    pub lease_ms: Option<u32>,
+    /// The only partition to lease from, if any.
+    pub partition: Option<Partition>,
+}
+
+/// The result of a receive. The adapter must send the messages at once.
+#[derive(Debug)]
+pub struct Messages {
+    /// The group and its messages; none if the wait ended first.
+    pub received: Received,
+    /// The time from which the remaining lease times count.
+    pub now: MonotonicTime,
+    /// The receive's share of its identity's limit. Holding it until a large response is written bounds a slow reader's memory.
+    pub permit: Permit,
+}
+
+impl Queue {
+    /// Stores messages, and returns the log position and their locations once a majority has fsynced them (P1).
+    ///
+    /// # Errors
+    /// With the outcome `refused`, none is stored. With `unknown`, all or none are (P2).
+    pub async fn publish(
+        &self,
+        caller: &Caller,
+        topic: &str,
+        publish: &Publish,
+    ) -> Result<(Position, Vec<Published>), Failure> {
+        caller.require(Action::Produce, topic)?;
+        self.refuse_if_stopping()?;
+        let _permit = self.produces.admit(caller, publish.messages.len())?;
+        let bodies = &encode_bodies(publish)?;
+        let attempt = |listing: Arc<Listing>| async move {
+            let values = publish.messages.iter().map(|message| &message.value);
+            let schema_version = match self.validate_quickly(topic, &listing, values.clone().map(|value| &**value)) {
+                Some(version) => version,
+                None => self.validate_against(topic, &listing, values.cloned().collect(), publish.is_batch).await?,
+            };
+            let call = Call::Publish(encode_run(publish, bodies, &listing, schema_version));
+            let reply = self.call(call, Outcome::Unknown).await;
+            let CallResponse::Published(published) = reply.result? else { return Err(mismatch()) };
+            Ok((reply.position, published))
+        };
+        match self.with_listing(topic, attempt).await {
+            Err(failure) if publish.is_batch => Err(Box::pin(self.blame_message(topic, publish, failure)).await),
+            other => other,
+        }
+    }
+
+    /// Finds the message of a batch that broke one of the topic's limits. Apply reports only the limit.
+    async fn blame_message(&self, topic: &str, publish: &Publish, failure: Failure) -> Failure {
+        if !matches!(failure.code, ErrorCode::UnknownPartition | ErrorCode::TooLarge) {
+            return failure;
+        }
+        let described = self.run_query(Query::Topic { name: topic.to_owned() }).await;
+        let Ok(QueryResponse::Topic(view)) = described.result else { return failure };
+        let limit = view.settings.get("max_message_bytes").and_then(serde_json::Value::as_u64).unwrap_or(u64::MAX);
+        let is_guilty = |message: &Message| {
+            message.partition.is_some_and(|partition| partition.get() >= view.summary.partitions)
+                || message.value.len() as u64 > limit
+        };
+        in_message(publish.messages.iter().position(is_guilty), failure)
+    }
+
+    /// Leases messages. Dropping the future ends the wait, and releases any messages that were leased for it.
+    ///
+    /// # Errors
+    /// With the outcome `unknown`, messages may be leased. They are released if possible, and otherwise their leases expire.
+    pub async fn receive(&self, caller: &Caller, topic: &str, terms: Receive<'_>) -> Result<Messages, Failure> {
+        let Receive { group, max_messages, max_bytes, wait_ms, lease_ms, partition } = terms;
+        caller.require(Action::Consume, topic)?;
+        check_group(group)?;
+        let permit = self.consumes.admit(caller, max_messages as usize)?;
+        let wait_until = self.backend.now().after_ms(wait_ms);
+        let attempt = |listing: Arc<Listing>| async move {
+            loop {
+                self.refuse_if_stopping()?;
+                // The clock counts whole milliseconds, and a wait must not end early.
+                let wait_ms = wait_until.since_ms(self.backend.now()) + u64::from(wait_ms > 0);
+                let (group, holder) = (GroupName { topic: listing.id, name: group.to_owned() }, new_holder()?);
+                let receive =
+                    mortarmq_node::Receive { group, holder, max_messages, max_bytes, wait_ms, lease_ms, partition };
+                let mut is_stopping = self.backend.stopping().clone();
+                let reply = tokio::select! {
+                    biased;
+                    reply = self.call(Call::Receive(receive), Outcome::Refused) => reply,
+                    _ = is_stopping.wait_for(|is_stopping| *is_stopping) => return Err(stopping(Outcome::Refused)),
+                };
+                let (CallResponse::Received(received), now) = (reply.result?, self.backend.now()) else {
+                    return Err(mismatch());
+                };
+                // Failure rule 7: this process may have been paused since the node handed the messages over.
+                if lease_ms == Some(0) || received.messages.iter().all(|message| now < message.send_before) {
+                    return Ok((received, now));
+                }
+                self.release(received);
+            }
+        };
+        let (received, now) = self.with_listing(topic, attempt).await?;
+        Ok(Messages { received, now, permit })
+    }
+
+    /// Returns messages that cannot be sent to their group, without counting an attempt.
+    pub fn release(&self, received: Received) {
+        received.release().into_iter().for_each(|call| self.backend.detach(call));
+    }
+
+    /// Settles leases of a group, and returns the log position and one result per receipt. A confirmed ack is final (P6).
+    ///
+    /// # Errors
+    /// With the outcome `unknown`, all or none of the actions were attempted.
+    pub async fn settle(
+        &self,
+        caller: &Caller,
+        topic: &str,
+        group: &str,
+        items: &[(Receipt, SettleKind)],
+    ) -> Result<(Position, Vec<Settlement>), Failure> {
+        caller.require(Action::Consume, topic)?;
+        check_group(group)?;
+        self.with_listing(topic, |listing| async move {
+            let group = GroupName { topic: listing.id, name: group.to_owned() };
+            let reply = self.call(Call::Settle { group, items: items.to_vec() }, Outcome::Unknown).await;
+            let CallResponse::Settled(results) = reply.result? else { return Err(mismatch()) };
+            Ok((reply.position, results))
+        })
+        .await
+    }
+
+    /// Reads one message without leasing it; `None` if no message has this sequence yet.
+    ///
+    /// # Errors
+    /// `OFFSET_GONE` if the message is no longer retained or cannot be read.
+    pub async fn replay(
+        &self,
+        caller: &Caller,
+        topic: &str,
+        partition: Partition,
+        seq: Seq,
+    ) -> Result<Option<PeekedMessage>, Failure> {
+        caller.require(Action::Consume, topic)?;
+        // The bounds come first: a message that they include and that the peek then misses is gone, not in the future.
+        let QueryResponse::Topic(view) = self.run_query(Query::Topic { name: topic.to_owned() }).await.result? else {
+            return Err(mismatch());
+        };
+        let stats = view.partition_stats.get(partition.index());
+        if stats.is_some_and(|stats| seq.get() > stats.last_seq) {
+            return Ok(None);
+        }
+        let found =
+            match self.run_query(Query::Peek { topic: topic.to_owned(), partition, from: seq, max: 1 }).await.result {
+                Ok(QueryResponse::Peek(view)) => {
+                    view.messages.into_iter().find(|message| message.sequence == seq.get())
+                }
+                Ok(_) => return Err(mismatch()),
+                Err(failure) if failure.code == ErrorCode::Internal => None,
+                Err(failure) => return Err(failure),
+            };
+        let (offset, oldest) = (seq.get() - 1, stats.map_or(0, |stats| stats.oldest_offset));
+        let text =
+            || format!("offset {offset} is not retained or cannot be read; the oldest retained offset is {oldest}");
+        found.map(Some).ok_or_else(|| Failure::new(ErrorCode::OffsetGone, text()))
+    }
+
+    fn refuse_if_stopping(&self) -> Result<(), Failure> {
+        if *self.backend.stopping().borrow() { Err(stopping(Outcome::Refused)) } else { Ok(()) }
+    }
+}
+
+/// Checks the limits of each message, and encodes its key, headers and value.
+fn encode_bodies(publish: &Publish) -> Result<Vec<Bytes>, Failure> {
+    let invalid = |text: String| Failure::new(ErrorCode::MalformedPayload, text);
+    if !(1..=ITEMS_MAX).contains(&publish.messages.len()) {
+        return Err(invalid(format!("a publish has 1 to {ITEMS_MAX} messages")));
+    }
+    let encode = |message: &Message| {
+        if message.times.delay_ms.max(message.times.ttl_ms) > AGE_MAX_MS {
+            return Err(invalid(format!("a delay or TTL may be at most {AGE_MAX_MS} ms (100 years)")));
+        }
+        let headers: Vec<(&[u8], &[u8])> = message.headers.iter().map(|(name, value)| (&**name, &**value)).collect();
+        let mut body = BytesMut::new();
+        let headers = (!headers.is_empty()).then_some(&*headers);
+        write_body(&mut body, &message.key, headers, &message.value).map_err(|error| invalid(error.to_string()))?;
+        Ok(body.freeze())
+    };
+    let numbered =
+        |(index, message)| encode(message).map_err(|failure| in_message(publish.is_batch.then_some(index), failure));
+    publish.messages.iter().enumerate().map(numbered).collect()
+}
+
+/// Encodes a publish as one command.
+fn encode_run(publish: &Publish, bodies: &[Bytes], listing: &Listing, schema_version: u32) -> PublishRun {
+    let (producer_id, first) = publish.producer.unwrap_or_default();
+    let records = publish.messages.iter().zip(bodies).enumerate().map(|(index, (message, body))| {
+        let Message { ref key, partition, times, idempotency_key, .. } = *message;
+        let has_headers = !message.headers.is_empty();
+        let (parsed, _) = RecordBody::parse(body, has_headers).expect("it was encoded within the same limits");
+        let narrow = |bytes: usize| u32::try_from(bytes).expect("a body is limited to 16 MiB");
+        // A sequence that wraps around is rejected when it is applied.
+        let producer_seq = publish.producer.map_or(0, |_| first.get().wrapping_add(index as u64)).into();
+        let record = NewRecord { producer_id, producer_seq, key, has_headers, body };
+        let extras = PublishExtras { times, idempotency_key, partition, schema_version };
+        ((narrow(parsed.payload_len()), narrow(parsed.value().len())), record, extras)
+    });
+    let mut run = PublishRunBuilder::default();
+    run.reserve(bodies.len() + 1, bodies.iter().map(Bytes::len).sum());
+    run.add_asked_batch(listing.id, Partition::ANY, producer_id, records);
+    run.take().expect("one command was added")
+}
+
+fn check_group(group: &str) -> Result<(), Failure> {
+    check_name(group).map_err(|error| Failure::new(ErrorCode::InvalidTopic, format!("invalid group: {error}")))
+}
+
+fn new_holder() -> Result<MemberId, Failure> {
+    let failed = |error| Failure {
+        outcome: Outcome::Refused,
+        ..Failure::new(ErrorCode::Internal, format!("cannot generate an id: {error}"))
+    };
+    Ok(MemberId::new((getrandom::u64().map_err(failed)? >> 1).max(1)))
+}

@@ -1,0 +1,155 @@
+//! `Queue`: the service's shared state, its calls to the node, and its view of the catalog.
+
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::time::{Duration, Instant};
+
+use mortarmq_node::{Call, CallReply, CallResponse, ErrorCode, Failure, Outcome};
+use mortarmq_shard::{Catalog, Listing};
+use mortarmq_types::Position;
+
+use crate::access::Access;
+use crate::admin::Slots;
+use crate::backend::{self, Backend};
+use crate::limits::{InFlight, Limits};
+use crate::schemas::Schemas;
+
+/// The queue service of one node.
+pub struct Queue {
+    pub(crate) backend: Arc<dyn Backend>,
+    pub(crate) access: Access,
+    pub(crate) schemas: Schemas,
+    pub(crate) produces: InFlight,
+    pub(crate) consumes: InFlight,
+    pub(crate) slots: Slots,
+    /// When the last successful sync began. The catalog has everything that was committed before then.
+    synced_at: Mutex<Option<Instant>>,
+    /// Held during a sync, so that concurrent requests share one.
+    syncing: tokio::sync::Mutex<()>,
+}
+
+impl Queue {
+    /// Creates the service on top of a node.
+    #[must_use]
+    pub fn new(backend: Arc<dyn Backend>, access: Access, limits: Limits) -> Self {
+        Self {
+            backend,
+            access,
+            schemas: Schemas::new(),
+            produces: InFlight::new("produce", limits.produces_per_identity),
+            consumes: InFlight::new("consume", limits.consumes_per_identity),
+            slots: Slots::new(),
+            synced_at: Mutex::default(),
+            syncing: tokio::sync::Mutex::default(),
+        }
+    }
+
+    /// The configured tokens and users.
+    #[must_use]
+    pub const fn access(&self) -> &Access {
+        &self.access
+    }
+
+    /// The catalog as this node has applied it, which may lag the leader's.
+    #[must_use]
+    pub fn catalog(&self) -> Arc<Catalog> {
+        self.backend.catalog()
+    }
+
+    /// Makes a call. If the node stops first, the reply is an error with the given outcome.
+    pub(crate) async fn call(&self, call: Call, if_stopped: Outcome) -> CallReply {
+        let stopped =
+            || CallReply { position: Position::default(), is_stale: false, result: Err(stopping(if_stopped)) };
+        backend::call(&*self.backend, call).await.unwrap_or_else(stopped)
+    }
+
+    /// Returns a catalog that has every change that was committed more than `max_age` ago.
+    pub(crate) async fn catalog_within(&self, max_age: Duration) -> Result<Arc<Catalog>, Failure> {
+        let asked_at = Instant::now();
+        let is_fresh = || lock(&self.synced_at).is_some_and(|at| at + max_age >= asked_at);
+        if !is_fresh() {
+            // Without a leader each sync takes its whole timeout, so waiting for the others has a limit too.
+            let _turn = tokio::time::timeout(SYNC_TURN_MAX, self.syncing.lock()).await;
+            if !is_fresh() {
+                let began_at = Instant::now();
+                let CallResponse::Synced = self.call(Call::Sync, Outcome::Refused).await.result? else {
+                    return Err(mismatch());
+                };
+                let mut synced_at = lock(&self.synced_at);
+                *synced_at = (*synced_at).max(Some(began_at));
+            }
+        }
+        Ok(self.catalog())
+    }
+
+    /// Returns a catalog that has every change that was committed before this call.
+    pub(crate) async fn current_catalog(&self) -> Result<Arc<Catalog>, Failure> {
+        self.catalog_within(Duration::ZERO).await
+    }
+
+    /// Looks up a topic, in a catalog that may be stale if it has the name, and otherwise in a current one.
+    pub(crate) async fn listing(&self, name: &str) -> Result<Arc<Listing>, Failure> {
+        match self.catalog().topic(name) {
+            Some(listing) => Ok(Arc::clone(listing)),
+            None => self.current_listing(name).await,
+        }
+    }
+
+    /// Looks up a topic in a current catalog.
+    pub(crate) async fn current_listing(&self, name: &str) -> Result<Arc<Listing>, Failure> {
+        self.current_catalog().await?.topic(name).cloned().ok_or_else(|| unknown_topic(name))
+    }
+
+    /// Runs `attempt` with a topic's listing. If it is refused in a way that an outdated listing explains, and the listing has
+    /// in fact changed, runs it again with the new one.
+    pub(crate) async fn with_listing<T, F: Future<Output = Result<T, Failure>>>(
+        &self,
+        name: &str,
+        attempt: impl Fn(Arc<Listing>) -> F,
+    ) -> Result<T, Failure> {
+        let mut listing = self.listing(name).await?;
+        for _ in 1..ATTEMPTS_MAX {
+            let failure = match attempt(Arc::clone(&listing)).await {
+                Err(failure) if may_be_outdated(&failure) => failure,
+                other => return other,
+            };
+            let current = self.current_listing(name).await?;
+            if (current.id, current.schema_version()) == (listing.id, listing.schema_version()) {
+                return Err(failure);
+            }
+            listing = current;
+        }
+        attempt(listing).await
+    }
+}
+
+fn may_be_outdated(failure: &Failure) -> bool {
+    failure.outcome == Outcome::Refused
+        && matches!(failure.code, ErrorCode::UnknownTopic | ErrorCode::SchemaRefused | ErrorCode::SchemaConflict)
+}
+
+pub(crate) fn unknown_topic(name: &str) -> Failure {
+    Failure::new(ErrorCode::UnknownTopic, format!("topic not found: {name:?} does not exist; create it first"))
+}
+
+/// The error of a node that is shutting down.
+pub(crate) fn stopping(outcome: Outcome) -> Failure {
+    let text = match outcome {
+        Outcome::Refused => "shutting down; nothing was stored: retry on another node, or when this one is back",
+        Outcome::Unknown => "shutting down; the change may or may not have been applied: check when the node is back",
+    };
+    Failure { outcome, ..Failure::new(ErrorCode::ReadOnlyDegraded, text) }
+}
+
+/// The node's response has the wrong type for the call.
+pub(crate) fn mismatch() -> Failure {
+    Failure::new(ErrorCode::Internal, "internal error: the response does not match the call; please report it")
+}
+
+/// Locks a mutex. A panic ends the process, so poisoning can be ignored.
+pub(crate) fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
+    mutex.lock().unwrap_or_else(PoisonError::into_inner)
+}
+
+/// Each further attempt takes another change of the topic within one round trip.
+const ATTEMPTS_MAX: usize = 4;
+const SYNC_TURN_MAX: Duration = Duration::from_secs(1);

@@ -1,0 +1,148 @@
+//! The operations on topics that involve owners and schemas: create, change, delete, and the schema history.
+
+use std::sync::Arc;
+
+use mortarmq_admin_api::{SchemaHistory, SchemaVersion, TopicView};
+use mortarmq_node::{AdminOperation, CatalogChange, ErrorCode, Failure, Outcome, QueryResponse, Settings};
+use mortarmq_schema::{Change, Schema, compare};
+use mortarmq_shard::{Listing, NextSchema, Refusal};
+use mortarmq_types::Position;
+
+use crate::access::Action;
+use crate::login::{Caller, forbidden};
+use crate::queue::{Queue, mismatch, unknown_topic};
+use crate::schemas::refused;
+
+/// A topic to create.
+#[derive(Clone, Debug, Default)]
+pub struct NewTopic {
+    /// Its name.
+    pub name: String,
+    /// Its settings. Group settings among them also apply to its queue.
+    pub settings: Settings,
+    /// Settings of its queue alone.
+    pub queue: Settings,
+    /// Its JSON Schema.
+    pub schema: Option<String>,
+}
+
+/// A change of a topic, which is applied entirely or not at all.
+#[derive(Clone, Debug, Default)]
+pub struct TopicChange {
+    /// Topic settings. Group settings among them apply to groups created later.
+    pub settings: Settings,
+    /// Settings of its queue.
+    pub queue: Settings,
+    /// The next JSON Schema, which must accept every message that the current one accepts.
+    pub schema: Option<String>,
+    /// The schema version that the caller expects to be the current one.
+    pub schema_base_version: Option<u64>,
+}
+
+impl Queue {
+    /// Creates a topic with its queue, owned by the caller.
+    ///
+    /// # Errors
+    /// `TOPIC_EXISTS_MISMATCH` if the name is taken, whatever the settings.
+    pub async fn create_topic(&self, caller: &Caller, topic: NewTopic) -> Result<(Position, TopicView), Failure> {
+        let NewTopic { name, settings, queue, schema } = topic;
+        caller.require(Action::Create, &name)?;
+        if let Some(document) = schema.clone() {
+            self.schemas.run(move || Schema::compile(&document).map(drop).map_err(refused)).await?;
+        }
+        let owner = caller.rights.name().map(str::to_owned);
+        let create = CatalogChange::CreateTopic { name, settings, queue, owner, schema };
+        described(self.run_operation(AdminOperation::Catalog(create)).await?)
+    }
+
+    /// Changes a topic. The caller must be its owner or an admin.
+    ///
+    /// # Errors
+    /// `SCHEMA_REFUSED` for an invalid or incompatible schema, and `SCHEMA_CONFLICT` if it is based on another version.
+    pub async fn change_topic(
+        &self,
+        caller: &Caller,
+        name: &str,
+        change: TopicChange,
+    ) -> Result<(Position, TopicView), Failure> {
+        let TopicChange { settings, queue, schema, schema_base_version } = change;
+        if caller.rights.is_admin() && queue.is_empty() && schema.is_none() {
+            // This form also works while a cluster is being upgraded.
+            return described(
+                self.run_operation(AdminOperation::ChangeTopic { topic: name.to_owned(), settings }).await?,
+            );
+        }
+        let listing = self.managed_listing(caller, name).await?;
+        if let Some(base) = schema_base_version.filter(|base| *base != u64::from(listing.schema_version())) {
+            let found = u32::try_from(base).unwrap_or(u32::MAX);
+            let conflict = Refusal::SchemaVersion { found, current: listing.schema_version() };
+            return Err(Failure::new(ErrorCode::SchemaConflict, conflict.to_string()));
+        }
+        let topic = listing.id;
+        let schema = match schema {
+            Some(document) => self.schemas.run(move || next_schema(&listing, document)).await?,
+            None => None,
+        };
+        let change = CatalogChange::ChangeTopic { topic, settings, queue, schema };
+        described(self.run_operation(AdminOperation::Catalog(change)).await?)
+    }
+
+    /// Deletes a topic with its groups and dead letters. The caller must be its owner or an admin.
+    ///
+    /// # Errors
+    /// `UNKNOWN_TOPIC` if it does not exist.
+    pub async fn delete_topic(&self, caller: &Caller, name: String) -> Result<(), Failure> {
+        let operation = if caller.rights.is_admin() {
+            AdminOperation::DeleteTopic { name }
+        } else {
+            let topic = self.managed_listing(caller, &name).await?.id;
+            AdminOperation::Catalog(CatalogChange::DeleteTopic { topic, name })
+        };
+        self.run_operation(operation).await.map(drop)
+    }
+
+    /// All versions of a topic's schema.
+    ///
+    /// # Errors
+    /// `UNKNOWN_TOPIC` if it does not exist.
+    pub async fn schema_history(&self, caller: &Caller, topic: String) -> Result<SchemaHistory, Failure> {
+        self.require_visible(caller, &topic)?;
+        let listing = self.current_listing(&topic).await?;
+        let version = |(version, text): (u32, &Arc<str>)| SchemaVersion { version, schema: (**text).into() };
+        Ok(SchemaHistory {
+            topic,
+            version: listing.schema_version(),
+            versions: (1..).zip(&listing.schemas).map(version).collect(),
+        })
+    }
+
+    /// The current listing of a topic that the caller may change. An owner never changes, so the decision holds for as long as
+    /// that incarnation exists.
+    async fn managed_listing(&self, caller: &Caller, name: &str) -> Result<Arc<Listing>, Failure> {
+        let denied = || forbidden("only the topic owner or an admin may modify this topic");
+        if !caller.rights.is_admin() && !self.backend.is_upgraded() {
+            return Err(denied());
+        }
+        let catalog = self.current_catalog().await?;
+        match catalog.topic(name) {
+            Some(listing) if caller.rights.is_admin() || caller.owns(&catalog, name) => Ok(Arc::clone(listing)),
+            // A caller without any grant on the name does not learn whether the topic exists.
+            None if caller.rights.may_see(name) => Err(unknown_topic(name)),
+            Some(_) | None => Err(denied()),
+        }
+    }
+}
+
+/// Checks a document as a topic's next schema. Returns `None` if it means the same as the current one.
+fn next_schema(listing: &Listing, document: String) -> Result<Option<NextSchema>, Failure> {
+    Schema::compile(&document).map_err(refused)?;
+    let change = listing.schemas.last().map(|current| compare(current, &document)).transpose().map_err(refused)?;
+    Ok((!matches!(change, Some(Change::Same))).then(|| NextSchema { base_version: listing.schema_version(), document }))
+}
+
+fn described((position, response): (Position, QueryResponse)) -> Result<(Position, TopicView), Failure> {
+    match response {
+        QueryResponse::Topic(view) => Ok((position, view)),
+        _ => Err(Failure { outcome: Outcome::Unknown, ..mismatch() }),
+    }
+}

@@ -1,0 +1,168 @@
+//! The operations on users. The catalog holds those that the API creates; configured ones are listed, but cannot be changed.
+
+use mortarmq_admin_api::{PasswordRequest, UserRequest, UserView};
+use mortarmq_node::{AdminOperation, CatalogChange, ErrorCode, Failure};
+use mortarmq_shard::catalog::GRANTS_BYTES_MAX;
+use mortarmq_shard::names::check_name;
+use mortarmq_shard::{Catalog, ChangeUser, UserChange};
+
+use crate::access::{Action, Grant, NAME_BYTES_MAX, ROOT, check_grant, stored_grants};
+use crate::login::{Caller, forbidden};
+use crate::queue::Queue;
+
+impl Queue {
+    /// All users, ordered by name.
+    ///
+    /// # Errors
+    /// `FORBIDDEN` unless the caller is an admin.
+    pub async fn users(&self, caller: &Caller) -> Result<Vec<UserView>, Failure> {
+        caller.require_admin()?;
+        let catalog = self.current_catalog().await?;
+        let mut names: Vec<&str> = self.access.user_names().chain(catalog.users().map(|(name, _)| &**name)).collect();
+        names.sort_unstable();
+        names.dedup();
+        Ok(names.into_iter().filter_map(|name| self.view(&catalog, name).ok()).collect())
+    }
+
+    /// One user.
+    ///
+    /// # Errors
+    /// `FORBIDDEN` unless the caller is an admin, or `UNKNOWN_USER`.
+    pub async fn user(&self, caller: &Caller, name: &str) -> Result<UserView, Failure> {
+        caller.require_admin()?;
+        self.view(&*self.current_catalog().await?, name)
+    }
+
+    /// Creates a user.
+    ///
+    /// # Errors
+    /// `FORBIDDEN` unless the caller is an admin, or root if the grants include `admin`. `USER_EXISTS` if the name is taken.
+    pub async fn create_user(&self, caller: &Caller, user: UserRequest) -> Result<UserView, Failure> {
+        caller.require_admin()?;
+        let UserRequest { username, password, grants } = user;
+        if username.len() > NAME_BYTES_MAX || check_name(&username).is_err() {
+            return Err(invalid(format!(
+                "a username has 1 to {NAME_BYTES_MAX} characters of A-Z a-z 0-9 . _ -, and is not . or .."
+            )));
+        }
+        let grants = grants.unwrap_or_default();
+        let change =
+            UserChange::Create { grants: self.encode_grants(caller, &grants)?, hash: self.hash(password).await? };
+        self.change_user(username, change).await
+    }
+
+    /// Replaces a user's grants.
+    ///
+    /// # Errors
+    /// As [`Self::create_user`], `UNKNOWN_USER`, or `FORBIDDEN` for the caller's own grants and root's.
+    pub async fn set_grants(&self, caller: &Caller, name: String, grants: &[Grant]) -> Result<UserView, Failure> {
+        caller.require_admin()?;
+        if caller.rights.name() == Some(&name) {
+            return Err(forbidden("cannot modify your own grants"));
+        }
+        if self.is_root(&name) {
+            return Err(forbidden("the root user's grants cannot be changed"));
+        }
+        self.change_user(name, UserChange::Grants(self.encode_grants(caller, grants)?)).await
+    }
+
+    /// Replaces a user's password. A caller that is not an admin may change only its own, and must know the current one.
+    ///
+    /// # Errors
+    /// `FORBIDDEN` or `UNKNOWN_USER`.
+    pub async fn set_password(&self, caller: &Caller, name: String, request: PasswordRequest) -> Result<(), Failure> {
+        let is_own = caller.rights.name() == Some(&name);
+        if !is_own {
+            caller.require_admin()?;
+        }
+        if self.is_root(&name) && !is_own {
+            return Err(forbidden("only the root user may change its password"));
+        }
+        let current = request.current_password.unwrap_or_default();
+        if !caller.rights.is_admin() && self.check_password(&name, current.as_bytes()).await?.is_none() {
+            return Err(forbidden("current password is incorrect"));
+        }
+        self.change_user(name, UserChange::Password(self.hash(request.new_password).await?)).await.map(drop)
+    }
+
+    /// Deletes a user.
+    ///
+    /// # Errors
+    /// `UNKNOWN_USER`, or `FORBIDDEN` unless the caller is an admin and the user is neither the caller nor root.
+    pub async fn delete_user(&self, caller: &Caller, name: String) -> Result<(), Failure> {
+        caller.require_admin()?;
+        if self.is_root(&name) {
+            return Err(forbidden("the root user cannot be deleted"));
+        }
+        if caller.rights.name() == Some(&name) {
+            return Err(forbidden("cannot delete your own account"));
+        }
+        self.change_user(name, UserChange::Delete).await.map(drop)
+    }
+
+    /// Commits a change, and returns the user as it is afterward.
+    async fn change_user(&self, username: String, change: UserChange) -> Result<UserView, Failure> {
+        if self.access.defines(&username) {
+            let text =
+                format!("user already exists in the configuration, where the API cannot change it: {username:?}");
+            return Err(Failure::new(ErrorCode::UserExists, text));
+        }
+        let grants = match &change {
+            UserChange::Create { grants, .. } | UserChange::Grants(grants) => stored_grants(grants),
+            UserChange::Password(_) | UserChange::Delete => Vec::new(),
+        };
+        let change = ChangeUser { name: username.clone(), change };
+        self.run_operation(AdminOperation::Catalog(CatalogChange::User(change))).await?;
+        // The change is committed, so nothing after it may fail the request. The sync makes it take effect on this node.
+        let catalog = self.current_catalog().await.unwrap_or_else(|_| self.catalog());
+        let (root, configured, created_at_ms, updated_at_ms) = Default::default();
+        Ok(self.view(&catalog, &username).unwrap_or(UserView {
+            username,
+            grants,
+            root,
+            configured,
+            created_at_ms,
+            updated_at_ms,
+        }))
+    }
+
+    fn view(&self, catalog: &Catalog, name: &str) -> Result<UserView, Failure> {
+        let (grants, created_at_ms, updated_at_ms) = match (self.access.user(name), catalog.user(name)) {
+            (Some((user, _)), _) => (user.grants.clone(), 0, 0),
+            (None, Some(user)) if !self.access.defines(name) => {
+                (stored_grants(&user.grants), user.created_at.get(), user.updated_at.get())
+            }
+            (None, _) => return Err(Failure::new(ErrorCode::UnknownUser, "user not found")),
+        };
+        let (root, configured) = (self.is_root(name), self.access.defines(name));
+        Ok(UserView { username: name.to_owned(), grants, root, configured, created_at_ms, updated_at_ms })
+    }
+
+    fn is_root(&self, name: &str) -> bool {
+        name == ROOT && self.access.defines(name)
+    }
+
+    /// Validates grants that the caller wants to give, and encodes them for the catalog.
+    fn encode_grants(&self, caller: &Caller, grants: &[Grant]) -> Result<String, Failure> {
+        grants.iter().try_for_each(check_grant).map_err(invalid)?;
+        let may_give_admin = caller.rights.name().is_none_or(|name| self.is_root(name));
+        if !may_give_admin && grants.iter().any(|grant| grant.action == Action::Admin) {
+            return Err(forbidden("only the root user may grant admin"));
+        }
+        let text = serde_json::to_string(grants).expect("grants are plain data");
+        if text.len() > GRANTS_BYTES_MAX {
+            return Err(invalid(format!(
+                "a user's grants may take at most {GRANTS_BYTES_MAX} bytes as JSON; use prefix patterns"
+            )));
+        }
+        Ok(text)
+    }
+
+    async fn hash(&self, password: String) -> Result<String, Failure> {
+        self.access.passwords.hash(password).await?.map_err(invalid)
+    }
+}
+
+fn invalid(text: String) -> Failure {
+    Failure::new(ErrorCode::MalformedPayload, text)
+}

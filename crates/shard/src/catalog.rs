@@ -1,0 +1,144 @@
+//! The catalog: topic names with their owners and schemas, and the users that the API manages.
+//!
+//! A node hands it to other threads, which authorize and validate requests without a trip through the event loop. Its maps are
+//! persistent, so a change copies only a few nodes. Apply treats schemas, password hashes and grants as opaque text.
+//!
+//! # Invariants
+//! 1. Every topic has exactly one listing, under its name. The topic's `schema_version` is the number of its schemas.
+//! 2. `schema_bytes` is the total size of all schemas, and the limits below hold.
+
+use std::sync::Arc;
+
+use imbl::OrdMap;
+use mortarmq_types::{TopicIncarnation, WallTime};
+
+use crate::outcome::Refusal;
+
+/// Topics and users by name.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct Catalog {
+    topics: OrdMap<String, Arc<Listing>>,
+    users: OrdMap<String, Arc<StoredUser>>,
+    schema_bytes: usize,
+}
+
+/// The catalog entry of a topic.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct Listing {
+    /// The topic's incarnation.
+    pub id: TopicIncarnation,
+    /// The name of the credential that created it, if there was one. It never changes.
+    pub owner: Option<String>,
+    /// Its schemas, oldest first. Versions count from 1.
+    pub schemas: Vec<Arc<str>>,
+}
+
+/// A user that was created through the API.
+#[derive(Clone, PartialEq, Eq)]
+pub struct StoredUser {
+    /// The Argon2 hash of the password.
+    pub hash: String,
+    /// The grants, as JSON.
+    pub grants: String,
+    /// When the user was created.
+    pub created_at: WallTime,
+    /// When the user was last changed.
+    pub updated_at: WallTime,
+}
+
+impl Catalog {
+    /// The topic with exactly this name.
+    #[must_use]
+    pub fn topic(&self, name: &str) -> Option<&Arc<Listing>> {
+        self.topics.get(name)
+    }
+
+    /// The user with exactly this name.
+    #[must_use]
+    pub fn user(&self, name: &str) -> Option<&Arc<StoredUser>> {
+        self.users.get(name)
+    }
+
+    /// All topics, ordered by name.
+    pub fn topics(&self) -> impl ExactSizeIterator<Item = (&String, &Arc<Listing>)> {
+        self.topics.iter()
+    }
+
+    /// All users, ordered by name.
+    pub fn users(&self) -> impl ExactSizeIterator<Item = (&String, &Arc<StoredUser>)> {
+        self.users.iter()
+    }
+
+    /// Whether any topic has a schema.
+    #[must_use]
+    pub const fn has_schemas(&self) -> bool {
+        self.schema_bytes > 0
+    }
+
+    /// Adds or replaces the listing of a topic.
+    pub(crate) fn list(&mut self, name: String, listing: Listing) {
+        self.schema_bytes += listing.schema_bytes();
+        let replaced = self.topics.insert(name, Arc::new(listing));
+        self.schema_bytes -= replaced.map_or(0, |listing| listing.schema_bytes());
+    }
+
+    pub(crate) fn unlist(&mut self, name: &str) {
+        self.schema_bytes -= self.topics.remove(name).map_or(0, |listing| listing.schema_bytes());
+    }
+
+    /// Checks that a topic with this listing can take one more schema.
+    pub(crate) fn check_schema_room(&self, listing: &Listing, document: &str) -> Result<(), Refusal> {
+        let limits = [
+            (listing.schemas.len() + 1, SCHEMA_VERSIONS_MAX, "schema versions per topic"),
+            (listing.schema_bytes() + document.len(), TOPIC_SCHEMA_BYTES_MAX, "bytes of schemas per topic"),
+            (self.schema_bytes + document.len(), SCHEMA_BYTES_MAX, "bytes of schemas in the cluster"),
+        ];
+        match limits.into_iter().find(|(needed, limit, _)| needed > limit) {
+            Some((_, limit, what)) => Err(Refusal::SchemaQuota { what, limit }),
+            None => Ok(()),
+        }
+    }
+
+    /// Stores a user, or removes it if `user` is `None`.
+    pub(crate) fn set_user(&mut self, name: String, user: Option<StoredUser>) {
+        match user {
+            Some(user) => self.users.insert(name, Arc::new(user)),
+            None => self.users.remove(&name),
+        };
+    }
+
+    /// Asserts invariant 2.
+    pub(crate) fn check(&self) {
+        let bytes: usize = self.topics.values().map(|listing| listing.schema_bytes()).sum();
+        assert_eq!(self.schema_bytes, bytes, "catalog invariant 2");
+        assert!(bytes <= SCHEMA_BYTES_MAX && self.users.len() <= USERS_MAX, "catalog invariant 2: {bytes} bytes");
+    }
+}
+
+impl Listing {
+    /// The current schema version; 0 without a schema.
+    #[must_use]
+    pub fn schema_version(&self) -> u32 {
+        u32::try_from(self.schemas.len()).expect("at most SCHEMA_VERSIONS_MAX")
+    }
+
+    fn schema_bytes(&self) -> usize {
+        self.schemas.iter().map(|schema| schema.len()).sum()
+    }
+}
+
+/// Omits the hash, because debug output ends up in logs.
+impl std::fmt::Debug for StoredUser {
+    fn fmt(&self, formatter: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        formatter.debug_struct("StoredUser").field("grants", &self.grants).finish_non_exhaustive()
+    }
+}
+
+/// The most users in the catalog. Every checkpoint contains all of them.
+pub const USERS_MAX: usize = 4096;
+/// The most bytes of one user's grants, as JSON.
+pub const GRANTS_BYTES_MAX: usize = 16 << 10;
+/// The most bytes of all schemas. Every checkpoint contains all of them.
+const SCHEMA_BYTES_MAX: usize = 16 << 20;
+const TOPIC_SCHEMA_BYTES_MAX: usize = 4 << 20;
+const SCHEMA_VERSIONS_MAX: usize = 1000;

@@ -1,0 +1,35 @@
+//! A topic's queue: the consumer group that callers use when they name none. Its defaults suit a pool of interchangeable workers.
+
+use crate::settings::{Setting, SettingsPatch, TopicSettings};
+
+/// The name of the group that is a topic's queue.
+pub const QUEUE_GROUP: &str = "default";
+
+/// The settings in which a queue differs from other groups by default.
+pub const QUEUE_DEFAULTS: [(Setting, u64); 6] = [
+    (Setting::RetryBackoffBaseMs, 0),
+    (Setting::RetryBackoffMaxMs, 0),
+    (Setting::Order, 0),
+    (Setting::MaxAckedAhead, 1024),
+    (Setting::MaxInFlight, 1024),
+    (Setting::ExpireIdleMs, 0),
+];
+
+/// Completes the settings of a new queue. Where the topic has a value other than the built-in one, the queue inherits it.
+#[must_use]
+pub fn queue_settings(topic: &TopicSettings, mut given: SettingsPatch) -> SettingsPatch {
+    // Either backoff setting alone would have no effect with the other at 0.
+    let is_set = |setting: Setting| given.get(setting).is_some() || topic.get(setting) != setting.default_value();
+    let backs_off = is_set(Setting::RetryBackoffBaseMs) || is_set(Setting::RetryBackoffMaxMs);
+    for (setting, value) in QUEUE_DEFAULTS {
+        let is_inherited = match setting {
+            Setting::RetryBackoffBaseMs | Setting::RetryBackoffMaxMs => backs_off,
+            Setting::ExpireIdleMs => false,
+            _ => topic.get(setting) != setting.default_value(),
+        };
+        if !is_inherited {
+            given.add(setting, value);
+        }
+    }
+    given
+}

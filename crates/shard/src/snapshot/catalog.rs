@@ -1,0 +1,61 @@
+//! The catalog section of a snapshot: owners, schemas and users. Only version 2 has it.
+//!
+//! | field | bytes | meaning | guards against |
+//! |---|---|---|---|
+//! | listings | n | one per topic, ordered by name | a listing without a topic |
+//! | owner | 2 + n | empty for none | |
+//! | schema count, schemas | 8, each 8 + n | JSON documents, oldest first | more schemas than the limits allow |
+//! | user count | 8 | number of users, which follow in order of their names | a duplicate user |
+//! | name, hash, grants | 3 × (2 + n) | see [`StoredUser`] | |
+//! | created_at, updated_at | 8, 8 | wall clock, ms since 1970, for display | |
+
+use super::SnapshotError;
+use super::section::{Body, put_text};
+use crate::catalog::{Catalog, Listing, StoredUser, USERS_MAX};
+use bytes::{BufMut, BytesMut};
+use mortarmq_types::WallTime;
+
+pub(super) fn put(out: &mut BytesMut, catalog: &Catalog) {
+    for (_, listing) in catalog.topics() {
+        put_text(out, listing.owner.as_deref().unwrap_or_default());
+        out.put_u64(listing.schemas.len() as u64);
+        for schema in &listing.schemas {
+            out.put_u64(schema.len() as u64);
+            out.put_slice(schema.as_bytes());
+        }
+    }
+    out.put_u64(catalog.users().len() as u64);
+    for (name, user) in catalog.users() {
+        [name, &user.hash, &user.grants].into_iter().for_each(|text| put_text(out, text));
+        out.put_u64(user.created_at.get());
+        out.put_u64(user.updated_at.get());
+    }
+}
+
+/// Fills in a catalog that lists the topics, but has no owners, schemas or users yet.
+pub(super) fn take(body: &mut Body, catalog: &mut Catalog) -> Result<(), SnapshotError> {
+    for (name, bare) in catalog.clone().topics() {
+        let owner = Some(body.text("owner")?).filter(|owner| !owner.is_empty());
+        let mut listing = Listing { id: bare.id, owner, schemas: Vec::new() };
+        for _ in 0..body.count("schemas", 9)? {
+            let document = body.long_text("schema")?;
+            if document.is_empty() || catalog.check_schema_room(&listing, &document).is_err() {
+                return Err(body.wrong("schema", document.len() as u64));
+            }
+            listing.schemas.push(document.into());
+            catalog.list(name.clone(), listing.clone());
+        }
+        catalog.list(name.clone(), listing);
+    }
+    let mut previous = None;
+    for _ in 0..body.u64_in("users", 0, USERS_MAX as u64)? {
+        let name = body.text("user")?;
+        if previous.replace(name.clone()).is_some_and(|previous| previous >= name) {
+            return Err(body.wrong("user", name.len() as u64));
+        }
+        let (hash, grants) = (body.text("hash")?, body.text("grants")?);
+        let (created_at, updated_at) = (WallTime::new(body.u64()?), WallTime::new(body.u64()?));
+        catalog.set_user(name, Some(StoredUser { hash, grants, created_at, updated_at }));
+    }
+    Ok(())
+}
