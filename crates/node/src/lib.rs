@@ -38,6 +38,7 @@ pub use api::refusal::settle_code;
 pub use api::reply::{CreditGranted, Failure, QueryReply, QueryResponse, Reply, Response};
 pub use api::request::{AdminOperation, CatalogChange, DeadLetterOperation, Query, Request, Subscribe, Unsent};
 pub use api::views;
+pub use calls::CallCounts;
 pub use calls::frame::{CallFrame, CallFrameError};
 pub use cluster::catch_up::{CatchUpDone, CatchUpWork};
 pub use cluster::forward::codec::ForwardBytesError;

@@ -162,6 +162,7 @@ impl Node {
             link.silent_ticks = if link.open_calls > 0 || channel.backlog() > 0 { link.silent_ticks + 1 } else { 0 };
             if link.silent_ticks >= SILENT_TICKS_MAX {
                 link.channel = None;
+                self.calls.counts.links_closed += 1;
                 closed.push((*from, link.id));
             }
         }

@@ -25,6 +25,22 @@ pub(crate) struct Calls {
     uplink: Option<Uplink>,
     links_opened: u64,
     next_tick: MonotonicTime,
+    pub(crate) counts: CallCounts,
+}
+
+/// How often calls have taken their rare paths since the node started.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub struct CallCounts {
+    /// Attempts that followed one without a definite result.
+    pub retries: u64,
+    /// Receives to which this leader returned the leases of an earlier attempt.
+    pub leases_recovered: u64,
+    /// Replies to receives whose messages were released, because the caller had gone or the reply was late.
+    pub released: u64,
+    /// Those of them that were late (failure rule 7).
+    pub released_late: u64,
+    /// Links that this leader closed, because the follower was silent.
+    pub links_closed: u64,
 }
 
 impl Node {
@@ -40,6 +56,18 @@ impl Node {
     /// Moves calls along that can make progress. Returns whether any did.
     pub(crate) fn poll_calls(&mut self, now: Now) -> bool {
         self.poll_served(now) || self.poll_origin(now) || self.poll_overdue_takes(now)
+    }
+
+    /// Returns the counters of calls.
+    #[must_use]
+    pub const fn call_counts(&self) -> CallCounts {
+        self.calls.counts
+    }
+
+    /// Whether this node has accepted a call, or is serving one, that is not finished.
+    #[must_use]
+    pub fn has_calls(&self) -> bool {
+        !self.calls.origin.is_idle() || !self.calls.served.is_idle()
     }
 
     /// Asserts the invariants of calls.

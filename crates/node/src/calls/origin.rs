@@ -164,6 +164,7 @@ impl Node {
         };
         let Some(is_remote) = is_remote else { return self.retry_later(id) };
         self.calls.origin.open.get_mut(&id).expect("looked up above").attempt = Some((is_remote, now.monotonic));
+        self.calls.counts.retries += u64::from(is_retry);
         match &mut self.calls.uplink {
             Some(uplink) if is_remote => uplink.channel.send(&ToLeader::Call { id, call, is_retry }),
             _ => self.serve_call(now, Caller { link: None, id }, call, is_retry),
@@ -222,6 +223,7 @@ impl Node {
                 {
                     // Failure rule 7. The old holder would get these leases again if its take overtook their release.
                     receive.holder = next_holder(receive.holder);
+                    self.calls.counts.released_late += 1;
                     self.retry_later(id);
                     return self.discard(now, reply);
                 }
@@ -273,6 +275,7 @@ impl Node {
         if let Ok(CallResponse::Received(received)) = reply.result
             && let Some(release) = Received::release(received)
         {
+            self.calls.counts.released += 1;
             self.handle_detached_call(now, release);
         }
     }

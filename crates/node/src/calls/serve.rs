@@ -206,6 +206,10 @@ impl Node {
 }
 
 impl Served {
+    pub(super) fn is_idle(&self) -> bool {
+        self.slots.is_empty() && self.abandonable.is_empty()
+    }
+
     fn finish_receive(&mut self, slot: u64, position: Position) {
         let Some(Serving { kind: Kind::Receive { received, .. }, arrived_at, .. }) = self.slots.get_mut(&slot) else {
             return;

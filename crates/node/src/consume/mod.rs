@@ -87,7 +87,7 @@ impl Dispatch {
     /// A batch was applied: paths that were checked before its messages existed are checked again.
     pub(crate) fn batch_applied(&mut self) {
         self.attention.append(&mut self.looked_early);
-        self.takes.batch_applied();
+        self.attention.extend(self.takes.batch_applied());
     }
 
     /// Asserts the invariants of the sessions and receives.

@@ -32,6 +32,8 @@ pub(crate) struct Takes {
     queued: BTreeSet<(Line, u64)>,
     /// The number of messages that commands in flight are expected to lease.
     promised: BTreeMap<Line, u64>,
+    /// Groups that were woken while such commands were in flight. They are woken again when the last one has been applied.
+    woken_early: BTreeSet<PathId>,
     deadlines: BTreeSet<(MonotonicTime, u64)>,
     /// Receives whose wait is over, and whether to check them again.
     overdue: BTreeSet<u64>,
@@ -84,10 +86,11 @@ impl Takes {
         self.granted.entry(deliver.commit_index).or_default().push(deliver);
     }
 
-    /// Leases that are still here belong to calls that timed out. Their retries collect them.
-    pub(super) fn batch_applied(&mut self) {
+    /// Leases that are still here belong to calls that timed out. Their retries collect them. Returns the groups to wake.
+    pub(super) fn batch_applied(&mut self) -> impl Iterator<Item = PathId> {
         self.granted.clear();
         self.is_check_due = true;
+        self.woken_early.extract_if(.., |path| !has_promised(&self.promised, *path))
     }
 
     /// Records that a receive's command is no longer in flight.
@@ -196,6 +199,10 @@ impl Node {
 
     /// Adds at most `most` commands for the receives that a group has messages for, and returns how many.
     pub(super) fn add_takes(&mut self, path: PathId, most: usize) -> usize {
+        let takes = self.takes_mut();
+        if has_promised(&takes.promised, path) {
+            takes.woken_early.insert(path);
+        }
         let (mut next, mut added) = (self.takes().first_from((path, Partition::ZERO)), 0);
         while let Some((line @ (_, partition), _)) = next {
             let (stored, partitions) = self.takeable(line);
@@ -250,6 +257,7 @@ impl Node {
     pub(crate) fn take_applied(&mut self, slot: u64, outcome: Outcome, commit_index: CommitIndex) {
         let takes = self.takes_mut();
         let granted = takes.granted.remove(&commit_index);
+        let was_scheduled = takes.waits.get(&slot).is_some_and(|wait| wait.proposed != Some(0));
         let Some(wait) = takes.land(slot) else { return };
         let topic = wait.receive.group.topic;
         match (outcome, granted) {
@@ -262,6 +270,8 @@ impl Node {
             }
             (_, Some(granted)) => {
                 takes.remove(slot);
+                let is_recovered = granted.iter().any(|deliver| deliver.granted_at.commit_index < commit_index);
+                self.calls.counts.leases_recovered += u64::from(is_recovered);
                 granted.into_iter().for_each(|deliver| self.send_to(destination(slot), deliver));
                 self.end_pull(destination(slot).0, 0, Ok(0));
             }
@@ -271,6 +281,9 @@ impl Node {
                 self.requeue(slot);
                 if self.shard.state().paths.get(&path).is_none() {
                     self.fail_take(slot, self.explain(topic, &Refusal::UnknownGroup));
+                } else if !was_scheduled {
+                    // The command carried no index entries, so it may have missed stored messages.
+                    self.wake_path(path);
                 }
             }
         }
@@ -366,6 +379,7 @@ impl Node {
     fn has_nothing_for(&self, line: Line) -> bool {
         let is_busy = self.dispatch().attention.contains(&line.0)
             || self.takes().promised.contains_key(&line)
+            || self.takes().woken_early.contains(&line.0)
             || self.reads.is_reading_index(line.0);
         !is_busy || self.takeable(line).0 == 0
     }
@@ -387,6 +401,11 @@ impl Node {
     fn takes_mut(&mut self) -> &mut Takes {
         &mut self.dispatch_mut().takes
     }
+}
+
+/// Whether a command in flight is expected to lease messages of a group.
+fn has_promised(promised: &BTreeMap<Line, u64>, path: PathId) -> bool {
+    promised.range((path, Partition::ZERO)..=(path, Partition::ANY)).next().is_some()
 }
 
 /// How long an overdue receive may still wait for messages that exist, when the journal or an index read is slow.
