@@ -96,8 +96,9 @@ impl Node {
         let refusal = match kind {
             // These check for themselves, and a query may be answered without a quorum.
             Kind::Query => None,
-            // A new leader's state may lack topics and groups that exist.
-            _ if !self.is_ready() => Some(not_leading(None)),
+            // A new leader's state may lack topics and groups that exist. A call that a leader held during its transfer would
+            // lose its reply with the link, and so end with an unknown outcome.
+            _ if !self.is_ready() || self.is_transferring() => Some(not_leading(None)),
             _ => self.refusal_to_serve().or_else(|| malformed(&call, caller.link.is_some())),
         };
         self.calls.served.slots.insert(slot, Serving { caller, arrived_at: now.monotonic, kind });

@@ -19,7 +19,7 @@ use mortarmq_types::{CommitIndex, MonotonicTime, Partition, PathId, TopicIncarna
 use crate::admin::queries::{PendingQuery, check_partition};
 use crate::api::call::Receive;
 use crate::api::config::Now;
-use crate::api::refusal::{failure, not_leading};
+use crate::api::refusal::failure;
 use crate::api::reply::Failure;
 use crate::calls::serve::destination;
 use crate::node::Node;
@@ -130,8 +130,7 @@ impl Node {
         let Some(topic) = state.topics.get(&receive.group.topic) else {
             return self.fail_served(slot, failure(&Refusal::UnknownTopic));
         };
-        let refusal = receive.partition.and_then(|partition| check_partition(topic, partition).err());
-        if let Some(failure) = refusal.or_else(|| self.is_transferring().then(|| not_leading(None))) {
+        if let Some(Err(failure)) = receive.partition.map(|partition| check_partition(topic, partition)) {
             return self.fail_served(slot, failure);
         }
         let path = topic.paths.get(&receive.group.name).copied();

@@ -7,9 +7,9 @@ use super::rig::machine::NodeOptions;
 use super::rig::setup::OPTIONS;
 use super::rig::world::World;
 
-/// A cluster under load.
+/// A cluster of builds that support only version 1, under load.
 fn working(options: NodeOptions) -> World {
-    let mut world = World::new(61, options);
+    let mut world = World::with_apply_version(61, options, 1);
     let topic = world.declare("orders", 1);
     world.add_producer(topic, 1, 20_000);
     world.add_consumer(topic);

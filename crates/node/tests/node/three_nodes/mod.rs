@@ -4,6 +4,7 @@
 //! commit indexes that are multiples of 32.
 
 mod apply_version;
+mod calls;
 mod catch_up;
 mod failover;
 mod forward;

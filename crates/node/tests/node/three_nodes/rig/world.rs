@@ -27,6 +27,11 @@ pub(crate) struct World {
     pub(crate) random: Rng,
     /// Query responses, by query number.
     pub(crate) answers: BTreeMap<u64, QueryReply>,
+    /// Replies to calls, by id.
+    pub(crate) replies: BTreeMap<u64, mortarmq_node::CallReply>,
+    /// The number of call frames sent, and a node whose call frames are all lost.
+    pub(crate) call_frames: u64,
+    pub(crate) drops_calls_from: Option<usize>,
     /// Pull responses.
     pub(crate) pulls_ended: Vec<Result<u16, Failure>>,
     /// Responses on test-owned connections.
@@ -125,15 +130,23 @@ impl std::fmt::Debug for BoxedThreadEvent {
 impl World {
     /// Starts all machines with empty disks.
     pub(crate) fn new(seed: u64, options: NodeOptions) -> Self {
+        Self::with_apply_version(seed, options, mortarmq_shard::APPLY_VERSION_MAX)
+    }
+
+    /// Like [`Self::new`], with builds that support apply versions up to `apply_version_max`.
+    pub(crate) fn with_apply_version(seed: u64, options: NodeOptions, apply_version_max: u32) -> Self {
         let mut world = Self {
             now_us: 0,
-            machines: (0..options.nodes).map(Machine::new).collect(),
+            machines: (0..options.nodes).map(|node| Machine { apply_version_max, ..Machine::new(node) }).collect(),
             net: Net::new(rng_of(seed, 2), options.nodes),
             clients: Vec::new(),
             record: Record::default(),
             options,
             random: rng_of(seed, 3),
             answers: BTreeMap::new(),
+            replies: BTreeMap::new(),
+            call_frames: 0,
+            drops_calls_from: None,
             pulls_ended: Vec::new(),
             heard: Vec::new(),
             forwarded: 0,
@@ -370,6 +383,15 @@ impl World {
         number
     }
 
+    /// Like [`Self::ask`], for a call. The reply arrives in `replies`.
+    pub(crate) fn call(&mut self, node: usize, call: mortarmq_node::Call) -> u64 {
+        self.last_question += 1;
+        let (id, now) = (self.last_question, self.now(node));
+        self.node_mut(node).expect("it runs").handle_call(now, id, call);
+        self.dispatch(node);
+        id
+    }
+
     /// Like [`Self::ask`], for an admin operation.
     pub(crate) fn act(&mut self, node: usize, act: mortarmq_node::AdminOperation) -> u64 {
         self.last_question += 1;
@@ -506,8 +528,12 @@ impl World {
                 }
                 Output::SendPeer { to, message } => self.say(node, to, &PeerFrame::Log(message)),
                 Output::SendCatchUp { to, message } => self.say(node, to, &PeerFrame::CatchUp(message)),
-                Output::SendCalls { to, frame } => self.say(node, to, &PeerFrame::Calls(frame)),
-                Output::Call { .. } => unreachable!("this rig makes no calls"),
+                Output::SendCalls { .. } if self.drops_calls_from == Some(node) => {}
+                Output::SendCalls { to, frame } => {
+                    self.call_frames += 1;
+                    self.say(node, to, &PeerFrame::Calls(frame));
+                }
+                Output::Call { id, reply } => assert!(self.replies.insert(id, reply).is_none(), "two replies"),
                 Output::SendForward { to, message } => {
                     self.forwarded += 1;
                     self.say(node, to, &PeerFrame::Forward(message));
