@@ -3,7 +3,7 @@
 
 use std::collections::HashMap;
 use std::sync::{Arc, Mutex};
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 use bytes::Bytes;
 use mortarmq_node::{ErrorCode, Failure};
@@ -24,13 +24,21 @@ pub(crate) struct Schemas {
 #[derive(Clone)]
 struct Compiled {
     version: (TopicIncarnation, u32),
-    schema: Arc<OnceCell<Arc<Schema>>>,
+    entry: Arc<Entry>,
+}
+
+#[derive(Default)]
+struct Entry {
+    /// Empty until the schema is compiled.
+    schema: OnceCell<Arc<Schema>>,
+    /// Until then, its validations run in the pool, because one took too long on a socket thread.
+    slow_until: Mutex<Option<Instant>>,
 }
 
 impl Schemas {
     pub(crate) fn new() -> Self {
         let cores = std::thread::available_parallelism().map_or(1, std::num::NonZero::get);
-        Self { compiled: Mutex::default(), pool: Arc::new(Semaphore::new(cores)) }
+        Self { compiled: Mutex::default(), pool: Arc::new(Semaphore::new(cores.min(SLOTS_MAX))) }
     }
 
     /// Runs work in the pool. Its size also bounds the memory of parsed payloads.
@@ -62,8 +70,14 @@ impl Queue {
         if document.len() > INLINE_BYTES || values.clone().map(<[u8]>::len).sum::<usize>() > INLINE_BYTES {
             return None;
         }
-        let schema = Arc::clone(self.cell(name, listing).get()?);
-        values.into_iter().all(|value| schema.validate(value).is_ok()).then(|| listing.schema_version())
+        let (entry, began_at) = (self.entry(name, listing), Instant::now());
+        let schema = entry.schema.get().filter(|_| lock(&entry.slow_until).is_none_or(|until| until <= began_at))?;
+        let is_valid = values.into_iter().all(|value| schema.validate(value).is_ok());
+        let took = began_at.elapsed();
+        if took > INLINE_TIME {
+            *lock(&entry.slow_until) = Some(began_at + took * SLOW_FACTOR);
+        }
+        is_valid.then(|| listing.schema_version())
     }
 
     /// Validates values for one incarnation of a topic, and returns the schema version for their publish.
@@ -90,8 +104,12 @@ impl Queue {
         is_batch: bool,
     ) -> Result<u32, Failure> {
         let Some(document) = listing.schemas.last().cloned() else { return Ok(0) };
+        if let Some(index) = values.iter().position(|value| value.len() > VALUE_BYTES_MAX) {
+            let text = format!("message too large: a topic with a schema accepts at most {VALUE_BYTES_MAX} bytes");
+            return Err(in_message(is_batch.then_some(index), Failure::new(ErrorCode::TooLarge, text)));
+        }
         let compile = || self.schemas.run(move || Schema::compile(&document).map(Arc::new).map_err(refused));
-        let schema = Arc::clone(self.cell(name, listing).get_or_try_init(compile).await?);
+        let schema = Arc::clone(self.entry(name, listing).schema.get_or_try_init(compile).await?);
         let check = move |(index, value): (usize, &Bytes)| {
             schema.validate(value).map_err(|violation| in_message(is_batch.then_some(index), refused(violation)))
         };
@@ -99,19 +117,19 @@ impl Queue {
         Ok(listing.schema_version())
     }
 
-    /// The cache entry for a listing's schema, which is empty until the schema is compiled.
-    fn cell(&self, name: &str, listing: &Listing) -> Arc<OnceCell<Arc<Schema>>> {
+    /// The cache entry for a listing's schema.
+    fn entry(&self, name: &str, listing: &Listing) -> Arc<Entry> {
         let (mut compiled, version) = (lock(&self.schemas.compiled), (listing.id, listing.schema_version()));
         if let Some(found) = compiled.get(name).filter(|found| found.version == version) {
-            return Arc::clone(&found.schema);
+            return Arc::clone(&found.entry);
         }
         if compiled.len().is_multiple_of(PRUNE_EVERY) {
             let catalog = self.catalog();
             compiled.retain(|name, found| catalog.topic(name).is_some_and(|listing| listing.id == found.version.0));
         }
-        let schema = Arc::new(OnceCell::new());
-        compiled.insert(name.to_owned(), Compiled { version, schema: Arc::clone(&schema) });
-        schema
+        let entry = Arc::default();
+        compiled.insert(name.to_owned(), Compiled { version, entry: Arc::clone(&entry) });
+        entry
     }
 }
 
@@ -130,6 +148,12 @@ pub(crate) fn in_message(index: Option<usize>, failure: Failure) -> Failure {
 
 /// Payloads and schemas up to this size are validated on the socket thread, where that costs less than a change of thread.
 const INLINE_BYTES: usize = 16 << 10;
+const INLINE_TIME: Duration = Duration::from_millis(1);
+/// A costly schema gets at most one part in this many of a socket thread's time.
+const SLOW_FACTOR: u32 = 100;
+/// A parsed payload can take over 100 times its size, so both the size and the number at once are limited.
+const VALUE_BYTES_MAX: usize = 1 << 20;
+const SLOTS_MAX: usize = 3;
 const SLOT_WAIT: Duration = Duration::from_secs(5);
 /// The schemas of deleted topics are dropped whenever the cache has grown by this many.
 const PRUNE_EVERY: usize = 32;
