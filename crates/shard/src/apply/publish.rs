@@ -153,9 +153,11 @@ impl<'a> Admission<'a> {
 
     fn check_target(&self, record: &PublishRecord) -> Result<(), Refusal> {
         let partitions = u16::try_from(self.topic.partitions.len()).expect("at most 1024 partitions");
-        let requested = record.partition.unwrap_or(self.requested);
-        if requested != Partition::ANY && requested.get() >= partitions {
-            return Err(Refusal::UnknownPartition { requested, partitions });
+        // The command's partition names the producer stream, so it must exist even if the record has its own.
+        for requested in [self.requested, record.partition.unwrap_or(Partition::ANY)] {
+            if requested != Partition::ANY && requested.get() >= partitions {
+                return Err(Refusal::UnknownPartition { requested, partitions });
+            }
         }
         if record.schema_version != self.topic.schema_version {
             return Err(Refusal::SchemaVersion { found: record.schema_version, current: self.topic.schema_version });
