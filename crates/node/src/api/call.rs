@@ -109,6 +109,8 @@ pub struct Received {
 pub enum Settlement {
     /// This call applied the action.
     Done,
+    /// This call applied the action, but it was retried, and its first attempt may have done so before the reply's position.
+    Retried,
     /// An earlier call had applied the same action.
     Again,
     /// The receipt names no live lease, and this call changed nothing.

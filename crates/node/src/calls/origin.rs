@@ -231,7 +231,7 @@ impl Node {
             Ok(CallResponse::Settled(results)) if open.is_uncertain => {
                 for result in results {
                     *result = match *result {
-                        Settlement::Done | Settlement::Again => Settlement::Done,
+                        Settlement::Done | Settlement::Retried | Settlement::Again => Settlement::Retried,
                         Settlement::Gone | Settlement::Unknown => Settlement::Unknown,
                     };
                 }

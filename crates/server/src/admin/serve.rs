@@ -50,11 +50,13 @@ impl HttpServer {
         let answer = |mut request: Request<Incoming>| async move {
             request.extensions_mut().insert(ClientAddress(address));
             patience.set(takes_long(&request));
-            let mut response =
-                match relay.as_ref().and_then(|relay| Some((relay, relay.admin_target(request.uri().path())?))) {
-                    Some((relay, leader)) => Box::pin(relay.proxy(leader, request.map(Body::new))).await,
-                    None => router.call(request).await?,
-                };
+            let mut response = match relay
+                .as_ref()
+                .and_then(|relay| Some((relay, relay.admin_target(request.method(), request.uri().path())?)))
+            {
+                Some((relay, leader)) => Box::pin(relay.proxy(leader, request.map(Body::new))).await,
+                None => router.call(request).await?,
+            };
             patience.set(false);
             if *stopping.borrow() {
                 response.headers_mut().insert(CONNECTION, HeaderValue::from_static("close"));

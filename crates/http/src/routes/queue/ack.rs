@@ -57,7 +57,10 @@ struct AckResult {
     ),
     request_body = Option<AckBatch>,
     responses(
-        (status = 204, description = "The action is committed."),
+        (status = 204, description = "The action is committed.", headers(
+            ("Mortar-Commit-Index" = u64), ("Mortar-Epoch" = u64),
+            ("Mortar-Deduplicated" = bool, description = "Set if the node retried, so that it may have been committed earlier."),
+        )),
         (status = 200, description = "The results of a batch.", body = AckResults),
     ),
 )]
@@ -85,6 +88,7 @@ pub(crate) async fn answer(
     }
     let items: Vec<_> = receipts.iter().flatten().map(|receipt| (*receipt, kind.clone())).collect();
     let (position, settlements) = node.queue().settle(&node.caller, &topic, &group, &items).await?;
+    let retried = settlements.contains(&Settlement::Retried).then_some([("mortar-deduplicated", "true")]);
     let mut settlements = settlements.into_iter();
     let mut results = receipts.iter().map(|receipt| match receipt.and_then(|_| settlements.next()) {
         Some(settlement) => outcome_of(settlement, &kind),
@@ -94,7 +98,7 @@ pub(crate) async fn answer(
         true => results.try_for_each(|result| result).map(|()| StatusCode::NO_CONTENT).into_response(),
         false => json(&AckResults { results: results.map(batch_result).collect() })?,
     };
-    Ok(with_position(response, position))
+    Ok(with_position((retried, response).into_response(), position))
 }
 
 /// The action that the query asks for. A parameter that the action would ignore is an error, because it suggests a mistake.
@@ -142,7 +146,7 @@ fn outcome_of(settlement: Settlement, kind: &SettleKind) -> Result<(), Refusal> 
         Refusal::from(Failure { outcome: Outcome::Refused, ..Failure::new(ErrorCode::UnknownDelivery, text) })
     };
     match settlement {
-        Settlement::Done => Ok(()),
+        Settlement::Done | Settlement::Retried => Ok(()),
         Settlement::Again if *kind == SettleKind::Ack => Err(gone().acked()),
         Settlement::Again | Settlement::Gone => Err(gone()),
         Settlement::Unknown => {

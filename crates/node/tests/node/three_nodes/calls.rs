@@ -111,7 +111,7 @@ fn p6_an_ack_whose_reply_was_lost_with_its_leader_is_reported_as_done() {
     cluster.store();
     let received = cluster.receive_now(cluster.follower);
     let id = cluster.lose_reply(|cluster| cluster.ack(cluster.follower, &received));
-    assert_eq!(cluster.settled(id), [Settlement::Done]);
+    assert_eq!(cluster.settled(id), [Settlement::Retried]);
 }
 
 #[test]

@@ -5,6 +5,7 @@ use std::sync::atomic::Ordering;
 
 use axum::body::Body;
 use axum::extract::Request;
+use axum::http::Method;
 use axum::http::header::{CONNECTION, HeaderValue};
 use axum::response::Response;
 use hyper::client::conn::http1;
@@ -17,8 +18,8 @@ use crate::cluster::peers::Lane;
 
 impl Relay {
     /// The leader, if a request for this path must be proxied to it.
-    pub(crate) fn admin_target(&self, path: &str) -> Option<NodeId> {
-        self.leader().filter(|_| !self.status.is_upgraded.load(Ordering::Relaxed) && !is_served_here(path))
+    pub(crate) fn admin_target(&self, method: &Method, path: &str) -> Option<NodeId> {
+        self.leader().filter(|_| !self.status.is_upgraded.load(Ordering::Relaxed) && !is_served_here(method, path))
     }
 
     /// Proxies one request over a new connection.
@@ -28,9 +29,11 @@ impl Relay {
 }
 
 /// Whether the route reports on this node itself, or belongs to the work queue, which waits for the upgrade to complete.
-fn is_served_here(path: &str) -> bool {
+fn is_served_here(method: &Method, path: &str) -> bool {
     let action = path.strip_prefix("/v1/topics/").and_then(|rest| rest.split_once('/')).map(|(_, action)| action);
-    matches!(action, Some("produce" | "produce/batch" | "consume" | "ack"))
+    matches!(action, Some("produce" | "produce/batch" | "consume" | "ack" | "schema"))
+        || (method, path) == (&Method::POST, "/v1/topics")
+        || path.starts_with("/v1/users")
         || matches!(
             path,
             "/healthz" | "/readyz" | "/metrics" | "/v1/broker" | "/v1/cluster/leader" | "/v1/openapi.json"
