@@ -2,8 +2,11 @@
 
 mod support;
 
+use base64::Engine as _;
+use base64::engine::general_purpose::STANDARD;
 use mortarmq_admin_api::{DeadLetterAction, Role};
 use mortarmq_node::{AdminOperation, DeadLetterOperation, ErrorCode, Failure, Outcome, Query, SeekTarget};
+use mortarmq_service::access::{Access, Action, Grant, Token, User, digest_of, hash_password};
 use mortarmq_types::{NodeId, Partition, Seq, WallTime};
 use support::{FakeNode, Server, message};
 
@@ -20,13 +23,20 @@ const GROUP_MORE: &str = concat!(
 );
 
 fn summary(name: &str) -> String {
-    format!(
-        r#""name":"{name}","id":"00000000000000a1","partitions":2,"state":"active","created_epoch":1,"created_at":1700000000"#
-    )
+    let rest = concat!(
+        r#""id":"00000000000000a1","partitions":2,"state":"active","created_epoch":1,"created_at":1700000000,"#,
+        r#""retention_ms":0,"visibility_timeout_ms":30000,"max_in_flight_per_partition":1024,"#,
+        r#""max_acked_ahead_per_partition":1024,"role":"standalone""#,
+    );
+    format!(r#""name":"{name}",{rest}"#)
 }
 
 fn partition(index: u8) -> String {
-    format!(r#"{{"index":{index},"leader":0,"first_seq":1,"last_seq":500,"depth":125,"size_bytes":140000}}"#)
+    let rest = concat!(
+        r#""leader":0,"first_seq":1,"last_seq":500,"depth":125,"size_bytes":140000,"segments":1,"oldest_offset":0,"#,
+        r#""next_offset":500,"high_watermark":500,"owner_node":"0","status":"ok""#,
+    );
+    format!(r#"{{"index":{index},{rest}}}"#)
 }
 
 #[test]
@@ -114,7 +124,8 @@ fn topics_are_listed_by_name_page_by_page() {
 fn a_topic_is_described_with_all_partitions_or_one() {
     let server = Server::of(FakeNode::new());
     let topic = |partitions: &str| {
-        format!(r#"{{{},"settings":{{"retention_ms":0}},"partition_stats":[{partitions}]}}"#, summary("orders"))
+        let summary = summary("orders");
+        format!(r#"{{{summary},"settings":{{"retention_ms":0}},"schema_version":0,"partition_stats":[{partitions}]}}"#)
     };
     let both = topic(&format!("{},{}", partition(0), partition(1)));
     assert_eq!(server.get("/v1/topics/orders").line(), both);
@@ -364,8 +375,8 @@ fn a_wrong_method_is_405_and_allow_names_the_right_ones() {
 fn a_documented_route_of_a_later_version_names_itself() {
     let server = Server::of(FakeNode::new());
     let routes = [
-        ("POST", "/v1/topics", "/v1/topics"),
-        ("POST", "/v1/topics/orders/produce", "/v1/topics/{topic}/produce"),
+        ("POST", "/v1/topics/orders/children", "/v1/topics/{topic}/children"),
+        ("GET", "/v1/remotes", "/v1/remotes"),
         ("POST", "/v1/cluster/members/2/forget", "/v1/cluster/members/{id}/forget"),
     ];
     for (method, target, path) in routes {
@@ -401,7 +412,7 @@ fn large_headers_and_bodies_are_refused_by_what_arrived() {
     assert_eq!(server.send("GET", "/v1/broker", &header(60_000), b"").status, 200);
     assert_eq!(server.send("GET", "/v1/broker", &header(66_000), b"").status, 431);
     let body = vec![b'{'; 1024 * 1024];
-    assert_eq!(server.send("POST", "/v1/topics/orders/produce", JSON, &body).status, 501);
+    assert_eq!(server.send("POST", "/v1/topics/orders/children", JSON, &body).status, 501);
     let too_large = |target: &str, body: &[u8]| {
         let answer = server.send("POST", target, JSON, body);
         assert_eq!(answer.status, 413);
@@ -647,4 +658,48 @@ fn p2_dead_letters_are_redriven_and_purged_as_they_are_named_and_nothing_is_take
         assert_eq!(*acted.lock().expect("no panic"), None, "nothing was asked of the node");
     }
     assert_eq!(server.send("POST", "/v1/topics/none/dlq", JSON, br#"{"action":"purge"}"#).status, 404);
+}
+
+#[test]
+fn a_token_is_taken_as_bearer_and_as_the_password_of_its_name_and_a_user_with_a_password() {
+    let grants = vec![Grant { action: Action::Admin, patterns: Vec::new() }];
+    let token = Token { name: "ops".to_owned(), digest: digest_of(b"two"), grants: grants.clone() };
+    let user = User { name: "ada".to_owned(), hash: hash_password(b"horse").expect("hashed"), grants };
+    let server = Server::of(FakeNode { access: Access::new(vec![token], vec![user]), ..FakeNode::new() });
+    let status = |value: &str| server.send("GET", "/v1/broker", &format!("Authorization: {value}\r\n"), b"").status;
+    let basic = |text: &str| format!("Basic {}", STANDARD.encode(text));
+    for right in ["Bearer two", "bearer two", &basic("ops:two"), &basic("ada:horse")] {
+        assert_eq!(status(right), 200, "{right:?}");
+    }
+    // A password is not a token, and one user's secret does not work with another's name.
+    let pairs = ["ada:two", "ops:horse", "other:two", "ada", "ada:"].map(basic);
+    let others = ["Bearer", "Bearer three", "Bearer horse", "Token two", "two", "Basic two"].map(str::to_owned);
+    for wrong in pairs.iter().chain(&others) {
+        assert_eq!(status(wrong), 401, "{wrong:?}");
+    }
+    assert_eq!(
+        [server.get("/v1/broker"), server.get("/nowhere"), server.get("/healthz")].map(|it| it.status),
+        [401, 401, 200]
+    );
+}
+
+#[test]
+fn the_openapi_document_resolves_its_references_and_names_only_routes_that_are_served() {
+    let server = Server::of(FakeNode::new());
+    let text = server.get("/v1/openapi.json").body;
+    let document: serde_json::Value = serde_json::from_str(&text).expect("JSON");
+    assert_eq!(document["openapi"], "3.1.0");
+    for reference in text.split(r##""$ref":"#"##).skip(1).filter_map(|rest| rest.split('"').next()) {
+        assert!(document.pointer(reference).is_some(), "{reference}");
+    }
+    let mut ids = std::collections::BTreeSet::new();
+    for (path, item) in document["paths"].as_object().expect("paths") {
+        for (method, operation) in item.as_object().expect("operations") {
+            assert!(ids.insert(operation["operationId"].to_string()), "{method} {path} reuses an operation id");
+            let answer = server.send(&method.to_uppercase(), &path.replace(['{', '}'], ""), JSON, b"");
+            let is_routed = !matches!(answer.status, 405 | 501) && answer.body != "404 page not found\n";
+            assert!(is_routed, "{method} {path}: {answer:?}");
+        }
+    }
+    assert!(ids.contains("\"consume\"") && ids.len() > 30, "{ids:?}");
 }

@@ -9,9 +9,8 @@ use tokio::sync::{oneshot, watch};
 
 /// The node, as the service sees it. No method waits.
 pub trait Backend: Send + Sync + 'static {
-    /// Starts a call and returns its id. If the node stops first, `reply` is dropped. If nobody receives the reply, the backend
-    /// releases its messages.
-    fn submit(&self, call: Call, reply: oneshot::Sender<CallReply>) -> u64;
+    /// Starts a call and returns its id. If the node stops first, `responder` is dropped.
+    fn submit(&self, call: Call, responder: Responder) -> u64;
 
     /// Reports that nobody waits for a call any longer.
     fn abandon(&self, id: u64);
@@ -32,10 +31,26 @@ pub trait Backend: Send + Sync + 'static {
     fn stopping(&self) -> &watch::Receiver<bool>;
 }
 
+/// Takes the reply to one call, on any thread.
+pub struct Responder {
+    sender: oneshot::Sender<CallReply>,
+    backend: Arc<dyn Backend>,
+}
+
+impl Responder {
+    /// Hands the reply to its caller, or releases its messages if the caller has gone.
+    pub fn send(self, reply: CallReply) {
+        if let Err(reply) = self.sender.send(reply) {
+            discard(&*self.backend, reply);
+        }
+    }
+}
+
 /// Makes a call. Returns `None` if the node has stopped. Dropping the future abandons the call and releases its messages.
-pub(crate) async fn call(backend: &dyn Backend, call: Call) -> Option<CallReply> {
+pub(crate) async fn call(backend: &Arc<dyn Backend>, call: Call) -> Option<CallReply> {
     let (sender, reply) = oneshot::channel();
-    let mut pending = Pending { backend, id: Some(backend.submit(call, sender)), reply };
+    let id = backend.submit(call, Responder { sender, backend: Arc::clone(backend) });
+    let mut pending = Pending { backend: &**backend, id: Some(id), reply };
     let reply = (&mut pending.reply).await;
     pending.id = None;
     reply.ok()
@@ -51,14 +66,17 @@ struct Pending<'a> {
 impl Drop for Pending<'_> {
     fn drop(&mut self) {
         let Some(id) = self.id else { return };
-        // After the close, a reply is either already here or goes back to the backend.
+        // After the close, a reply is either already here or stays with its responder.
         self.reply.close();
-        match self.reply.try_recv().map(|reply| reply.result) {
-            Ok(Ok(CallResponse::Received(received))) => {
-                received.release().into_iter().for_each(|call| self.backend.detach(call))
-            }
-            Ok(_) => {}
+        match self.reply.try_recv() {
+            Ok(reply) => discard(self.backend, reply),
             Err(_) => self.backend.abandon(id),
         }
+    }
+}
+
+fn discard(backend: &dyn Backend, reply: CallReply) {
+    if let Ok(CallResponse::Received(received)) = reply.result {
+        received.release().into_iter().for_each(|call| backend.detach(call));
     }
 }

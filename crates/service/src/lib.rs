@@ -17,7 +17,7 @@ mod schemas;
 mod topics;
 mod users;
 
-pub use backend::Backend;
+pub use backend::{Backend, Responder};
 pub use limits::{Limits, Permit};
 pub use login::{Caller, Credentials};
 pub use messages::{Message, Messages, Publish, Receive};

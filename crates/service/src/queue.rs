@@ -59,7 +59,7 @@ impl Queue {
     pub(crate) async fn call(&self, call: Call, if_stopped: Outcome) -> CallReply {
         let stopped =
             || CallReply { position: Position::default(), is_stale: false, result: Err(stopping(if_stopped)) };
-        backend::call(&*self.backend, call).await.unwrap_or_else(stopped)
+        backend::call(&self.backend, call).await.unwrap_or_else(stopped)
     }
 
     /// Returns a catalog that has every change that was committed more than `max_age` ago.

@@ -18,11 +18,11 @@ use mortarmq_node::{
     AdminOperation, Call, CallReply, CallResponse, ErrorCode, Failure, Query, QueryReply, QueryResponse,
 };
 use mortarmq_service::access::Access;
-use mortarmq_service::{Backend, Limits, Queue};
+use mortarmq_service::{Backend, Limits, Queue, Responder};
 use mortarmq_shard::Catalog;
 use mortarmq_shard::record::{NewRecord, open_record, write_record};
 use mortarmq_types::{CommitIndex, Epoch, MonotonicTime, Position, ProducerId, ProducerSeq};
-use tokio::sync::{oneshot, watch};
+use tokio::sync::watch;
 
 /// A node with canned responses. Topic `orders` exists, `broken` fails as configured, and no others exist.
 #[derive(Clone)]
@@ -100,7 +100,7 @@ impl FakeNode {
 }
 
 impl Backend for FakeNode {
-    fn submit(&self, call: Call, sender: oneshot::Sender<CallReply>) -> u64 {
+    fn submit(&self, call: Call, responder: Responder) -> u64 {
         let reply = match call {
             Call::Query(query) => self.query(query),
             Call::Admin(operation) => self.act(operation),
@@ -108,7 +108,7 @@ impl Backend for FakeNode {
         };
         if let Some(QueryReply { position, is_stale, result }) = reply {
             let result = result.map(|response| CallResponse::Query(Box::new(response)));
-            sender.send(CallReply { position, is_stale, result }).expect("the caller waits");
+            responder.send(CallReply { position, is_stale, result });
         }
         0
     }

@@ -65,6 +65,8 @@ impl axum::serve::Listener for AdminListener {
                         self.refuse(socket);
                         continue;
                     };
+                    // Without it, the tail of a response may wait for the client's delayed ACK. A failure only costs latency.
+                    let _ = socket.set_nodelay(true);
                     let Some(stream) = with_tls(self.acceptor.as_ref(), socket) else { continue };
                     return (AdminStream::new(stream, IdleTimeouts::DEFAULT, place), address);
                 }

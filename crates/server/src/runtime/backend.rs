@@ -3,11 +3,11 @@
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 
-use mortarmq_node::{Call, CallReply};
-use mortarmq_service::Backend;
+use mortarmq_node::Call;
+use mortarmq_service::{Backend, Responder};
 use mortarmq_shard::Catalog;
 use mortarmq_types::MonotonicTime;
-use tokio::sync::{oneshot, watch};
+use tokio::sync::watch;
 
 use crate::runtime::clock::NodeClock;
 use crate::runtime::event::Event;
@@ -29,9 +29,9 @@ impl LoopBackend {
 }
 
 impl Backend for LoopBackend {
-    fn submit(&self, call: Call, reply: oneshot::Sender<CallReply>) -> u64 {
+    fn submit(&self, call: Call, responder: Responder) -> u64 {
         let id = self.last_id.fetch_add(1, Ordering::Relaxed) + 1;
-        self.events.send(Event::Call { id, call: Box::new(call), reply });
+        self.events.send(Event::Call { id, call: Box::new(call), responder });
         id
     }
 

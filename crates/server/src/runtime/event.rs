@@ -3,9 +3,10 @@
 use std::time::Duration;
 
 use mortarmq_node::{
-    Call, CallReply, CatchUpDone, Delivery, DiskState, Failure, Gauges, Peer, PeerFrame, Query, QueryReply, ReadResult,
-    Reply, Request, Unsent,
+    Call, CatchUpDone, Delivery, DiskState, Failure, Gauges, Peer, PeerFrame, Query, QueryReply, ReadResult, Reply,
+    Request, Unsent,
 };
+use mortarmq_service::Responder;
 use mortarmq_storage::DamagedRange;
 use mortarmq_types::{ConnectionId, Position};
 use tokio::sync::{OwnedSemaphorePermit, oneshot};
@@ -27,7 +28,7 @@ pub(crate) enum Event {
     /// Unsent deliveries that a connection releases.
     Unsent { connection: ConnectionId, subscription: u16, unsent: Vec<Unsent> },
     /// A call of the queue service.
-    Call { id: u64, call: Box<Call>, reply: oneshot::Sender<CallReply> },
+    Call { id: u64, call: Box<Call>, responder: Responder },
     /// Nobody waits for a call any longer.
     CallAbandoned { id: u64 },
     /// A call whose reply nobody waits for.

@@ -9,6 +9,7 @@ use std::time::{Duration, Instant};
 use hashbrown::HashMap;
 use mortarmq_node::drive::{SlowReader, Turns};
 use mortarmq_node::{CallReply, CallResponse, Node, Now, Output, PeerFrame, QueryReply};
+use mortarmq_service::Responder;
 use mortarmq_shard::Catalog;
 use mortarmq_types::{ConnectionId, Epoch, NodeId};
 use tokio::sync::oneshot;
@@ -49,7 +50,7 @@ pub(crate) struct ShardLoop {
     begun: Instant,
     questions: HashMap<u64, oneshot::Sender<QueryReply>>,
     last_question: u64,
-    calls: HashMap<u64, oneshot::Sender<CallReply>>,
+    calls: HashMap<u64, Responder>,
     /// The catalog that was last published to the other threads.
     catalog: Arc<Catalog>,
     /// When the last journal write started.
@@ -188,8 +189,8 @@ impl ShardLoop {
                 self.questions.insert(self.last_question, answer);
                 self.node.handle_query(now, self.last_question, question);
             }
-            Event::Call { id, call, reply } => {
-                self.calls.insert(id, reply);
+            Event::Call { id, call, responder } => {
+                self.calls.insert(id, responder);
                 self.node.handle_call(now, id, *call);
             }
             Event::CallAbandoned { id } => {
@@ -282,11 +283,9 @@ impl ShardLoop {
     fn reply_to_call(&mut self, now: Now, id: u64, reply: CallReply) {
         // The caller may look at the catalog next, and must not find it older than the reply.
         self.publish_catalog();
-        let unsent = match self.calls.remove(&id) {
-            Some(sender) => sender.send(reply).err(),
-            None => Some(reply),
-        };
-        if let Some(CallReply { result: Ok(CallResponse::Received(received)), .. }) = unsent
+        if let Some(responder) = self.calls.remove(&id) {
+            self.channels.wake_batcher.note_reply(responder, reply);
+        } else if let Ok(CallResponse::Received(received)) = reply.result
             && let Some(release) = received.release()
         {
             self.node.handle_detached_call(now, release);

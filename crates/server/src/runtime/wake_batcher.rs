@@ -6,20 +6,37 @@
 use std::mem::take;
 use std::task::Waker;
 
+use mortarmq_node::CallReply;
+use mortarmq_service::Responder;
 use tokio::sync::mpsc::{UnboundedReceiver, UnboundedSender, unbounded_channel};
 
 /// The shard loop's end. Collects the tasks to wake at the end of a turn.
 pub(crate) struct WakeBatcher {
-    wakers: Vec<Waker>,
-    route: UnboundedSender<Vec<Waker>>,
+    wakers: Vec<WakeUp>,
+    route: UnboundedSender<Vec<WakeUp>>,
+}
+
+enum WakeUp {
+    Task(Waker),
+    /// Sending the reply wakes the call's task.
+    Reply(Responder, Box<CallReply>),
+}
+
+impl WakeUp {
+    fn wake(self) {
+        match self {
+            Self::Task(waker) => waker.wake(),
+            Self::Reply(responder, reply) => responder.send(*reply),
+        }
+    }
 }
 
 /// The task that performs the wake-ups on a socket thread.
-pub(crate) struct Round(UnboundedReceiver<Vec<Waker>>);
+pub(crate) struct Round(UnboundedReceiver<Vec<WakeUp>>);
 
 /// Creates both ends. A batched wake-up is delayed only until [`Round::run`] runs.
 pub(crate) fn wake_batcher() -> (WakeBatcher, Round) {
-    // Needs no bound: each connection appears at most once until it is woken.
+    // Needs no bound: each connection or call appears at most once until it is woken.
     let (route, rounds) = unbounded_channel();
     (WakeBatcher { wakers: Vec::new(), route }, Round(rounds))
 }
@@ -27,16 +44,21 @@ pub(crate) fn wake_batcher() -> (WakeBatcher, Round) {
 impl WakeBatcher {
     /// Adds a waker to the batch.
     pub(crate) fn note(&mut self, waker: Option<Waker>) {
-        self.wakers.extend(waker);
+        self.wakers.extend(waker.map(WakeUp::Task));
+    }
+
+    /// Adds the reply to a call.
+    pub(crate) fn note_reply(&mut self, responder: Responder, reply: CallReply) {
+        self.wakers.push(WakeUp::Reply(responder, Box::new(reply)));
     }
 
     /// Wakes all tasks in the batch.
     pub(crate) fn go(&mut self) {
         if self.wakers.len() < WORTH_A_ROUND {
-            self.wakers.drain(..).for_each(Waker::wake);
+            self.wakers.drain(..).for_each(WakeUp::wake);
         } else if let Err(unsent) = self.route.send(take(&mut self.wakers)) {
             // The task ends with the runtime, and all connections with it.
-            unsent.0.into_iter().for_each(Waker::wake);
+            unsent.0.into_iter().for_each(WakeUp::wake);
         }
     }
 }
@@ -45,7 +67,7 @@ impl Round {
     /// Wakes each batch of tasks, until the shard loop ends.
     pub(crate) async fn run(mut self) {
         while let Some(wakers) = self.0.recv().await {
-            wakers.into_iter().for_each(Waker::wake);
+            wakers.into_iter().for_each(WakeUp::wake);
         }
     }
 }
