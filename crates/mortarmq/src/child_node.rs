@@ -26,6 +26,8 @@ pub(crate) struct ChildNode {
     pub(crate) client: String,
     /// The admin API address.
     pub(crate) admin: String,
+    /// The HTTP API address. It changes with every restart.
+    pub(crate) http: String,
     /// The state of the data directory, from the banner: `new` or `recovered 2,000 messages in 0.1 s`.
     pub(crate) found: String,
 }
@@ -61,6 +63,8 @@ impl ChildNode {
     pub(crate) fn begin(data_dir: &Path, client: &str, admin: &str, launch: Launch) -> Result<Starting, Failure> {
         let mut command = command()?;
         command.args(["serve", "--dev", "--listen-client", client, "--listen-admin", admin]);
+        // `bench` has thousands of waiting consumers, all with one identity.
+        command.args(["--listen-http", "127.0.0.1:0", "--max-consumes-per-identity", "4096"]);
         // The directory is temporary and may be in memory, so do not reserve disk space.
         command.args(["--disk-reserve-bytes", "0"]).args(&launch.flags).arg("--data-dir").arg(data_dir);
         command.envs(launch.environment.iter().map(|(name, value)| (name, value)));
@@ -87,8 +91,8 @@ impl ChildNode {
         command.stdin(stdin).stdout(Stdio::piped()).stderr(log_file);
         let mut child = command.spawn().map_err(|error| failed(&error))?;
         let lines = lines_of(child.stdout.take().expect("stdout is piped"));
-        let (client, admin, found) = (String::new(), String::new(), String::new());
-        let node = Self { child, data_dir: data_dir.to_path_buf(), launch, client, admin, found };
+        let (client, admin, http, found) = Default::default();
+        let node = Self { child, data_dir: data_dir.to_path_buf(), launch, client, admin, http, found };
         Ok(Starting { node, lines })
     }
 
@@ -158,6 +162,7 @@ impl Starting {
             match word {
                 "client" => node.client = rest.to_owned(),
                 "admin" => node.admin = rest.to_owned(),
+                "http" => node.http = rest.to_owned(),
                 "data" => {
                     node.found = rest.rsplit_once(" (").map_or("", |(_, found)| found.trim_end_matches(')')).to_owned();
                 }
@@ -207,6 +212,8 @@ impl Drop for ChildNode {
 fn command() -> Result<Command, Failure> {
     let binary = std::env::current_exe().map_err(|error| failed(&error))?;
     let mut command = Command::new(binary);
+    // The alias of `MORTARMQ_ADMIN_PASSWORD`.
+    command.env_remove("NARAD_ADMIN_PASSWORD");
     for (name, _) in std::env::vars_os() {
         if name.to_string_lossy().starts_with("MORTARMQ_") {
             command.env_remove(name);

@@ -15,8 +15,8 @@ use crate::tokens::{GeneratedToken, GeneratedUser, GrantLine, draw, draw_user};
 
 /// Generate a configuration file with credentials and a TLS certificate
 ///
-/// Creates an admin token, an application token that can publish, consume and create topics, and an admin user for
-/// HTTP. The tokens and the password are printed once; the file stores only their hashes.
+/// Creates an admin token, an application token that can publish, consume and create topics, and the root user `admin`
+/// for HTTP. The tokens and the password are printed once; the file stores only their hashes.
 ///
 /// Also writes a CA certificate and a server certificate with its key, valid for ten years, next to the file. The CA's
 /// key is discarded. Files with secrets get mode 0600, and existing files are never overwritten.
@@ -163,10 +163,13 @@ fn configuration(drawn: &Credentials, paths: &Paths, any: &str, more: &str) -> R
          # Address for wire protocol clients.\n\
          listen_client = \"{any}:7188\"\n\
          \n\
+         # Address for HTTP clients.\n\
+         listen_http = \"{any}:7191\"\n\
+         \n\
          # Address for the admin API, metrics and health checks. 127.0.0.1 allows only this machine.\n\
          listen_admin = \"127.0.0.1:7190\"\n\
          \n\
-         # The client and admin listeners require TLS. Clients need the CA certificate, {CA_FILE}.\n\
+         # These listeners require TLS. Clients need the CA certificate, {CA_FILE}.\n\
          tls_cert = {certificate}\n\
          tls_key = {key}\n\
          \n\
@@ -198,7 +201,7 @@ fn quoted(path: &Path) -> Result<String, Failure> {
     Ok(serde_json::Value::from(text).to_string())
 }
 
-/// The name of the generated admin user.
+/// The name of the root user.
 const USER: &str = "admin";
 const PUBLIC: u32 = 0o644;
 const SECRET: u32 = 0o600;

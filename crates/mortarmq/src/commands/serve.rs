@@ -1,5 +1,6 @@
 //! `serve`: runs a node until SIGTERM or Ctrl-C.
 
+mod curl;
 mod flags;
 mod logs;
 mod reload;
@@ -53,6 +54,11 @@ pub(crate) fn run(args: Args) -> Result<(), Failure> {
         flags.set_default("users", "[]");
         flags.set_default("tls_cert", "none");
         flags.set_default("tls_key", "none");
+        flags.set_default("admin_password", "none");
+        // Override this key only if it is set: a node starts without the default address if that is in use.
+        if !try_load(file.as_deref(), flags.given.clone()).is_ok_and(|(config, _)| !config.is_listen_http_set) {
+            flags.set_default("listen_http", "127.0.0.1:7191");
+        }
     }
     let (config, _) = load(file.as_deref(), flags.given)?;
     logs::begin(&config);
@@ -169,7 +175,7 @@ fn banner(config: &Config, running: &Running) -> String {
     } else {
         format!("recovered {} messages in {:.1} s", grouped(recovery.messages), recovery.seconds)
     };
-    let Addresses { client, ws, admin, peer, .. } = running.addresses();
+    let Addresses { client, http, ws, admin, peer } = running.addresses();
     let port = client.port();
     let server = match client.ip() {
         _ if port == session::DEFAULT_CLIENT_PORT => String::new(),
@@ -188,14 +194,20 @@ fn banner(config: &Config, running: &Running) -> String {
         None => ("http", String::new()),
         Some(files) => ("https", format!("\x20 export MORTARMQ_TLS_CA={}\n", shell_word(&ca_of(files)))),
     };
+    // The admin listener serves the same routes.
+    let curl = curl::commands(config, http.unwrap_or(admin), config.tls.as_ref().map(ca_of).as_deref());
+    let http = http.map_or_else(String::new, |address| format!("http    {scheme}://{address}\n"));
     format!(
         "mortarmq {version}, node {node}\n\
          data    {data} ({found})\n\
          client  {client}\n\
+         {http}\
          {ws}\
          {peer}\
          admin   {scheme}://{admin}\n\
          access  {access}\n\
+         \n\
+         {curl}\
          \n\
          {export}\
          \x20 mortarmq topics create orders{server}\n\

@@ -1,17 +1,18 @@
-//! Checks the docs against the binary: runs the transcripts of the README, the tour and the guides and compares their output, and
-//! runs every command in the runbooks.
+//! Checks the docs against the binary: runs the transcripts of the README, the tour and the guides and compares their
+//! output, and runs every command in the runbooks.
 //!
-//! Each page gets a new node and runs from top to bottom on a terminal. A command must succeed unless the page then shows its exit
-//! status with `echo $?`. Where a page shows output, it must match, except for times, ids, commit indexes, durations and the
-//! whitespace between columns.
+//! Each page gets a new node and runs from top to bottom on a terminal. A command must succeed unless the page then
+//! shows its exit status with `echo $?`. Where a page shows output, it must match, except for times, ids, commit
+//! indexes, durations and the whitespace between columns. In a line of JSON, `...` stands for omitted fields.
 
-use std::fs::File;
 use std::io::Read;
 use std::os::unix::process::ExitStatusExt;
 use std::path::{Path, PathBuf};
 use std::process::{Command, Stdio};
 
-use crate::support::{Broker, mortarmq};
+use crate::support::{Broker, mortarmq, terminal};
+
+const DEFAULT_HTTP: &str = "http://127.0.0.1:7191";
 
 /// A command on a page, and the output shown below it.
 #[derive(Debug)]
@@ -76,6 +77,15 @@ fn normalize_all(text: &str) -> Vec<String> {
     text.lines().map(normalize).filter(|line| !line.is_empty()).collect()
 }
 
+/// Whether a line on a page matches a printed line.
+fn shows(shown: &str, printed: &str) -> bool {
+    let Some((first, rest)) = shown.split_once("...").filter(|_| shown.starts_with('{')) else {
+        return shown == printed;
+    };
+    let find = |text: Option<_>, part| Some(str::split_once(text?, part)?.1);
+    rest.split("...").fold(printed.strip_prefix(first), find).is_some()
+}
+
 /// A node, and a shell that has the binary on its path.
 struct Terminal {
     broker: Broker,
@@ -94,11 +104,8 @@ impl Terminal {
 
     /// Runs a command line and returns what it printed. Its exit status goes to `last_code`.
     fn run(&mut self, line: &str) -> String {
-        use rustix::pty::{OpenptFlags, grantpt, openpt, ptsname, unlockpt};
-        let ours = openpt(OpenptFlags::RDWR | OpenptFlags::NOCTTY).expect("a terminal");
-        grantpt(&ours).and_then(|()| unlockpt(&ours)).expect("the terminal unlocks");
-        let name = ptsname(&ours, Vec::new()).expect("the terminal has a name");
-        let theirs = || File::options().write(true).open(name.to_str().expect("text")).expect("the terminal opens");
+        let (mut ours, theirs) = terminal();
+        let line = line.replace(DEFAULT_HTTP, &self.broker.http_addr);
         let mut command = Command::new("bash");
         for (key, value) in mortarmq().get_envs() {
             match value {
@@ -110,12 +117,13 @@ impl Terminal {
         let path = format!("{}:{}", directory.join("bin").display(), std::env::var("PATH").expect("a path"));
         command.args(["-c", &format!("(exit {}); {line}", self.last_code)]).env("PATH", path).current_dir(directory);
         command.env("MORTARMQ_SERVER", &self.broker.client_addr).env("MORTARMQ_ADMIN", &self.broker.admin_addr);
-        command.stdin(Stdio::null()).stdout(theirs()).stderr(theirs());
+        command.env("no_proxy", "*");
+        command.stdin(Stdio::null()).stdout(theirs.try_clone().expect("a descriptor")).stderr(theirs);
         let mut child = command.spawn().expect("bash starts");
         // Closes our copies of the child's side, so that the read ends (with an error) when the command exits.
         drop(command);
         let mut printed = Vec::new();
-        let _ = File::from(ours).read_to_end(&mut printed);
+        let _ = ours.read_to_end(&mut printed);
         let status = child.wait().expect("bash exits");
         self.last_code = status.code().or(status.signal().map(|signal| 128 + signal)).expect("a code or a signal");
         String::from_utf8(printed).expect("text").replace("\r\n", "\n")
@@ -125,6 +133,7 @@ impl Terminal {
     fn assert_banner(&self, step: &Step) {
         let banner = self.broker.banner.join("\n").replace(&self.broker.client_addr, "127.0.0.1:7188");
         let banner = banner.replace(&self.broker.admin_addr, "http://127.0.0.1:7190");
+        let banner = banner.replace(&self.broker.http_addr, DEFAULT_HTTP);
         let found = normalize_all(&banner.replace(&self.broker.data_dir(), "./data"));
         let expected = normalize_all(&step.output.join("\n"));
         // On other ports, the suggested commands have an extra flag.
@@ -157,7 +166,9 @@ fn run_transcript(steps: &[Step]) {
                 let may_fail = steps.get(index + 1).is_some_and(|next| next.command == "echo $?");
                 assert!(terminal.last_code == 0 || may_fail, "{}\nfails: {printed}", step.location);
                 if !step.output.is_empty() {
-                    assert_eq!(normalize_all(&printed), normalize_all(&step.output.join("\n")), "{}", step.location);
+                    let (found, shown) = (normalize_all(&printed), normalize_all(&step.output.join("\n")));
+                    let matches = found.len() == shown.len() && shown.iter().zip(&found).all(|(a, b)| shows(a, b));
+                    assert!(matches, "{}\nshows {shown:#?}\nprints {found:#?}", step.location);
                 }
             }
         }

@@ -81,7 +81,8 @@ fn every_line_of_a_json_log_is_one_object() {
         (listener, address)
     };
     let mut command = mortarmq();
-    command.args(["serve", "--dev", "--listen-client", &address, "--listen-admin", "127.0.0.1:0", "--data-dir"]);
+    command.args(["serve", "--dev", "--listen-client", &address, "--listen-admin", "127.0.0.1:0"]);
+    command.args(["--listen-http", "127.0.0.1:0", "--data-dir"]);
     let done = Done::of(command.arg(folder.path().join("data")).args(flags).output().expect("the binary runs"));
     drop(held);
     assert_eq!(done.code, Some(1), "{}", done.stderr);

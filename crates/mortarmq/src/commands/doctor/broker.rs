@@ -69,7 +69,7 @@ fn by_metrics(scrape: &Scrape) -> Vec<Row> {
     let mut rows = Vec::new();
     if let Some(limit) = number("mortarmq_open_files_limit") {
         // The metrics do not include `max_connections`, so assume the default. Rejections are checked below.
-        rows.push(limits::open_files(limit, u32::from(limit < DEFAULT_FILES) * DEFAULT_CONNECTIONS, 1));
+        rows.push(limits::open_files(limit, u32::from(limit < DEFAULT_FILES) * DEFAULT_CONNECTIONS, DEFAULT_LISTENERS));
     }
     rows.extend(
         scrape
@@ -114,6 +114,8 @@ const METRICS: Route<'static> = Route { path: &["metrics"], query: &[] };
 const RUNBOOKS: &str = "mortarmq broker status      (see docs/operating/runbooks)";
 /// The default of `max_connections`, and the open file limit that it needs.
 const DEFAULT_CONNECTIONS: u32 = 4096;
+/// The wire protocol and HTTP.
+const DEFAULT_LISTENERS: u32 = 2;
 const DEFAULT_FILES: u64 = mortarmq_server::FILES_WANTED as u64;
 /// Journal growth between checkpoints with the default settings. The disk reserve is already allocated.
 const WANTED_BYTES: u64 = 640 << 20;

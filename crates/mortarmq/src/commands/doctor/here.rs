@@ -34,7 +34,7 @@ pub(super) fn examine(file: Option<&Path>, data_dir: Option<&Path>) -> Result<Ve
         Err(error @ ConfigError::NotLoopback { .. }) => {
             let row = Row::finding("access", error.to_string(), "mortarmq init mortarmq-safe.toml");
             // Run the remaining checks anyway, with loopback listeners.
-            let here = ["listen_client", "listen_admin", "listen_ws"];
+            let here = ["listen_client", "listen_admin", "listen_ws", "listen_http"];
             let here = here.map(|key| (key.to_owned(), "127.0.0.1:0".to_owned()));
             let (config, _) = serve::load(file, flags.into_iter().chain(here).collect())?;
             (config, row)
@@ -51,7 +51,8 @@ pub(super) fn examine(file: Option<&Path>, data_dir: Option<&Path>) -> Result<Ve
 
 fn who_may(config: &Config) -> Row {
     const CHECK: &str = "access";
-    let mut addresses = [config.listen_client, config.listen_admin].into_iter().chain(config.listen_ws);
+    let optional = config.listen_ws.into_iter().chain(config.listen_http);
+    let mut addresses = optional.chain([config.listen_client, config.listen_admin]);
     let is_reached = addresses.any(|address| !address.ip().to_canonical().is_loopback());
     match (is_reached, !config.asks_for_credentials(), config.tls.is_some()) {
         (false, true, _) => Row::ok(CHECK, "loopback only; no credentials are required"),
@@ -108,7 +109,7 @@ fn peer_tls(config: &Config) -> Option<Row> {
 fn open_files(config: &Config) -> Row {
     // A node raises its soft limit to the hard limit.
     let most = rustix::process::getrlimit(rustix::process::Resource::Nofile).maximum.unwrap_or(u64::MAX);
-    limits::open_files(most, config.max_connections, 1 + u32::from(config.listen_ws.is_some()))
+    limits::open_files(most, config.max_connections, config.client_listeners())
 }
 
 fn disk(config: &Config) -> Result<Vec<Row>, Failure> {

@@ -74,7 +74,7 @@ fn tell(hosts: &[String], folders: &[PathBuf], name: &Path, drawn: &Credentials)
 fn section(node: usize, hosts: &[String], secret: &str) -> String {
     let peer = |(id, host): (usize, &String)| {
         let host = bracketed(host);
-        format!("\x20 {{ id = {id}, peer = \"{host}:7189\", client = \"{host}:7188\" }},\n")
+        format!("\x20 {{ id = {id}, peer = \"{host}:7189\", client = \"{host}:7188\", http = \"{host}:7191\" }},\n")
     };
     let any = any(&hosts[node]);
     let peers: String = hosts.iter().enumerate().map(peer).collect();
@@ -151,7 +151,7 @@ mod tests {
         assert!(first.contains("node_id = 0\n") && first.contains("listen_peer = \"0.0.0.0:7189\""), "{first}");
         let third = section(2, &hosts, "a secret");
         assert!(third.contains("node_id = 2\n") && third.contains("listen_peer = \"[::]:7189\""), "{third}");
-        let line = "{ id = 2, peer = \"[fd00::3]:7189\", client = \"[fd00::3]:7188\" },";
+        let line = "{ id = 2, peer = \"[fd00::3]:7189\", client = \"[fd00::3]:7188\", http = \"[fd00::3]:7191\" },";
         assert!([first, third].iter().all(|text| text.contains(line) && text.contains("\"node-b.example:7189\"")));
     }
 

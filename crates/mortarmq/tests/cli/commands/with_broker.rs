@@ -32,8 +32,16 @@ fn serve_says_what_it_found_and_where_it_listens() {
         assert!(banner.contains(part), "{part} is not in:\n{banner}");
     }
     assert!(broker.client_addr.starts_with("127.0.0.1:") && broker.admin_addr.starts_with("http://127.0.0.1:"));
-    let second =
-        crate::support::run(&["serve", "--dev", "--listen-client", "127.0.0.1:0", "--data-dir", &broker.data_dir()]);
+    let second = crate::support::run(&[
+        "serve",
+        "--dev",
+        "--listen-client",
+        "127.0.0.1:0",
+        "--listen-http",
+        "off",
+        "--data-dir",
+        &broker.data_dir(),
+    ]);
     assert_eq!((second.code, second.stdout.as_str()), (Some(1), ""), "one folder, one node: {}", second.stderr);
     assert!(second.stderr.contains("error: cannot use the data directory: "), "{}", second.stderr);
     assert_eq!(broker.stop(), Some(0), "SIGTERM is no failure");

@@ -137,7 +137,7 @@ fn init_writes_a_configuration_that_works_and_is_never_written_over() {
     use std::os::unix::fs::PermissionsExt;
     assert_eq!(std::fs::metadata(&path).expect("a file").permissions().mode() & 0o777, 0o600);
     let checked = run(&["config", "check", file]);
-    assert_eq!((checked.code, checked.stdout), (Some(0), format!("{file}: valid, 7 keys set\n")));
+    assert_eq!((checked.code, checked.stdout), (Some(0), format!("{file}: valid, 8 keys set\n")));
     let shown = run(&["config", "show", "--config", file]);
     assert!(shown.stdout.contains("tokens\t[admin, app]\t"), "{}", shown.stdout);
     assert!(shown.stdout.contains("users\t[admin]\t"), "{}", shown.stdout);

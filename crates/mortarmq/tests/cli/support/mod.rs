@@ -20,6 +20,8 @@ pub(crate) struct Broker {
     pub(crate) client_addr: String,
     /// The admin API address: `http://127.0.0.1:PORT`.
     pub(crate) admin_addr: String,
+    /// The HTTP API address: `http://127.0.0.1:PORT`. It changes with a restart.
+    pub(crate) http_addr: String,
     /// The banner's summary of the data directory: `new` or `recovered 2,000 messages in 0.1 s`.
     pub(crate) found: String,
     /// Every line that it printed up to `ready`.
@@ -56,24 +58,33 @@ impl Broker {
 
     /// As [`Self::spawn_with`], with `folder` as the working directory.
     pub(crate) fn spawn_in(folder: &Path, dir: &Path, flags: &[&str]) -> Self {
-        Self::spawn_from(Some(folder), dir, [&address(), &address()], flags)
+        let mut command = mortarmq();
+        command.current_dir(folder);
+        Self::spawn_from(command, dir, [&address(), &address()], flags)
+    }
+
+    /// As [`Self::spawn_with`], with extra environment variables.
+    pub(crate) fn spawn_with_environment(dir: &Path, flags: &[&str], environment: &[(&str, &str)]) -> Self {
+        let mut command = mortarmq();
+        command.envs(environment.iter().copied());
+        Self::spawn_from(command, dir, [&address(), &address()], flags)
     }
 
     fn spawn_at(dir: &Path, client: &str, admin: &str, flags: &[&str]) -> Self {
-        Self::spawn_from(None, dir, [client, admin], flags)
+        Self::spawn_from(mortarmq(), dir, [client, admin], flags)
     }
 
-    fn spawn_from(folder: Option<&Path>, dir: &Path, [client, admin]: [&str; 2], flags: &[&str]) -> Self {
+    fn spawn_from(mut command: Command, dir: &Path, [client, admin]: [&str; 2], flags: &[&str]) -> Self {
         let log = dir.with_extension("log");
         let log_file = File::options().create(true).append(true).open(&log).expect("the log can be written");
         let log_begin = log_file.metadata().expect("it is open").len();
-        let mut command = mortarmq();
-        if let Some(folder) = folder {
-            command.current_dir(folder);
-        }
         command.args(["serve", "--listen-client", client, "--listen-admin", admin]);
-        // `--dev` would override settings in the config file.
-        if !flags.contains(&"--config") {
+        if !flags.contains(&"--listen-http") {
+            command.args(["--listen-http", "127.0.0.1:0"]);
+        }
+        // `--dev` would override settings in the config file, and turn security off.
+        let has_password = command.get_envs().any(|(name, value)| name == "MORTARMQ_ADMIN_PASSWORD" && value.is_some());
+        if !flags.contains(&"--config") && !has_password {
             command.arg("--dev");
         }
         command.args(flags).arg("--data-dir").arg(dir).stdin(Stdio::null()).stdout(Stdio::piped()).stderr(log_file);
@@ -84,6 +95,7 @@ impl Broker {
             dir: dir.to_path_buf(),
             client_addr: String::new(),
             admin_addr: String::new(),
+            http_addr: String::new(),
             found: String::new(),
             banner: Vec::new(),
             lines,
@@ -154,6 +166,13 @@ impl Broker {
         let mut text = Vec::new();
         file.read_to_end(&mut text).expect("the log can be read");
         String::from_utf8_lossy(&text).into_owned()
+    }
+
+    /// Returns a memory figure from `/proc/PID/status`, such as `VmRSS`.
+    pub(crate) fn memory_bytes(&self, field: &str) -> usize {
+        let status = std::fs::read_to_string(format!("/proc/{}/status", self.child.id())).expect("the broker runs");
+        let value = status.lines().find_map(|line| line.strip_prefix(field)?.strip_prefix(':')).expect("the field");
+        value.trim_end_matches("kB").trim().parse::<usize>().expect("a number of KiB") << 10
     }
 
     /// Sends SIGSTOP and waits until all threads have stopped.
@@ -231,18 +250,13 @@ impl Broker {
 
     /// Runs a command to completion with a terminal as its stdout.
     pub(crate) fn run_on_terminal(&self, args: &[&str]) -> Done {
-        use rustix::pty::{OpenptFlags, grantpt, openpt, ptsname, unlockpt};
-        let ours = openpt(OpenptFlags::RDWR | OpenptFlags::NOCTTY).expect("a terminal");
-        grantpt(&ours).and_then(|()| unlockpt(&ours)).expect("it is ours");
-        let name = ptsname(&ours, Vec::new()).expect("it has a name");
-        let theirs =
-            File::options().write(true).open(name.to_str().expect("a path of text")).expect("it can be opened");
+        let (mut ours, theirs) = terminal();
         let mut command = self.command(args);
         let child = command.stdout(theirs).stderr(Stdio::piped()).spawn().expect("the binary runs");
         // Close our last copy of the child's side, so that the read ends (with an error) when the command exits.
         drop(command);
         let mut shown = Vec::new();
-        let _ = File::from(ours).read_to_end(&mut shown);
+        let _ = ours.read_to_end(&mut shown);
         let mut done = Done::of(child.wait_with_output().expect("it ends"));
         done.stdout = String::from_utf8(shown).expect("output is text").replace("\r\n", "\n");
         done
@@ -268,6 +282,7 @@ impl Broker {
         match word {
             "client" => self.client_addr = rest,
             "admin" => self.admin_addr = rest,
+            "http" => self.http_addr = rest,
             "data" => {
                 self.found = rest.rsplit_once(" (").map_or("", |(_, found)| found.trim_end_matches(')')).to_owned();
             }
@@ -283,6 +298,16 @@ impl Drop for Broker {
         let _ = self.child.kill();
         let _ = self.child.wait();
     }
+}
+
+/// Opens a pseudoterminal. Returns the test's side, then the command's side.
+pub(crate) fn terminal() -> (File, File) {
+    use rustix::pty::{OpenptFlags, grantpt, openpt, ptsname, unlockpt};
+    let ours = openpt(OpenptFlags::RDWR | OpenptFlags::NOCTTY | OpenptFlags::CLOEXEC).expect("a terminal");
+    grantpt(&ours).and_then(|()| unlockpt(&ours)).expect("the terminal unlocks");
+    let name = ptsname(&ours, Vec::new()).expect("the terminal has a name");
+    let theirs = File::options().read(true).write(true).open(name.to_str().expect("a path of text"));
+    (ours.into(), theirs.expect("the terminal opens"))
 }
 
 /// Returns a free port that no other test will get.
