@@ -18,7 +18,12 @@ impl Usage {
         let status = std::fs::read_to_string(format!("/proc/{pid}/status")).ok()?;
         let ticks_per_s = rustix::param::clock_ticks_per_second();
         let cpu_ms = cpu_ticks(&stat)?.checked_mul(1000)? / ticks_per_s.max(1);
-        Some(Self { cpu: Duration::from_millis(cpu_ms), peak_bytes: peak_kib(&status)? * 1024 })
+        Some(Self { cpu: Duration::from_millis(cpu_ms), peak_bytes: kib(&status, "VmHWM:")? * 1024 })
+    }
+
+    /// Reads a process's current resident memory, in bytes.
+    pub(crate) fn resident_bytes(pid: u32) -> Option<u64> {
+        Some(kib(&std::fs::read_to_string(format!("/proc/{pid}/status")).ok()?, "VmRSS:")? * 1024)
     }
 }
 
@@ -54,18 +59,18 @@ fn cpu_ticks(stat: &str) -> Option<u64> {
     Some(user + system)
 }
 
-/// `VmHWM`, the high-water mark of resident memory.
+/// Reads a memory field: `VmRSS` is the resident memory and `VmHWM` its high-water mark.
 ///
 /// # Source
 /// proc_pid_status(5).
-fn peak_kib(status: &str) -> Option<u64> {
-    let line = status.lines().find_map(|line| line.strip_prefix("VmHWM:"))?;
+fn kib(status: &str, field: &str) -> Option<u64> {
+    let line = status.lines().find_map(|line| line.strip_prefix(field))?;
     line.split_whitespace().next()?.parse().ok()
 }
 
 #[cfg(test)]
 mod tests {
-    use super::{Usage, cpu_ticks, peak_kib};
+    use super::{Usage, cpu_ticks, kib};
     use std::io::Read;
     use std::process::{Command, Stdio};
 
@@ -73,7 +78,7 @@ mod tests {
     fn fields_are_found_whatever_the_process_is_called() {
         let stat = "42 (a) b (c) S 1 42 42 0 -1 4194304 100 0 0 0 123 45 0 0 20 0 8 0 1 2 3";
         assert_eq!(cpu_ticks(stat), Some(168));
-        assert_eq!(peak_kib("Name:\tx\nVmHWM:\t   1234 kB\n"), Some(1234));
+        assert_eq!(kib("Name:\tx\nVmHWM:\t   1234 kB\n", "VmHWM:"), Some(1234));
         assert_eq!(cpu_ticks("42 (a"), None);
     }
 

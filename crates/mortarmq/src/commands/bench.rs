@@ -4,6 +4,7 @@
 //! `phase.rs` defines the phases, `measure.rs` runs one phase once, and `report.rs` turns the samples into rows.
 
 mod consume;
+mod http;
 mod measure;
 mod payload;
 mod phase;
@@ -17,7 +18,7 @@ use std::time::Duration;
 
 use self::measure::Extent;
 use self::phase::{Kind, Load, Phase, Profile};
-use self::report::{CLUSTER_COLUMNS, COLUMNS, Results, SHORT_COLUMNS};
+use self::report::{CLUSTER_COLUMNS, COLUMNS, HTTP_COLUMNS, Results, SHORT_COLUMNS};
 use self::target::{Side, Target};
 use crate::bench::{DiskBaseline, measure_disk};
 use crate::child_cluster::one_or_three;
@@ -36,6 +37,7 @@ use crate::tls::TlsArgs;
 /// pipe or --json gets every column; a terminal or --markdown gets a summary. See docs/internals/benchmarking.md.
 #[derive(Debug, clap::Args)]
 #[command(after_help = "Examples:\n  mortarmq bench\n  mortarmq bench --profile reference --markdown\n  \
+        mortarmq bench --profile http\n  \
         mortarmq bench --server 127.0.0.1:7188 --phase publish batch --seconds 10")]
 pub(crate) struct Args {
     /// Measure this running broker, without baselines or the idle phase
@@ -46,7 +48,7 @@ pub(crate) struct Args {
     token: Option<String>,
     #[command(flatten)]
     tls: TlsArgs,
-    /// Set of phases to run; `reference` and `cluster` use fixed loads, except for --size and --keys
+    /// Set of phases to run; all but `quick` use fixed loads, except for --size and --keys
     #[arg(long, value_enum, default_value = "quick")]
     profile: Profile,
     /// Number of local nodes, 1 or 3 (default: 1, or 3 with --profile cluster)
@@ -124,6 +126,11 @@ impl Bench {
             Profile::Quick => (phase::quick(args.load()), 2, 1),
             Profile::Reference => (phase::reference(args.size, args.keys), 5, 3),
             Profile::Cluster => (phase::cluster(args.size, args.keys), 5, 3),
+            Profile::Http if args.server.is_some() || args.keys > 0 => {
+                let what = "the http profile measures only a local broker, with messages that have no keys";
+                return Err(Failure::arguments(what, "omit --server and --keys"));
+            }
+            Profile::Http => (phase::http(args.size), 5, 3),
         };
         let named = phase::select(phases, &args.phase);
         let mut phases = named.map_err(|text| Failure::arguments(text, "choose from these phases, or omit --phase"))?;
@@ -140,10 +147,13 @@ impl Bench {
     async fn run(&self, args: &Args) -> Result<(), Failure> {
         let folder = tempfile::Builder::new().prefix("mortarmq-bench-").tempdir().map_err(|error| no_folder(&error))?;
         let targets = args.targets(folder.path())?;
+        let needs_cluster = args.nodes() == 1 && self.phases.iter().any(Phase::needs_cluster);
+        let cluster = needs_cluster.then(|| Target::start(Side::Broker, folder.path(), 3)).transpose()?;
         let mut rows = args.rows();
         let mut floors: Vec<DiskBaseline> = Vec::new();
         let nodes = args.server.is_none().then(|| args.nodes());
-        let mut results = vec![Results::of(nodes); self.phases.len()];
+        let results_of = |phase: &Phase| Results::of(if phase.needs_cluster() { Some(3) } else { nodes });
+        let mut results: Vec<Results> = self.phases.iter().map(results_of).collect();
         for run in 0..self.runs {
             let is_last = run + 1 == self.runs;
             if args.has_floors() {
@@ -155,9 +165,16 @@ impl Bench {
                 }
             }
             for (index, phase) in self.phases.iter().enumerate() {
-                self.measure(args, folder.path(), &targets, (run as usize, index), &mut results[index]).await?;
+                let cluster = cluster.as_ref().filter(|_| phase.needs_cluster());
+                let targets = cluster.map_or(&targets[..], std::slice::from_ref);
+                let (earlier, rest) = results.split_at_mut(index);
+                let result = &mut rest[0];
+                self.measure(args, folder.path(), targets, (run as usize, index), result).await?;
+                if let Some(other) = self.phases.iter().position(|other| Some(other.name) == phase.compared_with()) {
+                    result.compare_with(&earlier[other]);
+                }
                 if is_last {
-                    rows.push(args.row(phase, &results[index]))?;
+                    rows.push(args.row(phase, result))?;
                 }
             }
         }
@@ -179,7 +196,11 @@ impl Bench {
         if phase.kind == Kind::Idle {
             let folder = folder.join(format!("idle-{run}"));
             std::fs::create_dir_all(&folder).map_err(|error| no_folder(&error))?;
-            results.push(Side::Broker, measure::idle(&folder, args.nodes(), self.extent).await?);
+            let sample = match phase.load.waiting {
+                0 => measure::idle(&folder, args.nodes(), self.extent).await?,
+                waiting => http::idle(&folder, args.nodes(), waiting, self.extent).await?,
+            };
+            results.push(Side::Broker, sample);
             return Ok(());
         }
         for turn in 0..targets.len() {
@@ -201,6 +222,7 @@ impl Args {
             credit: self.credit,
             value_bytes: self.size,
             keys: self.keys,
+            waiting: 0,
         }
     }
 
@@ -219,7 +241,8 @@ impl Args {
             };
             return Ok(vec![Target::running(server)]);
         }
-        let sides: &[Side] = match self.no_floors {
+        // The baseline servers do not speak HTTP.
+        let sides: &[Side] = match self.no_floors || self.profile == Profile::Http {
             true => &[Side::Broker],
             false if self.nodes() == 1 => &[Side::Broker, Side::Echo, Side::Commit],
             false => &[Side::Broker, Side::Echo, Side::Commit, Side::Single],
@@ -234,7 +257,11 @@ impl Args {
     }
 
     fn rows(&self) -> Rows {
-        let short = if self.nodes() == 1 { SHORT_COLUMNS } else { CLUSTER_COLUMNS };
+        let short = match self.nodes() {
+            _ if self.profile == Profile::Http => HTTP_COLUMNS,
+            1 => SHORT_COLUMNS,
+            _ => CLUSTER_COLUMNS,
+        };
         match self.is_short() {
             true if self.markdown => Rows::markdown(short),
             true => Rows::streamed(short, self.rows),
@@ -244,6 +271,7 @@ impl Args {
 
     fn row(&self, phase: &Phase, results: &Results) -> Vec<Cell> {
         match self.is_short() {
+            true if self.profile == Profile::Http => report::short_of_http(phase, results),
             true if self.nodes() == 1 => report::short(phase, results),
             true => report::short_of_several(phase, results),
             false => report::full(phase, results),

@@ -5,7 +5,7 @@ use std::time::{Duration, Instant};
 
 use super::phase::{Kind, Load, Phase};
 use super::target::{Side, Target, sent_bytes};
-use super::{consume, publish};
+use super::{consume, http, publish};
 use crate::bench::{Latency, Recorder, Span, Usage};
 use crate::errors::Failure;
 use crate::output::note;
@@ -46,11 +46,13 @@ pub(super) struct Sample {
     pub(super) usage: Option<Usage>,
     /// Bytes sent between the nodes of a local cluster.
     pub(super) peer_bytes: Option<u64>,
+    /// Growth of the target's resident memory per waiting consumer.
+    pub(super) bytes_per_waiting: Option<u64>,
 }
 
 /// Resources that a target used during a measurement window.
 #[derive(Clone, Copy, Debug, Default)]
-struct Used {
+pub(super) struct Used {
     usage: Option<Usage>,
     peer_bytes: Option<u64>,
 }
@@ -66,7 +68,7 @@ impl Sample {
         (self.messages > 0).then(|| cpu.as_secs_f64() * 1e6 / self.messages as f64)
     }
 
-    fn of(recorder: &Recorder, elapsed: Duration, used: Used) -> Self {
+    pub(super) fn of(recorder: &Recorder, elapsed: Duration, used: Used) -> Self {
         Self {
             messages: recorder.messages(),
             elapsed,
@@ -76,6 +78,7 @@ impl Sample {
             slowest_second: recorder.slowest_second(elapsed),
             usage: used.usage,
             peer_bytes: used.peer_bytes,
+            bytes_per_waiting: None,
         }
     }
 }
@@ -144,6 +147,7 @@ async fn on_topic(target: &Target, topic: String, phase: &Phase, extent: Extent)
                 ..Sample::of(&consumed.acked, consumed.acked.span(), used)
             })
         }
+        Kind::Http(phase) => http::run(target, &topic, phase, load, extent).await,
         Kind::Idle => unreachable!("the idle phase does not use a topic"),
     }
 }
@@ -162,7 +166,7 @@ pub(super) async fn idle(folder: &Path, nodes: u16, extent: Extent) -> Result<Sa
 }
 
 /// Runs `work` and measures the target's resource use until the window ends or the work finishes.
-async fn watched<T>(
+pub(super) async fn watched<T>(
     target: &Target,
     span: Span,
     work: impl Future<Output = Result<T, Failure>>,
@@ -205,7 +209,7 @@ async fn peer_bytes(target: &Target) -> Option<u64> {
 }
 
 /// Time for connections, buffers and batches to reach a steady state.
-const WARM_UP: Duration = Duration::from_millis(200);
-const IDLE_WARM_UP: Duration = Duration::from_secs(1);
+pub(super) const WARM_UP: Duration = Duration::from_millis(200);
+pub(super) const IDLE_WARM_UP: Duration = Duration::from_secs(1);
 /// Extra time allowed for publishing the backlog and finishing the requests in flight.
 const PATIENCE: Duration = Duration::from_secs(120);

@@ -11,6 +11,8 @@ pub(super) enum Profile {
     Reference,
     /// The publish phases of `reference` on three nodes; takes several minutes
     Cluster,
+    /// HTTP phases, each compared with a wire protocol phase or another HTTP phase; takes several minutes
+    Http,
 }
 
 /// A named workload.
@@ -31,8 +33,51 @@ pub(super) enum Kind {
     Consume,
     /// Publishes and consumes concurrently.
     AtOnce,
-    /// Leaves a newly started broker idle.
+    /// Leaves a newly started broker idle, except for the load's waiting consumers.
     Idle,
+    /// Uses the HTTP API.
+    Http(HttpPhase),
+}
+
+/// A workload on the HTTP API.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) struct HttpPhase {
+    pub(super) work: HttpWork,
+    pub(super) entry: Entry,
+    /// The earlier phase whose rate this one is compared with.
+    pub(super) compared_with: Option<&'static str>,
+}
+
+/// The requests of an HTTP phase.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum HttpWork {
+    /// Produces to a topic without consumers.
+    Produce,
+    /// Consumes and acks a backlog, without producers.
+    Consume,
+}
+
+/// The node that receives the requests of an HTTP phase.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum Entry {
+    /// The broker that the wire protocol phases use, or its leader.
+    Broker,
+    /// The leader of three nodes.
+    Leader,
+    /// A follower of three nodes.
+    Follower,
+}
+
+impl Phase {
+    /// The earlier phase whose rate this one is compared with.
+    pub(super) const fn compared_with(&self) -> Option<&'static str> {
+        if let Kind::Http(http) = self.kind { http.compared_with } else { None }
+    }
+
+    /// Whether the phase runs on three nodes, whatever `--nodes` says.
+    pub(super) const fn needs_cluster(&self) -> bool {
+        matches!(self.kind, Kind::Http(HttpPhase { entry: Entry::Leader | Entry::Follower, .. }))
+    }
 }
 
 /// The load that a phase generates.
@@ -55,6 +100,8 @@ pub(super) struct Load {
     pub(super) value_bytes: u32,
     /// Distinct keys; 0 means no keys.
     pub(super) keys: u32,
+    /// HTTP consumers that long-poll other, empty topics.
+    pub(super) waiting: u16,
 }
 
 impl Load {
@@ -120,6 +167,35 @@ pub(super) fn cluster(value_bytes: u32, keys: u32) -> Vec<Phase> {
     phases
 }
 
+/// Returns the phases of the `http` profile. Each runs soon after the phase that it is compared with.
+pub(super) fn http(value_bytes: u32) -> Vec<Phase> {
+    use Entry::{Broker, Follower, Leader};
+    use HttpWork::{Consume, Produce};
+    let wire = |name| reference(value_bytes, 0).into_iter().find(|phase| phase.name == name).expect("it is listed");
+    let (singles, batches) = (wire("publish-64x1"), wire("batch-100"));
+    let http = |name, work, entry, load, compared_with| Phase {
+        name,
+        kind: Kind::Http(HttpPhase { work, entry, compared_with }),
+        load,
+    };
+    let consumers = |consumers, credit| Load { consumers, credit, value_bytes, ..Load::default() };
+    // As many batches in flight as in `batch-100`, which pipelines them on one connection.
+    let batch = Load { producers: 80, outstanding: 100, batch: 100, ..singles.load };
+    let produce = Some("http-produce");
+    vec![
+        singles,
+        http("http-produce", Produce, Broker, singles.load, Some(singles.name)),
+        http("http-produce-waiting", Produce, Broker, Load { waiting: WAITING, ..singles.load }, produce),
+        http("http-consume", Consume, Broker, consumers(64, 1), produce),
+        batches,
+        http("http-batch-100", Produce, Broker, batch, Some(batches.name)),
+        http("http-consume-100", Consume, Broker, consumers(16, 100), Some("http-batch-100")),
+        http("http-leader", Produce, Leader, singles.load, None),
+        http("http-follower", Produce, Follower, singles.load, Some("http-leader")),
+        Phase { name: "http-waiting", kind: Kind::Idle, load: Load { waiting: WAITING, ..Load::default() } },
+    ]
+}
+
 /// Keeps the named phases, or all phases if `names` is empty.
 ///
 /// # Errors
@@ -137,10 +213,12 @@ pub(super) fn select(phases: Vec<Phase>, names: &[String]) -> Result<Vec<Phase>,
 const REFERENCE_CREDIT: u16 = 256;
 /// Eight streams of 10 batches each keep 80 batches in flight, which is 2 MB of 256-byte values.
 const REFERENCE_LINES: u16 = 8;
+/// Waiting consumers in the `http` profile. With the producers, they fit the default `max_connections`.
+const WAITING: u16 = 3000;
 
 #[cfg(test)]
 mod tests {
-    use super::{Kind, Load, cluster, quick, reference, select};
+    use super::{Kind, Load, cluster, http, quick, reference, select};
 
     #[test]
     fn phases_are_selected_by_name_in_their_own_order() {
@@ -150,6 +228,18 @@ mod tests {
         assert_eq!(select(quick(Load::default()), &[]).expect("all").len(), 6);
         let unknown = select(quick(Load::default()), &names(&["bach"])).expect_err("no such phase");
         assert!(unknown.contains("\"bach\"") && unknown.contains("single, publish, batch"), "{unknown}");
+    }
+
+    #[test]
+    fn an_http_phase_is_compared_with_an_earlier_phase_and_produces_with_as_many_requests_in_flight() {
+        let phases = http(256);
+        let in_flight = |load: Load| (u64::from(load.producers) * load.requests_under_way(), load.batch);
+        for (index, phase) in phases.iter().enumerate() {
+            let Some(name) = phase.compared_with() else { continue };
+            let other = phases[..index].iter().find(|other| other.name == name).expect(name);
+            assert_eq!(phase.needs_cluster(), other.needs_cluster(), "{}", phase.name);
+            assert!(phase.load.producers == 0 || in_flight(phase.load) == in_flight(other.load), "{}", phase.name);
+        }
     }
 
     #[test]

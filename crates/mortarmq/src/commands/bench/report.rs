@@ -15,6 +15,8 @@ pub(super) struct Results {
     echo: Vec<Sample>,
     commit: Vec<Sample>,
     single: Vec<Sample>,
+    /// The broker's samples in the phase that this one is compared with.
+    compared: Vec<Sample>,
     /// The broker's node count, if it is local.
     nodes: Option<u16>,
 }
@@ -23,6 +25,11 @@ impl Results {
     /// Creates empty results for a broker with `nodes` nodes.
     pub(super) fn of(nodes: Option<u16>) -> Self {
         Self { nodes, ..Self::default() }
+    }
+
+    /// Sets the results of the phase that this one is compared with.
+    pub(super) fn compare_with(&mut self, other: &Self) {
+        self.compared.clone_from(&other.broker);
     }
 
     pub(super) fn push(&mut self, side: Side, sample: Sample) {
@@ -37,7 +44,7 @@ impl Results {
 
 /// Builds the machine-readable row, in the order of [`COLUMNS`].
 pub(super) fn full(phase: &Phase, results: &Results) -> Vec<Cell> {
-    let Results { broker, echo, commit, single, nodes } = results;
+    let Results { broker, echo, commit, single, compared, nodes } = results;
     let of = |samples: &[Sample], figure: fn(&Sample) -> Option<f64>| whole(middle(samples, figure));
     let rate = Spread::of(broker.iter().map(Sample::per_s));
     let load = phase.load;
@@ -84,6 +91,10 @@ pub(super) fn full(phase: &Phase, results: &Results) -> Vec<Cell> {
         percent(ratio(broker, single, |sample| Some(sample.per_s()))),
         of(single, p50),
         percent(ratio(broker, single, p50)),
+        Cell::text(phase.compared_with()),
+        percent(ratio(broker, compared, |sample| Some(sample.per_s()))),
+        Cell::Number(u64::from(load.waiting)),
+        of(broker, bytes_per_waiting),
     ]
 }
 
@@ -141,6 +152,19 @@ pub(super) fn short_of_several(phase: &Phase, results: &Results) -> Vec<Cell> {
     cells
 }
 
+/// Builds the human-readable row for the `http` profile, in the order of [`HTTP_COLUMNS`].
+pub(super) fn short_of_http(phase: &Phase, results: &Results) -> Vec<Cell> {
+    let Results { broker, compared, .. } = results;
+    let cells = SHORT_COLUMNS.iter().zip(short(phase, results));
+    let mut cells: Vec<Cell> = cells.filter(|(name, _)| HTTP_COLUMNS.contains(name)).map(|(_, cell)| cell).collect();
+    let times = ratio(broker, compared, |sample| Some(sample.per_s())).zip(phase.compared_with());
+    cells.extend([
+        Cell::text(times.map(|(ratio, other)| format!("{ratio:.2}x {other}")).as_deref()),
+        Cell::text(middle(broker, bytes_per_waiting).map(|bytes| format!("{:.1}", bytes / 1024.0)).as_deref()),
+    ]);
+    cells
+}
+
 /// Converts the disk baseline into a phase result, so that it fits the same columns.
 pub(super) fn disk(floors: &[DiskBaseline]) -> (Phase, Results) {
     let load = Load { producers: 1, lines: 1, outstanding: 1, batch: 1, value_bytes: 4096, ..Load::default() };
@@ -153,6 +177,7 @@ pub(super) fn disk(floors: &[DiskBaseline]) -> (Phase, Results) {
         slowest_second: None,
         usage: None,
         peer_bytes: None,
+        bytes_per_waiting: None,
     };
     let phase = Phase { name: DISK, kind: Kind::Publish, load };
     (phase, Results { broker: floors.iter().map(sample).collect(), ..Results::default() })
@@ -196,6 +221,10 @@ fn sent_for_each_byte(sample: &Sample, load: Load) -> Option<f64> {
     (value_bytes > 0).then_some(sample.peer_bytes? as f64 / value_bytes as f64)
 }
 
+fn bytes_per_waiting(sample: &Sample) -> Option<f64> {
+    Some(sample.bytes_per_waiting? as f64)
+}
+
 fn cpu_ms_per_million(sample: &Sample) -> Option<f64> {
     Some(sample.cpu_us_per_message()? * 1000.0)
 }
@@ -219,7 +248,9 @@ fn shape(load: Load) -> Option<String> {
     let consume = if load.consumers == 0 { String::new() } else { format!("{} x {}", load.consumers, load.credit) };
     let sides: Vec<String> = [publish, consume].into_iter().filter(|side| !side.is_empty()).collect();
     let keys = if load.keys > 0 { format!(", {} keys", load.keys) } else { String::new() };
-    (!sides.is_empty()).then(|| format!("{}, {} B{keys}", sides.join(" + "), load.value_bytes))
+    let busy = (!sides.is_empty()).then(|| format!("{}, {} B{keys}", sides.join(" + "), load.value_bytes));
+    let waiting = (load.waiting > 0).then(|| format!("{} waiting", grouped(u64::from(load.waiting))));
+    busy.into_iter().chain(waiting).reduce(|busy, waiting| format!("{busy}, {waiting}"))
 }
 
 /// The `phase` value of the disk baseline. It appears in `--json` output, so it must not change.
@@ -269,6 +300,23 @@ pub(super) const COLUMNS: &[&str] = &[
     "of_single_pct",
     "single_p50_us",
     "p50_of_single_pct",
+    "compared_with",
+    "of_compared_pct",
+    "waiting",
+    "bytes_per_waiting",
+];
+
+/// Human-readable columns for the `http` profile: some of [`SHORT_COLUMNS`], then two more.
+pub(super) const HTTP_COLUMNS: &[&str] = &[
+    "phase",
+    "load",
+    "a second",
+    "spread",
+    "answered in ms (p50 / p99 / p99.9)",
+    "CPU us/message",
+    "peak MiB",
+    "ratio",
+    "KiB per waiting consumer",
 ];
 
 /// Human-readable columns for a single node.

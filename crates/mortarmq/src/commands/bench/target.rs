@@ -5,6 +5,7 @@ use std::time::{Duration, Instant};
 
 use mortarmq_client::{Client, TopicOptions};
 
+use super::phase::Entry;
 use crate::admin::{Admin, AdminArgs, Route};
 use crate::bench::Usage;
 use crate::child_cluster::ChildCluster;
@@ -75,6 +76,12 @@ impl Target {
         self.processes().iter().map(|process| Usage::of(process.pid())).reduce(|sum, next| Some(sum? + next?))?
     }
 
+    /// Returns the total resident memory of the target's processes, if they are local.
+    pub(super) fn resident_bytes(&self) -> Option<u64> {
+        let each = self.processes().iter().map(|process| Usage::resident_bytes(process.pid()));
+        each.reduce(|sum, next| Some(sum? + next?))?
+    }
+
     /// Resets the peak memory counters of the target's processes.
     pub(super) fn forget_peak(&self) {
         self.processes().iter().for_each(|process| Usage::forget_peak(process.pid()));
@@ -120,6 +127,17 @@ impl Target {
             clients.push(server.connect().await?);
         }
         Ok(clients)
+    }
+
+    /// Returns the HTTP API address of a local node, as `HOST:PORT`.
+    pub(super) async fn http_address(&self, entry: Entry) -> Result<String, Failure> {
+        let nodes = self.processes();
+        let leader = self.leadership().await?.map_or(0, |(leader, _)| leader);
+        let node = match entry {
+            Entry::Broker | Entry::Leader => leader,
+            Entry::Follower => (leader + 1) % nodes.len(),
+        };
+        Ok(nodes[node].http.trim_start_matches("http://").to_owned())
     }
 
     /// Creates a topic and returns the connection used.

@@ -3,9 +3,11 @@
 use std::time::Duration;
 
 use super::super::measure::Sample;
-use super::super::phase::{Kind, Load, Phase};
+use super::super::phase::{Kind, Load, Phase, http};
 use super::super::target::Side;
-use super::{CLUSTER_COLUMNS, COLUMNS, Results, SHORT_COLUMNS, disk, full, short, short_of_several};
+use super::{
+    CLUSTER_COLUMNS, COLUMNS, HTTP_COLUMNS, Results, SHORT_COLUMNS, disk, full, short, short_of_http, short_of_several,
+};
 use crate::bench::{DiskBaseline, Latency, Usage};
 use crate::output::Cell;
 
@@ -25,6 +27,7 @@ fn sample(messages: u64, us: u64) -> Sample {
         slowest_second: Some(0.9),
         usage: Some(Usage { cpu: Duration::from_millis(500), peak_bytes: 40 << 20 }),
         peer_bytes: None,
+        bytes_per_waiting: None,
     }
 }
 
@@ -38,6 +41,7 @@ fn at_once() -> (Phase, Results) {
         credit: 256,
         value_bytes: 1024,
         keys: 0,
+        waiting: 0,
     };
     let mut results = Results::of(Some(1));
     for (broker, echo, commit) in
@@ -100,6 +104,10 @@ single_per_s = -
 of_single_pct = -
 single_p50_us = -
 p50_of_single_pct = -
+compared_with = -
+of_compared_pct = -
+waiting = 0
+bytes_per_waiting = -
 ";
     assert_eq!(named(COLUMNS, &full(&phase, &results)), expected);
 }
@@ -168,6 +176,30 @@ fn a_ratio_is_the_median_of_the_runs_and_not_a_ratio_of_medians() {
         results.push(Side::Commit, sample(commit, 1));
     }
     assert!(named(COLUMNS, &full(&phase, &results)).contains("of_commit_pct = 75\n"));
+}
+
+#[test]
+fn an_http_phase_shows_its_ratio_and_the_memory_per_waiting_consumer() {
+    let phase = http(256).into_iter().find(|phase| phase.name == "http-produce-waiting").expect("in the list");
+    let (mut results, mut other) = (Results::default(), Results::default());
+    results.push(Side::Broker, Sample { bytes_per_waiting: Some(20_480), ..sample(900, 500) });
+    other.push(Side::Broker, sample(1000, 500));
+    results.compare_with(&other);
+    let machines = named(COLUMNS, &full(&phase, &results));
+    let end = "compared_with = http-produce\nof_compared_pct = 90\nwaiting = 3000\nbytes_per_waiting = 20480\n";
+    assert!(machines.ends_with(end), "{machines}");
+    let expected = "\
+phase = http-produce-waiting
+load = 64x1, 256 B, 3,000 waiting
+a second = 450
+spread = 0 %
+answered in ms (p50 / p99 / p99.9) = 0.50 / 0.50 / 0.50
+CPU us/message = 555.56
+peak MiB = 40
+ratio = 0.90x http-produce
+KiB per waiting consumer = 20.0
+";
+    assert_eq!(named(HTTP_COLUMNS, &short_of_http(&phase, &results)), expected);
 }
 
 #[test]
