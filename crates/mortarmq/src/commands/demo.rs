@@ -18,9 +18,9 @@ use crate::session;
 
 /// Kill a node under load and show that no message is lost
 ///
-/// Starts a local cluster in a temporary directory, publishes and consumes, kills the leader and restarts it. Then
-/// prints the balance and runs `check` on the clients' history. Takes less than a minute, and exits with 1 if a
-/// guarantee is violated.
+/// Starts a local cluster in a temporary directory, publishes, consumes over the wire protocol and HTTP, kills the
+/// leader and restarts it. Then prints the balance and runs `check` on the clients' history. Takes less than a minute,
+/// and exits with 1 if a guarantee is violated.
 #[derive(Debug, clap::Args)]
 #[command(after_help = "Examples:\n  mortarmq demo\n  mortarmq demo --nodes 1")]
 pub(crate) struct Args {

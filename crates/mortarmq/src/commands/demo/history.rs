@@ -45,6 +45,11 @@ impl History {
         ClientOptions { name: name.to_owned(), recording, ..ClientOptions::default() }
     }
 
+    /// Returns the recorder, for a client that writes its own records.
+    pub(super) fn recorder(&self) -> Recorder {
+        self.recorder.clone()
+    }
+
     /// Records that a node was killed at `call_ns` and was ready again at `ret_ns`.
     pub(super) fn killed(&self, node: u16, call_ns: u64, ret_ns: u64) {
         self.recorder.record(&ChildNode::killed(node, call_ns, ret_ns));

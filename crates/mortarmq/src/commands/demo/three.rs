@@ -1,5 +1,6 @@
 //! Three-node demo: the leader is killed under load, the other two nodes fail over, and the killed node rejoins.
 
+mod audit;
 mod findings;
 mod tally;
 mod work;
@@ -12,6 +13,7 @@ use mortarmq_client::{ConsumerOptions, PullOptions, Recording, TopicOptions};
 use mortarmq_history::PathInfo;
 use tempfile::TempDir;
 
+use self::audit::Auditor;
 use self::findings::Findings;
 use self::tally::Tally;
 use self::work::{RATE, Work, subscribe};
@@ -42,7 +44,12 @@ pub(super) async fn demo(folder: &TempDir, rows: RowArgs) -> Result<(), Failure>
     for (id, node) in cluster.nodes.iter().enumerate() {
         note(format_args!("  node {id}: pid {}, client address {}", node.pid(), node.client));
     }
-    let paths = vec![path_info(TOPIC, BILLING, MAX_ATTEMPTS), path_info(TOPIC, SHIPPING, MAX_ATTEMPTS), dead_letters()];
+    let paths = vec![
+        path_info(TOPIC, BILLING, MAX_ATTEMPTS),
+        path_info(TOPIC, SHIPPING, MAX_ATTEMPTS),
+        PathInfo { lease_ms: Some(audit::LEASE_MS), ..path_info(TOPIC, AUDIT, DEFAULT_MAX_ATTEMPTS) },
+        dead_letters(),
+    ];
     let mut stage = Stage { cluster, history: History::begin(folder.path(), paths)?, tally: Tally::default() };
     let (leader, epoch) = stage.leader().await?;
     note(format_args!("node {leader} was elected leader (epoch {epoch}) {:.1} s after startup\n", seconds(begun)));
@@ -74,12 +81,23 @@ impl Stage {
             let consumer = subscribe(&client, group).await?;
             consumers.push(Work::consume(client, consumer, group, self.tally.clone()));
         }
+        // The HTTP consumer uses a follower, which forwards its requests to the current leader.
+        let (leader, _) = self.leader().await?;
+        let followers = [1, 2].map(|step| (leader + step) % NODES);
+        let urls = followers.map(|node| self.cluster.nodes[node].http.clone());
+        let mut auditor = Auditor::new(urls.to_vec(), self.history.recorder(), self.tally.clone());
+        // The first consume creates the group.
+        tokio::task::block_in_place(|| auditor.poll())?;
+        consumers.push(Work::audit(auditor));
         note(format_args!(
             "a producer sends {RATE} orders per second to the topic {TOPIC}; \
              each is confirmed once two nodes have it on disk\n\
-             two consumer groups each receive every order:\n\
+             three consumer groups each receive every order:\n\
              \x20 {BILLING} (two consumers) nacks some orders once, and one order every time\n\
-             \x20 {SHIPPING} (one consumer) acks every order"
+             \x20 {SHIPPING} (one consumer) acks every order\n\
+             \x20 {AUDIT} (one HTTP consumer) long-polls node {}, a follower, and acks every order:\n\
+             \x20   GET {}/v1/topics/{TOPIC}/consume?group={AUDIT}",
+            followers[0], urls[0]
         ));
         Ok((Work::produce(client, self.tally.clone()), consumers))
     }
@@ -87,11 +105,12 @@ impl Stage {
     fn tell_progress(&self) {
         let counts = self.tally.counts();
         note(format_args!(
-            "  {} orders sent, {} confirmed; {BILLING} has acked {}, {SHIPPING} {}",
+            "  {} orders sent, {} confirmed; {BILLING} has acked {}, {SHIPPING} {}, {AUDIT} {} over HTTP",
             grouped(counts.sent),
             grouped(counts.confirmed.len() as u64),
             grouped(counts.acked(BILLING)),
-            grouped(counts.acked(SHIPPING))
+            grouped(counts.acked(SHIPPING)),
+            grouped(counts.acked(AUDIT))
         ));
     }
 
@@ -282,8 +301,11 @@ const DEAD_LETTERS: &str = "$dlq.orders";
 const DEAD_LETTERS_GROUP: &str = "default";
 const BILLING: &str = "billing";
 const SHIPPING: &str = "shipping";
+const AUDIT: &str = "audit";
 const PARTITIONS: u16 = 4;
 const MAX_ATTEMPTS: u32 = 3;
+/// The attempt limit of a group that an HTTP consume creates.
+const DEFAULT_MAX_ATTEMPTS: u32 = 5;
 /// The order that billing always nacks.
 const DEAD_ORDER: u64 = 77;
 const BEFORE_THE_KILL: Duration = Duration::from_secs(2);

@@ -13,6 +13,7 @@ fn demo_kills_the_leader_of_three_nodes_and_nothing_is_lost() {
         "started three local nodes",
         " was elected leader (epoch ",
         " s after startup",
+        "audit (one HTTP consumer) long-polls node ",
         ": the leader, node ",
         ", crashes\n",
         "s after the kill",
@@ -30,6 +31,7 @@ fn demo_kills_the_leader_of_three_nodes_and_nothing_is_lost() {
     let counters = |group: &str| rows.iter().find(|row| row.len() == 8 && row[1] == group).expect(group);
     assert_eq!(counters("billing")[5..], ["1", "0", "0"], "one dead letter: {}", done.stdout);
     assert_eq!(counters("shipping")[4..], ["0", "0", "0", "0"], "{}", done.stdout);
+    assert_eq!(counters("audit")[2..], counters("shipping")[2..], "the HTTP consumer acks every order");
     assert!(done.stdout.contains("\tdead\t"), "the dead letter's life is told: {}", done.stdout);
 }
 
@@ -83,7 +85,8 @@ fn demo_that_is_interrupted_leaves_no_process_and_no_folder() {
 
 /// Runs a short `bench` with these extra arguments. Returns its rows and stderr.
 fn bench(args: &[&str]) -> (Vec<serde_json::Value>, String) {
-    let short = ["bench", "--seconds", "1", "--backlog", "20000", "--json"];
+    let backlog = if args.contains(&"http") { "1000" } else { "20000" };
+    let short = ["bench", "--seconds", "1", "--backlog", backlog, "--json"];
     let done = run(&[&short[..], args].concat());
     assert_eq!(done.code, Some(0), "{}{}", done.stdout, done.stderr);
     let rows = done.stdout.lines().map(|line| serde_json::from_str(line).expect("one object per line")).collect();
@@ -132,6 +135,29 @@ fn bench_of_three_nodes_stands_next_to_one_and_tells_what_the_nodes_send() {
     let (rows, _) = bench(&["--no-floors", "--phase", "publish"]);
     assert_eq!((rows[0]["nodes"].as_u64(), rows[0]["peer_bytes"].is_null()), (Some(1), true), "{}", rows[0]);
     let refused = run(&["bench", "--nodes", "2"]);
+    assert_eq!(refused.code, Some(2), "{}", refused.stderr);
+}
+
+#[test]
+fn bench_compares_each_http_phase_with_another_phase_of_the_same_run() {
+    let (rows, _) = bench(&["--profile", "http", "--runs", "1", "--size", "8", "--no-floors"]);
+    let row = |phase: &str| rows.iter().find(|row| row["phase"] == phase).expect(phase);
+    for (phase, other) in [
+        ("http-produce", "publish-64x1"),
+        ("http-produce-waiting", "http-produce"),
+        ("http-consume", "http-produce"),
+        ("http-batch-100", "batch-100"),
+        ("http-consume-100", "http-batch-100"),
+        ("http-follower", "http-leader"),
+    ] {
+        let number = |phase, column: &str| row(phase)[column].as_f64().expect(column);
+        assert!(row(phase)["compared_with"] == other && number(phase, "messages") > 0.0, "{}", row(phase));
+        let percent = 100.0 * number(phase, "per_s") / number(other, "per_s");
+        assert!((number(phase, "of_compared_pct") - percent).abs() <= 1.0 + percent / 100.0, "{}", row(phase));
+    }
+    assert!(row("http-follower")["nodes"] == 3 && row("http-produce")["nodes"] == 1, "{rows:?}");
+    assert!(row("http-waiting")["bytes_per_waiting"].as_u64() > Some(0), "{}", row("http-waiting"));
+    let refused = run(&["bench", "--profile", "http", "--keys", "3"]);
     assert_eq!(refused.code, Some(2), "{}", refused.stderr);
 }
 

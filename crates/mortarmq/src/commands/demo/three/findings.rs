@@ -5,7 +5,7 @@ use std::time::Duration;
 use mortarmq_admin_api::{BalanceView, PathBalance};
 
 use super::tally::Counts;
-use super::{BILLING, SHIPPING};
+use super::{AUDIT, BILLING, SHIPPING};
 use crate::commands::balance;
 use crate::output::grouped;
 
@@ -34,15 +34,16 @@ impl Findings<'_> {
             (
                 "P4  each group gets every message, or dead-letters it",
                 format!(
-                    "{BILLING} {} + 1 dead letter, {SHIPPING} {}",
+                    "{BILLING} {} + 1 dead letter, {SHIPPING} {}, {AUDIT} {}",
                     grouped(self.counts.acked(BILLING)),
-                    grouped(self.counts.acked(SHIPPING))
+                    grouped(self.counts.acked(SHIPPING)),
+                    grouped(self.counts.acked(AUDIT))
                 ),
             ),
             ("P6  a confirmed ack is final, even after a crash", "no message was redelivered after its ack".to_owned()),
             (
                 "P7  every redelivery states its cause",
-                format!("{BILLING}: {}; {SHIPPING}: {}", again(BILLING), again(SHIPPING)),
+                format!("{BILLING}: {}; {SHIPPING}: {}; {AUDIT}: {}", again(BILLING), again(SHIPPING), again(AUDIT)),
             ),
             ("P9  the counters balance", format!("{} groups, each with difference 0", self.balance.paths.len())),
             (
@@ -70,7 +71,7 @@ impl Findings<'_> {
                 self.silence.as_secs_f64()
             ),
         );
-        for (group, dead) in [(BILLING, 1), (SHIPPING, 0)] {
+        for (group, dead) in [(BILLING, 1), (SHIPPING, 0), (AUDIT, 0)] {
             let acked = self.counts.groups.get(group).map(|seen| &seen.acked);
             let once = acked.map_or(0, |acked| acked.len() as u64);
             let twice = acked.map_or(0, |acked| acked.values().filter(|count| **count > 1).count());
@@ -101,13 +102,13 @@ mod tests {
 
     use super::{Findings, SILENCE_MAX};
     use crate::commands::demo::three::tally::Counts;
-    use crate::commands::demo::three::{BILLING, SHIPPING};
+    use crate::commands::demo::three::{AUDIT, BILLING, SHIPPING};
     use mortarmq_admin_api::BalanceView;
 
     fn counts() -> Counts {
         let now = Instant::now();
         let mut counts = Counts { sent: 3, confirmed: vec![(now, now); 3], ..Counts::default() };
-        for (group, orders) in [(BILLING, &[0, 1][..]), (SHIPPING, &[0, 1, 2])] {
+        for (group, orders) in [(BILLING, &[0, 1][..]), (SHIPPING, &[0, 1, 2]), (AUDIT, &[0, 1, 2])] {
             counts.groups.entry(group).or_default().acked = orders.iter().map(|order| (*order, 1)).collect();
         }
         counts
@@ -118,8 +119,12 @@ mod tests {
             serde_json::json!({"topic": topic, "group": group, "produced": produced, "delivered": delivered,
                 "dropped": 0, "dlq": dlq, "depth": depth})
         };
-        let paths =
-            [path("orders", BILLING, billing), path("orders", SHIPPING, [3, 3, 0, 0]), path("$dlq", "d", [1, 1, 0, 0])];
+        let paths = [
+            path("orders", BILLING, billing),
+            path("orders", SHIPPING, [3, 3, 0, 0]),
+            path("orders", AUDIT, [3, 3, 0, 0]),
+            path("$dlq", "d", [1, 1, 0, 0]),
+        ];
         serde_json::from_value(serde_json::json!({"commit_index": 1, "epoch": 1, "paths": paths})).expect("whole")
     }
 
@@ -138,7 +143,7 @@ mod tests {
         let mut unconfirmed = counts();
         unconfirmed.sent += 1;
         let mut lost = counts();
-        lost.groups.get_mut(SHIPPING).expect("it is there").acked.remove(&1);
+        lost.groups.get_mut(AUDIT).expect("it is there").acked.remove(&1);
         let mut twice = counts();
         *lost_entry(&mut twice) += 1;
         let short = Duration::from_secs(1);

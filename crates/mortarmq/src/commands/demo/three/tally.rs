@@ -48,10 +48,10 @@ impl Tally {
         self.lock().confirmed.push((sent, Instant::now()));
     }
 
-    /// Records a delivery.
-    pub(super) fn came(&self, group: &'static str, cause: Cause) {
-        if cause != Cause::First {
-            *self.lock().groups.entry(group).or_default().again.entry(cause.word()).or_default() += 1;
+    /// Records a delivery and the name of its cause.
+    pub(super) fn came(&self, group: &'static str, cause: &'static str) {
+        if cause != Cause::First.word() {
+            *self.lock().groups.entry(group).or_default().again.entry(cause).or_default() += 1;
         }
     }
 

@@ -1,4 +1,4 @@
-//! Workload of the three-node demo: a producer of numbered orders, and consumers in two groups.
+//! Workload of the three-node demo: a producer of numbered orders, and consumers in three groups.
 
 use std::time::{Duration, Instant};
 
@@ -6,6 +6,7 @@ use mortarmq_client::{Client, Consumer, ConsumerOptions, Delivery, Message, Prod
 use tokio::sync::watch;
 use tokio::task::{JoinHandle, JoinSet};
 
+use super::audit::Auditor;
 use super::tally::Tally;
 use super::{BILLING, DEAD_ORDER, MAX_ATTEMPTS, TOPIC};
 use crate::commands::demo::failed;
@@ -29,6 +30,19 @@ impl Work {
     pub(super) fn consume(client: Client, consumer: Consumer, group: &'static str, tally: Tally) -> Self {
         let (stop, stopped) = watch::channel(false);
         Self { stop, task: tokio::spawn(consume(client, consumer, group, tally, stopped)) }
+    }
+
+    /// Consumes over HTTP, on a thread of its own. When stopped, it finishes the current poll and its ack.
+    pub(super) fn audit(mut auditor: Auditor) -> Self {
+        let (stop, stopped) = watch::channel(false);
+        let task = tokio::task::spawn_blocking(move || {
+            // The result is an error if the demo was interrupted, which drops the sender.
+            while stopped.has_changed().is_ok_and(|is_stopped| !is_stopped) {
+                auditor.poll()?;
+            }
+            Ok(())
+        });
+        Self { stop, task }
     }
 
     /// Stops the task and waits for it.
@@ -94,7 +108,7 @@ async fn consume(
         };
         let delivery = delivery.ok_or_else(|| failed("a subscription ended unexpectedly"))?;
         let delivery = delivery.map_err(|error| session::failure(&error))?;
-        tally.came(group, delivery.cause);
+        tally.came(group, delivery.cause.word());
         settles.spawn(settle(delivery, group, tally.clone()));
         while let Some(settled) = settles.try_join_next() {
             settled.map_err(|error| failed(&error.to_string()))??;
