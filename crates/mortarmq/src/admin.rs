@@ -68,12 +68,13 @@ pub(crate) struct Route<'a> {
     pub(crate) query: &'a [(&'a str, &'a str)],
 }
 
-/// The HTTP method of a request, with its body.
-#[derive(Clone, Copy, Debug)]
-enum Method<'a> {
+/// The HTTP method of a request, with its body as JSON text.
+#[derive(Clone, Copy)]
+pub(crate) enum Method<'a> {
     Get,
-    Post(&'a serde_json::Value),
-    Patch(&'a serde_json::Value),
+    Post(&'a str),
+    Put(&'a str),
+    Patch(&'a str),
     Delete,
 }
 
@@ -113,7 +114,15 @@ impl Admin {
     /// # Errors
     /// Unreachable if the response is missing or invalid; otherwise the broker's error.
     pub(crate) fn get<T: DeserializeOwned>(&self, route: Route<'_>) -> Result<T, Failure> {
-        match self.ask(route, Method::Get)? {
+        self.send(route, Method::Get)
+    }
+
+    /// Sends a request and parses the JSON response. A response without a body parses as `()`.
+    ///
+    /// # Errors
+    /// As [`Admin::get`]. Without a response, a change may or may not have been applied.
+    pub(crate) fn send<T: DeserializeOwned>(&self, route: Route<'_>, method: Method<'_>) -> Result<T, Failure> {
+        match self.ask(route, method)? {
             Ok(text) => self.parse(&text),
             Err(refusal) => Err(self.failure(refusal)),
         }
@@ -132,10 +141,7 @@ impl Admin {
     /// # Errors
     /// As [`Admin::get`]. Without a response, the change may or may not have been applied.
     pub(crate) fn patch<T: DeserializeOwned>(&self, route: Route<'_>, body: &serde_json::Value) -> Result<T, Failure> {
-        match self.ask(route, Method::Patch(body))? {
-            Ok(text) => self.parse(&text),
-            Err(refusal) => Err(self.failure(refusal)),
-        }
+        self.send(route, Method::Patch(&body.to_string()))
     }
 
     /// Sends a POST with a JSON body. If the broker returns an error code, `remedy` replaces the code's generic remedy.
@@ -148,7 +154,7 @@ impl Admin {
         body: &serde_json::Value,
         remedy: &str,
     ) -> Result<T, Failure> {
-        match self.ask(route, Method::Post(body))? {
+        match self.ask(route, Method::Post(&body.to_string()))? {
             Ok(text) => self.parse(&text),
             Err(refusal) if refusal.code().is_some_and(|code| code != ErrorCode::NotAuthenticated) => {
                 Err(self.failure(refusal).with_remedy(remedy.to_owned()))
@@ -175,7 +181,7 @@ impl Admin {
         route: Route<'_>,
         body: &serde_json::Value,
     ) -> Result<T, Failure> {
-        self.ask_of_topic(topic, route, Method::Post(body))
+        self.ask_of_topic(topic, route, Method::Post(&body.to_string()))
     }
 
     /// Sends a PATCH about one topic, with a JSON body.
@@ -186,9 +192,10 @@ impl Admin {
         &self,
         topic: &str,
         route: Route<'_>,
-        body: &serde_json::Value,
+        body: &impl serde::Serialize,
     ) -> Result<T, Failure> {
-        self.ask_of_topic(topic, route, Method::Patch(body))
+        let body = serde_json::to_string(body).expect("request bodies have only string keys");
+        self.ask_of_topic(topic, route, Method::Patch(&body))
     }
 
     /// Sends a DELETE about one topic.
@@ -251,8 +258,9 @@ impl Admin {
         let answered = match method {
             Method::Get => self.prepared(self.agent.get(url), route).call(),
             Method::Delete => self.prepared(self.agent.delete(url), route).call(),
-            Method::Post(body) => self.prepared(self.agent.post(url), route).send_json(body),
-            Method::Patch(body) => self.prepared(self.agent.patch(url), route).send_json(body),
+            Method::Post(body) => self.prepared(self.agent.post(url), route).content_type(JSON).send(body),
+            Method::Put(body) => self.prepared(self.agent.put(url), route).content_type(JSON).send(body),
+            Method::Patch(body) => self.prepared(self.agent.patch(url), route).content_type(JSON).send(body),
         };
         let mut response = answered.map_err(|error| self.unreachable(&error))?;
         let status = response.status();
@@ -270,7 +278,7 @@ impl Admin {
     }
 
     fn parse<T: DeserializeOwned>(&self, text: &str) -> Result<T, Failure> {
-        serde_json::from_str(text).map_err(|error| {
+        serde_json::from_str(if text.is_empty() { "null" } else { text }).map_err(|error| {
             let what = format!("invalid response from {}: {error}", self.base);
             Failure::unreachable(what, "check that --admin points to the admin API of a broker of this version")
         })
@@ -384,6 +392,7 @@ fn encoded(segment: &str) -> String {
     utf8_percent_encode(segment, ESCAPED).to_string()
 }
 
+const JSON: &str = "application/json";
 /// Connect and response timeout. Longer than a working broker needs for any bounded request.
 const ANSWER_LIMIT: Duration = Duration::from_secs(20);
 /// The longest first line of a non-JSON error body that is shown to the user.

@@ -2,8 +2,8 @@
 
 use crate::commands::{
     balance, bench, bench_baseline, broker, check, completion, config, context, defaults, demo, dlq, doctor, explain,
-    groups, hash_password, hash_token, history, init, leader, members, peek, publish, serve, sim, soak, subscribe,
-    topics, trace, verify, version,
+    groups, hash_password, hash_token, history, init, leader, members, peek, publish, schemas, serve, sim, soak,
+    subscribe, topics, trace, users, verify, version,
 };
 use crate::errors::Failure;
 
@@ -29,6 +29,10 @@ enum Command {
     Topics(topics::Command),
     #[command(subcommand)]
     Groups(groups::Command),
+    #[command(subcommand)]
+    Schemas(schemas::Command),
+    #[command(subcommand)]
+    Users(users::Command),
     Pub(publish::Args),
     Sub(subscribe::Args),
     Peek(peek::Args),
@@ -77,6 +81,8 @@ impl Cli {
             Command::Context(command) => context::run(command),
             Command::Topics(command) => topics::run(&command),
             Command::Groups(command) => groups::run(&command),
+            Command::Schemas(command) => schemas::run(&command),
+            Command::Users(command) => users::run(&command),
             Command::Pub(args) => publish::run(&args),
             Command::Sub(args) => subscribe::run(&args),
             Command::Peek(args) => peek::run(&args),

@@ -10,9 +10,9 @@ use crate::cli::Cli;
 /// The headings of `mortarmq --help` and docs/reference/cli.md, each with its commands in display order.
 pub(crate) const GROUPS: &[(&str, &[&str])] = &[
     ("Messages", &["pub", "sub", "peek", "dlq"]),
-    ("Topics and groups", &["topics", "groups", "defaults"]),
+    ("Topics and groups", &["topics", "groups", "schemas", "defaults"]),
     ("Running a node", &["serve", "init", "config", "hash-token", "hash-password"]),
-    ("Cluster", &["broker", "leader", "members"]),
+    ("Cluster", &["broker", "leader", "members", "users"]),
     ("Diagnosis", &["balance", "trace", "doctor", "verify", "explain"]),
     ("Testing", &["demo", "bench", "soak", "check", "history", "sim"]),
     ("Other", &["context", "completion", "version"]),

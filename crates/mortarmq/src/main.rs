@@ -2,9 +2,9 @@
 //! command has a file in [`commands`] with its arguments and `run`. Commands that publish or consume use the wire
 //! protocol ([`session`]), other broker commands the admin API ([`admin`]). Connection settings may come from
 //! [`contexts`]. Rows go to stdout through [`output`], everything else to stderr; [`errors`] defines failures and exit
-//! codes. `settings`, `tls` and `tokens` hold shared arguments and credentials. `child_node`, `child_cluster` and
-//! `ports` run nodes as child processes. `bench` has the measurement tools and `baseline` the servers that the broker
-//! is compared with. `reference` (tests only) generates and checks docs/reference.
+//! codes. `settings`, `tls`, `tokens` and `password` hold shared arguments and credentials. `child_node`,
+//! `child_cluster` and `ports` run nodes as child processes. `bench` has the measurement tools and `baseline` the
+//! servers that the broker is compared with. `reference` (tests only) generates and checks docs/reference.
 
 mod admin;
 mod baseline;
@@ -17,6 +17,7 @@ mod contexts;
 mod errors;
 mod help;
 mod output;
+mod password;
 mod ports;
 #[cfg(test)]
 mod reference;

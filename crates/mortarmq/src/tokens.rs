@@ -27,9 +27,9 @@ impl GrantLine {
     }
 }
 
-/// The grant flags of `hash-token` and `hash-password`.
+/// The flags that grant actions on topics.
 #[derive(Debug, clap::Args)]
-pub(crate) struct GrantArgs {
+pub(crate) struct TopicGrantArgs {
     /// Allow publishing to this topic, or to a prefix ending in `*`; repeatable
     #[arg(long, value_name = "PATTERN")]
     produce: Vec<String>,
@@ -39,6 +39,21 @@ pub(crate) struct GrantArgs {
     /// Allow creating matching topics; repeatable
     #[arg(long, value_name = "PATTERN")]
     create: Vec<String>,
+}
+
+impl TopicGrantArgs {
+    /// The grants that the flags specify.
+    pub(crate) fn lines(&self) -> impl Iterator<Item = GrantLine> {
+        let grants = [("produce", &self.produce), ("consume", &self.consume), ("create", &self.create)];
+        grants.into_iter().filter_map(|(action, patterns)| GrantLine::on(action, patterns))
+    }
+}
+
+/// The grant flags of `hash-token` and `hash-password`.
+#[derive(Debug, clap::Args)]
+pub(crate) struct GrantArgs {
+    #[command(flatten)]
+    topics: TopicGrantArgs,
     /// Allow all operations
     #[arg(long)]
     admin: bool,
@@ -50,9 +65,7 @@ impl GrantArgs {
     /// # Errors
     /// Invalid arguments if there are none.
     pub(crate) fn lines(&self, whose: &str) -> Result<Vec<GrantLine>, Failure> {
-        let grants = [("produce", &self.produce), ("consume", &self.consume), ("create", &self.create)];
-        let grants = grants.into_iter().filter_map(|(action, patterns)| GrantLine::on(action, patterns));
-        let grants: Vec<_> = grants.chain(self.admin.then(GrantLine::admin)).collect();
+        let grants: Vec<_> = self.topics.lines().chain(self.admin.then(GrantLine::admin)).collect();
         if grants.is_empty() {
             return Err(Failure::arguments(
                 format!("{whose} would have no permissions"),

@@ -1,11 +1,11 @@
 //! `hash-password`: prints the config entry for a user. Nodes store only password hashes.
 
-use std::io::{Read, Write};
+use std::io::Write;
 
 use crate::errors::Failure;
 use crate::tokens::{GrantArgs, UserLine};
 
-/// Hash a password from stdin and print its config entry
+/// Hash a password from a prompt or stdin and print its config entry
 ///
 /// Add the entry to `users` in the node configuration. A password needs at least 8 characters and works only over HTTP;
 /// wire protocol clients need a token.
@@ -24,16 +24,7 @@ pub(crate) struct Args {
 /// Prints the config entry.
 pub(crate) fn run(args: &Args) -> Result<(), Failure> {
     let grants = args.grants.lines("the user")?;
-    let mut text = String::new();
-    let read = std::io::stdin().take(LINE_BYTES_MAX).read_to_string(&mut text);
-    read.map_err(|error| {
-        Failure::local(format!("cannot read stdin: {error}"), "pass the password as one line of text")
-    })?;
-    let password = text.trim_end_matches(['\r', '\n']);
-    if password.chars().count() < PASSWORD_CHARACTERS_MIN {
-        let what = format!("the password must have at least {PASSWORD_CHARACTERS_MIN} characters");
-        return Err(Failure::arguments(what, "pass a longer password as one line on stdin"));
-    }
+    let password = crate::password::read()?;
     let hash = mortarmq_server::access::hash_password(password.as_bytes())
         .map_err(|reason| Failure::arguments(reason, "pass a different password as one line on stdin"))?;
     let line = UserLine::new(&args.name, hash, grants);
@@ -43,6 +34,3 @@ pub(crate) fn run(args: &Args) -> Result<(), Failure> {
     let line = if args.json { line.json() } else { line.toml() };
     writeln!(std::io::stdout(), "{line}").map_err(Failure::from_stdout)
 }
-
-const PASSWORD_CHARACTERS_MIN: usize = 8;
-const LINE_BYTES_MAX: u64 = 4096;

@@ -35,6 +35,7 @@ This page is generated from a scrape.
 fn scrape() -> String {
     let metrics = Metrics::new();
     metrics.count_request(Op::Publish, Some(ErrorCode::Backpressure));
+    metrics.count_http_request("GET", "/v1/topics", 200);
     let group = GroupStats {
         group: "g".to_owned(),
         produced: 1,

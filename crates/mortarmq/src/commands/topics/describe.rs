@@ -8,7 +8,8 @@ use crate::output::{Cell, RowArgs, Rows};
 
 /// Show a topic's settings and partitions
 ///
-/// Prints two tables: setting, value; then partition, leader, last_seq, depth, bytes.
+/// Prints two tables: setting, value; then partition, leader, last_seq, depth, bytes. The first table ends with `owner`
+/// and `schema_version` (0 without a schema).
 #[derive(Debug, clap::Args)]
 #[command(after_help = "Examples:\n  mortarmq topics describe orders")]
 pub(crate) struct Args {
@@ -28,6 +29,8 @@ pub(crate) fn run(args: &Args) -> Result<(), Failure> {
     for (key, value) in &topic.settings {
         rows.push(vec![Cell::Text(key.clone()), Cell::json(value)])?;
     }
+    rows.push(vec![Cell::text(Some("owner")), Cell::text(topic.summary.owner.as_deref())])?;
+    rows.push(vec![Cell::text(Some("schema_version")), Cell::Number(topic.schema_version.into())])?;
     let is_table = rows.is_table();
     rows.finish()?;
     if is_table {

@@ -1,5 +1,6 @@
 //! Tests of individual commands: output, errors and exit codes.
 
+mod banner;
 mod changes;
 mod check;
 mod contexts;
@@ -7,9 +8,11 @@ mod dead_letters;
 mod doctor;
 mod history;
 mod refusals;
+mod schemas;
 mod shows;
 mod sim;
 mod soak;
+mod users;
 mod verify;
 mod with_broker;
 mod without_broker;

@@ -1,0 +1,144 @@
+//! `schemas`: sets and shows the JSON Schema of a topic.
+
+mod file;
+
+use std::io::Write;
+use std::path::PathBuf;
+
+use mortarmq_admin_api::TopicView;
+use serde_json::value::RawValue;
+
+use crate::admin::{Admin, AdminArgs, Route};
+use crate::errors::Failure;
+use crate::output::{Cell, RowArgs, Rows};
+
+/// Set and show the JSON Schema of a topic
+#[derive(Debug, clap::Subcommand)]
+#[command(after_help = "Examples:\n  mortarmq schemas set orders order.json\n  mortarmq schemas get orders")]
+pub(crate) enum Command {
+    /// Add a version of a topic's schema
+    ///
+    /// The broker then rejects messages that do not match, on every protocol. A new version must accept every message
+    /// that the current one accepts, and a schema cannot be removed. Prints the current version, which stays the same
+    /// if only annotations such as `description` differ.
+    #[command(after_help = "Examples:\n  mortarmq schemas set orders order.json\n  \
+        mortarmq schemas set orders - --base-version 1 < order.json")]
+    Set(SetArgs),
+    /// Print a topic's schema
+    ///
+    /// Exits with 4 if the topic has no such version.
+    #[command(after_help = "Examples:\n  mortarmq schemas get orders\n  mortarmq schemas get orders --version 1")]
+    Get(GetArgs),
+    /// List the versions of a topic's schema
+    ///
+    /// Columns: version, bytes.
+    #[command(after_help = "Examples:\n  mortarmq schemas list orders")]
+    List(ListArgs),
+}
+
+/// Arguments of `schemas set`.
+#[derive(Debug, clap::Args)]
+pub(crate) struct SetArgs {
+    /// Topic name
+    topic: String,
+    /// JSON Schema file, or - for stdin
+    file: PathBuf,
+    /// Fail unless this is the current version; 0 means no schema
+    #[arg(long, value_name = "N")]
+    base_version: Option<u32>,
+    #[command(flatten)]
+    admin: AdminArgs,
+    #[command(flatten)]
+    rows: RowArgs,
+}
+
+/// Arguments of `schemas get`.
+#[derive(Debug, clap::Args)]
+pub(crate) struct GetArgs {
+    /// Topic name
+    topic: String,
+    /// Version to print (default: the current one)
+    #[arg(long, value_name = "N")]
+    version: Option<u32>,
+    #[command(flatten)]
+    admin: AdminArgs,
+}
+
+/// Arguments of `schemas list`.
+#[derive(Debug, clap::Args)]
+pub(crate) struct ListArgs {
+    /// Topic name
+    topic: String,
+    #[command(flatten)]
+    admin: AdminArgs,
+    #[command(flatten)]
+    rows: RowArgs,
+}
+
+/// The body of a schema change.
+#[derive(serde::Serialize)]
+struct Change {
+    schema: Box<RawValue>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    schema_base_version: Option<u32>,
+}
+
+/// The fields of [`mortarmq_admin_api::SchemaHistory`], which does not keep the text of a schema that it reads.
+#[derive(serde::Deserialize)]
+struct History {
+    version: u32,
+    versions: Vec<Version>,
+}
+
+#[derive(serde::Deserialize)]
+struct Version {
+    version: u32,
+    schema: Box<RawValue>,
+}
+
+/// Runs the subcommand.
+pub(crate) fn run(command: &Command) -> Result<(), Failure> {
+    match command {
+        Command::Set(args) => set(args),
+        Command::Get(args) => get(args),
+        Command::List(args) => list(args),
+    }
+}
+
+fn set(args: &SetArgs) -> Result<(), Failure> {
+    let change = Change { schema: file::read(&args.file)?, schema_base_version: args.base_version };
+    let route = Route { path: &["v1", "topics", &args.topic], query: &[] };
+    let topic: TopicView = Admin::new(&args.admin)?.patch_of_topic(&args.topic, route, &change)?;
+    let mut rows = Rows::listed(&["version"], args.rows);
+    rows.push(vec![Cell::Number(topic.schema_version.into())])?;
+    rows.finish()
+}
+
+fn get(args: &GetArgs) -> Result<(), Failure> {
+    let (topic, history) = (&args.topic, fetch(&args.admin, &args.topic)?);
+    let wanted = args.version.unwrap_or(history.version);
+    match history.versions.iter().find(|entry| entry.version == wanted) {
+        Some(entry) => writeln!(std::io::stdout(), "{}", entry.schema.get()).map_err(Failure::from_stdout),
+        None if history.versions.is_empty() => Err(Failure::refused(
+            format!("topic \"{topic}\" has no schema"),
+            format!("set one: mortarmq schemas set {topic} FILE"),
+        )),
+        None => Err(Failure::refused(
+            format!("topic \"{topic}\" has no schema version {wanted}; the current version is {}", history.version),
+            format!("list the versions: mortarmq schemas list {topic}"),
+        )),
+    }
+}
+
+fn list(args: &ListArgs) -> Result<(), Failure> {
+    let history = fetch(&args.admin, &args.topic)?;
+    let mut rows = Rows::listed(&["version", "bytes"], args.rows);
+    for entry in &history.versions {
+        rows.push(vec![Cell::Number(entry.version.into()), Cell::Number(entry.schema.get().len() as u64)])?;
+    }
+    rows.finish()
+}
+
+fn fetch(admin: &AdminArgs, topic: &str) -> Result<History, Failure> {
+    Admin::new(admin)?.get_of_topic(topic, Route { path: &["v1", "topics", topic, "schema"], query: &[] })
+}
