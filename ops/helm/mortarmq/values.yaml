@@ -74,7 +74,8 @@ serviceAccount:
   annotations: {}
 
 networkPolicy:
-  # Restricts the peer port to the nodes, and the client and admin ports to the listed sources. An empty list allows any source.
+  # Restricts the peer port to the nodes, and the others to the listed sources. clientsFrom covers the wire protocol and
+  # the HTTP API. An empty list allows any source.
   enabled: false
   clientsFrom: []
   operatorsFrom: []

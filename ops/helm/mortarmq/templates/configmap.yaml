@@ -7,6 +7,7 @@ data:
   mortarmq.toml: |
     listen_client = "0.0.0.0:7188"
     listen_admin = "0.0.0.0:7190"
+    listen_http = "0.0.0.0:7191"
     data_dir = "/var/lib/mortarmq"
     {{- if .Values.tls.existingSecret }}
     tls_cert = "/etc/mortarmq/tls/tls.crt"
@@ -19,6 +20,7 @@ data:
     peer_tls_key = "/etc/mortarmq/peer-tls/tls.key"
     peer_tls_ca = "/etc/mortarmq/peer-tls/ca.crt"
     {{- end }}
+    {{- /* No http addresses: nodes with different lists reject each other, which would stall a rolling upgrade. */}}
     peers = [
       {{- range $id := until (int .Values.replicas) }}
       {{- $host := include "mortarmq.host" (dict "root" $ "id" $id) }}

@@ -13,7 +13,7 @@ spec:
       from:
         - podSelector:
             matchLabels: {{- include "mortarmq.selector" . | nindent 14 }}
-    - ports: [{ port: client }]
+    - ports: [{ port: client }, { port: http }]
       {{- with .Values.networkPolicy.clientsFrom }}
       from: {{- toYaml . | nindent 8 }}
       {{- end }}

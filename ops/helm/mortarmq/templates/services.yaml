@@ -29,3 +29,4 @@ spec:
   ports:
     - { name: client, port: 7188, targetPort: client }
     - { name: admin, port: 7190, targetPort: admin }
+    - { name: http, port: 7191, targetPort: http }

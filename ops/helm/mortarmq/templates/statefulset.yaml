@@ -102,6 +102,7 @@ spec:
             - { name: client, containerPort: 7188 }
             - { name: peer, containerPort: 7189 }
             - { name: admin, containerPort: 7190 }
+            - { name: http, containerPort: 7191 }
           startupProbe:
             httpGet: { path: /healthz, port: admin, scheme: {{ include "mortarmq.scheme" . }} }
             periodSeconds: {{ int .Values.startupProbe.periodSeconds }}
