@@ -5,6 +5,7 @@ mod client_examples;
 mod cluster;
 mod commands;
 mod full_disk;
+mod http;
 mod kill_rounds;
 mod pages;
 mod poison;

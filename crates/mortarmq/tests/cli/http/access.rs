@@ -1,0 +1,163 @@
+//! Authentication, grants, ownership and the cross-site guard.
+
+use serde_json::json;
+
+use super::client::{Api, handle};
+use super::nodes::Nodes;
+
+#[test]
+fn only_health_checks_work_without_credentials() {
+    let node = Nodes::secured(1, &[]);
+    let anonymous = node.apis[0].without("authorization").without("x-narad-client");
+    assert_eq!(anonymous.get("/healthz").expect(200).json()["status"], "ok");
+    assert_eq!(anonymous.get("/readyz").expect(200).json()["status"], "ready");
+    let callers = [anonymous.login("nobody", "x"), anonymous.login("admin", "x"), anonymous.clone()];
+    let responses = callers.map(|api| api.get("/v1/topics").expect_refused(401, "authentication required"));
+    for response in &responses {
+        assert!(response.header("www-authenticate").is_some_and(|value| value.starts_with("Basic realm=")));
+    }
+    assert_eq!(responses[0].text, responses[1].text, "an unknown user looks like a wrong password");
+    // Authentication precedes the guard, routing and the body.
+    for path in ["/v1/topics", "/v1/topics/orders/produce", "/metrics", "/v1/unknown"] {
+        anonymous.with("content-type", "text/plain").send("POST", path, "{").expect(401);
+    }
+}
+
+#[test]
+fn five_wrong_passwords_throttle_only_that_user() {
+    let node = Nodes::secured(1, &[]);
+    let admin = &node.apis[0];
+    let [_, bob] = ["anna", "bob"].map(|name| admin.create_user(name, json!([])));
+    let attempt = |number: u32| admin.login("anna", &format!("wrong {number}")).get("/v1/topics");
+    for number in 0..5 {
+        attempt(number).expect(401);
+    }
+    attempt(5).expect_refused(429, "too many failed authentication attempts");
+    bob.get("/v1/topics").expect(200);
+    admin.get("/v1/topics").expect(200);
+}
+
+/// A method and path, a body, the status on success, the users other than `operator` who may call it, and a part of
+/// the 403 message. `T` in a path abbreviates `/v1/topics/orders`.
+type Permission = (&'static str, &'static str, u16, &'static [&'static str], &'static str);
+
+const GRANTED: &[&str] = &["producer", "consumer", "creator"];
+const READERS: &[&str] = &["producer", "consumer", "creator", "owner"];
+const EVERYONE: &[&str] = &["producer", "consumer", "creator", "owner", "stranger"];
+const ADMIN_ONLY: &str = "admin privileges required";
+const OWNER_ONLY: &str = "only the topic owner or an admin may modify this topic";
+
+const PERMISSIONS: &[Permission] = &[
+    ("POST /v1/topics", r#"{"name":"orders"}"#, 409, &["creator"], "create not allowed on this topic"),
+    ("GET /v1/topics", "", 200, EVERYONE, ""),
+    ("GET T", "", 200, READERS, "no grant on this topic"),
+    ("GET T/schema", "", 200, READERS, "no grant on this topic"),
+    ("GET T/groups", "", 200, READERS, "no grant on this topic"),
+    ("PATCH T", r#"{"retention_ms":0}"#, 200, &["owner"], OWNER_ONLY),
+    ("GET T/consume?partition=1", "", 204, &["consumer"], "consume not allowed on this topic"),
+    ("GET T/consume?partition=1&max=2&group=g", "", 204, &["consumer"], "consume not allowed on this topic"),
+    ("POST T/produce?partition=0", "1", 202, &["producer"], "produce not allowed on this topic"),
+    ("POST T/produce/batch", r#"{"messages":[{"payload":1}]}"#, 202, &["producer"], "produce not allowed"),
+    ("GET T/consume?partition=0&offset=0", "", 200, &["consumer"], "consume not allowed on this topic"),
+    ("GET T/peek", "", 200, &["consumer"], "consume not allowed on this topic"),
+    ("GET T/dlq", "", 200, &["consumer"], "consume not allowed on this topic"),
+    ("POST T/ack?receipt_handle=0:0:1", "", 410, &["consumer"], "consume not allowed on this topic"),
+    ("POST T/ack?receipt_handle=0:0:1&extend=true", "", 410, &["consumer"], "consume not allowed on this topic"),
+    ("POST T/ack?extend=0", r#"{"receipt_handles":["0:0:1"]}"#, 200, &["consumer"], "consume not allowed"),
+    ("POST T/purge", "{}", 200, &[], ADMIN_ONLY),
+    ("POST /v1/topics/orders-missing/produce", "1", 404, &["producer"], "produce not allowed on this topic"),
+    ("GET /v1/topics/orders-missing/consume", "", 404, &["consumer"], "consume not allowed on this topic"),
+    ("POST /v1/topics/Orders/produce", "1", 404, &[], "produce not allowed on this topic"),
+    ("GET /v1/topics/orders-missing", "", 404, GRANTED, "no grant on this topic"),
+    ("DELETE /v1/topics/orders-missing", "", 404, GRANTED, OWNER_ONLY),
+    ("GET /v1/users", "", 200, &[], ADMIN_ONLY),
+    ("GET /v1/users/stranger", "", 200, &[], ADMIN_ONLY),
+    ("POST /v1/users", r#"{"username":"new","password":"p"}"#, 201, &[], ADMIN_ONLY),
+    ("PUT /v1/users/new/grants", r#"{"grants":[]}"#, 200, &[], ADMIN_ONLY),
+    ("PUT /v1/users/new/password", r#"{"new_password":"q"}"#, 204, &[], ADMIN_ONLY),
+    ("DELETE /v1/users/new", "", 204, &[], ADMIN_ONLY),
+    ("GET /v1/cluster/members", "", 200, EVERYONE, ""),
+    ("GET /v1/defaults", "", 200, &[], ADMIN_ONLY),
+    ("GET /v1/remotes", "", 501, &[], ADMIN_ONLY),
+    ("GET /metrics", "", 200, EVERYONE, ""),
+];
+
+#[test]
+fn each_route_requires_its_grant_or_ownership() {
+    let node = Nodes::secured(1, &[]);
+    let root = &node.apis[0];
+    let grant = |action: &str, pattern: &str| json!({"action": action, "patterns": [pattern]});
+    let users = [
+        ("producer", json!([grant("produce", "orders*")])),
+        ("consumer", json!([grant("consume", "orders*")])),
+        ("creator", json!([grant("create", "orders*")])),
+        ("owner", json!([grant("create", "*")])),
+        ("stranger", json!([grant("produce", "order"), grant("consume", "other*"), grant("create", "ORDERS")])),
+        ("operator", json!([{"action": "admin"}])),
+    ]
+    .map(|(name, grants)| (name, root.create_user(name, grants)));
+    let owned = root.login("owner", "owner").create("orders", json!({"owner": "stranger"}));
+    root.put("/v1/users/owner/grants", json!({"grants": []})).expect(200);
+    for (route, body, status, allowed, cause) in PERMISSIONS {
+        let (method, path) = route.split_once(' ').expect("a method and a path");
+        let path = path.replace('T', "/v1/topics/orders");
+        for (name, api) in &users {
+            let response = api.send(method, &path, body);
+            let is_allowed = *name == "operator" || allowed.contains(name);
+            assert_eq!(response.status, if is_allowed { *status } else { 403 }, "as {name}: {response}");
+            assert!(is_allowed || response.text.contains(cause), "as {name}, expected {cause:?}: {response}");
+        }
+    }
+    assert_eq!(owned.stored(), 4, "only the producer and the operator stored messages");
+    for (_, api) in users.iter().filter(|(name, _)| !["owner", "operator"].contains(name)) {
+        api.topic("orders").delete().expect_refused(403, OWNER_ONLY);
+    }
+    owned.delete().expect(204);
+    // Ownership ends with the topic.
+    root.login("creator", "creator").create("orders", json!({}));
+    owned.delete().expect(403);
+    root.login("operator", "operator").topic("orders").delete().expect(204);
+}
+
+/// Headers, and whether a request with them passes in the modes `strict`, `standard` and `browser`: first without a
+/// body, then with one.
+type GuardCase = (&'static [(&'static str, &'static str)], [bool; 3], [bool; 3]);
+
+const GUARD_CASES: &[GuardCase] = &[
+    (&[], [false, true, true], [false, false, true]),
+    (&[("sec-fetch-site", "none")], [false, true, true], [false, false, true]),
+    (&[("content-type", "application/json")], [true; 3], [true; 3]),
+    (&[("content-type", "Application/Octet-Stream; charset=utf-8")], [true; 3], [true; 3]),
+    (&[("content-type", "text/plain"), ("origin", "https://a.example"), ("x-narad-client", "a")], [true; 3], [true; 3]),
+    (&[("origin", "https://a.example")], [false; 3], [false; 3]),
+    (&[("origin", "https://a.example"), ("x-narad-client", "")], [false; 3], [false; 3]),
+    (&[("referer", "https://a.example/")], [false; 3], [false; 3]),
+    (&[("sec-fetch-site", "cross-site")], [false; 3], [false; 3]),
+    (&[("content-type", "text/plain")], [false; 3], [false; 3]),
+    (&[("content-type", "application/x-www-form-urlencoded")], [false; 3], [false; 3]),
+];
+
+#[test]
+fn the_cross_site_guard_refuses_what_a_web_page_could_send() {
+    let modes: [&[&str]; 3] = [&["--http-cross-site-guard", "strict"], &[], &["--http-cross-site-guard", "browser"]];
+    for (mode, flags) in modes.into_iter().enumerate() {
+        let (_node, api) = Nodes::single_with(flags);
+        let orders = api.create("orders", json!({}));
+        orders.fill(GUARD_CASES.len() as u64);
+        let bare = api.without("x-narad-client");
+        for (headers, without_body, with_body) in GUARD_CASES {
+            let caller = headers.iter().fold(bare.clone(), |api: Api, (name, value)| api.with(name, value));
+            let message = caller.topic("orders").take("");
+            let ack = caller.topic("orders").post(&format!("/ack?receipt_handle={}", handle(&message)), "");
+            assert_eq!(ack.status, if without_body[mode] { 204 } else { 415 }, "{flags:?} {headers:?}: {ack}");
+            let produce = caller.topic("orders").produce("", "1");
+            assert_eq!(produce.status, if with_body[mode] { 202 } else { 415 }, "{flags:?} {headers:?}: {produce}");
+        }
+        let passed = GUARD_CASES.iter().filter(|(_, _, with_body)| with_body[mode]).count();
+        assert_eq!(orders.stored(), (GUARD_CASES.len() + passed) as u64);
+        for (method, path) in [("PATCH", "/v1/topics/orders"), ("PUT", "/v1/users/a/grants"), ("POST", "/unknown")] {
+            let response = bare.with("content-type", "text/plain").send(method, path, "{}");
+            response.expect_refused(415, "application/json").expect_refused(415, "X-Narad-Client");
+        }
+    }
+}

@@ -1,0 +1,81 @@
+//! The implicit group `default`, named groups, and order by key.
+
+use serde_json::{Value, json};
+
+use super::client::{Topic, assert_fields, sorted_payloads};
+use super::nodes::Nodes;
+
+/// Produces the payloads 0, 1 and 2 with one key, and 3 with another.
+fn produce_keyed(topic: &Topic) {
+    let messages = ["a", "a", "a", "b"].iter().zip(0..).map(|(key, number)| json!({"key": key, "payload": number}));
+    topic.produce_batch(Value::from_iter(messages)).expect(202);
+}
+
+/// Asserts that the group selected by `query` leases one message per key at a time, also after a nack.
+fn assert_ordered_by_key(topic: &Topic, query: &str) {
+    let leased = [topic.take(query), topic.take(query)];
+    assert_eq!(sorted_payloads(&leased), [0, 3]);
+    topic.consume(query).expect(204);
+    topic.settle(&leased[0], &format!("extend=0&{query}")).expect(204);
+    for payload in 0..3 {
+        let message = topic.take(query);
+        assert_eq!(message["payload"], payload);
+        topic.consume(query).expect(204);
+        topic.settle(&message, query).expect(204);
+    }
+}
+
+#[test]
+fn the_group_default_leases_several_messages_of_one_key() {
+    let (_node, api) = Nodes::single();
+    let orders = api.create("orders", json!({"partitions": 1}));
+    produce_keyed(&orders);
+    assert_eq!([(); 4].map(|()| orders.take("")["offset"].take()), [0, 1, 2, 3]);
+}
+
+#[test]
+fn p8_order_by_key_is_a_topic_option_and_the_default_of_named_groups() {
+    let (_node, api) = Nodes::single();
+    let ordered = api.create("ordered", json!({"partitions": 1, "order": "key"}));
+    produce_keyed(&ordered);
+    assert_ordered_by_key(&ordered, "");
+    let plain = api.create("plain", json!({"partitions": 1}));
+    produce_keyed(&plain);
+    assert_ordered_by_key(&plain, "group=billing");
+}
+
+#[test]
+fn p4_each_named_group_receives_every_message_from_the_earliest() {
+    let (_node, api) = Nodes::single();
+    let orders = api.create("orders", json!({}));
+    orders.fill(10);
+    for query in ["", "group=billing"] {
+        assert_eq!(sorted_payloads(&orders.drain(query)), Vec::from_iter(0..10), "{query}");
+    }
+    orders.consume("group=default").expect(204);
+    let message = orders.take("group=audit");
+    assert_eq!(message["group"], "audit");
+    orders.settle(&message, "").expect(410);
+    orders.settle(&message, "group=billing").expect(410);
+    orders.settle(&message, "group=audit&extend=true").expect(204);
+    orders.settle(&message, "group=audit").expect(204);
+    let group = orders.get("/groups/audit").expect(200).json();
+    assert_fields(&group, json!({"produced": 10, "delivered": 1, "depth": 9}));
+    let settings = json!({"order": "key", "max_attempts": 5, "retry_backoff_base_ms": 1000, "max_in_flight": 0});
+    assert_fields(&group["settings"], settings);
+}
+
+#[test]
+fn the_first_consume_creates_the_group_default_on_a_topic_of_the_wire_protocol() {
+    let (node, api) = Nodes::single();
+    node.brokers[0].rows(&["topics", "create", "orders"]);
+    node.brokers[0].rows(&["pub", "orders", "from the wire"]);
+    let orders = api.topic("orders");
+    orders.get("/groups/default").expect(404);
+    assert_eq!(orders.take("")["payload"], "from the wire");
+    let settings = json!({"order": "none", "retry_backoff_base_ms": 0, "max_in_flight": 1024, "max_acked_ahead": 1024});
+    assert_fields(&orders.get("/groups/default").expect(200).json()["settings"], settings);
+    orders.produce("", "from HTTP").expect(202);
+    let received = node.brokers[0].rows(&["sub", "orders", "--group", "wire", "--count", "2"]);
+    assert!(received.contains("from the wire") && received.contains("from HTTP"), "{received}");
+}
