@@ -16,6 +16,7 @@ use crate::cluster::node::Node;
 use crate::failure::{Failure, Outcome, ensure};
 use crate::ground::{Ground, Settings};
 use crate::network::{Addresses, NODES, Network};
+use crate::runner::Options;
 use crate::tools;
 use crate::wait::wait_for;
 
@@ -27,6 +28,8 @@ pub(crate) struct Cluster {
     network: Network,
     operator: AdminClient,
     binary: PathBuf,
+    /// For each node, the older binary that it runs until it is upgraded.
+    old_binaries: Vec<Option<PathBuf>>,
     folder: PathBuf,
     settings: Settings,
     clock: Option<Clock>,
@@ -40,7 +43,7 @@ struct Clock {
 
 impl Cluster {
     /// Creates the disks and the network, starts the nodes and waits for a leader.
-    pub(crate) fn start(binary: &Path, folder: &Path, ground: Ground) -> Outcome<Self> {
+    pub(crate) fn start(options: &Options, folder: &Path, ground: Ground) -> Outcome<Self> {
         let disk = |node: usize| {
             let folder = folder.join(format!("node{node}"));
             if ground.is_lossy(node) { Disk::lossy(folder) } else { Disk::folder(folder) }
@@ -51,7 +54,8 @@ impl Cluster {
             disks: (0..NODES).map(disk).collect::<Outcome<_>>()?,
             network: Network::make(ground.links)?,
             operator: AdminClient::new(),
-            binary: binary.to_path_buf(),
+            binary: options.binary.clone(),
+            old_binaries: vec![options.old_binary.clone().filter(|_| ground.starts_old); NODES],
             folder: folder.to_path_buf(),
             settings: ground.settings,
             clock: library.map(|library| Clock { library, file: folder.join("clock") }),
@@ -70,14 +74,23 @@ impl Cluster {
         Ok(())
     }
 
+    /// Makes a node run the current binary from its next start.
+    pub(crate) fn replace_binary(&mut self, node: usize) {
+        self.old_binaries[node] = None;
+    }
+
     /// Builds the command that runs a node.
     fn serve(&self, node: usize) -> Command {
-        let mut command = unset(self.network.command(node, &self.binary.to_string_lossy()));
+        let old_binary = self.old_binaries[node].as_ref();
+        let mut command = unset(self.network.command(node, &old_binary.unwrap_or(&self.binary).to_string_lossy()));
         let at = self.network.of(node);
         let (id, peers) = (node.to_string(), self.network.peers(node));
         let tokens = serde_json::json!([{"name": "torture", "sha256": TOKEN_SHA256, "grants": [{"action": "admin"}]}]);
         command.args(["serve", "--node-id", &id, "--peers", &peers, "--peer-secret", PEER_SECRET]);
         command.args(["--listen-client", &at.client, "--listen-admin", &at.admin, "--listen-peer", &at.peer]);
+        if old_binary.is_none() {
+            command.args(["--listen-http", &at.http]);
+        }
         command.args(["--tokens", &tokens.to_string()]);
         match self.settings {
             Settings::Small => command.args(SMALL),
@@ -180,6 +193,17 @@ impl Cluster {
             // A rejected transfer is retried on the next poll.
             self.operator.transfer(&self.network.of(node).admin, (node + 1) % NODES);
             Ok(None)
+        })
+    }
+
+    /// Waits until all nodes follow `node`, transferring leadership if necessary.
+    pub(crate) fn transfer_to(&mut self, node: usize) -> Outcome {
+        wait_for(&format!("node {node} is leader"), PATIENCE, || {
+            let (leader, _) = self.until_whole()?;
+            if leader != node {
+                self.operator.transfer(&self.network.of(leader).admin, node);
+            }
+            Ok((leader == node).then_some(()))
         })
     }
 

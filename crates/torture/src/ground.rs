@@ -1,4 +1,4 @@
-//! The environment that a scenario needs (disks, links, settings, clock), and whether this machine can provide it.
+//! The environment of a scenario (disks, links, settings, clock, clients), and whether this machine can provide it.
 
 use mortarmq_lossyfs::LossyFs;
 
@@ -27,6 +27,15 @@ pub enum Settings {
     Usual,
 }
 
+/// The protocol of a workload's producers and consumers.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Protocol {
+    /// The wire protocol.
+    Wire,
+    /// The HTTP API.
+    Http,
+}
+
 /// The environment of a scenario.
 #[derive(Clone, Copy, Debug)]
 pub struct Ground {
@@ -38,12 +47,22 @@ pub struct Ground {
     pub settings: Settings,
     /// Whether the nodes see a wall clock of their own.
     pub has_own_clock: bool,
+    /// The protocol of the clients.
+    pub protocol: Protocol,
+    /// Whether the nodes start with the binary of an older release.
+    pub starts_old: bool,
 }
 
 impl Ground {
     /// Plain directories and loopback.
-    pub(crate) const PLAIN: Self =
-        Self { disks: Disks::Folders, links: Links::Direct, settings: Settings::Small, has_own_clock: false };
+    pub(crate) const PLAIN: Self = Self {
+        disks: Disks::Folders,
+        links: Links::Direct,
+        settings: Settings::Small,
+        has_own_clock: false,
+        protocol: Protocol::Wire,
+        starts_old: false,
+    };
     /// Disks that can lose unsynced writes.
     pub(crate) const LOSSY: Self = Self { disks: Disks::Lossy, ..Self::PLAIN };
     /// A namespace for each node.
@@ -54,6 +73,8 @@ impl Ground {
     pub(crate) const LOSSY_RELAYS: Self = Self { links: Links::Relays, ..Self::LOSSY };
     /// A wall clock that can be set.
     pub(crate) const CLOCK: Self = Self { has_own_clock: true, ..Self::PLAIN };
+    /// Clients that use the HTTP API.
+    pub(crate) const HTTP: Self = Self { protocol: Protocol::Http, ..Self::PLAIN };
 
     /// The measurement setup in which one node's disk can be slowed down.
     pub(crate) const ONE_SLOW: Self = Self { disks: Disks::LastLossy, settings: Settings::Usual, ..Self::PLAIN };

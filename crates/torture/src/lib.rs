@@ -2,7 +2,7 @@
 //!
 //! The simulator runs the broker's code on simulated disks and clocks; this crate runs the real binary. Processes are killed and
 //! paused, disks lose power, fail and fill up, networks drop packets, data is corrupted and clocks jump. The tests are black-box:
-//! they use only what clients and operators see: the wire protocol, the admin API, the log and the data directory.
+//! they use only what clients and operators see: the wire protocol, the HTTP API, the log and the data directory.
 //!
 //! Start in [`scenarios`], e.g. `scenarios/kill.rs`: faults and assertions, written with the operations in `run`. `conclude` has
 //! the checks common to all runs and `load` the workload. Faults act on `cluster` (nodes, disks) and `network`; [`sandbox`] keeps
@@ -27,7 +27,7 @@ pub mod scenarios;
 pub mod table;
 
 pub use failure::Failure;
-pub use ground::{Disks, Ground, Links, Settings};
+pub use ground::{Disks, Ground, Links, Protocol, Settings};
 pub use load::Counts;
 pub use run::{Cast, Ending, Run};
 pub use runner::{Options, run};

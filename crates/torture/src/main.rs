@@ -5,7 +5,7 @@ use std::process::ExitCode;
 
 use clap::Parser;
 use mortarmq_torture::table::{self, Ended, Verdict};
-use mortarmq_torture::{Class, Ending, Failure, Options, Scenario, measure, sandbox, scenarios};
+use mortarmq_torture::{Class, Ending, Failure, Options, Protocol, Scenario, measure, sandbox, scenarios};
 
 /// Inject real faults into a three-node MortarMQ cluster and check its guarantees
 #[derive(Debug, Parser)]
@@ -29,7 +29,8 @@ enum Command {
     ///
     /// Exits with 1 if a scenario fails. Scenarios that this machine cannot run are skipped.
     #[command(after_help = "Examples:\n  mortarmq-torture run kill-leader\n  \
-            mortarmq-torture run --class power --rounds 3 --keep runs")]
+            mortarmq-torture run --class power --rounds 3 --keep runs\n  \
+            mortarmq-torture run upgrade-rolling --old-binary old/mortarmq")]
     Run(RunArgs),
     /// Measure failover time by repeatedly killing the leader under load
     ///
@@ -95,9 +96,15 @@ struct RunArgs {
     /// Run only the scenarios of this fault class
     #[arg(long, value_enum, conflicts_with = "scenarios")]
     class: Option<Class>,
-    /// Run one scenario per class, which takes a few minutes in total
+    /// Run one scenario per fault class and the HTTP scenarios, which takes a few minutes in total
     #[arg(long, conflicts_with = "scenarios")]
     short: bool,
+    /// Run the workload over the HTTP API instead of the wire protocol
+    #[arg(long, conflicts_with = "old_binary")]
+    http: bool,
+    /// Path of the older broker binary from which the upgrade scenario starts
+    #[arg(long, value_name = "PATH")]
+    old_binary: Option<PathBuf>,
     /// Number of times to run each scenario
     #[arg(long, value_name = "N", default_value_t = 1, value_parser = clap::value_parser!(u32).range(1..=10_000))]
     rounds: u32,
@@ -129,7 +136,10 @@ fn main() -> ExitCode {
 /// Runs the selected scenarios. Returns whether all passed.
 fn run(args: &RunArgs) -> Result<bool, String> {
     let chosen = chosen(args)?;
-    let options = begin(&args.ground)?;
+    let find = |path: &PathBuf| {
+        path.canonicalize().map_err(|error| format!("no broker binary at {}: {error}", path.display()))
+    };
+    let options = Options { old_binary: args.old_binary.as_ref().map(find).transpose()?, ..begin(&args.ground)? };
     let mut runs: Vec<Ended> = Vec::new();
     for scenario in &chosen {
         for round in 1..=args.rounds {
@@ -185,7 +195,7 @@ fn begin(args: &GroundArgs) -> Result<Options, String> {
     mortarmq_torture::listen_for_stop().map_err(told)?;
     let seed = args.seed.unwrap_or_else(|| u64::from(getrandom::u32().unwrap_or_default()));
     eprintln!("seed {seed}");
-    Ok(Options { binary: binary(args)?, seed, keep: args.keep.clone() })
+    Ok(Options { binary: binary(args)?, old_binary: None, seed, keep: args.keep.clone() })
 }
 
 fn chosen(args: &RunArgs) -> Result<Vec<Scenario>, String> {
@@ -193,12 +203,19 @@ fn chosen(args: &RunArgs) -> Result<Vec<Scenario>, String> {
     if let Some(unknown) = args.scenarios.iter().find(|name| !all.iter().any(|known| known.name == **name)) {
         return Err(format!("unknown scenario {unknown}; see mortarmq-torture list"));
     }
+    // A plain `run --strict-skips` must not fail for lack of an old binary.
+    let wants_upgrade = args.old_binary.is_some() || args.class.is_some() || !args.scenarios.is_empty();
     let is_chosen = |scenario: &Scenario| {
         (args.scenarios.is_empty() || args.scenarios.iter().any(|name| name == scenario.name))
             && args.class.is_none_or(|class| class == scenario.class)
             && (!args.short || scenario.is_short)
+            && (!scenario.ground.starts_old || wants_upgrade)
     };
-    Ok(all.into_iter().filter(is_chosen).collect())
+    let mut chosen: Vec<Scenario> = all.into_iter().filter(is_chosen).collect();
+    if args.http {
+        chosen.iter_mut().for_each(|scenario| scenario.ground.protocol = Protocol::Http);
+    }
+    Ok(chosen)
 }
 
 fn binary(args: &GroundArgs) -> Result<PathBuf, String> {

@@ -10,6 +10,7 @@ use mortarmq_util::Rng;
 use crate::cluster::disk::Disk;
 use crate::cluster::{Cluster, PATIENCE};
 use crate::failure::{Failure, Outcome, ensure};
+use crate::ground::Protocol;
 use crate::load::{Failover, FirstResponses, Load, Tally};
 use crate::network::NODES;
 use crate::wait::{pass, wait_for};
@@ -84,6 +85,28 @@ impl Run {
         })
     }
 
+    /// Starts the producers and consumers of a protocol.
+    pub(crate) fn add_clients(&mut self, protocol: Protocol) -> Outcome {
+        self.load.add_clients(protocol, &mut self.rng)
+    }
+
+    /// Waits until every kind of HTTP request has succeeded again.
+    pub(crate) fn serves_http(&mut self) -> Outcome {
+        self.tally().await_all_operations();
+        self.goes_on()?;
+        match self.until("every kind of HTTP request succeeds", |run| run.tally().awaited_operations().is_empty()) {
+            Err(Failure::Broken(why)) => {
+                Err(broken(format!("{why}; missing: {:?}", self.tally().awaited_operations())))
+            }
+            other => other,
+        }
+    }
+
+    /// Checks that a node answers produce, consume and ack with 503.
+    pub(crate) fn refuses_http(&self, node: usize) -> Outcome {
+        self.load.expect_http_unavailable(node)
+    }
+
     /// Waits for `time` and checks that no new publish is confirmed, because there is no majority.
     pub(crate) fn stands_still(&mut self, time: Duration) -> Outcome {
         let from = Instant::now();
@@ -133,6 +156,20 @@ impl Run {
             self.end(Some(*node));
         }
         Ok(())
+    }
+
+    /// Restarts a node with the current binary, and waits until it has caught up.
+    pub(crate) fn upgrade(&mut self, node: usize) -> Outcome {
+        self.stop(node)?;
+        self.goes_on()?;
+        self.cluster.replace_binary(node);
+        self.back(node)?;
+        self.until_whole().map(drop)
+    }
+
+    /// Makes a node the leader of a healthy cluster.
+    pub(crate) fn transfer_to(&mut self, node: usize) -> Outcome {
+        self.cluster.transfer_to(node)
     }
 
     /// Pauses a node with SIGSTOP.

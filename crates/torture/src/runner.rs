@@ -19,6 +19,8 @@ use crate::table::{Ended, Verdict};
 pub struct Options {
     /// Path of the broker binary.
     pub binary: PathBuf,
+    /// Path of the older broker binary from which upgrade scenarios start.
+    pub old_binary: Option<PathBuf>,
     /// Seed for the random choices of all runs.
     pub seed: u64,
     /// Directory in which to keep the files of every run. If `None`, only failed runs are kept, in a temporary directory.
@@ -86,6 +88,9 @@ pub(crate) fn judged(
     if let Some(missing) = place.ground.missing() {
         return Ok(Verdict::Skipped(missing));
     }
+    if place.ground.starts_old && options.old_binary.is_none() {
+        return Ok(Verdict::Skipped("needs --old-binary".to_owned()));
+    }
     match in_folder(place, options, work) {
         Ok(()) => Ok(Verdict::Ok),
         Err(Failure::Stopped) => Err(Failure::Stopped),
@@ -114,15 +119,16 @@ fn in_folder(place: Workspace, options: &Options, work: impl FnOnce(&Path) -> Ou
 }
 
 fn in_cluster(play: Play<'_>, options: &Options, folder: &Path, ended: &mut Ended) -> Outcome {
-    let mut rng = Rng::at(options.seed.wrapping_add(u64::from(play.place.round)));
+    let rng = Rng::at(options.seed.wrapping_add(u64::from(play.place.round)));
     let history = folder.join("history.jsonl.zst");
-    let mut cluster = Cluster::start(&options.binary, folder, play.place.ground)?;
+    let mut cluster = Cluster::start(options, folder, play.place.ground)?;
     let leader = cluster.leader()?;
     let (operator, addresses) = (cluster.operator().clone(), cluster.addresses());
     let told = |topic: &str, group: &str| operator.group(&addresses[leader].admin, topic, group);
-    let load = Load::start(play.place.name, addresses.clone(), &history, &operator, told, rng.fork())?;
+    let load = Load::start(play.place.name, addresses.clone(), &history, &operator, told)?;
     let mut run = Run::new(cluster, load, rng);
-    let outcome = run.goes_on().and_then(|()| (play.steps)(&mut run)).and_then(|()| conclude(&mut run));
+    let started = run.add_clients(play.place.ground.protocol).and_then(|()| run.goes_on());
+    let outcome = started.and_then(|()| (play.steps)(&mut run)).and_then(|()| conclude(&mut run));
     ended.faults = run.faults();
     ended.counts = run.tally().counts();
     ended.silence = run.tally().longest_silence();

@@ -17,7 +17,7 @@ pub struct Scenario {
     pub holds: &'static str,
     /// The environment that it needs.
     pub ground: Ground,
-    /// Whether it represents its class in `--short`.
+    /// Whether `--short` runs it.
     pub is_short: bool,
     /// A known defect, if any. A failure is then labeled as known, but still counts as a failure.
     pub known: Option<&'static str>,
@@ -52,6 +52,10 @@ pub enum Class {
     Rot,
     /// The wall clock jumps.
     Clock,
+    /// The clients use the HTTP API, with and without faults.
+    Http,
+    /// Nodes of an older release are replaced one by one.
+    Upgrade,
 }
 
 impl Class {

@@ -1,6 +1,6 @@
-//! Checks that scenario names are unique and that `run --short` covers every fault class.
+//! Checks that scenario names are unique and that `run --short` covers every fault class and the HTTP API.
 
-use mortarmq_torture::{Class, scenarios};
+use mortarmq_torture::{Class, Disks, Links, Protocol, scenarios};
 
 #[test]
 fn names_are_unique_and_each_class_has_one_scenario_in_the_short_run() {
@@ -15,4 +15,13 @@ fn names_are_unique_and_each_class_has_one_scenario_in_the_short_run() {
         let short: Vec<_> = all.iter().filter(|scenario| scenario.class == class && scenario.is_short).collect();
         assert!(matches!(&*short, [one] if one.known.is_none()), "{class:?} has {} `--short` scenarios", short.len());
     }
+}
+
+#[test]
+fn the_short_run_has_http_load_with_a_partition_and_a_power_loss_and_needs_no_old_binary() {
+    let short: Vec<_> = scenarios::all().iter().filter(|one| one.is_short).map(|one| one.ground).collect();
+    assert!(short.iter().any(|ground| {
+        (ground.protocol, ground.links, ground.disks) == (Protocol::Http, Links::Spaces, Disks::Lossy)
+    }));
+    assert!(short.iter().all(|ground| !ground.starts_old));
 }

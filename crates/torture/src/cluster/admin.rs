@@ -24,6 +24,17 @@ pub(crate) const fn counters(path: &PathBalance) -> Counters {
     Counters { produced, delivered, dropped, dlq, depth }
 }
 
+/// Creates an HTTP client for the nodes that returns responses of any status.
+pub(crate) fn agent(timeout: Duration) -> ureq::Agent {
+    let config = ureq::Agent::config_builder()
+        .timeout_global(Some(timeout))
+        .http_status_as_error(false)
+        // The nodes are local, so ignore any proxy set in the environment.
+        .proxy(None)
+        .build();
+    config.new_agent()
+}
+
 /// Admin API client. Its timeout is short, because a paused or partitioned node never responds.
 #[derive(Clone, Debug)]
 pub(crate) struct AdminClient {
@@ -32,13 +43,7 @@ pub(crate) struct AdminClient {
 
 impl AdminClient {
     pub(crate) fn new() -> Self {
-        let config = ureq::Agent::config_builder()
-            .timeout_global(Some(ANSWER_LIMIT))
-            .http_status_as_error(false)
-            // The nodes are local, so ignore any proxy set in the environment.
-            .proxy(None)
-            .build();
-        Self { agent: config.new_agent() }
+        Self { agent: agent(ANSWER_LIMIT) }
     }
 
     /// Returns the leader and its epoch, if the node knows them.

@@ -2,6 +2,7 @@
 
 mod consume;
 mod drain;
+mod http;
 mod mortal;
 mod probe;
 mod produce;
@@ -24,6 +25,7 @@ use tokio::task::JoinSet;
 use crate::cluster::admin;
 use crate::cluster::admin::AdminClient;
 use crate::failure::{Failure, Outcome, machine};
+use crate::ground::Protocol;
 use crate::network::Addresses;
 use crate::wait::wait_for;
 pub(crate) use drain::pull_all;
@@ -53,7 +55,7 @@ impl Load {
     /// Name prefix of the consumers that run for the whole workload and whose sessions outlast every failover.
     pub(crate) const LASTING: &'static str = site::BILLING;
 
-    /// Creates the topic and groups, starts the history and starts all clients. `told` fetches a group's settings from
+    /// Creates the topic and groups, and starts the history and the scrapes. `told` fetches a group's settings from
     /// the leader.
     pub(crate) fn start(
         name: &str,
@@ -61,7 +63,6 @@ impl Load {
         history: &Path,
         operator: &AdminClient,
         told: impl Fn(&str, &str) -> Option<GroupView>,
-        mut rng: Rng,
     ) -> Outcome<Self> {
         let site = Site::new(nodes, history)?;
         let runtime = tokio::runtime::Builder::new_multi_thread().worker_threads(2).enable_all().build();
@@ -69,27 +70,49 @@ impl Load {
         within(&runtime, "the topic and groups are created", site.make_paths())?
             .map_err(|error| Failure::Broken(format!("cannot create the topic and groups: {error}")))?;
         site.record_run(name, told)?;
-        let (mut producers, mut consumers) = (JoinSet::new(), JoinSet::new());
-        {
-            let _entered = runtime.enter();
-            for (number, style) in consume::STYLES.iter().enumerate() {
-                consumers.spawn(consume::run(site.clone(), *style, number, rng.fork()));
-            }
-            for number in 0..produce::PRODUCERS {
-                producers.spawn(produce::run(site.clone(), number, rng.fork()));
-            }
-            for number in 0..unnumbered::PRODUCERS {
-                producers.spawn(unnumbered::run(site.clone(), number));
-            }
-        }
-        let mortals = Mortals::start(&site, &mut rng)?;
         let scrapes = std::thread::Builder::new().name("scrapes".to_owned()).spawn({
             let (site, operator) = (site.clone(), operator.clone());
             move || scrape::run(&site, &operator)
         });
         let scrapes = Some(scrapes.map_err(machine("cannot start the scrape thread"))?);
-        let probes = None;
+        let (producers, consumers, mortals, probes) = (JoinSet::new(), JoinSet::new(), Mortals::default(), None);
         Ok(Self { producers, consumers, mortals, probes, scrapes, site, runtime: Some(runtime), bulks: 0 })
+    }
+
+    /// Starts the producers and consumers of a protocol. Call it at most once per protocol.
+    pub(crate) fn add_clients(&mut self, protocol: Protocol, rng: &mut Rng) -> Outcome {
+        let _entered = self.runtime.as_ref().expect("the runtime exists until drop").enter();
+        let site = &self.site;
+        match protocol {
+            Protocol::Wire => {
+                for (number, style) in consume::STYLES.iter().enumerate() {
+                    self.consumers.spawn(consume::run(site.clone(), *style, number, rng.fork()));
+                }
+                for number in 0..produce::PRODUCERS {
+                    self.producers.spawn(produce::run(site.clone(), number, rng.fork()));
+                }
+                for number in 0..unnumbered::PRODUCERS {
+                    self.producers.spawn(unnumbered::run(site.clone(), number));
+                }
+                self.mortals = Mortals::start(site, rng)?;
+            }
+            Protocol::Http => {
+                for (number, style) in http::consume::STYLES.into_iter().enumerate() {
+                    self.consumers.spawn(http::consume::run(site.clone(), style, number, rng.fork()));
+                }
+                for (number, deduplication) in http::produce::PRODUCERS.into_iter().enumerate() {
+                    self.producers.spawn(http::produce::run(site.clone(), deduplication, number, rng.fork()));
+                }
+            }
+        }
+        Ok(())
+    }
+
+    /// Checks that a node answers produce, consume and ack with 503.
+    pub(crate) fn expect_http_unavailable(&self, node: usize) -> Outcome {
+        let runtime = self.runtime.as_ref().expect("the runtime exists until drop");
+        within(runtime, "the queue routes respond", http::expect_unavailable(&self.site, node))?
+            .map_err(Failure::Broken)
     }
 
     /// The clients' observations so far.

@@ -9,6 +9,7 @@ use super::site::{AUDIT, BILLING, Phase, Site};
 use crate::failure::{Failure, Outcome, machine};
 
 /// The crashing consumers. All are gone after [`Mortals::join`]; their messages are redelivered when their sessions expire.
+#[derive(Default)]
 pub(crate) struct Mortals {
     threads: Vec<JoinHandle<()>>,
 }

@@ -20,11 +20,11 @@ pub(crate) async fn run(site: Site, number: usize, mut rng: Rng) -> Result<(), S
     let mut answers = JoinSet::new();
     let mut tick = tokio::time::interval(BETWEEN_SENDS);
     tick.set_missed_tick_behavior(tokio::time::MissedTickBehavior::Delay);
-    let mut count = 0_u64;
+    let (prefix, mut count) = (format!("p{number}"), 0_u64);
     while site.phase() == Phase::Load {
         tick.tick().await;
         let messages = if rng.below(50) == 0 { 1 + rng.below(4) } else { 1 };
-        let drafts: Vec<Draft> = (0..messages).map(|_| Draft::next(number, &mut count, &mut rng)).collect();
+        let drafts: Vec<Draft> = (0..messages).map(|_| Draft::next(&prefix, &mut count, &mut rng)).collect();
         let called = Instant::now();
         if let [draft] = &*drafts {
             let receipt = producer.send(draft.message()).await.map_err(|error| told(&error))?;
@@ -70,16 +70,19 @@ fn note(site: &Site, ids: &[String], called: Instant, answer: Result<Vec<Publish
     }
 }
 
-struct Draft {
-    id: String,
-    key: String,
-    value: Vec<u8>,
-    delay_ms: Option<u64>,
+/// A message to publish.
+pub(super) struct Draft {
+    pub(super) id: String,
+    /// Empty if the message has no key.
+    pub(super) key: String,
+    pub(super) value: Vec<u8>,
+    pub(super) delay_ms: Option<u64>,
 }
 
 impl Draft {
-    fn next(producer: usize, count: &mut u64, rng: &mut Rng) -> Self {
-        let id = format!("p{producer}-{count}");
+    /// Generates the next message of the producer whose ids start with `prefix`.
+    pub(super) fn next(prefix: &str, count: &mut u64, rng: &mut Rng) -> Self {
+        let id = format!("{prefix}-{count}");
         *count += 1;
         let key = match rng.below(KEYS * 3 / 2) {
             key if key < KEYS => format!("key-{key}"),

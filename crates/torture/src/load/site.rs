@@ -186,17 +186,24 @@ pub(crate) fn paths_of_all() -> impl Iterator<Item = (&'static str, &'static str
     GROUPS.iter().map(|group| (TOPIC, group.name)).chain([(DLQ, DLQ_GROUP)])
 }
 
-/// Builds a value that starts with the message's id.
+/// Builds a value that starts with the message's id. It is a JSON string, which the HTTP API passes through unchanged.
 pub(crate) fn value_of(id: &str, filler_bytes: usize) -> Vec<u8> {
-    let mut value = format!("{id} ").into_bytes();
+    let mut value = format!("\"{id} ").into_bytes();
     value.resize(value.len() + filler_bytes, b'.');
+    value.push(b'"');
     value
 }
 
 /// Extracts the id from the start of a value.
 pub(crate) fn id_of(value: &[u8]) -> Option<String> {
+    let value = value.strip_prefix(b"\"")?;
     let end = value.iter().position(|byte| *byte == b' ')?;
     String::from_utf8(value[..end].to_vec()).ok()
+}
+
+/// Hashes a value in the same way as the client library's recording.
+pub(crate) fn hash_of(value: &[u8]) -> String {
+    format!("{:016x}", xxhash_rust::xxh3::xxh3_64(value))
 }
 
 pub(crate) const TOPIC: &str = "orders";

@@ -4,6 +4,10 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::{Mutex, MutexGuard, PoisonError};
 use std::time::{Duration, Instant};
 
+use strum::IntoEnumIterator;
+
+use super::http::Operation;
+
 /// Counts of a run.
 #[derive(Debug)]
 pub(crate) struct Tally {
@@ -26,6 +30,8 @@ struct State {
     is_over: bool,
     /// The earliest and latest wall-clock timestamps that nodes gave to messages.
     clock_ms: Option<(u64, u64)>,
+    /// The kinds of HTTP request that have not succeeded since [`Tally::await_all_operations`].
+    awaited: BTreeSet<Operation>,
 }
 
 /// The counts shown in the results table.
@@ -50,6 +56,7 @@ impl Tally {
             latest_call: None,
             is_over: false,
             clock_ms: None,
+            awaited: BTreeSet::new(),
         };
         Self { state: Mutex::new(state) }
     }
@@ -78,6 +85,21 @@ impl Tally {
     /// Records a confirmed ack.
     pub(crate) fn acked(&self) {
         self.lock().counts.acks += 1;
+    }
+
+    /// Records a successful HTTP request.
+    pub(crate) fn succeeded(&self, operation: Operation) {
+        self.lock().awaited.remove(&operation);
+    }
+
+    /// Starts waiting for every kind of HTTP request to succeed.
+    pub(crate) fn await_all_operations(&self) {
+        self.lock().awaited = Operation::iter().collect();
+    }
+
+    /// The kinds of HTTP request that have not succeeded since [`Self::await_all_operations`].
+    pub(crate) fn awaited_operations(&self) -> BTreeSet<Operation> {
+        self.lock().awaited.clone()
     }
 
     /// Marks the end of publishing. Later gaps do not count as silence.

@@ -13,7 +13,7 @@ use mortarmq_wire::{Op, RecordBody, ServerFrame, Split, split_frame, write_body}
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::TcpStream;
 
-use super::site::{Phase, Site, TOPIC, value_of};
+use super::site::{Phase, Site, TOPIC, hash_of, value_of};
 use crate::cluster::admin::TOKEN;
 
 /// Publishes until the load phase ends, moving to the next node after any failure.
@@ -111,7 +111,7 @@ impl TopicConnection {
             producer_seq: None,
             delay_ms: None,
             dedup: stored.map(|stored| stored.deduplicated),
-            hash: Some(format!("{:016x}", xxhash_rust::xxh3::xxh3_64(&value)).into()),
+            hash: Some(hash_of(&value).into()),
             commit: stored.map(|stored| stored.position.commit_index.get()),
             epoch: stored.map(|stored| stored.position.epoch.get()),
             txn: None,

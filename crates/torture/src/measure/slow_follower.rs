@@ -41,7 +41,7 @@ pub fn slow_follower(extent: Extent, options: &Options) -> Result<SlowFollower, 
     let mut pairs = Vec::new();
     let place = Workspace { name: NAME, ground: Ground::ONE_SLOW, round: 1 };
     let verdict = judged(place, options, |folder| {
-        let mut stand = Stand::start(&options.binary, folder, extent.seconds)?;
+        let mut stand = Stand::start(options, folder, extent.seconds)?;
         for number in 1..=extent.pairs {
             let pair = stand.pair()?;
             eprintln!("pair {number} of {}: rate {:.2}, p99 {:.2}", extent.pairs, pair.rate(), pair.p99());
@@ -85,8 +85,8 @@ struct Stand {
 }
 
 impl Stand {
-    fn start(binary: &Path, folder: &Path, seconds: u32) -> Outcome<Self> {
-        let mut cluster = Cluster::start(binary, folder, Ground::ONE_SLOW)?;
+    fn start(options: &Options, folder: &Path, seconds: u32) -> Outcome<Self> {
+        let mut cluster = Cluster::start(options, folder, Ground::ONE_SLOW)?;
         cluster.until_whole_below_another(SLOW)?;
         let witness = Witness::begin(&cluster.addresses())?;
         Ok(Self { cluster, witness, seconds, repeats: 0 })

@@ -33,6 +33,7 @@ pub(crate) struct Addresses {
     pub(crate) client: String,
     pub(crate) admin: String,
     pub(crate) peer: String,
+    pub(crate) http: String,
 }
 
 /// The network of a cluster.
@@ -146,7 +147,7 @@ fn unbreakable() -> Failure {
     Failure::Broken("the scenario's network setup does not support this link fault".to_owned())
 }
 
-/// Finds three free ports for each node. A node keeps them across restarts, so they are outside the ephemeral range:
+/// Finds four free ports for each node. A node keeps them across restarts, so they are outside the ephemeral range:
 /// otherwise a client could take one while the node is down.
 fn free_addresses() -> Outcome<Vec<Addresses>> {
     let failed = || machine("no free port");
@@ -154,8 +155,8 @@ fn free_addresses() -> Outcome<Vec<Addresses>> {
     let drawn = (0..PORTS).filter_map(|step| u16::try_from(FIRST_PORT + (begin + step) % PORTS).ok());
     // Hold all listeners until the last is bound, so that no port is chosen twice.
     let listeners: Vec<TcpListener> =
-        drawn.filter_map(|port| TcpListener::bind(("127.0.0.1", port)).ok()).take(NODES * 3).collect();
-    if listeners.len() < NODES * 3 {
+        drawn.filter_map(|port| TcpListener::bind(("127.0.0.1", port)).ok()).take(NODES * 4).collect();
+    if listeners.len() < NODES * 4 {
         return Err(failed()(ErrorKind::AddrInUse.into()));
     }
     let found: Vec<String> = listeners
@@ -163,8 +164,10 @@ fn free_addresses() -> Outcome<Vec<Addresses>> {
         .map(|listener| listener.local_addr().map(|address| address.to_string()))
         .collect::<Result<_, _>>()
         .map_err(failed())?;
-    let addresses = found.chunks(3).filter_map(|chunk| match chunk {
-        [client, admin, peer] => Some(Addresses { client: client.clone(), admin: admin.clone(), peer: peer.clone() }),
+    let addresses = found.chunks(4).filter_map(|chunk| match chunk {
+        [client, admin, peer, http] => {
+            Some(Addresses { client: client.clone(), admin: admin.clone(), peer: peer.clone(), http: http.clone() })
+        }
         _ => None,
     });
     Ok(addresses.collect())

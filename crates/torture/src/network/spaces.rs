@@ -37,7 +37,7 @@ impl Spaces {
     /// A node's listen addresses: the default ports on its own IP address.
     pub(crate) fn addresses(node: usize) -> Addresses {
         let at = |port: u16| format!("{}:{port}", address(node));
-        Addresses { client: at(7188), admin: at(7190), peer: at(7189) }
+        Addresses { client: at(7188), admin: at(7190), peer: at(7189), http: at(7191) }
     }
 
     /// Builds a command that runs in a node's namespace. The program replaces the `nsenter` process.

@@ -168,4 +168,4 @@ fn stop_rolling(run: &mut Run) -> Outcome {
 }
 
 /// In total more than the 64 MiB of log that a leader keeps in memory.
-const BULK_MESSAGES: usize = 100;
+pub(super) const BULK_MESSAGES: usize = 100;

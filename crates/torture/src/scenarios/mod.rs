@@ -3,16 +3,30 @@
 mod clock;
 mod corruption;
 mod disk;
+mod http;
 mod kill;
 mod link;
 mod network;
 mod pause;
 mod power;
+mod upgrade;
 
 use crate::scenario::Scenario;
 
 /// Every scenario, in the order in which they are run.
 #[must_use]
 pub fn all() -> Vec<Scenario> {
-    [kill::ALL, pause::ALL, power::ALL, disk::ALL, network::ALL, link::ALL, corruption::ALL, clock::ALL].concat()
+    [
+        kill::ALL,
+        pause::ALL,
+        power::ALL,
+        disk::ALL,
+        network::ALL,
+        link::ALL,
+        corruption::ALL,
+        clock::ALL,
+        http::ALL,
+        upgrade::ALL,
+    ]
+    .concat()
 }
