@@ -91,7 +91,7 @@ fn paths_of(topics: &Topics, topic: TopicIncarnation) -> Vec<PathInfo<'static>> 
         .map(|group| PathInfo {
             path: Cow::Owned(format!("{}/{}", known.name, group.name)),
             topic: Cow::Owned(known.name.clone()),
-            lease_ms: Some(group.lease_ms),
+            lease_ms: Some(group.least_lease_ms),
             max_attempts: Some(group.max_attempts),
             order: Some(if group.by_key { Order::Key } else { Order::None }),
             dlq: Some(Cow::Owned(letters.clone())),

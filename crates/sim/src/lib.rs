@@ -6,7 +6,8 @@
 //!
 //! - [`plan`]: the input of a run; [`draw`] generates one from a seed, `schedule.rs` is its text form, `shrink.rs` minimises it;
 //! - `world/`: the machines and the event loop; `run.rs` is the run's lifecycle, `turn.rs` the shard loop, `disk_work.rs` the I/O
-//!   threads, `link.rs` the client connections, `net.rs` the peer links, `faults.rs` and `faults/` the fault injection;
+//!   threads, `link.rs` the client connections, `calls/` the calls, `net.rs` the peer links, `faults.rs` and `faults/` the fault
+//!   injection;
 //! - `clients/`: producers, consumers and an operator;
 //! - [`play`]: runs a plan and returns its verdict; [`Tally`]: coverage counters.
 //!
@@ -26,6 +27,6 @@ mod world;
 
 pub use plan::Plan;
 pub use shrink::{Shrunk, shrink};
-pub use swarm::draw;
+pub use swarm::{draw, draw_without_calls};
 pub use tally::{RARE_STATES, RARE_STATES_OF_ONE, RARE_STATES_OF_SEVERAL, Tally};
 pub use verdict::{Keep, Outcome, play};

@@ -1,6 +1,10 @@
 //! The plan of a run: simulation settings, timed client actions and faults. For a given version of the code, the plan fully
 //! determines the run.
 
+mod change;
+
+pub use change::Change;
+
 /// Declares the settings, so that a schedule can name them.
 macro_rules! settings {
     ($($(#[$doc:meta])* $name:ident = $default:literal;)+) => {
@@ -124,6 +128,22 @@ settings! {
     operations = 0;
     /// Interval between scrub passes, in milliseconds; 0 to disable.
     scrub_ms = 0;
+    /// The highest apply version that the nodes support. Calls need 2.
+    apply_version = 2;
+    /// Additional producers that use calls. They are numbered after the others.
+    call_producers = 0;
+    /// Additional consumers per group that use calls.
+    call_consumers = 0;
+    /// Whether, with such consumers, each topic also has a queue: a last group without members, which a receive creates.
+    queues = 0;
+    /// Whether, with such consumers, the members of each topic's first group never ask for messages.
+    idle_members = 0;
+    /// Whether receives also ask for very short leases, including 0 ms.
+    short_leases = 0;
+    /// Receives that are abandoned, per thousand.
+    abandon_permille = 0;
+    /// Whether the operator sends everything as calls, through any node. A [`Deed::Change`] is always a call.
+    admin_calls = 0;
 }
 
 /// The complete input of a run.
@@ -243,6 +263,15 @@ pub enum Deed {
     Delete {
         /// The topic.
         topic: u64,
+    },
+    /// An operator changes the configuration.
+    Change {
+        /// The kind of change.
+        change: Change,
+        /// The topic.
+        topic: u64,
+        /// Seeds the details: the group, the settings and their values.
+        seed: u64,
     },
 }
 

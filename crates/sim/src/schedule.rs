@@ -17,7 +17,7 @@
 use std::collections::BTreeMap;
 use std::fmt::Write as _;
 
-use crate::plan::{Anchor, Deed, Fault, FaultKind, LinkEnd, Part, Plan, Shape, Site, Step, Way};
+use crate::plan::{Anchor, Change, Deed, Fault, FaultKind, LinkEnd, Part, Plan, Shape, Site, Step, Way};
 
 /// An error in a schedule.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
@@ -125,7 +125,10 @@ fn step(words: &[&str]) -> Result<Step, String> {
         "replay" => Deed::Replay { topic: fields.take("topic"), group: fields.take("group") },
         "skip" => Deed::Skip { topic: fields.take("topic"), group: fields.take("group") },
         "delete" => Deed::Delete { topic: fields.take("topic") },
-        other => return Err(format!("unknown action {other}")),
+        other => match Change::ALL.into_iter().find(|change| change.word() == other) {
+            Some(change) => Deed::Change { change, topic: fields.take("topic"), seed: fields.take("seed") },
+            None => return Err(format!("unknown action {other}")),
+        },
     };
     fields.end()?;
     Ok(Step { at_us: number(at_us)?, what })
@@ -159,6 +162,7 @@ fn deed_fields(deed: Deed) -> (&'static str, Vec<(&'static str, u64)>) {
         Deed::Replay { topic, group } => ("replay", vec![("topic", topic), ("group", group)]),
         Deed::Skip { topic, group } => ("skip", vec![("topic", topic), ("group", group)]),
         Deed::Delete { topic } => ("delete", vec![("topic", topic)]),
+        Deed::Change { change, topic, seed } => (change.word(), vec![("topic", topic), ("seed", seed)]),
     }
 }
 

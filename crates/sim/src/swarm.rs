@@ -1,5 +1,6 @@
 //! Swarm testing: each seed generates a plan with its own settings, clients, fault kinds and rates. Some plans have no faults.
 
+mod calls;
 mod cluster;
 
 use mortarmq_util::Rng;
@@ -10,6 +11,15 @@ use crate::world::NEWEST;
 /// Generates the plan for a seed.
 #[must_use]
 pub fn draw(seed: u64) -> Plan {
+    let mut plan = draw_without_calls(seed);
+    calls::add(&mut plan.settings, &mut plan.steps);
+    plan.steps.sort_by_key(|step| step.at_us);
+    plan
+}
+
+/// Generates the part of a seed's plan that runs under apply version 1.
+#[must_use]
+pub fn draw_without_calls(seed: u64) -> Plan {
     let mut rng = Rng::stream(seed, 0);
     let mut settings = settings(seed, &mut rng);
     let is_long = Rng::stream(seed, 46).one_in(LONG_ONE_IN);
@@ -37,7 +47,7 @@ pub fn draw(seed: u64) -> Plan {
 }
 
 fn settings(seed: u64, rng: &mut Rng) -> Settings {
-    let mut settings = Settings { seed, ..Settings::default() };
+    let mut settings = Settings { seed, apply_version: 1, ..Settings::default() };
     settings.work_ms = rng.between(6_000, 20_000);
     settings.topics = rng.between(1, 2);
     settings.partitions = rng.between(1, 4);

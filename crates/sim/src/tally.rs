@@ -61,7 +61,13 @@ impl Tally {
     }
 
     pub(crate) fn reach(&mut self, what: &'static str) {
-        *self.reached.entry(what).or_default() += 1;
+        self.reach_times(what, 1);
+    }
+
+    pub(crate) fn reach_times(&mut self, what: &'static str, times: u64) {
+        if times > 0 {
+            *self.reached.entry(what).or_default() += times;
+        }
     }
 
     /// Adds the counts of another run.
@@ -124,6 +130,10 @@ pub const RARE_STATES_OF_SEVERAL: &[&str] = &[
     "no leader after majority data loss",
     "corruption on several nodes at once",
     "record corrupt on all nodes, held",
+    "call retried by its node",
+    "retried receive got its first leases",
+    "silent link closed",
+    "settle outcome unknown after a retry",
 ];
 
 /// Rare states that a batch of single-node runs must reach.
@@ -164,4 +174,12 @@ pub const RARE_STATES: &[&str] = &[
     "node stopped on corruption",
     "read found corruption",
     "scrub found corruption",
+    "abandoned receive released",
+    "late receive released",
+    "receive checked for an available message",
+    "topic settings changed",
+    "group settings changed",
+    "partitions added",
+    "group deleted",
+    "user changed",
 ];

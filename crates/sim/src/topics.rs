@@ -3,6 +3,7 @@
 use std::collections::BTreeMap;
 
 use mortarmq_node::Request;
+use mortarmq_shard::queue::QUEUE_GROUP;
 use mortarmq_types::TopicIncarnation;
 use mortarmq_util::Rng;
 
@@ -25,6 +26,8 @@ pub(crate) struct TopicPlan {
     pub(crate) current: Option<TopicIncarnation>,
     /// Whether an operator asked to delete the topic and it has not been re-created yet.
     pub(crate) is_ending: bool,
+    /// Whether an operator ever asked to add partitions.
+    pub(crate) may_have_grown: bool,
 }
 
 /// One group.
@@ -37,8 +40,14 @@ pub(crate) struct GroupPlan {
     pub(crate) options: String,
     /// The window of the group's push consumers; 0 if they pull.
     pub(crate) window: u16,
-    /// Whether a consumer has joined it.
-    pub(crate) is_made: bool,
+    /// Whether its members never ask for messages.
+    pub(crate) is_idle: bool,
+    /// The shortest lease that any of its consumers gets.
+    pub(crate) least_lease_ms: u64,
+    /// The incarnation in which a consumer last found it.
+    pub(crate) made_in: Option<TopicIncarnation>,
+    /// Whether an operator ever asked to change its settings.
+    pub(crate) may_have_changed: bool,
 }
 
 /// One incarnation of a topic.
@@ -122,7 +131,8 @@ impl Topics {
     /// Builds the request that creates a topic or looks up its incarnation.
     pub(crate) fn declare(&self, topic: usize) -> Request {
         let plan = &self.all[topic];
-        Request::Declare { name: plan.name.clone(), partitions: plan.partitions, options: plan.options.clone() }
+        let partitions = if plan.may_have_grown { 0 } else { plan.partitions };
+        Request::Declare { name: plan.name.clone(), partitions, options: plan.options.clone() }
     }
 
     pub(crate) fn incarnation(&self, incarnation: TopicIncarnation) -> Option<&Incarnation> {
@@ -137,15 +147,26 @@ impl Topics {
 impl TopicPlan {
     fn new(number: u64, settings: &Settings, rng: &mut Rng) -> Self {
         let name = if number == 0 { "orders".to_owned() } else { format!("parcels.{number}") };
+        let has_calls = settings.call_consumers > 0;
+        let has_queue = has_calls && settings.queues > 0;
+        let queue = has_queue.then(|| GroupPlan::queue(&mut Rng::stream(settings.seed, 60 + number)));
         // With several groups, one created later would miss the messages that the others have settled.
-        let lets_go = rng.one_in(3) && settings.groups <= 1;
+        let lets_go = rng.one_in(3) && settings.groups <= 1 && !has_queue;
         let keep = lets_go.then(|| "\"keep_settled\":false".to_owned());
         let limit = (settings.retention_bytes > 0).then(|| format!("\"retention_bytes\":{}", settings.retention_bytes));
-        let options: Vec<String> = keep.into_iter().chain(limit).collect();
+        let options: Vec<String> =
+            keep.into_iter().chain(limit).chain(queue.as_ref().map(|queue| queue.options.clone())).collect();
         let options = if options.is_empty() { String::new() } else { format!("{{{}}}", options.join(",")) };
-        let groups = (0..settings.groups.max(1)).map(|group| GroupPlan::new(group, rng)).collect();
+        let mut groups: Vec<_> =
+            (0..settings.groups.max(1)).map(|group| GroupPlan::new(group, rng)).chain(queue).collect();
+        if has_calls && settings.idle_members > 0 {
+            (groups[0].is_idle, groups[0].window) = (true, 0);
+        }
+        if has_calls && settings.short_leases > 0 {
+            groups.iter_mut().for_each(|group| group.least_lease_ms = 0);
+        }
         let partitions = u16::try_from(settings.partitions.clamp(1, 64)).expect("few");
-        Self { name, options, partitions, groups, current: None, is_ending: false }
+        Self { name, options, partitions, groups, current: None, is_ending: false, may_have_grown: false }
     }
 }
 
@@ -174,8 +195,32 @@ impl GroupPlan {
             by_key,
             options,
             window,
-            is_made: false,
+            is_idle: false,
+            least_lease_ms: lease_ms,
+            made_in: None,
+            may_have_changed: false,
         }
+    }
+
+    /// A topic's queue. It inherits its options from the topic.
+    fn queue(rng: &mut Rng) -> Self {
+        let plan = Self::new(0, rng);
+        let options = format!("\"max_attempts\":{},\"lease_ms\":{}", plan.max_attempts, plan.lease_ms);
+        Self { name: QUEUE_GROUP.to_owned(), by_key: false, options, ..plan }
+    }
+
+    /// Whether its members pull.
+    pub(crate) const fn pulls(&self) -> bool {
+        self.window == 0 && !self.is_idle
+    }
+
+    pub(crate) fn is_queue(&self) -> bool {
+        self.name == QUEUE_GROUP
+    }
+
+    /// The options with which a consumer joins. They must match an existing group's settings, which may have changed.
+    pub(crate) fn options_in(&self, topic: TopicIncarnation) -> String {
+        if self.may_have_changed && self.made_in == Some(topic) { String::new() } else { self.options.clone() }
     }
 }
 

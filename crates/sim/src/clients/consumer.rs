@@ -1,6 +1,7 @@
 //! Simulated push and pull consumers. They ack, nack, renew, release, forget deliveries, ack late and ack twice; they also lose
 //! connections, resume, leave and crash.
 
+mod calls;
 mod ends;
 mod records;
 mod settles;
@@ -23,6 +24,8 @@ pub(crate) struct Consumer {
     /// The consumer's group; `None` for a dead-letter consumer.
     pub(crate) group: Option<usize>,
     connection: Option<ConnectionId>,
+    /// Its calls, if it uses them instead of a connection. It is then no member of its group.
+    pub(crate) calls: Option<calls::InFlight>,
     incarnation: Option<TopicIncarnation>,
     /// Counts memberships. A history treats each as a separate consumer.
     member_number: u64,
@@ -79,6 +82,7 @@ enum What {
     Dead,
     Release,
     Extend,
+    ExtendFor { lease_ms: u32 },
 }
 
 #[derive(Debug)]
@@ -113,6 +117,7 @@ impl Consumer {
             topic,
             group,
             connection: None,
+            calls: None,
             incarnation: None,
             member_number: 1,
             member: None,
@@ -217,7 +222,7 @@ impl World {
         let (group, options, window) = match consumer.group {
             Some(group) => {
                 let plan = &self.topics.get(consumer.topic).groups[group];
-                (plan.name.clone(), plan.options.clone(), plan.window)
+                (plan.name.clone(), plan.options_in(topic), plan.window)
             }
             None => (LETTERS_GROUP.to_owned(), String::new(), 64),
         };
@@ -375,7 +380,7 @@ impl World {
                 consumer.heard_ns = consumer.joined_call_ns;
                 consumer.member = Some(Member { id: member, secret, topic });
                 let (of_topic, group) = (consumer.topic, consumer.group);
-                group.into_iter().for_each(|group| self.topics.get_mut(of_topic).groups[group].is_made = true);
+                group.into_iter().for_each(|group| self.topics.get_mut(of_topic).groups[group].made_in = Some(topic));
                 if !is_resume {
                     // The planned actions belonged to the previous member.
                     self.consumers[number].plans.clear();
@@ -402,6 +407,7 @@ impl World {
             }
             Err(failure) => {
                 let topic = self.consumers[number].incarnation.take();
+                self.note_mismatch(number, topic, &failure);
                 if !is_resume && failure.outcome == mortarmq_node::Outcome::Unknown {
                     self.joined_in_vain(number, topic);
                 }
@@ -444,7 +450,7 @@ impl World {
 
     fn pull(&mut self, number: usize) {
         let consumer = &mut self.consumers[number];
-        let pulls = consumer.group.is_some_and(|group| self.topics.get(consumer.topic).groups[group].window == 0);
+        let pulls = consumer.group.is_some_and(|group| self.topics.get(consumer.topic).groups[group].pulls());
         let Some(connection) = consumer.connection.filter(|_| pulls && consumer.is_joined && !consumer.pull_is_open)
         else {
             return;
@@ -468,6 +474,7 @@ impl World {
                     self.find_later(number);
                 }
             }
+            PULL if self.consumers[number].calls.is_some() => self.poll(number),
             PULL => self.pull(number),
             HEARTBEAT => self.heartbeat(number),
             _ => self.carry_out(number, token),

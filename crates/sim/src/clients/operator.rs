@@ -1,18 +1,22 @@
-//! Simulated operator: reads the balance counters, redrives or purges dead letters, seeks and purges consumer groups, and deletes
-//! topics. It runs one operation at a time, so each response can be matched to its operation.
+//! Simulated operator: reads the balance counters, redrives or purges dead letters, seeks and purges consumer groups, deletes
+//! topics and changes settings. It runs one operation at a time, so each response can be matched to its operation.
+
+mod changes;
 
 use std::borrow::Cow;
 use std::collections::{BTreeMap, VecDeque};
 
 use mortarmq_admin_api::DeadLetterAction;
 use mortarmq_history::{Balance, Counters, Operate, OperateKind, Outcome, Record, Scrape};
-use mortarmq_node::{AdminOperation, DeadLetterOperation, Query, QueryReply, QueryResponse, SeekTarget};
+use mortarmq_node::{
+    AdminOperation, Call, CatalogChange, DeadLetterOperation, Query, QueryReply, QueryResponse, SeekTarget,
+};
 use mortarmq_shard::Times;
 use mortarmq_types::{Position, TopicIncarnation};
 
 use crate::history::path_name;
 use crate::plan::Deed;
-use crate::world::{Event, Input, World};
+use crate::world::{Caller, Event, Input, World};
 
 /// The operator's pending and queued operations.
 #[derive(Default)]
@@ -63,6 +67,7 @@ impl World {
             Deed::Publish { producer, count, key, delay_ms, ttl_ms, is_batch } => {
                 self.publish(place(producer), count, key, Times { delay_ms, ttl_ms }, is_batch);
             }
+            Deed::Change { change, topic, seed } => self.change(change, place(topic), seed),
             Deed::Repeat { producer } => self.repeat(place(producer)),
             Deed::ResetProducer { producer, end } => {
                 let connection = self.producers.get(place(producer)).and_then(|found| found.connection());
@@ -87,6 +92,9 @@ impl World {
                     |node: &usize| self.nodes[*node].process.as_ref().is_some_and(|process| process.was_ready);
                 let known: Vec<usize> = (0..self.nodes.len()).filter(has_led).collect();
                 known.into_iter().for_each(|node| self.scrape(node));
+                if self.settings.admin_calls > 0 {
+                    self.call(Caller::Nobody, Call::Sync);
+                }
             }
             Deed::Redrive { .. }
             | Deed::PurgeLetters { .. }
@@ -110,9 +118,17 @@ impl World {
     fn ask(&mut self, node: usize, input: impl FnOnce(u64) -> Input) -> u64 {
         self.operator.last_query += 1;
         let query = self.operator.last_query;
-        let at_us = self.now_us + self.net.delay(20, self.settings.link_us);
-        let life = self.nodes[node].life;
-        self.at(at_us, Event::Input { node, life, input: input(query) });
+        let call = match input(query) {
+            Input::Query { question, .. } if self.settings.admin_calls > 0 => Call::Query(question),
+            Input::Act { act, .. } if self.settings.admin_calls > 0 => Call::Admin(act),
+            input => {
+                let at_us = self.now_us + self.net.delay(20, self.settings.link_us);
+                let life = self.nodes[node].life;
+                self.at(at_us, Event::Input { node, life, input });
+                return query;
+            }
+        };
+        self.call_at(node, Caller::Operator { query }, call);
         query
     }
 
@@ -121,6 +137,15 @@ impl World {
         let now_ns = self.now_ns();
         let query = self.ask(node, |query| Input::Query { query, question: Query::Balance { topic: None } });
         self.operator.scrapes.insert(query, (now_ns, node));
+    }
+
+    /// Chooses the node for an admin operation: any node for a call, otherwise the leader.
+    fn admin_node(&mut self) -> Option<usize> {
+        if self.settings.admin_calls > 0 {
+            return Some(self.any_node());
+        }
+        let is_up = |node: &usize| self.nodes[*node].process.as_ref().is_some_and(|process| process.was_ready);
+        if self.has_peers() { self.leader() } else { Some(0) }.filter(is_up)
     }
 
     fn next_act(&mut self) {
@@ -134,10 +159,9 @@ impl World {
             // Wait for its clients to create the topic.
             return;
         };
-        let is_up = |node: &usize| self.nodes[*node].process.as_ref().is_some_and(|process| process.was_ready);
-        let node = if self.has_peers() { self.leader() } else { Some(0) }.filter(is_up);
         self.operator.queue.pop_front();
-        let Some(node) = node else { return self.next_act() };
+        let Some(node) = self.admin_node() else { return self.next_act() };
+        let plan = self.topics.get(topic);
         let name = plan.name.clone();
         let group_name = |group: u64| {
             let place = usize::try_from(group).unwrap_or(0).min(plan.groups.len() - 1);
@@ -165,6 +189,9 @@ impl World {
             }
             Deed::Skip { group, .. } => {
                 AdminOperation::Seek { topic: name.clone(), group: group_name(group), to: SeekTarget::Latest }
+            }
+            Deed::Delete { .. } if self.settings.admin_calls > 0 => {
+                AdminOperation::Catalog(CatalogChange::DeleteTopic { topic: incarnation, name: name.clone() })
             }
             Deed::Delete { .. } => AdminOperation::DeleteTopic { name: name.clone() },
             _ => return,

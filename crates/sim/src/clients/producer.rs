@@ -1,15 +1,16 @@
 //! Simulated producers of three kinds: with a producer id and sequence numbers, with idempotency keys, and with neither. A
 //! publish with an unknown outcome is retried where that is safe.
 
+mod calls;
 mod records;
 mod responses;
 
-use std::collections::VecDeque;
+use std::collections::{BTreeMap, VecDeque};
 
 use mortarmq_history::Outcome;
 use mortarmq_node::{ErrorCode, Reply, Request, Response};
 use mortarmq_shard::record::NewRecord;
-use mortarmq_shard::{IdempotencyKey, PublishExtras, PublishRunBuilder, Published, Times};
+use mortarmq_shard::{IdempotencyKey, PublishExtras, PublishRun, PublishRunBuilder, Published, Times};
 use mortarmq_types::{ConnectionId, Partition, ProducerId, ProducerSeq, TopicIncarnation};
 use mortarmq_util::Rng;
 
@@ -35,6 +36,8 @@ pub(crate) struct Producer {
     /// Incremented when the producer restarts its stream, which gives it a new producer id.
     generation: u64,
     connection: Option<ConnectionId>,
+    /// Its calls in flight, by id, if it uses calls instead of a connection.
+    pub(crate) calls: Option<BTreeMap<u64, Expect>>,
     incarnation: Option<TopicIncarnation>,
     /// The topic incarnation that the sequence numbers belong to.
     confirmed_of: Option<TopicIncarnation>,
@@ -73,7 +76,7 @@ struct Confirmed {
 }
 
 #[derive(Debug)]
-enum Expect {
+pub(crate) enum Expect {
     Declared,
     /// Messages of one command.
     Published(Vec<u64>),
@@ -94,6 +97,7 @@ impl Producer {
             identity,
             generation: 1,
             connection: None,
+            calls: None,
             incarnation: None,
             confirmed_of: None,
             expects: VecDeque::new(),
@@ -106,7 +110,7 @@ impl Producer {
     }
 
     pub(crate) fn is_done(&self) -> bool {
-        self.open.is_empty() && self.expects.is_empty()
+        self.open.is_empty() && self.expects.is_empty() && self.calls_in_flight() == 0
     }
 
     pub(crate) fn open_count(&self) -> usize {
@@ -129,8 +133,8 @@ impl Producer {
         }
     }
 
-    /// Builds a publish request, with one command per message or a single batch.
-    fn request(&self, topic: TopicIncarnation, sent: &[Sent], is_batch: bool) -> Request {
+    /// Builds a publish, with one command per message or a single batch.
+    fn run(&self, topic: TopicIncarnation, sent: &[Sent], is_batch: bool, partitions: u16) -> PublishRun {
         let mut run = PublishRunBuilder::default();
         let parts: Vec<_> = sent
             .iter()
@@ -151,10 +155,11 @@ impl Producer {
                 let payload_bytes = value_bytes + u32::try_from(key.len()).expect("small");
                 let idempotency_key = (self.identity == Identity::Keyed)
                     .then(|| IdempotencyKey::of(format!("m{}", sent.message).as_bytes()));
+                let partition = self.partition_of(sent, partitions);
                 (
                     (payload_bytes, value_bytes),
                     record,
-                    PublishExtras { times: sent.times, idempotency_key, ..PublishExtras::default() },
+                    PublishExtras { times: sent.times, idempotency_key, partition, ..PublishExtras::default() },
                 )
             })
             .collect();
@@ -165,7 +170,7 @@ impl Producer {
                 run.add_asked(topic, Partition::ANY, sizes, &record, asked);
             }
         }
-        Request::Publish(run.take().expect("at least one message"))
+        run.take().expect("at least one message")
     }
 }
 
@@ -198,14 +203,35 @@ impl World {
         if self.waits_for_groups(self.producers[number].topic) {
             return self.plan_retry(number);
         }
-        let (now_ns, life) = (self.now_ns(), self.era());
-        let producer = &mut self.producers[number];
-        let (Some(connection), Some(topic)) = (producer.connection, producer.incarnation) else { return };
+        let producer = &self.producers[number];
         if producer.retry_is_planned {
             return;
         }
+        if producer.calls.is_some() {
+            return self.call_open(number, is_batch);
+        }
+        let (Some(connection), Some(topic)) = (producer.connection, producer.incarnation) else { return };
+        let all = self.take_unsent(number, usize::MAX);
+        if all.is_empty() {
+            return;
+        }
+        // Retried messages may be interleaved with ones in flight, and a batch needs consecutive sequence numbers.
+        let is_batch = is_batch && all.windows(2).all(|pair| pair[0].seq + 1 == pair[1].seq);
+        let producer = &mut self.producers[number];
+        let request = Request::Publish(producer.run(topic, &all, is_batch, self.topics.get(producer.topic).partitions));
+        if is_batch {
+            producer.expects.push_back(Expect::Published(all.iter().map(|sent| sent.message).collect()));
+        } else {
+            producer.expects.extend(all.iter().map(|sent| Expect::Published(vec![sent.message])));
+        }
+        self.send(connection, vec![request]);
+    }
+
+    /// Marks at most `most` open messages as in flight, and returns them.
+    fn take_unsent(&mut self, number: usize, most: usize) -> Vec<Sent> {
+        let (now_ns, life) = (self.now_ns(), self.era());
         let mut all = Vec::new();
-        for sent in producer.open.iter_mut().filter(|sent| !sent.is_asked) {
+        for sent in self.producers[number].open.iter_mut().filter(|sent| !sent.is_asked).take(most) {
             sent.is_asked = true;
             sent.call = Some(now_ns);
             if sent.first_life == 0 {
@@ -216,26 +242,15 @@ impl World {
             }
             all.push(sent.clone());
         }
-        if all.is_empty() {
-            return;
-        }
-        // Retried messages may be interleaved with ones in flight, and a batch needs consecutive sequence numbers.
-        let is_batch = is_batch && all.windows(2).all(|pair| pair[0].seq + 1 == pair[1].seq);
-        let request = producer.request(topic, &all, is_batch);
-        if is_batch {
-            producer.expects.push_back(Expect::Published(all.iter().map(|sent| sent.message).collect()));
-        } else {
-            producer.expects.extend(all.iter().map(|sent| Expect::Published(vec![sent.message])));
-        }
         self.tally.operations += all.len() as u64;
-        self.send(connection, vec![request]);
+        all
     }
 
     /// Republishes a confirmed message. The response must match the original (P3).
     pub(crate) fn repeat(&mut self, number: usize) {
         let now_ns = self.now_ns();
         let Some(producer) = self.producers.get_mut(number) else { return };
-        let (Some(connection), Some(topic)) = (producer.connection, producer.incarnation) else { return };
+        let Some(topic) = producer.incarnation else { return };
         if producer.identity != Identity::Numbered || producer.confirmed.is_empty() {
             return;
         }
@@ -243,14 +258,17 @@ impl World {
         let Confirmed { message, seq, key, times, .. } = producer.confirmed[place].clone();
         let sent =
             Sent { message, seq, key, times, call: Some(now_ns), first_life: 0, is_asked: true, may_be_stored: true };
-        let request = producer.request(topic, &[sent], false);
-        producer.expects.push_back(Expect::Repeated(message, now_ns));
         self.tally.operations += 1;
+        let Some(connection) = producer.connection else {
+            return self.call_publish(number, topic, &[sent], Expect::Repeated(message, now_ns));
+        };
+        let request = Request::Publish(producer.run(topic, &[sent], false, self.topics.get(producer.topic).partitions));
+        producer.expects.push_back(Expect::Repeated(message, now_ns));
         self.send(connection, vec![request]);
     }
 
     pub(crate) fn connect_producer(&mut self, number: usize) {
-        if self.producers[number].connection.is_some() {
+        if self.producers[number].connection.is_some() || self.producers[number].calls.is_some() {
             return;
         }
         let client = Client::Producer(number);
@@ -335,6 +353,7 @@ impl World {
             return;
         }
         match self.producers[number].incarnation {
+            _ if self.producers[number].calls.is_some() => self.send_open(number, true),
             Some(_) => self.send_open(number, false),
             None if self.producers[number].expects.is_empty() => self.declare_for_producer(number),
             None => {}
@@ -362,7 +381,7 @@ impl World {
             Ok(other) => self.fail(format!("unexpected response to a declare: {other:?}")),
             Err(failure) => {
                 self.trace.note(self.now_us, "declare refused", &[number as u64]);
-                if failure.code == ErrorCode::TopicExistsMismatch {
+                if failure.code == ErrorCode::TopicExistsMismatch && !self.topics.get(topic).may_have_grown {
                     return self.fail(format!("an identical declare was rejected: {failure:?}"));
                 }
                 if self.sends_elsewhere(&failure) {

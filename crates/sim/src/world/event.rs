@@ -4,12 +4,13 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use mortarmq_node::{
-    AdminOperation, CatchUpDone, Delivery, DiskState, Failure, Peer, PeerFrame, Query, ReadResult, Reply, Request,
-    Unsent,
+    AdminOperation, Call, CatchUpDone, Delivery, DiskState, Failure, Peer, PeerFrame, Query, ReadResult, Reply,
+    Request, Unsent,
 };
 use mortarmq_storage::DamagedRange;
 use mortarmq_types::{ConnectionId, DeliveryId, MemberId};
 
+use super::calls::Replied;
 use crate::plan::{Deed, FaultKind};
 
 /// A simulation event. An event for a process carries its run number in `life`, and is ignored once that run has ended.
@@ -65,6 +66,10 @@ pub(crate) enum Event {
     Act { client: Client, token: u64 },
     /// A response reaches the operator.
     Answer { query: u64, reply: Box<mortarmq_node::QueryReply> },
+    /// The reply to a call, or the loss of its connection, reaches the caller.
+    Replied(Box<Replied>),
+    /// The caller gives up a call, if it is still open.
+    Abandon { id: u64 },
     /// Checks that a resumed consumer's outstanding deliveries were resent.
     LookResumed { connection: ConnectionId, era: u64, member: MemberId, owed: Vec<DeliveryId> },
     /// The workload ends and all faults are healed.
@@ -123,6 +128,13 @@ pub(crate) enum Input {
     Act {
         query: u64,
         act: AdminOperation,
+    },
+    Call {
+        id: u64,
+        call: Box<Call>,
+    },
+    CallAbandoned {
+        id: u64,
     },
     /// A node whose data is gone asks to be readmitted.
     Asking {

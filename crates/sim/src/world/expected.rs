@@ -21,7 +21,7 @@ impl World {
     /// Whether publishing must wait for the topic's groups. A group never counts messages that retention removed before the group
     /// was created, and the history cannot show that.
     pub(crate) fn waits_for_groups(&self, topic: usize) -> bool {
-        self.settings.retention_bytes > 0 && self.topics.get(topic).groups.iter().any(|group| !group.is_made)
+        self.settings.retention_bytes > 0 && self.topics.get(topic).groups.iter().any(|group| group.made_in.is_none())
     }
 
     /// Expects that every delivery leased to a resumed consumer, other than those it holds, is resent or released.
@@ -101,7 +101,7 @@ impl World {
 }
 
 /// Checks, per partition, that a topic's dead-letter topic holds as many messages as its groups dead-lettered. The
-/// simulation never deletes a group on its own, so no counter disappears.
+/// only group that the simulation deletes on its own has no dead letters, so no counter disappears.
 pub(crate) fn check_letters(state: &State) {
     for (id, topic) in &state.topics {
         let letters = state.dead_letters_of(*id).and_then(|letters| state.topics.get(&letters));

@@ -44,9 +44,7 @@ impl World {
     /// Connects a client to its current target node. Returns `None` if that node is down or unreachable.
     pub(crate) fn open_link(&mut self, client: Client) -> Option<ConnectionId> {
         let node = self.target(client);
-        let accepts = |process: &&Process| process.stopping.is_none() && (process.was_ready || self.has_peers());
-        let machine = &self.nodes[node];
-        if machine.process.as_ref().filter(accepts).is_none() || machine.unreachable_until_us > self.now_us {
+        if !self.accepts_clients(node) {
             self.turn_to_next(client);
             return None;
         }
@@ -76,6 +74,13 @@ impl World {
         Some(connection)
     }
 
+    /// Whether a client can connect to a node.
+    pub(super) fn accepts_clients(&self, node: usize) -> bool {
+        let accepts = |process: &Process| process.stopping.is_none() && (process.was_ready || self.has_peers());
+        let machine = &self.nodes[node];
+        machine.process.as_ref().is_some_and(accepts) && machine.unreachable_until_us <= self.now_us
+    }
+
     /// Sends requests of a client, in order.
     pub(crate) fn send(&mut self, connection: ConnectionId, requests: Vec<Request>) {
         let way_us = self.net.delay(20, self.settings.link_us);
@@ -97,6 +102,7 @@ impl World {
         self.nodes[node].unreachable_until_us = until_us;
         self.fault_began(node, "partition", until_us);
         self.links_of(node).into_iter().for_each(|connection| self.break_link(connection));
+        self.abandon_calls(node, |_| true);
     }
 
     /// Ends a connection as `end` specifies.
@@ -143,9 +149,9 @@ impl World {
         self.stop_loop_if_closed(node);
     }
 
-    /// Whether a node has connections that are not closed.
+    /// Whether a node has connections that are not closed, or awaited calls.
     pub(super) fn has_links(&self, node: usize) -> bool {
-        self.links.values().any(|link| link.node == node && link.is_open)
+        self.links.values().any(|link| link.node == node && link.is_open) || self.calls.are_awaited_at(node)
     }
 
     /// Stops reading from a connection and discards its requests in flight.

@@ -1,9 +1,10 @@
 //! The world: a single-threaded discrete-event simulation of machines, nodes, connections and clients, determined by one plan.
 //!
 //! Time is in microseconds. Nothing happens between events; work that takes time completes in a later event. `turn.rs` is the
-//! shard loop, `disk_work.rs` its I/O threads, `link.rs` the client connections, `net.rs` the peer links, `cluster.rs` the
-//! cluster-wide checks, and `faults.rs` and `faults/` the fault injection.
+//! shard loop, `disk_work.rs` its I/O threads, `link.rs` the client connections, `calls/` the calls, `net.rs` the peer links,
+//! `cluster.rs` the cluster-wide checks, and `faults.rs` and `faults/` the fault injection.
 
+mod calls;
 mod cluster;
 mod disk_work;
 mod event;
@@ -23,6 +24,7 @@ use std::collections::{BTreeMap, BinaryHeap};
 use mortarmq_types::{ConnectionId, TopicIncarnation};
 use mortarmq_util::Rng;
 
+pub(crate) use calls::{Caller, Replied};
 pub(crate) use event::{Client, Event, Input, ToClient};
 pub(crate) use faults::damage::NEWEST;
 pub(crate) use link::Link;
@@ -50,6 +52,7 @@ pub(crate) struct World {
     pub(crate) cluster: cluster::Cluster,
     pub(crate) links: BTreeMap<ConnectionId, Link>,
     pub(crate) last_connection: u64,
+    pub(crate) calls: calls::Calls,
     pub(crate) producers: Vec<Producer>,
     pub(crate) consumers: Vec<Consumer>,
     pub(crate) operator: Operator,

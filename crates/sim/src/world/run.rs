@@ -7,6 +7,7 @@ use mortarmq_storage::MemoryDisk;
 use mortarmq_types::{CommitIndex, ConnectionId, Position};
 use mortarmq_util::Rng;
 
+use super::calls::Calls;
 use super::cluster::{Cluster, PATIENCE_US};
 use super::event::{Client, Event, ToClient};
 use super::faults::readmit::READMISSION;
@@ -42,9 +43,7 @@ impl World {
         let mut rng = Rng::stream(seed, 2);
         let nodes = (0..settings.nodes.clamp(1, NODES_MAX)).map(|node| machine(node, plan, &mut rng)).collect();
         let consumers = consumers(&topics, &settings);
-        let producers = (0..usize::try_from(settings.producers).expect("few"))
-            .map(|number| Producer::new(number, number % topics.len(), Rng::stream(seed, 500 + number as u64)))
-            .collect();
+        let producers = producers(&topics, &settings);
         let mut world = Self {
             now_us: 0,
             queue: BinaryHeap::new(),
@@ -54,6 +53,7 @@ impl World {
             cluster: Cluster::default(),
             links: BTreeMap::new(),
             last_connection: 0,
+            calls: Calls::new(Rng::stream(seed, 7)),
             producers,
             consumers,
             operator: Operator::default(),
@@ -120,6 +120,7 @@ impl World {
         if self.failure.is_none() {
             (0..self.nodes.len()).for_each(|node| self.check_all(node));
         }
+        (0..self.nodes.len()).for_each(|node| self.tally_calls(node));
         self.record_silent_members();
         let unreached = self.nodes.iter().flat_map(|machine| machine.faults.clone()).collect();
         let Self { mut histories, failure, trace, tally, now_us, topics, .. } = self;
@@ -175,6 +176,8 @@ impl World {
             Event::Act { client, token } => self.act(client, token),
             Event::Answer { query: READMISSION, .. } => {}
             Event::Answer { query, reply } => self.answered(query, *reply),
+            Event::Replied(replied) => self.replied(*replied),
+            Event::Abandon { id } => self.abandon_call(id),
             Event::LookResumed { connection, era, member, owed } => {
                 self.look_resumed(connection, era, member, &owed);
             }
@@ -190,6 +193,7 @@ impl World {
     fn connect(&mut self, client: Client) {
         match client {
             Client::Producer(number) => self.connect_producer(number),
+            Client::Consumer(number) if self.consumers[number].calls.is_some() => self.poll(number),
             Client::Consumer(number) => self.connect_consumer(number),
         }
     }
@@ -257,7 +261,13 @@ impl World {
 
     /// Checks whether every request has a response and every message is settled. The run ends when this holds twice.
     fn look_drained(&mut self) {
-        let open = self.what_is_open();
+        self.delete_scratch_groups();
+        let mut open = self.what_is_open();
+        // Consumers never stop polling by themselves.
+        self.calls.are_paused = open.is_empty() && self.tally.operations >= self.settings.operations;
+        if self.calls.are_paused {
+            open = self.unfinished_calls();
+        }
         if open == self.open_before {
             self.purge_unreadable();
         }
@@ -378,17 +388,35 @@ fn machine(number: u64, plan: &Plan, rng: &mut Rng) -> Machine {
     }
 }
 
-/// Creates the consumers of every group, plus one dead-letter consumer per topic.
+/// Creates the producers: first those with a connection, then those that use calls.
+fn producers(topics: &Topics, settings: &Settings) -> Vec<Producer> {
+    let producer = |number: u64| {
+        let (index, rng) = (usize::try_from(number).expect("few"), Rng::stream(settings.seed, 500 + number));
+        let mut producer = Producer::new(index, index % topics.len(), rng);
+        producer.calls = (number >= settings.producers).then(Default::default);
+        producer
+    };
+    (0..settings.producers + settings.call_producers).map(producer).collect()
+}
+
+/// Creates the members of every group, one dead-letter consumer per topic, and then the consumers that use calls.
 fn consumers(topics: &Topics, settings: &Settings) -> Vec<Consumer> {
     let mut consumers = Vec::new();
     let mut add = |topic, group| {
         let number = consumers.len();
         consumers.push(Consumer::new(number, topic, group, Rng::stream(settings.seed, 1000 + number as u64)));
     };
-    for (topic, group) in topics.all_groups() {
+    for (topic, group) in
+        topics.all_groups().into_iter().filter(|(topic, group)| !topics.get(*topic).groups[*group].is_queue())
+    {
         (0..settings.consumers.max(1)).for_each(|_| add(topic, Some(group)));
     }
     (0..topics.len()).for_each(|topic| add(topic, None));
+    for (topic, group) in topics.all_groups() {
+        (0..settings.call_consumers).for_each(|_| add(topic, Some(group)));
+    }
+    let callers = topics.all_groups().len() * usize::try_from(settings.call_consumers).expect("few");
+    consumers.iter_mut().rev().take(callers).for_each(|consumer| consumer.calls = Some(Default::default()));
     consumers
 }
 

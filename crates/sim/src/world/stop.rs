@@ -26,6 +26,7 @@ impl World {
             self.take_no_more(connection);
             self.half_closed(connection);
         }
+        self.abandon_calls(node, |is_receive| is_receive);
         self.at(self.now_us + CLOSE_TIME_US, Event::StopConnections { node, life });
         self.stop_loop_if_closed(node);
     }

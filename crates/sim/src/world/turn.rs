@@ -73,6 +73,7 @@ impl World {
             self.samples.note(self.now_us, process.node.position().commit_index);
         }
         self.look_closely(node);
+        self.expect_replies_in_time(node, now);
         let Some(process) = &mut self.nodes[node].process else { return };
         if process.turns.is_stopped(&process.node, now) {
             process.is_loop_over = true;
@@ -140,6 +141,8 @@ impl World {
             Input::Disconnected { connection } => target.handle_disconnected(now, connection),
             Input::Stop => process.turns.stop(target, now),
             Input::Query { query, question } => target.handle_query(now, query, question),
+            Input::Call { id, call } => self.take_call(node, now, id, *call),
+            Input::CallAbandoned { id } => self.take_abandoned(node, now, id),
             Input::Act { query, act } => target.handle_act(now, query, act),
             Input::Asking { peer } => target.handle_asking(now, peer),
         }
@@ -206,7 +209,7 @@ impl World {
                 Output::SendCatchUp { to, message } => self.send_word(node, to, &PeerFrame::CatchUp(message)),
                 Output::SendForward { to, message } => self.send_word(node, to, &PeerFrame::Forward(message)),
                 Output::SendCalls { to, frame } => self.send_word(node, to, &PeerFrame::Calls(frame)),
-                Output::Call { .. } => unreachable!("no simulated client makes calls"),
+                Output::Call { id, reply } => self.reply_to_call(node, now, id, reply),
                 Output::Role { epoch, is_leader, .. } => {
                     self.trace.note(self.now_us, "role", &[node as u64, epoch.get(), u64::from(is_leader)]);
                     if is_leader {
@@ -268,6 +271,8 @@ impl World {
             Input::Unsent { connection, .. } => ("in unsent", connection.get()),
             Input::Query { query, .. } => ("in query", *query),
             Input::Act { query, .. } => ("in act", *query),
+            Input::Call { id, .. } => ("in call", *id),
+            Input::CallAbandoned { id } => ("in call abandoned", *id),
             Input::Asking { peer } => ("in asking", u64::from(peer.data_incarnation)),
             Input::NoMoreRequests { connection } => ("in no more", connection.get()),
             Input::Stop => ("in stop", 0),
@@ -292,6 +297,7 @@ impl World {
         let short = |text: String| text.chars().take(300).collect();
         match input {
             Input::Requests { requests, .. } => self.trace.explain(|| short(format!("{requests:?}"))),
+            Input::Call { call, .. } => self.trace.explain(|| short(format!("{call:?}"))),
             Input::CatchUpDone { done } => self.trace.explain(|| short(format!("{done:?}"))),
             Input::ReadDone { result, .. } => self.trace.explain(|| short(format!("{result:?}"))),
             Input::Damaged { range, .. } => self.trace.explain(|| format!("{range:?}")),

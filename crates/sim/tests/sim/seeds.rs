@@ -5,7 +5,7 @@
 
 use std::path::Path;
 
-use mortarmq_sim::{Keep, Tally, draw, play};
+use mortarmq_sim::{Keep, Tally, draw, draw_without_calls, play};
 
 #[test]
 fn every_promise_holds_in_simulated_lives() {
@@ -33,7 +33,7 @@ fn what_the_world_once_took_for_a_broken_promise_is_none() {
     // crashes during failover; a paused leader still appears to lead; a bit flips in an old file; a short write overwrites
     // an unsynced one; a session ends with settles in flight; a bit flips in a region that a power loss left empty.
     for seed in [700_713, 711_082, 909_336, 910_136, 2_000_599, 3_002_210, 4_013_750, 4_017_690, 4_017_903] {
-        assert_eq!(play(&draw(seed), Keep::default()).failure, None, "seed {seed}");
+        assert_eq!(play(&draw_without_calls(seed), Keep::default()).failure, None, "seed {seed}");
     }
 }
 

@@ -16,6 +16,14 @@ impl World {
         self.be_another(number);
     }
 
+    /// Notes that a group exists if a join was rejected for its settings, which an operator may have changed.
+    pub(super) fn note_mismatch(&mut self, number: usize, topic: Option<TopicIncarnation>, failure: &Failure) {
+        let consumer = &self.consumers[number];
+        if let Some(group) = consumer.group.filter(|_| failure.code == ErrorCode::GroupExistsMismatch) {
+            self.topics.get_mut(consumer.topic).groups[group].made_in = topic;
+        }
+    }
+
     /// Discards the current member and gives the consumer a new identity.
     pub(super) fn be_another(&mut self, number: usize) {
         let consumer = &mut self.consumers[number];

@@ -75,10 +75,12 @@ impl World {
         };
         let record = match said.what {
             What::Ack | What::AckLate | What::AckTwice => Record::Ack(settle),
-            What::Nack { .. } => Record::Nack(Nack { settle, to: NackTo::Retry }),
+            What::Nack { .. } | What::ExtendFor { lease_ms: 0 } => Record::Nack(Nack { settle, to: NackTo::Retry }),
             What::Dead => Record::Nack(Nack { settle, to: NackTo::Dead }),
             What::Release => Record::Nack(Nack { settle, to: NackTo::Release }),
             What::Extend => Record::Extend(Extend { settle, lease_ms: None }),
+            // The node's clock counts milliseconds.
+            What::ExtendFor { lease_ms } => Record::Extend(Extend { settle, lease_ms: Some(u64::from(lease_ms) - 1) }),
         };
         self.histories.record(incarnation, &record);
     }

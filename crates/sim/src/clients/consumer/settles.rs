@@ -122,6 +122,7 @@ impl World {
             Some(6) => What::Extend,
             _ => What::Ack,
         };
+        let what = consumer.adapt(what);
         let token = consumer.plan(id, what);
         self.at(at_us, Event::Act { client: Client::Consumer(number), token });
     }
@@ -146,12 +147,17 @@ impl World {
         }
         match what {
             What::AckTwice => all.push((id, What::Ack)),
-            What::Extend => {
+            What::Extend | What::ExtendFor { lease_ms: 1.. } => {
                 let lease_us = consumer.rng.delay(1000, 200_000);
                 let token = consumer.plan(id, What::Ack);
                 self.at(self.now_us + lease_us, Event::Act { client: Client::Consumer(number), token });
             }
-            What::Ack | What::AckLate | What::Nack { .. } | What::Dead | What::Release => {}
+            What::Ack
+            | What::AckLate
+            | What::Nack { .. }
+            | What::Dead
+            | What::Release
+            | What::ExtendFor { lease_ms: 0 } => {}
         }
         self.say(number, all);
     }
@@ -160,7 +166,9 @@ impl World {
     pub(super) fn say(&mut self, number: usize, all: Vec<(u64, What)>) {
         let call = self.now_ns();
         let consumer = &mut self.consumers[number];
-        let Some(connection) = consumer.connection else { return };
+        if consumer.connection.is_none() && consumer.calls.is_none() {
+            return;
+        }
         let mut said = Vec::new();
         let mut singles = Vec::new();
         for (delivery_id, what) in all {
@@ -174,6 +182,7 @@ impl World {
                 What::Dead => SettleKind::DeadLetter { error: "never".to_owned() },
                 What::Release => SettleKind::Release,
                 What::Extend => SettleKind::Extend,
+                What::ExtendFor { lease_ms } => SettleKind::ExtendFor { lease_ms: *lease_ms },
             };
             let (partition, seq) = (held.partition, held.seq);
             singles.push(Single { partition, seq, delivery_id: DeliveryId::new(delivery_id), kind });
@@ -183,6 +192,7 @@ impl World {
             return;
         }
         self.tally.operations += said.len() as u64;
+        let Some(connection) = consumer.connection else { return self.call_settle(number, said, singles) };
         consumer.expects.push_back(Expect::Settled(said));
         let request = Request::Settle { subscription: SUBSCRIPTION, items: fold(singles) };
         self.send(connection, vec![request]);
@@ -198,7 +208,8 @@ impl World {
                     self.record_settle(number, &said, Some(position), outcome, Some(self.now_ns()));
                     self.note_settled(&said, outcome, life);
                     self.expect_lease_over(number, &said, outcome);
-                    if said.what != What::Extend || outcome != Outcome::Ok {
+                    if !matches!(said.what, What::Extend | What::ExtendFor { lease_ms: 1.. }) || outcome != Outcome::Ok
+                    {
                         self.consumers[number].held.remove(&said.delivery_id);
                     }
                 }

@@ -45,6 +45,10 @@ impl World {
         if published.deduplicated && !sent.may_be_stored && !was_repeated {
             return self.fail(format!("P3: message {message} was sent once but reported as a duplicate"));
         }
+        let asked = producer.partition_of(&sent, self.topics.get(producer.topic).partitions);
+        if let Some(asked) = asked.filter(|asked| *asked != published.partition) {
+            return self.fail(format!("message {message} asked for partition {asked}, but is at {published:?}"));
+        }
         let Sent { message, seq, key, times, .. } = sent;
         producer.confirmed.push_back(Confirmed { message, seq, key, times, published });
         if producer.confirmed.len() > REMEMBERED {

@@ -1,0 +1,178 @@
+//! A consumer that uses calls: it polls with one receive at a time, and sends each call through any node.
+
+use std::collections::BTreeMap;
+
+use mortarmq_history::Outcome;
+use mortarmq_node::{
+    Call, CallResponse, ErrorCode, GroupName, Receipt, Receive, Received, Reply, Response, Settlement, Single,
+};
+use mortarmq_shard::SettleCode;
+use mortarmq_types::{MonotonicTime, Partition};
+
+use super::{Consumer, PULL, PendingSettle, What};
+use crate::world::{Caller, Client, Event, Replied, World};
+
+/// A consumer's calls in flight.
+#[derive(Default)]
+pub(crate) struct InFlight {
+    /// The settles, by the id of their call. Any other call is the receive.
+    settles: BTreeMap<u64, Vec<PendingSettle>>,
+    /// The lease duration that the latest receive asked for.
+    lease_ms: Option<u32>,
+}
+
+impl Consumer {
+    /// Sometimes replaces an action on a message of the latest receive with one that only calls have.
+    pub(super) fn adapt(&mut self, what: What) -> What {
+        let Some(calls) = &self.calls else { return what };
+        match what {
+            // The checker assumes that an extension never shortens a lease.
+            What::Extend if calls.lease_ms.is_some() || self.rng.coin() => What::ExtendFor { lease_ms: LONG_LEASE_MS },
+            What::Nack { .. } if self.rng.one_in(3) => What::ExtendFor { lease_ms: 0 },
+            other => other,
+        }
+    }
+}
+
+impl World {
+    /// Starts a receive, once the group exists or may be created by it.
+    pub(crate) fn poll(&mut self, number: usize) {
+        let consumer = &self.consumers[number];
+        let plan = self.topics.get(consumer.topic);
+        let group = &plan.groups[consumer.group.expect("dead letters are consumed on a connection")];
+        let is_usable = !self.calls.are_paused && (group.is_queue() || group.made_in == plan.current);
+        let Some(topic) = plan.current.filter(|_| is_usable) else { return self.poll_after(number, 50_000) };
+        let (group, partitions) = (GroupName { topic, name: group.name.clone() }, u64::from(plan.partitions));
+        if consumer.incarnation != Some(topic) {
+            self.be_another(number);
+        }
+        let is_short = self.settings.short_leases > 0 && !self.is_healing;
+        let consumer = &mut self.consumers[number];
+        (consumer.incarnation, consumer.is_joined) = (Some(topic), true);
+        let rng = &mut consumer.rng;
+        let lease_ms = match rng.below(8) {
+            0 if is_short => Some(*rng.pick(&[0, 10, 200])),
+            1 => Some(LONG_LEASE_MS),
+            _ => None,
+        };
+        // The last choice exists only if partitions were added.
+        let partition = Partition::from_index(usize::try_from(rng.below(partitions + 1)).expect("few"));
+        let receive = Receive {
+            group,
+            holder: self.calls.new_holder(),
+            max_messages: *rng.pick(&[1, 1, 5, 100]),
+            max_bytes: *rng.pick(&[0, 0, 1_000]),
+            wait_ms: *rng.pick(&[0, 0, 20, 300, 2_000]),
+            lease_ms,
+            partition: rng.one_in(5).then_some(partition),
+        };
+        let is_abandoned = rng.below(1000) < self.settings.abandon_permille && !self.is_healing;
+        let abandon_us = self.now_us + rng.below(1 + self.settings.sync_us * 4 + self.settings.peer_us * 4);
+        consumer.calls.get_or_insert_default().lease_ms = lease_ms;
+        let id = self.call(Caller::Client(Client::Consumer(number)), Call::Receive(receive));
+        if is_abandoned {
+            self.at(abandon_us, Event::Abandon { id });
+        }
+    }
+
+    fn poll_after(&mut self, number: usize, usual_us: u64) {
+        let at_us = self.now_us + self.consumers[number].rng.delay(usual_us / 10, usual_us);
+        self.at(at_us, Event::Act { client: Client::Consumer(number), token: PULL });
+    }
+
+    /// Sends settles in one call.
+    pub(super) fn call_settle(&mut self, number: usize, said: Vec<PendingSettle>, singles: Vec<Single>) {
+        let consumer = &self.consumers[number];
+        let name = self.topics.get(consumer.topic).groups[consumer.group.unwrap_or(0)].name.clone();
+        let group = GroupName { topic: said[0].held.topic, name };
+        let item = |Single { partition, seq, delivery_id, kind }| {
+            // The mask is its own inverse.
+            let nonce = group.delivery_id(Receipt { partition, seq, nonce: delivery_id.get() });
+            (Receipt { partition, seq, nonce: nonce.get() }, kind)
+        };
+        let items = singles.into_iter().map(item).collect();
+        let id = self.call(Caller::Client(Client::Consumer(number)), Call::Settle { group, items });
+        self.consumers[number].calls.get_or_insert_default().settles.insert(id, said);
+    }
+
+    pub(crate) fn consumer_replied(&mut self, number: usize, replied: Replied) {
+        if let Some(all) = self.consumers[number].calls.as_mut().and_then(|calls| calls.settles.remove(&replied.id)) {
+            return self.settle_replied(number, all, replied);
+        }
+        let pause_us = match replied.reply.result {
+            Ok(CallResponse::Received(received)) => {
+                self.received(number, &received, replied.sent_at, replied.took_ms, replied.served_us);
+                if received.messages.is_empty() { 20_000 } else { 500 }
+            }
+            Ok(other) => return self.fail(format!("unexpected response to a receive: {other:?}")),
+            Err(failure) if RECEIVE_ERRORS.contains(&failure.code) => 20_000,
+            Err(failure) => return self.fail(format!("the receive of consumer {number} was rejected: {failure:?}")),
+        };
+        self.poll_after(number, pause_us);
+    }
+
+    fn received(
+        &mut self,
+        number: usize,
+        received: &Received,
+        sent_at: MonotonicTime,
+        took_ms: u64,
+        served_us: Option<u64>,
+    ) {
+        let consumer = &self.consumers[number];
+        if let Some(group) = consumer.group {
+            self.topics.get_mut(consumer.topic).groups[group].made_in = Some(received.group.topic);
+        }
+        // The time is converted between two clocks that count milliseconds and differ by at most a thousandth.
+        let error_ms = 2 + took_ms.div_ceil(1000);
+        for message in &received.messages {
+            let lease_ms = message.lease_until.since_ms(sent_at).saturating_sub(error_ms);
+            self.delivered(number, message, lease_ms, served_us.map(|served_us| served_us + lease_ms * 1000));
+        }
+    }
+
+    /// Handles the reply to settles as the equivalent response on a connection.
+    fn settle_replied(&mut self, number: usize, all: Vec<PendingSettle>, replied: Replied) {
+        let Replied { reply, may_be_retried, .. } = replied;
+        let results = match reply.result {
+            Ok(CallResponse::Settled(results)) if results.len() == all.len() => results,
+            Ok(other) => return self.fail(format!("unexpected response to {} settles: {other:?}", all.len())),
+            Err(failure) => {
+                for said in &all {
+                    self.consumers[number].held.entry(said.delivery_id).and_modify(|held| held.was_retried = true);
+                }
+                return self.settle_refused(number, all, &failure);
+            }
+        };
+        let (mut known, mut codes) = (Vec::new(), Vec::new());
+        for (said, result) in all.into_iter().zip(results) {
+            if matches!(result, Settlement::Retried | Settlement::Unknown) {
+                // The interrupted attempt may have taken effect at an earlier position than the reply's.
+                self.record_settle(number, &said, None, Outcome::Unknown, None);
+            }
+            codes.push(match result {
+                Settlement::Done | Settlement::Retried | Settlement::Again => SettleCode::Done,
+                Settlement::Gone => SettleCode::Stale,
+                Settlement::Unknown if may_be_retried => {
+                    self.tally.reach("settle outcome unknown after a retry");
+                    continue;
+                }
+                Settlement::Unknown => return self.fail("the only attempt of a settle has no outcome".to_owned()),
+            });
+            known.push(said);
+        }
+        self.settled(number, known, Reply { position: reply.position, result: Ok(Response::Settled(codes)) });
+    }
+}
+
+/// Longer than the lease of any group.
+const LONG_LEASE_MS: u32 = 5_000;
+/// The errors that faults and the operator can cause.
+const RECEIVE_ERRORS: &[ErrorCode] = &[
+    ErrorCode::QuorumLost,
+    ErrorCode::ReadOnlyDegraded,
+    ErrorCode::InSyncReplicasNotEnough,
+    ErrorCode::UpgradeRequired,
+    ErrorCode::UnknownTopic,
+    ErrorCode::UnknownPartition,
+];

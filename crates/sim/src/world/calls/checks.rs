@@ -1,0 +1,103 @@
+//! Checks of calls that a history cannot express: time limits, the terms of a receive, and leases that a reply leaves out.
+
+use mortarmq_node::{CallReply, CallResponse, Delivery, Now, Receive, TICK_MS};
+use mortarmq_shard::{Path, State};
+use mortarmq_types::Seq;
+
+use super::Open;
+use crate::world::World;
+
+/// A committed message that a group has never offered, in a partition where nothing else is unsettled. No limit, backoff or
+/// key can hold it back.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) struct Available {
+    partition: usize,
+    seq: Seq,
+}
+
+impl World {
+    /// After a node's turn, checks that it has replied to every call whose time is up.
+    pub(in crate::world) fn expect_replies_in_time(&mut self, node: usize, now: Now) {
+        // The node has been told that these callers have gone, so any later reply is an error.
+        self.calls.open.retain(|_, open| open.node != node || !open.is_node_told);
+        let is_overdue = |open: &Open| open.due.is_some_and(|due| due.after_ms(2 * TICK_MS) < now.monotonic);
+        if let Some((id, _)) = self.calls.open.iter().find(|(_, open)| open.node == node && is_overdue(open)) {
+            self.fail(format!("a call has no reply after its wait and its timeout (call {id})"));
+        }
+    }
+
+    /// Returns the guarantee that a reply violates, if any.
+    pub(super) fn check_reply(&mut self, open: &Open, now: Now, reply: &CallReply) -> Option<String> {
+        let (receive, messages) = match (&open.receive, reply.result.as_ref().ok()?) {
+            (Some(receive), CallResponse::Received(received)) => (receive, &received.messages),
+            _ => {
+                let applied = self.nodes[open.node].process.as_ref()?.node.position().commit_index;
+                let is_behind = applied < open.least_commit;
+                return is_behind.then(|| format!("P10: a sync ended at {applied}, before {}", open.least_commit));
+            }
+        };
+        let is_elsewhere = |found: &Delivery| receive.partition.is_some_and(|only| only != found.partition);
+        if messages.len() > receive.max_messages as usize || messages.iter().any(is_elsewhere) {
+            return Some(format!("a receive got messages outside its terms: {receive:?}"));
+        }
+        if receive.lease_ms != Some(0) && messages.iter().any(|found| found.send_before <= now.monotonic) {
+            return Some("failure rule 7: a receive got a message whose lease is half spent".to_owned());
+        }
+        // Unreadable records are left out of a reply, and so are the messages of a reply that was late.
+        let is_corrupt = self.nodes.iter().any(|machine| !machine.rotten_dirs.is_empty());
+        if is_corrupt || self.call_counts(open.node).released_late > open.counts.released_late {
+            return None;
+        }
+        self.tally.reach_times("receive checked for an available message", u64::from(!open.available.is_empty()));
+        let state = self.newest_state().filter(|state| state.commit_index >= reply.position.commit_index)?;
+        let path = path_of(state, receive)?;
+        let held = path.partitions.made().flat_map(|(_, partition)| partition.held_by(receive.holder));
+        let mut leases = held.filter_map(|(_, entry)| Some(entry.lease()?.delivery_id));
+        if let Some(id) = leases.find(|id| messages.iter().all(|found| found.delivery_id != *id)) {
+            return Some(format!("P5: delivery {id} is leased to a receive, but is missing from its reply"));
+        }
+        let ignored = self.ignored(open, receive).filter(|_| messages.is_empty())?;
+        Some(format!("a receive came back empty although a message was available throughout: {ignored:?}"))
+    }
+
+    /// The messages that are plainly available to a receive.
+    pub(super) fn available_to(&self, receive: &Receive) -> Vec<Available> {
+        let Some(state) = self.newest_state() else { return Vec::new() };
+        let Some(path) = path_of(state, receive) else { return Vec::new() };
+        let stored = &state.topics[&path.topic].partitions;
+        let found = path.partitions.all(stored.len()).enumerate().filter(|(number, partition)| {
+            receive.partition.is_none_or(|only| only.index() == *number)
+                && partition.position() <= stored[*number].last_seq
+                && partition.unsettled().next().is_none()
+                && partition.may_offer(&path.settings.rules())
+                && !partition.is_moving()
+        });
+        found.map(|(number, partition)| Available { partition: number, seq: partition.position() }).collect()
+    }
+
+    /// A message that was available when a receive began and still is.
+    fn ignored(&self, open: &Open, receive: &Receive) -> Option<Available> {
+        let topic = self.topics.incarnation(receive.group.topic)?.topic;
+        let is_slow = self.now_us - open.began_us >= (receive.wait_ms + SEARCH_MS) * 1000;
+        // A seek may have moved the group back to the same position, and the scratch group may have been re-created.
+        let is_in_plan = self.topics.get(topic).groups.iter().any(|group| group.name == receive.group.name);
+        if is_slow || !is_in_plan || self.operator.may_move(topic, open.began_us) {
+            return None;
+        }
+        let still = self.available_to(receive);
+        open.available.iter().copied().find(|message| still.contains(message))
+    }
+
+    /// The most recent committed state that any running node has.
+    fn newest_state(&self) -> Option<&State> {
+        let states = self.nodes.iter().filter_map(|machine| Some(machine.process.as_ref()?.node.shard().state()));
+        states.max_by_key(|state| state.commit_index)
+    }
+}
+
+fn path_of<'a>(state: &'a State, receive: &Receive) -> Option<&'a Path> {
+    state.paths.get(state.topics.get(&receive.group.topic)?.paths.get(&receive.group.name)?)
+}
+
+/// A leader gives up on messages that it could not lease within a second after the wait, as on a slow disk.
+const SEARCH_MS: u64 = 990;
