@@ -16,6 +16,7 @@ use mortarmq_types::{
     WallTime,
 };
 
+mod catalog;
 mod changes;
 mod dead_letters;
 mod idempotency;

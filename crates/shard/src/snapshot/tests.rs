@@ -1,8 +1,9 @@
-//! Snapshot tests: the golden bytes of version 1, every corruption of them, and cases that random commands do not reach.
+//! Snapshot tests: the golden bytes of both layouts, every corruption of them, and cases that random commands do not reach.
 
 use super::section::Section;
 use super::{SNAPSHOT_VERSION, SnapshotError};
 use crate::apply::Shard;
+use crate::catalog::{Listing, StoredUser};
 use crate::command::{BatchBuilder, Command, CreateTopic, Deliver, EndMember, Grant, JoinGroup, PublishRunBuilder};
 use crate::command::{BatchTime, Settle, SettleItem, SettleKind, StartPolicy, Times};
 use crate::record::NewRecord;
@@ -18,10 +19,13 @@ use mortarmq_types::{
     Cause, ClusterTime, DeliveryId, Epoch, KeyHash, LeaseTime, MemberId, Partition, PathId, ProducerId, ProducerSeq,
     Seq, TopicIncarnation, WallTime,
 };
+use std::sync::Arc;
 
 const TOPIC: TopicIncarnation = TopicIncarnation::new(1);
 const PATH: PathId = PathId::new(1);
 const MEMBER: MemberId = MemberId::new(70);
+/// The size of a section header: kind, owner, number and length.
+const HEADER_BYTES: usize = 1 + 8 + 2 + 8;
 
 /// A topic with two partitions and a delayed message. In its group, one member has a leased, an acked and a nacked message. One
 /// member is leaving, and the other is reserved for an isolated message.
@@ -59,6 +63,28 @@ fn small() -> Shard {
     let shard = Shard::of(state);
     shard.check();
     shard
+}
+
+/// [`small`] under apply version 2, with an owner, two schemas and two users.
+fn with_a_catalog() -> Shard {
+    let mut state = small().state().clone();
+    state.defaults = Some(Defaults { apply_version: 2, ..Defaults::BUILD });
+    topic_of(&mut state.topics, TOPIC).expect("orders").schema_version = 2;
+    let catalog = Arc::make_mut(&mut state.catalog);
+    let schemas = vec!["true".into(), "{}".into()];
+    catalog.list("Orders".to_owned(), Listing { id: TOPIC, owner: Some("ada".to_owned()), schemas });
+    let (created_at, updated_at) = (WallTime::new(5), WallTime::new(6));
+    let user = StoredUser { hash: "hash".to_owned(), grants: "[]".to_owned(), created_at, updated_at };
+    catalog.set_user("ada".to_owned(), Some(user.clone()));
+    catalog.set_user("bob".to_owned(), Some(user));
+    let shard = Shard::of(state);
+    shard.check();
+    shard
+}
+
+fn from_hex(text: &str) -> Bytes {
+    let digits: String = text.split_whitespace().collect();
+    (0..digits.len()).step_by(2).map(|at| u8::from_str_radix(&digits[at..at + 2], 16).expect("hex digits")).collect()
 }
 
 fn apply(shard: &mut Shard, builder: &mut BatchBuilder) {
@@ -118,9 +144,56 @@ fn refused(damage: impl FnOnce(&mut State)) -> (Section, &'static str) {
 #[test]
 fn version_1_has_these_bytes() {
     // Frozen: checkpoints contain these bytes. A layout change needs a new version.
-    let hex: String = encoded(&small()).iter().map(|byte| format!("{byte:02x}")).collect();
-    assert_eq!(hex, include_str!("v1.hex").split_whitespace().collect::<String>());
-    assert_eq!(Shard::from_snapshot(encoded(&small())).expect("just written").state(), small().state());
+    let golden = from_hex(include_str!("v1.hex"));
+    assert_eq!(encoded(&small()), golden);
+    assert_eq!(Shard::from_snapshot(golden).expect("layout 1 stays readable").state(), small().state());
+}
+
+#[test]
+fn version_2_is_version_1_with_a_catalog_section() {
+    let (old, catalog) = (from_hex(include_str!("v1.hex")), from_hex(include_str!("catalog.hex")));
+    let bytes = encoded(&with_a_catalog());
+    // The shard section comes first and differs, because it holds the apply version.
+    let topics_at = 5 + HEADER_BYTES + usize::from(u16::from_be_bytes([old[22], old[23]])) + 4;
+    assert_eq!(bytes[..5], *b"MMQI\x02");
+    assert_eq!(bytes[topics_at..], [&old[topics_at..], &catalog].concat());
+    assert_eq!(Shard::from_snapshot(bytes).expect("just written").state(), with_a_catalog().state());
+}
+
+#[test]
+fn p11_a_layout_that_does_not_match_the_apply_version_is_rejected() {
+    // No checksum covers the version byte. Read as layout 1, a snapshot without its last section would lose every user.
+    let (old, new) = (encoded(&small()), encoded(&with_a_catalog()));
+    for (bytes, version) in [(&old[..], 2), (&new[..old.len()], 1)] {
+        let mut bytes = BytesMut::from(bytes);
+        bytes[4] = version;
+        let error = Shard::from_snapshot(bytes.freeze()).err();
+        assert!(matches!(error, Some(SnapshotError::Field { field: "version", .. })), "{error:?}");
+    }
+}
+
+#[test]
+fn p11_an_invalid_catalog_is_rejected_despite_a_correct_checksum() {
+    let rejected = |from: &[u8], to: &[u8]| {
+        let (whole, catalog) = (encoded(&with_a_catalog()), from_hex(include_str!("catalog.hex")));
+        let body = &catalog[HEADER_BYTES..catalog.len() - 4];
+        let at = body.windows(from.len()).position(|it| it == from).expect("the catalog contains it");
+        let mut bytes = BytesMut::from(&whole[..whole.len() - catalog.len()]);
+        let changed = [&body[..at], to, &body[at + from.len()..]].concat();
+        super::section::put(&mut bytes, Section::Catalog, |out| out.extend_from_slice(&changed));
+        match Shard::from_snapshot(bytes.freeze()) {
+            Err(SnapshotError::Field { section: Section::Catalog, field, .. }) => field,
+            other => panic!("the damage is not seen: {other:?}"),
+        }
+    };
+    let schema = |bytes: usize| [&(bytes as u64).to_be_bytes()[..], &vec![b'x'; bytes]].concat();
+    assert_eq!(rejected(b"ada", b"a\xFFa"), "owner");
+    assert_eq!(rejected(b"true", b"tr\xFFe"), "schema");
+    assert_eq!(rejected(b"\0\0\0\0\0\0\0\x04true", &schema(0)), "schema");
+    assert_eq!(rejected(b"\0\0\0\0\0\0\0\x04true", &schema(4 << 20)), "schema", "both exceed the topic's limit");
+    assert_eq!(rejected(b"\0\x02\0\x03ada", b"\x10\x01\0\x03ada"), "users");
+    assert_eq!(rejected(b"bob", b"ada"), "user", "a duplicate");
+    assert_eq!(rejected(b"bob", b"abe"), "user", "out of order");
 }
 
 #[test]
@@ -177,7 +250,11 @@ fn p4_p11_a_path_without_a_partition_of_which_messages_are_gone_is_refused() {
 
 #[test]
 fn p11_every_changed_byte_and_every_truncation_is_refused() {
-    let whole = encoded(&small());
+    assert_all_damage_is_rejected(&encoded(&small()));
+    assert_all_damage_is_rejected(&encoded(&with_a_catalog()));
+}
+
+fn assert_all_damage_is_rejected(whole: &Bytes) {
     for place in 0..whole.len() {
         assert!(Shard::from_snapshot(whole.slice(..place)).is_err(), "{place} bytes");
         for change in [1, 0x10, 0x80, 0xFF] {

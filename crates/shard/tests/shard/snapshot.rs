@@ -33,7 +33,7 @@ fn lived(seed: u64, batches: u32) -> (Shard, Rng, u64) {
 }
 
 /// Reports which kinds of snapshot content this shard has.
-fn reached(shard: &Shard) -> [(&'static str, bool); 19] {
+fn reached(shard: &Shard) -> [(&'static str, bool); 23] {
     let state = shard.state();
     let any = |test: fn(&PathPartition) -> bool| {
         state.paths.values().flat_map(|path| path.partitions.made()).any(|(_, it)| test(it))
@@ -69,6 +69,10 @@ fn reached(shard: &Shard) -> [(&'static str, bool); 19] {
         ),
         ("dropped dead letters", any(|partition| partition.dropped_by(DropReason::Redriven) > 0)),
         ("redriven messages", any(|partition| partition.sources().next().is_some())),
+        ("layout 1", state.defaults().apply_version < 2),
+        ("owners", state.catalog.topics().any(|(_, listing)| listing.owner.is_some())),
+        ("several schema versions", state.catalog.topics().any(|(_, listing)| listing.schemas.len() > 1)),
+        ("several users", state.catalog.users().len() > 1),
         ("a replay", any(|partition| partition.position() < partition.replay_end())),
     ]
 }

@@ -1,9 +1,10 @@
 //! Codec tests: commands round-trip, and no input makes decoding panic.
 
 use crate::command::{
-    Batch, BatchBuilder, BatchTime, ChangeGroup, ChangeTopic, Command, CommandError, CreateGroup, CreateTopic,
-    DeadLetter, Deliver, DropDead, EndMember, Grant, IndexRange, JoinGroup, PublishExtras, PublishRunBuilder, Redrive,
-    ResumeMember, SeekTarget, Settle, SettleItem, SettleKind, StartPolicy, Take, Times, Trim,
+    Batch, BatchBuilder, BatchTime, ChangeGroup, ChangeQueue, ChangeTopic, ChangeUser, Command, CommandError,
+    CreateGroup, CreateQueue, CreateTopic, DeadLetter, Deliver, DropDead, EndMember, Grant, IndexRange, JoinGroup,
+    NextSchema, PublishExtras, PublishRunBuilder, Redrive, ResumeMember, SeekTarget, Settle, SettleItem, SettleKind,
+    StartPolicy, Take, Times, Trim, UserChange,
 };
 use crate::defaults::{DefaultKey, DefaultsPatch};
 use crate::idempotency::IdempotencyKey;
@@ -137,7 +138,7 @@ fn all_samples() -> Vec<Command> {
     samples().into_iter().chain(changes()).collect()
 }
 
-/// The commands that apply version 2 adds.
+/// The commands on leases and groups that apply version 2 adds.
 fn version_2(lease_ms: u32) -> Vec<Command> {
     let (path, member) = (PathId::new(2), MemberId::new(77));
     let take =
@@ -157,6 +158,58 @@ fn version_2(lease_ms: u32) -> Vec<Command> {
     ]
 }
 
+/// The catalog commands, with and without their optional parts.
+fn catalog() -> Vec<Command> {
+    let (topic, text) = (TopicIncarnation::new(1), str::to_owned);
+    let (settings, queue) = (patch(&[(Setting::Partitions, 7)]), patch(&[(Setting::Order, 1)]));
+    let create = CreateQueue { name: text("jobs"), settings: patch(&[]), queue: patch(&[]), owner: None, schema: None };
+    let (owner, schema) = (Some(text("ada")), Some(text("true")));
+    let next = NextSchema { base_version: 3, document: text("{}") };
+    let user = |change| Command::ChangeUser(ChangeUser { name: text("ada"), change });
+    vec![
+        Command::CreateQueue(CreateQueue {
+            settings: settings.clone(),
+            queue: queue.clone(),
+            owner,
+            schema,
+            ..create.clone()
+        }),
+        Command::CreateQueue(create),
+        Command::ChangeQueue(ChangeQueue { topic, settings, queue, schema: Some(next) }),
+        Command::ChangeQueue(ChangeQueue { topic, settings: patch(&[]), queue: patch(&[]), schema: None }),
+        Command::DeleteIncarnation { topic },
+        user(UserChange::Create { hash: text("hash"), grants: text("[]") }),
+        user(UserChange::Password(text("hash"))),
+        user(UserChange::Grants(text("[]"))),
+        user(UserChange::Delete),
+    ]
+}
+
+/// Everything that apply version 2 adds. It ends with three publishes: with a partition, a schema version, and every flag.
+fn batch_of_version_2() -> Bytes {
+    let mut builder = BatchBuilder::default();
+    [version_2(500), catalog()].concat().iter().for_each(|command| builder.add(command));
+    let (topic, partition, plain) = (TopicIncarnation::new(1), Some(Partition::new(3)), PublishExtras::default());
+    let mut run = PublishRunBuilder::default();
+    run.add_asked(topic, Partition::ANY, (3, 2), &record(6), PublishExtras { partition, ..plain });
+    run.add_asked(topic, Partition::ANY, (3, 2), &record(6), PublishExtras { schema_version: 5, ..plain });
+    let (times, idempotency_key) = (Times { delay_ms: 60, ttl_ms: 90 }, Some(IdempotencyKey::of(b"order-7")));
+    let all = PublishExtras { times, idempotency_key, partition, schema_version: 5 };
+    run.add_asked_batch(topic, Partition::ANY, ProducerId::new(9), [((3, 2), record(6), all)].into_iter());
+    builder.add_run(&run.take().expect("three commands were added"));
+    builder.close(stamp())
+}
+
+fn record(number: u64) -> NewRecord<'static> {
+    NewRecord {
+        producer_id: ProducerId::new(9),
+        producer_seq: ProducerSeq::new(number),
+        key: b"k",
+        has_headers: false,
+        body: b"\x00\x01k\x00\x00\x00\x02hi",
+    }
+}
+
 fn batch_of(commands: &[Command]) -> Bytes {
     let mut builder = BatchBuilder::default();
     commands.iter().for_each(|command| builder.add(command));
@@ -173,13 +226,6 @@ fn batch_of_all() -> Bytes {
         builder.add(&command);
     }
     let mut run = PublishRunBuilder::default();
-    let record = |number: u64| NewRecord {
-        producer_id: ProducerId::new(9),
-        producer_seq: ProducerSeq::new(number),
-        key: b"k",
-        has_headers: false,
-        body: b"\x00\x01k\x00\x00\x00\x02hi",
-    };
     let topic = TopicIncarnation::new(1);
     run.add(topic, Partition::ANY, 3, 2, &record(1));
     run.add_batch(topic, Partition::ANY, ProducerId::new(9), [2, 3].map(|number| (3, 2, record(number))).into_iter());
@@ -229,7 +275,7 @@ fn p11_times_that_say_nothing_or_are_not_known_are_refused() {
     builder.add_run(&run.take().expect("one"));
     let whole = builder.close(stamp()).to_vec();
     assert!(read_all(whole.clone().into()).is_ok());
-    for (from_end, field, found) in [(17, "flags", 11), (9, "delay_ms", 0), (1, "ttl_ms", 0)] {
+    for (from_end, field, found) in [(17, "flags", 35), (9, "delay_ms", 0), (1, "ttl_ms", 0)] {
         let mut changed = whole.clone();
         let place = whole.len() - from_end;
         changed[place] = u8::try_from(found).expect("small");
@@ -244,13 +290,44 @@ fn version_1_keeps_its_bytes() {
 }
 
 #[test]
+fn version_2_keeps_its_bytes() {
+    let hex: String = batch_of_version_2().iter().map(|byte| format!("{byte:02x}")).collect();
+    assert_eq!(hex, include_str!("v2.hex").split_whitespace().collect::<String>());
+}
+
+#[test]
+fn a_record_keeps_its_partition_and_schema_version() {
+    let commands = read_all(batch_of_version_2()).expect("commands");
+    let [.., Command::Publish(placed), Command::Publish(validated), Command::PublishBatch(batch)] = &commands[..]
+    else {
+        panic!("three publishes end the batch")
+    };
+    let found = [&placed.record, &validated.record, &batch.records[0]].map(|it| (it.partition, it.schema_version));
+    assert_eq!(found, [(Some(Partition::new(3)), 0), (None, 5), (Some(Partition::new(3)), 5)]);
+}
+
+#[test]
+fn p11_invalid_fields_of_version_2_are_rejected() {
+    let with_byte = |whole: Bytes, from_end: usize, byte: u8| {
+        let mut changed = whole.to_vec();
+        changed[whole.len() - from_end] = byte;
+        read_all(changed.into())
+    };
+    let error = |field, found| Err(CommandError::Field { field, found });
+    assert_eq!(with_byte(batch_of_version_2(), 1, 0), error("schema_version", 0));
+    assert_eq!(with_byte(batch_of(&catalog()), 1, 4), error("change", 4));
+    assert_eq!(with_byte(batch_of(&catalog()[..1]), 2, 0xFF), error("schema", 2));
+}
+
+#[test]
 fn version_2_commands_round_trip_and_report_their_version() {
     for lease_ms in [0, 1, 43_200_000] {
         assert_eq!(read_all(batch_of(&version_2(lease_ms))), Ok(version_2(lease_ms)));
     }
-    assert!(version_2(1).iter().all(|command| command.apply_version() == 2));
+    assert_eq!(read_all(batch_of(&catalog())), Ok(catalog()));
+    assert!(read_all(batch_of_version_2()).expect("commands").iter().all(|command| command.apply_version() == 2));
     assert!(read_all(batch_of_all()).expect("commands").iter().all(|command| command.apply_version() == 1));
-    let whole = batch_of(&version_2(1));
+    let whole = batch_of_version_2();
     assert!((0..whole.len()).all(|length| read_all(whole.slice(..length)).is_err()));
 }
 

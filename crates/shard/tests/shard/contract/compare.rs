@@ -1,8 +1,8 @@
-//! Compares the shard with the model: every (message, path) pair, every counter (P9), and the next wake-up time.
+//! Compares the shard with the model: every (message, path) pair, every counter (P9), the catalog and the next wake-up time.
 
 use crate::contract::model::{Fate, Model, Obligation, Open, Path, Stands, Verdict, allowed};
 use mortarmq_delivery::{Counters, DuePosition, Entry, Grant, PathPartition};
-use mortarmq_shard::{Effect, State};
+use mortarmq_shard::{Effect, Listing, Setting, State};
 use mortarmq_types::{Cause, ClusterTime, DropReason, KeyHash, Partition, PathId, Seq, TopicIncarnation};
 use std::collections::BTreeMap;
 
@@ -43,7 +43,30 @@ pub(crate) fn compare(model: &mut Model, state: &State) -> Verdict {
     for id in state.paths.keys() {
         compare_path(model, state, *id).map_err(|text| format!("path {id}: {text}"))?;
     }
+    compare_catalog(model, state)?;
     compare_next_due(model, state)
+}
+
+/// Compares owners, schemas, users and settings.
+fn compare_catalog(model: &Model, state: &State) -> Verdict {
+    allowed!(state.catalog.topics().len() == model.topics.len(), "the catalog lists other topics: {:?}", state.catalog);
+    for (id, topic) in &model.topics {
+        let schemas = topic.schemas.iter().map(|schema| schema.as_str().into()).collect();
+        let expected = Listing { id: *id, owner: topic.owner.clone(), schemas };
+        let found = state.catalog.topic(&topic.name).map(|listing| &**listing);
+        allowed!(found == Some(&expected), "{} is listed as {found:?}, expected {expected:?}", topic.name);
+        let found = &state.topics[id].settings;
+        allowed!(*found == topic.settings, "{} has {found:?}, expected {:?}", topic.name, topic.settings);
+    }
+    for (id, path) in &model.paths {
+        for setting in Setting::ALL.iter().filter(|setting| **setting >= Setting::LeaseMs) {
+            let (found, expected) = (state.paths[id].settings.get(*setting), path.get(*setting));
+            allowed!(found == expected, "path {id} has {setting:?} {found}, expected {expected}");
+        }
+    }
+    let users = state.catalog.users().map(|(name, user)| (name, &**user));
+    allowed!(users.eq(&model.users), "users of {:?}, expected {:?}", state.catalog, model.users);
+    Ok(())
 }
 
 fn compare_path(model: &mut Model, state: &State, id: PathId) -> Verdict {

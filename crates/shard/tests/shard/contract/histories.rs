@@ -75,6 +75,25 @@ const CASES_THAT_MATTER: &[&str] = &[
     "lease of 0 ms",
     "extension by 0 ms",
     "extension that shortens a lease",
+    "topic created with its queue",
+    "queue whose name is taken",
+    "queue changed",
+    "queue change rejected",
+    "missing queue created by a change",
+    "first schema added by a change",
+    "later schema version",
+    "schema based on another version",
+    "publish under a schema",
+    "publish validated against another schema version",
+    "record with a partition of its own",
+    "deletion of a topic with a schema",
+    "late deletion of a topic whose name is reused",
+    "user created",
+    "user whose name is taken",
+    "password changed",
+    "grants changed",
+    "user deleted",
+    "change of an unknown user",
 ];
 
 const LEAST: u64 = 100;
@@ -113,7 +132,7 @@ impl ModelRun {
     /// Applies a batch to both and compares them.
     fn batch(&mut self, advance_ms: u64, gap_ms: u64, builder: &mut BatchBuilder) -> Result<(), String> {
         self.time += advance_ms;
-        let stamp = BatchTime { time: ClusterTime::new(self.time), gap_ms, wall: WallTime::ZERO };
+        let stamp = BatchTime { time: ClusterTime::new(self.time), gap_ms, wall: WallTime::new(self.time + 1_000_000) };
         let bytes = builder.close(stamp);
         let commands = commands(bytes.clone());
         let (before, needed) = (self.shard.state().clone(), self.model.needed());
@@ -282,7 +301,7 @@ fn steps(seed: u64, ops: &[u64]) -> Vec<Step> {
             };
             vec![at_once(vec![first]), later]
         }
-        29..31 => vec![at_once(Op::waits_at_the_bound(random.next_u64()))],
+        4 | 29..31 => vec![at_once(Op::waits_at_the_bound(random.next_u64()))],
         25..28 => vec![at_once(Op::trim_under_load(random.next_u64()))],
         28 if random.below(3) == 0 => {
             let later =
@@ -294,7 +313,11 @@ fn steps(seed: u64, ops: &[u64]) -> Vec<Step> {
             let [pull, again] = Op::pulled_twice(random.next_u64());
             vec![at_once(vec![pull]), Step { advance, gap_ms, snapshot, ops: vec![again] }]
         }
-        0 | 23 => vec![Step { advance, gap_ms, snapshot, ops: Op::back_twice(random.next_u64()) }],
+        0 | 3 | 23 => vec![Step { advance, gap_ms, snapshot, ops: Op::back_twice(random.next_u64()) }],
+        2 if random.below(4) == 0 => {
+            Op::queue_lifecycle(random.next_u64()).into_iter().map(|op| at_once(vec![op])).collect()
+        }
+        2 if random.below(3) == 0 => vec![Step { advance, gap_ms, snapshot, ops: Op::user_changes(random.next_u64()) }],
         1 => Op::back_from_death(random.next_u64()).into_iter().map(at_once).collect(),
         _ => vec![Step { advance, gap_ms, snapshot, ops: ops.iter().map(|seed| Op::of(*seed)).collect() }],
     }

@@ -1,7 +1,10 @@
 //! Operations for generated histories. Each picks its target from the state at the time it runs, so it is valid after any prefix,
 //! and a failing history stays meaningful when shrinking removes parts of it.
 
-use crate::contract::model::{Model, Stands};
+mod catalog;
+
+use crate::contract::model::{Model, Stands, Topic};
+use catalog::CatalogOp;
 use mortarmq_delivery::MessageMeta;
 use mortarmq_shard::command::{
     ChangeGroup, ChangeTopic, CreateGroup, CreateTopic, DeadLetter, Deliver, DropDead, EndMember, PublishExtras,
@@ -20,6 +23,9 @@ pub(crate) const WINDOW: u32 = 4;
 
 /// Delayed messages that a partition keeps.
 pub(crate) const DELAYED_MAX: u64 = 12;
+
+/// Picks the newest topic or group.
+const NEWEST: u64 = u64::MAX;
 
 const HOT: Grant = Grant::Push { window_messages: 30, window_bytes: 1000 };
 
@@ -46,6 +52,7 @@ pub(crate) enum Op {
     ChangeTopic { topic: u64, settings: SettingsPatch, more: bool },
     ChangeGroup { path: u64, settings: SettingsPatch },
     ChangeDefaults { values: Vec<(DefaultKey, u64)> },
+    Catalog(CatalogOp),
 }
 
 /// The sequence number that a publish carries.
@@ -61,13 +68,17 @@ pub(crate) enum Number {
 }
 
 /// One message of a publish.
-#[derive(Clone, Copy, Debug)]
+#[derive(Clone, Copy, Debug, Default)]
 pub(crate) struct Record {
     key: &'static [u8],
     size: u32,
     times: Times,
     /// The idempotency key, if it has one.
     once: Option<&'static str>,
+    /// Its own partition, once apply version 2 is in force.
+    partition: Option<Partition>,
+    /// Whether it names a schema version other than the topic's.
+    is_stale: bool,
 }
 
 /// Which delivery a settle names.
@@ -88,7 +99,7 @@ impl Op {
     pub(crate) fn of(seed: u64) -> Self {
         let random = &mut Rng::new(seed);
         let any = random.below(1 << 20);
-        match random.below(130) {
+        match random.below(138) {
             0..30 => publish(random),
             30..58 => deliver(random),
             58..80 => {
@@ -105,7 +116,7 @@ impl Op {
             85..87 => Self::EndMember { member: any, lost: random.below(2) == 0 },
             87..90 => Self::Resume { member: any, secret: random.below(4) },
             90..94 => Self::Seek { path: any, target: target(random) },
-            94 => Self::Purge { path: any },
+            94 | 130 => Self::Purge { path: any },
             96 => Self::Redrive { topic: any, partition: partition(random), letters: picks(random) },
             95 if random.below(2) == 0 => {
                 Self::DropDead { topic: any, partition: partition(random), letters: picks(random) }
@@ -131,6 +142,7 @@ impl Op {
                 start: start(random),
             },
             129 => Self::RaiseApplyVersion,
+            131.. => Self::Catalog(CatalogOp::of(random)),
             _ => Self::Publish {
                 topic: any,
                 to: Partition::ANY,
@@ -214,7 +226,7 @@ impl Op {
         let random = &mut Rng::new(seed);
         let deliver = |messages| Self::Deliver { member: 0, grant: HOT, messages, range: 2 };
         let publish = |random: &mut Rng| {
-            let record = Record { key: b"a", times: Times::default(), once: None, ..records(random).remove(0) };
+            let record = Record { key: b"a", size: records(random)[0].size, ..Record::default() };
             let (producer, number) = (1 + random.below(2), Number::Next);
             Self::Publish { topic: 0, to: Partition::ANY, producer, number, records: vec![record; 5] }
         };
@@ -277,7 +289,7 @@ impl Op {
 
     /// Leases one message of a key, then publishes and passes over `thousands` thousand more with that key.
     pub(crate) fn hot_key(thousands: usize) -> Vec<Self> {
-        let record = Record { key: b"a", size: 2, times: Times::default(), once: None };
+        let record = Record { key: b"a", size: 2, ..Record::default() };
         let publish = |count: usize| Self::Publish {
             topic: 0,
             to: Partition::ZERO,
@@ -327,12 +339,7 @@ impl Op {
     /// An operation to run while the hot key is blocked. Usually nothing can be delivered.
     pub(crate) fn on_hot_key(number: u64) -> Self {
         let settle = |kind| Self::Settle { path: 0, items: vec![(Pick::Live(number), kind)] };
-        let record = Record {
-            key: if number.is_multiple_of(2) { b"" } else { b"b" },
-            size: 2,
-            times: Times::default(),
-            once: None,
-        };
+        let record = Record { key: if number.is_multiple_of(2) { b"" } else { b"b" }, size: 2, ..Record::default() };
         match number % 10 {
             0 => Self::Publish {
                 topic: 0,
@@ -445,6 +452,7 @@ impl Op {
                 start: start.clone(),
             }),
             Self::RaiseApplyVersion => Command::RaiseApplyVersion { version: 2 },
+            Self::Catalog(op) => op.command(model),
             _ => unreachable!("the caller looked which it is"),
         }
     }
@@ -467,10 +475,13 @@ fn nth<T>(pick: u64, among: impl IntoIterator<Item = T>) -> Option<T> {
 }
 
 fn topic_name(pick: u64) -> String {
-    ["orders", "Orders", "parcels", "", "$dlq.orders"][index(pick, 5)].to_owned()
+    ["orders", "Orders", "parcels", "", "$dlq.orders", "jobs"][index(pick, 6)].to_owned()
 }
 
 fn pick_topic(model: &Model, pick: u64) -> TopicIncarnation {
+    if pick == NEWEST {
+        return model.last_topic;
+    }
     let found = if pick % 50 == 49 { None } else { mostly_first(pick / 50, model.topics.keys().copied()) };
     found.unwrap_or(TopicIncarnation::new(77))
 }
@@ -504,6 +515,9 @@ fn letter_of(model: &Model, topic: TopicIncarnation, partition: Partition, pick:
 }
 
 fn pick_path(model: &Model, pick: u64) -> PathId {
+    if pick == NEWEST {
+        return model.last_path;
+    }
     let found = if pick % 50 == 49 { None } else { mostly_first(pick / 50, model.paths.keys().copied()) };
     found.unwrap_or(PathId::new(77))
 }
@@ -623,6 +637,12 @@ fn records(random: &mut Rng) -> Vec<Record> {
                 ttl_ms: *random.pick(&[0, 0, 0, 0, 0, 300, 700, 1600]),
             },
             once: *random.pick(&[None, None, None, None, None, Some("a"), Some("b")]),
+            partition: match random.below(30) {
+                0 => Some(Partition::ANY),
+                1..4 => Some(partition(random)),
+                _ => None,
+            },
+            is_stale: random.below(60) == 0,
         })
         .collect()
 }
@@ -645,6 +665,8 @@ fn add_publish(
     };
     let numbers = (0..records.len() as u64).map(|place| if first == 0 { 0 } else { first + place });
     let bodies: Vec<String> = numbers.clone().map(|number| format!("{producer} {number} {variant}")).collect();
+    let is_version_2 = model.defaults().apply_version >= 2;
+    let current = model.topics.get(&topic).map_or(0, Topic::schema_version);
     let mut run = PublishRunBuilder::default();
     let all = records.iter().zip(numbers).zip(&bodies).map(|((record, number), body)| {
         let sent = NewRecord {
@@ -657,10 +679,12 @@ fn add_publish(
         // One value in fifty exceeds the topic's size limit.
         let value_bytes = if record.size == 20 { 41 } else { record.size };
         let idempotency_key = record.once.map(|key| IdempotencyKey::of(key.as_bytes()));
+        let partition = record.partition.filter(|_| is_version_2);
+        let schema_version = current ^ u32::from(record.is_stale && is_version_2);
         (
             (record.size, value_bytes),
             sent,
-            PublishExtras { times: record.times, idempotency_key, ..PublishExtras::default() },
+            PublishExtras { times: record.times, idempotency_key, partition, schema_version },
         )
     });
     let all: Vec<_> = all.collect();

@@ -6,9 +6,10 @@ use mortarmq_delivery::MessageMeta;
 use mortarmq_shard::command::{CreateTopic, DeadLetter, Deliver, DropDead, EndMember, Redrive, ResumeMember, Settle};
 use mortarmq_shard::record::NewRecord;
 use mortarmq_shard::{
-    BatchBuilder, BatchTime, ChangeGroup, ChangeTopic, Command, CreateGroup, DefaultKey, Defaults, DefaultsPatch,
-    Grant, IdempotencyKey, IndexRange, JoinGroup, PublishExtras, PublishRunBuilder, SeekTarget, Setting, SettingsPatch,
-    SettleItem, SettleKind, StartPolicy, State, Take, Times, Trim,
+    BatchBuilder, BatchTime, ChangeGroup, ChangeQueue, ChangeTopic, ChangeUser, Command, CreateGroup, CreateQueue,
+    DefaultKey, Defaults, DefaultsPatch, Grant, IdempotencyKey, IndexRange, JoinGroup, NextSchema, PublishExtras,
+    PublishRunBuilder, SeekTarget, Setting, SettingsPatch, SettleItem, SettleKind, StartPolicy, State, Take, Times,
+    Trim, UserChange,
 };
 use mortarmq_types::{
     ClusterTime, DeliveryId, KeyHash, MemberId, Partition, PathId, ProducerId, ProducerSeq, Seq, TopicIncarnation,
@@ -89,6 +90,47 @@ fn command(random: &mut Rng) -> Command {
             range: (random.below(3) == 0).then(|| range(random)),
         }),
         _ => Command::Settle(Settle { path, items: (0..random.below(5)).map(|_| item(random)).collect() }),
+    }
+}
+
+/// A command on queues, schemas or users. A queue's settings sometimes include those of a topic.
+fn catalog(random: &mut Rng, state: &State) -> Command {
+    let text = |random: &mut Rng| (*random.pick(&["", "ada", "é", "{}"])).to_owned();
+    let patch = |random: &mut Rng, of_topic: bool| match random.below(8) {
+        0 => settings(random, !of_topic),
+        1..4 => SettingsPatch::default(),
+        _ => settings(random, of_topic),
+    };
+    let topic = TopicIncarnation::new(random.below(5));
+    match random.below(30) {
+        0 => Command::DeleteIncarnation { topic },
+        1..8 => Command::CreateQueue(CreateQueue {
+            name: (*random.pick(&["orders", "Orders", "parcels", "$no"])).to_owned(),
+            settings: settings(random, true),
+            queue: patch(random, false),
+            owner: Some(text(random)),
+            schema: Some(text(random)),
+        }),
+        8..20 => {
+            let base_version = if random.below(4) == 0 { random.number_32(3) } else { schema_version(state, topic) };
+            let schema = Some(NextSchema { base_version, document: text(random) });
+            Command::ChangeQueue(ChangeQueue {
+                topic,
+                settings: patch(random, true),
+                queue: patch(random, false),
+                schema,
+            })
+        }
+        _ => {
+            let (hash, grants) = (text(random), text(random));
+            let change = match random.below(5) {
+                0 => UserChange::Password(hash),
+                1 => UserChange::Grants(grants),
+                2 => UserChange::Delete,
+                _ => UserChange::Create { hash, grants },
+            };
+            Command::ChangeUser(ChangeUser { name: text(random), change })
+        }
     }
 }
 
@@ -205,9 +247,10 @@ fn item(random: &mut Rng) -> SettleItem {
     }
 }
 
-fn publish(random: &mut Rng, builder: &mut BatchBuilder) {
+fn publish(random: &mut Rng, state: &State, builder: &mut BatchBuilder) {
     let mut run = PublishRunBuilder::default();
     let topic = TopicIncarnation::new(random.below(4));
+    let version = schema_version(state, topic);
     let key = [&b""[..], b"a", b"b"][usize::try_from(random.below(3)).expect("small")];
     let record = |number: u64| NewRecord {
         producer_id: ProducerId::new(number % 3),
@@ -220,23 +263,30 @@ fn publish(random: &mut Rng, builder: &mut BatchBuilder) {
     if random.below(3) == 0 {
         let first = random.below(30);
         let numbers = first..first + 1 + random.below(5);
-        let asked = |random: &mut Rng| PublishExtras {
-            times: times(random),
-            idempotency_key: idempotency_key(random),
-            ..PublishExtras::default()
-        };
-        let records: Vec<_> = numbers.map(|at| ((bytes, 1), record(at * 3 + first % 3), asked(random))).collect();
+        let records: Vec<_> =
+            numbers.map(|at| ((bytes, 1), record(at * 3 + first % 3), extras(random, version))).collect();
         run.add_asked_batch(topic, random.partition(), ProducerId::new(first % 3), records.into_iter());
     } else {
         let sizes = (bytes, random.number_32(9));
-        let asked = PublishExtras {
-            times: times(random),
-            idempotency_key: idempotency_key(random),
-            ..PublishExtras::default()
-        };
+        let asked = extras(random, version);
         run.add_asked(topic, random.partition(), sizes, &record(random.below(60)), asked);
     }
     builder.add_run(&run.take().expect("one was added"));
+}
+
+/// Usually with the topic's schema version, and without a partition.
+fn extras(random: &mut Rng, schema_version: u32) -> PublishExtras {
+    PublishExtras {
+        times: times(random),
+        idempotency_key: idempotency_key(random),
+        partition: (random.below(8) == 0).then(|| random.partition()),
+        schema_version: if random.below(40) == 0 { random.number_32(3) } else { schema_version },
+    }
+}
+
+fn schema_version(state: &State, topic: TopicIncarnation) -> u32 {
+    let listing = state.topics.get(&topic).and_then(|topic| state.catalog.topic(&topic.name));
+    listing.map_or(0, |listing| listing.schema_version())
 }
 
 fn idempotency_key(random: &mut Rng) -> Option<IdempotencyKey> {
@@ -251,9 +301,10 @@ fn times(random: &mut Rng) -> Times {
 }
 
 /// Adds messages that are stored if the topic exists: without a producer, or with one whose sequence numbers cycle.
-fn publish_next(random: &mut Rng, builder: &mut BatchBuilder) {
+fn publish_next(random: &mut Rng, state: &State, builder: &mut BatchBuilder) {
     let mut run = PublishRunBuilder::default();
     let topic = TopicIncarnation::new(1 + random.below(3));
+    let version = schema_version(state, topic);
     let key = [&b""[..], b"a", b"b"][usize::try_from(random.below(3)).expect("small")];
     let producer = random.below(3);
     for number in 1..2 + random.below(5) {
@@ -261,11 +312,7 @@ fn publish_next(random: &mut Rng, builder: &mut BatchBuilder) {
             if producer == 0 { (0, 0) } else { (producer, number + random.below(2) * random.below(4)) };
         let (producer_id, producer_seq) = (ProducerId::new(producer_id), ProducerSeq::new(producer_seq));
         let record = NewRecord { producer_id, producer_seq, key, has_headers: false, body: b"not looked at" };
-        let asked = PublishExtras {
-            times: times(random),
-            idempotency_key: idempotency_key(random),
-            ..PublishExtras::default()
-        };
+        let asked = extras(random, version);
         run.add_asked(topic, random.partition(), (9, 9), &record, asked);
     }
     builder.add_run(&run.take().expect("one was added"));
@@ -353,14 +400,17 @@ pub(crate) fn batch(random: &mut Rng, time: &mut u64, state: &State) -> Bytes {
     let mut builder = BatchBuilder::default();
     for _ in 0..random.below(11) {
         match random.below(27) / 3 {
-            0 => publish(random, &mut builder),
-            1 => publish_next(random, &mut builder),
+            0 => publish(random, state, &mut builder),
+            1 => publish_next(random, state, &mut builder),
             2 => deliver_live(random, state).iter().for_each(|command| builder.add(command)),
             3 => settle_live(random, state).iter().for_each(|command| builder.add(command)),
             8 if random.below(3) > 0 => builder.add(&trim(random)),
             8 => seek_live(random, state).iter().for_each(|command| builder.add(command)),
             _ => builder.add(&command(random)),
         }
+    }
+    if random.below(4) == 0 {
+        builder.add(&catalog(random, state));
     }
     if state.topics.values().any(|topic| topic.holds_dead_letters()) || random.below(9) == 0 {
         builder.add(&letters(random, state));

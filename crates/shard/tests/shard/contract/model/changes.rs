@@ -1,6 +1,6 @@
 //! Model of changes to topic, group and cluster settings, of adding partitions, and of idle group expiry.
 
-use super::{Messages, Model, Obligation, Seen, Stands, Verdict, allowed};
+use super::{Messages, Model, Obligation, Seen, Stands, Topic, Verdict, allowed};
 use mortarmq_shard::command::{ChangeGroup, ChangeTopic};
 use mortarmq_shard::{
     Applied, DefaultsPatch, Effect, GroupSettings, Outcome, Refusal, Setting, SettingsPatch, TopicSettings,
@@ -12,34 +12,24 @@ impl Model {
         let Some(topic) = self.topics.get(&change.topic) else {
             return seen.expect(&Outcome::Refused(Refusal::UnknownTopic));
         };
-        let have = topic.partitions.len() as u64;
-        let wanted = change.settings.get(Setting::Partitions).unwrap_or(have);
-        let has_limit = change.settings.get(Setting::MaxAttempts).is_some_and(|most| most != 0);
-        let mut reasons = Vec::new();
-        if change.settings.get(Setting::Type).is_some() {
-            reasons.push(Refusal::Fixed { key: "type" });
-        }
-        if topic.holds_dead_letters() && wanted != have {
-            reasons.push(Refusal::DeadLetterPartitions);
-        } else if wanted < have {
-            reasons.push(Refusal::FewerPartitions { have, asked: wanted });
-        }
-        if topic.holds_dead_letters() && has_limit {
-            reasons.push(Refusal::DeadLetterAttempts);
-        }
+        let reasons = topic.change_refusals(&change.settings);
         if !reasons.is_empty() {
             return refused(seen, &reasons);
         }
-        let name = format!("$dlq.{}", topic.name);
-        let dead_letters = self.topics.iter().find(|(_, topic)| topic.name == name).map(|(id, _)| *id);
-        let topic = self.topics.get_mut(&change.topic).expect("looked up above");
-        topic.settings = TopicSettings::new(&topic.settings, &change.settings);
+        self.set_topic_settings(change.topic, &change.settings);
+        seen.expect(&Outcome::Changed)
+    }
+
+    pub(super) fn set_topic_settings(&mut self, id: TopicIncarnation, patch: &SettingsPatch) {
+        let dead_letters = self.topic_named(&format!("$dlq.{}", self.topics[&id].name));
+        let topic = self.topics.get_mut(&id).expect("the caller found it");
+        topic.settings = TopicSettings::new(&topic.settings, patch);
         let by = [Setting::RetentionMs, Setting::RetentionBytes, Setting::KeepSettled];
-        topic.is_steady &= by.iter().all(|setting| change.settings.get(*setting).is_none());
-        for id in [Some(change.topic), dead_letters].into_iter().flatten() {
+        topic.is_steady &= by.iter().all(|setting| patch.get(*setting).is_none());
+        let wanted = topic.settings.get(Setting::Partitions);
+        for id in [Some(id), dead_letters].into_iter().flatten() {
             self.grow(id, wanted);
         }
-        seen.expect(&Outcome::Changed)
     }
 
     /// Adds partitions. Every group reads them from their first message.
@@ -67,26 +57,18 @@ impl Model {
         let Some(path) = self.paths.get(&change.path) else {
             return seen.expect(&Outcome::Refused(Refusal::UnknownGroup));
         };
-        let holds_dead_letters = self.topics[&path.topic].holds_dead_letters();
-        let given = |setting: Setting| change.settings.get(setting);
-        let mut reasons = Vec::new();
-        for fixed in [Setting::Type, Setting::Partitions] {
-            if given(fixed).is_some() {
-                reasons.push(Refusal::Fixed { key: fixed.key() });
-            }
-        }
-        if holds_dead_letters && given(Setting::MaxAttempts).is_some_and(|most| most != 0) {
-            reasons.push(Refusal::DeadLetterAttempts);
-        }
-        if holds_dead_letters && path.group == "default" && given(Setting::ExpireIdleMs).is_some_and(|ms| ms != 0) {
-            reasons.push(Refusal::DeadLetterGroup);
-        }
+        let reasons = group_change_refusals(&self.topics[&path.topic], &path.group, &change.settings);
         if !reasons.is_empty() {
             return refused(seen, &reasons);
         }
-        let path = self.paths.get_mut(&change.path).expect("looked up above");
+        self.set_group_settings(change.path, &change.settings);
+        seen.expect(&Outcome::Changed)
+    }
+
+    pub(super) fn set_group_settings(&mut self, id: PathId, patch: &SettingsPatch) {
+        let path = self.paths.get_mut(&id).expect("the caller found it");
         let keeps_order = path.keeps_order();
-        let value = |setting: &Setting| (*setting, given(*setting).unwrap_or_else(|| path.get(*setting)));
+        let value = |setting: &Setting| (*setting, patch.get(*setting).unwrap_or_else(|| path.get(*setting)));
         let values = Setting::ALL.iter().map(value).collect();
         path.settings = GroupSettings::new(&TopicSettings::BUILD, &SettingsPatch { values });
         let (mut leases, mut retries) = (false, false);
@@ -110,7 +92,6 @@ impl Model {
                 self.reach(what);
             }
         }
-        seen.expect(&Outcome::Changed)
     }
 
     pub(super) fn change_defaults(&mut self, patch: &DefaultsPatch, seen: &Seen<'_>) -> Verdict {
@@ -159,6 +140,28 @@ impl Model {
     }
 }
 
+impl Topic {
+    /// The reasons to reject a change of its settings.
+    pub(super) fn change_refusals(&self, patch: &SettingsPatch) -> Vec<Refusal> {
+        let have = self.partitions.len() as u64;
+        let wanted = patch.get(Setting::Partitions).unwrap_or(have);
+        let has_limit = patch.get(Setting::MaxAttempts).is_some_and(|most| most != 0);
+        let mut reasons = Vec::new();
+        if patch.get(Setting::Type).is_some() {
+            reasons.push(Refusal::Fixed { key: "type" });
+        }
+        if self.holds_dead_letters() && wanted != have {
+            reasons.push(Refusal::DeadLetterPartitions);
+        } else if wanted < have {
+            reasons.push(Refusal::FewerPartitions { have, asked: wanted });
+        }
+        if self.holds_dead_letters() && has_limit {
+            reasons.push(Refusal::DeadLetterAttempts);
+        }
+        reasons
+    }
+}
+
 impl super::Path {
     /// Turns key ordering off: no message waits for its key, and ending one lease ends no other.
     fn give_up_order(&mut self) {
@@ -173,8 +176,27 @@ impl super::Path {
     }
 }
 
+/// The reasons to reject a change of a group's settings.
+pub(super) fn group_change_refusals(topic: &Topic, group: &str, patch: &SettingsPatch) -> Vec<Refusal> {
+    let holds_dead_letters = topic.holds_dead_letters();
+    let given = |setting: Setting| patch.get(setting);
+    let mut reasons = Vec::new();
+    for fixed in [Setting::Type, Setting::Partitions] {
+        if given(fixed).is_some() {
+            reasons.push(Refusal::Fixed { key: fixed.key() });
+        }
+    }
+    if holds_dead_letters && given(Setting::MaxAttempts).is_some_and(|most| most != 0) {
+        reasons.push(Refusal::DeadLetterAttempts);
+    }
+    if holds_dead_letters && group == "default" && given(Setting::ExpireIdleMs).is_some_and(|ms| ms != 0) {
+        reasons.push(Refusal::DeadLetterGroup);
+    }
+    reasons
+}
+
 /// Checks that the command was rejected for one of `reasons` and changed nothing.
-fn refused(seen: &Seen<'_>, reasons: &[Refusal]) -> Verdict {
+pub(super) fn refused(seen: &Seen<'_>, reasons: &[Refusal]) -> Verdict {
     let is_one = matches!(seen.outcome, Outcome::Refused(refusal) if reasons.contains(refusal));
     allowed!(is_one, "P2: had to be refused for one of {reasons:?}");
     Ok(())

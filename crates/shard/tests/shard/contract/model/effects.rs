@@ -199,7 +199,17 @@ impl Topic {
         let partitions = usize::try_from(settings.get(Setting::Partitions)).expect("small");
         let (lines, keys) = (BTreeMap::new(), BTreeMap::new());
         let partitions = vec![Messages::new(); partitions];
-        Self { name, settings, partitions, lines, keys, is_steady: true, last_turn: None }
+        Self {
+            name,
+            settings,
+            owner: None,
+            schemas: Vec::new(),
+            partitions,
+            lines,
+            keys,
+            is_steady: true,
+            last_turn: None,
+        }
     }
 }
 

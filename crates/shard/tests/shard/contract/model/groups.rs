@@ -136,7 +136,7 @@ impl Model {
     }
 }
 
-fn obligations(topic: &Topic, start: &StartPolicy) -> Vec<Obligation> {
+pub(super) fn obligations(topic: &Topic, start: &StartPolicy) -> Vec<Obligation> {
     let of = |number: usize, messages: &super::Messages| {
         let next = messages.last() + 1;
         let first = match start {

@@ -9,6 +9,7 @@
 //! Each command has one file and one arm of [`Model::run`].
 
 mod capacity;
+mod catalog;
 mod changes;
 mod deliver;
 mod effects;
@@ -25,10 +26,11 @@ mod time;
 mod topics;
 
 use mortarmq_shard::{
-    Applied, Command, Defaults, Effect, GroupSettings, IdempotencyKey, Outcome, Refusal, Setting, State, TopicSettings,
+    Applied, Command, Defaults, Effect, GroupSettings, IdempotencyKey, Outcome, Refusal, Setting, State, StoredUser,
+    TopicSettings,
 };
 use mortarmq_types::{
-    Cause, ClusterTime, DropReason, KeyHash, MemberId, Partition, PathId, ProducerId, TopicIncarnation,
+    Cause, ClusterTime, DropReason, KeyHash, MemberId, Partition, PathId, ProducerId, TopicIncarnation, WallTime,
 };
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -52,6 +54,7 @@ pub(crate) use allowed;
 pub(crate) struct Model {
     pub(crate) time: u64,
     pub(crate) gaps: u64,
+    wall: WallTime,
     pub(crate) commit_index: u64,
     pub(crate) last_delivery: u64,
     pub(crate) last_topic: TopicIncarnation,
@@ -59,6 +62,9 @@ pub(crate) struct Model {
     pub(crate) defaults: Option<Defaults>,
     pub(crate) topics: BTreeMap<TopicIncarnation, Topic>,
     pub(crate) paths: BTreeMap<PathId, Path>,
+    pub(crate) users: BTreeMap<String, StoredUser>,
+    /// The names of deleted topics.
+    deleted: BTreeMap<TopicIncarnation, String>,
     /// Each member's last nonempty pull.
     pulled: BTreeMap<(PathId, MemberId), pulls::Pulled>,
     /// The ledger events expected from the current command.
@@ -84,6 +90,9 @@ pub(crate) struct Model {
 pub(crate) struct Topic {
     pub(crate) name: String,
     pub(crate) settings: TopicSettings,
+    pub(crate) owner: Option<String>,
+    /// Every version of its schema, oldest first.
+    pub(crate) schemas: Vec<String>,
     pub(crate) partitions: Vec<Messages>,
     lines: BTreeMap<(Partition, ProducerId), ProducerStream>,
     keys: BTreeMap<IdempotencyKey, FirstUse>,
@@ -318,10 +327,10 @@ impl Model {
                 }
                 seen.expect(&Outcome::Done)
             }
-            Command::CreateQueue(_)
-            | Command::ChangeQueue(_)
-            | Command::DeleteIncarnation { .. }
-            | Command::ChangeUser(_) => unreachable!("no history has catalog commands"),
+            Command::CreateQueue(create) => self.create_queue(create, seen),
+            Command::ChangeQueue(change) => self.change_queue(change, seen),
+            Command::DeleteIncarnation { topic } => self.delete_incarnation(*topic, seen),
+            Command::ChangeUser(change) => self.change_user(change, seen),
             Command::CreateGroup(create) => self.create_group(create, seen),
         }
     }

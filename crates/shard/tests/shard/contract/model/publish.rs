@@ -48,6 +48,7 @@ enum Why {
     Topic,
     DeadLetters,
     Partition,
+    SchemaVersion,
     TooLarge,
     Invalid,
     Gap,
@@ -120,6 +121,9 @@ impl Model {
                     must.contains(&why) || may.contains(&why),
                     "P2: refused, but the reasons are {must:?} {may:?}"
                 );
+                if why == Why::SchemaVersion {
+                    self.reach("publish validated against another schema version");
+                }
                 Ok(())
             }
             Ok(answers) => {
@@ -150,9 +154,7 @@ impl Model {
         let mut edges = Vec::new();
         for (place, record) in request.records.iter().enumerate() {
             let number = record.producer_seq.get();
-            if u64::from(record.value_bytes) > topic.settings.get(Setting::MaxMessageBytes) {
-                must.insert(Why::TooLarge);
-            }
+            must.extend(topic.record_reasons(record));
             let before = place.checked_sub(1).map(|before| request.records[before].producer_seq.get());
             let follows = before.is_none_or(|before| number == before + 1 || (before == 0 && number == 0));
             if !follows || (number == 0) != (request.producer == ProducerId::ZERO) {
@@ -253,7 +255,13 @@ impl Model {
                 continue;
             }
             let topic = self.topics.get_mut(&request.topic).expect("it had no reason to be refused");
-            topic.check_place(request.to, record, answer.partition)?;
+            topic.check_place(record.partition.unwrap_or(request.to), record, answer.partition)?;
+            if record.partition.is_some_and(|own| own != request.to) {
+                self.reach("record with a partition of its own");
+            }
+            if record.schema_version != 0 {
+                self.reach("publish under a schema");
+            }
             let append = appends.next().ok_or("nothing is appended")?;
             self.check_append(request, record, answer, append)?;
             self.remember(request, record, answer);
@@ -373,6 +381,17 @@ impl ProducerStream {
 }
 
 impl Topic {
+    /// The reasons for which a record does not fit the topic.
+    fn record_reasons(&self, record: &PublishRecord) -> impl Iterator<Item = Why> {
+        let is_unknown = |own: Partition| own != Partition::ANY && own.index() >= self.partitions.len();
+        let reasons = [
+            record.partition.is_some_and(is_unknown).then_some(Why::Partition),
+            (record.schema_version != self.schema_version()).then_some(Why::SchemaVersion),
+            (u64::from(record.value_bytes) > self.settings.get(Setting::MaxMessageBytes)).then_some(Why::TooLarge),
+        ];
+        reasons.into_iter().flatten()
+    }
+
     fn knows(&self, request: &Request<'_>, record: &PublishRecord) -> bool {
         let line = self.lines.get(&(request.to, request.producer));
         line.is_some_and(|line| line.stored.contains_key(&record.producer_seq.get()))
@@ -406,6 +425,7 @@ fn why(refusal: &Refusal) -> Why {
         Refusal::UnknownTopic => Why::Topic,
         Refusal::DeadLetterTopic => Why::DeadLetters,
         Refusal::UnknownPartition { .. } => Why::Partition,
+        Refusal::SchemaVersion { .. } => Why::SchemaVersion,
         Refusal::TooLarge { .. } => Why::TooLarge,
         Refusal::SeqInvalid => Why::Invalid,
         Refusal::SeqGap { .. } => Why::Gap,

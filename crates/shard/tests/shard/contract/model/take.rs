@@ -8,7 +8,11 @@ use mortarmq_types::MemberId;
 
 pub(super) fn is_of_version_2(command: &Command) -> bool {
     match command {
-        Command::CreateGroup(_) => true,
+        Command::CreateGroup(_)
+        | Command::CreateQueue(_)
+        | Command::ChangeQueue(_)
+        | Command::DeleteIncarnation { .. }
+        | Command::ChangeUser(_) => true,
         Command::Deliver(deliver) => matches!(deliver.grant, Grant::Take(_)),
         Command::Settle(settle) => settle.items.iter().any(|item| matches!(item.kind, SettleKind::ExtendFor { .. })),
         _ => false,

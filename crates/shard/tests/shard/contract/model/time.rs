@@ -10,6 +10,7 @@ impl Model {
     pub(super) fn stamp(&mut self, applied: &Applied) {
         let stamp = applied.stamp;
         self.time = stamp.time.get();
+        self.wall = stamp.wall;
         self.gaps += stamp.gap_ms;
         self.expired_now.clear();
         self.group_went = false;

@@ -2,29 +2,25 @@
 
 use super::{Model, Seen, Topic, Verdict, allowed};
 use mortarmq_shard::command::CreateTopic;
+use mortarmq_shard::names::NameError;
 use mortarmq_shard::{Outcome, Refusal, TopicSettings};
 use mortarmq_types::TopicIncarnation;
 
 impl Model {
     pub(super) fn create_topic(&mut self, create: &CreateTopic, seen: &Seen<'_>) -> Verdict {
-        if create.name.is_empty() || create.name.starts_with('$') {
-            allowed!(matches!(seen.outcome, Outcome::Refused(Refusal::Name(_))), "the name is not a client's");
+        if let Some(refusal) = self.name_refusal(&create.name) {
+            return seen.expect(&Outcome::Refused(refusal));
+        }
+        let found = self.topic_named(&create.name);
+        let differs =
+            |topic: &Topic| create.settings.values.iter().any(|(it, value)| topic.settings.get(*it) != *value);
+        if found.is_some_and(|id| differs(&self.topics[&id])) {
+            allowed!(
+                matches!(seen.outcome, Outcome::Refused(Refusal::TopicMismatch { .. })),
+                "its settings are others"
+            );
             return Ok(());
         }
-        let alike = |topic: &&Topic| topic.name.eq_ignore_ascii_case(&create.name);
-        if let Some(topic) = self.topics.values().find(alike) {
-            if topic.name != create.name {
-                return seen.expect(&Outcome::Refused(Refusal::NameCase { existing: topic.name.clone() }));
-            }
-            if create.settings.values.iter().any(|(setting, value)| topic.settings.get(*setting) != *value) {
-                allowed!(
-                    matches!(seen.outcome, Outcome::Refused(Refusal::TopicMismatch { .. })),
-                    "its settings are others"
-                );
-                return Ok(());
-            }
-        }
-        let found = self.topics.iter().find(|(_, topic)| topic.name == create.name).map(|(id, _)| *id);
         let existed = found.is_some();
         let settings = TopicSettings::new(&self.defaults().settings, &create.settings);
         let id = found.unwrap_or_else(|| self.add_topic(Topic::new(create.name.clone(), settings)));
@@ -32,14 +28,40 @@ impl Model {
         seen.expect(&Outcome::TopicDeclared { topic: id, partitions, existed })
     }
 
+    /// Why no command may create a topic with this name.
+    pub(super) fn name_refusal(&self, name: &str) -> Option<Refusal> {
+        if name.is_empty() || name.starts_with('$') {
+            return Some(Refusal::Name(if name.is_empty() { NameError::Empty } else { NameError::Reserved }));
+        }
+        let alike = self.topics.values().find(|topic| topic.name != name && topic.name.eq_ignore_ascii_case(name));
+        alike.map(|topic| Refusal::NameCase { existing: topic.name.clone() })
+    }
+
+    pub(super) fn topic_named(&self, name: &str) -> Option<TopicIncarnation> {
+        self.topics.iter().find(|(_, topic)| topic.name == name).map(|(id, _)| *id)
+    }
+
     pub(super) fn delete_topic(&mut self, name: &str, seen: &Seen<'_>) -> Verdict {
-        let named =
-            |name: &str, model: &Self| model.topics.iter().find(|(_, topic)| topic.name == name).map(|(id, _)| *id);
-        let Some(id) = named(name, self) else { return seen.expect(&Outcome::TopicDeleted { topic: None }) };
-        if name.starts_with('$') {
+        match self.topic_named(name) {
+            Some(id) => self.delete_incarnation(id, seen),
+            None => seen.expect(&Outcome::TopicDeleted { topic: None }),
+        }
+    }
+
+    pub(super) fn delete_incarnation(&mut self, id: TopicIncarnation, seen: &Seen<'_>) -> Verdict {
+        let Some(topic) = self.topics.get(&id) else {
+            if self.deleted.get(&id).is_some_and(|name| self.topic_named(name).is_some()) {
+                self.reach("late deletion of a topic whose name is reused");
+            }
+            return seen.expect(&Outcome::TopicDeleted { topic: None });
+        };
+        if topic.holds_dead_letters() {
             return seen.expect(&Outcome::Refused(Refusal::DeadLetterTopic));
         }
-        let dead_letters = named(&format!("$dlq.{name}"), self);
+        let dead_letters = self.topic_named(&format!("$dlq.{}", topic.name));
+        if !topic.schemas.is_empty() {
+            self.reach("deletion of a topic with a schema");
+        }
         for gone in [Some(id), dead_letters].into_iter().flatten() {
             self.remove_topic(gone);
         }
@@ -52,6 +74,6 @@ impl Model {
             self.reach("deletion while leased");
         }
         self.paths.retain(|_, path| path.topic != id);
-        self.topics.remove(&id);
+        self.deleted.extend(self.topics.remove(&id).map(|topic| (id, topic.name)));
     }
 }
