@@ -42,7 +42,7 @@ pub(crate) struct Message<'a> {
     /// When it was stored, in seconds since 1970.
     timestamp: u64,
     #[serde(flatten)]
-    lease: Option<Lease<'a>>,
+    lease: Lease<'a>,
     /// The command that leased the message or, without a lease, that stored it.
     commit_index: u64,
     epoch: u64,
@@ -53,21 +53,28 @@ pub(crate) struct Message<'a> {
     headers: Vec<Header<'a>>,
 }
 
-/// The fields of a message that was leased.
-#[derive(Serialize, ToSchema)]
+/// The fields of a message that was leased. A message that was only read has none of them.
+#[derive(Default, Serialize, ToSchema)]
 pub(crate) struct Lease<'a> {
     /// Identifies the lease in an ack.
-    pub(crate) receipt_handle: String,
-    pub(crate) group: &'a str,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub(crate) receipt_handle: Option<String>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub(crate) group: Option<&'a str>,
     /// The time that is left to settle or extend the lease.
-    pub(crate) lease_ms: u64,
-    pub(crate) delivery_id: u64,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub(crate) lease_ms: Option<u64>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub(crate) delivery_id: Option<u64>,
     /// Counts from 1.
-    pub(crate) attempt: u64,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub(crate) attempt: Option<u64>,
     /// Why the message is delivered, such as `first` or `lease_expired`.
-    pub(crate) cause: &'static str,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub(crate) cause: Option<&'static str>,
     /// The delivery that this one follows; 0 for none.
-    pub(crate) previous_delivery_id: u64,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub(crate) previous_delivery_id: Option<u64>,
 }
 
 /// One header of a message. A part that is not UTF-8 is in Base64, and marked by its encoding.
@@ -109,7 +116,7 @@ impl<'a> Message<'a> {
     /// A leased message.
     pub(crate) fn delivered(topic: &'a str, delivery: &'a Delivery, lease: Lease<'a>) -> Self {
         let Delivery { partition, seq, published_at, position, ref record, .. } = *delivery;
-        Self { lease: Some(lease), ..Self::new(topic, (partition.get(), seq), published_at.get(), position, record) }
+        Self { lease, ..Self::new(topic, (partition.get(), seq), published_at.get(), position, record) }
     }
 
     fn new(
@@ -138,7 +145,7 @@ impl<'a> Message<'a> {
             payload_encoding,
             value_base64: None,
             timestamp: stored_at_ms / 1000,
-            lease: None,
+            lease: Lease::default(),
             commit_index: position.commit_index.get(),
             epoch: position.epoch.get(),
             producer_id: record.producer_id.get(),

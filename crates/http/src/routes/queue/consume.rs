@@ -131,13 +131,13 @@ fn render<'a>(
     let message = |delivery: &'a Delivery| {
         let Delivery { delivery_id, attempt, cause, previous, lease_until, .. } = *delivery;
         let lease = Lease {
-            receipt_handle: handle::format(group.receipt(delivery)),
-            group: &group.name,
-            lease_ms: lease_until.since_ms(now),
-            delivery_id: delivery_id.get(),
-            attempt: attempt.get().into(),
-            cause: cause.word(),
-            previous_delivery_id: previous.get(),
+            receipt_handle: Some(handle::format(group.receipt(delivery))),
+            group: Some(&group.name),
+            lease_ms: Some(lease_until.since_ms(now)),
+            delivery_id: Some(delivery_id.get()),
+            attempt: Some(attempt.get().into()),
+            cause: Some(cause.word()),
+            previous_delivery_id: Some(previous.get()),
         };
         Message::delivered(topic, delivery, lease)
     };

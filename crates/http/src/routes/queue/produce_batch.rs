@@ -9,6 +9,7 @@ use base64::engine::general_purpose::STANDARD;
 use bytes::Bytes;
 use mortarmq_node::ErrorCode;
 use mortarmq_service::{Message, Publish};
+use mortarmq_shard::settings::AGE_MAX_MS;
 use mortarmq_shard::{IdempotencyKey, Times};
 use mortarmq_types::Partition;
 use serde::{Deserialize, Deserializer, Serialize};
@@ -46,11 +47,16 @@ struct BatchMessage<'a> {
     key: Option<String>,
     /// `base64`, or absent.
     key_encoding: Option<String>,
-    #[schema(maximum = 1023)]
-    partition: Option<u16>,
+    #[serde(borrow)]
+    #[schema(value_type = Option<u16>, maximum = 1023)]
+    partition: Option<&'a RawValue>,
     idempotency_key: Option<String>,
-    delay_ms: Option<u64>,
-    ttl_ms: Option<u64>,
+    #[serde(borrow)]
+    #[schema(value_type = Option<u64>)]
+    delay_ms: Option<&'a RawValue>,
+    #[serde(borrow)]
+    #[schema(value_type = Option<u64>)]
+    ttl_ms: Option<&'a RawValue>,
     #[serde(borrow)]
     #[schema(value_type = Option<std::collections::BTreeMap<String, String>>)]
     headers: Option<Fields<'a>>,
@@ -162,20 +168,23 @@ fn parse_message(body: &Bytes, text: &RawValue, times: Times) -> Result<Message,
     let header = |(name, value): (String, &RawValue)| Ok((name.into(), string(value, "a header's value")?.into()));
     let idempotency_key =
         message.idempotency_key.as_ref().map(|key| check_idempotency_key(key.as_bytes())).transpose()?;
-    if message.partition == Some(Partition::ANY.get()) {
-        return Err(invalid("partition is out of range"));
-    }
+    let partition = number("partition", message.partition, u64::from(Partition::ANY.get() - 1))?;
+    let (delay_ms, ttl_ms) =
+        (number("delay_ms", message.delay_ms, AGE_MAX_MS)?, number("ttl_ms", message.ttl_ms, AGE_MAX_MS)?);
     Ok(Message {
         key: if is_base64("key", message.key_encoding.as_deref())? { decode("key", &key)? } else { key.into() },
         value,
         headers: message.headers.unwrap_or_default().0.into_iter().map(header).collect::<Result<_, Refusal>>()?,
-        partition: message.partition.map(Partition::new),
-        times: Times {
-            delay_ms: message.delay_ms.unwrap_or(times.delay_ms),
-            ttl_ms: message.ttl_ms.unwrap_or(times.ttl_ms),
-        },
+        partition: partition.map(|number| Partition::new(u16::try_from(number).expect("checked above"))),
+        times: Times { delay_ms: delay_ms.unwrap_or(times.delay_ms), ttl_ms: ttl_ms.unwrap_or(times.ttl_ms) },
         idempotency_key: idempotency_key.map(IdempotencyKey::of),
     })
+}
+
+/// Parses a number here rather than in serde, whose error would not name the field.
+fn number(field: &str, text: Option<&RawValue>, most: u64) -> Result<Option<u64>, Refusal> {
+    let invalid = || Refusal::parameter(format!("{field} is out of range: expected an integer from 0 to {most}"));
+    text.map(|text| text.get().parse().ok().filter(|number| *number <= most).ok_or_else(invalid)).transpose()
 }
 
 fn is_base64(field: &str, encoding: Option<&str>) -> Result<bool, Refusal> {
