@@ -56,7 +56,7 @@ const ROWS: &[Row] = &[
         stdout: "mismatch\t0000000000000001\n",
         ..refused(
             &["topics", "create", "ORDERS"],
-            &["must differ in more than case", "(TOPIC_EXISTS_MISMATCH,"],
+            &["differs only in letter case", "(TOPIC_EXISTS_MISMATCH,"],
             "another name",
         )
     },
