@@ -1,12 +1,13 @@
 //! One end of a reliable, ordered stream of items over a peer link, which may lose, repeat or reorder frames.
 //!
 //! Items are encoded into a byte stream, which is cut into numbered chunks and sent with go-back-N retransmission. Chunks keep a
-//! large reply from exceeding the link's frame limit or delaying log replication for long.
+//! large reply from exceeding the link's frame limit or delaying log replication for long. The receiver keeps chunks that arrive
+//! early: if it dropped them, each retransmission would get only a few chunks further, and a busy link would never catch up.
 //!
 //! # Invariants
 //! 1. The other end reads each item at most once, and in order.
 
-use std::collections::VecDeque;
+use std::collections::{BTreeMap, VecDeque};
 
 use bytes::{Buf as _, BufMut as _, Bytes, BytesMut};
 use serde::Serialize;
@@ -27,6 +28,8 @@ pub(super) struct Channel {
     stalled_ticks: u32,
     /// The number of chunks received.
     received: u64,
+    /// Chunks that arrived before an earlier one, by number. They are part of the sender's window.
+    early: BTreeMap<u64, Bytes>,
     /// Received bytes that do not form a complete item yet.
     partial: BytesMut,
     /// Bytes received since this end last sent an acknowledgement.
@@ -96,9 +99,12 @@ impl Channel {
         }
         self.next = self.next.max(self.acked);
         self.unacked_bytes += segment.data.len();
-        if segment.number == self.received && !segment.data.is_empty() {
+        if segment.number >= self.received && !segment.data.is_empty() {
+            self.early.insert(segment.number, segment.data.clone());
+        }
+        while let Some(chunk) = self.early.remove(&self.received) {
             self.received += 1;
-            self.partial.extend_from_slice(&segment.data);
+            self.partial.extend_from_slice(&chunk);
         }
     }
 
@@ -160,6 +166,18 @@ mod tests {
             assert!(arrived == items, "seed {seed}: {} of {} items", arrived.len(), items.len());
             assert_eq!(ends[0].backlog(), 0, "seed {seed}");
         }
+    }
+
+    #[test]
+    fn reordered_chunks_need_no_retransmission() {
+        let (mut sender, mut receiver) = (Channel::default(), Channel::default());
+        let send = |item: u32| {
+            sender.send(&item);
+            sender.poll().expect("the window has room")
+        };
+        let segments: Vec<Segment> = (0..10).map(send).collect();
+        segments.iter().rev().for_each(|segment| receiver.handle(segment));
+        assert!(std::iter::from_fn(|| receiver.next_item::<u32>()).map(Result::unwrap).eq(0..10));
     }
 
     #[test]

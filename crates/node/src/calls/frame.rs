@@ -4,7 +4,7 @@
 //!
 //! | field | bytes | meaning, or the fault it guards against |
 //! |---|---|---|
-//! | magic `MMQS`, version | 4, 2 | another protocol, another version |
+//! | magic `MMQK`, version | 4, 2 | another protocol, another version |
 //! | kind | 1 | see [`FrameKind`] |
 //! | shard | 4 | a frame for another shard |
 //! | from, to | 8, 8 | Raft ids, which differ between incarnations of a node's data |
@@ -112,7 +112,7 @@ impl CallFrame {
     }
 }
 
-const MAGIC: &[u8] = b"MMQS";
+const MAGIC: &[u8] = b"MMQK";
 const VERSION: u16 = 1;
 const HEADER_BYTES: usize = 4 + 2 + 1 + 4 + 7 * 8;
 
