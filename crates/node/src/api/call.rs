@@ -120,6 +120,12 @@ pub enum Settlement {
 }
 
 impl Call {
+    /// Whether it is on the data path, and so takes part in group commit.
+    #[must_use]
+    pub const fn needs_batch(&self) -> bool {
+        matches!(self, Self::Publish(_) | Self::Receive(_) | Self::Settle { .. })
+    }
+
     /// Its approximate memory footprint in bytes.
     #[must_use]
     pub fn held_bytes(&self) -> usize {

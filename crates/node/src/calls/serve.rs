@@ -105,11 +105,11 @@ impl Node {
         if let Some(failure) = refusal {
             return self.fail_served(slot, failure);
         }
+        if call.needs_batch() {
+            self.connections.note_call_arrived();
+        }
         match call {
-            Call::Publish(run) => {
-                self.connections.note_call_published();
-                self.admit_at(now, CALLS, slot, Request::Publish(run));
-            }
+            Call::Publish(run) => self.admit_at(now, CALLS, slot, Request::Publish(run)),
             // The caller knows the incarnation, so it was committed before this ready leader's state and has been deleted since.
             Call::Settle { group, .. } if !self.shard.state().topics.contains_key(&group.topic) => {
                 self.fail_served(slot, failure(&Refusal::UnknownTopic));

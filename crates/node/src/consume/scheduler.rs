@@ -141,8 +141,7 @@ impl Node {
             return true;
         }
         !self.dispatch().pulls.of_path(id).is_empty()
-            || (self.may_lease(id, path) > 0
-                && (self.dispatch().takes.has_queued(id) || !self.receivers(id).is_empty()))
+            || (self.may_lease(id, path) > 0 && !self.receivers(id).is_empty())
     }
 
     /// Estimates how many messages the path can lease once the open batch is applied, excluding that batch's publishes.

@@ -269,6 +269,7 @@ impl Node {
             }
             (_, Some(granted)) => {
                 takes.remove(slot);
+                self.connections.note_call_answered();
                 let is_recovered = granted.iter().any(|deliver| deliver.granted_at.commit_index < commit_index);
                 self.calls.counts.leases_recovered += u64::from(is_recovered);
                 granted.into_iter().for_each(|deliver| self.send_to(destination(slot), deliver));

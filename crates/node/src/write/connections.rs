@@ -175,7 +175,7 @@ impl Connections {
     fn file(&mut self, connection: ConnectionId, slot: u64, known: Known) {
         let is_publish = matches!(known.reply.result, Ok(Response::Published(_) | Response::PublishedBatch(_)));
         if connection == CALLS {
-            if is_publish {
+            if is_publish || matches!(known.reply.result, Ok(Response::Settled(_))) {
                 self.returns.note_call_answered();
             }
             return self.call_replies.push_back((slot, known.reply));
@@ -189,9 +189,14 @@ impl Connections {
         }
     }
 
-    /// Records that a publish arrived as a call.
-    pub(crate) const fn note_call_published(&mut self) {
-        self.returns.note_call_published();
+    /// Records that a call arrived which needs a batch.
+    pub(crate) const fn note_call_arrived(&mut self) {
+        self.returns.note_call_arrived();
+    }
+
+    /// Records that a batch leased messages to a receive, whose caller is expected back with their acks.
+    pub(crate) const fn note_call_answered(&mut self) {
+        self.returns.note_call_answered();
     }
 
     /// Takes the next response to a call.

@@ -1,4 +1,5 @@
-//! Group commit linger: delays closing a batch until recently acknowledged producers publish again.
+//! Group commit linger: delays closing a batch until recently acknowledged producers publish again, and recently answered
+//! callers make their next call.
 
 use crate::cluster::leadership::LeaderState;
 use crate::node::Node;

@@ -57,14 +57,14 @@ impl Returns {
         }
     }
 
-    /// Records an acknowledged publish call.
+    /// Records a call that a batch has answered: a publish, a settle or a receive.
     pub(crate) const fn note_call_answered(&mut self) {
         self.answered += 1;
         self.calls_away += 1;
     }
 
-    /// Records a new publish call, which counts as the return of an acknowledged one.
-    pub(crate) const fn note_call_published(&mut self) {
+    /// Records a new call of one of those kinds, which counts as the return of an answered one.
+    pub(crate) const fn note_call_arrived(&mut self) {
         if self.calls_away > 0 {
             self.calls_away -= 1;
             self.returned += 1;

@@ -66,7 +66,7 @@ pub(crate) enum Event {
 /// A summary of the queued events that can be deferred.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub(crate) struct Deferrable {
-    /// The number of events that contain a publish: one per connection read.
+    /// The number of events that a lingering batch waits for: one per connection read with a publish, and one per call.
     pub(crate) publishers: u64,
     /// The total size of all requests.
     pub(crate) bytes: usize,
@@ -92,13 +92,8 @@ impl Event {
                 bytes: requests.iter().map(Request::held_bytes).sum(),
                 has_others: !requests.iter().all(is_publish),
             }),
-            Self::Call { call, .. } if matches!(**call, Call::Publish(_) | Call::Settle { .. } | Call::Receive(_)) => {
-                let is_publish = matches!(**call, Call::Publish(_));
-                Some(Deferrable {
-                    publishers: u64::from(is_publish),
-                    bytes: call.held_bytes(),
-                    has_others: !is_publish,
-                })
+            Self::Call { call, .. } if call.needs_batch() => {
+                Some(Deferrable { publishers: 1, bytes: call.held_bytes(), has_others: false })
             }
             Self::SegmentsWritten { .. } => Some(Deferrable::default()),
             Self::Asking { .. }
