@@ -85,10 +85,18 @@ fn an_unknown_key_stops_the_start_with_the_nearest_valid_name() {
 
 #[test]
 fn what_is_not_there_yet_is_refused_by_name_when_it_is_set() {
-    for key in ["listen_http", "tls_ca"] {
-        let error = with_flags(&[(key, "[]")]).expect_err(key);
-        assert!(matches!(error, ConfigError::NotYet { .. }), "{error}");
-        assert!(error.to_string().starts_with(key), "{error}");
+    let error = with_flags(&[("tls_ca", "[]")]).expect_err("reserved");
+    assert!(matches!(error, ConfigError::NotYet { .. }) && error.to_string().starts_with("tls_ca"), "{error}");
+}
+
+#[test]
+fn the_root_password_enables_security_and_only_then_may_the_http_listener_be_public() {
+    let public = || pairs(&[("listen-http", "0.0.0.0:7191")]);
+    assert!(matches!(Config::load(None, [], public()), Err(ConfigError::NotLoopback { key: "listen_http", .. })));
+    for name in ["MORTARMQ_ADMIN_PASSWORD", "NARAD_ADMIN_PASSWORD"] {
+        let (config, origins) = Config::load(None, pairs(&[(name, "horse")]), public()).expect(name);
+        assert_eq!(config.users.iter().map(|user| &*user.name).collect::<Vec<_>>(), ["admin"]);
+        assert!(!format!("{config:?} {origins:?}").contains("horse"));
     }
 }
 

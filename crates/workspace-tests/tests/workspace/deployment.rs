@@ -51,7 +51,7 @@ fn a_setting_that_does_not_exist_is_found_wherever_it_stands() {
         ("ops/mortarmq.service", "--data-dir", "--data-folder", "data_folder"),
         (&format!("{chart}/values.yaml"), "  log_level:", "  log_lvel:", "log_lvel"),
         (&format!("{chart}/templates/configmap.yaml"), "listen_peer =", "listen_peers =", "listen_peers"),
-        (&format!("{chart}/templates/configmap.yaml"), "listen_peer =", "listen_http =", "listen_http"),
+        (&format!("{chart}/templates/configmap.yaml"), "listen_peer =", "tls_ca =", "tls_ca"),
         (&format!("{chart}/templates/statefulset.yaml"), "MORTARMQ_NODE_ID", "MORTARMQ_NODE", "node"),
     ] {
         let report = found_with(file, from, to);
@@ -65,8 +65,8 @@ fn a_setting_that_does_not_exist_is_found_wherever_it_stands() {
 
 #[test]
 fn another_port_another_rust_and_another_version_are_found() {
-    let report = found_with("Dockerfile", "7190", "7191");
-    assert!(report.contains("port 7191 is not the default port of any listener"), "{report}");
+    let report = found_with("Dockerfile", "7190", "7195");
+    assert!(report.contains("port 7195 is not the default port of any listener"), "{report}");
     assert!(report.contains("default listener port 7190 is missing"), "{report}");
     let report = found_with("Cargo.toml", "rust-version = \"1.95\"", "rust-version = \"1.96\"");
     assert_eq!(report, "Dockerfile: the image does not build with Rust 1.96, as set in Cargo.toml\n");
