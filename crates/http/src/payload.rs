@@ -9,9 +9,9 @@ use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
 use mortarmq_node::Delivery;
 use mortarmq_node::views::PeekedMessage;
+use mortarmq_service::Contents;
 use mortarmq_shard::record::Record;
 use mortarmq_types::{Position, Seq};
-use mortarmq_wire::RecordBody;
 use serde::Serialize;
 use serde_json::value::RawValue;
 use utoipa::ToSchema;
@@ -99,13 +99,10 @@ impl<'a> Message<'a> {
     /// A message that was read without a lease.
     pub(crate) fn stored(topic: &'a str, message: &'a PeekedMessage) -> Self {
         let position = Position { epoch: message.epoch.into(), commit_index: message.commit_index.into() };
-        Self::new(
-            topic,
-            (message.partition, message.sequence.into()),
-            message.published_at_ms,
-            position,
-            &message.record,
-        )
+        let headers = message.headers.iter().map(|(name, value)| (&**name, &**value)).collect();
+        let contents = Contents { key: &message.key, value: &message.value, headers };
+        let at = (message.partition, message.sequence.into());
+        Self::new(topic, at, message.published_at_ms, position, &message.record, contents)
     }
 
     /// As [`Self::stored`], with the exact bytes of the value.
@@ -116,7 +113,10 @@ impl<'a> Message<'a> {
     /// A leased message.
     pub(crate) fn delivered(topic: &'a str, delivery: &'a Delivery, lease: Lease<'a>) -> Self {
         let Delivery { partition, seq, published_at, position, ref record, .. } = *delivery;
-        Self { lease, ..Self::new(topic, (partition.get(), seq), published_at.get(), position, record) }
+        Self {
+            lease,
+            ..Self::new(topic, (partition.get(), seq), published_at.get(), position, record, Contents::of(record))
+        }
     }
 
     fn new(
@@ -124,12 +124,11 @@ impl<'a> Message<'a> {
         (partition, seq): (u16, Seq),
         stored_at_ms: u64,
         position: Position,
-        record: &'a Record,
+        record: &Record,
+        contents: Contents<'a>,
     ) -> Self {
-        let parsed = RecordBody::parse_stored(record.body(), record.has_headers);
-        let (body, _) = parsed.expect("P11: the body was valid when it was published, and its checksum matches");
-        let (key, key_encoding) = text_or_base64(body.key());
-        let (payload, payload_encoding) = payload_of(body.value());
+        let (key, key_encoding) = text_or_base64(contents.key);
+        let (payload, payload_encoding) = payload_of(contents.value);
         let header = |(name, value)| {
             let ((name, name_encoding), (value, value_encoding)) = (text_or_base64(name), text_or_base64(value));
             Header { name, name_encoding, value, value_encoding }
@@ -150,7 +149,7 @@ impl<'a> Message<'a> {
             epoch: position.epoch.get(),
             producer_id: record.producer_id.get(),
             producer_seq: record.producer_seq.get(),
-            headers: body.headers().into_iter().flatten().map(header).collect(),
+            headers: contents.headers.into_iter().map(header).collect(),
         }
     }
 }

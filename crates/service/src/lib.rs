@@ -20,6 +20,6 @@ mod users;
 pub use backend::{Backend, Responder};
 pub use limits::{Limits, Permit};
 pub use login::{Caller, Credentials};
-pub use messages::{Message, Messages, Publish, Receive};
+pub use messages::{Contents, Message, Messages, Publish, Receive};
 pub use queue::Queue;
 pub use topics::{NewTopic, TopicChange};

@@ -47,7 +47,7 @@ pub const ARROWS: &[(&str, &[&str])] = &[
     ("node", &["util", "types", "admin-api", "wire", "delivery", "shard", "replica", "storage"]),
     ("schema", &[]),
     ("service", &["types", "admin-api", "wire", "shard", "node", "schema"]),
-    ("http", &["types", "admin-api", "wire", "delivery", "shard", "node", "service"]),
+    ("http", &["types", "admin-api", "delivery", "shard", "node", "service"]),
     (
         "server",
         &[
