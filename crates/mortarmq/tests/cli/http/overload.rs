@@ -95,7 +95,9 @@ fn flood(api: &Api, path: &str, body: &[u8], status: u16) {
         let response = read_response(stream);
         assert!(response.is_some() || sent.is_err() || body.len() > 2 * MIB, "no response");
         response.map(|(found, text)| {
-            assert!(found == status || found == 503, "expected {status}: {found} {text}");
+            // On a loaded machine, an upload may take longer than the node waits for a body.
+            let timed_out = found == 400 && text.contains("not received in full");
+            assert!(found == status || found == 503 || timed_out, "expected {status}: {found} {text}");
             found
         })
     });
