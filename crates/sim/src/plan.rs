@@ -134,7 +134,8 @@ settings! {
     call_producers = 0;
     /// Additional consumers per group that use calls.
     call_consumers = 0;
-    /// Whether, with such consumers, each topic also has a queue: a last group without members, which a receive creates.
+    /// Whether, with such consumers, each topic also has a queue: a last group without members, which a receive
+    /// creates.
     queues = 0;
     /// Whether, with such consumers, the members of each topic's first group never ask for messages.
     idle_members = 0;

@@ -1,5 +1,6 @@
-//! Simulated operator: reads the balance counters, redrives or purges dead letters, seeks and purges consumer groups, deletes
-//! topics and changes settings. It runs one operation at a time, so each response can be matched to its operation.
+//! Simulated operator: reads the balance counters, redrives or purges dead letters, seeks and purges consumer groups,
+//! deletes topics and changes settings. It runs one operation at a time, so each response can be matched to its
+//! operation.
 
 mod changes;
 

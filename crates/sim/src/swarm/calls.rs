@@ -1,4 +1,5 @@
-//! Plan generation for calls and configuration changes. It uses a separate RNG stream, so the rest of a plan is unaffected.
+//! Plan generation for calls and configuration changes. It uses a separate RNG stream, so the rest of a plan is
+//! unaffected.
 
 use mortarmq_util::Rng;
 

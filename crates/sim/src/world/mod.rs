@@ -1,8 +1,8 @@
 //! The world: a single-threaded discrete-event simulation of machines, nodes, connections and clients, determined by one plan.
 //!
 //! Time is in microseconds. Nothing happens between events; work that takes time completes in a later event. `turn.rs` is the
-//! shard loop, `disk_work.rs` its I/O threads, `link.rs` the client connections, `calls/` the calls, `net.rs` the peer links,
-//! `cluster.rs` the cluster-wide checks, and `faults.rs` and `faults/` the fault injection.
+//! shard loop, `disk_work.rs` its I/O threads, `link.rs` the client connections, `calls/` the calls, `net.rs` the peer
+//! links, `cluster.rs` the cluster-wide checks, and `faults.rs` and `faults/` the fault injection.
 
 mod calls;
 mod cluster;

@@ -182,9 +182,8 @@ impl World {
                 }
                 Output::Read { ticket, job } => {
                     process.reads.insert(ticket, job);
-                    let life = self.nodes[node].life;
                     let at_us = self.now_us + self.disk_rng.delay(20, self.settings.read_us);
-                    self.at(at_us, Event::Read { node, life, ticket });
+                    self.at(at_us, Event::Read { node, life: self.nodes[node].life, ticket });
                 }
                 Output::Replies { connection, .. } | Output::PullEnded { connection, .. } => {
                     self.note_told(node, &output);

@@ -85,9 +85,14 @@ impl World {
     }
 }
 
-/// Whether a call was rejected because its node found no leader that takes calls.
+/// Whether a call was rejected because it reached no node, or no leader that takes calls.
 fn is_unavailable(failure: &Failure) -> bool {
-    let codes = [ErrorCode::ReadOnlyDegraded, ErrorCode::InSyncReplicasNotEnough, ErrorCode::UpgradeRequired];
+    let codes = [
+        ErrorCode::QuorumLost,
+        ErrorCode::ReadOnlyDegraded,
+        ErrorCode::InSyncReplicasNotEnough,
+        ErrorCode::UpgradeRequired,
+    ];
     failure.outcome == Outcome::Refused && codes.contains(&failure.code)
 }
 

@@ -1,4 +1,5 @@
-//! Checks of calls that a history cannot express: time limits, the terms of a receive, and leases that a reply leaves out.
+//! Checks of calls that a history cannot express: time limits, the terms of a receive, and leases that a reply leaves
+//! out.
 
 use mortarmq_node::{CallReply, CallResponse, Delivery, Now, Receive, TICK_MS};
 use mortarmq_shard::{Path, State};
@@ -7,8 +8,8 @@ use mortarmq_types::Seq;
 use super::Open;
 use crate::world::World;
 
-/// A committed message that a group has never offered, in a partition where nothing else is unsettled. No limit, backoff or
-/// key can hold it back.
+/// A committed message that a group has never offered, in a partition where nothing else is unsettled. No limit,
+/// backoff or key can hold it back.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) struct Available {
     partition: usize,

@@ -1,5 +1,5 @@
-//! Calls, driven as the queue service drives them: a client sends each one to any node, and may abandon it. A connection that is
-//! refused or breaks reaches the client as a failed reply.
+//! Calls, driven as the queue service drives them: a client sends each one to any node, and may abandon it. A
+//! connection that is refused or breaks reaches the client as a failed reply.
 
 mod checks;
 
