@@ -32,9 +32,12 @@ pub(super) struct Served {
     slots: BTreeMap<u64, Serving>,
     last_slot: u64,
     /// The slots of calls that can be abandoned, by [`Caller::key`].
-    abandonable: BTreeMap<(Option<(u64, u64, u64)>, u64), u64>,
+    abandonable: BTreeMap<CallerKey, u64>,
     finished: VecDeque<(u64, CallReply)>,
 }
+
+/// A [`Caller`] in a form that can be ordered.
+type CallerKey = (Option<(u64, u64, u64)>, u64);
 
 /// The sender of a call.
 #[derive(Clone, Copy, Debug)]
@@ -69,7 +72,7 @@ enum Kind {
 }
 
 impl Caller {
-    fn key(self) -> (Option<(u64, u64, u64)>, u64) {
+    fn key(self) -> CallerKey {
         (self.link.map(|(from, link)| (from, link.incarnation, link.serial)), self.id)
     }
 }

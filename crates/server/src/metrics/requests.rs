@@ -14,9 +14,12 @@ use super::series::Series;
 pub(super) struct Requests {
     /// One row per op, holding OK and then every code, in registry order.
     counts: Vec<AtomicU64>,
-    /// HTTP responses by route template, method and status.
-    http: Mutex<BTreeMap<String, BTreeMap<(&'static str, u16), u64>>>,
+    /// HTTP responses by route template.
+    http: Mutex<BTreeMap<String, Responses>>,
 }
+
+/// The number of responses by method and status.
+type Responses = BTreeMap<(&'static str, u16), u64>;
 
 /// OK and every code.
 const COLUMNS: usize = 1 + ErrorCode::ALL.len();
