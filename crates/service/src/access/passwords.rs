@@ -105,6 +105,9 @@ impl Passwords {
         let is_right = tries.wrong < WRONG_MAX && tries.right.is_some_and(|right| bool::from(right.ct_eq(&digest)));
         if is_right {
             tries.wrong = 0;
+        } else {
+            // Otherwise a client could test guesses against the cache, and hang up before each is counted.
+            tries.right = None;
         }
         Ok(is_right)
     }
@@ -119,21 +122,25 @@ impl Passwords {
         if hash.map(|hash| self.is_remembered(name, hash, password)).transpose()? == Some(true) {
             return Ok(true);
         }
+        if hash.is_some() {
+            self.count_as_wrong(name);
+        }
         let (against, guess) = (hash.unwrap_or(&self.nobody).to_owned(), password.to_vec());
         let (is_right, _turn) = off_runtime(turn, move || {
             PasswordHash::new(&against).is_ok_and(|hash| Argon2::default().verify_password(&guess, &hash).is_ok())
         })
         .await?;
-        let Some(hash) = hash else { return Ok(false) };
+        let Some(hash) = hash.filter(|_| is_right) else { return Ok(false) };
+        lock(&self.tries).insert(name.to_owned(), Tries { right: Some(digest(hash, password)), ..Tries::default() });
+        Ok(true)
+    }
+
+    /// An attempt counts as wrong until it has proved right, so that cancelling it does not evade the lockout.
+    fn count_as_wrong(&self, name: &str) {
         let mut all = lock(&self.tries);
         let tries = all.entry(name.to_owned()).or_default();
-        if is_right {
-            *tries = Tries { right: Some(digest(hash, password)), ..Tries::default() };
-        } else {
-            tries.wrong = tries.wrong.saturating_add(1);
-            tries.not_before = (tries.wrong >= WRONG_MAX).then(|| Instant::now() + ONE_TRY_IN);
-        }
-        Ok(is_right)
+        tries.wrong = tries.wrong.saturating_add(1);
+        tries.not_before = (tries.wrong >= WRONG_MAX).then(|| Instant::now() + ONE_TRY_IN);
     }
 
     /// Runs [`hash_password`] in turn with the verifications.
@@ -186,10 +193,8 @@ mod tests {
         assert_eq!(passwords.is_remembered("ada", &hash, b"horse"), Ok(false));
         assert_eq!(passwords.verify("ada", Some(&hash), b"horse").await, Ok(true));
         assert_eq!(passwords.is_remembered("ada", &hash, b"horse"), Ok(true));
-        for (name, hash, password) in
-            [("ada", &*hash, &b"staple"[..]), ("bob", &hash, b"horse"), ("ada", NOBODY, b"horse")]
-        {
-            assert_eq!(passwords.is_remembered(name, hash, password), Ok(false), "{name}");
+        for (name, hash) in [("bob", &*hash), ("ada", NOBODY)] {
+            assert_eq!(passwords.is_remembered(name, hash, b"horse"), Ok(false), "{name}");
         }
         assert_eq!(passwords.verify("eve", None, b"horse").await, Ok(false));
         assert!(is_usable(NOBODY), "an unknown user costs a real verification");
@@ -205,6 +210,24 @@ mod tests {
             assert_eq!(passwords.verify("ada", Some(&hash), password).await.unwrap_err().code, ErrorCode::RateLimited);
         }
         assert_eq!(passwords.verify("bob", Some(&hash), b"horse").await, Ok(true));
+    }
+
+    #[tokio::test]
+    async fn hanging_up_does_not_evade_the_lockout() {
+        let (passwords, hash) = (Passwords::new(None), hash_password(b"horse").unwrap());
+        assert_eq!(passwords.verify("ada", Some(&hash), b"horse").await, Ok(true));
+        for password in [b"guess", b"horse"] {
+            assert_eq!(passwords.is_remembered("ada", &hash, password), Ok(false), "the cache answers one guess");
+        }
+        for _ in 0..5 {
+            drop(passwords.take_turn().await);
+            tokio::select! {
+                biased;
+                _ = passwords.verify("ada", Some(&hash), b"guess") => {}
+                () = std::future::ready(()) => {}
+            }
+        }
+        assert_eq!(passwords.is_remembered("ada", &hash, b"horse").unwrap_err().code, ErrorCode::RateLimited);
     }
 
     #[test]
