@@ -8,7 +8,7 @@ use mortarmq_types::{NodeId, PathId, Position, TopicIncarnation};
 use crate::admin::operations::unknown_group;
 use crate::admin::queries::unknown_topic;
 use crate::api::options;
-use crate::api::refusal::failure;
+use crate::api::refusal::{failure, unknown};
 use crate::api::reply::{Failure, QueryResponse};
 use crate::api::request::AdminOperation;
 use crate::api::views::{defaults, groups, topics};
@@ -87,7 +87,9 @@ impl Node {
         let answer = match (outcome, change) {
             (Outcome::Refused(refusal), _) => Err(failure(&refusal)),
             (Outcome::TopicDeleted { topic: None }, Change::Delete { name }) => Err(unknown_topic(&name)),
-            (Outcome::TopicDeclared { topic, .. }, Change::Create) => self.topic_as_it_is(topic),
+            (Outcome::TopicDeclared { topic, .. }, Change::Create) => self
+                .topic_as_it_is(topic)
+                .map_err(|gone| unknown(gone.code, "the topic was created, and another request deleted it at once")),
             (_, Change::Delete { .. } | Change::User | Change::Create) => Ok(QueryResponse::Done),
             (_, Change::Defaults) => Ok(QueryResponse::Defaults(defaults::view(self.shard.state()))),
             (_, Change::Topic { topic }) => self.topic_as_it_is(topic),

@@ -317,7 +317,10 @@ impl Node {
 impl Run {
     /// Adds the progress so far to the error that stops this run.
     fn stopped(&self, failure: Failure) -> Failure {
+        // A refusal would promise that nothing changed, and would let the whole run be retried.
+        let has_effect = self.position.is_some() && failure.code != ErrorCode::UnknownTopic;
         Failure {
+            outcome: if has_effect { mortarmq_wire::Outcome::Unknown } else { failure.outcome },
             message: format!(
                 "{}; {} dead letters were already processed, which is not undone",
                 failure.message, self.view.done
