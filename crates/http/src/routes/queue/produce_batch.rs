@@ -24,6 +24,9 @@ use crate::parameters::{Headers, Parameters, Segments};
 use crate::refusal::Refusal;
 use crate::response::{RouteResult, json_with_status};
 
+/// Shared headers up to this size, such as a trace context, need no share of the memory budget.
+const QUICK_HEADER_BYTES: usize = 256;
+
 /// The messages to store.
 #[derive(Deserialize, ToSchema)]
 #[serde(deny_unknown_fields)]
@@ -100,7 +103,11 @@ pub(crate) async fn answer(
         return Err(Refusal::parameter(format!("a batch takes {name} in each message, not in the query")));
     }
     let (body, compression) = (body.bytes()?.clone(), Compression::of(&headers)?);
-    let (budgets, is_quick) = (&node.api.budgets, compression.is_none() && body.len() <= SMALL_BYTES);
+    // Every message gets a copy of the request's stored headers, so a small request can become a large batch.
+    let size = |(name, value): &(Bytes, Bytes)| size_of::<(Bytes, Bytes)>() + name.len() + value.len();
+    let shared_bytes: usize = stored_headers(&headers).iter().map(size).sum();
+    let is_quick = compression.is_none() && body.len() <= SMALL_BYTES && shared_bytes <= QUICK_HEADER_BYTES;
+    let budgets = &node.api.budgets;
     let (batch, _permit) = if is_quick {
         (parse_batch(&body, &headers)?, None)
     } else {
@@ -111,7 +118,8 @@ pub(crate) async fn answer(
         };
         let parsed = tokio::task::spawn_blocking(parse).await.map_err(|_| Refusal::stopping())?;
         let (batch, bytes, _slot) = parsed?;
-        (batch, Some(budgets.decoded.take(if compression.is_some() { bytes } else { 0 }).await?))
+        let growth = compression.map_or(0, |_| bytes) + shared_bytes * batch.messages.len();
+        (batch, Some(budgets.decoded.take(growth.min(BATCH_BYTES)).await?))
     };
     let (position, published) = publish(&node, &topic, batch).await?;
     let stored = published.iter().map(|at| Stored {

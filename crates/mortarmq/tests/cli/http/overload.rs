@@ -137,6 +137,14 @@ fn compression_bombs_do_not_exhaust_memory() {
 }
 
 #[test]
+fn headers_copied_into_every_message_do_not_exhaust_memory() {
+    assert_memory_stays_bounded(|api| {
+        let batch = json!({"messages": vec![json!({"payload": 1}); 1000]}).to_string();
+        flood(&api.with("mortar-header-x", &"x".repeat(16_000)), BATCH, batch.as_bytes(), 400);
+    });
+}
+
+#[test]
 fn stalled_uploads_neither_exhaust_memory_nor_block_small_requests() {
     assert_memory_stays_bounded(|api| {
         let body = vec![b' '; 15 * MIB];
