@@ -5,6 +5,7 @@ use std::sync::Arc;
 use mortarmq_admin_api::{SchemaHistory, SchemaVersion, TopicView};
 use mortarmq_node::{AdminOperation, CatalogChange, ErrorCode, Failure, Outcome, QueryResponse, Settings};
 use mortarmq_schema::{Change, Schema, compare};
+use mortarmq_shard::names::source_name;
 use mortarmq_shard::{Listing, NextSchema, Refusal};
 use mortarmq_types::Position;
 
@@ -124,8 +125,10 @@ impl Queue {
             return Err(denied());
         }
         let catalog = self.current_catalog().await?;
+        // An owner may read the topic's dead letters, but their settings are the operator's.
+        let is_owner = source_name(name).is_none() && caller.owns(&catalog, name);
         match catalog.topic(name) {
-            Some(listing) if caller.rights.is_admin() || caller.owns(&catalog, name) => Ok(Arc::clone(listing)),
+            Some(listing) if caller.rights.is_admin() || is_owner => Ok(Arc::clone(listing)),
             // A caller without any grant on the name does not learn whether the topic exists.
             None if caller.rights.may_see(name) => Err(unknown_topic(name)),
             Some(_) | None => Err(denied()),

@@ -112,6 +112,9 @@ fn each_route_requires_its_grant_or_ownership() {
     for (_, api) in users.iter().filter(|(name, _)| !["owner", "operator"].contains(name)) {
         api.topic("orders").delete().expect_refused(403, OWNER_ONLY);
     }
+    let dead_letters = root.login("owner", "owner").topic("$dlq.orders");
+    dead_letters.patch(json!({"retention_ms": 1000})).expect_refused(403, OWNER_ONLY);
+    dead_letters.delete().expect_refused(403, OWNER_ONLY);
     owned.delete().expect(204);
     // Ownership ends with the topic.
     root.login("creator", "creator").create("orders", json!({}));
