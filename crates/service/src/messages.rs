@@ -10,7 +10,7 @@ use mortarmq_node::{
 use mortarmq_shard::command::ITEMS_MAX;
 use mortarmq_shard::names::check_name;
 use mortarmq_shard::record::{NewRecord, Record};
-use mortarmq_shard::settings::AGE_MAX_MS;
+use mortarmq_shard::settings::{AGE_MAX_MS, LEASE_MIN_MS};
 use mortarmq_shard::{
     IdempotencyKey, Listing, PublishExtras, PublishRun, PublishRunBuilder, Published, SettleKind, Times,
 };
@@ -155,6 +155,13 @@ impl Queue {
         let Receive { group, max_messages, max_bytes, wait_ms, lease_ms, partition } = terms;
         caller.require(Action::Consume, topic)?;
         check_group(group)?;
+        // Such a lease could end before it is committed, so that attempts would be counted without a delivery.
+        if lease_ms.is_some_and(|lease_ms| (1..LEASE_MIN_MS).contains(&u64::from(lease_ms))) {
+            return Err(Failure::new(
+                ErrorCode::MalformedPayload,
+                format!("lease_ms must be 0 or at least {LEASE_MIN_MS}"),
+            ));
+        }
         let permit = self.consumes.admit(caller, max_messages as usize)?;
         let wait_until = self.backend.now().after_ms(wait_ms);
         let attempt = |listing: Arc<Listing>| async move {

@@ -78,7 +78,7 @@ settings! {
         "TTL of messages that set none; 0 = no TTL. It counts from the publish, also for a delayed message.";
     MaxMessageBytes = 5, "max_message_bytes", Topic, Range::Between(1, 16 * 1024 * 1024 - 1024), 1_048_576,
         "Maximum size of a message value.";
-    LeaseMs = 32, "lease_ms", Group, Range::Between(1000, LEASE_MAX_MS), 30_000,
+    LeaseMs = 32, "lease_ms", Group, Range::Between(LEASE_MIN_MS, LEASE_MAX_MS), 30_000,
         "How long a consumer has to settle or renew a delivery.";
     MaxAttempts = 33, "max_attempts", Group, Range::Between(0, 1000), 5,
         "Attempts before a message becomes a dead letter; 0 = no limit. Always 0 on a dead-letter topic.";
@@ -114,6 +114,8 @@ settings! {
 pub const AGE_MAX_MS: u64 = 3_153_600_000_000;
 /// The longest lease: 12 hours.
 pub const LEASE_MAX_MS: u64 = 43_200_000;
+/// The shortest lease, which leaves time to commit and deliver it.
+pub const LEASE_MIN_MS: u64 = 1000;
 
 /// More bytes than a disk has: 4 EiB.
 const BYTES_MAX: u64 = 1 << 62;

@@ -37,7 +37,7 @@ enum Consumed<'a> {
         ("wait" = Option<String>, Query, example = "10s", description = "How long to wait for a message."),
         ("max" = Option<u32>, Query, minimum = 1, maximum = 100, description = "Returns a batch. Needs `X-Narad-Client`."),
         ("group" = Option<String>, Query, description = "The consumer group, created on first use; `default` if absent."),
-        ("lease_ms" = Option<u32>, Query, maximum = 43_200_000, description = "Overrides the group's lease duration."),
+        ("lease_ms" = Option<u32>, Query, maximum = 43_200_000, description = "Overrides the group's: 0, or at least 1000."),
         ("partition" = Option<u16>, Query, description = "Consumes only from this partition."),
         ("offset" = Option<u64>, Query, description = "Reads this message of `partition` without leasing it."),
         ("X-Narad-Client" = Option<String>, Header, description = "Any text. It shows that no web page sent the request."),

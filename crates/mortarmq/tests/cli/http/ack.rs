@@ -95,9 +95,9 @@ fn lease_ms_sets_the_length_of_one_lease() {
     orders.fill(1);
     assert_eq!(orders.take("lease_ms=0")["attempt"], 1);
     let started = Instant::now();
-    assert_eq!(orders.take("lease_ms=500")["attempt"], 2);
+    assert_eq!(orders.take("lease_ms=1000")["attempt"], 2);
     let long = orders.take("wait=10s&lease_ms=43200000");
-    assert_elapsed_at_least(started, 500);
+    assert_elapsed_at_least(started, 1000);
     assert!(long["lease_ms"].as_u64() > Some(43_000_000), "{long}");
     let started = Instant::now();
     orders.settle(&long, "extend=true&lease_ms=200").expect(204);

@@ -125,6 +125,8 @@ fn an_invalid_consume_or_ack_changes_no_lease() {
         ("partition=0&offset=x", "offset"),
         ("lease_ms=43200001", "lease_ms"),
         ("lease_ms=-1", "lease_ms"),
+        ("lease_ms=1", "lease_ms must be 0 or at least 1000"),
+        ("lease_ms=999", "lease_ms must be 0 or at least 1000"),
         ("group=a%2Fb", "group"),
     ] {
         orders.consume(query).expect_refused(400, cause);
