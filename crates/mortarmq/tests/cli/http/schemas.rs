@@ -149,7 +149,12 @@ async fn the_wire_protocol_enforces_the_schema_and_the_producer_continues() {
         let producer = client.producer(&name, ProducerOptions::default()).await.expect("the topic exists");
         producer.publish(Message::of(b"true")).await.expect("there is no schema yet");
         topic.patch(json!({"schema": {"type": "integer"}})).expect(200);
-        let single = producer.publish(Message::of(b"true")).await.expect_err("not an integer");
+        // A follower that has not applied the change yet asks for a retry, which the option above has turned off.
+        let mut single = producer.publish(Message::of(b"true")).await.expect_err("not an integer");
+        if node == follower && single.code().is_some_and(|code| code.name() == "BACKPRESSURE") {
+            cluster.apis[follower].topic(&name).produce("", "true").expect_refused(400, "schema");
+            single = producer.publish(Message::of(b"true")).await.expect_err("not an integer");
+        }
         producer.publish(Message::of(b"1")).await.expect("an integer");
         let batch = producer.publish_batch(&[Message::of(b"2"), Message::of(b"x")]).await.expect_err("not JSON");
         for error in [single, batch] {
