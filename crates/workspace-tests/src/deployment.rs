@@ -24,8 +24,10 @@ const FILES: &[(&str, bool)] = &[
 const CONFIGURATION: &str = "docs/reference/configuration.md";
 const SETTINGS: &str = "docs/reference/settings.md";
 const CHART: &str = "ops/helm/mortarmq/Chart.yaml";
-/// Names that are not settings: other `serve` flags, and environment variables that client commands read.
-const OF_COMMANDS: &[&str] = &["config", "dev", "server", "admin", "token", "tls_ca", "context"];
+/// The flags of `serve` that are not settings.
+const OTHER_FLAGS: &[&str] = &["config", "dev"];
+/// The environment variables that client commands read, without their prefix.
+const CLIENT_VARIABLES: &[&str] = &["SERVER", "ADMIN", "TOKEN", "TLS_CA", "CONTEXT"];
 
 /// Checks all files.
 ///
@@ -40,7 +42,7 @@ pub fn check(workspace: &Workspace) -> io::Result<Vec<Finding>> {
     for (file, names_ports) in FILES {
         let text = workspace.read(file)?;
         for (line, name) in named(file, &text) {
-            if !known.contains(&name) && !OF_COMMANDS.contains(&name.as_str()) {
+            if !known.contains(&name) && !OTHER_FLAGS.contains(&name.as_str()) {
                 findings.push(Finding::at(file, line, format!("unknown setting {name}: see {CONFIGURATION}")));
             }
         }
@@ -101,7 +103,7 @@ fn named(file: &str, text: &str) -> Vec<(usize, String)> {
         for (at, prefix) in line.match_indices("MORTARMQ_") {
             let name = word(&line[at + prefix.len()..]);
             // `MORTARMQ_` alone stands for all of them.
-            if !name.is_empty() {
+            if !name.is_empty() && !CLIENT_VARIABLES.contains(&name) {
                 add(name);
             }
         }
