@@ -152,12 +152,10 @@ impl<'a> Admission<'a> {
     }
 
     fn check_target(&self, record: &PublishRecord) -> Result<(), Refusal> {
-        let partitions = u16::try_from(self.topic.partitions.len()).expect("at most 1024 partitions");
         // The command's partition names the producer stream, so it must exist even if the record has its own.
-        for requested in [self.requested, record.partition.unwrap_or(Partition::ANY)] {
-            if requested != Partition::ANY && requested.get() >= partitions {
-                return Err(Refusal::UnknownPartition { requested, partitions });
-            }
+        self.check_partition(self.requested)?;
+        if let Some(own) = record.partition {
+            self.check_partition(own)?;
         }
         if record.schema_version != self.topic.schema_version {
             return Err(Refusal::SchemaVersion { found: record.schema_version, current: self.topic.schema_version });
@@ -167,6 +165,14 @@ impl<'a> Admission<'a> {
             return Err(Refusal::TooLarge { found: record.value_bytes, limit });
         }
         Ok(())
+    }
+
+    fn check_partition(&self, requested: Partition) -> Result<(), Refusal> {
+        if requested == Partition::ANY || usize::from(requested.get()) < self.topic.partitions.len() {
+            return Ok(());
+        }
+        let partitions = u16::try_from(self.topic.partitions.len()).expect("at most 1024 partitions");
+        Err(Refusal::UnknownPartition { requested, partitions })
     }
 
     /// The producer stream of a sequence number; `None` if the publish is not idempotent.
