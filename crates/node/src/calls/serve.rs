@@ -254,6 +254,11 @@ pub(crate) const fn destination(slot: u64) -> Destination {
     (ConnectionId::new(FIRST_ID + slot), 0)
 }
 
+/// Whether the messages for this destination answer a call.
+pub(crate) fn is_call((connection, _): Destination) -> bool {
+    slot_of(connection.get()).is_some()
+}
+
 /// The slot that a query id or a destination's connection id stands for, if any.
 fn slot_of(id: u64) -> Option<u64> {
     id.checked_sub(FIRST_ID).filter(|slot| *slot < FIRST_ID)

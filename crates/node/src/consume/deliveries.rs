@@ -4,13 +4,14 @@ use mortarmq_delivery::{Leased, PathPartition};
 use mortarmq_shard::record::open_record;
 use mortarmq_shard::{DeliverEffect, Gone, Grant, Path};
 use mortarmq_storage::DamagedRange;
-use mortarmq_types::{ConnectionId, Epoch, Mutant, Partition, PathId, Seq, TopicIncarnation};
+use mortarmq_types::{ConnectionId, Epoch, MonotonicTime, Mutant, Partition, PathId, Seq, TopicIncarnation};
 use std::collections::VecDeque;
 
 use crate::api::config::Now;
 use crate::api::output::{Delivery, Output, ReadJob, ReadResult};
 use crate::api::reply::Failure;
 use crate::api::request::Unsent;
+use crate::calls::serve::is_call;
 use crate::cluster::repair::Held;
 use crate::consume::sends::{Batch, Destination, Missing, Pending, RecordLocation, Slot, Unread};
 use crate::consume::sessions::SessionKey;
@@ -276,7 +277,8 @@ impl Node {
                     }
                     let path = self.shard.state().paths.get(&batch.path);
                     if batch.has_waited && !Mutant::EndedLeaseSent.is_on() {
-                        drop_ended(batch, path);
+                        let applied_at = self.clock.monotonic(self.shard.state().time);
+                        drop_ended(batch, path, is_call(destination).then_some(applied_at));
                     }
                     let (messages, unsent) = ready(batch, path);
                     held_back.push((batch.path, unsent));
@@ -419,13 +421,17 @@ fn reads_ahead(batch: &Batch, first: Seq, path: Option<&Path>, bytes: u64, reads
 
 /// Drops messages whose leases ended while they were queued; they are redelivered under new leases. The leases of
 /// messages queued after a held one end together with it (P8).
-fn drop_ended(batch: &mut Batch, path: Option<&Path>) {
+///
+/// A call keeps the leases that expired by `keeps_until`. Its node then sees that the reply is late and receives again,
+/// whereas an empty reply would end the wait early.
+fn drop_ended(batch: &mut Batch, path: Option<&Path>, keeps_until: Option<MonotonicTime>) {
     let partition = path.and_then(|path| path.partitions.get(batch.partition.index()));
     let is_live = |delivery: &Delivery| {
         let entry = partition.and_then(|partition| partition.lease_of(delivery.seq));
         entry.and_then(|entry| entry.lease()).is_some_and(|lease| lease.delivery_id == delivery.delivery_id)
     };
-    batch.messages.retain(|slot| !matches!(slot, Slot::Ready(delivery) if !is_live(delivery)));
+    let is_kept = |delivery: &Delivery| is_live(delivery) || Some(delivery.lease_until) <= keeps_until;
+    batch.messages.retain(|slot| !matches!(slot, Slot::Ready(delivery) if !is_kept(delivery)));
 }
 
 /// Splits a batch into messages to send and leases to release. Later messages of the same key must not overtake one

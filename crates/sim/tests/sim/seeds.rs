@@ -38,6 +38,11 @@ fn what_the_world_once_took_for_a_broken_promise_is_none() {
 }
 
 #[test]
+fn a_receive_whose_lease_expires_during_a_read_does_not_end_its_wait_early() {
+    assert_eq!(play(&draw(900_003), Keep::default()).failure, None);
+}
+
+#[test]
 fn one_seed_always_does_the_same() {
     for seed in [2, 3] {
         let [one, other] = [(); 2].map(|()| play(&draw(seed), Keep::default()));
