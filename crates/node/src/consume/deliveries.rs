@@ -256,12 +256,9 @@ impl Node {
                 None => break,
                 Some(Pending::Messages(batch)) if batch.read.is_some() => break,
                 Some(Pending::Messages(batch)) => {
-                    held.push((
-                        batch.path,
-                        fill(batch, &mut self.reads, is_shared(self.shard.state().paths.get(&batch.path))),
-                    ));
+                    let path = self.shard.state().paths.get(&batch.path);
+                    held.push((batch.path, fill(batch, &mut self.reads, is_shared(path))));
                     if let Some(Missing { first, to }) = batch.missing() {
-                        let path = self.shard.state().paths.get(&batch.path);
                         let bytes = self.config.read_ahead_bytes;
                         let reads_ahead = !first.is_letter && reads_ahead(batch, first.seq, path, bytes, &self.reads);
                         let partition = batch.partition;
@@ -275,7 +272,6 @@ impl Node {
                         read = Some(ReadJob::Records { topic, partition, from: first.seq, to, max_bytes });
                         break;
                     }
-                    let path = self.shard.state().paths.get(&batch.path);
                     if batch.has_waited && !Mutant::EndedLeaseSent.is_on() {
                         let applied_at = self.clock.monotonic(self.shard.state().time);
                         drop_ended(batch, path, is_call(destination).then_some(applied_at));
