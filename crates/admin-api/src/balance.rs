@@ -1,7 +1,9 @@
-//! `GET /v1/balance`: the counters of every consumer group, which balance in every response (P9).
+//! `GET /v1/balance`: the counters of every consumer group and link, which balance in every response (P9).
 
 use serde::{Deserialize, Serialize};
 use utoipa::ToSchema;
+
+use crate::links::LinkBalance;
 
 /// The counters of the requested groups at one commit index.
 #[derive(Clone, Debug, PartialEq, Eq, Deserialize, Serialize, ToSchema)]
@@ -12,6 +14,9 @@ pub struct BalanceView {
     pub epoch: u64,
     /// One row per consumer group.
     pub paths: Vec<PathBalance>,
+    /// One row per link.
+    #[serde(default)]
+    pub links: Vec<LinkBalance>,
     /// Topics that no group reads.
     #[serde(default)]
     pub without_group: Vec<TopicWithoutGroup>,
@@ -49,10 +54,14 @@ impl PathBalance {
     /// `produced` minus the other four counters; 0 if they balance.
     #[must_use]
     pub fn difference(&self) -> i64 {
-        let others: i128 = [self.delivered, self.dropped, self.dlq, self.depth].into_iter().map(i128::from).sum();
-        // Real counters are never this far apart, and a broken response must not look balanced.
-        i64::try_from(i128::from(self.produced) - others).unwrap_or(i64::MAX)
+        difference(self.produced, &[self.delivered, self.dropped, self.dlq, self.depth])
     }
+}
+
+pub(crate) fn difference(total: u64, parts: &[u64]) -> i64 {
+    let parts: i128 = parts.iter().copied().map(i128::from).sum();
+    // Real counters are never this far apart, and a broken response must not look balanced.
+    i64::try_from(i128::from(total) - parts).unwrap_or(i64::MAX)
 }
 
 /// A topic that no group reads yet.

@@ -9,6 +9,7 @@ mod broker;
 mod cluster;
 mod envelope;
 mod groups;
+mod links;
 mod messages;
 mod schemas;
 mod stats;
@@ -23,6 +24,7 @@ pub use cluster::{
 };
 pub use envelope::{Committed, ErrorBody, Staleness};
 pub use groups::{Dropped, GroupView, GroupsView, MemberView, Moved, PurgeRequest, SeekRequest};
+pub use links::{ChildView, ChildrenView, LinkBalance, link_name};
 pub use messages::{
     DeadLetter, DeadLetterAction, DeadLetterCounts, DeadLetterInfo, DeadLetterPage, DeadLetterRequest, Message,
     MessagePage, Origin,
@@ -30,5 +32,5 @@ pub use messages::{
 pub use schemas::{JsonText, SchemaHistory, SchemaVersion};
 pub use stats::{GroupPartitionStats, GroupStats, PartitionStats, StatsView, TopicStats};
 pub use topics::{DefaultsView, TopicPage, TopicPartitionView, TopicSummary, TopicView};
-pub use trace::{TraceEvent, TraceStanding, TraceView};
+pub use trace::{MessageLocation, TraceEvent, TraceStanding, TraceView};
 pub use users::{Action, Grant, GrantsRequest, PasswordRequest, UserRequest, UserView};

@@ -5,6 +5,8 @@ use std::collections::BTreeMap;
 use serde::{Deserialize, Serialize};
 use utoipa::ToSchema;
 
+use crate::links::LinkBalance;
+
 /// The counters of the requested topics.
 #[derive(Clone, Debug, PartialEq, Eq, Deserialize, Serialize, ToSchema)]
 pub struct StatsView {
@@ -24,6 +26,9 @@ pub struct StatsView {
     pub groups_expired: u64,
     /// One row per topic.
     pub topics: Vec<TopicStats>,
+    /// One row per link.
+    #[serde(default)]
+    pub links: Vec<LinkBalance>,
 }
 
 /// The counters of one topic.

@@ -45,9 +45,24 @@ pub struct TopicSummary {
     /// The user or token that created it over HTTP.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub owner: Option<String>,
-    /// `standalone`.
+    /// `standalone`, `parent` or `child`.
     #[serde(default)]
     pub role: String,
+    /// The names of its children, in attach order.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub children: Vec<String>,
+    /// The name of its parent.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub parent: Option<String>,
+    /// The id of the link from its parent, as 16 hex digits. Every attach has a new one.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub attach_epoch: Option<String>,
+    /// The delay of that link, if it has one.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub fanout_delay_ms: Option<u64>,
+    /// For each partition of its parent, the offset of the first message that the link copies.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub attach_offsets: Vec<u64>,
 }
 
 /// One topic.

@@ -8,7 +8,7 @@ use utoipa::ToSchema;
 pub struct TraceView {
     /// One row per event.
     pub events: Vec<TraceEvent>,
-    /// Its current state in each group.
+    /// Its current state in each group, and in each link to a child.
     #[serde(default)]
     pub standing: Vec<TraceStanding>,
 }
@@ -20,9 +20,9 @@ pub struct TraceEvent {
     pub time_ms: u64,
     /// The command that caused the event.
     pub commit_index: u64,
-    /// `topic/group`, or `-` for an event of the topic itself.
+    /// `topic/group`, `parent->child` for a link, or `-` for an event of the topic itself.
     pub path: String,
-    /// `stored`, `leased`, `extended`, `lease_ended`, `acked`, `dead`, `dropped`, `redriven` or `replayed`.
+    /// `stored`, `leased`, `extended`, `lease_ended`, `acked`, `dead`, `dropped`, `redriven`, `replayed` or `copied`.
     pub stage: String,
     /// The delivery, if the event has one.
     pub delivery_id: Option<u64>,
@@ -35,14 +35,29 @@ pub struct TraceEvent {
     /// The producer, the preceding delivery, the error text of a nack, or the position of a dead letter or redriven message.
     #[serde(default)]
     pub detail: String,
+    /// For `copied`: the copy in the child, or the original in the parent. Absent if that topic has been deleted.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub counterpart: Option<MessageLocation>,
 }
 
-/// The state of a message in one group.
+/// The location of a message.
+#[derive(Clone, Debug, PartialEq, Eq, Deserialize, Serialize, ToSchema)]
+pub struct MessageLocation {
+    /// The topic's name.
+    pub topic: String,
+    /// The partition.
+    pub partition: u16,
+    /// The sequence.
+    pub sequence: u64,
+}
+
+/// The state of a message in one group or link.
 #[derive(Clone, Debug, PartialEq, Eq, Deserialize, Serialize, ToSchema)]
 pub struct TraceStanding {
-    /// `topic/group`.
+    /// `topic/group`, or `parent->child`.
     pub path: String,
     /// `pending`, `leased`, `scheduled` (delayed or backing off), `unreadable` (corrupt record), `acked`, `dead`, `dropped`,
     /// `not_owed` (before the group's start) or `gone` (past retention, and the ledger no longer shows how it was settled).
+    /// In a link: `pending`, `scheduled` (waiting for the delay), `copied` or `not_owed`.
     pub standing: String,
 }

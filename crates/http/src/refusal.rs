@@ -156,7 +156,9 @@ fn status_of_code(code: ErrorCode) -> StatusCode {
         | ErrorCode::MessageExceedsCredit => StatusCode::BAD_REQUEST,
         ErrorCode::NotAuthenticated | ErrorCode::AuthFailed | ErrorCode::AuthTimeout => StatusCode::UNAUTHORIZED,
         ErrorCode::Forbidden => StatusCode::FORBIDDEN,
-        ErrorCode::UnknownTopic | ErrorCode::UnknownGroup | ErrorCode::UnknownUser => StatusCode::NOT_FOUND,
+        ErrorCode::UnknownTopic | ErrorCode::UnknownGroup | ErrorCode::UnknownUser | ErrorCode::UnknownLink => {
+            StatusCode::NOT_FOUND
+        }
         ErrorCode::SeqGap
         | ErrorCode::SeqExpired
         | ErrorCode::StaleGeneration
@@ -168,6 +170,7 @@ fn status_of_code(code: ErrorCode) -> StatusCode {
         | ErrorCode::GroupExistsMismatch
         | ErrorCode::SchemaConflict
         | ErrorCode::UserExists
+        | ErrorCode::LinkConflict
         | ErrorCode::MutationFenced => StatusCode::CONFLICT,
         ErrorCode::StaleOwner
         | ErrorCode::UnknownDelivery

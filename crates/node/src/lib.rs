@@ -9,7 +9,8 @@
 //! - `consume`: consumer sessions and their resumption, pulls, lease scheduling, and sending messages.
 //! - `calls`: routing and retries of [`Call`]s, the requests that belong to no connection.
 //! - `read`: caches of records and index entries, read-ahead, and unreadable records.
-//! - `dead_letters`: copying messages into the dead-letter topic, reading them, and redrives.
+//! - `dead_letters`: building and reading dead letters, and redrives.
+//! - `links`: copying a parent's messages into its children.
 //! - `admin`: queries and operations of the admin API.
 //! - `cluster`: leadership, peer messages, forwarding to the leader, catch-up, repair, rebuilding from peers, readmission.
 //! - `tasks`: background tasks such as checkpoints, retention, and handling low disk space.
@@ -23,6 +24,7 @@ mod consume;
 mod dead_letters;
 pub mod drive;
 mod inspect;
+mod links;
 mod node;
 mod read;
 mod recovery;
@@ -45,7 +47,6 @@ pub use cluster::forward::codec::ForwardBytesError;
 pub use cluster::forward::message::{ForwardBody, ForwardMessage, StreamId};
 pub use cluster::peer_frame::{PeerFrame, PeerFrameError};
 pub use cluster::peers::{PeerState, PeerView};
-pub use dead_letters::copies::{Copied, CopyWork};
 pub use inspect::Gauges;
 pub use mortarmq_replica::{CatchUpBody, CatchUpMessage, PeerMessage, TransferError};
 pub use mortarmq_shard::{DefaultKey, Defaults, SeekTarget};
@@ -53,4 +54,5 @@ pub use mortarmq_wire::{ErrorCode, Outcome};
 pub use node::{Node, TICK_MS};
 pub use recovery::{NodeError, NodeRecovery};
 pub use tasks::disk_space::DiskState;
+pub use write::copies::{Copied, CopyWork};
 pub use write::fold::{Single, fold};

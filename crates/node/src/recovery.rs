@@ -11,6 +11,7 @@ use mortarmq_types::{ClusterTime, Epoch, MonotonicTime, Mutant, ShardId, WallTim
 
 use crate::api::config::{NodeConfig, Now, PeersError};
 use crate::api::output::SegmentWork;
+use crate::links::records;
 use crate::node::Node;
 use crate::read::recent::Recent;
 use crate::tasks::apply_version::check_supported;
@@ -246,7 +247,7 @@ impl NodeRecovery {
             match effect {
                 Effect::Append(append) => {
                     let wall = applied.stamp.wall;
-                    work.push(commit::append_work(&append, epoch, wall));
+                    work.push(SegmentWork::Append(commit::segment_record(&append, epoch, wall)));
                     self.unwritten.bytes += append.record.len() as u64;
                     self.unwritten.recent.keep(append, epoch, wall, RECOVERY_TICKET);
                 }
@@ -254,6 +255,16 @@ impl NodeRecovery {
                     self.unwritten.bytes += u64::from(copy.payload_bytes);
                     self.unwritten.recent.note_copy(copy.to.topic, copy.to.partition, RECOVERY_TICKET);
                     work.push(commit::copy_work(*copy, epoch, applied.stamp.wall));
+                }
+                Effect::Feed(feed) => {
+                    let cache = (&mut self.unwritten.recent, RECOVERY_TICKET);
+                    let copied = records::add_work(&feed, (epoch, applied.stamp.wall), cache, work);
+                    self.unwritten.bytes += copied;
+                    self.checkpoints.note_copied(copied);
+                }
+                Effect::Link(link) => {
+                    work.push(commit::link_work(&link));
+                    self.unwritten.bytes += LEDGER_EVENT_BYTES;
                 }
                 Effect::Ledger(ledger) => {
                     work.push(commit::ledger_work(&ledger));

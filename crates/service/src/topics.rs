@@ -52,7 +52,7 @@ impl Queue {
             self.schemas.run(move || Schema::compile(&document).map(drop).map_err(refused)).await?;
         }
         let owner = caller.rights.name().map(str::to_owned);
-        let create = CatalogChange::CreateTopic { name, settings, queue, owner, schema };
+        let create = CatalogChange::CreateTopic { name, settings, queue, owner, schema, link: None };
         described(self.run_operation(AdminOperation::Catalog(create)).await?)
     }
 

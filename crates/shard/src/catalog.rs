@@ -91,12 +91,19 @@ impl Catalog {
         let limits = [
             (listing.schemas.len() + 1, SCHEMA_VERSIONS_MAX, "schema versions per topic"),
             (listing.schema_bytes() + document.len(), TOPIC_SCHEMA_BYTES_MAX, "bytes of schemas per topic"),
-            (self.schema_bytes + document.len(), SCHEMA_BYTES_MAX, "bytes of schemas in the cluster"),
         ];
         match limits.into_iter().find(|(needed, limit, _)| needed > limit) {
             Some((_, limit, what)) => Err(Refusal::SchemaQuota { what, limit }),
-            None => Ok(()),
+            None => self.check_total_schema_room(document.len()),
         }
+    }
+
+    /// Checks that the cluster can take this many more bytes of schemas. A child's count in addition to its parent's.
+    pub(crate) fn check_total_schema_room(&self, bytes: usize) -> Result<(), Refusal> {
+        if self.schema_bytes + bytes <= SCHEMA_BYTES_MAX {
+            return Ok(());
+        }
+        Err(Refusal::SchemaQuota { what: "bytes of schemas in the cluster", limit: SCHEMA_BYTES_MAX })
     }
 
     /// Stores a user, or removes it if `user` is `None`.
@@ -122,7 +129,7 @@ impl Listing {
         u32::try_from(self.schemas.len()).expect("at most SCHEMA_VERSIONS_MAX")
     }
 
-    fn schema_bytes(&self) -> usize {
+    pub(crate) fn schema_bytes(&self) -> usize {
         self.schemas.iter().map(|schema| schema.len()).sum()
     }
 }

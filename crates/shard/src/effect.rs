@@ -3,8 +3,9 @@
 use crate::command::Grant;
 use crate::dead_letter::Envelope;
 use crate::ledger::LedgerEvent;
+use crate::link_event::LinkEvent;
 use bytes::Bytes;
-use mortarmq_delivery::Leased;
+use mortarmq_delivery::{Leased, MessageMeta};
 use mortarmq_types::{CommitIndex, KeyHash, MemberId, Partition, PathId, Position, Seq, TopicIncarnation};
 
 /// An action for the driver to perform.
@@ -14,10 +15,14 @@ pub enum Effect {
     Append(AppendEffect),
     /// Append a copy of a message with the broker's dead-letter headers.
     Copy(Box<CopyEffect>),
+    /// Append unchanged copies of a parent's messages to its child.
+    Feed(Box<FeedEffect>),
     /// Send leased messages to their member.
     Deliver(DeliverEffect),
     /// Append to the history of deliveries.
     Ledger(LedgerEffect),
+    /// Append the event of a link to the same history.
+    Link(Box<LinkEffect>),
     /// From now on, start new segment and ledger files at this size, in bytes.
     SegmentBytes(u64),
     /// Delete the files of a partition that hold only messages below a sequence.
@@ -31,7 +36,7 @@ pub enum Effect {
     },
     /// Remove the files of a topic.
     TopicDeleted(TopicIncarnation),
-    /// A group was deleted. Groups that are deleted with their topic are reported in `Applied::gone` instead.
+    /// A group was deleted, or a link ended. Groups that are deleted with their topic are reported in `Applied::gone` instead.
     PathDeleted(PathId),
     /// A member's session ended.
     MemberEnded {
@@ -109,6 +114,30 @@ pub struct CopyEffect {
     pub unwraps: bool,
 }
 
+/// Appends copies of consecutive messages of one partition. As for [`CopyEffect`], the sources always exist.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct FeedEffect {
+    /// The first message to copy.
+    pub from: MessageLocation,
+    /// The topic that receives the copies.
+    pub child: TopicIncarnation,
+    /// The `Feed` command.
+    pub commit_index: CommitIndex,
+    /// One copy for each message from `from` on.
+    pub copies: Vec<PlacedCopy>,
+}
+
+/// The location of a copy in the child.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct PlacedCopy {
+    /// The partition.
+    pub partition: Partition,
+    /// The sequence.
+    pub seq: Seq,
+    /// The index entry, which is that of the original.
+    pub fact: MessageMeta,
+}
+
 /// Leased messages of one partition.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct DeliverEffect {
@@ -139,4 +168,15 @@ pub struct LedgerEffect {
     pub partition: Partition,
     /// The event.
     pub event: LedgerEvent,
+}
+
+/// A link's event for the ledger of one partition.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct LinkEffect {
+    /// The topic.
+    pub topic: TopicIncarnation,
+    /// The partition.
+    pub partition: Partition,
+    /// The event.
+    pub event: LinkEvent,
 }

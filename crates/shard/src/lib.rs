@@ -5,7 +5,7 @@
 //!
 //! Reading order: [`command`] (inputs), [`state`] (data and invariants), [`mod@apply`] (one file per command), [`outcome`] and
 //! [`effect`] (outputs), [`dead_letter`] (dead-letter headers), `snapshot` (checkpoint format), [`record`] (message format),
-//! [`ledger`] (delivery history for traces), [`catalog`] (owners, schemas and users).
+//! [`ledger`] and [`link_event`] (history for traces), [`catalog`] (owners, schemas and users).
 
 pub mod apply;
 pub mod catalog;
@@ -15,6 +15,7 @@ pub mod defaults;
 pub mod effect;
 pub mod idempotency;
 pub mod ledger;
+pub mod link_event;
 pub mod names;
 pub mod outcome;
 pub mod producer;
@@ -30,17 +31,21 @@ pub use apply::{Applied, Shard};
 pub use catalog::{Catalog, Listing, StoredUser};
 pub use command::{
     BatchBuilder, BatchTime, ChangeGroup, ChangeQueue, ChangeTopic, ChangeUser, Command, CommandError, CreateGroup,
-    CreateQueue, DeadLetter, DropDead, Grant, IndexRange, JoinGroup, NextSchema, PublishExtras, PublishRun,
-    PublishRunBuilder, Redrive, SeekTarget, SettleItem, SettleKind, StartPolicy, Take, Times, Trim, UserChange,
+    CreateQueue, DeadLetter, DropDead, Feed, Grant, IndexRange, JoinGroup, NewLink, NextSchema, PublishExtras,
+    PublishRun, PublishRunBuilder, Redrive, SeekTarget, SettleItem, SettleKind, StartPolicy, Take, Times, Trim,
+    UserChange,
 };
 pub use dead_letter::Envelope;
 pub use defaults::{APPLY_VERSION_MAX, DefaultKey, Defaults, DefaultsPatch};
-pub use effect::{AppendEffect, CopyEffect, DeliverEffect, Effect, LedgerEffect, MessageLocation};
+pub use effect::{
+    AppendEffect, CopyEffect, DeliverEffect, Effect, FeedEffect, LedgerEffect, LinkEffect, MessageLocation, PlacedCopy,
+};
 pub use idempotency::IdempotencyKey;
-pub use outcome::{DeadLetterCode, Outcome, Published, Refusal, SettleCode};
+pub use outcome::{DeadLetterCode, LinkError, Outcome, Published, Refusal, SettleCode};
 pub use retention::Retention;
 pub use schedule::Schedule;
 pub use settings::{GroupSettings, Setting, SettingError, SettingsPatch, TopicSettings};
 pub use snapshot::{SnapshotError, StateSnapshot};
+pub use state::links::Link;
 pub use state::paths::Gone;
 pub use state::{Path, State, Topic};

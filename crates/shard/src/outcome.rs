@@ -1,6 +1,7 @@
 //! Results of apply: one [`Outcome`] per command. Rejections are plain data; the protocol layer adds their text and error code.
 
 use crate::names::NameError;
+use crate::state::links::{CHILDREN_MAX, LINK_DELAY_MAX_MS, RETENTION_MARGIN_MS};
 use mortarmq_types::{MemberId, Partition, PathId, ProducerSeq, Seq, TopicIncarnation};
 
 /// The result of one command.
@@ -47,11 +48,18 @@ pub enum Outcome {
         /// The size of the next message, if nothing was leased because it exceeds the requested byte limit.
         too_large: Option<u32>,
     },
+    /// A link copied messages.
+    Fed {
+        /// The number of messages.
+        copied: u32,
+        /// Whether it stopped at a delayed message that the child cannot schedule yet.
+        is_blocked: bool,
+    },
     /// Deliveries were settled: one code for each.
     Settled(Vec<SettleCode>),
     /// An operator redrove or dropped dead letters: one code for each.
     Letters(Vec<DeadLetterCode>),
-    /// An operator purged, repositioned or deleted a group.
+    /// An operator purged, repositioned or deleted a group, or detached a child.
     Moved {
         /// The number of messages enqueued again.
         replayed: u64,
@@ -60,7 +68,7 @@ pub enum Outcome {
         /// Whether the operation continues in later batches and will affect more messages than these.
         is_partial: bool,
     },
-    /// Settings were changed.
+    /// Settings were changed, or a child was attached.
     Changed,
     /// The command changed nothing.
     Refused(Refusal),
@@ -139,6 +147,12 @@ pub enum Refusal {
     /// The group does not exist.
     #[error("the group does not exist")]
     UnknownGroup,
+    /// The topics are not linked.
+    #[error("the topic is not a child of this parent")]
+    UnknownLink,
+    /// The command breaks a rule of links.
+    #[error(transparent)]
+    Link(#[from] LinkError),
     /// An earlier purge, seek or change of order is still in progress for the group.
     #[error("a purge, seek or change of order is still in progress for this group; nothing was changed")]
     MoveUnderWay,
@@ -308,4 +322,53 @@ pub enum Refusal {
         /// The limit.
         limit: usize,
     },
+}
+
+/// The rule of links that a command breaks.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
+pub enum LinkError {
+    /// Parent and child are one topic.
+    #[error("a topic cannot be its own child")]
+    SameTopic,
+    /// The delay is out of range.
+    #[error("the delay must be at most {LINK_DELAY_MAX_MS} ms (one year), found {delay_ms}")]
+    DelayTooLong {
+        /// The requested delay.
+        delay_ms: u64,
+    },
+    /// One of the topics holds dead letters.
+    #[error("a dead-letter topic can be neither a parent nor a child")]
+    DeadLetterTopic,
+    /// The parent has a parent.
+    #[error("the parent is itself a child, and a child cannot have children")]
+    ParentIsChild,
+    /// The child has children.
+    #[error("the child has children of its own, and a parent cannot be a child")]
+    ChildIsParent,
+    /// The child is already attached.
+    #[error("the child already has a parent: detach it first")]
+    HasParent,
+    /// The parent cannot take another child.
+    #[error("the parent has reached its limit of {CHILDREN_MAX} children")]
+    TooManyChildren,
+    /// The child has schemas, and they are not its parent's.
+    #[error("the child's schema history differs from the parent's: it must be the same, or empty")]
+    SchemasDiffer,
+    /// A schema change names a child.
+    #[error("a child's schema follows its parent: change the parent's schema, or detach the child")]
+    SchemaOfChild,
+    /// The parent's retention would not outlast a delay.
+    #[error(
+        "the parent's retention_ms of {retention_ms} is too short for a child with a delay of {delay_ms} ms: it must be \
+         at least {}, or 0", delay_ms + RETENTION_MARGIN_MS
+    )]
+    RetentionTooShort {
+        /// The parent's retention.
+        retention_ms: u64,
+        /// The link's delay.
+        delay_ms: u64,
+    },
+    /// A publish names a delay child.
+    #[error("direct produce to a delayed child topic is not allowed")]
+    PublishToDelayChild,
 }

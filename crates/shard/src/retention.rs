@@ -2,7 +2,7 @@
 //!
 //! A topic keeps each message for `retention_ms`, and the newest `retention_bytes` of each partition. A `Trim` removes messages
 //! beyond either limit, settled or not. With `keep_settled: false`, it also removes messages that every path has settled. A
-//! dead-letter topic uses the retention of its source.
+//! dead-letter topic uses the retention of its source. No limit removes a message that a link has not copied.
 //!
 //! Apply evaluates these rules itself when the command is applied: a `Trim` gives only an upper bound.
 //!
@@ -152,7 +152,8 @@ impl State {
         let state = found.partitions.get(number)?;
         let beyond = retention.beyond_limits(state, now);
         let settled = (!retention.keep_settled).then(|| self.settled_target(found, number, now)).flatten();
-        beyond.max(settled).filter(|below| *below > state.kept.first_seq)
+        let uncopied = self.links_from(found).map(|link| link.partitions[number].position);
+        beyond.max(settled).map(|below| uncopied.fold(below, Seq::min)).filter(|below| *below > state.kept.first_seq)
     }
 
     /// The target of a `Trim` of a partition at `now`; `None` if it would change nothing. A group's purge or seek must

@@ -14,17 +14,17 @@
 //! |---|---|---|---|
 //! | magic | 4 | `MMQI` | another file mistaken for a snapshot |
 //! | version | 1 | 1, or 2 from apply version 2 on; others are rejected | a layout that this build would misread (P11) |
-//! | sections | n | the shard; each topic with partitions and producers; each path with partitions; in version 2, the catalog | |
+//! | sections | n | the shard; each topic with partitions and producers; each path with partitions; version 2: catalog, links | |
 //!
 //! A section:
 //!
 //! | field | bytes | meaning | guards against |
 //! |---|---|---|---|
-//! | kind | 1 | 1 shard, 2 topic, 3 partition, 4 producers, 5 path, 6 path partition, 7 catalog | misplaced sections |
+//! | kind | 1 | 1 shard, 2 topic, 3 partition, 4 producers, 5 path, 6 path partition, 7 catalog, 8 links | misplaced sections |
 //! | owner | 8 | topic incarnation or path id; 0 for the shard | as above |
 //! | number | 2 | partition; 0 if not applicable | as above |
 //! | length | 8 | size of the body in bytes | reading on from the wrong offset |
-//! | body | n | see [`head`], [`topic`], [`path`], [`catalog`] | |
+//! | body | n | see [`head`], [`topic`], [`path`], [`catalog`], [`links`] | |
 //! | checksum | 4 | CRC32C of all preceding fields | corruption of any byte (P11) |
 //!
 //! The section order is fixed and the shard section lists all topics and paths, so a missing, duplicate or extra section is
@@ -33,12 +33,14 @@
 
 pub mod catalog;
 pub mod head;
+pub mod links;
 pub mod path;
 pub mod section;
 pub mod topic;
 
 use crate::apply::Shard;
 use crate::catalog::{Catalog, Listing};
+use crate::state::links::Links;
 use crate::state::paths::Paths;
 use crate::state::pins::pins_of;
 use crate::state::timers::ByTopic;
@@ -66,6 +68,7 @@ pub struct StateSnapshot {
     topics: BTreeMap<TopicIncarnation, Arc<Topic>>,
     paths: Vec<(PathId, PathSnapshot)>,
     catalog: Arc<Catalog>,
+    links: Links,
 }
 
 /// A snapshot of a group and its per-partition state.
@@ -112,6 +115,7 @@ impl StateSnapshot {
         }
         if version >= 2 {
             section::put(out, Section::Catalog, |out| catalog::put(out, &self.catalog));
+            section::put(out, Section::Links, |out| links::put(out, &self.links));
         }
     }
 }
@@ -132,6 +136,7 @@ impl Shard {
             topics: state.topics.clone(),
             paths: state.paths.iter().map(path).collect(),
             catalog: Arc::clone(&state.catalog),
+            links: state.links.clone(),
         }
     }
 
@@ -157,11 +162,17 @@ impl Shard {
         if reader.version >= 2 {
             loading.take_catalog(&mut reader)?;
         }
-        reader.finish()?;
         loading.check_deliveries()?;
         loading.check_dead_letters()?;
         loading.pin()?;
-        Ok(Self::of(loading.into_state()))
+        let mut state = loading.into_state();
+        if reader.version >= 2 {
+            let mut body = reader.section(Section::Links)?;
+            links::take(&mut body, &mut state)?;
+            body.finish()?;
+        }
+        reader.finish()?;
+        Ok(Self::of(state))
     }
 }
 
@@ -350,6 +361,7 @@ impl Loading {
             names: self.names,
             catalog: Arc::new(self.catalog),
             paths: self.paths,
+            links: Links::default(),
             last_topic: head.last_topic,
             last_path: head.last_path,
             timers: ByTopic::default(),

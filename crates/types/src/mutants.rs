@@ -145,6 +145,8 @@ mutants! {
     CallAckBeforeCommit = "call-ack-before-commit";
     /// A receive that is retried after a change of leader uses a new holder, and so leases messages twice.
     RetriedReceiveLeasesTwice = "retried-receive-leases-twice";
+    /// A link that copies several messages at once does not move past the last one, and so copies it again.
+    LinkPositionBehind = "link-position-behind";
 }
 
 impl Mutant {

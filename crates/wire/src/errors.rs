@@ -256,6 +256,14 @@ registry! {
         [StaysOpen, Refused, RetryIsVain, Client] OFFSET_GONE:
         "the message at this offset is no longer retained, or cannot be read",
         "continue at a later offset";
+    UnknownLink = 0x0018
+        [StaysOpen, Refused, RetryIsVain, Client] UNKNOWN_LINK:
+        "the topic is not a child of this parent",
+        "list the parent's children";
+    LinkConflict = 0x0019
+        [StaysOpen, Refused, RetryIsVain, Client] LINK_CONFLICT:
+        "the request conflicts with a link between a parent and a child, such as a publish to a delay child",
+        "use the parent, or detach the child";
     StaleGeneration = 0x0020
         [StaysOpen, Refused, RetryHelps, Client] STALE_GENERATION:
         "the group's partition assignment has changed",

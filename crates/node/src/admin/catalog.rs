@@ -1,4 +1,4 @@
-//! Admin operations on the catalog: builds the commands that create and change queues, schemas and users.
+//! Admin operations on the catalog: builds the commands that create and change queues, links, schemas and users.
 
 use mortarmq_shard::settings::Scope;
 use mortarmq_shard::{ChangeQueue, Command, CreateQueue, Refusal, SettingsPatch};
@@ -16,10 +16,10 @@ impl Node {
             return Err(failure(&Refusal::ApplyVersion { needed: 2, active: 1 }));
         }
         Ok(match change {
-            CatalogChange::CreateTopic { name, settings, queue, owner, schema } => {
+            CatalogChange::CreateTopic { name, settings, queue, owner, schema, link } => {
                 let settings = SettingsPatch::from_json(&settings, Scope::Topic).map_err(options::refused)?;
                 let queue = options::change(&queue, Scope::Group)?;
-                (Command::CreateQueue(CreateQueue { name, settings, queue, owner, schema }), Change::Create)
+                (Command::CreateQueue(CreateQueue { name, settings, queue, owner, schema, link }), Change::Create)
             }
             CatalogChange::ChangeTopic { topic, settings, queue, schema } => {
                 let (settings, queue) =
@@ -29,6 +29,10 @@ impl Node {
             CatalogChange::DeleteTopic { topic, name } => {
                 (Command::DeleteIncarnation { topic }, Change::Delete { name })
             }
+            CatalogChange::Attach { child, link } => {
+                (Command::Attach { child, link }, Change::Topic { topic: link.parent })
+            }
+            CatalogChange::Detach { parent, child } => (Command::Detach { parent, child }, Change::Detach),
             CatalogChange::User(change) => (Command::ChangeUser(change), Change::User),
         })
     }

@@ -1,5 +1,6 @@
 //! Settings changes and topic deletion: proposed once a read index is confirmed, and answered with the state after apply.
 
+use mortarmq_admin_api::Moved;
 use mortarmq_shard::command::{ChangeGroup, ChangeTopic};
 use mortarmq_shard::settings::Scope;
 use mortarmq_shard::{Command, DefaultsPatch, Outcome, Refusal};
@@ -18,7 +19,7 @@ use crate::write::open_batch::WaiterKind;
 /// A change in flight.
 #[derive(Clone, Debug)]
 pub(crate) enum Change {
-    /// Changes a topic's settings.
+    /// Changes a topic's settings, or attaches a child to it.
     Topic { topic: TopicIncarnation },
     /// Changes a group's settings.
     Group { path: PathId },
@@ -28,6 +29,8 @@ pub(crate) enum Change {
     Defaults,
     /// Creates a topic.
     Create,
+    /// Detaches a child.
+    Detach,
     /// Creates, changes or deletes a user.
     User,
 }
@@ -90,7 +93,8 @@ impl Node {
             (Outcome::TopicDeclared { topic, .. }, Change::Create) => self
                 .topic_as_it_is(topic)
                 .map_err(|gone| unknown(gone.code, "the topic was created, and another request deleted it at once")),
-            (_, Change::Delete { .. } | Change::User | Change::Create) => Ok(QueryResponse::Done),
+            (Outcome::Moved { dropped, .. }, _) => Ok(QueryResponse::Moved(Moved { dropped, ..Moved::default() })),
+            (_, Change::Delete { .. } | Change::User | Change::Create | Change::Detach) => Ok(QueryResponse::Done),
             (_, Change::Defaults) => Ok(QueryResponse::Defaults(defaults::view(self.shard.state()))),
             (_, Change::Topic { topic }) => self.topic_as_it_is(topic),
             (_, Change::Group { path }) => self.group_as_it_is(path),

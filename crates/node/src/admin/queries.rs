@@ -4,7 +4,7 @@ use mortarmq_admin_api::{LeaderView, StatsView};
 use mortarmq_shard::Topic;
 use mortarmq_shard::names::dead_letter_name;
 use mortarmq_shard::record::open_record;
-use mortarmq_types::{ConnectionId, Mutant, NodeId, Partition, Position, Seq, TopicIncarnation};
+use mortarmq_types::{ClusterTime, ConnectionId, Mutant, NodeId, Partition, Position, Seq, TopicIncarnation};
 use mortarmq_wire::{ErrorCode, RecordBody};
 
 use crate::admin::ages::leases_asked;
@@ -12,7 +12,9 @@ use crate::api::config::Now;
 use crate::api::output::{Output, ReadJob, ReadResult};
 use crate::api::reply::{Failure, QueryReply, QueryResponse, Response};
 use crate::api::request::{AdminOperation, Query};
-use crate::api::views::{PeekView, PeekedMessage, balance, dead_letters, defaults, groups, metadata, stats, topics};
+use crate::api::views::{
+    PeekView, PeekedMessage, balance, dead_letters, defaults, groups, links, metadata, stats, topics,
+};
 use crate::cluster::leadership::LeaderState;
 use crate::node::Node;
 use crate::read::recent::Stored;
@@ -266,30 +268,23 @@ impl Node {
     ) -> Option<Result<QueryResponse, Failure>> {
         let leader = self.leader().map(NodeId::get);
         let state = self.shard.state();
-        let topic = match question.topic() {
-            Some(name) => match state.topic_by_name(name) {
-                Some((id, topic)) => Some((id, topic)),
-                None => return Some(Err(unknown_topic(name))),
-            },
-            None => None,
+        let topic = match question.topic().map(|name| state.topic_by_name(name).ok_or(name)).transpose() {
+            Ok(topic) => topic,
+            Err(name) => return Some(Err(unknown_topic(name))),
         };
+        let named = || topic.expect("an unknown topic was rejected above");
         let answer = match question {
             Query::Stats { .. } => QueryResponse::Stats(self.stats(topic, freshness)),
-            Query::Balance { topic: name } => QueryResponse::Balance(balance::view(state, name.as_deref())),
+            Query::Balance { topic } => QueryResponse::Balance(balance::view(state, topic.as_deref(), self.time())),
             Query::Topics => QueryResponse::Topics(topics::list(state)),
-            Query::Topic { .. } => {
-                let (id, topic) = topic.expect("an unknown topic was rejected above");
-                QueryResponse::Topic(topics::describe(state, id, topic, leader))
-            }
-            Query::Groups { .. } => {
-                let (_, topic) = topic.expect("an unknown topic was rejected above");
-                QueryResponse::Groups(groups::view(state, topic))
-            }
+            Query::Topic { .. } => QueryResponse::Topic(topics::describe(state, named().0, named().1, leader)),
+            Query::Groups { .. } => QueryResponse::Groups(groups::view(state, named().1)),
+            Query::Children { .. } => QueryResponse::Children(links::children(state, named().0, named().1)),
             Query::Defaults => QueryResponse::Defaults(defaults::view(state)),
             Query::Leader => QueryResponse::Leader(self.leader_view()),
             Query::Members => QueryResponse::Members(self.cluster_view()),
             Query::Peek { partition, from, max, .. } => {
-                let (id, topic) = topic.expect("an unknown topic was rejected above");
+                let (id, topic) = named();
                 let name = topic.name.clone();
                 if let Err(failure) = check_partition(topic, *partition) {
                     return Some(Err(failure));
@@ -299,7 +294,7 @@ impl Node {
                 return self.peek(asker, Wanted::Messages, (id, name), *partition, range, *max);
             }
             Query::DeadLetters { partition, from, max, .. } => {
-                let (id, topic) = topic.expect("an unknown topic was rejected above");
+                let (id, topic) = named();
                 if let Err(failure) = check_partition(topic, *partition) {
                     return Some(Err(failure));
                 }
@@ -312,7 +307,7 @@ impl Node {
                 return self.peek(asker, Wanted::DeadLetters, (dead, name), *partition, range, *max);
             }
             Query::Trace { partition, seq, .. } => {
-                let (id, topic) = topic.expect("an unknown topic was rejected above");
+                let (id, topic) = named();
                 let name = topic.name.clone();
                 if let Err(failure) = check_message(topic, *partition, *seq) {
                     return Some(Err(failure));
@@ -346,7 +341,13 @@ impl Node {
             stale: freshness == Freshness::Stale,
             groups_expired: self.shard.state().groups_expired,
             topics: shown.into_iter().map(row).collect(),
+            links: links::balances(state, only.map(|(_, topic)| topic.name.as_str()), self.time()),
         }
+    }
+
+    /// The cluster time at the last input. The state's own time stands still while nothing is written.
+    pub(super) fn time(&self) -> ClusterTime {
+        self.clock.time(self.clock.last_turn())
     }
 
     fn peek(

@@ -1,8 +1,9 @@
 //! Traces: the history of one message, read from its record and the ledger.
 
-use mortarmq_admin_api::{TraceEvent, TraceView};
+use mortarmq_admin_api::{MessageLocation, TraceEvent, TraceView, link_name};
 use mortarmq_shard::State;
 use mortarmq_shard::ledger::{LedgerEvent, LedgerKind};
+use mortarmq_shard::link_event::{LinkEvent, LinkEventKind};
 use mortarmq_shard::record::open_record;
 use mortarmq_storage::StoredRecord;
 use mortarmq_types::{Partition, Seq, TopicIncarnation};
@@ -53,13 +54,17 @@ impl Node {
             Ok(None) => {}
             Err(reason) => events.push(unreadable_event(&reason)),
         }
+        let unreadable = |error| Failure::new(ErrorCode::Internal, format!("cannot read the ledger: {error}"));
         for payload in payloads {
-            let event = LedgerEvent::decode(payload)
-                .map_err(|error| Failure::new(ErrorCode::Internal, format!("cannot read the ledger: {error}")))?;
+            if let Some(event) = LinkEvent::decode(&payload).map_err(unreadable)? {
+                events.push(link_event(self.shard.state(), &reading.name, &event, seq));
+                continue;
+            }
+            let event = LedgerEvent::decode(payload).map_err(unreadable)?;
             let Some(event) = event.of_message(seq) else { continue };
             events.push(ledger_event(self.shard.state(), &reading.name, &event));
         }
-        let mut standing = trace::standing(self.shard.state(), reading.topic, reading.partition, seq);
+        let mut standing = trace::standing(self.shard.state(), (reading.topic, reading.partition, seq), self.time());
         for row in &mut standing {
             trace::resolve_settled(row, &events, seq >= kept_from);
         }
@@ -98,6 +103,7 @@ fn stored_somehow(detail: String) -> TraceEvent {
         member: None,
         cause: None,
         detail,
+        counterpart: None,
     }
 }
 
@@ -128,5 +134,30 @@ fn ledger_event(state: &State, topic: &str, event: &LedgerEvent) -> TraceEvent {
         member: (event.member.get() != 0).then(|| format!("{:016x}", event.member.get())),
         cause: cause.map(str::to_owned),
         detail,
+        counterpart: None,
+    }
+}
+
+fn link_event(state: &State, topic: &str, event: &LinkEvent, seq: Seq) -> TraceEvent {
+    let found = state.topics.get(&event.topic).map(|other| other.name.clone());
+    let other = found.clone().unwrap_or_else(|| format!("topic-{}", event.topic.to_hex()));
+    let (path, stage, direction) = match event.kind {
+        LinkEventKind::CopiedTo => (link_name(topic, &other), "copied", "to"),
+        LinkEventKind::CopiedFrom => (link_name(&other, topic), "copied", "from"),
+        LinkEventKind::Dropped => (link_name(topic, &other), "dropped", ""),
+    };
+    let location = event.counterpart(seq).map(|(partition, seq)| (partition.get(), seq.get()));
+    let detail = location.map_or_else(
+        || "the link ended before it copied the message".to_owned(),
+        |(partition, sequence)| format!("{direction} partition {partition}, sequence {sequence} of {other}"),
+    );
+    let counterpart = |(topic, (partition, sequence))| MessageLocation { topic, partition, sequence };
+    TraceEvent {
+        time_ms: event.wall.get(),
+        commit_index: event.commit_index.get(),
+        path,
+        stage: stage.to_owned(),
+        counterpart: found.zip(location).map(counterpart),
+        ..stored_somehow(detail)
     }
 }

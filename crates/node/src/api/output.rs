@@ -18,7 +18,7 @@ use crate::api::reply::{Failure, QueryReply, Reply};
 use crate::calls::frame::CallFrame;
 use crate::cluster::catch_up::CatchUpWork;
 use crate::cluster::forward::message::ForwardMessage;
-use crate::dead_letters::copies::CopyWork;
+use crate::write::copies::CopyWork;
 
 /// An action for the driver to execute.
 #[derive(Debug)]

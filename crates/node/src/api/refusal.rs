@@ -1,6 +1,6 @@
 //! Maps state machine refusals to client errors: a code from the error registry and a message that says what to do.
 
-use mortarmq_shard::{Refusal, SettleCode};
+use mortarmq_shard::{LinkError, Refusal, SettleCode};
 use mortarmq_types::NodeId;
 use mortarmq_wire::{ErrorCode, Outcome};
 
@@ -18,13 +18,16 @@ pub(crate) fn failure(refusal: &Refusal) -> Failure {
         Refusal::UnknownUser => ErrorCode::UnknownUser,
         Refusal::UserExists => ErrorCode::UserExists,
         Refusal::MoveUnderWay => return back_pressure(&format!("{refusal}: retry later")),
+        Refusal::UnknownLink => ErrorCode::UnknownLink,
         Refusal::Name(_)
+        | Refusal::Link(LinkError::SameTopic | LinkError::DelayTooLong { .. })
         | Refusal::DeadLetterTopic
         | Refusal::DeadLetterAttempts
         | Refusal::DeadLetterGroup
         | Refusal::DeadLetterPartitions
         | Refusal::Fixed { .. }
         | Refusal::FewerPartitions { .. } => ErrorCode::InvalidTopic,
+        Refusal::Link(_) => ErrorCode::LinkConflict,
         Refusal::NameCase { .. } | Refusal::TopicExists | Refusal::TopicMismatch { .. } => {
             ErrorCode::TopicExistsMismatch
         }

@@ -1,8 +1,8 @@
 //! A node's responses: one [`Reply`] per request, in request order, and one [`QueryReply`] per query.
 
 use mortarmq_admin_api::{
-    BalanceView, ClusterView, DeadLetterCounts, DefaultsView, GroupView, GroupsView, LeaderView, Moved, StatsView,
-    TopicView, TraceView,
+    BalanceView, ChildrenView, ClusterView, DeadLetterCounts, DefaultsView, GroupView, GroupsView, LeaderView, Moved,
+    StatsView, TopicView, TraceView,
 };
 use mortarmq_shard::{Published, SettleCode};
 use mortarmq_types::{MemberId, Position, TopicIncarnation};
@@ -126,6 +126,8 @@ pub enum QueryResponse {
     Topic(TopicView),
     /// For [`crate::Query::Groups`].
     Groups(GroupsView),
+    /// For [`crate::Query::Children`].
+    Children(ChildrenView),
     /// For [`crate::Query::Peek`].
     Peek(PeekView),
     /// For [`crate::Query::DeadLetters`].
@@ -136,7 +138,7 @@ pub enum QueryResponse {
     Leader(LeaderView),
     /// For [`crate::Query::Members`] and [`crate::AdminOperation::Readmit`].
     Members(ClusterView),
-    /// For every [`crate::AdminOperation`] that seeks, purges or deletes a group.
+    /// For every [`crate::AdminOperation`] that seeks, purges or deletes a group, or detaches a child.
     Moved(Moved),
     /// For [`crate::AdminOperation::DeadLetters`].
     Letters(DeadLetterCounts),

@@ -1,7 +1,7 @@
 //! The inputs that a driver passes to a node: client requests, and admin queries and operations.
 
 use mortarmq_admin_api::DeadLetterAction;
-use mortarmq_shard::{ChangeUser, NextSchema, PublishRun, SeekTarget, SettleItem, StartPolicy};
+use mortarmq_shard::{ChangeUser, NewLink, NextSchema, PublishRun, SeekTarget, SettleItem, StartPolicy};
 use mortarmq_types::{MemberId, NodeId, Partition, PathId, Seq, TopicIncarnation, WallTime};
 use serde::{Deserialize, Serialize};
 
@@ -171,6 +171,11 @@ pub enum Query {
         /// The topic's name.
         topic: String,
     },
+    /// The children of one topic.
+    Children {
+        /// The topic's name.
+        topic: String,
+    },
     /// Messages, without leasing any.
     Peek {
         /// The topic's name.
@@ -218,6 +223,7 @@ impl Query {
             Self::Stats { topic: name } | Self::Balance { topic: name } => name.as_deref(),
             Self::Topic { name }
             | Self::Groups { topic: name }
+            | Self::Children { topic: name }
             | Self::Peek { topic: name, .. }
             | Self::DeadLetters { topic: name, .. }
             | Self::Trace { topic: name, .. } => Some(name),
@@ -322,7 +328,7 @@ impl AdminOperation {
     }
 }
 
-/// A change of topics, schemas or users. It names an existing topic by incarnation, because the caller was authorized for that one.
+/// A change of topics, links, schemas or users. It names a topic by incarnation, because the caller was authorized for that one.
 #[derive(Clone, Debug, PartialEq, Eq, Deserialize, Serialize)]
 pub enum CatalogChange {
     /// Creates a topic with its queue, the group `default`.
@@ -337,6 +343,8 @@ pub enum CatalogChange {
         owner: Option<String>,
         /// The first schema, already compiled successfully.
         schema: Option<String>,
+        /// The link that makes it a child.
+        link: Option<NewLink>,
     },
     /// Changes a topic's settings, its queue and its schema atomically.
     ChangeTopic {
@@ -355,6 +363,20 @@ pub enum CatalogChange {
         topic: TopicIncarnation,
         /// Its name, for the error if it is gone.
         name: String,
+    },
+    /// Links a child to a parent. The response describes the parent.
+    Attach {
+        /// The child.
+        child: TopicIncarnation,
+        /// The parent and the terms.
+        link: NewLink,
+    },
+    /// Ends a link. The response counts the messages that were not copied yet as dropped.
+    Detach {
+        /// The parent.
+        parent: TopicIncarnation,
+        /// The child.
+        child: TopicIncarnation,
     },
     /// Creates, changes or deletes a user.
     User(ChangeUser),

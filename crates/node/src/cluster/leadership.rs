@@ -15,6 +15,7 @@ use crate::cluster::readmission::MembershipChange;
 use crate::cluster::transfer::OutgoingTransfer;
 use crate::consume::Dispatch;
 use crate::dead_letters::redrives::Redrives;
+use crate::links::feeds::Feeds;
 use crate::node::Node;
 use crate::read::unreadable::Retries;
 use crate::write::proposer::Proposer;
@@ -34,6 +35,7 @@ pub(crate) struct LeaderState {
     pub(crate) dispatch: Dispatch,
     pub(crate) retries: Retries,
     pub(crate) redrives: Redrives,
+    pub(crate) feeds: Feeds,
     pub(crate) queries: ReadIndexQueue,
     /// Requests that other nodes have forwarded.
     pub(super) streams: Streams,

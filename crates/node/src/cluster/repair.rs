@@ -4,7 +4,7 @@
 //! Damage is detected by a delivery read, a copy with an unreadable source, the scrub, or a read for a peer. Any node can request
 //! and serve repairs; the leader is tried first. Nothing is persisted: after a restart, damage is detected again.
 //!
-//! If no peer has the source of a copy (dead letter), the copy is requested: a node writes it before it deletes the source.
+//! If no peer has the source of a copy, the copy is requested: a node writes it before it deletes the source.
 //!
 //! # Invariants
 //! 1. Memory is bounded: at most [`OPEN_MAX`] ranges are open, besides the one that blocks the segment writer, and at most
@@ -145,7 +145,7 @@ impl Node {
     pub fn handle_damage(&mut self, now: Now, range: DamagedRange, copy: Option<DamagedRange>) {
         self.turn(now);
         if copy.is_some() && self.config.has_peers() {
-            // Exempt from `OPEN_MAX`: otherwise the dead letter would lose a message that peers still have.
+            // Exempt from `OPEN_MAX`: otherwise the copy would lose a message that peers still have.
             self.cluster.repairs.open.entry(range).or_default();
         }
         self.want_repair(range, None);
@@ -176,8 +176,7 @@ impl Node {
 
     /// Requests repair of a message whose index entry and record are both unreadable.
     pub(crate) fn want_place_repaired(&mut self, (path, partition): PathPartitionId, seq: Seq) {
-        let topic = self.shard.state().paths.get(&path).map(|path| path.topic);
-        if let Some(topic) = topic {
+        if let Some(topic) = self.shard.state().topic_read_by(path) {
             self.want_repair(DamagedRange::Records { topic, partition, seq }, None);
         }
     }

@@ -330,6 +330,7 @@ impl Node {
         if !self.is_leader() {
             return;
         }
+        self.leader_state_mut().feeds.forget(path);
         self.end_takes_of(path);
         self.dispatch_mut().attention.remove(&path);
         for key in self.dispatch().sessions.of_path(path) {

@@ -1,4 +1,4 @@
-//! Parsing of dead letters: reads the envelope and recovers the original message.
+//! The record of a dead letter: adds the envelope to a message, reads it, and recovers the original message.
 //!
 //! The broker's headers follow the message's own, in a fixed number and order. A message may already carry headers with the same
 //! names from an earlier dead-lettering, so only the last ones count.
@@ -6,12 +6,12 @@
 use bytes::{Bytes, BytesMut};
 use mortarmq_shard::Envelope;
 use mortarmq_shard::command::DeadLetter;
-use mortarmq_shard::dead_letter::DEAD_LETTER_HEADERS;
+use mortarmq_shard::dead_letter::{DEAD_LETTER_HEADERS, ERROR_MAX_BYTES};
+use mortarmq_shard::ledger::longest_start;
 use mortarmq_shard::record::{NewRecord, Record, key_hash, open_record, write_record};
-use mortarmq_types::{DeliveryId, KeyHash, PathId, Seq};
-use mortarmq_wire::{RecordBody, write_body};
-
-use crate::dead_letters::copies::CANNOT_BE_READ;
+use mortarmq_types::{DeliveryId, KeyHash, PathId, ProducerId, ProducerSeq, Seq};
+use mortarmq_wire::frame::{MAX_ADDED_HEADERS, MAX_STORED_LEN};
+use mortarmq_wire::{RecordBody, write_body, write_body_with};
 
 /// A header: name and value.
 type Pair<'a> = (&'a [u8], &'a [u8]);
@@ -108,6 +108,42 @@ fn split<'a, 'b>(headers: &'b [Pair<'a>]) -> Result<(&'b [Pair<'a>], &'b [Pair<'
         .filter(|(_, added)| added.iter().zip(NAMES).all(|((found, _), name)| *found == name.as_bytes()))
         .ok_or_else(|| "it has no envelope of a dead letter".to_owned())
 }
+
+/// Builds a dead letter: the source record with the envelope headers after its own. `unwraps` strips an old envelope first.
+pub(crate) fn dead_letter(source: &Bytes, envelope: &Envelope, unwraps: bool) -> Result<Bytes, String> {
+    let record = if unwraps { unwrapped(source)? } else { open_record(source).map_err(|error| error.to_string())? };
+    let (body, _) = RecordBody::parse(record.body(), record.has_headers).map_err(|error| error.to_string())?;
+    let headers = envelope.headers();
+    let added = headers.each_ref().map(|(name, value)| (name.as_bytes(), value.as_bytes()));
+    let mut out = BytesMut::new();
+    write_body_with(&mut out, &body, &added).map_err(|error| error.to_string())?;
+    Ok(whole(record.producer_id, record.producer_seq, body.key(), &out))
+}
+
+/// Builds the dead letter for an unreadable source.
+pub(crate) fn letter_without_value(envelope: &Envelope, reason: &str) -> Bytes {
+    let told = format!("{CANNOT_BE_READ}{reason}; its consumer said: {}", envelope.error);
+    let error = longest_start(&told, ERROR_MAX_BYTES).to_owned();
+    // There is nothing to redrive, so no delivery id is recorded for a redrive to follow.
+    let headers = Envelope { error, delivery: DeliveryId::ZERO, ..envelope.clone() }.headers();
+    let added = headers.each_ref().map(|(name, value)| (name.as_bytes(), value.as_bytes()));
+    let mut out = BytesMut::new();
+    write_body(&mut out, b"", Some(&added), b"").expect("eight short headers are within every limit of a body");
+    whole(ProducerId::ZERO, ProducerSeq::ZERO, b"", &out)
+}
+
+pub(crate) fn whole(producer_id: ProducerId, producer_seq: ProducerSeq, key: &[u8], body: &[u8]) -> Bytes {
+    let mut out = BytesMut::new();
+    write_record(&mut out, &NewRecord { producer_id, producer_seq, key, has_headers: true, body });
+    out.freeze()
+}
+
+/// Prefix of the error text of a dead letter whose source was unreadable.
+pub(crate) const CANNOT_BE_READ: &str = "the record of the dead message cannot be read: ";
+
+// The state machine does not depend on the wire format, but must use the same limits.
+const _: () = assert!(mortarmq_shard::dead_letter::DEAD_LETTER_HEADERS <= MAX_ADDED_HEADERS);
+const _: () = assert!(mortarmq_shard::dead_letter::DEAD_LETTER_MAX_BYTES as usize == MAX_STORED_LEN);
 
 /// The names of the headers that [`mortarmq_shard::Envelope::headers`] adds, in order.
 const NAMES: [&str; DEAD_LETTER_HEADERS] = [

@@ -1,5 +1,4 @@
-//! Dead letters: copying messages into the dead-letter topic, reading them, and redrives.
+//! Dead letters: building and reading their records, and redrives.
 
-pub(crate) mod copies;
 pub(crate) mod envelope;
 pub(crate) mod redrives;

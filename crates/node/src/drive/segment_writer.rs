@@ -67,8 +67,8 @@ pub enum PutOff {
     /// The disk is full.
     #[error(transparent)]
     NoRoom(CheckpointError),
-    /// Earlier work is waiting for the repair of a dead letter's source message.
-    #[error("a dead letter is waiting for the repair of its source message: {reason}")]
+    /// Earlier work is waiting for the repair of a copy's source message.
+    #[error("a dead letter or fan-out copy is waiting for the repair of its source message: {reason}")]
     Damaged {
         /// The corruption, with file and offset.
         reason: String,

@@ -9,13 +9,13 @@ use bytes::Bytes;
 use mortarmq_shard::MessageLocation;
 use mortarmq_storage::{
     AppendError, CheckpointError, DamagedRange, Disk, FlushError, RepairError, RepairOutcome, Repairing,
-    RepairingError, SegmentReader, SegmentWriter, StagingError,
+    RepairingError, SegmentReader, SegmentWriter, StagingError, StoredRecord,
 };
 use mortarmq_util::error_chain;
 
 use super::disk_space::{DiskSpace, Use};
 use crate::api::output::SegmentWork;
-use crate::dead_letters::copies::{Copied, CopyWork};
+use crate::write::copies::{Copied, CopyWork};
 
 /// Why segment work could not be done.
 #[derive(Debug, thiserror::Error)]
@@ -67,6 +67,10 @@ pub struct Segments {
     rejoins: Option<(Arc<dyn Disk>, PathBuf)>,
     /// A source that no node has intact.
     given_up: Option<DamagedRange>,
+    /// The last run of source records that was read, and the location of the first.
+    run: Option<(MessageLocation, Vec<StoredRecord>)>,
+    /// The bytes that the writer has accepted since it last wrote.
+    accepted_bytes: u64,
 }
 
 /// Why the backlog is blocked.
@@ -89,8 +93,17 @@ impl Segments {
     /// Wraps a writer that has nothing buffered yet.
     #[must_use]
     pub fn new(writer: SegmentWriter) -> Self {
-        let (backlog, unreadable) = (VecDeque::new(), Vec::new());
-        Self { writer, backlog, backlog_bytes: 0, unreadable, has_peers: false, rejoins: None, given_up: None }
+        Self {
+            writer,
+            backlog: VecDeque::new(),
+            backlog_bytes: 0,
+            unreadable: Vec::new(),
+            has_peers: false,
+            rejoins: None,
+            given_up: None,
+            run: None,
+            accepted_bytes: 0,
+        }
     }
 
     /// With peers, a copy whose source is corrupt waits until it is repaired from one of them.
@@ -176,6 +189,7 @@ impl Segments {
     /// Writes the buffered work, using the reserve if needed, and drains the backlog. Returns the reason if blocked. Nothing
     /// is lost: a full disk is not a failed write (failure rule 8), and a corrupt source waits for its repair.
     pub(super) fn flush(&mut self, room: &DiskSpace, wanted_for: Use) -> Result<Option<Stuck>, SegmentError> {
+        self.run = None;
         loop {
             if let Some(full) = self.write(room, wanted_for)? {
                 return Ok(Some(Stuck::NoRoom(full)));
@@ -200,8 +214,15 @@ impl Segments {
 
     /// Accepts one item. Returns it if it is a copy whose source is unreadable, or cannot be written for lack of space.
     fn take_one(&mut self, item: SegmentWork, room: &DiskSpace, wanted_for: Use) -> Result<Taken, SegmentError> {
+        // Copies can be far larger than the log entries that they come from, so one batch of work must not be buffered whole.
+        if self.accepted_bytes > BUFFERED_BYTES_MAX
+            && let Some(full) = self.write(room, wanted_for)?
+        {
+            return Ok(Taken::Not(item, Stuck::NoRoom(full)));
+        }
         match item {
             SegmentWork::Append(record) => {
+                self.accepted_bytes += record.record.len() as u64;
                 self.writer.append(std::slice::from_ref(&record)).map_err(SegmentError::Append)?;
             }
             SegmentWork::Copy(copy) => return self.append_copy(copy, room, wanted_for),
@@ -218,15 +239,13 @@ impl Segments {
     /// Appends a copy of a record. The source must be written before it can be read.
     fn append_copy(&mut self, copy: Box<CopyWork>, room: &DiskSpace, wanted_for: Use) -> Result<Taken, SegmentError> {
         let MessageLocation { topic, partition, seq } = copy.from;
-        let reader = self.writer.reader();
-        if reader.end_seq(topic, partition) <= seq
+        if self.read_before(copy.from).is_none()
+            && self.writer.reader().end_seq(topic, partition) <= seq
             && let Some(full) = self.write(room, wanted_for)?
         {
             return Ok(Taken::Not(SegmentWork::Copy(copy), Stuck::NoRoom(full)));
         }
-        let read = reader.read_records(topic, partition, seq, seq.next(), usize::MAX);
-        let source = read.map(|records| records.into_iter().find(|found| found.seq == seq).map(|found| found.record));
-        let source = source.map_err(|error| error_chain(&error));
+        let source = self.read_source(&copy);
         let range = copy.source();
         if let Err(reason) = &source
             && self.has_peers
@@ -235,8 +254,26 @@ impl Segments {
             let stuck = Stuck::Damaged { range, copy: copy.place(), reason: reason.clone() };
             return Ok(Taken::Not(SegmentWork::Copy(copy), stuck));
         }
+        self.accepted_bytes += u64::from(copy.payload_bytes());
         self.append_copied(copy.from, copy.make(source))?;
         Ok(Taken::All)
+    }
+
+    /// Reads the source of a copy, together with the sources of the copies that follow it.
+    fn read_source(&mut self, copy: &CopyWork) -> Result<Option<Bytes>, String> {
+        if self.read_before(copy.from).is_none() {
+            let MessageLocation { topic, partition, seq } = copy.from;
+            let read = self.writer.reader().read_records(topic, partition, seq, copy.run_end, RUN_BYTES);
+            self.run = Some((copy.from, read.map_err(|error| error_chain(&error))?));
+        }
+        Ok(self.read_before(copy.from).map(|found| found.record.clone()))
+    }
+
+    /// A source record, if the last read included it.
+    fn read_before(&self, from: MessageLocation) -> Option<&StoredRecord> {
+        let (first, records) = self.run.as_ref()?;
+        let offset = usize::try_from(from.seq.get().checked_sub(first.seq.get())?).ok()?;
+        records.get(offset).filter(|found| MessageLocation { seq: found.seq, ..*first } == from)
     }
 
     fn append_copied(&mut self, from: MessageLocation, copied: Copied) -> Result<(), SegmentError> {
@@ -247,7 +284,10 @@ impl Segments {
     fn write(&mut self, room: &DiskSpace, wanted_for: Use) -> Result<Option<FlushError>, SegmentError> {
         loop {
             match self.writer.flush() {
-                Ok(()) => return Ok(None),
+                Ok(()) => {
+                    self.accepted_bytes = 0;
+                    return Ok(None);
+                }
                 Err(full @ FlushError::DiskFull { .. }) => {
                     if !room.make(wanted_for, self.writer.buffered_bytes()) {
                         return Ok(Some(full));
@@ -258,6 +298,11 @@ impl Segments {
         }
     }
 }
+
+/// The most bytes of source records to read at once.
+const RUN_BYTES: usize = 1 << 20;
+/// The writer's buffer is written at this size, even in the middle of a batch of work.
+const BUFFERED_BYTES_MAX: u64 = 16 << 20;
 
 /// Whether an item was accepted.
 enum Taken {
@@ -284,8 +329,8 @@ fn bytes(item: &SegmentWork) -> u64 {
 mod tests {
     use super::Segments;
     use crate::api::output::SegmentWork;
-    use crate::dead_letters::copies::CopyWork;
     use crate::drive::{DiskSpace, Use};
+    use crate::write::copies::CopyWork;
     use bytes::BytesMut;
     use mortarmq_delivery::Death;
     use mortarmq_shard::record::{NewRecord, write_record};

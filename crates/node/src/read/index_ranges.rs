@@ -1,14 +1,15 @@
 //! Read-ahead of segment index entries for backlogs. When a path lags beyond the index entries that the state keeps,
-//! its `Deliver` commands carry the entries that they need.
+//! its `Deliver` commands carry the entries that they need, and so do the `Feed` commands of a link.
 
 use mortarmq_delivery::MessageMeta;
 use mortarmq_shard::IndexRange;
 use mortarmq_shard::command::STEPS_MAX;
-use mortarmq_types::{ClusterTime, Mutant, Partition, PathId, Seq};
+use mortarmq_types::{ClusterTime, Mutant, Partition, PathId, Seq, TopicIncarnation};
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
 use crate::api::output::ReadJob;
 use crate::node::Node;
+use crate::read::Reads;
 
 /// Index entries per read.
 pub(crate) const READ_ENTRIES: u32 = 4096;
@@ -169,7 +170,7 @@ impl IndexRanges {
 
 /// Takes enough index entries to cover `most` leasable messages, up to the step limit of one command. Expired messages
 /// do not count toward `most`, because the command only drops them.
-pub(crate) fn useful(facts: impl Iterator<Item = MessageMeta>, most: usize, now: ClusterTime) -> Vec<MessageMeta> {
+fn useful(facts: impl Iterator<Item = MessageMeta>, most: usize, now: ClusterTime) -> Vec<MessageMeta> {
     let mut left = most;
     let is_wanted = |fact: &MessageMeta| {
         let is_wanted = left > 0;
@@ -191,6 +192,36 @@ impl Ahead {
             self.facts.drain(..gone);
             self.first = position;
         }
+    }
+}
+
+impl Reads {
+    /// Where the next index read starts, for a link at `position`; `None` if the entries are in memory or are being read.
+    pub(crate) fn index_wanted(
+        &mut self,
+        topic: TopicIncarnation,
+        place: PathPartitionId,
+        position: Seq,
+        base: Seq,
+    ) -> Option<Seq> {
+        if self.recent.get(topic, place.1, position).is_some() {
+            self.ranges.forget(place);
+            return None;
+        }
+        self.ranges.wants(place, position, base)
+    }
+
+    /// The index entries from `first` on that are in memory, with their records or from a read.
+    pub(crate) fn index_entries(
+        &self,
+        topic: TopicIncarnation,
+        place: PathPartitionId,
+        first: Seq,
+    ) -> impl Iterator<Item = MessageMeta> {
+        let recent = self.recent.facts(topic, place.1, first);
+        let ahead = self.ranges.places.get(&place).filter(|ahead| recent.is_none() && ahead.first <= first);
+        let read = ahead.map(|ahead| ahead.facts.iter().copied().skip(first.above(ahead.first) as usize));
+        recent.into_iter().flatten().chain(read.into_iter().flatten())
     }
 }
 
@@ -228,20 +259,14 @@ impl Node {
             let place = (id, partition);
             let facts_max = most.clamp(RANGE_LEAST, STEPS_MAX as usize);
             // Records in memory need no read, and may not be written yet.
-            if let Some(facts) = self.reads.recent.facts(topic, partition, position, facts_max, now) {
+            if let Some(facts) = self.reads.recent.facts(topic, partition, position) {
+                let facts = useful(facts, facts_max, now);
                 most = most.saturating_sub(facts.len());
                 ranges.push(IndexRange { partition, first: position, facts });
                 continue;
             }
             if let Some(from) = self.reads.ranges.wants(place, position, base) {
-                // Entries that the state has evicted may not be written yet, and reading too early would repeatedly
-                // find nothing. A record that is not in memory is either written or a copy in flight, so wait only for
-                // copies: written records stay readable while the segment writer waits for disk space.
-                let is_written = self.reads.recent.first(topic, partition).is_none_or(|first| from < first);
-                let copied = self.reads.recent.needed_ticket(topic, partition);
-                let needed = if is_written { copied } else { self.writes.segments().last_ticket() };
-                let ticket = self.read(needed, ReadJob::Index { topic, partition, from, max: READ_ENTRIES });
-                self.reads.ranges.reading(ticket, place, from);
+                self.read_index(topic, place, from);
             }
             if let Some(range) = self.reads.ranges.range(place, position, facts_max, now) {
                 most = most.saturating_sub(range.facts.len());
@@ -249,6 +274,19 @@ impl Node {
             }
         }
         ranges
+    }
+
+    /// Starts reading index entries for a path or link.
+    pub(crate) fn read_index(&mut self, topic: TopicIncarnation, place: PathPartitionId, from: Seq) {
+        let partition = place.1;
+        // Entries that the state has evicted may not be written yet, and reading too early would repeatedly
+        // find nothing. A record that is not in memory is either written or a copy in flight, so wait only for
+        // copies: written records stay readable while the segment writer waits for disk space.
+        let is_written = self.reads.recent.first(topic, partition).is_none_or(|first| from < first);
+        let copied = self.reads.recent.needed_ticket(topic, partition);
+        let needed = if is_written { copied } else { self.writes.segments().last_ticket() };
+        let ticket = self.read(needed, ReadJob::Index { topic, partition, from, max: READ_ENTRIES });
+        self.reads.ranges.reading(ticket, place, from);
     }
 
     pub(crate) fn forget_caught_up(&mut self, id: PathId) {

@@ -7,8 +7,7 @@ pub(crate) mod unreadable;
 
 use std::collections::VecDeque;
 
-use mortarmq_shard::AppendEffect;
-use mortarmq_types::{Epoch, MonotonicTime, Partition, PathId, Seq, TopicIncarnation, WallTime};
+use mortarmq_types::{MonotonicTime, PathId, Seq, TopicIncarnation};
 
 use crate::api::config::Now;
 use crate::api::output::{Output, ReadJob, ReadResult};
@@ -47,14 +46,9 @@ impl Reads {
         self.recent = recent;
     }
 
-    /// Caches an appended record. `ticket` names the segment work that writes it.
-    pub(crate) fn keep_append(&mut self, append: AppendEffect, epoch: Epoch, published_at: WallTime, ticket: u64) {
-        self.recent.keep(append, epoch, published_at, ticket);
-    }
-
-    /// Notes that the segment work `ticket` copies a record into a partition.
-    pub(crate) fn note_copy(&mut self, topic: TopicIncarnation, partition: Partition, ticket: u64) {
-        self.recent.note_copy(topic, partition, ticket);
+    /// Mutable access to the newest records, for the effects of a batch.
+    pub(crate) const fn recent_mut(&mut self) -> &mut Recent {
+        &mut self.recent
     }
 
     /// Takes a record that was read ahead; see [`ReadAhead::take`].

@@ -1,18 +1,17 @@
 //! Tail cache of the newest records: a consumer that keeps up needs no disk reads, and unwritten records can be sent.
 //!
 //! # Invariants
-//! 1. Every unwritten record is cached, except copies, whose bytes only the segment writer produces; for those the
-//!    ticket is tracked. So any record that is not cached can be read from its segment once that ticket is written.
+//! 1. Every unwritten record is cached, except a copy that only the segment writer can produce, and the records before it
+//!    in its partition; for those the ticket is tracked. So any record that is not cached can be read from its segment
+//!    once that ticket is written.
 //! 2. Per partition, the records are consecutive and end at the last one appended.
 
 use bytes::Bytes;
 use mortarmq_delivery::MessageMeta;
-use mortarmq_shard::AppendEffect;
+use mortarmq_shard::{AppendEffect, MessageLocation};
 use mortarmq_storage::StoredRecord;
-use mortarmq_types::{ClusterTime, Epoch, Partition, Position, Seq, TopicIncarnation, WallTime};
+use mortarmq_types::{Epoch, Partition, Position, Seq, TopicIncarnation, WallTime};
 use std::collections::{BTreeMap, VecDeque};
-
-use crate::read::index_ranges::useful;
 
 /// A stored message.
 #[derive(Clone, Debug)]
@@ -54,8 +53,8 @@ struct Kept {
 #[derive(Debug)]
 pub(crate) struct Recent {
     partitions: BTreeMap<(TopicIncarnation, Partition), VecDeque<Kept>>,
-    /// The eviction queue, in append order: each record's partition, and the ticket of the segment work that writes it.
-    order: VecDeque<(TopicIncarnation, Partition, u64)>,
+    /// The eviction queue, in append order: each record's location, and the ticket of the segment work that writes it.
+    order: VecDeque<(MessageLocation, u64)>,
     /// For each partition with unwritten copies, the ticket that writes the last one.
     copies: BTreeMap<(TopicIncarnation, Partition), u64>,
     /// The total size of the cached records, including their overhead.
@@ -65,7 +64,7 @@ pub(crate) struct Recent {
 
 /// The overhead per cached record: its two queue entries, spare queue capacity, and the framing around it in the
 /// command that carried it.
-const COST_BYTES: u64 = 2 * (size_of::<Kept>() + size_of::<(TopicIncarnation, Partition, u64)>()) as u64;
+const COST_BYTES: u64 = 2 * (size_of::<Kept>() + size_of::<(MessageLocation, u64)>()) as u64;
 
 impl Recent {
     pub(crate) fn new(limit_bytes: u64) -> Self {
@@ -81,13 +80,13 @@ impl Recent {
         fact: MessageMeta,
         ticket: u64,
     ) {
-        self.bytes += cost(&stored);
+        self.bytes += stored.record.len() as u64 + COST_BYTES;
         let last_ticket = self.order.back().map_or(0, |(.., ticket)| *ticket);
         assert!(
             ticket >= last_ticket,
             "invariant 1: trimming needs tickets in order, and {ticket} follows {last_ticket}"
         );
-        self.order.push_back((topic, partition, ticket));
+        self.order.push_back((MessageLocation { topic, partition, seq: stored.seq }, ticket));
         let records = self.partitions.entry((topic, partition)).or_default();
         let next = records.back().map_or(stored.seq, |last| last.stored.seq.next());
         assert_eq!(stored.seq, next, "invariant 2: the records of a partition are consecutive");
@@ -106,6 +105,8 @@ impl Recent {
     /// Records that the segment work `ticket` copies a record into a partition.
     pub(crate) fn note_copy(&mut self, topic: TopicIncarnation, partition: Partition, ticket: u64) {
         self.copies.insert((topic, partition), ticket);
+        // Invariant 2 allows no gap. The entries in `order` stay, and count, until their turn.
+        self.bytes -= self.partitions.remove(&(topic, partition)).map_or(0, |records| record_bytes(&records));
     }
 
     /// The ticket that must be written before an uncached record of the partition can be read.
@@ -117,32 +118,21 @@ impl Recent {
     pub(crate) fn trim(&mut self, written_ticket: u64) {
         self.copies.retain(|_, ticket| *ticket > written_ticket);
         while self.bytes > self.limit_bytes {
-            let Some(&(topic, partition, ticket)) = self.order.front() else { return };
-            if ticket > written_ticket {
-                return;
-            }
-            self.order.pop_front();
-            // A deleted topic's records and queue entries were already removed.
-            let Some(records) = self.partitions.get_mut(&(topic, partition)) else { continue };
-            if let Some(gone) = records.pop_front() {
-                self.bytes -= cost(&gone.stored);
-            }
+            let Some((oldest, _)) = self.order.pop_front_if(|(_, ticket)| *ticket <= written_ticket) else { return };
+            let records = self.partitions.get_mut(&(oldest.topic, oldest.partition));
+            let gone = records.and_then(|records| records.pop_front_if(|kept| kept.stored.seq == oldest.seq));
+            self.bytes -= COST_BYTES + gone.map_or(0, |kept| kept.stored.record.len() as u64);
         }
     }
 
     pub(crate) fn drop_topic(&mut self, topic: TopicIncarnation) {
-        let gone: Vec<_> = self
-            .partitions
-            .range((topic, Partition::ZERO)..=(topic, Partition::MAX))
-            .map(|(place, records)| (*place, records.iter().map(|kept| cost(&kept.stored)).sum::<u64>()))
-            .collect();
-        for (place, bytes) in gone {
-            self.bytes -= bytes;
-            self.partitions.remove(&place);
-        }
+        let gone = self.partitions.extract_if((topic, Partition::ZERO)..=(topic, Partition::MAX), |_, _| true);
+        self.bytes -= gone.map(|(_, records)| record_bytes(&records)).sum::<u64>();
         self.copies.retain(|(of, _), _| *of != topic);
         // Remove its queue entries too. Below the limit nothing is evicted, so short-lived topics would leak them.
-        self.order.retain(|(held, ..)| *held != topic);
+        let before = self.order.len();
+        self.order.retain(|(held, _)| held.topic != topic);
+        self.bytes -= (before - self.order.len()) as u64 * COST_BYTES;
     }
 
     pub(crate) fn get(&self, topic: TopicIncarnation, partition: Partition, seq: Seq) -> Option<&Stored> {
@@ -150,18 +140,16 @@ impl Recent {
         records.get(place_of(records, seq)?).map(|kept| &kept.stored)
     }
 
-    /// The index entries of consecutive messages from `from` on, limited by [`useful`]; `None` if `from` is not cached.
+    /// The index entries of consecutive messages from `from` on; `None` if `from` is not cached.
     pub(crate) fn facts(
         &self,
         topic: TopicIncarnation,
         partition: Partition,
         from: Seq,
-        most: usize,
-        now: ClusterTime,
-    ) -> Option<Vec<MessageMeta>> {
+    ) -> Option<impl Iterator<Item = MessageMeta>> {
         let records = self.partitions.get(&(topic, partition))?;
         let place = place_of(records, from).filter(|place| *place < records.len())?;
-        Some(useful(records.range(place..).map(|kept| kept.fact), most, now))
+        Some(records.range(place..).map(|kept| kept.fact))
     }
 
     /// The first cached sequence of a partition.
@@ -174,9 +162,8 @@ impl Recent {
     }
 }
 
-/// The bytes that a record counts toward the limit.
-fn cost(stored: &Stored) -> u64 {
-    stored.record.len() as u64 + COST_BYTES
+fn record_bytes(records: &VecDeque<Kept>) -> u64 {
+    records.iter().map(|kept| kept.stored.record.len() as u64).sum()
 }
 
 /// The index of a sequence in its partition's queue. It may be past the end.
@@ -192,20 +179,30 @@ mod tests {
     use mortarmq_delivery::MessageMeta;
     use mortarmq_types::{KeyHash, Partition, Position, Seq, TopicIncarnation, WallTime};
 
+    const TOPIC: TopicIncarnation = TopicIncarnation::new(1);
+
+    /// Caches a record of five bytes, whose ticket equals its sequence.
+    fn push(recent: &mut Recent, seq: u64) {
+        let (position, record) = (Position::default(), Bytes::from_static(b"12345"));
+        let stored = Stored { seq: Seq::new(seq), position, published_at: WallTime::ZERO, record };
+        let fact = MessageMeta { key_hash: KeyHash::NONE, size_bytes: 5, expires_at_ms: 0 };
+        recent.push(TOPIC, Partition::ZERO, stored, fact, seq);
+    }
+
+    #[test]
+    fn a_copy_from_disk_between_cached_records_evicts_no_later_unwritten_one() {
+        let mut recent = Recent::new(0);
+        (1..=2).for_each(|seq| push(&mut recent, seq));
+        recent.note_copy(TOPIC, Partition::ZERO, 3);
+        (4..=5).for_each(|seq| push(&mut recent, seq));
+        recent.trim(3);
+        assert_eq!((recent.first(TOPIC, Partition::ZERO), recent.bytes()), (Some(Seq::new(4)), 2 * (5 + COST_BYTES)));
+    }
+
     #[test]
     fn only_what_is_written_is_forgotten() {
-        let mut recent = Recent::new(2 * (5 + COST_BYTES));
-        let topic = TopicIncarnation::new(1);
-        for seq in 1..=5 {
-            let stored = Stored {
-                seq: Seq::new(seq),
-                position: Position::default(),
-                published_at: WallTime::ZERO,
-                record: Bytes::from_static(b"12345"),
-            };
-            let fact = MessageMeta { key_hash: KeyHash::NONE, size_bytes: 5, expires_at_ms: 0 };
-            recent.push(topic, Partition::ZERO, stored, fact, seq);
-        }
+        let (mut recent, topic) = (Recent::new(2 * (5 + COST_BYTES)), TOPIC);
+        (1..=5).for_each(|seq| push(&mut recent, seq));
         recent.trim(1);
         assert_eq!(recent.first(topic, Partition::ZERO), Some(Seq::new(2)));
         assert!(recent.get(topic, Partition::ZERO, Seq::new(1)).is_none());

@@ -3,11 +3,12 @@
 
 use std::collections::VecDeque;
 
+use bytes::Bytes;
 use mortarmq_shard::SettleKind;
 use mortarmq_shard::command::ITEMS_MAX;
 use mortarmq_shard::record::{key_hash, open_record};
 use mortarmq_storage::{DamagedRange, IndexEntry, StoredRecord};
-use mortarmq_types::{Partition, PathId};
+use mortarmq_types::{KeyHash, Partition, PathId};
 use mortarmq_wire::RecordBody;
 
 use crate::api::output::ReadJob;
@@ -78,8 +79,7 @@ impl Node {
     /// Falls back to reading records when the index is unreadable at a lagging path's position.
     pub(crate) fn read_facts_from_records(&mut self, place: PathPartitionId) {
         let (id, partition) = place;
-        let Some(path) = self.shard.state().paths.get(&id) else { return };
-        let topic = path.topic;
+        let Some(topic) = self.shard.state().topic_read_by(id) else { return };
         let Some(from) = self.reads.ranges.next_unread(place) else { return };
         let job = ReadJob::Records { topic, partition, from, to: from.plus(RECORDS_MAX), max_bytes: RECORDS_BYTES };
         let ticket = self.read(self.writes.segments().last_ticket(), job);
@@ -92,12 +92,17 @@ impl Node {
 /// Rebuilds index entries from records, stopping at the first record that cannot be decoded.
 pub(crate) fn index_of(records: &[StoredRecord]) -> Vec<IndexEntry> {
     let entry = |stored: &StoredRecord| {
-        let record = open_record(&stored.record).ok()?;
-        let (body, _) = RecordBody::parse_stored(record.body(), record.has_headers).ok()?;
-        let payload_bytes = u32::try_from(body.payload_len()).ok()?;
-        Some(IndexEntry { seq: stored.seq, key_hash: key_hash(body.key()), payload_bytes, expires_at_ms: 0 })
+        let (key_hash, payload_bytes) = key_and_size(&stored.record)?;
+        Some(IndexEntry { seq: stored.seq, key_hash, payload_bytes, expires_at_ms: 0 })
     };
     records.iter().map_while(entry).collect()
+}
+
+/// The key hash and the payload size of a record; `None` if it cannot be decoded.
+pub(crate) fn key_and_size(record: &Bytes) -> Option<(KeyHash, u32)> {
+    let record = open_record(record).ok()?;
+    let (body, _) = RecordBody::parse_stored(record.body(), record.has_headers).ok()?;
+    Some((key_hash(body.key()), u32::try_from(body.payload_len()).ok()?))
 }
 
 /// The limits of one fallback read, which is likely to extend a few entries past the damaged part of the index.

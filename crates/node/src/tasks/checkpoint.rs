@@ -13,6 +13,8 @@ use crate::node::Node;
 pub(crate) struct Checkpoints {
     /// Journal bytes applied since the last snapshot.
     pub(super) journal_bytes: u64,
+    /// Bytes that links have copied since then. They take no journal space, but a restart has to write them again.
+    copied_bytes: u64,
     /// The file size of the last durable checkpoint, in bytes; 0 before the first.
     pub(super) last_bytes: u64,
     /// The log index of the checkpoint being written.
@@ -47,6 +49,11 @@ impl Checkpoints {
         self.journal_bytes += bytes;
     }
 
+    /// Notes that a link has copied records.
+    pub(crate) const fn note_copied(&mut self, bytes: u64) {
+        self.copied_bytes += bytes;
+    }
+
     /// The log index of the last applied entry.
     pub(crate) const fn applied_index(&self) -> u64 {
         self.applied.0
@@ -65,10 +72,11 @@ impl Checkpoints {
 }
 
 impl Node {
-    /// Records an applied entry, and takes a checkpoint if enough journal has accumulated.
+    /// Records an applied entry, and takes a checkpoint if a restart would have enough to replay.
     pub(crate) fn count_applied(&mut self, log_index: u64, term: u64, bytes: u64) {
         self.tasks.checkpoints.note_applied(log_index, term, bytes);
-        if self.tasks.checkpoints.journal_bytes >= self.checkpoint_after_bytes() {
+        let Checkpoints { journal_bytes, copied_bytes, .. } = self.tasks.checkpoints;
+        if journal_bytes >= self.checkpoint_after_bytes() || copied_bytes >= self.config.checkpoint_after_bytes {
             self.take_checkpoint();
         }
     }
@@ -126,7 +134,7 @@ impl Node {
             last_stamp_ms: state.time.get(),
         };
         let snapshot = Box::new(self.shard.snapshot());
-        self.tasks.checkpoints.journal_bytes = 0;
+        (self.tasks.checkpoints.journal_bytes, self.tasks.checkpoints.copied_bytes) = (0, 0);
         self.tasks.checkpoints.writing = Some(log_index);
         self.tasks.checkpoints.terms.0 = term;
         let holds = self.held_checkpoint();

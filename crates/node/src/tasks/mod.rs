@@ -32,6 +32,11 @@ impl Tasks {
         &self.checkpoints
     }
 
+    /// Notes that a link has copied records.
+    pub(crate) const fn note_copied(&mut self, bytes: u64) {
+        self.checkpoints.note_copied(bytes);
+    }
+
     /// Whether the disk is nearly full.
     pub(crate) const fn is_disk_low(&self) -> bool {
         self.disk.is_low
@@ -52,6 +57,7 @@ impl Node {
         self.add_retries();
         self.add_trims(now);
         self.add_letters(now);
+        self.add_feeds(now);
         self.add_delivers();
     }
 

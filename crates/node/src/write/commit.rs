@@ -1,7 +1,9 @@
 //! Handling of a committed batch: applies it, executes its effects, and responds to its waiters.
 
 use mortarmq_replica::{Entry, EntryKind};
-use mortarmq_shard::{AppendEffect, Applied, CopyEffect, Effect, LedgerEffect, Outcome, Refusal, SettleCode, State};
+use mortarmq_shard::{
+    AppendEffect, Applied, CopyEffect, Effect, LedgerEffect, LinkEffect, Outcome, Refusal, SettleCode, State,
+};
 use mortarmq_storage::{LedgerRecord, SegmentRecord};
 use mortarmq_types::{CommitIndex, ConnectionId, Epoch, Position, WallTime};
 
@@ -10,9 +12,10 @@ use crate::api::output::{Output, SegmentWork};
 use crate::api::refusal::{back_pressure, failure};
 use crate::api::reply::{Failure, Reply, Response};
 use crate::calls::serve::CALLS;
-use crate::dead_letters::copies::CopyWork;
+use crate::links::records;
 use crate::node::Node;
 use crate::tasks::apply_version::assert_supported;
+use crate::write::copies::CopyWork;
 use crate::write::open_batch::{Waiter, WaiterKind};
 
 impl Node {
@@ -74,6 +77,7 @@ impl Node {
                     }
                     WaiterKind::Pull { pull_id } => self.pull_delivered(now, *pull_id, &outcome),
                     WaiterKind::Take { slot } => self.take_applied(*slot, outcome, position.commit_index),
+                    WaiterKind::Feed { link } => self.feed_applied(now, *link, &outcome, position.commit_index),
                     WaiterKind::Redrive { query } => self.letters_applied(*query, outcome, position),
                     WaiterKind::Change { query, change } => {
                         self.change_applied(*query, (**change).clone(), outcome, position);
@@ -98,14 +102,24 @@ impl Node {
                         self.wake_takers(append.topic);
                     }
                     bytes += append.record.len() as u64;
-                    work.push(append_work(&append, epoch, wall));
-                    self.reads.keep_append(append, epoch, wall, ticket);
+                    work.push(SegmentWork::Append(segment_record(&append, epoch, wall)));
+                    self.reads.recent_mut().keep(append, epoch, wall, ticket);
                 }
                 Effect::Copy(copy) => {
                     bytes += u64::from(copy.payload_bytes);
-                    self.reads.note_copy(copy.to.topic, copy.to.partition, ticket);
+                    self.reads.recent_mut().note_copy(copy.to.topic, copy.to.partition, ticket);
                     self.wake_topic(copy.to.topic);
                     work.push(copy_work(*copy, epoch, wall));
+                }
+                Effect::Feed(feed) => {
+                    let copied = records::add_work(&feed, (epoch, wall), (self.reads.recent_mut(), ticket), &mut work);
+                    bytes += copied;
+                    self.tasks.note_copied(copied);
+                    self.wake_topic(feed.child);
+                }
+                Effect::Link(link) => {
+                    bytes += LEDGER_EVENT_BYTES;
+                    work.push(link_work(&link));
                 }
                 Effect::Ledger(ledger) => {
                     bytes += LEDGER_EVENT_BYTES;
@@ -185,15 +199,16 @@ fn answer(outcome: Outcome, state: &State, connection: ConnectionId) -> Result<R
         | Outcome::GroupDeclared { .. }
         | Outcome::Joined { .. }
         | Outcome::Delivered { .. }
+        | Outcome::Fed { .. }
         | Outcome::Moved { .. }
         | Outcome::Letters(_)
         | Outcome::Changed => Ok(Response::Heartbeat),
     }
 }
 
-/// The segment work of an appended message.
-pub(crate) fn append_work(append: &AppendEffect, epoch: Epoch, published_at: WallTime) -> SegmentWork {
-    SegmentWork::Append(SegmentRecord {
+/// The segment record of an appended message.
+pub(crate) fn segment_record(append: &AppendEffect, epoch: Epoch, published_at: WallTime) -> SegmentRecord {
+    SegmentRecord {
         topic: append.topic,
         partition: append.partition,
         seq: append.seq,
@@ -204,10 +219,10 @@ pub(crate) fn append_work(append: &AppendEffect, epoch: Epoch, published_at: Wal
         payload_bytes: append.payload_bytes,
         expires_at_ms: append.expires_at_ms,
         record: append.record.clone(),
-    })
+    }
 }
 
-/// The segment work of a copied message.
+/// The segment work of a dead letter.
 pub(crate) fn copy_work(copy: CopyEffect, epoch: Epoch, published_at: WallTime) -> SegmentWork {
     SegmentWork::Copy(Box::new(CopyWork::of(copy, epoch, published_at)))
 }
@@ -221,4 +236,10 @@ pub(crate) fn ledger_work(ledger: &LedgerEffect) -> SegmentWork {
         count: ledger.event.count,
         payload: ledger.event.encode(),
     })
+}
+
+/// The segment work of a link's ledger event.
+pub(crate) fn link_work(&LinkEffect { topic, partition, ref event }: &LinkEffect) -> SegmentWork {
+    let (first_seq, count) = (event.first_seq, event.count);
+    SegmentWork::Ledger(LedgerRecord { topic, partition, first_seq, count, payload: event.encode() })
 }

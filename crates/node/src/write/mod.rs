@@ -4,6 +4,7 @@ pub(crate) mod admission;
 pub(crate) mod clock;
 pub(crate) mod commit;
 pub(crate) mod connections;
+pub(crate) mod copies;
 pub(crate) mod fold;
 pub(crate) mod journal_queue;
 pub(crate) mod linger;

@@ -44,6 +44,8 @@ pub(crate) enum WaiterKind {
     Pull { pull_id: u64 },
     /// Update a waiting receive with the result of its command.
     Take { slot: u64 },
+    /// Update the schedule of a link with the result of its `Feed`.
+    Feed { link: PathId },
 }
 
 /// Session parameters that are not part of the join's outcome.
@@ -62,7 +64,7 @@ pub(crate) struct NewSession {
 pub(crate) struct OpenBatch {
     builder: BatchBuilder,
     waiters: Vec<Waiter>,
-    /// The number of its publishes, by topic.
+    /// The number of its publishes, by topic. Those of a parent also count for each child that this batch feeds.
     published: BTreeMap<TopicIncarnation, u64>,
     /// The number of publishes in it.
     publishes: u64,
@@ -102,6 +104,11 @@ impl OpenBatch {
         *self.published.entry(run.topic).or_default() += u64::from(run.count);
         self.publishes += u64::from(run.count);
         self.waiters.push(Waiter { commands: run.count, kind });
+    }
+
+    /// Records that a `Feed` copies this many of its publishes into a child.
+    pub(super) fn expect_copies(&mut self, child: TopicIncarnation, count: u64) {
+        *self.published.entry(child).or_default() += count;
     }
 
     /// Whether the batch has reached its size limit.

@@ -3,12 +3,13 @@
 use std::collections::VecDeque;
 
 use mortarmq_shard::{Command, Shard};
-use mortarmq_types::{ClusterTime, ConnectionId, Epoch, MonotonicTime, Mutant};
+use mortarmq_types::{ClusterTime, ConnectionId, Epoch, MonotonicTime, Mutant, TopicIncarnation};
 
 use crate::api::config::Now;
 use crate::api::refusal::back_pressure;
 use crate::api::reply::Failure;
 use crate::api::request::Request;
+use crate::links::feeds::FEED_COMMAND_BYTES;
 use crate::node::Node;
 use crate::write::open_batch::{BATCH_MAX_BYTES, OpenBatch, Waiter, WaiterKind, orphan};
 
@@ -67,6 +68,11 @@ impl Proposer {
         !self.proposed.is_empty()
     }
 
+    /// The number of proposed batches that are not applied yet.
+    pub(crate) fn proposed_batches(&self) -> usize {
+        self.proposed.len()
+    }
+
     /// When the oldest unapplied batch was proposed.
     pub(crate) fn oldest_proposed_at(&self) -> Option<MonotonicTime> {
         self.proposed.front().map(|batch| batch.proposed_at)
@@ -115,6 +121,11 @@ impl Node {
     /// Adds commands that share one response to the open batch of this leader.
     pub(crate) fn add_commands(&mut self, commands: &[Command], waiter: WaiterKind) {
         self.proposer_mut().open.add_all(commands, waiter);
+    }
+
+    /// Records that the open batch of this leader copies this many of its publishes into a child.
+    pub(crate) fn expect_copies(&mut self, child: TopicIncarnation, count: u64) {
+        self.proposer_mut().open.expect_copies(child, count);
     }
 
     /// Whether a batch would enter the log now. Whatever can change this is an input, so nothing has to poll it.
@@ -221,5 +232,5 @@ impl Node {
     }
 }
 
-/// How far background tasks can grow a full batch: the last command of each task, and those of dead letters.
-const TASKS_BYTES: usize = 1 << 20;
+/// How far background tasks can grow a full batch: the last command of each task, those of dead letters, and feeds.
+const TASKS_BYTES: usize = (1 << 20) + FEED_COMMAND_BYTES;

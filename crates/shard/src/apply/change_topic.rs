@@ -5,12 +5,14 @@
 //! partitions from their first message. A group with no state for a partition does so implicitly, so no group is visited: a new
 //! partition costs one step, however many groups there are (see [`crate::state::path_partitions`]).
 
+use super::attach;
 use super::create_topic::{FACTS_MAX, empty_partition};
 use crate::command::ChangeTopic;
 use crate::outcome::{Outcome, Refusal};
 use crate::settings::{Setting, SettingsPatch};
+use crate::state::links::LinkPartition;
 use crate::state::{PARTITIONS_MAX, PATH_PARTITIONS_MAX, State, Topic, topic_of};
-use mortarmq_types::TopicIncarnation;
+use mortarmq_types::{Seq, TopicIncarnation};
 use std::sync::Arc;
 
 pub(super) fn apply(state: &mut State, wanted: &ChangeTopic) -> Outcome {
@@ -25,6 +27,9 @@ pub(super) fn apply(state: &mut State, wanted: &ChangeTopic) -> Outcome {
 pub(super) fn check(state: &State, change: &ChangeTopic) -> Result<usize, Refusal> {
     let topic = state.topics.get(&change.topic).ok_or(Refusal::UnknownTopic)?;
     check_settings(topic, &change.settings)?;
+    if let Some(retention_ms) = change.settings.get(Setting::RetentionMs) {
+        attach::check_retention(retention_ms, state.links_from(topic).map(|link| link.delay_ms).max().unwrap_or(0))?;
+    }
     let have = topic.partitions.len();
     let wanted = change.settings.get(Setting::Partitions).map_or(have, |count| usize::try_from(count).unwrap_or(have));
     check_room(state, groups(state, change.topic), wanted - have)?;
@@ -87,4 +92,7 @@ fn grow(state: &mut State, id: TopicIncarnation, partitions: usize) {
     topic.partitions.resize(partitions, Arc::new(empty_partition(FACTS_MAX)));
     topic.settings.change(&SettingsPatch { values: vec![(Setting::Partitions, partitions as u64)] });
     state.path_partitions_total += (partitions - have) * topic.counted_paths();
+    for link in &topic.children {
+        state.links.make(*link).partitions.resize(partitions, LinkPartition::new(Seq::FIRST));
+    }
 }

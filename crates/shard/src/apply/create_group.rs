@@ -31,7 +31,7 @@ pub(super) fn add(state: &mut State, create: CreateGroup) -> Result<PathId, Refu
     if topic.holds_dead_letters() && create.settings.get(Setting::MaxAttempts).is_some_and(|attempts| attempts != 0) {
         return Err(Refusal::DeadLetterAttempts);
     }
-    check_room(state, topic.partitions.len())?;
+    check_room(state, 1, topic.partitions.len())?;
     let kept = |number: usize| topic.partitions[number].kept.first_seq;
     let partition = |number| PathPartition::kept(start(&create.start, topic, number), kept(number));
     let partitions = PathPartitions::new((0..topic.partitions.len()).map(partition));
@@ -39,9 +39,9 @@ pub(super) fn add(state: &mut State, create: CreateGroup) -> Result<PathId, Refu
     Ok(insert(state, create.topic, create.group, settings, partitions))
 }
 
-/// Checks that the catalog can take one more group, and this many group partitions.
-pub(super) fn check_room(state: &State, partitions: usize) -> Result<(), Refusal> {
-    if state.paths_total >= PATHS_MAX {
+/// Checks that the catalog can take this many more groups or links, with this many partitions in total.
+pub(super) fn check_room(state: &State, groups: usize, partitions: usize) -> Result<(), Refusal> {
+    if state.paths_total + groups > PATHS_MAX {
         return Err(Refusal::CatalogQuota { what: "groups", limit: PATHS_MAX });
     }
     if state.path_partitions_total + partitions > PATH_PARTITIONS_MAX {

@@ -4,14 +4,13 @@
 //! Neither it nor its group `default` counts toward the catalog limits, because a limit must never lose a message. Their number
 //! is still bounded: there is at most one such topic per created topic.
 
-use super::{create_group, create_topic};
+use super::{append, create_group, create_topic};
 use crate::dead_letter::{DEAD_LETTER_GROUP, Envelope};
 use crate::effect::{CopyEffect, Effect, MessageLocation};
 use crate::names::dead_letter_name;
-use crate::record::RECORD_OVERHEAD_BYTES;
 use crate::settings::{GroupSettings, Setting, SettingsPatch, TopicSettings};
+use crate::state::State;
 use crate::state::path_partitions::PathPartitions;
-use crate::state::{State, topic_of};
 use mortarmq_delivery::{Death, Ended, MessageMeta, PathPartition};
 use mortarmq_types::{Partition, PathId, Seq, TopicIncarnation};
 
@@ -37,24 +36,9 @@ pub(super) fn store(
     let envelope = Envelope::new((id, name), partition, ended, reason, error);
     let payload_bytes = envelope.payload_bytes(ended.size_bytes);
     let target = topic_for(state, source);
-    // Index entries are dropped before anything is rejected, because they can be read again.
-    let has_room = state.entries() < state.defaults().state_entries_max;
-    let (commit_index, time) = (state.commit_index, state.time);
-    let mark_steps = state.mark_steps(&state.topics[&target]);
-    let topic = topic_of(&mut state.topics, target).expect("found or created above");
-    let found =
-        topic.partition_mut(partition.index()).expect("invariant 7: a dead-letter topic has its source's partitions");
-    let seq = found.last_seq.next();
-    found.last_seq = seq;
-    found.kept.note(seq, found.bytes, time, mark_steps);
-    found.bytes += u64::from(payload_bytes) + RECORD_OVERHEAD_BYTES as u64;
-    let facts_before = found.facts.len();
     let fact = MessageMeta { key_hash: ended.key_hash, size_bytes: payload_bytes, expires_at_ms: 0 };
-    found.facts.push(seq, fact, has_room);
-    let facts = found.facts.len();
-    topic.facts = topic.facts - facts_before as u64 + facts as u64;
-    state.entries.count_facts((target, partition), facts_before, facts);
-    let told = format!("sequence {seq} of {}", topic.name);
+    let seq = append::copy(state, target, partition, fact);
+    let told = format!("sequence {seq} of {}", state.topics[&target].name);
     // A redriven message's own record may be gone. Its dead letter still exists: it is unpinned only after this copy.
     let from = match ended.source {
         Some(seq) => MessageLocation { topic: target, partition, seq },
@@ -63,7 +47,7 @@ pub(super) fn store(
     effects.push(Effect::Copy(Box::new(CopyEffect {
         from,
         to: MessageLocation { topic: target, partition, seq },
-        commit_index,
+        commit_index: state.commit_index,
         key_hash: ended.key_hash,
         payload_bytes,
         envelope,

@@ -1,9 +1,10 @@
-//! `DeleteTopic` and `DeleteIncarnation`: delete a topic with its groups and dead letters. The name can be reused immediately
-//! for a new incarnation.
+//! `DeleteTopic` and `DeleteIncarnation`: delete a topic with its groups, links and dead letters. The name can be reused
+//! immediately for a new incarnation.
 //!
 //! Deletion is one step regardless of size: from this command on, nothing of the topic is visible, counted or due. Its memory is
 //! freed incrementally afterwards (see [`crate::state::paths`]).
 
+use super::detach;
 use crate::effect::Effect;
 use crate::names::is_reserved;
 use crate::outcome::{Outcome, Refusal};
@@ -25,6 +26,7 @@ pub(super) fn apply_to(state: &mut State, incarnation: TopicIncarnation, effects
     let partitions = topic.partitions.len();
     let dead_letters = state.dead_letters_of(incarnation);
     state.partitions_total -= partitions;
+    detach::all_of(state, incarnation, effects);
     remove(state, incarnation, effects);
     if let Some(dead_letters) = dead_letters {
         remove(state, dead_letters, effects);

@@ -189,7 +189,7 @@ fn lease(state: &mut State, deliver: &Deliver, number: usize, budget: &mut Budge
     handed
 }
 
-/// Drops the index entries that every group has passed. Only a position that moved can have been the lowest.
+/// Drops the index entries that every group and link has passed. Only a position that moved can have been the lowest.
 pub(super) fn forget_facts(state: &mut State, incarnation: TopicIncarnation, number: usize) {
     let Some(lowest) = lowest_position(state, incarnation, number) else { return };
     if lowest > state.topics[&incarnation].partitions[number].facts.base() {
@@ -203,10 +203,15 @@ pub(super) fn forget_facts(state: &mut State, incarnation: TopicIncarnation, num
     }
 }
 
-/// The lowest position of any group of the topic. Index entries below it are no longer needed.
+/// The lowest position of any group or link of the topic. Index entries below it are no longer needed. A delay link needs none:
+/// it would hold them for its whole delay, so its commands carry them instead.
 fn lowest_position(state: &State, incarnation: TopicIncarnation, number: usize) -> Option<Seq> {
     let topic = state.topics.get(&incarnation)?;
-    topic.paths.values().map(|id| state.paths[id].partitions[number].position()).min()
+    let of_links = state.links_from(topic).map(|link| match link.delay_ms {
+        0 => link.partitions[number].position,
+        _ => topic.partitions[number].last_seq.next(),
+    });
+    topic.paths.values().map(|id| state.paths[id].partitions[number].position()).chain(of_links).min()
 }
 
 fn hold(member: &mut Member, grant: Grant, granted_at: Position, leased: &[Leased]) {

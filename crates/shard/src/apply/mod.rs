@@ -3,6 +3,8 @@
 //! The batch's timestamp first advances the clock and processes due deadlines (a bounded number per batch and the rest in the
 //! next, so every use also checks its own deadline). Then the commands run. Any command that decodes applies without a panic.
 
+mod append;
+mod attach;
 mod capacity;
 mod change_defaults;
 mod change_group;
@@ -15,10 +17,13 @@ mod delayed;
 mod delete_group;
 mod delete_topic;
 mod deliver;
+mod detach;
 mod drop_dead;
 mod due;
 mod end_member;
 mod ends;
+mod enqueue;
+mod feed;
 mod isolation;
 mod join_group;
 mod moves;
@@ -43,6 +48,8 @@ use crate::state::State;
 use crate::state::paths::Gone;
 use bytes::Bytes;
 use mortarmq_types::{CommitIndex, Epoch, TopicIncarnation};
+
+pub use feed::{BATCH_COPY_BYTES, COPY_OVERHEAD_BYTES};
 
 /// The state machine. A driver calls [`Shard::apply`] with each committed batch, in order, and nothing else.
 #[derive(Clone, Debug, Default)]
@@ -91,6 +98,7 @@ impl Shard {
         let newest = self.state.last_topic;
         due::end_due(&mut self.state, &mut applied.effects);
         self.free_for_topics(newest, &mut applied.gone);
+        let mut copy_bytes_left = BATCH_COPY_BYTES;
         while let Some(command) = batch.next_command()? {
             // Update both together: an empty batch takes no commit index, so it must not change the epoch of the last one.
             self.state.commit_index = self.state.commit_index.next();
@@ -100,9 +108,12 @@ impl Shard {
                 self.state.free(&mut command.pieces_max(), &mut applied.gone);
             }
             let newest = self.state.last_topic;
-            let outcome = run(&mut self.state, command, &mut applied.effects);
+            let outcome = run(&mut self.state, command, &mut copy_bytes_left, &mut applied.effects);
             self.free_for_topics(newest, &mut applied.gone);
             applied.outcomes.push(outcome);
+        }
+        if !self.state.links.is_empty() {
+            enqueue::for_links(&mut self.state, &applied.effects);
         }
         trim::let_unpinned_go(&mut self.state, &mut applied.effects);
         self.free(&mut applied.gone);
@@ -149,7 +160,7 @@ impl Shard {
     }
 }
 
-fn run(state: &mut State, command: Command, effects: &mut Vec<Effect>) -> Outcome {
+fn run(state: &mut State, command: Command, copy_bytes_left: &mut u64, effects: &mut Vec<Effect>) -> Outcome {
     match command {
         // Publishes are the hot path, so they skip the version check. Nothing depends on it: under version 1, no topic has a schema.
         Command::Publish(publish) => publish::apply(state, publish, effects),
@@ -165,6 +176,9 @@ fn run(state: &mut State, command: Command, effects: &mut Vec<Effect>) -> Outcom
         Command::ChangeQueue(change) => queue::change(state, change, effects).unwrap_or_else(Outcome::Refused),
         Command::DeleteIncarnation { topic } => delete_topic::apply_to(state, topic, effects),
         Command::ChangeUser(change) => change_user::apply(state, change).unwrap_or_else(Outcome::Refused),
+        Command::Attach { child, link } => attach::apply(state, child, link).unwrap_or_else(Outcome::Refused),
+        Command::Detach { parent, child } => detach::apply(state, parent, child, effects),
+        Command::Feed(feed) => feed::apply(state, &feed, copy_bytes_left, effects),
         Command::Deliver(deliver) => match deliver.grant {
             Grant::Push { .. } | Grant::Pull { .. } => deliver::apply(state, &deliver, effects),
             Grant::Take(take) => take::apply(state, &deliver, take, effects),

@@ -5,7 +5,7 @@ use super::capacity::{self, IDLE_LEAST_MS};
 use crate::command::{Publish, PublishBatch, PublishRecord};
 use crate::effect::{AppendEffect, Effect};
 use crate::idempotency::{FirstUse, KEEP_LEAST_MS};
-use crate::outcome::{Outcome, Published, Refusal};
+use crate::outcome::{LinkError, Outcome, Published, Refusal};
 use crate::producer::{Remembered, Standing, StreamKey};
 use crate::settings::{Defaults, Setting};
 use crate::state::entries::Entries;
@@ -90,6 +90,9 @@ impl<'a> Admission<'a> {
         let topic = topic_of(&mut state.topics, incarnation).expect("looked up above");
         if topic.holds_dead_letters() {
             return Err(Refusal::DeadLetterTopic);
+        }
+        if topic.is_delay_child {
+            return Err(LinkError::PublishToDelayChild.into());
         }
         Ok(Self {
             topic,
@@ -246,7 +249,8 @@ impl<'a> Admission<'a> {
         let partition = self.place(&record, &mut round_robin);
         self.topic.round_robin = round_robin;
         // At the shard's limit, no index entry is kept: it can be read again.
-        let wanted = !self.topic.paths.is_empty() && self.kept() < self.limits.state_entries_max;
+        let has_readers = !self.topic.paths.is_empty() || !self.topic.children.is_empty();
+        let wanted = has_readers && self.kept() < self.limits.state_entries_max;
         let expires_at_ms = self.expiry(record.times.ttl_ms);
         let state = self.topic.partition_mut(partition.index()).expect("routed to an existing partition");
         let seq = state.last_seq.next();
@@ -295,7 +299,7 @@ impl<'a> Admission<'a> {
         }
         let partitions = self.topic.partitions.len() as u64;
         let number = match record.idempotency_key {
-            _ if record.key_hash.is_some() => (record.key_hash.get() & 0xFFFF_FFFF) % partitions,
+            _ if record.key_hash.is_some() => self.topic.partition_of_key(record.key_hash) as u64,
             Some(key) => key.placing() % partitions,
             None => {
                 *round_robin = (*round_robin + 1) % partitions;

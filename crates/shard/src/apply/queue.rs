@@ -1,12 +1,12 @@
-//! `CreateQueue` and `ChangeQueue`: a topic together with its owner, its schemas and its queue, the group `default`.
+//! `CreateQueue` and `ChangeQueue`: a topic together with its owner, its schemas, its parent and its queue, the group `default`.
 //!
 //! Each command checks everything before it changes anything, so a rejected one leaves nothing behind.
 
-use super::{change_group, change_topic, create_group, create_topic};
+use super::{attach, change_group, change_topic, create_group, create_topic};
 use crate::catalog::Listing;
 use crate::command::{ChangeGroup, ChangeQueue, ChangeTopic, CreateGroup, CreateQueue, NextSchema, StartPolicy};
 use crate::effect::Effect;
-use crate::outcome::{Outcome, Refusal};
+use crate::outcome::{LinkError, Outcome, Refusal};
 use crate::queue::{QUEUE_GROUP, queue_settings};
 use crate::settings::{Setting, SettingsPatch, TopicSettings};
 use crate::state::{State, topic_of};
@@ -14,9 +14,18 @@ use mortarmq_types::TopicIncarnation;
 use std::sync::Arc;
 
 pub(super) fn create(state: &mut State, create: CreateQueue) -> Result<Outcome, Refusal> {
-    let CreateQueue { name, settings, mut queue, owner, schema } = create;
+    let CreateQueue { name, mut settings, mut queue, owner, schema, link } = create;
     if create_topic::find(state, &name)?.is_some() {
         return Err(Refusal::TopicExists);
+    }
+    let mut link_partitions = None;
+    if let Some(link) = link {
+        let partitions = attach::check_parent(state, link)?.partitions.len();
+        attach::check_schemas(state, link, u32::from(schema.is_some()))?;
+        if settings.get(Setting::Partitions).is_none() {
+            settings.add(Setting::Partitions, partitions as u64);
+        }
+        link_partitions = Some(partitions);
     }
     // A work queue retries forever and keeps no order, unless the request says otherwise.
     queue.add(Setting::MaxAttempts, settings.get(Setting::MaxAttempts).unwrap_or(0));
@@ -24,7 +33,8 @@ pub(super) fn create(state: &mut State, create: CreateQueue) -> Result<Outcome, 
         queue.add(setting, value);
     }
     let settings = TopicSettings::new(&state.defaults().settings, &settings);
-    create_group::check_room(state, settings.partitions())?;
+    let groups = 1 + usize::from(link.is_some());
+    create_group::check_room(state, groups, settings.partitions() + link_partitions.unwrap_or(0))?;
     if let Some(document) = &schema {
         state.catalog.check_schema_room(&Listing::default(), document)?;
     }
@@ -34,6 +44,7 @@ pub(super) fn create(state: &mut State, create: CreateQueue) -> Result<Outcome, 
         listing.schemas.extend(schema.map(Arc::from));
     });
     add_queue(state, topic, queue).expect("the topic is new, and the group limits were checked");
+    link.into_iter().for_each(|link| attach::insert(state, topic, link));
     let partitions = u16::try_from(state.topics[&topic].partitions.len()).expect("at most 1024 partitions");
     Ok(Outcome::TopicDeclared { topic, partitions, existed: false })
 }
@@ -57,13 +68,16 @@ pub(super) fn change(state: &mut State, change: ChangeQueue, effects: &mut Vec<E
         }
         None => {
             let added = partitions - state.topics[&topic].partitions.len();
-            create_group::check_room(state, partitions + added * change_topic::groups(state, topic))?;
+            create_group::check_room(state, 1, partitions + added * change_topic::groups(state, topic))?;
             add_queue(state, topic, queue)?;
         }
     }
     change_topic::change(state, &of_topic, partitions);
     if let Some(schema) = schema {
-        relist(state, topic, |listing| listing.schemas.push(schema.document.into()));
+        let document: Arc<str> = schema.document.into();
+        for id in with_children(state, topic) {
+            relist(state, id, |listing| listing.schemas.push(Arc::clone(&document)));
+        }
     }
     Ok(Outcome::Changed)
 }
@@ -73,11 +87,20 @@ fn check_schema(state: &State, id: TopicIncarnation, schema: &NextSchema) -> Res
     if topic.holds_dead_letters() {
         return Err(Refusal::DeadLetterTopic);
     }
+    if topic.parent.is_some() {
+        return Err(LinkError::SchemaOfChild.into());
+    }
     if schema.base_version != topic.schema_version {
         return Err(Refusal::SchemaVersion { found: schema.base_version, current: topic.schema_version });
     }
-    let listing = state.catalog.topic(&topic.name).expect("catalog invariant 1: every topic is listed");
-    state.catalog.check_schema_room(listing, &schema.document)
+    let topics = with_children(state, id);
+    topics.iter().try_for_each(|id| state.catalog.check_schema_room(state.listing(*id), &schema.document))?;
+    state.catalog.check_total_schema_room(topics.len() * schema.document.len())
+}
+
+/// A topic and its children, which share its schemas.
+fn with_children(state: &State, id: TopicIncarnation) -> Vec<TopicIncarnation> {
+    state.links_from(&state.topics[&id]).map(|link| link.child).chain([id]).collect()
 }
 
 fn add_queue(state: &mut State, topic: TopicIncarnation, given: SettingsPatch) -> Result<(), Refusal> {
@@ -87,10 +110,9 @@ fn add_queue(state: &mut State, topic: TopicIncarnation, given: SettingsPatch) -
 }
 
 /// Changes the listing of an existing topic.
-fn relist(state: &mut State, id: TopicIncarnation, change: impl FnOnce(&mut Listing)) {
+pub(super) fn relist(state: &mut State, id: TopicIncarnation, change: impl FnOnce(&mut Listing)) {
+    let mut listing = state.listing(id).clone();
     let topic = topic_of(&mut state.topics, id).expect("looked up by the caller");
-    let mut listing =
-        Listing::clone(state.catalog.topic(&topic.name).expect("catalog invariant 1: every topic is listed"));
     change(&mut listing);
     topic.schema_version = listing.schema_version();
     Arc::make_mut(&mut state.catalog).list(topic.name.clone(), listing);

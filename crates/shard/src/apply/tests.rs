@@ -20,6 +20,7 @@ mod catalog;
 mod changes;
 mod dead_letters;
 mod idempotency;
+mod links;
 mod pulls;
 mod redrive;
 mod takes;

@@ -45,6 +45,9 @@ pub(super) const KIND_CREATE_QUEUE: u8 = 22;
 pub(super) const KIND_CHANGE_QUEUE: u8 = 23;
 pub(super) const KIND_DELETE_INCARNATION: u8 = 24;
 pub(super) const KIND_CHANGE_USER: u8 = 25;
+pub(super) const KIND_ATTACH: u8 = 26;
+pub(super) const KIND_DETACH: u8 = 27;
+pub(super) const KIND_FEED: u8 = 28;
 
 const HEADER_BYTES: usize = 1 + 4 + 8 + 8 + 8;
 

@@ -1,6 +1,7 @@
 //! The commands that change owners, schemas and users, and their encoding. All need apply version 2.
 
 use super::codec::{CommandError, Fields, get_settings, put_settings, put_text};
+use super::links::{NewLink, get_new_link, put_new_link};
 use crate::settings::SettingsPatch;
 use bytes::{BufMut, BytesMut};
 use mortarmq_types::TopicIncarnation;
@@ -19,6 +20,8 @@ pub struct CreateQueue {
     pub owner: Option<String>,
     /// Version 1 of the topic's schema.
     pub schema: Option<String>,
+    /// The link that makes the topic a child. Unless `settings` says otherwise, a child has as many partitions as its parent.
+    pub link: Option<NewLink>,
 }
 
 /// Changes a topic's settings, its queue and its schema: all of them or none.
@@ -76,6 +79,8 @@ pub(super) fn put_create_queue(out: &mut BytesMut, create: &CreateQueue) {
     put_settings(out, &create.queue);
     put_text(out, create.owner.as_deref().unwrap_or_default());
     put_document(out, create.schema.as_deref().unwrap_or_default());
+    out.put_u8(u8::from(create.link.is_some()));
+    create.link.iter().for_each(|link| put_new_link(out, link));
 }
 
 pub(super) fn get_create_queue(fields: &mut Fields) -> Result<CreateQueue, CommandError> {
@@ -85,6 +90,7 @@ pub(super) fn get_create_queue(fields: &mut Fields) -> Result<CreateQueue, Comma
         queue: get_settings(fields)?,
         owner: Some(fields.text()?).filter(|owner| !owner.is_empty()),
         schema: get_document(fields)?,
+        link: if fields.flag("link")? { Some(get_new_link(fields)?) } else { None },
     })
 }
 
@@ -99,7 +105,7 @@ pub(super) fn put_change_queue(out: &mut BytesMut, change: &ChangeQueue) {
 
 pub(super) fn get_change_queue(fields: &mut Fields) -> Result<ChangeQueue, CommandError> {
     Ok(ChangeQueue {
-        topic: TopicIncarnation::new(fields.u64()?),
+        topic: fields.topic()?,
         settings: get_settings(fields)?,
         queue: get_settings(fields)?,
         schema: match get_document(fields)? {

@@ -1,17 +1,17 @@
 //! Encoding and decoding of commands. Decoding checks every length and range and never panics.
 
 use super::batch::{
-    KIND_CHANGE_DEFAULTS, KIND_CHANGE_GROUP, KIND_CHANGE_QUEUE, KIND_CHANGE_TOPIC, KIND_CHANGE_USER, KIND_CREATE_GROUP,
-    KIND_CREATE_QUEUE, KIND_CREATE_TOPIC, KIND_DELETE_GROUP, KIND_DELETE_INCARNATION, KIND_DELETE_TOPIC, KIND_DELIVER,
-    KIND_DROP_DEAD, KIND_END_MEMBER, KIND_JOIN_GROUP, KIND_PUBLISH, KIND_PUBLISH_BATCH, KIND_PURGE_PATH,
-    KIND_RAISE_APPLY_VERSION, KIND_REDRIVE, KIND_RESUME_MEMBER, KIND_SEEK_PATH, KIND_SET_DEFAULTS, KIND_SETTLE,
-    KIND_TRIM, close_command, open_command,
+    KIND_ATTACH, KIND_CHANGE_DEFAULTS, KIND_CHANGE_GROUP, KIND_CHANGE_QUEUE, KIND_CHANGE_TOPIC, KIND_CHANGE_USER,
+    KIND_CREATE_GROUP, KIND_CREATE_QUEUE, KIND_CREATE_TOPIC, KIND_DELETE_GROUP, KIND_DELETE_INCARNATION,
+    KIND_DELETE_TOPIC, KIND_DELIVER, KIND_DETACH, KIND_DROP_DEAD, KIND_END_MEMBER, KIND_FEED, KIND_JOIN_GROUP,
+    KIND_PUBLISH, KIND_PUBLISH_BATCH, KIND_PURGE_PATH, KIND_RAISE_APPLY_VERSION, KIND_REDRIVE, KIND_RESUME_MEMBER,
+    KIND_SEEK_PATH, KIND_SET_DEFAULTS, KIND_SETTLE, KIND_TRIM, close_command, open_command,
 };
 use super::deliver::{get_deliver, put_deliver};
 use super::settle::{get_settle, put_settle};
 use super::{
     ChangeGroup, ChangeTopic, Command, CreateGroup, CreateTopic, EndMember, ITEMS_MAX, JoinGroup, ResumeMember,
-    SeekTarget, StartPolicy, Trim, catalog, dead_letters, publish,
+    SeekTarget, StartPolicy, Trim, catalog, dead_letters, links, publish,
 };
 use crate::defaults::{DefaultKey, Defaults, DefaultsPatch};
 use crate::settings::{LEASE_MAX_MS, Setting, SettingsPatch, TopicSettings};
@@ -96,13 +96,7 @@ pub(super) fn encode(out: &mut BytesMut, command: &Command) {
             out.put_u64(change.path.get());
             put_settings(out, &change.settings);
         }),
-        Command::ChangeDefaults(patch) => framed(out, KIND_CHANGE_DEFAULTS, |out| {
-            out.put_u8(u8::try_from(patch.values.len()).expect("each key is named at most once"));
-            for (key, value) in &patch.values {
-                out.put_u8(key.number());
-                out.put_u64(*value);
-            }
-        }),
+        Command::ChangeDefaults(patch) => framed(out, KIND_CHANGE_DEFAULTS, |out| put_defaults_patch(out, patch)),
         Command::RaiseApplyVersion { version } => framed(out, KIND_RAISE_APPLY_VERSION, |out| out.put_u32(*version)),
         Command::CreateGroup(create) => framed(out, KIND_CREATE_GROUP, |out| {
             put_group(out, create.topic, &create.group, &create.settings, &create.start);
@@ -111,6 +105,14 @@ pub(super) fn encode(out: &mut BytesMut, command: &Command) {
         Command::ChangeQueue(change) => framed(out, KIND_CHANGE_QUEUE, |out| catalog::put_change_queue(out, change)),
         Command::DeleteIncarnation { topic } => framed(out, KIND_DELETE_INCARNATION, |out| out.put_u64(topic.get())),
         Command::ChangeUser(change) => framed(out, KIND_CHANGE_USER, |out| catalog::put_change_user(out, change)),
+        Command::Attach { child, link } => framed(out, KIND_ATTACH, |out| {
+            out.put_u64(child.get());
+            links::put_new_link(out, link);
+        }),
+        Command::Detach { parent, child } => framed(out, KIND_DETACH, |out| {
+            [parent, child].into_iter().for_each(|topic| out.put_u64(topic.get()));
+        }),
+        Command::Feed(feed) => framed(out, KIND_FEED, |out| links::put_feed(out, feed)),
     }
 }
 
@@ -137,22 +139,21 @@ pub(super) fn decode(bytes: Bytes) -> Result<Command, CommandError> {
         KIND_SEEK_PATH => Command::SeekPath { path: PathId::new(fields.u64()?), target: get_target(&mut fields)? },
         KIND_DELETE_GROUP => Command::DeleteGroup { path: PathId::new(fields.u64()?) },
         KIND_RESUME_MEMBER => Command::ResumeMember(ResumeMember {
-            topic: TopicIncarnation::new(fields.u64()?),
+            topic: fields.topic()?,
             group: fields.text()?,
             member: MemberId::new(fields.u64()?),
             secret_hash: fields.u64()?,
         }),
         KIND_TRIM => Command::Trim(Trim {
-            topic: TopicIncarnation::new(fields.u64()?),
+            topic: fields.topic()?,
             partition: Partition::new(fields.u16()?),
             below: Seq::new(fields.u64()?),
         }),
         KIND_REDRIVE => Command::Redrive(dead_letters::get_redrive(&mut fields)?),
         KIND_DROP_DEAD => Command::DropDead(dead_letters::get_drop_dead(&mut fields)?),
-        KIND_CHANGE_TOPIC => Command::ChangeTopic(ChangeTopic {
-            topic: TopicIncarnation::new(fields.u64()?),
-            settings: get_settings(&mut fields)?,
-        }),
+        KIND_CHANGE_TOPIC => {
+            Command::ChangeTopic(ChangeTopic { topic: fields.topic()?, settings: get_settings(&mut fields)? })
+        }
         KIND_CHANGE_GROUP => {
             Command::ChangeGroup(ChangeGroup { path: PathId::new(fields.u64()?), settings: get_settings(&mut fields)? })
         }
@@ -161,8 +162,11 @@ pub(super) fn decode(bytes: Bytes) -> Result<Command, CommandError> {
         KIND_CREATE_GROUP => Command::CreateGroup(get_group(&mut fields)?),
         KIND_CREATE_QUEUE => Command::CreateQueue(catalog::get_create_queue(&mut fields)?),
         KIND_CHANGE_QUEUE => Command::ChangeQueue(catalog::get_change_queue(&mut fields)?),
-        KIND_DELETE_INCARNATION => Command::DeleteIncarnation { topic: TopicIncarnation::new(fields.u64()?) },
+        KIND_DELETE_INCARNATION => Command::DeleteIncarnation { topic: fields.topic()? },
         KIND_CHANGE_USER => Command::ChangeUser(catalog::get_change_user(&mut fields)?),
+        KIND_ATTACH => Command::Attach { child: fields.topic()?, link: links::get_new_link(&mut fields)? },
+        KIND_DETACH => Command::Detach { parent: fields.topic()?, child: fields.topic()? },
+        KIND_FEED => Command::Feed(links::get_feed(&mut fields)?),
         found => return Err(CommandError::UnknownKind { found }),
     };
     if fields.is_empty() { Ok(command) } else { Err(CommandError::TrailingBytes) }
@@ -197,6 +201,10 @@ impl Fields {
 
     pub(super) fn u64(&mut self) -> Result<u64, CommandError> {
         self.bytes.try_get_u64().map_err(|_| CommandError::TooShort)
+    }
+
+    pub(super) fn topic(&mut self) -> Result<TopicIncarnation, CommandError> {
+        self.u64().map(TopicIncarnation::new)
     }
 
     pub(super) fn flag(&mut self, field: &'static str) -> Result<bool, CommandError> {
@@ -304,6 +312,14 @@ fn get_defaults(fields: &mut Fields) -> Result<Defaults, CommandError> {
     })
 }
 
+fn put_defaults_patch(out: &mut BytesMut, patch: &DefaultsPatch) {
+    out.put_u8(u8::try_from(patch.values.len()).expect("each key is named at most once"));
+    for (key, value) in &patch.values {
+        out.put_u8(key.number());
+        out.put_u64(*value);
+    }
+}
+
 fn get_defaults_patch(fields: &mut Fields) -> Result<DefaultsPatch, CommandError> {
     let count = usize::from(fields.u8()?);
     let mut values: Vec<(DefaultKey, u64)> = Vec::new();
@@ -337,7 +353,7 @@ fn put_group(out: &mut BytesMut, topic: TopicIncarnation, group: &str, settings:
 }
 
 fn get_group(fields: &mut Fields) -> Result<CreateGroup, CommandError> {
-    let topic = TopicIncarnation::new(fields.u64()?);
+    let topic = fields.topic()?;
     let group = fields.text()?;
     let settings = get_settings(fields)?;
     let start = match fields.u8()? {

@@ -99,7 +99,11 @@ pub(super) fn put_deliver(out: &mut BytesMut, deliver: &Deliver) {
         }
     }
     out.put_u32(deliver.max_messages);
-    let Some(range) = &deliver.range else {
+    put_range(out, deliver.range.as_ref());
+}
+
+pub(super) fn put_range(out: &mut BytesMut, range: Option<&IndexRange>) {
+    let Some(range) = range else {
         out.put_u8(0);
         return;
     };
@@ -127,12 +131,13 @@ pub(super) fn get_deliver(fields: &mut Fields) -> Result<Deliver, CommandError> 
         }),
         found => return Err(CommandError::Field { field: "grant", found: u64::from(found) }),
     };
-    let max_messages = fields.u32()?;
-    let range = if fields.flag("range")? { Some(get_range(fields)?) } else { None };
-    Ok(Deliver { path, member, grant, max_messages, range })
+    Ok(Deliver { path, member, grant, max_messages: fields.u32()?, range: get_range(fields)? })
 }
 
-fn get_range(fields: &mut Fields) -> Result<IndexRange, CommandError> {
+pub(super) fn get_range(fields: &mut Fields) -> Result<Option<IndexRange>, CommandError> {
+    if !fields.flag("range")? {
+        return Ok(None);
+    }
     let partition = Partition::new(fields.u16()?);
     let first = Seq::new(fields.u64()?);
     let count = fields.count("index entries", STEPS_MAX as usize)?;
@@ -147,5 +152,6 @@ fn get_range(fields: &mut Fields) -> Result<IndexRange, CommandError> {
             expires_at_ms: fields.u64()?,
         })
     };
-    Ok(IndexRange { partition, first, facts: (0..count).map(|_| fact(fields)).collect::<Result<_, CommandError>>()? })
+    let facts = (0..count).map(|_| fact(fields)).collect::<Result<_, CommandError>>()?;
+    Ok(Some(IndexRange { partition, first, facts }))
 }

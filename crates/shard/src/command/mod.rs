@@ -9,6 +9,7 @@ mod catalog;
 pub mod codec;
 pub mod dead_letters;
 mod deliver;
+mod links;
 pub mod publish;
 mod settle;
 
@@ -23,6 +24,7 @@ pub use catalog::{ChangeQueue, ChangeUser, CreateQueue, NextSchema, UserChange};
 pub use codec::CommandError;
 pub use dead_letters::{DeadLetter, DropDead, Redrive};
 pub use deliver::{Deliver, Grant, IndexRange, Take};
+pub use links::{Feed, NewLink};
 pub use publish::{PublishRun, PublishRunBuilder};
 pub use settle::{Settle, SettleItem, SettleKind};
 
@@ -107,6 +109,22 @@ pub enum Command {
     },
     /// Creates, changes or deletes a user. Needs apply version 2.
     ChangeUser(ChangeUser),
+    /// Links a child to a parent. Needs apply version 2.
+    Attach {
+        /// The topic to copy into.
+        child: TopicIncarnation,
+        /// The parent and the terms.
+        link: NewLink,
+    },
+    /// Ends the link between two topics. Needs apply version 2.
+    Detach {
+        /// The parent.
+        parent: TopicIncarnation,
+        /// The child.
+        child: TopicIncarnation,
+    },
+    /// Copies a link's next messages. Needs apply version 2.
+    Feed(Feed),
 }
 
 impl Command {
@@ -121,6 +139,9 @@ impl Command {
             | Self::ChangeQueue(_)
             | Self::DeleteIncarnation { .. }
             | Self::ChangeUser(_)
+            | Self::Attach { .. }
+            | Self::Detach { .. }
+            | Self::Feed(_)
             | Self::Deliver(Deliver { grant: Grant::Take(_), .. }) => 2,
             Self::Publish(publish) if publish.record.is_of_version_2() => 2,
             Self::PublishBatch(batch) if batch.records.iter().any(PublishRecord::is_of_version_2) => 2,
@@ -154,12 +175,13 @@ impl Command {
         let all = STEPS_MAX as usize;
         match self {
             // The group's partitions, its name, the member and the idle timer.
-            Self::JoinGroup(_) | Self::CreateGroup(_) => all + 5,
+            Self::JoinGroup(_) | Self::CreateGroup(_) | Self::Attach { .. } => all + 5,
             // The partitions of the topic and of its dead-letter topic.
             Self::ChangeTopic(_) => 2 * all,
             Self::CreateQueue(_) | Self::ChangeQueue(_) => 3 * all + 5,
             Self::Publish(_) => OF_A_MESSAGE,
             Self::PublishBatch(batch) => OF_A_MESSAGE * batch.records.len(),
+            Self::Feed(feed) => OF_A_MESSAGE * (feed.max_messages as usize).min(all),
             // Per message: the group's partition state, its timer and the entry. A lease that expires at once also costs a settle.
             Self::Deliver(deliver) => {
                 let expires = matches!(deliver.grant, Grant::Take(Take { lease_ms: Some(0), .. }));
@@ -173,6 +195,7 @@ impl Command {
             | Self::DeleteTopic { .. }
             | Self::DeleteIncarnation { .. }
             | Self::ChangeUser(_)
+            | Self::Detach { .. }
             | Self::EndMember(_)
             | Self::DeleteGroup { .. }
             | Self::ResumeMember(_)

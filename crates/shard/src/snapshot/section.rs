@@ -22,6 +22,8 @@ pub enum Section {
     PathPartition(PathId, Partition),
     /// Owners, schemas and users.
     Catalog,
+    /// The links between topics.
+    Links,
 }
 
 impl std::fmt::Display for Section {
@@ -34,6 +36,7 @@ impl std::fmt::Display for Section {
             Self::Path(path) => write!(formatter, "group {path}"),
             Self::PathPartition(path, number) => write!(formatter, "partition {number} of group {path}"),
             Self::Catalog => write!(formatter, "the catalog"),
+            Self::Links => write!(formatter, "the links"),
         }
     }
 }
@@ -145,6 +148,7 @@ impl Section {
             Self::Path(path) => (5, path.get(), 0),
             Self::PathPartition(path, number) => (6, path.get(), number.get()),
             Self::Catalog => (7, 0, 0),
+            Self::Links => (8, 0, 0),
         };
         let mut tag = [kind; TAG_BYTES];
         tag[1..9].copy_from_slice(&u64::to_be_bytes(owner));

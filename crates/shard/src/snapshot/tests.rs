@@ -5,7 +5,7 @@ use super::{SNAPSHOT_VERSION, SnapshotError};
 use crate::apply::Shard;
 use crate::catalog::{Listing, StoredUser};
 use crate::command::{BatchBuilder, Command, CreateTopic, Deliver, EndMember, Grant, JoinGroup, PublishRunBuilder};
-use crate::command::{BatchTime, Settle, SettleItem, SettleKind, StartPolicy, Times};
+use crate::command::{BatchTime, CreateQueue, Feed, NewLink, Settle, SettleItem, SettleKind, StartPolicy, Times};
 use crate::record::NewRecord;
 use crate::retention::Kept;
 use crate::schedule::Schedule;
@@ -82,6 +82,35 @@ fn with_a_catalog() -> Shard {
     shard
 }
 
+/// [`small`] with three links and three new messages: one link has copied a message, one has a delay, one has ended.
+fn with_links() -> Shard {
+    let (mut shard, mut builder) = (small(), BatchBuilder::default());
+    builder.add(&Command::RaiseApplyVersion { version: 2 });
+    for (name, delay_ms) in [("now", 0), ("later", 500), ("former", 0)] {
+        let (name, link) = (name.to_owned(), Some(NewLink { parent: TOPIC, delay_ms, equal_schemas: 0 }));
+        let (settings, queue) = Default::default();
+        builder.add(&Command::CreateQueue(CreateQueue { name, settings, queue, owner: None, schema: None, link }));
+    }
+    builder.add_run(&run(5..7).take().expect("two"));
+    for link in [3, 7] {
+        builder.add(&Command::Feed(Feed { link: PathId::new(link), max_messages: 1, range: None }));
+    }
+    apply(&mut shard, &mut builder);
+    builder.add_run(&run(7..8).take().expect("one"));
+    builder.add(&Command::Detach { parent: TOPIC, child: TopicIncarnation::new(4) });
+    let stamp = BatchTime { time: ClusterTime::new(1100), ..BatchTime::default() };
+    shard.apply(builder.close(stamp), Epoch::new(3)).expect("commands of this build");
+    shard.check();
+    shard
+}
+
+/// The links section of a shard without links: two counts of 0.
+fn no_links() -> Bytes {
+    let mut bytes = BytesMut::new();
+    super::section::put(&mut bytes, Section::Links, |out| out.extend_from_slice(&[0; 16]));
+    bytes.freeze()
+}
+
 fn from_hex(text: &str) -> Bytes {
     let digits: String = text.split_whitespace().collect();
     (0..digits.len()).step_by(2).map(|at| u8::from_str_radix(&digits[at..at + 2], 16).expect("hex digits")).collect()
@@ -150,14 +179,90 @@ fn version_1_has_these_bytes() {
 }
 
 #[test]
-fn version_2_is_version_1_with_a_catalog_section() {
+fn version_2_is_version_1_with_sections_for_the_catalog_and_the_links() {
     let (old, catalog) = (from_hex(include_str!("v1.hex")), from_hex(include_str!("catalog.hex")));
     let bytes = encoded(&with_a_catalog());
     // The shard section comes first and differs, because it holds the apply version.
     let topics_at = 5 + HEADER_BYTES + usize::from(u16::from_be_bytes([old[22], old[23]])) + 4;
     assert_eq!(bytes[..5], *b"MMQI\x02");
-    assert_eq!(bytes[topics_at..], [&old[topics_at..], &catalog].concat());
+    assert_eq!(bytes[topics_at..], [&old[topics_at..], &catalog, &no_links()].concat());
     assert_eq!(Shard::from_snapshot(bytes).expect("just written").state(), with_a_catalog().state());
+}
+
+#[test]
+fn the_links_section_has_these_bytes() {
+    let (bytes, golden) = (encoded(&with_links()), from_hex(include_str!("links.hex")));
+    assert_eq!(bytes[bytes.len() - golden.len()..], golden);
+    assert_eq!(Shard::from_snapshot(bytes).expect("just written").state(), with_links().state());
+}
+
+#[test]
+fn p11_invalid_links_are_rejected_despite_a_correct_checksum() {
+    let (whole, links) = (encoded(&with_links()), from_hex(include_str!("links.hex")));
+    // Each case overwrites 8 bytes at an offset of the body. The links begin at 8 and 90, and the ended link at 212.
+    for (at, value, expected, case) in [
+        (0, 99, "links", "more than the body holds"),
+        (8, 1, "link", "the id of a group"),
+        (90, 3, "link", "a duplicate"),
+        (90, 8, "link", "an id that was never assigned"),
+        (16, 9, "parent", "an unknown topic"),
+        (98, 2, "parent", "a child"),
+        (24, 9, "child", "an unknown topic"),
+        (24, 1, "child", "its own parent"),
+        (106, 2, "child", "a second parent"),
+        (32, 31_536_000_001, "delay_ms", "over a year"),
+        (32, 1, "due marks", "a delay link without marks"),
+        (34, 2, "cursor", "an unknown partition"),
+        (42, 0, "start", "before the first message"),
+        (42, 9, "start", "after the end"),
+        (50, 4, "position", "before the start"),
+        (50, 9, "position", "after the end"),
+        (140, 1, "due marks", "the last message has none"),
+        (148, 4, "mark", "before the position"),
+        (164, 6, "mark", "a duplicate"),
+        (164, 8, "mark", "after the last message"),
+        (172, 1500, "mark due", "not ascending"),
+        (172, 1601, "mark due", "more than the delay ahead"),
+        (204, 2, "ended links", "more than the body holds"),
+        (212, 2, "former child", "still a child"),
+        (212, 5, "former child", "an unknown topic"),
+        (228, u64::MAX, "copied", "too large"),
+        (236, u64::MAX, "dropped", "too large"),
+    ] {
+        let mut body = links[HEADER_BYTES..links.len() - 4].to_vec();
+        body[at..at + 8].copy_from_slice(&value.to_be_bytes());
+        let mut bytes = BytesMut::from(&whole[..whole.len() - links.len()]);
+        super::section::put(&mut bytes, Section::Links, |out| out.extend_from_slice(&body));
+        match Shard::from_snapshot(bytes.freeze()).err() {
+            Some(SnapshotError::Field { section: Section::Links, field, .. }) => assert_eq!(field, expected, "{case}"),
+            other => panic!("{expected}, {case}: {other:?}"),
+        }
+    }
+}
+
+#[test]
+fn p4_p11_a_link_that_contradicts_its_topics_is_rejected() {
+    let rejected = |damage: fn(&mut State)| {
+        let mut state = with_links().state().clone();
+        damage(&mut state);
+        match Shard::from_snapshot(encoded(&Shard::of(state))).err() {
+            Some(SnapshotError::Field { section: Section::Links, field, .. }) => field,
+            other => panic!("the damage is not seen: {other:?}"),
+        }
+    };
+    let other_schemas = |state: &mut State| {
+        let listing = Listing { id: TOPIC.next(), owner: None, schemas: vec!["true".into()] };
+        Arc::make_mut(&mut state.catalog).list("now".to_owned(), listing);
+    };
+    assert_eq!(rejected(other_schemas), "child");
+    let trimmed = |state: &mut State| {
+        let partition = topic_of(&mut state.topics, TOPIC).expect("orders").partition_mut(1).expect("two");
+        partition.last_seq = Seq::FIRST;
+        partition.facts = IndexWindow::restore(Seq::FIRST, 10, Vec::new()).expect("none");
+        partition.kept.first_seq = Seq::new(2);
+        state.paths.remove(&PATH);
+    };
+    assert_eq!(rejected(trimmed), "position", "the next message to copy is gone");
 }
 
 #[test]
@@ -178,7 +283,7 @@ fn p11_an_invalid_catalog_is_rejected_despite_a_correct_checksum() {
         let (whole, catalog) = (encoded(&with_a_catalog()), from_hex(include_str!("catalog.hex")));
         let body = &catalog[HEADER_BYTES..catalog.len() - 4];
         let at = body.windows(from.len()).position(|it| it == from).expect("the catalog contains it");
-        let mut bytes = BytesMut::from(&whole[..whole.len() - catalog.len()]);
+        let mut bytes = BytesMut::from(&whole[..whole.len() - catalog.len() - no_links().len()]);
         let changed = [&body[..at], to, &body[at + from.len()..]].concat();
         super::section::put(&mut bytes, Section::Catalog, |out| out.extend_from_slice(&changed));
         match Shard::from_snapshot(bytes.freeze()) {
@@ -252,6 +357,7 @@ fn p4_p11_a_path_without_a_partition_of_which_messages_are_gone_is_refused() {
 fn p11_every_changed_byte_and_every_truncation_is_refused() {
     assert_all_damage_is_rejected(&encoded(&small()));
     assert_all_damage_is_rejected(&encoded(&with_a_catalog()));
+    assert_all_damage_is_rejected(&encoded(&with_links()));
 }
 
 fn assert_all_damage_is_rejected(whole: &Bytes) {

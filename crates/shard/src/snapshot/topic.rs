@@ -15,7 +15,7 @@
 //! | field | bytes | meaning, unit | guards against |
 //! |---|---|---|---|
 //! | last_seq | 8 | the last sequence assigned | a reused sequence (P10) |
-//! | bytes | 8 | total size of all records; a dead letter counts as its payload plus an empty record | |
+//! | bytes | 8 | total size of all records; a dead letter or copy counts as its payload plus an empty record | |
 //! | fact limit | 8 | maximum number of cached index entries, at least 1 | unbounded memory (failure rule 9) |
 //! | fact count | 8 | number of index entries, for the newest messages up to `last_seq` | |
 //! | facts | n × 20 | key hash (8), size in bytes (4), expiry (8); oldest first | diverging key order and windows (P8) |
@@ -86,6 +86,9 @@ pub(super) fn take(body: &mut Body, head: &Head) -> Result<Topic, SnapshotError>
         created_at: WallTime::new(body.u64()?),
         partitions: Vec::with_capacity(usize::from(partitions)),
         paths: BTreeMap::new(),
+        children: Vec::new(),
+        parent: None,
+        is_delay_child: false,
         producers: Producers::default(),
         keys: Keys::default(),
         round_robin: body.u64_in("round_robin", 0, u64::from(partitions) - 1)?,

@@ -1,6 +1,7 @@
 //! Assertions of the shard's invariants.
 
 use super::entries::Entries;
+use super::links::Link;
 use super::{Path, State, dead_letters_fault};
 use mortarmq_types::{Partition, PathId, Seq};
 
@@ -32,6 +33,7 @@ impl State {
             assert_eq!(dead_letters_fault(topic, &self.topics, &self.names, &self.paths), None, "invariant 7");
         }
         self.check_pins();
+        self.check_links();
         assert!(self.topics.keys().all(|incarnation| *incarnation <= self.last_topic), "invariant 2");
         assert!(self.paths.keys().all(|path| *path <= self.last_path), "invariant 2");
         for (id, path) in self.paths.iter() {
@@ -51,8 +53,9 @@ impl State {
     /// Asserts that topics and groups are counted toward their limits, and that no state refers to a deleted topic.
     fn check_catalog(&self) {
         let counted = || self.paths.values().filter(|path| path.counts(&self.topics[&path.topic]));
-        assert_eq!(self.paths_total, counted().count(), "invariant 10: groups");
-        let partitions: usize = counted().map(|path| self.topics[&path.topic].partitions.len()).sum();
+        let read = || counted().map(|path| path.topic).chain(self.links.live.values().map(|link| link.parent));
+        assert_eq!(self.paths_total, read().count(), "invariant 10: groups");
+        let partitions: usize = read().map(|topic| self.topics[&topic].partitions.len()).sum();
         assert_eq!(self.path_partitions_total, partitions, "invariant 10: group partitions");
         let made = self.topics.values().filter(|topic| !topic.holds_dead_letters());
         let partitions: usize = made.map(|topic| topic.partitions.len()).sum();
@@ -104,7 +107,8 @@ impl State {
         assert_eq!(self.producer_entries, producers, "invariant 10: producers");
         let of_paths = self.paths.values().flat_map(|path| path.partitions.made());
         let paths: u64 = of_paths.map(|(_, partition)| partition.kept_entries()).sum();
-        assert_eq!(self.entries.paths, paths, "invariant 10: state entries of groups");
+        let marks: u64 = self.links.live.values().map(|link| link.marks()).sum();
+        assert_eq!(self.entries.paths, paths + marks, "invariant 10: state entries of groups");
         for (id, topic) in &self.topics {
             topic.keys.check();
             let facts: usize = topic.partitions.iter().map(|partition| partition.facts.len()).sum();
@@ -114,7 +118,8 @@ impl State {
             let paths = topic.paths.values().flat_map(|path| self.paths[path].partitions.made());
             let paths: u64 = paths.map(|(_, partition)| partition.kept_entries()).sum();
             let of_paths = self.entries.of_paths.get(id).copied().unwrap_or_default();
-            assert_eq!(of_paths, paths, "invariant 10: state entries of the groups of {id}");
+            let marks: u64 = self.links_from(topic).map(Link::marks).sum();
+            assert_eq!(of_paths, paths + marks, "invariant 10: state entries of the groups of {id}");
             assert_eq!(self.entries.key_ages.time(*id), topic.keys.oldest(), "invariant 10: keys of {id}");
             let filed = topic.producers.oldest_filed();
             assert_eq!(self.entries.producer_ages.time(*id), filed, "invariant 10: producers of {id}");

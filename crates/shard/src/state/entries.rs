@@ -12,7 +12,7 @@ pub struct Entries {
     pub facts: u64,
     /// Idempotency keys of all topics.
     pub keys: u64,
-    /// Offered but unsettled messages, and settle runs, of all groups.
+    /// Offered but unsettled messages, and settle runs, of all groups, and the due marks of all links.
     pub paths: u64,
     /// Each topic's share of `paths`. Topics with none are absent.
     pub(crate) of_paths: BTreeMap<TopicIncarnation, u64>,
@@ -41,7 +41,7 @@ impl Entries {
         }
     }
 
-    /// Records a change in the number of entries held by a topic's groups.
+    /// Records a change in the number of entries held by a topic's groups and links.
     pub(crate) fn count_paths(&mut self, topic: TopicIncarnation, before: u64, after: u64) {
         if before == after {
             return;

@@ -1,4 +1,4 @@
-//! The state of a shard: its clock and counters, the topic catalog, and the paths.
+//! The state of a shard: its clock and counters, the topic catalog, the paths and the [`links`].
 //!
 //! # Invariants
 //! 1. Names and topics map one to one; each path belongs to exactly one topic, under its group's name.
@@ -24,6 +24,7 @@ mod check;
 mod derive;
 pub mod entries;
 pub mod index_window;
+pub mod links;
 pub mod marks;
 mod member;
 pub mod path_partitions;
@@ -31,7 +32,7 @@ pub mod paths;
 pub(crate) mod pins;
 pub mod timers;
 
-use crate::catalog::Catalog;
+use crate::catalog::{Catalog, Listing};
 use crate::dead_letter::DEAD_LETTER_GROUP;
 use crate::idempotency::Keys;
 use crate::names::{dead_letter_name, source_name};
@@ -42,9 +43,10 @@ use crate::settings::{Defaults, GroupSettings, Setting, TopicSettings};
 use crate::state::index_window::{IndexView, IndexWindow};
 use entries::Entries;
 use imbl::OrdMap;
+use links::Links;
 use mortarmq_delivery::{Counters, DuePosition, Now, PathPartition};
 use mortarmq_types::{
-    Cause, ClusterTime, CommitIndex, DeliveryId, Epoch, LeaseTime, MemberId, Partition, PathId, Position, Seq,
+    Cause, ClusterTime, CommitIndex, DeliveryId, Epoch, KeyHash, LeaseTime, MemberId, Partition, PathId, Position, Seq,
     TopicIncarnation, WallTime,
 };
 use path_partitions::PathPartitions;
@@ -60,10 +62,10 @@ pub use member::{Member, Pulled};
 pub const MEMBERS_MAX: usize = 4096;
 /// The maximum number of partitions across all topics of a shard.
 pub const PARTITIONS_MAX: usize = 65_536;
-/// The maximum number of groups across all topics of a shard.
+/// The maximum number of groups and links across all topics of a shard.
 pub const PATHS_MAX: usize = 16_384;
 
-/// The maximum number of (group, partition) pairs in a shard. Each has its own positions and leases.
+/// The maximum number of (group or link, partition) pairs in a shard. Each has its own positions and leases.
 pub const PATH_PARTITIONS_MAX: usize = 262_144;
 
 /// The complete state of a shard.
@@ -91,6 +93,8 @@ pub struct State {
     pub catalog: Arc<Catalog>,
     /// Groups by id.
     pub paths: Paths,
+    /// Links from parents to children.
+    pub links: Links,
     pub(crate) last_topic: TopicIncarnation,
     pub(crate) last_path: PathId,
     pub(crate) timers: ByTopic<PathPartitionId>,
@@ -109,9 +113,9 @@ pub struct State {
     pub(crate) entries: Entries,
     /// The number of partitions in all topics, excluding dead-letter topics.
     pub(crate) partitions_total: usize,
-    /// The number of groups that count toward the catalog limits.
+    /// The number of groups and links that count toward the catalog limits.
     pub(crate) paths_total: usize,
-    /// The total number of partitions of those groups.
+    /// The total number of partitions of those groups and links.
     pub(crate) path_partitions_total: usize,
     /// Partitions in which this batch unpinned an already trimmed record. Its file may be deleted at the end of the batch.
     pub(crate) unpinned: BTreeSet<(TopicIncarnation, Partition)>,
@@ -132,6 +136,12 @@ pub struct Topic {
     pub partitions: Vec<Arc<PartitionState>>,
     /// Its groups by name.
     pub paths: BTreeMap<String, PathId>,
+    /// The links to its children, in attach order.
+    pub children: Vec<PathId>,
+    /// The link from its parent.
+    pub parent: Option<PathId>,
+    /// Whether that link has a delay, which every publish checks.
+    pub(crate) is_delay_child: bool,
     pub(crate) producers: Producers,
     pub(crate) keys: Keys,
     pub(crate) round_robin: u64,
@@ -148,7 +158,7 @@ pub struct Topic {
 pub struct PartitionState {
     /// The last assigned sequence; 0 if none.
     pub last_seq: Seq,
-    /// The total bytes of all records. Apply never sees a dead letter's record, so that counts as payload plus record overhead.
+    /// The total bytes of all records. Apply never sees the record of a copy, so that counts as payload plus record overhead.
     pub bytes: u64,
     /// Cached index entries of the newest messages.
     pub facts: IndexWindow,
@@ -203,7 +213,7 @@ impl State {
     }
 
     /// The number of entries that count toward `state_entries_max`: remembered publishes, delayed messages, idempotency keys,
-    /// index entries, offered but unsettled messages, and settle runs. Topics and groups themselves do not count.
+    /// index entries, offered but unsettled messages, settle runs and due marks. Topics and groups themselves do not count.
     #[must_use]
     pub fn entries(&self) -> u64 {
         self.producer_entries + self.delayed + self.entries.keys + self.entries.facts + self.entries.paths
@@ -235,6 +245,11 @@ impl State {
         let incarnation = *self.names.get(&name.to_ascii_lowercase())?;
         let topic = &self.topics[&incarnation];
         (topic.name == name).then_some((incarnation, topic))
+    }
+
+    /// The catalog entry of a topic that exists.
+    pub(crate) fn listing(&self, topic: TopicIncarnation) -> &Listing {
+        self.catalog.topic(&self.topics[&topic].name).expect("catalog invariant 1: every topic is listed")
     }
 
     /// The group of a member, if `secret_hash` matches. An unknown group, an unknown member and a wrong secret all return
@@ -356,9 +371,15 @@ pub(crate) fn dead_letters_fault<T: std::borrow::Borrow<Topic>>(
 }
 
 impl Topic {
-    /// The number of its groups that count toward the catalog limits: see [`Path::counts`].
+    /// The number of its groups and links that count toward the catalog limits: see [`Path::counts`].
     pub(crate) fn counted_paths(&self) -> usize {
-        self.paths.len() - usize::from(self.holds_dead_letters() && self.paths.contains_key(DEAD_LETTER_GROUP))
+        let exempt = usize::from(self.holds_dead_letters() && self.paths.contains_key(DEAD_LETTER_GROUP));
+        self.paths.len() + self.children.len() - exempt
+    }
+
+    /// The partition that a key selects.
+    pub(crate) fn partition_of_key(&self, key: KeyHash) -> usize {
+        (key.get() & 0xFFFF_FFFF) as usize % self.partitions.len()
     }
 
     /// Whether this is a dead-letter topic, which only the broker creates and appends to.

@@ -56,6 +56,11 @@ impl<P: Copy + Debug + Ord> Timers<P> {
         self.order.first().filter(|(time, _)| *time <= now).map(|(_, place)| *place)
     }
 
+    /// The keys whose timers are due, earliest first.
+    pub fn all_due(&self, now: ClusterTime) -> impl Iterator<Item = P> {
+        self.order.iter().take_while(move |(time, _)| *time <= now).map(|(_, place)| *place)
+    }
+
     /// The number of timers.
     #[cfg(test)]
     pub(crate) fn len(&self) -> usize {

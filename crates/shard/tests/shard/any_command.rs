@@ -4,7 +4,7 @@
 //!
 //! `MORTARMQ_SEED=N` sets the first seed.
 
-use mortarmq_shard::{Shard, Topic};
+use mortarmq_shard::{Effect, Shard, Topic};
 use mortarmq_types::{Epoch, Seq};
 use mortarmq_util::Rng;
 
@@ -12,7 +12,7 @@ use crate::random::{batch, first_seed};
 
 #[test]
 fn any_command_that_decodes_applies_without_panic_and_the_invariants_hold() {
-    let (mut trimmed, mut held_back) = (0, 0);
+    let (mut trimmed, mut held_back, mut copies) = (0, 0, 0);
     for seed in first_seed()..first_seed() + 400 {
         let mut random = Rng::new(seed);
         let mut shard = Shard::default();
@@ -23,6 +23,7 @@ fn any_command_that_decodes_applies_without_panic_and_the_invariants_hold() {
             let applied = shard.apply(bytes, Epoch::new(1)).expect("these commands decode");
             assert_eq!(twin.effects, applied.effects, "seed {seed}: apply is a function of state and batch");
             shard.check();
+            copies += applied.effects.iter().filter(|effect| matches!(effect, Effect::Feed(_))).count();
             let state = shard.state();
             let kept = |topic: &Topic| topic.partitions.iter().any(|partition| partition.kept.first_seq > Seq::FIRST);
             trimmed += u32::from(state.topics.values().any(|topic| kept(topic)));
@@ -34,4 +35,5 @@ fn any_command_that_decodes_applies_without_panic_and_the_invariants_hold() {
         }
     }
     assert!(trimmed > 200 && held_back > 3, "retention is hardly reached: {trimmed} states, {held_back} with a lease");
+    assert!(copies > 200, "links hardly copy: {copies} times");
 }

@@ -1,6 +1,7 @@
 //! Goal: a backlog has bounded memory cost (failure rule 9). A million ready messages cost almost nothing, and each message that
-//! a path has passed over costs at most 128 bytes including indexes, in any waiting state. Method: measure the resident set size,
-//! with one process per case so that no case reuses memory freed by another.
+//! a path has passed over costs at most 128 bytes including indexes, in any waiting state. A million messages in a
+//! delay link cost under 8 MiB. Method: measure the resident set size, with one process per case so that no case reuses
+//! memory freed by another.
 //!
 //! `cargo test -p mortarmq-shard --test shard memory:: -- --nocapture` prints the figures.
 #![cfg(target_os = "linux")]
@@ -8,7 +9,7 @@
 use mortarmq_shard::command::{CreateTopic, Deliver, Settle};
 use mortarmq_shard::record::NewRecord;
 use mortarmq_shard::{
-    BatchBuilder, BatchTime, Command, Defaults, Grant, JoinGroup, PublishRunBuilder, Setting, SettingsPatch,
+    BatchBuilder, BatchTime, Command, Defaults, Grant, JoinGroup, NewLink, PublishRunBuilder, Setting, SettingsPatch,
     SettleItem, SettleKind, Shard, StartPolicy,
 };
 use mortarmq_types::{
@@ -101,7 +102,7 @@ fn publish(batch: &mut BatchBuilder, numbers: std::ops::Range<u64>, key: impl Fn
     for number in numbers {
         let (producer_id, producer_seq, key) = (ProducerId::ZERO, ProducerSeq::ZERO, key(number));
         let record = NewRecord { producer_id, producer_seq, key: key.as_bytes(), has_headers: false, body: b"value" };
-        run.add(TOPIC, Partition::ZERO, 5, 5, &record);
+        run.add(TOPIC, Partition::ANY, 5, 5, &record);
     }
     batch.add_run(&run.take().expect("at least one"));
 }
@@ -177,11 +178,40 @@ fn ready() -> u64 {
     resident_bytes()
 }
 
-/// Measures a case in a child process.
-fn measured(case: usize) -> u64 {
+/// Measures the bytes that a million messages add, spread evenly over 16 partitions and the whole delay of a link.
+/// Every partition gets a message in every interval, which is the worst case.
+fn spread_over_a_delay(has_link: bool) -> u64 {
+    const INTERVALS: u64 = 16_384;
+    const INTERVAL_MS: u64 = 200;
+    let (mut shard, mut batch) = (Shard::default(), BatchBuilder::default());
+    batch.add(&Command::SetDefaults(Defaults { apply_version: 2, ..Defaults::BUILD }));
+    for name in ["orders", "later"] {
+        let settings = SettingsPatch { values: vec![(Setting::Partitions, 16)] };
+        batch.add(&Command::CreateTopic(CreateTopic { name: name.to_owned(), settings }));
+    }
+    if has_link {
+        let link = NewLink { parent: TOPIC, delay_ms: INTERVALS * INTERVAL_MS, equal_schemas: 0 };
+        batch.add(&Command::Attach { child: TOPIC.next(), link });
+    }
+    apply(&mut shard, &mut batch, 0);
+    let before = resident_bytes();
+    for interval in 0..INTERVALS {
+        publish(&mut batch, 0..64, |_| String::new());
+        apply(&mut shard, &mut batch, interval * INTERVAL_MS);
+    }
+    let bytes = resident_bytes().saturating_sub(before);
+    let (state, parent) = (shard.state(), &shard.state().topics[&TOPIC]);
+    let waiting: u64 = state.links_from(parent).map(|link| link.lag(parent)).sum();
+    assert_eq!((waiting, state.links.due(state.time).next()), (if has_link { 1 << 20 } else { 0 }, None));
+    shard.check();
+    bytes
+}
+
+/// Measures a case of a test in a child process.
+fn measured(test: &str, case: usize) -> u64 {
     let this = std::env::current_exe().expect("a running program has a file");
     let mut run = std::process::Command::new(this);
-    run.args([TEST, "--exact", "--nocapture"]).env(CASE, case.to_string());
+    run.args([test, "--exact", "--nocapture"]).env(CASE, case.to_string());
     let output = run.output().expect("this program runs");
     let text = String::from_utf8_lossy(&output.stdout).into_owned();
     let bytes = text.lines().find_map(|line| line.strip_prefix("bytes: ")?.parse().ok());
@@ -199,10 +229,10 @@ fn a_backlog_costs_disk_and_what_is_passed_over_at_most_128_bytes_a_message() {
         println!("\nbytes: {}", CASES.get(number).map_or_else(ready, |case| passed_over(*case)));
         return;
     }
-    let all = measured(CASES.len());
+    let all = measured(TEST, CASES.len());
     println!("a million ready messages: {} MiB, the whole process", all / MIB);
     assert!(all < 200 * MIB, "a million ready messages take {all} bytes");
-    let found: Vec<u64> = (0..CASES.len()).map(measured).collect();
+    let found: Vec<u64> = (0..CASES.len()).map(|case| measured(TEST, case)).collect();
     for (case, bytes) in CASES.iter().zip(&found) {
         println!("messages {}: {} KiB", case.name, bytes / 1024);
     }
@@ -214,6 +244,19 @@ fn a_backlog_costs_disk_and_what_is_passed_over_at_most_128_bytes_a_message() {
         };
         assert!(bytes <= most, "messages {}: {bytes} bytes, at most {most}", case.name);
     }
+}
+
+#[test]
+#[expect(clippy::disallowed_methods, reason = "which case a process of this test measures comes from outside")]
+fn a_million_messages_in_a_delay_link_cost_under_8_mib() {
+    if let Ok(number) = std::env::var(CASE) {
+        println!("\nbytes: {}", spread_over_a_delay(number == "1"));
+        return;
+    }
+    let [without, with] =
+        [0, 1].map(|case| measured("memory::a_million_messages_in_a_delay_link_cost_under_8_mib", case));
+    println!("a million messages: {} KiB with a delay link, {} KiB without", with / 1024, without / 1024);
+    assert!(with < without + 8 * MIB, "{with} bytes with the link, {without} without");
 }
 
 /// Resident memory of this process.

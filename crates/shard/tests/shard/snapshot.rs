@@ -33,7 +33,7 @@ fn lived(seed: u64, batches: u32) -> (Shard, Rng, u64) {
 }
 
 /// Reports which kinds of snapshot content this shard has.
-fn reached(shard: &Shard) -> [(&'static str, bool); 23] {
+fn reached(shard: &Shard) -> [(&'static str, bool); 26] {
     let state = shard.state();
     let any = |test: fn(&PathPartition) -> bool| {
         state.paths.values().flat_map(|path| path.partitions.made()).any(|(_, it)| test(it))
@@ -42,6 +42,7 @@ fn reached(shard: &Shard) -> [(&'static str, bool); 23] {
     let delayed: usize = partitions.map(|partition| partition.schedule.len()).sum();
     let mut topics = state.topics.values();
     let mut held = state.paths.values().flat_map(|path| path.members.values());
+    let links = || state.topics.values().flat_map(|parent| state.links_from(parent).map(move |link| (link, parent)));
     [
         ("several topics", state.topics.len() > 1),
         ("several paths", state.paths.len() > 1),
@@ -73,6 +74,9 @@ fn reached(shard: &Shard) -> [(&'static str, bool); 23] {
         ("owners", state.catalog.topics().any(|(_, listing)| listing.owner.is_some())),
         ("several schema versions", state.catalog.topics().any(|(_, listing)| listing.schemas.len() > 1)),
         ("several users", state.catalog.users().len() > 1),
+        ("links that have copied", links().any(|(link, _)| link.copied > 0)),
+        ("messages that wait in a delay link", links().any(|(link, parent)| link.delay_ms > 0 && link.lag(parent) > 1)),
+        ("ended links", state.topics.keys().filter_map(|id| state.links.ended(*id)).any(|ended| ended.dropped > 0)),
         ("a replay", any(|partition| partition.position() < partition.replay_end())),
     ]
 }

@@ -1,10 +1,11 @@
-//! Builds `GET /v1/balance` from the state: the counters of all consumer groups. They add up in every response (P9).
+//! Builds `GET /v1/balance` from the state: the counters of all consumer groups and links. They add up in every response (P9).
 
 use mortarmq_admin_api::{BalanceView, PathBalance, TopicWithoutGroup};
 use mortarmq_shard::State;
+use mortarmq_types::ClusterTime;
 
 /// The balance of one topic, or of all topics.
-pub(crate) fn view(state: &State, topic: Option<&str>) -> BalanceView {
+pub(crate) fn view(state: &State, topic: Option<&str>, now: ClusterTime) -> BalanceView {
     let topics: Vec<_> = state.topics.values().filter(|found| topic.is_none_or(|name| name == found.name)).collect();
     let mut paths = Vec::new();
     for topic in &topics {
@@ -26,5 +27,13 @@ pub(crate) fn view(state: &State, topic: Option<&str>) -> BalanceView {
         .filter(|topic| topic.paths.is_empty())
         .map(|topic| TopicWithoutGroup { topic: topic.name.clone(), messages: super::topics::kept_messages(topic) })
         .collect();
-    BalanceView { commit_index: state.commit_index.get(), epoch: state.epoch.get(), paths, without_group, stale: false }
+    let links = super::links::balances(state, topic, now);
+    BalanceView {
+        commit_index: state.commit_index.get(),
+        epoch: state.epoch.get(),
+        paths,
+        links,
+        without_group,
+        stale: false,
+    }
 }

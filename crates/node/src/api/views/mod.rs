@@ -4,6 +4,7 @@ pub(crate) mod balance;
 pub mod dead_letters;
 pub(crate) mod defaults;
 pub(crate) mod groups;
+pub(crate) mod links;
 pub mod metadata;
 pub mod peek;
 pub(crate) mod stats;

@@ -72,6 +72,12 @@ fn summary(state: &State, id: TopicIncarnation, topic: &Topic) -> TopicSummary {
     // Until the queue exists, report the settings that it will get.
     let planned = || GroupSettings::new(&topic.settings, &queue_settings(&topic.settings, SettingsPatch::default()));
     let queue = topic.paths.get(QUEUE_GROUP).map_or_else(planned, |path| state.paths[path].settings.clone());
+    let link = topic.parent.map(|link| &state.links[link]);
+    let role = match link {
+        Some(_) => "child",
+        None if topic.children.is_empty() => "standalone",
+        None => "parent",
+    };
     TopicSummary {
         name: topic.name.clone(),
         id: id.to_hex(),
@@ -84,6 +90,11 @@ fn summary(state: &State, id: TopicIncarnation, topic: &Topic) -> TopicSummary {
         max_in_flight_per_partition: queue.get(Setting::MaxInFlight),
         max_acked_ahead_per_partition: queue.get(Setting::MaxAckedAhead),
         owner: state.catalog.topic(&topic.name).and_then(|listing| listing.owner.clone()),
-        role: "standalone".to_owned(),
+        role: role.to_owned(),
+        children: state.links_from(topic).map(|link| state.topics[&link.child].name.clone()).collect(),
+        parent: link.map(|link| state.topics[&link.parent].name.clone()),
+        attach_epoch: topic.parent.map(|link| format!("{:016x}", link.get())),
+        fanout_delay_ms: link.map(|link| link.delay_ms).filter(|delay_ms| *delay_ms > 0),
+        attach_offsets: link.iter().flat_map(|link| &link.partitions).map(|own| own.start.get() - 1).collect(),
     }
 }

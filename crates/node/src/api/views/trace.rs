@@ -1,8 +1,8 @@
-//! Builds a message's current status in each consumer group, for `GET /v1/topics/{topic}/trace` (P7).
+//! Builds a message's current status in each consumer group and link, for `GET /v1/topics/{topic}/trace` (P7).
 
-use mortarmq_admin_api::{TraceEvent, TraceStanding};
+use mortarmq_admin_api::{TraceEvent, TraceStanding, link_name};
 use mortarmq_delivery::{PathPartition, State as Standing};
-use mortarmq_shard::State;
+use mortarmq_shard::{Link, State};
 use mortarmq_types::{ClusterTime, Partition, Seq, TopicIncarnation};
 
 /// The state only knows that a message is settled; this looks up how in its history.
@@ -18,19 +18,27 @@ pub(crate) fn resolve_settled(row: &mut TraceStanding, events: &[TraceEvent], is
     }
 }
 
-/// A message's status in every group of its topic.
-pub(crate) fn standing(state: &State, topic: TopicIncarnation, partition: Partition, seq: Seq) -> Vec<TraceStanding> {
+/// A message's status in every group and link of its topic.
+pub(crate) fn standing(
+    state: &State,
+    (topic, partition, seq): (TopicIncarnation, Partition, Seq),
+    now: ClusterTime,
+) -> Vec<TraceStanding> {
     let Some(topic) = state.topics.get(&topic) else { return Vec::new() };
     let number = partition.index();
     let due = topic.partitions[number].schedule.due_of(seq);
-    topic
-        .paths
-        .iter()
-        .map(|(group, id)| {
-            let standing = standing_of(&state.paths[id].partitions[number], seq, due).to_owned();
-            TraceStanding { path: format!("{}/{group}", topic.name), standing }
-        })
-        .collect()
+    let groups = topic.paths.iter().map(|(group, id)| {
+        (format!("{}/{group}", topic.name), standing_of(&state.paths[id].partitions[number], seq, due))
+    });
+    let in_link = |link: &Link| match &link.partitions[number] {
+        own if seq < own.start => "not_owed",
+        own if seq < own.position => "copied",
+        _ if seq < link.due_below(topic, number, now) => "pending",
+        _ => "scheduled",
+    };
+    let name = |link: &Link| link_name(&topic.name, &state.topics[&link.child].name);
+    let links = state.links_from(topic).map(|link| (name(link), in_link(link)));
+    groups.chain(links).map(|(path, standing)| TraceStanding { path, standing: standing.to_owned() }).collect()
 }
 
 /// A message's status in one group; `acked` for every settled message. `due` is its due time, if it is in the

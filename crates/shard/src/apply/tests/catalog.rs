@@ -15,20 +15,20 @@ use mortarmq_types::{Epoch, Partition, ProducerId, ProducerSeq, TopicIncarnation
 
 impl Bench {
     /// [`Bench::ready`] under apply version 2. Its topic has no queue.
-    fn upgraded() -> Self {
+    pub(super) fn upgraded() -> Self {
         let mut bench = Self::ready();
         bench.run(&[Command::SetDefaults(Defaults { apply_version: 2, ..Defaults::BUILD })]);
         bench
     }
 
-    fn accepts(&mut self, commands: impl IntoIterator<Item = Command>) {
+    pub(super) fn accepts(&mut self, commands: impl IntoIterator<Item = Command>) {
         let outcomes = self.run(&commands.into_iter().collect::<Vec<_>>()).outcomes;
         assert_eq!(outcomes.iter().find(|outcome| matches!(outcome, Outcome::Refused(_))), None);
     }
 
     /// Asserts that the command is rejected, has no effects and changes only the commit index.
     #[track_caller]
-    fn rejects(&mut self, command: Command, refusal: Refusal) {
+    pub(super) fn rejects(&mut self, command: Command, refusal: Refusal) {
         let before = self.shard.state().clone();
         let mut builder = BatchBuilder::default();
         builder.add(&command);
@@ -39,7 +39,7 @@ impl Bench {
         assert!(*self.shard.state() == expected, "P2: a rejected command changed the state");
     }
 
-    fn assert_restores(&self) {
+    pub(super) fn assert_restores(&self) {
         let mut snapshot = bytes::BytesMut::new();
         self.shard.snapshot().encode(&mut snapshot);
         let restored = Shard::from_snapshot(snapshot.freeze()).expect("P10: every state can be restored");
@@ -51,18 +51,19 @@ fn patch(setting: Setting, value: u64) -> SettingsPatch {
     SettingsPatch { values: vec![(setting, value)] }
 }
 
-fn create(name: &str, partitions: u64, schema_bytes: usize) -> Command {
+pub(super) fn create(name: &str, partitions: u64, schema_bytes: usize) -> Command {
     Command::CreateQueue(CreateQueue {
         name: name.to_owned(),
         settings: patch(Setting::Partitions, partitions),
         queue: SettingsPatch::default(),
         owner: Some("ada".to_owned()),
         schema: Some("x".repeat(schema_bytes)),
+        link: None,
     })
 }
 
 /// A change of all three parts of the first topic: its settings, its queue and its schema.
-fn change(partitions: u64, base_version: u32, schema_bytes: usize) -> Command {
+pub(super) fn change(partitions: u64, base_version: u32, schema_bytes: usize) -> Command {
     Command::ChangeQueue(ChangeQueue {
         topic: TOPIC,
         settings: patch(Setting::Partitions, partitions),
@@ -71,7 +72,7 @@ fn change(partitions: u64, base_version: u32, schema_bytes: usize) -> Command {
     })
 }
 
-fn groups(count: usize) -> impl Iterator<Item = Command> {
+pub(super) fn groups(count: usize) -> impl Iterator<Item = Command> {
     (0..count).map(|number| {
         let (settings, start) = (SettingsPatch::default(), StartPolicy::Earliest);
         Command::CreateGroup(CreateGroup { topic: TOPIC, group: format!("g{number}"), settings, start })

@@ -2,9 +2,9 @@
 
 use crate::command::{
     Batch, BatchBuilder, BatchTime, ChangeGroup, ChangeQueue, ChangeTopic, ChangeUser, Command, CommandError,
-    CreateGroup, CreateQueue, CreateTopic, DeadLetter, Deliver, DropDead, EndMember, Grant, IndexRange, JoinGroup,
-    NextSchema, PublishExtras, PublishRunBuilder, Redrive, ResumeMember, SeekTarget, Settle, SettleItem, SettleKind,
-    StartPolicy, Take, Times, Trim, UserChange,
+    CreateGroup, CreateQueue, CreateTopic, DeadLetter, Deliver, DropDead, EndMember, Feed, Grant, IndexRange,
+    JoinGroup, NewLink, NextSchema, PublishExtras, PublishRunBuilder, Redrive, ResumeMember, SeekTarget, Settle,
+    SettleItem, SettleKind, StartPolicy, Take, Times, Trim, UserChange,
 };
 use crate::defaults::{DefaultKey, DefaultsPatch};
 use crate::idempotency::IdempotencyKey;
@@ -162,7 +162,14 @@ fn version_2(lease_ms: u32) -> Vec<Command> {
 fn catalog() -> Vec<Command> {
     let (topic, text) = (TopicIncarnation::new(1), str::to_owned);
     let (settings, queue) = (patch(&[(Setting::Partitions, 7)]), patch(&[(Setting::Order, 1)]));
-    let create = CreateQueue { name: text("jobs"), settings: patch(&[]), queue: patch(&[]), owner: None, schema: None };
+    let create = CreateQueue {
+        name: text("jobs"),
+        settings: patch(&[]),
+        queue: patch(&[]),
+        owner: None,
+        schema: None,
+        link: None,
+    };
     let (owner, schema) = (Some(text("ada")), Some(text("true")));
     let next = NextSchema { base_version: 3, document: text("{}") };
     let user = |change| Command::ChangeUser(ChangeUser { name: text("ada"), change });
@@ -185,10 +192,28 @@ fn catalog() -> Vec<Command> {
     ]
 }
 
+/// The commands of links. The last creates a child.
+fn links() -> Vec<Command> {
+    let (parent, child) = (TopicIncarnation::new(1), TopicIncarnation::new(2));
+    let link = NewLink { parent, delay_ms: 1500, equal_schemas: 3 };
+    let fact = MessageMeta { key_hash: KeyHash::new(5), size_bytes: 7, expires_at_ms: 9 };
+    let range = IndexRange { partition: Partition::new(1), first: Seq::new(41), facts: vec![fact] };
+    let feed = |range| Command::Feed(Feed { link: PathId::new(4), max_messages: 16, range });
+    let (name, settings, queue) = ("jobs".to_owned(), patch(&[]), patch(&[]));
+    let create = CreateQueue { name, settings, queue, owner: None, schema: None, link: Some(link) };
+    vec![
+        Command::Attach { child, link },
+        Command::Detach { parent, child },
+        feed(None),
+        feed(Some(range)),
+        Command::CreateQueue(create),
+    ]
+}
+
 /// Everything that apply version 2 adds. It ends with three publishes: with a partition, a schema version, and every flag.
 fn batch_of_version_2() -> Bytes {
     let mut builder = BatchBuilder::default();
-    [version_2(500), catalog()].concat().iter().for_each(|command| builder.add(command));
+    [version_2(500), catalog(), links()].concat().iter().for_each(|command| builder.add(command));
     let (topic, partition, plain) = (TopicIncarnation::new(1), Some(Partition::new(3)), PublishExtras::default());
     let mut run = PublishRunBuilder::default();
     run.add_asked(topic, Partition::ANY, (3, 2), &record(6), PublishExtras { partition, ..plain });
@@ -316,7 +341,9 @@ fn p11_invalid_fields_of_version_2_are_rejected() {
     let error = |field, found| Err(CommandError::Field { field, found });
     assert_eq!(with_byte(batch_of_version_2(), 1, 0), error("schema_version", 0));
     assert_eq!(with_byte(batch_of(&catalog()), 1, 4), error("change", 4));
-    assert_eq!(with_byte(batch_of(&catalog()[..1]), 2, 0xFF), error("schema", 2));
+    assert_eq!(with_byte(batch_of(&catalog()[..1]), 3, 0xFF), error("schema", 2));
+    assert_eq!(with_byte(batch_of(&links()), 21, 2), error("link", 2));
+    assert_eq!(with_byte(batch_of(&links()[..3]), 1, 2), error("range", 2));
 }
 
 #[test]
@@ -325,6 +352,7 @@ fn version_2_commands_round_trip_and_report_their_version() {
         assert_eq!(read_all(batch_of(&version_2(lease_ms))), Ok(version_2(lease_ms)));
     }
     assert_eq!(read_all(batch_of(&catalog())), Ok(catalog()));
+    assert_eq!(read_all(batch_of(&links())), Ok(links()));
     assert!(read_all(batch_of_version_2()).expect("commands").iter().all(|command| command.apply_version() == 2));
     assert!(read_all(batch_of_all()).expect("commands").iter().all(|command| command.apply_version() == 1));
     let whole = batch_of_version_2();

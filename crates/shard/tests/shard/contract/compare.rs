@@ -44,7 +44,29 @@ pub(crate) fn compare(model: &mut Model, state: &State) -> Verdict {
         compare_path(model, state, *id).map_err(|text| format!("path {id}: {text}"))?;
     }
     compare_catalog(model, state)?;
+    compare_links(model, state)?;
     compare_next_due(model, state)
+}
+
+/// Compares the links of each topic, their positions and counters (P9), and whether they have a message to copy.
+fn compare_links(model: &Model, state: &State) -> Verdict {
+    for (id, topic) in &state.topics {
+        let children = model.links.iter().filter(|(_, link)| link.parent == *id).map(|(id, _)| id);
+        let parent = model.links.iter().find(|(_, link)| link.child == *id).map(|(id, _)| *id);
+        allowed!(children.eq(&topic.children) && parent == topic.parent, "{} has other links", topic.name);
+        let (found, expected) = (state.links.ended(*id), model.ended_links.get(id));
+        allowed!(found == expected, "P9: the last link of {} is {found:?}, expected {expected:?}", topic.name);
+    }
+    for (id, link) in &model.links {
+        let (found, parent, lag) = (&state.links[*id], &state.topics[&link.parent], link.waiting.len() as u64);
+        let counters = (found.delay_ms, found.enqueued(parent), found.copied, found.lag(parent));
+        allowed!(counters == (link.delay_ms, link.copied + lag, link.copied, lag), "P9: {found:?}, expected {link:?}");
+        let positions = (0..parent.partitions.len()).map(|number| model.link_position(link, number));
+        allowed!(positions.eq(found.partitions.iter().map(|it| it.position.get())), "P4: {found:?}, expected {link:?}");
+        let is_due = state.links.due(state.time).any(|due| due == *id);
+        allowed!(model.has_due(link).allows(is_due), "P4: due is {is_due} for {found:?}");
+    }
+    Ok(())
 }
 
 /// Compares owners, schemas, users and settings.
@@ -230,6 +252,10 @@ pub(crate) fn compare_words(before: &State, after: &State, effects: &[Effect]) -
         let is_changed = before.paths.get(id).is_some_and(|before| before.settings != path.settings);
         let told = effects.contains(&Effect::PathChanged(*id));
         allowed!(told || !is_changed, "path {id} has other settings, and nobody is told");
+    }
+    for id in before.topics.values().filter_map(|topic| topic.parent) {
+        let is_reported = effects.contains(&Effect::PathDeleted(id));
+        allowed!(is_reported == after.links.get(id).is_none(), "the end of link {id} is reported: {is_reported}");
     }
     let segment_bytes = after.defaults().segment_max_bytes;
     let told = effects.contains(&Effect::SegmentBytes(segment_bytes));

@@ -94,6 +94,37 @@ const CASES_THAT_MATTER: &[&str] = &[
     "grants changed",
     "user deleted",
     "change of an unknown user",
+    "attach",
+    "former child attached again",
+    "topic created as a child",
+    "child that inherits its partition count",
+    "chain of links",
+    "second parent",
+    "other invalid link",
+    "retention too short for a delay",
+    "child with other schemas",
+    "child with equal schemas",
+    "schemas adopted",
+    "schema change of a child",
+    "schema change that reaches a child",
+    "partition added to a parent",
+    "publish to a delay child",
+    "trim that stops at a link",
+    "detach that drops",
+    "deletion of a parent that drops",
+    "deletion of a child that drops",
+    "copy at the time of its publish",
+    "copy by a delay link",
+    "copy with an index range",
+    "copy with a TTL",
+    "copy placed round-robin",
+    "copy that enters the schedule",
+    "copy that is late by less than an interval",
+    "feed before the delay is over",
+    "feed without the index entry",
+    "feed that stops at max_messages",
+    "feed blocked by a full schedule",
+    "feed blocked near the entry limit",
 ];
 
 const LEAST: u64 = 100;
@@ -318,6 +349,10 @@ fn steps(seed: u64, ops: &[u64]) -> Vec<Step> {
             Op::queue_lifecycle(random.next_u64()).into_iter().map(|op| at_once(vec![op])).collect()
         }
         2 if random.below(3) == 0 => vec![Step { advance, gap_ms, snapshot, ops: Op::user_changes(random.next_u64()) }],
+        5 => {
+            let step = |(ms, ops)| Step { advance: Advance::Ms(ms), gap_ms: 0, snapshot, ops };
+            Op::link_lifecycle(random.next_u64()).into_iter().map(step).collect()
+        }
         1 => Op::back_from_death(random.next_u64()).into_iter().map(at_once).collect(),
         _ => vec![Step { advance, gap_ms, snapshot, ops: ops.iter().map(|seed| Op::of(*seed)).collect() }],
     }

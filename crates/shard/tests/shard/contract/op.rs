@@ -2,9 +2,11 @@
 //! and a failing history stays meaningful when shrinking removes parts of it.
 
 mod catalog;
+mod links;
 
-use crate::contract::model::{Model, Stands, Topic};
+use crate::contract::model::{Messages, Model, Stands, Topic};
 use catalog::CatalogOp;
+use links::{LinkOp, pick_link};
 use mortarmq_delivery::MessageMeta;
 use mortarmq_shard::command::{
     ChangeGroup, ChangeTopic, CreateGroup, CreateTopic, DeadLetter, Deliver, DropDead, EndMember, PublishExtras,
@@ -24,8 +26,11 @@ pub(crate) const WINDOW: u32 = 4;
 /// Delayed messages that a partition keeps.
 pub(crate) const DELAYED_MAX: u64 = 12;
 
-/// Picks the newest topic or group.
+/// Picks the newest topic, group or link.
 const NEWEST: u64 = u64::MAX;
+/// Pick the topics of the newest link.
+const PARENT: u64 = NEWEST - 1;
+const CHILD: u64 = NEWEST - 2;
 
 const HOT: Grant = Grant::Push { window_messages: 30, window_bytes: 1000 };
 
@@ -53,6 +58,7 @@ pub(crate) enum Op {
     ChangeGroup { path: u64, settings: SettingsPatch },
     ChangeDefaults { values: Vec<(DefaultKey, u64)> },
     Catalog(CatalogOp),
+    Link(LinkOp),
 }
 
 /// The sequence number that a publish carries.
@@ -99,7 +105,7 @@ impl Op {
     pub(crate) fn of(seed: u64) -> Self {
         let random = &mut Rng::new(seed);
         let any = random.below(1 << 20);
-        match random.below(138) {
+        match random.below(146) {
             0..30 => publish(random),
             30..58 => deliver(random),
             58..80 => {
@@ -142,7 +148,8 @@ impl Op {
                 start: start(random),
             },
             129 => Self::RaiseApplyVersion,
-            131.. => Self::Catalog(CatalogOp::of(random)),
+            131..138 => Self::Catalog(CatalogOp::of(random)),
+            138.. => Self::Link(LinkOp::of(random)),
             _ => Self::Publish {
                 topic: any,
                 to: Partition::ANY,
@@ -428,7 +435,11 @@ impl Op {
     fn change(&self, model: &Model) -> Command {
         match self {
             Self::Trim { topic, partition, below } => Command::Trim(Trim {
-                topic: if *topic == 1 { pick_topic(model, 0) } else { any_topic(model, *topic) },
+                topic: match *topic {
+                    1 => pick_topic(model, 0),
+                    PARENT | CHILD => pick_topic(model, *topic),
+                    _ => any_topic(model, *topic),
+                },
                 partition: *partition,
                 below: Seq::new(*below),
             }),
@@ -453,6 +464,7 @@ impl Op {
             }),
             Self::RaiseApplyVersion => Command::RaiseApplyVersion { version: 2 },
             Self::Catalog(op) => op.command(model),
+            Self::Link(op) => op.command(model),
             _ => unreachable!("the caller looked which it is"),
         }
     }
@@ -475,12 +487,15 @@ fn nth<T>(pick: u64, among: impl IntoIterator<Item = T>) -> Option<T> {
 }
 
 fn topic_name(pick: u64) -> String {
-    ["orders", "Orders", "parcels", "", "$dlq.orders", "jobs"][index(pick, 6)].to_owned()
+    ["orders", "Orders", "parcels", "", "$dlq.orders", "jobs", "mirror"][index(pick, 7)].to_owned()
 }
 
 fn pick_topic(model: &Model, pick: u64) -> TopicIncarnation {
     if pick == NEWEST {
         return model.last_topic;
+    }
+    if let (PARENT | CHILD, Some((_, link))) = (pick, pick_link(model, NEWEST)) {
+        return if pick == PARENT { link.parent } else { link.child };
     }
     let found = if pick % 50 == 49 { None } else { mostly_first(pick / 50, model.topics.keys().copied()) };
     found.unwrap_or(TopicIncarnation::new(77))
@@ -516,7 +531,7 @@ fn letter_of(model: &Model, topic: TopicIncarnation, partition: Partition, pick:
 
 fn pick_path(model: &Model, pick: u64) -> PathId {
     if pick == NEWEST {
-        return model.last_path;
+        return model.paths.keys().next_back().copied().unwrap_or(model.last_path);
     }
     let found = if pick % 50 == 49 { None } else { mostly_first(pick / 50, model.paths.keys().copied()) };
     found.unwrap_or(PathId::new(77))
@@ -725,8 +740,10 @@ fn take(random: &mut Rng) -> Op {
 fn range_of(model: &Model, path: PathId, pick: u64) -> Option<IndexRange> {
     let path = model.paths.get(&path)?;
     let number = index(pick, path.partitions.len());
-    let messages = &model.topics[&path.topic].partitions[number];
-    let position = path.partitions[number].position;
+    range_from(&model.topics[&path.topic].partitions[number], number, path.partitions[number].position, pick)
+}
+
+fn range_from(messages: &Messages, number: usize, position: u64, pick: u64) -> Option<IndexRange> {
     let first = match pick % 10 {
         0 => return None,
         1 => position.saturating_sub(2).max(1),

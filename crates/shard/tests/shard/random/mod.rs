@@ -7,9 +7,9 @@ use mortarmq_shard::command::{CreateTopic, DeadLetter, Deliver, DropDead, EndMem
 use mortarmq_shard::record::NewRecord;
 use mortarmq_shard::{
     BatchBuilder, BatchTime, ChangeGroup, ChangeQueue, ChangeTopic, ChangeUser, Command, CreateGroup, CreateQueue,
-    DefaultKey, Defaults, DefaultsPatch, Grant, IdempotencyKey, IndexRange, JoinGroup, NextSchema, PublishExtras,
-    PublishRunBuilder, SeekTarget, Setting, SettingsPatch, SettleItem, SettleKind, StartPolicy, State, Take, Times,
-    Trim, UserChange,
+    DefaultKey, Defaults, DefaultsPatch, Feed, Grant, IdempotencyKey, IndexRange, JoinGroup, NewLink, NextSchema,
+    PublishExtras, PublishRunBuilder, SeekTarget, Setting, SettingsPatch, SettleItem, SettleKind, StartPolicy, State,
+    Take, Times, Trim, UserChange,
 };
 use mortarmq_types::{
     ClusterTime, DeliveryId, KeyHash, MemberId, Partition, PathId, ProducerId, ProducerSeq, Seq, TopicIncarnation,
@@ -110,6 +110,7 @@ fn catalog(random: &mut Rng, state: &State) -> Command {
             queue: patch(random, false),
             owner: Some(text(random)),
             schema: Some(text(random)),
+            link: None,
         }),
         8..20 => {
             let base_version = if random.below(4) == 0 { random.number_32(3) } else { schema_version(state, topic) };
@@ -130,6 +131,39 @@ fn catalog(random: &mut Rng, state: &State) -> Command {
                 _ => UserChange::Create { hash, grants },
             };
             Command::ChangeUser(ChangeUser { name: text(random), change })
+        }
+    }
+}
+
+/// A command on links. It usually names topics and links that exist.
+fn link(random: &mut Rng, state: &State) -> Command {
+    let topics: Vec<_> = state.topics.keys().copied().chain([TopicIncarnation::new(random.number(5))]).collect();
+    let (parent, child) = (*random.pick(&topics), *random.pick(&topics));
+    let delay_ms = if random.below(2) == 0 { 0 } else { random.number(30_000) };
+    let new = NewLink { parent, delay_ms, equal_schemas: random.number_32(3) };
+    let links = state.topics.values().filter_map(|topic| topic.parent);
+    let links: Vec<_> = links.chain([PathId::new(random.number(9))]).collect();
+    let id = *random.pick(&links);
+    match (random.below(12), state.links.get(id)) {
+        (0, Some(link)) => Command::Detach { parent: link.parent, child: link.child },
+        (0, None) => Command::Detach { parent, child },
+        (1..3, None) => Command::CreateQueue(CreateQueue {
+            name: (*random.pick(&["mirror", "parcels"])).to_owned(),
+            settings: if random.below(2) == 0 { settings(random, true) } else { SettingsPatch::default() },
+            queue: SettingsPatch::default(),
+            owner: None,
+            schema: (random.below(4) == 0).then(|| "{}".to_owned()),
+            link: Some(new),
+        }),
+        (3..6, None) => Command::Attach { child, link: new },
+        (_, link) => {
+            let mut range = (random.below(2) == 0).then(|| range(random));
+            if let Some(range) = &mut range
+                && let Some(own) = link.and_then(|link| link.partitions.get(range.partition.index()))
+            {
+                range.first = own.position;
+            }
+            Command::Feed(Feed { link: id, max_messages: random.number_32(8), range })
         }
     }
 }
@@ -395,7 +429,7 @@ fn seek_live(random: &mut Rng, state: &State) -> Option<Command> {
     Some(Command::SeekPath { path: *path, target: target(random) })
 }
 
-/// A batch of up to ten commands for a shard in this state. Its timestamp advances `time`.
+/// A batch of random commands for a shard in this state. Its timestamp advances `time`.
 pub(crate) fn batch(random: &mut Rng, time: &mut u64, state: &State) -> Bytes {
     let mut builder = BatchBuilder::default();
     for _ in 0..random.below(11) {
@@ -404,6 +438,7 @@ pub(crate) fn batch(random: &mut Rng, time: &mut u64, state: &State) -> Bytes {
             1 => publish_next(random, state, &mut builder),
             2 => deliver_live(random, state).iter().for_each(|command| builder.add(command)),
             3 => settle_live(random, state).iter().for_each(|command| builder.add(command)),
+            7 if random.below(3) == 0 => builder.add(&link(random, state)),
             8 if random.below(3) > 0 => builder.add(&trim(random)),
             8 => seek_live(random, state).iter().for_each(|command| builder.add(command)),
             _ => builder.add(&command(random)),
@@ -411,6 +446,9 @@ pub(crate) fn batch(random: &mut Rng, time: &mut u64, state: &State) -> Bytes {
     }
     if random.below(4) == 0 {
         builder.add(&catalog(random, state));
+    }
+    if random.below(2) == 0 {
+        builder.add(&link(random, state));
     }
     if state.topics.values().any(|topic| topic.holds_dead_letters()) || random.below(9) == 0 {
         builder.add(&letters(random, state));

@@ -76,9 +76,22 @@ impl Model {
         if gone {
             self.reach("facts that go for room");
         }
-        if !bound.is_pressed {
-            return;
+        if bound.is_pressed {
+            self.allow_eviction();
         }
+    }
+
+    /// Whether a command that adds up to `added` entries, one by one, may reach the limit and evict others.
+    pub(super) fn may_evict_for(&mut self, added: u64) -> bool {
+        let limit = self.limit();
+        let Some(bound) = self.bound.as_mut().filter(|bound| bound.before + added > limit) else { return false };
+        bound.before = limit;
+        self.allow_eviction();
+        true
+    }
+
+    /// Marks the producers and keys that are past their guaranteed lifetime as possibly evicted.
+    fn allow_eviction(&mut self) {
         let now = self.time;
         for topic in self.topics.values_mut() {
             for line in topic.lines.values_mut() {
@@ -126,13 +139,14 @@ impl Model {
         Ok(())
     }
 
-    /// An upper bound on the producer publishes and keys that are too recent to evict.
+    /// An upper bound on the producer publishes and keys that are too recent to evict, and on the due marks of links.
     fn protected(&self) -> u64 {
         let now = self.time;
         let lines = self.topics.values().flat_map(|topic| topic.lines.values());
         let used = lines.filter(|line| now - line.used < IDLE_LEAST_MS + FILED_EVERY_MS).map(|line| line.stored.len());
         let keys = self.topics.values().flat_map(|topic| topic.keys.values());
-        used.sum::<usize>() as u64 + keys.filter(|first| now - first.at < KEY_LEAST_MS).count() as u64
+        let marks = self.links.values().filter(|link| link.delay_ms > 0).map(|link| link.waiting.len());
+        used.chain(marks).sum::<usize>() as u64 + keys.filter(|first| now - first.at < KEY_LEAST_MS).count() as u64
     }
 
     /// Checks that a stored request fit, or needed no space.

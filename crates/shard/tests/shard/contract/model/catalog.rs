@@ -1,11 +1,11 @@
 //! Model of the catalog: topics with a queue, an owner and schemas, and users. The histories stay far below its limits.
 
-use super::changes::{group_change_refusals, refused};
+use super::changes::group_change_refusals;
 use super::groups::obligations;
 use super::{Model, Seen, Topic, Verdict};
 use mortarmq_shard::{
-    ChangeQueue, ChangeUser, CreateQueue, GroupSettings, Outcome, Refusal, Setting, SettingsPatch, StartPolicy,
-    StoredUser, TopicSettings, UserChange,
+    ChangeQueue, ChangeUser, CreateQueue, GroupSettings, LinkError, Outcome, Refusal, Setting, SettingsPatch,
+    StartPolicy, StoredUser, TopicSettings, UserChange,
 };
 use mortarmq_types::TopicIncarnation;
 
@@ -18,7 +18,17 @@ impl Model {
             self.reach("queue whose name is taken");
             return seen.expect(&Outcome::Refused(Refusal::TopicExists));
         }
-        let settings = TopicSettings::new(&self.defaults().settings, &create.settings);
+        let mut given = create.settings.clone();
+        if let Some(link) = create.link {
+            let reasons = self.link_refusals(link, create.schema.as_slice());
+            if !reasons.is_empty() {
+                return self.refuse_link(seen, &reasons);
+            }
+            let inherits = given.get(Setting::Partitions).is_none();
+            self.reach(if inherits { "child that inherits its partition count" } else { "topic created as a child" });
+            given.add(Setting::Partitions, self.topics[&link.parent].partitions.len() as u64);
+        }
+        let settings = TopicSettings::new(&self.defaults().settings, &given);
         let partitions = u16::try_from(settings.get(Setting::Partitions)).expect("small");
         let (owner, schemas) = (create.owner.clone(), create.schema.iter().cloned().collect());
         let topic = self.add_topic(Topic { owner, schemas, ..Topic::new(create.name.clone(), settings) });
@@ -27,6 +37,7 @@ impl Model {
             let unlimited = (setting == Setting::MaxAttempts).then_some(0);
             create.queue.get(setting).or(create.settings.get(setting)).or(unlimited)
         });
+        create.link.into_iter().for_each(|link| self.add_link(topic, link));
         self.reach("topic created with its queue");
         seen.expect(&Outcome::TopicDeclared { topic, partitions, existed: false })
     }
@@ -36,7 +47,7 @@ impl Model {
             return seen.expect(&Outcome::Refused(Refusal::UnknownTopic));
         };
         let queue = self.path_of(change.topic, QUEUE);
-        let mut reasons = topic.change_refusals(&change.settings);
+        let mut reasons = self.change_refusals(change.topic, &change.settings);
         if queue.is_some() {
             reasons.extend(group_change_refusals(topic, QUEUE, &change.queue));
         }
@@ -46,9 +57,12 @@ impl Model {
         if change.schema.is_some() && topic.holds_dead_letters() {
             reasons.push(Refusal::DeadLetterTopic);
         }
+        if change.schema.is_some() && self.link_to(change.topic).is_some() {
+            reasons.push(LinkError::SchemaOfChild.into());
+        }
         if !reasons.is_empty() {
             self.reach(if stale.is_some() { "schema based on another version" } else { "queue change rejected" });
-            return refused(seen, &reasons);
+            return self.refuse_link(seen, &reasons);
         }
         match queue {
             _ if change.queue.values.is_empty() => {}
@@ -64,6 +78,10 @@ impl Model {
         self.set_topic_settings(change.topic, &change.settings);
         if let Some(schema) = &change.schema {
             self.topics.get_mut(&change.topic).expect("looked up above").schemas.push(schema.document.clone());
+            for child in self.links_from(change.topic).map(|link| link.child).collect::<Vec<_>>() {
+                self.topics.get_mut(&child).expect("it is linked").schemas.push(schema.document.clone());
+                self.reach("schema change that reaches a child");
+            }
             self.reach(if current == 0 { "first schema added by a change" } else { "later schema version" });
         }
         seen.expect(&Outcome::Changed)

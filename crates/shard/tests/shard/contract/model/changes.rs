@@ -1,5 +1,6 @@
 //! Model of changes to topic, group and cluster settings, of adding partitions, and of idle group expiry.
 
+use super::links::retention_refusal;
 use super::{Messages, Model, Obligation, Seen, Stands, Topic, Verdict, allowed};
 use mortarmq_shard::command::{ChangeGroup, ChangeTopic};
 use mortarmq_shard::{
@@ -9,12 +10,12 @@ use mortarmq_types::{PathId, TopicIncarnation};
 
 impl Model {
     pub(super) fn change_topic(&mut self, change: &ChangeTopic, seen: &Seen<'_>) -> Verdict {
-        let Some(topic) = self.topics.get(&change.topic) else {
+        if !self.topics.contains_key(&change.topic) {
             return seen.expect(&Outcome::Refused(Refusal::UnknownTopic));
-        };
-        let reasons = topic.change_refusals(&change.settings);
+        }
+        let reasons = self.change_refusals(change.topic, &change.settings);
         if !reasons.is_empty() {
-            return refused(seen, &reasons);
+            return self.refuse_link(seen, &reasons);
         }
         self.set_topic_settings(change.topic, &change.settings);
         seen.expect(&Outcome::Changed)
@@ -50,6 +51,9 @@ impl Model {
         }
         if has_groups && under_load {
             self.reach("partition added under load");
+        }
+        if self.links_from(id).next().is_some() {
+            self.reach("partition added to a parent");
         }
     }
 
@@ -138,25 +142,27 @@ impl Model {
         allowed!(found == expected.iter().collect::<Vec<_>>(), "P4: expired {found:?}, expected {expected:?}");
         Ok(())
     }
-}
 
-impl Topic {
-    /// The reasons to reject a change of its settings.
-    pub(super) fn change_refusals(&self, patch: &SettingsPatch) -> Vec<Refusal> {
-        let have = self.partitions.len() as u64;
+    /// The reasons to reject a change of a topic's settings.
+    pub(super) fn change_refusals(&self, id: TopicIncarnation, patch: &SettingsPatch) -> Vec<Refusal> {
+        let topic = &self.topics[&id];
+        let have = topic.partitions.len() as u64;
         let wanted = patch.get(Setting::Partitions).unwrap_or(have);
         let has_limit = patch.get(Setting::MaxAttempts).is_some_and(|most| most != 0);
         let mut reasons = Vec::new();
         if patch.get(Setting::Type).is_some() {
             reasons.push(Refusal::Fixed { key: "type" });
         }
-        if self.holds_dead_letters() && wanted != have {
+        if topic.holds_dead_letters() && wanted != have {
             reasons.push(Refusal::DeadLetterPartitions);
         } else if wanted < have {
             reasons.push(Refusal::FewerPartitions { have, asked: wanted });
         }
-        if self.holds_dead_letters() && has_limit {
+        if topic.holds_dead_letters() && has_limit {
             reasons.push(Refusal::DeadLetterAttempts);
+        }
+        if let Some(retention_ms) = patch.get(Setting::RetentionMs) {
+            reasons.extend(self.links_from(id).filter_map(|link| retention_refusal(retention_ms, link.delay_ms)));
         }
         reasons
     }

@@ -253,11 +253,12 @@ impl Model {
         Ok(hand)
     }
 
-    /// Counts index entries that every group has now passed. They are dropped immediately.
+    /// Counts index entries that every group and link has now passed. They are dropped immediately.
     fn facts_passed(&self, id: PathId, path: &Path) -> u64 {
         let others = |number: usize| {
             let others = self.paths.iter().filter(move |(other, it)| **other != id && it.topic == path.topic);
-            others.map(move |(_, it)| it.partitions[number].position).min().unwrap_or(u64::MAX)
+            let positions = others.map(move |(_, it)| it.partitions[number].position);
+            positions.chain(self.cached_for_links(path.topic, number)).min().unwrap_or(u64::MAX)
         };
         let lowest = |number: usize| path.partitions[number].position.min(others(number));
         let all = self.topics[&path.topic].partitions.iter().enumerate();
@@ -318,17 +319,12 @@ impl Model {
         })
     }
 
-    /// Drops the index entries that every group of the topic has passed.
+    /// Drops the index entries that are no longer needed in the partitions where the group has moved.
     fn forget_facts(&mut self, id: PathId, before: &Path) {
-        let topic = before.topic;
-        for (number, messages) in self.topics.get_mut(&topic).expect("it has a path").partitions.iter_mut().enumerate()
-        {
-            if self.paths[&id].partitions[number].position == before.partitions[number].position {
-                continue;
+        for (number, was) in before.partitions.iter().enumerate() {
+            if self.paths[&id].partitions[number].position != was.position {
+                self.forget_passed_facts(before.topic, number);
             }
-            let paths = self.paths.values().filter(|path| path.topic == topic);
-            let lowest = paths.map(|path| path.partitions[number].position).min().expect("it has a path");
-            messages.known_from = messages.known_from.max(lowest);
         }
     }
 }

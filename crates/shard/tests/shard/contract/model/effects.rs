@@ -1,5 +1,6 @@
 //! Model of a command's observable effects besides its response: ledger events and dead letters.
 
+use super::links::LinkRow;
 use super::redrive::Origin;
 use super::{Message, Messages, Model, Obligation, Pair, Path, Topic, Verdict, allowed};
 use mortarmq_shard::ledger::LedgerKind;
@@ -38,6 +39,8 @@ pub(super) fn of_command(effects: &[Effect], index: u64) -> Vec<&Effect> {
         Effect::Copy(copy) => Some(copy.commit_index),
         Effect::Deliver(deliver) => Some(deliver.commit_index),
         Effect::Ledger(ledger) => Some(ledger.event.commit_index),
+        Effect::Feed(feed) => Some(feed.commit_index),
+        Effect::Link(link) => Some(link.event.commit_index),
         Effect::SegmentBytes(_)
         | Effect::Trim { .. }
         | Effect::GroupExpired { .. }
@@ -54,7 +57,7 @@ pub(super) fn of_command(effects: &[Effect], index: u64) -> Vec<&Effect> {
 impl Model {
     /// Compares the ledger events and dead letters with the expected ones.
     pub(super) fn account(&mut self, effects: &[&Effect]) -> Verdict {
-        let mut heard = Vec::new();
+        let (mut heard, mut link_rows) = (Vec::new(), Vec::new());
         for effect in effects {
             match effect {
                 // Ledger events for a deleted group are bounded, and nothing depends on them.
@@ -74,10 +77,15 @@ impl Model {
                     }));
                 }
                 Effect::Copy(copy) => self.dead_letter(copy)?,
+                Effect::Link(link) => link_rows.extend(LinkRow::of(link)),
                 _ => {}
             }
         }
         allowed!(self.deaths.is_empty(), "P4: died without a dead letter: {:?}", self.deaths);
+        let mut expected = std::mem::take(&mut self.link_rows);
+        expected.sort_unstable();
+        link_rows.sort_unstable();
+        allowed!(link_rows == expected, "P7: link events {link_rows:?}, expected {expected:?}");
         let mut told = std::mem::take(&mut self.told);
         told.sort_by_key(LedgerRow::order);
         heard.sort_by_key(LedgerRow::order);
@@ -149,7 +157,7 @@ impl Model {
         id
     }
 
-    /// Appends a message to a partition and enqueues it for every group of the topic.
+    /// Appends a message to a partition and enqueues it for every group and link of the topic.
     pub(super) fn store(&mut self, topic: TopicIncarnation, partition: Partition, message: Message) -> u64 {
         let paths = self.paths.values_mut().filter(|path| path.topic == topic);
         let found = &mut self.topics.get_mut(&topic).expect("the caller knows it").partitions[partition.index()];
@@ -158,6 +166,10 @@ impl Model {
         let mut is_wanted = false;
         for path in paths {
             path.partitions[partition.index()].pairs.insert(seq, Pair::owed());
+            is_wanted = true;
+        }
+        for link in self.links.values_mut().filter(|link| link.parent == topic) {
+            link.waiting.insert((partition.index(), seq));
             is_wanted = true;
         }
         if !is_wanted {

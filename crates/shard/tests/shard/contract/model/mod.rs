@@ -14,7 +14,9 @@ mod changes;
 mod deliver;
 mod effects;
 mod ends;
+mod feed;
 mod groups;
+mod links;
 mod moves;
 mod publish;
 mod pulls;
@@ -25,6 +27,7 @@ mod take;
 mod time;
 mod topics;
 
+use mortarmq_shard::state::links::EndedLink;
 use mortarmq_shard::{
     Applied, Command, Defaults, Effect, GroupSettings, IdempotencyKey, Outcome, Refusal, Setting, State, StoredUser,
     TopicSettings,
@@ -35,6 +38,7 @@ use mortarmq_types::{
 use std::collections::{BTreeMap, BTreeSet};
 
 pub(crate) use effects::LedgerRow;
+pub(crate) use links::Link;
 
 /// The result of a check. The error describes why a response is not allowed.
 pub(crate) type Verdict<T = ()> = Result<T, String>;
@@ -62,6 +66,9 @@ pub(crate) struct Model {
     pub(crate) defaults: Option<Defaults>,
     pub(crate) topics: BTreeMap<TopicIncarnation, Topic>,
     pub(crate) paths: BTreeMap<PathId, Path>,
+    pub(crate) links: BTreeMap<PathId, Link>,
+    /// The final counters of each former child.
+    pub(crate) ended_links: BTreeMap<TopicIncarnation, EndedLink>,
     pub(crate) users: BTreeMap<String, StoredUser>,
     /// The names of deleted topics.
     deleted: BTreeMap<TopicIncarnation, String>,
@@ -69,6 +76,7 @@ pub(crate) struct Model {
     pulled: BTreeMap<(PathId, MemberId), pulls::Pulled>,
     /// The ledger events expected from the current command.
     told: Vec<LedgerRow>,
+    link_rows: Vec<links::LinkRow>,
     /// Messages that the current command dead-lettered and that have no dead letter yet.
     deaths: Vec<ends::DeadMessage>,
     /// Deliveries that expired at this batch's timestamp.
@@ -288,12 +296,20 @@ impl Model {
                 .and_then(|()| self.account(&seen.effects))
                 .map_err(|text| format!("{command:?}\n  was answered {outcome:?}: {text}"))?;
         }
+        for effect in &applied.effects {
+            if let Effect::Append(append) = effect
+                && self.links_from(append.topic).next().is_some()
+            {
+                self.forget_passed_facts(append.topic, append.partition.index());
+            }
+        }
         Ok(())
     }
 
     fn run(&mut self, command: &Command, seen: &Seen<'_>) -> Verdict {
         let active = self.defaults().apply_version;
-        if take::is_of_version_2(command) && active < 2 {
+        let is_link = matches!(command, Command::Attach { .. } | Command::Detach { .. } | Command::Feed(_));
+        if (is_link || take::is_of_version_2(command)) && active < 2 {
             self.reach("command of a later apply version");
             return seen.expect(&Outcome::Refused(Refusal::ApplyVersion { needed: 2, active }));
         }
@@ -332,6 +348,9 @@ impl Model {
             Command::DeleteIncarnation { topic } => self.delete_incarnation(*topic, seen),
             Command::ChangeUser(change) => self.change_user(change, seen),
             Command::CreateGroup(create) => self.create_group(create, seen),
+            Command::Attach { child, link } => self.attach(*child, *link, seen),
+            Command::Detach { parent, child } => self.detach(*parent, *child, seen),
+            Command::Feed(feed) => self.feed(feed, seen),
         }
     }
 

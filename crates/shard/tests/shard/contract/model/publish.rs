@@ -2,7 +2,7 @@
 
 use super::{FirstUse, Message, Model, ProducerStream, Seen, Stored, Topic, Verdict, allowed, due_after};
 use mortarmq_shard::command::{Publish, PublishBatch, PublishRecord};
-use mortarmq_shard::{AppendEffect, Effect, IdempotencyKey, Outcome, Published, Refusal, Setting};
+use mortarmq_shard::{AppendEffect, Effect, IdempotencyKey, LinkError, Outcome, Published, Refusal, Setting};
 use mortarmq_types::{Partition, ProducerId, TopicIncarnation};
 use std::collections::BTreeSet;
 
@@ -47,6 +47,7 @@ const ENTRIES_PER_RECORD: u64 = 3;
 enum Why {
     Topic,
     DeadLetters,
+    DelayChild,
     Partition,
     SchemaVersion,
     TooLarge,
@@ -121,6 +122,9 @@ impl Model {
                     must.contains(&why) || may.contains(&why),
                     "P2: refused, but the reasons are {must:?} {may:?}"
                 );
+                if why == Why::DelayChild {
+                    self.reach("publish to a delay child");
+                }
                 if why == Why::SchemaVersion {
                     self.reach("publish validated against another schema version");
                 }
@@ -132,7 +136,9 @@ impl Model {
                 let is_new = new.certain || new.is_line;
                 // The new index entries may exceed the limit until the next eviction.
                 let facts = request.records.len() as u64;
-                self.check_room_of_stored(numbers + facts, is_new)?;
+                // So may the due marks of delay links.
+                let marks = facts * self.links_from(request.topic).filter(|link| link.delay_ms > 0).count() as u64;
+                self.check_room_of_stored(numbers + facts + marks, is_new)?;
                 self.take_in(request, answers, seen)
             }
         }
@@ -145,8 +151,12 @@ impl Model {
         if topic.holds_dead_letters() {
             must.insert(Why::DeadLetters);
         }
+        if self.link_to(request.topic).is_some_and(|link| link.delay_ms > 0) {
+            must.insert(Why::DelayChild);
+        }
         if request.to != Partition::ANY && request.to.index() >= topic.partitions.len() {
-            return (BTreeSet::from([Why::Partition, Why::DeadLetters]), may);
+            must.insert(Why::Partition);
+            return (must, may);
         }
         let window = u64::from(self.defaults().producer_window);
         let line = topic.lines.get(&(request.to, request.producer)).cloned().unwrap_or_default();
@@ -424,6 +434,7 @@ fn why(refusal: &Refusal) -> Why {
     match refusal {
         Refusal::UnknownTopic => Why::Topic,
         Refusal::DeadLetterTopic => Why::DeadLetters,
+        Refusal::Link(LinkError::PublishToDelayChild) => Why::DelayChild,
         Refusal::UnknownPartition { .. } => Why::Partition,
         Refusal::SchemaVersion { .. } => Why::SchemaVersion,
         Refusal::TooLarge { .. } => Why::TooLarge,

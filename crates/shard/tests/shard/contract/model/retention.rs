@@ -29,6 +29,11 @@ impl Model {
         let kept = self.kept_after.get(&(trim.topic, number)).copied().ok_or("the topic went in the same batch")?;
         let (may, must) = self.limits(trim.topic, number);
         let (before, asked) = (messages.kept_from, trim.below.get());
+        let uncopied = self.links_from(trim.topic).filter_map(|link| link.next(number)).min().unwrap_or(u64::MAX);
+        if uncopied < must.min(asked) {
+            self.reach("trim that stops at a link");
+        }
+        let (may, must) = (may.min(uncopied), must.min(uncopied));
         allowed!(kept >= before, "P10: {kept} is kept, and it was {before}");
         allowed!(
             kept == before || kept <= may.min(asked),
@@ -126,10 +131,23 @@ impl Model {
         obligation.advance(below.max(obligation.position));
     }
 
-    /// The lowest position of all groups of a topic.
+    /// The lowest position of all groups and links of a topic.
     pub(crate) fn lowest_position(&self, id: TopicIncarnation, number: usize) -> Option<u64> {
         let paths = self.paths.values().filter(|path| path.topic == id);
-        paths.map(|path| path.partitions[number].position).min()
+        paths.map(|path| path.partitions[number].position).chain(self.cached_for_links(id, number)).min()
+    }
+
+    /// For each link of a topic, the first message whose index entry it keeps in memory. A delay link keeps none.
+    pub(super) fn cached_for_links(&self, id: TopicIncarnation, number: usize) -> impl Iterator<Item = u64> {
+        let end = self.topics[&id].partitions[number].last() + 1;
+        self.links_from(id).map(move |link| link.next(number).filter(|_| link.delay_ms == 0).unwrap_or(end))
+    }
+
+    /// Drops the index entries that every group and link has passed.
+    pub(super) fn forget_passed_facts(&mut self, id: TopicIncarnation, number: usize) {
+        let lowest = self.lowest_position(id, number).expect("the topic has a group or a link");
+        let messages = &mut self.topics.get_mut(&id).expect("the caller knows it").partitions[number];
+        messages.known_from = messages.known_from.max(lowest);
     }
 
     /// Whether retention has passed a leased message, so that it is dropped when its lease ends.

@@ -37,7 +37,7 @@ impl Model {
         alike.map(|topic| Refusal::NameCase { existing: topic.name.clone() })
     }
 
-    pub(super) fn topic_named(&self, name: &str) -> Option<TopicIncarnation> {
+    pub(crate) fn topic_named(&self, name: &str) -> Option<TopicIncarnation> {
         self.topics.iter().find(|(_, topic)| topic.name == name).map(|(id, _)| *id)
     }
 
@@ -62,6 +62,7 @@ impl Model {
         if !topic.schemas.is_empty() {
             self.reach("deletion of a topic with a schema");
         }
+        self.unlink(id);
         for gone in [Some(id), dead_letters].into_iter().flatten() {
             self.remove_topic(gone);
         }

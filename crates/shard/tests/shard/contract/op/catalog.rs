@@ -91,6 +91,10 @@ impl Op {
 }
 
 fn create_queue(random: &mut Rng, name: u64) -> CatalogOp {
+    CatalogOp::CreateQueue(new_queue(random, name))
+}
+
+pub(super) fn new_queue(random: &mut Rng, name: u64) -> CreateQueue {
     // Most group settings are left out, so that the queue's defaults apply.
     let mut of_topic = settings(random, true);
     of_topic.values.retain(|(setting, _)| *setting < Setting::LeaseMs || random.below(4) == 0);
@@ -98,7 +102,7 @@ fn create_queue(random: &mut Rng, name: u64) -> CatalogOp {
     queue.values.retain(|_| random.below(3) == 0);
     let owner = (random.below(2) == 0).then(|| user(random));
     let schema = (random.below(2) == 0).then(|| text(random));
-    CatalogOp::CreateQueue(CreateQueue { name: topic_name(name), settings: of_topic, queue, owner, schema })
+    CreateQueue { name: topic_name(name), settings: of_topic, queue, owner, schema, link: None }
 }
 
 fn change_queue(random: &mut Rng, topic: u64) -> CatalogOp {
@@ -128,8 +132,8 @@ fn user(random: &mut Rng) -> String {
 
 /// A schema, a hash or grants. All are opaque to the shard.
 fn text(random: &mut Rng) -> String {
-    random.below(1000).to_string()
+    random.below(4).to_string()
 }
 
 /// The number of a topic name that is free when a history begins.
-const JOBS: u64 = 5;
+pub(super) const JOBS: u64 = 5;

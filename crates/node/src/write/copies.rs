@@ -1,28 +1,28 @@
-//! Copies: records that the segment writer derives from other records, in apply order. Only dead letters use them.
+//! Copies: records that the segment writer derives from other records, in apply order. They are dead letters, and the messages of a
+//! link that are no longer in memory.
 //!
-//! Apply gives the source location and the headers to add; this module builds the new record. The record is a pure function of
-//! the source bytes and the effect, so a replay produces the same record.
+//! The new record is a pure function of the source bytes and the effect, so a replay produces the same record.
 
-use bytes::{Bytes, BytesMut};
-use mortarmq_shard::dead_letter::ERROR_MAX_BYTES;
-use mortarmq_shard::ledger::longest_start;
-use mortarmq_shard::record::{NewRecord, open_record, write_record};
+use bytes::Bytes;
+use mortarmq_shard::record::RECORD_OVERHEAD_BYTES;
 use mortarmq_shard::{CopyEffect, Envelope, MessageLocation};
 use mortarmq_storage::{DamagedRange, SegmentRecord};
-use mortarmq_types::{DeliveryId, Epoch, ProducerId, ProducerSeq, WallTime};
-use mortarmq_wire::frame::{MAX_ADDED_HEADERS, MAX_STORED_LEN};
-use mortarmq_wire::{RecordBody, write_body, write_body_with};
+use mortarmq_types::{Epoch, Seq, WallTime};
 
-use crate::dead_letters::envelope::{Written, unwrapped, written};
+use crate::dead_letters::envelope::{Written, dead_letter, letter_without_value, written};
+use crate::read::unreadable::key_and_size;
 
 /// A job for the segment writer: derive a record from another one.
 #[derive(Clone, Debug)]
 pub struct CopyWork {
     /// The source record. The writer has already received it, but may still hold it in memory.
     pub from: MessageLocation,
+    /// The records from the source up to this sequence are copied next, so they are worth reading together.
+    pub(crate) run_end: Seq,
     /// The copy's location and metadata, without the record bytes.
     to: SegmentRecord,
-    envelope: Envelope,
+    /// The headers that make the copy a dead letter; `None` leaves the record unchanged.
+    envelope: Option<Box<Envelope>>,
     /// Whether the source is itself a dead letter.
     unwraps: bool,
 }
@@ -32,12 +32,12 @@ pub struct CopyWork {
 pub struct Copied {
     /// The record to append.
     pub record: SegmentRecord,
-    /// Why the source was unreadable, with file and offset. The record then holds this error instead of the message.
+    /// Why the source was unreadable, with file and offset. The record then does not hold the message.
     pub unreadable: Option<String>,
 }
 
 impl CopyWork {
-    /// Creates the job for a copy effect.
+    /// Creates the job for a dead letter.
     #[must_use]
     pub fn of(copy: CopyEffect, epoch: Epoch, published_at: WallTime) -> Self {
         let to = SegmentRecord {
@@ -52,24 +52,36 @@ impl CopyWork {
             expires_at_ms: 0,
             record: Bytes::new(),
         };
-        Self { from: copy.from, to, envelope: copy.envelope, unwraps: copy.unwraps }
+        let (run_end, envelope) = (copy.from.seq.next(), Some(Box::new(copy.envelope)));
+        Self { from: copy.from, run_end, to, envelope, unwraps: copy.unwraps }
+    }
+
+    /// Creates the job for a link's copy.
+    pub(crate) const fn unchanged(from: MessageLocation, run_end: Seq, to: SegmentRecord) -> Self {
+        Self { from, run_end, to, envelope: None, unwraps: false }
+    }
+
+    /// The size of the copy's key, headers and value.
+    pub(crate) const fn payload_bytes(&self) -> u32 {
+        self.to.payload_bytes
     }
 
     /// Builds the copy from the result of reading the source: its bytes, `None` if it is missing, or the read error.
     ///
-    /// A corrupt message has still left its group, because the command that settled it is committed. Its dead letter keeps its
-    /// position and envelope, has no value, and reports the damage in the error text. Corrupt bytes are never copied (P11), and
+    /// The copy of a corrupt message still takes its sequence, because the command is committed. A dead letter then has no value
+    /// and reports the damage in its error text. A link's copy is unreadable itself. Corrupt bytes are never copied (P11), and
     /// nothing is lost silently (P4).
     #[must_use]
     pub fn make(self, source: Result<Option<Bytes>, String>) -> Copied {
-        let made = match source {
-            Ok(Some(bytes)) => dead_letter(&bytes, &self.envelope, self.unwraps),
-            Ok(None) => Err("it is not in its segment".to_owned()),
-            Err(reason) => Err(reason),
+        let source = source.and_then(|found| found.ok_or_else(|| "it is not in its segment".to_owned()));
+        let made = match &self.envelope {
+            Some(envelope) => source.and_then(|bytes| dead_letter(&bytes, envelope, self.unwraps)),
+            None => source,
         };
-        let (record, unreadable) = match made {
-            Ok(record) => (record, None),
-            Err(reason) => (letter_without_value(&self.envelope, &reason), Some(reason)),
+        let (record, unreadable) = match (made, &self.envelope) {
+            (Ok(record), _) => (record, None),
+            (Err(reason), Some(envelope)) => (letter_without_value(envelope, &reason), Some(reason)),
+            (Err(reason), None) => (UNREADABLE, Some(reason)),
         };
         Copied { record: SegmentRecord { record, ..self.to }, unreadable }
     }
@@ -98,54 +110,27 @@ impl CopyWork {
         if (SegmentRecord { record: Bytes::new(), ..given.clone() }) != self.to {
             return Err("the record was written by a different command");
         }
-        let unreadable = match written(&given.record, &self.envelope, (given.key_hash, given.payload_bytes)) {
+        let expected = (given.key_hash, given.payload_bytes);
+        let content = match &self.envelope {
+            Some(envelope) => written(&given.record, envelope, expected),
+            None => (key_and_size(&given.record) == Some(expected)).then_some(Written::Message),
+        };
+        let unreadable = match content {
             Some(Written::Message) => None,
             Some(Written::Damage(reason)) => Some(reason),
-            None => return Err("the record is not the dead letter of this message"),
+            None => return Err("the record is not a copy of this message"),
         };
         Ok(Copied { record: given, unreadable })
     }
 }
 
-/// Builds a dead letter: the source record with the envelope headers after its own. `unwraps` strips an old envelope first.
-fn dead_letter(source: &Bytes, envelope: &Envelope, unwraps: bool) -> Result<Bytes, String> {
-    let record = if unwraps { unwrapped(source)? } else { open_record(source).map_err(|error| error.to_string())? };
-    let (body, _) = RecordBody::parse(record.body(), record.has_headers).map_err(|error| error.to_string())?;
-    let headers = envelope.headers();
-    let added = headers.each_ref().map(|(name, value)| (name.as_bytes(), value.as_bytes()));
-    let mut out = BytesMut::new();
-    write_body_with(&mut out, &body, &added).map_err(|error| error.to_string())?;
-    Ok(whole(record.producer_id, record.producer_seq, body.key(), &out))
-}
-
-/// Builds the dead letter for an unreadable source.
-fn letter_without_value(envelope: &Envelope, reason: &str) -> Bytes {
-    let told = format!("{CANNOT_BE_READ}{reason}; its consumer said: {}", envelope.error);
-    let error = longest_start(&told, ERROR_MAX_BYTES).to_owned();
-    // There is nothing to redrive, so no delivery id is recorded for a redrive to follow.
-    let headers = Envelope { error, delivery: DeliveryId::ZERO, ..envelope.clone() }.headers();
-    let added = headers.each_ref().map(|(name, value)| (name.as_bytes(), value.as_bytes()));
-    let mut out = BytesMut::new();
-    write_body(&mut out, b"", Some(&added), b"").expect("eight short headers are within every limit of a body");
-    whole(ProducerId::ZERO, ProducerSeq::ZERO, b"", &out)
-}
-
-fn whole(producer_id: ProducerId, producer_seq: ProducerSeq, key: &[u8], body: &[u8]) -> Bytes {
-    let mut out = BytesMut::new();
-    write_record(&mut out, &NewRecord { producer_id, producer_seq, key, has_headers: true, body });
-    out.freeze()
-}
-
-/// Prefix of the error text of a dead letter whose source was unreadable.
-pub(crate) const CANNOT_BE_READ: &str = "the record of the dead message cannot be read: ";
-
-// The state machine does not depend on the wire format, but must use the same limits.
-const _: () = assert!(mortarmq_shard::dead_letter::DEAD_LETTER_HEADERS <= MAX_ADDED_HEADERS);
-const _: () = assert!(mortarmq_shard::dead_letter::DEAD_LETTER_MAX_BYTES as usize == MAX_STORED_LEN);
+/// Stands in for a record that no node can read. It fails its checksum, so the copy is held like any corrupt message.
+const UNREADABLE: Bytes = Bytes::from_static(&[0; RECORD_OVERHEAD_BYTES]);
 
 #[cfg(test)]
 mod tests {
-    use super::{CopyWork, DamagedRange, RecordBody, SegmentRecord, whole};
+    use super::{CopyWork, DamagedRange, SegmentRecord};
+    use crate::dead_letters::envelope::{CANNOT_BE_READ, whole};
     use bytes::{Bytes, BytesMut};
     use mortarmq_delivery::{Death, End, Ended, Grant};
     use mortarmq_shard::record::{key_hash, open_record};
@@ -156,7 +141,7 @@ mod tests {
         TopicIncarnation, WallTime,
     };
     use mortarmq_wire::frame::{MAX_HEADERS, MAX_HEADERS_LEN, MAX_KEY_LEN, MAX_VALUE_LEN};
-    use mortarmq_wire::write_body;
+    use mortarmq_wire::{RecordBody, write_body};
     use std::path::Path;
     use std::sync::Arc;
 
@@ -331,6 +316,22 @@ mod tests {
     }
 
     #[test]
+    fn p11_the_copy_of_a_link_is_the_unchanged_record_or_is_unreadable() {
+        let (source, letter) = dying(b"key", None, b"value", "orders/billing");
+        let to = SegmentRecord { payload_bytes: 8, expires_at_ms: 77, ..letter.to };
+        let copy = CopyWork::unchanged(letter.from, letter.run_end, to.clone());
+        let made = copy.clone().make(Ok(Some(source.clone()))).record;
+        assert_eq!(made, SegmentRecord { record: source, ..to.clone() });
+        assert_eq!(copy.given(&given_of(made.clone())).expect("the same").record, made);
+        for (key, value) in [(b"kex", b"value".as_slice()), (b"key", b"values")] {
+            let record = dying(key, None, value, "orders/billing").0;
+            assert!(copy.given(&given_of(SegmentRecord { record, ..to.clone() })).is_err());
+        }
+        let lost = copy.make(Err("00.segment is damaged at offset 128".to_owned()));
+        assert!(lost.unreadable.is_some() && open_record(&lost.record.record).is_err());
+    }
+
+    #[test]
     fn p4_a_copy_that_tells_of_damage_is_taken_as_one_and_not_for_what_a_consumer_said() {
         let (source, copy) = dying(b"key", None, b"value", "orders/billing");
         let told = copy.clone().make(Err("00.segment is damaged at offset 128".to_owned())).record;
@@ -342,8 +343,8 @@ mod tests {
         assert!(copy.given(&given_of(SegmentRecord { record: of_other, payload_bytes, ..told })).is_err());
 
         let mut liar = copy;
-        let room = liar.envelope.error.len() - super::CANNOT_BE_READ.len();
-        liar.envelope.error = format!("{}{}", super::CANNOT_BE_READ, "e".repeat(room));
+        let error = &mut liar.envelope.as_mut().expect("a dead letter").error;
+        *error = format!("{CANNOT_BE_READ}{}", "e".repeat(error.len() - CANNOT_BE_READ.len()));
         let made = liar.clone().make(Ok(Some(source))).record;
         let taken = liar.given(&given_of(made.clone())).expect("the same");
         assert_eq!((taken.record, taken.unreadable), (made, None));

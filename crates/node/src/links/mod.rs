@@ -1,0 +1,4 @@
+//! Links: the leader proposes the `Feed` commands, and every node copies the records from its own data.
+
+pub(crate) mod feeds;
+pub(crate) mod records;

@@ -1,0 +1,25 @@
+//! Stores a message whose record apply never sees: a dead letter, or the copy that a link makes.
+
+use crate::record::RECORD_OVERHEAD_BYTES;
+use crate::state::{State, topic_of};
+use mortarmq_delivery::MessageMeta;
+use mortarmq_types::{Partition, Seq, TopicIncarnation};
+
+/// Assigns the next sequence of an existing partition to a copy. No limit applies, because a limit must never lose a message.
+pub(super) fn copy(state: &mut State, id: TopicIncarnation, partition: Partition, fact: MessageMeta) -> Seq {
+    let (has_room, mark_steps) = (state.has_room(), state.mark_steps(&state.topics[&id]));
+    let topic = topic_of(&mut state.topics, id).expect("looked up above");
+    // At the shard's limit, no index entry is kept: it can be read again.
+    let wanted = has_room && !topic.paths.is_empty();
+    let found = topic.partition_mut(partition.index()).expect("the caller names a partition that exists");
+    let seq = found.last_seq.next();
+    found.last_seq = seq;
+    found.kept.note(seq, found.bytes, state.time, mark_steps);
+    found.bytes += u64::from(fact.size_bytes) + RECORD_OVERHEAD_BYTES as u64;
+    let before = found.facts.len();
+    found.facts.push(seq, fact, wanted);
+    let after = found.facts.len();
+    topic.facts = topic.facts - before as u64 + after as u64;
+    state.entries.count_facts((id, partition), before, after);
+    seq
+}

@@ -1,0 +1,50 @@
+//! `Detach`: ends a link. The child keeps its messages and schemas. Messages that were not copied yet count as dropped.
+
+use crate::effect::{Effect, LinkEffect};
+use crate::link_event::{LinkEvent, LinkEventKind};
+use crate::outcome::{Outcome, Refusal};
+use crate::state::State;
+use crate::state::links::EndedLink;
+use mortarmq_types::{Partition, PathId, Seq, TopicIncarnation};
+use std::sync::Arc;
+
+pub(super) fn apply(
+    state: &mut State,
+    parent: TopicIncarnation,
+    child: TopicIncarnation,
+    effects: &mut Vec<Effect>,
+) -> Outcome {
+    match state.topics.get(&child).and_then(|child| child.parent).filter(|id| state.links[*id].parent == parent) {
+        Some(id) => Outcome::Moved { replayed: 0, dropped: end(state, id, effects), is_partial: false },
+        None => Outcome::Refused(Refusal::UnknownLink),
+    }
+}
+
+/// Ends the links of a topic that is about to be deleted.
+pub(super) fn all_of(state: &mut State, topic: TopicIncarnation, effects: &mut Vec<Effect>) {
+    let found = &state.topics[&topic];
+    let links: Vec<PathId> = found.children.iter().copied().chain(found.parent).collect();
+    for id in links {
+        end(state, id, effects);
+    }
+    state.links.ended.remove(&topic);
+}
+
+/// Ends a link, and returns the number of messages that it had not copied.
+fn end(state: &mut State, id: PathId, effects: &mut Vec<Effect>) -> u64 {
+    let link = state.remove_link(id);
+    let parent = &state.topics[&link.parent];
+    for (number, (own, of)) in link.partitions.iter().zip(&parent.partitions).enumerate() {
+        for first in (own.position.get()..=of.last_seq.get()).step_by(u32::MAX as usize) {
+            let count = u32::try_from(of.last_seq.get() - first + 1).unwrap_or(u32::MAX);
+            let event = LinkEvent::new(state, LinkEventKind::Dropped, link.child, Seq::new(first), count);
+            let (topic, partition) = (link.parent, Partition::from_index(number));
+            effects.push(Effect::Link(Box::new(LinkEffect { topic, partition, event })));
+        }
+    }
+    let dropped = link.lag(parent);
+    let ended = EndedLink { parent: parent.name.clone(), copied: link.copied, dropped };
+    state.links.ended.insert(link.child, Arc::new(ended));
+    effects.push(Effect::PathDeleted(id));
+    dropped
+}

@@ -1,0 +1,144 @@
+//! `Feed`: copies a link's next messages into its child. The same command assigns each copy its sequence and moves the link past
+//! the original, so no crash can skip a message or copy one twice (P4).
+
+use super::{append, capacity, deliver};
+use crate::command::{Feed, IndexRange, STEPS_MAX};
+use crate::effect::{Effect, FeedEffect, LinkEffect, MessageLocation, PlacedCopy};
+use crate::link_event::{LinkEvent, LinkEventKind};
+use crate::outcome::{Outcome, Refusal};
+use crate::state::index_window::IndexView;
+use crate::state::{State, topic_of};
+use mortarmq_delivery::{DuePosition, MessageIndex as _, MessageMeta};
+use mortarmq_types::{ClusterTime, KeyHash, Mutant, Partition, PathId, TopicIncarnation};
+use std::collections::BTreeMap;
+use std::sync::Arc;
+
+/// The bytes that the feeds of one batch copy together; the last message may exceed them. A `Feed` takes a few bytes of the log,
+/// so without this limit a batch could make every node write its publishes a hundred times over (failure rule 9).
+pub const BATCH_COPY_BYTES: u64 = 8 << 20;
+/// What a copy costs in addition to its payload, so that the limit also bounds small messages.
+pub const COPY_OVERHEAD_BYTES: u64 = 256;
+
+/// The limits and the result of one `Feed`.
+struct Progress<'a> {
+    copied: u32,
+    max_messages: u32,
+    batch_bytes_left: &'a mut u64,
+    is_blocked: bool,
+}
+
+impl Progress<'_> {
+    const fn is_spent(&self) -> bool {
+        self.copied >= self.max_messages || *self.batch_bytes_left == 0
+    }
+}
+
+pub(super) fn apply(state: &mut State, feed: &Feed, batch_bytes_left: &mut u64, effects: &mut Vec<Effect>) -> Outcome {
+    let Some(link) = state.links.get(feed.link) else { return Outcome::Refused(Refusal::UnknownLink) };
+    let (parent, partitions) = (link.parent, link.partitions.len());
+    let (order, only) = (link.visiting_order(), feed.range.as_ref().map(|range| range.partition.index()));
+    let max_messages = feed.max_messages.min(STEPS_MAX);
+    let mut progress = Progress { copied: 0, max_messages, batch_bytes_left, is_blocked: false };
+    let mut moves = Vec::new();
+    for number in order.filter(|number| only.is_none_or(|only| only == *number)) {
+        let Some(run) = copy_run(state, feed.link, number, feed.range.as_ref(), &mut progress) else { continue };
+        let is_behind = Mutant::LinkPositionBehind.is_on() && run.copies.len() > 1;
+        moves.push((number, run.copies.len() as u64 - u64::from(is_behind)));
+        let events = events(state, &run);
+        effects.push(Effect::Feed(Box::new(run)));
+        effects.extend(events);
+    }
+    state.change_link(feed.link, |link, _| {
+        for &(number, count) in &moves {
+            link.partitions[number].advance(count);
+            link.copied += count;
+            link.cursor = (number + 1) % partitions;
+        }
+    });
+    moves.into_iter().for_each(|(number, _)| deliver::forget_facts(state, parent, number));
+    Outcome::Fed { copied: progress.copied, is_blocked: progress.is_blocked }
+}
+
+/// Stores copies of the next messages of one partition of the parent, as far as they are due and their index entries are known.
+fn copy_run(
+    state: &mut State,
+    id: PathId,
+    number: usize,
+    range: Option<&IndexRange>,
+    progress: &mut Progress<'_>,
+) -> Option<FeedEffect> {
+    let link = &state.links[id];
+    let (parent, child) = (&state.topics[&link.parent], link.child);
+    let (position, due_below) = (link.partitions[number].position, link.due_below(parent, number, state.time));
+    if position >= due_below || progress.is_spent() {
+        return None;
+    }
+    let from = MessageLocation { topic: link.parent, partition: Partition::from_index(number), seq: position };
+    let same_index = (state.topics[&child].partitions.len() == parent.partitions.len()).then_some(number);
+    let source = Arc::clone(&parent.partitions[number]);
+    let index = IndexView { range, window: &source.facts, schedule: &source.schedule };
+    let (mut copies, mut seq) = (Vec::new(), position);
+    while seq < due_below && !progress.is_spent() {
+        let Some(fact) = index.fact(seq) else { break };
+        let due = index.due_of(seq).filter(|due| *due > state.time);
+        let Some(copy) = store(state, child, same_index, fact, due) else {
+            progress.is_blocked = true;
+            break;
+        };
+        copies.push(copy);
+        progress.copied += 1;
+        *progress.batch_bytes_left =
+            progress.batch_bytes_left.saturating_sub(u64::from(fact.size_bytes) + COPY_OVERHEAD_BYTES);
+        seq = seq.next();
+    }
+    (!copies.is_empty()).then_some(FeedEffect { from, child, commit_index: state.commit_index, copies })
+}
+
+/// Stores one copy: by its key, else in the partition with the original's index, else round-robin. Returns `None`, and stores
+/// nothing, if the message is delayed until `due` and the child cannot schedule it.
+fn store(
+    state: &mut State,
+    child: TopicIncarnation,
+    same_index: Option<usize>,
+    fact: MessageMeta,
+    due: Option<ClusterTime>,
+) -> Option<PlacedCopy> {
+    let topic = &state.topics[&child];
+    let fixed = if fact.key_hash == KeyHash::NONE { same_index } else { Some(topic.partition_of_key(fact.key_hash)) };
+    let number = fixed.unwrap_or_else(|| (topic.round_robin as usize + 1) % topic.partitions.len());
+    if due.is_some() {
+        let is_full = topic.partitions[number].schedule.len() as u64 >= state.defaults().max_delayed_per_partition;
+        capacity::make(state, 1);
+        if is_full || !state.has_room() {
+            return None;
+        }
+    }
+    let partition = Partition::from_index(number);
+    if fixed.is_none() {
+        topic_of(&mut state.topics, child).expect("looked up above").round_robin = number as u64;
+    }
+    let seq = append::copy(state, child, partition, fact);
+    if let Some(due) = due {
+        let topic = topic_of(&mut state.topics, child).expect("looked up above");
+        topic.partition_mut(number).expect("chosen above").schedule.add(DuePosition { due, seq }, fact);
+        topic.delayed += 1;
+        state.delayed += 1;
+        state.retime_delays(child, partition);
+    }
+    Some(PlacedCopy { partition, seq, fact })
+}
+
+/// The ledger events of a run: one in the parent, and one in each partition of the child that received a copy (P7).
+fn events(state: &State, run: &FeedEffect) -> Vec<Effect> {
+    let from = run.from;
+    let mut of_parent = LinkEvent::new(state, LinkEventKind::CopiedTo, run.child, from.seq, 0);
+    let mut of_child: BTreeMap<Partition, LinkEvent> = BTreeMap::new();
+    for (offset, copy) in (0..).zip(&run.copies) {
+        of_parent.push(copy.partition, copy.seq);
+        let first = || LinkEvent::new(state, LinkEventKind::CopiedFrom, from.topic, copy.seq, 0);
+        of_child.entry(copy.partition).or_insert_with(first).push(from.partition, from.seq.plus(offset));
+    }
+    let effect = |topic, partition, event| Effect::Link(Box::new(LinkEffect { topic, partition, event }));
+    let of_child = of_child.into_iter().map(|(partition, event)| effect(run.child, partition, event));
+    of_child.chain([effect(from.topic, from.partition, of_parent)]).collect()
+}
