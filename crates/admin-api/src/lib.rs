@@ -24,7 +24,7 @@ pub use cluster::{
 };
 pub use envelope::{Committed, ErrorBody, Staleness};
 pub use groups::{Dropped, GroupView, GroupsView, MemberView, Moved, PurgeRequest, SeekRequest};
-pub use links::{ChildView, ChildrenView, LinkBalance, link_name};
+pub use links::{AttachRequest, ChildView, ChildrenView, DROPPED_HEADER, LinkBalance, link_name};
 pub use messages::{
     DeadLetter, DeadLetterAction, DeadLetterCounts, DeadLetterInfo, DeadLetterPage, DeadLetterRequest, Message,
     MessagePage, Origin,

@@ -3,6 +3,19 @@
 use serde::{Deserialize, Serialize};
 use utoipa::ToSchema;
 
+/// The response header of a detach that counts the messages that were not copied yet.
+pub const DROPPED_HEADER: &str = "mortar-dropped";
+
+/// The body of an attach.
+#[derive(Clone, Debug, PartialEq, Eq, Deserialize, Serialize, ToSchema)]
+#[serde(deny_unknown_fields)]
+pub struct AttachRequest {
+    /// The name of an existing topic.
+    pub child: String,
+    /// How long after its commit a message is copied, at most one year; 0 or absent for at once.
+    pub delay_ms: Option<u64>,
+}
+
 /// The children of a topic.
 #[derive(Clone, Debug, PartialEq, Eq, Deserialize, Serialize, ToSchema)]
 pub struct ChildrenView {

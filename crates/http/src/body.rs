@@ -82,6 +82,9 @@ impl BodyLimit {
         let (accepted, kept) = match route {
             "/v1/topics/{topic}/produce/batch" => (BATCH_BYTES, BATCH_BYTES),
             "/v1/topics/{topic}/produce" | "/v1/topics" | "/v1/topics/{topic}" => (MESSAGE_BYTES, MESSAGE_BYTES),
+            "/v1/topics/{topic}/children" => {
+                return Self { accepted: MESSAGE_BYTES, kept: MESSAGE_BYTES, code: ErrorCode::MalformedPayload };
+            }
             _ if route.starts_with("/v1/users") => {
                 return Self { accepted: SMALL_BYTES, kept: SMALL_BYTES, code: ErrorCode::MalformedPayload };
             }

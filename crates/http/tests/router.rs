@@ -47,17 +47,24 @@ fn stats_balance_and_groups_have_the_documented_json() {
         r#""partitions":[{"partition":0,"leader":0,"first_seq":1,"last_seq":500,"bytes":140000}],"#,
     );
     let stats = format!(
-        "{}\"topics\":[{topic}\"groups\":[{{{GROUP}}}]}}]}}",
+        "{}\"topics\":[{topic}\"groups\":[{{{GROUP}}}]}}],\"links\":[]}}",
         r#"{"node":0,"shard":0,"epoch":3,"commit_index":8123,"quorum_state":0,"stale":false,"groups_expired":0,"#
     );
     let balance = concat!(
         r#"{"commit_index":8123,"epoch":3,"paths":[{"topic":"orders","group":"billing","produced":2000,"#,
-        r#""delivered":1500,"dropped":0,"dlq":0,"depth":500}],"without_group":[{"topic":"audit","messages":7}]}"#,
+        r#""delivered":1500,"dropped":0,"dlq":0,"depth":500}],"links":[{"parent":"orders","child":"audit","#,
+        r#""attached":true,"enqueued":10,"copied":7,"dropped":0,"lag":3,"due":1}],"#,
+        r#""without_group":[{"topic":"audit","messages":7}]}"#,
+    );
+    let children = concat!(
+        r#"{"parent":"orders","parent_id":"00000000000000a1","#,
+        r#""children":[{"name":"audit","delay_ms":500,"lag_messages":7,"lag_complete":true}]}"#,
     );
     let group = format!("{{{GROUP}{GROUP_MORE}}}");
     let routes = [
         ("/stats", stats.as_str()),
         ("/stats?topic=orders", &stats),
+        ("/v1/topics/orders/children", children),
         ("/v1/balance", balance),
         ("/v1/balance?topic=orders", balance),
         ("/v1/topics/orders/groups", &format!("{{\"groups\":[{group}]}}")),
@@ -375,7 +382,7 @@ fn a_wrong_method_is_405_and_allow_names_the_right_ones() {
 fn a_documented_route_of_a_later_version_names_itself() {
     let server = Server::of(FakeNode::new());
     let routes = [
-        ("POST", "/v1/topics/orders/children", "/v1/topics/{topic}/children"),
+        ("POST", "/v1/topics/orders/children/audit/pause", "/v1/topics/{topic}/children/{child}/pause"),
         ("GET", "/v1/remotes", "/v1/remotes"),
         ("POST", "/v1/cluster/members/2/forget", "/v1/cluster/members/{id}/forget"),
     ];
@@ -412,7 +419,7 @@ fn large_headers_and_bodies_are_refused_by_what_arrived() {
     assert_eq!(server.send("GET", "/v1/broker", &header(60_000), b"").status, 200);
     assert_eq!(server.send("GET", "/v1/broker", &header(66_000), b"").status, 431);
     let body = vec![b'{'; 1024 * 1024];
-    assert_eq!(server.send("POST", "/v1/topics/orders/children", JSON, &body).status, 501);
+    assert_eq!(server.send("POST", "/v1/remotes", JSON, &body).status, 501);
     let too_large = |target: &str, body: &[u8]| {
         let answer = server.send("POST", target, JSON, body);
         assert_eq!(answer.status, 413);

@@ -51,6 +51,19 @@ pub fn compare(old: &str, new: &str) -> Result<Change, Incompatible> {
     .map_err(Incompatible)?
 }
 
+/// Whether two documents are equal as JSON values, annotations included. Both must have compiled.
+///
+/// # Errors
+///
+/// A document cannot be parsed.
+pub fn is_same_value(one: &str, other: &str) -> Result<bool, SchemaError> {
+    if one == other {
+        return Ok(true);
+    }
+    on_large_stack(|| Ok(canonical(&parse_document(one)?) == canonical(&parse_document(other)?)))
+        .map_err(SchemaError)?
+}
+
 /// The relation to prove between an old and a new subschema.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 enum Relation {

@@ -14,7 +14,7 @@ mod pattern;
 mod schema;
 mod stack;
 
-pub use compare::{Change, compare};
+pub use compare::{Change, compare, is_same_value};
 pub use error::{Incompatible, SchemaError, Violation};
 pub use outline::DOCUMENT_BYTES_MAX;
 pub use schema::Schema;

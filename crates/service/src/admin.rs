@@ -1,5 +1,6 @@
 //! Queries and admin operations: the grant that each needs, and the limits on how many run at once.
 
+use mortarmq_admin_api::LinkBalance;
 use mortarmq_node::{
     AdminOperation, Call, CallReply, CallResponse, Failure, Outcome, Query, QueryReply, QueryResponse,
 };
@@ -40,10 +41,17 @@ impl Queue {
             Err(failure) => QueryReply { position: Position::default(), is_stale: false, result: Err(failure) },
         };
         let catalog = self.catalog();
+        // A link is part of the description of both its topics.
+        let is_visible =
+            |link: &LinkBalance| [&link.parent, &link.child].iter().any(|end| caller.may_see(&catalog, end));
         match &mut reply.result {
-            Ok(QueryResponse::Stats(view)) => view.topics.retain(|topic| caller.may_see(&catalog, &topic.topic)),
+            Ok(QueryResponse::Stats(view)) => {
+                view.topics.retain(|topic| caller.may_see(&catalog, &topic.topic));
+                view.links.retain(is_visible);
+            }
             Ok(QueryResponse::Balance(view)) => {
                 view.paths.retain(|path| caller.may_see(&catalog, &path.topic));
+                view.links.retain(is_visible);
                 view.without_group.retain(|topic| caller.may_see(&catalog, &topic.topic));
             }
             Ok(_) | Err(_) => {}

@@ -4,12 +4,13 @@
 //! grants, ownership, per-identity limits and schemas, and turns each request into a [`mortarmq_node::Call`], which the node routes
 //! to the leader. The wire protocol keeps its own sessions, but uses the same [`access`] rules and schema validation.
 //!
-//! Start with [`Queue`] in `queue.rs`. Its operations are in `messages`, `admin`, `topics` and `users`.
+//! Start with [`Queue`] in `queue.rs`. Its operations are in `messages`, `admin`, `topics`, `links` and `users`.
 
 pub mod access;
 mod admin;
 mod backend;
 mod limits;
+mod links;
 mod login;
 mod messages;
 mod queue;
@@ -19,6 +20,7 @@ mod users;
 
 pub use backend::{Backend, Responder};
 pub use limits::{Limits, Permit};
+pub use links::Parent;
 pub use login::{Caller, Credentials};
 pub use messages::{Contents, Message, Messages, Publish, Receive};
 pub use queue::Queue;

@@ -116,8 +116,13 @@ impl Caller {
         self.rights.may_see(topic) || self.owns(catalog, topic)
     }
 
+    /// Whether the caller may change a topic. An owner may read the topic's dead letters, but their settings are the operator's.
+    pub(crate) fn manages(&self, catalog: &Catalog, topic: &str) -> bool {
+        self.rights.is_admin() || (source_name(topic).is_none() && self.owns(catalog, topic))
+    }
+
     /// Whether the caller created the topic, or the source of a dead-letter topic.
-    pub(crate) fn owns(&self, catalog: &Catalog, topic: &str) -> bool {
+    fn owns(&self, catalog: &Catalog, topic: &str) -> bool {
         let owner = catalog.topic(source_name(topic).unwrap_or(topic)).and_then(|listing| listing.owner.as_deref());
         owner.is_some() && owner == self.rights.name()
     }

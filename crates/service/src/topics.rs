@@ -5,11 +5,11 @@ use std::sync::Arc;
 use mortarmq_admin_api::{SchemaHistory, SchemaVersion, TopicView};
 use mortarmq_node::{AdminOperation, CatalogChange, ErrorCode, Failure, Outcome, QueryResponse, Settings};
 use mortarmq_schema::{Change, Schema, compare};
-use mortarmq_shard::names::source_name;
-use mortarmq_shard::{Listing, NextSchema, Refusal};
+use mortarmq_shard::{Catalog, Listing, NextSchema, Refusal};
 use mortarmq_types::Position;
 
 use crate::access::Action;
+use crate::links::Parent;
 use crate::login::{Caller, forbidden};
 use crate::queue::{Queue, mismatch, unknown_topic};
 use crate::schemas::refused;
@@ -25,6 +25,8 @@ pub struct NewTopic {
     pub queue: Settings,
     /// Its JSON Schema.
     pub schema: Option<String>,
+    /// The topic to attach it to, in the same change.
+    pub parent: Option<Parent>,
 }
 
 /// A change of a topic, which is applied entirely or not at all.
@@ -41,18 +43,24 @@ pub struct TopicChange {
 }
 
 impl Queue {
-    /// Creates a topic with its queue, owned by the caller.
+    /// Creates a topic with its queue, owned by the caller. A parent must be the caller's too, unless the caller is an admin.
     ///
     /// # Errors
     /// `TOPIC_EXISTS_MISMATCH` if the name is taken, whatever the settings.
     pub async fn create_topic(&self, caller: &Caller, topic: NewTopic) -> Result<(Position, TopicView), Failure> {
-        let NewTopic { name, settings, queue, schema } = topic;
+        let NewTopic { name, settings, queue, schema, parent } = topic;
         caller.require(Action::Create, &name)?;
         if let Some(document) = schema.clone() {
             self.schemas.run(move || Schema::compile(&document).map(drop).map_err(refused)).await?;
         }
+        let mut link = None;
+        if let Some(parent) = parent {
+            let listing = self.managed_parent(caller, &parent, &name).await?;
+            let schemas = schema.as_deref().map(Arc::from).into_iter().collect();
+            link = Some(self.new_link(listing, parent.delay_ms, schemas).await?);
+        }
         let owner = caller.rights.name().map(str::to_owned);
-        let create = CatalogChange::CreateTopic { name, settings, queue, owner, schema, link: None };
+        let create = CatalogChange::CreateTopic { name, settings, queue, owner, schema, link };
         described(self.run_operation(AdminOperation::Catalog(create)).await?)
     }
 
@@ -119,21 +127,27 @@ impl Queue {
 
     /// The current listing of a topic that the caller may change. An owner never changes, so the decision holds for as long as
     /// that incarnation exists.
-    async fn managed_listing(&self, caller: &Caller, name: &str) -> Result<Arc<Listing>, Failure> {
-        let denied = || forbidden("only the topic owner or an admin may modify this topic");
-        if !caller.rights.is_admin() && !self.backend.is_upgraded() {
-            return Err(denied());
-        }
-        let catalog = self.current_catalog().await?;
-        // An owner may read the topic's dead letters, but their settings are the operator's.
-        let is_owner = source_name(name).is_none() && caller.owns(&catalog, name);
+    pub(crate) async fn managed_listing(&self, caller: &Caller, name: &str) -> Result<Arc<Listing>, Failure> {
+        let catalog = self.catalog_for_change(caller).await?;
         match catalog.topic(name) {
-            Some(listing) if caller.rights.is_admin() || is_owner => Ok(Arc::clone(listing)),
+            Some(listing) if caller.manages(&catalog, name) => Ok(Arc::clone(listing)),
             // A caller without any grant on the name does not learn whether the topic exists.
             None if caller.rights.may_see(name) => Err(unknown_topic(name)),
-            Some(_) | None => Err(denied()),
+            Some(_) | None => Err(not_owner()),
         }
     }
+
+    /// A current catalog, to decide who may change a topic. Topics have no owners until the cluster is upgraded.
+    pub(crate) async fn catalog_for_change(&self, caller: &Caller) -> Result<Arc<Catalog>, Failure> {
+        if !caller.rights.is_admin() && !self.backend.is_upgraded() {
+            return Err(not_owner());
+        }
+        self.current_catalog().await
+    }
+}
+
+pub(crate) fn not_owner() -> Failure {
+    forbidden("only the topic owner or an admin may modify this topic")
 }
 
 /// Checks a document as a topic's next schema. Returns `None` if it means the same as the current one.
@@ -143,7 +157,7 @@ fn next_schema(listing: &Listing, document: String) -> Result<Option<NextSchema>
     Ok((!matches!(change, Some(Change::Same))).then(|| NextSchema { base_version: listing.schema_version(), document }))
 }
 
-fn described((position, response): (Position, QueryResponse)) -> Result<(Position, TopicView), Failure> {
+pub(crate) fn described((position, response): (Position, QueryResponse)) -> Result<(Position, TopicView), Failure> {
     match response {
         QueryResponse::Topic(view) => Ok((position, view)),
         _ => Err(Failure { outcome: Outcome::Unknown, ..mismatch() }),

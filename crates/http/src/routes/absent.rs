@@ -16,9 +16,6 @@ const DELETE: (MethodFilter, &str) = (MethodFilter::DELETE, "DELETE");
 
 /// The method and path of each unimplemented route.
 const ROUTES: &[((MethodFilter, &str), &str)] = &[
-    (GET, "/v1/topics/{topic}/children"),
-    (POST, "/v1/topics/{topic}/children"),
-    (DELETE, "/v1/topics/{topic}/children/{child}"),
     (POST, "/v1/topics/{topic}/children/{child}/pause"),
     (POST, "/v1/topics/{topic}/children/{child}/resume"),
     (POST, "/v1/topics/{topic}/children/{child}/skip"),

@@ -1,10 +1,11 @@
-//! `POST /v1/topics`: creates a topic with its queue, owner and schema.
+//! `POST /v1/topics`: creates a topic with its queue, owner, schema and parent.
 
 use axum::http::StatusCode;
 use mortarmq_admin_api::{Committed, TopicView};
-use mortarmq_service::NewTopic;
+use mortarmq_service::{NewTopic, Parent};
 use mortarmq_shard::Setting;
 use mortarmq_shard::settings::LEASE_MAX_MS;
+use mortarmq_shard::state::links::LINK_DELAY_MAX_MS;
 use utoipa::openapi::schema::{ObjectBuilder, Type};
 
 use super::topic_fields::{TopicFields, documented_body, integer, lease_for, topic_schema};
@@ -19,6 +20,11 @@ documented_body!(
         .property("name", ObjectBuilder::new().schema_type(Type::String).pattern(Some("^[A-Za-z0-9._-]{1,200}$")))
         .required("name")
         .property("visibility_timeout_ms", integer(LEASE_MAX_MS, "The `lease_ms` of the group `default`; 0 for 30 s."))
+        .property(
+            "parent",
+            ObjectBuilder::new().schema_type(Type::String).description(Some("Attaches it to this topic."))
+        )
+        .property("fanout_delay_ms", integer(LINK_DELAY_MAX_MS, "The delay of the link from `parent`."))
 );
 
 /// Create a topic
@@ -31,11 +37,9 @@ pub(crate) async fn answer(node: Context, body: RawBody) -> RouteResult {
     let name = fields.string("name")?.ok_or_else(|| Refusal::parameter("name required"))?;
     // The owner is always the caller.
     fields.string("owner")?;
-    let delay_ms = fields.number("fanout_delay_ms")?;
-    if fields.string("parent")?.is_some_and(|parent| !parent.is_empty()) {
-        return Err(Refusal::absent("POST", "/v1/topics with a parent"));
-    }
-    if delay_ms.is_some_and(|delay_ms| delay_ms > 0) {
+    let delay_ms = fields.number("fanout_delay_ms")?.unwrap_or(0);
+    let parent = fields.string("parent")?.filter(|name| !name.is_empty()).map(|name| Parent { name, delay_ms });
+    if parent.is_none() && delay_ms > 0 {
         return Err(Refusal::parameter("fanout_delay_ms needs a parent"));
     }
     let mut queue = fields.caps(|_| None)?;
@@ -46,6 +50,7 @@ pub(crate) async fn answer(node: Context, body: RawBody) -> RouteResult {
     let mut settings = fields.into_settings()?;
     settings.retain(|key, value| !(value.is_null() && Setting::ALL.iter().any(|setting| setting.key() == key)));
     settings.retain(|key, value| !(key == Setting::Partitions.key() && *value == 0));
-    let (position, view) = node.queue().create_topic(&node.caller, NewTopic { name, settings, queue, schema }).await?;
+    let topic = NewTopic { name, settings, queue, schema, parent };
+    let (position, view) = node.queue().create_topic(&node.caller, topic).await?;
     json_with_status(StatusCode::CREATED, &committed(position, view))
 }

@@ -1,15 +1,18 @@
 //! One file per route.
 
 pub(crate) mod absent;
+pub(crate) mod attach;
 pub(crate) mod balance;
 pub(crate) mod broker;
 pub(crate) mod change_defaults;
 pub(crate) mod change_group;
 pub(crate) mod change_topic;
+pub(crate) mod children;
 pub(crate) mod create_topic;
 pub(crate) mod defaults;
 pub(crate) mod delete_group;
 pub(crate) mod delete_topic;
+pub(crate) mod detach;
 pub(crate) mod dlq;
 pub(crate) mod group;
 pub(crate) mod groups;

@@ -7,10 +7,10 @@ use std::time::Duration;
 
 use bytes::{Bytes, BytesMut};
 use mortarmq_admin_api::{
-    BalanceView, BrokerStatus, ClusterView, DeadLetterCounts, DeadLetterInfo, DefaultsView, GroupPartitionStats,
-    GroupStats, GroupView, GroupsView, LeaderView, MemberView, Moved, NodeView, Origin, PartitionStats, PathBalance,
-    Role, StatsView, TopicPartitionView, TopicStats, TopicSummary, TopicView, TopicWithoutGroup, TraceEvent,
-    TraceStanding, TraceView,
+    BalanceView, BrokerStatus, ChildView, ChildrenView, ClusterView, DeadLetterCounts, DeadLetterInfo, DefaultsView,
+    GroupPartitionStats, GroupStats, GroupView, GroupsView, LeaderView, LinkBalance, MemberView, Moved, NodeView,
+    Origin, PartitionStats, PathBalance, Role, StatsView, TopicPartitionView, TopicStats, TopicSummary, TopicView,
+    TopicWithoutGroup, TraceEvent, TraceStanding, TraceView,
 };
 use mortarmq_http::{Api, CrossSiteGuard, Listener, Options, Process, Readiness};
 use mortarmq_node::views::{DeadLetterView, DeadLettersView, PeekView, PeekedMessage, TopicsView};
@@ -163,6 +163,7 @@ impl FakeNode {
             | Query::Balance { topic: Some(name) }
             | Query::Topic { name }
             | Query::Groups { topic: name }
+            | Query::Children { topic: name }
             | Query::Peek { topic: name, .. }
             | Query::DeadLetters { topic: name, .. }
             | Query::Trace { topic: name, .. } => self.check(name)?,
@@ -182,6 +183,14 @@ impl FakeNode {
             }
             Query::Topic { name } => QueryResponse::Topic(topic(&name)),
             Query::Groups { .. } => QueryResponse::Groups(groups()),
+            Query::Children { topic: parent } => {
+                let child = ChildView { name: "audit".to_owned(), delay_ms: 500, lag_messages: 7, lag_complete: true };
+                QueryResponse::Children(ChildrenView {
+                    parent,
+                    parent_id: "00000000000000a1".to_owned(),
+                    children: vec![child],
+                })
+            }
             Query::Peek { topic, .. } => QueryResponse::Peek(PeekView { topic, messages: self.messages.clone() }),
             Query::DeadLetters { topic, .. } => {
                 let letters = self.messages.iter().cloned().map(dead_letter).collect();
@@ -217,6 +226,11 @@ fn summary(name: &str) -> TopicSummary {
         max_acked_ahead_per_partition: 1024,
         owner: None,
         role: "standalone".to_owned(),
+        children: Vec::new(),
+        parent: None,
+        attach_epoch: None,
+        fanout_delay_ms: None,
+        attach_offsets: Vec::new(),
     }
 }
 
@@ -297,6 +311,7 @@ fn stats() -> StatsView {
         stale: false,
         groups_expired: 0,
         topics: vec![topic],
+        links: Vec::new(),
     }
 }
 
@@ -311,7 +326,9 @@ fn balance() -> BalanceView {
         depth: 500,
     };
     let without_group = vec![TopicWithoutGroup { topic: "audit".to_owned(), messages: 7 }];
-    BalanceView { commit_index: 8123, epoch: 3, paths: vec![path], without_group, stale: false }
+    let (parent, child) = ("orders".to_owned(), "audit".to_owned());
+    let link = LinkBalance { parent, child, attached: true, enqueued: 10, copied: 7, dropped: 0, lag: 3, due: 1 };
+    BalanceView { commit_index: 8123, epoch: 3, paths: vec![path], links: vec![link], without_group, stale: false }
 }
 
 fn trace() -> TraceView {
@@ -325,6 +342,7 @@ fn trace() -> TraceView {
         member: None,
         cause: None,
         detail: "producer 9".to_owned(),
+        counterpart: None,
     };
     TraceView {
         events: vec![event],

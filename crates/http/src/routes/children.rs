@@ -1,0 +1,20 @@
+//! `GET /v1/topics/{topic}/children`: lists a topic's children with their lag.
+
+use mortarmq_admin_api::ChildrenView;
+use mortarmq_node::{Query, QueryResponse};
+
+use crate::intake::Context;
+use crate::parameters::Segments;
+use crate::refusal::Refusal;
+use crate::response::{RouteResult, ask};
+
+/// List children
+#[utoipa::path(get, path = "/v1/topics/{topic}/children", operation_id = "list_children", tag = "links",
+    responses((status = 200, description = "The topic's children, in attach order.", body = ChildrenView)),
+)]
+pub(crate) async fn answer(node: Context, Segments(topic): Segments<String>) -> RouteResult {
+    let (mark, QueryResponse::Children(view)) = ask(&node, Query::Children { topic }).await? else {
+        return Err(Refusal::other_answer());
+    };
+    mark.json(&view)
+}
