@@ -4,6 +4,7 @@ mod admin;
 mod consume;
 mod dead_letters;
 mod disk;
+mod links;
 mod one_node;
 mod random_runs;
 mod regressions;

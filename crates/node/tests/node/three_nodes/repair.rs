@@ -12,6 +12,7 @@ use super::rig::machine::{Crash, DATA_DIR, NodeOptions};
 use super::rig::net::Shape;
 use super::rig::setup::{GROUP, OPTIONS};
 use super::rig::world::World;
+use crate::links::attach;
 
 /// Everything is read from the disk.
 const FROM_DISK: NodeOptions = NodeOptions { recent_bytes: 0, ..OPTIONS };
@@ -487,4 +488,47 @@ fn p1_a_crash_at_any_operation_of_a_repair_loses_nothing() {
         }
     }
     assert!(met >= 8, "{met} crashes");
+}
+
+/// Attaches a delay child, publishes, and corrupts message 5 on these nodes before the link copies it.
+fn copy_corrupt(nodes: &[usize]) -> (World, TopicIncarnation, usize) {
+    let mut world = World::new(31, FROM_DISK);
+    let (topic, child) = (world.declare("orders", 1), world.declare("audit", 1));
+    assert!(world.run_until(2000, |world| (0..3).all(|node| world.node(node).unwrap().takes_calls())));
+    let leader = world.wait_for_leader();
+    world.act(leader, attach(topic, child, 3000));
+    world.run_for(100);
+    world.add_producer(topic, 1, 4000);
+    world.run_for(200);
+    world.wind_down();
+    world.run_for(500);
+    for node in nodes.iter().map(|offset| (leader + offset) % 3) {
+        rot(&world, node, &file(&world, node, topic, ".segment"), begin_of(&world, node, topic, 5) + 60, 8);
+    }
+    world.machines.iter_mut().for_each(|machine| machine.lost_sources = usize::from(nodes.len() == 3));
+    world.run_for(8000);
+    let state = world.node(leader).unwrap().shard().state();
+    assert_eq!(state.topics[&child].partitions[0].last_seq, state.topics[&topic].partitions[0].last_seq);
+    (world, child, leader)
+}
+
+#[test]
+fn p4_the_copy_of_a_link_waits_for_the_repair_of_its_source() {
+    let (world, _, leader) = copy_corrupt(&[0, 1]);
+    assert_eq!([0, 1, 2].map(|offset| repaired(&world, (leader + offset) % 3)), [1, 1, 0]);
+    world.check_equal();
+}
+
+#[test]
+fn p11_the_copy_of_a_record_that_no_node_can_read_is_unreadable_and_the_link_continues() {
+    let (world, child, _) = copy_corrupt(&[0, 1, 2]);
+    for machine in &world.machines {
+        let reader = &machine.process.as_ref().unwrap().reader;
+        let is_readable = |seq| {
+            let read = reader.read_records(child, Partition::ZERO, Seq::new(seq), Seq::new(seq + 1), 0);
+            read.map(|records| records.len()).ok()
+        };
+        assert_eq!([4, 5, 6].map(is_readable), [Some(1), None, Some(1)]);
+    }
+    world.check_equal();
 }

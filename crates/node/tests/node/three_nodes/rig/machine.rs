@@ -34,6 +34,8 @@ pub(crate) struct Machine {
     pub(crate) crash: Option<Crash>,
     /// Whether the segment writer is stalled.
     pub(crate) holds_segments: bool,
+    /// The number of copies that are expected to find their source corrupt on every node.
+    pub(crate) lost_sources: usize,
     /// The number of journal writes.
     pub(crate) journal_writes: u64,
     /// Whether the disk may fail once, at any operation.
@@ -159,6 +161,7 @@ impl Machine {
             apply_version_max: mortarmq_shard::APPLY_VERSION_MAX,
             crash: None,
             holds_segments: false,
+            lost_sources: 0,
             journal_writes: 0,
             is_wiped: false,
             crash_anywhere: false,
@@ -291,10 +294,6 @@ impl Process {
             Flushed::Nothing => {}
             Flushed::NoRoom(error) => return Err(format!("these disks have room: {error}")),
         }
-        assert!(
-            self.segments.take_unreadable().is_empty(),
-            "what rots here is repaired, so every copy finds its source"
-        );
         Ok(told)
     }
 

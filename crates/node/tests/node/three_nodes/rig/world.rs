@@ -458,13 +458,15 @@ impl World {
         if self.machines[node].holds_segments {
             return self.at(10_000, Event::Segments { node, life });
         }
-        let Machine { process, disk, crash, .. } = &mut self.machines[node];
+        let Machine { process, disk, crash, lost_sources, .. } = &mut self.machines[node];
         let Some(process) = process else { return };
         process.segments_are_busy = false;
         let told = match process.segment_step(disk, crash) {
             Ok(told) => told,
             Err(error) => return self.crash(node, &error),
         };
+        let unreadable = process.segments.take_unreadable().len();
+        *lost_sources = lost_sources.checked_sub(unreadable).expect("a copy finds its source after a repair");
         if told.iter().any(|told| matches!(told, ThreadEvent::Damaged { .. })) {
             // Retry the pending jobs.
             process.segments_are_busy = true;
