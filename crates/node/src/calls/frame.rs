@@ -127,6 +127,11 @@ mod tests {
         let frame = CallFrame { from: 1, to: 2, kind: FrameKind::Replies, link, segment };
         let mut out = BytesMut::new();
         frame.encode(ShardId::new(9), &mut out);
+        let golden = concat!(
+            "4d4d514b000102000000090000000000000001000000000000000200000000000000030000000000000004",
+            "0000000000000005000000000000000600000000000000076368756e6b",
+        );
+        assert_eq!(out[..out.len() - 4].iter().map(|byte| format!("{byte:02x}")).collect::<String>(), golden);
         assert_eq!(CallFrame::decode(out.clone().freeze()), Ok((ShardId::new(9), frame)));
         for index in 0..out.len() {
             assert!(CallFrame::decode(out.clone().freeze().slice(..index)).is_err(), "cut at {index}");

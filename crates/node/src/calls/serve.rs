@@ -67,7 +67,6 @@ enum Kind {
     /// A receive, with the messages whose records have been read.
     Receive {
         received: Received,
-        keeps_expired: bool,
     },
 }
 
@@ -85,10 +84,9 @@ impl Node {
             Call::Settle { items, .. } => Kind::Settle { items: items.len() },
             Call::Query(_) | Call::Admin(_) => Kind::Query,
             Call::Sync => Kind::Sync,
-            Call::Receive(receive) => Kind::Receive {
-                received: Received { group: receive.group.clone(), messages: Vec::new() },
-                keeps_expired: receive.lease_ms == Some(0),
-            },
+            Call::Receive(receive) => {
+                Kind::Receive { received: Received { group: receive.group.clone(), messages: Vec::new() } }
+            }
         };
         let served = &mut self.calls.served;
         served.last_slot += 1;
@@ -161,12 +159,6 @@ impl Node {
         self.calls.served.finished.push_back((slot, self.failed(failure)));
     }
 
-    /// Whether the messages for this destination are sent even if their leases are over.
-    pub(crate) fn keeps_expired(&self, (connection, _): Destination) -> bool {
-        let serving = slot_of(connection.get()).and_then(|slot| self.calls.served.slots.get(&slot));
-        serving.is_some_and(|serving| matches!(serving.kind, Kind::Receive { keeps_expired: true, .. }))
-    }
-
     /// Keeps an output that belongs to a call, and returns any other.
     pub(crate) fn divert(&mut self, output: Output) -> Option<Output> {
         let served = &mut self.calls.served;
@@ -178,7 +170,7 @@ impl Node {
                     .push_back((slot, CallReply { position: reply.position, is_stale: reply.is_stale, result }));
             }
             Output::Deliveries { connection, messages, .. } if let Some(slot) = slot_of(connection.get()) => {
-                if let Some(Serving { kind: Kind::Receive { received, .. }, .. }) = served.slots.get_mut(&slot) {
+                if let Some(Serving { kind: Kind::Receive { received }, .. }) = served.slots.get_mut(&slot) {
                     received.messages.extend(messages);
                 }
             }
@@ -215,7 +207,7 @@ impl Served {
     }
 
     fn finish_receive(&mut self, slot: u64, position: Position) {
-        let Some(Serving { kind: Kind::Receive { received, .. }, arrived_at, .. }) = self.slots.get_mut(&slot) else {
+        let Some(Serving { kind: Kind::Receive { received }, arrived_at, .. }) = self.slots.get_mut(&slot) else {
             return;
         };
         let mut messages = std::mem::take(&mut received.messages);

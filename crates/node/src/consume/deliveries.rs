@@ -101,9 +101,7 @@ impl Node {
         let batch = Batch { path, topic, partition, messages, read: None, has_waited: false };
         self.consumers.sends.push(destination, Pending::Messages(batch));
         self.advance(destination);
-        if !self.keeps_expired(destination) {
-            self.consumers.sends.note_waiting(destination);
-        }
+        self.consumers.sends.note_waiting(destination);
         self.refill_read_ahead(topic, (path, partition));
     }
 
@@ -420,7 +418,7 @@ fn reads_ahead(batch: &Batch, first: Seq, path: Option<&Path>, bytes: u64, reads
 /// messages queued after a held one end together with it (P8).
 ///
 /// A call keeps the leases that expired by `keeps_until`. Its node then sees that the reply is late and receives again,
-/// whereas an empty reply would end the wait early.
+/// whereas an empty reply would end the wait early. With a `lease_ms` of 0, the call wants such leases.
 fn drop_ended(batch: &mut Batch, path: Option<&Path>, keeps_until: Option<MonotonicTime>) {
     let partition = path.and_then(|path| path.partitions.get(batch.partition.index()));
     let is_live = |delivery: &Delivery| {
