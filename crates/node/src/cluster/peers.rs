@@ -71,7 +71,7 @@ impl Node {
             return self.hear_while_rejoining(now, &message);
         }
         // Backpressure: applied entries stay in memory until written, so drop new ones. The leader resends them.
-        let is_behind = self.is_segment_writer_behind();
+        let is_behind = self.is_segment_writer_behind() || self.expects_too_many_copies();
         if is_behind && message.has_entries() {
             return self.say_if_stuck();
         }

@@ -2,6 +2,8 @@
 
 use std::collections::VecDeque;
 
+use mortarmq_shard::state::links::CHILDREN_MAX;
+
 use crate::api::config::Now;
 use crate::api::output::{Output, SegmentWork};
 use crate::node::Node;
@@ -84,7 +86,18 @@ impl Node {
         let factor = if self.tasks.is_disk_low() { 1 } else { 2 };
         self.writes.segments.unwritten_bytes > self.config.unwritten_bytes_max.saturating_mul(factor)
     }
+
+    /// Whether links could multiply the entries that wait for the journal far beyond the segment writer's limit. A follower that
+    /// catches up applies them all as soon as they are written, so it must stop accepting more before that (failure rule 9).
+    pub(crate) fn expects_too_many_copies(&self) -> bool {
+        let state = self.shard.state();
+        let limit = self.config.unwritten_bytes_max.saturating_mul(EXPECTED_COPIES_FACTOR);
+        let exceeds = |children: usize| self.replica.unsynced_bytes().saturating_mul(children as u64) > limit;
+        !self.is_leader() && exceeds(CHILDREN_MAX) && state.topics.values().any(|topic| exceeds(topic.children.len()))
+    }
 }
 
+/// The copies that unapplied entries may cause, as a multiple of the segment writer's limit.
+const EXPECTED_COPIES_FACTOR: u64 = 4;
 /// From this size on the bytes dominate the cost of a write, and collecting more would only hold memory.
 const WORTH_A_WRITE_BYTES: u64 = 1 << 20;
