@@ -58,7 +58,6 @@ pub(crate) async fn answer(
     if max.is_some() && !names_its_client(&headers) {
         return Err(Refusal::parameter("a batch consume needs a non-empty X-Narad-Client header"));
     }
-    drop(headers);
     // The router passes HEAD to every GET route, but its messages would be leased and never seen.
     if method == Method::HEAD {
         return Ok(([(ALLOW, "GET")], wrong_method(method).await).into_response());
@@ -84,6 +83,8 @@ pub(crate) async fn answer(
         lease_ms: lease_of(&parameters)?,
         partition,
     };
+    // Both share the connection's read buffer, which a waiting consumer should not keep.
+    drop((headers, parameters));
     let messages = node.queue().receive(&node.caller, &topic, terms).await?;
     let mut response = respond(&node, &topic, messages, max.is_some());
     // A cached response would hand one lease to two consumers.

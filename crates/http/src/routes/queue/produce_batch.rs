@@ -105,16 +105,17 @@ pub(crate) async fn answer(
     let (body, compression) = (body.bytes()?.clone(), Compression::of(&headers)?);
     // Every message gets a copy of the request's stored headers, so a small request can become a large batch.
     let size = |(name, value): &(Bytes, Bytes)| size_of::<(Bytes, Bytes)>() + name.len() + value.len();
-    let shared_bytes: usize = stored_headers(&headers).iter().map(size).sum();
+    let shared = stored_headers(&headers);
+    let shared_bytes: usize = shared.iter().map(size).sum();
     let is_quick = compression.is_none() && body.len() <= SMALL_BYTES && shared_bytes <= QUICK_HEADER_BYTES;
     let budgets = &node.api.budgets;
     let (batch, _permit) = if is_quick {
-        (parse_batch(&body, &headers)?, None)
+        (parse_batch(&body, &headers, &shared)?, None)
     } else {
         let slot = budgets.decoders.take(1).await?;
         let parse = move || {
             let plain = compression.map_or(Ok(body.clone()), |compression| compression.decode(&body))?;
-            Ok::<_, Refusal>((parse_batch(&plain, &headers)?, plain.len(), slot))
+            Ok::<_, Refusal>((parse_batch(&plain, &headers, &shared)?, plain.len(), slot))
         };
         let parsed = tokio::task::spawn_blocking(parse).await.map_err(|_| Refusal::stopping())?;
         let (batch, bytes, _slot) = parsed?;
@@ -131,8 +132,8 @@ pub(crate) async fn answer(
     Ok(with_position(json_with_status(StatusCode::ACCEPTED, &accepted)?, position))
 }
 
-fn parse_batch(body: &Bytes, headers: &HeaderMap) -> Result<Publish, Refusal> {
-    let (options, shared) = (ProduceOptions::of(headers)?, stored_headers(headers));
+fn parse_batch(body: &Bytes, headers: &HeaderMap, shared: &[(Bytes, Bytes)]) -> Result<Publish, Refusal> {
+    let options = ProduceOptions::of(headers)?;
     let texts = body::parse::<ProduceBatch>(body)?.messages.map(|messages| messages.0).unwrap_or_default();
     if texts.is_empty() {
         return Err(Refusal::parameter("messages required: send 1 to 1000"));
