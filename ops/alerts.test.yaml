@@ -199,3 +199,28 @@ tests:
         exp_alerts:
           - exp_labels: {instance: a, peer: "2", severity: page, runbook: RB-1}
             exp_annotations: {summary: "the leader a gets no response from node 2; writes stop if the cluster loses its majority"}
+
+  - name: links that are stalled or slow, but not those that are busy or wait for their delay
+    interval: 1m
+    input_series:
+      - {series: 'mortarmq_link_due{instance="a", parent="orders", child="stalled"}', values: '0x10 3x20'}
+      - {series: 'mortarmq_link_lag{instance="a", parent="orders", child="stalled"}', values: '0x10 3x20'}
+      - {series: 'mortarmq_link_copied_total{instance="a", parent="orders", child="stalled"}', values: '50x30'}
+      - {series: 'mortarmq_link_due{instance="a", parent="orders", child="slow"}', values: '0x10 700+500x19'}
+      - {series: 'mortarmq_link_lag{instance="a", parent="orders", child="slow"}', values: '0x10 700+500x19'}
+      - {series: 'mortarmq_link_copied_total{instance="a", parent="orders", child="slow"}', values: '0+600x30'}
+      - {series: 'mortarmq_link_due{instance="a", parent="orders", child="busy"}', values: '40x30'}
+      - {series: 'mortarmq_link_lag{instance="a", parent="orders", child="busy"}', values: '9000x30'}
+      - {series: 'mortarmq_link_copied_total{instance="a", parent="orders", child="busy"}', values: '0+60000x30'}
+      - {series: 'mortarmq_link_due{instance="a", parent="orders", child="waiting"}', values: '0x30'}
+      - {series: 'mortarmq_link_lag{instance="a", parent="orders", child="waiting"}', values: '0+1000x30'}
+      - {series: 'mortarmq_link_copied_total{instance="a", parent="orders", child="waiting"}', values: '0x30'}
+    alert_rule_test:
+      - {eval_time: 15m, alertname: MortarMQLinkLags}
+      - eval_time: 17m
+        alertname: MortarMQLinkLags
+        exp_alerts:
+          - exp_labels: {instance: a, parent: orders, child: stalled, severity: ticket, runbook: RB-6}
+            exp_annotations: {summary: "the link from orders to stalled is stalled or more than a minute behind"}
+          - exp_labels: {instance: a, parent: orders, child: slow, severity: ticket, runbook: RB-6}
+            exp_annotations: {summary: "the link from orders to slow is stalled or more than a minute behind"}

@@ -82,6 +82,13 @@ groups:
         labels: {severity: ticket}
         annotations:
           summary: "{{ $labels.topic }}/{{ $labels.group }}: the oldest ready message has waited for {{ $value | humanizeDuration }}"
+      # Due messages exclude those that wait for a link's delay. A busy link may have a few in any scrape.
+      - alert: MortarMQLinkLags
+        expr: mortarmq_link_due > 60 * rate(mortarmq_link_copied_total[5m])
+        for: 5m
+        labels: {severity: ticket, runbook: RB-6}
+        annotations:
+          summary: "the link from {{ $labels.parent }} to {{ $labels.child }} is stalled or more than a minute behind"
       - alert: MortarMQDeadLetters
         expr: increase(mortarmq_topic_messages_dlq_total[10m]) > 0
         labels: {severity: ticket}

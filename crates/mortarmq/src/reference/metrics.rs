@@ -5,7 +5,8 @@ use std::fmt::Write as _;
 use std::time::Duration;
 
 use mortarmq_admin_api::{
-    BrokerStatus, GroupPartitionStats, GroupStats, PartitionStats, PeerStatus, Replication, StatsView, TopicStats,
+    BrokerStatus, GroupPartitionStats, GroupStats, LinkBalance, PartitionStats, PeerStatus, Replication, StatsView,
+    TopicStats,
 };
 use mortarmq_node::ErrorCode;
 use mortarmq_server::metrics::{Metrics, Scrape};
@@ -17,10 +18,11 @@ const HEAD: &str = "# Metrics
 `GET /metrics` on `listen_admin` returns these metrics in the Prometheus text format. For health checks, alerts and the
 dashboard, see [monitoring](../operating/monitoring.md).
 
-- Series with a `shard` or `topic` label come from one state snapshot, and their counters survive restarts. The leader
-  exports them; a node that knows of no leader exports its possibly stale local state. Other counters reset on restart.
+- Series with a `shard`, `topic` or `child` label come from one state snapshot, and their counters survive restarts. The
+  leader exports them; a node that knows of no leader exports its possibly stale local state. Other counters reset on restart.
 - The balance holds in every scrape: `mortarmq_path_obliged_total` equals delivered + dropped (all reasons) + dlq +
-  `mortarmq_group_lag`.
+  `mortarmq_group_lag`, and `mortarmq_link_enqueued_total` equals copied + dropped + lag.
+- An ended link keeps its final counters until its child is attached again or deleted.
 - Only the leader exports the `mortarmq_replication_*` series.
 - The two `oldest` ages are sampled. They can be low by a quarter or three seconds, and lower after a restart.
 - `metrics_per_partition = false` omits the series with a `partition` label.
@@ -62,6 +64,8 @@ fn scrape() -> String {
         partitions: vec![partition],
         groups: vec![group],
     };
+    let (parent, child) = ("t".to_owned(), "c".to_owned());
+    let link = LinkBalance { parent, child, attached: true, enqueued: 1, copied: 1, dropped: 0, lag: 0, due: 0 };
     let stats = StatsView {
         node: 0,
         shard: 0,
@@ -71,6 +75,7 @@ fn scrape() -> String {
         stale: false,
         groups_expired: 0,
         topics: vec![topic],
+        links: vec![link],
     };
     let follower = Replication { state: "current".to_owned(), lag_entries: 0, lag_bytes: Some(0), silent_ms: Some(0) };
     let peers = vec![PeerStatus { id: 1, link: None, replication: Some(follower) }];

@@ -1,10 +1,11 @@
-//! Topic, consumer group and partition series, copied from one snapshot of the state machine.
+//! Topic, consumer group, link and partition series, copied from one snapshot of the state machine.
 //!
 //! # Invariants
 //! 1. Within one scrape, for every topic and group: obliged = delivered + dropped (summed over reasons) + dlq + lag (P9).
 //! 2. Every group has every row, even at zero: a query that adds or compares series returns nothing if one is missing.
+//! 3. Within one scrape, for every link: enqueued = copied + dropped + lag (P9).
 
-use mortarmq_admin_api::{GroupStats, StatsView, TopicStats};
+use mortarmq_admin_api::{GroupStats, LinkBalance, StatsView, TopicStats};
 use mortarmq_types::{Cause, DropReason};
 
 use super::series::Series;
@@ -14,6 +15,7 @@ pub(super) fn series(stats: &StatsView, per_partition: bool) -> Vec<Series> {
     let mut all = shard_series(stats);
     all.extend(topic_series(&stats.topics));
     all.extend(path_series(&stats.topics));
+    all.extend(link_series(&stats.links));
     if per_partition {
         all.extend(partition_series(&stats.topics));
     }
@@ -102,6 +104,22 @@ fn retries_series(topics: &[TopicStats]) -> Series {
         }
     }
     retries
+}
+
+fn link_series(links: &[LinkBalance]) -> [Series; 5] {
+    let mut all = [
+        Series::counter("mortarmq_link_enqueued", "Messages that the parent stored while the child was attached"),
+        Series::counter("mortarmq_link_copied", "Messages copied into the child"),
+        Series::counter("mortarmq_link_dropped", "Messages that were not copied yet when the link ended"),
+        Series::gauge("mortarmq_link_lag", "Messages not copied yet, including those that wait for the link's delay"),
+        Series::gauge("mortarmq_link_due", "Messages not copied yet that no longer wait for the link's delay"),
+    ];
+    for link in links {
+        for (series, value) in all.iter_mut().zip([link.enqueued, link.copied, link.dropped, link.lag, link.due]) {
+            series.add(&[("parent", &link.parent), ("child", &link.child)], value);
+        }
+    }
+    all
 }
 
 fn partition_series(topics: &[TopicStats]) -> Vec<Series> {

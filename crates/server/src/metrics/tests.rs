@@ -3,7 +3,9 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
-use mortarmq_admin_api::{BrokerStatus, GroupPartitionStats, GroupStats, PartitionStats, StatsView, TopicStats};
+use mortarmq_admin_api::{
+    BrokerStatus, GroupPartitionStats, GroupStats, LinkBalance, PartitionStats, StatsView, TopicStats,
+};
 use mortarmq_node::ErrorCode;
 use mortarmq_types::NodeId;
 use mortarmq_wire::Op;
@@ -54,6 +56,8 @@ fn stats() -> StatsView {
         ],
     };
     let quiet = TopicStats { topic: "quiet".to_owned(), produced: 0, groups: vec![], ..orders.clone() };
+    let (parent, child) = ("orders".to_owned(), "quiet".to_owned());
+    let link = LinkBalance { parent, child, attached: true, enqueued: 20, copied: 11, dropped: 0, lag: 9, due: 4 };
     StatsView {
         node: 0,
         shard: 0,
@@ -63,6 +67,7 @@ fn stats() -> StatsView {
         stale: false,
         groups_expired: 0,
         topics: vec![orders, quiet],
+        links: vec![link],
     }
 }
 
@@ -171,6 +176,11 @@ fn the_scrape_has_the_documented_names_types_and_labels() {
         ("mortarmq_group_retries_total{topic=\"orders\",group=\"billing\",cause=\"nacked\"}", 4),
         ("mortarmq_partition_depth{topic=\"orders\",partition=\"1\",group=\"billing\"}", 241),
         ("mortarmq_partition_last_seq{topic=\"orders\",partition=\"0\"}", 1200),
+        ("mortarmq_link_enqueued_total{parent=\"orders\",child=\"quiet\"}", 20),
+        ("mortarmq_link_copied_total{parent=\"orders\",child=\"quiet\"}", 11),
+        ("mortarmq_link_dropped_total{parent=\"orders\",child=\"quiet\"}", 0),
+        ("mortarmq_link_lag{parent=\"orders\",child=\"quiet\"}", 9),
+        ("mortarmq_link_due{parent=\"orders\",child=\"quiet\"}", 4),
         ("mortarmq_broker_uptime_seconds", 61),
         ("mortarmq_journal_bytes", 64 << 20),
         ("mortarmq_peer_sent_bytes_total{peer=\"1\"}", 4096),
