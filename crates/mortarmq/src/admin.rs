@@ -7,17 +7,21 @@ use mortarmq_transport::TlsFault;
 use mortarmq_wire::{ErrorCode, Outcome};
 use percent_encoding::{AsciiSet, NON_ALPHANUMERIC, utf8_percent_encode};
 use serde::de::DeserializeOwned;
+use ureq::http::Response;
 
 use crate::contexts::ContextArg;
 use crate::errors::{Failure, PASS_A_TOKEN};
 use crate::output::note;
 use crate::tls::TlsArgs;
 
+/// The address of the admin API of a local broker.
+pub(crate) const DEFAULT_ADMIN: &str = "127.0.0.1:7190";
+
 /// Connection flags of commands that use the admin API.
 #[derive(Clone, Debug, clap::Args)]
 pub(crate) struct AdminArgs {
     /// Address of the admin API; the scheme defaults to http, or to https with --tls-ca
-    #[arg(long, env = "MORTARMQ_ADMIN", default_value = "127.0.0.1:7190", value_name = "URL", value_parser = url)]
+    #[arg(long, env = "MORTARMQ_ADMIN", default_value = DEFAULT_ADMIN, value_name = "URL", value_parser = url)]
     pub(crate) admin: String,
     /// Access token, if the broker requires one
     #[arg(long, env = "MORTARMQ_TOKEN", hide_env_values = true, value_name = "TOKEN")]
@@ -123,7 +127,7 @@ impl Admin {
     /// As [`Admin::get`]. Without a response, a change may or may not have been applied.
     pub(crate) fn send<T: DeserializeOwned>(&self, route: Route<'_>, method: Method<'_>) -> Result<T, Failure> {
         match self.ask(route, method)? {
-            Ok(text) => self.parse(&text),
+            Ok(response) => self.parse(response.body()),
             Err(refusal) => Err(self.failure(refusal)),
         }
     }
@@ -133,7 +137,21 @@ impl Admin {
     /// # Errors
     /// Unreachable if no response arrives.
     pub(crate) fn text(&self, route: Route<'_>) -> Result<(u16, String), Failure> {
-        self.exchange(route, Method::Get)
+        self.exchange(route, Method::Get).map(|response| (response.status().as_u16(), response.into_body()))
+    }
+
+    /// Sends a request and parses one header of the response as JSON, such as a number.
+    ///
+    /// # Errors
+    /// As [`Admin::send`].
+    pub(crate) fn send_for_header<T: DeserializeOwned>(
+        &self,
+        route: Route<'_>,
+        method: Method<'_>,
+        name: &str,
+    ) -> Result<T, Failure> {
+        let response = self.ask(route, method)?.map_err(|refusal| self.failure(refusal))?;
+        self.parse(response.headers().get(name).and_then(|value| value.to_str().ok()).unwrap_or_default())
     }
 
     /// Sends a PATCH with a JSON body.
@@ -155,7 +173,7 @@ impl Admin {
         remedy: &str,
     ) -> Result<T, Failure> {
         match self.ask(route, Method::Post(&body.to_string()))? {
-            Ok(text) => self.parse(&text),
+            Ok(response) => self.parse(response.body()),
             Err(refusal) if refusal.code().is_some_and(|code| code != ErrorCode::NotAuthenticated) => {
                 Err(self.failure(refusal).with_remedy(remedy.to_owned()))
             }
@@ -217,7 +235,7 @@ impl Admin {
             return Err(Failure::unknown_topic(topic, &[]));
         }
         match self.ask(route, method)? {
-            Ok(text) => self.parse(&text),
+            Ok(response) => self.parse(response.body()),
             Err(refusal) if refusal.code() == Some(ErrorCode::UnknownTopic) => {
                 // The list is only used to suggest a name, so a failure to fetch it is ignored.
                 let known = self.topic_names().unwrap_or_default();
@@ -241,18 +259,18 @@ impl Admin {
         Ok(topics.topics.into_iter().map(|topic| topic.name).collect())
     }
 
-    fn ask(&self, route: Route<'_>, method: Method<'_>) -> Result<Result<String, Refusal>, Failure> {
-        let (status, text) = self.exchange(route, method)?;
-        if is_stale(&text) {
+    fn ask(&self, route: Route<'_>, method: Method<'_>) -> Result<Result<Response<String>, Refusal>, Failure> {
+        let response = self.exchange(route, method)?;
+        if is_stale(response.body()) {
             note("stale: this node cannot reach a majority, so its response may be out of date");
         }
-        if (200..300).contains(&status) {
-            return Ok(Ok(text));
+        if response.status().is_success() {
+            return Ok(Ok(response));
         }
-        Ok(Err(Refusal::read(status, &text)))
+        Ok(Err(Refusal::read(response.status().as_u16(), response.body())))
     }
 
-    fn exchange(&self, route: Route<'_>, method: Method<'_>) -> Result<(u16, String), Failure> {
+    fn exchange(&self, route: Route<'_>, method: Method<'_>) -> Result<Response<String>, Failure> {
         let path: Vec<_> = route.path.iter().map(|segment| encoded(segment)).collect();
         let url = format!("{}/{}", self.base, path.join("/"));
         let answered = match method {
@@ -263,10 +281,9 @@ impl Admin {
             Method::Patch(body) => self.prepared(self.agent.patch(url), route).content_type(JSON).send(body),
         };
         let mut response = answered.map_err(|error| self.unreachable(&error))?;
-        let status = response.status();
         let body = response.body_mut().with_config().limit(MAX_ANSWER_BYTES).read_to_string();
         let text = body.map_err(|error| self.unreachable(&error))?;
-        Ok((status.as_u16(), text))
+        Ok(response.map(|_| text))
     }
 
     fn prepared<B>(&self, request: ureq::RequestBuilder<B>, route: Route<'_>) -> ureq::RequestBuilder<B> {

@@ -24,6 +24,8 @@ pub(crate) enum Failure {
 #[derive(Debug)]
 pub(crate) struct Report {
     exit: Exit,
+    /// The broker's error code, if it sent one.
+    code: Option<ErrorCode>,
     what: String,
     remedy: String,
 }
@@ -76,7 +78,7 @@ impl Failure {
             ErrorCode::NotAuthenticated => "pass a token with --token TOKEN or MORTARMQ_TOKEN",
             code => code.remedy(),
         };
-        Self::told(exit, format!("{text} ({}, {})", code.name(), told_outcome(outcome)), remedy)
+        Self::told(exit, format!("{text} ({}, {})", code.name(), told_outcome(outcome)), remedy).with_code(code)
     }
 
     /// The topic does not exist; `known` lists the existing topics. For an invalid name, the remedy states the naming
@@ -93,6 +95,7 @@ impl Failure {
         };
         let stored = told_outcome(Outcome::Refused);
         Self::told(Exit::Refused, format!("topic \"{topic}\" does not exist ({code}, {stored})"), remedy)
+            .with_code(ErrorCode::UnknownTopic)
     }
 
     /// Logs the failure, so that [`Self::report`] does not print it again.
@@ -122,6 +125,18 @@ impl Failure {
         }
     }
 
+    /// The broker's error code, if it sent one.
+    pub(crate) fn code(&self) -> Option<ErrorCode> {
+        if let Self::Told(told) = self { told.code } else { None }
+    }
+
+    fn with_code(mut self, code: ErrorCode) -> Self {
+        if let Self::Told(told) = &mut self {
+            told.code = Some(code);
+        }
+        self
+    }
+
     /// Prints the failure on stderr and returns the exit code.
     pub(crate) fn report(self) -> ExitCode {
         match self {
@@ -138,7 +153,7 @@ impl Failure {
     }
 
     fn told(exit: Exit, what: impl Into<String>, remedy: impl Into<String>) -> Self {
-        Self::Told(Box::new(Report { exit, what: what.into(), remedy: remedy.into() }))
+        Self::Told(Box::new(Report { exit, code: None, what: what.into(), remedy: remedy.into() }))
     }
 }
 

@@ -11,6 +11,9 @@ use crate::contexts::ContextArg;
 use crate::errors::{Failure, PASS_A_TOKEN};
 use crate::tls::TlsArgs;
 
+/// The client address of a local broker.
+pub(crate) const DEFAULT_SERVER: &str = "127.0.0.1:7188";
+
 /// Connection flags of commands that use the wire protocol.
 #[derive(Clone, Debug, clap::Args)]
 pub(crate) struct ServerArgs {
@@ -18,7 +21,7 @@ pub(crate) struct ServerArgs {
     #[arg(
         long,
         env = "MORTARMQ_SERVER",
-        default_value = "127.0.0.1:7188",
+        default_value = DEFAULT_SERVER,
         value_name = "HOST:PORT",
         value_delimiter = ',',
         value_parser = address

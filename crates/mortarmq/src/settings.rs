@@ -40,6 +40,11 @@ pub(crate) fn to_object(settings: &[Setting]) -> Value {
     Value::Object(object)
 }
 
+/// Whether every given setting has its value in `settings`.
+pub(crate) fn are_in(given: &[Setting], settings: &Map<String, Value>) -> bool {
+    given.iter().all(|setting| settings.get(&setting.key) == Some(&setting.value))
+}
+
 /// Prints the new value of each setting that was given.
 pub(crate) fn print(settings: &Map<String, Value>, given: &[Setting], args: RowArgs) -> Result<(), Failure> {
     let mut rows = Rows::listed(&["setting", "value"], args);

@@ -1,6 +1,6 @@
-//! `balance [TOPIC]`: prints the counters of every consumer group, all at one commit index (P9).
+//! `balance [TOPIC]`: prints the counters of every consumer group and link, all at one commit index (P9).
 
-use mortarmq_admin_api::{BalanceView, PathBalance};
+use mortarmq_admin_api::{BalanceView, LinkBalance, PathBalance};
 use mortarmq_history::{Balance as EndBalance, Counters, End, Record};
 
 use crate::admin::{Admin, AdminArgs, Route};
@@ -12,6 +12,10 @@ use crate::output::{Cell, RowArgs, Rows, note};
 /// Columns: topic, group, produced, delivered (acked), dropped, dlq, depth (unsettled), difference (produced minus the
 /// other four). All are read at one commit index. Exits with 1 if a difference is not 0. Topics without a group are
 /// listed on stderr.
+///
+/// If there are links, a second table follows: parent, child, state (attached or detached), enqueued, copied, dropped,
+/// lag (not copied yet), due (the part of lag that no longer waits for a delay), difference (enqueued minus copied,
+/// dropped and lag).
 #[derive(Debug, clap::Args)]
 #[command(after_help = "Examples:\n  mortarmq balance")]
 pub(crate) struct Args {
@@ -43,9 +47,17 @@ pub(crate) fn fetch(admin: &Admin, topic: Option<&str>) -> Result<BalanceView, F
     }
 }
 
-/// The number of groups whose counters do not balance.
+/// The number of groups and links whose counters do not balance.
 pub(crate) fn unbalanced(balance: &BalanceView) -> usize {
+    unbalanced_groups(balance) + unbalanced_links(balance)
+}
+
+fn unbalanced_groups(balance: &BalanceView) -> usize {
     balance.paths.iter().filter(|counters| counters.difference() != 0).count()
+}
+
+fn unbalanced_links(balance: &BalanceView) -> usize {
+    balance.links.iter().filter(|counters| counters.difference() != 0).count()
 }
 
 /// The end record of a history in which every group was drained.
@@ -59,10 +71,15 @@ pub(crate) fn end_record(balance: &BalanceView, at_ns: u64) -> Record<'static> {
 
 /// The summary line printed after the rows.
 pub(crate) fn verdict(balance: &BalanceView) -> String {
-    match unbalanced(balance) {
-        0 => format!("balanced at commit index {} (epoch {})", balance.commit_index, balance.epoch),
-        1 => "1 group does not balance".to_owned(),
-        count => format!("{count} groups do not balance"),
+    let fault = |count: usize, noun: &str| match count {
+        1 => format!("1 {noun} does not balance"),
+        _ => format!("{count} {noun}s do not balance"),
+    };
+    match (unbalanced_groups(balance), unbalanced_links(balance)) {
+        (0, 0) => format!("balanced at commit index {} (epoch {})", balance.commit_index, balance.epoch),
+        (groups, 0) => fault(groups, "group"),
+        (0, links) => fault(links, "link"),
+        (groups, links) => format!("{}, and {}", fault(groups, "group"), fault(links, "link")),
     }
 }
 
@@ -74,10 +91,15 @@ pub(crate) fn run(args: &Args) -> Result<(), Failure> {
 }
 
 /// Prints the rows on stdout, the rest on stderr.
-pub(crate) fn print(balance: &BalanceView, rows: RowArgs) -> Result<(), Failure> {
-    let mut rows = Rows::listed(COLUMNS, rows);
+pub(crate) fn print(balance: &BalanceView, args: RowArgs) -> Result<(), Failure> {
+    let mut rows = Rows::listed(COLUMNS, args);
     for counters in &balance.paths {
         rows.push(row(counters))?;
+    }
+    if !balance.links.is_empty() {
+        rows.finish_before_another()?;
+        rows = Rows::listed(LINK_COLUMNS, args);
+        balance.links.iter().try_for_each(|link| rows.push(link_row(link)))?;
     }
     rows.finish()?;
     for topic in &balance.without_group {
@@ -100,6 +122,19 @@ fn row(counters: &PathBalance) -> Vec<Cell> {
     ]
 }
 
+fn link_row(link: &LinkBalance) -> Vec<Cell> {
+    let names = [link.parent.as_str(), link.child.as_str(), if link.attached { "attached" } else { "detached" }];
+    let counters = [link.enqueued, link.copied, link.dropped, link.lag, link.due].map(Cell::Number);
+    names
+        .map(|name| Cell::text(Some(name)))
+        .into_iter()
+        .chain(counters)
+        .chain([Cell::Signed(link.difference())])
+        .collect()
+}
+
+const LINK_COLUMNS: &[&str] =
+    &["parent", "child", "state", "enqueued", "copied", "dropped", "lag", "due", "difference"];
 const COLUMNS: &[&str] = &["topic", "group", "produced", "delivered", "dropped", "dlq", "depth", "difference"];
 
 #[cfg(test)]
@@ -122,5 +157,20 @@ mod tests {
             assert_eq!(super::verdict(&balance), "1 group does not balance");
         }
         assert_ne!(balance(u64::MAX).paths[0].difference(), 0);
+    }
+
+    #[test]
+    fn p9_a_link_that_does_not_balance_fails_the_check() {
+        for (delivered, copied, unbalanced, verdict) in [
+            (4, 6, 0, "balanced at commit index 8123 (epoch 3)"),
+            (4, 7, 1, "1 link does not balance"),
+            (3, 5, 2, "1 group does not balance, and 1 link does not balance"),
+        ] {
+            let link = serde_json::json!({"parent": "orders", "child": "audit", "attached": true, "enqueued": 10,
+                "copied": copied, "dropped": 1, "lag": 3, "due": 2});
+            let links = vec![serde_json::from_value(link).expect("has all fields")];
+            let balance = BalanceView { links, ..balance(delivered) };
+            assert_eq!((super::unbalanced(&balance), super::verdict(&balance).as_str()), (unbalanced, verdict));
+        }
     }
 }

@@ -1,8 +1,11 @@
-//! `topics`: create, delete, list, describe, purge and set.
+//! `topics`: create, delete, list, describe, purge, set, and the links between topics.
 
+mod attach;
+mod children;
 mod create;
 mod delete;
 mod describe;
+mod detach;
 mod list;
 mod purge;
 mod set;
@@ -19,6 +22,9 @@ pub(crate) enum Command {
     Describe(describe::Args),
     Purge(purge::Args),
     Set(set::Args),
+    Attach(attach::Args),
+    Detach(detach::Args),
+    Children(children::Args),
 }
 
 /// Runs the subcommand.
@@ -30,5 +36,8 @@ pub(crate) fn run(command: &Command) -> Result<(), Failure> {
         Command::Describe(args) => describe::run(args),
         Command::Purge(args) => purge::run(args),
         Command::Set(args) => set::run(args),
+        Command::Attach(args) => attach::run(args),
+        Command::Detach(args) => detach::run(args),
+        Command::Children(args) => children::run(args),
     }
 }

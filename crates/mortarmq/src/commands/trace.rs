@@ -1,16 +1,20 @@
 //! `trace TOPIC PARTITION SEQ`: prints the history of one message, with the cause of every delivery (P7).
 
-use mortarmq_admin_api::{TraceEvent, TraceView};
+use mortarmq_admin_api::{MessageLocation, TraceEvent, TraceView};
+use mortarmq_wire::ErrorCode;
 
 use crate::admin::{Admin, AdminArgs, Route};
 use crate::errors::Failure;
-use crate::output::{Cell, RowArgs, Rows, note, utc};
+use crate::output::{Cell, RowArgs, Rows, note, one_line, utc};
 
 /// Show one message's history, with the cause of every delivery
 ///
 /// Columns: time, commit_index, path (`TOPIC/GROUP`), stage (stored, leased, extended, lease_ended, acked, dead,
-/// dropped, redriven or replayed), delivery_id, attempt, member (the consumer), cause, detail. The message's current
-/// state in each group follows on stderr; `gone` means past retention.
+/// dropped, redriven, replayed or copied), delivery_id, attempt, member (the consumer), cause, detail. The message's
+/// current state in each group follows on stderr; `gone` means past retention.
+///
+/// The trace follows links (path `PARENT->CHILD`) to the message's copy in each child, or to its original in the parent.
+/// The `stored` row of such a message has its topic as the path.
 #[derive(Debug, clap::Args)]
 #[command(after_help = "Examples:\n  mortarmq trace orders 0 41")]
 pub(crate) struct Args {
@@ -36,8 +40,43 @@ pub(crate) fn fetch(admin: &Admin, topic: &str, partition: u16, sequence: u64) -
 
 /// Prints the events and the message's current state.
 pub(crate) fn run(args: &Args) -> Result<(), Failure> {
-    let trace = fetch(&Admin::new(&args.admin)?, &args.topic, args.partition, args.sequence)?;
-    print(&trace, args.rows)
+    let admin = Admin::new(&args.admin)?;
+    let start = MessageLocation { topic: args.topic.clone(), partition: args.partition, sequence: args.sequence };
+    let mut trace = fetch(&admin, &start.topic, start.partition, start.sequence)?;
+    let copies: Vec<TraceEvent> = trace.events.iter().filter(|event| event.stage == "copied").cloned().collect();
+    let mut gaps = Vec::new();
+    for TraceEvent { path, counterpart, .. } in copies {
+        let reason = match counterpart.map(|at| (fetch(&admin, &at.topic, at.partition, at.sequence), at.topic)) {
+            Some((Ok(other), topic)) => {
+                merge(&mut trace, other, &topic, &start);
+                continue;
+            }
+            Some((Err(failure), topic)) => match failure.code() {
+                Some(ErrorCode::Forbidden) => format!("no grant on {topic}"),
+                Some(ErrorCode::UnknownTopic) => DELETED.to_owned(),
+                _ => return Err(failure),
+            },
+            None => DELETED.to_owned(),
+        };
+        gaps.push(format!("{path}: not followed: {reason}"));
+    }
+    print(&trace, args.rows)?;
+    gaps.iter().for_each(|gap| note(one_line(gap)));
+    Ok(())
+}
+
+/// Adds the trace of a copy or original in `topic` to the trace of the message at `start`, in log order.
+fn merge(trace: &mut TraceView, other: TraceView, topic: &str, start: &MessageLocation) {
+    // Both ends of a link record a copy.
+    for mut event in other.events.into_iter().filter(|event| event.counterpart.as_ref() != Some(start)) {
+        if event.path == "-" {
+            topic.clone_into(&mut event.path);
+        }
+        trace.events.push(event);
+    }
+    // A copy is stored by the command that copies it.
+    trace.events.sort_by_key(|event| (event.commit_index, event.stage != "copied"));
+    trace.standing.extend(other.standing);
 }
 
 /// Prints the events as rows, then the message's state in each group.
@@ -72,5 +111,6 @@ fn row(event: &TraceEvent) -> Vec<Cell> {
     ]
 }
 
+const DELETED: &str = "the other topic has been deleted";
 const COLUMNS: &[&str] =
     &["time", "commit_index", "path", "stage", "delivery_id", "attempt", "member", "cause", "detail"];

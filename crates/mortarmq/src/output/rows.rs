@@ -128,8 +128,15 @@ impl<W: Write> Rows<W> {
         }
     }
 
+    /// As [`Self::finish`], for a table that another one follows. On a terminal, an empty line separates them.
+    pub(crate) fn finish_before_another(self) -> Result<(), Failure> {
+        let is_table = self.is_table();
+        self.finish()?;
+        if is_table { writeln!(std::io::stdout()).map_err(Failure::from_stdout) } else { Ok(()) }
+    }
+
     /// Whether the output is a terminal table.
-    pub(crate) const fn is_table(&self) -> bool {
+    const fn is_table(&self) -> bool {
         matches!(self.form, Form::Table | Form::StreamedTable)
     }
 

@@ -1,27 +1,40 @@
-//! `topics create NAME`.
+//! `topics create NAME [--parent PARENT]`.
 
+use clap::builder::NonEmptyStringValueParser;
+use mortarmq_admin_api::TopicView;
 use mortarmq_client::{Client, ErrorCode, TopicOptions};
 
+use crate::admin::{self, Admin, AdminArgs, DEFAULT_ADMIN, Method, Route};
 use crate::errors::Failure;
 use crate::output::{Cell, RowArgs, Rows};
-use crate::session::{self, ServerArgs};
+use crate::session::{self, DEFAULT_SERVER, ServerArgs};
 use crate::settings::{self, Setting};
 
 /// Create a topic
 ///
 /// Columns: result, topic_id. The result is `created`, `existed` if the topic already has the given settings, or
-/// `mismatch` (exit code 4).
+/// `mismatch` (exit code 4). With `--parent`, the command uses the admin API, which also creates the group `default`.
 #[derive(Debug, clap::Args)]
-#[command(after_help = "Examples:\n  mortarmq topics create orders --partitions 8")]
+#[command(after_help = "Examples:\n  mortarmq topics create orders --partitions 8\n  \
+    mortarmq topics create audit --parent orders")]
 pub(crate) struct Args {
     /// Topic name
     name: String,
-    /// Number of partitions; defaults to the cluster's setting
+    /// Number of partitions; defaults to the parent's, or to the cluster's setting
     #[arg(long, value_name = "N", default_value_t = 0, hide_default_value = true)]
     partitions: u16,
     /// Topic setting, or a default for its groups; repeatable
     #[arg(long = "set", value_name = "KEY=VALUE", value_parser = settings::parse)]
     settings: Vec<Setting>,
+    /// Attach the new topic as a child of this one
+    #[arg(long, value_name = "TOPIC", value_parser = NonEmptyStringValueParser::new())]
+    parent: Option<String>,
+    /// Copy each message this many milliseconds after the parent stored it
+    #[arg(long, value_name = "MS", requires = "parent")]
+    delay_ms: Option<u64>,
+    /// Address of the admin API, for --parent; required if --server is not the default
+    #[arg(long, env = "MORTARMQ_ADMIN", value_name = "URL", value_parser = admin::url)]
+    admin: Option<String>,
     #[command(flatten)]
     server: ServerArgs,
     #[command(flatten)]
@@ -30,6 +43,9 @@ pub(crate) struct Args {
 
 /// Prints the result and the topic's ID.
 pub(crate) fn run(args: &Args) -> Result<(), Failure> {
+    if let Some(parent) = &args.parent {
+        return create_child(args, parent);
+    }
     session::block_on_question(async {
         let client = args.server.connect().await?;
         let options = TopicOptions { partitions: args.partitions, options_json: settings::to_json(&args.settings) };
@@ -42,11 +58,50 @@ pub(crate) fn run(args: &Args) -> Result<(), Failure> {
             }
             Err(error) => return Err(session::failure(&error)),
         };
-        let mut rows = Rows::listed(&["result", "topic_id"], args.rows);
-        rows.push(vec![Cell::Text(word.to_owned()), Cell::text(id.as_deref())])?;
-        rows.finish()?;
+        print(word, id.as_deref(), args.rows)?;
         failure.map_or(Ok(()), Err)
     })
+}
+
+/// Creates and attaches a topic in one change, which the wire protocol cannot do.
+fn create_child(args: &Args, parent: &str) -> Result<(), Failure> {
+    let admin = Admin::new(&admin_args(args)?)?;
+    let mut body = settings::to_object(&args.settings);
+    body["name"] = args.name.as_str().into();
+    body["parent"] = parent.into();
+    body["fanout_delay_ms"] = args.delay_ms.into();
+    if args.partitions > 0 {
+        body["partitions"] = args.partitions.into();
+    }
+    let route = Route { path: &["v1", "topics"], query: &[] };
+    let conflict = match admin.send::<TopicView>(route, Method::Post(&body.to_string())) {
+        Ok(topic) => return print("created", Some(&topic.summary.id), args.rows),
+        Err(failure) if failure.code() == Some(ErrorCode::TopicExistsMismatch) => failure,
+        Err(failure) => return Err(failure),
+    };
+    let found = admin.get::<TopicView>(Route { path: &["v1", "topics", &args.name], query: &[] }).ok();
+    let is_same = found.as_ref().is_some_and(|TopicView { summary, settings, .. }| {
+        summary.parent.as_deref() == Some(parent)
+            && summary.fanout_delay_ms.unwrap_or(0) == args.delay_ms.unwrap_or(0)
+            && [0, summary.partitions].contains(&args.partitions)
+            && settings::are_in(&args.settings, settings)
+    });
+    print(if is_same { "existed" } else { "mismatch" }, found.map(|topic| topic.summary.id).as_deref(), args.rows)?;
+    if is_same { Ok(()) } else { Err(conflict) }
+}
+
+fn admin_args(args: &Args) -> Result<AdminArgs, Failure> {
+    let ServerArgs { server, token, tls, context } = args.server.clone();
+    // With another server, the default address would create the topic on the wrong broker.
+    let admin = args.admin.clone().or_else(|| (server == [DEFAULT_SERVER]).then(|| DEFAULT_ADMIN.to_owned()));
+    let missing = || Failure::arguments("--parent uses the admin API, not --server", "pass its address: --admin URL");
+    Ok(AdminArgs { admin: admin.ok_or_else(missing)?, token, tls, context })
+}
+
+fn print(result: &str, id: Option<&str>, args: RowArgs) -> Result<(), Failure> {
+    let mut rows = Rows::listed(&["result", "topic_id"], args);
+    rows.push(vec![Cell::text(Some(result)), Cell::text(id)])?;
+    rows.finish()
 }
 
 /// The ID of the conflicting topic. Like the server, compares names case-insensitively.
@@ -54,4 +109,29 @@ async fn id_of(client: &Client, name: &str) -> Option<String> {
     let metadata = client.metadata(&[]).await.ok()?;
     let topic = metadata.topics.into_iter().find(|topic| topic.name.eq_ignore_ascii_case(name))?;
     Some(topic.incarnation.to_hex())
+}
+
+#[cfg(test)]
+mod tests {
+    use super::{Args, DEFAULT_ADMIN, DEFAULT_SERVER, RowArgs, ServerArgs, admin_args};
+
+    #[test]
+    fn the_default_admin_address_goes_only_with_the_default_server() {
+        let resolve = |server: &str, admin: Option<&str>| {
+            let args = Args {
+                name: "audit".to_owned(),
+                partitions: 0,
+                settings: Vec::new(),
+                parent: Some("orders".to_owned()),
+                delay_ms: None,
+                admin: admin.map(str::to_owned),
+                server: ServerArgs::at(server),
+                rows: RowArgs::default(),
+            };
+            admin_args(&args).ok().map(|args| args.admin)
+        };
+        assert_eq!(resolve(DEFAULT_SERVER, None).as_deref(), Some(DEFAULT_ADMIN));
+        assert_eq!(resolve("a:1", Some("a:2")).as_deref(), Some("a:2"));
+        assert_eq!(resolve("a:1", None), None);
+    }
 }

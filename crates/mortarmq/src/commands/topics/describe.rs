@@ -9,7 +9,8 @@ use crate::output::{Cell, RowArgs, Rows};
 /// Show a topic's settings and partitions
 ///
 /// Prints two tables: setting, value; then partition, leader, last_seq, depth, bytes. The first table ends with `owner`
-/// and `schema_version` (0 without a schema).
+/// and `schema_version` (0 without a schema), then `parent` and `fanout_delay_ms` for a child, or `children` for a
+/// parent.
 #[derive(Debug, clap::Args)]
 #[command(after_help = "Examples:\n  mortarmq topics describe orders")]
 pub(crate) struct Args {
@@ -31,11 +32,14 @@ pub(crate) fn run(args: &Args) -> Result<(), Failure> {
     }
     rows.push(vec![Cell::text(Some("owner")), Cell::text(topic.summary.owner.as_deref())])?;
     rows.push(vec![Cell::text(Some("schema_version")), Cell::Number(topic.schema_version.into())])?;
-    let is_table = rows.is_table();
-    rows.finish()?;
-    if is_table {
-        println!();
+    if let Some(parent) = &topic.summary.parent {
+        rows.push(vec![Cell::text(Some("parent")), Cell::text(Some(parent))])?;
+        rows.push(vec![Cell::text(Some("fanout_delay_ms")), Cell::Number(topic.summary.fanout_delay_ms.unwrap_or(0))])?;
     }
+    if !topic.summary.children.is_empty() {
+        rows.push(vec![Cell::text(Some("children")), Cell::Text(topic.summary.children.join(","))])?;
+    }
+    rows.finish_before_another()?;
     let mut rows = Rows::listed(&["partition", "leader", "last_seq", "depth", "bytes"], args.rows);
     for partition in &topic.partition_stats {
         rows.push(vec![

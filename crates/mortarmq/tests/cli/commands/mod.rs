@@ -7,6 +7,7 @@ mod contexts;
 mod dead_letters;
 mod doctor;
 mod history;
+mod links;
 mod refusals;
 mod schemas;
 mod shows;

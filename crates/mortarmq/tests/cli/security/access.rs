@@ -56,6 +56,18 @@ impl Asker {
 }
 
 #[test]
+fn trace_reports_a_child_that_the_caller_may_not_read_and_succeeds() {
+    let asker = Asker::new();
+    asker.must(OPS, &["topics", "create", "orders", "--partitions", "1"]);
+    asker.must(OPS, &["topics", "create", "audit", "--parent", "orders"]);
+    asker.must(SHOP, &["pub", "orders", "hello"]);
+    asker.must(OPS, &["sub", "audit", "--group", "default", "--count", "1"]);
+    let (code, stdout, stderr) = asker.ask(READER, &["trace", "orders", "0", "1"]);
+    assert!(code == Some(0) && stderr.ends_with("orders->audit: not followed: no grant on audit\n"), "{stderr}");
+    assert!(stdout.contains("\tcopied\t") && !stdout.contains("audit/default"), "{stdout}");
+}
+
+#[test]
 fn each_action_asks_for_its_grant_and_a_refusal_names_it() {
     let asker = Asker::new();
     asker.must(SHOP, &["topics", "create", "orders", "--partitions", "1"]);
