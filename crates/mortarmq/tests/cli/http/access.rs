@@ -53,6 +53,7 @@ const PERMISSIONS: &[Permission] = &[
     ("GET T", "", 200, READERS, "no grant on this topic"),
     ("GET T/schema", "", 200, READERS, "no grant on this topic"),
     ("GET T/groups", "", 200, READERS, "no grant on this topic"),
+    ("GET T/children", "", 200, READERS, "no grant on this topic"),
     ("PATCH T", r#"{"retention_ms":0}"#, 200, &["owner"], OWNER_ONLY),
     ("GET T/consume?partition=1", "", 204, &["consumer"], "consume not allowed on this topic"),
     ("GET T/consume?partition=1&max=2&group=g", "", 204, &["consumer"], "consume not allowed on this topic"),

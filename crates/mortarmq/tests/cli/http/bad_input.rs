@@ -13,6 +13,7 @@ use super::nodes::Nodes;
 fn json_bodies_are_strict_on_every_route() {
     let (_node, api) = Nodes::single();
     let orders = api.create("orders", json!({"partitions": 1}));
+    api.create("audit", json!({}));
     api.create_user("anna", json!([]));
     orders.fill(1);
     let message = orders.take("");
@@ -23,6 +24,7 @@ fn json_bodies_are_strict_on_every_route() {
         ("PATCH", "/v1/topics/orders", json!({"retention_ms": 0})),
         ("POST", "/v1/topics/orders/produce/batch", json!({"messages": [{"payload": 1}]})),
         ("POST", "/v1/topics/orders/ack", json!({"receipt_handles": [handle(&message)]})),
+        ("POST", "/v1/topics/orders/children", json!({"child": "audit"})),
         ("POST", "/v1/users", json!({"username": "new", "password": "p"})),
         ("PUT", "/v1/users/anna/grants", json!({"grants": [{"action": "consume", "patterns": ["*"]}]})),
         ("PUT", "/v1/users/anna/password", json!({"new_password": "p"})),

@@ -7,6 +7,7 @@ mod client;
 mod consume;
 mod failures;
 mod groups;
+mod links;
 mod narad;
 mod nodes;
 mod overload;
