@@ -4,6 +4,7 @@
 //! `phase.rs` defines the phases, `measure.rs` runs one phase once, and `report.rs` turns the samples into rows.
 
 mod consume;
+mod fanout;
 mod http;
 mod measure;
 mod payload;
@@ -18,7 +19,7 @@ use std::time::Duration;
 
 use self::measure::Extent;
 use self::phase::{Kind, Load, Phase, Profile};
-use self::report::{CLUSTER_COLUMNS, COLUMNS, HTTP_COLUMNS, Results, SHORT_COLUMNS};
+use self::report::{CLUSTER_COLUMNS, COLUMNS, FANOUT_COLUMNS, HTTP_COLUMNS, Results, SHORT_COLUMNS};
 use self::target::{Side, Target};
 use crate::bench::{DiskBaseline, measure_disk};
 use crate::child_cluster::one_or_three;
@@ -37,7 +38,7 @@ use crate::tls::TlsArgs;
 /// pipe or --json gets every column; a terminal or --markdown gets a summary. See docs/internals/benchmarking.md.
 #[derive(Debug, clap::Args)]
 #[command(after_help = "Examples:\n  mortarmq bench\n  mortarmq bench --profile reference --markdown\n  \
-        mortarmq bench --profile http\n  \
+        mortarmq bench --profile http\n  mortarmq bench --profile fanout\n  \
         mortarmq bench --server 127.0.0.1:7188 --phase publish batch --seconds 10")]
 pub(crate) struct Args {
     /// Measure this running broker, without baselines or the idle phase
@@ -131,6 +132,10 @@ impl Bench {
                 return Err(Failure::arguments(what, "omit --server and --keys"));
             }
             Profile::Http => (phase::http(args.size), 5, 3),
+            Profile::Fanout if args.server.is_some() => {
+                return Err(Failure::arguments("the fanout profile measures only a local broker", "omit --server"));
+            }
+            Profile::Fanout => (phase::fanout(args.size, args.keys), 5, 3),
         };
         let named = phase::select(phases, &args.phase);
         let mut phases = named.map_err(|text| Failure::arguments(text, "choose from these phases, or omit --phase"))?;
@@ -223,6 +228,7 @@ impl Args {
             value_bytes: self.size,
             keys: self.keys,
             waiting: 0,
+            children: 0,
         }
     }
 
@@ -241,8 +247,8 @@ impl Args {
             };
             return Ok(vec![Target::running(server)]);
         }
-        // The baseline servers do not speak HTTP.
-        let sides: &[Side] = match self.no_floors || self.profile == Profile::Http {
+        // The baseline servers have neither HTTP nor links.
+        let sides: &[Side] = match self.no_floors || matches!(self.profile, Profile::Http | Profile::Fanout) {
             true => &[Side::Broker],
             false if self.nodes() == 1 => &[Side::Broker, Side::Echo, Side::Commit],
             false => &[Side::Broker, Side::Echo, Side::Commit, Side::Single],
@@ -259,6 +265,7 @@ impl Args {
     fn rows(&self) -> Rows {
         let short = match self.nodes() {
             _ if self.profile == Profile::Http => HTTP_COLUMNS,
+            _ if self.profile == Profile::Fanout => FANOUT_COLUMNS,
             1 => SHORT_COLUMNS,
             _ => CLUSTER_COLUMNS,
         };
@@ -272,6 +279,7 @@ impl Args {
     fn row(&self, phase: &Phase, results: &Results) -> Vec<Cell> {
         match self.is_short() {
             true if self.profile == Profile::Http => report::short_of_http(phase, results),
+            true if self.profile == Profile::Fanout => report::short_of_fanout(phase, results),
             true if self.nodes() == 1 => report::short(phase, results),
             true => report::short_of_several(phase, results),
             false => report::full(phase, results),

@@ -5,7 +5,7 @@ use std::time::{Duration, Instant};
 
 use super::phase::{Kind, Load, Phase};
 use super::target::{Side, Target, sent_bytes};
-use super::{consume, http, publish};
+use super::{consume, fanout, http, publish};
 use crate::bench::{Latency, Recorder, Span, Usage};
 use crate::errors::Failure;
 use crate::output::note;
@@ -48,6 +48,8 @@ pub(super) struct Sample {
     pub(super) peer_bytes: Option<u64>,
     /// Growth of the target's resident memory per waiting consumer.
     pub(super) bytes_per_waiting: Option<u64>,
+    /// Copies that the topic's links made per second, over all children.
+    pub(super) copies_per_s: Option<f64>,
 }
 
 /// Resources that a target used during a measurement window.
@@ -79,6 +81,7 @@ impl Sample {
             usage: used.usage,
             peer_bytes: used.peer_bytes,
             bytes_per_waiting: None,
+            copies_per_s: None,
         }
     }
 }
@@ -148,6 +151,7 @@ async fn on_topic(target: &Target, topic: String, phase: &Phase, extent: Extent)
             })
         }
         Kind::Http(phase) => http::run(target, &topic, phase, load, extent).await,
+        Kind::Fanout(phase) => fanout::run(target, &topic, phase, load, extent).await,
         Kind::Idle => unreachable!("the idle phase does not use a topic"),
     }
 }

@@ -13,6 +13,8 @@ pub(super) enum Profile {
     Cluster,
     /// HTTP phases, each compared with a wire protocol phase or another HTTP phase; takes several minutes
     Http,
+    /// Publishes to a topic with children, compared with a topic without; takes under two minutes
+    Fanout,
 }
 
 /// A named workload.
@@ -37,6 +39,17 @@ pub(super) enum Kind {
     Idle,
     /// Uses the HTTP API.
     Http(HttpPhase),
+    /// Publishes to a topic with children.
+    Fanout(FanoutPhase),
+}
+
+/// A workload on a topic with children. Each of the load's consumers reads a different child.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) struct FanoutPhase {
+    /// Whether one of the consumers holds its leases and settles nothing.
+    pub(super) stops_consumer: bool,
+    /// The earlier phase whose rate this one is compared with.
+    pub(super) compared_with: &'static str,
 }
 
 /// A workload on the HTTP API.
@@ -71,7 +84,11 @@ pub(super) enum Entry {
 impl Phase {
     /// The earlier phase whose rate this one is compared with.
     pub(super) const fn compared_with(&self) -> Option<&'static str> {
-        if let Kind::Http(http) = self.kind { http.compared_with } else { None }
+        match self.kind {
+            Kind::Http(http) => http.compared_with,
+            Kind::Fanout(fanout) => Some(fanout.compared_with),
+            Kind::Publish | Kind::Consume | Kind::AtOnce | Kind::Idle => None,
+        }
     }
 
     /// Whether the phase runs on three nodes, whatever `--nodes` says.
@@ -102,6 +119,8 @@ pub(super) struct Load {
     pub(super) keys: u32,
     /// HTTP consumers that long-poll other, empty topics.
     pub(super) waiting: u16,
+    /// Children of the topic.
+    pub(super) children: u16,
 }
 
 impl Load {
@@ -193,6 +212,22 @@ pub(super) fn http(value_bytes: u32) -> Vec<Phase> {
         http("http-leader", Produce, Leader, singles.load, None),
         http("http-follower", Produce, Follower, singles.load, Some("http-leader")),
         Phase { name: "http-waiting", kind: Kind::Idle, load: Load { waiting: WAITING, ..Load::default() } },
+    ]
+}
+
+/// Returns the phases of the `fanout` profile. All publish as `publish-64x1` does.
+pub(super) fn fanout(value_bytes: u32, keys: u32) -> Vec<Phase> {
+    let plain = reference(value_bytes, keys).into_iter().find(|phase| phase.name == "publish-64x1");
+    let plain = plain.expect("it is listed");
+    let running = FanoutPhase { stops_consumer: false, compared_with: plain.name };
+    let stopped = FanoutPhase { stops_consumer: true, compared_with: "fanout-consumed" };
+    let consumed = Load { children: 2, consumers: 2, credit: REFERENCE_CREDIT, ..plain.load };
+    vec![
+        plain,
+        Phase { name: "fanout-1", kind: Kind::Fanout(running), load: Load { children: 1, ..plain.load } },
+        Phase { name: "fanout-10", kind: Kind::Fanout(running), load: Load { children: 10, ..plain.load } },
+        Phase { name: "fanout-consumed", kind: Kind::Fanout(running), load: consumed },
+        Phase { name: "fanout-stopped", kind: Kind::Fanout(stopped), load: consumed },
     ]
 }
 

@@ -95,6 +95,9 @@ pub(super) fn full(phase: &Phase, results: &Results) -> Vec<Cell> {
         percent(ratio(broker, compared, |sample| Some(sample.per_s()))),
         Cell::Number(u64::from(load.waiting)),
         of(broker, bytes_per_waiting),
+        Cell::Number(u64::from(load.children)),
+        of(broker, |sample| sample.copies_per_s),
+        percent(copies_ratio(results)),
     ]
 }
 
@@ -154,15 +157,35 @@ pub(super) fn short_of_several(phase: &Phase, results: &Results) -> Vec<Cell> {
 
 /// Builds the human-readable row for the `http` profile, in the order of [`HTTP_COLUMNS`].
 pub(super) fn short_of_http(phase: &Phase, results: &Results) -> Vec<Cell> {
-    let Results { broker, compared, .. } = results;
-    let cells = SHORT_COLUMNS.iter().zip(short(phase, results));
-    let mut cells: Vec<Cell> = cells.filter(|(name, _)| HTTP_COLUMNS.contains(name)).map(|(_, cell)| cell).collect();
-    let times = ratio(broker, compared, |sample| Some(sample.per_s())).zip(phase.compared_with());
-    cells.extend([
-        Cell::text(times.map(|(ratio, other)| format!("{ratio:.2}x {other}")).as_deref()),
-        Cell::text(middle(broker, bytes_per_waiting).map(|bytes| format!("{:.1}", bytes / 1024.0)).as_deref()),
-    ]);
+    let mut cells = short_with_ratio(phase, results, HTTP_COLUMNS);
+    let kib = middle(&results.broker, bytes_per_waiting).map(|bytes| format!("{:.1}", bytes / 1024.0));
+    cells.push(Cell::text(kib.as_deref()));
     cells
+}
+
+/// Builds the human-readable row for the `fanout` profile, in the order of [`FANOUT_COLUMNS`].
+pub(super) fn short_of_fanout(phase: &Phase, results: &Results) -> Vec<Cell> {
+    let mut cells = short_with_ratio(phase, results, FANOUT_COLUMNS);
+    let copies = middle(&results.broker, |sample| sample.copies_per_s).map(|rate| grouped(rate.round() as u64));
+    cells.extend([Cell::text(copies.as_deref()), times_compared(phase, copies_ratio(results))]);
+    cells
+}
+
+/// The cells of [`short`] that `columns` names, then the rate relative to the compared phase.
+fn short_with_ratio(phase: &Phase, results: &Results, columns: &[&str]) -> Vec<Cell> {
+    let cells = SHORT_COLUMNS.iter().zip(short(phase, results)).filter(|(name, _)| columns.contains(name));
+    let times = times_compared(phase, ratio(&results.broker, &results.compared, |sample| Some(sample.per_s())));
+    cells.map(|(_, cell)| cell).chain([times]).collect()
+}
+
+fn times_compared(phase: &Phase, ratio: Option<f64>) -> Cell {
+    Cell::text(ratio.zip(phase.compared_with()).map(|(ratio, other)| format!("{ratio:.2}x {other}")).as_deref())
+}
+
+/// Copies per second relative to the publish rate of the compared phase; the median of the per-run ratios.
+fn copies_ratio(results: &Results) -> Option<f64> {
+    let pairs = results.broker.iter().zip(&results.compared).filter(|(_, other)| other.messages > 0);
+    median(pairs.filter_map(|(own, other)| Some(own.copies_per_s? / other.per_s())))
 }
 
 /// Converts the disk baseline into a phase result, so that it fits the same columns.
@@ -178,6 +201,7 @@ pub(super) fn disk(floors: &[DiskBaseline]) -> (Phase, Results) {
         usage: None,
         peer_bytes: None,
         bytes_per_waiting: None,
+        copies_per_s: None,
     };
     let phase = Phase { name: DISK, kind: Kind::Publish, load };
     (phase, Results { broker: floors.iter().map(sample).collect(), ..Results::default() })
@@ -250,7 +274,12 @@ fn shape(load: Load) -> Option<String> {
     let keys = if load.keys > 0 { format!(", {} keys", load.keys) } else { String::new() };
     let busy = (!sides.is_empty()).then(|| format!("{}, {} B{keys}", sides.join(" + "), load.value_bytes));
     let waiting = (load.waiting > 0).then(|| format!("{} waiting", grouped(u64::from(load.waiting))));
-    busy.into_iter().chain(waiting).reduce(|busy, waiting| format!("{busy}, {waiting}"))
+    let children = match load.children {
+        0 => None,
+        1 => Some("1 child".to_owned()),
+        children => Some(format!("{children} children")),
+    };
+    busy.into_iter().chain(waiting).chain(children).reduce(|parts, part| format!("{parts}, {part}"))
 }
 
 /// The `phase` value of the disk baseline. It appears in `--json` output, so it must not change.
@@ -304,6 +333,9 @@ pub(super) const COLUMNS: &[&str] = &[
     "of_compared_pct",
     "waiting",
     "bytes_per_waiting",
+    "children",
+    "copies_per_s",
+    "copies_of_compared_pct",
 ];
 
 /// Human-readable columns for the `http` profile: some of [`SHORT_COLUMNS`], then two more.
@@ -317,6 +349,20 @@ pub(super) const HTTP_COLUMNS: &[&str] = &[
     "peak MiB",
     "ratio",
     "KiB per waiting consumer",
+];
+
+/// Human-readable columns for the `fanout` profile: some of [`SHORT_COLUMNS`], then three more.
+pub(super) const FANOUT_COLUMNS: &[&str] = &[
+    "phase",
+    "load",
+    "a second",
+    "spread",
+    "answered in ms (p50 / p99 / p99.9)",
+    "CPU us/message",
+    "peak MiB",
+    "ratio",
+    "copies per second",
+    "ratio of copies to publishes",
 ];
 
 /// Human-readable columns for a single node.

@@ -140,6 +140,16 @@ impl Target {
         Ok(nodes[node].http.trim_start_matches("http://").to_owned())
     }
 
+    /// Makes a blocking request to the admin API of a local broker, or of its leader.
+    pub(super) async fn ask_admin<T: Send + 'static>(
+        &self,
+        request: impl FnOnce(&Admin) -> Result<T, Failure> + Send + 'static,
+    ) -> Result<T, Failure> {
+        let leader = self.leadership().await?.map_or(0, |(leader, _)| leader);
+        let admin = Admin::new(&self.processes()[leader].admin_args())?;
+        tokio::task::spawn_blocking(move || request(&admin)).await.expect("an admin request panicked")
+    }
+
     /// Creates a topic and returns the connection used.
     pub(super) async fn make_topic(&self, topic: &str) -> Result<Client, Failure> {
         let client = self.connect().await?;

@@ -162,6 +162,27 @@ fn bench_compares_each_http_phase_with_another_phase_of_the_same_run() {
 }
 
 #[test]
+fn bench_compares_each_fanout_phase_with_another_phase_and_counts_the_copies() {
+    let (rows, _) = bench(&["--profile", "fanout", "--runs", "1", "--no-floors"]);
+    let row = |phase: &str| rows.iter().find(|row| row["phase"] == phase).expect(phase);
+    assert!(row("publish-64x1")["copies_per_s"].is_null(), "{rows:?}");
+    for (phase, children, other) in [
+        ("fanout-1", 1, "publish-64x1"),
+        ("fanout-10", 10, "publish-64x1"),
+        ("fanout-consumed", 2, "publish-64x1"),
+        ("fanout-stopped", 2, "fanout-consumed"),
+    ] {
+        let row = row(phase);
+        assert!(row["children"] == children && row["compared_with"] == other, "{row}");
+        for figure in ["per_s", "of_compared_pct", "copies_per_s", "copies_of_compared_pct"] {
+            assert!(row[figure].as_u64() > Some(0), "{figure} of {row}");
+        }
+    }
+    let refused = run(&["bench", "--profile", "fanout", "--server", "127.0.0.1:0"]);
+    assert!(refused.code == Some(2) && refused.stderr.contains("only a local broker"), "{}", refused.stderr);
+}
+
+#[test]
 fn bench_runs_the_phases_that_are_named_with_keys_and_several_consumers() {
     let args = ["--phase", "at-once", "--keys", "7", "--consumers", "3", "--producers", "4", "--outstanding", "8"];
     let (rows, _) = bench(&[&args[..], &["--no-floors", "--runs", "2"]].concat());

@@ -3,10 +3,11 @@
 use std::time::Duration;
 
 use super::super::measure::Sample;
-use super::super::phase::{Kind, Load, Phase, http};
+use super::super::phase::{Kind, Load, Phase, fanout, http};
 use super::super::target::Side;
 use super::{
-    CLUSTER_COLUMNS, COLUMNS, HTTP_COLUMNS, Results, SHORT_COLUMNS, disk, full, short, short_of_http, short_of_several,
+    CLUSTER_COLUMNS, COLUMNS, FANOUT_COLUMNS, HTTP_COLUMNS, Results, SHORT_COLUMNS, disk, full, short, short_of_fanout,
+    short_of_http, short_of_several,
 };
 use crate::bench::{DiskBaseline, Latency, Usage};
 use crate::output::Cell;
@@ -28,6 +29,7 @@ fn sample(messages: u64, us: u64) -> Sample {
         usage: Some(Usage { cpu: Duration::from_millis(500), peak_bytes: 40 << 20 }),
         peer_bytes: None,
         bytes_per_waiting: None,
+        copies_per_s: None,
     }
 }
 
@@ -42,6 +44,7 @@ fn at_once() -> (Phase, Results) {
         value_bytes: 1024,
         keys: 0,
         waiting: 0,
+        children: 0,
     };
     let mut results = Results::of(Some(1));
     for (broker, echo, commit) in
@@ -108,6 +111,9 @@ compared_with = -
 of_compared_pct = -
 waiting = 0
 bytes_per_waiting = -
+children = 0
+copies_per_s = -
+copies_of_compared_pct = -
 ";
     assert_eq!(named(COLUMNS, &full(&phase, &results)), expected);
 }
@@ -186,8 +192,8 @@ fn an_http_phase_shows_its_ratio_and_the_memory_per_waiting_consumer() {
     other.push(Side::Broker, sample(1000, 500));
     results.compare_with(&other);
     let machines = named(COLUMNS, &full(&phase, &results));
-    let end = "compared_with = http-produce\nof_compared_pct = 90\nwaiting = 3000\nbytes_per_waiting = 20480\n";
-    assert!(machines.ends_with(end), "{machines}");
+    let lines = "compared_with = http-produce\nof_compared_pct = 90\nwaiting = 3000\nbytes_per_waiting = 20480\n";
+    assert!(machines.contains(lines), "{machines}");
     let expected = "\
 phase = http-produce-waiting
 load = 64x1, 256 B, 3,000 waiting
@@ -200,6 +206,31 @@ ratio = 0.90x http-produce
 KiB per waiting consumer = 20.0
 ";
     assert_eq!(named(HTTP_COLUMNS, &short_of_http(&phase, &results)), expected);
+}
+
+#[test]
+fn a_fanout_phase_compares_its_publishes_and_its_counted_copies_with_the_publishes_of_another_phase() {
+    let phase = fanout(256, 0).into_iter().find(|phase| phase.name == "fanout-10").expect("in the list");
+    let (mut results, mut other) = (Results::default(), Results::default());
+    // The links lag: ten copies of every publish would be 2,000 per second.
+    results.push(Side::Broker, Sample { copies_per_s: Some(1500.0), ..sample(400, 500) });
+    other.push(Side::Broker, sample(1000, 500));
+    results.compare_with(&other);
+    let machines = named(COLUMNS, &full(&phase, &results));
+    assert!(machines.ends_with("children = 10\ncopies_per_s = 1500\ncopies_of_compared_pct = 300\n"), "{machines}");
+    let expected = "\
+phase = fanout-10
+load = 64x1, 256 B, 10 children
+a second = 200
+spread = 0 %
+answered in ms (p50 / p99 / p99.9) = 0.50 / 0.50 / 0.50
+CPU us/message = 1250.00
+peak MiB = 40
+ratio = 0.40x publish-64x1
+copies per second = 1,500
+ratio of copies to publishes = 3.00x publish-64x1
+";
+    assert_eq!(named(FANOUT_COLUMNS, &short_of_fanout(&phase, &results)), expected);
 }
 
 #[test]
