@@ -170,9 +170,13 @@ fn extend<'a>(raw: &mut Raw<'a>) -> Result<Record<'a>, Unreadable> {
 fn operate<'a>(raw: &mut Raw<'a>) -> Result<Record<'a>, Unreadable> {
     let missing = |field| Unreadable::Missing { op: "operate", field };
     let outcome = outcome(raw, "operate")?;
+    let mut kind = word("kind", &raw.kind.take().ok_or(missing("kind"))?, OperateKind::from_word)?;
+    if let OperateKind::Attach { delay_ms } = &mut kind {
+        *delay_ms = raw.delay_ms.unwrap_or(0);
+    }
     Ok(Record::Operate(Operate {
         client: text(raw.client.take()),
-        kind: word("kind", &raw.kind.take().ok_or(missing("kind"))?, OperateKind::from_word)?,
+        kind,
         path: text(raw.path.take()).ok_or(missing("path"))?,
         msg: text(raw.msg.take()),
         call: raw.call.ok_or(missing("call"))?,

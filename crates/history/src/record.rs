@@ -8,6 +8,7 @@
 
 use std::borrow::Cow;
 
+use serde::ser::SerializeMap;
 use serde::{Serialize, Serializer};
 
 use crate::words::{Cause, NackTo, OperateKind, Order, Outcome};
@@ -264,6 +265,7 @@ pub struct Operate<'a> {
     #[serde(skip_serializing_if = "Option::is_none")]
     pub client: Option<Cow<'a, str>>,
     /// The type of operation.
+    #[serde(flatten, serialize_with = "kind_and_delay")]
     pub kind: OperateKind,
     /// The consumer group; see [`PathInfo::path`].
     pub path: Cow<'a, str>,
@@ -408,6 +410,15 @@ impl Counters {
         let sum = parts.iter().try_fold(0_u64, |sum, part| sum.checked_add(*part));
         sum == Some(self.produced)
     }
+}
+
+fn kind_and_delay<S: Serializer>(kind: &OperateKind, serializer: S) -> Result<S::Ok, S::Error> {
+    let mut fields = serializer.serialize_map(None)?;
+    fields.serialize_entry("kind", kind)?;
+    if let OperateKind::Attach { delay_ms: delay_ms @ 1.. } = kind {
+        fields.serialize_entry("delay_ms", delay_ms)?;
+    }
+    fields.end()
 }
 
 // serde hands a field that may be skipped by reference, whatever its type.

@@ -1,25 +1,27 @@
 //! The enumerations of the format: fields that take one of a fixed set of values.
 
-use serde::Serialize;
+use serde::{Serialize, Serializer};
 
-/// Declares an enum whose variants are the string values of a field.
+/// Declares an enum whose variants are the string values of a field. A variant may carry a number from another field.
 macro_rules! words {
-    ($(#[$doc:meta])* $name:ident { $($(#[$variant_doc:meta])* $variant:ident = $word:literal;)+ }) => {
+    ($(#[$doc:meta])* $name:ident {
+        $($(#[$variant_doc:meta])* $variant:ident $({ #[$field_doc:meta] $field:ident })? = $word:literal;)+
+    }) => {
         $(#[$doc])*
-        #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize)]
+        #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
         pub enum $name {
-            $($(#[$variant_doc])* #[serde(rename = $word)] $variant,)+
+            $($(#[$variant_doc])* $variant $({ #[$field_doc] $field: u64 })?,)+
         }
 
         impl $name {
             /// All values, in declaration order.
-            pub const ALL: &'static [Self] = &[$(Self::$variant,)+];
+            pub const ALL: &'static [Self] = &[$(Self::$variant $({ $field: 0 })?,)+];
 
             /// Parses a value from its name in the file; `None` if the name is unknown.
             #[must_use]
             pub fn from_word(word: &str) -> Option<Self> {
                 match word {
-                    $($word => Some(Self::$variant),)+
+                    $($word => Some(Self::$variant $({ $field: 0 })?),)+
                     _ => None,
                 }
             }
@@ -28,8 +30,14 @@ macro_rules! words {
             #[must_use]
             pub const fn word(self) -> &'static str {
                 match self {
-                    $(Self::$variant => $word,)+
+                    $(Self::$variant $({ $field: _ })? => $word,)+
                 }
+            }
+        }
+
+        impl Serialize for $name {
+            fn serialize<S: Serializer>(&self, serializer: S) -> Result<S::Ok, S::Error> {
+                serializer.serialize_str(self.word())
             }
         }
 
@@ -99,6 +107,13 @@ words! {
         Leave = "leave";
         /// A consumer lost a partition.
         Revoke = "revoke";
+        /// The group's topic was attached to its `source` as a child.
+        Attach {
+            /// How long after its commit a message is copied; 0 for at once.
+            delay_ms
+        } = "attach";
+        /// The link from the group's `source` ended.
+        Detach = "detach";
     }
 }
 

@@ -134,11 +134,10 @@ fn run() -> impl Strategy<Value = Record<'static>> {
 }
 
 fn others() -> impl Strategy<Value = Record<'static>> {
-    let operate =
-        (option::of(text()), select(OperateKind::ALL), text(), option::of(text()), call(), any::<[Option<u64>; 2]>())
-            .prop_map(|(client, kind, path, msg, (call, ret, outcome), [commit, epoch])| {
-                Record::Operate(Operate { client, kind, path, msg, call, ret, outcome, commit, epoch })
-            });
+    let operate = (option::of(text()), operate_kind(), text(), option::of(text()), call(), any::<[Option<u64>; 2]>())
+        .prop_map(|(client, kind, path, msg, (call, ret, outcome), [commit, epoch])| {
+            Record::Operate(Operate { client, kind, path, msg, call, ret, outcome, commit, epoch })
+        });
     let node = option::of(prop_oneof![any::<u64>().prop_map(|node| Cow::Owned(node.to_string())), text()]).boxed();
     let scrape = (text(), node.clone(), call(), any::<[Option<u64>; 2]>(), counters(), any::<bool>()).prop_map(
         |(path, node, (call, ret, _), [commit, epoch], counters, stale)| {
@@ -221,4 +220,8 @@ proptest! {
             prop_assert!(read + unreadable <= lines as u64, "{read} and {unreadable} of {lines}");
         }
     }
+}
+
+fn operate_kind() -> impl Strategy<Value = OperateKind> {
+    prop_oneof![select(OperateKind::ALL), any::<u64>().prop_map(|delay_ms| OperateKind::Attach { delay_ms })]
 }

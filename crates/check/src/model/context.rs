@@ -4,6 +4,7 @@ use hashbrown::HashMap;
 use mortarmq_history::Counters;
 use roaring::RoaringTreemap;
 
+use crate::model::link::Link;
 use crate::model::location::Location;
 use crate::model::names::join;
 use crate::model::operation::{Delivery, MsgId, Name, Operate, OperateKind, Outcome};
@@ -35,8 +36,9 @@ pub(crate) struct PathInfo {
     /// Whether a run record named it.
     pub is_named: bool,
     pub topic: Option<Name>,
-    /// The topics that clients publish to, if not the group's own. A topic with two parents has two.
+    /// The parents of its topic.
     pub sources: Vec<Name>,
+    pub link: Link,
     /// Without a run record: the topics of the messages delivered to this group.
     inferred: Vec<Name>,
     pub lease_ms: Option<u64>,
@@ -50,12 +52,13 @@ pub(crate) struct PathInfo {
 }
 
 impl PathInfo {
-    /// Whether the group must receive messages published to `topic`. `None` if its own topic is unknown.
+    /// Whether the group receives messages published to `topic`, its own or a parent. `None` if its own topic is
+    /// unknown.
     pub(crate) fn owes(&self, topic: Name) -> Option<bool> {
         let Some(own) = self.topic else {
             return (!self.inferred.is_empty()).then(|| self.inferred.contains(&topic));
         };
-        Some(if self.sources.is_empty() { own == topic } else { self.sources.contains(&topic) })
+        Some(own == topic || self.sources.contains(&topic))
     }
 
     /// Whether the broker reports this field, as shown by a delivery that returned before this one was requested.
@@ -156,6 +159,7 @@ impl Context {
             is_named: false,
             topic: None,
             sources: Vec::new(),
+            link: Link::NEW,
             inferred: Vec::new(),
             lease_ms: None,
             max_attempts: None,
@@ -200,9 +204,10 @@ impl Context {
         self.by_topic.clear();
         let mut owed: Vec<(Name, Name)> = Vec::new();
         for (path, info) in self.named_paths() {
-            let own = if info.sources.is_empty() { info.topic.as_slice() } else { &info.sources };
-            owed.extend(own.iter().map(|topic| (*topic, path)));
+            owed.extend(info.topic.iter().chain(&info.sources).map(|topic| (*topic, path)));
         }
+        owed.sort_unstable();
+        owed.dedup();
         owed.into_iter().for_each(|(topic, path)| self.path_of_topic(topic, path));
         let topics: Vec<Name> = self.named_paths().filter_map(|(_, info)| info.dlq).collect();
         for info in &mut self.paths {
@@ -220,6 +225,9 @@ impl Context {
 
     /// Adds an admin operation.
     pub(crate) fn add_operate(&mut self, operate: Operate) {
+        if operate.path.is_some_and(|path| self.path_mut(path).link.add(&operate)) {
+            return;
+        }
         let index = self.operates.len();
         match operate.msg {
             Some(msg) => self.operates_of_msg.entry(msg).or_default().push(index),
@@ -228,7 +236,7 @@ impl Context {
         self.operates.push(operate);
     }
 
-    /// Whether the run has operate records at all.
+    /// Whether the run has operate records other than those of links.
     pub(crate) fn has_operates(&self) -> bool {
         !self.operates.is_empty()
     }

@@ -2,6 +2,7 @@
 
 pub(crate) mod context;
 pub(crate) mod lease;
+pub(crate) mod link;
 pub(crate) mod location;
 pub(crate) mod message;
 pub(crate) mod names;

@@ -1,6 +1,7 @@
 //! A (message, path) pair with all its operations: the unit that the rules check.
 
 use crate::model::context::{Context, Field, PathInfo};
+use crate::model::link::Stored;
 use crate::model::operation::{
     Cause, Delivery, MsgId, Name, OperateKind, Operation, Outcome, Position, Publish, Settle, SettleKind,
     is_brought_back,
@@ -64,6 +65,16 @@ impl<'a> Case<'a> {
     /// The confirmed publishes.
     pub(crate) fn ok_publishes(&self) -> impl Iterator<Item = &'a Publish> {
         self.publishes.iter().copied().filter(|publish| publish.outcome == Outcome::Ok)
+    }
+
+    /// When it was stored; `None` if every publish was rejected.
+    pub(crate) fn stored(&self) -> Option<Stored> {
+        Stored::of(&self.publishes, self.is_ambiguous)
+    }
+
+    /// Whether the message can reach a group only as a link's copy.
+    pub(crate) fn is_copy_in(&self, info: &PathInfo) -> bool {
+        !info.sources.is_empty() && self.publishes.iter().all(|publish| Some(publish.topic) != info.topic)
     }
 
     fn add_delivery(&mut self, delivery: &'a Delivery) {

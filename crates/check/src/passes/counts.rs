@@ -13,6 +13,7 @@ use crate::model::context::{Context, PathInfo};
 use crate::model::operation::{MsgId, Name, OperateKind, Settle, is_brought_back};
 use crate::model::pair::{Case, Pair};
 use crate::model::span::{NEVER, Span};
+use crate::passes::copies::{Copies, Original};
 use crate::rules::dead_letter::{DeadLetter, exhausted, is_of, letters, places};
 use crate::rules::{Rule, loss};
 
@@ -34,6 +35,9 @@ pub(crate) struct PathCounts {
     pub dead: u64,
     /// Unfinished pairs.
     pub open: Vec<Open>,
+    pub copies: Copies,
+    /// Undelivered messages of the parent that a link need not have copied, unless a later copy proves that it did.
+    unproven: Vec<(Original, Open)>,
 }
 
 /// A group's acks. There are many, so they are stored in chunks to avoid copying on growth.
@@ -144,6 +148,7 @@ impl PairCounts {
         }
         book.pairs += 1;
         book.add_acks(case, pair);
+        book.copies.add(case, pair);
         let mine: Vec<&DeadLetter<'_>> = letters.iter().filter(|letter| is_of(case, letter, pair)).collect();
         let is_dead = !mine.is_empty();
         book.dead +=
@@ -165,17 +170,20 @@ impl PairCounts {
     }
 
     fn add_unseen(&mut self, case: &Case<'_>, path: Name, letters: &[DeadLetter<'_>]) {
-        let book = self.paths.entry(path).or_default();
-        book.pairs += 1;
+        let (book, info) = (self.paths.entry(path).or_default(), case.context.path(path));
+        let open = || Open { msg: case.msg, found: loss::candidate(case, path).map(Box::new) };
         let is_dead = letters.iter().any(|letter| match letter.delivery.origin {
             Some(origin) => origin == path,
             None => true,
         });
-        if is_dead {
-            book.dead += 1;
-        } else if !loss::is_purged(case, path) {
-            book.open.push(Open { msg: case.msg, found: loss::candidate(case, path).map(Box::new) });
+        let is_open = !is_dead && !loss::is_purged(case, path);
+        if case.is_copy_in(info) && !case.stored().is_some_and(|stored| info.link.must_copy(&stored)) {
+            book.unproven.extend(Original::of(case, path).filter(|_| is_open).map(|original| (original, open())));
+            return;
         }
+        book.pairs += 1;
+        book.dead += u64::from(is_dead);
+        book.open.extend(is_open.then(open));
     }
 }
 
@@ -203,6 +211,15 @@ impl PathCounts {
                 acks.push(Acked::new(pair.msg, acks.len() > start));
             }
             acks[start + index].take(settle);
+        }
+    }
+
+    /// Counts the gaps among a link's copies as open pairs.
+    pub(crate) fn add_gaps(&mut self, info: &PathInfo) {
+        for (original, Open { msg, found }) in std::mem::take(&mut self.unproven) {
+            let Some(proof) = self.copies.proof(&info.link, &original) else { continue };
+            self.pairs += 1;
+            self.open.push(Open { msg, found: found.map(|found| Box::new(found.by(proof))) });
         }
     }
 

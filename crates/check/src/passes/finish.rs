@@ -191,7 +191,9 @@ impl Checker {
     fn close_books(&mut self, sink: &mut Sink) -> (u64, u64) {
         let (mut pairs, mut backlog) = (0, 0);
         let is_drained = self.context.is_drained();
-        for (path, book) in std::mem::take(&mut self.books.paths) {
+        for (path, mut book) in std::mem::take(&mut self.books.paths) {
+            book.copies.judge_order(path, sink);
+            book.add_gaps(self.context.path(path));
             pairs += book.pairs;
             let count = if is_drained { Sink::judged_many } else { Sink::not_judged_many };
             count(sink, Rule::Loss, book.pairs);

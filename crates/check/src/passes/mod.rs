@@ -1,6 +1,7 @@
 //! The passes over a history: the first checks and evicts finished messages, the second rereads those that a rule still needs.
 
 pub(crate) mod checker;
+pub(crate) mod copies;
 pub(crate) mod counts;
 pub(crate) mod evidence;
 pub(crate) mod finish;

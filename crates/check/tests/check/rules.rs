@@ -1,5 +1,5 @@
-//! Fixture tests: each rule has one history that violates it and at least two near misses. The fixtures are human-readable files
-//! whose first record describes the scenario.
+//! Fixture tests: each rule has histories that violate it and at least two near misses. The fixtures are human-readable
+//! files whose first record describes the scenario.
 
 use std::path::PathBuf;
 
@@ -15,16 +15,23 @@ fn judge(rule: Rule, name: &str) -> Report {
     check(&|| Reader::open(&files, Limits::default()), &Options::default(), &mut |_| {}).expect("the file can be read")
 }
 
-/// Asserts that only this rule flags the violating history, that no rule flags the near misses, and that every operation is
-/// finished or overdue.
-fn finds_only(rule: Rule) {
-    let report = judge(rule, "bad");
+/// Asserts that only this rule flags a violating history.
+fn is_violated(rule: Rule, name: &str) {
+    let report = judge(rule, name);
     let found: Vec<&str> = report.rules.iter().filter(|line| line.found > 0).map(|line| line.rule.name()).collect();
     assert_eq!(found, [rule.name()], "{}", AsText(&report));
     let expected = if rule == Rule::RedeliveredAfterAck { Verdict::Anomaly } else { Verdict::Violation };
     assert_eq!(report.verdict, expected, "{}", AsText(&report));
     let finding = report.findings.iter().find(|finding| finding.rule == rule).expect("it is shown");
     assert!(!finding.records.is_empty(), "a finding is proven by records: {}", AsText(&report));
+}
+
+/// Asserts that only this rule flags the violating histories, that no rule flags the near misses, and that every
+/// operation is finished or overdue.
+fn finds_only(rule: Rule) {
+    is_violated(rule, "bad");
+    let more = (2..).map(|number| format!("bad-{number}")).take_while(|name| file(rule, name).exists());
+    more.for_each(|name| is_violated(rule, &name));
     let near_misses = (1..).map(|number| format!("near-{number}")).take_while(|name| file(rule, name).exists());
     let near_misses: Vec<String> = near_misses.collect();
     assert!(near_misses.len() >= 2, "{} has too few near misses", rule.name());
