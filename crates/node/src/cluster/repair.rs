@@ -202,11 +202,12 @@ impl Node {
     }
 
     fn go_on_with_repair(&mut self, now: Now, range: DamagedRange, under_way: &mut usize) {
-        let is_there = self.shard.state().topics.contains_key(&range.topic());
         let Some(repair) = self.cluster.repairs.open.get_mut(&range) else { return };
+        let exists = |range: DamagedRange| self.shard.state().topics.contains_key(&range.topic());
+        let is_there = exists(range) || repair.copy.is_some_and(exists);
         match repair.step {
             Step::Writing { .. } => return,
-            // Data of a deleted topic needs no repair.
+            // Data of a deleted topic needs no repair, unless a copy in a child waits for it: a child outlives its parent.
             _ if !is_there => return self.end_repair(range),
             Step::Repaired => {
                 let mut repaired = self.cluster.repairs.open.remove(&range).expect("looked up above");
