@@ -125,6 +125,8 @@ fn step(words: &[&str]) -> Result<Step, String> {
         "replay" => Deed::Replay { topic: fields.take("topic"), group: fields.take("group") },
         "skip" => Deed::Skip { topic: fields.take("topic"), group: fields.take("group") },
         "delete" => Deed::Delete { topic: fields.take("topic") },
+        "attach" => Deed::Attach { child: fields.take("child"), delay_ms: fields.take("delay_ms") },
+        "detach" => Deed::Detach { child: fields.take("child") },
         other => match Change::ALL.into_iter().find(|change| change.word() == other) {
             Some(change) => Deed::Change { change, topic: fields.take("topic"), seed: fields.take("seed") },
             None => return Err(format!("unknown action {other}")),
@@ -162,6 +164,8 @@ fn deed_fields(deed: Deed) -> (&'static str, Vec<(&'static str, u64)>) {
         Deed::Replay { topic, group } => ("replay", vec![("topic", topic), ("group", group)]),
         Deed::Skip { topic, group } => ("skip", vec![("topic", topic), ("group", group)]),
         Deed::Delete { topic } => ("delete", vec![("topic", topic)]),
+        Deed::Attach { child, delay_ms } => ("attach", vec![("child", child), ("delay_ms", delay_ms)]),
+        Deed::Detach { child } => ("detach", vec![("child", child)]),
         Deed::Change { change, topic, seed } => (change.word(), vec![("topic", topic), ("seed", seed)]),
     }
 }

@@ -2,6 +2,7 @@
 
 mod calls;
 mod cluster;
+mod links;
 
 use mortarmq_util::Rng;
 
@@ -13,6 +14,7 @@ use crate::world::NEWEST;
 pub fn draw(seed: u64) -> Plan {
     let mut plan = draw_without_calls(seed);
     calls::add(&mut plan.settings, &mut plan.steps);
+    links::add(&mut plan);
     plan.steps.sort_by_key(|step| step.at_us);
     plan
 }

@@ -28,6 +28,10 @@ pub(crate) struct TopicPlan {
     pub(crate) is_ending: bool,
     /// Whether an operator ever asked to add partitions.
     pub(crate) may_have_grown: bool,
+    /// For a child, the topic that it is attached to.
+    pub(crate) parent: Option<usize>,
+    /// Whether it is a child that its first attach creates.
+    pub(crate) is_created_as_child: bool,
 }
 
 /// One group.
@@ -64,12 +68,18 @@ pub(crate) struct Incarnation {
 
 impl Topics {
     pub(crate) fn new(settings: &Settings, rng: &mut Rng) -> Self {
-        let all = (0..settings.topics.max(1)).map(|number| TopicPlan::new(number, settings, rng)).collect();
+        let mut all: Vec<_> = (0..settings.topics.max(1)).map(|number| TopicPlan::new(number, settings, rng)).collect();
+        all.extend((0..settings.children).map(|number| TopicPlan::child(number, settings, rng)));
         Self { all, incarnations: BTreeMap::new() }
     }
 
     pub(crate) fn len(&self) -> usize {
         self.all.len()
+    }
+
+    /// The number of topics that producers publish to. Children are numbered after them.
+    pub(crate) fn parents(&self) -> usize {
+        self.all.iter().filter(|plan| plan.parent.is_none()).count()
     }
 
     pub(crate) fn get(&self, topic: usize) -> &TopicPlan {
@@ -166,7 +176,33 @@ impl TopicPlan {
             groups.iter_mut().for_each(|group| group.least_lease_ms = 0);
         }
         let partitions = u16::try_from(settings.partitions.clamp(1, 64)).expect("few");
-        Self { name, options, partitions, groups, current: None, is_ending: false, may_have_grown: false }
+        Self {
+            name,
+            options,
+            partitions,
+            groups,
+            current: None,
+            is_ending: false,
+            may_have_grown: false,
+            parent: None,
+            is_created_as_child: false,
+        }
+    }
+
+    /// A child has one group: its queue if it is created as a child, and otherwise one with members.
+    fn child(number: u64, settings: &Settings, rng: &mut Rng) -> Self {
+        let (is_created_as_child, topics) = (number < settings.created_children, settings.topics.max(1));
+        let partitions = if settings.child_partitions > 0 { settings.child_partitions } else { settings.partitions };
+        let call_consumers = u64::from(is_created_as_child);
+        let own = Settings { partitions, groups: 1, call_consumers, queues: 1, ..settings.clone() };
+        let mut plan = Self::new(topics + number, &own, rng);
+        plan.groups.retain(|group| group.is_queue() == is_created_as_child);
+        Self {
+            name: format!("copies.{number}"),
+            parent: usize::try_from(number % topics).ok(),
+            is_created_as_child,
+            ..plan
+        }
     }
 }
 

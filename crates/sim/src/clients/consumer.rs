@@ -185,6 +185,10 @@ impl World {
     }
 
     fn find_topic(&mut self, number: usize) {
+        if self.consumers[number].group.is_none() && self.is_child_without_letters(self.consumers[number].topic) {
+            // With many such lookups, one would always be in flight, and the run could never end.
+            return self.find_later(number);
+        }
         let consumer = &mut self.consumers[number];
         let Some(connection) = consumer.connection else { return };
         consumer.expects.push_back(Expect::Found);

@@ -1,8 +1,9 @@
 //! Simulated operator: reads the balance counters, redrives or purges dead letters, seeks and purges consumer groups,
-//! deletes topics and changes settings. It runs one operation at a time, so each response can be matched to its
-//! operation.
+//! deletes topics, and changes settings and links. It runs one operation at a time, so each response can be matched to
+//! its operation.
 
 mod changes;
+mod links;
 
 use std::borrow::Cow;
 use std::collections::{BTreeMap, VecDeque};
@@ -69,6 +70,8 @@ impl World {
                 self.publish(place(producer), count, key, Times { delay_ms, ttl_ms }, is_batch);
             }
             Deed::Change { change, topic, seed } => self.change(change, place(topic), seed),
+            Deed::Attach { child, delay_ms } => self.attach(child, delay_ms),
+            Deed::Detach { child } => self.detach(child),
             Deed::Repeat { producer } => self.repeat(place(producer)),
             Deed::ResetProducer { producer, end } => {
                 let connection = self.producers.get(place(producer)).and_then(|found| found.connection());
@@ -199,6 +202,7 @@ impl World {
         };
         if matches!(deed, Deed::Delete { .. }) {
             self.topics.note_end(topic);
+            self.record_parent_deleted(topic);
         }
         if let Deed::Redrive { topic, count } = deed
             && count > 1
@@ -226,6 +230,9 @@ impl World {
 
     fn scraped(&mut self, call: u64, node: usize, reply: &QueryReply) {
         let Ok(QueryResponse::Balance(view)) = &reply.result else { return };
+        if let Some(link) = view.links.iter().find(|link| link.difference() != 0 || link.due > link.lag) {
+            return self.fail(format!("P9: the counters of a link do not balance: {link:?}"));
+        }
         let ret = self.now_ns();
         for counters in &view.paths {
             let Some((incarnation, path)) = self.path_at(&counters.topic, &counters.group, call) else { continue };

@@ -354,6 +354,7 @@ impl World {
             for state in news {
                 if state.is_low {
                     self.tally.reach("low disk space");
+                    self.reach_with_lag(node, "link lagged on a full disk");
                 }
                 self.give(node, Input::Disk { state });
             }

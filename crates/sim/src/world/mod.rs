@@ -2,10 +2,12 @@
 //!
 //! Time is in microseconds. Nothing happens between events; work that takes time completes in a later event. `turn.rs` is the
 //! shard loop, `disk_work.rs` its I/O threads, `link.rs` the client connections, `calls/` the calls, `net.rs` the peer
-//! links, `cluster.rs` the cluster-wide checks, and `faults.rs` and `faults/` the fault injection.
+//! links, `cluster.rs` the cluster-wide checks, `copies.rs` the checks of fan-out, and `faults.rs` and `faults/` the
+//! fault injection.
 
 mod calls;
 mod cluster;
+mod copies;
 mod disk_work;
 mod event;
 mod expected;
@@ -21,7 +23,7 @@ mod turn;
 
 use std::collections::{BTreeMap, BinaryHeap};
 
-use mortarmq_types::{ConnectionId, TopicIncarnation};
+use mortarmq_types::{ConnectionId, PathId, TopicIncarnation};
 use mortarmq_util::Rng;
 
 pub(crate) use calls::{Caller, Replied};
@@ -66,7 +68,7 @@ pub(crate) struct World {
     pub(crate) letters: BTreeMap<TopicIncarnation, TopicIncarnation>,
     /// The messages whose dead letters have no value, by topic, partition and sequence.
     pub(crate) lost_values: BTreeMap<(TopicIncarnation, u16, u64), String>,
-    /// Every delivered message, by topic, partition and sequence.
+    /// Every delivered message and, on a single node with links, every stored one, by topic, partition and sequence.
     pub(crate) delivered_from: BTreeMap<(TopicIncarnation, u16, u64), String>,
     /// Whether the plan has faults that revert a file to an earlier version.
     keeps_former: bool,
@@ -74,6 +76,8 @@ pub(crate) struct World {
     pub(crate) topic_since: BTreeMap<TopicIncarnation, u64>,
     /// The earliest allowed delivery time of each delayed message.
     pub(crate) not_before: BTreeMap<u64, u64>,
+    /// Where each fan-out link began, as first seen on any node.
+    link_origins: BTreeMap<PathId, copies::Origin>,
     /// Whether the run is in the healing phase: faults have stopped, and all work must finish.
     pub(crate) is_healing: bool,
     pub(crate) drained_looks: u64,

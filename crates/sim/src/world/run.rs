@@ -69,6 +69,7 @@ impl World {
             keeps_former: plan.faults.iter().any(|fault| matches!(fault.kind, FaultKind::Rot { way: Way::Old, .. })),
             topic_since: BTreeMap::new(),
             not_before: BTreeMap::new(),
+            link_origins: BTreeMap::new(),
             is_healing: false,
             drained_looks: 0,
             open_before: String::new(),
@@ -280,6 +281,10 @@ impl World {
             self.drained_looks += 1;
             if self.drained_looks == 2 {
                 self.scrape_end();
+                for node in 0..self.nodes.len() {
+                    self.expect_readable_children(node);
+                    self.compare_copies(node);
+                }
                 let Some(process) = &self.nodes[0].process else { return };
                 let lost = self.topics.end_missing(|id| process.node.shard().state().topics.contains_key(&id));
                 if let Some(name) = lost {
@@ -327,6 +332,10 @@ impl World {
             if plan.current.is_some_and(|topic| !is_it(topic)) {
                 open.push(format!("group {name} of {} has not been created", plan.name));
             }
+        }
+        for topic in state.topics.values() {
+            let lags = state.links_from(topic).map(|link| link.lag(topic)).filter(|lag| *lag > 0);
+            open.extend(lags.map(|lag| format!("a link of {} has {lag} messages to copy", topic.name)));
         }
         for path in state.paths.values() {
             let counters = state.counters(path);
@@ -392,7 +401,7 @@ fn machine(number: u64, plan: &Plan, rng: &mut Rng) -> Machine {
 fn producers(topics: &Topics, settings: &Settings) -> Vec<Producer> {
     let producer = |number: u64| {
         let (index, rng) = (usize::try_from(number).expect("few"), Rng::stream(settings.seed, 500 + number));
-        let mut producer = Producer::new(index, index % topics.len(), rng);
+        let mut producer = Producer::new(index, index % topics.parents(), rng);
         producer.calls = (number >= settings.producers).then(Default::default);
         producer
     };
@@ -412,10 +421,14 @@ fn consumers(topics: &Topics, settings: &Settings) -> Vec<Consumer> {
         (0..settings.consumers.max(1)).for_each(|_| add(topic, Some(group)));
     }
     (0..topics.len()).for_each(|topic| add(topic, None));
+    let mut callers = 0;
     for (topic, group) in topics.all_groups() {
-        (0..settings.call_consumers).for_each(|_| add(topic, Some(group)));
+        let plan = topics.get(topic);
+        for _ in 0..plan.parent.map_or(settings.call_consumers, |_| u64::from(plan.is_created_as_child)) {
+            add(topic, Some(group));
+            callers += 1;
+        }
     }
-    let callers = topics.all_groups().len() * usize::try_from(settings.call_consumers).expect("few");
     consumers.iter_mut().rev().take(callers).for_each(|consumer| consumer.calls = Some(Default::default()));
     consumers
 }

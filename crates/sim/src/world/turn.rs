@@ -152,6 +152,8 @@ impl World {
     fn dispatch(&mut self, node: usize) {
         let now = self.nodes[node].clock.now(self.now_us);
         while let Some(output) = self.nodes[node].process.as_mut().and_then(|process| process.node.poll_output(now)) {
+            self.tally_links(node, &output);
+            self.identify_copies(&output);
             let process = self.nodes[node].process.as_mut().expect("the process just produced an output");
             match output {
                 Output::Journal { ready_number, batch } => {
@@ -333,6 +335,8 @@ impl World {
             self.check_all(node);
         }
         self.compare(node);
+        self.check_links(node);
+        self.find_created_children(node);
         let (told, told_commit) = self.told();
         let Some(process) = &mut self.nodes[node].process else { return };
         let leads = process.node.is_ready();
@@ -342,6 +346,7 @@ impl World {
             // Only now is the end of the log applied.
             let position = process.node.position();
             self.note_serving();
+            self.reach_with_lag(node, "link resumed by a new leader");
             // A paused leader that was replaced may only now learn what its own epoch committed.
             let is_replaced = position.epoch < told.epoch;
             if !is_replaced && (position < told || position.commit_index < told_commit) {

@@ -32,3 +32,29 @@ fn what_was_found_once_holds_and_would_be_found_again() {
         }
     }
 }
+
+#[test]
+fn p4_a_copy_whose_source_is_corrupt_and_deleted_is_fetched_from_a_peer() {
+    // Node 3 is paused until the link has copied the corrupt record and the parent has been deleted.
+    let text = "
+        mortarmq-schedule 1
+        set nodes 3
+        set work_ms 9000
+        set partitions 1
+        set groups 1
+        set consumers 1
+        set recent_bytes 500
+        set dead_permille 0
+        set children 1
+        set created_children 1
+        at 0 attach delay_ms=2000
+        at 2500000 publish count=40
+        at 2900000 publish count=5
+        at 3100000 publish count=5
+        at 5500000 delete
+        fault 3 at 3500000 rot segment flip place=65536000
+        fault 3 at 4000000 pause ms=2000";
+    let outcome = play(&schedule::parse(text).expect("a schedule"), Keep::default());
+    assert_eq!(outcome.failure, None);
+    assert!(outcome.tally.reached.contains_key("copy fetched from a peer"), "{:?}", outcome.tally.reached);
+}

@@ -90,7 +90,7 @@ impl World {
     }
 
     /// The most recent committed state that any running node has.
-    fn newest_state(&self) -> Option<&State> {
+    pub(crate) fn newest_state(&self) -> Option<&State> {
         let states = self.nodes.iter().filter_map(|machine| Some(machine.process.as_ref()?.node.shard().state()));
         states.max_by_key(|state| state.commit_index)
     }

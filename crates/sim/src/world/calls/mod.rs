@@ -33,6 +33,10 @@ pub(crate) enum Caller {
     Change {
         reached: &'static str,
     },
+    /// An attach or detach, with its number in the history.
+    Link {
+        change: usize,
+    },
     /// Only the checks of every call look at the reply.
     Nobody,
 }
@@ -224,6 +228,7 @@ impl World {
                 self.answered(query, QueryReply { position, is_stale, result });
             }
             Caller::Change { reached } => self.tally.reach_times(reached, u64::from(replied.reply.result.is_ok())),
+            Caller::Link { change } => self.link_changed(change, &replied.reply),
             Caller::Nobody => {}
         }
     }

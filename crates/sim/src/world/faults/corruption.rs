@@ -119,16 +119,32 @@ impl World {
         machine.damages = left;
     }
 
-    /// Whether a read error names a file with injected corruption.
+    /// Whether a read error names a file with injected corruption, or one that may hold copies of corrupt messages.
     pub(crate) fn is_rotten(&self, node: usize, reason: &str) -> bool {
         self.nodes[node].damages.iter().any(|damage| reason.contains(&*damage.path.to_string_lossy()))
+            || self.names_unreadable_copy(reason)
     }
 
-    /// Handles a dead letter whose source message is unreadable. It is marked as such and has no value.
+    fn names_unreadable_copy(&self, text: &str) -> bool {
+        self.topics.incarnations().any(|(id, _)| text.contains(&id.to_hex()) && self.may_have_unreadable_copies(id))
+    }
+
+    /// Whether a topic is the child of a corrupted topic on a single node. The copy of a corrupt message is unreadable
+    /// forever.
+    fn may_have_unreadable_copies(&self, topic: TopicIncarnation) -> bool {
+        let is_corrupt = |parent: &TopicIncarnation| {
+            let dir = Path::new(DATA_DIR).join("topics").join(parent.to_hex());
+            self.nodes[0].rotten_dirs.iter().any(|rotten| rotten.starts_with(&dir))
+        };
+        !self.has_peers() && self.histories.parents_of(&self.topics, topic).iter().any(is_corrupt)
+    }
+
+    /// Handles a copy whose source message is unreadable. A dead letter is then marked as such and has no value.
     pub(crate) fn letter_lost_its_value(&mut self, node: usize, from: MessageLocation, reason: &str) {
         let state = self.nodes[node].process.as_ref().map(|process| process.node.shard().state());
         if self.has_peers() && state.is_some_and(|state| !state.topics.contains_key(&from.topic)) {
             // The topic and its dead letters are being deleted, so the record will never be repaired.
+            // The check at the end of the run reports a link's copy that is lost this way.
             return;
         }
         if !self.is_rotten(node, reason) || self.has_peers() {
@@ -151,7 +167,9 @@ impl World {
             }
             return;
         };
-        self.tally.reach("dead letter without its value");
+        let is_parent =
+            state.and_then(|state| state.topics.get(&from.topic)).is_some_and(|topic| !topic.children.is_empty());
+        self.tally.reach(if is_parent { "corrupt message copied" } else { "dead letter without its value" });
         // A dead letter of a dead letter is identified by the position where the message first failed.
         let place = self.origin(from.topic, &known).unwrap_or((from.topic, from.partition.get(), from.seq.get()));
         self.lost_values.insert(place, known.message);
@@ -194,7 +212,8 @@ impl World {
     /// simulator observing it, but a dead-lettered message was delivered earlier.
     fn delivered_where_it_rots(&self, place: (TopicIncarnation, u16, u64)) -> Option<&String> {
         let dir = Path::new(DATA_DIR).join("topics").join(place.0.to_hex()).join(place.1.to_string());
-        self.nodes[0].rotten_dirs.contains(&dir).then(|| self.delivered_from.get(&place))?
+        (self.nodes[0].rotten_dirs.contains(&dir) || self.may_have_unreadable_copies(place.0))
+            .then(|| self.delivered_from.get(&place))?
     }
 
     /// Returns the position of a dead letter's source message.
@@ -235,7 +254,7 @@ impl World {
         let state = process.node.shard().state();
         let mut deeds = Vec::new();
         for path in state.paths.values() {
-            let nobody_mends = self.settings.mends == 0;
+            let nobody_mends = self.settings.mends == 0 || self.may_have_unreadable_copies(path.topic);
             let is_held = path.partitions.made().any(|(_, partition)| {
                 let is_redriven = |seq| partition.sources().any(|(redriven, _)| redriven == seq);
                 partition.held().any(|(seq, _)| nobody_mends || is_redriven(seq))
@@ -284,7 +303,8 @@ impl World {
             if self.nodes[node].struck().is_some() {
                 continue;
             }
-            if !self.nodes[node].damages.iter().any(|damage| damage.path == finding.path) {
+            let is_injected = self.nodes[node].damages.iter().any(|damage| damage.path == finding.path);
+            if !is_injected && !self.names_unreadable_copy(&finding.path.to_string_lossy()) {
                 return self.fail(format!("P11: the scrub reported corruption in an intact file: {finding:?}"));
             }
             self.tally.reach("scrub found corruption");
