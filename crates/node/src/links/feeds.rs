@@ -9,23 +9,27 @@ use std::collections::BTreeMap;
 use mortarmq_shard::apply::{BATCH_COPY_BYTES, COPY_OVERHEAD_BYTES};
 use mortarmq_shard::command::STEPS_MAX;
 use mortarmq_shard::{Command, Feed, IndexRange, Outcome};
-use mortarmq_types::{ClusterTime, CommitIndex, MonotonicTime, Partition, PathId, Seq};
+use mortarmq_types::{ClusterTime, CommitIndex, MonotonicTime, Partition, PathId, Seq, TopicIncarnation};
 
 use crate::api::config::Now;
 use crate::node::Node;
+use crate::read::index_ranges::{PathPartitionId, READ_ENTRIES};
 use crate::write::open_batch::WaiterKind;
 
-/// The leader's progress with each link that it has fed.
+/// The leader's rounds.
 #[derive(Debug, Default)]
 pub(crate) struct Feeds {
-    links: BTreeMap<PathId, Feeding>,
+    links: BTreeMap<PathId, Rounds>,
+    /// The number of unapplied batches that carry a round.
+    batches: usize,
 }
 
+/// The rounds of one link.
 #[derive(Debug, Default)]
-struct Feeding {
-    /// Its commands that are not applied yet.
+struct Rounds {
+    /// The commands of the current round that are not applied yet.
     in_flight: u32,
-    /// Its last command that copied anything. The link that has waited longest goes first.
+    /// The last command that copied anything. The link that has waited longest goes first.
     served: CommitIndex,
     /// Whether any command of the current round has copied anything.
     has_copied: bool,
@@ -35,12 +39,23 @@ struct Feeding {
     reads: BTreeMap<Partition, (Seq, MonotonicTime)>,
 }
 
+/// Identifies a command of a round.
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct RoundFeed {
+    link: PathId,
+    /// Whether it is the first such command of its batch.
+    is_first: bool,
+}
+
 /// The remaining capacity of the batch that is being closed.
 struct Budget {
     /// Bytes of `Feed` commands.
     command_bytes: usize,
     /// Bytes that apply will copy, as far as the index ranges show.
     copy_bytes: u64,
+    /// Index entries that may still be read into memory.
+    read_entries: u64,
+    has_round: bool,
 }
 
 impl Budget {
@@ -50,24 +65,16 @@ impl Budget {
 }
 
 impl Feeds {
-    /// Whether a new round may start.
+    /// Whether a link may start a round.
     fn is_ready(&self, link: PathId, now: MonotonicTime) -> bool {
-        self.links.get(&link).is_none_or(|feeding| feeding.in_flight == 0 && feeding.paused_until <= now)
+        let is_idle = |rounds: &Rounds| rounds.in_flight == 0 && rounds.paused_until <= now;
+        self.batches < BATCHES_MAX && self.links.get(&link).is_none_or(is_idle)
     }
 
-    /// Records the result of a command; `None` if it is unknown.
-    pub(crate) fn note_result(&mut self, link: PathId, result: Option<(&Outcome, CommitIndex, MonotonicTime)>) {
-        let Some(feeding) = self.links.get_mut(&link) else { return };
-        feeding.in_flight -= 1;
-        match result {
-            Some((Outcome::Fed { copied: 1.., .. }, commit_index, _)) => {
-                (feeding.served, feeding.has_copied, feeding.paused_until) = (commit_index, true, MonotonicTime::ZERO);
-            }
-            Some((Outcome::Fed { is_blocked: true, .. }, _, now)) if !feeding.has_copied => {
-                feeding.paused_until = now.after_ms(BLOCKED_RETRY_MS);
-            }
-            _ => {}
-        }
+    /// Records that a command is applied, or that its result will not be known.
+    pub(crate) fn end(&mut self, feed: RoundFeed) {
+        self.batches -= usize::from(feed.is_first);
+        self.links.entry(feed.link).and_modify(|rounds| rounds.in_flight -= 1);
     }
 
     /// Forgets a link that has ended.
@@ -76,114 +83,7 @@ impl Feeds {
     }
 }
 
-impl Node {
-    /// Adds a `Feed` for every link that has messages to copy, or will have once the open batch is applied.
-    pub(crate) fn add_feeds(&mut self, now: Now) {
-        if self.shard.state().links.is_empty() || !self.may_feed() {
-            return;
-        }
-        let (state, feeds, time) = (self.shard.state(), &self.leader_state().feeds, self.clock.time(now.monotonic));
-        let ready = state.links.due(time).filter(|link| feeds.is_ready(*link, now.monotonic));
-        let mut published: BTreeMap<PathId, u64> = ready.map(|link| (link, 0)).collect();
-        for (topic, count) in self.batch().published() {
-            let children = state.topics.get(topic).into_iter().flat_map(|topic| &topic.children);
-            published.extend(children.filter(|link| state.links[**link].delay_ms == 0).map(|link| (*link, *count)));
-        }
-        let mut links: Vec<(PathId, u64)> = published.into_iter().collect();
-        links.sort_by_key(|(link, _)| feeds.links.get(link).map(|feeding| feeding.served));
-        let mut budget = Budget { command_bytes: FEED_COMMAND_BYTES, copy_bytes: BATCH_COPY_BYTES };
-        for (link, published) in links {
-            if budget.is_spent() {
-                break;
-            }
-            let is_new_round = self.leader_state().feeds.is_ready(link, now.monotonic);
-            let cached = if is_new_round { self.start_round(link, now.monotonic, time, &mut budget) } else { 0 };
-            for _ in 0..(cached + published).div_ceil(u64::from(STEPS_MAX)).min(FEEDS_MAX) {
-                self.add_feed(link, None, &mut budget);
-            }
-            if published > 0 {
-                // The child's consumers can then be served in this batch too.
-                let child = self.shard.state().links[link].child;
-                self.expect_copies(child, published);
-            }
-        }
-    }
-
-    fn may_feed(&self) -> bool {
-        self.is_ready()
-            && self.writes.segments().unwritten_bytes() <= self.config.unwritten_bytes_max / BACKLOG_SHARE
-            && self.leader_state().proposer.proposed_batches() < BATCHES_MAX
-            && self.refusal_for_space().is_none()
-    }
-
-    /// Feeds the due messages whose index entries the state does not cache, and returns the number of the other due messages.
-    fn start_round(&mut self, id: PathId, now: MonotonicTime, time: ClusterTime, budget: &mut Budget) -> u64 {
-        self.feeding(id).has_copied = false;
-        let state = self.shard.state();
-        let link = &state.links[id];
-        let (parent, mut cached, mut uncached) = (&state.topics[&link.parent], 0, Vec::new());
-        for number in link.visiting_order() {
-            let (position, due_below) = (link.partitions[number].position, link.due_below(parent, number, time));
-            let base = parent.partitions[number].facts.base();
-            if position >= base {
-                cached += due_below.above(position);
-            } else if position < due_below {
-                uncached.push((Partition::from_index(number), position, due_below, base));
-            }
-        }
-        let topic = link.parent;
-        for (partition, position, due_below, base) in uncached {
-            if budget.is_spent() {
-                break;
-            }
-            let place = (id, partition);
-            if let Some(from) = self.reads.index_wanted(topic, place, position, base)
-                && self.feeding(id).may_read(partition, from, now)
-            {
-                self.read_index(topic, place, from);
-            }
-            let mut first = position;
-            for _ in 0..FEEDS_MAX {
-                let most = due_below.above(first).min(u64::from(STEPS_MAX)) as usize;
-                let facts = self.reads.index_entries(topic, place, first).take(most).take_while(|fact| {
-                    let has_room = !budget.is_spent();
-                    budget.copy_bytes =
-                        budget.copy_bytes.saturating_sub(u64::from(fact.size_bytes) + COPY_OVERHEAD_BYTES);
-                    has_room
-                });
-                let range = IndexRange { partition, first, facts: facts.collect() };
-                if range.facts.is_empty() {
-                    break;
-                }
-                first = first.plus(range.facts.len() as u64);
-                self.add_feed(id, Some(range), budget);
-            }
-        }
-        cached
-    }
-
-    fn add_feed(&mut self, link: PathId, range: Option<IndexRange>, budget: &mut Budget) {
-        let before = self.batch().len();
-        self.add_command(&Command::Feed(Feed { link, max_messages: STEPS_MAX, range }), WaiterKind::Feed { link });
-        budget.command_bytes = budget.command_bytes.saturating_sub(self.batch().len() - before);
-        self.feeding(link).in_flight += 1;
-    }
-
-    /// Handles the outcome of a `Feed`.
-    pub(crate) fn feed_applied(&mut self, now: Now, id: PathId, outcome: &Outcome, commit_index: CommitIndex) {
-        self.leader_state_mut().feeds.note_result(id, Some((outcome, commit_index, now.monotonic)));
-        let state = self.shard.state();
-        if state.links.get(id).is_some_and(|link| link.lag(&state.topics[&link.parent]) == 0) {
-            self.reads.forget_path(id);
-        }
-    }
-
-    fn feeding(&mut self, link: PathId) -> &mut Feeding {
-        self.leader_state_mut().feeds.links.entry(link).or_default()
-    }
-}
-
-impl Feeding {
+impl Rounds {
     /// Records an index read, unless the same one was started a moment ago and therefore has failed.
     fn may_read(&mut self, partition: Partition, from: Seq, now: MonotonicTime) -> bool {
         let is_repeat = |&(last, at): &(Seq, MonotonicTime)| last == from && now.since_ms(at) < READ_RETRY_MS;
@@ -195,14 +95,168 @@ impl Feeding {
     }
 }
 
+impl Node {
+    /// Adds a `Feed` for every link that has messages to copy, or will have once the open batch is applied.
+    pub(crate) fn add_feeds(&mut self, now: Now) {
+        let (state, backlog_max) = (self.shard.state(), self.config.unwritten_bytes_max / BACKLOG_SHARE);
+        if state.links.is_empty()
+            || !self.is_ready()
+            || self.writes.segments().unwritten_bytes() > backlog_max
+            || self.refusal_for_space().is_some()
+        {
+            return;
+        }
+        let (feeds, time) = (&self.leader_state().feeds, self.clock.time(now.monotonic));
+        let mut lagging: Vec<PathId> = state.links.due(time).filter(|id| feeds.is_ready(*id, now.monotonic)).collect();
+        lagging.sort_by_key(|id| feeds.links.get(id).map(|rounds| rounds.served));
+        let is_link = |id| state.links.get(id).is_some();
+        let held_entries = if lagging.is_empty() { 0 } else { self.reads.index_entries_held(is_link) };
+        let mut budget = Budget {
+            command_bytes: FEED_COMMAND_BYTES,
+            copy_bytes: BATCH_COPY_BYTES,
+            read_entries: READ_ENTRIES_MAX.saturating_sub(held_entries),
+            has_round: false,
+        };
+        // A link without lag can copy only the unapplied publishes, so their size bounds its copies.
+        let keeps_up = |id: &PathId| {
+            let link = &state.links[*id];
+            link.delay_ms == 0 && link.lag(&state.topics[&link.parent]) == 0
+        };
+        let pending_bytes = self.leader_state().proposer.pending_bytes();
+        let parents = self.batch().published().keys().filter_map(|topic| state.topics.get(topic));
+        let children = parents.filter(|topic| pending_bytes * topic.children.len() as u64 <= backlog_max);
+        let current = children.flat_map(|topic| &topic.children).copied().filter(keeps_up);
+        let current: Vec<PathId> = current.collect();
+        for id in lagging {
+            if !budget.is_spent() {
+                let cached = self.start_round(id, now.monotonic, time, &mut budget);
+                self.add_cached_feeds(id, Some(cached), &mut budget);
+            }
+        }
+        for id in current {
+            if !budget.is_spent() {
+                self.add_cached_feeds(id, None, &mut budget);
+            }
+        }
+    }
+
+    /// Feeds the open batch's publishes, and in a round, this many older messages whose index entries the state caches.
+    fn add_cached_feeds(&mut self, id: PathId, of_round: Option<u64>, budget: &mut Budget) {
+        let link = &self.shard.state().links[id];
+        let published = self.batch().published().get(&link.parent).copied().filter(|_| link.delay_ms == 0);
+        let (child, messages) = (link.child, of_round.unwrap_or(0) + published.unwrap_or(0));
+        for _ in 0..messages.div_ceil(u64::from(STEPS_MAX)).min(FEEDS_MAX) {
+            self.add_feed(id, None, of_round.is_some(), budget);
+        }
+        // The child's consumers can then be served in this batch too.
+        published.into_iter().for_each(|count| self.expect_copies(child, count));
+    }
+
+    /// Feeds the due messages whose index entries the state does not cache, and returns the number of the other due messages.
+    fn start_round(&mut self, id: PathId, now: MonotonicTime, time: ClusterTime, budget: &mut Budget) -> u64 {
+        self.rounds(id).has_copied = false;
+        let state = self.shard.state();
+        let link = &state.links[id];
+        let (topic, mut cached, mut uncached) = (link.parent, 0, Vec::new());
+        let parent = &state.topics[&topic];
+        for number in link.visiting_order() {
+            let due = link.partitions[number].position..link.due_below(parent, number, time);
+            if due.start >= parent.partitions[number].facts.base() {
+                cached += due.end.above(due.start);
+            } else if !due.is_empty() {
+                uncached.push(((id, Partition::from_index(number)), due));
+            }
+        }
+        for (place, due) in uncached {
+            if budget.read_entries > 0
+                && let Some(from) = self.reads.index_wanted(topic, place, due.start, due.end)
+                && self.rounds(id).may_read(place.1, from, now)
+            {
+                self.read_index(topic, place, from, due.end.above(from).min(u64::from(READ_ENTRIES)) as u32);
+                budget.read_entries = budget.read_entries.saturating_sub(u64::from(READ_ENTRIES));
+            }
+            self.add_ranged_feeds(topic, place, due, budget);
+        }
+        cached
+    }
+
+    /// Feeds the first of these messages, as far as their index entries are in this node's memory.
+    fn add_ranged_feeds(
+        &mut self,
+        topic: TopicIncarnation,
+        place @ (id, partition): PathPartitionId,
+        mut due: std::ops::Range<Seq>,
+        budget: &mut Budget,
+    ) {
+        for _ in 0..FEEDS_MAX {
+            let most = due.end.above(due.start).min(u64::from(STEPS_MAX)) as usize;
+            let facts = self.reads.index_entries(topic, place, due.start).take(most).take_while(|fact| {
+                let has_room = !budget.is_spent();
+                budget.copy_bytes = budget.copy_bytes.saturating_sub(u64::from(fact.size_bytes) + COPY_OVERHEAD_BYTES);
+                has_room
+            });
+            let range = IndexRange { partition, first: due.start, facts: facts.collect() };
+            if range.facts.is_empty() {
+                return;
+            }
+            due.start = due.start.plus(range.facts.len() as u64);
+            self.add_feed(id, Some(range), true, budget);
+        }
+    }
+
+    fn add_feed(&mut self, link: PathId, range: Option<IndexRange>, is_of_round: bool, budget: &mut Budget) {
+        let mut waiter = WaiterKind::Nobody;
+        if is_of_round {
+            let is_first = !std::mem::replace(&mut budget.has_round, true);
+            self.leader_state_mut().feeds.batches += usize::from(is_first);
+            self.rounds(link).in_flight += 1;
+            waiter = WaiterKind::Feed(RoundFeed { link, is_first });
+        }
+        let before = self.batch().len();
+        self.add_command(&Command::Feed(Feed { link, max_messages: STEPS_MAX, range }), waiter);
+        budget.command_bytes = budget.command_bytes.saturating_sub(self.batch().len() - before);
+    }
+
+    /// Handles the outcome of a round's command.
+    pub(crate) fn feed_applied(&mut self, now: Now, feed: RoundFeed, outcome: &Outcome, commit_index: CommitIndex) {
+        let Some(leader) = &mut self.leading else { return };
+        leader.feeds.end(feed);
+        let (rounds, link) = (leader.feeds.links.get_mut(&feed.link), self.shard.state().links.get(feed.link));
+        let Some((rounds, link)) = rounds.zip(link) else { return };
+        match outcome {
+            Outcome::Fed { copied: 1.., .. } => {
+                (rounds.served, rounds.has_copied, rounds.paused_until) = (commit_index, true, MonotonicTime::ZERO);
+            }
+            Outcome::Fed { is_blocked: true, .. } if !rounds.has_copied => {
+                rounds.paused_until = now.monotonic.after_ms(BLOCKED_RETRY_MS);
+            }
+            _ => {}
+        }
+        if rounds.in_flight == 0 && rounds.paused_until > now.monotonic {
+            // A blocked link must not hold the memory that other links need for their reads.
+            rounds.reads.clear();
+            self.reads.forget_path(feed.link);
+        } else if rounds.in_flight == 0 {
+            self.reads.forget_index_below(feed.link, |partition| link.partitions[partition.index()].position);
+        }
+    }
+
+    fn rounds(&mut self, link: PathId) -> &mut Rounds {
+        self.leader_state_mut().feeds.links.entry(link).or_default()
+    }
+}
+
 /// How far feeds can grow a batch, apart from the last command. They are added even to a full batch, or links would never be fed
 /// under full load.
 pub(crate) const FEED_COMMAND_BYTES: usize = 256 << 10;
 /// The most commands in one batch for a link's cached messages, and for each of its lagging partitions.
 const FEEDS_MAX: u64 = 8;
-/// Links wait once the segment writer's backlog exceeds this fraction of its limit, or this many batches are not applied yet.
+/// Links wait once the segment writer's backlog exceeds this fraction of its limit.
 const BACKLOG_SHARE: u64 = 4;
+/// The most unapplied batches that carry rounds. Each may copy [`BATCH_COPY_BYTES`].
 const BATCHES_MAX: usize = 4;
+/// The most index entries that all links together read ahead: 6 MiB (failure rule 9).
+const READ_ENTRIES_MAX: u64 = 1 << 18;
 /// The pause of a link whose child cannot schedule its next delayed message.
 const BLOCKED_RETRY_MS: u64 = 250;
 const READ_RETRY_MS: u64 = 1000;

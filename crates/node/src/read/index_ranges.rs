@@ -196,19 +196,34 @@ impl Ahead {
 }
 
 impl Reads {
-    /// Where the next index read starts, for a link at `position`; `None` if the entries are in memory or are being read.
+    /// Where the next index read starts, for a link that needs `position..end`; `None` if enough is in memory or being read.
     pub(crate) fn index_wanted(
         &mut self,
         topic: TopicIncarnation,
         place: PathPartitionId,
         position: Seq,
-        base: Seq,
+        end: Seq,
     ) -> Option<Seq> {
         if self.recent.get(topic, place.1, position).is_some() {
             self.ranges.forget(place);
             return None;
         }
-        self.ranges.wants(place, position, base)
+        self.ranges.wants(place, position, end)
+    }
+
+    /// The number of index entries that some readers hold or are reading.
+    pub(crate) fn index_entries_held(&self, is_counted: impl Fn(PathId) -> bool) -> u64 {
+        let held = |ahead: &Ahead| ahead.facts.len() as u64 + u64::from(ahead.reading) * u64::from(READ_ENTRIES);
+        self.ranges.places.iter().filter(|((id, _), _)| is_counted(*id)).map(|(_, ahead)| held(ahead)).sum()
+    }
+
+    /// Frees the index entries below a link's positions.
+    pub(crate) fn forget_index_below(&mut self, id: PathId, position: impl Fn(Partition) -> Seq) {
+        let is_spent = |(_, partition): &PathPartitionId, ahead: &mut Ahead| {
+            ahead.drop_below(position(*partition));
+            ahead.facts.is_empty() && !ahead.reading
+        };
+        self.ranges.places.extract_if((id, Partition::ZERO)..=(id, Partition::MAX), is_spent).for_each(drop);
     }
 
     /// The index entries from `first` on that are in memory, with their records or from a read.
@@ -266,7 +281,7 @@ impl Node {
                 continue;
             }
             if let Some(from) = self.reads.ranges.wants(place, position, base) {
-                self.read_index(topic, place, from);
+                self.read_index(topic, place, from, READ_ENTRIES);
             }
             if let Some(range) = self.reads.ranges.range(place, position, facts_max, now) {
                 most = most.saturating_sub(range.facts.len());
@@ -277,7 +292,7 @@ impl Node {
     }
 
     /// Starts reading index entries for a path or link.
-    pub(crate) fn read_index(&mut self, topic: TopicIncarnation, place: PathPartitionId, from: Seq) {
+    pub(crate) fn read_index(&mut self, topic: TopicIncarnation, place: PathPartitionId, from: Seq, max: u32) {
         let partition = place.1;
         // Entries that the state has evicted may not be written yet, and reading too early would repeatedly
         // find nothing. A record that is not in memory is either written or a copy in flight, so wait only for
@@ -285,7 +300,7 @@ impl Node {
         let is_written = self.reads.recent.first(topic, partition).is_none_or(|first| from < first);
         let copied = self.reads.recent.needed_ticket(topic, partition);
         let needed = if is_written { copied } else { self.writes.segments().last_ticket() };
-        let ticket = self.read(needed, ReadJob::Index { topic, partition, from, max: READ_ENTRIES });
+        let ticket = self.read(needed, ReadJob::Index { topic, partition, from, max });
         self.reads.ranges.reading(ticket, place, from);
     }
 

@@ -81,7 +81,9 @@ impl Node {
         let (id, partition) = place;
         let Some(topic) = self.shard.state().topic_read_by(id) else { return };
         let Some(from) = self.reads.ranges.next_unread(place) else { return };
-        let job = ReadJob::Records { topic, partition, from, to: from.plus(RECORDS_MAX), max_bytes: RECORDS_BYTES };
+        // A record does not hold its expiry time, and a copy would lose it for good, so a link skips no intact index entry.
+        let count = if self.shard.state().links.get(id).is_some() { 1 } else { RECORDS_MAX };
+        let job = ReadJob::Records { topic, partition, from, to: from.plus(count), max_bytes: RECORDS_BYTES };
         let ticket = self.read(self.writes.segments().last_ticket(), job);
         self.reads.ranges.reading_records(ticket, place, from);
         // The records serve this read; repair the index for later ones.

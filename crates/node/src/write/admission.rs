@@ -196,7 +196,7 @@ impl Node {
                     let message = if failure.outcome == Outcome::Unknown { text } else { &failure.message };
                     self.end_run(query, Failure { message: message.to_owned(), ..failure.clone() });
                 }
-                WaiterKind::Feed { link } => self.leader_state_mut().feeds.note_result(link, None),
+                WaiterKind::Feed(feed) => self.leader_state_mut().feeds.end(feed),
                 WaiterKind::Pull { pull_id } => self.fail_pull(pull_id, failure),
                 WaiterKind::Take { slot } => self.fail_take(slot, failure.clone()),
             }

@@ -77,7 +77,7 @@ impl Node {
                     }
                     WaiterKind::Pull { pull_id } => self.pull_delivered(now, *pull_id, &outcome),
                     WaiterKind::Take { slot } => self.take_applied(*slot, outcome, position.commit_index),
-                    WaiterKind::Feed { link } => self.feed_applied(now, *link, &outcome, position.commit_index),
+                    WaiterKind::Feed(feed) => self.feed_applied(now, *feed, &outcome, position.commit_index),
                     WaiterKind::Redrive { query } => self.letters_applied(*query, outcome, position),
                     WaiterKind::Change { query, change } => {
                         self.change_applied(*query, (**change).clone(), outcome, position);

@@ -9,6 +9,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 use crate::admin::changes::Change;
+use crate::links::feeds::RoundFeed;
 
 /// A batch is full at this size; further requests wait for the next one.
 ///
@@ -44,8 +45,8 @@ pub(crate) enum WaiterKind {
     Pull { pull_id: u64 },
     /// Update a waiting receive with the result of its command.
     Take { slot: u64 },
-    /// Update the schedule of a link with the result of its `Feed`.
-    Feed { link: PathId },
+    /// Update the round of a link with the result of its `Feed`.
+    Feed(RoundFeed),
 }
 
 /// Session parameters that are not part of the join's outcome.

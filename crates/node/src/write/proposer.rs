@@ -68,11 +68,6 @@ impl Proposer {
         !self.proposed.is_empty()
     }
 
-    /// The number of proposed batches that are not applied yet.
-    pub(crate) fn proposed_batches(&self) -> usize {
-        self.proposed.len()
-    }
-
     /// When the oldest unapplied batch was proposed.
     pub(crate) fn oldest_proposed_at(&self) -> Option<MonotonicTime> {
         self.proposed.front().map(|batch| batch.proposed_at)

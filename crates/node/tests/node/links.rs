@@ -130,6 +130,18 @@ fn a_link_waits_for_a_full_schedule_without_spinning_and_does_not_hold_up_its_si
 }
 
 #[test]
+fn a_corrupt_index_entry_costs_only_its_own_copy_the_expiry_time() {
+    let mut linked = Linked::new(FROM_DISK, r#"{"ttl_ms":5000}"#, 1, 1000);
+    linked.publish(1..6);
+    let index = format!("data/topics/{}/0/{:020}.index", linked.parent.to_hex(), 1);
+    linked.rig.disk.flip_bit(index.as_ref(), 32 + 24 + 3, 4).unwrap();
+    linked.rig.pass(6000).unwrap();
+    assert_eq!(linked.copies(), [1, 2, 3, 4, 5]);
+    linked.rig.ask(CONNECTION, vec![subscribe(linked.child, "billing", 1, 1, 10)]).unwrap();
+    assert_eq!(linked.rig.take_deliveries().iter().map(number_of).collect::<Vec<_>>(), [2]);
+}
+
+#[test]
 fn p7_a_trace_leads_to_the_copy_and_back_and_shows_what_a_detach_dropped() {
     let mut linked = Linked::new(RigOptions::DEFAULT, "", 2, 1000);
     linked.publish(1..5);

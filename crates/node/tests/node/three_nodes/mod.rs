@@ -9,6 +9,7 @@ mod catch_up;
 mod failover;
 mod forward;
 mod leases;
+mod links;
 mod quorum;
 mod random_run;
 mod readmit;

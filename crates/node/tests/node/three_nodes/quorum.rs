@@ -146,28 +146,6 @@ fn p2_a_leader_whose_followers_answer_and_acknowledge_nothing_refuses_what_it_co
     world.end();
 }
 
-#[test]
-fn rule_9_a_follower_with_a_slow_journal_accepts_no_more_entries_than_its_links_can_multiply() {
-    let bound = 50_000;
-    let mut world = World::new(12, NodeOptions { unwritten_bytes_max: bound, ..OPTIONS });
-    let topic = world.declare("orders", 1);
-    assert!(world.run_until(2000, |world| (0..3).all(|node| world.node(node).unwrap().takes_calls())));
-    let leader = world.wait_for_leader();
-    for number in 0..20 {
-        let child = world.declare(&format!("child-{number}"), 1);
-        world.act(leader, crate::links::attach(topic, child, 0));
-    }
-    world.run_for(100);
-    let follower = (leader + 1) % 3;
-    (world.machines[follower].sync_us, world.machines[follower].holds_segments) = (1_000_000, true);
-    world.add_producer(topic, 1, 2000);
-    world.run_for(2500);
-    let unwritten = world.node(follower).unwrap().gauges().unwritten_bytes;
-    assert!((bound..20 * bound).contains(&unwritten), "{unwritten}");
-    world.add_consumer(topic);
-    world.end();
-}
-
 pub(crate) fn set_room(world: &mut World, node: usize, is_low: bool) {
     let (now, free_bytes) = (world.now(node), if is_low { 1 << 20 } else { 1 << 40 });
     world.node_mut(node).expect("it runs").handle_disk(now, DiskState { is_low, free_bytes });
