@@ -8,8 +8,9 @@ use mortarmq_history::{Limits, Operate, OperateKind, Reader, Record};
 
 use crate::cluster::Cluster;
 use crate::cluster::admin;
+use crate::copies;
 use crate::failure::{Failure, Outcome, ensure};
-use crate::load::Load;
+use crate::load::{Load, check_links};
 use crate::run::Run;
 use crate::wait::wait_for;
 
@@ -35,6 +36,7 @@ pub(crate) fn conclude(run: &mut Run) -> Outcome {
     let (leader, counters) = cluster.counters()?;
     load.finish(&counters, leader, call_ns)?;
     compare(load, &counters)?;
+    copies::compare(cluster, leader, &counters)?;
     stop_all(cluster, leader, &counters, &standing)
 }
 
@@ -61,6 +63,7 @@ pub(crate) fn stop_all(cluster: &mut Cluster, leader: usize, counters: &BalanceV
 /// Checks that the counters balance and that every confirmed message was delivered.
 fn compare(load: &Load, counters: &BalanceView) -> Outcome {
     check_settled(counters)?;
+    check_links(counters)?;
     for path in Load::paths() {
         let missing = load.tally().missing(&path);
         let first = &missing[..missing.len().min(5)];
@@ -84,6 +87,9 @@ fn transfer(cluster: &mut Cluster, leader: usize, counters: &BalanceView, standi
             format!("P9: node {leader} reported {before:?}, but node {transferee} reports {after:?}")
         })?;
     }
+    ensure(counters.links == told.links, || {
+        format!("P9: node {leader} reported {:?}, but node {transferee} reports {:?}", counters.links, told.links)
+    })?;
     ensure(counters.paths.len() == told.paths.len(), || format!("node {transferee} reports different groups: {told:?}"))
 }
 

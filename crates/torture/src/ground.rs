@@ -51,6 +51,8 @@ pub struct Ground {
     pub protocol: Protocol,
     /// Whether the nodes start with the binary of an older release.
     pub starts_old: bool,
+    /// Whether the workload has topics that the scenario attaches as children.
+    pub has_children: bool,
 }
 
 impl Ground {
@@ -62,6 +64,7 @@ impl Ground {
         has_own_clock: false,
         protocol: Protocol::Wire,
         starts_old: false,
+        has_children: false,
     };
     /// Disks that can lose unsynced writes.
     pub(crate) const LOSSY: Self = Self { disks: Disks::Lossy, ..Self::PLAIN };

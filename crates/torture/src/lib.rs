@@ -5,12 +5,15 @@
 //! they use only what clients and operators see: the wire protocol, the HTTP API, the log and the data directory.
 //!
 //! Start in [`scenarios`], e.g. `scenarios/kill.rs`: faults and assertions, written with the operations in `run`. `conclude` has
-//! the checks common to all runs and `load` the workload. Faults act on `cluster` (nodes, disks) and `network`; [`sandbox`] keeps
-//! them from outliving the program. `scenario` and `ground` define a scenario and its environment, `runner` runs it, and `table`
+//! the checks common to all runs, `copies` those of child topics, and `load` the workload. Faults act on `cluster`
+//! (nodes, disks) and `network`; [`sandbox`] keeps them from outliving the program.
+//!
+//! `scenario` and `ground` define a scenario and its environment, `runner` runs it, and `table`
 //! prints the results. `measure` has the failover and slow-follower measurements; `failure`, `tools` and `wait` are helpers.
 
 mod cluster;
 mod conclude;
+mod copies;
 mod failure;
 mod ground;
 mod load;

@@ -90,6 +90,11 @@ impl Run {
         self.load.add_clients(protocol, &mut self.rng)
     }
 
+    /// Attaches the workload's children and starts their consumers.
+    pub(crate) fn attach_children(&mut self) -> Outcome {
+        self.load.attach_children(&mut self.cluster, &mut self.rng)
+    }
+
     /// Waits until every kind of HTTP request has succeeded again.
     pub(crate) fn serves_http(&mut self) -> Outcome {
         self.tally().await_all_operations();
@@ -196,6 +201,20 @@ impl Run {
             self.has_lost |= self.cluster.disk(*node).lose_power(seed)?;
         }
         Ok(())
+    }
+
+    /// Cuts the power of all nodes and restarts them. A power loss can find nothing unsynced, so this repeats until
+    /// one of the run has discarded something.
+    pub(crate) fn lose_power_until_lost(&mut self) -> Outcome {
+        for _ in 0..POWER_LOSSES_MAX {
+            self.goes_on()?;
+            self.lose_power(&[0, 1, 2])?;
+            self.back_together(&[0, 1, 2])?;
+            if self.has_lost {
+                break;
+            }
+        }
+        self.has_lost_something()
     }
 
     /// Fails if no power loss has discarded anything, because the scenario then tested no more than a kill.
@@ -466,6 +485,7 @@ pub(crate) fn broken(what: impl Into<String>) -> Failure {
 
 /// Number of confirmed publishes that shows that the cluster is available.
 const WORK: u64 = 100;
+const POWER_LOSSES_MAX: usize = 10;
 /// Maximum delay from a healthy cluster to a measured failure, so that it can hit any point of a heartbeat or batch.
 const MOMENTS_MS: u64 = 200;
 /// Longer than a publish waits for a majority before it is answered.

@@ -9,7 +9,7 @@ use crate::cluster::Cluster;
 use crate::conclude::{conclude, judge};
 use crate::failure::{Failure, Outcome, machine};
 use crate::ground::Ground;
-use crate::load::{Counts, Load};
+use crate::load::{CHILDREN, Counts, Load};
 use crate::run::Run;
 use crate::scenario::Scenario;
 use crate::table::{Ended, Verdict};
@@ -125,7 +125,8 @@ fn in_cluster(play: Play<'_>, options: &Options, folder: &Path, ended: &mut Ende
     let leader = cluster.leader()?;
     let (operator, addresses) = (cluster.operator().clone(), cluster.addresses());
     let told = |topic: &str, group: &str| operator.group(&addresses[leader].admin, topic, group);
-    let load = Load::start(play.place.name, addresses.clone(), &history, &operator, told)?;
+    let children = if play.place.ground.has_children { CHILDREN } else { &[] };
+    let load = Load::start(play.place.name, addresses.clone(), children, &history, &operator, told)?;
     let mut run = Run::new(cluster, load, rng);
     let started = run.add_clients(play.place.ground.protocol).and_then(|()| run.goes_on());
     let outcome = started.and_then(|()| (play.steps)(&mut run)).and_then(|()| conclude(&mut run));

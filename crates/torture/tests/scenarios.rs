@@ -9,8 +9,17 @@ fn names_are_unique_and_each_class_has_one_scenario_in_the_short_run() {
     names.sort_unstable();
     names.dedup();
     assert_eq!(names.len(), all.len());
-    let classes =
-        [Class::Kill, Class::Pause, Class::Power, Class::Disk, Class::Network, Class::Link, Class::Rot, Class::Clock];
+    let classes = [
+        Class::Kill,
+        Class::Pause,
+        Class::Power,
+        Class::Disk,
+        Class::Network,
+        Class::Link,
+        Class::Rot,
+        Class::Clock,
+        Class::Fanout,
+    ];
     for class in classes {
         let short: Vec<_> = all.iter().filter(|scenario| scenario.class == class && scenario.is_short).collect();
         assert!(matches!(&*short, [one] if one.known.is_none()), "{class:?} has {} `--short` scenarios", short.len());

@@ -1,9 +1,12 @@
-//! Admin API client for the cluster: counters, leadership, replication state, leadership transfer and readmission.
+//! Admin API client: counters, topics, leadership, replication state, leadership transfer and readmission.
 
 use std::time::Duration;
 
-use mortarmq_admin_api::{BalanceView, BrokerStatus, GroupView, LeaderView, NodeList, PathBalance, Replication};
+use mortarmq_admin_api::{
+    BalanceView, BrokerStatus, GroupView, LeaderView, NodeList, PathBalance, Replication, TopicSummary,
+};
 use mortarmq_history::Counters;
+use serde::Deserialize;
 use serde::de::DeserializeOwned;
 
 /// The access token of every test cluster, for clients and operators.
@@ -33,6 +36,25 @@ pub(crate) fn agent(timeout: Duration) -> ureq::Agent {
         .proxy(None)
         .build();
     config.new_agent()
+}
+
+/// A message that was read without a lease.
+#[derive(Deserialize)]
+pub(crate) struct Peeked {
+    pub(crate) sequence: u64,
+    #[serde(flatten)]
+    pub(crate) message: Stored,
+}
+
+/// The parts of a workload message that a copy shares with its original.
+#[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Deserialize)]
+pub(crate) struct Stored {
+    /// Empty if the message has no key.
+    #[serde(default)]
+    pub(crate) key: String,
+    pub(crate) payload: String,
+    pub(crate) producer_id: u64,
+    pub(crate) producer_seq: u64,
 }
 
 /// Admin API client. Its timeout is short, because a paused or partitioned node never responds.
@@ -66,6 +88,27 @@ impl AdminClient {
     /// Fetches a group's settings from the leader.
     pub(crate) fn group(&self, admin: &str, topic: &str, group: &str) -> Option<GroupView> {
         self.get(admin, &format!("/v1/topics/{topic}/groups/{group}"))
+    }
+
+    /// Describes a topic.
+    pub(crate) fn topic(&self, admin: &str, topic: &str) -> Option<TopicSummary> {
+        self.get(admin, &format!("/v1/topics/{topic}"))
+    }
+
+    /// Reads a page of a partition, starting at the sequence `from`. The page is empty at the end.
+    pub(crate) fn peek(&self, admin: &str, topic: &str, partition: u16, from: u64) -> Option<Vec<Peeked>> {
+        #[derive(Deserialize)]
+        struct Page {
+            messages: Vec<Peeked>,
+        }
+        let page: Page = self.get(admin, &format!("/v1/topics/{topic}/peek?partition={partition}&from={from}"))?;
+        Some(page.messages)
+    }
+
+    /// Attaches a child. Returns whether this call is known to have done that.
+    pub(crate) fn attach(&self, admin: &str, parent: &str, child: &str, delay_ms: u64) -> bool {
+        let body = serde_json::json!({ "child": child, "delay_ms": delay_ms });
+        self.post(admin, &format!("/v1/topics/{parent}/children"), body)
     }
 
     /// Transfers leadership to another node. Returns whether that succeeded.

@@ -6,11 +6,12 @@ use mortarmq_client::{Consumer, ConsumerOptions, Delivery, PullOptions};
 use mortarmq_util::Rng;
 use tokio::task::JoinSet;
 
-use super::site::{AUDIT, BILLING, GROUPS, Group, LEASE_MS, Phase, Site, TOPIC, id_of};
+use super::site::{AUDIT, BILLING, CHILD_GROUP, GROUPS, LEASE_MS, Phase, Site, TOPIC, id_of};
 
 /// How a consumer gets its messages and keeps its leases.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Style {
+    topic: &'static str,
     pub(crate) group: &'static str,
     is_pulling: bool,
     is_renewing: bool,
@@ -19,21 +20,27 @@ pub(crate) struct Style {
 /// The consumers that run for the whole workload. The last one of each group lets its leases expire.
 pub(crate) const STYLES: &[Style] = &[
     Style::pushed(BILLING),
-    Style { group: BILLING, is_pulling: true, is_renewing: true },
-    Style { group: BILLING, is_pulling: true, is_renewing: false },
+    Style { is_pulling: true, ..Style::pushed(BILLING) },
+    Style { is_pulling: true, is_renewing: false, ..Style::pushed(BILLING) },
     Style::pushed(AUDIT),
-    Style { group: AUDIT, is_pulling: true, is_renewing: false },
+    Style { is_pulling: true, is_renewing: false, ..Style::pushed(AUDIT) },
 ];
 
 impl Style {
     /// A push consumer that renews its leases.
     pub(crate) const fn pushed(group: &'static str) -> Self {
-        Self { group, is_pulling: false, is_renewing: true }
+        Self { topic: TOPIC, group, is_pulling: false, is_renewing: true }
+    }
+
+    /// The consumer of a child.
+    pub(crate) const fn of_child(topic: &'static str) -> Self {
+        Self { topic, ..Self::pushed(CHILD_GROUP.name) }
     }
 
     pub(crate) fn options(self) -> ConsumerOptions {
-        let group = GROUPS.iter().find(|group| group.name == self.group);
-        let options = group.copied().map(Group::options).unwrap_or_default();
+        let groups = if self.topic == TOPIC { GROUPS } else { &[CHILD_GROUP] };
+        let group = groups.iter().find(|group| group.name == self.group);
+        let options = group.map(|group| group.options()).unwrap_or_default();
         let credit_messages = if self.is_pulling { Some(0) } else { Some(PUSH_CREDIT) };
         ConsumerOptions { credit_messages, renew: self.is_renewing, ..options }
     }
@@ -44,9 +51,10 @@ impl Style {
 /// # Errors
 /// If the consumer ends unexpectedly.
 pub(crate) async fn run(site: Site, style: Style, number: usize, mut rng: Rng) -> Result<(), String> {
-    let told = |error: &dyn std::fmt::Display| format!("a consumer of {}: {error}", style.group);
+    let told = |error: &dyn std::fmt::Display| format!("a consumer of {}/{}: {error}", style.topic, style.group);
     let client = site.connect(style.group, number).await;
-    let mut consumer = client.consumer(TOPIC, style.group, style.options()).await.map_err(|error| told(&error))?;
+    let mut consumer =
+        client.consumer(style.topic, style.group, style.options()).await.map_err(|error| told(&error))?;
     let mut settles = JoinSet::new();
     loop {
         let deliveries = tokio::select! {
@@ -74,7 +82,7 @@ pub(crate) async fn next(site: &Site, consumer: &mut Consumer, style: Style) -> 
         vec![next.map_err(|error| error.to_string())?]
     };
     for delivery in &deliveries {
-        note(site, &format!("{TOPIC}/{}", style.group), delivery);
+        note(site, &format!("{}/{}", style.topic, style.group), delivery);
     }
     Ok(deliveries)
 }
@@ -106,7 +114,7 @@ async fn treat(site: Site, delivery: Delivery, style: Style, mut rng: Rng) {
         6..9 => {
             let _ = delivery.release().await;
         }
-        9 => {
+        9 if style.topic == TOPIC => {
             let _ = delivery.dead_letter("no use").await;
         }
         10..16 => {

@@ -3,16 +3,16 @@
 use mortarmq_client::{ClientError, Consumer, ConsumerOptions, Delivery, PullOptions, SettleError};
 
 use super::consume::note;
-use super::site::{DLQ, DLQ_GROUP, GROUPS, Site, TOPIC};
+use super::site::{DLQ, DLQ_GROUP, Site};
 
 /// Drains every group, the dead letters last.
 ///
 /// # Errors
 /// Any error that a retry cannot fix.
 pub(crate) async fn run(site: &Site) -> Result<(), ClientError> {
-    for group in GROUPS {
+    for (topic, group) in site.groups() {
         let options = ConsumerOptions { credit_messages: Some(0), ..group.options() };
-        empty(site, TOPIC, group.name, options).await?;
+        empty(site, topic, group.name, options).await?;
     }
     let options = ConsumerOptions { credit_messages: Some(0), ..ConsumerOptions::default() };
     empty(site, DLQ, DLQ_GROUP, options).await

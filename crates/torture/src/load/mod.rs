@@ -1,5 +1,6 @@
 //! The recorded workload of all scenarios: producers with and without sequence numbers, consumers in two groups, and scrapes.
 
+mod children;
 mod consume;
 mod drain;
 mod http;
@@ -22,18 +23,20 @@ use mortarmq_util::Rng;
 use tokio::runtime::Runtime;
 use tokio::task::JoinSet;
 
-use crate::cluster::admin;
 use crate::cluster::admin::AdminClient;
+use crate::cluster::{Cluster, admin};
 use crate::failure::{Failure, Outcome, machine};
 use crate::ground::Protocol;
 use crate::network::Addresses;
 use crate::wait::wait_for;
+use children::Child;
+pub(crate) use children::{CHILDREN, check_links};
 pub(crate) use drain::pull_all;
 use mortal::Mortals;
 use probe::Probes;
 pub(crate) use probe::{Failover, FirstResponses};
 pub(crate) use site::Phase;
-use site::{GROUPS, Site, TOPIC};
+use site::{DLQ, GROUPS, Site, TOPIC};
 pub use tally::Counts;
 pub(crate) use tally::Tally;
 
@@ -44,7 +47,7 @@ pub(crate) struct Load {
     consumers: JoinSet<Result<(), String>>,
     mortals: Mortals,
     probes: Option<Probes>,
-    scrapes: Option<JoinHandle<()>>,
+    scrapes: Option<JoinHandle<Outcome>>,
     site: Site,
     runtime: Option<Runtime>,
     /// Number of bulk publishes so far.
@@ -60,11 +63,12 @@ impl Load {
     pub(crate) fn start(
         name: &str,
         nodes: Vec<Addresses>,
+        children: &'static [Child],
         history: &Path,
         operator: &AdminClient,
         told: impl Fn(&str, &str) -> Option<GroupView>,
     ) -> Outcome<Self> {
-        let site = Site::new(nodes, history)?;
+        let site = Site::new(nodes, children, history)?;
         let runtime = tokio::runtime::Builder::new_multi_thread().worker_threads(2).enable_all().build();
         let runtime = runtime.map_err(machine("cannot start the client runtime"))?;
         within(&runtime, "the topic and groups are created", site.make_paths())?
@@ -104,6 +108,17 @@ impl Load {
                     self.producers.spawn(http::produce::run(site.clone(), deduplication, number, rng.fork()));
                 }
             }
+        }
+        Ok(())
+    }
+
+    /// Starts a consumer on each child, and attaches the child.
+    pub(crate) fn attach_children(&mut self, cluster: &mut Cluster, rng: &mut Rng) -> Outcome {
+        let runtime = self.runtime.as_ref().expect("the runtime exists until drop");
+        for (number, child) in self.site.children.iter().enumerate() {
+            let consumer = consume::run(self.site.clone(), consume::Style::of_child(child.name), number, rng.fork());
+            self.consumers.spawn_on(consumer, runtime.handle());
+            child.attach(&self.site, cluster)?;
         }
         Ok(())
     }
@@ -171,9 +186,10 @@ impl Load {
         self.mortals.join()
     }
 
-    /// Total depth of the groups. Excludes dead letters, which are read last.
+    /// Total depth of the groups and lag of the links. Excludes dead letters, which are read last.
     pub(crate) fn owed(counters: &BalanceView) -> u64 {
-        counters.paths.iter().filter(|path| path.topic == TOPIC).map(|path| admin::counters(path).depth).sum()
+        let depths = counters.paths.iter().filter(|path| path.topic != DLQ).map(|path| path.depth);
+        depths.chain(counters.links.iter().map(|link| link.lag)).sum()
     }
 
     /// Stops the consumers and reads each group until it is empty twice.
@@ -185,7 +201,7 @@ impl Load {
             None => Ok(self.consumers.is_empty().then_some(())),
         })?;
         if let Some(scrapes) = self.scrapes.take() {
-            scrapes.join().map_err(|_| Failure::Broken("the scrape thread panicked".to_owned()))?;
+            scrapes.join().map_err(|_| Failure::Broken("the scrape thread panicked".to_owned()))??;
         }
         let runtime = self.runtime.as_ref().expect("the runtime exists until drop");
         within(runtime, "every group is drained", drain::run(&self.site))?

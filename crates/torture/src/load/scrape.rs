@@ -1,29 +1,35 @@
-//! Continuously scrapes the counters of every consumer group from every node that responds.
+//! Continuously scrapes the counters of every consumer group and link from every node that responds.
 
 use std::time::Duration;
 
 use mortarmq_admin_api::BalanceView;
 use mortarmq_history::{Record, Scrape};
 
+use super::children::check_links;
 use super::site::{Phase, Site};
 use crate::cluster::admin;
 use crate::cluster::admin::AdminClient;
+use crate::failure::Outcome;
 
 /// Scrapes until the run ends, even while nodes are down.
-pub(crate) fn run(site: &Site, operator: &AdminClient) {
+///
+/// # Errors
+/// If the counters of a link are wrong.
+pub(crate) fn run(site: &Site, operator: &AdminClient) -> Outcome {
     while site.phase() < Phase::End {
         for node in 0..site.nodes.len() {
-            scrape(site, operator, node);
+            scrape(site, operator, node)?;
         }
         std::thread::sleep(SCRAPE_EVERY);
     }
+    Ok(())
 }
 
-fn scrape(site: &Site, operator: &AdminClient, node: usize) {
+fn scrape(site: &Site, operator: &AdminClient, node: usize) -> Outcome {
     let call = Site::now_ns();
-    if let Some(counters) = operator.counters(&site.nodes[node].admin) {
-        record(site, &counters, node, call, Site::now_ns());
-    }
+    let Some(counters) = operator.counters(&site.nodes[node].admin) else { return Ok(()) };
+    record(site, &counters, node, call, Site::now_ns());
+    check_links(&counters)
 }
 
 /// Writes a node's counters to the history.

@@ -14,6 +14,7 @@ use mortarmq_history::{Options, Order, PathInfo, Record, Recorder, Run, VERSION}
 use serde_json::Value;
 use tokio::sync::watch;
 
+use super::children::Child;
 use super::tally::Tally;
 use crate::cluster::admin::TOKEN;
 use crate::failure::{Failure, Outcome};
@@ -43,6 +44,8 @@ pub(crate) struct Group {
 #[derive(Clone)]
 pub(crate) struct Site {
     pub(crate) nodes: Arc<[Addresses]>,
+    /// The topics that the scenario attaches as children.
+    pub(crate) children: &'static [Child],
     pub(crate) recorder: Recorder,
     recording: Recording,
     pub(crate) tally: Arc<Tally>,
@@ -51,11 +54,12 @@ pub(crate) struct Site {
 
 impl Site {
     /// Creates the state and starts a history.
-    pub(crate) fn new(nodes: Vec<Addresses>, history: &Path) -> Outcome<Self> {
+    pub(crate) fn new(nodes: Vec<Addresses>, children: &'static [Child], history: &Path) -> Outcome<Self> {
         let recorder = Recorder::create(history, Options::default());
         let recorder = recorder.map_err(|error| Failure::History(format!("{error}: {}", error.source)))?;
         Ok(Self {
             nodes: nodes.into(),
+            children,
             recording: Recording::by_value(recorder.clone(), id_of),
             recorder,
             tally: Arc::new(Tally::new()),
@@ -119,15 +123,24 @@ impl Site {
         Recording::now_ns()
     }
 
-    /// Creates the topic and groups. Dead-letters one message, so that the dead-letter topic exists and its group can be
-    /// queried.
+    /// Every group with its topic, except the dead-letter group.
+    pub(crate) fn groups(&self) -> impl Iterator<Item = (&'static str, Group)> + use<> {
+        let of_children = self.children.iter().map(|child| (child.name, CHILD_GROUP));
+        GROUPS.iter().map(|group| (TOPIC, *group)).chain(of_children)
+    }
+
+    /// Creates the topics and groups. Dead-letters one message, so that the dead-letter topic exists and its group
+    /// can be queried.
     pub(crate) async fn make_paths(&self) -> Result<(), ClientError> {
         let client = self.connect("first", 0).await;
         client.declare_topic(TOPIC, TopicOptions::partitions(PARTITIONS)).await?;
-        for group in GROUPS {
+        for child in self.children {
+            client.declare_topic(child.name, TopicOptions::partitions(child.partitions)).await?;
+        }
+        for (topic, group) in self.groups() {
             let options = ConsumerOptions { credit_messages: Some(0), ..group.options() };
-            let consumer = client.consumer(TOPIC, group.name, options).await?;
-            if group.name == BILLING {
+            let consumer = client.consumer(topic, group.name, options).await?;
+            if (topic, group.name) == (TOPIC, BILLING) {
                 let producer = client.producer(TOPIC, ProducerOptions::default()).await?;
                 let value = value_of("first-0", 0);
                 producer.publish(Message::of(&value)).await.map_err(|error| error.error)?;
@@ -145,7 +158,8 @@ impl Site {
     /// Writes the `run` record, with the group settings that the broker reports.
     pub(crate) fn record_run(&self, name: &str, told: impl Fn(&str, &str) -> Option<GroupView>) -> Outcome {
         let mut paths = Vec::new();
-        for (topic, group) in paths_of_all() {
+        for (topic, group) in self.groups().map(|(topic, group)| (topic, group.name)).chain([(DLQ, DLQ_GROUP)]) {
+            let is_child = self.children.iter().any(|child| child.name == topic);
             let told = told(topic, group)
                 .ok_or_else(|| Failure::Broken(format!("the leader does not report group {group} of {topic}")))?;
             paths.push(PathInfo {
@@ -160,7 +174,7 @@ impl Site {
                         .unwrap_or(Order::None),
                 ),
                 dlq: (topic == TOPIC).then_some(Cow::Borrowed(DLQ)),
-                source: None,
+                source: is_child.then_some(Cow::Borrowed(TOPIC)),
             });
         }
         self.recorder.record(&Record::Run(Run { v: VERSION, run: Some(Cow::Borrowed(name)), lease_ms: None, paths }));
@@ -179,11 +193,6 @@ impl Group {
             .set("retry_backoff_base_ms", 50)
             .set("retry_backoff_max_ms", 500)
     }
-}
-
-/// The topic and name of every group, including the dead-letter group.
-pub(crate) fn paths_of_all() -> impl Iterator<Item = (&'static str, &'static str)> {
-    GROUPS.iter().map(|group| (TOPIC, group.name)).chain([(DLQ, DLQ_GROUP)])
 }
 
 /// Builds a value that starts with the message's id. It is a JSON string, which the HTTP API passes through unchanged.
@@ -215,9 +224,11 @@ pub(crate) const GROUPS: &[Group] = &[
     Group { name: BILLING, order: "key", max_attempts: 6, session_ms: 5_000 },
     Group { name: AUDIT, order: "none", max_attempts: 0, session_ms: 1_000 },
 ];
+/// The group of every child: like the ordered group of the parent, but without dead letters.
+pub(crate) const CHILD_GROUP: Group = Group { max_attempts: 0, ..GROUPS[0] };
 /// The group that every dead-letter topic has.
 pub(crate) const DLQ_GROUP: &str = "default";
 /// Short enough that some leases expire, but longer than an election.
 pub(crate) const LEASE_MS: u64 = 2_000;
-const PARTITIONS: u16 = 4;
+pub(crate) const PARTITIONS: u16 = 4;
 const BETWEEN_CONNECTS: Duration = Duration::from_millis(50);

@@ -76,17 +76,6 @@ fn partition_and_power(run: &mut Run) -> Outcome {
     run.heal()?;
     run.goes_on()?;
     run.back(leader)?;
-    // A power loss can find nothing unsynced, so repeat it until it discards something.
-    for _ in 0..POWER_LOSSES_MAX {
-        run.goes_on()?;
-        run.lose_power(&[0, 1, 2])?;
-        run.back_together(&[0, 1, 2])?;
-        if run.has_lost_something().is_ok() {
-            break;
-        }
-    }
-    run.serves_http()?;
-    run.has_lost_something()
+    run.lose_power_until_lost()?;
+    run.serves_http()
 }
-
-const POWER_LOSSES_MAX: usize = 10;

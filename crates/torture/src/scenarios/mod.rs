@@ -3,6 +3,7 @@
 mod clock;
 mod corruption;
 mod disk;
+mod fanout;
 mod http;
 mod kill;
 mod link;
@@ -26,6 +27,7 @@ pub fn all() -> Vec<Scenario> {
         corruption::ALL,
         clock::ALL,
         http::ALL,
+        fanout::ALL,
         upgrade::ALL,
     ]
     .concat()
