@@ -148,12 +148,18 @@ impl World {
         }
     }
 
+    /// Takes the node's next output, and records what it shows about links.
+    fn next_output(&mut self, node: usize, now: Now) -> Option<Output> {
+        let output = self.nodes[node].process.as_mut()?.node.poll_output(now)?;
+        self.tally_links(node, &output);
+        self.identify_copies(&output);
+        Some(output)
+    }
+
     /// Dispatches the node's outputs in order.
     fn dispatch(&mut self, node: usize) {
         let now = self.nodes[node].clock.now(self.now_us);
-        while let Some(output) = self.nodes[node].process.as_mut().and_then(|process| process.node.poll_output(now)) {
-            self.tally_links(node, &output);
-            self.identify_copies(&output);
+        while let Some(output) = self.next_output(node, now) {
             let process = self.nodes[node].process.as_mut().expect("the process just produced an output");
             match output {
                 Output::Journal { ready_number, batch } => {
