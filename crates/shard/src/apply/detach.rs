@@ -5,7 +5,7 @@ use crate::link_event::{LinkEvent, LinkEventKind};
 use crate::outcome::{Outcome, Refusal};
 use crate::state::State;
 use crate::state::links::EndedLink;
-use mortarmq_types::{Partition, PathId, Seq, TopicIncarnation};
+use mortarmq_types::{Partition, PathId, TopicIncarnation};
 use std::sync::Arc;
 
 pub(super) fn apply(
@@ -35,9 +35,10 @@ fn end(state: &mut State, id: PathId, effects: &mut Vec<Effect>) -> u64 {
     let link = state.remove_link(id);
     let parent = &state.topics[&link.parent];
     for (number, (own, of)) in link.partitions.iter().zip(&parent.partitions).enumerate() {
-        for first in (own.position.get()..=of.last_seq.get()).step_by(u32::MAX as usize) {
-            let count = u32::try_from(of.last_seq.get() - first + 1).unwrap_or(u32::MAX);
-            let event = LinkEvent::new(state, LinkEventKind::Dropped, link.child, Seq::new(first), count);
+        // An event covers at most 2³² - 1 messages. A trace of a later one shows no drop, but the counter is exact.
+        let count = u32::try_from(of.last_seq.next().above(own.position)).unwrap_or(u32::MAX);
+        if count > 0 {
+            let event = LinkEvent::new(state, LinkEventKind::Dropped, link.child, own.position, count);
             let (topic, partition) = (link.parent, Partition::from_index(number));
             effects.push(Effect::Link(Box::new(LinkEffect { topic, partition, event })));
         }

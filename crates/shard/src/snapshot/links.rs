@@ -15,7 +15,7 @@
 use super::SnapshotError;
 use super::section::{Body, NUMBER_MAX, put_text};
 use crate::state::links::{CHILDREN_MAX, DueMark, EndedLink, LINK_DELAY_MAX_MS, Link, LinkPartition, Links};
-use crate::state::{PATH_PARTITIONS_MAX, PartitionState, State};
+use crate::state::{PATH_PARTITIONS_MAX, PATHS_MAX, PartitionState, State};
 use bytes::{BufMut, BytesMut};
 use mortarmq_types::{ClusterTime, Partition, PathId, Seq, TopicIncarnation};
 use std::sync::Arc;
@@ -46,7 +46,8 @@ pub(super) fn take(body: &mut Body, state: &mut State) -> Result<(), SnapshotErr
     for _ in 0..body.count("links", 4 * 8 + 2)? {
         last = body.u64_in("link", last + 1, state.last_path.get())?;
         let (id, link) = (PathId::new(last), take_link(body, state)?);
-        if state.paths.get(&id).is_some() || state.path_partitions_total + link.partitions.len() > PATH_PARTITIONS_MAX {
+        let is_full = state.path_partitions_total + link.partitions.len() > PATH_PARTITIONS_MAX;
+        if state.paths.get(&id).is_some() || state.paths_total >= PATHS_MAX || is_full {
             return Err(body.wrong("link", last));
         }
         state.insert_link(id, link);

@@ -146,13 +146,14 @@ impl Link {
 
     /// The number of due marks, which count toward `state_entries_max`.
     pub(crate) fn marks(&self) -> u64 {
-        self.partitions.iter().map(|own| own.marks.len() as u64).sum()
+        if self.delay_ms == 0 { 0 } else { self.partitions.iter().map(|own| own.marks.len() as u64).sum() }
     }
 
     /// The time from which there is a message to copy; `None` if all are copied.
     fn next_due(&self, parent: &Topic) -> Option<ClusterTime> {
         if self.delay_ms == 0 {
-            return (self.lag(parent) > 0).then_some(ClusterTime::ZERO);
+            let mut pairs = self.partitions.iter().zip(&parent.partitions);
+            return pairs.any(|(own, of)| own.position <= of.last_seq).then_some(ClusterTime::ZERO);
         }
         self.partitions.iter().filter_map(|own| own.marks.front()).map(|mark| mark.due).min()
     }
