@@ -167,6 +167,20 @@ fn replay_reads_any_committed_message_and_leases_nothing() {
 }
 
 #[test]
+fn replay_of_a_message_that_retention_removed_is_410() {
+    let (_node, api) = Nodes::single();
+    let orders = api.create("orders", json!({"partitions": 1, "retention_bytes": 1024}));
+    orders.fill(500);
+    let started = Instant::now();
+    while orders.get("").json()["partition_stats"][0]["oldest_offset"] == 0 {
+        assert!(started.elapsed().as_secs() < 30, "retention removes nothing");
+        std::thread::sleep(std::time::Duration::from_millis(50));
+    }
+    orders.consume("partition=0&offset=0").expect_refused(410, "offset");
+    assert_eq!(orders.take("partition=0&offset=499")["payload"], 499);
+}
+
+#[test]
 fn a_consumer_that_disconnects_while_waiting_holds_no_message() {
     let cluster = Nodes::start(3, &[]);
     let orders = cluster.apis[0].create("orders", json!({}));
