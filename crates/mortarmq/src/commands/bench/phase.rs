@@ -13,7 +13,7 @@ pub(super) enum Profile {
     Cluster,
     /// HTTP phases, each compared with a wire protocol phase or another HTTP phase; takes several minutes
     Http,
-    /// Publishes to a topic with children, compared with a topic without; takes under two minutes
+    /// Publishes to a topic with children, compared with a topic without; takes a few minutes
     Fanout,
 }
 
@@ -215,19 +215,27 @@ pub(super) fn http(value_bytes: u32) -> Vec<Phase> {
     ]
 }
 
-/// Returns the phases of the `fanout` profile. All publish as `publish-64x1` does.
+/// Returns the phases of the `fanout` profile. `publish-64x1` is bound by sync latency, and `publish-1x512` by CPU time.
 pub(super) fn fanout(value_bytes: u32, keys: u32) -> Vec<Phase> {
-    let plain = reference(value_bytes, keys).into_iter().find(|phase| phase.name == "publish-64x1");
-    let plain = plain.expect("it is listed");
-    let running = FanoutPhase { stops_consumer: false, compared_with: plain.name };
-    let stopped = FanoutPhase { stops_consumer: true, compared_with: "fanout-consumed" };
-    let consumed = Load { children: 2, consumers: 2, credit: REFERENCE_CREDIT, ..plain.load };
+    let listed =
+        |name| reference(value_bytes, keys).into_iter().find(|phase| phase.name == name).expect("it is listed");
+    let (plain, pipelined) = (listed("publish-64x1"), listed("publish-1x512"));
+    let with_children = |name, base: Phase, children, consumers| {
+        let credit = if consumers == 0 { base.load.credit } else { REFERENCE_CREDIT };
+        let kind = Kind::Fanout(FanoutPhase { stops_consumer: false, compared_with: base.name });
+        Phase { name, kind, load: Load { children, consumers, credit, ..base.load } }
+    };
+    let consumed = with_children("fanout-consumed", plain, 2, 2);
+    let stopped = FanoutPhase { stops_consumer: true, compared_with: consumed.name };
     vec![
         plain,
-        Phase { name: "fanout-1", kind: Kind::Fanout(running), load: Load { children: 1, ..plain.load } },
-        Phase { name: "fanout-10", kind: Kind::Fanout(running), load: Load { children: 10, ..plain.load } },
-        Phase { name: "fanout-consumed", kind: Kind::Fanout(running), load: consumed },
-        Phase { name: "fanout-stopped", kind: Kind::Fanout(stopped), load: consumed },
+        with_children("fanout-1", plain, 1, 0),
+        with_children("fanout-10", plain, 10, 0),
+        consumed,
+        Phase { name: "fanout-stopped", kind: Kind::Fanout(stopped), ..consumed },
+        pipelined,
+        with_children("fanout-1-pipelined", pipelined, 1, 0),
+        with_children("fanout-10-pipelined", pipelined, 10, 0),
     ]
 }
 

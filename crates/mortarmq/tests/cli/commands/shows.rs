@@ -171,6 +171,7 @@ fn bench_compares_each_fanout_phase_with_another_phase_and_counts_the_copies() {
         ("fanout-10", 10, "publish-64x1"),
         ("fanout-consumed", 2, "publish-64x1"),
         ("fanout-stopped", 2, "fanout-consumed"),
+        ("fanout-1-pipelined", 1, "publish-1x512"),
     ] {
         let row = row(phase);
         assert!(row["children"] == children && row["compared_with"] == other, "{row}");
