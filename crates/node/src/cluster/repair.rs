@@ -207,7 +207,7 @@ impl Node {
         let is_there = exists(range) || repair.copy.is_some_and(exists);
         match repair.step {
             Step::Writing { .. } => return,
-            // Data of a deleted topic needs no repair, unless a copy in a child waits for it: a child outlives its parent.
+            // Data of a deleted topic needs no repair, unless a copy in a former child waits for it.
             _ if !is_there => return self.end_repair(range),
             Step::Repaired => {
                 let mut repaired = self.cluster.repairs.open.remove(&range).expect("looked up above");

@@ -1,5 +1,5 @@
-//! The records of a link's copies. The log holds only references, so each node takes the bytes from memory if it can, and otherwise
-//! has its segment writer read them from the parent.
+//! The records of a link's copies. The log holds only references, so each node takes the bytes from memory if it can, and
+//! otherwise has its segment writer read them from the parent.
 
 use mortarmq_shard::{AppendEffect, FeedEffect, MessageLocation, PlacedCopy};
 use mortarmq_types::{Epoch, WallTime};

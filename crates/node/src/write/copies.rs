@@ -1,5 +1,5 @@
-//! Copies: records that the segment writer derives from other records, in apply order. They are dead letters, and the messages of a
-//! link that are no longer in memory.
+//! Copies: records that the segment writer derives from other records, in apply order. They are dead letters, and the messages
+//! of a link that are no longer in memory.
 //!
 //! The new record is a pure function of the source bytes and the effect, so a replay produces the same record.
 
