@@ -13,14 +13,17 @@ use crate::output::{Cell, RowArgs, Rows, note};
 /// other four). All are read at one commit index. Exits with 1 if a difference is not 0. Topics without a group are
 /// listed on stderr.
 ///
-/// If there are links, a second table follows: parent, child, state (attached or detached), enqueued, copied, dropped,
-/// lag (not copied yet), due (the part of lag that no longer waits for a delay), difference (enqueued minus copied,
-/// dropped and lag).
+/// Links are always checked. A terminal shows them in a second table, and `--links` prints them alone: parent, child,
+/// state (attached or detached), enqueued, copied, dropped, lag (not copied yet), due (the part of lag that no longer
+/// waits for a delay), difference (enqueued minus copied, dropped and lag).
 #[derive(Debug, clap::Args)]
-#[command(after_help = "Examples:\n  mortarmq balance")]
+#[command(after_help = "Examples:\n  mortarmq balance\n  mortarmq balance orders --links")]
 pub(crate) struct Args {
     /// Check only this topic
     topic: Option<String>,
+    /// Print the links instead of the groups
+    #[arg(long)]
+    links: bool,
     #[command(flatten)]
     admin: AdminArgs,
     #[command(flatten)]
@@ -86,7 +89,12 @@ pub(crate) fn verdict(balance: &BalanceView) -> String {
 /// Prints the counters and the summary.
 pub(crate) fn run(args: &Args) -> Result<(), Failure> {
     let balance = fetch(&Admin::new(&args.admin)?, args.topic.as_deref())?;
-    print(&balance, args.rows)?;
+    if args.links {
+        print_links(&balance, args.rows)?;
+        note(verdict(&balance));
+    } else {
+        print(&balance, args.rows)?;
+    }
     if unbalanced(&balance) == 0 { Ok(()) } else { Err(Failure::Verdict) }
 }
 
@@ -96,17 +104,24 @@ pub(crate) fn print(balance: &BalanceView, args: RowArgs) -> Result<(), Failure>
     for counters in &balance.paths {
         rows.push(row(counters))?;
     }
-    if !balance.links.is_empty() {
+    // A script expects every row to have the same columns.
+    if rows.is_table() && !balance.links.is_empty() {
         rows.finish_before_another()?;
-        rows = Rows::listed(LINK_COLUMNS, args);
-        balance.links.iter().try_for_each(|link| rows.push(link_row(link)))?;
+        print_links(balance, args)?;
+    } else {
+        rows.finish()?;
     }
-    rows.finish()?;
     for topic in &balance.without_group {
         note(format_args!("{}: {} messages, no group yet", topic.topic, topic.messages));
     }
     note(verdict(balance));
     Ok(())
+}
+
+fn print_links(balance: &BalanceView, args: RowArgs) -> Result<(), Failure> {
+    let mut rows = Rows::listed(LINK_COLUMNS, args);
+    balance.links.iter().try_for_each(|link| rows.push(link_row(link)))?;
+    rows.finish()
 }
 
 fn row(counters: &PathBalance) -> Vec<Cell> {

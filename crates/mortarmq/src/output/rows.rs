@@ -136,7 +136,7 @@ impl<W: Write> Rows<W> {
     }
 
     /// Whether the output is a terminal table.
-    const fn is_table(&self) -> bool {
+    pub(crate) const fn is_table(&self) -> bool {
         matches!(self.form, Form::Table | Form::StreamedTable)
     }
 

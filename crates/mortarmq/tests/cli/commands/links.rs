@@ -29,17 +29,18 @@ fn p9_links_are_listed_described_balanced_and_detached() {
     assert_eq!(broker.rows(&["topics", "children", "orders", "--header"]), children);
     assert!(broker.rows(&["topics", "describe", "orders"]).contains("\nschema_version\t0\nchildren\taudit,later\n"));
     assert!(broker.rows(&["topics", "describe", "later"]).contains("\nparent\torders\nfanout_delay_ms\t600000\n"));
-    let links = "\nparent\tchild\tstate\tenqueued\tcopied\tdropped\tlag\tdue\tdifference\n\
+    let links = "parent\tchild\tstate\tenqueued\tcopied\tdropped\tlag\tdue\tdifference\n\
         orders\taudit\tattached\t1\t1\t0\t0\t0\t0\norders\tlater\tattached\t1\t0\t0\t1\t0\t0\n";
     let balance = broker.rows(&["balance", "--header"]);
-    assert!(balance.contains("\naudit\tdefault\t1\t0\t0\t0\t1\t0\n") && balance.ends_with(links), "{balance}");
+    assert!(balance.contains("\naudit\tdefault\t1\t0\t0\t0\t1\t0\n") && !balance.contains("attached"), "{balance}");
+    assert_eq!(broker.rows(&["balance", "--links", "--header"]), links);
     assert!(broker.run_on_terminal(&["balance"]).stdout.contains("\n\nparent  child  state"));
     assert_eq!(broker.rows(&["topics", "detach", "orders", "later", "--header"]), "dropped\n1\n");
     let ended = concat!(
         r#"{"parent":"orders","child":"later","state":"detached","enqueued":1,"copied":0,"dropped":1,"lag":0,"due":0,"#,
         r#""difference":0}"#
     );
-    assert_eq!(broker.rows(&["balance", "later", "--json"]).trim_end(), ended);
+    assert_eq!(broker.rows(&["balance", "later", "--links", "--json"]).trim_end(), ended);
 }
 
 #[test]
