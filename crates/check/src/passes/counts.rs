@@ -75,7 +75,7 @@ const PIECE: usize = 65_536;
 #[derive(Debug, Clone, Copy)]
 pub(crate) struct Acked {
     pub msg: MsgId,
-    /// Call time of the first confirmed ack.
+    /// The earliest call time of a confirmed ack.
     pub ok_call: u64,
     pub ok_ret: u64,
     pub ok_commit: u64,
@@ -93,11 +93,15 @@ impl Acked {
     fn take(&mut self, settle: &Settle) {
         if !settle.is_ok_ack() {
             self.open_call = self.open_call.min(settle.span.call);
-        } else if settle.span.ret < self.ok_ret {
-            self.ok_call = settle.span.call;
-            self.ok_ret = settle.span.ret;
-            self.ok_commit = settle.span.commit.unwrap_or(NEVER);
+            return;
         }
+        // Of several confirmed acks, any may be the one that took effect, and it did so before the first response.
+        let commit = settle.span.commit.unwrap_or(NEVER);
+        let is_first = self.ok_ret == NEVER;
+        let is_known = commit != NEVER && (is_first || self.ok_commit != NEVER);
+        self.ok_commit = if is_known { self.ok_commit.min(commit) } else { NEVER };
+        self.ok_call = self.ok_call.min(settle.span.call);
+        self.ok_ret = self.ok_ret.min(settle.span.ret);
     }
 
     /// The span of the confirmed ack, if any.

@@ -10,9 +10,11 @@
 use super::Rule;
 use crate::finding::{Found, Sink};
 use crate::model::context::nanoseconds;
+use crate::model::lease::is_behind_failed;
 use crate::model::location::Location;
 use crate::model::operation::{Delivery, NackTo, Name, OperateKind, Outcome, Position, SettleKind};
 use crate::model::pair::{Case, Pair};
+use crate::model::span::NEVER;
 
 /// Checks one message.
 pub(crate) fn judge(case: &Case<'_>, sink: &mut Sink) {
@@ -169,7 +171,10 @@ fn earliest_death(case: &Case<'_>, pair: &Pair<'_>, dead: &Delivery, max_attempt
     let last_lease = nanoseconds(last.lease_ms.unwrap_or(lease_ms));
     let ran_out = last.span.call.saturating_add(last_lease);
     let ended = nacked.map(|settle| settle.span.call).min().map_or(ran_out, |nacked| nacked.min(ran_out));
-    Some(ended.saturating_add(nanoseconds(lease_ms).saturating_mul(missing)))
+    let after = |start: u64, attempts: u64| start.saturating_add(nanoseconds(lease_ms).saturating_mul(attempts));
+    // A lease behind a failed message of its key is released at once, and its attempt does not count.
+    let if_released = is_behind_failed(pair, last).then(|| after(last.span.call, missing + 1));
+    Some(after(ended, missing).min(if_released.unwrap_or(NEVER)))
 }
 
 /// The delivery that used up a pair's attempts, if its last attempt certainly ended before the end of a drained run.

@@ -43,6 +43,13 @@ fn a_receive_whose_lease_expires_during_a_read_does_not_end_its_wait_early() {
 }
 
 #[test]
+fn the_checker_accepts_a_repeated_ack_and_a_lease_released_behind_its_key() {
+    for seed in [931_493, 931_195] {
+        assert_eq!(play(&draw(seed), Keep::default()).failure, None, "seed {seed}");
+    }
+}
+
+#[test]
 fn one_seed_always_does_the_same() {
     for seed in [2, 3] {
         let [one, other] = [(); 2].map(|()| play(&draw(seed), Keep::default()));
