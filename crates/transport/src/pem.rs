@@ -27,7 +27,22 @@ pub(crate) fn private_key(text: &[u8], origin: &str) -> Result<PrivateKeyDer<'st
 fn no_pem(origin: &str, what: &'static str, error: &pem::Error) -> FileFault {
     let reason = match error {
         pem::Error::NoItemsFound => "no matching PEM section".to_owned(),
+        // These two errors quote a line of the file, which is the whole key if its line breaks were lost.
+        pem::Error::MissingSectionEnd { .. } => "a BEGIN line has no matching END line".to_owned(),
+        pem::Error::IllegalSectionStart { .. } => "a BEGIN line is malformed".to_owned(),
         other => other.to_string(),
     };
     FileFault::NoPem { origin: origin.to_owned(), what, reason }
+}
+
+#[cfg(test)]
+mod tests {
+    #[test]
+    fn the_error_for_a_key_without_line_breaks_does_not_quote_it() {
+        for end in [" -----END PRIVATE KEY-----", ""] {
+            let text = format!("-----BEGIN PRIVATE KEY----- c2VjcmV0{end}\n");
+            let error = super::private_key(text.as_bytes(), "key.pem").expect_err("it is malformed").to_string();
+            assert!(error.contains("a BEGIN line") && !error.contains('['), "{error}");
+        }
+    }
 }
