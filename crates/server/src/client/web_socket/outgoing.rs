@@ -4,8 +4,6 @@ use std::io;
 
 use bytes::{Buf, BytesMut};
 use mortarmq_transport::Stream;
-use mortarmq_wire::Split;
-use mortarmq_wire::split_frame;
 use tungstenite::protocol::frame::FrameHeader;
 use tungstenite::protocol::frame::coding::{CloseCode, Control, Data, OpCode};
 
@@ -48,7 +46,8 @@ impl Outgoing {
         self.frame(OpCode::Control(Control::Close), &u16::from(code).to_be_bytes());
     }
 
-    /// Accepts complete frames while the buffer has space, or continues a large frame. Returns the bytes accepted.
+    /// Accepts frames while the buffer has space, or continues one. Returns the bytes accepted. The last frame in `bytes` may be
+    /// incomplete, as it is on a proxied connection, but must include its length prefix.
     pub(super) fn write(&mut self, stream: &mut Stream, bytes: &[u8]) -> io::Result<usize> {
         self.flush(stream)?;
         if self.left > 0 {
@@ -59,11 +58,12 @@ impl Outgoing {
         let mut taken = 0;
         while self.waiting.len() < BUFFERED_BYTES && self.left == 0 {
             let rest = &bytes[taken..];
-            let Ok(Split::Frame { consumed, .. }) = split_frame(rest) else { break };
-            let now = consumed.min(BUFFERED_BYTES);
-            self.header(OpCode::Data(Data::Binary), consumed as u64);
+            let Some(length) = rest.first_chunk::<4>() else { break };
+            let frame_bytes = length.len() + u32::from_be_bytes(*length) as usize;
+            let now = frame_bytes.min(rest.len()).min(BUFFERED_BYTES);
+            self.header(OpCode::Data(Data::Binary), frame_bytes as u64);
             self.waiting.extend_from_slice(&rest[..now]);
-            self.left = consumed - now;
+            self.left = frame_bytes - now;
             taken += now;
         }
         match self.flush(stream) {
@@ -90,9 +90,8 @@ impl Outgoing {
             }
             self.waiting.advance(written);
         }
-        if self.waiting.capacity() > 0 {
-            self.waiting = BytesMut::new();
-        }
+        // Free the buffer, so that an idle connection holds none.
+        self.waiting = BytesMut::new();
         stream.try_flush().map(|_| ())
     }
 
@@ -111,3 +110,25 @@ impl Outgoing {
 
 /// The limit on message bytes buffered for the stream.
 pub(super) const BUFFERED_BYTES: usize = 64 << 10;
+
+#[cfg(test)]
+mod tests {
+    use super::{Outgoing, Stream};
+    use tokio::io::AsyncReadExt;
+    use tokio::net::{TcpListener, TcpStream};
+
+    #[tokio::test]
+    async fn a_frame_that_is_written_in_parts_is_one_message() {
+        let listener = TcpListener::bind("127.0.0.1:0").await.expect("a free port");
+        let mut peer = TcpStream::connect(listener.local_addr().expect("bound")).await.expect("it listens");
+        let mut stream = Stream::plain(listener.accept().await.expect("the peer").0);
+        stream.writable().await.expect("it is open");
+        let mut outgoing = Outgoing::default();
+        for part in [&b"\0\0\0\x01a\0\0\0\x03b"[..], b"cd"] {
+            assert_eq!(outgoing.write(&mut stream, part).expect("it is open"), part.len());
+        }
+        let mut read = [0; 16];
+        peer.read_exact(&mut read).await.expect("two messages");
+        assert_eq!(&read, b"\x82\x05\0\0\0\x01a\x82\x07\0\0\0\x03bcd");
+    }
+}
