@@ -3,6 +3,7 @@
 //! # Invariants
 //! 1. Verified bytes are handed out before more are read, so at most one socket read's worth is buffered here.
 //! 2. Writes are accepted only while no bytes are waiting for the socket.
+//! 3. An empty buffer is freed, so an idle stream holds none.
 
 use std::io;
 
@@ -54,11 +55,14 @@ impl MacStream {
         // Ignore write errors here: the next write reports them.
         let _ = self.flush(socket);
         while self.opened.is_empty() && !self.is_ended {
-            self.receive(socket)?;
+            let received = self.receive(socket);
+            free_if_empty(&mut self.received);
+            received?;
         }
         let taken = self.opened.len().min(into.chunk_mut().len());
         into.put_slice(&self.opened[..taken]);
         self.opened.advance(taken);
+        free_if_empty(&mut self.opened);
         Ok(taken)
     }
 
@@ -125,6 +129,7 @@ impl MacStream {
                 Err(error) => return Err(error),
             }
         }
+        free_if_empty(&mut self.unwritten);
         Ok(written)
     }
 
@@ -133,6 +138,12 @@ impl MacStream {
         if !std::mem::replace(&mut self.has_announced, true) {
             self.sealer.seal(&mut self.unwritten, |_| ());
         }
+    }
+}
+
+fn free_if_empty(buffer: &mut BytesMut) {
+    if buffer.is_empty() {
+        *buffer = BytesMut::new();
     }
 }
 

@@ -113,14 +113,14 @@ impl Channel {
         let length = (&self.partial[..]).try_get_u32().ok()? as usize;
         let item = rmp_serde::from_slice(self.partial.get(4..4 + length)?);
         self.partial.advance(4 + length);
-        if self.partial.is_empty() && length > CHUNK_BYTES {
-            self.partial = BytesMut::new();
-        }
         Some(item)
     }
 
-    /// Runs the retransmission and delayed acknowledgement timers.
+    /// Runs the retransmission and delayed acknowledgement timers, and frees empty buffers, which a burst may have grown.
     pub(super) fn tick(&mut self) {
+        for buffer in [&mut self.unsent, &mut self.partial].into_iter().filter(|buffer| buffer.is_empty()) {
+            *buffer = BytesMut::new();
+        }
         self.owes_segment |= self.unacked_bytes > 0;
         self.stalled_ticks = if self.chunks.is_empty() { 0 } else { self.stalled_ticks + 1 };
         if self.stalled_ticks >= RESEND_TICKS {

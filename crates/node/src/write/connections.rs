@@ -246,6 +246,10 @@ impl Connection {
                 self.release(known);
             }
         }
+        if self.early.is_empty() {
+            // An idle connection must not keep the capacity of its largest burst.
+            self.early = VecDeque::new();
+        }
         !self.replies.is_empty()
     }
 

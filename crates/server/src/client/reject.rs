@@ -1,5 +1,6 @@
 //! Rejects connections over the connection limit: sends the reason, then closes.
 
+use std::io::Write;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -21,9 +22,13 @@ impl TurnAway {
         Self { answer, places: Arc::new(Semaphore::new(AT_ONCE)) }
     }
 
-    /// Responds and closes. In a connection flood most are closed silently, because each response ties up a file descriptor.
+    /// Responds and closes. Waiting for the peer to read ties up a file descriptor, so in a flood most are closed at once.
     pub(crate) fn refuse(&self, mut stream: TcpStream) {
-        let Ok(place) = Arc::clone(&self.places).try_acquire_owned() else { return };
+        let Ok(place) = Arc::clone(&self.places).try_acquire_owned() else {
+            // Best effort: if the peer has sent something, the close resets the connection.
+            let _ = stream.into_std().and_then(|mut socket| socket.write(&self.answer));
+            return;
+        };
         let answer = self.answer.clone();
         tokio::spawn(async move {
             let written = tokio::time::timeout(WRITE_TIME, stream.write_all(&answer)).await;
@@ -35,5 +40,6 @@ impl TurnAway {
     }
 }
 
-const AT_ONCE: usize = 32;
+/// The rejected connections that each listener keeps open. [`crate::host::open_files`] reserves their descriptors.
+const AT_ONCE: usize = 8;
 const WRITE_TIME: Duration = Duration::from_secs(1);

@@ -1,6 +1,6 @@
 //! The channel from the shard loop to one connection. The loop must not block, so each channel is unbounded, but all channels
 //! share one byte budget for the backlog of slow consumers. When it is exceeded, connections holding more than an equal share
-//! are told to reconnect and keep up (failure rule 9).
+//! are told to reconnect and keep up (failure rule 9). So are those that have stopped reading, however little they hold.
 
 use std::collections::VecDeque;
 use std::future::poll_fn;
@@ -34,6 +34,8 @@ impl Pile {
 #[derive(Debug)]
 pub(crate) struct Piles {
     bytes: AtomicUsize,
+    /// The output that connections have taken from their channels and not written yet.
+    held_bytes: AtomicUsize,
     /// The number of channels with a backlog.
     count: AtomicUsize,
     budget_bytes: usize,
@@ -41,7 +43,7 @@ pub(crate) struct Piles {
 
 impl Piles {
     pub(crate) fn new(budget_bytes: usize) -> Self {
-        Self { bytes: AtomicUsize::new(0), count: AtomicUsize::new(0), budget_bytes }
+        Self { bytes: AtomicUsize::new(0), held_bytes: AtomicUsize::new(0), count: AtomicUsize::new(0), budget_bytes }
     }
 }
 
@@ -50,6 +52,8 @@ struct Queued {
     channel: Mutex<Channel>,
     /// The memory held by the queued messages.
     bytes: AtomicUsize,
+    /// This connection's part of [`Piles::held_bytes`].
+    held_bytes: AtomicUsize,
     all: Arc<Piles>,
     too_many: Notify,
 }
@@ -111,8 +115,8 @@ impl Queued {
 /// Creates a channel that counts toward `all`, and returns both ends.
 pub(crate) fn outlet(all: &Arc<Piles>) -> (ConnectionSender, ConnectionReceiver) {
     let channel = Channel { messages: VecDeque::new(), waits: None, is_taken: true, is_fed: true };
-    let (channel, bytes) = (Mutex::new(channel), AtomicUsize::new(0));
-    let queued = Arc::new(Queued { channel, bytes, all: Arc::clone(all), too_many: Notify::new() });
+    let (channel, bytes, held_bytes) = (Mutex::new(channel), AtomicUsize::new(0), AtomicUsize::new(0));
+    let queued = Arc::new(Queued { channel, bytes, held_bytes, all: Arc::clone(all), too_many: Notify::new() });
     (ConnectionSender(Arc::clone(&queued)), ConnectionReceiver(queued))
 }
 
@@ -178,6 +182,15 @@ impl ConnectionReceiver {
         Some(message)
     }
 
+    /// Reports how much unwritten output the connection holds outside the channel. Returns whether the output of all
+    /// connections exceeds the budget.
+    pub(crate) fn hold(&self, bytes: usize) -> bool {
+        let (all, before) = (&self.0.all, self.0.held_bytes.swap(bytes, Ordering::Relaxed));
+        // Atomic addition wraps, so this also subtracts.
+        all.held_bytes.fetch_add(bytes.wrapping_sub(before), Ordering::Relaxed);
+        all.held_bytes.load(Ordering::Relaxed) + all.bytes.load(Ordering::Relaxed) > all.budget_bytes
+    }
+
     /// Rejects new messages. Queued ones can still be received.
     pub(crate) fn close(&mut self) {
         self.0.channel().is_taken = false;
@@ -192,6 +205,7 @@ impl ConnectionReceiver {
 impl Drop for ConnectionReceiver {
     fn drop(&mut self) {
         self.close();
+        self.hold(0);
     }
 }
 

@@ -2,7 +2,7 @@
 
 use std::collections::BTreeSet;
 use std::net::TcpStream;
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 use bytes::BytesMut;
 use mortarmq_server::{Config, Running, Server};
@@ -10,7 +10,7 @@ use mortarmq_types::Cause;
 use mortarmq_wire::ops::{Message, Metadata, Ping, StartPolicy, Subscribe};
 use mortarmq_wire::{ErrorCode, List, Op, ServerFrame};
 
-use crate::support::{Client, config, connect_frame, get, start};
+use crate::support::{Client, config, connect_frame, get, metric, start};
 
 /// One partition, and no backoff before retrying a failed delivery.
 const EAGER: &str = "{\"partitions\":1,\"retry_backoff_base_ms\":0}";
@@ -238,5 +238,45 @@ fn rule_9_strangers_take_nothing_of_the_receive_budget() {
         let found = stranger.stream.peek(&mut [0]).expect_err("the client did not wait for its time-out");
         assert_eq!(found.kind(), std::io::ErrorKind::WouldBlock);
     }
+    node.stop();
+}
+
+#[test]
+fn rule_9_messages_that_stalled_consumers_have_begun_to_read_count_toward_the_send_budget() {
+    // Each consumer has one message, which has left its channel but does not fit in its socket.
+    let folder = tempfile::tempdir().expect("a temporary folder");
+    let mut config = config(folder.path(), &[]);
+    config.send_budget_bytes = 20 << 20;
+    let node = start_with(config);
+    let mut producer = Client::connect(node.addresses().client);
+    let topic = producer.declare("orders", "{\"partitions\":1,\"max_message_bytes\":16000000}");
+    producer.publish(topic, &vec![7; 15 << 20]);
+    let stalled = |number: usize| {
+        let mut consumer = Client::connect(node.addresses().client);
+        let topic = consumer.declare("orders", "");
+        consumer.subscribe(topic, &format!("g{number}"), 1);
+        assert!(consumer.has_message_within(Duration::from_secs(20)));
+        consumer
+    };
+    let consumers: Vec<Client> = (0..4).map(stalled).collect();
+    let begun = Instant::now();
+    while metric(node.addresses().admin, "mortarmq_connections") > 4 {
+        assert!(begun.elapsed() < Duration::from_secs(30), "no consumer is evicted before the keepalive timeout");
+        std::thread::sleep(Duration::from_millis(50));
+    }
+    drop(consumers);
+    node.stop();
+}
+
+#[test]
+fn rule_9_every_client_of_a_flood_beyond_the_limit_gets_the_error() {
+    let folder = tempfile::tempdir().expect("a temporary folder");
+    let node = start_with(config(folder.path(), &[("max-connections", "1")]));
+    let first = Client::connect(node.addresses().client);
+    let mut flood: Vec<Client> = (0..100).map(|_| Client::open(node.addresses().client)).collect();
+    for client in &mut flood {
+        assert_eq!(client.closing_err().code, Some(ErrorCode::QuotaExceeded));
+    }
+    drop(first);
     node.stop();
 }

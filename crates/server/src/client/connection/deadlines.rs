@@ -105,6 +105,11 @@ impl Deadlines {
         })
     }
 
+    /// Whether the peer has read nothing for so long that it must yield the memory of its output to others.
+    pub(crate) fn is_stalled(&self, now: Instant) -> bool {
+        self.stalled_since.is_some_and(|since| now.saturating_duration_since(since) >= STALL)
+    }
+
     /// Checks whether a timeout has expired.
     ///
     /// # Source
@@ -134,6 +139,8 @@ impl Deadlines {
 
 /// The minimum bytes per second, after the grace period, of a frame that blocks others. The largest then takes about a minute.
 const CRAWL_BYTES: u64 = 256 << 10;
+/// How long a peer may read nothing while the output of all connections exceeds the send budget.
+const STALL: Duration = Duration::from_secs(2);
 
 #[cfg(test)]
 mod tests {

@@ -31,6 +31,15 @@ impl Backlog {
         self.steps.is_empty()
     }
 
+    /// The size of the records that wait here.
+    pub(super) fn record_bytes(&self) -> usize {
+        let bytes = |step: &Step| match step {
+            Step::Deliveries(_, messages) => messages.iter().map(|message| message.record.body().len()).sum(),
+            Step::Replies(_) | Step::PullEnded(..) => 0,
+        };
+        self.steps.iter().map(bytes).sum()
+    }
+
     /// Queues a message from the channel.
     pub(super) fn push(&mut self, message: ToConnection) {
         self.steps.push_back(match message {

@@ -52,6 +52,13 @@ impl Expected {
         place.op
     }
 
+    /// Frees the queue if it is empty.
+    pub(crate) fn free_if_empty(&mut self) {
+        if self.places.is_empty() {
+            self.places = VecDeque::new();
+        }
+    }
+
     /// Whether any pull is outstanding.
     pub(crate) fn has_pulls(&self) -> bool {
         self.pulls > 0

@@ -14,6 +14,7 @@ mod deliveries;
 mod expected;
 pub(crate) mod frame_stream;
 pub(crate) mod intake;
+mod memory;
 mod outbox;
 pub(crate) mod receive_budget;
 mod requests;
@@ -47,6 +48,7 @@ use deadlines::{Deadlines, Verdict};
 use deliveries::Backlog;
 use frame_stream::{FrameStream, Moved, Wants};
 use intake::{NO_OP, take_frames};
+use memory::KEPT_INPUT_BYTES;
 use outbox::Outbox;
 use receive_budget::Grant;
 use responses::AfterResponse;
@@ -95,8 +97,6 @@ struct Connection {
     inbox: ConnectionReceiver,
     session: Session,
     input: BytesMut,
-    /// Whether nothing was read since the last timeout check.
-    is_quiet: bool,
     /// Whether `input` holds frames that wait because too many requests are outstanding.
     is_held: bool,
     /// The node that the frames in `input` are for. Proxying starts once all earlier requests are answered.
@@ -146,7 +146,6 @@ impl Connection {
             shared,
             inbox,
             input: BytesMut::new(),
-            is_quiet: true,
             is_held: false,
             moves_to: None,
             grant,
@@ -233,8 +232,8 @@ impl Connection {
                 if self.may_read() {
                     self.read()?;
                 }
-                self.give_back_input();
-                return Ok(self.check_deadlines());
+                self.free_buffers();
+                return Ok(self.check_send_budget().or_else(|| self.check_deadlines()));
             }
         }
         Ok(None)
@@ -278,10 +277,7 @@ impl Connection {
         match read {
             // The peer has half-closed, but may still read its responses.
             Ok(0) => self.end_requests(),
-            Ok(_) => {
-                self.is_quiet = false;
-                self.take_input();
-            }
+            Ok(_) => self.take_input(),
             Err(error) if error.kind() == io::ErrorKind::WouldBlock => {}
             Err(error) => match WebFault::of(&error) {
                 Some(fault) => {
@@ -304,16 +300,9 @@ impl Connection {
         self.shared.send(Event::NoMoreRequests { connection: self.id });
     }
 
-    /// Frees the read buffer of an idle connection, since there may be thousands of them (failure rule 9).
-    fn give_back_input(&mut self) {
-        if self.is_quiet && self.input.is_empty() {
-            self.input = BytesMut::new();
-        }
-        self.is_quiet = true;
-    }
-
     fn take_input(&mut self) {
         let now = Instant::now();
+        let was_large = self.input.len() > KEPT_INPUT_BYTES;
         let taken = take_frames(&mut self.session, &mut self.input, self.outbox.answers(), now);
         if self.session.stage != Stage::BeforeConnect {
             self.deadlines.handle_connect();
@@ -326,10 +315,11 @@ impl Connection {
         self.send_requests();
         // Unauthenticated clients use no receive budget; their frames are small.
         let is_early = self.session.stage == Stage::BeforeConnect;
-        self.grant.ask(if is_early { 0 } else { taken.pending_bytes });
-        if self.input.is_empty() && self.input.capacity() > KEPT_INPUT_BYTES {
-            self.input = BytesMut::new();
+        // A frame keeps its reservation while it is validated.
+        if !self.session.validation.is_running() {
+            self.grant.ask(if is_early { 0 } else { taken.pending_bytes });
         }
+        self.fit_input(was_large);
     }
 
     fn send_requests(&mut self) {
@@ -483,8 +473,6 @@ async fn asked_to_stop(mut stopping: watch::Receiver<bool>) {
 
 /// The size of one read, unless a frame is larger: enough for many small publishes, but cheap for an idle connection.
 const READ_BYTES: usize = 64 << 10;
-/// An empty receive buffer is freed if a large frame has grown it beyond this size.
-const KEPT_INPUT_BYTES: usize = 256 << 10;
 /// The interval between timeout checks.
 const CHECK_PERIOD: Duration = Duration::from_millis(250);
 

@@ -17,6 +17,8 @@ pub(crate) struct Outbox {
     /// The offset of `bytes` in the connection's output stream.
     start: u64,
     marks: VecDeque<Mark>,
+    /// Whether a large message has grown the buffer. `BytesMut::capacity` cannot tell, because it omits the written part.
+    is_large: bool,
 }
 
 /// A buffered delivery with no byte written yet.
@@ -70,13 +72,21 @@ impl Outbox {
 
     /// Discards the first `bytes` bytes, which the socket has accepted.
     pub(crate) fn handle_written(&mut self, bytes: usize) {
+        self.is_large |= self.bytes.len() > KEPT_BYTES;
         self.bytes.advance(bytes);
         self.start += bytes as u64;
         while self.marks.front().is_some_and(|mark| mark.frame.start < self.start) {
             self.marks.pop_front();
         }
-        if self.bytes.is_empty() && self.bytes.capacity() > KEPT_BYTES {
-            self.bytes = BytesMut::new();
+        if self.is_large {
+            self.free_if_empty();
+        }
+    }
+
+    /// Frees the buffer if everything was written.
+    pub(crate) fn free_if_empty(&mut self) {
+        if self.bytes.is_empty() {
+            *self = Self { start: self.start, ..Self::default() };
         }
     }
 
@@ -124,8 +134,8 @@ impl Outbox {
 
 /// Above this size, output waits in the channel, because the lease time in a buffered frame cannot be updated.
 const FULL_BYTES: usize = 256 << 10;
-/// An empty buffer is freed if a large message has grown it beyond this size.
-const KEPT_BYTES: usize = 1 << 20;
+/// A buffer that has grown beyond this size is freed as soon as it is empty.
+const KEPT_BYTES: usize = 2 * FULL_BYTES;
 
 #[cfg(test)]
 mod tests {

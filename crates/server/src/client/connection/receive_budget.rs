@@ -47,6 +47,11 @@ impl Grant {
         self.waiting.is_some()
     }
 
+    /// The size of the frame that holds a reservation, if any.
+    pub(crate) fn reserved_bytes(&self) -> Option<usize> {
+        self.permit.as_ref().map(OwnedSemaphorePermit::num_permits)
+    }
+
     /// Whether this connection holds budget that another large frame may be waiting for.
     pub(crate) fn is_contended(&self) -> bool {
         self.permit.is_some() && self.budget.available_permits() < MAX_FRAME_LEN

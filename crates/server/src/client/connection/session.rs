@@ -205,6 +205,14 @@ impl Session {
         std::mem::take(&mut self.requests)
     }
 
+    /// Frees the buffers that earlier requests have grown.
+    pub(crate) fn free_buffers(&mut self) {
+        // The builder shares its allocation with the last run, and would keep it alive.
+        self.close_run();
+        self.run = PublishRunBuilder::default();
+        self.expected.free_if_empty();
+    }
+
     fn close_run(&mut self) {
         if let Some(run) = self.run.take() {
             self.requests.push(Request::Publish(run));

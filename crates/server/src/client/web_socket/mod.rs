@@ -80,10 +80,17 @@ impl WebSocket {
                 return Ok(0);
             }
             self.raw.reserve(READ_BYTES);
-            if stream.try_read_buf(&mut self.raw)? == 0 {
+            let read = stream.try_read_buf(&mut self.raw);
+            if matches!(read, Ok(1..)) {
+                self.take(into);
+            }
+            if self.raw.is_empty() {
+                // An idle connection holds no buffer.
+                self.raw = BytesMut::new();
+            }
+            if read? == 0 {
                 return Ok(0);
             }
-            self.take(into);
             if into.len() > before {
                 return Ok(into.len() - before);
             }
