@@ -26,7 +26,7 @@ use crate::client::listener::{ClientHandler, ClientListener};
 use crate::client::sockets::Sockets;
 use crate::cluster::certificates::Certificates;
 use crate::cluster::peers::{AssemblyError, Entry, StartupAdmin, Why};
-use crate::cluster::relay::{AdminHandler, Handlers};
+use crate::cluster::relay::Handlers;
 use crate::config::Config;
 use crate::disk::journal_writer::JournalWriter;
 use crate::disk::recovery::{Recovered, RecoverySummary, messages, recover};
@@ -160,7 +160,7 @@ impl Server {
         // Load the certificates first, so that a bad file fails the start before anything is modified.
         let certificates = Certificates::read(&config)?;
         let lock = DirectoryLock::acquire(&config.data_dir).map_err(StartError::Lock)?;
-        let places = places(config.max_connections, config.client_listeners()).map_err(StartError::OpenFiles)?;
+        let places = places(&config).map_err(StartError::OpenFiles)?;
         let (metrics, status) = (Arc::new(Metrics::new()), Arc::new(Status::new()));
         let (events, inbox) = inbox();
         let disk: Arc<dyn Disk> = Arc::new(RealDisk);
@@ -168,7 +168,7 @@ impl Server {
         let runtime = Sockets::start().map_err(StartError::Thread)?;
         runtime.spawn(round.run());
         // Check ownership first, so that another node's data is never modified. This writes only to a new directory.
-        let (identity, entry) = identity(&config, &*disk, &runtime, &certificates)?;
+        let (identity, entry) = identity(&config, &*disk, &runtime, &certificates, places)?;
         let room = room(&config, &disk, &events)?;
         let Recovered { drive, begun } = recover(&config, &identity, &disk, &room)?;
         let RecoveredNode { node, journal, segments, unwritten, is_new, found: Found { torn, .. }, .. } = drive;
@@ -340,7 +340,7 @@ impl Process {
         };
         let admin = server(Listener::Admin);
         if let Some(entry) = entry {
-            let operators = AdminHandler::new(HttpServer { relay: None, ..admin.clone() }, places.admins);
+            let operators = HttpServer { relay: None, ..admin.clone() };
             entry.open_doors(Handlers { clients, operators });
         }
         self.runtime.spawn(admin.listen(AdminListener::new(admin_listener, acceptor.clone(), places.admins)));
@@ -423,12 +423,13 @@ fn identity(
     disk: &dyn Disk,
     runtime: &Handle,
     certificates: &Certificates,
+    places: Permits,
 ) -> Result<(Identity, Option<Entry>), StartError> {
     let Some(cluster) = &config.cluster else {
         let identity = drive::claim(disk, &config.data_dir, config.node_id, new_cluster);
         return Ok((identity.map_err(StartError::ForeignData)?, None));
     };
-    let mut entry = Entry::begin(runtime, config.node_id, cluster, &config.data_dir, certificates.peers())?;
+    let mut entry = Entry::begin(runtime, config.node_id, cluster, &config.data_dir, certificates.peers(), places)?;
     let why = Why::default();
     let room = StartupAdmin::open(runtime, config.listen_admin, certificates.acceptor(), why.clone())?;
     let identity = runtime.block_on(entry.identity(disk, &config.data_dir, &why));

@@ -5,7 +5,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::{Bytes, BytesMut};
-use mortarmq_node::ErrorCode;
+use mortarmq_node::{ErrorCode, Failure};
 use mortarmq_transport::{Acceptor, Stream};
 use mortarmq_wire::ops::ErrorAnswer;
 use tokio::net::{TcpListener, TcpStream};
@@ -30,8 +30,6 @@ pub(crate) struct ClientHandler {
     stopping: watch::Receiver<bool>,
     /// Each connection holds a strong sender, so the channel closes when the last connection does.
     alive: mpsc::WeakSender<()>,
-    /// Permits for connections proxied by other nodes.
-    carried_places: Arc<Semaphore>,
 }
 
 impl ClientHandler {
@@ -43,8 +41,7 @@ impl ClientHandler {
         alive: &mpsc::Sender<()>,
     ) -> Self {
         let alive = alive.downgrade();
-        let carried_places = Arc::new(Semaphore::new(max_connections as usize));
-        Self { identity, shared, max_connections, stopping, alive, carried_places }
+        Self { identity, shared, max_connections, stopping, alive }
     }
 
     /// Serves a connection that holds a permit, until it ends.
@@ -56,14 +53,18 @@ impl ClientHandler {
         drop((place, alive));
     }
 
+    /// Rejects a client proxied by another node, which passes the error on.
+    pub(crate) async fn refuse_relayed(&self, mut stream: Stream, failure: &Failure) {
+        self.shared.metrics.count_connection_refused();
+        let mut out = BytesMut::new();
+        ErrorAnswer::new(failure.code, NO_OP, failure.message.as_bytes()).encode(&mut out);
+        // Best effort: the frame fits in the buffer of a new socket.
+        let _ = stream.try_write(&out);
+        linger(stream.finish()).await;
+    }
+
     /// Serves a client proxied by another node.
-    pub(crate) async fn serve_relayed(&self, mut stream: Stream) {
-        let Ok(place) = Arc::clone(&self.carried_places).try_acquire_owned() else {
-            self.shared.metrics.count_connection_refused();
-            // Best effort: bytes that the stream does not accept now are dropped.
-            let _ = stream.try_write(&refusal(self.max_connections, false));
-            return linger(stream.finish()).await;
-        };
+    pub(crate) async fn serve_relayed(&self, stream: Stream, place: OwnedSemaphorePermit) {
         let identity = Identity { is_carried: true, ..self.identity.clone() };
         self.clone().serve(FrameStream::plain(stream), identity, place).await;
     }

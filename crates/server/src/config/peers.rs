@@ -6,7 +6,7 @@ use mortarmq_transport::MutualFiles;
 use mortarmq_types::NodeId;
 use serde::Deserialize;
 
-use super::{ConfigError, Source};
+use super::{Config, ConfigError, Source};
 use crate::cluster::peers::Secret;
 
 /// An entry of `peers`.
@@ -64,6 +64,15 @@ impl Cluster {
     #[must_use]
     pub fn tls_of(&self, node: NodeId) -> Option<(&MutualFiles, &str)> {
         Some((self.tls.as_ref()?, self.host(node)))
+    }
+}
+
+impl Config {
+    /// The number of pools of up to `max_connections` descriptors: one per client listener and, in a cluster, one for the
+    /// connections that are proxied between nodes.
+    #[must_use]
+    pub fn connection_pools(&self) -> u32 {
+        self.client_listeners() + u32::from(self.cluster.is_some())
     }
 }
 

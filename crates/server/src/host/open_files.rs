@@ -3,12 +3,25 @@
 
 use rustix::process::{Resource, Rlimit, getrlimit, setrlimit};
 
+use crate::config::Config;
+
 /// Connection limits.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct Permits {
-    /// The limit of each client listener.
+    /// The limit of each client listener, and in a cluster also that of proxied connections.
     pub(crate) clients: u32,
     pub(crate) admins: u32,
+    /// The limit on connections to the peer listener that have not authenticated yet.
+    pub(crate) handshakes: u32,
+}
+
+impl Permits {
+    /// Gives the peer listener up to half of the descriptors that clients leave to the admin listener.
+    fn with_handshakes(self, limit: u64, pools: u32) -> Self {
+        let rest = unreserved(limit) - self.clients * pools;
+        let handshakes = HANDSHAKES_MAX.min(rest / 2);
+        Self { admins: self.admins.min(rest - handshakes), handshakes, ..self }
+    }
 }
 
 /// The open file limit is too low to start a node.
@@ -21,22 +34,30 @@ pub struct TooFewFiles {
 
 /// Raises the soft open file limit to the hard limit, and divides the descriptors that storage does not need among the
 /// listeners.
-pub(crate) fn places(max_connections: u32, client_listeners: u32) -> Result<Permits, TooFewFiles> {
+pub(crate) fn places(config: &Config) -> Result<Permits, TooFewFiles> {
+    let (max_connections, pools) = (config.max_connections, config.connection_pools());
     let Rlimit { current, maximum } = getrlimit(Resource::Nofile);
     if current != maximum && setrlimit(Resource::Nofile, Rlimit { current: maximum, maximum }).is_err() {
         tracing::debug!("cannot raise the open file limit");
     }
     // `None` means unlimited.
     let limit = getrlimit(Resource::Nofile).current.unwrap_or(u64::MAX);
-    let places = divide(limit, max_connections, client_listeners).ok_or(TooFewFiles { limit })?;
+    let places = divide(limit, max_connections, pools).ok_or(TooFewFiles { limit })?;
     if places.clients < max_connections {
         tracing::warn!(
             "the open file limit of {limit} allows {} client connections instead of {max_connections} \
-             (max_connections); raise it (ulimit -n {FILES_WANTED})",
-            places.clients
+             (max_connections); raise it (ulimit -n {})",
+            places.clients,
+            files_wanted(max_connections, pools)
         );
     }
-    Ok(places)
+    Ok(if config.cluster.is_some() { places.with_handshakes(limit, pools) } else { places })
+}
+
+/// An open file limit that allows `max_connections` in each of `pools` pools, and at least [`FILES_WANTED`].
+fn files_wanted(max_connections: u32, pools: u32) -> u64 {
+    let (clients, part) = (u64::from(max_connections) * u64::from(pools), u64::from(ADMIN_PART));
+    (RESERVED + (clients * part).div_ceil(part - 1)).next_power_of_two().max(FILES_WANTED.into())
 }
 
 /// The number of client connections per listener under an open file limit; `None` if the node cannot start under it.
@@ -44,8 +65,8 @@ pub(crate) fn places(max_connections: u32, client_listeners: u32) -> Result<Perm
 /// # Source
 /// docs/reference/configuration.md, `max_connections`.
 #[must_use]
-pub fn client_places(limit: u64, max_connections: u32, client_listeners: u32) -> Option<u32> {
-    divide(limit, max_connections, client_listeners).map(|places| places.clients)
+pub fn client_places(limit: u64, max_connections: u32, pools: u32) -> Option<u32> {
+    divide(limit, max_connections, pools).map(|places| places.clients)
 }
 
 /// The open file limit of this process; `None` if unlimited.
@@ -53,42 +74,66 @@ pub(crate) fn limit() -> Option<u64> {
     getrlimit(Resource::Nofile).current
 }
 
-/// Divides the descriptors among the listeners. Clients have priority, but the admin listener always gets a share.
-fn divide(limit: u64, max_connections: u32, client_listeners: u32) -> Option<Permits> {
+/// Divides the descriptors among the pools of client connections and the admin listener, which always gets a share.
+fn divide(limit: u64, max_connections: u32, pools: u32) -> Option<Permits> {
     if limit < LIMIT_MIN {
         return None;
     }
-    let room = u32::try_from(limit - RESERVED).unwrap_or(u32::MAX);
-    let clients = max_connections.min((room - room / ADMIN_PART) / client_listeners);
-    Some(Permits { clients, admins: max_connections.min(room - clients * client_listeners) })
+    let free = unreserved(limit);
+    let clients = max_connections.min((free - free / ADMIN_PART) / pools);
+    Some(Permits { clients, admins: max_connections.min(free - clients * pools), handshakes: 0 })
 }
 
-/// Descriptors not available to connections. Storage keeps up to 256 segment files open, plus 64 deleted ones until their space
-/// is freed. The rest covers the journal, listening and rejected sockets, and directory scans.
+fn unreserved(limit: u64) -> u32 {
+    u32::try_from(limit - RESERVED).unwrap_or(u32::MAX)
+}
+
+/// Descriptors that no client can take.
+///
+/// | Count | Use |
+/// |--:|---|
+/// | 336 | 256 open segment files, 64 deleted ones whose space is being freed, 16 that a checkpoint syncs |
+/// | 32 | standard streams, the runtime, listeners, the journal, the scrub and directory scans |
+/// | 32 | 8 rejected connections on each of 4 listeners |
+/// | 48 | 5 links and a DNS lookup for each of 8 peers |
 const RESERVED: u64 = 448;
 const LIMIT_MIN: u64 = 512;
 /// One in this many connection slots is reserved for the admin listener.
 const ADMIN_PART: u32 = 8;
-/// An open file limit that is enough for the default of 4096 connections on both listeners.
+const HANDSHAKES_MAX: u32 = 64;
+/// An open file limit that is enough for the default configuration, also in a cluster.
 pub const FILES_WANTED: u32 = 16_384;
 
 #[cfg(test)]
 mod tests {
-    use super::{LIMIT_MIN, Permits, RESERVED, divide};
+    use super::{FILES_WANTED, LIMIT_MIN, Permits, RESERVED, client_places, divide, files_wanted};
 
     #[test]
     fn rule_9_connections_never_take_the_file_handles_of_storage() {
         for limit in [LIMIT_MIN, 1024, 4096, 65_536, u64::MAX] {
-            for wanted in [1, 100, 4096, u32::MAX] {
-                let Permits { clients, admins } = divide(limit, wanted, 1).expect("enough");
-                assert!(clients > 0 && admins > 0, "{limit} {wanted}");
-                assert!(u64::from(clients) + u64::from(admins) + RESERVED <= limit, "{limit} {wanted}");
-                assert!(clients <= wanted && admins <= wanted, "{limit} {wanted}");
+            for (wanted, pools) in [1, 100, 4096, u32::MAX].into_iter().flat_map(|wanted| [(wanted, 1), (wanted, 4)]) {
+                let single = divide(limit, wanted, pools).expect("enough");
+                let clustered = single.with_handshakes(limit, pools);
+                assert!(clustered.handshakes > 0, "{limit} {wanted}");
+                for Permits { clients, admins, handshakes } in [single, clustered] {
+                    assert!(clients > 0 && admins > 0, "{limit} {wanted}");
+                    let used = u64::from(clients) * u64::from(pools) + u64::from(admins) + u64::from(handshakes);
+                    assert!(used + RESERVED <= limit, "{limit} {wanted}");
+                    assert!(clients <= wanted && admins <= wanted, "{limit} {wanted}");
+                }
             }
         }
         assert_eq!(divide(LIMIT_MIN - 1, 1, 1), None);
-        assert_eq!(divide(16_384, 4096, 2), Some(Permits { clients: 4096, admins: 4096 }));
-        assert_eq!(divide(8192, 4096, 2), Some(Permits { clients: 3388, admins: 968 }));
-        assert_eq!(divide(16_384, 4096, 1), Some(Permits { clients: 4096, admins: 4096 }));
+        assert_eq!(divide(16_384, 4096, 2), Some(Permits { clients: 4096, admins: 4096, handshakes: 0 }));
+        assert_eq!(divide(8192, 4096, 2), Some(Permits { clients: 3388, admins: 968, handshakes: 0 }));
+        assert_eq!(divide(16_384, 4096, 1), Some(Permits { clients: 4096, admins: 4096, handshakes: 0 }));
+    }
+
+    #[test]
+    fn the_suggested_limit_is_enough() {
+        assert_eq!(files_wanted(4096, 3), u64::from(FILES_WANTED));
+        for (wanted, pools) in [(1, 1), (4096, 3), (4096, 4), (1_000_000, 4)] {
+            assert_eq!(client_places(files_wanted(wanted, pools), wanted, pools), Some(wanted));
+        }
     }
 }

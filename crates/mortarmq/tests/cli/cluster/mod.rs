@@ -1,6 +1,7 @@
 //! Goal: a three-node cluster keeps the contract when the leader is killed, stopped or wiped, and connections from outside the
 //! cluster's nodes change nothing. Method: three processes of the binary on local ports.
 
+mod connections;
 mod corruption;
 mod operations;
 mod readmit;

@@ -70,6 +70,19 @@ impl Broker {
         Self::spawn_from(command, dir, [&address(), &address()], flags)
     }
 
+    /// As [`Self::spawn_with`], under a hard limit on open files.
+    pub(crate) fn spawn_with_open_files(dir: &Path, flags: &[&str], limit: u32) -> Self {
+        let (binary, mut command) = (mortarmq(), Command::new("sh"));
+        for (name, value) in binary.get_envs() {
+            match value {
+                Some(value) => command.env(name, value),
+                None => command.env_remove(name),
+            };
+        }
+        command.args(["-c", &format!("ulimit -n {limit} && exec \"$0\" \"$@\"")]).arg(binary.get_program());
+        Self::spawn_from(command, dir, [&address(), &address()], flags)
+    }
+
     fn spawn_at(dir: &Path, client: &str, admin: &str, flags: &[&str]) -> Self {
         Self::spawn_from(mortarmq(), dir, [client, admin], flags)
     }

@@ -87,7 +87,7 @@ fn not_authenticated() -> Failure {
 /// The op reported in an error when no op was read.
 pub(crate) const NO_OP: u8 = 0;
 /// The offset of the op in a frame.
-const OP_AT: usize = 4;
+pub(crate) const OP_AT: usize = 4;
 /// The largest CONNECT takes 65,806 bytes; a newer client may add something to it.
 const EARLY_FRAME_BYTES: usize = 66 << 10;
 

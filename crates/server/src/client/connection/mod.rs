@@ -39,7 +39,7 @@ use mortarmq_wire::{ErrorCode, Op};
 use tokio::sync::watch;
 
 use crate::client::web_socket::WebFault;
-use crate::cluster::relay::{self, Moving};
+use crate::cluster::relay::Moving;
 use crate::runtime::event::Event;
 use crate::runtime::sender::{ConnectionReceiver, outlet};
 use crate::runtime::shared::Shared;
@@ -76,11 +76,10 @@ pub(crate) async fn serve(
     connection.take_back();
     shared.send(Event::Disconnected { connection: id });
     shared.metrics.count_connection_closed();
-    let Connection { mut stream, input, session, moves_to, .. } = connection;
-    if let (Ok(_), Some(to), Some(moving)) = (&end, moves_to, &session.moving) {
-        let carried;
-        (stream, carried) = relay::go_on(stream, input, moving, to, stopping).await;
-        if let Err(error) = carried {
+    let (mut stream, handover) = connection.into_stream();
+    if let (Ok(_), Some(Handover { moving, to, input })) = (&end, handover) {
+        // Boxed, so that connections that are never proxied do not pay for this large future.
+        if let Err(error) = Box::pin(moving.proxy(&mut stream, input, to, &shared, stopping)).await {
             tracing::debug!(connection = id.get(), leader = %to, %error, "proxied connection failed");
         }
     }
@@ -111,6 +110,13 @@ struct Connection {
     is_blocked: bool,
     /// When to send the delayed rejection of an invalid token.
     reject_at: Option<tokio::time::Instant>,
+}
+
+/// The state with which a connection is proxied to the leader.
+struct Handover {
+    moving: Box<Moving>,
+    to: NodeId,
+    input: BytesMut,
 }
 
 /// A rare event on a connection.
@@ -156,6 +162,12 @@ impl Connection {
             is_blocked: false,
             reject_at: None,
         }
+    }
+
+    /// Drops everything but the stream and, if the connection is to be proxied, the state for that.
+    fn into_stream(self) -> (FrameStream, Option<Handover>) {
+        let Self { stream, input, session, moves_to, .. } = self;
+        (stream, session.moving.zip(moves_to).map(|(moving, to)| Handover { moving, to, input }))
     }
 
     /// Runs until the connection is done, and returns the reason for the log.

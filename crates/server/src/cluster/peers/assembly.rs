@@ -20,8 +20,9 @@ use tokio::task::JoinSet;
 use tokio::time::{Instant, sleep, timeout};
 
 use super::handshake::{Lane, OwnSide};
-use super::incoming::{Gate, read_told};
+use super::incoming::Gate;
 use super::outgoing::{Dial, DialError, connect};
+use super::report::read_told;
 use super::startup_admin::Why;
 
 /// The reason why a node cannot join its cluster.

@@ -20,8 +20,9 @@ use super::known::Known;
 use super::outgoing::{Dial, PeerLinks};
 use super::startup_admin::Why;
 use super::tls::Threshold;
-use crate::cluster::relay::{Handlers, Relay};
+use crate::cluster::relay::{Handlers, ProxySlots, Relay};
 use crate::config::{Cluster, PeerAddress};
+use crate::host::open_files::Permits;
 use crate::runtime::inbox::EventSender;
 use crate::runtime::shared::Status;
 use crate::server::StartError;
@@ -31,6 +32,7 @@ pub(crate) struct Entry {
     own: OwnSide,
     others: Vec<Dial>,
     gate: Arc<Gate>,
+    slots: ProxySlots,
     /// The link status reported to operators.
     pub(crate) known: Arc<Known>,
     /// The peer listener's address.
@@ -45,6 +47,7 @@ impl Entry {
         cluster: &Cluster,
         data_dir: &Path,
         tls: Option<&Mutual>,
+        permits: Permits,
     ) -> Result<Self, StartError> {
         let failed = |source| StartError::Bind { key: "listen_peer", address: cluster.listen_peer, source };
         let listener = runtime.block_on(TcpListener::bind(cluster.listen_peer)).map_err(failed)?;
@@ -52,15 +55,17 @@ impl Entry {
         let (nodes, secret, lives) = (cluster.nodes(), cluster.secret.clone(), Incarnations::default());
         let own = OwnSide { node, incarnation: 0, cluster: None, nodes, secret, lives };
         let others = cluster.peers.iter().filter(|peer| peer.id != node.get());
-        let dial =
-            |peer: &PeerAddress| Dial { node: NodeId::new(peer.id), address: peer.peer.clone(), tls: tls.cloned() };
+        let dial = |peer: &PeerAddress| Dial::new(NodeId::new(peer.id), &peer.peer, tls.cloned());
         let others: Vec<Dial> = others.map(dial).collect();
         let known = Arc::new(Known::new(Card::own(&cluster.peers, data_dir), &others));
         // Report no state until the data directory is inspected: a bootstrapping peer must not mistake it for empty.
         let gate = Arc::new(Gate::new(own.clone(), Arc::clone(&known)));
         let threshold = Arc::new(Threshold::new(cluster, tls.cloned()));
-        runtime.spawn(PeerListener { listener, gate: Arc::clone(&gate), threshold }.run());
-        Ok(Self { own, others, gate, known, address })
+        let slots = ProxySlots::new(node, permits.clients);
+        runtime.spawn(
+            PeerListener { listener, gate: Arc::clone(&gate), threshold }.run(permits.handshakes, slots.clone()),
+        );
+        Ok(Self { own, others, gate, slots, known, address })
     }
 
     /// Returns the data directory's identity. If it has none, waits for the other nodes to establish one.
@@ -92,7 +97,7 @@ impl Entry {
 
     /// Creates the relay that proxies this node's connections to the leader.
     pub(crate) fn relay(&self, status: &Arc<Status>) -> Relay {
-        Relay::new(self.own.clone(), self.others.clone(), Arc::clone(status))
+        Relay::new(self.own.clone(), self.others.clone(), Arc::clone(status), self.slots.clone())
     }
 
     /// Returns the pending bootstrap, if any, to complete once the first batch is durable.

@@ -5,7 +5,7 @@ use std::io;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
-use bytes::{BufMut, Bytes, BytesMut};
+use bytes::BytesMut;
 use mortarmq_node::drive::{PeerReport, Standing};
 use mortarmq_node::{Peer, PeerFrame};
 use mortarmq_transport::Stream;
@@ -13,7 +13,7 @@ use mortarmq_transport::mac::{MacReader, MacWriter, read_length, read_payload};
 use mortarmq_types::NodeId;
 use tokio::io::{AsyncWriteExt, split};
 use tokio::net::{TcpListener, TcpStream};
-use tokio::sync::Semaphore;
+use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 use tokio::task::AbortHandle;
 use tokio::time::{Instant, sleep_until, timeout};
 
@@ -21,9 +21,10 @@ use super::card::wall_ms;
 use super::handshake::{Hello, Keys, Lane, MESSAGE_MAX, OwnSide, Welcome, nonce, proved};
 use super::known::Known;
 use super::messages::{read_message, write_message};
+use super::report::put_told;
 use super::tls::{Threshold, bound, carried};
 use crate::client::listener::pause_after;
-use crate::cluster::relay::Handlers;
+use crate::cluster::relay::{Handlers, ProxySlots};
 use crate::runtime::event::Event;
 use crate::runtime::inbox::EventSender;
 use crate::runtime::threads::AbortOnPanic;
@@ -77,12 +78,14 @@ pub(crate) struct PeerListener {
 }
 
 impl PeerListener {
-    /// Accepts peer connections until the process exits.
-    pub(crate) async fn run(self) {
+    /// Accepts peer connections until the process exits. At most `handshakes` of them are unauthenticated at a time.
+    pub(crate) async fn run(self, handshakes: u32, slots: ProxySlots) {
         let _guard = AbortOnPanic;
-        let strangers = Arc::new(Semaphore::new(STRANGERS_MAX));
+        let handshakes = Arc::new(Semaphore::new(handshakes as usize));
         let links: Arc<Mutex<BTreeMap<(NodeId, u8), AbortHandle>>> = Arc::default();
         loop {
+            // Further connections wait in the listen queue, where they take no file descriptor.
+            let place = Arc::clone(&handshakes).acquire_owned().await.expect("the semaphore is never closed");
             let stream = match self.listener.accept().await {
                 Ok((stream, _)) => stream,
                 Err(error) => {
@@ -90,18 +93,15 @@ impl PeerListener {
                     continue;
                 }
             };
-            // Limit the number of unauthenticated connections.
-            let Ok(place) = Arc::clone(&strangers).try_acquire_owned() else { continue };
+            let slots = slots.clone();
             let (gate, links, threshold) = (Arc::clone(&self.gate), Arc::clone(&links), Arc::clone(&self.threshold));
             tokio::spawn(async move {
                 let _guard = AbortOnPanic;
-                let met = timeout(MEET_TIME, meet(stream, &gate, &threshold)).await;
-                drop(place);
-                match met {
+                match timeout(MEET_TIME, meet(stream, &gate, &threshold)).await {
                     Ok(Ok(Some(link))) if !link.lane.is_single() => {
                         let doors = gate.shown().doors.clone();
                         if let Some(doors) = doors {
-                            link.serve(&doors).await;
+                            link.serve(&doors, &slots, place).await;
                         }
                     }
                     Ok(Ok(Some(link))) => {
@@ -225,13 +225,10 @@ impl Link {
     }
 
     /// Serves a connection that the peer proxies.
-    async fn serve(self, doors: &Handlers) {
+    async fn serve(self, doors: &Handlers, slots: &ProxySlots, handshake: OwnedSemaphorePermit) {
         let Self { stream, keys, lane, .. } = self;
         let stream = carried(stream, MacReader::new(&keys.of_dialler), MacWriter::new(&keys.of_listener));
-        match lane {
-            Lane::Operators => doors.operators.serve(stream).await,
-            _ => doors.clients.serve_relayed(stream).await,
-        }
+        doors.serve(lane, stream, slots, handshake).await;
     }
 
     /// Answers one query about the state of this node's data directory.
@@ -257,41 +254,6 @@ impl Link {
     }
 }
 
-/// Encodes a report: kind u8, cluster 16 bytes and, for an established node (kind 3), the requester's known incarnation u32.
-/// Kind 2 is the older form of kind 3, without the incarnation.
-fn put_told(out: &mut BytesMut, told: PeerReport) {
-    let (kind, cluster) = match told.standing {
-        Standing::Empty => (0, [0; 16]),
-        Standing::Promised(cluster) => (1, cluster),
-        Standing::Member(cluster) => (3, cluster),
-        Standing::Asks(cluster) => (4, cluster),
-    };
-    out.put_u8(kind);
-    out.put_slice(&cluster);
-    if matches!(told.standing, Standing::Member(_)) {
-        out.put_u32(told.life_of_asker);
-    }
-}
-
-/// Decodes a peer's report on its data directory.
-pub(super) fn read_told(bytes: &Bytes) -> Option<PeerReport> {
-    let (kind, rest) = bytes.split_first()?;
-    let (cluster, life) = rest.split_first_chunk::<16>()?;
-    let (cluster, life) =
-        (*cluster, if life.is_empty() { None } else { Some(u32::from_be_bytes(life.try_into().ok()?)) });
-    let (standing, life_of_asker) = match (kind, life) {
-        (0, None) => (Standing::Empty, 0),
-        (1, None) => (Standing::Promised(cluster), 0),
-        (2, None) => (Standing::Member(cluster), 0),
-        (3, Some(life)) => (Standing::Member(cluster), life),
-        (4, None) => (Standing::Asks(cluster), 0),
-        _ => return None,
-    };
-    Some(PeerReport { standing, life_of_asker })
-}
-
-/// The maximum number of unauthenticated connections.
-const STRANGERS_MAX: usize = 64;
 /// The time allowed for authentication.
 const MEET_TIME: Duration = Duration::from_secs(2);
 /// The per-link limit on bytes that are read but not yet handled by the shard loop.
@@ -300,30 +262,3 @@ const WORD_BYTES_MAX: usize = 1 << 20;
 /// The minimum interval between the heartbeats that acknowledge a peer's traffic.
 const SIGN_PAUSE: Duration = Duration::from_millis(250);
 const QUESTION_MAX: usize = 64;
-
-#[cfg(test)]
-mod tests {
-    use super::{Bytes, BytesMut, PeerReport, Standing, put_told, read_told};
-
-    #[test]
-    fn what_a_node_is_told_comes_back_as_it_was_and_nothing_else_does() {
-        let cluster = [7; 16];
-        let standings = [
-            (Standing::Empty, 0),
-            (Standing::Promised(cluster), 0),
-            (Standing::Member(cluster), 9),
-            (Standing::Asks(cluster), 0),
-        ];
-        for (standing, life_of_asker) in standings {
-            let (told, mut out) = (PeerReport { standing, life_of_asker }, BytesMut::new());
-            put_told(&mut out, told);
-            let bytes = out.freeze();
-            assert_eq!(read_told(&bytes), Some(told));
-            assert!((0..bytes.len()).all(|cut| read_told(&bytes.slice(..cut)).is_none()), "{standing:?}");
-        }
-        let of_before: Bytes = [2].into_iter().chain(cluster).collect();
-        assert_eq!(read_told(&of_before).map(|told| told.life_of_asker), Some(0));
-        let unknown: Bytes = [5].into_iter().chain(cluster).collect();
-        assert_eq!(read_told(&unknown), None);
-    }
-}

@@ -38,7 +38,7 @@ struct Peer {
 
 impl Known {
     pub(crate) fn new(own: Card, others: &[Dial]) -> Self {
-        let peer = |dial: &Dial| (dial.node, Peer { address: dial.address.clone(), ..Peer::default() });
+        let peer = |dial: &Dial| (dial.node, Peer { address: dial.address.text().to_owned(), ..Peer::default() });
         Self { own, peers: Mutex::new(others.iter().map(peer).collect()), replaced: Mutex::default() }
     }
 
@@ -159,7 +159,7 @@ mod tests {
     #[test]
     fn what_a_node_says_of_itself_is_compared_and_one_device_is_told_once() {
         let node = NodeId::new(1);
-        let known = Known::new(card(1, 1), &[Dial { node, address: "b:7189".to_owned(), tls: None }]);
+        let known = Known::new(card(1, 1), &[Dial::new(node, "b:7189", None)]);
         let status = || known.status(node).expect("it is known");
         known.failed(node, "nobody answers");
         let found = status();
@@ -187,7 +187,7 @@ mod tests {
     #[test]
     fn what_is_sent_is_counted_for_each_node_and_goes_on_when_a_link_breaks() {
         let [one, other] = [NodeId::new(1), NodeId::new(2)];
-        let dial = |node| Dial { node, address: "b:7189".to_owned(), tls: None };
+        let dial = |node| Dial::new(node, "b:7189", None);
         let known = Known::new(card(1, 1), &[dial(one), dial(other)]);
         known.connected(one);
         known.sent(one, 100);

@@ -17,6 +17,7 @@ use tokio::runtime::Handle;
 use tokio::sync::Notify;
 use tokio::time::{Instant, sleep, timeout};
 
+use super::address::{Address, DnsError};
 use super::card::{SIGN_MAX, wall_ms};
 use super::handshake::{Hello, Keys, Lane, OwnSide, Refusal, answered, nonce};
 use super::incarnations::Incarnations;
@@ -36,9 +37,15 @@ pub(crate) struct PeerLinks {
 #[derive(Clone, Debug)]
 pub(crate) struct Dial {
     pub(crate) node: NodeId,
-    pub(crate) address: String,
+    pub(super) address: Address,
     /// If set, the link requires TLS.
     pub(crate) tls: Option<Mutual>,
+}
+
+impl Dial {
+    pub(crate) fn new(node: NodeId, address: &str, tls: Option<Mutual>) -> Self {
+        Self { node, address: Address::new(address), tls }
+    }
 }
 
 impl PeerLinks {
@@ -213,7 +220,7 @@ impl OutgoingLink {
                     }
                     if said.as_ref() != Some(&text) {
                         tracing::warn!(
-                            peer = %self.dial.node, address = self.dial.address,
+                            peer = %self.dial.node, address = self.dial.address.text(),
                             "cannot connect to peer: {text}"
                         );
                         said = Some(text);
@@ -302,6 +309,9 @@ pub(crate) enum DialError {
     /// The connection failed or timed out.
     #[error("unreachable")]
     Unreachable(#[source] io::Error),
+    /// The peer's host name has never been resolved.
+    #[error(transparent)]
+    Dns(DnsError),
     /// The handshake was rejected.
     #[error(transparent)]
     Refused(Refusal),
@@ -318,10 +328,11 @@ impl From<io::Error> for DialError {
 
 /// Connects to a peer. Returns the stream and the keys for both directions.
 pub(crate) async fn connect(own: &OwnSide, dial: &Dial, lane: Lane) -> Result<(Stream, Keys), DialError> {
+    let addresses = dial.address.resolve().await.map_err(DialError::Dns)?;
     let begun = async {
-        let socket = TcpStream::connect(&dial.address).await?;
+        let socket = TcpStream::connect(&addresses[..]).await?;
         socket.set_nodelay(true)?;
-        let mut stream = tls::begin(socket, &dial.address, dial.tls.as_ref()).await?;
+        let mut stream = tls::begin(socket, dial.address.text(), dial.tls.as_ref()).await?;
         let hello = Hello::new(own, dial.node, lane, nonce()?);
         let bytes = hello.encode();
         write_message(&mut stream, &bytes).await?;
@@ -333,7 +344,13 @@ pub(crate) async fn connect(own: &OwnSide, dial: &Dial, lane: Lane) -> Result<(S
         Ok((stream, keys))
     };
     let late = || DialError::Unreachable(io::Error::new(io::ErrorKind::TimedOut, "timed out waiting for a response"));
-    timeout(CONNECT_TIME, begun).await.unwrap_or_else(|_| Err(late()))
+    match (timeout(CONNECT_TIME, begun).await.unwrap_or_else(|_| Err(late())), dial.address.failure()) {
+        // The peer may have moved to an address that this node cannot learn.
+        (Err(DialError::Unreachable(error)), Some(dns)) => {
+            Err(io::Error::new(error.kind(), format!("{error} at its last known address; {dns}")).into())
+        }
+        (connected, _) => connected,
+    }
 }
 
 /// A reconnect delay with jitter, because all nodes redial each other after a failure.
@@ -350,6 +367,7 @@ const LOG_BYTES_MAX: usize = 32 << 20;
 const WRITE_BYTES: usize = 256 << 10;
 /// A write buffer that has grown beyond this size is freed.
 const KEPT_BYTES: usize = 2 << 20;
+/// The time allowed for the TCP connection and the handshakes, without DNS.
 const CONNECT_TIME: Duration = Duration::from_secs(1);
 /// A peer that acknowledges no traffic for this long is redialed.
 const PATIENCE: Duration = Duration::from_secs(3);
@@ -360,6 +378,7 @@ const PAUSE_JITTER_MS: u32 = 100;
 mod tests {
     use super::super::rig::{dial_to, listening, side};
     use super::{Arc, Duration, Lane, OutgoingLink, Queue, connect, timeout};
+    use crate::cluster::relay::ProxySlots;
     use crate::runtime::inbox::inbox;
 
     #[tokio::test]
@@ -368,11 +387,23 @@ mod tests {
         let ((here, known), (there, _)) = (listening(0, None).await, listening(1, None).await);
         let (to_here, dial, lane) = (dial_to(0, &here.listener), dial_to(1, &there.listener), Lane::Words);
         here.gate.open(side(0), inbox().0);
-        tokio::spawn(here.run());
+        tokio::spawn(here.run(1, ProxySlots::new(side(0).node, 1)));
         let line = OutgoingLink { own: side(0), dial, lane, known, queue: Arc::new(Queue::new(lane)) };
         tokio::spawn(line.keep(|| Duration::from_secs(3600)));
         drop(there.listener.accept().await.expect("it is dialled"));
         let _link = connect(&side(1), &to_here, lane).await.expect("node 0 listens");
         assert!(timeout(Duration::from_secs(30), there.listener.accept()).await.is_ok(), "it is not dialled again");
+    }
+
+    #[tokio::test]
+    async fn p12_connections_beyond_the_handshake_limit_wait_for_their_turn() {
+        let (listener, _) = listening(0, None).await;
+        let (own, dial) = (side(1), dial_to(0, &listener.listener));
+        tokio::spawn(listener.run(1, ProxySlots::new(own.node, 1)));
+        let ask = || connect(&own, &dial, Lane::Ask);
+        let connected = tokio::join!(ask(), ask(), ask());
+        for result in <[_; 3]>::from(connected) {
+            result.expect("the listener accepts it");
+        }
     }
 }

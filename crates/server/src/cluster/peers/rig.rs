@@ -42,5 +42,5 @@ pub(super) async fn listening(node: u16, tls: Option<Mutual>) -> (PeerListener, 
 
 /// The way to a node, without TLS.
 pub(super) fn dial_to(node: u16, listener: &TcpListener) -> Dial {
-    Dial { node: NodeId::new(node), address: listener.local_addr().expect("bound").to_string(), tls: None }
+    Dial::new(NodeId::new(node), &listener.local_addr().expect("bound").to_string(), None)
 }

@@ -11,7 +11,9 @@ use axum::response::Response;
 use hyper::client::conn::http1;
 use hyper_util::rt::TokioIo;
 use mortarmq_node::{ErrorCode, Failure, Outcome};
+use mortarmq_transport::Stream;
 use mortarmq_types::NodeId;
+use tokio::sync::OwnedSemaphorePermit;
 
 use super::Relay;
 use crate::cluster::peers::Lane;
@@ -41,17 +43,11 @@ fn is_served_here(method: &Method, path: &str) -> bool {
 }
 
 async fn carry(relay: &Relay, leader: NodeId, request: Request) -> Response {
-    let stream = match relay.dial(leader, Lane::Operators).await {
-        Ok(stream) => stream,
-        Err(error) => {
-            let text = format!(
-                "cannot reach the leader, node {leader}, from this node ({error}); retry, or send the request to the \
-                 leader"
-            );
-            return mortarmq_http::refused(Failure::new(ErrorCode::ReadOnlyDegraded, text));
-        }
+    let (stream, slot) = match relay.dial(leader, Lane::Operators).await {
+        Ok(connected) => connected,
+        Err(failure) => return mortarmq_http::refused(failure),
     };
-    match ask(stream, request).await {
+    match ask(stream, slot, request).await {
         Ok(response) => response,
         // The leader may have applied the request (failure rule 6).
         Err(error) => {
@@ -67,13 +63,14 @@ async fn carry(relay: &Relay, leader: NodeId, request: Request) -> Response {
     }
 }
 
-async fn ask(stream: mortarmq_transport::Stream, request: Request) -> io::Result<Response> {
+async fn ask(stream: Stream, slot: OwnedSemaphorePermit, request: Request) -> io::Result<Response> {
     let (mut sender, connection) = http1::handshake(TokioIo::new(stream)).await.map_err(io::Error::other)?;
     // The task ends with the response body.
     tokio::spawn(async move {
         if let Err(error) = connection.await {
             tracing::debug!(%error, "proxied admin connection failed");
         }
+        drop(slot);
     });
     let (mut parts, body) = request.into_parts();
     // A proxied connection serves one request.

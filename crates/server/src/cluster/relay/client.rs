@@ -2,24 +2,27 @@
 //!
 //! Proxying starts at the first request that needs the leader, once all earlier requests are answered. This node replays the
 //! client's CONNECT and looks up the client's topics in handle order, so that the leader assigns the same handles. From then on
-//! bytes are copied in both directions, transparently to both ends.
+//! [`super::pump`] copies bytes in both directions. If the leader cannot take the connection, the request gets an error.
 
-use std::future::poll_fn;
 use std::io;
 use std::sync::Arc;
 
 use bytes::{Buf, BytesMut};
+use mortarmq_node::{ErrorCode, Failure, Outcome};
 use mortarmq_transport::Stream;
 use mortarmq_types::{NodeId, TopicIncarnation};
-use mortarmq_wire::ops::{Connect, Metadata, MetadataOk, OkAnswer};
+use mortarmq_wire::ops::{Connect, ErrorAnswer, Metadata, MetadataOk, OkAnswer};
 use mortarmq_wire::{List, Op, ServerFrame, Split, split_frame};
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
-use tokio::sync::watch;
+use tokio::sync::{OwnedSemaphorePermit, watch};
 use tokio::time::{Duration, timeout};
 
-use super::Relay;
-use crate::client::connection::frame_stream::{FrameStream, Moved, Wants};
+use super::pump::{pump, send_last};
+use super::{Relay, unreachable};
+use crate::client::connection::frame_stream::FrameStream;
+use crate::client::connection::intake::OP_AT;
 use crate::cluster::peers::Lane;
+use crate::runtime::shared::Shared;
 
 /// The connection state that is replayed to the leader when proxying starts. Kept for each direct connection in a cluster.
 pub(crate) struct Moving {
@@ -57,8 +60,52 @@ impl Moving {
         }
     }
 
-    /// Replays the client's CONNECT and topic lookups to the leader. Any further bytes from the leader are left in `heard`.
-    async fn introduce(&self, far: &mut Stream, heard: &mut BytesMut) -> io::Result<()> {
+    /// Proxies a connection to the leader until either side closes it or the node stops. `input` holds the client's unprocessed
+    /// frames. The caller closes the client's stream.
+    pub(crate) async fn proxy(
+        &self,
+        client: &mut FrameStream,
+        input: BytesMut,
+        to: NodeId,
+        shared: &Shared,
+        mut stopping: watch::Receiver<bool>,
+    ) -> io::Result<()> {
+        let proxied = async {
+            // Boxed, so that the state of the handshake is freed once it is complete.
+            let failure = match Box::pin(self.reach(to)).await {
+                Ok((leader, _slot)) => return pump(client, FrameStream::plain(leader), input, shared).await,
+                Err(failure) => failure,
+            };
+            if failure.code == ErrorCode::QuotaExceeded {
+                shared.metrics.count_connection_refused();
+            }
+            let mut out = BytesMut::new();
+            let answer = ErrorAnswer::new(failure.code, input[OP_AT], failure.message.as_bytes());
+            // The request never left this node, whatever the code.
+            ErrorAnswer { outcome: Outcome::Refused, ..answer }.encode(&mut out);
+            send_last(client, out).await?;
+            Err(io::Error::other(failure.message))
+        };
+        tokio::select! {
+            ended = proxied => ended,
+            _ = stopping.wait_for(|is_stopping| *is_stopping) => Ok(()),
+        }
+    }
+
+    /// Opens a connection to the leader that is in the same state as the client's.
+    async fn reach(&self, to: NodeId) -> Result<(Stream, OwnedSemaphorePermit), Failure> {
+        let (mut leader, slot) = self.relay.dial(to, Lane::Clients).await?;
+        match timeout(INTRODUCTION_TIME, self.introduce(&mut leader)).await {
+            Ok(Ok(())) => Ok((leader, slot)),
+            Ok(Err(ReplayError::Refused(failure))) => Err(failure),
+            Ok(Err(ReplayError::Io(error))) => Err(unreachable(to, &error.to_string())),
+            Err(_) => Err(unreachable(to, "timed out waiting for a response")),
+        }
+    }
+
+    /// Replays the client's CONNECT and topic lookups. The leader sends one response to each, and nothing else.
+    async fn introduce(&self, far: &mut Stream) -> Result<(), ReplayError> {
+        let heard = &mut BytesMut::new();
         far.write_all(&self.greeting).await?;
         far.flush().await?;
         expect(far, heard, Op::Connect, |_| Ok(())).await?;
@@ -73,6 +120,19 @@ impl Moving {
             expect(far, heard, Op::Metadata, |result| same_handles(result, first, topics)).await?;
         }
         Ok(())
+    }
+}
+
+/// The reason why a connection's state could not be replayed.
+enum ReplayError {
+    /// The leader responded with this error.
+    Refused(Failure),
+    Io(io::Error),
+}
+
+impl From<io::Error> for ReplayError {
+    fn from(error: io::Error) -> Self {
+        Self::Io(error)
     }
 }
 
@@ -94,13 +154,16 @@ async fn expect(
     heard: &mut BytesMut,
     op: Op,
     take: impl FnOnce(&[u8]) -> io::Result<()>,
-) -> io::Result<()> {
-    let invalid = |text: String| io::Error::new(io::ErrorKind::InvalidData, text);
+) -> Result<(), ReplayError> {
+    let invalid = |text: String| ReplayError::Io(io::Error::new(io::ErrorKind::InvalidData, text));
     loop {
         match split_frame(heard).map_err(|error| invalid(error.to_string()))? {
             Split::Frame { op: number, payload, consumed } => {
                 match ServerFrame::decode(number, payload).map_err(|error| invalid(error.to_string()))? {
                     ServerFrame::Ok(OkAnswer { request_op, result }) if request_op == op => take(result)?,
+                    ServerFrame::Error(error) if let Some(code) = error.known_code() => {
+                        return Err(ReplayError::Refused(Failure::new(code, String::from_utf8_lossy(error.message))));
+                    }
                     other => return Err(invalid(format!("unexpected response from the leader: {other:?}"))),
                 }
                 heard.advance(consumed);
@@ -109,100 +172,12 @@ async fn expect(
             Split::Incomplete { needed } => heard.reserve(needed),
         }
         if far.read_buf(heard).await? == 0 {
-            return Err(io::ErrorKind::UnexpectedEof.into());
+            return Err(ReplayError::Io(io::ErrorKind::UnexpectedEof.into()));
         }
     }
 }
 
-/// Proxies a connection to the leader until either side closes it. `said` holds the client's unprocessed input. Returns the
-/// client's stream for the caller to close.
-pub(crate) async fn go_on(
-    mut near: FrameStream,
-    mut said: BytesMut,
-    moving: &Moving,
-    to: NodeId,
-    mut stopping: watch::Receiver<bool>,
-) -> (FrameStream, io::Result<()>) {
-    let reached = async {
-        let (mut far, mut heard) =
-            (moving.relay.dial(to, Lane::Clients).await.map_err(io::Error::other)?, BytesMut::new());
-        moving.introduce(&mut far, &mut heard).await?;
-        io::Result::Ok((FrameStream::plain(far), heard))
-    };
-    let carried = async {
-        let (mut far, mut heard) = timeout(INTRODUCTION_TIME, reached).await??;
-        carry(&mut near, &mut far, &mut said, &mut heard).await
-    };
-    let ended = tokio::select! {
-        ended = carried => ended,
-        _ = stopping.wait_for(|is_stopping| *is_stopping) => Ok(()),
-    };
-    (near, ended)
-}
-
-/// Copies bytes in both directions until the far end closes or either stream fails.
-async fn carry(
-    near: &mut FrameStream,
-    far: &mut FrameStream,
-    said: &mut BytesMut,
-    heard: &mut BytesMut,
-) -> io::Result<()> {
-    let mut is_near_ended = false;
-    let mut is_far_ended = false;
-    loop {
-        write(far, said)?;
-        write(near, heard)?;
-        if is_near_ended && said.is_empty() {
-            far.announce_end();
-            write(far, said)?;
-        }
-        if is_far_ended && heard.is_empty() && !near.wants_write() {
-            return Ok(());
-        }
-        let near_wants = Wants {
-            read: said.len() < CARRIED_BYTES && !is_near_ended,
-            write: !heard.is_empty() || near.wants_write(),
-        };
-        let far_wants =
-            Wants { read: heard.len() < CARRIED_BYTES && !is_far_ended, write: !said.is_empty() || far.wants_write() };
-        tokio::select! {
-            moved = poll_fn(|context| near.poll_moved(context, near_wants, said)) => is_near_ended |= is_end(moved)?,
-            moved = poll_fn(|context| far.poll_moved(context, far_wants, heard)) => is_far_ended |= is_end(moved)?,
-        }
-    }
-}
-
-/// Whether the stream has reached its end.
-fn is_end(moved: Moved) -> io::Result<bool> {
-    match moved {
-        Moved::Read(Ok(bytes)) => Ok(bytes == 0),
-        Moved::Read(Err(error)) if error.kind() == io::ErrorKind::WouldBlock => Ok(false),
-        Moved::Read(Err(error)) => Err(error),
-        Moved::Writable(ready) => ready.map(|()| false),
-    }
-}
-
-/// Writes as much as the stream accepts without blocking.
-fn write(line: &mut FrameStream, bytes: &mut BytesMut) -> io::Result<()> {
-    let would_block = |error: io::Error| if error.kind() == io::ErrorKind::WouldBlock { Ok(()) } else { Err(error) };
-    if line.wants_write()
-        && let Err(error) = line.try_flush()
-    {
-        return would_block(error);
-    }
-    while !bytes.is_empty() {
-        match line.try_write(bytes) {
-            Ok(0) => return Err(io::ErrorKind::WriteZero.into()),
-            Ok(written) => bytes.advance(written),
-            Err(error) => return would_block(error),
-        }
-    }
-    Ok(())
-}
-
-/// Reading in one direction pauses once this many bytes are buffered.
-const CARRIED_BYTES: usize = 64 << 10;
 /// The most names that one METADATA request accepts.
 const NAMES_PER_QUESTION: usize = 1024;
-/// The time allowed to connect to the leader and replay the connection state.
+/// The time allowed to replay the connection state.
 const INTRODUCTION_TIME: Duration = Duration::from_secs(5);

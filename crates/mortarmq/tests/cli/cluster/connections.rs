@@ -1,0 +1,190 @@
+//! Goal: direct and proxied connections stay within their memory and descriptors, get an error instead of a silent close, and
+//! receive no delivery that waited in a paused follower. Method: clients that speak raw frames, so that nothing is retried.
+
+use std::io::{Read, Write};
+use std::net::TcpStream;
+
+use bytes::BytesMut;
+use mortarmq_types::{Partition, ProducerId, ProducerSeq};
+use mortarmq_wire::ops::{Connect, Declare, Ping, Publish, PublishOptions, StartPolicy, Subscribe};
+use mortarmq_wire::{ErrorCode, Op, Outcome, RecordBody, ServerFrame, write_body};
+
+use super::{Cluster, LONG, SECRET, others};
+use crate::support::{Broker, wait_for};
+
+/// A connection on which the topic `orders` has the handle 1.
+struct Wire(TcpStream);
+
+/// A frame from the broker.
+#[derive(Debug, PartialEq, Eq)]
+enum Frame {
+    Ok(Op),
+    Error(ErrorCode, Outcome),
+    Message { value_bytes: usize },
+    Closed,
+}
+
+const OVER_LIMIT: Frame = Frame::Error(ErrorCode::QuotaExceeded, Outcome::Refused);
+
+impl Wire {
+    /// Connects, or returns the frame with which the node refuses.
+    fn try_open(node: &Broker) -> Result<Self, Frame> {
+        let mut wire = Self(TcpStream::connect(&node.client_addr).expect("the node listens"));
+        wire.0.set_read_timeout(Some(LONG)).expect("not zero");
+        wire.send(|out| Connect { token: b"", client_name: b"test" }.encode(out).expect("it fits"));
+        match wire.next() {
+            Frame::Ok(Op::Connect) => {}
+            refusal => return Err(refusal),
+        }
+        let declare = Declare { topic: "orders", partition_count: 0, delete: false, options: b"" };
+        // A busy machine can make a cluster refuse writes for a moment.
+        wait_for(LONG, || {
+            wire.send(|out| declare.encode(out).expect("it fits"));
+            (wire.next() == Frame::Ok(Op::Declare)).then_some(())
+        });
+        Ok(wire)
+    }
+
+    fn open(node: &Broker) -> Self {
+        Self::try_open(node).expect("the node has a free slot")
+    }
+
+    fn send(&mut self, encode: impl FnOnce(&mut BytesMut)) {
+        let mut out = BytesMut::new();
+        encode(&mut out);
+        self.0.write_all(&out).expect("the connection is open");
+    }
+
+    fn subscribe(&mut self, group: &str) {
+        let subscribe = Subscribe {
+            group,
+            topic_id: 1,
+            start: StartPolicy::Latest,
+            credit_count: 1,
+            credit_bytes: Subscribe::GROUP_CREDIT_BYTES,
+            is_shared: true,
+            options: br#"{"session_ms":600000}"#,
+        };
+        self.send(|out| subscribe.encode(out).expect("it fits"));
+    }
+
+    fn join(node: &Broker, group: &str) -> Self {
+        let mut wire = Self::open(node);
+        wire.subscribe(group);
+        assert_eq!(wire.next(), Frame::Ok(Op::Subscribe));
+        wire
+    }
+
+    fn publish(&mut self, value_bytes: usize) {
+        let mut body = BytesMut::new();
+        write_body(&mut body, b"", None, &vec![7; value_bytes]).expect("within the limits");
+        let publish = Publish {
+            topic_id: 1,
+            partition: Partition::ANY,
+            producer_id: ProducerId::ZERO,
+            producer_seq: ProducerSeq::ZERO,
+            body: RecordBody::parse(&body, false).expect("just written").0,
+            options: PublishOptions::default(),
+        };
+        self.send(|out| publish.encode(out).expect("it fits"));
+        assert_eq!(self.next(), Frame::Ok(Op::Publish));
+    }
+
+    fn next(&mut self) -> Frame {
+        let mut length = [0; 4];
+        if self.0.read_exact(&mut length).is_err() {
+            return Frame::Closed;
+        }
+        let mut frame = vec![0; u32::from_be_bytes(length) as usize];
+        self.0.read_exact(&mut frame).expect("a whole frame");
+        match ServerFrame::decode(frame[0], &frame[1..]).expect("a valid frame") {
+            ServerFrame::Ok(answer) => Frame::Ok(answer.request_op),
+            ServerFrame::Error(error) => Frame::Error(error.known_code().expect("a known code"), error.outcome),
+            ServerFrame::Message(message) => Frame::Message { value_bytes: message.body.value().len() },
+        }
+    }
+}
+
+#[test]
+fn rule_9_idle_consumers_keep_no_buffer_of_a_large_message() {
+    const COUNT: usize = 150;
+    const VALUE_BYTES: usize = 400_000;
+    let folder = tempfile::tempdir().expect("a folder");
+    let node = Broker::start(&folder.path().join("data"));
+    let mut consumers: Vec<Wire> = (0..COUNT).map(|number| Wire::join(&node, &format!("g{number}"))).collect();
+    let before = node.memory_bytes("VmRSS");
+    Wire::open(&node).publish(VALUE_BYTES);
+    for consumer in &mut consumers {
+        assert_eq!(consumer.next(), Frame::Message { value_bytes: VALUE_BYTES });
+    }
+    wait_for(LONG, || {
+        for consumer in &mut consumers {
+            consumer.send(|out| Ping.encode(out));
+            assert_eq!(consumer.next(), Frame::Ok(Op::Ping));
+        }
+        (node.memory_bytes("VmRSS") < before + COUNT * VALUE_BYTES / 2).then_some(())
+    });
+}
+
+#[test]
+fn p12_consumers_that_connect_to_a_follower_at_once_are_served_up_to_the_limit_and_then_get_an_error() {
+    let cluster = Cluster::start_with(&["--max-connections", "100"]);
+    let [follower, third] = others(cluster.leader())[..] else { unreachable!("of three nodes two do not lead") };
+    let mut consumers: Vec<Wire> = (0..100).map(|_| Wire::open(&cluster.nodes[follower])).collect();
+    consumers.iter_mut().for_each(|consumer| consumer.subscribe("billing"));
+    for consumer in &mut consumers {
+        assert_eq!(consumer.next(), Frame::Ok(Op::Subscribe));
+    }
+    // The other follower has free slots, but the leader has none.
+    let mut late = Wire::open(&cluster.nodes[third]);
+    late.subscribe("billing");
+    assert_eq!([late.next(), late.next()], [OVER_LIMIT, Frame::Closed]);
+}
+
+#[test]
+fn rule_9_proxied_consumers_leave_storage_its_descriptors() {
+    let (ports, folder) = ([(); 3].map(|()| crate::support::free_port()), tempfile::tempdir().expect("a folder"));
+    let more = &["--listen-http", "off"];
+    let mut cluster = Cluster { nodes: Vec::new(), ports, folder, more, tls: Default::default() };
+    for node in 0..3 {
+        let flags = cluster.flags(node, SECRET);
+        let flags: Vec<&str> = flags.iter().map(String::as_str).collect();
+        let dir = cluster.folder.path().join(format!("node{node}"));
+        cluster.nodes.push(Broker::spawn_with_open_files(&dir, &flags, 900));
+    }
+    cluster.nodes.iter_mut().for_each(Broker::wait_until_ready);
+    let leader = &cluster.nodes[cluster.leader()];
+    leader.rows(&["topics", "create", "wide", "--partitions", "128"]);
+    let (follower, mut consumers) = (&cluster.nodes[others(cluster.leader())[0]], Vec::new());
+    let refusal = loop {
+        match Wire::try_open(follower) {
+            Ok(consumer) => consumers.push(consumer),
+            Err(refusal) => break refusal,
+        }
+    };
+    assert_eq!(refusal, OVER_LIMIT);
+    for consumer in &mut consumers {
+        consumer.subscribe("billing");
+        assert_eq!(consumer.next(), Frame::Ok(Op::Subscribe));
+    }
+    leader.rows(&["pub", "wide", "--count", "256", "--size", "8"]);
+    // The checkpoint of a graceful stop opens the files of every partition.
+    let follower = others(cluster.leader())[0];
+    assert_eq!(cluster.nodes[follower].stop(), Some(0), "{}", cluster.nodes[follower].log_since_start());
+}
+
+#[test]
+fn rule_7_a_paused_follower_withholds_a_delivery_whose_lease_has_ended() {
+    let cluster = Cluster::start();
+    let leader = cluster.leader();
+    let (follower, leader) = (&cluster.nodes[others(leader)[0]], &cluster.nodes[leader]);
+    leader.rows(&["topics", "create", "orders", "--set", "lease_ms=1000", "--set", "retry_backoff_base_ms=0"]);
+    let mut first = Wire::join(follower, "billing");
+    follower.pause();
+    Wire::open(leader).publish(5);
+    let mut second = Wire::join(leader, "billing");
+    assert_eq!(second.next(), Frame::Message { value_bytes: 5 }, "the first lease has expired");
+    follower.resume();
+    let paused = Frame::Error(ErrorCode::ReadOnlyDegraded, Outcome::Unknown);
+    assert_eq!([first.next(), first.next()], [paused, Frame::Closed]);
+}
