@@ -55,6 +55,8 @@ mutants! {
     WipedNodeVotes = "wiped-node-votes";
     /// A group that was checked for work before its publishes were applied is not checked again.
     LookedEarlyForgotten = "looked-early-forgotten";
+    /// A group that is woken while the `Deliver` of its pull is in flight is not checked again.
+    PullWakeupLost = "pull-wakeup-lost";
     /// The leader keeps offering a corrupt snapshot.
     UnsoundOffered = "unsound-offered";
     /// A heartbeat succeeds before a majority confirms that the node is still the leader.
