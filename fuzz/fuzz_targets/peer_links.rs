@@ -1,0 +1,243 @@
+//! Fuzzes the layers of a peer link around the messages of `peers`: the handshake, MAC-protected frames and streams, the stream
+//! of calls, heartbeat cards, bootstrap reports and memberships.
+#![no_main]
+#![allow(dead_code, reason = "the server and the node use more of the included modules")]
+
+#[path = "../../crates/server/src/cluster/peers/card.rs"]
+mod card;
+#[path = "../../crates/node/src/calls/channel.rs"]
+mod channel;
+#[path = "../../crates/server/src/cluster/peers/handshake.rs"]
+mod handshake;
+#[path = "../../crates/server/src/cluster/peers/incarnations.rs"]
+mod incarnations;
+#[path = "../../crates/server/src/cluster/peers/messages.rs"]
+mod messages;
+mod parsers;
+#[path = "../../crates/server/src/cluster/peers/report.rs"]
+mod report;
+
+use std::io::{ErrorKind, Write};
+use std::os::fd::OwnedFd;
+use std::os::unix::net::UnixStream;
+use std::sync::LazyLock;
+
+use bytes::{Bytes, BytesMut};
+use channel::{Channel, Segment};
+use handshake::{Hello, Lane, OwnSide, Secret, Welcome, answered, proved};
+use mortarmq_node::{
+    AdminOperation, Call, CallReply, CallResponse, ErrorCode, Failure, GroupName, Query, QueryResponse, Receipt,
+    SeekTarget, Settlement,
+};
+use mortarmq_replica::{Change, Membership};
+use mortarmq_server::config;
+use mortarmq_shard::{PublishRun, SettleKind};
+use mortarmq_transport::Stream;
+use mortarmq_transport::mac::{MacReader, MacWriter, read_length, read_payload};
+use mortarmq_types::{NodeId, Partition, Position, Seq, TopicIncarnation};
+use serde::Serialize;
+use serde::de::DeserializeOwned;
+use tokio::runtime::{Builder, Runtime};
+
+parsers::fuzz_parsers!(
+    (hello, hellos),
+    (sealed, || vec![b"\x03\0\0\0\0first\nsecond\nthird".to_vec()]),
+    (items::<Call>, calls),
+    (items::<CallReply>, replies),
+    (card, || vec![[&[7; 24][..], b"0.1.0"].concat()]),
+    (report, || vec![vec![1; 17], vec![3; 21]]),
+    (membership, memberships),
+);
+
+/// A hello round-trips, both ends reach the same verdict and keys, and a changed welcome or proof is refused.
+fn hello(input: &[u8]) -> bool {
+    let Some((&[flags, at, change], mut rest)) = input.split_first_chunk() else { return false };
+    let Ok(bytes) = RUNTIME.block_on(messages::read_message(&mut rest, handshake::MESSAGE_MAX)) else { return false };
+    let Ok(hello) = Hello::decode(&bytes) else { return false };
+    assert_eq!(hello.encode(), bytes);
+    let (dialer, mut listener) = (side(0), side(1));
+    listener.cluster = listener.cluster.filter(|_| flags & 2 == 0);
+    let welcome = Welcome::new(&listener, &hello, &bytes, flags & 1 == 0, [9; 32]);
+    let changed = |bytes: &[u8]| {
+        let mut changed = bytes.to_vec();
+        changed[usize::from(at) % bytes.len()] ^= change.max(1);
+        changed
+    };
+    for wrong in [&changed(&welcome.bytes)[..], rest] {
+        assert!(answered(&dialer, &hello, &bytes, wrong).is_err(), "a forged welcome is accepted");
+    }
+    let answer = answered(&dialer, &hello, &bytes, &welcome.bytes);
+    assert_eq!(answer.as_ref().err(), welcome.verdict.as_ref().err());
+    let Ok((proof, keys)) = answer else { return false };
+    for wrong in [&changed(&proof)[..], rest] {
+        assert!(proved(&listener, &bytes, &welcome.bytes, wrong).is_err(), "a forged proof is accepted");
+    }
+    let others = proved(&listener, &bytes, &welcome.bytes, &proof).expect("the proof is valid");
+    assert_eq!((keys.of_dialler, keys.of_listener), (others.of_dialler, others.of_listener));
+    true
+}
+
+fn side(node: u16) -> OwnSide {
+    OwnSide {
+        node: NodeId::new(node),
+        incarnation: 1,
+        cluster: Some([7; 16]),
+        nodes: [0, 1, 2].map(NodeId::new).into(),
+        secret: Secret::new("sixteen bytes or more").expect("long enough"),
+        lives: incarnations::Incarnations::default(),
+    }
+}
+
+fn hellos() -> Vec<Vec<u8>> {
+    let hello = |lane| Hello::new(&side(0), NodeId::new(1), lane, [8; 32]).encode();
+    [Lane::Ask, Lane::Log].map(hello).map(|bytes| [&[0, 0, 0, 0, bytes.len() as u8], &bytes[..]].concat()).into()
+}
+
+/// Seals each line as a frame, then flips, removes or repeats bytes. Only the frames before the change may be read.
+fn sealed(input: &[u8]) -> bool {
+    let Some((&[piece_bytes, kind, high, low, amount], text)) = input.split_first_chunk() else { return false };
+    let lines: Vec<&[u8]> = text[..text.len().min(4096)].split(|byte| *byte == b'\n').take(16).collect();
+    let (mut writer, mut original, mut ends) = (MacWriter::new(&KEY), BytesMut::new(), Vec::new());
+    for line in &lines {
+        writer.seal(&mut original, |out| out.extend_from_slice(line));
+        ends.push(original.len());
+    }
+    let at = usize::from(u16::from_be_bytes([high, low])) % original.len();
+    let (mut bytes, range) = (original.to_vec(), at..original.len().min(at + usize::from(amount)));
+    match kind % 3 {
+        0 => bytes[at] ^= amount,
+        1 => drop(bytes.drain(range)),
+        _ => drop(bytes.splice(at..at, original[range].iter().copied())),
+    }
+    let intact = &lines[..ends.iter().take_while(|end| bytes.starts_with(&original[..**end])).count()];
+    assert_eq!(RUNTIME.block_on(read_frames(&bytes)), intact);
+    // In a stream, an empty frame marks the end.
+    let expected = intact.split(|line| line.is_empty()).next().unwrap_or_default().concat();
+    let (read, is_valid) = RUNTIME.block_on(read_stream(&bytes, usize::from(piece_bytes).max(bytes.len() / 32 + 1)));
+    assert!(if is_valid { read == expected } else { bytes != original && expected.starts_with(&read) });
+    intact.len() == lines.len()
+}
+
+async fn read_frames(mut bytes: &[u8]) -> Vec<Bytes> {
+    let (mut reader, mut frames) = (MacReader::new(&KEY), Vec::new());
+    while let Ok(length) = read_length(&mut bytes).await
+        && let Ok(frame) = read_payload(&mut bytes, &mut reader, length).await
+    {
+        frames.push(frame);
+    }
+    frames
+}
+
+/// The bytes that a stream yields, and whether it ended without an error. A socket pair stands in for TCP and uses no port.
+async fn read_stream(bytes: &[u8], piece_bytes: usize) -> (BytesMut, bool) {
+    let (mut sender, receiver) = UnixStream::pair().expect("a socket pair");
+    receiver.set_nonblocking(true).expect("an open socket");
+    let receiver = tokio::net::TcpStream::from_std(OwnedFd::from(receiver).into()).expect("inside a runtime");
+    let mut stream = Stream::sealed(receiver, MacReader::new(&KEY), MacWriter::new(&KEY));
+    let (mut pieces, mut read) = (bytes.chunks(piece_bytes), BytesMut::new());
+    loop {
+        match pieces.next() {
+            Some(piece) => sender.write_all(piece).expect("the socket has room"),
+            None => sender.shutdown(std::net::Shutdown::Write).expect("an open socket"),
+        }
+        stream.readable().await.expect("an open socket");
+        loop {
+            match stream.try_read_buf(&mut read) {
+                Ok(0) => return (read, true),
+                Ok(_) => {}
+                Err(error) if error.kind() == ErrorKind::WouldBlock => break,
+                Err(_) => return (read, false),
+            }
+        }
+    }
+}
+
+/// A stream of calls or replies gives the same items in any chunks, also if they are reordered, and the items round-trip.
+fn items<T: Serialize + DeserializeOwned>(input: &[u8]) -> bool {
+    let Some((piece_bytes, stream)) = input.split_first() else { return false };
+    let whole = reencode::<T>(stream, usize::MAX);
+    assert_eq!(reencode::<T>(stream, usize::from(*piece_bytes).max(1)), whole);
+    assert_eq!(reencode::<T>(&whole, usize::MAX), whole);
+    !whole.is_empty()
+}
+
+/// Decodes items up to the first invalid one, and encodes them again.
+fn reencode<T: Serialize + DeserializeOwned>(stream: &[u8], piece_bytes: usize) -> Vec<u8> {
+    let (mut channel, mut items) = (Channel::default(), Vec::<T>::new());
+    let chunks: Vec<(u64, &[u8])> = (0..).zip(stream.chunks(piece_bytes)).collect();
+    for &(number, data) in chunks.chunks(2).flat_map(|pair| pair.iter().rev()) {
+        channel.handle(&Segment { received: 0, number, data: Bytes::copy_from_slice(data) });
+        while let Some(item) = channel.next_item() {
+            let Ok(item) = item else { return encode(&items) };
+            items.push(item);
+        }
+    }
+    encode(&items)
+}
+
+fn encode(items: &[impl Serialize]) -> Vec<u8> {
+    let mut channel = Channel::default();
+    items.iter().for_each(|item| channel.send(item));
+    std::iter::from_fn(|| channel.poll()).map(|segment| segment.data).collect::<Vec<_>>().concat()
+}
+
+fn calls() -> Vec<Vec<u8>> {
+    let (topic, name) = (TopicIncarnation::new(1), || "orders".to_owned());
+    let (partition, seq) = (Partition::new(1), Seq::new(2));
+    let nack = (Receipt { partition, seq, nonce: 3 }, SettleKind::Nack { delay_ms: 5, error: name() });
+    let calls = [
+        Call::Publish(PublishRun { topic, count: 1, commands: Bytes::from_static(b"command") }),
+        Call::Settle { group: GroupName { topic, name: name() }, items: vec![nack] },
+        Call::Query(Query::Peek { topic: name(), partition, from: seq, max: 1 }),
+        Call::Admin(AdminOperation::Seek { topic: name(), group: name(), to: SeekTarget::At(vec![(partition, seq)]) }),
+    ];
+    calls.map(|call| [vec![5], encode(&[call, Call::Sync])].concat()).into()
+}
+
+fn replies() -> Vec<Vec<u8>> {
+    let results = [
+        Ok(CallResponse::Settled(vec![Settlement::Done, Settlement::Gone])),
+        Ok(CallResponse::Query(Box::new(QueryResponse::Done))),
+        Err(Failure::new(ErrorCode::UnknownTopic, "no such topic")),
+    ];
+    let reply = |result| CallReply { position: Position::default(), is_stale: false, result };
+    results.map(|result| [vec![5], encode(&[reply(result)])].concat()).into()
+}
+
+fn card(input: &[u8]) -> bool {
+    let Some((card, now_ms)) = card::Card::read(input) else { return false };
+    let mut again = BytesMut::new();
+    card.put(now_ms, &mut again);
+    assert_eq!(again, input);
+    true
+}
+
+/// Stands in for the server's clock, which `card` imports.
+mod runtime {
+    pub mod clock {
+        pub fn boot_id() -> std::io::Result<[u8; 16]> {
+            Ok([0; 16])
+        }
+    }
+}
+
+fn report(input: &[u8]) -> bool {
+    let Some(report) = report::read_told(&Bytes::copy_from_slice(input)) else { return false };
+    let mut again = BytesMut::new();
+    report::put_told(&mut again, report);
+    assert_eq!(report::read_told(&again.freeze()), Some(report));
+    true
+}
+
+fn membership(input: &[u8]) -> bool {
+    let encoded = [Membership::decode(input).map(|found| found.encode()), Change::decode(input).map(Change::encode)];
+    encoded.iter().flatten().inspect(|again| assert_eq!(*again, input)).count() > 0
+}
+
+fn memberships() -> Vec<Vec<u8>> {
+    vec![[1_u64, 2, 0, 3].map(u64::to_be_bytes).concat(), Change::Promote { id: 1 << 20 }.encode().into()]
+}
+
+const KEY: [u8; 32] = [3; 32];
+static RUNTIME: LazyLock<Runtime> =
+    LazyLock::new(|| Builder::new_current_thread().enable_io().build().expect("a runtime"));
