@@ -293,6 +293,9 @@ impl Own<'_> {
     fn is_sound(&self, seq: Seq) -> bool {
         let Some(begin) = self.line(seq) else { return false };
         let Some(position) = self.position(begin).filter(|position| position.seq == seq) else { return false };
+        if begin + POSITION_BYTES as u64 + u64::from(position.record_bytes) > self.segment.bytes {
+            return false;
+        }
         let mut record = vec![0; position.record_bytes as usize];
         let Ok(file) = self.reader.shared.open(self.identity) else { return false };
         let read = file.read_exact_at(&mut record, begin + POSITION_BYTES as u64);

@@ -10,6 +10,7 @@ use mortarmq_types::{CommitIndex, Epoch, KeyHash, Partition, Seq, TopicIncarnati
 use crate::damaged_range::DamagedRange;
 use crate::disk::{Disk, MemoryDisk};
 use crate::ledger::LedgerRecord;
+use crate::segment::layout::{POSITION_BYTES, PositionHeader, closing_crc};
 use crate::segment::{RepairOutcome, SegmentOptions, SegmentRecord, SegmentWriter};
 
 const TOPIC: TopicIncarnation = TopicIncarnation::new(1);
@@ -211,4 +212,21 @@ fn p1_a_crash_at_any_operation_of_a_repair_leaves_bytes_that_are_damaged_or_good
         }
         assert!(operation >= 2, "{operation}");
     }
+}
+
+#[test]
+fn a_record_that_ends_after_its_segment_is_repaired_although_its_checksums_match() {
+    let ((_, from), (disk, mut writer)) = (written(|_| 7), written(|_| 7));
+    let is_segment = |path: &PathBuf| path.extension().is_some_and(|kind| kind == "segment");
+    let path = names(&disk).into_iter().filter(is_segment).max().expect("a segment");
+    let before = content(&disk, &path);
+    let offset = before.len() - POSITION_BYTES - record(RECORDS, 7).record.len();
+    let longer = record(RECORDS + 1, 7).record;
+    let header = PositionHeader::parse(&before[offset..], TOPIC, Partition::ZERO).expect("the last header");
+    let header = PositionHeader { record_bytes: header.record_bytes + 1, record_crc: closing_crc(&longer), ..header };
+    let forged = [&header.encode(TOPIC, Partition::ZERO)[..], &longer].concat();
+    disk.open(&path).and_then(|file| file.write_all_at(&forged, offset as u64)).expect("no crash");
+
+    assert!(matches!(repair(&mut writer, &from, of_record(RECORDS)), RepairOutcome::Repaired { .. }));
+    assert!(content(&disk, &path).starts_with(&before));
 }
