@@ -1,4 +1,5 @@
-//! Reads a new password from stdin. A password is never an argument, because other users can see the process list.
+//! Reads passwords and tokens from stdin, without echo. A password is never an argument, because other users can see the process
+//! list.
 
 use std::io::{IsTerminal, Read, Write};
 
@@ -11,7 +12,7 @@ use crate::errors::Failure;
 /// # Errors
 /// If stdin cannot be read, the password is too short, or the two entries differ.
 pub(crate) fn read() -> Result<String, Failure> {
-    let password = if std::io::stdin().is_terminal() { typed_twice()? } else { piped()? };
+    let password = if std::io::stdin().is_terminal() { typed_twice()? } else { piped().map_err(unreadable)? };
     if password.chars().count() < CHARACTERS_MIN {
         let what = format!("the password must have at least {CHARACTERS_MIN} characters");
         return Err(Failure::arguments(what, "pass a longer password as one line on stdin"));
@@ -19,25 +20,37 @@ pub(crate) fn read() -> Result<String, Failure> {
     Ok(password)
 }
 
-fn piped() -> Result<String, Failure> {
+/// Reads a token. On a terminal it prompts once and does not echo.
+///
+/// # Errors
+/// If stdin cannot be read.
+pub(crate) fn read_token() -> Result<String, Failure> {
+    if std::io::stdin().is_terminal() { without_echo(|| typed("token: ")) } else { piped() }.map_err(unreadable)
+}
+
+fn piped() -> std::io::Result<String> {
     let mut text = String::new();
-    std::io::stdin().take(BYTES_MAX).read_to_string(&mut text).map_err(unreadable)?;
+    std::io::stdin().take(BYTES_MAX).read_to_string(&mut text)?;
     Ok(text.trim_end_matches(['\r', '\n']).to_owned())
 }
 
 fn typed_twice() -> Result<String, Failure> {
-    let stdin = std::io::stdin();
-    let original = tcgetattr(&stdin).map_err(unreadable)?;
-    let mut silent = original.clone();
-    silent.local_modes.remove(LocalModes::ECHO);
-    silent.local_modes.insert(LocalModes::ECHONL);
-    tcsetattr(&stdin, OptionalActions::Now, &silent).map_err(unreadable)?;
-    let entries = typed("password: ").and_then(|first| Ok((first, typed("repeat the password: ")?)));
-    tcsetattr(&stdin, OptionalActions::Now, &original).map_err(unreadable)?;
-    match entries.map_err(unreadable)? {
+    match without_echo(|| Ok((typed("password: ")?, typed("repeat the password: ")?))).map_err(unreadable)? {
         (first, second) if first == second => Ok(first),
         _ => Err(Failure::arguments("the passwords differ", "enter the same password twice")),
     }
+}
+
+fn without_echo<T>(read: impl FnOnce() -> std::io::Result<T>) -> std::io::Result<T> {
+    let stdin = std::io::stdin();
+    let original = tcgetattr(&stdin)?;
+    let mut silent = original.clone();
+    silent.local_modes.remove(LocalModes::ECHO);
+    silent.local_modes.insert(LocalModes::ECHONL);
+    tcsetattr(&stdin, OptionalActions::Now, &silent)?;
+    let entered = read();
+    tcsetattr(&stdin, OptionalActions::Now, &original)?;
+    entered
 }
 
 fn typed(prompt: &str) -> std::io::Result<String> {
@@ -46,8 +59,9 @@ fn typed(prompt: &str) -> std::io::Result<String> {
 }
 
 fn unreadable(error: impl std::fmt::Display) -> Failure {
-    Failure::local(format!("cannot read stdin: {error}"), "pass the password as one line of text")
+    Failure::local(format!("cannot read stdin: {error}"), "pass the secret as one line of text")
 }
 
 const CHARACTERS_MIN: usize = 8;
-const BYTES_MAX: u64 = 4096;
+/// CONNECT encodes the length of a token in 16 bits.
+const BYTES_MAX: u64 = 65_535;

@@ -1,7 +1,5 @@
 //! `context add`, `use`, `list` and `remove`: manage contexts, which are named connection settings for brokers.
 
-use std::io::Read;
-
 use crate::contexts::{Context, Contexts};
 use crate::errors::Failure;
 use crate::output::{Cell, RowArgs, Rows, note};
@@ -139,17 +137,14 @@ fn full_path(file: String) -> Result<String, Failure> {
 }
 
 fn token_of_stdin() -> Result<String, Failure> {
-    let mut text = String::new();
-    let read = std::io::stdin().take(TOKEN_BYTES_MAX).read_to_string(&mut text);
-    read.map_err(|error| Failure::local(format!("cannot read stdin: {error}"), "pass the token as one line of text"))?;
-    let token = text.trim_end_matches(['\r', '\n']);
+    let token = crate::password::read_token()?;
     if token.is_empty() || token.contains(char::is_whitespace) {
         return Err(Failure::arguments(
             "stdin does not contain a valid token",
             "pass the token as one line without spaces",
         ));
     }
-    Ok(token.to_owned())
+    Ok(token)
 }
 
 fn switch(args: UseArgs) -> Result<(), Failure> {
@@ -195,4 +190,3 @@ fn remove(args: &RemoveArgs) -> Result<(), Failure> {
 
 const COLUMNS: &[&str] = &["name", "current", "server", "admin", "token", "tls_ca"];
 const NAME_BYTES_MAX: usize = 64;
-const TOKEN_BYTES_MAX: u64 = 65_535;

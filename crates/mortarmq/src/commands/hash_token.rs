@@ -1,6 +1,6 @@
 //! `hash-token`: prints the config entry for an access token. Nodes store only token digests.
 
-use std::io::{Read, Write};
+use std::io::Write;
 
 use crate::errors::Failure;
 use crate::output::note;
@@ -42,20 +42,15 @@ pub(crate) fn run(args: &Args) -> Result<(), Failure> {
 }
 
 fn token_of_stdin() -> Result<String, Failure> {
-    let mut text = String::new();
-    let read = std::io::stdin().take(TOKEN_BYTES_MAX).read_to_string(&mut text);
-    read.map_err(|error| Failure::local(format!("cannot read stdin: {error}"), "pass the token as one line of text"))?;
-    let token = text.trim_end_matches(['\r', '\n']);
+    let token = crate::password::read_token()?;
     if token.len() < TOKEN_BYTES_MIN || token.contains('\n') || token.contains(char::is_whitespace) {
         return Err(Failure::arguments(
             format!("the token must have at least {TOKEN_BYTES_MIN} bytes and no whitespace"),
             "omit --stdin to generate a token",
         ));
     }
-    Ok(token.to_owned())
+    Ok(token)
 }
 
 /// Tokens are hashed with a single SHA-256, so a shorter one could be brute-forced.
 const TOKEN_BYTES_MIN: usize = 16;
-/// CONNECT encodes the token length in 16 bits.
-const TOKEN_BYTES_MAX: u64 = 65_535;

@@ -89,7 +89,7 @@ fn a_rejected_change_names_its_cause_and_never_the_password() {
 
 /// Runs a command on a terminal and types each entry at its prompt. Returns the result and everything the terminal
 /// showed.
-fn at_prompts(mut command: Command, entries: [&str; 2]) -> (Done, String) {
+fn at_prompts(mut command: Command, entries: &[&str]) -> (Done, String) {
     let (mut ours, theirs) = crate::support::terminal();
     let both = |file: &File| file.try_clone().expect("a descriptor");
     let child = command.stdin(both(&theirs)).stderr(theirs).stdout(Stdio::piped()).spawn().expect("the binary runs");
@@ -97,7 +97,7 @@ fn at_prompts(mut command: Command, entries: [&str; 2]) -> (Done, String) {
     let mut shown = Vec::new();
     for entry in entries {
         let begin = shown.len();
-        while !shown[begin..].ends_with(b"password: ") {
+        while !shown[begin..].ends_with(b": ") {
             let mut byte = [0];
             ours.read_exact(&mut byte).expect("a prompt");
             shown.extend(byte);
@@ -117,11 +117,26 @@ fn a_terminal_prompts_twice_for_the_password_and_does_not_echo_it() {
         command.args(["users", "create", "ada", "--no-grants", "--admin", &node.broker.admin_addr, "--token", TOKEN]);
         command
     };
-    let (done, shown) = at_prompts(create(), ["correct horse", "correct house"]);
+    let (done, shown) = at_prompts(create(), &["correct horse", "correct house"]);
     assert!(done.code == Some(2) && shown.contains("the passwords differ"), "{shown}");
-    let (done, shown) = at_prompts(create(), ["correct horse"; 2]);
+    let (done, shown) = at_prompts(create(), &["correct horse"; 2]);
     assert_eq!((done.code, shown.as_str()), (Some(0), "password: \r\nrepeat the password: \r\n"));
     assert_eq!(node.status_as("ada:correct horse"), 200);
+}
+
+#[test]
+fn no_command_echoes_a_secret_that_is_typed() {
+    let folder = tempfile::tempdir().expect("a folder");
+    for (args, entries) in [
+        (["hash-password", "ada", "--admin", "--json"], &[TOKEN; 2][..]),
+        (["hash-token", "ada", "--admin", "--stdin"], &[TOKEN]),
+        (["context", "add", "work", "--token-stdin"], &[TOKEN]),
+    ] {
+        let mut command = mortarmq();
+        command.args(args).env("XDG_CONFIG_HOME", folder.path());
+        let (done, shown) = at_prompts(command, entries);
+        assert!(done.code == Some(0) && !shown.contains(TOKEN), "{args:?}: {shown}");
+    }
 }
 
 const TOKEN: &str = "mq_the-token-of-the-user-tests";
