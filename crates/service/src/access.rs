@@ -10,16 +10,19 @@ mod passwords;
 mod read;
 
 use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
+use mortarmq_shard::StoredUser;
 use sha2::{Digest as _, Sha256};
 use subtle::ConstantTimeEq as _;
+use tokio::sync::watch;
 
 pub use mortarmq_admin_api::{Action, Grant};
 use passwords::Passwords;
-pub use passwords::{User, hash_password};
+pub use passwords::{User, hash_configured_password, hash_password};
 pub(crate) use read::{NAME_BYTES_MAX, check_grant};
-pub use read::{read_tokens, read_users};
+pub use read::{read_tokens, read_users, without_values};
 
 /// The name of the root user: the configured user or token that may give the `admin` grant to others.
 pub const ROOT: &str = "admin";
@@ -45,48 +48,100 @@ impl std::fmt::Debug for Token {
     }
 }
 
-/// The configured tokens and users of a node.
+/// The configured tokens and users of a node. Clones share them.
 #[derive(Clone)]
 pub struct Access {
-    tokens: Vec<([u8; 32], Arc<Holder>)>,
-    users: Vec<(User, Rights)>,
+    holders: watch::Sender<Vec<Arc<Holder>>>,
+    /// Read for every publish, so it takes no lock.
+    is_open: Arc<AtomicBool>,
     pub(crate) passwords: Arc<Passwords>,
 }
 
-/// Omits digests and hashes, because debug output ends up in logs.
 impl std::fmt::Debug for Access {
     fn fmt(&self, formatter: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        let tokens: Vec<&Holder> = self.tokens.iter().map(|(_, holder)| &**holder).collect();
-        formatter.debug_struct("Access").field("tokens", &tokens).field("users", &self.users).finish_non_exhaustive()
+        formatter.debug_struct("Access").field("holders", &*self.holders.borrow()).finish_non_exhaustive()
     }
 }
 
-/// An authenticated token or user.
-#[derive(Debug)]
+/// A token or user.
+#[derive(PartialEq, Eq)]
 struct Holder {
     name: String,
     grants: Vec<Grant>,
+    secret: Secret,
+}
+
+/// Omits the secret, because debug output ends up in logs.
+impl std::fmt::Debug for Holder {
+    fn fmt(&self, formatter: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        formatter.debug_struct("Holder").field("name", &self.name).field("grants", &self.grants).finish_non_exhaustive()
+    }
+}
+
+/// The stored form of a holder's secret.
+#[derive(PartialEq, Eq)]
+enum Secret {
+    TokenDigest([u8; 32]),
+    PasswordHash(String),
 }
 
 impl Access {
     /// Requires one of these tokens, or the password of one of these users. If both lists are empty, access is open.
     #[must_use]
     pub fn new(tokens: Vec<Token>, users: Vec<User>) -> Self {
-        let holder = |name: &str, grants: &[Grant]| Arc::new(Holder { name: name.to_owned(), grants: grants.to_vec() });
-        Self {
-            tokens: tokens.iter().map(|token| (token.digest, holder(&token.name, &token.grants))).collect(),
-            passwords: Arc::new(Passwords::new(users.first())),
-            users: users
-                .iter()
-                .map(|user| (user.clone(), Rights { holder: Some(holder(&user.name, &user.grants)) }))
-                .collect(),
+        let passwords = Arc::new(Passwords::new(users.first()));
+        let access = Self { holders: watch::Sender::default(), is_open: Arc::new(AtomicBool::new(true)), passwords };
+        access.replace(tokens, users);
+        access
+    }
+
+    /// Replaces the tokens and users. A node that requires credentials keeps doing so even if none are left, because it may
+    /// be listening on a public address.
+    pub fn replace(&self, tokens: Vec<Token>, users: Vec<User>) {
+        let tokens = tokens.into_iter().map(|token| (token.name, token.grants, Secret::TokenDigest(token.digest)));
+        let users = users.into_iter().map(|user| (user.name, user.grants, Secret::PasswordHash(user.hash)));
+        let holders: Vec<_> =
+            tokens.chain(users).map(|(name, grants, secret)| Arc::new(Holder { name, grants, secret })).collect();
+        self.is_open.fetch_and(holders.is_empty(), Ordering::Relaxed);
+        self.holders.send_replace(holders);
+    }
+
+    /// Completes at the first [`Self::replace`] after this call.
+    pub fn replaced(&self) -> impl Future<Output = ()> + Send + use<> {
+        // Holding a sender keeps the channel open.
+        let (holders, mut changes) = (self.holders.clone(), self.holders.subscribe());
+        async move {
+            let _ = changes.changed().await;
+            drop(holders);
+        }
+    }
+
+    /// Whether the token that gave these rights has since been removed or changed.
+    #[must_use]
+    pub fn is_revoked(&self, rights: &Rights) -> bool {
+        rights.holder.as_ref().map_or(!self.is_open(), |holder| !self.holders.borrow().contains(holder))
+    }
+
+    /// Runs `work`, but cancels it and returns `None` as soon as [`Self::is_revoked`] holds.
+    pub async fn until_revoked<T>(&self, rights: &Rights, work: impl Future<Output = T>) -> Option<T> {
+        let mut work = std::pin::pin!(work);
+        loop {
+            let replaced = self.replaced();
+            if self.is_revoked(rights) {
+                return None;
+            }
+            tokio::select! {
+                biased;
+                () = replaced => {}
+                output = &mut work => return Some(output),
+            }
         }
     }
 
     /// Whether no credentials are required.
     #[must_use]
     pub fn is_open(&self) -> bool {
-        self.tokens.is_empty() && self.users.is_empty()
+        self.is_open.load(Ordering::Relaxed)
     }
 
     /// Returns the rights of a token; `None` if it is unknown.
@@ -99,26 +154,47 @@ impl Access {
         }
         let digest = digest_of(token);
         let mut found = None;
-        for (known, holder) in &self.tokens {
-            if bool::from(known.ct_eq(&digest)) {
+        for holder in self.holders.borrow().iter() {
+            if matches!(&holder.secret, Secret::TokenDigest(known) if bool::from(known.ct_eq(&digest))) {
                 found = Some(Rights { holder: Some(Arc::clone(holder)) });
             }
         }
         found
     }
 
-    /// A configured user and its rights.
-    pub(crate) fn user(&self, name: &str) -> Option<&(User, Rights)> {
-        self.users.iter().find(|(user, _)| user.name == name)
+    /// The rights that the configuration now gives to the credential behind `rights`; `None` if it lacks that credential.
+    pub(crate) fn current(&self, rights: &Rights) -> Option<Rights> {
+        let Some(old) = &rights.holder else { return self.is_open().then(Rights::all) };
+        self.find(|holder| holder.name == old.name && holder.secret == old.secret)
     }
 
-    pub(crate) fn user_names(&self) -> impl Iterator<Item = &str> {
-        self.users.iter().map(|(user, _)| user.name.as_str())
+    /// The rights of a configured user.
+    pub(crate) fn user(&self, name: &str) -> Option<Rights> {
+        self.find(|holder| holder.name == name && holder.password_hash().is_some())
+    }
+
+    pub(crate) fn user_names(&self) -> Vec<String> {
+        let holders = self.holders.borrow();
+        holders.iter().filter(|holder| holder.password_hash().is_some()).map(|holder| holder.name.clone()).collect()
     }
 
     /// Whether a configured user or token has this name.
     pub(crate) fn defines(&self, name: &str) -> bool {
-        self.user(name).is_some() || self.tokens.iter().any(|(_, holder)| holder.name == name)
+        self.find(|holder| holder.name == name).is_some()
+    }
+
+    fn find(&self, is_wanted: impl Fn(&Holder) -> bool) -> Option<Rights> {
+        let holder = self.holders.borrow().iter().find(|holder| is_wanted(holder)).cloned()?;
+        Some(Rights { holder: Some(holder) })
+    }
+}
+
+impl Holder {
+    fn password_hash(&self) -> Option<&str> {
+        match &self.secret {
+            Secret::TokenDigest(_) => None,
+            Secret::PasswordHash(hash) => Some(hash),
+        }
     }
 }
 
@@ -154,8 +230,18 @@ impl Rights {
     }
 
     /// The rights of a user in the catalog.
-    pub(crate) fn of_stored(name: &str, grants: &str) -> Self {
-        Self { holder: Some(Arc::new(Holder { name: name.to_owned(), grants: stored_grants(grants) })) }
+    pub(crate) fn of_stored(name: &str, user: &StoredUser) -> Self {
+        let (grants, secret) = (stored_grants(&user.grants), Secret::PasswordHash(user.hash.clone()));
+        Self { holder: Some(Arc::new(Holder { name: name.to_owned(), grants, secret })) }
+    }
+
+    /// The password hash, if these are the rights of a user.
+    pub(crate) fn password_hash(&self) -> Option<&str> {
+        self.holder.as_ref()?.password_hash()
+    }
+
+    pub(crate) fn grants(&self) -> &[Grant] {
+        self.holder.as_ref().map_or(&[], |holder| &holder.grants)
     }
 
     /// The name of the token or user; `None` if no credentials are required.
@@ -185,8 +271,7 @@ impl Rights {
 
     fn grants_on(&self, topic: &str) -> impl Iterator<Item = &Grant> {
         let topic = mortarmq_shard::names::source_name(topic).unwrap_or(topic);
-        let grants = self.holder.as_ref().map_or(&[][..], |holder| &holder.grants);
-        grants.iter().filter(move |grant| grant.patterns.iter().any(|pattern| matches(pattern, topic)))
+        self.grants().iter().filter(move |grant| grant.patterns.iter().any(|pattern| matches(pattern, topic)))
     }
 }
 
@@ -262,6 +347,31 @@ mod tests {
         let shop = access().rights_of(b"one").expect("known");
         assert!(shop.may(Action::Consume, "$dlq.orders") && shop.may_see("$dlq.log.web"));
         assert!(!shop.may(Action::Consume, "$dlq.log.web") && !shop.may_see("$dlq.other"));
+    }
+
+    #[tokio::test]
+    async fn replacing_the_tokens_revokes_only_the_removed_and_the_changed() {
+        let access = access();
+        let [shop, ops, all] =
+            ["one", "two", "three"].map(|secret| access.rights_of(secret.as_bytes()).expect("known"));
+        let kept = vec![token("ops", "two", &[(Action::Admin, &[])]), token("all", "three", &[(Action::Admin, &[])])];
+        let work = async {
+            access.replace(kept, Vec::new());
+            std::future::pending::<()>().await;
+        };
+        assert_eq!(access.until_revoked(&shop, work).await, None);
+        assert_eq!([&shop, &ops, &all].map(|rights| access.is_revoked(rights)), [true, false, true]);
+        assert!(access.current(&shop).is_none() && access.current(&all).is_some_and(|rights| rights.is_admin()));
+    }
+
+    #[test]
+    fn replacing_the_tokens_can_close_a_node_but_never_opens_it() {
+        let access = Access::default();
+        assert!(!access.is_revoked(&Rights::all()));
+        access.replace(vec![token("ops", "two", &[(Action::Admin, &[])])], Vec::new());
+        assert!(access.is_revoked(&Rights::all()));
+        access.replace(Vec::new(), Vec::new());
+        assert!(access.rights_of(b"two").is_none() && access.rights_of(b"").is_none());
     }
 
     #[test]

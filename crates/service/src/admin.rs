@@ -1,6 +1,6 @@
 //! Queries and admin operations: the grant that each needs, and the limits on how many run at once.
 
-use mortarmq_admin_api::LinkBalance;
+use mortarmq_admin_api::{LinkBalance, TraceEvent};
 use mortarmq_node::{
     AdminOperation, Call, CallReply, CallResponse, Failure, Outcome, Query, QueryReply, QueryResponse,
 };
@@ -27,8 +27,8 @@ impl Slots {
 }
 
 impl Queue {
-    /// Runs a query. Counters of topics that the caller may not see are left out. The list of topics is complete, so that the
-    /// adapter can cut a page before it applies [`Caller::may_see`].
+    /// Runs a query. Counters of topics that the caller may not see are left out, and so is consumers' error text unless the
+    /// caller may consume. The list of topics is complete, so that the adapter can cut a page before it applies [`Caller::may_see`].
     pub async fn query(&self, caller: &Caller, query: Query) -> QueryReply {
         let allowed = match (&query, query.topic()) {
             (Query::Peek { topic, .. } | Query::DeadLetters { topic, .. }, _) => caller.require(Action::Consume, topic),
@@ -36,6 +36,7 @@ impl Queue {
             (_, Some(topic)) => self.require_visible(caller, topic),
             (_, None) => Ok(()),
         };
+        let may_consume = query.topic().is_some_and(|topic| caller.rights.may(Action::Consume, topic));
         let mut reply = match allowed {
             Ok(()) => self.run_query(query).await,
             Err(failure) => QueryReply { position: Position::default(), is_stale: false, result: Err(failure) },
@@ -54,6 +55,7 @@ impl Queue {
                 view.links.retain(is_visible);
                 view.without_group.retain(|topic| caller.may_see(&catalog, &topic.topic));
             }
+            Ok(QueryResponse::Trace(view)) if !may_consume => view.events.iter_mut().for_each(remove_error_text),
             Ok(_) | Err(_) => {}
         }
         reply
@@ -86,6 +88,16 @@ impl Queue {
         let _slot = self.slots.operations.acquire().await;
         let reply = as_query_reply(self.call(Call::Admin(operation), Outcome::Unknown).await);
         Ok((reply.position, reply.result?))
+    }
+}
+
+/// Removes a consumer's error text, which often quotes the message.
+fn remove_error_text(event: &mut TraceEvent) {
+    match event.stage.as_str() {
+        "lease_ended" => event.detail.clear(),
+        // The location of the dead letter comes first, then a colon and the error text.
+        "dead" => event.detail.truncate(event.detail.find(':').unwrap_or(event.detail.len())),
+        _ => {}
     }
 }
 

@@ -1,12 +1,11 @@
 //! Authentication of a request, and the checks of a caller's grants and ownership.
 
 use std::net::IpAddr;
-use std::sync::Arc;
 use std::time::Duration;
 
 use mortarmq_node::{ErrorCode, Failure};
+use mortarmq_shard::Catalog;
 use mortarmq_shard::names::source_name;
-use mortarmq_shard::{Catalog, StoredUser};
 
 use crate::access::{Action, Rights, WRONG_TOKEN_DELAY};
 use crate::queue::Queue;
@@ -49,41 +48,63 @@ impl Queue {
         };
         let Some(rights) = rights else {
             tokio::time::sleep(WRONG_TOKEN_DELAY).await;
-            return Err(Failure::new(ErrorCode::NotAuthenticated, "authentication required"));
+            return Err(not_authenticated());
         };
         Ok(Caller { rights, address })
     }
 
-    /// Returns the rights of a user, if the password is correct.
-    pub(crate) async fn check_password(&self, name: &str, password: &[u8]) -> Result<Option<Rights>, Failure> {
-        let mut account = self.account(name).await?;
-        if let Some((hash, rights)) = &account
-            && self.access.passwords.is_remembered(name, hash, password)?
-        {
-            return Ok(Some(rights.clone()));
-        }
-        // The user or the password may be new. Every name takes this step, so that its duration reveals none.
-        if self.backend.is_upgraded() {
-            let _ = tokio::time::timeout(LOOKUP_MAX, self.current_catalog()).await;
-            account = self.account(name).await?;
-        }
-        let hash = account.as_ref().map(|(hash, _)| hash.as_str());
-        let is_correct = self.access.passwords.verify(name, hash, password).await?;
-        Ok(account.filter(|_| is_correct).map(|(_, rights)| rights))
+    /// Returns the caller with its current rights. A request that has waited calls this, because its credential may have been
+    /// removed or changed in the meantime.
+    ///
+    /// # Errors
+    /// `NOT_AUTHENTICATED`, or the error of a node that cannot confirm that its catalog's users are current.
+    pub async fn refresh(&self, caller: &Caller) -> Result<Caller, Failure> {
+        let rights = self.current_rights(&caller.rights).await?.ok_or_else(not_authenticated)?;
+        Ok(Caller { rights, address: caller.address })
     }
 
-    /// The password hash and rights of a user. The configuration takes precedence over the catalog.
-    async fn account(&self, name: &str) -> Result<Option<(String, Rights)>, Failure> {
-        if let Some((user, rights)) = self.access.user(name) {
-            return Ok(Some((user.hash.clone(), rights.clone())));
+    /// Returns the rights of a user, if the password is correct.
+    ///
+    /// Until the password has proved correct, known and unknown names take the same steps, so that neither the response nor
+    /// its delay reveals which users exist.
+    pub(crate) async fn check_password(&self, name: &str, password: &[u8]) -> Result<Option<Rights>, Failure> {
+        let (passwords, account) = (&self.access.passwords, self.account(name));
+        if passwords.is_remembered(name, account.as_ref().and_then(Rights::password_hash), password)?
+            && let Some(rights) = &account
+            && let Some(rights) = self.current_rights(rights).await?
+        {
+            return Ok(Some(rights));
         }
-        if self.access.defines(name) || self.catalog().user(name).is_none() {
-            return Ok(None);
+        // The user or the password may be new.
+        if self.backend.is_upgraded() {
+            let _ = tokio::time::timeout(LOOKUP_MAX, self.current_catalog()).await;
         }
-        // A node that is cut off must not keep accepting a password that has been changed.
-        let catalog = self.catalog_within(USERS_MAX_AGE).await?;
-        let account = |user: &Arc<StoredUser>| (user.hash.clone(), Rights::of_stored(name, &user.grants));
-        Ok(catalog.user(name).map(account))
+        let account = self.account(name);
+        let is_correct = passwords.verify(name, account.as_ref().and_then(Rights::password_hash), password).await?;
+        match account.filter(|_| is_correct) {
+            Some(rights) => self.current_rights(&rights).await,
+            None => Ok(None),
+        }
+    }
+
+    /// The rights that a verified credential has now; `None` if it has been removed or its secret has changed.
+    async fn current_rights(&self, verified: &Rights) -> Result<Option<Rights>, Failure> {
+        match (self.access.current(verified), verified.name().zip(verified.password_hash())) {
+            (None, Some((name, hash))) => {
+                // A node that is cut off must not keep accepting a password that has been changed.
+                self.catalog_within(USERS_MAX_AGE).await?;
+                Ok(self.account(name).filter(|rights| rights.password_hash() == Some(hash)))
+            }
+            (configured, _) => Ok(configured),
+        }
+    }
+
+    /// The rights of a user as this node knows them. The configuration takes precedence over the catalog.
+    fn account(&self, name: &str) -> Option<Rights> {
+        if self.access.defines(name) {
+            return self.access.user(name);
+        }
+        self.catalog().user(name).map(|user| Rights::of_stored(name, user))
     }
 }
 
@@ -126,6 +147,10 @@ impl Caller {
         let owner = catalog.topic(source_name(topic).unwrap_or(topic)).and_then(|listing| listing.owner.as_deref());
         owner.is_some() && owner == self.rights.name()
     }
+}
+
+fn not_authenticated() -> Failure {
+    Failure::new(ErrorCode::NotAuthenticated, "authentication required")
 }
 
 pub(crate) fn forbidden(text: &str) -> Failure {

@@ -178,9 +178,11 @@ impl Queue {
                     reply = self.call(Call::Receive(receive), Outcome::Refused) => reply,
                     _ = is_stopping.wait_for(|is_stopping| *is_stopping) => return Err(stopping(Outcome::Refused)),
                 };
-                let (CallResponse::Received(received), now) = (reply.result?, self.backend.now()) else {
-                    return Err(mismatch());
-                };
+                let CallResponse::Received(received) = reply.result? else { return Err(mismatch()) };
+                // The credential may have been revoked during the wait.
+                let unsent = Unsent { queue: self, received: Some(received) };
+                self.refresh(caller).await?.require(Action::Consume, topic)?;
+                let (received, now) = (unsent.keep(), self.backend.now());
                 // Failure rule 7: this process may have been paused since the node handed the messages over.
                 if lease_ms == Some(0) || received.messages.iter().all(|message| now < message.send_before) {
                     return Ok((received, now));
@@ -256,6 +258,26 @@ impl Queue {
 
     fn refuse_if_stopping(&self) -> Result<(), Failure> {
         if *self.backend.stopping().borrow() { Err(stopping(Outcome::Refused)) } else { Ok(()) }
+    }
+}
+
+/// Leased messages that are released if their receive fails or is canceled.
+struct Unsent<'a> {
+    queue: &'a Queue,
+    received: Option<Received>,
+}
+
+impl Unsent<'_> {
+    fn keep(mut self) -> Received {
+        self.received.take().expect("only this method and `drop` take the messages")
+    }
+}
+
+impl Drop for Unsent<'_> {
+    fn drop(&mut self) {
+        if let Some(received) = self.received.take() {
+            self.queue.release(received);
+        }
     }
 }
 

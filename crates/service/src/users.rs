@@ -18,10 +18,11 @@ impl Queue {
     pub async fn users(&self, caller: &Caller) -> Result<Vec<UserView>, Failure> {
         caller.require_admin()?;
         let catalog = self.current_catalog().await?;
-        let mut names: Vec<&str> = self.access.user_names().chain(catalog.users().map(|(name, _)| &**name)).collect();
+        let mut names = self.access.user_names();
+        names.extend(catalog.users().map(|(name, _)| name.to_string()));
         names.sort_unstable();
         names.dedup();
-        Ok(names.into_iter().filter_map(|name| self.view(&catalog, name).ok()).collect())
+        Ok(names.iter().filter_map(|name| self.view(&catalog, name).ok()).collect())
     }
 
     /// One user.
@@ -128,7 +129,7 @@ impl Queue {
 
     fn view(&self, catalog: &Catalog, name: &str) -> Result<UserView, Failure> {
         let (grants, created_at_ms, updated_at_ms) = match (self.access.user(name), catalog.user(name)) {
-            (Some((user, _)), _) => (user.grants.clone(), 0, 0),
+            (Some(rights), _) => (rights.grants().to_vec(), 0, 0),
             (None, Some(user)) if !self.access.defines(name) => {
                 (stored_grants(&user.grants), user.created_at.get(), user.updated_at.get())
             }

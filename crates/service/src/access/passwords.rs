@@ -8,7 +8,7 @@
 //! Handling of wrong passwords: docs/operating/security.md.
 
 use std::collections::HashMap;
-use std::sync::{Arc, Mutex};
+use std::sync::{Arc, LazyLock, Mutex};
 use std::time::{Duration, Instant};
 
 use argon2::password_hash::phc::PasswordHash;
@@ -45,11 +45,32 @@ impl std::fmt::Debug for User {
 /// # Errors
 /// The password is empty or longer than 72 bytes, or the system's random number generator fails.
 pub fn hash_password(password: &[u8]) -> Result<String, String> {
+    check_length(password)?;
+    let hash: PasswordHash = Argon2::default().hash_password(password).map_err(|error| error.to_string())?;
+    Ok(hash.to_string())
+}
+
+/// Hashes a plain-text password from the configuration. The salt is random but fixed for the process, so that a reload does not
+/// look like a password change.
+///
+/// # Errors
+/// As [`hash_password`].
+pub fn hash_configured_password(password: &[u8]) -> Result<String, String> {
+    static SALT: LazyLock<Result<[u8; 16], getrandom::Error>> = LazyLock::new(|| {
+        let mut salt = [0; 16];
+        getrandom::fill(&mut salt).map(|()| salt)
+    });
+    check_length(password)?;
+    let salt = SALT.map_err(|error| error.to_string())?;
+    let hash: Result<PasswordHash, _> = Argon2::default().hash_password_with_salt(password, &salt);
+    Ok(hash.map_err(|error| error.to_string())?.to_string())
+}
+
+fn check_length(password: &[u8]) -> Result<(), String> {
     if password.is_empty() || password.len() > PASSWORD_BYTES_MAX {
         return Err(format!("a password must be 1 to {PASSWORD_BYTES_MAX} bytes long"));
     }
-    let hash: PasswordHash = Argon2::default().hash_password(password).map_err(|error| error.to_string())?;
-    Ok(hash.to_string())
+    Ok(())
 }
 
 /// Whether the hash is supported and its cost parameters are within the limits.
@@ -64,50 +85,54 @@ pub(super) fn is_usable(hash: &str) -> bool {
         && params.t_cost() <= T_COST_MAX
 }
 
-/// Verifies and hashes passwords, and remembers the recent attempts of each user.
+/// Verifies and hashes passwords, and throttles guesses.
 pub(crate) struct Passwords {
-    /// Only existing users have an entry, so guessing names costs no memory.
-    tries: Mutex<HashMap<String, Tries>>,
+    attempts: Mutex<Attempts>,
     /// A hash to verify against for an unknown user, so that the check takes just as long.
     nobody: String,
     turn: Arc<Semaphore>,
 }
 
 #[derive(Default)]
-struct Tries {
-    wrong: u32,
-    /// Attempts before this instant are rejected.
-    not_before: Option<Instant>,
-    /// Cached digest of the verified password. It covers the hash, so it matches nothing once the password has changed.
-    right: Option<[u8; 32]>,
+struct Attempts {
+    /// Each user's last verified password, as a digest that covers the hash and so matches nothing after a change.
+    verified: HashMap<String, [u8; 32]>,
+    /// Keyed by [`account_key`]. Unknown names are counted too, or the lockout would reveal which users exist.
+    wrong: HashMap<[u8; 32], WrongAttempts>,
+}
+
+struct WrongAttempts {
+    count: u32,
+    last_at: Instant,
 }
 
 impl Passwords {
     /// Unknown users cost as much as `model`, or as a hash with the default parameters.
     pub(super) fn new(model: Option<&User>) -> Self {
         let nobody = model.map_or(NOBODY, |user| &user.hash).to_owned();
-        Self { tries: Mutex::default(), nobody, turn: Arc::new(Semaphore::new(1)) }
+        Self { attempts: Mutex::default(), nobody, turn: Arc::new(Semaphore::new(1)) }
     }
 
-    /// Whether this password was verified against this hash before.
+    /// Whether this password was verified against this hash before. The hash is `None` for an unknown user.
     ///
     /// # Errors
-    /// The user is locked out. Even the correct password is rejected then, or guessing could continue.
-    pub(crate) fn is_remembered(&self, name: &str, hash: &str, password: &[u8]) -> Result<bool, Failure> {
-        let digest = digest(hash, password);
-        let mut all = lock(&self.tries);
-        let Some(tries) = all.get_mut(name) else { return Ok(false) };
-        if tries.not_before.is_some_and(|not_before| Instant::now() < not_before) {
+    /// The name is locked out. Even the correct password is rejected then, or guessing could continue.
+    pub(crate) fn is_remembered(&self, name: &str, hash: Option<&str>, password: &[u8]) -> Result<bool, Failure> {
+        let (key, digest) = (account_key(name, hash), digest(hash, password));
+        let mut attempts = lock(&self.attempts);
+        let throttled = attempts.wrong.get(&key).filter(|wrong| wrong.count >= WRONG_MAX);
+        if throttled.is_some_and(|wrong| wrong.last_at.elapsed() < ONE_TRY_IN) {
             let text = "too many failed authentication attempts; one attempt is allowed every 12 s";
             return Err(Failure::new(ErrorCode::RateLimited, text));
         }
         // After a lockout, every attempt has to wait for its turn, so that concurrent guesses cannot share one.
-        let is_right = tries.wrong < WRONG_MAX && tries.right.is_some_and(|right| bool::from(right.ct_eq(&digest)));
+        let is_right =
+            throttled.is_none() && attempts.verified.get(name).is_some_and(|right| bool::from(right.ct_eq(&digest)));
         if is_right {
-            tries.wrong = 0;
+            attempts.wrong.remove(&key);
         } else {
             // Otherwise a client could test guesses against the cache, and hang up before each is counted.
-            tries.right = None;
+            attempts.verified.remove(name);
         }
         Ok(is_right)
     }
@@ -119,28 +144,35 @@ impl Passwords {
         }
         let turn = self.take_turn().await?;
         // Concurrent first requests of one client cost one verification, and concurrent guesses meet the lockout.
-        if hash.map(|hash| self.is_remembered(name, hash, password)).transpose()? == Some(true) {
+        if self.is_remembered(name, hash, password)? {
             return Ok(true);
         }
-        if hash.is_some() {
-            self.count_as_wrong(name);
-        }
+        let key = account_key(name, hash);
+        self.count_as_wrong(key);
         let (against, guess) = (hash.unwrap_or(&self.nobody).to_owned(), password.to_vec());
         let (is_right, _turn) = off_runtime(turn, move || {
             PasswordHash::new(&against).is_ok_and(|hash| Argon2::default().verify_password(&guess, &hash).is_ok())
         })
         .await?;
-        let Some(hash) = hash.filter(|_| is_right) else { return Ok(false) };
-        lock(&self.tries).insert(name.to_owned(), Tries { right: Some(digest(hash, password)), ..Tries::default() });
+        if !is_right || hash.is_none() {
+            return Ok(false);
+        }
+        let mut attempts = lock(&self.attempts);
+        attempts.wrong.remove(&key);
+        attempts.verified.insert(name.to_owned(), digest(hash, password));
         Ok(true)
     }
 
     /// An attempt counts as wrong until it has proved right, so that cancelling it does not evade the lockout.
-    fn count_as_wrong(&self, name: &str) {
-        let mut all = lock(&self.tries);
-        let tries = all.entry(name.to_owned()).or_default();
-        tries.wrong = tries.wrong.saturating_add(1);
-        tries.not_before = (tries.wrong >= WRONG_MAX).then(|| Instant::now() + ONE_TRY_IN);
+    fn count_as_wrong(&self, key: [u8; 32]) {
+        let wrong = &mut lock(&self.attempts).wrong;
+        let count = wrong.remove(&key).map_or(1, |earlier| earlier.count.saturating_add(1));
+        if wrong.len() >= NAMES_MAX
+            && let Some((&oldest, _)) = wrong.iter().min_by_key(|(_, attempts)| attempts.last_at)
+        {
+            wrong.remove(&oldest);
+        }
+        wrong.insert(key, WrongAttempts { count, last_at: Instant::now() });
     }
 
     /// Runs [`hash_password`] in turn with the verifications.
@@ -167,8 +199,13 @@ fn busy() -> Failure {
 }
 
 /// The cache digest of a password. Including the hash salts it.
-fn digest(hash: &str, password: &[u8]) -> [u8; 32] {
-    Sha256::new().chain_update(hash).chain_update([0]).chain_update(password).finalize().into()
+fn digest(hash: Option<&str>, password: &[u8]) -> [u8; 32] {
+    Sha256::new().chain_update(hash.unwrap_or_default()).chain_update([0]).chain_update(password).finalize().into()
+}
+
+/// Identifies a name in a fixed size. It covers the hash, so creating the user or changing its password ends a lockout.
+fn account_key(name: &str, hash: Option<&str>) -> [u8; 32] {
+    digest(hash, name.as_bytes())
 }
 
 /// A well-formed hash with the default parameters that no known password has.
@@ -179,22 +216,27 @@ const PASSWORD_BYTES_MAX: usize = 72;
 const M_COST_MAX_KIB: u32 = 256 * 1024;
 const T_COST_MAX: u32 = 16;
 const WRONG_MAX: u32 = 5;
+/// The most names whose wrong attempts are remembered. Evicting one takes this many verifications, which is slower than waiting
+/// out its lockout.
+const NAMES_MAX: usize = 8192;
 const ONE_TRY_IN: Duration = Duration::from_secs(12);
 /// Maximum wait for a verification slot. A flood of wrong passwords delays first logins this long, but no other request.
 const TURN_LIMIT: Duration = Duration::from_secs(5);
 
 #[cfg(test)]
 mod tests {
-    use super::{ErrorCode, NOBODY, Passwords, hash_password, is_usable};
+    use super::{
+        ErrorCode, NAMES_MAX, NOBODY, Passwords, account_key, hash_configured_password, hash_password, is_usable, lock,
+    };
 
     #[tokio::test]
     async fn a_verified_password_is_remembered_until_the_hash_changes() {
         let (passwords, hash) = (Passwords::new(None), hash_password(b"horse").unwrap());
-        assert_eq!(passwords.is_remembered("ada", &hash, b"horse"), Ok(false));
+        assert_eq!(passwords.is_remembered("ada", Some(&hash), b"horse"), Ok(false));
         assert_eq!(passwords.verify("ada", Some(&hash), b"horse").await, Ok(true));
-        assert_eq!(passwords.is_remembered("ada", &hash, b"horse"), Ok(true));
+        assert_eq!(passwords.is_remembered("ada", Some(&hash), b"horse"), Ok(true));
         for (name, hash) in [("bob", &*hash), ("ada", NOBODY)] {
-            assert_eq!(passwords.is_remembered(name, hash, b"horse"), Ok(false), "{name}");
+            assert_eq!(passwords.is_remembered(name, Some(hash), b"horse"), Ok(false), "{name}");
         }
         assert_eq!(passwords.verify("eve", None, b"horse").await, Ok(false));
         assert!(is_usable(NOBODY), "an unknown user costs a real verification");
@@ -213,11 +255,35 @@ mod tests {
     }
 
     #[tokio::test]
+    async fn an_unknown_name_is_locked_like_a_user_until_it_is_created() {
+        let (passwords, hash) = (Passwords::new(None), hash_password(b"horse").unwrap());
+        for _ in 0..5 {
+            assert_eq!(passwords.verify("eve", None, b"horse").await, Ok(false));
+        }
+        assert_eq!(passwords.is_remembered("eve", None, b"horse").unwrap_err().code, ErrorCode::RateLimited);
+        assert_eq!(passwords.verify("eve", Some(&hash), b"horse").await, Ok(true));
+    }
+
+    #[test]
+    fn guessed_names_take_bounded_memory_and_the_oldest_is_forgotten() {
+        let (passwords, key) = (Passwords::new(None), |number: usize| account_key(&number.to_string(), None));
+        (0..=NAMES_MAX).for_each(|number| passwords.count_as_wrong(key(number)));
+        let wrong = &lock(&passwords.attempts).wrong;
+        assert!(wrong.len() == NAMES_MAX && !wrong.contains_key(&key(0)));
+    }
+
+    #[test]
+    fn a_configured_password_keeps_its_hash_across_reloads() {
+        let [first, again, other] = [b"horse", b"horse", b"house"].map(|text| hash_configured_password(text).unwrap());
+        assert!(is_usable(&first) && first == again && first != other);
+    }
+
+    #[tokio::test]
     async fn hanging_up_does_not_evade_the_lockout() {
         let (passwords, hash) = (Passwords::new(None), hash_password(b"horse").unwrap());
         assert_eq!(passwords.verify("ada", Some(&hash), b"horse").await, Ok(true));
         for password in [b"guess", b"horse"] {
-            assert_eq!(passwords.is_remembered("ada", &hash, password), Ok(false), "the cache answers one guess");
+            assert_eq!(passwords.is_remembered("ada", Some(&hash), password), Ok(false), "the cache answers one guess");
         }
         for _ in 0..5 {
             drop(passwords.take_turn().await);
@@ -227,7 +293,7 @@ mod tests {
                 () = std::future::ready(()) => {}
             }
         }
-        assert_eq!(passwords.is_remembered("ada", &hash, b"horse").unwrap_err().code, ErrorCode::RateLimited);
+        assert_eq!(passwords.is_remembered("ada", Some(&hash), b"horse").unwrap_err().code, ErrorCode::RateLimited);
     }
 
     #[test]

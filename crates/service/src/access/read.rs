@@ -28,7 +28,8 @@ struct UserEntry {
 /// # Errors
 /// The first problem, with the token's name and a remedy. Errors never include a digest.
 pub fn read_tokens(json: &str) -> Result<Vec<Token>, String> {
-    let entries: Vec<TokenEntry> = serde_json::from_str(json).map_err(|error| format!("{error}; expected {SHAPE}"))?;
+    let entries: Vec<TokenEntry> =
+        serde_json::from_str(json).map_err(|error| format!("{}; expected {SHAPE}", without_values(&error)))?;
     check_names("token", entries.iter().map(|entry| entry.name.as_str()))?;
     let token = |entry: TokenEntry| {
         let name = entry.name.clone();
@@ -43,7 +44,7 @@ pub fn read_tokens(json: &str) -> Result<Vec<Token>, String> {
 /// The first problem, with the user's name and a remedy. Errors never include a hash.
 pub fn read_users(json: &str) -> Result<Vec<User>, String> {
     let entries: Vec<UserEntry> =
-        serde_json::from_str(json).map_err(|error| format!("{error}; expected {USERS_SHAPE}"))?;
+        serde_json::from_str(json).map_err(|error| format!("{}; expected {USERS_SHAPE}", without_values(&error)))?;
     check_names("user", entries.iter().map(|entry| entry.name.as_str()))?;
     let user = |UserEntry { name, argon2, grants }: UserEntry| {
         let grants = grants_of(grants).map_err(|reason| format!("user {name:?}: {reason}"))?;
@@ -57,6 +58,18 @@ pub fn read_users(json: &str) -> Result<Vec<User>, String> {
         Ok(User { name, hash: argon2, grants })
     };
     entries.into_iter().map(user).collect()
+}
+
+/// Formats a deserialization error without the input that it quotes, which may be a secret in the wrong place. An unknown field
+/// or variant is kept if it is too short to be a token.
+pub fn without_values(error: &dyn std::fmt::Display) -> String {
+    let text = error.to_string();
+    let Some((found, expected)) = text.rsplit_once(", expected ") else { return text };
+    let Some((what, quoted)) = found.split_once(['"', '`']) else { return text };
+    if what.starts_with("unknown ") && quoted.len() <= SHOWN_NAME_BYTES_MAX + "`".len() {
+        return text;
+    }
+    format!("{}, expected {expected}", what.trim_end())
 }
 
 fn check_names<'a>(what: &str, names: impl Iterator<Item = &'a str>) -> Result<(), String> {
@@ -132,6 +145,8 @@ const USERS_SHAPE: &str = r#"[{"name": N, "argon2": H, "grants": [{"action": A, 
 /// The longest name of a user or token.
 pub(crate) const NAME_BYTES_MAX: usize = 64;
 const PATTERN_BYTES_MAX: usize = 255;
+/// Tokens and peer secrets have at least 16 bytes.
+const SHOWN_NAME_BYTES_MAX: usize = 15;
 
 #[cfg(test)]
 mod tests {
