@@ -88,6 +88,8 @@ impl BodyLimit {
             _ if route.starts_with("/v1/users") => {
                 return Self { accepted: SMALL_BYTES, kept: SMALL_BYTES, code: ErrorCode::MalformedPayload };
             }
+            // These need no credentials, so their bodies must cost no memory.
+            "/healthz" | "/readyz" => (MESSAGE_BYTES, 0),
             _ => (MESSAGE_BYTES, SMALL_BYTES),
         };
         Self { accepted, kept, code: ErrorCode::TooLarge }

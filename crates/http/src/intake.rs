@@ -4,17 +4,19 @@
 
 use std::net::{IpAddr, Ipv4Addr};
 use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
 
 use axum::body::{Body, HttpBody as _};
 use axum::extract::{FromRequestParts, MatchedPath, Request, State};
-use axum::http::header::{AUTHORIZATION, WWW_AUTHENTICATE};
+use axum::http::header::AUTHORIZATION;
 use axum::http::request::Parts;
-use axum::http::{HeaderMap, HeaderValue, Method, StatusCode};
+use axum::http::{HeaderMap, Method, StatusCode};
 use axum::middleware::Next;
 use axum::response::{IntoResponse as _, Response};
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
 use mortarmq_service::{Caller, Credentials, Queue};
+use tokio::sync::OwnedSemaphorePermit;
 
 use crate::api::Api;
 use crate::body::{self, BodyLimit};
@@ -24,6 +26,10 @@ use crate::response::text;
 /// The request extension with which the driver names the client's address.
 #[derive(Clone, Copy, Debug)]
 pub struct ClientAddress(pub IpAddr);
+
+/// The request extension through which the driver learns that a request has been authenticated, before its body is read.
+#[derive(Clone, Debug, Default)]
+pub struct Authenticated(pub Arc<AtomicBool>);
 
 /// An authenticated request's view of the API.
 pub(crate) struct Context {
@@ -53,12 +59,9 @@ pub(crate) async fn check(State(api): State<Arc<Api>>, request: Request, next: N
     let (method, route) = (method_label(&parts.method), matched.as_ref().map_or("", MatchedPath::as_str));
     let limit = BodyLimit::of(route);
     let response = match admit(&api, &mut parts, &mut body, route).await {
-        Ok(()) => match body::read(&mut body, limit, &api.budgets).await {
+        Ok(()) => match read_body(&api, &mut parts, &mut body, limit).await {
             // The body counts toward its budget until the response is ready.
-            Ok((bytes, _permit)) => {
-                parts.extensions.insert(bytes);
-                next.run(Request::from_parts(parts, Body::empty())).await
-            }
+            Ok(_permit) => next.run(Request::from_parts(parts, Body::empty())).await,
             Err(refusal) => refusal.into_response(),
         },
         Err(response) => {
@@ -70,6 +73,23 @@ pub(crate) async fn check(State(api): State<Arc<Api>>, request: Request, next: N
     response
 }
 
+/// Reads the body into the request's extensions, and returns its share of a budget.
+async fn read_body(
+    api: &Api,
+    parts: &mut Parts,
+    body: &mut Body,
+    limit: BodyLimit,
+) -> Result<Option<OwnedSemaphorePermit>, Refusal> {
+    let has_body = !body.is_end_stream();
+    let (bytes, permit) = body::read(body, limit, &api.budgets).await?;
+    parts.extensions.insert(bytes);
+    // The credential may have been revoked while the body arrived.
+    if has_body && let Some(caller) = parts.extensions.get_mut::<Caller>() {
+        *caller = api.queue.refresh(caller).await?;
+    }
+    Ok(permit)
+}
+
 async fn admit(api: &Api, parts: &mut Parts, body: &mut Body, route: &str) -> Result<(), Box<Response>> {
     if header_bytes(parts) > HEADER_BYTES_MAX {
         let message = format!("headers are limited to {HEADER_BYTES_MAX} bytes\n");
@@ -78,8 +98,11 @@ async fn admit(api: &Api, parts: &mut Parts, body: &mut Body, route: &str) -> Re
     // Health probes have no credentials. An unknown path needs them, so that anonymous clients cannot probe for routes.
     if !matches!(route, "/healthz" | "/readyz") {
         let address = parts.extensions.get().map_or(Ipv4Addr::UNSPECIFIED.into(), |ClientAddress(address)| *address);
-        let caller = login(&api.queue, &parts.headers, address).await.map_err(challenge)?;
+        let caller = login(&api.queue, &parts.headers, address).await.map_err(Refusal::into_response)?;
         parts.extensions.insert(caller);
+        if let Some(Authenticated(flag)) = parts.extensions.get() {
+            flag.store(true, Ordering::Relaxed);
+        }
     }
     let rejects = |has_body| api.options.cross_site_guard.rejects(&parts.method, &parts.headers, has_body);
     // A chunked body may turn out to be empty.
@@ -102,14 +125,6 @@ async fn login(queue: &Queue, headers: &HeaderMap, address: IpAddr) -> Result<Ca
         None => Credentials::Missing,
     };
     Ok(queue.login(credentials, address).await?)
-}
-
-fn challenge(refusal: Refusal) -> Box<Response> {
-    let mut response = refusal.into_response();
-    if response.status() == StatusCode::UNAUTHORIZED {
-        response.headers_mut().insert(WWW_AUTHENTICATE, HeaderValue::from_static(r#"Basic realm="narad""#));
-    }
-    Box::new(response)
 }
 
 /// The response to an unknown path.

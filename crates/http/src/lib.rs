@@ -22,6 +22,6 @@ mod routes;
 
 pub use api::{Api, Listener, Options, Process, Readiness};
 pub use cross_site::CrossSiteGuard;
-pub use intake::ClientAddress;
+pub use intake::{Authenticated, ClientAddress};
 pub use refusal::{refused, status};
 pub use router::router;

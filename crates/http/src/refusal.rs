@@ -1,6 +1,6 @@
 //! Error responses: their JSON body, and the HTTP status of each error code.
 
-use axum::http::header::RETRY_AFTER;
+use axum::http::header::{RETRY_AFTER, WWW_AUTHENTICATE};
 use axum::http::{HeaderValue, StatusCode};
 use axum::response::{IntoResponse, Response};
 use mortarmq_admin_api::ErrorBody;
@@ -120,6 +120,9 @@ impl IntoResponse for Refusal {
         if retry_after_ms > 0 {
             // Round up to whole seconds, so that the client does not retry too early.
             response.headers_mut().insert(RETRY_AFTER, HeaderValue::from(retry_after_ms.div_ceil(1000)));
+        }
+        if status == StatusCode::UNAUTHORIZED {
+            response.headers_mut().insert(WWW_AUTHENTICATE, HeaderValue::from_static(r#"Basic realm="narad""#));
         }
         response
     }

@@ -49,6 +49,8 @@ pub struct Config {
     pub is_listen_http_set: bool,
     /// The options of the HTTP API.
     pub http: mortarmq_http::Options,
+    /// The hosts that the HTTP API accepts besides loopback when no credentials are required.
+    pub http_allowed_hosts: Vec<String>,
     /// The limits per identity.
     pub limits: mortarmq_service::Limits,
     /// The data directory.
@@ -187,7 +189,7 @@ pub enum ConfigError {
     Value {
         /// The key.
         key: &'static str,
-        /// The value given.
+        /// The value given, unless it may contain a secret.
         found: String,
         /// Where it was given.
         source_place: Source,
@@ -301,7 +303,7 @@ impl Settings {
         let value = given.json();
         let number = key.read(&value).map_err(|_| ConfigError::Value {
             key: key.key(),
-            found: value.to_string(),
+            found: value::shown(value.to_string()),
             source_place: source,
             expected: format!("expected {}", key.range().accepted()),
         })?;
@@ -358,6 +360,7 @@ impl Settings {
                 max_wait_ms: value("http_max_wait_ms").number(),
                 cross_site_guard: value("http_cross_site_guard").word().parse().expect("the key lists the modes"),
             },
+            http_allowed_hosts: value("http_allowed_hosts").hosts(),
             limits: mortarmq_service::Limits {
                 produces_per_identity: count("max_produces_per_identity"),
                 consumes_per_identity: count("max_consumes_per_identity"),

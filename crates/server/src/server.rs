@@ -11,6 +11,7 @@ use std::time::Duration;
 
 use mortarmq_http::{Api, Listener};
 use mortarmq_node::drive::{self, DiskSpace, ForeignData, JournalBatchWriter, RecoverError, RecoveredNode, STEP_BYTES};
+use mortarmq_service::access::Access;
 use mortarmq_storage::Recovered as Found;
 use mortarmq_storage::{DirectoryLock, Disk, Identity, LockError, RealDisk};
 use mortarmq_transport::{Acceptor, FileFault};
@@ -19,6 +20,7 @@ use tokio::runtime::Handle;
 use tokio::sync::{Semaphore, mpsc, watch};
 
 use crate::admin::handle::{self, AdminHandle};
+use crate::admin::hosts::HostCheck;
 use crate::admin::listener::AdminListener;
 use crate::admin::serve::HttpServer;
 use crate::client::connection::session::Identity as ShownIdentity;
@@ -65,6 +67,7 @@ pub struct Running {
     recovery: RecoverySummary,
     process: Option<Process>,
     certificates: Certificates,
+    access: Access,
 }
 
 /// The resources to shut down, in field order.
@@ -220,7 +223,8 @@ impl Server {
             Err(error) => return Err(process.end_with(error)),
         };
         addresses.peer = entry.map(|entry| entry.address);
-        Ok(Running { addresses, recovery, process: Some(process), certificates })
+        let access = process.shared.queue.access().clone();
+        Ok(Running { addresses, recovery, process: Some(process), certificates, access })
     }
 }
 
@@ -235,6 +239,12 @@ impl Running {
     #[must_use]
     pub fn recovery(&self) -> &RecoverySummary {
         &self.recovery
+    }
+
+    /// The node's tokens and users, which can be replaced while it runs.
+    #[must_use]
+    pub fn access(&self) -> &Access {
+        &self.access
     }
 
     /// Reloads the TLS files of the listeners and peer links, for use by new connections. Returns `false` if TLS is not
@@ -335,6 +345,7 @@ impl Process {
         let api = Api::new(Arc::clone(&self.shared.queue), handle, config.http);
         let server = |listener| HttpServer {
             router: mortarmq_http::router(Arc::clone(&api), listener),
+            hosts: HostCheck::new(self.shared.queue.access(), &config.http_allowed_hosts),
             relay: self.shared.relay.clone(),
             stopping: self.shared.stop.subscribe(),
         };

@@ -14,7 +14,7 @@ the start, and the error suggests the nearest valid key.
 effective values and their sources.
 
 Without `tokens` or `users`, the client, WebSocket and admin listeners accept only loopback addresses. SIGHUP reloads
-the TLS files. See also [security](../operating/security.md) and [sizing](../operating/sizing.md).
+the credentials and the TLS files. See also [security](../operating/security.md) and [sizing](../operating/sizing.md).
 
 This page is generated from the code.
 
@@ -48,7 +48,7 @@ fn values(kind: Kind) -> String {
         Kind::File => "file or `none`".to_owned(),
         Kind::Flag => "`true`, `false`".to_owned(),
         Kind::Word(names) => names.iter().map(|name| format!("`{name}`")).collect::<Vec<_>>().join(", "),
-        Kind::Tokens | Kind::Users | Kind::Origins | Kind::Peers => "list".to_owned(),
+        Kind::Tokens | Kind::Users | Kind::Origins | Kind::Hosts | Kind::Peers => "list".to_owned(),
         Kind::Secret | Kind::Password => "string or `none`".to_owned(),
     }
 }

@@ -65,7 +65,7 @@ impl Process for AdminHandle {
         let leadership = status.leadership();
         let role = role(self.node_id, leadership.leader);
         let rejoining = status.is_rejoining.load(Ordering::Relaxed).then(|| {
-            "journal or checkpoint is corrupt; rebuilding from peers, not voting or acknowledging until done".to_owned()
+            "this node's data is corrupt or out of date; rebuilding from peers, not voting or acknowledging until done".to_owned()
         });
         let replaced = self.links.as_ref().and_then(|links| links.why_replaced());
         let unready = replaced

@@ -12,11 +12,12 @@ use std::task::{Context, Poll, ready};
 use std::time::Duration;
 
 use mortarmq_transport::{Acceptor, Stream, TlsFault};
-use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
+use tokio::io::{AsyncRead, AsyncReadExt as _, AsyncWrite, ReadBuf};
 use tokio::net::{TcpListener, TcpStream};
 use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 use tokio::time::{Instant, Sleep, sleep};
 
+use crate::admin::read_limit::{Progress, ReadLimit};
 use crate::client::listener::with_tls;
 use crate::client::reject::TurnAway;
 
@@ -134,6 +135,7 @@ pub(crate) struct AdminStream {
     phase: Phase,
     is_patient: Unlimited,
     alarm: Pin<Box<Sleep>>,
+    read_limit: ReadLimit,
     _place: OwnedSemaphorePermit,
 }
 
@@ -141,7 +143,16 @@ impl AdminStream {
     fn new(stream: Stream, patience: IdleTimeouts, place: OwnedSemaphorePermit) -> Self {
         let alarm = Box::pin(sleep(patience.first));
         let (phase, is_patient) = (Phase::Idle, Unlimited::default());
-        Self { stream, is_told: false, patience, phase, is_patient, alarm, _place: place }
+        Self {
+            stream,
+            is_told: false,
+            patience,
+            phase,
+            is_patient,
+            alarm,
+            read_limit: ReadLimit::default(),
+            _place: place,
+        }
     }
 
     /// Wraps a stream that another node proxies to this one.
@@ -152,6 +163,11 @@ impl AdminStream {
     /// Returns the flag with which a handler exempts its request from the timeout.
     pub(crate) fn patience(&self) -> Unlimited {
         self.is_patient.clone()
+    }
+
+    /// Returns the state through which the handler reports the progress of each request.
+    pub(super) fn progress(&self) -> Arc<Progress> {
+        Arc::clone(&self.read_limit.progress)
     }
 
     fn enter(&mut self, phase: Phase, patience: Duration) {
@@ -214,13 +230,15 @@ impl AsyncRead for AdminStream {
         if self.is_told {
             return self.poll_drained(context);
         }
+        let Poll::Ready(allowance) = self.read_limit.poll_allowance(context) else { return self.poll_alarm(context) };
         let before = buffer.filled().len();
-        match Pin::new(&mut self.stream).poll_read(context, buffer) {
+        match Pin::new(&mut (&mut self.stream).take(allowance)).poll_read(context, buffer) {
             Poll::Ready(Err(error)) if TlsFault::of(&error) == Some(TlsFault::NotTls) => {
                 self.tell_of_tls();
                 self.poll_drained(context)
             }
             Poll::Ready(result) => {
+                self.read_limit.handle_read(buffer.filled().len() - before);
                 if self.phase == Phase::Idle && buffer.filled().len() > before {
                     let patience = self.patience.request;
                     self.enter(Phase::Request, patience);

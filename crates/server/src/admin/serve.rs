@@ -17,6 +17,7 @@ use hyper_util::service::TowerToHyperService;
 use mortarmq_http::ClientAddress;
 use tokio::sync::watch;
 
+use crate::admin::hosts::HostCheck;
 use crate::admin::listener::{AdminListener, AdminStream};
 use crate::cluster::relay::Relay;
 use crate::runtime::threads::AbortOnPanic;
@@ -25,6 +26,7 @@ use crate::runtime::threads::AbortOnPanic;
 #[derive(Clone)]
 pub(crate) struct HttpServer {
     pub(crate) router: Router,
+    pub(crate) hosts: HostCheck,
     /// The proxy to a leader of an older version; `None` on a single node, and for connections that are already proxied.
     pub(crate) relay: Option<Arc<Relay>>,
     pub(crate) stopping: watch::Receiver<bool>,
@@ -45,23 +47,30 @@ impl HttpServer {
 
     /// Serves one connection. If the client closes it, the request in progress is dropped, which ends a consume's wait.
     pub(crate) async fn serve(self, stream: AdminStream, address: IpAddr) {
-        let (router, patience) = (TowerToHyperService::new(self.router), stream.patience());
-        let (relay, stopping, patience, router) = (&self.relay, &self.stopping, &patience, &router);
-        let answer = |mut request: Request<Incoming>| async move {
-            request.extensions_mut().insert(ClientAddress(address));
-            patience.set(takes_long(&request));
-            let mut response = match relay
-                .as_ref()
-                .and_then(|relay| Some((relay, relay.admin_target(request.method(), request.uri().path())?)))
-            {
-                Some((relay, leader)) => Box::pin(relay.proxy(leader, request.map(Body::new))).await,
-                None => router.call(request).await?,
-            };
-            patience.set(false);
-            if *stopping.borrow() {
-                response.headers_mut().insert(CONNECTION, HeaderValue::from_static("close"));
+        let (router, patience, progress) =
+            (TowerToHyperService::new(self.router), stream.patience(), stream.progress());
+        let (hosts, relay, stopping) = (&self.hosts, &self.relay, &self.stopping);
+        let (router, patience, progress) = (&router, &patience, &progress);
+        let answer = |mut request: Request<Incoming>| {
+            // hyper may read the body before it first polls the future.
+            request.extensions_mut().insert(progress.begin_request());
+            async move {
+                request.extensions_mut().insert(ClientAddress(address));
+                patience.set(takes_long(&request));
+                let target = relay
+                    .as_ref()
+                    .and_then(|relay| Some((relay, relay.admin_target(request.method(), request.uri().path())?)));
+                let mut response = match (hosts.check(&request), target) {
+                    (Err(failure), _) => mortarmq_http::refused(failure),
+                    (Ok(()), Some((relay, leader))) => Box::pin(relay.proxy(leader, request.map(Body::new))).await,
+                    (Ok(()), None) => router.call(request).await?,
+                };
+                patience.set(false);
+                if progress.end_request() || *stopping.borrow() {
+                    response.headers_mut().insert(CONNECTION, HeaderValue::from_static("close"));
+                }
+                Ok::<_, Infallible>(response)
             }
-            Ok::<_, Infallible>(response)
         };
         // The stream has its own timeouts.
         let mut builder = http1::Builder::new();

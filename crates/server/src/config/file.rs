@@ -2,16 +2,25 @@
 
 use std::path::Path;
 
+use mortarmq_service::access::without_values;
+
 use super::ConfigError;
 
-/// The keys and values of a file.
+/// Reads the keys and values of a file. A syntax error gives its position but never quotes the file, which holds secrets.
 pub(super) fn read(path: &Path) -> Result<serde_json::Map<String, serde_json::Value>, ConfigError> {
     let text =
         std::fs::read_to_string(path).map_err(|source| ConfigError::Read { path: path.to_path_buf(), source })?;
     let syntax = |reason: String| ConfigError::Syntax { path: path.to_path_buf(), reason };
     match path.extension().and_then(|extension| extension.to_str()) {
-        Some("json") => serde_json::from_str(&text).map_err(|error| syntax(error.to_string())),
-        Some("toml") => toml::from_str(&text).map_err(|error| syntax(error.to_string())),
+        Some("json") => serde_json::from_str(&text).map_err(|error| syntax(without_values(&error))),
+        Some("toml") => toml::from_str(&text).map_err(|error| syntax(describe(&error, &text))),
         _ => Err(syntax("the file name must end in .json or .toml".to_owned())),
     }
+}
+
+fn describe(error: &toml::de::Error, text: &str) -> String {
+    let message = without_values(&error.message());
+    let Some(before) = error.span().and_then(|span| text.get(..span.start)) else { return message };
+    let (line, column) = (before.split('\n').count(), before.chars().rev().take_while(|it| *it != '\n').count() + 1);
+    format!("{message} at line {line} column {column}")
 }

@@ -30,6 +30,8 @@ pub enum Kind {
     AddressOrOff,
     /// A list of browser origins, which may include `loopback`.
     Origins,
+    /// A list of host names or IP addresses.
+    Hosts,
     /// A directory.
     Path,
     /// A file, or `none`.
@@ -105,6 +107,12 @@ pub const KEYS: &[Key] = &[
         Kind::Word(&["strict", "standard", "browser"]),
         "standard",
         "HTTP writes that need a JSON or binary content type: all, those with a body or browser headers, or only the latter",
+    ),
+    ready(
+        "http_allowed_hosts",
+        Kind::Hosts,
+        "[]",
+        "Host names that the HTTP and admin listeners accept besides loopback when no credentials are configured",
     ),
     ready(
         "max_consumes_per_identity",

@@ -225,3 +225,30 @@ fn initial_values_of_the_cluster_can_be_set_and_which_were_is_known() {
     let error = Config::load(Some(&path), [], []).expect_err("too short").to_string();
     assert!(error.contains("lease_ms = 5") && error.contains("from 1000 to 43200000"), "{error}");
 }
+
+#[test]
+fn no_error_shows_a_secret_wherever_a_mistake_puts_it() {
+    let cases = [
+        ("a.toml", "node_id = 1\npeer_secret = SECRET", "line 2 column 15"),
+        ("a.toml", "peer_secret = \"SECRET", "line 1"),
+        ("a.toml", "admin_password: SECRET", "line 1"),
+        ("a.toml", "peer_secret = 'SECRET'\npeer_secret = 'SECRET'", "duplicate key at line 2"),
+        ("a.toml", "peer_secret = 31415926535897932384626", "line 1"),
+        ("a.toml", "[[peers]]\nid = 0\npeer_secret = 'SECRET'", "unknown field `peer_secret`"),
+        ("a.toml", "[log_level]\npeer_secret = 'SECRET'", "log_level = [...]"),
+        ("a.toml", "[lease_ms]\npeer_secret = 'SECRET'", "lease_ms = [...]"),
+        ("a.toml", "tokens = ['SECRET']", "invalid type: string, expected"),
+        ("a.toml", "tokens = [{ SECRET = 'admin' }]", "unknown field, expected"),
+        ("a.toml", "users = [{ name = 'a', argon2 = 31415926 }]", "invalid type: integer, expected"),
+        ("a.toml", "tls_key = '-----BEGIN PRIVATE KEY----- SECRET'", "the path of a file"),
+        ("a.json", r#"{"peer_secret": SECRET}"#, "line 1 column 17"),
+        ("a.json", r#""peer_secret = SECRET""#, "invalid type: string, expected"),
+        ("a.json", r#"{"users": ["ada:SECRET"]}"#, "invalid type: string, expected"),
+        ("a.json", r#"{"admin_password": null}"#, "expected a password"),
+    ];
+    for (name, text, cause) in cases {
+        let (_folder, path) = file(name, &text.replace("SECRET", "pi-is-31415926-or-so"));
+        let error = Config::load(Some(&path), [], []).expect_err(text).to_string();
+        assert!(error.contains(cause) && !error.contains("31415926"), "{text}: {error}");
+    }
+}

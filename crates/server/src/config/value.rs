@@ -4,11 +4,12 @@ use std::net::{IpAddr, Ipv4Addr, SocketAddr};
 use std::path::PathBuf;
 
 use mortarmq_service::access::Token;
-use mortarmq_service::access::{Action, Grant, ROOT, User, hash_password, read_tokens, read_users};
+use mortarmq_service::access::{Action, Grant, ROOT, User, hash_configured_password, read_tokens, read_users};
 
 use super::keys::{Key, Kind};
 use super::peers::{self, PeerAddress};
 use super::{ConfigError, Source};
+use crate::admin::hosts;
 use crate::client::web_socket::Origins;
 use crate::cluster::peers::Secret;
 
@@ -23,6 +24,8 @@ pub enum Value {
     OptionalAddress(Option<SocketAddr>),
     /// Browser origins.
     Origins(Origins),
+    /// Host names or IP addresses.
+    Hosts(Vec<String>),
     /// A directory.
     Path(PathBuf),
     /// A file, or none.
@@ -62,42 +65,25 @@ impl Given {
 
     /// Parses the value according to the key's type.
     pub(super) fn parse(self, key: &Key, source: &Source) -> Result<Value, ConfigError> {
+        let refused =
+            |found, expected| ConfigError::Value { key: key.name, found, source_place: source.clone(), expected };
         let text = match self {
-            Self::Text(text) => text,
-            Self::Json(serde_json::Value::String(text)) => text,
+            Self::Text(text) | Self::Json(serde_json::Value::String(text)) => text,
+            // Otherwise the password would be the word `null`.
+            Self::Json(serde_json::Value::Null) if key.kind == Kind::Password => {
+                return Err(refused("null".to_owned(), key.kind.expected()));
+            }
             Self::Json(other) => other.to_string(),
         };
         let secret = match key.kind {
-            Kind::Tokens => Some(read_tokens(&text).map(Value::Tokens)),
-            Kind::Users => Some(read_users(&text).map(Value::Users)),
-            Kind::Secret => Some(read_secret(&text).ok_or_else(|| key.kind.expected()).map(Value::Secret)),
-            Kind::Password => Some(read_root(&text).map(Value::Root)),
-            _ => None,
+            Kind::Tokens => read_tokens(&text).map(Value::Tokens),
+            Kind::Users => read_users(&text).map(Value::Users),
+            Kind::Secret => read_secret(&text).ok_or_else(|| key.kind.expected()).map(Value::Secret),
+            Kind::Password => read_root(&text).map(Value::Root),
+            Kind::Peers => return peers::read(&text).map(Value::Peers).map_err(|why| refused(shown(text), why)),
+            _ => return Value::from_text(key.kind, &text).ok_or_else(|| refused(shown(text), key.kind.expected())),
         };
-        if let Some(read) = secret {
-            // The text contains secrets or digests, so the error must not show it.
-            return read.map_err(|expected| ConfigError::Value {
-                key: key.name,
-                found: "[...]".to_owned(),
-                source_place: source.clone(),
-                expected,
-            });
-        }
-        if key.kind == Kind::Peers {
-            let refused = |expected| ConfigError::Value {
-                key: key.name,
-                found: text.clone(),
-                source_place: source.clone(),
-                expected,
-            };
-            return peers::read(&text).map(Value::Peers).map_err(refused);
-        }
-        Value::from_text(key.kind, &text).ok_or_else(|| ConfigError::Value {
-            key: key.name,
-            found: text,
-            source_place: source.clone(),
-            expected: key.kind.expected(),
-        })
+        secret.map_err(|expected| refused(HIDDEN.to_owned(), expected))
     }
 }
 
@@ -112,9 +98,10 @@ impl Value {
             Kind::AddressOrOff if text == OFF => Some(Self::OptionalAddress(None)),
             Kind::AddressOrOff => address(text).map(|found| Self::OptionalAddress(Some(found))),
             Kind::Origins => Origins::read(text).map(Self::Origins),
+            Kind::Hosts => hosts::read(text).map(Self::Hosts),
             Kind::Path => (!text.is_empty()).then(|| Self::Path(PathBuf::from(text))),
             Kind::File if text == NO_FILE => Some(Self::File(None)),
-            Kind::File => (!text.is_empty()).then(|| Self::File(Some(PathBuf::from(text)))),
+            Kind::File => (!text.is_empty() && !is_pem(text)).then(|| Self::File(Some(PathBuf::from(text)))),
             Kind::Flag => text.parse().ok().map(Self::Flag),
             Kind::Tokens => read_tokens(text).ok().map(Self::Tokens),
             Kind::Users => read_users(text).ok().map(Self::Users),
@@ -143,6 +130,11 @@ impl Value {
     pub(super) fn origins(&self) -> Origins {
         let Self::Origins(origins) = self else { panic!("expected origins, found {self:?}") };
         origins.clone()
+    }
+
+    pub(super) fn hosts(&self) -> Vec<String> {
+        let Self::Hosts(hosts) = self else { panic!("expected hosts, found {self:?}") };
+        hosts.clone()
     }
 
     pub(super) fn path(&self) -> PathBuf {
@@ -194,6 +186,7 @@ impl std::fmt::Display for Value {
             Self::OptionalAddress(Some(address)) => address.fmt(formatter),
             Self::OptionalAddress(None) => formatter.write_str(OFF),
             Self::Origins(origins) => origins.fmt(formatter),
+            Self::Hosts(hosts) => write!(formatter, "{hosts:?}"),
             Self::Path(path) => path.display().fmt(formatter),
             Self::File(Some(path)) => path.display().fmt(formatter),
             Self::File(None) => formatter.write_str(NO_FILE),
@@ -212,7 +205,7 @@ impl std::fmt::Display for Value {
                 let nodes: Vec<String> = peers.iter().map(|peer| format!("{} at {}", peer.id, peer.peer)).collect();
                 write!(formatter, "[{}]", nodes.join(", "))
             }
-            Self::Secret(Some(_)) | Self::Root(Some(_)) => formatter.write_str("[...]"),
+            Self::Secret(Some(_)) | Self::Root(Some(_)) => formatter.write_str(HIDDEN),
             Self::Secret(None) | Self::Root(None) => formatter.write_str(NO_FILE),
         }
     }
@@ -229,8 +222,9 @@ impl Kind {
             Self::Address => "expected an IP address and a port, such as 127.0.0.1:7188".to_owned(),
             Self::AddressOrOff => format!("expected an IP address and a port, such as 127.0.0.1:7192, or {OFF}"),
             Self::Origins => "expected a list of origins such as [\"https://shop.example\", \"loopback\"]".to_owned(),
+            Self::Hosts => "expected a list of hosts without ports, such as [\"queue.example\"]".to_owned(),
             Self::Path => "expected a directory".to_owned(),
-            Self::File => format!("expected a file, or {NO_FILE}"),
+            Self::File => format!("expected the path of a file, or {NO_FILE}"),
             Self::Flag => "expected true or false".to_owned(),
             Self::Word(words) => format!("expected one of {}", words.join(", ")),
             Self::Tokens => "expected a list of entries from `mortarmq hash-token`".to_owned(),
@@ -247,12 +241,26 @@ const OFF: &str = "off";
 /// The value for no file. A file with this name must be written `./none`.
 const NO_FILE: &str = "none";
 
+/// Stands in for a value that must not be printed.
+const HIDDEN: &str = "[...]";
+
+/// An invalid value as an error may show it. A value with structure is hidden, because a misplaced table header or quote makes it
+/// swallow the keys that follow, and a URL can hold a password.
+pub(super) fn shown(text: String) -> String {
+    if text.contains(['{', '=', '@', '\n']) || is_pem(&text) { HIDDEN.to_owned() } else { text }
+}
+
+/// Whether the text is the content of a PEM file, plain or in Base64. Taken as a path, it would appear in errors.
+fn is_pem(text: &str) -> bool {
+    text.contains("-----BEGIN") || text.starts_with("LS0tLS1CRUdJT")
+}
+
 fn read_root(password: &str) -> Result<Option<User>, String> {
     if password == NO_FILE {
         return Ok(None);
     }
     let grants = vec![Grant { action: Action::Admin, patterns: Vec::new() }];
-    Ok(Some(User { name: ROOT.to_owned(), hash: hash_password(password.as_bytes())?, grants }))
+    Ok(Some(User { name: ROOT.to_owned(), hash: hash_configured_password(password.as_bytes())?, grants }))
 }
 
 fn read_secret(text: &str) -> Option<Option<Secret>> {

@@ -66,6 +66,7 @@ fn accepted(kind: Kind) -> String {
         | Kind::Address
         | Kind::AddressOrOff
         | Kind::Origins
+        | Kind::Hosts
         | Kind::Path
         | Kind::File
         | Kind::Flag
@@ -87,6 +88,6 @@ const fn value_name(kind: Kind) -> &'static str {
         Kind::Flag => "BOOL",
         Kind::Word(..) => "NAME",
         Kind::Secret | Kind::Password => "SECRET",
-        Kind::Tokens | Kind::Users | Kind::Origins | Kind::Peers => "JSON",
+        Kind::Tokens | Kind::Users | Kind::Origins | Kind::Hosts | Kind::Peers => "JSON",
     }
 }

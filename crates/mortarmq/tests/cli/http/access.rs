@@ -1,8 +1,11 @@
 //! Authentication, grants, ownership and the cross-site guard.
 
+use std::io::Write;
+
 use serde_json::json;
 
-use super::client::{Api, handle};
+use super::client::{Api, column, handle, read_response};
+use super::let_requests_park;
 use super::nodes::Nodes;
 
 #[test]
@@ -24,17 +27,73 @@ fn only_health_checks_work_without_credentials() {
 }
 
 #[test]
-fn five_wrong_passwords_throttle_only_that_user() {
+fn five_wrong_passwords_throttle_only_that_name_whether_or_not_it_exists() {
     let node = Nodes::secured(1, &[]);
     let admin = &node.apis[0];
     let [_, bob] = ["anna", "bob"].map(|name| admin.create_user(name, json!([])));
-    let attempt = |number: u32| admin.login("anna", &format!("wrong {number}")).get("/v1/topics");
-    for number in 0..5 {
-        attempt(number).expect(401);
+    for name in ["anna", "nobody"] {
+        let attempt = |number: u32| admin.login(name, &format!("wrong {number}")).get("/v1/topics");
+        for number in 0..5 {
+            attempt(number).expect(401);
+        }
+        attempt(5).expect_refused(429, "too many failed authentication attempts");
     }
-    attempt(5).expect_refused(429, "too many failed authentication attempts");
     bob.get("/v1/topics").expect(200);
     admin.get("/v1/topics").expect(200);
+}
+
+#[test]
+fn without_credentials_only_loopback_and_listed_hosts_are_served() {
+    let (node, api) = Nodes::single_with(&["--http-allowed-hosts", r#"["queue.example"]"#]);
+    for api in [api, Api::new(&node.brokers[0].admin_addr)] {
+        let foreign = api.with("host", "rebound.example:7190");
+        for path in ["/v1/topics", "/metrics", "/unknown"] {
+            foreign.get(path).expect_refused(403, "http_allowed_hosts");
+        }
+        foreign.post("/v1/topics", json!({"name": "orders"})).expect(403);
+        foreign.get("/healthz").expect(200);
+        foreign.get("/readyz").expect(200);
+        for host in ["localhost:1", "[::1]", "queue.example:443"] {
+            api.with("host", host).get("/v1/topics/orders").expect(404);
+        }
+    }
+    Nodes::secured(1, &[]).apis[0].with("host", "any.example").get("/v1/topics").expect(200);
+}
+
+#[test]
+fn a_trace_shows_error_text_only_to_callers_that_may_consume() {
+    let node = Nodes::secured(1, &[]);
+    let admin = &node.apis[0];
+    let orders = admin.create("orders", json!({"partitions": 1}));
+    orders.fill(1);
+    orders.settle(&orders.take(""), "extend=0&reason=card-4111").expect(204);
+    orders.settle(&orders.take("wait=10s"), "settle=dead&reason=card:4222").expect(204);
+    let details = |action: &str| {
+        let user = admin.create_user(action, json!([{"action": action, "patterns": ["orders"]}]));
+        let trace = user.topic("orders").get("/trace?partition=0&sequence=1").expect(200).json();
+        column(&trace["events"], "detail").to_string()
+    };
+    let (full, redacted) = (details("consume"), details("produce"));
+    assert!(full.contains("card-4111") && full.contains("of $dlq.orders: card:4222"), "{full}");
+    assert_eq!(redacted, full.replace("card-4111", "").replace(": card:4222", ""));
+}
+
+#[test]
+fn a_deleted_user_cannot_finish_a_waiting_consume_or_a_slow_produce() {
+    let node = Nodes::secured(1, &[]);
+    let admin = &node.apis[0];
+    let orders = admin.create("orders", json!({}));
+    let grants = ["produce", "consume"].map(|action| json!({"action": action, "patterns": ["*"]}));
+    let anna = admin.create_user("anna", json!(grants));
+    anna.get("/v1/topics").expect(200);
+    let consume = anna.open("GET", "/v1/topics/orders/consume?wait=10s", 0);
+    let mut produce = anna.open("POST", "/v1/topics/orders/produce", 1);
+    let_requests_park();
+    admin.delete("/v1/users/anna").expect(204);
+    produce.write_all(b"1").expect("the node waits for the body");
+    orders.produce("", "2").expect(202);
+    assert_eq!([consume, produce].map(|stream| read_response(stream).expect("a response").0), [401; 2]);
+    assert_eq!((orders.stored(), &orders.take("wait=10s")["payload"]), (1, &json!(2)));
 }
 
 /// A method and path, a body, the status on success, the users other than `operator` who may call it, and a part of

@@ -1,6 +1,7 @@
 //! Limits that keep one client from exhausting a node.
 
 use std::io::Write;
+use std::net::TcpStream;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::mpsc;
 use std::time::{Duration, Instant};
@@ -9,7 +10,7 @@ use serde_json::json;
 
 use super::client::{Api, gzip, read_response, zstd};
 use super::nodes::Nodes;
-use super::{LONG, MIB, in_parallel};
+use super::{LONG, MIB, in_parallel, let_requests_park};
 use crate::support::wait_for;
 
 const BATCH: &str = "/v1/topics/orders/produce/batch";
@@ -160,4 +161,31 @@ fn stalled_uploads_neither_exhaust_memory_nor_block_small_requests() {
         assert_eq!(other.drain("").len(), 10);
         drop(stalled);
     });
+}
+
+#[test]
+fn unauthenticated_connections_with_large_heads_or_bodies_hold_little_memory() {
+    let padding = "x".repeat(120 << 10);
+    let unfinished_head = format!("GET /v1/topics HTTP/1.1\r\nx-padding: {padding}");
+    let unfinished_body =
+        |path| format!("POST {path} HTTP/1.1\r\ntransfer-encoding: chunked\r\n\r\nfffff\r\n{padding}{padding}");
+    for request in [unfinished_body("/v1/topics"), unfinished_body("/healthz"), unfinished_head] {
+        let node = Nodes::secured(1, &[]);
+        let (api, broker) = (&node.apis[0], &node.brokers[0]);
+        let idle = broker.memory_bytes("VmRSS");
+        let connect = |address: &String| {
+            let mut stream = TcpStream::connect(address).expect("the node listens");
+            stream.write_all(request.as_bytes()).expect("the request fits in the socket buffers");
+            stream
+        };
+        let listeners = [api.address.clone(), Api::new(&broker.admin_addr).address];
+        let held: Vec<_> = listeners.iter().cycle().take(400).map(connect).collect();
+        api.get("/healthz").expect(200);
+        let_requests_park();
+        let growth_mib = broker.memory_bytes("VmRSS").saturating_sub(idle) / MIB;
+        assert!(growth_mib < 40, "{growth_mib} MiB for {request:.40}");
+        drop(held);
+        let large = api.with("x-padding", &padding[..60 << 10]).get("/v1/topics").expect(200);
+        assert_eq!(large.header("connection"), Some("close"));
+    }
 }

@@ -76,10 +76,12 @@ pub(crate) async fn serve(
     connection.take_back();
     shared.send(Event::Disconnected { connection: id });
     shared.metrics.count_connection_closed();
+    let rights = connection.session.rights.take();
     let (mut stream, handover) = connection.into_stream();
-    if let (Ok(_), Some(Handover { moving, to, input })) = (&end, handover) {
+    if let (Ok(_), Some(Handover { moving, to, input }), Some(rights)) = (&end, handover, rights) {
         // Boxed, so that connections that are never proxied do not pay for this large future.
-        if let Err(error) = Box::pin(moving.proxy(&mut stream, input, to, &shared, stopping)).await {
+        let proxy = Box::pin(moving.proxy(&mut stream, input, to, &shared, stopping));
+        if let Some(Err(error)) = shared.queue.access().until_revoked(&rights, proxy).await {
             tracing::debug!(connection = id.get(), leader = %to, %error, "proxied connection failed");
         }
     }
@@ -126,6 +128,8 @@ enum Signal {
     PileTooHigh,
     /// The node is stopping.
     Stop,
+    /// The configured tokens were replaced.
+    Reload,
     /// A timeout check is due.
     Check,
 }
@@ -177,7 +181,7 @@ impl Connection {
         let (mut too_high, mut stop) = (pin!(pile.too_high()), pin!(asked_to_stop(stopping)));
         let mut check = tokio::time::interval(CHECK_PERIOD);
         check.set_missed_tick_behavior(tokio::time::MissedTickBehavior::Delay);
-        let wake_flag = WakeFlag::of_this_task().await;
+        let (mut reload, wake_flag) = (pin!(self.shared.queue.access().replaced()), WakeFlag::of_this_task().await);
         loop {
             self.flush()?;
             if self.is_done() {
@@ -198,6 +202,10 @@ impl Connection {
             let wants = Wants { read: self.may_read(), write: self.is_blocked || self.stream.wants_write() };
             let (may_turn_out, may_stop) = (!self.is_last_written, self.session.stage != Stage::Ending);
             let mut poll_signal = |context: &mut Context<'_>| {
+                if reload.as_mut().poll(context).is_ready() {
+                    reload.set(self.shared.queue.access().replaced());
+                    return Poll::Ready(Signal::Reload);
+                }
                 if may_turn_out && too_high.as_mut().poll(context).is_ready() {
                     return Poll::Ready(Signal::PileTooHigh);
                 }
@@ -239,6 +247,10 @@ impl Connection {
         match signal {
             Signal::PileTooHigh => self.turn_out(),
             Signal::Stop => self.end_requests(),
+            Signal::Reload => {
+                let is_revoked = |rights| self.shared.queue.access().is_revoked(rights);
+                return Ok(self.session.rights.as_ref().is_some_and(is_revoked).then_some("its token was revoked"));
+            }
             Signal::Check => {
                 // Read first: bytes already in the socket arrived in time, even if this task was late.
                 if self.may_read() {
@@ -472,10 +484,8 @@ impl Connection {
 
 /// Sleeps until `moment`, or forever if it is `None`. Delays a rejection to slow down token guessing.
 async fn sleep_until(moment: Option<tokio::time::Instant>) {
-    match moment {
-        Some(moment) => tokio::time::sleep_until(moment).await,
-        None => std::future::pending().await,
-    }
+    let Some(moment) = moment else { return std::future::pending().await };
+    tokio::time::sleep_until(moment).await;
 }
 
 async fn asked_to_stop(mut stopping: watch::Receiver<bool>) {

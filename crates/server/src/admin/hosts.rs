@@ -1,0 +1,83 @@
+//! Protection against DNS rebinding.
+//!
+//! A web page can make its own host name resolve to 127.0.0.1, and the browser then treats a local node as part of that page's
+//! origin. Such requests still name the page's host, so a node without credentials serves only the hosts that it knows.
+
+use std::net::IpAddr;
+use std::sync::Arc;
+
+use axum::http::Request;
+use axum::http::header::HOST;
+use axum::http::uri::Authority;
+use mortarmq_node::{ErrorCode, Failure};
+use mortarmq_service::access::Access;
+
+/// Validates the `Host` of requests while the node requires no credentials.
+#[derive(Clone)]
+pub(crate) struct HostCheck {
+    access: Access,
+    /// The hosts that are accepted in addition to loopback.
+    allowed: Arc<[String]>,
+}
+
+impl HostCheck {
+    pub(crate) fn new(access: &Access, allowed: &[String]) -> Self {
+        Self { access: access.clone(), allowed: allowed.into() }
+    }
+
+    /// Rejects a request for a foreign host. Health probes are exempt, as they are from authentication, and so is a request
+    /// without a host, which no browser sends.
+    pub(crate) fn check<B>(&self, request: &Request<B>) -> Result<(), Failure> {
+        if !self.access.is_open() || matches!(request.uri().path(), "/healthz" | "/readyz") {
+            return Ok(());
+        }
+        let headers = request.headers().get_all(HOST).into_iter().map(|value| value.as_bytes());
+        let in_target = request.uri().authority().map(|authority| authority.as_str().as_bytes());
+        let Some(host) = headers.chain(in_target).find(|host| !self.allows(host)) else { return Ok(()) };
+        let text = format!(
+            "a node without credentials does not serve the host \"{}\"; use localhost, add the host to \
+             http_allowed_hosts, or configure credentials",
+            host.escape_ascii()
+        );
+        Err(Failure::new(ErrorCode::Forbidden, text))
+    }
+
+    fn allows(&self, authority: &[u8]) -> bool {
+        let Ok(authority) = Authority::try_from(authority) else { return false };
+        let host = authority.host().trim_end_matches('.');
+        let is_loopback =
+            host.trim_matches(['[', ']']).parse::<IpAddr>().is_ok_and(|address| address.to_canonical().is_loopback());
+        let mut names = self.allowed.iter().map(|name| name.trim_end_matches('.')).chain(["localhost"]);
+        is_loopback || names.any(|name| name.eq_ignore_ascii_case(host))
+    }
+}
+
+/// Parses a JSON list of host names or IP addresses, without ports. Returns `None` if it is invalid.
+pub(crate) fn read(text: &str) -> Option<Vec<String>> {
+    let hosts: Vec<String> = serde_json::from_str(text).ok()?;
+    let is_host = |host: &String| !host.contains('*') && host.parse::<Authority>().is_ok_and(|it| it.host() == host);
+    hosts.iter().all(is_host).then_some(hosts)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::{Access, HostCheck, read};
+
+    #[test]
+    fn only_loopback_and_listed_hosts_are_allowed() {
+        let check = HostCheck::new(&Access::default(), &read(r#"["Queue.example", "[fd00::1]"]"#).expect("valid"));
+        for host in ["LOCALHOST.:1", "127.8.0.1", "[::1]:80", "[::ffff:127.0.0.1]", "queue.example:1", "[fd00::1]:1"] {
+            assert!(check.allows(host.as_bytes()), "{host}");
+        }
+        for host in ["", "a.example", "localhost.a.example", "127.0.0.1.a.example", "a.queue.example", "0.0.0.0:1"] {
+            assert!(!check.allows(host.as_bytes()), "{host}");
+        }
+    }
+
+    #[test]
+    fn an_entry_that_could_never_match_is_rejected() {
+        for list in [r#""a""#, r#"[""]"#, r#"["a:80"]"#, r#"["http://a"]"#, r#"["*"]"#, r#"["::1"]"#] {
+            assert_eq!(read(list), None, "{list}");
+        }
+    }
+}
