@@ -143,13 +143,17 @@ impl Failure {
             Self::PipeClosed => ExitCode::SUCCESS,
             Self::Verdict => ExitCode::from(Exit::Failed as u8),
             Self::Logged(exit) => ExitCode::from(exit as u8),
-            Self::Told(told) => {
-                // Both lines may quote user input or a server response.
-                note(format_args!("error: {}", one_line(&told.what)));
-                note(format_args!("  {}", one_line(&told.remedy)));
-                ExitCode::from(told.exit as u8)
-            }
+            told @ Self::Told(_) => told.printed(note).report(),
         }
+    }
+
+    /// Passes the failure's lines to `print`, so that [`Self::report`] does not print them again.
+    pub(crate) fn printed(self, print: impl Fn(String)) -> Self {
+        let Self::Told(told) = self else { return self };
+        // Both lines may quote user input or a server response.
+        print(format!("error: {}", one_line(&told.what)));
+        print(format!("  {}", one_line(&told.remedy)));
+        Self::Logged(told.exit)
     }
 
     fn told(exit: Exit, what: impl Into<String>, remedy: impl Into<String>) -> Self {

@@ -13,6 +13,7 @@ mod snapshot;
 #[cfg(test)]
 mod tests;
 
+use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
 use mortarmq_admin_api::{BrokerStatus, StatsView};
@@ -25,6 +26,9 @@ use prometheus_client::registry::Registry;
 use self::meters::Meters;
 use self::requests::Requests;
 use self::series::Series;
+
+/// The log lines that the process could not write. It is a static because the logger starts before any node.
+pub static LOG_LINES_DROPPED: AtomicU64 = AtomicU64::new(0);
 
 /// Process-wide counters and histograms. All methods are thread safe.
 #[derive(Debug)]
@@ -218,6 +222,8 @@ fn process_series(scrape: &Scrape<'_>) -> Vec<Series> {
         gauge("mortarmq_journal_bytes", "Total size of the journal files", scrape.journal_bytes),
         gauge("mortarmq_disk_reserve_bytes", "Current size of the disk reserve", scrape.reserve_bytes),
         gauge("mortarmq_disk_low", "1 while disk space is too low to accept publishes", u64::from(scrape.is_disk_low)),
+        Series::counter("mortarmq_log_lines_dropped", "Log lines lost because stderr was blocked or not writable")
+            .with(&[], LOG_LINES_DROPPED.load(Ordering::Relaxed)),
     ];
     let help = "Age of the newest checkpoint; absent before the first";
     all.extend(scrape.checkpoint_age.map(|age| gauge("mortarmq_checkpoint_age_seconds", help, age.as_secs())));

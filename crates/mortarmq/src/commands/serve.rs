@@ -7,11 +7,13 @@ mod reload;
 
 use std::io::Write;
 use std::net::SocketAddr;
+use std::os::unix::fs::MetadataExt;
 use std::path::{Path, PathBuf};
 
 use mortarmq_server::config::TlsFiles;
-use mortarmq_server::{Addresses, Config, ConfigError, Origin, Running, Server, StartError};
+use mortarmq_server::{Addresses, Config, ConfigError, Origin, Running, Server, Source, StartError};
 use tokio::runtime::Runtime;
+use tokio::signal::unix::{SignalKind, signal};
 
 use self::flags::Flags;
 use crate::commands::init::certificates::CA_FILE;
@@ -26,7 +28,7 @@ use crate::session::{self, Stop};
 /// them later with `mortarmq defaults set`.
 ///
 /// SIGTERM or Ctrl-C stops the node gracefully, and a second signal stops it at once without losing acknowledged data.
-/// SIGHUP reloads the TLS files.
+/// SIGHUP reloads the tokens, the users and the TLS files.
 ///
 /// Exit codes: 0 graceful stop, 1 failed start, 2 invalid configuration, 74 disk failure, 143 second signal. An
 /// internal error aborts the process (SIGABRT).
@@ -45,6 +47,13 @@ pub(crate) struct Args {
 
 /// Runs the node.
 pub(crate) fn run(args: Args) -> Result<(), Failure> {
+    logs::start_threads().map_err(|error| Failure::local(chain(&error), "raise the thread limit"))?;
+    let result = configure_and_serve(args).map_err(|failure| failure.printed(logs::print));
+    logs::flush();
+    result
+}
+
+fn configure_and_serve(args: Args) -> Result<(), Failure> {
     let Args { dev, config: file, mut flags } = args;
     if dev {
         flags.set_default("listen_client", "127.0.0.1:7188");
@@ -60,13 +69,14 @@ pub(crate) fn run(args: Args) -> Result<(), Failure> {
             flags.set_default("listen_http", "127.0.0.1:7191");
         }
     }
-    let (config, _) = load(file.as_deref(), flags.given)?;
-    logs::begin(&config);
-    serve(&config).map_err(|failure| match config.log_format {
-        // Keep stderr valid JSON lines, even for a failed start.
-        "json" => failure.logged(),
-        _ => failure,
-    })
+    let (config, origins) = load(file.as_deref(), flags.given.clone())?;
+    serve(&config, &origins, &|| try_load(file.as_deref(), flags.given.clone()).map(|(config, _)| config)).map_err(
+        |failure| match config.log_format {
+            // Keep stderr valid JSON lines, even for a failed start.
+            "json" => failure.logged(),
+            _ => failure,
+        },
+    )
 }
 
 fn start_remedy(error: &StartError) -> String {
@@ -77,25 +87,32 @@ fn start_remedy(error: &StartError) -> String {
     }
 }
 
-fn serve(config: &Config) -> Result<(), Failure> {
+fn serve(config: &Config, origins: &[Origin], reread: &dyn Fn() -> Result<Config, ConfigError>) -> Result<(), Failure> {
+    logs::install(config);
     // Install the signal handlers first: a signal may arrive as soon as the node reports that it is ready.
     let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build();
     let runtime = runtime.map_err(|error| Failure::local(chain(&error), "raise the open file limit"))?;
     let (mut stop, mut reload) = {
         let _entered = runtime.enter();
+        // With a handler, a log file at its size limit (ulimit -f) fails the write instead of killing the process.
+        let _ = signal(SignalKind::from_raw(rustix::process::Signal::XFSZ.as_raw()));
         (Stop::new()?, reload::Wish::new()?)
     };
+    warn_of_readable_secrets(config, origins);
     let Some(started) = start(config, &runtime, &mut stop)? else {
         tracing::info!("stopped during startup");
         return Ok(());
     };
     let running = started.map_err(|error| Failure::local(chain(&error), start_remedy(&error)))?;
-    print_banner(config, &running)?;
+    print_banner(banner(config, &running));
     runtime.block_on(async {
         loop {
             tokio::select! {
                 () = stop.wanted() => return,
-                () = reload.wanted() => reload::certificates(&running),
+                () = reload.wanted() => {
+                    reload::credentials(running.access(), reread());
+                    reload::certificates(&running);
+                }
             }
         }
     });
@@ -104,6 +121,7 @@ fn serve(config: &Config) -> Result<(), Failure> {
         runtime.block_on(stop.wanted());
         // All acknowledged data is on disk; the next start replays the journal.
         tracing::warn!("second signal received; exiting immediately");
+        logs::flush();
         std::process::exit(EXIT_AT_ONCE);
     });
     running.stop();
@@ -154,17 +172,31 @@ pub(crate) fn refused(error: &ConfigError) -> Failure {
     Failure::arguments(chain(error), "see mortarmq serve --help for the keys and their defaults")
 }
 
-/// Prints the startup banner, whose last line is `ready`.
-fn print_banner(config: &Config, running: &Running) -> Result<(), Failure> {
-    let written = std::io::stdout().write_all(banner(config, running).as_bytes());
-    match written.map_err(Failure::from_stdout) {
-        // A closed stdout is no reason to stop the broker.
-        Err(Failure::PipeClosed) => {
-            tracing::warn!("stdout is closed; the node keeps running");
-            Ok(())
+/// Warns about each file that holds a plain-text secret and that every user can read.
+fn warn_of_readable_secrets(config: &Config, origins: &[Origin]) {
+    let is_secret = |origin: &&Origin| matches!(origin.key, "peer_secret" | "admin_password") && origin.value != "none";
+    let file = origins.iter().filter(is_secret).find_map(|origin| match &origin.source {
+        Source::File(path) => Some(path),
+        Source::Default | Source::Environment(_) | Source::Flag(_) => None,
+    });
+    let peer_key = config.cluster.as_ref().and_then(|cluster| cluster.tls.as_ref()).map(|files| &files.key);
+    for path in [file, config.tls.as_ref().map(|files| &files.key), peer_key].into_iter().flatten() {
+        if path.metadata().is_ok_and(|file| file.mode() & 0o004 != 0) {
+            tracing::warn!("{} holds a secret and is world-readable; restrict it with chmod o-r", path.display());
         }
-        result => result,
     }
+}
+
+/// Prints the startup banner, whose last line is `ready`. It has its own thread, so that a blocked stdout cannot keep the node
+/// from handling signals.
+fn print_banner(banner: String) {
+    let warn = |error| tracing::warn!(%error, "cannot print the banner on stdout; the node keeps running");
+    let print = move || {
+        // The log of the start comes first.
+        logs::flush();
+        std::io::stdout().write_all(banner.as_bytes()).unwrap_or_else(warn);
+    };
+    std::thread::Builder::new().name("banner".to_owned()).spawn(print).map_or_else(warn, drop);
 }
 
 fn banner(config: &Config, running: &Running) -> String {

@@ -1,13 +1,18 @@
 //! Node shutdown, and the log output up to that point.
 
+use std::fs::File;
+use std::io::{PipeReader, Write};
+use std::os::fd::OwnedFd;
+use std::process::Child;
 use std::time::Duration;
 
 use mortarmq_lossyfs::LossyFs;
 use mortarmq_util::testing::skip_test;
-use rustix::process::Signal;
+use rustix::fs::{OFlags, fcntl_setfl};
+use rustix::process::{Pid, Signal, kill_process};
 use serde_json::Value;
 
-use crate::support::{Broker, Done, mortarmq, wait_for};
+use crate::support::{Broker, Done, free_port, mortarmq, run, wait_for};
 
 #[test]
 fn one_signal_ends_a_node_gracefully_and_its_next_start_reads_a_checkpoint() {
@@ -46,6 +51,54 @@ fn a_second_signal_ends_a_node_at_once_and_nothing_confirmed_is_lost() {
     disk.set_sync_delay(Duration::ZERO);
     broker.restart();
     assert!(broker.found.starts_with("recovered 10 messages"), "{}", broker.found);
+}
+
+/// A pipe that is full, and its reader, which must stay open.
+fn stalled_pipe() -> (PipeReader, OwnedFd) {
+    let (reader, mut writer) = std::io::pipe().expect("a pipe");
+    fcntl_setfl(&writer, OFlags::NONBLOCK).expect("it is open");
+    while writer.write(&[b'\n'; 4096]).is_ok() {}
+    fcntl_setfl(&writer, OFlags::empty()).expect("it is open");
+    (reader, writer.into())
+}
+
+/// Kills the process on drop.
+struct Process(Child);
+
+impl Drop for Process {
+    fn drop(&mut self) {
+        let _ = self.0.kill().and_then(|()| self.0.wait());
+    }
+}
+
+#[test]
+fn a_node_serves_and_exits_when_its_output_is_closed_full_or_stalled() {
+    let closed = std::io::pipe().expect("a pipe").1.into();
+    let full = File::options().write(true).open("/dev/full").expect("a device that is always full").into();
+    let (_reader, stalled) = stalled_pipe();
+    for output in [closed, full, stalled] {
+        let folder = tempfile::tempdir().expect("a folder");
+        let [client, admin] = [(); 2].map(|()| format!("127.0.0.1:{}", free_port()));
+        let serve = || {
+            let mut command = mortarmq();
+            command.args(["serve", "--log-level", "debug", "--listen-client", &client, "--listen-admin", &admin]);
+            command.args(["--listen-http", "off", "--disk-reserve-bytes", "0", "--data-dir"]).arg(folder.path());
+            let copy = || output.try_clone().expect("a descriptor");
+            Process(command.stdout(copy()).stderr(copy()).spawn().expect("the binary runs"))
+        };
+        let exit_code =
+            |mut node: Process| wait_for(Duration::from_secs(20), || node.0.try_wait().expect("ours")).code();
+        let node = serve();
+        wait_for(Duration::from_secs(20), || {
+            run(&["broker", "ready", "--admin", &admin]).code.filter(|code| *code == 0)
+        });
+        for command in [&["topics", "create", "orders"][..], &["pub", "orders", "x"]] {
+            assert_eq!(run(&[command, &["--server", &client]].concat()).code, Some(0));
+        }
+        assert_eq!(exit_code(serve()), Some(1), "the directory is locked");
+        kill_process(Pid::from_child(&node.0), Signal::TERM).expect("it runs");
+        assert_eq!(exit_code(node), Some(0));
+    }
 }
 
 fn objects(log: &str) -> Vec<Value> {

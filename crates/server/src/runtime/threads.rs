@@ -1,4 +1,6 @@
 //! Spawns fail-stop threads: a panic in any of them aborts the process.
+//!
+//! The last log event before an exit has the field `fatal`, which tells an asynchronous logger to flush.
 
 use std::io;
 use std::thread::{Builder, JoinHandle};
@@ -19,8 +21,11 @@ pub(crate) struct AbortOnPanic;
 impl Drop for AbortOnPanic {
     fn drop(&mut self) {
         if std::thread::panicking() {
-            // The panic's own message is already on stderr.
-            tracing::error!("internal error: aborting the process; the next start recovers from the journal");
+            // The panic hook has already logged the panic's own message.
+            tracing::error!(
+                fatal = true,
+                "internal error: aborting the process; the next start recovers from the journal"
+            );
             std::process::abort();
         }
     }
@@ -35,6 +40,6 @@ pub const EXIT_DISK_FAILED: i32 = 74;
 /// Logs a disk failure and exits the process.
 pub(crate) fn end_after_disk_failure(what: &str, error: &dyn std::error::Error) -> ! {
     let chain = error_chain(error);
-    tracing::error!("{what} failed: {chain}; exiting, the next start recovers from what is on disk");
+    tracing::error!(fatal = true, "{what} failed: {chain}; exiting, the next start recovers from what is on disk");
     std::process::exit(EXIT_DISK_FAILED);
 }

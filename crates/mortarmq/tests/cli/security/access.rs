@@ -1,10 +1,16 @@
 //! Authorization over real sockets: tokens, grants, and the configuration that `init` writes.
 
+use std::io::{Read, Write};
+use std::net::TcpStream;
+use std::os::unix::fs::PermissionsExt;
+use std::process::Stdio;
 use std::time::{Duration, Instant};
 
+use mortarmq_wire::ops::Connect;
+use serde_json::json;
 use ureq::tls::TlsConfig;
 
-use crate::support::{Broker, run, run_with};
+use crate::support::{Broker, Done, run, run_with, wait_for};
 
 /// The config entries of three tokens.
 fn tokens() -> String {
@@ -146,7 +152,6 @@ fn init_writes_a_configuration_that_works_and_is_never_written_over() {
     };
     let written = std::fs::read_to_string(&path).expect("a file");
     assert!(!written.contains(&token("admin")) && !written.contains(&token("app")), "digests only");
-    use std::os::unix::fs::PermissionsExt;
     assert_eq!(std::fs::metadata(&path).expect("a file").permissions().mode() & 0o777, 0o600);
     let checked = run(&["config", "check", file]);
     assert_eq!((checked.code, checked.stdout), (Some(0), format!("{file}: valid, 8 keys set\n")));
@@ -245,7 +250,90 @@ fn a_user_is_let_in_over_http_with_the_password_and_locked_after_five_wrong_ones
     assert_eq!(get(&broker, "/v1/broker", &basic("eve", password)).0, 401);
 }
 
+/// Sends SIGHUP and waits until the node has handled it. The certificates are the last step.
+fn reload(broker: &Broker) {
+    let reloads = || broker.log_since_start().matches("no certificates to reload").count();
+    let before = reloads();
+    broker.signal(rustix::process::Signal::HUP);
+    wait_for(Duration::from_secs(20), || (reloads() > before).then_some(()));
+}
+
+#[test]
+fn sighup_adds_and_removes_credentials_but_never_opens_the_node() {
+    let folder = tempfile::tempdir().expect("a folder");
+    let path = folder.path().join("node.json");
+    let all: Vec<serde_json::Value> = serde_json::from_str(&tokens()).expect("JSON");
+    let write = |config: serde_json::Value| std::fs::write(&path, config.to_string()).expect("written");
+    write(json!({"tokens": all[..2], "admin_password": "horse"}));
+    std::fs::set_permissions(&path, PermissionsExt::from_mode(0o644)).expect("ours");
+    let broker = Broker::start_with(&folder.path().join("data"), &["--config", path.to_str().expect("text")]);
+    assert!(broker.log_since_start().contains("node.json holds a secret and is world-readable"));
+    // The last one is admin:horse.
+    let headers = [
+        format!("Bearer {OPS}"),
+        format!("Bearer {SHOP}"),
+        format!("Bearer {READER}"),
+        "Basic YWRtaW46aG9yc2U=".into(),
+    ];
+    let statuses = || headers.each_ref().map(|header| get(&broker, "/v1/topics", header).0);
+    assert_eq!(statuses(), [200, 200, 401, 200]);
+    for (config, expected) in [
+        (json!({"tokens": [all[0], all[2]]}), [200, 401, 200, 401]),
+        (json!({"tokens": "invalid"}), [200, 401, 200, 401]),
+        (json!({"listen_ws": "0.0.0.0:1"}), [401; 4]),
+        (json!({"tokens": all, "admin_password": "horse"}), [200; 4]),
+        (json!({}), [401; 4]),
+    ] {
+        write(config);
+        reload(&broker);
+        assert_eq!(statuses(), expected, "{}", broker.log_since_start());
+    }
+}
+
+#[test]
+fn rejected_clients_cannot_flood_the_log() {
+    let mut asker = Asker::new();
+    let mut hello = bytes::BytesMut::new();
+    Connect { token: b"wrong", client_name: b"flood" }.encode(&mut hello).expect("a frame");
+    let connect = |_| {
+        let mut stream = TcpStream::connect(&asker.broker.client_addr).expect("the node listens");
+        stream.write_all(&hello).expect("sent");
+        stream
+    };
+    for mut stream in (0..200).map(connect).collect::<Vec<_>>() {
+        stream.read_to_end(&mut Vec::new()).expect("the rejection");
+    }
+    assert_eq!(asker.broker.stop(), Some(0));
+    let log = asker.broker.log_since_start();
+    let counts = log.split("suppressed repeated log lines lines=").skip(1);
+    let suppressed: usize = counts.filter_map(|rest| rest.split(' ').next()?.parse::<usize>().ok()).sum();
+    assert!(suppressed >= 100 && suppressed + log.matches("client rejected").count() == 200, "{log}");
+}
+
 /// Status and body of a GET.
 fn get(broker: &Broker, path: &str, authorization: &str) -> (u16, String) {
     broker.get_with(path, Some(authorization), TlsConfig::default()).expect("it responds")
+}
+
+#[test]
+fn sighup_closes_the_open_connections_of_a_removed_token_and_no_others() {
+    let folder = tempfile::tempdir().expect("a folder");
+    let path = folder.path().join("node.json");
+    let all: Vec<serde_json::Value> = serde_json::from_str(&tokens()).expect("JSON");
+    std::fs::write(&path, json!({"tokens": all}).to_string()).expect("written");
+    let broker = Broker::start_with(&folder.path().join("data"), &["--config", path.to_str().expect("text")]);
+    broker.rows(&["topics", "create", "orders", "--token", OPS]);
+    let subscribe = |token| {
+        let mut command = broker.command(&["sub", "orders", "--group", token, "--count", "1", "--token", token]);
+        command.stdout(Stdio::piped()).stderr(Stdio::piped()).spawn().expect("the binary runs")
+    };
+    let consumers = [READER, OPS].map(subscribe);
+    let groups = || broker.rows(&["groups", "list", "orders", "--token", OPS]);
+    wait_for(Duration::from_secs(20), || [READER, OPS].iter().all(|name| groups().contains(name)).then_some(()));
+    std::fs::write(&path, json!({"tokens": all[..2]}).to_string()).expect("written");
+    reload(&broker);
+    broker.rows(&["pub", "orders", "hello", "--token", SHOP]);
+    let [removed, kept] = consumers.map(|child| Done::of(child.wait_with_output().expect("it ends")));
+    assert!(removed.stdout.is_empty() && removed.stderr.contains("AUTH_FAILED"), "{removed:?}");
+    assert!(kept.stdout.contains("hello") && !kept.stderr.contains("connect"), "{kept:?}");
 }
