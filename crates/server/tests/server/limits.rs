@@ -247,6 +247,7 @@ fn rule_9_messages_that_stalled_consumers_have_begun_to_read_count_toward_the_se
     let folder = tempfile::tempdir().expect("a temporary folder");
     let mut config = config(folder.path(), &[]);
     config.send_budget_bytes = 20 << 20;
+    config.timeouts.crawl = Duration::from_millis(500);
     let node = start_with(config);
     let mut producer = Client::connect(node.addresses().client);
     let topic = producer.declare("orders", "{\"partitions\":1,\"max_message_bytes\":16000000}");

@@ -19,7 +19,8 @@ pub struct Timeouts {
     pub half_frame_idle: Duration,
     /// From the first byte of a frame to its last.
     pub half_frame_total: Duration,
-    /// Grace period for a slow frame that holds receive budget while other connections wait for it.
+    /// Grace period for a slow frame that holds receive budget while other connections wait for it, and for a consumer that
+    /// reads nothing while the send budget is exceeded.
     pub crawl: Duration,
 }
 
@@ -107,7 +108,7 @@ impl Deadlines {
 
     /// Whether the peer has read nothing for so long that it must yield the memory of its output to others.
     pub(crate) fn is_stalled(&self, now: Instant) -> bool {
-        self.stalled_since.is_some_and(|since| now.saturating_duration_since(since) >= STALL)
+        self.stalled_since.is_some_and(|since| now.saturating_duration_since(since) >= self.timeouts.crawl)
     }
 
     /// Checks whether a timeout has expired.
@@ -139,8 +140,6 @@ impl Deadlines {
 
 /// The minimum bytes per second, after the grace period, of a frame that blocks others. The largest then takes about a minute.
 const CRAWL_BYTES: u64 = 256 << 10;
-/// How long a peer may read nothing while the output of all connections exceeds the send budget.
-const STALL: Duration = Duration::from_secs(2);
 
 #[cfg(test)]
 mod tests {

@@ -6,12 +6,11 @@
 //! configured, all traffic is encrypted and both ends present a certificate before anything else.
 //! Links do not retransmit: the layers above resend whatever they still need after a link breaks.
 //!
-//! Reading order: `entry.rs` (startup), `address.rs` (DNS), `tls.rs` (encryption), `handshake.rs` (authentication, keys),
-//! `mortarmq_transport::mac` (frames), `outgoing.rs` and `incoming.rs` (the links), `assembly.rs` and `report.rs` (cluster
-//! bootstrap), `incarnations.rs` (fencing), `card.rs` and `known.rs` (peer metadata and link status for operators),
-//! `startup_admin.rs` (admin responses during startup).
+//! Reading order: `entry.rs` (startup), `tls.rs` (encryption), `handshake.rs` (authentication, keys), `mortarmq_transport::mac`
+//! (frames), `outgoing.rs` and `incoming.rs` (the links), `assembly.rs` and `report.rs` (cluster bootstrap), `incarnations.rs`
+//! (fencing), `card.rs` and `known.rs` (peer metadata and link status for operators), `startup_admin.rs` (admin responses during
+//! startup).
 
-mod address;
 mod assembly;
 mod card;
 mod entry;

@@ -1,5 +1,7 @@
 //! Outbound peer links, two per peer. Each has a send queue and a task that keeps it connected.
 
+mod address;
+
 use std::collections::{BTreeMap, VecDeque};
 use std::io;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
@@ -17,7 +19,6 @@ use tokio::runtime::Handle;
 use tokio::sync::Notify;
 use tokio::time::{Instant, sleep, timeout};
 
-use super::address::{Address, DnsError};
 use super::card::{SIGN_MAX, wall_ms};
 use super::handshake::{Hello, Keys, Lane, OwnSide, Refusal, answered, nonce};
 use super::incarnations::Incarnations;
@@ -25,6 +26,7 @@ use super::known::Known;
 use super::messages::{read_message, write_message};
 use super::tls::{self, TlsRefusal};
 use crate::runtime::threads::AbortOnPanic;
+use address::{Address, DnsError};
 
 /// The shard loop's handle to all outbound links; empty on a single node. Dropping it closes them.
 #[derive(Default)]
@@ -37,7 +39,7 @@ pub(crate) struct PeerLinks {
 #[derive(Clone, Debug)]
 pub(crate) struct Dial {
     pub(crate) node: NodeId,
-    pub(super) address: Address,
+    pub(crate) address: Address,
     /// If set, the link requires TLS.
     pub(crate) tls: Option<Mutual>,
 }

@@ -12,7 +12,7 @@ use crate::runtime::threads::spawn;
 
 /// A host and port from `peers`. Clones share the result of the last successful lookup.
 #[derive(Clone, Debug)]
-pub(super) struct Address {
+pub(crate) struct Address {
     text: Arc<str>,
     lookup: fn(&str) -> io::Result<Vec<SocketAddr>>,
     state: watch::Sender<State>,
@@ -44,7 +44,7 @@ impl Address {
     }
 
     /// The address as configured.
-    pub(super) fn text(&self) -> &str {
+    pub(crate) fn text(&self) -> &str {
         &self.text
     }
 
@@ -113,10 +113,10 @@ const REFRESH_TIME: Duration = Duration::from_millis(100);
 
 #[cfg(test)]
 mod tests {
-    use super::super::outgoing::{Dial, connect};
-    use super::super::rig::{dial_to, listening, side};
+    use super::super::{Dial, connect};
     use super::{Address, Duration, SocketAddr, io};
     use crate::cluster::peers::Lane;
+    use crate::cluster::peers::rig::{dial_to, listening, side};
     use crate::cluster::relay::ProxySlots;
     use mortarmq_util::error_chain;
 
