@@ -101,7 +101,7 @@ impl Window {
 enum Again {
     /// A record arrived too late for its sort window.
     Late,
-    /// Too many operations overlapped for the retained state to check them.
+    /// The retained state is not enough: too many operations overlapped, or an evicted message lacks a field.
     Blurred,
 }
 
@@ -145,7 +145,7 @@ fn read(
     if !sorter.release_all(&mut judge) {
         return Ok(Err(Again::Late));
     }
-    if judge.sequences.is_blurred || judge.commit_order.is_blurred {
+    if judge.sequences.is_blurred || judge.commit_order.is_blurred || judge.has_late_field {
         return Ok(Err(Again::Blurred));
     }
     progress(progress_of(&reader, false));

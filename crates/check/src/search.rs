@@ -165,10 +165,10 @@ fn holds(pair: &Pair<'_>, settle: &Settle, state: &State) -> bool {
     }
 }
 
-/// Whether a settle names a delivery that its client received but did not record.
+/// Whether a settle names a delivery that has no record, but that a later delivery names as `prev`.
 fn is_unrecorded(pair: &Pair<'_>, settle: &Settle) -> bool {
-    let has_ids = pair.deliveries.iter().all(|delivery| delivery.id.is_some());
-    has_ids && settle.delivery_id.is_some_and(|id| pair.find(id).is_none())
+    let is_stated = |id| pair.deliveries.iter().any(|delivery| delivery.prev == Some(id));
+    settle.delivery_id.is_some_and(|id| pair.find(id).is_none() && is_stated(id))
 }
 
 /// Fast path for almost every pair: one publish, one delivery and at most one settle of it, in order.

@@ -7,11 +7,11 @@ use roaring::RoaringTreemap;
 use crate::model::link::Link;
 use crate::model::location::Location;
 use crate::model::names::join;
-use crate::model::operation::{Delivery, MsgId, Name, Operate, OperateKind, Outcome};
+use crate::model::operation::{Cause, Delivery, MsgId, Name, Operate, OperateKind, Outcome};
 use crate::model::span::{Span, Timed};
 use crate::options::{Contract, Options};
 
-/// Fields that a broker may not support. A field is expected once any delivery in the group has carried it.
+/// Fields that a broker may not support. A field is expected if any delivery in the group carries it.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Field {
     /// `delivery_id`
@@ -28,7 +28,7 @@ pub(crate) enum Field {
     Position,
 }
 
-const FIELDS: [Field; 6] = [Field::Id, Field::Attempt, Field::Cause, Field::Prev, Field::Hash, Field::Position];
+const FIELDS: usize = Field::Position as usize + 1;
 
 /// Information about a consumer group.
 #[derive(Debug, Clone, Default)]
@@ -47,8 +47,10 @@ pub(crate) struct PathInfo {
     pub dlq: Option<Name>,
     /// Whether its topic is another group's dead-letter topic.
     pub is_dead_letters: bool,
-    /// For each field, the earliest response time of a delivery that carried it.
-    given: [Option<u64>; FIELDS.len()],
+    /// For each field, whether a delivery carried it.
+    given: [bool; FIELDS],
+    /// For each field, whether a delivery that needs it lacked it.
+    lacked: [bool; FIELDS],
 }
 
 impl PathInfo {
@@ -61,25 +63,31 @@ impl PathInfo {
         Some(own == topic || self.sources.contains(&topic))
     }
 
-    /// Whether the broker reports this field, as shown by a delivery that returned before this one was requested.
-    pub(crate) fn gives(&self, field: Field, delivery: &Delivery) -> bool {
-        self.given[field as usize].is_some_and(|since| since < delivery.span.call)
+    /// Whether the broker reports this field.
+    pub(crate) fn gives(&self, field: Field) -> bool {
+        self.given[field as usize]
     }
 
-    /// Remembers which fields a delivery carries.
-    pub(crate) fn learn(&mut self, delivery: &Delivery) {
-        let carried = [
-            delivery.id.is_some(),
-            delivery.attempt.is_some(),
-            delivery.cause.is_some(),
-            delivery.prev.is_some(),
-            delivery.hash.is_some(),
-            delivery.position.is_some(),
+    /// Remembers which fields a delivery carries. Returns whether it is the first to carry one that an earlier delivery
+    /// lacked.
+    pub(crate) fn learn(&mut self, delivery: &Delivery) -> bool {
+        let needs_prev = !matches!(delivery.cause, None | Some(Cause::First | Cause::Replayed));
+        let fields = [
+            (Field::Id, delivery.id.is_some(), true),
+            (Field::Attempt, delivery.attempt.is_some(), true),
+            (Field::Cause, delivery.cause.is_some(), true),
+            (Field::Prev, delivery.prev.is_some(), needs_prev),
+            (Field::Hash, delivery.hash.is_some(), true),
+            (Field::Position, delivery.position.is_some(), true),
         ];
-        for (field, _) in FIELDS.iter().zip(carried).filter(|(_, carried)| *carried) {
-            let since = &mut self.given[*field as usize];
-            *since = Some(since.map_or(delivery.span.ret, |since| since.min(delivery.span.ret)));
+        let mut is_late = false;
+        for (field, is_carried, is_needed) in fields {
+            let (given, lacked) = (&mut self.given[field as usize], &mut self.lacked[field as usize]);
+            is_late |= is_carried && !*given && *lacked;
+            *given |= is_carried;
+            *lacked |= is_needed && !is_carried;
         }
+        is_late
     }
 }
 
@@ -132,19 +140,17 @@ pub(crate) struct Context {
     /// The delivery ids of each group.
     ids: HashMap<Name, RoaringTreemap>,
     /// Deliveries of keyed messages that no ack ended, indexed by a hash that identifies their `Deliver`.
-    failed: HashMap<u64, Failed>,
-    /// Time of each consumer's last request, indexed by the client's interned name.
-    heard: Vec<u64>,
+    failed: HashMap<u64, Vec<Failed>>,
 }
 
-/// The failed messages of one key in one `Deliver`.
+/// A delivery of a keyed message that no ack ended.
 #[derive(Debug, Clone, Copy)]
 struct Failed {
-    /// The lowest sequence, or 0 if any is unknown.
-    lowest: u64,
+    /// The sequence, or 0 if it is unknown.
+    seq: u64,
     msg: MsgId,
-    /// Whether this message is the only one.
-    is_alone: bool,
+    /// The earliest time at which it can have failed.
+    since: u64,
 }
 
 impl Context {
@@ -166,7 +172,8 @@ impl Context {
             is_ordered: false,
             dlq: None,
             is_dead_letters: false,
-            given: [None; FIELDS.len()],
+            given: [false; FIELDS],
+            lacked: [false; FIELDS],
         };
         self.paths.get(name as usize).unwrap_or(&UNKNOWN)
     }
@@ -241,12 +248,6 @@ impl Context {
         !self.operates.is_empty()
     }
 
-    /// Whether a consumer may have died and lost its session unrecorded, because the history has no operate records.
-    /// Narad has no sessions.
-    pub(crate) fn has_silent_deaths(&self) -> bool {
-        !self.has_operates() && self.options.contract != Contract::Narad
-    }
-
     /// The admin operations of a kind that were not rejected and may affect this message in this group.
     pub(crate) fn operates(&self, kind: OperateKind, path: Name, msg: MsgId) -> impl Iterator<Item = &Operate> {
         let own = self.operates_of_msg.get(&msg).map_or(&[][..], Vec::as_slice);
@@ -292,37 +293,30 @@ impl Context {
         self.ids.get(&path).is_some_and(|ids| ids.contains(id))
     }
 
-    /// Records a delivery of a keyed message that may not have been ended by an ack.
-    pub(crate) fn add_failed(&mut self, key: u64, msg: MsgId, delivery: &Delivery) {
+    /// Records a delivery of a keyed message that may have failed, no earlier than `since`.
+    pub(crate) fn add_failed(&mut self, key: u64, msg: MsgId, delivery: &Delivery, since: u64) {
         let seq = delivery.position.map_or(0, |(_, seq)| seq);
         for deliver in same_deliver_as_known(key, delivery) {
-            let known = self.failed.entry(deliver).or_insert(Failed { lowest: seq, msg, is_alone: true });
-            known.lowest = seq.min(known.lowest);
-            known.is_alone &= known.msg == msg;
+            let known = self.failed.entry(deliver).or_insert_with(|| Vec::with_capacity(1));
+            // Pushes share their call time, so a list can span a whole run. An entry adds nothing if two other
+            // messages are no later in both sequence and time.
+            let mut covering = known.iter().filter(|other| other.seq <= seq && other.since <= since);
+            let first = covering.next().map(|other| other.msg);
+            if !covering.any(|other| Some(other.msg) != first) {
+                known.push(Failed { seq, msg, since });
+            }
         }
     }
 
-    /// Whether an earlier message of the key in the same `Deliver` may have failed. Without sequences, any other one counts.
-    pub(crate) fn has_failed_before(&self, key: u64, msg: MsgId, delivery: &Delivery) -> bool {
-        let failed = same_deliver_as_asked(key, delivery).into_iter().filter_map(|deliver| self.failed.get(&deliver));
-        failed.into_iter().any(|failed| match delivery.position {
-            Some((_, seq)) => failed.lowest < seq,
-            None => failed.msg != msg || !failed.is_alone,
-        })
-    }
-
-    /// Records a client's request as proof that it was alive. A response proves nothing: the client may have died meanwhile.
-    pub(crate) fn heard(&mut self, client: Name, call: u64) {
-        let index = client as usize;
-        if self.heard.len() <= index {
-            self.heard.resize(index + 1, 0);
-        }
-        self.heard[index] = self.heard[index].max(call);
-    }
-
-    /// Time of a client's last request.
-    pub(crate) fn last_heard(&self, client: Name) -> u64 {
-        self.heard.get(client as usize).copied().unwrap_or(0)
+    /// The earliest time at which an earlier message of the key in the same `Deliver` can have failed. Without
+    /// sequences, any other one counts.
+    pub(crate) fn failure_before(&self, key: u64, msg: MsgId, delivery: &Delivery) -> Option<u64> {
+        let lists = same_deliver_as_asked(key, delivery).into_iter().filter_map(|deliver| self.failed.get(&deliver));
+        let is_earlier = |failed: &&Failed| match delivery.position {
+            Some((_, seq)) => failed.seq < seq,
+            None => failed.msg != msg,
+        };
+        lists.flatten().filter(is_earlier).map(|failed| failed.since).min()
     }
 
     /// A group's final counters, if the end record has them.
@@ -364,6 +358,8 @@ pub(crate) fn nanoseconds(milliseconds: u64) -> u64 {
     milliseconds.saturating_mul(1_000_000)
 }
 
+/// A broker's clock counts whole milliseconds, and the time that a restart adds is rounded again.
+pub(crate) const ROUNDING_MS: u64 = 3;
 /// Lease duration if neither the delivery nor the group has one. Used only for the default grace period.
 const DEFAULT_LEASE_MS: u64 = 30_000;
 /// The default grace period is one lease plus this, which covers a failover and a client's reconnect.

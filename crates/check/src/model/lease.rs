@@ -1,38 +1,16 @@
-//! Lower bounds on the duration of a lease, derived from what its consumer observed.
+//! Bounds on the duration of a lease.
+//!
+//! A lease ends early only if a record or a stated cause says so. Neither a silent consumer nor a fault ends one (P5).
 
 use crate::model::context::nanoseconds;
-use crate::model::operation::{Cause, Delivery, OperateKind, Outcome, SettleKind};
+use crate::model::operation::{Cause, Delivery, Operate, OperateKind, Outcome, SettleKind, is_brought_back};
 use crate::model::pair::{Pair, is_end};
+use crate::model::span::{NEVER, Span};
+use crate::options::Contract;
 
-/// A lower bound on the end of a lease.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) enum LeaseEnd {
-    /// The lease duration is unknown.
-    NotKnown,
-    /// A later delivery shows that the lease ended, at an unknown time.
-    Shown,
-    /// The lease lasted at least until this time.
-    AtLeast(u64),
-}
-
-/// Returns a lower bound on the end of a delivery's lease.
-///
-/// The bound is the latest call of the delivery or an ok extend, plus its duration, capped by the first ack or nack call naming
-/// it, whatever the response. Any settle without a delivery id may name it; such an extend counts only if it can name no other.
-pub(crate) fn lease_end(pair: &Pair<'_>, delivery: &Delivery) -> LeaseEnd {
-    if is_shown_ended(pair, delivery) {
-        return LeaseEnd::Shown;
-    }
-    at_least(pair, delivery).map_or(LeaseEnd::NotKnown, LeaseEnd::AtLeast)
-}
-
-/// Whether the records allow that a delivery's lease ended before a later delivery.
-pub(crate) fn may_be_over(pair: &Pair<'_>, earlier: &Delivery, later: &Delivery) -> bool {
-    at_least(pair, earlier).is_none_or(|end| end <= later.span.ret) || may_have_ended(pair, earlier, later)
-}
-
-/// Lower bound on the end of a lease, assuming that only expiry or a settle ended it. `None` if its duration is unknown.
-fn at_least(pair: &Pair<'_>, delivery: &Delivery) -> Option<u64> {
+/// The earliest time at which a lease can expire: the latest call of the delivery or an ok extend, plus its duration.
+/// An extend without a delivery id counts only if it can name no other delivery. `None` if the duration is unknown.
+pub(crate) fn earliest_expiry(pair: &Pair<'_>, delivery: &Delivery) -> Option<u64> {
     let lease_ms = delivery.lease_ms.or(pair.info.lease_ms)?;
     let mut end = delivery.span.call.saturating_add(nanoseconds(lease_ms));
     for settle in pair.settles.iter().filter(|settle| pair.certainly_names(settle, delivery)) {
@@ -41,39 +19,94 @@ fn at_least(pair: &Pair<'_>, delivery: &Delivery) -> Option<u64> {
             end = end.max(settle.span.call.saturating_add(nanoseconds(extended_ms)));
         }
     }
-    let first_settle = pair.settles_of(delivery).filter(|settle| is_end(settle)).map(|settle| settle.span.call).min();
-    Some(first_settle.map_or(end, |settled| settled.min(end)))
+    Some(end)
 }
 
-/// Whether the leases of two deliveries certainly overlap. `None` if unknown.
+/// The latest time at which a lease expires, unless an outage lengthens it. `None` if its duration is unknown.
+pub(crate) fn latest_expiry(pair: &Pair<'_>, delivery: &Delivery) -> Option<u64> {
+    let lease = nanoseconds(delivery.lease_ms.or(pair.info.lease_ms)?);
+    let extended = pair.settles_of(delivery).filter_map(|settle| match settle.kind {
+        SettleKind::Extend(length_ms) if settle.may_hold() => {
+            Some(settle.span.ret.saturating_add(length_ms.map_or(lease, nanoseconds)))
+        }
+        _ => None,
+    });
+    Some(extended.max().unwrap_or(0).max(delivery.span.ret.saturating_add(lease)))
+}
+
+/// The earliest time at which a lease can have ended without an ack, according to the message's own records.
+pub(crate) fn earliest_failure(pair: &Pair<'_>, delivery: &Delivery) -> u64 {
+    let expiry = earliest_expiry(pair, delivery).filter(|_| !is_shown_ended(pair, delivery));
+    let nacks = pair.settles_of(delivery).filter(|nack| matches!(nack.kind, SettleKind::Nack(_)) && nack.may_hold());
+    nacks.map(|nack| nack.span.call).fold(expiry.unwrap_or(0), u64::min)
+}
+
+/// The earliest time at which a lease can have been released because an earlier message of its key, from the same
+/// `Deliver`, failed. [`NEVER`] if none can have failed.
+pub(crate) fn earliest_release_by_key(pair: &Pair<'_>, delivery: &Delivery) -> u64 {
+    // A group that no run record describes may be ordered.
+    let may_be_ordered = pair.info.is_ordered || !pair.info.is_named;
+    let key = pair.key.filter(|_| may_be_ordered);
+    key.and_then(|key| pair.context.failure_before(key, pair.msg, delivery)).unwrap_or(NEVER)
+}
+
+/// The leaves or revokes that may have ended a lease before `later`. With no `lease`, those of any consumer.
+pub(crate) fn departures<'a>(
+    pair: &'a Pair<'_>,
+    kind: OperateKind,
+    lease: Option<&'a Delivery>,
+    later: &'a Span,
+) -> impl Iterator<Item = &'a Operate> {
+    pair.context.operates(kind, pair.path, pair.msg).filter(move |operate| {
+        let is_of_holder = |lease: &Delivery| {
+            operate.client.is_none_or(|client| client == lease.client) && lease.span.may_precede(&operate.span)
+        };
+        operate.span.may_precede(later) && lease.is_none_or(is_of_holder)
+    })
+}
+
+/// Whether the records allow that a delivery's lease ended before a later delivery.
+pub(crate) fn may_be_over(pair: &Pair<'_>, earlier: &Delivery, later: &Delivery) -> bool {
+    earliest_end(pair, earlier).is_none_or(|end| end <= later.span.ret) || may_have_ended(pair, earlier, later)
+}
+
+/// Whether the leases of two deliveries certainly overlap. `None` if that cannot be decided.
 pub(crate) fn certainly_overlap(pair: &Pair<'_>, one: &Delivery, two: &Delivery) -> Option<bool> {
-    if pair.may_be_one(one, two) {
+    let overlap = if one.span.certainly_before(&two.span) {
+        lasts_into(pair, one, two)
+    } else if two.span.certainly_before(&one.span) {
+        lasts_into(pair, two, one)
+    } else {
+        // The order is unknown, so each lease must certainly be active at the latest possible start of the other.
+        match (lasts_into(pair, one, two), lasts_into(pair, two, one)) {
+            (Some(false), _) | (_, Some(false)) => Some(false),
+            (Some(true), Some(true)) => Some(true),
+            (None, _) | (_, None) => None,
+        }
+    };
+    overlap.filter(|overlap| !overlap || !pair.may_be_one(one, two))
+}
+
+/// The earliest expiry, capped by the first ack or nack call that names the lease, whatever the response.
+fn earliest_end(pair: &Pair<'_>, delivery: &Delivery) -> Option<u64> {
+    let settled = pair.settles_of(delivery).filter(|settle| is_end(settle)).map(|settle| settle.span.call);
+    Some(settled.fold(earliest_expiry(pair, delivery)?, u64::min))
+}
+
+/// Whether an earlier delivery's lease is certainly active when a later one begins. `None` if that cannot be decided.
+fn lasts_into(pair: &Pair<'_>, earlier: &Delivery, later: &Delivery) -> Option<bool> {
+    if is_shown_ended(pair, earlier) || earliest_end(pair, earlier)? <= later.span.ret {
         return Some(false);
     }
-    if one.span.certainly_before(&two.span) {
-        return lasts_into(pair, one, two);
+    if says_end(pair, earlier, later) {
+        return Some(true);
     }
-    if two.span.certainly_before(&one.span) {
-        return lasts_into(pair, two, one);
+    if may_have_ended(pair, earlier, later) {
+        return Some(false);
     }
-    // The order is unknown, so each lease must certainly be active at the latest possible start of the other.
-    match (lasts_into(pair, one, two), lasts_into(pair, two, one)) {
-        (Some(false), _) | (_, Some(false)) => Some(false),
-        (Some(true), Some(true)) => Some(true),
-        (None, _) | (_, None) => None,
-    }
-}
-
-/// Whether an earlier delivery's lease is certainly active when a later one begins. `None` if unknown.
-fn lasts_into(pair: &Pair<'_>, earlier: &Delivery, later: &Delivery) -> Option<bool> {
-    match lease_end(pair, earlier) {
-        LeaseEnd::NotKnown => None,
-        LeaseEnd::Shown => Some(false),
-        LeaseEnd::AtLeast(end) => {
-            let is_told = says_end(pair, earlier, later);
-            Some(later.span.ret < end && (is_told || !may_have_ended(pair, earlier, later)))
-        }
-    }
+    // Narad's contract does not say that a lease survives a fault.
+    let is_narad = pair.context.options.contract == Contract::Narad;
+    (!is_narad || !pair.context.has_fault_between(earlier.span.call, later.span.ret)).then_some(true)
 }
 
 /// Whether a delivery with cause `released` or `consumer_lost` names this one as `prev`. Without `prev`, whether this
@@ -96,33 +129,17 @@ fn says_end(pair: &Pair<'_>, earlier: &Delivery, later: &Delivery) -> bool {
     tells && !pair.may_follow_unseen(later) && pair.followed(later).is_some_and(|followed| followed.at == earlier.at)
 }
 
-/// Whether a lease may have ended before a later delivery without expiring or being settled. The pair's records do not show if
-/// the consumer left, was lost or lost the partition, if an earlier message of the key was requeued, or if the group was purged.
+/// Whether a record other than a settle may have ended a lease before a later delivery: the consumer left or lost the
+/// partition, an earlier message of the key failed, or the message was purged and then brought back.
 fn may_have_ended(pair: &Pair<'_>, earlier: &Delivery, later: &Delivery) -> bool {
-    let context = pair.context;
-    let is_gone = [OperateKind::Leave, OperateKind::Revoke, OperateKind::Purge].into_iter().any(|kind| {
-        context.operates(kind, pair.path, pair.msg).any(|operate| {
-            (kind == OperateKind::Purge || operate.client.is_none_or(|client| client == earlier.client))
-                && operate.span.may_precede(&later.span)
-                && earlier.span.may_precede(&operate.span)
-        })
-    });
-    is_gone
-        || context.has_fault_between(earlier.span.call, later.span.ret)
-        || is_behind_failed(pair, earlier)
-        || may_have_died(pair, earlier, later)
-}
-
-/// Whether an earlier message of the same key in the same `Deliver` may have been requeued.
-pub(crate) fn is_behind_failed(pair: &Pair<'_>, delivery: &Delivery) -> bool {
-    // A group that no run record describes may be ordered.
-    let may_be_ordered = pair.info.is_ordered || !pair.info.is_named;
-    may_be_ordered && pair.key.is_some_and(|key| pair.context.has_failed_before(key, pair.msg, delivery))
-}
-
-/// Whether the consumer may have died, because it made no further requests.
-fn may_have_died(pair: &Pair<'_>, earlier: &Delivery, later: &Delivery) -> bool {
-    let context = pair.context;
-    // Unread records may still contain a request. This is checked again once all input is read.
-    context.is_complete && context.has_silent_deaths() && context.last_heard(earlier.client) <= later.span.ret
+    let is_gone = |kind| departures(pair, kind, Some(earlier), &later.span).next().is_some();
+    let is_between = |span: &Span| earlier.span.may_precede(span) && span.may_precede(&later.span);
+    let is_purged =
+        || pair.context.operates(OperateKind::Purge, pair.path, pair.msg).any(|purge| is_between(&purge.span));
+    let says_back =
+        |other: &&Delivery| other.at != earlier.at && is_brought_back(other.cause) && is_between(&other.span);
+    is_gone(OperateKind::Leave)
+        || is_gone(OperateKind::Revoke)
+        || earliest_release_by_key(pair, earlier) <= later.span.ret
+        || (is_purged() && (pair.has_return(is_between) || pair.deliveries.iter().any(says_back)))
 }

@@ -3,7 +3,7 @@
 use crate::model::context::{Context, Field, PathInfo};
 use crate::model::link::Stored;
 use crate::model::operation::{
-    Cause, Delivery, MsgId, Name, OperateKind, Operation, Outcome, Position, Publish, Settle, SettleKind,
+    Cause, Delivery, MsgId, Name, Operate, OperateKind, Operation, Outcome, Position, Publish, Settle, SettleKind,
     is_brought_back,
 };
 use crate::model::span::Span;
@@ -211,7 +211,7 @@ impl<'a> Pair<'a> {
     pub(crate) fn may_follow_unseen(&self, delivery: &Delivery) -> bool {
         match delivery.prev {
             Some(prev) => self.find(prev).is_none(),
-            None => delivery.cause != Some(Cause::First) && !self.info.gives(Field::Prev, delivery),
+            None => delivery.cause != Some(Cause::First) && !self.info.gives(Field::Prev),
         }
     }
 
@@ -224,15 +224,19 @@ impl<'a> Pair<'a> {
 
     /// Whether a delivery may result from an admin operation without reporting that cause.
     pub(crate) fn hides_return(&self, delivery: &Delivery) -> bool {
-        let is_silent = delivery.cause.is_none() && !self.info.gives(Field::Cause, delivery);
+        let is_silent = delivery.cause.is_none() && !self.info.gives(Field::Cause);
         is_silent || self.may_follow_unseen(delivery)
     }
 
     /// Whether an operator may have redriven or replayed the pair at a time that satisfies `is_then`.
     pub(crate) fn has_return(&self, is_then: impl Fn(&Span) -> bool) -> bool {
-        [OperateKind::Redrive, OperateKind::Replay]
-            .into_iter()
-            .any(|kind| self.context.operates(kind, self.path, self.msg).any(|operate| is_then(&operate.span)))
+        self.returns().any(|operate| is_then(&operate.span))
+    }
+
+    /// The redrives and replays that may concern the pair.
+    pub(crate) fn returns(&self) -> impl Iterator<Item = &'a Operate> {
+        let kinds = [OperateKind::Redrive, OperateKind::Replay];
+        kinds.into_iter().flat_map(|kind| self.context.operates(kind, self.path, self.msg))
     }
 
     /// Whether an ack or a dead-letter nack, ok or unknown, finished the pair.
@@ -273,8 +277,8 @@ fn key_of(operations: &[Operation]) -> Option<u64> {
 
 /// Whether two records are one delivery, resent to the same client.
 fn is_same(known: &Delivery, delivery: &Delivery) -> bool {
-    (known.id, known.client, known.attempt, known.prev)
-        == (delivery.id, delivery.client, delivery.attempt, delivery.prev)
+    let fields = |one: &Delivery| (one.id, one.client, one.attempt, one.prev, one.hash, one.position);
+    fields(known) == fields(delivery)
 }
 
 /// Whether a correct broker may store the message more than once.

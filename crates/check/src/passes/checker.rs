@@ -10,6 +10,7 @@ use hashbrown::{HashMap, HashSet};
 
 use crate::finding::Sink;
 use crate::model::context::Context;
+use crate::model::lease::earliest_failure;
 use crate::model::message::Message;
 use crate::model::names::Names;
 use crate::model::operation::{Delivery, MsgId, Name, Operation, Outcome};
@@ -36,6 +37,8 @@ pub(crate) struct Checker {
     seen: HashSet<MsgId>,
     /// Whether any message was evicted.
     pub has_forgotten: bool,
+    /// Whether an evicted message may lack a field that the broker turned out to report.
+    pub has_late_field: bool,
     finished: VecDeque<MsgId>,
     pub sequences: Sequences,
     pub commit_order: CommitOrder,
@@ -74,6 +77,7 @@ impl Checker {
             open: HashMap::new(),
             seen: HashSet::new(),
             has_forgotten: false,
+            has_late_field: false,
             finished: VecDeque::new(),
             sequences: Sequences::new(keeps_all),
             commit_order: CommitOrder::new(keeps_all),
@@ -102,13 +106,8 @@ impl Checker {
         let Content::Operation(operation) = item.content else { return };
         let msg = item.msg.expect("an operation has a message id");
         self.counts.add(&operation);
-        match &operation {
-            Operation::Publish(_) => {}
-            Operation::Delivery(delivery) => {
-                self.context.path_mut(delivery.path).learn(delivery);
-                self.context.heard(delivery.client, delivery.span.call);
-            }
-            Operation::Settle(settle) => self.context.heard(settle.client, settle.span.call),
+        if let Operation::Delivery(delivery) = &operation {
+            self.has_late_field |= self.context.path_mut(delivery.path).learn(delivery) && self.has_forgotten;
         }
         // The message is nearly always open, which avoids a lookup in the large `seen` set.
         if !self.open.contains_key(&msg) && !self.seen.insert(msg) {
@@ -205,7 +204,7 @@ impl Checker {
         self.books.add(&case);
         self.transactions.add(&case);
         let failed = failed_deliveries(&case);
-        failed.into_iter().for_each(|(key, delivery)| self.context.add_failed(key, msg, &delivery));
+        failed.into_iter().for_each(|(key, delivery, since)| self.context.add_failed(key, msg, &delivery, since));
         self.has_forgotten = true;
     }
 }
@@ -222,14 +221,15 @@ pub(crate) fn judge_message(case: &Case<'_>) -> Sink {
     sink
 }
 
-/// Deliveries of a keyed message that no ok ack certainly ended. Messages delivered with them may have been requeued.
-pub(crate) fn failed_deliveries(case: &Case<'_>) -> Vec<(u64, Delivery)> {
+/// Deliveries of a keyed message that no ok ack certainly ended, each with its key and the earliest time at
+/// which it can have failed. Messages delivered with them may have been requeued then.
+pub(crate) fn failed_deliveries(case: &Case<'_>) -> Vec<(u64, Delivery, u64)> {
     let Some(key) = case.key else { return Vec::new() };
     let mut failed = Vec::new();
     for pair in &case.pairs {
         for delivery in &pair.deliveries {
             if !pair.settles.iter().any(|settle| settle.is_ok_ack() && pair.certainly_names(settle, delivery)) {
-                failed.push((key, (*delivery).clone()));
+                failed.push((key, (*delivery).clone(), earliest_failure(pair, delivery)));
             }
         }
     }

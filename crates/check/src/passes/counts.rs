@@ -153,7 +153,7 @@ impl PairCounts {
         book.pairs += 1;
         book.add_acks(case, pair);
         book.copies.add(case, pair);
-        let mine: Vec<&DeadLetter<'_>> = letters.iter().filter(|letter| is_of(case, letter, pair)).collect();
+        let mine: Vec<&DeadLetter<'_>> = letters.iter().filter(|letter| is_of(case, letter, pair.path)).collect();
         let is_dead = !mine.is_empty();
         book.dead +=
             (places(&mine).len() as u64).max(u64::from(is_dead || pair.settles.iter().any(|s| s.is_ok_kill())));
@@ -176,10 +176,7 @@ impl PairCounts {
     fn add_unseen(&mut self, case: &Case<'_>, path: Name, letters: &[DeadLetter<'_>]) {
         let (book, info) = (self.paths.entry(path).or_default(), case.context.path(path));
         let open = || Open { msg: case.msg, found: loss::candidate(case, path).map(Box::new) };
-        let is_dead = letters.iter().any(|letter| match letter.delivery.origin {
-            Some(origin) => origin == path,
-            None => true,
-        });
+        let is_dead = letters.iter().any(|letter| is_of(case, letter, path));
         let is_open = !is_dead && !loss::is_purged(case, path);
         if case.is_copy_in(info) && !case.stored().is_some_and(|stored| info.link.must_copy(&stored)) {
             book.unproven.extend(Original::of(case, path).filter(|_| is_open).map(|original| (original, open())));
@@ -195,10 +192,7 @@ impl PathCounts {
     /// Adds one entry for the pair, and one more for each ack after a redrive or replay.
     fn add_acks(&mut self, case: &Case<'_>, pair: &Pair<'_>) {
         // A redriven or replayed delivery may be granted but never arrive; the next one then has a different cause.
-        let asked: usize = [OperateKind::Redrive, OperateKind::Replay]
-            .into_iter()
-            .map(|kind| pair.context.operates(kind, pair.path, pair.msg).count())
-            .sum();
+        let asked = pair.returns().count();
         let limit = if pair.is_one { 1 + pair.brought_back().max(asked) } else { usize::MAX };
         let mut ids: Vec<Option<u64>> = Vec::new();
         let acks = self.acks.room();

@@ -109,15 +109,15 @@ impl Checker {
         let mut failed = Vec::new();
         for message in self.open.values() {
             let deliveries = failed_deliveries(&Case::new(&self.context, message.msg, &message.operations));
-            failed.extend(deliveries.into_iter().map(|(key, delivery)| (key, message.msg, delivery)));
+            failed.extend(deliveries.into_iter().map(|delivery| (message.msg, delivery)));
         }
         for msg in self.reopened.keys() {
             if let Some(operations) = seen.messages.get(msg) {
                 let deliveries = failed_deliveries(&Case::new(&self.context, *msg, operations));
-                failed.extend(deliveries.into_iter().map(|(key, delivery)| (key, *msg, delivery)));
+                failed.extend(deliveries.into_iter().map(|delivery| (*msg, delivery)));
             }
         }
-        failed.iter().for_each(|(key, msg, delivery)| self.context.add_failed(*key, *msg, delivery));
+        failed.iter().for_each(|(msg, (key, delivery, since))| self.context.add_failed(*key, *msg, delivery, *since));
     }
 
     fn judge_rest(&mut self, seen: &Seen, reopened: &HashMap<MsgId, usize>) {

@@ -15,7 +15,7 @@ pub(crate) fn judge(case: &Case<'_>, sink: &mut Sink) {
     for pair in &case.pairs {
         for delivery in &pair.deliveries {
             let Some(attempt) = delivery.attempt else {
-                if pair.info.gives(Field::Attempt, delivery) {
+                if pair.info.gives(Field::Attempt) {
                     found(pair, delivery, None, "The delivery has no attempt number.".to_owned(), sink);
                 } else {
                     sink.not_judged(Rule::Attempts);
@@ -69,12 +69,14 @@ fn expected<'a>(pair: &Pair<'a>, delivery: &Delivery) -> Option<Expected<'a>> {
     if is_brought_back(delivery.cause) {
         return alone(Amount::Exactly(1));
     }
+    let is_counted = matches!(delivery.cause, Some(Cause::LeaseExpired | Cause::Nacked | Cause::ConsumerLost));
+    let least = Amount::AtLeast(1 + u64::from(is_counted));
     if !pair.is_one {
-        return alone(Amount::AtLeast(1));
+        return alone(least);
     }
     if let Some(previous) = pair.previous(delivery) {
         if pair.hides_return(delivery) && is_perhaps_brought_back(pair, previous, delivery) {
-            return alone(Amount::AtLeast(1));
+            return alone(least);
         }
         let before = previous.attempt?;
         let amount = match delivery.cause {
@@ -87,17 +89,14 @@ fn expected<'a>(pair: &Pair<'a>, delivery: &Delivery) -> Option<Expected<'a>> {
     let Some(latest) = pair.latest_before(delivery) else {
         // Earlier deliveries may have been granted but never arrived, so only cause `first` proves that this is the first.
         let says_first = delivery.cause == Some(Cause::First) && delivery.prev.is_none();
-        return alone(if says_first { Amount::Exactly(1) } else { Amount::AtLeast(1) });
+        return alone(if says_first { Amount::Exactly(1) } else { least });
     };
     if is_perhaps_brought_back(pair, latest, delivery) {
-        return alone(Amount::AtLeast(1));
+        return alone(least);
     }
     let before = latest.attempt?;
-    let amount = match delivery.cause {
-        // A delivery that never arrived may lie in between, so the number may have grown by more than one.
-        Some(Cause::LeaseExpired | Cause::Nacked | Cause::ConsumerLost) => Amount::AtLeast(before + 1),
-        _ => Amount::AtLeast(before),
-    };
+    // A delivery that never arrived may lie in between, so the number may have grown by more than one.
+    let amount = Amount::AtLeast(before + u64::from(is_counted));
     Some(Expected { amount, after: Some(latest) })
 }
 

@@ -21,7 +21,7 @@ pub(crate) fn judge(case: &Case<'_>, sink: &mut Sink) {
                     continue;
                 }
                 Some(_) => Some("The delivered payload differs from the published payload."),
-                None if pair.info.gives(Field::Hash, delivery) => Some("The delivery has no payload hash."),
+                None if pair.info.gives(Field::Hash) => Some("The delivery has no payload hash."),
                 None => None,
             };
             let Some(text) = text else {

@@ -9,12 +9,12 @@
 
 use super::Rule;
 use crate::finding::{Found, Sink};
-use crate::model::context::nanoseconds;
-use crate::model::lease::is_behind_failed;
+use crate::model::context::{ROUNDING_MS, nanoseconds};
+use crate::model::lease::{departures, earliest_expiry, earliest_release_by_key, latest_expiry};
 use crate::model::location::Location;
-use crate::model::operation::{Delivery, NackTo, Name, OperateKind, Outcome, Position, SettleKind};
-use crate::model::pair::{Case, Pair};
-use crate::model::span::NEVER;
+use crate::model::operation::{Cause, Delivery, NackTo, Name, OperateKind, Outcome, Position, Settle, SettleKind};
+use crate::model::pair::{Case, Pair, names};
+use crate::model::span::{NEVER, Span};
 
 /// Checks one message.
 pub(crate) fn judge(case: &Case<'_>, sink: &mut Sink) {
@@ -23,9 +23,18 @@ pub(crate) fn judge(case: &Case<'_>, sink: &mut Sink) {
         return;
     }
     for pair in case.pairs.iter().filter(|pair| !is_letter_path(pair)) {
-        let mine: Vec<&DeadLetter<'_>> = letters.iter().filter(|letter| is_of(case, letter, pair)).collect();
-        judge_number(pair, &mine, sink);
-        judge_time(case, pair, &mine, sink);
+        let mut mine: Vec<&DeadLetter<'_>> = letters.iter().filter(|letter| is_of(case, letter, pair.path)).collect();
+        let count = mine.len();
+        // A dead letter without an origin could belong to any group with that DLQ.
+        mine.retain(|letter| letter.delivery.origin.is_some() || has_own_dlq(pair));
+        // A dead letter does not say which stored copy of a message it came from.
+        if case.is_ambiguous || !pair.is_one {
+            mine.clear();
+        }
+        sink.not_judged_many(Rule::DeadLetter, (count - mine.len()) as u64);
+        if !reports_number(pair, &mine, sink) {
+            judge_times(case, pair, &mine, sink);
+        }
     }
 }
 
@@ -46,11 +55,11 @@ pub(crate) fn letters<'a>(case: &Case<'a>) -> impl Iterator<Item = DeadLetter<'a
     })
 }
 
-/// Whether a dead letter may belong to the pair: its origin is the pair's group, or it has none and is in the group's DLQ.
-pub(crate) fn is_of(case: &Case<'_>, letter: &DeadLetter<'_>, pair: &Pair<'_>) -> bool {
+/// Whether a dead letter may belong to a group: its origin is that group, or it has none and is in the group's DLQ.
+pub(crate) fn is_of(case: &Case<'_>, letter: &DeadLetter<'_>, path: Name) -> bool {
     match letter.delivery.origin {
-        Some(origin) => origin == pair.path,
-        None => case.context.path(pair.path).dlq == Some(letter.topic),
+        Some(origin) => origin == path,
+        None => case.context.path(path).dlq == Some(letter.topic),
     }
 }
 
@@ -71,33 +80,20 @@ pub(crate) fn places(letters: &[&DeadLetter<'_>]) -> Vec<(Position, Location)> {
     places
 }
 
-fn judge_number(pair: &Pair<'_>, letters: &[&DeadLetter<'_>], sink: &mut Sink) {
-    // A dead letter without an origin could belong to any group with that DLQ; count it only if there is just one.
-    let named: Vec<&DeadLetter<'_>> =
-        letters.iter().copied().filter(|letter| letter.delivery.origin.is_some() || has_own_dlq(pair)).collect();
-    if named.is_empty() {
-        return;
-    }
-    let places = places(&named);
-    if places.is_empty() {
-        sink.not_judged(Rule::DeadLetter);
-        return;
+/// Reports more dead letters than the message had chances to fail. Returns whether it did.
+fn reports_number(pair: &Pair<'_>, letters: &[&DeadLetter<'_>], sink: &mut Sink) -> bool {
+    let places = places(letters);
+    // A redelivery that an operator asked for may have been granted and never arrived.
+    let allowed = 1 + pair.brought_back().max(pair.returns().count());
+    if places.len() <= allowed {
+        return false;
     }
     sink.judged(Rule::DeadLetter);
-    // A redelivery that an operator asked for may have been granted and never arrived.
-    let asked: usize = [OperateKind::Redrive, OperateKind::Replay]
-        .into_iter()
-        .map(|kind| pair.context.operates(kind, pair.path, pair.msg).count())
-        .sum();
-    let allowed = 1 + pair.brought_back().max(asked);
-    if places.len() > allowed {
-        let text = format!(
-            "The message has {} dead letters from one group, but at most {allowed} are possible.",
-            places.len()
-        );
-        let found = Found::new(Rule::DeadLetter, text).of(pair.msg).on(pair.path);
-        sink.found(found.by(places.into_iter().map(|(_, at)| at)));
-    }
+    let text =
+        format!("The message has {} dead letters from one group, but at most {allowed} are possible.", places.len());
+    let found = Found::new(Rule::DeadLetter, text).of(pair.msg).on(pair.path);
+    sink.found(found.by(places.into_iter().map(|(_, at)| at)));
+    true
 }
 
 /// Whether no other group sends its dead letters to the same topic.
@@ -105,76 +101,126 @@ fn has_own_dlq(pair: &Pair<'_>) -> bool {
     pair.context.named_paths().filter(|(_, info)| info.dlq.is_some() && info.dlq == pair.info.dlq).count() == 1
 }
 
-/// Reports a dead letter that appeared before the attempts could have been exhausted.
-fn judge_time(case: &Case<'_>, pair: &Pair<'_>, letters: &[&DeadLetter<'_>], sink: &mut Sink) {
-    let Some(max_attempts) = pair.info.max_attempts else { return };
-    let Some(letter) = letters.iter().min_by_key(|letter| letter.delivery.span.ret) else { return };
-    if letter.delivery.origin.is_none() && !has_own_dlq(pair) {
-        return;
-    }
-    let dead = letter.delivery;
-    let is_told = pair.settles.iter().any(|settle| settle.may_kill() && settle.span.may_precede(&dead.span));
-    let is_brought_back = pair
-        .deliveries
-        .iter()
-        .any(|delivery| pair.may_be_brought_back(delivery) && delivery.span.may_precede(&dead.span));
-    if is_told || is_brought_back || !pair.is_one {
-        return;
-    }
-    let is_early =
-        max_attempts == 0 || earliest_death(case, pair, dead, max_attempts).is_some_and(|at| dead.span.ret < at);
-    if is_early {
-        let text = if max_attempts == 0 {
-            "The message was dead-lettered, but its group has no attempt limit and no consumer requested it.".to_owned()
-        } else {
-            format!("The message was dead-lettered before its {max_attempts} attempts could have been exhausted.")
-        };
-        let last = last_before(pair, dead).map(|last| last.at);
-        sink.found(Found::new(Rule::DeadLetter, text).of(pair.msg).on(pair.path).by(last).by([dead.at]));
-    }
-}
-
-fn last_before<'a>(pair: &Pair<'a>, dead: &Delivery) -> Option<&'a Delivery> {
-    let before = pair.deliveries.iter().copied().filter(|delivery| delivery.span.may_precede(&dead.span));
-    before.max_by_key(|delivery| (delivery.attempt, delivery.span.ret))
-}
-
-/// The earliest time at which the attempts after the last recorded one can have been exhausted. `None` if unknown.
-fn earliest_death(case: &Case<'_>, pair: &Pair<'_>, dead: &Delivery, max_attempts: u64) -> Option<u64> {
-    let lease_ms = pair.info.lease_ms?;
-    let last = last_before(pair, dead);
-    let published = case.publishes.iter().map(|publish| publish.span.call).min();
-    let since = last.map(|last| last.span.call).or(published)?;
-    let is_cut_short = pair.context.has_fault_between(since, dead.span.ret)
-        || pair.context.operates(OperateKind::Leave, pair.path, pair.msg).next().is_some();
-    if is_cut_short {
-        // A lost consumer's leases end at once.
-        return None;
-    }
-    // If consumer departures are not recorded, the consumers of attempts that never arrived may have died.
-    let has_silent_deaths = pair.context.has_silent_deaths();
-    // If no attempt arrived, each one lasted a full lease.
-    let Some(last) = last else {
-        if has_silent_deaths {
-            return None;
+/// Reports the n-th dead letter if the message cannot have failed for good n times by then.
+fn judge_times(case: &Case<'_>, pair: &Pair<'_>, letters: &[&DeadLetter<'_>], sink: &mut Sink) {
+    let mut seen: Vec<Option<Position>> = Vec::new();
+    let mut by = Span { call: 0, ret: 0, commit: Some(0) };
+    let mut arrivals: Vec<&Delivery> = letters.iter().map(|letter| letter.delivery).collect();
+    arrivals.sort_by_key(|dead| dead.span.ret);
+    for dead in arrivals {
+        if seen.iter().any(|known| known.is_none() || dead.position.is_none() || *known == dead.position) {
+            continue;
         }
-        return Some(since.saturating_add(nanoseconds(lease_ms).saturating_mul(max_attempts)));
-    };
-    // Without an attempt number, the last recorded attempt may be the final one: others may never have arrived.
-    let missing = last.attempt.map_or(0, |attempt| max_attempts.saturating_sub(attempt));
-    if has_silent_deaths && (missing > 0 || pair.context.last_heard(last.client) <= dead.span.ret) {
-        return None;
+        seen.push(dead.position);
+        let commit = by.commit.zip(dead.span.commit).map(|(one, two)| one.max(two));
+        by = Span { call: by.call.max(dead.span.call), ret: dead.span.ret, commit };
+        let times = exhaustions(case, pair, &by);
+        let deaths = kills(pair, &by) + times.iter().flatten().filter(|time| **time <= by.ret).count();
+        if deaths >= seen.len() {
+            sink.judged(Rule::DeadLetter);
+        } else if times.contains(&None) {
+            sink.not_judged(Rule::DeadLetter);
+        } else {
+            sink.judged(Rule::DeadLetter);
+            let text = "The message was dead-lettered although no consumer had requested it and its attempts cannot \
+                have been exhausted.";
+            let last = pair.deliveries.iter().rfind(|last| last.span.may_precede(&by)).map(|last| last.at);
+            let found = Found::new(Rule::DeadLetter, text.to_owned()).of(pair.msg).on(pair.path);
+            return sink.found(found.by(last).by([dead.at]));
+        }
     }
-    let nacked = pair
-        .settles_of(last)
-        .filter(|settle| matches!(settle.kind, SettleKind::Nack(NackTo::Retry | NackTo::Release)) && settle.may_hold());
-    let last_lease = nanoseconds(last.lease_ms.unwrap_or(lease_ms));
-    let ran_out = last.span.call.saturating_add(last_lease);
-    let ended = nacked.map(|settle| settle.span.call).min().map_or(ran_out, |nacked| nacked.min(ran_out));
-    let after = |start: u64, attempts: u64| start.saturating_add(nanoseconds(lease_ms).saturating_mul(attempts));
-    // A lease behind a failed message of its key is released at once, and its attempt does not count.
-    let if_released = is_behind_failed(pair, last).then(|| after(last.span.call, missing + 1));
-    Some(after(ended, missing).min(if_released.unwrap_or(NEVER)))
+}
+
+/// The number of deliveries that a consumer may have dead-lettered before `by`.
+fn kills(pair: &Pair<'_>, by: &Span) -> usize {
+    let kills = pair.settles.iter().filter(|settle| settle.may_kill() && settle.span.may_precede(by));
+    let mut ids: Vec<Option<u64>> = kills.map(|kill| kill.delivery_id).collect();
+    ids.sort_unstable();
+    ids.dedup_by(|one, two| one.is_some() && one == two);
+    ids.len()
+}
+
+/// For each series of attempts that may have begun before `by`, the earliest time at which it can have been exhausted,
+/// or `None` if that is unknown. A series begins with the publish, a redrive or a replay.
+fn exhaustions(case: &Case<'_>, pair: &Pair<'_>, by: &Span) -> Vec<Option<u64>> {
+    let max_attempts = match pair.info.max_attempts {
+        None => return vec![None],
+        Some(0) => return Vec::new(),
+        Some(limit) => limit,
+    };
+    let published = case.publishes.iter().map(|publish| publish.span.call).min().unwrap_or(0);
+    let unseen = Unseen::before(pair, by);
+    let before = || pair.deliveries.iter().copied().filter(|delivery| delivery.span.may_precede(by));
+    let after_recorded = |last: &Delivery| match last.attempt {
+        Some(attempt) => after_lease(pair, last, &unseen, max_attempts.saturating_sub(attempt), by),
+        None => {
+            let missing = max_attempts.saturating_sub(before().count() as u64);
+            Some(after_lease(pair, last, &unseen, 0, by)?.max(unseen.end(published, missing)?))
+        }
+    };
+    let mut times: Vec<_> = before().filter(|last| may_be_last(pair, last, by)).map(after_recorded).collect();
+    // A series may have no recorded delivery at all.
+    let has_first = pair.deliveries.iter().any(|delivery| delivery.cause == Some(Cause::First));
+    let is_first_unseen = before().next().is_none() || before().any(|delivery| pair.may_be_brought_back(delivery));
+    let returns = pair.returns().filter(|operate| operate.span.may_precede(by)).map(|operate| operate.span.call);
+    let starts = returns.chain((!has_first && is_first_unseen).then_some(published));
+    times.extend(starts.map(|start| unseen.end(start, max_attempts)));
+    times
+}
+
+/// Whether a delivery may be the last recorded one of a series of attempts that was exhausted.
+fn may_be_last(pair: &Pair<'_>, last: &Delivery, by: &Span) -> bool {
+    let finishes = |settle: &&Settle| {
+        (settle.is_ok_ack() || settle.is_ok_kill()) && last.id.is_some() && settle.delivery_id == last.id
+    };
+    let continues = |next: &&Delivery| {
+        let previous = pair.previous(next).or_else(|| pair.latest_before(next).filter(|_| next.span.may_precede(by)));
+        previous.is_some_and(|previous| previous.at == last.at) && !pair.may_be_brought_back(next)
+    };
+    !pair.settles.iter().any(finishes) && !pair.deliveries.iter().any(continues)
+}
+
+/// The earliest time at which a recorded attempt and `missing` further ones can have failed.
+fn after_lease(pair: &Pair<'_>, last: &Delivery, unseen: &Unseen, missing: u64, by: &Span) -> Option<u64> {
+    let nacked = |to| {
+        let nacks = pair.settles_of(last).filter(|nack| nack.kind == SettleKind::Nack(to) && nack.may_hold());
+        nacks.map(|nack| nack.span.call).min().unwrap_or(NEVER)
+    };
+    let gone = |kind| departures(pair, kind, Some(last), by).map(|gone| gone.span.call).min().unwrap_or(NEVER);
+    let failed = earliest_expiry(pair, last)?.min(nacked(NackTo::Retry));
+    // After a release, the attempt is repeated. So it is after a leave, which `Unseen` counts as one failure.
+    let released = nacked(NackTo::Release).min(earliest_release_by_key(pair, last));
+    let released = released.min(gone(OperateKind::Revoke)).min(gone(OperateKind::Leave)).max(last.span.call);
+    let if_released = if released <= by.ret { unseen.end(released, missing + 1)? } else { NEVER };
+    Some(unseen.end(failed, missing)?.min(if_released))
+}
+
+/// The limits on attempts that never arrived. Each lasts a whole lease, unless a recorded leave or nack ends it.
+struct Unseen {
+    lease_ms: Option<u64>,
+    /// The response times of the leaves, sorted.
+    leaves: Vec<u64>,
+    nacks: usize,
+}
+
+impl Unseen {
+    fn before(pair: &Pair<'_>, by: &Span) -> Self {
+        let mut leaves: Vec<u64> = departures(pair, OperateKind::Leave, None, by).map(|leave| leave.span.ret).collect();
+        leaves.sort_unstable();
+        let nacks = pair.settles.iter().filter(|settle| {
+            let is_of_unseen = settle.delivery_id.is_some() && pair.deliveries.iter().all(|one| !names(settle, one));
+            settle.kind == SettleKind::Nack(NackTo::Retry) && settle.may_hold() && is_of_unseen
+        });
+        Self { lease_ms: pair.info.lease_ms, leaves, nacks: nacks.count() }
+    }
+
+    /// The earliest time at which this many attempts, from `start` on, can have failed.
+    fn end(&self, start: u64, attempts: u64) -> Option<u64> {
+        let leaves = self.leaves.len() - self.leaves.partition_point(|ret| *ret < start);
+        let whole = attempts.saturating_sub((leaves + self.nacks) as u64);
+        let duration_ms = if whole == 0 { 0 } else { self.lease_ms?.saturating_mul(whole) };
+        Some(start.saturating_add(nanoseconds(duration_ms.saturating_sub(ROUNDING_MS))))
+    }
 }
 
 /// The delivery that used up a pair's attempts, if its last attempt certainly ended before the end of a drained run.
@@ -188,13 +234,5 @@ pub(crate) fn exhausted<'a>(pair: &Pair<'a>) -> Option<&'a Delivery> {
     let is_nacked = pair.settles_of(last).any(|settle| {
         settle.kind == SettleKind::Nack(NackTo::Retry) && settle.outcome == Outcome::Ok && settle.span.ret <= end.at
     });
-    let lease = nanoseconds(last.lease_ms.or(pair.info.lease_ms)?);
-    let extended = pair.settles_of(last).filter_map(|settle| match settle.kind {
-        SettleKind::Extend(length_ms) if settle.may_hold() => {
-            Some(settle.span.ret.saturating_add(length_ms.map_or(lease, nanoseconds)))
-        }
-        _ => None,
-    });
-    let ran_out = extended.max().unwrap_or(0).max(last.span.ret.saturating_add(lease));
-    (is_nacked || ran_out < end.at).then_some(last)
+    (is_nacked || latest_expiry(pair, last)? < end.at).then_some(last)
 }

@@ -19,7 +19,7 @@ pub(crate) fn judge(case: &Case<'_>, sink: &mut Sink) {
             if delivery.id.is_some() {
                 sink.judged(Rule::DeliveryId);
                 judge_against(pair, &pair.deliveries[..index], delivery, sink);
-            } else if pair.info.gives(Field::Id, delivery) {
+            } else if pair.info.gives(Field::Id) {
                 sink.judged(Rule::DeliveryId);
                 found(pair, &[delivery], "The delivery has no delivery_id.", sink);
             } else {

@@ -5,9 +5,10 @@
 
 use super::Rule;
 use crate::finding::{Found, Sink};
-use crate::model::lease::{LeaseEnd, is_behind_failed, lease_end, may_be_over};
-use crate::model::operation::{Cause, Delivery, NackTo, OperateKind, SettleKind};
-use crate::model::pair::{Case, Pair};
+use crate::model::lease::{departures, earliest_expiry, earliest_release_by_key, latest_expiry, may_be_over};
+use crate::model::operation::{Cause, Delivery, NackTo, OperateKind, Outcome, Settle, SettleKind};
+use crate::model::pair::{Case, Pair, names};
+use crate::model::span::NEVER;
 
 /// Checks one message.
 pub(crate) fn judge(case: &Case<'_>, sink: &mut Sink) {
@@ -31,6 +32,9 @@ enum CauseStatus {
 fn judge_cause(pair: &Pair<'_>, delivery: &Delivery, cause: Cause, sink: &mut Sink) {
     let answer = match cause {
         Cause::First => CauseStatus::May,
+        _ if is_contradicted_by_nack(pair, delivery, cause) => {
+            CauseStatus::False("A confirmed nack ended the previous lease in another way.")
+        }
         Cause::LeaseExpired => lease_expired(pair, delivery),
         Cause::Nacked => nacked(pair, delivery),
         Cause::Redriven | Cause::Replayed | Cause::Released | Cause::ConsumerLost if !pair.context.is_complete => {
@@ -41,8 +45,8 @@ fn judge_cause(pair: &Pair<'_>, delivery: &Delivery, cause: Cause, sink: &mut Si
         Cause::Redriven | Cause::Replayed | Cause::Released | Cause::ConsumerLost if !pair.context.has_operates() => {
             CauseStatus::NotKnown
         }
-        Cause::Redriven => operated(pair, delivery, OperateKind::Redrive, "No redrive was recorded."),
-        Cause::Replayed => operated(pair, delivery, OperateKind::Replay, "No replay was recorded."),
+        Cause::Redriven => operated(pair, delivery, OperateKind::Redrive, "No redrive can have caused it."),
+        Cause::Replayed => operated(pair, delivery, OperateKind::Replay, "No replay can have caused it."),
         Cause::Released => released(pair, delivery),
         Cause::ConsumerLost => consumer_lost(pair, delivery),
     };
@@ -60,15 +64,38 @@ fn judge_cause(pair: &Pair<'_>, delivery: &Delivery, cause: Cause, sink: &mut Si
     }
 }
 
+/// Whether a confirmed nack or release ended the lease that `prev` names, and the delivery states another cause.
+fn is_contradicted_by_nack(pair: &Pair<'_>, delivery: &Delivery, cause: Cause) -> bool {
+    let stated = match cause {
+        Cause::Nacked => Some(NackTo::Retry),
+        Cause::Released => Some(NackTo::Release),
+        Cause::LeaseExpired | Cause::ConsumerLost => None,
+        Cause::First | Cause::Redriven | Cause::Replayed => return false,
+    };
+    let Some(previous) = pair.previous(delivery) else { return false };
+    // A broker may confirm a nack that arrives after the lease has expired.
+    let expiry = latest_expiry(pair, previous).unwrap_or(NEVER);
+    let confirmed = || {
+        pair.settles.iter().filter_map(move |settle| {
+            let SettleKind::Nack(to @ (NackTo::Retry | NackTo::Release)) = settle.kind else { return None };
+            let is_in_time = settle.span.call < expiry && settle.span.may_precede(&delivery.span);
+            (settle.outcome == Outcome::Ok && settle.delivery_id == previous.id && is_in_time).then_some(to)
+        })
+    };
+    confirmed().next().is_some() && confirmed().all(|to| Some(to) != stated)
+}
+
+/// A settle ends a lease but does not expire it, so only the lease's duration and its extends count here.
 fn lease_expired(pair: &Pair<'_>, delivery: &Delivery) -> CauseStatus {
     let Some(followed) = pair.followed(delivery) else { return CauseStatus::NotKnown };
-    match lease_end(pair, followed) {
-        LeaseEnd::NotKnown => CauseStatus::NotKnown,
-        LeaseEnd::Shown => CauseStatus::May,
-        LeaseEnd::AtLeast(end) if delivery.span.ret < end => {
-            CauseStatus::False("The previous lease cannot have expired yet.")
-        }
-        LeaseEnd::AtLeast(_) => CauseStatus::May,
+    let is_final =
+        |settle: &Settle| (settle.is_ok_ack() || settle.is_ok_kill()) && settle.span.certainly_before(&delivery.span);
+    match earliest_expiry(pair, followed) {
+        Some(expiry) if expiry <= delivery.span.ret => CauseStatus::May,
+        // `redelivered-after-ack` and `no-linearization` report a delivery of a finished message.
+        Some(_) if pair.settles_of(followed).any(is_final) => CauseStatus::NotKnown,
+        Some(_) => CauseStatus::False("The previous lease cannot have expired yet."),
+        None => CauseStatus::NotKnown,
     }
 }
 
@@ -81,7 +108,7 @@ fn nacked(pair: &Pair<'_>, delivery: &Delivery) -> CauseStatus {
     let has_nack = pair.settles.iter().any(|settle| {
         let is_of_it = match (settle.delivery_id, delivery.prev, followed) {
             (Some(named), Some(prev), _) => named == prev,
-            (_, _, Some(followed)) => crate::model::pair::names(settle, followed),
+            (_, _, Some(followed)) => names(settle, followed),
             _ => settle.delivery_id.is_none(),
         };
         is_nack(settle.kind) && settle.may_hold() && is_of_it && settle.span.may_precede(&delivery.span)
@@ -89,47 +116,47 @@ fn nacked(pair: &Pair<'_>, delivery: &Delivery) -> CauseStatus {
     if has_nack { CauseStatus::May } else { CauseStatus::False("The previous delivery was not nacked.") }
 }
 
+/// One operation brings a message back once, so it must lie between the delivery and the one before.
 fn operated(pair: &Pair<'_>, delivery: &Delivery, kind: OperateKind, why: &'static str) -> CauseStatus {
-    let mut acts = pair.context.operates(kind, pair.path, pair.msg);
-    if acts.any(|operate| operate.span.may_precede(&delivery.span)) {
-        CauseStatus::May
-    } else {
-        CauseStatus::False(why)
-    }
+    let before = pair.latest_before(delivery);
+    let is_between = pair.context.operates(kind, pair.path, pair.msg).any(|operate| {
+        operate.span.may_precede(&delivery.span) && before.is_none_or(|before| before.span.may_precede(&operate.span))
+    });
+    if is_between { CauseStatus::May } else { CauseStatus::False(why) }
 }
 
 fn released(pair: &Pair<'_>, delivery: &Delivery) -> CauseStatus {
-    let followed = certainly_followed(pair, delivery);
+    let before = pair.followed(delivery);
     let is_given_back = pair.settles.iter().any(|settle| {
-        settle.kind == SettleKind::Nack(NackTo::Release)
-            && settle.may_hold()
-            && settle.span.may_precede(&delivery.span)
-            && (settle.delivery_id.is_none() || settle.delivery_id == delivery.prev || delivery.prev.is_none())
+        let is_of_it = match (settle.delivery_id, delivery.prev) {
+            (Some(named), Some(prev)) => named == prev,
+            _ => before.is_none_or(|before| before.span.may_precede(&settle.span)),
+        };
+        let is_release = settle.kind == SettleKind::Nack(NackTo::Release) && settle.may_hold();
+        is_release && is_of_it && settle.span.may_precede(&delivery.span)
     });
-    let is_gone = is_gone(pair, followed, delivery, &[OperateKind::Leave, OperateKind::Revoke]);
-    // On resume, a broker releases a delivery that has too little lease left to be resent.
-    if is_given_back || is_gone || has_fault_since(pair, delivery) {
+    let by_key = before.map_or(NEVER, |before| earliest_release_by_key(pair, before));
+    let has_left = is_gone(pair, delivery, OperateKind::Leave) || is_gone(pair, delivery, OperateKind::Revoke);
+    if is_given_back || has_left || by_key <= delivery.span.ret {
         return CauseStatus::May;
     }
-    let before = followed.or_else(|| pair.latest_before(delivery).filter(|_| delivery.prev.is_none()));
-    if before.is_some_and(|before| is_behind_failed(pair, before)) {
-        return CauseStatus::May;
-    }
-    // An unrecorded delivery may have followed the previous lease, with an unknown consumer and result.
-    let may_be_of_unseen = followed.is_none() && before.is_none_or(|before| may_be_over(pair, before, delivery));
-    if may_be_of_unseen {
+    // The broker itself releases a delivery that it cannot send in time, and such a delivery has no record.
+    let Some(before) = before else { return CauseStatus::NotKnown };
+    let may_be_of_unseen = pair.may_follow_unseen(delivery) && may_be_over(pair, before, delivery);
+    // An outage lengthens a lease. A consumer that takes it for expired does not list it on resume, and the broker may
+    // then release it. A lost session releases the later messages of a key.
+    let may_be_given_up = earliest_expiry(pair, before).is_none_or(|expiry| expiry <= delivery.span.ret);
+    if may_be_of_unseen || (has_fault_since(pair, delivery) && (may_be_given_up || by_key != NEVER)) {
         return CauseStatus::NotKnown;
     }
     CauseStatus::False(
-        "No release, consumer departure or fault was recorded, and no earlier message with the same key failed in the \
-         same Deliver.",
+        "No release or consumer departure was recorded, and no earlier message with the same key in the same Deliver \
+         had failed.",
     )
 }
 
 fn consumer_lost(pair: &Pair<'_>, delivery: &Delivery) -> CauseStatus {
-    if has_fault_since(pair, delivery)
-        || is_gone(pair, certainly_followed(pair, delivery), delivery, &[OperateKind::Leave])
-    {
+    if has_fault_since(pair, delivery) || is_gone(pair, delivery, OperateKind::Leave) {
         return CauseStatus::May;
     }
     CauseStatus::False("No consumer left and no fault was injected since the previous delivery.")
@@ -141,22 +168,9 @@ fn has_fault_since(pair: &Pair<'_>, delivery: &Delivery) -> bool {
     pair.context.has_fault_between(since, delivery.span.ret)
 }
 
-/// The delivery before this one, unless one that never arrived may lie between.
-fn certainly_followed<'a>(pair: &Pair<'a>, delivery: &Delivery) -> Option<&'a Delivery> {
-    if pair.may_follow_unseen(delivery) { None } else { pair.followed(delivery) }
-}
-
-/// Whether the lease holder (any consumer, if unknown) left or lost the message before this delivery.
-fn is_gone(pair: &Pair<'_>, followed: Option<&Delivery>, delivery: &Delivery, kinds: &[OperateKind]) -> bool {
-    kinds.iter().any(|kind| {
-        pair.context.operates(*kind, pair.path, pair.msg).any(|operate| {
-            let is_holder = match (operate.client, followed) {
-                (Some(client), Some(followed)) => client == followed.client,
-                (None, _) | (_, None) => true,
-            };
-            is_holder
-                && operate.span.may_precede(&delivery.span)
-                && followed.is_none_or(|followed| followed.span.may_precede(&operate.span))
-        })
-    })
+/// Whether the holder of the previous lease left or lost the message before this delivery. If that lease may have no
+/// record, any consumer counts.
+fn is_gone(pair: &Pair<'_>, delivery: &Delivery, kind: OperateKind) -> bool {
+    let lease = pair.followed(delivery).filter(|_| !pair.may_follow_unseen(delivery));
+    departures(pair, kind, lease, &delivery.span).next().is_some()
 }

@@ -8,7 +8,7 @@
 
 use super::Rule;
 use crate::finding::{Found, Sink};
-use crate::model::context::nanoseconds;
+use crate::model::context::{ROUNDING_MS, nanoseconds};
 use crate::model::pair::{Case, Pair};
 
 /// Checks one message.
@@ -26,7 +26,11 @@ pub(crate) fn judge(case: &Case<'_>, sink: &mut Sink) {
         let is_at_home = case.publishes.iter().any(|publish| pair.info.owes(publish.topic) == Some(true));
         let is_dead_letter = pair.info.is_dead_letters || delivery.origin.is_some();
         let text = match (is_dead_letter, is_at_home) {
-            (true, _) => None,
+            (true, _) => {
+                let dlq = delivery.origin.and_then(|origin| case.context.path(origin).dlq);
+                let text = "The dead letter was delivered outside the dead-letter topic of its group.";
+                dlq.is_some_and(|dlq| pair.info.topic != Some(dlq)).then(|| text.to_owned())
+            }
             (false, true) => wrong_copy(case, pair, delivery.span.ret),
             (false, false) => {
                 Some("The message was delivered to a group of a topic that it was not published to.".to_owned())
@@ -49,6 +53,3 @@ fn wrong_copy(case: &Case<'_>, pair: &Pair<'_>, arrived: u64) -> Option<String> 
     (waited < nanoseconds(delay_ms.saturating_sub(ROUNDING_MS)))
         .then(|| format!("The copy was delivered before the link's delay of {delay_ms} ms had passed."))
 }
-
-/// A broker's clock counts whole milliseconds, and the time that a restart adds is rounded again.
-const ROUNDING_MS: u64 = 3;

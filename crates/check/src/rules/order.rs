@@ -13,8 +13,9 @@
 
 use super::Rule;
 use crate::finding::{Found, Sink};
+use crate::model::context::nanoseconds;
 use crate::model::location::Location;
-use crate::model::operation::{Delivery, MsgId, Name, Outcome, Position, Settle};
+use crate::model::operation::{Cause, Delivery, MsgId, Name, OperateKind, Outcome, Position, Settle};
 use crate::model::pair::{Case, Pair, is_end};
 use crate::model::span::{NEVER, Span};
 
@@ -84,6 +85,11 @@ impl<'c, 'a> Member<'c, 'a> {
     fn msg(&self) -> MsgId {
         self.case.msg
     }
+
+    fn delay_ms(&self) -> u64 {
+        let taken = self.case.publishes.iter().filter(|publish| publish.outcome != Outcome::Refused);
+        taken.map(|publish| publish.delay_ms).max().unwrap_or(0)
+    }
 }
 
 /// Checks the messages of one key in one group, within one partition if partitions are known.
@@ -103,14 +109,21 @@ pub(crate) fn judge(path: Name, mut members: Vec<Member<'_, '_>>, sink: &mut Sin
         })
         .collect();
     for (index, later) in members.iter().enumerate() {
-        sink.judged(Rule::Order);
+        let mut is_judged = true;
         let overtaken = later.pair.deliveries.iter().find_map(|delivery| {
             let earlier = (0..index).rev().take_while(|earlier| latest[*earlier].is_after(&delivery.span));
             earlier.map(|earlier| &members[earlier]).find_map(|earlier| {
                 let event = overtaken_event(earlier, later, delivery)?;
-                Some((delivery, earlier, event))
+                let had_joined = had_joined(earlier, later, delivery, &members[..index]);
+                is_judged &= had_joined.is_some();
+                had_joined?.then_some((delivery, earlier, event))
             })
         });
+        if is_judged || overtaken.is_some() {
+            sink.judged(Rule::Order);
+        } else {
+            sink.not_judged(Rule::Order);
+        }
         if let Some((delivery, earlier, event)) = overtaken {
             let text = "The message was delivered before an earlier message with the same key was settled.".to_owned();
             let publishes =
@@ -132,13 +145,19 @@ fn overtaken_event(earlier: &Member<'_, '_>, later: &Member<'_, '_>, delivery: &
     let delivered = pair.deliveries.iter().map(|event| (&event.span, event.at));
     let settled = ok_settles(pair).filter(|event| !may_repeat(pair, event, delivery));
     let settled = settled.map(|event| (&event.span, event.at));
-    let (_, at) = delivered.chain(settled).find(|(span, _)| delivery.span.certainly_before(span))?;
+    // A message that was purged before its first delivery may still report cause `first` after a replay.
+    let is_replayed = |event: &Span| {
+        let mut replays = pair.context.operates(OperateKind::Replay, pair.path, pair.msg);
+        replays.any(|replay| delivery.span.may_precede(&replay.span) && replay.span.may_precede(event))
+    };
+    let (_, at) =
+        delivered.chain(settled).find(|(span, _)| delivery.span.certainly_before(span) && !is_replayed(span))?;
     let is_together = pair.deliveries.iter().any(|other| is_same_deliver(other, delivery));
     let is_done = pair
         .settles
         .iter()
         .any(|settle| (settle.may_ack() || settle.may_kill()) && settle.span.may_precede(&delivery.span));
-    let lets_pass = is_together || is_done || is_back(pair, delivery) || is_delayed(earlier.case, pair, delivery);
+    let lets_pass = is_together || is_done || is_back(pair, delivery);
     (!lets_pass).then_some(at)
 }
 
@@ -162,20 +181,65 @@ fn is_certainly_earlier(earlier: &Member<'_, '_>, later: &Member<'_, '_>) -> boo
 
 /// Whether the pair may have been redriven or replayed, and not certainly before the delivery.
 fn is_back(pair: &Pair<'_>, delivery: &Delivery) -> bool {
-    let delivered = pair
-        .deliveries
-        .iter()
-        .any(|other| !other.span.certainly_before(&delivery.span) && pair.may_be_brought_back(other));
-    delivered || pair.has_return(|operate| !operate.certainly_before(&delivery.span))
+    pair.deliveries.iter().any(|other| !other.span.certainly_before(&delivery.span) && pair.may_be_brought_back(other))
 }
 
-/// Whether the message was published with a delay and not delivered earlier. It joins its key's order only when the group
-/// reaches it among the due messages. That may be long after the delay ends, and clients cannot observe when.
-fn is_delayed(case: &Case<'_>, pair: &Pair<'_>, delivery: &Delivery) -> bool {
-    case.publishes.iter().any(|publish| publish.delay_ms > 0 && publish.outcome != Outcome::Refused)
-        && !pair.deliveries.iter().any(|other| other.span.certainly_before(&delivery.span))
+/// Whether the earlier message had certainly joined its key's order at the later one's delivery. A delayed message
+/// joins when it is due. `None` if its delay has passed but the records show a reason why it may have joined late.
+fn had_joined(
+    earlier: &Member<'_, '_>,
+    later: &Member<'_, '_>,
+    delivery: &Delivery,
+    ahead: &[Member<'_, '_>],
+) -> Option<bool> {
+    let (pair, delay_ms) = (earlier.pair, earlier.delay_ms());
+    if delay_ms == 0 || pair.deliveries.iter().any(|other| other.span.certainly_before(&delivery.span)) {
+        return Some(true);
+    }
+    let Some(publish) = earlier.publish else { return Some(false) };
+    let due = publish.ret.saturating_add(nanoseconds(delay_ms));
+    if delivery.span.call <= due {
+        return Some(false);
+    }
+    // A broker's clock may stand still during a fault, and lags during a stall. A copy has a delay of its own.
+    let is_paused =
+        pair.context.faults.iter().any(|fault| fault.call <= delivery.span.ret && publish.call <= fault.ret);
+    let is_own = earlier.case.publishes.iter().all(|publish| Some(publish.topic) == pair.info.topic);
+    let is_due = is_own && !is_paused && delivery.span.call - due > nanoseconds(STALL_MS);
+    (is_due && !may_have_waited(earlier, later, delivery, ahead)).then_some(true)
+}
+
+/// Whether the group may have taken up the later message before this delivery. A group that tracks too many messages
+/// delivers those before it admits one that has become due.
+fn may_have_waited(
+    earlier: &Member<'_, '_>,
+    later: &Member<'_, '_>,
+    delivery: &Delivery,
+    ahead: &[Member<'_, '_>],
+) -> bool {
+    let Pair { context, path, msg, .. } = *later.pair;
+    let is_first = later.pair.deliveries[0].at == delivery.at
+        && delivery.attempt.is_none_or(|attempt| attempt == 1)
+        && delivery.cause.is_none_or(|cause| cause == Cause::First);
+    let is_moved = |kind| context.operates(kind, path, msg).next().is_some();
+    // A message that was dropped or dead-lettered may have blocked the key without a recorded delivery.
+    let has_unseen = context.end_counters(path).is_some_and(|counters| counters.dropped > 0 || counters.dlq > 0);
+    let published = later.case.publishes.iter().map(|publish| publish.span.call).min().unwrap_or(0);
+    let may_block = |other: &Member<'_, '_>| {
+        let is_acked = other.pair.settles.iter().any(|settle| settle.is_ok_ack() && settle.span.ret < published);
+        other.msg() != earlier.msg() && !(is_acked && other.latest.call < published)
+    };
+    !is_first
+        || later.delay_ms() > 0
+        || has_unseen
+        || is_moved(OperateKind::Purge)
+        || is_moved(OperateKind::Replay)
+        || ahead.iter().rev().any(may_block)
 }
 
 fn ok_settles<'p, 'a>(pair: &'p Pair<'a>) -> impl Iterator<Item = &'a Settle> + 'p {
     pair.settles.iter().copied().filter(|settle| settle.outcome == Outcome::Ok)
 }
+
+/// The longest stall of a broker that is not a fault.
+const STALL_MS: u64 = 1_000;

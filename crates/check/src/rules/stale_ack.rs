@@ -16,12 +16,10 @@ use crate::model::pair::{Case, Pair};
 pub(crate) fn judge(case: &Case<'_>, sink: &mut Sink) {
     for pair in &case.pairs {
         for ack in pair.settles.iter().copied().filter(|settle| settle.is_ok_ack()) {
-            match ack.delivery_id {
-                Some(id) => {
+            match ack.delivery_id.and_then(|id| pair.find(id)) {
+                Some(held) => {
                     sink.judged(Rule::StaleAck);
-                    if let Some(held) = pair.find(id) {
-                        judge_ack(pair, held, ack, sink);
-                    }
+                    judge_ack(pair, held, ack, sink);
                 }
                 None => sink.not_judged(Rule::StaleAck),
             }

@@ -30,7 +30,7 @@ pub(crate) fn judge(case: &Case<'_>, sink: &mut Sink) {
         for delivery in pair.deliveries.iter().filter(|delivery| delivery.origin.is_none()) {
             match delivery.position {
                 Some(position) => places.push((topic, position, delivery.at)),
-                None if pair.info.gives(Field::Position, delivery) => {
+                None if pair.info.gives(Field::Position) => {
                     let text = "The delivery has no partition and sequence.".to_owned();
                     sink.found(Found::new(Rule::StoredTwice, text).of(case.msg).on(pair.path).by([delivery.at]));
                 }

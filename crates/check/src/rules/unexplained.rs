@@ -23,14 +23,15 @@ pub(crate) fn judge(case: &Case<'_>, sink: &mut Sink) {
 }
 
 /// Whether a delivery is certainly not the pair's first.
-pub(crate) fn is_further(pair: &Pair<'_>, delivery: &Delivery) -> bool {
+fn is_further(pair: &Pair<'_>, delivery: &Delivery) -> bool {
     delivery.attempt.is_some_and(|attempt| attempt > 1)
+        || delivery.cause.is_some_and(|cause| cause != Cause::First)
         || (pair.is_one && pair.deliveries.len() > 1 && pair.latest_before(delivery).is_some())
 }
 
 fn judge_cause(pair: &Pair<'_>, delivery: &Delivery, sink: &mut Sink) {
     match delivery.cause {
-        None if !pair.info.gives(Field::Cause, delivery) => {
+        None if !pair.info.gives(Field::Cause) => {
             sink.not_judged(Rule::Unexplained);
         }
         None => found(pair, delivery, "The redelivery has no cause.", None, sink),
@@ -43,7 +44,7 @@ fn judge_previous(pair: &Pair<'_>, delivery: &Delivery, cause: Cause, sink: &mut
     let Some(prev) = delivery.prev else {
         if cause == Cause::Replayed {
             sink.judged(Rule::Unexplained);
-        } else if pair.info.gives(Field::Prev, delivery) {
+        } else if pair.info.gives(Field::Prev) {
             found(pair, delivery, "The redelivery has no prev field.", None, sink);
         } else {
             sink.not_judged(Rule::Unexplained);
@@ -90,8 +91,8 @@ fn wrong_previous(
 /// Whether a delivery may follow one other than the latest. A redriven dead letter follows the delivery that dead-lettered
 /// it, even if the message was replayed in between.
 fn may_follow_its_death(pair: &Pair<'_>, delivery: &Delivery) -> bool {
-    delivery.cause == Some(Cause::Redriven)
-        && pair.context.operates(OperateKind::Replay, pair.path, pair.msg).next().is_some()
+    let mut replays = pair.context.operates(OperateKind::Replay, pair.path, pair.msg);
+    delivery.cause == Some(Cause::Redriven) && replays.any(|replay| replay.span.may_precede(&delivery.span))
 }
 
 /// Checks a `prev` that matches no recorded delivery of the pair. It must refer to a delivery that never arrived.

@@ -134,15 +134,42 @@ fn a_dead_letter_of_a_message_that_never_arrived_must_have_had_time_to_die() {
             json!({"op":"ack","path":"d/x","msg":"m","call":at + 1,"ret":at + 2,"outcome":"ok"}),
         ]
     };
-    let early = judge(&letter(1_999_999_999), &Options::default());
+    let early = judge(&letter(1_990_000_000), &Options::default());
     assert_eq!(crate::support::found(&early), ["dead-letter"], "{}", AsText(&early));
     let late = judge(&letter(2_000_000_001), &Options::default());
     assert_eq!(late.verdict, Verdict::Ok, "{}", AsText(&late));
-    // If the history does not record consumer events, the consumers that received the message may have died.
-    let mut early = letter(1_999_999_999);
+    // A history without operate records is held to the same rule.
+    let mut early = letter(1_990_000_000);
     early.remove(1);
     let early = judge(&early, &Options::default());
-    assert_eq!(early.verdict, Verdict::Ok, "{}", AsText(&early));
+    assert_eq!(crate::support::found(&early), ["dead-letter"], "{}", AsText(&early));
+}
+
+#[test]
+fn p5_a_fault_ends_no_lease_and_under_narads_contract_the_case_is_not_judged() {
+    let mut records = after_a_fault();
+    records.remove(3);
+    records[4]["call"] = json!(30);
+    records[4]["ret"] = json!(40);
+    records[4]["client"] = json!("c2");
+    let counts = |options: &Options| {
+        let report = judge(&records, options);
+        let line = report.rules.iter().find(|line| line.rule == Rule::DoubleLease).expect("every rule has a line");
+        (line.judged, line.found, line.not_judged)
+    };
+    let narad = Options { contract: Contract::Narad, ..Options::default() };
+    assert_eq!(counts(&Options::default()), (1, 1, 0));
+    assert_eq!(counts(&narad), (0, 0, 1));
+    assert_eq!(counts(&Options { is_strict: true, ..narad }), (1, 1, 0));
+}
+
+#[test]
+fn a_case_that_cannot_be_decided_counts_as_not_judged() {
+    for (rule, name) in [(Rule::DoubleLease, "near-10"), (Rule::FalseCause, "near-4"), (Rule::Order, "near-4")] {
+        let report = of_file(rule, name);
+        let line = report.rules.iter().find(|line| line.rule == rule).expect("every rule has a line");
+        assert_eq!(line.not_judged, 1, "{}", AsText(&report));
+    }
 }
 
 #[test]

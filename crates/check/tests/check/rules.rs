@@ -12,7 +12,12 @@ fn file(rule: Rule, name: &str) -> PathBuf {
 
 fn judge(rule: Rule, name: &str) -> Report {
     let files = [file(rule, name)];
-    check(&|| Reader::open(&files, Limits::default()), &Options::default(), &mut |_| {}).expect("the file can be read")
+    let [kept, evicted] = [usize::MAX, 0].map(|keep_finished| {
+        let options = Options { keep_finished, ..Options::default() };
+        check(&|| Reader::open(&files, Limits::default()), &options, &mut |_| {}).expect("the file can be read")
+    });
+    assert_eq!(kept.found(rule), evicted.found(rule), "eviction changes the result: {}", AsText(&evicted));
+    kept
 }
 
 /// Asserts that only this rule flags a violating history.

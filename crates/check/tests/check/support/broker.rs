@@ -22,7 +22,7 @@ pub(crate) struct Shape {
     pub(crate) steps: u64,
     /// Whether operators redrive and replay, consumers leave, and nodes are killed.
     pub(crate) has_events: bool,
-    /// Whether consumers die silently and never return.
+    /// Whether consumers die and never return.
     pub(crate) has_deaths: bool,
 }
 
@@ -319,12 +319,20 @@ impl Broker {
         self.records.push(again);
     }
 
-    /// Kills a consumer without recording it, and ends its session.
+    /// Kills a consumer for good.
     fn bury(&mut self) {
         let client = self.consumer();
         let number = client.as_bytes()[1] - b'0';
         self.lives[usize::from(number)] += 1;
-        self.end_leases(&client, "consumer_lost");
+        self.lose_session(&client);
+    }
+
+    /// Ends a consumer's session, and records that as a leave without a response.
+    fn lose_session(&mut self, client: &str) {
+        for path in [BILLING, AUDIT, LETTERS] {
+            self.records.push(json!({"op":"operate","client":client,"kind":"leave","path":path,"call":self.now}));
+        }
+        self.end_leases(client, "consumer_lost");
     }
 
     fn is_deliverable(&self, name: &str, index: usize) -> bool {
@@ -612,7 +620,7 @@ impl Broker {
         self.epoch += 1;
         self.next_commit();
         self.records.push(json!({"op":"fault","kind":"kill","node":1,"call":call,"ret":self.now}));
-        self.end_leases(&format!("c{}", self.random.clone().below(3)), "consumer_lost");
+        self.lose_session(&format!("c{}", self.random.clone().below(3)));
     }
 
     fn leave(&mut self) {
