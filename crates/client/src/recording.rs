@@ -211,6 +211,13 @@ impl Scribe {
         self.told(call_ns, self.returned(result), position, What::Left { result })
     }
 
+    /// Builds the event for a join with an unknown outcome. The member that it may have created never receives anything
+    /// and is lost in the end. It has a name of its own, so that its loss explains no lease of this consumer.
+    pub(crate) fn abandoned_join(&self, call_ns: u64) -> ObservedEvent {
+        let member = Self { client: format!("abandoned-{}", self.client).into(), ..self.clone() };
+        member.left(call_ns, None, Err(Outcome::Unknown))
+    }
+
     /// The return time. A call with an unknown outcome has none, because it may still take effect after its response.
     fn returned(&self, result: Result<(), Outcome>) -> Option<u64> {
         (result != Err(Outcome::Unknown)).then(|| self.now_ns())

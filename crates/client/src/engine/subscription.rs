@@ -303,8 +303,8 @@ impl Subscription {
     pub(crate) fn disconnected(&mut self, effects: &mut Effects) {
         self.topic.disconnected();
         self.member = None;
+        self.abandon_join(effects);
         self.alive.disconnected();
-        self.is_requested = false;
         self.heartbeat_at = None;
         self.settles.disconnected(effects);
         if let Some(pull) = &mut self.pull {
@@ -346,6 +346,7 @@ impl Subscription {
             self.answer(item, None, Err(unsettled.clone()), effects);
         }
         // No leave was confirmed, so the session is left to expire.
+        self.abandon_join(effects);
         self.lose_session(effects);
         // Settling is no longer possible, so discard the buffered deliveries.
         drop(self.hand_over.release_all());

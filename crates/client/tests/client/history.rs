@@ -238,6 +238,28 @@ async fn a_session_that_was_lost_is_a_leave_since_it_was_last_known() {
 }
 
 #[tokio::test]
+async fn a_join_without_a_response_is_recorded_as_a_lost_session_under_another_name() {
+    let folder = tempfile::tempdir().expect("a temporary folder");
+    let file = folder.path().join("history.jsonl");
+    let mut is_first = true;
+    let fake = Fake::start_with(&["orders"], move |seen| match seen {
+        Seen::Subscribe { .. } if std::mem::take(&mut is_first) => Fault::CutAfter,
+        _ => Fault::None,
+    })
+    .await;
+    let (client, recorder) = recorded(&fake, &file).await;
+    let consumer = soon("the join", client.consumer("orders", "billing", ConsumerOptions::default())).await.unwrap();
+    soon("the end", consumer.close()).await.unwrap();
+    soon("the end", client.close()).await;
+
+    let records = records(&file, recorder);
+    let [lost, left] = &records[..] else { panic!("{records:?}") };
+    assert_eq!(fields(lost, ["kind", "outcome", "ret"]), [&"leave".into(), &"unknown".into(), &Value::Null]);
+    assert_eq!(fields(left, ["kind", "outcome"]), [&Value::from("leave"), &Value::from("ok")]);
+    assert_ne!(lost["client"], left["client"]);
+}
+
+#[tokio::test]
 async fn a_consumer_that_leaves_while_its_pull_waits_has_left() {
     let folder = tempfile::tempdir().expect("a temporary folder");
     let file = folder.path().join("history.jsonl");

@@ -58,6 +58,16 @@ impl Subscription {
         self.alive.answered(true);
     }
 
+    /// Records that the SUB in flight, unless it resumes a session, may have created one that nobody will use.
+    pub(super) fn abandon_join(&mut self, effects: &mut Effects) {
+        if std::mem::take(&mut self.is_requested)
+            && self.identity.is_none()
+            && let (Some(scribe), Some(sent_ns)) = (&self.scribe, self.alive.sent.back())
+        {
+            effects.tell([scribe.abandoned_join(*sent_ns)]);
+        }
+    }
+
     /// Forgets the session and records that it ended, or will expire, at some point after it was last known to be
     /// alive.
     ///

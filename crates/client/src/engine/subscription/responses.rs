@@ -46,6 +46,9 @@ impl Subscription {
     }
 
     pub(crate) fn subscribe_failed(&mut self, error: ServerError, now: Instant, effects: &mut Effects) {
+        if error.outcome == Outcome::Unknown {
+            self.abandon_join(effects);
+        }
         self.is_requested = false;
         self.alive.answered(false);
         if self.is_retried(&error, now) {
