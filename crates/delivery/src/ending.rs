@@ -225,9 +225,10 @@ impl PathPartition {
             panic!("P5: message {seq} has no live delivery to end");
         };
         let death = failure.death(entry.attempt, rules);
+        let is_trimmed = seq < self.kept_from || (Mutant::RetryDropped.is_on() && seq == self.kept_from);
         let end = match death {
             Some(death) => End::Dead(death),
-            None if seq < self.kept_from && self.source_of(seq).is_none() => End::Trimmed(failure.cause()),
+            None if is_trimmed && self.source_of(seq).is_none() => End::Trimmed(failure.cause()),
             None if failure == Failure::Held => End::Held,
             None => End::Ended(failure.cause()),
         };
@@ -253,7 +254,9 @@ impl PathPartition {
             return;
         }
         let delay_ms = match failure {
+            Failure::Nacked { delay_ms: 1.. } if Mutant::NackDelayIgnored.is_on() => 0,
             Failure::Nacked { delay_ms } if delay_ms != 0 => u64::from(delay_ms),
+            _ if Mutant::BackoffSkipped.is_on() => 0,
             Failure::Nacked { .. } | Failure::Expired | Failure::Lost => {
                 backoff_ms(rules, entry.attempt.get(), seq, lease.delivery_id)
             }

@@ -273,7 +273,7 @@ impl PathPartition {
         let entry = self.entry(seq);
         let (key, previous) = (entry.key_hash, entry.previous);
         let size_bytes = entry.size_bytes;
-        let has_expired = entry.is_expired(call.request.now.cluster);
+        let has_expired = entry.is_expired(call.request.now.cluster) && !Mutant::TtlIgnored.is_on();
         if !has_expired && !call.has_room_for(size_bytes) {
             return Err(LeaseStop::TooLarge { size_bytes });
         }

@@ -101,7 +101,9 @@ impl PathPartition {
                 self.runs.remember(seq, delivery_id, Kind::Ack, now.cluster);
             }
             Settle::Nack { delay_ms } => {
-                self.fail(seq, Failure::Nacked { delay_ms }, rules, now, ended);
+                let failure =
+                    if Mutant::NackRecordedAsExpiry.is_on() { Failure::Expired } else { Failure::Nacked { delay_ms } };
+                self.fail(seq, failure, rules, now, ended);
                 self.runs.remember(seq, delivery_id, Kind::Nack, now.cluster);
             }
             Settle::DeadLetter => {
@@ -112,6 +114,7 @@ impl PathPartition {
                 self.fail(seq, Failure::GivenBack, rules, now, ended);
                 self.runs.remember(seq, delivery_id, Kind::Release, now.cluster);
             }
+            Settle::Extend if Mutant::ExtendIgnored.is_on() => {}
             Settle::Extend => self.extend(seq, lease, rules, now),
             Settle::Hold => _ = self.fail(seq, Failure::Held, rules, now, ended),
             Settle::Resume => unreachable!("a leased message is not held, see above"),

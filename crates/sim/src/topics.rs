@@ -21,6 +21,8 @@ pub(crate) struct TopicPlan {
     pub(crate) name: String,
     pub(crate) options: String,
     pub(crate) partitions: u16,
+    /// Whether retention can remove none of its messages during a run.
+    pub(crate) keeps_everything: bool,
     pub(crate) groups: Vec<GroupPlan>,
     /// The incarnation that clients know.
     pub(crate) current: Option<TopicIncarnation>,
@@ -40,6 +42,8 @@ pub(crate) struct GroupPlan {
     pub(crate) lease_ms: u64,
     pub(crate) session_ms: u64,
     pub(crate) max_attempts: u32,
+    pub(crate) max_in_flight: u64,
+    pub(crate) backoff_ms: u64,
     pub(crate) by_key: bool,
     pub(crate) options: String,
     /// The window of the group's push consumers; 0 if they pull.
@@ -180,6 +184,7 @@ impl TopicPlan {
             name,
             options,
             partitions,
+            keeps_everything: !lets_go && settings.retention_bytes == 0,
             groups,
             current: None,
             is_ending: false,
@@ -228,6 +233,8 @@ impl GroupPlan {
             lease_ms,
             session_ms,
             max_attempts: u32::try_from(max_attempts).expect("small"),
+            max_in_flight,
+            backoff_ms,
             by_key,
             options,
             window,

@@ -4,7 +4,7 @@
 //! [`Mutant::is_on`] is `false` at compile time and the binary contains no mutant code.
 
 #[cfg(feature = "mutants")]
-use std::sync::atomic::{AtomicU8, AtomicU64, Ordering};
+use std::cell::Cell;
 
 /// Declares the mutants.
 macro_rules! mutants {
@@ -149,6 +149,24 @@ mutants! {
     RetriedReceiveLeasesTwice = "retried-receive-leases-twice";
     /// A link that copies several messages at once does not move past the last one, and so copies it again.
     LinkPositionBehind = "link-position-behind";
+    /// A nack ends its lease with the cause `lease_expired` (P7).
+    NackRecordedAsExpiry = "nack-recorded-as-expiry";
+    /// An extend is confirmed, but the deadline does not move (P5).
+    ExtendIgnored = "extend-ignored";
+    /// A nack with a delay makes its message available at once.
+    NackDelayIgnored = "nack-delay-ignored";
+    /// A failed message is retried without a backoff.
+    BackoffSkipped = "backoff-skipped";
+    /// A partition grants one lease more than `max_in_flight`.
+    InFlightLimitExceeded = "in-flight-limit-exceeded";
+    /// A push ignores the messages that its consumer already holds (failure rule 9).
+    CreditExceeded = "credit-exceeded";
+    /// A message that waited for a retry or for its key is delivered after its TTL.
+    TtlIgnored = "ttl-ignored";
+    /// The first retained message of a partition is dropped, as if by retention, when its delivery fails (P4).
+    RetryDropped = "retry-dropped";
+    /// A consumer that leaves is treated as lost, so its messages are charged an attempt (P7).
+    LeaveCountsAttempt = "leave-counts-attempt";
 }
 
 impl Mutant {
@@ -166,17 +184,18 @@ impl Mutant {
     #[must_use]
     pub fn is_on(self) -> bool {
         #[cfg(feature = "mutants")]
-        return CHOSEN.load(Ordering::Relaxed) == self as u8 + 1;
+        return CHOSEN.get() == Some(self);
         #[cfg(not(feature = "mutants"))]
         false
     }
 }
 
-/// Selects a mutant, or none, for the whole process. Returns whether mutants are compiled in.
+/// Selects a mutant, or none, for the calling thread, so that simulations can run side by side. Returns whether mutants
+/// are compiled in.
 #[cfg_attr(not(feature = "mutants"), expect(unused_variables, reason = "mutants are not compiled in"))]
 pub fn choose(mutant: Option<Mutant>) -> bool {
     #[cfg(feature = "mutants")]
-    CHOSEN.store(mutant.map_or(0, |mutant| mutant as u8 + 1), Ordering::Relaxed);
+    CHOSEN.set(mutant);
     Mutant::ARE_BUILT
 }
 
@@ -185,19 +204,20 @@ pub fn choose(mutant: Option<Mutant>) -> bool {
 #[cfg_attr(not(feature = "mutants"), expect(unused_variables, reason = "mutants are not compiled in"))]
 pub fn leak_config(bytes: u64) {
     #[cfg(feature = "mutants")]
-    LEAKED.store(bytes, Ordering::Relaxed);
+    LEAKED.set(bytes);
 }
 
 /// Returns the last value passed to [`leak_config`], or 0 if mutants are not compiled in.
 #[must_use]
 pub fn leaked_config() -> u64 {
     #[cfg(feature = "mutants")]
-    return LEAKED.load(Ordering::Relaxed);
+    return LEAKED.get();
     #[cfg(not(feature = "mutants"))]
     0
 }
 
 #[cfg(feature = "mutants")]
-static CHOSEN: AtomicU8 = AtomicU8::new(0);
-#[cfg(feature = "mutants")]
-static LEAKED: AtomicU64 = AtomicU64::new(0);
+thread_local! {
+    static CHOSEN: Cell<Option<Mutant>> = const { Cell::new(None) };
+    static LEAKED: Cell<u64> = const { Cell::new(0) };
+}

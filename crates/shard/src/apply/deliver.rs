@@ -97,9 +97,10 @@ pub(super) struct Budget {
 impl Budget {
     pub(super) fn of(deliver: &Deliver, member: &Member) -> Self {
         let messages = deliver.max_messages.min(STEPS_MAX);
+        let held = if Mutant::CreditExceeded.is_on() { 0 } else { member.held_messages };
         let (messages, bytes, empty_window) = match deliver.grant {
             Grant::Push { window_messages, window_bytes } => (
-                messages.min(window_messages.saturating_sub(member.held_messages)),
+                messages.min(window_messages.saturating_sub(held)),
                 window_bytes.saturating_sub(member.held_bytes),
                 member.held_messages == 0,
             ),

@@ -2,6 +2,7 @@
 //! connections, resume, leave and crash.
 
 mod calls;
+mod checks;
 mod ends;
 mod records;
 mod settles;
@@ -11,7 +12,7 @@ use std::collections::{BTreeMap, VecDeque};
 use mortarmq_history::Outcome;
 use mortarmq_node::{ErrorCode, Reply, Request, Response, Subscribe};
 use mortarmq_shard::{Setting, StartPolicy};
-use mortarmq_types::{ConnectionId, MemberId, Partition, Seq, TopicIncarnation};
+use mortarmq_types::{ConnectionId, LeaseTime, MemberId, Partition, Seq, TopicIncarnation};
 use mortarmq_util::Rng;
 
 use crate::topics::LETTERS_GROUP;
@@ -47,6 +48,7 @@ pub(crate) struct Consumer {
     next_heartbeat_us: u64,
     /// Send time of the join request.
     joined_call_ns: u64,
+    expected: checks::Expectations,
     rng: Rng,
 }
 
@@ -108,6 +110,8 @@ struct PendingSettle {
     held: Held,
     what: What,
     call: u64,
+    /// A lease time that is not after the call.
+    lease_time: LeaseTime,
 }
 
 impl Consumer {
@@ -132,6 +136,7 @@ impl Consumer {
             heard_ns: 0,
             next_heartbeat_us: 0,
             joined_call_ns: 0,
+            expected: checks::Expectations::default(),
             rng,
         }
     }
@@ -328,19 +333,7 @@ impl World {
                     self.leave_if_not_served(number, failure);
                 }
             }
-            Expect::Left { call } => {
-                let position = reply.result.is_ok().then_some(reply.position);
-                self.record_left(number, call, position);
-                self.be_another(number);
-                if position.is_none() {
-                    // The subscription may still exist and hold its number. Closing the connection ends it.
-                    let connection = self.consumers[number].connection;
-                    return self.go_elsewhere(connection);
-                }
-                if !self.consumers[number].expects.iter().any(|expect| matches!(expect, Expect::Joined { .. })) {
-                    self.find_later(number);
-                }
-            }
+            Expect::Left { call } => self.left(number, call, reply.result.is_ok().then_some(reply.position)),
         }
     }
 

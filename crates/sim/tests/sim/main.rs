@@ -1,6 +1,8 @@
-//! Integration tests of the simulator: seeds, pinned digests and saved schedules.
+//! Integration tests of the simulator: seeds, pinned digests, saved schedules and planted bugs.
 
+#[cfg(feature = "mutants")]
+mod mutants;
 mod schedules;
-// The planted bug is chosen for the whole process, so no other test may run beside `schedules` in such a build.
+// The build without planted bugs already runs these.
 #[cfg(not(feature = "mutants"))]
 mod seeds;

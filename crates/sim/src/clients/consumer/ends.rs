@@ -2,7 +2,7 @@
 
 use mortarmq_history::Outcome;
 use mortarmq_node::{ErrorCode, Failure, Request};
-use mortarmq_types::TopicIncarnation;
+use mortarmq_types::{Position, TopicIncarnation};
 
 use super::{Expect, SUBSCRIPTION};
 use crate::world::World;
@@ -72,6 +72,23 @@ impl World {
         self.send(connection, vec![Request::Heartbeat { subscription: SUBSCRIPTION, leave: true }]);
         if is_back_at_once {
             self.join_as(number, None);
+        }
+    }
+
+    /// Handles the response to a leave, which has a position if it succeeded.
+    pub(super) fn left(&mut self, number: usize, call: u64, position: Option<Position>) {
+        if position.is_some() {
+            self.note_leave(number);
+        }
+        self.record_left(number, call, position);
+        self.be_another(number);
+        if position.is_none() {
+            // The subscription may still exist and hold its number. Closing the connection ends it.
+            let connection = self.consumers[number].connection;
+            return self.go_elsewhere(connection);
+        }
+        if !self.consumers[number].expects.iter().any(|expect| matches!(expect, Expect::Joined { .. })) {
+            self.find_later(number);
         }
     }
 

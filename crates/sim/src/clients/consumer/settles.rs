@@ -46,6 +46,7 @@ impl World {
         if let Some(early_us) = self.is_early(&known.message) {
             return self.fail(format!("message {} was delivered {early_us} us before its delay ended", known.message));
         }
+        self.check_delivery(number, delivery);
         let held = Held {
             topic: delivery.topic,
             message: known.message.clone(),
@@ -165,14 +166,14 @@ impl World {
     /// Sends settles in one request.
     pub(super) fn say(&mut self, number: usize, all: Vec<(u64, What)>) {
         let call = self.now_ns();
-        let consumer = &mut self.consumers[number];
+        let consumer = &self.consumers[number];
         if consumer.connection.is_none() && consumer.calls.is_none() {
             return;
         }
         let mut said = Vec::new();
         let mut singles = Vec::new();
         for (delivery_id, what) in all {
-            let Some(held) = consumer.held.get(&delivery_id).cloned() else { continue };
+            let Some(held) = self.consumers[number].held.get(&delivery_id).cloned() else { continue };
             let kind = match &what {
                 What::Ack | What::AckLate | What::AckTwice => SettleKind::Ack,
                 What::Nack { delay_ms } => SettleKind::Nack {
@@ -186,12 +187,14 @@ impl World {
             };
             let (partition, seq) = (held.partition, held.seq);
             singles.push(Single { partition, seq, delivery_id: DeliveryId::new(delivery_id), kind });
-            said.push(PendingSettle { delivery_id, held, what, call });
+            let lease_time = self.note_settle(number, delivery_id, &what);
+            said.push(PendingSettle { delivery_id, held, what, call, lease_time });
         }
         if said.is_empty() {
             return;
         }
         self.tally.operations += said.len() as u64;
+        let consumer = &mut self.consumers[number];
         let Some(connection) = consumer.connection else { return self.call_settle(number, said, singles) };
         consumer.expects.push_back(Expect::Settled(said));
         let request = Request::Settle { subscription: SUBSCRIPTION, items: fold(singles) };
@@ -208,6 +211,9 @@ impl World {
                     self.record_settle(number, &said, Some(position), outcome, Some(self.now_ns()));
                     self.note_settled(&said, outcome, life);
                     self.expect_lease_over(number, &said, outcome);
+                    if outcome == Outcome::Ok {
+                        self.check_extend(number, &said, position);
+                    }
                     if !matches!(said.what, What::Extend | What::ExtendFor { lease_ms: 1.. }) || outcome != Outcome::Ok
                     {
                         self.consumers[number].held.remove(&said.delivery_id);

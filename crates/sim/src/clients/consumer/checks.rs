@@ -1,0 +1,139 @@
+//! Checks of deliveries and settles that a history cannot express, because it has neither the group's limits nor the
+//! arguments of a nack.
+
+use std::collections::BTreeMap;
+
+use mortarmq_node::Delivery;
+use mortarmq_shard::{Path, State};
+use mortarmq_types::{Cause, ClusterTime, CommitIndex, DropReason, LeaseTime, Position, TopicIncarnation};
+
+use super::{PendingSettle, What};
+use crate::topics::GroupPlan;
+use crate::world::World;
+
+/// The facts that a consumer keeps for these checks.
+#[derive(Default)]
+pub(super) struct Expectations {
+    /// How the consumer ended each delivery whose successor has not arrived yet.
+    ends: BTreeMap<u64, End>,
+    /// The commit index and cluster time when it last sent a settle.
+    clock: (CommitIndex, ClusterTime),
+}
+
+enum End {
+    Nacked { call_ns: u64, delay_ms: u64 },
+    Left,
+}
+
+impl World {
+    /// Notes a settle that is about to be sent, and returns a lease time that is not after it.
+    pub(super) fn note_settle(&mut self, number: usize, delivery_id: u64, what: &What) -> LeaseTime {
+        let call_ns = self.now_ns();
+        let now = self.newest_state().map(|state| (state.commit_index, state.now()));
+        let expected = &mut self.consumers[number].expected;
+        if let What::Nack { delay_ms } = *what {
+            expected.ends.entry(delivery_id).or_insert(End::Nacked { call_ns, delay_ms });
+        }
+        let Some((commit_index, now)) = now else { return LeaseTime::ZERO };
+        expected.clock = (commit_index, now.cluster);
+        now.lease
+    }
+
+    /// Notes a confirmed leave, which releases the member's deliveries.
+    pub(super) fn note_leave(&mut self, number: usize) {
+        let consumer = &mut self.consumers[number];
+        // A retried ack may belong to an earlier member.
+        for (id, _) in consumer.held.iter().filter(|(_, held)| !held.was_retried) {
+            consumer.expected.ends.entry(*id).or_insert(End::Left);
+        }
+    }
+
+    /// Checks a delivery against the group's settings and the end of the previous delivery.
+    pub(super) fn check_delivery(&mut self, number: usize, delivery: &Delivery) {
+        let previous = delivery.previous.get();
+        let end = self.consumers.iter_mut().find_map(|consumer| consumer.expected.ends.remove(&previous));
+        let violation = end
+            .and_then(|end| self.wrong_retry(number, delivery, &end))
+            .or_else(|| self.broken_limit(number, delivery));
+        if let Some(text) = violation {
+            self.fail(format!("{text} (delivery {})", delivery.delivery_id));
+        }
+    }
+
+    /// Checks that a confirmed extend moved the deadline (P5).
+    pub(super) fn check_extend(&mut self, number: usize, said: &PendingSettle, position: Position) {
+        if let Some(missing_ms) = self.missing_extension_ms(number, said, position).filter(|ms| *ms > 0) {
+            let id = said.delivery_id;
+            self.fail(format!("P5: after a confirmed extend, the lease of delivery {id} is {missing_ms} ms too short"));
+        }
+    }
+
+    fn missing_extension_ms(&self, number: usize, said: &PendingSettle, position: Position) -> Option<u64> {
+        let lease_ms = match said.what {
+            What::Extend => self.plan_of(number)?.lease_ms,
+            What::ExtendFor { lease_ms } => u64::from(lease_ms),
+            What::Ack | What::AckLate | What::AckTwice | What::Nack { .. } | What::Dead | What::Release => return None,
+        };
+        let (_, path) =
+            self.group_of(number, said.held.topic).filter(|(state, _)| state.commit_index >= position.commit_index)?;
+        let lease = path.partitions.get(said.held.partition.index())?.lease_of(said.held.seq)?.lease()?;
+        (lease.delivery_id.get() == said.delivery_id)
+            .then(|| said.lease_time.after_ms(lease_ms).since_ms(lease.deadline))
+    }
+
+    fn wrong_retry(&self, number: usize, delivery: &Delivery, end: &End) -> Option<String> {
+        match *end {
+            End::Left if delivery.cause == Cause::ConsumerLost => {
+                Some("P7: a consumer that left its group was reported as lost".to_owned())
+            }
+            End::Nacked { call_ns, delay_ms } if delivery.cause == Cause::Nacked => {
+                let wait_ms = if delay_ms > 0 { delay_ms } else { self.fixed_plan_of(number)?.backoff_ms / 2 };
+                let waited_ms = (self.now_ns() - call_ns) / 1_000_000;
+                (waited_ms + ROUNDING_MS < wait_ms)
+                    .then(|| format!("a nacked message came back after {waited_ms} ms instead of at least {wait_ms}"))
+            }
+            End::Left | End::Nacked { .. } => None,
+        }
+    }
+
+    fn broken_limit(&self, number: usize, delivery: &Delivery) -> Option<String> {
+        let (consumer, plan) = (&self.consumers[number], self.plan_of(number)?);
+        let (_, path) = self.group_of(number, delivery.topic)?;
+        let partition = path.partitions.get(delivery.partition.index())?;
+        if path.members.values().any(|member| member.held_messages > u32::from(plan.window)) {
+            return Some(format!("a consumer holds more than its credit of {} messages", plan.window));
+        }
+        let limit = self.fixed_plan_of(number).map_or(0, |plan| plan.max_in_flight);
+        if limit > 0 && partition.in_flight() > limit {
+            return Some(format!("a partition has {} leases, but max_in_flight is {limit}", partition.in_flight()));
+        }
+        if self.topics.get(consumer.topic).keeps_everything && partition.dropped_by(DropReason::Retention) > 0 {
+            return Some("P4: retention dropped a message of a topic that has reached no limit".to_owned());
+        }
+        let entry = partition.lease_of(delivery.seq)?;
+        let (commit_index, time) = consumer.expected.clock;
+        let is_expired = entry.lease()?.delivery_id == delivery.delivery_id
+            && commit_index < delivery.position.commit_index
+            && (1..=time.get()).contains(&entry.expires_at_ms);
+        is_expired.then(|| "a message was leased after its TTL had ended".to_owned())
+    }
+
+    fn plan_of(&self, number: usize) -> Option<&GroupPlan> {
+        let consumer = &self.consumers[number];
+        Some(&self.topics.get(consumer.topic).groups[consumer.group?])
+    }
+
+    /// The plan of a group that certainly still has all its settings. A queue takes some from its topic.
+    fn fixed_plan_of(&self, number: usize) -> Option<&GroupPlan> {
+        self.plan_of(number).filter(|plan| !plan.may_have_changed && !plan.is_queue())
+    }
+
+    fn group_of(&self, number: usize, topic: TopicIncarnation) -> Option<(&State, &Path)> {
+        let state = self.newest_state()?;
+        let id = state.topics.get(&topic)?.paths.get(&self.plan_of(number)?.name)?;
+        Some((state, state.paths.get(id)?))
+    }
+}
+
+/// Both clocks are read in whole milliseconds, and the time that a restart adds is rounded again.
+const ROUNDING_MS: u64 = 4;
