@@ -345,7 +345,7 @@ impl Node {
         }
     }
 
-    /// The cluster time at the last input. The state's own time stands still while nothing is written.
+    /// The cluster time at the last input. The time in the state advances only when a batch is applied.
     pub(super) fn time(&self) -> ClusterTime {
         self.clock.time(self.clock.last_turn())
     }
