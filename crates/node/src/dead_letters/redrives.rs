@@ -9,13 +9,12 @@
 //! 1. A run has at most one read and at most one command in flight.
 //! 2. Every entry in `found` is counted as matched, and not yet as done or refused.
 
-use std::collections::{BTreeMap, BTreeSet, VecDeque};
+use std::collections::{BTreeMap, VecDeque};
 
-use mortarmq_admin_api::{DeadLetterAction, DeadLetterCounts};
-use mortarmq_shard::command::{DeadLetter, DropDead, Redrive};
+use mortarmq_admin_api::DeadLetterCounts;
 use mortarmq_shard::dead_letter::DEAD_LETTER_GROUP;
-use mortarmq_shard::{Command, DeadLetterCode, Outcome};
-use mortarmq_types::{MonotonicTime, Partition, Position, Seq, TopicIncarnation};
+use mortarmq_shard::{DeadLetterCode, Outcome};
+use mortarmq_types::{MonotonicTime, Partition, Position};
 use mortarmq_wire::ErrorCode;
 
 use crate::admin::queries::{check_partition, unknown_topic};
@@ -25,6 +24,7 @@ use crate::api::refusal::{back_pressure, failure, unknown};
 use crate::api::reply::{Failure, QueryResponse};
 use crate::api::request::DeadLetterOperation;
 use crate::dead_letters::envelope::open_letter;
+use crate::dead_letters::run::{COMMAND_LETTERS, Found, Run, SeqRange, count, refuse};
 use crate::node::Node;
 use crate::write::open_batch::WaiterKind;
 
@@ -33,42 +33,6 @@ use crate::write::open_batch::WaiterKind;
 pub(crate) struct Redrives {
     runs: BTreeMap<u64, Run>,
     reads: BTreeMap<u64, u64>,
-}
-
-/// One redrive or purge.
-#[derive(Debug)]
-struct Run {
-    asked: DeadLetterOperation,
-    /// The source topic and its dead-letter topic.
-    topic: TopicIncarnation,
-    dead_letters: TopicIncarnation,
-    /// Ranges still to be read.
-    places: VecDeque<SeqRange>,
-    /// Dead letters waiting to be proposed.
-    found: VecDeque<Found>,
-    is_reading: bool,
-    /// Whether a command is in flight.
-    is_proposed: bool,
-    view: DeadLetterCounts,
-    /// The time up to which the rate limit is used up, in microseconds of this node's clock.
-    paid_until_us: u64,
-    position: Option<Position>,
-}
-
-/// A contiguous range of dead letters.
-#[derive(Clone, Copy, Debug)]
-struct SeqRange {
-    partition: Partition,
-    from: Seq,
-    to: Seq,
-}
-
-#[derive(Clone, Copy, Debug)]
-struct Found {
-    partition: Partition,
-    seq: Seq,
-    /// The fields that a redrive needs; `None` in a purge.
-    letter: Option<DeadLetter>,
 }
 
 impl Redrives {
@@ -314,143 +278,8 @@ impl Node {
     }
 }
 
-impl Run {
-    /// Adds the progress so far to the error that stops this run.
-    fn stopped(&self, failure: Failure) -> Failure {
-        // A refusal would promise that nothing changed, and would let the whole run be retried.
-        let has_effect = self.position.is_some() && failure.code != ErrorCode::UnknownTopic;
-        Failure {
-            outcome: if has_effect { mortarmq_wire::Outcome::Unknown } else { failure.outcome },
-            message: format!(
-                "{}; {} dead letters were already processed, which is not undone",
-                failure.message, self.view.done
-            ),
-            ..failure
-        }
-    }
-
-    /// Groups the requested sequences into ranges, and refuses those that cannot exist.
-    fn name_places(&mut self, partition: Partition, last_seq: Seq) {
-        let named: BTreeSet<Seq> = self.asked.sequences.iter().copied().collect();
-        for seq in named {
-            if seq == Seq::ZERO || seq > last_seq {
-                refuse(&mut self.view, DeadLetterCode::Unknown);
-                continue;
-            }
-            match self.places.back_mut().filter(|place| place.to == seq) {
-                Some(place) => place.to = seq.next(),
-                None => self.places.push_back(SeqRange { partition, from: seq, to: seq.next() }),
-            }
-        }
-    }
-
-    /// Whether the request's limit has been reached.
-    fn is_full(&self) -> bool {
-        self.asked.limit.is_some_and(|limit| self.view.matched >= limit)
-    }
-
-    /// Counts missing dead letters as refused, but only if they were requested by sequence.
-    fn miss(&mut self, range: std::ops::Range<Seq>) {
-        if !self.asked.sequences.is_empty() {
-            (0..range.end.above(range.start)).for_each(|_| refuse(&mut self.view, DeadLetterCode::Unknown));
-        }
-    }
-
-    /// Queues a dead letter if it matches the request. An unreadable one has no `reason`, and can be purged but not redriven.
-    fn take(&mut self, partition: Partition, seq: Seq, open: Option<crate::dead_letters::envelope::OpenedDeadLetter>) {
-        let wanted = self.asked.reason.as_deref();
-        let is_other = match &open {
-            Some(open) => wanted.is_some_and(|wanted| open.reason != wanted),
-            None => wanted.is_some() && self.asked.action == DeadLetterAction::Purge,
-        };
-        if is_other {
-            return;
-        }
-        let letter = open.and_then(|open| open.letter);
-        match self.asked.action {
-            DeadLetterAction::Purge => self.found.push_back(Found { partition, seq, letter: None }),
-            DeadLetterAction::Redrive if letter.is_none() => return refuse(&mut self.view, DeadLetterCode::Unreadable),
-            DeadLetterAction::Redrive => self.found.push_back(Found { partition, seq, letter }),
-        }
-        self.view.matched += 1;
-    }
-
-    /// The next command, if one may be proposed now. It covers dead letters of one partition.
-    fn next_command(&mut self, now: MonotonicTime) -> Option<Command> {
-        if self.is_proposed || self.asked.dry_run {
-            return None;
-        }
-        let partition = self.found.front()?.partition;
-        let of_partition = self.found.iter().take_while(|found| found.partition == partition).count();
-        let count = of_partition.min(COMMAND_LETTERS).min(self.allowance(now));
-        if count == 0 {
-            return None;
-        }
-        let handled = self.view.done + self.view.refused.values().sum::<u64>();
-        assert!(self.found.len() as u64 + handled <= self.view.matched, "invariant 2: {:?}", self.view);
-        let taken = self.found.drain(..count);
-        let topic = self.dead_letters;
-        let command = match self.asked.action {
-            DeadLetterAction::Redrive => {
-                let letters = taken.filter_map(|found| found.letter).collect();
-                Command::Redrive(Redrive { topic, partition, letters })
-            }
-            DeadLetterAction::Purge => {
-                let seqs = taken.map(|found| found.seq).collect();
-                Command::DropDead(DropDead { topic, partition, seqs })
-            }
-        };
-        self.is_proposed = true;
-        self.pay(count);
-        Some(command)
-    }
-
-    /// Token bucket: how many dead letters are allowed now. The first is immediate; unused allowance accrues for up to 1 s.
-    fn allowance(&mut self, now: MonotonicTime) -> usize {
-        let Some(rate) = self.asked.rate else { return usize::MAX };
-        let now_us = now.get().saturating_mul(1000);
-        if now_us < self.paid_until_us {
-            return 0;
-        }
-        self.paid_until_us = match self.paid_until_us {
-            0 => now_us,
-            paid => paid.max(now_us.saturating_sub(1_000_000)),
-        };
-        let due = (now_us - self.paid_until_us) / cost_us(rate);
-        usize::try_from(due).unwrap_or(usize::MAX).saturating_add(1)
-    }
-
-    fn pay(&mut self, count: usize) {
-        if let Some(rate) = self.asked.rate {
-            self.paid_until_us = self.paid_until_us.saturating_add(cost_us(rate).saturating_mul(count as u64));
-        }
-    }
-}
-
-/// Counts the outcome for one dead letter.
-fn count(counts: &mut DeadLetterCounts, code: DeadLetterCode) {
-    if code == DeadLetterCode::Done {
-        counts.done += 1;
-    } else {
-        *counts.refused.entry(code.word().to_owned()).or_default() += 1;
-    }
-}
-
-/// Counts a dead letter that matches the request but is never proposed.
-fn refuse(counts: &mut DeadLetterCounts, code: DeadLetterCode) {
-    counts.matched += 1;
-    count(counts, code);
-}
-
-/// Microseconds per message at `rate` messages per second.
-fn cost_us(rate: u32) -> u64 {
-    (1_000_000 / u64::from(rate.max(1))).max(1)
-}
-
 /// Maximum concurrent redrives and purges. Each can be long and holds a page of dead letters in memory.
 const RUNS_MAX: usize = 8;
-/// Dead letters per command and per page. Well below a command's step limit, so that a run does not stall other work.
-const COMMAND_LETTERS: usize = 256;
 /// Approximate size of one read.
 const PAGE_BYTES: u64 = 1 << 20;
 /// Retry delay suggested to a request that is rejected because of other runs.

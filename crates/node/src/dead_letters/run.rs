@@ -1,0 +1,185 @@
+//! The state of one redrive or purge: its selection, its counts and its rate limit. `redrives.rs` lists the invariants.
+
+use std::collections::{BTreeSet, VecDeque};
+
+use mortarmq_admin_api::{DeadLetterAction, DeadLetterCounts};
+use mortarmq_shard::command::{DeadLetter, DropDead, Redrive};
+use mortarmq_shard::{Command, DeadLetterCode};
+use mortarmq_types::{MonotonicTime, Partition, Position, Seq, TopicIncarnation};
+use mortarmq_wire::ErrorCode;
+
+use crate::api::reply::Failure;
+use crate::api::request::DeadLetterOperation;
+use crate::dead_letters::envelope::OpenedDeadLetter;
+
+/// One redrive or purge.
+#[derive(Debug)]
+pub(super) struct Run {
+    pub(super) asked: DeadLetterOperation,
+    /// The source topic and its dead-letter topic.
+    pub(super) topic: TopicIncarnation,
+    pub(super) dead_letters: TopicIncarnation,
+    /// Ranges still to be read.
+    pub(super) places: VecDeque<SeqRange>,
+    /// Dead letters waiting to be proposed.
+    pub(super) found: VecDeque<Found>,
+    pub(super) is_reading: bool,
+    /// Whether a command is in flight.
+    pub(super) is_proposed: bool,
+    pub(super) view: DeadLetterCounts,
+    /// The time up to which the rate limit is used up, in microseconds of this node's clock.
+    pub(super) paid_until_us: u64,
+    pub(super) position: Option<Position>,
+}
+
+/// A contiguous range of dead letters.
+#[derive(Clone, Copy, Debug)]
+pub(super) struct SeqRange {
+    pub(super) partition: Partition,
+    pub(super) from: Seq,
+    pub(super) to: Seq,
+}
+
+#[derive(Clone, Copy, Debug)]
+pub(super) struct Found {
+    pub(super) partition: Partition,
+    pub(super) seq: Seq,
+    /// The fields that a redrive needs; `None` in a purge.
+    pub(super) letter: Option<DeadLetter>,
+}
+
+impl Run {
+    /// Adds the progress so far to the error that stops this run.
+    pub(super) fn stopped(&self, failure: Failure) -> Failure {
+        // A refusal would promise that nothing changed, and would let the whole run be retried.
+        let has_effect = self.position.is_some() && failure.code != ErrorCode::UnknownTopic;
+        Failure {
+            outcome: if has_effect { mortarmq_wire::Outcome::Unknown } else { failure.outcome },
+            message: format!(
+                "{}; {} dead letters were already processed, which is not undone",
+                failure.message, self.view.done
+            ),
+            ..failure
+        }
+    }
+
+    /// Groups the requested sequences into ranges, and refuses those that cannot exist.
+    pub(super) fn name_places(&mut self, partition: Partition, last_seq: Seq) {
+        let named: BTreeSet<Seq> = self.asked.sequences.iter().copied().collect();
+        for seq in named {
+            if seq == Seq::ZERO || seq > last_seq {
+                refuse(&mut self.view, DeadLetterCode::Unknown);
+                continue;
+            }
+            match self.places.back_mut().filter(|place| place.to == seq) {
+                Some(place) => place.to = seq.next(),
+                None => self.places.push_back(SeqRange { partition, from: seq, to: seq.next() }),
+            }
+        }
+    }
+
+    /// Whether the request's limit has been reached.
+    pub(super) fn is_full(&self) -> bool {
+        self.asked.limit.is_some_and(|limit| self.view.matched >= limit)
+    }
+
+    /// Counts missing dead letters as refused, but only if they were requested by sequence.
+    pub(super) fn miss(&mut self, range: std::ops::Range<Seq>) {
+        if !self.asked.sequences.is_empty() {
+            (0..range.end.above(range.start)).for_each(|_| refuse(&mut self.view, DeadLetterCode::Unknown));
+        }
+    }
+
+    /// Queues a dead letter if it matches the request. An unreadable one has no `reason`, and can be purged but not redriven.
+    pub(super) fn take(&mut self, partition: Partition, seq: Seq, open: Option<OpenedDeadLetter>) {
+        let wanted = self.asked.reason.as_deref();
+        let is_other = match &open {
+            Some(open) => wanted.is_some_and(|wanted| open.reason != wanted),
+            None => wanted.is_some() && self.asked.action == DeadLetterAction::Purge,
+        };
+        if is_other {
+            return;
+        }
+        let letter = open.and_then(|open| open.letter);
+        match self.asked.action {
+            DeadLetterAction::Purge => self.found.push_back(Found { partition, seq, letter: None }),
+            DeadLetterAction::Redrive if letter.is_none() => return refuse(&mut self.view, DeadLetterCode::Unreadable),
+            DeadLetterAction::Redrive => self.found.push_back(Found { partition, seq, letter }),
+        }
+        self.view.matched += 1;
+    }
+
+    /// The next command, if one may be proposed now. It covers dead letters of one partition.
+    pub(super) fn next_command(&mut self, now: MonotonicTime) -> Option<Command> {
+        if self.is_proposed || self.asked.dry_run {
+            return None;
+        }
+        let partition = self.found.front()?.partition;
+        let of_partition = self.found.iter().take_while(|found| found.partition == partition).count();
+        let count = of_partition.min(COMMAND_LETTERS).min(self.allowance(now));
+        if count == 0 {
+            return None;
+        }
+        let handled = self.view.done + self.view.refused.values().sum::<u64>();
+        assert!(self.found.len() as u64 + handled <= self.view.matched, "invariant 2: {:?}", self.view);
+        let taken = self.found.drain(..count);
+        let topic = self.dead_letters;
+        let command = match self.asked.action {
+            DeadLetterAction::Redrive => {
+                let letters = taken.filter_map(|found| found.letter).collect();
+                Command::Redrive(Redrive { topic, partition, letters })
+            }
+            DeadLetterAction::Purge => {
+                let seqs = taken.map(|found| found.seq).collect();
+                Command::DropDead(DropDead { topic, partition, seqs })
+            }
+        };
+        self.is_proposed = true;
+        self.pay(count);
+        Some(command)
+    }
+
+    /// Token bucket: how many dead letters are allowed now. The first is immediate; unused allowance accrues for up to 1 s.
+    fn allowance(&mut self, now: MonotonicTime) -> usize {
+        let Some(rate) = self.asked.rate else { return usize::MAX };
+        let now_us = now.get().saturating_mul(1000);
+        if now_us < self.paid_until_us {
+            return 0;
+        }
+        self.paid_until_us = match self.paid_until_us {
+            0 => now_us,
+            paid => paid.max(now_us.saturating_sub(1_000_000)),
+        };
+        let due = (now_us - self.paid_until_us) / cost_us(rate);
+        usize::try_from(due).unwrap_or(usize::MAX).saturating_add(1)
+    }
+
+    fn pay(&mut self, count: usize) {
+        if let Some(rate) = self.asked.rate {
+            self.paid_until_us = self.paid_until_us.saturating_add(cost_us(rate).saturating_mul(count as u64));
+        }
+    }
+}
+
+/// Counts the outcome for one dead letter.
+pub(super) fn count(counts: &mut DeadLetterCounts, code: DeadLetterCode) {
+    if code == DeadLetterCode::Done {
+        counts.done += 1;
+    } else {
+        *counts.refused.entry(code.word().to_owned()).or_default() += 1;
+    }
+}
+
+/// Counts a dead letter that matches the request but is never proposed.
+pub(super) fn refuse(counts: &mut DeadLetterCounts, code: DeadLetterCode) {
+    counts.matched += 1;
+    count(counts, code);
+}
+
+/// Microseconds per message at `rate` messages per second.
+fn cost_us(rate: u32) -> u64 {
+    (1_000_000 / u64::from(rate.max(1))).max(1)
+}
+
+/// Dead letters per command and per page. Well below a command's step limit, so that a run does not stall other work.
+pub(super) const COMMAND_LETTERS: usize = 256;
