@@ -175,7 +175,10 @@ impl Node {
                 }
             }
             Output::PullEnded { connection, position, .. } if let Some(slot) = slot_of(connection.get()) => {
-                served.finish_receive(slot, position);
+                let count = served.received_count(slot);
+                if !self.take_waits_again(slot, count) {
+                    self.calls.served.finish_receive(slot, position);
+                }
             }
             other => return Some(other),
         }
@@ -204,6 +207,12 @@ impl Node {
 impl Served {
     pub(super) fn is_idle(&self) -> bool {
         self.slots.is_empty() && self.abandonable.is_empty()
+    }
+
+    /// The number of messages that have been read for a receive.
+    fn received_count(&self, slot: u64) -> usize {
+        let Some(Serving { kind: Kind::Receive { received }, .. }) = self.slots.get(&slot) else { return 0 };
+        received.messages.len()
     }
 
     fn finish_receive(&mut self, slot: u64, position: Position) {

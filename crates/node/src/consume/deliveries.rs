@@ -35,7 +35,7 @@ impl Node {
         }
         let pull = match deliver.grant {
             Grant::Pull { node_incarnation, pull_id, .. } if node_incarnation == self.config.node_incarnation => {
-                self.note_pulled(pull_id, &deliver)
+                self.dispatch().pulls.of_number(pull_id)
             }
             Grant::Take(_) => return self.dispatch_mut().takes.keep_granted(deliver),
             Grant::Push { .. } | Grant::Pull { .. } => None,
@@ -43,7 +43,7 @@ impl Node {
         // If the pull has ended through a disconnect or a timeout, its leases stay with the member.
         let connected =
             || self.dispatch().sessions.get((deliver.path, deliver.member)).and_then(|session| session.connection);
-        let Some(destination) = pull.or_else(connected) else { return };
+        let Some(destination) = pull.map(|(_, destination)| destination).or_else(connected) else { return };
         if self.connections.is_turned_out(destination.0) {
             let unsent = |lease: &Leased| Unsent {
                 partition: deliver.partition,
@@ -53,11 +53,15 @@ impl Node {
             let unsent: Vec<Unsent> = deliver.leases.iter().map(unsent).collect();
             return self.give_back(deliver.path, &unsent);
         }
-        self.send_to(destination, deliver);
+        let pull = pull.map(|(id, _)| id);
+        if let Some(id) = pull {
+            self.dispatch_mut().pulls.note_leased(id, &deliver);
+        }
+        self.send_to(destination, deliver, pull);
     }
 
     /// Queues the messages that a command of the last applied batch has leased.
-    pub(super) fn send_to(&mut self, destination: Destination, deliver: DeliverEffect) {
+    pub(super) fn send_to(&mut self, destination: Destination, deliver: DeliverEffect, pull: Option<u64>) {
         let state = self.shard.state();
         let (now, begun) = (state.now(), self.clock.monotonic(state.time));
         let unread = |lease: Leased| {
@@ -71,7 +75,7 @@ impl Node {
             }
         };
         let messages = deliver.leases.into_iter().map(unread).collect();
-        self.queue(destination, deliver.path, deliver.topic, deliver.partition, messages);
+        self.queue(destination, deliver.path, deliver.topic, deliver.partition, messages, pull);
     }
 
     /// Appends messages of one partition to a subscription's queue, and sends what is ready.
@@ -82,6 +86,7 @@ impl Node {
         topic: TopicIncarnation,
         partition: Partition,
         messages: Vec<Unread>,
+        pull: Option<u64>,
     ) {
         let mut held = Vec::new();
         let is_shared = is_shared(self.shard.state().paths.get(&path));
@@ -98,7 +103,7 @@ impl Node {
             })
             .collect();
         self.hold(path, held);
-        let batch = Batch { path, topic, partition, messages, read: None, has_waited: false };
+        let batch = Batch { path, topic, partition, messages, pull, read: None, has_waited: false };
         self.consumers.sends.push(destination, Pending::Messages(batch));
         self.advance(destination);
         self.consumers.sends.note_waiting(destination);
@@ -248,7 +253,7 @@ impl Node {
             return;
         }
         let mut read = None;
-        let (mut held_back, mut held) = (Vec::new(), Vec::new());
+        let (mut held_back, mut held, mut pulled) = (Vec::new(), Vec::new(), Vec::new());
         while let Some(queue) = self.consumers.sends.queue_mut(destination) {
             match queue.front_mut() {
                 None => break,
@@ -275,6 +280,7 @@ impl Node {
                         drop_ended(batch, path, is_call(destination).then_some(applied_at));
                     }
                     let (messages, unsent) = ready(batch, path);
+                    pulled.extend(batch.pull.map(|id| (id, messages.len())));
                     held_back.push((batch.path, unsent));
                     queue.pop_front();
                     if !messages.is_empty() {
@@ -300,14 +306,22 @@ impl Node {
             self.give_back(path, &unsent);
         }
         if let Some(job) = read {
-            let ReadJob::Records { topic, partition, .. } = job else { unreachable!("built above") };
-            let ticket = self.read(self.reads.recent().needed_ticket(topic, partition), job);
-            self.consumers.sends.reading(ticket, destination);
-            if let Some(Pending::Messages(batch)) =
-                self.consumers.sends.queue_mut(destination).and_then(|queue| queue.front_mut())
-            {
-                batch.read = Some(ticket);
-            }
+            self.read_front(destination, job);
+        }
+        for (id, count) in pulled {
+            self.pull_sent(id, count);
+        }
+    }
+
+    /// Starts the read that the front of a subscription's queue waits for.
+    fn read_front(&mut self, destination: Destination, job: ReadJob) {
+        let ReadJob::Records { topic, partition, .. } = job else { unreachable!("a batch needs only records") };
+        let ticket = self.read(self.reads.recent().needed_ticket(topic, partition), job);
+        self.consumers.sends.reading(ticket, destination);
+        if let Some(Pending::Messages(batch)) =
+            self.consumers.sends.queue_mut(destination).and_then(|queue| queue.front_mut())
+        {
+            batch.read = Some(ticket);
         }
     }
 

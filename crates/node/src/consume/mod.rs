@@ -1,6 +1,7 @@
 //! Consumers: sessions, pulls, waiting receives, scheduling of leases, and sending leased messages.
 
 pub(crate) mod deliveries;
+mod in_flight;
 pub(crate) mod join;
 pub(crate) mod pulls;
 pub(crate) mod requests;
@@ -16,6 +17,7 @@ use mortarmq_types::{ConnectionId, MonotonicTime, PathId, TopicIncarnation};
 
 use crate::api::config::Now;
 use crate::api::reply::Failure;
+use crate::consume::in_flight::InFlight;
 use crate::consume::pulls::Pulls;
 use crate::consume::sends::Sends;
 use crate::consume::sessions::Sessions;
@@ -42,6 +44,9 @@ pub(crate) struct Dispatch {
     attention: BTreeSet<PathId>,
     /// Paths that had nothing to deliver while batches were still in flight. They are checked again when one is applied.
     looked_early: BTreeSet<PathId>,
+    in_flight: BTreeMap<PathId, InFlight>,
+    /// The path that the next batch serves first, because the last one had no capacity for it.
+    first_path: PathId,
 }
 
 impl Consumers {
@@ -87,7 +92,7 @@ impl Dispatch {
     /// A batch was applied: paths that were checked before its messages existed are checked again.
     pub(crate) fn batch_applied(&mut self) {
         self.attention.append(&mut self.looked_early);
-        self.attention.extend(self.takes.batch_applied());
+        self.takes.batch_applied();
     }
 
     /// Asserts the invariants of the sessions and receives.

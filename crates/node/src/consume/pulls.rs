@@ -2,6 +2,9 @@
 //!
 //! A pull that waits for more than its first messages is served by several `Deliver` commands. Each needs its own id,
 //! because the state deduplicates by id: a repeated id gets the same leases, never new ones.
+//!
+//! A pull counts a message when it is sent, not when it is leased, because its record may turn out to be unreadable or its
+//! lease may end first. The pull stays parked until then, and goes on waiting if it is not filled.
 
 use mortarmq_shard::{DeliverEffect, Outcome};
 use mortarmq_types::{ConnectionId, MemberId, MonotonicTime, PathId};
@@ -33,19 +36,22 @@ pub(crate) struct Pull {
     pub(crate) max_bytes: u64,
     pub(crate) min_bytes: u64,
     pub(crate) deadline: MonotonicTime,
-    /// The totals leased to it so far.
+    /// The messages sent to it so far.
     pub(crate) got_messages: u32,
+    /// The bytes leased to it so far.
     pub(crate) got_bytes: u64,
     /// The id of its in-flight `Deliver`. The pull does not expire before that is applied.
     pub(crate) proposed: Option<u64>,
-    /// Whether its path was checked since it arrived. An empty response is based on a check, not only on a timeout.
+    /// The number of its batches in the send queue.
+    pub(crate) unsent: u32,
+    /// Whether a completed check of its path found nothing more for it. An empty response is based on a check, not only on a timeout.
     pub(crate) looked: bool,
     /// Whether it waits for a read index, which an empty response needs because no command produces it.
     pub(crate) confirms: bool,
 }
 
-/// How long an expired pull may still wait for its path to be checked, when the journal or the segment writer is slow.
-const LOOK_WITHIN_MS: u64 = 1000;
+/// How long an expired pull or receive may still wait for messages that exist, when the disk is slow.
+pub(super) const LOOK_WITHIN_MS: u64 = 1000;
 
 impl Pull {
     /// Whether the pull has reached its minimum or one of its limits.
@@ -53,6 +59,16 @@ impl Pull {
         let enough = self.got_messages > 0 && self.got_bytes >= self.min_bytes;
         let full = self.max_bytes != 0 && self.got_bytes >= self.max_bytes;
         self.got_messages >= self.max_messages || enough || full
+    }
+
+    /// Whether it has no `Deliver` in flight and no messages waiting to be sent.
+    const fn is_idle(&self) -> bool {
+        self.proposed.is_none() && self.unsent == 0
+    }
+
+    /// When its wait ends. An empty pull waits longer while its path is being checked.
+    fn ends_at(&self) -> MonotonicTime {
+        if self.looked || self.got_messages > 0 { self.deadline } else { self.deadline.after_ms(LOOK_WITHIN_MS) }
     }
 }
 
@@ -70,6 +86,10 @@ impl Pulls {
 
     pub(crate) fn get(&self, id: u64) -> Option<&Pull> {
         self.waiting.get(&id)
+    }
+
+    pub(crate) fn iter(&self) -> impl Iterator<Item = &Pull> {
+        self.waiting.values()
     }
 
     pub(crate) fn remove(&mut self, id: u64) -> Option<Pull> {
@@ -94,18 +114,28 @@ impl Pulls {
         }
     }
 
-    /// The pull that the `Deliver` with this id serves.
-    pub(crate) fn of_number(&mut self, number: u64) -> Option<&mut Pull> {
-        self.waiting.get_mut(self.proposed.get(&number)?)
+    /// The id and the destination of the pull that the `Deliver` with this id serves.
+    pub(crate) fn of_number(&self, number: u64) -> Option<(u64, Destination)> {
+        let id = *self.proposed.get(&number)?;
+        self.waiting.get(&id).map(|pull| (id, (pull.connection, pull.subscription)))
     }
 
-    /// The pulls of a path that have no `Deliver` in flight.
+    /// Records that the leases of one partition are queued for a pull.
+    pub(crate) fn note_leased(&mut self, id: u64, deliver: &DeliverEffect) {
+        if let Some(pull) = self.waiting.get_mut(&id) {
+            pull.unsent += 1;
+            pull.got_bytes += deliver.leases.iter().map(|lease| u64::from(lease.size_bytes)).sum::<u64>();
+        }
+    }
+
+    /// The pulls of a path that can be given a `Deliver`.
     pub(crate) fn of_path(&self, path: PathId) -> Vec<u64> {
-        self.waiting
-            .iter()
-            .filter(|(_, pull)| pull.path == path && pull.proposed.is_none())
-            .map(|(id, _)| *id)
-            .collect()
+        self.matching(|pull| pull.path == path && pull.is_idle())
+    }
+
+    /// Whether a pull of a path has a `Deliver` in flight.
+    pub(crate) fn has_proposed(&self, path: PathId) -> bool {
+        self.iter().any(|pull| pull.path == path && pull.proposed.is_some())
     }
 
     /// Ends the wait of a connection's pulls. They still get the messages that are available when their path is checked.
@@ -127,6 +157,11 @@ impl Pulls {
         }
     }
 
+    /// Records that messages may be available to a pull, so that only a `Deliver` completes its check.
+    pub(crate) fn await_check(&mut self, id: u64) {
+        self.waiting.entry(id).and_modify(|pull| pull.looked = false);
+    }
+
     /// Records whether a pull waits for a read index.
     pub(crate) fn confirms(&mut self, id: u64, confirms: bool) {
         if let Some(pull) = self.waiting.get_mut(&id) {
@@ -134,22 +169,13 @@ impl Pulls {
         }
     }
 
-    /// The pulls whose wait is over and that have no `Deliver` or read index in flight.
+    /// The idle pulls whose wait is over and that have no read index in flight.
     pub(crate) fn expired(&self, now: MonotonicTime) -> Vec<u64> {
-        self.matching(|pull| {
-            pull.proposed.is_none()
-                && !pull.confirms
-                && (pull.looked || pull.deadline.after_ms(LOOK_WITHIN_MS) <= now)
-                && pull.deadline <= now
-        })
+        self.matching(|pull| pull.is_idle() && !pull.confirms && pull.ends_at() <= now)
     }
 
     pub(crate) fn next_deadline(&self) -> Option<MonotonicTime> {
-        self.waiting
-            .values()
-            .filter(|pull| pull.proposed.is_none() && pull.looked && !pull.confirms)
-            .map(|pull| pull.deadline)
-            .min()
+        self.iter().filter(|pull| pull.is_idle() && !pull.confirms).map(Pull::ends_at).min()
     }
 
     pub(crate) fn len(&self) -> usize {
@@ -158,12 +184,23 @@ impl Pulls {
 }
 
 impl Node {
-    /// Adds the leases of a `Deliver` to its pull's totals, and returns the pull's destination.
-    pub(crate) fn note_pulled(&mut self, number: u64, deliver: &DeliverEffect) -> Option<Destination> {
-        let pull = self.dispatch_mut().pulls.of_number(number)?;
-        pull.got_messages += u32::try_from(deliver.leases.len()).expect("at most STEPS_MAX messages");
-        pull.got_bytes += deliver.leases.iter().map(|lease| u64::from(lease.size_bytes)).sum::<u64>();
-        Some((pull.connection, pull.subscription))
+    /// One batch of a pull has left the send queue, and `count` of its messages were sent.
+    pub(super) fn pull_sent(&mut self, pull_id: u64, count: usize) {
+        let Some(pull) = self.leading.as_mut().and_then(|leader| leader.dispatch.pulls.waiting.get_mut(&pull_id))
+        else {
+            return;
+        };
+        pull.unsent -= 1;
+        pull.got_messages += u32::try_from(count).expect("at most STEPS_MAX messages");
+        if pull.got_messages == 0 && pull.unsent == 0 {
+            pull.got_bytes = 0;
+        }
+        if pull.is_idle() {
+            // Checks of the path have skipped the pull while its messages were queued.
+            let path = pull.path;
+            self.wake_path(path);
+            self.finish_pull_if_done(self.clock.last_turn(), pull_id);
+        }
     }
 
     /// Handles a pull's applied `Deliver`. The pull ends if it is filled or its wait is over; otherwise it stays parked.
@@ -182,10 +219,24 @@ impl Node {
             self.dispatch_mut().pulls.remove(pull_id);
             return self.end_pull(connection, subscription, Err(Failure::new(ErrorCode::MessageExceedsCredit, text)));
         }
-        // The next message does not fit into the remaining bytes, so waiting longer would gain nothing.
-        let is_full = matches!(outcome, Outcome::Delivered { too_large: Some(_), .. });
-        // If the pull stays parked, its path is checked again when it moves, which this very command may have caused.
-        if is_full || pull.is_filled() || pull.deadline <= now.monotonic {
+        if matches!(outcome, Outcome::Delivered { too_large: Some(_), .. }) {
+            // The next message does not fit into the remaining bytes, so waiting longer would gain nothing.
+            return self.finish_pull(pull_id);
+        }
+        self.finish_pull_if_done(now.monotonic, pull_id);
+    }
+
+    /// Ends a pull that has had a `Deliver`, if it is idle and either filled or past its wait.
+    fn finish_pull_if_done(&mut self, now: MonotonicTime, pull_id: u64) {
+        let Some(id) = self.dispatch().pulls.get(pull_id).filter(|pull| pull.is_idle()).map(|pull| pull.path) else {
+            return;
+        };
+        // A `Deliver` can miss stored messages: it may have lacked their index entries, or run out of steps.
+        let may_find_more = self.will_check_again(id)
+            && self.shard.state().paths.get(&id).is_some_and(|path| self.may_lease(id, path) > 0);
+        let pull = self.dispatch_mut().pulls.waiting.get_mut(&pull_id).expect("looked up above");
+        pull.looked = !may_find_more;
+        if pull.is_filled() || pull.ends_at() <= now {
             self.finish_pull(pull_id);
         }
     }
@@ -214,7 +265,8 @@ impl Node {
     /// The read index of an empty pull is confirmed. If a `Deliver` was proposed for it meanwhile, that one ends it.
     pub(crate) fn empty_pull_confirmed(&mut self, pull_id: u64) {
         self.dispatch_mut().pulls.confirms(pull_id, false);
-        if self.dispatch().pulls.get(pull_id).is_some_and(|pull| pull.proposed.is_none()) {
+        let now = self.clock.last_turn();
+        if self.dispatch().pulls.get(pull_id).is_some_and(|pull| pull.is_idle() && pull.ends_at() <= now) {
             self.finish_pull(pull_id);
         }
     }

@@ -159,6 +159,7 @@ impl Node {
             got_messages: 0,
             got_bytes: 0,
             proposed: None,
+            unsent: 0,
             looked: false,
             confirms: false,
         };

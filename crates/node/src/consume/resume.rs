@@ -104,7 +104,7 @@ impl Node {
             }
         }
         for (partition, batch) in batches {
-            self.queue(destination, id, topic, partition, batch);
+            self.queue(destination, id, topic, partition, batch, None);
         }
     }
 }

@@ -12,7 +12,8 @@ use crate::node::Node;
 
 use crate::write::open_batch::WaiterKind;
 
-/// The most `Deliver` commands per batch. The remaining paths are served in the next one.
+/// A batch with this many `Deliver` commands serves no further path. It is also the limit for the receives, and for the
+/// members, of one path.
 const DELIVERS_MAX: usize = 256;
 /// Extra index entries to include beyond the messages to lease, because some messages are skipped.
 const RANGE_MARGIN: usize = 64;
@@ -41,19 +42,21 @@ impl Node {
             // The ledger events of new leases would have to wait in memory too.
             return;
         }
-        let mut left = DELIVERS_MAX;
-        for id in std::mem::take(&mut self.dispatch_mut().attention) {
-            if left == 0 || self.batch().is_full() {
-                self.wake_path(id);
-                continue;
+        let dispatch = self.dispatch_mut();
+        let mut paths = std::mem::take(&mut dispatch.attention);
+        let mut paths = paths.split_off(&dispatch.first_path).into_iter().chain(paths).peekable();
+        let mut total = 0;
+        while let Some(id) = paths.next_if(|_| total < DELIVERS_MAX && !self.batch().is_full()) {
+            self.keep_wakeup(id);
+            let added = self.add_takes(id, DELIVERS_MAX) + self.add_path(id, DELIVERS_MAX);
+            if added > 0 {
+                self.note_delivers(id);
             }
-            left -= self.add_takes(id, left);
-            if left == 0 {
-                self.wake_path(id);
-                continue;
-            }
-            left = left.saturating_sub(self.add_path(id, left));
+            total += added;
         }
+        // The remaining paths go first next time, so that busy ones cannot starve them.
+        self.dispatch_mut().first_path = paths.peek().copied().unwrap_or_default();
+        self.dispatch_mut().attention.extend(paths);
     }
 
     /// Adds at most `most` `Deliver` commands for one path, and returns how many. Leftover messages are scheduled
@@ -76,6 +79,11 @@ impl Node {
         if receivers.is_empty() {
             return 0;
         }
+        for receiver in &receivers {
+            if let WaiterKind::Pull { pull_id } = receiver.waiter {
+                self.dispatch_mut().pulls.await_check(pull_id);
+            }
+        }
         let turn = self.consumers.next_turn(id);
         let first = usize::try_from(turn % receivers.len() as u64).expect("less than the number of receivers");
         receivers.rotate_left(first);
@@ -84,7 +92,11 @@ impl Node {
         let mut planned = 0;
         let mut added = 0;
         for receiver in receivers {
-            if added >= most || self.batch().is_full() {
+            if added >= most {
+                break;
+            }
+            if self.batch().is_full() {
+                self.wake_path(id);
                 break;
             }
             let max_messages = receiver.max_messages.min(u32::try_from(share).expect("clamped above"));
@@ -145,7 +157,7 @@ impl Node {
     }
 
     /// Estimates how many messages the path can lease once the open batch is applied, excluding that batch's publishes.
-    fn may_lease(&self, id: PathId, path: &Path) -> u64 {
+    pub(super) fn may_lease(&self, id: PathId, path: &Path) -> u64 {
         let topic = &self.shard.state().topics[&path.topic];
         path.partitions_of(topic).map(|(partition, found)| self.may_lease_in(id, path, partition, found)).sum()
     }
@@ -209,8 +221,7 @@ impl Node {
             if session.connection.is_some_and(|(connection, _)| self.connections.is_congested(connection)) {
                 continue;
             }
-            let has_room = held.held_messages < session.window_messages && held.held_bytes < session.window_bytes;
-            if has_room || freed > 0 {
+            if session.has_credit(held) || freed > 0 {
                 let (window_messages, window_bytes) = (session.window_messages, session.window_bytes);
                 receivers.push(Receiver {
                     member,

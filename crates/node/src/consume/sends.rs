@@ -40,6 +40,8 @@ pub(crate) struct Batch {
     pub(crate) partition: Partition,
     /// The messages; the record is missing until it is read.
     pub(crate) messages: Vec<Slot>,
+    /// The pull that they were leased to.
+    pub(crate) pull: Option<u64>,
     /// The ticket of its in-flight read.
     pub(crate) read: Option<u64>,
     /// Whether it had to wait in the queue, in which case some of its leases may have ended.

@@ -4,6 +4,7 @@
 //! every member a full session timeout.
 
 use mortarmq_shard::command::EndMember;
+use mortarmq_shard::state::Member;
 use mortarmq_shard::{Command, GroupSettings, Setting};
 use mortarmq_types::{ConnectionId, MemberId, MonotonicTime, Mutant, PathId};
 use std::collections::{BTreeMap, BTreeSet};
@@ -162,6 +163,11 @@ impl Session {
             deadline,
             ending: false,
         }
+    }
+
+    /// Whether the window has space for more than the member holds.
+    pub(crate) const fn has_credit(&self, member: &Member) -> bool {
+        member.held_messages < self.window_messages && member.held_bytes < self.window_bytes
     }
 
     /// Sets the message window, and whether it follows the group's setting.

@@ -22,6 +22,7 @@ use crate::api::config::Now;
 use crate::api::refusal::failure;
 use crate::api::reply::Failure;
 use crate::calls::serve::destination;
+use crate::consume::pulls::LOOK_WITHIN_MS;
 use crate::node::Node;
 use crate::write::open_batch::WaiterKind;
 
@@ -32,8 +33,8 @@ pub(crate) struct Takes {
     queued: BTreeSet<(Line, u64)>,
     /// The number of messages that commands in flight are expected to lease.
     promised: BTreeMap<Line, u64>,
-    /// Groups that were woken while such commands were in flight. They are woken again when the last one has been applied.
-    woken_early: BTreeSet<PathId>,
+    /// Receives whose leased messages are being read. They wait again if none can be sent.
+    sending: BTreeMap<u64, Wait>,
     deadlines: BTreeSet<(MonotonicTime, u64)>,
     /// Receives whose wait is over, and whether to check them again.
     overdue: BTreeSet<u64>,
@@ -82,15 +83,24 @@ impl Takes {
         self.first_from((path, Partition::ZERO)).is_some()
     }
 
+    /// Whether a command in flight is expected to lease messages of a group.
+    pub(super) fn has_promised(&self, path: PathId) -> bool {
+        self.promised.range((path, Partition::ZERO)..=(path, Partition::ANY)).next().is_some()
+    }
+
+    /// The line of each parked receive.
+    pub(super) fn lines(&self) -> impl Iterator<Item = Line> {
+        self.waits.values().map(|wait| wait.line)
+    }
+
     pub(super) fn keep_granted(&mut self, deliver: DeliverEffect) {
         self.granted.entry(deliver.commit_index).or_default().push(deliver);
     }
 
-    /// Leases that are still here belong to calls that timed out. Their retries collect them. Returns the groups to wake.
-    pub(super) fn batch_applied(&mut self) -> impl Iterator<Item = PathId> {
+    /// Leases that are still here belong to calls that timed out. Their retries collect them.
+    pub(super) fn batch_applied(&mut self) {
         self.granted.clear();
         self.is_check_due = true;
-        self.woken_early.extract_if(.., |path| !has_promised(&self.promised, *path))
     }
 
     /// Records that a receive's command is no longer in flight.
@@ -198,10 +208,6 @@ impl Node {
 
     /// Adds at most `most` commands for the receives that a group has messages for, and returns how many.
     pub(super) fn add_takes(&mut self, path: PathId, most: usize) -> usize {
-        let takes = self.takes_mut();
-        if has_promised(&takes.promised, path) {
-            takes.woken_early.insert(path);
-        }
         let (mut next, mut added) = (self.takes().first_from((path, Partition::ZERO)), 0);
         while let Some((line @ (_, partition), _)) = next {
             let (stored, partitions) = self.takeable(line);
@@ -268,11 +274,12 @@ impl Node {
                 self.wake_path(path);
             }
             (_, Some(granted)) => {
-                takes.remove(slot);
+                let wait = takes.remove(slot);
+                takes.sending.extend(wait.map(|wait| (slot, wait)));
                 self.connections.note_call_answered();
                 let is_recovered = granted.iter().any(|deliver| deliver.granted_at.commit_index < commit_index);
                 self.calls.counts.leases_recovered += u64::from(is_recovered);
-                granted.into_iter().for_each(|deliver| self.send_to(destination(slot), deliver));
+                granted.into_iter().for_each(|deliver| self.send_to(destination(slot), deliver, None));
                 self.end_pull(destination(slot).0, 0, Ok(0));
             }
             _ if wait.receive.max_messages == 0 => self.finish_empty(slot),
@@ -287,6 +294,24 @@ impl Node {
                 }
             }
         }
+    }
+
+    /// The messages of a receive have been read, and `count` of them can be sent. If all were unreadable or their leases have
+    /// ended, the receive waits for others. Returns whether it does.
+    pub(crate) fn take_waits_again(&mut self, slot: u64, count: usize) -> bool {
+        let Some(takes) = self.leading.as_mut().map(|leader| &mut leader.dispatch.takes) else { return false };
+        let Some(wait) = takes.sending.remove(&slot) else { return false };
+        let (path, is_late) = (wait.line.0, wait.deadline.after_ms(LOOK_WITHIN_MS) <= self.clock.last_turn());
+        // A lease of 0 ms ends before its message can be held, so the receive would get the same message again.
+        let wants_more = wait.receive.max_messages > 0 && wait.receive.lease_ms != Some(0);
+        if count > 0 || is_late || !wants_more || !self.shard.state().paths.contains_key(&path) {
+            return false;
+        }
+        takes.deadlines.insert((wait.deadline, slot));
+        takes.waits.insert(slot, wait);
+        self.requeue(slot);
+        self.wake_path(path);
+        true
     }
 
     /// The error for a refusal. A missing group is reported as a missing topic if that is the cause.
@@ -310,7 +335,9 @@ impl Node {
 
     /// Ends a receive whose caller has gone. If its command is in flight, the caller's node releases what that leases.
     pub(crate) fn abandon_take(&mut self, slot: u64) {
-        match self.leading.as_mut().and_then(|leader| leader.dispatch.takes.waits.get_mut(&slot)) {
+        let Some(takes) = self.leading.as_mut().map(|leader| &mut leader.dispatch.takes) else { return };
+        takes.sending.remove(&slot);
+        match takes.waits.get_mut(&slot) {
             Some(wait) if wait.proposed.is_some() => wait.receive.max_messages = 0,
             Some(_) => self.finish_empty(slot),
             None => {}
@@ -377,10 +404,7 @@ impl Node {
 
     /// Whether a line has no messages, or the scheduler has done all that it can to lease them.
     fn has_nothing_for(&self, line: Line) -> bool {
-        let is_busy = self.dispatch().attention.contains(&line.0)
-            || self.takes().promised.contains_key(&line)
-            || self.takes().woken_early.contains(&line.0)
-            || self.reads.is_reading_index(line.0);
+        let is_busy = self.takes().promised.contains_key(&line) || self.will_check_again(line.0);
         !is_busy || self.takeable(line).0 == 0
     }
 
@@ -402,11 +426,3 @@ impl Node {
         &mut self.dispatch_mut().takes
     }
 }
-
-/// Whether a command in flight is expected to lease messages of a group.
-fn has_promised(promised: &BTreeMap<Line, u64>, path: PathId) -> bool {
-    promised.range((path, Partition::ZERO)..=(path, Partition::ANY)).next().is_some()
-}
-
-/// How long an overdue receive may still wait for messages that exist, when the journal or an index read is slow.
-const LOOK_WITHIN_MS: u64 = 1000;

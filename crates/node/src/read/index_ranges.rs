@@ -1,7 +1,7 @@
 //! Read-ahead of segment index entries for backlogs. When a path lags beyond the index entries that the state keeps,
 //! its `Deliver` commands carry the entries that they need, and so do the `Feed` commands of a link.
 
-use mortarmq_delivery::MessageMeta;
+use mortarmq_delivery::{MessageMeta, PathPartition, PathRules};
 use mortarmq_shard::IndexRange;
 use mortarmq_shard::command::STEPS_MAX;
 use mortarmq_types::{ClusterTime, Mutant, Partition, PathId, Seq, TopicIncarnation};
@@ -254,19 +254,23 @@ impl Node {
     ) -> Vec<IndexRange> {
         let path = &self.shard.state().paths[&id];
         let (topic, now) = (path.topic, self.shard.state().time);
+        let rules = path.settings.rules();
         let mut lagging: Vec<_> = path
             .partitions_of(&self.shard.state().topics[&topic])
             .enumerate()
             .filter(|(number, (partition, found))| partition.position() < found.facts.base() && is_wanted(*number))
-            .map(|(number, (partition, found))| (number, partition.position(), found.facts.base()))
+            .map(|(number, (partition, found))| (number, partition, found.facts.base()))
+            .map(|(number, partition, base)| (number, partition.position(), base, is_blocked(partition, &rules)))
             .collect();
         if !lagging.is_empty() {
             // Rotate which partition comes first, because the first range gets the most entries.
             let first = usize::try_from(turn % lagging.len() as u64).expect("less than the number of partitions");
             lagging.rotate_left(first);
+            // A pull or receive gets only one range, which must not be spent on a partition that cannot use it.
+            lagging.sort_by_key(|(.., is_blocked)| *is_blocked);
         }
         let mut ranges = Vec::new();
-        for (number, position, base) in lagging {
+        for (number, position, base, _) in lagging {
             let partition = Partition::from_index(number);
             if ranges.len() >= ranges_max {
                 break;
@@ -312,6 +316,12 @@ impl Node {
             self.reads.ahead.forget(place);
         }
     }
+}
+
+/// Whether a partition can offer no new message until a settle or the end of a purge or seek.
+fn is_blocked(partition: &PathPartition, rules: &PathRules) -> bool {
+    let is_at_limit = rules.max_in_flight != 0 && partition.in_flight() >= u64::from(rules.max_in_flight);
+    is_at_limit || partition.is_moving() || !partition.may_offer(rules)
 }
 
 /// The minimum entries for each lagging partition, so that one with nothing leasable cannot starve the others.

@@ -43,6 +43,7 @@ impl Node {
         if !waiters.is_empty() {
             self.connections.begin_round();
         }
+        self.delivers_applied(entry.log_index);
         self.tell(now, waiters, outcomes, Positions { first_index, epoch });
         if let Some(leader) = &mut self.leading {
             leader.dispatch.batch_applied();

@@ -5,3 +5,4 @@ mod hot_keys;
 mod isolation;
 mod resume;
 mod sessions;
+mod waiting;

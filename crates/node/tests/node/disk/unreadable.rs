@@ -3,10 +3,10 @@
 
 use std::path::{Path, PathBuf};
 
-use mortarmq_node::{AdminOperation, Request, SeekTarget};
+use mortarmq_node::{AdminOperation, Call, CallResponse, GroupName, Receive, Request, SeekTarget};
 use mortarmq_shard::SettleKind;
 use mortarmq_storage::{Disk, MemoryDisk};
-use mortarmq_types::{Cause, Partition, Seq};
+use mortarmq_types::{Cause, MemberId, Partition, Seq, TopicIncarnation};
 
 use crate::support::{CONNECTION, Rig, RigOptions, number_of, publish, settle, subscribe, trace_of};
 
@@ -131,6 +131,41 @@ fn rule_3_many_rotten_records_stop_nobody_else() {
     let sound = (1..61).filter(|seq| !corrupt.clone().step_by(3).any(|corrupt| corrupt == *seq));
     assert_eq!(seen, sound.collect::<Vec<u64>>(), "credit of what never left is free again");
     rig.node.check();
+}
+
+/// A topic with three messages, one of which is corrupt, and a member without credit.
+fn one_corrupt_of_three(corrupt: u64) -> (Rig, TopicIncarnation) {
+    let disk = MemoryDisk::new();
+    let mut rig = start(&disk);
+    let topic = rig.declare("orders", 1).expect("no crash");
+    rig.ask(CONNECTION, vec![publish(topic, 9, 1..4, b"")]).expect("no crash");
+    flip(&disk, &file(&disk, ".segment"), end_of_record(&disk, corrupt) - 1);
+    rig.ask(CONNECTION, vec![subscribe(topic, "billing", 1, 70, 0)]).expect("no crash");
+    (rig, topic)
+}
+
+#[test]
+fn rule_3_a_pull_counts_only_what_arrives_and_goes_on_past_a_corrupt_record() {
+    for (corrupt, max_messages, arrive) in [(2, 10, &[1, 3][..]), (1, 1, &[2])] {
+        let (mut rig, _) = one_corrupt_of_three(corrupt);
+        let pull = Request::Pull { subscription: 1, max_messages, max_bytes: 0, min_bytes: 0, wait_ms: 1000 };
+        rig.ask(CONNECTION, vec![pull]).expect("no crash");
+        assert_eq!(numbers(&mut rig), arrive);
+        assert_eq!(rig.pulls, [(CONNECTION, 1, Ok(arrive.len() as u16))]);
+    }
+}
+
+#[test]
+fn rule_3_a_receive_goes_on_past_a_corrupt_record() {
+    let (mut rig, topic) = one_corrupt_of_three(1);
+    let (group, holder) = (GroupName { topic, name: "billing".to_owned() }, MemberId::new(5));
+    let receive = Receive { group, holder, max_messages: 1, max_bytes: 0, wait_ms: 0, lease_ms: None, partition: None };
+    rig.node.handle_call(rig.now, 1, Call::Receive(receive));
+    rig.pump().expect("no crash");
+    let Some(Ok(CallResponse::Received(received))) = rig.calls.remove(&1).map(|reply| reply.result) else {
+        panic!("the receive is answered with messages")
+    };
+    assert_eq!(received.messages.iter().map(number_of).collect::<Vec<_>>(), [2]);
 }
 
 #[test]

@@ -9,8 +9,8 @@ use std::sync::Arc;
 use bytes::{BufMut, BytesMut};
 use mortarmq_admin_api::TraceView;
 use mortarmq_node::{
-    AdminOperation, Delivery, Failure, Node, NodeConfig, NodeError, NodeRecovery, Now, Output, Query, QueryReply,
-    QueryResponse, ReadJob, ReadResult, Reply, Request, SegmentWork, Subscribe,
+    AdminOperation, CallReply, Delivery, Failure, Node, NodeConfig, NodeError, NodeRecovery, Now, Output, Query,
+    QueryReply, QueryResponse, ReadJob, ReadResult, Reply, Request, SegmentWork, Subscribe,
 };
 use mortarmq_shard::record::NewRecord;
 use mortarmq_shard::{PublishRun, PublishRunBuilder, SettleItem, SettleKind, StartPolicy, StateSnapshot, Times};
@@ -36,6 +36,7 @@ pub(crate) struct Rig {
     pub(crate) deliveries: Vec<(ConnectionId, u16, Delivery)>,
     pub(crate) pulls: Vec<(ConnectionId, u16, Result<u16, Failure>)>,
     pub(crate) queries: BTreeMap<u64, QueryReply>,
+    pub(crate) calls: BTreeMap<u64, CallReply>,
     /// Groups that expired: topic, group, dropped.
     pub(crate) expired: Vec<(String, String, u64)>,
     /// Whether journal writes, segment writes and reads are deferred until [`Rig::finish_one`].
@@ -214,8 +215,6 @@ impl Rig {
                 .map_err(crashed)?;
         let (node, left) = finish(recovery, &options).map_err(crashed)?;
         let written = left.into_iter().map(|ticket| (ticket, Vec::new())).collect();
-        let under_way = PendingWork { written, ..PendingWork::default() };
-        let reader = segments.reader();
         let mut rig = Self {
             disk: disk.clone(),
             left_bytes: node.gauges().unwritten_bytes,
@@ -225,6 +224,7 @@ impl Rig {
             deliveries: Vec::new(),
             pulls: Vec::new(),
             queries: BTreeMap::new(),
+            calls: BTreeMap::new(),
             expired: Vec::new(),
             slow: false,
             writes_late: false,
@@ -235,13 +235,13 @@ impl Rig {
             journal_bytes: 0,
             torn: recovered.torn.is_some(),
             doing: options.is_watched.then(BTreeMap::new),
-            under_way,
+            under_way: PendingWork { written, ..PendingWork::default() },
             no_room: options.no_room,
             put_off: 0,
             releases: Vec::new(),
             journal,
+            reader: segments.reader(),
             segments,
-            reader,
             last_query: 0,
             unchecked: 0,
         };
@@ -297,6 +297,7 @@ impl Rig {
                 Output::Query { query, reply } => {
                     self.queries.insert(query, *reply);
                 }
+                Output::Call { id, reply } => _ = self.calls.insert(id, reply),
                 Output::Checkpoint { meta, .. } if self.no_room => {
                     self.put_off += 1;
                     self.node.handle_checkpoint_put_off(self.now, meta.log_index);
@@ -315,7 +316,6 @@ impl Rig {
                 Output::SendPeer { .. }
                 | Output::SendForward { .. }
                 | Output::SendCalls { .. }
-                | Output::Call { .. }
                 | Output::SendCatchUp { .. }
                 | Output::CatchUp { .. }
                 | Output::Members { .. }

@@ -1,0 +1,68 @@
+//! Tracks the paths that have `Deliver` commands in flight, so that no wake-up is lost meanwhile.
+//!
+//! A `Deliver` that makes progress wakes its path. One that makes none must not, or a blocked path would fill the log. It
+//! is followed by another check only if something has changed since it was proposed.
+
+use mortarmq_types::{Mutant, PathId};
+
+use crate::node::Node;
+
+/// The unapplied `Deliver` commands of one path.
+#[derive(Clone, Copy, Debug)]
+pub(super) struct InFlight {
+    /// The log index of the last batch that has one.
+    log_index: u64,
+    /// The fewest partitions that needed index entries in a command when one was proposed. If more do afterward, the state
+    /// has evicted or declined entries that the commands relied on.
+    lagging: usize,
+    /// Whether the path was woken while a pull or receive could not get another command.
+    is_woken: bool,
+}
+
+impl Node {
+    /// Records that the open batch, which is about to be proposed, has `Deliver` commands for a path.
+    pub(super) fn note_delivers(&mut self, path: PathId) {
+        let (log_index, lagging) = (self.replica.last_log_index() + 1, self.lagging_partitions(path));
+        let new = InFlight { log_index, lagging, is_woken: false };
+        let found = self.dispatch_mut().in_flight.entry(path).or_insert(new);
+        (found.log_index, found.lagging) = (log_index, found.lagging.min(lagging));
+    }
+
+    /// Keeps a wake-up for the pulls and receives that have a command in flight. It is repeated only once none has, because
+    /// two of them would otherwise wake each other forever.
+    pub(super) fn keep_wakeup(&mut self, path: PathId) {
+        let dispatch = self.dispatch_mut();
+        let Some(found) = dispatch.in_flight.get_mut(&path) else { return };
+        found.is_woken |=
+            dispatch.takes.has_promised(path) || (dispatch.pulls.has_proposed(path) && !Mutant::PullWakeupLost.is_on());
+    }
+
+    /// The log is applied up to `log_index`. Wakes the paths whose commands were based on outdated information.
+    pub(crate) fn delivers_applied(&mut self, log_index: u64) {
+        let Some(leader) = &mut self.leading else { return };
+        let applied: Vec<_> =
+            leader.dispatch.in_flight.extract_if(.., |_, found| found.log_index <= log_index).collect();
+        for (path, found) in applied {
+            if !self.dispatch().attention.contains(&path)
+                && (found.is_woken || self.lagging_partitions(path) > found.lagging)
+            {
+                self.wake_path(path);
+            }
+        }
+    }
+
+    /// Whether another check of a path is already on its way, so that its last one is not final.
+    pub(super) fn will_check_again(&self, path: PathId) -> bool {
+        self.dispatch().attention.contains(&path)
+            || self.dispatch().in_flight.get(&path).is_some_and(|found| found.is_woken)
+            || self.reads.is_reading_index(path)
+    }
+
+    /// The number of partitions in which the state lacks the index entry at the path's position.
+    fn lagging_partitions(&self, id: PathId) -> usize {
+        let state = self.shard.state();
+        let Some(path) = state.paths.get(&id) else { return 0 };
+        let partitions = path.partitions_of(&state.topics[&path.topic]);
+        partitions.filter(|(partition, found)| partition.position() < found.facts.base()).count()
+    }
+}
