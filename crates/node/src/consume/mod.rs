@@ -2,6 +2,7 @@
 
 pub(crate) mod deliveries;
 mod in_flight;
+mod inspect;
 pub(crate) mod join;
 pub(crate) mod pulls;
 pub(crate) mod requests;

@@ -74,6 +74,7 @@ impl World {
         }
         self.look_closely(node);
         self.expect_replies_in_time(node, now);
+        self.expect_no_starved_consumer(node);
         let Some(process) = &mut self.nodes[node].process else { return };
         if process.turns.is_stopped(&process.node, now) {
             process.is_loop_over = true;

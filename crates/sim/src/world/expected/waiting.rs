@@ -1,0 +1,72 @@
+//! Liveness of waiting consumers (P4, P12): a leader never goes idle while a consumer waits for a deliverable message.
+//!
+//! Such a consumer therefore waits only for the commits and disk reads that are in flight. Unlike a time limit, this bound
+//! holds under every fault, and it exposes a lost wake-up even if the next publish or pull would hide it.
+
+use mortarmq_shard::state::PartitionState;
+use mortarmq_shard::{Path, State};
+use mortarmq_types::{MemberId, Partition};
+
+use crate::world::World;
+
+impl World {
+    /// After a node's turn, checks that it has not gone idle with a message that a waiting consumer could get.
+    pub(in crate::world) fn expect_no_starved_consumer(&mut self, node: usize) {
+        let Some(process) = &self.nodes[node].process else { return };
+        let is_lingering = process.turns.missing(&process.node) > 0;
+        if !process.node.is_idle_leader() || is_lingering || !process.reads.is_empty() || !process.inbox.is_empty() {
+            return;
+        }
+        let state = process.node.shard().state();
+        let members = process.node.waiting_members().into_iter().map(|(id, member)| (id, Some(member), Partition::ANY));
+        let receives = process.node.waiting_receives().map(|(id, partition)| (id, None, partition));
+        // If a message's index entry and record are both corrupt, its key is unknown and its partition must wait (P8, P11).
+        let is_corrupt = self.nodes.iter().any(|machine| !machine.rotten_dirs.is_empty());
+        let is_readable = |path: &Path, number: usize| {
+            !is_corrupt || path.partitions[number].position() >= stored(state, path, number).facts.base()
+        };
+        let starved = members.chain(receives).find_map(|(id, member, only)| {
+            let path = state.paths.get(&id)?;
+            let topic = &state.topics[&path.topic];
+            let number = (0..topic.partitions.len())
+                .filter(|number| (only == Partition::ANY || only.index() == *number) && is_readable(path, *number))
+                .find(|number| is_deliverable(state, path, *number, member))?;
+            let consumer = member.map_or_else(|| "a receive".to_owned(), |member| format!("consumer {member}"));
+            Some(format!(
+                "{consumer} waits for a deliverable message in partition {number} of {}/{}",
+                topic.name, path.group
+            ))
+        });
+        if let Some(starved) = starved {
+            self.fail(format!("P4, P12: leader {} is idle while {starved}", node + 1));
+        }
+    }
+}
+
+/// Whether a `Deliver` for a member, or for a receive if there is none, would make progress in a partition.
+fn is_deliverable(state: &State, path: &Path, number: usize, member: Option<MemberId>) -> bool {
+    let (partition, stored, rules) = (&path.partitions[number], stored(state, path, number), path.settings.rules());
+    let is_at_limit = rules.max_in_flight != 0 && partition.in_flight() >= u64::from(rules.max_in_flight);
+    if is_at_limit || partition.is_moving() || state.entries() >= state.defaults().state_entries_max {
+        return false;
+    }
+    let partitions = || path.partitions.made().map(|(_, partition)| partition);
+    let is_empty = member.is_none_or(|member| !partitions().any(|partition| partition.holds(member)));
+    let isolated_with = || partitions().flat_map(|partition| partition.alone_with());
+    // A member that holds an isolated message, or may be draining to receive one, gets nothing else (wire rule 6).
+    if !is_empty
+        && (isolated_with().any(|holder| Some(holder) == member)
+            || partitions().any(|partition| partition.ready_alone() > 0))
+    {
+        return false;
+    }
+    let is_due = stored.schedule.places_after(partition.due_position()).next().is_some_and(|at| at.due <= state.time);
+    partition.ready_messages() > partition.ready_alone()
+        || (partition.position() <= stored.last_seq && partition.may_offer(&rules))
+        || (is_due && partition.has_room(&rules))
+        || (partition.has_alone(&rules, true) && isolated_with().next().is_none())
+}
+
+fn stored<'a>(state: &'a State, path: &Path, number: usize) -> &'a PartitionState {
+    &state.topics[&path.topic].partitions[number]
+}
