@@ -26,8 +26,8 @@ pub use envelope::{Committed, ErrorBody, Staleness};
 pub use groups::{Dropped, GroupView, GroupsView, MemberView, Moved, PurgeRequest, SeekRequest};
 pub use links::{AttachRequest, ChildView, ChildrenView, DROPPED_HEADER, LinkBalance, link_name};
 pub use messages::{
-    DeadLetter, DeadLetterAction, DeadLetterCounts, DeadLetterInfo, DeadLetterPage, DeadLetterRequest, Message,
-    MessagePage, Origin,
+    DeadLetter, DeadLetterAction, DeadLetterCounts, DeadLetterInfo, DeadLetterPage, DeadLetterProgress,
+    DeadLetterRequest, DeadLetterRun, Message, MessagePage, Origin,
 };
 pub use schemas::{JsonText, SchemaHistory, SchemaVersion};
 pub use stats::{GroupPartitionStats, GroupStats, PartitionStats, StatsView, TopicStats};

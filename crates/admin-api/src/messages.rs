@@ -92,6 +92,10 @@ pub struct DeadLetterRequest {
     /// At most this many per second.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub rate: Option<u32>,
+    /// The longest wait for capacity in a group, in milliseconds. After it, dead letters that do not fit are refused. By
+    /// default there is no limit.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub wait_ms: Option<u64>,
     /// Whether to count only, and change nothing.
     #[serde(default)]
     pub dry_run: bool,
@@ -117,4 +121,25 @@ pub struct DeadLetterCounts {
     /// Those that stayed, or would stay, by reason.
     #[serde(default)]
     pub refused: BTreeMap<String, u64>,
+}
+
+/// The progress of a topic's redrive or purge of dead letters.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Deserialize, Serialize, ToSchema)]
+pub struct DeadLetterProgress {
+    /// The operation that is running, if any.
+    pub running: Option<DeadLetterRun>,
+}
+
+/// A redrive or purge that is running.
+#[derive(Clone, Debug, PartialEq, Eq, Deserialize, Serialize, ToSchema)]
+pub struct DeadLetterRun {
+    /// Its action.
+    pub action: DeadLetterAction,
+    /// Its counts so far.
+    #[serde(flatten)]
+    pub counts: DeadLetterCounts,
+    /// An upper bound on the dead letters that it has yet to process.
+    pub remaining: u64,
+    /// The group in which it waits for capacity, if any.
+    pub waiting_for: Option<String>,
 }

@@ -46,6 +46,7 @@ fn table(listener: Listener) -> OpenApiRouter<Arc<Api>> {
         .routes(routes!(to::purge::answer))
         .routes(routes!(to::peek::answer))
         .routes(routes!(to::dlq::answer, to::settle_dlq::answer))
+        .routes(routes!(to::dlq_progress::answer))
         .routes(routes!(to::trace::answer))
         .routes(routes!(users::list_users, users::create_user))
         .routes(routes!(users::describe_user, users::delete_user))

@@ -625,6 +625,7 @@ fn p2_dead_letters_are_redriven_and_purged_as_they_are_named_and_nothing_is_take
         reason: None,
         limit: None,
         rate: None,
+        wait_ms: None,
         dry_run: false,
     };
     let some = DeadLetterOperation {
@@ -634,13 +635,15 @@ fn p2_dead_letters_are_redriven_and_purged_as_they_are_named_and_nothing_is_take
         reason: Some("nacked".to_owned()),
         limit: Some(10),
         rate: Some(5),
+        wait_ms: Some(7),
         dry_run: true,
         ..all.clone()
     };
     let asked = [
         (r#"{"action":"redrive"}"#, all),
         (
-            r#"{"action":"purge","partition":1,"sequences":[4,9],"reason":"nacked","limit":10,"rate":5,"dry_run":true}"#,
+            r#"{"action":"purge","partition":1,"sequences":[4,9],"reason":"nacked","limit":10,"rate":5,"wait_ms":7,
+                "dry_run":true}"#,
             some,
         ),
     ];

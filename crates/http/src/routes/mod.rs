@@ -14,6 +14,7 @@ pub(crate) mod delete_group;
 pub(crate) mod delete_topic;
 pub(crate) mod detach;
 pub(crate) mod dlq;
+pub(crate) mod dlq_progress;
 pub(crate) mod group;
 pub(crate) mod groups;
 pub(crate) mod healthz;

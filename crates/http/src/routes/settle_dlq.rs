@@ -1,6 +1,7 @@
 //! `POST /v1/topics/{topic}/dlq`: redrives dead letters to their source, or drops them.
 //!
-//! Responds when all are processed, however long that takes at the requested rate. The operation stops if the client disconnects.
+//! Responds when all are processed, however long the requested rate and the groups' capacity make that take. The operation
+//! stops if the client disconnects.
 
 use mortarmq_admin_api::{Committed, DeadLetterCounts, DeadLetterRequest};
 use mortarmq_node::{AdminOperation, DeadLetterOperation, QueryResponse};
@@ -52,6 +53,7 @@ fn operation(request: DeadLetterRequest, topic: String) -> Result<AdminOperation
         reason: request.reason,
         limit: request.limit,
         rate: request.rate,
+        wait_ms: request.wait_ms,
         dry_run: request.dry_run,
     }))
 }

@@ -166,6 +166,7 @@ impl FakeNode {
             | Query::Children { topic: name }
             | Query::Peek { topic: name, .. }
             | Query::DeadLetters { topic: name, .. }
+            | Query::DeadLetterProgress { topic: name }
             | Query::Trace { topic: name, .. } => self.check(name)?,
             Query::Stats { topic: None }
             | Query::Balance { topic: None }
@@ -196,6 +197,7 @@ impl FakeNode {
                 let letters = self.messages.iter().cloned().map(dead_letter).collect();
                 QueryResponse::DeadLetters(DeadLettersView { topic: format!("$dlq.{topic}"), letters })
             }
+            Query::DeadLetterProgress { .. } => QueryResponse::DeadLetterProgress(Default::default()),
             Query::Trace { .. } => QueryResponse::Trace(trace()),
             Query::Defaults => QueryResponse::Defaults(defaults()),
             Query::Members => QueryResponse::Members(cluster(0, 1, "voter")),

@@ -2,6 +2,7 @@
 
 mod list;
 mod peek;
+mod progress;
 mod purge;
 mod read;
 mod redrive;

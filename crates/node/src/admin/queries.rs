@@ -280,6 +280,7 @@ impl Node {
             Query::Topic { .. } => QueryResponse::Topic(topics::describe(state, named().0, named().1, leader)),
             Query::Groups { .. } => QueryResponse::Groups(groups::view(state, named().1)),
             Query::Children { .. } => QueryResponse::Children(links::children(state, named().0, named().1)),
+            Query::DeadLetterProgress { .. } => QueryResponse::DeadLetterProgress(self.run_progress(named().0)),
             Query::Defaults => QueryResponse::Defaults(defaults::view(state)),
             Query::Leader => QueryResponse::Leader(self.leader_view()),
             Query::Members => QueryResponse::Members(self.cluster_view()),

@@ -1,8 +1,8 @@
 //! A node's responses: one [`Reply`] per request, in request order, and one [`QueryReply`] per query.
 
 use mortarmq_admin_api::{
-    BalanceView, ChildrenView, ClusterView, DeadLetterCounts, DefaultsView, GroupView, GroupsView, LeaderView, Moved,
-    StatsView, TopicView, TraceView,
+    BalanceView, ChildrenView, ClusterView, DeadLetterCounts, DeadLetterProgress, DefaultsView, GroupView, GroupsView,
+    LeaderView, Moved, StatsView, TopicView, TraceView,
 };
 use mortarmq_shard::{Published, SettleCode};
 use mortarmq_types::{MemberId, Position, TopicIncarnation};
@@ -132,6 +132,8 @@ pub enum QueryResponse {
     Peek(PeekView),
     /// For [`crate::Query::DeadLetters`].
     DeadLetters(DeadLettersView),
+    /// For [`crate::Query::DeadLetterProgress`].
+    DeadLetterProgress(DeadLetterProgress),
     /// For [`crate::Query::Trace`].
     Trace(TraceView),
     /// For [`crate::Query::Leader`] and [`crate::AdminOperation::Transfer`].

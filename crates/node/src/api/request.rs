@@ -198,6 +198,11 @@ pub enum Query {
         /// Maximum number of dead letters.
         max: u32,
     },
+    /// The progress of a topic's redrive or purge of dead letters.
+    DeadLetterProgress {
+        /// The name of the source topic.
+        topic: String,
+    },
     /// The history of one message.
     Trace {
         /// The topic's name.
@@ -226,6 +231,7 @@ impl Query {
             | Self::Children { topic: name }
             | Self::Peek { topic: name, .. }
             | Self::DeadLetters { topic: name, .. }
+            | Self::DeadLetterProgress { topic: name }
             | Self::Trace { topic: name, .. } => Some(name),
             Self::Topics | Self::Leader | Self::Members | Self::Defaults => None,
         }
@@ -399,6 +405,8 @@ pub struct DeadLetterOperation {
     pub limit: Option<u64>,
     /// Maximum number per second; never 0.
     pub rate: Option<u32>,
+    /// The longest wait for capacity in a group, in milliseconds; `None` for no limit.
+    pub wait_ms: Option<u64>,
     /// Whether to only count them.
     pub dry_run: bool,
 }

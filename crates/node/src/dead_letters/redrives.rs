@@ -7,14 +7,14 @@
 //!
 //! # Invariants
 //! 1. A run has at most one read and at most one command in flight.
-//! 2. Every entry in `found` is counted as matched, and not yet as done or refused.
+//! 2. Every entry in `found` or `proposed` is counted as matched, and not yet as done or refused.
 
 use std::collections::{BTreeMap, VecDeque};
 
-use mortarmq_admin_api::DeadLetterCounts;
+use mortarmq_admin_api::{DeadLetterCounts, DeadLetterProgress};
 use mortarmq_shard::dead_letter::DEAD_LETTER_GROUP;
 use mortarmq_shard::{DeadLetterCode, Outcome};
-use mortarmq_types::{MonotonicTime, Partition, Position};
+use mortarmq_types::{MonotonicTime, Partition, Position, TopicIncarnation};
 use mortarmq_wire::ErrorCode;
 
 use crate::admin::queries::{check_partition, unknown_topic};
@@ -24,7 +24,7 @@ use crate::api::refusal::{back_pressure, failure, unknown};
 use crate::api::reply::{Failure, QueryResponse};
 use crate::api::request::DeadLetterOperation;
 use crate::dead_letters::envelope::open_letter;
-use crate::dead_letters::run::{COMMAND_LETTERS, Found, Run, SeqRange, count, refuse};
+use crate::dead_letters::run::{COMMAND_LETTERS, Run, SeqRange, count, refuse};
 use crate::node::Node;
 use crate::write::open_batch::WaiterKind;
 
@@ -36,10 +36,9 @@ pub(crate) struct Redrives {
 }
 
 impl Redrives {
-    /// The earliest time at which a run that waits only for its rate limit may propose again.
+    /// The earliest time at which a run's rate limit allows a command, or its wait for capacity ends.
     pub(crate) fn next_wake(&self) -> Option<MonotonicTime> {
-        let waiting = self.runs.values().filter(|run| !run.is_proposed && !run.found.is_empty());
-        waiting.map(|run| MonotonicTime::new(run.paid_until_us.div_ceil(1000))).min()
+        self.runs.values().filter_map(Run::next_wake).min()
     }
 
     /// Stops a run whose requester has gone.
@@ -99,7 +98,9 @@ impl Node {
             places: VecDeque::new(),
             found: VecDeque::new(),
             is_reading: false,
-            is_proposed: false,
+            proposed: Vec::new(),
+            may_wait: asked.wait_ms != Some(0),
+            waiting_since: None,
             view: DeadLetterCounts::default(),
             paid_until_us: 0,
             position: None,
@@ -123,12 +124,13 @@ impl Node {
         Ok(Some(run))
     }
 
-    /// Advances every run: reads the next page and proposes as much as the rate limit allows.
+    /// Advances every run: reads the next page and proposes as much as capacity and the rate limit allow.
     pub(crate) fn add_letters(&mut self, now: Now) {
         let queries: Vec<u64> = self.redrives().runs.keys().copied().collect();
         for query in queries {
             self.read_letters(query);
-            let command = self.redrives().runs.get_mut(&query).and_then(|run| run.next_command(now.monotonic));
+            let run = self.leading.as_mut().and_then(|leader| leader.redrives.runs.get_mut(&query));
+            let command = run.and_then(|run| run.next_command(self.shard.state(), now.monotonic));
             if let Some(command) = command {
                 self.add_command(&command, WaiterKind::Redrive { query });
             }
@@ -214,14 +216,12 @@ impl Node {
         let Some(leader) = &mut self.leading else { return };
         let Some(run) = leader.redrives.runs.get_mut(&query).filter(|run| run.asked.dry_run) else { return };
         let state = self.shard.state();
-        for Found { partition, seq, letter } in run.found.drain(..) {
-            let code = match letter {
-                Some(letter) => state.redrive_code(run.dead_letters, partition, &letter),
-                None => state.drop_code(run.dead_letters, partition, seq),
-            };
-            match code {
-                Ok(DeadLetterCode::Done) | Err(_) => {}
-                Ok(code) => count(&mut run.view, code),
+        for found in std::mem::take(&mut run.found) {
+            let code = run.code_of(state, &found);
+            if let Some(code) =
+                code.filter(|code| *code != DeadLetterCode::Done && !run.waits_out(state, &found, *code))
+            {
+                count(&mut run.view, code);
             }
         }
     }
@@ -229,24 +229,27 @@ impl Node {
     /// Records the outcome of a run's applied command.
     pub(crate) fn letters_applied(&mut self, query: u64, outcome: Outcome, position: Position) {
         // The requester may have gone.
-        let Some(run) = self.redrives().runs.get_mut(&query) else { return };
-        assert!(
-            std::mem::take(&mut run.is_proposed),
-            "invariant 1: a command was applied that the run did not propose"
-        );
+        let Some(run) = self.leading.as_mut().and_then(|leader| leader.redrives.runs.get_mut(&query)) else { return };
+        assert!(!run.proposed.is_empty(), "invariant 1: a command was applied that the run did not propose");
         run.position = Some(position);
         match outcome {
-            Outcome::Letters(codes) => codes.into_iter().for_each(|code| count(&mut run.view, code)),
+            Outcome::Letters(codes) => run.handle_codes(self.shard.state(), codes),
             Outcome::Refused(refusal) => self.end_run(query, failure(&refusal)),
             other => unreachable!("a dead-letter command ends in result codes or Refused, not {other:?}"),
         }
+    }
+
+    /// The progress of a topic's run.
+    pub(crate) fn run_progress(&self, topic: TopicIncarnation) -> DeadLetterProgress {
+        let run = self.leading.iter().flat_map(|leader| leader.redrives.runs.values()).find(|run| run.topic == topic);
+        DeadLetterProgress { running: run.map(|run| run.progress(self.shard.state())) }
     }
 
     /// Responds to a run that has nothing left to do.
     fn finish_run(&mut self, query: u64) {
         let is_done = |run: &Run| {
             let has_all = run.is_full() || run.places.is_empty();
-            has_all && !run.is_reading && !run.is_proposed && run.found.is_empty()
+            has_all && !run.is_reading && run.proposed.is_empty() && run.found.is_empty()
         };
         if !self.redrives().runs.get(&query).is_some_and(is_done) {
             return;

@@ -2,9 +2,9 @@
 
 use std::collections::{BTreeSet, VecDeque};
 
-use mortarmq_admin_api::{DeadLetterAction, DeadLetterCounts};
+use mortarmq_admin_api::{DeadLetterAction, DeadLetterCounts, DeadLetterRun};
 use mortarmq_shard::command::{DeadLetter, DropDead, Redrive};
-use mortarmq_shard::{Command, DeadLetterCode};
+use mortarmq_shard::{Command, DeadLetterCode, State};
 use mortarmq_types::{MonotonicTime, Partition, Position, Seq, TopicIncarnation};
 use mortarmq_wire::ErrorCode;
 
@@ -24,8 +24,12 @@ pub(super) struct Run {
     /// Dead letters waiting to be proposed.
     pub(super) found: VecDeque<Found>,
     pub(super) is_reading: bool,
-    /// Whether a command is in flight.
-    pub(super) is_proposed: bool,
+    /// The dead letters of the command in flight.
+    pub(super) proposed: Vec<Found>,
+    /// Whether it waits for capacity. It stops doing so once a wait has reached the request's limit.
+    pub(super) may_wait: bool,
+    /// When the current wait for capacity began.
+    pub(super) waiting_since: Option<MonotonicTime>,
     pub(super) view: DeadLetterCounts,
     /// The time up to which the rate limit is used up, in microseconds of this node's clock.
     pub(super) paid_until_us: u64,
@@ -110,19 +114,20 @@ impl Run {
     }
 
     /// The next command, if one may be proposed now. It covers dead letters of one partition.
-    pub(super) fn next_command(&mut self, now: MonotonicTime) -> Option<Command> {
-        if self.is_proposed || self.asked.dry_run {
+    pub(super) fn next_command(&mut self, state: &State, now: MonotonicTime) -> Option<Command> {
+        if !self.proposed.is_empty() || self.asked.dry_run {
             return None;
         }
         let partition = self.found.front()?.partition;
-        let of_partition = self.found.iter().take_while(|found| found.partition == partition).count();
-        let count = of_partition.min(COMMAND_LETTERS).min(self.allowance(now));
+        let most = self.capacity(state, now).min(COMMAND_LETTERS).min(self.allowance(now));
+        let count = self.found.iter().take(most).take_while(|found| found.partition == partition).count();
         if count == 0 {
             return None;
         }
         let handled = self.view.done + self.view.refused.values().sum::<u64>();
         assert!(self.found.len() as u64 + handled <= self.view.matched, "invariant 2: {:?}", self.view);
-        let taken = self.found.drain(..count);
+        self.proposed = self.found.drain(..count).collect();
+        let taken = self.proposed.iter();
         let topic = self.dead_letters;
         let command = match self.asked.action {
             DeadLetterAction::Redrive => {
@@ -134,9 +139,39 @@ impl Run {
                 Command::DropDead(DropDead { topic, partition, seqs })
             }
         };
-        self.is_proposed = true;
         self.pay(count);
         Some(command)
+    }
+
+    /// Counts the results of the applied command, and queues again the dead letters that must wait.
+    pub(super) fn handle_codes(&mut self, state: &State, codes: Vec<DeadLetterCode>) {
+        for (found, code) in std::mem::take(&mut self.proposed).into_iter().zip(codes).rev() {
+            if self.waits_out(state, &found, code) {
+                self.found.push_front(found);
+            } else {
+                count(&mut self.view, code);
+            }
+        }
+    }
+
+    /// When the run needs a batch, if it is waiting for a time and not for an input.
+    pub(super) fn next_wake(&self) -> Option<MonotonicTime> {
+        if self.waiting_since.is_some() {
+            return self.gives_up_at();
+        }
+        let is_paced = self.proposed.is_empty() && !self.found.is_empty();
+        is_paced.then(|| MonotonicTime::new(self.paid_until_us.div_ceil(1000)))
+    }
+
+    pub(super) fn progress(&self, state: &State) -> DeadLetterRun {
+        let unread: u64 = self.places.iter().map(|place| place.to.above(place.from)).sum();
+        let allowed = self.asked.limit.map_or(u64::MAX, |limit| limit.saturating_sub(self.view.matched));
+        DeadLetterRun {
+            action: self.asked.action,
+            counts: self.view.clone(),
+            remaining: unread.min(allowed) + (self.found.len() + self.proposed.len()) as u64,
+            waiting_for: self.waiting_for(state),
+        }
     }
 
     /// Token bucket: how many dead letters are allowed now. The first is immediate; unused allowance accrues for up to 1 s.

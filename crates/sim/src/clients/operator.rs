@@ -180,6 +180,8 @@ impl World {
                 reason: None,
                 limit: Some(limit),
                 rate: None,
+                // Without a limit, a group that is full of unreadable messages would block the operator for good.
+                wait_ms: Some(500),
                 dry_run: false,
             })
         };

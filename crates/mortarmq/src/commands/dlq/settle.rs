@@ -3,6 +3,7 @@
 use mortarmq_admin_api::{DeadLetterAction, DeadLetterCounts, DeadLetterRequest};
 use serde_json::json;
 
+use super::progress::report_during;
 use crate::admin::{Admin, AdminArgs, Route};
 use crate::errors::Failure;
 use crate::output::{Cell, RowArgs, Rows, note};
@@ -27,6 +28,9 @@ pub(super) struct SettleArgs {
     /// Maximum dead letters per second
     #[arg(long, value_name = "N", value_parser = clap::value_parser!(u32).range(1..))]
     rate: Option<u32>,
+    /// Longest wait for capacity in a full group; after it, dead letters that do not fit are refused [default: no limit]
+    #[arg(long, value_name = "MS")]
+    wait_ms: Option<u64>,
     /// Count the matches and change nothing
     #[arg(long)]
     dry_run: bool,
@@ -46,10 +50,12 @@ impl SettleArgs {
             reason: self.reason.clone(),
             limit: self.limit,
             rate: self.rate,
+            wait_ms: self.wait_ms,
             dry_run: self.dry_run,
         });
         let route = Route { path: &["v1", "topics", &self.topic, "dlq"], query: &[] };
-        let settled: DeadLetterCounts = Admin::patient(&self.admin)?.post_of_topic(&self.topic, route, &body)?;
+        let post = || Admin::patient(&self.admin)?.post_of_topic(&self.topic, route, &body);
+        let settled: DeadLetterCounts = report_during(Admin::new(&self.admin)?, self.topic.clone(), post)?;
         let stay: u64 = settled.refused.values().sum();
         let mut rows = Rows::listed(&["matched", "done", "refused"], self.rows);
         rows.push([settled.matched, settled.done, stay].map(Cell::Number).into())?;
@@ -69,7 +75,11 @@ impl SettleArgs {
 /// The remedy for refused dead letters, chosen by the first reason.
 fn remedy(reason: &str, topic: &str) -> String {
     match reason {
-        "full" => "the group has too many unsettled messages; retry after its consumers settle some".to_owned(),
+        "full" => {
+            "retry after the group's consumers settle some messages, or after you redrive or purge the oldest dead \
+             letters"
+                .to_owned()
+        }
         "group_gone" => format!("their group was deleted; drop them: mortarmq dlq purge {topic} --sequence SEQ"),
         "leased" => format!("a consumer of $dlq.{topic} has leased them; retry when the leases end"),
         "moving" => "a purge or seek is in progress; retry when it finishes".to_owned(),

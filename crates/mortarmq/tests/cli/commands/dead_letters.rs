@@ -1,5 +1,7 @@
 //! Dead letters end to end with the real binary: from a failing consumer command to the `dlq` rows, across a kill.
 
+use std::io::{BufRead, BufReader};
+use std::process::Stdio;
 use std::time::Duration;
 
 use crate::support::{Broker, wait_for};
@@ -161,4 +163,31 @@ fn p1_p9_a_paced_redrive_is_cut_off_by_a_kill_or_a_client_that_goes_and_goes_on_
     let values: Vec<u32> = consumed.lines().map(|row| columns(row)[6].parse().expect("a number")).collect();
     assert_eq!(values, (1..=60).collect::<Vec<u32>>(), "P8: each once, in the order of its key");
     assert_eq!(broker.rows(&["balance", "orders"]), "orders\tbilling\t120\t60\t0\t60\t0\t0\n");
+}
+
+#[test]
+fn p4_a_redrive_into_a_full_group_reports_its_progress_and_finishes_with_the_consumer() {
+    let folder = tempfile::tempdir().expect("a temporary folder");
+    let broker = Broker::start(&folder.path().join("data"));
+    with_dead(&broker, 10);
+    broker.rows(&["groups", "set", "orders/billing", "max_passed_over=4"]);
+    let limited = broker.run(&["dlq", "redrive", "orders", "--wait-ms", "0"]);
+    assert_eq!((limited.code, limited.stdout.as_str()), (Some(4), "10\t4\t6\n"), "{}", limited.stderr);
+
+    let mut command = broker.command(&["dlq", "redrive", "orders"]);
+    let mut redrive = command.stdout(Stdio::piped()).stderr(Stdio::piped()).spawn().expect("the binary was built");
+    let mut notes = BufReader::new(redrive.stderr.take().expect("piped")).lines().map_while(Result::ok);
+    assert_eq!(
+        notes.find(|line| line.contains("waiting")).as_deref(),
+        Some("0 done, 0 refused, at most 6 to go; group billing is full: waiting for its consumers to settle messages")
+    );
+    let progress = || broker.get("/v1/topics/orders/dlq/progress").expect("it is up").1;
+    let running = r#"{"action":"redrive","matched":6,"done":0,"refused":{},"remaining":6,"waiting_for":"billing"}"#;
+    assert_eq!(progress().trim_end(), format!(r#"{{"running":{running}}}"#));
+    let consumed = broker.rows(&["sub", "orders", "--group", "billing", "--count", "10"]);
+    let values: Vec<u32> = consumed.lines().map(|row| columns(row)[6].parse().expect("a number")).collect();
+    assert_eq!(values, (1..=10).collect::<Vec<u32>>(), "P8: each once, in the order of its key");
+    let ended = redrive.wait_with_output().expect("it is ours");
+    assert_eq!((ended.status.code(), ended.stdout.as_slice()), (Some(0), b"6\t6\t0\n".as_slice()));
+    assert_eq!(progress().trim_end(), r#"{"running":null}"#);
 }

@@ -60,6 +60,7 @@ fn all(action: DeadLetterAction) -> DeadLetterOperation {
         reason: None,
         limit: None,
         rate: None,
+        wait_ms: None,
         dry_run: false,
     }
 }
@@ -368,6 +369,77 @@ fn a_second_redrive_of_a_topic_waits_for_the_first_and_a_rate_is_kept() {
     let answered = rig.queries.remove(&query).expect("it is done").result;
     assert!(matches!(&answered, Ok(QueryResponse::Letters(found)) if *found == view(60, 60, &[])), "{answered:?}");
     assert_eq!(letters(&mut rig, all(DeadLetterAction::Purge)), view(0, 0, &[]), "the next one may begin");
+}
+
+/// Dead-letters 600 messages, and lets their group hold 40 entries.
+fn with_small_group() -> Rig {
+    let mut rig = rig_with(RigOptions::default());
+    with_dead(&mut rig, 600, b"");
+    let settings = serde_json::from_str(r#"{"max_passed_over":40}"#).expect("an object");
+    let change = AdminOperation::ChangeGroup { topic: "orders".to_owned(), group: "billing".to_owned(), settings };
+    assert!(rig.act(change).expect("no crash").result.is_ok());
+    rig
+}
+
+/// Done, remaining and the awaited group of the running operation.
+fn progress(rig: &mut Rig) -> Option<(u64, u64, Option<String>)> {
+    match rig.query(Query::DeadLetterProgress { topic: "orders".to_owned() }).expect("no crash").result {
+        Ok(QueryResponse::DeadLetterProgress(view)) => {
+            view.running.map(|run| (run.counts.done, run.remaining, run.waiting_for))
+        }
+        other => panic!("it is answered with progress, not {other:?}"),
+    }
+}
+
+#[test]
+fn p4_a_redrive_larger_than_its_group_waits_for_the_consumers_and_keeps_the_order() {
+    let mut rig = with_small_group();
+    let query = rig.begin_act(AdminOperation::DeadLetters(all(DeadLetterAction::Redrive))).expect("no crash");
+    let written = rig.journal_bytes;
+    rig.pass(2000).expect("no crash");
+    assert_eq!(progress(&mut rig), Some((40, 560, Some("billing".to_owned()))));
+    assert_eq!(rig.journal_bytes, written, "a waiting redrive proposes nothing");
+    assert!(rig.node.next_wake().is_none_or(|wake| wake > rig.now.monotonic), "and does not poll");
+    let mut numbers = Vec::new();
+    while numbers.len() < 600 {
+        let delivered = rig.take_deliveries();
+        assert!(!delivered.is_empty(), "the redrive stopped after {}", numbers.len());
+        numbers.extend(delivered.iter().map(number_of));
+        let acks = delivered.iter().map(|delivery| settle(1, delivery, SettleKind::Ack)).collect();
+        rig.ask(CONNECTION, acks).expect("no crash");
+    }
+    assert_eq!(numbers, (1..=600).collect::<Vec<u64>>());
+    let answered = rig.queries.remove(&query).expect("it is done").result;
+    assert!(matches!(&answered, Ok(QueryResponse::Letters(found)) if *found == view(600, 600, &[])), "{answered:?}");
+    assert_eq!(progress(&mut rig), None);
+}
+
+#[test]
+fn a_redrive_refuses_what_does_not_fit_once_it_has_waited_for_its_limit() {
+    let mut rig = with_small_group();
+    let limited = DeadLetterOperation { wait_ms: Some(1000), ..all(DeadLetterAction::Redrive) };
+    let query = rig.begin_act(AdminOperation::DeadLetters(limited)).expect("no crash");
+    // Progress restarts the wait.
+    rig.pass(600).expect("no crash");
+    let first = rig.take_deliveries().remove(0);
+    say(&mut rig, &first, SettleKind::Ack).expect("no crash");
+    rig.pass(999).expect("no crash");
+    assert_eq!(progress(&mut rig), Some((41, 559, Some("billing".to_owned()))));
+    rig.pass(1).expect("no crash");
+    let answered = rig.queries.remove(&query).expect("it is done").result;
+    let expected = view(600, 41, &[("full", 559)]);
+    assert!(matches!(&answered, Ok(QueryResponse::Letters(found)) if *found == expected), "{answered:?}");
+}
+
+#[test]
+fn a_waiting_redrive_ends_when_its_group_is_deleted() {
+    let mut rig = with_small_group();
+    let query = rig.begin_act(AdminOperation::DeadLetters(all(DeadLetterAction::Redrive))).expect("no crash");
+    let delete = AdminOperation::DeleteGroup { topic: "orders".to_owned(), group: "billing".to_owned() };
+    rig.act(delete).expect("no crash");
+    let answered = rig.queries.remove(&query).expect("it is done").result;
+    let expected = view(600, 40, &[("group_gone", 560)]);
+    assert!(matches!(&answered, Ok(QueryResponse::Letters(found)) if *found == expected), "{answered:?}");
 }
 
 #[test]

@@ -204,7 +204,8 @@ impl RandomRun {
         let limit = (self.random.below(2) == 0).then(|| 1 + self.random.below(3));
         let (partition, reason, rate, dry_run) = (None, None, None, false);
         let topic = "orders".to_owned();
-        let act = DeadLetterOperation { topic, action, partition, sequences, reason, limit, rate, dry_run };
+        let act =
+            DeadLetterOperation { topic, action, partition, sequences, reason, limit, rate, wait_ms: Some(0), dry_run };
         // The affected messages are unknown until the operation completes. They are dead ones, not acked ones.
         match action {
             DeadLetterAction::Purge => self.record.excused.extend(1..=self.record.sent),
@@ -388,7 +389,17 @@ impl RandomRun {
                 let (action, sequences) = (DeadLetterAction::Redrive, Vec::new());
                 let (partition, reason, limit, rate, dry_run) = (None, None, None, None, false);
                 let topic = "orders".to_owned();
-                let act = DeadLetterOperation { topic, action, partition, sequences, reason, limit, rate, dry_run };
+                let act = DeadLetterOperation {
+                    topic,
+                    action,
+                    partition,
+                    sequences,
+                    reason,
+                    limit,
+                    rate,
+                    wait_ms: Some(0),
+                    dry_run,
+                };
                 self.rig.act(AdminOperation::DeadLetters(act)).expect("no crash");
             }
             self.rig.pass(3000).expect("no crash");

@@ -44,6 +44,7 @@ impl RandomRun {
             reason: None,
             limit,
             rate: None,
+            wait_ms: Some(0),
             dry_run: false,
         }
     }

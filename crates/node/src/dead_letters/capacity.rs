@@ -1,0 +1,62 @@
+//! Waiting for capacity. Each redriven message takes an entry of its group, so a redrive can only stay `max_passed_over`
+//! messages ahead of the consumers. It pauses there instead of skipping dead letters, which keeps their order (P8).
+
+use mortarmq_shard::{DeadLetterCode, Path, State};
+use mortarmq_types::MonotonicTime;
+
+use super::run::{Found, Run};
+
+impl Run {
+    /// The code that a command would now return for a dead letter; `None` if its topic is gone.
+    pub(super) fn code_of(&self, state: &State, found: &Found) -> Option<DeadLetterCode> {
+        match &found.letter {
+            Some(letter) => state.redrive_code(self.dead_letters, found.partition, letter).ok(),
+            None => state.drop_code(self.dead_letters, found.partition, found.seq).ok(),
+        }
+    }
+
+    /// Whether a dead letter with this code is retried later instead of being counted as refused.
+    pub(super) fn waits_out(&self, state: &State, found: &Found, code: DeadLetterCode) -> bool {
+        // The dead-letter topic can be full too, of marks behind a dead letter that stays. Waiting would not free those.
+        let can_leave = || state.drop_code(self.dead_letters, found.partition, found.seq) != Ok(DeadLetterCode::Full);
+        self.may_wait && (code == DeadLetterCode::Moving || (code == DeadLetterCode::Full && can_leave()))
+    }
+
+    /// How many of the next dead letters are worth proposing now. Starts and ends the wait.
+    pub(super) fn capacity(&mut self, state: &State, now: MonotonicTime) -> usize {
+        let Some(next) = self.found.front() else { return 0 };
+        if self.code_of(state, next).is_some_and(|code| self.waits_out(state, next, code)) {
+            self.waiting_since.get_or_insert(now);
+            if self.gives_up_at().is_none_or(|at| now < at) {
+                return 0;
+            }
+            self.may_wait = false;
+        }
+        self.waiting_since = None;
+        let free = self.free_entries(state).filter(|_| self.may_wait);
+        free.map_or(usize::MAX, |free| usize::try_from(free).unwrap_or(usize::MAX).max(1))
+    }
+
+    /// When the current wait reaches the request's limit.
+    pub(super) fn gives_up_at(&self) -> Option<MonotonicTime> {
+        Some(self.waiting_since?.after_ms(self.asked.wait_ms?))
+    }
+
+    /// The group whose consumers the run waits for.
+    pub(super) fn waiting_for(&self, state: &State) -> Option<String> {
+        let next = self.found.front().filter(|_| self.waiting_since.is_some())?;
+        let is_full = self.code_of(state, next) == Some(DeadLetterCode::Full);
+        self.next_group(state).filter(|_| is_full).map(|path| path.group.clone())
+    }
+
+    /// The group that the next dead letter returns to.
+    fn next_group<'a>(&self, state: &'a State) -> Option<&'a Path> {
+        state.paths.get(&self.found.front()?.letter?.path).filter(|path| path.topic == self.topic)
+    }
+
+    fn free_entries(&self, state: &State) -> Option<u64> {
+        let path = self.next_group(state)?;
+        let used = path.partitions[self.found.front()?.partition.index()].passed_over();
+        Some(u64::from(path.settings.rules().max_passed_over).saturating_sub(used))
+    }
+}
