@@ -401,13 +401,12 @@ impl Engine {
         let mut topics: Vec<String> = self.topic_uses().filter_map(TopicUse::ask).collect();
         topics.sort_unstable();
         topics.dedup();
-        if topics.is_empty() {
-            return;
-        }
-        let names: Vec<&[u8]> = topics.iter().map(|name| name.as_bytes()).collect();
-        match (Metadata { topics: List::from(&names[..]) }).encode(&mut self.link.out) {
-            Ok(()) => self.link.sent.push_back(Sent::Resolve { topics: topics.into() }),
-            Err(error) => self.topics_failed(&topics, &error.into()),
+        for topics in topics.chunks(METADATA_NAMES_MAX) {
+            let names: Vec<&[u8]> = topics.iter().map(|name| name.as_bytes()).collect();
+            match (Metadata { topics: List::from(&names[..]) }).encode(&mut self.link.out) {
+                Ok(()) => self.link.sent.push_back(Sent::Resolve { topics: topics.into() }),
+                Err(error) => self.topics_failed(topics, &error.into()),
+            }
         }
     }
 
@@ -447,6 +446,8 @@ fn closed() -> ClientError {
     ClientError::Closed { outcome: Outcome::Refused }
 }
 
+/// The most names that the broker accepts in one METADATA request.
+const METADATA_NAMES_MAX: usize = 1024;
 /// The PING interval: a third of the broker's 45 s idle timeout.
 const PING_EVERY: Duration = Duration::from_secs(15);
 

@@ -9,7 +9,7 @@ use mortarmq_wire::{List, Op, Split, split_frame};
 use tokio::sync::oneshot;
 use tokio::time::Instant;
 
-use super::{Engine, PING_EVERY, Settings, Weight};
+use super::{Engine, PING_EVERY, Sent, Settings, Weight};
 use crate::message::Message;
 use crate::options::{ConsumerOptions, ProducerOptions, ReconnectOptions};
 
@@ -51,6 +51,18 @@ fn a_ping_goes_out_every_15_s_and_its_answer_is_taken() {
     PingOk.encode(&mut again);
     let reason = engine.on_bytes(&mut again, start).expect_err("it was asked once");
     assert_eq!(reason, "received a response to PING with no request outstanding");
+}
+
+#[test]
+fn a_reconnect_looks_up_many_topics_in_requests_that_the_broker_accepts() {
+    let (mut engine, now) = connected();
+    for number in 0..1025 {
+        engine.open_line(&format!("topic-{number}"), &ProducerOptions::default(), oneshot::channel().0).unwrap();
+    }
+    engine.disconnected();
+    engine.connected(now);
+    let names = |sent: &Sent| if let Sent::Resolve { topics } = sent { topics.len() } else { 0 };
+    assert_eq!(engine.link.sent.iter().map(names).collect::<Vec<_>>(), [1024, 1]);
 }
 
 /// An engine with a PUB, a SUB and a METADATA in flight.
