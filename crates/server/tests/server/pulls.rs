@@ -87,6 +87,34 @@ fn a_client_that_asks_nothing_more_gets_the_answers_to_its_pulls_and_then_the_en
 }
 
 #[test]
+fn rule_7_a_pull_does_not_count_the_messages_that_were_withdrawn_from_its_slow_reader() {
+    // The socket holds only some of the 15 MB. The reader waits until the leases have ended and another consumer is served.
+    let folder = tempfile::tempdir().expect("a folder");
+    let node = Server::start(config(folder.path(), &[])).expect("the node starts");
+    let [mut slow, mut other] = [(); 2].map(|()| Client::connect(node.addresses().client));
+    let topic = slow.declare("orders", "{\"partitions\":1,\"lease_ms\":1000,\"retry_backoff_base_ms\":0}");
+    for _ in 0..15 {
+        slow.publish(topic, &vec![0; 1_000_000]);
+    }
+    let joined = slow.subscribe(topic, "g", 0);
+    slow.send(|out| pull_of(&joined, 15, 5000).encode(out).expect("it fits"));
+    assert!(slow.stream.peek(&mut [0]).is_ok(), "the pull is being answered");
+    let topic = other.declare("orders", "");
+    let second = other.subscribe(topic, "g", 0);
+    assert_eq!(other.pull(&second, 1, 5000).len(), 1);
+    let mut arrived = 0;
+    let ok = loop {
+        match slow.frame() {
+            (op, _) if op == Op::Message.number() => arrived += 1,
+            (_, payload) => break payload,
+        }
+    };
+    assert!(arrived < 15, "some messages were withdrawn");
+    assert_eq!(PullOk::decode(&ok[5..]).expect("a good result").message_count, arrived);
+    node.stop();
+}
+
+#[test]
 fn a_stop_answers_the_pulls_that_are_open() {
     let folder = tempfile::tempdir().expect("a folder");
     let node = Server::start(config(folder.path(), &[("poll-max-wait-ms", "60000")])).expect("the node starts");

@@ -2,7 +2,7 @@
 
 use std::collections::{BTreeMap, VecDeque};
 
-use mortarmq_node::{Delivery, Failure, Reply, Unsent};
+use mortarmq_node::{Delivery, ErrorCode, Failure, Reply, Unsent};
 use mortarmq_types::{MonotonicTime, Position};
 
 use super::outbox::Outbox;
@@ -17,6 +17,8 @@ pub(super) struct Backlog {
     steps: VecDeque<Step>,
     /// Deliveries to release now, by subscription.
     unsent: BTreeMap<u16, Vec<Unsent>>,
+    /// The MSG frames of each subscription since the response to its last pull, less those that were withdrawn.
+    written: BTreeMap<u16, u16>,
 }
 
 #[derive(Debug)]
@@ -51,6 +53,11 @@ impl Backlog {
         });
     }
 
+    /// Whether the next output is the count of a pull, which is not final while the outbox can still withdraw messages.
+    pub(super) fn waits_for(&self, outbox: &Outbox) -> bool {
+        matches!(self.steps.front(), Some(Step::PullEnded(_, _, Ok(1..)))) && outbox.has_messages()
+    }
+
     /// Writes as much of the oldest channel message as fits in the outbox.
     pub(super) fn write_some(&mut self, session: &mut Session, outbox: &mut Outbox, clock: NodeClock) -> AfterResponse {
         let Some(step) = self.steps.front_mut() else { return AfterResponse::GoesOn };
@@ -82,6 +89,8 @@ impl Backlog {
                         self.unsent.entry(*subscription).or_default().push(unsent(&delivery));
                     } else {
                         write_delivery(session, outbox, *subscription, &delivery, now);
+                        let written = self.written.entry(*subscription).or_default();
+                        *written = written.saturating_add(1);
                     }
                     if outbox.is_full() {
                         return AfterResponse::GoesOn;
@@ -89,7 +98,8 @@ impl Backlog {
                 }
             }
             Step::PullEnded(subscription, position, result) => {
-                responses::write_pull_end(session, *subscription, *position, result, outbox.answers());
+                let result = counted(&mut self.written, *subscription, result.clone());
+                responses::write_pull_end(session, *subscription, *position, &result, outbox.answers());
             }
         }
         self.steps.pop_front();
@@ -99,6 +109,7 @@ impl Backlog {
     /// Adds deliveries withdrawn from the outbox to those to release.
     pub(super) fn add_unsent(&mut self, taken: Vec<(u16, Unsent)>) {
         for (subscription, unsent) in taken {
+            self.written.entry(subscription).and_modify(|written| *written = written.saturating_sub(1));
             self.unsent.entry(subscription).or_default().push(unsent);
         }
     }
@@ -116,6 +127,7 @@ impl Backlog {
                     }
                 }
                 Step::PullEnded(subscription, position, result) => {
+                    let result = counted(&mut self.written, subscription, result);
                     responses::write_pull_end(session, subscription, position, &result, outbox.answers());
                 }
             }
@@ -126,6 +138,16 @@ impl Backlog {
     pub(super) fn take_unsent(&mut self) -> BTreeMap<u16, Vec<Unsent>> {
         std::mem::take(&mut self.unsent)
     }
+}
+
+/// Limits the count of a pull to the messages that were written, and starts counting for the next pull.
+fn counted(written: &mut BTreeMap<u16, u16>, subscription: u16, result: Result<u16, Failure>) -> Result<u16, Failure> {
+    // This error rejects a second pull; the first is still open.
+    if result.as_ref().is_err_and(|failure| failure.code == ErrorCode::MaxWaitingPulls) {
+        return result;
+    }
+    let written = written.remove(&subscription).unwrap_or(0);
+    result.map(|count| count.min(written))
 }
 
 fn write_delivery(

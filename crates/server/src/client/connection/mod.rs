@@ -384,6 +384,9 @@ impl Connection {
                     None => return,
                 }
             }
+            if self.backlog.waits_for(&self.outbox) {
+                return;
+            }
             let behind = self.backlog.write_some(&mut self.session, &mut self.outbox, self.shared.clock);
             self.is_last_written = behind == AfterResponse::Closes;
             self.send_unsent();
@@ -476,9 +479,9 @@ impl Connection {
         while let Some(message) = self.inbox.try_recv() {
             self.backlog.push(message);
         }
-        self.backlog.end(&mut self.session, &mut self.outbox);
         let unwritten = self.outbox.take_unwritten();
         self.backlog.add_unsent(unwritten);
+        self.backlog.end(&mut self.session, &mut self.outbox);
     }
 }
 
