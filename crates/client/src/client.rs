@@ -58,7 +58,7 @@ pub struct TopicInfo {
 /// Node and topic metadata, returned by [`Client::metadata`].
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Metadata {
-    /// The reported nodes. The broker currently lists only the node that responded.
+    /// All nodes of the cluster, the leader first. The client itself connects only to [`ClientOptions::servers`].
     pub nodes: Vec<Node>,
     /// The requested topics that exist.
     pub topics: Vec<Topic>,

@@ -305,6 +305,7 @@ impl Process {
         let identity = ShownIdentity {
             node_id: config.node_id,
             client_address: client,
+            peers: config.cluster.iter().flat_map(|cluster| cluster.peers.clone()).collect(),
             poll_max_wait_ms: u16::try_from(config.poll_max_wait_ms).unwrap_or(u16::MAX),
             is_carried: false,
         };

@@ -43,7 +43,7 @@ impl<'a> Metadata<'a> {
 /// The OK result.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct MetadataOk<'a> {
-    /// The reported nodes. The broker currently lists only the node that responded.
+    /// All nodes of the cluster, the leader first.
     pub nodes: List<'a, MetadataNode<'a>>,
     /// The requested topics that exist.
     pub topics: List<'a, MetadataTopic<'a>>,

@@ -2,6 +2,7 @@
 //! cluster's nodes change nothing. Method: three processes of the binary on local ports.
 
 mod connections;
+mod consume;
 mod corruption;
 mod operations;
 mod readmit;

@@ -135,7 +135,13 @@ mod tests {
 
     fn greeted() -> Session {
         let client_address = ([127, 0, 0, 1], 7188).into();
-        let identity = Identity { node_id: NodeId::new(0), client_address, poll_max_wait_ms: 0, is_carried: false };
+        let identity = Identity {
+            node_id: NodeId::new(0),
+            client_address,
+            peers: Default::default(),
+            poll_max_wait_ms: 0,
+            is_carried: false,
+        };
         let mut session = Session::for_tests(identity);
         let mut input = BytesMut::new();
         Connect { token: b"", client_name: b"" }.encode(&mut input).expect("it fits");

@@ -533,7 +533,13 @@ mod tests {
         let (config, _) = Config::load(None, [], []).expect("the defaults");
         let shared = Arc::new(Shared::new(sender, &config, Arc::new(Metrics::new()), Arc::new(Status::new())));
         let (outlet, inlet) = outlet(&shared.piles);
-        let identity = Identity { node_id: NodeId::ZERO, client_address, poll_max_wait_ms: 1000, is_carried: false };
+        let identity = Identity {
+            node_id: NodeId::ZERO,
+            client_address,
+            peers: Default::default(),
+            poll_max_wait_ms: 1000,
+            is_carried: false,
+        };
         let line = FrameStream::plain(Stream::plain(socket));
         let connection = Connection::new(line, ConnectionId::new(1), identity, shared, inlet);
         Bench { connection, events, _ends: (peer, outlet) }

@@ -15,6 +15,7 @@ use super::ack_latency::AckLatency;
 use super::expected::Expected;
 use super::validation::Validation;
 use crate::cluster::relay::Moving;
+use crate::config::PeerAddress;
 use crate::metrics::Metrics;
 
 /// The state of one connection, without its socket.
@@ -47,6 +48,8 @@ pub(crate) struct Identity {
     pub(crate) node_id: NodeId,
     /// The address at which clients reach the node.
     pub(crate) client_address: SocketAddr,
+    /// All nodes of the cluster; empty on a single node.
+    pub(crate) peers: Arc<[PeerAddress]>,
     /// The longest that a PULL waits.
     pub(crate) poll_max_wait_ms: u16,
     /// Whether another node proxies this connection.

@@ -121,7 +121,13 @@ mod tests {
     #[test]
     fn rule_9_a_connection_has_at_most_65535_subscriptions() {
         let client_address = ([127, 0, 0, 1], 7188).into();
-        let identity = Identity { node_id: NodeId::new(0), client_address, poll_max_wait_ms: 0, is_carried: false };
+        let identity = Identity {
+            node_id: NodeId::new(0),
+            client_address,
+            peers: Default::default(),
+            poll_max_wait_ms: 0,
+            is_carried: false,
+        };
         let mut session = Session::for_tests(identity);
         session.rights = session.queue.access().rights_of(b"");
         let topic_id = session.handle_of(TopicIncarnation::new(1), "orders").expect("the first");
