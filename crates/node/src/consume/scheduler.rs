@@ -29,8 +29,8 @@ struct Receiver {
 }
 
 impl Node {
-    /// Adds a `Deliver` for every receiver of a path that may have something to deliver.
-    pub(crate) fn add_delivers(&mut self) {
+    /// Wakes the paths to which the open batch may give something to deliver.
+    pub(crate) fn wake_batch_paths(&mut self) {
         let Some(LeaderState { proposer, dispatch, .. }) = &mut self.leading else { return };
         for topic in proposer.batch().published().keys() {
             if let Some(topic) = self.shard.state().topics.get(topic) {
@@ -38,6 +38,11 @@ impl Node {
             }
         }
         dispatch.attention.extend(proposer.batch().settled().keys());
+    }
+
+    /// Adds a `Deliver` for every receiver of a path that may have something to deliver.
+    pub(crate) fn add_delivers(&mut self) {
+        self.wake_batch_paths();
         if self.is_segment_writer_behind() {
             // The ledger events of new leases would have to wait in memory too.
             return;

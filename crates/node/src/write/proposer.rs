@@ -143,7 +143,10 @@ impl Node {
             return false;
         }
         let is_transferring = self.is_transferring();
-        if !is_transferring {
+        if is_transferring {
+            // If the transfer fails, this leader must still deliver the batch's messages.
+            self.wake_batch_paths();
+        } else {
             self.add_leader_commands(now);
         }
         let time = self.clock.time(now.monotonic);

@@ -1,6 +1,6 @@
 //! Leadership transfer: it causes no publish to be rejected, and the requester is told the outcome.
 
-use mortarmq_node::{AdminOperation, ErrorCode, Query, QueryResponse};
+use mortarmq_node::{AdminOperation, Call, ErrorCode, Query, QueryResponse};
 use mortarmq_types::NodeId;
 use mortarmq_util::testing::Sample;
 
@@ -9,6 +9,7 @@ use super::rig::net::Shape;
 use super::rig::producer::Producer;
 use super::rig::setup::OPTIONS;
 use super::rig::world::World;
+use crate::support::run_of;
 
 /// A cluster and its leader, with a producer there that always has exactly one publish in flight. Only one, because this network
 /// reorders messages, and a forwarded publish that is overtaken waits until it is resent.
@@ -102,4 +103,25 @@ fn an_heir_that_falls_silent_leaves_the_office_where_it_is_and_publishes_go_on()
     assert!(world.record.published_us.len() > confirmed, "what waited is served here");
     world.net.heal();
     world.end();
+}
+
+#[test]
+fn p4_a_message_that_is_stored_during_a_failed_transfer_reaches_its_subscriber() {
+    let mut world = World::new(81, OPTIONS);
+    let [other, topic] = ["other", "orders"].map(|name| world.declare(name, 1));
+    world.add_consumer(topic);
+    assert!(world.run_until(2000, |world| (0..3).all(|node| world.node(node).expect("it runs").takes_calls())));
+    world.run_for(300);
+    let leader = world.wait_for_leader();
+    let transferee = (leader + 1) % 3;
+    world.net.cut(Shape::Alone(transferee));
+    // The first publish occupies the journal, so the second is in the open batch when the transfer begins.
+    world.record.sent(7, 0);
+    for topic in [other, topic] {
+        world.call(leader, Call::Publish(run_of(topic, 0, 0, b"7", b"")));
+    }
+    let number = world.act(leader, AdminOperation::Transfer { to: node(transferee) });
+    assert!(world.run_until(2000, |world| world.answers.contains_key(&number)));
+    assert!(world.answers[&number].result.is_err(), "the transferee is cut off");
+    assert!(world.run_until(100, |world| world.record.deliveries() == 1), "the subscriber has credit");
 }
