@@ -48,7 +48,7 @@ pub use cluster::forward::message::{ForwardBody, ForwardMessage, StreamId};
 pub use cluster::peer_frame::{PeerFrame, PeerFrameError};
 pub use cluster::peers::{PeerState, PeerView};
 pub use inspect::Gauges;
-pub use mortarmq_replica::{CatchUpBody, CatchUpMessage, PeerMessage, TransferError};
+pub use mortarmq_replica::{CatchUpBody, CatchUpMessage, Conflict, PeerMessage, TransferError};
 pub use mortarmq_shard::{DefaultKey, Defaults, SeekTarget};
 pub use mortarmq_wire::{ErrorCode, Outcome};
 pub use node::{Node, TICK_MS};

@@ -7,7 +7,7 @@ use mortarmq_replica::{Entry, EntryKind, HardState, Membership, Recovery, Replic
 use mortarmq_shard::command::Batch;
 use mortarmq_shard::{CommandError, Effect, Shard, SnapshotError};
 use mortarmq_storage::{CheckpointMeta, Clock, JournalBatch, JournalEntry, LoadedCheckpoint};
-use mortarmq_types::{ClusterTime, Epoch, MonotonicTime, Mutant, ShardId, WallTime, mutants};
+use mortarmq_types::{ClusterTime, CommitIndex, Epoch, MonotonicTime, Mutant, ShardId, WallTime, mutants};
 
 use crate::api::config::{NodeConfig, Now, PeersError};
 use crate::api::output::SegmentWork;
@@ -66,8 +66,8 @@ pub struct NodeRecovery {
     config: NodeConfig,
     recovery: Recovery,
     shard: Shard,
-    /// Log index and timestamp of each entry that is not known to be committed.
-    stamps: VecDeque<(u64, ClusterTime)>,
+    /// Log index, timestamp and number of commands of each entry that is not known to be committed.
+    stamps: VecDeque<(u64, ClusterTime, u32)>,
     /// The latest epoch whose leader has logged a timestamp.
     stamped: Epoch,
     /// Only used by [`Mutant::DelayByWallClock`].
@@ -208,15 +208,14 @@ impl NodeRecovery {
         let mut brings_stamp = false;
         for entry in &entries {
             // Discard the timestamps of entries that a later leader overwrote.
-            while self.stamps.pop_back_if(|(last, _)| *last >= entry.log_index).is_some() {}
+            while self.stamps.pop_back_if(|(last, ..)| *last >= entry.log_index).is_some() {}
             if entry.kind != EntryKind::Normal || entry.data.is_empty() {
                 continue;
             }
-            let stamp = Batch::open(entry.data.clone())
-                .map_err(|source| NodeError::Command { log_index: entry.log_index, source })?
-                .stamp;
+            let Batch { stamp, left: commands, .. } = Batch::open(entry.data.clone())
+                .map_err(|source| NodeError::Command { log_index: entry.log_index, source })?;
             if entry.log_index > self.checkpoints.applied_index() {
-                self.stamps.push_back((entry.log_index, stamp.time));
+                self.stamps.push_back((entry.log_index, stamp.time, commands));
                 (self.stamped, brings_stamp) = (self.stamped.max(Epoch::new(entry.term)), true);
             }
             self.last_wall = stamp.wall;
@@ -226,10 +225,38 @@ impl NodeRecovery {
             self.last_clock = Some(batch.clock);
         }
         let committed = self.recovery.handle_batch(hard_state, entries).map_err(NodeError::Recovery)?;
+        self.apply_all(committed)
+    }
+
+    /// The commit index that the last command in the journal has, or gets once it is committed.
+    pub(crate) fn last_command(&self) -> CommitIndex {
+        let pending: u64 = self.stamps.iter().map(|(.., commands)| u64::from(*commands)).sum();
+        CommitIndex::new(self.shard.state().commit_index.get() + pending)
+    }
+
+    /// Applies the entries up to a command that an earlier process applied. The journal records a commit only with its next
+    /// batch, so it may not show this one.
+    pub(crate) fn commit_through(&mut self, command: CommitIndex) -> Result<Vec<SegmentWork>, NodeError> {
+        let (mut reached, mut log_index) = (self.shard.state().commit_index.get(), 0);
+        for (next, _, commands) in &self.stamps {
+            if reached < command.get() {
+                (reached, log_index) = (reached + u64::from(*commands), *next);
+            }
+        }
+        let committed = self.recovery.commit_to(log_index).map_err(NodeError::Recovery)?;
+        self.apply_all(committed)
+    }
+
+    /// Makes the checks of [`Self::finish`] without starting a node.
+    pub(crate) fn check_end(self) -> Result<(), NodeError> {
+        self.recovery.finish().map(drop).map_err(NodeError::Recovery)
+    }
+
+    fn apply_all(&mut self, committed: Vec<Entry>) -> Result<Vec<SegmentWork>, NodeError> {
         let mut work = Vec::new();
         for entry in committed {
             self.checkpoints.note_applied(entry.log_index, entry.term, journal_bytes(&entry));
-            while self.stamps.pop_front_if(|(first, _)| *first <= entry.log_index).is_some() {}
+            while self.stamps.pop_front_if(|(first, ..)| *first <= entry.log_index).is_some() {}
 
             self.apply(entry, &mut work)?;
         }
@@ -335,7 +362,7 @@ impl NodeRecovery {
         let mut clock = ClusterClock::after((self.shard.state().time, self.stamped), received, now.monotonic);
         let replica = self.recovery.finish().map_err(NodeError::Recovery)?;
         if replica.last_log_index() > replica.committed_log_index() {
-            let stamp = self.stamps.back().map_or(clock.last_stamp(), |(_, stamp)| *stamp);
+            let stamp = self.stamps.back().map_or(clock.last_stamp(), |(_, stamp, _)| *stamp);
             clock.waits(replica.last_log_index(), stamp, received.min(now.monotonic));
         }
         let mut node = Node::new(self.config, self.shard, replica, clock, self.checkpoints);

@@ -37,4 +37,4 @@ pub use output::Output;
 pub use peer_message::{PeerBytesError, PeerMessage, RefusedMessage};
 pub use promise::Promise;
 pub use recovery::{Recovery, RecoveryError};
-pub use replica::{ChangeError, Follower, NotLeader, ProposeError, Proposed, Replica, TransferError};
+pub use replica::{ChangeError, Conflict, Follower, NotLeader, ProposeError, Proposed, Replica, TransferError};

@@ -183,6 +183,18 @@ impl Recovery {
         Ok(committed)
     }
 
+    /// Raises the commit index to an entry that is known to be committed from outside the journal. Returns entries as
+    /// [`Recovery::handle_batch`] does.
+    ///
+    /// # Errors
+    /// [`RecoveryError::CommitAhead`] if the journal does not have that entry.
+    pub fn commit_to(&mut self, log_index: u64) -> Result<Vec<Entry>, RecoveryError> {
+        if log_index <= self.hard_state.commit {
+            return Ok(Vec::new());
+        }
+        self.handle_batch(HardState { commit: log_index, ..self.hard_state }, Vec::new())
+    }
+
     /// Restarts the log at a checkpoint that was installed from a snapshot. Unless the journal has the marker for that
     /// checkpoint, its entries are older or not part of the log. In that case this returns the marker to write, which must be
     /// durable before the replica starts.

@@ -8,6 +8,7 @@
 //! 5. This replica acts as leader only in a term that is durable locally, and the epoch it reports is durable (P10).
 
 mod change;
+mod conflict;
 mod install;
 mod leadership;
 mod steps;
@@ -33,6 +34,7 @@ use crate::recovery::{Recovery, RecoveryError};
 use crate::slow_disk::DiskWatch;
 
 pub use change::ChangeError;
+pub use conflict::Conflict;
 pub use leadership::{Follower, TransferError};
 
 /// One replica in a shard's Raft group.
@@ -189,15 +191,16 @@ impl Replica {
 
     /// Handles a peer's message. A message that is not meant for this replica is dropped, as if the network had lost it.
     /// Returns true if it came from the current leader and that leader's appends are not being dropped for back-pressure.
-    ///
-    /// # Panics
-    /// If a peer proves that this replica has lost state that it promised. The replica must stop (failure rule 4).
     pub fn handle_message(&mut self, message: PeerMessage) -> bool {
         let (is_a_leaders, is_short_of_room) = (message.is_a_leaders(), message.is_short_of_room());
-        let message = message.into_raft();
+        if self.conflict(&message).is_some() || self.is_false_ack(message.as_raft()) {
+            return false;
+        }
+        let mut message = message.into_raft();
         if message.to != self.id() || message.from == self.id() || !self.members.may_speak(message.from) {
             return false;
         }
+        self.distrust_commit(&mut message);
         let is_behind = self.ready_queue.unsynced_bytes() > self.unsynced_limit_bytes;
         if is_behind && !message.entries.is_empty() {
             return false;

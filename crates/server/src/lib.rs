@@ -26,7 +26,7 @@ mod runtime;
 pub mod server;
 
 /// Offline verification of a data directory, for the command line.
-pub use mortarmq_storage::{DirectoryLock, Finding, LockError, RealDisk, Summary, VerifyError, verify};
+pub use mortarmq_storage::{DirectoryLock, Finding, LockError, RealDisk, Summary, VerifyError};
 
 /// Access control, for the commands that create tokens.
 pub use mortarmq_service::access;
@@ -40,6 +40,6 @@ pub use host::file_system::{FileSystem, Keeps, file_system, known_file_system};
 pub use host::machine::free_bytes;
 pub use host::open_files::{FILES_WANTED, TooFewFiles, client_places};
 pub use mortarmq_http::CrossSiteGuard;
-pub use mortarmq_node::drive::{ForeignData, RecoverError};
+pub use mortarmq_node::drive::{ForeignData, RecoverError, verify};
 pub use runtime::threads::EXIT_DISK_FAILED;
 pub use server::{Addresses, Running, Server, StartError};

@@ -25,7 +25,7 @@ use mortarmq_types::NodeId;
 
 use crate::checkpoint::CHECKPOINTS_DIR;
 use crate::disk::Disk;
-use crate::journal::JOURNAL_DIR;
+use crate::journal::{JOURNAL_DIR, Journal};
 use crate::segment::TOPICS_DIR;
 pub(crate) use verify::{check, verify};
 
@@ -102,7 +102,7 @@ pub enum IdentityError {
     },
 }
 
-/// Whether a data directory holds data that requires an identity: a journal, checkpoints or topics.
+/// Whether a data directory holds data that requires an identity: a journal or its marker, checkpoints or topics.
 ///
 /// # Errors
 /// Any disk error.
@@ -113,7 +113,7 @@ pub fn has_data(disk: &dyn Disk, data_dir: &Path) -> io::Result<bool> {
             return Ok(true);
         }
     }
-    Ok(false)
+    Ok(Journal::marked_newest(disk, data_dir)?.is_some())
 }
 
 impl Identity {

@@ -12,7 +12,8 @@
 //!
 //! All integers are little-endian. The steps, in order:
 //! 1. Durably write `repairing` with stage 1.
-//! 2. Add the suffix `.rotten` to every journal file, checkpoint and unfinished install, and sync their directories.
+//! 2. Add the suffix `.rotten` to every journal file, checkpoint and unfinished install, and sync their directories. Remove the
+//!    marker of the newest journal file.
 //! 3. Durably write `repairing` with stage 2. From now on, any journal file belongs to the new journal.
 //! 4. Fetch and install a checkpoint from the leader, like any lagging follower.
 //! 5. Remove `repairing`, then the quarantined files.
@@ -26,7 +27,7 @@ use bytes::{Buf, BufMut};
 
 use crate::checkpoint::{CHECKPOINTS_DIR, checkpoint_numbers, list_if_there, newest_install};
 use crate::disk::Disk;
-use crate::journal::{HardState, JOURNAL_DIR, is_journal_file};
+use crate::journal::{HardState, JOURNAL_DIR, is_journal_file, remove_marker};
 
 /// Marks a data directory as rebuilding from peers, and holds the state that the node must keep.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -140,6 +141,7 @@ impl Repairing {
                 disk.sync_dir(&dir).map_err(failed("sync", &dir))?;
             }
         }
+        remove_marker(disk, data_dir).map_err(failed("remove the journal's marker from", data_dir))?;
         let done = Self { is_set_aside: true, ..self };
         done.write(disk, data_dir)?;
         Ok(done)

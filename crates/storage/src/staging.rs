@@ -25,7 +25,7 @@ use crate::checkpoint::{
     parse_checkpoint,
 };
 use crate::disk::{Disk, DiskFile, is_full};
-use crate::segment::FileIdentity;
+use crate::segment::{FileIdentity, have_diverged};
 
 pub use install::{finish_install, resume_install};
 
@@ -63,6 +63,8 @@ pub enum StagingStep {
     NoRoom,
     /// The received data does not match the checkpoint, or a local file has disappeared. Begin again.
     Lost,
+    /// A fetched segment contradicts the local one. Installing it would destroy records that the other node never had.
+    Diverged,
 }
 
 /// The disk failed. The process must report the error and exit (failure rule 2).
@@ -134,6 +136,10 @@ impl Staging {
             }
             looked_at_bytes += file.bytes;
             let Some(path) = self.find(file)? else { return self.want(file.clone()) };
+            if self.contradicts_local(file, &path) {
+                self.open = None;
+                return Ok(StagingStep::Diverged);
+            }
             if !self.was_synced(&path, list.get(place + 1))? && !self.write_again(&path)? {
                 return Ok(self.no_room());
             }
@@ -187,6 +193,10 @@ impl Staging {
         if let Some(open) = &mut self.open {
             open.place += 1;
         }
+        if self.contradicts_local(&wanted.file, &wanted.path) {
+            self.open = None;
+            return Ok(StagingStep::Diverged);
+        }
         self.check()
     }
 
@@ -227,6 +237,12 @@ impl Staging {
             self.disk.remove(&beside).map_err(failed("remove", &beside))?;
         }
         Ok(Some(path))
+    }
+
+    /// Whether the complete copy of a listed file at `path` contradicts the local file that it would replace.
+    fn contradicts_local(&self, file: &CheckpointFile, path: &Path) -> bool {
+        let (local, identity) = (self.data_dir.join(&file.path), FileIdentity::of_relative_path(&file.path));
+        local != path && identity.is_some_and(|identity| have_diverged(&*self.disk, identity, [&local, path]))
     }
 
     /// Requests the part of a file that is not yet staged.

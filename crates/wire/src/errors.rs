@@ -427,7 +427,6 @@ impl ErrorCode {
                 | Self::LeaseExpired
                 | Self::CatchupRequired
                 | Self::LogGap
-                | Self::DivergentCommitted
                 | Self::QuorumRecovered
                 | Self::UncleanElectionRejected
         )

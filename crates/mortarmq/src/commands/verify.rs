@@ -1,4 +1,4 @@
-//! `verify DATA_DIR`: reads all the data of a stopped node and reports any corruption (P11).
+//! `verify DATA_DIR`: reads all the data of a stopped node and reports corrupt or missing data (P11).
 
 use std::path::PathBuf;
 
@@ -7,10 +7,11 @@ use mortarmq_server::{DirectoryLock, Finding, LockError, RealDisk, Summary, Veri
 use crate::errors::Failure;
 use crate::output::{Cell, RowArgs, Rows, grouped, note};
 
-/// Check a stopped node's data directory for corruption
+/// Check a stopped node's data directory for corrupt or missing data
 ///
 /// Reads every file and changes nothing. Prints one row per problem, with the columns file, offset and what, and exits
-/// with 1 if there are any. Crash leftovers that the next start repairs are only noted on stderr.
+/// with 1 if there are any. Crash leftovers that the next start repairs are only noted on stderr. It also
+/// replays the journal as `serve` does, so a node can start with a directory that passes.
 #[derive(Debug, clap::Args)]
 #[command(after_help = "Examples:\n  mortarmq verify ./data")]
 pub(crate) struct Args {

@@ -92,6 +92,10 @@ impl Node {
     /// A call waits up to `publish_timeout_ms` for a leader and for its commit, and a receive also for its `wait_ms`.
     pub fn handle_call(&mut self, now: Now, id: u64, call: Call) {
         self.turn(now);
+        // A query is answered from the local state, so that an operator can read the messages that only this node has.
+        if let Some(failure) = self.divergence().filter(|_| !matches!(call, Call::Query(_))) {
+            return self.outputs.push_back(Output::Call { id, reply: self.failed(failure) });
+        }
         let backlog = self.calls.uplink.as_ref().map_or(0, |uplink| uplink.channel.backlog());
         let pending = self.calls.origin.bytes.max(backlog) + call.held_bytes();
         // Other calls are small, and refusing a settle would only keep memory in use for longer.

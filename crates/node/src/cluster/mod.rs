@@ -1,6 +1,7 @@
 //! Replication: leadership, peers, forwarding, catch-up, repair and readmission.
 
 pub(crate) mod catch_up;
+mod conflict;
 pub(crate) mod forward;
 pub(crate) mod leadership;
 pub(crate) mod peer_frame;
@@ -10,6 +11,7 @@ pub(crate) mod rejoin;
 pub(crate) mod repair;
 pub(crate) mod transfer;
 
+use mortarmq_replica::Conflict;
 use mortarmq_types::MonotonicTime;
 
 use crate::cluster::catch_up::CatchUp;
@@ -33,6 +35,7 @@ pub(crate) struct Cluster {
     forwarded: ForwardedRequests,
     catch_up: CatchUp,
     repairs: Repairs,
+    conflict: Option<Conflict>,
 }
 
 impl Cluster {

@@ -59,16 +59,16 @@ impl PeerState {
 
 impl Node {
     /// Handles a Raft message from a peer. Drops it if it is addressed to another node.
-    ///
-    /// # Panics
-    /// If a peer proves that this node has lost state it acknowledged: it must not continue (failure rule 4).
     pub fn handle_peer(&mut self, now: Now, message: PeerMessage) {
         self.turn(now);
-        if self.is_installing() {
+        if self.is_installing() || self.has_diverged() {
             return;
         }
         if self.is_rejoining() && !Mutant::RejoinVotes.is_on() {
             return self.hear_while_rejoining(now, &message);
+        }
+        if let Some(conflict) = self.replica.conflict(&message) {
+            return self.handle_conflict(conflict);
         }
         // Backpressure: applied entries stay in memory until written, so drop new ones. The leader resends them.
         let is_behind = self.is_segment_writer_behind() || self.expects_too_many_copies();
@@ -182,7 +182,7 @@ impl Node {
     /// waited too long for one.
     pub(crate) fn refusal_to_serve(&self) -> Option<Failure> {
         if !self.is_leader() {
-            return Some(not_leading(self.cluster.leadership.leader));
+            return self.divergence().or_else(|| Some(not_leading(self.cluster.leadership.leader)));
         }
         let text = if !self.has_majority() {
             "no quorum: too few nodes are reachable and able to accept writes; nothing was stored: retry shortly"
@@ -194,10 +194,10 @@ impl Node {
         Some(Failure { retry_after_ms: RETRY_AFTER_MS, ..Failure::new(ErrorCode::InSyncReplicasNotEnough, text) })
     }
 
-    /// Ticks the replica, except during a snapshot install or a rebuild from peers, when it receives no messages.
+    /// Ticks the replica, except while it receives no messages: during an install or a rebuild, and once it has diverged.
     pub(crate) fn tick_replica(&mut self, now: MonotonicTime) {
         if now >= self.cluster.next_raft_tick {
-            if !self.is_installing() && !self.is_rejoining() {
+            if !self.is_installing() && !self.is_rejoining() && !self.has_diverged() {
                 self.replica.handle_tick();
                 self.cluster.ticks.note(now);
             }

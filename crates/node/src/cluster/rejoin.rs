@@ -1,4 +1,4 @@
-//! Rebuilding from peers after the journal or checkpoint is corrupted.
+//! Rebuilding from peers after the journal or checkpoint is corrupted, or the data is replaced by an older copy.
 //!
 //! The node may have acknowledged entries that it no longer has. It therefore neither votes nor acknowledges until it has
 //! installed a leader's checkpoint at or after the last entry that leader had when it first heard of the loss. The leader's epoch
@@ -34,12 +34,12 @@ struct Contact {
 }
 
 impl Node {
-    /// Starts a rebuild from peers, with empty state, because the local data is corrupt.
+    /// Starts a rebuild from peers, because the local data is corrupt or lacks acknowledged entries.
     pub(crate) fn begin_rejoin(&mut self) {
         self.cluster.catch_up.rejoin = Some(Rejoin::default());
     }
 
-    /// Whether this node is rebuilding from peers after journal or checkpoint corruption. It neither votes nor acknowledges.
+    /// Whether this node is rebuilding from peers after losing data. It neither votes nor acknowledges.
     #[must_use]
     pub fn is_rejoining(&self) -> bool {
         self.cluster.catch_up.rejoin.is_some()
@@ -91,7 +91,9 @@ impl Node {
     /// Ends the rebuild once the data directory records the install. The node then takes part normally.
     pub(crate) fn end_rejoin(&mut self) {
         assert!(self.installed_snapshots() > 0, "invariant 2: no snapshot was installed");
-        self.cluster.catch_up.rejoin = None;
+        if self.cluster.catch_up.rejoin.take().is_some() {
+            self.cluster.conflict = None;
+        }
     }
 }
 

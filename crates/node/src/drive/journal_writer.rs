@@ -55,7 +55,7 @@ impl JournalBatchWriter {
     pub fn append(&mut self, batch: &JournalBatch) -> Result<Option<JournalError>, JournalError> {
         loop {
             match self.try_to_append(batch) {
-                Ok(()) => return Ok(None),
+                Ok(()) => return self.journal.mark_newest().map(|()| None),
                 Err(JournalError::DiskFull { .. }) if self.room.make(Use::Journal, 0) => {}
                 Err(full @ JournalError::DiskFull { .. }) => return Ok(Some(full)),
                 Err(error) => return Err(error),

@@ -1,10 +1,11 @@
 //! Disk work shared by both drivers: executes a node's disk outputs one step at a time through a `Disk`. The driver decides which
 //! thread runs each step, when, and what is logged.
 //!
-//! Reading order: `identity.rs` (data directory ownership), `formation.rs` (cluster bootstrap), `recover.rs` (recovery),
-//! `rejoin.rs` (recovery with a corrupt journal), `journal_writer.rs` and `segment_writer.rs` (batches, flushes, checkpoints),
-//! `disk_space.rs` (sharing the reserve on a full disk), `read.rs`, `turns.rs` (the loop's decisions between turns).
+//! Reading order: `identity.rs` (data directory ownership), `formation.rs` (cluster bootstrap), `check.rs` and `recover.rs`
+//! (recovery), `rejoin.rs` (recovery with a corrupt journal), `journal_writer.rs` and `segment_writer.rs` (batches, flushes,
+//! checkpoints), `disk_space.rs` (sharing the reserve on a full disk), `read.rs`, `turns.rs` (the loop's decisions between turns).
 
+mod check;
 mod disk_space;
 mod formation;
 mod identity;
@@ -16,6 +17,7 @@ mod segment_writer;
 mod segments;
 mod turns;
 
+pub use check::verify;
 pub use disk_space::{DiskSpace, DiskSpaceEvent, Use, Waiting};
 pub use formation::{Outsider, PeerReport, Standing, Step, data_gone, next_step};
 pub use identity::{ForeignData, ask_to_return, claim, claim_as_peer, find_as_peer, next_life, promise};

@@ -5,12 +5,14 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
 use mortarmq_storage::{
-    CheckpointError, Covered, DirectoryError, Disk, Journal, JournalError, JournalOptions, RecoverStop, Recovered,
-    Repairing, RepairingError, SegmentOptions, SegmentWriter, StagingError, finish_install, load_checkpoint,
-    resume_install,
+    CheckpointError, Covered, DirectoryError, Disk, Journal, JournalError, JournalOptions, LoadedCheckpoint,
+    RecoverStop, Recovered, Repairing, RepairingError, SegmentOptions, SegmentWriter, StagingError, VerifyError,
+    finish_install, load_checkpoint, resume_install,
 };
+use mortarmq_types::{CommitIndex, Mutant};
 use mortarmq_util::error_chain;
 
+use super::check::check;
 use super::disk_space::{DiskSpace, Use};
 use super::segments::{SegmentError, Segments, Stuck};
 use super::{FLUSH_BYTES, rejoin};
@@ -116,6 +118,32 @@ pub enum RecoverError {
     /// The journal cannot be recovered.
     #[error("cannot recover the journal")]
     Journal(#[source] JournalError),
+    /// The journal begins after the end of the checkpoint.
+    #[error(
+        "the journal does not continue from a checkpoint: data is missing from {}, or the newest checkpoint is missing; \
+         restore the whole data directory from one backup", .path.display()
+    )]
+    StartLost {
+        /// The journal file before the oldest one or, if there never was one, the directory of the checkpoints.
+        path: PathBuf,
+    },
+    /// Other files prove that the journal was once longer.
+    #[error(
+        "the end of the journal is missing: {} ends at offset {offset}, but {} holds later data; a journal file was \
+         deleted, truncated or replaced by an older copy, or the directory was copied while in use",
+        .path.display(), .proof.display()
+    )]
+    EndLost {
+        /// The last journal file.
+        path: PathBuf,
+        /// The end of its last batch.
+        offset: u64,
+        /// The file or directory with later data.
+        proof: PathBuf,
+    },
+    /// The topic directories cannot be listed.
+    #[error("cannot read the topics")]
+    Topics(#[source] VerifyError),
     /// The segments cannot be rebuilt.
     #[error("cannot rebuild the segments")]
     Segments(#[source] SegmentError),
@@ -142,7 +170,8 @@ pub enum RecoverError {
 /// recovery fails.
 ///
 /// # Errors
-/// If a node cannot be built from the data. A torn tail is not an error.
+/// If a node cannot be built from the data. A torn tail is not an error. Missing or corrupt data is found before anything is
+/// changed.
 /// # Source
 /// Failure rule 3; docs/internals/repair.md.
 pub fn recover(
@@ -191,6 +220,8 @@ fn recover_whole(
     room: &DiskSpace,
     watch: &mut dyn RecoverWatch,
 ) -> Result<RecoveredNode, RecoverError> {
+    let is_unchecked = MASKED_BY_CHECK.iter().any(|mutant| mutant.is_on());
+    let committed = if is_unchecked { CommitIndex::ZERO } else { check(&**disk, data_dir, config.clone())? };
     let path = data_dir.to_path_buf();
     let has_peers = config.has_peers();
     let exists = Journal::exists(&**disk, data_dir);
@@ -208,20 +239,7 @@ fn recover_whole(
     if !is_new {
         watch.note(RecoverStage::Begun { checkpoint });
     }
-    let mut recovery = match loaded {
-        Some(loaded) => {
-            segments.restore(&loaded.files).map_err(RecoverError::Checkpoint)?;
-            NodeRecovery::from_loaded(config, loaded)
-        }
-        None => {
-            segments.reset().map_err(RecoverError::Folder)?;
-            NodeRecovery::new(config)
-        }
-    }
-    .map_err(RecoverError::Node)?;
-    if let Some(bytes) = recovery.segment_max_bytes() {
-        segments.set_segment_bytes(bytes);
-    }
+    let mut recovery = restore(&mut segments, config, loaded)?;
     let membership = recovery.membership();
     if !is_new {
         watch.note(RecoverStage::Replaying);
@@ -229,11 +247,19 @@ fn recover_whole(
     let mut behind = ReplayedSegments::new(Segments::new(segments));
     behind.segments.wait_for_repairs(has_peers);
     let recovered = Journal::recover(Arc::clone(disk), data_dir, options.journal, membership, covered, &mut |batch| {
-        let work = recovery.handle_batch(batch).map_err(|error| stop(&error))?;
-        behind.take(work, room, &mut recovery).map_err(|error| stop(&error))
+        behind.take_held(room, &mut recovery).map_err(|error| stop(&error))?;
+        behind.held = recovery.handle_batch(batch).map_err(|error| stop(&error))?;
+        Ok(())
     });
-    behind.check_room(path)?;
+    behind.check_room(&path)?;
     let (mut journal, found) = recovered.map_err(RecoverError::Journal)?;
+    if has_peers {
+        // Without this, a leader that lacks these entries could overwrite them unnoticed.
+        behind.held.extend(recovery.commit_through(committed).map_err(RecoverError::Node)?);
+    }
+    let taken = behind.take_held(room, &mut recovery);
+    behind.check_room(&path)?;
+    taken.map_err(RecoverError::Segments)?;
     recovery.check_journal(&found.membership).map_err(RecoverError::Node)?;
     journal.set_membership(recovery.membership());
     let ReplayedSegments { mut segments, .. } = behind;
@@ -253,9 +279,35 @@ fn recover_whole(
     Ok(RecoveredNode { node, journal, segments, unwritten, is_new, checkpoint, found })
 }
 
+/// Rolls the segments back to the checkpoint, and starts recovery from its state.
+fn restore(
+    segments: &mut SegmentWriter,
+    config: NodeConfig,
+    loaded: Option<LoadedCheckpoint>,
+) -> Result<NodeRecovery, RecoverError> {
+    let recovery = match loaded {
+        Some(loaded) => {
+            segments.restore(&loaded.files).map_err(RecoverError::Checkpoint)?;
+            NodeRecovery::from_loaded(config, loaded)
+        }
+        None => {
+            segments.reset().map_err(RecoverError::Folder)?;
+            NodeRecovery::new(config)
+        }
+    }
+    .map_err(RecoverError::Node)?;
+    if let Some(bytes) = recovery.segment_max_bytes() {
+        segments.set_segment_bytes(bytes);
+    }
+    Ok(recovery)
+}
+
 /// The segments while the journal is replayed.
 struct ReplayedSegments {
     segments: Segments,
+    /// The work of the batch that was replayed last. The journal's last batch may be unsynced until recovery ends, and records
+    /// that outlived it in a power loss would look like a lost journal end.
+    held: Vec<SegmentWork>,
     /// Flush once this many bytes are pending, so that a full disk is not retried on every batch.
     flush_at_bytes: u64,
     /// Whether the pending work exceeds the memory limit.
@@ -266,17 +318,22 @@ struct ReplayedSegments {
 
 impl ReplayedSegments {
     fn new(segments: Segments) -> Self {
-        Self { segments, flush_at_bytes: FLUSH_BYTES, is_out_of_room: false, damaged: None }
+        Self { segments, held: Vec::new(), flush_at_bytes: FLUSH_BYTES, is_out_of_room: false, damaged: None }
     }
 
     /// Returns an error if the pending work exceeded the memory limit and startup must be aborted.
-    fn check_room(&self, path: PathBuf) -> Result<(), RecoverError> {
-        let bytes = self.segments.unwritten_bytes();
+    fn check_room(&self, path: &Path) -> Result<(), RecoverError> {
+        let (path, bytes) = (path.to_path_buf(), self.segments.unwritten_bytes());
         match &self.damaged {
             _ if !self.is_out_of_room => Ok(()),
             Some(reason) => Err(RecoverError::Damaged { reason: reason.clone(), bytes }),
             None => Err(RecoverError::NoRoom { path, bytes }),
         }
+    }
+
+    fn take_held(&mut self, room: &DiskSpace, recovery: &mut NodeRecovery) -> Result<(), SegmentError> {
+        let work = std::mem::take(&mut self.held);
+        self.take(work, room, recovery)
     }
 
     fn take(
@@ -313,6 +370,8 @@ pub(super) fn stop(error: &dyn std::error::Error) -> RecoverStop {
     RecoverStop { reason: error_chain(error) }
 }
 
+/// Planted bugs in the second pass, which the first pass would keep from taking effect.
+const MASKED_BY_CHECK: [Mutant; 3] = [Mutant::CutBeforeRefusal, Mutant::RottenCutAsTorn, Mutant::ShortFileForgotten];
 /// Limit on unwritten bytes during a startup on a full disk, the same as for a running node.
 const UNWRITTEN_BYTES_MAX: u64 = 64 << 20;
 

@@ -30,7 +30,8 @@ pub(super) fn begin(
     }
     // A node that is rebuilding from peers has not voted since the rebuild began.
     let known = found.map(|found| found.hard_state);
-    let Some(hard_state) = known.or_else(|| Journal::salvage(disk, data_dir, config.shard)) else {
+    let has_end = !matches!(error, RecoverError::EndLost { .. });
+    let Some(hard_state) = known.or_else(|| Journal::salvage(disk, data_dir, config.shard).filter(|_| has_end)) else {
         return Err(RecoverError::VoteLost { source: Box::new(error) });
     };
     watch.note(RecoverStage::Corrupt { reason: error_chain(&error) });
@@ -86,11 +87,12 @@ fn is_rot(error: &RecoverError) -> bool {
         ),
         // The checkpoint's checksum is valid, so an unknown version means that a newer build wrote it and can read it.
         RecoverError::Node(NodeError::Image(error)) => !matches!(error, SnapshotError::UnknownVersion { .. }),
-        RecoverError::Damaged { .. } => true,
+        RecoverError::Damaged { .. } | RecoverError::StartLost { .. } | RecoverError::EndLost { .. } => true,
         RecoverError::DataDir { .. }
         | RecoverError::NoRoom { .. }
         | RecoverError::Install(_)
         | RecoverError::Folder(_)
+        | RecoverError::Topics(_)
         | RecoverError::Segments(_)
         | RecoverError::Node(_)
         | RecoverError::VoteLost { .. }

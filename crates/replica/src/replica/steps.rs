@@ -63,8 +63,12 @@ impl Replica {
     }
 
     fn send(&mut self, messages: Vec<eraftpb::Message>) {
-        for message in messages {
+        for mut message in messages {
             let to = message.to;
+            if message.get_msg_type() == eraftpb::MessageType::MsgHeartbeat {
+                // The term lets a follower check that its entry is the one that it acknowledged (`conflict.rs`).
+                message.commit_term = self.raw.store().term_at(message.commit).unwrap_or(0);
+            }
             let message = PeerMessage::from_library(message).short_of_room(self.is_short_of_room);
             self.outputs.push_back(Output::Send { to, message });
         }

@@ -1,7 +1,9 @@
 //! Tests of one of three voters with scripted messages: it persists before replying (failure rule 1) and ignores invalid input.
 
 use bytes::Bytes;
-use mortarmq_replica::{EntryKind, Limits, Membership, Output, PeerMessage, ProposeError, Replica, ReplicaConfig};
+use mortarmq_replica::{
+    Conflict, EntryKind, Limits, Membership, Output, PeerMessage, ProposeError, Replica, ReplicaConfig,
+};
 use mortarmq_types::Epoch;
 use raft::eraftpb::{Entry, Message, MessageType};
 
@@ -163,4 +165,54 @@ fn rule_1_a_snapshot_is_applied_and_acknowledged_only_once_the_journal_knows() {
     assert_eq!((drain(&mut replica).0, replica.last_log_index()), (vec![MessageType::MsgAppendResponse], 10));
     assert!(!replica.install(9, 1, &three()));
     assert_eq!(drain(&mut replica).0, [MessageType::MsgAppendResponse]);
+}
+
+/// A follower with three entries of epoch 1, of which two are committed.
+fn with_three_entries() -> Replica {
+    let mut replica = follower(Limits::default());
+    (0..3).for_each(|previous| _ = replica.handle_message(append(previous, 10)));
+    replica.handle_message(heartbeat(2));
+    let (_, appends, _) = drain(&mut replica);
+    replica.handle_persisted(appends[0]);
+    drain(&mut replica);
+    replica
+}
+
+#[test]
+fn p1_a_message_that_contradicts_the_log_is_a_conflict_and_gets_no_response() {
+    let beat =
+        |commit, commit_term| Message { term: 2, commit, commit_term, ..message(MessageType::MsgHeartbeat, 3, 2) };
+    let after = |index, log_term, term, bytes| {
+        let mut append = Message { term: 2, index, log_term, ..message(MessageType::MsgAppend, 3, 2) };
+        let entry = Entry { index: index + 1, term, data: vec![b'x'; bytes].into(), ..Entry::default() };
+        append.set_entries(vec![entry].into());
+        append
+    };
+    let (lost, diverged) = (|log_index| Conflict::Lost { log_index }, |log_index| Conflict::Diverged { log_index });
+    for (case, message, expected) in [
+        ("commits beyond the log", beat(4, 2), Some(lost(4))),
+        ("the same from an older version", beat(4, 0), Some(lost(4))),
+        ("commits another entry", beat(3, 2), Some(lost(3))),
+        ("has committed another entry", beat(2, 2), Some(diverged(2))),
+        ("replaces a committed entry", after(1, 1, 2, 10), Some(diverged(2))),
+        ("follows another committed entry", after(2, 2, 2, 10), Some(diverged(2))),
+        ("has other data in the same epoch", after(1, 1, 1, 11), Some(diverged(2))),
+        ("commits the last entry", beat(3, 1), None),
+        ("repeats a committed entry", after(1, 1, 1, 10), None),
+        ("replaces an uncommitted entry", after(2, 1, 2, 10), None),
+        ("is ahead", after(9, 2, 2, 10), None),
+    ] {
+        let (mut replica, message) = (with_three_entries(), PeerMessage::new(message).unwrap());
+        assert_eq!(replica.conflict(&message), expected, "{case}");
+        assert_eq!(replica.handle_message(message), expected.is_none(), "{case}");
+        assert_eq!(drain(&mut replica) == (vec![], vec![], 0), expected.is_some(), "{case}");
+    }
+}
+
+#[test]
+fn p1_a_heartbeat_without_a_term_commits_no_entry_of_an_earlier_leader() {
+    let mut replica = with_three_entries();
+    let heartbeat = Message { term: 2, commit: 3, ..message(MessageType::MsgHeartbeat, 3, 2) };
+    assert!(replica.handle_message(PeerMessage::new(heartbeat).unwrap()));
+    assert_eq!(replica.committed_log_index(), 2);
 }

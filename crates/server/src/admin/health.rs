@@ -23,7 +23,7 @@ pub(crate) fn why_not_ready(role: Role, serves: bool, leadership: &LeadershipSta
         Role::Leader => Some("this node is the leader but is still applying its log".to_owned()),
         Role::Follower if leadership.catches_up => Some("catching up from the leader's snapshot".to_owned()),
         Role::Follower => None,
-        Role::None => Some("no leader is known to this node".to_owned()),
+        Role::None => leadership.divergence.clone().or_else(|| Some("no leader is known to this node".to_owned())),
     }
 }
 

@@ -221,6 +221,7 @@ impl WriterState {
                         tracing::error!("no peer has the data for a dead letter whose source message is corrupt")
                     }
                     CatchUpDone::Step(StagingStep::Wants { .. } | StagingStep::Checking | StagingStep::Lost)
+                    | CatchUpDone::Step(StagingStep::Diverged)
                     | CatchUpDone::Installed
                     | CatchUpDone::Abandoned => {}
                 }

@@ -8,7 +8,7 @@ use std::time::{Duration, Instant};
 
 use hashbrown::HashMap;
 use mortarmq_node::drive::{SlowReader, Turns};
-use mortarmq_node::{CallReply, CallResponse, Node, Now, Output, PeerFrame, QueryReply};
+use mortarmq_node::{CallReply, CallResponse, Conflict, Node, Now, Output, PeerFrame, QueryReply};
 use mortarmq_service::Responder;
 use mortarmq_shard::Catalog;
 use mortarmq_types::{ConnectionId, Epoch, NodeId};
@@ -56,6 +56,8 @@ pub(crate) struct ShardLoop {
     /// When the last journal write started.
     journal_since: Instant,
     is_ready_told: bool,
+    /// The conflict that was last logged.
+    conflict: Option<Conflict>,
 }
 
 impl ShardLoop {
@@ -74,6 +76,7 @@ impl ShardLoop {
             catalog: Arc::default(),
             journal_since: Instant::now(),
             is_ready_told: false,
+            conflict: None,
         }
     }
 
@@ -111,6 +114,7 @@ impl ShardLoop {
         if self.node.waits_for_segments() {
             self.channels.segments.hurry();
         }
+        self.log_conflict();
         self.tell_status();
         !self.turns.is_stopped(&self.node, now)
     }
@@ -325,7 +329,24 @@ impl ShardLoop {
 
     fn tell_leadership(&self) {
         let (leader, catches_up, peers) = (self.node.leader(), self.node.is_catching_up(), self.node.peers());
-        self.status.tell_leadership(LeadershipStatus { leader, catches_up, peers }, self.node.is_leader());
+        let divergence = self.node.divergence().map(|failure| format!("{}: {}", failure.code.name(), failure.message));
+        self.status.tell_leadership(LeadershipStatus { leader, catches_up, divergence, peers }, self.node.is_leader());
+    }
+
+    /// Logs a new conflict with the leader's log.
+    fn log_conflict(&mut self) {
+        let conflict = self.node.conflict();
+        if std::mem::replace(&mut self.conflict, conflict) == conflict {
+            return;
+        }
+        if let Some(failure) = self.node.divergence() {
+            tracing::error!("{}: {}", failure.code.name(), failure.message);
+        } else if let Some(Conflict::Lost { log_index }) = conflict {
+            tracing::error!(
+                "this node acknowledged log entry {log_index} and no longer has it, so its data directory is an older \
+                 copy; rebuilding from peers, not voting or acknowledging until done"
+            );
+        }
     }
 
     fn tell_status(&mut self) {

@@ -46,7 +46,7 @@ pub(crate) struct Status {
     pub(crate) started: Instant,
     /// Whether the node serves.
     pub(crate) is_ready: AtomicBool,
-    /// Whether the node is rebuilding from peers because its journal or checkpoint is corrupt.
+    /// Whether the node is rebuilding from peers because its data is corrupt or out of date.
     pub(crate) is_rejoining: AtomicBool,
     /// Whether the process is shutting down.
     pub(crate) is_stopping: AtomicBool,
@@ -69,6 +69,8 @@ pub(crate) struct LeadershipStatus {
     pub(crate) leader: Option<NodeId>,
     /// Whether this node is catching up from the leader's snapshot.
     pub(crate) catches_up: bool,
+    /// The reason why this node has left the cluster, if its committed log conflicts with the leader's.
+    pub(crate) divergence: Option<String>,
     /// The followers' replication status, if this node is the leader.
     pub(crate) peers: Vec<PeerView>,
 }

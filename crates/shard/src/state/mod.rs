@@ -95,7 +95,8 @@ pub struct State {
     pub paths: Paths,
     /// Links from parents to children.
     pub links: Links,
-    pub(crate) last_topic: TopicIncarnation,
+    /// The incarnation of the topic that was created last, even if it was deleted since.
+    pub last_topic: TopicIncarnation,
     pub(crate) last_path: PathId,
     pub(crate) timers: ByTopic<PathPartitionId>,
     /// The next due time of each partition's delayed messages.

@@ -7,7 +7,7 @@ use bytes::Bytes;
 
 use super::layout::parse;
 use super::{CHECKPOINTS_DIR, CheckpointError, LoadedCheckpoint};
-use crate::disk::Disk;
+use crate::disk::{Disk, ReadOnly};
 
 /// Reads the newest checkpoint of a data directory, or returns `None` if there is none. Removes the temporary file of an
 /// interrupted [`crate::SegmentWriter::checkpoint`].
@@ -37,6 +37,22 @@ pub fn load_checkpoint(disk: &dyn Disk, data_dir: &Path) -> Result<Option<Loaded
         disk.remove(&path).map_err(CheckpointError::io("remove", &path))?;
     }
     Ok(newest)
+}
+
+/// Reads the checkpoint that the next start would use, without changing anything. The flag tells whether it is another
+/// node's checkpoint whose install was interrupted.
+///
+/// # Errors
+/// As [`load_checkpoint`].
+pub fn peek_checkpoint(disk: &dyn Disk, data_dir: &Path) -> Result<Option<(LoadedCheckpoint, bool)>, CheckpointError> {
+    let (disk, dir) = (&ReadOnly(disk), data_dir.join(CHECKPOINTS_DIR));
+    let names = list_if_there(disk, &dir).map_err(CheckpointError::io("list", &dir))?;
+    if let Some((log_index, true)) = newest_install(&names) {
+        let path = install_path(&dir, log_index);
+        return Ok(Some((parse(&path, log_index, &read_whole(disk, &path)?)?, true)));
+    }
+    let newest = checkpoint_numbers(&names).pop();
+    newest.map(|log_index| Ok((read_checkpoint(disk, &dir, log_index)?, false))).transpose()
 }
 
 fn read_checkpoint(disk: &dyn Disk, dir: &Path, log_index: u64) -> Result<LoadedCheckpoint, CheckpointError> {

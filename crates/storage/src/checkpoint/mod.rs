@@ -27,11 +27,11 @@ use crate::disk::is_full;
 use crate::segment::{FlushError, Key, ReadError, View, views_of};
 pub(crate) use layout::encode_head;
 pub(crate) use layout::parse as parse_checkpoint;
-pub use load::load_checkpoint;
 pub(crate) use load::{
     checkpoint_name, checkpoint_numbers, checkpoint_path, install_path, is_unfinished, list_if_there, newest_install,
     unfinished_path,
 };
+pub use load::{load_checkpoint, peek_checkpoint};
 pub(crate) use verify::{Newest, tell, tell_damage, verify};
 pub(crate) use walk::{CheckpointWalk, open_newest};
 
@@ -234,7 +234,7 @@ impl CheckpointError {
 }
 
 /// The checkpoints' directory in the data directory.
-pub(crate) const CHECKPOINTS_DIR: &str = "checkpoints";
+pub const CHECKPOINTS_DIR: &str = "checkpoints";
 
 #[cfg(test)]
 mod tests;

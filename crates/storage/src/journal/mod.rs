@@ -17,6 +17,7 @@ mod append;
 mod cut;
 mod layout;
 mod name;
+mod newest;
 mod recover;
 mod release;
 mod roll;
@@ -37,6 +38,8 @@ use crate::disk::{Disk, WriteBuffer, is_full};
 use crate::identity::IdentityError;
 use layout::BLOCK_BYTES;
 pub(crate) use name::is_journal_file;
+pub(crate) use newest::remove_marker;
+pub use recover::Scanned;
 pub use release::Released;
 use roll::{JournalFile, OlderFile};
 use spare::{Spare, Unfilled};
@@ -145,6 +148,8 @@ pub struct Journal {
     /// The files before `file`, without a gap.
     older: VecDeque<OlderFile>,
     file: JournalFile,
+    /// The file that this process last named in the marker (`newest.rs`); 0 before the first.
+    marked: u64,
     /// Spare files for the next rollovers.
     spares: Vec<Spare>,
     unfilled: Option<Unfilled>,
@@ -287,7 +292,7 @@ pub enum JournalError {
         /// The version this build reads and writes.
         supported: u16,
     },
-    /// A file is missing: either one between two others, or the first one when no checkpoint covers it.
+    /// A file is missing: one between two others, the newest, or the first when no checkpoint covers it.
     #[error("{} is missing", .path.display())]
     Missing {
         /// The missing file.

@@ -5,7 +5,7 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
 use bytes::Bytes;
-use mortarmq_types::Mutant;
+use mortarmq_types::{Mutant, ShardId};
 
 use super::cut;
 use super::layout::{
@@ -19,7 +19,19 @@ use super::{
     Covered, HardState, JOURNAL_DIR, Journal, JournalBatch, JournalError, JournalOptions, RecoverStop, Recovered,
     TornTail,
 };
-use crate::disk::{Disk, SECTOR_BYTES, Window, WriteBuffer, create_dir_durable};
+use crate::checkpoint::list_if_there;
+use crate::disk::{Disk, ReadOnly, SECTOR_BYTES, Window, WriteBuffer, create_dir_durable};
+
+/// The result of [`Journal::scan`].
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Scanned {
+    /// The membership in the header of the last file.
+    pub membership: Bytes,
+    /// The last file.
+    pub path: PathBuf,
+    /// The end of the last valid batch in that file.
+    pub offset: u64,
+}
 
 impl Journal {
     /// Opens or creates the journal of a data directory, and calls `on_batch` for every valid batch in order. Memory is bounded
@@ -68,6 +80,7 @@ impl Journal {
             older,
             spares: find_spares(&*disk, &dir, &options, file.generations.present)?,
             unfilled: None,
+            marked: 0,
             file,
             next_batch,
             previous_hash,
@@ -78,11 +91,51 @@ impl Journal {
         };
         Ok((journal, recovered))
     }
+
+    /// Replays the journal as [`Journal::recover`] does, without changing anything. Also checks that the newest file is not
+    /// lost. Returns `None` if there is no journal yet.
+    ///
+    /// # Errors
+    /// As [`Journal::recover`].
+    pub fn scan(
+        disk: &dyn Disk,
+        data_dir: &Path,
+        shard: ShardId,
+        covered: Option<Covered>,
+        on_batch: &mut dyn FnMut(JournalBatch) -> Result<(), RecoverStop>,
+    ) -> Result<Option<Scanned>, JournalError> {
+        let (disk, dir) = (&ReadOnly(disk), data_dir.join(JOURNAL_DIR));
+        let marked = Self::marked_newest(disk, data_dir).map_err(JournalError::io("list", data_dir))?;
+        let names = list_if_there(disk, &dir).map_err(JournalError::io("list", &dir))?;
+        if let Some(newest) = marked.filter(|_| marked > listed(&dir, &names).last().map(|file| file.number)) {
+            return Err(JournalError::Missing { path: file_path(&dir, newest) });
+        }
+        let mut replay = Replay::new(disk, JournalOptions::new(shard), covered.is_some(), on_batch);
+        for file in &journal_files(disk, &dir, covered)? {
+            replay.file(file)?;
+        }
+        if let Some(newest) = marked.filter(|newest| !replay.has_reached(*newest)) {
+            return Err(JournalError::corrupt(&file_path(&dir, newest), 0, "the file has lost its batches"));
+        }
+        let scanned =
+            |last: Replayed| Scanned { membership: last.header.membership, path: last.path, offset: last.end };
+        Ok(replay.current.map(scanned))
+    }
+
+    /// The path of the file before the oldest one that exists; `None` if the journal is empty or has its first file.
+    ///
+    /// # Errors
+    /// Any disk error.
+    pub fn file_before_oldest(disk: &dyn Disk, data_dir: &Path) -> std::io::Result<Option<PathBuf>> {
+        let dir = data_dir.join(JOURNAL_DIR);
+        let oldest = listed(&dir, &list_if_there(disk, &dir)?).first().map(|file| file.number);
+        Ok(oldest.filter(|oldest| *oldest > FIRST_FILE).map(|oldest| file_path(&dir, oldest - 1)))
+    }
 }
 
 /// Lists the files in order. The first must exist unless a checkpoint covers it; then at least one file must exist.
 fn journal_files(disk: &dyn Disk, dir: &Path, covered: Option<Covered>) -> Result<Vec<ListedFile>, JournalError> {
-    let files = listed(dir, &disk.list(dir).map_err(JournalError::io("list", dir))?);
+    let files = listed(dir, &list_if_there(disk, dir).map_err(JournalError::io("list", dir))?);
     let first = files.first().map(|file| file.number);
     if covered.is_some() && first.is_none() {
         return Err(JournalError::Missing { path: file_path(dir, FIRST_FILE) });
@@ -160,6 +213,11 @@ impl<'a> Replay<'a> {
             older: VecDeque::new(),
             current: None,
         }
+    }
+
+    /// Whether the replay has found a batch in the file with this number, or has gone past that file.
+    pub(super) fn has_reached(&self, number: u64) -> bool {
+        self.current.as_ref().is_some_and(|file| (file.header.file, file.end) > (number, BLOCK_BYTES as u64))
     }
 
     /// Resumes at a file or batch that need not follow the batches replayed so far.

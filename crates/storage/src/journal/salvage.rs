@@ -47,6 +47,9 @@ impl Journal {
         if replay.recovered.unfinished_file.is_some() {
             return None;
         }
+        if Self::marked_newest(disk, data_dir).ok()?.is_some_and(|newest| !replay.has_reached(newest)) {
+            return None;
+        }
         let of_header = replay.recovered.hard_state;
         drop(replay);
         // If the file has no batch, its header has the hard state from when the file was started.

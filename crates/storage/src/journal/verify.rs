@@ -45,8 +45,13 @@ pub(crate) fn verify(
             report.damaged_file(disk, &file.path, 0, SECOND_OF_A_NUMBER);
             continue;
         }
-        for missing in expected..file.number {
-            report.damage(&file_path(&dir, missing), 0, "the file is missing");
+        if file.number > expected {
+            let what = match (expected, file.number - expected - 1) {
+                (1, _) => format!("the files before number {} are missing, and no checkpoint covers them", file.number),
+                (_, 0) => "the file is missing".to_owned(),
+                (_, more) => format!("the file and the next {more} are missing"),
+            };
+            report.damage(&file_path(&dir, expected), 0, what);
             replay.resume_at(1, 0);
         }
         expected = file.number + 1;

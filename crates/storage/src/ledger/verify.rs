@@ -3,7 +3,8 @@
 use std::io;
 
 use super::layout::{ENTRY_BYTES, EntryHeader};
-use crate::segment::Checked;
+use crate::disk::Window;
+use crate::segment::{Checked, FileIdentity};
 use crate::verify::Report;
 
 /// Checks the entry at an offset, and returns the offset of the next. A damaged header ends the walk, because nothing
@@ -27,4 +28,16 @@ pub(crate) fn check_entry(checked: &mut Checked, offset: u64, report: &mut Repor
         return Ok(None);
     }
     Ok(Some(end))
+}
+
+/// Follows the intact entries from `offset` on, and returns the payload of the last one.
+pub(crate) fn last_payload(mut window: Window, identity: FileIdentity, mut offset: u64) -> Option<Vec<u8>> {
+    let next = || {
+        let begin = Some(offset + ENTRY_BYTES as u64).filter(|begin| *begin <= window.file_bytes())?;
+        let header = EntryHeader::parse(window.read(offset, ENTRY_BYTES).ok()?, identity.topic, identity.partition)?;
+        offset = Some(begin + u64::from(header.payload_bytes)).filter(|end| *end <= window.file_bytes())?;
+        let payload = window.read(begin, header.payload_bytes as usize).ok()?;
+        (crc32c::crc32c(payload) == header.payload_crc).then(|| payload.to_vec())
+    };
+    std::iter::from_fn(next).last()
 }

@@ -38,7 +38,8 @@ pub use repair::{RepairError, RepairOutcome};
 pub(crate) use repair::{mend_header, refused, write};
 pub(crate) use restore::views_of;
 pub(crate) use tail::Tail;
-pub(crate) use verify::{Checked, Extent, Missing, Walk, verify};
+pub use verify::last_applied;
+pub(crate) use verify::{Checked, Extent, Missing, Walk, have_diverged, verify};
 pub use writer::SegmentWriter;
 pub(crate) use written::Sink;
 

@@ -2,18 +2,20 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::io;
-use std::path::Path;
+use std::path::{Path, PathBuf};
 
 use mortarmq_types::{Mutant, Seq};
 
-use super::SegmentWriter;
-use super::files::{Key, SegmentExtent, View};
-use super::layout::{FILE_HEADER_BYTES, FileIdentity, INDEX_ENTRY_BYTES, Kind};
+use super::files::{Key, SegmentExtent, View, read_error};
+use super::layout::{FILE_HEADER_BYTES, FileIdentity, HeaderCheck, INDEX_ENTRY_BYTES, Kind, VERSION};
 use super::remove::remove_unlisted;
 use super::writer::PartitionTail;
+use super::{ReadError, SegmentWriter};
 use crate::checkpoint::{CheckpointError, CheckpointFile, CheckpointFiles};
+use crate::disk::{Disk, DiskFile, ReadOnly};
 use crate::journal::Journal;
 use crate::ledger::LedgerExtent;
+use crate::staging::staged;
 
 impl SegmentWriter {
     /// Restores the files of a checkpoint: every listed file is truncated to its listed length, every other file is
@@ -40,31 +42,14 @@ impl SegmentWriter {
         if !Journal::exists(&*disk, data_dir).map_err(CheckpointError::io("list", data_dir))? {
             return Err(CheckpointError::JournalMissing { topics });
         }
-        let (mut listed, mut longer) = (BTreeSet::new(), Vec::new());
-        for file in files.list() {
-            let path = data_dir.join(&file.path);
-            let found = self.length(&path)?;
-            if found.is_none_or(|found| found < file.bytes) {
-                return Err(CheckpointError::Corrupt { path, found_bytes: found, expected_bytes: file.bytes });
-            }
-            if found > Some(file.bytes) && !Mutant::SegmentNotTruncated.is_on() {
-                // This file is about to be truncated, so check it before anything is changed.
-                let identity = FileIdentity::of_relative_path(&file.path).expect(CHECKED);
-                if Mutant::CutBeforeRefusal.is_on() {
-                    let file_to_cut = disk.open(&path).map_err(CheckpointError::io("open", &path))?;
-                    file_to_cut.set_len(file.bytes).map_err(CheckpointError::io("cut", &path))?;
-                }
-                let open = self.shared.open(identity).map_err(CheckpointError::Reopen)?;
-                longer.push((open, path.clone(), file.bytes));
-            }
-            listed.insert(path);
-        }
+        let longer = files.longer_on(&*disk, data_dir, |_| false)?;
+        let listed: BTreeSet<PathBuf> = files.list().iter().map(|file| data_dir.join(&file.path)).collect();
         // Stay poisoned until the restore is complete: a partial restore is neither the checkpoint nor the earlier
         // state.
         self.poisoned = true;
         self.forget_all();
-        for (file, path, bytes) in longer {
-            file.set_len(bytes).map_err(CheckpointError::io("cut", &path))?;
+        for (path, bytes) in longer {
+            disk.open(&path).and_then(|file| file.set_len(bytes)).map_err(CheckpointError::io("cut", &path))?;
         }
         remove_unlisted(&*disk, &topics, &|path| listed.contains(path))?;
         for file in files.list() {
@@ -78,16 +63,64 @@ impl SegmentWriter {
         self.poisoned = false;
         Ok(())
     }
+}
 
-    /// Returns the length of a file, or `None` if it does not exist.
-    fn length(&self, path: &Path) -> Result<Option<u64>, CheckpointError> {
-        let file = match self.shared.disk.open(path) {
-            Err(error) if matches!(error.kind(), io::ErrorKind::NotFound | io::ErrorKind::NotADirectory) => {
-                return Ok(None);
-            }
-            opened => opened.map_err(CheckpointError::io("open", path))?,
+impl CheckpointFiles {
+    /// Checks that [`SegmentWriter::restore`] would accept the files on a disk, without changing anything. With `is_installing`,
+    /// a file may still have its staging name.
+    ///
+    /// # Errors
+    /// As [`SegmentWriter::restore`].
+    pub fn check_on(&self, disk: &dyn Disk, data_dir: &Path, is_installing: bool) -> Result<(), CheckpointError> {
+        let disk = &ReadOnly(disk);
+        let is_staged = |file: &CheckpointFile| {
+            let found = || disk.open(&staged(&data_dir.join(&file.path)))?.len();
+            is_installing && found().is_ok_and(|found| found == file.bytes)
         };
-        file.len().map(Some).map_err(CheckpointError::io("read", path))
+        self.longer_on(disk, data_dir, is_staged).map(drop)
+    }
+
+    /// Checks that no file is missing or too short. Returns the path and listed length of each file that must be truncated.
+    fn longer_on(
+        &self,
+        disk: &dyn Disk,
+        data_dir: &Path,
+        is_staged: impl Fn(&CheckpointFile) -> bool,
+    ) -> Result<Vec<(PathBuf, u64)>, CheckpointError> {
+        let mut longer = Vec::new();
+        for listed in self.list().iter().filter(|file| !is_staged(file)) {
+            let (path, expected_bytes) = (data_dir.join(&listed.path), listed.bytes);
+            let file = match disk.open(&path) {
+                Err(error) if matches!(error.kind(), io::ErrorKind::NotFound | io::ErrorKind::NotADirectory) => {
+                    return Err(CheckpointError::Corrupt { path, found_bytes: None, expected_bytes });
+                }
+                opened => opened.map_err(CheckpointError::io("open", &path))?,
+            };
+            let found = file.len().map_err(CheckpointError::io("read", &path))?;
+            if found < expected_bytes {
+                return Err(CheckpointError::Corrupt { path, found_bytes: Some(found), expected_bytes });
+            }
+            if found > expected_bytes && !Mutant::SegmentNotTruncated.is_on() {
+                if Mutant::CutBeforeRefusal.is_on() {
+                    file.set_len(expected_bytes).map_err(CheckpointError::io("cut", &path))?;
+                }
+                let identity = FileIdentity::of_relative_path(&listed.path).expect(CHECKED);
+                check_header(&*file, &path, identity).map_err(CheckpointError::Reopen)?;
+                longer.push((path, expected_bytes));
+            }
+        }
+        Ok(longer)
+    }
+}
+
+fn check_header(file: &dyn DiskFile, path: &Path, identity: FileIdentity) -> Result<(), ReadError> {
+    let mut header = [0; FILE_HEADER_BYTES];
+    file.read_exact_at(&mut header, 0).map_err(|source| read_error(path, 0, source))?;
+    let path = path.to_path_buf();
+    match identity.check(&header) {
+        HeaderCheck::Good => Ok(()),
+        HeaderCheck::UnknownVersion(found) => Err(ReadError::UnknownVersion { path, found, supported: VERSION }),
+        HeaderCheck::Damaged(what) => Err(ReadError::Corrupt { path, offset: 0, what }),
     }
 }
 

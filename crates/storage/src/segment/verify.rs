@@ -1,6 +1,7 @@
 //! Verifies the files of every partition: listed bytes against the checkpoint, each entry against its own checksums, and
 //! each index against its segment.
 
+mod applied;
 mod checked;
 mod index;
 mod walk;
@@ -13,6 +14,8 @@ use crate::checkpoint::CheckpointFile;
 use crate::disk::Disk;
 use crate::staging::unstaged;
 use crate::verify::{List, Report, VerifyError, list as list_names};
+pub(crate) use applied::have_diverged;
+pub use applied::last_applied;
 pub(crate) use checked::{Checked, Extent, Missing};
 pub(crate) use walk::Walk;
 

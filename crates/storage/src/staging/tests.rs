@@ -140,7 +140,7 @@ fn p11_bytes_that_are_not_what_the_checkpoint_lists_are_fetched_anew() {
                 is_lost = true;
                 break;
             }
-            StagingStep::Whole { .. } | StagingStep::NoRoom => break,
+            StagingStep::Whole { .. } | StagingStep::NoRoom | StagingStep::Diverged => break,
         };
     }
     assert!(is_lost, "{step:?}");

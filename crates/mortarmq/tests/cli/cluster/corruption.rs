@@ -1,4 +1,5 @@
-//! Bit flips in the files of one of three nodes: corrupt data is repaired from the other nodes, and no message is missed.
+//! Bit flips in the files of one of three nodes, and old copies of them: the other nodes repair the data, or the node reports that
+//! they cannot.
 
 use std::fs::OpenOptions;
 use std::os::unix::fs::FileExt;
@@ -6,7 +7,7 @@ use std::path::{Path, PathBuf};
 
 use mortarmq_client::{Client, ConsumerOptions};
 
-use super::{Cluster, LONG, others, publish};
+use super::{Cluster, LONG, SECRET, others, publish};
 use crate::support::{Broker, wait_for};
 
 /// Lists the files with this extension under a directory, recursively.
@@ -134,4 +135,79 @@ async fn p1_a_follower_whose_journal_rots_is_brought_up_and_is_as_good_as_any() 
     let folder = cluster.nodes[corrupt].data_dir();
     let verified = crate::support::run(&["verify", &folder]);
     assert_eq!(verified.code, Some(0), "{} {}", verified.stdout, verified.stderr);
+}
+
+/// Copies the directory of a stopped node, and returns a function that puts the copy back.
+fn back_up(cluster: &Cluster, node: usize) -> impl FnOnce() + use<> {
+    let dir = cluster.folder.path().join(format!("node{node}"));
+    let copy = dir.with_extension("copy");
+    assert!(std::process::Command::new("cp").arg("-a").args([&dir, &copy]).status().expect("cp runs").success());
+    move || std::fs::remove_dir_all(&dir).and_then(|()| std::fs::rename(&copy, &dir)).expect("both exist")
+}
+
+/// Starts a node without waiting for it to become ready.
+fn spawn_again(cluster: &mut Cluster, node: usize) {
+    let flags = cluster.flags(node, SECRET);
+    cluster.nodes[node].spawn_again_with(&flags.iter().map(String::as_str).collect::<Vec<_>>());
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn p1_a_follower_restored_from_an_old_copy_rebuilds_from_its_peers() {
+    let mut cluster = Cluster::start();
+    let leader = cluster.leader();
+    let client = cluster.client_of(&[leader]).await;
+    client.declare_topic("orders", Default::default()).await.expect("a majority is up");
+    let [restored, third] = others(leader)[..] else { unreachable!("of three nodes two do not lead") };
+    assert_eq!(cluster.nodes[restored].stop(), Some(0));
+    let restore = back_up(&cluster, restored);
+    cluster.restart(restored);
+    // The node must acknowledge these.
+    cluster.nodes[third].kill();
+    publish(&client, 0, 50).await;
+    cluster.restart(third);
+    wait_for(LONG, || cluster.nodes[third].get("/readyz").is_ok_and(|(status, _)| status == 200).then_some(()));
+    assert_eq!(cluster.nodes[restored].stop(), Some(0));
+    restore();
+    spawn_again(&mut cluster, restored);
+    let log = || cluster.nodes[restored].log_since_start();
+    wait_for(LONG, || log().contains("voting and acknowledging again").then_some(()));
+    assert!(log().contains("its data directory is an older copy"), "{}", log());
+    cluster.nodes[third].kill();
+    consume(&client, 50).await;
+    client.close().await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn p1_a_node_with_committed_entries_that_the_leader_lacks_keeps_them_and_says_so() {
+    let mut cluster = Cluster::start();
+    let keeper = cluster.leader();
+    let client = cluster.client_of(&[keeper]).await;
+    client.declare_topic("orders", Default::default()).await.expect("a majority is up");
+    let [restored, absent] = others(keeper)[..] else { unreachable!("of three nodes two do not lead") };
+    assert_eq!(cluster.nodes[restored].stop(), Some(0));
+    let restore = back_up(&cluster, restored);
+    cluster.restart(restored);
+    cluster.nodes[absent].kill();
+    publish(&client, 0, 50).await;
+    client.close().await;
+    [keeper, restored].into_iter().for_each(|node| cluster.nodes[node].kill());
+    restore();
+    [restored, absent].into_iter().for_each(|node| spawn_again(&mut cluster, node));
+    cluster.leader_among(&[restored, absent]);
+    let client = cluster.client_of(&[restored, absent]).await;
+    client.declare_topic("orders", Default::default()).await.expect("a majority is up");
+    publish(&client, 100, 5).await;
+
+    spawn_again(&mut cluster, keeper);
+    let node = &cluster.nodes[keeper];
+    let says_so = |(status, body): (u16, String)| status == 503 && body.contains("DIVERGENT_COMMITTED");
+    wait_for(LONG, || node.get("/readyz").is_ok_and(says_so).then_some(()));
+    wait_for(LONG, || node.log_since_start().contains("DIVERGENT_COMMITTED").then_some(()));
+    let refused = node.run(&["pub", "orders", "one more"]);
+    assert!(refused.code != Some(0) && refused.stderr.contains("DIVERGENT_COMMITTED"), "{}", refused.stderr);
+    publish(&client, 105, 5).await;
+    client.close().await;
+    // The commit of the last publish may not have reached its disk before the kill.
+    let kept = node.rows(&["peek", "orders"]).lines().count();
+    assert!((49..=50).contains(&kept), "{kept}");
 }

@@ -1,11 +1,12 @@
-//! `verify` on a real node's data directory: while in use, after a kill, after a clean stop, and when corrupt.
+//! `verify` on a real node's data directory: while in use, after a kill, after a clean stop, and when corrupt or incomplete.
 
 use std::collections::BTreeMap;
 use std::os::unix::fs::FileExt;
 use std::path::{Path, PathBuf};
-use std::time::SystemTime;
+use std::process::Command;
+use std::time::{Duration, SystemTime};
 
-use crate::support::{Broker, run};
+use crate::support::{Broker, run, wait_for};
 
 /// Every file and directory with its modification time and contents.
 fn state(dir: &Path) -> BTreeMap<PathBuf, (SystemTime, Vec<u8>)> {
@@ -88,4 +89,77 @@ fn verify_of_a_folder_without_data_is_an_error_and_makes_nothing() {
         assert!(done.stderr.contains(" contains no MortarMQ data\n  pass the directory"), "{}", done.stderr);
     }
     assert!(state(folder.path()).is_empty());
+}
+
+/// Runs a shell script in a directory.
+fn shell(dir: &Path, script: &str) {
+    assert!(Command::new("sh").args(["-ec", script]).current_dir(dir).status().expect("a shell").success(), "{script}");
+}
+
+#[test]
+fn p10_serve_and_verify_reject_missing_and_old_data_alike() {
+    const FLAGS: &[&str] = &["--journal-file-bytes", "1MiB", "--disk-reserve-bytes", "0"];
+    let folder = tempfile::tempdir().expect("a temporary folder");
+    let (root, dir) = (folder.path(), folder.path().join("data"));
+    let mut broker = Broker::start_with(&dir, FLAGS);
+    broker.rows(&["topics", "create", "orders", "--partitions", "1"]);
+    // Two checkpoints, and then three journal files.
+    for (copy, count) in [("first", "12"), ("second", "12"), ("third", "25")] {
+        broker.rows(&["pub", "orders", "--size", "100000", "--count", count]);
+        broker.rows(&["sub", "orders", "--group", "g", "--count", "1"]);
+        if copy == "third" {
+            broker.kill()
+        } else {
+            assert_eq!(broker.stop(), Some(0))
+        }
+        shell(root, &format!("cp -a data {copy}"));
+        broker.restart_with(FLAGS);
+    }
+    // Only the ledger proves that the journal is longer than in the third copy.
+    let ledger = file_of(&dir, "ledger");
+    let ledger_bytes = || ledger.metadata().expect("a ledger").len();
+    let before = ledger_bytes();
+    broker.rows(&["groups", "seek", "orders/g", "--to", "latest"]);
+    wait_for(Duration::from_secs(30), || (ledger_bytes() > before).then_some(()));
+    broker.kill();
+
+    let copy = root.join("copy");
+    let damage = |script: &str| {
+        shell(root, "rm -rf copy; cp -a data copy");
+        shell(&copy, &format!("set -- journal/*.journal; newest=$(ls journal/*.journal | tail -1); {script}"));
+    };
+    for (script, cause) in [
+        ("rm $newest", ".journal is missing"),
+        // A directory of version 0.1.0 has no marker.
+        ("rm $newest newest-journal-*", ".segment holds later data|.ledger holds later data"),
+        (": > $newest", "lost its batches"),
+        ("cp ../third/$newest $newest", ".ledger holds later data"),
+        ("rm $2", ".journal is missing"),
+        ("rm $1", "does not continue from a checkpoint"),
+        ("rm -r journal", ".journal is missing"),
+        ("rm -r journal checkpoints topics", ".journal is missing"),
+        ("rm -r journal newest-journal-*; cp -a ../first/journal .", "checkpoints holds later data"),
+        ("rm -r checkpoints", "does not continue from a checkpoint"),
+        ("rm -r checkpoints; cp -a ../first/checkpoints .", "does not continue from a checkpoint"),
+        ("rm identity", "no identity file"),
+        ("rm topics/*/0/*.segment", ".segment"),
+        ("rm topics/*/0/*.index", ".index"),
+        ("rm topics/*/0/*.ledger", ".ledger"),
+        ("rm -r topics/*", ".segment"),
+        ("cp -a ../first/topics .", ".segment"),
+        ("echo damaged > repairing", "repairing is damaged"),
+    ] {
+        damage(script);
+        let before = state(&copy);
+        let verified = run(&["verify", copy.to_str().expect("text")]);
+        assert_eq!(verified.code, Some(1), "{script}: {}", verified.stderr);
+        let mut refused = Broker::spawn_with(&copy, FLAGS);
+        assert_eq!(refused.wait_for_end(), Some(1), "{script}");
+        let log = refused.log_since_start();
+        assert!(cause.split('|').any(|cause| log.contains(cause)), "{script}: {log}");
+        assert!(before == state(&copy), "{script}: nothing is changed");
+    }
+    damage("rm newest-journal-*");
+    assert_eq!(run(&["verify", copy.to_str().expect("text")]).code, Some(0));
+    assert!(Broker::start_with(&copy, FLAGS).found.starts_with("recovered 49 messages"));
 }

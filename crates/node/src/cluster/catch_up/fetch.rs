@@ -108,6 +108,9 @@ impl Node {
 
     /// Handles the leader's offer of a snapshot.
     pub(super) fn take_offer(&mut self, now: Now, snapshot: Snapshot) {
+        if let Some(conflict) = self.replica.conflict_at(snapshot.log_index, snapshot.term) {
+            return self.handle_conflict(conflict);
+        }
         if !self.replica.lacks(snapshot.log_index, snapshot.term) {
             // The leader does not know that this node has it, e.g. from an install before a crash. This acknowledges it.
             let members = self.replica.members().clone();
@@ -193,6 +196,7 @@ impl Node {
             }
             StagingStep::Checking => self.ask_writer(CatchUpWork::Check),
             StagingStep::Whole { meta, snapshot } => self.take_whole(meta, snapshot),
+            StagingStep::Diverged => self.reject_snapshot(),
             StagingStep::NoRoom => {
                 fetching.end();
                 fetching.not_before = now.monotonic.after_ms(NO_ROOM_MS);

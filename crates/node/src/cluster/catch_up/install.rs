@@ -28,6 +28,10 @@ impl Node {
             self.ask_writer(CatchUpWork::Abandon);
             return true;
         }
+        if !self.can_lead_to(&whole.shard) {
+            self.reject_snapshot();
+            return true;
+        }
         self.cluster.catch_up.fetching.phase = Phase::Files;
         self.ask_writer(CatchUpWork::Install);
         true

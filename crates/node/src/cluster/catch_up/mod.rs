@@ -110,13 +110,20 @@ pub(crate) struct CatchUp {
     pub(super) rejoin: Option<Rejoin>,
 }
 
+impl CatchUp {
+    /// Gives up the snapshot that is being fetched, if any.
+    pub(super) fn stop_fetching(&mut self) {
+        self.fetching.end();
+    }
+}
+
 impl Node {
     /// Handles a catch-up or repair message. Drops it if it is for another node or epoch, or is snapshot data from a non-leader.
     pub fn handle_catch_up(&mut self, now: Now, message: CatchUpMessage) {
         self.turn(now);
         let is_of_member = self.replica.members().may_speak(message.from);
         let is_for_me = is_of_member && message.to == self.replica.id();
-        if !is_for_me || self.is_installing() {
+        if !is_for_me || self.is_installing() || self.has_diverged() {
             return;
         }
         if message.word == CatchUpBody::Lost && message.epoch > self.replica.epoch() {

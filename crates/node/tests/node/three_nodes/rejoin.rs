@@ -6,9 +6,9 @@ use std::path::{Path, PathBuf};
 use mortarmq_storage::Disk;
 use mortarmq_util::testing::Sample;
 
-use super::rig::machine::{Crash, DATA_DIR, NodeOptions};
+use super::rig::machine::{Crash, DATA_DIR, NodeOptions, files};
 use super::rig::net::Shape;
-use super::rig::setup::{OPTIONS, loaded};
+use super::rig::setup::{OPTIONS, loaded, loaded_for};
 use super::rig::world::World;
 
 /// Checkpoints occasionally, and keeps some journal behind each checkpoint.
@@ -268,4 +268,46 @@ fn p1_a_crash_at_any_operation_of_the_install_that_follows_leaves_a_node_that_is
         world.end();
     }
     assert!(met >= sample.share(8), "{met}");
+}
+
+#[test]
+fn p1_a_restart_keeps_every_record_that_was_applied() {
+    // The journal records a commit only with its next batch, so it lags behind the partition files.
+    let (mut world, _, node) = loaded_for(44, OPTIONS, 300);
+    for _ in 0..20 {
+        world.run_for(37);
+        world.kill(node);
+        let before = files(&world.machines[node].disk);
+        world.start(node);
+        let after = files(&world.machines[node].disk);
+        let is_kept =
+            |(path, bytes): &(String, Vec<u8>)| after.iter().any(|(to, now)| to == path && now.starts_with(bytes));
+        assert!(before.iter().all(is_kept));
+    }
+}
+
+#[test]
+fn p1_a_snapshot_of_another_history_is_never_installed() {
+    // The first history differs in its records, the second only in its state.
+    for (topic, has_messages) in [("orders", true), ("other", false)] {
+        let mut other = World::new(45, OPTIONS);
+        let topic = other.declare(topic, 2);
+        if has_messages {
+            other.add_producer(topic, 9, 4000);
+        }
+        other.run_for(300);
+        // The leader has too little log in memory to send any entry that the node could compare.
+        let (mut world, _, node) = loaded(46, NodeOptions { peer_lag_bytes: 20_000, ..OPTIONS });
+        world.kill(node);
+        world.machines[node].disk = other.machines[node].disk.after_process_kill();
+        world.run_for(1000);
+        world.start(node);
+        let before = files(&world.machines[node].disk);
+        let has_diverged = |world: &World| world.node(node).is_some_and(|node| node.divergence().is_some());
+        assert!(world.run_until(5000, has_diverged), "{has_messages}");
+        world.run_for(1000);
+        let mut after = files(&world.machines[node].disk);
+        after.retain(|(path, _)| !path.ends_with(".staged"));
+        assert!(after == before && has_diverged(&world), "{has_messages}");
+    }
 }

@@ -7,7 +7,7 @@ use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
 use super::super::contents::FileContents;
-use super::{MemoryDisk, Node, ShortWrite, State, lock, normal};
+use super::{MemoryDisk, Node, ShortWrite, State, lock, normal, split};
 
 impl MemoryDisk {
     /// Makes the write with this number write only `bytes` bytes and then fail, like a device that fails mid-write. Any other
@@ -58,6 +58,25 @@ impl MemoryDisk {
     /// `NotFound` if the file does not exist.
     pub fn replace(&self, path: &Path, bytes: Vec<u8>) -> io::Result<()> {
         lock(&*self.image(path)?).replace(bytes);
+        Ok(())
+    }
+
+    /// Durably removes a file, or with `Some` durably creates it, from outside the process: no operation is counted.
+    ///
+    /// # Errors
+    /// `NotFound` if the directory does not exist.
+    pub fn set_file(&self, path: &Path, bytes: Option<Vec<u8>>) -> io::Result<()> {
+        let (parent, name) = split(&normal(path)?)?;
+        let mut state = self.lock();
+        let directory = state.directory(&parent)?;
+        directory.current.remove(&name);
+        if let Some(bytes) = bytes {
+            let mut contents = FileContents::default();
+            contents.replace(bytes);
+            directory.current.insert(name, Node::File(Arc::new(Mutex::new(contents))));
+        }
+        directory.synced = directory.current.clone();
+        directory.pending.clear();
         Ok(())
     }
 

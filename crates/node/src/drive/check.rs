@@ -1,0 +1,144 @@
+//! The read-only first pass of recovery, which decides whether a data directory is complete.
+//!
+//! Recovery truncates the partition files before it replays the journal. It would thereby destroy the evidence of a lost
+//! journal end, and the last copy of those messages. So the journal is first replayed without writing anything. `verify` runs the
+//! same pass.
+//!
+//! # Source
+//! P10; failure rules 3 and 4.
+
+use std::path::{Path, PathBuf};
+
+use bytes::Bytes;
+use mortarmq_replica::RecoveryError;
+use mortarmq_shard::ledger::LedgerEvent;
+use mortarmq_shard::link_event::LinkEvent;
+use mortarmq_storage::checkpoint::{CHECKPOINTS_DIR, peek_checkpoint};
+use mortarmq_storage::journal::Scanned;
+use mortarmq_storage::segment::last_applied;
+use mortarmq_storage::{Covered, Disk, Finding, Identity, Journal, JournalError, Repairing, Summary, VerifyError};
+use mortarmq_types::CommitIndex;
+use mortarmq_util::error_chain;
+
+use super::identity::{ForeignData, find_as_peer};
+use super::recover::{RecoverError, stop};
+use crate::api::config::{NodeConfig, Now, Peer};
+use crate::recovery::{NodeError, NodeRecovery};
+
+/// Reads every file of a data directory, and calls `on_finding` for each problem. Nothing is changed. If there is no damage,
+/// the node that owns the directory can start with it.
+///
+/// # Errors
+/// As [`mortarmq_storage::verify`].
+pub fn verify(disk: &dyn Disk, data_dir: &Path, on_finding: &mut dyn FnMut(Finding)) -> Result<Summary, VerifyError> {
+    let mut summary = mortarmq_storage::verify(disk, data_dir, on_finding)?;
+    // The startup check stops at the first damage, which would be reported twice.
+    if summary.damages == 0
+        && let Err(error) = check_as_owner(disk, data_dir)
+    {
+        let (path, offset) = match error.downcast_ref() {
+            Some(RecoverError::EndLost { path, offset, .. }) => (path.as_path(), *offset),
+            Some(
+                RecoverError::StartLost { path }
+                | RecoverError::Journal(JournalError::Missing { path } | JournalError::Corrupt { path, .. }),
+            ) => (path.as_path(), 0),
+            _ => (data_dir, 0),
+        };
+        summary.damages += 1;
+        on_finding(Finding { path: path.to_path_buf(), offset, what: error_chain(&*error), is_damage: true, at: None });
+    }
+    Ok(summary)
+}
+
+/// Runs the startup checks for the node that the identity file names.
+fn check_as_owner(disk: &dyn Disk, data_dir: &Path) -> Result<(), Box<dyn std::error::Error>> {
+    let Some(identity) = Identity::read(disk, data_dir)? else {
+        let has_data = mortarmq_storage::has_data(disk, data_dir)?;
+        return if has_data { Err(ForeignData::Missing { path: data_dir.to_path_buf() }.into()) } else { Ok(()) };
+    };
+    let mut config = NodeConfig::new(identity.node_id, [0; 16], 0);
+    config.data_incarnation = identity.incarnation;
+    if identity.peers.len() > 1 {
+        find_as_peer(disk, data_dir, identity.node_id, &identity.peers)?;
+        let peer = |node_id| Peer { node_id, data_incarnation: Identity::FIRST_INCARNATION };
+        config.peers = identity.peers.into_iter().map(peer).collect();
+    }
+    match Repairing::read(disk, data_dir)? {
+        Some(rebuild) if !rebuild.is_over(disk, data_dir)? => Ok(()),
+        Some(_) | None => Ok(check(disk, data_dir, config).map(drop)?),
+    }
+}
+
+/// Checks that the checkpoint, the journal and the partition files belong together. Returns the last command that the
+/// partition files prove to be committed.
+///
+/// # Errors
+/// If a node cannot be built from the data. Nothing is changed.
+pub(super) fn check(disk: &dyn Disk, data_dir: &Path, config: NodeConfig) -> Result<CommitIndex, RecoverError> {
+    let (loaded, is_installing) = peek_checkpoint(disk, data_dir).map_err(RecoverError::Checkpoint)?.unzip();
+    let is_installing = is_installing == Some(true);
+    let covered = loaded.as_ref().map(|loaded| Covered { log_index: loaded.meta.log_index });
+    let listed = loaded.as_ref().map_or(&[][..], |loaded| loaded.files.list());
+    let applied = last_applied(disk, data_dir, listed, &command_of).map_err(RecoverError::Topics)?;
+    let shard = config.shard;
+    let mut recovery = match loaded {
+        Some(loaded) => {
+            loaded.files.check_on(disk, data_dir, is_installing).map_err(RecoverError::Checkpoint)?;
+            NodeRecovery::from_loaded(config, loaded)
+        }
+        None => NodeRecovery::new(config),
+    }
+    .map_err(RecoverError::Node)?;
+    let before_oldest = Journal::file_before_oldest(disk, data_dir)
+        .map_err(|source| RecoverError::DataDir { path: data_dir.to_path_buf(), source })?;
+    if let (None, Some(path)) = (covered, &before_oldest) {
+        return Err(RecoverError::StartLost { path: path.clone() });
+    }
+    let start_lost = || RecoverError::StartLost { path: before_oldest.unwrap_or_else(|| checkpoints(data_dir)) };
+    let mut is_gap = false;
+    let scanned = Journal::scan(disk, data_dir, shard, covered, &mut |batch| {
+        recovery.handle_segments_written();
+        let replayed = recovery.handle_batch(batch);
+        is_gap = replayed.as_ref().is_err_and(is_start_lost);
+        replayed.map(drop).map_err(|error| stop(&error))
+    });
+    if is_gap {
+        return Err(start_lost());
+    }
+    let Some(Scanned { membership, path, offset }) = scanned.map_err(RecoverError::Journal)? else {
+        return Ok(CommitIndex::ZERO);
+    };
+    recovery.check_journal(&membership).map_err(RecoverError::Node)?;
+    if is_installing {
+        recovery.begin_at_checkpoint(Now::default()).map_err(RecoverError::Node)?;
+    }
+    let last_command = recovery.last_command();
+    match (recovery.check_end(), applied) {
+        (Err(NodeError::Recovery(RecoveryError::EndsBeforeCheckpoint { .. })), _) => {
+            Err(RecoverError::EndLost { path, offset, proof: checkpoints(data_dir) })
+        }
+        (Err(error), _) if is_start_lost(&error) => Err(start_lost()),
+        (Err(error), _) => Err(RecoverError::Node(error)),
+        (Ok(()), Some((command, proof))) if command > last_command => {
+            Err(RecoverError::EndLost { path, offset, proof })
+        }
+        (Ok(()), applied) => Ok(applied.map_or(CommitIndex::ZERO, |(command, _)| command)),
+    }
+}
+
+/// Whether the error means that entries between the checkpoint and the journal are missing.
+fn is_start_lost(error: &NodeError) -> bool {
+    matches!(error, NodeError::Recovery(RecoveryError::Gap { .. } | RecoveryError::CommitAhead { .. }))
+}
+
+/// The command that wrote a ledger event.
+fn command_of(payload: &[u8]) -> Option<CommitIndex> {
+    match LinkEvent::decode(payload).ok()? {
+        Some(event) => Some(event.commit_index),
+        None => Some(LedgerEvent::decode(Bytes::copy_from_slice(payload)).ok()?.commit_index),
+    }
+}
+
+fn checkpoints(data_dir: &Path) -> PathBuf {
+    data_dir.join(CHECKPOINTS_DIR)
+}
