@@ -314,6 +314,13 @@ pub enum FaultKind {
         /// How long it is down.
         down_ms: u64,
     },
+    /// The node's directory is copied, and later replaced by that copy.
+    OldCopy {
+        /// The least time between the two.
+        age_ms: u64,
+        /// How long it is down.
+        down_ms: u64,
+    },
     /// Durable bytes are corrupted or lost.
     Rot {
         /// The kind of file.
@@ -355,6 +362,8 @@ pub enum Way {
     Cut,
     /// The file reverts to an earlier version.
     Old,
+    /// The file is deleted.
+    Missing,
 }
 
 /// The peer links that a partition cuts, relative to the fault's node.

@@ -202,7 +202,7 @@ fn fault(words: &[&str]) -> Result<Fault, String> {
     if number(node)? == 0 && !matches!(anchor, Anchor::At(_)) {
         return Err("a fault at a disk operation needs a specific node, numbered from 1".to_owned());
     }
-    if matches!(*word, "rot" | "stop" | "cut" | "hand-over" | "wipe" | "cut-clients" | "swap" | "ruin")
+    if matches!(*word, "rot" | "stop" | "cut" | "hand-over" | "wipe" | "cut-clients" | "swap" | "ruin" | "old-copy")
         && !matches!(anchor, Anchor::At(_))
     {
         return Err(format!("{word} can only be triggered at a time"));
@@ -227,6 +227,7 @@ fn fault(words: &[&str]) -> Result<Fault, String> {
         "swap" => FaultKind::Swap,
         "ruin" => FaultKind::Ruin { wiped: fields.take("wiped"), ms: fields.take("ms") },
         "wipe" => FaultKind::Wipe { down_ms },
+        "old-copy" => FaultKind::OldCopy { age_ms: fields.take("age_ms"), down_ms },
         "rot" => FaultKind::Rot { part, way, place: fields.take("place"), down_ms },
         other => return Err(format!("unknown fault {other}")),
     };
@@ -255,6 +256,7 @@ fn kind_fields(kind: FaultKind) -> (String, Vec<(&'static str, u64)>) {
         FaultKind::HandOver | FaultKind::Swap => vec![],
         FaultKind::Ruin { wiped, ms } => vec![("wiped", wiped), ("ms", ms)],
         FaultKind::Wipe { down_ms } => vec![("down_ms", down_ms)],
+        FaultKind::OldCopy { age_ms, down_ms } => vec![("age_ms", age_ms), ("down_ms", down_ms)],
         FaultKind::Rot { part, way, place, down_ms } => {
             return (format!("rot {part} {way}"), vec![("place", place), ("down_ms", down_ms)]);
         }
@@ -283,7 +285,7 @@ impl Shape {
 
 impl Way {
     /// Every way.
-    pub const ALL: [Self; 3] = [Self::Flip, Self::Cut, Self::Old];
+    pub const ALL: [Self; 4] = [Self::Flip, Self::Cut, Self::Old, Self::Missing];
 }
 
 impl Site {

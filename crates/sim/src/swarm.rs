@@ -3,6 +3,7 @@
 mod calls;
 mod cluster;
 mod links;
+mod losses;
 
 use mortarmq_util::Rng;
 
@@ -15,6 +16,7 @@ pub fn draw(seed: u64) -> Plan {
     let mut plan = draw_without_calls(seed);
     calls::add(&mut plan.settings, &mut plan.steps);
     links::add(&mut plan);
+    losses::add(&mut plan);
     plan.steps.sort_by_key(|step| step.at_us);
     plan
 }

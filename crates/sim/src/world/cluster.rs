@@ -95,6 +95,7 @@ impl World {
         if !self.has_peers() {
             return;
         }
+        self.check_conflict(node);
         self.note_votes(node);
         self.look_at_promises(node);
         let key = (node, self.nodes[node].life);

@@ -338,6 +338,7 @@ impl World {
             | FaultKind::ClockJump { .. }
             | FaultKind::Rot { .. }
             | FaultKind::Wipe { .. }
+            | FaultKind::OldCopy { .. }
             | FaultKind::Cut { .. }
             | FaultKind::HandOver
             | FaultKind::CutClients { .. }

@@ -22,6 +22,8 @@ pub(crate) enum Event {
     Fault { node: Option<usize>, kind: FaultKind },
     /// A lasting fault ends.
     Heal { node: usize, what: Healed },
+    /// The next step of an `old-copy` fault is due.
+    OldCopy { node: usize, age_ms: u64, down_ms: u64 },
     /// A node starts.
     Start { node: usize },
     /// The shard loop runs a turn.

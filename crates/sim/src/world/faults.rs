@@ -4,6 +4,7 @@ pub(crate) mod atlas;
 pub(crate) mod corruption;
 pub(crate) mod damage;
 pub(crate) mod disaster;
+mod old_copy;
 pub(crate) mod readmit;
 
 use std::path::{Path, PathBuf};
@@ -65,6 +66,7 @@ impl World {
             FaultKind::SlowSync { us, ms } => {
                 self.tally.fault(kind);
                 self.nodes[node].slow_sync_us = Some(us);
+                self.fault_began(node, "pause", self.now_us + ms * 1000 + us);
                 self.at(self.now_us + ms * 1000, Event::Heal { node, what: Healed::SlowSync });
             }
             FaultKind::Pause { ms } => {
@@ -82,6 +84,7 @@ impl World {
             | FaultKind::CutClients { .. }
             | FaultKind::HandOver
             | FaultKind::Wipe { .. }
+            | FaultKind::OldCopy { .. }
             | FaultKind::Swap
             | FaultKind::Ruin { .. } => self.strike_cluster(node, kind),
             // The other nodes must have the data that this one loses.
@@ -118,6 +121,7 @@ impl World {
                 self.crash(node, down_of(kind));
                 self.wipe(node);
             }
+            FaultKind::OldCopy { age_ms, down_ms } => return self.old_copy(node, age_ms, down_ms),
             // Nodes must refuse to run after these two, not survive them.
             FaultKind::Swap => return self.swap(node),
             FaultKind::Ruin { wiped, ms } => return self.ruin(node, wiped, ms),
@@ -427,6 +431,7 @@ fn down_of(kind: FaultKind) -> Down {
         | FaultKind::HandOver
         | FaultKind::CutClients { .. }
         | FaultKind::Swap
+        | FaultKind::OldCopy { .. }
         | FaultKind::Ruin { .. }
         | FaultKind::ClockJump { .. } => Down { down_ms: 0, loses_power: false, is_new_boot: false },
     }

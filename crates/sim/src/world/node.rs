@@ -62,6 +62,10 @@ pub(crate) struct Machine {
     pub(crate) rotten_dirs: BTreeSet<PathBuf>,
     /// An earlier copy of the disk, for faults that revert a file.
     pub(crate) former: Option<MemoryDisk>,
+    /// The copy of the disk that an `old-copy` fault is going to restore.
+    pub(crate) backup: Option<MemoryDisk>,
+    /// The last log index that the node had before its disk was replaced by an old copy, until it has caught up.
+    pub(crate) lost_through: Option<u64>,
     /// The disk to restore after a majority data loss that includes this node.
     pub(crate) disk_before_ruin: Option<MemoryDisk>,
     /// Clients cannot reach the node until this time.
@@ -209,6 +213,7 @@ impl Machine {
             | FaultKind::ClockJump { .. }
             | FaultKind::Rot { .. }
             | FaultKind::Wipe { .. }
+            | FaultKind::OldCopy { .. }
             | FaultKind::Cut { .. }
             | FaultKind::HandOver
             | FaultKind::CutClients { .. }

@@ -140,6 +140,7 @@ impl World {
                 self.note_losses(leader);
             }
             Event::Heal { node, what } => self.heal(node, what),
+            Event::OldCopy { node, age_ms, down_ms } => self.old_copy(node, age_ms, down_ms),
             Event::Start { node } => self.start(node),
             Event::Turn { node, life } if self.lives(node, life) => self.turn(node),
             Event::Input { node, life, input } if self.lives(node, life) => self.give(node, input),
@@ -392,6 +393,8 @@ fn machine(number: u64, plan: &Plan, rng: &mut Rng) -> Machine {
         damages: Vec::new(),
         rotten_dirs: BTreeSet::new(),
         former: None,
+        backup: None,
+        lost_through: None,
         disk_before_ruin: None,
         unreachable_until_us: 0,
     }

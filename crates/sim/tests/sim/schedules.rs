@@ -58,3 +58,39 @@ fn p4_a_copy_whose_source_is_corrupt_and_deleted_is_fetched_from_a_peer() {
     assert_eq!(outcome.failure, None);
     assert!(outcome.tally.reached.contains_key("copy fetched from a peer"), "{:?}", outcome.tally.reached);
 }
+
+/// Runs steady publishes with these further lines, and returns the rare states that were reached.
+fn reached_with(lines: &str) -> Vec<&'static str> {
+    let publishes: String = (5..45).map(|tenth| format!("at {tenth}00000 publish count=3\n")).collect();
+    let text = format!(
+        "mortarmq-schedule 1\nset work_ms 5000\nset operations 0\nset journal_file_bytes 65536\n\
+         set checkpoint_after_bytes 1000000000\n{lines}\n{publishes}"
+    );
+    let outcome = play(&schedule::parse(&text).expect("a schedule"), Keep::default());
+    assert_eq!(outcome.failure, None, "{lines}");
+    outcome.tally.reached.into_keys().collect()
+}
+
+#[test]
+fn p10_a_missing_journal_file_stops_a_node_or_is_rebuilt_from_peers() {
+    // Place 1024 is the newest file, which holds the vote. Place 1 is the second file.
+    for (nodes, place, expected) in [
+        (1, 1024, "node stopped on a missing file"),
+        (1, 0, "node stopped on a missing file"),
+        (3, 1024, "node stopped on a missing file"),
+        (3, 1, "rebuilt from peers after corruption"),
+    ] {
+        let reached = reached_with(&format!("set nodes {nodes}\nfault 1 at 3000000 rot journal missing place={place}"));
+        assert!(reached.contains(&expected), "{nodes} nodes, place {place}: {reached:?}");
+    }
+}
+
+#[test]
+fn p1_a_node_restored_from_an_old_copy_catches_up() {
+    // Node 0 is the leader. Its successor does not know what it had acknowledged, so it catches up like any lagging node.
+    for (node, is_detected) in [(2, true), (0, false)] {
+        let reached = reached_with(&format!("set nodes 3\nfault {node} at 1500000 old-copy age_ms=1000 down_ms=30"));
+        assert!(reached.contains(&"old copy caught up"), "node {node}: {reached:?}");
+        assert_eq!(reached.contains(&"old copy detected by its node"), is_detected, "node {node}");
+    }
+}

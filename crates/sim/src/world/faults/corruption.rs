@@ -14,7 +14,7 @@ use mortarmq_storage::ScrubStep;
 use mortarmq_types::TopicIncarnation;
 
 use super::DATA_DIR;
-use super::damage::{Damage, Harm, cut, files_of, flip, old};
+use super::damage::{Damage, Harm, cut, delete, files_of, flip, old};
 use crate::clients::value::{Held, read_value};
 use crate::history::path_name;
 use crate::plan::{Deed, FaultKind, Part, Way};
@@ -39,6 +39,7 @@ impl World {
             Way::Flip => flip(&disk, &files, place, journal_end),
             Way::Cut => cut(&disk, &files, place, (part == Part::Journal).then_some(journal_step_bytes)),
             Way::Old => machine.former.as_ref().and_then(|former| old(&disk, former, part, &files, place)),
+            Way::Missing => delete(&disk, &files, place),
         };
         let Some((path, harm)) = damage else { return };
         let struck = Damage { kind, path, harm };
@@ -83,7 +84,8 @@ impl World {
         self.trace.note(self.now_us, "refused", &[node as u64]);
         self.trace.explain(|| error.to_owned());
         named.iter().for_each(|damage| self.tally.refuse(damage.kind));
-        self.tally.reach("node stopped on corruption");
+        let is_missing = named.iter().any(|damage| matches!(damage.harm, Harm::Missing { .. }));
+        self.tally.reach(if is_missing { "node stopped on a missing file" } else { "node stopped on corruption" });
         true
     }
 
@@ -111,7 +113,7 @@ impl World {
         let disk = &machine.disk;
         let is_over = |damage: &Damage| match damage.harm {
             Harm::Bit { .. } => matches!(damage.kind, FaultKind::Rot { part: Part::Journal, .. }),
-            Harm::File { .. } => true,
+            Harm::File { .. } | Harm::Missing { .. } => true,
         };
         let (over, left) = std::mem::take(&mut machine.damages).into_iter().partition::<Vec<_>, _>(is_over);
         // Undo damage left in a spare file, or it would surface under another name when that becomes a journal file.

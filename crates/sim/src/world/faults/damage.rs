@@ -4,7 +4,7 @@ use std::io;
 use std::path::{Path, PathBuf};
 
 use mortarmq_storage::disk::SECTOR_BYTES;
-use mortarmq_storage::{Disk, MemoryDisk};
+use mortarmq_storage::{Disk, Journal, MemoryDisk};
 
 use super::DATA_DIR;
 use crate::plan::{FaultKind, Part, Way};
@@ -23,6 +23,8 @@ pub(crate) enum Harm {
     Bit { offset: u64, bit: u8, around_from: u64, around: Vec<u8> },
     /// The whole file was replaced.
     File { good: Vec<u8>, bad: Vec<u8> },
+    /// The file was deleted.
+    Missing { good: Vec<u8> },
 }
 
 impl Damage {
@@ -56,8 +58,11 @@ impl Damage {
 
     /// Restores the original bytes and returns whether they were still corrupt.
     pub(crate) fn mend(&self, disk: &MemoryDisk) -> bool {
-        let Ok(found) = disk.contents(&self.path) else { return false };
+        let Ok(found) = disk.contents(&self.path) else {
+            return matches!(&self.harm, Harm::Missing { good } if disk.set_file(&self.path, Some(good.clone())).is_ok());
+        };
         match &self.harm {
+            Harm::Missing { .. } => false,
             Harm::Bit { offset, bit, around_from, around } => {
                 let from = usize::try_from(*around_from).unwrap_or(usize::MAX);
                 let Some(found) = found.get(from..from.saturating_add(around.len())) else { return false };
@@ -74,7 +79,7 @@ impl Damage {
 
     /// Whether the bytes are still damaged.
     pub(crate) fn is_there(&self, disk: &MemoryDisk) -> bool {
-        if matches!(self.harm, Harm::File { .. }) {
+        if matches!(self.harm, Harm::File { .. } | Harm::Missing { .. }) {
             // The damage is forgotten at the next start. Until then, more corruption may change the file again.
             return true;
         }
@@ -89,6 +94,7 @@ impl Damage {
         let struck = match &self.harm {
             Harm::Bit { offset, bit, .. } => disk.flip_bit(&self.path, *offset, *bit),
             Harm::File { bad, .. } => disk.replace(&self.path, bad.clone()),
+            Harm::Missing { .. } => disk.set_file(&self.path, None),
         };
         struck.expect("the file still exists");
     }
@@ -207,6 +213,20 @@ pub(crate) fn old(
     let (path, good, bad) = changed.swap_remove(choose(changed.len(), place)?);
     disk.replace(&path, bad.clone()).ok()?;
     Some((path, Harm::File { good, bad }))
+}
+
+/// Deletes a file, more often the newest.
+pub(crate) fn delete(disk: &MemoryDisk, files: &[PathBuf], place: u64) -> Option<(PathBuf, Harm)> {
+    let newest = files.last()?;
+    if newest.extension()? == "journal" {
+        // The loss of a file that the marker does not name yet cannot be detected.
+        let marked = Journal::marked_newest(disk, Path::new(DATA_DIR)).ok()??;
+        newest.file_stem()?.to_str()?.parse().ok().filter(|number: &u64| *number == marked)?;
+    }
+    let path = if place & NEWEST == 0 { &files[choose(files.len(), place)?] } else { newest };
+    let good = disk.contents(path).ok()?;
+    disk.set_file(path, None).ok()?;
+    Some((path.clone(), Harm::Missing { good }))
 }
 
 fn choose(count: usize, place: u64) -> Option<usize> {

@@ -119,7 +119,7 @@ impl World {
     }
 
     /// Whether all nodes are running voters with healthy disks, so that any refusal is due to this fault.
-    fn is_sound(&self) -> bool {
+    pub(super) fn is_sound(&self) -> bool {
         let is_well = |(node, machine): (usize, &crate::world::Machine)| {
             let has_log =
                 machine.process.as_ref().is_some_and(|process| process.node.position().commit_index.get() > 0);

@@ -35,7 +35,7 @@ impl World {
     pub(crate) fn note_votes(&mut self, node: usize) {
         let is_told = self.nodes.iter().any(|machine| !machine.counts) && self.leader() == Some(node);
         if is_told && self.all_vote() {
-            self.nodes.iter_mut().for_each(|machine| machine.counts = true);
+            self.nodes.iter_mut().for_each(|machine| machine.counts = machine.lost_through.is_none());
         }
     }
 
@@ -53,6 +53,8 @@ impl World {
         machine.rotten_dirs.clear();
         machine.former = None;
         machine.fetches_in = None;
+        // A copy from before this would have an outdated membership.
+        self.nodes.iter_mut().for_each(|machine| machine.backup = None);
         self.trace.note(self.now_us, "wiped", &[node as u64]);
     }
 
