@@ -58,6 +58,7 @@ pub struct TraceStanding {
     pub path: String,
     /// `pending`, `leased`, `scheduled` (delayed or backing off), `unreadable` (corrupt record), `acked`, `dead`, `dropped`,
     /// `not_owed` (before the group's start) or `gone` (past retention, and the ledger no longer shows how it was settled).
+    /// `settled` if `retention_bytes` has removed that history.
     /// In a link: `pending`, `scheduled` (waiting for the delay), `copied` or `not_owed`.
     pub standing: String,
 }

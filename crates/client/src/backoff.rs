@@ -4,6 +4,11 @@ use std::time::Duration;
 
 use crate::options::ReconnectOptions;
 
+/// Retries are logged once they have lasted this long, which outlasts a failover or a burst of back-pressure.
+pub(crate) const WARN_AFTER: Duration = Duration::from_secs(2);
+/// The interval at which that warning is repeated.
+pub(crate) const WARN_EVERY: Duration = Duration::from_secs(30);
+
 /// Delays that double up to a limit. Each is randomized between half and all of its nominal value.
 #[derive(Debug)]
 pub(crate) struct Backoff {

@@ -232,13 +232,13 @@ impl PathPartition {
         facts: &dyn MessageIndex,
         handed: &mut LeaseOutcome,
     ) -> Result<(), LeaseStop> {
-        let now = call.request.now.cluster;
+        let now = call.request.now.delay;
         while let Some(Delayed { at, fact }) = facts.next_delayed(self.due_position).filter(|next| next.at.due <= now) {
             if call.steps_left == 0 {
                 return Err(LeaseStop::StepsSpent);
             }
             let was_skipped = at.seq >= self.due_start && at.seq < self.position;
-            let has_expired = fact.has_expired(now);
+            let has_expired = fact.has_expired(call.request.now.cluster);
             if was_skipped && !has_expired && !self.has_room(call.rules) {
                 call.left_behind = true;
                 return Ok(());

@@ -361,7 +361,7 @@ impl PathPartition {
     pub fn may_lease(&self, last_seq: Seq, rules: &PathRules, facts: &dyn MessageIndex, now: Now) -> bool {
         let is_something_due = || {
             self.schedule.first().is_some_and(|(due, _)| due <= now.cluster)
-                || facts.next_delayed(self.due_position).is_some_and(|next| next.at.due <= now.cluster)
+                || facts.next_delayed(self.due_position).is_some_and(|next| next.at.due <= now.delay)
         };
         !self.is_moving()
             && (self.ready_messages() > 0

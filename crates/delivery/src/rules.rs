@@ -41,13 +41,15 @@ impl PathRules {
     }
 }
 
-/// The timestamp of the batch being applied, on both clocks.
+/// The timestamp of the batch being applied, on each clock.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Now {
-    /// For backoff, delays and how long a settle is remembered.
+    /// For backoff, TTLs and how long a settle is remembered.
     pub cluster: ClusterTime,
     /// For lease deadlines: cluster time minus the total downtime, so that no outage ends a lease.
     pub lease: LeaseTime,
+    /// For delayed messages: cluster time plus the outages that only the wall clock measured.
+    pub delay: ClusterTime,
 }
 
 /// How a delivery was requested. It is reported when the delivery ends, so that a push returns its credit.

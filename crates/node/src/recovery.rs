@@ -11,13 +11,12 @@ use mortarmq_types::{ClusterTime, CommitIndex, Epoch, MonotonicTime, Mutant, Sha
 
 use crate::api::config::{NodeConfig, Now, PeersError};
 use crate::api::output::SegmentWork;
-use crate::links::records;
 use crate::node::Node;
 use crate::read::recent::Recent;
 use crate::tasks::apply_version::check_supported;
 use crate::tasks::checkpoint::{Checkpoints, journal_bytes};
 use crate::write::clock::ClusterClock;
-use crate::write::commit::{self, LEDGER_EVENT_BYTES};
+use crate::write::segment_work::BatchWork;
 
 /// A fatal error. The process reports it and exits, because stopping is safer than serving wrong results.
 #[derive(Debug, thiserror::Error)]
@@ -70,7 +69,7 @@ pub struct NodeRecovery {
     stamps: VecDeque<(u64, ClusterTime, u32)>,
     /// The latest epoch whose leader has logged a timestamp.
     stamped: Epoch,
-    /// Only used by [`Mutant::DelayByWallClock`].
+    /// The wall time of the last timestamp.
     last_wall: WallTime,
     last_clock: Option<Clock>,
     checkpoints: Checkpoints,
@@ -218,7 +217,9 @@ impl NodeRecovery {
                 self.stamps.push_back((entry.log_index, stamp.time, commands));
                 (self.stamped, brings_stamp) = (self.stamped.max(Epoch::new(entry.term)), true);
             }
-            self.last_wall = stamp.wall;
+            // After a graceful stop, the checkpoint covers the last timestamp.
+            brings_stamp |= stamp.time == self.shard.state().time;
+            self.last_wall = if stamp.time >= self.shard.state().time { stamp.wall } else { self.last_wall };
         }
         // In a cluster, a batch without a timestamp may come from a failed election, so it does not prove contact with a leader.
         if brings_stamp || !self.config.has_peers() {
@@ -270,52 +271,19 @@ impl NodeRecovery {
         let (epoch, log_index) = (Epoch::new(entry.term), entry.log_index);
         let applied = self.shard.apply(entry.data, epoch).map_err(|source| NodeError::Command { log_index, source })?;
         check_supported(&self.config, &self.shard)?;
+        let mut batch = BatchWork::new((epoch, applied.stamp.wall), RECOVERY_TICKET);
         for effect in applied.effects {
             match effect {
-                Effect::Append(append) => {
-                    let wall = applied.stamp.wall;
-                    work.push(SegmentWork::Append(commit::segment_record(&append, epoch, wall)));
-                    self.unwritten.bytes += append.record.len() as u64;
-                    self.unwritten.recent.keep(append, epoch, wall, RECOVERY_TICKET);
-                }
-                Effect::Copy(copy) => {
-                    self.unwritten.bytes += u64::from(copy.payload_bytes);
-                    self.unwritten.recent.note_copy(copy.to.topic, copy.to.partition, RECOVERY_TICKET);
-                    work.push(commit::copy_work(*copy, epoch, applied.stamp.wall));
-                }
-                Effect::Feed(feed) => {
-                    let cache = (&mut self.unwritten.recent, RECOVERY_TICKET);
-                    let copied = records::add_work(&feed, (epoch, applied.stamp.wall), cache, work);
-                    self.unwritten.bytes += copied;
-                    self.checkpoints.note_copied(copied);
-                }
-                Effect::Link(link) => {
-                    work.push(commit::link_work(&link));
-                    self.unwritten.bytes += LEDGER_EVENT_BYTES;
-                }
-                Effect::Ledger(ledger) => {
-                    work.push(commit::ledger_work(&ledger));
-                    self.unwritten.bytes += LEDGER_EVENT_BYTES;
-                }
-                Effect::SegmentBytes(bytes) => work.push(SegmentWork::SegmentBytes(bytes)),
-                Effect::TopicDeleted(topic) => {
-                    work.push(SegmentWork::DropTopic(topic));
-                    self.unwritten.recent.drop_topic(topic);
-                }
-                Effect::Trim { topic, partition, below } => {
-                    self.has_freed = true;
-                    work.push(SegmentWork::Trim { topic, partition, below });
-                }
+                Effect::TopicDeleted(topic) => self.unwritten.recent.drop_topic(topic),
+                Effect::Trim { .. } => self.has_freed = true,
                 // The previous process's connections are gone, so there is nobody to deliver to or notify.
-                Effect::Deliver(_)
-                | Effect::PathDeleted(_)
-                | Effect::MemberEnded { .. }
-                | Effect::PathMoved(_)
-                | Effect::PathChanged(_)
-                | Effect::GroupExpired { .. }
-                | Effect::TopicMoved(_) => {}
+                _ => {}
             }
+            batch.add(effect, self.shard.state(), &mut self.unwritten.recent);
         }
+        self.unwritten.bytes += batch.bytes;
+        self.checkpoints.note_copied(batch.copied_bytes);
+        work.append(&mut batch.finish());
         Ok(())
     }
 
@@ -348,11 +316,11 @@ impl NodeRecovery {
     }
 
     fn into_node(self, now: Now) -> Result<Node, NodeError> {
-        let received = match self.last_clock {
-            // Within one boot, the boot clock measures how long the process was down. Across a reboot that is unknown.
-            Some(clock) if clock.boot_id == self.config.boot_id => MonotonicTime::new(clock.boot_ms),
-            _ => now.monotonic,
-        };
+        // Within one boot, the boot clock measures how long the process was down. Across a reboot that is unknown.
+        let is_comparable =
+            |clock: &Clock| clock.boot_id == self.config.boot_id && clock.boot_ms <= now.monotonic.get();
+        let measured = self.last_clock.filter(is_comparable);
+        let received = measured.map_or(now.monotonic, |clock| MonotonicTime::new(clock.boot_ms));
         let received = if Mutant::DelayByWallClock.is_on() && self.last_wall > WallTime::ZERO {
             let down_ms = now.wall.get().saturating_sub(self.last_wall.get());
             MonotonicTime::new(now.monotonic.get().saturating_sub(down_ms))
@@ -360,6 +328,9 @@ impl NodeRecovery {
             received
         };
         let mut clock = ClusterClock::after((self.shard.state().time, self.stamped), received, now.monotonic);
+        if measured.is_none() && self.last_wall > WallTime::ZERO {
+            clock.rebooted(self.last_wall);
+        }
         let replica = self.recovery.finish().map_err(NodeError::Recovery)?;
         if replica.last_log_index() > replica.committed_log_index() {
             let stamp = self.stamps.back().map_or(clock.last_stamp(), |(_, stamp, _)| *stamp);

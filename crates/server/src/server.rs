@@ -175,6 +175,9 @@ impl Server {
         let room = room(&config, &disk, &events)?;
         let Recovered { drive, begun } = recover(&config, &identity, &disk, &room)?;
         let RecoveredNode { node, journal, segments, unwritten, is_new, found: Found { torn, .. }, .. } = drive;
+        if let Err(error) = mortarmq_storage::make_private(&config.data_dir) {
+            tracing::warn!(%error, "cannot close the data directory to other users");
+        }
         if torn.is_some() {
             metrics.count_torn_tail();
         }

@@ -249,7 +249,8 @@ impl Bucket {
     ) -> u64 {
         let line = self.lines.entry(key).or_insert_with(|| {
             self.idle.insert((now, key));
-            Arc::new(ProducerStream { last: ProducerSeq::ZERO, window: VecDeque::new(), filed: now })
+            // Short-lived producers publish once, and a window would otherwise start with room for four.
+            Arc::new(ProducerStream { last: ProducerSeq::ZERO, window: VecDeque::with_capacity(1), filed: now })
         });
         let line = Arc::make_mut(line);
         assert_eq!(line.last.next(), number, "P3: a producer stream has no gaps");

@@ -2,7 +2,8 @@
 //!
 //! A topic keeps each message for `retention_ms`, and the newest `retention_bytes` of each partition. A `Trim` removes messages
 //! beyond either limit, settled or not. With `keep_settled: false`, it also removes messages that every path has settled. A
-//! dead-letter topic uses the retention of its source. No limit removes a message that a link has not copied.
+//! dead-letter topic uses the retention of its source. No limit removes a message that a link has not copied. From apply
+//! version 2 on, a delayed message ages from its due time.
 //!
 //! Apply evaluates these rules itself when the command is applied: a `Trim` gives only an upper bound.
 //!
@@ -29,6 +30,15 @@ pub struct Retention {
     pub keep_settled: bool,
 }
 
+/// How soon the newest messages of a fully settled partition are trimmed.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum TrimPace {
+    /// Once the partition is idle, so that a busy one does not need a command for every message.
+    Normal,
+    /// At once, from apply version 2 on.
+    Urgent,
+}
+
 /// The retention state of a partition.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Kept {
@@ -36,7 +46,7 @@ pub struct Kept {
     pub first_seq: Seq,
     /// The bytes of trimmed records, counted up to the last mark at or below `first_seq`.
     pub gone_bytes: u64,
-    /// When the last message was stored; 0 before the first.
+    /// By when every message was stored and due, which may be in the future; 0 before the first.
     pub stored_at: ClusterTime,
     /// A sparse index of the age and cumulative size of the messages.
     pub marks: Marks,
@@ -49,10 +59,17 @@ impl Default for Kept {
 }
 
 impl Kept {
-    /// Records that a message is stored at `now`, after `bytes_before` bytes of records.
-    pub(crate) fn note(&mut self, seq: Seq, bytes_before: u64, now: ClusterTime, steps: MarkSteps) {
-        self.marks.note(Mark { seq, before: self.stored_at, bytes_before }, now, steps);
-        self.stored_at = now;
+    /// Records a message that follows `bytes_before` bytes of records, and that ages from `start` on.
+    pub(crate) fn note(&mut self, seq: Seq, bytes_before: u64, start: ClusterTime, steps: MarkSteps) {
+        let start = start.max(self.stored_at);
+        self.marks.note(Mark { seq, before: self.stored_at, bytes_before }, start, steps);
+        self.stored_at = start;
+    }
+
+    /// Lets the messages from `seq` on age no earlier than from `start`.
+    pub(crate) fn postpone(&mut self, seq: Seq, start: ClusterTime) {
+        self.marks.postpone(seq, start);
+        self.stored_at = self.stored_at.max(start);
     }
 
     /// Raises the first retained sequence. `last_seq` and `bytes` are the partition's totals.
@@ -146,12 +163,18 @@ impl State {
 
     /// The sequence below which a partition's messages may be trimmed at `now`; `None` if there is nothing new to trim.
     #[must_use]
-    pub fn trim_target(&self, topic: TopicIncarnation, partition: Partition, now: ClusterTime) -> Option<Seq> {
+    pub fn trim_target(
+        &self,
+        topic: TopicIncarnation,
+        partition: Partition,
+        now: ClusterTime,
+        pace: TrimPace,
+    ) -> Option<Seq> {
         let found = self.topics.get(&topic)?;
         let (retention, number) = (self.retention(found), partition.index());
         let state = found.partitions.get(number)?;
         let beyond = retention.beyond_limits(state, now);
-        let settled = (!retention.keep_settled).then(|| self.settled_target(found, number, now)).flatten();
+        let settled = (!retention.keep_settled).then(|| self.settled_target(found, number, now, pace)).flatten();
         let uncopied = self.links_from(found).map(|link| link.partitions[number].position);
         beyond.max(settled).map(|below| uncopied.fold(below, Seq::min)).filter(|below| *below > state.kept.first_seq)
     }
@@ -159,8 +182,14 @@ impl State {
     /// The target of a `Trim` of a partition at `now`; `None` if it would change nothing. A group's purge or seek must
     /// finish first.
     #[must_use]
-    pub fn trimmable(&self, topic: TopicIncarnation, partition: Partition, now: ClusterTime) -> Option<Seq> {
-        let below = self.trim_target(topic, partition, now)?;
+    pub fn trimmable(
+        &self,
+        topic: TopicIncarnation,
+        partition: Partition,
+        now: ClusterTime,
+        pace: TrimPace,
+    ) -> Option<Seq> {
+        let below = self.trim_target(topic, partition, now, pace)?;
         let (found, number) = (&self.topics[&topic], partition.index());
         let mut lowest = below;
         for id in found.paths.values() {
@@ -185,14 +214,15 @@ impl State {
         Some(paths.filter_map(|path| path.lowest_offered()).fold(kept, Seq::min))
     }
 
-    /// The last mark below which every group has settled everything, or the end of an idle, fully settled partition. A topic
+    /// The last mark below which every group has settled everything, or the end of a fully settled partition. A topic
     /// without groups has settled nothing.
-    fn settled_target(&self, topic: &Topic, number: usize, now: ClusterTime) -> Option<Seq> {
+    fn settled_target(&self, topic: &Topic, number: usize, now: ClusterTime, pace: TrimPace) -> Option<Seq> {
         let state = &topic.partitions[number];
         let paths = topic.paths.values().map(|id| &self.paths[id].partitions[number]);
         let settled = paths.map(|path| state.settled_below(path)).min()?;
         let is_idle = now.since_ms(state.kept.stored_at) >= IDLE_MS;
-        if settled > state.last_seq && is_idle {
+        let is_urgent = pace == TrimPace::Urgent && self.defaults().apply_version >= 2;
+        if settled > state.last_seq && (is_idle || is_urgent) {
             return Some(settled);
         }
         state.kept.marks.at_or_below(settled).map(|mark| mark.seq)

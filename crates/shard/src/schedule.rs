@@ -1,4 +1,4 @@
-//! A partition's delay queue: the messages that were published with a delay.
+//! A partition's delay queue: the messages that were published with a delay. Its times are delay time.
 //!
 //! # Invariants
 //! 1. Both maps hold the same messages, each once, and none beyond the partition's last sequence.
@@ -74,6 +74,11 @@ impl Schedule {
     #[must_use]
     pub fn lowest(&self) -> Option<Seq> {
         self.messages.first().map(|(seq, _)| *seq)
+    }
+
+    /// The due time of the message that is due last.
+    pub(crate) fn latest_due(&self) -> Option<ClusterTime> {
+        self.order.last().map(|(at, ())| at.due)
     }
 
     /// The message with the lowest sequence among these.

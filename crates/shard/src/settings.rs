@@ -69,9 +69,9 @@ macro_rules! settings {
 settings! {
     Partitions = 0, "partitions", Topic, Range::Between(1, 1024), 4, "Number of partitions. It can only grow.";
     RetentionMs = 1, "retention_ms", Topic, Range::ZeroOrBetween(3_600_000, AGE_MAX_MS), 604_800_000,
-        "How long a message is kept, settled or not; 0 = forever.";
+        "How long a message is kept from when it is due, settled or not; 0 = forever.";
     RetentionBytes = 2, "retention_bytes", Topic, Range::Between(0, BYTES_MAX), 0,
-        "Bytes of records kept per partition, settled or not; 0 = no limit.";
+        "Bytes of records kept per partition, settled or not; also bounds their history; 0 = no limit.";
     KeepSettled = 3, "keep_settled", Topic, Range::Bool, 1,
         "If false, a segment is deleted once every group has settled all of it. A topic without groups keeps it.";
     TtlMs = 4, "ttl_ms", Topic, Range::Between(0, AGE_MAX_MS), 0,

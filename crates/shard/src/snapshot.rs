@@ -351,6 +351,7 @@ impl Loading {
             time: head.time,
             wall: head.wall,
             gaps_ms: head.gaps_ms,
+            missed_ms: head.missed_ms,
             last_delivery: match self.live.last() {
                 live if Mutant::DeliveryIdReused.is_on() => live.copied().unwrap_or_default(),
                 _ => head.last_delivery,

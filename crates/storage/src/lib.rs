@@ -35,7 +35,7 @@ pub use checkpoint::{
     load_checkpoint,
 };
 pub use damaged_range::DamagedRange;
-pub use disk::{DirectoryLock, LockError};
+pub use disk::{DirectoryLock, LockError, make_private};
 pub use disk::{Disk, DiskFile, MemoryDisk, PowerLossOutcomes, RealDisk, WriteBuffer};
 pub use identity::{Identity, IdentityError, IdentityState, has_data};
 pub use journal::{
@@ -47,8 +47,8 @@ pub use repairing::{Repairing, RepairingError};
 pub use reserve::{Reserve, ReserveOptions};
 pub use scrub::{PassDone, Scrub, ScrubStep};
 pub use segment::{
-    AppendError, DirectoryError, FlushError, IndexEntry, ReadError, RepairError, RepairOutcome, SegmentOptions,
-    SegmentReader, SegmentRecord, SegmentWriter, StoredRecord,
+    AppendError, DirectoryError, FlushError, IndexEntry, PendingCheckpoint, ReadError, RepairError, RepairOutcome,
+    SegmentOptions, SegmentReader, SegmentRecord, SegmentWriter, StoredRecord,
 };
 pub use staging::{Staging, StagingError, StagingStep, finish_install, resume_install};
 pub use verify::{Finding, FindingAt, Summary, VerifyError, verify};

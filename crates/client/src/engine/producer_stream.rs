@@ -30,7 +30,7 @@ use tokio::time::Instant;
 use super::effects::{BatchResult, DoneResult, Effect, Effects, PublishResult, Weight, Window};
 use super::link::{Link, Sent};
 use super::topic::TopicUse;
-use crate::backoff::{Backoff, random_producer_id};
+use crate::backoff::{Backoff, WARN_AFTER, WARN_EVERY, random_producer_id};
 use crate::errors::{ClientError, PublishError, ServerError};
 use crate::message::{Message, address, encode_publish, encode_publish_batch};
 use crate::options::{ProducerOptions, ReconnectOptions};
@@ -70,6 +70,8 @@ pub(crate) struct ProducerStream {
     backoff: Backoff,
     /// When the current series of retryable errors began.
     refused_since: Option<Instant>,
+    /// When to log that publishes are still being retried.
+    warn_at: Option<Instant>,
     give_up_after: Option<Duration>,
     window: Arc<Window>,
     ended: Option<ClientError>,
@@ -143,6 +145,7 @@ impl ProducerStream {
             pause_until: None,
             backoff: Backoff::new(reconnect),
             refused_since: None,
+            warn_at: None,
             give_up_after: reconnect.give_up_after,
             window: Arc::new(Window::new(options.max_outstanding)),
             ended: None,
@@ -241,6 +244,10 @@ impl ProducerStream {
         if error.retry_helps() && !self.is_time_up(now) {
             if is_open {
                 tell_lost(self.scribe.as_ref(), &mut self.entries[at], self.producer_id, effects);
+            }
+            if now >= *self.warn_at.get_or_insert(now + WARN_AFTER) {
+                tracing::warn!(%error, "the broker keeps rejecting a publish; retrying");
+                self.warn_at = Some(now + WARN_EVERY);
             }
             let wait = match error.retry_after_ms {
                 0 => self.backoff.next_wait(),
@@ -366,7 +373,7 @@ impl ProducerStream {
         // The broker stores sequence numbers in order, so all lower ones are stored too.
         self.gap = self.gap.filter(|gap| gap.number > entry.number);
         self.is_known = true;
-        self.refused_since = None;
+        (self.refused_since, self.warn_at) = (None, None);
         self.backoff.reset();
     }
 

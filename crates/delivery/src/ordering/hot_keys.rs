@@ -205,7 +205,7 @@ mod tests {
         max_in_flight: 0,
         max_attempts: 0,
     };
-    const NOW: Now = Now { cluster: ClusterTime::ZERO, lease: LeaseTime::ZERO };
+    const NOW: Now = Now { cluster: ClusterTime::ZERO, lease: LeaseTime::ZERO, delay: ClusterTime::ZERO };
 
     struct OneKey;
 

@@ -37,7 +37,7 @@ fn path() -> PathPartition {
         max_in_flight: 0,
         max_attempts: 0,
     };
-    let now = Now { cluster: ClusterTime::ZERO, lease: LeaseTime::ZERO };
+    let now = Now { cluster: ClusterTime::ZERO, lease: LeaseTime::ZERO, delay: ClusterTime::ZERO };
     let limits = LeaseLimits { messages: 8, bytes: 100, steps: 100, first_may_exceed_bytes: false };
     let request = LeaseRequest {
         member: MemberId::new(1),

@@ -36,7 +36,7 @@ const RULES: PathRules = PathRules {
     max_in_flight: 0,
     max_attempts: 0,
 };
-const NOW: Now = Now { cluster: ClusterTime::new(50), lease: LeaseTime::new(40) };
+const NOW: Now = Now { cluster: ClusterTime::new(50), lease: LeaseTime::new(40), delay: ClusterTime::new(50) };
 const LAST_SEQ: Seq = Seq::new(10);
 const GRANTED_AT: Position = Position { epoch: Epoch::new(3), commit_index: CommitIndex::new(77) };
 
@@ -348,7 +348,7 @@ fn damage_everywhere(whole: &Bytes) -> u32 {
             changed.check(last_seq);
             changed.go_on(&Keys, &mut 100, &mut Vec::new(), &mut Vec::new());
             changed.check(last_seq);
-            let late = Now { cluster: ClusterTime::MAX, lease: LeaseTime::MAX };
+            let late = Now { cluster: ClusterTime::MAX, lease: LeaseTime::MAX, delay: ClusterTime::MAX };
             changed.end_due(late, &mut 100, &RULES, &mut Vec::new());
             changed.check(last_seq);
         }

@@ -84,7 +84,11 @@ impl TestRun {
 
     /// Runs a step with `budget` per call and returns the number of calls.
     fn take(&mut self, step: Step, budget: u32, messages: &Messages, time_ms: u64) -> u32 {
-        let now = Now { cluster: ClusterTime::new(time_ms), lease: LeaseTime::new(time_ms) };
+        let now = Now {
+            cluster: ClusterTime::new(time_ms),
+            lease: LeaseTime::new(time_ms),
+            delay: ClusterTime::new(time_ms),
+        };
         let last_seq = Seq::new(messages.facts.len() as u64);
         let (mut moved, mut calls) = (Vec::new(), 1);
         self.ended.clear();

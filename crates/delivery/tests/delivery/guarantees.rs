@@ -115,7 +115,11 @@ impl Bench {
     }
 
     fn now(&self) -> Now {
-        Now { cluster: ClusterTime::new(self.cluster_ms), lease: LeaseTime::new(self.cluster_ms - self.gaps_ms) }
+        Now {
+            cluster: ClusterTime::new(self.cluster_ms),
+            lease: LeaseTime::new(self.cluster_ms - self.gaps_ms),
+            delay: ClusterTime::new(self.cluster_ms),
+        }
     }
 
     fn lease_with(&mut self, member: MemberId, limits: LeaseLimits) -> (Vec<Leased>, LeaseStop) {

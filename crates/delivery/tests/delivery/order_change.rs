@@ -18,7 +18,7 @@ impl MessageIndex for Keys {
 }
 
 const LAST: Seq = Seq::new(60);
-const NOW: Now = Now { cluster: ClusterTime::new(5000), lease: LeaseTime::new(5000) };
+const NOW: Now = Now { cluster: ClusterTime::new(5000), lease: LeaseTime::new(5000), delay: ClusterTime::new(5000) };
 
 const fn rules(order: Order, max_passed_over: u32) -> PathRules {
     PathRules {

@@ -389,3 +389,21 @@ fn all_is_there_in_the_end(disk: &SmallDisk, broker: &mut Broker, load: &mut Loa
     assert_eq!(found.code, Some(0), "{}{}", found.stdout, found.stderr);
     assert_eq!(found.stdout, "", "no damage");
 }
+
+#[test]
+fn rule_8_on_a_volume_too_small_for_the_reserve_the_log_and_pub_name_the_setting() {
+    use std::io::{BufRead, BufReader};
+    let Some(disk) = SmallDisk::mount() else { return };
+    let broker = Broker::start_with(&disk.path(), &["--journal-file-bytes", "4MiB", "--disk-reserve-bytes", "256MiB"]);
+    broker.rows(&["topics", "create", "orders"]);
+    let mut publisher =
+        broker.command(&["pub", "orders", "x"]).stderr(std::process::Stdio::piped()).spawn().expect("started");
+    let (sender, lines) = std::sync::mpsc::channel();
+    let stderr = BufReader::new(publisher.stderr.take().expect("piped"));
+    std::thread::spawn(move || stderr.lines().map_while(Result::ok).try_for_each(|line| sender.send(line)));
+    let said = lines.recv_timeout(LONG);
+    publisher.kill().and_then(|()| publisher.wait()).expect("ended");
+    let said = said.expect("pub says why it waits");
+    assert!(said.contains("STORAGE_HIGH_WATERMARK") && said.contains("disk_reserve_bytes"), "{said}");
+    assert!(broker.log_since_start().contains("disk_reserve_bytes"));
+}

@@ -131,7 +131,8 @@ impl Ages {
             for (seq, fell_due) in partition.longest_ready(found.last_seq) {
                 let seen = timeline.map_or(0, |timeline| timeline.age_ms(seq.get(), now));
                 let marked = found.kept.marks.stored_before(seq).map_or(0, |stored| state.time.since_ms(stored));
-                let since_due = if fell_due == ClusterTime::ZERO { u64::MAX } else { state.time.since_ms(fell_due) };
+                let since_due =
+                    if fell_due == ClusterTime::ZERO { u64::MAX } else { state.now().delay.since_ms(fell_due) };
                 ready_ms = ready_ms.max(seen.max(marked).min(since_due));
             }
             if let Some(granted) = partition.first_granted(leases_asked) {

@@ -31,7 +31,7 @@ pub struct NodeConfig {
     pub unwritten_bytes_max: u64,
     /// Maximum bytes of journal between checkpoints. Small checkpoints are taken earlier.
     pub checkpoint_after_bytes: u64,
-    /// Bytes of journal retained before a checkpoint, for lagging nodes. 0 selects the default: 1 GiB with peers, else none.
+    /// Bytes of journal retained before a checkpoint. 0 selects the default: `peer_lag_bytes` with peers, else none.
     pub journal_keep_bytes: u64,
     /// Bytes of applied log kept in memory for lagging peers. A peer that is further behind is reported as lagging. A peer
     /// that needs entries that no longer exist can only catch up from a snapshot.
@@ -114,11 +114,11 @@ impl NodeConfig {
         Ok(ReplicaConfig { limits, members, places, ..ReplicaConfig::new(self.raft_id(), Vec::new(), place) })
     }
 
-    /// Bytes of journal retained before a checkpoint. Without any, a peer that was down for a long time could only catch up
-    /// from a snapshot.
+    /// Bytes of journal retained before a checkpoint. Followers are served from memory, so its only use is to refill that
+    /// memory at a restart.
     pub(crate) fn kept_journal_bytes(&self) -> u64 {
         let is_default = self.journal_keep_bytes == 0 && self.has_peers();
-        if is_default { PEERS_JOURNAL_BYTES } else { self.journal_keep_bytes }
+        if is_default { self.peer_lag_bytes } else { self.journal_keep_bytes }
     }
 
     /// Whether there are other voters.
@@ -182,9 +182,6 @@ pub enum PeersError {
 /// Maximum number of voters in a shard. Beyond ten, two of them could repeatedly start elections at the same moment.
 pub const PEERS_MAX: usize = 9;
 
-/// Default bytes of journal retained for lagging peers.
-const PEERS_JOURNAL_BYTES: u64 = 1 << 30;
-
 const FIRST_DATA_INCARNATION: u32 = 1;
 
 /// The driver's clocks at the moment of an input.
@@ -192,7 +189,7 @@ const FIRST_DATA_INCARNATION: u32 = 1;
 pub struct Now {
     /// Keeps running during a suspend and never jumps.
     pub monotonic: MonotonicTime,
-    /// For display.
+    /// For display, and to measure an outage that the monotonic clock cannot.
     pub wall: WallTime,
 }
 
@@ -238,7 +235,7 @@ mod tests {
     #[test]
     fn journal_is_kept_for_peers_unless_it_is_said_how_much() {
         let alone = NodeConfig::new(NodeId::new(2), [1; 16], 1);
-        assert_eq!((alone.kept_journal_bytes(), of_three(1, [0, 1, 2]).kept_journal_bytes()), (0, 1 << 30));
+        assert_eq!((alone.kept_journal_bytes(), of_three(1, [0, 1, 2]).kept_journal_bytes()), (0, 64 << 20));
         let said = NodeConfig { journal_keep_bytes: 7, ..of_three(1, [0, 1, 2]) };
         assert_eq!(said.kept_journal_bytes(), 7);
     }

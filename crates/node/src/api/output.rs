@@ -77,6 +77,11 @@ pub enum Output {
         /// The read to perform.
         job: ReadJob,
     },
+    /// Delays have counted an outage by the wall clock: notify the operator.
+    DelaysAdvanced {
+        /// The time that cluster time missed, in milliseconds.
+        ms: u64,
+    },
     /// An unused group was deleted: notify the operator.
     GroupExpired {
         /// The topic's name.
@@ -177,6 +182,26 @@ pub enum SegmentWork {
     Ledger(LedgerRecord),
     /// From now on, roll segment and ledger files over at this size in bytes.
     SegmentBytes(u64),
+    /// Until the next such item, also roll files over at this size in bytes.
+    FileBytesMax(u64),
+    /// Replace a partition's newest files with empty ones if they contain only sequences below `below`.
+    Roll {
+        /// The topic.
+        topic: TopicIncarnation,
+        /// The partition.
+        partition: Partition,
+        /// The lowest sequence that is still needed.
+        below: Seq,
+    },
+    /// Release a partition's oldest ledger files.
+    TrimLedger {
+        /// The topic.
+        topic: TopicIncarnation,
+        /// The partition.
+        partition: Partition,
+        /// The bytes of newer history that must remain.
+        keep_bytes: u64,
+    },
     /// Remove the files of a topic.
     DropTopic(TopicIncarnation),
     /// Release the files of a partition that contain only sequences below `below`.

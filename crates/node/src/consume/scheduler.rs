@@ -184,7 +184,7 @@ impl Node {
         let mut waiting = partition.ready_messages();
         let may_offer = partition.may_offer(&rules);
         if partition.has_room(&rules) {
-            let now = self.shard.state().time;
+            let now = self.shard.state().now().delay;
             let due = found.schedule.places_after(partition.due_position()).take_while(|at| at.due <= now);
             waiting += due.take(STEPS_MAX as usize).count() as u64;
         }

@@ -151,7 +151,9 @@ impl DiskSpace {
         // Hysteresis: return to normal only well above the threshold, so that the node does not flap between the two states.
         let enough_bytes = if was_low { low_bytes * 2 } else { low_bytes };
         let is_low = free_bytes < enough_bytes || !self.reserve.is_whole();
-        let state = DiskState { is_low, free_bytes };
+        let wanted_bytes = low_bytes * 2 + self.reserve.options().bytes - self.reserve.held_bytes();
+        let missing_bytes = if is_low { wanted_bytes.saturating_sub(free_bytes) } else { 0 };
+        let state = DiskState { is_low, free_bytes, missing_bytes };
         let has_news = is_low || told.is_none_or(|told| told.is_low);
         if has_news && *told != Some(state) {
             *told = Some(state);

@@ -24,7 +24,7 @@ pub use identity::{ForeignData, ask_to_return, claim, claim_as_peer, find_as_pee
 pub use journal_writer::JournalBatchWriter;
 pub use read::read;
 pub use recover::{DriveOptions, RecoverError, RecoverStage, RecoverWatch, RecoveredNode, recover};
-pub use segment_writer::{Checkpointed, Flushed, PutOff, SegmentWorkWriter};
+pub use segment_writer::{CheckpointJob, Flushed, PutOff, SegmentWorkWriter};
 pub use segments::{SegmentError, Segments, Stuck, UnreadableCopy};
 pub use turns::{SlowReader, Turns};
 

@@ -4,10 +4,14 @@
 //! must be flushed again later; checkpoints are deferred (failure rule 8). It never blocks on free space, because the next job
 //! may be the checkpoint that frees some.
 
+use std::cell::LazyCell;
 use std::sync::Arc;
 
+use bytes::BytesMut;
+use mortarmq_shard::StateSnapshot;
 use mortarmq_storage::{
-    CheckpointError, CheckpointMeta, CheckpointWritten, DamagedRange, FlushError, SegmentReader, Staging,
+    CheckpointError, CheckpointMeta, CheckpointWritten, DamagedRange, FlushError, PendingCheckpoint, SegmentReader,
+    Staging,
 };
 
 use super::FLUSH_BYTES;
@@ -47,21 +51,14 @@ pub enum Flushed {
     },
 }
 
-/// The result of a checkpoint.
-#[derive(Debug)]
-pub enum Checkpointed {
-    /// It is durable: call `handle_segments_written` with the ticket, if there is one, then `handle_checkpoint_written`.
-    Written {
-        /// Earlier work is written up to this ticket.
-        ticket: Option<u64>,
-        /// The checkpoint.
-        checkpoint: CheckpointWritten,
-    },
-    /// It could not be written: call `handle_checkpoint_put_off`. The previous checkpoint stays valid.
-    PutOff(PutOff),
+/// The slow part of a checkpoint, which runs beside the segment writer.
+pub struct CheckpointJob {
+    pending: PendingCheckpoint,
+    snapshot: Box<StateSnapshot>,
+    room: Arc<DiskSpace>,
 }
 
-/// Why a checkpoint was deferred.
+/// Why a checkpoint was deferred: call `handle_checkpoint_put_off`. The previous checkpoint stays valid.
 #[derive(Debug, thiserror::Error)]
 pub enum PutOff {
     /// The disk is full.
@@ -104,7 +101,7 @@ impl SegmentWorkWriter {
     /// Whether more work may be added before the next flush.
     #[must_use]
     pub fn takes_more(&self) -> bool {
-        self.segments.unwritten_bytes() < FLUSH_BYTES
+        self.segments.gathered_bytes() < FLUSH_BYTES
     }
 
     /// Accepts the work of a batch.
@@ -132,34 +129,35 @@ impl SegmentWorkWriter {
         })
     }
 
-    /// Writes a checkpoint of all work accepted so far. If the disk is full, the previous checkpoint stays valid.
+    /// Begins a checkpoint of all work accepted so far. Flush next, which reports that work as written, and leave the job to
+    /// another thread. Until it has ended, the writer takes anything but a checkpoint or [a step of a
+    /// fetch](CatchUpWork::waits_for_checkpoint).
     ///
-    /// # Durability
-    /// On `Written`, the checkpoint and all files that it lists are durable.
     /// # Errors
     /// Any error is fatal: the process reports it and exits (failure rule 2).
-    pub fn checkpoint(&mut self, meta: &CheckpointMeta, snapshot: &[u8]) -> Result<Checkpointed, SegmentError> {
+    pub fn begin_checkpoint(
+        &mut self,
+        meta: &CheckpointMeta,
+        snapshot: Box<StateSnapshot>,
+    ) -> Result<Result<CheckpointJob, PutOff>, SegmentError> {
         if self.segments.has_backlog() {
             // The backlog predates the snapshot, so it must be written before the checkpoint.
             match self.segments.flush(&self.room, Use::Checkpoint)? {
                 None => {}
                 Some(Stuck::NoRoom(FlushError::DiskFull { path })) => {
-                    return Ok(Checkpointed::PutOff(PutOff::NoRoom(CheckpointError::DiskFull { path })));
+                    return Ok(Err(PutOff::NoRoom(CheckpointError::DiskFull { path })));
                 }
                 Some(Stuck::NoRoom(error)) => return Err(SegmentError::Flush(error)),
-                Some(Stuck::Damaged { reason, .. }) => return Ok(Checkpointed::PutOff(PutOff::Damaged { reason })),
+                Some(Stuck::Damaged { reason, .. }) => return Ok(Err(PutOff::Damaged { reason })),
             }
         }
-        loop {
-            let wanted_bytes = self.segments.unwritten_bytes() + snapshot.len() as u64;
-            match self.segments.writer.checkpoint(meta, snapshot) {
-                // A checkpoint first flushes all pending work.
-                Ok(checkpoint) => return Ok(Checkpointed::Written { ticket: self.ticket.take(), checkpoint }),
-                Err(CheckpointError::DiskFull { .. }) if self.room.make(Use::Checkpoint, wanted_bytes) => {}
-                Err(full @ CheckpointError::DiskFull { .. }) => return Ok(Checkpointed::PutOff(PutOff::NoRoom(full))),
-                Err(error) => return Err(SegmentError::Checkpoint(error)),
-            }
-        }
+        // The last of the reserve may go to pending records only if the snapshot fits too.
+        let snapshot_bytes = LazyCell::new(|| encode(&snapshot).len() as u64);
+        let begun = with_reserve(&self.room, || {
+            let begun = self.segments.writer.begin_checkpoint(meta);
+            begun.map_err(|error| (error, self.segments.unwritten_bytes() + *snapshot_bytes))
+        })?;
+        Ok(begun.map(|pending| CheckpointJob { pending, snapshot, room: Arc::clone(&self.room) }))
     }
 
     /// Pins a checkpoint that another node is fetching; `None` unpins it.
@@ -213,5 +211,42 @@ impl SegmentWorkWriter {
     /// Takes the copies whose source was unreadable since the last call. Report them to the operator.
     pub fn take_unreadable(&mut self) -> Vec<UnreadableCopy> {
         self.segments.take_unreadable()
+    }
+}
+
+impl CheckpointJob {
+    /// Encodes the state snapshot and writes the checkpoint. Pass the result to `handle_checkpoint_written`.
+    ///
+    /// # Durability
+    /// On success, the checkpoint and all files that it lists are durable.
+    /// # Errors
+    /// Any error is fatal: the process reports it and exits (failure rule 2).
+    pub fn write(self) -> Result<Result<CheckpointWritten, PutOff>, SegmentError> {
+        let Self { pending, snapshot, room } = self;
+        let bytes = encode(&snapshot);
+        // While it exists, the state machine copies whatever it changes.
+        drop(snapshot);
+        with_reserve(&room, || pending.write(&bytes).map_err(|error| (error, bytes.len() as u64)))
+    }
+}
+
+fn encode(snapshot: &StateSnapshot) -> BytesMut {
+    let mut bytes = BytesMut::new();
+    snapshot.encode(&mut bytes);
+    bytes
+}
+
+/// Repeats a step of a checkpoint while the reserve can give the bytes that it reports with its error.
+fn with_reserve<T>(
+    room: &DiskSpace,
+    mut step: impl FnMut() -> Result<T, (CheckpointError, u64)>,
+) -> Result<Result<T, PutOff>, SegmentError> {
+    loop {
+        match step() {
+            Ok(done) => return Ok(Ok(done)),
+            Err((CheckpointError::DiskFull { .. }, wanted_bytes)) if room.make(Use::Checkpoint, wanted_bytes) => {}
+            Err((full @ CheckpointError::DiskFull { .. }, _)) => return Ok(Err(PutOff::NoRoom(full))),
+            Err((error, _)) => return Err(SegmentError::Checkpoint(error)),
+        }
     }
 }

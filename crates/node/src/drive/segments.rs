@@ -166,6 +166,11 @@ impl Segments {
         self.writer.buffered_bytes() + self.backlog_bytes
     }
 
+    /// Approximates [`Self::unwritten_bytes`] without visiting every partition.
+    pub(super) const fn gathered_bytes(&self) -> u64 {
+        self.accepted_bytes + self.backlog_bytes
+    }
+
     /// Whether there is work that the writer could not accept yet.
     pub(super) fn has_backlog(&self) -> bool {
         !self.backlog.is_empty()
@@ -227,9 +232,15 @@ impl Segments {
             }
             SegmentWork::Copy(copy) => return self.append_copy(copy, room, wanted_for),
             SegmentWork::Ledger(event) => {
+                self.accepted_bytes += event.payload.len() as u64;
                 self.writer.append_ledger(std::slice::from_ref(&event)).map_err(SegmentError::Append)?;
             }
             SegmentWork::SegmentBytes(bytes) => self.writer.set_segment_bytes(bytes),
+            SegmentWork::FileBytesMax(bytes) => self.writer.set_file_bytes_max(bytes),
+            SegmentWork::Roll { topic, partition, below } => self.writer.roll_below(topic, partition, below),
+            SegmentWork::TrimLedger { topic, partition, keep_bytes } => {
+                self.writer.trim_ledger(topic, partition, keep_bytes)
+            }
             SegmentWork::DropTopic(topic) => self.writer.drop_topic(topic),
             SegmentWork::Trim { topic, partition, below } => self.writer.trim(topic, partition, below),
         }
@@ -321,7 +332,13 @@ fn bytes(item: &SegmentWork) -> u64 {
     match item {
         SegmentWork::Append(record) => record.record.len() as u64,
         SegmentWork::Ledger(event) => event.payload.len() as u64,
-        SegmentWork::Copy(_) | SegmentWork::SegmentBytes(_) | SegmentWork::DropTopic(_) | SegmentWork::Trim { .. } => 0,
+        SegmentWork::Copy(_)
+        | SegmentWork::SegmentBytes(_)
+        | SegmentWork::FileBytesMax(_)
+        | SegmentWork::Roll { .. }
+        | SegmentWork::TrimLedger { .. }
+        | SegmentWork::DropTopic(_)
+        | SegmentWork::Trim { .. } => 0,
     }
 }
 

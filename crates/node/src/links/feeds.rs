@@ -106,7 +106,7 @@ impl Node {
         {
             return;
         }
-        let (feeds, time) = (&self.leader_state().feeds, self.clock.time(now.monotonic));
+        let (feeds, time) = (&self.leader_state().feeds, state.delay_time(self.clock.time(now.monotonic)));
         let mut lagging: Vec<PathId> = state.links.due(time).filter(|id| feeds.is_ready(*id, now.monotonic)).collect();
         lagging.sort_by_key(|id| feeds.links.get(id).map(|rounds| rounds.served));
         let is_link = |id| state.links.get(id).is_some();

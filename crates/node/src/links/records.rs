@@ -6,8 +6,8 @@ use mortarmq_types::{Epoch, WallTime};
 
 use crate::api::output::SegmentWork;
 use crate::read::recent::Recent;
-use crate::write::commit::segment_record;
 use crate::write::copies::CopyWork;
+use crate::write::segment_work::segment_record;
 
 /// Adds the segment work of a feed, which `ticket` will write, and returns its approximate size in bytes.
 pub(crate) fn add_work(

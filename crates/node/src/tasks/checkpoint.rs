@@ -1,7 +1,7 @@
 //! Checkpoints: after enough journal, the segment writer persists a state snapshot. Once it is durable, old journal is released.
 
 use mortarmq_replica::{Entry, Snapshot};
-use mortarmq_storage::CheckpointMeta;
+use mortarmq_storage::{CheckpointMeta, CheckpointWritten};
 use mortarmq_types::{MonotonicTime, Mutant};
 
 use crate::api::config::Now;
@@ -17,6 +17,8 @@ pub(crate) struct Checkpoints {
     copied_bytes: u64,
     /// The file size of the last durable checkpoint, in bytes; 0 before the first.
     pub(super) last_bytes: u64,
+    /// The number of files that it had to sync.
+    pub(super) last_synced: u64,
     /// The log index of the checkpoint being written.
     pub(super) writing: Option<u64>,
     /// When an extra checkpoint is due to free disk space.
@@ -87,13 +89,13 @@ impl Node {
         self.take_checkpoint();
     }
 
-    /// Reports that a checkpoint is durable, which releases the journal that it covers. `bytes` is its size on disk.
-    pub fn handle_checkpoint_written(&mut self, now: Now, log_index: u64, bytes: u64) {
+    /// Reports that a checkpoint is durable, which releases the journal that it covers.
+    pub fn handle_checkpoint_written(&mut self, now: Now, log_index: u64, written: CheckpointWritten) {
         self.turn(now);
         assert_eq!(self.tasks.checkpoints.writing.take(), Some(log_index), "one checkpoint is written at a time");
         self.tasks.checkpoints.durable = log_index;
         self.tasks.checkpoints.terms.1 = self.tasks.checkpoints.terms.0;
-        self.tasks.checkpoints.last_bytes = bytes;
+        (self.tasks.checkpoints.last_bytes, self.tasks.checkpoints.last_synced) = (written.bytes, written.synced);
         self.tasks.checkpoints.is_suspect = false;
         self.release_journal();
     }

@@ -22,6 +22,17 @@ pub struct DiskState {
     /// # Units
     /// Bytes.
     pub free_bytes: u64,
+    /// While space is low, the bytes that must be freed to end that.
+    pub missing_bytes: u64,
+}
+
+impl DiskState {
+    /// What an operator can do about low space.
+    #[must_use]
+    pub fn remedy(&self) -> String {
+        let missing_mib = self.missing_bytes.div_ceil(1 << 20);
+        format!("free {missing_mib} MiB on the data directory's disk, delete topics, or lower disk_reserve_bytes")
+    }
 }
 
 impl Node {
@@ -88,16 +99,17 @@ impl Node {
         if self.tasks.disk.is_low {
             return most / LOW_CHECKPOINT_SHARE;
         }
-        early_checkpoint(self.tasks.checkpoints.last_bytes).min(most)
+        let last = &self.tasks.checkpoints;
+        early_checkpoint(last.last_bytes + last.last_synced * SYNC_BYTES).min(most)
     }
 
     /// The error for a publish while disk space is low; nothing of the publish is stored.
     pub(crate) fn refusal_for_space(&self) -> Option<Failure> {
         let text = if self.tasks.disk.is_low {
-            let free_mib = self.tasks.disk.free_bytes >> 20;
+            let (free_mib, remedy) = (self.tasks.disk.free_bytes >> 20, self.tasks.disk.remedy());
             format!(
-                "the broker's disk is nearly full ({free_mib} MiB free); nothing was stored: free space on the data \
-                 directory's disk, or delete topics; acks and deliveries continue"
+                "the broker's disk is nearly full ({free_mib} MiB free); nothing was stored: {remedy}; acks \
+                 and deliveries continue"
             )
         } else if self.is_leader() && self.config.has_peers() && !self.replica.has_majority_with_room(NO_MAJORITY_TICKS)
         {
@@ -111,7 +123,7 @@ impl Node {
     }
 }
 
-/// The journal bytes after which to take a checkpoint, given the size of the last one.
+/// The journal bytes after which to take a checkpoint, given the bytes that the last one wrote.
 const fn early_checkpoint(last_bytes: u64) -> u64 {
     let amortised = last_bytes.saturating_mul(CHECKPOINT_SHARE);
     if amortised > EARLY_CHECKPOINT_BYTES { amortised } else { EARLY_CHECKPOINT_BYTES }
@@ -121,6 +133,8 @@ const fn early_checkpoint(last_bytes: u64) -> u64 {
 const RETRY_AFTER_MS: u32 = 1000;
 /// Journal bytes written between checkpoints, as a multiple of the last one's size: checkpoints add at most 25% to the writes.
 const CHECKPOINT_SHARE: u64 = 4;
+/// Syncing a partition file costs at least one page, however little was appended.
+const SYNC_BYTES: u64 = 4096;
 /// Half the default journal file size, so that file N is free for reuse before file N + 2 is started.
 const EARLY_CHECKPOINT_BYTES: u64 = 32 << 20;
 /// The retry delay for a checkpoint that did not fit: space has to be freed first.

@@ -7,6 +7,7 @@
 //! Only a checkpoint removes the files that a trim frees, so one is scheduled after a trim.
 
 use mortarmq_shard::command::Trim;
+use mortarmq_shard::retention::TrimPace;
 use mortarmq_shard::{Command, State};
 use mortarmq_types::{MonotonicTime, Partition, TopicIncarnation};
 
@@ -82,11 +83,15 @@ impl Node {
         if places.is_empty() {
             places = self.tasks.retention.look(now, self.shard.state());
         }
+        if places.is_empty() {
+            return;
+        }
         // Use the clock, not the last command's timestamp, which can be old on an idle shard.
         let time = self.clock.time(now.monotonic);
+        let pace = if self.refusal_for_space().is_some() { TrimPace::Urgent } else { TrimPace::Normal };
         let mut left = TRIMS_MAX;
         for (topic, partition) in places {
-            let Some(below) = self.shard.state().trimmable(topic, partition, time) else { continue };
+            let Some(below) = self.shard.state().trimmable(topic, partition, time, pace) else { continue };
             if left > 0 && !self.batch().is_full() {
                 left -= 1;
                 self.add_command(&Command::Trim(Trim { topic, partition, below }), WaiterKind::Nobody);

@@ -8,7 +8,7 @@
 use std::collections::VecDeque;
 
 use mortarmq_shard::BatchTime;
-use mortarmq_types::{ClusterTime, Epoch, MonotonicTime, Mutant};
+use mortarmq_types::{ClusterTime, Epoch, MonotonicTime, Mutant, WallTime};
 
 use crate::api::config::Now;
 
@@ -35,6 +35,8 @@ pub(crate) struct ClusterClock {
     uncommitted: VecDeque<Uncommitted>,
     /// Whether this node has become leader and has not issued a timestamp yet.
     is_new: bool,
+    /// The wall time of the last timestamp, if the machine has rebooted since.
+    unmeasured_since: Option<WallTime>,
 }
 
 /// A timestamped entry that another leader may still overwrite.
@@ -66,7 +68,13 @@ impl ClusterClock {
             deaf_until: MonotonicTime::ZERO,
             uncommitted: VecDeque::new(),
             is_new: false,
+            unmeasured_since: None,
         }
+    }
+
+    /// Records that the machine has rebooted since the last timestamp, so only the wall clock can tell how long ago that was.
+    pub(crate) const fn rebooted(&mut self, last_wall: WallTime) {
+        self.unmeasured_since = Some(last_wall);
     }
 
     /// Records contact with an epoch's leader. This only counts after its first timestamp: until then it accepts nothing,
@@ -80,6 +88,7 @@ impl ClusterClock {
     /// Records a received log entry, with its timestamp and the epoch of the leader that issued it.
     pub(crate) fn received(&mut self, log_index: u64, stamp: ClusterTime, epoch: Epoch, now: MonotonicTime) {
         self.stamped = self.stamped.max(epoch);
+        self.unmeasured_since = None;
         self.waits(log_index, stamp, now);
         self.heard(epoch, now);
     }
@@ -97,7 +106,7 @@ impl ClusterClock {
     pub(crate) fn go_on_from(&mut self, (stamp, epoch): (ClusterTime, Epoch), offered: MonotonicTime) {
         self.replaced(0);
         self.stamped = self.stamped.max(epoch);
-        self.contact = offered;
+        (self.contact, self.unmeasured_since) = (offered, None);
         if stamp >= self.last_stamp {
             (self.anchor_cluster, self.anchor_monotonic, self.last_stamp) = (stamp, offered, stamp);
         }
@@ -177,6 +186,10 @@ impl ClusterClock {
         let time = self.time(now.monotonic).max(self.last_stamp);
         if std::mem::take(&mut self.is_new) {
             self.gap_ms = self.gap_ms.max(now.monotonic.since_ms(self.contact));
+        }
+        if let Some(since) = self.unmeasured_since.take() {
+            // Leases gain at most the cluster time since the last timestamp. Delays count the rest.
+            self.gap_ms = self.gap_ms.max(now.wall.get().saturating_sub(since.get()));
         }
         let gap_ms = std::mem::take(&mut self.gap_ms);
         assert!(time >= self.last_stamp, "invariant 1: {time:?} is before {:?}", self.last_stamp);

@@ -1,22 +1,18 @@
 //! Handling of a committed batch: applies it, executes its effects, and responds to its waiters.
 
 use mortarmq_replica::{Entry, EntryKind};
-use mortarmq_shard::{
-    AppendEffect, Applied, CopyEffect, Effect, LedgerEffect, LinkEffect, Outcome, Refusal, SettleCode, State,
-};
-use mortarmq_storage::{LedgerRecord, SegmentRecord};
+use mortarmq_shard::{AppendEffect, Applied, Effect, Outcome, Refusal, SettleCode, State};
 use mortarmq_types::{CommitIndex, ConnectionId, Epoch, Position, WallTime};
 
 use crate::api::config::Now;
-use crate::api::output::{Output, SegmentWork};
+use crate::api::output::Output;
 use crate::api::refusal::{back_pressure, failure};
 use crate::api::reply::{Failure, Reply, Response};
 use crate::calls::serve::CALLS;
-use crate::links::records;
 use crate::node::Node;
 use crate::tasks::apply_version::assert_supported;
-use crate::write::copies::CopyWork;
 use crate::write::open_batch::{Waiter, WaiterKind};
+use crate::write::segment_work::BatchWork;
 
 impl Node {
     /// Applies one committed entry.
@@ -28,11 +24,15 @@ impl Node {
             return;
         }
         let epoch = Epoch::new(entry.term);
+        let missed_before_ms = self.shard.state().missed_ms;
         let applied = match self.shard.apply(entry.data, epoch) {
             Ok(applied) => applied,
             Err(error) => panic!("P11: committed log entry {} cannot be applied: {error}", entry.log_index),
         };
         assert_supported(&self.config, &self.shard);
+        if let ms @ 1.. = self.shard.state().missed_ms - missed_before_ms {
+            self.outputs.push_back(Output::DelaysAdvanced { ms });
+        }
         let waiters = self.take_waiters(entry.log_index, epoch);
         let Applied { first_index, outcomes, effects, gone, stamp } = applied;
         self.carry_out(now, effects, epoch, stamp.wall);
@@ -93,72 +93,49 @@ impl Node {
         if effects.is_empty() {
             return;
         }
-        let ticket = self.writes.segments().last_ticket() + 1;
-        let mut work = Vec::new();
-        let (mut bytes, mut last_topic) = (0, None);
+        let mut work = BatchWork::new((epoch, wall), self.writes.segments().last_ticket() + 1);
+        let mut last_topic = None;
         for effect in effects {
             match effect {
-                Effect::Append(append) => {
-                    if last_topic.replace(append.topic) != Some(append.topic) {
-                        self.wake_takers(append.topic);
+                Effect::Deliver(deliver) => {
+                    self.send(deliver, epoch);
+                    continue;
+                }
+                Effect::Append(AppendEffect { topic, .. }) => {
+                    if last_topic.replace(topic) != Some(topic) {
+                        self.wake_takers(topic);
                     }
-                    bytes += append.record.len() as u64;
-                    work.push(SegmentWork::Append(segment_record(&append, epoch, wall)));
-                    self.reads.recent_mut().keep(append, epoch, wall, ticket);
                 }
-                Effect::Copy(copy) => {
-                    bytes += u64::from(copy.payload_bytes);
-                    self.reads.recent_mut().note_copy(copy.to.topic, copy.to.partition, ticket);
-                    self.wake_topic(copy.to.topic);
-                    work.push(copy_work(*copy, epoch, wall));
-                }
-                Effect::Feed(feed) => {
-                    let copied = records::add_work(&feed, (epoch, wall), (self.reads.recent_mut(), ticket), &mut work);
-                    bytes += copied;
-                    self.tasks.note_copied(copied);
-                    self.wake_topic(feed.child);
-                }
-                Effect::Link(link) => {
-                    bytes += LEDGER_EVENT_BYTES;
-                    work.push(link_work(&link));
-                }
-                Effect::Ledger(ledger) => {
-                    bytes += LEDGER_EVENT_BYTES;
-                    work.push(ledger_work(&ledger));
-                }
-                Effect::Deliver(deliver) => self.send(deliver, epoch),
-                Effect::SegmentBytes(bytes) => work.push(SegmentWork::SegmentBytes(bytes)),
+                Effect::Copy(ref copy) => self.wake_topic(copy.to.topic),
+                Effect::Feed(ref feed) => self.wake_topic(feed.child),
+                Effect::Link(_) | Effect::Ledger(_) | Effect::SegmentBytes(_) => {}
                 Effect::TopicDeleted(topic) => {
                     self.reads.forget_topic(topic);
                     self.note_topic_deleted();
-                    work.push(SegmentWork::DropTopic(topic));
                 }
-                Effect::Trim { topic, partition, below } => {
-                    self.tasks.note_trim();
-                    work.push(SegmentWork::Trim { topic, partition, below });
-                }
+                Effect::Trim { .. } => self.tasks.note_trim(),
                 Effect::PathDeleted(path) => self.forget_path(path),
                 Effect::MemberEnded { path, member } => self.forget_member((path, member)),
                 // Only the leader reports it.
                 Effect::GroupExpired { .. } if !self.is_leader() => {}
-                Effect::GroupExpired { topic, group, dropped } => {
+                Effect::GroupExpired { topic, ref group, dropped } => {
                     let topic = self.shard.state().topics.get(&topic).map(|topic| topic.name.clone());
-                    let topic = topic.unwrap_or_default();
+                    let (topic, group) = (topic.unwrap_or_default(), group.clone());
                     self.outputs.push_back(Output::GroupExpired { topic, group, dropped });
                 }
                 Effect::PathChanged(path) => self.follow_settings(now, path),
                 Effect::PathMoved(path) => self.wake_path(path),
                 Effect::TopicMoved(topic) => self.wake_topic(topic),
             }
+            work.add(effect, self.shard.state(), self.reads.recent_mut());
         }
+        self.tasks.note_copied(work.copied_bytes);
+        let (bytes, work) = (work.bytes, work.finish());
         if !work.is_empty() {
             self.write_segments(work, bytes);
         }
     }
 }
-
-/// The approximate size of one ledger event.
-pub(crate) const LEDGER_EVENT_BYTES: u64 = 128;
 
 /// Assigns positions to the commands of a batch.
 struct Positions {
@@ -205,42 +182,4 @@ fn answer(outcome: Outcome, state: &State, connection: ConnectionId) -> Result<R
         | Outcome::Letters(_)
         | Outcome::Changed => Ok(Response::Heartbeat),
     }
-}
-
-/// The segment record of an appended message.
-pub(crate) fn segment_record(append: &AppendEffect, epoch: Epoch, published_at: WallTime) -> SegmentRecord {
-    SegmentRecord {
-        topic: append.topic,
-        partition: append.partition,
-        seq: append.seq,
-        commit_index: append.commit_index,
-        epoch,
-        published_at,
-        key_hash: append.key_hash,
-        payload_bytes: append.payload_bytes,
-        expires_at_ms: append.expires_at_ms,
-        record: append.record.clone(),
-    }
-}
-
-/// The segment work of a dead letter.
-pub(crate) fn copy_work(copy: CopyEffect, epoch: Epoch, published_at: WallTime) -> SegmentWork {
-    SegmentWork::Copy(Box::new(CopyWork::of(copy, epoch, published_at)))
-}
-
-/// The segment work of a ledger event.
-pub(crate) fn ledger_work(ledger: &LedgerEffect) -> SegmentWork {
-    SegmentWork::Ledger(LedgerRecord {
-        topic: ledger.topic,
-        partition: ledger.partition,
-        first_seq: ledger.event.first_seq,
-        count: ledger.event.count,
-        payload: ledger.event.encode(),
-    })
-}
-
-/// The segment work of a link's ledger event.
-pub(crate) fn link_work(&LinkEffect { topic, partition, ref event }: &LinkEffect) -> SegmentWork {
-    let (first_seq, count) = (event.first_seq, event.count);
-    SegmentWork::Ledger(LedgerRecord { topic, partition, first_seq, count, payload: event.encode() })
 }

@@ -12,6 +12,7 @@ pub(crate) mod open_batch;
 pub(crate) mod proposer;
 pub(crate) mod returning_producers;
 pub(crate) mod segment_queue;
+pub(crate) mod segment_work;
 pub(crate) mod staged;
 
 use crate::write::journal_queue::JournalQueue;

@@ -140,7 +140,8 @@ pub const KEYS: &[Key] = &[
         "journal_keep_bytes",
         Kind::Bytes(0, 1 << 40),
         "0",
-        "Checkpointed journal to retain for lagging nodes; 0 means 1 GiB in a cluster and none on a single node",
+        "Checkpointed journal to retain, so that a restarted node can serve lagging peers; they are never served more \
+         than 64 MiB of log; 0 means 64 MiB in a cluster and none on a single node",
     ),
     ready(
         "snapshot_journal_bytes",

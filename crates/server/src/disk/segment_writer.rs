@@ -1,18 +1,18 @@
-//! The segment writer: appends records and ledger events after they are journaled, and writes checkpoints. No publish waits
-//! for it.
+//! The segment writer: appends records and ledger events after they are journaled, and begins checkpoints, which a thread
+//! of their own completes. No publish waits for either.
 //!
 //! On a full disk it draws on the reserve. Once its share is exhausted it buffers pending work in memory, keeps accepting jobs
 //! and retries; a checkpoint is postponed (failure rule 8). It never waits for space inside a job, because the next job may be
 //! the checkpoint that frees some.
 
+use std::fmt::Display;
 use std::io;
 use std::sync::Arc;
 use std::sync::mpsc::{self, Receiver, RecvTimeoutError, Sender, SyncSender};
 use std::thread::JoinHandle;
 use std::time::{Duration, Instant};
 
-use bytes::BytesMut;
-use mortarmq_node::drive::{Checkpointed, DiskSpace, Flushed, SegmentWorkWriter, Segments, UnreadableCopy, Waiting};
+use mortarmq_node::drive::{CheckpointJob, DiskSpace, Flushed, SegmentWorkWriter, Segments, UnreadableCopy, Waiting};
 use mortarmq_node::{CatchUpDone, CatchUpWork, SegmentWork};
 use mortarmq_shard::StateSnapshot;
 use mortarmq_storage::{CheckpointMeta, DamagedRange, RepairOutcome, StagingStep};
@@ -74,7 +74,7 @@ pub(crate) fn start(
 ) -> io::Result<(SegmentSender, JoinHandle<()>)> {
     let (sender, jobs, hurried) = channel();
     let writer = SegmentWorkWriter::new(segments, unwritten, Arc::clone(&room));
-    let behind = WriterState { writer, events, room, waiting: None, rests_until: None, told: None };
+    let behind = WriterState { writer, events, room, waiting: None, rests_until: None, told: None, checkpoint: None };
     let thread = spawn("segments", move || behind.run(&jobs, &hurried))?;
     Ok((sender, thread))
 }
@@ -90,6 +90,8 @@ struct WriterState {
     rests_until: Option<Instant>,
     /// The corrupt range most recently logged as blocking a write.
     told: Option<DamagedRange>,
+    /// The thread of the last checkpoint.
+    checkpoint: Option<JoinHandle<()>>,
 }
 
 impl WriterState {
@@ -113,7 +115,7 @@ impl WriterState {
                     SegmentJob::Work { ticket, work } => next = self.gather(ticket, work, jobs),
                     SegmentJob::Checkpoint { meta, snapshot, holds } => {
                         self.writer.hold(holds);
-                        self.checkpoint(&meta, &snapshot);
+                        self.begin_checkpoint(meta, snapshot);
                     }
                     SegmentJob::CatchUp { work } => self.catch_up(work),
                 }
@@ -121,6 +123,7 @@ impl WriterState {
             }
             self.flush();
         }
+        self.await_checkpoint();
         if self.writer.has_unwritten() {
             tracing::warn!("stopped before all segments were written; the next start writes them from the journal");
         }
@@ -196,6 +199,9 @@ impl WriterState {
     }
 
     fn catch_up(&mut self, work: CatchUpWork) {
+        if work.waits_for_checkpoint() {
+            self.await_checkpoint();
+        }
         if let CatchUpWork::Begin { log_index, bytes } = work {
             tracing::info!(
                 log_index,
@@ -231,37 +237,57 @@ impl WriterState {
         }
     }
 
-    /// Encodes the state snapshot, off the shard loop, and makes the checkpoint durable. If the disk is full, the
-    /// previous checkpoint remains valid.
-    fn checkpoint(&mut self, meta: &CheckpointMeta, snapshot: &StateSnapshot) {
-        let begun = Instant::now();
-        tracing::debug!(log_index = meta.log_index, "checkpoint begun");
-        let mut bytes = BytesMut::new();
-        snapshot.encode(&mut bytes);
-        let log_index = meta.log_index;
-        let event = match self.writer.checkpoint(meta, &bytes) {
-            Ok(Checkpointed::Written { ticket, checkpoint }) => {
-                tracing::info!(
-                    log_index,
-                    commit_index = meta.commit_index.get(),
-                    bytes = checkpoint.bytes,
-                    files = checkpoint.files,
-                    ms = u64::try_from(begun.elapsed().as_millis()).unwrap_or(u64::MAX),
-                    "checkpoint written"
-                );
-                self.waiting = None;
-                ticket.into_iter().for_each(|ticket| self.tell_written(ticket));
-                Event::CheckpointWritten { log_index, bytes: checkpoint.bytes }
-            }
-            Ok(Checkpointed::PutOff(full)) => {
-                tracing::warn!("{full}: checkpoint postponed; the previous one remains valid");
-                Event::CheckpointPutOff { log_index }
-            }
+    /// Lists the files of a checkpoint, and starts a thread that makes it durable.
+    fn begin_checkpoint(&mut self, meta: CheckpointMeta, snapshot: Box<StateSnapshot>) {
+        self.await_checkpoint();
+        let (begun, log_index) = (Instant::now(), meta.log_index);
+        tracing::debug!(log_index, "checkpoint begun");
+        let job = match self.writer.begin_checkpoint(&meta, snapshot) {
+            Ok(Ok(job)) => job,
+            Ok(Err(why)) => return self.events.send(put_off(log_index, &why)),
             Err(error) => end_after_disk_failure("the segment writer", &error),
         };
-        self.tell_unreadable();
-        self.events.send(event);
+        self.waiting = None;
+        self.flush();
+        let events = self.events.clone();
+        match spawn("checkpoint", move || events.send(write_checkpoint(job, &meta, begun))) {
+            Ok(thread) => self.checkpoint = Some(thread),
+            Err(error) => self.events.send(put_off(log_index, &format_args!("cannot start a thread: {error}"))),
+        }
     }
+
+    fn await_checkpoint(&mut self) {
+        if let Some(thread) = self.checkpoint.take() {
+            // A panic has already aborted the process.
+            let _ = thread.join();
+        }
+    }
+}
+
+/// Makes a checkpoint durable, and returns the event for the shard loop.
+fn write_checkpoint(job: CheckpointJob, meta: &CheckpointMeta, begun: Instant) -> Event {
+    let log_index = meta.log_index;
+    match job.write() {
+        Ok(Ok(written)) => {
+            tracing::info!(
+                log_index,
+                commit_index = meta.commit_index.get(),
+                bytes = written.bytes,
+                files = written.files,
+                synced = written.synced,
+                ms = u64::try_from(begun.elapsed().as_millis()).unwrap_or(u64::MAX),
+                "checkpoint written"
+            );
+            Event::CheckpointWritten { log_index, written }
+        }
+        Ok(Err(why)) => put_off(log_index, &why),
+        Err(error) => end_after_disk_failure("the checkpoint", &error),
+    }
+}
+
+fn put_off(log_index: u64, why: &dyn Display) -> Event {
+    tracing::warn!("{why}: checkpoint postponed; the previous one remains valid");
+    Event::CheckpointPutOff { log_index }
 }
 
 /// Logs the result of a repair.

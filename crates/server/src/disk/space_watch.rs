@@ -34,8 +34,9 @@ fn tell(data_dir: &Path, events: &EventSender, news: DiskSpaceEvent<'_>) {
         DiskSpaceEvent::Short { state, held_bytes } => tracing::warn!(
             free_bytes = state.free_bytes,
             held_bytes,
-            "the disk is nearly full: publishes are rejected, acks and deliveries continue; free space on the disk \
-             that holds {data_dir}, or delete topics"
+            "the disk is nearly full: publishes are rejected, acks and deliveries continue; {} \
+             (the data directory is {data_dir})",
+            state.remedy()
         ),
         DiskSpaceEvent::Enough { state, held_bytes } => {
             tracing::info!(

@@ -46,7 +46,7 @@ pub(crate) enum Event {
     /// Segment work is done.
     SegmentsWritten { ticket: u64 },
     /// A checkpoint is durable.
-    CheckpointWritten { log_index: u64, bytes: u64 },
+    CheckpointWritten { log_index: u64, written: mortarmq_storage::CheckpointWritten },
     /// A checkpoint was postponed for lack of disk space.
     CheckpointPutOff { log_index: u64 },
     /// A catch-up job is done.

@@ -167,8 +167,8 @@ impl ShardLoop {
                 self.turns.journal_written(&mut self.node, now, self.begun.elapsed(), took, ready_number);
             }
             Event::SegmentsWritten { ticket } => self.node.handle_segments_written(now, ticket),
-            Event::CheckpointWritten { log_index, bytes } => {
-                self.node.handle_checkpoint_written(now, log_index, bytes);
+            Event::CheckpointWritten { log_index, written } => {
+                self.node.handle_checkpoint_written(now, log_index, written);
             }
             Event::CheckpointPutOff { log_index } => self.node.handle_checkpoint_put_off(now, log_index),
             Event::CatchUpDone { done } => self.node.handle_catch_up_done(now, done),
@@ -269,6 +269,9 @@ impl ShardLoop {
                 }
                 Output::GroupExpired { topic, group, dropped } => {
                     tracing::info!(topic, group, dropped, "group deleted: idle for longer than its expire_idle_ms");
+                }
+                Output::DelaysAdvanced { ms } => {
+                    tracing::info!(ms, "delays count the time without a leader that only the wall clock measured");
                 }
                 Output::SendPeer { to, message } => self.channels.peers.send(to, PeerFrame::Log(message)),
                 Output::SendCatchUp { to, message } => self.channels.peers.send(to, PeerFrame::CatchUp(message)),
@@ -437,7 +440,7 @@ mod tests {
                     SegmentJob::Work { ticket, .. } => Event::SegmentsWritten { ticket },
                     SegmentJob::CatchUp { .. } => unreachable!("a node that is alone catches up with nobody"),
                     SegmentJob::Checkpoint { meta, .. } => {
-                        Event::CheckpointWritten { log_index: meta.log_index, bytes: 1 }
+                        Event::CheckpointWritten { log_index: meta.log_index, written: Default::default() }
                     }
                 });
             }
@@ -536,7 +539,7 @@ mod tests {
         events.send(Event::Stop);
         for job in segments {
             if let SegmentJob::Checkpoint { meta, .. } = job {
-                events.send(Event::CheckpointWritten { log_index: meta.log_index, bytes: 1 });
+                events.send(Event::CheckpointWritten { log_index: meta.log_index, written: Default::default() });
             }
         }
         threads.into_iter().for_each(|thread| thread.join().expect("both end with the loop"));

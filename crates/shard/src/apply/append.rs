@@ -6,7 +6,14 @@ use mortarmq_delivery::MessageMeta;
 use mortarmq_types::{Partition, Seq, TopicIncarnation};
 
 /// Assigns the next sequence of an existing partition to a copy. No limit applies, because a limit must never lose a message.
-pub(super) fn copy(state: &mut State, id: TopicIncarnation, partition: Partition, fact: MessageMeta) -> Seq {
+/// Its retention starts after `delay_ms`.
+pub(super) fn copy(
+    state: &mut State,
+    id: TopicIncarnation,
+    partition: Partition,
+    fact: MessageMeta,
+    delay_ms: u64,
+) -> Seq {
     let (has_room, mark_steps) = (state.has_room(), state.mark_steps(&state.topics[&id]));
     let topic = topic_of(&mut state.topics, id).expect("looked up above");
     // At the shard's limit, no index entry is kept: it can be read again.
@@ -14,7 +21,7 @@ pub(super) fn copy(state: &mut State, id: TopicIncarnation, partition: Partition
     let found = topic.partition_mut(partition.index()).expect("the caller names a partition that exists");
     let seq = found.last_seq.next();
     found.last_seq = seq;
-    found.kept.note(seq, found.bytes, state.time, mark_steps);
+    found.kept.note(seq, found.bytes, state.time.after_ms(delay_ms), mark_steps);
     found.bytes += u64::from(fact.size_bytes) + RECORD_OVERHEAD_BYTES as u64;
     let before = found.facts.len();
     found.facts.push(seq, fact, wanted);

@@ -37,7 +37,7 @@ pub(super) fn store(
     let payload_bytes = envelope.payload_bytes(ended.size_bytes);
     let target = topic_for(state, source);
     let fact = MessageMeta { key_hash: ended.key_hash, size_bytes: payload_bytes, expires_at_ms: 0 };
-    let seq = append::copy(state, target, partition, fact);
+    let seq = append::copy(state, target, partition, fact, 0);
     let told = format!("sequence {seq} of {}", state.topics[&target].name);
     // A redriven message's own record may be gone. Its dead letter still exists: it is unpinned only after this copy.
     let from = match ended.source {

@@ -9,7 +9,7 @@ use mortarmq_types::{Partition, TopicIncarnation};
 /// Notifies the groups of topics whose delayed messages are due. A topic without groups removes them from its schedule
 /// instead, so later groups see ordinary messages. Work beyond the budget continues in the next batch.
 pub(super) fn tell_due(state: &mut State, budget: &mut u32, effects: &mut Vec<Effect>) {
-    let now = state.time;
+    let now = state.now().delay;
     while *budget > 0 {
         let Some((id, number)) = state.delays.due(now) else { return };
         *budget -= 1;

@@ -8,13 +8,24 @@ use crate::state::State;
 use mortarmq_delivery::PathPartition;
 use mortarmq_types::{MemberId, Partition, PathId};
 
+/// After a shorter outage, a wall clock that runs ahead is taken to be wrong.
+const OUTAGE_MS: u64 = 10_000;
+/// A smaller difference is rounding, or skew between the clocks of two leaders.
+const MISSED_MIN_MS: u64 = 1000;
+
 /// Advances the shard's clock to the timestamp, and returns the timestamp as it took effect.
 ///
 /// The clock never moves back, and downtime is capped at the elapsed time, so a timestamp can extend leases but never
-/// shorten them (P5).
+/// shorten them (P5). After a long outage, delays also count the time that only the wall clock has measured.
 pub(super) fn advance(state: &mut State, stamp: BatchTime) -> BatchTime {
     let time = stamp.time.max(state.time);
     let gap_ms = stamp.gap_ms.min(time.since_ms(state.time));
+    if stamp.gap_ms > OUTAGE_MS && state.defaults().apply_version >= 2 {
+        let missed_ms = stamp.wall.get().saturating_sub(state.wall.get()).saturating_sub(time.since_ms(state.time));
+        if missed_ms >= MISSED_MIN_MS {
+            state.missed_ms = state.missed_ms.saturating_add(missed_ms);
+        }
+    }
     state.time = time;
     state.gaps_ms += gap_ms;
     state.wall = stamp.wall;

@@ -67,9 +67,9 @@ fn copy_run(
     range: Option<&IndexRange>,
     progress: &mut Progress<'_>,
 ) -> Option<FeedEffect> {
-    let link = &state.links[id];
+    let (link, now) = (&state.links[id], state.now().delay);
     let (parent, child) = (&state.topics[&link.parent], link.child);
-    let (position, due_below) = (link.partitions[number].position, link.due_below(parent, number, state.time));
+    let (position, due_below) = (link.partitions[number].position, link.due_below(parent, number, now));
     if position >= due_below || progress.is_spent() {
         return None;
     }
@@ -80,7 +80,7 @@ fn copy_run(
     let (mut copies, mut seq) = (Vec::new(), position);
     while seq < due_below && !progress.is_spent() {
         let Some(fact) = index.fact(seq) else { break };
-        let due = index.due_of(seq).filter(|due| *due > state.time);
+        let due = index.due_of(seq).filter(|due| *due > now);
         let Some(copy) = store(state, child, same_index, fact, due) else {
             progress.is_blocked = true;
             break;
@@ -117,7 +117,8 @@ fn store(
     if fixed.is_none() {
         topic_of(&mut state.topics, child).expect("looked up above").round_robin = number as u64;
     }
-    let seq = append::copy(state, child, partition, fact);
+    let delay_ms = due.map_or(0, |due| due.since_ms(state.now().delay));
+    let seq = append::copy(state, child, partition, fact, delay_ms);
     if let Some(due) = due {
         let topic = topic_of(&mut state.topics, child).expect("looked up above");
         topic.partition_mut(number).expect("chosen above").schedule.add(DuePosition { due, seq }, fact);

@@ -72,6 +72,7 @@ struct Admission<'a> {
     producer_id: ProducerId,
     limits: &'a Defaults,
     now: ClusterTime,
+    missed_ms: &'a u64,
     commit_index: CommitIndex,
     /// The number of messages that this command has stored with an idempotency key.
     keyed: u16,
@@ -105,6 +106,7 @@ impl<'a> Admission<'a> {
             producer_id,
             limits: state.defaults.as_ref().unwrap_or(&Defaults::BUILD),
             now: state.time,
+            missed_ms: &state.missed_ms,
             commit_index: state.commit_index,
             keyed: 0,
             mark_steps,
@@ -255,7 +257,8 @@ impl<'a> Admission<'a> {
         let state = self.topic.partition_mut(partition.index()).expect("routed to an existing partition");
         let seq = state.last_seq.next();
         state.last_seq = seq;
-        state.kept.note(seq, state.bytes, self.now, self.mark_steps);
+        let due = self.now.after_ms(record.times.delay_ms);
+        state.kept.note(seq, state.bytes, if self.limits.apply_version >= 2 { due } else { self.now }, self.mark_steps);
         state.bytes += record.record.len() as u64;
         let fact = MessageMeta { key_hash: record.key_hash, size_bytes: record.payload_bytes, expires_at_ms };
         let facts_before = state.facts.len();
@@ -263,7 +266,7 @@ impl<'a> Admission<'a> {
         let facts = state.facts.len();
         self.entries.count_facts((self.incarnation, partition), facts_before, facts);
         if record.times.delay_ms != 0 {
-            state.schedule.add(DuePosition { due: self.now.after_ms(record.times.delay_ms), seq }, fact);
+            state.schedule.add(DuePosition { due: due.after_ms(*self.missed_ms), seq }, fact);
             self.delays.set(self.incarnation, partition, state.schedule.next_due());
             *self.delayed += 1;
             self.topic.delayed += 1;

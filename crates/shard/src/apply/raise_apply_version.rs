@@ -1,12 +1,30 @@
 //! `RaiseApplyVersion`: applies the commands after this one under a newer version of the rules. The version never decreases.
 
 use crate::outcome::Outcome;
-use crate::state::State;
+use crate::state::{State, topic_of};
 
 pub(super) fn apply(state: &mut State, version: u32) -> Outcome {
     // Until the cluster defaults are written, there is no version to raise. The leader retries.
-    if let Some(defaults) = &mut state.defaults {
-        defaults.apply_version = defaults.apply_version.max(version);
+    let Some(defaults) = &mut state.defaults else { return Outcome::Done };
+    let before = defaults.apply_version;
+    defaults.apply_version = before.max(version);
+    if before < 2 && version >= 2 {
+        retain_until_due(state);
     }
     Outcome::Done
+}
+
+/// Under version 1, the retention of a delayed message started when it was stored. Moves that start to its partition's latest
+/// due time, which takes no step per message.
+fn retain_until_due(state: &mut State) {
+    let ids: Vec<_> = state.topics.iter().filter(|(_, topic)| topic.delayed > 0).map(|(id, _)| *id).collect();
+    for id in ids {
+        let topic = topic_of(&mut state.topics, id).expect("listed above");
+        for number in 0..topic.partitions.len() {
+            let schedule = &topic.partitions[number].schedule;
+            if let Some((lowest, due)) = schedule.lowest().zip(schedule.latest_due()) {
+                topic.partition_mut(number).expect("counted above").kept.postpone(lowest, due);
+            }
+        }
+    }
 }

@@ -12,6 +12,7 @@ use super::moves::Steps;
 use crate::command::{STEPS_MAX, Trim};
 use crate::effect::Effect;
 use crate::outcome::{Outcome, Refusal};
+use crate::retention::TrimPace;
 use crate::state::{State, topic_of};
 use mortarmq_delivery::Ended;
 use mortarmq_types::{Partition, PathId, Seq, TopicIncarnation};
@@ -23,7 +24,10 @@ pub(super) fn apply(state: &mut State, trim: Trim, effects: &mut Vec<Effect>) ->
         let partitions = u16::try_from(topic.partitions.len()).expect("at most 1024 partitions");
         return Outcome::Refused(Refusal::UnknownPartition { requested: trim.partition, partitions });
     }
-    let Some(target) = state.trim_target(trim.topic, trim.partition, state.time) else { return Outcome::Done };
+    // The leader has chosen the pace, by its bound.
+    let Some(target) = state.trim_target(trim.topic, trim.partition, state.time, TrimPace::Urgent) else {
+        return Outcome::Done;
+    };
     let below = target.min(trim.below);
     let mut steps = Steps { left: STEPS_MAX, ..Steps::default() };
     let paths: Vec<PathId> = state.topics[&trim.topic].paths.values().copied().collect();

@@ -17,6 +17,7 @@
 //! | max_delayed_per_partition | 8 | messages | as above |
 //! | idempotency_window | 8 | ms | as above |
 //! | settings | 1 + n × 9 | defaults for topics that specify none; encoded as in a topic | as above |
+//! | missed | 8 | only in version 2: delay time minus cluster time, ms | a delay that starts over |
 //! | groups_expired | 8 | number of groups deleted for being idle | a decreasing counter (P10) |
 //! | ending count | 8 | number of members that are leaving | |
 //! | ending | n × 17 | path (8), member (8), cause number (1), in FIFO order | leases held by departed members |
@@ -41,6 +42,7 @@ pub(super) struct Head {
     pub(super) time: ClusterTime,
     pub(super) wall: WallTime,
     pub(super) gaps_ms: u64,
+    pub(super) missed_ms: u64,
     pub(super) last_delivery: DeliveryId,
     pub(super) last_topic: TopicIncarnation,
     pub(super) last_path: PathId,
@@ -55,6 +57,11 @@ impl Head {
         if self.defaults.as_ref().is_some_and(|defaults| defaults.apply_version >= 2) { 2 } else { 1 }
     }
 
+    /// The state's delay time.
+    pub(super) fn delay_time(&self) -> ClusterTime {
+        self.time.after_ms(self.missed_ms)
+    }
+
     pub(super) fn of(state: &State) -> Self {
         Self {
             commit_index: state.commit_index,
@@ -62,6 +69,7 @@ impl Head {
             time: state.time,
             wall: state.wall,
             gaps_ms: state.gaps_ms,
+            missed_ms: state.missed_ms,
             last_delivery: state.last_delivery,
             last_topic: state.last_topic,
             last_path: state.last_path,
@@ -96,6 +104,9 @@ pub(super) fn put<'a>(
         out.put_u64(defaults.max_delayed_per_partition);
         out.put_u64(defaults.idempotency_window_ms);
         put_settings(out, |setting| defaults.settings.get(setting));
+    }
+    if head.layout_version() >= 2 {
+        out.put_u64(head.missed_ms);
     }
     out.put_u64(head.groups_expired);
     out.put_u64(head.ending.len() as u64);
@@ -136,6 +147,7 @@ pub(super) fn take(body: &mut Body) -> Result<(Head, Vec<TopicIncarnation>, Vec<
         }),
         found => return Err(body.wrong("has_defaults", u64::from(found))),
     };
+    head.missed_ms = if head.layout_version() >= 2 { body.u64()? } else { 0 };
     head.groups_expired = body.u64_in("groups_expired", 0, NUMBER_MAX)?;
     head.ending = take_ending(body, head.last_path)?;
     let topics = take_rising(body, "topics", head.last_topic.get())?;

@@ -1,4 +1,4 @@
-//! The links section of a snapshot. Only version 2 has it. Times are cluster time in ms.
+//! The links section of a snapshot. Only version 2 has it. Times are delay time in ms.
 //!
 //! | field | bytes | meaning | guards against |
 //! |---|---|---|---|
@@ -81,7 +81,7 @@ fn take_link(body: &mut Body, state: &State) -> Result<Link, SnapshotError> {
     if cursor >= source.partitions.len() {
         return Err(body.wrong("cursor", cursor as u64));
     }
-    let take = |of: &Arc<PartitionState>| take_partition(body, of, delay_ms, state.time);
+    let take = |of: &Arc<PartitionState>| take_partition(body, of, delay_ms, state.now().delay);
     let partitions: Vec<_> = source.partitions.iter().map(take).collect::<Result<_, _>>()?;
     let copied = partitions.iter().map(|own| own.position.above(own.start)).sum();
     Ok(Link { parent, child, delay_ms, copied, partitions, cursor })

@@ -179,7 +179,7 @@ pub(super) fn take_partition(
         return Err(body.wrong("granted_at", partition.latest_grant().commit_index.get()));
     }
     let last = partition.due_position();
-    if last.due > head.time || last.seq > found.last_seq {
+    if last.due > head.delay_time() || last.seq > found.last_seq {
         return Err(body.wrong("due", last.due.get()));
     }
     let skipped = partition.skipped(found.schedule.places()).map_err(|seq| body.wrong("delayed", seq.get()))?;

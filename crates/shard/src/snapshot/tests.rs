@@ -182,10 +182,10 @@ fn version_1_has_these_bytes() {
 fn version_2_is_version_1_with_sections_for_the_catalog_and_the_links() {
     let (old, catalog) = (from_hex(include_str!("v1.hex")), from_hex(include_str!("catalog.hex")));
     let bytes = encoded(&with_a_catalog());
-    // The shard section comes first and differs, because it holds the apply version.
+    // The shard section comes first and differs, because it holds the apply version and the missed time.
     let topics_at = 5 + HEADER_BYTES + usize::from(u16::from_be_bytes([old[22], old[23]])) + 4;
     assert_eq!(bytes[..5], *b"MMQI\x02");
-    assert_eq!(bytes[topics_at..], [&old[topics_at..], &catalog, &no_links()].concat());
+    assert_eq!(bytes[topics_at + size_of::<u64>()..], [&old[topics_at..], &catalog, &no_links()].concat());
     assert_eq!(Shard::from_snapshot(bytes).expect("just written").state(), with_a_catalog().state());
 }
 

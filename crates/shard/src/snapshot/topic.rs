@@ -1,6 +1,6 @@
 //! The snapshot sections of a topic: the topic itself, its partitions and its producers. Its groups are derived from the paths,
 //! as are its pinned dead letters, which are the sources of the paths' redriven messages. Times are cluster time in ms unless
-//! noted.
+//! noted; `told` and due times are delay time.
 //!
 //! # Topic
 //! | field | bytes | meaning, unit | guards against |
@@ -24,9 +24,9 @@
 //! | delayed | n × 36 | due time (8), sequence (8), index entry (20); ascending by due, sequence | early or no delivery (P4) |
 //! | first_seq | 8 | first retained message; at most `last_seq` + 1 | messages dropped by retention being enqueued again (P10) |
 //! | gone_bytes | 8 | size of the records before the last mark at or below `first_seq` | |
-//! | stored_at | 8 | when the last message was stored | messages dropped too early (P4) |
+//! | stored_at | 8 | when the last message was stored; in version 2, no earlier than any due time | messages dropped too early (P4) |
 //! | mark count | 8 | number of marks on retained messages | |
-//! | marks | n × 24 | sequence (8), when the previous message was stored (8), bytes before it (8); ascending | as above |
+//! | marks | n × 24 | sequence (8), `stored_at` before it (8), bytes before it (8); ascending | as above |
 //!
 //! # Producers
 //! | field | bytes | meaning, unit | guards against |
@@ -137,7 +137,8 @@ fn put_kept(out: &mut BytesMut, kept: &Kept) {
 fn take_kept(body: &mut Body, last_seq: Seq, bytes: u64, head: &Head) -> Result<Kept, SnapshotError> {
     let first_seq = Seq::new(body.u64_in("first_seq", 1, last_seq.next().get())?);
     let gone_bytes = body.u64_in("gone_bytes", 0, bytes)?;
-    let stored_at = ClusterTime::new(body.u64_in("stored_at", 0, head.time.get())?);
+    let latest = if head.layout_version() >= 2 { u64::MAX } else { head.time.get() };
+    let stored_at = ClusterTime::new(body.u64_in("stored_at", 0, latest)?);
     let count = body.count("marks", MARK_BYTES)?;
     let mut marks = Vec::with_capacity(count);
     for _ in 0..count {
@@ -160,7 +161,7 @@ fn take_fact(body: &mut Body) -> Result<MessageMeta, SnapshotError> {
 }
 
 fn take_schedule(body: &mut Body, last_seq: Seq, head: &Head) -> Result<Schedule, SnapshotError> {
-    let told = ClusterTime::new(body.u64_in("told", 0, head.time.get())?);
+    let told = ClusterTime::new(body.u64_in("told", 0, head.delay_time().get())?);
     let count = body.count("delayed", DELAYED_BYTES)?;
     let mut messages: Vec<Delayed> = Vec::with_capacity(count);
     for _ in 0..count {

@@ -1,4 +1,4 @@
-//! Links: each copies the messages of a parent topic into a child topic.
+//! Links: each copies the messages of a parent topic into a child topic. Their times are delay time.
 //!
 //! A link reads its parent as a consumer group does. It takes its id from the same counter, and counts toward the same limits.
 //!

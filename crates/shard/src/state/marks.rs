@@ -1,9 +1,8 @@
 //! Retention marks: a sparse index of the age and cumulative size of a partition's messages.
 //!
-//! A partition periodically marks a message with its sequence, the cluster time at which the previous message was stored, and the
-//! total bytes of all earlier records. Everything before a mark is at least that old, so retention trims at marks: a message is
-//! removed up to one mark interval late, never early. The end of the partition serves as an implicit mark and is tracked
-//! separately.
+//! A partition periodically marks a message with its sequence, the cluster time from which all earlier messages age, and the
+//! total bytes of their records. Retention trims at marks, so a message is removed up to one mark interval late, never early.
+//! The end of the partition serves as an implicit mark and is tracked separately.
 //!
 //! # Invariants
 //! 1. The marks ascend in sequence, time and bytes.
@@ -23,7 +22,7 @@ pub struct Marks {
 pub struct Mark {
     /// The message.
     pub seq: Seq,
-    /// When the message before it was stored; 0 for the first.
+    /// By when every message before it was stored and due; 0 for the first.
     pub before: ClusterTime,
     /// Bytes of all records before it, trimmed ones included.
     pub bytes_before: u64,
@@ -55,6 +54,11 @@ impl Marks {
             self.thin();
         }
         self.marks.push_back(mark);
+    }
+
+    /// Raises the time of every mark after `seq` to at least `time`.
+    pub(crate) fn postpone(&mut self, seq: Seq, time: ClusterTime) {
+        self.marks.iter_mut().filter(|mark| mark.seq > seq).for_each(|mark| mark.before = mark.before.max(time));
     }
 
     /// Removes the mark whose neighbors are closest together. The first and last marks are kept.

@@ -81,6 +81,8 @@ pub struct State {
     pub wall: WallTime,
     /// The total downtime, in which no client could settle or renew.
     pub gaps_ms: u64,
+    /// The total time of outages that cluster time missed and the wall clock measured. Only delays count it.
+    pub missed_ms: u64,
     /// The last assigned delivery id.
     pub last_delivery: DeliveryId,
     /// The cluster defaults, once the first leader has written them.
@@ -204,7 +206,14 @@ impl State {
     /// Cluster time and lease time as of the last batch.
     #[must_use]
     pub fn now(&self) -> Now {
-        Now { cluster: self.time, lease: LeaseTime::new(self.time.get() - self.gaps_ms) }
+        let lease = LeaseTime::new(self.time.get() - self.gaps_ms);
+        Now { cluster: self.time, lease, delay: self.delay_time(self.time) }
+    }
+
+    /// Converts a cluster time to delay time, in which delayed messages and links are due.
+    #[must_use]
+    pub fn delay_time(&self, time: ClusterTime) -> ClusterTime {
+        time.after_ms(self.missed_ms)
     }
 
     /// The cluster defaults, or this build's defaults until the first leader has written them.
@@ -237,7 +246,8 @@ impl State {
         if !self.ending.is_empty() {
             return Some(self.time);
         }
-        self.timers.earliest().into_iter().chain(self.delays.earliest()).chain(self.idle.earliest()).min()
+        let delayed = self.delays.earliest().map(|due| ClusterTime::new(due.get().saturating_sub(self.missed_ms)));
+        self.timers.earliest().into_iter().chain(delayed).chain(self.idle.earliest()).min()
     }
 
     /// The topic with exactly this name, including case.
@@ -299,7 +309,7 @@ impl State {
         path.partitions_of(topic).any(|(partition, state)| {
             !partition.is_moving()
                 && (partition.ready_messages() > 0
-                    || state.schedule.next_after(partition.due_position()).is_some_and(|next| next.at.due <= self.time)
+                    || state.schedule.next_after(partition.due_position()).is_some_and(|next| next.at.due <= self.now().delay)
                     || (partition.position() <= state.last_seq && partition.may_offer(&rules)))
         })
     }

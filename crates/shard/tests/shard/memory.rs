@@ -6,7 +6,8 @@
 //! `cargo test -p mortarmq-shard --test shard memory:: -- --nocapture` prints the figures.
 #![cfg(target_os = "linux")]
 
-use mortarmq_shard::command::{CreateTopic, Deliver, Settle};
+use mortarmq_shard::command::{CreateTopic, Deliver, PublishExtras, Settle, Times};
+use mortarmq_shard::idempotency::IdempotencyKey;
 use mortarmq_shard::record::NewRecord;
 use mortarmq_shard::{
     BatchBuilder, BatchTime, Command, Defaults, Grant, JoinGroup, NewLink, PublishRunBuilder, Setting, SettingsPatch,
@@ -257,6 +258,80 @@ fn a_million_messages_in_a_delay_link_cost_under_8_mib() {
         [0, 1].map(|case| measured("memory::a_million_messages_in_a_delay_link_cost_under_8_mib", case));
     println!("a million messages: {} KiB with a delay link, {} KiB without", with / 1024, without / 1024);
     assert!(with < without + 8 * MIB, "{with} bytes with the link, {without} without");
+}
+
+/// The kinds of state entry that [`per_entry`] measures, with the bytes that the sizing page allows for each.
+const KINDS: [(&str, u64); 6] = [
+    ("index entry", 50),
+    ("delayed message", 100),
+    ("idempotency key", 200),
+    ("remembered publish of a busy producer", 50),
+    ("producer with one publish", 250),
+    ("remembered settle", 200),
+];
+
+/// Measures the bytes per entry of one kind, when it has filled `state_entries_max`.
+#[expect(clippy::disallowed_methods, reason = "the size of the measurement comes from outside")]
+fn per_entry(kind: usize) -> u64 {
+    let limit = if std::env::var_os("MORTARMQ_FULL").is_some() { Defaults::BUILD.state_entries_max } else { 200_000 };
+    let (mut shard, mut batch) = (Shard::default(), BatchBuilder::default());
+    batch.add(&Command::SetDefaults(Defaults { state_entries_max: limit, ..Defaults::BUILD }));
+    let settings = SettingsPatch { values: vec![(Setting::Partitions, 128)] };
+    batch.add(&Command::CreateTopic(CreateTopic { name: "orders".to_owned(), settings }));
+    if matches!(kind, 0 | 5) {
+        join(&mut batch, MEMBER);
+    }
+    apply(&mut shard, &mut batch, 0);
+    let before = resident_bytes();
+    let mut random = mortarmq_util::Rng::stream(1, 1);
+    for first in (0..limit).step_by(100) {
+        for number in first..first + 100 {
+            let mut run = PublishRunBuilder::default();
+            let (producer, sequence) = match kind {
+                3 => (number / 1000 + 1, number % 1000 + 1),
+                4 => (random.next_u64(), 1),
+                _ => (0, 0),
+            };
+            let (producer_id, producer_seq) = (ProducerId::new(producer), ProducerSeq::new(sequence));
+            let record = NewRecord { producer_id, producer_seq, key: b"", has_headers: false, body: b"value" };
+            let times = Times { delay_ms: if kind == 1 { random.between(1 << 20, 1 << 30) } else { 0 }, ttl_ms: 0 };
+            let idempotency_key = (kind == 2).then(|| IdempotencyKey::new(u128::from(random.next_u64())));
+            run.add_asked(
+                TOPIC,
+                Partition::ANY,
+                (5, 5),
+                &record,
+                PublishExtras { times, idempotency_key, ..Default::default() },
+            );
+            batch.add_run(&run.take().expect("one"));
+            if kind == 5 {
+                // The deliveries of a partition have no consecutive ids, so their settles form no runs.
+                deliver(&mut batch, MEMBER, 1);
+                let (partition, first_seq) = (Partition::new(((number + 1) % 128) as u16), Seq::new(number / 128 + 1));
+                let (first_delivery, kind) = (DeliveryId::new(number + 1), SettleKind::Ack);
+                let item = SettleItem { partition, first_seq, first_delivery, count: 1, kind };
+                batch.add(&Command::Settle(Settle { path: PATH, items: vec![item] }));
+            }
+        }
+        apply(&mut shard, &mut batch, 0);
+    }
+    let entries = shard.state().entries();
+    assert!(entries > limit * 9 / 10, "only {entries} entries");
+    resident_bytes().saturating_sub(before) / entries
+}
+
+#[test]
+#[expect(clippy::disallowed_methods, reason = "which case a process of this test measures comes from outside")]
+fn no_kind_of_state_entry_costs_more_than_is_documented() {
+    if let Ok(number) = std::env::var(CASE) {
+        println!("\nbytes: {}", per_entry(number.parse().expect("a number of a case")));
+        return;
+    }
+    for (kind, (name, most)) in KINDS.into_iter().enumerate() {
+        let bytes = measured("memory::no_kind_of_state_entry_costs_more_than_is_documented", kind);
+        println!("{name}: {bytes} bytes");
+        assert!(bytes <= most, "{name}: {bytes} bytes, at most {most}");
+    }
 }
 
 /// Resident memory of this process.

@@ -16,6 +16,10 @@ pub(super) fn add(plan: &mut Plan) {
     settings.child_partitions = *rng.pick(&[0, 0, 1, 5]);
     share_operations(plan, &mut rng);
     (0..plan.settings.children).for_each(|child| attach_and_detach(plan, child, &mut rng));
+    // After an outage, a wrong wall clock may shorten a link's delay, and a history cannot show by how much.
+    if plan.steps.iter().any(|step| matches!(step.what, Deed::Attach { delay_ms: 1.., .. })) {
+        plan.faults.retain(|fault| !matches!(fault.kind, FaultKind::ClockJump { .. }));
+    }
 }
 
 /// Directs some admin operations at children. Only a child that its members declare can be deleted and come back.

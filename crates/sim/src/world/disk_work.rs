@@ -3,15 +3,15 @@
 
 use std::time::Duration;
 
-use bytes::BytesMut;
-use mortarmq_node::drive::{Checkpointed, Flushed, read};
+use mortarmq_node::drive::{CheckpointJob, Flushed, read};
 use mortarmq_node::{CatchUpDone, CatchUpWork, ReadJob, ReadResult};
-use mortarmq_storage::RepairOutcome;
+use mortarmq_shard::StateSnapshot;
+use mortarmq_storage::{CheckpointMeta, RepairOutcome};
 use mortarmq_util::error_chain;
 
 use super::World;
 use super::event::{Event, Input};
-use super::node::{JournalJob, JournalState, SegmentJob, SegmentsState};
+use super::node::{JournalJob, JournalState, Process, SegmentJob, SegmentsState};
 use crate::plan::{FaultKind, Site};
 
 impl World {
@@ -126,15 +126,21 @@ impl World {
                 SegmentJob::Work { ticket, work } => {
                     self.gather(node, ticket, work).map(|checkpoint| next = checkpoint)
                 }
-                SegmentJob::CatchUp { work } => self.catch_up(node, work, &mut told),
+                SegmentJob::CatchUp { work } => {
+                    let waited =
+                        if work.waits_for_checkpoint() { self.await_checkpoint(node, &mut told) } else { Ok(()) };
+                    waited.and_then(|()| self.catch_up(node, work, &mut told))
+                }
                 SegmentJob::Checkpoint { meta, snapshot, holds } => {
-                    if let Some(process) = &mut self.nodes[node].process {
-                        process.segments.hold(holds);
-                    }
-                    self.nodes[node].enter(Site::Checkpoint);
-                    let mut bytes = BytesMut::new();
-                    snapshot.encode(&mut bytes);
-                    self.checkpoint(node, &meta, &bytes, &mut told)
+                    self.begin_checkpoint(node, &meta, snapshot, holds, &mut told)
+                }
+                SegmentJob::WriteCheckpoint { log_index, job, rounds: 0 } => {
+                    self.write_checkpoint(node, log_index, *job, &mut told)
+                }
+                SegmentJob::WriteCheckpoint { log_index, job, rounds } => {
+                    let later = SegmentJob::WriteCheckpoint { log_index, job, rounds: rounds - 1 };
+                    self.nodes[node].process.as_mut().expect("the job is its own").segment_jobs.push_back(later);
+                    Ok(())
                 }
             };
             if let Err(error) = done.and_then(|()| self.flush(node, &mut told)) {
@@ -226,26 +232,54 @@ impl World {
         Ok(())
     }
 
-    fn checkpoint(
+    /// Lists the files of a checkpoint, and queues the rest behind the work that arrives meanwhile.
+    fn begin_checkpoint(
         &mut self,
         node: usize,
-        meta: &mortarmq_storage::CheckpointMeta,
-        snapshot: &[u8],
+        meta: &CheckpointMeta,
+        snapshot: Box<StateSnapshot>,
+        holds: Option<u64>,
         told: &mut Vec<Input>,
     ) -> Result<(), String> {
-        let Some(process) = &mut self.nodes[node].process else { return Ok(()) };
-        match process.segments.checkpoint(meta, snapshot).map_err(|error| error_chain(&error))? {
-            Checkpointed::Written { ticket, checkpoint } => {
-                told.extend(ticket.map(|ticket| Input::SegmentsWritten { ticket }));
-                told.push(Input::CheckpointWritten { log_index: meta.log_index, bytes: checkpoint.bytes });
-                self.tally.reach("checkpoint");
-            }
-            Checkpointed::PutOff(_) => {
-                told.push(Input::CheckpointPutOff { log_index: meta.log_index });
-                self.tally.reach("checkpoint postponed");
-            }
+        let (Some(process), log_index) = (&mut self.nodes[node].process, meta.log_index) else { return Ok(()) };
+        process.segments.hold(holds);
+        if let Ok(job) = process.segments.begin_checkpoint(meta, snapshot).map_err(|error| error_chain(&error))? {
+            let (job, rounds) = (Box::new(job), log_index % 4);
+            process.segment_jobs.push_back(SegmentJob::WriteCheckpoint { log_index, job, rounds });
+        } else {
+            told.push(Input::CheckpointPutOff { log_index });
+            self.tally.reach("checkpoint postponed");
         }
-        self.expect_readable(node);
+        Ok(())
+    }
+
+    /// Completes the checkpoint that has begun, if there is one.
+    fn await_checkpoint(&mut self, node: usize, told: &mut Vec<Input>) -> Result<(), String> {
+        let Some(Process { segment_jobs, .. }) = &mut self.nodes[node].process else { return Ok(()) };
+        let place = segment_jobs.iter().position(|job| matches!(job, SegmentJob::WriteCheckpoint { .. }));
+        match place.and_then(|place| segment_jobs.remove(place)) {
+            Some(SegmentJob::WriteCheckpoint { log_index, job, .. }) => {
+                self.write_checkpoint(node, log_index, *job, told)
+            }
+            _ => Ok(()),
+        }
+    }
+
+    fn write_checkpoint(
+        &mut self,
+        node: usize,
+        log_index: u64,
+        job: CheckpointJob,
+        told: &mut Vec<Input>,
+    ) -> Result<(), String> {
+        self.nodes[node].enter(Site::Checkpoint);
+        if let Ok(written) = job.write().map_err(|error| error_chain(&error))? {
+            told.push(Input::CheckpointWritten { log_index, written });
+            self.tally.reach("checkpoint");
+        } else {
+            told.push(Input::CheckpointPutOff { log_index });
+            self.tally.reach("checkpoint postponed");
+        }
         Ok(())
     }
 

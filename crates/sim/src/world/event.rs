@@ -159,7 +159,7 @@ pub(crate) enum Input {
     },
     CheckpointWritten {
         log_index: u64,
-        bytes: u64,
+        written: mortarmq_storage::CheckpointWritten,
     },
     CatchUpDone {
         done: Box<CatchUpDone>,

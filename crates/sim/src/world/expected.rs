@@ -17,7 +17,11 @@ impl World {
     /// never fast and counts whole milliseconds.
     pub(crate) fn is_early(&self, message: &str) -> Option<u64> {
         let due_us = self.not_before.get(&message.parse().ok()?)?;
-        due_us.checked_sub(self.now_us + CLOCK_STEP_US).filter(|early_us| *early_us > 0)
+        // A long outage is measured by the wall clock, so a wrong one shortens delays by what the state has counted.
+        let states = self.nodes.iter().filter_map(|machine| machine.process.as_ref()).map(|it| it.node.shard().state());
+        let has_jumped = self.nodes.iter().any(|machine| machine.clock.has_jumped);
+        let missed_ms = states.map(|state| state.missed_ms).max().filter(|_| has_jumped).unwrap_or(0);
+        due_us.checked_sub(self.now_us + CLOCK_STEP_US + missed_ms * 1000).filter(|early_us| *early_us > 0)
     }
 
     /// Whether publishing must wait for the topic's groups. A group never counts messages that retention removed before the group

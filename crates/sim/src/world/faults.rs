@@ -77,6 +77,7 @@ impl World {
             FaultKind::ClockJump { to_ms } => {
                 self.tally.fault(kind);
                 self.nodes[node].clock.wall_base_ms = to_ms;
+                self.nodes[node].clock.has_jumped = true;
                 self.fault_began(node, "clock", self.now_us);
             }
             FaultKind::Stop { down_ms } => self.stop(node, kind, down_ms),

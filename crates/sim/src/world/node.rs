@@ -4,7 +4,7 @@ use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::path::PathBuf;
 use std::sync::{Arc, Mutex};
 
-use mortarmq_node::drive::{DiskSpace, JournalBatchWriter, SegmentWorkWriter, Turns, Waiting};
+use mortarmq_node::drive::{CheckpointJob, DiskSpace, JournalBatchWriter, SegmentWorkWriter, Turns, Waiting};
 use mortarmq_node::{DiskState, Node, Now, ReadJob};
 use mortarmq_shard::StateSnapshot;
 use mortarmq_storage::{CheckpointMeta, JournalBatch, MemoryDisk, Scrub, SegmentReader};
@@ -89,6 +89,8 @@ pub(crate) struct MachineClock {
     pub(crate) slow_ppm: u64,
     /// The wall clock's reading at simulated time 0.
     pub(crate) wall_base_ms: u64,
+    /// Whether the wall clock was ever set.
+    pub(crate) has_jumped: bool,
 }
 
 impl MachineClock {
@@ -151,9 +153,24 @@ pub(crate) enum JournalState {
 
 /// A job for the segment writer, as in the server.
 pub(crate) enum SegmentJob {
-    Work { ticket: u64, work: Vec<mortarmq_node::SegmentWork> },
-    Checkpoint { meta: CheckpointMeta, snapshot: Box<StateSnapshot>, holds: Option<u64> },
-    CatchUp { work: mortarmq_node::CatchUpWork },
+    Work {
+        ticket: u64,
+        work: Vec<mortarmq_node::SegmentWork>,
+    },
+    Checkpoint {
+        meta: CheckpointMeta,
+        snapshot: Box<StateSnapshot>,
+        holds: Option<u64>,
+    },
+    CatchUp {
+        work: mortarmq_node::CatchUpWork,
+    },
+    /// The checkpoint's own thread, which lets the writer go first for this many `rounds`.
+    WriteCheckpoint {
+        log_index: u64,
+        job: Box<CheckpointJob>,
+        rounds: u64,
+    },
 }
 
 /// The state of a graceful shutdown.

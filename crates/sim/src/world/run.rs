@@ -370,6 +370,7 @@ fn machine(number: u64, plan: &Plan, rng: &mut Rng) -> Machine {
             // Clocks run slow at different rates and never fast, so a lease lasts at least its length in simulated time.
             slow_ppm: settings.slow_clock_ppm * [1, 0, 2, 0, 1][usize::try_from(number).expect("few")],
             wall_base_ms: 1_700_000_000_000,
+            has_jumped: false,
         },
         process: None,
         life: 0,

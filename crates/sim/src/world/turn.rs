@@ -125,7 +125,9 @@ impl World {
             }
             Input::StandAside => target.handle_stand_aside(now),
             Input::SegmentsWritten { ticket } => target.handle_segments_written(now, ticket),
-            Input::CheckpointWritten { log_index, bytes } => target.handle_checkpoint_written(now, log_index, bytes),
+            Input::CheckpointWritten { log_index, written } => {
+                target.handle_checkpoint_written(now, log_index, written)
+            }
             Input::CatchUpDone { done } => target.handle_catch_up_done(now, *done),
             Input::CheckpointPutOff { log_index } => target.handle_checkpoint_put_off(now, log_index),
             Input::Damaged { range, copy } => target.handle_damage(now, range, copy),
@@ -224,7 +226,7 @@ impl World {
                         self.note_leader(node, epoch);
                     }
                 }
-                Output::GroupExpired { .. } => {}
+                Output::GroupExpired { .. } | Output::DelaysAdvanced { .. } => {}
             }
         }
     }

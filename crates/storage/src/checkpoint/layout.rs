@@ -30,6 +30,8 @@
 //! | 30 | path | relative to the data directory, `/`-separated |
 //!
 //! **Membership** and **image** are opaque.
+//!
+//! **Version 2** has the same layout, and allows a partition's last segment to be empty. It is written only if one is.
 
 use std::path::Path;
 
@@ -38,8 +40,8 @@ use mortarmq_types::{CommitIndex, Seq, ShardId};
 
 use super::{CheckpointError, CheckpointFile, CheckpointFiles, CheckpointMeta, LoadedCheckpoint};
 
-/// The version written, and the only one read.
-pub(super) const VERSION: u16 = 1;
+/// The newest version. Every earlier one is read too.
+pub(super) const VERSION: u16 = 2;
 pub(super) const HEADER_BYTES: usize = 88;
 /// The maximum header size in any version.
 pub(super) const MAX_HEADER_BYTES: usize = u16::MAX as usize;
@@ -71,7 +73,7 @@ pub(crate) fn encode_head(
     }
     let mut head = Vec::with_capacity(HEADER_BYTES + meta.membership.len() + list.len());
     head.put_slice(MAGIC);
-    head.put_u16_le(VERSION);
+    head.put_u16_le(if files.iter().any(|file| file.first_seq == file.end_seq) { VERSION } else { 1 });
     head.put_u16_le(HEADER_BYTES as u16);
     head.put_u32_le(meta.shard.get());
     head.put_u32_le(meta.membership.len() as u32);
@@ -195,7 +197,7 @@ impl Header {
             (header.starts_with(MAGIC) && crc32c::crc32c(fields).to_le_bytes() == crc).then_some(fields)
         });
         let Some(fields) = sound else { return Err(damaged(0, "the header fails its checksum")) };
-        if version != VERSION {
+        if !(1..=VERSION).contains(&version) {
             let path = path.to_path_buf();
             return Err(CheckpointError::UnknownVersion { path, found: version, supported: VERSION });
         }

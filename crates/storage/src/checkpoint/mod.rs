@@ -1,7 +1,7 @@
 //! Checkpoints: an atomic snapshot of the state at one log index, together with the list of files that belong to it.
 //!
 //! Each is a file `data_dir/checkpoints/LOG_INDEX.checkpoint`, with a 20-digit index; `layout.rs` describes the format.
-//! [`crate::SegmentWriter::checkpoint`] writes one, [`load_checkpoint`] reads the newest, and
+//! [`crate::SegmentWriter::begin_checkpoint`] starts one, [`load_checkpoint`] reads the newest, and
 //! [`crate::SegmentWriter::restore`] rolls the files back to it. Replaying the journal from that index completes recovery.
 //!
 //! # Invariants
@@ -113,6 +113,8 @@ pub struct CheckpointWritten {
     pub bytes: u64,
     /// How many files it lists.
     pub files: u64,
+    /// The number of files that had changed, and were synced.
+    pub synced: u64,
     /// The number of files removed: trimmed files, files of dropped topics, and older checkpoints.
     pub removed: u64,
 }
@@ -157,13 +159,13 @@ pub enum CheckpointError {
         what: &'static str,
     },
     /// The checkpoint is intact but has a format version that this build does not support (P11).
-    #[error("{} has version {found}; this build reads version {supported}", .path.display())]
+    #[error("{} has version {found}; this build reads versions up to {supported}", .path.display())]
     UnknownVersion {
         /// The checkpoint.
         path: PathBuf,
         /// The version found.
         found: u16,
-        /// The version this build reads and writes.
+        /// The newest version that this build reads.
         supported: u16,
     },
     /// A file that the checkpoint lists is too short or missing. Nothing was changed (failure rule 3).

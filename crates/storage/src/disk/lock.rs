@@ -2,7 +2,11 @@
 
 use std::fs::{File, OpenOptions, TryLockError};
 use std::io;
+use std::os::unix::fs::OpenOptionsExt;
 use std::path::{Path, PathBuf};
+
+use super::real::FILE_MODE;
+use super::{Disk, RealDisk};
 
 /// An exclusive lock on a data directory, held until it is dropped or the process exits for any reason.
 ///
@@ -42,8 +46,9 @@ impl DirectoryLock {
     pub fn acquire(data_dir: &Path) -> Result<Self, LockError> {
         let path = data_dir.join("lock");
         let failed = |source| LockError::Io { path: path.clone(), source };
-        std::fs::create_dir_all(data_dir).map_err(failed)?;
-        let file = OpenOptions::new().write(true).create(true).truncate(false).open(&path).map_err(failed)?;
+        RealDisk.create_dir_all(data_dir).map_err(failed)?;
+        let file = OpenOptions::new().write(true).create(true).truncate(false).mode(FILE_MODE).open(&path);
+        let file = file.map_err(failed)?;
         match file.try_lock() {
             Ok(()) => Ok(Self { _file: file }),
             Err(TryLockError::WouldBlock) => Err(LockError::InUse { data_dir: data_dir.to_path_buf() }),

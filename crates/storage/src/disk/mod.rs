@@ -11,6 +11,7 @@ mod contents;
 mod freeing;
 mod lock;
 mod memory;
+mod parallel;
 mod read_only;
 mod real;
 mod window;
@@ -18,13 +19,13 @@ mod write_buffer;
 
 use std::io;
 use std::ops::Range;
-use std::path::Path;
+use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
 pub use lock::{DirectoryLock, LockError};
 pub use memory::{MemoryDisk, PowerLossOutcomes};
 pub(crate) use read_only::ReadOnly;
-pub use real::RealDisk;
+pub use real::{RealDisk, make_private};
 pub(crate) use window::Window;
 pub use write_buffer::WriteBuffer;
 
@@ -55,6 +56,17 @@ pub trait Disk: Send + Sync {
     /// # Errors
     /// Any file system error. After an error, the state of the names is unknown (failure rule 2).
     fn sync_dir(&self, dir: &Path) -> io::Result<()>;
+
+    /// Syncs the contents of files and the names in directories, in any order and possibly in parallel.
+    ///
+    /// # Errors
+    /// Any file system error, with its path. As after [`DiskFile::sync_data`], never retry.
+    fn sync_all(&self, files: &[PathBuf], dirs: &[PathBuf]) -> Result<(), (PathBuf, io::Error)> {
+        for path in files {
+            self.open(path).and_then(|file| file.sync_data()).map_err(|error| (path.clone(), error))?;
+        }
+        dirs.iter().try_for_each(|dir| self.sync_dir(dir).map_err(|error| (dir.clone(), error)))
+    }
 
     /// The names of the files and directories in a directory, sorted.
     ///

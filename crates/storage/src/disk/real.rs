@@ -1,18 +1,18 @@
 //! The `Disk` implementation backed by the operating system's file system.
 
-use std::fs::{File, OpenOptions};
+use std::fs::{DirBuilder, File, OpenOptions, Permissions};
 use std::io;
 use std::os::fd::AsRawFd;
-use std::os::unix::fs::FileExt;
-use std::path::Path;
+use std::os::unix::fs::{DirBuilderExt, FileExt, OpenOptionsExt, PermissionsExt};
+use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
 use rustix::fs::{FallocateFlags, Mode, OFlags, fallocate, open, statvfs};
 use rustix::io::Errno;
 
-use super::{Disk, DiskFile, WriteBuffer, freeing};
+use super::{Disk, DiskFile, WriteBuffer, freeing, parallel};
 
-/// The operating system's file system.
+/// The operating system's file system. Only their owner can access the files and directories that it creates.
 ///
 /// # Source
 /// fsync(2): a sync of a file does not make its name durable; that needs an fsync of the directory.
@@ -21,11 +21,16 @@ pub struct RealDisk;
 
 impl Disk for RealDisk {
     fn create_dir_all(&self, dir: &Path) -> io::Result<()> {
-        std::fs::create_dir_all(named(dir))
+        DirBuilder::new().recursive(true).mode(0o700).create(named(dir))
     }
 
     fn sync_dir(&self, dir: &Path) -> io::Result<()> {
         File::open(named(dir))?.sync_all()
+    }
+
+    fn sync_all(&self, files: &[PathBuf], dirs: &[PathBuf]) -> Result<(), (PathBuf, io::Error)> {
+        parallel::for_each(files, |path| self.open(path)?.sync_data())?;
+        parallel::for_each(dirs, |dir| self.sync_dir(dir))
     }
 
     fn list(&self, dir: &Path) -> io::Result<Vec<String>> {
@@ -41,7 +46,7 @@ impl Disk for RealDisk {
     }
 
     fn create_new(&self, path: &Path) -> io::Result<Arc<dyn DiskFile>> {
-        let file = OpenOptions::new().read(true).write(true).create_new(true).open(path)?;
+        let file = OpenOptions::new().read(true).write(true).create_new(true).mode(FILE_MODE).open(path)?;
         Ok(Arc::new(RealFile(file)))
     }
 
@@ -76,6 +81,26 @@ impl Disk for RealDisk {
         let found = statvfs(named(dir))?;
         Ok(found.f_bavail.saturating_mul(found.f_frsize))
     }
+}
+
+/// The permissions of a new file.
+pub(super) const FILE_MODE: u32 = 0o600;
+
+/// Takes the permissions of other users away from the directories that hold messages, which earlier releases left open.
+/// The group keeps its permissions, because an operator may have granted them for backups.
+///
+/// # Errors
+/// Any file system error. A missing directory is skipped.
+pub fn make_private(data_dir: &Path) -> io::Result<()> {
+    for dir in [crate::journal::JOURNAL_DIR, crate::checkpoint::CHECKPOINTS_DIR, crate::segment::TOPICS_DIR] {
+        let dir = data_dir.join(dir);
+        match std::fs::metadata(&dir).map(|found| found.permissions().mode()) {
+            Ok(mode) if mode & 0o007 != 0 => std::fs::set_permissions(&dir, Permissions::from_mode(mode & !0o007))?,
+            Err(error) if error.kind() != io::ErrorKind::NotFound => return Err(error),
+            _ => {}
+        }
+    }
+    Ok(())
 }
 
 /// Maps the empty path to `.`. It is the parent of a one-component relative path, but the OS does not accept it.
@@ -195,6 +220,21 @@ mod tests {
         // Reading may also fetch a block of file system metadata.
         assert!(uncached_bytes(&written(DIRECT_MIN_BYTES - 1)) < DIRECT_MIN_BYTES / 2);
         assert!(uncached_bytes(&written(DIRECT_MIN_BYTES)) > DIRECT_MIN_BYTES / 2);
+    }
+
+    #[test]
+    fn other_users_cannot_read_new_files_or_the_directories_of_an_earlier_release() {
+        use super::{Disk, Permissions, PermissionsExt, RealDisk, make_private};
+        let folder = tempfile::tempdir().expect("a temporary directory");
+        let data = folder.path().join("data");
+        let mode = |name| std::fs::metadata(data.join(name)).expect("it exists").permissions().mode() & 0o777;
+        let _lock = crate::DirectoryLock::acquire(&data).expect("locked");
+        RealDisk.create_dir_all(&data.join("topics/1")).expect("created");
+        RealDisk.create_new(&data.join("topics/1/file")).expect("created");
+        assert_eq!(["", "topics", "topics/1", "topics/1/file", "lock"].map(mode), [0o700, 0o700, 0o700, 0o600, 0o600]);
+        std::fs::set_permissions(data.join("topics"), Permissions::from_mode(0o755)).expect("changed");
+        make_private(&data).expect("changed");
+        assert_eq!(mode("topics"), 0o750);
     }
 
     #[test]

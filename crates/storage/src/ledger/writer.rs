@@ -6,13 +6,13 @@ use mortarmq_types::{Partition, Seq, TopicIncarnation};
 
 use super::layout::{ENTRY_BYTES, EntryHeader};
 use super::{LedgerExtent, LedgerRecord};
-use crate::segment::{AppendError, FileIdentity, FlushError, Kind, Sink, Tail};
+use crate::segment::{AppendError, FILE_HEADER_BYTES, FileIdentity, FlushError, Key, Kind, Sink, Tail};
 
 /// A ledger file that is being written.
 pub(crate) struct LedgerTail {
     pub(crate) tail: Tail,
     lowest_seq: Seq,
-    end_seq: Seq,
+    pub(crate) end_seq: Seq,
 }
 
 impl LedgerTail {
@@ -21,6 +21,18 @@ impl LedgerTail {
         let identity = FileIdentity { topic, partition, kind: Kind::Ledger, number: extent.number };
         let LedgerExtent { bytes, lowest_seq, end_seq, .. } = *extent;
         Self { tail: Tail::restored(identity, bytes), lowest_seq, end_seq }
+    }
+
+    /// Starts a partition's next ledger file.
+    pub(crate) fn start_file(ledgers: &mut VecDeque<Self>, (topic, partition): Key) {
+        let number = ledgers.back().map_or(1, |ledger| ledger.tail.identity.number + 1);
+        let tail = Tail::new(FileIdentity { topic, partition, kind: Kind::Ledger, number });
+        ledgers.push_back(Self { tail, lowest_seq: Seq::MAX, end_seq: Seq::ZERO });
+    }
+
+    /// Whether the file has no entry.
+    pub(crate) fn is_empty(&self) -> bool {
+        self.tail.bytes() == FILE_HEADER_BYTES as u64
     }
 
     /// Appends a record to a partition's last ledger file, or starts a new file.
@@ -32,12 +44,9 @@ impl LedgerTail {
         let bytes = record.payload.len() as u64;
         let too_large = |_| AppendError::TooLarge { bytes, limit: u64::from(u32::MAX) };
         let payload_bytes = u32::try_from(bytes).map_err(too_large)?;
-        let is_full = |ledger: &Self| ledger.tail.bytes() + ENTRY_BYTES as u64 + bytes > file_bytes;
+        let is_full = |last: &Self| !last.is_empty() && last.tail.bytes() + ENTRY_BYTES as u64 + bytes > file_bytes;
         if ledgers.back().is_none_or(is_full) {
-            let number = ledgers.back().map_or(1, |ledger| ledger.tail.identity.number + 1);
-            let (topic, partition, kind) = (record.topic, record.partition, Kind::Ledger);
-            let tail = Tail::new(FileIdentity { topic, partition, kind, number });
-            ledgers.push_back(Self { tail, lowest_seq: Seq::MAX, end_seq: Seq::ZERO });
+            Self::start_file(ledgers, (record.topic, record.partition));
         }
         let ledger = ledgers.back_mut().expect("pushed above if the list was empty");
         let LedgerRecord { first_seq, count, .. } = *record;
@@ -59,7 +68,7 @@ impl LedgerTail {
         loop {
             let complete = ledgers.len() > 1;
             let Some(ledger) = ledgers.front_mut() else { return Ok(()) };
-            ledger.tail.write(sink, complete)?;
+            ledger.tail.write(sink)?;
             let extent = LedgerExtent {
                 number: ledger.tail.identity.number,
                 bytes: ledger.tail.bytes(),

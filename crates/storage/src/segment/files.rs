@@ -8,6 +8,7 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError, RwLock};
 use mortarmq_types::{Partition, Seq, TopicIncarnation};
 
 use super::ReadError;
+use super::checkpoint::Outstanding;
 use super::layout::{FILE_HEADER_BYTES, FileIdentity, HeaderCheck, INDEX_ENTRY_BYTES, VERSION};
 use crate::disk::{Disk, DiskFile};
 use crate::ledger::LedgerExtent;
@@ -22,12 +23,15 @@ pub(crate) struct Shared {
     pub(super) topics: PathBuf,
     views: RwLock<BTreeMap<Key, View>>,
     open_files: Mutex<OpenFiles>,
+    outstanding: Mutex<Outstanding>,
+    /// Locked during each sync by the writer.
+    has_failed_sync: Mutex<bool>,
 }
 
 /// The part of a partition that is written, and therefore visible to readers.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub(crate) struct View {
-    /// In order, without gaps.
+    /// In order, without gaps. Only the last can be empty.
     pub(super) segments: Vec<SegmentExtent>,
     /// In order of their numbers.
     pub(crate) ledgers: Vec<LedgerExtent>,
@@ -51,7 +55,8 @@ impl SegmentExtent {
 impl View {
     /// The segment that holds `seq`, or else the first one after it.
     pub(super) fn segment_at(&self, seq: Seq) -> Option<SegmentExtent> {
-        self.segments.get(self.segments.partition_point(|segment| segment.end_seq <= seq)).copied()
+        let found = self.segments.get(self.segments.partition_point(|segment| segment.end_seq <= seq));
+        found.copied().filter(|segment| segment.first_seq < segment.end_seq)
     }
 
     /// Records a segment's extent after a flush.
@@ -89,7 +94,25 @@ const MAX_OPEN_FILES: usize = 256;
 
 impl Shared {
     pub(super) fn new(disk: Arc<dyn Disk>, topics: PathBuf) -> Self {
-        Self { disk, topics, views: RwLock::default(), open_files: Mutex::default() }
+        let (views, open_files, outstanding, has_failed_sync) = Default::default();
+        Self { disk, topics, views, open_files, outstanding, has_failed_sync }
+    }
+
+    /// The disk work that is left to checkpoints. A checkpoint holds the lock while it is written.
+    pub(super) fn outstanding(&self) -> MutexGuard<'_, Outstanding> {
+        self.outstanding.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    /// Syncs a file for the writer, and remembers a failure.
+    pub(super) fn sync(&self, file: &dyn DiskFile) -> io::Result<()> {
+        let mut has_failed = self.has_failed_sync.lock().unwrap_or_else(PoisonError::into_inner);
+        file.sync_data().inspect_err(|_| *has_failed = true)
+    }
+
+    /// Whether a sync by the writer has failed; waits for one that is running. The system may report lost writes only once, so
+    /// a checkpoint's own sync of the same file would then have succeeded (failure rule 2).
+    pub(super) fn has_failed_sync(&self) -> bool {
+        *self.has_failed_sync.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
     /// Calls `look` with a partition's view. Returns `None` if the partition is unknown.

@@ -31,6 +31,7 @@ use std::path::PathBuf;
 use bytes::Bytes;
 use mortarmq_types::{CommitIndex, Epoch, KeyHash, Partition, Seq, TopicIncarnation, WallTime};
 
+pub use checkpoint::PendingCheckpoint;
 pub(crate) use files::{Key, Shared, View, read_error};
 pub(crate) use layout::{FILE_HEADER_BYTES, FileIdentity, INDEX_ENTRY_BYTES, Kind, TOPICS_DIR, crc_in_partition};
 pub use reader::SegmentReader;

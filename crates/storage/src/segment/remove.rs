@@ -5,6 +5,7 @@ use std::path::{Path, PathBuf};
 
 use mortarmq_types::TopicIncarnation;
 
+use super::checkpoint::Outstanding;
 use super::layout::FileIdentity;
 use super::{DirectoryError, SegmentWriter};
 use crate::checkpoint::{CHECKPOINTS_DIR, CheckpointError, checkpoint_numbers, list_if_there};
@@ -65,6 +66,8 @@ impl SegmentWriter {
         self.written.forget(|_| true);
         self.dropped.clear();
         self.trimmed.clear();
+        *self.shared.outstanding() = Outstanding::default();
+        self.file_bytes_max = u64::MAX;
         self.shared.forget_views(|_| true);
         self.shared.close_files(|_| true);
     }

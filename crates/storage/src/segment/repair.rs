@@ -318,7 +318,7 @@ pub(crate) fn mend_header(shared: &Shared, identity: FileIdentity) -> Result<Res
     }
     let failed = |doing| move |source| RepairError { doing, path: shared.path(&identity), source };
     file.write_all_at(&identity.header(), 0).map_err(failed("repair"))?;
-    file.sync_data().map_err(failed("sync"))?;
+    shared.sync(&*file).map_err(failed("sync"))?;
     Ok(Ok(FILE_HEADER_BYTES as u64))
 }
 
@@ -328,7 +328,7 @@ pub(crate) fn write(shared: &Shared, identity: FileIdentity, offset: u64, bytes:
     let failed = |doing| move |source| RepairError { doing, path: path(), source };
     let file = shared.disk.open(&path()).map_err(failed("open"))?;
     file.write_all_at(bytes, offset).map_err(failed("repair"))?;
-    file.sync_data().map_err(failed("sync"))
+    shared.sync(&*file).map_err(failed("sync"))
 }
 
 pub(crate) fn refused(what: &'static str) -> Result<RepairOutcome, RepairError> {

@@ -149,7 +149,9 @@ pub(crate) fn views_of(list: &[CheckpointFile]) -> Result<BTreeMap<Key, View>, (
         match identity.kind {
             Kind::Segment => {
                 let follows = view.segments.last().is_none_or(|last| last.end_seq == first_seq);
-                if !follows || first_seq.get() != identity.number || end_seq <= first_seq || first_seq < Seq::FIRST {
+                let is_empty = end_seq == first_seq && bytes == FILE_HEADER_BYTES as u64;
+                let has_range = first_seq >= Seq::FIRST && (end_seq > first_seq || is_empty);
+                if !follows || first_seq.get() != identity.number || !has_range {
                     return Err(wrong("a listed segment does not follow the previous one"));
                 }
                 view.segments.push(SegmentExtent { first_seq, end_seq, bytes });

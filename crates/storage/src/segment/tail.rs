@@ -62,8 +62,8 @@ impl Tail {
         }
     }
 
-    /// Writes the buffer in one call, and syncs the file if enough bytes are unsynced or it is `complete`.
-    pub(crate) fn write(&mut self, sink: &mut Sink<'_>, complete: bool) -> Result<(), FlushError> {
+    /// Writes the buffer in one call, and syncs the file if enough bytes are unsynced.
+    pub(crate) fn write(&mut self, sink: &mut Sink<'_>) -> Result<(), FlushError> {
         let shared = sink.shared;
         if !self.buffer.is_empty() {
             let file = self.file(shared)?;
@@ -77,12 +77,11 @@ impl Tail {
             self.fresh = None;
             sink.written.wrote(self.identity, &self.buffer);
             self.last_write_bytes = self.buffer.len();
-            self.buffer.restart(self.bytes(), KEPT_BUFFER_BYTES);
+            self.buffer.restart(self.bytes(), if sink.keeps_buffers { KEPT_BUFFER_BYTES } else { 0 });
         }
-        let unsynced_bytes = sink.written.unsynced_bytes(self.identity);
-        if unsynced_bytes >= sink.options.push_bytes || (complete && unsynced_bytes > 0) {
+        if sink.written.unsynced_bytes(self.identity) >= sink.options.push_bytes {
             let failed = |source| FlushError::Io { doing: "sync", path: shared.path(&self.identity), source };
-            shared.open(self.identity).map_err(FlushError::Reopen)?.sync_data().map_err(failed)?;
+            shared.sync(&*shared.open(self.identity).map_err(FlushError::Reopen)?).map_err(failed)?;
             sink.written.synced(self.identity);
         }
         Ok(())
@@ -109,7 +108,7 @@ fn failed_write(doing: &'static str, shared: &Shared, identity: FileIdentity) ->
     }
 }
 
-/// The buffer capacity retained between flushes. It must be small, because there may be thousands of partitions.
+/// The buffer capacity retained between flushes.
 const KEPT_BUFFER_BYTES: usize = 16 << 10;
 /// The most buffer capacity that is reserved in advance.
 const EXPECTED_MAX_BYTES: usize = 1 << 20;

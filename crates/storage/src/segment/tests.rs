@@ -462,7 +462,7 @@ fn bytes_are_pushed_to_disk_every_so_often() {
     assert_eq!(disk.syncs(), syncs + 1, "push_bytes were written");
     writer.append(&[record(3, 3000)]).expect("appended");
     writer.flush().expect("flushed");
-    assert_eq!(disk.syncs(), syncs + 3, "the index of the complete segment, and the new segment");
+    assert_eq!(disk.syncs(), syncs + 2, "the new segment; completing a file syncs nothing");
 }
 
 #[test]

@@ -4,7 +4,7 @@
 use mortarmq_types::{Mutant, Partition, Seq, TopicIncarnation};
 
 use super::SegmentWriter;
-use super::files::Key;
+use super::files::{Key, View};
 use super::layout::{FileIdentity, Kind};
 
 impl SegmentWriter {
@@ -18,16 +18,54 @@ impl SegmentWriter {
     /// None. After a crash, the replay of that command trims again.
     pub fn trim(&mut self, topic: TopicIncarnation, partition: Partition, below: Seq) {
         let key = (topic, partition);
-        let Some((segments, ledgers)) = self.shared.view(key, |view| {
+        if let Some(tail) = self.partitions.get_mut(&key).filter(|_| self.waiting.contains(&key)) {
+            tail.trim_below = Some(below);
+        }
+        self.trim_written(key, below);
+    }
+
+    /// Lets a following [`SegmentWriter::trim`] free the last files too, by starting empty ones after those that only hold
+    /// sequences below `below`. Small files are not worth replacing. A checkpoint that lists an empty segment has version 2.
+    pub fn roll_below(&mut self, topic: TopicIncarnation, partition: Partition, below: Seq) {
+        let (key, least_bytes) = ((topic, partition), ROLL_BYTES_MIN.min(self.options.segment_bytes / 4));
+        if self.partitions.get_mut(&key).is_some_and(|tail| tail.roll_below(key, below, least_bytes)) {
+            self.waiting.insert(key);
+        }
+    }
+
+    /// Trims a partition's oldest ledger files, as long as `keep_bytes` of newer ones remain.
+    ///
+    /// # Durability
+    /// As [`SegmentWriter::trim`].
+    pub fn trim_ledger(&mut self, topic: TopicIncarnation, partition: Partition, keep_bytes: u64) {
+        let oldest = |view: &View| {
+            let mut newer_bytes = 0;
+            let beyond = view.ledgers.iter().rev().filter(|ledger| {
+                newer_bytes += ledger.bytes;
+                newer_bytes - ledger.bytes >= keep_bytes.max(1)
+            });
+            beyond.map(|ledger| ledger.number).collect::<Vec<_>>()
+        };
+        let ledgers = self.shared.view((topic, partition), oldest).unwrap_or_default();
+        self.release((topic, partition), 0, &ledgers);
+    }
+
+    /// Trims the files that readers see.
+    pub(super) fn trim_written(&mut self, key: Key, below: Seq) {
+        let found = self.shared.view(key, |view| {
             let segments = view.segments.iter().take(view.segments.len().saturating_sub(1));
             let segments = segments.take_while(|segment| segment.end_seq <= below).count();
             let ledgers = view.ledgers.iter().take(view.ledgers.len().saturating_sub(1));
             // History is not ordered by sequence, so a file in the middle may outlive its neighbors.
             let ledgers = ledgers.filter(|ledger| ledger.end_seq <= below).map(|ledger| ledger.number);
             (segments, ledgers.collect::<Vec<_>>())
-        }) else {
-            return;
-        };
+        });
+        let (segments, ledgers) = found.unwrap_or_default();
+        self.release(key, segments, &ledgers);
+    }
+
+    /// Hides the first `segments` and the ledger files with these numbers, and leaves them to the next checkpoint to remove.
+    fn release(&mut self, key: Key, segments: usize, ledgers: &[u64]) {
         if segments == 0 && ledgers.is_empty() {
             return;
         }
@@ -50,6 +88,9 @@ impl SegmentWriter {
         }
     }
 }
+
+/// Replacing a smaller file would free too little. It also holds the history that explains why its messages are gone.
+const ROLL_BYTES_MIN: u64 = 64 << 10;
 
 fn identity((topic, partition): Key, kind: Kind, number: u64) -> FileIdentity {
     FileIdentity { topic, partition, kind, number }
@@ -179,6 +220,77 @@ mod tests {
             crashes += 1;
         }
         assert!(crashes > 10, "{crashes} operations");
+    }
+
+    #[test]
+    fn the_newest_files_are_freed_once_all_their_records_are_trimmed() {
+        let (disk, mut writer) = filled();
+        writer.append(&[record(31), record(32)]).expect("appended");
+        writer.roll_below(TOPIC, Partition::ZERO, Seq::new(32));
+        writer.trim(TOPIC, Partition::ZERO, Seq::new(32));
+        writer.flush().expect("flushed");
+        assert!((25..=31).contains(&first_seq(&writer)), "record 32 is still needed");
+        writer.roll_below(TOPIC, Partition::ZERO, Seq::new(33));
+        writer.trim(TOPIC, Partition::ZERO, Seq::new(33));
+        writer.checkpoint(&meta(11), b"").expect("a checkpoint");
+        assert_eq!(names(&disk), ["00000000000000000033.index", "00000000000000000033.segment", "0006.ledger"]);
+        let file = disk.contents(Path::new("data/checkpoints/00000000000000000011.checkpoint")).expect("it exists");
+        assert_eq!(file[4..6], [2, 0], "a build that reads only version 1 must not take the list for damage");
+
+        let loaded = load_checkpoint(&disk, Path::new(DATA_DIR)).expect("loaded").expect("a checkpoint");
+        let mut writer = open(&disk);
+        writer.restore(&loaded.files).expect("restored");
+        assert_eq!((first_seq(&writer), writer.reader().end_seq(TOPIC, Partition::ZERO)), (0, Seq::new(33)));
+        assert!(writer.reader().read_index(TOPIC, Partition::ZERO, Seq::FIRST, 9).expect("read").is_empty());
+        writer.append(&[record(1)]).expect_err("P10: the sequence continues");
+        writer.set_file_bytes_max(10);
+        writer.append(&[record(33), record(34)]).expect("appended");
+        writer.flush().expect("a record larger than a file goes into the empty segment");
+        assert_eq!((first_seq(&writer), names(&disk).len()), (33, 5));
+    }
+
+    #[test]
+    fn a_ledger_is_cut_to_its_newest_files() {
+        let (_, mut writer) = filled();
+        writer.trim_ledger(TOPIC, Partition::ZERO, 1000);
+        let has_history =
+            |seq| !writer.reader().read_ledger(TOPIC, Partition::ZERO, Seq::new(seq)).expect("read").is_empty();
+        assert_eq!((1..=30).filter(|seq| has_history(*seq)).collect::<Vec<_>>(), Vec::from_iter(22..=30));
+        assert_eq!(first_seq(&writer), 1, "no record goes with it");
+    }
+
+    #[test]
+    fn appends_and_trims_during_a_checkpoint_are_left_to_the_next_one() {
+        let (disk, mut writer) = filled();
+        writer.append(&[record(31)]).expect("appended");
+        let syncs = disk.syncs();
+        drop(writer.begin_checkpoint(&meta(11)).expect("begun, and abandoned"));
+        let pending = writer.begin_checkpoint(&meta(12)).expect("begun");
+        assert_eq!(disk.syncs(), syncs, "the writer syncs nothing");
+        writer.append(&[record(32)]).expect("appended");
+        writer.trim(TOPIC, Partition::ZERO, Seq::new(16));
+        writer.flush().expect("flushed");
+        pending.write(b"").expect("written");
+        for seed in 0..8 {
+            let found = disk.after_power_loss(seed);
+            let loaded = load_checkpoint(&found, Path::new(DATA_DIR)).expect("loaded").expect("a checkpoint");
+            let mut writer = open(&found);
+            writer.restore(&loaded.files).expect("every listed file is whole");
+            let read = writer.reader().read_records(TOPIC, Partition::ZERO, Seq::FIRST, Seq::MAX, 99_999);
+            assert_eq!((loaded.meta.log_index, read.expect("read").len()), (12, 31));
+        }
+    }
+
+    #[test]
+    fn rule_2_a_checkpoint_fails_if_the_writer_consumed_the_error_of_a_sync() {
+        let (disk, mut writer) = filled();
+        writer.append(&[record(31)]).expect("appended");
+        let pending = writer.begin_checkpoint(&meta(11)).expect("begun");
+        writer.set_segment_bytes(1 << 20);
+        writer.append(&Vec::from_iter((32..40).map(record))).expect("appended");
+        disk.fail_at(disk.operations() + 2);
+        assert!(writer.flush().expect_err("the sync fails").to_string().starts_with("cannot sync"));
+        pending.write(b"").expect_err("record 31 may be lost");
     }
 
     #[test]

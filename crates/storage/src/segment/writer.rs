@@ -20,7 +20,9 @@ use crate::staging::Staging;
 /// after each batch of work. Nothing is visible to readers, or on disk, before the flush.
 pub struct SegmentWriter {
     pub(super) shared: Arc<Shared>,
-    options: SegmentOptions,
+    pub(super) options: SegmentOptions,
+    /// A lower limit on the file size than that of the options, for the records that are appended next.
+    pub(super) file_bytes_max: u64,
     pub(super) partitions: BTreeMap<Key, PartitionTail>,
     /// Partitions with buffered bytes.
     pub(super) waiting: BTreeSet<Key>,
@@ -42,6 +44,8 @@ pub(super) struct PartitionTail {
     last_seq: Seq,
     segments: VecDeque<SegmentTail>,
     ledgers: VecDeque<LedgerTail>,
+    /// A trim to repeat after the next flush, which makes more files visible.
+    pub(super) trim_below: Option<Seq>,
 }
 
 struct SegmentTail {
@@ -64,6 +68,7 @@ impl SegmentWriter {
         Ok(Self {
             shared: Arc::new(Shared::new(disk, topics)),
             options: SegmentOptions { segment_bytes, push_bytes: options.push_bytes },
+            file_bytes_max: u64::MAX,
             partitions: BTreeMap::new(),
             waiting: BTreeSet::new(),
             written: WrittenFiles::default(),
@@ -77,6 +82,11 @@ impl SegmentWriter {
     /// Sets the size at which new segments and ledger files are started. Appends continue in the current files.
     pub fn set_segment_bytes(&mut self, bytes: u64) {
         self.options.segment_bytes = bytes.clamp(1, MAX_SEGMENT_BYTES);
+    }
+
+    /// Lowers that size for the following appends, until the next call. `u64::MAX` lifts the limit.
+    pub fn set_file_bytes_max(&mut self, bytes: u64) {
+        self.file_bytes_max = bytes;
     }
 
     /// Pins the checkpoint at `log_index` while another node fetches it: later checkpoints remove neither it nor the files that
@@ -111,7 +121,10 @@ impl SegmentWriter {
         }
         for record in records.iter().filter(|record| !self.dropped.contains(&record.topic)) {
             let key = (record.topic, record.partition);
-            self.partitions.entry(key).or_default().append(record, self.options.segment_bytes)?;
+            self.partitions
+                .entry(key)
+                .or_default()
+                .append(record, self.options.segment_bytes.min(self.file_bytes_max))?;
             self.waiting.insert(key);
         }
         Ok(())
@@ -130,7 +143,7 @@ impl SegmentWriter {
         for record in records.iter().filter(|record| !self.dropped.contains(&record.topic)) {
             let key = (record.topic, record.partition);
             let partition = self.partitions.entry(key).or_default();
-            LedgerTail::append(&mut partition.ledgers, record, self.options.segment_bytes)?;
+            LedgerTail::append(&mut partition.ledgers, record, self.options.segment_bytes.min(self.file_bytes_max))?;
             self.waiting.insert(key);
         }
         Ok(())
@@ -146,19 +159,24 @@ impl SegmentWriter {
     /// Writes all buffered bytes, with one write per file, and makes them visible.
     ///
     /// # Durability
-    /// The bytes are in the page cache. A file is synced after every `push_bytes` and when it is complete.
+    /// The bytes are in the page cache. A file is synced after every `push_bytes`.
     /// # Errors
     /// After [`FlushError::DiskFull`] call again: nothing is lost. Any other error poisons the writer.
     pub fn flush(&mut self) -> Result<(), FlushError> {
         if self.poisoned {
             return Err(FlushError::Poisoned);
         }
+        let keeps_buffers = self.partitions.len() <= BUFFERED_PARTITIONS_MAX;
         while let Some(key) = self.waiting.first().copied() {
             if let Some(partition) = self.partitions.get_mut(&key) {
-                let mut sink = Sink { shared: &self.shared, options: &self.options, written: &mut self.written };
+                let (shared, options, written) = (&*self.shared, &self.options, &mut self.written);
+                let mut sink = Sink { shared, options, written, keeps_buffers };
                 let flushed = partition.flush(key, &mut sink);
                 self.poisoned = matches!(&flushed, Err(error) if !matches!(error, FlushError::DiskFull { .. }));
                 flushed?;
+                if let Some(below) = partition.trim_below.take() {
+                    self.trim_written(key, below);
+                }
             }
             self.waiting.remove(&key);
         }
@@ -177,9 +195,26 @@ impl PartitionTail {
             SegmentTail { first_seq, end_seq, records: tail(Kind::Segment, extent.bytes), index }
         });
         let ledger = view.ledgers.last().map(|extent| LedgerTail::restored(topic, partition, extent));
-        // A segment holds at least one record, so `end_seq` is not 0.
+        // Sequences start at 1, so `end_seq` is not 0.
         let last_seq = segment.as_ref().map_or(Seq::ZERO, |segment| Seq::new(segment.end_seq.get() - 1));
-        Self { last_seq, segments: segment.into_iter().collect(), ledgers: ledger.into_iter().collect() }
+        let (segments, ledgers) = (segment.into_iter().collect(), ledger.into_iter().collect());
+        Self { last_seq, segments, ledgers, trim_below: None }
+    }
+
+    /// Starts an empty file after each newest one that has at least `least_bytes` and only sequences below `below`. Returns
+    /// whether it started any.
+    pub(super) fn roll_below(&mut self, key: Key, below: Seq, least_bytes: u64) -> bool {
+        let is_obsolete = |last: &SegmentTail| !last.is_empty() && last.end_seq <= below;
+        let segment = self.segments.back().is_some_and(|last| is_obsolete(last) && last.records.bytes() >= least_bytes);
+        if segment {
+            self.segments.push_back(SegmentTail::new(key, self.last_seq.next()));
+        }
+        let is_obsolete = |last: &LedgerTail| !last.is_empty() && last.end_seq <= below;
+        let ledger = self.ledgers.back().is_some_and(|last| is_obsolete(last) && last.tail.bytes() >= least_bytes);
+        if ledger {
+            LedgerTail::start_file(&mut self.ledgers, key);
+        }
+        segment || ledger
     }
 
     fn append(&mut self, record: &SegmentRecord, segment_bytes: u64) -> Result<(), AppendError> {
@@ -191,8 +226,8 @@ impl PartitionTail {
         let too_large = |_| AppendError::TooLarge { bytes, limit: u64::from(u32::MAX) };
         let record_bytes = u32::try_from(bytes).map_err(too_large)?;
         let is_full = |segment: &SegmentTail| segment.records.bytes() + POSITION_BYTES as u64 + bytes > segment_bytes;
-        if self.segments.back().is_none_or(is_full) {
-            self.segments.push_back(SegmentTail::new(record));
+        if self.segments.back().is_none_or(|last| is_full(last) && !last.is_empty()) {
+            self.segments.push_back(SegmentTail::new((topic, partition), record.seq));
         }
         let segment = self.segments.back_mut().expect("pushed above if the list was empty");
         // A record starts below segment_bytes, which is at most MAX_SEGMENT_BYTES, or right after the header.
@@ -218,8 +253,8 @@ impl PartitionTail {
         loop {
             let complete = self.segments.len() > 1;
             let Some(segment) = self.segments.front_mut() else { break };
-            segment.records.write(sink, complete)?;
-            segment.index.write(sink, complete)?;
+            segment.records.write(sink)?;
+            segment.index.write(sink)?;
             let (first_seq, end_seq, bytes) = (segment.first_seq, segment.end_seq, segment.records.bytes());
             sink.shared.publish(key, |view| view.put_segment(SegmentExtent { first_seq, end_seq, bytes }));
             if !complete {
@@ -232,12 +267,17 @@ impl PartitionTail {
 }
 
 impl SegmentTail {
-    fn new(first: &SegmentRecord) -> Self {
-        let (topic, partition, number) = (first.topic, first.partition, first.seq.get());
-        let tail = |kind| Tail::new(FileIdentity { topic, partition, kind, number });
-        Self { first_seq: first.seq, end_seq: first.seq, records: tail(Kind::Segment), index: tail(Kind::Index) }
+    fn new((topic, partition): Key, first_seq: Seq) -> Self {
+        let tail = |kind| Tail::new(FileIdentity { topic, partition, kind, number: first_seq.get() });
+        Self { first_seq, end_seq: first_seq, records: tail(Kind::Segment), index: tail(Kind::Index) }
+    }
+
+    fn is_empty(&self) -> bool {
+        self.first_seq == self.end_seq
     }
 }
 
+/// With more written partitions than this, none keeps its write buffers between flushes (failure rule 9).
+const BUFFERED_PARTITIONS_MAX: usize = 1024;
 /// Offsets in a segment are 32 bits.
 const MAX_SEGMENT_BYTES: u64 = 1 << 30;

@@ -1,11 +1,11 @@
 //! Length, checksum and sync state of every retained file: the data that a checkpoint lists and still has to sync.
 
-use std::collections::{BTreeMap, BTreeSet};
-use std::path::{Path, PathBuf};
+use std::collections::BTreeMap;
 
 use mortarmq_types::TopicIncarnation;
 
 use super::SegmentOptions;
+use super::checkpoint::Outstanding;
 use super::files::Shared;
 use super::layout::FileIdentity;
 
@@ -13,7 +13,7 @@ use super::layout::FileIdentity;
 ///
 /// # Invariants
 /// 1. `bytes` and `crc` cover the file from its first byte, as the writer passed it to the disk.
-/// 2. If `is_named` is false, no checkpoint has synced the file's directory entry.
+/// 2. If `is_named` is false, no checkpoint has been told to sync the file's directory entry.
 #[derive(Default)]
 pub(crate) struct WrittenFiles {
     files: BTreeMap<FileIdentity, WrittenFile>,
@@ -34,6 +34,8 @@ pub(crate) struct Sink<'a> {
     pub(crate) shared: &'a Shared,
     pub(super) options: &'a SegmentOptions,
     pub(super) written: &'a mut WrittenFiles,
+    /// Whether each file keeps a small buffer for its next write.
+    pub(super) keeps_buffers: bool,
 }
 
 impl WrittenFiles {
@@ -64,25 +66,12 @@ impl WrittenFiles {
         self.files.get(identity).copied()
     }
 
-    /// The files that must be synced before a checkpoint may list them.
-    pub(super) fn unsynced(&self) -> Vec<FileIdentity> {
-        let unsynced = self.files.iter().filter(|(_, file)| file.unsynced_bytes > 0);
-        unsynced.map(|(identity, _)| *identity).collect()
-    }
-
-    /// The directories that must be synced, deepest first.
-    pub(super) fn unnamed_folders(&self, topics: &Path) -> Vec<PathBuf> {
-        let unnamed = self.files.iter().filter(|(_, file)| !file.is_named).map(|(identity, _)| identity.folder(topics));
-        let partitions: BTreeSet<PathBuf> = unnamed.collect();
-        let of_topics: BTreeSet<PathBuf> =
-            partitions.iter().filter_map(|folder| folder.parent()).map(Path::to_path_buf).collect();
-        let root = (!partitions.is_empty()).then(|| topics.to_path_buf());
-        partitions.into_iter().chain(of_topics).chain(root).collect()
-    }
-
-    /// Notes that the directories of all files were synced.
-    pub(super) fn named(&mut self) {
-        self.files.values_mut().for_each(|file| file.is_named = true);
+    /// Passes the duty to sync every changed file, and to sync the name of every new one, to a checkpoint.
+    pub(super) fn hand_over(&mut self, outstanding: &mut Outstanding) {
+        for (identity, file) in &mut self.files {
+            outstanding.unsynced.extend((std::mem::take(&mut file.unsynced_bytes) > 0).then_some(*identity));
+            outstanding.unnamed.extend((!std::mem::replace(&mut file.is_named, true)).then_some(*identity));
+        }
     }
 
     /// Forgets one file.

@@ -120,33 +120,37 @@ pub(super) fn sweep(disk: &dyn Disk, data_dir: &Path) -> Result<(), StagingError
 
 /// Step 1. Returns whether all files still exist. An earlier check determined which are installed and which are staged.
 fn sync(disk: &dyn Disk, data_dir: &Path, list: &[CheckpointFile]) -> Result<bool, StagingError> {
+    let mut paths = Vec::with_capacity(list.len());
     for file in list {
         let path = data_dir.join(&file.path);
-        let beside = open_if_there(disk, &staged(&path))?;
-        let (handle, is_staged) = match beside {
-            Some(handle) if handle.len().map_err(failed("read", &path))? == file.bytes => (handle, true),
-            _ => match open_if_there(disk, &path)? {
-                Some(handle) => (handle, false),
-                None => return Ok(false),
-            },
-        };
-        if !is_staged && handle.len().map_err(failed("read", &path))? < file.bytes {
+        let length =
+            |path: &Path| open_if_there(disk, path)?.map(|file| file.len().map_err(failed("read", path))).transpose();
+        if length(&staged(&path))? == Some(file.bytes) {
+            paths.push(staged(&path));
+        } else if length(&path)? >= Some(file.bytes) {
+            paths.push(path);
+        } else {
             return Ok(false);
         }
-        handle.sync_data().map_err(failed("sync", &path))?;
     }
-    sync_folders(disk, data_dir, list)?;
+    sync_with_folders(disk, data_dir, list, &paths)?;
     Ok(true)
 }
 
-fn sync_folders(disk: &dyn Disk, data_dir: &Path, list: &[CheckpointFile]) -> Result<(), StagingError> {
+/// Syncs `files`, and the directories of all listed files.
+fn sync_with_folders(
+    disk: &dyn Disk,
+    data_dir: &Path,
+    list: &[CheckpointFile],
+    files: &[PathBuf],
+) -> Result<(), StagingError> {
     let mut folders = BTreeSet::from([data_dir.join(TOPICS_DIR)]);
     for file in list {
         let path = data_dir.join(&file.path);
         folders.extend(path.ancestors().skip(1).take(2).map(Path::to_path_buf));
     }
-    // Sync the deepest first: a directory takes effect once its own name is durable.
-    folders.iter().rev().try_for_each(|folder| disk.sync_dir(folder).map_err(failed("sync", folder)))
+    let folders: Vec<PathBuf> = folders.into_iter().rev().collect();
+    disk.sync_all(files, &folders).map_err(|(path, source)| failed("sync", &path)(source))
 }
 
 /// Step 2: the commit point.
@@ -171,5 +175,5 @@ fn put_in_place(disk: &dyn Disk, data_dir: &Path, list: &[CheckpointFile]) -> Re
             disk.rename(&beside, &path).map_err(failed("rename", &beside))?;
         }
     }
-    sync_folders(disk, data_dir, list)
+    sync_with_folders(disk, data_dir, list, &[])
 }

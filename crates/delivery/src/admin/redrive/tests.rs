@@ -34,7 +34,7 @@ const RULES: PathRules = PathRules {
     max_in_flight: 0,
     max_attempts: 1,
 };
-const NOW: Now = Now { cluster: ClusterTime::new(50), lease: LeaseTime::new(40) };
+const NOW: Now = Now { cluster: ClusterTime::new(50), lease: LeaseTime::new(40), delay: ClusterTime::new(50) };
 const LAST: Seq = Seq::new(9);
 
 struct Rig {

@@ -117,7 +117,11 @@ struct Pair<'a> {
 
 impl Pair<'_> {
     fn now(&self) -> Now {
-        Now { cluster: ClusterTime::new(self.cluster_ms), lease: LeaseTime::new(self.cluster_ms - self.gaps_ms) }
+        Now {
+            cluster: ClusterTime::new(self.cluster_ms),
+            lease: LeaseTime::new(self.cluster_ms - self.gaps_ms),
+            delay: ClusterTime::new(self.cluster_ms),
+        }
     }
 
     fn apply(&mut self, command: &Command) {

@@ -36,6 +36,7 @@ fn balance(state: &State, id: TopicIncarnation, child: &Topic, now: ClusterTime)
         });
     };
     let parent = &state.topics[&link.parent];
+    let now = state.delay_time(now);
     let due = |number: usize| link.due_below(parent, number, now).above(link.partitions[number].position);
     Some(LinkBalance {
         parent: parent.name.clone(),

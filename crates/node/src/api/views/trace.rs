@@ -14,7 +14,8 @@ pub(crate) fn resolve_settled(row: &mut TraceStanding, events: &[TraceEvent], is
     match events.iter().rev().find(settles) {
         Some(last) => row.standing.clone_from(&last.stage),
         None if !is_kept => "gone".clone_into(&mut row.standing),
-        None => {}
+        // `retention_bytes` has cut the history.
+        None => "settled".clone_into(&mut row.standing),
     }
 }
 
@@ -33,7 +34,7 @@ pub(crate) fn standing(
     let in_link = |link: &Link| match &link.partitions[number] {
         own if seq < own.start => "not_owed",
         own if seq < own.position => "copied",
-        _ if seq < link.due_below(topic, number, now) => "pending",
+        _ if seq < link.due_below(topic, number, state.delay_time(now)) => "pending",
         _ => "scheduled",
     };
     let name = |link: &Link| link_name(&topic.name, &state.topics[&link.child].name);

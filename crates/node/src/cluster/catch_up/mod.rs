@@ -72,6 +72,14 @@ pub enum CatchUpWork {
     },
 }
 
+impl CatchUpWork {
+    /// Whether the job must wait for a running checkpoint, which removes files and directories that a fetch may use.
+    #[must_use]
+    pub const fn waits_for_checkpoint(&self) -> bool {
+        !matches!(self, Self::Repair { .. } | Self::TakeCopy { .. } | Self::GiveUp { .. })
+    }
+}
+
 /// The result of a `CatchUpWork` job.
 #[derive(Clone, Debug)]
 pub enum CatchUpDone {

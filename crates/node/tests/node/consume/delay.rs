@@ -1,9 +1,9 @@
 //! Delayed messages and TTL expiry, as seen by a driver (P4, P8, P9).
 
-use mortarmq_node::{Query, QueryResponse, Request, Response, Subscribe};
+use mortarmq_node::{Now, Query, QueryResponse, Request, Response, Subscribe};
 use mortarmq_shard::{SettleKind, StartPolicy, Times};
 use mortarmq_storage::MemoryDisk;
-use mortarmq_types::{DropReason, MemberId, Partition, Seq, TopicIncarnation};
+use mortarmq_types::{DropReason, MemberId, Partition, Seq, TopicIncarnation, WallTime};
 use mortarmq_wire::ErrorCode;
 
 use crate::support::{CONNECTION, Rig, RigOptions, number_of, publish, publish_timed, settle, trace_of};
@@ -302,4 +302,41 @@ fn drops_of(messages: u64) {
 #[test]
 fn p4_an_expired_backlog_is_dropped_a_thousand_at_a_time() {
     drops_of(crate::support::backlog());
+}
+
+#[test]
+fn only_delays_count_the_wall_time_of_a_long_outage() {
+    let (mut rig, topic) = rig_with(RigOptions::default());
+    send(&mut rig, topic, 1, b"", DAY_MS, 0);
+    send(&mut rig, topic, 2, b"", 0, 600_000);
+    send(&mut rig, topic, 3, b"", 30 * DAY_MS + 60_000, 600_000);
+    let cases = [
+        ("a reboot", 2, 0, 30 * DAY_MS as i64, 30 * DAY_MS),
+        ("a long stop of a frozen machine", 1, 11_000, 30 * DAY_MS as i64, 30 * DAY_MS - 11_000),
+        ("a short stop and a wrong clock", 1, 9000, 30 * DAY_MS as i64, 0),
+        ("a short reboot", 2, 0, 9000, 0),
+        ("a reboot and a clock that is behind", 2, 0, -(DAY_MS as i64), 0),
+    ];
+    for (case, boot, away_ms, wall_ms, advanced_ms) in cases {
+        let wall = WallTime::new(rig.now.wall.get().saturating_add_signed(wall_ms));
+        let now = Now { monotonic: rig.now.monotonic.after_ms(away_ms), wall };
+        let options = RigOptions { boot, now, ..RigOptions::default() };
+        let mut rig = Rig::start(&rig.disk.after_power_loss(7), options).expect("recovered");
+        assert_eq!(rig.delays_advanced_ms, advanced_ms, "{case}");
+        // The count survives a checkpoint, and is not repeated.
+        rig.node.handle_checkpoint_wanted(rig.now);
+        rig.pump().expect("no crash");
+        let mut rig = Rig::start(&rig.disk.clone(), options).expect("recovered");
+        rig.connect(CONNECTION);
+        join(&mut rig, topic, "billing", 1, 100);
+        let mut came = ack_all(&mut rig, 1);
+        came.sort_unstable();
+        assert_eq!(
+            came,
+            if advanced_ms > 0 { vec![1, 2] } else { vec![2] },
+            "{case}: TTL and retention do not count it"
+        );
+        assert_eq!(come_within(&mut rig, 1, 59_000), [0_u64; 0], "{case}");
+        assert_eq!(come_within(&mut rig, 1, 1500), if advanced_ms > 0 { vec![3] } else { vec![] }, "{case}");
+    }
 }

@@ -115,6 +115,7 @@ fn the_journal_of_a_small_state_stays_short_and_its_files_are_used_in_turn() {
         spare_files: 9,
         checkpoint_after_bytes: 1 << 30,
         recent_bytes: 0,
+        segment_bytes: 64 << 20,
         ..RigOptions::default()
     };
     let mut rig = Rig::start(&MemoryDisk::new(), options).expect("a fresh disk");

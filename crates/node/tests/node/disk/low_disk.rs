@@ -7,8 +7,8 @@ use mortarmq_types::{Cause, ConnectionId, Partition, Seq};
 
 use crate::support::{CONNECTION, Rig, RigOptions, number_of, publish, settle, subscribe};
 
-const LOW: DiskState = DiskState { is_low: true, free_bytes: 3 << 20 };
-const FINE: DiskState = DiskState { is_low: false, free_bytes: 9 << 30 };
+const LOW: DiskState = DiskState { is_low: true, free_bytes: 3 << 20, missing_bytes: 125 << 20 };
+const FINE: DiskState = DiskState { is_low: false, free_bytes: 9 << 30, missing_bytes: 0 };
 const TIMEOUT_MS: u64 = 5000;
 
 fn rig_with(options: RigOptions) -> Rig {
@@ -54,7 +54,9 @@ fn rule_8_publishes_are_refused_while_room_is_short_and_all_else_goes_on() {
     assert_eq!(codes(&refused), [(ErrorCode::StorageHighWatermark, Outcome::Refused); 3], "P2");
     let Err(failure) = &refused[0] else { panic!("refused") };
     assert!(failure.retry_after_ms > 0 && failure.message.contains("3 MiB free"), "{failure:?}");
-    assert!(failure.message.contains("delete topics"), "it says what to do: {}", failure.message);
+    for remedy in ["free 125 MiB", "delete topics", "disk_reserve_bytes"] {
+        assert!(failure.message.contains(remedy), "it says what to do: {}", failure.message);
+    }
     ask(&mut rig, subscribe(topic, "billing", 1, 70, 4));
     let mut acked = 0;
     while acked < 10 {

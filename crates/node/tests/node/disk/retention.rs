@@ -13,7 +13,9 @@ use mortarmq_types::{Cause, DropReason, MemberId, Partition, Seq, TopicIncarnati
 use mortarmq_util::Rng;
 use mortarmq_util::testing::Sample;
 
-use crate::support::{CONNECTION, Crashed, Rig, RigOptions, number_of, publish, publish_timed, settle, subscribe};
+use crate::support::{
+    CONNECTION, Crashed, Rig, RigOptions, number_of, publish, publish_timed, run_of, settle, subscribe, trace_of,
+};
 
 const HOUR_MS: u64 = 3_600_000;
 /// Segments of about 40 messages.
@@ -126,7 +128,7 @@ fn p4_p9_messages_go_at_their_age_their_files_too_and_nothing_is_proposed_in_vai
     pass(&mut rig, 5000, &[]);
     assert_eq!((first_seq(&rig), segments(&rig.disk, topic)), (501, files), "a replay may still need the files");
     pass(&mut rig, 65_000, &[]);
-    assert_eq!((rig.checkpoints, segments(&rig.disk, topic).len()), (1, 1), "the newest stays");
+    assert_eq!((rig.checkpoints, segments(&rig.disk, topic).len()), (1, 1), "only the newest stays");
     assert!(bytes_on_disk(&rig.disk, topic) * 4 < before);
     let Ok(QueryResponse::Balance(balance)) = rig.query(Query::Balance { topic: None }).expect("no crash").result
     else {
@@ -195,25 +197,19 @@ fn p5_what_a_consumer_holds_stays_with_its_file_until_it_is_done() {
 
 #[test]
 fn p7_of_a_message_that_is_gone_a_trace_tells_what_is_left() {
-    let (mut rig, topic) = rig_with(SMALL, r#"{"retention_ms":3600000}"#);
-    join(&mut rig, topic, "billing", 1, 100);
-    store(&mut rig, topic, 1..101);
-    let deliveries = rig.take_deliveries();
-    ack(&mut rig, 1, &deliveries);
-    pass(&mut rig, HOUR_MS + 5000, &[1]);
-    let trace = |rig: &mut Rig, seq| {
-        let query = Query::Trace { topic: "orders".to_owned(), partition: Partition::ZERO, seq: Seq::new(seq) };
-        match rig.query(query).expect("no crash").result {
-            Ok(QueryResponse::Trace(life)) => life,
-            other => panic!("a trace is answered, not {other:?}"),
-        }
-    };
-    let life = trace(&mut rig, 1);
-    assert!(life.events[0].detail.ends_with("record removed by retention: this partition starts at sequence 101"));
-    assert_eq!(life.standing[0].standing, "gone", "its history went with its file");
-    let life = trace(&mut rig, 100);
-    assert_eq!(life.standing[0].standing, "acked", "the newest files stay");
-    assert!(life.events.iter().any(|event| event.stage == "acked"));
+    // The history goes with its file, unless that is too small to be worth replacing.
+    for (options, standing) in [(SMALL, "gone"), (LARGE, "acked")] {
+        let (mut rig, topic) = rig_with(options, r#"{"retention_ms":3600000}"#);
+        join(&mut rig, topic, "billing", 1, 100);
+        store(&mut rig, topic, 1..101);
+        let deliveries = rig.take_deliveries();
+        ack(&mut rig, 1, &deliveries);
+        pass(&mut rig, HOUR_MS + 5000, &[1]);
+        let life = trace_of(&mut rig, "orders", 1);
+        assert!(life.events[0].detail.ends_with("record removed by retention: this partition starts at sequence 101"));
+        assert_eq!(life.standing[0].standing, standing);
+        assert_eq!(life.events.iter().any(|event| event.stage == "acked"), standing == "acked");
+    }
 }
 
 #[test]
@@ -243,7 +239,7 @@ fn rule_8_where_room_is_short_what_is_settled_goes_at_once() {
     let deliveries = rig.take_deliveries();
     ack(&mut rig, 1, &deliveries[..150]);
     assert_eq!(first_seq(&rig), 1);
-    rig.node.handle_disk(rig.now, DiskState { is_low: true, free_bytes: 1 << 20 });
+    rig.node.handle_disk(rig.now, DiskState { is_low: true, free_bytes: 1 << 20, missing_bytes: 0 });
     rig.pump().expect("no crash");
     let first = first_seq(&rig);
     assert!(first > 100 && first <= 151, "{first}");
@@ -252,6 +248,81 @@ fn rule_8_where_room_is_short_what_is_settled_goes_at_once() {
     assert_eq!(segments(&rig.disk, other)[0], 1);
     let counters = rig.node.shard().state().counters(rig.node.shard().state().paths.values().next().expect("billing"));
     assert_eq!((counters.dropped, counters.depth), (0, 50), "nothing is lost by it");
+}
+
+/// The production segment size, so that every message of these tests would fit in the newest segment.
+const LARGE: RigOptions = RigOptions { segment_bytes: 64 << 20, journal_file_bytes: 8 << 20, ..RigOptions::DEFAULT };
+
+fn store_large(rig: &mut Rig, topic: TopicIncarnation, count: u64) {
+    for _ in 0..count {
+        rig.ask(CONNECTION, vec![Request::Publish(run_of(topic, 0, 0, &[b'7'; 50_000], b""))]).expect("no crash");
+    }
+}
+
+#[test]
+fn rule_8_a_disk_that_is_full_of_acked_messages_is_freed_with_its_newest_segments() {
+    let (mut rig, topic) = rig_with(LARGE, r#"{"keep_settled":false}"#);
+    join(&mut rig, topic, "billing", 1, 200);
+    store_large(&mut rig, topic, 40);
+    let deliveries = rig.take_deliveries();
+    ack(&mut rig, 1, &deliveries);
+    assert!(bytes_on_disk(&rig.disk, topic) > 2_000_000);
+    rig.node.handle_disk(rig.now, DiskState { is_low: true, ..DiskState::default() });
+    pass(&mut rig, 1500, &[1]);
+    assert_eq!(segments(&rig.disk, topic), [41]);
+    assert!(bytes_on_disk(&rig.disk, topic) < 20_000);
+
+    let mut rig = Rig::start(&rig.disk.after_power_loss(1), RigOptions { now: rig.now, ..LARGE }).expect("recovered");
+    rig.connect(CONNECTION);
+    store(&mut rig, topic, 1..11);
+    assert_eq!(peek(&mut rig, 1), Vec::from_iter(41..51), "P10");
+}
+
+#[test]
+fn retention_bytes_bounds_the_files_of_a_partition_whatever_the_segment_size() {
+    let (mut rig, topic) = rig_with(LARGE, r#"{"retention_bytes":1000000}"#);
+    store_large(&mut rig, topic, 100);
+    pass(&mut rig, 2000, &[]);
+    checkpoint(&mut rig);
+    let bytes = bytes_on_disk(&rig.disk, topic);
+    assert!((1_000_000..1_400_000).contains(&bytes), "{bytes} bytes");
+}
+
+#[test]
+fn retention_bytes_bounds_the_history_of_a_nack_loop_and_keeps_its_message() {
+    let (mut rig, topic) = rig_with(LARGE, r#"{"retention_bytes":100000,"max_attempts":0}"#);
+    join(&mut rig, topic, "billing", 1, 1);
+    rig.ask(CONNECTION, vec![publish(topic, 0, 1..2, b"")]).expect("no crash");
+    for _ in 0..1500 {
+        let nack = SettleKind::Nack { delay_ms: 1, error: "e".repeat(1000) };
+        let delivery = rig.take_deliveries().pop().expect("it comes again");
+        rig.ask(CONNECTION, vec![settle(1, &delivery, nack)]).expect("no crash");
+        rig.pass(2).expect("no crash");
+    }
+    checkpoint(&mut rig);
+    let bytes = bytes_on_disk(&rig.disk, topic);
+    assert!(bytes < 600_000, "{bytes} bytes remain of 1.8 MB of history");
+    let trace = trace_of(&mut rig, "orders", 1);
+    assert_eq!(
+        (trace.events.last().and_then(|event| event.attempt), &*trace.standing[0].standing),
+        (Some(1501), "leased")
+    );
+}
+
+#[test]
+fn p4_a_delayed_message_is_retained_from_its_due_time() {
+    let (mut rig, topic) = rig_with(SMALL, r#"{"retention_ms":3600000}"#);
+    store(&mut rig, topic, 1..11);
+    let times = Times { delay_ms: 2 * HOUR_MS, ttl_ms: 0 };
+    rig.ask(CONNECTION, vec![publish_timed(topic, 0, 11..12, b"", times)]).expect("no crash");
+    pass(&mut rig, HOUR_MS + 5000, &[]);
+    checkpoint(&mut rig);
+    let mut rig = Rig::start(&rig.disk.after_power_loss(1), RigOptions { now: rig.now, ..SMALL }).expect("recovered");
+    rig.connect(CONNECTION);
+    pass(&mut rig, 2 * HOUR_MS - 7000, &[]);
+    assert_eq!(peek(&mut rig, 1), [11], "earlier messages go at their own age");
+    pass(&mut rig, 4000, &[]);
+    assert_eq!(first_seq(&rig), 12);
 }
 
 #[test]
@@ -269,7 +340,8 @@ fn p12_many_partitions_take_their_turns_and_others_go_on_between() {
 }
 
 fn delayed_ones_stop_nobody(count: u64) {
-    let options = RigOptions { journal_file_bytes: 64 << 20, ..RigOptions::DEFAULT };
+    // Under apply version 1, messages can pass their age limit before they are due.
+    let options = RigOptions { journal_file_bytes: 64 << 20, apply_version_max: 1, ..RigOptions::DEFAULT };
     let (mut rig, topic) = rig_with(options, r#"{"retention_ms":3600000}"#);
     join(&mut rig, topic, "billing", 1, 1000);
     let times = Times { delay_ms: 24 * HOUR_MS, ttl_ms: 0 };

@@ -39,6 +39,7 @@ pub(crate) struct Rig {
     pub(crate) calls: BTreeMap<u64, CallReply>,
     /// Groups that expired: topic, group, dropped.
     pub(crate) expired: Vec<(String, String, u64)>,
+    pub(crate) delays_advanced_ms: u64,
     /// Whether journal writes, segment writes and reads are deferred until [`Rig::finish_one`].
     pub(crate) slow: bool,
     /// Whether the segment writer is out of disk space, and so keeps its work queued.
@@ -128,6 +129,7 @@ pub(crate) struct RigOptions {
     pub(crate) push_bytes: u64,
     /// Whether [`Rig::doing`] is recorded.
     pub(crate) is_watched: bool,
+    pub(crate) apply_version_max: u32,
 }
 
 impl RigOptions {
@@ -147,11 +149,13 @@ impl RigOptions {
         segment_bytes: 1 << 16,
         push_bytes: 1 << 16,
         is_watched: false,
+        apply_version_max: mortarmq_shard::APPLY_VERSION_MAX,
     };
 
     fn node(&self) -> NodeConfig {
         let mut config = NodeConfig::new(NodeId::ZERO, [self.boot; 16], 7);
         config.recent_bytes = self.recent_bytes;
+        config.apply_version_max = self.apply_version_max;
         config.read_ahead_bytes = self.read_ahead_bytes;
         config.checkpoint_after_bytes = self.checkpoint_after_bytes;
         config.journal_keep_bytes = self.journal_keep_bytes;
@@ -226,6 +230,7 @@ impl Rig {
             queries: BTreeMap::new(),
             calls: BTreeMap::new(),
             expired: Vec::new(),
+            delays_advanced_ms: 0,
             slow: false,
             writes_late: false,
             checkpoints: 0,
@@ -312,6 +317,7 @@ impl Rig {
                     }
                     self.note(begun, Doing::Release);
                 }
+                Output::DelaysAdvanced { ms } => self.delays_advanced_ms += ms,
                 Output::GroupExpired { topic, group, dropped } => self.expired.push((topic, group, dropped)),
                 Output::SendPeer { .. }
                 | Output::SendForward { .. }
@@ -333,7 +339,7 @@ impl Rig {
         let written = self.segments.checkpoint(meta, &bytes).map_err(crashed)?;
         self.note(begun, Doing::Checkpoint);
         self.checkpoints += 1;
-        self.node.handle_checkpoint_written(self.now, meta.log_index, written.bytes);
+        self.node.handle_checkpoint_written(self.now, meta.log_index, written);
         Ok(())
     }
 
@@ -660,6 +666,11 @@ fn take(segments: &mut SegmentWriter, work: Vec<SegmentWork>) -> Result<(), Cras
             }
             SegmentWork::Ledger(record) => segments.append_ledger(&[record]).map_err(crashed)?,
             SegmentWork::SegmentBytes(bytes) => segments.set_segment_bytes(bytes),
+            SegmentWork::FileBytesMax(bytes) => segments.set_file_bytes_max(bytes),
+            SegmentWork::Roll { topic, partition, below } => segments.roll_below(topic, partition, below),
+            SegmentWork::TrimLedger { topic, partition, keep_bytes } => {
+                segments.trim_ledger(topic, partition, keep_bytes)
+            }
             SegmentWork::DropTopic(topic) => segments.drop_topic(topic),
             SegmentWork::Trim { topic, partition, below } => segments.trim(topic, partition, below),
         }

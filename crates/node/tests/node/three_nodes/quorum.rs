@@ -148,7 +148,7 @@ fn p2_a_leader_whose_followers_answer_and_acknowledge_nothing_refuses_what_it_co
 
 pub(crate) fn set_room(world: &mut World, node: usize, is_low: bool) {
     let (now, free_bytes) = (world.now(node), if is_low { 1 << 20 } else { 1 << 40 });
-    world.node_mut(node).expect("it runs").handle_disk(now, DiskState { is_low, free_bytes });
+    world.node_mut(node).expect("it runs").handle_disk(now, DiskState { is_low, free_bytes, missing_bytes: 0 });
     world.dispatch(node);
 }
 

@@ -217,6 +217,20 @@ fn rule_8_a_full_disk_does_not_hold_up_a_stop() {
 }
 
 #[test]
+fn appends_do_not_wait_for_the_syncs_of_a_checkpoint() {
+    let mut bench = Bench::new(0);
+    bench.send(1, (1..=200).flat_map(|topic| work(topic, 1, 10)).collect());
+    assert_eq!(bench.next(LONG), Some(Events::Written(1)));
+    // At this latency the checkpoint would take minutes.
+    bench.disk.set_sync_latency(Duration::from_millis(300));
+    bench.checkpoint(9);
+    bench.send(2, work(1, 2, 10));
+    assert_eq!(bench.next(LONG), Some(Events::Written(2)));
+    bench.disk.set_sync_latency(Duration::ZERO);
+    assert_eq!(bench.next(LONG), Some(Events::Checkpoint(9)));
+}
+
+#[test]
 fn work_lets_the_writer_rest_and_a_checkpoint_does_not() {
     let (sender, _jobs, hurried) = super::channel();
     sender.send(SegmentJob::Work { ticket: 1, work: work(1, 1, 10) });

@@ -74,7 +74,11 @@ fn rule_8_the_loop_is_told_at_once_when_the_reserve_is_touched() {
     bench.check();
     bench.leave(0);
     assert!(bench.room.make(Use::Journal, 0));
-    assert_eq!(bench.told(), [DiskState { is_low: true, free_bytes: 4 * MIB }], "before the next look");
+    assert_eq!(
+        bench.told(),
+        [DiskState { is_low: true, free_bytes: 4 * MIB, missing_bytes: 8 * MIB }],
+        "before the next look"
+    );
     assert_eq!(bench.room.reserve_bytes(), 12 * MIB);
     // Until the reserve is fully restored, space counts as low no matter how much is free.
     bench.leave(11 * MIB);

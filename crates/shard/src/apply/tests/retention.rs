@@ -8,7 +8,7 @@ use crate::effect::Effect;
 use crate::ledger::LedgerKind;
 use crate::outcome::{Outcome, SettleCode};
 use crate::record::NewRecord;
-use crate::retention::Kept;
+use crate::retention::{Kept, TrimPace};
 use crate::settings::{Defaults, Setting, SettingsPatch};
 use bytes::BytesMut;
 use mortarmq_delivery::{Counters, Leased, PathPartition};
@@ -101,7 +101,7 @@ impl Bench {
 
     fn trimmable(&self) -> Option<Seq> {
         let state = self.shard.state();
-        state.trimmable(TOPIC, Partition::ZERO, state.time)
+        state.trimmable(TOPIC, Partition::ZERO, state.time, TrimPace::Normal)
     }
 
     fn restore(&mut self) {
@@ -482,4 +482,21 @@ fn a_trim_of_what_does_not_exist_is_refused() {
     let outcomes = bench.run(&[of(9, 0), of(1, 1), of(1, u16::MAX), of(1, 0)]).outcomes;
     assert!(outcomes[..3].iter().all(|outcome| matches!(outcome, Outcome::Refused(_))), "{outcomes:?}");
     assert_eq!(outcomes[3], Outcome::Done);
+}
+
+#[test]
+fn p4_a_message_delayed_under_version_1_is_retained_from_its_due_time_after_the_upgrade() {
+    let mut bench = Bench::with(&[]);
+    bench.run(&[Command::SetDefaults(Defaults::BUILD)]);
+    for delay_ms in [0, 4 * WEEK_MS, 0] {
+        bench.store(1, b"v", Times { delay_ms, ttl_ms: 0 });
+        bench.stand_still(WEEK_MS / 7);
+    }
+    bench.run(&[Command::RaiseApplyVersion { version: 2 }]);
+    bench.stand_still(5 * WEEK_MS + WEEK_MS / 7 - bench.time_ms - 1);
+    bench.run(&[trim()]);
+    assert_eq!(bench.first_seq(), 2, "only the message before the delayed one is gone");
+    bench.stand_still(1);
+    bench.run(&[trim()]);
+    assert_eq!(bench.first_seq(), 4);
 }

@@ -77,7 +77,10 @@ fn p11_a_sound_checkpoint_of_an_unknown_version_is_refused_by_number() {
     bytes[HEADER_BYTES - 4..HEADER_BYTES].copy_from_slice(&crc.to_le_bytes());
     overwrite(&disk, &path, &bytes);
     let error = load_checkpoint(&disk, Path::new(DATA_DIR)).expect_err("unknown version");
-    assert_eq!(error.to_string(), format!("{} has version 9; this build reads version {VERSION}", path.display()));
+    assert_eq!(
+        error.to_string(),
+        format!("{} has version 9; this build reads versions up to {VERSION}", path.display())
+    );
 }
 
 #[test]

@@ -6,7 +6,7 @@ use std::sync::Arc;
 
 use bytes::BytesMut;
 use mortarmq_node::drive::{
-    Checkpointed, DiskSpace, DriveOptions, Flushed, JournalBatchWriter, PutOff, RecoverStage, RecoverWatch,
+    CheckpointJob, DiskSpace, DriveOptions, Flushed, JournalBatchWriter, PutOff, RecoverStage, RecoverWatch,
     SegmentWorkWriter, claim_as_peer, read, recover,
 };
 use mortarmq_node::{CatchUpDone, CatchUpWork, Node, NodeConfig, Now, Peer, ReadJob, ReadResult, SegmentWork};
@@ -115,7 +115,7 @@ pub(crate) enum SegmentJob {
 pub(crate) enum ThreadEvent {
     Journal { ready_number: u64 },
     Segments { ticket: u64 },
-    Checkpoint { log_index: u64, bytes: u64 },
+    Checkpoint { log_index: u64, written: mortarmq_storage::CheckpointWritten },
     PutOff { log_index: u64 },
     CatchUp { done: CatchUpDone },
     Damaged { range: DamagedRange, copy: DamagedRange },
@@ -273,17 +273,12 @@ impl Process {
                 }
                 SegmentJob::Checkpoint { meta, snapshot, holds } => {
                     self.segments.hold(holds);
-                    let mut bytes = BytesMut::new();
-                    snapshot.encode(&mut bytes);
-                    match self.segments.checkpoint(&meta, &bytes).map_err(|error| error_chain(&error))? {
-                        Checkpointed::Written { ticket, checkpoint } => {
-                            told.extend(ticket.map(|ticket| ThreadEvent::Segments { ticket }));
-                            told.push(ThreadEvent::Checkpoint { log_index: meta.log_index, bytes: checkpoint.bytes });
-                        }
-                        Checkpointed::PutOff(PutOff::Damaged { .. }) => {
-                            told.push(ThreadEvent::PutOff { log_index: meta.log_index });
-                        }
-                        Checkpointed::PutOff(error) => return Err(format!("these disks have room: {error}")),
+                    let begun = self.segments.begin_checkpoint(&meta, snapshot);
+                    let done = begun.and_then(|begun| begun.map_or_else(|why| Ok(Err(why)), CheckpointJob::write));
+                    match done.map_err(|error| error_chain(&error))? {
+                        Ok(written) => told.push(ThreadEvent::Checkpoint { log_index: meta.log_index, written }),
+                        Err(PutOff::Damaged { .. }) => told.push(ThreadEvent::PutOff { log_index: meta.log_index }),
+                        Err(error) => return Err(format!("these disks have room: {error}")),
                     }
                 }
             }

@@ -490,7 +490,7 @@ impl World {
         match told {
             ThreadEvent::Journal { ready_number } => found.handle_journal_written(now, ready_number),
             ThreadEvent::Segments { ticket } => found.handle_segments_written(now, ticket),
-            ThreadEvent::Checkpoint { log_index, bytes } => found.handle_checkpoint_written(now, log_index, bytes),
+            ThreadEvent::Checkpoint { log_index, written } => found.handle_checkpoint_written(now, log_index, written),
             ThreadEvent::PutOff { log_index } => found.handle_checkpoint_put_off(now, log_index),
             ThreadEvent::Damaged { range, copy } => found.handle_damage(now, range, Some(copy)),
             ThreadEvent::CatchUp { done } => found.handle_catch_up_done(now, done),
@@ -563,7 +563,7 @@ impl World {
                     let before = self.leaders.insert(epoch, node);
                     assert!(before.is_none_or(|other| other == node), "two leaders in epoch {epoch}");
                 }
-                Output::Role { .. } | Output::GroupExpired { .. } => {}
+                Output::Role { .. } | Output::GroupExpired { .. } | Output::DelaysAdvanced { .. } => {}
             }
         }
         self.look(node);

@@ -134,7 +134,8 @@ impl Model {
         let expected = (target, dead.partition, seq, source.key, size);
         allowed!(found == expected, "the dead letter of {dead:?} is {found:?}, expected {expected:?}");
         let bytes = u64::from(size) + RECORD_OVERHEAD_BYTES as u64;
-        let message = Message { key: source.key, size, due: 0, expiry: 0, stored_at: self.time, bytes };
+        let message =
+            Message { key: source.key, size, due: 0, expiry: 0, stored_at: self.time, ages_from: self.time, bytes };
         self.store(target, Partition::from_index(dead.partition), message);
         let origin = Origin { path: dead.path, seq: dead.seq, delivery: dead.delivery, size: source.size };
         let stored = &mut self.topics.get_mut(&target).expect("found or made").partitions[dead.partition];

@@ -100,7 +100,11 @@ impl Model {
             self.topics.get_mut(&child).expect("it is linked").last_turn = Some(target as u64);
         }
         let bytes = u64::from(original.size) + RECORD_OVERHEAD_BYTES as u64;
-        let stored = self.store(child, copy.partition, Message { due, stored_at: self.time, bytes, ..original });
+        let stored = self.store(
+            child,
+            copy.partition,
+            Message { due, stored_at: self.time, ages_from: due.max(self.time), bytes, ..original },
+        );
         allowed!(copy.seq.get() == stored, "P10: {copy:?}, expected sequence {stored}");
         let link = self.links.get_mut(&id).expect("looked up above");
         link.waiting.remove(&(number, seq));

@@ -131,6 +131,8 @@ pub(crate) struct Message {
     /// 0 = never.
     pub(crate) expiry: u64,
     pub(crate) stored_at: u64,
+    /// The earliest time from which retention may count its age.
+    pub(crate) ages_from: u64,
     /// The size of its record.
     pub(crate) bytes: u64,
 }
@@ -340,6 +342,9 @@ impl Model {
             Command::RaiseApplyVersion { version } => {
                 if let Some(defaults) = &mut self.defaults {
                     defaults.apply_version = active.max(*version);
+                    if active < 2 && *version >= 2 {
+                        self.retain_until_due();
+                    }
                 }
                 seen.expect(&Outcome::Done)
             }

@@ -298,6 +298,7 @@ impl Model {
             due: due_after(self.time, record.times.delay_ms),
             expiry: due_after(self.time, ttl),
             stored_at: self.time,
+            ages_from: self.time + if self.defaults().apply_version >= 2 { record.times.delay_ms } else { 0 },
             bytes: append.record.len() as u64,
         };
         let seq = self.store(request.topic, answer.partition, message);

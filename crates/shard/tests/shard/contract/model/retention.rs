@@ -1,7 +1,7 @@
 //! Model of `Trim`, which removes a partition's oldest messages: which ones may be removed, and by when they must be. Between
 //! those bounds, the shard chooses how far to go.
 
-use super::{Fate, LedgerRow, Model, Seen, Stands, Topic, Verdict, allowed};
+use super::{Fate, LedgerRow, Message, Model, Seen, Stands, Topic, Verdict, allowed};
 use mortarmq_shard::command::Trim;
 use mortarmq_shard::ledger::LedgerKind;
 use mortarmq_shard::{Outcome, Refusal, Setting};
@@ -63,14 +63,18 @@ impl Model {
         let (mut may, mut must) = (1, 1);
         let first_from = |test: &dyn Fn(u64) -> bool| (messages.kept_from..end).find(|seq| test(*seq)).unwrap_or(end);
         if ms > 0 {
-            let old = |seq: u64| messages.get(seq).stored_at + ms <= self.time;
-            may = may.max(first_from(&|seq| !old(seq)));
-            let last = messages.list.last().map_or(0, |message| message.stored_at);
-            if end > 1 && old(end - 1) {
+            may = may.max(first_from(&|seq| messages.get(seq).ages_from + ms > self.time));
+            // A trim removes a prefix, so a delayed message holds back all later ones, and may do so after its own removal.
+            let counts_due = self.defaults().apply_version >= 2;
+            let start =
+                |message: &Message| if counts_due { message.due.max(message.stored_at) } else { message.stored_at };
+            let start_by = |seq: u64| (1..=seq).map(|seq| start(&messages.get(seq))).max().unwrap_or(0);
+            let last = start_by(end - 1);
+            if end > 1 && last + ms <= self.time {
                 must = end;
             } else if let Some(time) = self.time.checked_sub(ms).filter(|_| source.is_steady) {
                 // Messages stored within one step of the last message may stay until it is trimmed.
-                let late = |seq: u64| messages.get(seq).stored_at + (ms / COARSE).max(1) <= time.min(last);
+                let late = |seq: u64| start_by(seq) + (ms / COARSE).max(1) <= time.min(last);
                 must = must.max(first_from(&|seq| !late(seq)));
             }
         }
@@ -99,6 +103,18 @@ impl Model {
             }
         }
         (may, must)
+    }
+
+    /// From apply version 2 on, messages that are still delayed age from their due time, or from a later one.
+    pub(super) fn retain_until_due(&mut self) {
+        for topic in self.topics.values_mut() {
+            for message in topic.partitions.iter_mut().flat_map(|messages| &mut messages.list) {
+                topic.is_steady &= message.due == 0;
+                if message.due > self.time {
+                    message.ages_from = message.due;
+                }
+            }
+        }
     }
 
     /// The topic whose retention settings apply to `id`.

@@ -1,0 +1,149 @@
+//! Translates the effects of a batch into work for the segment writer. A running node and a replay use the same code, so they
+//! write the same files.
+
+use bytes::Bytes;
+use mortarmq_shard::{AppendEffect, Effect, State};
+use mortarmq_storage::{LedgerRecord, SegmentRecord};
+use mortarmq_types::{Epoch, Partition, Seq, TopicIncarnation, WallTime};
+
+use crate::api::output::SegmentWork;
+use crate::links::records;
+use crate::read::recent::Recent;
+use crate::write::copies::CopyWork;
+
+/// The segment work of one batch.
+pub(crate) struct BatchWork {
+    items: Vec<SegmentWork>,
+    /// The approximate size of the work.
+    pub(crate) bytes: u64,
+    /// The part of `bytes` that links have copied.
+    pub(crate) copied_bytes: u64,
+    stamp: (Epoch, WallTime),
+    ticket: u64,
+    /// The topic of the last item.
+    topic: Option<TopicIncarnation>,
+    /// That topic's `retention_bytes`, if it bounds the topic's files.
+    limit: Option<u64>,
+}
+
+impl BatchWork {
+    /// Starts the work that the segment writer will receive under `ticket`.
+    pub(crate) const fn new(stamp: (Epoch, WallTime), ticket: u64) -> Self {
+        Self { items: Vec::new(), bytes: 0, copied_bytes: 0, stamp, ticket, topic: None, limit: None }
+    }
+
+    /// Adds the work of an effect, and caches its records until they are written. `state` is the state after the batch.
+    pub(crate) fn add(&mut self, effect: Effect, state: &State, recent: &mut Recent) {
+        let (epoch, wall) = self.stamp;
+        match effect {
+            Effect::Append(append) => {
+                self.enter(append.topic, state);
+                self.bytes += append.record.len() as u64;
+                self.items.push(SegmentWork::Append(segment_record(&append, epoch, wall)));
+                recent.keep(append, epoch, wall, self.ticket);
+            }
+            Effect::Copy(copy) => {
+                self.enter(copy.to.topic, state);
+                self.bytes += u64::from(copy.payload_bytes);
+                recent.note_copy(copy.to.topic, copy.to.partition, self.ticket);
+                self.items.push(SegmentWork::Copy(Box::new(CopyWork::of(*copy, epoch, wall))));
+            }
+            Effect::Feed(feed) => {
+                self.enter(feed.child, state);
+                let copied = records::add_work(&feed, self.stamp, (recent, self.ticket), &mut self.items);
+                self.bytes += copied;
+                self.copied_bytes += copied;
+            }
+            Effect::Link(link) => {
+                let seqs = (link.event.first_seq, link.event.count);
+                self.add_event((link.topic, link.partition), seqs, link.event.encode(), state);
+            }
+            Effect::Ledger(ledger) => {
+                let seqs = (ledger.event.first_seq, ledger.event.count);
+                self.add_event((ledger.topic, ledger.partition), seqs, ledger.event.encode(), state);
+            }
+            Effect::SegmentBytes(bytes) => self.items.push(SegmentWork::SegmentBytes(bytes)),
+            Effect::TopicDeleted(topic) => self.items.push(SegmentWork::DropTopic(topic)),
+            Effect::Trim { topic, partition, below } => {
+                self.items.extend(has_version_2(state).then_some(SegmentWork::Roll { topic, partition, below }));
+                self.items.push(SegmentWork::Trim { topic, partition, below });
+            }
+            Effect::Deliver(_)
+            | Effect::PathDeleted(_)
+            | Effect::MemberEnded { .. }
+            | Effect::PathMoved(_)
+            | Effect::PathChanged(_)
+            | Effect::GroupExpired { .. }
+            | Effect::TopicMoved(_) => {}
+        }
+    }
+
+    /// The items, in order.
+    pub(crate) fn finish(mut self) -> Vec<SegmentWork> {
+        self.set_limit(None);
+        self.items
+    }
+
+    fn add_event(
+        &mut self,
+        (topic, partition): (TopicIncarnation, Partition),
+        (first_seq, count): (Seq, u32),
+        payload: Bytes,
+        state: &State,
+    ) {
+        self.enter(topic, state);
+        self.bytes += LEDGER_EVENT_BYTES.max(payload.len() as u64);
+        self.items.push(SegmentWork::Ledger(LedgerRecord { topic, partition, first_seq, count, payload }));
+        let Some(limit) = self.limit else { return };
+        let found = &state.topics[&topic];
+        let messages = &found.partitions[partition.index()];
+        let readers = (found.paths.len() + found.children.len()).max(1) as u64;
+        let allowance = messages.last_seq.next().above(messages.kept.first_seq).saturating_mul(readers * HISTORY_BYTES);
+        let keep_bytes = limit.max(FILE_BYTES_MIN).saturating_add(allowance);
+        self.items.push(SegmentWork::TrimLedger { topic, partition, keep_bytes });
+    }
+
+    /// Applies a topic's size limit to the following items.
+    fn enter(&mut self, topic: TopicIncarnation, state: &State) {
+        if self.topic.replace(topic) != Some(topic) {
+            let limit = state.topics.get(&topic).map(|topic| state.retention(topic).bytes);
+            self.set_limit(limit.filter(|bytes| *bytes > 0 && has_version_2(state)));
+        }
+    }
+
+    /// Space is freed in whole files, so a topic with a size limit needs files that are small in comparison.
+    fn set_limit(&mut self, limit: Option<u64>) {
+        if std::mem::replace(&mut self.limit, limit) != limit {
+            let bytes = limit.map_or(u64::MAX, |bytes| (bytes / FILES_PER_LIMIT).max(FILE_BYTES_MIN));
+            self.items.push(SegmentWork::FileBytesMax(bytes));
+        }
+    }
+}
+
+/// Until then, a peer may run a build that starts its files elsewhere and cannot install an empty segment.
+fn has_version_2(state: &State) -> bool {
+    state.defaults().apply_version >= 2
+}
+
+/// The segment record of an appended message.
+pub(crate) fn segment_record(append: &AppendEffect, epoch: Epoch, published_at: WallTime) -> SegmentRecord {
+    SegmentRecord {
+        topic: append.topic,
+        partition: append.partition,
+        seq: append.seq,
+        commit_index: append.commit_index,
+        epoch,
+        published_at,
+        key_hash: append.key_hash,
+        payload_bytes: append.payload_bytes,
+        expires_at_ms: append.expires_at_ms,
+        record: append.record.clone(),
+    }
+}
+
+/// The approximate size of a ledger event without a long error text.
+const LEDGER_EVENT_BYTES: u64 = 128;
+/// The history that each retained message may have in each group, on top of `retention_bytes`: about twenty deliveries.
+const HISTORY_BYTES: u64 = 4 << 10;
+const FILES_PER_LIMIT: u64 = 4;
+const FILE_BYTES_MIN: u64 = 256 << 10;
