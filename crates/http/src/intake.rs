@@ -105,8 +105,8 @@ async fn admit(api: &Api, parts: &mut Parts, body: &mut Body, route: &str) -> Re
         }
     }
     let rejects = |has_body| api.options.cross_site_guard.rejects(&parts.method, &parts.headers, has_body);
-    // A chunked body may turn out to be empty.
-    if rejects(!body.is_end_stream()) && (rejects(false) || body::drain(body, BodyLimit::of(route)).await != Some(0)) {
+    // A chunked body may turn out to be empty. Draining it also keeps the connection usable after a rejection.
+    if rejects(!body.is_end_stream()) && (body::drain(body, BodyLimit::of(route)).await != Some(0) || rejects(false)) {
         *body = Body::empty();
         return Err(Box::new(Refusal::cross_site().into_response()));
     }

@@ -60,13 +60,16 @@ impl HttpServer {
                 let target = relay
                     .as_ref()
                     .and_then(|relay| Some((relay, relay.admin_target(request.method(), request.uri().path())?)));
-                let mut response = match (hosts.check(&request), target) {
+                let host = hosts.check(&request);
+                // The body of a rejected request stays unread, so its connection cannot be reused.
+                let is_rejected = host.is_err();
+                let mut response = match (host, target) {
                     (Err(failure), _) => mortarmq_http::refused(failure),
                     (Ok(()), Some((relay, leader))) => Box::pin(relay.proxy(leader, request.map(Body::new))).await,
                     (Ok(()), None) => router.call(request).await?,
                 };
                 patience.set(false);
-                if progress.end_request() || *stopping.borrow() {
+                if progress.end_request() || is_rejected || *stopping.borrow() {
                     response.headers_mut().insert(CONNECTION, HeaderValue::from_static("close"));
                 }
                 Ok::<_, Infallible>(response)

@@ -309,7 +309,10 @@ impl State {
         path.partitions_of(topic).any(|(partition, state)| {
             !partition.is_moving()
                 && (partition.ready_messages() > 0
-                    || state.schedule.next_after(partition.due_position()).is_some_and(|next| next.at.due <= self.now().delay)
+                    || state
+                        .schedule
+                        .next_after(partition.due_position())
+                        .is_some_and(|next| next.at.due <= self.now().delay)
                     || (partition.position() <= state.last_seq && partition.may_offer(&rules)))
         })
     }

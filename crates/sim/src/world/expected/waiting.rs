@@ -60,7 +60,8 @@ fn is_deliverable(state: &State, path: &Path, number: usize, member: Option<Memb
     {
         return false;
     }
-    let is_due = stored.schedule.places_after(partition.due_position()).next().is_some_and(|at| at.due <= state.now().delay);
+    let is_due =
+        stored.schedule.places_after(partition.due_position()).next().is_some_and(|at| at.due <= state.now().delay);
     partition.ready_messages() > partition.ready_alone()
         || (partition.position() <= stored.last_seq && partition.may_offer(&rules))
         || (is_due && partition.has_room(&rules))
