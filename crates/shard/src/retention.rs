@@ -60,6 +60,7 @@ impl Default for Kept {
 
 impl Kept {
     /// Records a message that follows `bytes_before` bytes of records, and that ages from `start` on.
+    #[inline]
     pub(crate) fn note(&mut self, seq: Seq, bytes_before: u64, start: ClusterTime, steps: MarkSteps) {
         let start = start.max(self.stored_at);
         self.marks.note(Mark { seq, before: self.stored_at, bytes_before }, start, steps);

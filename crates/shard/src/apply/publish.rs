@@ -257,16 +257,19 @@ impl<'a> Admission<'a> {
         let state = self.topic.partition_mut(partition.index()).expect("routed to an existing partition");
         let seq = state.last_seq.next();
         state.last_seq = seq;
-        let due = self.now.after_ms(record.times.delay_ms);
-        state.kept.note(seq, state.bytes, if self.limits.apply_version >= 2 { due } else { self.now }, self.mark_steps);
+        let is_delayed = record.times.delay_ms != 0;
+        let start =
+            if is_delayed { ages_from(self.now, record.times.delay_ms, self.limits.apply_version) } else { self.now };
+        state.kept.note(seq, state.bytes, start, self.mark_steps);
         state.bytes += record.record.len() as u64;
         let fact = MessageMeta { key_hash: record.key_hash, size_bytes: record.payload_bytes, expires_at_ms };
         let facts_before = state.facts.len();
         state.facts.push(seq, fact, wanted);
         let facts = state.facts.len();
         self.entries.count_facts((self.incarnation, partition), facts_before, facts);
-        if record.times.delay_ms != 0 {
-            state.schedule.add(DuePosition { due: due.after_ms(*self.missed_ms), seq }, fact);
+        if is_delayed {
+            let due = self.now.after_ms(record.times.delay_ms).after_ms(*self.missed_ms);
+            state.schedule.add(DuePosition { due, seq }, fact);
             self.delays.set(self.incarnation, partition, state.schedule.next_due());
             *self.delayed += 1;
             self.topic.delayed += 1;
@@ -358,4 +361,10 @@ fn judge(standing: Standing, found: ProducerSeq) -> Result<Option<Remembered>, R
         Standing::Gap { expected } => Err(Refusal::SeqGap { expected, found }),
         Standing::Expired => Err(Refusal::SeqExpired { found }),
     }
+}
+
+/// The time from which retention counts for a delayed message.
+#[cold]
+const fn ages_from(now: ClusterTime, delay_ms: u64, apply_version: u32) -> ClusterTime {
+    if apply_version >= 2 { now.after_ms(delay_ms) } else { now }
 }

@@ -42,6 +42,7 @@ pub const MARKS_MAX: usize = 256;
 
 impl Marks {
     /// Records that a message is stored at `now`, and marks it if it is at least one step past the last mark.
+    #[inline]
     pub fn note(&mut self, mark: Mark, now: ClusterTime, steps: MarkSteps) {
         let is_due = self.marks.last().is_none_or(|last| {
             (steps.ms > 0 && now.since_ms(last.before) >= steps.ms)
