@@ -76,9 +76,10 @@ fn p4_p9_files_of_what_is_beyond_retention_bytes_go_and_the_books_balance_over_a
     wait_for(LONG, || {
         publish(&broker, 50);
         let on_disk: u64 = files(&data, "segment").iter().map(|(_, bytes)| bytes).sum();
-        (on_disk < KEEP_BYTES * 2 + (1 << 20)).then_some(())
+        (on_disk < KEEP_BYTES + (1 << 20)).then_some(())
     });
-    assert!(files(&data, "segment").len() <= 5, "{:?}", files(&data, "segment"));
+    // A segment holds a quarter of the limit.
+    assert!(files(&data, "segment").len() <= 7, "{:?}", files(&data, "segment"));
     // Retention runs until the excess is less than one step. After that nothing changes.
     let step = KEEP_BYTES / 64 + 2100;
     wait_for(LONG, || (kept(&broker).2 <= KEEP_BYTES + step).then_some(()));

@@ -106,7 +106,10 @@ pub(super) fn check(disk: &dyn Disk, data_dir: &Path, config: NodeConfig) -> Res
         return Err(start_lost());
     }
     let Some(Scanned { membership, path, offset }) = scanned.map_err(RecoverError::Journal)? else {
-        return Ok(CommitIndex::ZERO);
+        return match applied.filter(|_| !is_installing) {
+            Some((_, proof)) => Err(RecoverError::EndLost { path: data_dir.join("journal"), offset: 0, proof }),
+            None => Ok(CommitIndex::ZERO),
+        };
     };
     recovery.check_journal(&membership).map_err(RecoverError::Node)?;
     if is_installing {

@@ -137,6 +137,16 @@ impl Node {
         (!leader.proposer.has_proposed() || due > self.clock.last_stamp()).then_some(due)
     }
 
+    /// Whether the wall clock has jumped ahead since the last timestamp. Unless a batch records that, delays would count the jump
+    /// as part of the next outage.
+    fn has_wall_jumped(&self, now: Now, time: ClusterTime) -> bool {
+        let state = self.shard.state();
+        let ahead_ms = now.wall.get().saturating_sub(state.wall.get()).saturating_sub(time.since_ms(state.time));
+        ahead_ms >= mortarmq_shard::State::MISSED_MIN_MS
+            && state.defaults().apply_version >= 2
+            && !self.leader_state().proposer.has_proposed()
+    }
+
     /// Proposes the open batch if the journal is idle and there is a reason to. Returns whether it did.
     pub(crate) fn close_batch(&mut self, now: Now) -> bool {
         if !self.can_propose() || (self.writes.lingers && self.missing() > 0) {
@@ -150,7 +160,9 @@ impl Node {
             self.add_leader_commands(now);
         }
         let time = self.clock.time(now.monotonic);
-        let is_due = self.leader_state().proposer.is_forced || self.next_due().is_some_and(|due| due <= time);
+        let is_due = self.leader_state().proposer.is_forced
+            || self.next_due().is_some_and(|due| due <= time)
+            || self.has_wall_jumped(now, time);
         if self.batch().is_empty() && (!is_due || is_transferring) {
             return false;
         }

@@ -10,8 +10,6 @@ use mortarmq_types::{MemberId, Partition, PathId};
 
 /// After a shorter outage, a wall clock that runs ahead is taken to be wrong.
 const OUTAGE_MS: u64 = 10_000;
-/// A smaller difference is rounding, or skew between the clocks of two leaders.
-const MISSED_MIN_MS: u64 = 1000;
 
 /// Advances the shard's clock to the timestamp, and returns the timestamp as it took effect.
 ///
@@ -22,7 +20,7 @@ pub(super) fn advance(state: &mut State, stamp: BatchTime) -> BatchTime {
     let gap_ms = stamp.gap_ms.min(time.since_ms(state.time));
     if stamp.gap_ms > OUTAGE_MS && state.defaults().apply_version >= 2 {
         let missed_ms = stamp.wall.get().saturating_sub(state.wall.get()).saturating_sub(time.since_ms(state.time));
-        if missed_ms >= MISSED_MIN_MS {
+        if missed_ms >= State::MISSED_MIN_MS {
             state.missed_ms = state.missed_ms.saturating_add(missed_ms);
         }
     }

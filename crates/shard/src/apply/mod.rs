@@ -194,7 +194,7 @@ fn run(state: &mut State, command: Command, copy_bytes_left: &mut u64, effects: 
         Command::ChangeTopic(change) => change_topic::apply(state, &change),
         Command::ChangeGroup(change) => change_group::apply(state, &change, effects),
         Command::ChangeDefaults(patch) => change_defaults::apply(state, &patch, effects),
-        Command::RaiseApplyVersion { version } => raise_apply_version::apply(state, version),
+        Command::RaiseApplyVersion { version } => raise_apply_version::apply(state, version, effects),
     }
 }
 

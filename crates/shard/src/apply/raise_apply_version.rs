@@ -1,17 +1,32 @@
 //! `RaiseApplyVersion`: applies the commands after this one under a newer version of the rules. The version never decreases.
 
+use super::trim;
+use crate::effect::Effect;
 use crate::outcome::Outcome;
 use crate::state::{State, topic_of};
+use mortarmq_types::{Partition, Seq};
 
-pub(super) fn apply(state: &mut State, version: u32) -> Outcome {
+pub(super) fn apply(state: &mut State, version: u32, effects: &mut Vec<Effect>) -> Outcome {
     // Until the cluster defaults are written, there is no version to raise. The leader retries.
     let Some(defaults) = &mut state.defaults else { return Outcome::Done };
     let before = defaults.apply_version;
     defaults.apply_version = before.max(version);
     if before < 2 && version >= 2 {
         retain_until_due(state);
+        free_emptied_partitions(state, effects);
     }
     Outcome::Done
+}
+
+/// Under version 1, a partition kept its newest segment even if all of its messages were trimmed. No later trim would free it.
+fn free_emptied_partitions(state: &State, effects: &mut Vec<Effect>) {
+    for (id, topic) in &state.topics {
+        for (number, partition) in topic.partitions.iter().enumerate() {
+            if partition.last_seq > Seq::ZERO && partition.kept.first_seq > partition.last_seq {
+                trim::let_go(state, *id, Partition::from_index(number), effects);
+            }
+        }
+    }
 }
 
 /// Under version 1, the retention of a delayed message started when it was stored. Moves that start to its partition's latest

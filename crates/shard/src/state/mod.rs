@@ -203,6 +203,10 @@ pub(crate) struct Reserved {
 }
 
 impl State {
+    /// The least time that delays count as missed. A smaller difference between wall time and cluster time is rounding, or skew
+    /// between the clocks of two leaders.
+    pub const MISSED_MIN_MS: u64 = 1000;
+
     /// Cluster time and lease time as of the last batch.
     #[must_use]
     pub fn now(&self) -> Now {

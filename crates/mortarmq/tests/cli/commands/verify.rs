@@ -139,6 +139,7 @@ fn p10_serve_and_verify_reject_missing_and_old_data_alike() {
         ("rm -r journal", ".journal is missing"),
         ("rm -r journal checkpoints topics", ".journal is missing"),
         ("rm -r journal newest-journal-*; cp -a ../first/journal .", "checkpoints holds later data"),
+        ("rm -r journal/* checkpoints newest-journal-*; : > journal/00000001.journal", "holds later data"),
         ("rm -r checkpoints", "does not continue from a checkpoint"),
         ("rm -r checkpoints; cp -a ../first/checkpoints .", "does not continue from a checkpoint"),
         ("rm identity", "no identity file"),

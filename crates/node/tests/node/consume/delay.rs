@@ -340,3 +340,15 @@ fn only_delays_count_the_wall_time_of_a_long_outage() {
         assert_eq!(come_within(&mut rig, 1, 1500), if advanced_ms > 0 { vec![3] } else { vec![] }, "{case}");
     }
 }
+
+#[test]
+fn a_correction_of_the_wall_clock_does_not_count_as_part_of_a_later_outage() {
+    let (mut rig, topic) = rig_with(RigOptions::default());
+    send(&mut rig, topic, 1, b"", DAY_MS, 0);
+    rig.now.wall = WallTime::new(rig.now.wall.get() + 30 * DAY_MS);
+    rig.pass(200).expect("no crash");
+    let now = Now { monotonic: rig.now.monotonic.after_ms(11_000), wall: WallTime::new(rig.now.wall.get() + 11_000) };
+    let rig =
+        Rig::start(&rig.disk.after_power_loss(7), RigOptions { now, ..RigOptions::default() }).expect("recovered");
+    assert_eq!(rig.delays_advanced_ms, 0);
+}

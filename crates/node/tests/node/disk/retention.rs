@@ -206,8 +206,9 @@ fn p7_of_a_message_that_is_gone_a_trace_tells_what_is_left() {
         ack(&mut rig, 1, &deliveries);
         pass(&mut rig, HOUR_MS + 5000, &[1]);
         let life = trace_of(&mut rig, "orders", 1);
-        assert!(life.events[0].detail.ends_with("record removed by retention: this partition starts at sequence 101"));
-        assert_eq!(life.standing[0].standing, standing);
+        let detail = &life.events[0].detail;
+        let is_removed = detail.ends_with("record removed by retention: this partition starts at sequence 101");
+        assert_eq!((is_removed, &*life.standing[0].standing), (standing == "gone", standing));
         assert_eq!(life.events.iter().any(|event| event.stage == "acked"), standing == "acked");
     }
 }
@@ -276,6 +277,20 @@ fn rule_8_a_disk_that_is_full_of_acked_messages_is_freed_with_its_newest_segment
     rig.connect(CONNECTION);
     store(&mut rig, topic, 1..11);
     assert_eq!(peek(&mut rig, 1), Vec::from_iter(41..51), "P10");
+}
+
+#[test]
+fn rule_8_an_upgrade_frees_the_newest_segments_that_version_1_kept() {
+    let (mut rig, topic) = rig_with(RigOptions { apply_version_max: 1, ..LARGE }, r#"{"retention_ms":3600000}"#);
+    store_large(&mut rig, topic, 40);
+    pass(&mut rig, HOUR_MS + 60_000, &[]);
+    checkpoint(&mut rig);
+    assert_eq!((first_seq(&rig), segments(&rig.disk, topic)), (41, vec![1]));
+
+    let mut rig = Rig::start(&rig.disk.clone(), RigOptions { now: rig.now, ..LARGE }).expect("recovered");
+    pass(&mut rig, 2000, &[]);
+    checkpoint(&mut rig);
+    assert_eq!(segments(&rig.disk, topic), [41]);
 }
 
 #[test]

@@ -278,7 +278,8 @@ impl RandomRun {
             self.options.now.monotonic = self.options.now.monotonic.after_ms(outage_ms);
             self.record.total_ms += outage_ms;
         }
-        self.options.now.wall = WallTime::new(self.random.range(1, 2_000_000_000_000));
+        // A wall clock that jumps ahead would rightly count as a longer outage for delays.
+        self.options.now.wall = WallTime::new(self.random.range(1, self.rig.now.wall.get() + 2));
         self.recover(may_be_cut);
     }
 

@@ -109,6 +109,7 @@ impl Node {
     pub(crate) fn receive(&mut self, message: PeerMessage) {
         // Apply the same validation as the codec.
         let message = PeerMessage::new(message.as_raft().clone()).unwrap();
+        assert_eq!(self.replica().conflict(&message), None, "no disk lost what it had acknowledged");
         self.replica().handle_message(message);
     }
 

@@ -4,7 +4,6 @@ use std::collections::VecDeque;
 use std::path::Path;
 use std::sync::Arc;
 
-use bytes::BytesMut;
 use mortarmq_node::drive::{
     CheckpointJob, DiskSpace, DriveOptions, Flushed, JournalBatchWriter, PutOff, RecoverStage, RecoverWatch,
     SegmentWorkWriter, claim_as_peer, read, recover,
