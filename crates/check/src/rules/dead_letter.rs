@@ -114,11 +114,13 @@ fn judge_times(case: &Case<'_>, pair: &Pair<'_>, letters: &[&DeadLetter<'_>], si
         seen.push(dead.position);
         let commit = by.commit.zip(dead.span.commit).map(|(one, two)| one.max(two));
         by = Span { call: by.call.max(dead.span.call), ret: dead.span.ret, commit };
-        let times = exhaustions(case, pair, &by);
-        let deaths = kills(pair, &by) + times.iter().flatten().filter(|time| **time <= by.ret).count();
-        if deaths >= seen.len() {
+        let [times, with_any_leave] =
+            [Leaves::OfHolders, Leaves::All].map(|leaves| exhaustions(case, pair, &by, leaves));
+        let deaths =
+            |times: &[Option<u64>]| kills(pair, &by) + times.iter().flatten().filter(|time| **time <= by.ret).count();
+        if deaths(&times) >= seen.len() {
             sink.judged(Rule::DeadLetter);
-        } else if times.contains(&None) {
+        } else if deaths(&with_any_leave) >= seen.len() || times.contains(&None) {
             sink.not_judged(Rule::DeadLetter);
         } else {
             sink.judged(Rule::DeadLetter);
@@ -142,14 +144,14 @@ fn kills(pair: &Pair<'_>, by: &Span) -> usize {
 
 /// For each series of attempts that may have begun before `by`, the earliest time at which it can have been exhausted,
 /// or `None` if that is unknown. A series begins with the publish, a redrive or a replay.
-fn exhaustions(case: &Case<'_>, pair: &Pair<'_>, by: &Span) -> Vec<Option<u64>> {
+fn exhaustions(case: &Case<'_>, pair: &Pair<'_>, by: &Span, leaves: Leaves) -> Vec<Option<u64>> {
     let max_attempts = match pair.info.max_attempts {
         None => return vec![None],
         Some(0) => return Vec::new(),
         Some(limit) => limit,
     };
     let published = case.publishes.iter().map(|publish| publish.span.call).min().unwrap_or(0);
-    let unseen = Unseen::before(pair, by);
+    let unseen = Unseen::before(pair, by, leaves);
     let before = || pair.deliveries.iter().copied().filter(|delivery| delivery.span.may_precede(by));
     let after_recorded = |last: &Delivery| match last.attempt {
         Some(attempt) => after_lease(pair, last, &unseen, max_attempts.saturating_sub(attempt), by),
@@ -203,9 +205,22 @@ struct Unseen {
     nacks: usize,
 }
 
+/// The leaves that are taken to have ended an attempt.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Leaves {
+    /// Those of consumers that are recorded as having held the message.
+    OfHolders,
+    /// Also those of other consumers. The message may have been on its way to them, but no record shows it.
+    All,
+}
+
 impl Unseen {
-    fn before(pair: &Pair<'_>, by: &Span) -> Self {
-        let mut leaves: Vec<u64> = departures(pair, OperateKind::Leave, None, by).map(|leave| leave.span.ret).collect();
+    fn before(pair: &Pair<'_>, by: &Span, which: Leaves) -> Self {
+        let has_held = |client| pair.deliveries.iter().any(|delivery| delivery.client == client);
+        let mut leaves: Vec<u64> = departures(pair, OperateKind::Leave, None, by)
+            .filter(|leave| which == Leaves::All || leave.client.is_none_or(has_held))
+            .map(|leave| leave.span.ret)
+            .collect();
         leaves.sort_unstable();
         let nacks = pair.settles.iter().filter(|settle| {
             let is_of_unseen = settle.delivery_id.is_some() && pair.deliveries.iter().all(|one| !names(settle, one));

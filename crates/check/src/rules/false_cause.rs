@@ -12,10 +12,12 @@ use crate::model::span::NEVER;
 
 /// Checks one message.
 pub(crate) fn judge(case: &Case<'_>, sink: &mut Sink) {
-    for pair in case.pairs.iter().filter(|pair| pair.is_one) {
+    for pair in &case.pairs {
         for delivery in &pair.deliveries {
             match delivery.cause {
                 None | Some(Cause::First) => {}
+                // The records do not say which stored copy of the message they belong to.
+                Some(_) if !pair.is_one => sink.not_judged(Rule::FalseCause),
                 Some(cause) => judge_cause(pair, delivery, cause, sink),
             }
         }

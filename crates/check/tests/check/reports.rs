@@ -165,7 +165,12 @@ fn p5_a_fault_ends_no_lease_and_under_narads_contract_the_case_is_not_judged() {
 
 #[test]
 fn a_case_that_cannot_be_decided_counts_as_not_judged() {
-    for (rule, name) in [(Rule::DoubleLease, "near-10"), (Rule::FalseCause, "near-4"), (Rule::Order, "near-4")] {
+    for (rule, name) in [
+        (Rule::DoubleLease, "near-10"),
+        (Rule::FalseCause, "near-4"),
+        (Rule::Order, "near-4"),
+        (Rule::DeadLetter, "near-5"),
+    ] {
         let report = of_file(rule, name);
         let line = report.rules.iter().find(|line| line.rule == rule).expect("every rule has a line");
         assert_eq!(line.not_judged, 1, "{}", AsText(&report));
