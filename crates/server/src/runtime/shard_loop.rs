@@ -221,14 +221,8 @@ impl ShardLoop {
                     let job = JournalJob::Append { ready_number, batch };
                     self.channels.journal.send(job).expect("the journal queue outlives the shard loop");
                 }
-                Output::Segments { ticket, work } => {
-                    let job = SegmentJob::Work { ticket, work };
-                    self.channels.segments.send(job);
-                }
-                Output::CatchUp { work } => {
-                    let job = SegmentJob::CatchUp { work };
-                    self.channels.segments.send(job);
-                }
+                Output::Segments { ticket, work } => self.channels.segments.send(SegmentJob::Work { ticket, work }),
+                Output::CatchUp { work } => self.channels.segments.send(SegmentJob::CatchUp { work }),
                 Output::Checkpoint { meta, snapshot, holds } => {
                     let job = SegmentJob::Checkpoint { meta, snapshot, holds };
                     self.channels.segments.send(job);

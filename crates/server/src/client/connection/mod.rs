@@ -22,6 +22,7 @@ mod responses;
 pub(crate) mod session;
 mod validation;
 mod wake_flag;
+mod writing;
 
 use std::future::poll_fn;
 use std::io;
@@ -51,7 +52,6 @@ use intake::{NO_OP, take_frames};
 use memory::KEPT_INPUT_BYTES;
 use outbox::Outbox;
 use receive_budget::Grant;
-use responses::AfterResponse;
 use session::{Identity, Session, Stage};
 use wake_flag::WakeFlag;
 
@@ -373,64 +373,6 @@ impl Connection {
                 return Ok(());
             }
         }
-    }
-
-    /// Moves responses and deliveries into the outbox until it is full or none are left.
-    fn fill_outbox(&mut self) {
-        while !self.outbox.is_full() && !self.is_last_written {
-            if self.backlog.is_empty() {
-                match self.inbox.try_recv() {
-                    Some(message) => self.backlog.push(message),
-                    None => return,
-                }
-            }
-            if self.backlog.waits_for(&self.outbox) {
-                return;
-            }
-            let behind = self.backlog.write_some(&mut self.session, &mut self.outbox, self.shared.clock);
-            self.is_last_written = behind == AfterResponse::Closes;
-            self.send_unsent();
-        }
-    }
-
-    fn write(&mut self) -> io::Result<()> {
-        while !self.outbox.is_empty() && !self.is_blocked {
-            if self.outbox.has_messages() {
-                let spent = self.outbox.take_spent(self.shared.clock.monotonic());
-                self.backlog.add_unsent(spent);
-                self.send_unsent();
-            }
-            if self.outbox.is_empty() {
-                if !self.stream.wants_write() {
-                    // No output is pending anymore, so the peer is not stalled.
-                    self.deadlines.handle_written();
-                }
-                break;
-            }
-            match self.stream.try_write(self.outbox.unwritten()) {
-                Ok(0) => return Err(io::ErrorKind::WriteZero.into()),
-                Ok(bytes) => {
-                    self.outbox.handle_written(bytes);
-                    self.deadlines.handle_written();
-                }
-                Err(error) if error.kind() == io::ErrorKind::WouldBlock => {
-                    self.is_blocked = true;
-                    self.deadlines.handle_stalled(Instant::now());
-                }
-                Err(error) => return Err(error),
-            }
-        }
-        Ok(())
-    }
-
-    /// Flushes bytes that TLS has buffered but not yet written to the socket.
-    fn flush_stream(&mut self) -> io::Result<()> {
-        match self.stream.try_flush() {
-            Ok(()) => self.deadlines.handle_written(),
-            Err(error) if error.kind() == io::ErrorKind::WouldBlock => self.deadlines.handle_stalled(Instant::now()),
-            Err(error) => return Err(error),
-        }
-        Ok(())
     }
 
     fn check_deadlines(&mut self) -> Option<&'static str> {

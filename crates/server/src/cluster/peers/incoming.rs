@@ -93,11 +93,15 @@ impl PeerListener {
                     continue;
                 }
             };
-            let slots = slots.clone();
+            let (slots, handshakes) = (slots.clone(), Arc::clone(&handshakes));
             let (gate, links, threshold) = (Arc::clone(&self.gate), Arc::clone(&links), Arc::clone(&self.threshold));
             tokio::spawn(async move {
                 let _guard = AbortOnPanic;
-                match timeout(MEET_TIME, meet(stream, &gate, &threshold)).await {
+                let handshake = async {
+                    await_first_byte(&stream, &handshakes).await?;
+                    meet(stream, &gate, &threshold).await
+                };
+                match timeout(MEET_TIME, handshake).await {
                     Ok(Ok(Some(link))) if !link.lane.is_single() => {
                         let doors = gate.shown().doors.clone();
                         if let Some(doors) = doors {
@@ -124,6 +128,16 @@ impl PeerListener {
             });
         }
     }
+}
+
+/// A peer speaks as soon as it connects. A silent connection therefore gives up its slot early while others wait for one.
+async fn await_first_byte(stream: &TcpStream, handshakes: &Semaphore) -> io::Result<()> {
+    while timeout(SILENCE_UNDER_LOAD, stream.peek(&mut [0])).await.is_err() {
+        if handshakes.available_permits() == 0 {
+            return Err(io::Error::other("the connection is silent, and all handshake slots are taken"));
+        }
+    }
+    Ok(())
 }
 
 fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
@@ -256,9 +270,30 @@ impl Link {
 
 /// The time allowed for authentication.
 const MEET_TIME: Duration = Duration::from_secs(2);
+/// Long enough for one lost packet on a local network.
+const SILENCE_UNDER_LOAD: Duration = Duration::from_millis(250);
 /// The per-link limit on bytes that are read but not yet handled by the shard loop.
 const LOG_BYTES_MAX: usize = 32 << 20;
 const WORD_BYTES_MAX: usize = 1 << 20;
 /// The minimum interval between the heartbeats that acknowledge a peer's traffic.
 const SIGN_PAUSE: Duration = Duration::from_millis(250);
 const QUESTION_MAX: usize = 64;
+
+#[cfg(test)]
+mod tests {
+    use tokio::io::AsyncWriteExt;
+
+    use super::{SILENCE_UNDER_LOAD, Semaphore, TcpListener, TcpStream, await_first_byte, timeout};
+
+    #[tokio::test]
+    async fn a_silent_connection_keeps_its_slot_only_while_others_are_free() {
+        let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
+        let mut peer = TcpStream::connect(listener.local_addr().unwrap()).await.unwrap();
+        let (stream, _) = listener.accept().await.unwrap();
+        let (free, taken) = (Semaphore::new(1), Semaphore::new(0));
+        assert!(timeout(SILENCE_UNDER_LOAD * 2, await_first_byte(&stream, &free)).await.is_err());
+        assert!(await_first_byte(&stream, &taken).await.is_err());
+        peer.write_all(b"x").await.unwrap();
+        assert!(await_first_byte(&stream, &taken).await.is_ok());
+    }
+}
