@@ -107,11 +107,15 @@ impl PathPartition {
                 self.runs.remember(seq, delivery_id, Kind::Nack, now.cluster);
             }
             Settle::DeadLetter => {
-                self.fail(seq, Failure::Rejected, rules, now, ended);
+                let failure =
+                    if Mutant::RejectRetried.is_on() { Failure::Nacked { delay_ms: 0 } } else { Failure::Rejected };
+                self.fail(seq, failure, rules, now, ended);
                 self.runs.remember(seq, delivery_id, Kind::DeadLetter, now.cluster);
             }
             Settle::Release => {
-                self.fail(seq, Failure::GivenBack, rules, now, ended);
+                let is_nack = Mutant::ReleaseRecordedAsNack.is_on();
+                let failure = if is_nack { Failure::Nacked { delay_ms: 0 } } else { Failure::GivenBack };
+                self.fail(seq, failure, rules, now, ended);
                 self.runs.remember(seq, delivery_id, Kind::Release, now.cluster);
             }
             Settle::Extend if Mutant::ExtendIgnored.is_on() => {}

@@ -366,7 +366,10 @@ mod tests {
         assert!(with("fault 1 lunch 1 1 kill").contains("journal, segments"));
         assert_eq!(with("fault 1 at 5 flood"), "line 3: unknown fault flood");
         assert_eq!(with("fault 1 at 5 rot journal"), "line 3: expected: fault NODE at TIME rot PART WAY NAME=VALUE…");
-        assert_eq!(with("fault 1 at 5 rot journal melt"), "line 3: unknown value melt; expected one of flip, cut, old");
+        assert_eq!(
+            with("fault 1 at 5 rot journal melt"),
+            "line 3: unknown value melt; expected one of flip, cut, old, missing"
+        );
         assert_eq!(with("fault 1 journal 5 1 rot journal flip"), "line 3: rot can only be triggered at a time");
         assert_eq!(with("fault 1 journal 5 1 cut alone ms=5"), "line 3: cut can only be triggered at a time");
         assert!(

@@ -167,6 +167,12 @@ mutants! {
     RetryDropped = "retry-dropped";
     /// A consumer that leaves is treated as lost, so its messages are charged an attempt (P7).
     LeaveCountsAttempt = "leave-counts-attempt";
+    /// A message that its consumer dead-letters is retried instead.
+    RejectRetried = "reject-retried";
+    /// A release is recorded as a nack (P7).
+    ReleaseRecordedAsNack = "release-recorded-as-nack";
+    /// The end of a delivery does not wake its group, so the next messages wait.
+    EndWakesNobody = "end-wakes-nobody";
 }
 
 impl Mutant {

@@ -47,7 +47,9 @@ pub(super) fn book(
         .collect();
     let happened = ended.iter().zip(&details).flat_map(|(end, detail)| happened(end, detail));
     record(state, id, partition, happened, effects);
-    effects.push(Effect::PathMoved(id));
+    if !Mutant::EndWakesNobody.is_on() {
+        effects.push(Effect::PathMoved(id));
+    }
     trim::lease_ended(state, id, partition, ended, effects);
 }
 

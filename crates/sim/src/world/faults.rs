@@ -55,13 +55,7 @@ impl World {
             }
             FaultKind::DiskFull { room_bytes, ms } => {
                 self.tally.fault(kind);
-                let disk = &self.nodes[node].disk;
-                disk.set_capacity(Some(HUGE_BYTES));
-                let free_bytes = disk.free_bytes(Path::new(DATA_DIR)).unwrap_or(HUGE_BYTES);
-                disk.set_capacity(Some(HUGE_BYTES - free_bytes + room_bytes));
-                self.nodes[node].is_full = true;
-                self.fault_began(node, "disk_full", self.now_us + ms * 1000);
-                self.at(self.now_us + ms * 1000, Event::Heal { node, what: Healed::DiskFull });
+                self.fill_disk(node, room_bytes, ms);
             }
             FaultKind::SlowSync { us, ms } => {
                 self.tally.fault(kind);
@@ -107,6 +101,17 @@ impl World {
         }
         self.trace.note(self.now_us, "fault", &[node as u64]);
         self.trace.explain(|| format!("{kind:?}"));
+    }
+
+    /// Leaves only `room_bytes` free on a node's disk for `ms` milliseconds.
+    fn fill_disk(&mut self, node: usize, room_bytes: u64, ms: u64) {
+        let disk = &self.nodes[node].disk;
+        disk.set_capacity(Some(HUGE_BYTES));
+        let free_bytes = disk.free_bytes(Path::new(DATA_DIR)).unwrap_or(HUGE_BYTES);
+        disk.set_capacity(Some(HUGE_BYTES - free_bytes + room_bytes));
+        self.nodes[node].is_full = true;
+        self.fault_began(node, "disk_full", self.now_us + ms * 1000);
+        self.at(self.now_us + ms * 1000, Event::Heal { node, what: Healed::DiskFull });
     }
 
     /// Injects a fault that applies only to a cluster.

@@ -15,6 +15,9 @@ const BUGS: &[(Mutant, &str)] = &[
     (Mutant::TtlIgnored, "after its TTL"),
     (Mutant::RetryDropped, "retention dropped"),
     (Mutant::LeaveCountsAttempt, "was reported as lost"),
+    (Mutant::RejectRetried, "dead-letter, "),
+    (Mutant::ReleaseRecordedAsNack, "found: false-cause"),
+    (Mutant::EndWakesNobody, "is idle while"),
 ];
 
 #[test]
