@@ -7,6 +7,7 @@ use crate::{Finding, Workspace};
 /// Every crate, lowest first. Test code may use any crate below its own.
 pub const ORDER: &[&str] = &[
     "util",
+    "text",
     "types",
     "admin-api",
     "transport",
@@ -33,11 +34,12 @@ pub const ORDER: &[&str] = &[
 /// Each crate and the crates that it may depend on. `ARCHITECTURE.md` gives the reasons.
 pub const ARROWS: &[(&str, &[&str])] = &[
     ("util", &[]),
+    ("text", &[]),
     ("types", &[]),
     ("admin-api", &[]),
-    ("transport", &[]),
+    ("transport", &["text"]),
     ("lossyfs", &["util"]),
-    ("history", &[]),
+    ("history", &["text"]),
     ("wire", &["types"]),
     ("client", &["util", "types", "wire", "transport", "history"]),
     ("delivery", &["types"]),
@@ -52,6 +54,7 @@ pub const ARROWS: &[(&str, &[&str])] = &[
         "server",
         &[
             "util",
+            "text",
             "types",
             "admin-api",
             "wire",
@@ -65,12 +68,15 @@ pub const ARROWS: &[(&str, &[&str])] = &[
             "transport",
         ],
     ),
-    ("check", &["history"]),
+    ("check", &["text", "history"]),
     (
         "sim",
         &["util", "types", "admin-api", "wire", "delivery", "shard", "replica", "storage", "node", "history", "check"],
     ),
-    ("mortarmq", &["util", "types", "admin-api", "wire", "transport", "client", "server", "history", "check", "sim"]),
+    (
+        "mortarmq",
+        &["util", "text", "types", "admin-api", "wire", "transport", "client", "server", "history", "check", "sim"],
+    ),
     ("torture", &["util", "types", "admin-api", "wire", "client", "history", "check", "lossyfs"]),
     ("workspace-tests", &[]),
 ];
