@@ -27,7 +27,7 @@ pub use groups::{Dropped, GroupView, GroupsView, MemberView, Moved, PurgeRequest
 pub use links::{AttachRequest, ChildView, ChildrenView, DROPPED_HEADER, LinkBalance, link_name};
 pub use messages::{
     DeadLetter, DeadLetterAction, DeadLetterCounts, DeadLetterInfo, DeadLetterPage, DeadLetterProgress,
-    DeadLetterRequest, DeadLetterRun, Message, MessagePage, Origin,
+    DeadLetterRequest, DeadLetterRun, Header, Message, MessagePage, Origin,
 };
 pub use schemas::{JsonText, SchemaHistory, SchemaVersion};
 pub use stats::{GroupPartitionStats, GroupStats, PartitionStats, StatsView, TopicStats};

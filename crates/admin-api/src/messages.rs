@@ -26,6 +26,22 @@ pub struct Message {
     pub key_encoding: Option<String>,
     /// The value.
     pub value_base64: String,
+    /// The headers, in publish order.
+    #[serde(default)]
+    pub headers: Vec<Header>,
+}
+
+/// One header of a stored message.
+#[derive(Clone, Debug, PartialEq, Eq, Deserialize)]
+pub struct Header {
+    /// The name.
+    pub name: String,
+    /// `base64` if the name is not UTF-8.
+    pub name_encoding: Option<String>,
+    /// The value.
+    pub value: String,
+    /// `base64` if the value is not UTF-8.
+    pub value_encoding: Option<String>,
 }
 
 /// One page of dead letters.
@@ -83,7 +99,7 @@ pub struct DeadLetterRequest {
     /// Only these dead letters.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub sequences: Option<Vec<u64>>,
-    /// Only dead letters with this reason.
+    /// Only dead letters with this reason: `lease_expired`, `nacked`, `consumer_lost` or `rejected`.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub reason: Option<String>,
     /// At most this many.
@@ -99,6 +115,22 @@ pub struct DeadLetterRequest {
     /// Whether to count only, and change nothing.
     #[serde(default)]
     pub dry_run: bool,
+}
+
+impl DeadLetterRequest {
+    /// Parses a reason in any case, so that a mistyped one is not mistaken for a filter that matches nothing.
+    ///
+    /// # Errors
+    /// A message that lists the reasons.
+    pub fn parse_reason(text: &str) -> Result<String, String> {
+        const REASONS: [&str; 4] = ["lease_expired", "nacked", "consumer_lost", "rejected"];
+        let reason = text.trim().to_lowercase().replace('-', "_");
+        if REASONS.contains(&reason.as_str()) {
+            Ok(reason)
+        } else {
+            Err(format!("reason must be one of {}", REASONS.join(", ")))
+        }
+    }
 }
 
 /// The action to take on dead letters.

@@ -54,7 +54,7 @@ impl Source {
     /// Opens a file and detects its compression.
     ///
     /// # Errors
-    /// If the file cannot be opened or its first bytes cannot be read.
+    /// If the file cannot be opened, or as [`Self::from_reader`].
     pub fn open(path: &Path) -> io::Result<Self> {
         let file = File::open(path)?;
         let metadata = file.metadata()?;
@@ -68,13 +68,16 @@ impl Source {
     /// Wraps any reader, such as standard input. `name` identifies it in reports.
     ///
     /// # Errors
-    /// If the first bytes cannot be read.
+    /// If the first bytes cannot be read, or show that the text is UTF-16 or UTF-32.
     pub fn from_reader(name: &Path, bytes: impl Read + Send + 'static) -> io::Result<Self> {
         let tally = Arc::new(Tally::default());
         let mut bytes = Tallied { inner: bytes, tally: Arc::clone(&tally) };
         let mut start = Vec::with_capacity(MAGIC_BYTES);
         (&mut bytes).take(MAGIC_BYTES as u64).read_to_end(&mut start)?;
         let packing = Packing::from_start(&start);
+        if packing == Packing::Plain {
+            mortarmq_text::file::without_bom(&start)?;
+        }
         let whole = io::Cursor::new(start).chain(bytes);
         let bytes: Box<dyn Read + Send> = match packing {
             Packing::Plain => Box::new(whole),

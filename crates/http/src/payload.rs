@@ -160,11 +160,26 @@ fn payload_of(value: &[u8]) -> (Payload<'_>, Option<&'static str>) {
     let json = match text {
         Cow::Borrowed("") => Some(RawValue::NULL),
         Cow::Borrowed(text) if text.len() <= NESTING_MAX || nesting(text) <= NESTING_MAX => {
-            serde_json::from_str(text).ok()
+            serde_json::from_str(text).ok().filter(|_| !has_lone_surrogate(text))
         }
         Cow::Borrowed(_) | Cow::Owned(_) => None,
     };
     (json.map_or(Payload::Text(text), Payload::Json), encoding)
+}
+
+/// Whether valid JSON escapes half of a UTF-16 pair. Strict parsers would reject the whole response that embeds it.
+fn has_lone_surrogate(json: &str) -> bool {
+    let unit = |text: &str| u16::from_str_radix(text.strip_prefix("\\u")?.get(..4)?, 16).ok();
+    let mut rest = json;
+    while let Some(at) = rest.find('\\') {
+        rest = &rest[at..];
+        rest = match unit(rest) {
+            Some(0xd800..=0xdbff) if matches!(unit(&rest[6..]), Some(0xdc00..=0xdfff)) => &rest[12..],
+            Some(0xd800..=0xdfff) => return true,
+            Some(_) | None => &rest[2..],
+        };
+    }
+    false
 }
 
 fn text_or_base64(bytes: &[u8]) -> (Cow<'_, str>, Option<&'static str>) {
@@ -209,9 +224,7 @@ mod tests {
 
     #[test]
     fn a_json_value_goes_out_byte_for_byte() {
-        for text in
-            [r#"{"a": 1.0}"#, "[1,2]", r#""""#, "null", "true", "1e999", "-0", " {\"b\":1,\"a\":2} ", r#""\ud800""#]
-        {
+        for text in [r#"{"a": 1.0}"#, "[1,2]", r#""""#, "null", "true", "1e999", "-0", " {\"b\":1,\"a\":2} "] {
             assert_eq!(payload(text.as_bytes()), format!("\"payload\":{}", text.trim()));
         }
     }
@@ -243,5 +256,15 @@ mod tests {
     fn a_key_that_is_not_text_is_base64() {
         assert_eq!(text_or_base64(b"a\"b\n"), ("a\"b\n".into(), None));
         assert_eq!(text_or_base64(&[0x00, 0x01, 0x83, 0xFF]), ("AAGD/w==".into(), Some("base64")));
+    }
+
+    #[test]
+    fn json_with_a_lone_surrogate_is_returned_as_a_string() {
+        for text in [r#""\ud800""#, r#"{"\uDC00":1}"#, r#"["\ud83d\u0041"]"#, r#""\ud83d\ude00\ude00""#] {
+            assert_eq!(payload(text.as_bytes()), format!(r#""payload":{}"#, serde_json::to_string(text).unwrap()));
+        }
+        for text in [r#""\ud83d\ude00""#, r#""\\ud800 \u00e9""#] {
+            assert_eq!(payload(text.as_bytes()), format!(r#""payload":{text}"#));
+        }
     }
 }

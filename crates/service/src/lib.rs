@@ -23,5 +23,6 @@ pub use limits::{Limits, Permit};
 pub use links::Parent;
 pub use login::{Caller, Credentials};
 pub use messages::{Contents, Message, Messages, Publish, Receive};
+pub use mortarmq_schema as schema;
 pub use queue::Queue;
 pub use topics::{NewTopic, TopicChange};

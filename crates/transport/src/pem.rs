@@ -1,15 +1,21 @@
 //! Reading PEM: certificates and keys.
 
+use std::fs::File;
 use std::path::Path;
 
+use mortarmq_text::file::{read_bytes, without_bom};
 use rustls::pki_types::pem::PemObject;
 use rustls::pki_types::{CertificateDer, PrivateKeyDer, pem};
 
 use crate::fault::FileFault;
 
-/// The bytes of a file.
+/// Far more than a bundle of all public CAs.
+const FILE_BYTES_MAX: usize = 16 << 20;
+
+/// Reads a PEM file. The text around its sections need not be UTF-8.
 pub(crate) fn read(path: &Path) -> Result<Vec<u8>, FileFault> {
-    std::fs::read(path).map_err(|source| FileFault::Read { path: path.to_path_buf(), source })
+    let read = || Ok(without_bom(&read_bytes(File::open(path)?, FILE_BYTES_MAX)?)?.to_vec());
+    read().map_err(|source| FileFault::Read { path: path.to_path_buf(), source })
 }
 
 /// Parses all certificates in a PEM text, in order. Fails if there are none.

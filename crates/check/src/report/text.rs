@@ -1,6 +1,8 @@
-//! Renders a report as human-readable text.
+//! Renders a report as human-readable text. Everything that may quote the history is escaped, so that it cannot forge a line.
 
 use std::fmt;
+
+use mortarmq_text::one_line;
 
 use super::{Finding, Report};
 
@@ -11,7 +13,7 @@ impl fmt::Display for AsText<'_> {
     fn fmt(&self, out: &mut fmt::Formatter<'_>) -> fmt::Result {
         let report = self.0;
         writeln!(out, "verdict: {}", report.verdict.word())?;
-        writeln!(out, "reason: {}", report.reason)?;
+        writeln!(out, "reason: {}", one_line(&report.reason))?;
         let read = &report.read;
         writeln!(
             out,
@@ -20,7 +22,7 @@ impl fmt::Display for AsText<'_> {
         )?;
         writeln!(out, "mode: {}", report.mode.words())?;
         for line in &report.unreadable {
-            writeln!(out, "unreadable: {}: {}", line.place, line.reason)?;
+            writeln!(out, "unreadable: {}: {}", one_line(&line.place), one_line(&line.reason))?;
         }
         writeln!(out)?;
         writeln!(out, "{:<22} {:>10} {:>8} {:>10} {:>11}", "rule", "judged", "found", "explained", "not judged")?;
@@ -46,15 +48,15 @@ fn write_finding(out: &mut fmt::Formatter<'_>, finding: &Finding) -> fmt::Result
     let about = [("path", &finding.path), ("msg", &finding.msg), ("other", &finding.other)];
     for (word, value) in about {
         if let Some(value) = value {
-            write!(out, "  {word} {value}")?;
+            write!(out, "  {word} {}", one_line(value))?;
         }
     }
-    writeln!(out, "\n  {}", finding.text)?;
+    writeln!(out, "\n  {}", one_line(&finding.text))?;
     if let Some(explained) = &finding.explained {
-        writeln!(out, "  explained: {explained}")?;
+        writeln!(out, "  explained: {}", one_line(explained))?;
     }
     for record in &finding.records {
-        writeln!(out, "  {}: {}", record.place, record.text.trim())?;
+        writeln!(out, "  {}: {}", one_line(&record.place), one_line(record.text.trim()))?;
     }
     Ok(())
 }

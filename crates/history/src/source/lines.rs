@@ -82,6 +82,9 @@ impl Lines {
                 is_too_long = true;
                 self.start = self.end;
             }
+            if self.line == 0 && memchr::memmem::find(&self.buffer[self.start..self.end], b"}\r{").is_some() {
+                return Err(mortarmq_text::file::lone_carriage_returns());
+            }
             if self.at_end {
                 return Ok(self.last_line(is_too_long));
             }
@@ -103,10 +106,10 @@ impl Lines {
         Some(if is_too_long { Next::TooLong } else { Next::Line { range, ended: false } })
     }
 
-    /// Without blanks at both ends, and without the mark that some editors put at the start of a file.
+    /// Drops the spaces at both ends, and a byte order mark. Concatenated files have one in each part.
     fn trimmed(&self, range: Range<usize>) -> Range<usize> {
         let line = &self.buffer[range.clone()];
-        let unmarked = if self.line <= 1 { line.strip_prefix(BYTE_ORDER_MARK).unwrap_or(line) } else { line };
+        let unmarked = mortarmq_text::file::without_bom(line).unwrap_or(line);
         let start = range.end - unmarked.trim_ascii_start().len();
         start..start + unmarked.trim_ascii().len()
     }
@@ -151,5 +154,3 @@ impl Lines {
 
 /// What is read at once.
 const READ_BYTES: usize = 256 << 10;
-
-const BYTE_ORDER_MARK: &[u8] = b"\xef\xbb\xbf";

@@ -50,7 +50,12 @@ fn operation(request: DeadLetterRequest, topic: String) -> Result<AdminOperation
         action: request.action,
         partition: request.partition.map(Partition::new),
         sequences,
-        reason: request.reason,
+        reason: request
+            .reason
+            .as_deref()
+            .map(DeadLetterRequest::parse_reason)
+            .transpose()
+            .map_err(Refusal::parameter)?,
         limit: request.limit,
         rate: request.rate,
         wait_ms: request.wait_ms,
