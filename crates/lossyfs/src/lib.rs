@@ -24,6 +24,7 @@ mod faults;
 mod file;
 mod handles;
 mod inodes;
+mod kernel;
 mod mount;
 mod names;
 mod operations;

@@ -12,10 +12,10 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use fuser::{BackgroundSession, Config, Errno, Session, SessionACL};
-use rustix::mount::{MountFlags, UnmountFlags};
 
 use crate::blocks::BLOCK_BYTES;
 use crate::inodes::Inodes;
+use crate::kernel::{mount, unmount};
 use crate::operations::Operations;
 use crate::power::Loss;
 use crate::state::Shared;
@@ -36,6 +36,9 @@ impl LossyFs {
     /// # Errors
     /// A description of the missing requirement, for the notice of a skipped test.
     pub fn is_available() -> Result<(), String> {
+        if !cfg!(target_os = "linux") {
+            return Err("lossyfs needs Linux".to_owned());
+        }
         if !rustix::process::geteuid().is_root() {
             return Err("lossyfs must be mounted by root".to_owned());
         }
@@ -59,8 +62,7 @@ impl LossyFs {
         let device = open_device()?;
         let options = format!("fd={},rootmode=40000,user_id=0,group_id=0,allow_other", device.as_raw_fd());
         let options = CString::new(options)?;
-        let flags = MountFlags::NOSUID | MountFlags::NODEV;
-        rustix::mount::mount("lossyfs", &mount_point, "fuse.lossyfs", flags, options.as_c_str())?;
+        mount(&mount_point, &options)?;
         let shared = Arc::new(Shared::new());
         match serve(device, &shared) {
             Ok(session) => Ok(Self { mount_point, shared, session: Some(session) }),
@@ -194,11 +196,6 @@ fn serve(device: File, shared: &Arc<Shared>) -> io::Result<BackgroundSession> {
     config.n_threads = Some(THREADS);
     let operations = Operations(Arc::clone(shared));
     Session::from_fd(operations, OwnedFd::from(device), SessionACL::All, config)?.spawn()
-}
-
-/// Detaches the mount and aborts its connection: `FORCE` aborts requests in flight, and `DETACH` ignores open files.
-fn unmount(mount_point: &Path) -> io::Result<()> {
-    Ok(rustix::mount::unmount(mount_point, UnmountFlags::FORCE | UnmountFlags::DETACH)?)
 }
 
 /// Detaches a mount left by a killed test. Until then, the directory returns `ENOTCONN`.

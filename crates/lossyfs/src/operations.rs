@@ -12,7 +12,7 @@ use fuser::{
     LockOwner, OpenFlags, RenameFlags, ReplyAttr, ReplyCreate, ReplyData, ReplyDirectory, ReplyEmpty, ReplyEntry,
     ReplyOpen, ReplyStatfs, ReplyWrite, Request, TimeOrNow, WriteFlags,
 };
-use rustix::fs::{FallocateFlags, FileType as ModeType, OFlags};
+use rustix::fs::OFlags;
 
 use crate::blocks::BLOCK_BYTES;
 use crate::inodes::{MAX_NAME_BYTES, NewNode};
@@ -90,7 +90,7 @@ impl Filesystem for Operations {
     }
 
     fn mknod(&self, _: &Request, parent: INodeNo, name: &OsStr, mode: u32, _: u32, _: u32, reply: ReplyEntry) {
-        if ModeType::from_raw_mode(mode) != ModeType::RegularFile {
+        if mode & S_IFMT != S_IFREG {
             return reply.error(Errno::EOPNOTSUPP);
         }
         answer_entry(reply, self.make(parent, name, NewNode::File, mode));
@@ -118,7 +118,7 @@ impl Filesystem for Operations {
         flags: RenameFlags,
         reply: ReplyEmpty,
     ) {
-        if !RenameFlags::RENAME_NOREPLACE.contains(flags) {
+        if flags.bits() & !RENAME_NOREPLACE != 0 {
             return reply.error(Errno::EINVAL);
         }
         let replaces = flags.is_empty();
@@ -266,14 +266,13 @@ impl Filesystem for Operations {
         mode: i32,
         reply: ReplyEmpty,
     ) {
-        let mode = FallocateFlags::from_bits_retain(mode.cast_unsigned());
-        if !FallocateFlags::KEEP_SIZE.contains(mode) {
+        if mode & !FALLOC_FL_KEEP_SIZE != 0 {
             return reply.error(Errno::EOPNOTSUPP);
         }
         let range = offset..offset.saturating_add(length);
         let answer = self.with(|state| {
             let inode = state.handles.find(handle.0)?.inode;
-            state.inodes.reserve(inode, range, mode.is_empty())
+            state.inodes.reserve(inode, range, mode == 0)
         });
         answer_empty(reply, answer);
     }
@@ -308,3 +307,9 @@ fn answer_empty(reply: ReplyEmpty, answer: Result<(), Errno>) {
         Err(error) => reply.error(error),
     }
 }
+
+// Linux's values in FUSE requests. The libraries define them only when they are compiled for Linux.
+const S_IFMT: u32 = 0o170_000;
+const S_IFREG: u32 = 0o100_000;
+const RENAME_NOREPLACE: u32 = 1;
+const FALLOC_FL_KEEP_SIZE: i32 = 1;

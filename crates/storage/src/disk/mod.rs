@@ -12,6 +12,9 @@ mod freeing;
 mod lock;
 mod memory;
 mod parallel;
+#[cfg_attr(target_os = "linux", path = "platform/linux.rs")]
+#[cfg_attr(target_os = "macos", path = "platform/macos.rs")]
+mod platform;
 mod read_only;
 mod real;
 mod window;

@@ -2,15 +2,13 @@
 
 use std::fs::{DirBuilder, File, OpenOptions, Permissions};
 use std::io;
-use std::os::fd::AsRawFd;
 use std::os::unix::fs::{DirBuilderExt, FileExt, OpenOptionsExt, PermissionsExt};
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
-use rustix::fs::{FallocateFlags, Mode, OFlags, fallocate, open, statvfs};
-use rustix::io::Errno;
+use rustix::fs::statvfs;
 
-use super::{Disk, DiskFile, WriteBuffer, freeing, parallel};
+use super::{Disk, DiskFile, WriteBuffer, freeing, parallel, platform};
 
 /// The operating system's file system. Only their owner can access the files and directories that it creates.
 ///
@@ -25,7 +23,7 @@ impl Disk for RealDisk {
     }
 
     fn sync_dir(&self, dir: &Path) -> io::Result<()> {
-        File::open(named(dir))?.sync_all()
+        platform::sync_all(&File::open(named(dir))?)
     }
 
     fn sync_all(&self, files: &[PathBuf], dirs: &[PathBuf]) -> Result<(), (PathBuf, io::Error)> {
@@ -130,26 +128,15 @@ impl DiskFile for RealFile {
     }
 
     fn sync_data(&self) -> io::Result<()> {
-        self.0.sync_data()
+        platform::sync_data(&self.0)
     }
 
     fn set_len(&self, bytes: u64) -> io::Result<()> {
         self.0.set_len(bytes)
     }
 
-    /// # Source
-    /// fallocate(2): without flags, it allocates the blocks and extends the file. Not every file system supports it.
     fn allocate(&self, bytes: u64) -> io::Result<()> {
-        if bytes == 0 {
-            return Ok(());
-        }
-        loop {
-            match fallocate(&self.0, FallocateFlags::empty(), 0, bytes) {
-                Err(Errno::INTR) => {}
-                Err(Errno::OPNOTSUPP | Errno::NOSYS) => return self.fill(bytes),
-                taken => return Ok(taken?),
-            }
-        }
+        if bytes == 0 || platform::allocate(&self.0, bytes)? { Ok(()) } else { self.fill(bytes) }
     }
 
     fn len(&self) -> io::Result<u64> {
@@ -158,23 +145,9 @@ impl DiskFile for RealFile {
 }
 
 impl RealFile {
-    /// Writes with `O_DIRECT`, falling back to the page cache where that is not possible.
-    ///
-    /// The flag applies to a descriptor, and readers share this one. So a second descriptor is opened for this write only. That
-    /// keeps the number of open files constant, and works even if the file was renamed or unlinked.
-    ///
-    /// # Source
-    /// open(2): `EINVAL` from a file system without `O_DIRECT`. write(2): `EINVAL` for insufficient alignment, before anything is
-    /// written. Any other error is a failed write, which a retry must not mask (failure rule 2).
+    /// Writes past the page cache where that is possible, and through it otherwise.
     fn write_direct_at(&self, blocks: &[u8], offset: u64) -> io::Result<()> {
-        let path = format!("/proc/self/fd/{}", self.0.as_raw_fd());
-        let Ok(direct) = open(path, OFlags::WRONLY | OFlags::DIRECT | OFlags::CLOEXEC, Mode::empty()) else {
-            return self.write_all_at(blocks, offset);
-        };
-        match File::from(direct).write_all_at(blocks, offset) {
-            Err(error) if Errno::from_io_error(&error) == Some(Errno::INVAL) => self.write_all_at(blocks, offset),
-            written => written,
-        }
+        if platform::write_direct_at(&self.0, blocks, offset)? { Ok(()) } else { self.write_all_at(blocks, offset) }
     }
 
     /// Extends the file by writing zeros, for file systems without `fallocate`.
@@ -213,6 +186,7 @@ mod tests {
         };
         let dropped = written(DIRECT_MIN_BYTES / 2);
         dropped.sync_data().expect("synced");
+        #[cfg(target_os = "linux")]
         rustix::fs::fadvise(&dropped.0, 0, None, rustix::fs::Advice::DontNeed).expect("advised");
         if uncached_bytes(&dropped) < DIRECT_MIN_BYTES / 2 {
             return writeln!(std::io::stderr(), "SKIPPED: reads from a device are not counted here").expect("open");

@@ -1,0 +1,53 @@
+//! The file operations that differ between operating systems, on Linux.
+
+use std::fs::File;
+use std::io;
+use std::os::fd::AsRawFd;
+use std::os::unix::fs::FileExt;
+
+use rustix::fs::{FallocateFlags, Mode, OFlags, fallocate, open};
+use rustix::io::Errno;
+
+/// Makes a file's bytes and length durable.
+pub(super) fn sync_data(file: &File) -> io::Result<()> {
+    file.sync_data()
+}
+
+/// Makes a file or directory durable, with all of its metadata.
+pub(super) fn sync_all(file: &File) -> io::Result<()> {
+    file.sync_all()
+}
+
+/// Allocates the first `bytes` of a file. Returns `false` if the file system cannot do that.
+///
+/// # Source
+/// fallocate(2): without flags, it allocates the blocks and extends the file.
+pub(super) fn allocate(file: &File, bytes: u64) -> io::Result<bool> {
+    loop {
+        match fallocate(file, FallocateFlags::empty(), 0, bytes) {
+            Ok(()) => return Ok(true),
+            Err(Errno::INTR) => {}
+            Err(Errno::OPNOTSUPP | Errno::NOSYS) => return Ok(false),
+            Err(error) => return Err(error.into()),
+        }
+    }
+}
+
+/// Writes with `O_DIRECT`. Returns `false`, with nothing written, where that is not possible.
+///
+/// The flag applies to a descriptor, and readers share this one. So a second descriptor is opened for this write only. That
+/// keeps the number of open files constant, and works even if the file was renamed or unlinked.
+///
+/// # Source
+/// open(2): `EINVAL` from a file system without `O_DIRECT`. write(2): `EINVAL` for insufficient alignment, before anything is
+/// written. Any other error is a failed write, which a retry must not mask (failure rule 2).
+pub(super) fn write_direct_at(file: &File, blocks: &[u8], offset: u64) -> io::Result<bool> {
+    let path = format!("/proc/self/fd/{}", file.as_raw_fd());
+    let Ok(direct) = open(path, OFlags::WRONLY | OFlags::DIRECT | OFlags::CLOEXEC, Mode::empty()) else {
+        return Ok(false);
+    };
+    match File::from(direct).write_all_at(blocks, offset) {
+        Err(error) if Errno::from_io_error(&error) == Some(Errno::INVAL) => Ok(false),
+        written => written.map(|()| true),
+    }
+}

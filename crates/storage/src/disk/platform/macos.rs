@@ -1,0 +1,24 @@
+//! The file operations that differ between operating systems, on macOS.
+
+use std::fs::File;
+use std::io;
+
+pub(super) use sync_all as sync_data;
+
+/// Makes a file or directory durable. There is no fallback for a file system without `F_FULLFSYNC`, because it cannot keep P1.
+///
+/// # Source
+/// fsync(2) on macOS: `fsync` leaves the data in the drive's cache, and only `F_FULLFSYNC` flushes that.
+pub(super) fn sync_all(file: &File) -> io::Result<()> {
+    Ok(rustix::io::retry_on_intr(|| rustix::fs::fcntl_fullfsync(file))?)
+}
+
+/// Always returns `false`, so that the caller writes zeros. `F_PREALLOCATE` cannot allocate a given range.
+pub(super) fn allocate(_: &File, _: u64) -> io::Result<bool> {
+    Ok(false)
+}
+
+/// Always returns `false`. `F_NOCACHE` would also apply to the readers of the file.
+pub(super) fn write_direct_at(_: &File, _: &[u8], _: u64) -> io::Result<bool> {
+    Ok(false)
+}
