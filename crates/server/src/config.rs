@@ -5,8 +5,10 @@
 //! nearest valid key as a hint.
 
 mod addresses;
+mod error;
 mod file;
 mod keys;
+mod paths;
 mod peers;
 mod tls;
 mod value;
@@ -19,9 +21,11 @@ use mortarmq_service::access::User;
 use mortarmq_shard::{DefaultKey, Defaults};
 use mortarmq_types::NodeId;
 
+use self::addresses::Reach;
 use crate::client::web_socket::Origins;
 
 pub use crate::client::connection::deadlines::Timeouts;
+pub use error::ConfigError;
 pub use keys::{KEYS, Key, Kind, Status};
 pub(crate) use peers::host_of;
 pub use peers::{Cluster, PeerAddress};
@@ -51,6 +55,8 @@ pub struct Config {
     pub http: mortarmq_http::Options,
     /// The hosts that the HTTP API accepts besides loopback when no credentials are required.
     pub http_allowed_hosts: Vec<String>,
+    /// Whether the node requires no credentials and still serves any address and any host.
+    pub allow_anonymous: bool,
     /// The limits per identity.
     pub limits: mortarmq_service::Limits,
     /// The data directory.
@@ -105,7 +111,7 @@ pub struct Config {
     pub send_budget_bytes: u64,
     /// Client connection timeouts. Not configurable.
     pub timeouts: Timeouts,
-    /// Access tokens and their grants. With no tokens or users, everything is allowed, on loopback only.
+    /// Access tokens and their grants. With no tokens or users, everything is allowed.
     pub tokens: Vec<Token>,
     /// HTTP users and their grants, including the root user if `admin_password` is set.
     pub users: Vec<User>,
@@ -143,89 +149,6 @@ pub enum Source {
     Environment(String),
     /// A command-line flag.
     Flag(String),
-}
-
-/// An invalid configuration.
-#[derive(Debug, thiserror::Error)]
-pub enum ConfigError {
-    /// The file could not be read.
-    #[error("cannot read {}", .path.display())]
-    Read {
-        /// The file.
-        path: PathBuf,
-        /// The I/O error.
-        source: std::io::Error,
-    },
-    /// The file is not a JSON object or a TOML table.
-    #[error("cannot parse {}: {reason}", .path.display())]
-    Syntax {
-        /// The file.
-        path: PathBuf,
-        /// The parser's error.
-        reason: String,
-    },
-    /// No such key.
-    #[error("unknown key {key:?} in {place}{hint}", place = .source_place, hint = nearest_hint(.nearest))]
-    UnknownKey {
-        /// The key given.
-        key: String,
-        /// Where it was given.
-        source_place: Source,
-        /// The nearest valid key, if one is near.
-        nearest: Option<&'static str>,
-    },
-    /// A key for a feature that this version lacks.
-    #[error("{key} in {source_place}: {reason}; remove the key")]
-    NotYet {
-        /// The key.
-        key: &'static str,
-        /// Where it was given.
-        source_place: Source,
-        /// The missing feature.
-        reason: &'static str,
-    },
-    /// An invalid value.
-    #[error("{key} = {found} in {source_place}: {expected}")]
-    Value {
-        /// The key.
-        key: &'static str,
-        /// The value given, unless it may contain a secret.
-        found: String,
-        /// Where it was given.
-        source_place: Source,
-        /// The accepted values, or a remedy.
-        expected: String,
-    },
-    /// A certificate without a key, or a key without a certificate.
-    #[error("{set} is set but {missing} is not; set both for TLS, or neither")]
-    HalfTls {
-        /// The key that is set.
-        set: &'static str,
-        /// The key that is missing.
-        missing: &'static str,
-    },
-    /// Only some of the files for TLS between nodes are set.
-    #[error(
-        "{set} is set but {missing} is not; set peer_tls_cert, peer_tls_key and peer_tls_ca for TLS between nodes, \
-         or none of them"
-    )]
-    PartOfPeerTls {
-        /// A key that is set.
-        set: &'static str,
-        /// A key that is missing.
-        missing: &'static str,
-    },
-    /// A non-loopback address without any credentials.
-    #[error(
-        "{key} {address} without credentials: anyone who can reach it could read and change all data; run mortarmq \
-         init, or use 127.0.0.1:{port}", port = .address.port()
-    )]
-    NotLoopback {
-        /// The key.
-        key: &'static str,
-        /// The address given.
-        address: SocketAddr,
-    },
 }
 
 impl Config {
@@ -300,7 +223,7 @@ impl Settings {
     }
 
     fn set_of_topics(&mut self, key: DefaultKey, given: value::Given, source: Source) -> Result<(), ConfigError> {
-        let value = given.json();
+        let value = given.json(key.key());
         let number = key.read(&value).map_err(|_| ConfigError::Value {
             key: key.key(),
             found: value::shown(value.to_string()),
@@ -332,22 +255,20 @@ impl Settings {
         let find = |name: &str| self.set.iter().find(|(key, _, _)| key.name == name);
         let value =
             |name: &'static str| find(name).map_or_else(|| keys::default_of(name), |(_, value, _)| value.clone());
-        let (tokens, mut users) = (value("tokens").tokens(), value("users").users());
-        if let Value::Root(Some(root)) = value("admin_password") {
-            users.retain(|user| user.name != root.name);
-            users.push(root);
-        }
+        let (tokens, users) = (value("tokens").tokens(), with_root(value("users").users(), value("admin_password")));
         let has_credentials = !tokens.is_empty() || !users.is_empty();
-        let address =
-            |name: &'static str| addresses::check(name, value(name).address(), find(name).is_some(), has_credentials);
-        let optional = |name| {
-            value(name).optional_address().map(|at| addresses::check(name, at, true, has_credentials)).transpose()
-        };
+        let allow_anonymous = value("allow_anonymous").flag() && !has_credentials;
+        let reach = Reach::of(has_credentials, allow_anonymous);
+        let checked = |name, address| addresses::check(name, address, find(name).is_some(), reach);
+        let address = |name: &'static str| checked(name, value(name).address());
+        let optional = |name| value(name).optional_address().map(|address| checked(name, address)).transpose();
+        let data_dir = paths::data_dir(value("data_dir").path(), find("data_dir").map(|(.., source)| source))?;
+        let file = |name| Some(paths::file(value(name).file()?, find(name).map(|(.., source)| source)));
         let count = |name| u32::try_from(value(name).number()).expect("the key's range fits in 32 bits");
         let node_id = NodeId::new(u16::try_from(value("node_id").number()).expect("the key's range fits in 16 bits"));
         let source = |name| find(name).map_or(Source::Default, |(_, _, source)| source.clone());
         let peers = (value("peers").peers(), source("peers"));
-        let peer_tls = ["peer_tls_cert", "peer_tls_key", "peer_tls_ca"].map(|name| value(name).file());
+        let peer_tls = ["peer_tls_cert", "peer_tls_key", "peer_tls_ca"].map(file);
         let (peer_tls, secret) = (tls::check_peers(peer_tls)?, value("peer_secret").secret());
         let config = Config {
             node_id,
@@ -361,13 +282,14 @@ impl Settings {
                 cross_site_guard: value("http_cross_site_guard").word().parse().expect("the key lists the modes"),
             },
             http_allowed_hosts: value("http_allowed_hosts").hosts(),
+            allow_anonymous,
             limits: mortarmq_service::Limits {
                 produces_per_identity: count("max_produces_per_identity"),
                 consumes_per_identity: count("max_consumes_per_identity"),
             },
             ws_origins: value("ws_origins").origins(),
             listen_admin: address("listen_admin")?,
-            data_dir: value("data_dir").path(),
+            data_dir,
             journal_file_bytes: value("journal_file_bytes").number(),
             journal_keep_bytes: value("journal_keep_bytes").number(),
             snapshot_journal_bytes: value("snapshot_journal_bytes").number(),
@@ -384,7 +306,7 @@ impl Settings {
             timeouts: Timeouts::PROTOCOL,
             tokens,
             users,
-            tls: tls::check(value("tls_cert").file(), value("tls_key").file())?,
+            tls: tls::check(file("tls_cert"), file("tls_key"))?,
             metrics_enabled: value("metrics_enabled").flag(),
             metrics_per_partition: value("metrics_per_partition").flag(),
             log_level: value("log_level").word(),
@@ -417,6 +339,8 @@ impl Config {
         match key {
             "listen_client" => self.listen_client.to_string(),
             "listen_admin" => self.listen_admin.to_string(),
+            "listen_http" => Value::OptionalAddress(self.listen_http).to_string(),
+            "data_dir" => self.data_dir.display().to_string(),
             _ => value.to_string(),
         }
     }
@@ -433,8 +357,13 @@ impl std::fmt::Display for Source {
     }
 }
 
-fn nearest_hint(nearest: &Option<&'static str>) -> String {
-    nearest.map_or_else(String::new, |name| format!(" (did you mean {name:?}?)"))
+/// Adds the root user that `admin_password` defines, in place of a user of the same name.
+fn with_root(mut users: Vec<User>, password: Value) -> Vec<User> {
+    if let Value::Root(Some(root)) = password {
+        users.retain(|user| user.name != root.name);
+        users.push(root);
+    }
+    users
 }
 
 const SEND_BUDGET_BYTES: u64 = 256 << 20;

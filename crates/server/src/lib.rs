@@ -31,6 +31,9 @@ pub use mortarmq_storage::{DirectoryLock, Finding, LockError, RealDisk, Summary,
 /// Access control, for the commands that create tokens.
 pub use mortarmq_service::access;
 
+/// Schema comparison, so that `topology` sees a change only where the broker does.
+pub use mortarmq_service::schema;
+
 pub use client::sockets::Sockets;
 pub use client::web_socket::Origins;
 pub use cluster::peers::AssemblyError;

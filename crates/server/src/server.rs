@@ -160,9 +160,9 @@ impl Server {
     /// # Source
     /// Failure rules 3, 4 and 10.
     pub fn start(config: Config) -> Result<Running, StartError> {
-        // Load the certificates first, so that a bad file fails the start before anything is modified.
+        // A bad certificate or a port in use must fail the start before anything is modified.
         let certificates = Certificates::read(&config)?;
-        let lock = DirectoryLock::acquire(&config.data_dir).map_err(StartError::Lock)?;
+        let lock = lock(&config)?;
         let places = places(&config).map_err(StartError::OpenFiles)?;
         let (metrics, status) = (Arc::new(Metrics::new()), Arc::new(Status::new()));
         let (events, inbox) = inbox();
@@ -349,7 +349,8 @@ impl Process {
         let api = Api::new(Arc::clone(&self.shared.queue), handle, config.http);
         let server = |listener| HttpServer {
             router: mortarmq_http::router(Arc::clone(&api), listener),
-            hosts: HostCheck::new(self.shared.queue.access(), &config.http_allowed_hosts),
+            hosts: HostCheck::new(self.shared.queue.access(), &config.http_allowed_hosts)
+                .or_any(config.allow_anonymous),
             relay: self.shared.relay.clone(),
             stopping: self.shared.stop.subscribe(),
         };
@@ -404,6 +405,15 @@ impl Process {
         }
         drop(runtime);
     }
+}
+
+/// Checks the ports and locks the data directory. If a running node has both, the error names the directory.
+fn lock(config: &Config) -> Result<DirectoryLock, StartError> {
+    crate::host::ports::check(config).map_err(|error| match DirectoryLock::acquire_existing(&config.data_dir) {
+        Err(in_use @ LockError::InUse { .. }) => StartError::Lock(in_use),
+        Ok(_) | Err(LockError::Io { .. }) => error,
+    })?;
+    DirectoryLock::acquire(&config.data_dir).map_err(StartError::Lock)
 }
 
 /// Builds the state shared by all connections, including the proxy to the leader in a cluster.

@@ -18,17 +18,23 @@ pub(crate) struct HostCheck {
     access: Access,
     /// The hosts that are accepted in addition to loopback.
     allowed: Arc<[String]>,
+    allows_any: bool,
 }
 
 impl HostCheck {
     pub(crate) fn new(access: &Access, allowed: &[String]) -> Self {
-        Self { access: access.clone(), allowed: allowed.into() }
+        Self { access: access.clone(), allowed: allowed.into(), allows_any: false }
+    }
+
+    /// Turns the check off if `allows_any`, for a node that is open on purpose.
+    pub(crate) fn or_any(self, allows_any: bool) -> Self {
+        Self { allows_any, ..self }
     }
 
     /// Rejects a request for a foreign host. Health probes are exempt, as they are from authentication, and so is a request
     /// without a host, which no browser sends.
     pub(crate) fn check<B>(&self, request: &Request<B>) -> Result<(), Failure> {
-        if !self.access.is_open() || matches!(request.uri().path(), "/healthz" | "/readyz") {
+        if self.allows_any || !self.access.is_open() || matches!(request.uri().path(), "/healthz" | "/readyz") {
             return Ok(());
         }
         let headers = request.headers().get_all(HOST).into_iter().map(|value| value.as_bytes());

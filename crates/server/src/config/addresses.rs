@@ -1,10 +1,31 @@
-//! Listen address validation: without credentials, only loopback addresses are allowed.
+//! Listen address validation: without credentials, only loopback addresses are allowed, unless the node is open on purpose.
 
-use std::net::{IpAddr, Ipv4Addr, SocketAddr};
+use std::net::{Ipv4Addr, SocketAddr};
 
 use super::ConfigError;
 
-/// Rejects a non-loopback address if no credentials are configured. A default address falls back to loopback instead.
+/// The addresses that a node may listen on.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum Reach {
+    /// Only loopback.
+    Loopback,
+    /// Any address.
+    Any,
+    /// Any address, and all interfaces by default. A container's published ports do not reach its loopback address.
+    Everywhere,
+}
+
+impl Reach {
+    pub(super) const fn of(has_credentials: bool, allow_anonymous: bool) -> Self {
+        match (has_credentials, allow_anonymous) {
+            (true, _) => Self::Any,
+            (false, true) => Self::Everywhere,
+            (false, false) => Self::Loopback,
+        }
+    }
+}
+
+/// Rejects an address that was set and is out of reach. A default address is adapted instead.
 ///
 /// # Source
 /// docs/operating/security.md.
@@ -12,14 +33,15 @@ pub(super) fn check(
     key: &'static str,
     address: SocketAddr,
     is_set: bool,
-    has_credentials: bool,
+    reach: Reach,
 ) -> Result<SocketAddr, ConfigError> {
-    // `::ffff:127.0.0.1` is loopback too.
-    if has_credentials || address.ip().to_canonical().is_loopback() {
-        return Ok(address);
+    match (reach, is_set) {
+        (Reach::Everywhere, false) => Ok((Ipv4Addr::UNSPECIFIED, address.port()).into()),
+        (Reach::Loopback, false) => Ok((Ipv4Addr::LOCALHOST, address.port()).into()),
+        // `::ffff:127.0.0.1` is loopback too.
+        (Reach::Loopback, true) if !address.ip().to_canonical().is_loopback() => {
+            Err(ConfigError::NotLoopback { key, address })
+        }
+        (Reach::Loopback | Reach::Everywhere, true) | (Reach::Any, _) => Ok(address),
     }
-    if !is_set {
-        return Ok(SocketAddr::new(IpAddr::V4(Ipv4Addr::LOCALHOST), address.port()));
-    }
-    Err(ConfigError::NotLoopback { key, address })
 }

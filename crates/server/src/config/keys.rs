@@ -20,9 +20,9 @@ pub struct Key {
 /// The type of a key's value.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Kind {
-    /// An integer in this inclusive range.
+    /// An integer in this inclusive range. For a key that ends in `_ms`, it may be a duration such as `30s`.
     Number(u64, u64),
-    /// A size in this inclusive range, in bytes or with a binary unit such as `64MiB`.
+    /// A size in this inclusive range, in bytes or with a unit such as `64MiB`.
     Bytes(u64, u64),
     /// An IP address and a port; `localhost` is 127.0.0.1.
     Address,
@@ -222,6 +222,13 @@ pub const KEYS: &[Key] = &[
         Kind::Password,
         "none",
         "Password of the root user `admin`, in place of an entry in `users`; `NARAD_ADMIN_PASSWORD` also sets it",
+    ),
+    ready(
+        "allow_anonymous",
+        Kind::Flag,
+        "false",
+        "Without credentials, listen on all interfaces and accept any `Host`, so that anyone who reaches the node has full \
+         access; for trials in a container",
     ),
     ready("metrics_enabled", Kind::Flag, "true", "Export Prometheus metrics at `/metrics`"),
     ready("metrics_per_partition", Kind::Flag, "true", "Include the series that have a `partition` label"),

@@ -193,7 +193,7 @@ fn the_files_of_tls_between_nodes_are_all_there_or_none_is() {
 fn a_value_that_the_key_does_not_take_is_refused_with_what_it_takes() {
     let cases = [
         ("node-id", "65536", "from 0 to 65535"),
-        ("max-pending-bytes", "64MB", "64MiB"),
+        ("max-pending-bytes", "64 megs", "64MiB"),
         ("log-level", "loud", "error, warn, info, debug, trace"),
         ("metrics-enabled", "yes", "true or false"),
         ("listen-client", "broker:7188", "IP address"),
@@ -251,4 +251,44 @@ fn no_error_shows_a_secret_wherever_a_mistake_puts_it() {
         let error = Config::load(Some(&path), [], []).expect_err(text).to_string();
         assert!(error.contains(cause) && !error.contains("31415926"), "{text}: {error}");
     }
+}
+
+#[test]
+fn values_are_read_as_people_write_them() {
+    let text = "\u{feff}log_level = 'DEBUG '\r\npublish_timeout_ms = '2s'\r\njournal_file_bytes = '10MB'\r\n\
+                max_message_bytes = '4MiB'\r\nlease_ms = '2m'\r\nmetrics_enabled = 'False'\r\ndata_dir = '~/mq'\r\n";
+    let (_folder, path) = file("node.TOML", text);
+    let (config, _) = Config::load(Some(&path), [], []).unwrap();
+    assert_eq!((config.log_level, config.metrics_enabled), ("debug", false));
+    assert_eq!((config.publish_timeout_ms, config.journal_file_bytes), (2000, 10_000_000));
+    let initial = |key| config.initial.get(DefaultKey::named(key).unwrap());
+    assert_eq!((initial("max_message_bytes"), initial("lease_ms")), (4 << 20, 120_000));
+    assert_eq!(config.data_dir, std::env::home_dir().unwrap().join("mq"));
+}
+
+#[test]
+fn a_value_that_would_be_misread_is_rejected_with_its_cause() {
+    for (text, cause) in [
+        (&br#"{"data_dir":null}"#[..], "data_dir = null"),
+        (br#"{"tls_cert":false,"tls_key":"k"}"#, "expected the path of a file"),
+        (br#"{"data_dir":"data\r"}"#, r#"data_dir = "data\r""#),
+        (br#"{"log_level":"de bug"}"#, r#"log_level = "de bug""#),
+        (br#"{"publish_timeout_ms":"2 days"}"#, "or a duration such as 30s"),
+        (b"{\n\"data_dir\":\"caf\xe9\"}", "line 2 is not valid UTF-8"),
+        (b"\xff\xfe{\0}\0", "UTF-16"),
+    ] {
+        let (_folder, path) = file("node.json", "");
+        std::fs::write(&path, text).unwrap();
+        let error = mortarmq_util::error_chain(&Config::load(Some(&path), [], []).unwrap_err());
+        assert!(error.contains(cause), "{error}");
+    }
+}
+
+#[test]
+fn an_anonymous_node_listens_everywhere_unless_it_is_told_where() {
+    let config = with_flags(&[("allow_anonymous", "true"), ("listen_admin", "127.0.0.1:1")]).unwrap();
+    let addresses = [config.listen_client, config.listen_http.unwrap(), config.listen_admin].map(|at| at.to_string());
+    assert_eq!(addresses, ["0.0.0.0:7188", "0.0.0.0:7191", "127.0.0.1:1"]);
+    let config = with_flags(&[("allow_anonymous", "true"), ("admin_password", "a password")]).unwrap();
+    assert!(!config.allow_anonymous && config.listen_admin.ip().is_loopback());
 }

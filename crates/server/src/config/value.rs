@@ -1,10 +1,12 @@
 //! Configuration values, parsed into their types once at load time.
 
-use std::net::{IpAddr, Ipv4Addr, SocketAddr};
+use std::net::SocketAddr;
 use std::path::PathBuf;
 
 use mortarmq_service::access::Token;
 use mortarmq_service::access::{Action, Grant, ROOT, User, hash_configured_password, read_tokens, read_users};
+use mortarmq_text::address::socket;
+use mortarmq_text::units;
 
 use super::keys::{Key, Kind};
 use super::peers::{self, PeerAddress};
@@ -55,12 +57,13 @@ pub(super) enum Given {
 }
 
 impl Given {
-    /// The value as JSON. Text that is not valid JSON becomes a string.
-    pub(super) fn json(self) -> serde_json::Value {
-        match self {
+    /// The value of a key as JSON. Text that is not valid JSON becomes a string, and a size or duration a number.
+    pub(super) fn json(self, key: &str) -> serde_json::Value {
+        let value = match self {
             Self::Json(value) => value,
             Self::Text(text) => serde_json::from_str(&text).unwrap_or(serde_json::Value::String(text)),
-        }
+        };
+        value.as_str().and_then(|text| units::parser_of(key)?(text).ok()).map_or(value, Into::into)
     }
 
     /// Parses the value according to the key's type.
@@ -69,11 +72,18 @@ impl Given {
             |found, expected| ConfigError::Value { key: key.name, found, source_place: source.clone(), expected };
         let text = match self {
             Self::Text(text) | Self::Json(serde_json::Value::String(text)) => text,
-            // Otherwise the password would be the word `null`.
-            Self::Json(serde_json::Value::Null) if key.kind == Kind::Password => {
-                return Err(refused("null".to_owned(), key.kind.expected()));
+            // Otherwise a path or a password would be the word `null`, or the text of a list.
+            Self::Json(value) if is_free_text(key.kind) && !value.is_number() => {
+                let found = if value.is_null() { "null" } else { HIDDEN };
+                return Err(refused(found.to_owned(), key.kind.expected()));
             }
             Self::Json(other) => other.to_string(),
+        };
+        let is_duration = key.name.ends_with("_ms");
+        let ms = units::milliseconds(&text).ok().filter(|_| is_duration).map(|ms| ms.to_string());
+        let invalid = |text: &str| {
+            let unit = if is_duration { " milliseconds, or a duration such as 30s" } else { "" };
+            refused(shown(quoted(text)), format!("{}{unit}", key.kind.expected()))
         };
         let secret = match key.kind {
             Kind::Tokens => read_tokens(&text).map(Value::Tokens),
@@ -81,7 +91,7 @@ impl Given {
             Kind::Secret => read_secret(&text).ok_or_else(|| key.kind.expected()).map(Value::Secret),
             Kind::Password => read_root(&text).map(Value::Root),
             Kind::Peers => return peers::read(&text).map(Value::Peers).map_err(|why| refused(shown(text), why)),
-            _ => return Value::from_text(key.kind, &text).ok_or_else(|| refused(shown(text), key.kind.expected())),
+            _ => return Value::from_text(key.kind, ms.as_ref().unwrap_or(&text)).ok_or_else(|| invalid(&text)),
         };
         secret.map_err(|expected| refused(HIDDEN.to_owned(), expected))
     }
@@ -91,24 +101,25 @@ impl Value {
     /// Parses a value of the given kind; `None` if it is invalid.
     pub(super) fn from_text(kind: Kind, text: &str) -> Option<Self> {
         let within = |number: u64, least, most| (least..=most).contains(&number).then_some(Self::Number(number));
+        let text = if is_free_text(kind) { text } else { text.trim() };
         match kind {
             Kind::Number(least, most) => within(text.parse().ok()?, least, most),
-            Kind::Bytes(least, most) => within(bytes(text)?, least, most),
-            Kind::Address => address(text).map(Self::Address),
-            Kind::AddressOrOff if text == OFF => Some(Self::OptionalAddress(None)),
-            Kind::AddressOrOff => address(text).map(|found| Self::OptionalAddress(Some(found))),
+            Kind::Bytes(least, most) => within(units::bytes(text).ok()?, least, most),
+            Kind::Address => socket(text).map(Self::Address),
+            Kind::AddressOrOff if text.eq_ignore_ascii_case(OFF) => Some(Self::OptionalAddress(None)),
+            Kind::AddressOrOff => socket(text).map(|found| Self::OptionalAddress(Some(found))),
             Kind::Origins => Origins::read(text).map(Self::Origins),
             Kind::Hosts => hosts::read(text).map(Self::Hosts),
-            Kind::Path => (!text.is_empty()).then(|| Self::Path(PathBuf::from(text))),
+            Kind::Path => path(text).map(Self::Path),
             Kind::File if text == NO_FILE => Some(Self::File(None)),
-            Kind::File => (!text.is_empty() && !is_pem(text)).then(|| Self::File(Some(PathBuf::from(text)))),
-            Kind::Flag => text.parse().ok().map(Self::Flag),
+            Kind::File => path(text).filter(|_| !is_pem(text)).map(|file| Self::File(Some(file))),
+            Kind::Flag => text.to_lowercase().parse().ok().map(Self::Flag),
             Kind::Tokens => read_tokens(text).ok().map(Self::Tokens),
             Kind::Users => read_users(text).ok().map(Self::Users),
             Kind::Peers => peers::read(text).ok().map(Self::Peers),
             Kind::Secret => read_secret(text).map(Self::Secret),
             Kind::Password => read_root(text).ok().map(Self::Root),
-            Kind::Word(words) => words.iter().find(|word| **word == text).map(|word| Self::Word(word)),
+            Kind::Word(words) => words.iter().find(|word| word.eq_ignore_ascii_case(text)).map(|word| Self::Word(word)),
         }
     }
 
@@ -217,7 +228,7 @@ impl Kind {
         match self {
             Self::Number(least, most) => format!("expected an integer from {least} to {most}"),
             Self::Bytes(least, most) => {
-                format!("expected a size from {least} to {most} bytes, as a number or with a binary unit such as 64MiB")
+                format!("expected a size from {least} to {most} bytes, as a number or with a unit such as 64MiB")
             }
             Self::Address => "expected an IP address and a port, such as 127.0.0.1:7188".to_owned(),
             Self::AddressOrOff => format!("expected an IP address and a port, such as 127.0.0.1:7192, or {OFF}"),
@@ -267,38 +278,18 @@ fn read_secret(text: &str) -> Option<Option<Secret>> {
     if text == NO_FILE { Some(None) } else { Secret::new(text).map(Some) }
 }
 
-/// Parses a whole number with an optional binary unit. Decimal units are rejected, because `64MB` is often meant as 64 MiB.
-fn bytes(text: &str) -> Option<u64> {
-    let unit = text.trim_start_matches(|character: char| character.is_ascii_digit()).trim();
-    ["", "B", "KiB", "MiB", "GiB", "TiB"].contains(&unit).then(|| parse_size::parse_size(text.trim_end()).ok())?
+/// Whether a kind takes any text, so that spaces and case are significant.
+const fn is_free_text(kind: Kind) -> bool {
+    matches!(kind, Kind::Path | Kind::File | Kind::Secret | Kind::Password)
 }
 
-fn address(text: &str) -> Option<SocketAddr> {
-    if let Some(port) = text.strip_prefix("localhost:") {
-        return Some(SocketAddr::new(IpAddr::V4(Ipv4Addr::LOCALHOST), port.parse().ok()?));
-    }
-    text.parse().ok()
+/// Parses a path. A control character in it is the CR of a Windows line ending, or an unescaped backslash.
+fn path(text: &str) -> Option<PathBuf> {
+    mortarmq_text::path::expand(text).ok().filter(|_| !text.contains(char::is_control))
 }
 
-#[cfg(test)]
-mod tests {
-    use super::{address, bytes};
-
-    #[test]
-    fn sizes_are_bytes_or_multiples_of_1024() {
-        assert_eq!(bytes("4096"), Some(4096));
-        assert_eq!(bytes("64MiB"), Some(64 << 20));
-        assert_eq!(bytes("1 GiB"), Some(1 << 30));
-        for bad in ["", "MiB", "64MB", "-1", "1.5GiB", "99999999999TiB"] {
-            assert_eq!(bytes(bad), None, "{bad:?}");
-        }
-    }
-
-    #[test]
-    fn addresses_are_numbers_or_localhost() {
-        assert_eq!(address("localhost:7188"), "127.0.0.1:7188".parse().ok());
-        assert_eq!(address("[::1]:0"), "[::1]:0".parse().ok());
-        assert_eq!(address("broker.example:7188"), None);
-        assert_eq!(address("127.0.0.1"), None);
-    }
+/// Quotes a value whose ends or characters would otherwise be invisible in an error.
+fn quoted(text: &str) -> String {
+    let is_plain = !text.is_empty() && text.bytes().all(|byte| byte.is_ascii_graphic());
+    if is_plain || text.contains('\n') { text.to_owned() } else { format!("{text:?}") }
 }

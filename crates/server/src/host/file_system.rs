@@ -33,16 +33,17 @@ pub enum Keeps {
 ///
 /// # Errors
 /// An I/O error, for example if the directory does not exist.
-/// # Source
-/// statfs(2), `f_type`; the numbers are those of linux/magic.h.
 pub fn file_system(folder: &Path) -> io::Result<FileSystem> {
-    // The field is signed on some platforms, so compare only its low 32 bits.
-    let magic = rustix::fs::statfs(folder)?.f_type as u32;
-    let known = KNOWN.iter().find(|(number, ..)| *number == magic);
-    Ok(match known {
+    super::platform::file_system(folder)
+}
+
+/// Classifies a file system by its number in linux/magic.h.
+#[cfg(target_os = "linux")]
+pub(super) fn file_system_by_magic(magic: u32) -> FileSystem {
+    match KNOWN.iter().find(|(number, ..)| *number == magic) {
         Some((_, name, keeps)) => FileSystem { name: (*name).to_owned(), keeps: *keeps },
         None => FileSystem { name: format!("{magic:#x}"), keeps: Keeps::OnDisk },
-    })
+    }
 }
 
 /// Classifies a file system by its name, as reported by a remote broker.
@@ -70,6 +71,7 @@ const KNOWN: &[(u32, &str, Keeps)] = &[
     (0x794c_7630, "overlay", Keeps::InLayer),
     (0x9123_683e, "btrfs", Keeps::CopiedOnWrite),
     (0x2fc1_2fc1, "zfs", Keeps::CopiedOnWrite),
+    (0x4253_5041, "apfs", Keeps::CopiedOnWrite),
     (0x6573_5546, "fuse", Keeps::ByProgram),
 ];
 
@@ -78,6 +80,7 @@ mod tests {
     use super::{KNOWN, Keeps, file_system, known_file_system};
 
     #[test]
+    #[cfg_attr(not(target_os = "linux"), ignore = "needs Linux")]
     fn memory_is_told_from_a_disk() {
         let proc = std::fs::read_to_string("/proc/mounts").expect("a Linux machine");
         if proc.lines().any(|line| line.split(' ').nth(1) == Some("/dev/shm") && line.contains(" tmpfs ")) {

@@ -28,7 +28,7 @@ pub(crate) fn newest_age(folder: &Path) -> Option<Duration> {
     Some(written.max()?.elapsed().unwrap_or_default())
 }
 
-/// Resident bytes of this process.
+/// Resident bytes of this process; known only on Linux.
 ///
 /// # Source
 /// proc(5): `VmRSS` of `/proc/self/status`, in units of 1024 bytes.
@@ -52,6 +52,6 @@ mod tests {
         assert!(newest_age(folder.path()).is_some_and(|age| age.as_secs() < 3600));
         assert_eq!(newest_age(&folder.path().join("b")), None);
         assert!(free_bytes(folder.path()).is_some());
-        assert!(resident_bytes().is_some_and(|bytes| bytes > 1 << 20));
+        assert_eq!(resident_bytes().is_some_and(|bytes| bytes > 1 << 20), cfg!(target_os = "linux"));
     }
 }

@@ -3,6 +3,7 @@
 
 use rustix::process::{Resource, Rlimit, getrlimit, setrlimit};
 
+use super::platform::OPEN_FILES_MAX;
 use crate::config::Config;
 
 /// Connection limits.
@@ -37,7 +38,9 @@ pub struct TooFewFiles {
 pub(crate) fn places(config: &Config) -> Result<Permits, TooFewFiles> {
     let (max_connections, pools) = (config.max_connections, config.connection_pools());
     let Rlimit { current, maximum } = getrlimit(Resource::Nofile);
-    if current != maximum && setrlimit(Resource::Nofile, Rlimit { current: maximum, maximum }).is_err() {
+    let wanted = maximum.or(OPEN_FILES_MAX);
+    let is_lower = current.is_some_and(|current| current < wanted.unwrap_or(u64::MAX));
+    if is_lower && setrlimit(Resource::Nofile, Rlimit { current: wanted, maximum }).is_err() {
         tracing::debug!("cannot raise the open file limit");
     }
     // `None` means unlimited.

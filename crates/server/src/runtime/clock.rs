@@ -5,7 +5,9 @@ use std::time::{SystemTime, UNIX_EPOCH};
 
 use mortarmq_node::Now;
 use mortarmq_types::{MonotonicTime, WallTime};
-use rustix::time::{ClockId, clock_gettime};
+use rustix::time::clock_gettime;
+
+use crate::host::platform::{BOOT_CLOCK, boot_uuid};
 
 /// Reads the two clocks of a node.
 #[derive(Clone, Copy, Debug, Default)]
@@ -13,11 +15,8 @@ pub(crate) struct NodeClock;
 
 impl NodeClock {
     /// Reads only the monotonic clock, which saves a clock read for callers that need no wall time.
-    ///
-    /// # Source
-    /// clock_gettime(2): CLOCK_BOOTTIME keeps counting during suspend and cannot be set.
     pub(crate) fn monotonic(self) -> MonotonicTime {
-        let boot = clock_gettime(ClockId::Boottime);
+        let boot = clock_gettime(BOOT_CLOCK);
         MonotonicTime::new(boot.tv_sec as u64 * 1000 + boot.tv_nsec as u64 / 1_000_000)
     }
 
@@ -34,10 +33,8 @@ impl NodeClock {
 ///
 /// # Errors
 /// An I/O error, or `InvalidData` if the id is malformed.
-/// # Source
-/// random(4): `/proc/sys/kernel/random/boot_id`.
 pub(crate) fn boot_id() -> io::Result<[u8; 16]> {
-    let text = std::fs::read_to_string("/proc/sys/kernel/random/boot_id")?;
+    let text = boot_uuid()?;
     parse_boot_id(text.trim())
         .ok_or_else(|| io::Error::new(io::ErrorKind::InvalidData, format!("invalid boot id {text:?}")))
 }
@@ -64,7 +61,7 @@ mod tests {
 
     #[test]
     fn the_boot_id_is_the_same_all_through_a_boot() {
-        assert_eq!(boot_id().expect("Linux has one"), boot_id().expect("Linux has one"));
+        assert_eq!(boot_id().expect("the system has one"), boot_id().expect("the system has one"));
         let parsed = parse_boot_id("00112233-4455-6677-8899-aabbccddeeff").expect("well formed");
         assert_eq!((parsed[0], parsed[15]), (0x00, 0xff));
         assert_eq!(parse_boot_id("0011"), None);

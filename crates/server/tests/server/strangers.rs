@@ -22,6 +22,7 @@ const BUSY: usize = 100;
 const PUBLISHES: u64 = 30;
 
 #[test]
+#[cfg_attr(not(target_os = "linux"), ignore = "needs Linux")]
 fn a_hundred_busy_connections_are_served_beside_a_thousand_idle_ones_and_none_is_forgotten() {
     if passed_in_own_process() {
         return;
@@ -68,6 +69,7 @@ struct Tally {
 }
 
 #[test]
+#[cfg_attr(not(target_os = "linux"), ignore = "needs Linux")]
 fn rule_9_strangers_with_garbage_and_half_frames_keep_nobody_from_being_served() {
     if passed_in_own_process() {
         return;

@@ -131,6 +131,7 @@ mod tests {
     }
 
     #[test]
+    #[cfg_attr(not(target_os = "linux"), ignore = "needs Linux")]
     fn lists_of_nodes_differ_by_any_address_and_devices_by_folder() {
         let folder = tempfile::tempdir().expect("a folder");
         let own = |peers: &[PeerAddress]| Card::own(peers, folder.path());
