@@ -1,5 +1,8 @@
 //! Small blocking client for the admin API. A command that sends one request has nothing else to do while it waits.
 
+mod args;
+
+use std::sync::atomic::{AtomicUsize, Ordering};
 use std::time::Duration;
 
 use mortarmq_admin_api::{ErrorBody, Staleness, TopicPage};
@@ -8,58 +11,20 @@ use mortarmq_wire::{ErrorCode, Outcome};
 use percent_encoding::{AsciiSet, NON_ALPHANUMERIC, utf8_percent_encode};
 use serde::de::DeserializeOwned;
 use ureq::http::Response;
+use ureq::tls::TlsConfig;
 
-use crate::contexts::ContextArg;
 use crate::errors::{Failure, PASS_A_TOKEN};
 use crate::output::note;
-use crate::tls::TlsArgs;
 
-/// The address of the admin API of a local broker.
-pub(crate) const DEFAULT_ADMIN: &str = "127.0.0.1:7190";
+pub(crate) use args::{AdminArgs, BothArgs, DEFAULT_ADMIN_PORT, url};
 
-/// Connection flags of commands that use the admin API.
-#[derive(Clone, Debug, clap::Args)]
-pub(crate) struct AdminArgs {
-    /// Address of the admin API; the scheme defaults to http, or to https with --tls-ca
-    #[arg(long, env = "MORTARMQ_ADMIN", default_value = DEFAULT_ADMIN, value_name = "URL", value_parser = url)]
-    pub(crate) admin: String,
-    /// Access token, if the broker requires one
-    #[arg(long, env = "MORTARMQ_TOKEN", hide_env_values = true, value_name = "TOKEN")]
-    pub(crate) token: Option<String>,
-    #[command(flatten)]
-    pub(crate) tls: TlsArgs,
-    #[command(flatten)]
-    pub(crate) context: ContextArg,
-}
-
-impl AdminArgs {
-    /// Whether the address is a loopback address.
-    pub(crate) fn is_loopback(&self) -> bool {
-        let address = self.admin.split_once("://").map_or(self.admin.as_str(), |(_, rest)| rest);
-        let host = address.rsplit_once(':').map_or(address, |(host, _)| host).trim_matches(['[', ']']);
-        host == "localhost" || host.parse::<std::net::IpAddr>().is_ok_and(|ip| ip.to_canonical().is_loopback())
-    }
-
-    /// The address with its scheme.
-    fn base(&self) -> Result<String, Failure> {
-        if self.admin.starts_with("https://") && !self.tls.is_given() {
-            let what = format!("{} requires a CA to verify the certificate", self.admin);
-            return Err(Failure::arguments(what, "pass the broker's CA: --tls-ca FILE      (or --tls-ca system)"));
-        }
-        let scheme = match self.admin.contains("://") {
-            true => "",
-            false if self.tls.is_given() => "https://",
-            false => "http://",
-        };
-        Ok(format!("{scheme}{}", self.admin))
-    }
-}
-
-/// A client for one node's admin API.
+/// A client for the admin API of one node, or of the first ready one among several.
 #[derive(Debug)]
 pub(crate) struct Admin {
     agent: ureq::Agent,
-    base: String,
+    bases: Vec<String>,
+    /// The index of the address in use; out of range until one is chosen.
+    chosen: AtomicUsize,
     token: Option<String>,
 }
 
@@ -99,10 +64,19 @@ impl Admin {
         Self::waiting(args, None)
     }
 
+    /// A client for the health checks of a node on this machine. It sends no token, so it accepts any certificate.
+    pub(crate) fn of_health(base: String) -> Self {
+        let tls = TlsConfig::builder().unversioned_rustls_crypto_provider(mortarmq_transport::provider());
+        Self::with(vec![base], tls.disable_verification(true).build(), None, Some(ANSWER_LIMIT))
+    }
+
     fn waiting(args: &AdminArgs, limit: Option<Duration>) -> Result<Self, Failure> {
-        let base = args.base()?;
+        Ok(Self::with(args.bases()?, args.tls.config()?.unwrap_or_default(), args.token.clone(), limit))
+    }
+
+    fn with(bases: Vec<String>, tls: TlsConfig, token: Option<String>, limit: Option<Duration>) -> Self {
         let agent = ureq::Agent::config_builder()
-            .tls_config(args.tls.config()?.unwrap_or_default())
+            .tls_config(tls)
             .http_status_as_error(false)
             .timeout_global(limit)
             .timeout_connect(Some(ANSWER_LIMIT))
@@ -110,7 +84,7 @@ impl Admin {
             .proxy(None)
             .build()
             .new_agent();
-        Ok(Self { agent, base, token: args.token.clone() })
+        Self { agent, bases, chosen: AtomicUsize::new(usize::MAX), token }
     }
 
     /// Sends a GET and parses the JSON response.
@@ -254,9 +228,21 @@ impl Admin {
         }
     }
 
-    fn topic_names(&self) -> Result<Vec<String>, Failure> {
-        let topics: TopicPage = self.get(Route { path: &["v1", "topics"], query: &[] })?;
-        Ok(topics.topics.into_iter().map(|topic| topic.name).collect())
+    /// The names of all topics.
+    ///
+    /// # Errors
+    /// As [`Admin::get`].
+    pub(crate) fn topic_names(&self) -> Result<Vec<String>, Failure> {
+        let (mut names, mut token) = (Vec::new(), String::new());
+        loop {
+            let query = &[("limit", "1000"), ("page_token", &token)];
+            let page: TopicPage = self.get(Route { path: &["v1", "topics"], query })?;
+            names.extend(page.topics.into_iter().map(|topic| topic.name));
+            if page.next_page_token.is_empty() {
+                return Ok(names);
+            }
+            token = page.next_page_token;
+        }
     }
 
     fn ask(&self, route: Route<'_>, method: Method<'_>) -> Result<Result<Response<String>, Refusal>, Failure> {
@@ -270,9 +256,40 @@ impl Admin {
         Ok(Err(Refusal::read(response.status().as_u16(), response.body())))
     }
 
+    /// The address in use.
+    fn base(&self) -> &str {
+        if self.chosen.load(Ordering::Relaxed) >= self.bases.len() {
+            self.chosen.store(self.choose(), Ordering::Relaxed);
+        }
+        &self.bases[self.chosen.load(Ordering::Relaxed)]
+    }
+
+    /// The first ready node, or else the first that responds at all.
+    fn choose(&self) -> usize {
+        let mut responding = None;
+        for (index, base) in self.bases.iter().enumerate().filter(|_| self.bases.len() > 1) {
+            match self.agent.get(format!("{base}/readyz")).config().timeout_global(Some(PROBE_LIMIT)).build().call() {
+                Ok(response) if response.status().is_success() => return index,
+                Ok(_) => responding = responding.or(Some(index)),
+                Err(_) => {}
+            }
+        }
+        responding.unwrap_or(0)
+    }
+
+    /// Repeats a query on another node if it gets no response. A change is sent only once, because its outcome is then unknown.
     fn exchange(&self, route: Route<'_>, method: Method<'_>) -> Result<Response<String>, Failure> {
+        let response = self.exchange_once(route, method);
+        if response.is_ok() || self.bases.len() == 1 || !matches!(method, Method::Get) {
+            return response;
+        }
+        self.chosen.store(usize::MAX, Ordering::Relaxed);
+        self.exchange_once(route, method)
+    }
+
+    fn exchange_once(&self, route: Route<'_>, method: Method<'_>) -> Result<Response<String>, Failure> {
         let path: Vec<_> = route.path.iter().map(|segment| encoded(segment)).collect();
-        let url = format!("{}/{}", self.base, path.join("/"));
+        let url = format!("{}/{}", self.base(), path.join("/"));
         let answered = match method {
             Method::Get => self.prepared(self.agent.get(url), route).call(),
             Method::Delete => self.prepared(self.agent.delete(url), route).call(),
@@ -296,7 +313,7 @@ impl Admin {
 
     fn parse<T: DeserializeOwned>(&self, text: &str) -> Result<T, Failure> {
         serde_json::from_str(if text.is_empty() { "null" } else { text }).map_err(|error| {
-            let what = format!("invalid response from {}: {error}", self.base);
+            let what = format!("invalid response from {}: {error}", self.base());
             Failure::unreachable(what, "check that --admin points to the admin API of a broker of this version")
         })
     }
@@ -305,14 +322,14 @@ impl Admin {
         let fault = if let ureq::Error::Io(error) = error { TlsFault::of(error) } else { None };
         match fault {
             Some(TlsFault::NotTls) => {
-                let what = format!("{} does not use TLS", self.base);
+                let what = format!("{} does not use TLS", self.base());
                 return Failure::unreachable(
                     what,
                     "connect with http://, or configure a certificate on the broker (tls_cert, tls_key)",
                 );
             }
             Some(fault @ TlsFault::Certificate { .. }) => {
-                let what = format!("no response from {}: {fault}", self.base);
+                let what = format!("no response from {}: {fault}", self.base());
                 return Failure::unreachable(
                     what,
                     "pass the issuing CA with --tls-ca FILE, and connect to a host name in the certificate",
@@ -320,7 +337,7 @@ impl Admin {
             }
             Some(TlsFault::Broken { .. }) | None => {}
         }
-        let what = format!("no response from {}: {error}", self.base);
+        let what = format!("no response from {}: {error}", self.base());
         if matches!(error, ureq::Error::Protocol(_)) {
             return Failure::unreachable(
                 what,
@@ -338,7 +355,7 @@ impl Admin {
             return if lacks_token { failure.with_remedy(PASS_A_TOKEN.to_owned()) } else { failure };
         }
         let text = if refusal.body.error.is_empty() { "no reason given" } else { &refusal.body.error };
-        let what = format!("{} returned HTTP {}: {text}", self.base, refusal.status);
+        let what = format!("{} returned HTTP {}: {text}", self.base(), refusal.status);
         let remedy = match text.contains("requires TLS") {
             true => "pass the broker's CA with --tls-ca FILE",
             false => "check that --admin points to the admin API of a broker of this version",
@@ -383,20 +400,6 @@ impl Refusal {
     }
 }
 
-/// Parses an admin API address. The scheme is optional: it defaults to https if TLS is enabled.
-///
-/// # Errors
-/// A message for the user if the text is not an HTTP or HTTPS URL.
-pub(crate) fn url(text: &str) -> Result<String, String> {
-    let base = text.trim_end_matches('/');
-    let full = if base.contains("://") { base.to_owned() } else { format!("http://{base}") };
-    let uri: ureq::http::Uri = full.parse().map_err(|error| format!("not a valid URL ({error})"))?;
-    match uri.scheme_str() {
-        Some("http" | "https") => Ok(base.to_owned()),
-        _ => Err("the scheme must be http:// or https://".to_owned()),
-    }
-}
-
 /// Whether a response is marked as stale.
 fn is_stale(text: &str) -> bool {
     // Search before parsing: stale responses are rare, and responses can be large.
@@ -412,6 +415,8 @@ fn encoded(segment: &str) -> String {
 const JSON: &str = "application/json";
 /// Connect and response timeout. Longer than a working broker needs for any bounded request.
 const ANSWER_LIMIT: Duration = Duration::from_secs(20);
+/// How long one of several nodes may take to report its readiness.
+const PROBE_LIMIT: Duration = Duration::from_secs(2);
 /// The longest first line of a non-JSON error body that is shown to the user.
 const MAX_LINE_BYTES: usize = 200;
 /// Limit on a response body. A peek of large messages is the largest response.
@@ -421,35 +426,7 @@ const MAX_ANSWER_BYTES: u64 = 256 * 1024 * 1024;
 mod tests {
     use mortarmq_wire::Outcome;
 
-    use clap::Parser;
-
-    use super::{AdminArgs, Refusal, encoded};
-
-    #[test]
-    fn url_is_completed_or_refused() {
-        let base = |text: &str, ca: &[&str]| {
-            let args = [&["mortarmq", "--admin", text][..], ca].concat();
-            let args = Requested::try_parse_from(args).map_err(|error| error.to_string())?;
-            args.admin.base().map_err(|_| "arguments".to_owned())
-        };
-        for text in ["127.0.0.1:7190", "http://127.0.0.1:7190", "http://127.0.0.1:7190/"] {
-            assert_eq!(base(text, &[]).as_deref(), Ok("http://127.0.0.1:7190"));
-        }
-        for text in ["127.0.0.1:7190", "https://127.0.0.1:7190", "https://127.0.0.1:7190/"] {
-            assert_eq!(base(text, &["--tls-ca", "ca.pem"]).as_deref(), Ok("https://127.0.0.1:7190"));
-        }
-        // An explicit scheme takes precedence.
-        assert_eq!(base("http://a:1", &["--tls-ca", "ca.pem"]).as_deref(), Ok("http://a:1"));
-        for text in ["", "a b", "https://127.0.0.1:7190", "ftp://host"] {
-            assert!(base(text, &[]).is_err(), "{text}");
-        }
-    }
-
-    #[derive(clap::Parser)]
-    struct Requested {
-        #[command(flatten)]
-        admin: AdminArgs,
-    }
+    use super::{Refusal, encoded};
 
     #[test]
     fn what_is_no_json_is_told_by_its_first_line() {

@@ -152,9 +152,7 @@ impl Starting {
         let Self { mut node, lines } = self;
         loop {
             let Ok(line) = lines.recv_timeout(READY_LIMIT) else {
-                let log = std::fs::read_to_string(log_path(&node.data_dir)).unwrap_or_default();
-                let end = log.lines().rev().take(2).collect::<Vec<_>>().join(" | ");
-                let what = format!("the node did not become ready: {end}");
+                let what = format!("the node did not become ready: {}", log_tail(&log_path(&node.data_dir)));
                 return Err(Failure::local(what, "check for a full disk or a shortage of ports, then retry"));
             };
             let (word, rest) = line.split_once(' ').unwrap_or((line.as_str(), ""));
@@ -209,7 +207,7 @@ impl Drop for ChildNode {
 }
 
 /// Returns a command for this binary without the `MORTARMQ_*` variables, which are meant for the user's own node.
-fn command() -> Result<Command, Failure> {
+pub(crate) fn command() -> Result<Command, Failure> {
     let binary = std::env::current_exe().map_err(|error| failed(&error))?;
     let mut command = Command::new(binary);
     // The alias of `MORTARMQ_ADMIN_PASSWORD`.
@@ -220,6 +218,13 @@ fn command() -> Result<Command, Failure> {
         }
     }
     Ok(command)
+}
+
+/// The last two lines of a log, which hold the error and the remedy of a failed start.
+pub(crate) fn log_tail(log: &Path) -> String {
+    let log = std::fs::read_to_string(log).unwrap_or_default();
+    let lines: Vec<&str> = log.lines().map(str::trim).collect();
+    lines[lines.len().saturating_sub(2)..].join(" | ")
 }
 
 /// The log is next to the data directory, which must contain only the node's files.

@@ -2,8 +2,8 @@
 
 use crate::commands::{
     balance, bench, bench_baseline, broker, check, completion, config, context, defaults, demo, dlq, doctor, explain,
-    groups, hash_password, hash_token, history, init, leader, members, peek, publish, schemas, serve, sim, soak,
-    subscribe, topics, trace, users, verify, version,
+    groups, hash_password, hash_token, history, init, leader, local_cluster, man, members, peek, publish, schemas,
+    serve, sim, soak, subscribe, top, topics, topology, trace, users, verify, version,
 };
 use crate::errors::Failure;
 
@@ -18,6 +18,7 @@ pub(crate) struct Cli {
 #[derive(Debug, clap::Subcommand)]
 enum Command {
     Serve(serve::Args),
+    LocalCluster(local_cluster::Args),
     Init(init::Args),
     #[command(subcommand)]
     Config(config::Command),
@@ -33,6 +34,8 @@ enum Command {
     Schemas(schemas::Command),
     #[command(subcommand)]
     Users(users::Command),
+    #[command(subcommand)]
+    Topology(topology::Command),
     Pub(publish::Args),
     Sub(subscribe::Args),
     Peek(peek::Args),
@@ -40,6 +43,7 @@ enum Command {
     Dlq(dlq::Command),
     Trace(trace::Args),
     Balance(balance::Args),
+    Top(top::Args),
     #[command(subcommand)]
     Defaults(defaults::Command),
     #[command(subcommand)]
@@ -61,9 +65,33 @@ enum Command {
     Soak(soak::Args),
     Demo(demo::Args),
     Completion(completion::Args),
+    Man(man::Args),
     /// Print the binary and wire protocol versions
     #[command(after_help = "Examples:\n  mortarmq version")]
     Version,
+}
+
+/// Other names of commands, at any depth, as users of other brokers type them.
+pub(crate) const ALIASES: &[(&str, &[&str])] = &[
+    ("pub", &["publish", "produce"]),
+    ("sub", &["consume", "subscribe"]),
+    ("topics", &["topic"]),
+    ("groups", &["group"]),
+    ("list", &["ls"]),
+    ("delete", &["rm"]),
+    ("remove", &["rm"]),
+    ("describe", &["info"]),
+    ("status", &["info"]),
+];
+
+/// The command tree, with aliases.
+pub(crate) fn command() -> clap::Command {
+    with_aliases(<Cli as clap::CommandFactory>::command())
+}
+
+fn with_aliases(command: clap::Command) -> clap::Command {
+    let aliases = ALIASES.iter().find(|(name, _)| *name == command.get_name()).map_or(&[][..], |(_, aliases)| aliases);
+    command.visible_aliases(aliases).mut_subcommands(with_aliases)
 }
 
 impl Cli {
@@ -104,6 +132,10 @@ impl Cli {
             Command::Soak(args) => soak::run(&args),
             Command::Demo(args) => demo::run(&args),
             Command::Completion(args) => completion::run(&args),
+            Command::LocalCluster(args) => local_cluster::run(&args),
+            Command::Topology(command) => topology::run(&command),
+            Command::Top(args) => top::run(&args),
+            Command::Man(args) => man::run(&args),
             Command::Version => version::run(),
         }
     }
@@ -111,12 +143,8 @@ impl Cli {
 
 #[cfg(test)]
 mod tests {
-    use clap::CommandFactory;
-
-    use super::Cli;
-
     #[test]
     fn no_two_arguments_of_a_command_share_a_name() {
-        Cli::command().debug_assert();
+        super::command().debug_assert();
     }
 }

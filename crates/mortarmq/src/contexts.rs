@@ -22,7 +22,7 @@ pub(crate) use defaults::parse;
 #[derive(Clone, Debug, Default, clap::Args)]
 pub(crate) struct ContextArg {
     /// Use this context instead of the current one
-    #[arg(long, env = "MORTARMQ_CONTEXT", value_name = "NAME")]
+    #[arg(long, short, env = "MORTARMQ_CONTEXT", value_name = "NAME")]
     context: Option<String>,
 }
 
@@ -69,12 +69,12 @@ impl Contexts {
     /// If the file exists but cannot be read or parsed.
     pub(crate) fn read() -> Result<Self, Failure> {
         let Some(path) = path() else { return Ok(Self::default()) };
-        let text = match std::fs::read_to_string(&path) {
+        let text = match mortarmq_text::file::read_file(&path, FILE_BYTES_MAX) {
             Ok(text) => text,
             Err(error) if error.kind() == ErrorKind::NotFound => return Ok(Self::default()),
             Err(error) => {
                 let what = format!("cannot read {}: {error}", path.display());
-                return Err(Failure::local(what, "fix its permissions, or remove it"));
+                return Err(Failure::local(what, "fix the file or its permissions, or remove it"));
             }
         };
         let is_open = std::fs::metadata(&path).is_ok_and(|file| file.mode() & 0o077 != 0);
@@ -83,8 +83,8 @@ impl Contexts {
             note(format_args!("warning: {shown} contains tokens and is accessible to other users: chmod 600 {shown}"));
         }
         serde_json::from_str(&text).map_err(|error| {
-            // Report only the position: the parser's message could quote a token.
-            let what = format!("cannot parse {}: line {}, column {}", path.display(), error.line(), error.column());
+            // The parser's own message could quote a token.
+            let what = format!("cannot parse {}: {}", path.display(), mortarmq_server::access::without_values(&error));
             Failure::local(what, "fix the file, or remove it and add the contexts again: mortarmq context add NAME")
         })
     }
@@ -153,6 +153,8 @@ pub(crate) fn path() -> Option<PathBuf> {
     let config = folder("XDG_CONFIG_HOME").or_else(|| Some(folder("HOME")?.join(".config")))?;
     Some(config.join("mortarmq").join("contexts.json"))
 }
+
+const FILE_BYTES_MAX: usize = 16 << 20;
 
 #[cfg(test)]
 mod tests {

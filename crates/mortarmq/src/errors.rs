@@ -125,6 +125,19 @@ impl Failure {
         }
     }
 
+    /// The cause; empty if it was already reported.
+    pub(crate) fn cause(&self) -> &str {
+        if let Self::Told(told) = self { &told.what } else { "" }
+    }
+
+    /// Rewrites the cause.
+    pub(crate) fn with_cause(self, rewrite: impl FnOnce(&str) -> String) -> Self {
+        match self {
+            Self::Told(told) => Self::Told(Box::new(Report { what: rewrite(&told.what), ..*told })),
+            other @ (Self::PipeClosed | Self::Verdict | Self::Logged(_)) => other,
+        }
+    }
+
     /// The broker's error code, if it sent one.
     pub(crate) fn code(&self) -> Option<ErrorCode> {
         if let Self::Told(told) = self { told.code } else { None }
@@ -151,7 +164,7 @@ impl Failure {
     pub(crate) fn printed(self, print: impl Fn(String)) -> Self {
         let Self::Told(told) = self else { return self };
         // Both lines may quote user input or a server response.
-        print(format!("error: {}", one_line(&told.what)));
+        print(format!("{} {}", console::style("error:").for_stderr().red().bold(), one_line(&told.what)));
         print(format!("  {}", one_line(&told.remedy)));
         Self::Logged(told.exit)
     }
@@ -159,6 +172,11 @@ impl Failure {
     fn told(exit: Exit, what: impl Into<String>, remedy: impl Into<String>) -> Self {
         Self::Told(Box::new(Report { exit, code: None, what: what.into(), remedy: remedy.into() }))
     }
+}
+
+/// Ignores a closed stdout, for a command whose work and exit code must not depend on its reader.
+pub(crate) fn unless_pipe_closed(printed: Result<(), Failure>) -> Result<(), Failure> {
+    if matches!(printed, Err(Failure::PipeClosed)) { Ok(()) } else { printed }
 }
 
 /// The known name closest to a mistyped one, if any is close enough.

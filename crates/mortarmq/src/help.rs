@@ -2,20 +2,18 @@
 
 use std::fmt::Write as _;
 
+use clap::Command;
 use clap::builder::StyledStr;
-use clap::{Command, CommandFactory};
-
-use crate::cli::Cli;
 
 /// The headings of `mortarmq --help` and docs/reference/cli.md, each with its commands in display order.
 pub(crate) const GROUPS: &[(&str, &[&str])] = &[
     ("Messages", &["pub", "sub", "peek", "dlq"]),
-    ("Topics and groups", &["topics", "groups", "schemas", "defaults"]),
-    ("Running a node", &["serve", "init", "config", "hash-token", "hash-password"]),
+    ("Topics and groups", &["topics", "groups", "schemas", "defaults", "topology"]),
+    ("Running a node", &["serve", "local-cluster", "init", "config", "hash-token", "hash-password"]),
     ("Cluster", &["broker", "leader", "members", "users"]),
-    ("Diagnosis", &["balance", "trace", "doctor", "verify", "explain"]),
+    ("Diagnosis", &["top", "balance", "trace", "doctor", "verify", "explain"]),
     ("Testing", &["demo", "bench", "soak", "check", "history", "sim"]),
-    ("Other", &["context", "completion", "version"]),
+    ("Other", &["context", "completion", "man", "version"]),
 ];
 
 const GETTING_STARTED: &str = "Getting started:
@@ -24,11 +22,12 @@ const GETTING_STARTED: &str = "Getting started:
   mortarmq pub orders hello
   mortarmq sub orders --group billing --count 1
 
+--server, --admin, --token, --tls-ca and --context may also precede the command.
 Run `mortarmq COMMAND --help` for details and examples.";
 
 /// The command tree with its complete help. The parser and the reference generator both use it.
 pub(crate) fn command() -> Command {
-    let command = Cli::command();
+    let command = crate::cli::command();
     let template = template(&command);
     command.help_template(template).after_help(GETTING_STARTED).mut_subcommand("pub", keep_placeholders)
 }

@@ -2,17 +2,20 @@
 //! command has a file in [`commands`] with its arguments and `run`. Commands that publish or consume use the wire
 //! protocol ([`session`]), other broker commands the admin API ([`admin`]). Connection settings may come from
 //! [`contexts`]. Rows go to stdout through [`output`], everything else to stderr; [`errors`] defines failures and exit
-//! codes. `settings`, `tls`, `tokens` and `password` hold shared arguments and credentials. `child_node`,
-//! `child_cluster` and `ports` run nodes as child processes. `bench` has the measurement tools and `baseline` the
-//! servers that the broker is compared with. `reference` (tests only) generates and checks docs/reference.
+//! codes. `settings`, `values`, `tls`, `tokens`, `password` and `confirm` hold shared arguments, and `arguments` lets
+//! connection flags precede the command. `child_node`, `child_cluster` and `ports` run nodes as child processes. `bench`
+//! has the measurement tools and `baseline` the servers that the broker is compared with. `reference` (tests only)
+//! generates and checks docs/reference.
 
 mod admin;
+mod arguments;
 mod baseline;
 mod bench;
 mod child_cluster;
 mod child_node;
 mod cli;
 mod commands;
+mod confirm;
 mod contexts;
 mod errors;
 mod help;
@@ -25,6 +28,7 @@ mod session;
 mod settings;
 mod tls;
 mod tokens;
+mod values;
 
 use std::process::ExitCode;
 

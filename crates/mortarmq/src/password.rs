@@ -1,7 +1,7 @@
 //! Reads passwords and tokens from stdin, without echo. A password is never an argument, because other users can see the process
 //! list.
 
-use std::io::{IsTerminal, Read, Write};
+use std::io::{IsTerminal, Write};
 
 use rustix::termios::{LocalModes, OptionalActions, tcgetattr, tcsetattr};
 
@@ -13,6 +13,9 @@ use crate::errors::Failure;
 /// If stdin cannot be read, the password is too short, or the two entries differ.
 pub(crate) fn read() -> Result<String, Failure> {
     let password = if std::io::stdin().is_terminal() { typed_twice()? } else { piped().map_err(unreadable)? };
+    if password.contains('\n') {
+        return Err(Failure::arguments("stdin has more than one line", "pass only the password"));
+    }
     if password.chars().count() < CHARACTERS_MIN {
         let what = format!("the password must have at least {CHARACTERS_MIN} characters");
         return Err(Failure::arguments(what, "pass a longer password as one line on stdin"));
@@ -25,12 +28,12 @@ pub(crate) fn read() -> Result<String, Failure> {
 /// # Errors
 /// If stdin cannot be read.
 pub(crate) fn read_token() -> Result<String, Failure> {
-    if std::io::stdin().is_terminal() { without_echo(|| typed("token: ")) } else { piped() }.map_err(unreadable)
+    let token = if std::io::stdin().is_terminal() { without_echo(|| typed("token: ")) } else { piped() };
+    Ok(token.map_err(unreadable)?.trim().to_owned())
 }
 
 fn piped() -> std::io::Result<String> {
-    let mut text = String::new();
-    std::io::stdin().take(BYTES_MAX).read_to_string(&mut text)?;
+    let text = mortarmq_text::file::read(std::io::stdin(), BYTES_MAX)?;
     Ok(text.trim_end_matches(['\r', '\n']).to_owned())
 }
 
@@ -64,4 +67,4 @@ fn unreadable(error: impl std::fmt::Display) -> Failure {
 
 const CHARACTERS_MIN: usize = 8;
 /// CONNECT encodes the length of a token in 16 bits.
-const BYTES_MAX: u64 = 65_535;
+const BYTES_MAX: usize = 65_535;

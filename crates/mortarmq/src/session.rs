@@ -9,6 +9,7 @@ use tokio::signal::unix::{Signal, SignalKind, signal};
 
 use crate::contexts::ContextArg;
 use crate::errors::{Failure, PASS_A_TOKEN};
+use crate::output::note;
 use crate::tls::TlsArgs;
 
 /// The client address of a local broker.
@@ -20,6 +21,7 @@ pub(crate) struct ServerArgs {
     /// Client address of the broker; separate several with commas
     #[arg(
         long,
+        short,
         env = "MORTARMQ_SERVER",
         default_value = DEFAULT_SERVER,
         value_name = "HOST:PORT",
@@ -28,7 +30,7 @@ pub(crate) struct ServerArgs {
     )]
     pub(crate) server: Vec<String>,
     /// Access token, if the broker requires one
-    #[arg(long, env = "MORTARMQ_TOKEN", hide_env_values = true, value_name = "TOKEN")]
+    #[arg(long, short, env = "MORTARMQ_TOKEN", hide_env_values = true, value_name = "TOKEN", value_parser = crate::values::token)]
     pub(crate) token: Option<String>,
     #[command(flatten)]
     pub(crate) tls: TlsArgs,
@@ -67,12 +69,7 @@ impl ServerArgs {
 /// # Errors
 /// A message for the user if the text has another form.
 pub(crate) fn address(text: &str) -> Result<String, String> {
-    let is_host = |host: &str| !host.is_empty() && !host.contains('/') && !host.contains(char::is_whitespace);
-    match text.rsplit_once(':') {
-        Some((host, port)) if is_host(host) && port.parse::<u16>().is_ok() => Ok(text.to_owned()),
-        None if is_host(text) => Ok(format!("{text}:{DEFAULT_CLIENT_PORT}")),
-        Some(_) | None => Err("expected HOST:PORT, such as 127.0.0.1:7188".to_owned()),
-    }
+    mortarmq_text::address::host_port(text, DEFAULT_CLIENT_PORT)
 }
 
 /// Runs a single-request command with a timeout.
@@ -88,6 +85,30 @@ pub(crate) fn block_on_question<T>(command: impl Future<Output = Result<T, Failu
             Err(Failure::unreachable(what, "retry when the broker is available; the command is idempotent"))
         })
     })
+}
+
+/// Waits for a response of the broker. If that takes long, says why it might, and gives up after `timeout`.
+///
+/// # Errors
+/// Unreachable with an unknown outcome on timeout.
+pub(crate) async fn patiently<T>(timeout: Option<Duration>, response: impl Future<Output = T>) -> Result<T, Failure> {
+    let mut response = std::pin::pin!(response);
+    let mut waited = Duration::ZERO;
+    loop {
+        let step = QUIET_WAIT.max(waited).min(timeout.map_or(Duration::MAX, |timeout| timeout - waited));
+        if let Ok(response) = tokio::time::timeout(step, &mut response).await {
+            return Ok(response);
+        }
+        waited += step;
+        let what = format!(
+            "no confirmation for {}: the broker may be down, full or without a quorum",
+            humantime::format_duration(waited)
+        );
+        if timeout == Some(waited) {
+            return Err(Failure::unreachable(format!("{what} (outcome unknown)"), "see why: mortarmq broker ready"));
+        }
+        note(format_args!("{what}; still waiting (see why: mortarmq broker ready)"));
+    }
 }
 
 /// Runs an async command to completion, without a timeout.
@@ -215,23 +236,10 @@ fn by_outcome(outcome: Outcome, what: String, remedy: &str) -> Failure {
 }
 
 /// Timeout for single-request commands; long enough for a broker restart.
-const QUESTION_LIMIT: Duration = Duration::from_secs(10);
+pub(crate) const QUESTION_LIMIT: Duration = Duration::from_secs(10);
+
+/// A longer wait for the broker is reported. It exceeds a failover and the default `publish_timeout_ms`.
+const QUIET_WAIT: Duration = Duration::from_secs(6);
 
 /// The port used when an address has none.
 pub(crate) const DEFAULT_CLIENT_PORT: u16 = 7188;
-
-#[cfg(test)]
-mod tests {
-    use super::address;
-
-    #[test]
-    fn an_address_is_a_host_with_a_port_or_with_the_usual_one() {
-        for text in ["127.0.0.1:7188", "localhost:1", "[::1]:7188", "broker-1.example.org:65535"] {
-            assert_eq!(address(text).as_deref(), Ok(text));
-        }
-        assert_eq!(address("10.0.0.1").as_deref(), Ok("10.0.0.1:7188"));
-        for text in ["", "a b", "a/b", ":7188", "host:", "host:65536", "host:-1", "http://host:7188", "a b:1"] {
-            assert!(address(text).is_err(), "{text}");
-        }
-    }
-}

@@ -16,14 +16,29 @@ pub(crate) struct Setting {
 /// Parses `KEY=VALUE`. A value that is not valid JSON is a string, so `order=none` needs no quotes.
 ///
 /// # Errors
-/// A message for the user if the `=` or the key is missing.
+/// A message for the user if the `=` or the key is missing, or as [`normalize`].
 pub(crate) fn parse(text: &str) -> Result<Setting, String> {
     let (key, value) = text.split_once('=').ok_or("expected KEY=VALUE")?;
+    let (key, value) = (key.trim(), value.trim());
     if key.is_empty() {
         return Err("missing key before =".to_owned());
     }
     let value = serde_json::from_str(value).unwrap_or_else(|_| Value::from(value));
-    Ok(Setting { key: key.to_owned(), value })
+    Ok(Setting { key: key.to_owned(), value: normalize(key, value)? })
+}
+
+/// Converts a value to the form that the broker takes: a size, duration or quoted number becomes a number, and a name
+/// lower case.
+///
+/// # Errors
+/// A message for the user if the key names a unit and the text is no such quantity.
+pub(crate) fn normalize(key: &str, value: Value) -> Result<Value, String> {
+    let Value::String(text) = value else { return Ok(value) };
+    let name = text.to_lowercase();
+    match mortarmq_text::units::parser_of(key) {
+        Some(parser) => parser(&text).map(Value::from),
+        None => Ok(serde_json::from_str(&name).unwrap_or(Value::String(name))),
+    }
 }
 
 /// The settings as JSON text, or an empty string if there are none. For a repeated key, the last value wins.
@@ -60,13 +75,13 @@ mod tests {
 
     #[test]
     fn values_are_numbers_flags_or_text_as_they_look() {
-        let all: Vec<_> = ["lease_ms=2000", "keep_settled=true", "order=none", "start={\"0\":41}", "x=a=b"]
+        let all: Vec<_> = ["lease_ms=2s", "keep_settled=True", "order = None", "start={\"0\":41}", "x=a=b"]
             .iter()
             .map(|text| parse(text).expect("KEY=VALUE"))
             .collect();
         let json = r#"{"keep_settled":true,"lease_ms":2000,"order":"none","start":{"0":41},"x":"a=b"}"#;
         assert_eq!(to_json(&all), json);
         assert_eq!(to_json(&[]), "");
-        assert!(parse("lease_ms").is_err() && parse("=1").is_err());
+        assert!(parse("lease_ms").is_err() && parse("lease_ms=1GiB").is_err() && parse("=1").is_err());
     }
 }

@@ -12,7 +12,7 @@ use crate::errors::{Failure, chain};
 #[derive(Clone, Debug, Default, clap::Args)]
 pub(crate) struct TlsArgs {
     /// Use TLS and trust only the CAs in this PEM file; "system" selects the system CAs
-    #[arg(long, env = "MORTARMQ_TLS_CA", value_name = "FILE")]
+    #[arg(long, env = "MORTARMQ_TLS_CA", value_name = "FILE", value_parser = mortarmq_text::path::expand)]
     tls_ca: Option<PathBuf>,
 }
 

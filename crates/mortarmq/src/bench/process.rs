@@ -83,6 +83,7 @@ mod tests {
     }
 
     #[test]
+    #[cfg_attr(not(target_os = "linux"), ignore = "needs Linux")]
     fn a_peak_that_is_forgotten_is_not_counted_again() {
         // Use a child process, because other tests allocate in this one. The child briefly holds 16 MiB, then waits.
         let burst = "text=$(head -c 16777216 /dev/zero | tr '\\0' a); unset text; echo done; read -r line";
@@ -102,6 +103,7 @@ mod tests {
     }
 
     #[test]
+    #[cfg_attr(not(target_os = "linux"), ignore = "needs Linux")]
     fn this_process_has_used_memory_and_a_process_that_is_not_has_none() {
         let usage = Usage::of(std::process::id()).expect("this process runs");
         assert!(usage.peak_bytes > 100_000);

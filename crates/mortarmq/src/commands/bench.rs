@@ -21,12 +21,15 @@ use self::measure::Extent;
 use self::phase::{Kind, Load, Phase, Profile};
 use self::report::{CLUSTER_COLUMNS, COLUMNS, FANOUT_COLUMNS, HTTP_COLUMNS, Results, SHORT_COLUMNS};
 use self::target::{Side, Target};
+use mortarmq_text::units;
+
 use crate::bench::{DiskBaseline, measure_disk};
 use crate::child_cluster::one_or_three;
 use crate::errors::Failure;
 use crate::output::{Cell, RowArgs, Rows, grouped, note};
 use crate::session::{self, ServerArgs};
 use crate::tls::TlsArgs;
+use crate::values::within;
 
 /// Measure throughput, latency and CPU cost
 ///
@@ -42,7 +45,7 @@ use crate::tls::TlsArgs;
         mortarmq bench --server 127.0.0.1:7188 --phase publish batch --seconds 10")]
 pub(crate) struct Args {
     /// Measure this running broker, without baselines or the idle phase
-    #[arg(long, value_name = "HOST:PORT", value_delimiter = ',', value_parser = session::address)]
+    #[arg(long, short, value_name = "HOST:PORT", value_delimiter = ',', value_parser = session::address)]
     server: Option<Vec<String>>,
     /// Access token, if the broker requires one
     #[arg(long, env = "MORTARMQ_TOKEN", hide_env_values = true, value_name = "TOKEN")]
@@ -68,7 +71,7 @@ pub(crate) struct Args {
     #[arg(long, value_name = "N", default_value_t = 512, value_parser = clap::value_parser!(u16).range(1..=1024))]
     outstanding: u16,
     /// Size of each message value in bytes; the first 8 hold a timestamp
-    #[arg(long, value_name = "BYTES", default_value_t = 256, value_parser = clap::value_parser!(u32).range(8..=1_048_576))]
+    #[arg(long, value_name = "BYTES", default_value_t = 256, value_parser = within::<u32>(units::bytes, 8..=1_048_576))]
     size: u32,
     /// Number of distinct keys; 0 publishes without keys
     #[arg(long, value_name = "N", default_value_t = 0)]
@@ -86,7 +89,7 @@ pub(crate) struct Args {
     #[arg(long, value_name = "N", value_parser = clap::value_parser!(u64).range(1..=100_000_000))]
     backlog: Option<u64>,
     /// Duration of each phase in seconds, per server (default: 2 for the quick profile, otherwise 5)
-    #[arg(long, value_name = "N", value_parser = clap::value_parser!(u32).range(1..=3600))]
+    #[arg(long, value_name = "N", value_parser = within::<u32>(units::seconds, 1..=3600))]
     seconds: Option<u32>,
     /// Number of runs to take the median of (default: 1 for the quick profile, otherwise 3)
     #[arg(long, value_name = "N", value_parser = clap::value_parser!(u32).range(1..=100))]

@@ -1,8 +1,10 @@
 //! `broker status` and `broker ready`: show a node's identity, cluster state and readiness.
 
+use std::net::Ipv4Addr;
+
 use mortarmq_admin_api::{BrokerStatus, PeerStatus, Ready};
 
-use crate::admin::{Admin, AdminArgs, Route};
+use crate::admin::{Admin, AdminArgs, DEFAULT_ADMIN_PORT, Route};
 use crate::errors::Failure;
 use crate::output::{Cell, RowArgs, Rows, note};
 
@@ -21,7 +23,13 @@ pub(crate) enum Command {
     /// For health checks; needs no token. Prints the role, and any degraded conditions on stderr. Exits with 4 if the
     /// node is not ready, or 3 if it does not respond.
     #[command(after_help = "Examples:\n  mortarmq broker ready")]
-    Ready(QueryArgs),
+    Ready {
+        /// Check the node on this machine at its configured port, with or without TLS; ignores the admin flags
+        #[arg(long)]
+        local: bool,
+        #[command(flatten)]
+        query: QueryArgs,
+    },
 }
 
 /// Arguments of `broker status` and `broker ready`.
@@ -54,12 +62,27 @@ pub(crate) fn describe_peer(peer: &PeerStatus) -> String {
 pub(crate) fn run(command: &Command) -> Result<(), Failure> {
     match command {
         Command::Status(args) => status(args),
-        Command::Ready(args) => ready(args),
+        Command::Ready { local: true, query } => ready(&local(), query),
+        Command::Ready { local: false, query } => ready(&Admin::new(&query.admin)?, query),
     }
 }
 
-fn ready(args: &QueryArgs) -> Result<(), Failure> {
-    let ready: Ready = Admin::new(&args.admin)?.get(Route { path: &["readyz"], query: &[] })?;
+/// Finds the admin API as `serve` would. The node's flags are unknown here, so a probe finds out whether it uses TLS.
+fn local() -> Admin {
+    let file = std::env::var("MORTARMQ_CONFIG").ok().and_then(|file| mortarmq_text::path::expand(&file).ok());
+    let loaded = super::serve::try_load(file.as_deref(), vec![("allow_anonymous".to_owned(), "true".to_owned())]);
+    let mut address =
+        loaded.map_or((Ipv4Addr::LOCALHOST, DEFAULT_ADMIN_PORT).into(), |(config, _)| config.listen_admin);
+    if address.ip().is_unspecified() {
+        address.set_ip(Ipv4Addr::LOCALHOST.into());
+    }
+    let plain = Admin::of_health(format!("http://{address}"));
+    let needs_tls = plain.text(READY).is_ok_and(|(_, text)| text.contains("requires TLS"));
+    if needs_tls { Admin::of_health(format!("https://{address}")) } else { plain }
+}
+
+fn ready(admin: &Admin, args: &QueryArgs) -> Result<(), Failure> {
+    let ready: Ready = admin.get(READY)?;
     let mut rows = Rows::listed(&["role"], args.rows);
     rows.push(vec![Cell::Text(ready.role.to_string())])?;
     rows.finish()?;
@@ -86,4 +109,5 @@ fn status(args: &QueryArgs) -> Result<(), Failure> {
     Ok(())
 }
 
+const READY: Route<'_> = Route { path: &["readyz"], query: &[] };
 const COLUMNS: &[&str] = &["node_id", "uptime_s", "connections", "version", "role", "leader_id", "quorum_state"];

@@ -1,14 +1,14 @@
 //! `check HISTORY…`: runs the checker on histories recorded by the clients of any broker.
 
-use std::io::{IsTerminal, Write};
-use std::path::PathBuf;
+use std::io::{Read, Write};
+use std::path::{Path, PathBuf};
 use std::time::Duration;
 
-use mortarmq_check::{AsText, Contract, Options, Progress, Report, as_html, as_json, check};
+use mortarmq_check::{AsText, Contract, Options, Report, as_html, as_json, check};
 use mortarmq_history::{Limits, ReadError, Reader};
 
-use crate::errors::{Failure, chain};
-use crate::output::grouped;
+use crate::errors::{Failure, chain, unless_pipe_closed};
+use crate::output::{Progress, check_not_input};
 
 /// Check recorded client histories for violations of the delivery guarantees
 ///
@@ -25,17 +25,17 @@ pub(crate) struct Args {
     #[arg(long)]
     strict: bool,
     /// Print the report as one JSON object
-    #[arg(long)]
+    #[arg(long, short)]
     json: bool,
-    /// Write an HTML report with a timeline for each finding
-    #[arg(long, value_name = "FILE")]
+    /// Write an HTML report with a timeline for each finding; it may replace only another HTML file
+    #[arg(long, value_name = "FILE", value_parser = mortarmq_text::path::expand)]
     html: Option<PathBuf>,
     /// Delivery contract to check against
     #[arg(long, value_enum, default_value_t = Which::Mortarmq)]
     contract: Which,
     /// With --contract narad, how long after its end a fault still excuses a redelivery, such as 500ms or 2s
     /// (default: the lease plus 20s)
-    #[arg(long, value_parser = duration)]
+    #[arg(long, value_parser = mortarmq_text::units::duration)]
     grace: Option<Duration>,
     /// Largest fraction (0 to 1) of unfinished (message, group) pairs that gives OVERDUE rather than STALLED
     #[arg(long, value_name = "F", default_value_t = 0.5, value_parser = share)]
@@ -58,12 +58,20 @@ enum Which {
 
 /// Prints the report. The verdict determines the exit code.
 pub(crate) fn run(args: &Args) -> Result<(), Failure> {
+    if let Some(file) = &args.html {
+        check_not_input(file, &args.histories)?;
+        check_is_html(file)?;
+    }
     let open = || Reader::open(&args.histories, Limits::default());
-    let mut progress = Shown::new();
-    let report = check(&open, &options(args), &mut |now| progress.show(now)).map_err(|error| not_read(&error));
-    progress.clear();
-    let report = report?;
-    print(args, &report)?;
+    let progress = Progress::of("bytes", None);
+    let bar = progress.bar();
+    let report = check(&open, &options(args), &mut |now| {
+        now.bytes_total.into_iter().for_each(|total| bar.set_length(total));
+        bar.set_position(now.bytes_read);
+    });
+    drop(progress);
+    let report = report.map_err(|error| not_read(&error))?;
+    unless_pipe_closed(print(args, &report))?;
     if let Some(file) = &args.html {
         std::fs::write(file, as_html(&report)).map_err(|error| {
             Failure::local(format!("cannot write {}: {error}", file.display()), "choose a writable path for --html")
@@ -102,36 +110,21 @@ fn print(args: &Args, report: &Report) -> Result<(), Failure> {
 }
 
 fn not_read(error: &ReadError) -> Failure {
-    Failure::local(chain(error), "pass readable files, not pipes: the checker may read a history more than once")
+    Failure::local(chain(error), "pass readable UTF-8 files, not pipes: the checker may read a history more than once")
 }
 
-/// A progress line, shown only when stderr is a terminal.
-struct Shown {
-    is_terminal: bool,
-    is_shown: bool,
-}
-
-impl Shown {
-    fn new() -> Self {
-        Self { is_terminal: std::io::stderr().is_terminal(), is_shown: false }
+/// In `check --html *.jsonl`, the first history lands in the place of the report.
+fn check_is_html(file: &Path) -> Result<(), Failure> {
+    let mut first = [0];
+    let is_other = file.is_file()
+        && std::fs::File::open(file).and_then(|mut file| file.read_exact(&mut first)).is_ok()
+        && first != *b"<"
+        && file.extension().is_none_or(|extension| extension != "html");
+    if is_other {
+        let what = format!("--html would overwrite {}, which is not an HTML file", file.display());
+        return Err(Failure::arguments(what, "name the report first: mortarmq check --html report.html HISTORY..."));
     }
-
-    fn show(&mut self, now: Progress) {
-        if !self.is_terminal {
-            return;
-        }
-        self.is_shown = true;
-        let what = if now.is_again { "rereading" } else { "reading" };
-        let share = now.bytes_total.filter(|total| *total > 0).map(|total| now.bytes_read.saturating_mul(100) / total);
-        let share = share.map_or(String::new(), |share| format!(", {share} %"));
-        eprint!("\r\x1b[K{what}: {} records{share}", grouped(now.records));
-    }
-
-    fn clear(&self) {
-        if self.is_shown {
-            eprint!("\r\x1b[K");
-        }
-    }
+    Ok(())
 }
 
 fn share(text: &str) -> Result<f64, String> {
@@ -141,25 +134,12 @@ fn share(text: &str) -> Result<f64, String> {
     }
 }
 
-fn duration(text: &str) -> Result<Duration, String> {
-    let duration = humantime::parse_duration(text)
-        .map_err(|error| format!("{error}; expected a number with a unit, such as 500ms, 2s or 1m"))?;
-    u64::try_from(duration.as_millis()).map(|_| duration).map_err(|_| "the duration is too long".to_owned())
-}
-
 #[cfg(test)]
 mod tests {
-    use std::time::Duration;
-
-    use super::{duration, share};
+    use super::share;
 
     #[test]
-    fn durations_have_a_unit_and_shares_are_between_0_and_1() {
-        assert_eq!(duration("500ms"), Ok(Duration::from_millis(500)));
-        assert_eq!(duration("2s"), Ok(Duration::from_secs(2)));
-        for text in ["", "2", "s", "2x", "-1s", "99999999999999999999s", "18446744073709551615h"] {
-            assert!(duration(text).is_err(), "{text}");
-        }
+    fn a_share_is_between_0_and_1() {
         assert_eq!(share("0.25"), Ok(0.25));
         for text in ["", "x", "-0.1", "1.5", "NaN"] {
             assert!(share(text).is_err(), "{text}");

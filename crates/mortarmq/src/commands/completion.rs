@@ -2,10 +2,8 @@
 
 use std::io::Write;
 
-use clap::CommandFactory;
 use clap_complete::Shell;
 
-use crate::cli::Cli;
 use crate::errors::Failure;
 
 /// Print a shell completion script
@@ -36,16 +34,15 @@ fn script(shell: Known) -> Vec<u8> {
         Known::Fish => Shell::Fish,
     };
     let mut script = Vec::new();
-    clap_complete::generate(shell, &mut Cli::command(), "mortarmq", &mut script);
+    clap_complete::generate(shell, &mut crate::cli::command(), "mortarmq", &mut script);
     script
 }
 
 #[cfg(test)]
 mod tests {
-    use clap::{Command, CommandFactory};
+    use clap::Command;
 
     use super::{Known, script};
-    use crate::cli::Cli;
 
     /// Collects every command and flag name, with `flag` as the prefix of flags (`-l ` in fish).
     fn names(command: &Command, flag: &str, found: &mut Vec<String>) {
@@ -62,7 +59,7 @@ mod tests {
         for (shell, flag) in [(Known::Bash, "--"), (Known::Zsh, "--"), (Known::Fish, "-l ")] {
             let script = String::from_utf8(script(shell)).expect("scripts are text");
             let mut wanted = Vec::new();
-            let mut command = Cli::command();
+            let mut command = crate::cli::command();
             command.build();
             names(&command, flag, &mut wanted);
             assert!(wanted.len() > 100, "{}", wanted.len());

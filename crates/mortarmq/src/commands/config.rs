@@ -39,7 +39,7 @@ pub(crate) struct CheckArgs {
 #[derive(Debug, clap::Args)]
 pub(crate) struct ShowArgs {
     /// Configuration file (.toml or .json)
-    #[arg(long, env = "MORTARMQ_CONFIG", value_name = "FILE")]
+    #[arg(long, env = "MORTARMQ_CONFIG", value_name = "FILE", value_parser = mortarmq_text::path::expand)]
     config: Option<PathBuf>,
     #[command(flatten)]
     rows: RowArgs,
@@ -64,7 +64,8 @@ fn check(args: &CheckArgs) -> Result<(), Failure> {
         let remedy = "fix peer_tls_cert, peer_tls_key and peer_tls_ca";
         right.map_err(|error| Failure::arguments(chain(&error), remedy))?;
     }
-    let set = origins.iter().filter(|origin| origin.source != Source::Default).count();
+    let set = origins.iter().filter(|origin| origin.source != Source::Default).count()
+        + config.initial_set.iter().filter(|key| origins.iter().all(|origin| origin.key != key.key())).count();
     let text = format!("{}: valid, {set} keys set\n", args.file.display());
     std::io::stdout().write_all(text.as_bytes()).map_err(Failure::from_stdout)
 }

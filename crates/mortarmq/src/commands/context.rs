@@ -35,13 +35,13 @@ pub(crate) struct AddArgs {
     /// Context name
     name: String,
     /// Client addresses, separated by commas
-    #[arg(long, value_name = "HOST:PORT", value_delimiter = ',', value_parser = session::address)]
+    #[arg(long, short, value_name = "HOST:PORT", value_delimiter = ',', value_parser = session::address)]
     server: Vec<String>,
-    /// Address of the admin API
-    #[arg(long, value_name = "URL", value_parser = admin::url)]
+    /// Addresses of the admin API, separated by commas
+    #[arg(long, short, value_name = "URL", value_parser = admin::url)]
     admin: Option<String>,
     /// Access token
-    #[arg(long, value_name = "TOKEN", conflicts_with = "token_stdin")]
+    #[arg(long, short, value_name = "TOKEN", conflicts_with = "token_stdin", value_parser = crate::values::token)]
     token: Option<String>,
     /// Read the token from stdin, to hide it from process lists and shell history
     #[arg(long)]
@@ -132,7 +132,10 @@ fn full_path(file: String) -> Result<String, Failure> {
     if file == "system" {
         return Ok(file);
     }
-    let full = std::path::absolute(&file).ok().and_then(|path| Some(path.to_str()?.to_owned()));
+    let full = mortarmq_text::path::expand(&file)
+        .ok()
+        .and_then(|path| std::path::absolute(path).ok())
+        .and_then(|path| Some(path.to_str()?.to_owned()));
     full.ok_or_else(|| Failure::arguments(format!("invalid path \"{file}\""), "pass the path of the broker's CA file"))
 }
 

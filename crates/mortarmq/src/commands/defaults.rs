@@ -17,7 +17,7 @@ pub(crate) enum Command {
     /// Change the cluster's default settings and limits
     ///
     /// Existing topics and groups keep their settings. Limits apply at once.
-    #[command(after_help = "Examples:\n  mortarmq defaults set lease_ms=60000")]
+    #[command(after_help = "Examples:\n  mortarmq defaults set lease_ms=1m")]
     Set(SetArgs),
 }
 

@@ -28,10 +28,10 @@ use crate::output::{Cell, RowArgs, Rows, note};
         mortarmq doctor --data-dir /var/lib/mortarmq")]
 pub(crate) struct Args {
     /// Check this machine for a node with this configuration file
-    #[arg(long, env = "MORTARMQ_CONFIG", value_name = "FILE")]
+    #[arg(long, env = "MORTARMQ_CONFIG", value_name = "FILE", value_parser = mortarmq_text::path::expand)]
     config: Option<PathBuf>,
     /// Check this machine for a node with this data directory
-    #[arg(long, value_name = "DIR")]
+    #[arg(long, value_name = "DIR", value_parser = mortarmq_text::path::expand)]
     data_dir: Option<PathBuf>,
     #[command(flatten)]
     admin: AdminArgs,

@@ -1,20 +1,23 @@
-//! `groups`: list, describe, seek, set and delete.
+//! `groups`: create, list, describe, seek, set and delete.
 
+mod create;
 mod delete;
 mod describe;
 mod list;
 mod seek;
 mod set;
 
+pub(crate) use create::declare;
 use mortarmq_admin_api::Moved;
 
 use crate::errors::Failure;
 use crate::output::{Cell, RowArgs, Rows, note};
 
-/// Inspect and manage consumer groups
+/// Create, inspect and manage consumer groups
 #[derive(Debug, clap::Subcommand)]
 #[command(after_help = "Examples:\n  mortarmq groups list\n  mortarmq groups describe orders/billing")]
 pub(crate) enum Command {
+    Create(create::Args),
     List(list::Args),
     Describe(describe::Args),
     Seek(seek::Args),
@@ -25,6 +28,7 @@ pub(crate) enum Command {
 /// Runs the subcommand.
 pub(crate) fn run(command: &Command) -> Result<(), Failure> {
     match command {
+        Command::Create(args) => create::run(args),
         Command::List(args) => list::run(args),
         Command::Describe(args) => describe::run(args),
         Command::Seek(args) => seek::run(args),

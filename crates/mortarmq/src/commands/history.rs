@@ -1,15 +1,16 @@
 //! `history`: slices, converts and summarizes the history files that `check` reads.
 
 mod convert;
+mod out_file;
 mod slice;
 mod stats;
 
 use std::path::PathBuf;
 
-use mortarmq_history::{Limits, ReadError, ReadLine, Reader, RecordError};
+use mortarmq_history::{Limits, ReadError, ReadLine, Reader};
 
 use crate::errors::{Failure, chain};
-use crate::output::{grouped, note};
+use crate::output::{Progress, grouped, note, one_line};
 
 /// Convert, summarize and filter history files
 #[derive(Debug, clap::Subcommand)]
@@ -35,8 +36,13 @@ fn open(files: &[PathBuf]) -> Result<Reader, Failure> {
 }
 
 /// Passes every line to `take`, then reports the first unreadable lines and counts the rest.
-fn each_line(reader: &mut Reader, mut take: impl FnMut(&ReadLine<'_>) -> Result<(), Failure>) -> Result<(), Failure> {
+fn each_line(
+    reader: &mut Reader,
+    progress: Progress,
+    mut take: impl FnMut(&ReadLine<'_>) -> Result<(), Failure>,
+) -> Result<(), Failure> {
     let mut bad = Vec::new();
+    let bar = progress.bar();
     while let Some(line) = reader.next_line().map_err(|error| unreadable(&error))? {
         if let Err(reason) = &line.content
             && bad.len() < BAD_LINES_SHOWN
@@ -44,9 +50,11 @@ fn each_line(reader: &mut Reader, mut take: impl FnMut(&ReadLine<'_>) -> Result<
             bad.push((line.at, reason.to_string()));
         }
         take(&line)?;
+        bar.inc(1);
     }
+    drop(progress);
     for (at, reason) in &bad {
-        note(format_args!("{}: {reason}", reader.name(*at)));
+        note(one_line(&format!("{}: {reason}", reader.name(*at))));
     }
     let counts = reader.counts();
     if counts.unreadable > bad.len() as u64 {
@@ -56,11 +64,7 @@ fn each_line(reader: &mut Reader, mut take: impl FnMut(&ReadLine<'_>) -> Result<
 }
 
 fn unreadable(error: &ReadError) -> Failure {
-    Failure::local(chain(error), "check the file's path and permissions")
-}
-
-fn unwritable(error: &RecordError) -> Failure {
-    Failure::local(chain(error), "check the directory and its free space; the output file is incomplete")
+    Failure::local(chain(error), "check the file's path, permissions and encoding")
 }
 
 /// How many unreadable lines are reported individually.

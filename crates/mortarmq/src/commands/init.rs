@@ -22,7 +22,7 @@ use crate::tokens::{GeneratedToken, GeneratedUser, GrantLine, draw, draw_user};
 /// key is discarded. Files with secrets get mode 0600, and existing files are never overwritten.
 ///
 /// With --nodes, writes one directory per node (node0, node1, ...), with a shared peer secret and TLS between the
-/// nodes. Start each node from within its directory.
+/// nodes. For a cluster on one machine without credentials, see `local-cluster`.
 #[derive(Debug, clap::Args)]
 #[command(after_help = "Examples:\n  mortarmq init\n  mortarmq init --nodes 10.0.0.1,10.0.0.2,10.0.0.3")]
 pub(crate) struct Args {
@@ -62,14 +62,14 @@ pub(crate) fn run(args: &Args) -> Result<(), Failure> {
     let drawn = Credentials::draw()?;
     let names = certificates::names(&args.names)?;
     let made = certificates::make(std::slice::from_ref(&names))?;
-    let paths = Paths::beside(&args.file)?;
+    let beside = |name| args.file.with_file_name(name);
     let mut files = vec![
-        (args.file.clone(), configuration(&drawn, &paths, "0.0.0.0", "")?, SECRET),
-        (paths.ca.clone(), made.ca, PUBLIC),
+        (args.file.clone(), configuration(&drawn, &Listen::ALONE, ""), SECRET),
+        (beside(CA_FILE), made.ca, PUBLIC),
     ];
     for issued in made.issued {
-        files.push((paths.certificate.clone(), issued.certificate, PUBLIC));
-        files.push((paths.key.clone(), issued.key, SECRET));
+        files.push((beside(CERTIFICATE_FILE), issued.certificate, PUBLIC));
+        files.push((beside(KEY_FILE), issued.key, SECRET));
     }
     write_all(&files)?;
     let Credentials { admin, app, user } = drawn;
@@ -93,26 +93,25 @@ pub(crate) fn run(args: &Args) -> Result<(), Failure> {
         password = user.password,
         names = names.join(", "),
         config = shell_word(&args.file),
-        ca = shell_word(&paths.ca),
+        ca = shell_word(&absolute(beside(CA_FILE))),
     );
     std::io::stdout().write_all(text.as_bytes()).map_err(Failure::from_stdout)
 }
 
-/// The paths of the TLS files. For a single node they are absolute, so that it can start from any directory.
-struct Paths {
-    ca: PathBuf,
-    certificate: PathBuf,
-    key: PathBuf,
+/// The IP addresses that a node listens on.
+struct Listen<'a> {
+    /// For clients and other nodes.
+    public: &'a str,
+    admin: &'a str,
 }
 
-impl Paths {
-    fn beside(file: &Path) -> Result<Self, Failure> {
-        let full = std::path::absolute(file).map_err(|error| {
-            Failure::local(format!("invalid path {}: {error}", file.display()), "choose another file")
-        })?;
-        let beside = |name| full.with_file_name(name);
-        Ok(Self { ca: beside(CA_FILE), certificate: beside(CERTIFICATE_FILE), key: beside(KEY_FILE) })
-    }
+impl Listen<'_> {
+    const ALONE: Self = Self { public: "0.0.0.0", admin: "127.0.0.1" };
+}
+
+/// A path for a printed command, which may be run in any directory.
+fn absolute(path: PathBuf) -> PathBuf {
+    std::path::absolute(&path).unwrap_or(path)
 }
 
 /// Writes all files or none: a partial set is useless and would block the next attempt.
@@ -150,12 +149,12 @@ fn cannot_write(path: &Path, error: &std::io::Error) -> Failure {
     Failure::local(format!("cannot write {}: {error}", path.display()), "choose a file in a writable directory")
 }
 
-/// The text of the configuration file. `any` is the wildcard address for clients; `more` is inserted after the TLS
-/// keys.
-fn configuration(drawn: &Credentials, paths: &Paths, any: &str, more: &str) -> Result<String, Failure> {
-    Ok(format!(
+/// The text of the configuration file. `more` is inserted after the TLS keys.
+fn configuration(drawn: &Credentials, listen: &Listen<'_>, more: &str) -> String {
+    format!(
         "# MortarMQ node configuration. Validate it with: mortarmq config check FILE\n\
          # For all keys and their defaults, see: mortarmq serve --help\n\
+         # Relative paths start at the directory of this file.\n\
          \n\
          # Directory for all of the node's data.\n\
          data_dir = \"./data\"\n\
@@ -167,11 +166,11 @@ fn configuration(drawn: &Credentials, paths: &Paths, any: &str, more: &str) -> R
          listen_http = \"{any}:7191\"\n\
          \n\
          # Address for the admin API, metrics and health checks. 127.0.0.1 allows only this machine.\n\
-         listen_admin = \"127.0.0.1:7190\"\n\
+         listen_admin = \"{admin_ip}:7190\"\n\
          \n\
          # These listeners require TLS. Clients need the CA certificate, {CA_FILE}.\n\
-         tls_cert = {certificate}\n\
-         tls_key = {key}\n\
+         tls_cert = \"{CERTIFICATE_FILE}\"\n\
+         tls_key = \"{KEY_FILE}\"\n\
          \n\
          {more}\
          # Access tokens. Generate an entry with: mortarmq hash-token NAME --produce TOPIC --consume TOPIC\n\
@@ -184,21 +183,12 @@ fn configuration(drawn: &Credentials, paths: &Paths, any: &str, more: &str) -> R
          users = [\n\
          \x20 {user},\n\
          ]\n",
-        certificate = quoted(&paths.certificate)?,
-        key = quoted(&paths.key)?,
+        any = listen.public,
+        admin_ip = listen.admin,
         admin = drawn.admin.line.toml(),
         app = drawn.app.line.toml(),
         user = drawn.user.line.toml(),
-    ))
-}
-
-/// A path as a TOML string, which uses the same escapes as JSON.
-fn quoted(path: &Path) -> Result<String, Failure> {
-    let Some(text) = path.to_str() else {
-        let what = format!("the path {} is not valid UTF-8", path.display());
-        return Err(Failure::local(what, "use a directory whose path is valid UTF-8"));
-    };
-    Ok(serde_json::Value::from(text).to_string())
+    )
 }
 
 /// The name of the root user.

@@ -6,50 +6,72 @@ use std::time::Duration;
 use base64::Engine;
 use base64::engine::general_purpose::STANDARD;
 use bytes::Bytes;
-use mortarmq_admin_api::{Message, MessagePage, TopicView};
+use mortarmq_admin_api::{Header, Message, MessagePage, TopicView};
 
 use crate::admin::{Admin, AdminArgs, Route};
 use crate::errors::Failure;
-use crate::output::{Cell, RowArgs, Rows};
+use crate::output::{Cell, MessageArgs, MessageRow, Messages};
 
 /// Read stored messages without consuming them
 ///
 /// Columns: partition, sequence, key, value.
 #[derive(Debug, clap::Args)]
-#[command(after_help = "Examples:\n  mortarmq peek orders --follow")]
+#[command(after_help = "Examples:\n  mortarmq peek orders --follow\n  mortarmq peek orders --tail 10 --raw")]
 pub(crate) struct Args {
     /// Topic name
     topic: String,
     /// Only this partition
-    #[arg(long, value_name = "N")]
+    #[arg(long, short, value_name = "N")]
     partition: Option<u16>,
     /// First sequence to show in each partition
     #[arg(long, value_name = "SEQ", default_value_t = 1)]
     from: u64,
+    /// Start at the last N messages of each partition; with --follow, 0 shows only new ones
+    #[arg(long, value_name = "N", num_args = 0..=1, default_missing_value = "10", conflicts_with = "from")]
+    tail: Option<u64>,
+    /// Stop after this many messages
+    #[arg(long, short = 'n', value_name = "N", value_parser = clap::value_parser!(u64).range(1..))]
+    count: Option<u64>,
     /// Keep printing new messages until interrupted
-    #[arg(long)]
+    #[arg(long, short)]
     follow: bool,
     #[command(flatten)]
     admin: AdminArgs,
     #[command(flatten)]
-    rows: RowArgs,
+    output: MessageArgs,
 }
 
 /// Prints the messages, partition by partition; with `--follow` in the order in which they are found.
 pub(crate) fn run(args: &Args) -> Result<(), Failure> {
     let admin = Admin::new(&args.admin)?;
-    let mut rows = Rows::streamed(&["partition", "sequence", "key", "value"], args.rows);
-    let mut next = BTreeMap::new();
+    let mut output = Messages::new(&["partition", "sequence", "key", "value", "headers"], args.output);
+    let mut next = args.tail.map(|count| tails(&admin, &args.topic, count)).transpose()?.unwrap_or_default();
+    let mut left = args.count.unwrap_or(u64::MAX);
     loop {
         for partition in partitions(&admin, &args.topic, args.partition)? {
             let from = next.entry(partition).or_insert(args.from.max(1));
-            while read_some(&admin, &args.topic, partition, from, &mut rows)? {}
+            while let messages @ [_, ..] = &page(&admin, &args.topic, partition, *from)?[..] {
+                for message in messages {
+                    *from = (*from).max(message.sequence.saturating_add(1));
+                    output.push(row(message)?)?;
+                    left -= 1;
+                    if left == 0 {
+                        return output.finish();
+                    }
+                }
+            }
         }
         if !args.follow {
-            return rows.finish();
+            return output.finish();
         }
         std::thread::sleep(FOLLOW_PAUSE);
     }
+}
+
+/// The first sequence of the last `count` messages of each partition.
+fn tails(admin: &Admin, topic: &str, count: u64) -> Result<BTreeMap<u16, u64>, Failure> {
+    let topic: TopicView = admin.get_of_topic(topic, Route { path: &["v1", "topics", topic], query: &[] })?;
+    Ok(topic.partition_stats.iter().map(|stats| (stats.index, stats.last_seq.saturating_sub(count) + 1)).collect())
 }
 
 /// The partitions to read: the given one, or all. `--follow` calls this on every poll, because a topic can gain
@@ -62,18 +84,24 @@ pub(crate) fn partitions(admin: &Admin, topic: &str, only: Option<u16>) -> Resul
     Ok((0..topic.summary.partitions).collect())
 }
 
-/// Prints one page of messages. Returns whether more may follow.
-fn read_some(admin: &Admin, topic: &str, partition: u16, from: &mut u64, rows: &mut Rows) -> Result<bool, Failure> {
+/// Fetches the next messages of a partition; none at its end.
+fn page(admin: &Admin, topic: &str, partition: u16, from: u64) -> Result<Vec<Message>, Failure> {
     let (number, first) = (partition.to_string(), from.to_string());
     let query = &[("partition", number.as_str()), ("from", first.as_str()), ("max", MAX_PER_QUESTION)];
     let peek: MessagePage = admin.get_of_topic(topic, Route { path: &["v1", "topics", topic, "peek"], query })?;
-    for message in &peek.messages {
-        *from = (*from).max(message.sequence.saturating_add(1));
-        let mut cells = vec![Cell::Number(u64::from(partition)), Cell::Number(message.sequence)];
-        cells.extend(self::cells(message)?);
-        rows.push(cells)?;
-    }
-    Ok(!peek.messages.is_empty())
+    Ok(peek.messages)
+}
+
+fn row(message: &Message) -> Result<MessageRow, Failure> {
+    let header = |header: &Header| {
+        let name = decoded(header.name.clone(), header.name_encoding.as_deref())?;
+        Ok((name, decoded(header.value.clone(), header.value_encoding.as_deref())?))
+    };
+    Ok(MessageRow {
+        cells: vec![Cell::Number(message.partition.into()), Cell::Number(message.sequence), Cell::Bytes(key(message)?)],
+        value: value(message)?,
+        headers: message.headers.iter().map(header).collect::<Result<_, Failure>>()?,
+    })
 }
 
 /// The key and the value of a message.

@@ -2,63 +2,93 @@
 
 mod source;
 
+use std::path::PathBuf;
 use std::time::Duration;
 
-use bytes::Bytes;
-use mortarmq_client::{Client, Message, ProducerOptions, PublishError, Receipt};
-use tokio::sync::mpsc;
+use mortarmq_client::{Client, Message, Producer, ProducerOptions, Receipt};
+use mortarmq_text::units;
+use tokio::sync::{OwnedSemaphorePermit, mpsc};
 use tokio::time::Instant;
 
-use self::source::Source;
+use self::source::{Item, Source};
 use crate::errors::Failure;
-use crate::output::{Cell, RowArgs, Rows};
-use crate::session::{self, ServerArgs};
+use crate::output::{Cell, Progress, RowArgs, Rows, grouped, note};
+use crate::session::{self, ServerArgs, patiently};
+use crate::values::{period, within};
 
 /// Publish messages to a topic
 ///
-/// Prints the partition and sequence of each stored message. After a lost connection, retries until the broker
-/// responds, without storing duplicates.
+/// Prints the partition and sequence of each stored message, and goes on if nobody reads them. After a lost connection,
+/// retries until the broker responds, without storing duplicates. If a message fails, those already in flight may still
+/// be stored; the error says how many were.
 #[derive(Debug, clap::Args)]
 #[command(after_help = "Examples:\n  \
     mortarmq pub orders 'order {n}' --count 3 --key anna\n  \
-    cat orders.txt | mortarmq pub orders --lines")]
+    cat orders.txt | mortarmq pub orders --lines\n  \
+    mortarmq pub orders --file orders.txt --lines --key-separator : --delay 30s")]
 pub(crate) struct Args {
     /// Topic name
     topic: String,
     /// Message value, or `-` to read it from stdin; {n} is replaced by the message number, from 1
     value: Option<String>,
-    /// Publish each line of stdin as a message
-    #[arg(long, conflicts_with_all = ["count", "size"])]
+    /// Read the value, or the lines, from this file instead of stdin
+    #[arg(long, short, value_name = "FILE", conflicts_with = "value", value_parser = mortarmq_text::path::expand)]
+    file: Option<PathBuf>,
+    /// Publish each line as a message, without a byte order mark, CRs at line ends, or empty lines at the end
+    #[arg(long, short, conflicts_with_all = ["count", "size"])]
     lines: bool,
+    /// Send the input unchanged: keep {n} in VALUE, and everything that --lines would drop
+    #[arg(long)]
+    raw: bool,
     /// Message key; messages with the same key are delivered in order
-    #[arg(long, value_name = "KEY")]
+    #[arg(long, short, value_name = "KEY")]
     key: Option<String>,
+    /// Take each line's key from before the first occurrence of this text; \t means a tab
+    #[arg(long, value_name = "TEXT", requires = "lines", conflicts_with = "key",
+        value_parser = clap::builder::NonEmptyStringValueParser::new())]
+    key_separator: Option<String>,
+    /// Publish to this partition, whatever the key
+    #[arg(long, short, value_name = "N")]
+    partition: Option<u16>,
     /// Number of messages to publish
-    #[arg(long, value_name = "N", default_value_t = 1)]
+    #[arg(long, short = 'n', value_name = "N", default_value_t = 1)]
     count: u64,
     /// Publish rate in messages per second
     #[arg(long, value_name = "N", value_parser = clap::value_parser!(u32).range(1..))]
     rate: Option<u32>,
-    /// Pad each value with dots to this many bytes
-    #[arg(long, value_name = "BYTES")]
+    /// Pad each value with dots to this size
+    #[arg(long, value_name = "BYTES", value_parser = within::<usize>(units::bytes, 0..=u64::MAX))]
     size: Option<usize>,
     /// Add a header to each message; repeatable
-    #[arg(long = "header", value_name = "NAME=VALUE", value_parser = header)]
+    #[arg(long = "header", short = 'H', value_name = "NAME=VALUE", value_parser = header)]
     headers: Vec<(String, String)>,
-    /// Delay delivery by this many milliseconds
-    #[arg(long, value_name = "MS", value_parser = clap::value_parser!(u64).range(..=AGE_MAX_MS))]
+    /// Delay delivery by this long, such as 30s
+    #[arg(long, value_name = "MS", value_parser = within::<u64>(units::milliseconds, 0..=AGE_MAX_MS))]
     delay: Option<u64>,
-    /// Drop a message still waiting for delivery this many milliseconds after publishing
-    #[arg(long, value_name = "MS", value_parser = clap::value_parser!(u64).range(..=AGE_MAX_MS))]
+    /// Drop a message still waiting for delivery this long after publishing
+    #[arg(long, value_name = "MS", value_parser = within::<u64>(units::milliseconds, 0..=AGE_MAX_MS))]
     ttl: Option<u64>,
-    /// Store at most one message with this key per idempotency window; {n} works as in VALUE
+    /// Store at most one message with this key per idempotency window; {n} works as in VALUE, and different messages need it
     #[arg(long, value_name = "KEY")]
     idempotency_key: Option<String>,
+    /// Exit with 3 if the broker confirms nothing for this long
+    #[arg(long, value_name = "DURATION", value_parser = period)]
+    timeout: Option<Duration>,
     /// Print one JSON object per row
-    #[arg(long)]
+    #[arg(long, short)]
     json: bool,
     #[command(flatten)]
     server: ServerArgs,
+}
+
+/// A message that was sent: its number, its receipt, and its share of the memory limit.
+type InFlight = (u64, Receipt, OwnedSemaphorePermit);
+
+/// The results so far.
+#[derive(Default)]
+struct Tally {
+    stored: u64,
+    duplicates: u64,
 }
 
 /// Publishes all messages and prints the position of each.
@@ -69,74 +99,106 @@ pub(crate) fn run(args: &Args) -> Result<(), Failure> {
 }
 
 async fn publish(args: &Args, source: Source) -> Result<(), Failure> {
-    let client = args.server.connect().await?;
-    let (receipts, mut answers) = mpsc::channel(MAX_OUTSTANDING);
-    let sending = send_all(&client, args, source.start(), receipts);
-    // The printer owns the receiver: if it ends early, as with `| head`, the closed channel stops the sender.
-    let printing = async move {
-        let mut rows = Rows::streamed(&["partition", "sequence"], RowArgs { json: args.json, header: false });
-        let mut first_error: Option<PublishError> = None;
-        while let Some(receipt) = answers.recv().await {
-            let receipt: Receipt = receipt;
-            match receipt.await {
-                Ok(published) => rows.push(vec![
-                    Cell::Number(u64::from(published.partition.get())),
-                    Cell::Number(published.seq.get()),
-                ])?,
-                Err(error) => {
-                    // Stop sending, but wait for the messages in flight, so that every stored message gets a row.
-                    answers.close();
-                    first_error.get_or_insert(error);
-                }
-            }
-        }
-        Ok::<_, Failure>((rows, first_error))
+    let client = patiently(args.timeout, args.server.connect()).await??;
+    let options = ProducerOptions { max_outstanding: MAX_OUTSTANDING, partition: args.partition, producer_id: None };
+    let producer = match patiently(args.timeout, client.producer(&args.topic, options)).await? {
+        Ok(producer) => producer,
+        Err(error) => return Err(session::failure_of_topic(&client, &args.topic, &error).await),
     };
-    let (sent, printed) = tokio::join!(sending, printing);
-    let (rows, first_error) = printed?;
-    if let Some(error) = first_error {
-        return Err(session::failure_of_topic(&client, &args.topic, &error.error).await);
+    let (receipts, in_flight) = mpsc::channel(MAX_OUTSTANDING);
+    let mut rows =
+        Rows::streamed(&["partition", "sequence"], RowArgs { json: args.json, header: false }).even_if_unread();
+    let mut tally = Tally::default();
+    // A failure of the sender must not cancel the wait for the messages in flight.
+    let sending = async { Ok(send_all(&producer, args, source.start(), receipts).await) };
+    let ended = tokio::try_join!(sending, confirm_all(&client, args, in_flight, &mut rows, &mut tally));
+    if tally.duplicates > 0 {
+        let (duplicates, stored) = (grouped(tally.duplicates), grouped(tally.stored));
+        note(format_args!("{duplicates} of {stored} had been stored before; their rows show where"));
     }
-    sent?;
-    // Finish last: a header without rows above an error would look like an empty result.
-    rows.finish()
+    match ended.and_then(|(sent, ())| sent) {
+        // Finish last: a header without rows above an error would look like an empty result.
+        Ok(()) => rows.finish(),
+        Err(failure) if args.lines || args.count > 1 => Err(failure.with_cause(|cause| {
+            format!("{}; messages stored: {}", cause.replace("nothing was stored", "not stored"), grouped(tally.stored))
+        })),
+        Err(failure) => Err(failure),
+    }
 }
 
-/// Sends until the source ends or the printer closes the channel.
-async fn send_all(
+/// Prints a row per confirmation. After an error it stops the sender, but still waits for the messages in flight, so that
+/// every stored message gets a row.
+async fn confirm_all(
     client: &Client,
     args: &Args,
-    mut values: mpsc::Receiver<Result<Bytes, Failure>>,
-    receipts: mpsc::Sender<Receipt>,
+    mut in_flight: mpsc::Receiver<InFlight>,
+    rows: &mut Rows,
+    tally: &mut Tally,
 ) -> Result<(), Failure> {
-    let options = ProducerOptions { max_outstanding: MAX_OUTSTANDING, ..ProducerOptions::default() };
-    let producer = match client.producer(&args.topic, options).await {
-        Ok(producer) => producer,
-        Err(error) => return Err(session::failure_of_topic(client, &args.topic, &error).await),
-    };
+    let progress = Progress::beside_rows("messages", (!args.lines).then_some(args.count));
+    let mut first_error = None;
+    while let Some((number, receipt, _memory)) = in_flight.recv().await {
+        match patiently(args.timeout, receipt).await.map_err(|failure| args.at(number, failure))? {
+            Ok(published) => {
+                tally.stored += 1;
+                tally.duplicates += u64::from(published.deduplicated && args.idempotency_key.is_some());
+                progress.bar().inc(1);
+                rows.push(vec![Cell::Number(published.partition.get().into()), Cell::Number(published.seq.get())])?;
+            }
+            Err(error) => {
+                in_flight.close();
+                first_error.get_or_insert((number, error.error));
+            }
+        }
+    }
+    match first_error {
+        Some((number, error)) => Err(args.at(number, session::failure_of_topic(client, &args.topic, &error).await)),
+        None => Ok(()),
+    }
+}
+
+/// Sends until the source ends or [`confirm_all`] closes the channel.
+async fn send_all(
+    producer: &Producer,
+    args: &Args,
+    mut items: mpsc::Receiver<Result<Item, Failure>>,
+    receipts: mpsc::Sender<InFlight>,
+) -> Result<(), Failure> {
     let headers: Vec<(&[u8], &[u8])> =
         args.headers.iter().map(|(name, value)| (name.as_bytes(), value.as_bytes())).collect();
-    let key = args.key.as_deref().unwrap_or_default().as_bytes();
     let started = Instant::now();
-    let mut sent: u64 = 0;
-    while let Some(value) = values.recv().await {
-        let value = value?;
+    for number in 1.. {
+        let item = tokio::select! {
+            () = receipts.closed() => None,
+            item = items.recv() => item,
+        };
+        let Some(Item { key, value, memory }) = item.transpose().map_err(|failure| args.at(number, failure))? else {
+            break;
+        };
         if let Some(rate) = args.rate {
-            tokio::time::sleep_until(started + due(sent, rate)).await;
+            tokio::time::sleep_until(started + due(number - 1, rate)).await;
         }
-        let once = args.idempotency_key.as_ref().map(|key| key.replace("{n}", &(sent + 1).to_string()));
+        // Reserve first, so that no message is sent without being reported.
+        let Ok(slot) = receipts.reserve().await else { break };
+        let key = key.as_deref().or(args.key.as_deref().map(str::as_bytes)).unwrap_or_default();
+        let once = args.idempotency_key.as_ref().map(|key| key.replace("{n}", &number.to_string()));
         let idempotency_key = once.as_deref().map(str::as_bytes);
         let message = Message { key, headers: headers.clone(), value: &value, idempotency_key, ..options_of(args) };
-        let receipt = match producer.send(message).await {
-            Ok(receipt) => receipt,
-            Err(error) => return Err(session::failure_of_topic(client, &args.topic, &error).await),
-        };
-        if receipts.send(receipt).await.is_err() {
-            break;
-        }
-        sent += 1;
+        let receipt = producer.send(message).await.map_err(|error| args.at(number, session::failure(&error)))?;
+        slot.send((number, receipt, memory));
     }
     Ok(())
+}
+
+impl Args {
+    /// Names the message that a failure is about, if there are several.
+    fn at(&self, number: u64, failure: Failure) -> Failure {
+        match (self.lines, self.count) {
+            (true, _) => failure.with_cause(|cause| format!("line {number}: {cause}")),
+            (false, 2..) => failure.with_cause(|cause| format!("message {number}: {cause}")),
+            (false, _) => failure,
+        }
+    }
 }
 
 /// The delay and TTL shared by all messages.

@@ -1,6 +1,6 @@
 //! `schemas`: sets and shows the JSON Schema of a topic.
 
-mod file;
+pub(crate) mod file;
 
 use std::io::Write;
 use std::path::PathBuf;
@@ -77,10 +77,10 @@ pub(crate) struct ListArgs {
 
 /// The body of a schema change.
 #[derive(serde::Serialize)]
-struct Change {
-    schema: Box<RawValue>,
+pub(crate) struct Change {
+    pub(crate) schema: Box<RawValue>,
     #[serde(skip_serializing_if = "Option::is_none")]
-    schema_base_version: Option<u32>,
+    pub(crate) schema_base_version: Option<u32>,
 }
 
 /// The fields of [`mortarmq_admin_api::SchemaHistory`], which does not keep the text of a schema that it reads.
@@ -94,6 +94,12 @@ struct History {
 struct Version {
     version: u32,
     schema: Box<RawValue>,
+}
+
+impl Version {
+    fn text(&self) -> String {
+        crate::output::json_for_terminal(self.schema.get().to_owned())
+    }
 }
 
 /// Runs the subcommand.
@@ -115,10 +121,10 @@ fn set(args: &SetArgs) -> Result<(), Failure> {
 }
 
 fn get(args: &GetArgs) -> Result<(), Failure> {
-    let (topic, history) = (&args.topic, fetch(&args.admin, &args.topic)?);
+    let (topic, history) = (&args.topic, fetch(&Admin::new(&args.admin)?, &args.topic)?);
     let wanted = args.version.unwrap_or(history.version);
     match history.versions.iter().find(|entry| entry.version == wanted) {
-        Some(entry) => writeln!(std::io::stdout(), "{}", entry.schema.get()).map_err(Failure::from_stdout),
+        Some(entry) => writeln!(std::io::stdout(), "{}", entry.text()).map_err(Failure::from_stdout),
         None if history.versions.is_empty() => Err(Failure::refused(
             format!("topic \"{topic}\" has no schema"),
             format!("set one: mortarmq schemas set {topic} FILE"),
@@ -130,8 +136,14 @@ fn get(args: &GetArgs) -> Result<(), Failure> {
     }
 }
 
+/// The text of a topic's current schema, if it has one.
+pub(crate) fn current(admin: &Admin, topic: &str) -> Result<Option<String>, Failure> {
+    let History { version, versions } = fetch(admin, topic)?;
+    Ok(versions.iter().find(|entry| entry.version == version).map(Version::text))
+}
+
 fn list(args: &ListArgs) -> Result<(), Failure> {
-    let history = fetch(&args.admin, &args.topic)?;
+    let history = fetch(&Admin::new(&args.admin)?, &args.topic)?;
     let mut rows = Rows::listed(&["version", "bytes"], args.rows);
     for entry in &history.versions {
         rows.push(vec![Cell::Number(entry.version.into()), Cell::Number(entry.schema.get().len() as u64)])?;
@@ -139,6 +151,6 @@ fn list(args: &ListArgs) -> Result<(), Failure> {
     rows.finish()
 }
 
-fn fetch(admin: &AdminArgs, topic: &str) -> Result<History, Failure> {
-    Admin::new(admin)?.get_of_topic(topic, Route { path: &["v1", "topics", topic, "schema"], query: &[] })
+fn fetch(admin: &Admin, topic: &str) -> Result<History, Failure> {
+    admin.get_of_topic(topic, Route { path: &["v1", "topics", topic, "schema"], query: &[] })
 }

@@ -1,31 +1,28 @@
 //! `serve`: runs a node until SIGTERM or Ctrl-C.
 
+mod banner;
 mod curl;
 mod flags;
 mod logs;
 mod reload;
+mod systemd;
 
-use std::io::Write;
-use std::net::SocketAddr;
 use std::os::unix::fs::MetadataExt;
 use std::path::{Path, PathBuf};
 
-use mortarmq_server::config::TlsFiles;
-use mortarmq_server::{Addresses, Config, ConfigError, Origin, Running, Server, Source, StartError};
+use mortarmq_server::{Config, ConfigError, Origin, Running, Server, Source, StartError};
 use tokio::runtime::Runtime;
 use tokio::signal::unix::{SignalKind, signal};
 
 use self::flags::Flags;
-use crate::commands::init::certificates::CA_FILE;
 use crate::errors::{Failure, chain};
-use crate::output::{grouped, shell_word};
-use crate::session::{self, Stop};
+use crate::session::Stop;
 
 /// Run a broker node
 ///
 /// Configuration comes from the file, then the environment (MORTARMQ_ plus the key in upper case), then the flags;
-/// later sources win. Sizes are bytes or binary units such as 64MiB. Initial values apply only to a new cluster; change
-/// them later with `mortarmq defaults set`.
+/// later sources win. Sizes and durations take units, such as 64MiB and 30s. Relative paths in the file start at its
+/// directory. Initial values apply only to a new cluster; change them later with `mortarmq defaults set`.
 ///
 /// SIGTERM or Ctrl-C stops the node gracefully, and a second signal stops it at once without losing acknowledged data.
 /// SIGHUP reloads the tokens, the users and the TLS files.
@@ -35,11 +32,12 @@ use crate::session::{self, Stop};
 #[derive(Debug, clap::Args)]
 #[command(after_help = "Examples:\n  mortarmq serve --dev\n  mortarmq serve --config mortarmq.toml")]
 pub(crate) struct Args {
-    /// Development mode: serve clients on loopback without credentials or TLS, overriding the file and environment
+    /// Development mode: serve clients on loopback without credentials or TLS; overrides the file and the environment, except
+    /// for loopback addresses in the environment
     #[arg(long)]
     dev: bool,
     /// Configuration file (.toml or .json)
-    #[arg(long, env = "MORTARMQ_CONFIG", value_name = "FILE")]
+    #[arg(long, env = "MORTARMQ_CONFIG", value_name = "FILE", value_parser = mortarmq_text::path::expand)]
     config: Option<PathBuf>,
     #[command(flatten)]
     flags: Flags,
@@ -56,18 +54,7 @@ pub(crate) fn run(args: Args) -> Result<(), Failure> {
 fn configure_and_serve(args: Args) -> Result<(), Failure> {
     let Args { dev, config: file, mut flags } = args;
     if dev {
-        flags.set_default("listen_client", "127.0.0.1:7188");
-        flags.set_default("listen_admin", "127.0.0.1:7190");
-        flags.set_default("listen_ws", "off");
-        flags.set_default("tokens", "[]");
-        flags.set_default("users", "[]");
-        flags.set_default("tls_cert", "none");
-        flags.set_default("tls_key", "none");
-        flags.set_default("admin_password", "none");
-        // Override this key only if it is set: a node starts without the default address if that is in use.
-        if !try_load(file.as_deref(), flags.given.clone()).is_ok_and(|(config, _)| !config.is_listen_http_set) {
-            flags.set_default("listen_http", "127.0.0.1:7191");
-        }
+        flags.set_development(file.as_deref());
     }
     let (config, origins) = load(file.as_deref(), flags.given.clone())?;
     serve(&config, &origins, &|| try_load(file.as_deref(), flags.given.clone()).map(|(config, _)| config)).map_err(
@@ -104,7 +91,13 @@ fn serve(config: &Config, origins: &[Origin], reread: &dyn Fn() -> Result<Config
         return Ok(());
     };
     let running = started.map_err(|error| Failure::local(chain(&error), start_remedy(&error)))?;
-    print_banner(banner(config, &running));
+    if config.allow_anonymous {
+        tracing::warn!(
+            "NO AUTHENTICATION: anyone who can reach this node can read, change and delete all of its data (allow_anonymous)"
+        );
+    }
+    banner::print(config, &running);
+    systemd::notify("READY=1");
     runtime.block_on(async {
         loop {
             tokio::select! {
@@ -116,6 +109,7 @@ fn serve(config: &Config, origins: &[Origin], reread: &dyn Fn() -> Result<Config
             }
         }
     });
+    systemd::notify("STOPPING=1");
     tracing::info!("stopping: finishing requests in flight; a second signal exits immediately");
     std::thread::spawn(move || {
         runtime.block_on(stop.wanted());
@@ -185,96 +179,6 @@ fn warn_of_readable_secrets(config: &Config, origins: &[Origin]) {
             tracing::warn!("{} holds a secret and is world-readable; restrict it with chmod o-r", path.display());
         }
     }
-}
-
-/// Prints the startup banner, whose last line is `ready`. It has its own thread, so that a blocked stdout cannot keep the node
-/// from handling signals.
-fn print_banner(banner: String) {
-    let warn = |error| tracing::warn!(%error, "cannot print the banner on stdout; the node keeps running");
-    let print = move || {
-        // The log of the start comes first.
-        logs::flush();
-        std::io::stdout().write_all(banner.as_bytes()).unwrap_or_else(warn);
-    };
-    std::thread::Builder::new().name("banner".to_owned()).spawn(print).map_or_else(warn, drop);
-}
-
-fn banner(config: &Config, running: &Running) -> String {
-    let data = config.data_dir.display();
-    let recovery = running.recovery();
-    let found = if recovery.is_new {
-        "new".to_owned()
-    } else {
-        format!("recovered {} messages in {:.1} s", grouped(recovery.messages), recovery.seconds)
-    };
-    let Addresses { client, http, ws, admin, peer } = running.addresses();
-    let port = client.port();
-    let server = match client.ip() {
-        _ if port == session::DEFAULT_CLIENT_PORT => String::new(),
-        // Clients cannot connect to a wildcard address.
-        ip if ip.is_unspecified() => format!(" --server localhost:{port}"),
-        _ => format!(" --server {client}"),
-    };
-    let web = if config.tls.is_some() { "wss" } else { "ws" };
-    let ws = ws.map_or_else(String::new, |address| format!("ws      {web}://{address}\n"));
-    let peer = peer.zip(config.cluster.as_ref()).map_or_else(String::new, |(address, cluster)| {
-        let nodes: Vec<String> = cluster.nodes().iter().map(ToString::to_string).collect();
-        let tls = if cluster.tls.is_some() { ", over TLS" } else { "" };
-        format!("peer    {address} (nodes {}{tls})\n", nodes.join(", "))
-    });
-    let (scheme, export) = match &config.tls {
-        None => ("http", String::new()),
-        Some(files) => ("https", format!("\x20 export MORTARMQ_TLS_CA={}\n", shell_word(&ca_of(files)))),
-    };
-    // The admin listener serves the same routes.
-    let curl = curl::commands(config, http.unwrap_or(admin), config.tls.as_ref().map(ca_of).as_deref());
-    let http = http.map_or_else(String::new, |address| format!("http    {scheme}://{address}\n"));
-    format!(
-        "mortarmq {version}, node {node}\n\
-         data    {data} ({found})\n\
-         client  {client}\n\
-         {http}\
-         {ws}\
-         {peer}\
-         admin   {scheme}://{admin}\n\
-         access  {access}\n\
-         \n\
-         {curl}\
-         \n\
-         {export}\
-         \x20 mortarmq topics create orders{server}\n\
-         \x20 mortarmq pub orders hello{server}\n\
-         \x20 mortarmq sub orders --group billing{server}\n\
-         \n\
-         ready\n",
-        version = env!("CARGO_PKG_VERSION"),
-        node = config.node_id,
-        access = access(config, client),
-    )
-}
-
-/// The CA file that `init` wrote next to the certificate, or a placeholder.
-fn ca_of(files: &TlsFiles) -> PathBuf {
-    let beside = files.certificate.with_file_name(CA_FILE);
-    if beside.exists() { beside } else { PathBuf::from("CA.pem") }
-}
-
-/// The `access` line of the banner.
-fn access(config: &Config, client: SocketAddr) -> String {
-    let asks = match config.tokens.len() + config.users.len() {
-        0 if config.tls.is_some() => return "loopback only, over TLS; no credentials required".to_owned(),
-        0 => return "loopback only; no credentials required".to_owned(),
-        1 if config.users.is_empty() => "token required (1 configured)".to_owned(),
-        count if config.users.is_empty() => format!("token required ({count} configured)"),
-        count => format!("token or password required ({count} configured)"),
-    };
-    if config.tls.is_some() {
-        return format!("{asks}, over TLS");
-    }
-    if client.ip().to_canonical().is_loopback() {
-        return asks;
-    }
-    format!("{asks}; without TLS, credentials and messages travel unencrypted")
 }
 
 /// The exit code that a shell reports for SIGTERM: 128 + 15.

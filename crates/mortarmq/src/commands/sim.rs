@@ -71,6 +71,7 @@ struct Range(u64, u64);
 
 /// Runs the simulation. Exits with 1 if a guarantee is violated.
 pub(crate) fn run(args: &Args) -> Result<(), Failure> {
+    args.trace.iter().chain(&args.history).try_for_each(|file| crate::output::check_not_input(file, &args.replay))?;
     if let Some(SubCommand::Explain { file, at }) = &args.command {
         return explain(file, *at);
     }
@@ -299,8 +300,11 @@ fn read(file: &Path) -> Result<Plan, Failure> {
     })
 }
 
+/// Far more than the trace of the longest run.
+const FILE_BYTES_MAX: usize = 1 << 30;
+
 fn read_text(file: &Path) -> Result<String, Failure> {
-    std::fs::read_to_string(file).map_err(|error| {
+    mortarmq_text::file::read_file(file, FILE_BYTES_MAX).map_err(|error| {
         Failure::local(format!("cannot read {}: {error}", file.display()), "check the file's path and permissions")
     })
 }

@@ -13,6 +13,7 @@ mod produce;
 use std::path::PathBuf;
 use std::time::Duration;
 
+use mortarmq_text::units;
 use mortarmq_util::Rng;
 use tokio::task::JoinSet;
 
@@ -23,6 +24,7 @@ use crate::child_node::ChildNode;
 use crate::errors::Failure;
 use crate::output::{RowArgs, grouped, note};
 use crate::session::{self, ServerArgs};
+use crate::values::within;
 
 /// Run a mixed workload with crashing consumers and record its history
 ///
@@ -39,7 +41,7 @@ pub(crate) struct Args {
     #[arg(long, conflicts_with = "server")]
     kill: bool,
     /// Duration of the load in seconds, excluding the final drain
-    #[arg(long, value_name = "N", default_value_t = 30, value_parser = clap::value_parser!(u32).range(1..=604_800))]
+    #[arg(long, value_name = "N", default_value_t = 30, value_parser = within::<u32>(units::seconds, 1..=604_800))]
     seconds: u32,
     /// Total publish rate in messages per second
     #[arg(long, value_name = "N", default_value_t = 600, value_parser = clap::value_parser!(u32).range(1..=1_000_000))]
@@ -48,7 +50,7 @@ pub(crate) struct Args {
     #[arg(long, value_name = "N")]
     seed: Option<u64>,
     /// Use this running broker, with its admin API at --admin; the topic soak-SEED is left on it
-    #[arg(long, value_name = "HOST:PORT", value_delimiter = ',', value_parser = session::address)]
+    #[arg(long, short, value_name = "HOST:PORT", value_delimiter = ',', value_parser = session::address)]
     server: Option<Vec<String>>,
     #[command(flatten)]
     admin: AdminArgs,

@@ -1,46 +1,65 @@
-//! `sub TOPIC --group G`: prints and acks messages, or passes each one to a command.
+//! `sub TOPIC --group G`: prints and acks messages, or passes them to a command.
 
 mod exec;
+mod pipe;
 mod print;
 
-use mortarmq_client::{Client, Consumer, ConsumerOptions, Delivery};
+use std::time::Duration;
+
+use mortarmq_client::{Client, ClientError, Consumer, ConsumerOptions, Delivery, PullOptions, StartPolicy};
+use tokio::time::Instant;
 
 use crate::errors::Failure;
-use crate::output::{Cell, RowArgs, Rows};
+use crate::output::{Cell, MessageArgs, MessageRow, Messages};
 use crate::session::{self, ServerArgs, Stop};
 use crate::settings::{self, Setting};
 
 /// Consume messages from a topic
 ///
-/// Without --exec, a message is acked as soon as it is printed, even if the reader of the pipe has not processed it. On
-/// exit, unsettled messages are released. Columns: partition, sequence, delivery_id, attempt, cause, key, value.
+/// By default, a message is acked as soon as it is printed, even if the reader of the pipe never processes it. To ack
+/// only what was processed, use --exec or --pipe. On exit, unsettled messages are released. Columns: partition, sequence,
+/// delivery_id, attempt, cause, key, value.
 ///
-/// With --exec, CMD gets the value on stdin, and MORTARMQ_TOPIC, MORTARMQ_PARTITION, MORTARMQ_SEQUENCE, MORTARMQ_KEY,
-/// MORTARMQ_ATTEMPT and MORTARMQ_CAUSE in its environment. Exit code 0 acks, 65 dead-letters, and any other nacks; the
-/// last 512 bytes of stderr become the error text. CMD's stdout goes to stderr, and the row is printed once the message
-/// is acked or dead-lettered.
+/// With --exec, CMD gets the value on stdin, and MORTARMQ_TOPIC, MORTARMQ_PARTITION, MORTARMQ_SEQUENCE, MORTARMQ_KEY
+/// (empty if it has a zero byte), MORTARMQ_KEY_BASE64, MORTARMQ_HEADERS (JSON), MORTARMQ_ATTEMPT and MORTARMQ_CAUSE in its
+/// environment. Exit code 0 acks, 65 dead-letters, and any other nacks; the last 512 bytes of stderr become the error
+/// text. If CMD cannot be run (126 or 127), the message is released and `sub` exits with 1. CMD's stdout goes to stderr,
+/// and the row is printed once the message is acked or dead-lettered.
 ///
 /// The lease is renewed while CMD runs; if it is lost, CMD gets SIGTERM. Ctrl-C or SIGTERM waits for running commands,
 /// and a second one sends them SIGTERM.
+///
+/// With --pipe, one CMD reads each message as a line of JSON and replies with a line: `ack`, `nack TEXT` or `reject TEXT`,
+/// where TEXT is optional. If it exits or replies anything else, the message is released and `sub` exits with 1.
 #[derive(Debug, clap::Args)]
 #[command(after_help = "Examples:\n  \
     mortarmq sub orders --group billing --count 2\n  \
-    mortarmq sub orders --group billing --exec ./bill.sh --workers 4")]
+    mortarmq sub orders --group billing --exec ./bill.sh --workers 4\n  \
+    mortarmq sub orders --group billing --pipe 'python3 -u bill.py'")]
 pub(crate) struct Args {
     /// Topic name
     topic: String,
     /// Consumer group; created if missing, starting at the earliest message
     #[arg(long, short, value_name = "NAME")]
     group: String,
+    /// Start a new group after the newest message; an existing group keeps its position
+    #[arg(long)]
+    tail: bool,
     /// Exit after settling this many messages
-    #[arg(long, value_name = "N", value_parser = clap::value_parser!(u64).range(1..))]
+    #[arg(long, short = 'n', value_name = "N", value_parser = clap::value_parser!(u64).range(1..))]
     count: Option<u64>,
+    /// Exit after waiting this long for a message; with 1 if --count was not reached
+    #[arg(long, value_name = "DURATION", value_parser = crate::values::period)]
+    timeout: Option<Duration>,
     /// Print without acking; later messages with the same key stay blocked
-    #[arg(long, conflicts_with = "exec")]
+    #[arg(long, conflicts_with_all = ["exec", "pipe"])]
     no_ack: bool,
     /// Run this shell command for each message, and ack only if it succeeds
     #[arg(long, value_name = "CMD")]
     exec: Option<String>,
+    /// Run this shell command once, and settle each message as it replies
+    #[arg(long, value_name = "CMD", conflicts_with = "exec")]
+    pipe: Option<String>,
     /// Number of concurrent commands, never two for the same key
     #[arg(long, value_name = "N", default_value_t = 1, requires = "exec",
         value_parser = clap::value_parser!(u16).range(1..=1024))]
@@ -51,11 +70,12 @@ pub(crate) struct Args {
     #[command(flatten)]
     server: ServerArgs,
     #[command(flatten)]
-    rows: RowArgs,
+    output: MessageArgs,
 }
 
 /// Consumes until a stop signal arrives or `--count` is reached.
 pub(crate) fn run(args: &Args) -> Result<(), Failure> {
+    args.exec.as_deref().map_or(Ok(()), exec::check_syntax)?;
     session::warn_on_stderr();
     session::block_on(async {
         let mut stop = Stop::new()?;
@@ -70,44 +90,56 @@ pub(crate) fn run(args: &Args) -> Result<(), Failure> {
 }
 
 async fn subscribe(args: &Args) -> Result<(Client, Consumer), Failure> {
-    let client = args.server.connect().await?;
+    let client = session::patiently(args.timeout, args.server.connect()).await??;
     let options = ConsumerOptions {
         credit_messages: args.window(),
         options_json: settings::to_json(&args.settings),
+        start: if args.tail { StartPolicy::Latest } else { StartPolicy::Earliest },
         ..ConsumerOptions::default()
     };
-    match client.consumer(&args.topic, &args.group, options).await {
+    match session::patiently(args.timeout, client.consumer(&args.topic, &args.group, options)).await? {
         Ok(consumer) => Ok((client, consumer)),
         Err(error) => Err(session::failure_of_topic(&client, &args.topic, &error).await),
     }
 }
 
 async fn consume(args: &Args, client: &Client, mut consumer: Consumer, stop: &mut Stop) -> Result<(), Failure> {
-    let mut rows = Rows::streamed(COLUMNS, args.rows);
-    let result = match &args.exec {
-        Some(command) => exec::consume(args, command, &mut consumer, &mut rows, stop).await,
-        None => print::consume(args, &mut consumer, &mut rows, stop).await,
+    let mut output = Messages::new(COLUMNS, args.output);
+    let result = match (&args.exec, &args.pipe) {
+        (Some(command), _) => exec::consume(args, command, &consumer, &mut output, stop).await,
+        (None, Some(command)) => pipe::consume(args, command, &consumer, &mut output, stop).await,
+        (None, None) => print::consume(args, &mut consumer, &mut output, stop).await,
     };
     // Close even after an error, so that held messages are released without waiting for their leases to expire.
-    let closed = consumer.close().await;
+    let closed = session::patiently(args.timeout, consumer.close()).await;
     result?;
-    rows.finish()?;
-    match closed {
+    output.finish()?;
+    match closed? {
         Ok(()) => Ok(()),
         Err(error) => Err(session::failure_of_topic(client, &args.topic, &error).await),
     }
 }
 
 impl Args {
-    /// The credit to request: at most `--count`, and with `--exec` only enough to keep the workers busy, because a
-    /// message prefetched behind a slow command is unavailable to other consumers.
+    /// The credit to request. Commands pull instead, because a message prefetched behind a slow command would be
+    /// unavailable to other consumers.
     fn window(&self) -> Option<u16> {
-        let wanted = self.exec.as_ref().map(|_| self.workers.saturating_mul(2));
-        let count = self.count.map(|count| u16::try_from(count).unwrap_or(GROUP_WINDOW));
-        match (wanted, count) {
-            (None, None) => None,
-            (wanted, count) => Some(wanted.unwrap_or(GROUP_WINDOW).min(count.unwrap_or(GROUP_WINDOW)).max(1)),
+        if self.exec.is_some() || self.pipe.is_some() {
+            return Some(0);
         }
+        let most = if self.no_ack { WINDOW_MAX } else { GROUP_WINDOW };
+        self.count.map(|count| u16::try_from(count).unwrap_or(most).min(most))
+    }
+
+    /// Completes when no message has arrived for `--timeout`, with the result of the command.
+    async fn timed_out(&self, since: Instant, settled: u64) -> Result<(), Failure> {
+        let Some(timeout) = self.timeout else { return std::future::pending().await };
+        tokio::time::sleep(timeout.saturating_sub(since.elapsed())).await;
+        self.count.map_or(Ok(()), |count| {
+            let what =
+                format!("no message arrived for {}, after {settled} of {count}", humantime::format_duration(timeout));
+            Err(Failure::local(what, format!("see what is left: mortarmq balance {}", self.topic)))
+        })
     }
 
     fn is_enough(&self, settled: u64) -> bool {
@@ -115,18 +147,35 @@ impl Args {
     }
 }
 
-fn row(delivery: &Delivery) -> Vec<Cell> {
-    vec![
+/// Waits for one message, and leases no other. Cancel-safe.
+async fn pull_one(consumer: &Consumer) -> Result<Delivery, ClientError> {
+    loop {
+        let started = Instant::now();
+        if let Some(delivery) = consumer.pull(PullOptions::default()).await?.pop() {
+            return Ok(delivery);
+        }
+        // The broker's `poll_max_wait_ms` may be 0.
+        tokio::time::sleep_until(started + PULL_INTERVAL_MIN).await;
+    }
+}
+
+fn row(delivery: &Delivery) -> MessageRow {
+    let cells = vec![
         Cell::Number(u64::from(delivery.partition.get())),
         Cell::Number(delivery.seq.get()),
         Cell::Number(delivery.delivery_id.get()),
         Cell::Number(u64::from(delivery.attempt.get())),
         Cell::Text(delivery.cause.word().to_owned()),
         Cell::Bytes(delivery.key.clone()),
-        Cell::Bytes(delivery.value.clone()),
-    ]
+    ];
+    MessageRow { cells, value: delivery.value.clone(), headers: delivery.headers.clone() }
 }
 
-const COLUMNS: &[&str] = &["partition", "sequence", "delivery_id", "attempt", "cause", "key", "value"];
+const COLUMNS: &[&str] = &["partition", "sequence", "delivery_id", "attempt", "cause", "key", "value", "headers"];
 /// A group's default `credit_count`.
 const GROUP_WINDOW: u16 = 256;
+/// The highest credit that the protocol allows.
+const WINDOW_MAX: u16 = 65_534;
+const PULL_INTERVAL_MIN: Duration = Duration::from_millis(100);
+/// The name prefix of dead-letter topics.
+pub(crate) const DEAD_LETTERS: &str = "$dlq.";

@@ -36,7 +36,12 @@ pub(crate) enum Command {
     ///
     /// Prints `deleted`.
     #[command(after_help = "Examples:\n  mortarmq users delete ada")]
-    Delete(UserArgs),
+    Delete {
+        #[command(flatten)]
+        user: UserArgs,
+        #[command(flatten)]
+        confirm: crate::confirm::ConfirmArgs,
+    },
     /// Replace a user's grants
     ///
     /// Prints the user's row, as `list` does.
@@ -92,7 +97,10 @@ pub(crate) fn run(command: &Command) -> Result<(), Failure> {
         Command::Create(args) => create(args),
         Command::List(args) => list(args),
         Command::Describe(args) => describe(args),
-        Command::Delete(args) => delete(args),
+        Command::Delete { user, confirm } => {
+            confirm.ask(&format!("Delete user {}", user.name), &user.admin.admin)?;
+            delete(user)
+        }
         Command::SetGrants(args) => set_grants(args),
         Command::SetPassword(args) => set_password(args),
     }

@@ -5,7 +5,7 @@ use std::path::PathBuf;
 use mortarmq_server::{DirectoryLock, Finding, LockError, RealDisk, Summary, VerifyError};
 
 use crate::errors::Failure;
-use crate::output::{Cell, RowArgs, Rows, grouped, note};
+use crate::output::{Cell, Progress, RowArgs, Rows, grouped, note, one_line};
 
 /// Check a stopped node's data directory for corrupt or missing data
 ///
@@ -24,16 +24,21 @@ pub(crate) struct Args {
 /// Prints a row per problem on stdout. Crash leftovers that recovery repairs are noted on stderr.
 pub(crate) fn run(args: &Args) -> Result<(), Failure> {
     let _lock = DirectoryLock::acquire_existing(&args.data_dir).map_err(|error| not_locked(&error))?;
-    let mut rows = Rows::streamed(COLUMNS, args.rows);
+    let mut rows = Rows::streamed(COLUMNS, args.rows).even_if_unread();
+    let progress = Progress::of("problems so far", None);
+    let bar = progress.bar();
     let mut printed = Ok(());
     let mut on_finding = |finding: Finding| {
         if !finding.is_damage {
-            note(format_args!("note: {} at offset {}: {}", finding.path.display(), finding.offset, finding.what));
+            let text = format!("note: {} at offset {}: {}", finding.path.display(), finding.offset, finding.what);
+            bar.suspend(|| note(one_line(&text)));
         } else if printed.is_ok() {
-            printed = rows.push(row(&finding));
+            bar.inc(1);
+            printed = bar.suspend(|| rows.push(row(&finding)));
         }
     };
     let summary = mortarmq_server::verify(&RealDisk, &args.data_dir, &mut on_finding).map_err(not_read)?;
+    drop(progress);
     printed?;
     rows.finish()?;
     note(verdict(&summary));

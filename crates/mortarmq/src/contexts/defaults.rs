@@ -13,14 +13,16 @@ use crate::help;
 /// If the context does not exist or the contexts file cannot be read. On a usage error, clap prints a message and exits
 /// the process.
 pub(crate) fn parse() -> Result<Cli, Failure> {
-    let matches = help::command().get_matches();
+    let command = help::command();
+    let words = crate::arguments::reorder(&command, std::env::args_os());
+    let matches = command.get_matches_from(&words);
     let (path, leaf) = leaf(&matches);
     if !asks_a_broker(leaf) {
         return Ok(typed(&matches));
     }
     let contexts = Contexts::read()?;
     match contexts.pick(wanted(leaf).as_deref())? {
-        Some(context) => Ok(typed(&with_defaults(help::command(), &path, context).get_matches())),
+        Some(context) => Ok(typed(&with_defaults(help::command(), &path, context).get_matches_from(words))),
         None => Ok(typed(&matches)),
     }
 }

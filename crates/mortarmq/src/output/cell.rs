@@ -18,6 +18,8 @@ pub(crate) enum Cell {
     Text(String),
     /// User data, which may not be UTF-8. Empty bytes print as an empty cell.
     Bytes(Bytes),
+    /// A message's headers: `name=value` pairs in text, a list of objects in JSON.
+    Headers(Vec<(Bytes, Bytes)>),
 }
 
 impl Cell {
@@ -41,31 +43,28 @@ impl Cell {
         }
     }
 
-    /// The TSV field. Backslash, tab and newline are escaped, so a row is always one line and a cell one field. Bytes
-    /// that are not UTF-8 become `\xNN`.
-    pub(crate) fn tsv(&self) -> String {
+    /// The cell in TSV or a table. Backslashes and control characters are escaped, so a row is always one line, a cell is one
+    /// field, and a message cannot inject terminal escape sequences. Bytes that are not UTF-8 become `\xNN`.
+    pub(crate) fn shown(&self) -> String {
         match self {
             Self::Absent => "-".to_owned(),
             Self::Number(number) => number.to_string(),
             Self::Signed(number) => number.to_string(),
             Self::Text(text) => escaped(text.as_bytes(), |_| false),
             Self::Bytes(bytes) => escaped(bytes, |_| false),
-        }
-    }
-
-    /// The table cell. Control characters are also escaped, so a message cannot inject terminal escape sequences.
-    pub(crate) fn shown(&self) -> String {
-        match self {
-            Self::Text(text) => escaped(text.as_bytes(), char::is_control),
-            Self::Bytes(bytes) => escaped(bytes, char::is_control),
-            Self::Absent | Self::Number(_) | Self::Signed(_) => self.tsv(),
+            Self::Headers(headers) => {
+                let pair = |(name, value): &(Bytes, Bytes)| {
+                    format!("{}={}", escaped(name, |it| matches!(it, '=' | ',')), escaped(value, |it| it == ','))
+                };
+                headers.iter().map(pair).collect::<Vec<_>>().join(",")
+            }
         }
     }
 
     /// `"name":value`; bytes that are not UTF-8 become `"name_base64":"…"`.
     pub(crate) fn json_field(&self, name: &str) -> String {
-        let quoted = |text: &str| Value::from(text).to_string();
         match self {
+            Self::Headers(headers) => format!("{}:{}", quoted(name), Self::headers_json(headers)),
             Self::Absent => format!("{}:null", quoted(name)),
             Self::Number(number) => format!("{}:{number}", quoted(name)),
             Self::Signed(number) => format!("{}:{number}", quoted(name)),
@@ -77,19 +76,31 @@ impl Cell {
         }
     }
 
+    /// Headers as a JSON list of objects with `name` and `value`.
+    pub(crate) fn headers_json(headers: &[(Bytes, Bytes)]) -> String {
+        let field = |name, bytes: &Bytes| Self::Bytes(bytes.clone()).json_field(name);
+        let objects =
+            headers.iter().map(|(name, value)| format!("{{{},{}}}", field("name", name), field("value", value)));
+        format!("[{}]", objects.collect::<Vec<_>>().join(","))
+    }
+
     /// Whether a table right-aligns the cell.
     pub(crate) const fn is_number(&self) -> bool {
         matches!(self, Self::Number(_) | Self::Signed(_))
     }
 }
 
-/// Escapes control characters, so a message on stderr stays on one line and cannot inject terminal escape sequences.
-pub(crate) fn one_line(text: &str) -> String {
-    let mut line = String::with_capacity(text.len());
-    for character in text.chars() {
-        if character.is_control() { line.extend(character.escape_default()) } else { line.push(character) }
+fn quoted(text: &str) -> String {
+    json_for_terminal(Value::from(text).to_string())
+}
+
+/// Escapes DEL and the C1 controls, which JSON allows in a string but terminals act on.
+pub(crate) fn json_for_terminal(json: String) -> String {
+    let is_unsafe = |character| matches!(character, '\x7f'..='\u{9f}');
+    if !json.contains(is_unsafe) {
+        return json;
     }
-    line
+    json.chars().map(|it| if is_unsafe(it) { format!("\\u{:04x}", u32::from(it)) } else { it.to_string() }).collect()
 }
 
 fn escaped(bytes: &[u8], also: impl Fn(char) -> bool) -> String {
@@ -100,7 +111,7 @@ fn escaped(bytes: &[u8], also: impl Fn(char) -> bool) -> String {
                 '\t' => text.push_str("\\t"),
                 '\n' => text.push_str("\\n"),
                 '\\' => text.push_str("\\\\"),
-                other if also(other) => {
+                other if other.is_control() || also(other) => {
                     let mut buffer = [0; 4];
                     other.encode_utf8(&mut buffer).bytes().for_each(|byte| text.push_str(&format!("\\x{byte:02x}")));
                 }
@@ -116,7 +127,7 @@ fn escaped(bytes: &[u8], also: impl Fn(char) -> bool) -> String {
 mod tests {
     use bytes::Bytes;
 
-    use super::{Cell, one_line};
+    use super::Cell;
 
     fn bytes(bytes: &'static [u8]) -> Cell {
         Cell::Bytes(Bytes::from_static(bytes))
@@ -124,23 +135,25 @@ mod tests {
 
     #[test]
     fn tsv_cell_never_breaks_its_row_and_shows_every_byte() {
-        assert_eq!(bytes(b"a\tb\nc\\d").tsv(), "a\\tb\\nc\\\\d");
-        assert_eq!(bytes(b"\xff\xc3ok\xc3\xa9").tsv(), "\\xff\\xc3ok\u{e9}");
-        assert_eq!(bytes(b"").tsv(), "");
-        assert_eq!(Cell::Absent.tsv(), "-");
-        assert_eq!(Cell::Signed(-3).tsv(), "-3");
-        assert_eq!(bytes(b"a\rb").tsv(), "a\rb", "only tab, newline and backslash are escaped on a pipe");
+        assert_eq!(bytes(b"a\tb\nc\\d").shown(), "a\\tb\\nc\\\\d");
+        assert_eq!(bytes(b"\xff\xc3ok\xc3\xa9").shown(), "\\xff\\xc3ok\u{e9}");
+        assert_eq!(bytes(b"").shown(), "");
+        assert_eq!(Cell::Absent.shown(), "-");
+        assert_eq!(Cell::Signed(-3).shown(), "-3");
     }
 
     #[test]
-    fn table_cell_keeps_control_characters_from_the_terminal() {
+    fn no_format_passes_control_characters_to_the_terminal() {
+        assert_eq!(bytes("\u{9b}\x7f\x1b".as_bytes()).json_field("v"), r#""v":"\u009b\u007f\u001b""#);
         assert_eq!(bytes(b"\x1b[2Jred\r").shown(), "\\x1b[2Jred\\x0d");
         assert_eq!(bytes("\u{9b}1m".as_bytes()).shown(), "\\xc2\\x9b1m");
     }
 
     #[test]
-    fn message_stays_one_line_and_keeps_its_letters() {
-        assert_eq!(one_line("topic \"a\nb\x1b[31m\" \\ \u{e9}"), "topic \"a\\nb\\u{1b}[31m\" \\ \u{e9}");
+    fn headers_keep_their_order_duplicates_and_bytes() {
+        let headers = Cell::Headers(vec![("a=".into(), "1,2".into()), ("a=".into(), Bytes::from_static(b"\xff"))]);
+        assert_eq!(headers.shown(), "a\\x3d=1\\x2c2,a\\x3d=\\xff");
+        assert_eq!(headers.json_field("h"), r#""h":[{"name":"a=","value":"1,2"},{"name":"a=","value_base64":"/w=="}]"#);
     }
 
     #[test]

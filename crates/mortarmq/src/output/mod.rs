@@ -4,11 +4,18 @@
 //! terminal, or as one JSON object per line. Column order never changes; the tests in `rows.rs` pin the formats.
 
 mod cell;
+mod file;
+mod messages;
 mod numbers;
+mod progress;
 mod rows;
 
-pub(crate) use cell::{Cell, one_line};
-pub(crate) use numbers::{grouped, utc};
+pub(crate) use cell::{Cell, json_for_terminal};
+pub(crate) use file::check_not_input;
+pub(crate) use messages::{MessageArgs, MessageRow, Messages};
+pub(crate) use mortarmq_text::one_line;
+pub(crate) use numbers::{YEAR_10000_MS, grouped, utc};
+pub(crate) use progress::Progress;
 pub(crate) use rows::{RowArgs, Rows};
 
 /// Prints one line on stderr. Write errors are ignored, because they could not be reported anywhere.

@@ -25,7 +25,7 @@ pub(crate) fn utc(time_ms: u64) -> String {
 }
 
 /// The first moment of the year 10000, in milliseconds since 1970.
-const YEAR_10000_MS: u64 = 253_402_300_800_000;
+pub(crate) const YEAR_10000_MS: u64 = 253_402_300_800_000;
 
 #[cfg(test)]
 mod tests {

@@ -3,13 +3,13 @@
 use std::io::{IsTerminal, Write};
 
 use super::Cell;
-use crate::errors::Failure;
+use crate::errors::{Failure, unless_pipe_closed};
 
 /// Output format flags.
 #[derive(Clone, Copy, Debug, Default, clap::Args)]
 pub(crate) struct RowArgs {
     /// Print one JSON object per row
-    #[arg(long)]
+    #[arg(long, short)]
     pub(crate) json: bool,
     /// Print the column names as the first TSV line
     #[arg(long)]
@@ -28,6 +28,8 @@ pub(crate) struct Rows<W: Write = std::io::Stdout> {
     widths: Vec<usize>,
     held: Vec<Vec<Cell>>,
     has_heading: bool,
+    /// Whether a closed stdout ends the command. Otherwise the rows are discarded, and its exit code still counts.
+    needs_reader: bool,
 }
 
 enum Form {
@@ -46,7 +48,7 @@ enum Form {
 impl Rows {
     /// For a result that is available all at once.
     pub(crate) fn listed(columns: &'static [&'static str], args: RowArgs) -> Self {
-        Self::on_stdout(columns, args, Form::Table)
+        Self::on_stdout(columns, args, Form::Table).even_if_unread()
     }
 
     /// For rows that arrive over time.
@@ -73,9 +75,19 @@ impl Rows {
 }
 
 impl<W: Write> Rows<W> {
+    /// Prints an aligned table to a writer.
+    pub(crate) fn table(out: W, columns: &'static [&'static str]) -> Self {
+        Self::new(out, columns, Form::Table)
+    }
+
+    /// Lets the command go on if the reader closes stdout.
+    pub(crate) fn even_if_unread(self) -> Self {
+        Self { needs_reader: false, ..self }
+    }
+
     fn new(out: W, columns: &'static [&'static str], form: Form) -> Self {
         let widths = columns.iter().map(|column| column.len()).collect();
-        Self { out, columns, form, widths, held: Vec::new(), has_heading: false }
+        Self { out, columns, form, widths, held: Vec::new(), has_heading: false, needs_reader: true }
     }
 
     /// Prints a row.
@@ -93,7 +105,7 @@ impl<W: Write> Rows<W> {
             }
             Form::Tsv { heading } => {
                 self.write_tsv_heading(heading)?;
-                let fields: Vec<_> = row.iter().map(Cell::tsv).collect();
+                let fields: Vec<_> = row.iter().map(Cell::shown).collect();
                 self.write(&format!("{}\n", fields.join("\t")))
             }
             Form::StreamedTable => self.write_aligned(&[row]),
@@ -135,7 +147,7 @@ impl<W: Write> Rows<W> {
         if is_table { writeln!(std::io::stdout()).map_err(Failure::from_stdout) } else { Ok(()) }
     }
 
-    /// Whether the output is a terminal table.
+    /// Whether the output is a table for a terminal.
     pub(crate) const fn is_table(&self) -> bool {
         matches!(self.form, Form::Table | Form::StreamedTable)
     }
@@ -166,7 +178,7 @@ impl<W: Write> Rows<W> {
         let mut text = String::new();
         if !std::mem::replace(&mut self.has_heading, true) {
             let is_right = |column: usize| rows.first().is_some_and(|row| row[column].is_number());
-            text.push_str(&self.line(self.columns, is_right));
+            text = format!("{}\n", console::style(self.line(self.columns, is_right).trim_end()).bold());
         }
         for (row, cells) in shown.iter().zip(rows) {
             text.push_str(&self.line(row, |column| cells[column].is_number()));
@@ -193,8 +205,19 @@ impl<W: Write> Rows<W> {
     }
 
     fn write(&mut self, text: &str) -> Result<(), Failure> {
-        self.out.write_all(text.as_bytes()).and_then(|()| self.out.flush()).map_err(Failure::from_stdout)
+        let written = self.out.write_all(text.as_bytes()).and_then(|()| self.out.flush()).map_err(Failure::from_stdout);
+        if self.needs_reader { written } else { unless_pipe_closed(written) }
     }
+}
+
+/// Prints a message's value and a newline: unchanged on a pipe, and escaped on a terminal.
+///
+/// # Errors
+/// [`Failure::PipeClosed`] if the reader closed stdout.
+pub(crate) fn write_value(value: &bytes::Bytes) -> Result<(), Failure> {
+    let mut out = std::io::stdout().lock();
+    let value = if out.is_terminal() { Cell::Bytes(value.clone()).shown().into() } else { value.clone() };
+    out.write_all(&value).and_then(|()| writeln!(out)).map_err(Failure::from_stdout)
 }
 
 #[cfg(test)]
@@ -236,6 +259,7 @@ mod tests {
 
     #[test]
     fn table_is_aligned_with_numbers_to_the_right() {
+        console::set_colors_enabled(false);
         let expected = "partition  key  value\n        7  k1   tab\\there\n       12       \\xff\n";
         assert_eq!(printed(Form::Table), expected);
         assert_eq!(printed(Form::StreamedTable), expected);

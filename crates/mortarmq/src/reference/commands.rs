@@ -19,11 +19,23 @@ This page is generated from `mortarmq COMMAND --help`. `KEY=VALUE` arguments tak
 
 Rows go to stdout and everything else to stderr. An error is two lines: the cause, then the remedy.
 
-- A terminal gets an aligned table with a header.
+- A terminal gets an aligned table with a header, color (unless `NO_COLOR` is set) and progress bars. Commands that delete,
+  purge, detach or seek ask for confirmation there, unless you pass `--yes`.
 - A pipe gets TSV without a header, flushed after each row. Tab, newline and backslash are escaped as `\t`, `\n` and
-  `\\`, and bytes that are not UTF-8 as `\xNN`. A missing value is `-`. The column order is stable.
+  `\\`, and other control characters and bytes that are not UTF-8 as `\xNN`. A missing value is `-`. The column order is stable.
 - `--json` prints one object per line, keyed by column. A key or value that is not UTF-8 becomes `key_base64` or
   `value_base64`.
+
+## Values and files
+
+These forms also work in the configuration, in settings and in a topology.
+
+| Value | Forms |
+|---|---|
+| Duration | `500ms`, `30s`, `2h`, `1h30m`, `7d`. A plain number has the unit in the name of its flag or key, or else seconds. |
+| Size | `4096`, `64KiB` or `1GiB` (powers of 1024), `10MB` (powers of 1000) |
+| Address | `HOST:PORT`, or `HOST` for the default port. A URL without a port has the port of its scheme. |
+| Text file | UTF-8, with or without a byte order mark, with LF or CRLF. Other encodings are rejected. |
 
 ## Exit codes
 
@@ -37,7 +49,7 @@ Rows go to stdout and everything else to stderr. An error is two lines: the caus
 
 ## Shared flags
 
-Each usage line names the sets that the command accepts.
+Each usage line names the sets that the command accepts. The client and admin flags may also precede the command.
 
 | Flag | Set | Meaning |
 |---|---|---|
@@ -84,6 +96,7 @@ fn syntax(argument: &Arg) -> String {
 /// An argument's help, followed by its short form, possible values, default and environment variable.
 fn meaning(argument: &Arg) -> String {
     let mut parts = paragraphs(argument.get_long_help().or(argument.get_help()));
+    parts.extend(argument.get_visible_aliases().into_iter().flatten().map(|alias| format!("Alias: `--{alias}`.")));
     parts.extend(argument.get_short().map(|short| format!("Short form: `-{short}`.")));
     if argument.get_action().takes_values() {
         let mut values = Vec::new();
@@ -170,6 +183,9 @@ fn every_command_and_flag_is_on_the_page_and_nothing_else() {
         [FlagSet::of::<ServerArgs>("client"), FlagSet::of::<AdminArgs>("admin"), FlagSet::of::<RowArgs>("output")];
     let mut page = HEAD.to_owned();
     write_shared_flags(&sets, &mut page);
+    let aliases =
+        crate::cli::ALIASES.iter().map(|(name, aliases)| format!("`{}` for `{name}`", aliases.join("` or `")));
+    let _ = writeln!(page, "\nCommands have aliases: {}.", aliases.collect::<Vec<_>>().join(", "));
     for (heading, names) in help::GROUPS {
         let _ = writeln!(page, "\n## {heading}");
         for top in names.iter().filter_map(|name| root.find_subcommand(name)) {

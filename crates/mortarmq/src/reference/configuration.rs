@@ -7,14 +7,14 @@ const HEAD: &str = "# Node configuration
 
 A node reads a TOML or JSON file (`mortarmq serve --config FILE`), then the environment, then flags. Later sources win.
 The key `data_dir` is `MORTARMQ_DATA_DIR` in the environment and `--data-dir` as a flag; both take lists as JSON.
-Sizes are bytes or binary units such as `64MiB`. Relative paths start at the working directory. An unknown key stops
-the start, and the error suggests the nearest valid key.
+Sizes and durations take [units](cli.md#values-and-files), such as `64MiB` and `30s`. A relative path in the file starts at
+the file's directory, and `~` is the home directory. An unknown key stops the start, and the error suggests the nearest valid key.
 
 `mortarmq init` generates a file, `mortarmq config check FILE` validates one, and `mortarmq config show` prints the
 effective values and their sources.
 
-Without `tokens` or `users`, the client, WebSocket and admin listeners accept only loopback addresses. SIGHUP reloads
-the credentials and the TLS files. See also [security](../operating/security.md) and [sizing](../operating/sizing.md).
+Without `tokens` or `users`, the client, WebSocket and admin listeners accept only loopback addresses, unless
+`allow_anonymous` is set. SIGHUP reloads the credentials and the TLS files. See also [security](../operating/security.md) and [sizing](../operating/sizing.md).
 
 This page is generated from the code.
 

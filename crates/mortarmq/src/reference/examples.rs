@@ -43,7 +43,9 @@ fn invocations(line: &str) -> Vec<Vec<String>> {
 
 fn assert_parses(source: &str, words: &[String]) {
     // Clap reports `--help` and `--version` as errors that print to stdout.
-    if let Err(error) = help::command().try_get_matches_from(words) {
+    if let Err(error) =
+        help::command().try_get_matches_from(crate::arguments::reorder(&help::command(), words.iter().map(Into::into)))
+    {
         assert!(!error.use_stderr(), "{source}: {words:?}: {error}");
     }
 }

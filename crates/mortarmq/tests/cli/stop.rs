@@ -72,6 +72,7 @@ impl Drop for Process {
 }
 
 #[test]
+#[cfg_attr(not(target_os = "linux"), ignore = "needs Linux")]
 fn a_node_serves_and_exits_when_its_output_is_closed_full_or_stalled() {
     let closed = std::io::pipe().expect("a pipe").1.into();
     let full = File::options().write(true).open("/dev/full").expect("a device that is always full").into();

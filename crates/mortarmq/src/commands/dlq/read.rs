@@ -13,7 +13,7 @@ pub(super) struct DeadLetterArgs {
     /// Source topic
     topic: String,
     /// Only this partition
-    #[arg(long, value_name = "N")]
+    #[arg(long, short, value_name = "N")]
     partition: Option<u16>,
     /// First dead-letter sequence to show in each partition
     #[arg(long, value_name = "SEQ", default_value_t = 1)]

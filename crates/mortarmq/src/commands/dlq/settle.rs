@@ -12,15 +12,15 @@ use crate::output::{Cell, RowArgs, Rows, note};
 #[derive(Debug, clap::Args)]
 pub(super) struct SettleArgs {
     /// Source topic
-    topic: String,
+    pub(super) topic: String,
     /// Only this partition
-    #[arg(long, value_name = "N")]
+    #[arg(long, short, value_name = "N")]
     partition: Option<u16>,
     /// Only this sequence from `dlq list`; repeatable. Needs --partition if the topic has several
     #[arg(long = "sequence", value_name = "SEQ")]
     sequences: Vec<u64>,
     /// Only this reason: lease_expired, nacked, consumer_lost or rejected
-    #[arg(long, value_name = "REASON")]
+    #[arg(long, value_name = "REASON", value_parser = DeadLetterRequest::parse_reason)]
     reason: Option<String>,
     /// Maximum number of dead letters
     #[arg(long, value_name = "N")]
@@ -29,13 +29,13 @@ pub(super) struct SettleArgs {
     #[arg(long, value_name = "N", value_parser = clap::value_parser!(u32).range(1..))]
     rate: Option<u32>,
     /// Longest wait for capacity in a full group; after it, dead letters that do not fit are refused [default: no limit]
-    #[arg(long, value_name = "MS")]
+    #[arg(long, value_name = "MS", value_parser = mortarmq_text::units::milliseconds)]
     wait_ms: Option<u64>,
     /// Count the matches and change nothing
     #[arg(long)]
-    dry_run: bool,
+    pub(super) dry_run: bool,
     #[command(flatten)]
-    admin: AdminArgs,
+    pub(super) admin: AdminArgs,
     #[command(flatten)]
     rows: RowArgs,
 }

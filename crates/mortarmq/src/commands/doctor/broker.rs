@@ -28,7 +28,7 @@ fn version(theirs: &str) -> Row {
     Row::finding("version", detail, "mortarmq version      (use the CLI from the broker's release)")
 }
 
-/// A broker without credentials listens only on loopback, but a proxy or a forwarded port can still expose it.
+/// A proxy, a forwarded port or `allow_anonymous` can expose a broker without credentials.
 fn who_may(args: &AdminArgs) -> Result<Row, Failure> {
     const CHECK: &str = "access";
     if args.is_loopback() {

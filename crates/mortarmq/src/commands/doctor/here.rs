@@ -57,8 +57,11 @@ fn who_may(config: &Config) -> Row {
     match (is_reached, !config.asks_for_credentials(), config.tls.is_some()) {
         (false, true, _) => Row::ok(CHECK, "loopback only; no credentials are required"),
         (false, false, _) => Row::ok(CHECK, "loopback only; every listener requires credentials"),
-        (true, _, true) => Row::ok(CHECK, "every listener requires credentials and TLS"),
-        (true, _, false) => Row::finding(
+        (true, true, _) => {
+            Row::finding(CHECK, "allow_anonymous: anyone who can reach the node has full access", "mortarmq init")
+        }
+        (true, false, true) => Row::ok(CHECK, "every listener requires credentials and TLS"),
+        (true, false, false) => Row::finding(
             CHECK,
             "reachable from the network without TLS: credentials and messages travel in plaintext",
             "mortarmq init mortarmq-tls.toml      (then copy its tls_cert and tls_key settings)",
@@ -112,12 +115,32 @@ fn open_files(config: &Config) -> Row {
     limits::open_files(most, config.max_connections, config.connection_pools())
 }
 
+/// The first start creates the data directory. A missing parent is a mistyped path, or a disk that is not mounted.
 fn disk(config: &Config) -> Result<Vec<Row>, Failure> {
     let (folder, is_there) = nearest(&config.data_dir)?;
     let mut rows = Vec::new();
     if !is_there {
-        let detail = format!("{} does not exist yet; checked {} instead", config.data_dir.display(), folder.display());
-        rows.push(Row::ok("data_dir", detail));
+        let detail = format!(
+            "{} does not exist or is not a directory; checked {} instead",
+            config.data_dir.display(),
+            folder.display()
+        );
+        let has_parent = std::path::absolute(&config.data_dir).is_ok_and(|full| full.parent() == Some(&folder));
+        rows.push(if has_parent && !config.data_dir.exists() {
+            Row::ok(
+                "data_dir",
+                format!(
+                    "{} does not exist yet, so a node would start empty; checked its parent instead",
+                    config.data_dir.display()
+                ),
+            )
+        } else {
+            let command = format!(
+                "ls -l {}      (check the path, and that its disk is mounted)",
+                crate::output::shell_word(&folder)
+            );
+            Row::finding("data_dir", detail, command)
+        });
     }
     rows.push(match file_system(&folder) {
         Ok(found) => limits::file_system(&found),

@@ -2,6 +2,7 @@
 
 use super::{Moved, PathName, path_name};
 use crate::admin::{Admin, AdminArgs, Route};
+use crate::confirm::ConfirmArgs;
 use crate::errors::Failure;
 use crate::output::RowArgs;
 
@@ -13,6 +14,8 @@ pub(crate) struct Args {
     #[arg(value_name = "TOPIC/GROUP", value_parser = path_name)]
     path: PathName,
     #[command(flatten)]
+    confirm: ConfirmArgs,
+    #[command(flatten)]
     admin: AdminArgs,
     #[command(flatten)]
     rows: RowArgs,
@@ -21,6 +24,7 @@ pub(crate) struct Args {
 /// Prints the number of dropped messages.
 pub(crate) fn run(args: &Args) -> Result<(), Failure> {
     let PathName { topic, group } = &args.path;
+    args.confirm.ask(&format!("Delete group {topic}/{group} and drop its unsettled messages"), &args.admin.admin)?;
     let route = Route { path: &["v1", "topics", topic, "groups", group], query: &[] };
     let moved: Moved = Admin::new(&args.admin)?.delete_of_topic(topic, route)?;
     super::print_moved(&moved, args.rows)

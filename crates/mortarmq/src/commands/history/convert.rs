@@ -1,12 +1,12 @@
 //! `history convert IN OUT`.
 
-use std::path::{Path, PathBuf};
+use std::path::PathBuf;
 
-use mortarmq_history::{Options, Recorder};
-
-use super::{each_line, open, unwritable};
+use super::out_file::OutFile;
+use super::{each_line, open};
+use crate::confirm::ConfirmArgs;
 use crate::errors::Failure;
-use crate::output::{grouped, note};
+use crate::output::{Progress, grouped, note};
 
 /// Convert a history to MortarMQ's format or change its compression
 ///
@@ -20,30 +20,21 @@ pub(crate) struct Args {
     /// File to write or overwrite; a .zst or .gz extension selects compression
     #[arg(value_name = "OUT")]
     output: PathBuf,
+    #[command(flatten)]
+    confirm: ConfirmArgs,
 }
 
 /// Converts the file and reports the number of records.
 pub(crate) fn run(args: &Args) -> Result<(), Failure> {
-    if is_same_file(&args.input, &args.output) {
-        let what = format!("{} is both the input and the output", args.input.display());
-        return Err(Failure::arguments(what, "choose a different output file"));
-    }
     let mut reader = open(std::slice::from_ref(&args.input))?;
-    let recorder = Recorder::create(&args.output, Options::default()).map_err(|error| unwritable(&error))?;
-    each_line(&mut reader, |line| {
+    let out = OutFile::create(&args.output, std::slice::from_ref(&args.input), args.confirm)?;
+    each_line(&mut reader, Progress::of("lines", None), |line| {
         if let Ok(record) = &line.content {
-            recorder.record(record);
+            out.recorder.record(record);
         }
         Ok(())
     })?;
-    recorder.finish().map_err(|error| unwritable(&error))?;
+    out.finish(&reader)?;
     note(format_args!("wrote {} records to {}", grouped(reader.counts().records), args.output.display()));
     Ok(())
-}
-
-fn is_same_file(one: &Path, other: &Path) -> bool {
-    match (one.canonicalize(), other.canonicalize()) {
-        (Ok(one), Ok(other)) => one == other,
-        _ => false,
-    }
 }

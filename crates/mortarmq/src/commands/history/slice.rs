@@ -5,11 +5,13 @@ use std::collections::BTreeSet;
 use std::io::Write;
 use std::path::PathBuf;
 
-use mortarmq_history::{Extend, Nack, Options, Record, Recorder, write_line};
+use mortarmq_history::{Extend, Nack, Record, write_line};
 
-use super::{each_line, open, unwritable};
+use super::out_file::OutFile;
+use super::{each_line, open};
+use crate::confirm::ConfirmArgs;
 use crate::errors::Failure;
-use crate::output::{grouped, note};
+use crate::output::{Progress, grouped, note};
 
 /// Extract matching records from a history
 ///
@@ -32,31 +34,33 @@ pub(crate) struct Args {
     /// Keep the records of this client
     #[arg(long, value_name = "NAME")]
     client: Vec<String>,
-    /// Drop operations that returned before this time, in nanoseconds on the history's clock
-    #[arg(long, value_name = "NS")]
+    /// Drop operations that returned before this time, on the history's clock, in nanoseconds or with a unit
+    #[arg(long, value_name = "NS", value_parser = mortarmq_text::units::nanoseconds)]
     from: Option<u64>,
-    /// Keep only operations called before this time, in nanoseconds on the history's clock
-    #[arg(long, value_name = "NS")]
+    /// Keep only operations called before this time, on the history's clock, in nanoseconds or with a unit
+    #[arg(long, value_name = "NS", value_parser = mortarmq_text::units::nanoseconds)]
     to: Option<u64>,
     /// Write to this file instead of stdout; a .zst or .gz extension selects compression
-    #[arg(long, value_name = "FILE")]
+    #[arg(long, short, value_name = "FILE", value_parser = mortarmq_text::path::expand)]
     out: Option<PathBuf>,
+    #[command(flatten)]
+    confirm: ConfirmArgs,
 }
 
 /// Reads all the files and writes the matching records.
 pub(crate) fn run(args: &Args) -> Result<(), Failure> {
     let mut reader = open(&args.files)?;
-    let recorder = args.out.as_ref().map(|out| Recorder::create(out, Options::default())).transpose();
-    let recorder = recorder.map_err(|error| unwritable(&error))?;
+    let out = args.out.as_ref().map(|out| OutFile::create(out, &args.files, args.confirm)).transpose()?;
     let mut stdout = std::io::BufWriter::new(std::io::stdout().lock());
     let mut chosen = Chosen::new(args);
     let (mut kept, mut text) = (0_u64, Vec::new());
-    each_line(&mut reader, |line| {
+    let progress = if args.out.is_some() { Progress::of("lines", None) } else { Progress::beside_rows("lines", None) };
+    each_line(&mut reader, progress, |line| {
         let Ok(record) = &line.content else { return Ok(()) };
         let Some(record) = chosen.keep(record) else { return Ok(()) };
         kept += 1;
-        match &recorder {
-            Some(recorder) => recorder.record(&record),
+        match &out {
+            Some(out) => out.recorder.record(&record),
             None => {
                 text.clear();
                 write_line(&mut text, &record);
@@ -66,9 +70,7 @@ pub(crate) fn run(args: &Args) -> Result<(), Failure> {
         Ok(())
     })?;
     stdout.flush().map_err(Failure::from_stdout)?;
-    if let Some(recorder) = recorder {
-        recorder.finish().map_err(|error| unwritable(&error))?;
-    }
+    out.map_or(Ok(()), |out| out.finish(&reader))?;
     note(format_args!("kept {} of {} records", grouped(kept), grouped(reader.counts().records)));
     Ok(())
 }

@@ -7,7 +7,7 @@ use mortarmq_history::{Extend, Nack, Record};
 
 use super::{each_line, open};
 use crate::errors::Failure;
-use crate::output::{Cell, RowArgs, Rows};
+use crate::output::{Cell, Progress, RowArgs, Rows};
 
 /// Count the records in a history
 ///
@@ -27,7 +27,7 @@ pub(crate) struct Args {
 pub(crate) fn run(args: &Args) -> Result<(), Failure> {
     let mut reader = open(&args.files)?;
     let mut stats = Stats::default();
-    each_line(&mut reader, |line| {
+    each_line(&mut reader, Progress::of("lines", None), |line| {
         if let Ok(record) = &line.content {
             stats.add(record);
         }

@@ -1,14 +1,12 @@
 //! Writes the configuration of a cluster: one directory per node, to be copied unchanged to that node's machine.
-//!
-//! The configurations refer to files by bare name, so a node finds them in its working directory, wherever that is.
 
 use std::io::Write;
-use std::net::Ipv6Addr;
+use std::net::{IpAddr, Ipv6Addr};
 use std::os::unix::fs::DirBuilderExt;
 use std::path::{Path, PathBuf};
 
 use super::certificates::{self, CA_FILE, CERTIFICATE_FILE, KEY_FILE};
-use super::{Args, Credentials, PUBLIC, Paths, SECRET, USER, configuration, write_all};
+use super::{Args, Credentials, Listen, PUBLIC, SECRET, USER, absolute, configuration, write_all};
 use crate::errors::Failure;
 use crate::output::shell_word;
 use crate::tokens::random_text;
@@ -21,13 +19,12 @@ pub(super) fn run(args: &Args) -> Result<(), Failure> {
         .map(|host| certificates::names_of([host].into_iter().chain(&args.names)))
         .collect::<Result<_, _>>()?;
     let (drawn, secret, made) = (Credentials::draw()?, random_text::<24>()?, certificates::make(&lists)?);
-    let paths = Paths { ca: CA_FILE.into(), certificate: CERTIFICATE_FILE.into(), key: KEY_FILE.into() };
     let name = args.file.file_name().map_or_else(|| "mortarmq.toml".into(), PathBuf::from);
     let mut files = Vec::new();
     for (node, issued) in made.issued.into_iter().enumerate() {
         let folder = folder(&args.file, node);
         let more = section(node, &hosts, &secret);
-        files.push((folder.join(&name), configuration(&drawn, &paths, any(&hosts[node]), &more)?, SECRET));
+        files.push((folder.join(&name), configuration(&drawn, &listen(&hosts[node]), &more), SECRET));
         files.push((folder.join(CA_FILE), made.ca.clone(), PUBLIC));
         files.push((folder.join(CERTIFICATE_FILE), issued.certificate, PUBLIC));
         files.push((folder.join(KEY_FILE), issued.key, SECRET));
@@ -45,7 +42,7 @@ pub(super) fn run(args: &Args) -> Result<(), Failure> {
 fn tell(hosts: &[String], folders: &[PathBuf], name: &Path, drawn: &Credentials) -> Result<(), Failure> {
     let list: Vec<String> =
         folders.iter().zip(hosts).map(|(folder, host)| format!("{} ({host})", folder.display())).collect();
-    let ca = folders.first().map(|folder| folder.join(CA_FILE)).unwrap_or_default();
+    let ca = folders.first().map(|folder| absolute(folder.join(CA_FILE))).unwrap_or_default();
     let text = format!(
         "wrote   {list}\n\
          admin   {admin}   (full access)\n\
@@ -76,7 +73,7 @@ fn section(node: usize, hosts: &[String], secret: &str) -> String {
         let host = bracketed(host);
         format!("\x20 {{ id = {id}, peer = \"{host}:7189\", client = \"{host}:7188\", http = \"{host}:7191\" }},\n")
     };
-    let any = any(&hosts[node]);
+    let any = listen(&hosts[node]).public;
     let peers: String = hosts.iter().enumerate().map(peer).collect();
     format!(
         "# This node's id, and all nodes of the cluster. The list must be the same on every node.\n\
@@ -96,19 +93,27 @@ fn section(node: usize, hosts: &[String], secret: &str) -> String {
 }
 
 fn hosts(given: &[String]) -> Result<Vec<String>, Failure> {
-    let mut each = given.to_vec();
+    let given: Vec<String> = given.iter().map(|host| host.trim().to_lowercase()).collect();
+    let mut each = given.clone();
     each.sort_unstable();
     each.dedup();
     if each.len() != given.len() || !(2..=NODES_MOST).contains(&given.len()) {
         let what = format!("a cluster needs 2 to {NODES_MOST} nodes, each on a different host");
         return Err(Failure::arguments(what, "list each host once: --nodes 10.0.0.1,10.0.0.2,10.0.0.3"));
     }
-    Ok(given.to_vec())
+    Ok(given)
 }
 
-/// The wildcard address for a node on this host. The IPv6 wildcard also accepts IPv4.
-fn any(host: &str) -> &'static str {
-    if is_ipv6(host) { "[::]" } else { "0.0.0.0" }
+/// The addresses for a node on this host. Nodes on loopback addresses share one machine, so each takes only its own. The IPv6
+/// wildcard also accepts IPv4.
+fn listen(host: &str) -> Listen<'_> {
+    match host.parse() {
+        Ok(IpAddr::V4(address)) if address.is_loopback() => Listen { public: host, admin: host },
+        Ok(IpAddr::V6(address)) if address.is_loopback() => Listen { public: "[::1]", admin: "[::1]" },
+        Ok(IpAddr::V6(_)) => Listen { public: "[::]", ..Listen::ALONE },
+        Err(_) if host == "localhost" => Listen { public: "127.0.0.1", ..Listen::ALONE },
+        Ok(IpAddr::V4(_)) | Err(_) => Listen::ALONE,
+    }
 }
 
 /// The host as written before a port: an IPv6 address gets brackets.

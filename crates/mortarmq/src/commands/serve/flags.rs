@@ -1,7 +1,10 @@
 //! Generates one flag per configuration key, spelled with dashes. The server crate owns the table of keys.
 
+use std::path::Path;
+
 use clap::{Arg, ArgMatches, Command};
 use mortarmq_server::config::{KEYS, Key, Kind, Status};
+use mortarmq_text::address::socket;
 
 /// The flags that were given, as key and value.
 #[derive(Clone, Debug, Default)]
@@ -11,8 +14,39 @@ pub(super) struct Flags {
 }
 
 impl Flags {
+    /// Adds the settings of `--dev`.
+    pub(super) fn set_development(&mut self, file: Option<&Path>) {
+        for (key, value) in
+            [("tokens", "[]"), ("users", "[]"), ("tls_cert", "none"), ("tls_key", "none"), ("admin_password", "none")]
+        {
+            self.set_default(key, value);
+        }
+        // A node that is open on purpose keeps its addresses.
+        if self.given.iter().any(|(key, value)| key == "allow_anonymous" && value.eq_ignore_ascii_case("true")) {
+            return;
+        }
+        self.set_default("allow_anonymous", "false");
+        self.set_loopback("listen_client", "127.0.0.1:7188");
+        self.set_loopback("listen_admin", "127.0.0.1:7190");
+        self.set_loopback("listen_ws", "off");
+        // Override this key only if it is set: a node starts without the default address if that is in use.
+        if !super::try_load(file, self.given.clone()).is_ok_and(|(config, _)| !config.is_listen_http_set) {
+            self.set_loopback("listen_http", "127.0.0.1:7191");
+        }
+    }
+
+    /// Sets an address, unless it was given, or the environment turns it off or keeps it on loopback.
+    fn set_loopback(&mut self, key: &str, default: &str) {
+        let is_loopback = |text: &str| socket(text).is_some_and(|address| address.ip().to_canonical().is_loopback());
+        if !std::env::var(format!("MORTARMQ_{}", key.to_uppercase()))
+            .is_ok_and(|text| text == "off" || is_loopback(&text))
+        {
+            self.set_default(key, default);
+        }
+    }
+
     /// Sets a key, unless it was given.
-    pub(super) fn set_default(&mut self, key: &str, value: &str) {
+    fn set_default(&mut self, key: &str, value: &str) {
         if !self.given.iter().any(|(given, _)| given == key) {
             self.given.push((key.to_owned(), value.to_owned()));
         }
@@ -49,9 +83,13 @@ fn flag(key: &Key) -> Arg {
         // Hidden but accepted, so that the error gives the reason instead of reporting an unknown flag.
         Status::NotYet(reason) => (true, reason.to_owned()),
     };
-    Arg::new(key.name)
+    let argument = Arg::new(key.name);
+    // A switch alone means true.
+    let argument =
+        if key.kind == Kind::Flag { argument.num_args(0..=1).default_missing_value("true") } else { argument };
+    argument
         .long(key.name.replace('_', "-"))
-        .value_name(value_name(key.kind))
+        .value_name(if key.name.ends_with("_ms") { "MS" } else { value_name(key.kind) })
         .help(help)
         .hide(is_hidden)
         .help_heading("Configuration")

@@ -9,20 +9,32 @@ use bytes::Bytes;
 use mortarmq_client::{Consumer, Delivery, SettleError};
 use tokio::sync::watch;
 use tokio::task::JoinSet;
+use tokio::time::Instant;
 
 use self::process::{Ending, run};
-use super::{Args, row};
+use super::{Args, DEAD_LETTERS, pull_one, row};
 use crate::errors::Failure;
-use crate::output::{Cell, Rows, note};
+use crate::output::{MessageRow, Messages, note};
 use crate::session::{self, Stop};
+
+/// Rejects a command that the shell cannot parse. Its exit code would look like a failure of each message.
+pub(super) fn check_syntax(command: &str) -> Result<(), Failure> {
+    match std::process::Command::new("sh").args(["-n", "-c", command]).output() {
+        Ok(checked) if !checked.status.success() => {
+            let what = format!("cannot run the command: {}", String::from_utf8_lossy(&checked.stderr).trim());
+            Err(Failure::arguments(what, "fix --exec; nothing was consumed"))
+        }
+        Ok(_) | Err(_) => Ok(()),
+    }
+}
 
 /// Runs commands until a stop signal arrives or `--count` is reached. Running commands then finish and settle normally;
 /// a second signal terminates them.
 pub(super) async fn consume(
     args: &Args,
     command: &str,
-    consumer: &mut Consumer,
-    rows: &mut Rows,
+    consumer: &Consumer,
+    output: &mut Messages,
     stop: &mut Stop,
 ) -> Result<(), Failure> {
     let mut pool = Pool {
@@ -49,7 +61,7 @@ pub(super) async fn consume(
             }
             ended = pool.running.join_next(), if !pool.running.is_empty() => {
                 let done = ended.expect("something runs").expect("a worker does not panic");
-                match pool.ended(done, rows) {
+                match pool.ended(done, output) {
                     Ok(is_acked) => {
                         acked += u64::from(is_acked);
                         Step::GoOn
@@ -57,14 +69,14 @@ pub(super) async fn consume(
                     Err(failure) => Step::Fail(failure),
                 }
             }
-            next = consumer.next(), if wants_more && pool.busy() < u64::from(args.workers) => match next {
-                Some(Ok(delivery)) => {
+            next = pull_one(consumer), if wants_more && pool.busy() < u64::from(args.workers) => match next {
+                Ok(delivery) => {
                     pool.start(delivery);
                     Step::GoOn
                 }
-                Some(Err(error)) => Step::Fail(session::failure(&error)),
-                None => Step::End,
-            }
+                Err(error) => Step::Fail(session::failure(&error)),
+            },
+            ended = args.timed_out(Instant::now(), acked), if pool.running.is_empty() => return ended,
         };
         let ending = match result {
             Step::GoOn => continue,
@@ -100,10 +112,12 @@ struct Pool {
 
 /// A finished command and the result of settling its message.
 struct Done {
-    row: Vec<Cell>,
+    row: MessageRow,
     key: (u16, Bytes),
     is_settled: bool,
     answer: Result<(), SettleError>,
+    /// The reason why the command could not be run.
+    unrunnable: Option<String>,
 }
 
 impl Pool {
@@ -138,19 +152,26 @@ impl Pool {
             // A message dead-lettered in a dead-letter topic stays there, unsettled.
             let is_rejected = matches!(ending, Ending::Rejected(_)) && !topic.starts_with(DEAD_LETTERS);
             let is_settled = is_rejected || matches!(ending, Ending::Succeeded);
+            let unrunnable = if let Ending::Unrunnable(reason) = &ending { Some(reason.clone()) } else { None };
             let answer = match ending {
                 Ending::Succeeded => delivery.ack().await,
                 Ending::Rejected(text) => delivery.dead_letter(&text).await,
                 Ending::Failed(text) => delivery.nack(0, &text).await,
                 // A release does not count as an attempt.
-                Ending::Stopped => delivery.release().await,
+                Ending::Stopped | Ending::Unrunnable(_) => delivery.release().await,
             };
-            Done { row, key, is_settled, answer }
+            Done { row, key, is_settled, answer, unrunnable }
         });
     }
 
     /// Records a finished command. Returns whether its message was acked or dead-lettered.
-    fn ended(&mut self, done: Done, rows: &mut Rows) -> Result<bool, Failure> {
+    fn ended(&mut self, done: Done, output: &mut Messages) -> Result<bool, Failure> {
+        if let Some(reason) = done.unrunnable {
+            return Err(Failure::local(
+                format!("cannot run the command: {reason}"),
+                "fix --exec; the messages were released",
+            ));
+        }
         self.keys.remove(&done.key);
         if let Some(place) = self
             .waiting
@@ -163,12 +184,9 @@ impl Pool {
         if !session::is_settled(done.answer)? {
             note("a command finished after its lease ended; its result was ignored");
         } else if done.is_settled {
-            rows.push(done.row)?;
+            output.push(done.row)?;
             return Ok(true);
         }
         Ok(false)
     }
 }
-
-/// The name prefix of dead-letter topics.
-const DEAD_LETTERS: &str = "$dlq.";

@@ -13,15 +13,15 @@ use crate::output::{Cell, RowArgs, Rows};
 /// Prints `attached`. Both topics must exist. Messages that the parent already has are not copied.
 #[derive(Debug, clap::Args)]
 #[command(after_help = "Examples:\n  mortarmq topics attach orders audit\n  \
-    mortarmq topics attach orders reminders --delay-ms 3600000")]
+    mortarmq topics attach orders reminders --delay 1h")]
 pub(crate) struct Args {
     /// Topic to copy from
     #[arg(value_parser = NonEmptyStringValueParser::new())]
     parent: String,
     /// Topic to copy into
     child: String,
-    /// Copy each message this many milliseconds after the parent stored it
-    #[arg(long, value_name = "MS")]
+    /// Copy each message this long after the parent stored it, such as 1h
+    #[arg(long, visible_alias = "delay", value_name = "MS", value_parser = mortarmq_text::units::milliseconds)]
     delay_ms: Option<u64>,
     #[command(flatten)]
     admin: AdminArgs,

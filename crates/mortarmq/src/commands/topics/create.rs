@@ -4,10 +4,10 @@ use clap::builder::NonEmptyStringValueParser;
 use mortarmq_admin_api::TopicView;
 use mortarmq_client::{Client, ErrorCode, TopicOptions};
 
-use crate::admin::{self, Admin, AdminArgs, DEFAULT_ADMIN, Method, Route};
+use crate::admin::{Admin, BothArgs, Method, Route};
 use crate::errors::Failure;
 use crate::output::{Cell, RowArgs, Rows};
-use crate::session::{self, DEFAULT_SERVER, ServerArgs};
+use crate::session;
 use crate::settings::{self, Setting};
 
 /// Create a topic
@@ -21,7 +21,7 @@ pub(crate) struct Args {
     /// Topic name
     name: String,
     /// Number of partitions; defaults to the parent's, or to the cluster's setting
-    #[arg(long, value_name = "N", default_value_t = 0, hide_default_value = true)]
+    #[arg(long, short, value_name = "N", default_value_t = 0, hide_default_value = true)]
     partitions: u16,
     /// Topic setting, or a default for its groups; repeatable
     #[arg(long = "set", value_name = "KEY=VALUE", value_parser = settings::parse)]
@@ -29,14 +29,11 @@ pub(crate) struct Args {
     /// Attach the new topic as a child of this one
     #[arg(long, value_name = "TOPIC", value_parser = NonEmptyStringValueParser::new())]
     parent: Option<String>,
-    /// Copy each message this many milliseconds after the parent stored it
-    #[arg(long, value_name = "MS", requires = "parent")]
+    /// Copy each message this long after the parent stored it, such as 1h
+    #[arg(long, visible_alias = "delay", value_name = "MS", requires = "parent", value_parser = mortarmq_text::units::milliseconds)]
     delay_ms: Option<u64>,
-    /// Address of the admin API, for --parent; required if --server is not the default
-    #[arg(long, env = "MORTARMQ_ADMIN", value_name = "URL", value_parser = admin::url)]
-    admin: Option<String>,
     #[command(flatten)]
-    server: ServerArgs,
+    broker: BothArgs,
     #[command(flatten)]
     rows: RowArgs,
 }
@@ -47,7 +44,7 @@ pub(crate) fn run(args: &Args) -> Result<(), Failure> {
         return create_child(args, parent);
     }
     session::block_on_question(async {
-        let client = args.server.connect().await?;
+        let client = args.broker.server.connect().await?;
         let options = TopicOptions { partitions: args.partitions, options_json: settings::to_json(&args.settings) };
         let declared = client.declare_topic(&args.name, options).await;
         let (word, id, failure) = match declared {
@@ -65,7 +62,7 @@ pub(crate) fn run(args: &Args) -> Result<(), Failure> {
 
 /// Creates and attaches a topic in one change, which the wire protocol cannot do.
 fn create_child(args: &Args, parent: &str) -> Result<(), Failure> {
-    let admin = Admin::new(&admin_args(args)?)?;
+    let admin = Admin::new(&args.broker.admin()?)?;
     let mut body = settings::to_object(&args.settings);
     body["name"] = args.name.as_str().into();
     body["parent"] = parent.into();
@@ -90,14 +87,6 @@ fn create_child(args: &Args, parent: &str) -> Result<(), Failure> {
     if is_same { Ok(()) } else { Err(conflict) }
 }
 
-fn admin_args(args: &Args) -> Result<AdminArgs, Failure> {
-    let ServerArgs { server, token, tls, context } = args.server.clone();
-    // With another server, the default address would create the topic on the wrong broker.
-    let admin = args.admin.clone().or_else(|| (server == [DEFAULT_SERVER]).then(|| DEFAULT_ADMIN.to_owned()));
-    let missing = || Failure::arguments("--parent uses the admin API, not --server", "pass its address: --admin URL");
-    Ok(AdminArgs { admin: admin.ok_or_else(missing)?, token, tls, context })
-}
-
 fn print(result: &str, id: Option<&str>, args: RowArgs) -> Result<(), Failure> {
     let mut rows = Rows::listed(&["result", "topic_id"], args);
     rows.push(vec![Cell::text(Some(result)), Cell::text(id)])?;
@@ -109,29 +98,4 @@ async fn id_of(client: &Client, name: &str) -> Option<String> {
     let metadata = client.metadata(&[]).await.ok()?;
     let topic = metadata.topics.into_iter().find(|topic| topic.name.eq_ignore_ascii_case(name))?;
     Some(topic.incarnation.to_hex())
-}
-
-#[cfg(test)]
-mod tests {
-    use super::{Args, DEFAULT_ADMIN, DEFAULT_SERVER, RowArgs, ServerArgs, admin_args};
-
-    #[test]
-    fn the_default_admin_address_goes_only_with_the_default_server() {
-        let resolve = |server: &str, admin: Option<&str>| {
-            let args = Args {
-                name: "audit".to_owned(),
-                partitions: 0,
-                settings: Vec::new(),
-                parent: Some("orders".to_owned()),
-                delay_ms: None,
-                admin: admin.map(str::to_owned),
-                server: ServerArgs::at(server),
-                rows: RowArgs::default(),
-            };
-            admin_args(&args).ok().map(|args| args.admin)
-        };
-        assert_eq!(resolve(DEFAULT_SERVER, None).as_deref(), Some(DEFAULT_ADMIN));
-        assert_eq!(resolve("a:1", Some("a:2")).as_deref(), Some("a:2"));
-        assert_eq!(resolve("a:1", None), None);
-    }
 }

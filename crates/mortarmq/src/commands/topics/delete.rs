@@ -1,5 +1,6 @@
 //! `topics delete NAME`.
 
+use crate::confirm::ConfirmArgs;
 use crate::errors::Failure;
 use crate::output::{Cell, RowArgs, Rows};
 use crate::session::{self, ServerArgs};
@@ -13,6 +14,8 @@ pub(crate) struct Args {
     /// Topic name
     name: String,
     #[command(flatten)]
+    confirm: ConfirmArgs,
+    #[command(flatten)]
     server: ServerArgs,
     #[command(flatten)]
     rows: RowArgs,
@@ -20,6 +23,7 @@ pub(crate) struct Args {
 
 /// Prints whether the topic existed.
 pub(crate) fn run(args: &Args) -> Result<(), Failure> {
+    args.confirm.ask(&format!("Delete topic {} with all of its messages", args.name), &args.server.server.join(","))?;
     session::block_on_question(async {
         let client = args.server.connect().await?;
         let is_deleted = client.delete_topic(&args.name).await.map_err(|error| session::failure(&error))?;

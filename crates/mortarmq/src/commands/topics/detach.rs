@@ -4,6 +4,7 @@ use clap::builder::NonEmptyStringValueParser;
 use mortarmq_admin_api::DROPPED_HEADER;
 
 use crate::admin::{Admin, AdminArgs, Method, Route};
+use crate::confirm::ConfirmArgs;
 use crate::errors::Failure;
 use crate::output::{Cell, RowArgs, Rows};
 
@@ -21,6 +22,8 @@ pub(crate) struct Args {
     #[arg(value_parser = NonEmptyStringValueParser::new())]
     child: String,
     #[command(flatten)]
+    confirm: ConfirmArgs,
+    #[command(flatten)]
     admin: AdminArgs,
     #[command(flatten)]
     rows: RowArgs,
@@ -28,6 +31,7 @@ pub(crate) struct Args {
 
 /// Prints the number of dropped messages.
 pub(crate) fn run(args: &Args) -> Result<(), Failure> {
+    args.confirm.ask(&format!("Detach {} and drop the messages not yet copied", args.child), &args.admin.admin)?;
     let route = Route { path: &["v1", "topics", &args.parent, "children", &args.child], query: &[] };
     let dropped = Admin::new(&args.admin)?.send_for_header(route, Method::Delete, DROPPED_HEADER)?;
     let mut rows = Rows::listed(&["dropped"], args.rows);

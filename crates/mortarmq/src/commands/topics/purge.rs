@@ -4,6 +4,7 @@ use mortarmq_admin_api::{Dropped, PurgeRequest};
 use serde_json::json;
 
 use crate::admin::{Admin, AdminArgs, Route};
+use crate::confirm::ConfirmArgs;
 use crate::errors::Failure;
 use crate::output::{Cell, RowArgs, Rows};
 
@@ -14,8 +15,10 @@ pub(crate) struct Args {
     /// Topic name
     topic: String,
     /// Purge only this consumer group instead of all
-    #[arg(long, value_name = "GROUP")]
+    #[arg(long, short, value_name = "GROUP")]
     group: Option<String>,
+    #[command(flatten)]
+    confirm: ConfirmArgs,
     #[command(flatten)]
     admin: AdminArgs,
     #[command(flatten)]
@@ -24,6 +27,8 @@ pub(crate) struct Args {
 
 /// Prints the number of dropped messages.
 pub(crate) fn run(args: &Args) -> Result<(), Failure> {
+    let name = args.group.as_ref().map_or_else(|| args.topic.clone(), |group| format!("{}/{group}", args.topic));
+    args.confirm.ask(&format!("Drop the unsettled messages of {name}"), &args.admin.admin)?;
     let route = Route { path: &["v1", "topics", &args.topic, "purge"], query: &[] };
     let body = json!(PurgeRequest { group: args.group.clone() });
     let purged: Dropped = Admin::new(&args.admin)?.post_of_topic(&args.topic, route, &body)?;

@@ -11,7 +11,7 @@ use crate::settings::{self, Setting};
 ///
 /// Group settings apply only to groups created later. `partitions` can only increase.
 #[derive(Debug, clap::Args)]
-#[command(after_help = "Examples:\n  mortarmq topics set orders retention_ms=86400000")]
+#[command(after_help = "Examples:\n  mortarmq topics set orders retention_ms=1d retention_bytes=1GiB")]
 pub(crate) struct Args {
     /// Topic name
     name: String,

@@ -106,6 +106,7 @@ impl Wire {
 }
 
 #[test]
+#[cfg_attr(not(target_os = "linux"), ignore = "needs Linux")]
 fn rule_9_idle_consumers_keep_no_buffer_of_a_large_message() {
     const COUNT: usize = 150;
     const VALUE_BYTES: usize = 400_000;

@@ -173,6 +173,7 @@ fn printed<'a>(text: &'a str, word: &str) -> &'a str {
 }
 
 #[test]
+#[cfg_attr(not(target_os = "linux"), ignore = "needs Linux")]
 fn what_init_writes_for_three_machines_is_a_cluster_over_tls() {
     let folder = tempfile::tempdir().expect("a folder");
     let path = |name: &str| folder.path().join(name).to_str().expect("text").to_owned();

@@ -63,6 +63,7 @@ fn processes_with(text: &str) -> Vec<String> {
 }
 
 #[test]
+#[cfg_attr(not(target_os = "linux"), ignore = "needs Linux")]
 fn demo_that_is_interrupted_leaves_no_process_and_no_folder() {
     let folder = tempfile::tempdir().expect("a folder");
     let place = folder.path().to_str().expect("text").to_owned();

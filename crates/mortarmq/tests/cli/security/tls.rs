@@ -132,6 +132,7 @@ fn the_user_that_init_makes_is_let_in_over_https_with_the_password_and_nobody_el
 }
 
 #[test]
+#[cfg_attr(not(target_os = "linux"), ignore = "needs Linux")]
 fn a_command_that_trusts_another_ca_or_speaks_no_tls_is_told_what_to_do() {
     let begun = Begun::new();
     let other = tempfile::tempdir().expect("a folder");

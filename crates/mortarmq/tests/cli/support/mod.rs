@@ -313,10 +313,21 @@ impl Drop for Broker {
     }
 }
 
+/// Starts a broker whose topic `orders` has one partition. `flags` go to `topics create`.
+pub(crate) fn broker_with_topic(flags: &[&str]) -> (tempfile::TempDir, Broker) {
+    let folder = tempfile::tempdir().expect("a directory");
+    let broker = Broker::start_with(&folder.path().join("data"), &["--disk-reserve-bytes", "0"]);
+    broker.rows(&[&["topics", "create", "orders", "--partitions", "1"], flags].concat());
+    (folder, broker)
+}
+
 /// Opens a pseudoterminal. Returns the test's side, then the command's side.
 pub(crate) fn terminal() -> (File, File) {
     use rustix::pty::{OpenptFlags, grantpt, openpt, ptsname, unlockpt};
-    let ours = openpt(OpenptFlags::RDWR | OpenptFlags::NOCTTY | OpenptFlags::CLOEXEC).expect("a terminal");
+    let flags = OpenptFlags::RDWR | OpenptFlags::NOCTTY;
+    #[cfg(target_os = "linux")]
+    let flags = flags | OpenptFlags::CLOEXEC;
+    let ours = openpt(flags).expect("a terminal");
     grantpt(&ours).and_then(|()| unlockpt(&ours)).expect("the terminal unlocks");
     let name = ptsname(&ours, Vec::new()).expect("the terminal has a name");
     let theirs = File::options().read(true).write(true).open(name.to_str().expect("a path of text"));
@@ -375,6 +386,8 @@ pub(crate) fn mortarmq() -> Command {
     }
     // Ignore the user's contexts too: this directory does not exist.
     command.env("XDG_CONFIG_HOME", "/nonexistent");
+    // Color and progress bars must not depend on the terminal that runs the tests.
+    command.env("TERM", "dumb").env_remove("NO_COLOR").env_remove("CLICOLOR").env_remove("CLICOLOR_FORCE");
     command
 }
 

@@ -59,7 +59,7 @@ fn at_once() -> (Phase, Results) {
 
 fn named(columns: &[&str], cells: &[Cell]) -> String {
     assert_eq!(columns.len(), cells.len());
-    columns.iter().zip(cells).map(|(name, cell)| format!("{name} = {}\n", cell.tsv())).collect()
+    columns.iter().zip(cells).map(|(name, cell)| format!("{name} = {}\n", cell.shown())).collect()
 }
 
 #[test]

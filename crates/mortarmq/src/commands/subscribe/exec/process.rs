@@ -5,11 +5,15 @@ use std::os::unix::ffi::OsStrExt;
 use std::process::{ExitStatus, Stdio};
 use std::time::Duration;
 
+use base64::Engine;
+use base64::engine::general_purpose::STANDARD;
 use mortarmq_client::Delivery;
 use rustix::process::{Pid, Signal, kill_process_group};
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::process::{Child, ChildStderr, ChildStdin, Command};
 use tokio::sync::watch;
+
+use crate::output::Cell;
 
 /// The outcome of a command, which determines how its message is settled.
 #[derive(Debug, PartialEq, Eq)]
@@ -20,6 +24,8 @@ pub(super) enum Ending {
     Rejected(String),
     /// Any other exit status, with the tail of stderr.
     Failed(String),
+    /// The shell or the command cannot be run; the message is not at fault.
+    Unrunnable(String),
     /// Terminated by a stop request before it finished; the message is not at fault.
     Stopped,
 }
@@ -34,7 +40,7 @@ pub(super) async fn run(
 ) -> Ending {
     let mut child = match spawn(command, topic, delivery) {
         Ok(child) => child,
-        Err(error) => return Ending::Failed(format!("the command cannot be started: {error}")),
+        Err(error) => return Ending::Unrunnable(error.to_string()),
     };
     let group = child.id().and_then(|id| i32::try_from(id).ok()).and_then(Pid::from_raw);
     let work = finish(&mut child, &delivery.value);
@@ -86,7 +92,10 @@ fn spawn(command: &str, topic: &str, delivery: &Delivery) -> std::io::Result<Chi
         .env("MORTARMQ_TOPIC", topic)
         .env("MORTARMQ_PARTITION", delivery.partition.to_string())
         .env("MORTARMQ_SEQUENCE", delivery.seq.to_string())
-        .env("MORTARMQ_KEY", OsStr::from_bytes(&delivery.key))
+        // The environment cannot hold a zero byte.
+        .env("MORTARMQ_KEY", OsStr::from_bytes(if delivery.key.contains(&0) { &[] } else { &delivery.key }))
+        .env("MORTARMQ_KEY_BASE64", STANDARD.encode(&delivery.key))
+        .env("MORTARMQ_HEADERS", Cell::headers_json(&delivery.headers))
         .env("MORTARMQ_ATTEMPT", delivery.attempt.to_string())
         .env("MORTARMQ_CAUSE", delivery.cause.word())
         // In a separate process group, SIGTERM reaches the shell's children, and Ctrl-C does not interrupt the command.
@@ -124,6 +133,8 @@ fn ending(status: std::io::Result<ExitStatus>, end: Vec<u8>) -> Ending {
     match code {
         Some(0) => Ending::Succeeded,
         Some(REJECTED) => Ending::Rejected(text),
+        // The shell's codes for a command that is not executable or not found.
+        Some(126 | 127) => Ending::Unrunnable(text),
         _ => Ending::Failed(text),
     }
 }

@@ -1,0 +1,158 @@
+//! The connection flags of commands that use the admin API.
+
+use std::net::IpAddr;
+
+use ureq::http::Uri;
+
+use crate::contexts::ContextArg;
+use crate::errors::Failure;
+use crate::session::{DEFAULT_SERVER, ServerArgs};
+use crate::tls::TlsArgs;
+
+/// The address of the admin API of a local broker.
+const DEFAULT_ADMIN: &str = "127.0.0.1:7190";
+/// The port of an address that has neither a port nor a scheme.
+pub(crate) const DEFAULT_ADMIN_PORT: u16 = 7190;
+
+/// Connection flags of commands that use the admin API.
+#[derive(Clone, Debug, clap::Args)]
+pub(crate) struct AdminArgs {
+    /// Address of the admin API, or several with commas, of which the first ready one is used; the scheme defaults to
+    /// http, or to https with --tls-ca
+    #[arg(long, short, env = "MORTARMQ_ADMIN", default_value = DEFAULT_ADMIN, value_name = "URL", value_parser = url)]
+    pub(crate) admin: String,
+    /// Access token, if the broker requires one
+    #[arg(long, short, env = "MORTARMQ_TOKEN", hide_env_values = true, value_name = "TOKEN", value_parser = crate::values::token)]
+    pub(crate) token: Option<String>,
+    #[command(flatten)]
+    pub(crate) tls: TlsArgs,
+    #[command(flatten)]
+    pub(crate) context: ContextArg,
+}
+
+impl AdminArgs {
+    /// Whether all addresses are loopback addresses.
+    pub(crate) fn is_loopback(&self) -> bool {
+        let is_loopback = |host: &str| {
+            let ip = host.trim_matches(['[', ']']).parse::<IpAddr>();
+            host == "localhost" || ip.is_ok_and(|ip| ip.to_canonical().is_loopback())
+        };
+        self.admin.split(',').all(|address| address.parse::<Uri>().is_ok_and(|uri| uri.host().is_some_and(is_loopback)))
+    }
+
+    /// The addresses, each with its scheme.
+    pub(super) fn bases(&self) -> Result<Vec<String>, Failure> {
+        if self.admin.contains("https://") && !self.tls.is_given() {
+            let what = format!("{} requires a CA to verify the certificate", self.admin);
+            return Err(Failure::arguments(what, "pass the broker's CA: --tls-ca FILE      (or --tls-ca system)"));
+        }
+        let scheme = if self.tls.is_given() { "https://" } else { "http://" };
+        let complete =
+            |address: &str| if address.contains("://") { address.to_owned() } else { format!("{scheme}{address}") };
+        Ok(self.admin.split(',').map(complete).collect())
+    }
+}
+
+/// Connection flags of commands that use both the wire protocol and the admin API.
+#[derive(Clone, Debug, clap::Args)]
+pub(crate) struct BothArgs {
+    /// Address of the admin API; required if --server is not the default
+    #[arg(long, short, env = "MORTARMQ_ADMIN", value_name = "URL", value_parser = url)]
+    admin: Option<String>,
+    #[command(flatten)]
+    pub(crate) server: ServerArgs,
+}
+
+impl BothArgs {
+    /// The flags for the admin API.
+    ///
+    /// # Errors
+    /// If only `--server` names a broker. The default address would reach another one.
+    pub(crate) fn admin(&self) -> Result<AdminArgs, Failure> {
+        let ServerArgs { server, token, tls, context } = self.server.clone();
+        let admin = self.admin.clone().or_else(|| (server == [DEFAULT_SERVER]).then(|| DEFAULT_ADMIN.to_owned()));
+        let missing =
+            || Failure::arguments("this uses the admin API, not only --server", "pass its address: --admin URL");
+        Ok(AdminArgs { admin: admin.ok_or_else(missing)?, token, tls, context })
+    }
+
+    /// As [`Self::admin`], for a command that also connects to `--server`.
+    ///
+    /// # Errors
+    /// If only one of the two names a broker.
+    pub(crate) fn admin_with_server(&self) -> Result<AdminArgs, Failure> {
+        let admin = self.admin()?;
+        let is_default = admin.is_loopback() && admin.admin.contains(&format!(":{DEFAULT_ADMIN_PORT}"));
+        if self.server.server == [DEFAULT_SERVER] && !is_default {
+            let what = "this uses the wire protocol, not only --admin";
+            return Err(Failure::arguments(what, "pass the same broker's client address: --server HOST:PORT"));
+        }
+        Ok(admin)
+    }
+}
+
+/// Parses addresses of the admin API, separated by commas. With a scheme, the default port is that of the scheme.
+///
+/// # Errors
+/// A message for the user if one is not an HTTP or HTTPS URL.
+pub(crate) fn url(text: &str) -> Result<String, String> {
+    Ok(text.split(',').map(one_url).collect::<Result<Vec<_>, _>>()?.join(","))
+}
+
+fn one_url(text: &str) -> Result<String, String> {
+    let text = text.trim().trim_end_matches('/');
+    let (scheme, rest) = match text.split_once("://") {
+        Some((scheme, rest)) => (format!("{}://", scheme.to_lowercase()), rest.to_owned()),
+        None => {
+            let (address, path) = text.split_at(text.find('/').unwrap_or(text.len()));
+            (String::new(), mortarmq_text::address::host_port(address, DEFAULT_ADMIN_PORT)? + path)
+        }
+    };
+    if !["", "http://", "https://"].contains(&scheme.as_str()) {
+        return Err("the scheme must be http:// or https://".to_owned());
+    }
+    format!("http://{rest}").parse::<Uri>().map_err(|error| format!("not a valid URL ({error})"))?;
+    Ok(scheme + &rest)
+}
+
+#[cfg(test)]
+mod tests {
+    use clap::Parser;
+
+    use super::{AdminArgs, BothArgs, DEFAULT_ADMIN, DEFAULT_SERVER, ServerArgs};
+
+    #[derive(Parser)]
+    struct Requested {
+        #[command(flatten)]
+        admin: AdminArgs,
+    }
+
+    #[test]
+    fn an_address_is_completed_or_rejected() {
+        let bases = |text: &str, ca: &[&str]| {
+            let args = Requested::try_parse_from([&["mortarmq", "--admin", text][..], ca].concat()).ok()?;
+            Some(args.admin.bases().ok()?.join(" "))
+        };
+        for text in ["127.0.0.1", "127.0.0.1:7190", "HTTP://127.0.0.1:7190", " http://127.0.0.1:7190/"] {
+            assert_eq!(bases(text, &[]).unwrap(), "http://127.0.0.1:7190");
+        }
+        let several = bases("a, http://b/mq/, https://c:1, ::1", &["--tls-ca", "ca.pem"]);
+        assert_eq!(several.unwrap(), "https://a:7190 http://b/mq https://c:1 https://[::1]:7190");
+        for text in ["", "a b", "a,", "https://127.0.0.1:7190", "ftp://host"] {
+            assert_eq!(bases(text, &[]), None, "{text}");
+        }
+    }
+
+    #[test]
+    fn the_default_admin_address_goes_only_with_the_default_server() {
+        let resolve = |server: &str, admin: Option<&str>| {
+            let args = BothArgs { admin: admin.map(str::to_owned), server: ServerArgs::at(server) };
+            args.admin().ok().map(|args| args.admin)
+        };
+        assert_eq!(resolve(DEFAULT_SERVER, None).as_deref(), Some(DEFAULT_ADMIN));
+        assert_eq!(resolve("a:1", Some("a:2")).as_deref(), Some("a:2"));
+        assert_eq!(resolve("a:1", None), None);
+        let only_admin = BothArgs { admin: Some("a:2".to_owned()), server: ServerArgs::at(DEFAULT_SERVER) };
+        assert!(only_admin.admin().is_ok() && only_admin.admin_with_server().is_err());
+    }
+}

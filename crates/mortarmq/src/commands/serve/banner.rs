@@ -1,0 +1,105 @@
+//! The banner that a node prints when it is ready: its addresses, its access rules and some first commands.
+
+use std::io::Write;
+use std::net::SocketAddr;
+use std::path::PathBuf;
+
+use mortarmq_server::config::TlsFiles;
+use mortarmq_server::{Addresses, Config, Running};
+
+use super::{curl, logs};
+use crate::commands::init::certificates::CA_FILE;
+use crate::output::{grouped, shell_word};
+use crate::session;
+
+/// Prints the startup banner, whose last line is `ready`. It has its own thread, so that a blocked stdout cannot keep the node
+/// from handling signals.
+pub(super) fn print(config: &Config, running: &Running) {
+    let banner = banner(config, running);
+    let warn = |error| tracing::warn!(%error, "cannot print the banner on stdout; the node keeps running");
+    let print = move || {
+        // The log of the start comes first.
+        logs::flush();
+        std::io::stdout().write_all(banner.as_bytes()).unwrap_or_else(warn);
+    };
+    std::thread::Builder::new().name("banner".to_owned()).spawn(print).map_or_else(warn, drop);
+}
+
+fn banner(config: &Config, running: &Running) -> String {
+    let data = config.data_dir.display();
+    let recovery = running.recovery();
+    let found = if recovery.is_new {
+        "new".to_owned()
+    } else {
+        format!("recovered {} messages in {:.1} s", grouped(recovery.messages), recovery.seconds)
+    };
+    let Addresses { client, http, ws, admin, peer } = running.addresses();
+    let port = client.port();
+    let server = match client.ip() {
+        _ if port == session::DEFAULT_CLIENT_PORT => String::new(),
+        // Clients cannot connect to a wildcard address.
+        ip if ip.is_unspecified() => format!(" --server localhost:{port}"),
+        _ => format!(" --server {client}"),
+    };
+    let web = if config.tls.is_some() { "wss" } else { "ws" };
+    let ws = ws.map_or_else(String::new, |address| format!("ws      {web}://{address}\n"));
+    let peer = peer.zip(config.cluster.as_ref()).map_or_else(String::new, |(address, cluster)| {
+        let nodes: Vec<String> = cluster.nodes().iter().map(ToString::to_string).collect();
+        let tls = if cluster.tls.is_some() { ", over TLS" } else { "" };
+        format!("peer    {address} (nodes {}{tls})\n", nodes.join(", "))
+    });
+    let (scheme, export) = match &config.tls {
+        None => ("http", String::new()),
+        Some(files) => ("https", format!("\x20 export MORTARMQ_TLS_CA={}\n", shell_word(&ca_of(files)))),
+    };
+    // The admin listener serves the same routes.
+    let curl = curl::commands(config, http.unwrap_or(admin), config.tls.as_ref().map(ca_of).as_deref());
+    let http = http.map_or_else(String::new, |address| format!("http    {scheme}://{address}\n"));
+    format!(
+        "mortarmq {version}, node {node}\n\
+         data    {data} ({found})\n\
+         client  {client}\n\
+         {http}\
+         {ws}\
+         {peer}\
+         admin   {scheme}://{admin}\n\
+         access  {access}\n\
+         \n\
+         {curl}\
+         \n\
+         {export}\
+         \x20 mortarmq topics create orders{server}\n\
+         \x20 mortarmq pub orders hello{server}\n\
+         \x20 mortarmq sub orders --group billing{server}\n\
+         \n\
+         ready\n",
+        version = env!("CARGO_PKG_VERSION"),
+        node = config.node_id,
+        access = access(config, client),
+    )
+}
+
+/// The CA file that `init` wrote next to the certificate, or a placeholder.
+fn ca_of(files: &TlsFiles) -> PathBuf {
+    let beside = files.certificate.with_file_name(CA_FILE);
+    if beside.exists() { beside } else { PathBuf::from("CA.pem") }
+}
+
+/// The `access` line of the banner.
+fn access(config: &Config, client: SocketAddr) -> String {
+    let asks = match config.tokens.len() + config.users.len() {
+        0 if config.allow_anonymous => return "OPEN: anyone who can reach this node has full access".to_owned(),
+        0 if config.tls.is_some() => return "loopback only, over TLS; no credentials required".to_owned(),
+        0 => return "loopback only; no credentials required".to_owned(),
+        1 if config.users.is_empty() => "token required (1 configured)".to_owned(),
+        count if config.users.is_empty() => format!("token required ({count} configured)"),
+        count => format!("token or password required ({count} configured)"),
+    };
+    if config.tls.is_some() {
+        return format!("{asks}, over TLS");
+    }
+    if client.ip().to_canonical().is_loopback() {
+        return asks;
+    }
+    format!("{asks}; without TLS, credentials and messages travel unencrypted")
+}

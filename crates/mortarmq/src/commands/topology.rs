@@ -1,0 +1,99 @@
+//! `topology`: keeps topics, groups, links and schemas in one TOML file.
+//!
+//! [`model`] is the file's format, [`fetch`] reads the same from a broker, [`plan`] compares the two, and [`apply`] carries
+//! out the difference.
+
+mod apply;
+mod fetch;
+mod model;
+mod plan;
+
+use std::io::Write;
+use std::path::PathBuf;
+
+use mortarmq_admin_api::DefaultsView;
+
+use self::model::Topology;
+use self::plan::{Action, Change};
+use crate::admin::{Admin, AdminArgs, BothArgs, Route};
+use crate::errors::Failure;
+use crate::output::{RowArgs, Rows, note};
+
+/// Export, compare or apply topics, groups, links and schemas as one TOML file
+#[derive(Debug, clap::Subcommand)]
+#[command(
+    after_help = "Examples:\n  mortarmq topology export > topology.toml\n  mortarmq topology apply topology.toml"
+)]
+pub(crate) enum Command {
+    /// Print the broker's topology
+    ///
+    /// Includes every setting and the current version of each schema, but no messages, positions, owners or users.
+    #[command(after_help = "Examples:\n  mortarmq topology export > topology.toml")]
+    Export(AdminArgs),
+    /// List what `apply` would change
+    ///
+    /// Columns: action, kind, name, detail. The action is `create`, `update`, `conflict` for a change that `apply` refuses,
+    /// or `extra` for something that only the broker has. Exits with 1 if there is anything but `extra`.
+    #[command(after_help = "Examples:\n  mortarmq topology diff topology.toml")]
+    Diff {
+        /// Topology file, or - for stdin
+        file: PathBuf,
+        #[command(flatten)]
+        admin: AdminArgs,
+        #[command(flatten)]
+        rows: RowArgs,
+    },
+    /// Create and update everything that a file describes
+    ///
+    /// Never deletes or detaches, and keeps the settings that the file omits. Changes nothing if there is a conflict. Prints
+    /// each change as in `diff` once it is made; after a failure, run it again.
+    #[command(after_help = "Examples:\n  mortarmq topology apply topology.toml")]
+    Apply {
+        /// Topology file, or - for stdin
+        file: PathBuf,
+        #[command(flatten)]
+        broker: BothArgs,
+        #[command(flatten)]
+        rows: RowArgs,
+    },
+}
+
+/// Runs the subcommand.
+pub(crate) fn run(command: &Command) -> Result<(), Failure> {
+    match command {
+        Command::Export(admin) => {
+            let text = fetch::topology(&Admin::new(admin)?)?.to_toml();
+            std::io::stdout().write_all(text.as_bytes()).map_err(Failure::from_stdout)
+        }
+        Command::Diff { file, admin, rows } => {
+            let changes = changes(file, &Admin::new(admin)?)?;
+            let mut rows = Rows::listed(Change::COLUMNS, *rows);
+            changes.iter().try_for_each(|change| rows.push(change.row()))?;
+            rows.finish()?;
+            if changes.iter().any(|change| change.action != Action::Extra) {
+                return Err(Failure::Verdict);
+            }
+            note("the broker matches the file");
+            Ok(())
+        }
+        Command::Apply { file, broker, rows } => {
+            let admin = Admin::new(&broker.admin_with_server()?)?;
+            apply::run(changes(file, &admin)?, &admin, &broker.server, *rows)
+        }
+    }
+}
+
+/// Reads and validates a file, and compares it with the broker.
+fn changes(file: &std::path::Path, admin: &Admin) -> Result<Vec<Change>, Failure> {
+    let (name, text) = crate::values::file_or_stdin(file, FILE_BYTES_MAX)?;
+    let invalid = |cause| Failure::arguments(format!("{name}: {cause}"), "see the format: mortarmq topology export");
+    let wanted = Topology::parse(&text).map_err(invalid)?;
+    let DefaultsView { defaults } = admin.get(Route { path: &["v1", "defaults"], query: &[] })?;
+    wanted
+        .check_keys(&defaults.keys().cloned().chain(["partitions".to_owned()]).collect::<Vec<_>>())
+        .map_err(invalid)?;
+    Ok(plan::changes(&wanted, &fetch::topology(admin)?))
+}
+
+/// Enough for the most topics and the largest schemas that a cluster can hold.
+const FILE_BYTES_MAX: usize = 128 << 20;

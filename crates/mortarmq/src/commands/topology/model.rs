@@ -1,0 +1,104 @@
+//! The topology file: a table per topic, with a table per group inside it.
+
+use std::collections::BTreeMap;
+
+use mortarmq_wire::names::{NameKind, check_name};
+use serde::{Deserialize, Serialize};
+use serde_json::{Map, Value};
+
+use crate::commands::schemas;
+use crate::errors::nearest;
+use crate::settings::normalize;
+
+/// Settings by key.
+pub(super) type Settings = Map<String, Value>;
+
+/// Topics by name.
+#[derive(Debug, Default, Deserialize, Serialize)]
+#[serde(deny_unknown_fields)]
+pub(super) struct Topology {
+    #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
+    pub(super) topics: BTreeMap<String, Topic>,
+}
+
+/// One topic.
+#[derive(Debug, Default, Deserialize, Serialize)]
+pub(super) struct Topic {
+    /// The topic that this one is a child of.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub(super) parent: Option<String>,
+    /// The delay of the link from the parent.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub(super) fanout_delay_ms: Option<Value>,
+    #[serde(flatten)]
+    pub(super) settings: Settings,
+    /// The text of its JSON Schema.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub(super) schema: Option<String>,
+    #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
+    pub(super) groups: BTreeMap<String, Settings>,
+}
+
+impl Topology {
+    /// Parses a file, and converts its sizes and durations to numbers.
+    ///
+    /// # Errors
+    /// A message that names the line or the key.
+    pub(super) fn parse(text: &str) -> Result<Self, String> {
+        let mut topology: Self = toml::from_str(text).map_err(|error: toml::de::Error| {
+            let line = text.get(..error.span().map_or(0, |span| span.start)).unwrap_or_default().split('\n').count();
+            format!("line {line}: {}", error.message())
+        })?;
+        for (name, topic) in &mut topology.topics {
+            topic.normalize(name).map_err(|cause| format!("topic {name}: {cause}"))?;
+        }
+        Ok(topology)
+    }
+
+    /// Rejects a setting that the broker does not know.
+    pub(super) fn check_keys(&self, known: &[String]) -> Result<(), String> {
+        for (name, topic) in &self.topics {
+            let mut keys = topic.groups.values().chain([&topic.settings]).flat_map(Settings::keys);
+            if let Some(key) = keys.find(|key| !known.contains(key)) {
+                let hint = nearest(key, known).map(|near| format!(" (did you mean {near:?}?)")).unwrap_or_default();
+                return Err(format!("topic {name}: unknown setting {key:?}{hint}"));
+            }
+        }
+        Ok(())
+    }
+
+    pub(super) fn to_toml(&self) -> String {
+        toml::to_string_pretty(self).expect("settings are booleans, strings and integers below 2^63")
+    }
+}
+
+impl Topic {
+    /// The delay of the link from the parent, in milliseconds.
+    pub(super) fn delay_ms(&self) -> u64 {
+        self.fanout_delay_ms.as_ref().and_then(Value::as_u64).unwrap_or(0)
+    }
+
+    fn normalize(&mut self, name: &str) -> Result<(), String> {
+        let topics = [Some(name), self.parent.as_deref()].into_iter().flatten().map(|name| (NameKind::Topic, name));
+        for (kind, name) in topics.chain(self.groups.keys().map(|group| (NameKind::Group, group.as_str()))) {
+            check_name(kind, name.as_bytes()).map_err(|rule| rule.to_string())?;
+        }
+        let settings = self.groups.values_mut().chain([&mut self.settings]).flatten();
+        let delay = self.fanout_delay_ms.as_mut().map(|delay| ("fanout_delay_ms", delay));
+        for (key, value) in settings.map(|(key, value)| (key.as_str(), value)).chain(delay) {
+            if value.is_object() {
+                return Err(format!("unknown table {key:?}; quote a name that has a dot, as in [topics.\"a.b\"]"));
+            }
+            *value = normalize(key, value.take()).map_err(|cause| format!("{key}: {cause}"))?;
+        }
+        if self.fanout_delay_ms.as_ref().is_some_and(|delay| self.parent.is_none() || !delay.is_u64()) {
+            return Err("fanout_delay_ms must be a duration, and needs a parent".to_owned());
+        }
+        if self.schema.is_some() && self.parent.is_some() {
+            return Err("a child has the schema of its parent; set it there".to_owned());
+        }
+        let Some(schema) = &self.schema else { return Ok(()) };
+        schemas::file::parse(schema).map_err(|problem| format!("the schema {problem}"))?;
+        mortarmq_server::schema::Schema::compile(schema).map(drop).map_err(|error| error.to_string())
+    }
+}

@@ -1,0 +1,140 @@
+//! Compares the topology of a file with that of a broker.
+
+use mortarmq_server::schema;
+use serde_json::Value;
+
+use super::model::{Settings, Topic, Topology};
+use crate::output::Cell;
+
+/// One difference.
+#[derive(Debug)]
+pub(super) struct Change {
+    pub(super) action: Action,
+    pub(super) topic: String,
+    pub(super) subject: Subject,
+    pub(super) detail: String,
+}
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq, strum::Display)]
+#[strum(serialize_all = "snake_case")]
+pub(super) enum Action {
+    Create,
+    Update,
+    /// The change would drop messages, or is impossible.
+    Conflict,
+    /// Only the broker has it.
+    Extra,
+}
+
+/// The part of a topic that differs, with the values to set. The order of the variants is the order of applying them: a
+/// child adopts its parent's schema, and its groups must exist before messages are copied into it.
+#[derive(Debug, strum::Display)]
+#[strum(serialize_all = "snake_case")]
+pub(super) enum Subject {
+    Topic(Settings),
+    Schema(String),
+    Group(String, Settings),
+    Link { parent: String, delay_ms: u64 },
+}
+
+impl Change {
+    pub(super) const COLUMNS: &[&str] = &["action", "kind", "name", "detail"];
+
+    pub(super) fn row(&self) -> Vec<Cell> {
+        [self.action.to_string(), self.subject.to_string(), self.name(), self.detail.clone()].map(Cell::Text).into()
+    }
+
+    pub(super) fn name(&self) -> String {
+        match &self.subject {
+            Subject::Topic(_) | Subject::Schema(_) => self.topic.clone(),
+            Subject::Group(group, _) => format!("{}/{group}", self.topic),
+            Subject::Link { parent, .. } => format!("{parent}->{}", self.topic),
+        }
+    }
+}
+
+/// A difference within one topic.
+type Difference = (Action, Subject, String);
+
+/// All differences, in the order in which they can be applied.
+pub(super) fn changes(wanted: &Topology, found: &Topology) -> Vec<Change> {
+    let mut changes = Vec::new();
+    let mut add = |topic: &String, (action, subject, detail)| {
+        changes.push(Change { action, topic: topic.clone(), subject, detail })
+    };
+    for (name, topic) in &wanted.topics {
+        let old = found.topics.get(name);
+        let has_parent =
+            topic.parent.as_ref().is_none_or(|it| wanted.topics.contains_key(it) || found.topics.contains_key(it));
+        let parts = [settings(topic, old), schema(topic, old), link(topic, old, has_parent)];
+        parts.into_iter().flatten().chain(groups(topic, old)).for_each(|difference| add(name, difference));
+    }
+    for name in found.topics.keys().filter(|name| !wanted.topics.contains_key(*name)) {
+        add(name, (Action::Extra, Subject::Topic(Settings::new()), String::new()));
+    }
+    changes.sort_by_key(|change| match change.subject {
+        Subject::Topic(_) => 0,
+        Subject::Schema(_) => 1,
+        Subject::Group(..) => 2,
+        Subject::Link { .. } => 3,
+    });
+    changes
+}
+
+/// The action and the settings that turn `old` into `new`, with their description; `None` if there is nothing to do.
+fn compare(new: &Settings, old: Option<&Settings>) -> Option<(Action, Settings, String)> {
+    let Some(old) = old else { return Some((Action::Create, new.clone(), String::new())) };
+    let mut changed = new.clone();
+    changed.retain(|key, value| old.get(key) != Some(value));
+    let describe = |(key, value)| format!("{key}: {} -> {value}", old.get(key).unwrap_or(&Value::Null));
+    let detail = changed.iter().map(describe).collect::<Vec<_>>().join(", ");
+    (!changed.is_empty()).then_some((Action::Update, changed, detail))
+}
+
+fn settings(topic: &Topic, old: Option<&Topic>) -> Option<Difference> {
+    let (action, changed, detail) = compare(&topic.settings, old.map(|old| &old.settings))?;
+    let partitions = |topic: &Topic| topic.settings.get("partitions")?.as_u64();
+    if partitions(topic).zip(old.and_then(partitions)).is_some_and(|(new, old)| new < old) {
+        return Some((Action::Conflict, Subject::Topic(changed), format!("{detail}; partitions can only grow")));
+    }
+    Some((action, Subject::Topic(changed), detail))
+}
+
+fn schema(topic: &Topic, old: Option<&Topic>) -> Option<Difference> {
+    let (action, text) = match (&topic.schema, old.and_then(|old| old.schema.as_ref())) {
+        (Some(new), None) => (Action::Create, new),
+        (Some(new), Some(old)) => match schema::compare(old, new) {
+            Ok(schema::Change::Same) => return None,
+            Ok(schema::Change::Widened) => (Action::Update, new),
+            Err(cause) => return Some((Action::Conflict, Subject::Schema(new.clone()), cause.to_string())),
+        },
+        (None, Some(old)) => (Action::Extra, old),
+        (None, None) => return None,
+    };
+    Some((action, Subject::Schema(text.clone()), String::new()))
+}
+
+fn groups(topic: &Topic, old: Option<&Topic>) -> Vec<Difference> {
+    let wanted = topic.groups.iter().filter_map(|(name, settings)| {
+        let (action, changed, detail) = compare(settings, old.and_then(|old| old.groups.get(name)))?;
+        Some((action, Subject::Group(name.clone(), changed), detail))
+    });
+    let extra = old.iter().flat_map(|old| old.groups.keys()).filter(|name| !topic.groups.contains_key(*name));
+    wanted
+        .chain(extra.map(|name| (Action::Extra, Subject::Group(name.clone(), Settings::new()), String::new())))
+        .collect()
+}
+
+fn link(topic: &Topic, old: Option<&Topic>, has_parent: bool) -> Option<Difference> {
+    let of = |topic: &Topic| Some((topic.parent.clone()?, topic.delay_ms()));
+    let (action, (parent, delay_ms), detail) = match (of(topic), old.and_then(of)) {
+        (Some(new), _) if !has_parent => (Action::Conflict, new, "the parent does not exist".to_owned()),
+        (Some(new), None) => (Action::Create, new, String::new()),
+        (Some(new), Some(old)) if new != old => {
+            (Action::Conflict, new, format!("attached to {} with a delay of {} ms; detach it first", old.0, old.1))
+        }
+        (None, Some(old)) => (Action::Extra, old, String::new()),
+        (Some(_), Some(_)) | (None, None) => return None,
+    };
+    Some((action, Subject::Link { parent, delay_ms }, detail))
+}

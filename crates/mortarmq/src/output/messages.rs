@@ -1,0 +1,66 @@
+//! Prints messages for `sub` and `peek`: as rows, with or without headers, or only their values.
+
+use bytes::Bytes;
+
+use super::rows::write_value;
+use super::{Cell, RowArgs, Rows};
+use crate::errors::Failure;
+
+/// Output flags of commands that print messages.
+#[derive(Clone, Copy, Debug, clap::Args)]
+pub(crate) struct MessageArgs {
+    /// Add the column `headers`
+    #[arg(long, short = 'H', visible_alias = "headers")]
+    show_headers: bool,
+    /// Print only the value of each message, and a newline
+    #[arg(long, conflicts_with_all = ["show_headers", "json", "header"])]
+    raw: bool,
+    #[command(flatten)]
+    rows: RowArgs,
+}
+
+/// The printable parts of a message.
+pub(crate) struct MessageRow {
+    /// The cells before the value.
+    pub(crate) cells: Vec<Cell>,
+    pub(crate) value: Bytes,
+    pub(crate) headers: Vec<(Bytes, Bytes)>,
+}
+
+impl MessageRow {
+    /// All cells, ending with the value and the headers.
+    pub(crate) fn into_cells(self) -> impl Iterator<Item = Cell> {
+        self.cells.into_iter().chain([Cell::Bytes(self.value), Cell::Headers(self.headers)])
+    }
+}
+
+/// Prints messages on stdout.
+pub(crate) struct Messages {
+    /// `None` if only values are printed.
+    rows: Option<Rows>,
+    columns: usize,
+}
+
+impl Messages {
+    /// `columns` ends with `value` and `headers`.
+    pub(crate) fn new(columns: &'static [&'static str], args: MessageArgs) -> Self {
+        let columns = &columns[..columns.len() - usize::from(!args.show_headers)];
+        Self { rows: (!args.raw).then(|| Rows::streamed(columns, args.rows)), columns: columns.len() }
+    }
+
+    /// Prints a message.
+    ///
+    /// # Errors
+    /// [`Failure::PipeClosed`] if the reader closed stdout.
+    pub(crate) fn push(&mut self, message: MessageRow) -> Result<(), Failure> {
+        match &mut self.rows {
+            Some(rows) => rows.push(message.into_cells().take(self.columns).collect()),
+            None => write_value(&message.value),
+        }
+    }
+
+    /// As [`Rows::finish`].
+    pub(crate) fn finish(self) -> Result<(), Failure> {
+        self.rows.map_or(Ok(()), Rows::finish)
+    }
+}
