@@ -10,10 +10,14 @@ imagePullSecrets: []
 
 # A Secret with the keys peer-secret (at least 16 characters) and tokens (a JSON list of `mortarmq hash-token --json` entries):
 #   kubectl create secret generic mortarmq --from-literal=peer-secret="$(openssl rand -hex 24)" --from-literal=tokens='[ENTRY]'
-# Required: without credentials, a node listens only on loopback.
+# Required, unless config sets tokens and, in a cluster, peer_secret. Pods read the Secret only when they start.
 existingSecret: ""
 
-# Additional node configuration; see docs/reference/configuration.md. Values can be numbers, booleans, strings or lists.
+# Node configuration: any key of docs/reference/configuration.md except node_id and data_dir. A key here replaces the value from
+# the chart or from existingSecret. Listeners must keep their ports. The values are stored in a ConfigMap, so avoid
+# peer_secret and admin_password here; tokens and users hold only hashes. For example:
+#   users:
+#     - {name: anna, argon2: "HASH FROM mortarmq hash-password", grants: [{action: produce, patterns: ["orders*"]}]}
 config:
   log_format: json
   log_level: info

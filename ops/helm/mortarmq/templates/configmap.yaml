@@ -1,10 +1,5 @@
-apiVersion: v1
-kind: ConfigMap
-metadata:
-  name: {{ include "mortarmq.name" . }}
-  labels: {{- include "mortarmq.labels" . | nindent 4 }}
-data:
-  mortarmq.toml: |
+{{- /* The keys that the chart sets, one per line. */}}
+{{- define "mortarmq.chartConfig" }}
     listen_client = "0.0.0.0:7188"
     listen_admin = "0.0.0.0:7190"
     listen_http = "0.0.0.0:7191"
@@ -21,13 +16,40 @@ data:
     peer_tls_ca = "/etc/mortarmq/peer-tls/ca.crt"
     {{- end }}
     {{- /* No http addresses: nodes with different lists reject each other, which would stall a rolling upgrade. */}}
-    peers = [
-      {{- range $id := until (int .Values.replicas) }}
-      {{- $host := include "mortarmq.host" (dict "root" $ "id" $id) }}
-      { id = {{ $id }}, peer = "{{ $host }}:7189", client = "{{ $host }}:7188" },
-      {{- end }}
-    ]
+    {{- $peers := list }}
+    {{- range $id := until (int .Values.replicas) }}
+    {{- $host := include "mortarmq.host" (dict "root" $ "id" $id) }}
+    {{- $peers = append $peers (dict "id" $id "peer" (print $host ":7189") "client" (print $host ":7188")) }}
     {{- end }}
-    {{- range $key, $value := .Values.config }}
-    {{ $key }} = {{ if kindIs "float64" $value }}{{ int64 $value }}{{ else }}{{ toJson $value }}{{ end }}
+    peers = {{ include "mortarmq.toml" $peers }}
+    {{- end }}
+{{- end }}
+
+{{- $config := dict }}
+{{- range $key, $value := .Values.config }}
+{{- if has $key (list "node_id" "data_dir") }}
+{{- fail (printf "remove config.%s: each pod gets its own id and volume" $key) }}
+{{- else if and (hasPrefix "listen_" $key) (eq (toJson $value) "false") }}
+{{- /* YAML reads a bare off as false. */}}
+{{- $_ := set $config $key "off" }}
+{{- else if not (kindIs "invalid" $value) }}
+{{- $_ := set $config $key $value }}
+{{- end }}
+{{- end -}}
+
+apiVersion: v1
+kind: ConfigMap
+metadata:
+  name: {{ include "mortarmq.name" . }}
+  labels: {{- include "mortarmq.labels" . | nindent 4 }}
+data:
+  mortarmq.toml: |
+    {{- /* TOML rejects a repeated key, so a key of config replaces the chart's line. */}}
+    {{- range $line := include "mortarmq.chartConfig" . | trim | splitList "\n" }}
+    {{- if not (hasKey $config (trim $line | splitList " " | first)) }}
+    {{ trim $line }}
+    {{- end }}
+    {{- end }}
+    {{- range $key, $value := $config }}
+    {{ $key }} = {{ include "mortarmq.toml" $value }}
     {{- end }}

@@ -1,4 +1,5 @@
 {{- $name := include "mortarmq.name" . -}}
+{{- $config := .Values.config | default dict -}}
 apiVersion: apps/v1
 kind: StatefulSet
 metadata:
@@ -86,18 +87,21 @@ spec:
               valueFrom:
                 fieldRef:
                   fieldPath: metadata.labels['apps.kubernetes.io/pod-index']
-            {{- if gt (int .Values.replicas) 1 }}
+            {{- /* The environment overrides the file, so it must leave out the keys that config sets. */}}
+            {{- if and (gt (int .Values.replicas) 1) (not $config.peer_secret) }}
             - name: MORTARMQ_PEER_SECRET
               valueFrom:
                 secretKeyRef:
                   name: {{ required "existingSecret must name a Secret with the keys peer-secret and tokens (see values.yaml)" .Values.existingSecret }}
                   key: peer-secret
             {{- end }}
+            {{- if not $config.tokens }}
             - name: MORTARMQ_TOKENS
               valueFrom:
                 secretKeyRef:
                   name: {{ required "existingSecret must name a Secret with the keys peer-secret and tokens (see values.yaml)" .Values.existingSecret }}
                   key: tokens
+            {{- end }}
           ports:
             - { name: client, containerPort: 7188 }
             - { name: peer, containerPort: 7189 }
