@@ -22,12 +22,12 @@ spec:
       tlsConfig:
         ca:
           secret:
-            name: {{ .Values.tls.existingSecret }}
+            name: {{ .Values.tls.existingSecret | quote }}
             key: ca.crt
         serverName: {{ include "mortarmq.name" . }}.{{ .Release.Namespace }}.svc
       {{- end }}
       authorization:
         credentials:
-          name: {{ required "serviceMonitor.tokenSecret.name is required, because /metrics needs a token" .Values.serviceMonitor.tokenSecret.name }}
-          key: {{ .Values.serviceMonitor.tokenSecret.key }}
+          name: {{ required "serviceMonitor.tokenSecret.name is required, because /metrics needs a token" .Values.serviceMonitor.tokenSecret.name | quote }}
+          key: {{ .Values.serviceMonitor.tokenSecret.key | quote }}
 {{- end }}

@@ -35,7 +35,7 @@ spec:
       enableServiceLinks: false
       terminationGracePeriodSeconds: {{ int .Values.terminationGracePeriodSeconds }}
       {{- with .Values.priorityClassName }}
-      priorityClassName: {{ . }}
+      priorityClassName: {{ quote . }}
       {{- end }}
       {{- with .Values.imagePullSecrets }}
       imagePullSecrets: {{- toYaml . | nindent 8 }}
@@ -79,7 +79,8 @@ spec:
       {{- end }}
       containers:
         - name: mortarmq
-          image: "{{ .Values.image.repository }}:{{ .Values.image.tag | default .Chart.AppVersion }}"
+          {{- /* toJson keeps a numeric tag such as 20260101 from becoming 2.0260101e+07. */}}
+          image: "{{ .Values.image.repository }}:{{ .Values.image.tag | default .Chart.AppVersion | toJson | trimAll "\"" }}"
           imagePullPolicy: {{ .Values.image.pullPolicy }}
           args: ["serve", "--config", "/etc/mortarmq/config/mortarmq.toml"]
           env:
@@ -92,14 +93,14 @@ spec:
             - name: MORTARMQ_PEER_SECRET
               valueFrom:
                 secretKeyRef:
-                  name: {{ required "existingSecret must name a Secret with the keys peer-secret and tokens (see values.yaml)" .Values.existingSecret }}
+                  name: {{ required "existingSecret must name a Secret with the keys peer-secret and tokens (see values.yaml)" .Values.existingSecret | quote }}
                   key: peer-secret
             {{- end }}
             {{- if not $config.tokens }}
             - name: MORTARMQ_TOKENS
               valueFrom:
                 secretKeyRef:
-                  name: {{ required "existingSecret must name a Secret with the keys peer-secret and tokens (see values.yaml)" .Values.existingSecret }}
+                  name: {{ required "existingSecret must name a Secret with the keys peer-secret and tokens (see values.yaml)" .Values.existingSecret | quote }}
                   key: tokens
             {{- end }}
           ports:
@@ -143,13 +144,13 @@ spec:
         {{- with .Values.tls.existingSecret }}
         - name: tls
           secret:
-            secretName: {{ . }}
+            secretName: {{ quote . }}
             defaultMode: 0440
         {{- end }}
         {{- with .Values.peerTls.existingSecret }}
         - name: peer-tls
           secret:
-            secretName: {{ . }}
+            secretName: {{ quote . }}
             defaultMode: 0440
         {{- end }}
   volumeClaimTemplates:
@@ -162,7 +163,7 @@ spec:
       spec:
         accessModes: [ReadWriteOnce]
         {{- with .Values.persistence.storageClass }}
-        storageClassName: {{ . }}
+        storageClassName: {{ quote . }}
         {{- end }}
         resources:
           requests:
