@@ -25,6 +25,9 @@ config:
   max_connections: 4096
 
 # TLS for clients and the admin API: a Secret of type kubernetes.io/tls (tls.crt, tls.key). Empty disables TLS.
+# With serviceMonitor.enabled, the Secret must also hold the issuer's certificate as ca.crt, and the certificate must name
+# RELEASE-mortarmq.NAMESPACE.svc. `kubectl create secret tls` and ACME issuers do not write ca.crt.
+# Here and below, RELEASE-mortarmq is just RELEASE if the release name contains mortarmq.
 tls:
   existingSecret: ""
 
@@ -86,6 +89,7 @@ networkPolicy:
 
 serviceMonitor:
   # For the Prometheus Operator. /metrics requires a token; tokenSecret names a Secret in this namespace that holds it.
+  # Targets get job="mortarmq", as ops/alerts.yaml expects. With TLS, tls.existingSecret needs a ca.crt; see above.
   enabled: false
   interval: 30s
   labels: {}

@@ -18,6 +18,9 @@ spec:
       path: /metrics
       interval: {{ .Values.serviceMonitor.interval }}
       scheme: {{ include "mortarmq.scheme" . | lower }}
+      # The alert MortarMQDown selects this job. The default is the name of the Service, which depends on the release.
+      relabelings:
+        - { action: replace, targetLabel: job, replacement: mortarmq }
       {{- if .Values.tls.existingSecret }}
       tlsConfig:
         ca:
