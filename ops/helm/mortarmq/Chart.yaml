@@ -6,6 +6,3 @@ version: 0.1.0
 appVersion: "0.1.0"
 # Node ids come from the apps.kubernetes.io/pod-index label, which requires Kubernetes 1.28.
 kubeVersion: ">=1.28.0-0"
-home: https://github.com/mortarmq/mortarmq
-sources:
-  - https://github.com/mortarmq/mortarmq
