@@ -6,7 +6,8 @@
 #   printf "MORTARMQ_TOKENS='[%s]'\n" 'ENTRY FROM hash-token' >> ops/.env
 #   docker compose -f ops/compose.yaml up --detach --wait
 #
-# To set a configuration key, use MORTARMQ_ plus its name in upper case. See docs/reference/configuration.md.
+# To set a configuration key, add MORTARMQ_ plus its name in upper case to x-environment; see docs/reference/configuration.md.
+# ops/.env only fills in the variables that this file names. In this file, write each $ of a password hash as $$.
 
 name: mortarmq
 
@@ -31,7 +32,7 @@ x-node: &node
   stop_signal: SIGTERM
   stop_grace_period: 60s
   healthcheck:
-    test: ["CMD", "mortarmq", "broker", "ready"]
+    test: ["CMD", "mortarmq", "broker", "ready", "--local"]
     interval: 5s
     timeout: 3s
     # A new cluster starts only when all of its nodes are up.
