@@ -21,10 +21,6 @@ pub struct Progress {
     pub bytes_read: u64,
     /// Total size of all files, or `None` if unknown.
     pub bytes_total: Option<u64>,
-    /// Records read.
-    pub records: u64,
-    /// Whether this is a second pass over the files.
-    pub is_again: bool,
 }
 
 /// Checks a history. `open` must open its files from the start and may be called several times. `progress` is called
@@ -119,7 +115,7 @@ fn read(
     let mut unreadable = Vec::new();
     loop {
         if sorter.is_full() {
-            progress(progress_of(&reader, false));
+            progress(progress_of(&reader));
             if !sorter.release(&mut judge) {
                 return Ok(Err(Again::Late));
             }
@@ -148,7 +144,7 @@ fn read(
     if judge.sequences.is_blurred || judge.commit_order.is_blurred || judge.has_late_field {
         return Ok(Err(Again::Blurred));
     }
-    progress(progress_of(&reader, false));
+    progress(progress_of(&reader));
     let shown = unreadable.into_iter().map(|(at, reason)| UnreadableLine { place: reader.name(at), reason });
     Ok(Ok(Reading { judge, unreadable: shown.collect(), counts: reader.counts() }))
 }
@@ -169,19 +165,14 @@ fn read_again(
             each(msg, &operation);
         }
         if reader.counts().records.is_multiple_of(TOLD_EVERY) {
-            progress(progress_of(&reader, true));
+            progress(progress_of(&reader));
         }
     }
     Ok(())
 }
 
-fn progress_of(reader: &Reader, is_again: bool) -> Progress {
-    Progress {
-        bytes_read: reader.bytes_read(),
-        bytes_total: reader.bytes_total(),
-        records: reader.counts().records,
-        is_again,
-    }
+fn progress_of(reader: &Reader) -> Progress {
+    Progress { bytes_read: reader.bytes_read(), bytes_total: reader.bytes_total() }
 }
 
 /// Sorts nearly ordered records by response time.

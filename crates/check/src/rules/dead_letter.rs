@@ -114,13 +114,12 @@ fn judge_times(case: &Case<'_>, pair: &Pair<'_>, letters: &[&DeadLetter<'_>], si
         seen.push(dead.position);
         let commit = by.commit.zip(dead.span.commit).map(|(one, two)| one.max(two));
         by = Span { call: by.call.max(dead.span.call), ret: dead.span.ret, commit };
-        let [times, with_any_leave] =
-            [Leaves::OfHolders, Leaves::All].map(|leaves| exhaustions(case, pair, &by, leaves));
+        let times = exhaustions(case, pair, &by, Leaves::OfHolders);
         let deaths =
             |times: &[Option<u64>]| kills(pair, &by) + times.iter().flatten().filter(|time| **time <= by.ret).count();
         if deaths(&times) >= seen.len() {
             sink.judged(Rule::DeadLetter);
-        } else if deaths(&with_any_leave) >= seen.len() || times.contains(&None) {
+        } else if times.contains(&None) || deaths(&exhaustions(case, pair, &by, Leaves::All)) >= seen.len() {
             sink.not_judged(Rule::DeadLetter);
         } else {
             sink.judged(Rule::DeadLetter);
