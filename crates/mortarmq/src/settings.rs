@@ -81,6 +81,8 @@ mod tests {
             .collect();
         let json = r#"{"keep_settled":true,"lease_ms":2000,"order":"none","start":{"0":41},"x":"a=b"}"#;
         assert_eq!(to_json(&all), json);
+        let plain = ["lease_ms=2000", "keep_settled=true", "order=none"].map(|text| parse(text).expect("KEY=VALUE"));
+        assert_eq!(to_json(&plain), r#"{"keep_settled":true,"lease_ms":2000,"order":"none"}"#);
         assert_eq!(to_json(&[]), "");
         assert!(parse("lease_ms").is_err() && parse("lease_ms=1GiB").is_err() && parse("=1").is_err());
     }

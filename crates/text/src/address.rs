@@ -45,7 +45,7 @@ mod tests {
         for (text, full) in [(" a ", "a:9"), ("a:1/", "a:1"), ("::1", "[::1]:9"), ("[::1]", "[::1]:9")] {
             assert_eq!(host_port(text, 9).as_deref(), Ok(full));
         }
-        for text in ["", "a b", "a/b", ":7188", "7188", "host:", "host:65536", "host:-1", "http://host:7188"] {
+        for text in ["", "a b", "a b:1", "a/b", ":7188", "7188", "host:", "host:65536", "host:-1", "http://host:7188"] {
             assert!(host_port(text, 9).is_err(), "{text}");
         }
     }

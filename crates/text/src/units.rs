@@ -82,7 +82,7 @@ pub fn parser_of(key: &str) -> Option<Parser> {
 
 #[cfg(test)]
 mod tests {
-    use super::{bytes, duration, milliseconds, parser_of, seconds};
+    use super::{Duration, bytes, duration, milliseconds, parser_of, seconds};
 
     #[test]
     fn a_duration_has_a_unit_or_takes_that_of_its_flag() {
@@ -93,7 +93,11 @@ mod tests {
         for text in ["", "s", "2x", "-1s", "1.5", "1,5s", "5M", "500us", "18446744073709551615s 1000000000ns"] {
             assert!(milliseconds(text).is_err(), "{text}");
         }
-        assert!(seconds("1500ms").is_err() && duration("2").is_err());
+        assert!(seconds("1500ms").is_err());
+        assert_eq!(duration("500ms"), Ok(Duration::from_millis(500)));
+        for text in ["2", "99999999999999999999s", "18446744073709551615h"] {
+            assert!(duration(text).is_err(), "{text}");
+        }
     }
 
     #[test]

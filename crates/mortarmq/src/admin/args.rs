@@ -136,6 +136,10 @@ mod tests {
         for text in ["127.0.0.1", "127.0.0.1:7190", "HTTP://127.0.0.1:7190", " http://127.0.0.1:7190/"] {
             assert_eq!(bases(text, &[]).unwrap(), "http://127.0.0.1:7190");
         }
+        for text in ["127.0.0.1:7190", "https://127.0.0.1:7190", "https://127.0.0.1:7190/"] {
+            assert_eq!(bases(text, &["--tls-ca", "ca.pem"]).unwrap(), "https://127.0.0.1:7190");
+        }
+        assert_eq!(bases("http://a:1", &["--tls-ca", "ca.pem"]).unwrap(), "http://a:1");
         let several = bases("a, http://b/mq/, https://c:1, ::1", &["--tls-ca", "ca.pem"]);
         assert_eq!(several.unwrap(), "https://a:7190 http://b/mq https://c:1 https://[::1]:7190");
         for text in ["", "a b", "a,", "https://127.0.0.1:7190", "ftp://host"] {

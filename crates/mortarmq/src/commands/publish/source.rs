@@ -148,3 +148,24 @@ fn unreadable(error: &io::Error) -> Failure {
 const AHEAD: usize = 64;
 /// The limit on messages that are read and not yet confirmed. It holds at least two of the largest size.
 const MEMORY_BYTES: usize = 32 << 20;
+
+#[cfg(test)]
+mod tests {
+    use clap::Parser;
+
+    use super::{Args, Source, filled};
+
+    #[derive(Parser)]
+    struct Requested {
+        #[command(flatten)]
+        args: Args,
+    }
+
+    #[test]
+    fn values_are_numbered_and_then_padded() {
+        let requested = Requested::parse_from(["pub", "orders", "m{n}", "--count", "3", "--size", "4"]);
+        let values: Vec<_> = Source::new(&requested.args).unwrap().0.map(|entry| entry.unwrap().1).collect();
+        assert_eq!(values, ["m1..", "m2..", "m3.."]);
+        assert_eq!(filled(b"longer".to_vec(), 3), "longer");
+    }
+}
