@@ -22,7 +22,7 @@ EXPOSE 7188 7189 7190 7191
 USER 65532:65532
 # On SIGTERM, a leader transfers leadership before it exits.
 STOPSIGNAL SIGTERM
-# The check finds the admin port and TLS in the environment and MORTARMQ_CONFIG. It does not see the flags of the running node.
+# The check finds the admin port in the environment and MORTARMQ_CONFIG, and probes for TLS. It does not see the flags of the node.
 HEALTHCHECK --interval=5s --timeout=3s --start-period=30s CMD ["mortarmq", "broker", "ready", "--local"]
 ENTRYPOINT ["mortarmq"]
 CMD ["serve"]
