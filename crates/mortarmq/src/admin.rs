@@ -5,7 +5,7 @@ mod args;
 use std::sync::atomic::{AtomicUsize, Ordering};
 use std::time::Duration;
 
-use mortarmq_admin_api::{ErrorBody, Staleness, TopicPage};
+use mortarmq_admin_api::{ErrorBody, Staleness, StatsView, TopicPage};
 use mortarmq_transport::TlsFault;
 use mortarmq_wire::{ErrorCode, Outcome};
 use percent_encoding::{AsciiSet, NON_ALPHANUMERIC, utf8_percent_encode};
@@ -161,6 +161,18 @@ impl Admin {
     /// As [`Admin::get`].
     pub(crate) fn get_of_topic<T: DeserializeOwned>(&self, topic: &str, route: Route<'_>) -> Result<T, Failure> {
         self.ask_of_topic(topic, route, Method::Get)
+    }
+
+    /// Fetches the statistics of one topic, or of all.
+    ///
+    /// # Errors
+    /// As [`Admin::get_of_topic`].
+    pub(crate) fn stats(&self, topic: Option<&str>) -> Result<StatsView, Failure> {
+        let path = &["stats"];
+        match topic {
+            Some(topic) => self.get_of_topic(topic, Route { path, query: &[("topic", topic)] }),
+            None => self.get(Route { path, query: &[] }),
+        }
     }
 
     /// Sends a POST about one topic, with a JSON body.

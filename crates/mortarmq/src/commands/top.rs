@@ -7,7 +7,7 @@ use std::time::{Duration, Instant};
 
 use mortarmq_admin_api::StatsView;
 
-use crate::admin::{Admin, AdminArgs, Route};
+use crate::admin::{Admin, AdminArgs};
 use crate::errors::Failure;
 use crate::output::{Cell, RowArgs, Rows, one_line};
 
@@ -58,11 +58,7 @@ pub(crate) fn run(args: &Args) -> Result<(), Failure> {
 }
 
 fn sample(admin: &Admin, args: &Args) -> Result<Sample, Failure> {
-    let path = &["stats"];
-    let stats = match &args.topic {
-        Some(topic) => admin.get_of_topic(topic, Route { path, query: &[("topic", topic)] })?,
-        None => admin.get(Route { path, query: &[] })?,
-    };
+    let stats = admin.stats(args.topic.as_deref())?;
     Ok(Sample { at: Instant::now(), stats })
 }
 

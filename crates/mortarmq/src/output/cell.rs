@@ -62,7 +62,7 @@ impl Cell {
     }
 
     /// `"name":value`; bytes that are not UTF-8 become `"name_base64":"…"`.
-    pub(crate) fn json_field(&self, name: &str) -> String {
+    fn json_field(&self, name: &str) -> String {
         match self {
             Self::Headers(headers) => format!("{}:{}", quoted(name), Self::headers_json(headers)),
             Self::Absent => format!("{}:null", quoted(name)),
@@ -88,6 +88,12 @@ impl Cell {
     pub(crate) const fn is_number(&self) -> bool {
         matches!(self, Self::Number(_) | Self::Signed(_))
     }
+}
+
+/// A row as one JSON object and a newline.
+pub(crate) fn json_line(row: impl IntoIterator<Item = Cell>, columns: &[&str]) -> String {
+    let fields: Vec<_> = row.into_iter().zip(columns).map(|(cell, name)| cell.json_field(name)).collect();
+    format!("{{{}}}\n", fields.join(","))
 }
 
 fn quoted(text: &str) -> String {

@@ -1,8 +1,9 @@
 //! Prints messages for `sub` and `peek`: as rows, with or without headers, or only their values.
 
+use std::io::{IsTerminal, Write};
+
 use bytes::Bytes;
 
-use super::rows::write_value;
 use super::{Cell, RowArgs, Rows};
 use crate::errors::Failure;
 
@@ -55,7 +56,7 @@ impl Messages {
     pub(crate) fn push(&mut self, message: MessageRow) -> Result<(), Failure> {
         match &mut self.rows {
             Some(rows) => rows.push(message.into_cells().take(self.columns).collect()),
-            None => write_value(&message.value),
+            None => write_value(message.value),
         }
     }
 
@@ -63,4 +64,11 @@ impl Messages {
     pub(crate) fn finish(self) -> Result<(), Failure> {
         self.rows.map_or(Ok(()), Rows::finish)
     }
+}
+
+/// Prints a value and a newline: unchanged on a pipe, and escaped on a terminal.
+fn write_value(value: Bytes) -> Result<(), Failure> {
+    let mut out = std::io::stdout().lock();
+    let value = if out.is_terminal() { Cell::Bytes(value).shown().into() } else { value };
+    out.write_all(&value).and_then(|()| writeln!(out)).map_err(Failure::from_stdout)
 }

@@ -10,7 +10,7 @@ mod numbers;
 mod progress;
 mod rows;
 
-pub(crate) use cell::{Cell, json_for_terminal};
+pub(crate) use cell::{Cell, json_for_terminal, json_line};
 pub(crate) use file::check_not_input;
 pub(crate) use messages::{MessageArgs, MessageRow, Messages};
 pub(crate) use mortarmq_text::one_line;

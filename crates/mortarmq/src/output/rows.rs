@@ -2,7 +2,7 @@
 
 use std::io::{IsTerminal, Write};
 
-use super::Cell;
+use super::{Cell, json_line};
 use crate::errors::{Failure, unless_pipe_closed};
 
 /// Output format flags.
@@ -99,10 +99,7 @@ impl<W: Write> Rows<W> {
     pub(crate) fn push(&mut self, row: Vec<Cell>) -> Result<(), Failure> {
         assert_eq!(row.len(), self.columns.len(), "row does not match the columns {:?}", self.columns);
         match self.form {
-            Form::Json => {
-                let fields: Vec<_> = row.iter().zip(self.columns).map(|(cell, name)| cell.json_field(name)).collect();
-                self.write(&format!("{{{}}}\n", fields.join(",")))
-            }
+            Form::Json => self.write(&json_line(row, self.columns)),
             Form::Tsv { heading } => {
                 self.write_tsv_heading(heading)?;
                 let fields: Vec<_> = row.iter().map(Cell::shown).collect();
@@ -208,16 +205,6 @@ impl<W: Write> Rows<W> {
         let written = self.out.write_all(text.as_bytes()).and_then(|()| self.out.flush()).map_err(Failure::from_stdout);
         if self.needs_reader { written } else { unless_pipe_closed(written) }
     }
-}
-
-/// Prints a message's value and a newline: unchanged on a pipe, and escaped on a terminal.
-///
-/// # Errors
-/// [`Failure::PipeClosed`] if the reader closed stdout.
-pub(crate) fn write_value(value: &bytes::Bytes) -> Result<(), Failure> {
-    let mut out = std::io::stdout().lock();
-    let value = if out.is_terminal() { Cell::Bytes(value.clone()).shown().into() } else { value.clone() };
-    out.write_all(&value).and_then(|()| writeln!(out)).map_err(Failure::from_stdout)
 }
 
 #[cfg(test)]

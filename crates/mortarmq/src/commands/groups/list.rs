@@ -1,8 +1,6 @@
 //! `groups list [TOPIC]`.
 
-use mortarmq_admin_api::StatsView;
-
-use crate::admin::{Admin, AdminArgs, Route};
+use crate::admin::{Admin, AdminArgs};
 use crate::errors::Failure;
 use crate::output::{Cell, RowArgs, Rows};
 
@@ -22,11 +20,7 @@ pub(crate) struct Args {
 
 /// Prints a row per group.
 pub(crate) fn run(args: &Args) -> Result<(), Failure> {
-    let (admin, path) = (Admin::new(&args.admin)?, &["stats"]);
-    let stats: StatsView = match &args.topic {
-        Some(topic) => admin.get_of_topic(topic, Route { path, query: &[("topic", topic)] })?,
-        None => admin.get(Route { path, query: &[] })?,
-    };
+    let stats = Admin::new(&args.admin)?.stats(args.topic.as_deref())?;
     let mut rows = Rows::listed(&["group", "topic", "lag", "state"], args.rows);
     for topic in stats.topics {
         for group in topic.groups {

@@ -2,6 +2,7 @@
 
 use std::path::Path;
 
+use mortarmq_server::schema::DOCUMENT_BYTES_MAX;
 use serde_json::value::RawValue;
 
 use crate::errors::Failure;
@@ -11,7 +12,7 @@ use crate::errors::Failure;
 /// # Errors
 /// If the file cannot be read or is not JSON in UTF-8.
 pub(super) fn read(path: &Path) -> Result<Box<RawValue>, Failure> {
-    let (name, text) = crate::values::file_or_stdin(path, BYTES_MAX)?;
+    let (name, text) = crate::values::file_or_stdin(path, DOCUMENT_BYTES_MAX)?;
     parse(&text).map_err(|problem| {
         Failure::arguments(format!("{name} {problem}"), "save the schema as UTF-8 JSON, without comments")
     })
@@ -29,12 +30,28 @@ pub(crate) fn parse(text: &str) -> Result<Box<RawValue>, String> {
     })
 }
 
-/// The broker's limit.
-const BYTES_MAX: usize = 256 * 1024;
-
 #[cfg(test)]
 mod tests {
-    use super::parse;
+    use super::{parse, read};
+
+    #[test]
+    fn a_file_may_have_a_byte_order_mark_but_no_other_encoding_or_excess_size() {
+        let file = tempfile::NamedTempFile::new().unwrap();
+        let read = |bytes: &[u8]| {
+            std::fs::write(file.path(), bytes).unwrap();
+            read(file.path())
+        };
+        assert_eq!(read(b"\xef\xbb\xbf{}\r\n").unwrap().get(), "{}");
+        for (bytes, cause) in [
+            (&b"\xff\xfe{\0}\0"[..], "is UTF-16"),
+            (b"{\0}\0", "is UTF-16"),
+            (b"{\n\"title\": \"caf\xe9\"}", "line 2 is not valid UTF-8"),
+            (&vec![b' '; (256 << 10) + 1], "larger than the limit of 262144 bytes"),
+        ] {
+            let problem = read(bytes).expect_err(cause).cause().to_owned();
+            assert!(problem.contains(cause), "{problem}");
+        }
+    }
 
     #[test]
     fn the_text_is_kept() {

@@ -9,7 +9,7 @@ use tokio::time::Instant;
 
 use super::{Args, COLUMNS, DEAD_LETTERS, pull_one, row};
 use crate::errors::Failure;
-use crate::output::{Messages, note};
+use crate::output::{Messages, json_line, note};
 use crate::session::{self, Stop};
 
 /// Consumes until a stop signal arrives, `--count` is reached or the process fails. It then closes the process's stdin.
@@ -35,16 +35,16 @@ pub(super) async fn consume(
             break Ok(());
         }
         let delivery = tokio::select! {
-                    biased;
-                    () = stop.wanted() => break Ok(()),
-                    _ = child.wait() => return Err(failed(EXITED.to_owned())),
-                    early = stdout.fill_buf() => {
-         let is_silent = early.map_or(true, <[u8]>::is_empty);
-         return Err(failed(if is_silent { EXITED } else { UNASKED }.to_owned()));
-        }
-                    next = pull_one(consumer) => next.map_err(|error| session::failure(&error))?,
-                    ended = args.timed_out(Instant::now(), settled) => break ended,
-                };
+            biased;
+            () = stop.wanted() => break Ok(()),
+            _ = child.wait() => return Err(failed(EXITED.to_owned())),
+            early = stdout.fill_buf() => {
+                let is_silent = early.map_or(true, <[u8]>::is_empty);
+                return Err(failed(if is_silent { EXITED } else { UNASKED }.to_owned()));
+            }
+            next = pull_one(consumer) => next.map_err(|error| session::failure(&error))?,
+            ended = args.timed_out(Instant::now(), settled) => break ended,
+        };
         let reply = tokio::select! {
             biased;
             () = stop.wanted() => break Ok(()),
@@ -69,8 +69,7 @@ async fn exchange(
     stdin: &mut ChildStdin,
     stdout: &mut BufReader<ChildStdout>,
 ) -> Result<String, Failure> {
-    let fields: Vec<_> = row(delivery).into_cells().zip(COLUMNS).map(|(cell, name)| cell.json_field(name)).collect();
-    let (line, mut reply) = (format!("{{{}}}\n", fields.join(",")), Vec::new());
+    let (line, mut reply) = (json_line(row(delivery).into_cells(), COLUMNS), Vec::new());
     let reading = async {
         stdout.take(REPLY_BYTES_MAX).read_until(b'\n', &mut reply).await?;
         if reply.ends_with(b"\n") { Ok(()) } else { Err(std::io::ErrorKind::UnexpectedEof.into()) }
