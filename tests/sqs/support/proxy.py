@@ -1,0 +1,61 @@
+"""A TCP load balancer on loopback that can lose a response."""
+
+import select
+import socket
+import socketserver
+import threading
+from collections.abc import Iterator
+from contextlib import contextmanager, suppress
+
+from .nodes import Node
+
+
+class Proxy(socketserver.ThreadingTCPServer):
+    daemon_threads = True
+
+    def __init__(self, nodes: tuple[Node, ...]) -> None:
+        super().__init__(("127.0.0.1", 0), _Connection)
+        self.ports = [node.ports["sqs"] for node in nodes]
+        self.endpoint = f"http://127.0.0.1:{self.server_address[1]}"
+        # While this is set, the next response is replaced by a disconnect.
+        self.drop_response = threading.Event()
+
+
+class _Connection(socketserver.BaseRequestHandler):
+    server: Proxy
+
+    def handle(self) -> None:
+        ports = self.server.ports
+        self.server.ports = ports[1:] + ports[:1]
+        for port in ports:
+            try:
+                upstream = socket.create_connection(("127.0.0.1", port))
+            except OSError:
+                continue
+            with upstream, suppress(OSError):
+                self.relay(upstream)
+            return
+
+    def relay(self, upstream: socket.socket) -> None:
+        other = {self.request: upstream, upstream: self.request}
+        for end in other:
+            end.setsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY, 1)
+        while True:
+            for source in select.select(list(other), [], [])[0]:
+                if not (data := source.recv(65536)):
+                    return
+                if source is upstream and self.server.drop_response.is_set():
+                    self.server.drop_response.clear()
+                    return
+                other[source].sendall(data)
+
+
+@contextmanager
+def proxy_to(*nodes: Node) -> Iterator[Proxy]:
+    """Spreads connections over the nodes that are up."""
+    with Proxy(nodes) as proxy:
+        threading.Thread(target=proxy.serve_forever, args=(0.05,), daemon=True).start()
+        try:
+            yield proxy
+        finally:
+            proxy.shutdown()

@@ -1,0 +1,156 @@
+"""Order, deduplication and receive attempts of FIFO queues."""
+
+import hashlib
+import time
+
+import pytest
+
+from support.queues import INVALID, bodies, md5, rejected, text
+
+
+def test_ids_and_sequence_numbers(create):
+    queue = create(fifo=True)
+    ids = {"MessageGroupId": "!" + "g" * 126 + "~", "MessageDeduplicationId": "<" + "d" * 126 + "&"}
+    sent = [queue.send("a", **ids), queue.send("b")]
+    assert [int(result["SequenceNumber"]) for result in sent] == [10**19 + 1, 10**19 + 2]
+    assert (ids | {"SequenceNumber": sent[0]["SequenceNumber"]}).items() <= queue.take()["Attributes"].items()
+
+
+def test_invalid_sends_store_nothing(create):
+    queue = create(fifo=True)
+    with rejected("MissingParameter"):
+        queue.send_message(MessageBody="x", MessageDeduplicationId="d")
+    with rejected(INVALID):
+        queue.send_message(MessageBody="x", MessageGroupId="g")
+    with rejected(INVALID):
+        queue.send(DelaySeconds=1)
+    for bad in "i" * 129, "a b", "é":
+        for name in "MessageGroupId", "MessageDeduplicationId":
+            with rejected(INVALID):
+                queue.send(**{name: bad})
+        with rejected(INVALID):
+            queue.receive(ReceiveRequestAttemptId=bad)
+    group, deduplication = {"MessageGroupId": "g"}, {"MessageDeduplicationId": "d"}
+    for partial in group, deduplication:
+        entries = [{"Id": "a", "MessageBody": "a"} | group | deduplication, {"Id": "b", "MessageBody": "b"} | partial]
+        with rejected(INVALID):
+            queue.send_message_batch(Entries=entries)
+    assert queue.counts() == (0, 0, 0)
+
+
+def test_a_delay_of_zero_leaves_that_of_the_queue(create):
+    queue = create(fifo=True, DelaySeconds=900)
+    queue.send(DelaySeconds=0)
+    assert (queue.receive(), queue.counts()) == ([], (0, 0, 1))
+
+
+def test_a_leased_message_blocks_only_its_group(create):
+    queue, contents = create(fifo=True), [str(n) for n in range(12)]
+    queue.fill(contents)
+    first = queue.take()
+    queue.send("other", MessageGroupId="other")
+    assert bodies(queue.receive()) == ["other"]
+    queue.delete(first)
+    assert bodies([first, *queue.drain()]) == contents
+
+
+def test_a_duplicate_gets_the_first_ids_and_its_own_checksums(create):
+    queue = create(fifo=True)
+    first = queue.send("first", MessageDeduplicationId="d")
+    for stored in ["first"], []:
+        again = queue.send("again", MessageDeduplicationId="d", MessageGroupId="h", MessageAttributes={"a": text("v")})
+        assert again.pop("MD5OfMessageAttributes")
+        assert again == first | {"MD5OfMessageBody": md5("again")}
+        assert bodies(queue.drain()) == stored
+    queue.purge_queue()
+    assert queue.send("purged", MessageDeduplicationId="d")["MessageId"] != first["MessageId"]
+    assert bodies(queue.drain()) == ["purged"]
+
+
+def test_duplicates_within_a_batch(create):
+    queue = create(fifo=True)
+    queue.fill(["a", "b", "a"])
+    assert bodies(queue.drain()) == ["a", "b"]
+
+
+def test_content_based_deduplication(create):
+    queue = create(fifo=True, ContentBasedDeduplication=True)
+    for extra in {}, {"MessageAttributes": {"a": text("v")}}, {"MessageDeduplicationId": "given"}:
+        queue.send_message(MessageBody="same", MessageGroupId="g", **extra)
+    ids = [message["Attributes"]["MessageDeduplicationId"] for message in queue.drain()]
+    assert ids == [hashlib.sha256(b"same").hexdigest(), "given"]
+
+
+def test_deduplication_by_group(create):
+    queue = create(fifo=True, DeduplicationScope="messageGroup")
+    for group, deduplication in ("a", "bc"), ("b", "bc"), ("ab", "c"), ("a", "bc"):
+        queue.send(group, MessageGroupId=group, MessageDeduplicationId=deduplication)
+    assert sorted(bodies(queue.drain())) == ["a", "ab", "b"]
+
+
+def test_later_messages_of_a_batch_stay_hidden(create):
+    queue = create(fifo=True, VisibilityTimeout=600)
+    queue.fill(list("abc"))
+    a, b, c = queue.receive()
+    queue.change(a, 0)
+    assert queue.counts() == (1, 2, 0)
+    assert bodies(queue.drain()) == ["a"]
+    queue.delete(b)
+    queue.change(c, 0)
+    assert bodies(queue.drain()) == ["c"]
+    assert queue.counts() == (0, 0, 0)
+
+
+def test_an_extended_message_blocks_the_rest_of_its_batch(create_json):
+    queue = create_json(fifo=True)
+    queue.fill(list("abc"))
+    _, b, _ = queue.receive(VisibilityTimeout=1)
+    queue.change(b, 600)
+    again = queue.receive(WaitTimeSeconds=20)
+    assert bodies(again) == ["a"]
+    queue.delete(again[0])
+    assert queue.receive() == []
+    queue.delete(b)
+    assert queue.take()["Body"] == "c"
+
+
+def test_an_expired_batch_returns_in_order(create_json):
+    queue = create_json(fifo=True)
+    queue.fill(list("abc"))
+    queue.receive(VisibilityTimeout=1)
+    queue.await_counts(3, 0, 0)
+    assert bodies(queue.receive()) == list("abc")
+
+
+def test_a_repeated_attempt_gets_the_same_messages(create):
+    queue = create(fifo=True)
+    queue.fill(list("ab"))
+    first = queue.receive(ReceiveRequestAttemptId="attempt")
+    assert bodies(first) == list("ab")
+    assert queue.receive(ReceiveRequestAttemptId="another") == []
+    assert [queue.receive(ReceiveRequestAttemptId="attempt") for _ in range(2)] == [first, first]
+
+
+@pytest.mark.parametrize(("change", "expected"), [("delete", []), ("extend", []), ("return", ["a"])])
+def test_an_attempt_is_new_once_a_lease_has_changed(create, change, expected):
+    queue = create(fifo=True)
+    queue.fill(list("ab"))
+    a, _ = queue.receive(ReceiveRequestAttemptId="attempt")
+    if change == "delete":
+        queue.delete(a)
+    else:
+        queue.change(a, 600 if change == "extend" else 0)
+    again = queue.receive(ReceiveRequestAttemptId="attempt")
+    assert bodies(again) == expected
+    assert a["ReceiptHandle"] not in [message["ReceiptHandle"] for message in again]
+
+
+def test_a_repeated_attempt_restarts_the_timeout(create_json):
+    queue = create_json(fifo=True, VisibilityTimeout=2)
+    queue.send()
+    queue.take(ReceiveRequestAttemptId="attempt")
+    time.sleep(0.5)
+    started = time.monotonic()
+    queue.take(ReceiveRequestAttemptId="attempt")
+    queue.take()
+    assert time.monotonic() - started > 1.95
