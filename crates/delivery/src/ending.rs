@@ -81,7 +81,10 @@ pub(crate) enum Failure {
     /// It was released, by its consumer or because the partition was revoked.
     GivenBack,
     /// An earlier message of its key, leased together with it, failed (P8).
-    Follower,
+    Follower {
+        /// Whether the message stays hidden until its own deadline, if its lease is a visibility timeout.
+        may_hide: bool,
+    },
     /// It was unreadable and never sent.
     Held,
     /// The consumer dead-lettered it.
@@ -95,7 +98,7 @@ impl Failure {
             Self::Lost => Cause::ConsumerLost,
             // A rejected message is not redelivered, so its cause is never reported.
             Self::Nacked { .. } | Self::Rejected => Cause::Nacked,
-            Self::GivenBack | Self::Follower | Self::Held => Cause::Released,
+            Self::GivenBack | Self::Follower { .. } | Self::Held => Cause::Released,
         }
     }
 
@@ -107,7 +110,9 @@ impl Failure {
             _ if cause.counts() && rules.max_attempts != 0 && attempt.get() >= rules.max_attempts => {
                 Some(Death::Exhausted(cause))
             }
-            Self::Expired | Self::Lost | Self::Nacked { .. } | Self::GivenBack | Self::Follower | Self::Held => None,
+            Self::Expired | Self::Lost | Self::Nacked { .. } | Self::GivenBack | Self::Follower { .. } | Self::Held => {
+                None
+            }
         }
     }
 }
@@ -178,8 +183,10 @@ impl PathPartition {
         let followers = if Mutant::KeyOrderLost.is_on() { Vec::new() } else { self.followers(key, seq) };
         self.end_one(seq, failure, rules, now, ended);
         let mut count = 1_u32;
+        // After a release or a hold, nobody is working on the followers.
+        let may_hide = matches!(failure, Failure::Expired | Failure::Nacked { .. });
         for follower in followers {
-            self.end_one(follower, Failure::Follower, rules, now, ended);
+            self.end_one(follower, Failure::Follower { may_hide }, rules, now, ended);
             count = count.saturating_add(1);
         }
         // If the key has no key-ordered lease left, its earliest message becomes ready, provided that it is waiting.
@@ -211,6 +218,9 @@ impl PathPartition {
             self.keyed.insert((key, seq));
         }
         self.lone_leases.remove(&(member, seq));
+        if lease.is_repeatable {
+            self.end_repeats(member);
+        }
         self.entries.tenures_mut().end(lease);
         assert!(had_deadline && had_holder, "P5: the lease {} of message {seq} is not indexed", lease.delivery_id);
     }
@@ -256,6 +266,7 @@ impl PathPartition {
         let delay_ms = match failure {
             Failure::Nacked { delay_ms: 1.. } if Mutant::NackDelayIgnored.is_on() => 0,
             Failure::Nacked { delay_ms } if delay_ms != 0 => u64::from(delay_ms),
+            Failure::Follower { may_hide: true } if entry.first_received != 0 => lease.deadline.since_ms(now.lease),
             _ if Mutant::BackoffSkipped.is_on() => 0,
             Failure::Nacked { .. } | Failure::Expired | Failure::Lost => {
                 backoff_ms(rules, entry.attempt.get(), seq, lease.delivery_id)
@@ -264,7 +275,7 @@ impl PathPartition {
             Failure::GivenBack if entry.given_back >= 2 => {
                 backoff_ms(rules, u32::from(entry.given_back), seq, lease.delivery_id)
             }
-            Failure::GivenBack | Failure::Follower | Failure::Held | Failure::Rejected => 0,
+            Failure::GivenBack | Failure::Follower { .. } | Failure::Held | Failure::Rejected => 0,
         };
         if delay_ms == 0 {
             self.wait(seq);

@@ -26,6 +26,9 @@ pub struct Entry {
     pub given_back: u16,
     /// Whether the message is isolated: its last counted attempt was not its first, and expired or lost its consumer.
     pub alone: bool,
+    /// The lower 32 bits of the wall time of its first lease with a visibility timeout, in ms; 0 if it has had none.
+    /// See [`crate::visibility`].
+    pub first_received: u32,
     /// The message's delivery state.
     pub state: State,
 }
@@ -59,6 +62,8 @@ pub struct Lease {
     pub deadline: LeaseTime,
     /// Whether it was granted in key order, so that all earlier unsettled messages of its key are leased with it.
     pub ordered: bool,
+    /// Whether a repeat of the request that granted it gets it again. This ends when any lease of its holder ends or is extended.
+    pub is_repeatable: bool,
     /// The number of its tenure: the fields that it shares with its holder's other leases.
     pub(crate) tenure: u16,
     /// The lower half of the commit index of the command that granted it.
@@ -77,6 +82,7 @@ impl Entry {
             previous: DeliveryId::ZERO,
             given_back: 0,
             alone: false,
+            first_received: 0,
             state: State::Waiting { fell_due: due },
         }
     }

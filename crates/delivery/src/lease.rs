@@ -1,5 +1,6 @@
 //! Granting leases: selects a member's next messages. Delays and TTLs are evaluated here, lazily, instead of by timers.
 
+use crate::visibility::Visibility;
 use mortarmq_types::{
     Attempt, Cause, ClusterTime, DeliveryId, DropReason, KeyHash, LeaseTime, MemberId, Mutant, Position, Seq,
 };
@@ -29,6 +30,8 @@ pub struct LeaseRequest {
     pub granted_at: Position,
     /// If set, the call leases one isolated message and nothing else. Otherwise it leases no isolated messages.
     pub alone: bool,
+    /// Set if the leases are visibility timeouts.
+    pub visibility: Option<Visibility>,
 }
 
 /// The limits of one lease call.
@@ -63,6 +66,8 @@ pub struct Leased {
     pub deadline: LeaseTime,
     /// The dead letter that holds its payload, if it was redriven.
     pub source: Option<Seq>,
+    /// See [`Entry::first_received`].
+    pub first_received: u32,
 }
 
 /// A message that was dropped instead of delivered.
@@ -378,7 +383,12 @@ impl PathPartition {
         assert!(entry.is_waiting(), "P5: message {seq} is leased while it is {:?}", entry.state);
         assert!(entry.previous < delivery_id, "P10: delivery {delivery_id} of {seq} follows {}", entry.previous);
         let (key, fell_due, alone) = (entry.key_hash, entry.fell_due(), entry.alone);
-        entry.state = State::Leased(Lease { delivery_id, deadline, ordered, tenure, commit_low });
+        let is_repeatable = call.request.visibility.is_some_and(|visibility| visibility.is_repeatable);
+        entry.state = State::Leased(Lease { delivery_id, deadline, ordered, is_repeatable, tenure, commit_low });
+        if let Some(visibility) = call.request.visibility.filter(|_| entry.first_received == 0) {
+            entry.first_received = visibility.stamp();
+        }
+        let first_received = entry.first_received;
         let (attempt, cause, previous, size_bytes) = (entry.attempt, entry.cause, entry.previous, entry.size_bytes);
         self.leave_ready(seq, fell_due, alone);
         if self.keyed.remove(&(key, seq)) {
@@ -394,7 +404,17 @@ impl PathPartition {
         }
         call.take(size_bytes);
         let source = self.source_of(seq);
-        handed.leased.push(Leased { seq, delivery_id, attempt, cause, previous, size_bytes, deadline, source });
+        handed.leased.push(Leased {
+            seq,
+            delivery_id,
+            attempt,
+            cause,
+            previous,
+            size_bytes,
+            deadline,
+            source,
+            first_received,
+        });
     }
 }
 

@@ -10,9 +10,9 @@
 //!
 //! Checkpoints take [`PathPartition::snapshot`] between batches and encode it elsewhere; [`PathPartition::decode`] restores it.
 //!
-//! Start at [`path_partition`] (state and invariants), then [`lease`], [`settle`] and [`ending`]. Other directories: `admin`
-//! (purge, seek, redrive, retention), `ordering` (key order, hot keys, poison messages), `collections` (compact maps and sets)
-//! and `snapshot` (the checkpoint encoding).
+//! Start at [`path_partition`] (state and invariants), then [`lease`], [`settle`], [`ending`] and [`visibility`]. Directories:
+//! `admin` (purge, seek, redrive, retention), `ordering` (key order, hot keys, poison messages), `collections` (compact maps and
+//! sets) and `snapshot` (the checkpoint encoding).
 
 mod backoff;
 mod entries;
@@ -31,6 +31,7 @@ pub mod path_partition;
 pub mod rules;
 pub mod settle;
 pub mod snapshot;
+pub mod visibility;
 
 pub use admin::moves::{Fate, MoveCount, MoveInProgress, Moved};
 pub use admin::redrive::{Redriven, Refused};
@@ -45,3 +46,4 @@ pub use rules::{Grant, Now, Order, PathRules};
 pub use settle::{Settle, SettleError, Settled};
 pub use snapshot::{PathPartitionSnapshot, SnapshotError};
 pub use tenure::Granted;
+pub use visibility::Visibility;

@@ -73,6 +73,11 @@ impl Runs {
         (same && !run.is_over(now)).then_some(run.kind)
     }
 
+    /// Whether a run holds this delivery, even an expired one.
+    pub(crate) fn contains(&self, delivery_id: DeliveryId) -> bool {
+        self.runs.range(..=delivery_id).next_back().is_some_and(|(first, run)| delivery_id.above(*first) < run.count)
+    }
+
     /// Forgets up to `at_most` expired runs.
     pub(crate) fn forget(&mut self, now: ClusterTime, at_most: usize) {
         for _ in 0..at_most {

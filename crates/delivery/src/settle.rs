@@ -1,7 +1,7 @@
 //! Settling a delivery: a consumer acks, nacks, dead-letters, releases or extends it. The broker itself holds a message that it
 //! cannot read, and resumes it later.
 
-use mortarmq_types::{DeliveryId, Mutant, Seq};
+use mortarmq_types::{DeliveryId, LeaseTime, Mutant, Seq};
 
 use crate::{
     ending::{End, Ended, Failure},
@@ -27,6 +27,15 @@ pub enum Settle {
     Release,
     /// Extends the lease to `lease_ms` from now, because the consumer is still working.
     Extend,
+    /// Acks the message, also if this delivery has ended or another has followed it. A live lease ends with it.
+    AckMessage,
+    /// Acks the message if this delivery is live, or was its last and the message is still hidden.
+    AckHidden,
+    /// Hides the message from now on, if this delivery is its last. A live lease is extended, or with 0 nacked.
+    Hide {
+        /// The duration.
+        for_ms: u32,
+    },
     /// The broker cannot read the message and never sent it. It is neither delivered nor dropped (failure rule 3).
     Hold,
     /// The broker retries a held message, identified by the delivery that found it unreadable.
@@ -75,8 +84,17 @@ impl PathPartition {
         now: Now,
         ended: &mut Vec<Ended>,
     ) -> Result<Settled, SettleError> {
-        if how == Settle::Resume {
-            return self.resume_held(seq, delivery_id);
+        match how {
+            Settle::Resume => return self.resume_held(seq, delivery_id),
+            Settle::AckMessage | Settle::AckHidden | Settle::Hide { .. } => {
+                return self.settle_visibility(seq, delivery_id, how, rules, now, ended);
+            }
+            Settle::Ack
+            | Settle::Nack { .. }
+            | Settle::DeadLetter
+            | Settle::Release
+            | Settle::Extend
+            | Settle::Hold => {}
         }
         let lease = self.entries.get(&seq).and_then(Entry::lease).copied();
         // A message that a purge has yet to remove already counts as dropped.
@@ -119,15 +137,23 @@ impl PathPartition {
                 self.runs.remember(seq, delivery_id, Kind::Release, now.cluster);
             }
             Settle::Extend if Mutant::ExtendIgnored.is_on() => {}
-            Settle::Extend => self.extend(seq, lease, rules, now),
+            Settle::Extend => self.extend(seq, lease, now.lease.after_ms(rules.lease_ms)),
             Settle::Hold => _ = self.fail(seq, Failure::Held, rules, now, ended),
-            Settle::Resume => unreachable!("a leased message is not held, see above"),
+            Settle::Resume | Settle::AckMessage | Settle::AckHidden | Settle::Hide { .. } => {
+                unreachable!("handled above")
+            }
         }
         Ok(Settled::Done)
     }
 
     /// Responds to a settle whose delivery is not live, using the remembered settles.
-    fn answer_settled(&self, seq: Seq, delivery_id: DeliveryId, how: Settle, now: Now) -> Result<Settled, SettleError> {
+    pub(crate) fn answer_settled(
+        &self,
+        seq: Seq,
+        delivery_id: DeliveryId,
+        how: Settle,
+        now: Now,
+    ) -> Result<Settled, SettleError> {
         let remembered = self.runs.kind_of(seq, delivery_id, now.cluster);
         if remembered.is_some() && remembered == how.kind() {
             return Ok(Settled::Again);
@@ -147,7 +173,7 @@ impl PathPartition {
         Ok(Settled::Done)
     }
 
-    fn ack(&mut self, seq: Seq, lease: Lease, ended: &mut Vec<Ended>) {
+    pub(crate) fn ack(&mut self, seq: Seq, lease: Lease, ended: &mut Vec<Ended>) {
         ended.push(self.ended_by(seq, &lease, End::Acked));
         self.forget_lease(seq, &lease);
         let entry = self.remove(seq);
@@ -155,8 +181,15 @@ impl PathPartition {
         self.leave_key(entry.key_hash, seq);
     }
 
-    fn extend(&mut self, seq: Seq, lease: Lease, rules: &PathRules, now: Now) {
-        let deadline = now.lease.after_ms(rules.lease_ms);
+    /// Moves the deadline of one lease, which changes the result of the request that granted it.
+    pub(crate) fn extend(&mut self, seq: Seq, lease: Lease, deadline: LeaseTime) {
+        self.move_deadline(seq, lease, deadline);
+        if lease.is_repeatable {
+            self.end_repeats(self.granted(&lease).member);
+        }
+    }
+
+    pub(crate) fn move_deadline(&mut self, seq: Seq, lease: Lease, deadline: LeaseTime) {
         self.deadlines.remove(&(lease.deadline, seq));
         self.deadlines.insert((deadline, seq));
         self.entry_mut(seq).state = State::Leased(Lease { deadline, ..lease });
@@ -167,11 +200,11 @@ impl Settle {
     /// The kind to remember. `None` for an extension, which ends nothing, and for the broker's own actions.
     const fn kind(self) -> Option<Kind> {
         match self {
-            Self::Ack => Some(Kind::Ack),
+            Self::Ack | Self::AckMessage | Self::AckHidden => Some(Kind::Ack),
             Self::Nack { .. } => Some(Kind::Nack),
             Self::DeadLetter => Some(Kind::DeadLetter),
             Self::Release => Some(Kind::Release),
-            Self::Extend | Self::Hold | Self::Resume => None,
+            Self::Extend | Self::Hide { .. } | Self::Hold | Self::Resume => None,
         }
     }
 }

@@ -50,14 +50,15 @@
 //! | cause | 1 | cause number of the current or next delivery | an unexplained delivery (P7) |
 //! | previous | 8 | the previous delivery; 0 exactly for the causes `first` and `replayed` | as above (P7) |
 //! | given_back | 2 | consecutive releases | a tight redelivery loop |
-//! | alone | 1 | 1 if isolated, from attempt 3 on | a poison message crashing workers that hold other messages |
+//! | alone | 1 | 1 if isolated, from attempt 3 on; plus 128 if the next field follows | a poison message crashing other work |
+//! | first_received | 4 | after a visibility timeout only: lower half of the wall time, not 0 | a time that differs between receives |
 //! | state | 1 | 0 waiting, 1 scheduled, 2 leased, 3 held | |
 //! | due | 8 | scheduled only: cluster time | a retry that never happens (P4) |
 //! | delivery_id | 8 | leased only: newer than `previous`, unique | a late settle applied to this delivery (P5) |
 //! | member | 8 | leased only: the holder | a lease that outlives its session |
 //! | grant | 1 | leased only: 0 push, 1 pull | returning credit that was never taken |
 //! | deadline | 8 | leased only: lease time | a lease that never ends (P4) or ends early (P5) |
-//! | ordered | 1 | leased only: 1 if granted in key order | a key that resumes in the middle of its queue (P8) |
+//! | ordered | 1 | leased only: 1 if granted in key order, plus 128 if repeatable | a key that resumes in the middle of its queue (P8) |
 //! | granted_at | 8, 8 | leased only: the command's epoch and commit index | a resend tied to another run of its key (P8) |
 //!
 //! # Packed message (queued after its key's entries, never delivered)

@@ -9,7 +9,7 @@
 //! - `consume`: consumer sessions and their resumption, pulls, lease scheduling, and sending messages.
 //! - `calls`: routing and retries of [`Call`]s, the requests that belong to no connection.
 //! - `read`: caches of records and index entries, read-ahead, and unreadable records.
-//! - `dead_letters`: building and reading dead letters, and redrives.
+//! - `dead_letters`: building and reading dead letters, redrives, and move tasks.
 //! - `links`: copying a parent's messages into its children.
 //! - `admin`: queries and operations of the admin API.
 //! - `cluster`: leadership, peer messages, forwarding to the leader, catch-up, repair, rebuilding from peers, readmission.
@@ -40,6 +40,7 @@ pub use api::refusal::settle_code;
 pub use api::reply::{CreditGranted, Failure, QueryReply, QueryResponse, Reply, Response};
 pub use api::request::{AdminOperation, CatalogChange, DeadLetterOperation, Query, Request, Subscribe, Unsent};
 pub use api::views;
+pub use api::views::QueueView;
 pub use calls::CallCounts;
 pub use calls::frame::{CallFrame, CallFrameError};
 pub use cluster::catch_up::{CatchUpDone, CatchUpWork};

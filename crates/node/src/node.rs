@@ -104,10 +104,11 @@ impl Node {
     pub fn next_wake(&self) -> Option<MonotonicTime> {
         // Each turn of the loop frees part of the memory of deleted topics.
         let remains = self.shard.has_remains().then_some(MonotonicTime::ZERO);
-        let Some(LeaderState { dispatch, redrives, .. }) = &self.leading else { return remains };
+        let Some(LeaderState { dispatch, redrives, movers, .. }) = &self.leading else { return remains };
         let due = self.next_due().map(|time| self.clock.monotonic(time));
         // Work that needs a batch has to wait for the journal anyway.
-        let batch = [due, dispatch.next_session_deadline(), redrives.next_wake()].into_iter().flatten().min();
+        let moves = movers.next_wake(self.clock.last_turn());
+        let batch = [due, dispatch.next_session_deadline(), redrives.next_wake(), moves].into_iter().flatten().min();
         [remains, batch.filter(|_| self.can_propose()), dispatch.next_pull_deadline()].into_iter().flatten().min()
     }
 

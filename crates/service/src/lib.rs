@@ -4,7 +4,7 @@
 //! grants, ownership, per-identity limits and schemas, and turns each request into a [`mortarmq_node::Call`], which the node routes
 //! to the leader. The wire protocol keeps its own sessions, but uses the same [`access`] rules and schema validation.
 //!
-//! Start with [`Queue`] in `queue.rs`. Its operations are in `messages`, `admin`, `topics`, `links` and `users`.
+//! Start with [`Queue`] in `queue.rs`. Its operations are in `messages`, `admin`, `topics`, `profiles`, `links` and `users`.
 
 pub mod access;
 mod admin;
@@ -13,6 +13,7 @@ mod limits;
 mod links;
 mod login;
 mod messages;
+mod profiles;
 mod queue;
 mod schemas;
 mod topics;
@@ -22,7 +23,8 @@ pub use backend::{Backend, Responder};
 pub use limits::{Limits, Permit};
 pub use links::Parent;
 pub use login::{Caller, Credentials};
-pub use messages::{Contents, Message, Messages, Publish, Receive};
+pub use messages::{Contents, Message, Messages, Publish, Receive, Visibility};
 pub use mortarmq_schema as schema;
+pub use profiles::QueueEdit;
 pub use queue::Queue;
 pub use topics::{NewTopic, TopicChange};

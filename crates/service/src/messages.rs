@@ -12,12 +12,12 @@ use mortarmq_shard::names::check_name;
 use mortarmq_shard::record::{NewRecord, Record};
 use mortarmq_shard::settings::{AGE_MAX_MS, LEASE_MIN_MS};
 use mortarmq_shard::{
-    IdempotencyKey, Listing, PublishExtras, PublishRun, PublishRunBuilder, Published, SettleKind, Times,
+    IdempotencyKey, LeaseStyle, Listing, PublishExtras, PublishRun, PublishRunBuilder, Published, SettleKind, Times,
 };
 use mortarmq_types::{MemberId, MonotonicTime, Partition, Position, ProducerId, ProducerSeq, Seq};
 use mortarmq_wire::{RecordBody, write_body};
 
-use crate::access::Action;
+use crate::access::{Action, digest_of};
 use crate::limits::Permit;
 use crate::login::Caller;
 use crate::queue::{Queue, mismatch, stopping};
@@ -49,6 +49,8 @@ pub struct Message {
     pub times: Times,
     /// The key that deduplicates the message (P3).
     pub idempotency_key: Option<IdempotencyKey>,
+    /// The size that counts against `max_message_bytes`, if it is not that of the value.
+    pub size_bytes: Option<u32>,
 }
 
 /// The parts of a stored message.
@@ -87,6 +89,17 @@ pub struct Receive<'a> {
     pub lease_ms: Option<u32>,
     /// The only partition to lease from, if any.
     pub partition: Option<Partition>,
+    /// Set if the leases are visibility timeouts.
+    pub visibility: Option<Visibility<'a>>,
+}
+
+/// The terms of a receive whose leases are visibility timeouts: they can be settled after they end, and isolate no message.
+#[derive(Clone, Copy, Debug)]
+pub struct Visibility<'a> {
+    /// Whether a queue that the receive creates keeps the order of each key.
+    pub is_fifo: bool,
+    /// The client's id for this request. A repeat gets the same leases, restarted, while all are live and unchanged.
+    pub attempt_id: Option<&'a str>,
 }
 
 /// The result of a receive. The adapter must send the messages at once.
@@ -142,7 +155,7 @@ impl Queue {
         let limit = view.settings.get("max_message_bytes").and_then(serde_json::Value::as_u64).unwrap_or(u64::MAX);
         let is_guilty = |message: &Message| {
             message.partition.is_some_and(|partition| partition.get() >= view.summary.partitions)
-                || message.value.len() as u64 > limit
+                || message.size_bytes.map_or(message.value.len() as u64, u64::from) > limit
         };
         in_message(publish.messages.iter().position(is_guilty), failure)
     }
@@ -152,7 +165,7 @@ impl Queue {
     /// # Errors
     /// With the outcome `unknown`, messages may be leased. They are released if possible, and otherwise their leases expire.
     pub async fn receive(&self, caller: &Caller, topic: &str, terms: Receive<'_>) -> Result<Messages, Failure> {
-        let Receive { group, max_messages, max_bytes, wait_ms, lease_ms, partition } = terms;
+        let Receive { group, max_messages, max_bytes, wait_ms, lease_ms, partition, visibility } = terms;
         caller.require(Action::Consume, topic)?;
         check_group(group)?;
         // Such a lease could end before it is committed, so that attempts would be counted without a delivery.
@@ -165,19 +178,41 @@ impl Queue {
         let permit = self.consumes.admit(caller, max_messages as usize)?;
         let wait_until = self.backend.now().after_ms(wait_ms);
         let attempt = |listing: Arc<Listing>| async move {
+            let mut attempt_id = visibility.and_then(|visibility| visibility.attempt_id);
             loop {
                 self.refuse_if_stopping()?;
                 // The clock counts whole milliseconds, and a wait must not end early.
                 let wait_ms = wait_until.since_ms(self.backend.now()) + u64::from(wait_ms > 0);
-                let (group, holder) = (GroupName { topic: listing.id, name: group.to_owned() }, new_holder()?);
-                let receive =
-                    mortarmq_node::Receive { group, holder, max_messages, max_bytes, wait_ms, lease_ms, partition };
+                let group = GroupName { topic: listing.id, name: group.to_owned() };
+                let (holder, style) = match (attempt_id, visibility) {
+                    (Some(id), _) => (holder_of(id), LeaseStyle::Repeatable),
+                    (None, Some(_)) => (new_holder()?, LeaseStyle::Visibility),
+                    (None, None) => (new_holder()?, LeaseStyle::Plain),
+                };
+                let keeps_order = visibility.is_some_and(|visibility| visibility.is_fifo);
+                let receive = mortarmq_node::Receive {
+                    group,
+                    holder,
+                    max_messages,
+                    max_bytes,
+                    wait_ms,
+                    lease_ms,
+                    partition,
+                    style,
+                    keeps_order,
+                };
                 let mut is_stopping = self.backend.stopping().clone();
                 let reply = tokio::select! {
                     biased;
                     reply = self.call(Call::Receive(receive), Outcome::Refused) => reply,
                     _ = is_stopping.wait_for(|is_stopping| *is_stopping) => return Err(stopping(Outcome::Refused)),
                 };
+                // Some leases of the id's first receive have changed, so this is a new one.
+                if reply.result.as_ref().is_err_and(|it| it.code == ErrorCode::UnknownMember)
+                    && attempt_id.take().is_some()
+                {
+                    continue;
+                }
                 let CallResponse::Received(received) = reply.result? else { return Err(mismatch()) };
                 // The credential may have been revoked during the wait.
                 let unsent = Unsent { queue: self, received: Some(received) };
@@ -314,7 +349,7 @@ fn encode_run(publish: &Publish, bodies: &[Bytes], listing: &Listing, schema_ver
         let producer_seq = publish.producer.map_or(0, |_| first.get().wrapping_add(index as u64)).into();
         let record = NewRecord { producer_id, producer_seq, key, has_headers, body };
         let extras = PublishExtras { times, idempotency_key, partition, schema_version };
-        ((narrow(parsed.payload_len()), narrow(parsed.value().len())), record, extras)
+        ((narrow(parsed.payload_len()), message.size_bytes.unwrap_or(narrow(parsed.value().len()))), record, extras)
     });
     let mut run = PublishRunBuilder::default();
     run.reserve(bodies.len() + 1, bodies.iter().map(Bytes::len).sum());
@@ -324,6 +359,12 @@ fn encode_run(publish: &Publish, bodies: &[Bytes], listing: &Listing, schema_ver
 
 fn check_group(group: &str) -> Result<(), Failure> {
     check_name(group).map_err(|error| Failure::new(ErrorCode::InvalidTopic, format!("invalid group: {error}")))
+}
+
+/// The holder that a client's id stands for, on every node.
+fn holder_of(attempt_id: &str) -> MemberId {
+    let digest = digest_of(attempt_id.as_bytes());
+    MemberId::new((u64::from_be_bytes(*digest.first_chunk().expect("a digest has 32 bytes")) >> 1).max(1))
 }
 
 fn new_holder() -> Result<MemberId, Failure> {

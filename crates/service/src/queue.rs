@@ -21,6 +21,8 @@ pub struct Queue {
     pub(crate) produces: InFlight,
     pub(crate) consumes: InFlight,
     pub(crate) slots: Slots,
+    /// Held during a change of a profile, so that this node's changes do not conflict with each other.
+    pub(crate) editing: tokio::sync::Mutex<()>,
     /// When the last successful sync began. The catalog has everything that was committed before then.
     synced_at: Mutex<Option<Instant>>,
     /// Held during a sync, so that concurrent requests share one.
@@ -38,6 +40,7 @@ impl Queue {
             produces: InFlight::new("produce", limits.produces_per_identity),
             consumes: InFlight::new("consume", limits.consumes_per_identity),
             slots: Slots::new(),
+            editing: tokio::sync::Mutex::default(),
             synced_at: Mutex::default(),
             syncing: tokio::sync::Mutex::default(),
         }
@@ -82,20 +85,29 @@ impl Queue {
     }
 
     /// Returns a catalog that has every change that was committed before this call.
-    pub(crate) async fn current_catalog(&self) -> Result<Arc<Catalog>, Failure> {
+    ///
+    /// # Errors
+    /// If no leader can confirm that.
+    pub async fn current_catalog(&self) -> Result<Arc<Catalog>, Failure> {
         self.catalog_within(Duration::ZERO).await
     }
 
-    /// Looks up a topic, in a catalog that may be stale if it has the name, and otherwise in a current one.
-    pub(crate) async fn listing(&self, name: &str) -> Result<Arc<Listing>, Failure> {
+    /// Looks up a topic, in a catalog that may be stale if it has the name, and otherwise in a current one. It checks no grant.
+    ///
+    /// # Errors
+    /// `UNKNOWN_TOPIC`, or as [`Self::current_catalog`].
+    pub async fn listing(&self, name: &str) -> Result<Arc<Listing>, Failure> {
         match self.catalog().topic(name) {
             Some(listing) => Ok(Arc::clone(listing)),
             None => self.current_listing(name).await,
         }
     }
 
-    /// Looks up a topic in a current catalog.
-    pub(crate) async fn current_listing(&self, name: &str) -> Result<Arc<Listing>, Failure> {
+    /// Looks up a topic in a current catalog. It checks no grant.
+    ///
+    /// # Errors
+    /// As [`Self::listing`].
+    pub async fn current_listing(&self, name: &str) -> Result<Arc<Listing>, Failure> {
         self.current_catalog().await?.topic(name).cloned().ok_or_else(|| unknown_topic(name))
     }
 
@@ -152,4 +164,4 @@ pub(crate) fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
 
 /// Each further attempt takes another change of the topic within one round trip.
 const ATTEMPTS_MAX: usize = 4;
-const SYNC_TURN_MAX: Duration = Duration::from_secs(1);
+pub(crate) const SYNC_TURN_MAX: Duration = Duration::from_secs(1);

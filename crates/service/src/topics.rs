@@ -5,7 +5,7 @@ use std::sync::Arc;
 use mortarmq_admin_api::{SchemaHistory, SchemaVersion, TopicView};
 use mortarmq_node::{AdminOperation, CatalogChange, ErrorCode, Failure, Outcome, QueryResponse, Settings};
 use mortarmq_schema::{Change, Schema, compare};
-use mortarmq_shard::{Catalog, Listing, NextSchema, Refusal};
+use mortarmq_shard::{Catalog, Listing, NextSchema, Profile, Refusal};
 use mortarmq_types::Position;
 
 use crate::access::Action;
@@ -27,6 +27,8 @@ pub struct NewTopic {
     pub schema: Option<String>,
     /// The topic to attach it to, in the same change.
     pub parent: Option<Parent>,
+    /// Its profile. With one, `retention_ms` may be as short as a minute.
+    pub profile: Option<Profile>,
 }
 
 /// A change of a topic, which is applied entirely or not at all.
@@ -48,7 +50,7 @@ impl Queue {
     /// # Errors
     /// `TOPIC_EXISTS_MISMATCH` if the name is taken, whatever the settings.
     pub async fn create_topic(&self, caller: &Caller, topic: NewTopic) -> Result<(Position, TopicView), Failure> {
-        let NewTopic { name, settings, queue, schema, parent } = topic;
+        let NewTopic { name, settings, queue, schema, parent, profile } = topic;
         caller.require(Action::Create, &name)?;
         if let Some(document) = schema.clone() {
             self.schemas.run(move || Schema::compile(&document).map(drop).map_err(refused)).await?;
@@ -60,7 +62,8 @@ impl Queue {
             link = Some(self.new_link(listing, parent.delay_ms, schemas).await?);
         }
         let owner = caller.rights.name().map(str::to_owned);
-        let create = CatalogChange::CreateTopic { name, settings, queue, owner, schema, link };
+        let create =
+            CatalogChange::CreateTopic { name, settings, queue, owner, schema, link, profile: profile.map(Box::new) };
         described(self.run_operation(AdminOperation::Catalog(create)).await?)
     }
 
@@ -92,7 +95,7 @@ impl Queue {
             Some(document) => self.schemas.run(move || next_schema(&listing, document)).await?,
             None => None,
         };
-        let change = CatalogChange::ChangeTopic { topic, settings, queue, schema };
+        let change = CatalogChange::ChangeTopic { topic, settings, queue, schema, profile: None };
         described(self.run_operation(AdminOperation::Catalog(change)).await?)
     }
 

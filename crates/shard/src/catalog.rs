@@ -1,11 +1,11 @@
-//! The catalog: topic names with their owners and schemas, and the users that the API manages.
+//! The catalog: topic names with their owners, schemas and profiles, and the users that the API manages.
 //!
 //! A node hands it to other threads, which authorize and validate requests without a trip through the event loop. Its maps are
 //! persistent, so a change copies only a few nodes. Apply treats schemas, password hashes and grants as opaque text.
 //!
 //! # Invariants
 //! 1. Every topic has exactly one listing, under its name. The topic's `schema_version` is the number of its schemas.
-//! 2. `schema_bytes` is the total size of all schemas, and the limits below hold.
+//! 2. `schema_bytes` and `profile_bytes` are the total sizes of all schemas and profiles, and their limits hold.
 
 use std::sync::Arc;
 
@@ -13,6 +13,7 @@ use imbl::OrdMap;
 use mortarmq_types::{TopicIncarnation, WallTime};
 
 use crate::outcome::Refusal;
+use crate::profile::{PROFILE_BYTES_MAX, PROFILES_BYTES_MAX, Profile};
 
 /// Topics and users by name.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
@@ -20,6 +21,7 @@ pub struct Catalog {
     topics: OrdMap<String, Arc<Listing>>,
     users: OrdMap<String, Arc<StoredUser>>,
     schema_bytes: usize,
+    profile_bytes: usize,
 }
 
 /// The catalog entry of a topic.
@@ -31,6 +33,8 @@ pub struct Listing {
     pub owner: Option<String>,
     /// Its schemas, oldest first. Versions count from 1.
     pub schemas: Vec<Arc<str>>,
+    /// Its profile.
+    pub profile: Arc<Profile>,
 }
 
 /// A user that was created through the API.
@@ -77,13 +81,26 @@ impl Catalog {
 
     /// Adds or replaces the listing of a topic.
     pub(crate) fn list(&mut self, name: String, listing: Listing) {
+        self.unlist(&name);
         self.schema_bytes += listing.schema_bytes();
-        let replaced = self.topics.insert(name, Arc::new(listing));
-        self.schema_bytes -= replaced.map_or(0, |listing| listing.schema_bytes());
+        self.profile_bytes += listing.profile.bytes();
+        self.topics.insert(name, Arc::new(listing));
     }
 
     pub(crate) fn unlist(&mut self, name: &str) {
-        self.schema_bytes -= self.topics.remove(name).map_or(0, |listing| listing.schema_bytes());
+        let Some(listing) = self.topics.remove(name) else { return };
+        self.schema_bytes -= listing.schema_bytes();
+        self.profile_bytes -= listing.profile.bytes();
+    }
+
+    /// Checks that one profile can replace another.
+    pub(crate) fn check_profile_room(&self, current: &Profile, next: &Profile) -> Result<(), Refusal> {
+        let limits = [
+            (next.bytes(), PROFILE_BYTES_MAX, "bytes of attributes and tags per topic"),
+            (self.profile_bytes - current.bytes() + next.bytes(), PROFILES_BYTES_MAX, "bytes of attributes and tags"),
+        ];
+        let exceeded = limits.into_iter().find(|(needed, limit, _)| needed > limit);
+        exceeded.map_or(Ok(()), |(_, limit, what)| Err(Refusal::CatalogQuota { what, limit }))
     }
 
     /// Checks that a topic with this listing can take one more schema.
@@ -119,6 +136,8 @@ impl Catalog {
         let bytes: usize = self.topics.values().map(|listing| listing.schema_bytes()).sum();
         assert_eq!(self.schema_bytes, bytes, "catalog invariant 2");
         assert!(bytes <= SCHEMA_BYTES_MAX && self.users.len() <= USERS_MAX, "catalog invariant 2: {bytes} bytes");
+        let bytes: usize = self.topics.values().map(|listing| listing.profile.bytes()).sum();
+        assert!(self.profile_bytes == bytes && bytes <= PROFILES_BYTES_MAX, "catalog invariant 2: profiles");
     }
 }
 

@@ -16,9 +16,13 @@
 //! | `mortarmq-dlq-path-id` | id of the original path, which no later group of the same name shares |
 //!
 //! `mortarmq-dlq-delivery` is 0 if the record was unreadable when it was dead-lettered; there is then nothing to redrive.
+//!
+//! A dead letter that goes to an ordinary topic gets the headers of [`Forwarded`] instead.
 
 use mortarmq_delivery::{Death, Ended};
-use mortarmq_types::{Attempt, DeliveryId, Partition, PathId, Seq};
+use mortarmq_types::{Attempt, DeliveryId, Partition, PathId, Seq, TopicIncarnation};
+
+use crate::effect::MessageLocation;
 
 use crate::ledger::longest_start;
 
@@ -54,6 +58,8 @@ pub struct Envelope {
     pub delivery: DeliveryId,
     /// The group's id.
     pub path_id: PathId,
+    /// The original topic, if the dead letter is forwarded to an ordinary one.
+    pub forwarded_from: Option<TopicIncarnation>,
 }
 
 impl Envelope {
@@ -61,13 +67,15 @@ impl Envelope {
     #[must_use]
     pub fn new(
         (path_id, path): (PathId, String),
+        forwarded_from: Option<TopicIncarnation>,
         partition: Partition,
         ended: &Ended,
         reason: Death,
         error: &str,
     ) -> Self {
         let (seq, attempts, delivery) = (ended.seq, ended.attempt, ended.delivery_id);
-        let mut envelope = Self { path, partition, seq, attempts, reason, error: String::new(), delivery, path_id };
+        let mut envelope =
+            Self { path, partition, seq, attempts, reason, error: String::new(), delivery, path_id, forwarded_from };
         let room = DEAD_LETTER_MAX_BYTES.saturating_sub(envelope.payload_bytes(ended.size_bytes)) as usize;
         envelope.error = longest_start(error, room.min(ERROR_MAX_BYTES)).to_owned();
         envelope
@@ -88,11 +96,88 @@ impl Envelope {
         ]
     }
 
-    /// The size of the dead letter's key, headers and value, given the size of the source message, in bytes.
+    /// The headers that replace [`Self::headers`] if the dead letter is forwarded.
+    #[must_use]
+    pub fn forwarded(&self) -> Option<Forwarded> {
+        let origin = MessageLocation { topic: self.forwarded_from?, partition: self.partition, seq: self.seq };
+        let (path, reason, error) = (self.path.clone(), self.reason.word().to_owned(), self.error.clone());
+        Some(Forwarded { path, attempts: self.attempts.get(), reason, error, origin })
+    }
+
+    /// The size of the dead letter's key, headers and value, given the size of the source message, in bytes. It is an upper bound
+    /// if the source was itself forwarded, because apply does not know that it has headers to replace.
     #[must_use]
     pub fn payload_bytes(&self, of_source: u32) -> u32 {
-        let added: usize = self.headers().iter().map(|(name, value)| name.len() + value.len()).sum();
+        let size = |headers: &[(&str, String)]| headers.iter().map(|(name, value)| name.len() + value.len()).sum();
+        let added: usize = self.forwarded().map_or_else(|| size(&self.headers()), |it| size(&it.headers()));
         of_source.saturating_add(u32::try_from(added).unwrap_or(u32::MAX))
+    }
+}
+
+/// The headers at the end of a dead letter in an ordinary topic. If it is forwarded again, they are replaced, so that a cycle of
+/// queues cannot make a message grow.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Forwarded {
+    /// The group in which the message last failed: `topic/group`.
+    pub path: String,
+    /// The attempts in all groups so far.
+    pub attempts: u32,
+    /// The cause that ended the last attempt, or `rejected`.
+    pub reason: String,
+    /// The consumer's error text.
+    pub error: String,
+    /// Where the message was first stored.
+    pub origin: MessageLocation,
+}
+
+/// A header's name and value.
+pub type Header<'a> = (&'a [u8], &'a [u8]);
+
+impl Forwarded {
+    const NAMES: [&str; 5] = [
+        "mortarmq-dlq-path",
+        "mortarmq-dlq-attempts",
+        "mortarmq-dlq-reason",
+        "mortarmq-dlq-error",
+        "mortarmq-dlq-origin",
+    ];
+
+    /// The headers, in order. The origin is `incarnation:partition:sequence`, in decimal.
+    #[must_use]
+    pub fn headers(&self) -> [(&'static str, String); 5] {
+        let ([path, attempts, reason, error, origin], MessageLocation { topic, partition, seq }) =
+            (Self::NAMES, self.origin);
+        [
+            (path, self.path.clone()),
+            (attempts, self.attempts.to_string()),
+            (reason, self.reason.clone()),
+            (error, self.error.clone()),
+            (origin, format!("{}:{partition}:{seq}", topic.get())),
+        ]
+    }
+
+    /// Splits a message's headers into its own and these, if it has them.
+    #[must_use]
+    pub fn split<'a, 'b>(headers: &'b [Header<'a>]) -> (&'b [Header<'a>], Option<Self>) {
+        let parts = headers.split_last_chunk().and_then(|(own, added)| Some((own, Self::parse(added)?)));
+        parts.map_or((headers, None), |(own, forwarded)| (own, Some(forwarded)))
+    }
+
+    fn parse(headers: &[Header<'_>; 5]) -> Option<Self> {
+        if !headers.iter().map(|(name, _)| *name).eq(Self::NAMES.map(str::as_bytes)) {
+            return None;
+        }
+        let [path, attempts, reason, error, origin] = headers.map(|(_, value)| std::str::from_utf8(value).ok());
+        let (topic, rest) = origin?.split_once(':')?;
+        let (partition, seq) = rest.split_once(':')?;
+        let (topic, partition) = (TopicIncarnation::new(topic.parse().ok()?), Partition::new(partition.parse().ok()?));
+        Some(Self {
+            path: path?.to_owned(),
+            attempts: attempts?.parse().ok()?,
+            reason: reason?.to_owned(),
+            error: error?.to_owned(),
+            origin: MessageLocation { topic, partition, seq: Seq::new(seq.parse().ok()?) },
+        })
     }
 }
 
@@ -116,7 +201,7 @@ mod tests {
             source: None,
         };
         let path = format!("{0}/{0}", "n".repeat(crate::names::NAME_MAX_BYTES));
-        Envelope::new((PathId::MAX, path), Partition::new(1023), &ended, reason, error)
+        Envelope::new((PathId::MAX, path), None, Partition::new(1023), &ended, reason, error)
     }
 
     #[test]

@@ -1,7 +1,8 @@
 //! Idempotency keys (P3): deduplicate publishes to a topic that carry the same key, from any producer.
 //!
 //! Keys are stored as hashes. Within the window, a publish with a known key gets the first publish's response, whatever its
-//! content. A key is kept for at least a minute, and up to `idempotency_window_ms` while capacity allows.
+//! content. A key is kept for at least a minute, and up to `idempotency_window_ms` while capacity allows. A topic's
+//! [profile](crate::profile) can make its keys strict instead.
 
 use imbl::OrdMap;
 use mortarmq_types::{ClusterTime, CommitIndex, Partition, Seq};
@@ -62,13 +63,21 @@ pub struct FirstUse {
 pub struct Keys {
     uses: OrdMap<IdempotencyKey, FirstUse>,
     order: OrdMap<(CommitIndex, u16), IdempotencyKey>,
+    /// A copy of the profile's `has_strict_keys`.
+    pub(crate) is_strict: bool,
+    /// The last purge that cleared the keys. Earlier ones no longer count, and are evicted as they age.
+    pub(crate) cleared_at: CommitIndex,
 }
 
 impl Keys {
     /// The first use of a key, if it is within the window.
     #[must_use]
     pub fn find(&self, key: IdempotencyKey, now: ClusterTime, window_ms: u64) -> Option<FirstUse> {
-        self.uses.get(&key).copied().filter(|first| now.since_ms(first.at) < window_ms.max(KEEP_LEAST_MS))
+        let window_ms = if self.is_strict { STRICT_WINDOW_MS } else { window_ms.max(KEEP_LEAST_MS) };
+        self.uses
+            .get(&key)
+            .copied()
+            .filter(|first| now.since_ms(first.at) < window_ms && first.commit_index > self.cleared_at)
     }
 
     /// Records the first use of a key, replacing an expired one.
@@ -79,8 +88,10 @@ impl Keys {
         self.order.insert((first.commit_index, first.place), key);
     }
 
-    /// Evicts up to `limit` keys that are at least `age_ms` old, oldest first. Returns the number evicted.
+    /// Evicts up to `limit` keys that are at least `age_ms` old, oldest first. Strict keys go when their window ends.
+    /// Returns the number evicted.
     pub(crate) fn forget(&mut self, now: ClusterTime, age_ms: u64, limit: u32) -> u32 {
+        let age_ms = if self.is_strict { STRICT_WINDOW_MS } else { age_ms };
         let mut gone = 0;
         while gone < limit
             && let Some((place, key)) = self.order.get_min().copied()
@@ -105,9 +116,10 @@ impl Keys {
         self.uses.is_empty()
     }
 
-    /// When the oldest key was first used.
+    /// When the oldest key was first used. A strict key counts as younger, so that times sort by when a key can be evicted.
     pub(crate) fn oldest(&self) -> Option<ClusterTime> {
-        self.order.get_min().map(|(_, key)| self.uses[key].at)
+        let extra_ms = if self.is_strict { STRICT_WINDOW_MS - KEEP_LEAST_MS } else { 0 };
+        self.order.get_min().map(|(_, key)| self.uses[key].at.after_ms(extra_ms))
     }
 
     /// All keys, oldest first.
@@ -131,6 +143,8 @@ impl Keys {
     }
 }
 
+/// The window of strict keys.
+pub const STRICT_WINDOW_MS: u64 = 300_000;
 /// The minimum time for which a key is remembered (P3).
 pub(crate) const KEEP_LEAST_MS: u64 = 60_000;
 

@@ -5,7 +5,8 @@
 //!
 //! Reading order: [`command`] (inputs), [`state`] (data and invariants), [`mod@apply`] (one file per command), [`outcome`] and
 //! [`effect`] (outputs), [`dead_letter`] (dead-letter headers), `snapshot` (checkpoint format), [`record`] (message format),
-//! [`ledger`] and [`link_event`] (history for traces), [`catalog`] (owners, schemas and users).
+//! [`ledger`] and [`link_event`] (history for traces), [`catalog`] (owners, schemas and users), [`profile`] and [`move_task`]
+//! (the parts of a queue that SQS clients need).
 
 pub mod apply;
 pub mod catalog;
@@ -16,9 +17,11 @@ pub mod effect;
 pub mod idempotency;
 pub mod ledger;
 pub mod link_event;
+pub mod move_task;
 pub mod names;
 pub mod outcome;
 pub mod producer;
+pub mod profile;
 pub mod queue;
 pub mod record;
 pub mod retention;
@@ -31,17 +34,19 @@ pub use apply::{Applied, Shard};
 pub use catalog::{Catalog, Listing, StoredUser};
 pub use command::{
     BatchBuilder, BatchTime, ChangeGroup, ChangeQueue, ChangeTopic, ChangeUser, Command, CommandError, CreateGroup,
-    CreateQueue, DeadLetter, DropDead, Feed, Grant, IndexRange, JoinGroup, NewLink, NextSchema, PublishExtras,
-    PublishRun, PublishRunBuilder, Redrive, SeekTarget, SettleItem, SettleKind, StartPolicy, Take, Times, Trim,
-    UserChange,
+    CreateQueue, DeadLetter, DropDead, EndMove, Feed, Grant, IndexRange, JoinGroup, LeaseStyle, MoveMessages,
+    MovedMessage, NewLink, NextSchema, PublishExtras, PublishRun, PublishRunBuilder, Redrive, SeekTarget, SettleItem,
+    SettleKind, StartMove, StartPolicy, Take, Times, Trim, UserChange,
 };
-pub use dead_letter::Envelope;
+pub use dead_letter::{Envelope, Forwarded};
 pub use defaults::{APPLY_VERSION_MAX, DefaultKey, Defaults, DefaultsPatch};
 pub use effect::{
     AppendEffect, CopyEffect, DeliverEffect, Effect, FeedEffect, LedgerEffect, LinkEffect, MessageLocation, PlacedCopy,
 };
 pub use idempotency::IdempotencyKey;
+pub use move_task::{MOVED_AT_HEADER, MoveFault, MoveStatus, MoveTask};
 pub use outcome::{DeadLetterCode, LinkError, Outcome, Published, Refusal, SettleCode};
+pub use profile::Profile;
 pub use retention::Retention;
 pub use schedule::Schedule;
 pub use settings::{GroupSettings, Setting, SettingError, SettingsPatch, TopicSettings};

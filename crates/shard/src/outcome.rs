@@ -59,7 +59,7 @@ pub enum Outcome {
     Settled(Vec<SettleCode>),
     /// An operator redrove or dropped dead letters: one code for each.
     Letters(Vec<DeadLetterCode>),
-    /// An operator purged, repositioned or deleted a group, or detached a child.
+    /// An operator purged, repositioned or deleted a group, detached a child, or ended a move task.
     Moved {
         /// The number of messages enqueued again.
         replayed: u64,
@@ -159,7 +159,7 @@ pub enum Refusal {
     /// The member's session has ended.
     #[error("the subscription has ended")]
     UnknownMember,
-    /// The holder of a take is 0, or is the id of a member of the group.
+    /// The holder of a take is 0 or the id of a member of the group, or its take can no longer be repeated.
     #[error("the request's holder id is not available; nothing was leased")]
     HolderInUse,
     /// The command belongs to an apply version that is not in force.
@@ -198,6 +198,15 @@ pub enum Refusal {
         /// The limit.
         limit: usize,
     },
+    /// A profile is based on a version that is not the current one.
+    #[error("another request changed the queue at the same time; nothing was changed")]
+    ProfileVersion,
+    /// The source of a move task already has one that is running.
+    #[error("a move task is already running for this queue")]
+    MoveTaskRunning,
+    /// The move task does not exist or has ended.
+    #[error("the move task is not running")]
+    UnknownMoveTask,
     /// The catalog has no such user.
     #[error("user not found")]
     UnknownUser,

@@ -117,6 +117,7 @@ pub const LEASE_MAX_MS: u64 = 43_200_000;
 /// The shortest lease, which leaves time to commit and deliver it.
 pub const LEASE_MIN_MS: u64 = 1000;
 
+const RETENTION_MIN_MS: u64 = 60_000;
 /// More bytes than a disk has: 4 EiB.
 const BYTES_MAX: u64 = 1 << 62;
 
@@ -267,10 +268,12 @@ impl Setting {
         matches!(self, Self::Type)
     }
 
-    /// Whether a stored number is a value of this setting.
+    /// Whether a stored number is a value of this setting. A topic with a profile may have a retention below the usual range.
     #[must_use]
     pub const fn accepts(self, number: u64) -> bool {
-        self.range().accepts(number)
+        let is_short_retention =
+            matches!(self, Self::RetentionMs) && RETENTION_MIN_MS <= number && number <= AGE_MAX_MS;
+        is_short_retention || self.range().accepts(number)
     }
 
     /// A value as JSON.

@@ -14,17 +14,17 @@
 //! |---|---|---|---|
 //! | magic | 4 | `MMQI` | another file mistaken for a snapshot |
 //! | version | 1 | 1, or 2 from apply version 2 on; others are rejected | a layout that this build would misread (P11) |
-//! | sections | n | the shard; each topic with partitions and producers; each path with partitions; version 2: catalog, links | |
+//! | sections | n | the shard; each topic with partitions and producers; each path with partitions; version 2: kinds 7 to 9 | |
 //!
 //! A section:
 //!
 //! | field | bytes | meaning | guards against |
 //! |---|---|---|---|
-//! | kind | 1 | 1 shard, 2 topic, 3 partition, 4 producers, 5 path, 6 path partition, 7 catalog, 8 links | misplaced sections |
+//! | kind | 1 | 1 shard, 2 topic, 3 partition, 4 producers, 5 path, 6 path partition, 7 catalog, 8 links, 9 queues | misplacement |
 //! | owner | 8 | topic incarnation or path id; 0 for the shard | as above |
 //! | number | 2 | partition; 0 if not applicable | as above |
 //! | length | 8 | size of the body in bytes | reading on from the wrong offset |
-//! | body | n | see [`head`], [`topic`], [`path`], [`catalog`], [`links`] | |
+//! | body | n | see [`head`], [`topic`], [`path`], [`catalog`], [`links`], [`queues`] | |
 //! | checksum | 4 | CRC32C of all preceding fields | corruption of any byte (P11) |
 //!
 //! The section order is fixed and the shard section lists all topics and paths, so a missing, duplicate or extra section is
@@ -35,11 +35,13 @@ pub mod catalog;
 pub mod head;
 pub mod links;
 pub mod path;
+pub mod queues;
 pub mod section;
 pub mod topic;
 
 use crate::apply::Shard;
 use crate::catalog::{Catalog, Listing};
+use crate::move_task::MoveTasks;
 use crate::state::links::Links;
 use crate::state::paths::Paths;
 use crate::state::pins::pins_of;
@@ -69,6 +71,7 @@ pub struct StateSnapshot {
     paths: Vec<(PathId, PathSnapshot)>,
     catalog: Arc<Catalog>,
     links: Links,
+    move_tasks: MoveTasks,
 }
 
 /// A snapshot of a group and its per-partition state.
@@ -116,6 +119,12 @@ impl StateSnapshot {
         if version >= 2 {
             section::put(out, Section::Catalog, |out| catalog::put(out, &self.catalog));
             section::put(out, Section::Links, |out| links::put(out, &self.links));
+            section::put(out, Section::Queues, |out| {
+                for (id, topic) in &self.topics {
+                    let listing = self.catalog.topic(&topic.name).expect("catalog invariant 1: every topic is listed");
+                    queues::put(out, topic, &listing.profile, self.move_tasks.of(*id));
+                }
+            });
         }
     }
 }
@@ -137,6 +146,7 @@ impl Shard {
             paths: state.paths.iter().map(path).collect(),
             catalog: Arc::clone(&state.catalog),
             links: state.links.clone(),
+            move_tasks: state.move_tasks.clone(),
         }
     }
 
@@ -169,6 +179,9 @@ impl Shard {
         if reader.version >= 2 {
             let mut body = reader.section(Section::Links)?;
             links::take(&mut body, &mut state)?;
+            body.finish()?;
+            let mut body = reader.section(Section::Queues)?;
+            queues::take(&mut body, &mut state)?;
             body.finish()?;
         }
         reader.finish()?;
@@ -363,6 +376,7 @@ impl Loading {
             catalog: Arc::new(self.catalog),
             paths: self.paths,
             links: Links::default(),
+            move_tasks: MoveTasks::default(),
             last_topic: head.last_topic,
             last_path: head.last_path,
             timers: ByTopic::default(),

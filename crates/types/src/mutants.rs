@@ -149,6 +149,12 @@ mutants! {
     RetriedReceiveLeasesTwice = "retried-receive-leases-twice";
     /// A link that copies several messages at once does not move past the last one, and so copies it again.
     LinkPositionBehind = "link-position-behind";
+    /// The delete of a message whose lease has ended is confirmed, but the message stays (P6).
+    LateDeleteIgnored = "late-delete-ignored";
+    /// The handle of an earlier delivery changes the timeout of a later one (P5).
+    OldHandleHides = "old-handle-hides";
+    /// A move task stores a message in its destination, and also leaves it in its source (P4).
+    MoveKeepsSource = "move-keeps-source";
     /// A nack ends its lease with the cause `lease_expired` (P7).
     NackRecordedAsExpiry = "nack-recorded-as-expiry";
     /// An extend is confirmed, but the deadline does not move (P5).

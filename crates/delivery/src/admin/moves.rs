@@ -217,6 +217,12 @@ impl PathPartition {
         self.moving.is_some_and(|moving| moving.kind == MoveKind::Purge && seq < moving.to)
     }
 
+    /// Whether a purge or a seek in progress will drop this offered message.
+    pub(crate) fn is_being_dropped(&self, seq: Seq) -> bool {
+        let is_skipped = self.moving.is_some_and(|moving| moving.kind == MoveKind::Forwards && seq < moving.to);
+        self.is_purged(seq) || (is_skipped && self.entry(seq).lease().is_none())
+    }
+
     /// Advances the position, and `replay_end` with it if needed.
     pub(crate) fn advance_to(&mut self, position: Seq) {
         assert!(position >= self.position, "P10: position {} goes back to {position}", self.position);

@@ -105,7 +105,7 @@ impl PathPartition {
             }
             return Ok(DeliveryId::ZERO);
         }
-        let Some(entry) = self.entries.get(&seq) else {
+        if !self.entries.contains_key(&seq) {
             self.settled_ahead.insert(seq);
             self.ahead += 1;
             for _ in 0..SKIPPED_PER_DROP {
@@ -114,17 +114,26 @@ impl PathPartition {
                 }
             }
             return Ok(DeliveryId::ZERO);
-        };
-        let (key, previous, state) = (entry.key_hash, entry.previous, entry.state.clone());
-        match state {
+        }
+        Ok(self.remove_unleased(seq).previous)
+    }
+
+    /// Removes an offered message that is not leased, and unblocks its key. The caller counts it.
+    pub(crate) fn remove_unleased(&mut self, seq: Seq) -> Entry {
+        self.unindex(seq);
+        let entry = self.remove(seq);
+        self.leave_key(entry.key_hash, seq);
+        entry
+    }
+
+    /// Removes a message that is not leased from the index of its state.
+    pub(crate) fn unindex(&mut self, seq: Seq) {
+        match self.entry(seq).state {
             State::Waiting { .. } => self.make_unready(seq),
             State::Scheduled { due } => _ = self.schedule.remove(&(due, seq)),
             State::Held => _ = self.held.remove(&seq),
-            State::Leased(lease) => unreachable!("P5: {seq} is leased as {lease:?} but was not rejected above"),
+            State::Leased(lease) => unreachable!("P5: {seq} is leased as {lease:?}"),
         }
-        self.remove(seq);
-        self.leave_key(key, seq);
-        Ok(previous)
     }
 
     /// Whether [`Self::redrive`] would enqueue the message.

@@ -227,6 +227,7 @@ mod tests {
             now: NOW,
             granted_at,
             alone: false,
+            visibility: None,
         };
         let mut handed = LeaseOutcome::default();
         path.lease(&request, &RULES, &OneKey, last_delivery_id, &mut handed);

@@ -122,9 +122,9 @@ impl Entry {
     /// Whether the message is isolated after a delivery that ended with `failure`. A release does not change its status.
     pub(crate) fn is_alone_after(&self, failure: Failure) -> bool {
         match failure {
-            Failure::Expired | Failure::Lost => self.attempt >= ALONE_FROM,
+            Failure::Expired | Failure::Lost => self.attempt >= ALONE_FROM && self.first_received == 0,
             Failure::Nacked { .. } | Failure::Rejected => false,
-            Failure::GivenBack | Failure::Follower | Failure::Held => self.alone,
+            Failure::GivenBack | Failure::Follower { .. } | Failure::Held => self.alone,
         }
     }
 

@@ -48,6 +48,7 @@ fn path() -> PathPartition {
         now,
         granted_at: Position::default(),
         alone: false,
+        visibility: None,
     };
     let (mut path, mut last_delivery_id) = (PathPartition::new(Seq::FIRST), DeliveryId::ZERO);
     path.lease(&request, &rules, &Keys, &mut last_delivery_id, &mut LeaseOutcome::default());

@@ -24,7 +24,10 @@ pub(super) fn put(out: &mut BytesMut, seq: Seq, entry: &Entry, tenures: &Tenures
     out.put_u8(entry.cause.number());
     out.put_u64(entry.previous.get());
     out.put_u16(entry.given_back);
-    out.put_u8(u8::from(entry.alone));
+    out.put_u8(u8::from(entry.alone) | if entry.first_received == 0 { 0 } else { FLAG_RECEIVED });
+    if entry.first_received != 0 {
+        out.put_u32(entry.first_received);
+    }
     match &entry.state {
         State::Waiting { .. } => out.put_u8(0),
         State::Held => out.put_u8(3),
@@ -42,7 +45,7 @@ pub(super) fn put(out: &mut BytesMut, seq: Seq, entry: &Entry, tenures: &Tenures
                 Grant::Pull => 1,
             });
             out.put_u64(lease.deadline.get());
-            out.put_u8(u8::from(lease.ordered));
+            out.put_u8(u8::from(lease.ordered) | if lease.is_repeatable { FLAG_REPEATABLE } else { 0 });
             out.put_u64(granted_at.epoch.get());
             out.put_u64(granted_at.commit_index.get());
         }
@@ -90,7 +93,7 @@ fn take_entry(fields: &mut Fields<'_>, last_due: ClusterTime, tenures: &mut Tenu
     if given_back > 0 && cause != Cause::Released {
         return Err(SnapshotError::Field { field: "given_back", found: u64::from(given_back) });
     }
-    let alone = take_alone(fields, attempt, cause)?;
+    let (alone, first_received) = take_flags(fields, attempt, cause)?;
     let state = match fields.u8()? {
         0 => State::Waiting { fell_due: due },
         1 => State::Scheduled { due: ClusterTime::new(fields.u64()?) },
@@ -102,21 +105,39 @@ fn take_entry(fields: &mut Fields<'_>, last_due: ClusterTime, tenures: &mut Tenu
     if due != ClusterTime::ZERO && !matches!(state, State::Waiting { .. }) {
         return Err(SnapshotError::Field { field: "fell_due", found: due.get() });
     }
-    Ok(Entry { key_hash, size_bytes, expires_at_ms, attempt, cause, previous, given_back, alone, state })
+    Ok(Entry {
+        key_hash,
+        size_bytes,
+        expires_at_ms,
+        attempt,
+        cause,
+        previous,
+        given_back,
+        alone,
+        first_received,
+        state,
+    })
 }
 
-/// Reads the isolation flag. The cause and attempt determine it, except after a release.
-fn take_alone(fields: &mut Fields<'_>, attempt: Attempt, cause: Cause) -> Result<bool, SnapshotError> {
+/// Reads the isolation flag and the time of the first receive. The cause and attempt determine the flag, except after a release or
+/// a visibility timeout.
+fn take_flags(fields: &mut Fields<'_>, attempt: Attempt, cause: Cause) -> Result<(bool, u32), SnapshotError> {
     let may_be = Entry::may_be_alone(attempt);
     let (least, most) = match cause {
         Cause::LeaseExpired | Cause::ConsumerLost => (may_be, may_be),
         Cause::Released => (false, may_be),
         Cause::First | Cause::Nacked | Cause::Redriven | Cause::Replayed => (false, false),
     };
-    match fields.u8()? {
-        0 if !least => Ok(false),
-        1 if most => Ok(true),
-        found => Err(SnapshotError::Field { field: "alone", found: u64::from(found) }),
+    let flags = fields.u8()?;
+    let is_received = flags & FLAG_RECEIVED != 0;
+    let alone = match flags & !FLAG_RECEIVED {
+        0 if !least || is_received => false,
+        1 if most => true,
+        _ => return Err(SnapshotError::Field { field: "alone", found: u64::from(flags) }),
+    };
+    match if is_received { fields.u32()? } else { 0 } {
+        0 if is_received => Err(SnapshotError::Field { field: "first_received", found: 0 }),
+        first_received => Ok((alone, first_received)),
     }
 }
 
@@ -134,9 +155,8 @@ fn take_lease(fields: &mut Fields<'_>, previous: DeliveryId, tenures: &mut Tenur
         found => return Err(SnapshotError::Field { field: "grant", found: u64::from(found) }),
     };
     let deadline = LeaseTime::new(fields.u64()?);
-    let ordered = match fields.u8()? {
-        0 => false,
-        1 => true,
+    let (ordered, is_repeatable) = match fields.u8()? {
+        flags if flags & !(1 | FLAG_REPEATABLE) == 0 => (flags & 1 != 0, flags & FLAG_REPEATABLE != 0),
         found => return Err(SnapshotError::Field { field: "ordered", found: u64::from(found) }),
     };
     let granted_at = Position { epoch: Epoch::new(fields.u64()?), commit_index: CommitIndex::new(fields.u64()?) };
@@ -144,7 +164,11 @@ fn take_lease(fields: &mut Fields<'_>, previous: DeliveryId, tenures: &mut Tenur
         return Err(SnapshotError::Field { field: "member", found: member.get() });
     }
     let (tenure, commit_low) = tenures.begin(Granted { member, grant, granted_at });
-    Ok(Lease { delivery_id, deadline, ordered, tenure, commit_low })
+    Ok(Lease { delivery_id, deadline, ordered, is_repeatable, tenure, commit_low })
 }
 
 const ENTRY_LEAST_BYTES: usize = 8 + 8 + 4 + 8 + 8 + 4 + 1 + 8 + 2 + 1 + 1;
+
+// These flags occur only from apply version 2 on, in a shard snapshot whose version an older build rejects.
+const FLAG_RECEIVED: u8 = 0x80;
+const FLAG_REPEATABLE: u8 = 0x80;

@@ -53,6 +53,7 @@ fn path() -> PathPartition {
         now: NOW,
         granted_at: GRANTED_AT,
         alone: false,
+        visibility: None,
     };
     let (mut path, mut last_delivery_id) = (PathPartition::new(Seq::FIRST), DeliveryId::ZERO);
     path.lease(&request, &RULES, &Keys, &mut last_delivery_id, &mut LeaseOutcome::default());
@@ -89,6 +90,7 @@ fn crowded() -> PathPartition {
             now: NOW,
             granted_at: GRANTED_AT,
             alone: false,
+            visibility: None,
         };
         path.lease(&request, &RULES, &Keys, &mut last_delivery_id, &mut LeaseOutcome::default());
     }

@@ -132,6 +132,7 @@ impl Bench {
             now: self.now(),
             granted_at: Position::default(),
             alone: self.alone,
+            visibility: None,
         };
         let mut path = self.path.clone();
         let (mut id, mut handed) = (self.last_delivery_id, LeaseOutcome::default());

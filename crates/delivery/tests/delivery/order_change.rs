@@ -55,6 +55,7 @@ impl TestRun {
             now: NOW,
             granted_at: Position::default(),
             alone: false,
+            visibility: None,
         };
         let mut handed = LeaseOutcome::default();
         let stop = self.path.lease(&request, &self.rules, &Keys, &mut self.last, &mut handed);

@@ -50,7 +50,7 @@ pub(crate) async fn answer(node: Context, body: RawBody) -> RouteResult {
     let mut settings = fields.into_settings()?;
     settings.retain(|key, value| !(value.is_null() && Setting::ALL.iter().any(|setting| setting.key() == key)));
     settings.retain(|key, value| !(key == Setting::Partitions.key() && *value == 0));
-    let topic = NewTopic { name, settings, queue, schema, parent };
+    let topic = NewTopic { name, settings, queue, schema, parent, profile: None };
     let (position, view) = node.queue().create_topic(&node.caller, topic).await?;
     json_with_status(StatusCode::CREATED, &committed(position, view))
 }

@@ -164,6 +164,7 @@ impl FakeNode {
             | Query::Topic { name }
             | Query::Groups { topic: name }
             | Query::Children { topic: name }
+            | Query::Queue { topic: name }
             | Query::Peek { topic: name, .. }
             | Query::DeadLetters { topic: name, .. }
             | Query::DeadLetterProgress { topic: name }
@@ -199,6 +200,7 @@ impl FakeNode {
             }
             Query::DeadLetterProgress { .. } => QueryResponse::DeadLetterProgress(Default::default()),
             Query::Trace { .. } => QueryResponse::Trace(trace()),
+            Query::Queue { .. } => unreachable!("no route makes this query"),
             Query::Defaults => QueryResponse::Defaults(defaults()),
             Query::Members => QueryResponse::Members(cluster(0, 1, "voter")),
             Query::Leader => QueryResponse::Leader(LeaderView { leader_id: Some(0), leader_epoch: 3, quorum_state: 0 }),

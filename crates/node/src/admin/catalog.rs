@@ -1,7 +1,9 @@
-//! Admin operations on the catalog: builds the commands that create and change queues, links, schemas and users.
+//! Admin operations on the catalog: builds the commands that create and change queues, links, move tasks and users.
 
+use crate::{ErrorCode, Settings};
+use mortarmq_shard::profile::PROFILE_BYTES_MAX;
 use mortarmq_shard::settings::Scope;
-use mortarmq_shard::{ChangeQueue, Command, CreateQueue, Refusal, SettingsPatch};
+use mortarmq_shard::{ChangeQueue, Command, CreateQueue, MoveStatus, Profile, Refusal, Setting, SettingsPatch};
 
 use crate::admin::changes::Change;
 use crate::api::options;
@@ -16,24 +18,56 @@ impl Node {
             return Err(failure(&Refusal::ApplyVersion { needed: 2, active: 1 }));
         }
         Ok(match change {
-            CatalogChange::CreateTopic { name, settings, queue, owner, schema, link } => {
-                let settings = SettingsPatch::from_json(&settings, Scope::Topic).map_err(options::refused)?;
+            CatalogChange::CreateTopic { name, settings, queue, owner, schema, link, profile } => {
+                let read = |settings: &_| SettingsPatch::from_json(settings, Scope::Topic).map_err(options::refused);
+                let settings = topic_settings(settings, profile.as_deref(), read)?;
                 let queue = options::change(&queue, Scope::Group)?;
-                (Command::CreateQueue(CreateQueue { name, settings, queue, owner, schema, link }), Change::Create)
+                (
+                    Command::CreateQueue(CreateQueue { name, settings, queue, owner, schema, link, profile }),
+                    Change::Create,
+                )
             }
-            CatalogChange::ChangeTopic { topic, settings, queue, schema } => {
-                let (settings, queue) =
-                    (options::change(&settings, Scope::Topic)?, options::change(&queue, Scope::Group)?);
-                (Command::ChangeQueue(ChangeQueue { topic, settings, queue, schema }), Change::Topic { topic })
+            CatalogChange::ChangeTopic { topic, settings, queue, schema, profile } => {
+                let settings = topic_settings(settings, profile.as_deref(), |it| options::change(it, Scope::Topic))?;
+                let queue = options::change(&queue, Scope::Group)?;
+                (Command::ChangeQueue(ChangeQueue { topic, settings, queue, schema, profile }), Change::Topic { topic })
             }
+            CatalogChange::StartMove(start) => (Command::StartMove(start), Change::Other),
+            CatalogChange::EndMove(end) if end.status == MoveStatus::Running => {
+                return Err(Failure::new(ErrorCode::MalformedPayload, "a move task cannot end as running"));
+            }
+            CatalogChange::EndMove(end) => (Command::EndMove(end), Change::Other),
             CatalogChange::DeleteTopic { topic, name } => {
                 (Command::DeleteIncarnation { topic }, Change::Delete { name })
             }
             CatalogChange::Attach { child, link } => {
                 (Command::Attach { child, link }, Change::Topic { topic: link.parent })
             }
-            CatalogChange::Detach { parent, child } => (Command::Detach { parent, child }, Change::Detach),
-            CatalogChange::User(change) => (Command::ChangeUser(change), Change::User),
+            CatalogChange::Detach { parent, child } => (Command::Detach { parent, child }, Change::Other),
+            CatalogChange::User(change) => (Command::ChangeUser(change), Change::Other),
         })
     }
+}
+
+/// Reads topic settings. With a profile, `retention_ms` may be below its usual range, and the profile must fit into a command.
+fn topic_settings(
+    mut settings: Settings,
+    profile: Option<&Profile>,
+    read: impl Fn(&Settings) -> Result<SettingsPatch, Failure>,
+) -> Result<SettingsPatch, Failure> {
+    let Some(profile) = profile else { return read(&settings) };
+    let mut texts = profile.attributes.iter().chain(&profile.tags).flat_map(|(name, value)| [name, value]);
+    if profile.bytes() > PROFILE_BYTES_MAX || texts.any(|text| text.len() > usize::from(u16::MAX)) {
+        return Err(failure(&Refusal::CatalogQuota {
+            what: "bytes of attributes and tags per topic",
+            limit: PROFILE_BYTES_MAX,
+        }));
+    }
+    let retention = Setting::RetentionMs;
+    let ms = settings.get(retention.key()).and_then(serde_json::Value::as_u64).filter(|ms| retention.accepts(*ms));
+    let Some(ms) = ms else { return read(&settings) };
+    settings.remove(retention.key());
+    let mut patch = read(&settings)?;
+    patch.add(retention, ms);
+    Ok(patch)
 }

@@ -29,10 +29,8 @@ pub(crate) enum Change {
     Defaults,
     /// Creates a topic.
     Create,
-    /// Detaches a child.
-    Detach,
-    /// Creates, changes or deletes a user.
-    User,
+    /// A change of a link, a user or a move task, whose response describes nothing.
+    Other,
 }
 
 impl Node {
@@ -94,7 +92,7 @@ impl Node {
                 .topic_as_it_is(topic)
                 .map_err(|gone| unknown(gone.code, "the topic was created, and another request deleted it at once")),
             (Outcome::Moved { dropped, .. }, _) => Ok(QueryResponse::Moved(Moved { dropped, ..Moved::default() })),
-            (_, Change::Delete { .. } | Change::User | Change::Create | Change::Detach) => Ok(QueryResponse::Done),
+            (_, Change::Delete { .. } | Change::Create | Change::Other) => Ok(QueryResponse::Done),
             (_, Change::Defaults) => Ok(QueryResponse::Defaults(defaults::view(self.shard.state()))),
             (_, Change::Topic { topic }) => self.topic_as_it_is(topic),
             (_, Change::Group { path }) => self.group_as_it_is(path),

@@ -1,5 +1,6 @@
 //! Linearizable queries via a Raft read index. Waiting queries share one; peeks and traces then read the records.
 
+use crate::views;
 use mortarmq_admin_api::{LeaderView, StatsView};
 use mortarmq_shard::Topic;
 use mortarmq_shard::names::dead_letter_name;
@@ -210,12 +211,12 @@ impl Node {
         }
     }
 
-    /// Handles a finished read for a peek, trace, seek by time, or dead-letter run.
+    /// Handles a finished read for a peek, trace, seek by time, dead-letter run or move task.
     pub(crate) fn handle_query_read(&mut self, ticket: u64, result: ReadResult) {
         if self.leading.as_ref().is_some_and(|leader| leader.redrives.is_reading(ticket)) {
             return self.handle_letters_read(ticket, result);
         }
-        if self.propose_seek(ticket, &result) {
+        if self.propose_seek(ticket, &result) || self.keep_page(ticket, &result) {
             return;
         }
         let Some(reading) = self.admin.reading.remove(&ticket) else { return };
@@ -280,6 +281,7 @@ impl Node {
             Query::Topic { .. } => QueryResponse::Topic(topics::describe(state, named().0, named().1, leader)),
             Query::Groups { .. } => QueryResponse::Groups(groups::view(state, named().1)),
             Query::Children { .. } => QueryResponse::Children(links::children(state, named().0, named().1)),
+            Query::Queue { .. } => QueryResponse::Queue(views::queue::view(state, named().0, named().1)),
             Query::DeadLetterProgress { .. } => QueryResponse::DeadLetterProgress(self.run_progress(named().0)),
             Query::Defaults => QueryResponse::Defaults(defaults::view(state)),
             Query::Leader => QueryResponse::Leader(self.leader_view()),

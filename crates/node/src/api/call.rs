@@ -1,6 +1,6 @@
 //! Calls: requests that belong to no connection. Any node accepts them and routes them to the leader.
 
-use mortarmq_shard::{PublishRun, Published, SettleKind};
+use mortarmq_shard::{LeaseStyle, PublishRun, Published, SettleKind};
 use mortarmq_types::{DeliveryId, MemberId, Partition, Position, Seq, TopicIncarnation};
 use serde::{Deserialize, Serialize};
 
@@ -56,6 +56,10 @@ pub struct Receive {
     pub lease_ms: Option<u32>,
     /// The only partition to lease from, if any.
     pub partition: Option<Partition>,
+    /// The kind of leases.
+    pub style: LeaseStyle,
+    /// Whether a queue that this receive creates keeps the order of each key.
+    pub keeps_order: bool,
 }
 
 /// Identifies a lease. It needs no secret, because the caller's grant authorizes a settle.
@@ -102,6 +106,8 @@ pub struct Received {
     pub group: GroupName,
     /// The messages.
     pub messages: Vec<Delivery>,
+    /// Whether the client can repeat the receive and get the same leases.
+    pub is_repeatable: bool,
 }
 
 /// The result of settling one receipt.
@@ -166,10 +172,11 @@ impl GroupName {
 
 impl Received {
     /// The call that returns the messages to their group without counting an attempt; `None` if there are none.
+    /// Repeatable leases are never released, because a repeat may already have passed them to the client (P5).
     #[must_use]
     pub fn release(self) -> Option<Call> {
         let release = |message| (self.group.receipt(message), SettleKind::Release);
         let items: Vec<_> = self.messages.iter().map(release).collect();
-        (!items.is_empty()).then_some(Call::Settle { group: self.group, items })
+        (!items.is_empty() && !self.is_repeatable).then_some(Call::Settle { group: self.group, items })
     }
 }

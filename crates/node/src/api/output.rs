@@ -326,6 +326,20 @@ pub struct Delivery {
     pub published_at: WallTime,
     /// The log position of its `Deliver` command.
     pub position: Position,
+    /// See [`Self::first_received_at`].
+    pub first_received: u32,
     /// Producer, key, headers and value, verified.
     pub record: Record,
+}
+
+impl Delivery {
+    /// When the message was first leased with a visibility timeout. Only the lower 32 bits are stored, so this is exact if that
+    /// was within 48 days of its publish.
+    #[must_use]
+    pub fn first_received_at(&self) -> WallTime {
+        // The clock of a later leader may be behind.
+        const SKEW_MS: u64 = 86_400_000;
+        let earliest = self.published_at.get().saturating_sub(SKEW_MS);
+        WallTime::new(earliest + u64::from(self.first_received.wrapping_sub(earliest as u32)))
+    }
 }

@@ -11,13 +11,14 @@ pub(crate) fn failure(refusal: &Refusal) -> Failure {
     let code = match refusal {
         Refusal::UnknownTopic => ErrorCode::UnknownTopic,
         Refusal::UnknownPartition { .. } => ErrorCode::UnknownPartition,
-        Refusal::UnknownGroup => ErrorCode::UnknownGroup,
+        Refusal::UnknownGroup | Refusal::UnknownMoveTask => ErrorCode::UnknownGroup,
+        Refusal::MoveTaskRunning => ErrorCode::MalformedPayload,
         Refusal::UnknownMember | Refusal::HolderInUse => ErrorCode::UnknownMember,
         Refusal::ApplyVersion { .. } => ErrorCode::UpgradeRequired,
         Refusal::SchemaVersion { .. } | Refusal::SchemaQuota { .. } => ErrorCode::SchemaConflict,
         Refusal::UnknownUser => ErrorCode::UnknownUser,
         Refusal::UserExists => ErrorCode::UserExists,
-        Refusal::MoveUnderWay => return back_pressure(&format!("{refusal}: retry later")),
+        Refusal::MoveUnderWay | Refusal::ProfileVersion => return back_pressure(&format!("{refusal}: retry later")),
         Refusal::UnknownLink => ErrorCode::UnknownLink,
         Refusal::Name(_)
         | Refusal::Link(LinkError::SameTopic | LinkError::DelayTooLong { .. })

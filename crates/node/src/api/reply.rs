@@ -1,5 +1,6 @@
 //! A node's responses: one [`Reply`] per request, in request order, and one [`QueryReply`] per query.
 
+use crate::views::QueueView;
 use mortarmq_admin_api::{
     BalanceView, ChildrenView, ClusterView, DeadLetterCounts, DeadLetterProgress, DefaultsView, GroupView, GroupsView,
     LeaderView, Moved, StatsView, TopicView, TraceView,
@@ -150,4 +151,6 @@ pub enum QueryResponse {
     Done,
     /// For [`crate::Query::Defaults`] and [`crate::AdminOperation::ChangeDefaults`].
     Defaults(DefaultsView),
+    /// For [`crate::Query::Queue`].
+    Queue(QueueView),
 }

@@ -1,7 +1,9 @@
 //! The inputs that a driver passes to a node: client requests, and admin queries and operations.
 
 use mortarmq_admin_api::DeadLetterAction;
-use mortarmq_shard::{ChangeUser, NewLink, NextSchema, PublishRun, SeekTarget, SettleItem, StartPolicy};
+use mortarmq_shard::{
+    ChangeUser, EndMove, NewLink, NextSchema, Profile, PublishRun, SeekTarget, SettleItem, StartMove, StartPolicy,
+};
 use mortarmq_types::{MemberId, NodeId, Partition, PathId, Seq, TopicIncarnation, WallTime};
 use serde::{Deserialize, Serialize};
 
@@ -218,6 +220,11 @@ pub enum Query {
     Leader,
     /// The nodes of the cluster and their status.
     Members,
+    /// A topic's queue with its profile, counts and move tasks.
+    Queue {
+        /// The topic's name.
+        topic: String,
+    },
 }
 
 impl Query {
@@ -229,6 +236,7 @@ impl Query {
             Self::Topic { name }
             | Self::Groups { topic: name }
             | Self::Children { topic: name }
+            | Self::Queue { topic: name }
             | Self::Peek { topic: name, .. }
             | Self::DeadLetters { topic: name, .. }
             | Self::DeadLetterProgress { topic: name }
@@ -334,7 +342,7 @@ impl AdminOperation {
     }
 }
 
-/// A change of topics, links, schemas or users. It names a topic by incarnation, because the caller was authorized for that one.
+/// A change of topics, links, move tasks or users. It names a topic by incarnation, because the caller was authorized for that one.
 #[derive(Clone, Debug, PartialEq, Eq, Deserialize, Serialize)]
 pub enum CatalogChange {
     /// Creates a topic with its queue, the group `default`.
@@ -351,8 +359,10 @@ pub enum CatalogChange {
         schema: Option<String>,
         /// The link that makes it a child.
         link: Option<NewLink>,
+        /// The topic's profile.
+        profile: Option<Box<Profile>>,
     },
-    /// Changes a topic's settings, its queue and its schema atomically.
+    /// Changes a topic's settings, its queue, its schema and its profile atomically.
     ChangeTopic {
         /// The topic.
         topic: TopicIncarnation,
@@ -362,6 +372,8 @@ pub enum CatalogChange {
         queue: Settings,
         /// The next schema, already found to be compatible.
         schema: Option<NextSchema>,
+        /// The next profile.
+        profile: Option<Box<Profile>>,
     },
     /// Deletes a topic.
     DeleteTopic {
@@ -386,6 +398,10 @@ pub enum CatalogChange {
     },
     /// Creates, changes or deletes a user.
     User(ChangeUser),
+    /// Starts a move task. Its id is the commit index of the response.
+    StartMove(StartMove),
+    /// Ends a move task. The response counts the messages that it moved as dropped.
+    EndMove(EndMove),
 }
 
 /// A selection of dead letters, and the action to take on them.

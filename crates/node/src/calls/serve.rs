@@ -7,7 +7,7 @@ use std::collections::{BTreeMap, VecDeque};
 
 use mortarmq_shard::command::ITEMS_MAX;
 use mortarmq_shard::settings::LEASE_MAX_MS;
-use mortarmq_shard::{Refusal, SettleCode, SettleKind};
+use mortarmq_shard::{LeaseStyle, Refusal, SettleCode, SettleKind};
 use mortarmq_types::{ConnectionId, MonotonicTime, Position};
 use mortarmq_wire::ErrorCode;
 
@@ -85,7 +85,8 @@ impl Node {
             Call::Query(_) | Call::Admin(_) => Kind::Query,
             Call::Sync => Kind::Sync,
             Call::Receive(receive) => {
-                Kind::Receive { received: Received { group: receive.group.clone(), messages: Vec::new() } }
+                let (group, is_repeatable) = (receive.group.clone(), receive.style == LeaseStyle::Repeatable);
+                Kind::Receive { received: Received { group, messages: Vec::new(), is_repeatable } }
             }
         };
         let served = &mut self.calls.served;
@@ -225,7 +226,7 @@ impl Served {
             message.lease_until = MonotonicTime::new(message.lease_until.since_ms(*arrived_at));
             message.send_before = MonotonicTime::new(message.send_before.since_ms(*arrived_at));
         }
-        let result = Ok(CallResponse::Received(Received { group: received.group.clone(), messages }));
+        let result = Ok(CallResponse::Received(Received { messages, ..received.clone() }));
         self.finished.push_back((slot, CallReply { position, is_stale: false, result }));
     }
 
@@ -268,7 +269,7 @@ fn slot_of(id: u64) -> Option<u64> {
 /// Rejects a call whose command could not be decoded from the log (P11). This node's own publishes are known to be valid.
 fn malformed(call: &Call, is_remote: bool) -> Option<Failure> {
     let is_too_long = |lease_ms: u32| u64::from(lease_ms) > LEASE_MAX_MS;
-    let is_invalid = |kind: &SettleKind| matches!(kind, SettleKind::ExtendFor { lease_ms } if is_too_long(*lease_ms));
+    let is_invalid = |kind: &SettleKind| matches!(kind, SettleKind::ExtendFor { lease_ms } | SettleKind::Hide { for_ms: lease_ms } if is_too_long(*lease_ms));
     let text = match call {
         Call::Publish(run) if run.count != 1 || (is_remote && run.check().is_err()) => "the publish is malformed",
         Call::Settle { items, .. } if items.len() > ITEMS_MAX => "a settle may name at most 1024 receipts",

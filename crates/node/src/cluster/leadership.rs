@@ -14,6 +14,7 @@ use crate::cluster::forward::streams::Streams;
 use crate::cluster::readmission::MembershipChange;
 use crate::cluster::transfer::OutgoingTransfer;
 use crate::consume::Dispatch;
+use crate::dead_letters::moves::Movers;
 use crate::dead_letters::redrives::Redrives;
 use crate::links::feeds::Feeds;
 use crate::node::Node;
@@ -35,6 +36,7 @@ pub(crate) struct LeaderState {
     pub(crate) dispatch: Dispatch,
     pub(crate) retries: Retries,
     pub(crate) redrives: Redrives,
+    pub(crate) movers: Movers,
     pub(crate) feeds: Feeds,
     pub(crate) queries: ReadIndexQueue,
     /// Requests that other nodes have forwarded.

@@ -390,6 +390,7 @@ fn complete(
         send_before: unread.send_before,
         published_at: stored.published_at,
         position: unread.position,
+        first_received: unread.lease.first_received,
         record,
     })
 }

@@ -12,7 +12,8 @@ use std::collections::{BTreeMap, BTreeSet};
 use mortarmq_shard::command::{Deliver, STEPS_MAX};
 use mortarmq_shard::queue::{QUEUE_GROUP, queue_settings};
 use mortarmq_shard::{
-    Command, CreateGroup, DeliverEffect, Grant, IndexRange, Outcome, Refusal, Setting, SettingsPatch, StartPolicy, Take,
+    Command, CreateGroup, DeliverEffect, Grant, IndexRange, LeaseStyle, Outcome, Refusal, Setting, SettingsPatch,
+    StartPolicy, Take,
 };
 use mortarmq_types::{CommitIndex, MonotonicTime, Partition, PathId, TopicIncarnation};
 
@@ -145,7 +146,8 @@ impl Node {
         }
         let path = topic.paths.get(&receive.group.name).copied();
         let create = path.is_none().then(|| {
-            let (given, group) = (SettingsPatch::default(), receive.group.name.clone());
+            let values = if receive.keeps_order { vec![(Setting::Order, 1)] } else { Vec::new() };
+            let (given, group) = (SettingsPatch { values }, receive.group.name.clone());
             let settings = if group == QUEUE_GROUP { queue_settings(&topic.settings, given) } else { given };
             Command::CreateGroup(CreateGroup {
                 topic: receive.group.topic,
@@ -160,6 +162,7 @@ impl Node {
             let idle_ms = path.idle_since.map_or(0, |since| self.clock.time(now.monotonic).since_ms(since));
             after_ms != 0 && idle_ms.saturating_add(receive.wait_ms) >= after_ms / 2
         });
+        let is_retry = is_retry || receive.style == LeaseStyle::Repeatable;
         let line = (path.unwrap_or_default(), receive.partition.unwrap_or(Partition::ANY));
         let (deadline, takes) = (now.monotonic.after_ms(receive.wait_ms), self.takes_mut());
         if receive.wait_ms == 0 {
@@ -200,8 +203,8 @@ impl Node {
         if expected > 0 {
             *takes.promised.entry(wait.line).or_default() += expected;
         }
-        let Receive { holder, max_messages, max_bytes, lease_ms, partition, .. } = wait.receive;
-        let grant = Grant::Take(Take { max_bytes, lease_ms, partition });
+        let Receive { holder, max_messages, max_bytes, lease_ms, partition, style, .. } = wait.receive;
+        let grant = Grant::Take(Take { max_bytes, lease_ms, partition, style });
         let command = Command::Deliver(Deliver { path: wait.line.0, member: holder, grant, max_messages, range });
         self.add_command(&command, WaiterKind::Take { slot });
     }

@@ -4,17 +4,14 @@
 //! names from an earlier dead-lettering, so only the last ones count.
 
 use bytes::{Bytes, BytesMut};
-use mortarmq_shard::Envelope;
 use mortarmq_shard::command::DeadLetter;
-use mortarmq_shard::dead_letter::{DEAD_LETTER_HEADERS, ERROR_MAX_BYTES};
+use mortarmq_shard::dead_letter::{DEAD_LETTER_HEADERS, ERROR_MAX_BYTES, Header};
 use mortarmq_shard::ledger::longest_start;
 use mortarmq_shard::record::{NewRecord, Record, key_hash, open_record, write_record};
+use mortarmq_shard::{Envelope, Forwarded};
 use mortarmq_types::{DeliveryId, KeyHash, PathId, ProducerId, ProducerSeq, Seq};
 use mortarmq_wire::frame::{MAX_ADDED_HEADERS, MAX_STORED_LEN};
 use mortarmq_wire::{RecordBody, write_body, write_body_with};
-
-/// A header: name and value.
-type Pair<'a> = (&'a [u8], &'a [u8]);
 
 /// A parsed dead letter.
 #[derive(Debug)]
@@ -32,7 +29,7 @@ pub(crate) struct OpenedDeadLetter {
 pub(crate) fn open_letter(seq: Seq, record: &Bytes) -> Result<OpenedDeadLetter, String> {
     let record = open_record(record).map_err(|error| error.to_string())?;
     let (body, _) = RecordBody::parse_stored(record.body(), record.has_headers).map_err(|error| error.to_string())?;
-    let headers: Vec<Pair<'_>> = body.headers().into_iter().flatten().collect();
+    let headers: Vec<Header<'_>> = body.headers().into_iter().flatten().collect();
     let (_, added) = split(&headers)?;
     let text = |place: usize| String::from_utf8_lossy(added[place].1).into_owned();
     let number = |place: usize| text(place).parse::<u64>().map_err(|_| format!("{:?} is not a number", text(place)));
@@ -56,17 +53,31 @@ pub(crate) fn open_letter(seq: Seq, record: &Bytes) -> Result<OpenedDeadLetter, 
 pub(crate) fn unwrapped(record: &Bytes) -> Result<Record, String> {
     let record = open_record(record).map_err(|error| error.to_string())?;
     let (body, _) = RecordBody::parse_stored(record.body(), record.has_headers).map_err(|error| error.to_string())?;
-    let headers: Vec<Pair<'_>> = body.headers().into_iter().flatten().collect();
+    let headers: Vec<Header<'_>> = body.headers().into_iter().flatten().collect();
     let (own, added) = split(&headers)?;
     if added[DELIVERY].1 == b"0" {
         return Err("the record could not be read when its message died".to_owned());
     }
-    let mut out = BytesMut::new();
-    let own = (!own.is_empty()).then_some(own);
-    write_body(&mut out, body.key(), own, body.value()).map_err(|error| error.to_string())?;
+    with_headers(&record, &body, own)
+}
+
+/// Removes the headers that forwarding added to a message, and returns them if it had any.
+fn without_forwarded(record: &Record) -> Result<(Record, Option<Forwarded>), String> {
+    let (body, _) = RecordBody::parse_stored(record.body(), record.has_headers).map_err(|error| error.to_string())?;
+    let headers: Vec<Header<'_>> = body.headers().into_iter().flatten().collect();
+    match Forwarded::split(&headers) {
+        (own, Some(forwarded)) => Ok((with_headers(record, &body, own)?, Some(forwarded))),
+        (_, None) => Ok((record.clone(), None)),
+    }
+}
+
+/// The same message with other headers.
+fn with_headers(record: &Record, body: &RecordBody<'_>, headers: &[Header<'_>]) -> Result<Record, String> {
+    let (mut out, headers) = (BytesMut::new(), (!headers.is_empty()).then_some(headers));
+    write_body(&mut out, body.key(), headers, body.value()).map_err(|error| error.to_string())?;
     let (producer_id, producer_seq) = (record.producer_id, record.producer_seq);
     let mut whole = BytesMut::new();
-    let new = NewRecord { producer_id, producer_seq, key: body.key(), has_headers: own.is_some(), body: &out };
+    let new = NewRecord { producer_id, producer_seq, key: body.key(), has_headers: headers.is_some(), body: &out };
     write_record(&mut whole, &new);
     open_record(&whole.freeze()).map_err(|error| error.to_string())
 }
@@ -84,7 +95,13 @@ pub(crate) enum Written {
 pub(crate) fn written(record: &Bytes, envelope: &Envelope, (key, payload_bytes): (KeyHash, u32)) -> Option<Written> {
     let record = open_record(record).ok()?;
     let (body, _) = RecordBody::parse_stored(record.body(), record.has_headers).ok()?;
-    let headers: Vec<Pair<'_>> = body.headers().into_iter().flatten().collect();
+    let headers: Vec<Header<'_>> = body.headers().into_iter().flatten().collect();
+    if let (Some(expected), (_, Some(found))) = (envelope.forwarded(), Forwarded::split(&headers)) {
+        // If the source had been forwarded before, the attempts and the origin came from it, and the size is an upper bound.
+        let is_it = Forwarded { attempts: found.attempts, origin: found.origin, ..expected } == found;
+        return (is_it && key_hash(body.key()) == key && body.payload_len() <= payload_bytes as usize)
+            .then_some(Written::Message);
+    }
     let (own, added) = split(&headers).ok()?;
     let is_of = |envelope: &Envelope| {
         let expected = envelope.headers();
@@ -101,7 +118,7 @@ pub(crate) fn written(record: &Bytes, envelope: &Envelope, (key, payload_bytes):
 }
 
 /// Splits headers into the message's own and the broker's.
-fn split<'a, 'b>(headers: &'b [Pair<'a>]) -> Result<(&'b [Pair<'a>], &'b [Pair<'a>]), String> {
+fn split<'a, 'b>(headers: &'b [Header<'a>]) -> Result<(&'b [Header<'a>], &'b [Header<'a>]), String> {
     let own = headers.len().checked_sub(DEAD_LETTER_HEADERS);
     let parts = own.map(|own| headers.split_at(own));
     parts
@@ -112,9 +129,21 @@ fn split<'a, 'b>(headers: &'b [Pair<'a>]) -> Result<(&'b [Pair<'a>], &'b [Pair<'
 /// Builds a dead letter: the source record with the envelope headers after its own. `unwraps` strips an old envelope first.
 pub(crate) fn dead_letter(source: &Bytes, envelope: &Envelope, unwraps: bool) -> Result<Bytes, String> {
     let record = if unwraps { unwrapped(source)? } else { open_record(source).map_err(|error| error.to_string())? };
+    let parse = |record: &Record| RecordBody::parse(record.body(), record.has_headers).map(drop);
+    // A forwarded message may already exceed the limits of a publish, and then has no space for more headers.
+    let (record, earlier) = match envelope.forwarded_from {
+        None if parse(&record).is_ok() => (record, None),
+        None | Some(_) => without_forwarded(&record)?,
+    };
+    let headers = match (envelope.forwarded(), earlier) {
+        (None, _) => envelope.headers().to_vec(),
+        (Some(forwarded), None) => forwarded.headers().to_vec(),
+        (Some(forwarded), Some(Forwarded { attempts, origin, .. })) => {
+            Forwarded { attempts: attempts.saturating_add(forwarded.attempts), origin, ..forwarded }.headers().to_vec()
+        }
+    };
     let (body, _) = RecordBody::parse(record.body(), record.has_headers).map_err(|error| error.to_string())?;
-    let headers = envelope.headers();
-    let added = headers.each_ref().map(|(name, value)| (name.as_bytes(), value.as_bytes()));
+    let added: Vec<Header<'_>> = headers.iter().map(|(name, value)| (name.as_bytes(), value.as_bytes())).collect();
     let mut out = BytesMut::new();
     write_body_with(&mut out, &body, &added).map_err(|error| error.to_string())?;
     Ok(whole(record.producer_id, record.producer_seq, body.key(), &out))

@@ -2,5 +2,6 @@
 
 mod capacity;
 pub(crate) mod envelope;
+pub(crate) mod moves;
 pub(crate) mod redrives;
 mod run;

@@ -394,6 +394,7 @@ mod tests {
             error: String::new(),
             delivery: DeliveryId::new(1),
             path_id: PathId::new(1),
+            forwarded_from: None,
         };
         let (commit_index, key_hash, payload_bytes) = (CommitIndex::new(2), KeyHash::NONE, 0);
         let copy = CopyEffect { from, to, commit_index, key_hash, payload_bytes, envelope, unwraps: false };

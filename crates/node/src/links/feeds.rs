@@ -96,14 +96,17 @@ impl Rounds {
 }
 
 impl Node {
+    /// Whether the leader may copy messages in the background: it is ready, and its disk is neither full nor behind.
+    pub(crate) fn may_copy(&self) -> bool {
+        self.is_ready()
+            && self.writes.segments().unwritten_bytes() <= self.config.unwritten_bytes_max / BACKLOG_SHARE
+            && self.refusal_for_space().is_none()
+    }
+
     /// Adds a `Feed` for every link that has messages to copy, or will have once the open batch is applied.
     pub(crate) fn add_feeds(&mut self, now: Now) {
         let (state, backlog_max) = (self.shard.state(), self.config.unwritten_bytes_max / BACKLOG_SHARE);
-        if state.links.is_empty()
-            || !self.is_ready()
-            || self.writes.segments().unwritten_bytes() > backlog_max
-            || self.refusal_for_space().is_some()
-        {
+        if state.links.is_empty() || !self.may_copy() {
             return;
         }
         let (feeds, time) = (&self.leader_state().feeds, state.delay_time(self.clock.time(now.monotonic)));

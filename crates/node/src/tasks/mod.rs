@@ -57,6 +57,7 @@ impl Node {
         self.add_retries();
         self.add_trims(now);
         self.add_letters(now);
+        self.add_moves(now);
         self.add_feeds(now);
         self.add_delivers();
     }

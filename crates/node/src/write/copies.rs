@@ -167,8 +167,14 @@ mod tests {
             end: End::Dead(reason),
             source: None,
         };
-        let envelope =
-            Envelope::new((PathId::MAX, names.to_owned()), Partition::new(1023), &ended, reason, &"e".repeat(600));
+        let envelope = Envelope::new(
+            (PathId::MAX, names.to_owned()),
+            None,
+            Partition::new(1023),
+            &ended,
+            reason,
+            &"e".repeat(600),
+        );
         let place = |topic| MessageLocation {
             topic: TopicIncarnation::new(topic),
             partition: Partition::ZERO,

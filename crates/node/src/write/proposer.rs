@@ -125,10 +125,13 @@ impl Node {
 
     /// Whether a batch would enter the log now. Whatever can change this is an input, so nothing has to poll it.
     pub(crate) fn can_propose(&self) -> bool {
-        let Some(leader) = &self.leading else { return false };
-        // Background tasks dequeue what they add to a batch, so the log must have space for all of it beforehand.
-        let most = leader.proposer.open.len().max(BATCH_MAX_BYTES) + TASKS_BYTES;
-        !self.writes.journal.is_writing() && self.has_majority() && self.replica.takes_proposal(most)
+        self.is_leader() && !self.writes.journal.is_writing() && self.has_majority() && self.log_takes(0)
+    }
+
+    /// Whether the log has space for this leader's open batch and `extra_bytes` more. Background tasks dequeue what they add
+    /// to a batch, so there must be space for all of that beforehand.
+    pub(crate) fn log_takes(&self, extra_bytes: usize) -> bool {
+        self.replica.takes_proposal(self.batch().len().max(BATCH_MAX_BYTES) + TASKS_BYTES + extra_bytes)
     }
 
     /// The next time at which the state needs a batch. A deadline that a proposed batch already covers needs no second one.

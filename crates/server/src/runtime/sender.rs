@@ -260,6 +260,7 @@ mod tests {
             published_at: WallTime::ZERO,
             position: Position::default(),
             record: open_record(&bytes.freeze()).expect("whole"),
+            first_received: 0,
         };
         ToConnection::Deliveries { subscription: 1, messages: vec![delivery] }
     }

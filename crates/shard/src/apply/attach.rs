@@ -1,6 +1,6 @@
 //! `Attach`: links a child to a parent. The link starts after the parent's last message.
 
-use super::{create_group, queue};
+use super::create_group;
 use crate::command::NewLink;
 use crate::outcome::{LinkError, Outcome, Refusal};
 use crate::settings::Setting;
@@ -67,7 +67,7 @@ pub(super) fn check_schemas(state: &State, link: NewLink, versions: u32) -> Resu
 pub(super) fn insert(state: &mut State, child: TopicIncarnation, NewLink { parent, delay_ms, .. }: NewLink) {
     if state.topics[&child].schema_version == 0 {
         let schemas = state.listing(parent).schemas.clone();
-        queue::relist(state, child, |listing| listing.schemas = schemas);
+        state.relist(child, |listing| listing.schemas = schemas);
     }
     let starts = state.topics[&parent].partitions.iter().map(|partition| partition.last_seq.next());
     let partitions = starts.map(LinkPartition::new).collect();

@@ -3,16 +3,18 @@
 //! The dead-letter topic is created with the first dead letter. It has the same partitions as its source and is deleted with it.
 //! Neither it nor its group `default` counts toward the catalog limits, because a limit must never lose a message. Their number
 //! is still bounded: there is at most one such topic per created topic.
+//!
+//! A queue whose profile names a topic forwards its dead letters there instead, as ordinary messages of that topic.
 
 use super::{append, create_group, create_topic};
 use crate::dead_letter::{DEAD_LETTER_GROUP, Envelope};
 use crate::effect::{CopyEffect, Effect, MessageLocation};
 use crate::names::dead_letter_name;
 use crate::settings::{GroupSettings, Setting, SettingsPatch, TopicSettings};
-use crate::state::State;
 use crate::state::path_partitions::PathPartitions;
+use crate::state::{State, Topic};
 use mortarmq_delivery::{Death, Ended, MessageMeta, PathPartition};
-use mortarmq_types::{Partition, PathId, Seq, TopicIncarnation};
+use mortarmq_types::{KeyHash, Partition, PathId, Seq, TopicIncarnation};
 
 /// Assigns a dead letter its sequence in the dead-letter topic, and returns the detail text for the ledger. The command
 /// that settles the message also stores its dead letter, so a crash cannot separate the two.
@@ -33,17 +35,21 @@ pub(super) fn store(
     let path = &state.paths[&id];
     let source = path.topic;
     let name = format!("{}/{}", state.topics[&source].name, path.group);
-    let envelope = Envelope::new((id, name), partition, ended, reason, error);
+    let forwards_to = state.forwards_to(path);
+    let envelope = Envelope::new((id, name), forwards_to.map(|_| source), partition, ended, reason, error);
     let payload_bytes = envelope.payload_bytes(ended.size_bytes);
-    let target = topic_for(state, source);
+    // A redriven message's own record may be gone. Its dead letter still exists: it is unpinned only after this copy.
+    let from = match ended.source {
+        Some(seq) => MessageLocation { topic: topic_for(state, source), partition, seq },
+        None => MessageLocation { topic: source, partition, seq: ended.seq },
+    };
+    let (target, partition) = match forwards_to {
+        Some(target) => (target, place(&state.topics[&target], partition, ended.key_hash)),
+        None => (topic_for(state, source), partition),
+    };
     let fact = MessageMeta { key_hash: ended.key_hash, size_bytes: payload_bytes, expires_at_ms: 0 };
     let seq = append::copy(state, target, partition, fact, 0);
     let told = format!("sequence {seq} of {}", state.topics[&target].name);
-    // A redriven message's own record may be gone. Its dead letter still exists: it is unpinned only after this copy.
-    let from = match ended.source {
-        Some(seq) => MessageLocation { topic: target, partition, seq },
-        None => MessageLocation { topic: source, partition, seq: ended.seq },
-    };
     effects.push(Effect::Copy(Box::new(CopyEffect {
         from,
         to: MessageLocation { topic: target, partition, seq },
@@ -54,6 +60,15 @@ pub(super) fn store(
         unwraps: ended.source.is_some(),
     })));
     if error.is_empty() { told } else { format!("{told}: {error}") }
+}
+
+/// The partition of a forwarded message: that of its key (P8), or else one that follows from its own.
+fn place(target: &Topic, own: Partition, key: KeyHash) -> Partition {
+    Partition::from_index(if key.is_some() {
+        target.partition_of_key(key)
+    } else {
+        own.index() % target.partitions.len()
+    })
 }
 
 /// Returns a topic's dead-letter topic, creating it if needed.

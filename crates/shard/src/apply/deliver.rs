@@ -4,15 +4,15 @@ use super::delayed;
 use super::isolation::{self, Share};
 use super::pull_again;
 use super::record::{Happened, record};
-use crate::command::{Deliver, Grant, STEPS_MAX, Take};
+use crate::command::{Deliver, Grant, LeaseStyle, STEPS_MAX, Take};
 use crate::effect::{DeliverEffect, Effect};
 use crate::ledger::LedgerKind;
 use crate::outcome::Outcome;
 use crate::state::index_window::IndexView;
 use crate::state::{GrantKind, Member, Pulled, State, topic_of};
-use mortarmq_delivery::{Dropped, LeaseLimits, LeaseOutcome, LeaseRequest, LeaseStop, Leased};
+use mortarmq_delivery::{Dropped, LeaseLimits, LeaseOutcome, LeaseRequest, LeaseStop, Leased, Visibility};
 use mortarmq_types::{
-    Attempt, DeliveryId, MemberId, Mutant, Partition, PathId, Position, Seq, TopicIncarnation, mutants,
+    Attempt, DeliveryId, MemberId, Mutant, Partition, PathId, Position, Seq, TopicIncarnation, WallTime, mutants,
 };
 
 pub(super) fn apply(state: &mut State, deliver: &Deliver, effects: &mut Vec<Effect>) -> Outcome {
@@ -167,6 +167,7 @@ fn lease(state: &mut State, deliver: &Deliver, number: usize, budget: &mut Budge
         now,
         granted_at: state.position(),
         alone: budget.is_isolated,
+        visibility: visibility(deliver.grant, state.wall),
     };
     let topic = path.topic;
     let mut handed = LeaseOutcome::default();
@@ -188,6 +189,11 @@ fn lease(state: &mut State, deliver: &Deliver, number: usize, budget: &mut Budge
     }
     state.retime(deliver.path, id);
     handed
+}
+
+fn visibility(grant: Grant, wall: WallTime) -> Option<Visibility> {
+    let style = grant.as_take()?.style;
+    (style != LeaseStyle::Plain).then_some(Visibility { wall, is_repeatable: style == LeaseStyle::Repeatable })
 }
 
 /// Drops the index entries that every group and link has passed. Only a position that moved can have been the lowest.

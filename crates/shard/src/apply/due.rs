@@ -42,9 +42,9 @@ pub(super) fn end_due(state: &mut State, effects: &mut Vec<Effect>) {
     while budget > 0 {
         let Some((_, (id, number))) = state.timers.due(state.time) else { break };
         budget -= 1;
+        let rules = state.rules(&state.paths[&id]);
         let path = state.paths.get_mut(&id).expect("invariant 5: timers are removed with their group");
         let found = &state.topics[&path.topic].partitions[number.index()];
-        let rules = path.settings.rules();
         let mut ended = Vec::new();
         let mut steps = Steps { left: budget, ..Steps::default() };
         let partition = path.partitions.make(number.index());
@@ -88,7 +88,7 @@ pub(super) fn finish_ending(state: &mut State, budget: &mut u32, effects: &mut V
             state.ending.pop_front();
             continue;
         };
-        let rules = path.settings.rules();
+        let rules = state.rules(path);
         let partitions: Vec<usize> = path.partitions.made().map(|(number, _)| number).collect();
         let mut all_done = true;
         for number in partitions {

@@ -9,13 +9,16 @@ use mortarmq_types::TopicIncarnation;
 use std::collections::{BTreeMap, BTreeSet};
 
 pub(super) fn for_links(state: &mut State, effects: &[Effect]) {
-    let is_parent = |id| state.topics.get(id).is_some_and(|topic| !topic.children.is_empty());
+    let is_parent = |id| state.topics.get(&id).is_some_and(|topic| !topic.children.is_empty());
     let mut written: BTreeMap<TopicIncarnation, BTreeSet<usize>> = BTreeMap::new();
     for effect in effects {
-        if let Effect::Append(append) = effect
-            && is_parent(&append.topic)
-        {
-            written.entry(append.topic).or_default().insert(append.partition.index());
+        let (topic, partition) = match effect {
+            Effect::Append(append) => (append.topic, append.partition),
+            Effect::Copy(copy) => (copy.to.topic, copy.to.partition),
+            _ => continue,
+        };
+        if is_parent(topic) {
+            written.entry(topic).or_default().insert(partition.index());
         }
     }
     for (topic, numbers) in written {

@@ -26,6 +26,7 @@ mod enqueue;
 mod feed;
 mod isolation;
 mod join_group;
+mod move_task;
 mod moves;
 mod publish;
 mod pull_again;
@@ -179,6 +180,9 @@ fn run(state: &mut State, command: Command, copy_bytes_left: &mut u64, effects: 
         Command::Attach { child, link } => attach::apply(state, child, link).unwrap_or_else(Outcome::Refused),
         Command::Detach { parent, child } => detach::apply(state, parent, child, effects),
         Command::Feed(feed) => feed::apply(state, &feed, copy_bytes_left, effects),
+        Command::StartMove(start) => move_task::start(state, start).unwrap_or_else(Outcome::Refused),
+        Command::MoveMessages(next) => move_task::messages(state, next, effects).unwrap_or_else(Outcome::Refused),
+        Command::EndMove(end) => move_task::end(state, end).unwrap_or_else(Outcome::Refused),
         Command::Deliver(deliver) => match deliver.grant {
             Grant::Push { .. } | Grant::Pull { .. } => deliver::apply(state, &deliver, effects),
             Grant::Take(take) => take::apply(state, &deliver, take, effects),

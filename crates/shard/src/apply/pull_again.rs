@@ -28,7 +28,18 @@ pub(super) fn apply(state: &State, deliver: &Deliver, granted_at: Position, effe
             };
             let (attempt, cause, previous, size_bytes) = (entry.attempt, entry.cause, entry.previous, entry.size_bytes);
             let (delivery_id, deadline, source) = (lease.delivery_id, lease.deadline, partition.source_of(seq));
-            leases.push(Leased { seq, delivery_id, attempt, cause, previous, size_bytes, deadline, source });
+            let first_received = entry.first_received;
+            leases.push(Leased {
+                seq,
+                delivery_id,
+                attempt,
+                cause,
+                previous,
+                size_bytes,
+                deadline,
+                source,
+                first_received,
+            });
         }
         if leases.is_empty() {
             continue;

@@ -1,4 +1,4 @@
-//! `CreateQueue` and `ChangeQueue`: a topic together with its owner, its schemas, its parent and its queue, the group `default`.
+//! `CreateQueue` and `ChangeQueue`: a topic with its owner, its schemas, its profile, its parent and its queue, the group `default`.
 //!
 //! Each command checks everything before it changes anything, so a rejected one leaves nothing behind.
 
@@ -7,14 +7,15 @@ use crate::catalog::Listing;
 use crate::command::{ChangeGroup, ChangeQueue, ChangeTopic, CreateGroup, CreateQueue, NextSchema, StartPolicy};
 use crate::effect::Effect;
 use crate::outcome::{LinkError, Outcome, Refusal};
+use crate::profile::Profile;
 use crate::queue::{QUEUE_GROUP, queue_settings};
 use crate::settings::{Setting, SettingsPatch, TopicSettings};
-use crate::state::{State, topic_of};
+use crate::state::State;
 use mortarmq_types::TopicIncarnation;
 use std::sync::Arc;
 
 pub(super) fn create(state: &mut State, create: CreateQueue) -> Result<Outcome, Refusal> {
-    let CreateQueue { name, mut settings, mut queue, owner, schema, link } = create;
+    let CreateQueue { name, mut settings, mut queue, owner, schema, link, profile } = create;
     if create_topic::find(state, &name)?.is_some() {
         return Err(Refusal::TopicExists);
     }
@@ -38,11 +39,17 @@ pub(super) fn create(state: &mut State, create: CreateQueue) -> Result<Outcome, 
     if let Some(document) = &schema {
         state.catalog.check_schema_room(&Listing::default(), document)?;
     }
+    if let Some(profile) = &profile {
+        check_profile(state, &Profile::default(), profile)?;
+    }
     let topic = create_topic::add(state, name, settings)?;
-    relist(state, topic, |listing| {
+    state.relist(topic, |listing| {
         listing.owner = owner;
         listing.schemas.extend(schema.map(Arc::from));
     });
+    if let Some(profile) = profile {
+        set_profile(state, topic, Profile { changed_at: state.wall, ..*profile });
+    }
     add_queue(state, topic, queue).expect("the topic is new, and the group limits were checked");
     link.into_iter().for_each(|link| attach::insert(state, topic, link));
     let partitions = u16::try_from(state.topics[&topic].partitions.len()).expect("at most 1024 partitions");
@@ -50,11 +57,15 @@ pub(super) fn create(state: &mut State, create: CreateQueue) -> Result<Outcome, 
 }
 
 pub(super) fn change(state: &mut State, change: ChangeQueue, effects: &mut Vec<Effect>) -> Result<Outcome, Refusal> {
-    let ChangeQueue { topic, settings, queue, schema } = change;
+    let ChangeQueue { topic, settings, queue, schema, profile } = change;
+    let has_settings = !(settings.values.is_empty() && queue.values.is_empty());
     let of_topic = ChangeTopic { topic, settings };
     let partitions = change_topic::check(state, &of_topic)?;
     if let Some(schema) = &schema {
         check_schema(state, topic, schema)?;
+    }
+    if let Some(profile) = &profile {
+        check_profile(state, &state.listing(topic).profile, profile)?;
     }
     // The queue comes first, because it is the only step left that can still be rejected.
     match state.topics[&topic].paths.get(QUEUE_GROUP).copied() {
@@ -76,10 +87,27 @@ pub(super) fn change(state: &mut State, change: ChangeQueue, effects: &mut Vec<E
     if let Some(schema) = schema {
         let document: Arc<str> = schema.document.into();
         for id in with_children(state, topic) {
-            relist(state, id, |listing| listing.schemas.push(Arc::clone(&document)));
+            state.relist(id, |listing| listing.schemas.push(Arc::clone(&document)));
         }
     }
+    if let Some(next) = profile {
+        let Profile { attributes, dead_letter_topic, changed_at, .. } = &*state.listing(topic).profile;
+        let is_changed = has_settings || (attributes, dead_letter_topic) != (&next.attributes, &next.dead_letter_topic);
+        set_profile(state, topic, Profile { changed_at: if is_changed { state.wall } else { *changed_at }, ..*next });
+    }
     Ok(Outcome::Changed)
+}
+
+fn check_profile(state: &State, current: &Profile, next: &Profile) -> Result<(), Refusal> {
+    if next.version != current.version {
+        return Err(Refusal::ProfileVersion);
+    }
+    state.catalog.check_profile_room(current, next)
+}
+
+/// Stores the next version of a topic's profile.
+fn set_profile(state: &mut State, id: TopicIncarnation, profile: Profile) {
+    state.relist(id, |listing| listing.profile = Arc::new(Profile { version: profile.version + 1, ..profile }));
 }
 
 fn check_schema(state: &State, id: TopicIncarnation, schema: &NextSchema) -> Result<(), Refusal> {
@@ -103,17 +131,8 @@ fn with_children(state: &State, id: TopicIncarnation) -> Vec<TopicIncarnation> {
     state.links_from(&state.topics[&id]).map(|link| link.child).chain([id]).collect()
 }
 
-fn add_queue(state: &mut State, topic: TopicIncarnation, given: SettingsPatch) -> Result<(), Refusal> {
+pub(super) fn add_queue(state: &mut State, topic: TopicIncarnation, given: SettingsPatch) -> Result<(), Refusal> {
     let settings = queue_settings(&state.topics[&topic].settings, given);
     let group = CreateGroup { topic, group: QUEUE_GROUP.to_owned(), settings, start: StartPolicy::Earliest };
     create_group::add(state, group).map(|_| ())
-}
-
-/// Changes the listing of an existing topic.
-pub(super) fn relist(state: &mut State, id: TopicIncarnation, change: impl FnOnce(&mut Listing)) {
-    let mut listing = state.listing(id).clone();
-    let topic = topic_of(&mut state.topics, id).expect("looked up by the caller");
-    change(&mut listing);
-    topic.schema_version = listing.schema_version();
-    Arc::make_mut(&mut state.catalog).list(topic.name.clone(), listing);
 }

@@ -8,7 +8,7 @@ use crate::ledger::LedgerKind;
 use crate::outcome::{Outcome, Refusal, SettleCode};
 use crate::state::State;
 use mortarmq_delivery::{PathRules, Settle as Action, SettleError, Settled};
-use mortarmq_types::{Attempt, DeliveryId, MemberId, PathId, Seq};
+use mortarmq_types::{Attempt, DeliveryId, MemberId, Partition, PathId, Seq};
 
 pub(super) fn apply(state: &mut State, settle: Settle, effects: &mut Vec<Effect>) -> Outcome {
     if !state.paths.contains_key(&settle.path) {
@@ -29,12 +29,13 @@ fn apply_item(
     effects: &mut Vec<Effect>,
 ) {
     let now = state.now();
-    let is_dead_letter = state.topics[&state.paths[&id].topic].holds_dead_letters();
+    let path = &state.paths[&id];
+    let (is_dead_letter, rules) = (state.topics[&path.topic].holds_dead_letters(), state.rules(path));
     let path = state.path_mut(id).expect("checked by the caller; settling removes no group");
     let rules = match item.kind {
-        SettleKind::ExtendFor { lease_ms: 0 } => path.settings.rules().without_backoff(),
-        SettleKind::ExtendFor { lease_ms } => PathRules { lease_ms: u64::from(lease_ms), ..path.settings.rules() },
-        _ => path.settings.rules(),
+        SettleKind::ExtendFor { lease_ms: 0 } => rules.without_backoff(),
+        SettleKind::ExtendFor { lease_ms } => PathRules { lease_ms: u64::from(lease_ms), ..rules },
+        _ => rules,
     };
     let number = item.partition.index();
     let Some(partition) = path.partitions.get_mut(number) else {
@@ -48,7 +49,7 @@ fn apply_item(
         let seq = Seq::new(item.first_seq.get().wrapping_add(place));
         let delivery = DeliveryId::new(item.first_delivery.get().wrapping_add(place));
         let result = partition.settle(seq, delivery, how, &rules, now, &mut ended);
-        if how == Action::Extend && result == Ok(Settled::Done) {
+        if matches!(how, Action::Extend | Action::Hide { for_ms: 1.. }) && result == Ok(Settled::Done) {
             extended.push((seq, delivery));
         }
         codes.push(match result {
@@ -62,14 +63,24 @@ fn apply_item(
         SettleKind::Nack { error, .. } | SettleKind::DeadLetter { error } | SettleKind::Hold { error } => {
             error.as_str()
         }
-        SettleKind::Ack
-        | SettleKind::Release
-        | SettleKind::Extend
-        | SettleKind::ExtendFor { .. }
-        | SettleKind::Resume => "",
+        _ => "",
     };
     state.retime(id, item.partition);
     ends::book(state, id, item.partition, &ended, detail, effects);
+    record_extended(state, id, item.partition, extended, effects);
+    if matches!(item.kind, SettleKind::Resume | SettleKind::Hide { for_ms: 0 }) {
+        effects.push(Effect::PathMoved(id));
+    }
+}
+
+/// Records in the ledger that these deliveries have a new deadline.
+pub(super) fn record_extended(
+    state: &State,
+    id: PathId,
+    partition: Partition,
+    extended: Vec<(Seq, DeliveryId)>,
+    effects: &mut Vec<Effect>,
+) {
     let happened = extended.into_iter().map(|(seq, delivery_id)| Happened {
         kind: LedgerKind::Extended,
         seq,
@@ -79,10 +90,7 @@ fn apply_item(
         previous: DeliveryId::ZERO,
         detail: "",
     });
-    record(state, id, item.partition, happened, effects);
-    if item.kind == SettleKind::Resume {
-        effects.push(Effect::PathMoved(id));
-    }
+    record(state, id, partition, happened, effects);
 }
 
 fn action(kind: &SettleKind, is_dead_letter: bool) -> Action {
@@ -97,5 +105,8 @@ fn action(kind: &SettleKind, is_dead_letter: bool) -> Action {
         SettleKind::Extend | SettleKind::ExtendFor { .. } => Action::Extend,
         SettleKind::Hold { .. } => Action::Hold,
         SettleKind::Resume => Action::Resume,
+        SettleKind::AckMessage => Action::AckMessage,
+        SettleKind::AckHidden => Action::AckHidden,
+        SettleKind::Hide { for_ms } => Action::Hide { for_ms: *for_ms },
     }
 }

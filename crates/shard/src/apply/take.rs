@@ -4,10 +4,11 @@
 //! them again and grants no new ones, so a caller can retry a call whose response was lost (P5).
 
 use super::deliver::{self, Budget};
-use super::{ends, pull_again};
-use crate::command::{Deliver, STEPS_MAX, Take};
+use super::{ends, pull_again, settle};
+use crate::command::{Deliver, LeaseStyle, STEPS_MAX, Take};
 use crate::effect::Effect;
 use crate::outcome::{Outcome, Refusal};
+use crate::settings::Setting;
 use crate::state::{Member, Path, State};
 use mortarmq_types::{Cause, MemberId, Partition, PathId, Position};
 
@@ -17,20 +18,45 @@ pub(super) fn apply(state: &mut State, deliver: &Deliver, take: Take, effects: &
         return Outcome::Refused(refusal);
     }
     state.restart_idle(id);
-    if let Some(granted_at) = first_granted(&state.paths[&id], holder) {
-        return pull_again::apply(state, deliver, granted_at, effects);
-    }
-    super::capacity::make(state, 1);
-    let mut budget = Budget::of(deliver, &Member::default());
-    // A new holder holds nothing, so it can receive an isolated message without waiting for a member to drain.
-    if has_isolated(state, id, take) {
-        budget.isolate();
-    }
-    let outcome = deliver::lease_next(state, deliver, budget, effects);
+    let outcome = match first_granted(&state.paths[&id], holder) {
+        None => lease_new(state, deliver, take, effects),
+        Some(granted_at) if take.style == LeaseStyle::Repeatable => {
+            restart(state, id, holder, take, effects);
+            pull_again::apply(state, deliver, granted_at, effects)
+        }
+        Some(granted_at) => return pull_again::apply(state, deliver, granted_at, effects),
+    };
     if take.lease_ms == Some(0) {
         expire(state, id, holder, effects);
     }
     outcome
+}
+
+fn lease_new(state: &mut State, deliver: &Deliver, take: Take, effects: &mut Vec<Effect>) -> Outcome {
+    super::capacity::make(state, 1);
+    let mut budget = Budget::of(deliver, &Member::default());
+    // A new holder holds nothing, so it can receive an isolated message without waiting for a member to drain.
+    if has_isolated(state, deliver.path, take) {
+        budget.isolate();
+    }
+    deliver::lease_next(state, deliver, budget, effects)
+}
+
+/// Restarts the leases of a repeated take.
+fn restart(state: &mut State, id: PathId, holder: MemberId, take: Take, effects: &mut Vec<Effect>) {
+    let path = &state.paths[&id];
+    let deadline = state.now().lease.after_ms(take.lease_ms.map_or(path.settings.get(Setting::LeaseMs), u64::from));
+    for number in partitions_held(path, holder) {
+        let partition = state.path_mut(id).expect("extending removes no group").partitions.make(number.index());
+        let extended = partition.restart_leases(holder, deadline);
+        state.retime(id, number);
+        settle::record_extended(state, id, number, extended, effects);
+    }
+}
+
+fn partitions_held(path: &Path, holder: MemberId) -> Vec<Partition> {
+    let held = path.partitions.made().filter(|(_, partition)| partition.holds(holder));
+    held.map(|(number, _)| Partition::from_index(number)).collect()
 }
 
 fn check(state: &State, id: PathId, holder: MemberId, take: Take) -> Result<(), Refusal> {
@@ -40,7 +66,9 @@ fn check(state: &State, id: PathId, holder: MemberId, take: Take) -> Result<(), 
         let partitions = u16::try_from(partitions).expect("at most 1024 partitions");
         return Err(Refusal::UnknownPartition { requested, partitions });
     }
-    if holder == MemberId::ZERO || path.members.contains_key(&holder) || state.is_ending(id, holder) {
+    let has_changed = || path.partitions.made().any(|(_, partition)| !partition.may_repeat(holder, state.now()));
+    let is_member = path.members.contains_key(&holder) || state.is_ending(id, holder);
+    if holder == MemberId::ZERO || is_member || (take.style == LeaseStyle::Repeatable && has_changed()) {
         return Err(Refusal::HolderInUse);
     }
     Ok(())
@@ -65,15 +93,12 @@ fn has_isolated(state: &State, id: PathId, take: Take) -> bool {
 /// Expires the leases that were just granted for 0 ms. Their messages are available again at once.
 fn expire(state: &mut State, id: PathId, holder: MemberId, effects: &mut Vec<Effect>) {
     let (now, path) = (state.now(), &state.paths[&id]);
-    let rules = path.settings.rules().without_backoff();
-    let held = path.partitions.made().filter(|(_, partition)| partition.holds(holder));
-    let mut steps = STEPS_MAX;
-    for number in held.map(|(number, _)| number).collect::<Vec<_>>() {
-        let partition = state.path_mut(id).expect("expiring removes no group").partitions.make(number);
+    let (rules, mut steps) = (state.rules(path).without_backoff(), STEPS_MAX);
+    for number in partitions_held(path, holder) {
+        let partition = state.path_mut(id).expect("expiring removes no group").partitions.make(number.index());
         let mut ended = Vec::new();
         let is_done = partition.end_member(holder, Cause::LeaseExpired, &mut steps, &rules, now, &mut ended);
         assert!(is_done, "holder {holder} has more leases than one command grants");
-        let number = Partition::from_index(number);
         state.retime(id, number);
         ends::book(state, id, number, &ended, "", effects);
     }

@@ -48,6 +48,9 @@ pub(super) const KIND_CHANGE_USER: u8 = 25;
 pub(super) const KIND_ATTACH: u8 = 26;
 pub(super) const KIND_DETACH: u8 = 27;
 pub(super) const KIND_FEED: u8 = 28;
+pub(super) const KIND_START_MOVE: u8 = 29;
+pub(super) const KIND_MOVE_MESSAGES: u8 = 30;
+pub(super) const KIND_END_MOVE: u8 = 31;
 
 const HEADER_BYTES: usize = 1 + 4 + 8 + 8 + 8;
 

@@ -1,11 +1,13 @@
-//! The commands that change owners, schemas and users, and their encoding. All need apply version 2.
+//! The commands that change owners, schemas, profiles and users, and their encoding. All need apply version 2.
 
 use super::codec::{CommandError, Fields, get_settings, put_settings, put_text};
 use super::links::{NewLink, get_new_link, put_new_link};
+use crate::profile::Profile;
 use crate::settings::SettingsPatch;
 use bytes::{BufMut, BytesMut};
-use mortarmq_types::TopicIncarnation;
+use mortarmq_types::{TopicIncarnation, WallTime};
 use serde::{Deserialize, Serialize};
+use std::collections::BTreeMap;
 
 /// Creates a topic with its owner, its first schema and its queue, the group `default`. The name must be free.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -22,9 +24,11 @@ pub struct CreateQueue {
     pub schema: Option<String>,
     /// The link that makes the topic a child. Unless `settings` says otherwise, a child has as many partitions as its parent.
     pub link: Option<NewLink>,
+    /// The topic's profile.
+    pub profile: Option<Box<Profile>>,
 }
 
-/// Changes a topic's settings, its queue and its schema: all of them or none.
+/// Changes a topic's settings, its queue, its schema and its profile: all of them or none.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct ChangeQueue {
     /// The topic.
@@ -35,6 +39,8 @@ pub struct ChangeQueue {
     pub queue: SettingsPatch,
     /// The next version of the schema.
     pub schema: Option<NextSchema>,
+    /// The topic's next profile.
+    pub profile: Option<Box<Profile>>,
 }
 
 /// A new version of a topic's schema.
@@ -81,6 +87,7 @@ pub(super) fn put_create_queue(out: &mut BytesMut, create: &CreateQueue) {
     put_document(out, create.schema.as_deref().unwrap_or_default());
     out.put_u8(u8::from(create.link.is_some()));
     create.link.iter().for_each(|link| put_new_link(out, link));
+    put_profile(out, create.profile.as_deref());
 }
 
 pub(super) fn get_create_queue(fields: &mut Fields) -> Result<CreateQueue, CommandError> {
@@ -91,6 +98,7 @@ pub(super) fn get_create_queue(fields: &mut Fields) -> Result<CreateQueue, Comma
         owner: Some(fields.text()?).filter(|owner| !owner.is_empty()),
         schema: get_document(fields)?,
         link: if fields.flag("link")? { Some(get_new_link(fields)?) } else { None },
+        profile: get_profile(fields)?,
     })
 }
 
@@ -101,6 +109,7 @@ pub(super) fn put_change_queue(out: &mut BytesMut, change: &ChangeQueue) {
     let schema = change.schema.as_ref().filter(|schema| !schema.document.is_empty());
     put_document(out, schema.map_or("", |schema| &schema.document));
     schema.into_iter().for_each(|schema| out.put_u32(schema.base_version));
+    put_profile(out, change.profile.as_deref());
 }
 
 pub(super) fn get_change_queue(fields: &mut Fields) -> Result<ChangeQueue, CommandError> {
@@ -112,6 +121,7 @@ pub(super) fn get_change_queue(fields: &mut Fields) -> Result<ChangeQueue, Comma
             Some(document) => Some(NextSchema { base_version: fields.u32()?, document }),
             None => None,
         },
+        profile: get_profile(fields)?,
     })
 }
 
@@ -137,6 +147,36 @@ pub(super) fn get_change_user(fields: &mut Fields) -> Result<ChangeUser, Command
         found => return Err(CommandError::Field { field: "change", found: u64::from(found) }),
     };
     Ok(ChangeUser { name, change })
+}
+
+/// Omits `changed_at`, which apply sets.
+fn put_profile(out: &mut BytesMut, profile: Option<&Profile>) {
+    out.put_u8(u8::from(profile.is_some()));
+    let Some(profile) = profile else { return };
+    out.put_u64(profile.version);
+    for pairs in [&profile.attributes, &profile.tags] {
+        out.put_u16(u16::try_from(pairs.len()).expect("the proposer checked the profile's size"));
+        pairs.iter().flat_map(|(name, value)| [name, value]).for_each(|text| put_text(out, text));
+    }
+    put_text(out, profile.dead_letter_topic.as_deref().unwrap_or_default());
+    out.put_u8(u8::from(profile.has_strict_keys));
+}
+
+fn get_profile(fields: &mut Fields) -> Result<Option<Box<Profile>>, CommandError> {
+    if !fields.flag("profile")? {
+        return Ok(None);
+    }
+    let pairs = |fields: &mut Fields| -> Result<BTreeMap<String, String>, CommandError> {
+        (0..fields.u16()?).map(|_| Ok((fields.text()?, fields.text()?))).collect()
+    };
+    Ok(Some(Box::new(Profile {
+        version: fields.u64()?,
+        changed_at: WallTime::ZERO,
+        attributes: pairs(fields)?,
+        tags: pairs(fields)?,
+        dead_letter_topic: Some(fields.text()?).filter(|name| !name.is_empty()),
+        has_strict_keys: fields.flag("has_strict_keys")?,
+    })))
 }
 
 /// Writes a schema with a u32 length. An empty one stands for none.

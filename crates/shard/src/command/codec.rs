@@ -3,15 +3,16 @@
 use super::batch::{
     KIND_ATTACH, KIND_CHANGE_DEFAULTS, KIND_CHANGE_GROUP, KIND_CHANGE_QUEUE, KIND_CHANGE_TOPIC, KIND_CHANGE_USER,
     KIND_CREATE_GROUP, KIND_CREATE_QUEUE, KIND_CREATE_TOPIC, KIND_DELETE_GROUP, KIND_DELETE_INCARNATION,
-    KIND_DELETE_TOPIC, KIND_DELIVER, KIND_DETACH, KIND_DROP_DEAD, KIND_END_MEMBER, KIND_FEED, KIND_JOIN_GROUP,
-    KIND_PUBLISH, KIND_PUBLISH_BATCH, KIND_PURGE_PATH, KIND_RAISE_APPLY_VERSION, KIND_REDRIVE, KIND_RESUME_MEMBER,
-    KIND_SEEK_PATH, KIND_SET_DEFAULTS, KIND_SETTLE, KIND_TRIM, close_command, open_command,
+    KIND_DELETE_TOPIC, KIND_DELIVER, KIND_DETACH, KIND_DROP_DEAD, KIND_END_MEMBER, KIND_END_MOVE, KIND_FEED,
+    KIND_JOIN_GROUP, KIND_MOVE_MESSAGES, KIND_PUBLISH, KIND_PUBLISH_BATCH, KIND_PURGE_PATH, KIND_RAISE_APPLY_VERSION,
+    KIND_REDRIVE, KIND_RESUME_MEMBER, KIND_SEEK_PATH, KIND_SET_DEFAULTS, KIND_SETTLE, KIND_START_MOVE, KIND_TRIM,
+    close_command, open_command,
 };
 use super::deliver::{get_deliver, put_deliver};
 use super::settle::{get_settle, put_settle};
 use super::{
     ChangeGroup, ChangeTopic, Command, CreateGroup, CreateTopic, EndMember, ITEMS_MAX, JoinGroup, ResumeMember,
-    SeekTarget, StartPolicy, Trim, catalog, dead_letters, links, publish,
+    SeekTarget, StartPolicy, Trim, catalog, dead_letters, links, move_tasks, publish,
 };
 use crate::defaults::{DefaultKey, Defaults, DefaultsPatch};
 use crate::settings::{LEASE_MAX_MS, Setting, SettingsPatch, TopicSettings};
@@ -113,6 +114,9 @@ pub(super) fn encode(out: &mut BytesMut, command: &Command) {
             [parent, child].into_iter().for_each(|topic| out.put_u64(topic.get()));
         }),
         Command::Feed(feed) => framed(out, KIND_FEED, |out| links::put_feed(out, feed)),
+        Command::StartMove(start) => framed(out, KIND_START_MOVE, |out| move_tasks::put_start(out, start)),
+        Command::MoveMessages(next) => framed(out, KIND_MOVE_MESSAGES, |out| move_tasks::put_messages(out, next)),
+        Command::EndMove(end) => framed(out, KIND_END_MOVE, |out| move_tasks::put_end(out, end)),
     }
 }
 
@@ -167,6 +171,9 @@ pub(super) fn decode(bytes: Bytes) -> Result<Command, CommandError> {
         KIND_ATTACH => Command::Attach { child: fields.topic()?, link: links::get_new_link(&mut fields)? },
         KIND_DETACH => Command::Detach { parent: fields.topic()?, child: fields.topic()? },
         KIND_FEED => Command::Feed(links::get_feed(&mut fields)?),
+        KIND_START_MOVE => Command::StartMove(move_tasks::get_start(&mut fields)?),
+        KIND_MOVE_MESSAGES => Command::MoveMessages(move_tasks::get_messages(&mut fields)?),
+        KIND_END_MOVE => Command::EndMove(move_tasks::get_end(&mut fields)?),
         found => return Err(CommandError::UnknownKind { found }),
     };
     if fields.is_empty() { Ok(command) } else { Err(CommandError::TrailingBytes) }

@@ -62,6 +62,21 @@ pub struct Take {
     pub lease_ms: Option<u32>,
     /// The only partition to lease from, if any.
     pub partition: Option<Partition>,
+    /// The kind of leases.
+    pub style: LeaseStyle,
+}
+
+/// The kind of leases that a take grants.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, serde::Deserialize, serde::Serialize)]
+pub enum LeaseStyle {
+    /// Leases like those of a member.
+    #[default]
+    Plain,
+    /// [Visibility timeouts](mortarmq_delivery::visibility).
+    Visibility,
+    /// Visibility timeouts whose holder the client chose, so that it can repeat the request. A repeat restarts the leases if all
+    /// are live and unchanged, and is rejected if only some are.
+    Repeatable,
 }
 
 /// Index entries of consecutive messages in one partition.
@@ -91,7 +106,11 @@ pub(super) fn put_deliver(out: &mut BytesMut, deliver: &Deliver) {
             out.put_u64(max_bytes);
         }
         Grant::Take(take) => {
-            out.put_u8(2);
+            out.put_u8(match take.style {
+                LeaseStyle::Plain => 2,
+                LeaseStyle::Visibility => 3,
+                LeaseStyle::Repeatable => 4,
+            });
             out.put_u64(take.max_bytes);
             out.put_u16(take.partition.unwrap_or(Partition::ANY).get());
             out.put_u8(u8::from(take.lease_ms.is_some()));
@@ -124,7 +143,8 @@ pub(super) fn get_deliver(fields: &mut Fields) -> Result<Deliver, CommandError> 
     let grant = match fields.u8()? {
         0 => Grant::Push { window_messages: fields.u32()?, window_bytes: fields.u64()? },
         1 => Grant::Pull { node_incarnation: fields.u64()?, pull_id: fields.u64()?, max_bytes: fields.u64()? },
-        2 => Grant::Take(Take {
+        kind @ 2..=4 => Grant::Take(Take {
+            style: [LeaseStyle::Plain, LeaseStyle::Visibility, LeaseStyle::Repeatable][usize::from(kind - 2)],
             max_bytes: fields.u64()?,
             partition: Some(Partition::new(fields.u16()?)).filter(|partition| *partition != Partition::ANY),
             lease_ms: if fields.flag("has lease_ms")? { Some(fields.lease_ms()?) } else { None },

@@ -10,6 +10,7 @@ pub mod codec;
 pub mod dead_letters;
 mod deliver;
 mod links;
+mod move_tasks;
 pub mod publish;
 mod settle;
 
@@ -23,8 +24,9 @@ pub use batch::{Batch, BatchBuilder, BatchTime};
 pub use catalog::{ChangeQueue, ChangeUser, CreateQueue, NextSchema, UserChange};
 pub use codec::CommandError;
 pub use dead_letters::{DeadLetter, DropDead, Redrive};
-pub use deliver::{Deliver, Grant, IndexRange, Take};
+pub use deliver::{Deliver, Grant, IndexRange, LeaseStyle, Take};
 pub use links::{Feed, NewLink};
+pub use move_tasks::{EndMove, MoveMessages, MovedMessage, StartMove};
 pub use publish::{PublishRun, PublishRunBuilder};
 pub use settle::{Settle, SettleItem, SettleKind};
 
@@ -125,6 +127,12 @@ pub enum Command {
     },
     /// Copies a link's next messages. Needs apply version 2.
     Feed(Feed),
+    /// Starts a move task. Needs apply version 2.
+    StartMove(StartMove),
+    /// Moves the next messages of a move task. Needs apply version 2.
+    MoveMessages(MoveMessages),
+    /// Cancels a move task, or marks it as failed. Needs apply version 2.
+    EndMove(EndMove),
 }
 
 impl Command {
@@ -132,7 +140,6 @@ impl Command {
     /// older builds cannot decode it.
     #[must_use]
     pub fn apply_version(&self) -> u32 {
-        let is_timed = |item: &SettleItem| matches!(item.kind, SettleKind::ExtendFor { .. });
         match self {
             Self::CreateGroup(_)
             | Self::CreateQueue(_)
@@ -142,10 +149,13 @@ impl Command {
             | Self::Attach { .. }
             | Self::Detach { .. }
             | Self::Feed(_)
+            | Self::StartMove(_)
+            | Self::MoveMessages(_)
+            | Self::EndMove(_)
             | Self::Deliver(Deliver { grant: Grant::Take(_), .. }) => 2,
             Self::Publish(publish) if publish.record.is_of_version_2() => 2,
             Self::PublishBatch(batch) if batch.records.iter().any(PublishRecord::is_of_version_2) => 2,
-            Self::Settle(settle) if settle.items.iter().any(is_timed) => 2,
+            Self::Settle(settle) if settle.items.iter().any(|item| item.kind.is_of_version_2()) => 2,
             Self::SetDefaults(_)
             | Self::CreateTopic(_)
             | Self::DeleteTopic { .. }
@@ -175,12 +185,13 @@ impl Command {
         let all = STEPS_MAX as usize;
         match self {
             // The group's partitions, its name, the member and the idle timer.
-            Self::JoinGroup(_) | Self::CreateGroup(_) | Self::Attach { .. } => all + 5,
+            Self::JoinGroup(_) | Self::CreateGroup(_) | Self::Attach { .. } | Self::StartMove(_) => all + 5,
             // The partitions of the topic and of its dead-letter topic.
             Self::ChangeTopic(_) => 2 * all,
             Self::CreateQueue(_) | Self::ChangeQueue(_) => 3 * all + 5,
             Self::Publish(_) => OF_A_MESSAGE,
             Self::PublishBatch(batch) => OF_A_MESSAGE * batch.records.len(),
+            Self::MoveMessages(next) => (OF_A_MESSAGE + 1) * next.messages.len(),
             Self::Feed(feed) => OF_A_MESSAGE * (feed.max_messages as usize).min(all),
             // Per message: the group's partition state, its timer and the entry. A lease that expires at once also costs a settle.
             Self::Deliver(deliver) => {
@@ -196,6 +207,7 @@ impl Command {
             | Self::DeleteIncarnation { .. }
             | Self::ChangeUser(_)
             | Self::Detach { .. }
+            | Self::EndMove(_)
             | Self::EndMember(_)
             | Self::DeleteGroup { .. }
             | Self::ResumeMember(_)

@@ -62,6 +62,21 @@ pub enum SettleKind {
     },
     /// Issued by the broker: retries a held message. The item names the delivery that found it unreadable.
     Resume,
+    /// Acks the message, also if the delivery has ended or another has followed it. Needs apply version 2.
+    AckMessage,
+    /// Acks the message if the delivery is live, or was its last and the message is still hidden. Needs apply version 2.
+    AckHidden,
+    /// Hides the message from now on, if the delivery is its last. Needs apply version 2.
+    Hide {
+        /// At most [`LEASE_MAX_MS`](crate::settings::LEASE_MAX_MS). For a live delivery, 0 is a nack without backoff.
+        for_ms: u32,
+    },
+}
+
+impl SettleKind {
+    pub(super) const fn is_of_version_2(&self) -> bool {
+        matches!(self, Self::ExtendFor { .. } | Self::AckMessage | Self::AckHidden | Self::Hide { .. })
+    }
 }
 
 pub(super) fn put_settle(out: &mut BytesMut, settle: &Settle) {
@@ -94,6 +109,12 @@ pub(super) fn put_settle(out: &mut BytesMut, settle: &Settle) {
                 out.put_u8(7);
                 out.put_u32(*lease_ms);
             }
+            SettleKind::AckMessage => out.put_u8(8),
+            SettleKind::AckHidden => out.put_u8(9),
+            SettleKind::Hide { for_ms } => {
+                out.put_u8(10);
+                out.put_u32(*for_ms);
+            }
         }
     }
 }
@@ -118,6 +139,9 @@ pub(super) fn get_settle(fields: &mut Fields) -> Result<Settle, CommandError> {
                 5 => SettleKind::Resume,
                 6 => SettleKind::DeadLetter { error: fields.text()? },
                 7 => SettleKind::ExtendFor { lease_ms: fields.lease_ms()? },
+                8 => SettleKind::AckMessage,
+                9 => SettleKind::AckHidden,
+                10 => SettleKind::Hide { for_ms: fields.lease_ms()? },
                 found => return Err(CommandError::Field { field: "kind", found: u64::from(found) }),
             },
         };

@@ -36,7 +36,7 @@ pub(super) fn put(out: &mut BytesMut, catalog: &Catalog) {
 pub(super) fn take(body: &mut Body, catalog: &mut Catalog) -> Result<(), SnapshotError> {
     for (name, bare) in catalog.clone().topics() {
         let owner = Some(body.text("owner")?).filter(|owner| !owner.is_empty());
-        let mut listing = Listing { id: bare.id, owner, schemas: Vec::new() };
+        let mut listing = Listing { id: bare.id, owner, ..Listing::default() };
         for _ in 0..body.count("schemas", 9)? {
             let document = body.long_text("schema")?;
             if document.is_empty() || catalog.check_schema_room(&listing, &document).is_err() {

@@ -24,6 +24,8 @@ pub enum Section {
     Catalog,
     /// The links between topics.
     Links,
+    /// Profiles and move tasks.
+    Queues,
 }
 
 impl std::fmt::Display for Section {
@@ -37,6 +39,7 @@ impl std::fmt::Display for Section {
             Self::PathPartition(path, number) => write!(formatter, "partition {number} of group {path}"),
             Self::Catalog => write!(formatter, "the catalog"),
             Self::Links => write!(formatter, "the links"),
+            Self::Queues => write!(formatter, "the profiles and move tasks"),
         }
     }
 }
@@ -149,6 +152,7 @@ impl Section {
             Self::PathPartition(path, number) => (6, path.get(), number.get()),
             Self::Catalog => (7, 0, 0),
             Self::Links => (8, 0, 0),
+            Self::Queues => (9, 0, 0),
         };
         let mut tag = [kind; TAG_BYTES];
         tag[1..9].copy_from_slice(&u64::to_be_bytes(owner));

@@ -72,7 +72,10 @@ fn with_a_catalog() -> Shard {
     topic_of(&mut state.topics, TOPIC).expect("orders").schema_version = 2;
     let catalog = Arc::make_mut(&mut state.catalog);
     let schemas = vec!["true".into(), "{}".into()];
-    catalog.list("Orders".to_owned(), Listing { id: TOPIC, owner: Some("ada".to_owned()), schemas });
+    catalog.list(
+        "Orders".to_owned(),
+        Listing { id: TOPIC, owner: Some("ada".to_owned()), schemas, profile: Default::default() },
+    );
     let (created_at, updated_at) = (WallTime::new(5), WallTime::new(6));
     let user = StoredUser { hash: "hash".to_owned(), grants: "[]".to_owned(), created_at, updated_at };
     catalog.set_user("ada".to_owned(), Some(user.clone()));
@@ -89,7 +92,15 @@ fn with_links() -> Shard {
     for (name, delay_ms) in [("now", 0), ("later", 500), ("former", 0)] {
         let (name, link) = (name.to_owned(), Some(NewLink { parent: TOPIC, delay_ms, equal_schemas: 0 }));
         let (settings, queue) = Default::default();
-        builder.add(&Command::CreateQueue(CreateQueue { name, settings, queue, owner: None, schema: None, link }));
+        builder.add(&Command::CreateQueue(CreateQueue {
+            name,
+            settings,
+            queue,
+            owner: None,
+            schema: None,
+            link,
+            profile: None,
+        }));
     }
     builder.add_run(&run(5..7).take().expect("two"));
     for link in [3, 7] {
@@ -251,7 +262,8 @@ fn p4_p11_a_link_that_contradicts_its_topics_is_rejected() {
         }
     };
     let other_schemas = |state: &mut State| {
-        let listing = Listing { id: TOPIC.next(), owner: None, schemas: vec!["true".into()] };
+        let listing =
+            Listing { id: TOPIC.next(), owner: None, schemas: vec!["true".into()], profile: Default::default() };
         Arc::make_mut(&mut state.catalog).list("now".to_owned(), listing);
     };
     assert_eq!(rejected(other_schemas), "child");

@@ -95,6 +95,7 @@ pub(super) fn take(body: &mut Body, head: &Head) -> Result<Topic, SnapshotError>
         facts: 0,
         delayed: 0,
         schema_version: 0,
+        dead_letter_topic: None,
     })
 }
 

@@ -14,6 +14,7 @@ impl State {
         assert_eq!(self.names.len(), self.topics.len(), "invariant 1");
         assert_eq!(self.catalog.topics().len(), self.topics.len(), "catalog invariant 1");
         self.catalog.check();
+        self.move_tasks.check(|source| self.topics.contains_key(&source));
         for (incarnation, topic) in &self.topics {
             let listed = self.catalog.topic(&topic.name).map(|listing| (listing.id, listing.schema_version()));
             assert_eq!(listed, Some((*incarnation, topic.schema_version)), "catalog invariant 1");
@@ -111,6 +112,9 @@ impl State {
         assert_eq!(self.entries.paths, paths + marks, "invariant 10: state entries of groups");
         for (id, topic) in &self.topics {
             topic.keys.check();
+            let profile = &self.listing(*id).profile;
+            let copies = (&topic.dead_letter_topic, topic.keys.is_strict);
+            assert_eq!(copies, (&profile.dead_letter_topic, profile.has_strict_keys), "the profile of {id}");
             let facts: usize = topic.partitions.iter().map(|partition| partition.facts.len()).sum();
             assert_eq!(topic.facts, facts as u64, "invariant 10: index entries of {id}");
             let delayed: usize = topic.partitions.iter().map(|partition| partition.schedule.len()).sum();

@@ -1,6 +1,7 @@
 //! Keeps derived state (timers and entry counts) consistent with the rest of the state.
 
-use super::State;
+use super::{State, topic_of};
+use crate::catalog::Listing;
 use mortarmq_types::{Partition, PathId, TopicIncarnation};
 use std::sync::Arc;
 
@@ -72,6 +73,18 @@ impl State {
         for (id, number) in partitions {
             self.retime_delays(id, Partition::from_index(number));
         }
+    }
+
+    /// Changes the listing of an existing topic, and the topic's copies of its fields.
+    pub(crate) fn relist(&mut self, id: TopicIncarnation, change: impl FnOnce(&mut Listing)) {
+        let mut listing = self.listing(id).clone();
+        let topic = topic_of(&mut self.topics, id).expect("looked up by the caller");
+        change(&mut listing);
+        topic.schema_version = listing.schema_version();
+        topic.dead_letter_topic.clone_from(&listing.profile.dead_letter_topic);
+        topic.keys.is_strict = listing.profile.has_strict_keys;
+        self.entries.key_ages.set(id, topic.keys.oldest());
+        Arc::make_mut(&mut self.catalog).list(topic.name.clone(), listing);
     }
 
     /// Recomputes the topics' entry counts after restoring a snapshot.

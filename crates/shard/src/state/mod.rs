@@ -30,11 +30,13 @@ mod member;
 pub mod path_partitions;
 pub mod paths;
 pub(crate) mod pins;
+pub mod queues;
 pub mod timers;
 
 use crate::catalog::{Catalog, Listing};
 use crate::dead_letter::DEAD_LETTER_GROUP;
 use crate::idempotency::Keys;
+use crate::move_task::MoveTasks;
 use crate::names::{dead_letter_name, source_name};
 use crate::producer::Producers;
 use crate::retention::Kept;
@@ -97,6 +99,8 @@ pub struct State {
     pub paths: Paths,
     /// Links from parents to children.
     pub links: Links,
+    /// The tasks that move messages between queues.
+    pub move_tasks: MoveTasks,
     /// The incarnation of the topic that was created last, even if it was deleted since.
     pub last_topic: TopicIncarnation,
     pub(crate) last_path: PathId,
@@ -154,6 +158,8 @@ pub struct Topic {
     pub(crate) delayed: u64,
     /// A copy of its listing's schema version, which every publish checks.
     pub(crate) schema_version: u32,
+    /// A copy of its profile's dead-letter topic, which every settle checks.
+    pub(crate) dead_letter_topic: Option<String>,
 }
 
 /// One partition of a topic.
@@ -359,7 +365,10 @@ impl PartitionState {
     /// The number of scheduled messages still ahead of a group: unsettled, and not yet due for it.
     #[must_use]
     pub fn delayed(&self, path: &PathPartition) -> u64 {
-        let after = path.due_position();
+        self.delayed_after(path, path.due_position())
+    }
+
+    fn delayed_after(&self, path: &PathPartition, after: DuePosition) -> u64 {
         if self.schedule.lowest().is_none_or(|lowest| path.due_start() <= lowest) {
             return self.schedule.count_after(after) as u64;
         }

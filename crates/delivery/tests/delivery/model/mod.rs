@@ -302,6 +302,7 @@ impl Pair<'_> {
             now: self.now(),
             granted_at: Position::default(),
             alone,
+            visibility: None,
         };
         let to = self.model.position.saturating_add(known).min(self.model.last_seq());
         let (mut real, mut model) = (LeaseOutcome::default(), LeaseOutcome::default());
@@ -376,6 +377,9 @@ impl Pair<'_> {
             Settle::Extend => "extend",
             Settle::Hold => "hold",
             Settle::Resume => "resume",
+            Settle::AckMessage | Settle::AckHidden | Settle::Hide { .. } => {
+                unreachable!("the model of the shard covers these")
+            }
         };
         match answer {
             Ok(Settled::Done) => self.saw(format!("{what} done")),

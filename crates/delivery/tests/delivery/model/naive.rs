@@ -567,6 +567,7 @@ impl Model {
             size_bytes: message.fact.size_bytes,
             deadline: LeaseTime::new(deadline),
             source: None,
+            first_received: 0,
         };
         if leased.cause != Cause::First {
             self.retries.push(leased.cause);
@@ -625,6 +626,9 @@ impl Model {
             Settle::Release => self.fail(seq, Why::GivenBack, rules, now, real, ended),
             Settle::Hold => self.fail(seq, Why::Unreadable, rules, now, real, ended),
             Settle::Extend | Settle::Resume => unreachable!(),
+            Settle::AckMessage | Settle::AckHidden | Settle::Hide { .. } => {
+                unreachable!("the model of the shard covers these")
+            }
         }
         vec![Ok(Settled::Done)]
     }
@@ -847,6 +851,9 @@ fn kind(how: Settle) -> u8 {
         Settle::Extend => 3,
         Settle::Hold => 4,
         Settle::Resume => 5,
+        Settle::AckMessage | Settle::AckHidden | Settle::Hide { .. } => {
+            unreachable!("the model of the shard covers these")
+        }
         Settle::DeadLetter => 6,
     }
 }

@@ -82,6 +82,7 @@ pub(crate) async fn answer(
         wait_ms: wait_ms.min(max_wait_ms),
         lease_ms: lease_of(&parameters)?,
         partition,
+        visibility: None,
     };
     // Both share the connection's read buffer, which a waiting consumer should not keep.
     drop((headers, parameters));
@@ -104,7 +105,7 @@ async fn replay(node: &Context, topic: &str, partition: Partition, seq: Seq) -> 
 }
 
 fn respond(node: &Context, topic: &str, Messages { received, now, permit }: Messages, is_batch: bool) -> Response {
-    let Received { group, mut messages } = received;
+    let Received { group, mut messages, .. } = received;
     if messages.is_empty() {
         return StatusCode::NO_CONTENT.into_response();
     }
@@ -114,7 +115,7 @@ fn respond(node: &Context, topic: &str, Messages { received, now, permit }: Mess
         count /= 2;
         line = render(topic, &group, &messages[..count], now, is_batch);
     }
-    node.queue().release(Received { group, messages: messages.split_off(count) });
+    node.queue().release(Received { group, messages: messages.split_off(count), is_repeatable: false });
     json_body(if line.len() > SMALL_BYTES {
         Body::from(Bytes::from_owner(Counted { line, _permit: permit }))
     } else {

@@ -46,6 +46,7 @@ pub(crate) async fn answer(
         partition: partition_of(&parameters)?,
         times: options.times(),
         idempotency_key: options.idempotency_key.as_deref().map(IdempotencyKey::of),
+        size_bytes: None,
     };
     if message.value.is_empty() {
         return Err(Refusal::parameter("message required: send it as the request body"));

@@ -143,7 +143,12 @@ fn handle(rig: &mut Rig, record: &mut Record, salt: u64) -> Result<(), Crashed> 
             SettleKind::Release => record.released = true,
             SettleKind::Extend => {}
             SettleKind::DeadLetter { .. } => unreachable!("no message dies here"),
-            SettleKind::Hold { .. } | SettleKind::Resume | SettleKind::ExtendFor { .. } => {
+            SettleKind::Hold { .. }
+            | SettleKind::Resume
+            | SettleKind::ExtendFor { .. }
+            | SettleKind::AckMessage
+            | SettleKind::AckHidden
+            | SettleKind::Hide { .. } => {
                 unreachable!("a wire client never sends this")
             }
         }

@@ -4,7 +4,7 @@
 use std::path::{Path, PathBuf};
 
 use mortarmq_node::{AdminOperation, Call, CallResponse, GroupName, Receive, Request, SeekTarget};
-use mortarmq_shard::SettleKind;
+use mortarmq_shard::{LeaseStyle, SettleKind};
 use mortarmq_storage::{Disk, MemoryDisk};
 use mortarmq_types::{Cause, MemberId, Partition, Seq, TopicIncarnation};
 
@@ -159,7 +159,17 @@ fn rule_3_a_pull_counts_only_what_arrives_and_goes_on_past_a_corrupt_record() {
 fn rule_3_a_receive_goes_on_past_a_corrupt_record() {
     let (mut rig, topic) = one_corrupt_of_three(1);
     let (group, holder) = (GroupName { topic, name: "billing".to_owned() }, MemberId::new(5));
-    let receive = Receive { group, holder, max_messages: 1, max_bytes: 0, wait_ms: 0, lease_ms: None, partition: None };
+    let receive = Receive {
+        group,
+        holder,
+        max_messages: 1,
+        max_bytes: 0,
+        wait_ms: 0,
+        lease_ms: None,
+        partition: None,
+        keeps_order: false,
+        style: LeaseStyle::Plain,
+    };
     rig.node.handle_call(rig.now, 1, Call::Receive(receive));
     rig.pump().expect("no crash");
     let Some(Ok(CallResponse::Received(received))) = rig.calls.remove(&1).map(|reply| reply.result) else {

@@ -213,7 +213,12 @@ impl RandomRun {
                     seen.said.dead = true;
                     self.record.path_mut(path).dead_sent.entry(place).or_default().insert(id);
                 }
-                SettleKind::Hold { .. } | SettleKind::Resume | SettleKind::ExtendFor { .. } => {
+                SettleKind::Hold { .. }
+                | SettleKind::Resume
+                | SettleKind::ExtendFor { .. }
+                | SettleKind::AckMessage
+                | SettleKind::AckHidden
+                | SettleKind::Hide { .. } => {
                     unreachable!("a wire client never sends this")
                 }
             }
@@ -463,7 +468,12 @@ impl RandomRun {
                         self.record.reach(if is_redriven { "redriven and dead again" } else { "dead" });
                     }
                 }
-                SettleKind::Hold { .. } | SettleKind::Resume | SettleKind::ExtendFor { .. } => {
+                SettleKind::Hold { .. }
+                | SettleKind::Resume
+                | SettleKind::ExtendFor { .. }
+                | SettleKind::AckMessage
+                | SettleKind::AckHidden
+                | SettleKind::Hide { .. } => {
                     unreachable!("a wire client never sends this")
                 }
                 SettleKind::Nack { .. } | SettleKind::Release => {

@@ -1,7 +1,7 @@
 //! Calls: routing through any node, retries across a change of leader, and waiting receives.
 
 use mortarmq_node::{Call, CallReply, CallResponse, ErrorCode, GroupName, Outcome, Receive, Received, Settlement};
-use mortarmq_shard::SettleKind;
+use mortarmq_shard::{LeaseStyle, SettleKind};
 use mortarmq_types::{Cause, MemberId, TopicIncarnation};
 
 use super::rig::net::Shape;
@@ -48,7 +48,17 @@ impl Cluster {
         self.last_holder += 1;
         let (group, holder) =
             (GroupName { topic: self.topic, name: "default".to_owned() }, MemberId::new(self.last_holder));
-        let receive = Receive { group, holder, max_messages: 1, max_bytes: 0, wait_ms, lease_ms, partition: None };
+        let receive = Receive {
+            group,
+            holder,
+            max_messages: 1,
+            max_bytes: 0,
+            wait_ms,
+            lease_ms,
+            partition: None,
+            keeps_order: false,
+            style: LeaseStyle::Plain,
+        };
         self.world.call(node, Call::Receive(receive))
     }
 
@@ -64,7 +74,7 @@ impl Cluster {
         self.received(id)
     }
 
-    fn ack(&mut self, node: usize, Received { group, messages }: &Received) -> u64 {
+    fn ack(&mut self, node: usize, Received { group, messages, .. }: &Received) -> u64 {
         let items = vec![(group.receipt(&messages[0]), SettleKind::Ack)];
         self.world.call(node, Call::Settle { group: group.clone(), items })
     }

@@ -59,6 +59,7 @@ pub(super) fn create(name: &str, partitions: u64, schema_bytes: usize) -> Comman
         owner: Some("ada".to_owned()),
         schema: Some("x".repeat(schema_bytes)),
         link: None,
+        profile: None,
     })
 }
 
@@ -69,6 +70,7 @@ pub(super) fn change(partitions: u64, base_version: u32, schema_bytes: usize) ->
         settings: patch(Setting::Partitions, partitions),
         queue: patch(Setting::MaxInFlight, u64::from(base_version)),
         schema: Some(NextSchema { base_version, document: "x".repeat(schema_bytes) }),
+        profile: None,
     })
 }
 

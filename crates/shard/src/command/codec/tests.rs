@@ -10,6 +10,7 @@ use crate::defaults::{DefaultKey, DefaultsPatch};
 use crate::idempotency::IdempotencyKey;
 use crate::record::NewRecord;
 use crate::settings::{Defaults, Setting, SettingsPatch};
+use crate::{EndMove, LeaseStyle, MoveMessages, MoveStatus, MovedMessage, Profile, StartMove};
 use bytes::Bytes;
 use mortarmq_delivery::MessageMeta;
 use mortarmq_types::{
@@ -146,7 +147,7 @@ fn version_2(lease_ms: u32) -> Vec<Command> {
     let (partition, first_seq, first_delivery) = (Partition::new(3), Seq::new(9), DeliveryId::new(11));
     let item = SettleItem { partition, first_seq, first_delivery, count: 1, kind: SettleKind::ExtendFor { lease_ms } };
     vec![
-        take(Take { max_bytes: 4096, lease_ms: Some(lease_ms), partition: Some(partition) }),
+        take(Take { max_bytes: 4096, lease_ms: Some(lease_ms), partition: Some(partition), style: LeaseStyle::Plain }),
         Command::Settle(Settle { path, items: vec![item] }),
         take(Take::default()),
         Command::CreateGroup(CreateGroup {
@@ -169,6 +170,7 @@ fn catalog() -> Vec<Command> {
         owner: None,
         schema: None,
         link: None,
+        profile: None,
     };
     let (owner, schema) = (Some(text("ada")), Some(text("true")));
     let next = NextSchema { base_version: 3, document: text("{}") };
@@ -182,8 +184,14 @@ fn catalog() -> Vec<Command> {
             ..create.clone()
         }),
         Command::CreateQueue(create),
-        Command::ChangeQueue(ChangeQueue { topic, settings, queue, schema: Some(next) }),
-        Command::ChangeQueue(ChangeQueue { topic, settings: patch(&[]), queue: patch(&[]), schema: None }),
+        Command::ChangeQueue(ChangeQueue { topic, settings, queue, schema: Some(next), profile: None }),
+        Command::ChangeQueue(ChangeQueue {
+            topic,
+            settings: patch(&[]),
+            queue: patch(&[]),
+            schema: None,
+            profile: None,
+        }),
         Command::DeleteIncarnation { topic },
         user(UserChange::Create { hash: text("hash"), grants: text("[]") }),
         user(UserChange::Password(text("hash"))),
@@ -200,7 +208,7 @@ fn links() -> Vec<Command> {
     let range = IndexRange { partition: Partition::new(1), first: Seq::new(41), facts: vec![fact] };
     let feed = |range| Command::Feed(Feed { link: PathId::new(4), max_messages: 16, range });
     let (name, settings, queue) = ("jobs".to_owned(), patch(&[]), patch(&[]));
-    let create = CreateQueue { name, settings, queue, owner: None, schema: None, link: Some(link) };
+    let create = CreateQueue { name, settings, queue, owner: None, schema: None, link: Some(link), profile: None };
     vec![
         Command::Attach { child, link },
         Command::Detach { parent, child },
@@ -210,10 +218,42 @@ fn links() -> Vec<Command> {
     ]
 }
 
+/// Visibility timeouts, a profile, and the commands of move tasks.
+fn queues() -> Vec<Command> {
+    let (topic, path, text) = (TopicIncarnation::new(1), PathId::new(2), str::to_owned);
+    let take = |style| {
+        let grant = Grant::Take(Take { style, ..Take::default() });
+        Command::Deliver(Deliver { path, member: MemberId::new(77), grant, max_messages: 10, range: None })
+    };
+    let (partition, first_seq, first_delivery) = (Partition::new(3), Seq::new(9), DeliveryId::new(11));
+    let item = |kind| SettleItem { partition, first_seq, first_delivery, count: 1, kind };
+    let items = [SettleKind::AckMessage, SettleKind::AckHidden, SettleKind::Hide { for_ms: 700 }].map(item).into();
+    let profile = Some(Box::new(Profile {
+        version: 4,
+        attributes: [(text("a"), text("b"))].into(),
+        tags: [(text("c"), text(""))].into(),
+        dead_letter_topic: Some(text("failed")),
+        has_strict_keys: true,
+        ..Profile::default()
+    }));
+    let settings = patch(&[(Setting::RetentionMs, 60_000)]);
+    let (to, key_hash) = (TopicIncarnation::new(2), KeyHash::new(5));
+    let message = MovedMessage { seq: first_seq, to, key_hash, payload_bytes: 2, record: Bytes::from_static(b"hi") };
+    vec![
+        take(LeaseStyle::Visibility),
+        take(LeaseStyle::Repeatable),
+        Command::Settle(Settle { path, items }),
+        Command::ChangeQueue(ChangeQueue { topic, settings, queue: patch(&[]), schema: None, profile }),
+        Command::StartMove(StartMove { topic, destination: Some(text("jobs")), rate: Some(50) }),
+        Command::MoveMessages(MoveMessages { topic, task: 6, partition, end: Seq::new(12), messages: vec![message] }),
+        Command::EndMove(EndMove { topic, task: 6, status: MoveStatus::Canceled }),
+    ]
+}
+
 /// Everything that apply version 2 adds. It ends with three publishes: with a partition, a schema version, and every flag.
 fn batch_of_version_2() -> Bytes {
     let mut builder = BatchBuilder::default();
-    [version_2(500), catalog(), links()].concat().iter().for_each(|command| builder.add(command));
+    [version_2(500), catalog(), links(), queues()].concat().iter().for_each(|command| builder.add(command));
     let (topic, partition, plain) = (TopicIncarnation::new(1), Some(Partition::new(3)), PublishExtras::default());
     let mut run = PublishRunBuilder::default();
     run.add_asked(topic, Partition::ANY, (3, 2), &record(6), PublishExtras { partition, ..plain });

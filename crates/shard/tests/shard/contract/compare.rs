@@ -69,14 +69,20 @@ fn compare_links(model: &Model, state: &State) -> Verdict {
     Ok(())
 }
 
-/// Compares owners, schemas, users and settings.
+/// Compares owners, schemas, profiles, move tasks, users and settings.
 fn compare_catalog(model: &Model, state: &State) -> Verdict {
     allowed!(state.catalog.topics().len() == model.topics.len(), "the catalog lists other topics: {:?}", state.catalog);
     for (id, topic) in &model.topics {
         let schemas = topic.schemas.iter().map(|schema| schema.as_str().into()).collect();
-        let expected = Listing { id: *id, owner: topic.owner.clone(), schemas };
+        let expected = Listing { id: *id, owner: topic.owner.clone(), schemas, profile: topic.profile.clone().into() };
         let found = state.catalog.topic(&topic.name).map(|listing| &**listing);
         allowed!(found == Some(&expected), "{} is listed as {found:?}, expected {expected:?}", topic.name);
+        let tasks = state.move_tasks.of(*id);
+        allowed!(tasks == topic.tasks, "{} has the move tasks {tasks:?}, expected {:?}", topic.name, topic.tasks);
+        if let Some(queue) = model.path_of(*id, "default") {
+            let (found, expected) = (state.queue_counts(&state.topics[id]), model.queue_counts(queue));
+            allowed!([found.visible, found.hidden, found.delayed] == expected, "P9: {found:?}, counted {expected:?}");
+        }
         let found = &state.topics[id].settings;
         allowed!(*found == topic.settings, "{} has {found:?}, expected {:?}", topic.name, topic.settings);
     }
@@ -159,7 +165,9 @@ fn compare_entry(open: &mut Open, entry: &Entry, partition: &PathPartition) -> b
     let of_entry = (entry.attempt.get(), entry.cause, entry.previous.get(), entry.fell_due().get());
     // A leased message is already ordered, so its due time no longer matters.
     let due = if open.stands == Stands::Waiting { open.due } else { 0 };
-    if of_entry != (open.attempt, open.cause, open.previous, due) || entry.alone != open.alone {
+    if of_entry != (open.attempt, open.cause, open.previous, due)
+        || (entry.alone, entry.first_received) != (open.alone, open.first_received)
+    {
         return false;
     }
     match (&entry.state, open.stands) {

@@ -125,6 +125,27 @@ const CASES_THAT_MATTER: &[&str] = &[
     "feed that stops at max_messages",
     "feed blocked by a full schedule",
     "feed blocked near the entry limit",
+    "profile stored",
+    "key repeated after a purge",
+    "strict key after the usual window",
+    "delete while leased",
+    "delete that ends a later lease",
+    "delete of a hidden message",
+    "delete after the lease ended",
+    "message hidden after its lease ended",
+    "old handle that changes nothing",
+    "follower that stays hidden",
+    "repeated take that restarts its leases",
+    "repeat of a take whose leases have changed",
+    "dead letter in a named topic",
+    "last attempt while the dead-letter topic is missing",
+    "message moved",
+    "move of a message that is not visible",
+    "move of a message that the task has passed",
+    "move task completed",
+    "move task canceled",
+    "move task failed",
+    "second move task of a queue",
 ];
 
 const LEAST: u64 = 100;
@@ -352,6 +373,10 @@ fn steps(seed: u64, ops: &[u64]) -> Vec<Step> {
         5 => {
             let step = |(ms, ops)| Step { advance: Advance::Ms(ms), gap_ms: 0, snapshot, ops };
             Op::link_lifecycle(random.next_u64()).into_iter().map(step).collect()
+        }
+        6 => {
+            let step = |(ms, op)| Step { advance: Advance::Ms(ms), gap_ms: 0, snapshot, ops: vec![op] };
+            Op::visibility_lifecycle(random.next_u64()).into_iter().map(step).collect()
         }
         1 => Op::back_from_death(random.next_u64()).into_iter().map(at_once).collect(),
         _ => vec![Step { advance, gap_ms, snapshot, ops: ops.iter().map(|seed| Op::of(*seed)).collect() }],

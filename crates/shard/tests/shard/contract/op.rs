@@ -3,6 +3,7 @@
 
 mod catalog;
 mod links;
+mod queues;
 
 use crate::contract::model::{Messages, Model, Stands, Topic};
 use catalog::CatalogOp;
@@ -14,11 +15,12 @@ use mortarmq_shard::command::{
 };
 use mortarmq_shard::record::NewRecord;
 use mortarmq_shard::{
-    BatchBuilder, Command, DefaultKey, DefaultsPatch, Grant, IdempotencyKey, IndexRange, JoinGroup, PublishRunBuilder,
-    SeekTarget, Setting, SettingsPatch, SettleItem, SettleKind, StartPolicy, Take, Times,
+    BatchBuilder, Command, DefaultKey, DefaultsPatch, Grant, IdempotencyKey, IndexRange, JoinGroup, LeaseStyle,
+    PublishRunBuilder, SeekTarget, Setting, SettingsPatch, SettleItem, SettleKind, StartPolicy, Take, Times,
 };
 use mortarmq_types::{DeliveryId, MemberId, Partition, PathId, ProducerId, ProducerSeq, Seq, TopicIncarnation};
 use mortarmq_util::Rng;
+use queues::{QueueOp, late_kind};
 
 /// Publishes that the shard remembers per producer stream.
 pub(crate) const WINDOW: u32 = 4;
@@ -59,6 +61,7 @@ pub(crate) enum Op {
     ChangeDefaults { values: Vec<(DefaultKey, u64)> },
     Catalog(CatalogOp),
     Link(LinkOp),
+    Queue(QueueOp),
 }
 
 /// The sequence number that a publish carries.
@@ -105,7 +108,7 @@ impl Op {
     pub(crate) fn of(seed: u64) -> Self {
         let random = &mut Rng::new(seed);
         let any = random.below(1 << 20);
-        match random.below(146) {
+        match random.below(149) {
             0..30 => publish(random),
             30..58 => deliver(random),
             58..80 => {
@@ -149,7 +152,8 @@ impl Op {
             },
             129 => Self::RaiseApplyVersion,
             131..138 => Self::Catalog(CatalogOp::of(random)),
-            138.. => Self::Link(LinkOp::of(random)),
+            138..146 => Self::Link(LinkOp::of(random)),
+            146.. => Self::Queue(QueueOp::of(random)),
             _ => Self::Publish {
                 topic: any,
                 to: Partition::ANY,
@@ -259,9 +263,10 @@ impl Op {
         ]
     }
 
-    /// Whether the operation needs its own batch: the shard chooses how far to trim, and the model reads that after the batch.
+    /// Whether the operation needs its own batch: the shard chooses how far to trim and where a move task starts, and the
+    /// model reads that after the batch.
     pub(crate) const fn stands_alone(&self) -> bool {
-        matches!(self, Self::Trim { .. })
+        matches!(self, Self::Trim { .. } | Self::Queue(QueueOp::StartMove { .. }))
     }
 
     /// Takes with leases of 0 ms until a message is isolated, then one that keeps it, and a delivery to a member meanwhile.
@@ -465,6 +470,7 @@ impl Op {
             Self::RaiseApplyVersion => Command::RaiseApplyVersion { version: 2 },
             Self::Catalog(op) => op.command(model),
             Self::Link(op) => op.command(model),
+            Self::Queue(op) => op.command(model),
             _ => unreachable!("the caller looked which it is"),
         }
     }
@@ -731,6 +737,7 @@ fn take(random: &mut Rng) -> Op {
         max_bytes: *random.pick(&[0, 0, 5, 40]),
         lease_ms: *random.pick(&[None, None, Some(0), Some(300), Some(5000)]),
         partition: (random.below(3) == 0).then(|| partition(random)),
+        style: *random.pick(&[LeaseStyle::Plain, LeaseStyle::Plain, LeaseStyle::Visibility, LeaseStyle::Repeatable]),
     };
     let (holder, messages) = (*random.pick(&[0, 1, 3, 4, 4, 4, 5, 5, 6, 7]), *random.pick(&[1, 1, 3, 20]));
     Op::Take { path: random.below(1 << 20), holder, take, messages, range: random.below(1 << 10) }
@@ -772,7 +779,8 @@ fn pick(random: &mut Rng) -> Pick {
 
 fn kind(random: &mut Rng) -> SettleKind {
     let error = (*random.pick(&["", "boom"])).to_owned();
-    match random.below(16) {
+    match random.below(19) {
+        16.. => late_kind(random),
         0..6 => SettleKind::Ack,
         6..9 => SettleKind::Nack { delay_ms: *random.pick(&[0, 0, 250]), error },
         9 => SettleKind::DeadLetter { error },

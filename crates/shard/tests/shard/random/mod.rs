@@ -7,9 +7,9 @@ use mortarmq_shard::command::{CreateTopic, DeadLetter, Deliver, DropDead, EndMem
 use mortarmq_shard::record::NewRecord;
 use mortarmq_shard::{
     BatchBuilder, BatchTime, ChangeGroup, ChangeQueue, ChangeTopic, ChangeUser, Command, CreateGroup, CreateQueue,
-    DefaultKey, Defaults, DefaultsPatch, Feed, Grant, IdempotencyKey, IndexRange, JoinGroup, NewLink, NextSchema,
-    PublishExtras, PublishRunBuilder, SeekTarget, Setting, SettingsPatch, SettleItem, SettleKind, StartPolicy, State,
-    Take, Times, Trim, UserChange,
+    DefaultKey, Defaults, DefaultsPatch, Feed, Grant, IdempotencyKey, IndexRange, JoinGroup, LeaseStyle, NewLink,
+    NextSchema, PublishExtras, PublishRunBuilder, SeekTarget, Setting, SettingsPatch, SettleItem, SettleKind,
+    StartPolicy, State, Take, Times, Trim, UserChange,
 };
 use mortarmq_types::{
     ClusterTime, DeliveryId, KeyHash, MemberId, Partition, PathId, ProducerId, ProducerSeq, Seq, TopicIncarnation,
@@ -111,6 +111,7 @@ fn catalog(random: &mut Rng, state: &State) -> Command {
             owner: Some(text(random)),
             schema: Some(text(random)),
             link: None,
+            profile: None,
         }),
         8..20 => {
             let base_version = if random.below(4) == 0 { random.number_32(3) } else { schema_version(state, topic) };
@@ -120,6 +121,7 @@ fn catalog(random: &mut Rng, state: &State) -> Command {
                 settings: patch(random, true),
                 queue: patch(random, false),
                 schema,
+                profile: None,
             })
         }
         _ => {
@@ -154,6 +156,7 @@ fn link(random: &mut Rng, state: &State) -> Command {
             owner: None,
             schema: (random.below(4) == 0).then(|| "{}".to_owned()),
             link: Some(new),
+            profile: None,
         }),
         (3..6, None) => Command::Attach { child, link: new },
         (_, link) => {
@@ -239,6 +242,7 @@ fn grant(random: &mut Rng) -> Grant {
             max_bytes: random.number(100),
             lease_ms: (random.below(2) == 0).then(|| lease_ms(random)),
             partition: (random.below(2) == 0).then(|| random.partition()),
+            style: LeaseStyle::Plain,
         });
     }
     if random.below(4) == 0 {

@@ -6,7 +6,7 @@ use mortarmq_history::Outcome;
 use mortarmq_node::{
     Call, CallResponse, ErrorCode, GroupName, Receipt, Receive, Received, Reply, Response, Settlement, Single,
 };
-use mortarmq_shard::SettleCode;
+use mortarmq_shard::{LeaseStyle, SettleCode};
 use mortarmq_types::{MonotonicTime, Partition};
 
 use super::{Consumer, PULL, PendingSettle, What};
@@ -65,6 +65,8 @@ impl World {
             wait_ms: *rng.pick(&[0, 0, 20, 300, 2_000]),
             lease_ms,
             partition: rng.one_in(5).then_some(partition),
+            keeps_order: false,
+            style: LeaseStyle::Plain,
         };
         let is_abandoned = rng.below(1000) < self.settings.abandon_permille && !self.is_healing;
         let abandon_us = self.now_us + rng.below(1 + self.settings.sync_us * 4 + self.settings.peer_us * 4);

@@ -4,7 +4,7 @@
 
 use mortarmq_node::{AdminOperation, Call, CatalogChange, GroupName, Receive, Settings};
 use mortarmq_shard::settings::LEASE_MAX_MS;
-use mortarmq_shard::{ChangeUser, Setting, UserChange};
+use mortarmq_shard::{ChangeUser, LeaseStyle, Setting, UserChange};
 use mortarmq_types::{Partition, TopicIncarnation};
 use mortarmq_util::Rng;
 
@@ -21,7 +21,13 @@ impl World {
         let Some(id) = plan.current.filter(is_made) else { return };
         let name = plan.name.clone();
         let of_topic = |settings, queue, rng: &mut Rng| match rng.coin() {
-            true => AdminOperation::Catalog(CatalogChange::ChangeTopic { topic: id, settings, queue, schema: None }),
+            true => AdminOperation::Catalog(CatalogChange::ChangeTopic {
+                topic: id,
+                settings,
+                queue,
+                schema: None,
+                profile: None,
+            }),
             false => AdminOperation::ChangeTopic { topic: name.clone(), settings },
         };
         let (operation, reached) = match change {
@@ -60,6 +66,8 @@ impl World {
             wait_ms: 3_000,
             lease_ms: u32::try_from(LEASE_MAX_MS).ok(),
             partition: rng.coin().then_some(Partition::ZERO),
+            keeps_order: false,
+            style: LeaseStyle::Plain,
         };
         let second = Receive { holder: self.calls.new_holder(), ..receive.clone() };
         for receive in [receive, second] {

@@ -39,6 +39,7 @@ impl World {
                 owner: None,
                 schema: None,
                 link: Some(link),
+                profile: None,
             },
         };
         self.change_link(LinkChange::new(OperateKind::Attach { delay_ms }, topic, of, parent, self.now_ns()), change);

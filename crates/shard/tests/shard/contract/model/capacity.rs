@@ -97,8 +97,9 @@ impl Model {
             for line in topic.lines.values_mut() {
                 line.may_be_gone |= now - line.used >= IDLE_LEAST_MS;
             }
+            let least_ms = topic.key_ms(KEY_LEAST_MS);
             for first in topic.keys.values_mut() {
-                first.may_be_gone |= now - first.at >= KEY_LEAST_MS;
+                first.may_be_gone |= now - first.at >= least_ms;
             }
         }
     }
@@ -144,9 +145,12 @@ impl Model {
         let now = self.time;
         let lines = self.topics.values().flat_map(|topic| topic.lines.values());
         let used = lines.filter(|line| now - line.used < IDLE_LEAST_MS + FILED_EVERY_MS).map(|line| line.stored.len());
-        let keys = self.topics.values().flat_map(|topic| topic.keys.values());
+        let keys = self
+            .topics
+            .values()
+            .flat_map(|it| it.keys.values().filter(|first| now - first.at < it.key_ms(KEY_LEAST_MS)));
         let marks = self.links.values().filter(|link| link.delay_ms > 0).map(|link| link.waiting.len());
-        used.chain(marks).sum::<usize>() as u64 + keys.filter(|first| now - first.at < KEY_LEAST_MS).count() as u64
+        used.chain(marks).sum::<usize>() as u64 + keys.count() as u64
     }
 
     /// Checks that a stored request fit, or needed no space.
@@ -164,7 +168,7 @@ impl Model {
         let now = self.time;
         let topics = || self.topics.values();
         let lines = topics().flat_map(|it| it.lines.values()).filter(|line| now - line.used >= IDLE_LEAST_MS);
-        let keys = topics().flat_map(|it| it.keys.values()).filter(|first| now - first.at >= KEY_LEAST_MS);
+        let keys = topics().flat_map(|it| it.keys.values().filter(|first| now - first.at >= it.key_ms(KEY_LEAST_MS)));
         let obligations = || self.paths.values().flat_map(|path| &path.partitions);
         let settles = obligations().flat_map(|it| it.pairs.values()).flat_map(|pair| &pair.settles);
         let old = settles.filter(|settled| now - settled.at >= RUN_MS - 10_000).count() as u64;

@@ -2,6 +2,7 @@
 
 use super::changes::group_change_refusals;
 use super::groups::obligations;
+use super::profiles::profile_refusal;
 use super::{Model, Seen, Topic, Verdict};
 use mortarmq_shard::{
     ChangeQueue, ChangeUser, CreateQueue, GroupSettings, LinkError, Outcome, Refusal, Setting, SettingsPatch,
@@ -28,6 +29,9 @@ impl Model {
             self.reach(if inherits { "child that inherits its partition count" } else { "topic created as a child" });
             given.add(Setting::Partitions, self.topics[&link.parent].partitions.len() as u64);
         }
+        if let Some(refusal) = profile_refusal(create.profile.as_deref(), 0) {
+            return seen.expect(&Outcome::Refused(refusal));
+        }
         let settings = TopicSettings::new(&self.defaults().settings, &given);
         let partitions = u16::try_from(settings.get(Setting::Partitions)).expect("small");
         let (owner, schemas) = (create.owner.clone(), create.schema.iter().cloned().collect());
@@ -37,6 +41,7 @@ impl Model {
             let unlimited = (setting == Setting::MaxAttempts).then_some(0);
             create.queue.get(setting).or(create.settings.get(setting)).or(unlimited)
         });
+        create.profile.iter().for_each(|profile| self.set_profile(topic, profile, true));
         create.link.into_iter().for_each(|link| self.add_link(topic, link));
         self.reach("topic created with its queue");
         seen.expect(&Outcome::TopicDeclared { topic, partitions, existed: false })
@@ -60,6 +65,7 @@ impl Model {
         if change.schema.is_some() && self.link_to(change.topic).is_some() {
             reasons.push(LinkError::SchemaOfChild.into());
         }
+        reasons.extend(profile_refusal(change.profile.as_deref(), topic.profile.version));
         if !reasons.is_empty() {
             self.reach(if stale.is_some() { "schema based on another version" } else { "queue change rejected" });
             return self.refuse_link(seen, &reasons);
@@ -84,11 +90,13 @@ impl Model {
             }
             self.reach(if current == 0 { "first schema added by a change" } else { "later schema version" });
         }
+        let has_settings = !(change.settings.values.is_empty() && change.queue.values.is_empty());
+        change.profile.iter().for_each(|profile| self.set_profile(change.topic, profile, has_settings));
         seen.expect(&Outcome::Changed)
     }
 
     /// Creates a queue. A setting that is not given has the queue's default, unless an operator has changed the topic's.
-    fn add_queue(&mut self, id: TopicIncarnation, given: impl Fn(Setting) -> Option<u64>) {
+    pub(super) fn add_queue(&mut self, id: TopicIncarnation, given: impl Fn(Setting) -> Option<u64>) {
         let topic = &self.topics[&id];
         let is_built_in = |setting: Setting| topic.settings.get(setting) == setting.default_value();
         let backoff = [Setting::RetryBackoffBaseMs, Setting::RetryBackoffMaxMs];

@@ -8,7 +8,7 @@ use super::{Fate, Lease, LedgerRow, Message, Messages, Model, Obligation, Open, 
 use mortarmq_delivery::Leased;
 use mortarmq_shard::command::Deliver;
 use mortarmq_shard::ledger::LedgerKind;
-use mortarmq_shard::{DeliverEffect, Effect, Grant, IndexRange, Outcome, Setting, Take};
+use mortarmq_shard::{DeliverEffect, Effect, Grant, IndexRange, LeaseStyle, Outcome, Setting, Take};
 use mortarmq_types::{Attempt, Cause, DeliveryId, DropReason, LeaseTime, MemberId, Partition, PathId, Seq};
 
 /// The most messages that one command examines.
@@ -36,6 +36,8 @@ struct Call {
     /// The only partition to lease from, if any.
     pinned: Option<usize>,
     lease_ms: u64,
+    /// The wall time if the leases are visibility timeouts, and otherwise 0.
+    received_at: u32,
     now: u64,
     lease_now: u64,
     granted_at: u64,
@@ -201,7 +203,9 @@ impl Model {
             Grant::Take(take) => (asked, if take.max_bytes == 0 { u64::MAX } else { take.max_bytes }, true),
         };
         let take = if let Grant::Take(take) = deliver.grant { take } else { Take::default() };
+        let is_visibility = matches!(deliver.grant, Grant::Take(take) if take.style != LeaseStyle::Plain);
         Call {
+            received_at: if is_visibility { self.wall.get() as u32 } else { 0 },
             id: deliver.path,
             member: deliver.member,
             pull: !matches!(deliver.grant, Grant::Push { .. }),
@@ -563,6 +567,9 @@ impl InPartition<'_> {
         let pair = self.obligation.pairs.get_mut(&seq).expect("it is unsettled");
         let open = pair.open.as_mut().expect("it is unsettled");
         open.stands = Stands::Leased(lease);
+        if open.first_received == 0 {
+            open.first_received = call.received_at;
+        }
         pair.deliveries.push((delivery, open.cause));
         call.room.take(message.size);
         let kind = LedgerKind::Leased(open.cause);
@@ -582,6 +589,7 @@ impl InPartition<'_> {
             size_bytes: message.size,
             deadline: LeaseTime::new(deadline),
             source: open.source.map(Seq::new),
+            first_received: open.first_received,
         }
     }
 }

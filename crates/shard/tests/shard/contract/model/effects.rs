@@ -1,11 +1,12 @@
 //! Model of a command's observable effects besides its response: ledger events and dead letters.
 
 use super::links::LinkRow;
+use super::profiles::Route;
 use super::redrive::Origin;
 use super::{Message, Messages, Model, Obligation, Pair, Path, Topic, Verdict, allowed};
 use mortarmq_shard::ledger::LedgerKind;
 use mortarmq_shard::record::RECORD_OVERHEAD_BYTES;
-use mortarmq_shard::{CopyEffect, Effect, GroupSettings, Setting, SettingsPatch, TopicSettings};
+use mortarmq_shard::{CopyEffect, Effect, GroupSettings, Profile, Setting, SettingsPatch, TopicSettings};
 use mortarmq_types::{DropReason, MemberId, Partition, PathId, TopicIncarnation};
 use std::collections::BTreeMap;
 
@@ -119,24 +120,33 @@ impl Model {
         let expected = (&name, dead.attempts, dead.reason, &dead.error, dead.delivery);
         allowed!(said == expected, "the dead letter of {dead:?} says {envelope:?}");
         let source = self.topics[&topic].partitions[dead.partition].get(dead.seq);
-        let target = self.dead_letters_of(topic);
+        let named = if let Route::Named(target) = self.route(dead.path) { Some(target) } else { None };
+        allowed!(envelope.forwarded_from == named.map(|_| topic), "the dead letter of {dead:?} says {envelope:?}");
+        let target = named.unwrap_or_else(|| self.dead_letters_of(topic));
         let from = (copy.from.topic, copy.from.partition.index(), copy.from.seq.get(), copy.unwraps);
         let expected = match dead.source {
-            Some(letter) => (target, dead.partition, letter, true),
+            Some(letter) => (self.dead_letters_of(topic), dead.partition, letter, true),
             None => (topic, dead.partition, dead.seq, false),
         };
         allowed!(from == expected, "the dead letter of {dead:?} is copied from {from:?}, expected {expected:?}");
-        let added: usize = header_lengths(&envelope.path, &dead);
+        let added: usize = header_lengths(&envelope.path, &dead, envelope.forwarded_from);
         let size = source.size + u32::try_from(added).expect("small");
-        let stored = &self.topics[&target].partitions[dead.partition];
+        let placing =
+            if named.is_some() && source.key.is_some() { source.key.get() as u32 as usize } else { dead.partition };
+        let number = placing % self.topics[&target].partitions.len();
+        let stored = &self.topics[&target].partitions[number];
         let seq = stored.last() + 1;
         let found = (copy.to.topic, copy.to.partition.index(), copy.to.seq.get(), copy.key_hash, copy.payload_bytes);
-        let expected = (target, dead.partition, seq, source.key, size);
+        let expected = (target, number, seq, source.key, size);
         allowed!(found == expected, "the dead letter of {dead:?} is {found:?}, expected {expected:?}");
         let bytes = u64::from(size) + RECORD_OVERHEAD_BYTES as u64;
         let message =
             Message { key: source.key, size, due: 0, expiry: 0, stored_at: self.time, ages_from: self.time, bytes };
-        self.store(target, Partition::from_index(dead.partition), message);
+        self.store(target, Partition::from_index(number), message);
+        if named.is_some() {
+            self.reach("dead letter in a named topic");
+            return Ok(());
+        }
         let origin = Origin { path: dead.path, seq: dead.seq, delivery: dead.delivery, size: source.size };
         let stored = &mut self.topics.get_mut(&target).expect("found or made").partitions[dead.partition];
         stored.origins.insert(seq, origin);
@@ -217,6 +227,8 @@ impl Topic {
             settings,
             owner: None,
             schemas: Vec::new(),
+            profile: Profile::default(),
+            tasks: Vec::new(),
             partitions,
             lines,
             keys,
@@ -227,16 +239,23 @@ impl Topic {
 }
 
 /// Bytes of the headers that a dead letter adds, as `docs/reference/wire-protocol.md` lists them.
-fn header_lengths(path: &str, dead: &super::ends::DeadMessage) -> usize {
-    let headers = [
+fn header_lengths(path: &str, dead: &super::ends::DeadMessage, forwarded_from: Option<TopicIncarnation>) -> usize {
+    let mut headers = vec![
         ("mortarmq-dlq-path", path.to_owned()),
-        ("mortarmq-dlq-partition", dead.partition.to_string()),
-        ("mortarmq-dlq-sequence", dead.seq.to_string()),
         ("mortarmq-dlq-attempts", dead.attempts.to_string()),
         ("mortarmq-dlq-reason", dead.reason.word().to_owned()),
         ("mortarmq-dlq-error", dead.error.clone()),
-        ("mortarmq-dlq-delivery", dead.delivery.to_string()),
-        ("mortarmq-dlq-path-id", dead.path.to_string()),
     ];
+    match forwarded_from {
+        Some(topic) => {
+            headers.push(("mortarmq-dlq-origin", format!("{}:{}:{}", topic.get(), dead.partition, dead.seq)))
+        }
+        None => headers.extend([
+            ("mortarmq-dlq-partition", dead.partition.to_string()),
+            ("mortarmq-dlq-sequence", dead.seq.to_string()),
+            ("mortarmq-dlq-delivery", dead.delivery.to_string()),
+            ("mortarmq-dlq-path-id", dead.path.to_string()),
+        ]),
+    }
     headers.iter().map(|(name, value)| name.len() + value.len()).sum()
 }

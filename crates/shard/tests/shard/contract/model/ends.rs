@@ -1,5 +1,6 @@
 //! Model of deliveries that end without an ack, and of when that dead-letters the message.
 
+use super::profiles::Route;
 use super::{Fate, Lease, LedgerRow, Model, Stands};
 use mortarmq_delivery::Death;
 use mortarmq_shard::{Setting, ledger::LedgerKind};
@@ -66,7 +67,19 @@ impl Model {
         }
         self.end_one(id, number, seq, failure, error);
         for follower in followers {
+            let left_ms = self
+                .pair_mut(id, number, follower)
+                .lease()
+                .expect("found above")
+                .deadline
+                .saturating_sub(self.lease_time());
             self.end_one(id, number, follower, Failure::Follower, "");
+            let (due, is_failure) = (self.time + left_ms, matches!(failure, Failure::Expired | Failure::Nacked { .. }));
+            let open = self.pair_mut(id, number, follower).open.as_mut();
+            if let Some(open) = open.filter(|open| open.first_received != 0 && is_failure && left_ms > 0) {
+                open.stands = Stands::Scheduled { earliest: due, latest: due };
+                self.reach("follower that stays hidden");
+            }
         }
     }
 
@@ -80,7 +93,9 @@ impl Model {
 
     fn end_one(&mut self, id: PathId, number: usize, seq: u64, failure: Failure, error: &str) {
         let path = &self.paths[&id];
-        let limit = path.get(Setting::MaxAttempts);
+        let limit = if self.route(id) == Route::Missing { 0 } else { path.get(Setting::MaxAttempts) };
+        let is_spared =
+            limit == 0 && (1..=u64::from(self_attempt(path, number, seq))).contains(&path.get(Setting::MaxAttempts));
         let backoff =
             |nth: u64| backoff(path.get(Setting::RetryBackoffBaseMs), path.get(Setting::RetryBackoffMaxMs), nth);
         let retry = |attempt: u32| backoff(u64::from(attempt) + 1);
@@ -117,6 +132,9 @@ impl Model {
             self.tell_end(id, number, seq, lease, attempts, LedgerKind::Dead(reason));
             return self.reach("dead letter");
         }
+        if is_spared && failure.counts() {
+            self.reach("last attempt while the dead-letter topic is missing");
+        }
         if self.goes_with_its_lease(id, number, seq) {
             return self.end_trimmed(id, number, seq, lease, LedgerKind::LeaseEnded(failure.cause()));
         }
@@ -128,7 +146,9 @@ impl Model {
         if failure.counts() {
             open.attempt += 1;
             open.given_back = 0;
-            open.alone = open.attempt >= ALONE_FROM && matches!(failure, Failure::Expired | Failure::Lost);
+            open.alone = open.attempt >= ALONE_FROM
+                && open.first_received == 0
+                && matches!(failure, Failure::Expired | Failure::Lost);
         } else if failure == Failure::GivenBack {
             open.given_back += 1;
         }

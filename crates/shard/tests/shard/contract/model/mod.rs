@@ -17,7 +17,9 @@ mod ends;
 mod feed;
 mod groups;
 mod links;
+mod move_tasks;
 mod moves;
+mod profiles;
 mod publish;
 mod pulls;
 mod redrive;
@@ -26,11 +28,12 @@ mod settle;
 mod take;
 mod time;
 mod topics;
+mod visibility;
 
 use mortarmq_shard::state::links::EndedLink;
 use mortarmq_shard::{
-    Applied, Command, Defaults, Effect, GroupSettings, IdempotencyKey, Outcome, Refusal, Setting, State, StoredUser,
-    TopicSettings,
+    Applied, Command, Defaults, Effect, GroupSettings, IdempotencyKey, MoveTask, Outcome, Profile, Refusal, Setting,
+    State, StoredUser, TopicSettings,
 };
 use mortarmq_types::{
     Cause, ClusterTime, DropReason, KeyHash, MemberId, Partition, PathId, ProducerId, TopicIncarnation, WallTime,
@@ -74,6 +77,10 @@ pub(crate) struct Model {
     deleted: BTreeMap<TopicIncarnation, String>,
     /// Each member's last nonempty pull.
     pulled: BTreeMap<(PathId, MemberId), pulls::Pulled>,
+    /// The partitions and deliveries of each holder's last repeatable take. An extension adds `None`.
+    repeatable: BTreeMap<(PathId, MemberId), BTreeSet<(usize, Option<u64>)>>,
+    /// The shard's running move tasks after this batch. It may start a task at any settled message.
+    tasks_after: BTreeMap<TopicIncarnation, MoveTask>,
     /// The ledger events expected from the current command.
     told: Vec<LedgerRow>,
     link_rows: Vec<links::LinkRow>,
@@ -101,6 +108,9 @@ pub(crate) struct Topic {
     pub(crate) owner: Option<String>,
     /// Every version of its schema, oldest first.
     pub(crate) schemas: Vec<String>,
+    pub(crate) profile: Profile,
+    /// Its move tasks, newest first.
+    pub(crate) tasks: Vec<MoveTask>,
     pub(crate) partitions: Vec<Messages>,
     lines: BTreeMap<(Partition, ProducerId), ProducerStream>,
     keys: BTreeMap<IdempotencyKey, FirstUse>,
@@ -163,6 +173,8 @@ struct FirstUse {
     at: u64,
     /// Whether its window had ended when another key was stored. It may then be evicted, even if the window is longer now.
     may_be_gone: bool,
+    /// Whether a purge has cleared it.
+    is_cleared: bool,
 }
 
 /// One consumer group.
@@ -223,6 +235,8 @@ pub(crate) struct Open {
     given_back: u64,
     /// Whether it is isolated (wire rule 6).
     pub(crate) alone: bool,
+    /// The wall time of its first lease with a visibility timeout; 0 if it has had none.
+    pub(crate) first_received: u32,
     /// Whether it is packed after the entries of a hot key. It then does not count toward `max_passed_over`.
     pub(crate) packed: bool,
     /// The dead letter that holds its bytes, if it was redriven.
@@ -261,6 +275,8 @@ struct Settled {
     delivery: u64,
     word: SettleVerb,
     at: u64,
+    /// Whether the shard must remember it.
+    is_certain: bool,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -299,10 +315,13 @@ impl Model {
                 .map_err(|text| format!("{command:?}\n  was answered {outcome:?}: {text}"))?;
         }
         for effect in &applied.effects {
-            if let Effect::Append(append) = effect
-                && self.links_from(append.topic).next().is_some()
-            {
-                self.forget_passed_facts(append.topic, append.partition.index());
+            let (topic, partition) = match effect {
+                Effect::Append(append) => (append.topic, append.partition),
+                Effect::Copy(copy) => (copy.to.topic, copy.to.partition),
+                _ => continue,
+            };
+            if self.links_from(topic).next().is_some() {
+                self.forget_passed_facts(topic, partition.index());
             }
         }
         Ok(())
@@ -356,6 +375,9 @@ impl Model {
             Command::Attach { child, link } => self.attach(*child, *link, seen),
             Command::Detach { parent, child } => self.detach(*parent, *child, seen),
             Command::Feed(feed) => self.feed(feed, seen),
+            Command::StartMove(start) => self.start_move(start, seen),
+            Command::MoveMessages(next) => self.move_messages(next, seen),
+            Command::EndMove(end) => self.end_move(end, seen),
         }
     }
 
@@ -367,6 +389,8 @@ impl Model {
             firsts.into_iter().enumerate().map(move |(number, first)| ((id, number), first))
         };
         self.kept_after = after.topics.iter().flat_map(of_topic).collect();
+        let running = |id| Some((id, after.move_tasks.running_of(id)?.clone()));
+        self.tasks_after = after.move_tasks.running().filter_map(running).collect();
     }
 
     /// The current defaults.
@@ -552,6 +576,7 @@ impl Open {
             previous: 0,
             given_back: 0,
             alone: false,
+            first_received: 0,
             packed: false,
             source: None,
             stands: Stands::Waiting,

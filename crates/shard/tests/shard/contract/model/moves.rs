@@ -21,6 +21,11 @@ impl Model {
             }
             dropped += self.skip_to(id, number, last + 1, DropReason::Purge);
         }
+        let path = &self.paths[&id];
+        let topic = self.topics.get_mut(&path.topic).expect("a group has a topic");
+        if topic.profile.has_strict_keys && path.group == "default" {
+            topic.keys.values_mut().for_each(|first| first.is_cleared = true);
+        }
         seen.expect(&Outcome::Moved { replayed: 0, dropped, is_partial: false })
     }
 

@@ -319,9 +319,13 @@ impl Model {
         let first = self.topics[&request.topic].keys.get(&key).copied();
         let elsewhere = self.topics.iter().any(|(id, topic)| *id != request.topic && topic.keys.contains_key(&key));
         if let Some(first) = first {
-            let (age, window) = (self.time - first.at, self.key_window());
+            let (age, window) = (self.time - first.at, self.key_window(request.topic));
             match age {
+                _ if first.is_cleared => self.reach("key repeated after a purge"),
                 _ if known == Known::Perhaps => {}
+                _ if (self.defaults().idempotency_window_ms..window).contains(&age) => {
+                    self.reach("strict key after the usual window")
+                }
                 _ if age + 1 == window || age == window => self.reach("key repeated at the edge of its window"),
                 _ if age < window => self.reach("key repeated inside its window"),
                 _ => self.reach("key repeated after its window"),
@@ -346,15 +350,15 @@ impl Model {
 
     fn known(&self, topic: TopicIncarnation, key: IdempotencyKey) -> Known {
         match self.topics[&topic].keys.get(&key) {
-            Some(first) if self.time - first.at >= self.key_window() => Known::No,
+            Some(first) if first.is_cleared || self.time - first.at >= self.key_window(topic) => Known::No,
             Some(first) if first.may_be_gone => Known::Perhaps,
             Some(_) => Known::Yes,
             None => Known::No,
         }
     }
 
-    fn key_window(&self) -> u64 {
-        self.defaults().idempotency_window_ms.max(KEY_LEAST_MS)
+    fn key_window(&self, topic: TopicIncarnation) -> u64 {
+        self.topics[&topic].key_ms(self.defaults().idempotency_window_ms.max(KEY_LEAST_MS))
     }
 
     /// Marks a record's sequence number as used.
@@ -375,12 +379,18 @@ impl Model {
     /// Starts a key's window. Keys whose windows have ended may be evicted now.
     fn remember_key(&mut self, request: &Request<'_>, record: &PublishRecord, answer: &Published) {
         let Some(key) = record.idempotency_key else { return };
-        let (window, now) = (self.key_window(), self.time);
+        let (window, now) = (self.key_window(request.topic), self.time);
         let topic = self.topics.get_mut(&request.topic).expect("it had no reason to be refused");
         for first in topic.keys.values_mut() {
             first.may_be_gone |= now - first.at >= window;
         }
-        let first = FirstUse { partition: answer.partition, seq: answer.seq.get(), at: now, may_be_gone: false };
+        let first = FirstUse {
+            partition: answer.partition,
+            seq: answer.seq.get(),
+            at: now,
+            may_be_gone: false,
+            is_cleared: false,
+        };
         topic.keys.insert(key, first);
     }
 }

@@ -57,6 +57,7 @@ impl Model {
                     size_bytes: messages.get(seq).size,
                     deadline: LeaseTime::new(lease.deadline),
                     source: open.source.map(Seq::new),
+                    first_received: open.first_received,
                 });
             }
             leased.sort_by_key(|lease| lease.delivery_id);

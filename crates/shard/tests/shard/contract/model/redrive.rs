@@ -93,7 +93,7 @@ impl Model {
     }
 
     /// Removes a dead letter from `book`, and advances the position past settled messages, up to the per-command limit.
-    fn take_out(&mut self, book: PathId, number: usize, seq: u64, reason: DropReason) {
+    pub(super) fn take_out(&mut self, book: PathId, number: usize, seq: u64, reason: DropReason) {
         let open = self.paths[&book].partitions[number].open(seq).expect("the caller found it");
         let (offered, previous) = (open.offered, open.previous);
         self.end_life(book, number, seq, Fate::Dropped(reason));

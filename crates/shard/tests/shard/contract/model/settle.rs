@@ -38,6 +38,14 @@ impl Model {
         let nothing_dies = self.topic_of(id).holds_dead_letters();
         let number = item.partition.index();
         let now = self.time;
+        if matches!(item.kind, SettleKind::AckMessage | SettleKind::AckHidden | SettleKind::Hide { .. })
+            && number < self.paths[&id].partitions.len()
+            && let Some(answers) = self.settle_message((id, number, seq), delivery, &item.kind)
+        {
+            // The shard may have no state for a partition in which nothing was delivered.
+            let is_untouched = self.paths[&id].partitions[number].pairs.values().all(|pair| pair.deliveries.is_empty());
+            return answers.into_iter().chain(is_untouched.then_some(SettleCode::Unknown)).collect();
+        }
         let Some(obligation) = self.paths.get_mut(&id).expect("looked up").partitions.get_mut(number) else {
             return vec![SettleCode::Unknown];
         };
@@ -52,13 +60,17 @@ impl Model {
             };
         }
         let word = match &item.kind {
-            SettleKind::Ack => Some(SettleVerb::Ack),
+            SettleKind::Ack | SettleKind::AckMessage | SettleKind::AckHidden => Some(SettleVerb::Ack),
             SettleKind::DeadLetter { .. } if !nothing_dies => Some(SettleVerb::DeadLetter),
             SettleKind::Nack { .. } | SettleKind::DeadLetter { .. } | SettleKind::ExtendFor { lease_ms: 0 } => {
                 Some(SettleVerb::Nack)
             }
             SettleKind::Release => Some(SettleVerb::Release),
-            SettleKind::Extend | SettleKind::ExtendFor { .. } | SettleKind::Hold { .. } | SettleKind::Resume => None,
+            SettleKind::Extend
+            | SettleKind::ExtendFor { .. }
+            | SettleKind::Hold { .. }
+            | SettleKind::Hide { .. }
+            | SettleKind::Resume => None,
         };
         let Some(lease) = pair.lease().filter(|lease| lease.delivery == delivery) else {
             let answers = late_answers(pair, delivery, word, now);
@@ -68,7 +80,7 @@ impl Model {
             return answers;
         };
         if let Some(word) = word {
-            pair.settles.push(Settled { delivery, word, at: now });
+            pair.settles.push(Settled { delivery, word, at: now, is_certain: true });
         }
         let attempt = pair.open.as_ref().expect("it is leased").attempt;
         if self.has_expired(id, number, seq) {
@@ -94,13 +106,16 @@ impl Model {
                 self.fail_without_backoff(id, number, seq, Failure::Nacked { delay_ms: 0 });
             }
             SettleKind::ExtendFor { lease_ms } => self.extend(id, number, seq, lease, u64::from(*lease_ms)),
-            SettleKind::Resume => unreachable!("answered above"),
+            SettleKind::Resume | SettleKind::AckMessage | SettleKind::AckHidden | SettleKind::Hide { .. } => {
+                unreachable!("answered above")
+            }
         }
         vec![SettleCode::Done]
     }
 
-    fn extend(&mut self, id: PathId, number: usize, seq: u64, lease: Lease, lease_ms: u64) {
+    pub(super) fn extend(&mut self, id: PathId, number: usize, seq: u64, lease: Lease, lease_ms: u64) {
         let deadline = self.lease_time() + lease_ms;
+        self.repeatable.entry((id, lease.member)).or_default().insert((number, None));
         if deadline < lease.deadline {
             self.reach("extension that shortens a lease");
         }
@@ -115,7 +130,7 @@ impl Model {
 fn late_answers(pair: &super::Pair, delivery: u64, word: Option<SettleVerb>, now: u64) -> Vec<SettleCode> {
     let ended_so = pair.settles.iter().find(|settled| settled.delivery == delivery && Some(settled.word) == word);
     let age = ended_so.map(|settled| now - settled.at);
-    if age.is_some_and(|age| age <= REMEMBERED_MS) {
+    if age.is_some_and(|age| age <= REMEMBERED_MS) && ended_so.is_some_and(|settled| settled.is_certain) {
         return vec![SettleCode::Again];
     }
     let mut answers = Vec::new();

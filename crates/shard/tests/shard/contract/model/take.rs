@@ -3,7 +3,7 @@
 use super::ends::Failure;
 use super::{Model, Path, Seen, Verdict};
 use mortarmq_shard::command::Deliver;
-use mortarmq_shard::{Command, Grant, Outcome, Refusal, SettleKind, Take};
+use mortarmq_shard::{Command, Grant, LeaseStyle, Outcome, Refusal, SettleKind, Take};
 use mortarmq_types::MemberId;
 
 pub(super) fn is_of_version_2(command: &Command) -> bool {
@@ -12,9 +12,17 @@ pub(super) fn is_of_version_2(command: &Command) -> bool {
         | Command::CreateQueue(_)
         | Command::ChangeQueue(_)
         | Command::DeleteIncarnation { .. }
+        | Command::StartMove(_)
+        | Command::MoveMessages(_)
+        | Command::EndMove(_)
         | Command::ChangeUser(_) => true,
         Command::Deliver(deliver) => matches!(deliver.grant, Grant::Take(_)),
-        Command::Settle(settle) => settle.items.iter().any(|item| matches!(item.kind, SettleKind::ExtendFor { .. })),
+        Command::Settle(settle) => settle.items.iter().any(|item| {
+            matches!(
+                item.kind,
+                SettleKind::ExtendFor { .. } | SettleKind::AckMessage | SettleKind::AckHidden | SettleKind::Hide { .. }
+            )
+        }),
         _ => false,
     }
 }
@@ -28,7 +36,7 @@ pub(super) fn granted_to(path: &Path, holder: MemberId) -> Option<u64> {
 impl Model {
     pub(super) fn take(&mut self, deliver: &Deliver, take: Take, seen: &Seen<'_>) -> Verdict {
         let refused = |refusal| seen.expect(&Outcome::Refused(refusal));
-        let Some(path) = self.paths.get_mut(&deliver.path) else { return refused(Refusal::UnknownGroup) };
+        let Some(path) = self.paths.get(&deliver.path) else { return refused(Refusal::UnknownGroup) };
         let partitions = u16::try_from(path.partitions.len()).expect("few");
         if let Some(requested) = take.partition.filter(|partition| partition.get() >= partitions) {
             return refused(Refusal::UnknownPartition { requested, partitions });
@@ -36,15 +44,35 @@ impl Model {
         if deliver.member == MemberId::ZERO || path.members.contains_key(&deliver.member) {
             return refused(Refusal::HolderInUse);
         }
-        path.idle_since = self.time;
-        let path = path.clone();
-        if let Some(granted_at) = granted_to(&path, deliver.member) {
-            self.reach("take repeated while it holds leases");
-            return self.expect_same_leases(deliver, &path, Some(granted_at), seen).map(drop);
+        let is_repeatable = take.style == LeaseStyle::Repeatable;
+        if is_repeatable && !self.is_unchanged(deliver.path, deliver.member) {
+            self.reach("repeat of a take whose leases have changed");
+            return refused(Refusal::HolderInUse);
         }
-        self.lease_next(deliver, &path, seen)?;
-        if granted_to(&self.paths[&deliver.path], deliver.member).is_some() {
-            self.reach(if take.partition.is_some() { "take from one partition" } else { "take from any partition" });
+        self.paths.get_mut(&deliver.path).expect("looked up above").idle_since = self.time;
+        let path = self.paths[&deliver.path].clone();
+        match granted_to(&path, deliver.member) {
+            Some(granted_at) if is_repeatable => {
+                self.restart(deliver, take);
+                self.expect_same_leases(deliver, &self.paths[&deliver.path], Some(granted_at), seen)?;
+            }
+            Some(granted_at) => {
+                self.reach("take repeated while it holds leases");
+                return self.expect_same_leases(deliver, &path, Some(granted_at), seen).map(drop);
+            }
+            None => {
+                self.lease_next(deliver, &path, seen)?;
+                let held = self.held(deliver.path, deliver.member);
+                if !held.is_empty() {
+                    self.reach(if take.partition.is_some() {
+                        "take from one partition"
+                    } else {
+                        "take from any partition"
+                    });
+                }
+                self.repeatable
+                    .insert((deliver.path, deliver.member), held.into_iter().filter(|_| is_repeatable).collect());
+            }
         }
         if take.lease_ms == Some(0) {
             for number in 0..path.partitions.len() {

@@ -50,7 +50,7 @@ impl CatalogOp {
                 if let Some(schema) = &mut schema {
                     schema.base_version ^= model.topics.get(&topic).map_or(0, Topic::schema_version);
                 }
-                Command::ChangeQueue(ChangeQueue { topic, settings, queue, schema })
+                Command::ChangeQueue(ChangeQueue { topic, settings, queue, schema, profile: None })
             }
             Self::DeleteIncarnation { back } => {
                 Command::DeleteIncarnation { topic: TopicIncarnation::new(model.last_topic.get().saturating_sub(back)) }
@@ -102,7 +102,7 @@ pub(super) fn new_queue(random: &mut Rng, name: u64) -> CreateQueue {
     queue.values.retain(|_| random.below(3) == 0);
     let owner = (random.below(2) == 0).then(|| user(random));
     let schema = (random.below(2) == 0).then(|| text(random));
-    CreateQueue { name: topic_name(name), settings: of_topic, queue, owner, schema, link: None }
+    CreateQueue { name: topic_name(name), settings: of_topic, queue, owner, schema, link: None, profile: None }
 }
 
 fn change_queue(random: &mut Rng, topic: u64) -> CatalogOp {

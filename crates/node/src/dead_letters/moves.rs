@@ -1,0 +1,230 @@
+//! The leader's part of [move tasks](mortarmq_shard::move_task): reads each task's next messages and proposes their move.
+//!
+//! All progress is in the replicated state, and apply ignores messages that a task has passed. So nothing here waits for an
+//! outcome: a task takes its next step when its position has changed, or repeats the last one if that takes too long.
+
+use std::collections::BTreeMap;
+
+use bytes::{Bytes, BytesMut};
+use mortarmq_shard::command::ITEMS_MAX;
+use mortarmq_shard::dead_letter::Header;
+use mortarmq_shard::queue::QUEUE_GROUP;
+use mortarmq_shard::record::{key_hash, open_record};
+use mortarmq_shard::{
+    Command, EndMove, Forwarded, MOVED_AT_HEADER, MoveFault, MoveMessages, MoveStatus, MoveTask, MovedMessage, State,
+};
+use mortarmq_types::{MonotonicTime, Partition, ProducerId, ProducerSeq, Seq, TopicIncarnation, WallTime};
+use mortarmq_wire::{RecordBody, write_body};
+
+use super::envelope::whole;
+use crate::write::open_batch::WaiterKind;
+use crate::{Node, Now, ReadJob, ReadResult};
+
+/// The leader's progress with each running task, by source.
+#[derive(Debug, Default)]
+pub(crate) struct Movers(BTreeMap<TopicIncarnation, Mover>);
+
+#[derive(Debug)]
+struct Mover {
+    /// The task's position when the current step began.
+    cursor: Cursor,
+    step: Step,
+    /// The earliest time for the next read, under the task's rate limit.
+    next_at: MonotonicTime,
+}
+
+/// A task's id, and the next message that it considers.
+type Cursor = (u64, Partition, Seq);
+
+#[derive(Debug)]
+enum Step {
+    Idle,
+    /// The records from `from` to `end` are being read. No message between the cursor and `from` was visible.
+    Reading {
+        ticket: u64,
+        from: Seq,
+        end: Seq,
+    },
+    /// These are the readable records below `end`.
+    Read {
+        records: Vec<(Seq, Bytes)>,
+        end: Seq,
+    },
+    Proposed {
+        at: MonotonicTime,
+    },
+}
+
+impl Movers {
+    /// The earliest time at which a rate limit allows a read.
+    pub(crate) fn next_wake(&self, after: MonotonicTime) -> Option<MonotonicTime> {
+        self.0.values().map(|mover| mover.next_at).filter(|at| *at > after).min()
+    }
+}
+
+impl Node {
+    /// Advances every running move task. Like links, they wait while the disk is full or behind.
+    pub(crate) fn add_moves(&mut self, now: Now) {
+        let Some(leader) = &mut self.leading else { return };
+        let tasks = &self.shard.state().move_tasks;
+        leader.movers.0.retain(|source, _| tasks.running_of(*source).is_some());
+        if tasks.running().len() == 0 || !self.may_copy() {
+            return;
+        }
+        for source in tasks.running().collect::<Vec<_>>() {
+            let task = self.shard.state().move_tasks.running_of(source).expect("listed as running").clone();
+            let cursor = (task.id, task.ranges[0].0, task.ranges[0].1.start);
+            let mut mover =
+                self.movers().remove(&source).unwrap_or(Mover { cursor, step: Step::Idle, next_at: now.monotonic });
+            if std::mem::replace(&mut mover.cursor, cursor) != cursor {
+                mover.step = Step::Idle;
+            }
+            mover.step = match mover.step {
+                Step::Idle if mover.next_at <= now.monotonic => self.read_page(now, source, &task),
+                Step::Read { records, end } if self.has_space_for(&records) => {
+                    let command = next_command(self.shard.state(), source, &task, (&records, end), now.wall);
+                    if let (Command::MoveMessages(next), Some(rate)) = (&command, task.rate) {
+                        let pause_ms = (next.messages.len() as u64 * 1000).div_ceil(u64::from(rate));
+                        mover.next_at = now.monotonic.after_ms(pause_ms);
+                    }
+                    self.add_command(&command, WaiterKind::Nobody);
+                    Step::Proposed { at: now.monotonic }
+                }
+                Step::Proposed { at } if at.after_ms(REPEAT_AFTER_MS) <= now.monotonic => Step::Idle,
+                step => step,
+            };
+            self.movers().insert(source, mover);
+        }
+    }
+
+    /// Starts reading at the task's next visible message. If there is none nearby, the task skips ahead.
+    fn read_page(&mut self, now: Now, topic: TopicIncarnation, task: &MoveTask) -> Step {
+        let (state, (partition, range)) = (self.shard.state(), task.ranges[0].clone());
+        let found = &state.topics[&topic].partitions[partition.index()];
+        let queue =
+            state.topics[&topic].paths.get(QUEUE_GROUP).map(|id| &state.paths[id].partitions[partition.index()]);
+        let start = queue.map_or(range.end, |queue| found.settled_below(queue)).max(range.start);
+        let limit = start.plus(SCAN_MAX).min(range.end);
+        let mut nearby = (start.get()..limit.get()).map(Seq::new);
+        let Some(from) = nearby.find(|seq| is_visible(state, topic, partition, *seq)) else {
+            let skip = MoveMessages { topic, task: task.id, partition, end: limit, messages: Vec::new() };
+            self.add_command(&Command::MoveMessages(skip), WaiterKind::Nobody);
+            return Step::Proposed { at: now.monotonic };
+        };
+        let count = task.rate.map_or(u64::MAX, |rate| u64::from(rate).div_ceil(STEPS_PER_SECOND));
+        let end = from.plus(count.min(ITEMS_MAX as u64)).min(range.end);
+        let job = ReadJob::Records { topic, partition, from, to: end, max_bytes: PAGE_BYTES };
+        Step::Reading { ticket: self.read(self.reads.recent().needed_ticket(topic, partition), job), from, end }
+    }
+
+    /// Keeps the result of a read if a move task started it, and returns whether one did.
+    pub(crate) fn keep_page(&mut self, finished: u64, result: &ReadResult) -> bool {
+        for mover in self.leading.iter_mut().flat_map(|leader| leader.movers.0.values_mut()) {
+            let Step::Reading { ticket, from, end } = mover.step else { continue };
+            if ticket != finished {
+                continue;
+            }
+            mover.step = match result {
+                ReadResult::Records(found) => Step::Read {
+                    records: found.iter().map(|stored| (stored.seq, stored.record.clone())).collect(),
+                    end: found.last().map_or(end, |last| last.seq.next()),
+                },
+                // The first record is corrupt, so its message stays in the source (P11). The following ones may be intact.
+                _ => Step::Read { records: Vec::new(), end: from.next() },
+            };
+            return true;
+        }
+        false
+    }
+
+    /// Whether the open batch and the log can take a command with these records.
+    fn has_space_for(&self, records: &[(Seq, Bytes)]) -> bool {
+        let bytes = records.iter().map(|(_, record)| record.len() + MESSAGE_OVERHEAD_BYTES).sum();
+        !self.batch().is_full() && self.log_takes(bytes)
+    }
+
+    fn movers(&mut self) -> &mut BTreeMap<TopicIncarnation, Mover> {
+        &mut self.leader_state_mut().movers.0
+    }
+}
+
+fn is_visible(state: &State, source: TopicIncarnation, partition: Partition, seq: Seq) -> bool {
+    let (topic, number) = (&state.topics[&source], partition.index());
+    let queue = topic.paths.get(QUEUE_GROUP).map(|id| &state.paths[id].partitions[number]);
+    queue.is_some_and(|queue| topic.partitions[number].is_visible(queue, seq))
+}
+
+/// The command that moves a page, up to the first message without a destination. If that one is next, the task fails.
+fn next_command(
+    state: &State,
+    topic: TopicIncarnation,
+    task: &MoveTask,
+    (records, mut end): (&[(Seq, Bytes)], Seq),
+    wall: WallTime,
+) -> Command {
+    let (partition, mut messages) = (task.ranges[0].0, Vec::new());
+    for (seq, record) in records.iter().filter(|(seq, _)| is_visible(state, topic, partition, *seq)) {
+        let Some((forwarded, message)) = moved(*seq, record, wall) else { continue };
+        match destination(state, topic, task, forwarded) {
+            Ok(to) => messages.push(MovedMessage { to, ..message }),
+            Err(fault) if messages.is_empty() => {
+                return Command::EndMove(EndMove { topic, task: task.id, status: MoveStatus::Failed(fault) });
+            }
+            Err(_) => {
+                end = *seq;
+                break;
+            }
+        }
+    }
+    Command::MoveMessages(MoveMessages { topic, task: task.id, partition, end, messages })
+}
+
+/// The topic that a message moves to. Any producer can write the headers that name its origin, so they count only if that
+/// queue does send its dead letters to the source.
+fn destination(
+    state: &State,
+    source: TopicIncarnation,
+    task: &MoveTask,
+    forwarded: Option<Forwarded>,
+) -> Result<TopicIncarnation, MoveFault> {
+    let listing = |name: &str| state.catalog.topic(name).ok_or(MoveFault::DestinationGone);
+    if let Some(name) = &task.destination {
+        return Ok(listing(name)?.id);
+    }
+    let path = forwarded.ok_or(MoveFault::UnknownOrigin)?.path;
+    let origin = listing(path.split_once('/').ok_or(MoveFault::UnknownOrigin)?.0)?;
+    let is_origin = origin.profile.dead_letter_topic.as_ref() == Some(&state.topics[&source].name);
+    if is_origin { Ok(origin.id) } else { Err(MoveFault::UnknownOrigin) }
+}
+
+/// Builds the new message, without its destination: it loses the headers of a dead letter, and gains the time of the move if
+/// there is space for it. `None` if the record is corrupt, or exceeds the limits of a publish.
+fn moved(seq: Seq, record: &Bytes, wall: WallTime) -> Option<(Option<Forwarded>, MovedMessage)> {
+    let record = open_record(record).ok()?;
+    let (body, _) = RecordBody::parse_stored(record.body(), record.has_headers).ok()?;
+    let all: Vec<Header<'_>> = body.headers().into_iter().flatten().collect();
+    let (own, forwarded) = Forwarded::split(&all);
+    let (name, time) = (MOVED_AT_HEADER.as_bytes(), wall.get().to_string());
+    let headers: Vec<Header<'_>> =
+        own.iter().copied().filter(|it| it.0 != name).chain([(name, time.as_bytes())]).collect();
+    let mut out = BytesMut::new();
+    let mut write = |headers| write_body(&mut out, body.key(), Some(headers), body.value());
+    write(&headers).or_else(|_| write(&headers[..headers.len() - 1])).ok()?;
+    let payload_bytes = u32::try_from(RecordBody::parse(&out, true).ok()?.0.payload_len()).ok()?;
+    let record = whole(ProducerId::ZERO, ProducerSeq::ZERO, body.key(), &out);
+    Some((
+        forwarded,
+        MovedMessage { seq, to: TopicIncarnation::ZERO, key_hash: key_hash(body.key()), payload_bytes, record },
+    ))
+}
+
+/// The most messages that one step examines in order to find a visible one.
+const SCAN_MAX: u64 = 4096;
+/// The approximate size of one read.
+const PAGE_BYTES: u64 = 1 << 20;
+/// What a command needs for a message in addition to its old record: its fields, and the new header.
+const MESSAGE_OVERHEAD_BYTES: usize = 96;
+/// A rate-limited task spreads its messages over this many commands.
+const STEPS_PER_SECOND: u64 = 10;
+/// A command that leaves the task where it was has been lost, or has met a purge or seek.
+const REPEAT_AFTER_MS: u64 = 1000;

@@ -1,0 +1,127 @@
+//! The operations on a topic's queue as a whole: its profile, its counts, a purge, and move tasks.
+
+use mortarmq_node::{
+    AdminOperation, CatalogChange, ErrorCode, Failure, Outcome, Query, QueryResponse, QueueView, Settings,
+};
+use mortarmq_shard::queue::QUEUE_GROUP;
+use mortarmq_shard::{Catalog, EndMove, MoveStatus, Profile, Setting, StartMove};
+
+use crate::login::Caller;
+use crate::queue::{Queue, SYNC_TURN_MAX, mismatch, unknown_topic};
+
+/// A change of a topic, its queue and its profile, which is applied entirely or not at all.
+#[derive(Clone, Debug)]
+pub struct QueueEdit {
+    /// Topic settings to change. `retention_ms` may be as short as a minute.
+    pub settings: Settings,
+    /// Settings of the queue to change.
+    pub queue: Settings,
+    /// The whole profile.
+    pub profile: Profile,
+}
+
+impl Queue {
+    /// Describes a topic's queue. Any grant on the topic allows it.
+    ///
+    /// # Errors
+    /// `UNKNOWN_TOPIC` if it does not exist. Without a majority it fails, instead of reporting counts that may be old.
+    pub async fn describe_queue(&self, caller: &Caller, name: &str) -> Result<QueueView, Failure> {
+        let reply = self.query(caller, Query::Queue { topic: name.to_owned() }).await;
+        if reply.is_stale {
+            return Err(Failure::new(ErrorCode::QuorumLost, "no majority of the nodes is reachable; retry"));
+        }
+        let QueryResponse::Queue(view) = reply.result? else { return Err(mismatch()) };
+        Ok(view)
+    }
+
+    /// Lets `edit` change the topic's current profile and add settings, and stores the result. If another change comes first,
+    /// `edit` runs again. The caller must be an admin.
+    ///
+    /// # Errors
+    /// Those of `edit`; `UNKNOWN_TOPIC`; `QUOTA_EXCEEDED` if the catalog cannot hold the profile.
+    pub async fn edit_queue<E: From<Failure>>(
+        &self,
+        caller: &Caller,
+        name: &str,
+        edit: impl Fn(&Catalog, &mut QueueEdit) -> Result<(), E>,
+    ) -> Result<(), E> {
+        caller.require_admin()?;
+        let _turn = tokio::time::timeout(SYNC_TURN_MAX, self.editing.lock()).await;
+        let mut attempts = 0;
+        loop {
+            let catalog = self.current_catalog().await?;
+            let listing = catalog.topic(name).ok_or_else(|| unknown_topic(name))?;
+            let mut next =
+                QueueEdit { settings: Settings::new(), queue: Settings::new(), profile: (*listing.profile).clone() };
+            edit(&catalog, &mut next)?;
+            let QueueEdit { settings, queue, profile } = next;
+            let profile = Some(Box::new(Profile { version: listing.profile.version, ..profile }));
+            let change = CatalogChange::ChangeTopic { topic: listing.id, settings, queue, schema: None, profile };
+            attempts += 1;
+            match self.run_operation(AdminOperation::Catalog(change)).await {
+                Err(failure) if is_conflict(&failure) && attempts < EDIT_ATTEMPTS_MAX => {}
+                result => return Ok(result.map(drop)?),
+            }
+        }
+    }
+
+    /// Drops all unsettled messages of a topic's queue, also if nothing has received from it yet. The caller must be an admin.
+    ///
+    /// # Errors
+    /// `UNKNOWN_TOPIC` if it does not exist.
+    pub async fn purge_queue(&self, caller: &Caller, name: &str) -> Result<(), Failure> {
+        let purge = || {
+            self.admin(caller, AdminOperation::Purge { topic: name.to_owned(), group: Some(QUEUE_GROUP.to_owned()) })
+        };
+        match purge().await {
+            Err(failure) if failure.code == ErrorCode::UnknownGroup => {}
+            result => return result.map(drop),
+        }
+        // A change creates a missing queue, and this is the value that it would have anyway.
+        let queue = Settings::from_iter([(Setting::ExpireIdleMs.key().to_owned(), 0.into())]);
+        let topic = self.current_listing(name).await?.id;
+        let create =
+            CatalogChange::ChangeTopic { topic, settings: Settings::new(), queue, schema: None, profile: None };
+        self.run_operation(AdminOperation::Catalog(create)).await?;
+        purge().await.map(drop)
+    }
+
+    /// Starts a [move task](mortarmq_shard::move_task), and returns its id. The caller must be an admin.
+    ///
+    /// # Errors
+    /// `UNKNOWN_TOPIC` if the source does not exist; `MALFORMED_PAYLOAD` if it has a running task.
+    pub async fn start_move(
+        &self,
+        caller: &Caller,
+        source: &str,
+        destination: Option<&str>,
+        rate: Option<u32>,
+    ) -> Result<u64, Failure> {
+        caller.require_admin()?;
+        let topic = self.current_listing(source).await?.id;
+        let start = CatalogChange::StartMove(StartMove { topic, destination: destination.map(str::to_owned), rate });
+        Ok(self.run_operation(AdminOperation::Catalog(start)).await?.0.commit_index.get())
+    }
+
+    /// Cancels a move task, and returns how many messages it moved; `None` if it is not running. The caller must be an admin.
+    ///
+    /// # Errors
+    /// `UNKNOWN_TOPIC` if the source does not exist.
+    pub async fn cancel_move(&self, caller: &Caller, source: &str, id: u64) -> Result<Option<u64>, Failure> {
+        caller.require_admin()?;
+        let end = EndMove { topic: self.current_listing(source).await?.id, task: id, status: MoveStatus::Canceled };
+        match self.run_operation(AdminOperation::Catalog(CatalogChange::EndMove(end))).await {
+            Ok((_, QueryResponse::Moved(moved))) => Ok(Some(moved.dropped)),
+            Ok(_) => Err(mismatch()),
+            Err(failure) if failure.code == ErrorCode::UnknownGroup => Ok(None),
+            Err(failure) => Err(failure),
+        }
+    }
+}
+
+fn is_conflict(failure: &Failure) -> bool {
+    (failure.code, failure.outcome) == (ErrorCode::Backpressure, Outcome::Refused)
+}
+
+/// Each further attempt takes a change from another node within one round trip.
+const EDIT_ATTEMPTS_MAX: usize = 8;

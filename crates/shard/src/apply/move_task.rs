@@ -1,0 +1,167 @@
+//! `StartMove`, `MoveMessages` and `EndMove`: the commands of [move tasks](crate::move_task).
+
+use super::record::record;
+use super::{drop_dead, publish, queue};
+use crate::command::{EndMove, MoveMessages, MovedMessage, Publish, PublishRecord, StartMove, Times};
+use crate::effect::Effect;
+use crate::move_task::{MoveFault, MoveStatus, MoveTask, RUNNING_MAX};
+use crate::names::check_name;
+use crate::outcome::{Outcome, Refusal};
+use crate::queue::QUEUE_GROUP;
+use crate::settings::SettingsPatch;
+use crate::state::State;
+use mortarmq_delivery::Refused;
+use mortarmq_types::{DropReason, Mutant, Partition, PathId, ProducerId, ProducerSeq, TopicIncarnation};
+
+pub(super) fn start(state: &mut State, start: StartMove) -> Result<Outcome, Refusal> {
+    let StartMove { topic: id, destination, rate } = start;
+    let topic = state.topics.get(&id).ok_or(Refusal::UnknownTopic)?;
+    destination.as_deref().map(check_name).transpose().map_err(Refusal::Name)?;
+    if state.move_tasks.running_of(id).is_some() {
+        return Err(Refusal::MoveTaskRunning);
+    }
+    if state.move_tasks.running().len() >= RUNNING_MAX {
+        return Err(Refusal::CatalogQuota { what: "running move tasks", limit: RUNNING_MAX });
+    }
+    if !topic.paths.contains_key(QUEUE_GROUP) {
+        queue::add_queue(state, id, SettingsPatch::default())?;
+    }
+    let topic = &state.topics[&id];
+    let partitions = state.paths[&topic.paths[QUEUE_GROUP]].partitions_of(topic).enumerate();
+    let ranges = partitions
+        .map(|(number, (own, found))| (Partition::from_index(number), found.settled_below(own)..found.last_seq.next()))
+        .collect();
+    let (to_move, status) = (state.queue_counts(topic).visible, MoveStatus::Running);
+    let task = MoveTask {
+        id: state.commit_index.get(),
+        destination,
+        rate,
+        started_at: state.wall,
+        to_move,
+        moved: 0,
+        status,
+        ranges,
+    };
+    state.move_tasks.add(id, task);
+    Ok(Outcome::Changed)
+}
+
+pub(super) fn end(state: &mut State, end: EndMove) -> Result<Outcome, Refusal> {
+    let dropped = running(state, end.topic, end.task)?.moved;
+    state.move_tasks.change(end.topic, |task| task.status = end.status);
+    Ok(Outcome::Moved { replayed: 0, dropped, is_partial: false })
+}
+
+/// Messages that the task has passed are ignored, so a command that is proposed twice moves nothing twice.
+pub(super) fn messages(
+    state: &mut State,
+    command: MoveMessages,
+    effects: &mut Vec<Effect>,
+) -> Result<Outcome, Refusal> {
+    let MoveMessages { topic, task, partition, mut end, messages } = command;
+    let (at, mut range) = running(state, topic, task)?.ranges[0].clone();
+    let Some(queue) = state.topics[&topic].paths.get(QUEUE_GROUP).copied() else {
+        // The group was deleted, and its messages with it.
+        state.move_tasks.change(topic, |task| task.ranges.clear());
+        return Ok(Outcome::Done);
+    };
+    if at != partition {
+        return Ok(Outcome::Done);
+    }
+    let (mut moved, mut status) = (0, MoveStatus::Running);
+    for message in messages {
+        if !range.contains(&message.seq) {
+            continue;
+        }
+        range.start = message.seq;
+        match move_one(state, queue, partition, message, effects) {
+            Step::Moved => moved += 1,
+            Step::Skipped => {}
+            Step::Blocked => {
+                end = range.start;
+                break;
+            }
+            Step::Failed(fault) => {
+                status = MoveStatus::Failed(fault);
+                break;
+            }
+        }
+        range.start = range.start.next();
+    }
+    state.move_tasks.change(topic, |task| {
+        task.ranges[0].1.start = range.start.max(end);
+        (task.moved, task.status) = (task.moved + moved, status);
+    });
+    effects.push(Effect::PathMoved(queue));
+    Ok(Outcome::Done)
+}
+
+fn running(state: &State, topic: TopicIncarnation, id: u64) -> Result<&MoveTask, Refusal> {
+    state.move_tasks.running_of(topic).filter(|task| task.id == id).ok_or(Refusal::UnknownMoveTask)
+}
+
+/// The result for one message.
+enum Step {
+    Moved,
+    /// It is no longer visible.
+    Skipped,
+    /// The queue cannot drop it now. The task stays at it.
+    Blocked,
+    Failed(MoveFault),
+}
+
+fn move_one(
+    state: &mut State,
+    id: PathId,
+    partition: Partition,
+    message: MovedMessage,
+    effects: &mut Vec<Effect>,
+) -> Step {
+    let (source, number, seq, to) = (state.paths[&id].topic, partition.index(), message.seq, message.to);
+    let (own, found) = (&state.paths[&id].partitions[number], &state.topics[&source].partitions[number]);
+    match own.check_drop(seq, found.last_seq, &found.facts()) {
+        Ok(()) if found.is_visible(own, seq) => {}
+        Err(Refused::Moving | Refused::Full) => return Step::Blocked,
+        Ok(()) | Err(Refused::Unknown | Refused::Settled | Refused::Leased | Refused::Unsettled) => {
+            return Step::Skipped;
+        }
+    }
+    let stored = match publish::apply(state, as_publish(message), effects) {
+        Outcome::Published(stored) => stored,
+        Outcome::Refused(Refusal::UnknownTopic) => return Step::Failed(MoveFault::DestinationGone),
+        _ => return Step::Failed(MoveFault::Rejected),
+    };
+    if Mutant::MoveKeepsSource.is_on() {
+        return Step::Moved;
+    }
+    let found = &state.topics[&source].partitions[number];
+    let own = state.paths.get_mut(&id).expect("looked up above").partitions.make(number);
+    let previous = own.drop_single(seq, DropReason::Redriven, found.last_seq, &found.facts()).expect("checked above");
+    state.retime(id, partition);
+    let detail = format!("sequence {} of partition {} of {}", stored.seq, stored.partition, state.topics[&to].name);
+    record(
+        state,
+        id,
+        partition,
+        [drop_dead::happened(seq, previous, DropReason::Redriven, &detail)].into_iter(),
+        effects,
+    );
+    Step::Moved
+}
+
+/// The destination's size limit does not apply, because the message was already accepted. A schema does: it rejects the copy.
+fn as_publish(MovedMessage { to, key_hash, payload_bytes, record, .. }: MovedMessage) -> Publish {
+    let record = PublishRecord {
+        producer_seq: ProducerSeq::ZERO,
+        key_hash,
+        content_hash: 0,
+        payload_bytes,
+        value_bytes: 0,
+        times: Times::default(),
+        idempotency_key: None,
+        partition: None,
+        schema_version: 0,
+        record,
+    };
+    Publish { topic: to, requested: Partition::ANY, producer_id: ProducerId::ZERO, record }
+}

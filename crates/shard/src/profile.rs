@@ -1,0 +1,43 @@
+//! A queue's profile: the properties that a protocol adapter keeps with a topic, in addition to its settings.
+//!
+//! Apply treats attributes and tags as opaque text. The other fields change how the topic's queue, the group `default`, behaves.
+
+use std::collections::BTreeMap;
+
+use mortarmq_types::WallTime;
+use serde::{Deserialize, Serialize};
+
+/// The profile of one topic. The default is that of a topic without one.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Deserialize, Serialize)]
+pub struct Profile {
+    /// The number of times that it was stored. In a command, the version that it replaces, which must be the current one.
+    pub version: u64,
+    /// When anything but its tags last changed. Apply sets it.
+    pub changed_at: WallTime,
+    /// The adapter's attributes.
+    pub attributes: BTreeMap<String, String>,
+    /// The user's tags.
+    pub tags: BTreeMap<String, String>,
+    /// The topic that receives the queue's dead letters. While it cannot, the queue has no attempt limit.
+    pub dead_letter_topic: Option<String>,
+    /// Whether idempotency keys are kept for exactly [`STRICT_WINDOW_MS`](crate::idempotency::STRICT_WINDOW_MS), whatever the
+    /// cluster's window and capacity, and forgotten when the queue is purged.
+    pub has_strict_keys: bool,
+}
+
+impl Profile {
+    /// Its approximate size in memory, which counts toward [`PROFILE_BYTES_MAX`].
+    #[must_use]
+    pub fn bytes(&self) -> usize {
+        let pairs = self.attributes.iter().chain(&self.tags);
+        let pairs: usize = pairs.map(|(name, value)| name.len() + value.len() + PAIR_BYTES).sum();
+        pairs + self.dead_letter_topic.as_ref().map_or(0, String::len)
+    }
+}
+
+/// The most bytes of one profile.
+pub const PROFILE_BYTES_MAX: usize = 128 << 10;
+/// The most bytes of all profiles. Every checkpoint contains all of them.
+pub(crate) const PROFILES_BYTES_MAX: usize = 32 << 20;
+
+const PAIR_BYTES: usize = 48;

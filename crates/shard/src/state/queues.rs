@@ -1,0 +1,65 @@
+//! The state of a topic's queue, the group `default`: its counts, and where its dead letters go.
+
+use mortarmq_delivery::{PathPartition, PathRules};
+use mortarmq_types::{Seq, TopicIncarnation};
+
+use super::{PartitionState, Path, State, Topic};
+use crate::queue::QUEUE_GROUP;
+use crate::schedule::all_until;
+
+/// The unsettled messages of a queue. Their sum is its depth.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub struct QueueCounts {
+    /// Messages that wait for nothing but their turn.
+    pub visible: u64,
+    /// Messages that are leased, or wait for a retry.
+    pub hidden: u64,
+    /// Messages that are not due yet.
+    pub delayed: u64,
+}
+
+impl State {
+    /// Counts the messages of a topic's queue. A queue that does not exist yet will start at the earliest message.
+    #[must_use]
+    pub fn queue_counts(&self, topic: &Topic) -> QueueCounts {
+        let queue = topic.paths.get(QUEUE_GROUP).map(|id| &self.paths[id]);
+        let (due, mut counts) = (all_until(self.now().delay), QueueCounts::default());
+        for (number, found) in topic.partitions.iter().enumerate() {
+            let future = PathPartition::new(found.kept.first_seq);
+            let own = queue.map_or(&future, |queue| &queue.partitions[number]);
+            let (hidden, delayed) = (own.in_flight() + own.scheduled(), found.delayed_after(own, due));
+            counts.visible += own.counters(found.last_seq).depth.saturating_sub(hidden + delayed);
+            counts.hidden += hidden;
+            counts.delayed += delayed;
+        }
+        counts
+    }
+
+    /// A group's delivery rules. A queue whose dead letters cannot reach their topic keeps its messages instead.
+    pub(crate) fn rules(&self, path: &Path) -> PathRules {
+        let rules = path.settings.rules();
+        let is_missing =
+            rules.max_attempts != 0 && self.dead_letter_name(path).is_some() && self.forwards_to(path).is_none();
+        if is_missing { PathRules { max_attempts: 0, ..rules } } else { rules }
+    }
+
+    /// The topic that the group's profile sends dead letters to, if it can take them: apply validates no schema, and only their
+    /// source writes to dead-letter topics and delay children.
+    pub(crate) fn forwards_to(&self, path: &Path) -> Option<TopicIncarnation> {
+        let (id, target) = self.topic_by_name(self.dead_letter_name(path)?)?;
+        let is_closed = target.holds_dead_letters() || target.is_delay_child || target.schema_version != 0;
+        (id != path.topic && !is_closed).then_some(id)
+    }
+
+    fn dead_letter_name(&self, path: &Path) -> Option<&str> {
+        self.topics[&path.topic].dead_letter_topic.as_deref().filter(|_| path.group == QUEUE_GROUP)
+    }
+}
+
+impl PartitionState {
+    /// Whether a message is unsettled in a group, and neither leased, hidden, delayed nor unreadable.
+    #[must_use]
+    pub fn is_visible(&self, path: &PathPartition, seq: Seq) -> bool {
+        seq <= self.last_seq && path.is_visible(seq, &self.facts())
+    }
+}

@@ -1,0 +1,149 @@
+//! Model of move tasks. Each visible message that a command lists leaves its queue and is published once to its destination.
+
+use super::{Model, Seen, Stands, Verdict, allowed};
+use mortarmq_shard::command::{Publish, PublishRecord};
+use mortarmq_shard::{
+    Effect, EndMove, MoveFault, MoveMessages, MoveStatus, MoveTask, MovedMessage, Outcome, Published, Refusal,
+    StartMove, Times,
+};
+use mortarmq_types::{DropReason, Partition, PathId, ProducerId, ProducerSeq, TopicIncarnation};
+
+impl Model {
+    pub(super) fn start_move(&mut self, start: &StartMove, seen: &Seen<'_>) -> Verdict {
+        let Some(topic) = self.topics.get(&start.topic) else {
+            return seen.expect(&Outcome::Refused(Refusal::UnknownTopic));
+        };
+        if topic.tasks.first().is_some_and(|task| task.status == MoveStatus::Running) {
+            self.reach("second move task of a queue");
+            return seen.expect(&Outcome::Refused(Refusal::MoveTaskRunning));
+        }
+        if self.path_of(start.topic, "default").is_none() {
+            self.add_queue(start.topic, |_| None);
+        }
+        let queue = self.path_of(start.topic, "default").expect("found or created");
+        let ranges = self.tasks_after.get(&start.topic).map(|task| task.ranges.clone()).unwrap_or_default();
+        for (number, obligation) in self.paths[&queue].partitions.iter().enumerate() {
+            let range = ranges.iter().find(|(partition, _)| partition.index() == number).map(|(_, range)| range);
+            let covers = |seq: u64| range.is_some_and(|range| range.contains(&seq.into()));
+            allowed!(obligation.unsettled().all(|(seq, _)| covers(seq)), "P4: the task misses messages: {ranges:?}");
+            allowed!(!covers(obligation.pairs.len() as u64 + 1), "the task covers later messages: {ranges:?}");
+        }
+        let task = MoveTask {
+            id: self.commit_index,
+            destination: start.destination.clone(),
+            rate: start.rate,
+            started_at: self.wall,
+            to_move: self.queue_counts(queue)[0],
+            moved: 0,
+            status: if ranges.is_empty() { MoveStatus::Completed } else { MoveStatus::Running },
+            ranges,
+        };
+        let tasks = &mut self.topics.get_mut(&start.topic).expect("looked up above").tasks;
+        tasks.insert(0, task);
+        tasks.truncate(10);
+        seen.expect(&Outcome::Changed)
+    }
+
+    pub(super) fn end_move(&mut self, end: &EndMove, seen: &Seen<'_>) -> Verdict {
+        let Some(task) = self.running(end.topic, end.task) else {
+            return seen.expect(&Outcome::Refused(Refusal::UnknownMoveTask));
+        };
+        (task.status, task.ranges) = (end.status, [].into());
+        let dropped = task.moved;
+        self.reach("move task canceled");
+        seen.expect(&Outcome::Moved { replayed: 0, dropped, is_partial: false })
+    }
+
+    pub(super) fn move_messages(&mut self, next: &MoveMessages, seen: &Seen<'_>) -> Verdict {
+        let Some(mut task) = self.running(next.topic, next.task).cloned() else {
+            return seen.expect(&Outcome::Refused(Refusal::UnknownMoveTask));
+        };
+        match self.path_of(next.topic, "default") {
+            None => task.ranges.clear(),
+            Some(queue) if task.ranges[0].0 == next.partition => self.move_page(queue, next, &mut task, seen)?,
+            Some(_) => {}
+        }
+        task.ranges.retain(|(_, range)| !range.is_empty());
+        if task.ranges.is_empty() && task.status == MoveStatus::Running {
+            task.status = MoveStatus::Completed;
+            self.reach("move task completed");
+        }
+        self.topics.get_mut(&next.topic).expect("it has a task").tasks[0] = task;
+        seen.expect(&Outcome::Done)
+    }
+
+    fn move_page(&mut self, queue: PathId, next: &MoveMessages, task: &mut MoveTask, seen: &Seen<'_>) -> Verdict {
+        let mut appends = seen.effects.iter().copied().filter(|effect| matches!(effect, Effect::Append(_)));
+        let (number, mut range) = (next.partition.index(), task.ranges[0].1.clone());
+        for message in &next.messages {
+            if !range.contains(&message.seq) {
+                self.reach("move of a message that the task has passed");
+                continue;
+            }
+            range.start = message.seq.next();
+            let open = self.paths[&queue].partitions[number].open(message.seq.get());
+            let due = self.topic_of(queue).partitions[number].get(message.seq.get()).due;
+            if !open.is_some_and(|open| open.stands == Stands::Waiting && (open.offered || due == 0)) {
+                self.reach("move of a message that is not visible");
+                continue;
+            }
+            if !self.topics.contains_key(&message.to) || !self.takes_copies(message.to) {
+                let exists = self.topics.contains_key(&message.to);
+                task.status = MoveStatus::Failed(if exists { MoveFault::Rejected } else { MoveFault::DestinationGone });
+                self.reach("move task failed");
+                break;
+            }
+            self.publish_moved(message, appends.next())?;
+            self.take_out(queue, number, message.seq.get(), DropReason::Redriven);
+            task.moved += 1;
+            self.reach("message moved");
+        }
+        allowed!(appends.next().is_none(), "P4: a message was stored that did not leave its queue");
+        task.ranges[0].1.start = range.start.max(next.end);
+        task.ranges.retain(|_| task.status == MoveStatus::Running);
+        Ok(())
+    }
+
+    /// Checks that an effect stores a moved message as a plain publish would.
+    fn publish_moved(&mut self, message: &MovedMessage, effect: Option<&Effect>) -> Verdict {
+        let Some(effect @ Effect::Append(append)) = effect else {
+            return Err(format!("P4: {message:?} is not stored"));
+        };
+        let record = PublishRecord {
+            producer_seq: ProducerSeq::ZERO,
+            key_hash: message.key_hash,
+            content_hash: 0,
+            payload_bytes: message.payload_bytes,
+            value_bytes: 0,
+            times: Times::default(),
+            idempotency_key: None,
+            partition: None,
+            schema_version: 0,
+            record: message.record.clone(),
+        };
+        let publish = Publish { topic: message.to, requested: Partition::ANY, producer_id: ProducerId::ZERO, record };
+        let outcome =
+            Outcome::Published(Published { partition: append.partition, seq: append.seq, deduplicated: false });
+        self.publish(&publish, &Seen { outcome: &outcome, effects: vec![effect] })
+    }
+
+    fn running(&mut self, topic: TopicIncarnation, id: u64) -> Option<&mut MoveTask> {
+        self.topics
+            .get_mut(&topic)?
+            .tasks
+            .first_mut()
+            .filter(|task| task.id == id && task.status == MoveStatus::Running)
+    }
+
+    /// The visible, hidden and delayed messages of a group.
+    pub(crate) fn queue_counts(&self, id: PathId) -> [u64; 3] {
+        let mut counts = [0; 3];
+        for (obligation, messages) in self.paths[&id].partitions.iter().zip(&self.topic_of(id).partitions) {
+            for (seq, open) in obligation.unsettled() {
+                let is_hidden = matches!(open.stands, Stands::Leased(_) | Stands::Scheduled { .. });
+                counts[if messages.get(seq).due > self.time { 2 } else { usize::from(is_hidden) }] += 1;
+            }
+        }
+        counts
+    }
+}
