@@ -101,6 +101,14 @@ def test_later_messages_of_a_batch_stay_hidden(create):
     assert queue.counts() == (0, 0, 0)
 
 
+def test_later_messages_of_a_batch_count_no_attempt(create):
+    queue = create(fifo=True)
+    queue.fill(list("ab"))
+    for message in queue.receive():
+        queue.change(message, 0)
+    assert [message["Attributes"]["ApproximateReceiveCount"] for message in queue.receive()] == ["2", "1"]
+
+
 def test_an_extended_message_blocks_the_rest_of_its_batch(create_json):
     queue = create_json(fifo=True)
     queue.fill(list("abc"))

@@ -81,6 +81,35 @@ def test_attributes_are_settings(node, create_json, fifo, order):
     assert queue.attributes()["VisibilityTimeout"] == "9"
 
 
+def test_a_native_topic_keeps_its_order_whatever_its_name(node, create_json):
+    queue = Queue(create_json().sqs, f"{fresh_name()}.fifo")
+    node.http("POST", "/v1/topics", {"name": queue.name, "partitions": 1, "order": "none"})
+    queue.fill(["a", "b"])
+    assert bodies([queue.take(), queue.take()]) == ["a", "b"]
+
+
+def test_values_below_the_native_ranges(node, create_json):
+    queue = create_json(VisibilityTimeout=0)
+    queue.send()
+    assert consume(node, queue)["lease_ms"] <= 1000
+    assert queue.take()["Attributes"]["ApproximateReceiveCount"] == "2"
+    assert node.cli("topics", "set", queue.name, "retention_ms=60000").returncode != 0
+    assert queue.attributes()["MessageRetentionPeriod"] == "345600"
+
+
+@pytest.mark.parametrize("change", ["schema", "delay"])
+def test_a_target_that_cannot_take_any_message_counts_as_missing(node, create_json, change):
+    target = create_json()
+    source = create_json(RedrivePolicy=target.redrive_policy())
+    if change == "schema":
+        node.http("PATCH", f"/v1/topics/{target.name}", {"schema": {"type": "object"}})
+    else:
+        node.http("POST", f"/v1/topics/{create_json().name}/children", {"child": target.name, "delay_ms": 1000})
+    source.send()
+    assert [len(source.receive(VisibilityTimeout=0)) for _ in range(3)] == [1, 1, 1]
+    assert target.counts() == (0, 0, 0)
+
+
 def test_a_receive_is_empty_at_the_limit_of_unsettled_messages(node, create_json):
     queue = create_json()
     node.http("PATCH", f"/v1/topics/{queue.name}/groups/default", {"max_passed_over": 2})
@@ -97,7 +126,7 @@ def test_a_dead_letter_has_the_native_headers(node, create_json):
     source.send()
     source.change(source.take(), 0)
     names = {header["name"] for header in consume(node, target)["headers"]}
-    assert {f"mortarmq-dlq-{name}" for name in ("path", "attempts", "reason", "origin")} <= names
+    assert {f"mortarmq-dlq-{name}" for name in ("path", "attempts", "reason", "error", "origin")} <= names
 
 
 def test_trace_shows_each_receive(node, create_json):

@@ -109,20 +109,13 @@ def test_a_connection_is_kept_alive(node):
     assert found == [(200, False), (400, False), (200, False)]
 
 
-def send_head(connection, length):
-    headers = json_headers("ListQueues") | {"Host": "127.0.0.1", "Expect": "100-continue", "Content-Length": length}
-    lines = ["POST / HTTP/1.1", *(f"{name}: {value}" for name, value in headers.items()), "", ""]
-    connection.sendall("\r\n".join(lines).encode())
-
-
 def test_expect_continue(node):
-    with (
-        socket.create_connection(("127.0.0.1", node.ports["sqs"]), 30) as connection,
-        connection.makefile("rb") as lines,
-    ):
-        send_head(connection, 2)
+    headers = json_headers("ListQueues") | {"Host": "127.0.0.1", "Expect": "100-continue", "Content-Length": 2}
+    head = ["POST / HTTP/1.1", *(f"{name}: {value}" for name, value in headers.items()), "", ""]
+    with socket.create_connection(("127.0.0.1", node.ports["sqs"]), 30) as stream, stream.makefile("rb") as lines:
+        stream.sendall("\r\n".join(head).encode())
         assert [lines.readline(), lines.readline()] == [b"HTTP/1.1 100 Continue\r\n", b"\r\n"]
-        connection.sendall(b"{}")
+        stream.sendall(b"{}")
         assert lines.readline() == b"HTTP/1.1 200 OK\r\n"
 
 
@@ -130,11 +123,9 @@ def test_a_request_holds_eight_mebibytes(node, create_json):
     queue, limit = create_json(), 8 * 1024 * 1024
     escaped = b'{"QueueUrl":"%s","MessageBody":"%s"}' % (queue.name.encode(), b"\\u0041" * 1024 * 1024)
     assert post_json(node, "SendMessage", escaped.ljust(limit)).json()["MD5OfMessageBody"] == md5("A" * 1024 * 1024)
-    with socket.create_connection(("127.0.0.1", node.ports["sqs"]), 30) as connection:
-        send_head(connection, limit + 1)
-        with http.client.HTTPResponse(connection) as response:
-            response.begin()
-            assert (response.status, response.headers["x-amzn-query-error"]) == (400, f"{INVALID};Sender")
+    response = post_json(node, "SendMessage", escaped.ljust(limit + 1))
+    assert (response.status, response.headers["x-amzn-query-error"]) == (400, f"{INVALID};Sender")
+    assert queue.counts() == (1, 0, 0)
 
 
 SEND = b'{"QueueUrl":"NAME","MessageBody":'
