@@ -95,6 +95,10 @@ impl BodyLimit {
         Self { accepted, kept, code: ErrorCode::TooLarge }
     }
 
+    const fn at_most(bytes: usize) -> Self {
+        Self { accepted: bytes, kept: bytes, code: ErrorCode::TooLarge }
+    }
+
     fn drained(self) -> usize {
         2 * self.accepted.max(MESSAGE_BYTES)
     }
@@ -105,6 +109,34 @@ pub(crate) async fn read(
     body: &mut Body,
     limit: BodyLimit,
     budgets: &Budgets,
+) -> Result<(RawBody, Option<OwnedSemaphorePermit>), Refusal> {
+    let tiers = [(SMALL_BYTES, MESSAGE_BYTES, &budgets.medium.0), (MESSAGE_BYTES, BATCH_BYTES, &budgets.large.0)];
+    read_in_tiers(body, limit, &tiers).await
+}
+
+/// Reads a body for another protocol over HTTP. A large one is returned with its share of `budget`, one permit per byte.
+///
+/// # Errors
+/// The body is larger than `max_bytes` or arrives too slowly, or the budget stays full.
+pub async fn read_body(
+    body: &mut Body,
+    max_bytes: usize,
+    budget: &Arc<Semaphore>,
+) -> Result<(Bytes, Option<OwnedSemaphorePermit>), Failure> {
+    let (raw, permit) = read_in_tiers(body, BodyLimit::at_most(max_bytes), &[(SMALL_BYTES, max_bytes, budget)]).await?;
+    Ok((raw.0.ok_or_else(|| too_large(ErrorCode::TooLarge, max_bytes))?, permit))
+}
+
+/// Discards the body of a rejected request of another protocol over HTTP, so that its client sees the response.
+pub async fn drain_body(body: &mut Body, max_bytes: usize) {
+    drain(body, BodyLimit::at_most(max_bytes)).await;
+}
+
+/// Reads a body. Each tier is a range of sizes, with the budget that such a body draws on.
+async fn read_in_tiers(
+    body: &mut Body,
+    limit: BodyLimit,
+    tiers: &[(usize, usize, &Arc<Semaphore>)],
 ) -> Result<(RawBody, Option<OwnedSemaphorePermit>), Refusal> {
     if body.is_end_stream() {
         return Ok((RawBody(Some(Bytes::new())), None));
@@ -125,12 +157,10 @@ pub(crate) async fn read(
                 (kept, permit) = (Err(None), None);
             }
             // A body draws on a budget only once it has shown its size, and then for all of it, so that waits cannot deadlock.
-            for (from, to, budget) in
-                [(SMALL_BYTES, MESSAGE_BYTES, &budgets.medium), (MESSAGE_BYTES, BATCH_BYTES, &budgets.large)]
-            {
+            for &(from, to, budget) in tiers {
                 if let (Ok(bytes), true) = (&mut kept, before <= from && from < received) {
                     let size = declared.unwrap_or(to).min(to);
-                    match budget.take(size).await {
+                    match Budget(Arc::clone(budget)).take(size).await {
                         Ok(taken) => {
                             bytes.reserve_exact(size.saturating_sub(bytes.len()));
                             permit = Some(taken);

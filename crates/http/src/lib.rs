@@ -21,6 +21,7 @@ mod router;
 mod routes;
 
 pub use api::{Api, Listener, Options, Process, Readiness};
+pub use body::{drain_body, read_body};
 pub use cross_site::CrossSiteGuard;
 pub use intake::{Authenticated, ClientAddress};
 pub use refusal::{refused, status};

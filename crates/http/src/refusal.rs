@@ -112,6 +112,12 @@ impl From<Failure> for Refusal {
     }
 }
 
+impl From<Refusal> for Failure {
+    fn from(refusal: Refusal) -> Self {
+        refusal.failure
+    }
+}
+
 impl IntoResponse for Refusal {
     fn into_response(self) -> Response {
         let retry_after_ms = self.failure.retry_after_ms.max(u32::from(self.status == StatusCode::SERVICE_UNAVAILABLE));
