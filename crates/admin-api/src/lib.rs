@@ -10,6 +10,7 @@ mod cluster;
 mod envelope;
 mod groups;
 mod links;
+mod message_id;
 mod messages;
 mod schemas;
 mod stats;
@@ -25,6 +26,7 @@ pub use cluster::{
 pub use envelope::{Committed, ErrorBody, Staleness};
 pub use groups::{Dropped, GroupView, GroupsView, MemberView, Moved, PurgeRequest, SeekRequest};
 pub use links::{AttachRequest, ChildView, ChildrenView, DROPPED_HEADER, LinkBalance, link_name};
+pub use message_id::MessageId;
 pub use messages::{
     DeadLetter, DeadLetterAction, DeadLetterCounts, DeadLetterInfo, DeadLetterPage, DeadLetterProgress,
     DeadLetterRequest, DeadLetterRun, Header, Message, MessagePage, Origin,

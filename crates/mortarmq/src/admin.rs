@@ -5,7 +5,7 @@ mod args;
 use std::sync::atomic::{AtomicUsize, Ordering};
 use std::time::Duration;
 
-use mortarmq_admin_api::{ErrorBody, Staleness, StatsView, TopicPage};
+use mortarmq_admin_api::{ErrorBody, Staleness, StatsView, TopicPage, TopicSummary};
 use mortarmq_transport::TlsFault;
 use mortarmq_wire::{ErrorCode, Outcome};
 use percent_encoding::{AsciiSet, NON_ALPHANUMERIC, utf8_percent_encode};
@@ -245,13 +245,18 @@ impl Admin {
     /// # Errors
     /// As [`Admin::get`].
     pub(crate) fn topic_names(&self) -> Result<Vec<String>, Failure> {
-        let (mut names, mut token) = (Vec::new(), String::new());
+        Ok(self.topics()?.into_iter().map(|topic| topic.name).collect())
+    }
+
+    /// Fetches the summaries of all topics that the caller may see.
+    pub(crate) fn topics(&self) -> Result<Vec<TopicSummary>, Failure> {
+        let (mut topics, mut token) = (Vec::new(), String::new());
         loop {
             let query = &[("limit", "1000"), ("page_token", &token)];
             let page: TopicPage = self.get(Route { path: &["v1", "topics"], query })?;
-            names.extend(page.topics.into_iter().map(|topic| topic.name));
+            topics.extend(page.topics);
             if page.next_page_token.is_empty() {
-                return Ok(names);
+                return Ok(topics);
             }
             token = page.next_page_token;
         }

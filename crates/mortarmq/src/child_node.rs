@@ -28,6 +28,8 @@ pub(crate) struct ChildNode {
     pub(crate) admin: String,
     /// The HTTP API address. It changes with every restart.
     pub(crate) http: String,
+    /// The URL of the SQS API.
+    pub(crate) sqs: String,
     /// The state of the data directory, from the banner: `new` or `recovered 2,000 messages in 0.1 s`.
     pub(crate) found: String,
 }
@@ -65,6 +67,7 @@ impl ChildNode {
         command.args(["serve", "--dev", "--listen-client", client, "--listen-admin", admin]);
         // `bench` has thousands of waiting consumers, all with one identity.
         command.args(["--listen-http", "127.0.0.1:0", "--max-consumes-per-identity", "4096"]);
+        command.args(["--listen-sqs", "127.0.0.1:0"]);
         // The directory is temporary and may be in memory, so do not reserve disk space.
         command.args(["--disk-reserve-bytes", "0"]).args(&launch.flags).arg("--data-dir").arg(data_dir);
         command.envs(launch.environment.iter().map(|(name, value)| (name, value)));
@@ -91,8 +94,8 @@ impl ChildNode {
         command.stdin(stdin).stdout(Stdio::piped()).stderr(log_file);
         let mut child = command.spawn().map_err(|error| failed(&error))?;
         let lines = lines_of(child.stdout.take().expect("stdout is piped"));
-        let (client, admin, http, found) = Default::default();
-        let node = Self { child, data_dir: data_dir.to_path_buf(), launch, client, admin, http, found };
+        let (client, admin, http, sqs, found) = Default::default();
+        let node = Self { child, data_dir: data_dir.to_path_buf(), launch, client, admin, http, sqs, found };
         Ok(Starting { node, lines })
     }
 
@@ -161,6 +164,7 @@ impl Starting {
                 "client" => node.client = rest.to_owned(),
                 "admin" => node.admin = rest.to_owned(),
                 "http" => node.http = rest.to_owned(),
+                "sqs" => node.sqs = rest.to_owned(),
                 "data" => {
                     node.found = rest.rsplit_once(" (").map_or("", |(_, found)| found.trim_end_matches(')')).to_owned();
                 }

@@ -3,7 +3,7 @@
 use crate::commands::{
     balance, bench, bench_baseline, broker, check, completion, config, context, defaults, demo, dlq, doctor, explain,
     groups, hash_password, hash_token, history, init, leader, local_cluster, man, members, peek, publish, schemas,
-    serve, sim, soak, subscribe, top, topics, topology, trace, users, verify, version,
+    serve, sim, soak, sqs_key, subscribe, top, topics, topology, trace, users, verify, version,
 };
 use crate::errors::Failure;
 
@@ -23,6 +23,7 @@ enum Command {
     #[command(subcommand)]
     Config(config::Command),
     HashToken(hash_token::Args),
+    SqsKey(sqs_key::Args),
     HashPassword(hash_password::Args),
     #[command(subcommand)]
     Context(context::Command),
@@ -105,6 +106,7 @@ impl Cli {
             Command::Init(args) => init::run(&args),
             Command::Config(command) => config::run(&command),
             Command::HashToken(args) => hash_token::run(&args),
+            Command::SqsKey(args) => sqs_key::run(&args),
             Command::HashPassword(args) => hash_password::run(&args),
             Command::Context(command) => context::run(command),
             Command::Topics(command) => topics::run(&command),

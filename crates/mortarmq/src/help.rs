@@ -9,7 +9,7 @@ use clap::builder::StyledStr;
 pub(crate) const GROUPS: &[(&str, &[&str])] = &[
     ("Messages", &["pub", "sub", "peek", "dlq"]),
     ("Topics and groups", &["topics", "groups", "schemas", "defaults", "topology"]),
-    ("Running a node", &["serve", "local-cluster", "init", "config", "hash-token", "hash-password"]),
+    ("Running a node", &["serve", "local-cluster", "init", "config", "hash-token", "hash-password", "sqs-key"]),
     ("Cluster", &["broker", "leader", "members", "users"]),
     ("Diagnosis", &["top", "balance", "trace", "doctor", "verify", "explain"]),
     ("Testing", &["demo", "bench", "soak", "check", "history", "sim"]),

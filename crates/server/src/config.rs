@@ -10,6 +10,7 @@ mod file;
 mod keys;
 mod paths;
 mod peers;
+mod sqs;
 mod tls;
 mod value;
 
@@ -29,6 +30,7 @@ pub use error::ConfigError;
 pub use keys::{KEYS, Key, Kind, Status};
 pub(crate) use peers::host_of;
 pub use peers::{Cluster, PeerAddress};
+pub use sqs::SQS_PORT;
 pub use tls::TlsFiles;
 pub use value::Value;
 
@@ -53,6 +55,12 @@ pub struct Config {
     pub is_listen_http_set: bool,
     /// The options of the HTTP API.
     pub http: mortarmq_http::Options,
+    /// The address of the SQS API, if enabled. Port 0 picks a free port.
+    pub listen_sqs: Option<SocketAddr>,
+    /// Whether `listen_sqs` was set explicitly. If not, the node starts even if the address is in use.
+    pub is_listen_sqs_set: bool,
+    /// The options of the SQS API.
+    pub sqs: mortarmq_sqs::Options,
     /// The hosts that the HTTP API accepts besides loopback when no credentials are required.
     pub http_allowed_hosts: Vec<String>,
     /// Whether the node requires no credentials and still serves any address and any host.
@@ -115,7 +123,7 @@ pub struct Config {
     pub tokens: Vec<Token>,
     /// HTTP users and their grants, including the root user if `admin_password` is set.
     pub users: Vec<User>,
-    /// If set, the client, WebSocket, HTTP and admin listeners accept only TLS.
+    /// If set, the client, WebSocket, HTTP, SQS and admin listeners accept only TLS.
     pub tls: Option<TlsFiles>,
     /// Whether `/metrics` returns metrics.
     pub metrics_enabled: bool,
@@ -251,10 +259,32 @@ impl Settings {
         of_the_shard.chain(self.of_topics.iter().map(|(key, _)| *key)).collect()
     }
 
+    fn find(&self, name: &str) -> Option<&(&'static Key, Value, Source)> {
+        self.set.iter().find(|(key, _, _)| key.name == name)
+    }
+
+    fn value(&self, name: &'static str) -> Value {
+        self.find(name).map_or_else(|| keys::default_of(name), |(_, value, _)| value.clone())
+    }
+
+    fn source(&self, name: &str) -> Source {
+        self.find(name).map_or(Source::Default, |(_, _, source)| source.clone())
+    }
+
     fn finish(self) -> Result<(Config, Vec<Origin>), ConfigError> {
-        let find = |name: &str| self.set.iter().find(|(key, _, _)| key.name == name);
-        let value =
-            |name: &'static str| find(name).map_or_else(|| keys::default_of(name), |(_, value, _)| value.clone());
+        let config = self.config()?;
+        config.check_sqs()?;
+        let origin = |&Key { name, .. }| Origin {
+            key: name,
+            value: config.shown(name, &self.value(name)),
+            source: self.source(name),
+        };
+        let origins = KEYS.iter().filter(|key| matches!(key.status, Status::Ready)).map(origin).collect();
+        Ok((config, origins))
+    }
+
+    fn config(&self) -> Result<Config, ConfigError> {
+        let (find, value) = (|name| self.find(name), |name| self.value(name));
         let (tokens, users) = (value("tokens").tokens(), with_root(value("users").users(), value("admin_password")));
         let has_credentials = !tokens.is_empty() || !users.is_empty();
         let allow_anonymous = value("allow_anonymous").flag() && !has_credentials;
@@ -266,11 +296,10 @@ impl Settings {
         let file = |name| Some(paths::file(value(name).file()?, find(name).map(|(.., source)| source)));
         let count = |name| u32::try_from(value(name).number()).expect("the key's range fits in 32 bits");
         let node_id = NodeId::new(u16::try_from(value("node_id").number()).expect("the key's range fits in 16 bits"));
-        let source = |name| find(name).map_or(Source::Default, |(_, _, source)| source.clone());
-        let peers = (value("peers").peers(), source("peers"));
+        let peers = (value("peers").peers(), self.source("peers"));
         let peer_tls = ["peer_tls_cert", "peer_tls_key", "peer_tls_ca"].map(file);
         let (peer_tls, secret) = (tls::check_peers(peer_tls)?, value("peer_secret").secret());
-        let config = Config {
+        Ok(Config {
             node_id,
             cluster: peers::check(node_id, peers, value("listen_peer").address(), secret, peer_tls)?,
             listen_client: address("listen_client")?,
@@ -280,6 +309,13 @@ impl Settings {
             http: mortarmq_http::Options {
                 max_wait_ms: value("http_max_wait_ms").number(),
                 cross_site_guard: value("http_cross_site_guard").word().parse().expect("the key lists the modes"),
+            },
+            listen_sqs: optional("listen_sqs")?,
+            is_listen_sqs_set: find("listen_sqs").is_some(),
+            sqs: mortarmq_sqs::Options {
+                public_url: value("sqs_public_url").text(),
+                region: value("sqs_region").text().expect("a region cannot be none"),
+                secret: value("sqs_secret").secret().map(|secret| mortarmq_sqs::KeySecret::new(secret.expose())),
             },
             http_allowed_hosts: value("http_allowed_hosts").hosts(),
             allow_anonymous,
@@ -311,13 +347,7 @@ impl Settings {
             metrics_per_partition: value("metrics_per_partition").flag(),
             log_level: value("log_level").word(),
             log_format: value("log_format").word(),
-        };
-        let origins = KEYS.iter().filter(|key| matches!(key.status, Status::Ready)).map(|key| {
-            let source = find(key.name).map_or(Source::Default, |(_, _, source)| source.clone());
-            Origin { key: key.name, value: config.shown(key.name, &value(key.name)), source }
-        });
-        let origins = origins.collect();
-        Ok((config, origins))
+        })
     }
 }
 
@@ -331,7 +361,7 @@ impl Config {
     /// The number of listeners that share the file descriptors for clients.
     #[must_use]
     pub fn client_listeners(&self) -> u32 {
-        1 + u32::from(self.listen_ws.is_some()) + u32::from(self.listen_http.is_some())
+        [self.listen_ws, self.listen_http, self.listen_sqs].iter().flatten().fold(1, |count, _| count + 1)
     }
 
     /// The effective value as text. An address is shown as it will be bound.

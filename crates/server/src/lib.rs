@@ -44,5 +44,6 @@ pub use host::machine::free_bytes;
 pub use host::open_files::{FILES_WANTED, TooFewFiles, client_places};
 pub use mortarmq_http::CrossSiteGuard;
 pub use mortarmq_node::drive::{ForeignData, RecoverError, verify};
+pub use mortarmq_sqs::is_key_id as is_sqs_key_id;
 pub use runtime::threads::EXIT_DISK_FAILED;
 pub use server::{Addresses, Running, Server, StartError};

@@ -114,6 +114,17 @@ impl Metrics {
         self.requests.count_http(method, route, status);
     }
 
+    /// Counts an SQS response. The action is empty if it is unknown, and the code is `OK` or that of the error.
+    pub fn count_sqs_request(&self, action: &'static str, code: &'static str) {
+        self.requests.count_sqs(action, code);
+    }
+
+    /// Counts the messages of one publish that were duplicates, and those that had nothing to deduplicate them by.
+    pub(crate) fn count_publish(&self, deduplicated: u64, not_idempotent: u64) {
+        (0..deduplicated).for_each(|_| self.count_deduplicated());
+        self.count_not_idempotent(not_idempotent);
+    }
+
     /// Counts a deduplicated publish (P3).
     pub fn count_deduplicated(&self) {
         self.meters.deduplicated.inc();

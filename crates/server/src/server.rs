@@ -1,5 +1,7 @@
 //! Lifecycle of a node process: lock the data directory, recover, lead, listen, and shut down.
 
+mod listen;
+
 use std::io;
 use std::net::SocketAddr;
 use std::path::PathBuf;
@@ -9,26 +11,18 @@ use std::sync::mpsc as std_mpsc;
 use std::thread::JoinHandle;
 use std::time::Duration;
 
-use mortarmq_http::{Api, Listener};
 use mortarmq_node::drive::{self, DiskSpace, ForeignData, JournalBatchWriter, RecoverError, RecoveredNode, STEP_BYTES};
 use mortarmq_service::access::Access;
 use mortarmq_storage::Recovered as Found;
 use mortarmq_storage::{DirectoryLock, Disk, Identity, LockError, RealDisk};
-use mortarmq_transport::{Acceptor, FileFault};
-use tokio::net::TcpListener;
+use mortarmq_transport::FileFault;
 use tokio::runtime::Handle;
-use tokio::sync::{Semaphore, mpsc, watch};
+use tokio::sync::mpsc;
 
-use crate::admin::handle::{self, AdminHandle};
-use crate::admin::hosts::HostCheck;
-use crate::admin::listener::AdminListener;
-use crate::admin::serve::HttpServer;
-use crate::client::connection::session::Identity as ShownIdentity;
-use crate::client::listener::{ClientHandler, ClientListener};
+use self::listen::Listeners;
 use crate::client::sockets::Sockets;
 use crate::cluster::certificates::Certificates;
 use crate::cluster::peers::{AssemblyError, Entry, StartupAdmin, Why};
-use crate::cluster::relay::Handlers;
 use crate::config::Config;
 use crate::disk::journal_writer::JournalWriter;
 use crate::disk::recovery::{Recovered, RecoverySummary, messages, recover};
@@ -57,6 +51,8 @@ pub struct Addresses {
     pub admin: SocketAddr,
     /// The HTTP API for applications, unless it is off or its default port is in use.
     pub http: Option<SocketAddr>,
+    /// The SQS API, if enabled.
+    pub sqs: Option<SocketAddr>,
     /// Links from other nodes, in a cluster.
     pub peer: Option<SocketAddr>,
 }
@@ -172,7 +168,7 @@ impl Server {
         runtime.spawn(round.run());
         // Check ownership first, so that another node's data is never modified. This writes only to a new directory.
         let (identity, entry) = identity(&config, &*disk, &runtime, &certificates, places)?;
-        let room = room(&config, &disk, &events)?;
+        let (room, cluster_id) = (room(&config, &disk, &events)?, identity.cluster_id);
         let Recovered { drive, begun } = recover(&config, &identity, &disk, &room)?;
         let RecoveredNode { node, journal, segments, unwritten, is_new, found: Found { torn, .. }, .. } = drive;
         if let Err(error) = mortarmq_storage::make_private(&config.data_dir) {
@@ -208,16 +204,16 @@ impl Server {
         let of_shard = shard_threads::start(shard_loop, jobs, move |job, later| writer.carry_out(job, later));
         threads.splice(..0, of_shard.map_err(StartError::Thread)?);
         let shared = shared(events, &config, metrics, status, entry.as_ref());
-        let (stopping, (alive, all_closed)) = (shared.stop.subscribe(), mpsc::channel(1));
+        let (alive, all_closed) = mpsc::channel(1);
         let process = Process { runtime, all_closed, shared, room, watch_disk, scrub, threads, _lock: lock };
         // A cluster node does not wait here. It serves once there is a leader, and reports its own readiness.
         let counted = if entry.is_some() { Ok(found) } else { is_ready.recv_timeout(READY_TIME) };
         let listening = match counted {
             Ok(messages) => {
                 let recovery = RecoverySummary { is_new, messages, seconds: begun.elapsed().as_secs_f64(), torn };
-                process
-                    .listen(&config, certificates.acceptor(), places, &stopping, alive, entry.as_ref())
-                    .map(|addresses| (addresses, recovery))
+                let (acceptor, entry) = (certificates.acceptor(), entry.as_ref());
+                let listeners = Listeners { process: &process, config: &config, cluster_id, acceptor, places, entry };
+                listeners.open(alive).map(|addresses| (addresses, recovery))
             }
             Err(_) => Err(not_ready(&config, &process.room)),
         };
@@ -292,95 +288,6 @@ impl Process {
     fn end_with(self, error: StartError) -> StartError {
         self.end();
         error
-    }
-
-    fn listen(
-        &self,
-        config: &Config,
-        acceptor: Option<Acceptor>,
-        places: Permits,
-        stopping: &watch::Receiver<bool>,
-        alive: mpsc::Sender<()>,
-        entry: Option<&Entry>,
-    ) -> Result<Addresses, StartError> {
-        let (listener, client) = self.bind("listen_client", config.listen_client)?;
-        let (admin_listener, admin) = self.bind("listen_admin", config.listen_admin)?;
-        let identity = ShownIdentity {
-            node_id: config.node_id,
-            client_address: client,
-            peers: config.cluster.iter().flat_map(|cluster| cluster.peers.clone()).collect(),
-            poll_max_wait_ms: u16::try_from(config.poll_max_wait_ms).unwrap_or(u16::MAX),
-            is_carried: false,
-        };
-        let door = ClientHandler::new(identity, Arc::clone(&self.shared), places.clients, stopping.clone(), &alive);
-        let clients = ClientListener { listener, acceptor: acceptor.clone(), origins: None, door: door.clone(), alive };
-        let mut ws = None;
-        if let Some(address) = config.listen_ws {
-            let (listener, bound) = self.bind("listen_ws", address)?;
-            self.runtime.spawn(clients.beside(listener, &config.ws_origins).run());
-            ws = Some(bound);
-        }
-        self.runtime.spawn(clients.run());
-        let http = self.listen_http(config, (admin_listener, acceptor), places, entry, door)?;
-        Ok(Addresses { client, ws, admin, http, peer: None })
-    }
-
-    /// Serves the HTTP API on the admin listener and on `listen_http`, and returns the latter's address.
-    fn listen_http(
-        &self,
-        config: &Config,
-        (admin_listener, acceptor): (TcpListener, Option<Acceptor>),
-        places: Permits,
-        entry: Option<&Entry>,
-        clients: ClientHandler,
-    ) -> Result<Option<SocketAddr>, StartError> {
-        let handle = AdminHandle {
-            scrapes: Semaphore::new(handle::SCRAPES_MAX),
-            node_id: config.node_id,
-            links: entry.map(|entry| Arc::clone(&entry.known)),
-            peers: config.cluster.as_ref().map_or_else(Vec::new, |cluster| cluster.peers.clone()),
-            shared: Arc::clone(&self.shared),
-            metrics_enabled: config.metrics_enabled,
-            metrics_per_partition: config.metrics_per_partition,
-            data_dir: config.data_dir.clone(),
-            room: Arc::clone(&self.room),
-            stopping: self.shared.stop.subscribe(),
-        };
-        let api = Api::new(Arc::clone(&self.shared.queue), handle, config.http);
-        let server = |listener| HttpServer {
-            router: mortarmq_http::router(Arc::clone(&api), listener),
-            hosts: HostCheck::new(self.shared.queue.access(), &config.http_allowed_hosts)
-                .or_any(config.allow_anonymous),
-            relay: self.shared.relay.clone(),
-            stopping: self.shared.stop.subscribe(),
-        };
-        let admin = server(Listener::Admin);
-        if let Some(entry) = entry {
-            let operators = HttpServer { relay: None, ..admin.clone() };
-            entry.open_doors(Handlers { clients, operators });
-        }
-        self.runtime.spawn(admin.listen(AdminListener::new(admin_listener, acceptor.clone(), places.admins)));
-        let (listener, bound) = match config.listen_http.map(|address| self.bind("listen_http", address)) {
-            Some(Ok(bound)) => bound,
-            // An upgrade must not stop a node because of a port that its configuration never mentioned.
-            Some(Err(StartError::Bind { address, source, .. })) if !config.is_listen_http_set => {
-                tracing::warn!(
-                    "cannot listen on {address} (listen_http): {source}; listen_admin serves the same routes"
-                );
-                return Ok(None);
-            }
-            Some(Err(error)) => return Err(error),
-            None => return Ok(None),
-        };
-        self.runtime.spawn(server(Listener::Http).listen(AdminListener::new(listener, acceptor, places.clients)));
-        Ok(Some(bound))
-    }
-
-    fn bind(&self, key: &'static str, address: SocketAddr) -> Result<(TcpListener, SocketAddr), StartError> {
-        let failed = |source| StartError::Bind { key, address, source };
-        let listener = self.runtime.block_on(TcpListener::bind(address)).map_err(failed)?;
-        let bound = listener.local_addr().map_err(failed)?;
-        Ok((listener, bound))
     }
 
     /// Shuts down in order: connections, shard loop, storage threads, runtime. The directory lock is released last.

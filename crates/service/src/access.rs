@@ -162,6 +162,18 @@ impl Access {
         found
     }
 
+    /// Returns the rights and the digest of the token with this name, from which a protocol can derive a signing key. The caller
+    /// must verify a signature before it uses the rights.
+    #[must_use]
+    pub fn token_named(&self, name: &str) -> Option<(Rights, [u8; 32])> {
+        self.holders.borrow().iter().find_map(|holder| match holder.secret {
+            Secret::TokenDigest(digest) if holder.name == name => {
+                Some((Rights { holder: Some(Arc::clone(holder)) }, digest))
+            }
+            Secret::TokenDigest(_) | Secret::PasswordHash(_) => None,
+        })
+    }
+
     /// The rights that the configuration now gives to the credential behind `rights`; `None` if it lacks that credential.
     pub(crate) fn current(&self, rights: &Rights) -> Option<Rights> {
         let Some(old) = &rights.holder else { return self.is_open().then(Rights::all) };

@@ -23,6 +23,7 @@ pub const ORDER: &[&str] = &[
     "schema",
     "service",
     "http",
+    "sqs",
     "server",
     "check",
     "sim",
@@ -50,6 +51,7 @@ pub const ARROWS: &[(&str, &[&str])] = &[
     ("schema", &[]),
     ("service", &["types", "admin-api", "wire", "shard", "node", "schema"]),
     ("http", &["types", "admin-api", "delivery", "shard", "node", "service"]),
+    ("sqs", &["types", "admin-api", "shard", "node", "service", "http"]),
     (
         "server",
         &[
@@ -65,6 +67,7 @@ pub const ARROWS: &[(&str, &[&str])] = &[
             "node",
             "service",
             "http",
+            "sqs",
             "transport",
         ],
     ),

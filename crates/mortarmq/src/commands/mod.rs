@@ -28,6 +28,7 @@ pub(crate) mod schemas;
 pub(crate) mod serve;
 pub(crate) mod sim;
 pub(crate) mod soak;
+pub(crate) mod sqs_key;
 pub(crate) mod subscribe;
 pub(crate) mod top;
 pub(crate) mod topics;

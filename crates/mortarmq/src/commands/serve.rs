@@ -32,8 +32,8 @@ use crate::session::Stop;
 #[derive(Debug, clap::Args)]
 #[command(after_help = "Examples:\n  mortarmq serve --dev\n  mortarmq serve --config mortarmq.toml")]
 pub(crate) struct Args {
-    /// Development mode: serve clients on loopback without credentials or TLS; overrides the file and the environment, except
-    /// for loopback addresses in the environment
+    /// Development mode: serve clients on loopback without credentials or TLS, and turn the SQS API on; overrides the file
+    /// and the environment, except for loopback addresses in the environment
     #[arg(long)]
     dev: bool,
     /// Configuration file (.toml or .json)
@@ -56,7 +56,10 @@ fn configure_and_serve(args: Args) -> Result<(), Failure> {
     if dev {
         flags.set_development(file.as_deref());
     }
-    let (config, origins) = load(file.as_deref(), flags.given.clone())?;
+    let (mut config, origins) = load(file.as_deref(), flags.given.clone())?;
+    if dev && !config.is_listen_sqs_set {
+        config.offer_sqs();
+    }
     serve(&config, &origins, &|| try_load(file.as_deref(), flags.given.clone()).map(|(config, _)| config)).map_err(
         |failure| match config.log_format {
             // Keep stderr valid JSON lines, even for a failed start.
@@ -168,7 +171,9 @@ pub(crate) fn refused(error: &ConfigError) -> Failure {
 
 /// Warns about each file that holds a plain-text secret and that every user can read.
 fn warn_of_readable_secrets(config: &Config, origins: &[Origin]) {
-    let is_secret = |origin: &&Origin| matches!(origin.key, "peer_secret" | "admin_password") && origin.value != "none";
+    let is_secret = |origin: &&Origin| {
+        matches!(origin.key, "peer_secret" | "sqs_secret" | "admin_password") && origin.value != "none"
+    };
     let file = origins.iter().filter(is_secret).find_map(|origin| match &origin.source {
         Source::File(path) => Some(path),
         Source::Default | Source::Environment(_) | Source::Flag(_) => None,

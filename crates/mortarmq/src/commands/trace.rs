@@ -1,6 +1,6 @@
-//! `trace TOPIC PARTITION SEQ`: prints the history of one message, with the cause of every delivery (P7).
+//! `trace`: prints the history of one message, with the cause of every delivery (P7).
 
-use mortarmq_admin_api::{MessageLocation, TraceEvent, TraceView};
+use mortarmq_admin_api::{MessageId, MessageLocation, TraceEvent, TraceView};
 use mortarmq_wire::ErrorCode;
 
 use crate::admin::{Admin, AdminArgs, Route};
@@ -15,16 +15,21 @@ use crate::output::{Cell, RowArgs, Rows, note, one_line, utc};
 ///
 /// The trace follows links (path `PARENT->CHILD`) to the message's copy in each child, or to its original in the parent.
 /// The `stored` row of such a message has its topic as the path.
+///
+/// An SQS MessageId identifies a message by itself. For a dead letter, it names the original in the source queue.
 #[derive(Debug, clap::Args)]
-#[command(after_help = "Examples:\n  mortarmq trace orders 0 41")]
+#[command(
+    after_help = "Examples:\n  mortarmq trace orders 0 41\n  mortarmq trace 5f0c9a1e-0000-8003-8000-000000000029"
+)]
 pub(crate) struct Args {
-    /// Topic name
+    /// Topic name, or an SQS MessageId without further arguments
     topic: String,
     /// Partition number
-    partition: u16,
+    #[arg(requires = "sequence")]
+    partition: Option<u16>,
     /// Sequence in the partition, as printed by `pub`
     #[arg(value_name = "SEQ", value_parser = clap::value_parser!(u64).range(1..))]
-    sequence: u64,
+    sequence: Option<u64>,
     #[command(flatten)]
     admin: AdminArgs,
     #[command(flatten)]
@@ -41,7 +46,10 @@ pub(crate) fn fetch(admin: &Admin, topic: &str, partition: u16, sequence: u64) -
 /// Prints the events and the message's current state.
 pub(crate) fn run(args: &Args) -> Result<(), Failure> {
     let admin = Admin::new(&args.admin)?;
-    let start = MessageLocation { topic: args.topic.clone(), partition: args.partition, sequence: args.sequence };
+    let start = match args.partition.zip(args.sequence) {
+        Some((partition, sequence)) => MessageLocation { topic: args.topic.clone(), partition, sequence },
+        None => locate(&admin, &args.topic)?,
+    };
     let mut trace = fetch(&admin, &start.topic, start.partition, start.sequence)?;
     let copies: Vec<TraceEvent> = trace.events.iter().filter(|event| event.stage == "copied").cloned().collect();
     let mut gaps = Vec::new();
@@ -63,6 +71,25 @@ pub(crate) fn run(args: &Args) -> Result<(), Failure> {
     print(&trace, args.rows)?;
     gaps.iter().for_each(|gap| note(one_line(gap)));
     Ok(())
+}
+
+/// Finds the message that has an SQS `MessageId`.
+fn locate(admin: &Admin, text: &str) -> Result<MessageLocation, Failure> {
+    let Some(id) = MessageId::parse(text) else {
+        let what = format!("{text:?} is not an SQS MessageId from MortarMQ");
+        return Err(Failure::arguments(
+            what,
+            "to name a topic, add the partition and the sequence: trace TOPIC PARTITION SEQ",
+        ));
+    };
+    let mut topics = admin.topics()?.into_iter();
+    match topics.find(|topic| u64::from_str_radix(&topic.id, 16).is_ok_and(|topic| id.is_in_topic(topic))) {
+        Some(topic) => Ok(MessageLocation { topic: topic.name, partition: id.partition, sequence: id.sequence }),
+        None => Err(Failure::refused(
+            "the queue of this message has been deleted, or you have no grant on it",
+            "check the MessageId, the broker's address and the token",
+        )),
+    }
 }
 
 /// Adds the trace of a copy or original in `topic` to the trace of the message at `start`, in log order.

@@ -49,7 +49,9 @@ fn values(kind: Kind) -> String {
         Kind::Flag => "`true`, `false`".to_owned(),
         Kind::Word(names) => names.iter().map(|name| format!("`{name}`")).collect::<Vec<_>>().join(", "),
         Kind::Tokens | Kind::Users | Kind::Origins | Kind::Hosts | Kind::Peers => "list".to_owned(),
-        Kind::Secret | Kind::Password => "string or `none`".to_owned(),
+        Kind::Url => "URL or `none`".to_owned(),
+        Kind::Region => "name".to_owned(),
+        Kind::Secret(_) | Kind::Password => "string or `none`".to_owned(),
     }
 }
 

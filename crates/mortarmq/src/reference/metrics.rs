@@ -38,6 +38,7 @@ fn scrape() -> String {
     let metrics = Metrics::new();
     metrics.count_request(Op::Publish, Some(ErrorCode::Backpressure));
     metrics.count_http_request("GET", "/v1/topics", 200);
+    metrics.count_sqs_request("SendMessage", "OK");
     let group = GroupStats {
         group: "g".to_owned(),
         produced: 1,

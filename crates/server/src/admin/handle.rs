@@ -99,8 +99,7 @@ impl Process for AdminHandle {
     }
 
     fn count_publish(&self, deduplicated: u64, not_idempotent: u64) {
-        (0..deduplicated).for_each(|_| self.shared.metrics.count_deduplicated());
-        self.shared.metrics.count_not_idempotent(not_idempotent);
+        self.shared.metrics.count_publish(deduplicated, not_idempotent);
     }
 }
 

@@ -6,9 +6,9 @@
 use std::net::IpAddr;
 use std::sync::Arc;
 
-use axum::http::Request;
 use axum::http::header::HOST;
 use axum::http::uri::Authority;
+use axum::http::{HeaderMap, Request, Uri};
 use mortarmq_node::{ErrorCode, Failure};
 use mortarmq_service::access::Access;
 
@@ -34,18 +34,26 @@ impl HostCheck {
     /// Rejects a request for a foreign host. Health probes are exempt, as they are from authentication, and so is a request
     /// without a host, which no browser sends.
     pub(crate) fn check<B>(&self, request: &Request<B>) -> Result<(), Failure> {
-        if self.allows_any || !self.access.is_open() || matches!(request.uri().path(), "/healthz" | "/readyz") {
+        if matches!(request.uri().path(), "/healthz" | "/readyz") {
             return Ok(());
         }
-        let headers = request.headers().get_all(HOST).into_iter().map(|value| value.as_bytes());
-        let in_target = request.uri().authority().map(|authority| authority.as_str().as_bytes());
-        let Some(host) = headers.chain(in_target).find(|host| !self.allows(host)) else { return Ok(()) };
+        let Some(host) = self.foreign_host(request.headers(), request.uri()) else { return Ok(()) };
         let text = format!(
             "a node without credentials does not serve the host \"{}\"; use localhost, add the host to \
              http_allowed_hosts, or configure credentials",
             host.escape_ascii()
         );
         Err(Failure::new(ErrorCode::Forbidden, text))
+    }
+
+    /// The first host that a request names and this node does not serve.
+    pub(crate) fn foreign_host<'a>(&self, headers: &'a HeaderMap, target: &'a Uri) -> Option<&'a [u8]> {
+        if self.allows_any || !self.access.is_open() {
+            return None;
+        }
+        let in_headers = headers.get_all(HOST).into_iter().map(|value| value.as_bytes());
+        let in_target = target.authority().map(|authority| authority.as_str().as_bytes());
+        in_headers.chain(in_target).find(|host| !self.allows(host))
     }
 
     fn allows(&self, authority: &[u8]) -> bool {

@@ -1,4 +1,4 @@
-//! The admin listener and the health that it reports.
+//! The listeners that speak HTTP (admin, HTTP API and SQS), and the health that they report.
 
 pub(crate) mod handle;
 pub(crate) mod health;
@@ -6,3 +6,4 @@ pub(crate) mod hosts;
 pub(crate) mod listener;
 mod read_limit;
 pub(crate) mod serve;
+pub(crate) mod sqs;

@@ -27,6 +27,8 @@ use crate::runtime::threads::AbortOnPanic;
 pub(crate) struct HttpServer {
     pub(crate) router: Router,
     pub(crate) hosts: HostCheck,
+    /// Whether a request is exempt from the request timeout.
+    pub(crate) takes_long: fn(&Request<Incoming>) -> bool,
     /// The proxy to a leader of an older version; `None` on a single node, and for connections that are already proxied.
     pub(crate) relay: Option<Arc<Relay>>,
     pub(crate) stopping: watch::Receiver<bool>,
@@ -49,7 +51,7 @@ impl HttpServer {
     pub(crate) async fn serve(self, stream: AdminStream, address: IpAddr) {
         let (router, patience, progress) =
             (TowerToHyperService::new(self.router), stream.patience(), stream.progress());
-        let (hosts, relay, stopping) = (&self.hosts, &self.relay, &self.stopping);
+        let (hosts, relay, stopping, takes_long) = (&self.hosts, &self.relay, &self.stopping, self.takes_long);
         let (router, patience, progress) = (&router, &patience, &progress);
         let answer = |mut request: Request<Incoming>| {
             // hyper may read the body before it first polls the future.
@@ -86,7 +88,7 @@ impl HttpServer {
 
 /// Whether a request is exempt from the request timeout: a consume waits, and a redrive runs at the requested rate. The headers
 /// are already read and the body has its own timeout, so a slow sender cannot hold the connection open.
-fn takes_long<B>(request: &Request<B>) -> bool {
+pub(crate) fn takes_long<B>(request: &Request<B>) -> bool {
     let path = request.uri().path();
     path.ends_with("/consume") || (request.method() == Method::POST && path.ends_with("/dlq"))
 }

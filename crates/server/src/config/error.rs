@@ -75,6 +75,12 @@ pub enum ConfigError {
         /// A key that is missing.
         missing: &'static str,
     },
+    /// The SQS API is on and requires signatures, but no access key can be derived.
+    #[error(
+        "listen_sqs with credentials needs sqs_secret, from which access keys are derived; set MORTARMQ_SQS_SECRET to \
+         the same random string of at least 32 bytes on every node"
+    )]
+    NoSqsSecret,
     /// A non-loopback address without any credentials.
     #[error(
         "{key} {address} without credentials: anyone who can reach it could read and change all data; run mortarmq \

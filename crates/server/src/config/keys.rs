@@ -46,8 +46,12 @@ pub enum Kind {
     Users,
     /// The nodes of a cluster.
     Peers,
-    /// A secret, or `none`.
-    Secret,
+    /// An HTTP or HTTPS URL, or `none`.
+    Url,
+    /// The name of an AWS region.
+    Region,
+    /// A secret of at least this many bytes, or `none`.
+    Secret(usize),
     /// A password, or `none`.
     Password,
 }
@@ -112,19 +116,39 @@ pub const KEYS: &[Key] = &[
         "http_allowed_hosts",
         Kind::Hosts,
         "[]",
-        "Host names that the HTTP and admin listeners accept besides loopback when no credentials are configured",
+        "Host names that the HTTP, SQS and admin listeners accept besides loopback when no credentials are configured",
     ),
     ready(
         "max_consumes_per_identity",
         Kind::Number(0, 1_000_000),
         "1024",
-        "HTTP consumes in flight per credential, or per address without one; a batch counts as its `max`, and 0 means no limit",
+        "HTTP and SQS consumes in flight per credential, or per address without one; a batch counts as its `max`, and 0 means no limit",
     ),
     ready(
         "max_produces_per_identity",
         Kind::Number(0, 1_000_000),
         "0",
-        "The same limit for the messages of HTTP produces",
+        "The same limit for the messages of HTTP and SQS produces",
+    ),
+    ready(
+        "listen_sqs",
+        Kind::AddressOrOff,
+        "off",
+        "Address for the Amazon SQS API; `serve --dev` uses 127.0.0.1:9324 if that is free",
+    ),
+    ready(
+        "sqs_public_url",
+        Kind::Url,
+        "none",
+        "Start of SQS queue URLs, such as `https://queue.example`; without it, the `Host` of each request",
+    ),
+    ready("sqs_region", Kind::Region, "us-east-1", "Region in the ARNs of SQS queues; requests may be signed for any"),
+    ready(
+        "sqs_secret",
+        Kind::Secret(mortarmq_sqs::KeySecret::BYTES_MIN),
+        "none",
+        "Secret of at least 32 bytes from which SQS access keys are derived, the same on every node; required with \
+         `listen_sqs` and credentials",
     ),
     ready("listen_ws", Kind::AddressOrOff, "off", "Address for the wire protocol over WebSocket"),
     ready(
@@ -185,19 +209,19 @@ pub const KEYS: &[Key] = &[
         "receive_budget_bytes",
         Kind::Bytes(32 << 20, 1 << 38),
         "256MiB",
-        "Memory shared by all partially received frames larger than 64 KiB",
+        "Memory shared by all partially received frames and SQS requests larger than 64 KiB",
     ),
     ready(
         "tls_cert",
         Kind::File,
         "none",
-        "PEM certificate chain, leaf first; the client, WebSocket, HTTP and admin listeners then require TLS",
+        "PEM certificate chain, leaf first; the client, WebSocket, HTTP, SQS and admin listeners then require TLS",
     ),
     ready("tls_key", Kind::File, "none", "PEM private key for `tls_cert` (RSA, ECDSA or Ed25519); set both or neither"),
     not_yet("tls_ca", TLS_CA),
     ready(
         "peer_secret",
-        Kind::Secret,
+        Kind::Secret(16),
         "none",
         "Shared secret of at least 16 characters that nodes authenticate with; required with `peers`",
     ),

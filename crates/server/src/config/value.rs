@@ -10,7 +10,7 @@ use mortarmq_text::units;
 
 use super::keys::{Key, Kind};
 use super::peers::{self, PeerAddress};
-use super::{ConfigError, Source};
+use super::{ConfigError, Source, sqs};
 use crate::admin::hosts;
 use crate::client::web_socket::Origins;
 use crate::cluster::peers::Secret;
@@ -36,6 +36,8 @@ pub enum Value {
     Flag(bool),
     /// One of the names that the key accepts.
     Word(&'static str),
+    /// A validated text, or none.
+    Text(Option<String>),
     /// Tokens.
     Tokens(Vec<Token>),
     /// Users.
@@ -88,7 +90,7 @@ impl Given {
         let secret = match key.kind {
             Kind::Tokens => read_tokens(&text).map(Value::Tokens),
             Kind::Users => read_users(&text).map(Value::Users),
-            Kind::Secret => read_secret(&text).ok_or_else(|| key.kind.expected()).map(Value::Secret),
+            Kind::Secret(least) => read_secret(&text, least).ok_or_else(|| key.kind.expected()).map(Value::Secret),
             Kind::Password => read_root(&text).map(Value::Root),
             Kind::Peers => return peers::read(&text).map(Value::Peers).map_err(|why| refused(shown(text), why)),
             _ => return Value::from_text(key.kind, ms.as_ref().unwrap_or(&text)).ok_or_else(|| invalid(&text)),
@@ -117,7 +119,10 @@ impl Value {
             Kind::Tokens => read_tokens(text).ok().map(Self::Tokens),
             Kind::Users => read_users(text).ok().map(Self::Users),
             Kind::Peers => peers::read(text).ok().map(Self::Peers),
-            Kind::Secret => read_secret(text).map(Self::Secret),
+            Kind::Url if text == NO_FILE => Some(Self::Text(None)),
+            Kind::Url => sqs::read_url(text).map(|url| Self::Text(Some(url))),
+            Kind::Region => sqs::is_region(text).then(|| Self::Text(Some(text.to_owned()))),
+            Kind::Secret(least) => read_secret(text, least).map(Self::Secret),
             Kind::Password => read_root(text).ok().map(Self::Root),
             Kind::Word(words) => words.iter().find(|word| word.eq_ignore_ascii_case(text)).map(|word| Self::Word(word)),
         }
@@ -183,6 +188,11 @@ impl Value {
         secret.clone()
     }
 
+    pub(super) fn text(&self) -> Option<String> {
+        let Self::Text(text) = self else { panic!("expected a text, found {self:?}") };
+        text.clone()
+    }
+
     pub(super) fn word(&self) -> &'static str {
         let Self::Word(word) = self else { panic!("expected a name, found {self:?}") };
         word
@@ -203,6 +213,7 @@ impl std::fmt::Display for Value {
             Self::File(None) => formatter.write_str(NO_FILE),
             Self::Flag(flag) => flag.fmt(formatter),
             Self::Word(word) => word.fmt(formatter),
+            Self::Text(text) => formatter.write_str(text.as_deref().unwrap_or(NO_FILE)),
             // Show only the names.
             Self::Tokens(tokens) => {
                 let names: Vec<&str> = tokens.iter().map(|token| token.name.as_str()).collect();
@@ -241,7 +252,11 @@ impl Kind {
             Self::Tokens => "expected a list of entries from `mortarmq hash-token`".to_owned(),
             Self::Users => "expected a list of entries from `mortarmq hash-password`".to_owned(),
             Self::Peers => peers::EXPECTED.to_owned(),
-            Self::Secret => "expected a random string of at least 16 and at most 1024 bytes, or none".to_owned(),
+            Self::Url => "expected a URL without a query, such as https://queue.example, or none".to_owned(),
+            Self::Region => "expected letters, digits and dashes, such as us-east-1".to_owned(),
+            Self::Secret(least) => {
+                format!("expected a random string of at least {least} and at most 1024 bytes, or none")
+            }
             Self::Password => "expected a password, or none".to_owned(),
         }
     }
@@ -274,13 +289,13 @@ fn read_root(password: &str) -> Result<Option<User>, String> {
     Ok(Some(User { name: ROOT.to_owned(), hash: hash_configured_password(password.as_bytes())?, grants }))
 }
 
-fn read_secret(text: &str) -> Option<Option<Secret>> {
-    if text == NO_FILE { Some(None) } else { Secret::new(text).map(Some) }
+fn read_secret(text: &str, least_bytes: usize) -> Option<Option<Secret>> {
+    if text == NO_FILE { Some(None) } else { Secret::new(text).filter(|_| text.len() >= least_bytes).map(Some) }
 }
 
 /// Whether a kind takes any text, so that spaces and case are significant.
 const fn is_free_text(kind: Kind) -> bool {
-    matches!(kind, Kind::Path | Kind::File | Kind::Secret | Kind::Password)
+    matches!(kind, Kind::Path | Kind::File | Kind::Secret(_) | Kind::Password)
 }
 
 /// Parses a path. A control character in it is the CR of a Windows line ending, or an unescaped backslash.

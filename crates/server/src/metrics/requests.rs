@@ -1,4 +1,4 @@
-//! Request counters: by op and result code for the wire protocol, and by route and status for HTTP.
+//! Request counters: by op and result code for the wire protocol, by route and status for HTTP, and by action and code for SQS.
 
 use std::collections::BTreeMap;
 use std::sync::atomic::{AtomicU64, Ordering};
@@ -16,6 +16,8 @@ pub(super) struct Requests {
     counts: Vec<AtomicU64>,
     /// HTTP responses by route template.
     http: Mutex<BTreeMap<String, Responses>>,
+    /// SQS responses by action and code.
+    sqs: Mutex<BTreeMap<(&'static str, &'static str), u64>>,
 }
 
 /// The number of responses by method and status.
@@ -27,7 +29,8 @@ const COLUMNS: usize = 1 + ErrorCode::ALL.len();
 impl Requests {
     /// Creates the counters at zero.
     pub(super) fn new() -> Self {
-        Self { counts: (0..Op::ALL.len() * COLUMNS).map(|_| AtomicU64::new(0)).collect(), http: Mutex::default() }
+        let counts = (0..Op::ALL.len() * COLUMNS).map(|_| AtomicU64::new(0)).collect();
+        Self { counts, http: Mutex::default(), sqs: Mutex::default() }
     }
 
     /// Counts one HTTP response.
@@ -46,6 +49,20 @@ impl Requests {
             for ((method, status), count) in counts {
                 series.add(&[("route", route), ("method", method), ("status", &status.to_string())], *count);
             }
+        }
+        series
+    }
+
+    /// Counts one SQS response.
+    pub(super) fn count_sqs(&self, action: &'static str, code: &'static str) {
+        *self.sqs.lock().unwrap_or_else(PoisonError::into_inner).entry((action, code)).or_default() += 1;
+    }
+
+    fn sqs_series(&self) -> Series {
+        let help = "SQS responses by action and error code; OK means success";
+        let mut series = Series::counter("mortarmq_sqs_requests", help);
+        for ((action, code), count) in &*self.sqs.lock().unwrap_or_else(PoisonError::into_inner) {
+            series.add(&[("action", action), ("code", code)], *count);
         }
         series
     }
@@ -77,6 +94,7 @@ impl Requests {
         vec![
             requests,
             self.http_series(),
+            self.sqs_series(),
             total("mortarmq_backpressure", "Requests rejected with BACKPRESSURE", pushed_back),
             total(
                 "mortarmq_publishes_refused_for_space",

@@ -33,7 +33,7 @@ fn banner(config: &Config, running: &Running) -> String {
     } else {
         format!("recovered {} messages in {:.1} s", grouped(recovery.messages), recovery.seconds)
     };
-    let Addresses { client, http, ws, admin, peer } = running.addresses();
+    let Addresses { client, http, sqs, ws, admin, peer } = running.addresses();
     let port = client.port();
     let server = match client.ip() {
         _ if port == session::DEFAULT_CLIENT_PORT => String::new(),
@@ -55,11 +55,14 @@ fn banner(config: &Config, running: &Running) -> String {
     // The admin listener serves the same routes.
     let curl = curl::commands(config, http.unwrap_or(admin), config.tls.as_ref().map(ca_of).as_deref());
     let http = http.map_or_else(String::new, |address| format!("http    {scheme}://{address}\n"));
+    let aws = sqs.map_or_else(String::new, |address| aws_environment(config, scheme, address));
+    let sqs = sqs.map_or_else(String::new, |address| format!("sqs     {scheme}://{address}\n"));
     format!(
         "mortarmq {version}, node {node}\n\
          data    {data} ({found})\n\
          client  {client}\n\
          {http}\
+         {sqs}\
          {ws}\
          {peer}\
          admin   {scheme}://{admin}\n\
@@ -72,10 +75,27 @@ fn banner(config: &Config, running: &Running) -> String {
          \x20 mortarmq pub orders hello{server}\n\
          \x20 mortarmq sub orders --group billing{server}\n\
          \n\
+         {aws}\
          ready\n",
         version = env!("CARGO_PKG_VERSION"),
         node = config.node_id,
         access = access(config, client),
+    )
+}
+
+/// The command that points AWS clients at the SQS listener, followed by an empty line.
+fn aws_environment(config: &Config, scheme: &str, address: SocketAddr) -> String {
+    // Clients cannot connect to a wildcard address.
+    let host =
+        if address.ip().is_unspecified() { format!("localhost:{}", address.port()) } else { address.to_string() };
+    let keys = if config.asks_for_credentials() {
+        "  # and the keys from: mortarmq sqs-key NAME"
+    } else {
+        "AWS_ACCESS_KEY_ID=dev AWS_SECRET_ACCESS_KEY=dev"
+    };
+    let region = &config.sqs.region;
+    format!(
+        "  export AWS_ENDPOINT_URL_SQS={scheme}://{host} AWS_REGION={region} AWS_DEFAULT_REGION={region} {keys}\n\n"
     )
 }
 

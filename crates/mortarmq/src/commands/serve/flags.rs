@@ -3,7 +3,7 @@
 use std::path::Path;
 
 use clap::{Arg, ArgMatches, Command};
-use mortarmq_server::config::{KEYS, Key, Kind, Status};
+use mortarmq_server::config::{Config, KEYS, Key, Kind, SQS_PORT, Status};
 use mortarmq_text::address::socket;
 
 /// The flags that were given, as key and value.
@@ -29,8 +29,17 @@ impl Flags {
         self.set_loopback("listen_client", "127.0.0.1:7188");
         self.set_loopback("listen_admin", "127.0.0.1:7190");
         self.set_loopback("listen_ws", "off");
-        // Override this key only if it is set: a node starts without the default address if that is in use.
-        if !super::try_load(file, self.given.clone()).is_ok_and(|(config, _)| !config.is_listen_http_set) {
+        // Override these keys only if they are set: a node starts without a default address that is in use.
+        // The other key is turned off for each test, because it may still have an address that fails the load.
+        let is_set = |other: &str, is_set: fn(&Config) -> bool| {
+            let flags = self.given.iter().cloned().chain([(other.to_owned(), "off".to_owned())]).collect();
+            super::try_load(file, flags).map_or(true, |(config, _)| is_set(&config))
+        };
+        let is_http_set = is_set("listen_sqs", |config| config.is_listen_http_set);
+        if is_set("listen_http", |config| config.is_listen_sqs_set) {
+            self.set_loopback("listen_sqs", &format!("127.0.0.1:{SQS_PORT}"));
+        }
+        if is_http_set {
             self.set_loopback("listen_http", "127.0.0.1:7191");
         }
     }
@@ -111,7 +120,9 @@ fn accepted(kind: Kind) -> String {
         | Kind::Tokens
         | Kind::Users
         | Kind::Peers
-        | Kind::Secret
+        | Kind::Url
+        | Kind::Region
+        | Kind::Secret(_)
         | Kind::Password => String::new(),
     }
 }
@@ -124,8 +135,9 @@ const fn value_name(kind: Kind) -> &'static str {
         Kind::Path => "DIR",
         Kind::File => "FILE",
         Kind::Flag => "BOOL",
-        Kind::Word(..) => "NAME",
-        Kind::Secret | Kind::Password => "SECRET",
+        Kind::Word(..) | Kind::Region => "NAME",
+        Kind::Url => "URL",
+        Kind::Secret(_) | Kind::Password => "SECRET",
         Kind::Tokens | Kind::Users | Kind::Origins | Kind::Hosts | Kind::Peers => "JSON",
     }
 }

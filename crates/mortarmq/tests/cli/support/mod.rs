@@ -22,6 +22,8 @@ pub(crate) struct Broker {
     pub(crate) admin_addr: String,
     /// The HTTP API address: `http://127.0.0.1:PORT`. It changes with a restart.
     pub(crate) http_addr: String,
+    /// The SQS API address in the same form; empty unless the flags have `--listen-sqs`.
+    pub(crate) sqs_addr: String,
     /// The banner's summary of the data directory: `new` or `recovered 2,000 messages in 0.1 s`.
     pub(crate) found: String,
     /// Every line that it printed up to `ready`.
@@ -99,6 +101,10 @@ impl Broker {
         let has_password = command.get_envs().any(|(name, value)| name == "MORTARMQ_ADMIN_PASSWORD" && value.is_some());
         if !flags.contains(&"--config") && !has_password {
             command.arg("--dev");
+            // Otherwise the tests would compete for the customary port.
+            if !flags.contains(&"--listen-sqs") {
+                command.args(["--listen-sqs", "off"]);
+            }
         }
         command.args(flags).arg("--data-dir").arg(dir).stdin(Stdio::null()).stdout(Stdio::piped()).stderr(log_file);
         let mut child = command.spawn().expect("the binary runs");
@@ -109,6 +115,7 @@ impl Broker {
             client_addr: String::new(),
             admin_addr: String::new(),
             http_addr: String::new(),
+            sqs_addr: String::new(),
             found: String::new(),
             banner: Vec::new(),
             lines,
@@ -296,6 +303,7 @@ impl Broker {
             "client" => self.client_addr = rest,
             "admin" => self.admin_addr = rest,
             "http" => self.http_addr = rest,
+            "sqs" => self.sqs_addr = rest,
             "data" => {
                 self.found = rest.rsplit_once(" (").map_or("", |(_, found)| found.trim_end_matches(')')).to_owned();
             }

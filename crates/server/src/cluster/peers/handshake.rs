@@ -31,6 +31,11 @@ impl Secret {
         (SECRET_LEAST..=SECRET_MOST).contains(&text.len()).then(|| Self(text.to_owned()))
     }
 
+    /// The secret itself, for deriving keys of another kind.
+    pub(crate) fn expose(&self) -> &str {
+        &self.0
+    }
+
     fn mac(&self, word: &str, parts: &[&[u8]]) -> Hmac<Sha256> {
         let mut mac = Hmac::new_from_slice(self.0.as_bytes()).expect("HMAC accepts a key of any length");
         mac.update(word.as_bytes());

@@ -1,0 +1,151 @@
+//! Opens the listeners of a node that has recovered.
+
+use std::net::SocketAddr;
+use std::sync::Arc;
+
+use mortarmq_http::{Api, Listener};
+use mortarmq_transport::Acceptor;
+use tokio::net::TcpListener;
+use tokio::sync::{Semaphore, mpsc};
+
+use super::{Addresses, Process, StartError};
+use crate::admin::handle::{self, AdminHandle};
+use crate::admin::hosts::HostCheck;
+use crate::admin::listener::AdminListener;
+use crate::admin::serve::{self, HttpServer};
+use crate::admin::sqs::SqsHandle;
+use crate::client::connection::session::Identity;
+use crate::client::listener::{ClientHandler, ClientListener};
+use crate::cluster::peers::Entry;
+use crate::cluster::relay::Handlers;
+use crate::config::Config;
+use crate::host::open_files::Permits;
+
+/// The parts of a starting node that its listeners need.
+pub(super) struct Listeners<'a> {
+    pub(super) process: &'a Process,
+    pub(super) config: &'a Config,
+    pub(super) cluster_id: [u8; 16],
+    pub(super) acceptor: Option<Acceptor>,
+    pub(super) places: Permits,
+    pub(super) entry: Option<&'a Entry>,
+}
+
+type Bound = (TcpListener, SocketAddr);
+
+impl Listeners<'_> {
+    /// Binds every listener before it serves any, so that all accept connections once `/readyz` succeeds. Each client
+    /// connection holds a clone of `alive`.
+    pub(super) fn open(&self, alive: mpsc::Sender<()>) -> Result<Addresses, StartError> {
+        let Self { process: Process { runtime, shared, .. }, config, places, .. } = self;
+        let (listener, client) = self.bind("listen_client", config.listen_client)?;
+        let (admin_listener, admin) = self.bind("listen_admin", config.listen_admin)?;
+        let (ws_listener, ws) = self.bind_optional("listen_ws", config.listen_ws, None)?.unzip();
+        // An upgrade must not stop a node because of a port that its configuration never mentioned.
+        let fallback = (!config.is_listen_http_set).then_some("listen_admin serves the same routes");
+        let (http_listener, http) = self.bind_optional("listen_http", config.listen_http, fallback)?.unzip();
+        let fallback = (!config.is_listen_sqs_set).then_some("the SQS API is off; choose an address with --listen-sqs");
+        let (sqs_listener, sqs) = self.bind_optional("listen_sqs", config.listen_sqs, fallback)?.unzip();
+        let identity = Identity {
+            node_id: config.node_id,
+            client_address: client,
+            peers: config.cluster.iter().flat_map(|cluster| cluster.peers.clone()).collect(),
+            poll_max_wait_ms: u16::try_from(config.poll_max_wait_ms).unwrap_or(u16::MAX),
+            is_carried: false,
+        };
+        let door = ClientHandler::new(identity, Arc::clone(shared), places.clients, shared.stop.subscribe(), &alive);
+        let acceptor = self.acceptor.clone();
+        let clients = ClientListener { listener, acceptor, origins: None, door: door.clone(), alive };
+        if let Some(listener) = ws_listener {
+            runtime.spawn(clients.beside(listener, &config.ws_origins).run());
+        }
+        runtime.spawn(clients.run());
+        if let Some(listener) = sqs_listener {
+            self.serve_sqs(listener);
+        }
+        self.serve_http(admin_listener, http_listener, door);
+        Ok(Addresses { client, ws, admin, http, sqs, peer: None })
+    }
+
+    /// Serves the HTTP API on the admin listener and on `listen_http`.
+    fn serve_http(&self, admin_listener: TcpListener, http_listener: Option<TcpListener>, clients: ClientHandler) {
+        let Self { process: Process { shared, room, .. }, config, places, entry, .. } = self;
+        let handle = AdminHandle {
+            scrapes: Semaphore::new(handle::SCRAPES_MAX),
+            node_id: config.node_id,
+            links: entry.map(|entry| Arc::clone(&entry.known)),
+            peers: config.cluster.as_ref().map_or_else(Vec::new, |cluster| cluster.peers.clone()),
+            shared: Arc::clone(shared),
+            metrics_enabled: config.metrics_enabled,
+            metrics_per_partition: config.metrics_per_partition,
+            data_dir: config.data_dir.clone(),
+            room: Arc::clone(room),
+            stopping: shared.stop.subscribe(),
+        };
+        let api = Api::new(Arc::clone(&shared.queue), handle, config.http);
+        let server = |listener| HttpServer {
+            router: mortarmq_http::router(Arc::clone(&api), listener),
+            hosts: self.hosts(),
+            takes_long: serve::takes_long,
+            relay: shared.relay.clone(),
+            stopping: shared.stop.subscribe(),
+        };
+        let admin = server(Listener::Admin);
+        if let Some(entry) = entry {
+            let operators = HttpServer { relay: None, ..admin.clone() };
+            entry.open_doors(Handlers { clients, operators });
+        }
+        self.serve(admin, admin_listener, places.admins);
+        if let Some(listener) = http_listener {
+            self.serve(server(Listener::Http), listener, places.clients);
+        }
+    }
+
+    fn serve_sqs(&self, listener: TcpListener) {
+        let Self { process: Process { shared, .. }, config, cluster_id, .. } = *self;
+        let has_tls = self.acceptor.is_some();
+        let handle = SqsHandle { shared: Arc::clone(shared), cluster_id, has_tls, hosts: self.hosts() };
+        let server = HttpServer {
+            router: mortarmq_sqs::router(mortarmq_sqs::Api::new(Arc::clone(&shared.queue), handle, config.sqs.clone())),
+            // The API checks the host itself, and only for unsigned requests.
+            hosts: self.hosts().or_any(true),
+            // Only the body tells whether a request is a long poll.
+            takes_long: |_| true,
+            relay: None,
+            stopping: shared.stop.subscribe(),
+        };
+        self.serve(server, listener, self.places.clients);
+    }
+
+    fn hosts(&self) -> HostCheck {
+        let Self { process, config, .. } = self;
+        HostCheck::new(process.shared.queue.access(), &config.http_allowed_hosts).or_any(config.allow_anonymous)
+    }
+
+    fn serve(&self, server: HttpServer, listener: TcpListener, max_connections: u32) {
+        self.process.runtime.spawn(server.listen(AdminListener::new(listener, self.acceptor.clone(), max_connections)));
+    }
+
+    /// Binds an address unless it is off. With a `fallback`, a failure only logs a warning that ends with that text.
+    fn bind_optional(
+        &self,
+        key: &'static str,
+        address: Option<SocketAddr>,
+        fallback: Option<&str>,
+    ) -> Result<Option<Bound>, StartError> {
+        match (address.map(|address| self.bind(key, address)).transpose(), fallback) {
+            (Err(StartError::Bind { address, source, .. }), Some(fallback)) => {
+                tracing::warn!("cannot listen on {address} ({key}): {source}; {fallback}");
+                Ok(None)
+            }
+            (result, _) => result,
+        }
+    }
+
+    fn bind(&self, key: &'static str, address: SocketAddr) -> Result<Bound, StartError> {
+        let failed = |source| StartError::Bind { key, address, source };
+        let listener = self.process.runtime.block_on(TcpListener::bind(address)).map_err(failed)?;
+        let bound = listener.local_addr().map_err(failed)?;
+        Ok((listener, bound))
+    }
+}

@@ -1,0 +1,197 @@
+//! The steps of every request: access, body, signature, parameters, the action, and the response.
+
+use std::net::Ipv4Addr;
+use std::sync::Arc;
+use std::sync::atomic::Ordering;
+use std::time::SystemTime;
+
+use axum::Router;
+use axum::body::Body;
+use axum::extract::State;
+use axum::http::header::{AUTHORIZATION, CACHE_CONTROL, CONTENT_TYPE, ORIGIN, REFERER};
+use axum::http::request::Parts;
+use axum::http::{HeaderName, HeaderValue, Method};
+use axum::response::Response;
+use bytes::Bytes;
+use mortarmq_http::{Authenticated, ClientAddress, drain_body, read_body};
+use mortarmq_service::access::{Rights, WRONG_TOKEN_DELAY};
+use mortarmq_service::{Caller, Permit};
+
+use crate::actions::{self, Action};
+use crate::api::Api;
+use crate::error::{Code, Error};
+use crate::input::{json, query};
+use crate::key::is_key_id;
+use crate::names;
+use crate::output::{Output, Protocol};
+use crate::request::Request;
+use crate::signature::Signature;
+use crate::text::quoted;
+
+/// Builds the SQS API of a listener. It serves every path.
+pub fn router(api: Api) -> Router {
+    Router::new().fallback(answer).with_state(Arc::new(api))
+}
+
+/// One request on its way to a response.
+struct Exchange<'a> {
+    api: &'a Api,
+    parts: &'a Parts,
+    protocol: Protocol,
+    request_id: String,
+    /// Known once the parameters are parsed.
+    action: Option<Action>,
+}
+
+async fn answer(State(api): State<Arc<Api>>, request: axum::extract::Request) -> Response {
+    let (parts, mut body) = request.into_parts();
+    let protocol = if parts.headers.contains_key(TARGET) { Protocol::Json } else { Protocol::Query };
+    let mut exchange = Exchange { api: &api, parts: &parts, protocol, request_id: api.request_id(), action: None };
+    let result = exchange.run(&mut body).await;
+    let code = result.as_ref().map_or_else(|error| error.code.name(), |_| "OK");
+    api.process.count_request(exchange.action.map_or("", Action::name), code);
+    let mut response = result.map_or_else(|error| exchange.error_response(&error), Response::new);
+    let content_type = if protocol == Protocol::Json { "application/x-amz-json-1.0" } else { "text/xml" };
+    let headers = response.headers_mut();
+    headers.insert(CONTENT_TYPE, HeaderValue::from_static(content_type));
+    headers.insert(REQUEST_ID, exchange.request_id.try_into().expect("a UUID is a valid header"));
+    if parts.method == Method::GET {
+        // A cached response would hand one lease to two consumers.
+        headers.insert(CACHE_CONTROL, HeaderValue::from_static("no-store"));
+    }
+    response
+}
+
+impl Exchange<'_> {
+    async fn run(&mut self, body: &mut Body) -> Result<Body, Error> {
+        let Self { api, parts, protocol, .. } = *self;
+        let signature = match admit(api, parts) {
+            Ok(signature) => signature,
+            Err(error) => {
+                drain_body(body, BODY_BYTES_MAX).await;
+                return Err(delayed(error).await);
+            }
+        };
+        // The body counts toward the budget until the response is ready.
+        let (body, _budget) = read_body(body, BODY_BYTES_MAX, api.process.body_budget()).await?;
+        let rights = match authenticate(api, parts, &body, signature.as_ref()) {
+            Ok(rights) => rights,
+            Err(error) => return Err(delayed(error).await),
+        };
+        let address = parts.extensions.get().map_or(Ipv4Addr::UNSPECIFIED.into(), |ClientAddress(address)| *address);
+        let (input, queue_in_path) = match protocol {
+            Protocol::Json => (json::parse(&body)?, ""),
+            Protocol::Query => {
+                (query::parse(parts.uri.query().unwrap_or("").as_bytes(), &body)?, names::in_url(parts.uri.path()))
+            }
+        };
+        let request = Request { api, caller: Caller { rights, address }, input, parts, body: &body, queue_in_path };
+        let action = *self.action.insert(action_of(&request, protocol)?);
+        let mut output = Output::begin(protocol, action.name());
+        let permit = actions::run(action, &request, &mut output).await?;
+        let bytes = output.finish(action.name(), action.has_output(), &self.request_id);
+        Ok(match permit {
+            Some(permit) if bytes.len() > SMALL_BYTES => Bytes::from_owner(Counted { bytes, _permit: permit }).into(),
+            Some(_) | None => bytes.into(),
+        })
+    }
+
+    fn error_response(&self, error: &Error) -> Response {
+        let fault = if error.code.is_sender_fault() { "Sender" } else { "Receiver" };
+        let mut response = Response::new(Output::error(self.protocol, error, fault, &self.request_id).into());
+        *response.status_mut() = error.code.status();
+        if self.protocol == Protocol::Json {
+            let value = format!("{};{fault}", error.code.name()).try_into().expect("a code is a valid header");
+            response.headers_mut().insert("x-amzn-query-error", value);
+        }
+        response
+    }
+}
+
+/// A large response, which counts toward its caller's limit until it is written.
+struct Counted {
+    bytes: Vec<u8>,
+    _permit: Permit,
+}
+
+impl AsRef<[u8]> for Counted {
+    fn as_ref(&self) -> &[u8] {
+        &self.bytes
+    }
+}
+
+/// Makes the checks that need no body. Returns the signature, if the node requires one.
+fn admit(api: &Api, parts: &Parts) -> Result<Option<Signature>, Error> {
+    if !api.queue.access().is_open() {
+        let signature = Signature::of(parts)?;
+        access_key(api, &signature.key_id)?;
+        signature.check_time(SystemTime::now())?;
+        return Ok(Some(signature));
+    }
+    // Any web page can send a form or a GET to a loopback address.
+    let headers = &parts.headers;
+    if headers.contains_key(ORIGIN)
+        || headers.contains_key(REFERER)
+        || headers.get(FETCH_SITE).is_some_and(|site| site != "none")
+    {
+        return Err(Error::new(Code::AccessDenied, "a node without credentials rejects requests from web pages"));
+    }
+    let is_presigned = || parts.uri.query().is_some_and(|query| query.contains("X-Amz-Signature="));
+    if !headers.contains_key(AUTHORIZATION) && !is_presigned() && !api.process.serves_host(parts) {
+        let text = "a node without credentials serves unsigned requests only for a loopback host; use localhost, \
+                    sign the request with any key, or add the host to http_allowed_hosts";
+        return Err(Error::new(Code::AccessDenied, text));
+    }
+    if let Some(Authenticated(flag)) = parts.extensions.get() {
+        flag.store(true, Ordering::Relaxed);
+    }
+    Ok(None)
+}
+
+/// Verifies the signature. The key is looked up again, because the credentials may have changed while the body arrived.
+fn authenticate(api: &Api, parts: &Parts, body: &[u8], signature: Option<&Signature>) -> Result<Rights, Error> {
+    let Some(signature) = signature else {
+        return api.queue.access().is_open().then(Rights::all).ok_or_else(Signature::missing);
+    };
+    let (rights, secret) = access_key(api, &signature.key_id)?;
+    signature.verify(parts, body, &secret)?;
+    Ok(rights)
+}
+
+/// The rights and the secret access key that belong to an access key id.
+fn access_key(api: &Api, key_id: &str) -> Result<(Rights, String), Error> {
+    let found = api.options.secret.as_ref().filter(|_| is_key_id(key_id)).zip(api.queue.access().token_named(key_id));
+    let Some((secret, (rights, digest))) = found else {
+        let text = "the access key id is unknown; `mortarmq sqs-key` prints the key of a token";
+        return Err(Error::new(Code::InvalidClientTokenId, text));
+    };
+    Ok((rights, secret.secret_access_key(key_id, &digest)))
+}
+
+/// Slows down guessing.
+async fn delayed(error: Error) -> Error {
+    tokio::time::sleep(WRONG_TOKEN_DELAY).await;
+    error
+}
+
+fn action_of(request: &Request<'_>, protocol: Protocol) -> Result<Action, Error> {
+    let method = &request.parts.method;
+    if method != Method::POST && (protocol, method) != (Protocol::Query, &Method::GET) {
+        return Err(Error::new(Code::InvalidAction, "use POST, or GET with the Query protocol"));
+    }
+    let (prefix, given) = match protocol {
+        Protocol::Json => ("AmazonSQS.", request.parts.headers[TARGET].to_str().unwrap_or("")),
+        Protocol::Query => ("", request.input.required("Action")?),
+    };
+    let unknown =
+        || Error::new(Code::InvalidAction, format!("the action {} is not valid for this endpoint", quoted(given)));
+    given.strip_prefix(prefix).and_then(|name| name.parse().ok()).ok_or_else(unknown)
+}
+
+/// Escapes can make a message of 1 MiB six times as long.
+const BODY_BYTES_MAX: usize = 8 << 20;
+/// Responses up to this size are bounded by the connection limit.
+const SMALL_BYTES: usize = 64 << 10;
+const TARGET: HeaderName = HeaderName::from_static("x-amz-target");
+const FETCH_SITE: HeaderName = HeaderName::from_static("sec-fetch-site");
+const REQUEST_ID: HeaderName = HeaderName::from_static("x-amzn-requestid");
