@@ -14,12 +14,13 @@ mod report;
 mod target;
 
 use std::io::IsTerminal;
+use std::net::SocketAddr;
 use std::path::Path;
 use std::time::Duration;
 
 use self::measure::Extent;
 use self::phase::{Kind, Load, Phase, Profile};
-use self::report::{CLUSTER_COLUMNS, COLUMNS, FANOUT_COLUMNS, HTTP_COLUMNS, Results, SHORT_COLUMNS};
+use self::report::{CLUSTER_COLUMNS, COLUMNS, FANOUT_COLUMNS, HTTP_COLUMNS, Results, SHORT_COLUMNS, SQS_COLUMNS};
 use self::target::{Side, Target};
 use mortarmq_text::units;
 
@@ -42,6 +43,7 @@ use crate::values::within;
 #[derive(Debug, clap::Args)]
 #[command(after_help = "Examples:\n  mortarmq bench\n  mortarmq bench --profile reference --markdown\n  \
         mortarmq bench --profile http\n  mortarmq bench --profile fanout\n  \
+        mortarmq bench --profile sqs --other-sqs 127.0.0.1:9324\n  \
         mortarmq bench --server 127.0.0.1:7188 --phase publish batch --seconds 10")]
 pub(crate) struct Args {
     /// Measure this running broker, without baselines or the idle phase
@@ -58,6 +60,9 @@ pub(crate) struct Args {
     /// Number of local nodes, 1 or 3 (default: 1, or 3 with --profile cluster)
     #[arg(long, value_name = "N", value_parser = one_or_three, conflicts_with = "server")]
     nodes: Option<u16>,
+    /// With --profile sqs, also measure the SQS server at this loopback address, such as ElasticMQ
+    #[arg(long, value_name = "IP:PORT", value_parser = loopback_address)]
+    other_sqs: Option<SocketAddr>,
     /// Run only these phases of the profile
     #[arg(long, value_name = "NAME", num_args = 1..)]
     phase: Vec<String>,
@@ -85,7 +90,7 @@ pub(crate) struct Args {
     /// Maximum unsettled messages per consumer
     #[arg(long, value_name = "N", default_value_t = 256, value_parser = clap::value_parser!(u16).range(1..=65_534))]
     credit: u16,
-    /// Messages to publish ahead of the consume phase (default: 200,000 times --seconds)
+    /// Messages to publish ahead of the consume phase (default: 200,000 times --seconds, or 40,000 times for SQS)
     #[arg(long, value_name = "N", value_parser = clap::value_parser!(u64).range(1..=100_000_000))]
     backlog: Option<u64>,
     /// Duration of each phase in seconds, per server (default: 2 for the quick profile, otherwise 5)
@@ -126,15 +131,19 @@ struct Bench {
 
 impl Bench {
     fn new(args: &Args) -> Result<Self, Failure> {
+        if args.other_sqs.is_some() && args.profile != Profile::Sqs {
+            return Err(Failure::arguments("only the sqs profile uses --other-sqs", "add --profile sqs"));
+        }
         let (phases, seconds, runs) = match args.profile {
             Profile::Quick => (phase::quick(args.load()), 2, 1),
             Profile::Reference => (phase::reference(args.size, args.keys), 5, 3),
             Profile::Cluster => (phase::cluster(args.size, args.keys), 5, 3),
-            Profile::Http if args.server.is_some() || args.keys > 0 => {
-                let what = "the http profile measures only a local broker, with messages that have no keys";
+            Profile::Http | Profile::Sqs if args.server.is_some() || args.keys > 0 => {
+                let what = "the http and sqs profiles measure only a local broker, with messages that have no keys";
                 return Err(Failure::arguments(what, "omit --server and --keys"));
             }
             Profile::Http => (phase::http(args.size), 5, 3),
+            Profile::Sqs => (phase::sqs(args.size, args.other_sqs), 5, 3),
             Profile::Fanout if args.server.is_some() => {
                 return Err(Failure::arguments("the fanout profile measures only a local broker", "omit --server"));
             }
@@ -147,7 +156,8 @@ impl Bench {
             phases.retain(|phase| phase.kind != Kind::Idle);
         }
         let seconds = u64::from(args.seconds.unwrap_or(seconds));
-        let backlog = args.backlog.unwrap_or(BACKLOG_PER_S * seconds);
+        let backlog_per_s = if args.profile == Profile::Sqs { SQS_BACKLOG_PER_S } else { BACKLOG_PER_S };
+        let backlog = args.backlog.unwrap_or(backlog_per_s * seconds);
         let extent = Extent { length: Duration::from_secs(seconds), backlog };
         Ok(Self { phases, extent, runs: args.runs.unwrap_or(runs) })
     }
@@ -251,11 +261,12 @@ impl Args {
             return Ok(vec![Target::running(server)]);
         }
         // The baseline servers have neither HTTP nor links.
-        let sides: &[Side] = match self.no_floors || matches!(self.profile, Profile::Http | Profile::Fanout) {
-            true => &[Side::Broker],
-            false if self.nodes() == 1 => &[Side::Broker, Side::Echo, Side::Commit],
-            false => &[Side::Broker, Side::Echo, Side::Commit, Side::Single],
-        };
+        let sides: &[Side] =
+            match self.no_floors || matches!(self.profile, Profile::Http | Profile::Sqs | Profile::Fanout) {
+                true => &[Side::Broker],
+                false if self.nodes() == 1 => &[Side::Broker, Side::Echo, Side::Commit],
+                false => &[Side::Broker, Side::Echo, Side::Commit, Side::Single],
+            };
         sides.iter().map(|side| Target::start(*side, folder, self.nodes())).collect()
     }
 
@@ -268,6 +279,7 @@ impl Args {
     fn rows(&self) -> Rows {
         let short = match self.nodes() {
             _ if self.profile == Profile::Http => HTTP_COLUMNS,
+            _ if self.profile == Profile::Sqs => SQS_COLUMNS,
             _ if self.profile == Profile::Fanout => FANOUT_COLUMNS,
             1 => SHORT_COLUMNS,
             _ => CLUSTER_COLUMNS,
@@ -282,6 +294,7 @@ impl Args {
     fn row(&self, phase: &Phase, results: &Results) -> Vec<Cell> {
         match self.is_short() {
             true if self.profile == Profile::Http => report::short_of_http(phase, results),
+            true if self.profile == Profile::Sqs => report::short_of_sqs(phase, results),
             true if self.profile == Profile::Fanout => report::short_of_fanout(phase, results),
             true if self.nodes() == 1 => report::short(phase, results),
             true => report::short_of_several(phase, results),
@@ -310,6 +323,12 @@ fn topic_name(run: usize, index: usize) -> String {
     format!("mortarmq-bench-{}-{run}-{index}", std::process::id())
 }
 
+/// Parses the address of another server, with or without `http://`. Rates are comparable only on one machine.
+fn loopback_address(text: &str) -> Result<SocketAddr, &'static str> {
+    let address = mortarmq_text::address::socket(text.trim_start_matches("http://").trim_end_matches('/'));
+    address.filter(|address| address.ip().is_loopback()).ok_or("expected a loopback address, such as 127.0.0.1:9324")
+}
+
 fn no_folder(error: &std::io::Error) -> Failure {
     Failure::local(format!("cannot use the temporary directory: {error}"), "set TMPDIR to a directory with free space")
 }
@@ -317,3 +336,5 @@ fn no_folder(error: &std::io::Error) -> Failure {
 /// Maximum duration of the disk baseline; long enough for a stable result.
 const DISK_LIMIT: Duration = Duration::from_secs(2);
 const BACKLOG_PER_S: u64 = 200_000;
+/// Smaller, because a batch has only ten messages and another server may keep them all in memory.
+const SQS_BACKLOG_PER_S: u64 = 40_000;

@@ -2,6 +2,7 @@
 
 mod connection;
 mod load;
+pub(super) mod sqs;
 mod waiting;
 
 use std::path::Path;
@@ -40,8 +41,7 @@ pub(super) async fn run(
             let span = Span::after(Duration::ZERO, extent.length);
             let consuming = load::consume(connections, topic, load, span, backlog);
             let (acked, used) = watched(target, span, consuming).await?;
-            let elapsed = if acked.messages() >= backlog { acked.until_last() } else { acked.span() };
-            Ok(Sample::of(&acked, elapsed, used))
+            Ok(Sample::of(&acked, load::drain_time(&acked, backlog), used))
         }
     }
 }

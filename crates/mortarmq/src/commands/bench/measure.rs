@@ -151,6 +151,7 @@ async fn on_topic(target: &Target, topic: String, phase: &Phase, extent: Extent)
             })
         }
         Kind::Http(phase) => http::run(target, &topic, phase, load, extent).await,
+        Kind::Sqs(phase) => http::sqs::run(target, &topic, phase, load, extent).await,
         Kind::Fanout(phase) => fanout::run(target, &topic, phase, load, extent).await,
         Kind::Idle => unreachable!("the idle phase does not use a topic"),
     }

@@ -1,5 +1,7 @@
 //! Benchmark phases, and the profiles that select them.
 
+use std::net::SocketAddr;
+
 use clap::ValueEnum;
 
 /// A set of phases with a default duration and number of runs.
@@ -13,6 +15,8 @@ pub(super) enum Profile {
     Cluster,
     /// HTTP phases, each compared with a wire protocol phase or another HTTP phase; takes several minutes
     Http,
+    /// SQS phases, compared with HTTP produce and with the server at --other-sqs; takes a few minutes
+    Sqs,
     /// Publishes to a topic with children, compared with a topic without; takes a few minutes
     Fanout,
 }
@@ -39,6 +43,8 @@ pub(super) enum Kind {
     Idle,
     /// Uses the HTTP API.
     Http(HttpPhase),
+    /// Uses the SQS API.
+    Sqs(SqsPhase),
     /// Publishes to a topic with children.
     Fanout(FanoutPhase),
 }
@@ -61,7 +67,17 @@ pub(super) struct HttpPhase {
     pub(super) compared_with: Option<&'static str>,
 }
 
-/// The requests of an HTTP phase.
+/// A workload on the SQS API, with one message per request.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) struct SqsPhase {
+    pub(super) work: HttpWork,
+    /// The server to measure instead of the broker.
+    pub(super) other_server: Option<SocketAddr>,
+    /// The earlier phase whose rate this one is compared with.
+    pub(super) compared_with: &'static str,
+}
+
+/// The requests of an HTTP or SQS phase.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum HttpWork {
     /// Produces to a topic without consumers.
@@ -86,6 +102,7 @@ impl Phase {
     pub(super) const fn compared_with(&self) -> Option<&'static str> {
         match self.kind {
             Kind::Http(http) => http.compared_with,
+            Kind::Sqs(sqs) => Some(sqs.compared_with),
             Kind::Fanout(fanout) => Some(fanout.compared_with),
             Kind::Publish | Kind::Consume | Kind::AtOnce | Kind::Idle => None,
         }
@@ -213,6 +230,28 @@ pub(super) fn http(value_bytes: u32) -> Vec<Phase> {
         http("http-follower", Produce, Follower, singles.load, Some("http-leader")),
         Phase { name: "http-waiting", kind: Kind::Idle, load: Load { waiting: WAITING, ..Load::default() } },
     ]
+}
+
+/// Returns the phases of the `sqs` profile. They have the loads of `http-produce` and `http-consume`.
+pub(super) fn sqs(value_bytes: u32, other_server: Option<SocketAddr>) -> Vec<Phase> {
+    let of_http = |name| http(value_bytes).into_iter().find(|phase| phase.name == name).expect("it is listed");
+    let (producers, consumers) = (of_http("http-produce").load, of_http("http-consume").load);
+    let sqs = |name, work, other_server, compared_with| Phase {
+        name,
+        kind: Kind::Sqs(SqsPhase { work, other_server, compared_with }),
+        load: if work == HttpWork::Produce { producers } else { consumers },
+    };
+    let produce = Kind::Http(HttpPhase { work: HttpWork::Produce, entry: Entry::Broker, compared_with: None });
+    let mut phases = vec![
+        Phase { name: "http-produce", kind: produce, load: producers },
+        sqs("sqs-send", HttpWork::Produce, None, "http-produce"),
+        sqs("sqs-receive", HttpWork::Consume, None, "sqs-send"),
+    ];
+    if other_server.is_some() {
+        phases.push(sqs("other-send", HttpWork::Produce, other_server, "sqs-send"));
+        phases.push(sqs("other-receive", HttpWork::Consume, other_server, "sqs-receive"));
+    }
+    phases
 }
 
 /// Returns the phases of the `fanout` profile. `publish-64x1` is bound by sync latency, and `publish-1x512` by CPU time.

@@ -163,6 +163,11 @@ pub(super) fn short_of_http(phase: &Phase, results: &Results) -> Vec<Cell> {
     cells
 }
 
+/// Builds the human-readable row for the `sqs` profile, in the order of [`SQS_COLUMNS`].
+pub(super) fn short_of_sqs(phase: &Phase, results: &Results) -> Vec<Cell> {
+    short_with_ratio(phase, results, SQS_COLUMNS)
+}
+
 /// Builds the human-readable row for the `fanout` profile, in the order of [`FANOUT_COLUMNS`].
 pub(super) fn short_of_fanout(phase: &Phase, results: &Results) -> Vec<Cell> {
     let mut cells = short_with_ratio(phase, results, FANOUT_COLUMNS);
@@ -350,6 +355,9 @@ pub(super) const HTTP_COLUMNS: &[&str] = &[
     "ratio",
     "KiB per waiting consumer",
 ];
+
+/// Human-readable columns for the `sqs` profile: all of [`HTTP_COLUMNS`] but the last.
+pub(super) const SQS_COLUMNS: &[&str] = HTTP_COLUMNS.split_at(HTTP_COLUMNS.len() - 1).0;
 
 /// Human-readable columns for the `fanout` profile: some of [`SHORT_COLUMNS`], then three more.
 pub(super) const FANOUT_COLUMNS: &[&str] = &[

@@ -140,6 +140,12 @@ impl Target {
         Ok(nodes[node].http.trim_start_matches("http://").to_owned())
     }
 
+    /// Returns the SQS API address of a local broker, or of its leader, as `HOST:PORT`.
+    pub(super) async fn sqs_address(&self) -> Result<String, Failure> {
+        let leader = self.leadership().await?.map_or(0, |(leader, _)| leader);
+        Ok(self.processes()[leader].sqs.trim_start_matches("http://").to_owned())
+    }
+
     /// Makes a blocking request to the admin API of a local broker, or of its leader.
     pub(super) async fn ask_admin<T: Send + 'static>(
         &self,

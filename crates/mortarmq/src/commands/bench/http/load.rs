@@ -2,7 +2,7 @@
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
-use std::time::Instant;
+use std::time::{Duration, Instant};
 
 use tokio::task::JoinSet;
 
@@ -18,7 +18,17 @@ pub(super) async fn produce(
     load: Load,
     span: Span,
 ) -> Result<Recorder, Failure> {
-    let request: Arc<[u8]> = produce_request(topic, load).into();
+    repeat(connections, produce_request(topic, load), u64::from(load.batch), span).await
+}
+
+/// Sends one request, which has `messages` messages, again and again on all connections until the measurement window ends.
+pub(super) async fn repeat(
+    connections: Vec<Connection>,
+    request: Vec<u8>,
+    messages: u64,
+    span: Span,
+) -> Result<Recorder, Failure> {
+    let request: Arc<[u8]> = request.into();
     let mut tasks = JoinSet::new();
     for mut connection in connections {
         let request = Arc::clone(&request);
@@ -27,7 +37,7 @@ pub(super) async fn produce(
             while !span.is_over() {
                 let begun = Instant::now();
                 connection.call(&request).await?;
-                recorder.record(begun, u64::from(load.batch));
+                recorder.record(begun, messages);
             }
             Ok(recorder)
         });
@@ -38,8 +48,13 @@ pub(super) async fn produce(
 /// Creates the consumer group and produces a backlog of at least `messages` messages. Returns its size.
 pub(super) async fn fill(address: &str, topic: &str, load: Load, messages: u64) -> Result<u64, Failure> {
     Connection::open(address).await?.call(&get(&format!("{topic}/consume"))).await?;
-    let request: Arc<[u8]> = produce_request(topic, Load { batch: FILL_BATCH, ..load }).into();
-    let per_round = u64::from(FILL_BATCH * FILL_CONNECTIONS);
+    fill_with(address, produce_request(topic, Load { batch: FILL_BATCH, ..load }), FILL_BATCH.into(), messages).await
+}
+
+/// Sends a request of `batch` messages until at least `messages` messages are stored. Returns their number.
+pub(super) async fn fill_with(address: &str, request: Vec<u8>, batch: u64, messages: u64) -> Result<u64, Failure> {
+    let request: Arc<[u8]> = request.into();
+    let per_round = batch * u64::from(FILL_CONNECTIONS);
     let rounds = messages.div_ceil(per_round);
     let mut tasks = JoinSet::new();
     for mut connection in open_all(address, FILL_CONNECTIONS).await? {
@@ -65,18 +80,41 @@ pub(super) async fn consume(
     backlog: u64,
 ) -> Result<Recorder, Failure> {
     let max = if load.credit > 1 { format!("&max={}", load.credit) } else { String::new() };
-    let acked = Arc::new(AtomicU64::new(0));
+    let (receive, topic) = (get(&format!("{topic}/consume?wait={WAIT}{max}")), topic.to_owned());
+    let cycle = Cycle {
+        receive,
+        ack: move |response: &[u8]| ack_request(&topic, load, response),
+        count: if load.credit > 1 { |results| text(results).matches(ACKED).count() as u64 } else { |_| 1 },
+    };
+    drain(connections, cycle, span, backlog).await
+}
+
+/// The two requests that a consumer alternates between.
+pub(super) struct Cycle<F> {
+    pub(super) receive: Vec<u8>,
+    /// Encodes the ack of the messages in a response; `None` if there are none.
+    pub(super) ack: F,
+    /// The number of messages that the response to an ack confirms.
+    pub(super) count: fn(&[u8]) -> u64,
+}
+
+/// Runs a cycle on all connections until the measurement window ends or `backlog` messages are acked.
+pub(super) async fn drain(
+    connections: Vec<Connection>,
+    cycle: Cycle<impl Fn(&[u8]) -> Option<Vec<u8>> + Send + Sync + 'static>,
+    span: Span,
+    backlog: u64,
+) -> Result<Recorder, Failure> {
+    let (cycle, acked) = (Arc::new(cycle), Arc::new(AtomicU64::new(0)));
     let mut tasks = JoinSet::new();
     for mut connection in connections {
-        let request = get(&format!("{topic}/consume?wait={WAIT}{max}"));
-        let (topic, acked) = (topic.to_owned(), Arc::clone(&acked));
+        let (cycle, acked) = (Arc::clone(&cycle), Arc::clone(&acked));
         tasks.spawn(async move {
             let mut recorder = Recorder::new(span);
             while !span.is_over() && acked.load(Ordering::Relaxed) < backlog {
                 let begun = Instant::now();
-                let Some(ack) = ack_request(&topic, load, connection.call(&request).await?) else { continue };
-                let results = connection.call(&ack).await?;
-                let count = if load.credit > 1 { text(results).matches(ACKED).count() as u64 } else { 1 };
+                let Some(ack) = (cycle.ack)(connection.call(&cycle.receive).await?) else { continue };
+                let count = (cycle.count)(connection.call(&ack).await?);
                 recorder.record(begun, count);
                 acked.fetch_add(count, Ordering::Relaxed);
             }
@@ -84,6 +122,11 @@ pub(super) async fn consume(
         });
     }
     merge(tasks, span).await
+}
+
+/// The time that a drain took: until its last ack if the backlog ran out, and otherwise the whole window.
+pub(super) fn drain_time(acked: &Recorder, backlog: u64) -> Duration {
+    if acked.messages() >= backlog { acked.until_last() } else { acked.span() }
 }
 
 /// Encodes a single produce or a batch. Each payload is a JSON string of `load.value_bytes` bytes, including its
