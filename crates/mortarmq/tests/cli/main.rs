@@ -14,5 +14,6 @@ mod released;
 mod resume;
 mod retention;
 mod security;
+mod sqs;
 mod stop;
 mod support;
