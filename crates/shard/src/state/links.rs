@@ -173,7 +173,9 @@ impl LinkPartition {
         if let Some(merged) = self.due_marks(now).checked_sub(1).filter(|merged| *merged > 0) {
             self.marks = self.marks.split_off(merged);
         }
-        let shares_interval = |last: &DueMark| last.due.get() / interval_ms == mark.due.get() / interval_ms;
+        // A mark that is due may stand for much older messages, which must not wait again.
+        let shares_interval =
+            |last: &DueMark| last.due > now && last.due.get() / interval_ms == mark.due.get() / interval_ms;
         if self.marks.back().is_some_and(shares_interval) {
             self.marks.pop_back();
         }
@@ -266,5 +268,19 @@ impl State {
         assert_eq!((children, parents), (self.links.live.len(), self.links.live.len()), "link invariant 1");
         let is_standalone = |id| self.topics.get(id).is_some_and(|topic: &Arc<Topic>| topic.parent.is_none());
         assert!(self.links.ended.keys().all(is_standalone), "only a former child has an ended link");
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::{ClusterTime, DueMark, LinkPartition, Seq};
+
+    #[test]
+    fn p4_a_delay_shorter_than_an_interval_does_not_postpone_messages_that_are_due() {
+        let mut own = LinkPartition::new(Seq::FIRST);
+        for (seq, now) in [(1, 0), (2, 995), (3, 1002)] {
+            own.mark(DueMark { last_seq: Seq::new(seq), due: ClusterTime::new(now + 5) }, 10, ClusterTime::new(now));
+        }
+        assert_eq!(own.marks.front(), Some(&DueMark { last_seq: Seq::new(2), due: ClusterTime::new(1000) }));
     }
 }
