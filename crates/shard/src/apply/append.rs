@@ -17,7 +17,7 @@ pub(super) fn copy(
     let (has_room, mark_steps) = (state.has_room(), state.mark_steps(&state.topics[&id]));
     let topic = topic_of(&mut state.topics, id).expect("looked up above");
     // At the shard's limit, no index entry is kept: it can be read again.
-    let wanted = has_room && !topic.paths.is_empty();
+    let wanted = has_room && !(topic.paths.is_empty() && topic.children.is_empty());
     let found = topic.partition_mut(partition.index()).expect("the caller names a partition that exists");
     let seq = found.last_seq.next();
     found.last_seq = seq;
