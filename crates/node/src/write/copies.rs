@@ -131,8 +131,10 @@ const UNREADABLE: Bytes = Bytes::from_static(&[0; RECORD_OVERHEAD_BYTES]);
 mod tests {
     use super::{CopyWork, DamagedRange, SegmentRecord};
     use crate::dead_letters::envelope::{CANNOT_BE_READ, whole};
+    use crate::dead_letters::envelope::{Written, written};
     use bytes::{Bytes, BytesMut};
     use mortarmq_delivery::{Death, End, Ended, Grant};
+    use mortarmq_shard::Forwarded;
     use mortarmq_shard::record::{key_hash, open_record};
     use mortarmq_shard::{CopyEffect, Envelope, MessageLocation};
     use mortarmq_storage::{MemoryDisk, SegmentOptions, SegmentWriter};
@@ -245,6 +247,44 @@ mod tests {
             let second = again.make(Ok(Some(copied.record.record.clone())));
             assert_eq!((second.unreadable, second.record.record), (None, copied.record.record), "one envelope only");
         }
+    }
+
+    /// The job that dead-letters `source` again, into an ordinary topic if `from` is given.
+    fn dying_again(source: &Bytes, from: Option<u64>) -> CopyWork {
+        let (_, size_bytes) = crate::read::unreadable::key_and_size(source).expect("a record");
+        let mut copy = dying(b"key", None, b"", "orders/default").1;
+        let envelope = copy.envelope.as_mut().expect("a dead letter");
+        envelope.forwarded_from = from.map(TopicIncarnation::new);
+        copy.to.payload_bytes = envelope.payload_bytes(size_bytes);
+        copy
+    }
+
+    #[test]
+    fn p4_a_message_with_the_most_headers_survives_a_cycle_of_dead_letter_topics() {
+        let all = [(b"n".as_slice(), b"v".as_slice()); MAX_HEADERS];
+        let (mut record, _) = dying(b"key", Some(&all), b"value", "orders/default");
+        for hop in 1..=20 {
+            let copy = dying_again(&record, Some(hop));
+            let copied = copy.clone().make(Ok(Some(record)));
+            assert_eq!(copied.unreadable, None);
+            record = copied.record.record;
+            let opened = open_record(&record).expect("a record");
+            let (body, _) = RecordBody::parse_stored(opened.body(), true).expect("a MSG can carry it");
+            let headers: Vec<_> = body.headers().expect("headers").collect();
+            let (own, forwarded) = Forwarded::split(&headers);
+            let Forwarded { attempts, origin, .. } = forwarded.expect("it was forwarded");
+            assert_eq!(
+                (own, body.value(), u64::from(attempts), origin.topic.get()),
+                (&all[..], &b"value"[..], 5 * hop, 1)
+            );
+            assert_eq!(body.payload_len() == copy.to.payload_bytes as usize, hop == 1, "later sizes are upper bounds");
+            let expected = (copy.to.key_hash, copy.to.payload_bytes);
+            assert_eq!(written(&record, &copy.envelope.expect("set above"), expected), Some(Written::Message));
+        }
+        let copied = dying_again(&record, None).make(Ok(Some(record)));
+        let message = crate::dead_letters::envelope::unwrapped(&copied.record.record).expect("it can be redriven");
+        let (body, _) = RecordBody::parse(message.body(), true).expect("a body");
+        assert_eq!((body.headers().expect("headers").count(), body.value()), (MAX_HEADERS, &b"value"[..]));
     }
 
     #[test]

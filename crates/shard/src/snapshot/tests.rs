@@ -13,12 +13,14 @@ use crate::settings::{Defaults, GroupSettings, Setting, SettingsPatch, TopicSett
 use crate::state::index_window::{IndexView, IndexWindow};
 use crate::state::marks::{Mark, Marks};
 use crate::state::{Reserved, State, Topic, topic_of};
+use crate::{ChangeQueue, EndMove, LeaseStyle, MoveStatus, Profile, StartMove, Take};
 use bytes::{Bytes, BytesMut};
 use mortarmq_delivery::{DuePosition, MessageMeta};
 use mortarmq_types::{
     Cause, ClusterTime, DeliveryId, Epoch, KeyHash, LeaseTime, MemberId, Partition, PathId, ProducerId, ProducerSeq,
     Seq, TopicIncarnation, WallTime,
 };
+use std::collections::BTreeSet;
 use std::sync::Arc;
 
 const TOPIC: TopicIncarnation = TopicIncarnation::new(1);
@@ -122,6 +124,44 @@ fn no_links() -> Bytes {
     bytes.freeze()
 }
 
+/// The queues section of a shard whose topics have neither profiles nor move tasks.
+fn no_queues(topics: usize) -> Bytes {
+    let mut bytes = BytesMut::new();
+    super::section::put(&mut bytes, Section::Queues, |out| out.extend_from_slice(&vec![0; 9 * topics]));
+    bytes.freeze()
+}
+
+/// [`small`] with a profile, a visibility timeout, a canceled move task and a running one.
+fn with_queues() -> Shard {
+    let (mut shard, mut builder, text) = (small(), BatchBuilder::default(), str::to_owned);
+    let profile = Profile {
+        attributes: [(text("a"), text("1")), (text("b"), text("2"))].into(),
+        tags: [(text("c"), text(""))].into(),
+        dead_letter_topic: Some(text("failed")),
+        has_strict_keys: true,
+        ..Profile::default()
+    };
+    let (settings, queue, profile) = (SettingsPatch::default(), SettingsPatch::default(), Some(Box::new(profile)));
+    let start = Command::StartMove(StartMove { topic: TOPIC, destination: Some(text("jobs")), rate: Some(7) });
+    let grant = Grant::Take(Take { style: LeaseStyle::Repeatable, ..Take::default() });
+    for command in [
+        Command::RaiseApplyVersion { version: 2 },
+        Command::ChangeQueue(ChangeQueue { topic: TOPIC, settings, queue, schema: None, profile }),
+        start.clone(),
+        Command::EndMove(EndMove {
+            topic: TOPIC,
+            task: shard.state().commit_index.get() + 3,
+            status: MoveStatus::Canceled,
+        }),
+        start,
+        Command::Deliver(Deliver { path: PathId::new(2), member: MEMBER, grant, max_messages: 1, range: None }),
+    ] {
+        builder.add(&command);
+    }
+    apply(&mut shard, &mut builder);
+    shard
+}
+
 fn from_hex(text: &str) -> Bytes {
     let digits: String = text.split_whitespace().collect();
     (0..digits.len()).step_by(2).map(|at| u8::from_str_radix(&digits[at..at + 2], 16).expect("hex digits")).collect()
@@ -190,20 +230,23 @@ fn version_1_has_these_bytes() {
 }
 
 #[test]
-fn version_2_is_version_1_with_sections_for_the_catalog_and_the_links() {
+fn version_2_is_version_1_with_sections_for_the_catalog_links_and_queues() {
     let (old, catalog) = (from_hex(include_str!("v1.hex")), from_hex(include_str!("catalog.hex")));
     let bytes = encoded(&with_a_catalog());
     // The shard section comes first and differs, because it holds the apply version and the missed time.
     let topics_at = 5 + HEADER_BYTES + usize::from(u16::from_be_bytes([old[22], old[23]])) + 4;
     assert_eq!(bytes[..5], *b"MMQI\x02");
-    assert_eq!(bytes[topics_at + size_of::<u64>()..], [&old[topics_at..], &catalog, &no_links()].concat());
+    assert_eq!(
+        bytes[topics_at + size_of::<u64>()..],
+        [&old[topics_at..], &catalog, &no_links(), &no_queues(1)].concat()
+    );
     assert_eq!(Shard::from_snapshot(bytes).expect("just written").state(), with_a_catalog().state());
 }
 
 #[test]
 fn the_links_section_has_these_bytes() {
     let (bytes, golden) = (encoded(&with_links()), from_hex(include_str!("links.hex")));
-    assert_eq!(bytes[bytes.len() - golden.len()..], golden);
+    assert!(bytes.ends_with(&[golden, no_queues(4)].concat()));
     assert_eq!(Shard::from_snapshot(bytes).expect("just written").state(), with_links().state());
 }
 
@@ -242,12 +285,48 @@ fn p11_invalid_links_are_rejected_despite_a_correct_checksum() {
     ] {
         let mut body = links[HEADER_BYTES..links.len() - 4].to_vec();
         body[at..at + 8].copy_from_slice(&value.to_be_bytes());
-        let mut bytes = BytesMut::from(&whole[..whole.len() - links.len()]);
+        let mut bytes = BytesMut::from(&whole[..whole.len() - links.len() - no_queues(4).len()]);
         super::section::put(&mut bytes, Section::Links, |out| out.extend_from_slice(&body));
         match Shard::from_snapshot(bytes.freeze()).err() {
             Some(SnapshotError::Field { section: Section::Links, field, .. }) => assert_eq!(field, expected, "{case}"),
             other => panic!("{expected}, {case}: {other:?}"),
         }
+    }
+}
+
+#[test]
+fn the_queues_section_has_these_bytes() {
+    let (bytes, golden) = (encoded(&with_queues()), from_hex(include_str!("queues.hex")));
+    let hex: String = bytes[bytes.len().saturating_sub(300)..].iter().map(|byte| format!("{byte:02x}")).collect();
+    assert!(bytes.ends_with(&golden), "the snapshot ends with {hex}");
+    assert_eq!(Shard::from_snapshot(bytes).expect("just written").state(), with_queues().state());
+}
+
+#[test]
+fn p11_any_change_of_the_queues_section_is_rejected_or_leaves_a_valid_state() {
+    let (whole, queues) = (encoded(&with_queues()), from_hex(include_str!("queues.hex")));
+    let (body, mut rejected) = (&queues[HEADER_BYTES..queues.len() - 4], BTreeSet::new());
+    for (at, byte) in (0..body.len()).flat_map(|at| [0, 1, 9, b'a', 0xFF].map(|byte| (at, byte))) {
+        let mut bytes = BytesMut::from(&whole[..whole.len() - queues.len()]);
+        let changed = [&body[..at], &[byte], &body[at + 1..]].concat();
+        super::section::put(&mut bytes, Section::Queues, |out| out.extend_from_slice(&changed));
+        match Shard::from_snapshot(bytes.freeze()) {
+            Ok(shard) => shard.check(),
+            Err(SnapshotError::Field { field, .. }) => _ = rejected.insert(field),
+            Err(_) => {}
+        }
+    }
+    for field in [
+        "attributes",
+        "has_strict_keys",
+        "keys cleared",
+        "move task",
+        "status",
+        "ranges",
+        "range partition",
+        "range end",
+    ] {
+        assert!(rejected.contains(field), "{field} is not among {rejected:?}");
     }
 }
 
@@ -295,7 +374,7 @@ fn p11_an_invalid_catalog_is_rejected_despite_a_correct_checksum() {
         let (whole, catalog) = (encoded(&with_a_catalog()), from_hex(include_str!("catalog.hex")));
         let body = &catalog[HEADER_BYTES..catalog.len() - 4];
         let at = body.windows(from.len()).position(|it| it == from).expect("the catalog contains it");
-        let mut bytes = BytesMut::from(&whole[..whole.len() - catalog.len() - no_links().len()]);
+        let mut bytes = BytesMut::from(&whole[..whole.len() - catalog.len() - no_links().len() - no_queues(1).len()]);
         let changed = [&body[..at], to, &body[at + from.len()..]].concat();
         super::section::put(&mut bytes, Section::Catalog, |out| out.extend_from_slice(&changed));
         match Shard::from_snapshot(bytes.freeze()) {

@@ -381,8 +381,12 @@ fn p11_invalid_fields_of_version_2_are_rejected() {
     let error = |field, found| Err(CommandError::Field { field, found });
     assert_eq!(with_byte(batch_of_version_2(), 1, 0), error("schema_version", 0));
     assert_eq!(with_byte(batch_of(&catalog()), 1, 4), error("change", 4));
-    assert_eq!(with_byte(batch_of(&catalog()[..1]), 3, 0xFF), error("schema", 2));
-    assert_eq!(with_byte(batch_of(&links()), 21, 2), error("link", 2));
+    assert_eq!(with_byte(batch_of(&catalog()[..1]), 4, 0xFF), error("schema", 2));
+    assert_eq!(with_byte(batch_of(&links()), 22, 2), error("link", 2));
+    assert_eq!(with_byte(batch_of(&catalog()[..1]), 1, 2), error("profile", 2));
+    assert_eq!(with_byte(batch_of(&queues()[..4]), 1, 2), error("has_strict_keys", 2));
+    assert_eq!(with_byte(batch_of(&queues()), 1, 0), error("status", 0));
+    assert_eq!(with_byte(batch_of(&queues()), 1, 6), error("status", 6));
     assert_eq!(with_byte(batch_of(&links()[..3]), 1, 2), error("range", 2));
 }
 

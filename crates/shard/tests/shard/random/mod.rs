@@ -7,9 +7,9 @@ use mortarmq_shard::command::{CreateTopic, DeadLetter, Deliver, DropDead, EndMem
 use mortarmq_shard::record::NewRecord;
 use mortarmq_shard::{
     BatchBuilder, BatchTime, ChangeGroup, ChangeQueue, ChangeTopic, ChangeUser, Command, CreateGroup, CreateQueue,
-    DefaultKey, Defaults, DefaultsPatch, Feed, Grant, IdempotencyKey, IndexRange, JoinGroup, LeaseStyle, NewLink,
-    NextSchema, PublishExtras, PublishRunBuilder, SeekTarget, Setting, SettingsPatch, SettleItem, SettleKind,
-    StartPolicy, State, Take, Times, Trim, UserChange,
+    DefaultKey, Defaults, DefaultsPatch, EndMove, Feed, Grant, IdempotencyKey, IndexRange, JoinGroup, LeaseStyle,
+    MoveMessages, MoveStatus, MovedMessage, NewLink, NextSchema, Profile, PublishExtras, PublishRunBuilder, SeekTarget,
+    Setting, SettingsPatch, SettleItem, SettleKind, StartMove, StartPolicy, State, Take, Times, Trim, UserChange,
 };
 use mortarmq_types::{
     ClusterTime, DeliveryId, KeyHash, MemberId, Partition, PathId, ProducerId, ProducerSeq, Seq, TopicIncarnation,
@@ -102,8 +102,16 @@ fn catalog(random: &mut Rng, state: &State) -> Command {
         _ => settings(random, of_topic),
     };
     let topic = TopicIncarnation::new(random.below(5));
+    let profile = (random.below(2) == 0).then(|| {
+        let dead_letter_topic =
+            random.pick(&[None, Some("orders"), Some("parcels"), Some("$dlq.orders")]).map(str::to_owned);
+        let version =
+            state.topics.get(&topic).and_then(|it| state.catalog.topic(&it.name)).map_or(0, |it| it.profile.version);
+        Box::new(Profile { version, dead_letter_topic, has_strict_keys: random.below(2) == 0, ..Profile::default() })
+    });
     match random.below(30) {
         0 => Command::DeleteIncarnation { topic },
+        20..27 => move_task(random, state, topic),
         1..8 => Command::CreateQueue(CreateQueue {
             name: (*random.pick(&["orders", "Orders", "parcels", "$no"])).to_owned(),
             settings: settings(random, true),
@@ -111,7 +119,7 @@ fn catalog(random: &mut Rng, state: &State) -> Command {
             owner: Some(text(random)),
             schema: Some(text(random)),
             link: None,
-            profile: None,
+            profile,
         }),
         8..20 => {
             let base_version = if random.below(4) == 0 { random.number_32(3) } else { schema_version(state, topic) };
@@ -121,7 +129,7 @@ fn catalog(random: &mut Rng, state: &State) -> Command {
                 settings: patch(random, true),
                 queue: patch(random, false),
                 schema,
-                profile: None,
+                profile,
             })
         }
         _ => {
@@ -231,6 +239,31 @@ fn target(random: &mut Rng) -> SeekTarget {
     }
 }
 
+/// A command of a move task, mostly of one that is running.
+fn move_task(random: &mut Rng, state: &State, topic: TopicIncarnation) -> Command {
+    let Some(task) = state.move_tasks.running_of(topic).map(|task| task.id).filter(|_| random.below(9) != 0) else {
+        return Command::StartMove(StartMove { topic, destination: None, rate: None });
+    };
+    if random.below(9) == 0 {
+        return Command::EndMove(EndMove { topic, task, status: MoveStatus::Canceled });
+    }
+    let message = |random: &mut Rng| MovedMessage {
+        seq: Seq::new(random.number(10)),
+        to: TopicIncarnation::new(random.below(4)),
+        key_hash: random.below(3).into(),
+        payload_bytes: random.number_32(20),
+        record: "moved".into(),
+    };
+    let messages = (0..random.below(5)).map(|_| message(random)).collect();
+    Command::MoveMessages(MoveMessages {
+        topic,
+        task,
+        partition: random.partition(),
+        end: Seq::new(random.number(10)),
+        messages,
+    })
+}
+
 /// Mostly short, sometimes 0 or the maximum.
 fn lease_ms(random: &mut Rng) -> u32 {
     *random.pick(&[0, 0, 1, 700, 43_200_000])
@@ -242,7 +275,7 @@ fn grant(random: &mut Rng) -> Grant {
             max_bytes: random.number(100),
             lease_ms: (random.below(2) == 0).then(|| lease_ms(random)),
             partition: (random.below(2) == 0).then(|| random.partition()),
-            style: LeaseStyle::Plain,
+            style: *random.pick(&[LeaseStyle::Plain, LeaseStyle::Visibility, LeaseStyle::Repeatable]),
         });
     }
     if random.below(4) == 0 {
@@ -273,6 +306,10 @@ fn item(random: &mut Rng) -> SettleItem {
         3 => SettleKind::Hold { error: "segment damaged".to_owned() },
         4 => SettleKind::Resume,
         5..8 => SettleKind::DeadLetter { error: "é".repeat(600) },
+        _ if random.below(2) == 0 => {
+            let for_ms = lease_ms(random);
+            random.pick(&[SettleKind::AckMessage, SettleKind::AckHidden, SettleKind::Hide { for_ms }]).clone()
+        }
         _ if random.below(2) == 0 => SettleKind::ExtendFor { lease_ms: lease_ms(random) },
         _ => SettleKind::Extend,
     };

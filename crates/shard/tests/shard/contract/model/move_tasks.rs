@@ -1,7 +1,7 @@
 //! Model of move tasks. Each visible message that a command lists leaves its queue and is published once to its destination.
 
 use super::{Model, Seen, Stands, Verdict, allowed};
-use mortarmq_shard::command::{Publish, PublishRecord};
+use mortarmq_shard::command::{PublishBatch, PublishRecord};
 use mortarmq_shard::{
     Effect, EndMove, MoveFault, MoveMessages, MoveStatus, MoveTask, MovedMessage, Outcome, Published, Refusal,
     StartMove, Times,
@@ -73,7 +73,7 @@ impl Model {
     }
 
     fn move_page(&mut self, queue: PathId, next: &MoveMessages, task: &mut MoveTask, seen: &Seen<'_>) -> Verdict {
-        let mut appends = seen.effects.iter().copied().filter(|effect| matches!(effect, Effect::Append(_)));
+        let mut moved = Vec::new();
         let (number, mut range) = (next.partition.index(), task.ranges[0].1.clone());
         for message in &next.messages {
             if !range.contains(&message.seq) {
@@ -93,23 +93,30 @@ impl Model {
                 self.reach("move task failed");
                 break;
             }
-            self.publish_moved(message, appends.next())?;
+            moved.push(message);
             self.take_out(queue, number, message.seq.get(), DropReason::Redriven);
             task.moved += 1;
             self.reach("message moved");
         }
-        allowed!(appends.next().is_none(), "P4: a message was stored that did not leave its queue");
         task.ranges[0].1.start = range.start.max(next.end);
         task.ranges.retain(|_| task.status == MoveStatus::Running);
-        Ok(())
+        self.publish_moved(&moved, seen)
     }
 
-    /// Checks that an effect stores a moved message as a plain publish would.
-    fn publish_moved(&mut self, message: &MovedMessage, effect: Option<&Effect>) -> Verdict {
-        let Some(effect @ Effect::Append(append)) = effect else {
-            return Err(format!("P4: {message:?} is not stored"));
+    /// Checks that exactly these messages, which have one destination, are stored as a plain batch would be.
+    fn publish_moved(&mut self, moved: &[&MovedMessage], seen: &Seen<'_>) -> Verdict {
+        let stored = |effect: &&Effect| match effect {
+            Effect::Append(it) => Some(Published { partition: it.partition, seq: it.seq, deduplicated: false }),
+            _ => None,
         };
-        let record = PublishRecord {
+        let stored: Vec<_> = seen.effects.iter().filter_map(stored).collect();
+        allowed!(
+            stored.len() == moved.len(),
+            "P4: {} messages left their queue, and {stored:?} are stored",
+            moved.len()
+        );
+        let Some(topic) = moved.first().map(|message| message.to) else { return Ok(()) };
+        let record = |message: &&MovedMessage| PublishRecord {
             producer_seq: ProducerSeq::ZERO,
             key_hash: message.key_hash,
             content_hash: 0,
@@ -121,10 +128,9 @@ impl Model {
             schema_version: 0,
             record: message.record.clone(),
         };
-        let publish = Publish { topic: message.to, requested: Partition::ANY, producer_id: ProducerId::ZERO, record };
-        let outcome =
-            Outcome::Published(Published { partition: append.partition, seq: append.seq, deduplicated: false });
-        self.publish(&publish, &Seen { outcome: &outcome, effects: vec![effect] })
+        let records = moved.iter().map(record).collect();
+        let batch = PublishBatch { topic, requested: Partition::ANY, producer_id: ProducerId::ZERO, records };
+        self.publish_batch(&batch, &Seen { outcome: &Outcome::PublishedBatch(stored), effects: seen.effects.clone() })
     }
 
     fn running(&mut self, topic: TopicIncarnation, id: u64) -> Option<&mut MoveTask> {

@@ -62,6 +62,8 @@ impl QueueOp {
                 Command::StartMove(StartMove { topic: pick_topic(model, topic), destination: None, rate: Some(5) })
             }
             Self::MoveNext { task: pick, back, count, to } if let Some((topic, task)) = task(pick) => {
+                // The model follows the evictions of one publish per command.
+                let count = if model.defaults().state_entries_max < 100 { 1 } else { count };
                 let (partition, range) = task.ranges[0].clone();
                 let (messages, to) = (&model.topics[&topic].partitions[partition.index()], any_topic(model, to));
                 let first = range.start.get().saturating_sub(back).max(1);
@@ -126,6 +128,7 @@ impl Op {
         ops.push((0, Self::Queue(QueueOp::StartMove { topic: NEWEST })));
         ops.extend((0..2).map(|_| (0, Self::Queue(move_next(random, NEWEST)))));
         ops.extend((random.below(3) == 0).then_some((0, Self::Queue(QueueOp::StartMove { topic: NEWEST }))));
+        ops.extend((random.below(2) == 0).then_some((0, Self::Queue(QueueOp::EndMove { task: NEWEST }))));
         ops.extend((random.below(2) == 0).then_some((0, Self::Purge { path: NEWEST })));
         ops.push((*random.pick(&[0, 61_000, 100_000, 300_000]), keyed()));
         ops
@@ -134,9 +137,9 @@ impl Op {
 
 /// A settle that also works after a lease has ended.
 pub(super) fn late_kind(random: &mut Rng) -> SettleKind {
-    match random.below(4) {
-        0 => SettleKind::AckMessage,
-        1 => SettleKind::AckHidden,
+    match random.below(7) {
+        0..3 => SettleKind::AckMessage,
+        3 | 4 => SettleKind::AckHidden,
         _ => SettleKind::Hide { for_ms: *random.pick(&[0, 0, 200, 4000]) },
     }
 }
