@@ -41,5 +41,5 @@ impl TurnAway {
 }
 
 /// The rejected connections that each listener keeps open. [`crate::host::open_files`] reserves their descriptors.
-const AT_ONCE: usize = 8;
+const AT_ONCE: usize = 6;
 const WRITE_TIME: Duration = Duration::from_secs(1);
