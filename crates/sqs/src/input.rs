@@ -101,5 +101,5 @@ fn wrong_type(name: &str, expected: &str) -> Error {
     Error::invalid(format!("invalid value for {}: expected {expected}", quoted(name)))
 }
 
-/// Bounds the memory of the tree. The largest valid request, a full batch with all attributes, has fewer than 700 values.
+/// Bounds the memory of the tree. The largest valid request, a full batch with all attributes, has about 1,200 names and values.
 const VALUES_MAX: usize = 2048;
