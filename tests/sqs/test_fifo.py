@@ -2,6 +2,7 @@
 
 import hashlib
 import time
+from concurrent.futures import ThreadPoolExecutor
 
 import pytest
 
@@ -162,3 +163,28 @@ def test_a_repeated_attempt_restarts_the_timeout(create_json):
     queue.take(ReceiveRequestAttemptId="attempt")
     queue.take()
     assert time.monotonic() - started > 1.95
+
+
+def test_a_reused_attempt_id_can_be_repeated_too(create_json):
+    queue = create_json(fifo=True)
+    for body in "abcd":
+        queue.send(body, MessageGroupId=body)
+    options = {"ReceiveRequestAttemptId": "attempt", "MaxNumberOfMessages": 2}
+    queue.delete(queue.receive(**options)[0])
+    second = queue.receive(**options)
+    assert (bodies(second), queue.receive(**options)) == (list("cd"), second)
+
+
+@pytest.mark.parametrize(("ids", "sent"), [("xx", "a"), ("xxy", "ab")])
+def test_waiting_repeats_share_their_messages_and_leave_others_theirs(create_json, ids, sent):
+    queue, options = create_json(fifo=True), {"MaxNumberOfMessages": 1, "WaitTimeSeconds": 10}
+    entries = [{"Id": it, "MessageBody": it, "MessageGroupId": it, "MessageDeduplicationId": it} for it in sent]
+    with ThreadPoolExecutor() as pool:
+        polls = []
+        for attempt in ids:
+            polls.append(pool.submit(queue.receive, ReceiveRequestAttemptId=attempt, **options))
+            time.sleep(0.2)  # Parks the polls in order. The test also passes if they are late.
+        queue.send_message_batch(Entries=entries)
+        received = [bodies(poll.result()) for poll in polls]
+    assert received[0] == received[1]
+    assert {body for (body,) in received} == set(sent)

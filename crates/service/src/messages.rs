@@ -178,14 +178,15 @@ impl Queue {
         let permit = self.consumes.admit(caller, max_messages as usize)?;
         let wait_until = self.backend.now().after_ms(wait_ms);
         let attempt = |listing: Arc<Listing>| async move {
-            let mut attempt_id = visibility.and_then(|visibility| visibility.attempt_id);
+            let mut uses = 0;
             loop {
+                let attempt_id = visibility.and_then(|it| it.attempt_id).filter(|_| uses < ATTEMPT_ID_USES_MAX);
                 self.refuse_if_stopping()?;
                 // The clock counts whole milliseconds, and a wait must not end early.
                 let wait_ms = wait_until.since_ms(self.backend.now()) + u64::from(wait_ms > 0);
                 let group = GroupName { topic: listing.id, name: group.to_owned() };
                 let (holder, style) = match (attempt_id, visibility) {
-                    (Some(id), _) => (holder_of(id), LeaseStyle::Repeatable),
+                    (Some(id), _) => (holder_of(id, uses), LeaseStyle::Repeatable),
                     (None, Some(_)) => (new_holder()?, LeaseStyle::Visibility),
                     (None, None) => (new_holder()?, LeaseStyle::Plain),
                 };
@@ -207,10 +208,9 @@ impl Queue {
                     reply = self.call(Call::Receive(receive), Outcome::Refused) => reply,
                     _ = is_stopping.wait_for(|is_stopping| *is_stopping) => return Err(stopping(Outcome::Refused)),
                 };
-                // Some leases of the id's first receive have changed, so this is a new one.
-                if reply.result.as_ref().is_err_and(|it| it.code == ErrorCode::UnknownMember)
-                    && attempt_id.take().is_some()
-                {
+                // Some leases of an earlier receive with this id have changed, so this is a new one.
+                if attempt_id.is_some() && reply.result.as_ref().is_err_and(|it| it.code == ErrorCode::UnknownMember) {
+                    uses += 1;
                     continue;
                 }
                 let CallResponse::Received(received) = reply.result? else { return Err(mismatch()) };
@@ -361,9 +361,9 @@ fn check_group(group: &str) -> Result<(), Failure> {
     check_name(group).map_err(|error| Failure::new(ErrorCode::InvalidTopic, format!("invalid group: {error}")))
 }
 
-/// The holder that a client's id stands for, on every node.
-fn holder_of(attempt_id: &str) -> MemberId {
-    let digest = digest_of(attempt_id.as_bytes());
+/// The holder that a client's id stands for, on every node, after this many other receives with the id that still hold leases.
+fn holder_of(attempt_id: &str, uses: u8) -> MemberId {
+    let digest = digest_of(&[attempt_id.as_bytes(), &[uses]].concat());
     MemberId::new((u64::from_be_bytes(*digest.first_chunk().expect("a digest has 32 bytes")) >> 1).max(1))
 }
 
@@ -374,3 +374,6 @@ fn new_holder() -> Result<MemberId, Failure> {
     };
     Ok(MemberId::new((getrandom::u64().map_err(failed)? >> 1).max(1)))
 }
+
+/// A further receive with the same id cannot be repeated. Each earlier one costs it a commit.
+const ATTEMPT_ID_USES_MAX: u8 = 4;

@@ -80,6 +80,15 @@ impl Takes {
         self.queued.range((line, 0)..).next().copied().filter(|((path, _), _)| *path == line.0)
     }
 
+    /// The queued receives that repeat this one. Its client may have given up on it and wait for them instead.
+    fn repeats_of(&self, wait: &Wait) -> Vec<u64> {
+        if wait.receive.style != LeaseStyle::Repeatable {
+            return Vec::new();
+        }
+        let slots = self.queued.range((wait.line, 0)..=(wait.line, u64::MAX)).map(|(_, slot)| *slot);
+        slots.filter(|slot| self.waits[slot].receive.holder == wait.receive.holder).collect()
+    }
+
     pub(super) fn has_queued(&self, path: PathId) -> bool {
         self.first_from((path, Partition::ZERO)).is_some()
     }
@@ -278,10 +287,16 @@ impl Node {
             }
             (_, Some(granted)) => {
                 let wait = takes.remove(slot);
+                let repeats = wait.as_ref().map(|wait| takes.repeats_of(wait)).unwrap_or_default();
                 takes.sending.extend(wait.map(|wait| (slot, wait)));
                 self.connections.note_call_answered();
                 let is_recovered = granted.iter().any(|deliver| deliver.granted_at.commit_index < commit_index);
                 self.calls.counts.leases_recovered += u64::from(is_recovered);
+                if is_recovered {
+                    // Other receives can have the messages that this one was expected to lease.
+                    self.wake_path(granted[0].path);
+                }
+                repeats.into_iter().for_each(|slot| self.propose_take(slot, 0, None));
                 granted.into_iter().for_each(|deliver| self.send_to(destination(slot), deliver, None));
                 self.end_pull(destination(slot).0, 0, Ok(0));
             }
