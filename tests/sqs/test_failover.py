@@ -211,3 +211,20 @@ def test_without_a_majority_requests_get_503(cluster):
         list(pool.map(assert_unavailable, calls))
     cluster.heal()
     assert queue.counts() == (0, 1, 0)
+
+
+def test_a_follower_that_was_paused_uses_the_new_attributes(cluster):
+    follower, queue = cluster.followers()[0], Queue.create(client(cluster.leader().endpoint), fifo=True)
+    remote = Queue(client(follower.endpoint), queue.name)
+    for body in "abcde":
+        queue.configure(ContentBasedDeduplication=False)
+        remote.attributes()
+        follower.send_signal(signal.SIGSTOP)
+        with ThreadPoolExecutor() as pool:
+            try:
+                queue.configure(ContentBasedDeduplication=True)
+                sent = pool.submit(remote.send_message, MessageBody=body, MessageGroupId="g")
+                time.sleep(0.05)  # Lets the request reach the follower before the change does.
+            finally:
+                follower.send_signal(signal.SIGCONT)
+        assert sent.result()["MessageId"]

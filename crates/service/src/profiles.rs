@@ -1,10 +1,13 @@
 //! The operations on a topic's queue as a whole: its profile, its counts, a purge, and move tasks.
 
+use std::sync::Arc;
+use std::time::Duration;
+
 use mortarmq_node::{
     AdminOperation, CatalogChange, ErrorCode, Failure, Outcome, Query, QueryResponse, QueueView, Settings,
 };
 use mortarmq_shard::queue::QUEUE_GROUP;
-use mortarmq_shard::{Catalog, EndMove, MoveStatus, Profile, Setting, StartMove};
+use mortarmq_shard::{Catalog, EndMove, Listing, MoveStatus, Profile, Setting, StartMove};
 
 use crate::login::Caller;
 use crate::queue::{Queue, SYNC_TURN_MAX, mismatch, unknown_topic};
@@ -32,6 +35,25 @@ impl Queue {
         }
         let QueryResponse::Queue(view) = reply.result? else { return Err(mismatch()) };
         Ok(view)
+    }
+
+    /// Looks up a topic in order to act on its profile. It checks no grant.
+    ///
+    /// The catalog is at most 100 ms old, and [`Self::await_profiles`] waits that long after a change. So no node acts on a profile
+    /// whose replacement has been confirmed, and yet a request seldom waits for the leader.
+    ///
+    /// # Errors
+    /// As [`Self::listing`].
+    pub async fn recent_listing(&self, name: &str) -> Result<Arc<Listing>, Failure> {
+        match self.catalog_within(PROFILE_AGE_MAX).await?.topic(name) {
+            Some(listing) => Ok(Arc::clone(listing)),
+            None => self.current_listing(name).await,
+        }
+    }
+
+    /// Waits until [`Self::recent_listing`] reflects, on every node, the changes that were committed before this call.
+    pub async fn await_profiles(&self) {
+        tokio::time::sleep(PROFILE_AGE_MAX).await;
     }
 
     /// Lets `edit` change the topic's current profile and add settings, and stores the result. If another change comes first,
@@ -125,3 +147,4 @@ fn is_conflict(failure: &Failure) -> bool {
 
 /// Each further attempt takes a change from another node within one round trip.
 const EDIT_ATTEMPTS_MAX: usize = 8;
+const PROFILE_AGE_MAX: Duration = Duration::from_millis(100);

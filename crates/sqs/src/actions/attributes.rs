@@ -26,5 +26,7 @@ pub(super) async fn set(request: &Request<'_>) -> Result<(), Error> {
         return Err(Error::missing("Attributes"));
     }
     let changes = Changes::parse(queue, &given)?;
-    edit(request, queue, |catalog, edit| changes.apply(request, catalog, edit)).await
+    edit(request, queue, |catalog, edit| changes.apply(request, catalog, edit)).await?;
+    request.service().await_profiles().await;
+    Ok(())
 }

@@ -16,7 +16,10 @@ pub(super) async fn url(request: &Request<'_>, output: &mut Output) -> Result<()
 pub(super) async fn delete(request: &Request<'_>) -> Result<(), Error> {
     let name = request.queue_name()?;
     request.caller.require_admin()?;
-    Ok(request.service().delete_topic(&request.caller, name.to_owned()).await?)
+    request.service().delete_topic(&request.caller, name.to_owned()).await?;
+    // A new queue of this name must not get the attributes of the old one.
+    request.service().await_profiles().await;
+    Ok(())
 }
 
 pub(super) async fn purge(request: &Request<'_>) -> Result<(), Error> {

@@ -36,7 +36,7 @@ pub(super) async fn run(request: &Request<'_>, output: &mut Output) -> Result<Op
         patterns: input.texts("MessageAttributeNames")?,
     };
     request.caller.require(Action::Consume, name)?;
-    let profile = &request.service().listing(name).await?.profile;
+    let profile = &request.service().recent_listing(name).await?.profile;
     let wait_s = wait_s.or_else(|| Name::ReceiveMessageWaitTimeSeconds.stored_number(profile));
     let terms = Receive {
         group: QUEUE_GROUP,

@@ -77,7 +77,7 @@ struct Target<'a> {
 impl<'a> Target<'a> {
     async fn find(request: &'a Request<'a>, name: &'a str) -> Result<Self, Error> {
         request.caller.require(Action::Produce, name)?;
-        Ok(Self { request, name, listing: request.service().listing(name).await? })
+        Ok(Self { request, name, listing: request.service().recent_listing(name).await? })
     }
 
     /// Builds the record of a message, with its delay and its idempotency key.
