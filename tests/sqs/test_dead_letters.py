@@ -222,3 +222,25 @@ def test_invalid_moves(sqs, create):
     with rejected(INVALID):
         sqs.cancel_message_move_task(TaskHandle="garbage")
     assert target.counts() == (1, 0, 0)
+
+
+def test_a_move_takes_messages_that_were_just_sent(create_json):
+    (_, target), destination = with_dead_letters(create_json, 0), create_json()
+    for _ in range(5):
+        target.fill(list("abcd"))
+        target.sqs.start_message_move_task(SourceArn=target.arn, DestinationArn=destination.arn)
+        assert target.await_move_task()["ApproximateNumberOfMessagesMoved"] == 4
+
+
+def test_a_move_keeps_the_order_of_a_group_whose_first_message_is_in_flight(create_json):
+    target, destination = create_json(fifo=True), create_json(fifo=True)
+    create_json(fifo=True, RedrivePolicy=target.redrive_policy())
+    target.fill(["other"], MessageGroupId="other")
+    target.fill(list("abc"))
+    other, first = target.receive(MaxNumberOfMessages=2)
+    target.change(other, 0)
+    target.sqs.start_message_move_task(SourceArn=target.arn, DestinationArn=destination.arn)
+    until(lambda: target.move_task()["ApproximateNumberOfMessagesMoved"] or None)
+    target.change(first, 0)
+    assert target.await_move_task()["Status"] == "COMPLETED"
+    assert bodies(destination.drain()) == ["other", "a", "b", "c"]

@@ -60,17 +60,20 @@ pub enum MoveFault {
     UnknownOrigin,
     /// The destination takes no copies, because it has a schema or only the broker writes to it.
     Rejected,
+    /// The message's record is corrupt. In a cluster, a later task finds it repaired.
+    Unreadable,
 }
 
 impl MoveStatus {
     /// Every status. Its index is its number in commands and snapshots.
-    const ALL: [Self; 6] = [
+    const ALL: [Self; 7] = [
         Self::Running,
         Self::Completed,
         Self::Canceled,
         Self::Failed(MoveFault::DestinationGone),
         Self::Failed(MoveFault::UnknownOrigin),
         Self::Failed(MoveFault::Rejected),
+        Self::Failed(MoveFault::Unreadable),
     ];
 
     pub(crate) fn number(self) -> u8 {

@@ -175,7 +175,9 @@ impl PathPartition {
         after(&self.leased_keys, key, seq).collect()
     }
 
-    pub(crate) fn head_of_key(&self, key: KeyHash) -> Option<Seq> {
+    /// The first offered, unsettled message of the key, if the group keeps the order of keys.
+    #[must_use]
+    pub fn head_of_key(&self, key: KeyHash) -> Option<Seq> {
         first(&self.keyed, key).into_iter().chain(first(&self.leased_keys, key)).min()
     }
 }

@@ -3,6 +3,7 @@
 //! The broker's headers follow the message's own, in a fixed number and order. A message may already carry headers with the same
 //! names from an earlier dead-lettering, so only the last ones count.
 
+use crate::read::unreadable::key_and_size;
 use bytes::{Bytes, BytesMut};
 use mortarmq_shard::command::DeadLetter;
 use mortarmq_shard::dead_letter::{DEAD_LETTER_HEADERS, ERROR_MAX_BYTES, Header};
@@ -115,6 +116,14 @@ pub(crate) fn written(record: &Bytes, envelope: &Envelope, (key, payload_bytes):
     let is_empty = own.is_empty() && body.key().is_empty() && body.value().is_empty();
     let told = Envelope { error: error.to_owned(), delivery: DeliveryId::ZERO, ..envelope.clone() };
     (is_empty && is_of(&told)).then_some(Written::Damage(told.error))
+}
+
+/// Whether a record has this key hash and payload size. The size of a forwarded dead letter may be an upper bound.
+pub(crate) fn is_copy(record: &Bytes, (key, payload_bytes): (KeyHash, u32)) -> bool {
+    let is_forwarded = || open_record(record).is_ok_and(|it| matches!(without_forwarded(&it), Ok((_, Some(_)))));
+    key_and_size(record).is_some_and(|(found, size)| {
+        found == key && (size == payload_bytes || (size < payload_bytes && is_forwarded()))
+    })
 }
 
 /// Splits headers into the message's own and the broker's.

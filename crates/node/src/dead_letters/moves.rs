@@ -3,7 +3,9 @@
 //! All progress is in the replicated state, and apply ignores messages that a task has passed. So nothing here waits for an
 //! outcome: a task takes its next step when its position has changed, or repeats the last one if that takes too long.
 
+use mortarmq_storage::DamagedRange;
 use std::collections::BTreeMap;
+use std::ops::Range;
 
 use bytes::{Bytes, BytesMut};
 use mortarmq_shard::command::ITEMS_MAX;
@@ -45,14 +47,17 @@ enum Step {
         from: Seq,
         end: Seq,
     },
-    /// These are the readable records below `end`.
-    Read {
-        records: Vec<(Seq, Bytes)>,
-        end: Seq,
-    },
+    Read(Page),
     Proposed {
         at: MonotonicTime,
     },
+}
+
+/// The result of reading a range. A record that is missing from it is corrupt, or was trimmed.
+#[derive(Debug)]
+struct Page {
+    range: Range<Seq>,
+    records: BTreeMap<Seq, Bytes>,
 }
 
 impl Movers {
@@ -81,8 +86,8 @@ impl Node {
             }
             mover.step = match mover.step {
                 Step::Idle if mover.next_at <= now.monotonic => self.read_page(now, source, &task),
-                Step::Read { records, end } if self.has_space_for(&records) => {
-                    let command = next_command(self.shard.state(), source, &task, (&records, end), now.wall);
+                Step::Read(page) if self.has_space_for(&page) => {
+                    let command = self.next_command(source, &task, &page, now.wall);
                     if let (Command::MoveMessages(next), Some(rate)) = (&command, task.rate) {
                         let pause_ms = (next.messages.len() as u64 * 1000).div_ceil(u64::from(rate));
                         mover.next_at = now.monotonic.after_ms(pause_ms);
@@ -114,7 +119,8 @@ impl Node {
         let count = task.rate.map_or(u64::MAX, |rate| u64::from(rate).div_ceil(STEPS_PER_SECOND));
         let end = from.plus(count.min(ITEMS_MAX as u64)).min(range.end);
         let job = ReadJob::Records { topic, partition, from, to: end, max_bytes: PAGE_BYTES };
-        Step::Reading { ticket: self.read(self.reads.recent().needed_ticket(topic, partition), job), from, end }
+        // The newest records are readable only after the segment writer has written them.
+        Step::Reading { ticket: self.read(self.writes.segments().last_ticket(), job), from, end }
     }
 
     /// Keeps the result of a read if a move task started it, and returns whether one did.
@@ -124,22 +130,44 @@ impl Node {
             if ticket != finished {
                 continue;
             }
-            mover.step = match result {
-                ReadResult::Records(found) => Step::Read {
-                    records: found.iter().map(|stored| (stored.seq, stored.record.clone())).collect(),
-                    end: found.last().map_or(end, |last| last.seq.next()),
-                },
-                // The first record is corrupt, so its message stays in the source (P11). The following ones may be intact.
-                _ => Step::Read { records: Vec::new(), end: from.next() },
-            };
+            // A read stops at its byte limit, and at a corrupt record. If it fails, that is the first one.
+            let (found, end) =
+                if let ReadResult::Records(found) = result { (&found[..], end) } else { (&[][..], from.next()) };
+            let records = found.iter().map(|stored| (stored.seq, stored.record.clone())).collect();
+            mover.step = Step::Read(Page { range: from..found.last().map_or(end, |last| last.seq.next()), records });
             return true;
         }
         false
     }
 
-    /// Whether the open batch and the log can take a command with these records.
-    fn has_space_for(&self, records: &[(Seq, Bytes)]) -> bool {
-        let bytes = records.iter().map(|(_, record)| record.len() + MESSAGE_OVERHEAD_BYTES).sum();
+    /// The command that moves a page, up to the first message that cannot be moved. If that one is next, the task fails.
+    fn next_command(&mut self, topic: TopicIncarnation, task: &MoveTask, page: &Page, wall: WallTime) -> Command {
+        let (state, partition) = (self.shard.state(), task.ranges[0].0);
+        let (mut messages, mut end) = (Vec::new(), page.range.end);
+        for seq in
+            (page.range.start.get()..end.get()).map(Seq::new).filter(|seq| is_visible(state, topic, partition, *seq))
+        {
+            let found = page.records.get(&seq).and_then(|record| moved(seq, record, wall)).ok_or(MoveFault::Unreadable);
+            match found.and_then(|(from, it)| Ok(MovedMessage { to: destination(state, topic, task, from)?, ..it })) {
+                Ok(message) => messages.push(message),
+                Err(fault) if messages.is_empty() => {
+                    if fault == MoveFault::Unreadable {
+                        self.want_repair(DamagedRange::Records { topic, partition, seq }, None);
+                    }
+                    return Command::EndMove(EndMove { topic, task: task.id, status: MoveStatus::Failed(fault) });
+                }
+                Err(_) => {
+                    end = seq;
+                    break;
+                }
+            }
+        }
+        Command::MoveMessages(MoveMessages { topic, task: task.id, partition, end, messages })
+    }
+
+    /// Whether the open batch and the log can take a command with this page.
+    fn has_space_for(&self, page: &Page) -> bool {
+        let bytes = page.records.values().map(|record| record.len() + MESSAGE_OVERHEAD_BYTES).sum();
         !self.batch().is_full() && self.log_takes(bytes)
     }
 
@@ -152,31 +180,6 @@ fn is_visible(state: &State, source: TopicIncarnation, partition: Partition, seq
     let (topic, number) = (&state.topics[&source], partition.index());
     let queue = topic.paths.get(QUEUE_GROUP).map(|id| &state.paths[id].partitions[number]);
     queue.is_some_and(|queue| topic.partitions[number].is_visible(queue, seq))
-}
-
-/// The command that moves a page, up to the first message without a destination. If that one is next, the task fails.
-fn next_command(
-    state: &State,
-    topic: TopicIncarnation,
-    task: &MoveTask,
-    (records, mut end): (&[(Seq, Bytes)], Seq),
-    wall: WallTime,
-) -> Command {
-    let (partition, mut messages) = (task.ranges[0].0, Vec::new());
-    for (seq, record) in records.iter().filter(|(seq, _)| is_visible(state, topic, partition, *seq)) {
-        let Some((forwarded, message)) = moved(*seq, record, wall) else { continue };
-        match destination(state, topic, task, forwarded) {
-            Ok(to) => messages.push(MovedMessage { to, ..message }),
-            Err(fault) if messages.is_empty() => {
-                return Command::EndMove(EndMove { topic, task: task.id, status: MoveStatus::Failed(fault) });
-            }
-            Err(_) => {
-                end = *seq;
-                break;
-            }
-        }
-    }
-    Command::MoveMessages(MoveMessages { topic, task: task.id, partition, end, messages })
 }
 
 /// The topic that a message moves to. Any producer can write the headers that name its origin, so they count only if that

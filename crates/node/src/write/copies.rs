@@ -9,8 +9,7 @@ use mortarmq_shard::{CopyEffect, Envelope, MessageLocation};
 use mortarmq_storage::{DamagedRange, SegmentRecord};
 use mortarmq_types::{Epoch, Seq, WallTime};
 
-use crate::dead_letters::envelope::{Written, dead_letter, letter_without_value, written};
-use crate::read::unreadable::key_and_size;
+use crate::dead_letters::envelope::{Written, dead_letter, is_copy, letter_without_value, written};
 
 /// A job for the segment writer: derive a record from another one.
 #[derive(Clone, Debug)]
@@ -113,7 +112,7 @@ impl CopyWork {
         let expected = (given.key_hash, given.payload_bytes);
         let content = match &self.envelope {
             Some(envelope) => written(&given.record, envelope, expected),
-            None => (key_and_size(&given.record) == Some(expected)).then_some(Written::Message),
+            None => is_copy(&given.record, expected).then_some(Written::Message),
         };
         let unreadable = match content {
             Some(Written::Message) => None,
@@ -131,7 +130,7 @@ const UNREADABLE: Bytes = Bytes::from_static(&[0; RECORD_OVERHEAD_BYTES]);
 mod tests {
     use super::{CopyWork, DamagedRange, SegmentRecord};
     use crate::dead_letters::envelope::{CANNOT_BE_READ, whole};
-    use crate::dead_letters::envelope::{Written, written};
+    use crate::dead_letters::envelope::{Written, is_copy, written};
     use bytes::{Bytes, BytesMut};
     use mortarmq_delivery::{Death, End, Ended, Grant};
     use mortarmq_shard::Forwarded;
@@ -279,6 +278,7 @@ mod tests {
             );
             assert_eq!(body.payload_len() == copy.to.payload_bytes as usize, hop == 1, "later sizes are upper bounds");
             let expected = (copy.to.key_hash, copy.to.payload_bytes);
+            assert!(is_copy(&record, expected), "a link's copy of it is accepted from a peer");
             assert_eq!(written(&record, &copy.envelope.expect("set above"), expected), Some(Written::Message));
         }
         let copied = dying_again(&record, None).make(Ok(Some(record)));

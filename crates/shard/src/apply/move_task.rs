@@ -11,7 +11,7 @@ use crate::queue::QUEUE_GROUP;
 use crate::settings::SettingsPatch;
 use crate::state::State;
 use mortarmq_delivery::Refused;
-use mortarmq_types::{DropReason, Mutant, Partition, PathId, ProducerId, ProducerSeq, TopicIncarnation};
+use mortarmq_types::{DropReason, Mutant, Partition, PathId, ProducerId, ProducerSeq, Seq, TopicIncarnation};
 
 pub(super) fn start(state: &mut State, start: StartMove) -> Result<Outcome, Refusal> {
     let StartMove { topic: id, destination, rate } = start;
@@ -73,12 +73,12 @@ pub(super) fn messages(
         if !range.contains(&message.seq) {
             continue;
         }
-        range.start = message.seq;
+        range.start = message.seq.next();
         match move_one(state, queue, partition, message, effects) {
             Step::Moved => moved += 1,
             Step::Skipped => {}
-            Step::Blocked => {
-                end = range.start;
+            Step::Blocked { at } => {
+                (range.start, end) = (at, at);
                 break;
             }
             Step::Failed(fault) => {
@@ -86,7 +86,6 @@ pub(super) fn messages(
                 break;
             }
         }
-        range.start = range.start.next();
     }
     state.move_tasks.change(topic, |task| {
         task.ranges[0].1.start = range.start.max(end);
@@ -105,8 +104,10 @@ enum Step {
     Moved,
     /// It is no longer visible.
     Skipped,
-    /// The queue cannot drop it now. The task stays at it.
-    Blocked,
+    /// It cannot leave the queue yet. The task continues at this message.
+    Blocked {
+        at: Seq,
+    },
     Failed(MoveFault),
 }
 
@@ -121,10 +122,14 @@ fn move_one(
     let (own, found) = (&state.paths[&id].partitions[number], &state.topics[&source].partitions[number]);
     match own.check_drop(seq, found.last_seq, &found.facts()) {
         Ok(()) if found.is_visible(own, seq) => {}
-        Err(Refused::Moving | Refused::Full) => return Step::Blocked,
+        Err(Refused::Moving | Refused::Full) => return Step::Blocked { at: seq },
         Ok(()) | Err(Refused::Unknown | Refused::Settled | Refused::Leased | Refused::Unsettled) => {
             return Step::Skipped;
         }
+    }
+    // It must not overtake a hidden message of its key (P8). The task goes back, and waits until that one is visible or settled.
+    if let Some(at) = own.head_of_key(message.key_hash).filter(|head| *head < seq) {
+        return Step::Blocked { at };
     }
     let stored = match publish::apply(state, as_publish(message), effects) {
         Outcome::Published(stored) => stored,

@@ -12,7 +12,7 @@
 //! | id | 8 | ascending | |
 //! | destination, rate | 2 + n, 4 | empty and 0 for none | |
 //! | started_at, to_move, moved | 3 × 8 | see [`MoveTask`] | |
-//! | status | 1 | 0 running, 1 completed, 2 canceled, 3 to 5 failed | |
+//! | status | 1 | 0 running, 1 completed, 2 canceled, 3 to 6 failed | |
 //! | range count, ranges | 8, n × 18 | only a running task has any: partition (2), start (8), end (8) | a skipped message |
 
 use std::collections::BTreeMap;

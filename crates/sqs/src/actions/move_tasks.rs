@@ -83,6 +83,7 @@ fn write_task(output: &mut Output, api: &Api, source: &str, task: &MoveTask) {
         MoveStatus::Failed(MoveFault::DestinationGone) => ("FAILED", Some(Code::NonExistentQueue.name())),
         MoveStatus::Failed(MoveFault::UnknownOrigin) => ("FAILED", Some("CouldNotDetermineMessageSource")),
         MoveStatus::Failed(MoveFault::Rejected) => ("FAILED", Some(Code::InvalidParameterValue.name())),
+        MoveStatus::Failed(MoveFault::Unreadable) => ("FAILED", Some(Code::InternalError.name())),
     };
     output.text("Status", status);
     output.text("SourceArn", &api.arn(source));

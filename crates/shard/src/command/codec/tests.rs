@@ -386,7 +386,7 @@ fn p11_invalid_fields_of_version_2_are_rejected() {
     assert_eq!(with_byte(batch_of(&catalog()[..1]), 1, 2), error("profile", 2));
     assert_eq!(with_byte(batch_of(&queues()[..4]), 1, 2), error("has_strict_keys", 2));
     assert_eq!(with_byte(batch_of(&queues()), 1, 0), error("status", 0));
-    assert_eq!(with_byte(batch_of(&queues()), 1, 6), error("status", 6));
+    assert_eq!(with_byte(batch_of(&queues()), 1, 7), error("status", 7));
     assert_eq!(with_byte(batch_of(&links()[..3]), 1, 2), error("range", 2));
 }
 

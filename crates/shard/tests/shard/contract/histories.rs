@@ -143,6 +143,7 @@ const CASES_THAT_MATTER: &[&str] = &[
     "move of a message that is not visible",
     "move of a message that the task has passed",
     "move task completed",
+    "move that waits for an earlier message of its key",
     "move task canceled",
     "move task failed",
     "second move task of a queue",

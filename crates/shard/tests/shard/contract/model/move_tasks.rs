@@ -73,7 +73,7 @@ impl Model {
     }
 
     fn move_page(&mut self, queue: PathId, next: &MoveMessages, task: &mut MoveTask, seen: &Seen<'_>) -> Verdict {
-        let mut moved = Vec::new();
+        let (mut moved, mut end) = (Vec::new(), next.end);
         let (number, mut range) = (next.partition.index(), task.ranges[0].1.clone());
         for message in &next.messages {
             if !range.contains(&message.seq) {
@@ -87,6 +87,18 @@ impl Model {
                 self.reach("move of a message that is not visible");
                 continue;
             }
+            let (path, stored) = (&self.paths[&queue], &self.topic_of(queue).partitions[number]);
+            let is_ordered = path.keeps_order() && message.key_hash.is_some();
+            let is_ahead = |seq: u64| is_ordered && seq < message.seq.get() && stored.get(seq).key == message.key_hash;
+            let head = path.partitions[number]
+                .unsettled()
+                .find(|(seq, open)| open.offered && is_ahead(*seq))
+                .map(|(seq, _)| seq.into());
+            if let Some(head) = head {
+                (range.start, end) = (head, head);
+                self.reach("move that waits for an earlier message of its key");
+                break;
+            }
             if !self.topics.contains_key(&message.to) || !self.takes_copies(message.to) {
                 let exists = self.topics.contains_key(&message.to);
                 task.status = MoveStatus::Failed(if exists { MoveFault::Rejected } else { MoveFault::DestinationGone });
@@ -98,7 +110,7 @@ impl Model {
             task.moved += 1;
             self.reach("message moved");
         }
-        task.ranges[0].1.start = range.start.max(next.end);
+        task.ranges[0].1.start = range.start.max(end);
         task.ranges.retain(|_| task.status == MoveStatus::Running);
         self.publish_moved(&moved, seen)
     }
