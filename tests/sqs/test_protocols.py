@@ -184,6 +184,7 @@ def test_a_malformed_form_stores_nothing(node, create_json, form, code):
         ({"Sec-Fetch-Site": "cross-site"}, 403),
         ({"Sec-Fetch-Site": "same-origin"}, 403),
         ({"Host": "rebound.invalid"}, 403),
+        ({"Host": "rebound.invalid", "Authorization": "AWS4-HMAC-SHA256 forged"}, 403),
         ({"Sec-Fetch-Site": "none"}, 200),
         ({"Host": "localhost:1"}, 200),
         ({"Host": "[::1]:1"}, 200),

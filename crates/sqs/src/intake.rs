@@ -136,10 +136,11 @@ fn admit(api: &Api, parts: &Parts) -> Result<Option<Signature>, Error> {
     {
         return Err(Error::new(Code::AccessDenied, "a node without credentials rejects requests from web pages"));
     }
-    let is_presigned = || parts.uri.query().is_some_and(|query| query.contains("X-Amz-Signature="));
-    if !headers.contains_key(AUTHORIZATION) && !is_presigned() && !api.process.serves_host(parts) {
-        let text = "a node without credentials serves unsigned requests only for a loopback host; use localhost, \
-                    sign the request with any key, or add the host to http_allowed_hosts";
+    // With DNS rebinding, a page can forge a signature and omit those headers, but only on a GET.
+    let is_signed_post = parts.method == Method::POST && headers.contains_key(AUTHORIZATION);
+    if !is_signed_post && !api.process.serves_host(parts) {
+        let text = "a node without credentials serves this request only for a loopback host; use localhost, send a \
+                    POST that is signed with any key, or add the host to http_allowed_hosts";
         return Err(Error::new(Code::AccessDenied, text));
     }
     if let Some(Authenticated(flag)) = parts.extensions.get() {
