@@ -7,6 +7,7 @@ import pytest
 from botocore.exceptions import ReadTimeoutError
 
 from support.clients import client
+from support.nodes import Node, running
 from support.queues import ACCOUNT, INVALID, Queue, bodies, rejected
 
 # Gives a poll time to start waiting. A test still passes if the poll starts later.
@@ -213,3 +214,10 @@ def test_batches_of_handles_fail_by_entry(create):
     assert queue.counts() == (1, 2, 0)
     assert outcomes(queue.delete_message_batch(Entries=entries)) == (["a", "b", "c"], {"d": "ReceiptHandleIsInvalid"})
     assert queue.counts() == GONE
+
+
+def test_a_waiting_poll_counts_once_toward_the_limit_of_its_identity(tmp_path):
+    node = Node(tmp_path, max_consumes_per_identity=10)
+    with running(node), ThreadPoolExecutor(8) as pool:
+        queue = Queue.create(client(node.endpoint))
+        assert list(pool.map(lambda _: queue.receive(WaitTimeSeconds=1), range(8))) == [[]] * 8

@@ -63,6 +63,16 @@ impl InFlight {
     }
 }
 
+impl Permit {
+    /// Counts the request as this many messages from now on, even beyond the limit.
+    pub(crate) fn grow_to(&mut self, messages: usize) {
+        let Some((counts, identity, weight)) = &mut self.0 else { return };
+        let added = u32::try_from(messages).unwrap_or(0).saturating_sub(*weight);
+        *lock(counts).entry(identity.clone()).or_default() += added;
+        *weight += added;
+    }
+}
+
 impl Drop for Permit {
     fn drop(&mut self) {
         let Some((counts, identity, weight)) = &self.0 else { return };

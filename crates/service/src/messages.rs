@@ -175,7 +175,8 @@ impl Queue {
                 format!("lease_ms must be 0 or at least {LEASE_MIN_MS}"),
             ));
         }
-        let permit = self.consumes.admit(caller, max_messages as usize)?;
+        // SQS clients ask for ten messages in every poll, and have no limit to adapt to. They count for what they get.
+        let mut permit = self.consumes.admit(caller, if visibility.is_some() { 1 } else { max_messages as usize })?;
         let wait_until = self.backend.now().after_ms(wait_ms);
         let attempt = |listing: Arc<Listing>| async move {
             let mut uses = 0;
@@ -226,6 +227,7 @@ impl Queue {
             }
         };
         let (received, now) = self.with_listing(topic, attempt).await?;
+        permit.grow_to(received.messages.len());
         Ok(Messages { received, now, permit })
     }
 

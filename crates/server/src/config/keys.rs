@@ -122,7 +122,7 @@ pub const KEYS: &[Key] = &[
         "max_consumes_per_identity",
         Kind::Number(0, 1_000_000),
         "1024",
-        "HTTP and SQS consumes in flight per credential, or per address without one; a batch counts as its `max`, and 0 means no limit",
+        "HTTP and SQS consumes in flight per credential, or per address without one; an HTTP batch counts as its `max`, and 0 means no limit",
     ),
     ready(
         "max_produces_per_identity",
