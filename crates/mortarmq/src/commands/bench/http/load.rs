@@ -28,13 +28,16 @@ pub(super) async fn repeat(
     messages: u64,
     span: Span,
 ) -> Result<Recorder, Failure> {
-    let request: Arc<[u8]> = request.into();
+    let id_at = request.windows(UNIQUE_ID.len()).position(|part| part == UNIQUE_ID.as_bytes());
     let mut tasks = JoinSet::new();
-    for mut connection in connections {
-        let request = Arc::clone(&request);
+    for (number, mut connection) in connections.into_iter().enumerate() {
+        let mut request = request.clone();
         tasks.spawn(async move {
             let mut recorder = Recorder::new(span);
-            while !span.is_over() {
+            for count in (0_u64..).take_while(|_| !span.is_over()) {
+                if let Some(at) = id_at {
+                    request[at..at + UNIQUE_ID.len()].copy_from_slice(format!("{number:08x}{count:016x}").as_bytes());
+                }
                 let begun = Instant::now();
                 connection.call(&request).await?;
                 recorder.record(begun, messages);
@@ -171,3 +174,6 @@ const ACKED: &str = r#""status":204"#;
 const WAIT: &str = "50ms";
 const FILL_BATCH: u16 = 100;
 const FILL_CONNECTIONS: u16 = 10;
+
+/// [`repeat`] replaces this text with another one in each request.
+pub(super) const UNIQUE_ID: &str = "unique-id-of-the-request";

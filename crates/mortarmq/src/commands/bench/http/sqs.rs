@@ -31,7 +31,10 @@ pub(in crate::commands::bench) async fn run(
         HttpWork::Produce => {
             let (connections, span) =
                 (open_all(&queue.address, load.producers).await?, Span::after(WARM_UP, extent.length));
-            let request = queue.request("SendMessage", json!({"MessageBody": body}));
+            // Every SDK sends this header, and it costs the broker an idempotency key.
+            let header = format!("amz-sdk-invocation-id: {}\r\n", load::UNIQUE_ID);
+            let parameters = json!({"QueueUrl": queue.url, "MessageBody": body}).to_string();
+            let request = encode(&queue.address, "SendMessage", &header, &parameters);
             let (sent, used) = watched(target, span, load::repeat(connections, request, 1, span)).await?;
             let elapsed = sent.span();
             (sent, used, elapsed)
@@ -63,7 +66,7 @@ struct Queue {
 
 impl Queue {
     async fn create(address: String, name: &str) -> Result<Self, Failure> {
-        let request = encode(&address, "CreateQueue", &json!({"QueueName": name}).to_string());
+        let request = encode(&address, "CreateQueue", "", &json!({"QueueName": name}).to_string());
         let created = serde_json::from_slice::<Value>(Connection::open(&address).await?.call(&request).await?);
         let url =
             created.ok().and_then(|mut response| response.get_mut("QueueUrl").map(Value::take)).ok_or_else(|| {
@@ -88,18 +91,18 @@ impl Queue {
         let after_name = std::str::from_utf8(response).ok()?.split_once("\"ReceiptHandle\"")?.1;
         let handle = after_name.split('"').nth(1)?;
         let body = format!(r#"{{"QueueUrl":{},"ReceiptHandle":"{handle}"}}"#, self.url);
-        Some(encode(&self.address, "DeleteMessage", &body))
+        Some(encode(&self.address, "DeleteMessage", "", &body))
     }
 
     fn request(&self, action: &str, mut parameters: Value) -> Vec<u8> {
         parameters["QueueUrl"] = self.url.clone();
-        encode(&self.address, action, &parameters.to_string())
+        encode(&self.address, action, "", &parameters.to_string())
     }
 }
 
-fn encode(host: &str, action: &str, body: &str) -> Vec<u8> {
+fn encode(host: &str, action: &str, headers: &str, body: &str) -> Vec<u8> {
     format!(
-        "POST / HTTP/1.1\r\nhost: {host}\r\nx-amz-target: AmazonSQS.{action}\r\n\
+        "POST / HTTP/1.1\r\nhost: {host}\r\nx-amz-target: AmazonSQS.{action}\r\n{headers}\
          content-type: application/x-amz-json-1.0\r\ncontent-length: {}\r\n\r\n{body}",
         body.len()
     )
