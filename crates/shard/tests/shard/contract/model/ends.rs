@@ -91,11 +91,23 @@ impl Model {
         }
     }
 
+    /// Why a failed delivery dead-letters its message, if it does.
+    fn death(&mut self, id: PathId, attempts: u32, failure: Failure) -> Option<Death> {
+        let is_last =
+            failure.counts() && (1..=u64::from(attempts)).contains(&self.paths[&id].get(Setting::MaxAttempts));
+        match failure {
+            Failure::Rejected => Some(Death::Rejected),
+            _ if is_last && self.route(id) == Route::Missing => {
+                self.reach("last attempt while the dead-letter topic is missing");
+                None
+            }
+            _ => is_last.then(|| Death::Exhausted(failure.cause())),
+        }
+    }
+
     fn end_one(&mut self, id: PathId, number: usize, seq: u64, failure: Failure, error: &str) {
+        let death = self.death(id, self_attempt(&self.paths[&id], number, seq), failure);
         let path = &self.paths[&id];
-        let limit = if self.route(id) == Route::Missing { 0 } else { path.get(Setting::MaxAttempts) };
-        let is_spared =
-            limit == 0 && (1..=u64::from(self_attempt(path, number, seq))).contains(&path.get(Setting::MaxAttempts));
         let backoff =
             |nth: u64| backoff(path.get(Setting::RetryBackoffBaseMs), path.get(Setting::RetryBackoffMaxMs), nth);
         let retry = |attempt: u32| backoff(u64::from(attempt) + 1);
@@ -105,13 +117,6 @@ impl Model {
         let lease = pair.lease().expect("the caller found the lease there");
         let open = pair.open.as_ref().expect("it is leased");
         let attempts = open.attempt;
-        let death = match failure {
-            Failure::Rejected => Some(Death::Rejected),
-            _ if failure.counts() && limit != 0 && u64::from(attempts) >= limit => {
-                Some(Death::Exhausted(failure.cause()))
-            }
-            _ => None,
-        };
         if let Some(reason) = death {
             let source = open.source;
             self.end_life(id, number, seq, Fate::Dead);
@@ -131,9 +136,6 @@ impl Model {
             }
             self.tell_end(id, number, seq, lease, attempts, LedgerKind::Dead(reason));
             return self.reach("dead letter");
-        }
-        if is_spared && failure.counts() {
-            self.reach("last attempt while the dead-letter topic is missing");
         }
         if self.goes_with_its_lease(id, number, seq) {
             return self.end_trimmed(id, number, seq, lease, LedgerKind::LeaseEnded(failure.cause()));

@@ -77,8 +77,8 @@ pub(crate) struct Model {
     deleted: BTreeMap<TopicIncarnation, String>,
     /// Each member's last nonempty pull.
     pulled: BTreeMap<(PathId, MemberId), pulls::Pulled>,
-    /// The partitions and deliveries of each holder's last repeatable take. An extension adds `None`.
-    repeatable: BTreeMap<(PathId, MemberId), BTreeSet<(usize, Option<u64>)>>,
+    /// The deliveries of each holder's last repeatable take.
+    repeatable: BTreeMap<(PathId, MemberId), visibility::Deliveries>,
     /// The shard's running move tasks after this batch. It may start a task at any settled message.
     tasks_after: BTreeMap<TopicIncarnation, MoveTask>,
     /// The ledger events expected from the current command.

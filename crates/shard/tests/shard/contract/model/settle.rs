@@ -59,19 +59,7 @@ impl Model {
                 _ => vec![SettleCode::Unknown],
             };
         }
-        let word = match &item.kind {
-            SettleKind::Ack | SettleKind::AckMessage | SettleKind::AckHidden => Some(SettleVerb::Ack),
-            SettleKind::DeadLetter { .. } if !nothing_dies => Some(SettleVerb::DeadLetter),
-            SettleKind::Nack { .. } | SettleKind::DeadLetter { .. } | SettleKind::ExtendFor { lease_ms: 0 } => {
-                Some(SettleVerb::Nack)
-            }
-            SettleKind::Release => Some(SettleVerb::Release),
-            SettleKind::Extend
-            | SettleKind::ExtendFor { .. }
-            | SettleKind::Hold { .. }
-            | SettleKind::Hide { .. }
-            | SettleKind::Resume => None,
-        };
+        let word = verb(&item.kind, nothing_dies);
         let Some(lease) = pair.lease().filter(|lease| lease.delivery == delivery) else {
             let answers = late_answers(pair, delivery, word, now);
             if word == Some(SettleVerb::Ack) && self.expired_now.contains(&delivery) {
@@ -122,6 +110,23 @@ impl Model {
         let open = self.pair_mut(id, number, seq).open.as_mut().expect("it is leased");
         open.stands = Stands::Leased(Lease { deadline, ..lease });
         self.told.push(LedgerRow::new(id, number, LedgerKind::Extended, seq, lease.delivery));
+    }
+}
+
+/// How a settle is remembered, if it ends a delivery.
+fn verb(kind: &SettleKind, nothing_dies: bool) -> Option<SettleVerb> {
+    match kind {
+        SettleKind::Ack | SettleKind::AckMessage | SettleKind::AckHidden => Some(SettleVerb::Ack),
+        SettleKind::DeadLetter { .. } if !nothing_dies => Some(SettleVerb::DeadLetter),
+        SettleKind::Nack { .. } | SettleKind::DeadLetter { .. } | SettleKind::ExtendFor { lease_ms: 0 } => {
+            Some(SettleVerb::Nack)
+        }
+        SettleKind::Release => Some(SettleVerb::Release),
+        SettleKind::Extend
+        | SettleKind::ExtendFor { .. }
+        | SettleKind::Hold { .. }
+        | SettleKind::Hide { .. }
+        | SettleKind::Resume => None,
     }
 }
 

@@ -8,6 +8,9 @@ use mortarmq_shard::{Setting, SettleCode, SettleKind, Take};
 use mortarmq_types::{Cause, MemberId, PathId};
 use std::collections::BTreeSet;
 
+/// Deliveries with their partitions. `None` stands for an extension in that partition.
+pub(super) type Deliveries = BTreeSet<(usize, Option<u64>)>;
+
 impl Model {
     /// Applies `AckMessage`, `AckHidden` or `Hide` to a message of an existing partition. Returns the valid result codes, or `None`
     /// if the settle is treated like any other that comes too late.
@@ -70,7 +73,7 @@ impl Model {
     }
 
     /// The partition and delivery of each lease of a holder.
-    pub(super) fn held(&self, id: PathId, holder: MemberId) -> BTreeSet<(usize, Option<u64>)> {
+    pub(super) fn held(&self, id: PathId, holder: MemberId) -> Deliveries {
         self.leases_of(id, holder).into_iter().map(|(number, _, lease)| (number, Some(lease.delivery))).collect()
     }
 
