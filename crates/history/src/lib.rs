@@ -4,6 +4,7 @@
 //! validates no guarantees; the `check` crate does that. The format is specified in `docs/reference/history-format.md`.
 //!
 //! - [`Record`] is one line and borrows its strings from it. [`record`] has the record types and [`words`] the enumerated values.
+//! - [`Mark`] is the one field that a record lacks. It marks the acks and extends of visibility timeouts.
 //! - `source` decompresses a file and splits it into lines; `parse` turns a line into a record, and also reads Narad's format.
 //! - [`Reader`] reads one or more files (plain, zstd or gzip) in constant memory:
 //!
@@ -30,6 +31,7 @@
 //! The lines of one file are returned in file order. Several files are merged by the call time of their next line, which keeps
 //! the output roughly in time order if each file is, and guarantees nothing otherwise.
 
+mod mark;
 mod parse;
 mod reader;
 mod recorder;
@@ -38,6 +40,7 @@ mod source;
 pub mod record;
 pub mod words;
 
+pub use mark::{Mark, write_marked_line};
 pub use parse::{Dialect, Unreadable, VERSION, parse_line};
 pub use reader::{Counts, Limits, LineAt, ReadError, ReadLine, Reader};
 pub use record::{

@@ -22,6 +22,7 @@ use std::time::{Duration, Instant};
 
 use thiserror::Error;
 
+use crate::mark::{Mark, write_marked_line};
 use crate::record::Record;
 use crate::source::Packing;
 use file::PackedFile;
@@ -115,9 +116,14 @@ impl Recorder {
     /// # Durability
     /// The record is written to the file within [`Options::flush_every`] and synced by [`Recorder::flush`].
     pub fn record(&self, record: &Record<'_>) {
+        self.record_marked(record, None);
+    }
+
+    /// As [`Recorder::record`], with a mark.
+    pub fn record_marked(&self, record: &Record<'_>, mark: Option<Mark>) {
         LINE.with_borrow_mut(|line| {
             line.clear();
-            write_line(line, record);
+            write_marked_line(line, record, mark);
             self.shared.append(line);
         });
     }
