@@ -10,7 +10,7 @@
 
 use hashbrown::HashSet;
 
-use crate::model::operation::{Delivery, NackTo, Outcome, Publish, Settle, SettleKind};
+use crate::model::operation::{Delivery, Mark, NackTo, Outcome, Publish, Settle, SettleKind};
 use crate::model::pair::{Pair, names};
 use crate::model::span::{Span, Timed};
 
@@ -136,15 +136,24 @@ impl Step<'_> {
 }
 
 fn apply_settle(pair: &Pair<'_>, settle: &Settle, state: &State) -> Option<State> {
+    if settle.is_message_ack() {
+        let phase = match state.phase {
+            Phase::Absent => return None,
+            Phase::Pending | Phase::Leased(_) => Phase::Acked,
+            Phase::Acked | Phase::Dead => state.phase,
+        };
+        return Some(State { phase, settled: state.settled.clone() });
+    }
     let (code, phase) = match settle.kind {
         SettleKind::Ack => (0, Phase::Acked),
         SettleKind::Nack(NackTo::Dead) => (1, Phase::Dead),
         SettleKind::Nack(NackTo::Retry) => (2, Phase::Pending),
         SettleKind::Nack(NackTo::Release) => (3, Phase::Pending),
+        SettleKind::Extend(_) if settle.effect() != settle.kind => (HIDDEN_FOR_0_MS, Phase::Pending),
         SettleKind::Extend(_) => return holds(pair, settle, state).then(|| state.clone()),
     };
     let mark = (settle.delivery_id, code);
-    if state.settled.contains(&mark) {
+    if state.settled.contains(&mark) && (code != HIDDEN_FOR_0_MS || holds(pair, settle, state)) {
         return Some(state.clone());
     }
     if !holds(pair, settle, state) {
@@ -160,9 +169,15 @@ fn apply_settle(pair: &Pair<'_>, settle: &Settle, state: &State) -> Option<State
 fn holds(pair: &Pair<'_>, settle: &Settle, state: &State) -> bool {
     match state.phase {
         Phase::Leased(index) => names(settle, pair.deliveries[index]) || is_unrecorded(pair, settle),
-        Phase::Pending => is_unrecorded(pair, settle),
+        Phase::Pending => is_unrecorded(pair, settle) || may_follow_nack(settle, state),
         Phase::Absent | Phase::Acked | Phase::Dead => false,
     }
+}
+
+/// Whether a settle outlasts its lease, and that lease was nacked. `stale-ack` reports one that follows a later delivery.
+fn may_follow_nack(settle: &Settle, state: &State) -> bool {
+    matches!(settle.mark, Some(Mark::AckHidden | Mark::Hide))
+        && state.settled.iter().any(|(id, _)| *id == settle.delivery_id)
 }
 
 /// Whether a settle names a delivery that has no record, but that a later delivery names as `prev`.
@@ -259,6 +274,9 @@ impl<'a, 'p> Search<'a, 'p> {
 fn has(done: &Done, index: usize) -> bool {
     done[index / 64] >> (index % 64) & 1 == 1
 }
+
+/// The kind of a hide that nacks. Unlike other settles, a repeat of it does not succeed once the message has moved on.
+const HIDDEN_FOR_0_MS: u8 = 4;
 
 #[cfg(test)]
 mod tests;

@@ -3,15 +3,19 @@
 //! A lease ends early only if a record or a stated cause says so. Neither a silent consumer nor a fault ends one (P5).
 
 use crate::model::context::nanoseconds;
-use crate::model::operation::{Cause, Delivery, Operate, OperateKind, Outcome, SettleKind, is_brought_back};
+use crate::model::operation::{Cause, Delivery, Operate, OperateKind, Outcome, Settle, SettleKind, is_brought_back};
 use crate::model::pair::{Pair, is_end};
 use crate::model::span::{NEVER, Span};
+use crate::model::visibility::{Deadline, earliest_deadline};
 use crate::options::Contract;
 
 /// The earliest time at which a lease can expire: the latest call of the delivery or an ok extend, plus its duration.
 /// An extend without a delivery id counts only if it can name no other delivery. `None` if the duration is unknown.
 pub(crate) fn earliest_expiry(pair: &Pair<'_>, delivery: &Delivery) -> Option<u64> {
     let lease_ms = delivery.lease_ms.or(pair.info.lease_ms)?;
+    if let Some(end) = earliest_deadline(pair, delivery, Deadline::Expiry) {
+        return Some(end);
+    }
     let mut end = delivery.span.call.saturating_add(nanoseconds(lease_ms));
     for settle in pair.settles.iter().filter(|settle| pair.certainly_names(settle, delivery)) {
         if let (SettleKind::Extend(extended_ms), Outcome::Ok) = (settle.kind, settle.outcome) {
@@ -37,7 +41,8 @@ pub(crate) fn latest_expiry(pair: &Pair<'_>, delivery: &Delivery) -> Option<u64>
 /// The earliest time at which a lease can have ended without an ack, according to the message's own records.
 pub(crate) fn earliest_failure(pair: &Pair<'_>, delivery: &Delivery) -> u64 {
     let expiry = earliest_expiry(pair, delivery).filter(|_| !is_shown_ended(pair, delivery));
-    let nacks = pair.settles_of(delivery).filter(|nack| matches!(nack.kind, SettleKind::Nack(_)) && nack.may_hold());
+    let nacks =
+        pair.settles_of(delivery).filter(|nack| matches!(nack.effect(), SettleKind::Nack(_)) && nack.may_hold());
     nacks.map(|nack| nack.span.call).fold(expiry.unwrap_or(0), u64::min)
 }
 
@@ -87,10 +92,14 @@ pub(crate) fn certainly_overlap(pair: &Pair<'_>, one: &Delivery, two: &Delivery)
     overlap.filter(|overlap| !overlap || !pair.may_be_one(one, two))
 }
 
-/// The earliest expiry, capped by the first ack or nack call that names the lease, whatever the response.
+/// The earliest expiry, capped by the first ack or nack call that names the lease, whatever the response. A hide
+/// counts as part of the lease, and an ack of the message ends the lease of any delivery.
 fn earliest_end(pair: &Pair<'_>, delivery: &Delivery) -> Option<u64> {
     let settled = pair.settles_of(delivery).filter(|settle| is_end(settle)).map(|settle| settle.span.call);
-    Some(settled.fold(earliest_expiry(pair, delivery)?, u64::min))
+    let is_deleted = |ack: &&&Settle| ack.is_message_ack() && ack.may_hold() && delivery.span.may_precede(&ack.span);
+    let deleted = pair.settles.iter().filter(is_deleted).map(|ack| ack.span.call);
+    let end = earliest_deadline(pair, delivery, Deadline::Visible).or_else(|| earliest_expiry(pair, delivery))?;
+    Some(settled.chain(deleted).fold(end, u64::min))
 }
 
 /// Whether an earlier delivery's lease is certainly active when a later one begins. `None` if that cannot be decided.

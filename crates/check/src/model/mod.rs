@@ -9,3 +9,4 @@ pub(crate) mod names;
 pub(crate) mod operation;
 pub(crate) mod pair;
 pub(crate) mod span;
+pub(crate) mod visibility;

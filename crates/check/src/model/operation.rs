@@ -1,6 +1,6 @@
 //! Compact form of recorded operations: names are interned numbers, message ids and keys are 64-bit hashes.
 
-pub(crate) use mortarmq_history::{Cause, NackTo, OperateKind, Outcome};
+pub(crate) use mortarmq_history::{Cause, Mark, NackTo, OperateKind, Outcome};
 
 use crate::model::location::Location;
 use crate::model::span::{Span, Timed};
@@ -73,6 +73,8 @@ pub(crate) struct Settle {
     pub span: Span,
     pub outcome: Outcome,
     pub kind: SettleKind,
+    /// Its meaning under a visibility timeout.
+    pub mark: Option<Mark>,
     pub path: Name,
     pub delivery_id: Option<u64>,
     pub txn: Option<u64>,
@@ -93,6 +95,24 @@ impl Settle {
     /// Whether it is a confirmed ack.
     pub(crate) fn is_ok_ack(&self) -> bool {
         self.kind == SettleKind::Ack && self.outcome == Outcome::Ok
+    }
+
+    /// Whether it acks the message and not one delivery. Such an ack also succeeds if the message is already gone.
+    pub(crate) fn is_message_ack(&self) -> bool {
+        self.mark == Some(Mark::AckMessage)
+    }
+
+    /// Whether it is an extend that may shorten its lease.
+    pub(crate) fn may_shorten(&self) -> bool {
+        matches!(self.mark, Some(Mark::Hide | Mark::Repeat)) && self.may_hold()
+    }
+
+    /// Its effect on a live lease: a hide for 0 ms is a nack.
+    pub(crate) fn effect(&self) -> SettleKind {
+        match (self.mark, self.kind) {
+            (Some(Mark::Hide), SettleKind::Extend(Some(0))) => SettleKind::Nack(NackTo::Retry),
+            (_, kind) => kind,
+        }
     }
 
     /// Whether it is a confirmed dead-letter nack.

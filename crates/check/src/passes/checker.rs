@@ -13,7 +13,7 @@ use crate::model::context::Context;
 use crate::model::lease::earliest_failure;
 use crate::model::message::Message;
 use crate::model::names::Names;
-use crate::model::operation::{Delivery, MsgId, Name, Operation, Outcome};
+use crate::model::operation::{Delivery, MsgId, Name, Operation, Outcome, Settle};
 use crate::model::pair::Case;
 use crate::model::span::Timed;
 use crate::passes::counts::PairCounts;
@@ -228,7 +228,10 @@ pub(crate) fn failed_deliveries(case: &Case<'_>) -> Vec<(u64, Delivery, u64)> {
     let mut failed = Vec::new();
     for pair in &case.pairs {
         for delivery in &pair.deliveries {
-            if !pair.settles.iter().any(|settle| settle.is_ok_ack() && pair.certainly_names(settle, delivery)) {
+            // A marked ack may also succeed after its lease has failed.
+            let is_in_time = |ack: &Settle| ack.mark.is_none() || ack.span.ret < earliest_failure(pair, delivery);
+            if !pair.settles.iter().any(|ack| ack.is_ok_ack() && pair.certainly_names(ack, delivery) && is_in_time(ack))
+            {
                 failed.push((key, (*delivery).clone(), earliest_failure(pair, delivery)));
             }
         }

@@ -81,13 +81,15 @@ pub(crate) struct Acked {
     pub ok_commit: u64,
     /// Whether the pair was acked before and then redriven or replayed.
     pub is_again: bool,
+    /// Whether an ack of the message was confirmed. It may have found the message dead-lettered or dropped.
+    pub may_be_void: bool,
     /// Call time of the first ack with an unknown outcome.
     pub open_call: u64,
 }
 
 impl Acked {
     fn new(msg: MsgId, is_again: bool) -> Self {
-        Self { msg, is_again, ok_call: NEVER, ok_ret: NEVER, ok_commit: NEVER, open_call: NEVER }
+        Self { msg, is_again, may_be_void: false, ok_call: NEVER, ok_ret: NEVER, ok_commit: NEVER, open_call: NEVER }
     }
 
     fn take(&mut self, settle: &Settle) {
@@ -95,6 +97,7 @@ impl Acked {
             self.open_call = self.open_call.min(settle.span.call);
             return;
         }
+        self.may_be_void |= settle.is_message_ack();
         // Of several confirmed acks, any may be the one that took effect, and it did so before the first response.
         let commit = settle.span.commit.unwrap_or(NEVER);
         let is_first = self.ok_ret == NEVER;
@@ -197,8 +200,10 @@ impl PathCounts {
         let mut ids: Vec<Option<u64>> = Vec::new();
         let acks = self.acks.room();
         let start = acks.len();
+        // With an ack of the message, the ids do not tell which acks were separate.
+        let has_message_ack = pair.settles.iter().any(|settle| settle.is_message_ack() && settle.may_hold());
         for settle in pair.settles.iter().filter(|settle| settle.may_ack()) {
-            if settle.delivery_id.is_none() && limit > 1 {
+            if (settle.delivery_id.is_none() || has_message_ack) && limit > 1 {
                 add_nameless_ack(case, pair, settle, acks, start..start.saturating_add(limit));
                 continue;
             }

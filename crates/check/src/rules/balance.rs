@@ -1,6 +1,7 @@
 //! `balance`: the counters of a scrape or of the end record do not add up, or `delivered` is outside the range that acks allow.
 //!
 //! Minimum: pairs with an ok ack certainly before the scrape. Maximum: pairs with an ok or unknown ack not certainly after it.
+//! An ack of the message also succeeds once it is dead-lettered or dropped, so those counters may account for such a pair instead.
 //!
 //! # Source
 //! P9: `produced = delivered + dropped + dlq + depth`, at every scrape.
@@ -33,7 +34,7 @@ pub(crate) fn judge(context: &Context, books: &PairCounts, sink: &mut Sink) {
     for (path, counters) in &end.balance {
         judge_sum(*path, counters, end.location, sink);
         let acks = books.paths.get(path).map_or(&none, |book| &book.acks);
-        let acked = acks.iter().filter(|acked| acked.ok().is_some()).count() as u64;
+        let acked = least(acks.iter().filter(|acked| acked.ok().is_some()), counters);
         judge_range(*path, counters.delivered, (acked, acks.iter().count() as u64), end.location, sink);
     }
 }
@@ -57,7 +58,7 @@ fn judge_scrape(counts: &Counts, acks: &Acks, scrape: &Scrape, sink: &mut Sink) 
     if (quick.0..=quick.1).contains(&delivered) {
         return;
     }
-    judge_range(scrape.path, delivered, exact_range(acks, &span), scrape.at, sink);
+    judge_range(scrape.path, delivered, exact_range(acks, &span, &scrape.counters), scrape.at, sink);
 }
 
 fn judge_range(path: Name, delivered: u64, (least, most): (u64, u64), at: Location, sink: &mut Sink) {
@@ -72,15 +73,16 @@ fn judge_range(path: Name, delivered: u64, (least, most): (u64, u64), at: Locati
     sink.found(Found::new(Rule::Balance, text).on(path).by([at]));
 }
 
-fn exact_range(acks: &Acks, span: &Span) -> (u64, u64) {
-    let mut range = (0, 0);
-    for acked in acks.iter() {
-        let ok = acked.ok();
-        range.0 += u64::from(ok.is_some_and(|ok| ok.certainly_before(span)));
-        let may_be_open = acked.open_call <= span.ret;
-        range.1 += u64::from(may_be_open || ok.is_some_and(|ok| ok.may_precede(span)));
-    }
-    range
+fn exact_range(acks: &Acks, span: &Span, counters: &Counters) -> (u64, u64) {
+    let before = acks.iter().filter(|acked| acked.ok().is_some_and(|ok| ok.certainly_before(span)));
+    let may_count = |acked: &&Acked| acked.open_call <= span.ret || acked.ok().is_some_and(|ok| ok.may_precede(span));
+    (least(before, counters), acks.iter().filter(may_count).count() as u64)
+}
+
+/// The lowest `delivered` that these confirmed acks allow.
+fn least<'a>(confirmed: impl Iterator<Item = &'a Acked>, counters: &Counters) -> u64 {
+    let (all, void) = confirmed.fold((0, 0), |(all, void), acked| (all + 1, void + u64::from(acked.may_be_void)));
+    all - counters.dlq.saturating_add(counters.dropped).min(void)
 }
 
 /// A group's acks, sorted for fast lookup per scrape.

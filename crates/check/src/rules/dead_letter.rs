@@ -159,7 +159,13 @@ fn exhaustions(case: &Case<'_>, pair: &Pair<'_>, by: &Span, leaves: Leaves) -> V
             Some(after_lease(pair, last, &unseen, 0, by)?.max(unseen.end(published, missing)?))
         }
     };
-    let mut times: Vec<_> = before().filter(|last| may_be_last(pair, last, by)).map(after_recorded).collect();
+    // An ack of the message also succeeds after its last attempt has failed, but no attempt fails after that ack.
+    let unless_acked = |last: &Delivery| {
+        let time = after_recorded(last)?;
+        let is_acked = pair.settles_of(last).any(|ack| ack.is_message_ack() && ack.is_ok_ack() && ack.span.ret < time);
+        Some(if is_acked { NEVER } else { time })
+    };
+    let mut times: Vec<_> = before().filter(|last| may_be_last(pair, last, by)).map(unless_acked).collect();
     // A series may have no recorded delivery at all.
     let has_first = pair.deliveries.iter().any(|delivery| delivery.cause == Some(Cause::First));
     let is_first_unseen = before().next().is_none() || before().any(|delivery| pair.may_be_brought_back(delivery));
@@ -172,7 +178,8 @@ fn exhaustions(case: &Case<'_>, pair: &Pair<'_>, by: &Span, leaves: Leaves) -> V
 /// Whether a delivery may be the last recorded one of a series of attempts that was exhausted.
 fn may_be_last(pair: &Pair<'_>, last: &Delivery, by: &Span) -> bool {
     let finishes = |settle: &&Settle| {
-        (settle.is_ok_ack() || settle.is_ok_kill()) && last.id.is_some() && settle.delivery_id == last.id
+        let is_final = (settle.is_ok_ack() && !settle.is_message_ack()) || settle.is_ok_kill();
+        is_final && last.id.is_some() && settle.delivery_id == last.id
     };
     let continues = |next: &&Delivery| {
         let previous = pair.previous(next).or_else(|| pair.latest_before(next).filter(|_| next.span.may_precede(by)));
@@ -184,7 +191,7 @@ fn may_be_last(pair: &Pair<'_>, last: &Delivery, by: &Span) -> bool {
 /// The earliest time at which a recorded attempt and `missing` further ones can have failed.
 fn after_lease(pair: &Pair<'_>, last: &Delivery, unseen: &Unseen, missing: u64, by: &Span) -> Option<u64> {
     let nacked = |to| {
-        let nacks = pair.settles_of(last).filter(|nack| nack.kind == SettleKind::Nack(to) && nack.may_hold());
+        let nacks = pair.settles_of(last).filter(|nack| nack.effect() == SettleKind::Nack(to) && nack.may_hold());
         nacks.map(|nack| nack.span.call).min().unwrap_or(NEVER)
     };
     let gone = |kind| departures(pair, kind, Some(last), by).map(|gone| gone.span.call).min().unwrap_or(NEVER);
@@ -223,7 +230,7 @@ impl Unseen {
         leaves.sort_unstable();
         let nacks = pair.settles.iter().filter(|settle| {
             let is_of_unseen = settle.delivery_id.is_some() && pair.deliveries.iter().all(|one| !names(settle, one));
-            settle.kind == SettleKind::Nack(NackTo::Retry) && settle.may_hold() && is_of_unseen
+            settle.effect() == SettleKind::Nack(NackTo::Retry) && settle.may_hold() && is_of_unseen
         });
         Self { lease_ms: pair.info.lease_ms, leaves, nacks: nacks.count() }
     }
@@ -246,7 +253,7 @@ pub(crate) fn exhausted<'a>(pair: &Pair<'a>) -> Option<&'a Delivery> {
         return None;
     }
     let is_nacked = pair.settles_of(last).any(|settle| {
-        settle.kind == SettleKind::Nack(NackTo::Retry) && settle.outcome == Outcome::Ok && settle.span.ret <= end.at
+        settle.effect() == SettleKind::Nack(NackTo::Retry) && settle.outcome == Outcome::Ok && settle.span.ret <= end.at
     });
     (is_nacked || latest_expiry(pair, last)? < end.at).then_some(last)
 }

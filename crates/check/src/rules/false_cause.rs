@@ -113,7 +113,7 @@ fn nacked(pair: &Pair<'_>, delivery: &Delivery) -> CauseStatus {
             (_, _, Some(followed)) => names(settle, followed),
             _ => settle.delivery_id.is_none(),
         };
-        is_nack(settle.kind) && settle.may_hold() && is_of_it && settle.span.may_precede(&delivery.span)
+        is_nack(settle.effect()) && settle.may_hold() && is_of_it && settle.span.may_precede(&delivery.span)
     });
     if has_nack { CauseStatus::May } else { CauseStatus::False("The previous delivery was not nacked.") }
 }

@@ -237,8 +237,9 @@ fn may_have_waited(
         || ahead.iter().rev().any(may_block)
 }
 
+/// The settles that show that their message was unsettled. An ack of the message does not.
 fn ok_settles<'p, 'a>(pair: &'p Pair<'a>) -> impl Iterator<Item = &'a Settle> + 'p {
-    pair.settles.iter().copied().filter(|settle| settle.outcome == Outcome::Ok)
+    pair.settles.iter().copied().filter(|settle| settle.outcome == Outcome::Ok && !settle.is_message_ack())
 }
 
 /// The longest stall of a broker that is not a fault.

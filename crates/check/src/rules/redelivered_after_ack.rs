@@ -83,7 +83,11 @@ fn is_perhaps_brought_back(pair: &Pair<'_>, ack: &Settle, delivery: &Delivery) -
         let is_between = may_come_after(pair, ack, &between.span) && between.span.may_precede(&delivery.span);
         is_between && pair.hides_return(between)
     });
-    hides_return && pair.has_return(|operate| may_come_after(pair, ack, operate) && operate.may_precede(&delivery.span))
+    // An ack of the message does not reach one that was brought back after its delivery and has not been delivered since.
+    let held = ack.delivery_id.and_then(|id| pair.find(id)).filter(|_| ack.is_message_ack());
+    let is_later =
+        |operate: &Span| may_come_after(pair, ack, operate) || held.is_some_and(|held| held.span.may_precede(operate));
+    hides_return && pair.has_return(|operate| is_later(operate) && operate.may_precede(&delivery.span))
 }
 
 /// Whether `span` may follow the ack, or an earlier ack of the same delivery whose response was lost. A retried ack

@@ -7,3 +7,4 @@ mod random_histories;
 mod reports;
 mod rules;
 mod support;
+mod visibility;
