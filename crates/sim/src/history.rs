@@ -5,7 +5,8 @@ use std::borrow::Cow;
 use std::collections::{BTreeMap, BTreeSet};
 
 use mortarmq_history::{
-    Balance, End, Fault, Operate, OperateKind, Order, Outcome, PathInfo, Record, Run, VERSION, write_line,
+    Balance, End, Fault, Mark, Operate, OperateKind, Order, Outcome, PathInfo, Record, Run, VERSION, write_line,
+    write_marked_line,
 };
 use mortarmq_types::{Position, TopicIncarnation};
 
@@ -72,6 +73,11 @@ impl Histories {
     /// Appends a record to an incarnation's history.
     pub(crate) fn record(&mut self, topic: TopicIncarnation, record: &Record<'_>) {
         write_line(self.lines.entry(topic).or_default(), record);
+    }
+
+    /// As [`Self::record`], with a mark.
+    pub(crate) fn record_marked(&mut self, topic: TopicIncarnation, record: &Record<'_>, mark: Option<Mark>) {
+        write_marked_line(self.lines.entry(topic).or_default(), record, mark);
     }
 
     /// Records a fault.

@@ -8,7 +8,7 @@
 //! - `world/`: the machines and the event loop; `run.rs` is the run's lifecycle, `turn.rs` the shard loop, `disk_work.rs` the I/O
 //!   threads, `link.rs` the client connections, `calls/` the calls, `net.rs` the peer links, `faults.rs` and `faults/` the fault
 //!   injection;
-//! - `clients/`: producers, consumers and an operator;
+//! - `clients/`: producers, consumers, an operator and a client of move tasks;
 //! - [`play`]: runs a plan and returns its verdict; [`Tally`]: coverage counters.
 //!
 //! Reading order: `plan.rs`, `world/mod.rs`, `world/run.rs`, `world/turn.rs`, `clients/producer.rs`.

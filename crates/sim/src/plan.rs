@@ -153,6 +153,10 @@ settings! {
     child_partitions = 0;
     /// How many of the first children are created by their first attach, with a queue. Members declare the others.
     created_children = 0;
+    /// Receives that ask for visibility timeouts, per hundred.
+    visibility_percent = 0;
+    /// Whether a client uses a named dead-letter topic and move tasks, on three queues of its own.
+    move_tasks = 0;
 }
 
 /// The complete input of a run.

@@ -4,6 +4,7 @@ mod calls;
 mod cluster;
 mod links;
 mod losses;
+mod visibility;
 
 use mortarmq_util::Rng;
 
@@ -17,6 +18,7 @@ pub fn draw(seed: u64) -> Plan {
     calls::add(&mut plan.settings, &mut plan.steps);
     links::add(&mut plan);
     losses::add(&mut plan);
+    visibility::add(&mut plan);
     plan.steps.sort_by_key(|step| step.at_us);
     plan
 }

@@ -136,6 +136,9 @@ pub const RARE_STATES_OF_SEVERAL: &[&str] = &[
     "retried receive got its first leases",
     "silent link closed",
     "settle outcome unknown after a retry",
+    "receive repeated after a failover",
+    "move task resumed after a failover",
+    "snapshot installed during a move task",
 ];
 
 /// Rare states that a batch of single-node runs must reach.
@@ -147,6 +150,8 @@ pub const RARE_STATES_OF_ONE: &[&str] = &[
     "resumed after a restart",
     "dead letter without its value",
     "unreadable messages purged",
+    "receive repeated after a restart",
+    "move task resumed after a restart",
 ];
 
 /// Rare states that every batch of runs must reach to count as adequate coverage.
@@ -196,4 +201,19 @@ pub const RARE_STATES: &[&str] = &[
     "detach with lag",
     "detach while copies are leased",
     "detach interrupted",
+    "message acked after its lease",
+    "message acked during a later lease",
+    "hidden message acked",
+    "message hidden after its lease",
+    "old handle rejected",
+    "follower hidden until its deadline",
+    "repeated receive restarted a lease",
+    "repeat of a changed receive rejected",
+    "strict key deduplicated",
+    "message kept for a missing dead-letter topic",
+    "messages moved back",
+    "messages moved to a destination",
+    "move task canceled",
+    "move without its destination",
+    "move without its origin",
 ];

@@ -6,6 +6,7 @@ mod checks;
 mod ends;
 mod records;
 mod settles;
+mod visibility;
 
 use std::collections::{BTreeMap, VecDeque};
 
@@ -49,6 +50,7 @@ pub(crate) struct Consumer {
     /// Send time of the join request.
     joined_call_ns: u64,
     expected: checks::Expectations,
+    timeouts: visibility::Timeouts,
     rng: Rng,
 }
 
@@ -85,6 +87,9 @@ enum What {
     Release,
     Extend,
     ExtendFor { lease_ms: u32 },
+    AckMessage,
+    AckHidden,
+    Hide { for_ms: u32 },
 }
 
 #[derive(Debug)]
@@ -112,6 +117,7 @@ struct PendingSettle {
     call: u64,
     /// A lease time that is not after the call.
     lease_time: LeaseTime,
+    handle: visibility::Handle,
 }
 
 impl Consumer {
@@ -137,6 +143,7 @@ impl Consumer {
             next_heartbeat_us: 0,
             joined_call_ns: 0,
             expected: checks::Expectations::default(),
+            timeouts: visibility::Timeouts::default(),
             rng,
         }
     }

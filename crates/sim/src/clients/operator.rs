@@ -2,7 +2,7 @@
 //! deletes topics, and changes settings and links. It runs one operation at a time, so each response can be matched to
 //! its operation.
 
-mod changes;
+pub(super) mod changes;
 mod links;
 
 use std::borrow::Cow;

@@ -72,7 +72,7 @@ impl World {
     }
 
     /// Returns the highest position and the highest commit index reported to any client.
-    pub(super) fn told(&self) -> (Position, CommitIndex) {
+    pub(crate) fn told(&self) -> (Position, CommitIndex) {
         let told = self.nodes.iter().map(|machine| machine.told).max().unwrap_or_default();
         (told, self.nodes.iter().map(|machine| machine.told_commit).max().unwrap_or_default())
     }

@@ -181,7 +181,10 @@ impl World {
         let done = process.segments.catch_up(work).map_err(|error| error_chain(&error))?;
         match done {
             CatchUpDone::Finished if self.is_healing => self.tally.reach("snapshot installed"),
-            CatchUpDone::Finished => self.tally.reach("snapshot installed under load"),
+            CatchUpDone::Finished => {
+                self.tally.reach("snapshot installed under load");
+                self.reach_with_move("snapshot installed during a move task");
+            }
             CatchUpDone::Repaired { outcome: RepairOutcome::Repaired { .. }, .. } => {
                 self.tally.reach("corrupt record repaired");
             }

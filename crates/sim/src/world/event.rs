@@ -74,6 +74,8 @@ pub(crate) enum Event {
     Abandon { id: u64 },
     /// Checks that a resumed consumer's outstanding deliveries were resent.
     LookResumed { connection: ConnectionId, era: u64, member: MemberId, owed: Vec<DeliveryId> },
+    /// The client of move tasks takes its next step.
+    Mover,
     /// The workload ends and all faults are healed.
     EndOfWork,
     /// Checks the balances for unfinished work.

@@ -110,6 +110,11 @@ impl World {
 /// only group that the simulation deletes on its own has no dead letters, so no counter disappears.
 pub(crate) fn check_letters(state: &State) {
     for (id, topic) in &state.topics {
+        let named = state.catalog.topic(&topic.name).and_then(|listing| listing.profile.dead_letter_topic.as_ref());
+        if named.is_some() {
+            // Its dead letters are ordinary messages of other topics, and are compared at the end.
+            continue;
+        }
         let letters = state.dead_letters_of(*id).and_then(|letters| state.topics.get(&letters));
         for number in 0..topic.partitions.len() {
             let stored = letters.map_or(Seq::ZERO, |letters| letters.partitions[number].last_seq);

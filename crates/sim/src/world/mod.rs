@@ -34,6 +34,7 @@ pub(crate) use node::{Machine, MachineClock};
 pub(crate) use samples::Samples;
 
 use crate::clients::consumer::Consumer;
+use crate::clients::mover::Mover;
 use crate::clients::operator::Operator;
 use crate::clients::producer::Producer;
 use crate::history::Histories;
@@ -58,6 +59,7 @@ pub(crate) struct World {
     pub(crate) producers: Vec<Producer>,
     pub(crate) consumers: Vec<Consumer>,
     pub(crate) operator: Operator,
+    pub(crate) mover: Mover,
     pub(crate) topics: Topics,
     pub(crate) histories: Histories,
     pub(crate) samples: Samples,

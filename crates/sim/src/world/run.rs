@@ -15,6 +15,7 @@ use super::net::Net;
 use super::promises::Promises;
 use super::{Machine, MachineClock, Samples, World};
 use crate::clients::consumer::Consumer;
+use crate::clients::mover::Mover;
 use crate::clients::operator::Operator;
 use crate::clients::producer::Producer;
 use crate::history::Histories;
@@ -57,6 +58,7 @@ impl World {
             producers,
             consumers,
             operator: Operator::default(),
+            mover: Mover::new(Rng::stream(seed, 81)),
             topics,
             histories: Histories::default(),
             samples: Samples::default(),
@@ -96,6 +98,9 @@ impl World {
             if self.consumers[number].group.is_some() {
                 self.at(3000 + 500 * number as u64, Event::Connect { client: Client::Consumer(number) });
             }
+        }
+        if self.settings.move_tasks > 0 {
+            self.at(5000, Event::Mover);
         }
         for step in &plan.steps {
             self.at(step.at_us, Event::Deed(step.what));
@@ -183,6 +188,7 @@ impl World {
             Event::LookResumed { connection, era, member, owed } => {
                 self.look_resumed(connection, era, member, &owed);
             }
+            Event::Mover => self.mover_acts(),
             Event::EndOfWork => self.end_work(),
             Event::Drained => self.look_drained(),
         }
@@ -285,6 +291,7 @@ impl World {
                 for node in 0..self.nodes.len() {
                     self.expect_readable_children(node);
                     self.compare_copies(node);
+                    self.check_moves(node);
                 }
                 let Some(process) = &self.nodes[0].process else { return };
                 let lost = self.topics.end_missing(|id| process.node.shard().state().topics.contains_key(&id));
@@ -322,6 +329,7 @@ impl World {
         if self.operator.waits() {
             open.push("an admin operation is pending".to_owned());
         }
+        open.extend(self.open_moves());
         open.extend(self.look_equal());
         let Some(node) = self.main_node() else { return open.join("; ") };
         let state = node.shard().state();

@@ -356,6 +356,11 @@ impl World {
             let position = process.node.position();
             self.note_serving();
             self.reach_with_lag(node, "link resumed by a new leader");
+            self.reach_with_move(if self.has_peers() {
+                "move task resumed after a failover"
+            } else {
+                "move task resumed after a restart"
+            });
             // A paused leader that was replaced may only now learn what its own epoch committed.
             let is_replaced = position.epoch < told.epoch;
             if !is_replaced && (position < told || position.commit_index < told_commit) {

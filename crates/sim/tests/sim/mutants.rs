@@ -18,6 +18,9 @@ const BUGS: &[(Mutant, &str)] = &[
     (Mutant::RejectRetried, "dead-letter, "),
     (Mutant::ReleaseRecordedAsNack, "found: false-cause"),
     (Mutant::EndWakesNobody, "is idle while"),
+    (Mutant::LateDeleteIgnored, "found: redelivered-after-ack"),
+    (Mutant::OldHandleHides, "found: stale-ack"),
+    (Mutant::MoveKeepsSource, "P4: job"),
 ];
 
 #[test]

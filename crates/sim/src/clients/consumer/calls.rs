@@ -7,7 +7,7 @@ use mortarmq_node::{
     Call, CallResponse, ErrorCode, GroupName, Receipt, Receive, Received, Reply, Response, Settlement, Single,
 };
 use mortarmq_shard::{LeaseStyle, SettleCode};
-use mortarmq_types::{MonotonicTime, Partition};
+use mortarmq_types::{LeaseTime, MonotonicTime, Partition};
 
 use super::{Consumer, PULL, PendingSettle, What};
 use crate::world::{Caller, Client, Event, Replied, World};
@@ -46,6 +46,7 @@ impl World {
         if consumer.incarnation != Some(topic) {
             self.be_another(number);
         }
+        let sent = (self.now_ns(), self.newest_state().map_or(LeaseTime::ZERO, |state| state.now().lease));
         let is_short = self.settings.short_leases > 0 && !self.is_healing;
         let consumer = &mut self.consumers[number];
         (consumer.incarnation, consumer.is_joined) = (Some(topic), true);
@@ -70,7 +71,8 @@ impl World {
         };
         let is_abandoned = rng.below(1000) < self.settings.abandon_permille && !self.is_healing;
         let abandon_us = self.now_us + rng.below(1 + self.settings.sync_us * 4 + self.settings.peer_us * 4);
-        consumer.calls.get_or_insert_default().lease_ms = lease_ms;
+        let receive = consumer.restyle(receive, self.settings.visibility_percent, sent);
+        consumer.calls.get_or_insert_default().lease_ms = receive.lease_ms;
         let id = self.call(Caller::Client(Client::Consumer(number)), Call::Receive(receive));
         if is_abandoned {
             self.at(abandon_us, Event::Abandon { id });
@@ -101,16 +103,22 @@ impl World {
         if let Some(all) = self.consumers[number].calls.as_mut().and_then(|calls| calls.settles.remove(&replied.id)) {
             return self.settle_replied(number, all, replied);
         }
+        let is_empty = matches!(&replied.reply.result, Ok(CallResponse::Received(found)) if found.messages.is_empty());
+        let repeat_us = if is_empty || self.is_healing { None } else { self.consumers[number].plan_repeat() };
         let pause_us = match replied.reply.result {
             Ok(CallResponse::Received(received)) => {
                 self.received(number, &received, replied.sent_at, replied.took_ms, replied.served_us);
                 if received.messages.is_empty() { 20_000 } else { 500 }
             }
             Ok(other) => return self.fail(format!("unexpected response to a receive: {other:?}")),
+            Err(failure) if failure.code == ErrorCode::UnknownMember && self.consumers[number].may_repeat() => {
+                self.tally.reach("repeat of a changed receive rejected");
+                500
+            }
             Err(failure) if RECEIVE_ERRORS.contains(&failure.code) => 20_000,
             Err(failure) => return self.fail(format!("the receive of consumer {number} was rejected: {failure:?}")),
         };
-        self.poll_after(number, pause_us);
+        self.poll_after(number, repeat_us.unwrap_or(pause_us));
     }
 
     fn received(
@@ -129,7 +137,9 @@ impl World {
         let error_ms = 2 + took_ms.div_ceil(1000);
         for message in &received.messages {
             let lease_ms = message.lease_until.since_ms(sent_at).saturating_sub(error_ms);
-            self.delivered(number, message, lease_ms, served_us.map(|served_us| served_us + lease_ms * 1000));
+            if !self.repeated(number, received, message, lease_ms) {
+                self.delivered(number, message, lease_ms, served_us.map(|served_us| served_us + lease_ms * 1000));
+            }
         }
     }
 

@@ -73,6 +73,8 @@ impl World {
             What::Extend => self.plan_of(number)?.lease_ms,
             What::ExtendFor { lease_ms } => u64::from(lease_ms),
             What::Ack | What::AckLate | What::AckTwice | What::Nack { .. } | What::Dead | What::Release => return None,
+            // A later hide may already have shortened the lease, so this is left to the checker.
+            What::AckMessage | What::AckHidden | What::Hide { .. } => return None,
         };
         let (_, path) =
             self.group_of(number, said.held.topic).filter(|(state, _)| state.commit_index >= position.commit_index)?;
@@ -118,7 +120,7 @@ impl World {
         is_expired.then(|| "a message was leased after its TTL had ended".to_owned())
     }
 
-    fn plan_of(&self, number: usize) -> Option<&GroupPlan> {
+    pub(super) fn plan_of(&self, number: usize) -> Option<&GroupPlan> {
         let consumer = &self.consumers[number];
         Some(&self.topics.get(consumer.topic).groups[consumer.group?])
     }
@@ -128,7 +130,7 @@ impl World {
         self.plan_of(number).filter(|plan| !plan.may_have_changed && !plan.is_queue())
     }
 
-    fn group_of(&self, number: usize, topic: TopicIncarnation) -> Option<(&State, &Path)> {
+    pub(super) fn group_of(&self, number: usize, topic: TopicIncarnation) -> Option<(&State, &Path)> {
         let state = self.newest_state()?;
         let id = state.topics.get(&topic)?.paths.get(&self.plan_of(number)?.name)?;
         Some((state, state.paths.get(id)?))
@@ -136,4 +138,4 @@ impl World {
 }
 
 /// Both clocks are read in whole milliseconds, and the time that a restart adds is rounded again.
-const ROUNDING_MS: u64 = 4;
+pub(super) const ROUNDING_MS: u64 = 4;

@@ -2,10 +2,11 @@
 
 use std::borrow::Cow;
 
-use mortarmq_history::{Cause, Deliver, Extend, Nack, NackTo, Operate, OperateKind, Outcome, Record, Settle};
+use mortarmq_history::{Cause, Deliver, Extend, Mark, Nack, NackTo, Operate, OperateKind, Outcome, Record, Settle};
 use mortarmq_node::Delivery;
 use mortarmq_types::{DeliveryId, TopicIncarnation};
 
+use super::checks::ROUNDING_MS;
 use super::{PendingSettle, What};
 use crate::clients::value;
 use crate::history::path_name;
@@ -52,14 +53,15 @@ impl World {
         self.histories.record(incarnation, &record);
     }
 
-    pub(super) fn record_settle(
-        &mut self,
+    /// The fields that all settles have, and the history that they belong to.
+    fn settle_of(
+        &self,
         number: usize,
         said: &PendingSettle,
         position: Option<mortarmq_types::Position>,
         outcome: Outcome,
         ret: Option<u64>,
-    ) {
+    ) -> (TopicIncarnation, Settle<'static>) {
         let (incarnation, path) = self.path_of(number, said.held.topic);
         let settle = Settle {
             client: Some(Cow::Owned(self.consumers[number].name())),
@@ -73,8 +75,36 @@ impl World {
             epoch: position.map(|position| position.epoch.get()),
             txn: None,
         };
+        (incarnation, settle)
+    }
+
+    /// Records that a repeated receive restarted a lease. The position of its reply may be later than that of the restart.
+    pub(super) fn record_repeat(&mut self, number: usize, said: &PendingSettle, lease_ms: u64) {
+        let (incarnation, settle) = self.settle_of(number, said, None, Outcome::Ok, Some(self.now_ns()));
+        let record = Record::Extend(Extend { settle, lease_ms: Some(lease_ms.saturating_sub(1)) });
+        self.histories.record_marked(incarnation, &record, Some(Mark::Repeat));
+    }
+
+    pub(super) fn record_settle(
+        &mut self,
+        number: usize,
+        said: &PendingSettle,
+        position: Option<mortarmq_types::Position>,
+        outcome: Outcome,
+        ret: Option<u64>,
+    ) {
+        let (incarnation, settle) = self.settle_of(number, said, position, outcome, ret);
+        let mark = match said.what {
+            What::AckMessage => Some(Mark::AckMessage),
+            What::AckHidden => Some(Mark::AckHidden),
+            What::Hide { .. } => Some(Mark::Hide),
+            _ => None,
+        };
         let record = match said.what {
-            What::Ack | What::AckLate | What::AckTwice => Record::Ack(settle),
+            What::Ack | What::AckLate | What::AckTwice | What::AckMessage | What::AckHidden => Record::Ack(settle),
+            What::Hide { for_ms } => {
+                Record::Extend(Extend { settle, lease_ms: Some(u64::from(for_ms).saturating_sub(ROUNDING_MS)) })
+            }
             What::Nack { .. } | What::ExtendFor { lease_ms: 0 } => Record::Nack(Nack { settle, to: NackTo::Retry }),
             What::Dead => Record::Nack(Nack { settle, to: NackTo::Dead }),
             What::Release => Record::Nack(Nack { settle, to: NackTo::Release }),
@@ -82,7 +112,7 @@ impl World {
             // The node's clock counts milliseconds.
             What::ExtendFor { lease_ms } => Record::Extend(Extend { settle, lease_ms: Some(u64::from(lease_ms) - 1) }),
         };
-        self.histories.record(incarnation, &record);
+        self.histories.record_marked(incarnation, &record, mark);
     }
 
     /// Records that a member left, crashed or went silent. If unconfirmed, the session may have ended as early as its timeout.

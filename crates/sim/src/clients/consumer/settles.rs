@@ -47,6 +47,7 @@ impl World {
             return self.fail(format!("message {} was delivered {early_us} us before its delay ended", known.message));
         }
         self.check_delivery(number, delivery);
+        self.check_follower(number, delivery);
         let held = Held {
             topic: delivery.topic,
             message: known.message.clone(),
@@ -64,7 +65,9 @@ impl World {
             self.reach_across("first delivery after a restart", "first delivery after a failover");
         }
         self.consumers[number].held.insert(id, held);
-        self.decide(number, id, lease_ms);
+        if !self.decide_timeout(number, delivery, lease_ms) {
+            self.decide(number, id, lease_ms);
+        }
     }
 
     /// Expects deliveries that the member was leased but never received to be resent after the resume response.
@@ -158,7 +161,10 @@ impl World {
             | What::Nack { .. }
             | What::Dead
             | What::Release
-            | What::ExtendFor { lease_ms: 0 } => {}
+            | What::ExtendFor { lease_ms: 0 }
+            | What::AckMessage
+            | What::AckHidden
+            | What::Hide { .. } => {}
         }
         self.say(number, all);
     }
@@ -184,11 +190,15 @@ impl World {
                 What::Release => SettleKind::Release,
                 What::Extend => SettleKind::Extend,
                 What::ExtendFor { lease_ms } => SettleKind::ExtendFor { lease_ms: *lease_ms },
+                What::AckMessage => SettleKind::AckMessage,
+                What::AckHidden => SettleKind::AckHidden,
+                What::Hide { for_ms } => SettleKind::Hide { for_ms: *for_ms },
             };
             let (partition, seq) = (held.partition, held.seq);
             singles.push(Single { partition, seq, delivery_id: DeliveryId::new(delivery_id), kind });
             let lease_time = self.note_settle(number, delivery_id, &what);
-            said.push(PendingSettle { delivery_id, held, what, call, lease_time });
+            let handle = self.note_handle(number, delivery_id, &held, &what);
+            said.push(PendingSettle { delivery_id, held, what, call, lease_time, handle });
         }
         if said.is_empty() {
             return;
@@ -214,8 +224,11 @@ impl World {
                     if outcome == Outcome::Ok {
                         self.check_extend(number, &said, position);
                     }
-                    if !matches!(said.what, What::Extend | What::ExtendFor { lease_ms: 1.. }) || outcome != Outcome::Ok
-                    {
+                    self.tally_handle(&said, outcome);
+                    let is_extended =
+                        matches!(said.what, What::Extend | What::ExtendFor { lease_ms: 1.. }) && outcome == Outcome::Ok;
+                    // The handle of a visibility timeout is used again, whatever became of a hide.
+                    if !is_extended && !matches!(said.what, What::Hide { .. }) {
                         self.consumers[number].held.remove(&said.delivery_id);
                     }
                 }
@@ -234,7 +247,10 @@ impl World {
             return;
         };
         let left_us = until_us.saturating_sub(served_us);
-        if left_us > 0 && !self.operator.may_move(self.consumers[number].topic, said.held.received_us) {
+        if left_us > 0
+            && !self.may_be_acked(&said.held)
+            && !self.operator.may_move(self.consumers[number].topic, said.held.received_us)
+        {
             let id = said.delivery_id;
             self.fail(format!("P5: the ack of delivery {id} was rejected with {left_us} us of its lease left"));
         }

@@ -114,7 +114,7 @@ fn group_settings(group: &GroupPlan, rng: &mut Rng) -> Settings {
     ])
 }
 
-pub(super) fn settings<const N: usize>(values: [(Setting, u64); N]) -> Settings {
+pub(crate) fn settings<const N: usize>(values: [(Setting, u64); N]) -> Settings {
     values.into_iter().map(|(setting, value)| (setting.key().to_owned(), setting.show(value))).collect()
 }
 

@@ -2,7 +2,7 @@
 //! out.
 
 use mortarmq_node::{CallReply, CallResponse, Delivery, Now, Receive, TICK_MS};
-use mortarmq_shard::{Path, State};
+use mortarmq_shard::{LeaseStyle, Path, State};
 use mortarmq_types::Seq;
 
 use super::Open;
@@ -44,6 +44,9 @@ impl World {
         if receive.lease_ms != Some(0) && messages.iter().any(|found| found.send_before <= now.monotonic) {
             return Some("failure rule 7: a receive got a message whose lease is half spent".to_owned());
         }
+        if receive.style == LeaseStyle::Repeatable && self.has_other_holder(receive, messages) {
+            return Some("a repeatable receive got leases that a repeat would not find".to_owned());
+        }
         // Unreadable records are left out of a reply, and so are the messages of a reply that was late.
         let is_corrupt = self.nodes.iter().any(|machine| !machine.rotten_dirs.is_empty());
         if is_corrupt || self.call_counts(open.node).released_late > open.counts.released_late {
@@ -59,6 +62,18 @@ impl World {
         }
         let ignored = self.ignored(open, receive).filter(|_| messages.is_empty())?;
         Some(format!("a receive came back empty although a message was available throughout: {ignored:?}"))
+    }
+
+    /// Whether any of these deliveries is leased to another holder than that of its receive.
+    fn has_other_holder(&self, receive: &Receive, messages: &[Delivery]) -> bool {
+        let Some(path) = self.newest_state().and_then(|state| path_of(state, receive)) else { return false };
+        messages.iter().any(|found| {
+            let Some(partition) = path.partitions.get(found.partition.index()) else { return false };
+            let lease = partition.lease_of(found.seq).and_then(|entry| entry.lease());
+            lease.is_some_and(|lease| {
+                lease.delivery_id == found.delivery_id && partition.granted(lease).member != receive.holder
+            })
+        })
     }
 
     /// The messages that are plainly available to a receive.

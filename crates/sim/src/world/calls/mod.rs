@@ -11,6 +11,7 @@ use mortarmq_util::Rng;
 
 use super::World;
 use super::event::{Client, Event, Input};
+use crate::clients::mover::MoverCall;
 use checks::Available;
 
 /// The calls in flight.
@@ -37,6 +38,7 @@ pub(crate) enum Caller {
     Link {
         change: usize,
     },
+    Mover(MoverCall),
     /// Only the checks of every call look at the reply.
     Nobody,
 }
@@ -229,6 +231,7 @@ impl World {
             }
             Caller::Change { reached } => self.tally.reach_times(reached, u64::from(replied.reply.result.is_ok())),
             Caller::Link { change } => self.link_changed(change, &replied.reply),
+            Caller::Mover(call) => self.mover_replied(call, replied.reply.result),
             Caller::Nobody => {}
         }
     }
