@@ -226,8 +226,11 @@ impl Node {
                     && received.messages.iter().any(|message| message.send_before <= now.monotonic)
                 {
                     // Failure rule 7. The old holder would get these leases again if its take overtook their release.
-                    receive.holder = next_holder(receive.holder);
-                    self.calls.counts.released_late += 1;
+                    // Repeatable leases are not released. The retry restarts them, and the client's repeats must find them.
+                    if !received.is_repeatable {
+                        receive.holder = next_holder(receive.holder);
+                        self.calls.counts.released_late += 1;
+                    }
                     self.retry_later(id);
                     return self.discard(now, reply);
                 }

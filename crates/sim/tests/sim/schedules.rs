@@ -94,3 +94,13 @@ fn p1_a_node_restored_from_an_old_copy_catches_up() {
         assert_eq!(reached.contains(&"old copy detected by its node"), is_detected, "node {node}");
     }
 }
+
+#[test]
+fn a_repeatable_receive_keeps_its_holder_when_its_reply_is_late() {
+    // Slow peer messages spend half of a short lease before the reply reaches the caller's node.
+    let reached = reached_with(
+        "set nodes 3\nset peer_us 30000\nset call_consumers 3\nset idle_members 1\n\
+         set short_leases 1\nset visibility_percent 100",
+    );
+    assert!(reached.contains(&"repeated receive restarted a lease"), "{reached:?}");
+}
