@@ -19,7 +19,7 @@ const BUGS: &[(Mutant, &str)] = &[
     (Mutant::ReleaseRecordedAsNack, "found: false-cause"),
     (Mutant::EndWakesNobody, "is idle while"),
     (Mutant::LateDeleteIgnored, "found: redelivered-after-ack"),
-    (Mutant::OldHandleHides, "found: stale-ack"),
+    (Mutant::OldHandleHides, "changed a later delivery"),
     (Mutant::MoveKeepsSource, "P4: job"),
 ];
 

@@ -224,7 +224,7 @@ impl World {
                     if outcome == Outcome::Ok {
                         self.check_extend(number, &said, position);
                     }
-                    self.tally_handle(&said, outcome);
+                    self.check_handle(&said, outcome);
                     let is_extended =
                         matches!(said.what, What::Extend | What::ExtendFor { lease_ms: 1.. }) && outcome == Outcome::Ok;
                     // The handle of a visibility timeout is used again, whatever became of a hide.

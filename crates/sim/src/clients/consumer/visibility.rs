@@ -163,16 +163,21 @@ impl World {
         }
     }
 
-    /// Counts the rare results of a settle.
-    pub(super) fn tally_handle(&mut self, said: &PendingSettle, outcome: Outcome) {
-        self.tally.reach(match (&said.what, said.handle, outcome) {
+    /// Checks that an old handle changed no later delivery, and counts the rare results of a settle.
+    pub(super) fn check_handle(&mut self, said: &PendingSettle, outcome: Outcome) {
+        let reached = match (&said.what, said.handle, outcome) {
             (What::AckMessage, Handle::Ended, Outcome::Ok) => "message acked after its lease",
             (What::AckMessage, Handle::Followed, Outcome::Ok) => "message acked during a later lease",
             (What::AckHidden, Handle::Ended, Outcome::Ok) => "hidden message acked",
             (What::Hide { .. }, Handle::Ended, Outcome::Ok) => "message hidden after its lease",
             (What::AckHidden | What::Hide { .. }, Handle::Followed, Outcome::Refused) => "old handle rejected",
+            // A retried ack may have succeeded before a replay.
+            (What::AckHidden | What::Hide { .. }, Handle::Followed, Outcome::Ok) if !said.held.was_retried => {
+                return self.fail(format!("P5: the handle of delivery {} changed a later delivery", said.delivery_id));
+            }
             _ => return,
-        });
+        };
+        self.tally.reach(reached);
     }
 
     /// Whether any consumer has sent an `AckMessage` for this message, which may have ended another's lease.
