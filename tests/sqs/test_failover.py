@@ -174,17 +174,19 @@ def test_celery_survives_kills_of_the_leader_and_of_a_worker(cluster, proxy, tmp
     assert [row["difference"] for row in cluster.leader().rows("balance", name)] == [0]
 
 
-def test_p2_a_send_that_cannot_commit_has_an_unknown_outcome(cluster):
+def test_p2_a_delete_that_cannot_commit_has_an_unknown_outcome(cluster):
     name = Queue.create(client(cluster.leader().endpoint)).name
-    # The leader may notice that it is alone before the send arrives. Then the send is refused, and this tries again.
+    # The leader may notice that it is alone before the delete arrives. Then it is refused, and this tries again.
     for attempt in itertools.count():
         cluster.heal()
         followers, queue = cluster.followers(), Queue(client(cluster.leader().endpoint), name)
+        queue.send()
+        message = queue.take()
         for node in followers:
             node.send_signal(signal.SIGSTOP)
         try:
             with pytest.raises(ClientError) as caught:
-                queue.send()
+                queue.delete(message)
         finally:
             for node in followers:
                 node.send_signal(signal.SIGCONT)
