@@ -50,6 +50,11 @@ fn the_checker_accepts_a_repeated_ack_and_a_lease_released_behind_its_key() {
 }
 
 #[test]
+fn a_reply_may_lack_the_leases_of_an_abandoned_repeat() {
+    assert_eq!(play(&draw(11_206), Keep::default()).failure, None);
+}
+
+#[test]
 fn one_seed_always_does_the_same() {
     for seed in [2, 3] {
         let [one, other] = [(); 2].map(|()| play(&draw(seed), Keep::default()));

@@ -3,7 +3,7 @@
 
 use mortarmq_node::{CallReply, CallResponse, Delivery, Now, Receive, TICK_MS};
 use mortarmq_shard::{LeaseStyle, Path, State};
-use mortarmq_types::Seq;
+use mortarmq_types::{Position, Seq};
 
 use super::Open;
 use crate::world::World;
@@ -55,8 +55,16 @@ impl World {
         self.tally.reach_times("receive checked for an available message", u64::from(!open.available.is_empty()));
         let state = self.newest_state().filter(|state| state.commit_index >= reply.position.commit_index)?;
         let path = path_of(state, receive)?;
-        let held = path.partitions.made().flat_map(|(_, partition)| partition.held_by(receive.holder));
-        let mut leases = held.filter_map(|(_, entry)| Some(entry.lease()?.delivery_id));
+        // An abandoned repeat may lease messages to the same holder while this call is open.
+        let is_own = |granted_at: Position| {
+            receive.style != LeaseStyle::Repeatable
+                || granted_at.commit_index <= open.began_commit
+                || messages.iter().any(|found| found.position == granted_at)
+        };
+        let mut leases = path.partitions.made().flat_map(|(_, partition)| {
+            let leases = partition.held_by(receive.holder).filter_map(|(_, entry)| entry.lease());
+            leases.filter(|lease| is_own(partition.granted(lease).granted_at)).map(|lease| lease.delivery_id)
+        });
         if let Some(id) = leases.find(|id| messages.iter().all(|found| found.delivery_id != *id)) {
             return Some(format!("P5: delivery {id} is leased to a receive, but is missing from its reply"));
         }

@@ -71,6 +71,8 @@ struct Open {
     due: Option<MonotonicTime>,
     /// The commit index that the reply to a sync must have reached.
     least_commit: CommitIndex,
+    /// The highest commit index that any node had applied when the call began.
+    began_commit: CommitIndex,
     receive: Option<Receive>,
     available: Vec<Available>,
 }
@@ -120,6 +122,7 @@ impl World {
             counts: self.call_counts(node),
             due: None,
             least_commit: if matches!(call, Call::Sync) { self.told().1 } else { CommitIndex::ZERO },
+            began_commit: self.newest_state().map_or(CommitIndex::ZERO, |state| state.commit_index),
             available: receive.as_ref().map(|receive| self.available_to(receive)).unwrap_or_default(),
             receive,
         };
