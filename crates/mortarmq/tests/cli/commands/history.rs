@@ -94,6 +94,22 @@ fn stats_count_everything_and_name_bad_lines() {
 }
 
 #[test]
+fn a_slice_and_a_conversion_keep_the_mark_of_a_settle() {
+    let folder = tempfile::tempdir().expect("a temporary folder");
+    let [file, sliced, converted] =
+        ["h", "sliced", "converted"].map(|name| folder.path().join(format!("{name}.jsonl")));
+    let mark = r#""visibility":"ack_message""#;
+    let ack = format!(r#"{{"op":"ack","path":"a/g","msg":"m1","call":1,"ret":2,"outcome":"ok",{mark}}}"#);
+    std::fs::write(&file, ack + "\n").expect("the folder takes files");
+    assert!(run(&["history", "slice", text(&file), "--msg", "m1"]).stdout.contains(mark));
+    run(&["history", "slice", text(&file), "--msg", "m1", "--out", text(&sliced)]);
+    run(&["history", "convert", text(&file), text(&converted)]);
+    for written in [sliced, converted] {
+        assert!(std::fs::read_to_string(written).expect("it was written").contains(mark));
+    }
+}
+
+#[test]
 fn a_slice_has_what_was_asked_for_and_counters_only_of_whole_paths() {
     let folder = tempfile::tempdir().expect("a temporary folder");
     let file = folder.path().join("h.jsonl");
