@@ -16,6 +16,8 @@ use mortarmq_delivery::{DuePosition, MessageMeta};
 use mortarmq_types::{ClusterTime, CommitIndex, Partition, ProducerId, ProducerSeq, Seq, TopicIncarnation};
 use std::collections::{BTreeMap, BTreeSet};
 
+// This is the hot path. Its second caller, the move task, would otherwise keep it from being inlined.
+#[inline(always)]
 pub(super) fn apply(state: &mut State, publish: Publish, effects: &mut Vec<Effect>) -> Outcome {
     capacity::make(state, ENTRIES_PER_RECORD);
     let mut admission = match Admission::open(state, publish.topic, publish.requested, publish.producer_id) {

@@ -67,7 +67,9 @@ fn apply_item(
     };
     state.retime(id, item.partition);
     ends::book(state, id, item.partition, &ended, detail, effects);
-    record_extended(state, id, item.partition, extended, effects);
+    if !extended.is_empty() {
+        record_extended(state, id, item.partition, extended, effects);
+    }
     if matches!(item.kind, SettleKind::Resume | SettleKind::Hide { for_ms: 0 }) {
         effects.push(Effect::PathMoved(id));
     }
