@@ -1,6 +1,5 @@
 //! Granting leases: selects a member's next messages. Delays and TTLs are evaluated here, lazily, instead of by timers.
 
-use crate::visibility::Visibility;
 use mortarmq_types::{
     Attempt, Cause, ClusterTime, DeliveryId, DropReason, KeyHash, LeaseTime, MemberId, Mutant, Position, Seq,
 };
@@ -10,6 +9,7 @@ use crate::message_index::{Delayed, MessageIndex};
 use crate::path_partition::PathPartition;
 use crate::rules::{Grant, Now, Order, PathRules};
 use crate::tenure::Granted;
+use crate::visibility::Visibility;
 
 /// A member's request for leases.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -68,6 +68,16 @@ pub struct Leased {
     pub source: Option<Seq>,
     /// See [`Entry::first_received`].
     pub first_received: u32,
+}
+
+impl Leased {
+    /// Describes the delivery of the message `seq` under `lease`.
+    #[must_use]
+    pub const fn new(seq: Seq, entry: &Entry, lease: &Lease, source: Option<Seq>) -> Self {
+        let Entry { attempt, cause, previous, size_bytes, first_received, .. } = *entry;
+        let Lease { delivery_id, deadline, .. } = *lease;
+        Self { seq, delivery_id, attempt, cause, previous, size_bytes, deadline, source, first_received }
+    }
 }
 
 /// A message that was dropped instead of delivered.
@@ -379,17 +389,18 @@ impl PathPartition {
         let ordered = self.order == Order::Key;
         let (grant, granted_at) = (call.request.grant, call.request.granted_at);
         let (tenure, commit_low) = self.entries.tenures_mut().begin(Granted { member, grant, granted_at });
+        let source = self.source_of(seq);
         let entry = self.entry_mut(seq);
         assert!(entry.is_waiting(), "P5: message {seq} is leased while it is {:?}", entry.state);
         assert!(entry.previous < delivery_id, "P10: delivery {delivery_id} of {seq} follows {}", entry.previous);
         let (key, fell_due, alone) = (entry.key_hash, entry.fell_due(), entry.alone);
         let is_repeatable = call.request.visibility.is_some_and(|visibility| visibility.is_repeatable);
-        entry.state = State::Leased(Lease { delivery_id, deadline, ordered, is_repeatable, tenure, commit_low });
+        let lease = Lease { delivery_id, deadline, ordered, is_repeatable, tenure, commit_low };
+        entry.state = State::Leased(lease);
         if let Some(visibility) = call.request.visibility.filter(|_| entry.first_received == 0) {
             entry.first_received = visibility.stamp();
         }
-        let first_received = entry.first_received;
-        let (attempt, cause, previous, size_bytes) = (entry.attempt, entry.cause, entry.previous, entry.size_bytes);
+        let leased = Leased::new(seq, entry, &lease, source);
         self.leave_ready(seq, fell_due, alone);
         if self.keyed.remove(&(key, seq)) {
             self.leased_keys.insert((key, seq));
@@ -399,22 +410,11 @@ impl PathPartition {
         }
         self.deadlines.insert((deadline, seq));
         self.holders.insert((member, seq));
-        if cause != Cause::First {
-            self.retries_by[usize::from(cause.number())] += 1;
+        if leased.cause != Cause::First {
+            self.retries_by[usize::from(leased.cause.number())] += 1;
         }
-        call.take(size_bytes);
-        let source = self.source_of(seq);
-        handed.leased.push(Leased {
-            seq,
-            delivery_id,
-            attempt,
-            cause,
-            previous,
-            size_bytes,
-            deadline,
-            source,
-            first_received,
-        });
+        call.take(leased.size_bytes);
+        handed.leased.push(leased);
     }
 }
 

@@ -84,26 +84,13 @@ impl Node {
                     // The lease has expired; the next batch ends it.
                     continue;
                 }
-                let (attempt, cause, previous, size_bytes) =
-                    (entry.attempt, entry.cause, entry.previous, entry.size_bytes);
-                let (delivery_id, deadline, source) = (lease.delivery_id, lease.deadline, partition.source_of(seq));
                 batch.push(Unread {
-                    lease: Leased {
-                        first_received: entry.first_received,
-                        seq,
-                        delivery_id,
-                        attempt,
-                        cause,
-                        previous,
-                        size_bytes,
-                        deadline,
-                        source,
-                    },
+                    lease: Leased::new(seq, entry, lease, partition.source_of(seq)),
                     lease_until: begun.after_ms(left_ms),
                     send_before: begun.after_ms(left_ms / 2),
                     position: partition.granted(lease).granted_at,
                 });
-                bytes += u64::from(size_bytes);
+                bytes += u64::from(entry.size_bytes);
                 if batch.len() >= STEPS_MAX as usize || bytes >= BATCH_BYTES {
                     batches.push((Partition::from_index(number), std::mem::take(&mut batch)));
                     bytes = 0;

@@ -26,20 +26,7 @@ pub(super) fn apply(state: &State, deliver: &Deliver, granted_at: Position, effe
             let Some(lease) = entry.lease().filter(|lease| partition.granted(lease).granted_at == granted_at) else {
                 continue;
             };
-            let (attempt, cause, previous, size_bytes) = (entry.attempt, entry.cause, entry.previous, entry.size_bytes);
-            let (delivery_id, deadline, source) = (lease.delivery_id, lease.deadline, partition.source_of(seq));
-            let first_received = entry.first_received;
-            leases.push(Leased {
-                seq,
-                delivery_id,
-                attempt,
-                cause,
-                previous,
-                size_bytes,
-                deadline,
-                source,
-                first_received,
-            });
+            leases.push(Leased::new(seq, entry, lease, partition.source_of(seq)));
         }
         if leases.is_empty() {
             continue;
