@@ -68,8 +68,10 @@ impl Permit {
     pub(crate) fn grow_to(&mut self, messages: usize) {
         let Some((counts, identity, weight)) = &mut self.0 else { return };
         let added = u32::try_from(messages).unwrap_or(0).saturating_sub(*weight);
-        *lock(counts).entry(identity.clone()).or_default() += added;
-        *weight += added;
+        if added > 0 {
+            *lock(counts).entry(identity.clone()).or_default() += added;
+            *weight += added;
+        }
     }
 }
 

@@ -45,10 +45,8 @@ impl Queue {
     /// # Errors
     /// As [`Self::listing`].
     pub async fn recent_listing(&self, name: &str) -> Result<Arc<Listing>, Failure> {
-        match self.catalog_within(PROFILE_AGE_MAX).await?.topic(name) {
-            Some(listing) => Ok(Arc::clone(listing)),
-            None => self.current_listing(name).await,
-        }
+        self.catalog_within(PROFILE_AGE_MAX).await?;
+        self.listing(name).await
     }
 
     /// Waits until [`Self::recent_listing`] reflects, on every node, the changes that were committed before this call.
