@@ -3,7 +3,6 @@
 //! All progress is in the replicated state, and apply ignores messages that a task has passed. So nothing here waits for an
 //! outcome: a task takes its next step when its position has changed, or repeats the last one if that takes too long.
 
-use mortarmq_storage::DamagedRange;
 use std::collections::BTreeMap;
 use std::ops::Range;
 
@@ -15,6 +14,7 @@ use mortarmq_shard::record::{key_hash, open_record};
 use mortarmq_shard::{
     Command, EndMove, Forwarded, MOVED_AT_HEADER, MoveFault, MoveMessages, MoveStatus, MoveTask, MovedMessage, State,
 };
+use mortarmq_storage::DamagedRange;
 use mortarmq_types::{MonotonicTime, Partition, ProducerId, ProducerSeq, Seq, TopicIncarnation, WallTime};
 use mortarmq_wire::{RecordBody, write_body};
 

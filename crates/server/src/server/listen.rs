@@ -107,7 +107,7 @@ impl Listeners<'_> {
         let handle = SqsHandle { shared: Arc::clone(shared), cluster_id, has_tls, hosts: self.hosts() };
         let server = HttpServer {
             router: mortarmq_sqs::router(mortarmq_sqs::Api::new(Arc::clone(&shared.queue), handle, config.sqs.clone())),
-            // The API checks the host itself, and only for unsigned requests.
+            // The API checks the host itself, because the rule depends on the method and the signature.
             hosts: self.hosts().or_any(true),
             // Only the body tells whether a request is a long poll.
             takes_long: |_| true,

@@ -1,7 +1,8 @@
 //! A client with three queues of its own. It fails messages in the first, whose dead letters go to the second, and starts move
 //! tasks that take them back or on to the third.
 //!
-//! A history cannot express a message that is stored anew, so these queues are left out of it. `mover/checks.rs` checks them.
+//! A move stores a message again as a new one. A history cannot express that, so these queues are left out of it and
+//! `mover/checks.rs` checks them.
 
 mod checks;
 
