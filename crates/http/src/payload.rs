@@ -1,7 +1,7 @@
 //! The JSON form of a message.
 //!
 //! Storage is byte-exact and JSON is not. A payload that is JSON is written verbatim, with its digits, field order and white space.
-//! Other text becomes a string, and other bytes become Base64.
+//! Other text becomes a string, and other bytes become Base64. A client that needs the exact bytes asks for Base64.
 
 use std::borrow::Cow;
 
@@ -14,7 +14,33 @@ use mortarmq_shard::record::Record;
 use mortarmq_types::{Position, Seq};
 use serde::Serialize;
 use serde_json::value::RawValue;
-use utoipa::ToSchema;
+use utoipa::{IntoParams, ToSchema};
+
+use crate::parameters::Parameters;
+use crate::refusal::Refusal;
+
+/// The encoding of payloads that a request asks for.
+#[derive(Clone, Copy, Debug, IntoParams)]
+#[into_params(parameter_in = Query)]
+pub(crate) struct Encoding {
+    /// `base64` returns every payload in Base64, which preserves its exact bytes.
+    #[param(rename = "payload_encoding", value_type = Option<String>, pattern = "^base64$")]
+    is_base64: bool,
+}
+
+impl Encoding {
+    pub(crate) fn of(parameters: &Parameters) -> Result<Self, Refusal> {
+        match parameters.text("payload_encoding")?.as_deref() {
+            None | Some("") => Ok(Self { is_base64: false }),
+            Some("base64") => Ok(Self { is_base64: true }),
+            Some(_) => Err(Refusal::parameter("payload_encoding must be base64 or absent")),
+        }
+    }
+
+    fn encode(self, value: &[u8]) -> (Payload<'_>, Option<&'static str>) {
+        if self.is_base64 { (Payload::Text(STANDARD.encode(value).into()), Some("base64")) } else { payload_of(value) }
+    }
+}
 
 /// A stored message.
 #[derive(Serialize, ToSchema)]
@@ -33,10 +59,10 @@ pub(crate) struct Message<'a> {
     /// The value as it was stored if it is JSON, `null` if it is empty, and otherwise a string.
     #[schema(value_type = Value)]
     payload: Payload<'a>,
-    /// `base64` if the value is not UTF-8.
+    /// `base64` if the value is not UTF-8, or if the request asked for it.
     #[serde(skip_serializing_if = "Option::is_none")]
     payload_encoding: Option<&'static str>,
-    /// The exact bytes of the value. Only peeks and dead letters have it.
+    /// The exact bytes of the value. Only peeks and dead letters have it, unless the request asked for Base64 payloads.
     #[serde(skip_serializing_if = "Option::is_none")]
     value_base64: Option<String>,
     /// When it was stored, in seconds since 1970.
@@ -97,26 +123,25 @@ enum Payload<'a> {
 
 impl<'a> Message<'a> {
     /// A message that was read without a lease.
-    pub(crate) fn stored(topic: &'a str, message: &'a PeekedMessage) -> Self {
+    pub(crate) fn stored(topic: &'a str, message: &'a PeekedMessage, encoding: Encoding) -> Self {
         let position = Position { epoch: message.epoch.into(), commit_index: message.commit_index.into() };
         let headers = message.headers.iter().map(|(name, value)| (&**name, &**value)).collect();
         let contents = Contents { key: &message.key, value: &message.value, headers };
         let at = (message.partition, message.sequence.into());
-        Self::new(topic, at, message.published_at_ms, position, &message.record, contents)
+        Self::new(topic, at, message.published_at_ms, position, &message.record, contents, encoding)
     }
 
     /// As [`Self::stored`], with the exact bytes of the value.
-    pub(crate) fn exact(topic: &'a str, message: &'a PeekedMessage) -> Self {
-        Self { value_base64: Some(STANDARD.encode(&message.value)), ..Self::stored(topic, message) }
+    pub(crate) fn exact(topic: &'a str, message: &'a PeekedMessage, encoding: Encoding) -> Self {
+        let value_base64 = (!encoding.is_base64).then(|| STANDARD.encode(&message.value));
+        Self { value_base64, ..Self::stored(topic, message, encoding) }
     }
 
     /// A leased message.
-    pub(crate) fn delivered(topic: &'a str, delivery: &'a Delivery, lease: Lease<'a>) -> Self {
+    pub(crate) fn delivered(topic: &'a str, delivery: &'a Delivery, lease: Lease<'a>, encoding: Encoding) -> Self {
         let Delivery { partition, seq, published_at, position, ref record, .. } = *delivery;
-        Self {
-            lease,
-            ..Self::new(topic, (partition.get(), seq), published_at.get(), position, record, Contents::of(record))
-        }
+        let at = (partition.get(), seq);
+        Self { lease, ..Self::new(topic, at, published_at.get(), position, record, Contents::of(record), encoding) }
     }
 
     fn new(
@@ -126,9 +151,10 @@ impl<'a> Message<'a> {
         position: Position,
         record: &Record,
         contents: Contents<'a>,
+        encoding: Encoding,
     ) -> Self {
         let (key, key_encoding) = text_or_base64(contents.key);
-        let (payload, payload_encoding) = payload_of(contents.value);
+        let (payload, payload_encoding) = encoding.encode(contents.value);
         let header = |(name, value)| {
             let ((name, name_encoding), (value, value_encoding)) = (text_or_base64(name), text_or_base64(value));
             Header { name, name_encoding, value, value_encoding }

@@ -12,7 +12,7 @@ use utoipa::ToSchema;
 use crate::intake::Context;
 use crate::page::{Page, within_limit};
 use crate::parameters::{Parameters, Segments};
-use crate::payload::Message;
+use crate::payload::{Encoding, Message};
 use crate::refusal::Refusal;
 use crate::response::{RouteResult, ask};
 
@@ -37,19 +37,21 @@ struct DeadLetter<'a> {
         ("partition" = Option<u16>, Query),
         ("from" = Option<u64>, Query, description = "The first sequence."),
         ("max" = Option<u32>, Query, description = "At most 1000."),
+        Encoding,
     ),
     responses((status = 200, description = "The dead letters, including settled ones.", body = DeadLetters)),
 )]
 pub(crate) async fn answer(node: Context, Segments(topic): Segments<String>, parameters: Parameters) -> RouteResult {
     let Page { partition, from, max } = Page::of(&parameters)?;
+    let encoding = Encoding::of(&parameters)?;
     let (mark, QueryResponse::DeadLetters(view)) =
         ask(&node, Query::DeadLetters { topic, partition, from, max }).await?
     else {
         return Err(Refusal::other_answer());
     };
-    let letters = view
-        .letters
-        .iter()
-        .map(|letter| DeadLetter { info: letter.info.clone(), message: Message::exact(&view.topic, &letter.message) });
+    let letters = view.letters.iter().map(|letter| DeadLetter {
+        info: letter.info.clone(),
+        message: Message::exact(&view.topic, &letter.message, encoding),
+    });
     mark.json(&DeadLetters { dead_letters: within_limit(letters)? })
 }

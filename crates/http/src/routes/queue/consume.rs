@@ -17,7 +17,7 @@ use crate::cross_site::names_its_client;
 use crate::duration;
 use crate::intake::{Context, wrong_method};
 use crate::parameters::{Headers, Parameters, Segments};
-use crate::payload::{Lease, Message};
+use crate::payload::{Encoding, Lease, Message};
 use crate::refusal::Refusal;
 use crate::response::{RouteResult, json, json_body};
 
@@ -27,6 +27,13 @@ use crate::response::{RouteResult, json, json_body};
 enum Consumed<'a> {
     One(Box<Message<'a>>),
     Batch { messages: Vec<Message<'a>> },
+}
+
+/// The form of the response.
+#[derive(Clone, Copy)]
+struct Format {
+    is_batch: bool,
+    encoding: Encoding,
 }
 
 /// Consume messages
@@ -40,6 +47,7 @@ enum Consumed<'a> {
         ("lease_ms" = Option<u32>, Query, maximum = 43_200_000, description = "Overrides the group's: 0, or at least 1000."),
         ("partition" = Option<u16>, Query, description = "Consumes only from this partition."),
         ("offset" = Option<u64>, Query, description = "Reads this message of `partition` without leasing it."),
+        Encoding,
         ("X-Narad-Client" = Option<String>, Header, description = "Any text. It shows that no web page sent the request."),
     ),
     responses(
@@ -67,11 +75,12 @@ pub(crate) async fn answer(
             .ok_or_else(|| Refusal::parameter("invalid wait: expected a duration such as 500ms or 10s"))?,
         None => 0,
     };
+    let encoding = Encoding::of(&parameters)?;
     if let Some(offset) = parameters.number_unless_empty("offset", 0..=i64::MAX.unsigned_abs())? {
         return match (partition, max) {
             (None, _) => Err(Refusal::parameter("partition required for replay-mode consume")),
             (_, Some(_)) => Err(Refusal::parameter("max cannot be combined with offset")),
-            (Some(partition), None) => Box::pin(replay(&node, &topic, partition, Seq::new(offset + 1))).await,
+            (Some(partition), None) => Box::pin(replay(&node, &topic, partition, Seq::new(offset + 1), encoding)).await,
         };
     }
     let (group, max_wait_ms) = (group_of(&parameters)?, node.api.options.max_wait_ms);
@@ -87,7 +96,7 @@ pub(crate) async fn answer(
     // Both share the connection's read buffer, which a waiting consumer should not keep.
     drop((headers, parameters));
     let messages = node.queue().receive(&node.caller, &topic, terms).await?;
-    let mut response = respond(&node, &topic, messages, max.is_some());
+    let mut response = respond(&node, &topic, messages, Format { is_batch: max.is_some(), encoding });
     // A cached response would hand one lease to two consumers.
     response.headers_mut().insert(CACHE_CONTROL, HeaderValue::from_static("no-store"));
     if wait_ms > max_wait_ms {
@@ -97,23 +106,23 @@ pub(crate) async fn answer(
     Ok(response)
 }
 
-async fn replay(node: &Context, topic: &str, partition: Partition, seq: Seq) -> RouteResult {
+async fn replay(node: &Context, topic: &str, partition: Partition, seq: Seq, encoding: Encoding) -> RouteResult {
     match node.queue().replay(&node.caller, topic, partition, seq).await? {
-        Some(message) => json(&Consumed::One(Box::new(Message::stored(topic, &message)))),
+        Some(message) => json(&Consumed::One(Box::new(Message::stored(topic, &message, encoding)))),
         None => Ok(StatusCode::NO_CONTENT.into_response()),
     }
 }
 
-fn respond(node: &Context, topic: &str, Messages { received, now, permit }: Messages, is_batch: bool) -> Response {
+fn respond(node: &Context, topic: &str, Messages { received, now, permit }: Messages, format: Format) -> Response {
     let Received { group, mut messages, .. } = received;
     if messages.is_empty() {
         return StatusCode::NO_CONTENT.into_response();
     }
     // Escapes can make a payload six times as long. Messages that do not fit are released, the newest first.
-    let (mut line, mut count) = (render(topic, &group, &messages, now, is_batch), messages.len());
+    let (mut line, mut count) = (render(topic, &group, &messages, now, format), messages.len());
     while line.len() > RESPONSE_BYTES_MAX && count > 1 {
         count /= 2;
-        line = render(topic, &group, &messages[..count], now, is_batch);
+        line = render(topic, &group, &messages[..count], now, format);
     }
     node.queue().release(Received { group, messages: messages.split_off(count), is_repeatable: false });
     json_body(if line.len() > SMALL_BYTES {
@@ -128,7 +137,7 @@ fn render<'a>(
     group: &'a GroupName,
     deliveries: &'a [Delivery],
     now: MonotonicTime,
-    is_batch: bool,
+    Format { is_batch, encoding }: Format,
 ) -> Vec<u8> {
     let message = |delivery: &'a Delivery| {
         let Delivery { delivery_id, attempt, cause, previous, lease_until, .. } = *delivery;
@@ -141,7 +150,7 @@ fn render<'a>(
             cause: Some(cause.word()),
             previous_delivery_id: Some(previous.get()),
         };
-        Message::delivered(topic, delivery, lease)
+        Message::delivered(topic, delivery, lease, encoding)
     };
     let consumed = match deliveries {
         [one] if !is_batch => Consumed::One(Box::new(message(one))),

@@ -64,6 +64,26 @@ fn a_payload_comes_back_as_verbatim_json_or_text_or_base64() {
 }
 
 #[test]
+fn a_payload_comes_back_byte_for_byte_if_the_request_asks_for_base64() {
+    let (_node, api) = Nodes::single();
+    let orders = api.create("orders", json!({"partitions": 1}));
+    orders.produce("", r#" "a" "#).expect(202);
+    let expected = json!({"payload": "ICJhIiA=", "payload_encoding": "base64", "value_base64": null});
+    let read = |route: &str| orders.get(&format!("/{route}payload_encoding=base64")).expect(200).json();
+
+    let leased = read("consume?");
+    assert_fields(&leased, expected.clone());
+    assert_fields(&read("consume?partition=0&offset=0&"), expected.clone());
+    assert_fields(&read("peek?")["messages"][0], expected.clone());
+    orders.settle(&leased, "settle=dead").expect(204);
+    assert_fields(&read("dlq?")["dead_letters"][0]["message"], expected);
+
+    for route in ["consume", "peek", "dlq"] {
+        orders.get(&format!("/{route}?payload_encoding=hex")).expect_refused(400, "payload_encoding must be base64");
+    }
+}
+
+#[test]
 fn the_partition_is_the_explicit_one_or_the_fnv_hash_of_the_key_or_the_next_in_turn() {
     let (_node, api) = Nodes::single();
     for partitions in [3, 7] {
