@@ -162,9 +162,8 @@ pub enum Source {
 impl Config {
     /// Loads the configuration: the file, then `MORTARMQ_KEY` environment variables, then the flags.
     ///
-    /// Variables that only the command line uses (`MORTARMQ_SERVER`, `MORTARMQ_ADMIN`, `MORTARMQ_TOKEN`,
-    /// `MORTARMQ_TLS_CA`, `MORTARMQ_CONTEXT`, `MORTARMQ_CONFIG`) are ignored. Any other `MORTARMQ_` variable must name
-    /// a key.
+    /// The variables of the command line and the client libraries, such as `MORTARMQ_TOKEN`, are ignored. Any other
+    /// `MORTARMQ_` variable must name a key.
     ///
     /// # Errors
     /// The first invalid key or value, with its source.
@@ -400,8 +399,8 @@ const SEND_BUDGET_BYTES: u64 = 256 << 20;
 /// The variable under which deployments of Narad pass the root password.
 const PASSWORD_ALIAS: &str = "NARAD_ADMIN_PASSWORD";
 const ENVIRONMENT_PREFIX: &str = "MORTARMQ_";
-/// Environment variables that belong to the command line, not to the node.
-const CLIENT_VARIABLES: &[&str] = &["server", "admin", "token", "tls_ca", "context", "config"];
+/// Environment variables that belong to the command line or a client library, not to the node.
+const CLIENT_VARIABLES: &[&str] = &["server", "admin", "token", "tls_ca", "context", "config", "url", "binary"];
 
 #[cfg(test)]
 mod tests;

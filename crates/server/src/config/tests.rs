@@ -41,6 +41,8 @@ fn flags_win_over_environment_and_environment_over_file() {
         ("MORTARMQ_NODE_ID", "2"),
         ("MORTARMQ_POLL_MAX_WAIT_MS", "2"),
         ("MORTARMQ_SERVER", "127.0.0.1:1"),
+        ("MORTARMQ_URL", "http://127.0.0.1:1"),
+        ("MORTARMQ_BINARY", "/bin/mortarmq"),
         ("PATH", "/bin"),
     ]);
     let flags = pairs(&[("--node-id", "3")]);
