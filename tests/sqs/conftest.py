@@ -6,10 +6,10 @@ from typing import Any
 
 import pytest
 
-pytest.register_assert_rewrite("support")
+pytest.register_assert_rewrite("harness", "support")
 
+from harness.nodes import Cluster, Node, running  # noqa: E402
 from support.clients import client  # noqa: E402
-from support.nodes import Cluster, Node, running  # noqa: E402
 from support.queues import Queue  # noqa: E402
 
 

@@ -14,9 +14,9 @@ from botocore.awsrequest import AWSRequest
 from botocore.credentials import Credentials
 from botocore.exceptions import ClientError
 
-from support import until
+from harness import until
+from harness.nodes import Node, request, running, token, token_entry
 from support.clients import REGION, Key, client
-from support.nodes import Node, request, running, token, token_entry
 from support.queues import INVALID, NO_QUEUE, Queue, arn, assert_error, fresh_name, rejected
 
 SECRET = "an SQS secret that is only for tests"

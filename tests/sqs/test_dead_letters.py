@@ -5,7 +5,7 @@ import time
 
 import pytest
 
-from support import until
+from harness import until
 from support.queues import INVALID, Queue, arn, bodies, output, rejected, text
 
 NOT_FOUND = "ResourceNotFoundException"

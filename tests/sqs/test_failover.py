@@ -9,9 +9,9 @@ from contextlib import ExitStack
 import pytest
 from botocore.exceptions import ClientError
 
-from support import until
+from harness import until
+from harness.proxy import proxy_to
 from support.clients import client
-from support.proxy import proxy_to
 from support.queues import INVALID, Queue, assert_error, bodies, fresh_name, rejected
 from support.workers import lines, produce, worker
 
@@ -20,7 +20,7 @@ KILLS = 3
 
 @pytest.fixture
 def proxy(cluster):
-    with proxy_to(*cluster.nodes) as proxy:
+    with proxy_to(*(node.ports["sqs"] for node in cluster.nodes)) as proxy:
         yield proxy
 
 

@@ -6,7 +6,7 @@ import sys
 import time
 from pathlib import Path
 
-from support import until
+from harness import until
 from support.clients import client, run, run_javascript
 from support.queues import Queue, fresh_name
 from support.workers import lines, produce, worker

@@ -5,8 +5,8 @@ import json
 
 import pytest
 
+from harness.nodes import Node, running
 from support.clients import client
-from support.nodes import Node, running
 from support.queues import Queue, bodies, fresh_name, md5, text
 
 

@@ -9,7 +9,7 @@ from urllib.parse import urlencode
 
 import pytest
 
-from support.nodes import request
+from harness.nodes import request
 from support.queues import ACCOUNT, INVALID, NO_QUEUE, bodies, md5
 
 FORM = {"Content-Type": "application/x-www-form-urlencoded"}

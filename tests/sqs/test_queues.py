@@ -5,9 +5,9 @@ import time
 
 import pytest
 
-from support import until
+from harness import until
+from harness.nodes import Node, running
 from support.clients import client
-from support.nodes import Node, running
 from support.queues import ACCOUNT, INVALID, NO_QUEUE, Queue, bodies, fresh_name, output, rejected
 
 RANGES = {

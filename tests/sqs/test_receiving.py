@@ -6,8 +6,8 @@ from concurrent.futures import ThreadPoolExecutor
 import pytest
 from botocore.exceptions import ReadTimeoutError
 
+from harness.nodes import Node, running
 from support.clients import client
-from support.nodes import Node, running
 from support.queues import ACCOUNT, INVALID, Queue, bodies, rejected
 
 # Gives a poll time to start waiting. A test still passes if the poll starts later.

@@ -33,7 +33,7 @@ def environment(endpoint: str, key: Key = DUMMY_KEY) -> dict[str, str]:
     """The environment of a client of `endpoint`. Raises ValueError unless that is `http://127.0.0.1:PORT`."""
     if not re.fullmatch(r"http://127\.0\.0\.1:[0-9]{1,5}", endpoint):
         raise ValueError(f"{endpoint!r} is not http://127.0.0.1:PORT")
-    removed = re.compile(r"AWS_.*|MORTARMQ_.*|CELERY_.*|.*_PROXY", re.IGNORECASE)
+    removed = re.compile(r"AWS_.*|MORTARMQ_(?!BINARY$).*|CELERY_.*|.*_PROXY", re.IGNORECASE)
     return {name: value for name, value in os.environ.items() if not removed.fullmatch(name)} | {
         "AWS_ENDPOINT_URL": endpoint,
         "AWS_REGION": REGION,

@@ -10,7 +10,7 @@ from typing import Any
 import pytest
 from botocore.exceptions import ClientError
 
-from . import until
+from harness import until
 
 Json = dict[str, Any]
 

@@ -15,7 +15,6 @@ from pathlib import Path
 from typing import Any, NamedTuple
 
 from . import until
-from .clients import environment
 
 # Below the ephemeral range, so that no outgoing connection takes the port of a node while it is down.
 _PORTS = itertools.count(random.randrange(12000, 30000))
@@ -50,6 +49,10 @@ def token_entry(name: str, **grants: list[str]) -> dict[str, Any]:
     return {"name": name, "sha256": hashlib.sha256(token(name).encode()).hexdigest(), "grants": listed}
 
 
+def _environment() -> dict[str, str]:
+    return {name: value for name, value in os.environ.items() if not name.startswith("MORTARMQ_")}
+
+
 def _free_port() -> int:
     while True:
         with socket.socket() as probe:
@@ -67,6 +70,7 @@ class Node:
         self.config_file = directory / "node.json"
         self.ports = {name: _free_port() for name in ("client", "peer", "admin", "http", "sqs")}
         self.endpoint = f"http://{self.address('sqs')}"
+        self.url = f"http://{self.address('http')}"
         listeners = {f"listen_{name}": self.address(name) for name in self.ports}
         self.config: dict[str, Any] = listeners | {"data_dir": "data", "disk_reserve_bytes": 0} | config
         self.process: subprocess.Popen[bytes] | None = None
@@ -77,8 +81,8 @@ class Node:
     def start(self) -> None:
         self.config_file.write_text(json.dumps(self.config))
         with (self.directory / "log").open("ab") as log:
-            command = [os.environ["SQS_BROKER"], "serve", "--config", str(self.config_file)]
-            self.process = subprocess.Popen(command, env=environment(self.endpoint), stdout=log, stderr=log)
+            command = [os.environ["MORTARMQ_BINARY"], "serve", "--config", str(self.config_file)]
+            self.process = subprocess.Popen(command, env=_environment(), stdout=log, stderr=log)
 
     def send_signal(self, number: signal.Signals) -> None:
         assert self.process
@@ -109,14 +113,14 @@ class Node:
         return response
 
     def cli(self, *arguments: str) -> subprocess.CompletedProcess[str]:
-        variables = environment(self.endpoint) | {
+        variables = _environment() | {
             "MORTARMQ_SERVER": self.address("client"),
             "MORTARMQ_ADMIN": self.address("admin"),
             # Hides the contexts of the person who runs the tests.
             "HOME": str(self.directory),
             "XDG_CONFIG_HOME": str(self.directory),
         }
-        command = [os.environ["SQS_BROKER"], *arguments]
+        command = [os.environ["MORTARMQ_BINARY"], *arguments]
         return subprocess.run(command, env=variables, cwd=self.directory, capture_output=True, text=True, timeout=60)
 
     def rows(self, *arguments: str) -> list[Any]:

@@ -7,15 +7,13 @@ import threading
 from collections.abc import Iterator
 from contextlib import contextmanager, suppress
 
-from .nodes import Node
-
 
 class Proxy(socketserver.ThreadingTCPServer):
     daemon_threads = True
 
-    def __init__(self, nodes: tuple[Node, ...]) -> None:
+    def __init__(self, ports: tuple[int, ...]) -> None:
         super().__init__(("127.0.0.1", 0), _Connection)
-        self.ports = [node.ports["sqs"] for node in nodes]
+        self.ports = ports
         self.endpoint = f"http://127.0.0.1:{self.server_address[1]}"
         # While this is set, the next response is replaced by a disconnect.
         self.drop_response = threading.Event()
@@ -51,9 +49,9 @@ class _Connection(socketserver.BaseRequestHandler):
 
 
 @contextmanager
-def proxy_to(*nodes: Node) -> Iterator[Proxy]:
-    """Spreads connections over the nodes that are up."""
-    with Proxy(nodes) as proxy:
+def proxy_to(*ports: int) -> Iterator[Proxy]:
+    """Spreads connections over the loopback ports that accept them."""
+    with Proxy(ports) as proxy:
         threading.Thread(target=proxy.serve_forever, args=(0.05,), daemon=True).start()
         try:
             yield proxy

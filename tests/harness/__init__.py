@@ -1,0 +1,16 @@
+"""Broker processes and a proxy, for the tests that are written in Python."""
+
+import time
+from collections.abc import Callable
+from typing import TypeVar
+
+T = TypeVar("T")
+
+
+def until(condition: Callable[[], T | None], timeout_s: float = 40) -> T:
+    """Polls until the condition returns a true value, and returns that value."""
+    deadline = time.monotonic() + timeout_s
+    while not (value := condition()):
+        assert time.monotonic() < deadline, f"the condition is still {value!r} after {timeout_s} s"
+        time.sleep(0.05)
+    return value
