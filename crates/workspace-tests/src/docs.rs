@@ -5,7 +5,7 @@ use std::io;
 
 use crate::{Finding, Workspace};
 
-/// The pages outside `docs/` whose links are checked.
+/// The pages outside `docs/` and `clients/` whose links are checked.
 const PAGES: &[&str] = &["README.md", "ARCHITECTURE.md", "CONTRIBUTING.md"];
 
 /// Checks the relative links of every page in the repository. A missing top-level page is also a finding.
@@ -20,7 +20,8 @@ pub fn check_links(workspace: &Workspace) -> io::Result<Vec<Finding>> {
     }
     let is_page = |file: &&String| {
         PAGES.contains(&file.as_str())
-            || (file.starts_with("docs/") && file.rsplit_once('.').is_some_and(|x| x.1 == "md"))
+            || ((file.starts_with("docs/") || file.starts_with("clients/"))
+                && file.rsplit_once('.').is_some_and(|x| x.1 == "md"))
     };
     for page in files.iter().filter(is_page) {
         for (line, target) in links(&workspace.read(page)?) {

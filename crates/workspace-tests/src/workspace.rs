@@ -116,7 +116,9 @@ impl Workspace {
         }
         let mut files = Vec::new();
         list_files(&self.root, "", &mut files)?;
-        files.retain(|file| !file.starts_with("target/") && !file.starts_with(".git/"));
+        files.retain(|file| {
+            !file.starts_with("target/") && !file.starts_with(".git/") && !file.contains("/node_modules/")
+        });
         Ok(files)
     }
 }

@@ -1,0 +1,50 @@
+"""Client for the MortarMQ message broker.
+
+`Client` publishes and manages topics, and `Worker` runs a handler for each message. `AsyncClient` and `AsyncWorker`
+do the same with asyncio. `mortarmq.sqlite` and `mortarmq.postgres` make a handler idempotent, and `mortarmq.testing`
+starts a broker for tests.
+"""
+
+from .client import AsyncClient, Client
+from .errors import (
+    AuthenticationError,
+    ConflictError,
+    ForbiddenError,
+    InvalidRequestError,
+    LeaseLostError,
+    MortarMQError,
+    NotFoundError,
+    OutcomeUnknownError,
+    RefusedError,
+    Reject,
+    Retry,
+    UnavailableError,
+    UnreachableError,
+)
+from .message import DeadLetter, Delivery, Message, Outgoing, Published
+from .worker import AsyncWorker, Worker
+
+__all__ = [
+    "AsyncClient",
+    "AsyncWorker",
+    "AuthenticationError",
+    "Client",
+    "ConflictError",
+    "DeadLetter",
+    "Delivery",
+    "ForbiddenError",
+    "InvalidRequestError",
+    "LeaseLostError",
+    "Message",
+    "MortarMQError",
+    "NotFoundError",
+    "OutcomeUnknownError",
+    "Outgoing",
+    "Published",
+    "RefusedError",
+    "Reject",
+    "Retry",
+    "UnavailableError",
+    "UnreachableError",
+    "Worker",
+]

@@ -1,0 +1,224 @@
+"""The requests of a worker. Loops poll for messages, renew their leases and settle them."""
+
+import logging
+import math
+import time
+from collections.abc import Awaitable, Callable
+from contextlib import suppress
+from dataclasses import dataclass
+from typing import Any
+
+from ._leases import ACK, BATCH_MAX, Lease, Leases
+from ._operations import path
+from ._retry import Request
+from ._runtime import Tasks, Threads
+from .errors import MortarMQError, OutcomeUnknownError, UnavailableError, UnreachableError
+from .message import Delivery, decode, milliseconds
+
+log = logging.getLogger("mortarmq")
+
+_TRANSIENT = (OutcomeUnknownError, UnavailableError, UnreachableError)
+_POLL_WAIT = 1.0
+"""A stopping worker waits for its last poll. If it hung up, the leases in a response on its way would expire."""
+_TICK = 0.05
+"""The interval at which leases are checked."""
+_LINGER = 0.002
+"""How long a settlement waits for others to share its request."""
+_CANCELLATION = 1.0
+"""How long handlers get to end after the grace period."""
+
+
+@dataclass(frozen=True, slots=True)
+class Options:
+    topic: str
+    group: str
+    concurrency: int
+    prefetch: int
+    lease: float | None
+    grace: float
+    timeout: float
+    """The client's."""
+
+
+class Consumer:
+    """Feeds `leases` until it is stopped."""
+
+    def __init__(self, runtime: Threads | Tasks, options: Options, on_ready: Callable[[Lease], None]) -> None:
+        self.leases = Leases(options.concurrency, options.prefetch, on_ready, runtime.notify)
+        self.failure: BaseException | None = None
+        """The first error that has stopped it."""
+        self._runtime, self._options = runtime, options
+        self._lease = options.lease or 1.0
+        self._loops: set[Callable[[], Awaitable[None]]] = set()
+        self._until_empty = self._is_order_known = self._is_stopping = self._is_done = False
+
+    def stop(self, failure: BaseException | None = None) -> None:
+        """Begins the shutdown."""
+        self.failure = self.failure or failure
+        self._is_stopping = True
+        self.leases.close()
+        self._runtime.notify()
+
+    async def run(self, *, until_empty: bool) -> None:
+        self._until_empty = until_empty
+        for loop in (self._poll, self._settle, self._renew, self._expire):
+            self._loops.add(loop)
+            self._runtime.spawn(self._supervise(loop))
+        try:
+            await self._runtime.wait(lambda: self._is_stopping)
+        finally:
+            try:
+                self.stop()
+                await self._shut_down()
+            finally:
+                self._is_done = True
+                self._runtime.notify()
+
+    async def _shut_down(self) -> None:
+        leases, wait = self.leases, self._runtime.wait
+        await wait(lambda: self._poll not in self._loops, 2 * _POLL_WAIT)
+        await wait(lambda: not leases.unfinished, self._options.grace)
+        self._lose_unfinished(leases.ending_before(math.inf), "their handlers outlasted the grace period")
+        await wait(lambda: not leases.unfinished, _CANCELLATION)
+        await wait(lambda: self._settle not in self._loops or not leases.has_settlements(), self._options.timeout)
+        if not leases.is_empty():
+            self._warn("some messages are not settled; they return when their leases end")
+
+    async def _poll(self) -> None:
+        # The first poll does not wait, so that a mistake in the configuration shows at once.
+        wait = 0.0
+        while True:
+            await self._runtime.wait(lambda: self._is_stopping or self.leases.wanted())
+            if self._is_stopping:
+                return
+            try:
+                received = await self._receive(wait)
+                wait = _TICK if self._until_empty else _POLL_WAIT
+                await self._accept(received)
+                if self._until_empty and not received and self.leases.is_empty():
+                    group = await self._read("groups", self._options.group)
+                    if group["depth"] == 0 and "stale" not in group:
+                        self.stop()
+            except _TRANSIENT as error:
+                if self._is_stopping:
+                    return
+                if not wait and isinstance(error, UnreachableError):
+                    raise
+                await self._back_off("receive messages", error)
+
+    async def _receive(self, wait: float) -> list[Lease]:
+        group, lease = self._options.group, self._options.lease
+        query = {
+            "group": group,
+            "max": max(self.leases.wanted(), 1),
+            "wait": f"{milliseconds(wait)}ms",
+            "lease_ms": lease and milliseconds(lease),
+            "payload_encoding": "base64",
+        }
+        if (body := await self._read("consume", query=query, wait=wait)) is None:
+            return []
+        now = time.monotonic()
+        self._lease = lease or max(body["messages"][-1]["lease_ms"] / 1000, 1.0)
+        return [
+            Lease(
+                Delivery(*decode(fields), group, fields["attempt"], fields["cause"]),
+                fields["receipt_handle"],
+                now + fields["lease_ms"] / 1000,
+            )
+            for fields in body["messages"]
+        ]
+
+    async def _accept(self, received: list[Lease]) -> None:
+        try:
+            if not self._is_order_known and any(lease.message.key is not None for lease in received):
+                await self._learn_order()
+        finally:
+            self.leases.add(received)
+
+    async def _learn_order(self) -> None:
+        topic, group = self._options.topic, self._options.group
+        self.leases.is_ordered = (await self._read("groups", group))["settings"]["order"] == "key"
+        self._is_order_known = True
+        if not self.leases.is_ordered:
+            remedy = f"mortarmq groups set {topic}/{group} order=key"
+            self._warn(f"the group has order=none, so retries and other workers can reorder a key; see `{remedy}`")
+
+    async def _read(self, *route: str, query: dict[str, Any] | None = None, wait: float = 0) -> Any:
+        target = path(self._options.topic, *route)
+        request = Request("GET", target, query or {}, wait=wait, is_abandoned=lambda: self._is_stopping)
+        return await self._runtime.send(request)
+
+    async def _settle(self) -> None:
+        while True:
+            await self._runtime.wait(lambda: self._is_done or self.leases.has_settlements())
+            if self._is_done:
+                return
+            await self._runtime.wait(self.leases.is_batch_complete, _LINGER)
+            if not (batch := self.leases.next_batch()):
+                continue
+            assert batch[0].settlement is not None
+            try:
+                ended = await self._ack(batch, batch[0].settlement._asdict())
+            except _TRANSIENT as error:
+                await self._back_off("settle messages", error)
+                continue
+            if batch[0].settlement is ACK:
+                self._lose(ended, "they ended before their acks, so they may be handled again")
+            self.leases.remove_batch(batch)
+
+    async def _renew(self) -> None:
+        while not self._is_done:
+            lease = self._lease
+            due = self.leases.ending_before(time.monotonic() + lease * 2 / 3)
+            # `_expire` deals with leases that cannot be renewed.
+            with suppress(*_TRANSIENT):
+                for first in range(0, len(due), BATCH_MAX):
+                    await self._extend(due[first : first + BATCH_MAX], lease)
+            await self._runtime.sleep(_TICK)
+
+    async def _extend(self, batch: list[Lease], seconds: float) -> None:
+        sent_at, action = time.monotonic(), {"extend": "true", "lease_ms": milliseconds(seconds)}
+        ended = await self._ack(batch, action, timeout=min(seconds, self._options.timeout))
+        for lease in set(batch).difference(ended):
+            lease.deadline = sent_at + seconds
+        self._lose_unfinished(ended, "the broker has ended them")
+
+    async def _expire(self) -> None:
+        """Stops handlers whose leases may have ended. A worker cannot tell a network partition from an outage."""
+        while not self._is_done:
+            self._lose_unfinished(self.leases.ending_before(time.monotonic()), "they were not renewed in time")
+            await self._runtime.sleep(_TICK)
+
+    def _lose_unfinished(self, leases: list[Lease], cause: str) -> None:
+        # A message that has been acked has no lease either, but that does not affect its successor.
+        self._lose([lease for lease in leases if lease.settlement is None], cause)
+
+    def _lose(self, leases: list[Lease], cause: str) -> None:
+        if leases:
+            self._warn(f"lost {len(leases)} leases: {cause}")
+            self.leases.lose(leases)
+
+    async def _ack(self, batch: list[Lease], action: dict[str, Any], timeout: float | None = None) -> list[Lease]:
+        """Settles or extends leases, and returns those that had ended."""
+        target, query = path(self._options.topic, "ack"), {"group": self._options.group} | action
+        body = {"receipt_handles": [lease.handle for lease in batch]}
+        request = Request("POST", target, query, body, timeout=timeout, is_abandoned=lambda: self._is_done)
+        results = zip(batch, (await self._runtime.send(request))["results"], strict=True)
+        return [lease for lease, result in results if result["status"] != 204 and not result.get("acked")]
+
+    async def _back_off(self, action: str, error: MortarMQError) -> None:
+        self._warn(f"cannot {action}, and will keep trying: {error.args[0]}")
+        await self._runtime.sleep(min(self._options.timeout / 20, 1))
+
+    async def _supervise(self, loop: Callable[[], Awaitable[None]]) -> None:
+        try:
+            await loop()
+        except Exception as error:
+            self.stop(error)
+        finally:
+            self._loops.remove(loop)
+            self._runtime.notify()
+
+    def _warn(self, text: str) -> None:
+        if not self._is_done:
+            log.warning("%s/%s: %s", self._options.topic, self._options.group, text)

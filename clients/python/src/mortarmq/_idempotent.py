@@ -1,0 +1,26 @@
+"""The parts that the idempotent handlers of all databases share."""
+
+import inspect
+from collections.abc import Callable
+from uuid import UUID
+
+from .message import Delivery
+
+BusinessKey = Callable[[Delivery], str | int | UUID]
+
+
+def record_of(message: Delivery, key: BusinessKey, scope: str | None) -> tuple[str, str]:
+    """The row of `mortarmq_handled` that stands for a message."""
+    value = key(message)
+    # Messages without a key would all count as repeats of the first, and be acked without their effect.
+    if isinstance(value, bool) or not isinstance(value, str | int | UUID) or value == "":
+        raise TypeError(f"the business key must be a non-empty str, an int or a UUID, not {value!r}")
+    return f"{message.topic}/{message.group}" if scope is None else scope, str(value)
+
+
+def check_finished(message: Delivery, result: object) -> None:
+    """Fails if the handler may have returned without doing all of its work, so that its key is not recorded."""
+    message.check_lease()
+    if inspect.iscoroutine(result) or inspect.isgenerator(result):
+        result.close()
+        raise TypeError(f"the handler returned a {type(result).__name__} instead of doing its work")

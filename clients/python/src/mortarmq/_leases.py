@@ -1,0 +1,197 @@
+"""The leases that a worker holds: which may start, which are lost, and how each is settled. There is no I/O here."""
+
+import threading
+from collections import deque
+from collections.abc import Callable
+from dataclasses import dataclass
+from itertools import groupby, islice
+from operator import attrgetter
+from typing import Literal, NamedTuple
+
+from .message import Delivery
+
+BATCH_MAX = 100
+"""The broker's limit on the messages of one consume or ack."""
+
+
+class Settlement(NamedTuple):
+    """The query parameters of an ack."""
+
+    settle: Literal["ack", "nack", "release", "dead"]
+    reason: str | None = None
+    delay_ms: int | None = None
+
+
+ACK, RELEASE = Settlement("ack"), Settlement("release")
+
+
+@dataclass(slots=True, eq=False)
+class Lease:
+    message: Delivery
+    handle: str
+    deadline: float
+    """When it may end, by `time.monotonic`."""
+    is_started: bool = False
+    settlement: Settlement | None = None
+    successor: "Lease | None" = None
+    """The next message of its key in the same response. The broker ends that lease if this one ends without an ack."""
+    cancel: Callable[[], object] | None = None
+    """Interrupts its handler."""
+
+    @property
+    def is_isolated(self) -> bool:
+        """Whether the broker suspects the message of crashing its consumers."""
+        return self.message.attempt >= 3 and self.message.cause in ("lease_expired", "consumer_lost")
+
+
+class Leases:
+    """Any thread may call the methods.
+
+    A lease is passed to `on_ready` when it is the first of its key. The worker then calls `start` and, if that
+    returns true, `finish`. `on_change` is called after every change, and may call the getters.
+
+    Settlements leave in the order in which they were decided. Otherwise a crash could leave a message unacked after a
+    later one of its key, and it would be handled again out of order.
+    """
+
+    def __init__(
+        self, concurrency: int, prefetch: int, on_ready: Callable[[Lease], None], on_change: Callable[[], None]
+    ) -> None:
+        self.is_ordered = True
+        """Whether the group keeps key order."""
+        self.unfinished = 0
+        """The leases that are waiting or running."""
+        self._concurrency, self._limit = concurrency, concurrency + prefetch
+        self._refill = min(1 + prefetch // 2, BATCH_MAX)
+        self._on_ready, self._on_change = on_ready, on_change
+        self._lock = threading.Lock()
+        self._held: dict[Lease, None] = {}
+        self._by_key: dict[str, deque[Lease]] = {}
+        self._runnable = 0
+        self._isolated: Lease | None = None
+        self._settlements: deque[Lease] = deque()
+        self._is_closed = False
+
+    def wanted(self) -> int:
+        """How many messages to ask for now."""
+        free = self._limit - self.unfinished
+        if self._isolated or len(self._settlements) > self._limit + BATCH_MAX:
+            return 0
+        if free >= self._refill:
+            return min(free, BATCH_MAX)
+        # Messages that wait for their key must not keep idle handlers from other keys.
+        idle = min(self._concurrency - self._runnable, free + BATCH_MAX)
+        return min(max(idle, free), BATCH_MAX) if idle > 0 else 0
+
+    def add(self, leases: list[Lease]) -> None:
+        """Takes the leases of one response."""
+        latest: dict[str, Lease] = {}
+        with self._lock:
+            for lease in leases:
+                self._held[lease] = None
+                self.unfinished += 1
+                if lease.is_isolated:
+                    self._isolated = lease
+                if self._is_closed:
+                    self._decide(lease, RELEASE)
+                    continue
+                if (key := lease.message.key) is not None:
+                    if key in latest:
+                        latest[key].successor = lease
+                    latest[key] = lease
+                    if key in self._by_key:
+                        self._by_key[key].append(lease)
+                        continue
+                    self._by_key[key] = deque()
+                self._runnable += 1
+                self._on_ready(lease)
+            self._on_change()
+
+    def start(self, lease: Lease, now: float) -> bool:
+        """Whether to run the handler."""
+        with self._lock:
+            if now >= lease.deadline:
+                self._lose(lease)
+            lease.is_started = lease.settlement is None
+            if not lease.is_started:
+                self._advance(lease)
+            return lease.is_started
+
+    def finish(self, lease: Lease, settlement: Settlement) -> None:
+        with self._lock:
+            # A handler that was told to stop may have returned without doing its work.
+            self._decide(lease, RELEASE if lease.message.lease_lost else settlement)
+            if lease.settlement is not ACK and self.is_ordered:
+                self._lose(lease.successor)
+            self._advance(lease)
+
+    def lose(self, leases: list[Lease]) -> None:
+        """Stops the handlers of these leases and their successors, and releases those that have not started."""
+        with self._lock:
+            for lease in leases:
+                self._lose(lease)
+            self._on_change()
+
+    def close(self) -> None:
+        """Releases the leases that have not started, and any that arrive later."""
+        with self._lock:
+            self._is_closed = True
+            for lease in self._held:
+                if not lease.is_started and lease.settlement is None:
+                    self._decide(lease, RELEASE)
+            self._on_change()
+
+    def ending_before(self, time: float) -> list[Lease]:
+        with self._lock:
+            return [lease for lease in self._held if lease.deadline < time and not lease.message.lease_lost]
+
+    def is_empty(self) -> bool:
+        return not self._held
+
+    def has_settlements(self) -> bool:
+        return bool(self._settlements)
+
+    def is_batch_complete(self) -> bool:
+        """Whether waiting would not add to the next batch of settlements."""
+        return len(self._settlements) >= BATCH_MAX or not self.unfinished
+
+    def next_batch(self) -> list[Lease]:
+        """The oldest settlements, as far as they are equal. They stay in the queue until `remove_batch`."""
+        with self._lock:
+            runs = groupby(islice(self._settlements, BATCH_MAX), attrgetter("settlement"))
+            return next((list(run) for _, run in runs), [])
+
+    def remove_batch(self, batch: list[Lease]) -> None:
+        with self._lock:
+            for _ in batch:
+                lease = self._settlements.popleft()
+                del self._held[lease]
+                if lease is self._isolated:
+                    self._isolated = None
+            self._on_change()
+
+    def _decide(self, lease: Lease, settlement: Settlement) -> None:
+        lease.settlement = settlement
+        self.unfinished -= 1
+        self._settlements.append(lease)
+
+    def _lose(self, lease: Lease | None) -> None:
+        while lease:
+            if lease.settlement is None and not lease.message.lease_lost:
+                lease.message.lease_lost = True
+                if not lease.is_started:
+                    self._decide(lease, RELEASE)
+                elif lease.cancel:
+                    lease.cancel()
+            lease = lease.successor if self.is_ordered else None
+
+    def _advance(self, lease: Lease) -> None:
+        """Lets the next message of the lease's key start."""
+        key = lease.message.key
+        if key is not None and self._by_key[key]:
+            self._on_ready(self._by_key[key].popleft())
+        else:
+            self._runnable -= 1
+            if key is not None:
+                del self._by_key[key]
+        self._on_change()

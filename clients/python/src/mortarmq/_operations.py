@@ -1,0 +1,241 @@
+"""The methods of the clients. Each yields its requests, and is sent their responses or thrown their errors."""
+
+import math
+import secrets
+from collections.abc import Generator, Iterable, Mapping, Sequence
+from datetime import datetime
+from typing import Any, Literal, TypedDict, TypeVar, Unpack, cast
+from urllib.parse import quote
+
+from . import views
+from ._retry import Request
+from .errors import ConflictError, OutcomeUnknownError, RefusedError
+from .message import DeadLetter, Message, Outgoing, Published, decode, encode
+
+T = TypeVar("T")
+Operation = Generator[Request, Any, T]
+
+# Without these, the queue of a topic that is created over HTTP ignores key order, and retries at once and forever.
+_QUEUE_SETTINGS = {"order": "key", "max_attempts": 5, "retry_backoff_base_ms": 1000, "retry_backoff_max_ms": 30_000}
+_PAGE_MAX = 1000
+
+
+class Selection(TypedDict, total=False):
+    """Selects dead letters. Without any field, it selects all."""
+
+    partition: int
+    sequences: Sequence[int]
+    reason: Literal["nacked", "lease_expired", "consumer_lost", "rejected"]
+    limit: int
+    rate: int
+    wait_ms: int
+    dry_run: bool
+
+
+def publish(
+    topic: str,
+    value: object,
+    *,
+    key: str | None = None,
+    headers: Mapping[str, str] | None = None,
+    delay: float | None = None,
+    ttl: float | None = None,
+    idempotency_key: str | None = None,
+) -> Operation[Published]:
+    """Stores a message once, however often it has to be sent, and returns when a majority of the nodes has fsynced it.
+
+    Args:
+        value: Bytes are stored as they are, a `str` as UTF-8, and anything else as JSON.
+        key: Messages with the same key are handled in order.
+        headers: Inside a handler, `traceparent` and `tracestate` default to those of its message.
+        delay: Seconds until the message is delivered.
+        ttl: Seconds after which it is dropped if it has not been delivered.
+        idempotency_key: A repeat of this key stores nothing, by default for 5 minutes. Defaults to a random one.
+
+    Raises:
+        RefusedError: The message was not stored.
+        OutcomeUnknownError: It may be stored. Publish it again with the error's `idempotency_key`.
+    """
+    identity = secrets.token_hex(16) if idempotency_key is None else idempotency_key
+    message = Outgoing(value, key=key, headers=headers, delay=delay, ttl=ttl, idempotency_key=identity)
+    try:
+        (published,) = yield from _produce(topic, [encode(message)], identity, {})
+    except RefusedError as error:
+        error.args = (error.args[0].removeprefix("message 0: "),)
+        raise
+    return published
+
+
+def publish_batch(
+    topic: str, messages: Iterable[object], *, idempotency_key: str | None = None
+) -> Operation[list[Published]]:
+    """Stores up to 1,000 messages, all or none. Each is a value or an `Outgoing`. Otherwise like `publish`."""
+    if isinstance(messages, str | bytes | bytearray | Mapping):
+        raise TypeError(f"messages must be a list of messages, not a {type(messages).__name__}")
+    encoded = [encode(message) for message in messages]
+    if not encoded:
+        return []
+    identity = secrets.token_hex(16) if idempotency_key is None else idempotency_key
+    return (yield from _produce(topic, encoded, identity, {"Idempotency-Key": quote(identity, safe=":/@+=")}))
+
+
+def create_topic(name: str, *, exist_ok: bool = False, **settings: object) -> Operation[views.Topic]:
+    """Creates a topic and its group `default`, with settings such as `partitions=1` or `lease_ms=60_000`.
+
+    By default the group keeps key order, backs off from 1 s to 30 s, and dead-letters a message after five attempts.
+    With `exist_ok`, an existing topic is returned as it is.
+    """
+    body = _QUEUE_SETTINGS | settings | {"name": name}
+    try:
+        return cast(views.Topic, (yield Request("POST", "/topics", body=body)))
+    except (ConflictError, OutcomeUnknownError) as error:
+        if not (exist_ok and _says_that_topic_exists(error)):
+            raise
+    return (yield from get_topic(name))
+
+
+def get_topic(name: str) -> Operation[views.Topic]:
+    """A topic with its settings and partitions."""
+    return cast(views.Topic, (yield Request("GET", path(name))))
+
+
+def list_topics() -> Operation[list[views.TopicSummary]]:
+    """All topics on which the credentials have a grant."""
+    topics, token = [], None
+    while token != "":
+        page = yield Request("GET", "/topics", {"limit": _PAGE_MAX, "page_token": token})
+        topics += page["topics"]
+        token = page["next_page_token"]
+    return topics
+
+
+def update_topic(name: str, **settings: object) -> Operation[views.Topic]:
+    """Changes settings of a topic, all or none. Group settings apply only to groups that are created later."""
+    return cast(views.Topic, (yield Request("PATCH", path(name), body=settings)))
+
+
+def delete_topic(name: str) -> Operation[None]:
+    """Deletes a topic with its messages, groups and dead letters."""
+    yield Request("DELETE", path(name), is_repeatable=False)
+
+
+def peek(topic: str, *, partition: int | None = None, start: int = 1, limit: int = 100) -> Operation[list[Message]]:
+    """Reads up to `limit` messages without leasing them: from the sequence `start` on, one partition after another."""
+    found: list[Message] = []
+    for index in (yield from _partitions(topic, partition)):
+        first = start
+        while len(found) < limit and (page := (yield _page(topic, "peek", index, first, limit))["messages"]):
+            found += (Message(*decode(fields)) for fields in page)
+            first = found[-1].sequence + 1
+    return found[:limit]
+
+
+def get_group(topic: str, group: str = "default") -> Operation[views.Group]:
+    """A consumer group with its counters and settings."""
+    return cast(views.Group, (yield Request("GET", path(topic, "groups", group))))
+
+
+def list_groups(topic: str) -> Operation[list[views.Group]]:
+    """The consumer groups of a topic."""
+    return cast(list[views.Group], (yield Request("GET", path(topic, "groups")))["groups"])
+
+
+def update_group(topic: str, group: str = "default", **settings: object) -> Operation[views.Group]:
+    """Changes settings of a group, all or none."""
+    return cast(views.Group, (yield Request("PATCH", path(topic, "groups", group), body=settings)))
+
+
+def delete_group(topic: str, group: str) -> Operation[views.Dropped]:
+    """Deletes a group, and drops its unsettled messages."""
+    return cast(views.Dropped, (yield Request("DELETE", path(topic, "groups", group), is_repeatable=False)))
+
+
+def seek(topic: str, group: str, to: Literal["earliest", "latest"] | datetime) -> Operation[views.Moved]:
+    """Moves a group. Moving back delivers settled messages again, and moving forward drops messages."""
+    body = {"time_ms": int(to.timestamp() * 1000)} if isinstance(to, datetime) else {"to": to}
+    request = Request("POST", path(topic, "groups", group, "seek"), body=body, is_repeatable=False)
+    return cast(views.Moved, (yield request))
+
+
+def purge(topic: str, *, group: str | None = None) -> Operation[views.Dropped]:
+    """Drops the unsettled messages of one group, or of all."""
+    request = Request("POST", path(topic, "purge"), body={"group": group}, is_repeatable=False)
+    return cast(views.Dropped, (yield request))
+
+
+def list_dead_letters(topic: str, *, partition: int | None = None, limit: int = 100) -> Operation[list[DeadLetter]]:
+    """Up to `limit` dead letters that nobody has redriven, purged or acked, one partition after another."""
+    found: list[DeadLetter] = []
+    for index in (yield from _partitions(topic, partition)):
+        first = 1
+        while len(found) < limit and (page := (yield _page(topic, "dlq", index, first, _PAGE_MAX))["dead_letters"]):
+            found += (_dead_letter(it) for it in page if it["standing"] in ("pending", "leased", "scheduled"))
+            first = page[-1]["message"]["sequence"] + 1
+    return found[:limit]
+
+
+def redrive(topic: str, **selection: Unpack[Selection]) -> Operation[views.DeadLetterCounts]:
+    """Returns dead letters to the groups in which they failed. Returns when all are processed, without a timeout."""
+    return _settle_dead_letters(topic, "redrive", selection)
+
+
+def purge_dead_letters(topic: str, **selection: Unpack[Selection]) -> Operation[views.DeadLetterCounts]:
+    """Drops dead letters."""
+    return _settle_dead_letters(topic, "purge", selection)
+
+
+def trace(topic: str, partition: int, sequence: int) -> Operation[views.Trace]:
+    """The history of a message, with the cause of every delivery."""
+    query = {"partition": partition, "sequence": sequence}
+    return cast(views.Trace, (yield Request("GET", path(topic, "trace"), query)))
+
+
+def balance(topic: str | None = None) -> Operation[views.Balance]:
+    """The counters of every group and link, or those of one topic, from one snapshot."""
+    return cast(views.Balance, (yield Request("GET", "/balance", {"topic": topic})))
+
+
+def path(*names: str) -> str:
+    for name in names:
+        # URL parsers remove such a segment, so the request would go to another route.
+        if name in ("", ".", ".."):
+            raise ValueError(f"{name!r} is not the name of a topic or group")
+    return "/topics/" + "/".join(quote(name, safe="") for name in names)
+
+
+def _produce(
+    topic: str, messages: list[dict[str, object]], identity: str, headers: Mapping[str, str]
+) -> Operation[list[Published]]:
+    try:
+        body = yield Request("POST", path(topic, "produce", "batch"), body={"messages": messages}, headers=headers)
+    except OutcomeUnknownError as error:
+        error.idempotency_key = identity
+        error.remedy = f"It may be stored: publish it again with idempotency_key={identity!r} to store it only once."
+        raise
+    return [Published(it["partition"], it["offset"] + 1, "deduplicated" in it) for it in body["messages"]]
+
+
+def _says_that_topic_exists(error: ConflictError | OutcomeUnknownError) -> bool:
+    last = error.__cause__ if isinstance(error, OutcomeUnknownError) else error
+    return isinstance(last, ConflictError) and last.code == "TOPIC_EXISTS_MISMATCH"
+
+
+def _partitions(topic: str, only: int | None) -> Operation[Iterable[int]]:
+    return range((yield from get_topic(topic))["partitions"]) if only is None else [only]
+
+
+def _page(topic: str, route: str, partition: int, first: int, limit: int) -> Request:
+    query = {"partition": partition, "from": first, "max": min(limit, _PAGE_MAX), "payload_encoding": "base64"}
+    return Request("GET", path(topic, route), query)
+
+
+def _dead_letter(fields: dict[str, Any]) -> DeadLetter:
+    message, origin = Message(*decode(fields["message"])), fields["origin"]
+    location = (origin["path"].rpartition("/")[2], origin["partition"], origin["sequence"])
+    return DeadLetter(message, *location, fields["reason"], fields["error"], fields["attempts"])
+
+
+def _settle_dead_letters(topic: str, action: str, selection: Selection) -> Operation[views.DeadLetterCounts]:
+    body = {**selection, "action": action}
+    request = Request("POST", path(topic, "dlq"), body=body, is_repeatable=False, wait=math.inf)
+    return cast(views.DeadLetterCounts, (yield request))

@@ -1,0 +1,183 @@
+"""Retries and failover of one request. There is no I/O here, so the blocking and the asyncio client share it."""
+
+import functools
+import json
+import math
+import random
+import ssl
+import time
+from collections.abc import Callable, Mapping
+from dataclasses import dataclass, field
+from typing import Any
+from urllib.parse import urlencode
+
+import httpx
+
+from . import errors
+from ._nodes import Nodes
+
+# The broker remembers an idempotency key for at least 60 s (P3). A later retry could store the message again.
+_REPEAT_WINDOW = 50.0
+_FIRST_PAUSE = 0.02
+
+
+@dataclass(slots=True)
+class Request:
+    method: str
+    path: str
+    query: Mapping[str, object] = field(default_factory=dict)
+    body: object = None
+    headers: Mapping[str, str] = field(default_factory=dict)
+    is_repeatable: bool = True
+    """Whether it may be sent again after an attempt that may have taken effect."""
+    wait: float = 0
+    """The time that the broker may take on purpose, in addition to the timeout."""
+    timeout: float | None = None
+    """Replaces the client's."""
+    is_abandoned: Callable[[], bool] = lambda: False
+    """Ends the retries early."""
+
+
+class Attempts:
+    """Call `next`, send the request, and pass the result to `accept`. Unless that succeeds, `pause` and repeat."""
+
+    def __init__(self, nodes: Nodes, request: Request) -> None:
+        self._nodes, self._request = nodes, request
+        self._timeout = request.timeout or nodes.timeout
+        self._deadline = time.monotonic() + self._timeout
+        query = urlencode({name: value for name, value in request.query.items() if value is not None})
+        self._target = f"/v1{request.path}?{query}".rstrip("?")
+        self._content = None if request.body is None else _encode_json(request.body).encode()
+        self._count = 0
+        self._retry_after = 0.0
+        self._failures: dict[str, errors.MortarMQError] = {}
+        self._unknown: errors.MortarMQError | None = None
+        self.body: Any = None
+
+    def next(self) -> httpx.Request:
+        self._url, self._sent_at = self._nodes.current, time.monotonic()
+        self._count += 1
+        # A node that hangs gets a third of the time, so that two others can be tried.
+        limit = self._timeout / 3
+        timeout = httpx.Timeout(_finite(limit), read=_finite(limit + self._request.wait))
+        return httpx.Request(
+            self._request.method,
+            _parse_url(self._url + self._target),
+            content=self._content,
+            headers={**self._nodes.headers, **self._request.headers},
+            extensions={"timeout": timeout.as_dict()},
+        )
+
+    def accept(self, result: httpx.Response | httpx.RequestError) -> bool:
+        """Whether the request has succeeded, and `body` is set. Raises its error if a retry cannot help."""
+        is_transient, self._retry_after = True, 0.0
+        if isinstance(result, httpx.RequestError):
+            error = _error_without_response(self._url, result)
+        else:
+            self.body = _parse_json(result)
+            if result.status_code == 204 or (result.is_success and self.body is not None):
+                return True
+            error = _error_of_response(self._url, result, self.body or {})
+            is_stale = self.body is not None and "stale" in self.body
+            is_transient = is_stale or isinstance(error, errors.OutcomeUnknownError | errors.UnavailableError)
+            if result.status_code == 429 and (seconds := result.headers.get("Retry-After", "")).isdecimal():
+                self._retry_after = float(seconds)
+        if isinstance(error, errors.OutcomeUnknownError):
+            error = self._note_unknown(error)
+        self._failures[self._url] = error
+        if not is_transient or (self._unknown and not self._request.is_repeatable):
+            raise self._final(error)
+        if not self._retry_after:
+            self._nodes.fail_over(self._url)
+        return False
+
+    def pause(self) -> float:
+        """The time to wait before the next attempt. Raises the error of the request if there is no time for one."""
+        rounds, rest = divmod(self._count, len(self._nodes.urls))
+        backoff = 0 if rest else min(_FIRST_PAUSE * 2 ** min(rounds - 1, 10), self._timeout / 20, 1)
+        pause = max(backoff * random.uniform(0.5, 1), self._retry_after)
+        failures = list(self._failures.values())
+        is_hopeless = len(failures) == len(self._nodes.urls) and all(it.remedy == _TLS_REMEDY for it in failures)
+        if is_hopeless or self._request.is_abandoned() or time.monotonic() + pause >= self._deadline:
+            # A response says more about the cluster than a node that is down.
+            raise self._final(max(failures, key=lambda failure: failure.status is not None))
+        return pause
+
+    def _note_unknown(self, error: errors.OutcomeUnknownError) -> errors.MortarMQError:
+        if self._request.method == "GET":
+            return _copy(error, errors.UnavailableError if error.code else errors.UnreachableError)
+        self._unknown = self._unknown or error
+        self._deadline = min(self._deadline, self._sent_at + _REPEAT_WINDOW)
+        return error
+
+    def _final(self, error: errors.MortarMQError) -> errors.MortarMQError:
+        """A refusal describes only its own attempt, so it does not undo an earlier unknown outcome (P2)."""
+        if self._unknown is None or isinstance(error, errors.OutcomeUnknownError):
+            return error
+        self._unknown.args = (f"{self._unknown.args[0]}; a retry failed too: {error.args[0]}",)
+        self._unknown.__cause__ = error
+        return self._unknown
+
+
+def _error_without_response(url: str, cause: httpx.RequestError) -> errors.MortarMQError:
+    text = str(cause) or type(cause).__name__
+    error: errors.MortarMQError
+    if isinstance(cause, httpx.ConnectError | httpx.ConnectTimeout):
+        error = errors.UnreachableError(f"cannot connect to {url}: {text}")
+        if _is_caused_by(cause, ssl.SSLCertVerificationError):
+            error.remedy = _TLS_REMEDY
+    else:
+        error = errors.OutcomeUnknownError(f"no response from {url}: {text}")
+    error.__cause__ = cause
+    return error
+
+
+def _error_of_response(url: str, response: httpx.Response, body: dict[str, Any]) -> errors.MortarMQError:
+    status = response.status_code
+    kind = _BY_STATUS.get(status, errors.UnavailableError if status >= 500 else errors.InvalidRequestError)
+    error: errors.MortarMQError
+    if body.keys() >= {"error", "code", "outcome"}:
+        error = (kind if body["outcome"] == "refused" else errors.OutcomeUnknownError)(body["error"])
+        error.code = body["code"]
+    else:
+        text = f"{url} responded with status {status}, but not as a broker does: {response.text[:200]!r}"
+        # A proxy can fail after it has passed the request on.
+        error = kind(text) if 300 <= status < 500 else errors.OutcomeUnknownError(text)
+        if isinstance(error, errors.NotFoundError | errors.InvalidRequestError):
+            error.remedy = errors.UnreachableError.remedy
+    error.status = status
+    return error
+
+
+def _copy(error: errors.MortarMQError, kind: type[errors.MortarMQError]) -> errors.MortarMQError:
+    copy = kind(*error.args)
+    copy.code, copy.status, copy.__cause__ = error.code, error.status, error.__cause__
+    return copy
+
+
+def _is_caused_by(error: BaseException | None, kind: type[BaseException]) -> bool:
+    return error is not None and (isinstance(error, kind) or _is_caused_by(error.__cause__ or error.__context__, kind))
+
+
+def _parse_json(response: httpx.Response) -> dict[str, Any] | None:
+    try:
+        body = json.loads(response.content)
+    except ValueError:
+        return None
+    return body if isinstance(body, dict) else None
+
+
+def _finite(seconds: float) -> float | None:
+    return seconds if math.isfinite(seconds) else None
+
+
+_parse_url = functools.lru_cache(256)(httpx.URL)
+_encode_json = json.JSONEncoder(separators=(",", ":"), ensure_ascii=False, allow_nan=False).encode
+_TLS_REMEDY = "Pass the broker's CA certificate as `tls_ca` or in MORTARMQ_TLS_CA, and use a host name that it covers."
+_BY_STATUS: dict[int, type[errors.RefusedError]] = {
+    401: errors.AuthenticationError,
+    403: errors.ForbiddenError,
+    404: errors.NotFoundError,
+    409: errors.ConflictError,
+    429: errors.UnavailableError,
+}

@@ -1,0 +1,199 @@
+"""The blocking and the asyncio client. They perform the I/O of the same operations.
+
+They use the transports of httpx. Its clients would add cookies, proxy variables and a log line for every poll.
+"""
+
+import asyncio
+import functools
+import inspect
+import os
+import ssl
+import time
+from collections.abc import Callable, Coroutine, Sequence
+from typing import Any, Concatenate, Generic, ParamSpec, Self, TypeVar, cast, get_args
+
+import httpx
+
+from . import _operations as operations
+from ._nodes import Nodes
+from ._operations import Operation
+from ._retry import Attempts, Request
+from .errors import MortarMQError
+
+P = ParamSpec("P")
+T = TypeVar("T")
+F = TypeVar("F", bound=Callable[..., object])
+H = TypeVar("H", httpx.HTTPTransport, httpx.AsyncHTTPTransport)
+
+
+class _BaseClient(Generic[H]):
+    _transport: type[H]
+    _http: H
+
+    def __init__(
+        self,
+        urls: str | Sequence[str] | None = None,
+        *,
+        token: str | None = None,
+        auth: tuple[str, str] | None = None,
+        tls_ca: str | os.PathLike[str] | ssl.SSLContext | None = None,
+        timeout: float = 20,
+    ) -> None:
+        """Configures the client. It connects with its first request.
+
+        Args:
+            urls: The HTTP listeners of the nodes, as a list or separated by commas. A request that fails moves on to
+                the next. Defaults to `MORTARMQ_URL`, and then to `http://127.0.0.1:7191`.
+            token: An access token. Defaults to `MORTARMQ_TOKEN`.
+            auth: A user name and password, in place of a token.
+            tls_ca: The file of the CA that issued the nodes' certificates, or an SSL context. Defaults to
+                `MORTARMQ_TLS_CA`, and then to the system's CAs.
+            timeout: Seconds for which a request is retried. A node has a third of that time to respond.
+        """
+        self._nodes = Nodes(urls, token, auth, tls_ca, timeout)
+        limits = httpx.Limits(max_connections=None, max_keepalive_connections=100)
+        self._http = self._transport(verify=self._nodes.tls, limits=limits)
+
+
+def _as_method(operation: Callable[..., object], method: F) -> F:
+    """Gives a method the documentation and signature of its operation, for `help` and `mock.create_autospec`."""
+    signature = inspect.signature(operation)
+    parameters = [inspect.Parameter("self", inspect.Parameter.POSITIONAL_ONLY), *signature.parameters.values()]
+    returns = get_args(signature.return_annotation)[-1]
+    functools.update_wrapper(method, operation)
+    vars(method)["__signature__"] = inspect.Signature(parameters, return_annotation=returns)
+    return method
+
+
+def _blocking(operation: Callable[P, Operation[T]]) -> Callable[Concatenate["Client", P], T]:
+    def method(self: "Client", /, *args: P.args, **kwargs: P.kwargs) -> T:
+        steps = operation(*args, **kwargs)
+        try:
+            request = next(steps)
+            while True:
+                try:
+                    body = self._send(request)
+                except MortarMQError as error:
+                    request = steps.throw(error)
+                else:
+                    request = steps.send(body)
+        except StopIteration as end:
+            return cast(T, end.value)
+
+    return _as_method(operation, method)
+
+
+def _awaitable(operation: Callable[P, Operation[T]]) -> Callable[Concatenate["AsyncClient", P], Coroutine[Any, Any, T]]:
+    async def method(self: "AsyncClient", /, *args: P.args, **kwargs: P.kwargs) -> T:
+        steps = operation(*args, **kwargs)
+        try:
+            request = next(steps)
+            while True:
+                try:
+                    body = await self._send(request)
+                except MortarMQError as error:
+                    request = steps.throw(error)
+                else:
+                    request = steps.send(body)
+        except StopIteration as end:
+            return cast(T, end.value)
+
+    return _as_method(operation, method)
+
+
+class Client(_BaseClient[httpx.HTTPTransport]):
+    """A blocking client. Threads can share one, but each process needs its own."""
+
+    _transport = httpx.HTTPTransport
+
+    publish = _blocking(operations.publish)
+    publish_batch = _blocking(operations.publish_batch)
+    peek = _blocking(operations.peek)
+    create_topic = _blocking(operations.create_topic)
+    get_topic = _blocking(operations.get_topic)
+    list_topics = _blocking(operations.list_topics)
+    update_topic = _blocking(operations.update_topic)
+    delete_topic = _blocking(operations.delete_topic)
+    get_group = _blocking(operations.get_group)
+    list_groups = _blocking(operations.list_groups)
+    update_group = _blocking(operations.update_group)
+    delete_group = _blocking(operations.delete_group)
+    seek = _blocking(operations.seek)
+    purge = _blocking(operations.purge)
+    list_dead_letters = _blocking(operations.list_dead_letters)
+    redrive = _blocking(operations.redrive)
+    purge_dead_letters = _blocking(operations.purge_dead_letters)
+    trace = _blocking(operations.trace)
+    balance = _blocking(operations.balance)
+
+    def close(self) -> None:
+        """Closes the connections."""
+        self._http.close()
+
+    def __enter__(self) -> Self:
+        return self
+
+    def __exit__(self, *exception: object) -> None:
+        self.close()
+
+    def _send(self, request: Request) -> Any:
+        attempts = Attempts(self._nodes, request)
+        while True:
+            result: httpx.Response | httpx.RequestError
+            try:
+                result = self._http.handle_request(attempts.next())
+                result.read()
+            except httpx.RequestError as error:
+                result = error
+            if attempts.accept(result):
+                return attempts.body
+            time.sleep(attempts.pause())
+
+
+class AsyncClient(_BaseClient[httpx.AsyncHTTPTransport]):
+    """A client for asyncio. Tasks of one event loop can share it."""
+
+    _transport = httpx.AsyncHTTPTransport
+
+    publish = _awaitable(operations.publish)
+    publish_batch = _awaitable(operations.publish_batch)
+    peek = _awaitable(operations.peek)
+    create_topic = _awaitable(operations.create_topic)
+    get_topic = _awaitable(operations.get_topic)
+    list_topics = _awaitable(operations.list_topics)
+    update_topic = _awaitable(operations.update_topic)
+    delete_topic = _awaitable(operations.delete_topic)
+    get_group = _awaitable(operations.get_group)
+    list_groups = _awaitable(operations.list_groups)
+    update_group = _awaitable(operations.update_group)
+    delete_group = _awaitable(operations.delete_group)
+    seek = _awaitable(operations.seek)
+    purge = _awaitable(operations.purge)
+    list_dead_letters = _awaitable(operations.list_dead_letters)
+    redrive = _awaitable(operations.redrive)
+    purge_dead_letters = _awaitable(operations.purge_dead_letters)
+    trace = _awaitable(operations.trace)
+    balance = _awaitable(operations.balance)
+
+    async def aclose(self) -> None:
+        """Closes the connections."""
+        await self._http.aclose()
+
+    async def __aenter__(self) -> Self:
+        return self
+
+    async def __aexit__(self, *exception: object) -> None:
+        await self.aclose()
+
+    async def _send(self, request: Request) -> Any:
+        attempts = Attempts(self._nodes, request)
+        while True:
+            result: httpx.Response | httpx.RequestError
+            try:
+                result = await self._http.handle_async_request(attempts.next())
+                await result.aread()
+            except httpx.RequestError as error:
+                result = error
+            if attempts.accept(result):
+                return attempts.body
+            await asyncio.sleep(attempts.pause())

@@ -1,0 +1,99 @@
+"""The errors that the client raises, and the exceptions with which a handler settles its message."""
+
+from typing import ClassVar, Literal
+
+
+class MortarMQError(Exception):
+    """A request failed. Every such error is a `RefusedError` or an `OutcomeUnknownError`."""
+
+    outcome: ClassVar[Literal["refused", "unknown"]]
+    remedy: str = ""
+    """What to do about it."""
+    code: str | None = None
+    """The broker's error code, such as `UNKNOWN_TOPIC`, if it sent one. `mortarmq explain CODE` describes it."""
+    status: int | None = None
+    """The HTTP status, if there was a response."""
+
+    def __str__(self) -> str:
+        return f"{super().__str__()}. {self.remedy}"
+
+
+class OutcomeUnknownError(MortarMQError):
+    """The request may have taken effect."""
+
+    outcome = "unknown"
+    remedy = "The request may have taken effect: check its result before you repeat it."
+    idempotency_key: str | None = None
+    """For a publish: pass this key when you repeat it, and it is stored at most once."""
+
+
+class RefusedError(MortarMQError):
+    """Nothing was stored or changed, and nothing will be."""
+
+    outcome = "refused"
+
+
+class UnreachableError(RefusedError):
+    """No node responded."""
+
+    remedy = (
+        "Check that the broker is running, and that the URL has the scheme, host and port of its HTTP listener, "
+        "such as http://127.0.0.1:7191."
+    )
+
+
+class UnavailableError(RefusedError):
+    """The broker was overloaded, out of disk space or without a leader until the timeout."""
+
+    remedy = "Try again later. If it persists, check the nodes with `mortarmq members list`."
+
+
+class AuthenticationError(RefusedError):
+    """The credentials are missing or wrong."""
+
+    remedy = "Pass a token that the broker knows as `token`, or set MORTARMQ_TOKEN. For a user, check the password."
+
+
+class ForbiddenError(RefusedError):
+    """The broker does not permit the request."""
+
+    remedy = "Use credentials with that grant. A broker without credentials needs the host in `http_allowed_hosts`."
+
+
+class NotFoundError(RefusedError):
+    """The topic or group does not exist."""
+
+    remedy = "Check the name. `create_topic` creates a topic, and the first worker of a group creates the group."
+
+
+class ConflictError(RefusedError):
+    """The request conflicts with something that exists."""
+
+    remedy = "Use another name, or change what exists. `create_topic` accepts an existing topic with `exist_ok=True`."
+
+
+class InvalidRequestError(RefusedError):
+    """A name, setting or message is invalid, too large, or violates the topic's schema."""
+
+    remedy = "Correct the request: it fails the same way every time."
+
+
+class LeaseLostError(Exception):
+    """Raised by `Delivery.check_lease`. Let it propagate out of the handler."""
+
+
+class Reject(Exception):
+    """Raise this in a handler to dead-letter the message at once, with the exception's text as the reason."""
+
+
+class Retry(Exception):
+    """Raise this in a handler to retry the message after `delay` seconds, instead of after the group's backoff."""
+
+    def __init__(self, reason: str = "", *, delay: float) -> None:
+        if not 0 <= delay <= _RETRY_DELAY_MAX:
+            raise ValueError(f"delay must be from 0 to {_RETRY_DELAY_MAX} seconds, not {delay}")
+        super().__init__(reason)
+        self.delay = delay
+
+
+_RETRY_DELAY_MAX = 12 * 3600

@@ -1,0 +1,169 @@
+"""Messages, and their JSON form in the HTTP API."""
+
+import json
+import math
+from binascii import a2b_base64, b2a_base64
+from collections.abc import Mapping
+from contextvars import ContextVar
+from dataclasses import KW_ONLY, dataclass, field
+from typing import Any, NamedTuple
+
+from .errors import LeaseLostError
+
+
+@dataclass(slots=True)
+class Outgoing:
+    """A message of a batch, with the options of `Client.publish`."""
+
+    value: object
+    _: KW_ONLY
+    key: str | None = None
+    headers: Mapping[str, str] | None = None
+    delay: float | None = None
+    ttl: float | None = None
+    idempotency_key: str | None = None
+
+
+class Published(NamedTuple):
+    """The location of a stored message."""
+
+    partition: int
+    sequence: int
+    deduplicated: bool
+    """Whether an earlier request had stored it, possibly an earlier attempt of the same call."""
+
+
+@dataclass(slots=True)
+class Message:
+    """A stored message. Bytes of a key or header that are not UTF-8 are decoded with `surrogateescape`."""
+
+    value: bytes
+    key: str | None = None
+    headers: dict[str, str] = field(default_factory=dict)
+    topic: str = ""
+    partition: int = 0
+    sequence: int = 0
+    timestamp: int = 0
+    """When it was stored, in seconds since 1970."""
+
+    @property
+    def text(self) -> str:
+        """The value, decoded as UTF-8."""
+        return self.value.decode()
+
+    def json(self) -> Any:
+        """The value, parsed as JSON."""
+        return _decode_json(self.value.decode().removeprefix("\ufeff"))
+
+    @property
+    def traceparent(self) -> str | None:
+        """The W3C trace context that it was published with."""
+        return self.headers.get("traceparent")
+
+
+@dataclass(slots=True)
+class Delivery(Message):
+    """A message that is leased to a handler."""
+
+    group: str = "default"
+    attempt: int = 1
+    cause: str = "first"
+    """Why it was delivered, such as `first`, `nacked` or `lease_expired`. Any delivery can be a duplicate."""
+    lease_lost: bool = False
+    """Becomes true when the handler must stop. The message is then not acked, even if the handler returns."""
+
+    def check_lease(self) -> None:
+        """Raises `LeaseLostError` if the handler must stop. A thread cannot be interrupted, so call this regularly."""
+        if self.lease_lost:
+            raise LeaseLostError(f"the lease of {self.topic} {self.partition}:{self.sequence} is lost")
+
+
+@dataclass(slots=True)
+class DeadLetter:
+    """A message that failed."""
+
+    message: Message
+    """Its copy in the dead-letter topic. A redrive selects it by this partition and sequence."""
+    group: str
+    """The group in which it failed."""
+    partition: int
+    sequence: int
+    """The sequence of the original, for a trace."""
+    reason: str
+    """`nacked`, `lease_expired`, `consumer_lost` or `rejected`."""
+    error: str
+    attempts: int
+
+
+handled: ContextVar[Message | None] = ContextVar("mortarmq_handled", default=None)
+"""The message whose handler is running. Its trace context is copied to the messages that the handler publishes."""
+
+
+def encode(message: object) -> dict[str, object]:
+    """An `Outgoing` or a value, as an element of a batch produce."""
+    if not isinstance(message, Outgoing):
+        return _payload(message) if handled.get() is None else encode(Outgoing(message))
+    fields = _payload(message.value)
+    if (key := message.key) is not None:
+        if not isinstance(key, str):
+            raise TypeError(f"key must be a str, not {type(key).__name__}")
+        if key.isascii():
+            fields["key"] = key
+        else:
+            fields |= {"key": _base64(key.encode(errors="surrogateescape")), "key_encoding": "base64"}
+    if headers := _with_trace_context(message.headers):
+        fields["headers"] = dict(headers)
+    if message.delay is not None:
+        fields["delay_ms"] = milliseconds(message.delay)
+    if message.ttl is not None:
+        fields["ttl_ms"] = milliseconds(message.ttl)
+    if message.idempotency_key is not None:
+        fields["idempotency_key"] = message.idempotency_key
+    return fields
+
+
+def decode(fields: dict[str, Any]) -> tuple[bytes, str | None, dict[str, str], str, int, int, int]:
+    """The fields of a `Message`, from a response with Base64 payloads."""
+    headers = {_text(it, "name"): _text(it, "value") for it in fields["headers"]} if "headers" in fields else {}
+    return (
+        a2b_base64(fields["payload"]),
+        _text(fields, "key") if "key" in fields else None,
+        headers,
+        fields["topic"],
+        fields["partition"],
+        fields["sequence"],
+        fields["timestamp"],
+    )
+
+
+def milliseconds(seconds: float) -> int:
+    """Rounds up, because 0 often means "no limit"."""
+    return math.ceil(round(seconds * 1000, 6))
+
+
+def _payload(value: object) -> dict[str, object]:
+    if not isinstance(value, _NOT_JSON):
+        return {"payload": value}
+    return {"payload": _base64(value.encode() if isinstance(value, str) else value), "payload_encoding": "base64"}
+
+
+def _with_trace_context(headers: Mapping[str, str] | None) -> Mapping[str, str] | None:
+    parent = handled.get()
+    if parent is None or "traceparent" not in parent.headers or "traceparent" in (headers or ()):
+        return headers
+    inherited = {name: parent.headers.get(name, "") for name in ("traceparent", "tracestate")}
+    # A valid trace context is ASCII. An invalid one must not make the publish fail.
+    return {name: value for name, value in inherited.items() if value and value.isascii()} | dict(headers or {})
+
+
+def _base64(data: bytes | bytearray | memoryview) -> str:
+    return b2a_base64(data, newline=False).decode()
+
+
+def _text(fields: dict[str, Any], name: str) -> str:
+    text: str = fields[name]
+    return a2b_base64(text).decode(errors="surrogateescape") if f"{name}_encoding" in fields else text
+
+
+_NOT_JSON = (str, bytes, bytearray, memoryview)
+_decode_json = json.JSONDecoder().decode

@@ -1,0 +1,73 @@
+"""A real broker for tests. With pytest, use the fixtures `mortarmq_broker` and `mortarmq_client`."""
+
+import json
+import os
+import re
+import shutil
+import subprocess
+import tempfile
+import time
+from pathlib import Path
+from typing import Self
+
+_START_TIMEOUT = 60
+
+
+class Broker:
+    """One node on a free loopback port, with a temporary data directory. It runs for the length of a `with` block.
+
+    Args:
+        binary: The `mortarmq` executable. Defaults to `MORTARMQ_BINARY`, and then to the one on the `PATH`.
+        config: Keys of the node's configuration.
+    """
+
+    url: str
+    """The address for a client. It stays the same after a restart."""
+
+    def __init__(self, binary: str | os.PathLike[str] | None = None, **config: object) -> None:
+        name = os.fspath(binary or os.environ.get("MORTARMQ_BINARY") or "mortarmq")
+        if not (found := shutil.which(name)):
+            raise FileNotFoundError(f"cannot find the broker {name!r}: install it, or set MORTARMQ_BINARY to its path")
+        self._binary = os.path.abspath(found)
+        listeners = dict.fromkeys(("listen_client", "listen_admin", "listen_http"), "127.0.0.1:0")
+        self._config: dict[str, object] = {**listeners, "data_dir": "data", "disk_reserve_bytes": 0, **config}
+        self._process: subprocess.Popen[bytes] | None = None
+
+    def __enter__(self) -> Self:
+        self._directory = Path(tempfile.mkdtemp(prefix="mortarmq-"))
+        try:
+            self.restart()
+        except BaseException:
+            self.__exit__()
+            raise
+        return self
+
+    def __exit__(self, *exception: object) -> None:
+        self.kill()
+        shutil.rmtree(self._directory)
+
+    def kill(self) -> None:
+        """Ends the node with SIGKILL, and keeps its data."""
+        if self._process:
+            self._process.kill()
+            self._process.wait()
+            self._process = None
+
+    def restart(self) -> None:
+        """Kills the node if it is running, and starts it on the same port and data."""
+        self.kill()
+        config, log = self._directory / "node.json", self._directory / "log"
+        config.write_text(json.dumps(self._config))
+        # The variables of the developer's own node would override the configuration.
+        environment = {
+            name: value for name, value in os.environ.items() if not name.startswith(("MORTARMQ_", "NARAD_"))
+        }
+        with log.open("wb") as output:
+            command = [self._binary, "serve", "--config", str(config)]
+            self._process = subprocess.Popen(command, env=environment, stdout=output, stderr=output)
+        deadline = time.monotonic() + _START_TIMEOUT
+        while not (ready := re.search(r"^http +(https?://(\S+)).*^ready$", log.read_text(), re.MULTILINE | re.DOTALL)):
+            if self._process.poll() is not None or time.monotonic() > deadline:
+                raise RuntimeError(f"the broker did not start:\n{log.read_text()}")
+            time.sleep(0.01)
+        self.url, self._config["listen_http"] = ready.groups()

@@ -1,0 +1,102 @@
+"""The main fields of the broker's responses, under the names that the HTTP API gives them."""
+
+from typing import Any, NotRequired, TypedDict
+
+
+class TopicSummary(TypedDict):
+    name: str
+    partitions: int
+    created_at: int
+    retention_ms: int
+
+
+class PartitionStats(TypedDict):
+    index: int
+    first_seq: int
+    last_seq: int
+    depth: int
+    size_bytes: int
+
+
+class Topic(TopicSummary):
+    settings: dict[str, Any]
+    schema_version: int
+    partition_stats: list[PartitionStats]
+
+
+class Counters(TypedDict):
+    """`produced = delivered + dropped + dlq + depth` in every response."""
+
+    group: str
+    produced: int
+    delivered: int
+    dropped: int
+    dlq: int
+    depth: int
+
+
+class Group(Counters):
+    in_flight: int
+    scheduled: int
+    dropped_by: dict[str, int]
+    retries_by: dict[str, int]
+    settings: dict[str, Any]
+
+
+class GroupBalance(Counters):
+    topic: str
+
+
+class LinkBalance(TypedDict):
+    """`enqueued = copied + dropped + lag` in every response."""
+
+    parent: str
+    child: str
+    enqueued: int
+    copied: int
+    dropped: int
+    lag: int
+
+
+class Balance(TypedDict):
+    commit_index: int
+    paths: list[GroupBalance]
+    links: list[LinkBalance]
+    stale: NotRequired[bool]
+    """Set if the node knows no leader, and responded from its own state."""
+
+
+class TraceEvent(TypedDict):
+    time_ms: int
+    path: str
+    stage: str
+    delivery_id: int | None
+    attempt: int | None
+    cause: str | None
+    detail: str
+
+
+class Standing(TypedDict):
+    path: str
+    standing: str
+
+
+class Trace(TypedDict):
+    events: list[TraceEvent]
+    standing: list[Standing]
+    """The state of the message in each group."""
+
+
+class Dropped(TypedDict):
+    dropped: int
+
+
+class Moved(Dropped):
+    replayed: int
+
+
+class DeadLetterCounts(TypedDict):
+    matched: int
+    done: int
+    refused: dict[str, int]
+    """The dead letters that remain, by reason."""

@@ -1,0 +1,251 @@
+"""Workers, which run a handler for each message: on threads, or as asyncio tasks."""
+
+import asyncio
+import inspect
+import queue
+import random
+import signal
+import threading
+import time
+from collections import deque
+from collections.abc import Awaitable, Callable, Iterator
+from contextlib import contextmanager, suppress
+from typing import Generic, TypeVar
+
+from ._consumer import Consumer, Options, log
+from ._leases import ACK, RELEASE, Lease, Settlement
+from ._runtime import Tasks, Threads
+from .client import AsyncClient, Client
+from .errors import Reject, Retry
+from .message import Delivery, handled, milliseconds
+
+C = TypeVar("C", Client, AsyncClient)
+R = TypeVar("R")
+
+_REASON_MAX = 1024
+
+
+class _BaseWorker(Generic[C, R]):
+    def __init__(
+        self,
+        client: C,
+        topic: str,
+        handler: Callable[[Delivery], R],
+        *,
+        group: str = "default",
+        concurrency: int = 1,
+        prefetch: int = 0,
+        lease: float | None = None,
+        grace: float = 25,
+        duplicates: float = 0,
+    ) -> None:
+        """Configures the worker. `run` starts it.
+
+        Args:
+            handler: Its return acks the message, and an exception nacks it. See also `Reject` and `Retry`.
+            group: The consumer group, which is created on first use. Its workers share the messages.
+            concurrency: How many handlers run at once. Those of one key run one at a time, in order.
+            prefetch: How many further messages to lease in advance. Use about 200 for very short handlers.
+            lease: Seconds until a message returns if this worker dies. Defaults to the group's `lease_ms`.
+            grace: Seconds that running handlers get to finish when the worker stops.
+            duplicates: For tests: the share of messages, from 0 to 1, that the handler is given twice.
+        """
+        for is_valid, rule in (
+            (concurrency >= 1, "concurrency must be at least 1"),
+            (prefetch >= 0, "prefetch must be at least 0"),
+            (lease is None or 1 <= lease <= 43_200, "lease must be from 1 to 43200 seconds"),
+            (grace >= 0, "grace must be at least 0"),
+            (0 <= duplicates <= 1, "duplicates must be from 0 to 1"),
+        ):
+            if not is_valid:
+                raise ValueError(rule)
+        self._client: C = client
+        self._handler, self._duplicates = handler, duplicates
+        self._options = Options(topic, group, concurrency, prefetch, lease, grace, client._nodes.timeout)
+        self._is_stopped = False
+        self._stop_consumer: Callable[[BaseException | None], object] | None = None
+        self._check_types()
+
+    def stop(self) -> None:
+        """Makes `run` release the unstarted messages, finish the others and return. Any thread may call it."""
+        self._stop(None)
+
+    def _check_types(self) -> None:
+        raise NotImplementedError
+
+    def _stop(self, failure: BaseException | None) -> None:
+        self._is_stopped = True
+        if stop := self._stop_consumer:
+            stop(failure)
+
+    @contextmanager
+    def _running(self, consumer: Consumer, stop: Callable[[BaseException | None], object]) -> Iterator[None]:
+        if self._stop_consumer:
+            raise RuntimeError("the worker is already running")
+        self._stop_consumer = stop
+        if self._is_stopped:
+            consumer.stop()
+        try:
+            yield
+        finally:
+            self._stop_consumer, self._is_stopped = None, False
+        if consumer.failure:
+            raise consumer.failure
+
+    def _is_duplicated(self, message: Delivery) -> bool:
+        return self._duplicates > 0 and random.random() < self._duplicates and not message.lease_lost
+
+    def _settlement_of(self, message: Delivery, error: BaseException) -> Settlement:
+        if message.lease_lost:
+            return RELEASE
+        if isinstance(error, Reject):
+            return Settlement("dead", _reason(error))
+        if isinstance(error, Retry):
+            # A delay of 0 would select the group's backoff.
+            return Settlement("nack", _reason(error), max(milliseconds(error.delay), 1))
+        if not isinstance(error, Exception | asyncio.CancelledError):
+            self._stop(error)
+        location = (message.topic, message.partition, message.sequence, message.attempt)
+        log.error("the handler failed for %s %d:%d, attempt %d", *location, exc_info=error)
+        return Settlement("nack", f"{type(error).__name__}: {_reason(error)}".removesuffix(": "))
+
+
+class Worker(_BaseWorker[Client, object]):
+    """Runs a function on threads. A thread cannot be interrupted, so a long handler should call `check_lease`."""
+
+    def run(self, *, until_empty: bool = False) -> None:
+        """Handles messages until `stop`, or on the main thread until SIGINT or SIGTERM. It outlasts outages.
+
+        Args:
+            until_empty: Also stop once the group has no unsettled message, not even a delayed one.
+
+        Raises:
+            RefusedError: The broker is unreachable at the start, or it rejects the credentials or a name.
+        """
+        ready: queue.SimpleQueue[Lease | None] = queue.SimpleQueue()
+        runtime = Threads(self._client)
+        consumer = Consumer(runtime, self._options, ready.put)
+        with self._running(consumer, consumer.stop), _stop_on_signals(self.stop):
+            try:
+                for _ in range(self._options.concurrency):
+                    # A handler that ignores the end of the grace period must not keep the process alive.
+                    threading.Thread(target=self._work, args=(consumer, ready), name="mortarmq", daemon=True).start()
+                # This thread takes no lock meanwhile, so a signal handler can call `stop`.
+                runtime.spawn(consumer.run(until_empty=until_empty)).join()
+            finally:
+                consumer.stop()
+                for _ in range(self._options.concurrency):
+                    ready.put(None)
+
+    def _check_types(self) -> None:
+        if not isinstance(self._client, Client) or inspect.iscoroutinefunction(self._handler):
+            raise TypeError("Worker needs a Client and a plain function; for asyncio, use AsyncWorker")
+
+    def _work(self, consumer: Consumer, ready: "queue.SimpleQueue[Lease | None]") -> None:
+        while lease := ready.get():
+            if consumer.leases.start(lease, time.monotonic()):
+                consumer.leases.finish(lease, self._handle(lease.message))
+
+    def _handle(self, message: Delivery) -> Settlement:
+        handled.set(message)
+        try:
+            result = self._handler(message)
+            if result is not None and (inspect.isawaitable(result) or inspect.isgenerator(result)):
+                self._stop(TypeError(f"the handler returned {result!r} instead of doing its work"))
+                return RELEASE
+            if self._is_duplicated(message):
+                self._handler(message)
+        except BaseException as error:
+            return self._settlement_of(message, error)
+        return ACK
+
+
+class AsyncWorker(_BaseWorker[AsyncClient, Awaitable[object]]):
+    """Runs a coroutine function, in one task per message. The task is canceled if its lease is lost."""
+
+    async def run(self, *, until_empty: bool = False) -> None:
+        """As `Worker.run`, but without signal handlers. Canceling it has the effect of `stop`."""
+        ready: deque[Lease] = deque()
+        tasks: dict[Lease, asyncio.Task[None]] = {}
+        loop = asyncio.get_running_loop()
+
+        def enqueue(lease: Lease) -> None:
+            if not ready:
+                loop.call_soon(start_tasks)
+            ready.append(lease)
+
+        def start_tasks() -> None:
+            while ready and len(tasks) < self._options.concurrency:
+                if consumer.leases.start(lease := ready.popleft(), time.monotonic()):
+                    # An eager task factory would run the handler here, and through it this function.
+                    tasks[lease] = asyncio.Task(work(lease), loop=loop)
+
+        async def work(lease: Lease) -> None:
+            # A task that is canceled before its first step never gets here, so only now may it be canceled.
+            lease.cancel = tasks[lease].cancel
+            consumer.leases.finish(lease, RELEASE if lease.message.lease_lost else await self._handle(lease.message))
+            del tasks[lease]
+            start_tasks()
+
+        def stop(failure: BaseException | None) -> None:
+            # The loop may have just closed.
+            with suppress(RuntimeError):
+                loop.call_soon_threadsafe(consumer.stop, failure)
+
+        runtime = Tasks(self._client)
+        consumer = Consumer(runtime, self._options, enqueue)
+        with self._running(consumer, stop):
+            try:
+                await consumer.run(until_empty=until_empty)
+            finally:
+                for task in tasks.values():
+                    task.cancel()
+                await runtime.aclose()
+
+    def _check_types(self) -> None:
+        if not isinstance(self._client, AsyncClient):
+            raise TypeError("AsyncWorker needs an AsyncClient; for a Client, use Worker")
+
+    async def _handle(self, message: Delivery) -> Settlement:
+        handled.set(message)
+        try:
+            result = self._handler(message)
+            if not inspect.isawaitable(result):
+                self._stop(TypeError("AsyncWorker needs an `async def` handler; for a plain function, use Worker"))
+                return RELEASE
+            await result
+            if self._is_duplicated(message):
+                await self._handler(message)
+        except BaseException as error:
+            return self._settlement_of(message, error)
+        return ACK
+
+
+def _reason(error: BaseException) -> str:
+    try:
+        text = str(error)
+    except Exception:
+        text = "(the exception cannot be printed)"
+    return text[:_REASON_MAX].encode(errors="replace").decode()
+
+
+@contextmanager
+def _stop_on_signals(stop: Callable[[], None]) -> Iterator[None]:
+    """The first SIGINT or SIGTERM calls `stop`. A second one has its usual effect."""
+    numbers = (signal.SIGINT, signal.SIGTERM) if threading.current_thread() is threading.main_thread() else ()
+    previous = {number: signal.getsignal(number) for number in numbers}
+
+    def restore() -> None:
+        for number, handler in previous.items():
+            signal.signal(number, signal.SIG_DFL if handler is None else handler)
+
+    def on_signal(*_: object) -> None:
+        restore()
+        stop()
+
+    for number in numbers:
+        signal.signal(number, on_signal)
+    try:
+        yield
+    finally:
+        restore()

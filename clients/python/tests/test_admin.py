@@ -1,0 +1,99 @@
+"""The calls on topics, groups, dead letters, traces and the balance."""
+
+import inspect
+from datetime import UTC, datetime
+
+import pytest
+
+from mortarmq import AsyncClient, Client, ConflictError, InvalidRequestError, NotFoundError, Reject, _operations
+
+
+def reject(message):
+    raise Reject(f"bad {message.text}")
+
+
+def test_a_topic_is_created_listed_changed_and_deleted(client, style, monkeypatch):
+    monkeypatch.setattr(_operations, "_PAGE_MAX", 1)
+    names = [f"{style}-{index}" for index in range(3)]
+    assert [client.create_topic(name, partitions=2, max_attempts=3)["name"] for name in names] == names
+    assert set(names) <= {topic["name"] for topic in client.list_topics()}
+    settings = client.get_group(names[0])["settings"]
+    assert (settings["order"], settings["max_attempts"], settings["retry_backoff_base_ms"]) == ("key", 3, 1000)
+
+    with pytest.raises(ConflictError, match="exist_ok"):
+        client.create_topic(names[0])
+    assert client.create_topic(names[0], exist_ok=True, partitions=9)["partitions"] == 2
+    with pytest.raises(InvalidRequestError, match="partitons"):
+        client.update_topic(names[0], partitons=3)
+    assert client.update_topic(names[0], partitions=3)["partitions"] == 3
+
+    client.delete_topic(names[0])
+    with pytest.raises(NotFoundError, match="create_topic") as caught:
+        client.publish(names[0], 1)
+    assert caught.value.code == "UNKNOWN_TOPIC"
+
+
+def test_a_group_is_changed_moved_purged_and_deleted(client, topic, drain):
+    client.publish_batch(topic, range(3))
+    drain(topic, lambda _: None, group="audit")
+    assert {it["group"]: it["depth"] for it in client.list_groups(topic)} == {"default": 3, "audit": 0}
+    assert client.update_group(topic, "audit", lease_ms=5000)["settings"]["lease_ms"] == 5000
+    assert client.seek(topic, "audit", datetime(2001, 1, 1, tzinfo=UTC))["replayed"] == 3
+    assert client.purge(topic, group="default")["dropped"] == 3
+    assert client.delete_group(topic, "audit")["dropped"] == 3
+    assert client.seek(topic, "default", "earliest")["replayed"] == 3
+    (counters,) = (it for it in client.balance(topic)["paths"] if it["group"] == "default")
+    assert [counters[name] for name in ("produced", "delivered", "dropped", "dlq", "depth")] == [6, 0, 3, 0, 3]
+
+
+def test_dead_letters_of_all_partitions_are_listed_traced_redriven_and_purged(client, topic, drain, monkeypatch):
+    monkeypatch.setattr(_operations, "_PAGE_MAX", 2)
+    assert client.list_dead_letters(topic) == []
+    client.update_topic(topic, partitions=2)
+    for key in "aaabbb":
+        client.publish(topic, key, key=key)
+    drain(topic, reject)
+
+    letters = client.list_dead_letters(topic)
+    assert [(it.partition, it.sequence) for it in letters] == [(p, s) for p in (0, 1) for s in (1, 2, 3)]
+    assert len(client.list_dead_letters(topic, limit=4)) == 4
+    assert len(client.peek(topic, start=3)) == 2
+    first = letters[0]
+    assert (first.group, first.reason, first.error, first.message.text) == ("default", "rejected", "bad a", "a")
+    trace = client.trace(topic, first.partition, first.sequence)
+    assert [event["stage"] for event in trace["events"]] == ["stored", "leased", "dead"]
+
+    assert client.redrive(topic, dry_run=True)["matched"] == 6
+    assert client.redrive(topic, partition=0, sequences=[first.message.sequence])["done"] == 1
+    assert client.purge_dead_letters(topic, partition=1)["done"] == 3
+    assert [(it.partition, it.sequence) for it in client.list_dead_letters(topic)] == [(0, 2), (0, 3)]
+    causes = []
+    drain(topic, lambda message: causes.append(message.cause))
+    assert causes == ["redriven"]
+
+
+def test_a_name_cannot_select_another_route(client, topic):
+    for name in ["..", ".", ""]:
+        with pytest.raises(ValueError, match="not the name"):
+            client.delete_group(topic, name)
+    for name in [f"{topic}?x", f"{topic}#", f"{topic}/groups/default", f"x/../{topic}"]:
+        with pytest.raises((InvalidRequestError, NotFoundError)):
+            client.delete_topic(name)
+    assert client.get_group(topic)["group"] == "default"
+
+
+def test_both_clients_have_the_same_documented_methods():
+    def methods(kind):
+        return {
+            name: inspect.signature(it)
+            for name, it in vars(kind).items()
+            if not name.endswith(("_", "close")) and name[0] != "_"
+        }
+
+    assert methods(Client) == methods(AsyncClient)
+    with Client() as client:
+        assert (
+            str(inspect.signature(client.trace))
+            == "(topic: str, partition: int, sequence: int) -> mortarmq.views.Trace"
+        )
+        assert "history" in client.trace.__doc__

@@ -1,0 +1,154 @@
+"""The idempotent handlers, with SQLite and with the PostgreSQL server that `PGHOST` names."""
+
+import asyncio
+import sqlite3
+import time
+import uuid
+from concurrent.futures import ThreadPoolExecutor
+from contextlib import closing, suppress
+
+import psycopg
+import pytest
+from psycopg_pool import AsyncConnectionPool, ConnectionPool
+
+from mortarmq import Delivery, LeaseLostError, postgres, sqlite
+
+ERRORS = (sqlite3.Error, psycopg.Error)
+
+
+class Database:
+    """Builds handlers from generators, which yield SQL statements and are thrown their errors."""
+
+    def __init__(self, idempotent, query):
+        self.idempotent, self.query = idempotent, query
+        query("CREATE TABLE effects (text text)")
+
+    def handler(self, statements, **options):
+        def apply(message, db):
+            steps = statements(message)
+            for statement in steps:
+                try:
+                    db.execute(statement)
+                except ERRORS as error:
+                    with suppress(StopIteration):
+                        steps.throw(error)
+
+        return self.idempotent(**{"key": lambda message: message.json()} | options)(apply)
+
+    def effects(self):
+        return sorted(text for (text,) in self.query("SELECT text FROM effects"))
+
+
+class AsyncDatabase(Database):
+    def handler(self, statements, **options):
+        async def apply(message, db):
+            steps = statements(message)
+            for statement in steps:
+                try:
+                    await db.execute(statement)
+                except ERRORS as error:
+                    with suppress(StopIteration):
+                        steps.throw(error)
+
+        handler = self.idempotent(**{"key": lambda message: message.json()} | options)(apply)
+        return lambda message: self.run(handler(message))
+
+
+@pytest.fixture(params=["sqlite", "postgres", "postgres-asyncio"])
+def database(request, tmp_path, loop):
+    if request.param == "sqlite":
+        with closing(sqlite3.connect(file := tmp_path / "db", isolation_level=None)) as db:
+            yield Database(lambda **options: sqlite.idempotent(file, **options), db.execute)
+        return
+    schema = f"s{uuid.uuid4().hex}"
+    dsn = f"options=-csearch_path={schema}"
+    with psycopg.connect(dsn, autocommit=True) as db:
+        db.execute(f"CREATE SCHEMA {schema}")
+        if request.param == "postgres":
+            with ConnectionPool(dsn, open=True) as pool:
+                yield Database(lambda **options: postgres.idempotent(pool, **options), db.execute)
+            return
+        pool = AsyncConnectionPool(dsn, open=False)
+        database = AsyncDatabase(lambda **options: postgres.async_idempotent(pool, **options), db.execute)
+        database.run = lambda coroutine: asyncio.run_coroutine_threadsafe(coroutine, loop).result()
+        database.run(pool.open())
+        yield database
+        database.run(pool.close())
+
+
+def insert(message):
+    yield f"INSERT INTO effects VALUES ('{message.group}')"
+
+
+def test_a_key_takes_effect_once_per_scope(database):
+    handler, shared = database.handler(insert), database.handler(insert, scope="shared")
+    for value, group in [(b"1", "a"), (b"1", "a"), (b'"1"', "a"), (b'"\'); --"', "a"), (b"1", "b")]:
+        handler(Delivery(value, group=group))
+    for group in "cd":
+        shared(Delivery(b"1", group=group))
+    assert database.effects() == ["a", "a", "b", "c"]
+
+
+def test_concurrent_deliveries_of_a_key_take_effect_once_even_before_the_table_exists(database):
+    def slowly(message):
+        yield from insert(message)
+        time.sleep(0.02)
+
+    with ThreadPoolExecutor(4) as threads:
+        list(threads.map(database.handler(slowly), [Delivery(b"1")] * 4))
+    assert database.effects() == ["default"]
+
+
+def test_a_failure_undoes_the_effect_and_the_key(database):
+    def failing(message):
+        yield from insert(message)
+        raise ValueError("declined")
+
+    with pytest.raises(ValueError, match="declined"):
+        database.handler(failing)(Delivery(b"1"))
+    assert database.effects() == []
+    database.handler(insert)(Delivery(b"1"))
+    assert database.effects() == ["default"]
+
+
+def test_p4_a_handler_that_hides_the_failure_of_its_transaction_fails(database):
+    database.query("CREATE TABLE strict_table (id integer NOT NULL)")
+
+    def hiding(message):
+        yield from insert(message)
+        with suppress(*ERRORS):
+            # PostgreSQL does not know this syntax, and in SQLite it ends the transaction.
+            yield "INSERT OR ROLLBACK INTO strict_table VALUES (NULL)"
+
+    with pytest.raises((RuntimeError, sqlite3.OperationalError), match="transaction"):
+        database.handler(hiding)(Delivery(b"1"))
+    assert database.effects() == []
+
+
+def test_p4_a_handler_that_returns_after_its_lease_is_lost_records_nothing(database):
+    with pytest.raises(LeaseLostError):
+        database.handler(insert)(Delivery(b"1", lease_lost=True))
+    database.handler(insert)(Delivery(b"1"))
+    assert database.effects() == ["default"]
+
+
+def test_p4_a_missing_key_is_an_error_and_not_a_repeat(database):
+    for value in [b"null", b'""', b"true", b"1.5", b"{}"]:
+        with pytest.raises(TypeError, match="business key"):
+            database.handler(insert)(Delivery(value))
+    assert database.effects() == []
+
+
+def test_p4_with_sqlite_neither_an_early_commit_nor_a_coroutine_records_the_key(tmp_path):
+    once = sqlite.idempotent(lambda: sqlite3.connect(tmp_path / "db"), key=lambda _: 1)
+    calls = []
+
+    async def coroutine(_, db):
+        pass
+
+    with pytest.raises(sqlite3.DatabaseError, match="not authorized"):
+        once(lambda _, db: db.commit())(Delivery(b""))
+    with pytest.raises(TypeError, match="instead of doing its work"):
+        once(coroutine)(Delivery(b""))
+    once(lambda message, _: calls.append(message))(Delivery(b""))
+    assert len(calls) == 1

@@ -1,0 +1,34 @@
+"""The broker and the fixtures for users' own tests."""
+
+import tempfile
+
+import pytest
+
+from mortarmq import Client, UnreachableError
+from mortarmq.testing import Broker
+
+
+def test_the_fixtures_give_an_empty_broker_that_survives_a_restart(mortarmq_broker, mortarmq_client):
+    assert mortarmq_client.list_topics() == []
+    mortarmq_client.create_topic("jobs")
+    mortarmq_client.publish("jobs", "kept")
+    mortarmq_broker.restart()
+    with Client() as client:
+        assert [message.text for message in client.peek("jobs")] == ["kept"]
+
+
+def test_a_broker_ignores_the_developers_variables_and_leaves_nothing_behind(tmp_path, monkeypatch):
+    monkeypatch.setattr(tempfile, "tempdir", str(tmp_path))
+    monkeypatch.setenv("MORTARMQ_DATA_DIR", str(tmp_path / "precious"))
+    with Broker() as broker:
+        pass
+    assert list(tmp_path.iterdir()) == []
+    with Client(broker.url, timeout=0.1) as client, pytest.raises(UnreachableError):
+        client.list_topics()
+
+
+def test_a_broker_that_cannot_start_says_why():
+    with pytest.raises(FileNotFoundError, match="set MORTARMQ_BINARY"):
+        Broker("no-such-binary")
+    with pytest.raises(RuntimeError, match="unknown key"), Broker(no_such_key=1):
+        pass

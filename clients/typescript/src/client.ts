@@ -1,0 +1,263 @@
+/** The client: publishing, and the calls on topics, groups and dead letters. */
+
+import { randomUUID } from "node:crypto";
+
+import { ConflictError, OutcomeUnknownError } from "./errors.js";
+import { encode, Message } from "./message.js";
+import type { DeadLetter, MessageFields, Outgoing, Published, PublishOptions } from "./message.js";
+import { Nodes, type ClientOptions } from "./nodes.js";
+import { path, send, type Request } from "./request.js";
+import type { Balance, DeadLetterCounts, Dropped, Group, Moved, Topic, TopicSummary, Trace } from "./views.js";
+
+/** Topic or group settings under the broker's names, such as `{ partitions: 1, lease_ms: 60_000 }`. */
+export type Settings = Record<string, unknown>;
+
+export interface BatchOptions {
+  /** As for one message. It applies to each message without its own, by its index. */
+  idempotencyKey?: string;
+}
+
+export interface PeekOptions {
+  /** By default, one partition after another. */
+  partition?: number;
+  /** The first sequence. */
+  start?: number;
+  /** 100 by default. */
+  limit?: number;
+}
+
+/** Selects dead letters. Without any field, it selects all. */
+export interface Selection {
+  partition?: number;
+  sequences?: number[];
+  reason?: "nacked" | "lease_expired" | "consumer_lost" | "rejected";
+  limit?: number;
+  /** Dead letters per second. */
+  rate?: number;
+  /** How long to wait for a group that is full. */
+  waitMs?: number;
+  dryRun?: boolean;
+}
+
+interface DeadLetterFields extends Pick<DeadLetter, "reason" | "error" | "attempts"> {
+  message: MessageFields;
+  origin: { path: string; partition: number; sequence: number };
+  standing: string;
+}
+
+/** Gives the worker access to a client's nodes. */
+export let nodesOf: (client: Client) => Nodes;
+
+/** A client. It connects with its first request, and needs no closing. */
+export class Client {
+  readonly #nodes: Nodes;
+
+  static {
+    nodesOf = (client) => client.#nodes;
+  }
+
+  constructor(options: ClientOptions | string | string[] = {}) {
+    this.#nodes = new Nodes(typeof options === "string" || Array.isArray(options) ? { urls: options } : options);
+  }
+
+  /**
+   * Stores a message once, however often it has to be sent, and resolves when a majority of the nodes has fsynced it.
+   *
+   * @param value Bytes are stored as they are, a string as UTF-8, and anything else as JSON.
+   * @throws {RefusedError} The message was not stored.
+   * @throws {OutcomeUnknownError} It may be stored. Publish it again with the error's `idempotencyKey`.
+   */
+  async publish(topic: string, value: unknown, options: PublishOptions = {}): Promise<Published> {
+    const idempotencyKey = options.idempotencyKey ?? randomUUID();
+    const [published] = await this.#produce(topic, [{ ...options, value, idempotencyKey }], idempotencyKey, {});
+    return published as Published;
+  }
+
+  /** Stores up to 1,000 messages, all or none. Otherwise like `publish`. */
+  async publishBatch(topic: string, messages: readonly Outgoing[], options: BatchOptions = {}): Promise<Published[]> {
+    if (messages.length === 0) return [];
+    const identity = options.idempotencyKey ?? randomUUID();
+    return this.#produce(topic, messages, identity, { "idempotency-key": encodeURI(identity) });
+  }
+
+  /** Reads messages without leasing them. */
+  async peek(topic: string, options: PeekOptions = {}): Promise<Message[]> {
+    return this.#read(topic, "peek", options, ({ messages }: { messages: MessageFields[] }) => ({
+      items: messages.map((fields) => new Message(fields)),
+      last: messages.at(-1),
+    }));
+  }
+
+  /**
+   * Creates a topic and its group `default`. Unless the settings say otherwise, the group keeps key order, backs off
+   * from 1 s to 30 s, and dead-letters a message after five attempts.
+   */
+  async createTopic(name: string, settings: Settings = {}): Promise<Topic> {
+    return this.#send({ method: "POST", path: "/topics", body: { ...QUEUE_SETTINGS, ...settings, name } });
+  }
+
+  /** Like `createTopic`, but returns an existing topic as it is. */
+  async ensureTopic(name: string, settings: Settings = {}): Promise<Topic> {
+    try {
+      return await this.createTopic(name, settings);
+    } catch (error) {
+      const last = error instanceof OutcomeUnknownError ? error.cause : error;
+      if (last instanceof ConflictError && last.code === "TOPIC_EXISTS_MISMATCH") return this.getTopic(name);
+      throw error;
+    }
+  }
+
+  /** A topic with its settings and partitions. */
+  async getTopic(name: string): Promise<Topic> {
+    return this.#send({ method: "GET", path: path(name) });
+  }
+
+  /** All topics on which the credentials have a grant. */
+  async listTopics(): Promise<TopicSummary[]> {
+    const topics: TopicSummary[] = [];
+    for (let token: string | undefined; token !== "";) {
+      const request: Request = { method: "GET", path: "/topics", query: { limit: PAGE_MAX, page_token: token } };
+      const page = await this.#send<{ topics: TopicSummary[]; next_page_token: string }>(request);
+      topics.push(...page.topics);
+      token = page.next_page_token;
+    }
+    return topics;
+  }
+
+  /** Changes settings of a topic, all or none. Group settings apply only to groups that are created later. */
+  async updateTopic(name: string, settings: Settings): Promise<Topic> {
+    return this.#send({ method: "PATCH", path: path(name), body: settings });
+  }
+
+  /** Deletes a topic with its messages, groups and dead letters. */
+  async deleteTopic(name: string): Promise<void> {
+    await this.#send({ method: "DELETE", path: path(name), isRepeatable: false });
+  }
+
+  /** A consumer group with its counters and settings. */
+  async getGroup(topic: string, group = "default"): Promise<Group> {
+    return this.#send({ method: "GET", path: path(topic, "groups", group) });
+  }
+
+  /** The consumer groups of a topic. */
+  async listGroups(topic: string): Promise<Group[]> {
+    return (await this.#send<{ groups: Group[] }>({ method: "GET", path: path(topic, "groups") })).groups;
+  }
+
+  /** Changes settings of a group, all or none. */
+  async updateGroup(topic: string, group: string, settings: Settings): Promise<Group> {
+    return this.#send({ method: "PATCH", path: path(topic, "groups", group), body: settings });
+  }
+
+  /** Deletes a group, and drops its unsettled messages. */
+  async deleteGroup(topic: string, group: string): Promise<Dropped> {
+    return this.#send({ method: "DELETE", path: path(topic, "groups", group), isRepeatable: false });
+  }
+
+  /** Moves a group. Moving back delivers settled messages again, and moving forward drops messages. */
+  async seek(topic: string, group: string, to: "earliest" | "latest" | Date): Promise<Moved> {
+    const body = to instanceof Date ? { time_ms: to.getTime() } : { to };
+    return this.#send({ method: "POST", path: path(topic, "groups", group, "seek"), body, isRepeatable: false });
+  }
+
+  /** Drops the unsettled messages of one group, or of all. */
+  async purge(topic: string, group?: string): Promise<Dropped> {
+    return this.#send({ method: "POST", path: path(topic, "purge"), body: { group }, isRepeatable: false });
+  }
+
+  /** The dead letters that nobody has redriven, purged or acked. */
+  async listDeadLetters(topic: string, options: PeekOptions = {}): Promise<DeadLetter[]> {
+    return this.#read(topic, "dlq", options, ({ dead_letters: page }: { dead_letters: DeadLetterFields[] }) => ({
+      items: page.filter(({ standing }) => ["pending", "leased", "scheduled"].includes(standing)).map(deadLetter),
+      last: page.at(-1)?.message,
+    }));
+  }
+
+  /** Returns dead letters to the groups in which they failed. Resolves when all are processed. */
+  async redrive(topic: string, selection: Selection = {}): Promise<DeadLetterCounts> {
+    return this.#settleDeadLetters(topic, "redrive", selection);
+  }
+
+  /** Drops dead letters. */
+  async purgeDeadLetters(topic: string, selection: Selection = {}): Promise<DeadLetterCounts> {
+    return this.#settleDeadLetters(topic, "purge", selection);
+  }
+
+  /** The history of a message, with the cause of every delivery. */
+  async trace(topic: string, { partition, sequence }: { partition: number; sequence: number }): Promise<Trace> {
+    return this.#send({ method: "GET", path: path(topic, "trace"), query: { partition, sequence } });
+  }
+
+  /** The counters of every group and link, or those of one topic, from one snapshot. */
+  async balance(topic?: string): Promise<Balance> {
+    return this.#send({ method: "GET", path: "/balance", query: { topic } });
+  }
+
+  #send<T>(request: Request): Promise<T> {
+    return send(this.#nodes, request);
+  }
+
+  async #produce(
+    topic: string,
+    messages: readonly Outgoing[],
+    identity: string,
+    headers: Record<string, string>,
+  ): Promise<Published[]> {
+    const body = { messages: messages.map(encode) };
+    try {
+      const stored = await this.#send<{ messages: { partition: number; offset: number; deduplicated?: true }[] }>({
+        method: "POST",
+        path: path(topic, "produce", "batch"),
+        body,
+        headers,
+      });
+      return stored.messages.map(({ partition, offset, deduplicated = false }) => {
+        return { partition, sequence: offset + 1, deduplicated };
+      });
+    } catch (error) {
+      if (!(error instanceof OutcomeUnknownError)) throw error;
+      const { problem, code, status, cause } = error;
+      const remedy = `It may be stored: publish it again with idempotencyKey ${JSON.stringify(identity)} to store it only once.`;
+      const unknown = new OutcomeUnknownError(problem, { code, status, cause, remedy });
+      unknown.idempotencyKey = identity;
+      throw unknown;
+    }
+  }
+
+  async #read<T>(
+    topic: string,
+    route: string,
+    { partition: only, start = 1, limit = 100 }: PeekOptions,
+    parse: (page: never) => { items: T[]; last: MessageFields | undefined },
+  ): Promise<T[]> {
+    const partitions = only === undefined ? Array((await this.getTopic(topic)).partitions).keys() : [only];
+    const found: T[] = [];
+    for (const partition of partitions) {
+      for (let from = start; found.length < limit;) {
+        const query = { partition, from, max: Math.min(Math.max(limit, 100), PAGE_MAX), payload_encoding: "base64" };
+        const { items, last } = parse(await this.#send<never>({ method: "GET", path: path(topic, route), query }));
+        if (!last) break;
+        found.push(...items);
+        from = last.sequence + 1;
+      }
+    }
+    return found.slice(0, limit);
+  }
+
+  #settleDeadLetters(topic: string, action: string, selection: Selection): Promise<DeadLetterCounts> {
+    // The broker rejects unknown fields, so a misspelled `dryRun` changes nothing.
+    const { waitMs, dryRun, ...others } = selection;
+    const body = { wait_ms: waitMs, dry_run: dryRun, ...others, action };
+    return this.#send({ method: "POST", path: path(topic, "dlq"), body, isRepeatable: false, waitMs: Infinity });
+  }
+}
+
+function deadLetter({ message, origin, reason, error, attempts }: DeadLetterFields): DeadLetter {
+  const { partition, sequence } = origin;
+  const group = origin.path.slice(origin.path.indexOf("/") + 1);
+  return { message: new Message(message), group, partition, sequence, reason, error, attempts };
+}
+
+/** Without these, the queue of a topic that is created over HTTP ignores key order, and retries at once and forever. */
+const QUEUE_SETTINGS = { order: "key", max_attempts: 5, retry_backoff_base_ms: 1000, retry_backoff_max_ms: 30_000 };
+const PAGE_MAX = 1000;

@@ -1,0 +1,262 @@
+/** The requests of a worker. Loops poll for messages, renew their leases and settle them. */
+
+import { setMaxListeners } from "node:events";
+import { setTimeout as sleep } from "node:timers/promises";
+
+import { UnreachableError, type MortarMQError } from "./errors.js";
+import { ACK, BATCH_MAX, Lease, Leases, type LeaseFields } from "./leases.js";
+import type { Nodes } from "./nodes.js";
+import { isTransient, path, send, type Request } from "./request.js";
+import type { Group } from "./views.js";
+
+export interface Options {
+  topic: string;
+  group: string;
+  concurrency: number;
+  prefetch: number;
+  leaseMs: number | undefined;
+  graceMs: number;
+  logger: { warn(message: string): void; error(message: string, error: unknown): void };
+}
+
+/** Feeds `leases` until it is stopped. Call `changed` after you change them. */
+export class Consumer {
+  readonly leases: Leases;
+  readonly #nodes: Nodes;
+  readonly #options: Options;
+  readonly #onReceived: () => void;
+  readonly #waiters = new Map<() => boolean, () => void>();
+  readonly #polling = new AbortController();
+  readonly #running = new AbortController();
+  #leaseMs: number;
+  #isOrderKnown = false;
+  #isStopping = false;
+  #isSettling = true;
+  #failure: { error: unknown } | undefined;
+
+  constructor(nodes: Nodes, options: Options, onReceived: () => void) {
+    this.leases = new Leases(options.concurrency, options.prefetch);
+    this.#nodes = nodes;
+    this.#options = options;
+    this.#onReceived = onReceived;
+    this.#leaseMs = options.leaseMs ?? LEASE_MIN_MS;
+    setMaxListeners(0, this.#running.signal);
+  }
+
+  /** Begins the shutdown. `run` then rejects with the first failure. */
+  stop(failure?: { error: unknown }): void {
+    this.#failure ??= failure;
+    this.#isStopping = true;
+    this.leases.close();
+    this.changed();
+  }
+
+  changed(): void {
+    for (const [condition, wake] of this.#waiters) if (condition()) wake();
+  }
+
+  async run(untilEmpty: boolean): Promise<void> {
+    const poll = this.#stopOnFailure(this.#poll(untilEmpty), this.#polling);
+    const others = [this.#settle(), this.#renew(), this.#expire()].map((it) => this.#stopOnFailure(it, this.#running));
+    await this.#until(() => this.#isStopping);
+    const lastPoll = setTimeout(() => {
+      this.#polling.abort();
+    }, 2 * POLL_WAIT_MS);
+    await poll;
+    clearTimeout(lastPoll);
+    await this.#finishHandlers();
+    await this.#until(() => !this.#isSettling || this.leases.settlements.length === 0, this.#nodes.timeoutMs);
+    if (this.leases.held.size > 0) this.#warn("some messages are not settled; they return when their leases end");
+    this.#running.abort();
+    this.changed();
+    await Promise.all(others);
+    if (this.#failure) throw this.#failure.error;
+  }
+
+  async #finishHandlers(): Promise<void> {
+    const isIdle = (): boolean => this.leases.unfinished === 0;
+    await this.#until(isIdle, this.#options.graceMs);
+    if (isIdle()) return;
+    this.#lose([...this.leases.held], "their handlers outlasted the grace period");
+    await this.#until(isIdle, CANCELLATION_MS);
+  }
+
+  async #poll(untilEmpty: boolean): Promise<void> {
+    // The first poll does not wait, so that a mistake in the configuration shows at once.
+    for (let hasConnected = false; ;) {
+      await this.#until(() => this.#isStopping || this.leases.wanted() > 0);
+      if (this.#isStopping) return;
+      try {
+        const received = await this.#receive(hasConnected ? (untilEmpty ? TICK_MS : POLL_WAIT_MS) : 0);
+        hasConnected = true;
+        await this.#accept(received);
+        if (untilEmpty && received.length === 0 && this.leases.held.size === 0) {
+          const { depth, stale } = await this.#group();
+          if (depth === 0 && !stale) this.stop();
+        }
+      } catch (error) {
+        if (!isTransient(error) || (!hasConnected && error instanceof UnreachableError)) throw error;
+        await this.#backOff("receive messages", error, this.#polling);
+      }
+    }
+  }
+
+  async #receive(waitMs: number): Promise<Lease[]> {
+    const { topic, group, leaseMs } = this.#options;
+    const max = Math.max(this.leases.wanted(), 1);
+    const body = await send<{ messages: LeaseFields[] } | undefined>(this.#nodes, {
+      method: "GET",
+      path: path(topic, "consume"),
+      query: { group, max, wait: `${waitMs}ms`, lease_ms: leaseMs, payload_encoding: "base64" },
+      waitMs,
+      signal: this.#polling.signal,
+    });
+    if (!body) return [];
+    const now = performance.now();
+    const received = body.messages.map((fields) => new Lease(fields, now));
+    this.#leaseMs = leaseMs ?? Math.max(body.messages.at(-1)?.lease_ms ?? 0, LEASE_MIN_MS);
+    return received;
+  }
+
+  async #accept(received: Lease[]): Promise<void> {
+    try {
+      if (!this.#isOrderKnown && received.some(({ message }) => message.key !== undefined)) await this.#learnOrder();
+    } finally {
+      this.leases.add(received);
+      this.#onReceived();
+      this.changed();
+    }
+  }
+
+  async #learnOrder(): Promise<void> {
+    const { topic, group } = this.#options;
+    this.leases.isOrdered = (await this.#group()).settings.order === "key";
+    this.#isOrderKnown = true;
+    if (!this.leases.isOrdered) {
+      const remedy = `mortarmq groups set ${topic}/${group} order=key`;
+      this.#warn(`the group has order=none, so retries and other workers can reorder a key; see \`${remedy}\``);
+    }
+  }
+
+  #group(): Promise<Group & { stale?: true }> {
+    const { topic, group } = this.#options;
+    return send(this.#nodes, { method: "GET", path: path(topic, "groups", group), signal: this.#polling.signal });
+  }
+
+  async #settle(): Promise<void> {
+    try {
+      for (;;) {
+        await this.#until(() => this.#running.signal.aborted || this.leases.settlements.length > 0);
+        this.#running.signal.throwIfAborted();
+        await this.#until(() => this.leases.isBatchComplete(), LINGER_MS);
+        const batch = this.leases.nextBatch();
+        const settlement = batch[0]?.settlement;
+        try {
+          const ended = await this.#ack(batch, settlement);
+          if (settlement === ACK) this.#lose(ended, "they ended before their acks, so they may be handled again");
+          this.leases.removeBatch(batch);
+          this.changed();
+        } catch (error) {
+          if (!isTransient(error)) throw error;
+          await this.#backOff("settle messages", error, this.#running);
+        }
+      }
+    } finally {
+      this.#isSettling = false;
+    }
+  }
+
+  async #renew(): Promise<void> {
+    for (;;) {
+      await sleep(TICK_MS, undefined, { signal: this.#running.signal });
+      const due = this.leases.endingBefore(performance.now() + (this.#leaseMs * 2) / 3);
+      const requests = [];
+      while (due.length > 0) requests.push(this.#extend(due.splice(0, BATCH_MAX), this.#leaseMs));
+      await Promise.all(requests);
+    }
+  }
+
+  async #extend(batch: Lease[], leaseMs: number): Promise<void> {
+    const [sentAt, timeoutMs] = [performance.now(), Math.min(leaseMs, this.#nodes.timeoutMs)];
+    try {
+      const ended = await this.#ack(batch, { extend: "true", lease_ms: leaseMs }, timeoutMs);
+      for (const lease of batch) if (!ended.includes(lease)) lease.deadline = sentAt + leaseMs;
+      // A message that was acked in the meantime has no lease either, but that does not affect its successor.
+      this.#lose(ended.filter(isUnfinished), "the broker has ended them");
+    } catch (error) {
+      // `#expire` deals with leases that cannot be renewed.
+      if (!isTransient(error)) throw error;
+    }
+  }
+
+  /** Stops handlers whose leases may have ended. A worker cannot tell a network partition from an outage. */
+  async #expire(): Promise<void> {
+    for (;;) {
+      await sleep(TICK_MS, undefined, { signal: this.#running.signal });
+      this.#lose(this.leases.endingBefore(performance.now()).filter(isUnfinished), "they were not renewed in time");
+    }
+  }
+
+  #lose(leases: Lease[], cause: string): void {
+    if (leases.length === 0) return;
+    this.#warn(`lost ${leases.length} leases: ${cause}`);
+    for (const lease of leases) this.leases.lose(lease);
+    this.changed();
+  }
+
+  /** Settles or extends leases, and returns those that had ended. */
+  async #ack(batch: Lease[], action: Request["query"], timeoutMs?: number): Promise<Lease[]> {
+    const { results } = await send<{ results: { status: number; acked?: true }[] }>(this.#nodes, {
+      method: "POST",
+      path: path(this.#options.topic, "ack"),
+      query: { group: this.#options.group, ...action },
+      body: { receipt_handles: batch.map(({ handle }) => handle) },
+      timeoutMs,
+      signal: this.#running.signal,
+    });
+    return batch.filter((_, index) => results[index]?.status !== 204 && !results[index]?.acked);
+  }
+
+  async #backOff(action: string, error: MortarMQError, { signal }: AbortController): Promise<void> {
+    this.#warn(`cannot ${action}, and will keep trying: ${error.problem}`);
+    await sleep(Math.min(this.#nodes.timeoutMs / 20, 1000), undefined, { signal });
+  }
+
+  async #stopOnFailure(loop: Promise<void>, { signal }: AbortController): Promise<void> {
+    try {
+      await loop;
+    } catch (error) {
+      if (!signal.aborted) this.stop({ error });
+    }
+  }
+
+  /** Resolves when the condition holds, or after the timeout. */
+  async #until(condition: () => boolean, timeoutMs = Infinity): Promise<void> {
+    if (condition()) return;
+    let timer: NodeJS.Timeout | undefined;
+    await new Promise<void>((resolve) => {
+      if (timeoutMs < 2 ** 31) timer = setTimeout(resolve, timeoutMs);
+      this.#waiters.set(condition, resolve);
+    });
+    clearTimeout(timer);
+    this.#waiters.delete(condition);
+  }
+
+  #warn(text: string): void {
+    this.#options.logger.warn(`mortarmq ${this.#options.topic}/${this.#options.group}: ${text}`);
+  }
+}
+
+function isUnfinished(lease: Lease): boolean {
+  return !lease.settlement;
+}
+
+export const LEASE_MIN_MS = 1000;
+/** A stopping worker waits for its last poll. If it hung up, the leases in a response on its way would expire. */
+const POLL_WAIT_MS = 1000;
+/** The interval at which leases are checked. */
+const TICK_MS = 50;
+/** How long a settlement waits for others to share its request. */
+const LINGER_MS = 2;
+/** How long handlers get to end after the grace period. */
+const CANCELLATION_MS = 1000;

@@ -1,0 +1,112 @@
+/** The errors that the client throws, and those with which a handler settles its message. */
+
+export interface ErrorDetails {
+  code?: string;
+  status?: number;
+  remedy?: string;
+  cause?: unknown;
+}
+
+/** A request failed. Every such error is a `RefusedError` or an `OutcomeUnknownError`. */
+export abstract class MortarMQError extends Error {
+  protected static remedy = "";
+  abstract readonly outcome: "refused" | "unknown";
+  /** What went wrong. `message` is this and the remedy. */
+  readonly problem: string;
+  /** What to do about it. */
+  readonly remedy: string;
+  /** The broker's error code, such as `UNKNOWN_TOPIC`, if it sent one. `mortarmq explain CODE` describes it. */
+  readonly code: string | undefined;
+  /** The HTTP status, if there was a response. */
+  readonly status: number | undefined;
+
+  constructor(problem: string, { code, status, remedy, cause }: ErrorDetails = {}) {
+    remedy ??= new.target.remedy;
+    super(`${problem}. ${remedy}`, cause === undefined ? {} : { cause });
+    this.name = new.target.name;
+    this.problem = problem;
+    this.remedy = remedy;
+    this.code = code;
+    this.status = status;
+  }
+}
+
+/** The request may have taken effect. */
+export class OutcomeUnknownError extends MortarMQError {
+  protected static override remedy = "The request may have taken effect: check its result before you repeat it.";
+  readonly outcome = "unknown";
+  /** For a publish: pass this key when you repeat it, and it is stored at most once. */
+  idempotencyKey: string | undefined;
+}
+
+/** Nothing was stored or changed, and nothing will be. */
+export class RefusedError extends MortarMQError {
+  readonly outcome = "refused";
+}
+
+/** No node responded. */
+export class UnreachableError extends RefusedError {
+  static override remedy =
+    "Check that the broker is running, and that the URL has the scheme, host and port of its HTTP listener, " +
+    "such as http://127.0.0.1:7191.";
+}
+
+/** The broker was overloaded, out of disk space or without a leader until the timeout. */
+export class UnavailableError extends RefusedError {
+  protected static override remedy = "Try again later. If it persists, check the nodes with `mortarmq members list`.";
+}
+
+/** The credentials are missing or wrong. */
+export class AuthenticationError extends RefusedError {
+  protected static override remedy =
+    "Pass a token that the broker knows as `token`, or set MORTARMQ_TOKEN. For a user, check the password.";
+}
+
+/** The broker does not permit the request. */
+export class ForbiddenError extends RefusedError {
+  protected static override remedy =
+    "Use credentials with that grant. A broker without credentials needs the host in `http_allowed_hosts`.";
+}
+
+/** The topic or group does not exist. */
+export class NotFoundError extends RefusedError {
+  protected static override remedy =
+    "Check the name. `createTopic` creates a topic, and the first worker of a group creates the group.";
+}
+
+/** The request conflicts with something that exists. */
+export class ConflictError extends RefusedError {
+  protected static override remedy =
+    "Use another name, or change what exists. `ensureTopic` accepts an existing topic.";
+}
+
+/** A name, setting or message is invalid, too large, or violates the topic's schema. */
+export class InvalidRequestError extends RefusedError {
+  protected static override remedy = "Correct the request: it fails the same way every time.";
+}
+
+/** The reason with which the `signal` of a delivery is aborted. */
+export class LeaseLostError extends Error {
+  override name = "LeaseLostError";
+}
+
+/** Throw this in a handler to dead-letter the message at once, with the error's message as the reason. */
+export class Reject extends Error {
+  override name = "Reject";
+}
+
+/** Throw this in a handler to retry the message after `delayMs`, instead of after the group's backoff. */
+export class Retry extends Error {
+  override name = "Retry";
+  readonly delayMs: number;
+
+  constructor(reason: string, { delayMs }: { delayMs: number }) {
+    if (!(delayMs >= 0 && delayMs <= RETRY_DELAY_MAX_MS)) {
+      throw new RangeError(`delayMs must be from 0 to ${RETRY_DELAY_MAX_MS}, not ${delayMs}`);
+    }
+    super(reason);
+    this.delayMs = delayMs;
+  }
+}
+
+const RETRY_DELAY_MAX_MS = 12 * 3600_000;

@@ -1,0 +1,15 @@
+/**
+ * Client for the MortarMQ message broker.
+ *
+ * `Client` publishes and manages topics, and `Worker` runs a handler for each message. `mortarmq/postgres` makes a
+ * handler idempotent, and `mortarmq/testing` starts a broker for tests.
+ *
+ * @module
+ */
+
+export { Client, type BatchOptions, type PeekOptions, type Selection, type Settings } from "./client.js";
+export * from "./errors.js";
+export { Delivery, Message, type DeadLetter, type Outgoing, type PublishOptions, type Published } from "./message.js";
+export type { ClientOptions } from "./nodes.js";
+export type * from "./views.js";
+export { Worker, type Handler, type RunOptions, type WorkerOptions } from "./worker.js";

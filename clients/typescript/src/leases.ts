@@ -1,0 +1,192 @@
+/** The leases that a worker holds: which may start, which are lost, and how each is settled. There is no I/O here. */
+
+import { isDeepStrictEqual } from "node:util";
+
+import { LeaseLostError } from "./errors.js";
+import { Delivery, type DeliveryFields } from "./message.js";
+
+/** The broker's limit on the messages of one consume or ack. */
+export const BATCH_MAX = 100;
+
+/** The query parameters of an ack. */
+export type Settlement = { settle: "ack" | "nack" | "release" | "dead"; reason?: string; delay_ms?: number };
+export const ACK: Settlement = { settle: "ack" };
+export const RELEASE: Settlement = { settle: "release" };
+
+export interface LeaseFields extends DeliveryFields {
+  receipt_handle: string;
+  lease_ms: number;
+}
+
+export class Lease {
+  readonly message: Delivery;
+  readonly handle: string;
+  /** When it may end, by `performance.now`. */
+  deadline: number;
+  isStarted = false;
+  isLost = false;
+  settlement: Settlement | undefined;
+  /** The next message of its key in the same response. The broker ends that lease if this one ends without an ack. */
+  successor: Lease | undefined;
+  /** Created on demand, because it costs more than all the rest of a small message. */
+  #controller: AbortController | undefined;
+
+  constructor(fields: LeaseFields, now: number) {
+    this.message = new Delivery(fields, this);
+    this.handle = fields.receipt_handle;
+    this.deadline = now + fields.lease_ms;
+  }
+
+  get signal(): AbortSignal {
+    this.#controller ??= new AbortController();
+    if (this.isLost) this.abort();
+    return this.#controller.signal;
+  }
+
+  /** Whether the broker suspects the message of crashing its consumers. */
+  get isIsolated(): boolean {
+    return this.message.attempt >= 3 && ["lease_expired", "consumer_lost"].includes(this.message.cause);
+  }
+
+  abort(): void {
+    const { topic, partition, sequence } = this.message;
+    this.isLost = true;
+    this.#controller?.abort(new LeaseLostError(`the lease of ${topic} ${partition}:${sequence} is lost`));
+  }
+}
+
+/**
+ * Take leases with `start`, and pass each to `finish`.
+ *
+ * Settlements leave in the order in which they were decided. Otherwise a crash could leave a message unacked after a
+ * later one of its key, and it would be handled again out of order.
+ */
+export class Leases {
+  /** Whether the group keeps key order. */
+  isOrdered = true;
+  /** The leases that are waiting or running. */
+  unfinished = 0;
+  readonly held = new Set<Lease>();
+  readonly settlements: Lease[] = [];
+  readonly #concurrency: number;
+  readonly #limit: number;
+  readonly #refill: number;
+  /** The leases that are the first of their key, and have not started. */
+  readonly #ready: Lease[] = [];
+  readonly #byKey = new Map<string, Lease[]>();
+  #running = 0;
+  #isolated: Lease | undefined;
+  #isClosed = false;
+
+  constructor(concurrency: number, prefetch: number) {
+    this.#concurrency = concurrency;
+    this.#limit = concurrency + prefetch;
+    this.#refill = Math.min(1 + Math.floor(prefetch / 2), BATCH_MAX);
+  }
+
+  /** How many messages to ask for now. */
+  wanted(): number {
+    const free = this.#limit - this.unfinished;
+    if (this.#isolated || this.settlements.length > this.#limit + BATCH_MAX) return 0;
+    if (free >= this.#refill) return Math.min(free, BATCH_MAX);
+    // Messages that wait for their key must not keep idle handlers from other keys.
+    const idle = Math.min(this.#concurrency - this.#running - this.#ready.length, free + BATCH_MAX);
+    return idle > 0 ? Math.min(Math.max(idle, free), BATCH_MAX) : 0;
+  }
+
+  /** Takes the leases of one response. */
+  add(leases: Lease[]): void {
+    const latest = new Map<string, Lease>();
+    for (const lease of leases) {
+      const { key } = lease.message;
+      this.held.add(lease);
+      this.unfinished++;
+      if (lease.isIsolated) this.#isolated = lease;
+      if (this.#isClosed) {
+        this.#decide(lease, RELEASE);
+      } else if (key === undefined) {
+        this.#ready.push(lease);
+      } else {
+        const [previous, waiting] = [latest.get(key), this.#byKey.get(key)];
+        if (previous) previous.successor = lease;
+        latest.set(key, lease);
+        if (!waiting) this.#byKey.set(key, []);
+        (waiting ?? this.#ready).push(lease);
+      }
+    }
+  }
+
+  /** The next lease whose handler may run. */
+  start(now: number): Lease | undefined {
+    for (let lease; this.#running < this.#concurrency && (lease = this.#ready.shift());) {
+      if (now >= lease.deadline) this.lose(lease);
+      if (!lease.settlement) {
+        lease.isStarted = true;
+        this.#running++;
+        return lease;
+      }
+      this.#advance(lease);
+    }
+    return undefined;
+  }
+
+  finish(lease: Lease, settlement: Settlement): void {
+    this.#running--;
+    // A handler that was told to stop may have returned without doing its work.
+    this.#decide(lease, lease.isLost ? RELEASE : settlement);
+    if (lease.settlement !== ACK && this.isOrdered) this.lose(lease.successor);
+    this.#advance(lease);
+  }
+
+  /** Stops the handlers of this lease and its successors, and releases those that have not started. */
+  lose(first: Lease | undefined): void {
+    for (let lease = first; lease; lease = this.isOrdered ? lease.successor : undefined) {
+      if (lease.settlement || lease.isLost) continue;
+      if (!lease.isStarted) this.#decide(lease, RELEASE);
+      lease.abort();
+    }
+  }
+
+  /** Releases the leases that have not started, and any that arrive later. */
+  close(): void {
+    this.#isClosed = true;
+    for (const lease of this.held) if (!lease.isStarted && !lease.settlement) this.#decide(lease, RELEASE);
+  }
+
+  endingBefore(time: number): Lease[] {
+    return [...this.held].filter((lease) => lease.deadline < time && !lease.isLost);
+  }
+
+  /** Whether waiting would not add to the next batch of settlements. */
+  isBatchComplete(): boolean {
+    return this.settlements.length >= BATCH_MAX || this.unfinished === 0;
+  }
+
+  /** The oldest settlements, as far as they are equal. They stay in the queue until `removeBatch`. */
+  nextBatch(): Lease[] {
+    const batch = this.settlements.slice(0, BATCH_MAX);
+    const end = batch.findIndex(({ settlement }) => !isDeepStrictEqual(settlement, batch[0]?.settlement));
+    return end < 0 ? batch : batch.slice(0, end);
+  }
+
+  removeBatch(batch: Lease[]): void {
+    for (const lease of this.settlements.splice(0, batch.length)) {
+      this.held.delete(lease);
+      if (lease === this.#isolated) this.#isolated = undefined;
+    }
+  }
+
+  #decide(lease: Lease, settlement: Settlement): void {
+    lease.settlement = settlement;
+    this.unfinished--;
+    this.settlements.push(lease);
+  }
+
+  /** Lets the next message of the lease's key start. */
+  #advance({ message: { key } }: Lease): void {
+    if (key === undefined) return;
+    const next = this.#byKey.get(key)?.shift();
+    if (next) this.#ready.push(next);
+    else this.#byKey.delete(key);
+  }
+}

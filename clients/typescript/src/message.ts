@@ -1,0 +1,171 @@
+/** Messages, and their JSON form in the HTTP API. */
+
+import { AsyncLocalStorage } from "node:async_hooks";
+
+export interface PublishOptions {
+  /** Messages with the same key are handled in order. */
+  key?: string;
+  /** Inside a handler, `traceparent` and `tracestate` default to those of its message. */
+  headers?: Record<string, string>;
+  /** The time until the message is delivered. */
+  delayMs?: number;
+  /** The time after which it is dropped if it has not been delivered. */
+  ttlMs?: number;
+  /** A repeat of this key stores nothing, by default for 5 minutes. Defaults to a random one. */
+  idempotencyKey?: string;
+}
+
+/** A message of a batch. */
+export interface Outgoing extends PublishOptions {
+  /** Bytes are stored as they are, a string as UTF-8, and anything else as JSON. */
+  value: unknown;
+}
+
+/** The location of a stored message. */
+export interface Published {
+  partition: number;
+  sequence: number;
+  /** Whether an earlier request had stored it, possibly an earlier attempt of the same call. */
+  deduplicated: boolean;
+}
+
+/** A message in a response with Base64 payloads. */
+export interface MessageFields {
+  topic: string;
+  partition: number;
+  sequence: number;
+  timestamp: number;
+  payload: string;
+  key?: string;
+  key_encoding?: string;
+  headers?: { name: string; name_encoding?: string; value: string; value_encoding?: string }[];
+}
+
+export interface DeliveryFields extends MessageFields {
+  group: string;
+  attempt: number;
+  cause: string;
+}
+
+/** A stored message. A key or header that is not UTF-8 is decoded as Latin-1. */
+export class Message {
+  readonly topic: string;
+  readonly partition: number;
+  readonly sequence: number;
+  /** When it was stored, in seconds since 1970. */
+  readonly timestamp: number;
+  readonly key: string | undefined;
+  readonly headers: Readonly<Record<string, string>>;
+  readonly value: Uint8Array;
+
+  constructor(fields: MessageFields) {
+    this.topic = fields.topic;
+    this.partition = fields.partition;
+    this.sequence = fields.sequence;
+    this.timestamp = fields.timestamp;
+    this.key = fields.key && decodeText(fields.key, fields.key_encoding);
+    this.headers = fields.headers
+      ? Object.fromEntries(
+          fields.headers.map((it) => [decodeText(it.name, it.name_encoding), decodeText(it.value, it.value_encoding)]),
+        )
+      : {};
+    this.value = Buffer.from(fields.payload, "base64");
+  }
+
+  /** The value, decoded as UTF-8. Throws if it is not. */
+  text(): string {
+    return utf8.decode(this.value);
+  }
+
+  /** The value, parsed as JSON. The type is not checked. */
+  // eslint-disable-next-line @typescript-eslint/no-unnecessary-type-parameters -- It saves every handler a cast.
+  json<T = unknown>(): T {
+    return JSON.parse(this.text()) as T;
+  }
+
+  /** The W3C trace context that it was published with. */
+  get traceparent(): string | undefined {
+    return this.headers.traceparent;
+  }
+}
+
+/** A message that is leased to a handler. */
+export class Delivery extends Message {
+  readonly group: string;
+  readonly attempt: number;
+  /** Why it was delivered, such as `first`, `nacked` or `lease_expired`. Any delivery can be a duplicate. */
+  readonly cause: string;
+  readonly #lease: { readonly signal: AbortSignal };
+
+  constructor(fields: DeliveryFields, lease: { readonly signal: AbortSignal }) {
+    super(fields);
+    this.group = fields.group;
+    this.attempt = fields.attempt;
+    this.cause = fields.cause;
+    this.#lease = lease;
+  }
+
+  /** Aborts when the handler must stop. The message is then not acked, even if the handler returns. */
+  get signal(): AbortSignal {
+    return this.#lease.signal;
+  }
+}
+
+/** A message that failed. */
+export interface DeadLetter {
+  /** Its copy in the dead-letter topic. A redrive selects it by this partition and sequence. */
+  message: Message;
+  /** The group in which it failed. */
+  group: string;
+  partition: number;
+  /** The sequence of the original, for a trace. */
+  sequence: number;
+  /** `nacked`, `lease_expired`, `consumer_lost` or `rejected`. */
+  reason: string;
+  error: string;
+  attempts: number;
+}
+
+/** The message whose handler is running, if it has a trace context. Publishes copy that context. */
+export const traced = new AsyncLocalStorage<Message | undefined>();
+
+/** The message as an element of a batch produce. */
+export function encode(message: Outgoing): object {
+  const { value, key, headers, delayMs, ttlMs, idempotencyKey } = message;
+  if (value === undefined || typeof value === "function" || value instanceof Promise) {
+    throw new TypeError("a message needs a value: bytes, a string, or anything that JSON can represent");
+  }
+  const bytes = bytesOf(value);
+  const parent = traced.getStore();
+  return {
+    payload: bytes ? bytes.toString("base64") : value,
+    payload_encoding: bytes && "base64",
+    key,
+    headers: parent && !headers?.traceparent ? { ...traceContext(parent), ...headers } : headers,
+    delay_ms: delayMs === undefined ? undefined : wholeMs("delayMs", delayMs),
+    ttl_ms: ttlMs === undefined ? undefined : wholeMs("ttlMs", ttlMs),
+    idempotency_key: idempotencyKey,
+  };
+}
+
+/** Rounds up, because 0 often means "no limit". JSON would turn `NaN` into `null`, which means "not set". */
+export function wholeMs(name: string, ms: number): number {
+  if (!Number.isFinite(ms)) throw new RangeError(`${name} must be a finite number, not ${ms}`);
+  return Math.ceil(ms);
+}
+
+function traceContext({ headers: { traceparent, tracestate } }: Message): object {
+  return { traceparent, tracestate };
+}
+
+function bytesOf(value: unknown): Buffer | undefined {
+  if (typeof value === "string") return Buffer.from(value);
+  if (ArrayBuffer.isView(value)) return Buffer.from(value.buffer, value.byteOffset, value.byteLength);
+  return value instanceof ArrayBuffer ? Buffer.from(value) : undefined;
+}
+
+function decodeText(text: string, encoding: string | undefined): string {
+  return encoding ? Buffer.from(text, "base64").toString("latin1") : text;
+}
+
+const utf8 = new TextDecoder("utf-8", { fatal: true });

@@ -1,0 +1,59 @@
+/** The addresses of the nodes, and the credentials for them. */
+
+export interface ClientOptions {
+  /**
+   * The HTTP listeners of the nodes, as an array or separated by commas. A request that fails moves on to the next.
+   * Defaults to `MORTARMQ_URL`, and then to `http://127.0.0.1:7191`.
+   */
+  urls?: string | readonly string[];
+  /** An access token. Defaults to `MORTARMQ_TOKEN`. */
+  token?: string;
+  /** A user's login, in place of a token. */
+  auth?: { username: string; password: string };
+  /** The time for which a request is retried; 20 s by default. A node has a third of it to respond. */
+  timeoutMs?: number;
+}
+
+/** The configuration of a client, and the node that it currently uses. */
+export class Nodes {
+  readonly urls: readonly string[];
+  readonly headers: Record<string, string>;
+  readonly timeoutMs: number;
+  current: string;
+
+  constructor(options: ClientOptions) {
+    const { urls = process.env.MORTARMQ_URL || "http://127.0.0.1:7191", timeoutMs = 20_000 } = options;
+    const listed = (typeof urls === "string" ? urls.split(",") : urls).map((url) => url.trim());
+    this.urls = [...new Set(listed.filter(Boolean).map(baseUrl))];
+    if (this.urls[0] === undefined) throw new TypeError("urls is empty: pass the URL of at least one node");
+    if (!(timeoutMs > 0)) throw new RangeError(`timeoutMs must be a positive number, not ${timeoutMs}`);
+    this.current = this.urls[0];
+    this.timeoutMs = timeoutMs;
+    // The broker takes `x-narad-client` as proof that no web page sent the request.
+    this.headers = { "x-narad-client": "mortarmq-js", "content-type": "application/json", ...authorization(options) };
+  }
+
+  /** Moves to the next node, unless a concurrent request has done so. */
+  failOver(failed: string): void {
+    if (this.current === failed) this.current = this.urls[(this.urls.indexOf(failed) + 1) % this.urls.length] ?? failed;
+  }
+}
+
+function baseUrl(text: string): string {
+  if (text.includes("@")) throw new TypeError("a URL must not contain credentials: pass `token` or `auth`");
+  if (!/^https?:\/\/[^?#]+$/i.test(text) || !URL.canParse(text)) {
+    throw new TypeError(`${JSON.stringify(text)} is not the URL of a node, such as http://127.0.0.1:7191`);
+  }
+  return new URL(text).href.replace(/\/+$/, "");
+}
+
+function authorization({ token, auth }: ClientOptions): Record<string, string> {
+  if (auth) {
+    if (token !== undefined) throw new TypeError("pass `token` or `auth`, not both");
+    return { authorization: `Basic ${Buffer.from(`${auth.username}:${auth.password}`).toString("base64")}` };
+  }
+  // A token that is read from a file often ends in a line break.
+  token = (token ?? process.env.MORTARMQ_TOKEN ?? "").trim();
+  if (!/^[ -~]*$/.test(token)) throw new TypeError("the token has a character that is not printable ASCII");
+  return token ? { authorization: `Bearer ${token}` } : {};
+}

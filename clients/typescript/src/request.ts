@@ -1,0 +1,212 @@
+/** Sends one request, with retries and failover. */
+
+import { setTimeout as sleep } from "node:timers/promises";
+
+import {
+  AuthenticationError,
+  ConflictError,
+  ForbiddenError,
+  InvalidRequestError,
+  NotFoundError,
+  OutcomeUnknownError,
+  UnavailableError,
+  UnreachableError,
+  type MortarMQError,
+  type RefusedError,
+} from "./errors.js";
+import type { Nodes } from "./nodes.js";
+
+export interface Request {
+  method: "GET" | "POST" | "PATCH" | "DELETE";
+  path: string;
+  query?: Record<string, string | number | undefined>;
+  body?: object;
+  headers?: Record<string, string>;
+  /** False if it must not be sent again after an attempt that may have taken effect. */
+  isRepeatable?: boolean;
+  /** The time that the broker may take on purpose, in addition to the timeout. */
+  waitMs?: number;
+  /** Replaces the client's. */
+  timeoutMs?: number;
+  signal?: AbortSignal;
+}
+
+type Attempt = { body: unknown } | Failure;
+
+interface Failure {
+  error: MortarMQError;
+  isStale?: boolean;
+  retryAfterMs?: number;
+}
+
+/** Returns the parsed body of the response, or `undefined` if it has none. */
+export async function send<T>(nodes: Nodes, request: Request): Promise<T> {
+  const { method, signal, isRepeatable = true, timeoutMs = nodes.timeoutMs } = request;
+  const target = `/v1${request.path}${queryString(request.query)}`;
+  const body = request.body && JSON.stringify(request.body);
+  const headers = { ...nodes.headers, ...request.headers };
+  // Without the last two options, `fetch` copies the body in case of a redirect.
+  const init: RequestInit = { method, body, headers, redirect: "error", window: null };
+  const failures = new Map<string, MortarMQError>();
+  let deadline = performance.now() + timeoutMs;
+  let unknown: MortarMQError | undefined;
+  for (let count = 1; ; count++) {
+    const [url, sentAt] = [nodes.current, performance.now()];
+    // A node that hangs gets a third of the time, so that two others can be tried.
+    const result = await attempt(url, target, init, timeoutMs / 3 + (request.waitMs ?? 0), signal);
+    if ("body" in result) return result.body as T;
+    let { error } = result;
+    if (error.outcome === "unknown" && method === "GET") {
+      const { code, status, cause } = error;
+      error = new (code ? UnavailableError : UnreachableError)(error.problem, { code, status, cause });
+    } else if (error.outcome === "unknown") {
+      unknown ??= error;
+      deadline = Math.min(deadline, sentAt + REPEAT_WINDOW_MS);
+    }
+    if (!(result.isStale || isTransient(error)) || (unknown && !isRepeatable)) throw final(error, unknown);
+    if (!result.retryAfterMs) nodes.failOver(url);
+
+    const errors = [...failures.set(url, error).values()];
+    const pauseMs = Math.max(backoffMs(count / nodes.urls.length, timeoutMs), result.retryAfterMs ?? 0);
+    const isHopeless = errors.length === nodes.urls.length && errors.every(({ remedy }) => remedy === TLS_REMEDY);
+    if (isHopeless || performance.now() + pauseMs >= deadline) {
+      // A response says more about the cluster than a node that is down.
+      throw final(errors.find(({ status }) => status) ?? error, unknown);
+    }
+    await sleep(pauseMs, undefined, { signal });
+  }
+}
+
+/** Whether the same request can succeed later. */
+export function isTransient(error: unknown): error is MortarMQError {
+  return error instanceof OutcomeUnknownError || error instanceof UnavailableError || error instanceof UnreachableError;
+}
+
+/** The path of a topic, or of something in it. */
+export function path(...names: string[]): string {
+  for (const name of names) {
+    // URL parsers remove such a segment, so the request would go to another route.
+    if (!name || name === "." || name === "..") {
+      throw new TypeError(`${JSON.stringify(name)} is not the name of a topic or group`);
+    }
+  }
+  return `/topics/${names.map(encodeURIComponent).join("/")}`;
+}
+
+async function attempt(
+  url: string,
+  target: string,
+  init: RequestInit,
+  limitMs: number,
+  signal: AbortSignal | undefined,
+): Promise<Attempt> {
+  signal?.throwIfAborted();
+  // `AbortSignal.any` would leak memory for as long as the worker's signal lives.
+  const controller = new AbortController();
+  const abort = (): void => {
+    controller.abort(new Error("timed out"));
+  };
+  const timer = limitMs < 2 ** 31 ? setTimeout(abort, limitMs) : undefined;
+  signal?.addEventListener("abort", abort);
+  let response: Response, text: string;
+  try {
+    response = await fetch(url + target, { ...init, signal: controller.signal });
+    text = await response.text();
+  } catch (error) {
+    signal?.throwIfAborted();
+    return { error: errorWithoutResponse(url, error as SystemError) };
+  } finally {
+    clearTimeout(timer);
+    signal?.removeEventListener("abort", abort);
+  }
+  const body = parseJson(text);
+  if (response.status === 204 || (response.ok && body)) return { body };
+  const retryAfterMs = response.status === 429 ? 1000 * Number(response.headers.get("retry-after")) || 0 : 0;
+  return { error: errorOfResponse(url, response.status, body, text), isStale: body?.stale, retryAfterMs };
+}
+
+interface SystemError extends Error {
+  code?: string;
+  syscall?: string;
+  cause?: SystemError;
+  /** One for each address of the host. */
+  errors?: SystemError[];
+}
+
+function errorWithoutResponse(url: string, cause: SystemError): MortarMQError {
+  const { message, code = "", syscall } = cause.cause?.errors?.[0] ?? cause.cause ?? cause;
+  if (/CERT|UNABLE_TO_VERIFY/.test(code)) {
+    return new UnreachableError(`cannot connect to ${url}: ${message}`, { cause, remedy: TLS_REMEDY });
+  }
+  if (message === "unexpected redirect") {
+    return new InvalidRequestError(`${url} responded with a redirect`, { cause, remedy: UnreachableError.remedy });
+  }
+  const isUnsent =
+    syscall === "connect" ||
+    syscall === "getaddrinfo" ||
+    message === "bad port" ||
+    ["UND_ERR_CONNECT_TIMEOUT", "ERR_SSL_WRONG_VERSION_NUMBER"].includes(code);
+  return isUnsent
+    ? new UnreachableError(`cannot connect to ${url}: ${message.trim()}`, { cause })
+    : new OutcomeUnknownError(`no response from ${url}: ${message}`, { cause });
+}
+
+interface Body {
+  error?: string;
+  code?: string;
+  outcome?: string;
+  stale?: boolean;
+}
+
+function errorOfResponse(url: string, status: number, body: Body | undefined, text: string): MortarMQError {
+  const Refusal = BY_STATUS[status] ?? (status >= 500 ? UnavailableError : InvalidRequestError);
+  if (body?.error && body.code && body.outcome) {
+    return new (body.outcome === "refused" ? Refusal : OutcomeUnknownError)(body.error, { code: body.code, status });
+  }
+  const problem = `${url} responded with status ${status}, but not as a broker does: ${JSON.stringify(text.slice(0, 200))}`;
+  // A proxy can fail after it has passed the request on.
+  if (status < 300 || status >= 500) return new OutcomeUnknownError(problem, { status });
+  const isMisdirected = Refusal === NotFoundError || Refusal === InvalidRequestError;
+  return new Refusal(problem, { status, remedy: isMisdirected ? UnreachableError.remedy : undefined });
+}
+
+/** A refusal describes only its own attempt, so it does not undo an earlier unknown outcome (P2). */
+function final(error: MortarMQError, unknown: MortarMQError | undefined): MortarMQError {
+  if (!unknown || error.outcome === "unknown") return error;
+  const { problem, code, status } = unknown;
+  return new OutcomeUnknownError(`${problem}; a retry failed too: ${error.problem}`, { code, status, cause: error });
+}
+
+/** There is no pause until every node has been tried. */
+function backoffMs(rounds: number, timeoutMs: number): number {
+  if (!Number.isInteger(rounds)) return 0;
+  return Math.min(FIRST_PAUSE_MS * 2 ** (rounds - 1), timeoutMs / 20, 1000) * (1 - Math.random() / 2);
+}
+
+function queryString(query: Request["query"] = {}): string {
+  const parameters = new URLSearchParams();
+  for (const [name, value] of Object.entries(query)) if (value !== undefined) parameters.set(name, String(value));
+  return parameters.size ? `?${parameters.toString()}` : "";
+}
+
+function parseJson(text: string): Body | undefined {
+  try {
+    const body: unknown = text ? JSON.parse(text) : undefined;
+    return body && typeof body === "object" ? body : undefined;
+  } catch {
+    return undefined;
+  }
+}
+
+/** The broker remembers an idempotency key for at least 60 s (P3). A later retry could store the message again. */
+const REPEAT_WINDOW_MS = 50_000;
+const FIRST_PAUSE_MS = 20;
+const TLS_REMEDY =
+  "Start Node.js with the broker's CA certificate in NODE_EXTRA_CA_CERTS, and use a host name that it covers.";
+const BY_STATUS: Record<number, typeof RefusedError> = {
+  401: AuthenticationError,
+  403: ForbiddenError,
+  404: NotFoundError,
+  409: ConflictError,
+  429: UnavailableError,
+};

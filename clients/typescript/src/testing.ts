@@ -1,0 +1,122 @@
+/**
+ * A real broker for tests, with any test runner.
+ *
+ * @module
+ */
+
+import { spawn, type ChildProcess } from "node:child_process";
+import { once } from "node:events";
+import { mkdtempSync, rmSync, writeFileSync } from "node:fs";
+import { tmpdir } from "node:os";
+import { join } from "node:path";
+
+import { Client } from "./client.js";
+import type { ClientOptions } from "./nodes.js";
+
+export interface BrokerOptions {
+  /** The `mortarmq` executable. Defaults to `MORTARMQ_BINARY`, and then to the one on the `PATH`. */
+  binary?: string;
+  /** Keys of the node's configuration. */
+  config?: Record<string, unknown>;
+}
+
+/** One node on a free loopback port, with a temporary data directory. */
+export class Broker {
+  /** The address for a client. It stays the same after a restart. */
+  url = "";
+  readonly #binary: string;
+  readonly #config: Record<string, unknown>;
+  readonly #directory = mkdtempSync(join(tmpdir(), "mortarmq-"));
+  #process: ChildProcess | undefined;
+
+  /** Starts an empty broker. Call `stop` when the test ends, or declare it with `await using`. */
+  static async start(options: BrokerOptions = {}): Promise<Broker> {
+    const broker = new Broker(options);
+    try {
+      await broker.restart();
+    } catch (error) {
+      await broker.stop();
+      throw error;
+    }
+    return broker;
+  }
+
+  private constructor({ binary = process.env.MORTARMQ_BINARY || "mortarmq", config }: BrokerOptions) {
+    const listeners = { listen_client: ANY_PORT, listen_admin: ANY_PORT, listen_http: ANY_PORT };
+    this.#binary = binary;
+    this.#config = { ...listeners, data_dir: "data", disk_reserve_bytes: 0, ...config };
+    if (running.size === 0) process.once("exit", Broker.#removeAll);
+    running.add(this);
+  }
+
+  /** A new client of this broker. */
+  client(options: Omit<ClientOptions, "urls"> = {}): Client {
+    return new Client({ ...options, urls: this.url });
+  }
+
+  /** Ends the node with SIGKILL, and keeps its data. */
+  async kill(): Promise<void> {
+    const child = this.#process;
+    this.#process = undefined;
+    if (child?.kill("SIGKILL")) await once(child, "exit");
+  }
+
+  /** Kills the node if it is running, and starts it on the same port and data. */
+  async restart(): Promise<void> {
+    await this.kill();
+    const file = join(this.#directory, "node.json");
+    writeFileSync(file, JSON.stringify(this.#config));
+    // The variables of the developer's own node would override the configuration.
+    const env = Object.fromEntries(Object.entries(process.env).filter(([name]) => !/^(MORTARMQ|NARAD)_/.test(name)));
+    this.#process = spawn(this.#binary, ["serve", "--config", file], { env, stdio: ["ignore", "pipe", "pipe"] });
+    this.url = await urlOnceReady(this.#process);
+    this.#config.listen_http = new URL(this.url).host;
+  }
+
+  /** Kills the node and deletes its data. */
+  async stop(): Promise<void> {
+    await this.kill();
+    rmSync(this.#directory, { recursive: true, force: true });
+    running.delete(this);
+    if (running.size === 0) process.off("exit", Broker.#removeAll);
+  }
+
+  [Symbol.asyncDispose](): Promise<void> {
+    return this.stop();
+  }
+
+  static readonly #removeAll = (): void => {
+    for (const broker of running) {
+      broker.#process?.kill("SIGKILL");
+      rmSync(broker.#directory, { recursive: true, force: true, maxRetries: 3 });
+    }
+  };
+}
+
+function urlOnceReady(child: ChildProcess): Promise<string> {
+  return new Promise((resolve, reject) => {
+    let output = "";
+    const timer = setTimeout(() => child.kill("SIGKILL"), START_TIMEOUT_MS).unref();
+    const read = (data: Buffer): void => {
+      output = (output + data.toString()).slice(-OUTPUT_MAX);
+      const url = /^http +(\S+).*^ready$/ms.exec(output)?.[1];
+      if (url === undefined) return;
+      clearTimeout(timer);
+      resolve(url);
+    };
+    child.stdout?.on("data", read);
+    child.stderr?.on("data", read);
+    child.once("error", (cause) => {
+      const text = `cannot run the broker ${JSON.stringify(child.spawnfile)}: install it, or set MORTARMQ_BINARY to its path`;
+      reject(new Error(text, { cause }));
+    });
+    child.once("close", () => {
+      reject(new Error(`the broker did not start:\n${output}`));
+    });
+  });
+}
+
+const running = new Set<Broker>();
+const ANY_PORT = "127.0.0.1:0";
+const START_TIMEOUT_MS = 60_000;
+const OUTPUT_MAX = 64 * 1024;

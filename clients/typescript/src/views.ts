@@ -1,0 +1,72 @@
+/** The main fields of the broker's responses, under the names that the HTTP API gives them. */
+
+export interface TopicSummary {
+  name: string;
+  partitions: number;
+  created_at: number;
+  retention_ms: number;
+}
+
+export interface Topic extends TopicSummary {
+  settings: Record<string, string | number | boolean>;
+  schema_version: number;
+  partition_stats: { index: number; first_seq: number; last_seq: number; depth: number; size_bytes: number }[];
+}
+
+/** `produced = delivered + dropped + dlq + depth` in every response. */
+export interface Counters {
+  group: string;
+  produced: number;
+  delivered: number;
+  dropped: number;
+  dlq: number;
+  depth: number;
+}
+
+export interface Group extends Counters {
+  in_flight: number;
+  scheduled: number;
+  dropped_by: Record<string, number>;
+  retries_by: Record<string, number>;
+  settings: Record<string, string | number | boolean>;
+}
+
+export interface Balance {
+  commit_index: number;
+  paths: (Counters & { topic: string })[];
+  /** `enqueued = copied + dropped + lag` in every response. */
+  links: { parent: string; child: string; enqueued: number; copied: number; dropped: number; lag: number }[];
+  /** Set if the node knows no leader, and responded from its own state. */
+  stale?: true;
+}
+
+export interface TraceEvent {
+  time_ms: number;
+  path: string;
+  stage: string;
+  delivery_id: number | null;
+  attempt: number | null;
+  cause: string | null;
+  detail: string;
+}
+
+export interface Trace {
+  events: TraceEvent[];
+  /** The state of the message in each group. */
+  standing: { path: string; standing: string }[];
+}
+
+export interface Dropped {
+  dropped: number;
+}
+
+export interface Moved extends Dropped {
+  replayed: number;
+}
+
+export interface DeadLetterCounts {
+  matched: number;
+  done: number;
+  /** The dead letters that remain, by reason. */
+  refused: Record<string, number>;
+}

@@ -1,0 +1,155 @@
+/** The worker, which runs a handler for each message. */
+
+import { inspect } from "node:util";
+
+import { nodesOf, type Client } from "./client.js";
+import { Consumer, LEASE_MIN_MS, type Options } from "./consumer.js";
+import { Reject, Retry } from "./errors.js";
+import { ACK, RELEASE, type Lease, type Settlement } from "./leases.js";
+import { traced, type Delivery } from "./message.js";
+
+/** Its return acks the message, and an exception nacks it. See also `Reject` and `Retry`. */
+export type Handler = (message: Delivery) => unknown;
+
+export interface WorkerOptions {
+  /** The consumer group, which is created on first use; `default` by default. Its workers share the messages. */
+  group?: string;
+  /** How many handlers run at once; 1 by default. Those of one key run one at a time, in order. */
+  concurrency?: number;
+  /** How many further messages to lease in advance; none by default. Use about 200 for very short handlers. */
+  prefetch?: number;
+  /** The time until a message returns if this worker dies. Defaults to the group's `lease_ms`. */
+  leaseMs?: number;
+  /** The time that running handlers get to finish when the worker stops; 25 s by default. */
+  graceMs?: number;
+  /** For tests: the share of messages, from 0 to 1, that the handler is given twice. */
+  duplicates?: number;
+  /** Receives the errors of handlers, and warnings about outages and lost leases. Defaults to `console`. */
+  logger?: Options["logger"];
+}
+
+export interface RunOptions {
+  /** Aborting it has the effect of `stop`. */
+  signal?: AbortSignal;
+  /** Also stop once the group has no unsettled message, not even a delayed one. */
+  untilEmpty?: boolean;
+}
+
+export class Worker {
+  readonly #client: Client;
+  readonly #handler: Handler;
+  readonly #options: Options;
+  readonly #duplicates: number;
+  #current: { consumer: Consumer; done: Promise<void> } | undefined;
+  /** When the event loop last had a turn, if handlers have started since. */
+  #busySince: number | undefined;
+
+  /** Configures the worker. `run` starts it. */
+  constructor(client: Client, topic: string, handler: Handler, options: WorkerOptions = {}) {
+    const { group = "default", concurrency = 1, prefetch = 0, leaseMs, graceMs = 25_000 } = options;
+    const { duplicates = 0, logger = console } = options;
+    if (typeof handler !== "function") throw new TypeError("the handler must be a function");
+    for (const [isValid, rule] of [
+      [isIntegerIn(concurrency, 1), "concurrency must be an integer of at least 1"],
+      [isIntegerIn(prefetch, 0), "prefetch must be an integer of at least 0"],
+      [isIntegerIn(leaseMs ?? LEASE_MIN_MS, LEASE_MIN_MS, 43_200_000), "leaseMs must be from 1000 to 43200000"],
+      [graceMs >= 0, "graceMs must be at least 0"],
+      [duplicates >= 0 && duplicates <= 1, "duplicates must be from 0 to 1"],
+    ] as const) {
+      if (!isValid) throw new RangeError(rule);
+    }
+    this.#client = client;
+    this.#handler = handler;
+    this.#options = { topic, group, concurrency, prefetch, leaseMs, graceMs, logger };
+    this.#duplicates = duplicates;
+  }
+
+  /**
+   * Handles messages until `stop`. It outlasts outages.
+   *
+   * @throws {RefusedError} The broker is unreachable at the start, or it rejects the credentials or a name.
+   */
+  async run({ signal, untilEmpty = false }: RunOptions = {}): Promise<void> {
+    if (this.#current) throw new Error("the worker is already running");
+    if (signal?.aborted) return;
+    const consumer = new Consumer(nodesOf(this.#client), this.#options, () => {
+      this.#startHandlers(consumer);
+    });
+    const stop = (): void => {
+      consumer.stop();
+    };
+    signal?.addEventListener("abort", stop);
+    const done = consumer.run(untilEmpty).finally(() => {
+      signal?.removeEventListener("abort", stop);
+      this.#current = undefined;
+    });
+    this.#current = { consumer, done };
+    await done;
+  }
+
+  /** Releases the unstarted messages, and resolves when the others are finished. A handler must not await it. */
+  async stop(): Promise<void> {
+    this.#current?.consumer.stop();
+    // `run` reports a failure.
+    await this.#current?.done.catch(() => undefined);
+  }
+
+  #startHandlers(consumer: Consumer): void {
+    for (;;) {
+      const now = performance.now();
+      // Handlers that never wait for I/O would keep the event loop from renewing leases.
+      if (now - (this.#busySince ?? now) > BUSY_MAX_MS) return;
+      const lease = consumer.leases.start(now);
+      if (!lease) return;
+      if (this.#busySince === undefined) {
+        this.#busySince = now;
+        setImmediate(() => {
+          this.#busySince = undefined;
+          this.#startHandlers(consumer);
+          consumer.changed();
+        });
+      }
+      void this.#handle(lease).then((settlement) => {
+        consumer.leases.finish(lease, settlement);
+        this.#startHandlers(consumer);
+        consumer.changed();
+      });
+    }
+  }
+
+  async #handle(lease: Lease): Promise<Settlement> {
+    const { message } = lease;
+    // Storage slows down every promise of the process, so it stays off until a message has a trace context.
+    const context = message.traceparent === undefined ? undefined : message;
+    try {
+      await traced.run(context, this.#handler, message);
+      if (Math.random() < this.#duplicates && !lease.isLost) await traced.run(context, this.#handler, message);
+      return ACK;
+    } catch (error) {
+      return lease.isLost ? RELEASE : this.#settlementOf(message, error);
+    }
+  }
+
+  #settlementOf({ topic, partition, sequence, attempt }: Delivery, error: unknown): Settlement {
+    if (error instanceof Reject) return { settle: "dead", reason: cut(error.message) };
+    if (error instanceof Retry) {
+      // A delay of 0 would select the group's backoff.
+      return { settle: "nack", reason: cut(error.message), delay_ms: Math.max(Math.ceil(error.delayMs), 1) };
+    }
+    const text = `mortarmq: the handler failed for ${topic} ${partition}:${sequence}, attempt ${attempt}`;
+    this.#options.logger.error(text, error);
+    const reason = error instanceof Error ? `${error.name}: ${error.message}` : error;
+    return { settle: "nack", reason: cut(typeof reason === "string" ? reason : inspect(reason)) };
+  }
+}
+
+function isIntegerIn(value: number, least: number, most = Infinity): boolean {
+  return Number.isInteger(value) && value >= least && value <= most;
+}
+
+function cut(reason: string): string {
+  return reason.slice(0, REASON_MAX);
+}
+
+const REASON_MAX = 1024;
+const BUSY_MAX_MS = 10;

@@ -1,0 +1,100 @@
+// The calls on topics, groups, dead letters, traces and the balance.
+
+import assert from "node:assert/strict";
+import { test } from "node:test";
+
+import { Client, ConflictError, RefusedError, Reject } from "mortarmq";
+
+import { batchOf, client, drain, failure, newTopic, stub } from "./support.js";
+
+test("a topic is created, listed, changed and deleted", async () => {
+  await client.createTopic("orders", { partitions: 2, max_attempts: 3 });
+  assert((await client.listTopics()).some(({ name }) => name === "orders"));
+  const { order, max_attempts, retry_backoff_base_ms } = (await client.getGroup("orders")).settings;
+  assert.deepEqual([order, max_attempts, retry_backoff_base_ms], ["key", 3, 1000]);
+
+  await assert.rejects(client.createTopic("orders"), ConflictError);
+  assert.equal((await client.ensureTopic("orders", { partitions: 9 })).partitions, 2);
+  await assert.rejects(client.updateTopic("orders", { partitons: 3 }), /partitons/);
+  assert.equal((await client.updateTopic("orders", { partitions: 3 })).partitions, 3);
+
+  await client.deleteTopic("orders");
+  await assert.rejects(client.publish("orders", 1), { name: "NotFoundError", code: "UNKNOWN_TOPIC" });
+});
+
+test("ensureTopic accepts a topic that its own lost request has created", async (t) => {
+  const { url } = await stub(t, [502, ""], failure(409, "TOPIC_EXISTS_MISMATCH", "refused"), [200, '{"name":"t"}']);
+  assert.deepEqual(await new Client(url).ensureTopic("t"), { name: "t" });
+});
+
+test("the list of topics has all pages", async (t) => {
+  const page = (name, next) => [200, JSON.stringify({ topics: [{ name }], next_page_token: next })];
+  const { url } = await stub(t, page("a", "more"), page("b", ""));
+  assert.deepEqual(await new Client(url).listTopics(), [{ name: "a" }, { name: "b" }]);
+});
+
+test("a group is changed, moved, purged and deleted", async (t) => {
+  const topic = await newTopic();
+  await client.publishBatch(topic, batchOf(3));
+  await drain(t, topic, () => {}, { group: "audit" });
+  const depths = Object.fromEntries((await client.listGroups(topic)).map(({ group, depth }) => [group, depth]));
+  assert.deepEqual(depths, { default: 3, audit: 0 });
+  assert.equal((await client.updateGroup(topic, "audit", { lease_ms: 5000 })).settings.lease_ms, 5000);
+  assert.equal((await client.seek(topic, "audit", new Date(1000))).replayed, 3);
+  assert.equal((await client.purge(topic, "default")).dropped, 3);
+  assert.equal((await client.deleteGroup(topic, "audit")).dropped, 3);
+  assert.equal((await client.seek(topic, "default", "earliest")).replayed, 3);
+  assert.deepEqual(
+    (await client.balance(topic)).paths.find(({ group }) => group === "default"),
+    { topic, group: "default", produced: 6, delivered: 0, dropped: 3, dlq: 0, depth: 3 },
+  );
+});
+
+test("dead letters of all partitions are listed, traced, redriven and purged", async (t) => {
+  const topic = await newTopic({ partitions: 2 });
+  assert.deepEqual(await client.listDeadLetters(topic), []);
+  await client.publishBatch(
+    topic,
+    batchOf(210, (index) => (index < 150 ? "a" : "b")),
+  );
+  await drain(t, topic, (message) => Promise.reject(new Reject(`bad ${message.text()}`)), { concurrency: 2 });
+
+  const letters = await client.listDeadLetters(topic, { limit: 500 });
+  assert.deepEqual(
+    letters.map(({ message }) => message.json()),
+    [...Array(210).keys()],
+  );
+  assert.equal((await client.peek(topic, { start: 60, limit: 500 })).length, 91 + 1);
+  const { message, ...first } = letters[0];
+  assert.deepEqual(first, {
+    group: "default",
+    partition: 0,
+    sequence: 1,
+    reason: "rejected",
+    error: "bad 0",
+    attempts: 1,
+  });
+  assert.deepEqual(
+    (await client.trace(topic, first)).events.map(({ stage }) => stage),
+    ["stored", "leased", "dead"],
+  );
+
+  assert.equal((await client.redrive(topic, { dryRun: true })).matched, 210);
+  await assert.rejects(client.purgeDeadLetters(topic, { dryrun: true }), /dryrun/);
+  assert.equal((await client.redrive(topic, { partition: 0, sequences: [message.sequence] })).done, 1);
+  assert.equal((await client.purgeDeadLetters(topic, { partition: 0, limit: 147 })).done, 147);
+  const rest = await client.listDeadLetters(topic, { limit: 3 });
+  assert.deepEqual(
+    rest.map(({ message }) => message.json()),
+    [148, 149, 150],
+  );
+});
+
+test("a name cannot select another route", async () => {
+  const topic = await newTopic();
+  for (const name of ["..", ".", "", undefined]) await assert.rejects(client.deleteGroup(topic, name), /not the name/);
+  for (const name of [`${topic}?x`, `${topic}#`, `${topic}/groups/default`, `x/../${topic}`]) {
+    await assert.rejects(client.deleteTopic(name), RefusedError);
+  }
+  assert.equal((await client.getGroup(topic)).group, "default");
+});

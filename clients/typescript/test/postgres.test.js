@@ -1,0 +1,81 @@
+// The idempotent handler, with the PostgreSQL server that `PGHOST` names.
+
+import assert from "node:assert/strict";
+import { randomUUID } from "node:crypto";
+import { test } from "node:test";
+import { setTimeout as sleep } from "node:timers/promises";
+
+import { idempotent } from "mortarmq/postgres";
+import pg from "pg";
+
+import { batchOf, client, drain, newTopic } from "./support.js";
+
+/** A schema of its own, with a table for effects. */
+async function database(t) {
+  const schema = `s${randomUUID().replaceAll("-", "")}`;
+  const pool = new pg.Pool({ options: `-csearch_path=${schema}` });
+  t.after(() => pool.end());
+  await pool.query(`CREATE SCHEMA ${schema}; CREATE TABLE effects (text text)`);
+  return {
+    pool,
+    handler: (apply, options) => idempotent(pool, { key: (message) => message.id, ...options }, apply),
+    effects: async () => (await pool.query("SELECT text FROM effects ORDER BY 1")).rows.map(({ text }) => text),
+  };
+}
+
+const delivery = (id, fields) => ({ id, topic: "t", group: "g", signal: new AbortController().signal, ...fields });
+const insert = ({ group }, db) => db.query("INSERT INTO effects VALUES ($1)", [group]);
+
+test("a worker that duplicates every message applies each once", async (t) => {
+  const [{ handler, effects }, topic] = [await database(t), await newTopic()];
+  await client.publishBatch(topic, [...batchOf(20), ...batchOf(20)]);
+  await drain(t, topic, handler(insert, { key: (message) => message.json() }), { concurrency: 4, duplicates: 1 });
+  assert.equal((await effects()).length, 20);
+});
+
+test("a key takes effect once per scope", async (t) => {
+  const { handler, effects } = await database(t);
+  for (const id of [1, 1n, "1", "'); --"]) await handler(insert)(delivery(id, { group: "a" }));
+  await handler(insert)(delivery(1, { group: "b" }));
+  for (const group of "cd") await handler(insert, { scope: "shared" })(delivery(1, { group }));
+  assert.deepEqual(await effects(), ["a", "a", "b", "c"]);
+});
+
+test("concurrent deliveries of a key take effect once, even before the table exists", async (t) => {
+  const { handler, effects } = await database(t);
+  const slowly = handler((message, db) => insert(message, db).then(() => sleep(20)));
+  await Promise.all([1, 1, 1, 1].map((id) => slowly(delivery(id))));
+  assert.deepEqual(await effects(), ["g"]);
+});
+
+for (const [name, expected, misbehave] of [
+  ["throws", /declined/, () => Promise.reject(new Error("declined"))],
+  ["hides an SQL error", /transaction has failed or ended/, (db) => db.query("SELECT 1/0").catch(() => {})],
+  ["rolls back", /transaction has failed or ended/, (db) => db.query("ROLLBACK")],
+  ["returns after its lease is lost", /abort/, (_db, lease) => lease.abort()],
+  [
+    "loses its connection",
+    /not queryable/,
+    async (db, _lease, pool) => {
+      await pool.query("SELECT pg_terminate_backend($1, 10000)", [db.processID]);
+      await sleep(50);
+    },
+  ],
+]) {
+  test(`P4: a handler that ${name} fails, and records nothing`, async (t) => {
+    const [{ handler, effects, pool }, lease] = [await database(t), new AbortController()];
+    const failing = handler((message, db) => insert(message, db).then(() => misbehave(db, lease, pool)));
+    await assert.rejects(failing(delivery(1, { signal: lease.signal })), expected);
+    assert.deepEqual(await effects(), []);
+    await handler(insert)(delivery(1));
+    assert.deepEqual(await effects(), ["g"]);
+  });
+}
+
+test("P4: a missing or imprecise key is an error, and not a repeat", async (t) => {
+  const { handler, effects } = await database(t);
+  for (const id of [undefined, null, "", true, 1.5, 2 ** 53, {}, "\ud800"]) {
+    await assert.rejects(handler(insert)(delivery(id)), /business key/);
+  }
+  assert.deepEqual(await effects(), []);
+});
