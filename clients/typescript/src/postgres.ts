@@ -20,7 +20,7 @@ export interface IdempotentOptions {
 /**
  * Wraps a function of a message and a connection, so that it takes effect once per business key.
  *
- * The key is recorded in the table `mortarmq_handled`, in the same transaction as the function's writes. A message
+ * The key is recorded in the table `_mortarmq_handled`, in the same transaction as the function's writes. A message
  * whose key is recorded is skipped. The function must not commit or roll back; it throws to undo.
  *
  * @param pool It should have as many connections as the worker's concurrency.
@@ -74,9 +74,9 @@ function explainFailedCommit(cause: { code?: string }): never {
 /** `IF NOT EXISTS` alone fails in concurrent transactions, and for a role that may use the table but not create one. */
 const CREATE = `
 DO $$ BEGIN
-    IF to_regclass('mortarmq_handled') IS NULL THEN
-        PERFORM pg_advisory_xact_lock(hashtext('mortarmq_handled'));
-        CREATE TABLE IF NOT EXISTS mortarmq_handled (
+    IF to_regclass('_mortarmq_handled') IS NULL THEN
+        PERFORM pg_advisory_xact_lock(hashtext('_mortarmq_handled'));
+        CREATE TABLE IF NOT EXISTS _mortarmq_handled (
             scope text NOT NULL,
             key text NOT NULL,
             handled_at timestamptz NOT NULL DEFAULT now(),
@@ -85,6 +85,6 @@ DO $$ BEGIN
     END IF;
 END $$`;
 /** If a concurrent transaction has inserted the key, this waits for its result. */
-const RECORD = "INSERT INTO mortarmq_handled (scope, key) VALUES ($1, $2) ON CONFLICT DO NOTHING";
+const RECORD = "INSERT INTO _mortarmq_handled (scope, key) VALUES ($1, $2) ON CONFLICT DO NOTHING";
 /** A plain `COMMIT` of a failed or ended transaction reports no error. The savepoint does. */
 const COMMIT = "SAVEPOINT mortarmq; COMMIT";

@@ -10,7 +10,7 @@ BusinessKey = Callable[[Delivery], str | int | UUID]
 
 
 def record_of(message: Delivery, key: BusinessKey, scope: str | None) -> tuple[str, str]:
-    """The row of `mortarmq_handled` that stands for a message."""
+    """The row of `_mortarmq_handled` that stands for a message."""
     value = key(message)
     # Messages without a key would all count as repeats of the first, and be acked without their effect.
     if isinstance(value, bool) or not isinstance(value, str | int | UUID) or value == "":

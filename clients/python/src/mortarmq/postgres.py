@@ -13,9 +13,9 @@ from .message import Delivery
 # `IF NOT EXISTS` alone fails in concurrent transactions, and for a role that may use the table but not create one.
 _CREATE = """
 DO $$ BEGIN
-    IF to_regclass('mortarmq_handled') IS NULL THEN
-        PERFORM pg_advisory_xact_lock(hashtext('mortarmq_handled'));
-        CREATE TABLE IF NOT EXISTS mortarmq_handled (
+    IF to_regclass('_mortarmq_handled') IS NULL THEN
+        PERFORM pg_advisory_xact_lock(hashtext('_mortarmq_handled'));
+        CREATE TABLE IF NOT EXISTS _mortarmq_handled (
             scope text NOT NULL,
             key text NOT NULL,
             handled_at timestamptz NOT NULL DEFAULT now(),
@@ -25,7 +25,7 @@ DO $$ BEGIN
 END $$
 """
 # If a concurrent transaction has inserted the key, this waits for its result.
-_RECORD = "INSERT INTO mortarmq_handled (scope, key) VALUES (%s, %s) ON CONFLICT DO NOTHING"
+_RECORD = "INSERT INTO _mortarmq_handled (scope, key) VALUES (%s, %s) ON CONFLICT DO NOTHING"
 
 
 def idempotent(
@@ -33,7 +33,7 @@ def idempotent(
 ) -> Callable[[Callable[[Delivery, Connection[Any]], object]], Callable[[Delivery], None]]:
     """Decorates a function of a message and a connection, so that it takes effect once per business key.
 
-    The key is recorded in the table `mortarmq_handled`, in the same transaction as the function's writes. A message
+    The key is recorded in the table `_mortarmq_handled`, in the same transaction as the function's writes. A message
     whose key is recorded is skipped. The function must not commit or roll back; it raises an exception to undo.
 
     Args:

@@ -10,14 +10,14 @@ from ._idempotent import BusinessKey, check_finished, record_of
 from .message import Delivery
 
 _CREATE = """
-CREATE TABLE IF NOT EXISTS mortarmq_handled (
+CREATE TABLE IF NOT EXISTS _mortarmq_handled (
     scope TEXT NOT NULL,
     key TEXT NOT NULL,
     handled_at TEXT NOT NULL DEFAULT CURRENT_TIMESTAMP,
     PRIMARY KEY (scope, key)
 ) WITHOUT ROWID
 """
-_RECORD = "INSERT INTO mortarmq_handled (scope, key) VALUES (?, ?) ON CONFLICT DO NOTHING"
+_RECORD = "INSERT INTO _mortarmq_handled (scope, key) VALUES (?, ?) ON CONFLICT DO NOTHING"
 _BUSY_TIMEOUT = 30
 
 
@@ -26,7 +26,7 @@ def idempotent(
 ) -> Callable[[Callable[[Delivery, sqlite3.Connection], object]], Callable[[Delivery], None]]:
     """Decorates a function of a message and a connection, so that it takes effect once per business key.
 
-    The key is recorded in the table `mortarmq_handled`, in the same transaction as the function's writes. A message
+    The key is recorded in the table `_mortarmq_handled`, in the same transaction as the function's writes. A message
     whose key is recorded is skipped. The function must not commit or roll back; it raises an exception to undo.
 
     Args:
