@@ -27,6 +27,15 @@ def test_a_broker_ignores_the_developers_variables_and_leaves_nothing_behind(tmp
         client.list_topics()
 
 
+@pytest.mark.parametrize("config", [{}, {"data_dir": "data"}])
+def test_a_broker_ignores_a_node_in_the_working_directory(tmp_path, monkeypatch, config):
+    with Broker(data_dir=str(tmp_path / "data")) as broker, Client(broker.url) as client:
+        client.create_topic("precious")
+    monkeypatch.chdir(tmp_path)
+    with Broker(**config) as broker, Client(broker.url) as client:
+        assert client.list_topics() == []
+
+
 def test_a_broker_that_cannot_start_says_why():
     with pytest.raises(FileNotFoundError, match="set MORTARMQ_BINARY"):
         Broker("no-such-binary")

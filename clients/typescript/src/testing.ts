@@ -8,7 +8,7 @@ import { spawn, type ChildProcess } from "node:child_process";
 import { once } from "node:events";
 import { mkdtempSync, rmSync, writeFileSync } from "node:fs";
 import { tmpdir } from "node:os";
-import { join } from "node:path";
+import { join, resolve } from "node:path";
 
 import { Client } from "./client.js";
 import type { ClientOptions } from "./nodes.js";
@@ -16,7 +16,7 @@ import type { ClientOptions } from "./nodes.js";
 export interface BrokerOptions {
   /** The `mortarmq` executable. Defaults to `MORTARMQ_BINARY`, and then to the one on the `PATH`. */
   binary?: string;
-  /** Keys of the node's configuration. */
+  /** Keys of the node's configuration. A relative `data_dir` is inside the temporary directory. */
   config?: Record<string, unknown>;
 }
 
@@ -26,7 +26,7 @@ export class Broker {
   url = "";
   readonly #binary: string;
   readonly #config: Record<string, unknown>;
-  readonly #directory = mkdtempSync(join(tmpdir(), "mortarmq-"));
+  readonly #directory = mkdtempSync(resolve(tmpdir(), "mortarmq-"));
   #process: ChildProcess | undefined;
 
   /** Starts an empty broker. Call `stop` when the test ends, or declare it with `await using`. */
@@ -45,13 +45,15 @@ export class Broker {
     const listeners = { listen_client: ANY_PORT, listen_admin: ANY_PORT, listen_http: ANY_PORT };
     this.#binary = binary;
     this.#config = { ...listeners, data_dir: "data", disk_reserve_bytes: 0, ...config };
+    // With a relative path, the node would use the data of a node in the working directory.
+    this.#config.data_dir = resolve(this.#directory, this.#config.data_dir as string);
     if (running.size === 0) process.once("exit", Broker.#removeAll);
     running.add(this);
   }
 
-  /** A new client of this broker. */
+  /** A new client of this broker. It ignores `MORTARMQ_TOKEN`. */
   client(options: Omit<ClientOptions, "urls"> = {}): Client {
-    return new Client({ ...options, urls: this.url });
+    return new Client({ token: options.auth ? undefined : "", ...options, urls: this.url });
   }
 
   /** Ends the node with SIGKILL, and keeps its data. */

@@ -113,6 +113,35 @@ test("a test's broker ignores the developer's variables, and leaves nothing behi
   await assert.rejects(new Client({ urls, timeoutMs: 600 }).listTopics(), UnreachableError);
 });
 
+test("a test's broker ignores a node in the working directory", async (t) => {
+  const [directory, previous] = [temporaryDirectory(t), process.cwd()];
+  const own = await Broker.start({ config: { data_dir: join(directory, "data") } });
+  await own.client().createTopic("precious");
+  await own.stop();
+  process.chdir(directory);
+  try {
+    for (const config of [{}, { data_dir: "data" }]) {
+      const broker = await Broker.start({ config });
+      assert.deepEqual(
+        await broker
+          .client()
+          .listTopics()
+          .finally(() => broker.stop()),
+        [],
+      );
+    }
+  } finally {
+    process.chdir(previous);
+  }
+});
+
+test("the client of a test's broker ignores the developer's token", () => {
+  const program = `import { Broker } from "mortarmq/testing";
+    console.log(await (await Broker.start()).client().listTopics());
+    process.exit()`;
+  assert.equal(runProgram(program, { MORTARMQ_TOKEN: "for-another-bröker" }), "[]\n");
+});
+
 test("a test's broker that cannot start says why", async () => {
   await assert.rejects(Broker.start({ binary: "no-such-binary" }), /set MORTARMQ_BINARY/);
   await assert.rejects(Broker.start({ config: { no_such_key: 1 } }), /unknown key/);

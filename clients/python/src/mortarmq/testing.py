@@ -18,7 +18,7 @@ class Broker:
 
     Args:
         binary: The `mortarmq` executable. Defaults to `MORTARMQ_BINARY`, and then to the one on the `PATH`.
-        config: Keys of the node's configuration.
+        config: Keys of the node's configuration. A relative `data_dir` is inside the temporary directory.
     """
 
     url: str
@@ -34,7 +34,7 @@ class Broker:
         self._process: subprocess.Popen[bytes] | None = None
 
     def __enter__(self) -> Self:
-        self._directory = Path(tempfile.mkdtemp(prefix="mortarmq-"))
+        self._directory = Path(tempfile.mkdtemp(prefix="mortarmq-")).absolute()
         try:
             self.restart()
         except BaseException:
@@ -57,7 +57,9 @@ class Broker:
         """Kills the node if it is running, and starts it on the same port and data."""
         self.kill()
         config, log = self._directory / "node.json", self._directory / "log"
-        config.write_text(json.dumps(self._config))
+        # With a relative path, the node would use the data of a node in the working directory.
+        data = self._directory / str(self._config["data_dir"])
+        config.write_text(json.dumps(self._config | {"data_dir": str(data)}))
         # The variables of the developer's own node would override the configuration.
         environment = {
             name: value for name, value in os.environ.items() if not name.startswith(("MORTARMQ_", "NARAD_"))
