@@ -152,3 +152,11 @@ def test_p4_with_sqlite_neither_an_early_commit_nor_a_coroutine_records_the_key(
         once(coroutine)(Delivery(b""))
     once(lambda message, _: calls.append(message))(Delivery(b""))
     assert len(calls) == 1
+
+
+def test_p4_an_async_generator_does_not_record_the_key(tmp_path):
+    async def generator(_, db):
+        yield
+
+    with pytest.raises(TypeError, match="instead of doing its work"):
+        sqlite.idempotent(tmp_path / "db", key=lambda _: 1)(generator)(Delivery(b""))

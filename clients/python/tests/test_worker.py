@@ -2,6 +2,8 @@
 
 import asyncio
 import collections
+import contextvars
+import functools
 import os
 import random
 import signal
@@ -290,6 +292,37 @@ def test_a_publish_in_a_handler_continues_the_trace_of_its_message(client, broke
     assert [it.headers for it in client.peek(target)] == [TRACE, {"traceparent": "mine"}, {}, {"traceparent": "mine"}]
 
 
+def test_each_handler_starts_with_the_context_of_run(style, client, broker, topic):
+    client.publish_batch(topic, [Outgoing(text, key="k") for text in "abc"])
+    tenant, seen = contextvars.ContextVar("tenant", default=None), []
+
+    async def handle(message):
+        seen.append(tenant.get())
+        tenant.set(message.text)
+
+    async def main():
+        async with AsyncClient(broker.url) as client:
+            await AsyncWorker(client, topic, handle, prefetch=10).run(until_empty=True)
+
+    tenant.set("outer")
+    if style == "asyncio":
+        asyncio.run(main())
+    else:
+        Worker(client, topic, lambda it: (seen.append(tenant.get()), tenant.set(it.text))).run(until_empty=True)
+    assert (seen, tenant.get()) == (["outer"] * 3, "outer")
+
+
+def test_a_stop_before_the_start_ends_only_the_next_run(broker, topic):
+    with Client(broker.url) as client:
+        client.publish(topic, 1)
+        worker = Worker(client, topic, lambda _: None)
+        worker.stop()
+        worker.run()
+        assert counters(client, topic) == {"depth": 1}
+        worker.run(until_empty=True)
+        assert counters(client, topic) == {"delivered": 1}
+
+
 @pytest.mark.filterwarnings("ignore:coroutine .* was never awaited")
 def test_p4_a_handler_of_the_wrong_kind_acks_nothing(broker, topic):
     async def coroutine(_):
@@ -298,17 +331,23 @@ def test_p4_a_handler_of_the_wrong_kind_acks_nothing(broker, topic):
     def generator(_):
         yield
 
-    async def run_async():
+    async def async_generator(_):
+        yield
+
+    async def run_async(handler):
         async with AsyncClient(broker.url) as client:
-            await AsyncWorker(client, topic, lambda _: None).run()
+            await AsyncWorker(client, topic, handler).run(until_empty=True)
 
     with Client(broker.url) as client:
         client.publish(topic, 1)
-        for handler in [coroutine, lambda message: coroutine(message), generator]:
+        for handler in [coroutine, lambda message: coroutine(message), generator, async_generator]:
             with pytest.raises(TypeError, match=r"use AsyncWorker|instead of doing its work"):
-                Worker(client, topic, handler).run()
+                Worker(client, topic, handler).run(until_empty=True)
         with pytest.raises(TypeError, match="use Worker"):
-            asyncio.run(run_async())
+            asyncio.run(run_async(lambda _: None))
+        for handler in [coroutine, generator, async_generator]:
+            with pytest.raises(TypeError, match="instead of doing its work"):
+                asyncio.run(run_async(functools.partial(asyncio.to_thread, handler)))
         assert counters(client, topic) == {"depth": 1}
 
 

@@ -4,7 +4,7 @@
  * @module
  */
 
-import { inspect } from "node:util";
+import { inspect, types } from "node:util";
 
 import type { Pool, PoolClient } from "pg";
 
@@ -42,7 +42,9 @@ export function idempotent(
       if (!hasTable) await db.query(CREATE);
       hasTable = true;
       await db.query("BEGIN");
-      if ((await db.query(RECORD, record)).rowCount) await apply(message, db);
+      const result = (await db.query(RECORD, record)).rowCount && (await apply(message, db));
+      if (types.isGeneratorObject(result))
+        throw new TypeError("the handler returned a generator instead of doing its work");
       // A function that was told to stop may have returned with only a part of its work done.
       message.signal.throwIfAborted();
       await db.query(COMMIT).catch(explainFailedCommit);

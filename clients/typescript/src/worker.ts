@@ -1,6 +1,7 @@
 /** The worker, which runs a handler for each message. */
 
-import { inspect } from "node:util";
+import { AsyncResource } from "node:async_hooks";
+import { inspect, types } from "node:util";
 
 import { nodesOf, type Client } from "./client.js";
 import { Consumer, LEASE_MIN_MS, type Options } from "./consumer.js";
@@ -41,6 +42,8 @@ export class Worker {
   readonly #options: Options;
   readonly #duplicates: number;
   #current: { consumer: Consumer; done: Promise<void> } | undefined;
+  /** Whether `stop` was called while the worker was not running. */
+  #isStopped = false;
   /** When the event loop last had a turn, if handlers have started since. */
   #busySince: number | undefined;
 
@@ -71,9 +74,12 @@ export class Worker {
    */
   async run({ signal, untilEmpty = false }: RunOptions = {}): Promise<void> {
     if (this.#current) throw new Error("the worker is already running");
-    if (signal?.aborted) return;
+    const isStopped = this.#isStopped || signal?.aborted;
+    this.#isStopped = false;
+    if (isStopped) return;
+    const context = new AsyncResource("mortarmq");
     const consumer = new Consumer(nodesOf(this.#client), this.#options, () => {
-      this.#startHandlers(consumer);
+      this.#startHandlers(consumer, context);
     });
     const stop = (): void => {
       consumer.stop();
@@ -87,14 +93,19 @@ export class Worker {
     await done;
   }
 
-  /** Releases the unstarted messages, and resolves when the others are finished. A handler must not await it. */
+  /**
+   * Releases the unstarted messages, and resolves when the others are finished. A handler must not await it.
+   *
+   * If the worker is not running, its next `run` returns at once.
+   */
   async stop(): Promise<void> {
+    this.#isStopped = !this.#current;
     this.#current?.consumer.stop();
     // `run` reports a failure.
     await this.#current?.done.catch(() => undefined);
   }
 
-  #startHandlers(consumer: Consumer): void {
+  #startHandlers(consumer: Consumer, context: AsyncResource): void {
     for (;;) {
       const now = performance.now();
       // Handlers that never wait for I/O would keep the event loop from renewing leases.
@@ -105,24 +116,30 @@ export class Worker {
         this.#busySince = now;
         setImmediate(() => {
           this.#busySince = undefined;
-          this.#startHandlers(consumer);
+          this.#startHandlers(consumer, context);
           consumer.changed();
         });
       }
-      void this.#handle(lease).then((settlement) => {
+      // Each handler gets a copy of the context, because `AsyncLocalStorage.enterWith` changes the current one.
+      const copy = context.runInAsyncScope(() => new AsyncResource("mortarmq"));
+      const handled = copy.runInAsyncScope(() => this.#handle(consumer, lease));
+      void handled.then((settlement) => {
         consumer.leases.finish(lease, settlement);
-        this.#startHandlers(consumer);
+        this.#startHandlers(consumer, context);
         consumer.changed();
       });
     }
   }
 
-  async #handle(lease: Lease): Promise<Settlement> {
+  async #handle(consumer: Consumer, lease: Lease): Promise<Settlement> {
     const { message } = lease;
     // Storage slows down every promise of the process, so it stays off until a message has a trace context.
     const context = message.traceparent === undefined ? undefined : message;
     try {
-      await traced.run(context, this.#handler, message);
+      if (types.isGeneratorObject(await traced.run(context, this.#handler, message))) {
+        consumer.stop({ error: new TypeError("the handler returned a generator instead of doing its work") });
+        return RELEASE;
+      }
       if (Math.random() < this.#duplicates && !lease.isLost) await traced.run(context, this.#handler, message);
       return ACK;
     } catch (error) {

@@ -52,6 +52,8 @@ for (const [name, expected, misbehave] of [
   ["throws", /declined/, () => Promise.reject(new Error("declined"))],
   ["hides an SQL error", /transaction has failed or ended/, (db) => db.query("SELECT 1/0").catch(() => {})],
   ["rolls back", /transaction has failed or ended/, (db) => db.query("ROLLBACK")],
+  ["returns a generator", /instead of doing its work/, function* () {}],
+  ["returns an async generator", /instead of doing its work/, async function* () {}],
   ["returns after its lease is lost", /abort/, (_db, lease) => lease.abort()],
   [
     "loses its connection",

@@ -1,6 +1,7 @@
 // The worker: settling, leases, order and shutdown.
 
 import assert from "node:assert/strict";
+import { AsyncLocalStorage } from "node:async_hooks";
 import { once } from "node:events";
 import { test } from "node:test";
 import { setTimeout as sleep } from "node:timers/promises";
@@ -248,6 +249,41 @@ test("a publish in a handler continues the trace of its message", async (t) => {
     (await client.peek(target)).map(({ headers }) => headers),
     [trace, own, {}, own],
   );
+});
+
+test("each handler starts with the context of run", async (t) => {
+  for (const concurrency of [1, 3]) {
+    const [topic, tenant, seen] = [await newTopic(), new AsyncLocalStorage(), []];
+    await client.publishBatch(topic, batchOf(3));
+    const handle = (message) => {
+      seen.push(tenant.getStore());
+      tenant.enterWith(message.text());
+    };
+    await tenant.run("outer", () => drain(t, topic, handle, { concurrency, prefetch: 10 }));
+    assert.deepEqual(seen, Array(3).fill("outer"));
+  }
+});
+
+test("a stop before the start ends only the next run", async () => {
+  const topic = await newTopic();
+  await client.publish(topic, 1);
+  const worker = new Worker(client, topic, () => {});
+  await worker.stop();
+  await worker.run({ untilEmpty: true });
+  assert.deepEqual(await counters(topic), { depth: 1 });
+  await worker.run({ untilEmpty: true });
+  assert.deepEqual(await counters(topic), { delivered: 1 });
+});
+
+test("P4: a generator handler acks nothing", async (t) => {
+  const topic = await newTopic();
+  await client.publish(topic, 1);
+  for (const generator of [function* () {}, async function* () {}]) {
+    for (const handler of [generator, async () => generator()]) {
+      await assert.rejects(drain(t, topic, handler), { name: "TypeError", message: /instead of doing its work/ });
+    }
+  }
+  assert.deepEqual(await counters(topic), { depth: 1 });
 });
 
 test("a bad option is named", () => {

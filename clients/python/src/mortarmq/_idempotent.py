@@ -2,11 +2,13 @@
 
 import inspect
 from collections.abc import Callable
+from types import AsyncGeneratorType, CoroutineType, GeneratorType
 from uuid import UUID
 
 from .message import Delivery
 
 BusinessKey = Callable[[Delivery], str | int | UUID]
+_UNFINISHED = (CoroutineType, GeneratorType, AsyncGeneratorType)
 
 
 def record_of(message: Delivery, key: BusinessKey, scope: str | None) -> tuple[str, str]:
@@ -21,6 +23,12 @@ def record_of(message: Delivery, key: BusinessKey, scope: str | None) -> tuple[s
 def check_finished(message: Delivery, result: object) -> None:
     """Fails if the handler may have returned without doing all of its work, so that its key is not recorded."""
     message.check_lease()
-    if inspect.iscoroutine(result) or inspect.isgenerator(result):
-        result.close()
-        raise TypeError(f"the handler returned a {type(result).__name__} instead of doing its work")
+    if is_unfinished(result):
+        if inspect.iscoroutine(result):
+            result.close()
+        raise TypeError(f"the handler returned {result!r} instead of doing its work")
+
+
+def is_unfinished(result: object) -> bool:
+    """Whether a handler's result is code that has yet to run."""
+    return isinstance(result, _UNFINISHED)

@@ -10,9 +10,11 @@ import time
 from collections import deque
 from collections.abc import Awaitable, Callable, Iterator
 from contextlib import contextmanager, suppress
+from contextvars import Context, copy_context
 from typing import Generic, TypeVar
 
 from ._consumer import Consumer, Options, log
+from ._idempotent import is_unfinished
 from ._leases import ACK, RELEASE, Lease, Settlement
 from ._runtime import Tasks, Threads
 from .client import AsyncClient, Client
@@ -67,7 +69,10 @@ class _BaseWorker(Generic[C, R]):
         self._check_types()
 
     def stop(self) -> None:
-        """Makes `run` release the unstarted messages, finish the others and return. Any thread may call it."""
+        """Makes `run` release the unstarted messages, finish the others and return. Any thread may call it.
+
+        If the worker is not running, its next `run` returns at once.
+        """
         self._stop(None)
 
     def _check_types(self) -> None:
@@ -94,6 +99,10 @@ class _BaseWorker(Generic[C, R]):
 
     def _is_duplicated(self, message: Delivery) -> bool:
         return self._duplicates > 0 and random.random() < self._duplicates and not message.lease_lost
+
+    def _stop_for_unfinished(self, result: object) -> Settlement:
+        self._stop(TypeError(f"the handler returned {result!r} instead of doing its work"))
+        return RELEASE
 
     def _settlement_of(self, message: Delivery, error: BaseException) -> Settlement:
         if message.lease_lost:
@@ -128,8 +137,9 @@ class Worker(_BaseWorker[Client, object]):
         with self._running(consumer, consumer.stop), _stop_on_signals(self.stop):
             try:
                 for _ in range(self._options.concurrency):
+                    arguments = (consumer, ready, copy_context())
                     # A handler that ignores the end of the grace period must not keep the process alive.
-                    threading.Thread(target=self._work, args=(consumer, ready), name="mortarmq", daemon=True).start()
+                    threading.Thread(target=self._work, args=arguments, name="mortarmq", daemon=True).start()
                 # This thread takes no lock meanwhile, so a signal handler can call `stop`.
                 runtime.spawn(consumer.run(until_empty=until_empty)).join()
             finally:
@@ -141,18 +151,17 @@ class Worker(_BaseWorker[Client, object]):
         if not isinstance(self._client, Client) or inspect.iscoroutinefunction(self._handler):
             raise TypeError("Worker needs a Client and a plain function; for asyncio, use AsyncWorker")
 
-    def _work(self, consumer: Consumer, ready: "queue.SimpleQueue[Lease | None]") -> None:
+    def _work(self, consumer: Consumer, ready: "queue.SimpleQueue[Lease | None]", context: Context) -> None:
         while lease := ready.get():
             if consumer.leases.start(lease, time.monotonic()):
-                consumer.leases.finish(lease, self._handle(lease.message))
+                consumer.leases.finish(lease, context.copy().run(self._handle, lease.message))
 
     def _handle(self, message: Delivery) -> Settlement:
         handled.set(message)
         try:
             result = self._handler(message)
-            if result is not None and (inspect.isawaitable(result) or inspect.isgenerator(result)):
-                self._stop(TypeError(f"the handler returned {result!r} instead of doing its work"))
-                return RELEASE
+            if result is not None and (inspect.isawaitable(result) or is_unfinished(result)):
+                return self._stop_for_unfinished(result)
             if self._is_duplicated(message):
                 self._handler(message)
         except BaseException as error:
@@ -167,7 +176,7 @@ class AsyncWorker(_BaseWorker[AsyncClient, Awaitable[object]]):
         """As `Worker.run`, but without signal handlers. Canceling it has the effect of `stop`."""
         ready: deque[Lease] = deque()
         tasks: dict[Lease, asyncio.Task[None]] = {}
-        loop = asyncio.get_running_loop()
+        loop, context = asyncio.get_running_loop(), copy_context()
 
         def enqueue(lease: Lease) -> None:
             if not ready:
@@ -178,7 +187,7 @@ class AsyncWorker(_BaseWorker[AsyncClient, Awaitable[object]]):
             while ready and len(tasks) < self._options.concurrency:
                 if consumer.leases.start(lease := ready.popleft(), time.monotonic()):
                     # An eager task factory would run the handler here, and through it this function.
-                    tasks[lease] = asyncio.Task(work(lease), loop=loop)
+                    tasks[lease] = asyncio.Task(work(lease), loop=loop, context=context.copy())
 
         async def work(lease: Lease) -> None:
             # A task that is canceled before its first step never gets here, so only now may it be canceled.
@@ -213,7 +222,8 @@ class AsyncWorker(_BaseWorker[AsyncClient, Awaitable[object]]):
             if not inspect.isawaitable(result):
                 self._stop(TypeError("AsyncWorker needs an `async def` handler; for a plain function, use Worker"))
                 return RELEASE
-            await result
+            if is_unfinished(returned := await result):
+                return self._stop_for_unfinished(returned)
             if self._is_duplicated(message):
                 await self._handler(message)
         except BaseException as error:
