@@ -111,6 +111,18 @@ def test_a_failure_undoes_the_effect_and_the_key(database):
     assert database.effects() == ["default"]
 
 
+def test_p4_the_rollback_exception_of_psycopg_fails_the_message(database):
+    def rolling_back(message):
+        yield from insert(message)
+        raise psycopg.Rollback
+
+    with pytest.raises((RuntimeError, psycopg.Rollback)):
+        database.handler(rolling_back)(Delivery(b"1"))
+    assert database.effects() == []
+    database.handler(insert)(Delivery(b"1"))
+    assert database.effects() == ["default"]
+
+
 def test_p4_a_handler_that_hides_the_failure_of_its_transaction_fails(database):
     database.query("CREATE TABLE strict_table (id integer NOT NULL)")
 
@@ -160,3 +172,44 @@ def test_p4_an_async_generator_does_not_record_the_key(tmp_path):
 
     with pytest.raises(TypeError, match="instead of doing its work"):
         sqlite.idempotent(tmp_path / "db", key=lambda _: 1)(generator)(Delivery(b""))
+
+
+@pytest.mark.parametrize("isolation_level", [None, "DEFERRED"])
+@pytest.mark.parametrize("is_cached", [False, True])
+@pytest.mark.parametrize(
+    "write",
+    ["INSERT INTO effects VALUES (1)", "WITH one AS (SELECT 1) INSERT INTO effects SELECT * FROM one", "SAVEPOINT s"],
+)
+def test_p4_with_sqlite_nothing_is_written_after_the_transaction_has_ended(tmp_path, isolation_level, is_cached, write):
+    def connect():
+        return sqlite3.connect(tmp_path / "db", isolation_level=isolation_level)
+
+    @sqlite.idempotent(connect, key=lambda _: 1)
+    def handler(_, db):
+        if is_cached:
+            db.execute(write)
+        with suppress(sqlite3.IntegrityError):
+            db.execute("INSERT OR ROLLBACK INTO effects VALUES (NULL)")
+        for statement in (write, "INSERT INTO effects VALUES (2)"):
+            with suppress(sqlite3.Error):
+                db.execute(statement)
+        db.execute(write)
+
+    with closing(connect()) as db:
+        db.execute("CREATE TABLE effects (id NOT NULL)")
+        # Rolling back the creation of the helper's table would empty the statement cache.
+        sqlite.idempotent(connect, key=lambda _: 0)(lambda *_: None)(Delivery(b""))
+        with pytest.raises(sqlite3.DatabaseError) as caught:
+            handler(Delivery(b""))
+        assert db.execute("SELECT * FROM effects").fetchall() == []
+    caught.match("transaction has ended; did the handler catch an SQL error")
+
+
+def test_with_sqlite_a_denied_commit_is_explained(tmp_path):
+    @sqlite.idempotent(tmp_path / "db", key=lambda _: 1)
+    def handler(_, db):
+        with db:
+            pass
+
+    with pytest.raises(sqlite3.DatabaseError, match="must not commit or roll back.*`with db:`"):
+        handler(Delivery(b""))

@@ -1,9 +1,10 @@
 """Applies the effect of each message once, in a PostgreSQL database. Needs the extra `mortarmq[postgres]`."""
 
-from collections.abc import Awaitable, Callable
+from collections.abc import Awaitable, Callable, Iterator
+from contextlib import contextmanager
 from typing import Any
 
-from psycopg import AsyncConnection, Connection
+from psycopg import AsyncConnection, Connection, Rollback
 from psycopg.pq import TransactionStatus
 from psycopg_pool import AsyncConnectionPool, ConnectionPool
 
@@ -54,8 +55,8 @@ def idempotent(
                 has_table = True
             with pool.connection() as db, db.transaction():
                 if db.execute(_RECORD, record).rowcount:
-                    check_finished(message, apply(message, db))
-                    _check_transaction(db.info.transaction_status)
+                    with _checked_transaction(db):
+                        check_finished(message, apply(message, db))
 
         return handler
 
@@ -81,15 +82,22 @@ def async_idempotent(
                 has_table = True
             async with pool.connection() as db, db.transaction():
                 if (await db.execute(_RECORD, record)).rowcount:
-                    check_finished(message, await apply(message, db))
-                    _check_transaction(db.info.transaction_status)
+                    with _checked_transaction(db):
+                        check_finished(message, await apply(message, db))
 
         return handler
 
     return decorate
 
 
-def _check_transaction(status: TransactionStatus) -> None:
-    """PostgreSQL turns the commit of a failed transaction into a rollback, without an error."""
-    if status != TransactionStatus.INTRANS:
+@contextmanager
+def _checked_transaction(db: Connection[Any] | AsyncConnection[Any]) -> Iterator[None]:
+    """Fails where the transaction would be rolled back without an error, so that the message is not acked."""
+    try:
+        yield
+    except Rollback as error:
+        # `db.transaction()` suppresses this exception.
+        raise RuntimeError("the handler raised psycopg.Rollback, so its message has not taken effect") from error
+    # PostgreSQL turns the commit of a failed transaction into a rollback.
+    if db.info.transaction_status != TransactionStatus.INTRANS:
         raise RuntimeError("the handler returned, but its transaction has failed or ended; did it catch an SQL error?")

@@ -3,8 +3,8 @@
 import functools
 import os
 import sqlite3
-from collections.abc import Callable
-from contextlib import closing
+from collections.abc import Callable, Iterator
+from contextlib import closing, contextmanager
 
 from ._idempotent import BusinessKey, check_finished, record_of
 from .message import Delivery
@@ -19,6 +19,8 @@ CREATE TABLE IF NOT EXISTS _mortarmq_handled (
 """
 _RECORD = "INSERT INTO _mortarmq_handled (scope, key) VALUES (?, ?) ON CONFLICT DO NOTHING"
 _BUSY_TIMEOUT = 30
+_NO_COMMIT = "an idempotent handler must not commit or roll back, which `with db:` and `executescript` also do"
+_ENDED = "the transaction has ended; did the handler catch an SQL error?"
 
 
 def idempotent(
@@ -30,7 +32,8 @@ def idempotent(
     whose key is recorded is skipped. The function must not commit or roll back; it raises an exception to undo.
 
     Args:
-        database: The file, or a function that opens a new connection to it.
+        database: The file, or a function that opens a new connection to it. Its authorizer and trace callback are
+            replaced.
         key: Returns the business key of a message, such as its payment id.
         scope: Handlers with the same scope share their keys. Defaults to `topic/group`.
     """
@@ -45,9 +48,8 @@ def idempotent(
                     db.execute("BEGIN IMMEDIATE")
                 db.execute(_CREATE)
                 if db.execute(_RECORD, record).rowcount:
-                    db.set_authorizer(_deny_transactions)
-                    check_finished(message, apply(message, db))
-                    db.set_authorizer(None)
+                    with _confined_to_transaction(db):
+                        check_finished(message, apply(message, db))
                     # Unlike `commit`, this fails if an error that the function caught has ended the transaction.
                     db.execute("COMMIT")
 
@@ -56,6 +58,24 @@ def idempotent(
     return decorate
 
 
-def _deny_transactions(action: int, *_: str | None) -> int:
-    """An early commit would record the key with only a part of the effect."""
-    return sqlite3.SQLITE_DENY if action == sqlite3.SQLITE_TRANSACTION else sqlite3.SQLITE_OK
+@contextmanager
+def _confined_to_transaction(db: sqlite3.Connection) -> Iterator[None]:
+    """Denies an early commit, which would record the key with only a part of the effect.
+
+    Also denies every statement after an error has rolled the transaction back, because it would commit without the key.
+    """
+
+    def authorize(action: int, *_: str | None) -> int:
+        return sqlite3.SQLITE_OK if db.in_transaction and action != sqlite3.SQLITE_TRANSACTION else sqlite3.SQLITE_DENY
+
+    db.set_authorizer(authorize)
+    # A cached statement is not authorized again, but it is traced before it runs.
+    db.set_trace_callback(lambda _: None if db.in_transaction else db.interrupt())
+    try:
+        yield
+    except sqlite3.DatabaseError as error:
+        if getattr(error, "sqlite_errorcode", None) in (sqlite3.SQLITE_AUTH, sqlite3.SQLITE_INTERRUPT):
+            error.args = (f"{error}: {_NO_COMMIT if db.in_transaction else _ENDED}",)
+        raise
+    db.set_authorizer(None)
+    db.set_trace_callback(None)
