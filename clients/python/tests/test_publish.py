@@ -52,6 +52,10 @@ def test_a_value_that_cannot_be_encoded_is_not_sent(client, topic):
             client.publish(topic, value)
     with pytest.raises(TypeError, match="key must be a str"):
         client.publish(topic, 1, key=7)
+    with pytest.raises(TypeError, match="idempotency_key must be a str, not int"):
+        client.publish_batch(topic, [1], idempotency_key=17)
+    with pytest.raises(TypeError, match="idempotency_key must be a str, not int"):
+        client.publish(topic, 1, idempotency_key=17)
     for messages in ["abc", {"a": 1}]:
         with pytest.raises(TypeError, match="list of messages"):
             client.publish_batch(topic, messages)

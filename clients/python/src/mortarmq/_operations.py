@@ -10,7 +10,7 @@ from urllib.parse import quote
 from . import views
 from ._retry import Request
 from .errors import ConflictError, OutcomeUnknownError, RefusedError
-from .message import DeadLetter, Message, Outgoing, Published, decode, encode
+from .message import DeadLetter, Message, Outgoing, Published, check_str, decode, encode
 
 T = TypeVar("T")
 Operation = Generator[Request, Any, T]
@@ -18,6 +18,8 @@ Operation = Generator[Request, Any, T]
 # Without these, the queue of a topic that is created over HTTP ignores key order, and retries at once and forever.
 _QUEUE_SETTINGS = {"order": "key", "max_attempts": 5, "retry_backoff_base_ms": 1000, "retry_backoff_max_ms": 30_000}
 _PAGE_MAX = 1000
+# The characters that JavaScript's `encodeURI` keeps, so that both clients send the same header for an idempotency key.
+_UNESCAPED = "!#$&'()*+,/:;=?@"
 
 
 class Selection(TypedDict, total=False):
@@ -69,14 +71,18 @@ def publish(
 def publish_batch(
     topic: str, messages: Iterable[object], *, idempotency_key: str | None = None
 ) -> Operation[list[Published]]:
-    """Stores up to 1,000 messages, all or none. Each is a value or an `Outgoing`. Otherwise like `publish`."""
+    """Stores up to 1,000 messages in a request of up to 16 MiB, all or none.
+
+    Each is a value or an `Outgoing`. Otherwise like `publish`.
+    """
     if isinstance(messages, str | bytes | bytearray | Mapping):
         raise TypeError(f"messages must be a list of messages, not a {type(messages).__name__}")
     encoded = [encode(message) for message in messages]
     if not encoded:
         return []
     identity = secrets.token_hex(16) if idempotency_key is None else idempotency_key
-    return (yield from _produce(topic, encoded, identity, {"Idempotency-Key": quote(identity, safe=":/@+=")}))
+    check_str("idempotency_key", identity)
+    return (yield from _produce(topic, encoded, identity, {"Idempotency-Key": quote(identity, safe=_UNESCAPED)}))
 
 
 def create_topic(name: str, *, exist_ok: bool = False, **settings: object) -> Operation[views.Topic]:

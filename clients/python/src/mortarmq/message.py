@@ -105,8 +105,7 @@ def encode(message: object) -> dict[str, object]:
         return _payload(message) if handled.get() is None else encode(Outgoing(message))
     fields = _payload(message.value)
     if (key := message.key) is not None:
-        if not isinstance(key, str):
-            raise TypeError(f"key must be a str, not {type(key).__name__}")
+        check_str("key", key)
         if key.isascii():
             fields["key"] = key
         else:
@@ -118,6 +117,7 @@ def encode(message: object) -> dict[str, object]:
     if message.ttl is not None:
         fields["ttl_ms"] = milliseconds(message.ttl)
     if message.idempotency_key is not None:
+        check_str("idempotency_key", message.idempotency_key)
         fields["idempotency_key"] = message.idempotency_key
     return fields
 
@@ -134,6 +134,11 @@ def decode(fields: dict[str, Any]) -> tuple[bytes, str | None, dict[str, str], s
         fields["sequence"],
         fields["timestamp"],
     )
+
+
+def check_str(name: str, value: object) -> None:
+    if not isinstance(value, str):
+        raise TypeError(f"{name} must be a str, not {type(value).__name__}")
 
 
 def milliseconds(seconds: float) -> int:
