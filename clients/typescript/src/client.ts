@@ -2,8 +2,9 @@
 
 import { randomUUID } from "node:crypto";
 
+import { checkJson, checkNames } from "./checks.js";
 import { ConflictError, OutcomeUnknownError } from "./errors.js";
-import { encode, Message } from "./message.js";
+import { checkIdempotencyKey, encode, Message, PUBLISH_OPTIONS } from "./message.js";
 import type { DeadLetter, MessageFields, Outgoing, Published, PublishOptions } from "./message.js";
 import { Nodes, type ClientOptions } from "./nodes.js";
 import { path, send, type Request } from "./request.js";
@@ -57,6 +58,7 @@ export class Client {
   }
 
   constructor(options: ClientOptions | string | string[] = {}) {
+    if (arguments.length > 1) throw new TypeError("Client takes one argument: pass `{ urls, ...options }`");
     this.#nodes = new Nodes(typeof options === "string" || Array.isArray(options) ? { urls: options } : options);
   }
 
@@ -68,13 +70,16 @@ export class Client {
    * @throws {OutcomeUnknownError} It may be stored. Publish it again with the error's `idempotencyKey`.
    */
   async publish(topic: string, value: unknown, options: PublishOptions = {}): Promise<Published> {
+    checkNames(options, PUBLISH_OPTIONS);
     const idempotencyKey = options.idempotencyKey ?? randomUUID();
     const [published] = await this.#produce(topic, [{ ...options, value, idempotencyKey }], idempotencyKey, {});
     return published as Published;
   }
 
-  /** Stores up to 1,000 messages, all or none. Otherwise like `publish`. */
+  /** Stores up to 1,000 messages in a request of up to 16 MiB, all or none. Otherwise like `publish`. */
   async publishBatch(topic: string, messages: readonly Outgoing[], options: BatchOptions = {}): Promise<Published[]> {
+    checkNames(options, ["idempotencyKey"]);
+    checkIdempotencyKey(options.idempotencyKey);
     if (messages.length === 0) return [];
     const identity = options.idempotencyKey ?? randomUUID();
     return this.#produce(topic, messages, identity, { "idempotency-key": encodeURI(identity) });
@@ -93,6 +98,7 @@ export class Client {
    * from 1 s to 30 s, and dead-letters a message after five attempts.
    */
   async createTopic(name: string, settings: Settings = {}): Promise<Topic> {
+    checkJson(settings, "settings");
     return this.#send({ method: "POST", path: "/topics", body: { ...QUEUE_SETTINGS, ...settings, name } });
   }
 
@@ -227,9 +233,11 @@ export class Client {
   async #read<T>(
     topic: string,
     route: string,
-    { partition: only, start = 1, limit = 100 }: PeekOptions,
+    options: PeekOptions,
     parse: (page: never) => { items: T[]; last: MessageFields | undefined },
   ): Promise<T[]> {
+    checkNames(options, ["partition", "start", "limit"]);
+    const { partition: only, start = 1, limit = 100 } = options;
     const partitions = only === undefined ? Array((await this.getTopic(topic)).partitions).keys() : [only];
     const found: T[] = [];
     for (const partition of partitions) {
@@ -245,7 +253,7 @@ export class Client {
   }
 
   #settleDeadLetters(topic: string, action: string, selection: Selection): Promise<DeadLetterCounts> {
-    // The broker rejects unknown fields, so a misspelled `dryRun` changes nothing.
+    checkNames(selection, ["partition", "sequences", "reason", "limit", "rate", "waitMs", "dryRun"], "the selection");
     const { waitMs, dryRun, ...others } = selection;
     const body = { wait_ms: waitMs, dry_run: dryRun, ...others, action };
     return this.#send({ method: "POST", path: path(topic, "dlq"), body, isRepeatable: false, waitMs: Infinity });

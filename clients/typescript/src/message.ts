@@ -2,11 +2,13 @@
 
 import { AsyncLocalStorage } from "node:async_hooks";
 
+import { checkJson, checkNames } from "./checks.js";
+
 export interface PublishOptions {
   /** Messages with the same key are handled in order. */
   key?: string;
   /** Inside a handler, `traceparent` and `tracestate` default to those of its message. */
-  headers?: Record<string, string>;
+  headers?: Record<string, string> | Headers;
   /** The time until the message is delivered. */
   delayMs?: number;
   /** The time after which it is dropped if it has not been delivered. */
@@ -129,12 +131,19 @@ export interface DeadLetter {
 /** The message whose handler is running, if it has a trace context. Publishes copy that context. */
 export const traced = new AsyncLocalStorage<Message | undefined>();
 
+export const PUBLISH_OPTIONS = ["key", "headers", "delayMs", "ttlMs", "idempotencyKey"] as const;
+const MESSAGE_FIELDS = ["value", ...PUBLISH_OPTIONS] as const;
+
 /** The message as an element of a batch produce. */
 export function encode(message: Outgoing): object {
-  const { value, key, headers, delayMs, ttlMs, idempotencyKey } = message;
+  const { value, key, delayMs, ttlMs, idempotencyKey } = message;
   if (value === undefined || typeof value === "function" || value instanceof Promise) {
     throw new TypeError("a message needs a value: bytes, a string, or anything that JSON can represent");
   }
+  checkNames(message, MESSAGE_FIELDS, "a message");
+  checkIdempotencyKey(idempotencyKey);
+  const headers = message.headers instanceof Headers ? Object.fromEntries(message.headers) : message.headers;
+  checkJson(headers, "headers");
   const bytes = bytesOf(value);
   const parent = traced.getStore();
   return {
@@ -146,6 +155,10 @@ export function encode(message: Outgoing): object {
     ttl_ms: ttlMs === undefined ? undefined : wholeMs("ttlMs", ttlMs),
     idempotency_key: idempotencyKey,
   };
+}
+
+export function checkIdempotencyKey(key: unknown): void {
+  if (typeof (key ?? "") !== "string") throw new TypeError(`idempotencyKey must be a string, not ${typeof key}`);
 }
 
 /** Rounds up, because 0 often means "no limit". JSON would turn `NaN` into `null`, which means "not set". */

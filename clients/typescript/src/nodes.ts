@@ -1,5 +1,7 @@
 /** The addresses of the nodes, and the credentials for them. */
 
+import { checkNames } from "./checks.js";
+
 export interface ClientOptions {
   /**
    * The HTTP listeners of the nodes, as an array or separated by commas. A request that fails moves on to the next.
@@ -22,6 +24,7 @@ export class Nodes {
   current: string;
 
   constructor(options: ClientOptions) {
+    checkNames(options, ["urls", "token", "auth", "timeoutMs"]);
     const { urls = process.env.MORTARMQ_URL || "http://127.0.0.1:7191", timeoutMs = 20_000 } = options;
     const listed = (typeof urls === "string" ? urls.split(",") : urls).map((url) => url.trim());
     this.urls = [...new Set(listed.filter(Boolean).map(baseUrl))];
@@ -49,6 +52,7 @@ function baseUrl(text: string): string {
 
 function authorization({ token, auth }: ClientOptions): Record<string, string> {
   if (auth) {
+    checkNames(auth, ["username", "password"], "auth");
     if (token !== undefined) throw new TypeError("pass `token` or `auth`, not both");
     return { authorization: `Basic ${Buffer.from(`${auth.username}:${auth.password}`).toString("base64")}` };
   }

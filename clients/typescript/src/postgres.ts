@@ -8,6 +8,7 @@ import { inspect, types } from "node:util";
 
 import type { Pool, PoolClient } from "pg";
 
+import { checkNames } from "./checks.js";
 import type { Delivery } from "./message.js";
 
 export interface IdempotentOptions {
@@ -27,9 +28,11 @@ export interface IdempotentOptions {
  */
 export function idempotent(
   pool: Pool,
-  { key, scope }: IdempotentOptions,
+  options: IdempotentOptions,
   apply: (message: Delivery, db: PoolClient) => unknown,
 ): (message: Delivery) => Promise<void> {
+  checkNames(options, ["key", "scope"]);
+  const { key, scope } = options;
   let hasTable = false;
   return async (message) => {
     const record = [scope ?? `${message.topic}/${message.group}`, checked(key(message))];

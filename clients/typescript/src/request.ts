@@ -2,6 +2,7 @@
 
 import { setTimeout as sleep } from "node:timers/promises";
 
+import { checkJson } from "./checks.js";
 import {
   AuthenticationError,
   ConflictError,
@@ -44,6 +45,8 @@ export async function send<T>(nodes: Nodes, request: Request): Promise<T> {
   const { method, signal, isRepeatable = true, timeoutMs = nodes.timeoutMs } = request;
   const target = `/v1${request.path}${queryString(request.query)}`;
   const body = request.body && JSON.stringify(request.body);
+  // This comes second, because `stringify` reports a circular value.
+  checkJson(request.body, "body");
   const headers = { ...nodes.headers, ...request.headers };
   // Without the last two options, `fetch` copies the body in case of a redirect.
   const init: RequestInit = { method, body, headers, redirect: "error", window: null };

@@ -10,6 +10,7 @@ import { mkdtempSync, rmSync, writeFileSync } from "node:fs";
 import { tmpdir } from "node:os";
 import { join, resolve } from "node:path";
 
+import { checkNames } from "./checks.js";
 import { Client } from "./client.js";
 import type { ClientOptions } from "./nodes.js";
 
@@ -31,6 +32,7 @@ export class Broker {
 
   /** Starts an empty broker. Call `stop` when the test ends, or declare it with `await using`. */
   static async start(options: BrokerOptions = {}): Promise<Broker> {
+    checkNames(options, ["binary", "config"]);
     const broker = new Broker(options);
     try {
       await broker.restart();

@@ -3,6 +3,7 @@
 import { AsyncResource } from "node:async_hooks";
 import { inspect, types } from "node:util";
 
+import { checkNames } from "./checks.js";
 import { nodesOf, type Client } from "./client.js";
 import { Consumer, LEASE_MIN_MS, type Options } from "./consumer.js";
 import { Reject, Retry } from "./errors.js";
@@ -49,6 +50,7 @@ export class Worker {
 
   /** Configures the worker. `run` starts it. */
   constructor(client: Client, topic: string, handler: Handler, options: WorkerOptions = {}) {
+    checkNames(options, ["group", "concurrency", "prefetch", "leaseMs", "graceMs", "duplicates", "logger"]);
     const { group = "default", concurrency = 1, prefetch = 0, leaseMs, graceMs = 25_000 } = options;
     const { duplicates = 0, logger = console } = options;
     if (typeof handler !== "function") throw new TypeError("the handler must be a function");
@@ -72,7 +74,9 @@ export class Worker {
    *
    * @throws {RefusedError} The broker is unreachable at the start, or it rejects the credentials or a name.
    */
-  async run({ signal, untilEmpty = false }: RunOptions = {}): Promise<void> {
+  async run(options: RunOptions = {}): Promise<void> {
+    checkNames(options, ["signal", "untilEmpty"]);
+    const { signal, untilEmpty = false } = options;
     if (this.#current) throw new Error("the worker is already running");
     const isStopped = this.#isStopped || signal?.aborted;
     this.#isStopped = false;

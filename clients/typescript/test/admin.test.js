@@ -90,6 +90,30 @@ test("dead letters of all partitions are listed, traced, redriven and purged", a
   );
 });
 
+test("a bad argument is named, and does not select everything", async (t) => {
+  const { url, requests } = await stub(t, [200, "{}"]);
+  const own = new Client(url);
+  for (const [selection, cause] of [
+    [{ limit: NaN }, /NaN in "limit"/],
+    [{ partition: Infinity }, /Infinity in "partition"/],
+    [{ partition: 0, sequences: new Set([1]) }, /Set.* in "sequences"/],
+    [{ partiton: undefined }, /unknown name "partiton"/],
+    [5, /must be an object/],
+    [[], /must be an object/],
+    [new Map([["limit", 1]]), /must be an object/],
+  ]) {
+    await assert.rejects(own.purgeDeadLetters("t", selection), cause);
+    await assert.rejects(own.redrive("t", selection), cause);
+  }
+  await assert.rejects(own.purge("t", NaN), /NaN in "group"/);
+  await assert.rejects(own.seek("t", "g", new Date("never")), /NaN in "time_ms"/);
+  await assert.rejects(own.updateGroup("t", "g", { lease_ms: NaN }), /NaN in "lease_ms"/);
+  await assert.rejects(own.createTopic("t", new Map([["partitions", 1]])), /Map.* in "settings"/);
+  await assert.rejects(own.peek("t", { from: 5 }), /unknown name "from"/);
+  await assert.rejects(own.listDeadLetters("t", { reason: "nacked" }), /unknown name "reason"/);
+  assert.deepEqual(requests, []);
+});
+
 test("a name cannot select another route", async () => {
   const topic = await newTopic();
   for (const name of ["..", ".", "", undefined]) await assert.rejects(client.deleteGroup(topic, name), /not the name/);

@@ -97,12 +97,16 @@ test("a bad option is rejected without showing a secret", () => {
     [{ token: "secret\nX: y" }, "not printable"],
     [{ token: "secret", auth: { username: "a", password: "b" } }, "not both"],
     [{ timeoutMs: 0 }, "positive"],
+    [{ url: "http://secret" }, 'unknown name "url"'],
+    [{ auth: { user: "a", password: "secret" } }, 'unknown name "user"'],
+    [new URL("http://ann:secret@127.0.0.1"), "must be an object"],
   ]) {
     assert.throws(
       () => new Client(options),
       ({ message }) => message.includes(cause) && !message.includes("secret"),
     );
   }
+  assert.throws(() => new Client("http://127.0.0.1", { token: "a" }), /one argument/);
 });
 
 test("a test's broker ignores the developer's variables, and leaves nothing behind if the process exits", async (t) => {
@@ -145,4 +149,5 @@ test("the client of a test's broker ignores the developer's token", () => {
 test("a test's broker that cannot start says why", async () => {
   await assert.rejects(Broker.start({ binary: "no-such-binary" }), /set MORTARMQ_BINARY/);
   await assert.rejects(Broker.start({ config: { no_such_key: 1 } }), /unknown key/);
+  await assert.rejects(async () => (await Broker.start({ lease_ms: 1 })).stop(), /unknown name "lease_ms"/);
 });

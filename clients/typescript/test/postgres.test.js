@@ -81,3 +81,8 @@ test("P4: a missing or imprecise key is an error, and not a repeat", async (t) =
   }
   assert.deepEqual(await effects(), []);
 });
+
+test("an unknown option is named", async (t) => {
+  const { handler } = await database(t);
+  assert.throws(() => handler(insert, { scopes: "shared" }), /unknown name "scopes"/);
+});

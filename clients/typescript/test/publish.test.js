@@ -71,6 +71,50 @@ test("a value that cannot be encoded is not sent", async () => {
   assert.deepEqual(await client.peek(topic), []);
 });
 
+test("a value that JSON would change is not sent", async () => {
+  const topic = await newTopic();
+  for (const [value, cause] of [
+    [new Blob(["a"]), "Blob"],
+    [new Map([[1, 2]]), "Map"],
+    [new Set([1]), "Set"],
+    [new Error("a"), "Error"],
+    [new Date("never"), "Invalid Date"],
+    [Symbol("a"), "Symbol"],
+    [NaN, "NaN"],
+    [-Infinity, "-Infinity"],
+  ]) {
+    await assert.rejects(client.publish(topic, value), RegExp(`TypeError: JSON cannot represent .*${cause}`));
+    await assert.rejects(client.publish(topic, { order: { items: [value] } }), RegExp(`${cause}.* in "items"`));
+  }
+  await assert.rejects(client.publish(topic, 1, { headers: new Map([["a", "b"]]) }), /Map.* in "headers"/);
+  assert.deepEqual(await client.peek(topic), []);
+});
+
+test("a value can be a class instance or have toJSON, and headers can be a Headers object", async () => {
+  const topic = await newTopic();
+  class Order {
+    at = new Date(0);
+    tags = Object.assign(new Set(["a"]), { toJSON: () => ["a"] });
+    note = undefined;
+  }
+  await client.publish(topic, new Order(), { headers: new Headers({ Name: "b" }) });
+  const [message] = await client.peek(topic);
+  assert.deepEqual([message.json(), message.headers], [{ at: "1970-01-01T00:00:00.000Z", tags: ["a"] }, { name: "b" }]);
+});
+
+test("an unknown option or a bad idempotency key is named, and nothing is sent", async () => {
+  const topic = await newTopic();
+  await assert.rejects(client.publish(topic, 1, { idempotency_key: "a" }), /"idempotency_key".*idempotencyKey/);
+  await assert.rejects(client.publishBatch(topic, [{ id: 1, value: 100 }]), /unknown name "id" in a message.*value/);
+  await assert.rejects(client.publishBatch(topic, batchOf(1), { key: "a" }), /unknown name "key"/);
+  await assert.rejects(client.publish(topic, 1, "key"), /must be an object/);
+  for (const idempotencyKey of [17, {}]) {
+    await assert.rejects(client.publish(topic, 1, { idempotencyKey }), /idempotencyKey must be a string/);
+    await assert.rejects(client.publishBatch(topic, batchOf(1), { idempotencyKey }), /idempotencyKey must be a string/);
+  }
+  assert.deepEqual(await client.peek(topic), []);
+});
+
 test("a message can have a delay and a TTL", async (t) => {
   const [topic, started, received] = [await newTopic(), performance.now(), []];
   await client.publish(topic, "late", { delayMs: 300 });

@@ -291,3 +291,8 @@ test("a bad option is named", () => {
     assert.throws(() => new Worker(client, "jobs", () => {}, option), RegExp(`${Object.keys(option)} must`));
   }
 });
+
+test("an unknown option is named", async () => {
+  assert.throws(() => new Worker(client, "jobs", () => {}, { lease_ms: 1000 }), /unknown name "lease_ms".*leaseMs/);
+  await assert.rejects(new Worker(client, "jobs", () => {}).run({ until_empty: true }), /unknown name "until_empty"/);
+});

@@ -1,0 +1,41 @@
+/** Checks for mistakes that would otherwise change a call silently, above all in JavaScript. */
+
+/** Throws unless `options` is an object with no other names than these. It shows no value, which may be a secret. */
+export function checkNames<T extends object>(
+  options: T,
+  names: readonly (keyof T & string)[],
+  subject = "the options",
+): void {
+  if (kindOf(options) !== "Object") throw new TypeError(`${subject} must be an object, not ${kindOf(options)}`);
+  const unknown = Object.keys(options).find((name) => !names.includes(name as keyof T & string));
+  if (unknown !== undefined) {
+    throw new TypeError(`unknown name ${JSON.stringify(unknown)} in ${subject}; expected one of ${names.join(", ")}`);
+  }
+}
+
+/** Throws if JSON would lose a part of the value: it turns a `Map` into `{}`, and `NaN` into `null`, or "not set". */
+export function checkJson(value: unknown, name: string): void {
+  if (typeof value === "string" || typeof value === "boolean" || Number.isFinite(value)) return;
+  if (value === undefined || value === null) return;
+  const hasToJson = typeof (value as Date).toJSON === "function";
+  const json: unknown = hasToJson ? (value as Date).toJSON(name) : value;
+  if (json === null && value instanceof Date) throw lossy("an Invalid Date", name);
+  if (Array.isArray(json)) {
+    for (const item of json) checkJson(item, name);
+  } else if (kindOf(json) === "Object") {
+    for (const [key, item] of Object.entries(json as object)) checkJson(item, key);
+  } else if (!Object.is(json, value)) {
+    checkJson(json, name);
+  } else {
+    throw lossy(typeof value === "number" ? String(value) : `the ${kindOf(value)}`, name);
+  }
+}
+
+function lossy(what: string, name: string): TypeError {
+  return new TypeError(`JSON cannot represent ${what} in ${JSON.stringify(name)}`);
+}
+
+/** The built-in type, such as `Map`. An instance of an ordinary class is an `Object`. */
+function kindOf(value: unknown): string {
+  return Object.prototype.toString.call(value).slice("[object ".length, -1);
+}
