@@ -50,7 +50,7 @@ def token_entry(name: str, **grants: list[str]) -> dict[str, Any]:
 
 
 def _environment() -> dict[str, str]:
-    return {name: value for name, value in os.environ.items() if not name.startswith("MORTARMQ_")}
+    return {name: value for name, value in os.environ.items() if not name.startswith(("MORTARMQ_", "NARAD_"))}
 
 
 def _free_port() -> int:
@@ -72,7 +72,9 @@ class Node:
         self.endpoint = f"http://{self.address('sqs')}"
         self.url = f"http://{self.address('http')}"
         listeners = {f"listen_{name}": self.address(name) for name in self.ports}
-        self.config: dict[str, Any] = listeners | {"data_dir": "data", "disk_reserve_bytes": 0} | config
+        # With a relative path, the node would use the data of a node in the working directory.
+        data = directory.absolute() / "data"
+        self.config: dict[str, Any] = listeners | {"data_dir": str(data), "disk_reserve_bytes": 0} | config
         self.process: subprocess.Popen[bytes] | None = None
 
     def address(self, listener: str) -> str:

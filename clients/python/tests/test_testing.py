@@ -4,6 +4,7 @@ import tempfile
 
 import pytest
 
+from harness.nodes import Node, running
 from mortarmq import Client, UnreachableError
 from mortarmq.testing import Broker
 
@@ -33,6 +34,15 @@ def test_a_broker_ignores_a_node_in_the_working_directory(tmp_path, monkeypatch,
         client.create_topic("precious")
     monkeypatch.chdir(tmp_path)
     with Broker(**config) as broker, Client(broker.url) as client:
+        assert client.list_topics() == []
+
+
+def test_a_node_of_the_harness_ignores_the_developers_data_and_password(tmp_path, monkeypatch):
+    with Broker(data_dir=str(tmp_path / "data")) as broker, Client(broker.url) as client:
+        client.create_topic("precious")
+    monkeypatch.chdir(tmp_path)
+    monkeypatch.setenv("NARAD_ADMIN_PASSWORD", "the developer's password")
+    with running(node := Node(tmp_path / "node")), Client(node.url) as client:
         assert client.list_topics() == []
 
 
