@@ -77,5 +77,7 @@ def _confined_to_transaction(db: sqlite3.Connection) -> Iterator[None]:
         if getattr(error, "sqlite_errorcode", None) in (sqlite3.SQLITE_AUTH, sqlite3.SQLITE_INTERRUPT):
             error.args = (f"{error}: {_NO_COMMIT if db.in_transaction else _ENDED}",)
         raise
-    db.set_authorizer(None)
-    db.set_trace_callback(None)
+    finally:
+        # With `autocommit=False`, closing the connection runs a rollback, which must not be denied.
+        db.set_authorizer(None)
+        db.set_trace_callback(None)
