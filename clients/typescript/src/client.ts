@@ -238,6 +238,7 @@ export class Client {
   ): Promise<T[]> {
     checkNames(options, ["partition", "start", "limit"]);
     const { partition: only, start = 1, limit = 100 } = options;
+    if (!(limit >= 0)) throw new RangeError(`limit must be at least 0, not ${limit}`);
     const partitions = only === undefined ? Array((await this.getTopic(topic)).partitions).keys() : [only];
     const found: T[] = [];
     for (const partition of partitions) {

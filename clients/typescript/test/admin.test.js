@@ -109,6 +109,7 @@ test("a bad argument is named, and does not select everything", async (t) => {
   await assert.rejects(own.seek("t", "g", new Date("never")), /NaN in "time_ms"/);
   await assert.rejects(own.updateGroup("t", "g", { lease_ms: NaN }), /NaN in "lease_ms"/);
   await assert.rejects(own.createTopic("t", new Map([["partitions", 1]])), /Map.* in "settings"/);
+  await assert.rejects(own.listDeadLetters("t", { limit: NaN }), /limit must be/);
   await assert.rejects(own.peek("t", { from: 5 }), /unknown name "from"/);
   await assert.rejects(own.listDeadLetters("t", { reason: "nacked" }), /unknown name "reason"/);
   assert.deepEqual(requests, []);
