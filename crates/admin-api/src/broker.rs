@@ -25,6 +25,9 @@ pub struct BrokerStatus {
     /// The other nodes, ordered by id.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub peers: Vec<PeerStatus>,
+    /// The state of its storage.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub health: Option<NodeHealth>,
 }
 
 impl BrokerStatus {
@@ -32,6 +35,19 @@ impl BrokerStatus {
     pub fn single(node_id: u16, version: impl Into<String>) -> Self {
         Self { node_id, version: version.into(), role: Role::Leader, leader_id: Some(node_id), ..Self::default() }
     }
+}
+
+/// The state of a node's storage, which it samples once a second.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Deserialize, Serialize, ToSchema)]
+pub struct NodeHealth {
+    /// Free space on the data directory's device.
+    pub disk_free_bytes: u64,
+    /// The size of that device.
+    pub disk_total_bytes: u64,
+    /// Whether space is too low to accept publishes.
+    pub disk_low: bool,
+    /// Corrupt ranges that the last complete scrub pass found.
+    pub corrupt_ranges: u32,
 }
 
 /// A node's role in its cluster.
@@ -83,6 +99,9 @@ pub struct LinkStatus {
     /// Whether the peer's data is on the same device as this node's.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub same_device: Option<bool>,
+    /// The state of the peer's storage; omitted unless the peer has reported it in the last five seconds.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub health: Option<NodeHealth>,
 }
 
 /// A follower's replication progress.

@@ -34,6 +34,9 @@ pub struct ClusterView {
     pub members: Vec<NodeView>,
     /// Nodes that lost their data and wait to be readmitted.
     pub asking: Vec<PendingReadmission>,
+    /// The number of partitions in all topics.
+    #[serde(default)]
+    pub partitions: u64,
 }
 
 /// One node of the cluster.

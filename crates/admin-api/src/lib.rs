@@ -14,12 +14,13 @@ mod message_id;
 mod messages;
 mod schemas;
 mod stats;
+mod summary;
 mod topics;
 mod trace;
 mod users;
 
 pub use balance::{BalanceView, PathBalance, TopicWithoutGroup};
-pub use broker::{BrokerStatus, LinkStatus, PeerStatus, Ready, Replication, Role};
+pub use broker::{BrokerStatus, LinkStatus, NodeHealth, PeerStatus, Ready, Replication, Role};
 pub use cluster::{
     ClusterView, LeaderView, ListedNode, NodeList, NodeView, PendingReadmission, ReadmitRequest, TransferRequest,
 };
@@ -33,6 +34,7 @@ pub use messages::{
 };
 pub use schemas::{JsonText, SchemaHistory, SchemaVersion};
 pub use stats::{GroupPartitionStats, GroupStats, PartitionStats, StatsView, TopicStats};
+pub use summary::{SummaryView, TopicOrder, TopicRow, TopicTotals};
 pub use topics::{DefaultsView, TopicPage, TopicPartitionView, TopicSummary, TopicView};
 pub use trace::{MessageLocation, TraceEvent, TraceStanding, TraceView};
-pub use users::{Action, Grant, GrantsRequest, PasswordRequest, UserRequest, UserView};
+pub use users::{Action, Grant, GrantsRequest, Identity, PasswordRequest, UserRequest, UserView};

@@ -87,11 +87,11 @@ pub struct GroupStats {
     pub scheduled: u64,
     /// Messages that are held because their record is corrupt.
     pub unreadable: u64,
-    /// Age of the oldest deliverable message in seconds; 0 if none. For metrics only.
-    #[serde(skip)]
+    /// Age of the oldest deliverable message in seconds; 0 if none. It is sampled, and can be low by a quarter or three seconds.
+    #[serde(default)]
     pub oldest_ready_s: u64,
-    /// Age of the oldest active lease in seconds; 0 if none. For metrics only.
-    #[serde(skip)]
+    /// Age of the oldest active lease in seconds; 0 if none. It is sampled likewise.
+    #[serde(default)]
     pub oldest_leased_s: u64,
     /// Redeliveries by cause; zeros are omitted.
     pub retries_by: BTreeMap<String, u64>,

@@ -57,6 +57,17 @@ pub struct UserView {
     pub updated_at_ms: u64,
 }
 
+/// The caller of `GET /v1/whoami`.
+#[derive(Clone, Debug, PartialEq, Eq, Deserialize, Serialize, ToSchema)]
+pub struct Identity {
+    /// The name of its user or token; `null` if the node requires no credentials.
+    pub name: Option<String>,
+    /// Whether it may do everything.
+    pub admin: bool,
+    /// Its permissions.
+    pub grants: Vec<Grant>,
+}
+
 /// The body of `POST /v1/users`.
 #[derive(Clone, Deserialize, Serialize, ToSchema)]
 #[serde(deny_unknown_fields)]

@@ -42,6 +42,20 @@ impl Encoding {
     }
 }
 
+/// The part of each payload that a peek or a list of dead letters asks for.
+#[derive(Clone, Copy, Debug, IntoParams)]
+#[into_params(parameter_in = Query)]
+pub(crate) struct Preview {
+    /// Returns at most this many bytes of each payload, in Base64, and its full size as `payload_bytes`.
+    max_payload_bytes: Option<u64>,
+}
+
+impl Preview {
+    pub(crate) fn of(parameters: &Parameters) -> Result<Self, Refusal> {
+        Ok(Self { max_payload_bytes: parameters.number("max_payload_bytes", 0..=u64::MAX)? })
+    }
+}
+
 /// A stored message.
 #[derive(Serialize, ToSchema)]
 pub(crate) struct Message<'a> {
@@ -65,6 +79,9 @@ pub(crate) struct Message<'a> {
     /// The exact bytes of the value. Only peeks and dead letters have it, unless the request asked for Base64 payloads.
     #[serde(skip_serializing_if = "Option::is_none")]
     value_base64: Option<String>,
+    /// The full size of the value, if the request set `max_payload_bytes`.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    payload_bytes: Option<usize>,
     /// When it was stored, in seconds since 1970.
     timestamp: u64,
     #[serde(flatten)]
@@ -124,15 +141,25 @@ enum Payload<'a> {
 impl<'a> Message<'a> {
     /// A message that was read without a lease.
     pub(crate) fn stored(topic: &'a str, message: &'a PeekedMessage, encoding: Encoding) -> Self {
+        Self::with_value(topic, message, &message.value, encoding)
+    }
+
+    fn with_value(topic: &'a str, message: &'a PeekedMessage, value: &'a [u8], encoding: Encoding) -> Self {
         let position = Position { epoch: message.epoch.into(), commit_index: message.commit_index.into() };
         let headers = message.headers.iter().map(|(name, value)| (&**name, &**value)).collect();
-        let contents = Contents { key: &message.key, value: &message.value, headers };
+        let contents = Contents { key: &message.key, value, headers };
         let at = (message.partition, message.sequence.into());
         Self::new(topic, at, message.published_at_ms, position, &message.record, contents, encoding)
     }
 
-    /// As [`Self::stored`], with the exact bytes of the value.
-    pub(crate) fn exact(topic: &'a str, message: &'a PeekedMessage, encoding: Encoding) -> Self {
+    /// As [`Self::stored`], with the exact bytes of the value or of its beginning.
+    pub(crate) fn exact(topic: &'a str, message: &'a PeekedMessage, encoding: Encoding, preview: Preview) -> Self {
+        if let Some(most) = preview.max_payload_bytes {
+            let size = message.value.len();
+            let shown = usize::try_from(most).map_or(size, |most| most.min(size));
+            let cut = Self::with_value(topic, message, &message.value[..shown], Encoding { is_base64: true });
+            return Self { payload_bytes: Some(size), ..cut };
+        }
         let value_base64 = (!encoding.is_base64).then(|| STANDARD.encode(&message.value));
         Self { value_base64, ..Self::stored(topic, message, encoding) }
     }
@@ -169,6 +196,7 @@ impl<'a> Message<'a> {
             payload,
             payload_encoding,
             value_base64: None,
+            payload_bytes: None,
             timestamp: stored_at_ms / 1000,
             lease: Lease::default(),
             commit_index: position.commit_index.get(),

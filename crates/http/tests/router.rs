@@ -14,7 +14,8 @@ const JSON: &str = "Content-Type: application/json\r\n";
 
 const GROUP: &str = concat!(
     r#""group":"billing","produced":2000,"delivered":1500,"dropped":0,"dlq":0,"depth":500,"dropped_by":{},"#,
-    r#""in_flight":12,"scheduled":3,"unreadable":0,"retries_by":{"nacked":4},"state":"active","#,
+    r#""in_flight":12,"scheduled":3,"unreadable":0,"oldest_ready_s":0,"oldest_leased_s":0,"#,
+    r#""retries_by":{"nacked":4},"state":"active","#,
     r#""partitions":[{"partition":0,"floor":376,"depth":125}]"#,
 );
 const GROUP_MORE: &str = concat!(
@@ -229,7 +230,7 @@ fn a_readmission_names_one_node_and_is_answered_with_the_members() {
         let answer = server.send("POST", "/v1/cluster/members/2/readmit", JSON, body);
         let expected = concat!(
             r#"{"commit_index":8124,"epoch":3,"members":[{"id":2,"incarnation":77,"role":"learner","leads":false,"#,
-            r#""reached":false}],"asking":[]}"#,
+            r#""reached":false}],"asking":[],"partitions":6}"#,
         );
         assert_eq!((answer.status, answer.line()), (200, expected));
         assert_eq!(acted.lock().expect("as above").take(), Some(AdminOperation::Readmit { node: NodeId::new(2) }));

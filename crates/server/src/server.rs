@@ -20,6 +20,7 @@ use tokio::runtime::Handle;
 use tokio::sync::mpsc;
 
 use self::listen::Listeners;
+use crate::admin::health::HealthSampler;
 use crate::client::sockets::Sockets;
 use crate::cluster::certificates::Certificates;
 use crate::cluster::peers::{AssemblyError, Entry, StartupAdmin, Why};
@@ -190,7 +191,7 @@ impl Server {
         threads.push(thread);
         let scrub = scrub::start_for(&config, disk, Arc::clone(&metrics), events.clone());
         let (scrub, scrubs) = scrub.map_err(StartError::Thread)?;
-        let (watch_disk, watches) = watch_disk(Arc::clone(&room)).map_err(StartError::Thread)?;
+        let (watch_disk, watches) = watch_disk(&config, &room, &metrics, &status, entry.as_ref())?;
         threads.extend([scrubs, watches]);
         let ((ready, is_ready), found) = (std_mpsc::sync_channel(1), messages(&node));
         // Accept links before dialing, because the peers dial back at once.
@@ -343,10 +344,24 @@ fn not_ready(config: &Config, room: &DiskSpace) -> StartError {
 }
 
 /// Starts the disk watch, which ends when the returned sender is dropped.
-fn watch_disk(room: Arc<DiskSpace>) -> io::Result<(std_mpsc::Sender<()>, JoinHandle<()>)> {
+fn watch_disk(
+    config: &Config,
+    room: &Arc<DiskSpace>,
+    metrics: &Arc<Metrics>,
+    status: &Arc<Status>,
+    entry: Option<&Entry>,
+) -> Result<(std_mpsc::Sender<()>, JoinHandle<()>), StartError> {
+    let health = HealthSampler {
+        data_dir: config.data_dir.clone(),
+        room: Arc::clone(room),
+        metrics: Arc::clone(metrics),
+        status: Arc::clone(status),
+        links: entry.map(|entry| Arc::clone(&entry.known)),
+    };
+    health.sample();
     let (watch, ended) = std_mpsc::channel();
-    let thread = threads::spawn("disk", move || space_watch::watch(&room, &ended))?;
-    Ok((watch, thread))
+    let thread = threads::spawn("disk", move || space_watch::watch(&health.room, &ended, || health.sample()));
+    Ok((watch, thread.map_err(StartError::Thread)?))
 }
 
 /// Establishes the data directory's identity. In a cluster, also starts the peer listener and returns it.

@@ -252,7 +252,9 @@ impl Rights {
         self.holder.as_ref()?.password_hash()
     }
 
-    pub(crate) fn grants(&self) -> &[Grant] {
+    /// The grants of the token or user; none if no credentials are required.
+    #[must_use]
+    pub fn grants(&self) -> &[Grant] {
         self.holder.as_ref().map_or(&[], |holder| &holder.grants)
     }
 

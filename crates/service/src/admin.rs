@@ -29,7 +29,15 @@ impl Slots {
 impl Queue {
     /// Runs a query. Counters of topics that the caller may not see are left out, and so is consumers' error text unless the
     /// caller may consume. The list of topics is complete, so that the adapter can cut a page before it applies [`Caller::may_see`].
-    pub async fn query(&self, caller: &Caller, query: Query) -> QueryReply {
+    pub async fn query(&self, caller: &Caller, mut query: Query) -> QueryReply {
+        // Sums cannot be filtered afterwards.
+        if let Query::Summary(selection) = &mut query
+            && !caller.rights.is_admin()
+        {
+            let catalog = self.catalog();
+            let visible = catalog.topics().filter(|(name, _)| caller.may_see(&catalog, name));
+            selection.visible = Some(visible.map(|(_, listing)| listing.id).collect());
+        }
         let allowed = match (&query, query.topic()) {
             (Query::Peek { topic, .. } | Query::DeadLetters { topic, .. }, _) => caller.require(Action::Consume, topic),
             (Query::Defaults, _) => caller.require_admin(),
@@ -79,7 +87,10 @@ impl Queue {
     }
 
     pub(crate) async fn run_query(&self, query: Query) -> QueryReply {
-        let is_survey = matches!(query, Query::Topics | Query::Stats { topic: None } | Query::Balance { topic: None });
+        let is_survey = matches!(
+            query,
+            Query::Topics | Query::Summary(_) | Query::Stats { topic: None } | Query::Balance { topic: None }
+        );
         let _slot = if is_survey { &self.slots.surveys } else { &self.slots.queries }.acquire().await;
         as_query_reply(self.call(Call::Query(query), Outcome::Refused).await)
     }

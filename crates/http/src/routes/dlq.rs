@@ -12,7 +12,7 @@ use utoipa::ToSchema;
 use crate::intake::Context;
 use crate::page::{Page, within_limit};
 use crate::parameters::{Parameters, Segments};
-use crate::payload::{Encoding, Message};
+use crate::payload::{Encoding, Message, Preview};
 use crate::refusal::Refusal;
 use crate::response::{RouteResult, ask};
 
@@ -38,12 +38,13 @@ struct DeadLetter<'a> {
         ("from" = Option<u64>, Query, description = "The first sequence."),
         ("max" = Option<u32>, Query, description = "At most 1000."),
         Encoding,
+        Preview,
     ),
     responses((status = 200, description = "The dead letters, including settled ones.", body = DeadLetters)),
 )]
 pub(crate) async fn answer(node: Context, Segments(topic): Segments<String>, parameters: Parameters) -> RouteResult {
     let Page { partition, from, max } = Page::of(&parameters)?;
-    let encoding = Encoding::of(&parameters)?;
+    let (encoding, preview) = (Encoding::of(&parameters)?, Preview::of(&parameters)?);
     let (mark, QueryResponse::DeadLetters(view)) =
         ask(&node, Query::DeadLetters { topic, partition, from, max }).await?
     else {
@@ -51,7 +52,7 @@ pub(crate) async fn answer(node: Context, Segments(topic): Segments<String>, par
     };
     let letters = view.letters.iter().map(|letter| DeadLetter {
         info: letter.info.clone(),
-        message: Message::exact(&view.topic, &letter.message, encoding),
+        message: Message::exact(&view.topic, &letter.message, encoding, preview),
     });
     mark.json(&DeadLetters { dead_letters: within_limit(letters)? })
 }

@@ -26,13 +26,9 @@ pub(crate) async fn answer(
     parameters: Parameters,
 ) -> RouteResult {
     let detail = parameters.flag("detail")?;
-    let (_, QueryResponse::Members(cluster)) = ask(&node, Query::Members).await? else {
+    let (mark, QueryResponse::Members(cluster)) = ask(&node, Query::Members).await? else {
         return Err(Refusal::other_answer());
     };
-    let (mark, QueryResponse::Topics(topics)) = ask(&node, Query::Topics).await? else {
-        return Err(Refusal::other_answer());
-    };
-    let partitions = topics.topics.iter().map(|topic| u64::from(topic.partitions)).sum();
     let broker = node.api.process.broker();
     let here = headers.get(HOST).and_then(|host| host.to_str().ok()).unwrap_or_default();
     let member = |view: NodeView| {
@@ -50,7 +46,7 @@ pub(crate) async fn answer(
             addr,
             status: if view.reached { "alive" } else { "dead" }.to_owned(),
             draining: false,
-            owned_partitions: if view.leads { partitions } else { 0 },
+            owned_partitions: if view.leads { cluster.partitions } else { 0 },
             outbound_moves: 0,
             voter: view.role != "learner",
             leader: view.leads,

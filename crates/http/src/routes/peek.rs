@@ -11,7 +11,7 @@ use utoipa::ToSchema;
 use crate::intake::Context;
 use crate::page::{Page, within_limit};
 use crate::parameters::{Parameters, Segments};
-use crate::payload::{Encoding, Message};
+use crate::payload::{Encoding, Message, Preview};
 use crate::refusal::Refusal;
 use crate::response::{RouteResult, ask};
 
@@ -29,16 +29,16 @@ struct Peeked {
         ("from" = Option<u64>, Query, description = "The first sequence."),
         ("max" = Option<u32>, Query, description = "At most 1000."),
         Encoding,
+        Preview,
     ),
     responses((status = 200, description = "The messages. There may be more.", body = Peeked)),
 )]
 pub(crate) async fn answer(node: Context, Segments(topic): Segments<String>, parameters: Parameters) -> RouteResult {
     let Page { partition, from, max } = Page::of(&parameters)?;
-    let encoding = Encoding::of(&parameters)?;
+    let (encoding, preview) = (Encoding::of(&parameters)?, Preview::of(&parameters)?);
     let (mark, QueryResponse::Peek(view)) = ask(&node, Query::Peek { topic, partition, from, max }).await? else {
         return Err(Refusal::other_answer());
     };
-    mark.json(&Peeked {
-        messages: within_limit(view.messages.iter().map(|message| Message::exact(&view.topic, message, encoding)))?,
-    })
+    let messages = view.messages.iter().map(|message| Message::exact(&view.topic, message, encoding, preview));
+    mark.json(&Peeked { messages: within_limit(messages)? })
 }

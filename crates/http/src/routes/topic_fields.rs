@@ -2,7 +2,7 @@
 
 use mortarmq_node::Settings;
 use mortarmq_shard::Setting;
-use mortarmq_shard::settings::{LEASE_MAX_MS, Scope};
+use mortarmq_shard::settings::{LEASE_MAX_MS, Range, Scope};
 use serde_json::Value;
 use serde_json::value::RawValue;
 use utoipa::openapi::schema::{AdditionalProperties, ObjectBuilder, SchemaType, Type};
@@ -70,7 +70,9 @@ pub(super) fn settings_schema(scope: Scope) -> ObjectBuilder {
                 _ => Type::Integer,
             };
             let description = format!("{} Accepts {}.", setting.meaning(), setting.range().accepted());
-            all.property(setting.key(), ObjectBuilder::new().schema_type(kind).description(Some(description)))
+            let words = if let Range::Words(zero, one) = setting.range() { Some([zero, one]) } else { None };
+            let schema = ObjectBuilder::new().schema_type(kind).enum_values(words).description(Some(description));
+            all.property(setting.key(), schema)
         },
     )
 }

@@ -174,6 +174,7 @@ impl FakeNode {
             | Query::Topics
             | Query::Leader
             | Query::Members
+            | Query::Summary(_)
             | Query::Defaults => {}
         }
         Ok(match question {
@@ -201,6 +202,7 @@ impl FakeNode {
             Query::DeadLetterProgress { .. } => QueryResponse::DeadLetterProgress(Default::default()),
             Query::Trace { .. } => QueryResponse::Trace(trace()),
             Query::Queue { .. } => unreachable!("no route makes this query"),
+            Query::Summary(_) => QueryResponse::Summary(mortarmq_admin_api::SummaryView::default()),
             Query::Defaults => QueryResponse::Defaults(defaults()),
             Query::Members => QueryResponse::Members(cluster(0, 1, "voter")),
             Query::Leader => QueryResponse::Leader(LeaderView { leader_id: Some(0), leader_epoch: 3, quorum_state: 0 }),
@@ -485,5 +487,5 @@ fn cluster(id: u16, incarnation: u32, role: &'static str) -> ClusterView {
         lag_entries: lag,
         silent_ms: None,
     };
-    ClusterView { members: vec![member], asking: Vec::new() }
+    ClusterView { members: vec![member], asking: Vec::new(), partitions: 6 }
 }

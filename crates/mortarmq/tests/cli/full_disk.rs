@@ -246,6 +246,11 @@ fn metric(broker: &Broker, name: &str) -> u64 {
     row.unwrap_or_else(|| panic!("no {name} in\n{text}")).parse().expect("a number")
 }
 
+fn health(broker: &Broker) -> serde_json::Value {
+    let mut response = ureq::get(&format!("{}/v1/broker", broker.admin_addr)).call().expect("it responds");
+    response.body_mut().read_json::<serde_json::Value>().expect("JSON")["health"].take()
+}
+
 fn readiness(broker: &Broker) -> String {
     ureq::get(&format!("{}/readyz", broker.admin_addr))
         .call()
@@ -273,6 +278,7 @@ fn rule_8_a_full_disk_refuses_publishes_and_loses_nothing() {
     load.runtime.block_on(client.close());
     assert!(load.confirmed.len() > 5000, "{} messages", load.confirmed.len());
     assert!(readiness(&broker).contains("disk_low"), "{}", readiness(&broker));
+    wait_for(Duration::from_secs(10), || (health(&broker)["disk_low"] == true).then_some(()));
     assert!(metric(&broker, "mortarmq_publishes_refused_for_space_total") > 0);
 
     // Another process fills the disk to the last block. Acks and deliveries continue.

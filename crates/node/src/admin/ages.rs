@@ -1,4 +1,4 @@
-//! Approximate message ages for metrics, by sampling.
+//! Approximate message ages, by sampling.
 //!
 //! The state holds no per-message timestamp, which would cost 8 bytes each. Instead the node samples each partition's last
 //! sequence and the commit index once a second, and keeps a thinned history. Large numbers of partitions are spread over several

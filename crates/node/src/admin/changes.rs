@@ -110,6 +110,6 @@ impl Node {
     fn group_as_it_is(&self, path: PathId) -> Result<QueryResponse, Failure> {
         let state = self.shard.state();
         let found = state.paths.get(&path).ok_or_else(|| failure(&Refusal::UnknownGroup))?;
-        Ok(QueryResponse::Group(groups::group(state, found)))
+        Ok(QueryResponse::Group(groups::group(state, found, &self.admin.ages)))
     }
 }

@@ -14,7 +14,7 @@ use crate::api::output::{Output, ReadJob, ReadResult};
 use crate::api::reply::{Failure, QueryReply, QueryResponse, Response};
 use crate::api::request::{AdminOperation, Query};
 use crate::api::views::{
-    PeekView, PeekedMessage, balance, dead_letters, defaults, groups, links, metadata, stats, topics,
+    PeekView, PeekedMessage, balance, dead_letters, defaults, groups, links, metadata, stats, summary, topics,
 };
 use crate::cluster::leadership::LeaderState;
 use crate::node::Node;
@@ -277,9 +277,10 @@ impl Node {
         let answer = match question {
             Query::Stats { .. } => QueryResponse::Stats(self.stats(topic, freshness)),
             Query::Balance { topic } => QueryResponse::Balance(balance::view(state, topic.as_deref(), self.time())),
+            Query::Summary(selection) => QueryResponse::Summary(summary::view(state, selection, self.time())),
             Query::Topics => QueryResponse::Topics(topics::list(state)),
             Query::Topic { .. } => QueryResponse::Topic(topics::describe(state, named().0, named().1, leader)),
-            Query::Groups { .. } => QueryResponse::Groups(groups::view(state, named().1)),
+            Query::Groups { .. } => QueryResponse::Groups(groups::view(state, named().1, &self.admin.ages)),
             Query::Children { .. } => QueryResponse::Children(links::children(state, named().0, named().1)),
             Query::Queue { .. } => QueryResponse::Queue(views::queue::view(state, named().0, named().1)),
             Query::DeadLetterProgress { .. } => QueryResponse::DeadLetterProgress(self.run_progress(named().0)),

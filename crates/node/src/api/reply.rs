@@ -3,7 +3,7 @@
 use crate::views::QueueView;
 use mortarmq_admin_api::{
     BalanceView, ChildrenView, ClusterView, DeadLetterCounts, DeadLetterProgress, DefaultsView, GroupView, GroupsView,
-    LeaderView, Moved, StatsView, TopicView, TraceView,
+    LeaderView, Moved, StatsView, SummaryView, TopicView, TraceView,
 };
 use mortarmq_shard::{Published, SettleCode};
 use mortarmq_types::{MemberId, Position, TopicIncarnation};
@@ -121,6 +121,8 @@ pub enum QueryResponse {
     Stats(StatsView),
     /// For [`crate::Query::Balance`].
     Balance(BalanceView),
+    /// For [`crate::Query::Summary`].
+    Summary(SummaryView),
     /// For [`crate::Query::Topics`].
     Topics(TopicsView),
     /// For [`crate::Query::Topic`].

@@ -9,6 +9,7 @@ use serde::{Deserialize, Serialize};
 
 use crate::api::options::Settings;
 use crate::api::reply::Failure;
+use crate::api::views::TopicSelection;
 
 /// One request of a connection. Each takes a slot in the connection's reply order, except [`Request::Pull`].
 #[derive(Clone, Debug)]
@@ -161,6 +162,8 @@ pub enum Query {
         /// The topic's name.
         topic: Option<String>,
     },
+    /// Totals over the selected topics, and one page of them.
+    Summary(TopicSelection),
     /// All topics.
     Topics,
     /// One topic with its settings and partitions.
@@ -241,7 +244,7 @@ impl Query {
             | Self::DeadLetters { topic: name, .. }
             | Self::DeadLetterProgress { topic: name }
             | Self::Trace { topic: name, .. } => Some(name),
-            Self::Topics | Self::Leader | Self::Members | Self::Defaults => None,
+            Self::Summary(_) | Self::Topics | Self::Leader | Self::Members | Self::Defaults => None,
         }
     }
 }

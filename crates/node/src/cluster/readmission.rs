@@ -296,7 +296,8 @@ impl Node {
             listed.iter().any(|view| (view.id, view.incarnation) == (asking.id, asking.incarnation))
         };
         let asking = asking.filter(|asking| !is_member(asking)).collect();
-        ClusterView { members: listed, asking }
+        let partitions = self.shard.state().topics.values().map(|topic| topic.partitions.len() as u64).sum();
+        ClusterView { members: listed, asking, partitions }
     }
 
     fn node_view(&self, id: u64, role: Option<NodeRole>, views: &[PeerView]) -> NodeView {

@@ -2,8 +2,8 @@
 
 use std::path::PathBuf;
 use std::pin::Pin;
-use std::sync::Arc;
 use std::sync::atomic::Ordering;
+use std::sync::{Arc, PoisonError};
 use std::time::Duration;
 
 use mortarmq_admin_api::BrokerStatus;
@@ -56,6 +56,7 @@ impl Process for AdminHandle {
             role: role(self.node_id, leadership.leader),
             leader_id: leadership.leader.map(NodeId::get),
             peers: health::peers(&others, &leadership, self.links.as_deref()),
+            health: *status.health.lock().unwrap_or_else(PoisonError::into_inner),
         }
     }
 

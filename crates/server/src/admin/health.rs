@@ -1,11 +1,42 @@
-//! Node health as reported to operators: role, readiness, and the replication status of followers.
+//! Node health as reported to operators: role, readiness, storage, and the replication status of followers.
 
-use mortarmq_admin_api::{PeerStatus, Replication, Role};
+use std::path::PathBuf;
+use std::sync::{Arc, PoisonError};
+
+use mortarmq_admin_api::{NodeHealth, PeerStatus, Replication, Role};
+use mortarmq_node::drive::DiskSpace;
 use mortarmq_node::{PeerState, PeerView};
 use mortarmq_types::NodeId;
 
 use crate::cluster::peers::Known;
-use crate::runtime::shared::LeadershipStatus;
+use crate::host::machine;
+use crate::metrics::Metrics;
+use crate::runtime::shared::{LeadershipStatus, Status};
+
+/// Samples the state of this node's storage, so that neither a request nor a heartbeat waits for the disk.
+pub(crate) struct HealthSampler {
+    pub(crate) data_dir: PathBuf,
+    pub(crate) room: Arc<DiskSpace>,
+    pub(crate) metrics: Arc<Metrics>,
+    pub(crate) status: Arc<Status>,
+    /// The peer links, which report it to the other nodes.
+    pub(crate) links: Option<Arc<Known>>,
+}
+
+impl HealthSampler {
+    pub(crate) fn sample(&self) {
+        let health = machine::space(&self.data_dir).map(|space| NodeHealth {
+            disk_free_bytes: space.free_bytes,
+            disk_total_bytes: space.total_bytes,
+            disk_low: self.room.is_low(),
+            corrupt_ranges: u32::try_from(self.metrics.scrub_damaged()).unwrap_or(u32::MAX),
+        });
+        *self.status.health.lock().unwrap_or_else(PoisonError::into_inner) = health;
+        if let Some(links) = &self.links {
+            links.set_own_health(health);
+        }
+    }
+}
 
 /// Returns the node's role, given the current leader.
 pub(crate) fn role(node: NodeId, leader: Option<NodeId>) -> Role {

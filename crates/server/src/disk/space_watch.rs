@@ -65,10 +65,11 @@ pub(crate) fn wait(room: &Arc<DiskSpace>, refused: &str, meanwhile: &str) -> Wai
     room.wait()
 }
 
-/// Checks free space once a second, until the sender of `ended` is dropped.
-pub(crate) fn watch(room: &DiskSpace, ended: &Receiver<()>) {
+/// Checks free space once a second and then calls `report`, until the sender of `ended` is dropped.
+pub(crate) fn watch(room: &DiskSpace, ended: &Receiver<()>, report: impl Fn()) {
     while ended.recv_timeout(LOOK_EVERY) == Err(RecvTimeoutError::Timeout) {
         room.check();
+        report();
     }
 }
 

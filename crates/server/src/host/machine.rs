@@ -6,8 +6,20 @@ use std::time::Duration;
 /// Free bytes on the device that holds a directory; `None` if unknown.
 #[must_use]
 pub fn free_bytes(folder: &Path) -> Option<u64> {
+    space(folder).map(|space| space.free_bytes)
+}
+
+/// The space of a device.
+pub(crate) struct Space {
+    pub(crate) free_bytes: u64,
+    pub(crate) total_bytes: u64,
+}
+
+/// The space of the device that holds a directory; `None` if unknown.
+pub(crate) fn space(folder: &Path) -> Option<Space> {
     let found = rustix::fs::statvfs(folder).ok()?;
-    found.f_bavail.checked_mul(found.f_frsize)
+    let bytes = |blocks: u64| blocks.checked_mul(found.f_frsize);
+    Some(Space { free_bytes: bytes(found.f_bavail)?, total_bytes: bytes(found.f_blocks)? })
 }
 
 /// The total size of a directory's files, excluding subdirectories.

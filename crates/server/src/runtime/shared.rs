@@ -4,6 +4,7 @@ use std::sync::atomic::{AtomicBool, AtomicU8, AtomicU32, AtomicU64, Ordering};
 use std::sync::{Arc, Mutex, OnceLock, PoisonError, RwLock};
 use std::time::Instant;
 
+use mortarmq_admin_api::NodeHealth;
 use mortarmq_node::PeerView;
 use mortarmq_service::Queue;
 use mortarmq_service::access::Access;
@@ -55,6 +56,8 @@ pub(crate) struct Status {
     /// The leader's id plus one if another node is the leader; otherwise 0.
     led_by: AtomicU32,
     leadership: Mutex<LeadershipStatus>,
+    /// The state of the storage, which the disk watch samples.
+    pub(crate) health: Mutex<Option<NodeHealth>>,
     /// When this process first knew of a leader.
     pub(crate) first_led_at: OnceLock<Instant>,
     /// Whether apply version 2 is in force.
@@ -81,7 +84,7 @@ impl Status {
         let no = || AtomicBool::new(false);
         let (is_ready, is_rejoining, is_stopping) = (no(), no(), no());
         let (quorum_state, led_by) = (AtomicU8::new(READ_ONLY), AtomicU32::new(0));
-        let (leadership, first_led_at, is_upgraded, catalog) = Default::default();
+        let (leadership, health, first_led_at, is_upgraded, catalog) = Default::default();
         Self {
             started: Instant::now(),
             is_ready,
@@ -90,6 +93,7 @@ impl Status {
             quorum_state,
             led_by,
             leadership,
+            health,
             first_led_at,
             is_upgraded,
             catalog,

@@ -13,6 +13,7 @@ mod nodes;
 mod overload;
 mod produce;
 mod schemas;
+mod summary;
 mod topics;
 mod users;
 

@@ -5,12 +5,15 @@ use mortarmq_shard::settings::Scope;
 use mortarmq_shard::{Path, Setting, State, Topic};
 
 use super::stats::group_stats;
+use crate::admin::ages::{Ages, leases_asked};
 
-pub(crate) fn view(state: &State, topic: &Topic) -> GroupsView {
-    GroupsView { groups: topic.paths.values().map(|id| group(state, &state.paths[id])).collect() }
+pub(crate) fn view(state: &State, topic: &Topic, ages: &Ages) -> GroupsView {
+    GroupsView { groups: topic.paths.values().map(|id| group(state, &state.paths[id], ages)).collect() }
 }
 
-pub(crate) fn group(state: &State, path: &Path) -> GroupView {
+pub(crate) fn group(state: &State, path: &Path, ages: &Ages) -> GroupView {
+    let mut stats = group_stats(state, path);
+    ages.tell(state, path, leases_asked(std::iter::once(&*state.topics[&path.topic])), &mut stats);
     let settings = Setting::ALL
         .iter()
         .filter(|setting| setting.scope() == Scope::Group)
@@ -25,5 +28,5 @@ pub(crate) fn group(state: &State, path: &Path) -> GroupView {
             held_bytes: member.held_bytes,
         })
         .collect();
-    GroupView { stats: group_stats(state, path), settings, members }
+    GroupView { stats, settings, members }
 }

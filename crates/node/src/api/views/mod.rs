@@ -9,6 +9,7 @@ pub mod metadata;
 pub mod peek;
 pub mod queue;
 pub(crate) mod stats;
+pub mod summary;
 pub mod topics;
 pub(crate) mod trace;
 
@@ -16,4 +17,5 @@ pub use dead_letters::{DeadLetterView, DeadLettersView};
 pub use metadata::{MetadataView, TopicMetadata};
 pub use peek::{PeekView, PeekedMessage};
 pub use queue::QueueView;
+pub use summary::TopicSelection;
 pub use topics::TopicsView;

@@ -19,6 +19,7 @@ use tokio::time::{Instant, sleep_until, timeout};
 
 use super::card::wall_ms;
 use super::handshake::{Hello, Keys, Lane, MESSAGE_MAX, OwnSide, Welcome, nonce, proved};
+use super::health_report;
 use super::known::Known;
 use super::messages::{read_message, write_message};
 use super::report::put_told;
@@ -200,25 +201,30 @@ impl Link {
         let (mut opener, mut sealer) = (MacReader::new(&keys.of_dialler), MacWriter::new(&keys.of_listener));
         let bytes_max = if lane == Lane::Log { LOG_BYTES_MAX } else { WORD_BYTES_MAX };
         let places = Arc::new(Semaphore::new(bytes_max));
-        // When to send the next heartbeat.
-        let mut sign_at: Option<Instant> = None;
+        // When to send the next heartbeat, and the next health report.
+        let (mut sign_at, mut report_at) = (None::<Instant>, Instant::now());
         loop {
             let length = {
                 // Keep this read alive across heartbeats: canceling it would lose a partially read length.
                 let read = read_length(&mut reader);
                 tokio::pin!(read);
                 loop {
+                    let mut out = BytesMut::new();
                     tokio::select! {
                         length = &mut read => break length?,
                         () = sleep_until(sign_at.unwrap_or_else(Instant::now)), if sign_at.is_some() => {
                             sign_at = None;
-                            let mut out = BytesMut::new();
                             sealer.seal(&mut out, |out| known.own().put(wall_ms(), out));
-                            writer.write_all(&out).await?;
-                            writer.flush().await?;
-                            known.sent(from, out.len());
+                        }
+                        () = sleep_until(report_at), if lane != Lane::Log => {
+                            report_at = Instant::now() + health_report::INTERVAL;
+                            let Some(health) = known.own_health() else { continue };
+                            sealer.seal(&mut out, |out| health_report::put(health, out));
                         }
                     }
+                    writer.write_all(&out).await?;
+                    writer.flush().await?;
+                    known.sent(from, out.len());
                 }
             };
             let weight = u32::try_from(length.clamp(1, bytes_max)).unwrap_or(u32::MAX);

@@ -3,17 +3,20 @@
 
 use std::collections::BTreeMap;
 use std::sync::{Mutex, MutexGuard, PoisonError};
+use std::time::Instant;
 
-use mortarmq_admin_api::LinkStatus;
+use mortarmq_admin_api::{LinkStatus, NodeHealth};
 use mortarmq_types::NodeId;
 use tokio::sync::watch;
 
 use super::card::Card;
+use super::health_report;
 use super::outgoing::Dial;
 
 /// The status of all links, shared by the link tasks and the admin API.
 pub(crate) struct Known {
     own: Card,
+    own_health: Mutex<Option<NodeHealth>>,
     peers: Mutex<BTreeMap<NodeId, Peer>>,
     /// The reason that a peer gave for permanently rejecting this node.
     replaced: Mutex<Option<String>>,
@@ -27,6 +30,8 @@ struct Peer {
     /// The reason for the last connection failure or link loss.
     error: Option<String>,
     card: Option<Card>,
+    /// Its last health report, and when that arrived.
+    health: Option<(NodeHealth, Instant)>,
     clock_ahead_ms: i64,
     /// Bytes sent to the peer since the process started.
     sent_bytes: u64,
@@ -39,12 +44,23 @@ struct Peer {
 impl Known {
     pub(crate) fn new(own: Card, others: &[Dial]) -> Self {
         let peer = |dial: &Dial| (dial.node, Peer { address: dial.address.text().to_owned(), ..Peer::default() });
-        Self { own, peers: Mutex::new(others.iter().map(peer).collect()), replaced: Mutex::default() }
+        let peers = Mutex::new(others.iter().map(peer).collect());
+        Self { own, own_health: Mutex::default(), peers, replaced: Mutex::default() }
     }
 
     /// This node's metadata.
     pub(crate) const fn own(&self) -> &Card {
         &self.own
+    }
+
+    /// The state of this node's storage, once it has been sampled.
+    pub(crate) fn own_health(&self) -> Option<NodeHealth> {
+        *self.own_health.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    /// Sets the state that this node reports to its peers.
+    pub(crate) fn set_own_health(&self, health: Option<NodeHealth>) {
+        *self.own_health.lock().unwrap_or_else(PoisonError::into_inner) = health;
     }
 
     /// Records that a link is up.
@@ -102,6 +118,11 @@ impl Known {
         is_news
     }
 
+    /// Records a peer's health report.
+    pub(crate) fn reported(&self, node: NodeId, health: NodeHealth, arrived: Instant) {
+        self.with(node, |peer| peer.health = Some((health, arrived)));
+    }
+
     /// Counts bytes written to a peer's socket.
     pub(crate) fn sent(&self, node: NodeId, bytes: usize) {
         self.with(node, |peer| peer.sent_bytes += bytes as u64);
@@ -125,6 +146,10 @@ impl Known {
             clock_ahead_ms: peer.card.as_ref().map(|_| peer.clock_ahead_ms),
             same_peers: peer.card.as_ref().map(|card| card.peers == self.own.peers),
             same_device: peer.card.as_ref().map(|card| self.own.shares_device(card)),
+            health: peer
+                .health
+                .filter(|(_, at)| is_up && at.elapsed() < health_report::MAX_AGE)
+                .map(|(health, _)| health),
         })
     }
 
@@ -141,7 +166,7 @@ impl Known {
 
 #[cfg(test)]
 mod tests {
-    use super::{Card, Known};
+    use super::{Card, Instant, Known, NodeHealth, health_report};
     use crate::cluster::peers::outgoing::Dial;
     use bytes::BytesMut;
     use mortarmq_types::NodeId;
@@ -182,6 +207,23 @@ mod tests {
         known.broke(node, "reset");
         assert_eq!((status().up, status().error.as_deref()), (false, Some("reset")));
         assert_eq!(known.status(NodeId::new(2)), None);
+    }
+
+    #[test]
+    fn a_health_report_is_shown_only_while_it_is_recent() {
+        let node = NodeId::new(1);
+        let known = Known::new(card(1, 1), &[Dial::new(node, "b:7189", None)]);
+        let health = NodeHealth { disk_free_bytes: 1, disk_total_bytes: 2, disk_low: true, corrupt_ranges: 0 };
+        let shown = || known.status(node).expect("it is known").health;
+        known.connected(node);
+        known.reported(node, health, Instant::now());
+        assert_eq!(shown(), Some(health));
+        known.reported(
+            node,
+            health,
+            Instant::now().checked_sub(health_report::MAX_AGE).expect("the clock is that old"),
+        );
+        assert_eq!(shown(), None);
     }
 
     #[test]

@@ -15,6 +15,7 @@ mod assembly;
 mod card;
 mod entry;
 mod handshake;
+mod health_report;
 mod incarnations;
 mod incoming;
 mod known;

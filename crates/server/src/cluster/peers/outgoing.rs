@@ -21,6 +21,7 @@ use tokio::time::{Instant, sleep, timeout};
 
 use super::card::{SIGN_MAX, wall_ms};
 use super::handshake::{Hello, Keys, Lane, OwnSide, Refusal, answered, nonce};
+use super::health_report;
 use super::incarnations::Incarnations;
 use super::known::Known;
 use super::messages::{read_message, write_message};
@@ -247,9 +248,11 @@ impl OutgoingLink {
         }
     }
 
-    /// Handles a peer's heartbeat, which may include its status.
+    /// Handles a peer's health report, or its heartbeat, which may include its metadata.
     fn heard(&self, sign: &[u8]) {
-        if self.known.heard(self.dial.node, sign, wall_ms()) {
+        if let Some(health) = health_report::read(sign) {
+            self.known.reported(self.dial.node, health, Instant::now().into_std());
+        } else if self.known.heard(self.dial.node, sign, wall_ms()) {
             tracing::warn!(
                 peer = %self.dial.node,
                 "this node and the peer store their data on the same device, so one disk failure loses both; give \
@@ -290,7 +293,10 @@ impl AckTimer {
         loop {
             let length = read_length(&mut reader).await?;
             let sign = read_payload(&mut reader, &mut opener, length.min(SIGN_MAX)).await?;
-            *self.since() = None;
+            // A health report is sent unasked, so it does not show that the peer receives anything.
+            if health_report::read(&sign).is_none() {
+                *self.since() = None;
+            }
             heard(&sign);
         }
     }

@@ -1,0 +1,46 @@
+//! `GET /v1/summary[?search=&sort=&offset=&limit=]`: totals over the caller's topics, and one page of them.
+
+use mortarmq_admin_api::{Committed, SummaryView, TopicOrder};
+use mortarmq_node::views::TopicSelection;
+use mortarmq_node::{Query, QueryResponse};
+use mortarmq_shard::names::NAME_MAX_BYTES;
+
+use crate::intake::Context;
+use crate::parameters::Parameters;
+use crate::refusal::Refusal;
+use crate::response::{RouteResult, ask_with_position, committed};
+
+/// Summarize topics
+#[utoipa::path(get, path = "/v1/summary", operation_id = "summary", tag = "monitoring",
+    params(
+        ("search" = Option<String>, Query, description = "Selects the topics whose name contains this text, in any case."),
+        ("sort" = inline(Option<TopicOrder>), Query),
+        ("offset" = Option<u32>, Query, description = "The number of topics to skip."),
+        ("limit" = Option<u32>, Query, description = "At most 1000; 0 for only the totals."),
+    ),
+    responses((status = 200, description = "The totals and one page, from one snapshot.", body = Committed<SummaryView>)),
+)]
+pub(crate) async fn answer(node: Context, parameters: Parameters) -> RouteResult {
+    let search = parameters.text("search")?.unwrap_or_default();
+    if search.len() > NAME_MAX_BYTES {
+        return Err(Refusal::parameter(format!("search is longer than a name can be ({NAME_MAX_BYTES} bytes)")));
+    }
+    let order = parameters.text("sort")?.map(|word| word.parse()).transpose();
+    let order = order.map_err(|_| Refusal::parameter("sort must be name, depth, dead_letters or bytes"))?;
+    let count = |number| usize::try_from(number).expect("the range fits in 32 bits");
+    let selection = TopicSelection {
+        visible: None,
+        search,
+        order: order.unwrap_or_default(),
+        offset: parameters.number("offset", 0..=u64::from(u32::MAX))?.map_or(0, count),
+        limit: parameters.number("limit", 0..=LIMIT_MAX)?.map_or(LIMIT_DEFAULT, count),
+    };
+    let (mark, position, QueryResponse::Summary(view)) = ask_with_position(&node, Query::Summary(selection)).await?
+    else {
+        return Err(Refusal::other_answer());
+    };
+    mark.json(&committed(position, view))
+}
+
+const LIMIT_DEFAULT: usize = 100;
+const LIMIT_MAX: u64 = 1000;

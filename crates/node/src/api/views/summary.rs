@@ -1,0 +1,101 @@
+//! Builds `GET /v1/summary` from the state. One pass sums all selected topics, and only the requested page leaves the event loop.
+
+use std::cmp::Reverse;
+use std::collections::{BTreeMap, BTreeSet};
+
+use mortarmq_admin_api::{SummaryView, TopicOrder, TopicRow, TopicTotals};
+use mortarmq_shard::dead_letter::DEAD_LETTER_GROUP;
+use mortarmq_shard::names::{is_reserved, source_name};
+use mortarmq_shard::{State, Topic};
+use mortarmq_types::{Cause, ClusterTime, TopicIncarnation};
+use serde::{Deserialize, Serialize};
+
+/// The topics that a summary covers, and the page that it lists.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Deserialize, Serialize)]
+pub struct TopicSelection {
+    /// The topics that the caller may see; `None` for all.
+    pub visible: Option<BTreeSet<TopicIncarnation>>,
+    /// Text that a name must contain, in any case.
+    pub search: String,
+    /// The order of the list.
+    pub order: TopicOrder,
+    /// The number of topics before the page.
+    pub offset: usize,
+    /// The most topics on the page.
+    pub limit: usize,
+}
+
+pub(crate) fn view(state: &State, selection: &TopicSelection, now: ClusterTime) -> SummaryView {
+    let search = selection.search.to_ascii_lowercase();
+    let dead_letter_topics: BTreeMap<&str, _> =
+        state.names.iter().filter_map(|(name, id)| Some((source_name(name)?, &state.topics[id]))).collect();
+    let mut summary = SummaryView::default();
+    let mut rows = Vec::new();
+    for (name, id) in &state.names {
+        let is_visible = selection.visible.as_ref().is_none_or(|visible| visible.contains(id));
+        if is_reserved(name) || !is_visible || !name.contains(&search) {
+            continue;
+        }
+        let topic = &*state.topics[id];
+        let mut totals = sum_groups(state, topic, &mut summary.unbalanced);
+        if let Some(dead) = dead_letter_topics.get(name.as_str()) {
+            let own = sum_groups(state, dead, &mut summary.unbalanced);
+            totals.bytes += own.bytes;
+            totals.unreadable += own.unreadable;
+            totals.dead_letters =
+                dead.paths.get(DEAD_LETTER_GROUP).map_or(0, |id| state.counters(&state.paths[id]).depth);
+        }
+        if let Some(link) = super::links::balance(state, *id, topic, now) {
+            (totals.links, totals.link_due) = (u64::from(link.attached), link.due);
+            summary.unbalanced.extend((link.difference() != 0).then(|| link.name()));
+        }
+        summary.unbalanced.truncate(UNBALANCED_MAX);
+        summary.topic_count += 1;
+        summary.totals += totals;
+        rows.push((topic, totals));
+    }
+    // The sort is stable, so ties stay in name order.
+    rows.sort_by_key(|(_, totals)| match selection.order {
+        TopicOrder::Name => Reverse(0),
+        TopicOrder::Depth => Reverse(totals.depth),
+        TopicOrder::DeadLetters => Reverse(totals.dead_letters),
+        TopicOrder::Bytes => Reverse(totals.bytes),
+    });
+    let row = |(topic, totals): (&Topic, TopicTotals)| TopicRow {
+        topic: topic.name.clone(),
+        partitions: u16::try_from(topic.partitions.len()).expect("at most 1024 partitions"),
+        totals,
+    };
+    summary.topics = rows.into_iter().skip(selection.offset).take(selection.limit).map(row).collect();
+    summary
+}
+
+/// Sums a topic's groups. Each is checked by itself, because two errors could cancel out in a sum.
+fn sum_groups(state: &State, topic: &Topic, unbalanced: &mut Vec<String>) -> TopicTotals {
+    let mut totals = TopicTotals {
+        stored: super::topics::messages(topic),
+        bytes: topic.partitions.iter().map(|partition| partition.kept_bytes()).sum(),
+        ..TopicTotals::default()
+    };
+    for (group, id) in &topic.paths {
+        let path = &state.paths[id];
+        let counters = state.counters(path);
+        if counters.produced != counters.delivered + counters.dropped + counters.dlq + counters.depth {
+            unbalanced.push(format!("{}/{group}", topic.name));
+        }
+        totals.groups += 1;
+        totals.produced += counters.produced;
+        totals.delivered += counters.delivered;
+        totals.dropped += counters.dropped;
+        totals.dlq += counters.dlq;
+        totals.depth += counters.depth;
+        for (_, partition) in path.partitions.made() {
+            let causes = Cause::ALL.iter().filter(|cause| **cause != Cause::First);
+            totals.redeliveries += causes.map(|cause| partition.retries_by(*cause)).sum::<u64>();
+            totals.unreadable += partition.unreadable();
+        }
+    }
+    totals
+}
+
+const UNBALANCED_MAX: usize = 10;
