@@ -71,6 +71,7 @@ class Node:
         self.ports = {name: _free_port() for name in ("client", "peer", "admin", "http", "sqs")}
         self.endpoint = f"http://{self.address('sqs')}"
         self.url = f"http://{self.address('http')}"
+        self.console = f"http://{self.address('admin')}/"
         listeners = {f"listen_{name}": self.address(name) for name in self.ports}
         # With a relative path, the node would use the data of a node in the working directory.
         data = directory.absolute() / "data"

@@ -24,6 +24,7 @@ pub const ORDER: &[&str] = &[
     "service",
     "http",
     "sqs",
+    "console",
     "server",
     "check",
     "sim",
@@ -52,6 +53,7 @@ pub const ARROWS: &[(&str, &[&str])] = &[
     ("service", &["types", "admin-api", "wire", "shard", "node", "schema"]),
     ("http", &["types", "admin-api", "delivery", "shard", "node", "service"]),
     ("sqs", &["types", "admin-api", "shard", "node", "service", "http"]),
+    ("console", &[]),
     (
         "server",
         &[
@@ -68,6 +70,7 @@ pub const ARROWS: &[(&str, &[&str])] = &[
             "service",
             "http",
             "sqs",
+            "console",
             "transport",
         ],
     ),

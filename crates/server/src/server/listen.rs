@@ -67,7 +67,7 @@ impl Listeners<'_> {
         Ok(Addresses { client, ws, admin, http, sqs, peer: None })
     }
 
-    /// Serves the HTTP API on the admin listener and on `listen_http`.
+    /// Serves the HTTP API on the admin listener and on `listen_http`, and the console on the former.
     fn serve_http(&self, admin_listener: TcpListener, http_listener: Option<TcpListener>, clients: ClientHandler) {
         let Self { process: Process { shared, room, .. }, config, places, entry, .. } = self;
         let handle = AdminHandle {
@@ -90,7 +90,9 @@ impl Listeners<'_> {
             relay: shared.relay.clone(),
             stopping: shared.stop.subscribe(),
         };
-        let admin = server(Listener::Admin);
+        let mut admin = server(Listener::Admin);
+        // The console's files hold no data and include the sign-in page, so they bypass the API's authentication.
+        admin.router = admin.router.merge(mortarmq_console::router());
         if let Some(entry) = entry {
             let operators = HttpServer { relay: None, ..admin.clone() };
             entry.open_doors(Handlers { clients, operators });

@@ -7,7 +7,8 @@ use std::path::PathBuf;
 use mortarmq_server::config::TlsFiles;
 use mortarmq_server::{Addresses, Config, Running};
 
-use super::{curl, logs};
+use super::curl::{self, reachable};
+use super::logs;
 use crate::commands::init::certificates::CA_FILE;
 use crate::output::{grouped, shell_word};
 use crate::session;
@@ -66,6 +67,7 @@ fn banner(config: &Config, running: &Running) -> String {
          {ws}\
          {peer}\
          admin   {scheme}://{admin}\n\
+         console {scheme}://{console}/\n\
          access  {access}\n\
          \n\
          {curl}\
@@ -79,15 +81,14 @@ fn banner(config: &Config, running: &Running) -> String {
          ready\n",
         version = env!("CARGO_PKG_VERSION"),
         node = config.node_id,
+        console = reachable(admin),
         access = access(config, client),
     )
 }
 
 /// The command that points AWS clients at the SQS listener, followed by an empty line.
 fn aws_environment(config: &Config, scheme: &str, address: SocketAddr) -> String {
-    // Clients cannot connect to a wildcard address.
-    let host =
-        if address.ip().is_unspecified() { format!("localhost:{}", address.port()) } else { address.to_string() };
+    let host = reachable(address);
     let keys = if config.asks_for_credentials() {
         "  # and the keys from: mortarmq sqs-key NAME"
     } else {

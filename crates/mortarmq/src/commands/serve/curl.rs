@@ -8,12 +8,15 @@ use mortarmq_server::access::Action;
 
 use crate::output::shell_word;
 
+/// The address as a local client writes it, which cannot connect to a wildcard.
+pub(super) fn reachable(address: SocketAddr) -> String {
+    if address.ip().is_unspecified() { format!("localhost:{}", address.port()) } else { address.to_string() }
+}
+
 /// Returns indented commands that create a topic, produce and consume through `address`. `ca` is the CA file if the
 /// node uses TLS.
 pub(super) fn commands(config: &Config, address: SocketAddr, ca: Option<&Path>) -> String {
-    // Clients cannot connect to a wildcard address.
-    let host =
-        if address.ip().is_unspecified() { format!("localhost:{}", address.port()) } else { address.to_string() };
+    let host = reachable(address);
     let (scheme, trust) = match ca {
         Some(ca) => ("https", format!(" --cacert {}", shell_word(&std::path::absolute(ca).unwrap_or(ca.into())))),
         None => ("http", String::new()),

@@ -4,6 +4,7 @@ mod access;
 mod ack;
 mod bad_input;
 mod client;
+mod console;
 mod consume;
 mod failures;
 mod groups;

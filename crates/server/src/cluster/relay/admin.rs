@@ -30,12 +30,14 @@ impl Relay {
     }
 }
 
-/// Whether the route reports on this node itself, or belongs to the work queue, which waits for the upgrade to complete.
+/// Whether the route belongs to this node itself, or to the work queue, which waits for the upgrade to complete.
 fn is_served_here(method: &Method, path: &str) -> bool {
     let action = path.strip_prefix("/v1/topics/").and_then(|rest| rest.split_once('/')).map(|(_, action)| action);
     matches!(action, Some("produce" | "produce/batch" | "consume" | "ack" | "schema"))
         || (method, path) == (&Method::POST, "/v1/topics")
         || path.starts_with("/v1/users")
+        || path == "/v1/whoami"
+        || mortarmq_console::serves(path)
         || matches!(
             path,
             "/healthz" | "/readyz" | "/metrics" | "/v1/broker" | "/v1/cluster/leader" | "/v1/openapi.json"

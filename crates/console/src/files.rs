@@ -1,0 +1,72 @@
+//! The files of `web/`, embedded in the binary.
+
+pub(crate) const PAGE: &str = include_str!("../web/index.html");
+
+/// The file at this path below `web/`.
+pub(crate) fn find(path: &str) -> Option<&'static str> {
+    FILES.iter().find(|(found, _)| *found == path).map(|(_, text)| *text)
+}
+
+macro_rules! files {
+    ($($path:literal,)+) => { &[$(($path, include_str!(concat!("../web/", $path)))),+] };
+}
+
+/// Everything that the page loads. `lib/types.js` is only for the type checker.
+const FILES: &[(&str, &str)] = files![
+    "components/balance.js",
+    "components/chart.js",
+    "components/form.js",
+    "components/group.js",
+    "components/header.js",
+    "components/message.js",
+    "components/nodes.js",
+    "components/problems.js",
+    "components/settings-form.js",
+    "components/settle.js",
+    "components/timeline.js",
+    "components/topic-frame.js",
+    "components/widgets.js",
+    "icon.svg",
+    "lib/api.js",
+    "lib/bytes.js",
+    "lib/dead-letter-scan.js",
+    "lib/dom.js",
+    "lib/format.js",
+    "lib/live.js",
+    "lib/session.js",
+    "lib/urls.js",
+    "main.js",
+    "pages/dead-letter.js",
+    "pages/dead-letters.js",
+    "pages/group.js",
+    "pages/message.js",
+    "pages/messages.js",
+    "pages/overview.js",
+    "pages/settings.js",
+    "pages/sign-in.js",
+    "pages/snippets.js",
+    "pages/topic.js",
+    "pages/topics.js",
+    "styles/base.css",
+    "styles/components.css",
+];
+
+#[cfg(test)]
+mod tests {
+    use std::path::Path;
+
+    fn list(root: &Path, folder: &Path) -> Vec<String> {
+        let paths = std::fs::read_dir(folder).expect("a directory").map(|entry| entry.expect("an entry").path());
+        let relative = |path: &Path| path.strip_prefix(root).expect("below the root").display().to_string();
+        paths.flat_map(|path| if path.is_dir() { list(root, &path) } else { vec![relative(&path)] }).collect()
+    }
+
+    #[test]
+    fn every_file_is_embedded() {
+        let root = Path::new(env!("CARGO_MANIFEST_DIR")).join("web");
+        let mut missing = list(&root, &root);
+        missing.retain(|path| super::find(path).is_none());
+        missing.sort();
+        assert_eq!(missing, ["index.html", "lib/types.js"]);
+    }
+}

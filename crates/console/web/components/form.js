@@ -1,0 +1,62 @@
+// Forms that call the API, and the dialogs that hold them.
+
+import { h } from "../lib/dom.js";
+import { readable } from "../lib/format.js";
+import { button } from "./widgets.js";
+
+/** @import { Child, Children } from "../lib/dom.js" */
+
+/**
+ * A form that runs `submit` once at a time, and shows its result or its error.
+ * @param {Child} fields
+ * @param {Child} actions Must include a submit button.
+ * @param {() => Promise<Child>} submit
+ * @returns {HTMLFormElement}
+ */
+export function form(fields, actions, submit) {
+  const outcome = h("div", { role: "status" });
+  /** @type {(event: Event) => Promise<void>} */
+  const onsubmit = async (event) => {
+    event.preventDefault();
+    if (element.ariaBusy) return;
+    element.ariaBusy = "true";
+    outcome.replaceChildren();
+    try {
+      const result = await submit();
+      if (result) outcome.replaceChildren(h("p", { class: "notice good" }, result));
+    } catch (error) {
+      outcome.replaceChildren(failure(error));
+    } finally {
+      element.ariaBusy = null;
+    }
+  };
+  const element = h("form", { class: "stack", onsubmit }, fields, outcome, h("div", { class: "row actions" }, actions));
+  return element;
+}
+
+/** @type {(error: unknown) => HTMLElement} */
+export const failure = (error) =>
+  h("p", { class: "notice bad" }, readable(error instanceof Error ? error.message : String(error)));
+
+/** @type {(label: string) => HTMLButtonElement} */
+export const submitButton = (label) => h("button", { class: "primary" }, label);
+
+/** Closes the dialog that it is in. @type {(label: string) => HTMLButtonElement} */
+export const closeButton = (label) =>
+  button(label, ({ target }) => {
+    if (target instanceof Element) target.closest("dialog")?.close();
+  });
+
+/**
+ * Opens a modal dialog. The browser keeps the focus inside it, closes it on Escape, and then restores the focus.
+ * @type {(title: string, ...content: Children) => HTMLDialogElement}
+ */
+export function openDialog(title, ...content) {
+  const dialog = h("dialog", { "aria-label": title }, h("div", { class: "stack" }, h("h2", {}, title), content));
+  dialog.addEventListener("close", () => {
+    dialog.remove();
+  });
+  document.body.append(dialog);
+  dialog.showModal();
+  return dialog;
+}

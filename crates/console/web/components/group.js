@@ -1,0 +1,39 @@
+// A consumer group's balance, ages and redeliveries.
+
+import { h } from "../lib/dom.js";
+import { count, duration, words } from "../lib/format.js";
+import { balanceBar, equation } from "./balance.js";
+import { CAUSES } from "./timeline.js";
+import { facts, figure, muted } from "./widgets.js";
+
+/** @import { Child } from "../lib/dom.js" */
+/** @import { Group } from "../lib/types.js" */
+
+/** @type {(group: Group) => Child} */
+export function groupFigures(group) {
+  const { depth, in_flight, scheduled, members } = group;
+  const figures = facts(
+    ["Oldest waiting", age(group.oldest_ready_s, depth > in_flight + scheduled)],
+    ["Leased", figure(in_flight)],
+    ["Oldest lease", age(group.oldest_leased_s, in_flight > 0)],
+    ["Delayed or backing off", figure(scheduled)],
+    ["Connected consumers", figure(members.length)],
+  );
+  const reasons = facts(
+    ["Redeliveries by cause", breakdown(group.retries_by, CAUSES)],
+    group.dropped > 0 && ["Dropped by reason", breakdown(group.dropped_by, {})],
+  );
+  reasons.classList.add("wide");
+  return [balanceBar(group), equation(group), figures, reasons];
+}
+
+/** @type {(seconds: number, exists: boolean) => Child} */
+const age = (seconds, exists) => (seconds > 0 ? duration(seconds * 1000) : muted(exists ? "just now" : "none"));
+
+/** @type {(counts: Record<string, number>, meanings: Record<string, string>) => Child} */
+function breakdown(counts, meanings) {
+  const items = Object.entries(counts)
+    .sort(([, one], [, other]) => other - one)
+    .map(([name, value]) => h("li", { title: meanings[name] }, h("b", {}, count(value)), ` ${words(name)}`));
+  return items.length ? h("ul", { class: "chips" }, items) : muted("none");
+}

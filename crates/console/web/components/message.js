@@ -1,0 +1,68 @@
+// One message: its payload as JSON, text or hex, and its key and headers.
+
+import { decode, fromBase64, hex, hexDump, indentJson } from "../lib/bytes.js";
+import { h, update } from "../lib/dom.js";
+import { count, dateTime, readable, size } from "../lib/format.js";
+import { badge, button, card, code, copyButton, facts, muted, table, userText } from "./widgets.js";
+
+/** @import { Child } from "../lib/dom.js" */
+/** @import { Message } from "../lib/types.js" */
+
+/** The most of a payload that a page shows. */
+export const SHOWN_BYTES = 256 * 1024;
+
+/** A key or header. Bytes that are not UTF-8 are shown in hex. @type {(text: string, encoding?: string) => Child} */
+export const textOrHex = (text, encoding) =>
+  encoding ? [badge("hex"), " ", userText(hex(fromBase64(text)))] : userText(text);
+
+/** The beginning of a payload, on one line. @type {(message: Message) => Child} */
+export function preview({ payload, payload_bytes }) {
+  const bytes = fromBase64(payload);
+  const { text, isValid } = decode(bytes, { isCut: bytes.length < payload_bytes });
+  if (payload_bytes === 0) return muted("empty");
+  return isValid ? userText(text) : textOrHex(payload, "base64");
+}
+
+/** @type {(message: Message) => Child} */
+export function messageCards(message) {
+  const { key, key_encoding, headers = [] } = message;
+  const details = facts(
+    ["Key", key === undefined ? muted("none") : textOrHex(key, key_encoding)],
+    ["Size", size(message.payload_bytes)],
+    ["Stored", dateTime(message.timestamp * 1000)],
+  );
+  const headerTable = table(
+    "Headers",
+    [
+      { title: "Header", cell: (header) => textOrHex(header.name, header.name_encoding) },
+      { title: "Value", cell: (header) => textOrHex(header.value, header.value_encoding) },
+    ],
+    headers,
+    (header) => header.name,
+  );
+  return [payloadCard(message), card("Details", [details, headers.length > 0 && headerTable])];
+}
+
+/** @type {(message: Message) => HTMLElement} */
+function payloadCard({ payload, payload_bytes }) {
+  const bytes = fromBase64(payload);
+  const isCut = bytes.length < payload_bytes;
+  const { text, isValid } = decode(bytes, { isCut });
+  const formats = { JSON: isValid && !isCut ? indentJson(text) : undefined, Text: text, Hex: hexDump(bytes) };
+  const [choices, content] = [h("div", { class: "segments", role: "group", "aria-label": "Format" }), code("")];
+  let shown = "";
+  /** @type {(format: string) => void} */
+  const show = (format) => {
+    const buttons = Object.entries(formats).map(([name, text]) => {
+      if (name === format) shown = text ?? "";
+      const state = { "aria-pressed": String(name === format), disabled: text === undefined };
+      return button(name, show.bind(null, name), state);
+    });
+    update(choices, buttons);
+    content.textContent = readable(shown);
+    content.classList.toggle("wrap", format !== "Hex");
+  };
+  show(formats.JSON ? "JSON" : isValid ? "Text" : "Hex");
+  const note = `These are the first ${count(bytes.length)} of ${count(payload_bytes)} bytes.`;
+  return card("Payload", [content, isCut && muted(note)], [choices, copyButton(() => shown)]);
+}

@@ -1,0 +1,55 @@
+// The table of the cluster's nodes.
+
+import { h } from "../lib/dom.js";
+import { plural, size, words } from "../lib/format.js";
+import { bar } from "./balance.js";
+import { badge, muted, table } from "./widgets.js";
+
+/** @import { Child } from "../lib/dom.js" */
+/** @import { Broker, Health, Member } from "../lib/types.js" */
+
+/** @type {(broker: Broker, id: number) => Health | undefined} */
+export const healthOf = (broker, id) => (id === broker.node_id ? broker.health : linkTo(broker, id)?.health);
+
+/** @type {(broker: Broker, id: number) => NonNullable<Broker["peers"]>[number]["link"]} */
+const linkTo = (broker, id) => broker.peers?.find((peer) => peer.id === id)?.link;
+
+/** @type {(broker: Broker, members: Member[]) => HTMLElement} */
+export const nodeTable = (broker, members) =>
+  table(
+    "Nodes",
+    [
+      { title: "Node", cell: ({ id }) => [String(id), id === broker.node_id && muted(" (this one)")] },
+      { title: "State", cell: (member) => state(broker, member) },
+      { title: "Lag", class: "number", cell: lag },
+      { title: "Disk", class: "number", cell: ({ id }) => disk(healthOf(broker, id)) },
+    ],
+    members,
+    ({ id, incarnation }) => String([id, incarnation]),
+  );
+
+/** @type {(broker: Broker, member: Member) => Child} */
+function state(broker, { id, leader, voter, state }) {
+  if (leader) return badge("leader", "info");
+  // Only a leader knows how far the others are.
+  if (!state) return linkTo(broker, id)?.up === false ? badge("unreachable", "bad") : badge("no leader", "warn");
+  if (state === "current") return voter ? badge("follower", "good") : badge("learner", "warn");
+  return badge(words(state), state === "silent" ? "bad" : "warn");
+}
+
+/** @type {(member: Member) => Child} */
+function lag({ leader, state, lag_bytes, lag_entries }) {
+  if (leader || !state || lag_entries === undefined) return muted("–");
+  return lag_bytes === undefined ? plural(lag_entries, "write") : size(lag_bytes);
+}
+
+/** @type {(health: Health | undefined) => Child} */
+function disk(health) {
+  if (!health) return muted("unknown");
+  const { disk_free_bytes: free, disk_total_bytes: total, disk_low: isLow } = health;
+  const parts = [
+    { name: isLow ? "dlq" : "dropped", value: total - free },
+    { name: "free", value: free },
+  ];
+  return h("span", { class: "disk" }, `${size(free)} free`, bar(parts, `${size(total - free)} of ${size(total)} used`));
+}

@@ -1,0 +1,79 @@
+// Finds what is degraded, and links each problem to its runbook.
+
+import { h } from "../lib/dom.js";
+import { plural, size } from "../lib/format.js";
+import { runbookUrl } from "../lib/urls.js";
+import { healthOf } from "./nodes.js";
+
+/** @import { Child } from "../lib/dom.js" */
+/** @import { Broker, Members, Summary } from "../lib/types.js" */
+
+/** @typedef {{ text: string, tone: "warn" | "bad", runbook: [string, string] }} Problem */
+
+/** @type {Record<"quorum" | "corrupt" | "disk" | "lost" | "link", [string, string]>} */
+const RUNBOOKS = {
+  quorum: ["RB-1-quorum-lost", "quorum lost"],
+  corrupt: ["RB-2-quarantine", "corrupt data"],
+  disk: ["RB-4-disk-full", "disk full"],
+  lost: ["RB-5-lost-disk", "lost disk"],
+  link: ["RB-6-link-lags", "link lags"],
+};
+
+/** @type {Record<string, string>} */
+const FOLLOWER_STATES = {
+  silent: "does not respond to the leader",
+  lagging: "lags behind the leader",
+  catching_up: "is catching up from a snapshot",
+};
+
+/**
+ * @param {{ broker: Broker, cluster: Members, summary: Summary, linksLag: boolean }} status
+ * @returns {Child}
+ */
+export function problems({ broker, cluster, summary, linksLag }) {
+  /** @type {Problem[]} */
+  const found = [];
+  if (broker.leader_id === undefined || broker.quorum_state === 2) {
+    const text = "This node cannot reach a majority, so it rejects publishes and acks. Confirmed messages are safe.";
+    found.push({ text, tone: "bad", runbook: RUNBOOKS.quorum });
+  }
+  for (const { id, state = "", voter } of cluster.members) {
+    const [node, health, trouble] = [`Node ${id}`, healthOf(broker, id), FOLLOWER_STATES[state]];
+    if (!voter) found.push({ text: `${node} does not vote yet.`, tone: "warn", runbook: RUNBOOKS.lost });
+    else if (trouble) found.push({ text: `${node} ${trouble}.`, tone: "warn", runbook: RUNBOOKS.quorum });
+    if (health?.disk_low) {
+      const text = `${node} is too low on disk space to store messages: ${size(health.disk_free_bytes)} is free.`;
+      found.push({ text, tone: "bad", runbook: RUNBOOKS.disk });
+    }
+    if (health?.corrupt_ranges) {
+      const text = `${node} has ${plural(health.corrupt_ranges, "corrupt range")} on its disk.`;
+      found.push({ text, tone: "bad", runbook: RUNBOOKS.corrupt });
+    }
+  }
+  for (const { id } of cluster.asking ?? []) {
+    found.push({
+      text: `Node ${id} has lost its data and waits to be readmitted.`,
+      tone: "warn",
+      runbook: RUNBOOKS.lost,
+    });
+  }
+  const { unreadable, link_due } = summary.totals;
+  if (unreadable > 0) {
+    const text = `Corrupt records keep ${plural(unreadable, "message")} from being delivered.`;
+    found.push({ text, tone: "bad", runbook: RUNBOOKS.corrupt });
+  }
+  if (linksLag) {
+    const text = `Links to children have not caught up, and have ${plural(link_due, "message")} to copy.`;
+    found.push({ text, tone: "warn", runbook: RUNBOOKS.link });
+  }
+  return found.length > 0 && h("ul", { class: "problems", "aria-label": "Problems" }, found.map(item));
+}
+
+/** @type {(problem: Problem) => HTMLElement} */
+const item = ({ text, tone, runbook }) =>
+  h(
+    "li",
+    { class: `notice ${tone}` },
+    h("span", {}, text),
+    h("a", { href: runbookUrl(runbook[0]) }, `Runbook: ${runbook[1]}`),
+  );

@@ -1,0 +1,202 @@
+// The dialog that redrives or purges dead letters: a dry run, a confirmation, progress, and the result.
+
+import { request, topicPath } from "../lib/api.js";
+import { h, update } from "../lib/dom.js";
+import { count, plural } from "../lib/format.js";
+import { refresh } from "../lib/live.js";
+import { needs } from "../lib/session.js";
+import { closeButton, failure, form, openDialog } from "./form.js";
+import { button, field } from "./widgets.js";
+
+/** @import { Child } from "../lib/dom.js" */
+/** @import { Counts, Progress } from "../lib/types.js" */
+
+/** @typedef {"redrive" | "purge"} Action */
+/** @typedef {{ partition: number, sequence: number }} Place */
+/** @typedef {{ topic: string, action: Action, filters: object[], signal: AbortSignal }} Operation */
+
+/** The most sequences that one request may name. */
+const SEQUENCES_MAX = 1024;
+const PROGRESS_MS = 400;
+
+const WORDS = {
+  redrive: { verb: "Redrive", past: "redriven", effect: "Each returns to the group in which it failed, at attempt 1." },
+  purge: {
+    verb: "Purge",
+    past: "purged",
+    effect: "They are dropped and can no longer be redriven. This cannot be undone.",
+  },
+};
+
+/** @type {Record<string, string>} */
+const REFUSALS = {
+  unknown: "no longer retained",
+  settled: "already settled",
+  leased: "held by a consumer of the dead-letter topic",
+  unsettled: "still unsettled from an earlier redrive or replay",
+  group_gone: "from a group that was deleted",
+  unreadable: "corrupt",
+  moving: "from a group that is being purged or rewound",
+  full: "without room in their group",
+};
+
+/**
+ * The buttons that redrive and purge.
+ * @param {string} topic
+ * @param {Place[] | "all"} selection
+ * @returns {Child}
+ */
+export function settleButtons(topic, selection) {
+  const [suffix, grant] = [selection === "all" ? " all…" : "…", needs("admin")];
+  /** @type {(action: Action) => () => Promise<void>} */
+  const open = (action) => () => settleDialog(topic, action, selection);
+  return [
+    button(`Redrive${suffix}`, open("redrive"), grant),
+    button(`Purge${suffix}`, open("purge"), { class: "danger", ...grant }),
+  ];
+}
+
+/** @type {(topic: string, action: Action, selection: Place[] | "all") => Promise<void>} */
+async function settleDialog(topic, action, selection) {
+  const { verb, past, effect } = WORDS[action];
+  const content = h("div", { class: "stack" }, h("p", { class: "loading" }, "Dry run…"));
+  const close = closeButton("Cancel");
+  const stop = new AbortController();
+  const dialog = openDialog(`${verb} dead letters of ${topic}`, content);
+  /** @type {(...children: Child[]) => void} */
+  const finish = (...children) => {
+    close.textContent = "Close";
+    content.replaceChildren(
+      h("div", { class: "stack", role: "status" }, children),
+      h("div", { class: "row actions" }, close),
+    );
+    close.focus();
+  };
+  // The node stops the operation when its request is aborted.
+  dialog.addEventListener("close", () => {
+    stop.abort();
+    refresh();
+  });
+  const operation = { topic, action, filters: selection === "all" ? [{}] : filtersFor(selection), signal: stop.signal };
+  let plan;
+  try {
+    plan = await run(operation, { dry_run: true });
+  } catch (error) {
+    finish(failure(error));
+    return;
+  }
+  const total = plan.matched - Object.values(plan.refused).reduce((sum, value) => sum + value, 0);
+  const forecast = [
+    h("p", {}, "Dry run: ", h("b", {}, plural(total, "dead letter")), ` would be ${past}.`),
+    refusals(plan),
+  ];
+  if (total === 0) {
+    finish(forecast);
+    return;
+  }
+  const rate = h("input", { type: "number", min: 1, max: 1_000_000 });
+  const meter = h("div", { class: "stack" });
+  const confirm = h(
+    "button",
+    { class: action === "purge" ? "danger solid" : "primary" },
+    `${verb} ${plural(total, "dead letter")}`,
+  );
+  const fields = [
+    forecast,
+    h("p", { class: "muted" }, effect, selection === "all" && " That includes any that arrive before you confirm."),
+    action === "redrive" && total > 1 && field("Messages per second", rate, "Leave it empty for no limit."),
+    meter,
+  ];
+  const submit = async () => {
+    close.textContent = "Stop";
+    close.focus();
+    confirm.disabled = rate.disabled = true;
+    try {
+      const counts = await run(operation, { rate: rate.valueAsNumber || undefined }, (done, waitingFor) => {
+        update(meter, progress(done, total, waitingFor));
+      });
+      finish(h("p", { class: "notice good" }, `${plural(counts.done, "dead letter")} ${past}.`), refusals(counts));
+    } catch (error) {
+      finish(failure(error), h("p", {}, `What was already ${past} stays so. Start again to continue with the rest.`));
+    }
+    refresh();
+    return undefined;
+  };
+  content.replaceChildren(form(fields, [close, confirm], submit));
+  close.focus();
+}
+
+/** Names each dead letter, so that the operation touches exactly those that the page showed. @type {(places: Place[]) => object[]} */
+function filtersFor(places) {
+  return [...Map.groupBy(places, (place) => place.partition)].flatMap(([partition, all]) =>
+    Array.from({ length: Math.ceil(all.length / SEQUENCES_MAX) }, (_, index) => ({
+      partition,
+      sequences: all.slice(index * SEQUENCES_MAX, (index + 1) * SEQUENCES_MAX).map((place) => place.sequence),
+    })),
+  );
+}
+
+/**
+ * Makes one request per filter, and sums their counts.
+ * @param {Operation} operation
+ * @param {object} options
+ * @param {(done: number, waitingFor?: string | null) => void} [onProgress]
+ * @returns {Promise<Counts>}
+ */
+async function run({ topic, action, filters, signal }, options, onProgress) {
+  /** @type {Counts} */
+  const sum = { matched: 0, done: 0, refused: {} };
+  for (const filter of filters) {
+    onProgress?.(sum.done);
+    const finished = new AbortController();
+    if (onProgress)
+      void watch(topic, finished.signal, (run) => {
+        onProgress(sum.done + run.done, run.waiting_for);
+      });
+    try {
+      /** @type {Counts} */
+      const counts = await request("POST", topicPath(topic, "dlq"), {
+        body: { action, ...filter, ...options },
+        signal,
+      });
+      sum.matched += counts.matched;
+      sum.done += counts.done;
+      for (const [reason, value] of Object.entries(counts.refused))
+        sum.refused[reason] = (sum.refused[reason] ?? 0) + value;
+    } finally {
+      finished.abort();
+    }
+  }
+  return sum;
+}
+
+/** @type {(topic: string, signal: AbortSignal, report: (run: NonNullable<Progress["running"]>) => void) => Promise<void>} */
+async function watch(topic, signal, report) {
+  while (!signal.aborted) {
+    await new Promise((resolve) => setTimeout(resolve, PROGRESS_MS));
+    try {
+      /** @type {Progress} */
+      const { running } = await request("GET", topicPath(topic, "dlq", "progress"), { signal });
+      if (running) report(running);
+    } catch {
+      // The operation's own request reports a failure.
+    }
+  }
+}
+
+/** @type {(done: number, total: number, waitingFor?: string | null) => Child} */
+export const progress = (done, total, waitingFor) => [
+  h("progress", { value: done, max: total, "aria-label": "Progress" }),
+  h(
+    "p",
+    {},
+    `${count(done)} of ${count(total)} done.`,
+    waitingFor && ` Group ${waitingFor} is full: waiting for its consumers.`,
+  ),
+];
+
+/** @type {(counts: Counts) => Child} */
+function refusals({ refused }) {
+  const parts = Object.entries(refused).map(([reason, value]) => `${count(value)} ${REFUSALS[reason] ?? reason}`);
+  return parts.length > 0 && h("p", { class: "notice warn" }, `Left out: ${parts.join("; ")}.`);
+}

@@ -1,0 +1,116 @@
+// The history of one message: every delivery with its cause, and how each ended (P7).
+
+import { topicPath } from "../lib/api.js";
+import { h } from "../lib/dom.js";
+import { count, dateTime, plural, preciseClock, words } from "../lib/format.js";
+import { live } from "../lib/live.js";
+import { topicUrl } from "../lib/urls.js";
+import { badge, card, muted, userText } from "./widgets.js";
+
+/** @import { Child } from "../lib/dom.js" */
+/** @import { Trace, TraceEvent } from "../lib/types.js" */
+/** @import { Tone } from "./widgets.js" */
+
+/** Why a message is delivered again. @type {Record<string, string>} */
+export const CAUSES = {
+  nacked: "a consumer nacked it",
+  lease_expired: "its lease expired",
+  consumer_lost: "its consumer was lost",
+  released: "a consumer released it",
+  redriven: "it was redriven",
+  replayed: "its group was rewound",
+};
+
+/** @type {Record<string, [string, Tone]>} */
+const STANDINGS = {
+  pending: ["waiting", "info"],
+  leased: ["leased", "info"],
+  scheduled: ["scheduled", "warn"],
+  unreadable: ["unreadable", "bad"],
+  acked: ["acked", "good"],
+  copied: ["copied", "good"],
+  dead: ["dead letter", "bad"],
+  not_owed: ["before its start", "plain"],
+};
+
+/** A message that is retried without limit has an unbounded history. */
+const EVENTS_MAX = 200;
+
+/**
+ * A trace scans the history of the whole partition, so it is refreshed less often when that is long.
+ * @param {AbortSignal} signal
+ * @param {{ topic: string, partition: number, sequence: number }} message
+ * @returns {HTMLElement}
+ */
+export const timeline = (signal, { topic, partition, sequence }) =>
+  live(signal, (reader) => reader.get(topicPath(topic, "trace"), { partition, sequence }), view, { isCostly: true });
+
+/** @type {(trace: Trace) => Child} */
+function view({ events, standing }) {
+  const paths = new Set([...standing, ...events].map(({ path }) => path).filter((path) => path !== "-"));
+  const stored = events.filter(({ path }) => path === "-");
+  if (paths.size === 0) return card("Timeline", [list(stored), muted("No group reads this topic yet.")]);
+  return [...paths].map((path) => {
+    const state = standing.find((row) => row.path === path)?.standing;
+    const [label, tone] = STANDINGS[state ?? ""] ?? [state, "plain"];
+    const title = path.includes("->") ? `Link ${path.replace("->", " → ")}` : `Group ${path.split("/")[1] ?? ""}`;
+    return card(
+      title,
+      list([...stored, ...events.filter((event) => event.path === path)]),
+      label && badge(label, tone),
+    );
+  });
+}
+
+/** @type {(events: TraceEvent[]) => Child} */
+function list(events) {
+  /** @type {{ event: TraceEvent, times: number }[]} */
+  const runs = [];
+  for (const event of events) {
+    const last = runs.at(-1);
+    if (event.stage === "extended" && last?.event.stage === "extended") last.times++;
+    else runs.push({ event, times: 1 });
+  }
+  const hidden = runs.length - EVENTS_MAX;
+  const items = runs.slice(-EVENTS_MAX).map(({ event, times }) => item(event, times));
+  return [hidden > 0 && muted(`${plural(hidden, "earlier event")} not shown.`), h("ol", { class: "timeline" }, items)];
+}
+
+/** @type {(event: TraceEvent, times: number) => HTMLElement} */
+function item(event, times) {
+  const { time_ms, stage, attempt, delivery_id, detail, counterpart: other } = event;
+  const [title, tone] = describe(event);
+  const delivery = stage === "leased" && `Attempt ${count(attempt ?? 1)}, delivery ${count(delivery_id ?? 0)}`;
+  const copy = other && h("a", { href: topicUrl(other.topic, "messages", other.partition, other.sequence) }, detail);
+  const isError = stage === "lease_ended" || stage === "dead";
+  const note = copy ?? (isError ? detail && userText(detail) : [delivery, detail].filter(Boolean).join(", "));
+  return h(
+    "li",
+    { class: tone },
+    h("strong", {}, title, times > 1 && ` ${count(times)} times`),
+    time_ms > 0 && h("time", { title: dateTime(time_ms) }, when(time_ms)),
+    note && h("p", {}, note),
+  );
+}
+
+/** @type {(ms: number) => string} */
+const when = (ms) => (new Date(ms).toDateString() === new Date().toDateString() ? preciseClock(ms) : dateTime(ms));
+
+/** @type {(event: TraceEvent) => [string, Tone]} */
+function describe({ stage, cause }) {
+  const reason = words(cause ?? "");
+  /** @type {Record<string, [string, Tone]>} */
+  const stages = {
+    leased: [cause === "first" ? "Delivered" : `Delivered again because ${CAUSES[cause ?? ""] ?? reason}`, "info"],
+    extended: ["Lease extended", "plain"],
+    lease_ended: [capitalized(reason), "warn"],
+    acked: ["Acked", "good"],
+    dead: [`Became a dead letter: ${reason}`, "bad"],
+    dropped: [reason ? `Dropped: ${reason}` : "Dropped", "plain"],
+    copied: ["Copied", "good"],
+  };
+  return stages[stage] ?? [capitalized(words(stage)), "plain"];
+}
+
+/** @type {(text: string) => string} */
+const capitalized = (text) => text.charAt(0).toUpperCase() + text.slice(1);

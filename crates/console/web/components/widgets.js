@@ -1,0 +1,127 @@
+// Small pieces that many pages use.
+
+import { h } from "../lib/dom.js";
+import { count, readable } from "../lib/format.js";
+
+/** @import { Attributes, Child, Children } from "../lib/dom.js" */
+/** @typedef {"good" | "warn" | "bad" | "info" | "plain"} Tone */
+
+/** @type {(title: string, options?: { trail?: [string, string][], actions?: Child }) => HTMLElement} */
+export function heading(title, { trail = [], actions } = {}) {
+  const links = trail.map(([label, href]) => h("a", { href }, label));
+  const above = links.length > 0 && h("nav", { class: "trail", "aria-label": "Breadcrumb" }, links);
+  return h("div", { class: "heading" }, h("div", {}, above, h("h1", {}, title)), h("div", { class: "row" }, actions));
+}
+
+/** @type {(title: Child, body: Child, actions?: Child) => HTMLElement} */
+export const card = (title, body, actions) =>
+  h(
+    "section",
+    { class: "card" },
+    h("div", { class: "card-head" }, h("h2", {}, title), h("div", { class: "row" }, actions)),
+    body,
+  );
+
+/** @type {(title: string, ...rest: Children) => HTMLElement} */
+export const empty = (title, ...rest) =>
+  h("div", { class: "empty" }, h("strong", {}, title), h("div", { class: "muted" }, rest));
+
+/** @type {(text: string, tone?: Tone) => HTMLElement} */
+export const badge = (text, tone = "plain") => h("span", { class: `badge ${tone}` }, text);
+
+/** @type {(...children: Children) => HTMLElement} */
+export const muted = (...children) => h("span", { class: "muted" }, children);
+
+/** A count that recedes when it is zero. @type {(value: number) => Child} */
+export const figure = (value) => (value ? count(value) : muted("0"));
+
+/** Text that a producer or consumer wrote. @type {(text: string) => HTMLElement} */
+export const userText = (text) => h("bdi", { class: "user" }, readable(text));
+
+/** @type {(label: string, onclick: (event: Event) => unknown, attributes?: Attributes) => HTMLButtonElement} */
+export const button = (label, onclick, attributes = {}) =>
+  h("button", { type: "button", onclick, ...attributes }, label);
+
+/** A link that looks like a button, and is disabled without an address. @type {(label: string, href: string | false) => HTMLElement} */
+export const pageLink = (label, href) =>
+  h("a", { class: "button", id: `page-${label}`, href, role: "link", "aria-disabled": !href && "true" }, label);
+
+/** Names with their values. @type {(...entries: ([string, Child] | false)[]) => HTMLElement} */
+export const facts = (...entries) =>
+  h(
+    "dl",
+    { class: "facts" },
+    entries.map((entry) => entry && h("div", {}, h("dt", {}, entry[0]), h("dd", {}, entry[1]))),
+  );
+
+/** @type {(label: string, control: HTMLElement, hint?: Child) => HTMLElement} */
+export function field(label, control, hint) {
+  control.id ||= `field-${++fields}`;
+  if (hint) control.setAttribute("aria-describedby", `${control.id}-hint`);
+  const below = hint && h("small", { id: `${control.id}-hint` }, hint);
+  return h("div", { class: "field" }, h("label", { for: control.id }, label), control, below);
+}
+let fields = 0;
+
+/**
+ * @template Row
+ * @typedef {object} Column
+ * @property {string} title
+ * @property {(row: Row) => Child} cell
+ * @property {string} [class] `number`, `grow`, or `optional` to hide it on a narrow screen.
+ * @property {{ href: string, order?: "ascending" | "descending" }} [sort]
+ */
+
+/**
+ * @template Row
+ * @param {string} label
+ * @param {Column<Row>[]} columns
+ * @param {Row[]} rows
+ * @param {(row: Row) => string} key Identifies a row across refreshes.
+ * @returns {HTMLElement}
+ */
+export function table(label, columns, rows, key) {
+  const titles = columns.map(({ title, sort, class: kind }) =>
+    h("th", { scope: "col", class: kind, "aria-sort": sort?.order }, sort ? h("a", { href: sort.href }, title) : title),
+  );
+  /** @type {(row: Row) => HTMLElement[]} */
+  const cells = (row) => columns.map((column) => h("td", { class: column.class }, column.cell(row)));
+  const body = rows.map((row) => h("tr", { "data-key": key(row) }, cells(row)));
+  const content = h("table", {}, h("thead", {}, h("tr", {}, titles)), h("tbody", {}, body));
+  return h("div", { class: "scroll", role: "group", "aria-label": label, tabindex: 0 }, content);
+}
+
+/**
+ * The position in a list, and links to the neighboring pages.
+ * @param {{ page: number, size: number, total: number }} position Pages count from 1.
+ * @param {(page: number) => string} url
+ * @returns {Child}
+ */
+export function pager({ page, size, total }, url) {
+  const last = Math.max(1, Math.ceil(total / size));
+  if (last === 1 && page === 1) return undefined;
+  const range = page > last ? "None" : `${count((page - 1) * size + 1)}–${count(Math.min(page * size, total))}`;
+  const previous = pageLink("Previous", page > 1 && url(Math.min(page - 1, last)));
+  const next = pageLink("Next", page < last && url(page + 1));
+  return h("nav", { class: "pager", "aria-label": "Pages" }, muted(`${range} of ${count(total)}`), previous, next);
+}
+
+/** A block of code or data. @type {(text: string) => HTMLElement} */
+export const code = (text) => h("pre", { tabindex: 0 }, text);
+
+/** @type {(text: () => string) => HTMLElement} */
+export function copyButton(text) {
+  const copy = button("Copy", async () => {
+    try {
+      await navigator.clipboard.writeText(text());
+      copy.textContent = "Copied";
+    } catch {
+      // Browsers offer the clipboard only over TLS or on loopback.
+      getSelection()?.selectAllChildren(copy.closest(".card")?.querySelector("pre") ?? copy);
+      copy.textContent = "Selected: copy with the keyboard";
+    }
+    setTimeout(() => (copy.textContent = "Copy"), 2000);
+  });
+  copy.setAttribute("aria-live", "polite");
+  return copy;
+}

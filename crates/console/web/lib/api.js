@@ -1,0 +1,84 @@
+// Requests to the node that served the page. Paths are relative, so the console also works below a proxy's prefix.
+
+import { authorization, signOut } from "./session.js";
+
+/** A failed request. */
+export class ApiError extends Error {
+  /**
+   * @param {string} message
+   * @param {number} status 0 if there was no response.
+   * @param {boolean} isStale Whether a node without a leader answered from its own state.
+   */
+  constructor(message, status, isStale = false) {
+    super(message);
+    this.status = status;
+    this.isStale = isStale;
+  }
+
+  /** @returns {boolean} Whether the same request may succeed later. */
+  get isTemporary() {
+    return this.status === 0 || this.status === 429 || this.status >= 500;
+  }
+}
+
+/**
+ * @typedef {object} RequestOptions
+ * @property {Record<string, string | number | undefined>} [query]
+ * @property {object} [body] Sent as JSON.
+ * @property {AbortSignal} [signal]
+ * @property {string} [login] An `Authorization` value to try, in place of the stored one.
+ */
+
+/**
+ * Makes a request and returns its JSON. If the stored credentials are rejected, it signs out.
+ * @template T
+ * @param {string} method
+ * @param {string} path
+ * @param {RequestOptions} [options]
+ * @returns {Promise<T>}
+ */
+export async function request(method, path, { query = {}, body, signal, login } = {}) {
+  const headers = new Headers(body && { "Content-Type": "application/json" });
+  const credentials = login ?? authorization();
+  if (credentials) headers.set("Authorization", credentials);
+  let response, text;
+  try {
+    // Without `omit`, a 401 would open the browser's own password prompt.
+    const options = { method, headers, signal, body: JSON.stringify(body), cache: "no-store", credentials: "omit" };
+    response = await fetch(path + queryString(query), /** @type {RequestInit} */ (options));
+    text = await response.text();
+  } catch {
+    throw new ApiError(`Cannot reach the node.${method === "GET" ? "" : UNKNOWN_OUTCOME}`, 0);
+  }
+  const json = parse(text);
+  if (response.ok && json) return /** @type {T} */ (json);
+  if (response.status === 401 && credentials && !login) signOut();
+  const { error, outcome, stale } = /** @type {{ error?: string, outcome?: string, stale?: boolean }} */ (json ?? {});
+  // A proxy may have passed the request on before it failed.
+  const isUnknown = method !== "GET" && (outcome ? outcome === "unknown" : response.status >= 500);
+  const message = error ?? `The response to ${path} is not from the API (status ${response.status}).`;
+  throw new ApiError(message + (isUnknown ? UNKNOWN_OUTCOME : ""), response.status, stale);
+}
+
+/**
+ * The API path of a topic, or of something below it.
+ * @type {(topic: string, ...rest: string[]) => string}
+ */
+export const topicPath = (topic, ...rest) => ["v1", "topics", topic, ...rest].map(encodeURIComponent).join("/");
+
+/** @type {(query: Record<string, string | number | undefined>) => string} */
+export function queryString(query) {
+  const pairs = Object.entries(query).flatMap(([name, value]) => (value === undefined ? [] : [[name, String(value)]]));
+  return pairs.length ? `?${new URLSearchParams(pairs).toString()}` : "";
+}
+
+/** @type {(text: string) => unknown} */
+function parse(text) {
+  try {
+    return JSON.parse(text);
+  } catch {
+    return undefined;
+  }
+}
+
+const UNKNOWN_OUTCOME = " The change may have been applied.";

@@ -1,0 +1,65 @@
+// Numbers, sizes, times and users' text, as people read them.
+
+const exact = new Intl.NumberFormat("en-US", { maximumFractionDigits: 0 });
+const rounded = new Intl.NumberFormat("en-US", { notation: "compact", maximumSignificantDigits: 3 });
+
+/** @type {(value: number) => string} */
+export const count = (value) => exact.format(value);
+
+/** Three significant digits, such as `12.3K`. @type {(value: number) => string} */
+export const compact = (value) => rounded.format(Math.round(value * 10) / 10);
+
+/** @type {(value: number, noun: string) => string} */
+export const plural = (value, noun) => `${count(value)} ${noun}${value === 1 ? "" : "s"}`;
+
+/** @type {(bytes: number) => string} */
+export function size(bytes) {
+  const units = ["B", "KiB", "MiB", "GiB", "TiB", "PiB", "EiB"];
+  const power = Math.floor(Math.log2(Math.max(bytes, 1)) / 10);
+  const value = bytes / 1024 ** power;
+  return `${Number(value.toFixed(value < 10 ? 1 : 0))} ${units[power] ?? ""}`;
+}
+
+/** @type {(ms: number) => string} */
+export function duration(ms) {
+  /** @type {[number, string][]} */
+  const units = [
+    [86_400_000, "d"],
+    [3_600_000, "h"],
+    [60_000, "min"],
+    [1000, "s"],
+  ];
+  const [length, unit] = units.find(([length]) => ms >= length) ?? [1, "ms"];
+  return `${Number((ms / length).toFixed(ms < 10 * length ? 1 : 0))} ${unit}`;
+}
+
+/** The local time as `2030-01-31 23:59:59.999`. @type {(ms: number) => string} */
+function local(ms) {
+  const shifted = new Date(ms - new Date(ms).getTimezoneOffset() * 60_000);
+  return shifted.toISOString().slice(0, -1).replace("T", " ");
+}
+
+/** @type {(ms: number) => string} */
+export const dateTime = (ms) => local(ms).slice(0, -4);
+
+/** @type {(ms: number) => string} */
+export const clock = (ms) => local(ms).slice(11, -4);
+
+/** @type {(ms: number) => string} */
+export const preciseClock = (ms) => local(ms).slice(11);
+
+/** A message's position, as the command line writes it. @type {(partition: number, sequence: number) => string} */
+export const position = (partition, sequence) => `${partition}:${sequence}`;
+
+/** A name from the API, such as `lease_expired`, with spaces. @type {(name: string) => string} */
+export const words = (name) => name.replaceAll("_", " ");
+
+/**
+ * Escapes the characters that are invisible or reorder the text around them. Tabs and line ends stay.
+ * @type {(text: string) => string}
+ */
+export const readable = (text) =>
+  text.replace(
+    /(?!\t|\r?\n)[\p{Cc}\p{Bidi_Control}\ufeff]/gu,
+    (character) => `\\u${character.charCodeAt(0).toString(16).padStart(4, "0")}`,
+  );

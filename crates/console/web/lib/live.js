@@ -1,0 +1,150 @@
+// Parts of a page that poll the API, and the record of which of them are out of date.
+
+import { ApiError, request } from "./api.js";
+import { h, update } from "./dom.js";
+import { readable } from "./format.js";
+
+/** @import { Child } from "./dom.js" */
+
+export const POLL_MS = 2000;
+/** A request that takes longer marks its data as stale. */
+const SLOW_MS = 2000;
+const TIMEOUT_MS = 15_000;
+/** A costly request is followed by a pause this many times as long. */
+const REST_FACTOR = 50;
+const REST_MAX_MS = 30_000;
+const NO_LEADER = "This node knows no leader, and shows its own copy of the state.";
+
+/** @typedef {{ reason: string, since?: number }} Staleness `since` is when the data was last current. */
+
+/** @type {Map<Element, Staleness>} */
+const stale = new Map();
+/** Dispatches `staleness` when that changes, and `refresh` to end every wait. */
+export const events = new EventTarget();
+
+/** @type {() => Staleness | undefined} */
+export const staleness = () => [...stale.values()][0];
+
+/** Reloads everything now, for example after a change. @returns {void} */
+export function refresh() {
+  events.dispatchEvent(new Event("refresh"));
+}
+
+/** Makes the requests of one refresh, and notes whether any response was stale. */
+export class Reader {
+  isStale = false;
+
+  /**
+   * @param {AbortSignal} signal
+   * @param {() => void} onSlow
+   */
+  constructor(signal, onSlow) {
+    this.signal = signal;
+    this.onSlow = onSlow;
+  }
+
+  /**
+   * @template T
+   * @param {string} path
+   * @param {Record<string, string | number | undefined>} [query]
+   * @returns {Promise<T>}
+   */
+  async get(path, query) {
+    // `AbortSignal.any` would keep one dependent signal per request alive for as long as the page is open.
+    const abort = new AbortController();
+    const end = () => {
+      abort.abort();
+    };
+    const timers = [setTimeout(this.onSlow, SLOW_MS), setTimeout(end, TIMEOUT_MS)];
+    this.signal.addEventListener("abort", end);
+    try {
+      this.signal.throwIfAborted();
+      /** @type {T & { stale?: boolean }} */
+      const body = await request("GET", path, { query, signal: abort.signal });
+      this.isStale ||= body.stale === true;
+      return body;
+    } catch (error) {
+      this.isStale ||= error instanceof ApiError && error.isStale;
+      throw error;
+    } finally {
+      timers.forEach(clearTimeout);
+      this.signal.removeEventListener("abort", end);
+    }
+  }
+}
+
+/**
+ * Returns an element that shows `view(await load())`, and repeats that until `signal` aborts. It keeps its content
+ * through a temporary failure, and makes no requests while the tab is hidden.
+ * @template T
+ * @param {AbortSignal} signal
+ * @param {(reader: Reader) => Promise<T>} load
+ * @param {(data: T) => Child} view
+ * @param {object} [options]
+ * @param {boolean} [options.once] Stops after the first result, for content that holds the user's input.
+ * @param {boolean} [options.isCostly] Waits longer if loading is slow, for a request whose cost has no bound.
+ * @returns {HTMLElement}
+ */
+export function live(signal, load, view, { once = false, isCostly = false } = {}) {
+  const element = h("div", { class: "stack" }, h("p", { class: "loading" }, "Loading…"));
+  /** @type {number | undefined} */
+  let since;
+  /** @type {(reason?: string) => void} */
+  const report = (reason) => {
+    if (reason && !signal.aborted) stale.set(element, { reason, since });
+    else stale.delete(element);
+    events.dispatchEvent(new Event("staleness"));
+  };
+
+  /** @type {() => Promise<boolean>} */
+  const attempt = async () => {
+    const reader = new Reader(signal, report.bind(null, "The node is slow to respond."));
+    let isLoaded = false;
+    try {
+      update(element, view(await load(reader)));
+      isLoaded = true;
+    } catch (error) {
+      if (signal.aborted) return false;
+      if (!(error instanceof ApiError)) reportError(error);
+      const message = readable(error instanceof Error ? error.message : String(error));
+      if (error instanceof ApiError && error.isTemporary) {
+        report(message);
+        return false;
+      }
+      update(element, h("p", { class: "notice bad", role: "alert", "data-key": "error" }, message));
+    }
+    if (!reader.isStale) since = Date.now();
+    report(reader.isStale && !once ? NO_LEADER : undefined);
+    return isLoaded;
+  };
+
+  signal.addEventListener("abort", report.bind(null, undefined));
+  void (async () => {
+    for (let previousMs = 0; !signal.aborted;) {
+      const started = performance.now();
+      if ((await attempt()) && once) return;
+      // One slow response, such as during a failover, says nothing about the cost.
+      const tookMs = performance.now() - started;
+      const restMs = isCostly ? Math.min(REST_FACTOR * Math.min(previousMs, tookMs), REST_MAX_MS) : 0;
+      previousMs = tookMs;
+      do await pause(Math.max(POLL_MS, restMs));
+      while (document.hidden);
+    }
+  })();
+  return element;
+}
+
+/** @type {(ms: number) => Promise<void>} */
+function pause(ms) {
+  return new Promise((resolve) => {
+    const end = () => {
+      clearTimeout(timer);
+      events.removeEventListener("refresh", end);
+      resolve();
+    };
+    const timer = setTimeout(end, ms);
+    events.addEventListener("refresh", end);
+  });
+}
+
+document.addEventListener("visibilitychange", refresh);

@@ -1,0 +1,44 @@
+// The credentials and their grants. They are kept for this tab only. The node enforces the grants; the console uses
+// them to disable what would be refused.
+
+/** @import { Identity } from "./types.js" */
+
+const KEY = "mortarmq.authorization";
+
+/** @type {Identity} */
+export const identity = { name: null, admin: false, grants: [] };
+
+/** @type {() => string | null} */
+export const authorization = () => sessionStorage.getItem(KEY);
+
+/** @type {(login: string) => void} */
+export function remember(login) {
+  sessionStorage.setItem(KEY, login);
+}
+
+/**
+ * Forgets the credentials, and reloads so that nothing that they could read stays in memory.
+ * @returns {void}
+ */
+export function signOut() {
+  sessionStorage.removeItem(KEY);
+  location.reload();
+}
+
+/**
+ * Whether a grant allows the action on the topic or, without a topic, on any.
+ * @type {(action: string, topic?: string) => boolean}
+ */
+export function may(action, topic) {
+  /** @type {(pattern: string) => boolean} */
+  const matches = (pattern) =>
+    topic === undefined || (pattern.endsWith("*") ? topic.startsWith(pattern.slice(0, -1)) : topic === pattern);
+  return identity.admin || identity.grants.some((grant) => grant.action === action && grant.patterns?.some(matches));
+}
+
+/**
+ * The attributes of a button that needs a grant.
+ * @type {(action: string, topic?: string) => { disabled?: boolean, title?: string }}
+ */
+export const needs = (action, topic) =>
+  may(action, topic) ? {} : { disabled: true, title: `Needs the ${action} grant` };

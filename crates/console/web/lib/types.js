@@ -1,0 +1,126 @@
+// The parts of the HTTP API's responses that the console reads. `/v1/openapi.json` describes every field.
+
+/** @typedef {{ name: string | null, admin: boolean, grants: { action: string, patterns?: string[] }[] }} Identity */
+
+/** @typedef {{ disk_free_bytes: number, disk_total_bytes: number, disk_low: boolean, corrupt_ranges: number }} Health */
+
+/**
+ * @typedef {object} Broker
+ * @property {number} node_id
+ * @property {string} version
+ * @property {string} role
+ * @property {number} quorum_state
+ * @property {number} [leader_id]
+ * @property {Health} [health]
+ * @property {{ id: number, link?: { up: boolean, error?: string, version?: string, health?: Health } }[]} [peers]
+ */
+
+/**
+ * @typedef {object} Member
+ * @property {number} id
+ * @property {number} incarnation
+ * @property {string} addr
+ * @property {boolean} leader
+ * @property {boolean} voter
+ * @property {string} [state]
+ * @property {number} [lag_entries]
+ * @property {number} [lag_bytes]
+ */
+
+/** @typedef {{ members: Member[], asking?: { id: number }[] }} Members */
+
+/** @typedef {{ produced: number, delivered: number, dropped: number, dlq: number, depth: number }} Balance */
+
+/**
+ * @typedef {Balance & Record<
+ *   "stored" | "bytes" | "groups" | "unreadable" | "redeliveries" | "dead_letters" | "links" | "link_due", number
+ * >} Totals
+ */
+
+/** @typedef {Totals & { topic: string, partitions: number }} TopicRow */
+
+/**
+ * @typedef {object} Summary
+ * @property {number} commit_index
+ * @property {number} topic_count
+ * @property {Totals} totals
+ * @property {string[]} unbalanced
+ * @property {TopicRow[]} topics
+ * @property {boolean} [stale]
+ */
+
+/** @typedef {Record<string, number | boolean | string>} Settings */
+
+/** @typedef {{ index: number, first_seq: number, last_seq: number, depth: number, size_bytes: number }} Partition */
+
+/**
+ * @typedef {object} Topic
+ * @property {number} retention_ms
+ * @property {number} schema_version
+ * @property {Settings} settings
+ * @property {Partition[]} partition_stats
+ * @property {string} [owner]
+ * @property {string} [parent]
+ * @property {string[]} [children]
+ */
+
+/**
+ * @typedef {object} GroupDetails
+ * @property {string} group
+ * @property {number} in_flight
+ * @property {number} scheduled
+ * @property {number} oldest_ready_s
+ * @property {number} oldest_leased_s
+ * @property {Record<string, number>} retries_by
+ * @property {Record<string, number>} dropped_by
+ * @property {Settings} settings
+ * @property {{ member: string, held_messages: number, held_bytes: number }[]} members
+ * @property {{ partition: number, floor: number, depth: number }[]} partitions
+ */
+
+/** @typedef {Balance & GroupDetails} Group */
+
+/** @typedef {{ name: string, delay_ms: number, lag_messages: number }} ChildTopic */
+
+/**
+ * A message that was read with `max_payload_bytes`, so its payload is in Base64.
+ * @typedef {object} Message
+ * @property {number} partition
+ * @property {number} sequence
+ * @property {number} timestamp
+ * @property {string} payload
+ * @property {number} payload_bytes
+ * @property {string} [key]
+ * @property {string} [key_encoding]
+ * @property {{ name: string, name_encoding?: string, value: string, value_encoding?: string }[]} [headers]
+ */
+
+/**
+ * @typedef {object} TraceEvent
+ * @property {number} time_ms
+ * @property {string} path
+ * @property {string} stage
+ * @property {number | null} attempt
+ * @property {number | null} delivery_id
+ * @property {string | null} cause
+ * @property {string} detail
+ * @property {{ topic: string, partition: number, sequence: number }} [counterpart]
+ */
+
+/** @typedef {{ events: TraceEvent[], standing: { path: string, standing: string }[] }} Trace */
+
+/**
+ * @typedef {object} DeadLetter
+ * @property {string} reason
+ * @property {string} error
+ * @property {number} attempts
+ * @property {string} standing
+ * @property {{ path: string, partition: number, sequence: number }} origin
+ * @property {Message} message
+ */
+
+/** @typedef {{ matched: number, done: number, refused: Record<string, number> }} Counts */
+
+/** @typedef {{ running: (Counts & { action: string, remaining: number, waiting_for: string | null }) | null }} Progress */
+
+export {};

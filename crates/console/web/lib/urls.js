@@ -1,0 +1,32 @@
+// The console's own URLs. The fragment holds everything that a page shows, so any page can be shared.
+
+import { queryString } from "./api.js";
+
+/**
+ * What a page is built from.
+ * @typedef {object} Route
+ * @property {AbortSignal} signal Aborts when the user leaves the page.
+ * @property {URLSearchParams} query
+ * @property {string} topic
+ * @property {string} group
+ * @property {number} partition
+ * @property {number} sequence
+ */
+
+/** @type {(topic: string, ...rest: (string | number)[]) => string} */
+export const topicUrl = (topic, ...rest) => `#/topics/${[topic, ...rest].map(encodeURIComponent).join("/")}`;
+
+/** The current page with other parameters. @type {(query: Record<string, string | number | undefined>) => string} */
+export const withQuery = (query) => (location.hash.split("?")[0] ?? "") + queryString(query);
+
+/** @type {(runbook: string) => string} */
+export const runbookUrl = (runbook) => `console/runbooks/${runbook}`;
+
+/** A parameter that is a whole number, or `undefined`. @type {(query: URLSearchParams, name: string) => number | undefined} */
+export function numberIn(query, name) {
+  const text = query.get(name) ?? "";
+  return /^\d{1,15}$/.test(text) ? Number(text) : undefined;
+}
+
+/** @type {(topic: string) => boolean} */
+export const isDeadLetterTopic = (topic) => topic.startsWith("$dlq.");

@@ -1,0 +1,77 @@
+// Signs in, then shows the page that the URL names.
+
+import { applyTheme, header, staleBanner } from "./components/header.js";
+import { empty, heading } from "./components/widgets.js";
+import { h } from "./lib/dom.js";
+import { deadLetterPage } from "./pages/dead-letter.js";
+import { deadLettersPage } from "./pages/dead-letters.js";
+import { groupPage } from "./pages/group.js";
+import { messagePage } from "./pages/message.js";
+import { messagesPage } from "./pages/messages.js";
+import { overviewPage } from "./pages/overview.js";
+import { settingsPage } from "./pages/settings.js";
+import { signIn } from "./pages/sign-in.js";
+import { snippetsPage } from "./pages/snippets.js";
+import { topicPage } from "./pages/topic.js";
+import { deadLetterTopicsPage, topicsPage } from "./pages/topics.js";
+
+/** @import { Child } from "./lib/dom.js" */
+/** @import { Route } from "./lib/urls.js" */
+
+// Only valid names match, so a link cannot steer a request to another path or put a command into a snippet.
+const NAME = String.raw`(?!\.\.?(?:/|$))[\w.-]{1,200}`;
+const TOPIC = String.raw`/topics/(?<topic>(?:\$dlq\.)?${NAME})`;
+const MESSAGE = String.raw`(?<partition>\d{1,4})/(?<sequence>\d{1,15})`;
+
+/** @type {[string, (route: Route) => Child][]} */
+const PAGES = [
+  ["/?", overviewPage],
+  ["/topics", topicsPage],
+  ["/dead-letters", deadLetterTopicsPage],
+  [TOPIC, topicPage],
+  [`${TOPIC}/groups/(?<group>${NAME})`, groupPage],
+  [`${TOPIC}/messages`, messagesPage],
+  [`${TOPIC}/messages/${MESSAGE}`, messagePage],
+  [`${TOPIC}/dead-letters`, deadLettersPage],
+  [`${TOPIC}/dead-letters/${MESSAGE}`, deadLetterPage],
+  [`${TOPIC}/settings`, settingsPage],
+  [`${TOPIC}/snippets`, snippetsPage],
+];
+
+const main = h("main", { class: "stack", tabindex: -1 });
+let leave = new AbortController();
+
+/** @type {(signal: AbortSignal) => Child} */
+function page(signal) {
+  const [path = "", ...query] = location.hash.slice(1).split("?");
+  for (const [pattern, build] of PAGES) {
+    const match = new RegExp(`^${pattern}$`).exec(path.replaceAll("%24", "$"));
+    if (!match) continue;
+    const { topic = "", group = "", partition, sequence } = match.groups ?? {};
+    const numbers = { partition: Number(partition), sequence: Number(sequence) };
+    return build({ signal, query: new URLSearchParams(query.join("?")), topic, group, ...numbers });
+  }
+  return [heading("Page not found"), empty("No page has this address.", h("a", { href: "#/" }, "Go to the overview"))];
+}
+
+/** @returns {void} */
+function show() {
+  leave.abort();
+  leave = new AbortController();
+  for (const dialog of document.querySelectorAll("dialog")) dialog.close();
+  main.replaceChildren(h("div", { class: "stack" }, page(leave.signal)));
+  document.title = `${main.querySelector("h1")?.textContent ?? ""} · MortarMQ`;
+}
+
+applyTheme();
+await signIn();
+document.body.replaceChildren(header(main), staleBanner(), main);
+show();
+addEventListener("hashchange", ({ oldURL, newURL }) => {
+  const focused = document.activeElement?.id;
+  show();
+  // A control that only changed the page's parameters keeps the focus. Otherwise a screen reader starts at the new page.
+  const isSamePage = oldURL.split("?")[0] === newURL.split("?")[0];
+  ((isSamePage && focused && document.getElementById(focused)) || main).focus({ preventScroll: true });
+  scrollTo(0, 0);
+});

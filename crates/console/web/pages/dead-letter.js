@@ -1,0 +1,56 @@
+// One dead letter: why it failed, its contents, and the timeline of the message that it was.
+
+import { messageCards, SHOWN_BYTES } from "../components/message.js";
+import { settleButtons } from "../components/settle.js";
+import { timeline } from "../components/timeline.js";
+import { detailHeading } from "../components/topic-frame.js";
+import { card, code, empty, facts } from "../components/widgets.js";
+import { topicPath } from "../lib/api.js";
+import { h } from "../lib/dom.js";
+import { count, position, readable, words } from "../lib/format.js";
+import { live } from "../lib/live.js";
+import { topicUrl } from "../lib/urls.js";
+
+/** @import { Child } from "../lib/dom.js" */
+/** @import { Reader } from "../lib/live.js" */
+/** @import { DeadLetter } from "../lib/types.js" */
+/** @import { Route } from "../lib/urls.js" */
+
+/** @type {(route: Route) => Child} */
+export function deadLetterPage({ signal, topic, partition, sequence }) {
+  /** @type {(reader: Reader) => Promise<{ dead_letters: DeadLetter[] }>} */
+  const load = (reader) =>
+    reader.get(topicPath(topic, "dlq"), { partition, from: sequence, max: 1, max_payload_bytes: SHOWN_BYTES });
+  /** @type {(page: { dead_letters: DeadLetter[] }) => Child} */
+  const view = ({ dead_letters: [letter] }) => {
+    if (letter?.message.sequence !== sequence) {
+      return h(
+        "div",
+        { class: "card" },
+        empty("Not available", "This dead letter does not exist, or retention has removed it."),
+      );
+    }
+    const { reason, attempts, error, origin, message } = letter;
+    const original = position(origin.partition, origin.sequence);
+    const failure = facts(
+      ["Reason", words(reason)],
+      ["Attempts", count(attempts)],
+      ["Group", origin.path.split("/")[1]],
+      ["Message", h("a", { href: topicUrl(topic, "messages", origin.partition, origin.sequence) }, original)],
+    );
+    const errorText = code(readable(error));
+    errorText.classList.add("wrap");
+    // The broker's own headers are already shown as the failure.
+    const headers = message.headers?.filter(({ name }) => !name.startsWith("mortarmq-dlq-"));
+    const contents = h(
+      "div",
+      { class: "stack" },
+      card("Failure", [failure, error && errorText]),
+      messageCards({ ...message, headers }),
+    );
+    return h("div", { class: "columns" }, contents, timeline(signal, { topic, ...origin }));
+  };
+  const title = `Dead letter ${position(partition, sequence)}`;
+  const actions = settleButtons(topic, [{ partition, sequence }]);
+  return [detailHeading(title, topic, "Dead letters", actions), live(signal, load, view, { once: true })];
+}

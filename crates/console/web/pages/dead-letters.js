@@ -1,0 +1,168 @@
+// A topic's dead letters, grouped by reason and error text. Selecting a cause lists its dead letters.
+
+import { textOrHex } from "../components/message.js";
+import { progress, settleButtons } from "../components/settle.js";
+import { topicFrame } from "../components/topic-frame.js";
+import { badge, button, card, empty, muted, pager, table, userText } from "../components/widgets.js";
+import { ApiError, topicPath } from "../lib/api.js";
+import { DeadLetterScan } from "../lib/dead-letter-scan.js";
+import { h } from "../lib/dom.js";
+import { count, dateTime, plural, position, words } from "../lib/format.js";
+import { live, refresh } from "../lib/live.js";
+import { numberIn, topicUrl, withQuery } from "../lib/urls.js";
+import { noDeadLetters } from "./topics.js";
+
+/** @import { Cause } from "../lib/dead-letter-scan.js" */
+/** @import { Child } from "../lib/dom.js" */
+/** @import { Reader } from "../lib/live.js" */
+/** @import { Group, Progress } from "../lib/types.js" */
+/** @import { Route } from "../lib/urls.js" */
+
+/** @typedef {{ group: Group, scan: DeadLetterScan, running: Progress["running"] }} Status */
+
+const PAGE_SIZE = 25;
+/** Up to this many dead letters are read again whenever they change. More are read only on request. */
+const FOLLOWED_MAX = 200;
+
+/** The last scan, so that selecting a cause or turning a page does not repeat it. @type {DeadLetterScan | undefined} */
+let lastScan;
+
+/** @type {(route: Route) => Child} */
+export function deadLettersPage({ signal, topic, query }) {
+  const [reason, error, page] = [
+    query.get("reason"),
+    query.get("error") ?? "",
+    Math.max(1, numberIn(query, "page") ?? 1),
+  ];
+  /** @type {(status: Status | undefined) => Child} */
+  const view = (status) => {
+    if (!status) return h("div", { class: "card" }, noDeadLetters());
+    const causes = status.scan.causes();
+    const cause = causes.find((cause) => cause.reason === reason && cause.error === error);
+    const back = h("a", { href: withQuery({}) }, "All causes");
+    const gone = h("div", { class: "card" }, empty("No dead letters with this cause", back));
+    const selected = cause ? letterList(topic, cause, page, back) : gone;
+    return [
+      h("div", { class: "contents" }, notices(status)),
+      reason === null ? causeList(status, causes, page) : selected,
+    ];
+  };
+  return topicFrame(
+    topic,
+    "Dead letters",
+    live(signal, (reader) => load(reader, topic), view),
+  );
+}
+
+/** @type {(reader: Reader, topic: string) => Promise<Status | undefined>} */
+async function load(reader, topic) {
+  /** @type {Progress} */
+  const { running } = await reader.get(topicPath(topic, "dlq", "progress"));
+  /** @type {Group} */
+  let group;
+  try {
+    group = await reader.get(topicPath(`$dlq.${topic}`, "groups", "default"));
+  } catch (error) {
+    // The dead-letter topic is created with the first dead letter.
+    if (error instanceof ApiError && error.status === 404) return undefined;
+    throw error;
+  }
+  if (group.depth === 0) return undefined;
+  if (lastScan?.topic !== topic || (!lastScan.isCurrent(group) && group.depth <= FOLLOWED_MAX)) {
+    lastScan = new DeadLetterScan(topic, group);
+  }
+  const scan = lastScan;
+  await scan.advance(reader);
+  return { group, scan, running };
+}
+
+/** @type {(status: Status) => Child} */
+function notices({ group, scan, running }) {
+  if (running) {
+    const title = running.action === "purge" ? "A purge is running" : "A redrive is running";
+    return card(title, progress(running.done, running.done + running.remaining, running.waiting_for));
+  }
+  const readAgain = () => {
+    lastScan = undefined;
+    refresh();
+  };
+  const readMore = () => {
+    scan.wantsMore = true;
+    refresh();
+  };
+  const covered = `The causes cover the first ${plural(scan.letters.length, "dead letter")}.`;
+  return [
+    !scan.isCurrent(group) &&
+      h(
+        "p",
+        { class: "notice warn" },
+        "The dead letters have changed since this list was read.",
+        button("Read again", readAgain),
+      ),
+    scan.unread.length > 0 && h("p", { class: "notice info" }, covered, button("Read more", readMore)),
+  ];
+}
+
+/** @type {(cause: Cause) => Child} */
+const errorText = ({ error }) => (error ? userText(error) : muted("no error text"));
+
+/** @type {(topic: string, cause: Cause) => Child} */
+const actions = (topic, { letters }) =>
+  settleButtons(
+    topic,
+    letters.map(({ message }) => message),
+  );
+
+/** @type {(status: Status, causes: Cause[], page: number) => Child} */
+function causeList({ group, scan: { topic } }, causes, page) {
+  const list = table(
+    "Causes",
+    [
+      { title: "Count", class: "number tight", cell: ({ letters }) => count(letters.length) },
+      { title: "Reason", class: "tight", cell: ({ reason }) => badge(words(reason), "bad") },
+      {
+        title: "Error text",
+        class: "grow",
+        cell: (cause) => h("a", { href: withQuery({ reason: cause.reason, error: cause.error }) }, errorText(cause)),
+      },
+      {
+        title: "Actions",
+        class: "number optional",
+        cell: (cause) => h("div", { class: "row actions small" }, actions(topic, cause)),
+      },
+    ],
+    causes.slice((page - 1) * PAGE_SIZE, page * PAGE_SIZE),
+    ({ reason, error }) => `${reason} ${error}`,
+  );
+  const paging = pager({ page, size: PAGE_SIZE, total: causes.length }, (page) => withQuery({ page }));
+  return card(plural(group.depth, "dead letter"), [list, paging], settleButtons(topic, "all"));
+}
+
+/** @type {(topic: string, cause: Cause, page: number, back: Child) => Child} */
+function letterList(topic, cause, page, back) {
+  const { reason, error, letters } = cause;
+  const list = table(
+    "Dead letters",
+    [
+      {
+        title: "Dead letter",
+        class: "tight",
+        cell: ({ message: { partition, sequence } }) =>
+          h("a", { href: topicUrl(topic, "dead-letters", partition, sequence) }, position(partition, sequence)),
+      },
+      { title: "Failed", class: "tight optional", cell: ({ message }) => dateTime(message.timestamp * 1000) },
+      { title: "Group", class: "tight", cell: ({ origin }) => origin.path.split("/")[1] },
+      {
+        title: "Key",
+        class: "grow",
+        cell: ({ message: { key, key_encoding } }) => (key ? textOrHex(key, key_encoding) : muted("none")),
+      },
+      { title: "Attempts", class: "number optional", cell: ({ attempts }) => count(attempts) },
+    ],
+    letters.slice((page - 1) * PAGE_SIZE, page * PAGE_SIZE),
+    ({ message }) => String([message.partition, message.sequence]),
+  );
+  const paging = pager({ page, size: PAGE_SIZE, total: letters.length }, (page) => withQuery({ reason, error, page }));
+  const description = h("p", {}, badge(words(reason), "bad"), " ", errorText(cause));
+  return card(plural(letters.length, "dead letter"), [description, list, paging], [back, actions(topic, cause)]);
+}

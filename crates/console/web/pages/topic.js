@@ -1,0 +1,75 @@
+// A topic's first tab: its size, its groups and its children.
+
+import { groupFigures } from "../components/group.js";
+import { topicFrame } from "../components/topic-frame.js";
+import { card, empty, facts, figure, muted, pager, table, userText } from "../components/widgets.js";
+import { topicPath } from "../lib/api.js";
+import { h } from "../lib/dom.js";
+import { count, duration, size } from "../lib/format.js";
+import { live } from "../lib/live.js";
+import { numberIn, topicUrl, withQuery } from "../lib/urls.js";
+
+/** @import { Child } from "../lib/dom.js" */
+/** @import { ChildTopic, Group, Partition, Topic } from "../lib/types.js" */
+/** @import { Route } from "../lib/urls.js" */
+
+const GROUPS_PER_PAGE = 10;
+
+/** @type {(route: Route) => Child} */
+export function topicPage({ signal, topic, query }) {
+  const page = Math.max(1, numberIn(query, "page") ?? 1);
+  const content = live(
+    signal,
+    async (reader) => {
+      /** @type {Topic} */
+      const about = await reader.get(topicPath(topic));
+      /** @type {{ groups: Group[] }} */
+      const { groups } = await reader.get(topicPath(topic, "groups"));
+      /** @type {{ children: ChildTopic[] }} */
+      const { children } = about.children ? await reader.get(topicPath(topic, "children")) : { children: [] };
+      return { about, groups, children };
+    },
+    ({ about, groups, children }) => [
+      h("div", { class: "card" }, description(about)),
+      groups.length === 0 &&
+        h("div", { class: "card" }, empty("No group reads this topic", "The first consumer creates its group.")),
+      groups
+        .slice((page - 1) * GROUPS_PER_PAGE, page * GROUPS_PER_PAGE)
+        .map((group) =>
+          card(["Group ", h("a", { href: topicUrl(topic, "groups", group.group) }, group.group)], groupFigures(group)),
+        ),
+      pager({ page, size: GROUPS_PER_PAGE, total: groups.length }, (page) => withQuery({ page })),
+      children.length > 0 && card("Children", childTable(children)),
+    ],
+  );
+  return topicFrame(topic, "Groups", content);
+}
+
+/** @type {(topic: Topic) => Child} */
+function description({ partition_stats: partitions, retention_ms, schema_version, owner, parent }) {
+  /** @type {(value: (partition: Partition) => number) => number} */
+  const sum = (value) => partitions.reduce((total, partition) => total + value(partition), 0);
+  return facts(
+    ["Published", count(sum((partition) => partition.last_seq))],
+    ["Retained", count(sum((partition) => partition.last_seq + 1 - partition.first_seq))],
+    ["Size", size(sum((partition) => partition.size_bytes))],
+    ["Partitions", count(partitions.length)],
+    ["Retention", retention_ms ? duration(retention_ms) : "forever"],
+    schema_version > 0 && ["Schema", `version ${count(schema_version)}`],
+    owner !== undefined && ["Owner", userText(owner)],
+    parent !== undefined && ["Parent", h("a", { href: topicUrl(parent) }, parent)],
+  );
+}
+
+/** @type {(children: ChildTopic[]) => Child} */
+const childTable = (children) =>
+  table(
+    "Children",
+    [
+      { title: "Topic", cell: ({ name }) => h("a", { href: topicUrl(name) }, name) },
+      { title: "Delay", class: "number", cell: ({ delay_ms }) => (delay_ms ? duration(delay_ms) : muted("none")) },
+      { title: "Lag in messages", class: "number", cell: (child) => figure(child.lag_messages) },
+    ],
+    children,
+    (child) => child.name,
+  );

@@ -1,0 +1,147 @@
+// The lists of topics: all of them, and those that have dead letters.
+
+import { balanceBar } from "../components/balance.js";
+import { closeButton, form, openDialog, submitButton } from "../components/form.js";
+import { button, card, empty, field, figure, heading, muted, pager, table } from "../components/widgets.js";
+import { request } from "../lib/api.js";
+import { h } from "../lib/dom.js";
+import { count, plural, size } from "../lib/format.js";
+import { live, refresh } from "../lib/live.js";
+import { needs } from "../lib/session.js";
+import { numberIn, topicUrl, withQuery } from "../lib/urls.js";
+
+/** @import { Column } from "../components/widgets.js" */
+/** @import { Child } from "../lib/dom.js" */
+/** @import { Summary, TopicRow } from "../lib/types.js" */
+/** @import { Route } from "../lib/urls.js" */
+
+const PAGE_SIZE = 25;
+/** The pause in typing after which a search starts. */
+const TYPING_MS = 150;
+
+/** @type {(route: Route) => Child} */
+export function topicsPage({ signal, query }) {
+  const state = {
+    search: query.get("search") ?? undefined,
+    sort: query.get("sort") ?? undefined,
+    page: numberIn(query, "page"),
+  };
+  const input = h("input", {
+    type: "search",
+    value: state.search,
+    maxlength: 200,
+    placeholder: "Search topics",
+    "aria-label": "Search topics",
+  });
+  let typing = 0;
+  input.oninput = () => {
+    clearTimeout(typing);
+    typing = setTimeout(() => {
+      if (signal.aborted) return;
+      Object.assign(state, { search: input.value.trim() || undefined, page: undefined });
+      history.replaceState(null, "", withQuery(state));
+      refresh();
+    }, TYPING_MS);
+  };
+  const list = live(
+    signal,
+    async (reader) => {
+      const { search, sort, page } = state;
+      const offset = Math.max(0, (page ?? 1) - 1) * PAGE_SIZE;
+      /** @type {Summary} */
+      const summary = await reader.get("v1/summary", { search, sort, offset, limit: PAGE_SIZE });
+      return { summary, search, sort, page: offset / PAGE_SIZE + 1 };
+    },
+    topicList,
+  );
+  return [heading("Topics", { actions: [input, newTopicButton()] }), list];
+}
+
+/** @type {(list: { summary: Summary, search?: string, sort?: string, page: number }) => Child} */
+function topicList({ summary, search, sort = "name", page }) {
+  if (summary.topic_count === 0) {
+    const first = empty("No topics yet", "Create one, then publish a test message to it.");
+    return h(
+      "div",
+      { class: "card" },
+      search ? empty("No topic matches", "No name contains ", h("q", {}, search), ".") : first,
+    );
+  }
+  /** @type {(key: string) => Column<TopicRow>["sort"]} */
+  const by = (key) => ({
+    href: withQuery({ search, sort: key }),
+    order: key !== sort ? undefined : key === "name" ? "ascending" : "descending",
+  });
+  /** @type {Column<TopicRow>[]} */
+  const columns = [
+    { title: "Topic", sort: by("name"), cell: ({ topic }) => h("a", { href: topicUrl(topic) }, topic) },
+    { title: "Balance", class: "optional bar-cell", cell: (row) => (row.groups ? balanceBar(row) : muted("no group")) },
+    { title: "Published", class: "number optional", cell: (row) => figure(row.stored) },
+    { title: "Backlog", class: "number", sort: by("depth"), cell: (row) => figure(row.depth) },
+    { title: "Dead letters", class: "number", sort: by("dead_letters"), cell: deadLetterLink },
+    { title: "Groups", class: "number optional", cell: (row) => figure(row.groups) },
+    { title: "Partitions", class: "number optional", cell: (row) => count(row.partitions) },
+    { title: "Size", class: "number optional", sort: by("bytes"), cell: (row) => size(row.bytes) },
+  ];
+  return card(plural(summary.topic_count, "topic"), [
+    table("Topics", columns, summary.topics, (row) => row.topic),
+    pager({ page, size: PAGE_SIZE, total: summary.topic_count }, (page) => withQuery({ search, sort, page })),
+  ]);
+}
+
+/** @type {(row: TopicRow) => Child} */
+const deadLetterLink = ({ topic, dead_letters }) =>
+  dead_letters ? h("a", { class: "alarm", href: topicUrl(topic, "dead-letters") }, count(dead_letters)) : figure(0);
+
+/** @type {(route: Route) => Child} */
+export function deadLetterTopicsPage({ signal }) {
+  /** @type {(summary: Summary) => Child} */
+  const view = ({ topics, totals }) => {
+    const rows = topics.filter((row) => row.dead_letters > 0);
+    if (rows.length === 0) return h("div", { class: "card" }, noDeadLetters());
+    const list = table(
+      "Topics with dead letters",
+      [
+        { title: "Topic", cell: ({ topic }) => h("a", { href: topicUrl(topic, "dead-letters") }, topic) },
+        { title: "Dead letters", class: "number", cell: (row) => count(row.dead_letters) },
+        { title: "Backlog", class: "number", cell: (row) => figure(row.depth) },
+      ],
+      rows,
+      (row) => row.topic,
+    );
+    const more = rows.length === PAGE_SIZE && h("a", { href: "#/topics?sort=dead_letters&page=2" }, "More topics");
+    return card(plural(totals.dead_letters, "dead letter"), list, more);
+  };
+  const list = live(signal, (reader) => reader.get("v1/summary", { sort: "dead_letters", limit: PAGE_SIZE }), view);
+  return [heading("Dead letters"), list];
+}
+
+/** @type {() => HTMLElement} */
+export const noDeadLetters = () =>
+  empty("No dead letters", "A message becomes one when its last attempt fails, or when a consumer rejects it.");
+
+/** @type {() => HTMLElement} */
+export const newTopicButton = () => button("Create a topic", newTopicDialog, { class: "primary", ...needs("create") });
+
+/** @returns {void} */
+function newTopicDialog() {
+  const name = h("input", { required: true, autocapitalize: "none", spellcheck: "false" });
+  const partitions = h("input", { type: "number", min: 1, max: 1024, placeholder: "Cluster default" });
+  const attempts = h("input", { type: "number", min: 0, max: 1000, value: 5, required: true });
+  const fields = [
+    field("Name", name, "Letters, digits, dots, hyphens and underscores."),
+    field("Partitions", partitions, "You can add more later."),
+    field("Attempts", attempts, "A message that fails this often becomes a dead letter. 0 means no limit."),
+  ];
+  const create = async () => {
+    const body = {
+      name: name.value.trim(),
+      partitions: partitions.valueAsNumber || undefined,
+      max_attempts: attempts.valueAsNumber,
+    };
+    await request("POST", "v1/topics", { body });
+    location.hash = topicUrl(body.name);
+    return undefined;
+  };
+  openDialog("Create a topic", form(fields, [closeButton("Cancel"), submitButton("Create")], create));
+}

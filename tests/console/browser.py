@@ -1,0 +1,52 @@
+"""Chromium, and the API calls that put a broker into the states that the console shows."""
+
+import os
+import shutil
+from collections.abc import Iterator
+from contextlib import contextmanager
+from typing import Any
+from urllib.parse import urlencode
+
+from playwright.sync_api import Browser, sync_playwright
+
+from harness.nodes import Node
+
+
+@contextmanager
+def chromium() -> Iterator[Browser]:
+    """The browser that `CHROMIUM` names, or `chromium`. It can reach only loopback."""
+    path = shutil.which(os.environ.get("CHROMIUM", "chromium"))
+    assert path, "install chromium, or set CHROMIUM"
+    flags = ["--host-resolver-rules=MAP * ~NOTFOUND, EXCLUDE 127.0.0.1", "--disable-gpu", "--disable-quic"]
+    with sync_playwright() as playwright, playwright.chromium.launch(executable_path=path, args=flags) as browser:
+        yield browser
+
+
+def create(node: Node, name: str, **settings: Any) -> None:
+    node.http("POST", "/v1/topics", {"name": name, "partitions": 1} | settings)
+
+
+def publish(node: Node, topic: str, messages: list[dict[str, Any]]) -> None:
+    for start in range(0, len(messages), 1000):
+        node.http("POST", f"/v1/topics/{topic}/produce/batch", {"messages": messages[start : start + 1000]})
+
+
+def consume(node: Node, topic: str, count: int = 1, **query: Any) -> list[str]:
+    """Leases up to `count` messages, and returns their receipt handles."""
+    target = f"/v1/topics/{topic}/consume?{urlencode({'max': min(count, 100), 'wait': '5s'} | query)}"
+    response = node.http("GET", target, headers={"X-Narad-Client": "tests"})
+    return [message["receipt_handle"] for message in response.json()["messages"]] if response.body else []
+
+
+def settle(node: Node, topic: str, handles: list[str], **query: Any) -> None:
+    if handles:
+        node.http("POST", f"/v1/topics/{topic}/ack?{urlencode(query)}", {"receipt_handles": handles})
+
+
+def reject(node: Node, topic: str, count: int, error: str, **query: Any) -> None:
+    """Turns the next messages into dead letters."""
+    while count > 0:
+        handles = consume(node, topic, count, **query)
+        assert handles
+        settle(node, topic, handles, settle="dead", reason=error, **query)
+        count -= len(handles)

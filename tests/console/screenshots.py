@@ -1,0 +1,145 @@
+"""Saves a screenshot of every page of the console: empty, under load, narrow, dark and degraded."""
+
+import itertools
+import math
+import random
+import sys
+import tempfile
+import threading
+import time
+from collections.abc import Iterator
+from contextlib import contextmanager
+from pathlib import Path
+
+from playwright.sync_api import Page
+
+from browser import chromium, consume, create, publish, reject, settle
+from harness.nodes import Cluster, Node, running, token, token_entry
+
+PAGES = {
+    "overview": "",
+    "topics": "topics",
+    "topic": "topics/orders",
+    "group": "topics/orders/groups/default",
+    "messages": "topics/orders/messages",
+    "message": "topics/orders/messages/0/1",
+    "dead-letter-topics": "dead-letters",
+    "dead-letters": "topics/orders/dead-letters",
+    "cause": "topics/orders/dead-letters?reason=rejected&error=card+declined",
+    "dead-letter": "topics/orders/dead-letters/0/1",
+    "settings": "topics/orders/settings",
+    "snippets": "topics/orders/snippets",
+}
+# Messages per round, and the share of them that consumers keep up with.
+TRAFFIC = {"orders": (60, 1.0), "emails": (40, 0.9), "thumbnails": (25, 0.6), "webhooks": (30, 1.0)}
+NUMBERS = itertools.count(1000)
+
+
+def send(node: Node, topic: str, count: int) -> None:
+    def order(number: int) -> dict[str, object]:
+        payload = {"order": number, "items": [{"sku": "B-220", "count": 2}], "total": 49.9, "currency": "EUR"}
+        return {"key": f"customer-{number % 97}", "payload": payload, "headers": {"source": "checkout"}}
+
+    publish(node, topic, [order(next(NUMBERS)) for _ in range(count)])
+
+
+def fail_some(node: Node) -> None:
+    """Gives the first order an eventful history, and makes dead letters with several causes."""
+    publish(node, "orders", [{"partition": 0, "key": "customer-7", "payload": {"order": 999, "total": 12.5}}])
+    consume(node, "orders", lease_ms=1000)
+    for error in ["payment service timed out after 5 s", "payment service returned 503"]:
+        settle(node, "orders", consume(node, "orders"), settle="nack", reason=error)
+    for count, error in [(41, "card declined"), (7, "KeyError: 'currency'")]:
+        send(node, "orders", count)
+        reject(node, "orders", count, error)
+
+
+@contextmanager
+def traffic(node: Node) -> Iterator[None]:
+    stop = threading.Event()
+
+    def run(topic: str, count: int, share: float) -> None:
+        while not stop.wait(0.1):
+            amount = int(count * (1 + 0.3 * math.sin(time.time() / 7) + random.uniform(-0.2, 0.2)))
+            send(node, topic, amount)
+            handles = consume(node, topic, int(amount * share) + 1, wait="0s")
+            failed = random.choice([0, 0, 0, 1, 2])
+            settle(node, topic, handles[:failed], settle="nack", reason="timed out")
+            settle(node, topic, handles[failed:])
+
+    threads = [threading.Thread(target=run, args=(topic, *load)) for topic, load in TRAFFIC.items()]
+    for thread in threads:
+        thread.start()
+    try:
+        yield
+    finally:
+        stop.set()
+        for thread in threads:
+            thread.join()
+
+
+def capture(page: Page, node: Node, folder: Path) -> None:
+    def save(name: str) -> None:
+        page.wait_for_function("() => !document.querySelector('main .loading, dialog .loading')")
+        page.screenshot(path=folder / f"{name}.png", full_page=True)
+
+    def tour(state: str) -> None:
+        for name, path in PAGES.items():
+            page.goto(f"{node.console}#/{path}")
+            save(f"{state}-{name}")
+
+    page.goto(node.console)
+    page.get_by_label("Token", exact=True).fill(token("admin"))
+    save("sign-in")
+    page.keyboard.press("Enter")
+    page.get_by_role("button", name="Create a topic").click()
+    save("create-topic")
+    page.keyboard.press("Escape")
+    save("first-visit")
+    create(node, "orders", partitions=4, max_attempts=3)
+    tour("empty")
+    for topic in list(TRAFFIC)[1:]:
+        create(node, topic, partitions=2)
+    create(node, "orders-audit", parent="orders", fanout_delay_ms=3_600_000)
+    fail_some(node)
+    with traffic(node):
+        page.goto(f"{node.console}#/")
+        page.reload()
+        page.wait_for_timeout(57_000)
+        tour("busy")
+        page.emulate_media(color_scheme="dark")
+        tour("dark")
+        page.goto(f"{node.console}#/{PAGES['dead-letters']}")
+        page.get_by_role("button", name="Redrive all").click()
+        save("redrive")
+        page.emulate_media(color_scheme="light")
+        page.set_viewport_size({"width": 360, "height": 740})
+        tour("narrow")
+
+
+def degrade(page: Page, cluster: Cluster, node: Node, folder: Path) -> None:
+    page.set_viewport_size({"width": 1280, "height": 720})
+    page.goto(f"{node.console}#/")
+    others = [other for other in cluster.nodes if other is not node]
+    for name, victim in zip(["node-down", "no-quorum", "unreachable"], [*others, node], strict=True):
+        if victim is node:
+            runbook = page.context.new_page()
+            runbook.goto(f"{node.console}console/runbooks/RB-1-quorum-lost")
+            runbook.screenshot(path=folder / "runbook.png", full_page=True)
+        victim.kill()
+        page.wait_for_timeout(7000)
+        page.screenshot(path=folder / f"degraded-{name}.png", full_page=True)
+
+
+def main(folder: Path) -> None:
+    with tempfile.TemporaryDirectory() as directory, chromium() as browser:
+        cluster = Cluster(Path(directory), listen_sqs="off", tokens=[token_entry("admin", admin=[])])
+        with running(*cluster.nodes):
+            page = browser.new_context(viewport={"width": 1280, "height": 720}).new_page()
+            node = cluster.followers()[0]
+            capture(page, node, folder)
+            degrade(page, cluster, node, folder)
+
+
+if __name__ == "__main__":
+    main(Path(sys.argv[1]))

@@ -1,0 +1,73 @@
+"""Signing in, and grants."""
+
+import pytest
+from playwright.sync_api import expect
+
+from browser import create, publish, reject
+from harness.nodes import Node, running, token, token_entry
+
+PASSWORD = "pässword: with a colon"
+
+
+@pytest.fixture
+def node(tmp_path):
+    tokens = [token_entry("admin", admin=[]), token_entry("shop", produce=["orders*"])]
+    node = Node(tmp_path, listen_sqs="off", tokens=tokens)
+    with running(node):
+        for topic in ["orders", "salaries"]:
+            create(node, topic)
+            publish(node, topic, [{"payload": "secret payload"}])
+            reject(node, topic, 1, "secret error")
+        grants = [{"action": "consume", "patterns": ["orders"]}]
+        node.http("POST", "/v1/users", {"username": "anna", "password": PASSWORD, "grants": grants})
+        yield node
+
+
+def enter(page, label, secret):
+    page.get_by_label(label, exact=True).fill(secret)
+    page.keyboard.press("Enter")
+
+
+def test_a_token_signs_in_to_the_shared_page_until_it_signs_out(page, node):
+    page.goto(f"{node.console}#/topics/salaries/messages/0/1")
+    for wrong, error in [("wrong", "does not know this token"), ("tök€n", "only ASCII")]:
+        enter(page, "Token", wrong)
+        expect(page.get_by_text(error)).to_be_visible()
+    enter(page, "Token", token("admin"))
+    expect(page.get_by_text("secret payload")).to_be_visible()
+    page.reload()
+    page.get_by_role("link", name="salaries").click()
+    page.get_by_role("link", name="Snippets").click()
+    expect(page.locator("pre").first).to_contain_text("$MORTARMQ_TOKEN")
+    assert token("admin") not in page.content() + page.url + str(page.context.storage_state())
+    page.get_by_role("button", name="Sign out").click()
+    expect(page.get_by_role("heading", name="Sign in")).to_be_visible()
+    assert page.evaluate("sessionStorage.length") == 0
+
+
+def test_a_producer_sees_its_topics_but_no_payloads_and_changes_nothing(page, node):
+    page.goto(f"{node.console}#/topics")
+    enter(page, "Token", token("shop"))
+    expect(page.locator("tbody tr > td:first-child")).to_have_text(["orders"])
+    expect(page.get_by_role("button", name="Create a topic")).to_be_disabled()
+    page.goto(f"{node.console}#/topics/orders/settings")
+    expect(page.get_by_label("retention_ms")).to_be_disabled()
+    expect(page.get_by_role("button", name="Publish a message")).to_be_enabled()
+    page.goto(f"{node.console}#/topics/orders/messages/0/1")
+    expect(page.get_by_role("alert")).to_contain_text("consume not allowed")
+    expect(page.get_by_text("Became a dead letter")).to_be_visible()
+    assert "secret" not in page.content()
+
+
+def test_a_password_signs_in_until_the_user_is_deleted(page, node):
+    page.goto(f"{node.console}#/topics/orders/dead-letters")
+    page.get_by_role("button", name="Password").click()
+    page.get_by_label("User name").fill("anna")
+    enter(page, "Password", "wrong")
+    expect(page.get_by_text("The name or password is wrong")).to_be_visible()
+    enter(page, "Password", PASSWORD)
+    expect(page.get_by_text("secret error")).to_be_visible()
+    for name in ["Publish a message", "Redrive all", "Purge all"]:
+        expect(page.get_by_role("button", name=name)).to_be_disabled()
+    node.http("DELETE", "/v1/users/anna")
+    expect(page.get_by_role("heading", name="Sign in")).to_be_visible()

@@ -1,0 +1,83 @@
+"""Grouping, redriving and purging dead letters."""
+
+import re
+
+from playwright.sync_api import expect
+
+from browser import create, publish, reject
+from harness import until
+
+
+def fail(node, count, error):
+    publish(node, "orders", [{"payload": number} for number in range(count)])
+    reject(node, "orders", count, error)
+
+
+def unsettled(node):
+    return node.http("GET", "/v1/summary").json()["totals"]["dead_letters"]
+
+
+def test_a_purge_needs_confirmation_and_touches_only_its_cause(page, node):
+    create(node, "orders", partitions=4)
+    fail(node, 3, "timed out")
+    fail(node, 40, "card declined")
+    page.goto(f"{node.console}#/topics/orders/dead-letters")
+    rows = page.locator("tbody tr")
+    expect(rows).to_contain_text(["40rejectedcard declined", "3rejectedtimed out"])
+    rows.first.get_by_role("button", name="Purge").click()
+    expect(page.get_by_role("dialog")).to_contain_text("40 dead letters would be purged")
+    page.keyboard.press("Enter")
+    expect(page.get_by_role("dialog")).to_have_count(0)
+    assert unsettled(node) == 43
+
+    rows.first.get_by_role("button", name="Purge").click()
+    confirm = page.get_by_role("button", name="Purge 40 dead letters")
+    expect(confirm).to_be_visible()
+    fail(node, 1, "card declined")
+    confirm.click()
+    expect(page.get_by_role("dialog")).to_contain_text("40 dead letters purged")
+    expect(rows).to_contain_text(["3rejectedtimed out", "1rejectedcard declined"])
+
+
+def test_a_redrive_shows_its_progress_and_can_be_stopped(page, node):
+    create(node, "orders")
+    fail(node, 500, "timed out")
+    page.goto(f"{node.console}#/topics/orders/dead-letters")
+    page.get_by_role("button", name="Redrive all").click()
+    page.get_by_label("Messages per second").fill("10")
+    page.keyboard.press("Enter")
+    expect(page.get_by_role("dialog")).to_contain_text(re.compile(r"[1-9]\d* of 500 done"))
+    page.get_by_role("button", name="Stop").click()
+    until(lambda: not node.http("GET", "/v1/topics/orders/dlq/progress").json()["running"], timeout_s=10)
+    assert 0 < unsettled(node) < 500
+
+
+def test_many_dead_letters_are_read_in_steps_and_redriven_by_cause(page, node):
+    create(node, "orders")
+    fail(node, 2500, "timed out")
+    fail(node, 5, "card declined")
+    page.goto(f"{node.console}#/topics/orders/dead-letters")
+    expect(page.get_by_role("heading", name="2,505 dead letters")).to_be_visible()
+    expect(page.get_by_text("cover the first 2,000")).to_be_visible()
+    page.get_by_role("button", name="Read more").click()
+    rows = page.locator("tbody tr")
+    expect(rows).to_contain_text(["2,500rejectedtimed out", "5rejectedcard declined"])
+    fail(node, 1, "late")
+    page.get_by_role("button", name="Read again").click()
+    page.get_by_role("button", name="Read more").click()
+    expect(rows).to_have_count(3)
+    rows.first.get_by_role("button", name="Redrive").click()
+    page.get_by_role("button", name="Redrive 2,500 dead letters").click()
+    expect(page.get_by_role("dialog")).to_contain_text("2,500 dead letters redriven")
+    assert (unsettled(node), node.balance("orders")["depth"]) == (6, 2500)
+
+
+def test_a_dry_run_says_why_a_dead_letter_cannot_be_redriven(page, node):
+    create(node, "orders")
+    publish(node, "orders", [{"payload": 1}])
+    reject(node, "orders", 1, "timed out", group="billing")
+    node.http("DELETE", "/v1/topics/orders/groups/billing")
+    page.goto(f"{node.console}#/topics/orders/dead-letters")
+    page.get_by_role("button", name="Redrive all").click()
+    expect(page.get_by_role("dialog")).to_contain_text("1 from a group that was deleted")
+    expect(page.get_by_role("dialog").get_by_role("button")).to_have_text(["Close"])

@@ -1,0 +1,174 @@
+"""Publishing, browsing, the timeline, and users' text."""
+
+import base64
+import json
+
+import pytest
+from playwright.sync_api import expect
+
+from browser import consume, create, publish, reject, settle
+
+MARKUP = "<img src=x onerror=alert(1)><b id=injected>\"'&amp;</b>"
+
+
+def raw(data, **fields):
+    return {"payload": base64.b64encode(data).decode(), "payload_encoding": "base64"} | fields
+
+
+def test_p7_a_message_is_published_fails_is_redriven_and_is_acked(page, node):
+    page.goto(node.console)
+    page.get_by_role("button", name="Create a topic").click()
+    page.get_by_label("Name").fill("orders")
+    page.get_by_label("Attempts").fill("2")
+    page.keyboard.press("Enter")
+    page.get_by_role("button", name="Publish a message").click()
+    page.get_by_label("Payload").fill('{"order": 17}')
+    page.get_by_label("Key").fill("bob")
+    page.get_by_label("Headers").fill("source: console")
+    page.get_by_role("button", name="Publish", exact=True).click()
+    page.get_by_role("link", name="Follow this message").click()
+    expect(page.locator("pre")).to_contain_text('"order": 17')
+    expect(page.get_by_role("row", name="source console")).to_be_visible()
+    standing, steps = page.locator(".card-head .badge"), page.locator(".timeline strong")
+    expect(standing).to_have_text("waiting")
+
+    consume(node, "orders", lease_ms=1000)
+    settle(node, "orders", consume(node, "orders"), settle="nack", reason="no such customer")
+    failure = ["Stored", "Delivered", "Lease expired", "Delivered again because its lease expired"]
+    expect(steps).to_have_text([*failure, "Became a dead letter: nacked"])
+    expect(standing).to_have_text("dead letter")
+
+    page.get_by_role("link", name="Dead letters").click()
+    page.get_by_role("link", name="orders").click()
+    page.get_by_role("link", name="no such customer").click()
+    page.get_by_role("group", name="Dead letters").get_by_role("link").click()
+    page.get_by_role("button", name="Redrive…").click()
+    expect(page.get_by_role("dialog")).to_contain_text("1 dead letter would be redriven")
+    assert node.balance("orders") == {"produced": 1, "dlq": 1}
+    page.get_by_role("button", name="Redrive 1 dead letter").click()
+    page.get_by_role("button", name="Close").click()
+
+    settle(node, "orders", consume(node, "orders"))
+    expect(standing).to_have_text("acked")
+    expect(steps.nth(-2)).to_have_text("Delivered again because it was redriven")
+    page.get_by_role("link", name="Overview").click()
+    expect(page.get_by_role("heading", name="All counters balance")).to_be_visible()
+    expect(page.locator(".equation")).to_have_text("2 produced = 1 acked + 0 dropped + 1 dead-lettered + 0 in backlog")
+
+
+def test_p3_a_publish_whose_response_was_lost_is_stored_once_when_repeated(page, node):
+    create(node, "orders")
+    page.goto(f"{node.console}#/topics/orders")
+    page.route("**/produce/batch", lambda route: (route.fetch(), route.abort()), times=1)
+    page.get_by_role("button", name="Publish a message").click()
+    for outcome in ["The change may have been applied", "Stored as message 0:1", "Stored as message 0:2"]:
+        page.get_by_role("button", name="Publish", exact=True).click()
+        expect(page.get_by_role("dialog")).to_contain_text(outcome)
+
+
+def test_browsing_pages_through_a_partition_and_leases_nothing(page, node):
+    create(node, "orders", partitions=3)
+    publish(node, "orders", [{"partition": 1, "payload": number} for number in range(1, 61)])
+    page.goto(f"{node.console}#/topics/orders/messages")
+    links = page.locator("tbody a")
+    expect(links).to_have_text([f"1:{number}" for number in range(60, 35, -1)])
+    publish(node, "orders", [{"partition": 1, "payload": 61}])
+    expect(links).to_have_text([f"1:{number}" for number in range(61, 36, -1)])
+    page.get_by_role("link", name="Older").click()
+    page.reload()
+    expect(links).to_have_text([f"1:{number}" for number in range(36, 11, -1)])
+    page.get_by_label("Go to sequence").fill("2")
+    page.keyboard.press("Enter")
+    expect(links).to_have_text(["1:2", "1:1"])
+    page.get_by_label("Partition").select_option("2")
+    expect(page.get_by_text("No messages in this partition")).to_be_visible()
+    assert node.http("GET", "/v1/topics/orders/groups/default").json()["in_flight"] == 0
+
+
+def test_a_list_of_large_messages_is_complete_and_fetches_only_previews(page, node):
+    create(node, "videos")
+    for _ in range(12):
+        node.http("POST", "/v1/topics/videos/produce", b"x" * 1_000_000)
+    responses = []
+    page.on("requestfinished", lambda request: "/peek" in request.url and responses.append(request))
+    page.goto(f"{node.console}#/topics/videos/messages")
+    expect(page.locator("tbody tr")).to_have_count(12)
+    assert 0 < sum(request.sizes()["responseBodySize"] for request in responses) < 10_000
+    page.get_by_role("link", name="0:12").click()
+    expect(page.get_by_text("the first 262,144 of 1,000,000 bytes")).to_be_visible()
+
+
+@pytest.mark.parametrize(
+    ("data", "format", "shown"),
+    [
+        (
+            b'{"n":9007199254740993,"n":[],"s":"a,{\\" "}',
+            "JSON",
+            '{\n  "n": 9007199254740993,\n  "n": [],\n  "s": "a,{\\" "\n}',
+        ),
+        ("é\x1b[2J\u202egpj.exe\n".encode(), "Text", "é\\u001b[2J\\u202egpj.exe\n"),
+        (b"\xff\x00A", "Hex", f"00000000  {'ff 00 41':47}  ..A"),
+    ],
+    ids=["JSON", "text", "hex"],
+)
+def test_a_payload_is_shown_exactly_in_the_format_that_suits_it(page, node, data, format, shown):
+    create(node, "orders")
+    publish(node, "orders", [raw(data)])
+    page.goto(f"{node.console}#/topics/orders/messages/0/1")
+    expect(page.get_by_role("button", pressed=True)).to_have_text(format)
+    assert page.locator("pre").text_content() == shown
+    page.get_by_role("button", name="Hex").click()
+    expect(page.locator("pre")).to_contain_text(data[:3].hex(" "))
+
+
+def test_deeply_nested_json_does_not_grow_quadratically(page, node):
+    create(node, "orders")
+    publish(node, "orders", [raw(b"[" * 2000 + b"1" + b"]" * 2000)])
+    page.goto(f"{node.console}#/topics/orders/messages/0/1")
+    assert 4000 < len(page.locator("pre").text_content()) < 200_000
+
+
+def test_markup_from_users_and_links_is_shown_as_text(page, node):
+    create(node, "orders")
+    publish(node, "orders", [raw(MARKUP.encode(), key=MARKUP, headers={MARKUP: MARKUP})])
+    reject(node, "orders", 1, MARKUP)
+
+    def shows(times):
+        page.wait_for_function(f"(text) => document.body.innerText.split(text).length - 1 === {times}", arg=MARKUP)
+        expect(page.locator("#injected, main img, dialog img")).to_have_count(0)
+
+    # The payload, key, header name, header value and error text, as far as each page has them.
+    for path, times in {"messages": 2, "messages/0/1": 5, "dead-letters/0/1": 6, "dead-letters": 1}.items():
+        page.goto(f"{node.console}#/topics/orders/{path}")
+        shows(times)
+    page.get_by_role("link", name=MARKUP).click()
+    shows(2)
+    page.goto(f"{node.console}#/topics")
+    page.get_by_label("Search topics").fill(MARKUP)
+    shows(1)
+    page.get_by_role("button", name="Create a topic").click()
+    page.get_by_label("Name").fill(MARKUP)
+    page.keyboard.press("Enter")
+    expect(page.get_by_role("dialog")).to_contain_text("found '<'")
+    expect(page.locator("#injected")).to_have_count(0)
+
+
+def test_the_policy_stops_markup_and_other_origins_even_for_the_consoles_own_code(browser, node):
+    with browser.new_context() as context:
+        page = context.new_page()
+        page.goto(node.console)
+        attempt = "async (code) => { try { await CODE } catch (error) { return error.name } }"
+        assert page.evaluate(attempt.replace("CODE", "(document.body.innerHTML = '<b>')")) == "TypeError"
+        other_origin = f"fetch({json.dumps(node.url + '/healthz')}, {{ mode: 'no-cors' }})"
+        assert page.evaluate(attempt.replace("CODE", other_origin)) == "TypeError"
+
+
+@pytest.mark.parametrize(
+    "path", ["topics/..", "topics/a%2F..", "topics/a';id;'/snippets", "topics/%", "topics/a/groups/."]
+)
+def test_a_link_with_an_invalid_name_makes_no_request(page, node, path):
+    requests = []
+    page.on("request", lambda request: requests.append(request.url.removeprefix(node.console)))
+    page.goto(f"{node.console}#/{path}")
+    expect(page.get_by_role("heading", name="Page not found")).to_be_visible()
+    assert {url for url in requests if not url.startswith("console/")} <= {"", "v1/whoami", "v1/broker"}

@@ -1,0 +1,107 @@
+"""The list of topics, a topic's groups and children, settings and snippets."""
+
+import os
+import re
+import subprocess
+import sys
+from concurrent.futures import ThreadPoolExecutor
+from pathlib import Path
+
+from playwright.sync_api import expect
+
+from browser import consume, create, publish, settle
+
+
+def fact(page, name):
+    return page.locator("dt", has_text=re.compile(f"^{name}$")).locator("+ dd")
+
+
+def test_with_5000_topics_a_page_fetches_only_what_it_shows(page, node):
+    with ThreadPoolExecutor(32) as pool:
+        list(pool.map(lambda number: create(node, f"topic-{number:04}"), range(5000)))
+    publish(node, "topic-4321", [{"payload": 1}])
+    requests = []
+    page.on("requestfinished", lambda request: requests.append(request))
+    page.goto(node.console)
+    names = page.locator("tbody tr > td:first-child a")
+    expect(names.first).to_have_text("topic-4321")
+    page.get_by_role("link", name="Topics", exact=True).click()
+    page.get_by_role("link", name="Next").click()
+    expect(page.get_by_text("26–50 of 5,000")).to_be_visible()
+    expect(names).to_have_text([f"topic-{number:04}" for number in range(25, 50)])
+    page.get_by_label("Search topics").fill("C-432")
+    expect(names).to_have_count(10)
+    page.get_by_role("link", name="Backlog").click()
+    page.reload()
+    expect(names).to_have_text(["topic-4321", "topic-4320", *(f"topic-{number}" for number in range(4322, 4330))])
+    names.first.click()
+    expect(page.get_by_role("heading", name="Group default")).to_be_visible()
+    assert all(request.url.startswith(node.console) for request in requests)
+    calls = [request for request in requests if "/console/" not in request.url]
+    assert len(calls) < 100
+    assert max(request.sizes()["responseBodySize"] for request in calls) < 8000
+
+
+def test_a_topic_shows_its_groups_consumers_and_children(page, node):
+    create(node, "orders")
+    create(node, "audit", parent="orders", fanout_delay_ms=3_600_000)
+    publish(node, "orders", [{"payload": number} for number in range(5)])
+    settle(node, "orders", consume(node, "orders", 2), settle="nack")
+    settle(node, "orders", consume(node, "orders", 3))
+    page.goto(f"{node.console}#/topics/orders")
+    expect(page.get_by_role("img", name="3 acked, 0 dropped, 0 dead-lettered, 2 in backlog")).to_be_visible()
+    expect(fact(page, "Redeliveries by cause")).to_have_text("2 nacked")
+    expect(fact(page, "Oldest waiting")).to_have_text(re.compile(r"\d s"))
+    expect(page.get_by_role("row", name="audit 1 h 5")).to_be_visible()
+    page.get_by_role("link", name="default").click()
+    expect(page.get_by_role("row", name="0 2 0:4")).to_be_visible()
+    command = [os.environ["MORTARMQ_BINARY"], "sub", "orders", "--group", "default", "--server", node.address("client")]
+    with subprocess.Popen(command, stdout=subprocess.DEVNULL) as consumer:
+        try:
+            expect(page.get_by_role("group", name="Consumers").locator("tbody tr")).to_have_count(1)
+        finally:
+            consumer.kill()
+
+
+def test_settings_send_only_edits_and_show_the_nodes_refusal(page, node):
+    create(node, "orders", partitions=2)
+    page.goto(f"{node.console}#/topics/orders/settings")
+    form = page.locator("form").first
+    for text, error in [("1", "partitions"), ("two", "whole number"), ("9007199254740993", "15 digits")]:
+        form.get_by_label("partitions").fill(text)
+        page.keyboard.press("Enter")
+        expect(form.locator(".notice.bad")).to_contain_text(error)
+    node.http("PATCH", "/v1/topics/orders", {"ttl_ms": 5000})
+    form.get_by_label("partitions").fill("3")
+    form.get_by_label("keep_settled").select_option("false")
+    form.get_by_role("button", name="Save").click()
+    expect(form).to_contain_text("Saved partitions, keep_settled.")
+    settings = node.http("GET", "/v1/topics/orders").json()["settings"]
+    assert (settings["partitions"], settings["keep_settled"], settings["ttl_ms"]) == (3, False, 5000)
+
+    page.goto(f"{node.console}#/topics/orders/groups/default")
+    page.get_by_label("order", exact=True).select_option("key")
+    page.get_by_label("lease_ms").fill("120000")
+    expect(page.get_by_text("2 min.")).to_be_visible()
+    page.keyboard.press("Enter")
+    expect(page.get_by_text("Saved lease_ms, order.")).to_be_visible()
+    settings = node.http("GET", "/v1/topics/orders/groups/default").json()["settings"]
+    assert (settings["order"], settings["lease_ms"]) == ("key", 120000)
+
+
+def test_the_copied_snippets_run(page, node):
+    create(node, "orders")
+    page.goto(f"{node.console}#/topics/orders/snippets")
+    clients = Path(__file__).parents[2] / "clients"
+
+    def run(title, *command, **options):
+        card = page.locator("section", has=page.get_by_role("heading", name=title))
+        card.get_by_role("button").click()
+        expect(card.get_by_role("button")).to_have_text("Copied")
+        text = page.evaluate("navigator.clipboard.readText()")
+        return subprocess.run([*command, text], capture_output=True, text=True, check=True, **options).stdout
+
+    assert run("Python", sys.executable, "-c", cwd=clients / "python/src") == '{"id":1}\n'
+    assert run("TypeScript", "node", "--input-type=module", "-e", cwd=clients / "typescript") == '{"id":1}\n'
+    assert '"payload":{"id":1}' in run("curl", "sh", "-c")
+    assert node.balance("orders") == {"produced": 3, "delivered": 2, "depth": 1}
