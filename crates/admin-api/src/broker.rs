@@ -28,6 +28,9 @@ pub struct BrokerStatus {
     /// The state of its storage.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub health: Option<NodeHealth>,
+    /// Whether the other nodes have removed or replaced it.
+    #[serde(skip_serializing_if = "std::ops::Not::not")]
+    pub removed: bool,
 }
 
 impl BrokerStatus {

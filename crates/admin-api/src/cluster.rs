@@ -1,4 +1,4 @@
-//! `/v1/cluster`: the leader, the nodes, leadership transfer and readmission.
+//! `/v1/cluster`: the leader, the nodes, leadership transfer, readmission and membership changes.
 
 use serde::{Deserialize, Serialize};
 use utoipa::ToSchema;
@@ -27,13 +27,16 @@ pub struct TransferRequest {
 #[serde(deny_unknown_fields)]
 pub struct ReadmitRequest {}
 
-/// The nodes of the cluster, as a readmission returns them.
+/// The nodes of the cluster, as a readmission or a membership change returns them.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Deserialize, Serialize, ToSchema)]
 pub struct ClusterView {
     /// The nodes, ordered by id.
     pub members: Vec<NodeView>,
-    /// Nodes that lost their data and wait to be readmitted.
+    /// Nodes without data that wait to be readmitted or added.
     pub asking: Vec<PendingReadmission>,
+    /// Nodes that are joining or leaving.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub changes: Vec<PendingChange>,
     /// The number of partitions in all topics.
     #[serde(default)]
     pub partitions: u64,
@@ -75,15 +78,82 @@ pub struct PendingReadmission {
     pub incarnation: u32,
 }
 
+/// A node that is joining or leaving the cluster.
+#[derive(Clone, Debug, PartialEq, Eq, Deserialize, Serialize, ToSchema)]
+pub struct PendingChange {
+    /// The node.
+    pub id: u16,
+    /// Whether it is leaving rather than joining.
+    pub leaving: bool,
+    /// What it is doing or waiting for, as text for an operator.
+    pub progress: String,
+    /// The bytes of a snapshot that this leader has sent it.
+    pub copied_bytes: u64,
+}
+
+/// The body of a membership change.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Deserialize, Serialize, ToSchema)]
+#[serde(default, deny_unknown_fields)]
+pub struct MembersRequest {
+    /// Nodes to add. They may be started before or after the request.
+    pub add: Vec<NewNode>,
+    /// Nodes to remove, once all new nodes have caught up.
+    pub remove: Vec<u16>,
+    /// Whether the change may end with an even number of nodes, or shrink the cluster below three.
+    pub force: bool,
+}
+
+/// A node to add. Each address is `HOST:PORT`, and defaults to the one in the `peers` of the node that receives the request.
+#[derive(Clone, Debug, PartialEq, Eq, Deserialize, Serialize, ToSchema)]
+#[serde(deny_unknown_fields)]
+pub struct NewNode {
+    /// Its `node_id`.
+    pub id: u16,
+    /// Where other nodes reach it.
+    #[serde(default)]
+    pub peer: Option<String>,
+    /// Where wire protocol clients reach it.
+    #[serde(default)]
+    pub client: Option<String>,
+    /// Where HTTP clients reach it.
+    #[serde(default)]
+    pub http: Option<String>,
+}
+
+/// The body of an address change. An omitted address keeps its value.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Deserialize, Serialize, ToSchema)]
+#[serde(default, deny_unknown_fields)]
+pub struct AddressRequest {
+    /// Where other nodes reach the node.
+    pub peer: Option<String>,
+    /// Where wire protocol clients reach it.
+    pub client: Option<String>,
+    /// Where HTTP clients reach it.
+    pub http: Option<String>,
+}
+
+/// A reason why a membership change is rejected.
+#[derive(Clone, Debug, PartialEq, Eq, Deserialize, Serialize, ToSchema)]
+pub struct Objection {
+    /// `no_healthy_majority`, `below_min_voters`, `even_voters`, `too_many_voters`, `no_receivers`, `address_in_use`,
+    /// `address_unknown`, `already_member`, `still_leaving`, `already_removed` or `node_alive`.
+    pub code: String,
+    /// The cause and the remedy.
+    pub message: String,
+}
+
 /// The nodes of the cluster, as `GET /v1/cluster/members` returns them.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Deserialize, Serialize, ToSchema)]
 #[serde(default)]
 pub struct NodeList {
     /// The nodes, ordered by id.
     pub members: Vec<ListedNode>,
-    /// Nodes that lost their data and wait to be readmitted.
+    /// Nodes without data that wait to be readmitted or added.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub asking: Vec<PendingReadmission>,
+    /// Nodes that are joining or leaving.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub changes: Vec<PendingChange>,
 }
 
 /// One node of a [`NodeList`].
@@ -99,7 +169,7 @@ pub struct ListedNode {
     pub addr: String,
     /// `alive` or `dead`.
     pub status: String,
-    /// Always false.
+    /// Whether it is being removed.
     pub draining: bool,
     /// Partitions that this node leads.
     pub owned_partitions: u64,

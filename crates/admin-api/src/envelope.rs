@@ -3,6 +3,8 @@
 use serde::{Deserialize, Serialize};
 use utoipa::ToSchema;
 
+use crate::cluster::Objection;
+
 /// A response together with the log position that it reflects.
 #[derive(Clone, Debug, PartialEq, Eq, Deserialize, Serialize, ToSchema)]
 pub struct Committed<T> {
@@ -39,4 +41,7 @@ pub struct ErrorBody {
     /// Set if an ack failed because the same handle had already acked the message.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub acked: Option<bool>,
+    /// Every reason why a membership change was rejected.
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    pub reasons: Vec<Objection>,
 }

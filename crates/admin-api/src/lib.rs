@@ -4,6 +4,7 @@
 //! or remove one. Give a new response field `#[serde(default)]`, so that a new command line can still read an older
 //! broker.
 
+mod backups;
 mod balance;
 mod broker;
 mod cluster;
@@ -19,10 +20,12 @@ mod topics;
 mod trace;
 mod users;
 
+pub use backups::BackupView;
 pub use balance::{BalanceView, PathBalance, TopicWithoutGroup};
 pub use broker::{BrokerStatus, LinkStatus, NodeHealth, PeerStatus, Ready, Replication, Role};
 pub use cluster::{
-    ClusterView, LeaderView, ListedNode, NodeList, NodeView, PendingReadmission, ReadmitRequest, TransferRequest,
+    AddressRequest, ClusterView, LeaderView, ListedNode, MembersRequest, NewNode, NodeList, NodeView, Objection,
+    PendingChange, PendingReadmission, ReadmitRequest, TransferRequest,
 };
 pub use envelope::{Committed, ErrorBody, Staleness};
 pub use groups::{Dropped, GroupView, GroupsView, MemberView, Moved, PurgeRequest, SeekRequest};

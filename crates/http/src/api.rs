@@ -4,7 +4,9 @@ use std::pin::Pin;
 use std::sync::Arc;
 
 use mortarmq_admin_api::{BrokerStatus, Role};
+use mortarmq_node::NodeAddresses;
 use mortarmq_service::Queue;
+use mortarmq_types::NodeId;
 
 use crate::body::Budgets;
 use crate::cross_site::CrossSiteGuard;
@@ -51,8 +53,14 @@ pub trait Process: Send + Sync + 'static {
     /// The node's readiness.
     fn readiness(&self) -> Readiness;
 
-    /// The address at which clients reach a node's `listen_http`, if the configuration gives one.
-    fn http_address(&self, node: u16) -> Option<String>;
+    /// The addresses of the cluster's nodes, and of those that only the configuration lists.
+    fn addresses(&self) -> Vec<(NodeId, NodeAddresses)>;
+
+    /// The cluster's id.
+    fn cluster_id(&self) -> [u8; 16];
+
+    /// Whether the node is about to be removed from its cluster.
+    fn is_draining(&self) -> bool;
 
     /// The metrics of the process, in the Prometheus text format 0.0.4.
     fn metrics(&self) -> Pin<Box<dyn Future<Output = String> + Send + '_>>;

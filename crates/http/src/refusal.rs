@@ -3,7 +3,7 @@
 use axum::http::header::{RETRY_AFTER, WWW_AUTHENTICATE};
 use axum::http::{HeaderValue, StatusCode};
 use axum::response::{IntoResponse, Response};
-use mortarmq_admin_api::ErrorBody;
+use mortarmq_admin_api::{ErrorBody, Objection};
 use mortarmq_node::{ErrorCode, Failure, Outcome};
 
 use crate::response::json_line;
@@ -15,6 +15,7 @@ pub(crate) struct Refusal {
     failure: Failure,
     is_stale: bool,
     is_acked: bool,
+    reasons: Vec<Objection>,
 }
 
 /// The response to a request that is rejected before it reaches a route.
@@ -45,6 +46,13 @@ impl Refusal {
     /// The node is shutting down, and nothing has changed.
     pub(crate) fn stopping() -> Self {
         Self::new(ErrorCode::ReadOnlyDegraded, "shutting down; retry when the node is back")
+    }
+
+    /// A membership change that the leader has rejected.
+    pub(crate) fn objections(reasons: Vec<Objection>) -> Self {
+        let messages: Vec<&str> = reasons.iter().map(|reason| reason.message.as_str()).collect();
+        let text = format!("the membership was not changed: {}", messages.join("; "));
+        Self { reasons, ..Self::new(ErrorCode::MutationFenced, text) }
     }
 
     /// The request could be a cross-site request forgery.
@@ -83,6 +91,7 @@ impl Refusal {
                 outcome: outcome.word().into(),
                 stale,
                 acked,
+                reasons: self.reasons,
             },
         )
     }
@@ -108,7 +117,13 @@ impl Refusal {
 
 impl From<Failure> for Refusal {
     fn from(failure: Failure) -> Self {
-        Self { status: status(failure.code, failure.outcome), failure, is_stale: false, is_acked: false }
+        Self {
+            status: status(failure.code, failure.outcome),
+            failure,
+            is_stale: false,
+            is_acked: false,
+            reasons: Vec::new(),
+        }
     }
 }
 
@@ -165,9 +180,12 @@ fn status_of_code(code: ErrorCode) -> StatusCode {
         | ErrorCode::MessageExceedsCredit => StatusCode::BAD_REQUEST,
         ErrorCode::NotAuthenticated | ErrorCode::AuthFailed | ErrorCode::AuthTimeout => StatusCode::UNAUTHORIZED,
         ErrorCode::Forbidden => StatusCode::FORBIDDEN,
-        ErrorCode::UnknownTopic | ErrorCode::UnknownGroup | ErrorCode::UnknownUser | ErrorCode::UnknownLink => {
-            StatusCode::NOT_FOUND
-        }
+        ErrorCode::UnknownTopic
+        | ErrorCode::UnknownGroup
+        | ErrorCode::UnknownUser
+        | ErrorCode::UnknownLink
+        | ErrorCode::UnknownNode
+        | ErrorCode::UnknownBackup => StatusCode::NOT_FOUND,
         ErrorCode::SeqGap
         | ErrorCode::SeqExpired
         | ErrorCode::StaleGeneration

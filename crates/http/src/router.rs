@@ -29,7 +29,9 @@ pub fn router(api: Arc<Api>, listener: Listener) -> Router {
 }
 
 fn table(listener: Listener) -> OpenApiRouter<Arc<Api>> {
-    let members = OpenApiRouter::new().routes(routes!(to::members::answer)).layer(Extension(listener));
+    let members = OpenApiRouter::new()
+        .routes(routes!(to::members::answer, to::change_members::resize))
+        .layer(Extension(listener));
     OpenApiRouter::with_openapi(openapi::Base::openapi())
         .routes(routes!(queue::produce::answer))
         .routes(routes!(queue::produce_batch::answer))
@@ -64,5 +66,12 @@ fn table(listener: Listener) -> OpenApiRouter<Arc<Api>> {
         .routes(routes!(to::leader::answer))
         .routes(routes!(to::transfer::answer))
         .routes(routes!(to::readmit::answer))
+        .routes(routes!(to::change_members::readdress))
+        .routes(routes!(to::decommission::start, to::decommission::cancel))
+        .routes(routes!(to::decommission::forget))
+        .routes(routes!(to::decommission::moves))
+        .routes(routes!(to::backups::begin))
+        .routes(routes!(to::backups::end))
+        .routes(routes!(to::backups::read))
         .merge(members)
 }

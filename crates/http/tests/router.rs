@@ -385,7 +385,7 @@ fn a_documented_route_of_a_later_version_names_itself() {
     let routes = [
         ("POST", "/v1/topics/orders/children/audit/pause", "/v1/topics/{topic}/children/{child}/pause"),
         ("GET", "/v1/remotes", "/v1/remotes"),
-        ("POST", "/v1/cluster/members/2/forget", "/v1/cluster/members/{id}/forget"),
+        ("POST", "/v1/cluster/moves/orders/2/abort", "/v1/cluster/moves/{topic}/{partition}/abort"),
     ];
     for (method, target, path) in routes {
         let body: &[u8] = if method == "POST" { b"{\"name\":\"orders\"}" } else { b"" };

@@ -1,6 +1,7 @@
 //! Small blocking client for the admin API. A command that sends one request has nothing else to do while it waits.
 
 mod args;
+mod download;
 
 use std::sync::atomic::{AtomicUsize, Ordering};
 use std::time::Duration;
@@ -300,11 +301,24 @@ impl Admin {
         if response.is_ok() || self.bases.len() == 1 || !matches!(method, Method::Get) {
             return response;
         }
-        self.chosen.store(usize::MAX, Ordering::Relaxed);
+        self.choose_again();
         self.exchange_once(route, method)
     }
 
+    /// Makes the next request look for a ready node.
+    pub(crate) fn choose_again(&self) {
+        self.chosen.store(usize::MAX, Ordering::Relaxed);
+    }
+
     fn exchange_once(&self, route: Route<'_>, method: Method<'_>) -> Result<Response<String>, Failure> {
+        let mut response = self.begin(route, method)?;
+        let body = response.body_mut().with_config().limit(MAX_ANSWER_BYTES).read_to_string();
+        let text = body.map_err(|error| self.unreachable(&error))?;
+        Ok(response.map(|_| text))
+    }
+
+    /// Sends a request, and returns the response before its body is read.
+    fn begin(&self, route: Route<'_>, method: Method<'_>) -> Result<Response<ureq::Body>, Failure> {
         let path: Vec<_> = route.path.iter().map(|segment| encoded(segment)).collect();
         let url = format!("{}/{}", self.base(), path.join("/"));
         let answered = match method {
@@ -314,10 +328,7 @@ impl Admin {
             Method::Put(body) => self.prepared(self.agent.put(url), route).content_type(JSON).send(body),
             Method::Patch(body) => self.prepared(self.agent.patch(url), route).content_type(JSON).send(body),
         };
-        let mut response = answered.map_err(|error| self.unreachable(&error))?;
-        let body = response.body_mut().with_config().limit(MAX_ANSWER_BYTES).read_to_string();
-        let text = body.map_err(|error| self.unreachable(&error))?;
-        Ok(response.map(|_| text))
+        answered.map_err(|error| self.unreachable(&error))
     }
 
     fn prepared<B>(&self, request: ureq::RequestBuilder<B>, route: Route<'_>) -> ureq::RequestBuilder<B> {

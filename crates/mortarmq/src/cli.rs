@@ -1,9 +1,9 @@
 //! The command tree and its dispatcher.
 
 use crate::commands::{
-    balance, bench, bench_baseline, broker, check, completion, config, context, defaults, demo, dlq, doctor, explain,
-    groups, hash_password, hash_token, history, init, leader, local_cluster, man, members, peek, publish, schemas,
-    serve, sim, soak, sqs_key, subscribe, top, topics, topology, trace, users, verify, version,
+    backup, balance, bench, bench_baseline, broker, check, completion, config, context, defaults, demo, dlq, doctor,
+    explain, groups, hash_password, hash_token, history, init, leader, local_cluster, man, members, peek, publish,
+    restore, schemas, serve, sim, soak, sqs_key, subscribe, top, topics, topology, trace, users, verify, version,
 };
 use crate::errors::Failure;
 
@@ -53,6 +53,8 @@ enum Command {
     Leader(leader::Command),
     #[command(subcommand)]
     Members(members::Command),
+    Backup(backup::Args),
+    Restore(restore::Args),
     Doctor(doctor::Args),
     Verify(verify::Args),
     #[command(subcommand)]
@@ -123,6 +125,8 @@ impl Cli {
             Command::Broker(command) => broker::run(&command),
             Command::Leader(command) => leader::run(&command),
             Command::Members(command) => members::run(&command),
+            Command::Backup(args) => backup::run(&args),
+            Command::Restore(args) => restore::run(&args),
             Command::Doctor(args) => doctor::run(&args),
             Command::Verify(args) => verify::run(&args),
             Command::History(command) => history::run(&command),

@@ -11,8 +11,8 @@
 //! - `read`: caches of records and index entries, read-ahead, and unreadable records.
 //! - `dead_letters`: building and reading dead letters, redrives, and move tasks.
 //! - `links`: copying a parent's messages into its children.
-//! - `admin`: queries and operations of the admin API.
-//! - `cluster`: leadership, peer messages, forwarding to the leader, catch-up, repair, rebuilding from peers, readmission.
+//! - `admin`: queries and operations of the admin API, and backups.
+//! - `cluster`: leadership, peer messages, forwarding to the leader, catch-up, repair, rebuilding from peers, membership.
 //! - `tasks`: background tasks such as checkpoints, retention, and handling low disk space.
 //! - [`drive`]: the steps that a driver uses to execute the disk outputs.
 
@@ -31,9 +31,11 @@ mod recovery;
 mod tasks;
 mod write;
 
+pub use api::backups::{BackupId, BackupOperation, PinnedBackup};
 pub use api::call::{Call, CallReply, CallResponse, GroupName, Receipt, Receive, Received, Settlement};
 pub use api::config::{NodeConfig, Now, PEERS_MAX, Peer, PeersError};
 pub use api::handles::Handles;
+pub use api::nodes::{NodeChange, NodeEdit, SizeRule};
 pub use api::options::Settings;
 pub use api::output::{Delivery, Output, ReadJob, ReadResult, SegmentWork};
 pub use api::refusal::settle_code;
@@ -50,7 +52,7 @@ pub use cluster::peer_frame::{PeerFrame, PeerFrameError};
 pub use cluster::peers::{PeerState, PeerView};
 pub use inspect::Gauges;
 pub use mortarmq_replica::{CatchUpBody, CatchUpMessage, Conflict, PeerMessage, TransferError};
-pub use mortarmq_shard::{DefaultKey, Defaults, SeekTarget};
+pub use mortarmq_shard::{DefaultKey, Defaults, NodeAddresses, NodeTable, SeekTarget};
 pub use mortarmq_wire::{ErrorCode, Outcome};
 pub use node::{Node, TICK_MS};
 pub use recovery::{NodeError, NodeRecovery};

@@ -174,7 +174,7 @@ impl Node {
         let Some(asked) = self.replica.poll_output() else { return false };
         match asked {
             ReplicaOutput::Append { ready_number, hard_state, entries } => {
-                if self.config.has_peers() && !self.is_leader() {
+                if self.has_peers() && !self.is_leader() {
                     self.note_stamps(now, &entries);
                 }
                 self.append_to_journal(now, ready_number, hard_state, entries);
@@ -182,12 +182,12 @@ impl Node {
             ReplicaOutput::Committed { entries } => {
                 for entry in entries {
                     let (log_index, term, bytes) = (entry.log_index, entry.term, journal_bytes(&entry));
-                    let changes_members = entry.kind == EntryKind::ConfChange;
+                    let (changes_members, had_peers) = (entry.kind == EntryKind::ConfChange, self.has_peers());
                     self.clock.committed(log_index);
                     self.handle_committed(now, entry);
                     self.replica.handle_applied(log_index);
                     if changes_members {
-                        self.members_changed(log_index, term);
+                        self.members_changed(now, (log_index, term), had_peers);
                     }
                     self.count_applied(log_index, term, bytes);
                 }

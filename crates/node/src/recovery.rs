@@ -110,7 +110,8 @@ impl NodeRecovery {
     pub fn from_checkpoint(config: NodeConfig, meta: &CheckpointMeta, snapshot: Bytes) -> Result<Self, NodeError> {
         mutants::leak_config(config.recent_bytes);
         let mut replica = config.replica().map_err(NodeError::Peers)?;
-        let members = Membership::decode(&meta.membership).filter(|members| config.is_among(members));
+        let shard = Shard::from_snapshot(snapshot).map_err(NodeError::Image)?;
+        let members = Membership::decode(&meta.membership).filter(|found| config.is_among(found, &shard.state().nodes));
         let Some(members) = members.filter(|_| meta.shard == config.shard) else {
             let own = config.first_members().encode();
             let (found, expected) = (named(meta.shard, &meta.membership), named(config.shard, &own));
@@ -119,7 +120,6 @@ impl NodeRecovery {
         replica.members = members;
         replica.applied = meta.log_index;
         replica.applied_epoch = Epoch::new(meta.term);
-        let shard = Shard::from_snapshot(snapshot).map_err(NodeError::Image)?;
         check_supported(&config, &shard)?;
         Self::begin(config, replica, shard, Checkpoints::at(meta.log_index, meta.term))
     }
@@ -183,13 +183,20 @@ impl NodeRecovery {
         self.recovery.members().encode()
     }
 
-    /// Validates the membership in the header of the newest journal file. It may be out of date, but if it names nodes
-    /// other than the configured ones, or another incarnation of this node, the journal is foreign.
+    /// Whether the membership so far has other nodes.
+    pub(crate) fn has_peers(&self) -> bool {
+        !self.recovery.members().is_alone()
+    }
+
+    /// Validates the membership in the header of the newest journal file. It may be out of date, but if it lacks this
+    /// incarnation of the node, or names nodes that the cluster never had, the journal is foreign.
     ///
     /// # Errors
     /// [`NodeError::Foreign`].
     pub fn check_journal(&self, membership: &Bytes) -> Result<(), NodeError> {
-        if Membership::decode(membership).is_some_and(|members| self.config.is_among(&members)) {
+        if Membership::decode(membership)
+            .is_some_and(|members| self.config.is_among(&members, &self.shard.state().nodes))
+        {
             return Ok(());
         }
         let (found, expected) = (named(self.config.shard, membership), named(self.config.shard, &self.membership()));
@@ -222,7 +229,7 @@ impl NodeRecovery {
             self.last_wall = if stamp.time >= self.shard.state().time { stamp.wall } else { self.last_wall };
         }
         // In a cluster, a batch without a timestamp may come from a failed election, so it does not prove contact with a leader.
-        if brings_stamp || !self.config.has_peers() {
+        if brings_stamp || !self.has_peers() {
             self.last_clock = Some(batch.clock);
         }
         let committed = self.recovery.handle_batch(hard_state, entries).map_err(NodeError::Recovery)?;
@@ -255,6 +262,9 @@ impl NodeRecovery {
 
     fn apply_all(&mut self, committed: Vec<Entry>) -> Result<Vec<SegmentWork>, NodeError> {
         let mut work = Vec::new();
+        if committed.iter().any(|entry| entry.kind == EntryKind::ConfChange) {
+            work.push(SegmentWork::HasPeers(self.has_peers()));
+        }
         for entry in committed {
             self.checkpoints.note_applied(entry.log_index, entry.term, journal_bytes(&entry));
             while self.stamps.pop_front_if(|(first, ..)| *first <= entry.log_index).is_some() {}
@@ -340,7 +350,7 @@ impl NodeRecovery {
         if self.has_freed {
             node.tasks.note_trim();
         }
-        if node.config.has_peers() {
+        if node.has_peers() {
             node.tell_members();
         }
         Ok(node)
@@ -358,7 +368,7 @@ fn named(shard: ShardId, membership: &[u8]) -> String {
     format!("shard {shard} of {}", voters.join(", "))
 }
 
-fn from_journal(entry: JournalEntry) -> Entry {
+pub(crate) fn from_journal(entry: JournalEntry) -> Entry {
     let kind = match entry.kind {
         KIND_NORMAL => EntryKind::Normal,
         KIND_SNAPSHOT => EntryKind::Snapshot,

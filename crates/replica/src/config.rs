@@ -13,10 +13,6 @@ pub struct ReplicaConfig {
     pub id: u64,
     /// The membership at `applied`, which includes this replica.
     pub members: Membership,
-    /// This node's zero-based position in the configured `peers`; it determines the election timeout.
-    pub place: usize,
-    /// The number of configured peers, voting or not.
-    pub places: usize,
     /// The log index up to which the recovered checkpoint is applied; 0 without a checkpoint.
     pub applied: u64,
     /// The epoch of the entry at `applied`; zero without a checkpoint. It ties the journal to the checkpoint when
@@ -60,6 +56,13 @@ impl Default for Limits {
     }
 }
 
+impl Limits {
+    /// Bytes of applied entries to keep under a membership. A single node has no follower to keep them for.
+    pub(crate) fn keep_bytes_for(&self, members: &Membership) -> u64 {
+        if members.is_alone() { 0 } else { self.keep_bytes }
+    }
+}
+
 /// The reason a configuration is invalid.
 #[derive(Clone, Debug, PartialEq, Eq, Error)]
 pub enum ConfigError {
@@ -80,14 +83,6 @@ pub enum ConfigError {
         /// The repeated id.
         id: u64,
     },
-    /// The position is out of range, so two nodes could share an election timeout.
-    #[error("position {place} is out of range for {places} nodes")]
-    PlaceOutside {
-        /// The position as given.
-        place: usize,
-        /// The number of positions.
-        places: usize,
-    },
     /// An applied index without its epoch, or the other way round.
     #[error("applied log index {applied} is inconsistent with epoch {applied_epoch}")]
     AppliedWithoutEpoch {
@@ -107,10 +102,9 @@ pub enum ConfigError {
 impl ReplicaConfig {
     /// A replica with nothing applied and the default limits.
     #[must_use]
-    pub fn new(id: u64, voters: Vec<u64>, place: usize) -> Self {
-        let places = voters.len();
+    pub fn new(id: u64, voters: Vec<u64>) -> Self {
         let members = Membership::new(voters, Vec::new());
-        Self { id, members, place, places, applied: 0, applied_epoch: Epoch::ZERO, limits: Limits::default() }
+        Self { id, members, applied: 0, applied_epoch: Epoch::ZERO, limits: Limits::default() }
     }
 
     pub(crate) fn validate(&self) -> Result<(), ConfigError> {
@@ -123,9 +117,6 @@ impl ReplicaConfig {
         }
         if let Some(id) = fault {
             return Err(ConfigError::DuplicateMember { id });
-        }
-        if self.place >= self.places {
-            return Err(ConfigError::PlaceOutside { place: self.place, places: self.places });
         }
         if (self.applied == 0) != (self.applied_epoch == Epoch::ZERO) {
             let (applied, applied_epoch) = (self.applied, self.applied_epoch);
@@ -153,16 +144,6 @@ impl ReplicaConfig {
             ..raft::Config::default()
         }
     }
-
-    /// Bytes of applied entries to keep: a single voter has no follower to keep them for.
-    pub(crate) fn keep_bytes(&self) -> u64 {
-        if self.is_alone() { 0 } else { self.limits.keep_bytes }
-    }
-
-    /// Whether this is a single-node cluster, which never gains another node.
-    pub(crate) const fn is_alone(&self) -> bool {
-        self.places == 1
-    }
 }
 
 const MIB: u64 = 1024 * 1024;
@@ -173,17 +154,13 @@ mod tests {
 
     #[test]
     fn a_configuration_that_could_vote_wrongly_is_refused() {
-        assert_eq!(ReplicaConfig::new(0, vec![0], 0).validate(), Err(ConfigError::ZeroId));
+        assert_eq!(ReplicaConfig::new(0, vec![0]).validate(), Err(ConfigError::ZeroId));
         assert_eq!(
-            ReplicaConfig::new(4, vec![1, 2, 3], 0).validate(),
+            ReplicaConfig::new(4, vec![1, 2, 3]).validate(),
             Err(ConfigError::NotAMember { id: 4, members: vec![1, 2, 3] })
         );
-        assert_eq!(ReplicaConfig::new(1, vec![1, 2, 1], 0).validate(), Err(ConfigError::DuplicateMember { id: 1 }));
-        assert_eq!(
-            ReplicaConfig::new(1, vec![1, 2, 3], 3).validate(),
-            Err(ConfigError::PlaceOutside { place: 3, places: 3 })
-        );
-        let mut config = ReplicaConfig::new(1, vec![1], 0);
+        assert_eq!(ReplicaConfig::new(1, vec![1, 2, 1]).validate(), Err(ConfigError::DuplicateMember { id: 1 }));
+        let mut config = ReplicaConfig::new(1, vec![1]);
         config.applied = 5;
         assert_eq!(config.validate(), Err(ConfigError::AppliedWithoutEpoch { applied: 5, applied_epoch: Epoch::ZERO }));
         config.applied_epoch = Epoch::new(2);

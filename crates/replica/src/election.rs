@@ -1,4 +1,4 @@
-//! Deterministic election timeouts: a pure function of the node's position in the peer list and the epoch.
+//! Deterministic election timeouts: a pure function of the node's rank among the members' ids and the epoch.
 
 /// Ticks between two heartbeats of a leader.
 pub(crate) const HEARTBEAT_TICKS: usize = 2;

@@ -100,6 +100,11 @@ impl LogTail {
         }
     }
 
+    /// Sets the bytes of applied entries to keep.
+    pub(crate) fn keep(&mut self, keep_bytes: u64) {
+        self.keep_bytes = keep_bytes;
+    }
+
     /// Protects entries above an index from eviction; `None` lifts the hold.
     pub(crate) fn hold(&mut self, from: Option<u64>) {
         self.held_from = from;

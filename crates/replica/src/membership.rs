@@ -3,6 +3,7 @@
 //! A Raft id combines a node id (upper 32 bits) with the incarnation of that node's data (lower 32 bits); incarnations only
 //! increase. Membership is a function of the log: the initial members plus the changes, in order. A node whose earlier
 //! incarnation was an initial member starts with itself as a learner, so the change that admits it finds it already present.
+//! A node that was added later cannot know the initial members, and starts from a snapshot ([`Membership::unknown`]).
 //!
 //! # Invariants
 //! 1. No id is both a voter and a learner.
@@ -42,6 +43,16 @@ pub enum Change {
         /// Its id.
         id: u64,
     },
+    /// Adds a node that is not a member, as a learner.
+    AddLearner {
+        /// Its id.
+        id: u64,
+    },
+    /// Removes a voter or a learner.
+    Remove {
+        /// Its id.
+        id: u64,
+    },
 }
 
 /// A node's role in the Raft group.
@@ -60,6 +71,19 @@ impl Membership {
         voters.sort_unstable();
         learners.sort_unstable();
         Self { voters, learners }
+    }
+
+    /// The membership of a node that has yet to learn it from a snapshot. The Raft library needs a voter, so there is one with
+    /// incarnation 0, which no node has.
+    #[must_use]
+    pub fn unknown(own: u64) -> Self {
+        Self::new(vec![u64::from(u16::MAX) << 32], vec![own])
+    }
+
+    /// Whether there is only one member.
+    #[must_use]
+    pub fn is_alone(&self) -> bool {
+        self.ids().count() == 1
     }
 
     /// The voters' ids, ascending.
@@ -94,31 +118,54 @@ impl Membership {
         self.ids().filter(|id| node_part(*id) == node).max()
     }
 
-    /// Whether to accept messages from an id: it is in the membership, or is a later incarnation that this log has yet to add.
+    /// Whether to accept messages from an id. Only an incarnation that was replaced is rejected: a node that this log does not
+    /// have yet may already be the leader.
     #[must_use]
     pub fn may_speak(&self, id: u64) -> bool {
-        self.role(id).is_some() || self.life_of(node_part(id)).is_some_and(|known| known < id)
+        self.role(id).is_some() || (node_part(id) <= u32::from(u16::MAX) && self.is_new(id))
     }
 
-    /// Applies a change. Removing or promoting an unknown id, or adding a known one, has no effect, because the log may be
-    /// replayed from its start to a node that began as a learner.
-    pub fn apply(&mut self, change: Change) {
+    /// Whether an id is later than every member with its node id.
+    fn is_new(&self, id: u64) -> bool {
+        self.life_of(node_part(id)).is_none_or(|known| known < id)
+    }
+
+    /// Applies a change on the node `own`. Removing or promoting an unknown id, or adding a known one, has no effect, because
+    /// the log may be replayed from its start to a node that began as a learner.
+    ///
+    /// A node that applies its own removal keeps itself as a learner. It then never campaigns, and its data stays its own.
+    pub fn apply(&mut self, change: Change, own: u64) {
         match change {
             Change::Replace { old, new } => {
-                self.voters.retain(|id| *id != old);
-                self.learners.retain(|id| *id != old);
-                if self.life_of(node_part(new)).is_none_or(|known| known < new) {
-                    self.learners.push(new);
-                    self.learners.sort_unstable();
-                }
+                self.remove(old);
+                self.add_learner(new);
             }
             Change::Promote { id } => {
                 if self.role(id) == Some(NodeRole::Learner) {
-                    self.learners.retain(|learner| *learner != id);
+                    self.remove(id);
                     self.voters.push(id);
                     self.voters.sort_unstable();
                 }
             }
+            Change::AddLearner { id } => self.add_learner(id),
+            Change::Remove { id } => {
+                self.remove(id);
+                if id == own {
+                    self.add_learner(id);
+                }
+            }
+        }
+    }
+
+    fn remove(&mut self, id: u64) {
+        self.voters.retain(|voter| *voter != id);
+        self.learners.retain(|learner| *learner != id);
+    }
+
+    fn add_learner(&mut self, id: u64) {
+        if self.is_new(id) {
+            self.learners.push(id);
+            self.learners.sort_unstable();
         }
     }
 
@@ -183,6 +230,8 @@ impl Change {
                 put_single(&mut out, LEARNS, new);
             }
             Self::Promote { id } => put_single(&mut out, VOTES, id),
+            Self::AddLearner { id } => put_single(&mut out, LEARNS, id),
+            Self::Remove { id } => put_single(&mut out, REMOVED, id),
         }
         out.into()
     }
@@ -194,6 +243,8 @@ impl Change {
         let (kind, id) = take_single(&mut left)?;
         let found = match kind {
             VOTES => Self::Promote { id },
+            LEARNS => Self::AddLearner { id },
+            REMOVED if left.is_empty() => Self::Remove { id },
             REMOVED => match take_single(&mut left)? {
                 (LEARNS, new) => Self::Replace { old: id, new },
                 _ => return None,
@@ -206,7 +257,7 @@ impl Change {
     /// The id that this change promotes to voter, if any.
     pub(crate) const fn promotes(self) -> Option<u64> {
         match self {
-            Self::Replace { .. } => None,
+            Self::Replace { .. } | Self::AddLearner { .. } | Self::Remove { .. } => None,
             Self::Promote { id } => Some(id),
         }
     }
@@ -215,13 +266,13 @@ impl Change {
     fn is_sound(self) -> bool {
         match self {
             Self::Replace { old, new } => old != 0 && old < new && node_part(old) == node_part(new),
-            Self::Promote { id } => id != 0,
+            Self::Promote { id } | Self::AddLearner { id } | Self::Remove { id } => id != 0,
         }
     }
 }
 
 /// The node id within a Raft id.
-fn node_part(id: u64) -> u32 {
+pub(crate) fn node_part(id: u64) -> u32 {
     (id >> 32) as u32
 }
 

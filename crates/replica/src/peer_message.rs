@@ -104,6 +104,12 @@ impl PeerMessage {
         !self.message.entries.is_empty()
     }
 
+    /// The commit index that the sender reports.
+    #[must_use]
+    pub fn commit(&self) -> u64 {
+        self.as_raft().commit
+    }
+
     /// Whether this is an append. Appends refer to log positions, so they must not be reordered.
     #[must_use]
     pub fn is_of_log(&self) -> bool {

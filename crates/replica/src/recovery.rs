@@ -124,7 +124,8 @@ pub enum RecoveryError {
 impl Recovery {
     pub(crate) fn begin(config: ReplicaConfig) -> Result<Self, RecoveryError> {
         config.validate()?;
-        let tail = LogTail::new(config.applied, config.applied_epoch.get(), config.keep_bytes());
+        let tail =
+            LogTail::new(config.applied, config.applied_epoch.get(), config.limits.keep_bytes_for(&config.members));
         let handed_out = config.applied;
         let hard_state = HardState::default();
         let members = config.members.clone();
@@ -243,6 +244,12 @@ impl Recovery {
         Replica::start(&self.config, self.tail, started).map_err(RecoveryError::Library)
     }
 
+    /// The index of the last entry that was fed, committed or not.
+    #[must_use]
+    pub fn last_log_index(&self) -> u64 {
+        self.tail.last_log_index()
+    }
+
     /// The membership from the checkpoint plus the changes delivered since.
     #[must_use]
     pub const fn members(&self) -> &Membership {
@@ -309,7 +316,7 @@ impl Recovery {
             return Err(RecoveryError::OverwritesCommitted { log_index });
         }
         let base = log_index - 1;
-        self.tail = LogTail::new(base, 0, self.config.keep_bytes());
+        self.tail = LogTail::new(base, 0, self.config.limits.keep_bytes_for(&self.members));
         self.base_known = base == 0;
         self.seeded = true;
         Ok(())
@@ -358,7 +365,8 @@ impl Recovery {
         });
         let entries: Vec<Entry> = entries.map(Entry::from_raft).filter(Entry::has_payload).collect();
         for (log_index, change) in entries.iter().filter_map(|entry| Some((entry.log_index, entry.change()?))) {
-            self.members.apply(change);
+            self.members.apply(change, self.config.id);
+            self.tail.keep(self.config.limits.keep_bytes_for(&self.members));
             (self.changed_at, self.promoted) = (log_index, change.promotes());
         }
         entries

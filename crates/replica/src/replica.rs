@@ -18,11 +18,12 @@ use std::collections::VecDeque;
 use bytes::Bytes;
 use mortarmq_types::{Epoch, Mutant};
 use raft::RawNode;
+use raft::StateRole;
 use raft::eraftpb::{self, MessageType};
 use slog::{Discard, Logger, o};
 use thiserror::Error;
 
-use crate::config::ReplicaConfig;
+use crate::config::{Limits, ReplicaConfig};
 use crate::entry::HardState;
 use crate::log_tail::LogTail;
 use crate::membership::{Change, Membership};
@@ -54,10 +55,7 @@ pub struct Replica {
     changes: VecDeque<(u64, Change)>,
     /// In this leadership term, appends from this index on tell followers that the last change is committed.
     told_from: u64,
-    place: usize,
-    places: usize,
-    unsynced_limit_bytes: u64,
-    uncommitted_limit_bytes: u64,
+    limits: Limits,
     tick: u64,
     outputs: VecDeque<Output>,
     ready_queue: ReadyQueue,
@@ -152,10 +150,7 @@ impl Replica {
             promoted,
             changes: VecDeque::new(),
             told_from: 0,
-            place: config.place,
-            places: config.places,
-            unsynced_limit_bytes: config.limits.unsynced_bytes,
-            uncommitted_limit_bytes: config.limits.uncommitted_bytes,
+            limits: config.limits,
             tick: 0,
             outputs: VecDeque::new(),
             ready_queue: ReadyQueue::default(),
@@ -182,6 +177,11 @@ impl Replica {
     pub fn handle_tick(&mut self) {
         self.tick += 1;
         self.raw.tick();
+        let raft = &mut self.raw.raft;
+        // A voter campaigns at this point. A learner, which may have been removed, must not wait for a silent leader either.
+        if raft.state == StateRole::Follower && !raft.promotable() && raft.pass_election_timeout() {
+            raft.become_follower(raft.term, raft::INVALID_ID);
+        }
         self.give_way_if_the_disk_hangs();
         let is_leaderless = self.raw.raft.leader_id == raft::INVALID_ID;
         self.leaderless_ticks = if is_leaderless { self.leaderless_ticks + 1 } else { 0 };
@@ -201,7 +201,7 @@ impl Replica {
             return false;
         }
         self.distrust_commit(&mut message);
-        let is_behind = self.ready_queue.unsynced_bytes() > self.unsynced_limit_bytes;
+        let is_behind = self.ready_queue.unsynced_bytes() > self.limits.unsynced_bytes;
         if is_behind && !message.entries.is_empty() {
             return false;
         }
@@ -217,6 +217,11 @@ impl Replica {
         }
         // Errors here mean a stale message; the sender retransmits if needed.
         let _ = self.raw.step(message);
+        if Mutant::LearnerCounts.is_on() && self.is_leader() {
+            let acknowledged = self.members.learners().iter().map(|id| self.matched(*id)).max().unwrap_or(0);
+            let (log, term) = (&mut self.raw.raft.r.raft_log, self.durable_term);
+            log.maybe_commit(acknowledged.min(log.persisted), term);
+        }
         self.after_input();
         is_of_the_leader
     }
@@ -300,7 +305,7 @@ impl Replica {
     /// Starts an election without waiting for the timeout, if this replica is the only voter. A single voter does this
     /// automatically when it starts.
     pub fn campaign_now(&mut self) {
-        if self.is_alone() {
+        if self.is_only_voter() {
             self.raw.campaign().expect("the raft library never rejects a local campaign");
             self.after_input();
         }

@@ -87,6 +87,8 @@ pub struct Config {
     pub initial: Defaults,
     /// The initial values that were set explicitly. The node warns if the catalog differs from them.
     pub initial_set: Vec<DefaultKey>,
+    /// The rate at which a joining node copies the leader's data, in bytes per second; 0 for no limit.
+    pub catch_up_bytes_per_s: u64,
     /// The scrub's read rate in bytes per second; 0 disables it.
     pub scrub_bytes_per_s: u64,
     /// The upper limit on the wait of a PULL.
@@ -300,7 +302,14 @@ impl Settings {
         let (peer_tls, secret) = (tls::check_peers(peer_tls)?, value("peer_secret").secret());
         Ok(Config {
             node_id,
-            cluster: peers::check(node_id, peers, value("listen_peer").address(), secret, peer_tls)?,
+            cluster: peers::check(
+                node_id,
+                peers,
+                value("listen_peer").address(),
+                secret,
+                peer_tls,
+                value("join").flag(),
+            )?,
             listen_client: address("listen_client")?,
             listen_ws: optional("listen_ws")?,
             listen_http: optional("listen_http")?,
@@ -331,6 +340,7 @@ impl Settings {
             disk_reserve_bytes: value("disk_reserve_bytes").number(),
             initial: self.initial(),
             initial_set: self.initial_set(),
+            catch_up_bytes_per_s: value("catch_up_bytes_per_s").number(),
             scrub_bytes_per_s: value("scrub_bytes_per_s").number(),
             poll_max_wait_ms: value("poll_max_wait_ms").number(),
             publish_timeout_ms: value("publish_timeout_ms").number(),

@@ -25,8 +25,10 @@ pub mod metrics;
 mod runtime;
 pub mod server;
 
-/// Offline verification of a data directory, for the command line.
-pub use mortarmq_storage::{DirectoryLock, Finding, LockError, RealDisk, Summary, VerifyError};
+/// Offline work on data directories and backups, for the command line.
+pub use mortarmq_storage::{
+    DirectoryLock, Disk, Finding, LockError, RealDisk, Summary, VerifyError, backup, make_private,
+};
 
 /// Access control, for the commands that create tokens.
 pub use mortarmq_service::access;
@@ -43,7 +45,7 @@ pub use host::file_system::{FileSystem, Keeps, file_system, known_file_system};
 pub use host::machine::free_bytes;
 pub use host::open_files::{FILES_WANTED, TooFewFiles, client_places};
 pub use mortarmq_http::CrossSiteGuard;
-pub use mortarmq_node::drive::{ForeignData, RecoverError, verify};
+pub use mortarmq_node::drive::{ForeignData, RecoverError, RestoreError, Restored, restore, verify};
 pub use mortarmq_sqs::is_key_id as is_sqs_key_id;
 pub use runtime::threads::EXIT_DISK_FAILED;
 pub use server::{Addresses, Running, Server, StartError};

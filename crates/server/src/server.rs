@@ -1,5 +1,7 @@
 //! Lifecycle of a node process: lock the data directory, recover, lead, listen, and shut down.
 
+mod cluster;
+mod error;
 mod listen;
 
 use std::io;
@@ -11,24 +13,25 @@ use std::sync::mpsc as std_mpsc;
 use std::thread::JoinHandle;
 use std::time::Duration;
 
-use mortarmq_node::drive::{self, DiskSpace, ForeignData, JournalBatchWriter, RecoverError, RecoveredNode, STEP_BYTES};
+use mortarmq_node::drive::{DiskSpace, JournalBatchWriter, RecoveredNode, STEP_BYTES};
 use mortarmq_service::access::Access;
 use mortarmq_storage::Recovered as Found;
-use mortarmq_storage::{DirectoryLock, Disk, Identity, LockError, RealDisk};
+use mortarmq_storage::{DirectoryLock, Disk, LockError, RealDisk};
 use mortarmq_transport::FileFault;
-use tokio::runtime::Handle;
 use tokio::sync::mpsc;
 
+pub use self::error::StartError;
 use self::listen::Listeners;
 use crate::admin::health::HealthSampler;
 use crate::client::sockets::Sockets;
 use crate::cluster::certificates::Certificates;
-use crate::cluster::peers::{AssemblyError, Entry, StartupAdmin, Why};
+use crate::cluster::peers::{Peers, nodes_file};
+use crate::cluster::relay::Handlers;
 use crate::config::Config;
 use crate::disk::journal_writer::JournalWriter;
 use crate::disk::recovery::{Recovered, RecoverySummary, messages, recover};
 use crate::disk::{read_pool, scrub, segment_writer, space_watch};
-use crate::host::open_files::{Permits, TooFewFiles, places};
+use crate::host::open_files::{Permits, places};
 use crate::metrics::Metrics;
 use crate::runtime::event::Event;
 use crate::runtime::inbox::{EventSender, inbox};
@@ -65,6 +68,10 @@ pub struct Running {
     process: Option<Process>,
     certificates: Certificates,
     access: Access,
+    data_dir: PathBuf,
+    places: Permits,
+    /// For the connections that other nodes proxy, should this one gain peers.
+    handlers: Handlers,
 }
 
 /// The resources to shut down, in field order.
@@ -73,6 +80,7 @@ struct Process {
     /// Closes once all connections are closed.
     all_closed: mpsc::Receiver<()>,
     shared: Arc<Shared>,
+    peers: Peers,
     room: Arc<DiskSpace>,
     /// Dropping this stops the disk watch.
     watch_disk: std_mpsc::Sender<()>,
@@ -80,73 +88,6 @@ struct Process {
     scrub: std_mpsc::Sender<()>,
     threads: Vec<JoinHandle<()>>,
     _lock: DirectoryLock,
-}
-
-/// The reason why a node failed to start.
-#[derive(Debug, thiserror::Error)]
-pub enum StartError {
-    /// The data directory is in use, or cannot be locked.
-    #[error("cannot use the data directory")]
-    Lock(#[source] LockError),
-    /// The disk reserve file cannot be used.
-    #[error("cannot use the disk reserve in {}", .path.display())]
-    Reserve {
-        /// The data directory.
-        path: PathBuf,
-        /// The I/O error.
-        source: io::Error,
-    },
-    /// The disk is full, the reserve is used up, and recovery must write more than it may hold in memory.
-    #[error(
-        "the disk is full: {} needs at least {} MiB more to start; free some space and start again, no data is lost",
-        .path.display(), .bytes.div_ceil(1 << 20)
-    )]
-    NoRoom {
-        /// The data directory.
-        path: PathBuf,
-        /// The bytes left to write when the start failed, or one growth step of a journal file.
-        bytes: u64,
-    },
-    /// The data belongs to another node, or its owner cannot be determined.
-    #[error("this node cannot use the data directory")]
-    ForeignData(#[source] ForeignData),
-    /// The node cannot join its cluster.
-    #[error("this node cannot join its cluster")]
-    Assembly(#[source] AssemblyError),
-    /// Recovery failed.
-    #[error(transparent)]
-    Recover(RecoverError),
-    /// The boot id cannot be read.
-    #[error("cannot read the boot id")]
-    Boot(#[source] io::Error),
-    /// The system's random number generator failed.
-    #[error("cannot read from the system's random number generator: {0}")]
-    Random(String),
-    /// The system allows too few open files.
-    #[error("not enough file descriptors")]
-    OpenFiles(#[source] TooFewFiles),
-    /// A thread cannot be spawned.
-    #[error("cannot start a thread")]
-    Thread(#[source] io::Error),
-    /// The node did not become ready in time.
-    #[error("the node did not become ready within {} s; see its log", READY_TIME.as_secs())]
-    NotReady,
-    /// The TLS files cannot be used.
-    #[error("cannot set up TLS (tls_cert, tls_key)")]
-    Tls(#[source] FileFault),
-    /// The TLS files for peer links cannot be used.
-    #[error("cannot set up TLS between nodes (peer_tls_cert, peer_tls_key, peer_tls_ca)")]
-    PeerTls(#[source] FileFault),
-    /// A listener cannot be opened.
-    #[error("cannot listen on {address} ({key})")]
-    Bind {
-        /// The configuration key of the address.
-        key: &'static str,
-        /// The address.
-        address: SocketAddr,
-        /// The I/O error.
-        source: io::Error,
-    },
 }
 
 impl Server {
@@ -168,10 +109,20 @@ impl Server {
         let runtime = Sockets::start().map_err(StartError::Thread)?;
         runtime.spawn(round.run());
         // Check ownership first, so that another node's data is never modified. This writes only to a new directory.
-        let (identity, entry) = identity(&config, &*disk, &runtime, &certificates, places)?;
+        let peers = Peers::default();
+        let (identity, entry) = cluster::identity(&config, &*disk, (&runtime, &peers), &certificates, places)?;
         let (room, cluster_id) = (room(&config, &disk, &events)?, identity.cluster_id);
-        let Recovered { drive, begun } = recover(&config, &identity, &disk, &room)?;
+        let Recovered { drive, begun } = recover(&config, (&identity, &peers.directory.table()), &disk, &room)?;
         let RecoveredNode { node, journal, segments, unwritten, is_new, found: Found { torn, .. }, .. } = drive;
+        peers.directory.adopt(Arc::clone(&node.shard().state().nodes));
+        let has_peers = node.has_peers();
+        cluster::check_peers(&config, &identity.peers, &peers.directory.table(), has_peers)?;
+        runtime.spawn(nodes_file::keep(
+            peers.directory.clone(),
+            Arc::clone(&disk),
+            config.data_dir.clone(),
+            cluster_id,
+        ));
         if let Err(error) = mortarmq_storage::make_private(&config.data_dir) {
             tracing::warn!(%error, "cannot close the data directory to other users");
         }
@@ -191,40 +142,35 @@ impl Server {
         threads.push(thread);
         let scrub = scrub::start_for(&config, disk, Arc::clone(&metrics), events.clone());
         let (scrub, scrubs) = scrub.map_err(StartError::Thread)?;
-        let (watch_disk, watches) = watch_disk(&config, &room, &metrics, &status, entry.as_ref())?;
+        let (watch_disk, watches) = watch_disk(&config, &room, &metrics, &status, &peers)?;
         threads.extend([scrubs, watches]);
         let ((ready, is_ready), found) = (std_mpsc::sync_channel(1), messages(&node));
-        // Accept links before dialing, because the peers dial back at once.
+        let shared = Arc::new(Shared::new(events, &config, metrics, Arc::clone(&status)));
         if let Some(entry) = &entry {
-            entry.open(events.clone());
+            entry.open(&runtime, shared.events());
+            shared.relay.get_or_init(|| Arc::new(entry.relay(&status)));
         }
-        let peers = entry.as_ref().map(|entry| entry.links(&runtime)).unwrap_or_default();
-        let channels = Channels { events: inbox, journal, segments, reads, wake_batcher, peers, ready };
-        let shard_loop = ShardLoop::new(node, channels, Arc::clone(&status));
+        let channels = Channels { events: inbox, journal, segments, reads, wake_batcher, peers: peers.links(), ready };
+        let shard_loop = ShardLoop::new(node, channels, status);
         // Join these first: the other threads end when the loop drops its ends of their channels.
         let of_shard = shard_threads::start(shard_loop, jobs, move |job, later| writer.carry_out(job, later));
         threads.splice(..0, of_shard.map_err(StartError::Thread)?);
-        let shared = shared(events, &config, metrics, status, entry.as_ref());
         let (alive, all_closed) = mpsc::channel(1);
-        let process = Process { runtime, all_closed, shared, room, watch_disk, scrub, threads, _lock: lock };
+        let process = Process { runtime, all_closed, shared, peers, room, watch_disk, scrub, threads, _lock: lock };
         // A cluster node does not wait here. It serves once there is a leader, and reports its own readiness.
-        let counted = if entry.is_some() { Ok(found) } else { is_ready.recv_timeout(READY_TIME) };
-        let listening = match counted {
-            Ok(messages) => {
-                let recovery = RecoverySummary { is_new, messages, seconds: begun.elapsed().as_secs_f64(), torn };
-                let (acceptor, entry) = (certificates.acceptor(), entry.as_ref());
-                let listeners = Listeners { process: &process, config: &config, cluster_id, acceptor, places, entry };
-                listeners.open(alive).map(|addresses| (addresses, recovery))
-            }
-            Err(_) => Err(not_ready(&config, &process.room)),
-        };
-        let (mut addresses, recovery) = match listening {
-            Ok(listening) => listening,
-            Err(error) => return Err(process.end_with(error)),
-        };
+        let counted = if has_peers { Ok(found) } else { is_ready.recv_timeout(READY_TIME) };
+        let listeners =
+            Listeners { process: &process, config: &config, cluster_id, acceptor: certificates.acceptor(), places };
+        let counted = counted.map_err(|_| not_ready(&config, &process.room));
+        let (messages, (mut addresses, handlers)) =
+            match counted.and_then(|count| Ok((count, listeners.open(alive, entry.as_ref())?))) {
+                Ok(listening) => listening,
+                Err(error) => return Err(process.end_with(error)),
+            };
         addresses.peer = entry.map(|entry| entry.address);
-        let access = process.shared.queue.access().clone();
-        Ok(Running { addresses, recovery, process: Some(process), certificates, access })
+        let recovery = RecoverySummary { is_new, messages, seconds: begun.elapsed().as_secs_f64(), torn };
+        let (access, data_dir) = (process.shared.queue.access().clone(), config.data_dir);
+        Ok(Running { addresses, recovery, process: Some(process), certificates, access, data_dir, places, handlers })
     }
 }
 
@@ -293,7 +239,7 @@ impl Process {
 
     /// Shuts down in order: connections, shard loop, storage threads, runtime. The directory lock is released last.
     fn end(self) {
-        let Self { runtime, mut all_closed, shared, room: _, watch_disk, scrub, threads, _lock } = self;
+        let Self { runtime, mut all_closed, shared, peers: _, room: _, watch_disk, scrub, threads, _lock } = self;
         shared.send(Event::StandAside);
         shared.stop.send_replace(true);
         let closed = runtime.block_on(async {
@@ -324,18 +270,6 @@ fn lock(config: &Config) -> Result<DirectoryLock, StartError> {
     DirectoryLock::acquire(&config.data_dir).map_err(StartError::Lock)
 }
 
-/// Builds the state shared by all connections, including the proxy to the leader in a cluster.
-fn shared(
-    events: EventSender,
-    config: &Config,
-    metrics: Arc<Metrics>,
-    status: Arc<Status>,
-    entry: Option<&Entry>,
-) -> Arc<Shared> {
-    let relay = entry.map(|entry| entry.relay(&status));
-    Arc::new(Shared::new(events, config, metrics, status).with_relay(relay))
-}
-
 /// Returns the reason why the node did not become ready in time.
 fn not_ready(config: &Config, room: &DiskSpace) -> StartError {
     // On a full disk, the journal cannot write the leader's first batch.
@@ -349,46 +283,19 @@ fn watch_disk(
     room: &Arc<DiskSpace>,
     metrics: &Arc<Metrics>,
     status: &Arc<Status>,
-    entry: Option<&Entry>,
+    peers: &Peers,
 ) -> Result<(std_mpsc::Sender<()>, JoinHandle<()>), StartError> {
     let health = HealthSampler {
         data_dir: config.data_dir.clone(),
         room: Arc::clone(room),
         metrics: Arc::clone(metrics),
         status: Arc::clone(status),
-        links: entry.map(|entry| Arc::clone(&entry.known)),
+        links: Arc::clone(&peers.known),
     };
     health.sample();
     let (watch, ended) = std_mpsc::channel();
     let thread = threads::spawn("disk", move || space_watch::watch(&health.room, &ended, || health.sample()));
     Ok((watch, thread.map_err(StartError::Thread)?))
-}
-
-/// Establishes the data directory's identity. In a cluster, also starts the peer listener and returns it.
-fn identity(
-    config: &Config,
-    disk: &dyn Disk,
-    runtime: &Handle,
-    certificates: &Certificates,
-    places: Permits,
-) -> Result<(Identity, Option<Entry>), StartError> {
-    let Some(cluster) = &config.cluster else {
-        let identity = drive::claim(disk, &config.data_dir, config.node_id, new_cluster);
-        return Ok((identity.map_err(StartError::ForeignData)?, None));
-    };
-    let mut entry = Entry::begin(runtime, config.node_id, cluster, &config.data_dir, certificates.peers(), places)?;
-    let why = Why::default();
-    let room = StartupAdmin::open(runtime, config.listen_admin, certificates.acceptor(), why.clone())?;
-    let identity = runtime.block_on(entry.identity(disk, &config.data_dir, &why));
-    room.close(runtime);
-    Ok((identity.map_err(StartError::Assembly)?, Some(entry)))
-}
-
-/// Generates the id of a new cluster.
-fn new_cluster() -> io::Result<[u8; 16]> {
-    let mut id = [0; 16];
-    getrandom::fill(&mut id).map_err(io::Error::other)?;
-    Ok(id)
 }
 
 /// Allocates the disk reserve before any other write, and makes the disk state the loop's first event.

@@ -6,7 +6,7 @@
 //! Reading order: [`command`] (inputs), [`state`] (data and invariants), [`mod@apply`] (one file per command), [`outcome`] and
 //! [`effect`] (outputs), [`dead_letter`] (dead-letter headers), `snapshot` (checkpoint format), [`record`] (message format),
 //! [`ledger`] and [`link_event`] (history for traces), [`catalog`] (owners, schemas and users), [`profile`] and [`move_task`]
-//! (the parts of a queue that SQS clients need).
+//! (the parts of a queue that SQS clients need), [`nodes`] (the node table).
 
 pub mod apply;
 pub mod catalog;
@@ -19,6 +19,7 @@ pub mod ledger;
 pub mod link_event;
 pub mod move_task;
 pub mod names;
+pub mod nodes;
 pub mod outcome;
 pub mod producer;
 pub mod profile;
@@ -45,6 +46,7 @@ pub use effect::{
 };
 pub use idempotency::IdempotencyKey;
 pub use move_task::{MOVED_AT_HEADER, MoveFault, MoveStatus, MoveTask};
+pub use nodes::{NodeAddresses, NodeRow, NodeStatus, NodeTable};
 pub use outcome::{DeadLetterCode, LinkError, Outcome, Published, Refusal, SettleCode};
 pub use profile::Profile;
 pub use retention::Retention;

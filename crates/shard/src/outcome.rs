@@ -201,6 +201,9 @@ pub enum Refusal {
     /// A profile is based on a version that is not the current one.
     #[error("another request changed the queue at the same time; nothing was changed")]
     ProfileVersion,
+    /// A change of the node table is based on a version that is not the current one.
+    #[error("another request changed the cluster's nodes at the same time; nothing was changed")]
+    NodeTableVersion,
     /// The source of a move task already has one that is running.
     #[error("a move task is already running for this queue")]
     MoveTaskRunning,

@@ -377,6 +377,7 @@ impl Loading {
             paths: self.paths,
             links: Links::default(),
             move_tasks: MoveTasks::default(),
+            nodes: head.nodes,
             last_topic: head.last_topic,
             last_path: head.last_path,
             timers: ByTopic::default(),

@@ -44,7 +44,7 @@ macro_rules! settings {
 settings! {
     /// Seeds all randomness that the plan does not fix: latencies, the data that survives a power loss, and consumer behavior.
     seed = 1;
-    /// Nodes: one, three or five.
+    /// Nodes that found the cluster: one, three or five.
     nodes = 1;
     /// Typical latency between nodes, in microseconds.
     peer_us = 200;
@@ -157,6 +157,14 @@ settings! {
     visibility_percent = 0;
     /// Whether a client uses a named dead-letter topic and move tasks, on three queues of its own.
     move_tasks = 0;
+    /// Additional machines, up to a total of seven. If there are any, an operator keeps adding and removing nodes.
+    spare_nodes = 0;
+    /// Typical time between two of that operator's requests, in milliseconds.
+    resize_ms = 2_000;
+    /// Membership changes that are followed at once by a partition between the old voters and the others, per hundred.
+    resize_cut_percent = 0;
+    /// Typical time between two backups, in milliseconds; 0 for none.
+    backup_ms = 0;
 }
 
 /// The complete input of a run.

@@ -85,7 +85,7 @@ impl Shrinker {
         let usual = Settings::default().rows();
         for (name, value) in self.plan.settings.rows() {
             // A cluster relies on the scrub. Without it, a plan would fail even with a correct broker.
-            if name == "scrub_ms" && self.plan.settings.nodes > 1 {
+            if name == "scrub_ms" && self.plan.settings.nodes + self.plan.settings.spare_nodes > 1 {
                 continue;
             }
             let usual = usual.iter().find(|(known, _)| *known == name).map_or(0, |(_, value)| *value);

@@ -4,6 +4,7 @@ mod calls;
 mod cluster;
 mod links;
 mod losses;
+mod operations;
 mod visibility;
 
 use mortarmq_util::Rng;
@@ -19,6 +20,7 @@ pub fn draw(seed: u64) -> Plan {
     links::add(&mut plan);
     losses::add(&mut plan);
     visibility::add(&mut plan);
+    operations::add(&mut plan);
     plan.steps.sort_by_key(|step| step.at_us);
     plan
 }

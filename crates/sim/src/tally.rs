@@ -139,6 +139,13 @@ pub const RARE_STATES_OF_SEVERAL: &[&str] = &[
     "receive repeated after a failover",
     "move task resumed after a failover",
     "snapshot installed during a move task",
+    "membership change completed",
+    "membership request during a change",
+    "membership change rejected for lack of a majority",
+    "partition during a membership change",
+    "node removed",
+    "damaged node removed",
+    "all founders replaced",
 ];
 
 /// Rare states that a batch of single-node runs must reach.
@@ -216,4 +223,7 @@ pub const RARE_STATES: &[&str] = &[
     "move task canceled",
     "move without its destination",
     "move without its origin",
+    "backup restored",
+    "backup update interrupted",
+    "node directory restored",
 ];

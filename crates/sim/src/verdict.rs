@@ -80,7 +80,7 @@ pub fn play(plan: &Plan, keep: Keep) -> Outcome {
             Err(error) => failure = Some(format!("cannot read the history: {error}")),
         }
     }
-    tally.clusters = u64::from(plan.settings.nodes > 1);
+    tally.clusters = u64::from(plan.settings.nodes + plan.settings.spare_nodes > 1);
     tally.singles = 1 - tally.clusters;
     Outcome {
         failure,

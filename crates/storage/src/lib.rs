@@ -12,11 +12,14 @@
 //! [`Staging`] fetches and installs another node's checkpoint; startup calls [`resume_install`] before loading the local one.
 //! `repairing` sets a corrupt journal or checkpoint aside for a rebuild from peers; `damaged_range` identifies bytes to repair.
 //!
+//! [`backup`] keeps a checkpoint and its files in a directory of their own.
+//!
 //! [`verify()`] checks an offline data directory and reports damage; [`Scrub`] does so incrementally while a node is running.
 //!
 //! Start reading at [`disk`] (durability guarantees, and the in-memory disk that loses power on command), then
 //! `journal/layout.rs` (format), `journal/recover.rs` (torn write or corruption), [`segment`], `ledger` and [`checkpoint`].
 
+pub mod backup;
 pub mod checkpoint;
 mod damaged_range;
 pub mod disk;
@@ -26,6 +29,7 @@ mod ledger;
 mod repairing;
 mod reserve;
 mod scrub;
+mod sealed_file;
 pub mod segment;
 mod staging;
 mod verify;
@@ -46,6 +50,7 @@ pub use ledger::LedgerRecord;
 pub use repairing::{Repairing, RepairingError};
 pub use reserve::{Reserve, ReserveOptions};
 pub use scrub::{PassDone, Scrub, ScrubStep};
+pub use sealed_file::{SealedFile, SealedFileError};
 pub use segment::{
     AppendError, DirectoryError, FlushError, IndexEntry, PendingCheckpoint, ReadError, RepairError, RepairOutcome,
     SegmentOptions, SegmentReader, SegmentRecord, SegmentWriter, StoredRecord,

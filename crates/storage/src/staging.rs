@@ -28,6 +28,7 @@ use crate::disk::{Disk, DiskFile, is_full};
 use crate::segment::{FileIdentity, have_diverged};
 
 pub use install::{finish_install, resume_install};
+pub(crate) use install::{remove_older_checkpoints, sweep};
 
 /// The staging area for a checkpoint that is being fetched from another node.
 pub struct Staging {
@@ -127,20 +128,21 @@ impl Staging {
         if open.wanted.is_some() {
             return Ok(self.wants());
         }
-        let Some(loaded) = &open.loaded else { return self.look_at_checkpoint() };
-        let (place, mut looked_at_bytes) = (open.place, 0);
-        let list: Vec<CheckpointFile> = loaded.files.list().iter().skip(place).cloned().collect();
-        for (place, file) in list.iter().enumerate() {
+        if open.loaded.is_none() {
+            return self.look_at_checkpoint();
+        }
+        let mut looked_at_bytes = 0;
+        while let Some(file) = self.listed(0) {
             if looked_at_bytes > CHECK_BYTES {
                 return Ok(StagingStep::Checking);
             }
             looked_at_bytes += file.bytes;
-            let Some(path) = self.find(file)? else { return self.want(file.clone()) };
-            if self.contradicts_local(file, &path) {
+            let Some(path) = self.find(&file)? else { return self.want(file) };
+            if self.contradicts_local(&file, &path) {
                 self.open = None;
                 return Ok(StagingStep::Diverged);
             }
-            if !self.was_synced(&path, list.get(place + 1))? && !self.write_again(&path)? {
+            if !self.was_synced(&path, self.listed(1).as_ref())? && !self.write_again(&path)? {
                 return Ok(self.no_room());
             }
             if let Some(open) = &mut self.open {
@@ -217,6 +219,12 @@ impl Staging {
         self.open = None;
         self.own.clear();
         install::sweep(&*self.disk, &self.data_dir)
+    }
+
+    /// The next file to check, or the one that many places after it.
+    fn listed(&self, ahead: usize) -> Option<CheckpointFile> {
+        let open = self.open.as_ref()?;
+        open.loaded.as_ref()?.files.list().get(open.place + ahead).cloned()
     }
 
     /// Returns the path of a complete local copy of a listed file, either installed or staged, if there is one.
@@ -355,7 +363,7 @@ pub(crate) fn staged(path: &Path) -> PathBuf {
     PathBuf::from(name)
 }
 
-fn crc_of(file: &dyn DiskFile, path: &Path, bytes: u64) -> Result<u32, StagingError> {
+pub(crate) fn crc_of(file: &dyn DiskFile, path: &Path, bytes: u64) -> Result<u32, StagingError> {
     let (mut crc, mut offset, mut buffer) =
         (0, 0, vec![0; READ_BYTES.min(usize::try_from(bytes).unwrap_or(READ_BYTES))]);
     while offset < bytes {
@@ -385,4 +393,4 @@ const CHECK_BYTES: u64 = 64 << 20;
 const READ_BYTES: usize = 1 << 20;
 
 #[cfg(test)]
-mod tests;
+pub(crate) mod tests;

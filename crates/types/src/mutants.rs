@@ -179,6 +179,14 @@ mutants! {
     ReleaseRecordedAsNack = "release-recorded-as-nack";
     /// The end of a delivery does not wake its group, so the next messages wait.
     EndWakesNobody = "end-wakes-nobody";
+    /// A learner's acknowledgment counts toward the quorum (P1).
+    LearnerCounts = "learner-counts";
+    /// The leader makes two changes of the voters at once, so that two majorities may not overlap (P1, P10).
+    TwoChangesAtOnce = "two-changes-at-once";
+    /// A leader that is leaving removes itself instead of transferring leadership first (P12).
+    LeaderRemovesItself = "leader-removes-itself";
+    /// A checkpoint deletes the files of a backup that is in progress.
+    PinnedFileDeleted = "pinned-file-deleted";
 }
 
 impl Mutant {

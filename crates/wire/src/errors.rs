@@ -264,6 +264,14 @@ registry! {
         [StaysOpen, Refused, RetryIsVain, Client] LINK_CONFLICT:
         "the request conflicts with a link between a parent and a child, such as a publish to a delay child",
         "use the parent, or detach the child";
+    UnknownNode = 0x001A
+        [StaysOpen, Refused, RetryIsVain, Client] UNKNOWN_NODE:
+        "the cluster has no node with this id",
+        "check the id with mortarmq members list";
+    UnknownBackup = 0x001B
+        [StaysOpen, Refused, RetryIsVain, Client] UNKNOWN_BACKUP:
+        "the backup has ended: it was deleted or idle for a minute, the leader changed, or the leader's disk is low",
+        "start another backup; mortarmq backup does so by itself";
     StaleGeneration = 0x0020
         [StaysOpen, Refused, RetryHelps, Client] STALE_GENERATION:
         "the group's partition assignment has changed",

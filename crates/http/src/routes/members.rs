@@ -29,23 +29,23 @@ pub(crate) async fn answer(
     let (mark, QueryResponse::Members(cluster)) = ask(&node, Query::Members).await? else {
         return Err(Refusal::other_answer());
     };
-    let broker = node.api.process.broker();
+    let (broker, addresses) = (node.api.process.broker(), node.api.process.addresses());
     let here = headers.get(HOST).and_then(|host| host.to_str().ok()).unwrap_or_default();
     let member = |view: NodeView| {
         let peer = broker.peers.iter().find(|peer| peer.id == view.id).and_then(|peer| peer.link.as_ref());
         let addr = match listener {
             Listener::Admin => peer.map_or(here, |link| &link.address).to_owned(),
-            Listener::Http => node
-                .api
-                .process
-                .http_address(view.id)
-                .unwrap_or_else(|| if view.id == broker.node_id { here } else { "" }.to_owned()),
+            Listener::Http => {
+                let listed =
+                    addresses.iter().find(|(id, _)| id.get() == view.id).and_then(|(_, it)| it.http.as_deref());
+                listed.unwrap_or(if view.id == broker.node_id { here } else { "" }).to_owned()
+            }
         };
         ListedNode {
             id: view.id,
             addr,
             status: if view.reached { "alive" } else { "dead" }.to_owned(),
-            draining: false,
+            draining: cluster.changes.iter().any(|change| change.id == view.id && change.leaving),
             owned_partitions: if view.leads { cluster.partitions } else { 0 },
             outbound_moves: 0,
             voter: view.role != "learner",
@@ -60,7 +60,7 @@ pub(crate) async fn answer(
         }
     };
     let members = cluster.members.into_iter().map(member).collect();
-    let list = NodeList { members, asking: cluster.asking };
+    let list = NodeList { members, asking: cluster.asking, changes: cluster.changes };
     if listener == Listener::Admin {
         return mark.json(&list);
     }

@@ -2,13 +2,16 @@
 
 pub(crate) mod absent;
 pub(crate) mod attach;
+pub(crate) mod backups;
 pub(crate) mod balance;
 pub(crate) mod broker;
 pub(crate) mod change_defaults;
 pub(crate) mod change_group;
+pub(crate) mod change_members;
 pub(crate) mod change_topic;
 pub(crate) mod children;
 pub(crate) mod create_topic;
+pub(crate) mod decommission;
 pub(crate) mod defaults;
 pub(crate) mod delete_group;
 pub(crate) mod delete_topic;

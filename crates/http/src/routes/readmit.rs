@@ -3,8 +3,8 @@
 
 use mortarmq_admin_api::{ClusterView, Committed, ReadmitRequest};
 use mortarmq_node::{AdminOperation, QueryResponse};
-use mortarmq_types::NodeId;
 
+use super::change_members::node_id;
 use crate::body::JsonBody;
 use crate::intake::Context;
 use crate::parameters::Segments;
@@ -21,9 +21,8 @@ pub(crate) async fn answer(
     Segments(id): Segments<String>,
     JsonBody(ReadmitRequest {}): JsonBody<ReadmitRequest>,
 ) -> RouteResult {
-    let readmitted = id.parse().map(NodeId::new);
-    let readmitted = readmitted.map_err(|_| Refusal::parameter(format!("{id} is not a valid node id")))?;
-    let (position, QueryResponse::Members(view)) = change(&node, AdminOperation::Readmit { node: readmitted }).await?
+    let (position, QueryResponse::Members(view)) =
+        change(&node, AdminOperation::Readmit { node: node_id(&id)? }).await?
     else {
         return Err(Refusal::other_answer());
     };

@@ -85,6 +85,7 @@ impl FakeNode {
                 QueryResponse::Leader(LeaderView { leader_id: Some(to.get()), leader_epoch: 4, quorum_state: 0 })
             }
             AdminOperation::Readmit { node } => QueryResponse::Members(cluster(node.get(), 77, "learner")),
+            AdminOperation::Nodes(_) | AdminOperation::BeginBackup | AdminOperation::Backup(..) => QueryResponse::Done,
             AdminOperation::DeadLetters(_) => {
                 let refused = [("leased".to_owned(), 1), ("unsettled".to_owned(), 2)].into();
                 QueryResponse::Letters(DeadLetterCounts { matched: 9, done: 6, refused })
@@ -143,8 +144,16 @@ impl Process for FakeNode {
         self.readiness.clone()
     }
 
-    fn http_address(&self, _node: u16) -> Option<String> {
-        None
+    fn addresses(&self) -> Vec<(mortarmq_types::NodeId, mortarmq_node::NodeAddresses)> {
+        Vec::new()
+    }
+
+    fn cluster_id(&self) -> [u8; 16] {
+        [7; 16]
+    }
+
+    fn is_draining(&self) -> bool {
+        false
     }
 
     fn metrics(&self) -> std::pin::Pin<Box<dyn Future<Output = String> + Send + '_>> {
@@ -487,5 +496,5 @@ fn cluster(id: u16, incarnation: u32, role: &'static str) -> ClusterView {
         lag_entries: lag,
         silent_ms: None,
     };
-    ClusterView { members: vec![member], asking: Vec::new(), partitions: 6 }
+    ClusterView { changes: Vec::new(), members: vec![member], asking: Vec::new(), partitions: 6 }
 }

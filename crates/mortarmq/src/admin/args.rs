@@ -41,7 +41,7 @@ impl AdminArgs {
     }
 
     /// The addresses, each with its scheme.
-    pub(super) fn bases(&self) -> Result<Vec<String>, Failure> {
+    pub(crate) fn bases(&self) -> Result<Vec<String>, Failure> {
         if self.admin.contains("https://") && !self.tls.is_given() {
             let what = format!("{} requires a CA to verify the certificate", self.admin);
             return Err(Failure::arguments(what, "pass the broker's CA: --tls-ca FILE      (or --tls-ca system)"));

@@ -1,4 +1,6 @@
-//! `members list` and `members readmit`: list the cluster's nodes, or readmit a node that has lost its data.
+//! `members`: lists the cluster's nodes, changes them, or readmits one that has lost its data.
+
+mod change;
 
 use std::time::{Duration, Instant};
 
@@ -8,16 +10,38 @@ use crate::admin::{Admin, AdminArgs, Route};
 use crate::errors::Failure;
 use crate::output::{Cell, RowArgs, Rows, note};
 
-/// List cluster nodes, or readmit one that lost its data
+/// List, add, remove or readmit cluster nodes
 #[derive(Debug, clap::Subcommand)]
 #[command(after_help = "Examples:\n  mortarmq members list")]
 pub(crate) enum Command {
     /// List cluster nodes with their role and replication lag
     ///
     /// Works on any node. Columns: id, incarnation, role (leader, voter, promoting or learner), reached, state,
-    /// lag_entries, lag_bytes. Nodes waiting for readmission are listed on stderr.
+    /// lag_entries, lag_bytes. Nodes that are joining, leaving or waiting are listed on stderr.
     #[command(after_help = "Examples:\n  mortarmq members list")]
     List(ListArgs),
+    /// Add nodes to a running cluster
+    ///
+    /// Start each new node with an empty data directory and `join = true`, before or after this command. Waits until they have
+    /// caught up and vote. The change continues if the command is interrupted.
+    #[command(
+        after_help = "Examples:\n  mortarmq members add 1 2\n  mortarmq members add 3 --peer d:7189 --client d:7188 --force"
+    )]
+    Add(change::AddArgs),
+    /// Remove nodes from a running cluster
+    ///
+    /// Works whether the nodes are up or down. Once it has finished, they can be shut down.
+    #[command(after_help = "Examples:\n  mortarmq members remove 3 4")]
+    Remove(change::RemoveArgs),
+    /// Add a node, and remove another once it has caught up
+    #[command(after_help = "Examples:\n  mortarmq members replace 2 3 --peer d:7189 --client d:7188")]
+    Replace(change::ReplaceArgs),
+    /// Cancel the removal of a node that is still a member
+    #[command(after_help = "Examples:\n  mortarmq members keep 2")]
+    Keep(change::KeepArgs),
+    /// Change the addresses at which a node is reached
+    #[command(after_help = "Examples:\n  mortarmq members address 2 --peer e:7189 --client e:7188")]
+    Address(change::AddressArgs),
     /// Readmit a node that was restarted with an empty data directory
     ///
     /// Works on any node. Waits until the node has caught up and is a voter again.
@@ -67,8 +91,15 @@ fn print(nodes: &NodeList, args: RowArgs) -> Result<(), Failure> {
         ])?;
     }
     rows.finish()?;
+    for change in &nodes.changes {
+        note(change::describe(change));
+    }
     for PendingReadmission { id, .. } in &nodes.asking {
-        note(format_args!("node {id} has no data and is waiting for readmission: mortarmq members readmit {id}"));
+        if role(nodes, *id).is_some() {
+            note(format_args!("node {id} has no data and is waiting for readmission: mortarmq members readmit {id}"));
+        } else if nodes.changes.iter().all(|change| change.id != *id) {
+            note(format_args!("node {id} is waiting to be added: mortarmq members add {id}"));
+        }
     }
     Ok(())
 }
@@ -81,6 +112,11 @@ fn role(nodes: &NodeList, id: u16) -> Option<&str> {
 pub(crate) fn run(command: &Command) -> Result<(), Failure> {
     match command {
         Command::List(args) => print(&Admin::new(&args.admin)?.get(ROUTE)?, args.rows),
+        Command::Add(args) => change::add(args),
+        Command::Remove(args) => change::remove(args),
+        Command::Replace(args) => change::replace(args),
+        Command::Keep(args) => change::keep(args),
+        Command::Address(args) => change::address(args),
         Command::Readmit(args) => readmit(args),
     }
 }
@@ -111,14 +147,18 @@ fn readmit(args: &ReadmitArgs) -> Result<(), Failure> {
     Ok(())
 }
 
-/// Converts the response of a readmission to the fields of the node list that are printed.
+/// Converts the response of a change to the fields of the node list that are printed.
 fn as_list(cluster: ClusterView) -> NodeList {
     let listed = |node: NodeView| {
         let NodeView { id, incarnation, role, leads: leader, state, lag_bytes, lag_entries, .. } = node;
         let status = if node.reached { "alive" } else { "dead" }.to_owned();
         ListedNode { id, status, leader, incarnation, role, state, lag_entries, lag_bytes, ..ListedNode::default() }
     };
-    NodeList { members: cluster.members.into_iter().map(listed).collect(), asking: cluster.asking }
+    NodeList {
+        members: cluster.members.into_iter().map(listed).collect(),
+        asking: cluster.asking,
+        changes: cluster.changes,
+    }
 }
 
 const COLUMNS: &[&str] = &["id", "incarnation", "role", "reached", "state", "lag_entries", "lag_bytes"];

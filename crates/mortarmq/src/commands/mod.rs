@@ -1,5 +1,6 @@
 //! One file per command.
 
+pub(crate) mod backup;
 pub(crate) mod balance;
 pub(crate) mod bench;
 pub(crate) mod bench_baseline;
@@ -24,6 +25,7 @@ pub(crate) mod man;
 pub(crate) mod members;
 pub(crate) mod peek;
 pub(crate) mod publish;
+pub(crate) mod restore;
 pub(crate) mod schemas;
 pub(crate) mod serve;
 pub(crate) mod sim;

@@ -25,7 +25,7 @@ use crate::session::Stop;
 /// directory. Initial values apply only to a new cluster; change them later with `mortarmq defaults set`.
 ///
 /// SIGTERM or Ctrl-C stops the node gracefully, and a second signal stops it at once without losing acknowledged data.
-/// SIGHUP reloads the tokens, the users and the TLS files.
+/// SIGHUP reloads the tokens, the users, the peers and the TLS files.
 ///
 /// Exit codes: 0 graceful stop, 1 failed start, 2 invalid configuration, 74 disk failure, 143 second signal. An
 /// internal error aborts the process (SIGABRT).
@@ -93,7 +93,7 @@ fn serve(config: &Config, origins: &[Origin], reread: &dyn Fn() -> Result<Config
         tracing::info!("stopped during startup");
         return Ok(());
     };
-    let running = started.map_err(|error| Failure::local(chain(&error), start_remedy(&error)))?;
+    let mut running = started.map_err(|error| Failure::local(chain(&error), start_remedy(&error)))?;
     if config.allow_anonymous {
         tracing::warn!(
             "NO AUTHENTICATION: anyone who can reach this node can read, change and delete all of its data (allow_anonymous)"
@@ -101,17 +101,22 @@ fn serve(config: &Config, origins: &[Origin], reread: &dyn Fn() -> Result<Config
     }
     banner::print(config, &running);
     systemd::notify("READY=1");
-    runtime.block_on(async {
-        loop {
+    let is_reload = |stop: &mut Stop, reload: &mut reload::Wish| {
+        runtime.block_on(async {
             tokio::select! {
-                () = stop.wanted() => return,
-                () = reload.wanted() => {
-                    reload::credentials(running.access(), reread());
-                    reload::certificates(&running);
-                }
+                () = stop.wanted() => false,
+                () = reload.wanted() => true,
             }
+        })
+    };
+    while is_reload(&mut stop, &mut reload) {
+        let config = reread();
+        if let Ok(config) = &config {
+            reload::peers(&mut running, config);
         }
-    });
+        reload::credentials(running.access(), config);
+        reload::certificates(&running);
+    }
     systemd::notify("STOPPING=1");
     tracing::info!("stopping: finishing requests in flight; a second signal exits immediately");
     std::thread::spawn(move || {

@@ -32,6 +32,9 @@ pub(crate) struct Args {
     /// With --seeds, run only the seeds that generate this many nodes: 1, 3 or 5
     #[arg(long, value_name = "N", requires = "seeds", conflicts_with_all = ["seed", "replay"])]
     nodes: Option<u64>,
+    /// With --seeds, run only the seeds that change the membership
+    #[arg(long, requires = "seeds", conflicts_with_all = ["seed", "replay"])]
+    resizes: bool,
     /// Run a schedule file instead of a seed; fails if a fault tied to a disk operation never triggers
     #[arg(long, value_name = "FILE")]
     replay: Option<PathBuf>,
@@ -133,7 +136,8 @@ fn many(args: &Args, Range(first, end): Range) -> Result<(), Failure> {
     let begun = cpu_time();
     let (mut tally, mut simulated_us, mut failed, mut first_broken) = (Tally::default(), 0, 0_u64, None);
     let (mut seeds, mut slowest) = (0, None);
-    for plan in (first..end).map(draw).filter(|plan| args.nodes.is_none_or(|nodes| nodes == plan.settings.nodes)) {
+    let has_nodes = |plan: &Plan| args.nodes.is_none_or(|nodes| nodes == plan.settings.nodes);
+    for plan in (first..end).map(draw).filter(has_nodes).filter(|plan| !args.resizes || plan.settings.spare_nodes > 0) {
         let seed = plan.settings.seed;
         seeds += 1;
         let outcome = played(&plan, false);
@@ -154,7 +158,7 @@ fn many(args: &Args, Range(first, end): Range) -> Result<(), Failure> {
     }
     if seeds == 0 {
         return Err(Failure::arguments(
-            "no seed in the range generates the requested number of nodes",
+            "no seed in the range generates the requested kind of cluster",
             "widen --seeds, and set --nodes to 1, 3 or 5",
         ));
     }

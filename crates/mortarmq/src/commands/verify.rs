@@ -1,4 +1,4 @@
-//! `verify DATA_DIR`: reads all the data of a stopped node and reports corrupt or missing data (P11).
+//! `verify DATA_DIR`: reads all the data of a stopped node or a backup, and reports corrupt or missing data (P11).
 
 use std::path::PathBuf;
 
@@ -7,15 +7,15 @@ use mortarmq_server::{DirectoryLock, Finding, LockError, RealDisk, Summary, Veri
 use crate::errors::Failure;
 use crate::output::{Cell, Progress, RowArgs, Rows, grouped, note, one_line};
 
-/// Check a stopped node's data directory for corrupt or missing data
+/// Check a stopped node's data directory or a backup for corrupt or missing data
 ///
 /// Reads every file and changes nothing. Prints one row per problem, with the columns file, offset and what, and exits
 /// with 1 if there are any. Crash leftovers that the next start repairs are only noted on stderr. It also
-/// replays the journal as `serve` does, so a node can start with a directory that passes.
+/// replays the journal as `serve` does, so a node can start with a directory that passes. A backup that passes can be restored.
 #[derive(Debug, clap::Args)]
 #[command(after_help = "Examples:\n  mortarmq verify ./data")]
 pub(crate) struct Args {
-    /// Data directory to check; no node may be using it
+    /// Data directory or backup to check; no node may be using it
     data_dir: PathBuf,
     #[command(flatten)]
     rows: RowArgs,

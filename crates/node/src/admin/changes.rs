@@ -27,6 +27,8 @@ pub(crate) enum Change {
     Delete { name: String },
     /// Changes the cluster defaults.
     Defaults,
+    /// Changes the node table.
+    Nodes,
     /// Creates a topic.
     Create,
     /// A change of a link, a user or a move task, whose response describes nothing.
@@ -54,6 +56,9 @@ impl Node {
             | AdminOperation::DeleteGroup { .. }
             | AdminOperation::DeadLetters(_)
             | AdminOperation::Transfer { .. }
+            | AdminOperation::Nodes(_)
+            | AdminOperation::BeginBackup
+            | AdminOperation::Backup(..)
             | AdminOperation::Readmit { .. } => return false,
         };
         match prepared {
@@ -94,6 +99,7 @@ impl Node {
             (Outcome::Moved { dropped, .. }, _) => Ok(QueryResponse::Moved(Moved { dropped, ..Moved::default() })),
             (_, Change::Delete { .. } | Change::Create | Change::Other) => Ok(QueryResponse::Done),
             (_, Change::Defaults) => Ok(QueryResponse::Defaults(defaults::view(self.shard.state()))),
+            (_, Change::Nodes) => Ok(QueryResponse::Members(self.cluster_view())),
             (_, Change::Topic { topic }) => self.topic_as_it_is(topic),
             (_, Change::Group { path }) => self.group_as_it_is(path),
         };

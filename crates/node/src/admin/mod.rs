@@ -1,6 +1,7 @@
 //! Queries and operations of the admin API.
 
 pub(crate) mod ages;
+pub(crate) mod backups;
 mod catalog;
 pub(crate) mod changes;
 pub(crate) mod operations;

@@ -28,6 +28,9 @@ impl Node {
         if let AdminOperation::Readmit { node } = act {
             return self.begin_readmission(now, query, node);
         }
+        if let AdminOperation::Backup(id, operation) = act {
+            return self.continue_backup(now, query, id, operation);
+        }
         match self.refusal_to_serve() {
             None => self.await_read_index(PendingQuery::Operation { query, act }),
             Some(failure) => self.reply(query, Err(failure)),
@@ -36,14 +39,17 @@ impl Node {
 
     /// Resolves an operation against the current state and proposes it.
     pub(crate) fn propose_act(&mut self, query: u64, act: &AdminOperation) {
-        if let AdminOperation::SeekTime { topic, group, time } = act {
-            if let Err(failure) = self.begin_seek(query, topic, group, *time) {
-                self.reply(query, Err(failure));
+        match act {
+            AdminOperation::SeekTime { topic, group, time } => {
+                if let Err(failure) = self.begin_seek(query, topic, group, *time) {
+                    self.reply(query, Err(failure));
+                }
+                return;
             }
-            return;
-        }
-        if let AdminOperation::DeadLetters(asked) = act {
-            return self.begin_letters(query, asked);
+            AdminOperation::DeadLetters(asked) => return self.begin_letters(query, asked),
+            AdminOperation::Nodes(change) => return self.change_nodes(query, change),
+            AdminOperation::BeginBackup => return self.begin_backup(query),
+            _ => {}
         }
         if self.propose_change(query, act) {
             return;
@@ -81,8 +87,12 @@ impl Node {
             | AdminOperation::DeleteTopic { .. }
             | AdminOperation::Catalog(_)
             | AdminOperation::ChangeDefaults { .. } => unreachable!("the caller proposes this operation as a change"),
-            AdminOperation::Transfer { .. } | AdminOperation::Readmit { .. } => {
-                unreachable!("this operation has no command, see `handle_act`")
+            AdminOperation::Transfer { .. }
+            | AdminOperation::Readmit { .. }
+            | AdminOperation::Nodes(_)
+            | AdminOperation::BeginBackup
+            | AdminOperation::Backup(..) => {
+                unreachable!("the callers handle this operation")
             }
             AdminOperation::DeleteGroup { group, .. } => Ok(vec![Command::DeleteGroup { path: path(group)? }]),
         }

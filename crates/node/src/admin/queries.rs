@@ -134,7 +134,7 @@ impl Node {
     /// another leader is known, or this node has no peers, it returns `failure`.
     fn answer_without_index(&mut self, query: u64, question: &Query, failure: Failure) {
         let has_other_leader = !self.is_leader() && self.leader().is_some();
-        if has_other_leader || !self.config.has_peers() {
+        if has_other_leader || !self.has_peers() {
             return self.reply(query, Err(failure));
         }
         if let Some(result) = self.look_up(query, question, Freshness::Stale) {
@@ -149,6 +149,7 @@ impl Node {
         if let Some(leader) = &mut self.leading {
             leader.queries.forget(query);
             leader.redrives.forget(query);
+            leader.backups.forget(query);
         }
     }
 

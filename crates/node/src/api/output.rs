@@ -45,8 +45,8 @@ pub enum Output {
         meta: CheckpointMeta,
         /// The state; encoded on the writer's thread.
         snapshot: Box<StateSnapshot>,
-        /// A checkpoint that a follower is fetching. The new checkpoint must not delete it or the files that it lists.
-        holds: Option<u64>,
+        /// Checkpoints that a follower or a backup is reading. The new one must not delete them or the files that they list.
+        holds: Vec<u64>,
     },
     /// Queue the work for the segment writer, after all earlier work. It calls `handle_catch_up_done`.
     CatchUp {
@@ -182,6 +182,8 @@ pub enum SegmentWork {
     Ledger(LedgerRecord),
     /// From now on, roll segment and ledger files over at this size in bytes.
     SegmentBytes(u64),
+    /// From now on, whether there are other nodes, from which a corrupt source of a copy can be repaired.
+    HasPeers(bool),
     /// Until the next such item, also roll files over at this size in bytes.
     FileBytesMax(u64),
     /// Replace a partition's newest files with empty ones if they contain only sequences below `below`.
@@ -251,7 +253,7 @@ pub enum ReadJob {
         /// The message.
         seq: Seq,
     },
-    /// Raw bytes of a file, for another node.
+    /// Raw bytes of a file, for another node or a backup.
     File {
         /// Its path in the data directory.
         file: String,

@@ -18,7 +18,9 @@ pub(crate) fn failure(refusal: &Refusal) -> Failure {
         Refusal::SchemaVersion { .. } | Refusal::SchemaQuota { .. } => ErrorCode::SchemaConflict,
         Refusal::UnknownUser => ErrorCode::UnknownUser,
         Refusal::UserExists => ErrorCode::UserExists,
-        Refusal::MoveUnderWay | Refusal::ProfileVersion => return back_pressure(&format!("{refusal}: retry later")),
+        Refusal::MoveUnderWay | Refusal::ProfileVersion | Refusal::NodeTableVersion => {
+            return back_pressure(&format!("{refusal}: retry later"));
+        }
         Refusal::UnknownLink => ErrorCode::UnknownLink,
         Refusal::Name(_)
         | Refusal::Link(LinkError::SameTopic | LinkError::DelayTooLong { .. })

@@ -3,13 +3,14 @@
 use crate::views::QueueView;
 use mortarmq_admin_api::{
     BalanceView, ChildrenView, ClusterView, DeadLetterCounts, DeadLetterProgress, DefaultsView, GroupView, GroupsView,
-    LeaderView, Moved, StatsView, SummaryView, TopicView, TraceView,
+    LeaderView, Moved, Objection, StatsView, SummaryView, TopicView, TraceView,
 };
 use mortarmq_shard::{Published, SettleCode};
 use mortarmq_types::{MemberId, Position, TopicIncarnation};
 use mortarmq_wire::{ErrorCode, Outcome};
 use serde::{Deserialize, Serialize};
 
+use crate::api::backups::PinnedBackup;
 use crate::api::numbered;
 use crate::api::views::{DeadLettersView, MetadataView, PeekView, TopicsView};
 
@@ -141,7 +142,7 @@ pub enum QueryResponse {
     Trace(TraceView),
     /// For [`crate::Query::Leader`] and [`crate::AdminOperation::Transfer`].
     Leader(LeaderView),
-    /// For [`crate::Query::Members`] and [`crate::AdminOperation::Readmit`].
+    /// For [`crate::Query::Members`], [`crate::AdminOperation::Readmit`] and [`crate::AdminOperation::Nodes`].
     Members(ClusterView),
     /// For every [`crate::AdminOperation`] that seeks, purges or deletes a group, or detaches a child.
     Moved(Moved),
@@ -155,4 +156,10 @@ pub enum QueryResponse {
     Defaults(DefaultsView),
     /// For [`crate::Query::Queue`].
     Queue(QueueView),
+    /// For [`crate::AdminOperation::Nodes`], if it is rejected or a dry run.
+    Objections(Vec<Objection>),
+    /// For [`crate::AdminOperation::BeginBackup`].
+    Backup(PinnedBackup),
+    /// For [`crate::BackupOperation::Read`].
+    BackupPiece(bytes::Bytes),
 }

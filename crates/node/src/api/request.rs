@@ -7,6 +7,8 @@ use mortarmq_shard::{
 use mortarmq_types::{MemberId, NodeId, Partition, PathId, Seq, TopicIncarnation, WallTime};
 use serde::{Deserialize, Serialize};
 
+use crate::api::backups::{BackupId, BackupOperation};
+use crate::api::nodes::NodeChange;
 use crate::api::options::Settings;
 use crate::api::reply::Failure;
 use crate::api::views::TopicSelection;
@@ -325,6 +327,12 @@ pub enum AdminOperation {
         /// The node.
         node: NodeId,
     },
+    /// Changes the node table. The response is sent once the table is applied; the membership follows it later.
+    Nodes(NodeChange),
+    /// Starts a backup. The response is sent once its checkpoint is written and pinned.
+    BeginBackup,
+    /// Reads from a backup or ends it.
+    Backup(BackupId, BackupOperation),
 }
 
 impl AdminOperation {
@@ -340,7 +348,13 @@ impl AdminOperation {
             | Self::ChangeGroup { topic, .. }
             | Self::DeleteTopic { name: topic }
             | Self::DeadLetters(DeadLetterOperation { topic, .. }) => Some(topic),
-            Self::Catalog(_) | Self::ChangeDefaults { .. } | Self::Transfer { .. } | Self::Readmit { .. } => None,
+            Self::Catalog(_)
+            | Self::ChangeDefaults { .. }
+            | Self::Transfer { .. }
+            | Self::Readmit { .. }
+            | Self::Nodes(_)
+            | Self::BeginBackup
+            | Self::Backup(..) => None,
         }
     }
 }

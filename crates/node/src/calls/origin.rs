@@ -76,7 +76,10 @@ impl Open {
     fn is_repeatable(&self) -> bool {
         match &self.call {
             Call::Publish(run) => run.check().unwrap_or(false),
-            Call::Admin(operation) => matches!(operation, AdminOperation::Transfer { .. }),
+            Call::Admin(operation) => {
+                use AdminOperation::{Backup, BeginBackup, Transfer};
+                matches!(operation, Transfer { .. } | BeginBackup | Backup(..))
+            }
             Call::Receive(_) | Call::Settle { .. } | Call::Query(_) | Call::Sync => true,
         }
     }

@@ -5,13 +5,14 @@
 
 use mortarmq_types::{Epoch, MonotonicTime, Mutant, NodeId};
 
+use crate::admin::backups::Backups;
 use crate::admin::queries::ReadIndexQueue;
 use crate::api::config::Now;
 use crate::api::output::Output;
 use crate::api::refusal::not_leading;
 use crate::calls::links::Downlinks;
 use crate::cluster::forward::streams::Streams;
-use crate::cluster::readmission::MembershipChange;
+use crate::cluster::membership::MembershipChange;
 use crate::cluster::transfer::OutgoingTransfer;
 use crate::consume::Dispatch;
 use crate::dead_letters::moves::Movers;
@@ -39,13 +40,14 @@ pub(crate) struct LeaderState {
     pub(crate) movers: Movers,
     pub(crate) feeds: Feeds,
     pub(crate) queries: ReadIndexQueue,
+    pub(crate) backups: Backups,
     /// Requests that other nodes have forwarded.
     pub(super) streams: Streams,
     /// The links on which other nodes send calls.
     pub(crate) downlinks: Downlinks,
     pub(super) membership: MembershipChange,
     pub(super) transfer: Option<OutgoingTransfer>,
-    /// From this time on, a full disk or a stuck repair may start a transfer.
+    /// From this time on, a full disk, a stuck repair or a removal may start a transfer.
     pub(super) gives_way_from: MonotonicTime,
     /// Whether the first batch of this leadership is applied. Only then does the state include all that earlier leaders committed.
     is_ready: bool,
@@ -106,7 +108,7 @@ impl Node {
         );
         let leader = self.leading.insert(LeaderState { gives_way_from: now.monotonic, ..LeaderState::default() });
         leader.proposer.force_batch();
-        if self.config.has_peers() {
+        if self.has_peers() {
             self.clock.begin_leadership();
         }
         self.begin_sessions(now);
@@ -123,14 +125,15 @@ impl Node {
     /// Responds to everything that is in flight, and drops the leader's state.
     fn end_leadership(&mut self, now: Now) {
         self.end_transfer(now);
-        self.end_readmissions();
+        self.end_membership_change();
         self.clock.end_leadership(self.last_heard(), self.leader_state().proposer.undeclared_gap_ms());
         let failure = not_leading(self.leader());
         self.abandon_writes(now, &failure);
         self.end_subscriptions(&failure);
+        self.end_backups(&failure);
         // Queries may now be answered from the local state, which must no longer show this node as the leader.
         let Some(LeaderState { queries, streams, redrives, membership, .. }) = self.leading.take() else { return };
-        assert!(membership.is_idle(), "readmission invariant 2: {membership:?} is dropped without a response");
+        assert!(membership.is_idle(), "membership invariant 2: {membership:?} is dropped without a response");
         self.fail_queries(queries, &failure);
         for connection in streams.into_connections() {
             self.connections.close(connection);

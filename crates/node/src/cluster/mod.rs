@@ -1,12 +1,12 @@
-//! Replication: leadership, peers, forwarding, catch-up, repair and readmission.
+//! Replication: leadership, peers, forwarding, catch-up, repair and membership changes.
 
 pub(crate) mod catch_up;
 mod conflict;
 pub(crate) mod forward;
 pub(crate) mod leadership;
+pub(crate) mod membership;
 pub(crate) mod peer_frame;
 pub(crate) mod peers;
-pub(crate) mod readmission;
 pub(crate) mod rejoin;
 pub(crate) mod repair;
 pub(crate) mod transfer;
@@ -17,7 +17,7 @@ use mortarmq_types::MonotonicTime;
 use crate::cluster::catch_up::CatchUp;
 use crate::cluster::forward::requests::ForwardedRequests;
 use crate::cluster::leadership::Leadership;
-use crate::cluster::readmission::Readmissions;
+use crate::cluster::membership::Readmissions;
 use crate::cluster::repair::Repairs;
 use crate::cluster::transfer::Transfers;
 use crate::node::Node;

@@ -31,7 +31,7 @@ pub enum PeerState {
 pub struct PeerView {
     /// The node.
     pub node_id: NodeId,
-    /// Whether it is a learner being readmitted, which neither votes nor counts toward the quorum.
+    /// Whether it is a learner, which neither votes nor counts toward the quorum.
     pub learns: bool,
     /// Its replication state.
     pub state: PeerState,
@@ -72,7 +72,7 @@ impl Node {
         }
         // Backpressure: applied entries stay in memory until written, so drop new ones. The leader resends them.
         let is_behind = self.is_segment_writer_behind() || self.expects_too_many_copies();
-        if is_behind && message.has_entries() {
+        if message.has_entries() && (is_behind || self.waits_for_checkpoint(now, message.commit())) {
             return self.say_if_stuck();
         }
         self.hear_of_its_log(message.from());
@@ -118,6 +118,12 @@ impl Node {
         }
     }
 
+    /// Whether the applied membership has other nodes.
+    #[must_use]
+    pub fn has_peers(&self) -> bool {
+        !self.replica.members().is_alone()
+    }
+
     /// The leader, if known.
     #[must_use]
     pub fn leader(&self) -> Option<NodeId> {
@@ -130,6 +136,8 @@ impl Node {
         let view = |follower: Follower| {
             let is_silent = follower.silent_ticks.is_none_or(|ticks| ticks >= NO_MAJORITY_TICKS);
             let state = match follower.lag_bytes {
+                // A node without data sends no Raft messages.
+                _ if self.is_rebuilding(follower.id) => PeerState::CatchUpRequired,
                 _ if is_silent => PeerState::Silent,
                 None => PeerState::CatchUpRequired,
                 Some(bytes) if bytes > self.config.peer_lag_bytes => PeerState::Lagging,
@@ -162,13 +170,13 @@ impl Node {
 
     /// Whether a majority of nodes that can acknowledge writes has responded recently.
     pub(crate) fn has_majority(&self) -> bool {
-        !self.config.has_peers() || self.replica.ticks_without_majority() < NO_MAJORITY_TICKS
+        !self.has_peers() || self.replica.ticks_without_majority() < NO_MAJORITY_TICKS
     }
 
     /// Whether a proposal has waited so long for a majority that silent consumers must not be timed out.
     pub(crate) fn is_halted(&self, now: MonotonicTime) -> bool {
         let waits = |since: MonotonicTime| now.since_ms(since) > STALL_MS;
-        self.config.has_peers()
+        self.has_peers()
             && self.leading.as_ref().and_then(|leader| leader.proposer.oldest_proposed_at()).is_some_and(waits)
     }
 

@@ -4,7 +4,8 @@
 //! Damage is detected by a delivery read, a copy with an unreadable source, the scrub, or a read for a peer. Any node can request
 //! and serve repairs; the leader is tried first. Nothing is persisted: after a restart, damage is detected again.
 //!
-//! If no peer has the source of a copy, the copy is requested: a node writes it before it deletes the source.
+//! If no peer has the source of a copy, the copy is requested: a node writes it before it deletes the source. A peer that is
+//! blocked itself supplies the source from its backlog, so that nodes never wait for each other in a circle.
 //!
 //! # Invariants
 //! 1. Memory is bounded: at most [`OPEN_MAX`] ranges are open, besides the one that blocks the segment writer, and at most
@@ -14,15 +15,16 @@
 //! # Source
 //! Failure rule 3; P11; docs/internals/repair.md.
 
+mod supply;
+
 use std::collections::{BTreeMap, BTreeSet};
 
-use bytes::Bytes;
 use mortarmq_replica::{CatchUpBody, Snapshot};
 use mortarmq_storage::{DamagedRange, RepairOutcome};
-use mortarmq_types::{MonotonicTime, Partition, PathId, Seq};
+use mortarmq_types::{MonotonicTime, Mutant, Partition, PathId, Seq};
 
 use crate::api::config::Now;
-use crate::api::output::{Output, ReadJob, ReadResult};
+use crate::api::output::Output;
 use crate::api::request::Unsent;
 use crate::cluster::catch_up::CatchUpWork;
 use crate::cluster::transfer::why_not;
@@ -38,6 +40,8 @@ pub(crate) struct Repairs {
     repaired: u64,
     /// Held messages whose damage did not fit in `open`. Bounded by the number of entries that the groups have.
     unplaced: BTreeSet<Held>,
+    /// Since when only a checkpoint can unblock the segment writer.
+    hopeless_since: Option<MonotonicTime>,
 }
 
 /// A message that is held because its record is unreadable.
@@ -144,7 +148,7 @@ impl Node {
     /// from writing a copy, `copy` is the location of that copy.
     pub fn handle_damage(&mut self, now: Now, range: DamagedRange, copy: Option<DamagedRange>) {
         self.turn(now);
-        if copy.is_some() && self.config.has_peers() {
+        if copy.is_some() && self.has_peers() {
             // Exempt from `OPEN_MAX`: otherwise the copy would lose a message that peers still have.
             self.cluster.repairs.open.entry(range).or_default();
         }
@@ -158,7 +162,7 @@ impl Node {
 
     /// Registers damage; `held` is resumed after the repair. Does nothing on a node without peers.
     pub(crate) fn want_repair(&mut self, range: DamagedRange, held: Option<Held>) {
-        if !self.config.has_peers() {
+        if !self.has_peers() {
             return;
         }
         let has_room = self.cluster.repairs.open.len() < OPEN_MAX;
@@ -254,6 +258,22 @@ impl Node {
         }
     }
 
+    /// Whether this follower drops an append with this commit index, because only a checkpoint beyond its log can unblock it.
+    /// The quorum may need the node, so it holds back only briefly unless the leader commits without it.
+    pub(crate) fn waits_for_checkpoint(&mut self, now: Now, commit: u64) -> bool {
+        let repairs = &mut self.cluster.repairs;
+        let is_hopeless =
+            |repair: &Repair| repair.copy.is_some() && repair.is_in_vain && repair.rounds >= HOPELESS_ROUNDS;
+        if !repairs.open.values().any(is_hopeless) || Mutant::StuckUntold.is_on() {
+            repairs.hopeless_since = None;
+            return false;
+        }
+        // Two such nodes must not hold back in step.
+        let period_ms = HOLD_BACK_EVERY_MS + u64::from(self.config.node_id.get() % 16) * HOLD_BACK_MS;
+        let since = *repairs.hopeless_since.get_or_insert(now.monotonic);
+        commit > self.replica.last_log_index() || now.monotonic.since_ms(since) % period_ms < HOLD_BACK_MS
+    }
+
     /// The next peer to try: the leader first, then the others.
     fn next_to_ask(&self, range: DamagedRange) -> Option<u64> {
         let tried = &self.cluster.repairs.open.get(&range)?.tried;
@@ -336,12 +356,7 @@ impl Node {
     pub(crate) fn hear_of_damage(&mut self, now: Now, from: u64, word: CatchUpBody) -> Option<CatchUpBody> {
         let lack = match word {
             CatchUpBody::Ask { file, at } => {
-                if let Some(range) = DamagedRange::of_name(&file, at)
-                    && self.cluster.repairs.reads.len() < READS_MAX
-                {
-                    let ticket = self.read(0, ReadJob::Range { range });
-                    self.cluster.repairs.reads.insert(ticket, (from, range));
-                }
+                DamagedRange::of_name(&file, at).into_iter().for_each(|range| self.read_for_peer(from, range));
                 return None;
             }
             CatchUpBody::Intact { file, at, data } => {
@@ -376,27 +391,6 @@ impl Node {
         open.find(|(range, repair)| {
             matches!(repair.step, Step::Asked { peer, .. } if peer == from) && repair.wanted(*range) == wanted
         })
-    }
-
-    /// Consumes the result of a read for a peer's repair. Returns any other result to the caller.
-    pub(crate) fn range_read(&mut self, ticket: u64, result: ReadResult) -> Option<ReadResult> {
-        let Some((to, range)) = self.cluster.repairs.reads.remove(&ticket) else { return Some(result) };
-        let (file, at) = range.name();
-        let found: Option<Bytes> = match result {
-            ReadResult::Range(found) => found,
-            _ => {
-                // The range is damaged here too. A third node may have it intact.
-                self.want_repair(range, None);
-                self.say(to, Snapshot::default(), CatchUpBody::None { file, at, is_damaged: true });
-                return None;
-            }
-        };
-        let word = match found {
-            Some(data) => CatchUpBody::Intact { file, at, data },
-            None => CatchUpBody::None { file, at, is_damaged: false },
-        };
-        self.say(to, Snapshot::default(), word);
-        None
     }
 
     /// Handles the segment writer's result for repair data from a peer.
@@ -439,8 +433,6 @@ impl Node {
 const OPEN_MAX: usize = 1024;
 /// Maximum ranges being requested or written at once; a record can be 16 MiB.
 const UNDER_WAY_MAX: usize = 4;
-/// Maximum concurrent reads for peers.
-const READS_MAX: usize = 4;
 /// Timeout for a peer's response.
 const ANSWER_MS: u64 = 2000;
 /// Initial backoff after a round in which no peer could help. It doubles each time, up to 256 s.
@@ -448,3 +440,7 @@ const PAUSE_MS: u64 = 2000;
 const PAUSES_DOUBLE: u32 = 7;
 /// Time a blocked leader waits before a transfer. If the next is blocked too, requests that need no read are served meanwhile.
 const STUCK_LEADS_MS: u64 = 5000;
+/// After this many rounds in vain, about 6 s, a blocked follower seeks a checkpoint.
+const HOPELESS_ROUNDS: u32 = 3;
+const HOLD_BACK_MS: u64 = 300;
+const HOLD_BACK_EVERY_MS: u64 = 5000;

@@ -70,7 +70,7 @@ impl Node {
 
     /// Starts a transfer: new requests are parked, and once those in flight are applied the transferee is asked to lead.
     pub(crate) fn start_transfer(&mut self, now: Now, to: Option<NodeId>) {
-        let Some(leader) = self.leading.as_mut().filter(|_| self.config.has_peers()) else { return };
+        let Some(leader) = self.leading.as_mut().filter(|_| !self.replica.is_only_voter()) else { return };
         // A node that is stopping transfers to any node, which overrides an earlier choice.
         if leader.transfer.is_none() || to.is_none() {
             leader.transfer = Some(OutgoingTransfer { to, since: now.monotonic, is_asked: false });
@@ -193,16 +193,7 @@ impl Node {
 
     /// Checks that `to` could become the leader.
     fn check_transferee(&self, to: NodeId) -> Result<(), Failure> {
-        let mut nodes: Vec<NodeId> = self.config.peers.iter().map(|peer| peer.node_id).collect();
-        if nodes.is_empty() {
-            nodes.push(self.config.node_id);
-        }
-        if !nodes.contains(&to) {
-            nodes.sort_unstable();
-            let nodes: Vec<String> = nodes.iter().map(ToString::to_string).collect();
-            let text = format!("node {to} is not in this cluster, whose nodes are {}", nodes.join(", "));
-            return Err(Failure::new(ErrorCode::MalformedPayload, text));
-        }
+        self.member(to, ErrorCode::MalformedPayload)?;
         if self.cluster.leadership.leader == Some(to) {
             return Ok(());
         }
@@ -218,7 +209,7 @@ impl Node {
 pub(crate) fn why_not(view: &PeerView) -> Option<String> {
     let node = view.node_id;
     if view.learns {
-        return Some(format!("node {node} is being readmitted and cannot be the leader yet"));
+        return Some(format!("node {node} is still joining and cannot be the leader yet"));
     }
     match view.state {
         PeerState::Current => None,

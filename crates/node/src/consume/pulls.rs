@@ -253,7 +253,7 @@ impl Node {
         let Some(leader) = &self.leading else { return };
         for id in leader.dispatch.pulls.expired(now.monotonic) {
             let is_empty = self.dispatch().pulls.get(id).is_some_and(|pull| pull.got_messages == 0);
-            if is_empty && self.config.has_peers() {
+            if is_empty && self.has_peers() {
                 self.dispatch_mut().pulls.confirms(id, true);
                 self.await_read_index(PendingQuery::EmptyPull { pull_id: id });
             } else {

@@ -410,7 +410,7 @@ impl Node {
             match confirmation {
                 Confirmation::Requested => {}
                 // A deposed leader does not know what has been published since.
-                Confirmation::Missing if self.config.has_peers() => {
+                Confirmation::Missing if self.has_peers() => {
                     self.confirm_take(slot, Confirmation::Requested);
                     self.await_read_index(PendingQuery::EmptyTake { slot });
                 }

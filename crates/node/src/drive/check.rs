@@ -16,22 +16,33 @@ use mortarmq_shard::link_event::LinkEvent;
 use mortarmq_storage::checkpoint::{CHECKPOINTS_DIR, peek_checkpoint};
 use mortarmq_storage::journal::Scanned;
 use mortarmq_storage::segment::last_applied;
-use mortarmq_storage::{Covered, Disk, Finding, Identity, Journal, JournalError, Repairing, Summary, VerifyError};
+use mortarmq_storage::{
+    Covered, Disk, Finding, Identity, Journal, JournalError, Repairing, Summary, VerifyError, backup,
+};
 use mortarmq_types::CommitIndex;
 use mortarmq_util::error_chain;
 
 use super::identity::{ForeignData, find_as_peer};
+use super::nodes_file::{NODES_FILE, read_nodes};
 use super::recover::{RecoverError, stop};
-use crate::api::config::{NodeConfig, Now, Peer};
+use crate::api::config::{NodeConfig, Now};
 use crate::recovery::{NodeError, NodeRecovery};
 
-/// Reads every file of a data directory, and calls `on_finding` for each problem. Nothing is changed. If there is no damage,
-/// the node that owns the directory can start with it.
+/// Reads every file of a data directory or a backup, and calls `on_finding` for each problem. Nothing is changed. If there is no
+/// damage, the node that owns the directory can start with it, or the backup can be restored.
 ///
 /// # Errors
 /// As [`mortarmq_storage::verify`].
 pub fn verify(disk: &dyn Disk, data_dir: &Path, on_finding: &mut dyn FnMut(Finding)) -> Result<Summary, VerifyError> {
+    if backup::is_backup(disk, data_dir) {
+        return Ok(backup::verify(disk, data_dir, on_finding));
+    }
     let mut summary = mortarmq_storage::verify(disk, data_dir, on_finding)?;
+    if let Err(error) = read_nodes(disk, data_dir, [0; 16]) {
+        let what = format!("{}; the node writes it again from its log", error_chain(&error));
+        on_finding(Finding { path: data_dir.join(NODES_FILE), offset: 0, what, is_damage: false, at: None });
+        summary.notes += 1;
+    }
     // The startup check stops at the first damage, which would be reported twice.
     if summary.damages == 0
         && let Err(error) = check_as_owner(disk, data_dir)
@@ -56,17 +67,22 @@ fn check_as_owner(disk: &dyn Disk, data_dir: &Path) -> Result<(), Box<dyn std::e
         let has_data = mortarmq_storage::has_data(disk, data_dir)?;
         return if has_data { Err(ForeignData::Missing { path: data_dir.to_path_buf() }.into()) } else { Ok(()) };
     };
-    let mut config = NodeConfig::new(identity.node_id, [0; 16], 0);
-    config.data_incarnation = identity.incarnation;
-    if identity.peers.len() > 1 {
+    if identity.peers.len() != 1 {
         find_as_peer(disk, data_dir, identity.node_id, &identity.peers)?;
-        let peer = |node_id| Peer { node_id, data_incarnation: Identity::FIRST_INCARNATION };
-        config.peers = identity.peers.into_iter().map(peer).collect();
     }
+    let config = config_of(disk, data_dir, &identity);
     match Repairing::read(disk, data_dir)? {
         Some(rebuild) if !rebuild.is_over(disk, data_dir)? => Ok(()),
         Some(_) | None => Ok(check(disk, data_dir, config).map(drop)?),
     }
+}
+
+/// A configuration with which the owner of a data directory can read it.
+pub(super) fn config_of(disk: &dyn Disk, data_dir: &Path, identity: &Identity) -> NodeConfig {
+    let mut config = NodeConfig::new(identity.node_id, [0; 16], 0);
+    let table = read_nodes(disk, data_dir, identity.cluster_id).ok().flatten();
+    config.set_identity(identity, &table.unwrap_or_default());
+    config
 }
 
 /// Checks that the checkpoint, the journal and the partition files belong together. Returns the last command that the

@@ -20,12 +20,24 @@ pub enum Standing {
     Member([u8; 16]),
 }
 
+impl Standing {
+    /// The cluster, unless the directory is empty.
+    #[must_use]
+    pub const fn cluster(self) -> Option<[u8; 16]> {
+        match self {
+            Self::Member(cluster) | Self::Promised(cluster) | Self::Asks(cluster) => Some(cluster),
+            Self::Empty => None,
+        }
+    }
+}
+
 /// A peer's response to a bootstrap poll.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct PeerReport {
     /// The state of the peer's data directory.
     pub standing: Standing,
-    /// The polling node's incarnation in the cluster, according to the log that the peer has applied; 0 if unknown.
+    /// The polling node's incarnation in the cluster, according to the log that the peer has applied; 0 if unknown. For a node
+    /// that is not a member, the one that it was removed as, or else 1.
     pub life_of_asker: u32,
 }
 
@@ -101,18 +113,21 @@ pub fn next_step(node: NodeId, own: (Standing, u32), others: &[NodeId], heard: &
     found(node, own, others, heard)
 }
 
+/// As [`next_step`], for a node that is to join an existing cluster and must never found one.
+#[must_use]
+pub fn next_step_to_join(own: (Standing, u32), others: &[NodeId], heard: &BTreeMap<NodeId, PeerReport>) -> Step {
+    match own {
+        (Standing::Member(cluster), _) => Step::Begin(cluster),
+        (own, life) => beside_members(own, life, others, heard).unwrap_or_else(|| Step::Wait(others.to_vec())),
+    }
+}
+
 /// The next step if a peer reports that it has data, which means that the cluster exists.
 fn beside_members(own: Standing, life: u32, others: &[NodeId], heard: &BTreeMap<NodeId, PeerReport>) -> Option<Step> {
-    let mine = match own {
-        Standing::Member(cluster) | Standing::Promised(cluster) | Standing::Asks(cluster) => Some(cluster),
-        Standing::Empty => None,
-    };
     let (mut member, mut latest) = (None, (0, None));
     for (other, told) in others.iter().filter_map(|other| heard.get(other).map(|told| (*other, told))) {
-        let (Standing::Member(cluster) | Standing::Promised(cluster) | Standing::Asks(cluster)) = told.standing else {
-            continue;
-        };
-        if mine.is_some_and(|mine| mine != cluster) {
+        let Some(cluster) = told.standing.cluster() else { continue };
+        if own.cluster().is_some_and(|mine| mine != cluster) {
             return Some(Step::Stop(Outsider::OtherCluster { other }));
         }
         if matches!(told.standing, Standing::Member(_)) {

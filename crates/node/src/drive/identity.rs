@@ -22,7 +22,8 @@ pub enum ForeignData {
     },
     /// The directory contains data but no identity file.
     #[error(
-        "{} contains data but no identity file: restore the file, or start with an empty directory", .path.display()
+        "{} contains data but no identity file: restore the file, or start with an empty directory; if this is a \
+         backup, use mortarmq restore", .path.display()
     )]
     Missing {
         /// The data directory.
@@ -42,7 +43,8 @@ pub enum ForeignData {
     },
     /// The data belongs to another node, or to a cluster of other nodes.
     #[error(
-        "{} belongs to node {} of a cluster of nodes {:?}, not to {}: check data_dir and node_id",
+        "{} belongs to node {} of a cluster of nodes {:?}, not to {}: check data_dir and node_id; if the nodes in \
+         peers differ because the cluster is being resized, set join = true",
         .path.display(), .found.node_id, numbers(&.found.peers), named(*.expected, .peers)
     )]
     OfAnother {
@@ -116,7 +118,7 @@ fn claim_for(
 }
 
 /// Inspects a clustered node's data directory, which holds nothing, a pending bootstrap or data. An inconsistent directory is
-/// rejected. `peers` are all nodes of the cluster, including this one.
+/// rejected. `peers` are the nodes that founded the cluster, or none if they are not to be compared.
 ///
 /// # Errors
 /// As [`claim_as_peer`]; also [`ForeignData::Gone`] if the data has been lost.
@@ -134,7 +136,8 @@ pub fn find_as_peer(
         return if has_data { Err(ForeignData::Missing { path }) } else { Ok(None) };
     };
     let peers = rising(peers);
-    if found.node_id != node_id || found.peers != peers {
+    let are_other_founders = found.peers != peers && !found.peers.is_empty() && !peers.is_empty();
+    if found.node_id != node_id || are_other_founders {
         return Err(ForeignData::OfAnother { path, found, expected: node_id, peers });
     }
     let read = |source| ForeignData::Read { path: path.clone(), source };
@@ -168,7 +171,8 @@ pub fn promise(
     write(disk, data_dir, Identity { cluster_id, node_id, incarnation, peers, state: IdentityState::Promise })
 }
 
-/// Persists a request for readmission under this incarnation. Used when this node has no data but its peers do.
+/// Persists a request for readmission under this incarnation. Used when this node has no data but its peers do. `peers` are
+/// the founders, or none if they are unknown.
 ///
 /// # Durability
 /// The request and its incarnation are durable on return. Another directory requests a different incarnation.

@@ -3,27 +3,32 @@
 //!
 //! Reading order: `identity.rs` (data directory ownership), `formation.rs` (cluster bootstrap), `check.rs` and `recover.rs`
 //! (recovery), `rejoin.rs` (recovery with a corrupt journal), `journal_writer.rs` and `segment_writer.rs` (batches, flushes,
-//! checkpoints), `disk_space.rs` (sharing the reserve on a full disk), `read.rs`, `turns.rs` (the loop's decisions between turns).
+//! checkpoints), `disk_space.rs` (sharing the reserve on a full disk), `read.rs`, `turns.rs` (the loop's decisions between turns),
+//! `restore.rs` (a new data directory from a backup).
 
 mod check;
 mod disk_space;
 mod formation;
 mod identity;
 mod journal_writer;
+mod nodes_file;
 mod read;
 mod recover;
 mod rejoin;
+mod restore;
 mod segment_writer;
 mod segments;
 mod turns;
 
 pub use check::verify;
 pub use disk_space::{DiskSpace, DiskSpaceEvent, Use, Waiting};
-pub use formation::{Outsider, PeerReport, Standing, Step, data_gone, next_step};
+pub use formation::{Outsider, PeerReport, Standing, Step, data_gone, next_step, next_step_to_join};
 pub use identity::{ForeignData, ask_to_return, claim, claim_as_peer, find_as_peer, next_life, promise};
 pub use journal_writer::JournalBatchWriter;
+pub use nodes_file::{NODES_FILE, read_nodes, write_nodes};
 pub use read::read;
 pub use recover::{DriveOptions, RecoverError, RecoverStage, RecoverWatch, RecoveredNode, recover};
+pub use restore::{RestoreError, Restored, restore};
 pub use segment_writer::{CheckpointJob, Flushed, PutOff, SegmentWorkWriter};
 pub use segments::{SegmentError, Segments, Stuck, UnreadableCopy};
 pub use turns::{SlowReader, Turns};

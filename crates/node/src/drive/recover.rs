@@ -5,9 +5,9 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
 use mortarmq_storage::{
-    CheckpointError, Covered, DirectoryError, Disk, Journal, JournalError, JournalOptions, LoadedCheckpoint,
+    CheckpointError, Covered, DirectoryError, Disk, HardState, Journal, JournalError, JournalOptions, LoadedCheckpoint,
     RecoverStop, Recovered, Repairing, RepairingError, SegmentOptions, SegmentWriter, StagingError, VerifyError,
-    finish_install, load_checkpoint, resume_install,
+    finish_install, has_data, load_checkpoint, resume_install,
 };
 use mortarmq_types::{CommitIndex, Mutant};
 use mortarmq_util::error_chain;
@@ -183,13 +183,19 @@ pub fn recover(
     watch: &mut dyn RecoverWatch,
 ) -> Result<RecoveredNode, RecoverError> {
     let found = Repairing::read(&**disk, data_dir).map_err(RecoverError::Repairing)?;
+    let has_data =
+        has_data(&**disk, data_dir).map_err(|source| RecoverError::DataDir { path: data_dir.into(), source })?;
+    // An added node starts like one that has lost its data: only a snapshot can tell it the membership.
+    let begun = (config.was_added && found.is_none() && !has_data).then(HardState::default);
+    let begun = begun.map(|hard_state| Repairing::begin(&**disk, data_dir, hard_state));
+    let found = found.or(begun.transpose().map_err(RecoverError::Repairing)?);
     let found = found.map(|found| found.set_aside(&**disk, data_dir)).transpose().map_err(RecoverError::Repairing)?;
     let is_over = found.map(|found| found.is_over(&**disk, data_dir)).transpose().map_err(RecoverError::Repairing)?;
     let mark = match found.filter(|_| is_over == Some(false)) {
         Some(mark) => mark,
         None => match recover_whole(disk, data_dir, config.clone(), options, room, watch) {
             Ok(node) => {
-                if config.has_peers() {
+                if found.is_some() || node.node.has_peers() {
                     Repairing::end(&**disk, data_dir).map_err(RecoverError::Repairing)?;
                 }
                 return Ok(node);
@@ -223,7 +229,6 @@ fn recover_whole(
     let is_unchecked = MASKED_BY_CHECK.iter().any(|mutant| mutant.is_on());
     let committed = if is_unchecked { CommitIndex::ZERO } else { check(&**disk, data_dir, config.clone())? };
     let path = data_dir.to_path_buf();
-    let has_peers = config.has_peers();
     let exists = Journal::exists(&**disk, data_dir);
     let is_new = !exists.map_err(|source| RecoverError::DataDir { path: path.clone(), source })?;
     let installed = resume_install(&**disk, data_dir).map_err(RecoverError::Install)?;
@@ -245,7 +250,7 @@ fn recover_whole(
         watch.note(RecoverStage::Replaying);
     }
     let mut behind = ReplayedSegments::new(Segments::new(segments));
-    behind.segments.wait_for_repairs(has_peers);
+    behind.segments.wait_for_repairs(recovery.has_peers());
     let recovered = Journal::recover(Arc::clone(disk), data_dir, options.journal, membership, covered, &mut |batch| {
         behind.take_held(room, &mut recovery).map_err(|error| stop(&error))?;
         behind.held = recovery.handle_batch(batch).map_err(|error| stop(&error))?;
@@ -253,7 +258,7 @@ fn recover_whole(
     });
     behind.check_room(&path)?;
     let (mut journal, found) = recovered.map_err(RecoverError::Journal)?;
-    if has_peers {
+    if recovery.has_peers() {
         // Without this, a leader that lacks these entries could overwrite them unnoticed.
         behind.held.extend(recovery.commit_through(committed).map_err(RecoverError::Node)?);
     }

@@ -25,7 +25,7 @@ pub(super) fn begin(
     error: RecoverError,
     watch: &mut dyn RecoverWatch,
 ) -> Result<Repairing, RecoverError> {
-    if !config.has_peers() || !is_rot(&error) {
+    if !config.expects_peers() || !is_rot(&error) {
         return Err(error);
     }
     // A node that is rebuilding from peers has not voted since the rebuild began.
@@ -42,11 +42,13 @@ pub(super) fn begin(
 pub(super) fn start(
     disk: &Arc<dyn Disk>,
     data_dir: &Path,
-    config: NodeConfig,
+    mut config: NodeConfig,
     options: DriveOptions,
     mark: Repairing,
     watch: &mut dyn RecoverWatch,
 ) -> Result<RecoveredNode, RecoverError> {
+    // The only founder of a cluster that has grown would otherwise take itself for the only voter.
+    config.was_added |= config.peers.is_empty();
     let writer = SegmentWriter::open(Arc::clone(disk), data_dir, options.segments).map_err(RecoverError::Folder)?;
     let mut recovery = NodeRecovery::new(config).map_err(RecoverError::Node)?;
     let (mut journal, found) = open(disk, data_dir, options, &mut recovery)?;

@@ -160,9 +160,9 @@ impl SegmentWorkWriter {
         Ok(begun.map(|pending| CheckpointJob { pending, snapshot, room: Arc::clone(&self.room) }))
     }
 
-    /// Pins a checkpoint that another node is fetching; `None` unpins it.
-    pub fn hold(&mut self, log_index: Option<u64>) {
-        self.segments.writer.hold(log_index);
+    /// Pins exactly these checkpoints, which followers or backups are reading.
+    pub fn hold(&mut self, checkpoints: Vec<u64>) {
+        self.segments.writer.hold(checkpoints);
     }
 
     /// Executes one step of a snapshot install or a repair. Pass the result to `handle_catch_up_done`.
@@ -199,6 +199,10 @@ impl SegmentWorkWriter {
             CatchUpWork::TakeCopy { source, data } => {
                 let outcome = self.segments.take_copy(source, &data)?;
                 return Ok(CatchUpDone::CopyTaken { source, outcome });
+            }
+            CatchUpWork::FindUnwritten { range, peer } => {
+                let data = self.segments.unwritten(range).and_then(|record| record.give_unwritten());
+                return Ok(CatchUpDone::Found { range, peer, data });
             }
             CatchUpWork::GiveUp { range } => {
                 self.segments.give_up(range);

@@ -9,7 +9,7 @@ use bytes::Bytes;
 use mortarmq_shard::MessageLocation;
 use mortarmq_storage::{
     AppendError, CheckpointError, DamagedRange, Disk, FlushError, RepairError, RepairOutcome, Repairing,
-    RepairingError, SegmentReader, SegmentWriter, StagingError, StoredRecord,
+    RepairingError, SegmentReader, SegmentRecord, SegmentWriter, StagingError, StoredRecord,
 };
 use mortarmq_util::error_chain;
 
@@ -149,6 +149,24 @@ impl Segments {
         Ok(RepairOutcome::Repaired { bytes })
     }
 
+    /// A record that the backlog will write, even if it is a copy of another one.
+    pub(super) fn unwritten(&self, range: DamagedRange) -> Option<SegmentRecord> {
+        self.backlog.iter().find_map(|item| match item {
+            SegmentWork::Append(record) => {
+                let SegmentRecord { topic, partition, seq, .. } = *record;
+                (DamagedRange::Records { topic, partition, seq } == range).then(|| record.clone())
+            }
+            SegmentWork::Copy(copy) if copy.place() == range => {
+                let MessageLocation { topic, partition, seq } = copy.from;
+                let stored = self.writer.reader().read_records(topic, partition, seq, seq.next(), 0).ok()?;
+                let stored = stored.into_iter().find(|found| found.seq == seq).map(|found| found.record);
+                let source = stored.or_else(|| Some(self.unwritten(copy.source())?.record))?;
+                Some(copy.clone().make(Ok(Some(source))).record)
+            }
+            _ => None,
+        })
+    }
+
     /// Returns a reader of the written data. Clone it to read from any number of threads.
     #[must_use]
     pub fn reader(&self) -> SegmentReader {
@@ -236,6 +254,7 @@ impl Segments {
                 self.writer.append_ledger(std::slice::from_ref(&event)).map_err(SegmentError::Append)?;
             }
             SegmentWork::SegmentBytes(bytes) => self.writer.set_segment_bytes(bytes),
+            SegmentWork::HasPeers(has_peers) => self.has_peers = has_peers,
             SegmentWork::FileBytesMax(bytes) => self.writer.set_file_bytes_max(bytes),
             SegmentWork::Roll { topic, partition, below } => self.writer.roll_below(topic, partition, below),
             SegmentWork::TrimLedger { topic, partition, keep_bytes } => {
@@ -334,6 +353,7 @@ fn bytes(item: &SegmentWork) -> u64 {
         SegmentWork::Ledger(event) => event.payload.len() as u64,
         SegmentWork::Copy(_)
         | SegmentWork::SegmentBytes(_)
+        | SegmentWork::HasPeers(_)
         | SegmentWork::FileBytesMax(_)
         | SegmentWork::Roll { .. }
         | SegmentWork::TrimLedger { .. }

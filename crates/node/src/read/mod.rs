@@ -107,6 +107,7 @@ impl Node {
         self.turn(now);
         let Some(result) = self.served(ticket, result) else { return };
         let Some(result) = self.range_read(ticket, result) else { return };
+        let Some(result) = self.backup_read(ticket, result) else { return };
         let Some(result) = self.reads.ahead.refilled(ticket, result) else { return };
         match result {
             ReadResult::Index(entries) => {

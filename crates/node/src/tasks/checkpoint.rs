@@ -2,7 +2,7 @@
 
 use mortarmq_replica::{Entry, Snapshot};
 use mortarmq_storage::{CheckpointMeta, CheckpointWritten};
-use mortarmq_types::{MonotonicTime, Mutant};
+use mortarmq_types::{CommitIndex, MonotonicTime, Mutant};
 
 use crate::api::config::Now;
 use crate::api::output::Output;
@@ -31,6 +31,8 @@ pub(crate) struct Checkpoints {
     pub(super) applied: (u64, u64),
     /// The terms of the checkpoint being written and of the last durable one.
     terms: (u64, u64),
+    /// Their commit indexes; `None` for a checkpoint that this process has not written.
+    commits: (CommitIndex, Option<CommitIndex>),
 }
 
 impl Checkpoints {
@@ -66,6 +68,11 @@ impl Checkpoints {
         self.writing
     }
 
+    /// The commit index of the last durable checkpoint, if this process wrote it.
+    pub(crate) const fn commit_index(&self) -> Option<CommitIndex> {
+        self.commits.1
+    }
+
     /// The last durable checkpoint, unless there is none or it is suspected to be corrupt.
     pub(crate) fn offerable(&self) -> Option<Snapshot> {
         let snapshot = Snapshot { log_index: self.durable, term: self.terms.1, bytes: self.last_bytes };
@@ -95,8 +102,10 @@ impl Node {
         assert_eq!(self.tasks.checkpoints.writing.take(), Some(log_index), "one checkpoint is written at a time");
         self.tasks.checkpoints.durable = log_index;
         self.tasks.checkpoints.terms.1 = self.tasks.checkpoints.terms.0;
+        self.tasks.checkpoints.commits.1 = Some(self.tasks.checkpoints.commits.0);
         (self.tasks.checkpoints.last_bytes, self.tasks.checkpoints.last_synced) = (written.bytes, written.synced);
         self.tasks.checkpoints.is_suspect = false;
+        self.start_backups(now);
         self.release_journal();
     }
 
@@ -138,8 +147,8 @@ impl Node {
         let snapshot = Box::new(self.shard.snapshot());
         (self.tasks.checkpoints.journal_bytes, self.tasks.checkpoints.copied_bytes) = (0, 0);
         self.tasks.checkpoints.writing = Some(log_index);
-        self.tasks.checkpoints.terms.0 = term;
-        let holds = self.held_checkpoint();
+        (self.tasks.checkpoints.terms.0, self.tasks.checkpoints.commits.0) = (term, state.commit_index);
+        let holds = self.held_checkpoint().into_iter().chain(self.backup_checkpoints()).collect();
         self.outputs.push_back(Output::Checkpoint { meta, snapshot, holds });
     }
 

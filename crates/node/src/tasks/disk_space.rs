@@ -86,7 +86,7 @@ impl Node {
     /// Releases the journal that the last durable checkpoint covers.
     pub(crate) fn release_journal(&mut self) {
         let (log_index, frees_spares) = (self.tasks.checkpoints.durable, self.tasks.disk.is_low);
-        let keep_bytes = if self.tasks.disk.is_low { 0 } else { self.config.kept_journal_bytes() };
+        let keep_bytes = if self.tasks.disk.is_low { 0 } else { self.config.kept_journal_bytes(self.has_peers()) };
         self.outputs.push_back(Output::ReleaseJournal { log_index, keep_bytes, frees_spares });
     }
 
@@ -111,8 +111,7 @@ impl Node {
                 "the broker's disk is nearly full ({free_mib} MiB free); nothing was stored: {remedy}; acks \
                  and deliveries continue"
             )
-        } else if self.is_leader() && self.config.has_peers() && !self.replica.has_majority_with_room(NO_MAJORITY_TICKS)
-        {
+        } else if self.is_leader() && self.has_peers() && !self.replica.has_majority_with_room(NO_MAJORITY_TICKS) {
             "too few nodes have free disk space to form a majority; nothing was stored: free space on the full \
              nodes, or delete topics; acks and deliveries continue"
                 .to_owned()

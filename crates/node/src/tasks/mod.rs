@@ -70,7 +70,8 @@ impl Node {
         self.tick_calls(now);
         self.tick_forwarded(now);
         self.tick_transfers(now);
-        self.tick_readmissions(now);
+        self.tick_membership(now);
+        self.tick_backups(now);
         self.want_trimmed_files_gone(now);
         self.free_room(now);
         self.give_way_for_room(now);

@@ -79,7 +79,10 @@ impl JournalQueue {
                 entries.push(entry);
             }
             if !append.entries.is_empty() {
-                // Vote and term may be written ahead of the entries, but the commit index may not.
+                // The commit index must not pass the entries. Nor may it lag: a node that restarted with two membership changes
+                // in its log, and did not know that the first is committed, could campaign among outdated voters.
+                let written = entries.last().map_or(0, |last| last.log_index);
+                self.last_commit = self.last_commit.max(append.hard_state.commit.min(written));
                 hard_state = Some(HardState { commit: self.last_commit, ..append.hard_state });
                 break;
             }
@@ -104,7 +107,7 @@ impl Node {
     pub fn handle_journal_written(&mut self, now: Now, ready_number: u64) {
         self.turn(now);
         let since = self.writes.journal.writing_since.take().expect("invariant 3: a write was in flight");
-        if !self.config.has_peers() {
+        if !self.has_peers() {
             // Nothing was committed meanwhile, so no consumer could settle.
             self.clock.journal_took(now.monotonic.since_ms(since));
         }

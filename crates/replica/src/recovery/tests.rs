@@ -22,7 +22,7 @@ fn hard(term: u64, commit: u64) -> HardState {
 
 /// One of three voters, so that the tail is kept and nothing campaigns.
 fn recovery(applied: u64, epoch: u64) -> Recovery {
-    let mut config = ReplicaConfig::new(1, vec![1, 2, 3], 0);
+    let mut config = ReplicaConfig::new(1, vec![1, 2, 3]);
     (config.applied, config.applied_epoch) = (applied, Epoch::new(epoch));
     Recovery::begin(config).unwrap()
 }
@@ -157,7 +157,7 @@ fn p11_a_checkpoint_of_another_history_is_refused() {
     other.handle_batch(hard(5, 0), batch()).unwrap();
     assert!(matches!(other.finish(), Err(RecoveryError::NotTheCheckpoint { applied: 2, .. })));
     // This also holds for a single voter, which drops the entry as soon as it is emitted.
-    let config = ReplicaConfig { applied: 2, applied_epoch: Epoch::new(5), ..ReplicaConfig::new(1, vec![1], 0) };
+    let config = ReplicaConfig { applied: 2, applied_epoch: Epoch::new(5), ..ReplicaConfig::new(1, vec![1]) };
     let mut single = Recovery::begin(config).unwrap();
     assert!(matches!(
         single.handle_batch(hard(5, 3), batch()),
@@ -227,7 +227,7 @@ fn replaced(log_index: u64, term: u64) -> Entry {
 }
 
 fn with_lives(applied: u64, members: Membership) -> Recovery {
-    let mut config = ReplicaConfig::new(1 << 32 | 1, vec![1 << 32 | 1, 2 << 32 | 1, OLD], 0);
+    let mut config = ReplicaConfig::new(1 << 32 | 1, vec![1 << 32 | 1, 2 << 32 | 1, OLD]);
     (config.applied, config.applied_epoch, config.members) = (applied, Epoch::new(u64::from(applied > 0)), members);
     Recovery::begin(config).unwrap()
 }

@@ -4,11 +4,12 @@
 //! committed a change while the voters needed for an election do not yet know that it is committed. Losing the leader's disk
 //! in that window may leave no electable node; [`Replica::is_change_known`] reports when the window has closed.
 
+use mortarmq_types::Mutant;
 use raft::eraftpb::{self, ConfChangeV2, EntryType};
 use thiserror::Error;
 
 use super::{ProposeError, Proposed, Replica};
-use crate::membership::{Change, Membership, NodeRole};
+use crate::membership::{Change, Membership, NodeRole, node_part};
 
 /// The reason a membership change did not enter the log. The membership is unchanged.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Error)]
@@ -40,9 +41,14 @@ impl Replica {
         }
         let fits = match change {
             Change::Replace { old, new } => {
-                old != self.id() && self.members.role(old).is_some() && old < new && self.members.may_speak(new)
+                old != self.id() && self.members.role(old).is_some() && old < new && node_part(old) == node_part(new)
             }
             Change::Promote { id } => self.members.role(id) == Some(NodeRole::Learner),
+            Change::AddLearner { id } => id != 0 && self.members.life_of(node_part(id)).is_none(),
+            // The library would let a removed leader go on leading.
+            Change::Remove { id } => {
+                self.members.role(id).is_some() && (id != self.id() || Mutant::LeaderRemovesItself.is_on())
+            }
         };
         if !fits {
             return Err(ChangeError::Members);
@@ -50,6 +56,16 @@ impl Replica {
         let mut entry = eraftpb::Entry { data: change.encode(), ..eraftpb::Entry::default() };
         entry.set_entry_type(EntryType::EntryConfChangeV2);
         self.propose_entry(entry).map_err(ChangeError::from)
+    }
+
+    /// For [`Mutant::TwoChangesAtOnce`]: proposes the promotion of the other learners while `first` is in flight.
+    pub fn promote_others(&mut self, first: Change) {
+        for id in self.members.learners().to_vec() {
+            if Mutant::TwoChangesAtOnce.is_on() && first.promotes() != Some(id) {
+                self.raw.raft.pending_conf_index = 0;
+                let _ = self.propose_change(Change::Promote { id });
+            }
+        }
     }
 
     /// Whether a change can be proposed: the last change, and all entries that this leader inherited, are applied.
@@ -95,9 +111,10 @@ impl Replica {
         voters.clone().filter(is_heard).count() >= raft::majority(voters.count())
     }
 
-    /// Whether this is a single-node cluster, which never gains another node.
-    pub(super) const fn is_alone(&self) -> bool {
-        self.places == 1
+    /// Whether this replica is the only voter, so that no other can be elected.
+    #[must_use]
+    pub fn is_only_voter(&self) -> bool {
+        self.members.voters() == [self.id()]
     }
 
     /// Applies the membership changes up to `applied`. The raft library must get them before it learns that they are
@@ -105,11 +122,16 @@ impl Replica {
     pub(super) fn apply_changes(&mut self, applied: u64) {
         while let Some((log_index, change)) = self.changes.pop_front_if(|(log_index, _)| *log_index <= applied) {
             let before = self.members.clone();
-            self.members.apply(change);
+            self.members.apply(change, self.raw.raft.id);
+            self.raw.mut_store().keep(self.limits.keep_bytes_for(&self.members));
             for single in before.steps_to(&self.members) {
                 let step = ConfChangeV2 { changes: vec![single].into(), ..ConfChangeV2::default() };
                 let applied = self.raw.apply_conf_change(&step);
                 applied.expect("a change affects one id and never removes the last voter");
+            }
+            // It was elected with its removal already in its log. The library would let it go on leading.
+            if self.is_leader() && !self.members.voters().contains(&self.id()) && !Mutant::LeaderRemovesItself.is_on() {
+                self.raw.raft.become_follower(self.raw.raft.term, raft::INVALID_ID);
             }
             self.changed_at = log_index;
             self.promoted = change.promotes();

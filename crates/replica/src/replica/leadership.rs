@@ -73,7 +73,7 @@ impl Replica {
     /// P12: a stopping process serves no new clients and may take seconds to exit. If it were elected meanwhile, no client
     /// could write.
     pub fn stand_aside(&mut self) {
-        self.stands_aside = !self.is_alone();
+        self.stands_aside = !self.is_only_voter();
         self.decline_leadership();
         self.after_input();
     }
@@ -104,7 +104,7 @@ impl Replica {
     pub fn takes_proposal(&self, bytes: usize) -> bool {
         let raft = &self.raw.raft;
         let uncommitted = raft.uncommitted_size();
-        let has_room = uncommitted == 0 || (uncommitted + bytes) as u64 <= self.uncommitted_limit_bytes;
+        let has_room = uncommitted == 0 || (uncommitted + bytes) as u64 <= self.limits.uncommitted_bytes;
         self.is_leader() && raft.lead_transferee.is_none() && has_room
     }
 
@@ -212,7 +212,7 @@ impl Replica {
     }
 
     pub(super) fn give_way_if_the_disk_hangs(&mut self) {
-        if self.raw.raft.state != StateRole::Leader || self.is_alone() {
+        if self.raw.raft.state != StateRole::Leader || self.is_only_voter() {
             return;
         }
         let view = self.leadership_view();

@@ -43,7 +43,7 @@ impl Replica {
             self.reads.confirm(&read.request_ctx, read.index);
         }
         self.raw.advance_append_async(ready);
-        if Mutant::OwnUnsyncedCounted.is_on() && !self.is_alone() && self.is_leader() {
+        if Mutant::OwnUnsyncedCounted.is_on() && !self.is_only_voter() && self.is_leader() {
             self.raw.on_persist_ready(pending.number);
         }
         self.deliver(&committed);
@@ -119,8 +119,9 @@ impl Replica {
 
     /// Runs after every call into the library: overwrites its random election timeout before use, and asserts the invariants.
     pub(super) fn after_input(&mut self) {
+        let place = self.members.ids().filter(|id| *id < self.id()).count();
         let raft = &mut self.raw.raft;
-        let ticks = election_ticks(self.place, self.places, raft.term);
+        let ticks = election_ticks(place, self.members.ids().count(), raft.term);
         raft.set_randomized_election_timeout(ticks);
         self.assert_order();
         self.highest_term = self.raw.raft.term;

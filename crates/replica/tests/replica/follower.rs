@@ -12,7 +12,7 @@ fn three() -> Membership {
 }
 
 fn follower(limits: Limits) -> Replica {
-    let config = ReplicaConfig { limits, ..ReplicaConfig::new(2, vec![1, 2, 3], 1) };
+    let config = ReplicaConfig { limits, ..ReplicaConfig::new(2, vec![1, 2, 3]) };
     Replica::recover_begin(config).unwrap().finish().unwrap()
 }
 

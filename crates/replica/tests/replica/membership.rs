@@ -32,8 +32,7 @@ struct Group {
 }
 
 fn config(id: u64, members: Membership) -> ReplicaConfig {
-    let place = (id >> 32) as usize - 1;
-    ReplicaConfig { members, places: 3, ..ReplicaConfig::new(id, vec![A, B, OLD], place) }
+    ReplicaConfig { members, ..ReplicaConfig::new(id, vec![A, B, OLD]) }
 }
 
 fn first() -> Membership {

@@ -20,8 +20,7 @@ impl Node {
     }
 
     fn start_from_checkpoint(journal: &[(HardState, Vec<Entry>)], applied_index: u64, epoch: Epoch) -> Self {
-        let config =
-            ReplicaConfig { applied: applied_index, applied_epoch: epoch, ..ReplicaConfig::new(7, vec![7], 0) };
+        let config = ReplicaConfig { applied: applied_index, applied_epoch: epoch, ..ReplicaConfig::new(7, vec![7]) };
         let mut recovery = Replica::recover_begin(config).unwrap();
         let mut applied = Vec::new();
         for (hard_state, entries) in journal {

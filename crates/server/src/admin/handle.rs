@@ -9,13 +9,12 @@ use std::time::Duration;
 use mortarmq_admin_api::BrokerStatus;
 use mortarmq_http::{Process, Readiness};
 use mortarmq_node::drive::DiskSpace;
-use mortarmq_node::{Gauges, Query, QueryReply, QueryResponse};
+use mortarmq_node::{Gauges, NodeAddresses, Query, QueryReply, QueryResponse};
 use mortarmq_types::NodeId;
 use tokio::sync::{Semaphore, oneshot, watch};
 
 use crate::admin::health::{self, role};
-use crate::cluster::peers::Known;
-use crate::config::PeerAddress;
+use crate::cluster::peers::Peers;
 use crate::host::file_system::file_system;
 use crate::host::machine;
 use crate::host::open_files;
@@ -26,10 +25,8 @@ use crate::runtime::shared::Shared;
 /// The HTTP API's view of the process.
 pub(crate) struct AdminHandle {
     pub(crate) node_id: NodeId,
-    /// All nodes of the cluster; empty for a single node.
-    pub(crate) peers: Vec<PeerAddress>,
-    /// The status of the links to the other nodes.
-    pub(crate) links: Option<Arc<Known>>,
+    pub(crate) cluster_id: [u8; 16],
+    pub(crate) peers: Peers,
     pub(crate) shared: Arc<Shared>,
     /// Limits concurrent scrapes: the counters of thousands of topics are large and expensive to collect.
     pub(crate) scrapes: Semaphore,
@@ -44,9 +41,7 @@ impl Process for AdminHandle {
     fn broker(&self) -> BrokerStatus {
         let status = &self.shared.status;
         let leadership = status.leadership();
-        let mut others: Vec<NodeId> =
-            self.peers.iter().map(|peer| NodeId::new(peer.id)).filter(|id| *id != self.node_id).collect();
-        others.sort_unstable();
+        let others = self.peers.directory.others(self.node_id);
         BrokerStatus {
             node_id: self.node_id.get(),
             uptime_s: status.started.elapsed().as_secs(),
@@ -55,8 +50,9 @@ impl Process for AdminHandle {
             quorum_state: status.quorum_state.load(Ordering::Relaxed),
             role: role(self.node_id, leadership.leader),
             leader_id: leadership.leader.map(NodeId::get),
-            peers: health::peers(&others, &leadership, self.links.as_deref()),
+            peers: health::peers(&others, &leadership, &self.peers.known),
             health: *status.health.lock().unwrap_or_else(PoisonError::into_inner),
+            removed: self.peers.known.why_replaced().is_some(),
         }
     }
 
@@ -66,9 +62,9 @@ impl Process for AdminHandle {
         let leadership = status.leadership();
         let role = role(self.node_id, leadership.leader);
         let rejoining = status.is_rejoining.load(Ordering::Relaxed).then(|| {
-            "this node's data is corrupt or out of date; rebuilding from peers, not voting or acknowledging until done".to_owned()
+            "this node is new, or its data is corrupt or out of date; rebuilding from peers, not voting or acknowledging until done".to_owned()
         });
-        let replaced = self.links.as_ref().and_then(|links| links.why_replaced());
+        let replaced = self.peers.known.why_replaced();
         let unready = replaced
             .or(rejoining)
             .or_else(|| health::why_not_ready(role, status.is_ready.load(Ordering::Relaxed), &leadership));
@@ -87,8 +83,16 @@ impl Process for AdminHandle {
         Readiness { ready: unready.is_none() && !stopping, role, why: unready.unwrap_or_default(), degraded, stopping }
     }
 
-    fn http_address(&self, node: u16) -> Option<String> {
-        self.peers.iter().find(|peer| peer.id == node)?.http.clone()
+    fn addresses(&self) -> Vec<(NodeId, NodeAddresses)> {
+        self.peers.directory.addresses()
+    }
+
+    fn cluster_id(&self) -> [u8; 16] {
+        self.cluster_id
+    }
+
+    fn is_draining(&self) -> bool {
+        self.shared.status.is_draining.load(Ordering::Relaxed)
     }
 
     fn metrics(&self) -> Pin<Box<dyn Future<Output = String> + Send + '_>> {
@@ -116,7 +120,7 @@ impl AdminHandle {
             Some(_) | None => None,
         };
         let file_system = file_system(&self.data_dir).ok();
-        let sent_to_peers = self.links.as_ref().map(|links| links.sent_bytes()).unwrap_or_default();
+        let sent_to_peers = self.peers.known.sent_bytes();
         self.shared.metrics.render(&Scrape {
             stats: stats.as_ref(),
             broker: &self.broker(),

@@ -20,7 +20,7 @@ pub(crate) struct HealthSampler {
     pub(crate) metrics: Arc<Metrics>,
     pub(crate) status: Arc<Status>,
     /// The peer links, which report it to the other nodes.
-    pub(crate) links: Option<Arc<Known>>,
+    pub(crate) links: Arc<Known>,
 }
 
 impl HealthSampler {
@@ -32,9 +32,7 @@ impl HealthSampler {
             corrupt_ranges: u32::try_from(self.metrics.scrub_damaged()).unwrap_or(u32::MAX),
         });
         *self.status.health.lock().unwrap_or_else(PoisonError::into_inner) = health;
-        if let Some(links) = &self.links {
-            links.set_own_health(health);
-        }
+        self.links.set_own_health(health);
     }
 }
 
@@ -59,10 +57,10 @@ pub(crate) fn why_not_ready(role: Role, serves: bool, leadership: &LeadershipSta
 }
 
 /// Returns the status of each other node, ordered by id.
-pub(crate) fn peers(others: &[NodeId], leadership: &LeadershipStatus, links: Option<&Known>) -> Vec<PeerStatus> {
+pub(crate) fn peers(others: &[NodeId], leadership: &LeadershipStatus, links: &Known) -> Vec<PeerStatus> {
     let status = |node: &NodeId| {
         let view = leadership.peers.iter().find(|view| view.node_id == *node);
-        let link = links.and_then(|links| links.status(*node));
+        let link = links.status(*node);
         PeerStatus { id: node.get(), link, replication: view.map(replication) }
     };
     others.iter().map(status).collect()
@@ -73,7 +71,7 @@ pub(crate) fn degraded(leadership: &LeadershipStatus) -> impl Iterator<Item = St
     leadership.peers.iter().filter_map(|view| {
         let node = view.node_id;
         if view.learns {
-            return Some(format!("node {node} is being readmitted and does not vote yet"));
+            return Some(format!("node {node} is being added or readmitted and does not vote yet"));
         }
         match view.state {
             PeerState::Current => None,
@@ -145,7 +143,7 @@ mod tests {
                 "node 5 has not responded since this node became leader",
             ]
         );
-        let shown = peers(&[NodeId::new(1), NodeId::new(2)], &leadership, None);
+        let shown = peers(&[NodeId::new(1), NodeId::new(2)], &leadership, &Default::default());
         assert_eq!(
             shown[0].replication.as_ref().map(|known| (&*known.state, known.lag_bytes)),
             Some(("lagging", Some(70 << 20)))

@@ -86,11 +86,13 @@ impl HttpServer {
     }
 }
 
-/// Whether a request is exempt from the request timeout: a consume waits, and a redrive runs at the requested rate. The headers
-/// are already read and the body has its own timeout, so a slow sender cannot hold the connection open.
+/// Whether a request is exempt from the request timeout: a consume waits, a redrive runs at the requested rate, and a backup
+/// waits for a checkpoint. The headers are already read and the body has its own timeout, so a slow sender cannot hold the
+/// connection open.
 pub(crate) fn takes_long<B>(request: &Request<B>) -> bool {
     let path = request.uri().path();
-    path.ends_with("/consume") || (request.method() == Method::POST && path.ends_with("/dlq"))
+    path.ends_with("/consume")
+        || (request.method() == Method::POST && (path.ends_with("/dlq") || path == "/v1/backups"))
 }
 
 /// Bounds a connection's read buffer. It leaves room for headers beyond the router's limit, so that the router reports those.

@@ -28,13 +28,23 @@ impl Certificates {
             let acceptor = Acceptor::from_files(&files.certificate, &files.key).map_err(StartError::Tls);
             acceptor.map(|acceptor| (acceptor, files))
         });
+        let mut certificates = Self { clients: clients.transpose()?, peers: None };
+        certificates.read_peers(config).map(|()| certificates)
+    }
+
+    /// Reads the files for the links between nodes.
+    ///
+    /// # Errors
+    /// A file cannot be used.
+    pub(crate) fn read_peers(&mut self, config: &Config) -> Result<(), StartError> {
         let of_peers = config.cluster.as_ref().and_then(|cluster| cluster.tls_of(config.node_id));
         let peers = of_peers.map(|(files, host)| {
             let (files, host) = (files.clone(), host.to_owned());
             let sides = Mutual::from_files(&files, &host).map_err(StartError::PeerTls);
             sides.map(|sides| Peers { sides, files, host })
         });
-        Ok(Self { clients: clients.transpose()?, peers: peers.transpose()? })
+        self.peers = peers.transpose()?;
+        Ok(())
     }
 
     /// The acceptor for the client and admin listeners.

@@ -82,6 +82,12 @@ pub const KEYS: &[Key] = &[
         "All nodes of the cluster as `{id, peer, client, http}` (`http` is optional), the same on every node; empty for a single node",
     ),
     ready(
+        "join",
+        Kind::Flag,
+        "false",
+        "Never found a cluster: `peers` only tell where to find it. Set this on nodes that are added, and before `peers` changes",
+    ),
+    ready(
         "listen_client",
         Kind::Address,
         "0.0.0.0:7188",
@@ -178,6 +184,12 @@ pub const KEYS: &[Key] = &[
         Kind::Bytes(0, 1 << 40),
         "256MiB",
         "Space preallocated so that acks and deliveries continue on a full disk; 0 disables it",
+    ),
+    ready(
+        "catch_up_bytes_per_s",
+        Kind::Bytes(0, 1 << 40),
+        "64MiB",
+        "Rate at which this node copies the leader's data while it is added or readmitted; 0 for no limit",
     ),
     ready(
         "scrub_bytes_per_s",

@@ -2,6 +2,7 @@
 
 use std::net::SocketAddr;
 
+use mortarmq_node::NodeTable;
 use mortarmq_transport::MutualFiles;
 use mortarmq_types::NodeId;
 use serde::Deserialize;
@@ -34,6 +35,8 @@ pub struct Cluster {
     pub(crate) secret: Secret,
     /// If set, all peer links require TLS.
     pub tls: Option<MutualFiles>,
+    /// Whether `peers` only tell where to find the cluster, so that this node never founds one.
+    pub join: bool,
 }
 
 impl Cluster {
@@ -45,14 +48,11 @@ impl Cluster {
         nodes
     }
 
-    /// The ids of all nodes except `node`, in ascending order.
-    #[must_use]
-    pub fn others(&self, node: NodeId) -> Vec<NodeId> {
-        self.nodes().into_iter().filter(|other| *other != node).collect()
+    /// The nodes that must have founded the cluster, given the stored node table; none if they may be any.
+    pub(crate) fn founders(&self, table: &NodeTable) -> Vec<NodeId> {
+        if self.join || table.is_in_use() { Vec::new() } else { self.nodes() }
     }
-}
 
-impl Cluster {
     /// The host of a node's address in `peers`, which its certificate must name.
     #[must_use]
     pub fn host(&self, node: NodeId) -> &str {
@@ -115,6 +115,7 @@ pub(super) fn check(
     listen_peer: SocketAddr,
     secret: Option<Secret>,
     tls: Option<MutualFiles>,
+    join: bool,
 ) -> Result<Option<Cluster>, ConfigError> {
     let refused = |found: String, expected: &str| ConfigError::Value {
         key: "peers",
@@ -122,6 +123,9 @@ pub(super) fn check(
         source_place: source.clone(),
         expected: expected.to_owned(),
     };
+    if peers.is_empty() && join {
+        return Err(refused("no nodes".to_owned(), "join = true needs this node and at least one node of the cluster"));
+    }
     if peers.is_empty() {
         return Ok(None);
     }
@@ -142,7 +146,7 @@ pub(super) fn check(
             "set peer_secret too, to the same value on every node; nodes authenticate each other with it",
         ));
     };
-    Ok(Some(Cluster { peers, listen_peer, secret, tls }))
+    Ok(Some(Cluster { peers, listen_peer, secret, tls, join }))
 }
 
 /// The expected format of `peers`, for errors.
@@ -162,7 +166,7 @@ mod tests {
     fn checked(node: u16, peers: &str, secret: Option<&str>) -> Result<Option<Cluster>, String> {
         let secret = secret.and_then(Secret::new);
         let listen = "127.0.0.1:0".parse().expect("an address");
-        check(NodeId::new(node), (read(peers)?, Source::Default), listen, secret, None)
+        check(NodeId::new(node), (read(peers)?, Source::Default), listen, secret, None, false)
             .map_err(|error| error.to_string())
     }
 

@@ -5,9 +5,9 @@ use std::sync::Arc;
 use std::time::Instant;
 
 use mortarmq_node::drive::{self, DiskSpace, DriveOptions, RecoverError, RecoverStage, RecoverWatch, RecoveredNode};
-use mortarmq_node::{Node, NodeConfig, Now, Peer};
+use mortarmq_node::{Node, NodeConfig, NodeTable, Now};
 use mortarmq_storage::{Disk, Identity, JournalOptions, SegmentOptions, TornTail};
-use mortarmq_types::{NodeId, ShardId};
+use mortarmq_types::ShardId;
 
 use crate::config::Config;
 use crate::disk::segment_writer::tell_unreadable;
@@ -36,7 +36,7 @@ pub(crate) struct Recovered {
 /// Recovers the node from its data directory, which the caller has locked.
 pub(crate) fn recover(
     config: &Config,
-    identity: &Identity,
+    (identity, table): (&Identity, &NodeTable),
     disk: &Arc<dyn Disk>,
     room: &DiskSpace,
 ) -> Result<Recovered, StartError> {
@@ -47,7 +47,7 @@ pub(crate) fn recover(
     let spare_files = between_checkpoints.saturating_add(1);
     let journal = JournalOptions { file_bytes, spare_files, ..JournalOptions::new(ShardId::ZERO) };
     let options = DriveOptions { journal, segments: SegmentOptions::default() };
-    let node = node_config(config, identity)?;
+    let node = node_config(config, identity, table)?;
     let mut drive = drive::recover(disk, &config.data_dir, node, options, room, &mut Watch)?;
     tell_unreadable(&drive.segments.take_unreadable());
     if drive.unwritten.is_some() {
@@ -115,15 +115,12 @@ pub(crate) fn messages(node: &Node) -> u64 {
     topics.flat_map(|topic| &topic.partitions).map(|partition| partition.last_seq.get()).sum()
 }
 
-fn node_config(config: &Config, identity: &Identity) -> Result<NodeConfig, StartError> {
+fn node_config(config: &Config, identity: &Identity, table: &NodeTable) -> Result<NodeConfig, StartError> {
     let boot_id = boot_id().map_err(StartError::Boot)?;
     let incarnation = getrandom::u64().map_err(|error| StartError::Random(error.to_string()))?;
     let mut node = NodeConfig::new(config.node_id, boot_id, incarnation);
-    node.data_incarnation = identity.incarnation;
-    let peers = config.cluster.iter().flat_map(|cluster| &cluster.peers);
-    node.peers = peers
-        .map(|peer| Peer { node_id: NodeId::new(peer.id), data_incarnation: Identity::FIRST_INCARNATION })
-        .collect();
+    node.set_identity(identity, table);
+    node.catch_up_bytes_per_s = config.catch_up_bytes_per_s;
     node.max_pending_bytes = config.max_pending_bytes;
     node.publish_timeout_ms = config.publish_timeout_ms;
     node.checkpoint_after_bytes = config.snapshot_journal_bytes;

@@ -27,7 +27,7 @@ pub(crate) enum SegmentJob {
     /// Work of one committed batch.
     Work { ticket: u64, work: Vec<SegmentWork> },
     /// A checkpoint of everything before it.
-    Checkpoint { meta: CheckpointMeta, snapshot: Box<StateSnapshot>, holds: Option<u64> },
+    Checkpoint { meta: CheckpointMeta, snapshot: Box<StateSnapshot>, holds: Vec<u64> },
     /// A step of catching up from another node's snapshot. It runs after all earlier jobs.
     CatchUp { work: CatchUpWork },
 }
@@ -228,6 +228,7 @@ impl WriterState {
                     }
                     CatchUpDone::Step(StagingStep::Wants { .. } | StagingStep::Checking | StagingStep::Lost)
                     | CatchUpDone::Step(StagingStep::Diverged)
+                    | CatchUpDone::Found { .. }
                     | CatchUpDone::Installed
                     | CatchUpDone::Abandoned => {}
                 }

@@ -11,6 +11,7 @@ use mortarmq_node::drive::{SlowReader, Turns};
 use mortarmq_node::{CallReply, CallResponse, Conflict, Node, Now, Output, PeerFrame, QueryReply};
 use mortarmq_service::Responder;
 use mortarmq_shard::Catalog;
+use mortarmq_shard::state::State;
 use mortarmq_types::{ConnectionId, Epoch, NodeId};
 use tokio::sync::oneshot;
 
@@ -53,6 +54,8 @@ pub(crate) struct ShardLoop {
     calls: HashMap<u64, Responder>,
     /// The catalog that was last published to the other threads.
     catalog: Arc<Catalog>,
+    /// The version of the node table that was last passed to the peer links.
+    table_version: u64,
     /// When the last journal write started.
     journal_since: Instant,
     is_ready_told: bool,
@@ -74,6 +77,7 @@ impl ShardLoop {
             last_question: 0,
             calls: HashMap::new(),
             catalog: Arc::default(),
+            table_version: 0,
             journal_since: Instant::now(),
             is_ready_told: false,
             conflict: None,
@@ -121,7 +125,7 @@ impl ShardLoop {
 
     fn tell_role(&self, is_leader: bool, leader: Option<NodeId>, epoch: Epoch) {
         match leader {
-            _ if !self.channels.peers.is_any() => tracing::debug!(is_leader, "role changed"),
+            _ if !self.node.has_peers() => tracing::debug!(is_leader, "role changed"),
             _ if is_leader => tracing::info!(%epoch, "this node is the leader"),
             Some(leader) => tracing::info!(%leader, %epoch, "following a leader"),
             None => tracing::warn!(%epoch, "no leader is known; writes are rejected until one is elected"),
@@ -206,7 +210,7 @@ impl ShardLoop {
                 // The requester may be gone.
                 let _ = answer.send(self.node.gauges());
             }
-            Event::StandAside if self.channels.peers.is_any() => self.node.handle_stand_aside(now),
+            Event::StandAside if self.node.has_peers() => self.node.handle_stand_aside(now),
             Event::StandAside => {}
             Event::Stop => self.turns.stop(&mut self.node, now),
         }
@@ -293,8 +297,12 @@ impl ShardLoop {
         }
     }
 
+    /// Passes on the catalog and the node table, if they have changed.
     fn publish_catalog(&mut self) {
-        let catalog = &self.node.shard().state().catalog;
+        let State { catalog, nodes, .. } = self.node.shard().state();
+        if std::mem::replace(&mut self.table_version, nodes.version) != nodes.version {
+            self.channels.peers.tell_table(Arc::clone(nodes));
+        }
         if !Arc::ptr_eq(catalog, &self.catalog) {
             self.catalog = Arc::clone(catalog);
             self.status.set_catalog(Arc::clone(catalog));
@@ -349,6 +357,7 @@ impl ShardLoop {
     fn tell_status(&mut self) {
         self.publish_catalog();
         self.status.is_upgraded.store(self.node.takes_calls(), Ordering::Relaxed);
+        self.status.is_draining.store(self.node.is_draining(), Ordering::Relaxed);
         let is_ready = self.node.is_ready();
         self.status.is_ready.store(is_ready, Ordering::Relaxed);
         if self.status.is_rejoining.swap(self.node.is_rejoining(), Ordering::Relaxed) && !self.node.is_rejoining() {

@@ -38,8 +38,8 @@ pub(crate) struct Shared {
     pub(crate) piles: Arc<Piles>,
     pub(crate) metrics: Arc<Metrics>,
     pub(crate) status: Arc<Status>,
-    /// The proxy to the leader; `None` on a single node.
-    pub(crate) relay: Option<Arc<Relay>>,
+    /// The proxy to the leader, once the node listens for peers.
+    pub(crate) relay: OnceLock<Arc<Relay>>,
 }
 
 /// The status that the shard loop publishes, readable without a query.
@@ -47,8 +47,10 @@ pub(crate) struct Status {
     pub(crate) started: Instant,
     /// Whether the node serves.
     pub(crate) is_ready: AtomicBool,
-    /// Whether the node is rebuilding from peers because its data is corrupt or out of date.
+    /// Whether the node is rebuilding from peers because it is new, or its data is corrupt or out of date.
     pub(crate) is_rejoining: AtomicBool,
+    /// Whether the node is about to be removed from its cluster.
+    pub(crate) is_draining: AtomicBool,
     /// Whether the process is shutting down.
     pub(crate) is_stopping: AtomicBool,
     /// 0 healthy, 1 degraded, 2 read-only.
@@ -89,6 +91,7 @@ impl Status {
             started: Instant::now(),
             is_ready,
             is_rejoining,
+            is_draining: no(),
             is_stopping,
             quorum_state,
             led_by,
@@ -152,18 +155,18 @@ impl Shared {
             piles,
             metrics,
             status,
-            relay: None,
+            relay: OnceLock::new(),
         }
-    }
-
-    /// Sets the proxy to the leader, for a node in a cluster.
-    pub(crate) fn with_relay(self, relay: Option<Relay>) -> Self {
-        Self { relay: relay.map(Arc::new), ..self }
     }
 
     /// Allocates a connection id that is unique across all listeners.
     pub(crate) fn next_connection(&self) -> ConnectionId {
         ConnectionId::new(self.last_connection.fetch_add(1, Ordering::Relaxed) + 1)
+    }
+
+    /// A sender of events to the shard loop.
+    pub(crate) fn events(&self) -> EventSender {
+        self.events.clone()
     }
 
     /// Sends an event to the shard loop, or drops it if the loop has ended.

@@ -28,16 +28,19 @@ pub(super) struct Listeners<'a> {
     pub(super) cluster_id: [u8; 16],
     pub(super) acceptor: Option<Acceptor>,
     pub(super) places: Permits,
-    pub(super) entry: Option<&'a Entry>,
 }
 
 type Bound = (TcpListener, SocketAddr);
 
 impl Listeners<'_> {
     /// Binds every listener before it serves any, so that all accept connections once `/readyz` succeeds. Each client
-    /// connection holds a clone of `alive`.
-    pub(super) fn open(&self, alive: mpsc::Sender<()>) -> Result<Addresses, StartError> {
-        let Self { process: Process { runtime, shared, .. }, config, places, .. } = self;
+    /// connection holds a clone of `alive`. Also returns the handlers of proxied connections.
+    pub(super) fn open(
+        &self,
+        alive: mpsc::Sender<()>,
+        entry: Option<&Entry>,
+    ) -> Result<(Addresses, Handlers), StartError> {
+        let Self { process: Process { runtime, shared, peers, .. }, config, places, .. } = self;
         let (listener, client) = self.bind("listen_client", config.listen_client)?;
         let (admin_listener, admin) = self.bind("listen_admin", config.listen_admin)?;
         let (ws_listener, ws) = self.bind_optional("listen_ws", config.listen_ws, None)?.unzip();
@@ -49,7 +52,7 @@ impl Listeners<'_> {
         let identity = Identity {
             node_id: config.node_id,
             client_address: client,
-            peers: config.cluster.iter().flat_map(|cluster| cluster.peers.clone()).collect(),
+            peers: peers.directory.clone(),
             poll_max_wait_ms: u16::try_from(config.poll_max_wait_ms).unwrap_or(u16::MAX),
             is_carried: false,
         };
@@ -63,18 +66,24 @@ impl Listeners<'_> {
         if let Some(listener) = sqs_listener {
             self.serve_sqs(listener);
         }
-        self.serve_http(admin_listener, http_listener, door);
-        Ok(Addresses { client, ws, admin, http, sqs, peer: None })
+        let handlers = self.serve_http(admin_listener, http_listener, door, entry);
+        Ok((Addresses { client, ws, admin, http, sqs, peer: None }, handlers))
     }
 
     /// Serves the HTTP API on the admin listener and on `listen_http`, and the console on the former.
-    fn serve_http(&self, admin_listener: TcpListener, http_listener: Option<TcpListener>, clients: ClientHandler) {
-        let Self { process: Process { shared, room, .. }, config, places, entry, .. } = self;
+    fn serve_http(
+        &self,
+        admin_listener: TcpListener,
+        http_listener: Option<TcpListener>,
+        clients: ClientHandler,
+        entry: Option<&Entry>,
+    ) -> Handlers {
+        let Self { process: Process { shared, room, peers, .. }, config, places, cluster_id, .. } = self;
         let handle = AdminHandle {
             scrapes: Semaphore::new(handle::SCRAPES_MAX),
             node_id: config.node_id,
-            links: entry.map(|entry| Arc::clone(&entry.known)),
-            peers: config.cluster.as_ref().map_or_else(Vec::new, |cluster| cluster.peers.clone()),
+            cluster_id: *cluster_id,
+            peers: peers.clone(),
             shared: Arc::clone(shared),
             metrics_enabled: config.metrics_enabled,
             metrics_per_partition: config.metrics_per_partition,
@@ -87,20 +96,21 @@ impl Listeners<'_> {
             router: mortarmq_http::router(Arc::clone(&api), listener),
             hosts: self.hosts(),
             takes_long: serve::takes_long,
-            relay: shared.relay.clone(),
+            relay: shared.relay.get().cloned(),
             stopping: shared.stop.subscribe(),
         };
         let mut admin = server(Listener::Admin);
         // The console's files hold no data and include the sign-in page, so they bypass the API's authentication.
         admin.router = admin.router.merge(mortarmq_console::router());
+        let handlers = Handlers { clients, operators: HttpServer { relay: None, ..admin.clone() } };
         if let Some(entry) = entry {
-            let operators = HttpServer { relay: None, ..admin.clone() };
-            entry.open_doors(Handlers { clients, operators });
+            entry.open_doors(handlers.clone());
         }
         self.serve(admin, admin_listener, places.admins);
         if let Some(listener) = http_listener {
             self.serve(server(Listener::Http), listener, places.clients);
         }
+        handlers
     }
 
     fn serve_sqs(&self, listener: TcpListener) {

@@ -35,9 +35,11 @@ mod queue;
 mod raise_apply_version;
 mod record;
 mod redrive;
+mod restored;
 mod resume_member;
 mod seek_path;
 mod set_defaults;
+mod set_nodes;
 mod settle;
 mod take;
 mod trim;
@@ -199,6 +201,8 @@ fn run(state: &mut State, command: Command, copy_bytes_left: &mut u64, effects: 
         Command::ChangeGroup(change) => change_group::apply(state, &change, effects),
         Command::ChangeDefaults(patch) => change_defaults::apply(state, &patch, effects),
         Command::RaiseApplyVersion { version } => raise_apply_version::apply(state, version, effects),
+        Command::SetNodes(table) => set_nodes::apply(state, table),
+        Command::Restored => restored::apply(state, effects),
     }
 }
 

@@ -5,8 +5,8 @@ use super::batch::{
     KIND_CREATE_GROUP, KIND_CREATE_QUEUE, KIND_CREATE_TOPIC, KIND_DELETE_GROUP, KIND_DELETE_INCARNATION,
     KIND_DELETE_TOPIC, KIND_DELIVER, KIND_DETACH, KIND_DROP_DEAD, KIND_END_MEMBER, KIND_END_MOVE, KIND_FEED,
     KIND_JOIN_GROUP, KIND_MOVE_MESSAGES, KIND_PUBLISH, KIND_PUBLISH_BATCH, KIND_PURGE_PATH, KIND_RAISE_APPLY_VERSION,
-    KIND_REDRIVE, KIND_RESUME_MEMBER, KIND_SEEK_PATH, KIND_SET_DEFAULTS, KIND_SETTLE, KIND_START_MOVE, KIND_TRIM,
-    close_command, open_command,
+    KIND_REDRIVE, KIND_RESTORED, KIND_RESUME_MEMBER, KIND_SEEK_PATH, KIND_SET_DEFAULTS, KIND_SET_NODES, KIND_SETTLE,
+    KIND_START_MOVE, KIND_TRIM, close_command, open_command,
 };
 use super::deliver::{get_deliver, put_deliver};
 use super::settle::{get_settle, put_settle};
@@ -15,6 +15,7 @@ use super::{
     SeekTarget, StartPolicy, Trim, catalog, dead_letters, links, move_tasks, publish,
 };
 use crate::defaults::{DefaultKey, Defaults, DefaultsPatch};
+use crate::nodes::NodeTable;
 use crate::settings::{LEASE_MAX_MS, Setting, SettingsPatch, TopicSettings};
 use bytes::{Buf, BufMut, Bytes, BytesMut};
 use mortarmq_types::{MemberId, Partition, PathId, Seq, TopicIncarnation};
@@ -117,6 +118,8 @@ pub(super) fn encode(out: &mut BytesMut, command: &Command) {
         Command::StartMove(start) => framed(out, KIND_START_MOVE, |out| move_tasks::put_start(out, start)),
         Command::MoveMessages(next) => framed(out, KIND_MOVE_MESSAGES, |out| move_tasks::put_messages(out, next)),
         Command::EndMove(end) => framed(out, KIND_END_MOVE, |out| move_tasks::put_end(out, end)),
+        Command::SetNodes(table) => framed(out, KIND_SET_NODES, |out| table.encode(out)),
+        Command::Restored => framed(out, KIND_RESTORED, |_| ()),
     }
 }
 
@@ -174,6 +177,11 @@ pub(super) fn decode(bytes: Bytes) -> Result<Command, CommandError> {
         KIND_START_MOVE => Command::StartMove(move_tasks::get_start(&mut fields)?),
         KIND_MOVE_MESSAGES => Command::MoveMessages(move_tasks::get_messages(&mut fields)?),
         KIND_END_MOVE => Command::EndMove(move_tasks::get_end(&mut fields)?),
+        KIND_SET_NODES => {
+            let table = NodeTable::decode(&std::mem::take(&mut fields.bytes));
+            Command::SetNodes(table.ok_or(CommandError::Field { field: "nodes", found: 0 })?)
+        }
+        KIND_RESTORED => Command::Restored,
         found => return Err(CommandError::UnknownKind { found }),
     };
     if fields.is_empty() { Ok(command) } else { Err(CommandError::TrailingBytes) }

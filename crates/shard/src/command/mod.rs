@@ -16,6 +16,7 @@ mod settle;
 
 use crate::defaults::{Defaults, DefaultsPatch};
 use crate::idempotency::IdempotencyKey;
+use crate::nodes::NodeTable;
 use crate::settings::SettingsPatch;
 use bytes::Bytes;
 use mortarmq_types::{KeyHash, MemberId, Partition, PathId, ProducerId, ProducerSeq, Seq, TopicIncarnation};
@@ -133,6 +134,10 @@ pub enum Command {
     MoveMessages(MoveMessages),
     /// Cancels a move task, or marks it as failed. Needs apply version 2.
     EndMove(EndMove),
+    /// Replaces the node table. The version is that of the table to be replaced. Needs apply version 2.
+    SetNodes(NodeTable),
+    /// Marks the start of a cluster that was restored from another one's data. Needs apply version 2.
+    Restored,
 }
 
 impl Command {
@@ -152,6 +157,8 @@ impl Command {
             | Self::StartMove(_)
             | Self::MoveMessages(_)
             | Self::EndMove(_)
+            | Self::SetNodes(_)
+            | Self::Restored
             | Self::Deliver(Deliver { grant: Grant::Take(_), .. }) => 2,
             Self::Publish(publish) if publish.record.is_of_version_2() => 2,
             Self::PublishBatch(batch) if batch.records.iter().any(PublishRecord::is_of_version_2) => 2,
@@ -214,6 +221,8 @@ impl Command {
             | Self::Trim(_)
             | Self::ChangeGroup(_)
             | Self::ChangeDefaults(_)
+            | Self::SetNodes(_)
+            | Self::Restored
             | Self::RaiseApplyVersion { .. } => 0,
         }
     }

@@ -23,9 +23,11 @@
 //! | ending | n × 17 | path (8), member (8), cause number (1), in FIFO order | leases held by departed members |
 //! | topic count, topics | 8, n × 8 | incarnations, ascending | a lost or duplicate topic |
 //! | path count, paths | 8, n × 8 | path ids, ascending | a lost or duplicate path (P4) |
+//! | node table | n | only if it is in use: see [`crate::nodes`] | |
 
 use super::SnapshotError;
 use super::section::{Body, NUMBER_MAX, put_settings};
+use crate::nodes::NodeTable;
 use crate::settings::{Defaults, TopicSettings};
 use crate::state::{PATHS_MAX, State};
 use bytes::{BufMut, BytesMut};
@@ -33,6 +35,7 @@ use mortarmq_types::{
     Cause, ClusterTime, CommitIndex, DeliveryId, Epoch, MemberId, PathId, TopicIncarnation, WallTime,
 };
 use std::collections::{BTreeSet, VecDeque};
+use std::sync::Arc;
 
 /// The state other than topics and groups.
 #[derive(Clone, Debug, Default)]
@@ -49,6 +52,7 @@ pub(super) struct Head {
     pub(super) defaults: Option<Defaults>,
     pub(super) groups_expired: u64,
     pub(super) ending: VecDeque<(PathId, MemberId, Cause)>,
+    pub(super) nodes: Arc<NodeTable>,
 }
 
 impl Head {
@@ -76,6 +80,7 @@ impl Head {
             defaults: state.defaults.clone(),
             groups_expired: state.groups_expired,
             ending: state.ending.clone(),
+            nodes: Arc::clone(&state.nodes),
         }
     }
 }
@@ -119,6 +124,9 @@ pub(super) fn put<'a>(
     topics.for_each(|id| out.put_u64(id.get()));
     out.put_u64(paths.len() as u64);
     paths.for_each(|id| out.put_u64(id.get()));
+    if head.nodes.is_in_use() {
+        head.nodes.encode(out);
+    }
 }
 
 pub(super) fn take(body: &mut Body) -> Result<(Head, Vec<TopicIncarnation>, Vec<PathId>), SnapshotError> {
@@ -155,6 +163,12 @@ pub(super) fn take(body: &mut Body) -> Result<(Head, Vec<TopicIncarnation>, Vec<
     // The `default` groups of dead-letter topics, at most one per topic, do not count toward the limit.
     if paths.len() > PATHS_MAX + topics.len() {
         return Err(body.wrong("paths", paths.len() as u64));
+    }
+    if head.layout_version() >= 2
+        && let Some(rest) = body.rest()
+    {
+        let table = NodeTable::decode(&rest).filter(|table| (1..=head.commit_index.get()).contains(&table.version));
+        head.nodes = Arc::new(table.ok_or_else(|| body.wrong("node table", rest.len() as u64))?);
     }
     Ok((head, topics.into_iter().map(TopicIncarnation::new).collect(), paths.into_iter().map(PathId::new).collect()))
 }

@@ -310,6 +310,11 @@ impl Body {
         })
     }
 
+    /// Takes the unread bytes, if there are any.
+    pub(super) fn rest(&mut self) -> Option<Bytes> {
+        Some(std::mem::take(&mut self.bytes)).filter(|rest| !rest.is_empty())
+    }
+
     /// The error for an invalid field value.
     pub(super) fn wrong(&self, field: &'static str, found: u64) -> SnapshotError {
         SnapshotError::Field { section: self.section, offset: self.offset, field, found }

@@ -38,6 +38,7 @@ use crate::dead_letter::DEAD_LETTER_GROUP;
 use crate::idempotency::Keys;
 use crate::move_task::MoveTasks;
 use crate::names::{dead_letter_name, source_name};
+use crate::nodes::NodeTable;
 use crate::producer::Producers;
 use crate::retention::Kept;
 use crate::schedule::Schedule;
@@ -101,6 +102,8 @@ pub struct State {
     pub links: Links,
     /// The tasks that move messages between queues.
     pub move_tasks: MoveTasks,
+    /// The wanted nodes. The pointer changes whenever the table does.
+    pub nodes: Arc<NodeTable>,
     /// The incarnation of the topic that was created last, even if it was deleted since.
     pub last_topic: TopicIncarnation,
     pub(crate) last_path: PathId,

@@ -8,9 +8,13 @@ use crate::plan::{Anchor, Fault, FaultKind, Settings, Shape, Site};
 pub(super) fn settle(settings: &mut Settings) {
     let mut rng = Rng::stream(settings.seed, 41);
     settings.nodes = *rng.pick(&[1, 1, 1, 3, 3, 5]);
-    if settings.nodes == 1 {
-        return;
+    if settings.nodes > 1 {
+        connect(settings, &mut rng);
     }
+}
+
+/// Chooses the behavior of the links between nodes.
+pub(super) fn connect(settings: &mut Settings, rng: &mut Rng) {
     // Every node runs the scrub, which finds corruption in files that a peer fetches.
     settings.scrub_ms = settings.scrub_ms.max(SCRUB_LEAST_MS);
     settings.peer_us = *rng.pick(&[100, 400, 400, 5_000]);

@@ -38,7 +38,18 @@ struct Loss {
 }
 
 impl World {
-    /// Whether there is more than one node.
+    /// The machines that are switched on.
+    pub(crate) fn in_use(&self) -> Vec<usize> {
+        (0..self.nodes.len()).filter(|node| !self.nodes[*node].is_spare).collect()
+    }
+
+    /// This machine or, if it is switched off, the next one that is not.
+    pub(crate) fn next_in_use(&self, node: usize) -> usize {
+        let mut following = (node..).map(|node| node % self.nodes.len());
+        following.find(|node| !self.nodes[*node].is_spare).expect("the sequence is endless")
+    }
+
+    /// Whether there is more than one machine.
     pub(crate) fn has_peers(&self) -> bool {
         self.nodes.len() > 1
     }
@@ -96,6 +107,7 @@ impl World {
             return;
         }
         self.check_conflict(node);
+        self.note_resized(node);
         self.note_votes(node);
         self.look_at_promises(node);
         let key = (node, self.nodes[node].life);
@@ -126,7 +138,7 @@ impl World {
     pub(super) fn look_equal(&mut self) -> Option<String> {
         let main = self.main_node().map(moment);
         let Some(main) = main else { return Some("there is no leader".to_owned()) };
-        for node in 0..self.nodes.len() {
+        for node in self.in_use() {
             let Some(process) = &self.nodes[node].process else { return Some(format!("node {} is down", node + 1)) };
             if moment(&process.node) != main {
                 return Some(format!("node {} is behind", node + 1));
@@ -172,7 +184,7 @@ impl World {
     fn is_lost(&self, leader: usize) -> bool {
         let machine = &self.nodes[leader];
         let is_away = machine.process.is_none() || machine.paused_until_us > self.now_us + LONG_US;
-        let others = (0..self.nodes.len()).filter(|node| *node != leader);
+        let others = self.in_use().into_iter().filter(|node| *node != leader);
         is_away || others.into_iter().all(|node| self.peers.is_cut(leader, node))
     }
 
@@ -199,7 +211,7 @@ impl World {
             let hears = |b: &usize| a == *b || !(self.peers.is_cut(a, *b) || self.peers.is_cut(*b, a));
             well.iter().all(hears)
         };
-        well.iter().filter(|node| is_joined(**node)).count() > self.nodes.len() / 2
+        !self.resizer.is_changing && well.iter().filter(|node| is_joined(**node)).count() > self.in_use().len() / 2
     }
 
     /// Records that a leader has committed in its own epoch and can now confirm requests.
@@ -233,7 +245,7 @@ impl World {
         let first = match client {
             Client::Producer(number) | Client::Consumer(number) => number,
         };
-        *self.cluster.targets.get(&client).unwrap_or(&first) % self.nodes.len()
+        self.next_in_use(*self.cluster.targets.get(&client).unwrap_or(&first))
     }
 
     /// Points a client at the next node.

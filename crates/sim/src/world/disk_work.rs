@@ -163,7 +163,10 @@ impl World {
     fn catch_up(&mut self, node: usize, work: CatchUpWork, told: &mut Vec<Input>) -> Result<(), String> {
         let site = match work {
             CatchUpWork::Install | CatchUpWork::Finish { .. } => Site::Install,
-            CatchUpWork::Repair { .. } | CatchUpWork::TakeCopy { .. } | CatchUpWork::GiveUp { .. } => Site::Segments,
+            CatchUpWork::Repair { .. }
+            | CatchUpWork::TakeCopy { .. }
+            | CatchUpWork::FindUnwritten { .. }
+            | CatchUpWork::GiveUp { .. } => Site::Segments,
             CatchUpWork::Begin { .. } | CatchUpWork::Check | CatchUpWork::Write { .. } | CatchUpWork::Abandon => {
                 Site::Fetch
             }
@@ -241,7 +244,7 @@ impl World {
         node: usize,
         meta: &CheckpointMeta,
         snapshot: Box<StateSnapshot>,
-        holds: Option<u64>,
+        holds: Vec<u64>,
         told: &mut Vec<Input>,
     ) -> Result<(), String> {
         let (Some(process), log_index) = (&mut self.nodes[node].process, meta.log_index) else { return Ok(()) };

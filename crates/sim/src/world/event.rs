@@ -76,6 +76,10 @@ pub(crate) enum Event {
     LookResumed { connection: ConnectionId, era: u64, member: MemberId, owed: Vec<DeliveryId> },
     /// The client of move tasks takes its next step.
     Mover,
+    /// The operator who changes the membership looks at the cluster.
+    Resize,
+    /// The backup client takes its next step.
+    Backup,
     /// The workload ends and all faults are healed.
     EndOfWork,
     /// Checks the balances for unfinished work.

@@ -12,10 +12,10 @@ use std::sync::{Arc, Mutex};
 
 use mortarmq_node::drive::{
     DiskSpace, DiskSpaceEvent, DriveOptions, JournalBatchWriter, RecoverStage, RecoverWatch, RecoveredNode,
-    SegmentWorkWriter, SlowReader, Turns, claim, claim_as_peer, recover,
+    SegmentWorkWriter, SlowReader, Turns, recover,
 };
-use mortarmq_node::{NodeConfig, Now, Peer};
-use mortarmq_storage::{Disk, Identity, JournalOptions, Scrub, SegmentOptions};
+use mortarmq_node::{NodeConfig, Now};
+use mortarmq_storage::{Disk, JournalOptions, Scrub, SegmentOptions};
 use mortarmq_types::{NodeId, ShardId};
 use mortarmq_util::error_chain;
 
@@ -235,7 +235,7 @@ impl World {
 
     /// Starts a node as the server does: identity check, disk reserve, recovery, then threads.
     pub(crate) fn start(&mut self, node: usize) {
-        if self.nodes[node].process.is_some() {
+        if self.nodes[node].process.is_some() || self.nodes[node].is_spare {
             return;
         }
         if self.nodes[node].is_wiped {
@@ -286,13 +286,7 @@ impl World {
         let machine = &self.nodes[node];
         let disk: Arc<dyn Disk> = Arc::new(machine.disk.clone());
         let (data_dir, node_id) = (Path::new(DATA_DIR), NodeId::new(u16::try_from(node).expect("few")));
-        let ids: Vec<NodeId> = (0..self.nodes.len()).map(|node| NodeId::new(node as u16)).collect();
-        let claimed = if self.has_peers() {
-            claim_as_peer(&*disk, data_dir, node_id, &ids, CLUSTER_ID)
-        } else {
-            claim(&*disk, data_dir, node_id, || Ok(CLUSTER_ID))
-        };
-        let identity = claimed.map_err(|error| error_chain(&error))?;
+        let identity = self.claim(node).map_err(|error| error_chain(&error))?;
         let room_news: DiskSpaceEvents = Arc::default();
         let told = Arc::clone(&room_news);
         let teller = move |news: DiskSpaceEvent<'_>| {
@@ -305,7 +299,8 @@ impl World {
         let room = Arc::new(room.map_err(|error| format!("cannot open the disk reserve: {error}"))?);
         room.check();
         let mut config = NodeConfig::new(node_id, [machine.clock.boot; 16], self.loss.next_u64());
-        config.data_incarnation = identity.incarnation;
+        config.set_identity(&identity, &Default::default());
+        config.listed_nodes = machine.listed_nodes;
         let is_later = machine.life % 2 == 1 && settings.recent_bytes_later > 0;
         config.recent_bytes = if is_later { settings.recent_bytes_later } else { settings.recent_bytes };
         config.publish_timeout_ms = settings.timeout_ms;
@@ -315,8 +310,6 @@ impl World {
         config.checkpoint_after_bytes = settings.checkpoint_after_bytes;
         config.initial.segment_max_bytes = settings.segment_bytes;
         if self.has_peers() {
-            let first = Identity::FIRST_INCARNATION;
-            config.peers = ids.iter().map(|id| Peer { node_id: *id, data_incarnation: first }).collect();
             config.journal_keep_bytes = settings.journal_keep_bytes;
             config.peer_lag_bytes = settings.peer_lag_bytes;
         }
@@ -345,7 +338,8 @@ impl World {
         if unwritten.is_some() {
             self.tally.reach("start with unwritten segments");
         }
-        if made.is_rejoining() {
+        // A node that was added always starts from a snapshot.
+        if made.is_rejoining() && !self.is_joining(node) {
             self.tally.reach("rebuilt from peers after corruption");
             if self.nodes[node].rotten_dirs.is_empty() && self.nodes[node].disk_before_ruin.is_none() {
                 self.fail(format!(
@@ -410,7 +404,7 @@ impl World {
 type DiskSpaceEvents = Arc<Mutex<Vec<mortarmq_node::DiskState>>>;
 
 /// The clock readings used during recovery.
-struct Watch(Now);
+pub(super) struct Watch(pub(super) Now);
 
 impl RecoverWatch for Watch {
     fn now(&self) -> Now {

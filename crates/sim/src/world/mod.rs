@@ -2,9 +2,10 @@
 //!
 //! Time is in microseconds. Nothing happens between events; work that takes time completes in a later event. `turn.rs` is the
 //! shard loop, `disk_work.rs` its I/O threads, `link.rs` the client connections, `calls/` the calls, `net.rs` the peer
-//! links, `cluster.rs` the cluster-wide checks, `copies.rs` the checks of fan-out, and `faults.rs` and `faults/` the
-//! fault injection.
+//! links, `cluster.rs` the cluster-wide checks, `copies.rs` the checks of fan-out, `resize.rs` and `backup.rs` the
+//! operators who change the membership and take backups, and `faults.rs` and `faults/` the fault injection.
 
+mod backup;
 mod calls;
 mod cluster;
 mod copies;
@@ -16,6 +17,7 @@ mod link;
 mod net;
 mod node;
 mod promises;
+mod resize;
 mod run;
 mod samples;
 mod stop;
@@ -31,6 +33,7 @@ pub(crate) use event::{Client, Event, Input, ToClient};
 pub(crate) use faults::damage::NEWEST;
 pub(crate) use link::Link;
 pub(crate) use node::{Machine, MachineClock};
+pub(crate) use run::NODES_MAX;
 pub(crate) use samples::Samples;
 
 use crate::clients::consumer::Consumer;
@@ -60,6 +63,8 @@ pub(crate) struct World {
     pub(crate) consumers: Vec<Consumer>,
     pub(crate) operator: Operator,
     pub(crate) mover: Mover,
+    resizer: resize::Resizer,
+    backups: backup::Backups,
     pub(crate) topics: Topics,
     pub(crate) histories: Histories,
     pub(crate) samples: Samples,

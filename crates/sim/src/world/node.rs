@@ -54,6 +54,12 @@ pub(crate) struct Machine {
     pub(crate) is_full: bool,
     /// Whether the node has lost its data and has not rejoined the cluster yet.
     pub(crate) is_wiped: bool,
+    /// Whether the machine is switched off and has no data, because it is not in the cluster.
+    pub(crate) is_spare: bool,
+    /// Whether its configuration has `join = true`.
+    pub(crate) joins: bool,
+    /// The number of nodes in its file `nodes`, which lags behind its log.
+    pub(crate) listed_nodes: Option<usize>,
     /// Whether the node is known to be a voter.
     pub(crate) counts: bool,
     /// Injected corruption that may still have an effect.
@@ -160,7 +166,7 @@ pub(crate) enum SegmentJob {
     Checkpoint {
         meta: CheckpointMeta,
         snapshot: Box<StateSnapshot>,
-        holds: Option<u64>,
+        holds: Vec<u64>,
     },
     CatchUp {
         work: mortarmq_node::CatchUpWork,

@@ -7,12 +7,14 @@ use mortarmq_storage::MemoryDisk;
 use mortarmq_types::{CommitIndex, ConnectionId, Position};
 use mortarmq_util::Rng;
 
+use super::backup::{BACKUP_QUERIES, Backups};
 use super::calls::Calls;
 use super::cluster::{Cluster, PATIENCE_US};
 use super::event::{Client, Event, ToClient};
 use super::faults::readmit::READMISSION;
 use super::net::Net;
 use super::promises::Promises;
+use super::resize::{RESIZE, Resizer};
 use super::{Machine, MachineClock, Samples, World};
 use crate::clients::consumer::Consumer;
 use crate::clients::mover::Mover;
@@ -42,7 +44,7 @@ impl World {
         let seed = settings.seed;
         let topics = Topics::new(&settings, &mut Rng::stream(seed, 1));
         let mut rng = Rng::stream(seed, 2);
-        let nodes = (0..settings.nodes.clamp(1, NODES_MAX)).map(|node| machine(node, plan, &mut rng)).collect();
+        let nodes = (0..machines(&settings)).map(|node| machine(node, plan, &mut rng)).collect();
         let consumers = consumers(&topics, &settings);
         let producers = producers(&topics, &settings);
         let mut world = Self {
@@ -59,6 +61,8 @@ impl World {
             consumers,
             operator: Operator::default(),
             mover: Mover::new(Rng::stream(seed, 81)),
+            resizer: Resizer::new(Rng::stream(seed, 91)),
+            backups: Backups::new(Rng::stream(seed, 92)),
             topics,
             histories: Histories::default(),
             samples: Samples::default(),
@@ -102,6 +106,12 @@ impl World {
         if self.settings.move_tasks > 0 {
             self.at(5000, Event::Mover);
         }
+        if self.settings.spare_nodes > 0 {
+            self.at(50_000, Event::Resize);
+        }
+        if self.settings.backup_ms > 0 {
+            self.at(100_000, Event::Backup);
+        }
         for step in &plan.steps {
             self.at(step.at_us, Event::Deed(step.what));
         }
@@ -141,7 +151,7 @@ impl World {
                 let leader = self.leader();
                 // If there is no leader now, target the last one.
                 let struck = node.or(leader).or_else(|| self.last_leader()).unwrap_or(0);
-                self.strike(struck, kind);
+                self.strike(self.next_in_use(struck), kind);
                 self.note_losses(leader);
             }
             Event::Heal { node, what } => self.heal(node, what),
@@ -182,6 +192,8 @@ impl World {
             Event::Lost { connection } => self.lost(connection),
             Event::Act { client, token } => self.act(client, token),
             Event::Answer { query: READMISSION, .. } => {}
+            Event::Answer { query: RESIZE, reply } => self.resize_answered(&reply),
+            Event::Answer { query, reply } if BACKUP_QUERIES.contains(&query) => self.backup_answered(query, *reply),
             Event::Answer { query, reply } => self.answered(query, *reply),
             Event::Replied(replied) => self.replied(*replied),
             Event::Abandon { id } => self.abandon_call(id),
@@ -189,6 +201,8 @@ impl World {
                 self.look_resumed(connection, era, member, &owed);
             }
             Event::Mover => self.mover_acts(),
+            Event::Resize => self.resize(),
+            Event::Backup => self.back_up(),
             Event::EndOfWork => self.end_work(),
             Event::Drained => self.look_drained(),
         }
@@ -293,7 +307,7 @@ impl World {
                     self.compare_copies(node);
                     self.check_moves(node);
                 }
-                let Some(process) = &self.nodes[0].process else { return };
+                let Some(process) = &self.nodes[self.next_in_use(0)].process else { return };
                 let lost = self.topics.end_missing(|id| process.node.shard().state().topics.contains_key(&id));
                 if let Some(name) = lost {
                     self.fail(format!("topic {name} disappeared without being deleted"));
@@ -330,6 +344,7 @@ impl World {
             open.push("an admin operation is pending".to_owned());
         }
         open.extend(self.open_moves());
+        open.extend(self.resizer.is_changing.then(|| self.describe_change()));
         open.extend(self.look_equal());
         let Some(node) = self.main_node() else { return open.join("; ") };
         let state = node.shard().state();
@@ -362,10 +377,14 @@ fn place_of(node: u64, nodes: usize) -> Option<usize> {
     (node > 0 || nodes == 1).then(|| usize::try_from(node.saturating_sub(1)).unwrap_or(0).min(nodes - 1))
 }
 
+fn machines(settings: &Settings) -> u64 {
+    (settings.nodes.max(1) + settings.spare_nodes.min(NODES_MAX)).min(NODES_MAX)
+}
+
 fn machine(number: u64, plan: &Plan, rng: &mut Rng) -> Machine {
     let settings = &plan.settings;
     let is_mine = |fault: &&Fault| {
-        let nodes = settings.nodes.clamp(1, NODES_MAX);
+        let nodes = machines(settings);
         let place = fault.node.clamp(1, nodes) - 1;
         matches!(fault.anchor, Anchor::Nth { .. }) && place == number
     };
@@ -376,7 +395,7 @@ fn machine(number: u64, plan: &Plan, rng: &mut Rng) -> Machine {
             boot_ms: rng.between(1, 100_000_000),
             booted_at_us: 0,
             // Clocks run slow at different rates and never fast, so a lease lasts at least its length in simulated time.
-            slow_ppm: settings.slow_clock_ppm * [1, 0, 2, 0, 1][usize::try_from(number).expect("few")],
+            slow_ppm: settings.slow_clock_ppm * [1, 0, 2, 0, 1, 2, 0][usize::try_from(number).expect("few")],
             wall_base_ms: 1_700_000_000_000,
             has_jumped: false,
         },
@@ -398,6 +417,9 @@ fn machine(number: u64, plan: &Plan, rng: &mut Rng) -> Machine {
         fetches_in: None,
         is_full: false,
         is_wiped: false,
+        is_spare: number >= settings.nodes.max(1),
+        joins: false,
+        listed_nodes: None,
         counts: true,
         damages: Vec::new(),
         rotten_dirs: BTreeSet::new(),
@@ -446,7 +468,7 @@ fn consumers(topics: &Topics, settings: &Settings) -> Vec<Consumer> {
 }
 
 /// Maximum cluster size.
-const NODES_MAX: u64 = 5;
+pub(crate) const NODES_MAX: u64 = 7;
 const DRAIN_LOOK_US: u64 = 400_000;
 /// Longer than every lease, session, delay and backoff of a plan together.
 const DRAIN_LIMIT_US: u64 = 180_000_000;

@@ -18,7 +18,7 @@ impl World {
         };
         process.stopping = Some(Stopping { down_ms, is_loop_told: false });
         self.tally.fault(kind);
-        if has_peers {
+        if self.nodes[node].process.as_ref().is_some_and(|process| process.node.has_peers()) {
             self.give(node, Input::StandAside);
         }
         for connection in self.links_of(node) {

@@ -151,11 +151,13 @@ impl World {
         }
     }
 
-    /// Takes the node's next output, and records what it shows about links.
+    /// Takes the node's next output, and records what it shows about links, the membership and checkpoints.
     fn next_output(&mut self, node: usize, now: Now) -> Option<Output> {
         let output = self.nodes[node].process.as_mut()?.node.poll_output(now)?;
         self.tally_links(node, &output);
         self.identify_copies(&output);
+        self.note_change(node, &output);
+        self.note_checkpoint(&output);
         Some(output)
     }
 

@@ -55,7 +55,11 @@ pub fn peek_checkpoint(disk: &dyn Disk, data_dir: &Path) -> Result<Option<(Loade
     newest.map(|log_index| Ok((read_checkpoint(disk, &dir, log_index)?, false))).transpose()
 }
 
-fn read_checkpoint(disk: &dyn Disk, dir: &Path, log_index: u64) -> Result<LoadedCheckpoint, CheckpointError> {
+pub(crate) fn read_checkpoint(
+    disk: &dyn Disk,
+    dir: &Path,
+    log_index: u64,
+) -> Result<LoadedCheckpoint, CheckpointError> {
     let path = checkpoint_path(dir, log_index);
     let bytes = read_whole(disk, &path)?;
     parse(&path, log_index, &bytes)

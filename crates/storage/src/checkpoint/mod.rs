@@ -29,7 +29,7 @@ pub(crate) use layout::encode_head;
 pub(crate) use layout::parse as parse_checkpoint;
 pub(crate) use load::{
     checkpoint_name, checkpoint_numbers, checkpoint_path, install_path, is_unfinished, list_if_there, newest_install,
-    unfinished_path,
+    read_checkpoint, unfinished_path,
 };
 pub use load::{load_checkpoint, peek_checkpoint};
 pub(crate) use verify::{Newest, tell, tell_damage, verify};

@@ -25,8 +25,8 @@ pub struct PendingCheckpoint {
     shared: Arc<Shared>,
     meta: CheckpointMeta,
     files: Vec<ListedFile>,
-    /// A checkpoint that another node is fetching.
-    held: Option<u64>,
+    /// The checkpoints that a follower or a backup is reading.
+    held: Vec<u64>,
 }
 
 /// A file as it was when the checkpoint began. Later appends do not change these bytes.
@@ -67,7 +67,7 @@ impl SegmentWriter {
         outstanding.trimmed.append(&mut self.trimmed);
         outstanding.dropped.append(&mut self.dropped);
         let (shared, files) = (Arc::clone(&self.shared), self.list_files());
-        Ok(PendingCheckpoint { shared, meta: meta.clone(), files, held: self.held })
+        Ok(PendingCheckpoint { shared, meta: meta.clone(), files, held: self.held.clone() })
     }
 
     /// Begins and writes a checkpoint on the calling thread.
@@ -139,10 +139,10 @@ impl PendingCheckpoint {
         for name in names.iter().filter(|name| is_unfinished(name)) {
             remove(disk, &dir.join(name))?;
         }
-        write_file(disk, &dir, log_index, &head, snapshot)?;
-        let held = self.held.filter(|held| older.contains(held));
-        let mut removed = if held.is_none() { outstanding.remove(&self.shared)? } else { 0 };
-        for older in older.into_iter().filter(|older| *older < log_index && Some(*older) != held) {
+        write_checkpoint_file(disk, &dir, log_index, &head, snapshot)?;
+        let is_held = self.held.iter().any(|held| older.contains(held));
+        let mut removed = if is_held { 0 } else { outstanding.remove(&self.shared)? };
+        for older in older.into_iter().filter(|older| *older < log_index && !self.held.contains(older)) {
             remove(disk, &checkpoint_path(&dir, older))?;
             removed += 1;
         }
@@ -189,7 +189,7 @@ impl Outstanding {
 }
 
 /// Writes a checkpoint to a temporary file and renames it.
-fn write_file(
+pub(crate) fn write_checkpoint_file(
     disk: &dyn Disk,
     dir: &Path,
     log_index: u64,

@@ -32,9 +32,11 @@ use bytes::Bytes;
 use mortarmq_types::{CommitIndex, Epoch, KeyHash, Partition, Seq, TopicIncarnation, WallTime};
 
 pub use checkpoint::PendingCheckpoint;
+pub(crate) use checkpoint::write_checkpoint_file;
 pub(crate) use files::{Key, Shared, View, read_error};
 pub(crate) use layout::{FILE_HEADER_BYTES, FileIdentity, INDEX_ENTRY_BYTES, Kind, TOPICS_DIR, crc_in_partition};
 pub use reader::SegmentReader;
+pub(crate) use remove::remove_unlisted;
 pub use repair::{RepairError, RepairOutcome};
 pub(crate) use repair::{mend_header, refused, write};
 pub(crate) use restore::views_of;

@@ -74,7 +74,7 @@ impl SegmentWriter {
 }
 
 /// Removes every topic file that is not `listed`, and returns the number removed.
-pub(super) fn remove_unlisted(
+pub(crate) fn remove_unlisted(
     disk: &dyn Disk,
     topics: &Path,
     listed: &dyn Fn(&Path) -> bool,
@@ -119,7 +119,7 @@ fn is_topic_name(name: &str) -> bool {
 }
 
 /// A disk error while removing files.
-pub(super) struct RemoveError {
+pub(crate) struct RemoveError {
     doing: &'static str,
     path: PathBuf,
     source: io::Error,

@@ -13,7 +13,7 @@ use std::io;
 use std::path::PathBuf;
 
 use bytes::{Buf, BufMut, Bytes, BytesMut};
-use mortarmq_types::Seq;
+use mortarmq_types::{CommitIndex, Epoch, Seq, WallTime};
 
 use super::files::{Key, SegmentExtent, Shared};
 use super::layout::{
@@ -77,27 +77,48 @@ impl SegmentReader {
         let records = self.read_records(topic, partition, seq, to, GIVEN_BYTES)?;
         let lines = self.read_lines(key, segment, seq, to)?;
         let both = || records.iter().zip(&lines).take_while(|(record, line)| record.seq == line.entry.seq);
-        let Ok(count) = u32::try_from(both().count()) else { return Ok(None) };
-        let mut out = BytesMut::new();
-        out.put_u32_le(count);
-        both().for_each(|(_, line)| out.put_slice(&line.encode(topic, partition)));
-        for (stored, _) in both() {
-            let position = PositionHeader {
-                record_bytes: u32::try_from(stored.record.len()).expect("a stored record's length fits in 32 bits"),
-                seq: stored.seq,
-                commit_index: stored.commit_index,
-                epoch: stored.epoch,
-                published_at: stored.published_at,
-                record_crc: closing_crc(&stored.record),
-            };
-            out.put_slice(&position.encode(topic, partition));
-            out.put_slice(&stored.record);
-        }
-        Ok((count > 0).then(|| out.freeze()))
+        let given = both().map(|(stored, line)| {
+            (
+                position_of(stored.seq, stored.commit_index, stored.epoch, stored.published_at, &stored.record),
+                line,
+                &stored.record,
+            )
+        });
+        Ok(encode_given(key, &given.collect::<Vec<_>>()))
     }
 }
 
+fn position_of(
+    seq: Seq,
+    commit_index: CommitIndex,
+    epoch: Epoch,
+    published_at: WallTime,
+    record: &Bytes,
+) -> PositionHeader {
+    let record_bytes = u32::try_from(record.len()).expect("a stored record's length fits in 32 bits");
+    PositionHeader { record_bytes, seq, commit_index, epoch, published_at, record_crc: closing_crc(record) }
+}
+
+/// Encodes records for a peer: their count, their index rows, and each one as it is stored. `None` if there are none.
+fn encode_given((topic, partition): Key, records: &[(PositionHeader, &IndexRow, &Bytes)]) -> Option<Bytes> {
+    let mut out = BytesMut::new();
+    out.put_u32_le(u32::try_from(records.len()).ok().filter(|count| *count > 0)?);
+    records.iter().for_each(|(_, line, _)| out.put_slice(&line.encode(topic, partition)));
+    for (position, _, record) in records {
+        out.put_slice(&position.encode(topic, partition));
+        out.put_slice(record);
+    }
+    Some(out.freeze())
+}
+
 impl SegmentRecord {
+    /// Encodes a record that is not written yet for a peer. Its offset is given as 0, where no stored record starts.
+    #[must_use]
+    pub fn give_unwritten(&self) -> Option<Bytes> {
+        let position = position_of(self.seq, self.commit_index, self.epoch, self.published_at, &self.record);
+        encode_given((self.topic, self.partition), &[(position, &IndexRow::of(self, 0), &self.record)])
+    }
+
     /// Parses the first record of a range that another node sent, as that node appended it.
     ///
     /// # Errors
@@ -244,7 +265,7 @@ impl Own<'_> {
     /// Trims the received records to those that must be written: up to the first boundary where the local files are
     /// intact.
     fn fit(&self, seq: Seq, given: Given) -> Result<Given, &'static str> {
-        let Given { begin, ends, lines, records } = given;
+        let Given { begin, ends, lines, records } = if given.begin == 0 { self.place(seq, given)? } else { given };
         if self.line(seq) != Some(begin) && self.walk(seq) != Some(begin) {
             return Err("the local record starts at a different offset");
         }
@@ -256,6 +277,16 @@ impl Own<'_> {
         }
         let lines = lines.slice(..(last + 1) * INDEX_ENTRY_BYTES);
         Ok(Given { begin, ends, lines, records: records.slice(..bytes) })
+    }
+
+    /// Gives a record that the peer has not written yet the offset that it has here.
+    fn place(&self, seq: Seq, given: Given) -> Result<Given, &'static str> {
+        let (topic, partition) = self.key;
+        let begin = self.walk(seq).or_else(|| self.line(seq)).ok_or("the local record cannot be located")?;
+        let row = IndexRow::parse(&given.lines[..INDEX_ENTRY_BYTES], seq, topic, partition);
+        let row = row.zip(u32::try_from(begin).ok()).map(|(row, offset)| IndexRow { offset, ..row });
+        let lines = Bytes::copy_from_slice(&row.ok_or("the local record cannot be located")?.encode(topic, partition));
+        Ok(Given { begin, ends: vec![begin + given.ends[0]], lines, records: given.records })
     }
 
     /// Whether record `next` starts at `end`, according to its index entry or position header, or the segment ends there.

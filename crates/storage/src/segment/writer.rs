@@ -33,7 +33,7 @@ pub struct SegmentWriter {
     /// Trimmed files, which the next checkpoint removes.
     pub(super) trimmed: Vec<FileIdentity>,
     /// A checkpoint that another node is fetching. It and the files that it lists are not removed.
-    pub(super) held: Option<u64>,
+    pub(super) held: Vec<u64>,
     pub(super) poisoned: bool,
 }
 
@@ -74,7 +74,7 @@ impl SegmentWriter {
             written: WrittenFiles::default(),
             dropped: BTreeSet::new(),
             trimmed: Vec::new(),
-            held: None,
+            held: Vec::new(),
             poisoned: false,
         })
     }
@@ -89,10 +89,9 @@ impl SegmentWriter {
         self.file_bytes_max = bytes;
     }
 
-    /// Pins the checkpoint at `log_index` while another node fetches it: later checkpoints remove neither it nor the files that
-    /// it lists. `None` unpins it.
-    pub fn hold(&mut self, log_index: Option<u64>) {
-        self.held = log_index;
+    /// Pins exactly these checkpoints, by log index: later checkpoints remove neither them nor the files that they list.
+    pub fn hold(&mut self, checkpoints: Vec<u64>) {
+        self.held = checkpoints;
     }
 
     /// The staging area that installs another node's checkpoint into this data directory.

@@ -38,10 +38,26 @@ impl Staging {
         if !Mutant::InstallBeforeFiles.is_on() && !sync(disk, data_dir, list)? {
             return Ok(Some(StagingStep::Lost));
         }
-        begin(disk, data_dir, loaded.meta.log_index)?;
+        commit(disk, data_dir, loaded.meta.log_index, install_path)?;
         put_in_place(disk, data_dir, list)?;
         writer.restore(&loaded.files).map_err(StagingError::Checkpoint)?;
         Ok(None)
+    }
+
+    /// Gives the fetched checkpoint and its files their final names, and leaves older ones in place. This is for a directory
+    /// that no node runs on. Returns `None` if a file has disappeared.
+    ///
+    /// # Durability
+    /// The checkpoint and its files.
+    pub(crate) fn put_beside(&mut self) -> Result<Option<LoadedCheckpoint>, StagingError> {
+        let Some(loaded) = self.open.take().and_then(|open| open.loaded) else { return Ok(None) };
+        let (disk, data_dir) = (&*self.disk, &self.data_dir);
+        if !sync(disk, data_dir, loaded.files.list())? {
+            return Ok(None);
+        }
+        put_in_place(disk, data_dir, loaded.files.list())?;
+        commit(disk, data_dir, loaded.meta.log_index, checkpoint_path)?;
+        Ok(Some(loaded))
     }
 }
 
@@ -81,16 +97,23 @@ pub fn finish_install(disk: &dyn Disk, data_dir: &Path, log_index: u64) -> Resul
     let aside = install_path(&dir, log_index);
     disk.rename(&aside, &checkpoint_path(&dir, log_index)).map_err(failed("rename", &aside))?;
     disk.sync_dir(&dir).map_err(failed("sync", &dir))?;
+    remove_older_checkpoints(disk, data_dir, log_index)?;
+    sweep(disk, data_dir)
+}
+
+/// Removes the checkpoints before the one at `log_index`.
+pub(crate) fn remove_older_checkpoints(disk: &dyn Disk, data_dir: &Path, log_index: u64) -> Result<(), StagingError> {
+    let dir = data_dir.join(CHECKPOINTS_DIR);
     let names = disk.list(&dir).map_err(failed("list", &dir))?;
     for older in checkpoint_numbers(&names).into_iter().filter(|number| *number < log_index) {
         let path = checkpoint_path(&dir, older);
         disk.remove(&path).map_err(failed("remove", &path))?;
     }
-    sweep(disk, data_dir)
+    Ok(())
 }
 
 /// Removes everything that was staged.
-pub(super) fn sweep(disk: &dyn Disk, data_dir: &Path) -> Result<(), StagingError> {
+pub(crate) fn sweep(disk: &dyn Disk, data_dir: &Path) -> Result<(), StagingError> {
     let topics = data_dir.join(TOPICS_DIR);
     let inside = |dir: &Path| -> Result<Vec<PathBuf>, StagingError> {
         let names = list_if_there(disk, dir).map_err(failed("list", dir))?;
@@ -153,14 +176,19 @@ fn sync_with_folders(
     disk.sync_all(files, &folders).map_err(|(path, source)| failed("sync", &path)(source))
 }
 
-/// Step 2: the commit point.
-fn begin(disk: &dyn Disk, data_dir: &Path, log_index: u64) -> Result<(), StagingError> {
+/// Step 2: syncs the staged checkpoint and renames it.
+fn commit(
+    disk: &dyn Disk,
+    data_dir: &Path,
+    log_index: u64,
+    path_of: fn(&Path, u64) -> PathBuf,
+) -> Result<(), StagingError> {
     let dir = data_dir.join(CHECKPOINTS_DIR);
     let aside = staged(&dir.join(checkpoint_name(log_index)));
     let file = disk.open(&aside).map_err(failed("open", &aside))?;
     file.sync_data().map_err(failed("sync", &aside))?;
     disk.sync_dir(data_dir).map_err(failed("sync", data_dir))?;
-    disk.rename(&aside, &install_path(&dir, log_index)).map_err(failed("rename", &aside))?;
+    disk.rename(&aside, &path_of(&dir, log_index)).map_err(failed("rename", &aside))?;
     disk.sync_dir(&dir).map_err(failed("sync", &dir))
 }
 

@@ -17,11 +17,11 @@ use crate::verify::{Finding, rig::write_identity, verify};
 const TOPIC: TopicIncarnation = TopicIncarnation::new(1);
 const DATA_DIR: &str = "data";
 
-fn data() -> &'static Path {
+pub(crate) fn data() -> &'static Path {
     Path::new(DATA_DIR)
 }
 
-fn record(seq: u64) -> SegmentRecord {
+pub(crate) fn record(seq: u64) -> SegmentRecord {
     let mut record = vec![seq as u8; 100];
     record.extend(crc32c::crc32c(&record).to_le_bytes());
     SegmentRecord {
@@ -44,7 +44,7 @@ fn open(disk: &MemoryDisk) -> SegmentWriter {
 }
 
 /// A data directory with `to` records, covered by a checkpoint at entry `to`.
-fn filled(to: u64) -> (MemoryDisk, SegmentWriter, u64) {
+pub(crate) fn filled(to: u64) -> (MemoryDisk, SegmentWriter, u64) {
     let disk = MemoryDisk::new();
     let shared: Arc<dyn Disk> = Arc::new(disk.clone());
     let journal = JournalOptions { file_bytes: 8 << 10, ..JournalOptions::new(ShardId::ZERO) };

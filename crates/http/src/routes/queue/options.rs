@@ -99,6 +99,10 @@ pub(super) async fn publish(
     topic: &str,
     publish: Publish,
 ) -> Result<(Position, Vec<Published>), Refusal> {
+    if node.api.process.is_draining() {
+        let text = "this node is being decommissioned and takes no new produce; nothing was stored: use another node";
+        return Err(Refusal::new(mortarmq_node::ErrorCode::ReadOnlyDegraded, text));
+    }
     let (position, published) = node.queue().publish(&node.caller, topic, &publish).await?;
     let deduplicated = published.iter().filter(|message| message.deduplicated).count();
     let plain =

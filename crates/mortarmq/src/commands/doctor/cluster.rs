@@ -46,9 +46,9 @@ fn peer_tables(known: &[(u16, &LinkStatus)]) -> Row {
         Some(other) => Row::finding(
             CHECK,
             format!(
-                "peers has different addresses or a different order on {other}, which affects dialing and elections"
+                "peers has different addresses or a different order on {other}, and a node that loses its data relies on it"
             ),
-            "mortarmq config show      (on each node; make peers identical, then restart the nodes one at a time)",
+            "mortarmq config show      (on each node; make peers identical, then send the nodes SIGHUP)",
         ),
         None => said(known, Row::ok(CHECK, "peers is identical on all reporting nodes")),
     }

@@ -1,4 +1,4 @@
-//! Reloads the credentials and the TLS files on SIGHUP.
+//! Reloads the credentials, the peers and the TLS files on SIGHUP.
 
 use mortarmq_server::access::Access;
 use mortarmq_server::{Config, ConfigError, Running};
@@ -41,6 +41,19 @@ pub(super) fn credentials(access: &Access, config: Result<Config, ConfigError>) 
         tracing::warn!("SIGHUP: no tokens or users are left; the node still requires credentials until it restarts");
     } else {
         tracing::info!(tokens = counts.0, users = counts.1, "SIGHUP: reloaded tokens and users");
+    }
+}
+
+/// Applies the peers of a configuration that was read again, and logs the result.
+pub(super) fn peers(running: &mut Running, config: &Config) {
+    match running.reload_peers(config) {
+        Ok(Some(address)) => {
+            tracing::info!(%address, "SIGHUP: listening for peers; add them with mortarmq members add")
+        }
+        Ok(None) => {}
+        Err(error) => {
+            tracing::error!(reason = chain(&error), "SIGHUP: cannot apply peers; the previous ones stay in use")
+        }
     }
 }
 

@@ -1,11 +1,15 @@
 //! Goal: a three-node cluster keeps the contract when the leader is killed, stopped or wiped, and connections from outside the
 //! cluster's nodes change nothing. Method: three processes of the binary on local ports.
 
+mod backup;
 mod connections;
 mod consume;
 mod corruption;
+mod load;
+mod machines;
 mod operations;
 mod readmit;
+mod resize;
 mod tls;
 
 use std::io::Write;

@@ -9,13 +9,13 @@ use super::{Cluster, LONG, SECRET, others, publish, take};
 use crate::support::{self, Broker, wait_for};
 
 /// A CA with its private key, for issuing test certificates.
-struct Ca {
+pub(super) struct Ca {
     params: CertificateParams,
     key: KeyPair,
 }
 
 impl Ca {
-    fn new() -> Self {
+    pub(super) fn new() -> Self {
         let mut params = CertificateParams::new(Vec::new()).expect("no names");
         params.distinguished_name.push(DnType::CommonName, "nodes");
         params.is_ca = IsCa::Ca(BasicConstraints::Unconstrained);
@@ -23,7 +23,7 @@ impl Ca {
     }
 
     /// Writes a node's certificate, its key and the CA certificate. Returns the flags that name them.
-    fn issue(&self, folder: &Path, name: &str) -> Vec<String> {
+    pub(super) fn issue(&self, folder: &Path, name: &str) -> Vec<String> {
         let write = |file: &str, text: String| {
             let path: PathBuf = folder.join(format!("{name}-{file}"));
             std::fs::write(&path, text).expect("written");

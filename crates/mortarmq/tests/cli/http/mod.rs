@@ -3,7 +3,7 @@
 mod access;
 mod ack;
 mod bad_input;
-mod client;
+pub(crate) mod client;
 mod console;
 mod consume;
 mod failures;

@@ -13,18 +13,23 @@
 //! # Kill the node with SIGKILL, so that this message is only in the journal.
 //! ```
 
-use std::path::Path;
+use std::path::{Path, PathBuf};
 use std::process::Command;
 
 use crate::support::{Broker, run};
 
+/// Unpacks the data directory of release 0.1.0 into `directory`, and returns its path.
+pub(crate) fn unpack(directory: &Path) -> PathBuf {
+    let archive = Path::new(env!("CARGO_MANIFEST_DIR")).join("tests/cli/released/0.1.0.tar.gz");
+    let unpacked = Command::new("tar").arg("-xzf").arg(archive).arg("-C").arg(directory).status();
+    assert!(unpacked.expect("tar runs").success());
+    directory.join("data")
+}
+
 #[test]
 fn a_data_directory_of_release_0_1_0_opens_whole() {
     let directory = tempfile::tempdir().expect("a directory");
-    let archive = Path::new(env!("CARGO_MANIFEST_DIR")).join("tests/cli/released/0.1.0.tar.gz");
-    let unpacked = Command::new("tar").arg("-xzf").arg(archive).arg("-C").arg(directory.path()).status();
-    assert!(unpacked.expect("tar runs").success());
-    let data = directory.path().join("data");
+    let data = unpack(directory.path());
     let verified = run(&["verify", data.to_str().expect("text")]);
     assert_eq!(verified.code, Some(0), "{}{}", verified.stdout, verified.stderr);
 

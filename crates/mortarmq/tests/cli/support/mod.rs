@@ -85,7 +85,8 @@ impl Broker {
         Self::spawn_from(command, dir, [&address(), &address()], flags)
     }
 
-    fn spawn_at(dir: &Path, client: &str, admin: &str, flags: &[&str]) -> Self {
+    /// As [`Self::spawn_with`], at these addresses.
+    pub(crate) fn spawn_at(dir: &Path, client: &str, admin: &str, flags: &[&str]) -> Self {
         Self::spawn_from(mortarmq(), dir, [client, admin], flags)
     }
 

@@ -7,7 +7,7 @@
 use std::collections::BTreeMap;
 
 use bytes::Bytes;
-use mortarmq_replica::{CatchUpBody, Membership, Snapshot};
+use mortarmq_replica::{CatchUpBody, Membership, NodeRole, Snapshot};
 use mortarmq_shard::Shard;
 use mortarmq_storage::{CheckpointMeta, StagingStep};
 use mortarmq_types::{MonotonicTime, Mutant};
@@ -15,7 +15,7 @@ use mortarmq_types::{MonotonicTime, Mutant};
 use super::{CatchUpDone, CatchUpWork};
 use crate::api::config::Now;
 use crate::api::output::Output;
-use crate::node::Node;
+use crate::node::{Node, TICK_MS};
 use crate::tasks::apply_version::assert_supported;
 
 /// A follower's progress in fetching a snapshot.
@@ -36,6 +36,8 @@ pub(crate) struct Fetching {
     pub(super) phase: Phase,
     /// After running out of disk space, no fetch starts before this time.
     not_before: MonotonicTime,
+    /// The time, in microseconds, by which the rate limit has allowed all requests so far.
+    paced_until_us: u64,
     /// The log index of the snapshot that may have staged files.
     staged: Option<u64>,
     pub(crate) installed: u64,
@@ -87,6 +89,16 @@ impl Fetching {
     pub(super) fn end(&mut self) {
         let Self { is_busy, not_before, staged, installed, .. } = *self;
         *self = Self { is_busy, not_before, staged, installed, ..Self::default() };
+    }
+
+    /// Counts a request against the rate limit, if that allows it before the next tick. A rate of 0 allows everything.
+    fn may_ask(&mut self, now: MonotonicTime, bytes: u64, bytes_per_s: u64) -> bool {
+        let now_us = now.get() * 1000;
+        let may = self.paced_until_us <= now_us + TICK_MS * 1000;
+        if may && bytes_per_s > 0 {
+            self.paced_until_us = self.paced_until_us.max(now_us) + bytes * 1_000_000 / bytes_per_s;
+        }
+        may
     }
 
     fn forget_pieces(&mut self) {
@@ -178,7 +190,10 @@ impl Node {
             CatchUpDone::Installed => return self.go_on_from_snapshot(),
             CatchUpDone::Step(_) if fetching.goal.is_none() => return,
             CatchUpDone::Step(step) => self.take_step(now, step),
-            CatchUpDone::Repaired { .. } | CatchUpDone::CopyTaken { .. } | CatchUpDone::GivenUp => {
+            CatchUpDone::Repaired { .. }
+            | CatchUpDone::CopyTaken { .. }
+            | CatchUpDone::Found { .. }
+            | CatchUpDone::GivenUp => {
                 unreachable!("not the result of a snapshot job")
             }
         }
@@ -217,11 +232,10 @@ impl Node {
         let fetching = &mut self.cluster.catch_up.fetching;
         fetching.forget_pieces();
         let goal = fetching.goal.unwrap_or_default();
-        let members = Membership::decode(&meta.membership).filter(|members| self.config.is_among(members));
-        let members = members.filter(|_| meta.shard == self.config.shard);
+        let members = Membership::decode(&meta.membership).filter(|_| meta.shard == self.config.shard);
         let is_it = (meta.log_index, meta.term) == (goal.log_index, goal.term);
         match (Shard::from_snapshot(snapshot), members) {
-            (Ok(shard), Some(members)) if is_it => {
+            (Ok(shard), Some(members)) if is_it && self.config.is_among(&members, &shard.state().nodes) => {
                 assert_supported(&self.config, &shard);
                 fetching.whole = Some(Box::new(Whole { meta, members, shard }));
             }
@@ -240,6 +254,9 @@ impl Node {
             self.ask_writer(CatchUpWork::Write { offset: from, data });
         }
         let Some(leader) = self.replica.leader() else { return };
+        // A voter is not limited, because the quorum may be waiting for it.
+        let is_learner = self.replica.members().role(self.replica.id()) == Some(NodeRole::Learner);
+        let bytes_per_s = if is_learner { self.config.catch_up_bytes_per_s } else { 0 };
         let fetching = &mut self.cluster.catch_up.fetching;
         let end = to.min(from.saturating_add(WINDOW_BYTES));
         let mut wanted = Vec::new();
@@ -247,6 +264,9 @@ impl Node {
         let mut offset = if fetching.is_busy { from + piece_bytes(from, to) } else { from };
         while offset < end {
             if !fetching.asked.contains_key(&offset) && !fetching.arrived.contains_key(&offset) {
+                if !fetching.may_ask(now.monotonic, piece_bytes(offset, to), bytes_per_s) {
+                    break;
+                }
                 fetching.asked.insert(offset, now.monotonic);
                 wanted.push(offset);
             }

@@ -65,6 +65,13 @@ pub enum CatchUpWork {
         /// The peer's data at the copy's location.
         data: Bytes,
     },
+    /// Look for a record in the work that waits for a repair, because a peer needs it.
+    FindUnwritten {
+        /// The record.
+        range: DamagedRange,
+        /// The peer's Raft id.
+        peer: u64,
+    },
     /// No node has the range intact: the work that waits for it continues without it.
     GiveUp {
         /// The start of the damage.
@@ -76,7 +83,7 @@ impl CatchUpWork {
     /// Whether the job must wait for a running checkpoint, which removes files and directories that a fetch may use.
     #[must_use]
     pub const fn waits_for_checkpoint(&self) -> bool {
-        !matches!(self, Self::Repair { .. } | Self::TakeCopy { .. } | Self::GiveUp { .. })
+        !matches!(self, Self::Repair { .. } | Self::TakeCopy { .. } | Self::FindUnwritten { .. } | Self::GiveUp { .. })
     }
 }
 
@@ -104,6 +111,15 @@ pub enum CatchUpDone {
         source: DamagedRange,
         /// The result.
         outcome: RepairOutcome,
+    },
+    /// The result of [`CatchUpWork::FindUnwritten`].
+    Found {
+        /// The record.
+        range: DamagedRange,
+        /// The peer that needs it.
+        peer: u64,
+        /// The data for that peer, if the record was found.
+        data: Option<Bytes>,
     },
     /// The work that waited for a repair continues without it.
     GivenUp,
@@ -180,6 +196,7 @@ impl Node {
         match done {
             CatchUpDone::Repaired { range, outcome } => self.repair_done(now, range, &outcome),
             CatchUpDone::CopyTaken { source, outcome } => self.copy_taken(now, source, &outcome),
+            CatchUpDone::Found { range, peer, data } => self.supply(peer, range, data),
             CatchUpDone::GivenUp => {}
             done => self.fetched(now, done),
         }

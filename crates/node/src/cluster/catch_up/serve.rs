@@ -29,6 +29,8 @@ pub(crate) struct Serving {
     stuck: BTreeMap<u64, u64>,
     /// Reads in flight, by read ticket, with the requester.
     reads: BTreeMap<u64, PieceRequest>,
+    /// The bytes sent to each node that still needs a snapshot.
+    sent: BTreeMap<u64, u64>,
 }
 
 #[derive(Debug)]
@@ -61,8 +63,10 @@ impl Node {
             heard.iter().filter(|follower| follower.lag_bytes.is_none() || serving.stuck.contains_key(&follower.id));
         let mut behind: Vec<u64> = behind.map(|follower| follower.id).collect();
 
-        serving.lost.retain(|_, (_, heard)| leads && now.monotonic.since_ms(*heard) < LOST_MS);
+        let is_member = |id: u64| self.replica.members().role(id).is_some();
+        serving.lost.retain(|id, (_, heard)| leads && is_member(*id) && now.monotonic.since_ms(*heard) < LOST_MS);
         behind.extend(serving.lost.keys());
+        serving.sent.retain(|id, _| behind.contains(id));
         if !behind.is_empty() {
             serving.used = now.monotonic;
         }
@@ -164,7 +168,10 @@ impl Node {
         let data: Option<Bytes> = if let ReadResult::File(data) = result { Some(data) } else { None };
         if self.is_leader() && self.cluster.catch_up.serving.offered == Some(snapshot) {
             match data {
-                Some(data) => self.say(to, snapshot, CatchUpBody::Piece { file, offset, data }),
+                Some(data) => {
+                    *self.cluster.catch_up.serving.sent.entry(to).or_default() += data.len() as u64;
+                    self.say(to, snapshot, CatchUpBody::Piece { file, offset, data });
+                }
                 None => {
                     self.renew_offer(snapshot);
                     self.say(to, snapshot, CatchUpBody::Gone);
@@ -172,6 +179,16 @@ impl Node {
             }
         }
         None
+    }
+
+    /// Whether a node has recently told this leader that it has no data.
+    pub(crate) fn is_rebuilding(&self, id: u64) -> bool {
+        self.cluster.catch_up.serving.lost.contains_key(&id)
+    }
+
+    /// The bytes that a node has been sent of the snapshot that it needs.
+    pub(crate) fn snapshot_bytes_sent(&self, id: u64) -> u64 {
+        self.cluster.catch_up.serving.sent.get(&id).copied().unwrap_or_default()
     }
 
     /// The log index of the checkpoint whose files are pinned because followers are fetching them.

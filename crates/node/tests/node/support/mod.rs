@@ -665,6 +665,7 @@ fn take(segments: &mut SegmentWriter, work: Vec<SegmentWork>) -> Result<(), Cras
                 segments.append(&[copied.record]).map_err(crashed)?;
             }
             SegmentWork::Ledger(record) => segments.append_ledger(&[record]).map_err(crashed)?,
+            SegmentWork::HasPeers(_) => {}
             SegmentWork::SegmentBytes(bytes) => segments.set_segment_bytes(bytes),
             SegmentWork::FileBytesMax(bytes) => segments.set_file_bytes_max(bytes),
             SegmentWork::Roll { topic, partition, below } => segments.roll_below(topic, partition, below),

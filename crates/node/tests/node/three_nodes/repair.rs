@@ -413,6 +413,51 @@ fn p12_a_leader_that_waits_for_a_dead_letter_which_is_gone_everywhere_gives_way(
     assert!(world.run_until(8000, |world| world.leader() == Some((stuck + 1) % 3)), "it leads and can read nothing");
 }
 
+/// Blocks a follower behind a dead letter that the others have deleted, together with its source.
+fn blocked_follower() -> (World, TopicIncarnation, usize, usize) {
+    let settings = r#"{"retention_bytes":3000,"retention_ms":0}"#;
+    let (mut world, topic, leader, stuck) = rotten_at_follower(32, SHORT, settings, 60);
+    let letters = world.node(leader).expect("it runs").shard().state().dead_letters_of(topic).expect("it has some");
+    let all_gone = |world: &World| is_gone(world, stuck, topic, 6) && is_gone(world, stuck, letters, 2);
+    assert!(world.run_until(20_000, all_gone), "the others let go of both");
+    world.machines[stuck].holds_segments = false;
+    assert!(world.run_until(2000, |world| world.node(stuck).expect("it runs").gauges().repairing > 0));
+    (world, topic, leader, stuck)
+}
+
+#[test]
+fn p12_a_blocked_follower_recovers_long_before_its_backlog_is_full() {
+    let (mut world, _, _, stuck) = blocked_follower();
+    assert!(world.run_until(10_000, |world| world.node(stuck).expect("it runs").installed_snapshots() == 1));
+}
+
+#[test]
+fn p12_a_blocked_follower_keeps_acknowledging_while_the_quorum_needs_it() {
+    let (mut world, _, leader, stuck) = blocked_follower();
+    world.kill(3 - leader - stuck);
+    let committed = |world: &World| world.node(leader).expect("it runs").position().commit_index;
+    for _ in 0..20 {
+        let before = committed(&world);
+        assert!(world.run_until(1000, |world| committed(world) > before), "nothing is committed");
+        world.run_for(700);
+    }
+}
+
+#[test]
+fn p4_nodes_that_are_all_blocked_recover_and_lose_no_dead_letter() {
+    let (mut world, _, leader, stuck) = blocked_follower();
+    let (third, other) = (3 - leader - stuck, world.declare("invoices", 1));
+    world.add_producer(other, 2, 4000);
+    world.run_for(100);
+    // The only intact copy of this message waits in the backlog of the blocked follower.
+    dead_letter(&mut world, other, leader, 5..6, &[(leader, 5), (third, 5)]);
+    let has_letter = |world: &World, node| letters_of(world, node, other).len() == 1;
+    assert!(world.run_until(3000, |world| has_letter(world, leader) && has_letter(world, third)));
+    assert_eq!(letters_of(&world, leader, other), letters_of(&world, third, other));
+    assert!(world.run_until(60_000, |world| world.node(stuck).expect("it runs").installed_snapshots() == 1));
+    assert!(has_letter(&world, stuck));
+}
+
 #[test]
 fn p11_a_dead_letter_is_not_taken_from_a_node_where_it_is_rotten() {
     let (mut world, topic, leader, follower) = gone_elsewhere(31);

@@ -14,7 +14,6 @@ pub(crate) struct Node {
     pub(crate) height: u64,
     /// While true, no fsync returns.
     pub(crate) disk_hangs: bool,
-    place: usize,
     replica: Option<Replica>,
     /// State that survives a crash.
     journal: Vec<Batch>,
@@ -45,7 +44,6 @@ impl Node {
             id: voters[place],
             height: 0,
             disk_hangs: false,
-            place,
             replica: None,
             journal: Vec::new(),
             checkpoint: Checkpoint::default(),
@@ -64,7 +62,7 @@ impl Node {
         let config = ReplicaConfig {
             applied: self.checkpoint.log_index,
             applied_epoch: self.checkpoint.epoch,
-            ..ReplicaConfig::new(self.id, voters.to_vec(), self.place)
+            ..ReplicaConfig::new(self.id, voters.to_vec())
         };
         let mut recovery = Replica::recover_begin(config).unwrap();
         (self.height, self.state) = (self.checkpoint.height, self.checkpoint.state);

@@ -145,7 +145,7 @@ impl Connection {
         let grant = Grant::new(Arc::clone(&shared.receive_budget));
         let deadlines = Deadlines::new(shared.timeouts, Instant::now());
         // One hop at most: a proxied connection is never proxied again.
-        let relay = shared.relay.as_ref().filter(|_| !identity.is_carried);
+        let relay = shared.relay.get().filter(|_| !identity.is_carried);
         let moving = relay.map(|relay| Box::new(Moving::new(Arc::clone(relay))));
         let mut session = Session::new(identity, Arc::clone(&shared.queue), Arc::clone(&shared.metrics));
         session.moving = moving;

@@ -4,7 +4,7 @@ use bytes::BytesMut;
 use mortarmq_node::views::MetadataView;
 use mortarmq_node::{Delivery, ErrorCode, Failure, Outcome, Reply, Response, settle_code};
 use mortarmq_shard::{Published, SettleCode};
-use mortarmq_types::{MonotonicTime, NodeId, Position, TopicIncarnation};
+use mortarmq_types::{MonotonicTime, Position, TopicIncarnation};
 use mortarmq_wire::frame::WIRE_VERSION;
 use mortarmq_wire::ops::{
     AckOk, ConnectOk, CreditOk, DeclareOk, ErrorAnswer, HeartbeatOk, ItemCode, Message, MetadataNode, MetadataOk,
@@ -212,8 +212,8 @@ fn write_metadata(
         });
     }
     let Identity { node_id, client_address, peers, .. } = &session.identity;
-    let own_address = client_address.to_string();
-    let nodes = peers.iter().map(|peer| MetadataNode { node_id: NodeId::new(peer.id), client_address: &peer.client });
+    let (own_address, peers) = (client_address.to_string(), peers.nodes());
+    let nodes = peers.iter().map(|(node_id, peer)| MetadataNode { node_id: *node_id, client_address: &peer.client });
     let alone = peers.is_empty().then_some(MetadataNode { node_id: *node_id, client_address: &own_address });
     let mut nodes: Vec<_> = nodes.chain(alone).collect();
     // The order names the leader even if no topic does.

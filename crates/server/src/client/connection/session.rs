@@ -14,8 +14,8 @@ use mortarmq_types::{MemberId, NodeId, TopicIncarnation};
 use super::ack_latency::AckLatency;
 use super::expected::Expected;
 use super::validation::Validation;
+use crate::cluster::peers::Directory;
 use crate::cluster::relay::Moving;
-use crate::config::PeerAddress;
 use crate::metrics::Metrics;
 
 /// The state of one connection, without its socket.
@@ -49,7 +49,7 @@ pub(crate) struct Identity {
     /// The address at which clients reach the node.
     pub(crate) client_address: SocketAddr,
     /// All nodes of the cluster; empty on a single node.
-    pub(crate) peers: Arc<[PeerAddress]>,
+    pub(crate) peers: Directory,
     /// The longest that a PULL waits.
     pub(crate) poll_max_wait_ms: u16,
     /// Whether another node proxies this connection.

@@ -4,12 +4,14 @@
 use std::collections::BTreeMap;
 use std::io;
 use std::path::Path;
+use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::BytesMut;
+use mortarmq_node::NodeTable;
 use mortarmq_node::drive::{
     ForeignData, Outsider, PeerReport, Standing, Step, ask_to_return, data_gone, find_as_peer, next_life, next_step,
-    promise,
+    next_step_to_join, promise,
 };
 use mortarmq_storage::{Disk, Identity, IdentityState};
 use mortarmq_transport::mac::{MacReader, MacWriter, read_length, read_payload};
@@ -21,8 +23,8 @@ use tokio::time::{Instant, sleep, timeout};
 
 use super::handshake::{Lane, OwnSide};
 use super::incoming::Gate;
-use super::outgoing::{Dial, DialError, connect};
-use super::report::read_told;
+use super::outgoing::{DialError, connect_to};
+use super::report::{REPORT_BYTES_MAX, read_told};
 use super::startup_admin::Why;
 
 /// The reason why a node cannot join its cluster.
@@ -43,29 +45,31 @@ pub enum AssemblyError {
 }
 
 /// Returns the identity of this node's data once the cluster exists. Until then, waits and reports which peers are missing.
-/// A node that has lost its data requests readmission and waits for it.
+/// A node without data asks to be admitted to a cluster that exists, and waits for that.
 pub(super) async fn assemble(
     (disk, data_dir): (&dyn Disk, &Path),
     own: &OwnSide,
-    others: &[Dial],
     gate: &Gate,
     why: &Why,
 ) -> Result<Identity, AssemblyError> {
     let found = || find_as_peer(disk, data_dir, own.node, &own.nodes).map_err(AssemblyError::Folder);
     let mut identity = found()?;
-    let nodes: Vec<NodeId> = others.iter().map(|dial| dial.node).collect();
     let mut said = (None, Instant::now());
     loop {
         let (standing, life) = standing(identity.as_ref());
         gate.show(standing);
+        let others = own.directory.others(own.node);
         let (heard, failed) = match standing {
             // An established node needs no reports from its peers.
             Standing::Member(_) => Default::default(),
-            Standing::Empty | Standing::Promised(_) => ask_all(own, others).await,
-            // The hello carries the incarnation that the node wants to be readmitted as.
-            Standing::Asks(_) => ask_all(&OwnSide { incarnation: life, ..own.clone() }, others).await,
+            Standing::Empty | Standing::Promised(_) => ask_all(own, standing, &others).await,
+            // The hello carries the incarnation that the node wants to be admitted as.
+            Standing::Asks(_) => ask_all(&OwnSide { incarnation: life, ..own.clone() }, standing, &others).await,
         };
-        let step = next_step(own.node, (standing, life), &nodes, &heard);
+        let step = match founders(own) {
+            [] => next_step_to_join((standing, life), &others, &heard),
+            [_, ..] => next_step(own.node, (standing, life), &others, &heard),
+        };
         if let Some(next) = go_on(&step, (disk, data_dir), own, identity.as_ref())? {
             if matches!(step, Step::Begin(_)) {
                 return Ok(next);
@@ -74,8 +78,8 @@ pub(super) async fn assemble(
             continue;
         }
         if said.0.as_ref() != Some(&step) || said.1.elapsed() > SAY_AGAIN {
-            let is_gone = matches!(step, Step::Outside(_));
-            let text = reason(&step, own.node, &failed);
+            let is_gone = matches!(step, Step::Outside(_)) && !own.nodes.is_empty();
+            let text = reason(&step, own, &failed);
             if is_gone {
                 tracing::warn!("{text}")
             } else {
@@ -86,6 +90,11 @@ pub(super) async fn assemble(
         }
         sleep(ASK_PAUSE).await;
     }
+}
+
+/// The nodes that founded the cluster or are about to; none if `peers` may list other nodes.
+fn founders(own: &OwnSide) -> &[NodeId] {
+    if own.directory.table().is_in_use() { &[] } else { &own.nodes }
 }
 
 /// Executes a step. Returns the node's identity afterward, or `None` if the node must keep waiting.
@@ -105,9 +114,9 @@ fn go_on(
         (Step::Ask { cluster, above }, identity) => {
             let random = getrandom::u32().map_err(|error| AssemblyError::Random(io::Error::other(error)))?;
             let life = next_life(*above, random).ok_or(AssemblyError::NoLifeLeft)?;
-            tracing::info!(incarnation = life, "this node has no data; requesting readmission as a new incarnation");
+            tracing::info!(incarnation = life, "this node has no data; asking to be admitted as a new incarnation");
             let Some(mut identity) = identity.cloned() else {
-                let asks = ask_to_return(disk, data_dir, own.node, &own.nodes, (*cluster, life));
+                let asks = ask_to_return(disk, data_dir, own.node, founders(own), (*cluster, life));
                 return asks.map(Some).map_err(AssemblyError::Folder);
             };
             identity.ask_as(disk, data_dir, life).map_err(folder)?;
@@ -116,7 +125,7 @@ fn go_on(
         (Step::Admitted, Some(identity)) => {
             let mut identity = identity.clone();
             identity.admit(disk, data_dir).map_err(folder)?;
-            tracing::info!(incarnation = identity.incarnation, "readmitted; catching up from peers");
+            tracing::info!(incarnation = identity.incarnation, "admitted; catching up from peers");
             Ok(Some(identity))
         }
         (Step::Stop(outsider), _) => Err(AssemblyError::Outsider(*outsider)),
@@ -125,15 +134,27 @@ fn go_on(
 }
 
 /// Describes what the node is waiting for.
-fn reason(step: &Step, node: NodeId, failed: &BTreeMap<NodeId, DialError>) -> String {
+fn reason(step: &Step, own: &OwnSide, failed: &BTreeMap<NodeId, DialError>) -> String {
+    let (node, table) = (own.node, own.directory.table());
+    let is_listed = table.active().any(|(listed, _)| listed == node);
     let open = match step {
+        Step::Outside(_) if own.nodes.is_empty() || (table.is_in_use() && !is_listed) => {
+            return format!(
+                "this node has no data and waits to be admitted: mortarmq members add {node}, or if it is already a \
+                 member, mortarmq members readmit {node}"
+            );
+        }
         Step::Outside(member) => return data_gone(node, *member),
         Step::Wait(open) => open.as_slice(),
         Step::Begin(_) | Step::Promise(_) | Step::Ask { .. } | Step::Admitted | Step::Stop(_) => &[],
     };
     let why = |node: &NodeId| failed.get(node).map_or_else(|| "not ready yet".to_owned(), |error| error_chain(error));
     let open: Vec<String> = open.iter().map(|node| format!("node {node} ({})", why(node))).collect();
-    format!("waiting for {}: a new cluster starts only when all of its nodes are up", open.join(", "))
+    let rule = match founders(own) {
+        [] => "this node can only join a running cluster",
+        [_, ..] => "a new cluster starts only when all of its nodes are up",
+    };
+    format!("waiting for {}: {rule}", open.join(", "))
 }
 
 fn standing(identity: Option<&Identity>) -> (Standing, u32) {
@@ -152,32 +173,41 @@ fn draw() -> io::Result<[u8; 16]> {
     Ok(cluster)
 }
 
-/// Queries the state of every peer's data directory. Returns the reports and the failures.
-async fn ask_all(own: &OwnSide, others: &[Dial]) -> (BTreeMap<NodeId, PeerReport>, BTreeMap<NodeId, DialError>) {
+/// Queries the state of every peer's data directory, and adopts their node tables. Returns the reports and the failures.
+async fn ask_all(
+    own: &OwnSide,
+    standing: Standing,
+    others: &[NodeId],
+) -> (BTreeMap<NodeId, PeerReport>, BTreeMap<NodeId, DialError>) {
     let mut asked = JoinSet::new();
-    for dial in others {
-        let (own, dial) = (own.clone(), dial.clone());
-        asked.spawn(async move { (dial.node, ask(&own, &dial).await) });
+    for node in others.iter().copied() {
+        let own = own.clone();
+        asked.spawn(async move { (node, ask(&own, node).await) });
     }
     let (mut heard, mut failed) = (BTreeMap::new(), BTreeMap::new());
     while let Some(answer) = asked.join_next().await {
         match answer.expect("a peer query neither panics nor is canceled") {
-            (node, Ok(told)) => drop(heard.insert(node, told)),
+            (node, Ok((told, table))) => {
+                if standing.cluster().is_none_or(|cluster| told.standing == Standing::Member(cluster)) {
+                    own.directory.adopt(Arc::new(table));
+                }
+                heard.insert(node, told);
+            }
             (node, Err(error)) => drop(failed.insert(node, error)),
         }
     }
     (heard, failed)
 }
 
-async fn ask(own: &OwnSide, dial: &Dial) -> Result<PeerReport, DialError> {
-    let (mut stream, keys) = connect(own, dial, Lane::Ask).await?;
+async fn ask(own: &OwnSide, node: NodeId) -> Result<(PeerReport, NodeTable), DialError> {
+    let (mut stream, keys) = connect_to(own, node, Lane::Ask).await?;
     let asked = async {
         let mut out = BytesMut::new();
         MacWriter::new(&keys.of_dialler).seal(&mut out, |_| ());
         stream.write_all(&out).await?;
         stream.flush().await?;
         let mut opener = MacReader::new(&keys.of_listener);
-        let length = read_length(&mut stream).await?.min(ANSWER_MAX);
+        let length = read_length(&mut stream).await?.min(REPORT_BYTES_MAX);
         let answer = read_payload(&mut stream, &mut opener, length).await?;
         read_told(&answer).ok_or_else(|| io::Error::new(io::ErrorKind::InvalidData, "unrecognized response"))
     };
@@ -188,4 +218,3 @@ async fn ask(own: &OwnSide, dial: &Dial) -> Result<PeerReport, DialError> {
 const ASK_PAUSE: Duration = Duration::from_millis(100);
 const SAY_AGAIN: Duration = Duration::from_secs(10);
 const ANSWER_TIME: Duration = Duration::from_secs(1);
-const ANSWER_MAX: usize = 64;

@@ -15,7 +15,7 @@ use crate::config::PeerAddress;
 use crate::runtime::clock::boot_id;
 
 /// A node's metadata, excluding its clock.
-#[derive(Clone, Debug, PartialEq, Eq)]
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub(crate) struct Card {
     /// A digest of the peer list, including addresses.
     pub(crate) peers: [u8; DIGEST_BYTES],
@@ -67,7 +67,7 @@ pub(crate) fn wall_ms() -> u64 {
     u64::try_from(since.as_millis()).unwrap_or(u64::MAX)
 }
 
-/// Digests the peer list. Order matters, because it decides which node starts an election first.
+/// Digests the peer list in its configured order, as release 0.1.0 does.
 fn of_peers(peers: &[PeerAddress]) -> [u8; DIGEST_BYTES] {
     let mut hash = Sha256::new();
     for peer in peers {

@@ -11,13 +11,14 @@
 //! | lane u8, from u16, to u16, incarnation u32 | node u16, incarnation u32 |
 //! | cluster 16 bytes, zeros on the `Ask` lane | cluster 16 bytes, or zeros |
 //! | nonce 32 bytes | nonce 32 bytes |
-//! | peer_count u8, node ids u16 each, ascending | proof 32 bytes |
+//! | count u8, the founders' ids u16 each, ascending | proof 32 bytes |
 
 use bytes::{Buf, BufMut};
 use hmac::{Hmac, KeyInit, Mac};
 use mortarmq_types::NodeId;
 use sha2::Sha256;
 
+use super::directory::Directory;
 use super::incarnations::Incarnations;
 
 /// The secret that the nodes of a cluster share.
@@ -90,11 +91,22 @@ pub(crate) struct OwnSide {
     pub(crate) incarnation: u32,
     /// The cluster id; `None` while unknown.
     pub(crate) cluster: Option<[u8; 16]>,
-    /// All nodes of the cluster, in ascending order.
+    /// The nodes that founded the cluster or are about to, in ascending order; empty if this node joins it later.
     pub(crate) nodes: Vec<NodeId>,
     pub(crate) secret: Secret,
     /// The current incarnation of each node.
     pub(crate) lives: Incarnations,
+    pub(crate) directory: Directory,
+}
+
+impl OwnSide {
+    /// Checks that an incarnation of another node was neither removed nor replaced.
+    pub(super) fn check_incarnation(&self, node: NodeId, incarnation: u32) -> Result<(), Refusal> {
+        if self.directory.is_removed(node, incarnation) {
+            return Err(Refusal::Removed);
+        }
+        if self.lives.is_over(node, incarnation) { Err(Refusal::Replaced) } else { Ok(()) }
+    }
 }
 
 /// The dialer's first message.
@@ -135,7 +147,10 @@ pub(crate) enum Refusal {
     #[error("a different node is listening at this address; check the addresses in peers")]
     OtherNode,
     /// The nodes have different `peers` lists.
-    #[error("the nodes disagree about which nodes form the cluster; peers must be the same on every node")]
+    #[error(
+        "the nodes disagree about which nodes form the cluster; peers must be the same on every node, and a node that \
+         is added later needs join = true"
+    )]
     OtherPeers,
     /// The nodes have data of different clusters, or one has lost its data.
     #[error("the nodes have data from different clusters, or from different incarnations of the cluster")]
@@ -152,10 +167,16 @@ pub(crate) enum Refusal {
     /// The log records a later incarnation of the listening node.
     #[error("the other node has data from an earlier incarnation that was replaced")]
     Earlier,
+    /// The connecting node was removed from the cluster.
+    #[error("this node was removed from the cluster and can be shut down; to add it again, empty its data_dir first")]
+    Removed,
+    /// The listening node has not learned of the connecting node yet.
+    #[error("the other node does not know yet that this node was added")]
+    Unknown,
 }
 
 impl Refusal {
-    const ALL: [Self; 9] = [
+    const ALL: [Self; 11] = [
         Self::Garbage,
         Self::Secret,
         Self::Version,
@@ -165,6 +186,8 @@ impl Refusal {
         Self::NotOpen,
         Self::Replaced,
         Self::Earlier,
+        Self::Removed,
+        Self::Unknown,
     ];
 
     fn number(self) -> u8 {
@@ -235,20 +258,23 @@ impl Hello {
         if self.to != own.node || self.from == own.node {
             return Err(Refusal::OtherNode);
         }
-        if self.nodes != own.nodes || !own.nodes.contains(&self.from) {
+        // Once the membership has changed, `peers` may list any nodes.
+        let are_founders = !self.nodes.is_empty() && !own.nodes.is_empty() && !own.directory.table().is_in_use();
+        if are_founders && self.nodes != own.nodes {
             return Err(Refusal::OtherPeers);
         }
         if self.lane == Lane::Ask {
             return Ok(());
         }
-        match own.cluster {
-            Some(cluster) if cluster == self.cluster && own.lives.is_over(self.from, self.incarnation) => {
-                Err(Refusal::Replaced)
-            }
-            Some(cluster) if is_open && cluster == self.cluster => Ok(()),
-            Some(cluster) if cluster != self.cluster => Err(Refusal::OtherCluster),
-            _ => Err(Refusal::NotOpen),
+        if own.cluster.ok_or(Refusal::NotOpen)? != self.cluster {
+            return Err(Refusal::OtherCluster);
         }
+        own.check_incarnation(self.from, self.incarnation)?;
+        // An unknown node sends the table that lists it on the `Words` lane.
+        if self.lane != Lane::Words && own.directory.dials(self.from).is_empty() {
+            return Err(Refusal::Unknown);
+        }
+        if is_open { Ok(()) } else { Err(Refusal::NotOpen) }
     }
 }
 
@@ -299,7 +325,7 @@ pub(crate) fn answered(
     if NodeId::new(node) != hello.to {
         return Err(Refusal::OtherNode);
     }
-    if hello.lane != Lane::Ask && own.lives.is_over(hello.to, incarnation) {
+    if hello.lane != Lane::Ask && own.check_incarnation(hello.to, incarnation).is_err() {
         return Err(Refusal::Earlier);
     }
     let proof = own.secret.mac(DIALLER_PROVES, &[hello_bytes, welcome]).finalize().into_bytes().to_vec();
@@ -341,101 +367,4 @@ const LISTENER_SEALS: &str = "mortarmq peer 1: listener seals";
 const DIALLER_SEALS: &str = "mortarmq peer 1: dialler seals";
 
 #[cfg(test)]
-mod tests {
-    use super::{Hello, Lane, OwnSide, Refusal, Secret, Welcome, answered, proved};
-    use crate::cluster::peers::incarnations::Incarnations;
-    use mortarmq_node::Peer;
-    use mortarmq_types::NodeId;
-
-    const CLUSTER: [u8; 16] = [7; 16];
-
-    fn node(node: u16) -> OwnSide {
-        let nodes = [0, 1, 2].map(NodeId::new).to_vec();
-        let secret = Secret::new("a secret of the cluster").expect("long enough");
-        let lives = Incarnations::default();
-        OwnSide { node: NodeId::new(node), incarnation: 1, cluster: Some(CLUSTER), nodes, secret, lives }
-    }
-
-    /// Runs a full handshake and asserts that both sides derive the same keys.
-    fn shake(dialler: &OwnSide, to: u16, listener: &OwnSide, lane: Lane, is_open: bool) -> Result<(), Refusal> {
-        let bytes = Hello::new(dialler, NodeId::new(to), lane, [1; 32]).encode();
-        let hello = Hello::decode(&bytes)?;
-        let welcome = Welcome::new(listener, &hello, &bytes, is_open, [2; 32]);
-        let (proof, keys) = answered(dialler, &hello, &bytes, &welcome.bytes)?;
-        welcome.verdict?;
-        let others = proved(listener, &bytes, &welcome.bytes, &proof)?;
-        assert_eq!((keys.of_dialler, keys.of_listener), (others.of_dialler, others.of_listener));
-        assert_ne!(keys.of_dialler, keys.of_listener);
-        Ok(())
-    }
-
-    #[test]
-    fn nodes_of_one_cluster_make_a_link_and_others_are_told_why_not() {
-        assert_eq!(shake(&node(0), 1, &node(1), Lane::Log, true), Ok(()));
-        assert_eq!(shake(&node(0), 1, &node(1), Lane::Words, false), Err(Refusal::NotOpen));
-        assert_eq!(shake(&node(0), 1, &node(1), Lane::Ask, false), Ok(()), "a node that starts can be asked");
-        let other = OwnSide { secret: Secret::new("another secret of it").expect("long enough"), ..node(1) };
-        assert_eq!(shake(&node(0), 1, &other, Lane::Words, true), Err(Refusal::Secret));
-        assert_eq!(shake(&node(0), 1, &node(2), Lane::Words, true), Err(Refusal::OtherNode));
-        assert_eq!(shake(&node(0), 0, &node(0), Lane::Words, true), Err(Refusal::OtherNode), "itself");
-        let other = OwnSide { nodes: [1, 2, 3].map(NodeId::new).to_vec(), ..node(1) };
-        assert_eq!(shake(&node(0), 1, &other, Lane::Ask, true), Err(Refusal::OtherPeers));
-        let other = OwnSide { cluster: Some([8; 16]), ..node(1) };
-        assert_eq!(shake(&node(0), 1, &other, Lane::Log, true), Err(Refusal::OtherCluster));
-        assert_eq!(shake(&node(0), 1, &OwnSide { cluster: None, ..node(1) }, Lane::Log, true), Err(Refusal::NotOpen));
-    }
-
-    #[test]
-    fn rule_4_an_earlier_life_makes_no_link_in_either_direction() {
-        let knows = |node: OwnSide, life: u32| {
-            node.lives.tell(&[Peer { node_id: NodeId::new(2), data_incarnation: life }]);
-            node
-        };
-        let later = OwnSide { incarnation: 9, ..node(2) };
-        for lane in [Lane::Words, Lane::Log, Lane::Clients, Lane::Operators] {
-            assert_eq!(shake(&node(2), 1, &knows(node(1), 9), lane, true), Err(Refusal::Replaced));
-            assert_eq!(shake(&knows(node(1), 9), 2, &node(2), lane, true), Err(Refusal::Earlier));
-            assert_eq!(shake(&later, 1, &knows(node(1), 9), lane, true), Ok(()));
-            assert_eq!(shake(&later, 1, &knows(node(1), 1), lane, true), Ok(()), "whoever lags hears it");
-            assert_eq!(shake(&knows(node(1), 9), 2, &later, lane, true), Ok(()));
-        }
-        assert_eq!(shake(&node(2), 1, &knows(node(1), 9), Lane::Ask, true), Ok(()), "it may ask");
-    }
-
-    #[test]
-    fn a_handshake_of_which_one_bit_was_changed_makes_no_link() {
-        let (dialler, listener) = (node(0), node(1));
-        let bytes = Hello::new(&dialler, NodeId::new(1), Lane::Log, [1; 32]).encode();
-        let hello = Hello::decode(&bytes).expect("sound");
-        for bit in 0..bytes.len() * 8 {
-            let mut changed = bytes.clone();
-            changed[bit / 8] ^= 1 << (bit % 8);
-            let Ok(heard) = Hello::decode(&changed) else { continue };
-            let welcome = Welcome::new(&listener, &heard, &changed, true, [2; 32]);
-            assert!(answered(&dialler, &hello, &bytes, &welcome.bytes).is_err(), "bit {bit} of the hello");
-        }
-        let welcome = Welcome::new(&listener, &hello, &bytes, true, [2; 32]).bytes;
-        let (proof, _) = answered(&dialler, &hello, &bytes, &welcome).expect("sound");
-        for bit in 0..welcome.len() * 8 {
-            let mut changed = welcome.clone();
-            changed[bit / 8] ^= 1 << (bit % 8);
-            assert!(answered(&dialler, &hello, &bytes, &changed).is_err(), "bit {bit} of the welcome");
-        }
-        for bit in 0..proof.len() * 8 {
-            let mut changed = proof.clone();
-            changed[bit / 8] ^= 1 << (bit % 8);
-            assert!(proved(&listener, &bytes, &welcome, &changed).is_err(), "bit {bit} of the proof");
-        }
-        for cut in 0..welcome.len() {
-            assert!(answered(&dialler, &hello, &bytes, &welcome[..cut]).is_err());
-        }
-        assert!((0..bytes.len()).all(|cut| Hello::decode(&bytes[..cut]).is_err()));
-    }
-
-    #[test]
-    fn a_short_secret_is_none_and_none_is_shown() {
-        assert_eq!(Secret::new("fifteen letters"), None);
-        let secret = Secret::new("sixteen letters!").expect("long enough");
-        assert!(!format!("{secret:?}").contains("letters"));
-    }
-}
+mod tests;

@@ -22,8 +22,8 @@ use super::handshake::{Hello, Keys, Lane, MESSAGE_MAX, OwnSide, Welcome, nonce, 
 use super::health_report;
 use super::known::Known;
 use super::messages::{read_message, write_message};
-use super::report::put_told;
-use super::tls::{Threshold, bound, carried};
+use super::report::{REPORT_BYTES_MAX, put_told, read_table};
+use super::tls::{Threshold, bound, carried, recognise};
 use crate::client::listener::pause_after;
 use crate::cluster::relay::{Handlers, ProxySlots};
 use crate::runtime::event::Event;
@@ -153,6 +153,8 @@ pub(super) struct Link {
     /// The peer's incarnation, or the one that it wants to be readmitted as.
     incarnation: u32,
     lane: Lane,
+    /// Whether the directory lists the peer, so that its certificate was checked against its address.
+    is_known: bool,
 }
 
 /// Runs the listener's side of the handshake. Returns the link if it succeeds.
@@ -161,12 +163,13 @@ pub(super) async fn meet(socket: TcpStream, gate: &Gate, threshold: &Threshold) 
     let Some(mut stream) = threshold.accept(socket).await? else { return Ok(None) };
     let bytes = read_message(&mut stream, MESSAGE_MAX).await?;
     let Ok(hello) = Hello::decode(&bytes) else { return Ok(None) };
-    let Some(mut stream) = threshold.recognise(stream, hello.from).await? else { return Ok(None) };
-    let bytes = bound(bytes, &stream)?;
     let (own, is_open) = {
         let shown = gate.shown();
         (shown.own.clone(), shown.events.is_some())
     };
+    let dials = own.directory.dials(hello.from);
+    let Some(mut stream) = recognise(stream, &dials).await? else { return Ok(None) };
+    let bytes = bound(bytes, &stream)?;
     let welcome = Welcome::new(&own, &hello, &bytes, is_open, nonce()?);
     write_message(&mut stream, &welcome.bytes).await?;
     if welcome.verdict.is_err() {
@@ -176,7 +179,7 @@ pub(super) async fn meet(socket: TcpStream, gate: &Gate, threshold: &Threshold) 
     match proved(&own, &bytes, &welcome.bytes, &proof) {
         Ok(keys) => {
             let Hello { from, incarnation, lane, .. } = hello;
-            Ok(Some(Link { stream, keys, from, incarnation, lane }))
+            Ok(Some(Link { stream, keys, from, incarnation, lane, is_known: !dials.is_empty() }))
         }
         Err(refusal) => {
             tracing::warn!(claims = %hello.from, "peer link rejected: {refusal}");
@@ -190,12 +193,16 @@ impl Link {
         if self.lane == Lane::Ask {
             return timeout(MEET_TIME, self.answer(gate)).await?;
         }
-        let (known, events, lives) = {
+        let (known, events, own) = {
             let shown = gate.shown();
-            (Arc::clone(&shown.known), shown.events.clone(), shown.own.lives.clone())
+            (Arc::clone(&shown.known), shown.events.clone(), shown.own.clone())
         };
+        if !self.is_known {
+            return timeout(MEET_TIME, self.read_introduction(&own)).await?;
+        }
         let Some(events) = events else { return Ok(()) };
-        let Self { stream, keys, from, incarnation, lane } = self;
+        let Self { stream, keys, from, incarnation, lane, .. } = self;
+        let check_incarnation = || own.check_incarnation(from, incarnation).map_err(io::Error::other);
         known.arrived(from);
         let (mut reader, mut writer) = split(stream);
         let (mut opener, mut sealer) = (MacReader::new(&keys.of_dialler), MacWriter::new(&keys.of_listener));
@@ -218,6 +225,8 @@ impl Link {
                         }
                         () = sleep_until(report_at), if lane != Lane::Log => {
                             report_at = Instant::now() + health_report::INTERVAL;
+                            // A removed node may be silent, and learns of its removal when it reconnects.
+                            check_incarnation()?;
                             let Some(health) = known.own_health() else { continue };
                             sealer.seal(&mut out, |out| health_report::put(health, out));
                         }
@@ -230,18 +239,25 @@ impl Link {
             let weight = u32::try_from(length.clamp(1, bytes_max)).unwrap_or(u32::MAX);
             let place = Arc::clone(&places).acquire_many_owned(weight).await.expect("the semaphore is never closed");
             let payload = read_payload(&mut reader, &mut opener, length).await?;
-            if lives.is_over(from, incarnation) {
-                return Err(io::Error::new(
-                    io::ErrorKind::PermissionDenied,
-                    "a later incarnation of the peer was readmitted",
-                ));
-            }
+            check_incarnation()?;
             sign_at.get_or_insert_with(|| Instant::now() + SIGN_PAUSE);
+            if let Some(table) = read_table(&payload) {
+                own.directory.adopt(Arc::new(table));
+                continue;
+            }
             match PeerFrame::decode(payload) {
                 Ok((_, word)) => events.send(Event::Peer { word: Box::new(word), place }),
                 Err(error) => tracing::warn!(peer = %from, %error, "dropped a peer message that cannot be decoded"),
             }
         }
+    }
+
+    /// Takes only the node table from an unknown peer. If that lists the peer, its next link is checked like any other.
+    async fn read_introduction(mut self, own: &OwnSide) -> io::Result<()> {
+        let length = read_length(&mut self.stream).await?.min(REPORT_BYTES_MAX);
+        let frame = read_payload(&mut self.stream, &mut MacReader::new(&self.keys.of_dialler), length).await?;
+        own.directory.adopt(Arc::new(read_table(&frame).unwrap_or_default()));
+        Ok(())
     }
 
     /// Serves a connection that the peer proxies.
@@ -259,16 +275,19 @@ impl Link {
         read_payload(&mut stream, &mut opener, length).await?;
         let mut out = BytesMut::new();
         // If the state is not known yet, close without a response. The peer retries.
-        let (standing, life_of_asker) = {
+        let (standing, life_of_asker, table) = {
             let shown = gate.shown();
             let Some(standing) = shown.standing else { return Ok(()) };
             if let Some(events) = shown.events.as_ref().filter(|_| incarnation > 0) {
                 events.send(Event::Asking { peer: Peer { node_id: from, data_incarnation: incarnation } });
             }
-            (standing, shown.own.lives.of(from))
+            let table = shown.own.directory.table();
+            // Only the applied log tells whether the peer is a member.
+            let life = shown.events.as_ref().map_or(0, |_| shown.own.lives.of(from).max(table.retired(from)).max(1));
+            (standing, life, table)
         };
         let told = PeerReport { standing, life_of_asker };
-        MacWriter::new(&keys.of_listener).seal(&mut out, |out| put_told(out, told));
+        MacWriter::new(&keys.of_listener).seal(&mut out, |out| put_told(out, told, &table));
         stream.write_all(&out).await?;
         stream.flush().await
     }

@@ -11,11 +11,11 @@ use tokio::sync::watch;
 
 use super::card::Card;
 use super::health_report;
-use super::outgoing::Dial;
 
 /// The status of all links, shared by the link tasks and the admin API.
+#[derive(Default)]
 pub(crate) struct Known {
-    own: Card,
+    own: Mutex<Card>,
     own_health: Mutex<Option<NodeHealth>>,
     peers: Mutex<BTreeMap<NodeId, Peer>>,
     /// The reason that a peer gave for permanently rejecting this node.
@@ -42,15 +42,20 @@ struct Peer {
 }
 
 impl Known {
-    pub(crate) fn new(own: Card, others: &[Dial]) -> Self {
-        let peer = |dial: &Dial| (dial.node, Peer { address: dial.address.text().to_owned(), ..Peer::default() });
-        let peers = Mutex::new(others.iter().map(peer).collect());
-        Self { own, own_health: Mutex::default(), peers, replaced: Mutex::default() }
+    /// Sets the nodes that there are links to, each with its address.
+    pub(super) fn list(&self, others: &BTreeMap<NodeId, String>) {
+        let mut peers = self.lock();
+        peers.retain(|node, _| others.contains_key(node));
+        others.iter().for_each(|(node, address)| peers.entry(*node).or_default().address.clone_from(address));
     }
 
     /// This node's metadata.
-    pub(crate) const fn own(&self) -> &Card {
-        &self.own
+    pub(super) fn own(&self) -> Card {
+        self.own.lock().unwrap_or_else(PoisonError::into_inner).clone()
+    }
+
+    pub(super) fn set_own(&self, own: Card) {
+        *self.own.lock().unwrap_or_else(PoisonError::into_inner) = own;
     }
 
     /// The state of this node's storage, once it has been sampled.
@@ -75,8 +80,8 @@ impl Known {
 
     /// Resolves when the peer next opens a link to this node, counting from this call rather than from the first poll.
     pub(crate) fn next_arrival(&self, node: NodeId) -> impl Future<Output = ()> + use<> {
-        let mut arrivals = self.lock().entry(node).or_default().arrivals.subscribe();
-        // An error means that this node is shutting down.
+        let mut arrivals = self.lock().get(&node).map(|peer| peer.arrivals.clone()).unwrap_or_default().subscribe();
+        // An error means that the peer was removed, or that this node is shutting down.
         async move { _ = arrivals.changed().await }
     }
 
@@ -93,13 +98,13 @@ impl Known {
         self.with(node, |peer| peer.error = Some(error.to_owned()));
     }
 
-    /// Records a peer's report that a later incarnation has replaced this node. Returns whether it is the first such report.
+    /// Records a peer's report that this node was removed or replaced. Returns whether it is the first such report.
     pub(crate) fn replaced(&self, why: &str) -> bool {
         let before = self.replaced.lock().unwrap_or_else(PoisonError::into_inner).replace(why.to_owned());
         before.is_none()
     }
 
-    /// The reason why this node is no longer part of its cluster, if it was replaced.
+    /// The reason why this node is no longer part of its cluster, if it is not.
     pub(crate) fn why_replaced(&self) -> Option<String> {
         self.replaced.lock().unwrap_or_else(PoisonError::into_inner).clone()
     }
@@ -107,7 +112,7 @@ impl Known {
     /// Records a peer's heartbeat. Returns `true` the first time that the peer turns out to share this node's storage device.
     pub(crate) fn heard(&self, node: NodeId, sign: &[u8], now_ms: u64) -> bool {
         let Some((card, their_ms)) = Card::read(sign) else { return false };
-        let shares_device = self.own.shares_device(&card);
+        let shares_device = self.own().shares_device(&card);
         let ahead = i128::from(their_ms) - i128::from(now_ms);
         let mut is_news = false;
         self.with(node, |peer| {
@@ -135,7 +140,7 @@ impl Known {
 
     /// The status of the link to a node.
     pub(crate) fn status(&self, node: NodeId) -> Option<LinkStatus> {
-        let peers = self.lock();
+        let (own, peers) = (self.own(), self.lock());
         let peer = peers.get(&node)?;
         let is_up = peer.links_up > 0;
         Some(LinkStatus {
@@ -144,8 +149,8 @@ impl Known {
             error: peer.error.clone().filter(|_| !is_up),
             version: peer.card.as_ref().map(|card| card.version.clone()),
             clock_ahead_ms: peer.card.as_ref().map(|_| peer.clock_ahead_ms),
-            same_peers: peer.card.as_ref().map(|card| card.peers == self.own.peers),
-            same_device: peer.card.as_ref().map(|card| self.own.shares_device(card)),
+            same_peers: peer.card.as_ref().map(|card| card.peers == own.peers),
+            same_device: peer.card.as_ref().map(|card| own.shares_device(card)),
             health: peer
                 .health
                 .filter(|(_, at)| is_up && at.elapsed() < health_report::MAX_AGE)
@@ -167,12 +172,18 @@ impl Known {
 #[cfg(test)]
 mod tests {
     use super::{Card, Instant, Known, NodeHealth, health_report};
-    use crate::cluster::peers::outgoing::Dial;
     use bytes::BytesMut;
     use mortarmq_types::NodeId;
 
     fn card(peers: u8, device: u8) -> Card {
         Card { peers: [peers; 8], device: [device; 8], version: "1.2.3".to_owned() }
+    }
+
+    fn known_of(nodes: &[NodeId]) -> Known {
+        let known = Known::default();
+        known.set_own(card(1, 1));
+        known.list(&nodes.iter().map(|node| (*node, "b:7189".to_owned())).collect());
+        known
     }
 
     fn sign(card: &Card, now_ms: u64) -> BytesMut {
@@ -184,7 +195,7 @@ mod tests {
     #[test]
     fn what_a_node_says_of_itself_is_compared_and_one_device_is_told_once() {
         let node = NodeId::new(1);
-        let known = Known::new(card(1, 1), &[Dial::new(node, "b:7189", None)]);
+        let known = known_of(&[node]);
         let status = || known.status(node).expect("it is known");
         known.failed(node, "nobody answers");
         let found = status();
@@ -212,7 +223,7 @@ mod tests {
     #[test]
     fn a_health_report_is_shown_only_while_it_is_recent() {
         let node = NodeId::new(1);
-        let known = Known::new(card(1, 1), &[Dial::new(node, "b:7189", None)]);
+        let known = known_of(&[node]);
         let health = NodeHealth { disk_free_bytes: 1, disk_total_bytes: 2, disk_low: true, corrupt_ranges: 0 };
         let shown = || known.status(node).expect("it is known").health;
         known.connected(node);
@@ -229,8 +240,7 @@ mod tests {
     #[test]
     fn what_is_sent_is_counted_for_each_node_and_goes_on_when_a_link_breaks() {
         let [one, other] = [NodeId::new(1), NodeId::new(2)];
-        let dial = |node| Dial::new(node, "b:7189", None);
-        let known = Known::new(card(1, 1), &[dial(one), dial(other)]);
+        let known = known_of(&[one, other]);
         known.connected(one);
         known.sent(one, 100);
         known.broke(one, "reset");

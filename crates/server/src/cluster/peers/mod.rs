@@ -7,12 +7,13 @@
 //! Links do not retransmit: the layers above resend whatever they still need after a link breaks.
 //!
 //! Reading order: `entry.rs` (startup), `tls.rs` (encryption), `handshake.rs` (authentication, keys), `mortarmq_transport::mac`
-//! (frames), `outgoing.rs` and `incoming.rs` (the links), `assembly.rs` and `report.rs` (cluster bootstrap), `incarnations.rs`
-//! (fencing), `card.rs` and `known.rs` (peer metadata and link status for operators), `startup_admin.rs` (admin responses during
-//! startup).
+//! (frames), `outgoing.rs` and `incoming.rs` (the links), `directory.rs` and `nodes_file.rs` (whom to dial),
+//! `assembly.rs` and `report.rs` (cluster bootstrap), `incarnations.rs` (fencing), `card.rs` and `known.rs` (peer metadata and
+//! link status for operators), `startup_admin.rs` (admin responses during startup).
 
 mod assembly;
 mod card;
+mod directory;
 mod entry;
 mod handshake;
 mod health_report;
@@ -20,6 +21,7 @@ mod incarnations;
 mod incoming;
 mod known;
 mod messages;
+pub(crate) mod nodes_file;
 mod outgoing;
 mod report;
 #[cfg(test)]
@@ -28,9 +30,10 @@ mod startup_admin;
 mod tls;
 
 pub use assembly::AssemblyError;
-pub(crate) use entry::Entry;
+pub(crate) use directory::Directory;
+pub(crate) use entry::{Entry, Peers};
 pub(crate) use handshake::{Lane, OwnSide, Secret};
 pub(crate) use known::Known;
-pub(crate) use outgoing::{Dial, DialError, PeerLinks, connect};
+pub(crate) use outgoing::{DialError, PeerLinks, connect_to};
 pub(crate) use startup_admin::{StartupAdmin, Why};
 pub(crate) use tls::carried;

@@ -1,39 +1,45 @@
 //! Outbound peer links, two per peer. Each has a send queue and a task that keeps it connected.
 
 mod address;
+mod queue;
 
-use std::collections::{BTreeMap, VecDeque};
+use std::collections::BTreeMap;
 use std::io;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError, RwLock};
 use std::time::Duration;
 
 use bytes::BytesMut;
-use mortarmq_node::{Peer, PeerFrame};
+use mortarmq_node::{NodeTable, Peer, PeerFrame};
 use mortarmq_transport::mac::{MacReader, MacWriter, read_length, read_payload};
 use mortarmq_transport::{Mutual, Stream};
-use mortarmq_types::{NodeId, ShardId};
+use mortarmq_types::NodeId;
 use mortarmq_util::error_chain;
 use tokio::io::{AsyncWriteExt, ReadHalf, WriteHalf, split};
 use tokio::net::TcpStream;
-use tokio::runtime::Handle;
-use tokio::sync::Notify;
 use tokio::time::{Instant, sleep, timeout};
 
 use super::card::{SIGN_MAX, wall_ms};
+use super::entry::Peers;
 use super::handshake::{Hello, Keys, Lane, OwnSide, Refusal, answered, nonce};
 use super::health_report;
-use super::incarnations::Incarnations;
 use super::known::Known;
 use super::messages::{read_message, write_message};
 use super::tls::{self, TlsRefusal};
 use crate::runtime::threads::AbortOnPanic;
 use address::{Address, DnsError};
+use queue::Queue;
 
-/// The shard loop's handle to all outbound links; empty on a single node. Dropping it closes them.
+/// The shard loop's handle to the other nodes. Dropping it closes all outbound links.
 #[derive(Default)]
-pub(crate) struct PeerLinks {
-    queues: BTreeMap<NodeId, [Arc<Queue>; 2]>,
-    lives: Incarnations,
+pub(crate) struct PeerLinks(pub(super) Peers);
+
+/// The queues of the `Words` and `Log` links to each node; `None` once the shard loop has ended.
+pub(super) struct Queues(RwLock<Option<BTreeMap<NodeId, [Arc<Queue>; 2]>>>);
+
+impl Default for Queues {
+    fn default() -> Self {
+        Self(RwLock::new(Some(BTreeMap::new())))
+    }
 }
 
 /// A node to dial, and its address.
@@ -52,34 +58,20 @@ impl Dial {
 }
 
 impl PeerLinks {
-    /// Starts dialing the other nodes.
-    pub(crate) fn begin(own: &OwnSide, others: &[Dial], known: &Arc<Known>, runtime: &Handle) -> Self {
-        let to = |dial: &Dial| {
-            let queue = |lane| {
-                let queue = Arc::new(Queue::new(lane));
-                let (own, dial, known) = (own.clone(), dial.clone(), Arc::clone(known));
-                let line = OutgoingLink { own, dial, lane, known, queue: Arc::clone(&queue) };
-                runtime.spawn(line.keep(pause));
-                queue
-            };
-            (dial.node, [queue(Lane::Words), queue(Lane::Log)])
-        };
-        Self { queues: others.iter().map(to).collect(), lives: own.lives.clone() }
-    }
-
-    /// Whether there are other nodes.
-    pub(crate) fn is_any(&self) -> bool {
-        !self.queues.is_empty()
-    }
-
     /// Updates the current incarnation of each node.
     pub(crate) fn tell_lives(&self, members: &[Peer]) {
-        self.lives.tell(members);
+        self.0.lives.tell(members);
+    }
+
+    /// Passes on the node table of the applied log.
+    pub(crate) fn tell_table(&self, table: Arc<NodeTable>) {
+        self.0.directory.adopt(table);
     }
 
     /// Queues a message for a peer. A full queue drops messages, as a network would.
     pub(crate) fn send(&self, to: NodeId, word: PeerFrame) {
-        let Some([words, log]) = self.queues.get(&to) else { return };
+        let queues = self.0.queues.0.read().unwrap_or_else(PoisonError::into_inner);
+        let Some([words, log]) = queues.as_ref().and_then(|queues| queues.get(&to)) else { return };
         let queue = if word.is_bulk() { log } else { words };
         queue.push(word);
     }
@@ -87,95 +79,29 @@ impl PeerLinks {
 
 impl Drop for PeerLinks {
     fn drop(&mut self) {
-        for queue in self.queues.values().flatten() {
-            queue.waiting().is_over = true;
-            queue.wake.notify_one();
-        }
+        let queues = self.0.queues.0.write().unwrap_or_else(PoisonError::into_inner).take();
+        queues.iter().flat_map(BTreeMap::values).flatten().for_each(|queue| queue.close());
     }
 }
 
-/// A link's send queue.
-struct Queue {
-    lane: Lane,
-    waiting: Mutex<Waiting>,
-    wake: Notify,
-}
-
-#[derive(Default)]
-struct Waiting {
-    messages: VecDeque<PeerFrame>,
-    bytes: usize,
-    is_up: bool,
-    is_over: bool,
-}
-
-impl Queue {
-    fn new(lane: Lane) -> Self {
-        Self { lane, waiting: Mutex::default(), wake: Notify::new() }
-    }
-
-    fn waiting(&self) -> MutexGuard<'_, Waiting> {
-        self.waiting.lock().unwrap_or_else(PoisonError::into_inner)
-    }
-
-    fn push(&self, message: PeerFrame) {
-        let mut waiting = self.waiting();
-        let bytes = message.held_bytes();
-        match self.lane {
-            // Keep these while the link is down, since a vote is requested only once. When full, drop the oldest.
-            Lane::Words | Lane::Ask | Lane::Clients | Lane::Operators => {
-                if waiting.messages.len() >= WORDS_MAX {
-                    waiting.bytes -= waiting.messages.pop_front().map_or(0, |message| message.held_bytes());
-                }
-            }
-            Lane::Log if !waiting.is_up || waiting.bytes + bytes > LOG_BYTES_MAX => return,
-            Lane::Log => {}
-        }
-        let was_empty = waiting.messages.is_empty();
-        waiting.messages.push_back(message);
-        waiting.bytes += bytes;
-        drop(waiting);
-        if was_empty {
-            self.wake.notify_one();
-        }
-    }
-
-    fn set_up(&self, is_up: bool) {
-        let mut waiting = self.waiting();
-        waiting.is_up = is_up;
-        if !is_up && self.lane == Lane::Log {
-            // Safe to drop: the follower reports where its missing entries start.
-            waiting.messages.clear();
-            waiting.bytes = 0;
-        }
-    }
-
-    /// Waits for messages and encodes about one buffer of them into `out`, with MACs. Returns `false` once the queue is closed.
-    async fn take(&self, sealer: &mut MacWriter, out: &mut BytesMut) -> bool {
-        loop {
-            let taken: Vec<PeerFrame> = {
-                let mut waiting = self.waiting();
-                if waiting.is_over {
-                    return false;
-                }
-                let (mut taken, mut bytes) = (Vec::new(), 0);
-                while bytes < WRITE_BYTES
-                    && let Some(message) = waiting.messages.pop_front()
-                {
-                    bytes += message.held_bytes();
-                    taken.push(message);
-                }
-                waiting.bytes -= bytes;
-                taken
+impl Queues {
+    /// Opens and closes links so that they match the directory, and announces its table. Must run within the runtime.
+    pub(super) fn update(&self, own: &OwnSide, known: &Arc<Known>) {
+        let others = own.directory.nodes().into_iter().filter(|(node, _)| *node != own.node);
+        let others: BTreeMap<NodeId, String> = others.map(|(node, addresses)| (node, addresses.peer)).collect();
+        let mut queues = self.0.write().unwrap_or_else(PoisonError::into_inner);
+        let Some(queues) = queues.as_mut() else { return };
+        let removed = queues.extract_if(.., |node, _| !others.contains_key(node));
+        removed.flat_map(|(_, queues)| queues).for_each(|queue| queue.close());
+        known.list(&others);
+        for node in others.into_keys() {
+            let open = |lane| {
+                let (own, known, queue) = (own.clone(), Arc::clone(known), Arc::new(Queue::new(lane)));
+                tokio::spawn(OutgoingLink { own, node, lane, known, queue: Arc::clone(&queue) }.keep(pause));
+                queue
             };
-            if taken.is_empty() {
-                self.wake.notified().await;
-                continue;
-            }
-            for message in taken {
-                sealer.seal(out, |out| message.encode(ShardId::ZERO, out));
-            }
-            return true;
+            let [words, _] = queues.entry(node).or_insert_with(|| [Lane::Words, Lane::Log].map(open));
+            words.announce(own.directory.table());
         }
     }
 }
@@ -183,7 +109,7 @@ impl Queue {
 /// An outbound link that reconnects whenever it fails.
 struct OutgoingLink {
     own: OwnSide,
-    dial: Dial,
+    node: NodeId,
     lane: Lane,
     known: Arc<Known>,
     queue: Arc<Queue>,
@@ -193,23 +119,24 @@ impl OutgoingLink {
     async fn keep(self, pause: fn() -> Duration) {
         let _guard = AbortOnPanic;
         let mut said = None;
-        while !self.queue.waiting().is_over {
-            let mut arrival = self.known.next_arrival(self.dial.node);
-            match connect(&self.own, &self.dial, self.lane).await {
+        while !self.queue.is_closed() {
+            let mut arrival = self.known.next_arrival(self.node);
+            match connect_to(&self.own, self.node, self.lane).await {
                 Ok((stream, keys)) => {
                     said = None;
-                    tracing::info!(peer = %self.dial.node, lane = ?self.lane, "connected");
+                    tracing::info!(peer = %self.node, lane = ?self.lane, "connected");
                     self.queue.set_up(true);
-                    self.known.connected(self.dial.node);
+                    self.queue.announce(self.own.directory.table());
+                    self.known.connected(self.node);
                     let ended = self.run(stream, &keys).await;
                     // Ignore incoming connections from the time when the link was up.
-                    arrival = self.known.next_arrival(self.dial.node);
+                    arrival = self.known.next_arrival(self.node);
                     self.queue.set_up(false);
                     let text = ended.as_ref().err().map_or_else(String::new, ToString::to_string);
-                    self.known.broke(self.dial.node, &text);
+                    self.known.broke(self.node, &text);
                     if let Err(error) = ended {
                         tracing::warn!(
-                            peer = %self.dial.node, lane = ?self.lane, %error,
+                            peer = %self.node, lane = ?self.lane, %error,
                             "peer link lost; reconnecting"
                         );
                     }
@@ -217,15 +144,15 @@ impl OutgoingLink {
                 // Log each reason once: there are several attempts per second.
                 Err(error) => {
                     let text = error_chain(&error);
-                    self.known.failed(self.dial.node, &text);
-                    if matches!(error, DialError::Refused(Refusal::Replaced)) && self.known.replaced(&text) {
-                        tracing::error!(peer = %self.dial.node, "{text}");
+                    self.known.failed(self.node, &text);
+                    if matches!(error, DialError::Refused(Refusal::Replaced | Refusal::Removed))
+                        && self.known.replaced(&text)
+                    {
+                        tracing::error!(peer = %self.node, "{text}");
                     }
                     if said.as_ref() != Some(&text) {
-                        tracing::warn!(
-                            peer = %self.dial.node, address = self.dial.address.text(),
-                            "cannot connect to peer: {text}"
-                        );
+                        let address = self.known.status(self.node).map(|link| link.address);
+                        tracing::warn!(peer = %self.node, address, "cannot connect to peer: {text}");
                         said = Some(text);
                     }
                 }
@@ -251,10 +178,10 @@ impl OutgoingLink {
     /// Handles a peer's health report, or its heartbeat, which may include its metadata.
     fn heard(&self, sign: &[u8]) {
         if let Some(health) = health_report::read(sign) {
-            self.known.reported(self.dial.node, health, Instant::now().into_std());
-        } else if self.known.heard(self.dial.node, sign, wall_ms()) {
+            self.known.reported(self.node, health, Instant::now().into_std());
+        } else if self.known.heard(self.node, sign, wall_ms()) {
             tracing::warn!(
-                peer = %self.dial.node,
+                peer = %self.node,
                 "this node and the peer store their data on the same device, so one disk failure loses both; give \
                  each node its own disk"
             );
@@ -267,7 +194,7 @@ impl OutgoingLink {
             answers.owed();
             writer.write_all(&out).await?;
             writer.flush().await?;
-            self.known.sent(self.dial.node, out.len());
+            self.known.sent(self.node, out.len());
             out.clear();
             if out.capacity() > KEPT_BYTES {
                 out = BytesMut::new();
@@ -320,6 +247,9 @@ pub(crate) enum DialError {
     /// The peer's host name has never been resolved.
     #[error(transparent)]
     Dns(DnsError),
+    /// The directory does not list the node.
+    #[error("its address is unknown")]
+    NoAddress,
     /// The handshake was rejected.
     #[error(transparent)]
     Refused(Refusal),
@@ -334,8 +264,20 @@ impl From<io::Error> for DialError {
     }
 }
 
-/// Connects to a peer. Returns the stream and the keys for both directions.
-pub(crate) async fn connect(own: &OwnSide, dial: &Dial, lane: Lane) -> Result<(Stream, Keys), DialError> {
+/// Connects to a node at any of its addresses. Returns the stream and the keys for both directions, or the first error.
+pub(crate) async fn connect_to(own: &OwnSide, node: NodeId, lane: Lane) -> Result<(Stream, Keys), DialError> {
+    let mut first = None;
+    for dial in own.directory.dials(node) {
+        match connect(own, &dial, lane).await {
+            Ok(connected) => return Ok(connected),
+            Err(error @ DialError::Refused(Refusal::Replaced | Refusal::Removed)) => return Err(error),
+            Err(error) => first = first.or(Some(error)),
+        }
+    }
+    Err(first.unwrap_or(DialError::NoAddress))
+}
+
+pub(super) async fn connect(own: &OwnSide, dial: &Dial, lane: Lane) -> Result<(Stream, Keys), DialError> {
     let addresses = dial.address.resolve().await.map_err(DialError::Dns)?;
     let begun = async {
         let socket = TcpStream::connect(&addresses[..]).await?;
@@ -367,12 +309,6 @@ fn pause() -> Duration {
     Duration::from_millis(u64::from(PAUSE_LEAST_MS + jitter))
 }
 
-/// The limit on queued control messages per link: more than a node sends between two clock readings.
-const WORDS_MAX: usize = 256;
-/// The limit on log bytes queued for one node.
-const LOG_BYTES_MAX: usize = 32 << 20;
-/// The bytes to encode before each write.
-const WRITE_BYTES: usize = 256 << 10;
 /// A write buffer that has grown beyond this size is freed.
 const KEPT_BYTES: usize = 2 << 20;
 /// The time allowed for the TCP connection and the handshakes, without DNS.
@@ -387,6 +323,7 @@ mod tests {
     use super::super::rig::{dial_to, listening, side};
     use super::{Arc, Duration, Lane, OutgoingLink, Queue, connect, timeout};
     use crate::cluster::relay::ProxySlots;
+    use crate::config::PeerAddress;
     use crate::runtime::inbox::inbox;
 
     #[tokio::test]
@@ -394,9 +331,14 @@ mod tests {
         // Node 0 has failed to dial node 1 and would back off for an hour.
         let ((here, known), (there, _)) = (listening(0, None).await, listening(1, None).await);
         let (to_here, dial, lane) = (dial_to(0, &here.listener), dial_to(1, &there.listener), Lane::Words);
+        let own = side(0);
+        own.directory.configure(
+            &[PeerAddress { id: 1, peer: dial.address.text().into(), client: String::new(), http: None }],
+            None,
+        );
         here.gate.open(side(0), inbox().0);
         tokio::spawn(here.run(1, ProxySlots::new(side(0).node, 1)));
-        let line = OutgoingLink { own: side(0), dial, lane, known, queue: Arc::new(Queue::new(lane)) };
+        let line = OutgoingLink { own, node: dial.node, lane, known, queue: Arc::new(Queue::new(lane)) };
         tokio::spawn(line.keep(|| Duration::from_secs(3600)));
         drop(there.listener.accept().await.expect("it is dialled"));
         let _link = connect(&side(1), &to_here, lane).await.expect("node 0 listens");

@@ -1,15 +1,16 @@
-//! The encoding of a node's report on its data directory, which peers request while a cluster forms.
+//! The encodings of what nodes tell each other about the cluster: the state of a data directory, and the node table.
 
 use bytes::{BufMut, Bytes, BytesMut};
+use mortarmq_node::NodeTable;
 use mortarmq_node::drive::{PeerReport, Standing};
 
 /// Encodes a report: kind u8, cluster 16 bytes and, for an established node (kind 3), the requester's known incarnation u32.
-/// Kind 2 is the older form of kind 3, without the incarnation.
-pub(super) fn put_told(out: &mut BytesMut, told: PeerReport) {
+/// Kind 2 is the older form of kind 3, without the incarnation. Kind 5 is kind 3 followed by the node table.
+pub(super) fn put_told(out: &mut BytesMut, told: PeerReport, table: &NodeTable) {
     let (kind, cluster) = match told.standing {
         Standing::Empty => (0, [0; 16]),
         Standing::Promised(cluster) => (1, cluster),
-        Standing::Member(cluster) => (3, cluster),
+        Standing::Member(cluster) => (if table.is_in_use() { 5 } else { 3 }, cluster),
         Standing::Asks(cluster) => (4, cluster),
     };
     out.put_u8(kind);
@@ -17,48 +18,68 @@ pub(super) fn put_told(out: &mut BytesMut, told: PeerReport) {
     if matches!(told.standing, Standing::Member(_)) {
         out.put_u32(told.life_of_asker);
     }
+    if kind == 5 {
+        table.encode(out);
+    }
 }
 
-/// Decodes a peer's report on its data directory.
-pub(super) fn read_told(bytes: &Bytes) -> Option<PeerReport> {
+/// Decodes a peer's report on its data directory, and its node table, which is empty unless it sent one.
+pub(super) fn read_told(bytes: &Bytes) -> Option<(PeerReport, NodeTable)> {
     let (kind, rest) = bytes.split_first()?;
-    let (cluster, life) = rest.split_first_chunk::<16>()?;
-    let (cluster, life) =
-        (*cluster, if life.is_empty() { None } else { Some(u32::from_be_bytes(life.try_into().ok()?)) });
-    let (standing, life_of_asker) = match (kind, life) {
-        (0, None) => (Standing::Empty, 0),
-        (1, None) => (Standing::Promised(cluster), 0),
-        (2, None) => (Standing::Member(cluster), 0),
-        (3, Some(life)) => (Standing::Member(cluster), life),
-        (4, None) => (Standing::Asks(cluster), 0),
+    let (&cluster, rest) = rest.split_first_chunk::<16>()?;
+    let life = rest.split_first_chunk().map(|(life, table)| (u32::from_be_bytes(*life), table));
+    let (standing, life_of_asker, table) = match (kind, rest, life) {
+        (0, [], _) => (Standing::Empty, 0, None),
+        (1, [], _) => (Standing::Promised(cluster), 0, None),
+        (2, [], _) => (Standing::Member(cluster), 0, None),
+        (3, _, Some((life, []))) => (Standing::Member(cluster), life, None),
+        (4, [], _) => (Standing::Asks(cluster), 0, None),
+        (5, _, Some((life, table))) => (Standing::Member(cluster), life, Some(NodeTable::decode(table)?)),
         _ => return None,
     };
-    Some(PeerReport { standing, life_of_asker })
+    Some((PeerReport { standing, life_of_asker }, table.unwrap_or_default()))
 }
+
+/// Encodes the frame with which a link announces the node table.
+pub(super) fn put_table(out: &mut BytesMut, table: &NodeTable) {
+    out.put_slice(TABLE_MAGIC);
+    table.encode(out);
+}
+
+/// Decodes the output of [`put_table`]; `None` for any other frame.
+pub(super) fn read_table(frame: &[u8]) -> Option<NodeTable> {
+    NodeTable::decode(frame.strip_prefix(TABLE_MAGIC)?)
+}
+
+/// More than a table with every possible id needs.
+pub(super) const REPORT_BYTES_MAX: usize = 1 << 20;
+const TABLE_MAGIC: &[u8] = b"MMQT";
 
 #[cfg(test)]
 mod tests {
-    use super::{Bytes, BytesMut, PeerReport, Standing, put_told, read_told};
+    use super::{Bytes, BytesMut, NodeTable, PeerReport, Standing, put_told, read_told};
 
     #[test]
     fn what_a_node_is_told_comes_back_as_it_was_and_nothing_else_does() {
         let cluster = [7; 16];
         let standings = [
-            (Standing::Empty, 0),
-            (Standing::Promised(cluster), 0),
-            (Standing::Member(cluster), 9),
-            (Standing::Asks(cluster), 0),
+            (Standing::Empty, 0, 0),
+            (Standing::Promised(cluster), 0, 0),
+            (Standing::Member(cluster), 9, 0),
+            (Standing::Member(cluster), 9, 12),
+            (Standing::Asks(cluster), 0, 0),
         ];
-        for (standing, life_of_asker) in standings {
+        for (standing, life_of_asker, version) in standings {
             let (told, mut out) = (PeerReport { standing, life_of_asker }, BytesMut::new());
-            put_told(&mut out, told);
+            let table = NodeTable { version, ..NodeTable::default() };
+            put_told(&mut out, told, &table);
             let bytes = out.freeze();
-            assert_eq!(read_told(&bytes), Some(told));
+            assert_eq!(read_told(&bytes), Some((told, table)));
             assert!((0..bytes.len()).all(|cut| read_told(&bytes.slice(..cut)).is_none()), "{standing:?}");
         }
         let of_before: Bytes = [2].into_iter().chain(cluster).collect();
-        assert_eq!(read_told(&of_before).map(|told| told.life_of_asker), Some(0));
-        let unknown: Bytes = [5].into_iter().chain(cluster).collect();
+        assert_eq!(read_told(&of_before).map(|(told, _)| told.life_of_asker), Some(0));
+        let unknown: Bytes = [6].into_iter().chain(cluster).collect();
         assert_eq!(read_told(&unknown), None);
     }
 }

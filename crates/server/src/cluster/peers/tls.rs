@@ -15,14 +15,13 @@ use std::time::Duration;
 
 use mortarmq_transport::mac::{MacReader, MacWriter};
 use mortarmq_transport::{Mutual, Stream, TlsFault};
-use mortarmq_types::NodeId;
 use tokio::net::TcpStream;
 use tokio::time::Instant;
 
 use super::messages::write_message;
-use super::outgoing::DialError;
+use super::outgoing::{Dial, DialError};
 use crate::client::connection::closing::linger;
-use crate::config::{Cluster, host_of};
+use crate::config::host_of;
 
 /// A TLS failure on a peer link, from the connecting node's point of view.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
@@ -102,16 +101,13 @@ pub(crate) fn carried(stream: Stream, opener: MacReader, sealer: MacWriter) -> S
 /// Applies the TLS checks to inbound connections before any peer message is handled.
 pub(super) struct Threshold {
     tls: Option<Mutual>,
-    /// Each node's host, which its certificate must name.
-    hosts: BTreeMap<NodeId, String>,
     /// When each rejection was logged, by address and reason. A rejected node retries several times per second.
     said: Mutex<BTreeMap<(IpAddr, String), Instant>>,
 }
 
 impl Threshold {
-    pub(super) fn new(cluster: &Cluster, tls: Option<Mutual>) -> Self {
-        let host = |peer: &crate::config::PeerAddress| (NodeId::new(peer.id), host_of(&peer.peer).to_owned());
-        Self { tls, hosts: cluster.peers.iter().map(host).collect(), said: Mutex::default() }
+    pub(super) fn new(tls: Option<Mutual>) -> Self {
+        Self { tls, said: Mutex::default() }
     }
 
     /// Accepts a connection, with TLS if configured. Returns `None` if it is rejected.
@@ -157,17 +153,6 @@ impl Threshold {
         Ok(None)
     }
 
-    /// Returns the stream if its certificate matches the node that it claims to be.
-    pub(super) async fn recognise(&self, stream: Stream, node: NodeId) -> io::Result<Option<Stream>> {
-        let Some(host) = self.hosts.get(&node).filter(|_| stream.is_tls()) else { return Ok(Some(stream)) };
-        let Err(error) = stream.check_peer_name(host) else { return Ok(Some(stream)) };
-        tracing::warn!(
-            claims = %node,
-            "peer link rejected: {error}; it must name the host of that node's address in peers"
-        );
-        refuse(stream, &TlsRefusal::OtherName).await.map(|()| None)
-    }
-
     fn say(&self, from: IpAddr, text: &str) {
         let mut said = self.said.lock().unwrap_or_else(PoisonError::into_inner);
         said.retain(|_, when| when.elapsed() < SAY_AGAIN);
@@ -176,6 +161,15 @@ impl Threshold {
             tracing::warn!(%from, "peer link rejected: {text}");
         }
     }
+}
+
+/// Returns the stream if its certificate names a host at which this node dials the node that it claims to be.
+pub(super) async fn recognise(stream: Stream, dials: &[Dial]) -> io::Result<Option<Stream>> {
+    let check = |dial: &Dial| stream.check_peer_name(host_of(dial.address.text()));
+    let checked = dials.iter().filter(|_| stream.is_tls()).map(check).reduce(Result::or);
+    let (Some(Err(error)), Some(Dial { node, .. })) = (checked, dials.first()) else { return Ok(Some(stream)) };
+    tracing::warn!(claims = %node, "peer link rejected: {error}; it must name the host of that node's address in peers");
+    refuse(stream, &TlsRefusal::OtherName).await.map(|()| None)
 }
 
 async fn refuse(mut stream: Stream, refusal: &TlsRefusal) -> io::Result<()> {

@@ -12,6 +12,7 @@ use crate::client::listener::ClientHandler;
 use crate::cluster::peers::Lane;
 
 /// The handlers for client and admin connections.
+#[derive(Clone)]
 pub(crate) struct Handlers {
     pub(crate) clients: ClientHandler,
     pub(crate) operators: HttpServer,

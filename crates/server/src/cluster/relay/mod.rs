@@ -27,7 +27,7 @@ use mortarmq_util::error_chain;
 use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 use tokio::time::{sleep, timeout};
 
-use crate::cluster::peers::{Dial, DialError, Lane, OwnSide, carried, connect};
+use crate::cluster::peers::{DialError, Lane, OwnSide, carried, connect_to};
 use crate::runtime::shared::Status;
 
 pub(crate) use client::Moving;
@@ -37,7 +37,6 @@ pub(crate) use slots::ProxySlots;
 /// Opens proxy connections to the current leader.
 pub(crate) struct Relay {
     own: OwnSide,
-    others: Vec<Dial>,
     status: Arc<Status>,
     slots: ProxySlots,
     /// Limits the handshakes in flight, so that a burst of clients does not crowd the leader's peer listener.
@@ -45,8 +44,8 @@ pub(crate) struct Relay {
 }
 
 impl Relay {
-    pub(crate) fn new(own: OwnSide, others: Vec<Dial>, status: Arc<Status>, slots: ProxySlots) -> Self {
-        Self { own, others, status, slots, dials: Semaphore::new(DIALS_MAX) }
+    pub(crate) fn new(own: OwnSide, status: Arc<Status>, slots: ProxySlots) -> Self {
+        Self { own, status, slots, dials: Semaphore::new(DIALS_MAX) }
     }
 
     /// The leader, if it is another node.
@@ -57,14 +56,11 @@ impl Relay {
     /// Connects to the leader. The caller must hold the returned slot for as long as the stream.
     async fn dial(&self, to: NodeId, lane: Lane) -> Result<(Stream, OwnedSemaphorePermit), Failure> {
         let slot = self.slots.take()?;
-        let Some(dial) = self.others.iter().find(|dial| dial.node == to) else {
-            return Err(unreachable(to, "it is not listed in peers"));
-        };
         let mut cause = "too many connections are waiting for it".to_owned();
         let attempts = async {
             let _turn = self.dials.acquire().await.expect("the semaphore is never closed");
             while self.leader() == Some(to) {
-                match connect(&self.own, dial, lane).await {
+                match connect_to(&self.own, to, lane).await {
                     Ok(connected) => return Ok(connected),
                     // A busy leader responds late, and one of an older version closes the connection.
                     Err(DialError::Unreachable(error)) if error.kind() != io::ErrorKind::ConnectionRefused => {

@@ -93,7 +93,7 @@ impl Bench {
     fn checkpoint(&self, log_index: u64) {
         let meta = CheckpointMeta { log_index, ..CheckpointMeta::default() };
         let snapshot = Box::new(Shard::default().snapshot());
-        self.jobs.send(SegmentJob::Checkpoint { meta, snapshot, holds: None });
+        self.jobs.send(SegmentJob::Checkpoint { meta, snapshot, holds: Vec::new() });
     }
 
     /// The writer's next event, or `None` on timeout.
@@ -236,7 +236,7 @@ fn work_lets_the_writer_rest_and_a_checkpoint_does_not() {
     sender.send(SegmentJob::Work { ticket: 1, work: work(1, 1, 10) });
     assert!(hurried.try_recv().is_err());
     let snapshot = Box::new(Shard::default().snapshot());
-    sender.send(SegmentJob::Checkpoint { meta: CheckpointMeta::default(), snapshot, holds: None });
+    sender.send(SegmentJob::Checkpoint { meta: CheckpointMeta::default(), snapshot, holds: Vec::new() });
     sender.hurry();
     assert_eq!(hurried.try_iter().count(), 1, "it is told once, however many wait");
 }

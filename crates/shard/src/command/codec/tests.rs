@@ -247,6 +247,8 @@ fn queues() -> Vec<Command> {
         Command::StartMove(StartMove { topic, destination: Some(text("jobs")), rate: Some(50) }),
         Command::MoveMessages(MoveMessages { topic, task: 6, partition, end: Seq::new(12), messages: vec![message] }),
         Command::EndMove(EndMove { topic, task: 6, status: MoveStatus::Canceled }),
+        Command::SetNodes(crate::NodeTable { version: 7, ..Default::default() }),
+        Command::Restored,
     ]
 }
 

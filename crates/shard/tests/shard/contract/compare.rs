@@ -43,6 +43,7 @@ pub(crate) fn compare(model: &mut Model, state: &State) -> Verdict {
     for id in state.paths.keys() {
         compare_path(model, state, *id).map_err(|text| format!("path {id}: {text}"))?;
     }
+    allowed!(*state.nodes == model.nodes, "node table {:?}", state.nodes);
     compare_catalog(model, state)?;
     compare_links(model, state)?;
     compare_next_due(model, state)

@@ -16,9 +16,10 @@ use mortarmq_shard::command::{
 use mortarmq_shard::record::NewRecord;
 use mortarmq_shard::{
     BatchBuilder, Command, DefaultKey, DefaultsPatch, Grant, IdempotencyKey, IndexRange, JoinGroup, LeaseStyle,
-    PublishRunBuilder, SeekTarget, Setting, SettingsPatch, SettleItem, SettleKind, StartPolicy, Take, Times,
+    NodeRow, NodeStatus, NodeTable, PublishRunBuilder, SeekTarget, Setting, SettingsPatch, SettleItem, SettleKind,
+    StartPolicy, Take, Times,
 };
-use mortarmq_types::{DeliveryId, MemberId, Partition, PathId, ProducerId, ProducerSeq, Seq, TopicIncarnation};
+use mortarmq_types::{DeliveryId, MemberId, NodeId, Partition, PathId, ProducerId, ProducerSeq, Seq, TopicIncarnation};
 use mortarmq_util::Rng;
 use queues::{QueueOp, late_kind};
 
@@ -49,6 +50,8 @@ pub(crate) enum Op {
     Take { path: u64, holder: u64, take: Take, messages: u32, range: u64 },
     CreateGroup { topic: u64, group: u64, settings: SettingsPatch, start: StartPolicy },
     RaiseApplyVersion,
+    SetNodes { node: u16, is_stale: bool },
+    Restored,
     Settle { path: u64, items: Vec<(Pick, SettleKind)> },
     Purge { path: u64 },
     Seek { path: u64, target: SeekTarget },
@@ -151,6 +154,8 @@ impl Op {
                 start: start(random),
             },
             129 => Self::RaiseApplyVersion,
+            113 if any % 4 == 0 => Self::Restored,
+            113 => Self::SetNodes { node: (any % 7) as u16, is_stale: any % 3 == 0 },
             131..138 => Self::Catalog(CatalogOp::of(random)),
             138..146 => Self::Link(LinkOp::of(random)),
             146.. => Self::Queue(QueueOp::of(random)),
@@ -468,6 +473,12 @@ impl Op {
                 start: start.clone(),
             }),
             Self::RaiseApplyVersion => Command::RaiseApplyVersion { version: 2 },
+            Self::SetNodes { node, is_stale } => {
+                let row = NodeRow { status: NodeStatus::Leaving, incarnation: 3, addresses: Default::default() };
+                let version = model.nodes.version + u64::from(*is_stale);
+                Command::SetNodes(NodeTable { version, rows: [(NodeId::new(*node), row)].into() })
+            }
+            Self::Restored => Command::Restored,
             Self::Catalog(op) => op.command(model),
             Self::Link(op) => op.command(model),
             Self::Queue(op) => op.command(model),

@@ -96,7 +96,8 @@ impl Calls {
 impl World {
     /// Chooses a node, which may be down.
     pub(crate) fn any_node(&mut self) -> usize {
-        usize::try_from(self.calls.rng.below(self.nodes.len() as u64)).expect("few")
+        let node = usize::try_from(self.calls.rng.below(self.nodes.len() as u64)).expect("few");
+        self.next_in_use(node)
     }
 
     /// Sends a call to any node, and returns its id. The caller gets exactly one reply.

@@ -33,13 +33,17 @@ impl World {
 
     /// Whether no other node is rebuilding. Otherwise, corrupting this node's journal would lose two disks at once.
     pub(crate) fn are_others_members(&self, node: usize) -> bool {
-        let is_member = |place: usize| {
-            let machine = &self.nodes[place];
-            let is_rejoining = machine.process.as_ref().is_some_and(|process| process.node.is_rejoining());
-            !is_rejoining && !Repairing::is_begun(&machine.disk, Path::new(DATA_DIR)).unwrap_or(true)
-        };
-        let is_whole = self.nodes.iter().all(|machine| machine.counts);
-        is_whole && (0..self.nodes.len()).all(|place| place == node || is_member(place))
+        // A cluster that has been resized may be too small to repair anything.
+        let is_enough = !self.has_peers() || (self.in_use().len() >= 3 && !self.resizer.is_changing);
+        let is_whole = is_enough && self.nodes.iter().all(|machine| machine.counts);
+        is_whole && (0..self.nodes.len()).all(|place| place == node || !self.is_rebuilding(place))
+    }
+
+    /// Whether a node has set its data aside.
+    pub(crate) fn is_rebuilding(&self, node: usize) -> bool {
+        let machine = &self.nodes[node];
+        machine.process.as_ref().is_some_and(|process| process.node.is_rejoining())
+            || Repairing::is_begun(&machine.disk, Path::new(DATA_DIR)).unwrap_or(true)
     }
 
     /// Returns the corruption present on all other nodes.

@@ -20,10 +20,10 @@ impl World {
             return;
         }
         self.tally.count_refusal(FaultKind::Ruin { wiped, ms });
-        let nodes = self.nodes.len();
-        (0..nodes).for_each(|node| self.restart(node));
-        for place in 0..=nodes / 2 {
-            let node = (first + place) % nodes;
+        let nodes = self.in_use();
+        nodes.iter().for_each(|node| self.restart(*node));
+        for place in 0..=nodes.len() / 2 {
+            let node = nodes[(first + place) % nodes.len()];
             let machine = &mut self.nodes[node];
             machine.disk_before_ruin = Some(machine.disk.after_process_kill());
             if (place as u64) < wiped {
@@ -63,12 +63,13 @@ impl World {
             return;
         }
         let Some(segment) = self.segment_of_letters() else { return };
-        for machine in &mut self.nodes {
+        for machine in self.nodes.iter_mut().filter(|machine| !machine.is_spare) {
             machine.damages.extend(Damage::of_last_record(&machine.disk, &segment));
         }
         self.trace.note(self.now_us, "rot everywhere", &[]);
         self.trace.explain(|| segment.display().to_string());
         let node = self.loss.below(self.nodes.len() as u64) as usize;
+        let node = self.next_in_use(node);
         self.at(self.now_us + ms * 1000, Event::Heal { node, what: Healed::RuinedRecord });
     }
 
@@ -89,11 +90,14 @@ impl World {
             return None;
         }
         let (letters, _) = state.topics.iter().find(|(_, topic)| topic.name.starts_with("$dlq."))?;
-        let disk = &self.nodes[0].disk;
+        let disk = &self.nodes[self.next_in_use(0)].disk;
         let is_of_letters = |file: &PathBuf| file.iter().any(|name| *name == *letters.to_hex());
         let segment = files_of(disk, Part::Segment).into_iter().rfind(is_of_letters)?;
         let bytes = disk.contents(&segment).ok();
-        self.nodes.iter().all(|machine| machine.disk.contents(&segment).ok() == bytes).then_some(segment)
+        self.nodes
+            .iter()
+            .all(|machine| machine.is_spare || machine.disk.contents(&segment).ok() == bytes)
+            .then_some(segment)
     }
 
     /// Starts a node with a copy of the next node's disk, then restores its own disk.
@@ -103,7 +107,7 @@ impl World {
         }
         self.tally.count_refusal(FaultKind::Swap);
         self.restart(node);
-        let owner = (node + 1) % self.nodes.len();
+        let owner = self.next_in_use(node + 1);
         let foreign = self.nodes[owner].disk.after_process_kill();
         let own = std::mem::replace(&mut self.nodes[node].disk, foreign.clone());
         let (before, refusal) = (foreign.digest(), self.recover(node).err());
@@ -123,7 +127,7 @@ impl World {
         let is_well = |(node, machine): (usize, &crate::world::Machine)| {
             let has_log =
                 machine.process.as_ref().is_some_and(|process| process.node.position().commit_index.get() > 0);
-            has_log && !machine.is_full && machine.fetches_in.is_none() && self.may_rot(node)
+            machine.is_spare || (has_log && !machine.is_full && machine.fetches_in.is_none() && self.may_rot(node))
         };
         self.nodes.iter().enumerate().all(is_well) && self.all_vote()
     }

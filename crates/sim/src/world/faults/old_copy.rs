@@ -14,7 +14,7 @@ use crate::world::promises::Promises;
 impl World {
     /// Copies the node's disk or, if there is a copy, restores it. Tries again later if the cluster is not ready for that step.
     pub(crate) fn old_copy(&mut self, node: usize, age_ms: u64, down_ms: u64) {
-        if self.is_healing {
+        if self.is_healing || self.nodes[node].is_spare {
             return;
         }
         let next = Event::OldCopy { node, age_ms, down_ms };
@@ -54,7 +54,8 @@ impl World {
     /// The end of the log, if every node follows the serving leader and has applied all of its entries.
     fn common_log_end(&self) -> Option<u64> {
         let leader = self.main_node()?;
-        let mut nodes = self.nodes.iter().map(|machine| machine.process.as_ref().map(|process| &process.node));
+        let mut nodes =
+            self.in_use().into_iter().map(|node| self.nodes[node].process.as_ref().map(|process| &process.node));
         let view = |node: &mortarmq_node::Node| (node.leader(), node.applied_log_end());
         leader.applied_log_end().filter(|_| nodes.all(|node| node.map(view) == Some(view(leader))))
     }

@@ -7,7 +7,8 @@ use std::collections::BTreeMap;
 use std::path::Path;
 
 use mortarmq_node::drive::{
-    JournalBatchWriter, PeerReport, Standing, Step, ask_to_return, find_as_peer, next_life, next_step, promise,
+    ForeignData, JournalBatchWriter, PeerReport, Standing, Step, ask_to_return, claim, claim_as_peer, find_as_peer,
+    next_life, next_step, next_step_to_join, promise,
 };
 use mortarmq_node::{AdminOperation, Peer};
 use mortarmq_storage::{Identity, IdentityState, MemoryDisk};
@@ -15,9 +16,9 @@ use mortarmq_types::NodeId;
 use mortarmq_util::error_chain;
 
 use super::{CLUSTER_ID, DATA_DIR};
-use crate::world::World;
 use crate::world::event::{Event, Input};
 use crate::world::promises::Promises;
+use crate::world::{Machine, World};
 
 impl World {
     /// Whether every node is a voter and the leader has confirmed that all of them know it.
@@ -28,7 +29,9 @@ impl World {
         };
         let process = self.nodes[leader].process.as_ref();
         let members = process.map(|process| process.node.cluster_view().members).unwrap_or_default();
-        members.len() == self.nodes.len() && members.iter().all(|member| member.role == "voter")
+        !self.resizer.is_changing
+            && members.len() == self.in_use().len()
+            && members.iter().all(|member| member.role == "voter")
     }
 
     /// Marks readmitted nodes as voters once the leader reports that all nodes vote and know it.
@@ -51,7 +54,7 @@ impl World {
         (machine.is_wiped, machine.counts) = (true, false);
         machine.damages.clear();
         machine.rotten_dirs.clear();
-        machine.former = None;
+        (machine.former, machine.listed_nodes) = (None, None);
         machine.fetches_in = None;
         // A copy from before this would have an outdated membership.
         self.nodes.iter_mut().for_each(|machine| machine.backup = None);
@@ -67,7 +70,28 @@ impl World {
         journal
     }
 
-    fn identity_of(&self, node: usize) -> Option<Identity> {
+    /// The nodes that founded the cluster, unless this machine's configuration has `join = true`.
+    fn founders(&self, node: usize) -> Vec<NodeId> {
+        let founders = (0..self.nodes.len()).take(self.settings.nodes.max(1) as usize);
+        founders.filter(|_| !self.nodes[node].joins).map(node_id).collect()
+    }
+
+    /// Returns the identity of a starting node's data. The founders need no bootstrap, because the simulator knows their cluster.
+    pub(super) fn claim(&self, node: usize) -> Result<Identity, ForeignData> {
+        let (disk, dir) = (&self.nodes[node].disk, Path::new(DATA_DIR));
+        match &self.founders(node)[..] {
+            [] => find_as_peer(disk, dir, node_id(node), &[])?.ok_or(ForeignData::Missing { path: dir.into() }),
+            [_] => claim(disk, dir, node_id(node), || Ok(CLUSTER_ID)),
+            founders => claim_as_peer(disk, dir, node_id(node), founders, CLUSTER_ID),
+        }
+    }
+
+    /// Whether a node that starts from a snapshot has never been a voter with its present data.
+    pub(super) fn is_joining(&self, node: usize) -> bool {
+        self.nodes[node].joins && !self.nodes[node].counts
+    }
+
+    pub(crate) fn identity_of(&self, node: usize) -> Option<Identity> {
         Identity::read(&self.nodes[node].disk, Path::new(DATA_DIR)).ok().flatten()
     }
 
@@ -89,13 +113,21 @@ impl World {
 
     fn try_to_enter(&mut self, node: usize) -> Result<bool, String> {
         let (disk, dir) = (self.nodes[node].disk.clone(), Path::new(DATA_DIR));
-        let ids: Vec<NodeId> = (0..self.nodes.len()).map(node_id).collect();
+        // As the server does, a node that learns of a node table no longer relies on its configuration.
+        let has_table =
+            |machine: &Machine| machine.process.as_ref().is_some_and(|it| it.node.shard().state().nodes.is_in_use());
+        self.nodes[node].joins |= self.identity_of(node).is_none() && self.nodes.iter().any(has_table);
+        let ids = self.founders(node);
         let failed = |error: &dyn std::error::Error| error_chain(error);
         let mut identity = find_as_peer(&disk, dir, node_id(node), &ids).map_err(|error| failed(&error))?;
         let own = standing(identity.as_ref());
         let heard = self.told_to(node, own);
-        let others: Vec<NodeId> = ids.iter().copied().filter(|id| *id != node_id(node)).collect();
-        match (next_step(node_id(node), own, &others, &heard), &mut identity) {
+        let others: Vec<NodeId> = (0..self.nodes.len()).filter(|other| *other != node).map(node_id).collect();
+        let step = match self.settings.spare_nodes {
+            0 => next_step(node_id(node), own, &others, &heard),
+            _ => next_step_to_join(own, &others, &heard),
+        };
+        match (step, &mut identity) {
             (Step::Ask { cluster, above }, identity) => {
                 let life = next_life(above, self.loss.next_u64() as u32).ok_or("incarnation numbers are exhausted")?;
                 match identity {
@@ -139,9 +171,7 @@ impl World {
             }
             let stands_still = machine.paused_until_us > self.now_us;
             let Some(process) = machine.process.as_ref().filter(|_| !is_cut && !stands_still) else { continue };
-            let members = process.node.cluster_view().members;
-            let known = members.iter().find(|member| usize::from(member.id) == node);
-            let life_of_asker = known.map_or(0, |member| member.incarnation);
+            let life_of_asker = process.node.incarnation_of(node_id(node));
             heard.insert(node_id(other), PeerReport { standing: Standing::Member(CLUSTER_ID), life_of_asker });
             if matches!(standing, Standing::Asks(_)) {
                 let peer = Peer { node_id: node_id(node), data_incarnation: life };
@@ -168,7 +198,7 @@ fn standing(identity: Option<&Identity>) -> (Standing, u32) {
     (standing, identity.incarnation)
 }
 
-fn node_id(node: usize) -> NodeId {
+pub(crate) fn node_id(node: usize) -> NodeId {
     NodeId::new(u16::try_from(node).expect("few"))
 }
 

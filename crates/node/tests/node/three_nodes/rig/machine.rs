@@ -106,7 +106,7 @@ pub(crate) enum JournalJob {
 
 pub(crate) enum SegmentJob {
     Work { ticket: u64, work: Vec<SegmentWork> },
-    Checkpoint { meta: CheckpointMeta, snapshot: Box<StateSnapshot>, holds: Option<u64> },
+    Checkpoint { meta: CheckpointMeta, snapshot: Box<StateSnapshot>, holds: Vec<u64> },
     CatchUp { work: CatchUpWork },
 }
 

@@ -11,6 +11,7 @@
 mod capacity;
 mod catalog;
 mod changes;
+mod cluster;
 mod deliver;
 mod effects;
 mod ends;
@@ -32,8 +33,8 @@ mod visibility;
 
 use mortarmq_shard::state::links::EndedLink;
 use mortarmq_shard::{
-    Applied, Command, Defaults, Effect, GroupSettings, IdempotencyKey, MoveTask, Outcome, Profile, Refusal, Setting,
-    State, StoredUser, TopicSettings,
+    Applied, Command, Defaults, Effect, GroupSettings, IdempotencyKey, MoveTask, NodeTable, Outcome, Profile, Refusal,
+    Setting, State, StoredUser, TopicSettings,
 };
 use mortarmq_types::{
     Cause, ClusterTime, DropReason, KeyHash, MemberId, Partition, PathId, ProducerId, TopicIncarnation, WallTime,
@@ -73,6 +74,7 @@ pub(crate) struct Model {
     /// The final counters of each former child.
     pub(crate) ended_links: BTreeMap<TopicIncarnation, EndedLink>,
     pub(crate) users: BTreeMap<String, StoredUser>,
+    pub(crate) nodes: NodeTable,
     /// The names of deleted topics.
     deleted: BTreeMap<TopicIncarnation, String>,
     /// Each member's last nonempty pull.
@@ -378,6 +380,8 @@ impl Model {
             Command::StartMove(start) => self.start_move(start, seen),
             Command::MoveMessages(next) => self.move_messages(next, seen),
             Command::EndMove(end) => self.end_move(end, seen),
+            Command::SetNodes(table) => self.set_nodes(table, seen),
+            Command::Restored => self.restored(seen),
         }
     }
 

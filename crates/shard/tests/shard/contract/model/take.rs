@@ -15,6 +15,8 @@ pub(super) fn is_of_version_2(command: &Command) -> bool {
         | Command::StartMove(_)
         | Command::MoveMessages(_)
         | Command::EndMove(_)
+        | Command::SetNodes(_)
+        | Command::Restored
         | Command::ChangeUser(_) => true,
         Command::Deliver(deliver) => matches!(deliver.grant, Grant::Take(_)),
         Command::Settle(settle) => settle.items.iter().any(|item| {

@@ -1,0 +1,25 @@
+//! `/v1/backups`: a checkpoint that the leader keeps, with its files, while a client downloads them.
+
+use serde::{Deserialize, Serialize};
+use utoipa::ToSchema;
+
+/// A backup that is ready for download.
+#[derive(Clone, Debug, PartialEq, Eq, Deserialize, Serialize, ToSchema)]
+pub struct BackupView {
+    /// Identifies the backup until it is deleted, is idle for 60 s, or the leader changes.
+    pub id: String,
+    /// The cluster, as 32 hex digits.
+    pub cluster_id: String,
+    /// The log index of the checkpoint. Its file is `checkpoints/LOG_INDEX.checkpoint`, with 20 digits, and lists the others.
+    pub log_index: u64,
+    /// The size of that file.
+    pub checkpoint_bytes: u64,
+    /// The last command that the backup contains. All that were confirmed before the request are at or below it.
+    pub commit_index: u64,
+    /// The version of the state's rules.
+    pub apply_version: u32,
+    /// When the backup began, in Unix milliseconds.
+    pub taken_at_ms: u64,
+    /// The version of the broker that answered.
+    pub broker_version: String,
+}

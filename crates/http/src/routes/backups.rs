@@ -1,0 +1,66 @@
+//! `/v1/backups`: pins a checkpoint on the leader, reads its files by byte range, and releases it.
+
+use axum::http::StatusCode;
+use axum::http::header::CONTENT_TYPE;
+use axum::response::IntoResponse as _;
+use mortarmq_admin_api::BackupView;
+use mortarmq_node::{AdminOperation, BackupId, BackupOperation, ErrorCode, QueryResponse};
+
+use crate::intake::Context;
+use crate::parameters::{Parameters, Segments};
+use crate::refusal::Refusal;
+use crate::response::{RouteResult, change, json_with_status};
+
+/// Begin a backup
+///
+/// It contains everything that was confirmed before this request.
+#[utoipa::path(post, path = "/v1/backups", operation_id = "begin_backup", tag = "cluster",
+    responses((status = 201, description = "The files are ready for download.", body = BackupView)),
+)]
+pub(crate) async fn begin(node: Context) -> RouteResult {
+    let (_, QueryResponse::Backup(pinned)) = change(&node, AdminOperation::BeginBackup).await? else {
+        return Err(Refusal::other_answer());
+    };
+    let view = BackupView {
+        id: pinned.id.to_string(),
+        cluster_id: format!("{:032x}", u128::from_be_bytes(node.api.process.cluster_id())),
+        log_index: pinned.log_index,
+        checkpoint_bytes: pinned.checkpoint_bytes,
+        commit_index: pinned.commit_index.get(),
+        apply_version: pinned.apply_version,
+        taken_at_ms: pinned.taken_at.get(),
+        broker_version: node.api.process.broker().version,
+    };
+    json_with_status(StatusCode::CREATED, &view)
+}
+
+/// Read from a backup
+#[utoipa::path(get, path = "/v1/backups/{id}/data", operation_id = "read_backup", tag = "cluster",
+    params(
+        ("file" = String, Query, description = "The checkpoint or a file that it lists, as a path in the data directory."),
+        ("offset" = u64, Query),
+        ("bytes" = u32, Query, description = "At most 1048576."),
+    ),
+    responses((status = 200, description = "Exactly these bytes.", content((String = "application/octet-stream")))),
+)]
+pub(crate) async fn read(node: Context, Segments(id): Segments<String>, parameters: Parameters) -> RouteResult {
+    let file = parameters.text("file")?.ok_or_else(|| Refusal::parameter("file is missing"))?;
+    let offset = parameters.required("offset", 0..=i64::MAX.cast_unsigned())?;
+    let bytes = parameters.required("bytes", 0..=u32::MAX.into())?.try_into().unwrap_or(u32::MAX);
+    let read = AdminOperation::Backup(backup_id(&id)?, BackupOperation::Read { file, offset, bytes });
+    let (_, QueryResponse::BackupPiece(data)) = change(&node, read).await? else { return Err(Refusal::other_answer()) };
+    Ok(([(CONTENT_TYPE, "application/octet-stream")], data).into_response())
+}
+
+/// End a backup
+#[utoipa::path(delete, path = "/v1/backups/{id}", operation_id = "end_backup", tag = "cluster",
+    responses((status = 204, description = "The leader no longer keeps its files.")),
+)]
+pub(crate) async fn end(node: Context, Segments(id): Segments<String>) -> RouteResult {
+    change(&node, AdminOperation::Backup(backup_id(&id)?, BackupOperation::End)).await?;
+    Ok(StatusCode::NO_CONTENT.into_response())
+}
+
+fn backup_id(text: &str) -> Result<BackupId, Refusal> {
+    text.parse().map_err(|_| Refusal::new(ErrorCode::UnknownBackup, format!("{text} is not the id of a backup")))
+}

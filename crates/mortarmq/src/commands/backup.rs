@@ -1,0 +1,174 @@
+//! `backup DIR`: downloads a consistent copy of a running cluster, or updates an earlier one.
+
+use std::path::{Path, PathBuf};
+use std::sync::Arc;
+use std::time::{Duration, Instant};
+
+use indicatif::ProgressBar;
+use mortarmq_admin_api::BackupView;
+use mortarmq_server::backup::{self, BackupError, Download, DownloadStep, DownloadTotals, Manifest};
+use mortarmq_server::{DirectoryLock, RealDisk, make_private};
+
+use crate::admin::{Admin, AdminArgs, Method, Route};
+use crate::errors::{Failure, chain};
+use crate::output::{Cell, Progress, RowArgs, Rows, note, utc};
+
+/// Back up a running cluster to a directory
+///
+/// Works on any node. The backup contains everything that was confirmed before the command started. A directory that holds an
+/// earlier backup is updated, and only new data is downloaded; if that is interrupted, the earlier backup stays valid and the
+/// next run resumes. A backup is not encrypted, and contains messages and password hashes.
+///
+/// Columns: commit_index, taken_at, files, bytes, downloaded_bytes.
+#[derive(Debug, clap::Args)]
+#[command(after_help = "Examples:\n  mortarmq backup ./backup\n  mortarmq backup ./backup --max-rate 200MiB")]
+pub(crate) struct Args {
+    /// Directory to write: missing, empty, or an earlier backup of this cluster
+    #[arg(value_parser = mortarmq_text::path::expand)]
+    dir: PathBuf,
+    /// Most bytes to download per second, which protects the cluster's clients; 0 for no limit
+    #[arg(long, value_name = "SIZE", default_value = "64MiB", value_parser = mortarmq_text::units::bytes)]
+    max_rate: u64,
+    #[command(flatten)]
+    admin: AdminArgs,
+    #[command(flatten)]
+    rows: RowArgs,
+}
+
+/// Why a round of downloading has ended early.
+enum Interruption {
+    /// Another round may succeed, perhaps against another leader.
+    Remote(Failure),
+    Local(BackupError),
+}
+
+/// A run of the command, over all its rounds.
+struct Run<'a> {
+    args: &'a Args,
+    admin: Admin,
+    /// Its position is the number of downloaded bytes.
+    bar: ProgressBar,
+    /// When the rate limit allows the next request.
+    next_request: Instant,
+}
+
+/// Runs the command.
+pub(crate) fn run(args: &Args) -> Result<(), Failure> {
+    backup::require_backup_or_empty(&RealDisk, &args.dir).map_err(|error| not_written(&error))?;
+    // A checkpoint of a large state can take longer than any other request.
+    let patient = Admin::patient(&args.admin)?;
+    let mut view = begin(&patient)?;
+    let _lock = lock(&args.dir)?;
+    let progress = Progress::of("bytes downloaded", None);
+    let mut run = Run { args, admin: Admin::new(&args.admin)?, bar: progress.bar(), next_request: Instant::now() };
+    let mut rounds = 1;
+    let totals = loop {
+        let result = run.download(&view);
+        // The leader also ends a backup that nobody reads.
+        let _ = run.admin.send::<()>(Route { path: &["v1", "backups", &view.id], query: &[] }, Method::Delete);
+        match result {
+            Ok(totals) => break totals,
+            Err(Interruption::Local(error)) => return Err(not_written(&error)),
+            Err(Interruption::Remote(failure)) if rounds == ROUNDS_MAX => return Err(failure),
+            Err(Interruption::Remote(failure)) => {
+                run.bar.suspend(|| note(format_args!("{}; continuing", failure.cause())))
+            }
+        }
+        (view, rounds) = (begin_again(&patient)?, rounds + 1);
+        run.admin.choose_again();
+    };
+    let downloaded = run.bar.position();
+    drop(progress);
+    let mut rows = Rows::listed(COLUMNS, args.rows);
+    let sizes = [totals.files, totals.bytes, downloaded].map(Cell::Number);
+    rows.push([Cell::Number(view.commit_index), Cell::Text(utc(view.taken_at_ms))].into_iter().chain(sizes).collect())?;
+    rows.finish()
+}
+
+/// Creates a directory that only its owner can read, and locks it.
+pub(super) fn lock(dir: &Path) -> Result<DirectoryLock, Failure> {
+    let failed = |error: &dyn std::error::Error| {
+        Failure::local(chain(error), "choose a directory that this user can write and nothing else uses")
+    };
+    let lock = DirectoryLock::acquire(dir).map_err(|error| failed(&error))?;
+    if let Err(error) = make_private(dir) {
+        note(format_args!("warning: cannot close {} to other users: {error}", dir.display()));
+    }
+    Ok(lock)
+}
+
+fn begin(admin: &Admin) -> Result<BackupView, Failure> {
+    admin.send(Route { path: &["v1", "backups"], query: &[] }, Method::Post("{}"))
+}
+
+/// Begins another round, as soon as there is a leader.
+fn begin_again(admin: &Admin) -> Result<BackupView, Failure> {
+    let since = Instant::now();
+    loop {
+        std::thread::sleep(RETRY_PAUSE);
+        admin.choose_again();
+        match begin(admin) {
+            Err(_) if since.elapsed() < PATIENCE => {}
+            result => return result,
+        }
+    }
+}
+
+impl Run<'_> {
+    fn download(&mut self, view: &BackupView) -> Result<DownloadTotals, Interruption> {
+        let manifest = manifest(view).map_err(Interruption::Remote)?;
+        let mut download =
+            Download::begin(Arc::new(RealDisk), &self.args.dir, manifest).map_err(Interruption::Local)?;
+        loop {
+            match download.next_step().map_err(Interruption::Local)? {
+                DownloadStep::Fetch { file, offset, bytes } => {
+                    let data = self.fetch(view, &file, offset, bytes)?;
+                    download.write(offset, &data).map_err(Interruption::Local)?;
+                }
+                // Checking an earlier backup may take longer than the leader waits.
+                DownloadStep::Working if self.next_request.elapsed() > KEEP_ALIVE => {
+                    self.fetch(view, &format!("checkpoints/{:020}.checkpoint", view.log_index), 0, 0)?;
+                }
+                DownloadStep::Working => {}
+                DownloadStep::Complete => return download.finish().map_err(Interruption::Local),
+            }
+        }
+    }
+
+    fn fetch(&mut self, view: &BackupView, file: &str, offset: u64, bytes: u32) -> Result<Vec<u8>, Interruption> {
+        std::thread::sleep(self.next_request.saturating_duration_since(Instant::now()));
+        let nanos = (u64::from(bytes) * 1_000_000_000).checked_div(self.args.max_rate).unwrap_or(0);
+        self.next_request = Instant::now() + Duration::from_nanos(nanos).min(KEEP_ALIVE);
+        let query = &[("file", file), ("offset", &offset.to_string()), ("bytes", &bytes.to_string())];
+        let data = self.admin.download(Route { path: &["v1", "backups", &view.id, "data"], query }, bytes);
+        data.inspect(|_| self.bar.inc(bytes.into())).map_err(Interruption::Remote)
+    }
+}
+
+fn manifest(view: &BackupView) -> Result<Manifest, Failure> {
+    let BackupView { log_index, checkpoint_bytes, commit_index, taken_at_ms, apply_version, .. } = *view;
+    let invalid =
+        |_| Failure::unreachable("the response has no valid cluster id", "check that --admin points to a broker");
+    let cluster_id = u128::from_str_radix(&view.cluster_id, 16).map_err(invalid)?.to_be_bytes();
+    let broker_version = view.broker_version.clone();
+    Ok(Manifest { cluster_id, log_index, checkpoint_bytes, commit_index, taken_at_ms, apply_version, broker_version })
+}
+
+fn not_written(error: &BackupError) -> Failure {
+    let remedy = match error {
+        BackupError::NotEmpty { .. } | BackupError::OtherCluster { .. } | BackupError::Manifest(_) => {
+            "choose a new or empty directory"
+        }
+        BackupError::DamagedAtSource { .. } => "wait until the leader has repaired it, or use mortarmq leader transfer",
+        _ => "fix the problem and run the command again; it keeps what it has downloaded",
+    };
+    Failure::local(chain(error), remedy)
+}
+
+const COLUMNS: &[&str] = &["commit_index", "taken_at", "files", "bytes", "downloaded_bytes"];
+const ROUNDS_MAX: u32 = 10;
+const RETRY_PAUSE: Duration = Duration::from_millis(250);
+/// How long the cluster may be without a leader.
+const PATIENCE: Duration = Duration::from_secs(30);
+/// Well below the minute after which the leader ends an idle backup.
+const KEEP_ALIVE: Duration = Duration::from_secs(20);

@@ -1,0 +1,86 @@
+//! `restore DIR --data-dir NEW`: creates the data directory of a new single-node cluster from a backup or a stopped node.
+
+use std::path::PathBuf;
+use std::sync::Arc;
+
+use mortarmq_server::backup::{self, BackupError};
+use mortarmq_server::{DirectoryLock, Disk, RealDisk, RestoreError, Restored};
+use mortarmq_types::NodeId;
+
+use crate::errors::{Failure, chain};
+use crate::output::{Cell, Progress, RowArgs, Rows, note, one_line, shell_word, utc};
+
+/// Create a new single-node cluster from a backup or from a stopped node's data
+///
+/// Runs offline and only reads the source. A backup is verified first. The data directory of one surviving node is restored to
+/// the end of its log; use that when a majority of the nodes is lost for good. Grow the result with `mortarmq members add`.
+///
+/// Columns: commit_index and written_at of the last restored command, topics.
+#[derive(Debug, clap::Args)]
+#[command(after_help = "Examples:\n  mortarmq restore ./backup --data-dir ./restored")]
+pub(crate) struct Args {
+    /// A backup, or the data directory of a stopped node
+    #[arg(value_parser = mortarmq_text::path::expand)]
+    dir: PathBuf,
+    /// Data directory to create; it must be missing or empty
+    #[arg(long, value_name = "DIR", value_parser = mortarmq_text::path::expand)]
+    data_dir: PathBuf,
+    /// The node_id of the node that will use it
+    #[arg(long, value_name = "ID", default_value_t = 0)]
+    node_id: u16,
+    #[command(flatten)]
+    rows: RowArgs,
+}
+
+/// Runs the command.
+pub(crate) fn run(args: &Args) -> Result<(), Failure> {
+    backup::require_empty(&RealDisk, &args.data_dir).map_err(|error| not_restored(&error.into()))?;
+    let source = DirectoryLock::acquire_existing(&args.dir);
+    let _source = source.map_err(|error| Failure::local(chain(&error), "stop the node or the backup that uses it"))?;
+    let _target = super::backup::lock(&args.data_dir)?;
+    let mut cluster_id = [0; 16];
+    getrandom::fill(&mut cluster_id).map_err(|error| Failure::local(error.to_string(), "try again"))?;
+    let (disk, progress): (Arc<dyn Disk>, _) = (Arc::new(RealDisk), Progress::of("bytes copied", None));
+    let (bar, owner) = (progress.bar(), (NodeId::new(args.node_id), cluster_id));
+    let restored = mortarmq_server::restore(&disk, (&args.dir, &args.data_dir), owner, &mut |bytes| bar.inc(bytes));
+    drop(progress);
+    print(args, &restored.map_err(|error| not_restored(&error))?)
+}
+
+fn print(args: &Args, restored: &Restored) -> Result<(), Failure> {
+    let Restored { commit_index, written_at, topics, damaged } = restored;
+    let mut rows = Rows::listed(COLUMNS, args.rows);
+    rows.push(vec![Cell::Number(commit_index.get()), Cell::Text(utc(written_at.get())), Cell::Number(*topics)])?;
+    rows.finish()?;
+    for path in damaged {
+        note(one_line(&format!(
+            "warning: {} fails its checksum; some of its messages may be unreadable",
+            path.display()
+        )));
+    }
+    note(format_args!(
+        "restored up to commit index {commit_index}. Whatever the original cluster did later is undone:\n\
+         \x20 - later publishes are lost, and their sequence numbers will be used again (P1, P10)\n\
+         \x20 - messages that were acked later are delivered again (P3, P6)\n\
+         The counters still balance (P9). Shut down every node of the original cluster, then start this one:\n\
+         \x20 mortarmq serve --data-dir {} --node-id {}",
+        shell_word(&args.data_dir),
+        args.node_id
+    ));
+    Ok(())
+}
+
+fn not_restored(error: &RestoreError) -> Failure {
+    let remedy = match error {
+        RestoreError::Files(BackupError::NotEmpty { .. }) => "choose a new or empty directory with --data-dir",
+        RestoreError::Damaged(_) => {
+            "run mortarmq backup again, or use another backup; mortarmq verify lists all damage"
+        }
+        RestoreError::NoData(_) => "pass a directory that mortarmq backup wrote, or a node's data_dir",
+        RestoreError::CatchingUp(_) => "use the directory of another node, or a backup",
+        _ => "check the source with mortarmq verify, and empty the new directory before you try again",
+    };
+    Failure::local(chain(error), remedy)
+}
+
+const COLUMNS: &[&str] = &["commit_index", "written_at", "topics"];

@@ -1,0 +1,153 @@
+//! Backup and restore with real processes: under load, through a failover, with damage, and from one surviving node.
+
+use std::collections::BTreeSet;
+use std::path::{Path, PathBuf};
+use std::process::Stdio;
+
+use serde_json::json;
+
+use super::LONG;
+use super::load::Load;
+use super::machines::Machines;
+use crate::support::{Broker, Done, broker_with_topic, mortarmq, run, wait_for};
+
+/// The size of a backup, and the bytes that its command downloaded.
+fn sizes(row: &str) -> (u64, u64) {
+    let cells: Vec<&str> = row.trim_end().split('\t').collect();
+    (cells[3].parse().expect("a number"), cells[4].parse().expect("a number"))
+}
+
+fn restore(source: &str, target: &str) -> Done {
+    run(&["restore", source, "--data-dir", target])
+}
+
+/// The numbers that the load has published, as a node has them.
+fn numbers(broker: &Broker) -> BTreeSet<u64> {
+    let rows = broker.rows(&["sub", "load", "--group", "audit", "--timeout", "1s"]);
+    rows.lines().map(|row| row.rsplit('\t').next().and_then(|value| value.parse().ok()).expect("a number")).collect()
+}
+
+#[test]
+fn p1_p9_a_backup_under_load_restores_everything_and_the_next_copies_only_new_data() {
+    let mut machines = Machines::founded_by(&[0, 1, 2]);
+    let follower = (machines.leader() + 1) % 3;
+    let node = &machines.nodes[&follower];
+    node.rows(&["topics", "create", "orders", "--partitions", "1", "--set", "max_attempts=7"]);
+    assert_eq!(node.run_with_stdin(&["schemas", "set", "orders", "-"], br#"{"type":"string"}"#).code, Some(0));
+    node.rows(&["pub", "orders", &format!("\"{}\"", "x".repeat(50_000)), "--count", "60"]);
+    node.rows(&["sub", "orders", "--group", "billing", "--count", "1", "--exec", "echo no such customer >&2; exit 65"]);
+    node.rows(&["defaults", "set", "lease_ms=12345"]);
+    machines.http(follower).create_user("ada", json!([{"action": "produce", "patterns": ["orders"]}]));
+    let views: [&[&str]; 6] = [
+        &["topics", "describe", "orders"],
+        &["schemas", "get", "orders"],
+        &["users", "list"],
+        &["dlq", "list", "orders"],
+        &["defaults", "show"],
+        &["balance", "orders"],
+    ];
+    let (expected, load, backup) = (views.map(|view| node.rows(view)), Load::start(&machines), machines.path("backup"));
+
+    // The leader dies while the first run is downloading.
+    let args = ["backup", &backup, "--max-rate", "1MiB", "--admin", &machines.admins()];
+    let running = mortarmq().args(args).stdout(Stdio::piped()).stderr(Stdio::piped()).spawn().expect("the binary runs");
+    wait_for(LONG, || std::fs::read_dir(Path::new(&backup).join("topics")).ok()?.next().map(drop));
+    machines.restart(machines.leader());
+    let first = Done::of(running.wait_with_output().expect("it ends"));
+    assert!(first.code == Some(0) && first.stderr.contains("; continuing"), "{first:?}");
+    load.go_on();
+    let confirmed = load.confirmed();
+    let ((before, _), (after, downloaded)) = (sizes(&first.stdout), sizes(&machines.rows(&["backup", &backup])));
+    assert!(before > 3_000_000 && downloaded < after - before + 100_000, "{before}, {after}, {downloaded}");
+    load.check(&machines);
+
+    let (target, verified) = (machines.path("restored"), run(&["verify", &backup]));
+    let restored = restore(&backup, &target);
+    assert!(
+        verified.code == Some(0) && restored.code == Some(0) && restored.stderr.contains("(P1, P10)"),
+        "{restored:?}"
+    );
+    let broker = Broker::start(Path::new(&target));
+    assert_eq!(views.map(|view| broker.rows(view)), expected);
+    assert!(numbers(&broker).is_superset(&(1..=confirmed).collect()));
+    assert!(broker.run(&["balance"]).stderr.starts_with("balanced"));
+    let other = broker.run(&["backup", &backup]);
+    assert!(other.code == Some(1) && other.stderr.contains("a backup of another cluster"), "{other:?}");
+}
+
+#[test]
+fn p1_the_directory_of_one_survivor_becomes_a_cluster_that_can_grow_again() {
+    let mut machines = Machines::founded_by(&[0, 1, 2]);
+    let load = Load::start(&machines);
+    let (leader, confirmed) = (machines.leader(), load.confirmed());
+    let (survivor, target) = (machines.path(&format!("node{leader}")), machines.path("node3"));
+    assert!(restore(&survivor, &target).stderr.contains("is in use"));
+    drop(load);
+    machines.nodes.clear();
+    assert_eq!(run(&["restore", &survivor, "--data-dir", &target, "--node-id", "3"]).code, Some(0));
+    (3..6).for_each(|node| machines.start(node, &[3, 4, 5], true));
+    machines.wait_until_ready(&[3]);
+    machines.rows(&["members", "add", "4", "5"]);
+    machines.nodes.remove(&3);
+    assert!(numbers(&machines.nodes[&machines.leader()]).is_superset(&(1..=confirmed).collect()));
+}
+
+fn files_under(dir: &Path) -> Vec<PathBuf> {
+    let entries = std::fs::read_dir(dir).expect("a directory").map(|entry| entry.expect("an entry").path());
+    entries.flat_map(|path| if path.is_dir() { files_under(&path) } else { vec![path] }).collect()
+}
+
+#[test]
+fn p11_a_damaged_backup_is_refused_by_name_and_no_directory_with_data_is_written() {
+    let (folder, mut broker) = broker_with_topic(&[]);
+    let path = |name: &str| folder.path().join(name).to_str().expect("text").to_owned();
+    let (backup, target) = (path("backup"), path("restored"));
+    broker.rows(&["pub", "orders", "first"]);
+    broker.rows(&["backup", &backup]);
+    for file in files_under(Path::new(&backup)).into_iter().filter(|file| !file.ends_with("lock")) {
+        let original = std::fs::read(&file).expect("it is there");
+        let flipped: Vec<u8> = original.iter().map(|byte| byte ^ 1).collect();
+        for damaged in [Some(&flipped[..]), Some(&original[..original.len() - 1]), None] {
+            damaged.map_or_else(|| std::fs::remove_file(&file), |bytes| std::fs::write(&file, bytes)).expect("changed");
+            let (refused, name) = (restore(&backup, &target), file.to_str().expect("text"));
+            assert!(refused.code == Some(1) && refused.stderr.contains(name), "{name}: {refused:?}");
+            assert!(run(&["verify", &backup]).stdout.starts_with(name));
+            assert_eq!(files_under(Path::new(&target)), [Path::new(&target).join("lock")]);
+        }
+        std::fs::write(&file, original).expect("written");
+    }
+
+    std::fs::create_dir(path("notes")).and_then(|()| std::fs::write(path("notes/todo"), "")).expect("written");
+    for dir in [path("notes"), broker.data_dir()] {
+        assert!(broker.run(&["backup", &dir]).stderr.contains("is not empty"));
+    }
+    broker.kill();
+    for dir in [path("notes"), broker.data_dir(), backup.clone()] {
+        let (before, refused) = (files_under(Path::new(&dir)), restore(&backup, &dir));
+        assert!(refused.code == Some(1) && refused.stderr.contains("is not empty"), "{refused:?}");
+        assert_eq!(files_under(Path::new(&dir)), before);
+    }
+    assert!(restore(&path("notes"), &target).stderr.contains("neither a backup nor the data of a node"));
+    let mut of_backup = Broker::spawn_with(Path::new(&backup), &[]);
+    assert!(of_backup.wait_for_end() == Some(1) && of_backup.log_since_start().contains("use mortarmq restore"));
+    assert_eq!(restore(&backup, &target).code, Some(0));
+}
+
+#[test]
+fn the_backup_routes_serve_only_pinned_data_within_bounds() {
+    let (_folder, broker) = broker_with_topic(&[]);
+    let http = crate::http::client::Api::new(&broker.admin_addr);
+    let backup = http.post("/v1/backups", json!({})).expect(201).json();
+    let route = format!("/v1/backups/{}", backup["id"].as_str().expect("an id"));
+    let read = |file: &str, bytes: u64| http.get(&format!("{route}/data?file={file}&offset=0&bytes={bytes}"));
+    let checkpoint = format!("checkpoints/{:020}.checkpoint", backup["log_index"].as_u64().expect("a number"));
+    assert_eq!(read(&checkpoint, 3).expect(200).text, "MMQ");
+    read(&checkpoint, 1 << 21).expect_refused(400, "at most 1048576 bytes");
+    for file in ["identity", "../data/identity", "checkpoints/../identity", "/etc/hostname", "topics/../lock"] {
+        read(file, 1).expect_refused(410, "not found");
+    }
+    (1..8).for_each(|_| drop(http.post("/v1/backups", json!({})).expect(201)));
+    http.post("/v1/backups", json!({})).expect_refused(429, "8 backups are in progress");
+    http.delete(&route).expect(204);
+    read(&checkpoint, 3).expect_refused(404, "the backup has ended");
+}

@@ -1,0 +1,61 @@
+//! An operator's request to change the cluster's nodes.
+
+use mortarmq_admin_api::AddressRequest;
+use mortarmq_shard::NodeAddresses;
+use mortarmq_types::NodeId;
+use serde::{Deserialize, Serialize};
+
+/// A change of the node table.
+#[derive(Clone, Debug, PartialEq, Eq, Deserialize, Serialize)]
+pub struct NodeChange {
+    /// What to change.
+    pub edit: NodeEdit,
+    /// The addresses in the configuration of the node that received the request. The first change copies them to the table.
+    pub configured: Vec<(NodeId, NodeAddresses)>,
+    /// Whether to only report the objections.
+    pub dry_run: bool,
+}
+
+/// What to change in the node table.
+#[derive(Clone, Debug, PartialEq, Eq, Deserialize, Serialize)]
+pub enum NodeEdit {
+    /// Adds and removes nodes.
+    Resize {
+        /// The new nodes.
+        add: Vec<(NodeId, NodeAddresses)>,
+        /// The nodes to remove.
+        remove: Vec<NodeId>,
+        /// The numbers of nodes that the change may end with.
+        sizes: SizeRule,
+    },
+    /// Removes a node, but only if it is unreachable.
+    Forget {
+        /// The node.
+        node: NodeId,
+        /// The numbers of nodes that the change may end with.
+        sizes: SizeRule,
+    },
+    /// Cancels a removal.
+    Keep {
+        /// The node.
+        node: NodeId,
+    },
+    /// Changes a node's addresses.
+    Address {
+        /// The node.
+        node: NodeId,
+        /// The addresses that change.
+        addresses: AddressRequest,
+    },
+}
+
+/// The numbers of nodes that a change may end with.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Deserialize, Serialize)]
+pub enum SizeRule {
+    /// An odd number, and the cluster does not shrink below three.
+    Odd,
+    /// The cluster does not shrink below three.
+    AtLeastThree,
+    /// Any.
+    Any,
+}

@@ -1,0 +1,158 @@
+//! Nodes without data, and the readmission of those that are members.
+//!
+//! Such a node generates an incarnation above every one it hears of, persists it, and polls its peers under it until one reports
+//! that it was admitted. The operator names only the node; the leader takes the incarnation from these requests. To readmit a
+//! member, one log entry replaces the old incarnation with the new one as a learner, which `steps.rs` later promotes.
+
+use std::collections::BTreeMap;
+
+use mortarmq_replica::{Change, Follower};
+use mortarmq_shard::NodeStatus;
+use mortarmq_types::{MonotonicTime, NodeId};
+use mortarmq_wire::ErrorCode;
+
+use crate::api::config::{Now, Peer, node_of};
+use crate::api::refusal::not_leading;
+use crate::api::reply::Failure;
+use crate::cluster::peers::NO_MAJORITY_TICKS;
+use crate::node::Node;
+
+/// The requests of nodes without data.
+#[derive(Debug, Default)]
+pub(crate) struct Readmissions {
+    /// By node: the incarnations that ask to be admitted, each with the time of its last request.
+    asking: BTreeMap<NodeId, BTreeMap<u32, MonotonicTime>>,
+}
+
+impl Readmissions {
+    /// The incarnations of `node` that currently ask to be admitted.
+    pub(super) fn lives(&self, node: NodeId) -> impl Iterator<Item = u32> + '_ {
+        self.asking.get(&node).into_iter().flat_map(|lives| lives.keys().copied())
+    }
+
+    /// All current requests.
+    pub(super) fn all(&self) -> impl Iterator<Item = Peer> + '_ {
+        let peers = |node_id| self.lives(node_id).map(move |data_incarnation| Peer { node_id, data_incarnation });
+        self.asking.keys().copied().flat_map(peers)
+    }
+
+    pub(super) fn expire(&mut self, now: MonotonicTime) {
+        self.asking.retain(|_, lives| {
+            lives.retain(|_, heard| now.since_ms(*heard) < ASKING_MS);
+            !lives.is_empty()
+        });
+    }
+}
+
+impl Node {
+    /// Records that a node with an empty data directory asks to be admitted, under the incarnation in `peer`.
+    pub fn handle_asking(&mut self, now: Now, peer: Peer) {
+        self.turn(now);
+        let asking = &mut self.cluster.readmissions.asking;
+        let has_room = asking.len() < NODES_MAX || asking.contains_key(&peer.node_id);
+        if !has_room || peer.node_id == self.config.node_id || peer.data_incarnation == 0 {
+            return;
+        }
+        let lives = asking.entry(peer.node_id).or_default();
+        if lives.len() < LIVES_MAX || lives.contains_key(&peer.data_incarnation) {
+            lives.insert(peer.data_incarnation, now.monotonic);
+        }
+    }
+
+    /// Handles an operator's request to readmit a node.
+    pub(crate) fn begin_readmission(&mut self, now: Now, query: u64, node: NodeId) {
+        match self.check_readmission(node) {
+            Err(failure) => self.reply(query, Err(failure)),
+            // The node is already admitted and is catching up.
+            Ok(None) => self.tell_cluster(query),
+            Ok(Some(change)) => self.want_change(now, change, Some(query)),
+        }
+    }
+
+    /// Validates a readmission. Returns the change that admits the node, or `None` if it is already admitted.
+    fn check_readmission(&self, node: NodeId) -> Result<Option<Change>, Failure> {
+        let old = self.member(node, ErrorCode::MalformedPayload)?;
+        if !self.is_leader() {
+            return Err(not_leading(self.cluster.leadership.leader));
+        }
+        if node == self.config.node_id {
+            return Err(not_readmitted(&format!("node {node} is the leader and has its data")));
+        }
+        if let Some(failure) = self.refusal_to_serve() {
+            return Err(failure);
+        }
+        let lives: Vec<u32> = self.cluster.readmissions.lives(node).collect();
+        let life = match lives[..] {
+            [] if self.is_heard(old) => {
+                return Err(not_readmitted(&format!("node {node} is running and has its data")));
+            }
+            [] => {
+                return Err(not_readmitted(&format!(
+                    "node {node} has not requested readmission: start it with an empty data directory, then retry"
+                )));
+            }
+            [life] => life,
+            [_, _, ..] => {
+                return Err(not_readmitted(&format!(
+                    "{} processes with empty data directories request readmission as node {node}: stop all but one",
+                    lives.len()
+                )));
+            }
+        };
+        let new = Peer { node_id: node, data_incarnation: life }.raft_id();
+        if new == old {
+            return Ok(None);
+        }
+        if new < old {
+            return Err(not_readmitted(&format!(
+                "node {node} requested incarnation {life}, which is not newer than its previous one; it will send a \
+                 new request shortly"
+            )));
+        }
+        if self.is_heard(old) {
+            return Err(not_readmitted(&format!(
+                "node {node} was just seen with its data, and another process requests readmission under its id: \
+                 stop that process if the node is running, or retry if the node has gone down"
+            )));
+        }
+        let table = &self.shard.state().nodes;
+        if table.status(node) == Some(NodeStatus::Leaving) {
+            return Err(not_readmitted(&format!("node {node} is being removed: add it again once that is done")));
+        }
+        // Nodes that are being added may be waiting for this one.
+        let is_other = |id: &u64| node_of(*id) != node && !table.is_in_use();
+        if let Some(other) = self.replica.members().learners().iter().copied().find(is_other) {
+            let other = node_of(other);
+            return Err(not_readmitted(&format!("node {other} is being readmitted: wait until it is a voter")));
+        }
+        if !self.takes_change() {
+            return Err(not_readmitted("another membership change is in progress: retry shortly"));
+        }
+        if !self.replica.has_majority_without(old, NO_MAJORITY_TICKS) {
+            return Err(not_readmitted(&format!(
+                "without node {node}, too few nodes are running and caught up to form a majority: start the others \
+                 first"
+            )));
+        }
+        Ok(Some(Change::Replace { old, new }))
+    }
+
+    /// Whether this leader has recently heard from a follower.
+    pub(super) fn is_heard(&self, id: u64) -> bool {
+        let is_it = |follower: &Follower| {
+            follower.id == id && follower.silent_ticks.is_some_and(|ticks| ticks < NO_MAJORITY_TICKS)
+        };
+        self.replica.followers().iter().any(is_it)
+    }
+}
+
+/// The error for a rejected readmission; nothing has changed.
+pub(super) fn not_readmitted(why: &str) -> Failure {
+    Failure::new(ErrorCode::MutationFenced, format!("the node was not readmitted: {why}"))
+}
+
+/// Lifetime of a request. A waiting node repeats it several times a second.
+const ASKING_MS: u64 = 3000;
+/// Nodes and incarnations per node that are tracked; more than the processes anyone would start by mistake.
+const NODES_MAX: usize = 64;
+const LIVES_MAX: usize = 8;

@@ -1,0 +1,252 @@
+//! An operator's requests to add, remove or move nodes. Each is validated by the leader and becomes a new node table.
+
+use mortarmq_admin_api::{AddressRequest, Objection};
+use mortarmq_replica::NodeRole;
+use mortarmq_shard::nodes::ADDRESS_BYTES_MAX;
+use mortarmq_shard::{NodeAddresses, NodeRow, NodeStatus, NodeTable, Refusal};
+use mortarmq_types::NodeId;
+use mortarmq_wire::ErrorCode;
+
+use crate::admin::changes::Change;
+use crate::api::config::{PEERS_MAX, node_of, peer_of};
+use crate::api::nodes::{NodeChange, NodeEdit, SizeRule};
+use crate::api::refusal::failure;
+use crate::api::reply::{Failure, QueryResponse};
+use crate::cluster::peers::PeerState;
+use crate::node::Node;
+use crate::write::open_batch::WaiterKind;
+
+/// The table that a request would produce, and the reasons to reject it.
+struct Draft {
+    table: NodeTable,
+    objections: Vec<Objection>,
+}
+
+impl Draft {
+    fn object(&mut self, code: &str, message: String) {
+        self.objections.push(Objection { code: code.to_owned(), message });
+    }
+
+    fn row(&mut self, node: NodeId) -> Result<&mut NodeRow, Failure> {
+        let nodes: Vec<String> = self.table.active().map(|(node, _)| node.to_string()).collect();
+        self.table.rows.get_mut(&node).ok_or_else(|| {
+            let text = format!("node {node} is not in this cluster, whose nodes are {}", nodes.join(", "));
+            Failure::new(ErrorCode::UnknownNode, text)
+        })
+    }
+
+    /// Adds a node. Adding it again at the same addresses changes nothing, so that a request can be repeated.
+    fn add(&mut self, node: NodeId, addresses: &NodeAddresses) {
+        match self.table.rows.get(&node) {
+            Some(row) if row.status == NodeStatus::Wanted && row.addresses == *addresses => {}
+            Some(row) if row.status == NodeStatus::Wanted => {
+                let text = format!(
+                    "node {node} is already in the cluster, at {}: move it with mortarmq members address, or choose \
+                     another id",
+                    row.addresses.peer
+                );
+                self.object("already_member", text);
+            }
+            Some(row) if row.status == NodeStatus::Leaving => {
+                self.object("still_leaving", format!("node {node} is being removed: wait, or choose another id"));
+            }
+            _ => {
+                let (status, incarnation) = (NodeStatus::Wanted, self.table.retired(node));
+                self.table.rows.insert(node, NodeRow { status, incarnation, addresses: addresses.clone() });
+            }
+        }
+    }
+
+    fn readdress(&mut self, node: NodeId, request: &AddressRequest) -> Result<(), Failure> {
+        let row = self.row(node)?;
+        if row.status == NodeStatus::Removed {
+            self.object("already_removed", format!("node {node} was removed"));
+            return Ok(());
+        }
+        let (NodeAddresses { peer, client, http }, request) = (row.addresses.clone(), request.clone());
+        let (peer, client) = (request.peer.unwrap_or(peer), request.client.unwrap_or(client));
+        row.addresses = NodeAddresses { peer, client, http: request.http.or(http) };
+        Ok(())
+    }
+
+    fn check_addresses(&mut self) -> Result<(), Failure> {
+        for (node, NodeAddresses { peer, client, http }) in self.table.active() {
+            // `first_table` has objected to a node without addresses.
+            if !(peer.is_empty() && client.is_empty()) || self.objections.is_empty() {
+                [Some(peer), Some(client), http.as_ref()].into_iter().flatten().try_for_each(|it| check(node, it))?;
+            }
+        }
+        let wanted: Vec<NodeId> = self.table.with_status(NodeStatus::Wanted).collect();
+        for (place, node) in wanted.iter().enumerate() {
+            let peer = |node: &NodeId| &self.table.rows[node].addresses.peer;
+            if let Some(other) =
+                wanted[..place].iter().find(|other| peer(other) == peer(node) && !peer(node).is_empty())
+            {
+                self.object(
+                    "address_in_use",
+                    format!("nodes {other} and {node} have the same address, {}", peer(node)),
+                );
+            }
+        }
+        Ok(())
+    }
+}
+
+/// Checks that an address is a host and a port, and can be shown on a terminal.
+fn check(node: NodeId, address: &str) -> Result<(), Failure> {
+    let is_host =
+        |host: &str| !host.is_empty() && host.chars().all(|it| it.is_ascii_alphanumeric() || "-_.:[]%".contains(it));
+    let is_valid =
+        address.rsplit_once(':').is_some_and(|(host, port)| is_host(host) && matches!(port.parse::<u16>(), Ok(1..)));
+    if is_valid && address.len() <= ADDRESS_BYTES_MAX {
+        return Ok(());
+    }
+    let shown: String = address.chars().take(ADDRESS_BYTES_MAX).collect();
+    let text = format!("invalid address {shown:?} for node {node}; expected a host and a port, such as 10.0.0.1:7189");
+    Err(Failure::new(ErrorCode::MalformedPayload, text))
+}
+
+impl Node {
+    /// Handles a request whose read index is confirmed. The response lists the objections if there are any or it is a dry run,
+    /// and otherwise describes the cluster once the new table is applied.
+    pub(crate) fn change_nodes(&mut self, query: u64, change: &NodeChange) {
+        match self.draft(change) {
+            Err(failure) => self.reply(query, Err(failure)),
+            Ok((Draft { objections, .. }, _)) if change.dry_run || !objections.is_empty() => {
+                self.reply(query, Ok(QueryResponse::Objections(objections)));
+            }
+            Ok((_, false)) => self.tell_cluster(query),
+            Ok((draft, true)) => {
+                self.propose_table(draft.table, WaiterKind::Change { query, change: Box::new(Change::Nodes) });
+            }
+        }
+    }
+
+    /// Returns the result of a request, and whether it differs from the current table.
+    fn draft(&self, change: &NodeChange) -> Result<(Draft, bool), Failure> {
+        if !self.takes_calls() {
+            return Err(failure(&Refusal::ApplyVersion { needed: 2, active: 1 }));
+        }
+        if !self.is_ready() || self.is_transferring() || !self.takes_change() {
+            // A call is retried after this error.
+            let text = "another membership change is in progress; nothing was changed: retry shortly";
+            return Err(Failure::new(ErrorCode::ReadOnlyDegraded, text));
+        }
+        let mut draft = self.first_table(&change.configured);
+        let (before, mut sizes) = (draft.table.clone(), SizeRule::Any);
+        match &change.edit {
+            NodeEdit::Resize { add, remove, sizes: rule } => {
+                remove.iter().try_for_each(|node| self.mark_leaving(&mut draft, *node))?;
+                add.iter().for_each(|(node, addresses)| draft.add(*node, addresses));
+                sizes = *rule;
+            }
+            NodeEdit::Forget { node, sizes: rule } => {
+                self.check_forgotten(&mut draft, *node)?;
+                self.mark_leaving(&mut draft, *node)?;
+                sizes = *rule;
+            }
+            NodeEdit::Keep { node } => self.keep(&mut draft, *node)?,
+            NodeEdit::Address { node, addresses } => draft.readdress(*node, addresses)?,
+        }
+        let is_changed = draft.table != before;
+        if is_changed {
+            draft.check_addresses()?;
+        }
+        if is_changed && !matches!(change.edit, NodeEdit::Address { .. }) {
+            self.check_voters(&mut draft, sizes);
+        }
+        Ok((draft, is_changed))
+    }
+
+    /// The current table. Before the first change, that is the members at their configured addresses.
+    fn first_table(&self, configured: &[(NodeId, NodeAddresses)]) -> Draft {
+        let mut draft = Draft { table: NodeTable::clone(&self.shard.state().nodes), objections: Vec::new() };
+        if draft.table.is_in_use() {
+            return draft;
+        }
+        for node in self.replica.members().ids().map(node_of) {
+            let addresses = configured.iter().find(|(id, _)| *id == node).map(|(_, addresses)| addresses.clone());
+            if addresses.is_none() {
+                let text = format!(
+                    "node {node} has no address for other nodes: set peers, peer_secret and join = true in its \
+                     configuration, and send it SIGHUP"
+                );
+                draft.object("address_unknown", text);
+            }
+            let row = NodeRow { status: NodeStatus::Wanted, incarnation: 0, addresses: addresses.unwrap_or_default() };
+            draft.table.rows.insert(node, row);
+        }
+        draft
+    }
+
+    fn mark_leaving(&self, draft: &mut Draft, node: NodeId) -> Result<(), Failure> {
+        let row = draft.row(node)?;
+        if row.status == NodeStatus::Wanted {
+            let member = self.replica.members().life_of(node.get().into());
+            row.incarnation = member.map_or(row.incarnation, |id| peer_of(id).data_incarnation);
+            row.status = NodeStatus::Leaving;
+        }
+        Ok(())
+    }
+
+    fn check_forgotten(&self, draft: &mut Draft, node: NodeId) -> Result<(), Failure> {
+        if node == self.config.node_id {
+            let text = format!("node {node} is the leader and cannot be forgotten: decommission it instead");
+            return Err(Failure::new(ErrorCode::MalformedPayload, text));
+        }
+        if self.replica.members().life_of(node.get().into()).is_some_and(|id| self.is_heard(id)) {
+            draft.object("node_alive", format!("node {node} is running: decommission it instead"));
+        }
+        Ok(())
+    }
+
+    /// Cancels the removal of a node that is still a member.
+    fn keep(&self, draft: &mut Draft, node: NodeId) -> Result<(), Failure> {
+        let incarnation = draft.table.retired(node);
+        let row = draft.row(node)?;
+        match row.status {
+            NodeStatus::Wanted => {}
+            NodeStatus::Leaving if self.role_of(node).is_some() => {
+                (row.status, row.incarnation) = (NodeStatus::Wanted, incarnation);
+            }
+            NodeStatus::Leaving | NodeStatus::Removed => {
+                let text = format!("node {node} was already removed: empty its data directory, and add it again");
+                draft.object("already_removed", text);
+            }
+        }
+        Ok(())
+    }
+
+    /// Checks the voters that the change would end with.
+    fn check_voters(&self, draft: &mut Draft, sizes: SizeRule) {
+        let wanted: Vec<NodeId> = draft.table.with_status(NodeStatus::Wanted).collect();
+        let (count, voters) = (wanted.len(), self.replica.members().voters().len());
+        // A new node is no risk, because the voters change only after it has caught up.
+        let is_down = |node: &&NodeId| {
+            let is_it = |peer: &crate::PeerView| peer.node_id == **node && peer.state != PeerState::Current;
+            self.role_of(**node) == Some(NodeRole::Voter) && self.peers().iter().any(is_it)
+        };
+        let down: Vec<String> = wanted.iter().filter(is_down).map(|node| format!("node {node}")).collect();
+        if count == 0 {
+            return draft.object("no_receivers", "no node would be left".to_owned());
+        }
+        if count - down.len() <= count / 2 {
+            let text = format!(
+                "the cluster would lose its majority: {} of {count} nodes must be up to date, and these are down or \
+                 behind: {}",
+                count / 2 + 1,
+                down.join(", ")
+            );
+            draft.object("no_healthy_majority", text);
+        }
+        if count > PEERS_MAX || draft.table.active().count() > 2 * PEERS_MAX {
+            draft.object("too_many_voters", format!("a cluster can have at most {PEERS_MAX} nodes"));
+        } else if count < 3 && count < voters && sizes != SizeRule::Any {
+            let text = format!("only {count} of {voters} nodes would be left, so any failure would stop the cluster");
+            draft.object("below_min_voters", text);
+        } else if count.is_multiple_of(2) && sizes == SizeRule::Odd {
+            let text = format!("{count} nodes would tolerate no more failures than {}", count - 1);
+            draft.object("even_voters", text);
+        }
+    }
+}

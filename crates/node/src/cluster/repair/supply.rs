@@ -1,0 +1,51 @@
+//! Supplies the data that a peer needs for a repair: from the files, or from the work that a blocked segment writer holds.
+
+use bytes::Bytes;
+use mortarmq_replica::{CatchUpBody, Snapshot};
+use mortarmq_storage::DamagedRange;
+
+use crate::api::output::{Output, ReadJob, ReadResult};
+use crate::cluster::catch_up::CatchUpWork;
+use crate::node::Node;
+
+impl Node {
+    pub(super) fn read_for_peer(&mut self, peer: u64, range: DamagedRange) {
+        if self.cluster.repairs.reads.len() < READS_MAX {
+            let ticket = self.read(0, ReadJob::Range { range });
+            self.cluster.repairs.reads.insert(ticket, (peer, range));
+        }
+    }
+
+    /// Consumes the result of a read for a peer's repair. Returns any other result to the caller.
+    pub(crate) fn range_read(&mut self, ticket: u64, result: ReadResult) -> Option<ReadResult> {
+        let Some((peer, range)) = self.cluster.repairs.reads.remove(&ticket) else { return Some(result) };
+        let is_blocked = self.cluster.repairs.open.values().any(|repair| repair.copy.is_some());
+        match result {
+            // Release 0.1.0 would take an unwritten record for a damaged one.
+            ReadResult::Range(None) if is_blocked && self.takes_calls() => {
+                self.outputs.push_back(Output::CatchUp { work: CatchUpWork::FindUnwritten { range, peer } });
+            }
+            ReadResult::Range(data) => self.supply(peer, range, data),
+            _ => {
+                // The range is damaged here too. A third node may have it intact.
+                self.want_repair(range, None);
+                let (file, at) = range.name();
+                self.say(peer, Snapshot::default(), CatchUpBody::None { file, at, is_damaged: true });
+            }
+        }
+        None
+    }
+
+    /// Sends a peer the data of a range, or tells it that this node does not have it.
+    pub(crate) fn supply(&mut self, peer: u64, range: DamagedRange, data: Option<Bytes>) {
+        let (file, at) = range.name();
+        let word = match data {
+            Some(data) => CatchUpBody::Intact { file, at, data },
+            None => CatchUpBody::None { file, at, is_damaged: false },
+        };
+        self.say(peer, Snapshot::default(), word);
+    }
+}
+
+/// Maximum concurrent reads for peers.
+const READS_MAX: usize = 4;

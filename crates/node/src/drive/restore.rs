@@ -1,0 +1,226 @@
+//! Restore: builds the data directory of a new single-node cluster from a backup, or from the directory of a stopped node.
+//!
+//! The new directory gets a copy of the checkpoint under its own membership. Its journal holds the commands that the source has
+//! beyond that, and then [`Command::Restored`]. The first start replays them like any journal.
+//!
+//! # Invariants
+//! 1. The source is only read, and the target is written only if it is empty.
+//! 2. The identity is written last, so no node starts with an incomplete restore.
+
+use std::path::{Path, PathBuf};
+use std::sync::Arc;
+
+use bytes::Bytes;
+use mortarmq_replica::{Entry, EntryKind, Membership, Replica};
+use mortarmq_shard::{BatchBuilder, BatchTime, Command, Shard};
+use mortarmq_storage::backup::{self, BackupError};
+use mortarmq_storage::checkpoint::peek_checkpoint;
+use mortarmq_storage::{
+    Covered, Disk, Finding, HardState, Identity, IdentityState, Journal, JournalBatch, JournalOptions,
+    LoadedCheckpoint, Repairing,
+};
+use mortarmq_types::{CommitIndex, Epoch, NodeId, ShardId, WallTime};
+
+use super::check::{check, config_of};
+use super::identity::ForeignData;
+use super::recover::{RecoverError, stop};
+use crate::api::config::{NodeConfig, Peer};
+use crate::recovery::{NodeError, from_journal, to_journal};
+use crate::tasks::apply_version::check_supported;
+use crate::write::open_batch::BATCH_MAX_BYTES;
+
+/// The result of a restore.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Restored {
+    /// The last command that the source contains.
+    pub commit_index: CommitIndex,
+    /// The leader's wall clock at that command.
+    pub written_at: WallTime,
+    /// The number of topics.
+    pub topics: u64,
+    /// Files of a node's directory that fail their checksum. Their damaged messages are held as unreadable.
+    pub damaged: Vec<PathBuf>,
+}
+
+/// Why a restore failed.
+#[derive(Debug, thiserror::Error)]
+pub enum RestoreError {
+    /// The source is a damaged or incomplete backup. Nothing was written.
+    #[error("cannot restore {}: {}", .0.path.display(), .0.what)]
+    Damaged(Finding),
+    /// The source holds neither a backup nor a node's data.
+    #[error("{} holds neither a backup nor the data of a node", .0.display())]
+    NoData(PathBuf),
+    /// The source's node was replacing its data with a leader's when it stopped.
+    #[error("{} is incomplete: its node was fetching or installing a snapshot when it stopped", .0.display())]
+    CatchingUp(PathBuf),
+    /// The target is not empty, or a file cannot be copied.
+    #[error(transparent)]
+    Files(#[from] BackupError),
+    /// An identity file cannot be read or written.
+    #[error(transparent)]
+    Identity(#[from] ForeignData),
+    /// The source's checkpoint or journal cannot be used, or the new journal cannot be written.
+    #[error(transparent)]
+    Log(#[from] RecoverError),
+}
+
+/// Restores `source` into `target`, for the node `node_id` of a new cluster with the id `cluster_id`. `on_bytes` reports each
+/// copied piece. The caller holds the locks of both directories.
+///
+/// Of a node's journal, even the entries that it does not know to be committed are restored: a lost majority may have confirmed
+/// them (P1).
+///
+/// # Durability
+/// Everything.
+/// # Errors
+/// [`RestoreError`]. If the target is no longer empty afterwards, no node starts with it.
+pub fn restore(
+    disk: &Arc<dyn Disk>,
+    (source, target): (&Path, &Path),
+    (node_id, cluster_id): (NodeId, [u8; 16]),
+    on_bytes: &mut dyn FnMut(u64),
+) -> Result<Restored, RestoreError> {
+    backup::require_empty(&**disk, target)?;
+    let (loaded, owner) = open_source(&**disk, source)?;
+    let incarnation = Identity::FIRST_INCARNATION;
+    let identity = Identity { cluster_id, node_id, incarnation, peers: vec![node_id], state: IdentityState::Made };
+    let membership = Membership::new(vec![Peer { node_id, data_incarnation: incarnation }.raft_id()], Vec::new());
+    let shard = loaded.as_ref().map(|loaded| Shard::from_snapshot(loaded.snapshot.clone())).transpose();
+    let shard = shard.map_err(|error| RecoverError::Node(NodeError::Image(error)))?.unwrap_or_default();
+    check_supported(&NodeConfig::new(node_id, [0; 16], 0), &shard).map_err(RecoverError::Node)?;
+    let mut damaged = Vec::new();
+    if let Some(mut copy) = loaded.clone() {
+        copy.meta.membership = membership.encode();
+        damaged = backup::copy_checkpoint(&**disk, (source, target), &copy, on_bytes)?;
+    }
+    let mut log = NewLog::create(disk, target, &membership, shard, loaded.as_ref())?;
+    if let Some(owner) = owner {
+        log.copy_journal(&**disk, source, &owner, loaded.as_ref())?;
+    }
+    let state = log.shard.state();
+    let (commit_index, written_at, topics) = (state.commit_index, state.wall, state.topics.len() as u64);
+    log.finish()?;
+    identity.write(&**disk, target).map_err(ForeignData::Identity)?;
+    Ok(Restored { commit_index, written_at, topics, damaged })
+}
+
+/// Checks the source. Returns its checkpoint and, if it is a node's directory, that node's configuration.
+fn open_source(disk: &dyn Disk, source: &Path) -> Result<(Option<LoadedCheckpoint>, Option<NodeConfig>), RestoreError> {
+    if backup::is_backup(disk, source) {
+        let mut first = None;
+        backup::verify(disk, source, &mut |finding| _ = first.get_or_insert(finding));
+        return match first {
+            Some(finding) => Err(RestoreError::Damaged(finding)),
+            None => Ok((Some(backup::load(disk, source)?.1), None)),
+        };
+    }
+    let unreadable = |error| RecoverError::DataDir { path: source.into(), source: error };
+    let identity = Identity::read(disk, source).map_err(ForeignData::Identity)?;
+    let has_data = mortarmq_storage::has_data(disk, source).map_err(unreadable)?;
+    let owner = match identity {
+        _ if !has_data => return Err(RestoreError::NoData(source.into())),
+        None => return Err(ForeignData::Missing { path: source.into() }.into()),
+        Some(identity) => config_of(disk, source, &identity),
+    };
+    let (loaded, is_installing) = peek_checkpoint(disk, source).map_err(RecoverError::Checkpoint)?.unzip();
+    if is_installing == Some(true) || Repairing::is_begun(disk, source).map_err(unreadable)? {
+        return Err(RestoreError::CatchingUp(source.into()));
+    }
+    check(disk, source, owner.clone())?;
+    Ok((loaded, Some(owner)))
+}
+
+/// The journal of the new directory, and the state at its end.
+struct NewLog {
+    journal: Journal,
+    shard: Shard,
+    /// Entries that are not written yet, and their size.
+    entries: Vec<Entry>,
+    bytes: usize,
+    last_index: u64,
+    /// The highest term of the source.
+    term: u64,
+}
+
+impl NewLog {
+    fn create(
+        disk: &Arc<dyn Disk>,
+        target: &Path,
+        members: &Membership,
+        shard: Shard,
+        loaded: Option<&LoadedCheckpoint>,
+    ) -> Result<Self, RecoverError> {
+        let options = JournalOptions::new(ShardId::ZERO);
+        let created = Journal::recover(Arc::clone(disk), target, options, members.encode(), None, &mut |_| Ok(()));
+        let (journal, _) = created.map_err(RecoverError::Journal)?;
+        let (last_index, term) = loaded.map_or((0, 0), |loaded| (loaded.meta.log_index, loaded.meta.term));
+        let mut log = Self { journal, shard, entries: Vec::new(), bytes: 0, last_index, term };
+        if loaded.is_some() {
+            log.entries.push(Entry { log_index: last_index, term, kind: EntryKind::Snapshot, data: Bytes::new() });
+            log.write()?;
+        }
+        Ok(log)
+    }
+
+    /// Appends the commands in a node's journal after its checkpoint. Its membership changes are left out.
+    fn copy_journal(
+        &mut self,
+        disk: &dyn Disk,
+        source: &Path,
+        owner: &NodeConfig,
+        loaded: Option<&LoadedCheckpoint>,
+    ) -> Result<(), RecoverError> {
+        let inconsistent = |error| RecoverError::Node(NodeError::Recovery(error));
+        let mut config = owner.replica().map_err(|error| RecoverError::Node(NodeError::Peers(error)))?;
+        (config.applied, config.applied_epoch) = (self.last_index, Epoch::new(self.term));
+        let mut recovery = Replica::recover_begin(config).map_err(inconsistent)?;
+        let (covered, mut last_term) = (loaded.map(|loaded| Covered { log_index: loaded.meta.log_index }), 0);
+        let scanned = Journal::scan(disk, source, owner.shard, covered, &mut |batch| {
+            let HardState { term, vote, commit } = batch.hard_state;
+            let entries = batch.entries.into_iter().map(from_journal).collect();
+            let committed = recovery.handle_batch(mortarmq_replica::HardState { term, vote, commit }, entries);
+            last_term = term;
+            self.add_all(committed.map_err(|error| stop(&error))?).map_err(|error| stop(&error))
+        });
+        scanned.map_err(RecoverError::Journal)?;
+        self.add_all(recovery.commit_to(recovery.last_log_index()).map_err(inconsistent)?)?;
+        self.term = self.term.max(last_term);
+        Ok(())
+    }
+
+    fn add_all(&mut self, entries: Vec<Entry>) -> Result<(), RecoverError> {
+        let mut commands = entries.into_iter().filter(|entry| entry.kind == EntryKind::Normal);
+        commands.try_for_each(|entry| self.add(entry.term, entry.data))
+    }
+
+    fn add(&mut self, term: u64, data: Bytes) -> Result<(), RecoverError> {
+        if self.bytes + data.len() > BATCH_MAX_BYTES {
+            self.write()?;
+        }
+        let log_index = self.last_index + 1;
+        let applied = self.shard.apply(data.clone(), Epoch::new(term));
+        applied.map_err(|source| RecoverError::Node(NodeError::Command { log_index, source }))?;
+        (self.last_index, self.term, self.bytes) = (log_index, term, self.bytes + data.len());
+        self.entries.push(Entry { log_index, term, kind: EntryKind::Normal, data });
+        Ok(())
+    }
+
+    /// Ends the log with [`Command::Restored`], in an epoch that the source never reached.
+    fn finish(mut self) -> Result<(), RecoverError> {
+        let mut batch = BatchBuilder::default();
+        batch.add(&Command::RaiseApplyVersion { version: Command::Restored.apply_version() });
+        batch.add(&Command::Restored);
+        let stamp = BatchTime { time: self.shard.state().time, gap_ms: 0, wall: self.shard.state().wall };
+        self.add(self.term + 1, batch.close(stamp))?;
+        self.write()
+    }
+
+    fn write(&mut self) -> Result<(), RecoverError> {
+        let hard_state = HardState { term: self.term, vote: 0, commit: self.last_index };
+        let entries = self.entries.drain(..).map(to_journal).collect();
+        self.bytes = 0;
+        let batch = JournalBatch { hard_state, entries, ..JournalBatch::default() };
+        self.journal.append(&batch).map_err(RecoverError::Journal)
+    }
+}

@@ -1,0 +1,27 @@
+//! `Restored`: separates a restored cluster from the one that its data came from.
+//!
+//! The original went on after the backup, and its clients may still hold ids from that time. The counters therefore jump, so that
+//! none of those ids names a new delivery, topic or group.
+
+use super::end_member;
+use crate::command::EndMember;
+use crate::effect::Effect;
+use crate::outcome::Outcome;
+use crate::state::State;
+use mortarmq_types::{DeliveryId, PathId, TopicIncarnation};
+use std::sync::Arc;
+
+/// More ids than the original is likely to have assigned since.
+const SKIPPED_IDS: u64 = 1 << 32;
+
+pub(super) fn apply(state: &mut State, effects: &mut Vec<Effect>) -> Outcome {
+    state.nodes = Arc::default();
+    state.last_delivery = DeliveryId::new(state.last_delivery.get() + SKIPPED_IDS);
+    state.last_topic = TopicIncarnation::new(state.last_topic.get() + SKIPPED_IDS);
+    state.last_path = PathId::new(state.last_path.get() + SKIPPED_IDS);
+    let members = state.paths.iter().flat_map(|(path, found)| found.members.keys().map(|member| (*path, *member)));
+    for (path, member) in members.collect::<Vec<_>>() {
+        end_member::apply(state, EndMember { path, member, lost: false }, effects);
+    }
+    Outcome::Done
+}

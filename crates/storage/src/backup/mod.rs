@@ -1,0 +1,189 @@
+//! Backups: a directory with one checkpoint, the files that it lists, and a manifest that names that checkpoint.
+//!
+//! `download.rs` writes one, `verify.rs` checks it, and `copy.rs` starts a data directory from it.
+//!
+//! # Invariants
+//! 1. The manifest is replaced only after everything that it refers to is durable.
+//! 2. A file that the manifest refers to is only ever replaced by one that starts with the listed bytes, so an interrupted
+//!    update leaves the previous backup intact.
+//!
+//! The manifest is a [`SealedFile`] with the magic `MMQB`. Its body is little-endian:
+//!
+//! | offset | field | meaning |
+//! |---|---|---|
+//! | 0 | cluster_id 16 bytes | the cluster that was backed up |
+//! | 16 | log_index u64, checkpoint_bytes u64 | the checkpoint and its size |
+//! | 32 | commit_index u64 | the last command that the backup contains |
+//! | 40 | taken_at_ms u64 | the leader's wall clock |
+//! | 48 | apply_version u32 | the version that a build must support to restore it |
+//! | 52 | broker_version | UTF-8, to the end |
+
+mod copy;
+mod download;
+mod verify;
+
+use std::io;
+use std::path::{Path, PathBuf};
+
+use bytes::{Buf, BufMut};
+
+use crate::checkpoint::{CHECKPOINTS_DIR, CheckpointError, list_if_there};
+use crate::disk::Disk;
+use crate::sealed_file::{SealedFile, SealedFileError};
+use crate::segment::TOPICS_DIR;
+use crate::staging::StagingError;
+
+pub use copy::{copy_checkpoint, require_empty};
+pub use download::{Download, DownloadStep, DownloadTotals};
+pub use verify::{load, verify};
+
+/// Describes a complete backup.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Manifest {
+    /// The cluster that was backed up.
+    pub cluster_id: [u8; 16],
+    /// The log index of the checkpoint.
+    pub log_index: u64,
+    /// The size of the checkpoint file.
+    pub checkpoint_bytes: u64,
+    /// The last command that the backup contains.
+    pub commit_index: u64,
+    /// When the backup began, in Unix milliseconds.
+    pub taken_at_ms: u64,
+    /// The apply version of the state.
+    pub apply_version: u32,
+    /// The version of the broker that served the backup.
+    pub broker_version: String,
+}
+
+/// Why a backup cannot be written, read or restored.
+#[derive(Debug, thiserror::Error)]
+pub enum BackupError {
+    /// The disk failed.
+    #[error("cannot {doing} {}", .path.display())]
+    Io {
+        /// The operation that failed.
+        doing: &'static str,
+        /// The file or directory.
+        path: PathBuf,
+        /// The OS error.
+        source: io::Error,
+    },
+    /// The directory holds something that this operation must not overwrite.
+    #[error("{} is not empty: it contains {name:?}", .dir.display())]
+    NotEmpty {
+        /// The directory.
+        dir: PathBuf,
+        /// The first unexpected name.
+        name: String,
+    },
+    /// The directory holds a backup with another history.
+    #[error("{} holds a backup of another cluster", .dir.display())]
+    OtherCluster {
+        /// The directory.
+        dir: PathBuf,
+    },
+    /// No run has finished.
+    #[error("{} is missing: the backup is incomplete", .path.display())]
+    Incomplete {
+        /// The manifest.
+        path: PathBuf,
+    },
+    /// A file of the backup does not match its listing.
+    #[error("{} is damaged: {what}", .path.display())]
+    Damaged {
+        /// The file.
+        path: PathBuf,
+        /// The difference.
+        what: String,
+    },
+    /// A file arrived twice with the wrong checksum.
+    #[error("{file} is damaged on the leader: it does not match its checksum")]
+    DamagedAtSource {
+        /// Its path in the leader's data directory.
+        file: String,
+    },
+    /// The disk is full. Downloaded data is kept.
+    #[error("the disk that holds {} is full", .dir.display())]
+    NoRoom {
+        /// The directory.
+        dir: PathBuf,
+    },
+    /// The manifest cannot be read or written.
+    #[error(transparent)]
+    Manifest(#[from] SealedFileError),
+    /// The checkpoint cannot be read or written.
+    #[error(transparent)]
+    Checkpoint(#[from] CheckpointError),
+    /// A downloaded file cannot be stored.
+    #[error(transparent)]
+    Staging(#[from] StagingError),
+}
+
+impl Manifest {
+    /// Reads the manifest of a backup; `None` if there is none.
+    ///
+    /// # Errors
+    /// If it is damaged or cannot be read.
+    pub fn read(disk: &dyn Disk, dir: &Path) -> Result<Option<Self>, SealedFileError> {
+        MANIFEST.read(disk, dir, |mut body| {
+            Some(Self {
+                cluster_id: body.try_get_u128().ok()?.to_be_bytes(),
+                log_index: body.try_get_u64_le().ok()?,
+                checkpoint_bytes: body.try_get_u64_le().ok()?,
+                commit_index: body.try_get_u64_le().ok()?,
+                taken_at_ms: body.try_get_u64_le().ok()?,
+                apply_version: body.try_get_u32_le().ok()?,
+                broker_version: String::from_utf8(body.to_vec()).ok()?,
+            })
+        })
+    }
+
+    fn write(&self, disk: &dyn Disk, dir: &Path) -> Result<(), SealedFileError> {
+        let mut body = self.cluster_id.to_vec();
+        for field in [self.log_index, self.checkpoint_bytes, self.commit_index, self.taken_at_ms] {
+            body.put_u64_le(field);
+        }
+        body.put_u32_le(self.apply_version);
+        body.put_slice(self.broker_version.as_bytes());
+        MANIFEST.write(disk, dir, &body)
+    }
+}
+
+/// Whether a directory holds a backup, complete or not, rather than a node's data.
+#[must_use]
+pub fn is_backup(disk: &dyn Disk, dir: &Path) -> bool {
+    let has = |name| disk.exists(&dir.join(name)).unwrap_or(false);
+    has(MANIFEST.name) || (has(CHECKPOINTS_DIR) && require_backup_or_empty(disk, dir).is_ok())
+}
+
+/// Checks that a backup may be written to a directory: it is missing, is empty, or holds only the files of a backup.
+///
+/// # Errors
+/// [`BackupError::NotEmpty`], or a disk error.
+pub fn require_backup_or_empty(disk: &dyn Disk, dir: &Path) -> Result<(), BackupError> {
+    // Whoever stores a complete backup may have put notes beside it.
+    if Manifest::read(disk, dir)?.is_some() {
+        return Ok(());
+    }
+    require_only(disk, dir, &["manifest.new", CHECKPOINTS_DIR, TOPICS_DIR])
+}
+
+/// Checks that a directory holds nothing but these names, a lock file, and what a file system puts at its root.
+fn require_only(disk: &dyn Disk, dir: &Path, allowed: &[&str]) -> Result<(), BackupError> {
+    let is_other = |name: &String| !allowed.iter().chain(&["lock", "lost+found"]).any(|known| known == name);
+    let other = list_if_there(disk, dir).map_err(failed("list", dir))?.into_iter().filter(is_other).min();
+    other.map_or(Ok(()), |name| Err(BackupError::NotEmpty { dir: dir.to_path_buf(), name }))
+}
+
+fn failed(doing: &'static str, path: &Path) -> impl FnOnce(io::Error) -> BackupError {
+    let path = path.to_path_buf();
+    move |source| BackupError::Io { doing, path, source }
+}
+
+const MANIFEST: SealedFile = SealedFile { name: "manifest", magic: *b"MMQB" };
+/// The most bytes to fetch, read or write at once.
+pub const PIECE_BYTES: u32 = 1 << 20;
+
+#[cfg(test)]
+mod tests;

@@ -1,0 +1,158 @@
+//! Tests that a backup downloads only what it lacks, survives a crash at any point, and is rejected if anything in it changes.
+
+use std::path::{Path, PathBuf};
+use std::sync::Arc;
+
+use super::{BackupError, Download, DownloadStep, Manifest, copy_checkpoint, is_backup, load, require_empty, verify};
+use crate::checkpoint::CheckpointMeta;
+use crate::disk::{Disk, MemoryDisk};
+use crate::segment::SegmentWriter;
+use crate::staging::tests::{data, filled, record};
+
+fn dir() -> &'static Path {
+    Path::new("backup")
+}
+
+fn manifest(log_index: u64, checkpoint_bytes: u64) -> Manifest {
+    let (cluster_id, broker_version) = ([7; 16], "1.2.3".to_owned());
+    Manifest {
+        cluster_id,
+        log_index,
+        checkpoint_bytes,
+        commit_index: 0,
+        taken_at_ms: 5,
+        apply_version: 2,
+        broker_version,
+    }
+}
+
+/// Runs a whole download. Returns the number of bytes that were fetched.
+fn back_up(disk: &MemoryDisk, leader: &SegmentWriter, manifest: Manifest) -> Result<u64, BackupError> {
+    let mut download = Download::begin(Arc::new(disk.clone()), dir(), manifest)?;
+    loop {
+        match download.next_step()? {
+            DownloadStep::Fetch { file, offset, bytes } => {
+                download.write(offset, &leader.reader().read_file(&file, offset, bytes).expect("the leader has it"))?;
+            }
+            DownloadStep::Working => {}
+            DownloadStep::Complete => break,
+        }
+    }
+    let fetched = download.fetched_bytes();
+    download.finish().map(|_| fetched)
+}
+
+/// A backup of 20 records, and its leader after it has stored 5 more.
+fn outdated() -> (MemoryDisk, SegmentWriter, Manifest) {
+    let ((_, mut leader, bytes), disk) = (filled(20), MemoryDisk::new());
+    back_up(&disk, &leader, manifest(20, bytes)).expect("no crash");
+    (21..=25).for_each(|seq| leader.append(&[record(seq)]).expect("appended"));
+    let meta = CheckpointMeta { log_index: 25, term: 1, ..CheckpointMeta::default() };
+    let bytes = leader.checkpoint(&meta, b"a later state").expect("a checkpoint").bytes;
+    (disk, leader, manifest(25, bytes))
+}
+
+fn damaged(disk: &MemoryDisk) -> Vec<PathBuf> {
+    let mut paths = Vec::new();
+    verify(disk, dir(), &mut |finding| paths.push(finding.path));
+    paths
+}
+
+/// Every file that a backup needs, with its size.
+fn files(disk: &MemoryDisk) -> Vec<(PathBuf, u64)> {
+    let (manifest, loaded) = load(disk, dir()).expect("it is complete");
+    let listed = loaded.files.list().iter().map(|file| dir().join(&file.path));
+    let all = listed
+        .chain([dir().join("manifest"), dir().join(format!("checkpoints/{:020}.checkpoint", manifest.log_index))]);
+    all.map(|path| (path.clone(), disk.contents(&path).expect("it is there").len() as u64)).collect()
+}
+
+fn listed_bytes(disk: &MemoryDisk) -> u64 {
+    load(disk, dir()).expect("it is complete").1.files.list().iter().map(|file| file.bytes).sum()
+}
+
+#[test]
+fn an_update_fetches_exactly_the_new_bytes_and_the_checkpoint() {
+    let (disk, leader, next) = outdated();
+    let before = listed_bytes(&disk);
+    let fetched = back_up(&disk, &leader, next.clone()).expect("no crash");
+    assert_eq!(fetched, listed_bytes(&disk) - before + next.checkpoint_bytes);
+    assert_eq!(load(&disk, dir()).expect("it is complete").0, next);
+    assert_eq!(disk.list(&dir().join("checkpoints")).expect("a directory").len(), 1);
+    assert_eq!(back_up(&disk, &leader, next).expect("no crash"), 0);
+}
+
+#[test]
+fn p1_a_power_loss_at_any_operation_of_an_update_leaves_a_valid_backup_that_the_next_run_completes() {
+    let (original, leader, next) = outdated();
+    for ahead in 1.. {
+        let disk = original.after_process_kill();
+        disk.crash_at(disk.operations() + ahead);
+        let is_done = back_up(&disk, &leader, next.clone()).is_ok();
+        let disk = disk.after_power_loss(ahead);
+        assert_eq!(damaged(&disk), [] as [PathBuf; 0], "after {ahead} operations");
+        back_up(&disk, &leader, next.clone()).expect("no crash");
+        assert_eq!((damaged(&disk).len(), load(&disk, dir()).expect("it is complete").0.log_index), (0, 25));
+        if is_done {
+            return assert!(ahead > 20);
+        }
+    }
+}
+
+#[test]
+fn p11_a_flipped_truncated_or_missing_file_is_named() {
+    let (original, ..) = outdated();
+    for (path, bytes) in files(&original) {
+        let harms: [&dyn Fn(&MemoryDisk); 4] = [
+            &|disk| disk.flip_bit(&path, 0, 1).expect("it has a byte"),
+            &|disk| disk.flip_bit(&path, bytes - 1, 7).expect("it has a byte"),
+            &|disk| disk.open(&path).and_then(|file| file.set_len(bytes - 1)).expect("it is there"),
+            &|disk| disk.remove(&path).expect("it is there"),
+        ];
+        for harm in harms {
+            let disk = original.after_process_kill();
+            harm(&disk);
+            assert!(is_backup(&disk, dir()));
+            assert_eq!(damaged(&disk), std::slice::from_ref(&path));
+        }
+    }
+}
+
+#[test]
+fn an_update_replaces_a_file_that_was_damaged_in_the_backup() {
+    let (original, leader, next) = outdated();
+    for (path, _) in files(&original).into_iter().filter(|(path, _)| !path.ends_with("manifest")) {
+        let disk = original.after_process_kill();
+        disk.flip_bit(&path, 40, 0).expect("it is that long");
+        back_up(&disk, &leader, next.clone()).unwrap_or_else(|error| panic!("{}: {error}", path.display()));
+        assert_eq!(damaged(&disk), [] as [PathBuf; 0]);
+    }
+}
+
+#[test]
+fn a_directory_with_other_data_is_never_written() {
+    let (disk, leader, next) = outdated();
+    let before = disk.digest();
+    let other = back_up(&disk, &leader, Manifest { cluster_id: [8; 16], ..next.clone() });
+    assert!(matches!(other, Err(BackupError::OtherCluster { .. })) && disk.digest() == before);
+    assert!(matches!(require_empty(&disk, dir()), Err(BackupError::NotEmpty { .. })));
+
+    let (of_node, ..) = filled(3);
+    assert!(!is_backup(&of_node, data()));
+    let begun = Download::begin(Arc::new(of_node), data(), next);
+    assert!(matches!(begun.map(drop), Err(BackupError::NotEmpty { name, .. }) if name == "journal"));
+}
+
+#[test]
+fn p11_damage_on_the_leader_fails_the_backup_and_a_copy_reports_it() {
+    let (of_leader, leader, bytes) = filled(20);
+    let loaded = crate::load_checkpoint(&of_leader, data()).expect("it is intact").expect("it is there");
+    let file = &loaded.files.list()[0].path;
+    of_leader.flip_bit(&data().join(file), 40, 0).expect("it is that long");
+    let failed = back_up(&MemoryDisk::new(), &leader, manifest(20, bytes));
+    assert!(
+        matches!(failed, Err(BackupError::DamagedAtSource { file: named }) if Path::new(&named) == Path::new(file))
+    );
+    let copied = copy_checkpoint(&of_leader, (data(), dir()), &loaded, &mut |_| ());
+    assert_eq!(copied.expect("no crash"), [data().join(file)]);
+}

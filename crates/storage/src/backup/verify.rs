@@ -1,0 +1,65 @@
+//! Reads a backup and checks it against its manifest, without changing anything.
+
+use std::io;
+use std::path::Path;
+
+use mortarmq_util::error_chain;
+
+use super::{BackupError, MANIFEST, Manifest};
+use crate::checkpoint::{CHECKPOINTS_DIR, CheckpointFile, LoadedCheckpoint, checkpoint_path, read_checkpoint};
+use crate::disk::{Disk, ReadOnly};
+use crate::staging::crc_of;
+use crate::verify::{Finding, Report, Summary};
+
+/// Reads the manifest and the checkpoint that it names.
+///
+/// # Errors
+/// If either is missing, damaged or unreadable. The error names the file.
+pub fn load(disk: &dyn Disk, dir: &Path) -> Result<(Manifest, LoadedCheckpoint), BackupError> {
+    let manifest = Manifest::read(disk, dir)?.ok_or(BackupError::Incomplete { path: dir.join(MANIFEST.name) })?;
+    let checkpoints = dir.join(CHECKPOINTS_DIR);
+    let loaded = read_checkpoint(&ReadOnly(disk), &checkpoints, manifest.log_index)?;
+    if loaded.meta.commit_index.get() != manifest.commit_index {
+        let path = checkpoint_path(&checkpoints, manifest.log_index);
+        return Err(BackupError::Damaged { path, what: "it is not the checkpoint that the manifest names".to_owned() });
+    }
+    Ok((manifest, loaded))
+}
+
+/// Reads every byte of a backup, and calls `on_finding` for each file that is damaged or missing.
+pub fn verify(disk: &dyn Disk, dir: &Path, on_finding: &mut dyn FnMut(Finding)) -> Summary {
+    let mut report = Report::new(on_finding);
+    match load(disk, dir) {
+        Err(error) => {
+            let checkpoint = Manifest::read(disk, dir).ok().flatten().map(|manifest| manifest.log_index);
+            let path = checkpoint.map(|log_index| checkpoint_path(&dir.join(CHECKPOINTS_DIR), log_index));
+            report.damage(&path.unwrap_or_else(|| dir.join(MANIFEST.name)), 0, error_chain(&error));
+        }
+        Ok((_, loaded)) => {
+            report.read(loaded.bytes);
+            for file in loaded.files.list() {
+                let path = dir.join(&file.path);
+                match check(disk, &path, file) {
+                    Ok(()) => report.read(file.bytes),
+                    Err((offset, what)) => report.damaged_file(&ReadOnly(disk), &path, offset, what),
+                }
+            }
+        }
+    }
+    report.summary()
+}
+
+/// Checks the listed bytes of a file, which an interrupted update may have made longer. The error is an offset and a description.
+fn check(disk: &dyn Disk, path: &Path, listed: &CheckpointFile) -> Result<(), (u64, String)> {
+    let unreadable = |error: io::Error| match error.kind() {
+        io::ErrorKind::NotFound => (0, "the file is missing".to_owned()),
+        _ => (0, format!("the file cannot be read: {error}")),
+    };
+    let file = disk.open_to_read(path).map_err(unreadable)?;
+    let bytes = file.len().map_err(unreadable)?;
+    if bytes < listed.bytes {
+        return Err((bytes, format!("the file is truncated: it has {bytes} of {} bytes", listed.bytes)));
+    }
+    let crc = crc_of(&*file, path, listed.bytes).map_err(|error| (0, error_chain(&error)))?;
+    if crc == listed.crc { Ok(()) } else { Err((0, "the file fails its checksum".to_owned())) }
+}
