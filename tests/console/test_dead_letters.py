@@ -2,6 +2,7 @@
 
 import re
 
+import pytest
 from playwright.sync_api import expect
 
 from browser import create, publish, reject
@@ -15,6 +16,12 @@ def fail(node, count, error):
 
 def unsettled(node):
     return node.http("GET", "/v1/summary").json()["totals"]["dead_letters"]
+
+
+def recreate(node, count, error):
+    node.http("DELETE", "/v1/topics/orders")
+    create(node, "orders")
+    fail(node, count, error)
 
 
 def test_a_purge_needs_confirmation_and_touches_only_its_cause(page, node):
@@ -81,3 +88,28 @@ def test_a_dry_run_says_why_a_dead_letter_cannot_be_redriven(page, node):
     page.get_by_role("button", name="Redrive all").click()
     expect(page.get_by_role("dialog")).to_contain_text("1 from a group that was deleted")
     expect(page.get_by_role("dialog").get_by_role("button")).to_have_text(["Close"])
+
+
+def test_a_recreated_topic_shows_its_own_dead_letters(page, node):
+    create(node, "orders")
+    fail(node, 3, "junk")
+    page.goto(f"{node.console}#/topics/orders/dead-letters")
+    expect(page.locator("tbody tr")).to_contain_text(["junk"])
+    page.get_by_role("link", name="Overview").click()
+    recreate(node, 3, "precious")
+    page.go_back()
+    expect(page.locator("tbody tr")).to_contain_text(["precious"])
+
+
+@pytest.mark.parametrize(("path", "name"), [("", "Purge…"), ("", "Purge all…"), ("/0/1", "Purge…")])
+def test_an_open_dialog_does_not_act_on_a_later_topic_of_the_same_name(page, node, path, name):
+    create(node, "orders")
+    fail(node, 1, "junk")
+    page.goto(f"{node.console}#/topics/orders/dead-letters{path}")
+    page.get_by_role("button", name=name).click()
+    confirm = page.get_by_role("button", name="Purge 1 dead letter")
+    expect(confirm).to_be_visible()
+    recreate(node, 1, "precious")
+    confirm.click()
+    expect(page.get_by_role("dialog")).to_contain_text("deleted and created again")
+    assert unsettled(node) == 1

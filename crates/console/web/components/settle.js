@@ -1,6 +1,6 @@
 // The dialog that redrives or purges dead letters: a dry run, a confirmation, progress, and the result.
 
-import { request, topicPath } from "../lib/api.js";
+import { request, topicId, topicPath } from "../lib/api.js";
 import { h, update } from "../lib/dom.js";
 import { count, plural } from "../lib/format.js";
 import { refresh } from "../lib/live.js";
@@ -9,15 +9,29 @@ import { closeButton, failure, form, openDialog } from "./form.js";
 import { button, field } from "./widgets.js";
 
 /** @import { Child } from "../lib/dom.js" */
+/** @import { Reader } from "../lib/live.js" */
 /** @import { Counts, Progress } from "../lib/types.js" */
 
 /** @typedef {"redrive" | "purge"} Action */
 /** @typedef {{ partition: number, sequence: number }} Place */
-/** @typedef {{ topic: string, action: Action, filters: object[], signal: AbortSignal }} Operation */
+
+/**
+ * @typedef {object} Selection
+ * @property {string} topic
+ * @property {string} id The id that the topic had before the page read its dead letters.
+ * @property {Place[]} [places] All dead letters, if absent.
+ */
+
+/** @typedef {Selection & { action: Action, signal: AbortSignal }} Operation */
 
 /** The most sequences that one request may name. */
 const SEQUENCES_MAX = 1024;
 const PROGRESS_MS = 400;
+
+export const RECREATED = "This topic was deleted and created again since the page read it. Reload the page.";
+
+/** @type {Pick<Reader, "get">} */
+const direct = { get: (path, query) => request("GET", path, { query }) };
 
 const WORDS = {
   redrive: { verb: "Redrive", past: "redriven", effect: "Each returns to the group in which it failed, at attempt 1." },
@@ -40,24 +54,20 @@ const REFUSALS = {
   full: "without room in their group",
 };
 
-/**
- * The buttons that redrive and purge.
- * @param {string} topic
- * @param {Place[] | "all"} selection
- * @returns {Child}
- */
-export function settleButtons(topic, selection) {
-  const [suffix, grant] = [selection === "all" ? " all…" : "…", needs("admin")];
+/** The buttons that redrive and purge. @type {(selection: Selection) => Child} */
+export function settleButtons(selection) {
+  const [suffix, grant] = [selection.places ? "…" : " all…", needs("admin")];
   /** @type {(action: Action) => () => Promise<void>} */
-  const open = (action) => () => settleDialog(topic, action, selection);
+  const open = (action) => () => settleDialog(action, selection);
   return [
     button(`Redrive${suffix}`, open("redrive"), grant),
     button(`Purge${suffix}`, open("purge"), { class: "danger", ...grant }),
   ];
 }
 
-/** @type {(topic: string, action: Action, selection: Place[] | "all") => Promise<void>} */
-async function settleDialog(topic, action, selection) {
+/** @type {(action: Action, selection: Selection) => Promise<void>} */
+async function settleDialog(action, selection) {
+  const { topic, places } = selection;
   const { verb, past, effect } = WORDS[action];
   const content = h("div", { class: "stack" }, h("p", { class: "loading" }, "Dry run…"));
   const close = closeButton("Cancel");
@@ -77,10 +87,11 @@ async function settleDialog(topic, action, selection) {
     stop.abort();
     refresh();
   });
-  const operation = { topic, action, filters: selection === "all" ? [{}] : filtersFor(selection), signal: stop.signal };
+  const operation = { ...selection, action, signal: stop.signal };
+  const filters = places ? filtersFor(places) : [{}];
   let plan;
   try {
-    plan = await run(operation, { dry_run: true });
+    plan = await run(operation, filters, { dry_run: true });
   } catch (error) {
     finish(failure(error));
     return;
@@ -103,7 +114,7 @@ async function settleDialog(topic, action, selection) {
   );
   const fields = [
     forecast,
-    h("p", { class: "muted" }, effect, selection === "all" && " That includes any that arrive before you confirm."),
+    h("p", { class: "muted" }, effect, !places && " That includes any that arrive before you confirm."),
     action === "redrive" && total > 1 && field("Messages per second", rate, "Leave it empty for no limit."),
     meter,
   ];
@@ -112,7 +123,7 @@ async function settleDialog(topic, action, selection) {
     close.focus();
     confirm.disabled = rate.disabled = true;
     try {
-      const counts = await run(operation, { rate: rate.valueAsNumber || undefined }, (done, waitingFor) => {
+      const counts = await run(operation, filters, { rate: rate.valueAsNumber || undefined }, (done, waitingFor) => {
         update(meter, progress(done, total, waitingFor));
       });
       finish(h("p", { class: "notice good" }, `${plural(counts.done, "dead letter")} ${past}.`), refusals(counts));
@@ -139,15 +150,18 @@ function filtersFor(places) {
 /**
  * Makes one request per filter, and sums their counts.
  * @param {Operation} operation
+ * @param {object[]} filters
  * @param {object} options
  * @param {(done: number, waitingFor?: string | null) => void} [onProgress]
  * @returns {Promise<Counts>}
  */
-async function run({ topic, action, filters, signal }, options, onProgress) {
+async function run({ topic, id, action, signal }, filters, options, onProgress) {
   /** @type {Counts} */
   const sum = { matched: 0, done: 0, refused: {} };
   for (const filter of filters) {
     onProgress?.(sum.done);
+    // A request names the topic only by name, and a new topic uses the same sequences again.
+    if ((await topicId(topic, direct)) !== id) throw new Error(RECREATED);
     const finished = new AbortController();
     if (onProgress)
       void watch(topic, finished.signal, (run) => {

@@ -2,6 +2,8 @@
 
 import { authorization, signOut } from "./session.js";
 
+/** @import { Reader } from "./live.js" */
+
 /** A failed request. */
 export class ApiError extends Error {
   /**
@@ -82,3 +84,13 @@ function parse(text) {
 }
 
 const UNKNOWN_OUTCOME = " The change may have been applied.";
+
+/**
+ * What tells a topic from an earlier or later one of the same name.
+ * @type {(topic: string, reader: Pick<Reader, "get">) => Promise<string>}
+ */
+export async function topicId(topic, reader) {
+  /** @type {{ id: string }} */
+  const { id } = await reader.get(topicPath(topic), { partition: 0 });
+  return id;
+}

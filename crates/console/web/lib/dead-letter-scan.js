@@ -24,10 +24,12 @@ export class DeadLetterScan {
 
   /**
    * @param {string} topic
+   * @param {string} id The topic's id, read before anything else.
    * @param {Group} group The group of the dead-letter topic that tracks the unsettled ones.
    */
-  constructor(topic, group) {
+  constructor(topic, id, group) {
     this.topic = topic;
+    this.id = id;
     this.version = versionOf(group);
     this.unread = group.partitions.filter(({ depth }) => depth > 0).map((partition) => ({ ...partition }));
   }

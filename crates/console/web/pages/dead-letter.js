@@ -5,7 +5,7 @@ import { settleButtons } from "../components/settle.js";
 import { timeline } from "../components/timeline.js";
 import { detailHeading } from "../components/topic-frame.js";
 import { card, code, empty, facts } from "../components/widgets.js";
-import { topicPath } from "../lib/api.js";
+import { topicId, topicPath } from "../lib/api.js";
 import { h } from "../lib/dom.js";
 import { count, position, readable, words } from "../lib/format.js";
 import { live } from "../lib/live.js";
@@ -16,14 +16,21 @@ import { topicUrl } from "../lib/urls.js";
 /** @import { DeadLetter } from "../lib/types.js" */
 /** @import { Route } from "../lib/urls.js" */
 
+/** @typedef {{ id: string, letter?: DeadLetter }} Found */
+
 /** @type {(route: Route) => Child} */
 export function deadLetterPage({ signal, topic, partition, sequence }) {
-  /** @type {(reader: Reader) => Promise<{ dead_letters: DeadLetter[] }>} */
-  const load = (reader) =>
-    reader.get(topicPath(topic, "dlq"), { partition, from: sequence, max: 1, max_payload_bytes: SHOWN_BYTES });
-  /** @type {(page: { dead_letters: DeadLetter[] }) => Child} */
-  const view = ({ dead_letters: [letter] }) => {
-    if (letter?.message.sequence !== sequence) {
+  /** @type {(reader: Reader, bytes: number) => Promise<Found>} */
+  const load = async (reader, bytes) => {
+    const id = await topicId(topic, reader);
+    const query = { partition, from: sequence, max: 1, max_payload_bytes: bytes };
+    /** @type {{ dead_letters: DeadLetter[] }} */
+    const { dead_letters } = await reader.get(topicPath(topic, "dlq"), query);
+    return { id, letter: dead_letters.find(({ message }) => message.sequence === sequence) };
+  };
+  /** @type {(found: Found) => Child} */
+  const view = ({ id, letter }) => {
+    if (!letter) {
       return h(
         "div",
         { class: "card" },
@@ -45,12 +52,12 @@ export function deadLetterPage({ signal, topic, partition, sequence }) {
     const contents = h(
       "div",
       { class: "stack" },
-      card("Failure", [failure, error && errorText]),
+      card("Failure", [failure, error && errorText], settleButtons({ topic, id, places: [message] })),
       messageCards({ ...message, headers }),
     );
     return h("div", { class: "columns" }, contents, timeline(signal, { topic, ...origin }));
   };
   const title = `Dead letter ${position(partition, sequence)}`;
-  const actions = settleButtons(topic, [{ partition, sequence }]);
-  return [detailHeading(title, topic, "Dead letters", actions), live(signal, load, view, { once: true })];
+  const content = live(signal, (reader) => load(reader, SHOWN_BYTES), view, { once: true });
+  return [detailHeading(title, topic, "Dead letters"), content];
 }

@@ -4,7 +4,7 @@ import { textOrHex } from "../components/message.js";
 import { progress, settleButtons } from "../components/settle.js";
 import { topicFrame } from "../components/topic-frame.js";
 import { badge, button, card, empty, muted, pager, table, userText } from "../components/widgets.js";
-import { ApiError, topicPath } from "../lib/api.js";
+import { ApiError, topicId, topicPath } from "../lib/api.js";
 import { DeadLetterScan } from "../lib/dead-letter-scan.js";
 import { h } from "../lib/dom.js";
 import { count, dateTime, plural, position, words } from "../lib/format.js";
@@ -41,7 +41,7 @@ export function deadLettersPage({ signal, topic, query }) {
     const cause = causes.find((cause) => cause.reason === reason && cause.error === error);
     const back = h("a", { href: withQuery({}) }, "All causes");
     const gone = h("div", { class: "card" }, empty("No dead letters with this cause", back));
-    const selected = cause ? letterList(topic, cause, page, back) : gone;
+    const selected = cause ? letterList(status.scan, cause, page, back) : gone;
     return [
       h("div", { class: "contents" }, notices(status)),
       reason === null ? causeList(status, causes, page) : selected,
@@ -56,6 +56,7 @@ export function deadLettersPage({ signal, topic, query }) {
 
 /** @type {(reader: Reader, topic: string) => Promise<Status | undefined>} */
 async function load(reader, topic) {
+  const id = await topicId(topic, reader);
   /** @type {Progress} */
   const { running } = await reader.get(topicPath(topic, "dlq", "progress"));
   /** @type {Group} */
@@ -68,8 +69,8 @@ async function load(reader, topic) {
     throw error;
   }
   if (group.depth === 0) return undefined;
-  if (lastScan?.topic !== topic || (!lastScan.isCurrent(group) && group.depth <= FOLLOWED_MAX)) {
-    lastScan = new DeadLetterScan(topic, group);
+  if (lastScan?.id !== id || lastScan.topic !== topic || (!lastScan.isCurrent(group) && group.depth <= FOLLOWED_MAX)) {
+    lastScan = new DeadLetterScan(topic, id, group);
   }
   const scan = lastScan;
   await scan.advance(reader);
@@ -106,15 +107,13 @@ function notices({ group, scan, running }) {
 /** @type {(cause: Cause) => Child} */
 const errorText = ({ error }) => (error ? userText(error) : muted("no error text"));
 
-/** @type {(topic: string, cause: Cause) => Child} */
-const actions = (topic, { letters }) =>
-  settleButtons(
-    topic,
-    letters.map(({ message }) => message),
-  );
+/** @type {(scan: DeadLetterScan, cause: Cause) => Child} */
+const actions = ({ topic, id }, cause) =>
+  settleButtons({ topic, id, places: cause.letters.map(({ message }) => message) });
 
 /** @type {(status: Status, causes: Cause[], page: number) => Child} */
-function causeList({ group, scan: { topic } }, causes, page) {
+function causeList({ group, scan }, causes, page) {
+  const { topic, id } = scan;
   const list = table(
     "Causes",
     [
@@ -128,18 +127,18 @@ function causeList({ group, scan: { topic } }, causes, page) {
       {
         title: "Actions",
         class: "number optional",
-        cell: (cause) => h("div", { class: "row actions small" }, actions(topic, cause)),
+        cell: (cause) => h("div", { class: "row actions small" }, actions(scan, cause)),
       },
     ],
     causes.slice((page - 1) * PAGE_SIZE, page * PAGE_SIZE),
     ({ reason, error }) => `${reason} ${error}`,
   );
   const paging = pager({ page, size: PAGE_SIZE, total: causes.length }, (page) => withQuery({ page }));
-  return card(plural(group.depth, "dead letter"), [list, paging], settleButtons(topic, "all"));
+  return card(plural(group.depth, "dead letter"), [list, paging], settleButtons({ topic, id }));
 }
 
-/** @type {(topic: string, cause: Cause, page: number, back: Child) => Child} */
-function letterList(topic, cause, page, back) {
+/** @type {(scan: DeadLetterScan, cause: Cause, page: number, back: Child) => Child} */
+function letterList(scan, cause, page, back) {
   const { reason, error, letters } = cause;
   const list = table(
     "Dead letters",
@@ -148,7 +147,7 @@ function letterList(topic, cause, page, back) {
         title: "Dead letter",
         class: "tight",
         cell: ({ message: { partition, sequence } }) =>
-          h("a", { href: topicUrl(topic, "dead-letters", partition, sequence) }, position(partition, sequence)),
+          h("a", { href: topicUrl(scan.topic, "dead-letters", partition, sequence) }, position(partition, sequence)),
       },
       { title: "Failed", class: "tight optional", cell: ({ message }) => dateTime(message.timestamp * 1000) },
       { title: "Group", class: "tight", cell: ({ origin }) => origin.path.split("/")[1] },
@@ -164,5 +163,5 @@ function letterList(topic, cause, page, back) {
   );
   const paging = pager({ page, size: PAGE_SIZE, total: letters.length }, (page) => withQuery({ reason, error, page }));
   const description = h("p", {}, badge(words(reason), "bad"), " ", errorText(cause));
-  return card(plural(letters.length, "dead letter"), [description, list, paging], [back, actions(topic, cause)]);
+  return card(plural(letters.length, "dead letter"), [description, list, paging], [back, actions(scan, cause)]);
 }
