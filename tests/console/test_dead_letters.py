@@ -43,7 +43,7 @@ def test_a_purge_needs_confirmation_and_touches_only_its_cause(page, node):
     fail(node, 1, "card declined")
     confirm.click()
     expect(page.get_by_role("dialog")).to_contain_text("40 dead letters purged")
-    expect(rows).to_contain_text(["3rejectedtimed out", "1rejectedcard declined"])
+    expect(rows).to_contain_text(["1rejectedcard declined", "3rejectedtimed out"])
 
 
 def test_a_redrive_shows_its_progress_and_can_be_stopped(page, node):
@@ -113,3 +113,32 @@ def test_an_open_dialog_does_not_act_on_a_later_topic_of_the_same_name(page, nod
     confirm.click()
     expect(page.get_by_role("dialog")).to_contain_text("deleted and created again")
     assert unsettled(node) == 1
+
+
+def test_a_dialog_names_its_cause(page, node):
+    create(node, "orders")
+    fail(node, 2, "card declined")
+    for path, name in [("", "Purge…"), ("?reason=rejected&error=card+declined", "Redrive…"), ("/0/1", "Purge…")]:
+        page.goto(f"{node.console}#/topics/orders/dead-letters{path}")
+        page.reload()
+        page.get_by_role("button", name=name).click()
+        expect(page.get_by_role("dialog")).to_contain_text("rejected card declined")
+
+
+def test_causes_keep_their_place_and_the_focus(page, node):
+    create(node, "orders")
+    fail(node, 5, "junk")
+    fail(node, 4, "precious")
+    page.goto(f"{node.console}#/topics/orders/dead-letters")
+    rows = page.locator("tbody tr")
+    purge = rows.filter(has_text="precious").get_by_role("button", name="Purge")
+    purge.focus()
+    fail(node, 2, "precious")
+    expect(rows).to_contain_text(["5rejectedjunk", "6rejectedprecious"])
+    node.http("POST", "/v1/topics/orders/dlq", {"action": "purge", "limit": 5})
+    expect(rows).to_have_count(1)
+    expect(purge).to_be_focused()
+    top = purge.bounding_box()["y"]
+    fail(node, 500, "flood")
+    expect(page.get_by_text("have changed")).to_be_visible()
+    assert purge.bounding_box()["y"] == top

@@ -2,11 +2,11 @@
 
 import { request, topicId, topicPath } from "../lib/api.js";
 import { h, update } from "../lib/dom.js";
-import { count, plural } from "../lib/format.js";
+import { count, plural, words } from "../lib/format.js";
 import { refresh } from "../lib/live.js";
 import { needs } from "../lib/session.js";
 import { closeButton, failure, form, openDialog } from "./form.js";
-import { button, field } from "./widgets.js";
+import { badge, button, field, muted, userText } from "./widgets.js";
 
 /** @import { Child } from "../lib/dom.js" */
 /** @import { Reader } from "../lib/live.js" */
@@ -20,6 +20,7 @@ import { button, field } from "./widgets.js";
  * @property {string} topic
  * @property {string} id The id that the topic had before the page read its dead letters.
  * @property {Place[]} [places] All dead letters, if absent.
+ * @property {{ reason: string, error: string }} [cause] What the places have in common.
  */
 
 /** @typedef {Selection & { action: Action, signal: AbortSignal }} Operation */
@@ -54,6 +55,12 @@ const REFUSALS = {
   full: "without room in their group",
 };
 
+/** @type {(cause: { error: string }) => Child} */
+export const errorText = ({ error }) => (error ? userText(error) : muted("no error text"));
+
+/** @type {(cause: { reason: string, error: string }) => Child} */
+export const causeLine = (cause) => h("p", {}, badge(words(cause.reason), "bad"), " ", errorText(cause));
+
 /** The buttons that redrive and purge. @type {(selection: Selection) => Child} */
 export function settleButtons(selection) {
   const [suffix, grant] = [selection.places ? "…" : " all…", needs("admin")];
@@ -67,12 +74,12 @@ export function settleButtons(selection) {
 
 /** @type {(action: Action, selection: Selection) => Promise<void>} */
 async function settleDialog(action, selection) {
-  const { topic, places } = selection;
+  const { topic, places, cause } = selection;
   const { verb, past, effect } = WORDS[action];
   const content = h("div", { class: "stack" }, h("p", { class: "loading" }, "Dry run…"));
   const close = closeButton("Cancel");
   const stop = new AbortController();
-  const dialog = openDialog(`${verb} dead letters of ${topic}`, content);
+  const dialog = openDialog(`${verb} dead letters of ${topic}`, cause && causeLine(cause), content);
   /** @type {(...children: Child[]) => void} */
   const finish = (...children) => {
     close.textContent = "Close";

@@ -5,7 +5,7 @@ import { topicPath } from "./api.js";
 /** @import { Reader } from "./live.js" */
 /** @import { DeadLetter, Group } from "./types.js" */
 
-/** @typedef {{ reason: string, error: string, letters: DeadLetter[] }} Cause */
+/** @typedef {{ key: string, reason: string, error: string, letters: DeadLetter[] }} Cause */
 
 /** The records that one step reads. Settled dead letters count too, because the API lists them. */
 const STEP = 2000;
@@ -57,11 +57,16 @@ export class DeadLetterScan {
     this.wantsMore = false;
   }
 
-  /** The most frequent cause comes first. @returns {Cause[]} */
-  causes() {
-    const groups = Map.groupBy(this.letters, ({ reason, error }) => `${reason} ${error}`);
-    return [...groups.values()]
-      .map((letters) => ({ reason: letters[0]?.reason ?? "", error: letters[0]?.error ?? "", letters }))
-      .sort((one, other) => other.letters.length - one.letters.length);
+  /**
+   * Causes that are already shown keep their order. The others follow, the most frequent first.
+   * @type {(shown: Cause[]) => Cause[]}
+   */
+  causes(shown) {
+    const ranks = new Map(shown.map(({ key }, index) => [key, index]));
+    /** @type {(cause: Cause) => number} */
+    const rank = ({ key }) => ranks.get(key) ?? ranks.size;
+    return [...Map.groupBy(this.letters, ({ reason, error }) => `${reason} ${error}`)]
+      .map(([key, letters]) => ({ key, reason: letters[0]?.reason ?? "", error: letters[0]?.error ?? "", letters }))
+      .sort((one, other) => rank(one) - rank(other) || other.letters.length - one.letters.length);
   }
 }

@@ -37,6 +37,12 @@ export function svg(tag, attributes, ...children) {
 export function update(parent, ...children) {
   const wanted = nodes(children);
   wanted.forEach((next, index) => {
+    // Removing the rows above a surviving one keeps its focus, which moving or replacing it would not.
+    if (next instanceof Element && next.hasAttribute("data-key")) {
+      const rest = [...parent.childNodes].slice(index);
+      const gone = rest.findIndex((node) => node instanceof Element && isReusable(node, next));
+      for (const node of rest.slice(0, Math.max(gone, 0))) node.remove();
+    }
     const current = parent.childNodes[index];
     if (!current) {
       parent.append(next);

@@ -52,7 +52,7 @@ export function deadLetterPage({ signal, topic, partition, sequence }) {
     const contents = h(
       "div",
       { class: "stack" },
-      card("Failure", [failure, error && errorText], settleButtons({ topic, id, places: [message] })),
+      card("Failure", [failure, error && errorText], settleButtons({ topic, id, cause: letter, places: [message] })),
       messageCards({ ...message, headers }),
     );
     return h("div", { class: "columns" }, contents, timeline(signal, { topic, ...origin }));

@@ -1,9 +1,9 @@
 // A topic's dead letters, grouped by reason and error text. Selecting a cause lists its dead letters.
 
 import { textOrHex } from "../components/message.js";
-import { progress, settleButtons } from "../components/settle.js";
+import { causeLine, errorText, progress, settleButtons } from "../components/settle.js";
 import { topicFrame } from "../components/topic-frame.js";
-import { badge, button, card, empty, muted, pager, table, userText } from "../components/widgets.js";
+import { badge, button, card, empty, muted, pager, table } from "../components/widgets.js";
 import { ApiError, topicId, topicPath } from "../lib/api.js";
 import { DeadLetterScan } from "../lib/dead-letter-scan.js";
 import { h } from "../lib/dom.js";
@@ -34,10 +34,12 @@ export function deadLettersPage({ signal, topic, query }) {
     query.get("error") ?? "",
     Math.max(1, numberIn(query, "page") ?? 1),
   ];
+  /** @type {Cause[]} */
+  let causes = [];
   /** @type {(status: Status | undefined) => Child} */
   const view = (status) => {
     if (!status) return h("div", { class: "card" }, noDeadLetters());
-    const causes = status.scan.causes();
+    causes = status.scan.causes(causes);
     const cause = causes.find((cause) => cause.reason === reason && cause.error === error);
     const back = h("a", { href: withQuery({}) }, "All causes");
     const gone = h("div", { class: "card" }, empty("No dead letters with this cause", back));
@@ -91,25 +93,22 @@ function notices({ group, scan, running }) {
     scan.wantsMore = true;
     refresh();
   };
-  const covered = `The causes cover the first ${plural(scan.letters.length, "dead letter")}.`;
-  return [
-    !scan.isCurrent(group) &&
-      h(
-        "p",
-        { class: "notice warn" },
-        "The dead letters have changed since this list was read.",
-        button("Read again", readAgain),
-      ),
-    scan.unread.length > 0 && h("p", { class: "notice info" }, covered, button("Read more", readMore)),
-  ];
+  const [isCurrent, isPartial] = [scan.isCurrent(group), scan.unread.length > 0];
+  // The notice is always there, because one that appeared would push another row under the pointer.
+  return h(
+    "p",
+    { class: isCurrent ? "notice info" : "notice warn" },
+    isPartial && `The causes cover the first ${plural(scan.letters.length, "dead letter")}. `,
+    isCurrent
+      ? !isPartial && "The causes cover all dead letters."
+      : "The dead letters have changed since they were read.",
+    h("span", { class: "row" }, button("Read again", readAgain), isPartial && button("Read more", readMore)),
+  );
 }
-
-/** @type {(cause: Cause) => Child} */
-const errorText = ({ error }) => (error ? userText(error) : muted("no error text"));
 
 /** @type {(scan: DeadLetterScan, cause: Cause) => Child} */
 const actions = ({ topic, id }, cause) =>
-  settleButtons({ topic, id, places: cause.letters.map(({ message }) => message) });
+  settleButtons({ topic, id, cause, places: cause.letters.map(({ message }) => message) });
 
 /** @type {(status: Status, causes: Cause[], page: number) => Child} */
 function causeList({ group, scan }, causes, page) {
@@ -131,7 +130,7 @@ function causeList({ group, scan }, causes, page) {
       },
     ],
     causes.slice((page - 1) * PAGE_SIZE, page * PAGE_SIZE),
-    ({ reason, error }) => `${reason} ${error}`,
+    ({ key }) => key,
   );
   const paging = pager({ page, size: PAGE_SIZE, total: causes.length }, (page) => withQuery({ page }));
   return card(plural(group.depth, "dead letter"), [list, paging], settleButtons({ topic, id }));
@@ -162,6 +161,5 @@ function letterList(scan, cause, page, back) {
     ({ message }) => String([message.partition, message.sequence]),
   );
   const paging = pager({ page, size: PAGE_SIZE, total: letters.length }, (page) => withQuery({ reason, error, page }));
-  const description = h("p", {}, badge(words(reason), "bad"), " ", errorText(cause));
-  return card(plural(letters.length, "dead letter"), [description, list, paging], [back, actions(scan, cause)]);
+  return card(plural(letters.length, "dead letter"), [causeLine(cause), list, paging], [back, actions(scan, cause)]);
 }
