@@ -5,7 +5,7 @@ import re
 import pytest
 from playwright.sync_api import expect
 
-from browser import create, publish, reject
+from browser import consume, create, publish, reject, settle
 from harness import until
 
 
@@ -142,3 +142,30 @@ def test_causes_keep_their_place_and_the_focus(page, node):
     fail(node, 500, "flood")
     expect(page.get_by_text("have changed")).to_be_visible()
     assert purge.bounding_box()["y"] == top
+
+
+@pytest.mark.parametrize("verb", ["Purge", "Redrive"])
+def test_dead_letters_that_arrive_after_the_dry_run_stay(page, node, verb):
+    create(node, "orders", partitions=2)
+    publish(node, "orders", [{"payload": 1, "partition": partition} for partition in range(2)])
+    reject(node, "orders", 2, "junk")
+    page.goto(f"{node.console}#/topics/orders/dead-letters")
+    page.get_by_role("button", name=f"{verb} all").click()
+    confirm = page.get_by_role("button", name=f"{verb} 2 dead letters")
+    expect(confirm).to_be_visible()
+    fail(node, 30, "precious")
+    confirm.click()
+    expect(page.get_by_role("dialog").locator(".notice.good")).to_have_text(re.compile("^2 dead letters"))
+    expect(page.locator("tbody tr")).to_have_text([re.compile("^30rejectedprecious")])
+
+
+def test_the_button_counts_dead_letters_that_may_qualify_later(page, node):
+    create(node, "orders")
+    fail(node, 3, "junk")
+    handles = consume(node, "$dlq.orders")
+    page.goto(f"{node.console}#/topics/orders/dead-letters")
+    page.get_by_role("button", name="Redrive all").click()
+    expect(page.get_by_role("dialog")).to_contain_text("2 dead letters would be redriven")
+    settle(node, "$dlq.orders", handles, extend=0)
+    page.get_by_role("button", name="Redrive up to 3 dead letters").click()
+    expect(page.get_by_role("dialog")).to_contain_text("3 dead letters redriven")

@@ -10,10 +10,11 @@ import { badge, button, field, muted, userText } from "./widgets.js";
 
 /** @import { Child } from "../lib/dom.js" */
 /** @import { Reader } from "../lib/live.js" */
-/** @import { Counts, Progress } from "../lib/types.js" */
+/** @import { Counts, Group, Progress } from "../lib/types.js" */
 
 /** @typedef {"redrive" | "purge"} Action */
 /** @typedef {{ partition: number, sequence: number }} Place */
+/** @typedef {{ partition: number, sequences?: number[], limit?: number }} Filter */
 
 /**
  * @typedef {object} Selection
@@ -95,10 +96,9 @@ async function settleDialog(action, selection) {
     refresh();
   });
   const operation = { ...selection, action, signal: stop.signal };
-  const filters = places ? filtersFor(places) : [{}];
   let plan;
   try {
-    plan = await run(operation, filters, { dry_run: true });
+    plan = await dryRun(operation);
   } catch (error) {
     finish(failure(error));
     return;
@@ -112,16 +112,18 @@ async function settleDialog(action, selection) {
     finish(forecast);
     return;
   }
+  const { filters, matched } = plan;
   const rate = h("input", { type: "number", min: 1, max: 1_000_000 });
   const meter = h("div", { class: "stack" });
   const confirm = h(
     "button",
     { class: action === "purge" ? "danger solid" : "primary" },
-    `${verb} ${plural(total, "dead letter")}`,
+    // One that is left out now may qualify by the time that it is reached.
+    `${verb} ${matched > total ? "up to " : ""}${plural(matched, "dead letter")}`,
   );
   const fields = [
     forecast,
-    h("p", { class: "muted" }, effect, !places && " That includes any that arrive before you confirm."),
+    h("p", { class: "muted" }, effect, !places && " Dead letters that arrive after the dry run stay."),
     action === "redrive" && total > 1 && field("Messages per second", rate, "Leave it empty for no limit."),
     meter,
   ];
@@ -130,8 +132,8 @@ async function settleDialog(action, selection) {
     close.focus();
     confirm.disabled = rate.disabled = true;
     try {
-      const counts = await run(operation, filters, { rate: rate.valueAsNumber || undefined }, (done, waitingFor) => {
-        update(meter, progress(done, total, waitingFor));
+      const counts = await run(operation, filters, rate.valueAsNumber || undefined, (done, waitingFor) => {
+        update(meter, progress(done, matched, waitingFor));
       });
       finish(h("p", { class: "notice good" }, `${plural(counts.done, "dead letter")} ${past}.`), refusals(counts));
     } catch (error) {
@@ -144,7 +146,7 @@ async function settleDialog(action, selection) {
   close.focus();
 }
 
-/** Names each dead letter, so that the operation touches exactly those that the page showed. @type {(places: Place[]) => object[]} */
+/** Names each dead letter, so that the operation touches exactly those that the page showed. @type {(places: Place[]) => Filter[]} */
 function filtersFor(places) {
   return [...Map.groupBy(places, (place) => place.partition)].flatMap(([partition, all]) =>
     Array.from({ length: Math.ceil(all.length / SEQUENCES_MAX) }, (_, index) => ({
@@ -154,36 +156,67 @@ function filtersFor(places) {
   );
 }
 
+/** @type {(topic: string) => Promise<Group>} */
+const deadLetterGroup = (topic) => request("GET", topicPath(`$dlq.${topic}`, "groups", "default"));
+
+/** A request names the topic only by name, and a new topic reuses the sequences. @type {(selection: Selection) => Promise<void>} */
+async function checkTopic({ topic, id }) {
+  if ((await topicId(topic, direct)) !== id) throw new Error(RECREATED);
+}
+
+/** Makes one request, and adds its counts to `sum`. @type {(operation: Operation, options: object, sum: Counts) => Promise<Counts>} */
+async function send({ topic, action, signal }, options, sum) {
+  /** @type {Counts} */
+  const counts = await request("POST", topicPath(topic, "dlq"), { body: { action, ...options }, signal });
+  sum.matched += counts.matched;
+  sum.done += counts.done;
+  for (const [reason, value] of Object.entries(counts.refused))
+    sum.refused[reason] = (sum.refused[reason] ?? 0) + value;
+  return counts;
+}
+
+/**
+ * Counts the selection, and returns filters that are limited to those counts. Each partition has its own limit, or new
+ * dead letters of one would take the place of old ones of the next.
+ * @type {(operation: Operation) => Promise<Counts & { filters: Filter[] }>}
+ */
+async function dryRun(operation) {
+  await checkTopic(operation);
+  const { topic, places } = operation;
+  const filters = places
+    ? filtersFor(places)
+    : (await deadLetterGroup(topic)).partitions
+        .filter(({ depth }) => depth > 0)
+        .map(({ partition }) => ({ partition }));
+  /** @type {Counts & { filters: Filter[] }} */
+  const plan = { matched: 0, done: 0, refused: {}, filters: [] };
+  for (const filter of filters) {
+    const { matched } = await send(operation, { ...filter, dry_run: true }, plan);
+    if (matched > 0) plan.filters.push({ ...filter, limit: matched });
+  }
+  return plan;
+}
+
 /**
  * Makes one request per filter, and sums their counts.
  * @param {Operation} operation
- * @param {object[]} filters
- * @param {object} options
- * @param {(done: number, waitingFor?: string | null) => void} [onProgress]
+ * @param {Filter[]} filters
+ * @param {number | undefined} rate
+ * @param {(done: number, waitingFor?: string | null) => void} onProgress
  * @returns {Promise<Counts>}
  */
-async function run({ topic, id, action, signal }, filters, options, onProgress) {
+async function run(operation, filters, rate, onProgress) {
   /** @type {Counts} */
   const sum = { matched: 0, done: 0, refused: {} };
   for (const filter of filters) {
-    onProgress?.(sum.done);
-    // A request names the topic only by name, and a new topic uses the same sequences again.
-    if ((await topicId(topic, direct)) !== id) throw new Error(RECREATED);
+    onProgress(sum.done);
+    await checkTopic(operation);
     const finished = new AbortController();
-    if (onProgress)
-      void watch(topic, finished.signal, (run) => {
-        onProgress(sum.done + run.done, run.waiting_for);
-      });
+    void watch(operation.topic, finished.signal, (run) => {
+      onProgress(sum.done + run.done, run.waiting_for);
+    });
     try {
-      /** @type {Counts} */
-      const counts = await request("POST", topicPath(topic, "dlq"), {
-        body: { action, ...filter, ...options },
-        signal,
-      });
-      sum.matched += counts.matched;
-      sum.done += counts.done;
-      for (const [reason, value] of Object.entries(counts.refused))
-        sum.refused[reason] = (sum.refused[reason] ?? 0) + value;
+      await send(operation, { ...filter, rate }, sum);
     } finally {
       finished.abort();
     }
