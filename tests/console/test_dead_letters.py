@@ -1,6 +1,7 @@
 """Grouping, redriving and purging dead letters."""
 
 import re
+import time
 
 import pytest
 from playwright.sync_api import expect
@@ -169,3 +170,16 @@ def test_the_button_counts_dead_letters_that_may_qualify_later(page, node):
     settle(node, "$dlq.orders", handles, extend=0)
     page.get_by_role("button", name="Redrive up to 3 dead letters").click()
     expect(page.get_by_role("dialog")).to_contain_text("3 dead letters redriven")
+
+
+def test_a_redrive_keeps_its_rate_across_partitions(page, node):
+    create(node, "orders", partitions=6)
+    publish(node, "orders", [{"payload": 1, "partition": partition} for partition in range(6)])
+    reject(node, "orders", 6, "timed out")
+    page.goto(f"{node.console}#/topics/orders/dead-letters")
+    page.get_by_role("button", name="Redrive…").click()
+    page.get_by_label("Messages per second").fill("2")
+    started = time.monotonic()
+    page.keyboard.press("Enter")
+    expect(page.get_by_role("dialog")).to_contain_text("6 dead letters redriven")
+    assert time.monotonic() - started >= 2.5

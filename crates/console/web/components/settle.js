@@ -35,6 +35,9 @@ export const RECREATED = "This topic was deleted and created again since the pag
 /** @type {Pick<Reader, "get">} */
 const direct = { get: (path, query) => request("GET", path, { query }) };
 
+/** @type {(ms: number) => Promise<void>} */
+const sleep = (ms) => new Promise((resolve) => setTimeout(resolve, ms));
+
 const WORDS = {
   redrive: { verb: "Redrive", past: "redriven", effect: "Each returns to the group in which it failed, at attempt 1." },
   purge: {
@@ -210,6 +213,8 @@ async function run(operation, filters, rate, onProgress) {
   const sum = { matched: 0, done: 0, refused: {} };
   for (const filter of filters) {
     onProgress(sum.done);
+    // The node paces each request by itself, and takes its first dead letter at once.
+    if (rate && sum.done > 0) await sleep(1000 / rate);
     await checkTopic(operation);
     const finished = new AbortController();
     void watch(operation.topic, finished.signal, (run) => {
@@ -227,7 +232,7 @@ async function run(operation, filters, rate, onProgress) {
 /** @type {(topic: string, signal: AbortSignal, report: (run: NonNullable<Progress["running"]>) => void) => Promise<void>} */
 async function watch(topic, signal, report) {
   while (!signal.aborted) {
-    await new Promise((resolve) => setTimeout(resolve, PROGRESS_MS));
+    await sleep(PROGRESS_MS);
     try {
       /** @type {Progress} */
       const { running } = await request("GET", topicPath(topic, "dlq", "progress"), { signal });
