@@ -183,3 +183,15 @@ def test_a_redrive_keeps_its_rate_across_partitions(page, node):
     page.keyboard.press("Enter")
     expect(page.get_by_role("dialog")).to_contain_text("6 dead letters redriven")
     assert time.monotonic() - started >= 2.5
+
+
+def test_a_purged_cause_leaves_a_long_list(page, node):
+    create(node, "orders")
+    fail(node, 300, "junk")
+    fail(node, 250, "timed out")
+    page.goto(f"{node.console}#/topics/orders/dead-letters")
+    rows = page.locator("tbody tr")
+    rows.first.get_by_role("button", name="Purge").click()
+    page.get_by_role("button", name="Purge 300").click()
+    page.get_by_role("button", name="Close").click()
+    expect(rows).to_have_text([re.compile("^250rejectedtimed out")])

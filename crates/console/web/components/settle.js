@@ -1,6 +1,7 @@
 // The dialog that redrives or purges dead letters: a dry run, a confirmation, progress, and the result.
 
 import { request, topicId, topicPath } from "../lib/api.js";
+import { readAgain } from "../lib/dead-letter-scan.js";
 import { h, update } from "../lib/dom.js";
 import { count, plural, words } from "../lib/format.js";
 import { refresh } from "../lib/live.js";
@@ -142,7 +143,7 @@ async function settleDialog(action, selection) {
     } catch (error) {
       finish(failure(error), h("p", {}, `What was already ${past} stays so. Start again to continue with the rest.`));
     }
-    refresh();
+    readAgain();
     return undefined;
   };
   content.replaceChildren(form(fields, [close, confirm], submit));

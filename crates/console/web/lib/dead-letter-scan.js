@@ -1,6 +1,7 @@
 // Reads a topic's unsettled dead letters without their payloads, a bounded number at a time, and groups them by cause.
 
-import { topicPath } from "./api.js";
+import { ApiError, topicId, topicPath } from "./api.js";
+import { refresh } from "./live.js";
 
 /** @import { Reader } from "./live.js" */
 /** @import { DeadLetter, Group } from "./types.js" */
@@ -12,6 +13,40 @@ const STEP = 2000;
 const PAGE = 500;
 /** The least that a request counts for, so that a step through many small partitions is short too. */
 const REQUEST_COST = 20;
+/** Up to this many dead letters are read again whenever they change. More are read only on request. */
+const FOLLOWED_MAX = 200;
+
+/** Kept so that selecting a cause or turning a page does not repeat it. @type {{ key: string, scan: DeadLetterScan } | undefined} */
+let last;
+let rereads = 0;
+
+/** Discards what was read, including by a refresh that is under way. @returns {void} */
+export function readAgain() {
+  rereads++;
+  refresh();
+}
+
+/** @type {(reader: Reader, topic: string) => Promise<{ group: Group, scan: DeadLetterScan } | undefined>} */
+export async function scanDeadLetters(reader, topic) {
+  const id = await topicId(topic, reader);
+  const key = String([topic, id, rereads]);
+  /** @type {Group} */
+  let group;
+  try {
+    group = await reader.get(topicPath(`$dlq.${topic}`, "groups", "default"));
+  } catch (error) {
+    // The dead-letter topic is created with the first dead letter.
+    if (error instanceof ApiError && error.status === 404) return undefined;
+    throw error;
+  }
+  if (group.depth === 0) return undefined;
+  if (last?.key !== key || (!last.scan.isCurrent(group) && group.depth <= FOLLOWED_MAX)) {
+    last = { key, scan: new DeadLetterScan(topic, id, group) };
+  }
+  const { scan } = last;
+  await scan.advance(reader);
+  return { group, scan };
+}
 
 /** @type {(group: Group) => string} */
 const versionOf = ({ produced, depth }) => String([produced, depth]);
@@ -50,8 +85,8 @@ export class DeadLetterScan {
       this.letters.push(...unsettled);
       budget -= Math.max(page.length, REQUEST_COST);
       next.depth -= unsettled.length;
-      const last = page.at(-1);
-      if (last && next.depth > 0) next.floor = last.message.sequence + 1;
+      const end = page.at(-1);
+      if (end && next.depth > 0) next.floor = end.message.sequence + 1;
       else this.unread.shift();
     }
     this.wantsMore = false;

@@ -4,15 +4,15 @@ import { textOrHex } from "../components/message.js";
 import { causeLine, errorText, progress, settleButtons } from "../components/settle.js";
 import { topicFrame } from "../components/topic-frame.js";
 import { badge, button, card, empty, muted, pager, table } from "../components/widgets.js";
-import { ApiError, topicId, topicPath } from "../lib/api.js";
-import { DeadLetterScan } from "../lib/dead-letter-scan.js";
+import { topicPath } from "../lib/api.js";
+import { readAgain, scanDeadLetters } from "../lib/dead-letter-scan.js";
 import { h } from "../lib/dom.js";
 import { count, dateTime, plural, position, words } from "../lib/format.js";
 import { live, refresh } from "../lib/live.js";
 import { numberIn, topicUrl, withQuery } from "../lib/urls.js";
 import { noDeadLetters } from "./topics.js";
 
-/** @import { Cause } from "../lib/dead-letter-scan.js" */
+/** @import { Cause, DeadLetterScan } from "../lib/dead-letter-scan.js" */
 /** @import { Child } from "../lib/dom.js" */
 /** @import { Reader } from "../lib/live.js" */
 /** @import { Group, Progress } from "../lib/types.js" */
@@ -21,11 +21,6 @@ import { noDeadLetters } from "./topics.js";
 /** @typedef {{ group: Group, scan: DeadLetterScan, running: Progress["running"] }} Status */
 
 const PAGE_SIZE = 25;
-/** Up to this many dead letters are read again whenever they change. More are read only on request. */
-const FOLLOWED_MAX = 200;
-
-/** The last scan, so that selecting a cause or turning a page does not repeat it. @type {DeadLetterScan | undefined} */
-let lastScan;
 
 /** @type {(route: Route) => Child} */
 export function deadLettersPage({ signal, topic, query }) {
@@ -58,25 +53,10 @@ export function deadLettersPage({ signal, topic, query }) {
 
 /** @type {(reader: Reader, topic: string) => Promise<Status | undefined>} */
 async function load(reader, topic) {
-  const id = await topicId(topic, reader);
   /** @type {Progress} */
   const { running } = await reader.get(topicPath(topic, "dlq", "progress"));
-  /** @type {Group} */
-  let group;
-  try {
-    group = await reader.get(topicPath(`$dlq.${topic}`, "groups", "default"));
-  } catch (error) {
-    // The dead-letter topic is created with the first dead letter.
-    if (error instanceof ApiError && error.status === 404) return undefined;
-    throw error;
-  }
-  if (group.depth === 0) return undefined;
-  if (lastScan?.id !== id || lastScan.topic !== topic || (!lastScan.isCurrent(group) && group.depth <= FOLLOWED_MAX)) {
-    lastScan = new DeadLetterScan(topic, id, group);
-  }
-  const scan = lastScan;
-  await scan.advance(reader);
-  return { group, scan, running };
+  const found = await scanDeadLetters(reader, topic);
+  return found && { ...found, running };
 }
 
 /** @type {(status: Status) => Child} */
@@ -85,10 +65,6 @@ function notices({ group, scan, running }) {
     const title = running.action === "purge" ? "A purge is running" : "A redrive is running";
     return card(title, progress(running.done, running.done + running.remaining, running.waiting_for));
   }
-  const readAgain = () => {
-    lastScan = undefined;
-    refresh();
-  };
   const readMore = () => {
     scan.wantsMore = true;
     refresh();
