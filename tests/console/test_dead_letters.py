@@ -58,6 +58,24 @@ def test_a_redrive_shows_its_progress_and_can_be_stopped(page, node):
     page.get_by_role("button", name="Stop").click()
     until(lambda: not node.http("GET", "/v1/topics/orders/dlq/progress").json()["running"], timeout_s=10)
     assert 0 < unsettled(node) < 500
+    expect(page.get_by_role("dialog")).to_contain_text("Stopped")
+    expect(page.get_by_role("dialog")).to_contain_text(f"Stopped: {500 - unsettled(node)} dead letter")
+
+
+def test_a_stopped_purge_says_how_many_were_done(page, node):
+    create(node, "orders")
+    fail(node, 5, "junk")
+    node.http("POST", "/v1/topics/orders/dlq", {"action": "purge", "limit": 2})
+    page.goto(f"{node.console}#/topics/orders/dead-letters")
+    page.get_by_role("button", name="Purge all").click()
+    confirm = page.get_by_role("button", name="Purge 3")
+    expect(confirm).to_be_visible()
+    # The node purges one, and the page gets no response.
+    page.route("**/dlq", lambda route: route.fetch(post_data={"action": "purge", "limit": 1}), times=1)
+    confirm.click()
+    expect(page.get_by_role("heading", name="2 dead letters")).to_be_attached()
+    page.get_by_role("button", name="Stop").click()
+    expect(page.get_by_role("dialog")).to_contain_text("Stopped: 1 dead letter purged")
 
 
 def test_many_dead_letters_are_read_in_steps_and_redriven_by_cause(page, node):

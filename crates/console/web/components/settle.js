@@ -40,10 +40,16 @@ const direct = { get: (path, query) => request("GET", path, { query }) };
 const sleep = (ms) => new Promise((resolve) => setTimeout(resolve, ms));
 
 const WORDS = {
-  redrive: { verb: "Redrive", past: "redriven", effect: "Each returns to the group in which it failed, at attempt 1." },
+  redrive: {
+    verb: "Redrive",
+    past: "redriven",
+    counter: "redriven",
+    effect: "Each returns to the group in which it failed, at attempt 1.",
+  },
   purge: {
     verb: "Purge",
     past: "purged",
+    counter: "purge",
     effect: "They are dropped and can no longer be redriven. This cannot be undone.",
   },
 };
@@ -80,14 +86,13 @@ export function settleButtons(selection) {
 /** @type {(action: Action, selection: Selection) => Promise<void>} */
 async function settleDialog(action, selection) {
   const { topic, places, cause } = selection;
-  const { verb, past, effect } = WORDS[action];
+  const { verb, past, counter, effect } = WORDS[action];
   const content = h("div", { class: "stack" }, h("p", { class: "loading" }, "Dry run…"));
-  const close = closeButton("Cancel");
   const stop = new AbortController();
   const dialog = openDialog(`${verb} dead letters of ${topic}`, cause && causeLine(cause), content);
   /** @type {(...children: Child[]) => void} */
   const finish = (...children) => {
-    close.textContent = "Close";
+    const close = closeButton("Close");
     content.replaceChildren(
       h("div", { class: "stack", role: "status" }, children),
       h("div", { class: "row actions" }, close),
@@ -131,15 +136,31 @@ async function settleDialog(action, selection) {
     action === "redrive" && total > 1 && field("Messages per second", rate, "Leave it empty for no limit."),
     meter,
   ];
+  const close = closeButton("Cancel");
+  const settled = async () => (await deadLetterGroup(topic)).dropped_by[counter] ?? 0;
   const submit = async () => {
     close.textContent = "Stop";
+    close.onclick = () => {
+      stop.abort();
+    };
     close.focus();
     confirm.disabled = rate.disabled = true;
     try {
-      const counts = await run(operation, filters, rate.valueAsNumber || undefined, (done, waitingFor) => {
-        update(meter, progress(done, matched, waitingFor));
-      });
-      finish(h("p", { class: "notice good" }, `${plural(counts.done, "dead letter")} ${past}.`), refusals(counts));
+      await checkTopic(selection);
+      const before = await settled();
+      try {
+        const counts = await run(operation, filters, rate.valueAsNumber || undefined, (done, waitingFor) => {
+          update(meter, progress(done, matched, waitingFor));
+        });
+        finish(h("p", { class: "notice good" }, `${plural(counts.done, "dead letter")} ${past}.`), refusals(counts));
+      } catch (error) {
+        if (!stop.signal.aborted) throw error;
+        // An aborted request returns no counts, and its last command may still commit.
+        await sleep(PROGRESS_MS);
+        await checkTopic(selection);
+        const done = plural((await settled()) - before, "dead letter");
+        finish(h("p", { class: "notice info" }, `Stopped: ${done} ${past}. Start again to continue with the rest.`));
+      }
     } catch (error) {
       finish(failure(error), h("p", {}, `What was already ${past} stays so. Start again to continue with the rest.`));
     }
