@@ -213,3 +213,16 @@ def test_a_purged_cause_leaves_a_long_list(page, node):
     page.get_by_role("button", name="Purge 300").click()
     page.get_by_role("button", name="Close").click()
     expect(rows).to_have_text([re.compile("^250rejectedtimed out")])
+
+
+def test_a_link_to_an_unread_cause_says_what_was_read(page, node):
+    create(node, "orders")
+    fail(node, 2100, "junk")
+    fail(node, 5, "late")
+    page.goto(f"{node.console}#/topics/orders/dead-letters?reason=rejected&error=late")
+    expect(page.get_by_text("not among the first 2,000 dead letters")).to_be_visible()
+    page.get_by_role("button", name="Read more").click()
+    expect(page.locator("tbody tr")).to_have_count(5)
+    fail(node, 1, "later")
+    page.goto(f"{node.console}#/topics/orders/dead-letters?reason=rejected&error=later")
+    expect(page.get_by_text("when they were last read")).to_be_visible()

@@ -37,7 +37,7 @@ export function deadLettersPage({ signal, topic, query }) {
     causes = status.scan.causes(causes);
     const cause = causes.find((cause) => cause.reason === reason && cause.error === error);
     const back = h("a", { href: withQuery({}) }, "All causes");
-    const gone = h("div", { class: "card" }, empty("No dead letters with this cause", back));
+    const gone = h("div", { class: "card" }, empty(absence(status), back));
     const selected = cause ? letterList(status.scan, cause, page, back) : gone;
     return [
       h("div", { class: "contents" }, notices(status)),
@@ -57,6 +57,12 @@ async function load(reader, topic) {
   const { running } = await reader.get(topicPath(topic, "dlq", "progress"));
   const found = await scanDeadLetters(reader, topic);
   return found && { ...found, running };
+}
+
+/** Claims no more about a missing cause than what was read. @type {(status: Status) => string} */
+function absence({ group, scan }) {
+  if (scan.unread.length > 0) return `This cause is not among the first ${plural(scan.letters.length, "dead letter")}`;
+  return `No dead letters with this cause${scan.isCurrent(group) ? "" : " when they were last read"}`;
 }
 
 /** @type {(status: Status) => Child} */
