@@ -226,3 +226,19 @@ def test_a_link_to_an_unread_cause_says_what_was_read(page, node):
     fail(node, 1, "later")
     page.goto(f"{node.console}#/topics/orders/dead-letters?reason=rejected&error=later")
     expect(page.get_by_text("when they were last read")).to_be_visible()
+
+
+def test_a_settled_dead_letter_says_so_and_offers_no_actions(page, node):
+    create(node, "orders")
+    fail(node, 1, "junk")
+    page.goto(f"{node.console}#/topics/orders/dead-letters/0/1")
+    actions = page.get_by_role("button", name=re.compile("Redrive|Purge"))
+    expect(actions).to_have_count(2)
+    page.get_by_role("button", name="Hex").click()
+    node.http("POST", "/v1/topics/orders/dlq", {"action": "purge"})
+    expect(page.get_by_text("This dead letter is settled")).to_be_visible()
+    expect(actions).to_have_count(0)
+    expect(page.get_by_role("button", name="Hex")).to_have_attribute("aria-pressed", "true")
+    recreate(node, 1, "precious")
+    expect(page.get_by_text("deleted and created again")).to_be_visible()
+    expect(actions).to_have_count(0)

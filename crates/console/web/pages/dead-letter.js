@@ -1,7 +1,7 @@
 // One dead letter: why it failed, its contents, and the timeline of the message that it was.
 
 import { messageCards, SHOWN_BYTES } from "../components/message.js";
-import { settleButtons } from "../components/settle.js";
+import { RECREATED, settleButtons } from "../components/settle.js";
 import { timeline } from "../components/timeline.js";
 import { detailHeading } from "../components/topic-frame.js";
 import { card, code, empty, facts } from "../components/widgets.js";
@@ -49,10 +49,17 @@ export function deadLetterPage({ signal, topic, partition, sequence }) {
     errorText.classList.add("wrap");
     // The broker's own headers are already shown as the failure.
     const headers = message.headers?.filter(({ name }) => !name.startsWith("mortarmq-dlq-"));
+    /** @type {(now: Found) => Child} */
+    const standing = (now) => {
+      const obstacle = now.id === id ? whyInactive(now.letter) : RECREATED;
+      if (obstacle) return h("p", { class: "notice info" }, obstacle);
+      return h("div", { class: "row" }, settleButtons({ topic, id, cause: letter, places: [message] }));
+    };
+    const actions = live(signal, (reader) => load(reader, 0), standing);
     const contents = h(
       "div",
       { class: "stack" },
-      card("Failure", [failure, error && errorText], settleButtons({ topic, id, cause: letter, places: [message] })),
+      card("Failure", [failure, error && errorText, actions]),
       messageCards({ ...message, headers }),
     );
     return h("div", { class: "columns" }, contents, timeline(signal, { topic, ...origin }));
@@ -60,4 +67,10 @@ export function deadLetterPage({ signal, topic, partition, sequence }) {
   const title = `Dead letter ${position(partition, sequence)}`;
   const content = live(signal, (reader) => load(reader, SHOWN_BYTES), view, { once: true });
   return [detailHeading(title, topic, "Dead letters"), content];
+}
+
+/** @type {(letter?: DeadLetter) => string | false} */
+function whyInactive(letter) {
+  if (!letter) return "Retention has removed this dead letter.";
+  return letter.standing === "settled" && "This dead letter is settled: it was redriven, purged or acked.";
 }
