@@ -7,6 +7,7 @@ import sys
 from concurrent.futures import ThreadPoolExecutor
 from pathlib import Path
 
+import pytest
 from playwright.sync_api import expect
 
 from browser import consume, create, publish, settle
@@ -87,6 +88,22 @@ def test_settings_send_only_edits_and_show_the_nodes_refusal(page, node):
     expect(page.get_by_text("Saved lease_ms, order.")).to_be_visible()
     settings = node.http("GET", "/v1/topics/orders/groups/default").json()["settings"]
     assert (settings["order"], settings["lease_ms"]) == ("key", 120000)
+
+
+@pytest.mark.parametrize(("address", "path"), [("/settings", ""), ("/groups/default", "/groups/default")])
+def test_settings_follow_another_clients_changes_and_keep_edits(page, node, address, path):
+    create(node, "orders")
+    page.goto(f"{node.console}#/topics/orders{address}")
+    lease = page.get_by_label("lease_ms")
+    lease.fill("30000")
+    node.http("PATCH", f"/v1/topics/orders{path}", {"lease_ms": 5000, "credit_count": 7})
+    expect(page.get_by_label("credit_count")).to_have_value("7")
+    expect(lease).to_have_value("30000")
+    lease.press("Enter")
+    expect(page.get_by_text("Saved lease_ms.")).to_be_visible()
+    assert node.http("GET", f"/v1/topics/orders{path}").json()["settings"]["lease_ms"] == 30000
+    node.http("PATCH", f"/v1/topics/orders{path}", {"lease_ms": 6000})
+    expect(lease).to_have_value("6000")
 
 
 def test_the_copied_snippets_run(page, node):

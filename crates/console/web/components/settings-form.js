@@ -3,7 +3,7 @@
 import { request } from "../lib/api.js";
 import { h } from "../lib/dom.js";
 import { duration, size } from "../lib/format.js";
-import { refresh } from "../lib/live.js";
+import { live, refresh } from "../lib/live.js";
 import { form, submitButton } from "./form.js";
 import { field, muted } from "./widgets.js";
 
@@ -30,38 +30,56 @@ export async function loadSchemas(reader) {
 }
 
 /**
- * A form that sends only the keys that were edited, so it does not undo someone else's change of another key.
- * @param {{ path: string, settings: Settings, schema: Schema, forbidden: string | false }} options
+ * A form that sends only the keys that were edited, so it does not undo someone else's change of another key. The other
+ * fields follow the node.
+ * @param {{ signal: AbortSignal, path: string, settings: Settings, schema: Schema, forbidden: string | false }} options
  * @returns {HTMLElement}
  */
-export function settingsForm({ path, settings, schema, forbidden }) {
+export function settingsForm({ signal, path, settings, schema, forbidden }) {
   const ordered = Object.entries(schema).sort(([one], [other]) => Number(FIRST.test(other)) - Number(FIRST.test(one)));
   const rows = ordered.flatMap(([key, { type, description, enum: names }]) => {
     if (!(key in settings)) return [];
-    const [saved, choices] = [String(settings[key]), type === "boolean" ? ["true", "false"] : names];
-    const options = choices?.map((choice) => h("option", { selected: choice === saved }, choice));
-    const control = options
-      ? h("select", {}, options)
-      : h("input", { value: saved, inputmode: "numeric", required: true });
+    const choices = type === "boolean" ? ["true", "false"] : names;
+    const options = choices?.map((choice) => h("option", {}, choice));
+    const control = options ? h("select", {}, options) : h("input", { inputmode: "numeric", required: true });
     control.disabled = Boolean(forbidden);
     const meaning = h("b");
-    (control.oninput = () => (meaning.textContent = inUnits(key, Number(control.value))))();
+    const explain = () => (meaning.textContent = inUnits(key, Number(control.value)));
     const element = field(key, control, [meaning, description.replaceAll("`", "").replace(/ Accepts .*/, "")]);
-    return { key, type, saved, control, element };
+    const row = { key, type, control, explain, element, isEdited: false };
+    control.oninput = () => {
+      row.isEdited = true;
+      explain();
+    };
+    return row;
   });
+  /** @type {(current: { settings: Settings }) => undefined} */
+  const follow = ({ settings }) => {
+    for (const { key, control, explain, isEdited } of rows) {
+      if (isEdited || control.value === String(settings[key])) continue;
+      control.value = String(settings[key]);
+      explain();
+    }
+  };
+  follow({ settings });
+  const poll = live(signal, (reader) => reader.get(path), follow);
+  // The fields are already filled, so there is no loading to show.
+  poll.replaceChildren();
   const save = async () => {
     const edits = rows
-      .filter((row) => row.control.value !== row.saved)
-      .map((row) => ({ row, text: row.control.value }));
-    if (edits.length === 0) return "Nothing was changed.";
-    const body = Object.fromEntries(edits.map(({ row, text }) => [row.key, parse(row, text)]));
-    await request("PATCH", path, { body });
-    for (const { row, text } of edits) row.saved = text;
+      .filter((row) => row.isEdited)
+      .map((row) => ({ row, text: row.control.value, value: parse(row, row.control.value) }));
+    /** @type {{ settings: Settings }} */
+    const { settings: current } = await request("GET", path, { signal });
+    const changes = edits.filter(({ row, value }) => value !== current[row.key]);
+    const body = Object.fromEntries(changes.map(({ row, value }) => [row.key, value]));
+    if (changes.length > 0) await request("PATCH", path, { body });
+    for (const { row, text } of edits) row.isEdited = row.control.value !== text;
     refresh();
-    return `Saved ${Object.keys(body).join(", ")}.`;
+    return changes.length > 0 ? `Saved ${Object.keys(body).join(", ")}.` : "Nothing was changed.";
   };
   const fields = h("div", { class: "settings" }, ...rows.map(({ element }) => element));
-  return form(fields, forbidden ? muted(forbidden) : submitButton("Save changes"), save);
+  return form([fields, poll], forbidden ? muted(forbidden) : submitButton("Save changes"), save);
 }
 
 /** @type {(setting: { key: string, type: string }, text: string) => number | boolean | string} */

@@ -31,7 +31,7 @@ export function groupPage({ signal, topic, group }) {
   const settings = live(
     signal,
     async (reader) => ({ settings: (await load(reader)).settings, schema: (await loadSchemas(reader)).group }),
-    (found) => card("Settings", settingsForm({ path, forbidden, ...found })),
+    (found) => card("Settings", settingsForm({ signal, path, forbidden, ...found })),
     { once: true },
   );
   return [detailHeading(`Group ${group}`, topic, "Groups"), figures, settings];

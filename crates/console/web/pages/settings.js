@@ -21,10 +21,10 @@ export function settingsPage({ signal, topic }) {
       const forbidden =
         !identity.admin && owner !== identity.name && "Only the topic's owner or an admin can change it.";
       return [
-        card("Topic", settingsForm({ path, settings, schema: schemas.topic, forbidden })),
+        card("Topic", settingsForm({ signal, path, settings, schema: schemas.topic, forbidden })),
         card(
           "Defaults for new groups",
-          settingsForm({ path, settings, schema: schemas.group, forbidden }),
+          settingsForm({ signal, path, settings, schema: schemas.group, forbidden }),
           muted("An existing group has its settings on its own page."),
         ),
       ];
