@@ -76,6 +76,7 @@ def test_settings_send_only_edits_and_show_the_nodes_refusal(page, node):
     form.get_by_label("partitions").fill("3")
     form.get_by_label("keep_settled").select_option("false")
     form.get_by_role("button", name="Save").click()
+    page.get_by_role("button", name="Save anyway").click()
     expect(form).to_contain_text("Saved partitions, keep_settled.")
     settings = node.http("GET", "/v1/topics/orders").json()["settings"]
     assert (settings["partitions"], settings["keep_settled"], settings["ttl_ms"]) == (3, False, 5000)
@@ -104,6 +105,35 @@ def test_settings_follow_another_clients_changes_and_keep_edits(page, node, addr
     assert node.http("GET", f"/v1/topics/orders{path}").json()["settings"]["lease_ms"] == 30000
     node.http("PATCH", f"/v1/topics/orders{path}", {"lease_ms": 6000})
     expect(lease).to_have_value("6000")
+
+
+def test_a_setting_that_deletes_data_or_is_permanent_needs_confirmation(page, node):
+    create(node, "orders")
+    dialog = page.get_by_role("dialog")
+    for path, key, value, warning in [
+        ("", "retention_ms", 3_600_000, "older than 1 h will be deleted"),
+        ("", "retention_bytes", 2048, "beyond 2 KiB per partition will be deleted"),
+        ("", "retention_bytes", 1024, "beyond 1 KiB"),
+        ("", "retention_bytes", 4096, None),
+        ("", "retention_ms", 0, None),
+        ("", "ttl_ms", 5000, "not consumed within 5 s"),
+        ("", "partitions", 2, "from 1 to 2, and can never be lowered"),
+        ("/groups/default", "expire_idle_ms", 600_000, "deleted after 10 min without a consumer"),
+    ]:
+        page.goto(f"{node.console}#/topics/orders{path or '/settings'}")
+        page.reload()
+        control = page.get_by_label(key, exact=True)
+        control.fill(str(value))
+        control.press("Enter")
+        if warning:
+            expect(dialog).to_contain_text(warning)
+            page.keyboard.press("Enter")
+            expect(dialog).to_have_count(0)
+            assert node.http("GET", f"/v1/topics/orders{path}").json()["settings"][key] != value
+            control.press("Enter")
+            dialog.get_by_role("button", name="Save anyway").click()
+        expect(page.get_by_text(f"Saved {key}.")).to_be_visible()
+        assert node.http("GET", f"/v1/topics/orders{path}").json()["settings"][key] == value
 
 
 def test_the_copied_snippets_run(page, node):

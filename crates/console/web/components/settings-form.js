@@ -4,8 +4,8 @@ import { request } from "../lib/api.js";
 import { h } from "../lib/dom.js";
 import { duration, size } from "../lib/format.js";
 import { live, refresh } from "../lib/live.js";
-import { form, submitButton } from "./form.js";
-import { field, muted } from "./widgets.js";
+import { closeButton, form, openDialog, submitButton } from "./form.js";
+import { button, field, muted } from "./widgets.js";
 
 /** @import { Reader } from "../lib/live.js" */
 /** @import { Settings } from "../lib/types.js" */
@@ -73,6 +73,10 @@ export function settingsForm({ signal, path, settings, schema, forbidden }) {
     const { settings: current } = await request("GET", path, { signal });
     const changes = edits.filter(({ row, value }) => value !== current[row.key]);
     const body = Object.fromEntries(changes.map(({ row, value }) => [row.key, value]));
+    const warnings = changes.flatMap(
+      ({ row: { key }, value }) => warning(key, Number(current[key]), Number(value)) ?? [],
+    );
+    if (warnings.length > 0 && !(await isConfirmed(warnings))) return undefined;
     if (changes.length > 0) await request("PATCH", path, { body });
     for (const { row, text } of edits) row.isEdited = row.control.value !== text;
     refresh();
@@ -80,6 +84,40 @@ export function settingsForm({ signal, path, settings, schema, forbidden }) {
   };
   const fields = h("div", { class: "settings" }, ...rows.map(({ element }) => element));
   return form([fields, poll], forbidden ? muted(forbidden) : submitButton("Save changes"), save);
+}
+
+/** What a change does, if it can delete data or cannot be undone. @type {(key: string, from: number, to: number) => string | undefined} */
+function warning(key, from, to) {
+  if (key === "partitions" && to > from) {
+    return `The number of partitions grows from ${from} to ${to}, and can never be lowered. Keys may move to other partitions, so their order is not kept across the change.`;
+  }
+  if (key === "keep_settled" && !to) return "Stored messages that every group has settled will be deleted.";
+  /** @type {Record<string, string>} */
+  const limits = {
+    retention_ms: `Messages and dead letters older than ${duration(to)} will be deleted, even if unsettled.`,
+    retention_bytes: `The oldest messages and dead letters beyond ${size(to)} per partition will be deleted, even if unsettled.`,
+    ttl_ms: `New messages without their own TTL will be dropped if they are not consumed within ${duration(to)}.`,
+    expire_idle_ms: `A group with this setting will be deleted after ${duration(to)} without a consumer, and its unsettled messages dropped.`,
+  };
+  // For all of these, 0 means no limit.
+  return to > 0 && (from === 0 || to < from) ? limits[key] : undefined;
+}
+
+/** @type {(warnings: string[]) => Promise<boolean>} */
+function isConfirmed(warnings) {
+  const accept = () => {
+    dialog.close("save");
+  };
+  const dialog = openDialog(
+    "Save these changes?",
+    warnings.map((text) => h("p", { class: "notice warn" }, text)),
+    h("div", { class: "row actions" }, closeButton("Cancel"), button("Save anyway", accept, { class: "danger solid" })),
+  );
+  return new Promise((resolve) => {
+    dialog.addEventListener("close", () => {
+      resolve(dialog.returnValue === "save");
+    });
+  });
 }
 
 /** @type {(setting: { key: string, type: string }, text: string) => number | boolean | string} */
