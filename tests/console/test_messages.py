@@ -66,6 +66,16 @@ def test_p3_a_publish_whose_response_was_lost_is_stored_once_when_repeated(page,
         expect(page.get_by_role("dialog")).to_contain_text(outcome)
 
 
+def test_a_repeated_header_name_is_rejected(page, node):
+    create(node, "orders")
+    page.goto(f"{node.console}#/topics/orders")
+    page.get_by_role("button", name="Publish a message").click()
+    for headers, outcome in [("a: 1\nb: 2\n a : 3", "The header a is repeated"), ("a: 1", "Stored as message 0:1")]:
+        page.get_by_label("Headers").fill(headers)
+        page.get_by_role("button", name="Publish", exact=True).click()
+        expect(page.get_by_role("dialog")).to_contain_text(outcome)
+
+
 def test_browsing_pages_through_a_partition_and_leases_nothing(page, node):
     create(node, "orders", partitions=3)
     publish(node, "orders", [{"partition": 1, "payload": number} for number in range(1, 61)])

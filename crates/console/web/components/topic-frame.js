@@ -62,7 +62,7 @@ function publishDialog(topic) {
       payload: toBase64(payload.value),
       payload_encoding: "base64",
       key: key.value || undefined,
-      headers: Object.fromEntries(headers.value.split("\n").flatMap(parseHeader)),
+      headers: parseHeaders(headers.value),
     };
     const json = JSON.stringify(message);
     if (json !== unconfirmed.json) unconfirmed = { json, id: crypto.getRandomValues(new Uint32Array(4)).join("-") };
@@ -77,6 +77,15 @@ function publishDialog(topic) {
     return [`Stored as message ${position(partition, sequence)}. `, link];
   };
   openDialog(`Publish to ${topic}`, form(fields, [closeButton("Close"), submitButton("Publish")], publish));
+}
+
+/** @type {(text: string) => Record<string, string>} */
+function parseHeaders(text) {
+  const pairs = text.split("\n").flatMap(parseHeader);
+  for (const [name, same] of Map.groupBy(pairs, ([name]) => name)) {
+    if (same.length > 1) throw new Error(`The header ${name} is repeated. Give each name only once.`);
+  }
+  return Object.fromEntries(pairs);
 }
 
 /** @type {(line: string) => [string, string][]} */
