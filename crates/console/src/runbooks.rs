@@ -14,7 +14,9 @@ const RUNBOOKS: &[(&str, &str)] = runbooks![
     "RB-3-crash",
     "RB-4-disk-full",
     "RB-5-lost-disk",
-    "RB-6-link-lags"
+    "RB-6-link-lags",
+    "RB-7-change-stalls",
+    "RB-8-majority-lost"
 ];
 
 /// Renders the runbook with this file name, given without its extension.

@@ -14,7 +14,7 @@ the file's directory, and `~` is the home directory. An unknown key stops the st
 effective values and their sources.
 
 Without `tokens` or `users`, the client, WebSocket and admin listeners accept only loopback addresses, unless
-`allow_anonymous` is set. SIGHUP reloads the credentials and the TLS files. See also [security](../operating/security.md) and [sizing](../operating/sizing.md).
+`allow_anonymous` is set. SIGHUP reloads the credentials, `peers` and the TLS files. See also [security](../operating/security.md) and [sizing](../operating/sizing.md).
 
 This page is generated from the code.
 

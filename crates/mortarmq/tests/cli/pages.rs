@@ -86,6 +86,12 @@ fn shows(shown: &str, printed: &str) -> bool {
     rest.split("...").fold(printed.strip_prefix(first), find).is_some()
 }
 
+/// The arguments of each `mortarmq` command in a runbook.
+pub(crate) fn runbook_commands(name: &str) -> Vec<Vec<String>> {
+    let arguments = |step: &Step| step.command.split(' ').skip(1).map(str::to_owned).collect();
+    steps(&format!("docs/operating/runbooks/{name}.md")).iter().map(arguments).collect()
+}
+
 /// A node, and a shell that has the binary on its path.
 struct Terminal {
     broker: Broker,
@@ -186,19 +192,26 @@ fn the_transcripts_show_what_the_binary_prints() {
 #[test]
 fn every_command_in_the_runbooks_succeeds() {
     let mut count = 0;
-    for page in pages_in("docs/operating/runbooks") {
+    // Two runbooks need a cluster, so the tests in `cluster` follow them.
+    let needs_cluster = |page: &String| page.contains("/RB-7-") || page.contains("/RB-8-");
+    for page in pages_in("docs/operating/runbooks").into_iter().filter(|page| !needs_cluster(page)) {
         let mut terminal = Terminal::open();
         let printed = terminal.run(
             "mortarmq topics create orders --partitions 1 && mortarmq topics create NAME \
-             && mortarmq pub orders x --count 6 --key anna && mortarmq sub orders --group billing --count 2",
+             && mortarmq pub orders x --count 6 --key anna && mortarmq sub orders --group billing --count 2 \
+             && mortarmq backup BACKUP",
         );
         assert_eq!(terminal.last_code, 0, "{printed}");
         // `serve` runs until it is stopped. Other tests cover it.
         for step in steps(&page).iter().filter(|step| !step.command.starts_with("mortarmq serve")) {
             let line = step.command.replace("DATA_DIR", &terminal.broker.data_dir());
-            let is_offline = line.starts_with("mortarmq verify");
+            let is_restore = line.starts_with("mortarmq restore");
+            let is_offline = is_restore || line.starts_with("mortarmq verify");
             if is_offline {
                 assert_eq!(terminal.broker.stop(), Some(0), "{page}");
+            }
+            if is_restore {
+                std::fs::remove_dir_all(terminal.broker.data_dir()).expect("the data is lost");
             }
             let printed = terminal.run(&line);
             if is_offline {

@@ -43,3 +43,27 @@ pub fn write_nodes(
 /// The name of the file. It exists only once the membership has changed.
 pub const NODES_FILE: &str = "nodes";
 const NODES: SealedFile = SealedFile { name: NODES_FILE, magic: *b"MMQT" };
+
+#[cfg(test)]
+mod tests {
+    use mortarmq_storage::MemoryDisk;
+
+    use super::*;
+
+    #[test]
+    fn p11_version_1_keeps_its_bytes_and_no_change_of_them_is_read() {
+        let (disk, dir, table) =
+            (MemoryDisk::new(), Path::new("data"), NodeTable { version: 5, ..NodeTable::default() });
+        disk.create_dir_all(dir).unwrap();
+        write_nodes(&disk, dir, [7; 16], &table).unwrap();
+        let (path, body) =
+            (dir.join(NODES_FILE), [&b"MMQT\x01\0"[..], &[7; 16], b"\0\0\0\0\0\0\0\x05\0\0\0\0"].concat());
+        assert_eq!(disk.contents(&path).unwrap().split_last_chunk::<4>().unwrap().0, body);
+        assert_eq!([[7; 16], [8; 16]].map(|cluster| read_nodes(&disk, dir, cluster).unwrap()), [Some(table), None]);
+        for offset in 0..body.len() as u64 + 4 {
+            let damaged = disk.after_process_kill();
+            damaged.flip_bit(&path, offset, 0).unwrap();
+            assert!(matches!(read_nodes(&damaged, dir, [7; 16]), Err(SealedFileError::Damaged { .. })), "{offset}");
+        }
+    }
+}

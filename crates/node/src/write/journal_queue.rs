@@ -179,7 +179,7 @@ mod tests {
         assert_eq!(told(queue.pop()), Some((1, 0, vec![1])));
         queue.push(2, state(1, 4), (2..=4).map(|index| entry(index, 1, BATCH_MAX_BYTES)).collect());
         let pieces: Vec<_> = std::iter::from_fn(|| told(queue.pop())).collect();
-        assert_eq!(pieces, [(1, 0, vec![2]), (1, 0, vec![3]), (2, 4, vec![4])]);
+        assert_eq!(pieces, [(1, 2, vec![2]), (1, 3, vec![3]), (2, 4, vec![4])]);
     }
 
     #[test]

@@ -1,20 +1,20 @@
 //! The backup client: updates one backup directory again and again, slowly and with power losses of its own, and restores it.
 //!
 //! It checks that a backup contains all that clients had seen when it began, that the leader keeps its files, that an interrupted
-//! update leaves the previous backup valid, and that a restored node has the counters and messages of the backup's checkpoint.
+//! update leaves the previous backup valid, and that a restored node has the state and messages of the backup's checkpoint.
 
 use std::collections::BTreeMap;
 use std::ops::Range;
 use std::path::Path;
 use std::sync::Arc;
 
-use bytes::BytesMut;
+use bytes::{Bytes, BytesMut};
 use mortarmq_node::drive::{DiskSpace, DriveOptions, RecoveredNode, RestoreError, claim, recover, restore};
 use mortarmq_node::{
     AdminOperation, BackupId, BackupOperation, ErrorCode, Failure, NodeConfig, Output, PinnedBackup, QueryReply,
     QueryResponse,
 };
-use mortarmq_shard::{Shard, State};
+use mortarmq_shard::{BatchBuilder, BatchTime, Command, Shard, StateSnapshot};
 use mortarmq_storage::backup::{self, BackupError, Download, DownloadStep, Manifest};
 use mortarmq_storage::{Disk, JournalOptions, MemoryDisk, SegmentOptions};
 use mortarmq_types::{CommitIndex, NodeId, Partition, Seq, ShardId};
@@ -33,7 +33,7 @@ pub(super) struct Backups {
     /// Whether the directory has ever held a complete backup.
     is_complete: bool,
     /// The state at each checkpoint that any node has taken, by log index.
-    states: BTreeMap<u64, Summary>,
+    states: BTreeMap<u64, Bytes>,
 }
 
 /// One attempt to update the backup.
@@ -46,9 +46,6 @@ struct Round {
     offset: u64,
 }
 
-/// What a restore must preserve: each partition's last sequence, and each group's counters.
-type Summary = (Vec<u64>, Vec<[u64; 5]>);
-
 impl Backups {
     pub(super) fn new(rng: Rng) -> Self {
         let (disk, states) = (MemoryDisk::new(), BTreeMap::new());
@@ -59,11 +56,7 @@ impl Backups {
 impl World {
     pub(super) fn note_checkpoint(&mut self, output: &Output) {
         let (Output::Checkpoint { meta, snapshot, .. }, 1..) = (output, self.settings.backup_ms) else { return };
-        self.backups.states.entry(meta.log_index).or_insert_with(|| {
-            let mut bytes = BytesMut::new();
-            snapshot.encode(&mut bytes);
-            summary(Shard::from_snapshot(bytes.freeze()).expect("a snapshot decodes").state())
-        });
+        self.backups.states.entry(meta.log_index).or_insert_with(|| encoded(snapshot));
     }
 
     /// Begins a round, or sends its next request.
@@ -158,7 +151,7 @@ impl World {
         self.end_round();
         let is_intact = self.nodes.iter().all(|machine| machine.rotten_dirs.is_empty());
         match self.restored(&self.backups.disk, BACKUP_DIR) {
-            Ok(restored) if summary(restored.node.shard().state()) != self.backups.states[&pinned.log_index] => {
+            Ok(restored) if !follows(restored.node.shard(), &self.backups.states[&pinned.log_index]) => {
                 self.fail(format!("P9: the restored state differs from that at commit index {}", pinned.commit_index));
             }
             Ok(restored) if is_intact && let Some(error) = first_unreadable(&restored) => {
@@ -213,11 +206,20 @@ impl World {
     }
 }
 
-fn summary(state: &State) -> Summary {
-    let partitions =
-        state.topics.values().flat_map(|topic| &topic.partitions).map(|partition| partition.last_seq.get());
-    let counters = state.paths.values().map(|path| state.counters(path));
-    (partitions.collect(), counters.map(|it| [it.produced, it.delivered, it.dropped, it.dlq, it.depth]).collect())
+fn encoded(snapshot: &StateSnapshot) -> Bytes {
+    let mut bytes = BytesMut::new();
+    snapshot.encode(&mut bytes);
+    bytes.freeze()
+}
+
+/// Whether a restored state is exactly the original after the commands that begin a new cluster.
+fn follows(restored: &Shard, original: &Bytes) -> bool {
+    let (mut expected, mut batch) =
+        (Shard::from_snapshot(original.clone()).expect("it decodes"), BatchBuilder::default());
+    [Command::RaiseApplyVersion { version: 2 }, Command::Restored].iter().for_each(|command| batch.add(command));
+    let stamp = BatchTime { time: expected.state().time, gap_ms: 0, wall: expected.state().wall };
+    expected.apply(batch.close(stamp), restored.state().epoch).expect("the batch is valid");
+    encoded(&expected.snapshot()) == encoded(&restored.snapshot())
 }
 
 /// Reads every retained message.

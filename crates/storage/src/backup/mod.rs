@@ -7,7 +7,7 @@
 //! 2. A file that the manifest refers to is only ever replaced by one that starts with the listed bytes, so an interrupted
 //!    update leaves the previous backup intact.
 //!
-//! The manifest is a [`SealedFile`] with the magic `MMQB`. Its body is little-endian:
+//! The manifest is a [`SealedFile`] with the magic `MMQM`. Its body is little-endian:
 //!
 //! | offset | field | meaning |
 //! |---|---|---|
@@ -181,7 +181,7 @@ fn failed(doing: &'static str, path: &Path) -> impl FnOnce(io::Error) -> BackupE
     move |source| BackupError::Io { doing, path, source }
 }
 
-const MANIFEST: SealedFile = SealedFile { name: "manifest", magic: *b"MMQB" };
+const MANIFEST: SealedFile = SealedFile { name: "manifest", magic: *b"MMQM" };
 /// The most bytes to fetch, read or write at once.
 pub const PIECE_BYTES: u32 = 1 << 20;
 

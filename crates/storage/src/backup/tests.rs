@@ -72,6 +72,17 @@ fn listed_bytes(disk: &MemoryDisk) -> u64 {
 }
 
 #[test]
+fn version_1_of_the_manifest_keeps_its_bytes() {
+    let disk = MemoryDisk::new();
+    disk.create_dir_all(dir()).expect("no crash");
+    Manifest { commit_index: 3, ..manifest(1, 2) }.write(&disk, dir()).expect("no crash");
+    let numbers = [1_u64, 2, 3, 5].map(u64::to_le_bytes).concat();
+    let body = [&b"MMQM\x01\0"[..], &[7; 16], &numbers, b"\x02\0\0\x001.2.3"].concat();
+    let expected = [&body[..], &crc32c::crc32c(&body).to_le_bytes()].concat();
+    assert_eq!(disk.contents(&dir().join("manifest")).expect("it is there"), expected);
+}
+
+#[test]
 fn an_update_fetches_exactly_the_new_bytes_and_the_checkpoint() {
     let (disk, leader, next) = outdated();
     let before = listed_bytes(&disk);

@@ -9,6 +9,7 @@ use serde_json::json;
 use super::LONG;
 use super::load::Load;
 use super::machines::Machines;
+use crate::pages::runbook_commands;
 use crate::support::{Broker, Done, broker_with_topic, mortarmq, run, wait_for};
 
 /// The size of a backup, and the bytes that its command downloaded.
@@ -77,18 +78,25 @@ fn p1_p9_a_backup_under_load_restores_everything_and_the_next_copies_only_new_da
 
 #[test]
 fn p1_the_directory_of_one_survivor_becomes_a_cluster_that_can_grow_again() {
-    let mut machines = Machines::founded_by(&[0, 1, 2]);
+    let mut machines = Machines::founded_by(&[3, 4, 5]);
     let load = Load::start(&machines);
     let (leader, confirmed) = (machines.leader(), load.confirmed());
-    let (survivor, target) = (machines.path(&format!("node{leader}")), machines.path("node3"));
+    let (survivor, target) = (machines.path(&format!("node{leader}")), machines.path("node0"));
     assert!(restore(&survivor, &target).stderr.contains("is in use"));
     drop(load);
     machines.nodes.clear();
-    assert_eq!(run(&["restore", &survivor, "--data-dir", &target, "--node-id", "3"]).code, Some(0));
-    (3..6).for_each(|node| machines.start(node, &[3, 4, 5], true));
-    machines.wait_until_ready(&[3]);
-    machines.rows(&["members", "add", "4", "5"]);
-    machines.nodes.remove(&3);
+    let commands = runbook_commands("RB-8-majority-lost");
+    let fill_in = |word: &String| word.replace("DATA_DIR", &survivor).replace("NEW_DIR", &target);
+    let restored = mortarmq().args(commands[0].iter().map(fill_in)).output().expect("it runs");
+    assert!(restored.status.success(), "{restored:?}");
+    (0..3).for_each(|node| machines.start(node, &[0, 1, 2], true));
+    machines.wait_until_ready(&[0]);
+    for command in &commands[1..] {
+        let addresses = [("MORTARMQ_SERVER", machines.servers()), ("MORTARMQ_ADMIN", machines.admins())];
+        let done = mortarmq().args(command).envs(addresses).output().expect("it runs");
+        assert!(done.status.success(), "{command:?}: {done:?}");
+    }
+    machines.nodes.remove(&0);
     assert!(numbers(&machines.nodes[&machines.leader()]).is_superset(&(1..=confirmed).collect()));
 }
 

@@ -9,6 +9,7 @@ use super::LONG;
 use super::load::Load;
 use super::machines::Machines;
 use super::tls::Ca;
+use crate::pages::runbook_commands;
 use crate::released;
 use crate::support::{Done, run, wait_for};
 
@@ -108,6 +109,20 @@ fn p12_a_change_that_would_lose_the_majority_or_is_unwise_is_refused_with_its_re
     assert_refused(&machines.run(&["members", "remove", &other, "--force"]), &lost);
     assert_eq!(machines.rows(&["members", "list"]).lines().count(), 3);
     assert!(!machines.data(leader).join("nodes").exists(), "a cluster that never changes keeps its files");
+}
+
+#[test]
+fn the_runbook_gives_up_a_replacement_whose_new_node_never_starts() {
+    let machines = Machines::founded_by(&[0, 1, 2]);
+    let [peer, client, _] = &machines.addresses[5];
+    machines.rows(&["members", "replace", "2", "5", "--peer", peer, "--client", client, "--no-wait"]);
+    assert!(machines.run(&["members", "list"]).stderr.contains("waiting for the node"));
+    for command in runbook_commands("RB-7-change-stalls") {
+        let done = machines.run(&command.iter().map(String::as_str).collect::<Vec<_>>());
+        // `doctor` reports the stalled change.
+        assert_eq!(done.code, Some(i32::from(command[0] == "doctor")), "{command:?}: {done:?}");
+    }
+    machines.wait_for_voters(&[0, 1, 2]);
 }
 
 #[test]

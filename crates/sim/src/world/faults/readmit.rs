@@ -15,6 +15,7 @@ use mortarmq_storage::{Identity, IdentityState, MemoryDisk};
 use mortarmq_types::NodeId;
 use mortarmq_util::error_chain;
 
+use super::damage::Harm;
 use super::{CLUSTER_ID, DATA_DIR};
 use crate::world::event::{Event, Input};
 use crate::world::promises::Promises;
@@ -79,8 +80,14 @@ impl World {
     /// Returns the identity of a starting node's data. The founders need no bootstrap, because the simulator knows their cluster.
     pub(super) fn claim(&self, node: usize) -> Result<Identity, ForeignData> {
         let (disk, dir) = (&self.nodes[node].disk, Path::new(DATA_DIR));
+        let lacks_file = self.nodes[node].damages.iter().any(|damage| matches!(damage.harm, Harm::Missing { .. }));
         match &self.founders(node)[..] {
-            [] => find_as_peer(disk, dir, node_id(node), &[])?.ok_or(ForeignData::Missing { path: dir.into() }),
+            [] => match find_as_peer(disk, dir, node_id(node), &[]) {
+                // A fault deleted the only journal file. Recovery must name that file, as it must on a founder.
+                Err(ForeignData::Gone { .. }) if lacks_file => Ok(self.identity_of(node)),
+                found => found,
+            }?
+            .ok_or(ForeignData::Missing { path: dir.into() }),
             [_] => claim(disk, dir, node_id(node), || Ok(CLUSTER_ID)),
             founders => claim_as_peer(disk, dir, node_id(node), founders, CLUSTER_ID),
         }
