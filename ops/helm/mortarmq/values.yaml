@@ -1,5 +1,8 @@
-# 1 for a single node, 3 or 5 for a cluster. The set of nodes cannot change after the first install.
+# 1 for a single node, 3 or 5 for a cluster. To change it later, follow "Scaling" in docs/operating/deploying.md.
 replicas: 3
+# If true, pods with an empty volume never found a cluster, and stay unready until `mortarmq members add` admits them.
+# Leave it false for the first install. Set it when you first change replicas, and keep it set. A single node ignores it.
+join: false
 
 image:
   repository: mortarmq

@@ -25,6 +25,32 @@ helm.sh/chart: {{ printf "%s-%s" .Chart.Name .Chart.Version }}
 {{- end }}
 
 {{/*
+Rejects an unsafe change of replicas. `lookup` finds nothing under `helm template`, so this guards only installs and upgrades.
+Scaling to or from 0 stops or starts the same nodes, and is not checked.
+*/}}
+{{- define "mortarmq.checkScaling" -}}
+{{- $name := include "mortarmq.name" . -}}
+{{- $new := int .Values.replicas -}}
+{{- $old := 0 -}}
+{{- with lookup "apps/v1" "StatefulSet" $.Release.Namespace $name }}{{ $old = int .spec.replicas }}{{ end -}}
+{{- if and $old $new (ne $old $new) -}}
+  {{- if not .Values.join -}}
+    {{- fail (printf "changing replicas from %d to %d requires join=true; see Scaling in docs/operating/deploying.md" $old $new) -}}
+  {{- end -}}
+  {{- /* A node that was removed or never added is unready, so a ready pod is still a member. */ -}}
+  {{- range $id := untilStep $new $old 1 -}}
+    {{- with lookup "v1" "Pod" $.Release.Namespace (printf "%s-%d" $name $id) -}}
+      {{- range dig "status" "conditions" list . -}}
+        {{- if and (eq .type "Ready") (eq .status "True") -}}
+          {{- fail (printf "node %d is still in the cluster: run mortarmq members remove, and lower replicas once its pod is unready" $id) -}}
+        {{- end -}}
+      {{- end -}}
+    {{- end -}}
+  {{- end -}}
+{{- end -}}
+{{- end }}
+
+{{/*
 A value as one line of TOML. Scalars are written as JSON, which TOML reads the same way. Helm's toToml is no use here: Helm holds
 numbers as floats, and toToml would write 4096 as 4096.0. TOML has no null, so a null field is left out.
 */}}

@@ -10,6 +10,9 @@
     {{- end }}
     {{- if gt (int .Values.replicas) 1 }}
     listen_peer = "0.0.0.0:7189"
+    {{- if .Values.join }}
+    join = true
+    {{- end }}
     {{- if .Values.peerTls.existingSecret }}
     peer_tls_cert = "/etc/mortarmq/peer-tls/tls.crt"
     peer_tls_key = "/etc/mortarmq/peer-tls/tls.key"

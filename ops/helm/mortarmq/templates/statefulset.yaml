@@ -1,5 +1,6 @@
 {{- $name := include "mortarmq.name" . -}}
 {{- $config := .Values.config | default dict -}}
+{{- include "mortarmq.checkScaling" . -}}
 apiVersion: apps/v1
 kind: StatefulSet
 metadata:
@@ -12,6 +13,9 @@ spec:
   podManagementPolicy: Parallel
   updateStrategy:
     type: RollingUpdate
+    # Without an explicit partition, a pod that is deleted during an update can come back with the old template.
+    rollingUpdate:
+      partition: 0
   minReadySeconds: {{ int .Values.minReadySeconds }}
   selector:
     matchLabels: {{- include "mortarmq.selector" . | nindent 6 }}
