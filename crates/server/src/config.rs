@@ -300,16 +300,10 @@ impl Settings {
         let peers = (value("peers").peers(), self.source("peers"));
         let peer_tls = ["peer_tls_cert", "peer_tls_key", "peer_tls_ca"].map(file);
         let (peer_tls, secret) = (tls::check_peers(peer_tls)?, value("peer_secret").secret());
+        let join = value("join").flag();
         Ok(Config {
             node_id,
-            cluster: peers::check(
-                node_id,
-                peers,
-                value("listen_peer").address(),
-                secret,
-                peer_tls,
-                value("join").flag(),
-            )?,
+            cluster: peers::check(node_id, peers, value("listen_peer").address(), secret, peer_tls, join)?,
             listen_client: address("listen_client")?,
             listen_ws: optional("listen_ws")?,
             listen_http: optional("listen_http")?,

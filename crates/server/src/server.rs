@@ -117,12 +117,7 @@ impl Server {
         peers.directory.adopt(Arc::clone(&node.shard().state().nodes));
         let has_peers = node.has_peers();
         cluster::check_peers(&config, &identity.peers, &peers.directory.table(), has_peers)?;
-        runtime.spawn(nodes_file::keep(
-            peers.directory.clone(),
-            Arc::clone(&disk),
-            config.data_dir.clone(),
-            cluster_id,
-        ));
+        runtime.spawn(nodes_file::keep(peers.directory.clone(), disk.clone(), config.data_dir.clone(), cluster_id));
         if let Err(error) = mortarmq_storage::make_private(&config.data_dir) {
             tracing::warn!(%error, "cannot close the data directory to other users");
         }

@@ -329,15 +329,9 @@ impl World {
 
     fn begin(&mut self, node: usize, recovered: RecoveredNode, room: Arc<DiskSpace>, room_news: DiskSpaceEvents) {
         let RecoveredNode { node: made, journal, segments, unwritten, is_new, checkpoint, found } = recovered;
-        if found.torn.is_some() {
-            self.tally.reach("torn tail truncated");
-        }
-        if checkpoint.is_some() {
-            self.tally.reach("start from a checkpoint");
-        }
-        if unwritten.is_some() {
-            self.tally.reach("start with unwritten segments");
-        }
+        self.tally.reach_times("torn tail truncated", u64::from(found.torn.is_some()));
+        self.tally.reach_times("start from a checkpoint", u64::from(checkpoint.is_some()));
+        self.tally.reach_times("start with unwritten segments", u64::from(unwritten.is_some()));
         // A node that was added always starts from a snapshot.
         if made.is_rejoining() && !self.is_joining(node) {
             self.tally.reach("rebuilt from peers after corruption");
