@@ -97,12 +97,21 @@ fn appends_beyond_what_the_disk_keeps_up_with_are_ignored_until_it_does() {
 }
 
 #[test]
-fn a_message_from_a_stranger_or_for_another_is_dropped() {
+fn a_message_from_an_impossible_node_or_for_another_is_dropped() {
     let mut replica = follower(Limits::default());
-    for (from, to) in [(4 << 32 | 1, 2), (1, 3), (2, 2)] {
+    for (from, to) in [(1 << 48 | 1, 2), (1, 3), (2, 2)] {
         replica.handle_message(PeerMessage::new(message(MessageType::MsgHeartbeat, from, to)).unwrap());
     }
     assert_eq!(drain(&mut replica), (vec![], vec![], 0));
+}
+
+#[test]
+fn a_follower_accepts_a_leader_that_was_added_after_the_end_of_its_log() {
+    let (mut replica, added) = (follower(Limits::default()), 4 << 32 | 1);
+    replica.handle_message(PeerMessage::new(message(MessageType::MsgHeartbeat, added, 2)).unwrap());
+    let (_, appends, _) = drain(&mut replica);
+    replica.handle_persisted(appends[0]);
+    assert_eq!(replica.request_read(1).unwrap_err().leader, Some(added));
 }
 
 #[test]

@@ -447,6 +447,10 @@ fn p12_a_blocked_follower_keeps_acknowledging_while_the_quorum_needs_it() {
 fn p4_nodes_that_are_all_blocked_recover_and_lose_no_dead_letter() {
     let (mut world, _, leader, stuck) = blocked_follower();
     let (third, other) = (3 - leader - stuck, world.declare("invoices", 1));
+    // The record of confirmed messages covers one topic, so the first topic's ends here.
+    world.wind_down();
+    world.run_for(50);
+    world.record = super::rig::record::Record::default();
     world.add_producer(other, 2, 4000);
     world.run_for(100);
     // The only intact copy of this message waits in the backlog of the blocked follower.

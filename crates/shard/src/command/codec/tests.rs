@@ -387,8 +387,9 @@ fn p11_invalid_fields_of_version_2_are_rejected() {
     assert_eq!(with_byte(batch_of(&links()), 22, 2), error("link", 2));
     assert_eq!(with_byte(batch_of(&catalog()[..1]), 1, 2), error("profile", 2));
     assert_eq!(with_byte(batch_of(&queues()[..4]), 1, 2), error("has_strict_keys", 2));
-    assert_eq!(with_byte(batch_of(&queues()), 1, 0), error("status", 0));
-    assert_eq!(with_byte(batch_of(&queues()), 1, 7), error("status", 7));
+    let ends_with_status = batch_of(&queues()[..queues().len() - 2]);
+    assert_eq!(with_byte(ends_with_status.clone(), 1, 0), error("status", 0));
+    assert_eq!(with_byte(ends_with_status, 1, 7), error("status", 7));
     assert_eq!(with_byte(batch_of(&links()[..3]), 1, 2), error("range", 2));
 }
 
