@@ -21,6 +21,8 @@ const BUGS: &[(Mutant, &str)] = &[
     (Mutant::LateDeleteIgnored, "found: redelivered-after-ack"),
     (Mutant::OldHandleHides, "changed a later delivery"),
     (Mutant::MoveKeepsSource, "P4: job"),
+    (Mutant::LeaderRemovesItself, "goes on leading after its removal"),
+    (Mutant::PinnedFileDeleted, "a file that a backup has pinned"),
 ];
 
 #[test]
