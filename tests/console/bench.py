@@ -5,13 +5,13 @@ Each round runs the publish phase of `mortarmq bench` once per page, in random o
 
 import json
 import random
-import statistics
 import tempfile
 from concurrent.futures import ThreadPoolExecutor
 from pathlib import Path
 
 from browser import chromium, consume, create, publish
 from harness.nodes import Node, running
+from harness.rates import print_ratios
 
 TOPICS = 5000
 ROUNDS = 20
@@ -45,10 +45,7 @@ def main() -> None:
                     page.goto(urls[name])
                     page.wait_for_timeout(1000)
                     rates[name].append(publish_rate(node))
-    for name, own in rates.items():
-        ratios = [rate / blank for rate, blank in zip(own, rates["blank"], strict=True)]
-        error = statistics.stdev(ratios) / ROUNDS**0.5
-        print(f"{name:9} {statistics.mean(own):9,.0f} messages/s  ratio {statistics.mean(ratios):.3f} ± {error:.3f}")
+    print_ratios(rates, "blank", digits=3)
 
 
 if __name__ == "__main__":

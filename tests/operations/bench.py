@@ -5,7 +5,6 @@ Each round measures the publish rate undisturbed, during a first backup, and whi
 
 import os
 import shutil
-import statistics
 import subprocess
 import tempfile
 import time
@@ -15,6 +14,7 @@ from pathlib import Path
 
 from harness import until
 from harness.nodes import Cluster, Node, running
+from harness.rates import print_ratios
 
 BACKLOG_MIB = 768
 ROUNDS = 5
@@ -78,10 +78,7 @@ def main() -> None:
                     time.sleep(2)
                     with activity:
                         rates[name].append(publish_rate(leader))
-    for name, own in rates.items():
-        ratios = [rate / baseline for rate, baseline in zip(own, rates["baseline"], strict=True)]
-        error = statistics.stdev(ratios) / ROUNDS**0.5
-        print(f"{name:9} {statistics.mean(own):9,.0f} messages/s  ratio {statistics.mean(ratios):.2f} ± {error:.2f}")
+    print_ratios(rates, "baseline", digits=2)
 
 
 if __name__ == "__main__":
