@@ -20,7 +20,7 @@ const FOLLOWED_MAX = 200;
 let last;
 let rereads = 0;
 
-/** Discards what was read, including by a refresh that is under way. @returns {void} */
+/** Discards what was read, including by a refresh that is in flight. @returns {void} */
 export function readAgain() {
   rereads++;
   refresh();

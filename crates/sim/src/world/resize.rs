@@ -20,7 +20,7 @@ use super::faults::readmit::node_id;
 /// The operator's state.
 pub(super) struct Resizer {
     rng: Rng,
-    /// Whether a change may be under way, or a machine is waiting to be added or switched off.
+    /// Whether a change may be in progress, or a machine is waiting to be added or switched off.
     pub(super) is_changing: bool,
     /// The node that has yet to answer a request, and its run.
     asked: Option<(usize, u64)>,

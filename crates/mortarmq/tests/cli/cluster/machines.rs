@@ -111,7 +111,7 @@ impl Machines {
         });
     }
 
-    /// Waits until exactly these nodes are voters, and no change is under way.
+    /// Waits until exactly these nodes are voters, and no change is in progress.
     pub(super) fn wait_for_voters(&self, voters: &[usize]) {
         wait_for(LONG, || {
             let list = self.run(&["members", "list"]);
