@@ -117,13 +117,8 @@ fn rot(run: &mut Run, rot: &Corruption) -> Outcome {
         seen.extend(files(&data.join("checkpoints"), ".checkpoint"));
         seen.len() > CHECKPOINTS
     })?;
-    run.kill(node)?;
-    let file = chosen(&data.join(rot.folder), rot.ending)?;
+    let (file, offset) = kill_with_target(run, node, rot)?;
     let bit = u8::try_from(run.rng().below(8)).unwrap_or_default();
-    let offset = match rot.place {
-        Offset::At(offset) => offset,
-        Offset::UsedBlock => used_block(&file)? + 100,
-    };
     run.disk(node, "corrupt", |_| Disk::flip_bit(&file, offset, bit))?;
     match rot.then {
         Then::Refuses => {
@@ -140,6 +135,27 @@ fn rot(run: &mut Run, rot: &Corruption) -> Outcome {
         }
     }
     run.goes_on()
+}
+
+/// Kills a node, and returns the file and offset to corrupt. A kill just after a file was started leaves nothing to corrupt in it,
+/// so the node is then restarted and killed again.
+fn kill_with_target(run: &mut Run, node: usize, rot: &Corruption) -> Outcome<(PathBuf, u64)> {
+    let folder = run.disk_of(node).data_dir().join(rot.folder);
+    for _ in 0..KILLS_MAX {
+        run.kill(node)?;
+        if let Some(file) = chosen(&folder, rot.ending) {
+            let offset = match rot.place {
+                Offset::At(offset) => (offset < size(&file)).then_some(offset),
+                Offset::UsedBlock => used_block(&file)?.map(|block| block + 100),
+            };
+            if let Some(offset) = offset {
+                return Ok((file, offset));
+            }
+        }
+        run.back(node)?;
+        run.goes_on()?;
+    }
+    Err(broken(format!("no {} file in {} has data after {KILLS_MAX} kills", rot.ending, folder.display())))
 }
 
 /// Kills and restarts the other follower, so that in between every commit needs this node's acknowledgment.
@@ -166,14 +182,13 @@ fn wiped_disk(run: &mut Run) -> Outcome {
 }
 
 /// Picks the newest file of a kind or, under `topics`, the largest.
-fn chosen(folder: &Path, ending: &str) -> Outcome<PathBuf> {
-    let mut found = files(folder, ending);
-    let bytes = |path: &PathBuf| std::fs::metadata(path).map_or(0, |found| found.len());
-    match folder.ends_with("topics") {
-        true => found.sort_by_key(bytes),
-        false => found.sort(),
-    }
-    found.pop().ok_or_else(|| broken(format!("no {ending} file in {}", folder.display())))
+fn chosen(folder: &Path, ending: &str) -> Option<PathBuf> {
+    let found = files(folder, ending).into_iter();
+    if folder.ends_with("topics") { found.max_by_key(|file| size(file)) } else { found.max() }
+}
+
+fn size(file: &Path) -> u64 {
+    std::fs::metadata(file).map_or(0, |found| found.len())
 }
 
 fn files(folder: &Path, ending: &str) -> Vec<PathBuf> {
@@ -189,17 +204,16 @@ fn files(folder: &Path, ending: &str) -> Vec<PathBuf> {
     found
 }
 
-/// Returns the offset of the middle block of a journal file's current generation. See docs/internals/formats.md.
-fn used_block(file: &Path) -> Outcome<u64> {
+/// Returns the offset of the middle block of a journal file's current generation, if it has a batch. See
+/// docs/internals/formats.md.
+fn used_block(file: &Path) -> Outcome<Option<u64>> {
     let bytes = std::fs::read(file).map_err(machine("cannot read a journal file"))?;
     let generation = |block: usize| bytes.get(block * BLOCK_BYTES..block * BLOCK_BYTES + 8);
     let used = (1..bytes.len() / BLOCK_BYTES).take_while(|block| generation(*block) == generation(0)).count();
-    if used == 0 {
-        return Err(broken(format!("{} has no batch", file.display())));
-    }
-    Ok(((1 + used / 2) * BLOCK_BYTES) as u64)
+    Ok((used > 0).then_some(((1 + used / 2) * BLOCK_BYTES) as u64))
 }
 
 const BLOCK_BYTES: usize = 4096;
 /// Enough that the checkpoints are no longer those of an empty cluster.
 const CHECKPOINTS: usize = 2;
+const KILLS_MAX: usize = 5;
