@@ -83,7 +83,10 @@ impl Node {
 
     /// Runs the timeout and retransmission timers of forwarded requests.
     pub(crate) fn tick_forwarded(&mut self, now: Now) {
-        let timeout_ms = self.config.publish_timeout_ms;
+        let mut timeout_ms = self.config.publish_timeout_ms;
+        if self.cluster.leadership.leader.is_none() && !self.cluster.transfers.awaits_transferee(now.monotonic) {
+            timeout_ms = timeout_ms.min(LEADERLESS_TIMEOUT_MS);
+        }
         for told in self.cluster.forwarded.tick(now.monotonic, timeout_ms) {
             self.tell_forwarded(told);
         }
@@ -132,3 +135,7 @@ impl Node {
 pub(crate) const fn is_streams(connection: ConnectionId) -> bool {
     connection.get() >= streams::FIRST_CONNECTION
 }
+
+/// How long a forwarded request waits on a node that knows no leader. An election is shorter, so the node is probably cut off or
+/// was removed, and its clients should try another one.
+const LEADERLESS_TIMEOUT_MS: u64 = 1000;

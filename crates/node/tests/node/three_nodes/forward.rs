@@ -139,3 +139,15 @@ fn p2_without_a_leader_what_has_left_is_unknown_in_time_and_what_comes_then_is_r
         replies.iter().map(|reply| reply.result.as_ref().expect_err("nobody leads").outcome).collect();
     assert_eq!(outcomes, [Outcome::Unknown, Outcome::Refused]);
 }
+
+#[test]
+fn p12_a_follower_that_has_lost_its_leader_does_not_hold_requests_for_the_whole_timeout() {
+    let mut world = World::new(58, OPTIONS);
+    let topic = world.declare("orders", 1);
+    let (node, connection) = aside(&mut world);
+    world.net.cut(Shape::Alone(node));
+    world.send(connection, publish(topic, 7, 1));
+    world.send(connection, Request::Metadata { names: Vec::new() });
+    assert!(world.run_until(1500, |world| world.heard.len() == 2), "{:?}", world.heard);
+    assert!(world.heard.iter().all(|(_, reply)| reply.result.as_ref().is_err_and(|it| it.outcome == Outcome::Unknown)));
+}
