@@ -23,6 +23,7 @@ use mortarmq_util::{Rng, error_chain};
 use super::World;
 use super::event::{Event, Input};
 use super::faults::{CLUSTER_ID, DATA_DIR, Watch};
+use super::node::Machine;
 
 /// The client's state.
 pub(super) struct Backups {
@@ -76,7 +77,7 @@ impl World {
                 self.ask_for_backup(AdminOperation::Backup(id, BackupOperation::Read { file, offset, bytes }));
             }
             Ok(DownloadStep::Complete | DownloadStep::Working) => self.finish_backup(id),
-            Err(BackupError::DamagedAtSource { .. }) if !self.nodes[node].rotten_dirs.is_empty() => self.end_round(),
+            Err(BackupError::DamagedAtSource { .. }) if was_corrupted(&self.nodes[node]) => self.end_round(),
             Err(error) => self.fail(format!("a backup failed: {}", error_chain(&error))),
         }
     }
@@ -105,7 +106,7 @@ impl World {
                 begun.map(|download| round.pinned = Some((pinned, download)))
             }
             (Ok(QueryResponse::BackupPiece(data)), Some((_, download))) => download.write(round.offset, &data),
-            (Err(failure), _) if failure.code == ErrorCode::OffsetGone && machine.rotten_dirs.is_empty() => {
+            (Err(failure), _) if failure.code == ErrorCode::OffsetGone && !was_corrupted(machine) => {
                 return self.fail(format!("the leader lost a file that a backup has pinned: {}", failure.message));
             }
             _ => return self.end_round(),
@@ -149,7 +150,7 @@ impl World {
         }
         self.backups.is_complete = true;
         self.end_round();
-        let is_intact = self.nodes.iter().all(|machine| machine.rotten_dirs.is_empty());
+        let is_intact = !self.nodes.iter().any(was_corrupted);
         match self.restored(&self.backups.disk, BACKUP_DIR) {
             Ok(restored) if !follows(restored.node.shard(), &self.backups.states[&pinned.log_index]) => {
                 self.fail(format!("P9: the restored state differs from that at commit index {}", pinned.commit_index));
@@ -204,6 +205,11 @@ impl World {
         let restored = recover(&disk, target, config, options, &room.map_err(|error| failed(&error))?, &mut watch);
         restored.inspect(|restored| restored.node.check()).map_err(|error| failed(&error))
     }
+}
+
+/// Whether the simulator has corrupted a file of this machine, alone or as the same record on all of them.
+fn was_corrupted(machine: &Machine) -> bool {
+    !machine.rotten_dirs.is_empty() || !machine.damages.is_empty()
 }
 
 fn encoded(snapshot: &StateSnapshot) -> Bytes {
