@@ -43,9 +43,8 @@ pub enum ForeignData {
     },
     /// The data belongs to another node, or to a cluster of other nodes.
     #[error(
-        "{} belongs to node {} of a cluster of nodes {:?}, not to {}: check data_dir and node_id; if the nodes in \
-         peers differ because the cluster is being resized, set join = true",
-        .path.display(), .found.node_id, numbers(&.found.peers), named(*.expected, .peers)
+        "{} belongs to node {} of a cluster of nodes {:?}, not to {}: check data_dir and node_id; {}",
+        .path.display(), .found.node_id, numbers(&.found.peers), named(*.expected, .peers), remedy(.peers)
     )]
     OfAnother {
         /// The data directory.
@@ -218,6 +217,13 @@ fn named(node: NodeId, peers: &[NodeId]) -> String {
         return format!("the single node {node}");
     }
     format!("node {node} of this cluster of nodes {:?}", numbers(peers))
+}
+
+const fn remedy(peers: &[NodeId]) -> &'static str {
+    match peers {
+        [_] => "a node of a cluster also needs peers",
+        _ => "if the nodes in peers differ because the cluster is being resized, set join = true",
+    }
 }
 
 /// Two directories that request readmission at the same time pick the same incarnation once in 16 million times.

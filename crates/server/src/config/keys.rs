@@ -79,7 +79,8 @@ pub const KEYS: &[Key] = &[
         "peers",
         Kind::Peers,
         "[]",
-        "All nodes of the cluster as `{id, peer, client, http}` (`http` is optional), the same on every node; empty for a single node",
+        "Nodes of the cluster as `{id, peer, client, http}` (`http` is optional); the same on all nodes that found it, and empty for a \
+         single node",
     ),
     ready(
         "join",

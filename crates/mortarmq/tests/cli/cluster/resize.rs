@@ -242,6 +242,7 @@ fn rule_10_a_configuration_that_does_not_fit_the_members_is_rejected() {
     };
     start(&[0, 1, 3], true, "node 2 is in this cluster but not in peers");
     start(&[], false, "belongs to node 0 of a cluster of nodes [0, 1, 2]");
+    start(&[], false, "also needs peers");
 
     // Nodes that are to join never found a cluster of their own.
     [3, 4].into_iter().for_each(|node| machines.start(node, &[3, 4], true));

@@ -77,15 +77,15 @@ pub(super) async fn assemble(
             identity = Some(next);
             continue;
         }
+        let text = reason(&step, own, &failed);
+        why.say(&text);
         if said.0.as_ref() != Some(&step) || said.1.elapsed() > SAY_AGAIN {
             let is_gone = matches!(step, Step::Outside(_)) && !own.nodes.is_empty();
-            let text = reason(&step, own, &failed);
             if is_gone {
                 tracing::warn!("{text}")
             } else {
                 tracing::info!("{text}")
             }
-            why.say(&text);
             said = (Some(step), Instant::now());
         }
         sleep(ASK_PAUSE).await;
