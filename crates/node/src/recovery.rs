@@ -341,10 +341,12 @@ impl NodeRecovery {
         if measured.is_none() && self.last_wall > WallTime::ZERO {
             clock.rebooted(self.last_wall);
         }
+        // An only voter appends an entry as it starts. That entry must not look as if it overwrote these timestamps.
+        let last_log_index = self.recovery.last_log_index();
         let replica = self.recovery.finish().map_err(NodeError::Recovery)?;
-        if replica.last_log_index() > replica.committed_log_index() {
+        if last_log_index > replica.committed_log_index() {
             let stamp = self.stamps.back().map_or(clock.last_stamp(), |(_, stamp, _)| *stamp);
-            clock.waits(replica.last_log_index(), stamp, received.min(now.monotonic));
+            clock.waits(last_log_index, stamp, received.min(now.monotonic));
         }
         let mut node = Node::new(self.config, self.shard, replica, clock, self.checkpoints);
         if self.has_freed {
