@@ -5,12 +5,14 @@ import re
 import subprocess
 import sys
 from concurrent.futures import ThreadPoolExecutor
+from contextlib import contextmanager
 from pathlib import Path
 
 import pytest
 from playwright.sync_api import expect
 
 from browser import consume, create, publish, settle
+from test_accessibility import findings
 
 
 def fact(page, name):
@@ -62,6 +64,48 @@ def test_a_topic_shows_its_groups_consumers_and_children(page, node):
             expect(page.get_by_role("group", name="Consumers").locator("tbody tr")).to_have_count(1)
         finally:
             consumer.kill()
+
+
+@contextmanager
+def exclusive_consumer(node, topic, group):
+    command = [os.environ["MORTARMQ_BINARY"], "sub", topic, "--group", group, "--exclusive"]
+    with subprocess.Popen([*command, "--server", node.address("client")], stdout=subprocess.DEVNULL) as consumer:
+        try:
+            yield
+        finally:
+            consumer.terminate()
+
+
+def test_an_exclusive_group_shows_the_owner_of_each_partition(page, node):
+    create(node, "orders", partitions=4)
+    path = "topics/orders/groups/billing"
+    node.rows("groups", "create", "orders/billing", "--set", "type=exclusive")
+    page.goto(f"{node.console}#/{path}")
+    consumers = page.get_by_role("group", name="Consumers").locator("tbody tr")
+    owners = page.get_by_role("group", name="Partition owners").locator("td:nth-child(2)")
+    expect(page.get_by_text("exclusive", exact=True)).to_be_visible()
+    expect(owners).to_have_text(["none"] * 4)
+    expect(page.locator("pre")).to_have_text("mortarmq sub orders --group billing --exclusive")
+    expect(page.get_by_label("lease_ms")).to_be_visible()
+    expect(page.get_by_label("type", exact=True)).to_have_count(0)
+
+    with exclusive_consumer(node, "orders", "billing"):
+        expect(consumers).to_have_count(1)
+        first = consumers.locator("code").inner_text()
+        with exclusive_consumer(node, "orders", "billing"):
+            expect(consumers).to_have_count(2)
+            for member in consumers.locator("code").all_inner_texts():
+                expect(owners.filter(has_text=re.compile(f"^{member}$"))).to_have_count(2)
+            assignment = node.http("GET", f"/v1/{path}").json()["assignment"]
+            expect(owners).to_have_text([partition["member"] for partition in assignment["partitions"]])
+            assert findings(page) == []
+        expect(owners).to_have_text([first] * 4)
+        expect(consumers.locator("td:nth-child(2)")).to_have_text(["0\N{EN DASH}3"])
+
+    publish(node, "orders", [{"key": "k", "payload": 1}] * 7)
+    expect(page.get_by_role("row", name="none 7")).to_be_visible()
+    page.set_viewport_size({"width": 320, "height": 800})
+    assert findings(page) == []
 
 
 def test_settings_send_only_edits_and_show_the_nodes_refusal(page, node):

@@ -64,6 +64,8 @@
  * @property {string[]} [children]
  */
 
+/** @typedef {{ partition: number, member: string | null, revoking: boolean, lag: number }} Ownership */
+
 /**
  * @typedef {object} GroupDetails
  * @property {string} group
@@ -76,6 +78,7 @@
  * @property {Settings} settings
  * @property {{ member: string, held_messages: number, held_bytes: number }[]} members
  * @property {{ partition: number, floor: number, depth: number }[]} partitions
+ * @property {{ partitions: Ownership[] }} [assignment] Only an exclusive group has one.
  */
 
 /** @typedef {Balance & GroupDetails} Group */

@@ -1,31 +1,36 @@
-// One consumer group: its figures, consumers, backlog by partition, and settings.
+// One consumer group: its figures, consumers, backlog by partition, partition owners, and settings.
 
 import { groupFigures } from "../components/group.js";
 import { loadSchemas, settingsForm } from "../components/settings-form.js";
 import { detailHeading } from "../components/topic-frame.js";
-import { card, empty, figure, muted, table } from "../components/widgets.js";
+import { badge, card, code, copyButton, empty, figure, muted, pager, table } from "../components/widgets.js";
 import { topicPath } from "../lib/api.js";
 import { h } from "../lib/dom.js";
 import { count, position, size } from "../lib/format.js";
 import { live } from "../lib/live.js";
 import { identity } from "../lib/session.js";
-import { topicUrl } from "../lib/urls.js";
+import { numberIn, topicUrl, withQuery } from "../lib/urls.js";
 
+/** @import { Column } from "../components/widgets.js" */
 /** @import { Child } from "../lib/dom.js" */
 /** @import { Reader } from "../lib/live.js" */
-/** @import { Group } from "../lib/types.js" */
+/** @import { Group, Ownership } from "../lib/types.js" */
 /** @import { Route } from "../lib/urls.js" */
 
 const ROWS_MAX = 16;
+const RANGES_MAX = 6;
+const OWNERS_PER_PAGE = 32;
 
 /** @type {(route: Route) => Child} */
-export function groupPage({ signal, topic, group }) {
+export function groupPage({ signal, topic, group, query }) {
+  const page = Math.max(1, numberIn(query, "page") ?? 1);
   const path = topicPath(topic, "groups", group);
   /** @type {(reader: Reader) => Promise<Group>} */
   const load = (reader) => reader.get(path);
   const figures = live(signal, load, (group) => [
-    card("Balance", groupFigures(group)),
+    card("Balance", groupFigures(group), group.assignment && badge("exclusive", "info")),
     h("div", { class: "columns" }, consumers(group), backlog(topic, group)),
+    group.assignment && [owners(group.assignment.partitions, page), joinCommand(topic, group.group)],
   ]);
   const forbidden = !identity.admin && "Changing a group needs the admin grant.";
   const settings = live(
@@ -41,15 +46,21 @@ export function groupPage({ signal, topic, group }) {
 const cutNote = (total) => total > ROWS_MAX && muted(`The top ${count(ROWS_MAX)} of ${count(total)}`);
 
 /** @type {(group: Group) => HTMLElement} */
-function consumers({ members }) {
+function consumers({ members, assignment }) {
+  const owned = Map.groupBy(assignment?.partitions ?? [], ({ member }) => member);
+  /** @type {Column<{ member: string }>} */
+  const partitions = { title: "Partitions", cell: ({ member }) => ranges(owned.get(member) ?? []) };
   const none = empty(
     "No connected consumers",
-    "HTTP and SQS consumers hold leases without a connection, and are not listed.",
+    assignment
+      ? "No partition has an owner until a consumer joins."
+      : "HTTP and SQS consumers hold leases without a connection, and are not listed.",
   );
   const list = table(
     "Consumers",
     [
-      { title: "Consumer", cell: ({ member }) => h("code", {}, member) },
+      { title: "Consumer", class: assignment && "tight", cell: ({ member }) => h("code", {}, member) },
+      ...(assignment ? [partitions] : []),
       { title: "Messages held", class: "number", cell: (member) => figure(member.held_messages) },
       { title: "Size", class: "number", cell: (member) => size(member.held_bytes) },
     ],
@@ -57,6 +68,70 @@ function consumers({ members }) {
     ({ member }) => member,
   );
   return card("Consumers", members.length ? list : none, cutNote(members.length));
+}
+
+/** Ascending partitions as `0–3, 8`, cut after a few ranges. @type {(owned: Ownership[]) => Child} */
+function ranges(owned) {
+  // Consecutive partitions have the same distance from their index.
+  const runs = [
+    ...Map.groupBy(
+      owned.map(({ partition }) => partition),
+      (partition, index) => partition - index,
+    ).values(),
+  ];
+  const shown = runs.slice(0, RANGES_MAX);
+  const text = shown.map((run) => (run.length > 1 ? [run[0], run.at(-1)] : run).join("–")).join(", ");
+  const rest = owned.length - shown.flat().length;
+  return [text || muted("none"), rest > 0 && muted(` and ${count(rest)} more`)];
+}
+
+/** @type {(partitions: Ownership[], page: number) => HTMLElement} */
+function owners(partitions, page) {
+  const list = table(
+    "Partition owners",
+    [
+      { title: "Partition", class: "tight", cell: ({ partition }) => String(partition) },
+      {
+        title: "Owner",
+        cell: ({ member, revoking }) =>
+          h(
+            "div",
+            { class: "row" },
+            member ? h("code", {}, member) : muted("none"),
+            revoking && badge("revoking", "warn"),
+          ),
+      },
+      { title: "Lag", class: "number", cell: ({ lag }) => figure(lag) },
+    ],
+    partitions.slice((page - 1) * OWNERS_PER_PAGE, page * OWNERS_PER_PAGE),
+    ({ partition }) => String(partition),
+  );
+  const pages = pager({ page, size: OWNERS_PER_PAGE, total: partitions.length }, (page) => withQuery({ page }));
+  const revoking = partitions.filter(({ revoking }) => revoking).length;
+  const unowned = partitions.filter(({ member }) => !member).length;
+  const note =
+    revoking > 0 && muted("A partition that is being revoked moves once its owner has finished its messages.");
+  return card(
+    "Partition owners",
+    [list, pages, note],
+    [
+      revoking > 0 && badge(`${count(revoking)} revoking`, "warn"),
+      unowned > 0 && badge(`${count(unowned)} without an owner`),
+    ],
+  );
+}
+
+/** @type {(topic: string, group: string) => HTMLElement} */
+function joinCommand(topic, group) {
+  const text = `mortarmq sub ${topic} --group ${group} --exclusive`;
+  const note = muted(
+    "Each partition belongs to one consumer at a time. HTTP and SQS consumers cannot read this group.",
+  );
+  return card(
+    "Join this group",
+    [code(text), note],
+    copyButton(() => text),
+  );
 }
 
 /** @type {(topic: string, group: Group) => HTMLElement} */
