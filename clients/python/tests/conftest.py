@@ -86,8 +86,7 @@ def start(client, loop):
 
     def start(topic, handler, *, client=client, until_empty=False, **options):
         async def call(message):
-            if inspect.isawaitable(result := handler(message)):
-                await result
+            return await result if inspect.isawaitable(result := handler(message)) else result
 
         if isinstance(client, Blocking):
             worker = AsyncWorker(client.client, topic, call, **options)

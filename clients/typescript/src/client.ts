@@ -4,10 +4,10 @@ import { randomUUID } from "node:crypto";
 
 import { checkJson, checkNames } from "./checks.js";
 import { ConflictError, OutcomeUnknownError } from "./errors.js";
-import { checkIdempotencyKey, encode, Message, PUBLISH_OPTIONS } from "./message.js";
+import { checkIdempotencyKey, encodeBatch, Message, PUBLISH_OPTIONS } from "./message.js";
 import type { DeadLetter, MessageFields, Outgoing, Published, PublishOptions } from "./message.js";
 import { Nodes, type ClientOptions } from "./nodes.js";
-import { path, send, type Request } from "./request.js";
+import { path, send, transaction, type Request } from "./request.js";
 import type { Balance, DeadLetterCounts, Dropped, Group, Moved, Topic, TopicSummary, Trace } from "./views.js";
 
 /** Topic or group settings under the broker's names, such as `{ partitions: 1, lease_ms: 60_000 }`. */
@@ -38,6 +38,10 @@ export interface Selection {
   /** How long to wait for a group that is full. */
   waitMs?: number;
   dryRun?: boolean;
+}
+
+interface StoredFields {
+  messages: { partition: number; offset: number; deduplicated?: true }[];
 }
 
 interface DeadLetterFields extends Pick<DeadLetter, "reason" | "error" | "attempts"> {
@@ -83,6 +87,27 @@ export class Client {
     if (messages.length === 0) return [];
     const identity = options.idempotencyKey ?? randomUUID();
     return this.#produce(topic, messages, identity, { "idempotency-key": encodeURI(identity) });
+  }
+
+  /**
+   * Acks 1 to 100 messages of `source` and stores a batch in `target`, in one commit. A handler returns `Publish`.
+   *
+   * @returns The locations, or `undefined` if the response with them was lost and a retry has confirmed the commit.
+   * @throws {RefusedError} This call acked and stored nothing. It is a `StaleLeaseError` if a lease has ended.
+   * @throws {OutcomeUnknownError} It may be committed. If so, a repeat throws a `StaleLeaseError` with `acked`.
+   */
+  async ackAndPublish(
+    source: string,
+    receiptHandles: readonly string[],
+    target: string,
+    messages: readonly Outgoing[],
+    options: { group?: string } = {},
+  ): Promise<Published[] | undefined> {
+    checkNames(options, ["group"]);
+    if (!Array.isArray(receiptHandles)) throw new TypeError("receiptHandles must be an array of handles");
+    const request = transaction(source, options.group ?? "default", receiptHandles, target, encodeBatch(messages));
+    const stored = await this.#send<StoredFields | undefined>(request);
+    return stored && locations(stored);
   }
 
   /** Reads messages without leasing them. */
@@ -209,17 +234,15 @@ export class Client {
     identity: string,
     headers: Record<string, string>,
   ): Promise<Published[]> {
-    const body = { messages: messages.map(encode) };
+    const body = { messages: encodeBatch(messages) };
     try {
-      const stored = await this.#send<{ messages: { partition: number; offset: number; deduplicated?: true }[] }>({
+      const stored = await this.#send<StoredFields>({
         method: "POST",
         path: path(topic, "produce", "batch"),
         body,
         headers,
       });
-      return stored.messages.map(({ partition, offset, deduplicated = false }) => {
-        return { partition, sequence: offset + 1, deduplicated };
-      });
+      return locations(stored);
     } catch (error) {
       if (!(error instanceof OutcomeUnknownError)) throw error;
       const { problem, code, status, cause } = error;
@@ -259,6 +282,12 @@ export class Client {
     const body = { wait_ms: waitMs, dry_run: dryRun, ...others, action };
     return this.#send({ method: "POST", path: path(topic, "dlq"), body, isRepeatable: false, waitMs: Infinity });
   }
+}
+
+function locations({ messages }: StoredFields): Published[] {
+  return messages.map(({ partition, offset, deduplicated = false }) => {
+    return { partition, sequence: offset + 1, deduplicated };
+  });
 }
 
 function deadLetter({ message, origin, reason, error, attempts }: DeadLetterFields): DeadLetter {

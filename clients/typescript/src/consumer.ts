@@ -3,10 +3,11 @@
 import { setMaxListeners } from "node:events";
 import { setTimeout as sleep } from "node:timers/promises";
 
-import { UnreachableError, type MortarMQError } from "./errors.js";
-import { ACK, BATCH_MAX, Lease, Leases, type LeaseFields } from "./leases.js";
+import { StaleLeaseError, UnreachableError, type MortarMQError } from "./errors.js";
+import { ACK, BATCH_MAX, COMMITTED, Lease, Leases, RELEASE, type LeaseFields, type Settlement } from "./leases.js";
+import { encodeBatch, type Publish } from "./message.js";
 import type { Nodes } from "./nodes.js";
-import { isTransient, path, send, type Request } from "./request.js";
+import { isTransient, path, send, transaction, type Request } from "./request.js";
 import type { Group } from "./views.js";
 
 export interface Options {
@@ -65,7 +66,8 @@ export class Consumer {
     await poll;
     clearTimeout(lastPoll);
     await this.#finishHandlers();
-    await this.#until(() => !this.#isSettling || this.leases.settlements.length === 0, this.#nodes.timeoutMs);
+    const isSettled = (): boolean => this.leases.committing === 0 && this.leases.settlements.length === 0;
+    await this.#until(() => !this.#isSettling || isSettled(), this.#nodes.timeoutMs);
     if (this.leases.held.size > 0) this.#warn("some messages are not settled; they return when their leases end");
     this.#running.abort();
     this.changed();
@@ -73,11 +75,50 @@ export class Consumer {
     if (this.#failure) throw this.#failure.error;
   }
 
+  /** Acks a message with its handler's output. Throws a refusal, unless the lease has ended. */
+  async commit(lease: Lease, output: Publish): Promise<Settlement> {
+    const [{ topic, group }, { signal }] = [this.#options, this.#running];
+    const messages = encodeBatch(output.messages);
+    if (messages.length === 0) return ACK;
+    const request = transaction(topic, group, [lease.message.receiptHandle], output.topic, messages);
+    const isDue = this.leases.beginCommit(lease);
+    if (!isDue) return RELEASE;
+    try {
+      await this.#until(() => signal.aborted || isDue());
+      return await this.#transact({ ...request, signal });
+    } catch (error) {
+      // The end of `run` aborts the request, which is no failure of the handler.
+      if (signal.aborted) return RELEASE;
+      throw error;
+    }
+  }
+
+  async #transact(request: Request): Promise<Settlement> {
+    for (let mayBeCommitted = false; ;) {
+      try {
+        await send(this.#nodes, request);
+        return COMMITTED;
+      } catch (error) {
+        if (error instanceof StaleLeaseError) {
+          if (!error.acked) {
+            this.#warn("lost a lease: it ended before its transaction, so the message may be handled again");
+            return RELEASE;
+          }
+          if (!mayBeCommitted) this.#warn("dropped the output of a handler: its message was already acked");
+          return COMMITTED;
+        }
+        if (!isTransient(error)) throw error;
+        mayBeCommitted ||= error.outcome === "unknown";
+        await this.#backOff("commit a transaction", error, this.#running);
+      }
+    }
+  }
+
   async #finishHandlers(): Promise<void> {
     const isIdle = (): boolean => this.leases.unfinished === 0;
     await this.#until(isIdle, this.#options.graceMs);
     if (isIdle()) return;
-    this.#lose([...this.leases.held], "their handlers outlasted the grace period");
+    this.#lose([...this.leases.held].filter(isUnfinished), "their handlers outlasted the grace period");
     await this.#until(isIdle, CANCELLATION_MS);
   }
 
@@ -210,7 +251,7 @@ export class Consumer {
       method: "POST",
       path: path(this.#options.topic, "ack"),
       query: { group: this.#options.group, ...action },
-      body: { receipt_handles: batch.map(({ handle }) => handle) },
+      body: { receipt_handles: batch.map(({ message }) => message.receiptHandle) },
       timeoutMs,
       signal: this.#running.signal,
     });
@@ -248,7 +289,7 @@ export class Consumer {
 }
 
 function isUnfinished(lease: Lease): boolean {
-  return !lease.settlement;
+  return !lease.isDecided;
 }
 
 export const LEASE_MIN_MS = 1000;

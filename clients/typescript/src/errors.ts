@@ -85,6 +85,13 @@ export class InvalidRequestError extends RefusedError {
   protected static override remedy = "Correct the request: it fails the same way every time.";
 }
 
+/** A receipt handle of a transaction names no live lease. */
+export class StaleLeaseError extends RefusedError {
+  protected static override remedy = "Drop the output: a message that is not acked is delivered again.";
+  /** Whether every handle had already acked its message, as after an earlier call that succeeded. */
+  acked = false;
+}
+
 /** The reason with which the `signal` of a delivery is aborted. */
 export class LeaseLostError extends Error {
   override name = "LeaseLostError";

@@ -9,7 +9,15 @@
 
 export { Client, type BatchOptions, type PeekOptions, type Selection, type Settings } from "./client.js";
 export * from "./errors.js";
-export { Delivery, Message, type DeadLetter, type Outgoing, type PublishOptions, type Published } from "./message.js";
+export {
+  Delivery,
+  Message,
+  Publish,
+  type DeadLetter,
+  type Outgoing,
+  type PublishOptions,
+  type Published,
+} from "./message.js";
 export type { ClientOptions } from "./nodes.js";
 export type * from "./views.js";
 export { Worker, type Handler, type RunOptions, type WorkerOptions } from "./worker.js";

@@ -12,19 +12,21 @@ export const BATCH_MAX = 100;
 export type Settlement = { settle: "ack" | "nack" | "release" | "dead"; reason?: string; delay_ms?: number };
 export const ACK: Settlement = { settle: "ack" };
 export const RELEASE: Settlement = { settle: "release" };
+/** A transaction has acked the message, so there is nothing to send. */
+export const COMMITTED: Settlement = { settle: "ack" };
 
 export interface LeaseFields extends DeliveryFields {
-  receipt_handle: string;
   lease_ms: number;
 }
 
 export class Lease {
   readonly message: Delivery;
-  readonly handle: string;
   /** When it may end, by `performance.now`. */
   deadline: number;
   isStarted = false;
   isLost = false;
+  /** Whether its handler has returned a transaction. */
+  isCommitting = false;
   settlement: Settlement | undefined;
   /** The next message of its key in the same response. The broker ends that lease if this one ends without an ack. */
   successor: Lease | undefined;
@@ -33,7 +35,6 @@ export class Lease {
 
   constructor(fields: LeaseFields, now: number) {
     this.message = new Delivery(fields, this);
-    this.handle = fields.receipt_handle;
     this.deadline = now + fields.lease_ms;
   }
 
@@ -41,6 +42,11 @@ export class Lease {
     this.#controller ??= new AbortController();
     if (this.isLost) this.abort();
     return this.#controller.signal;
+  }
+
+  /** Whether it is too late to stop its handler. Only the broker's response then says how the lease has ended. */
+  get isDecided(): boolean {
+    return this.isCommitting || this.settlement !== undefined;
   }
 
   /** Whether the broker suspects the message of crashing its consumers. */
@@ -64,8 +70,9 @@ export class Lease {
 export class Leases {
   /** Whether the group keeps key order. */
   isOrdered = true;
-  /** The leases that are waiting or running. */
+  /** The leases that are waiting, running or committing. */
   unfinished = 0;
+  committing = 0;
   readonly held = new Set<Lease>();
   readonly settlements: Lease[] = [];
   readonly #concurrency: number;
@@ -130,18 +137,32 @@ export class Leases {
     return undefined;
   }
 
+  /**
+   * Returns the condition for sending its transaction, or nothing if the handler was told to stop.
+   *
+   * The transaction must not overtake earlier settlements. Its key waits until `finish`, because it may be refused.
+   */
+  beginCommit(lease: Lease): (() => boolean) | undefined {
+    if (lease.isLost) return undefined;
+    lease.isCommitting = true;
+    this.committing++;
+    const previous = this.settlements.at(-1);
+    return () => !previous || !this.held.has(previous);
+  }
+
   finish(lease: Lease, settlement: Settlement): void {
     this.#running--;
+    if (lease.isCommitting) this.committing--;
     // A handler that was told to stop may have returned without doing its work.
     this.#decide(lease, lease.isLost ? RELEASE : settlement);
-    if (lease.settlement !== ACK && this.isOrdered) this.lose(lease.successor);
+    if (lease.settlement?.settle !== "ack" && this.isOrdered) this.lose(lease.successor);
     this.#advance(lease);
   }
 
   /** Stops the handlers of this lease and its successors, and releases those that have not started. */
   lose(first: Lease | undefined): void {
     for (let lease = first; lease; lease = this.isOrdered ? lease.successor : undefined) {
-      if (lease.settlement || lease.isLost) continue;
+      if (lease.isDecided || lease.isLost) continue;
       if (!lease.isStarted) this.#decide(lease, RELEASE);
       lease.abort();
     }
@@ -170,16 +191,19 @@ export class Leases {
   }
 
   removeBatch(batch: Lease[]): void {
-    for (const lease of this.settlements.splice(0, batch.length)) {
-      this.held.delete(lease);
-      if (lease === this.#isolated) this.#isolated = undefined;
-    }
+    for (const lease of this.settlements.splice(0, batch.length)) this.#remove(lease);
   }
 
   #decide(lease: Lease, settlement: Settlement): void {
     lease.settlement = settlement;
     this.unfinished--;
-    this.settlements.push(lease);
+    if (settlement === COMMITTED) this.#remove(lease);
+    else this.settlements.push(lease);
+  }
+
+  #remove(lease: Lease): void {
+    this.held.delete(lease);
+    if (lease === this.#isolated) this.#isolated = undefined;
   }
 
   /** Lets the next message of the lease's key start. */

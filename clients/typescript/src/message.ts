@@ -23,6 +23,18 @@ export interface Outgoing extends PublishOptions {
   value: unknown;
 }
 
+/** Return this from a handler to store messages and ack the handled one in one commit. */
+export class Publish {
+  readonly topic: string;
+  /** As for `Client.publishBatch`. If there are none, the handled message is only acked. */
+  readonly messages: readonly Outgoing[];
+
+  constructor(topic: string, messages: readonly Outgoing[]) {
+    this.topic = topic;
+    this.messages = messages;
+  }
+}
+
 /** The location of a stored message. */
 export interface Published {
   partition: number;
@@ -47,6 +59,7 @@ export interface DeliveryFields extends MessageFields {
   group: string;
   attempt: number;
   cause: string;
+  receipt_handle: string;
 }
 
 /** A stored message. A key or header that is not UTF-8 is decoded as Latin-1. */
@@ -97,6 +110,8 @@ export class Delivery extends Message {
   readonly attempt: number;
   /** Why it was delivered, such as `first`, `nacked` or `lease_expired`. Any delivery can be a duplicate. */
   readonly cause: string;
+  /** Names its lease, for `Client.ackAndPublish`. */
+  readonly receiptHandle: string;
   readonly #lease: { readonly signal: AbortSignal };
 
   constructor(fields: DeliveryFields, lease: { readonly signal: AbortSignal }) {
@@ -104,6 +119,7 @@ export class Delivery extends Message {
     this.group = fields.group;
     this.attempt = fields.attempt;
     this.cause = fields.cause;
+    this.receiptHandle = fields.receipt_handle;
     this.#lease = lease;
   }
 
@@ -155,6 +171,11 @@ export function encode(message: Outgoing): object {
     ttl_ms: ttlMs === undefined ? undefined : wholeMs("ttlMs", ttlMs),
     idempotency_key: idempotencyKey,
   };
+}
+
+export function encodeBatch(messages: readonly Outgoing[]): object[] {
+  if (!Array.isArray(messages)) throw new TypeError("messages must be an array, such as `[{ value }]`");
+  return messages.map(encode);
 }
 
 export function checkIdempotencyKey(key: unknown): void {

@@ -9,7 +9,7 @@ import { inspect, types } from "node:util";
 import type { Pool, PoolClient } from "pg";
 
 import { checkNames } from "./checks.js";
-import type { Delivery } from "./message.js";
+import { Publish, type Delivery } from "./message.js";
 
 export interface IdempotentOptions {
   /** Returns the business key of a message, such as its payment id. */
@@ -48,6 +48,11 @@ export function idempotent(
       const result = (await db.query(RECORD, record)).rowCount && (await apply(message, db));
       if (types.isGeneratorObject(result))
         throw new TypeError("the handler returned a generator instead of doing its work");
+      // After a crash between the two commits, the function would be skipped and its output lost.
+      if (result instanceof Publish)
+        throw new TypeError(
+          "an idempotent function must not return Publish; return it from a handler that calls this one",
+        );
       // A function that was told to stop may have returned with only a part of its work done.
       message.signal.throwIfAborted();
       await db.query(COMMIT).catch(explainFailedCommit);

@@ -10,6 +10,7 @@ import {
   InvalidRequestError,
   NotFoundError,
   OutcomeUnknownError,
+  StaleLeaseError,
   UnavailableError,
   UnreachableError,
   type MortarMQError,
@@ -30,6 +31,8 @@ export interface Request {
   /** Replaces the client's. */
   timeoutMs?: number;
   signal?: AbortSignal;
+  /** A body of more bytes is refused without being sent. */
+  sizeMax?: number;
 }
 
 type Attempt = { body: unknown } | Failure;
@@ -47,6 +50,11 @@ export async function send<T>(nodes: Nodes, request: Request): Promise<T> {
   const body = request.body && JSON.stringify(request.body);
   // This comes second, because `stringify` reports a circular value.
   checkJson(request.body, "body");
+  if (body && request.sizeMax && Buffer.byteLength(body) > request.sizeMax) {
+    throw new InvalidRequestError(
+      `the request has ${Buffer.byteLength(body)} bytes, and the limit is ${request.sizeMax}`,
+    );
+  }
   const headers = { ...nodes.headers, ...request.headers };
   // Without the last two options, `fetch` copies the body in case of a redirect.
   const init: RequestInit = { method, body, headers, redirect: "error", window: null };
@@ -59,6 +67,8 @@ export async function send<T>(nodes: Nodes, request: Request): Promise<T> {
     const result = await attempt(url, target, init, timeoutMs / 3 + (request.waitMs ?? 0), signal);
     if ("body" in result) return result.body as T;
     let { error } = result;
+    // The attempt with the unknown outcome has committed the transaction.
+    if (unknown && error instanceof StaleLeaseError && error.acked) return undefined as T;
     if (error.outcome === "unknown" && method === "GET") {
       const { code, status, cause } = error;
       error = new (code ? UnavailableError : UnreachableError)(error.problem, { code, status, cause });
@@ -94,6 +104,18 @@ export function path(...names: string[]): string {
     }
   }
   return `/topics/${names.map(encodeURIComponent).join("/")}`;
+}
+
+/** It needs no idempotency key: the commit ends the leases, so a repeat is refused. */
+export function transaction(
+  source: string,
+  group: string,
+  handles: readonly string[],
+  target: string,
+  messages: object[],
+): Request {
+  const body = { receipt_handles: handles, topic: target, messages };
+  return { method: "POST", path: path(source, "transaction"), query: { group }, body, sizeMax: TRANSACTION_BYTES_MAX };
 }
 
 async function attempt(
@@ -159,17 +181,22 @@ interface Body {
   code?: string;
   outcome?: string;
   stale?: boolean;
+  acked?: boolean;
 }
 
 function errorOfResponse(url: string, status: number, body: Body | undefined, text: string): MortarMQError {
   const Refusal = BY_STATUS[status] ?? (status >= 500 ? UnavailableError : InvalidRequestError);
+  if (Refusal === StaleLeaseError && body?.error && body.acked) {
+    const remedy = "Do not repeat it: an earlier request has acked the messages.";
+    return Object.assign(new StaleLeaseError(body.error, { code: body.code, status, remedy }), { acked: true });
+  }
   if (body?.error && body.code && body.outcome) {
     return new (body.outcome === "refused" ? Refusal : OutcomeUnknownError)(body.error, { code: body.code, status });
   }
   const problem = `${url} responded with status ${status}, but not as a broker does: ${JSON.stringify(text.slice(0, 200))}`;
   // A proxy can fail after it has passed the request on.
   if (status < 300 || status >= 500) return new OutcomeUnknownError(problem, { status });
-  const isMisdirected = Refusal === NotFoundError || Refusal === InvalidRequestError;
+  const isMisdirected = Refusal === NotFoundError || Refusal === InvalidRequestError || Refusal === StaleLeaseError;
   return new Refusal(problem, { status, remedy: isMisdirected ? UnreachableError.remedy : undefined });
 }
 
@@ -203,6 +230,8 @@ function parseJson(text: string): Body | undefined {
 
 /** The broker remembers an idempotency key for at least 60 s (P3). A later retry could store the message again. */
 const REPEAT_WINDOW_MS = 50_000;
+/** The broker may hang up on a larger request. That is an unknown outcome, which a worker would repeat forever. */
+const TRANSACTION_BYTES_MAX = 16 * 2 ** 20;
 const FIRST_PAUSE_MS = 20;
 const TLS_REMEDY =
   "Start Node.js with the broker's CA certificate in NODE_EXTRA_CA_CERTS, and use a host name that it covers.";
@@ -211,5 +240,6 @@ const BY_STATUS: Record<number, typeof RefusedError> = {
   403: ForbiddenError,
   404: NotFoundError,
   409: ConflictError,
+  410: StaleLeaseError,
   429: UnavailableError,
 };

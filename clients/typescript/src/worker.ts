@@ -8,9 +8,9 @@ import { nodesOf, type Client } from "./client.js";
 import { Consumer, LEASE_MIN_MS, type Options } from "./consumer.js";
 import { Reject, Retry } from "./errors.js";
 import { ACK, RELEASE, type Lease, type Settlement } from "./leases.js";
-import { traced, type Delivery } from "./message.js";
+import { Publish, traced, type Delivery } from "./message.js";
 
-/** Its return acks the message, and an exception nacks it. See also `Reject` and `Retry`. */
+/** Its return acks the message, and an exception nacks it. See also `Publish`, `Reject` and `Retry`. */
 export type Handler = (message: Delivery) => unknown;
 
 export interface WorkerOptions {
@@ -140,12 +140,14 @@ export class Worker {
     // Storage slows down every promise of the process, so it stays off until a message has a trace context.
     const context = message.traceparent === undefined ? undefined : message;
     try {
-      if (types.isGeneratorObject(await traced.run(context, this.#handler, message))) {
+      let result = await traced.run(context, this.#handler, message);
+      if (types.isGeneratorObject(result)) {
         consumer.stop({ error: new TypeError("the handler returned a generator instead of doing its work") });
         return RELEASE;
       }
-      if (Math.random() < this.#duplicates && !lease.isLost) await traced.run(context, this.#handler, message);
-      return ACK;
+      if (Math.random() < this.#duplicates && !lease.isLost) result = await traced.run(context, this.#handler, message);
+      const output = result;
+      return output instanceof Publish ? await traced.run(context, () => consumer.commit(lease, output)) : ACK;
     } catch (error) {
       return lease.isLost ? RELEASE : this.#settlementOf(message, error);
     }

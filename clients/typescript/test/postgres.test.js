@@ -5,6 +5,7 @@ import { randomUUID } from "node:crypto";
 import { test } from "node:test";
 import { setTimeout as sleep } from "node:timers/promises";
 
+import { Publish } from "mortarmq";
 import { idempotent } from "mortarmq/postgres";
 import pg from "pg";
 
@@ -54,6 +55,7 @@ for (const [name, expected, misbehave] of [
   ["rolls back", /transaction has failed or ended/, (db) => db.query("ROLLBACK")],
   ["returns a generator", /instead of doing its work/, function* () {}],
   ["returns an async generator", /instead of doing its work/, async function* () {}],
+  ["returns output", /must not return Publish/, () => new Publish("next", batchOf(1))],
   ["returns after its lease is lost", /abort/, (_db, lease) => lease.abort()],
   [
     "loses its connection",

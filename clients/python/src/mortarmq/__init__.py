@@ -18,10 +18,11 @@ from .errors import (
     RefusedError,
     Reject,
     Retry,
+    StaleLeaseError,
     UnavailableError,
     UnreachableError,
 )
-from .message import DeadLetter, Delivery, Message, Outgoing, Published
+from .message import DeadLetter, Delivery, Message, Outgoing, Publish, Published
 from .worker import AsyncWorker, Worker
 
 __all__ = [
@@ -40,10 +41,12 @@ __all__ = [
     "NotFoundError",
     "OutcomeUnknownError",
     "Outgoing",
+    "Publish",
     "Published",
     "RefusedError",
     "Reject",
     "Retry",
+    "StaleLeaseError",
     "UnavailableError",
     "UnreachableError",
     "Worker",

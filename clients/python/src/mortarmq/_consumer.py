@@ -8,12 +8,12 @@ from contextlib import suppress
 from dataclasses import dataclass
 from typing import Any
 
-from ._leases import ACK, BATCH_MAX, Lease, Leases
-from ._operations import path
+from ._leases import ACK, BATCH_MAX, COMMITTED, RELEASE, Lease, Leases, Settlement
+from ._operations import path, transaction
 from ._retry import Request
 from ._runtime import Tasks, Threads
-from .errors import MortarMQError, OutcomeUnknownError, UnavailableError, UnreachableError
-from .message import Delivery, decode, milliseconds
+from .errors import MortarMQError, OutcomeUnknownError, StaleLeaseError, UnavailableError, UnreachableError
+from .message import Delivery, Publish, decode, encode_batch, milliseconds
 
 log = logging.getLogger("mortarmq")
 
@@ -74,13 +74,52 @@ class Consumer:
                 self._is_done = True
                 self._runtime.notify()
 
+    async def commit(self, lease: Lease, output: Publish) -> Settlement:
+        """Acks a message with its handler's output. Raises a refusal, unless the lease has ended."""
+        if not (messages := encode_batch(output.messages)):
+            return ACK
+        handles = [lease.message.receipt_handle]
+        request = transaction(self._options.topic, self._options.group, handles, output.topic, messages)
+        request.is_abandoned = lambda: self._is_done
+        if not (is_due := self.leases.begin_commit(lease)):
+            return RELEASE
+        try:
+            await self._runtime.wait(lambda: self._is_done or is_due())
+            return await self._transact(request)
+        except BaseException:
+            # The end of `run` cancels the task, which is no failure of the handler.
+            if self._is_done:
+                return RELEASE
+            raise
+
+    async def _transact(self, request: Request) -> Settlement:
+        may_be_committed = False
+        while not self._is_done:
+            try:
+                await self._runtime.send(request)
+                return COMMITTED
+            except StaleLeaseError as error:
+                if not error.acked:
+                    self._warn("lost a lease: it ended before its transaction, so the message may be handled again")
+                    return RELEASE
+                if not may_be_committed:
+                    self._warn("dropped the output of a handler: its message was already acked")
+                return COMMITTED
+            except _TRANSIENT as error:
+                may_be_committed |= isinstance(error, OutcomeUnknownError)
+                await self._back_off("commit a transaction", error)
+        return RELEASE
+
     async def _shut_down(self) -> None:
         leases, wait = self.leases, self._runtime.wait
         await wait(lambda: self._poll not in self._loops, 2 * _POLL_WAIT)
         await wait(lambda: not leases.unfinished, self._options.grace)
         self._lose_unfinished(leases.ending_before(math.inf), "their handlers outlasted the grace period")
         await wait(lambda: not leases.unfinished, _CANCELLATION)
-        await wait(lambda: self._settle not in self._loops or not leases.has_settlements(), self._options.timeout)
+        await wait(
+            lambda: self._settle not in self._loops or not (leases.committing or leases.has_settlements()),
+            self._options.timeout,
+        )
         if not leases.is_empty():
             self._warn("some messages are not settled; they return when their leases end")
 
@@ -121,8 +160,7 @@ class Consumer:
         self._lease = lease or max(body["messages"][-1]["lease_ms"] / 1000, 1.0)
         return [
             Lease(
-                Delivery(*decode(fields), group, fields["attempt"], fields["cause"]),
-                fields["receipt_handle"],
+                Delivery(*decode(fields), group, fields["attempt"], fields["cause"], False, fields["receipt_handle"]),
                 now + fields["lease_ms"] / 1000,
             )
             for fields in body["messages"]
@@ -191,7 +229,7 @@ class Consumer:
 
     def _lose_unfinished(self, leases: list[Lease], cause: str) -> None:
         # A message that has been acked has no lease either, but that does not affect its successor.
-        self._lose([lease for lease in leases if lease.settlement is None], cause)
+        self._lose([lease for lease in leases if not lease.is_decided], cause)
 
     def _lose(self, leases: list[Lease], cause: str) -> None:
         if leases:
@@ -201,7 +239,7 @@ class Consumer:
     async def _ack(self, batch: list[Lease], action: dict[str, Any], timeout: float | None = None) -> list[Lease]:
         """Settles or extends leases, and returns those that had ended."""
         target, query = path(self._options.topic, "ack"), {"group": self._options.group} | action
-        body = {"receipt_handles": [lease.handle for lease in batch]}
+        body = {"receipt_handles": [lease.message.receipt_handle for lease in batch]}
         request = Request("POST", target, query, body, timeout=timeout, is_abandoned=lambda: self._is_done)
         results = zip(batch, (await self._runtime.send(request))["results"], strict=True)
         return [lease for lease, result in results if result["status"] != 204 and not result.get("acked")]

@@ -5,7 +5,7 @@ from collections.abc import Callable
 from types import AsyncGeneratorType, CoroutineType, GeneratorType
 from uuid import UUID
 
-from .message import Delivery
+from .message import Delivery, Publish
 
 BusinessKey = Callable[[Delivery], str | int | UUID]
 _UNFINISHED = (CoroutineType, GeneratorType, AsyncGeneratorType)
@@ -23,6 +23,9 @@ def record_of(message: Delivery, key: BusinessKey, scope: str | None) -> tuple[s
 def check_finished(message: Delivery, result: object) -> None:
     """Fails if the handler may have returned without doing all of its work, so that its key is not recorded."""
     message.check_lease()
+    # After a crash between the two commits, the function would be skipped and its output lost.
+    if isinstance(result, Publish):
+        raise TypeError("an idempotent function must not return Publish; return it from a handler that calls this one")
     if is_unfinished(result):
         if inspect.iscoroutine(result):
             result.close()

@@ -23,20 +23,28 @@ class Settlement(NamedTuple):
 
 
 ACK, RELEASE = Settlement("ack"), Settlement("release")
+COMMITTED = Settlement("ack")
+"""A transaction has acked the message, so there is nothing to send."""
 
 
 @dataclass(slots=True, eq=False)
 class Lease:
     message: Delivery
-    handle: str
     deadline: float
     """When it may end, by `time.monotonic`."""
     is_started: bool = False
+    is_committing: bool = False
+    """Whether its handler has returned a transaction."""
     settlement: Settlement | None = None
     successor: "Lease | None" = None
     """The next message of its key in the same response. The broker ends that lease if this one ends without an ack."""
     cancel: Callable[[], object] | None = None
     """Interrupts its handler."""
+
+    @property
+    def is_decided(self) -> bool:
+        """Whether it is too late to stop its handler. Only the broker's response then says how the lease has ended."""
+        return self.is_committing or self.settlement is not None
 
     @property
     def is_isolated(self) -> bool:
@@ -60,7 +68,8 @@ class Leases:
         self.is_ordered = True
         """Whether the group keeps key order."""
         self.unfinished = 0
-        """The leases that are waiting or running."""
+        """The leases that are waiting, running or committing."""
+        self.committing = 0
         self._concurrency, self._limit = concurrency, concurrency + prefetch
         self._refill = min(1 + prefetch // 2, BATCH_MAX)
         self._on_ready, self._on_change = on_ready, on_change
@@ -117,11 +126,25 @@ class Leases:
                 self._advance(lease)
             return lease.is_started
 
+    def begin_commit(self, lease: Lease) -> Callable[[], bool] | None:
+        """Returns the condition for sending its transaction, or nothing if the handler was told to stop.
+
+        The transaction must not overtake earlier settlements. Its key waits until `finish`, because it may be refused.
+        """
+        with self._lock:
+            if lease.message.lease_lost:
+                return None
+            lease.is_committing = True
+            self.committing += 1
+            previous = self._settlements[-1] if self._settlements else None
+            return lambda: previous not in self._held
+
     def finish(self, lease: Lease, settlement: Settlement) -> None:
         with self._lock:
             # A handler that was told to stop may have returned without doing its work.
             self._decide(lease, RELEASE if lease.message.lease_lost else settlement)
-            if lease.settlement is not ACK and self.is_ordered:
+            self.committing -= lease.is_committing
+            if lease.settlement not in (ACK, COMMITTED) and self.is_ordered:
                 self._lose(lease.successor)
             self._advance(lease)
 
@@ -164,20 +187,25 @@ class Leases:
     def remove_batch(self, batch: list[Lease]) -> None:
         with self._lock:
             for _ in batch:
-                lease = self._settlements.popleft()
-                del self._held[lease]
-                if lease is self._isolated:
-                    self._isolated = None
+                self._remove(self._settlements.popleft())
             self._on_change()
 
     def _decide(self, lease: Lease, settlement: Settlement) -> None:
         lease.settlement = settlement
         self.unfinished -= 1
-        self._settlements.append(lease)
+        if settlement is COMMITTED:
+            self._remove(lease)
+        else:
+            self._settlements.append(lease)
+
+    def _remove(self, lease: Lease) -> None:
+        del self._held[lease]
+        if lease is self._isolated:
+            self._isolated = None
 
     def _lose(self, lease: Lease | None) -> None:
         while lease:
-            if lease.settlement is None and not lease.message.lease_lost:
+            if not lease.is_decided and not lease.message.lease_lost:
                 lease.message.lease_lost = True
                 if not lease.is_started:
                     self._decide(lease, RELEASE)

@@ -10,7 +10,7 @@ from urllib.parse import quote
 from . import views
 from ._retry import Request
 from .errors import ConflictError, OutcomeUnknownError, RefusedError
-from .message import DeadLetter, Message, Outgoing, Published, check_str, decode, encode
+from .message import DeadLetter, Message, Outgoing, Published, check_str, decode, encode, encode_batch
 
 T = TypeVar("T")
 Operation = Generator[Request, Any, T]
@@ -18,6 +18,8 @@ Operation = Generator[Request, Any, T]
 # Without these, the queue of a topic that is created over HTTP ignores key order, and retries at once and forever.
 _QUEUE_SETTINGS = {"order": "key", "max_attempts": 5, "retry_backoff_base_ms": 1000, "retry_backoff_max_ms": 30_000}
 _PAGE_MAX = 1000
+# The broker may hang up on a larger request. That is an unknown outcome, which a worker would repeat forever.
+_TRANSACTION_BYTES_MAX = 16 * 2**20
 # The characters that JavaScript's `encodeURI` keeps, so that both clients send the same header for an idempotency key.
 _UNESCAPED = "!#$&'()*+,/:;=?@"
 
@@ -75,14 +77,29 @@ def publish_batch(
 
     Each is a value or an `Outgoing`. Otherwise like `publish`.
     """
-    if isinstance(messages, str | bytes | bytearray | Mapping):
-        raise TypeError(f"messages must be a list of messages, not a {type(messages).__name__}")
-    encoded = [encode(message) for message in messages]
+    encoded = encode_batch(messages)
     if not encoded:
         return []
     identity = secrets.token_hex(16) if idempotency_key is None else idempotency_key
     check_str("idempotency_key", identity)
     return (yield from _produce(topic, encoded, identity, {"Idempotency-Key": quote(identity, safe=_UNESCAPED)}))
+
+
+def ack_and_publish(
+    source: str, receipt_handles: Iterable[str], target: str, messages: Iterable[object], *, group: str = "default"
+) -> Operation[list[Published] | None]:
+    """Acks 1 to 100 messages of `source` and stores a batch in `target`, in one commit. A handler returns `Publish`.
+
+    Returns the locations, or `None` if the response with them was lost and a retry has confirmed the commit.
+
+    Raises:
+        RefusedError: This call acked and stored nothing. It is a `StaleLeaseError` if a lease has ended.
+        OutcomeUnknownError: It may be committed. Repeat the call: a `StaleLeaseError` with `acked` means that it was.
+    """
+    if isinstance(receipt_handles, str):
+        raise TypeError("receipt_handles must be a list of handles, not a str")
+    body = yield transaction(source, group, list(receipt_handles), target, encode_batch(messages))
+    return _published(body) if "messages" in body else None
 
 
 def create_topic(name: str, *, exist_ok: bool = False, **settings: object) -> Operation[views.Topic]:
@@ -209,6 +226,12 @@ def path(*names: str) -> str:
     return "/topics/" + "/".join(quote(name, safe="") for name in names)
 
 
+def transaction(source: str, group: str, handles: list[str], target: str, messages: list[dict[str, object]]) -> Request:
+    """It needs no idempotency key: the commit ends the leases, so a repeat is refused."""
+    body = {"receipt_handles": handles, "topic": target, "messages": messages}
+    return Request("POST", path(source, "transaction"), {"group": group}, body, size_max=_TRANSACTION_BYTES_MAX)
+
+
 def _produce(
     topic: str, messages: list[dict[str, object]], identity: str, headers: Mapping[str, str]
 ) -> Operation[list[Published]]:
@@ -218,6 +241,10 @@ def _produce(
         error.idempotency_key = identity
         error.remedy = f"It may be stored: publish it again with idempotency_key={identity!r} to store it only once."
         raise
+    return _published(body)
+
+
+def _published(body: dict[str, Any]) -> list[Published]:
     return [Published(it["partition"], it["offset"] + 1, "deduplicated" in it) for it in body["messages"]]
 
 

@@ -36,6 +36,8 @@ class Request:
     """Replaces the client's."""
     is_abandoned: Callable[[], bool] = lambda: False
     """Ends the retries early."""
+    size_max: float = math.inf
+    """A body of more bytes is refused without being sent."""
 
 
 class Attempts:
@@ -48,6 +50,8 @@ class Attempts:
         query = urlencode({name: value for name, value in request.query.items() if value is not None})
         self._target = f"/v1{request.path}?{query}".rstrip("?")
         self._content = None if request.body is None else _encode_json(request.body).encode()
+        if (size := len(self._content or b"")) > request.size_max:
+            raise errors.InvalidRequestError(f"the request has {size} bytes, and the limit is {request.size_max}")
         self._count = 0
         self._retry_after = 0.0
         self._failures: dict[str, errors.MortarMQError] = {}
@@ -78,6 +82,9 @@ class Attempts:
             if result.status_code == 204 or (result.is_success and self.body is not None):
                 return True
             error = _error_of_response(self._url, result, self.body or {})
+            if self._unknown and isinstance(error, errors.StaleLeaseError) and error.acked:
+                # The attempt with the unknown outcome has committed the transaction.
+                return True
             is_stale = self.body is not None and "stale" in self.body
             is_transient = is_stale or isinstance(error, errors.OutcomeUnknownError | errors.UnavailableError)
             if result.status_code == 429 and (seconds := result.headers.get("Retry-After", "")).isdecimal():
@@ -139,11 +146,13 @@ def _error_of_response(url: str, response: httpx.Response, body: dict[str, Any])
     if body.keys() >= {"error", "code", "outcome"}:
         error = (kind if body["outcome"] == "refused" else errors.OutcomeUnknownError)(body["error"])
         error.code = body["code"]
+        if isinstance(error, errors.StaleLeaseError) and body.get("acked"):
+            error.acked, error.remedy = True, "Do not repeat it: an earlier request has acked the messages."
     else:
         text = f"{url} responded with status {status}, but not as a broker does: {response.text[:200]!r}"
         # A proxy can fail after it has passed the request on.
         error = kind(text) if 300 <= status < 500 else errors.OutcomeUnknownError(text)
-        if isinstance(error, errors.NotFoundError | errors.InvalidRequestError):
+        if isinstance(error, errors.NotFoundError | errors.InvalidRequestError | errors.StaleLeaseError):
             error.remedy = errors.UnreachableError.remedy
     error.status = status
     return error
@@ -179,5 +188,6 @@ _BY_STATUS: dict[int, type[errors.RefusedError]] = {
     403: errors.ForbiddenError,
     404: errors.NotFoundError,
     409: errors.ConflictError,
+    410: errors.StaleLeaseError,
     429: errors.UnavailableError,
 }

@@ -9,11 +9,12 @@ import threading
 import time
 from collections.abc import Callable, Coroutine
 from contextlib import suppress
-from typing import Any
+from typing import Any, TypeVar, cast
 
 from ._retry import Request
 from .client import AsyncClient, Client
 
+T = TypeVar("T")
 Condition = Callable[[], object]
 
 
@@ -22,12 +23,17 @@ class Threads:
         self._client = client
         self._waiters: dict[threading.Event, Condition] = {}
 
-    def spawn(self, loop: Coroutine[Any, Any, None]) -> threading.Thread:
-        def run() -> None:
-            with suppress(StopIteration):
-                loop.send(None)
+    @staticmethod
+    def run(coroutine: Coroutine[Any, Any, T]) -> T:
+        """Runs it on this thread."""
+        try:
+            coroutine.send(None)
+        except StopIteration as end:
+            return cast(T, end.value)
+        raise AssertionError("the coroutine has awaited something other than this runtime")
 
-        thread = threading.Thread(target=run, name="mortarmq", daemon=True)
+    def spawn(self, loop: Coroutine[Any, Any, None]) -> threading.Thread:
+        thread = threading.Thread(target=self.run, args=(loop,), name="mortarmq", daemon=True)
         thread.start()
         return thread
 

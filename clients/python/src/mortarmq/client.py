@@ -108,6 +108,7 @@ class Client(_BaseClient[httpx.HTTPTransport]):
 
     publish = _blocking(operations.publish)
     publish_batch = _blocking(operations.publish_batch)
+    ack_and_publish = _blocking(operations.ack_and_publish)
     peek = _blocking(operations.peek)
     create_topic = _blocking(operations.create_topic)
     get_topic = _blocking(operations.get_topic)
@@ -157,6 +158,7 @@ class AsyncClient(_BaseClient[httpx.AsyncHTTPTransport]):
 
     publish = _awaitable(operations.publish)
     publish_batch = _awaitable(operations.publish_batch)
+    ack_and_publish = _awaitable(operations.ack_and_publish)
     peek = _awaitable(operations.peek)
     create_topic = _awaitable(operations.create_topic)
     get_topic = _awaitable(operations.get_topic)

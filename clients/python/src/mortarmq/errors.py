@@ -78,6 +78,14 @@ class InvalidRequestError(RefusedError):
     remedy = "Correct the request: it fails the same way every time."
 
 
+class StaleLeaseError(RefusedError):
+    """A receipt handle of a transaction names no live lease."""
+
+    remedy = "Drop the output: a message that is not acked is delivered again."
+    acked = False
+    """Whether every handle had already acked its message, as after an earlier call that succeeded."""
+
+
 class LeaseLostError(Exception):
     """Raised by `Delivery.check_lease`. Let it propagate out of the handler."""
 

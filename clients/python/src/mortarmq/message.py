@@ -3,7 +3,7 @@
 import json
 import math
 from binascii import a2b_base64, b2a_base64
-from collections.abc import Mapping
+from collections.abc import Iterable, Mapping
 from contextvars import ContextVar
 from dataclasses import KW_ONLY, dataclass, field
 from typing import Any, NamedTuple
@@ -22,6 +22,15 @@ class Outgoing:
     delay: float | None = None
     ttl: float | None = None
     idempotency_key: str | None = None
+
+
+@dataclass(slots=True)
+class Publish:
+    """Return this from a handler to store messages and ack the handled one in one commit."""
+
+    topic: str
+    messages: Iterable[object]
+    """As for `Client.publish_batch`. If there are none, the handled message is only acked."""
 
 
 class Published(NamedTuple):
@@ -71,6 +80,8 @@ class Delivery(Message):
     """Why it was delivered, such as `first`, `nacked` or `lease_expired`. Any delivery can be a duplicate."""
     lease_lost: bool = False
     """Becomes true when the handler must stop. The message is then not acked, even if the handler returns."""
+    receipt_handle: str = ""
+    """Names its lease, for `Client.ack_and_publish`."""
 
     def check_lease(self) -> None:
         """Raises `LeaseLostError` if the handler must stop. A thread cannot be interrupted, so call this regularly."""
@@ -120,6 +131,12 @@ def encode(message: object) -> dict[str, object]:
         check_str("idempotency_key", message.idempotency_key)
         fields["idempotency_key"] = message.idempotency_key
     return fields
+
+
+def encode_batch(messages: Iterable[object]) -> list[dict[str, object]]:
+    if isinstance(messages, str | bytes | bytearray | Mapping):
+        raise TypeError(f"messages must be a list of messages, not a {type(messages).__name__}")
+    return [encode(message) for message in messages]
 
 
 def decode(fields: dict[str, Any]) -> tuple[bytes, str | None, dict[str, str], str, int, int, int]:

@@ -19,7 +19,7 @@ from ._leases import ACK, RELEASE, Lease, Settlement
 from ._runtime import Tasks, Threads
 from .client import AsyncClient, Client
 from .errors import Reject, Retry
-from .message import Delivery, handled, milliseconds
+from .message import Delivery, Publish, handled, milliseconds
 
 C = TypeVar("C", Client, AsyncClient)
 R = TypeVar("R")
@@ -44,7 +44,7 @@ class _BaseWorker(Generic[C, R]):
         """Configures the worker. `run` starts it.
 
         Args:
-            handler: Its return acks the message, and an exception nacks it. See also `Reject` and `Retry`.
+            handler: Its return acks the message, and an exception nacks it. See also `Publish`, `Reject` and `Retry`.
             group: The consumer group, which is created on first use. Its workers share the messages.
             concurrency: How many handlers run at once. Those of one key run one at a time, in order.
             prefetch: How many further messages to lease in advance. Use about 200 for very short handlers.
@@ -154,16 +154,18 @@ class Worker(_BaseWorker[Client, object]):
     def _work(self, consumer: Consumer, ready: "queue.SimpleQueue[Lease | None]", context: Context) -> None:
         while lease := ready.get():
             if consumer.leases.start(lease, time.monotonic()):
-                consumer.leases.finish(lease, context.copy().run(self._handle, lease.message))
+                consumer.leases.finish(lease, context.copy().run(self._handle, consumer, lease))
 
-    def _handle(self, message: Delivery) -> Settlement:
-        handled.set(message)
+    def _handle(self, consumer: Consumer, lease: Lease) -> Settlement:
+        handled.set(message := lease.message)
         try:
             result = self._handler(message)
             if result is not None and (inspect.isawaitable(result) or is_unfinished(result)):
                 return self._stop_for_unfinished(result)
             if self._is_duplicated(message):
-                self._handler(message)
+                result = self._handler(message)
+            if isinstance(result, Publish):
+                return Threads.run(consumer.commit(lease, result))
         except BaseException as error:
             return self._settlement_of(message, error)
         return ACK
@@ -192,7 +194,7 @@ class AsyncWorker(_BaseWorker[AsyncClient, Awaitable[object]]):
         async def work(lease: Lease) -> None:
             # A task that is canceled before its first step never gets here, so only now may it be canceled.
             lease.cancel = tasks[lease].cancel
-            consumer.leases.finish(lease, RELEASE if lease.message.lease_lost else await self._handle(lease.message))
+            consumer.leases.finish(lease, RELEASE if lease.message.lease_lost else await self._handle(consumer, lease))
             del tasks[lease]
             start_tasks()
 
@@ -215,8 +217,8 @@ class AsyncWorker(_BaseWorker[AsyncClient, Awaitable[object]]):
         if not isinstance(self._client, AsyncClient):
             raise TypeError("AsyncWorker needs an AsyncClient; for a Client, use Worker")
 
-    async def _handle(self, message: Delivery) -> Settlement:
-        handled.set(message)
+    async def _handle(self, consumer: Consumer, lease: Lease) -> Settlement:
+        handled.set(message := lease.message)
         try:
             result = self._handler(message)
             if not inspect.isawaitable(result):
@@ -225,7 +227,9 @@ class AsyncWorker(_BaseWorker[AsyncClient, Awaitable[object]]):
             if is_unfinished(returned := await result):
                 return self._stop_for_unfinished(returned)
             if self._is_duplicated(message):
-                await self._handler(message)
+                returned = await self._handler(message)
+            if isinstance(returned, Publish):
+                return await consumer.commit(lease, returned)
         except BaseException as error:
             return self._settlement_of(message, error)
         return ACK
