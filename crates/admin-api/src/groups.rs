@@ -23,6 +23,35 @@ pub struct GroupView {
     pub settings: Map<String, Value>,
     /// Its consumers.
     pub members: Vec<MemberView>,
+    /// The owners of its partitions, if it is exclusive.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub assignment: Option<AssignmentView>,
+}
+
+/// The owners of an exclusive group's partitions.
+#[derive(Clone, Debug, PartialEq, Eq, Deserialize, Serialize, ToSchema)]
+pub struct AssignmentView {
+    /// Increases whenever a consumer joins or leaves.
+    pub membership_epoch: u32,
+    /// Increases whenever a partition gains or loses an owner.
+    pub assignment_epoch: u32,
+    /// Every partition, in order.
+    pub partitions: Vec<OwnerView>,
+}
+
+/// One partition of an exclusive group.
+#[derive(Clone, Debug, PartialEq, Eq, Deserialize, Serialize, ToSchema)]
+pub struct OwnerView {
+    /// The partition.
+    pub partition: u16,
+    /// The owner's member id, if it has one.
+    pub member: Option<String>,
+    /// Identifies the ownership; 0 without an owner.
+    pub ownership_epoch: u64,
+    /// Whether the owner is finishing its messages before the partition moves.
+    pub revoking: bool,
+    /// Unsettled messages.
+    pub lag: u64,
 }
 
 /// One consumer of a group.

@@ -28,7 +28,9 @@ pub use cluster::{
     PendingChange, PendingReadmission, ReadmitRequest, TransferRequest,
 };
 pub use envelope::{Committed, ErrorBody, Staleness};
-pub use groups::{Dropped, GroupView, GroupsView, MemberView, Moved, PurgeRequest, SeekRequest};
+pub use groups::{
+    AssignmentView, Dropped, GroupView, GroupsView, MemberView, Moved, OwnerView, PurgeRequest, SeekRequest,
+};
 pub use links::{AttachRequest, ChildView, ChildrenView, DROPPED_HEADER, LinkBalance, link_name};
 pub use message_id::MessageId;
 pub use messages::{

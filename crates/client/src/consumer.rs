@@ -9,6 +9,7 @@ use crate::client::{Handle, closed};
 use crate::delivery::Delivery;
 use crate::engine::Next;
 use crate::errors::ClientError;
+use crate::event::Event;
 use crate::options::PullOptions;
 
 /// A consumer in a consumer group, created by [`Client::consumer`](crate::Client::consumer).
@@ -20,7 +21,7 @@ use crate::options::PullOptions;
 /// There are three ways to receive messages:
 ///
 /// - [`run`](Self::run) calls a handler for each message, with bounded concurrency.
-/// - [`next`](Self::next) returns one delivery at a time.
+/// - [`next`](Self::next) returns one delivery at a time, and [`next_event`](Self::next_event) also changes of ownership.
 /// - [`pull`](Self::pull) fetches a batch on demand.
 ///
 /// # Ordering
@@ -61,8 +62,30 @@ impl Consumer {
     /// subscription, or the client gave up reconnecting. Later calls return `None`.
     pub async fn next(&mut self) -> Option<Result<Delivery, ClientError>> {
         loop {
-            match self.take_next() {
-                Next::Delivery(delivery) => return Some(Ok(delivery)),
+            match self.wait_for_event(false).await? {
+                Ok(Event::Delivery(delivery)) => return Some(Ok(delivery)),
+                Ok(Event::Assigned(_) | Event::Revoked(_)) => {}
+                Err(error) => return Some(Err(error)),
+            }
+        }
+    }
+
+    /// Like [`next`](Self::next), but also reports the partitions that an [exclusive](crate::ConsumerOptions::exclusive) group
+    /// assigns to this consumer and revokes from it. Use only this method if you need them: the others discard those events.
+    ///
+    /// When the connection is lost, all partitions are reported as revoked. Those that the consumer still owns are assigned again
+    /// after it has reconnected.
+    ///
+    /// # Errors
+    /// Same as [`Self::next`].
+    pub async fn next_event(&mut self) -> Option<Result<Event, ClientError>> {
+        self.wait_for_event(true).await
+    }
+
+    async fn wait_for_event(&self, wants_changes: bool) -> Option<Result<Event, ClientError>> {
+        loop {
+            match self.take_next(wants_changes) {
+                Next::Event(event) => return Some(Ok(event)),
                 Next::Error(error) => return Some(Err(error)),
                 Next::End => return None,
                 // `Notify` stores a permit, so a wake-up since `take_next` is not missed.
@@ -121,8 +144,9 @@ impl Consumer {
     fn take_ready(&self, max_messages: u16) -> Result<Vec<Delivery>, ClientError> {
         let mut taken = Vec::new();
         while taken.len() < usize::from(max_messages) {
-            match self.take_next() {
-                Next::Delivery(delivery) => taken.push(delivery),
+            match self.take_next(false) {
+                Next::Event(Event::Delivery(delivery)) => taken.push(delivery),
+                Next::Event(Event::Assigned(_) | Event::Revoked(_)) => {}
                 Next::Error(error) => return Err(error),
                 Next::End | Next::Wait => break,
             }
@@ -130,8 +154,8 @@ impl Consumer {
         Ok(taken)
     }
 
-    fn take_next(&self) -> Next {
-        self.handle.shared.with(|engine| engine.next_delivery(self.subscription))
+    fn take_next(&self, wants_changes: bool) -> Next {
+        self.handle.shared.with(|engine| engine.next_event(self.subscription, wants_changes))
     }
 }
 

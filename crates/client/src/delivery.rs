@@ -128,6 +128,8 @@ fn parts(body: &RecordBody<'_>) -> (Bytes, Vec<(Bytes, Bytes)>, Bytes) {
 #[derive(Debug, Default)]
 pub(crate) struct Lease {
     is_lost: AtomicBool,
+    /// Whether a transaction has acked the delivery.
+    is_committed: AtomicBool,
     changed: Notify,
 }
 
@@ -135,6 +137,14 @@ impl Lease {
     pub(crate) fn lose(&self) {
         self.is_lost.store(true, Ordering::Release);
         self.changed.notify_waiters();
+    }
+
+    pub(crate) fn set_committed(&self) {
+        self.is_committed.store(true, Ordering::Release);
+    }
+
+    pub(crate) fn is_committed(&self) -> bool {
+        self.is_committed.load(Ordering::Acquire)
     }
 
     fn is_lost(&self) -> bool {

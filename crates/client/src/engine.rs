@@ -13,6 +13,7 @@ mod effects;
 mod link;
 mod overlap;
 mod producer_stream;
+mod publishes;
 mod responses;
 mod settles;
 mod shared;
@@ -30,7 +31,7 @@ use tokio::sync::{Notify, oneshot};
 use tokio::time::Instant;
 
 pub(crate) use self::call::CallResponse;
-pub(crate) use self::effects::{BatchResult, CallResult, DoneResult, PublishResult, SettleResult, Weight, Window};
+pub(crate) use self::effects::{CallResult, DoneResult, PublishResult, SettleResult, Window};
 pub(crate) use self::settles::Item;
 pub(crate) use self::shared::Shared;
 pub(crate) use self::subscription::{Next, Settings};
@@ -42,7 +43,7 @@ use self::producer_stream::ProducerStream;
 use self::subscription::Subscription;
 use self::topic::TopicUse;
 use crate::errors::ClientError;
-use crate::message::Message;
+use crate::event::Ownership;
 use crate::options::{ProducerOptions, PullOptions, ReconnectOptions};
 use crate::recording::Observed;
 use crate::settle::Home;
@@ -142,34 +143,6 @@ impl Engine {
         Ok((id, window))
     }
 
-    pub(crate) fn publish(
-        &mut self,
-        line: u32,
-        message: &Message<'_>,
-        weight: Weight,
-        reply: oneshot::Sender<PublishResult>,
-    ) -> Result<(), ClientError> {
-        self.check_open()?;
-        let line = self.lines.get_mut(&line).ok_or_else(closed)?;
-        line.publish(message, &mut self.scratch, weight, reply)?;
-        line.pump(&mut self.link);
-        Ok(())
-    }
-
-    pub(crate) fn publish_batch(
-        &mut self,
-        line: u32,
-        messages: &[Message<'_>],
-        weight: Weight,
-        reply: oneshot::Sender<BatchResult>,
-    ) -> Result<(), ClientError> {
-        self.check_open()?;
-        let line = self.lines.get_mut(&line).ok_or_else(closed)?;
-        line.publish_batch(messages, &mut self.scratch, weight, reply)?;
-        line.pump(&mut self.link);
-        Ok(())
-    }
-
     /// Marks the producer as dropped. Its outstanding publishes still complete.
     pub(crate) fn release_line(&mut self, line: u32) {
         if let Some(line) = self.lines.get_mut(&line) {
@@ -198,8 +171,22 @@ impl Engine {
         Ok((id, ready))
     }
 
-    pub(crate) fn next_delivery(&mut self, subscription: u32) -> Next {
-        self.subscriptions.get_mut(&subscription).map_or(Next::End, Subscription::next_delivery)
+    pub(crate) fn next_event(&mut self, subscription: u32, wants_changes: bool) -> Next {
+        let Some(subscription) = self.subscriptions.get_mut(&subscription) else { return Next::End };
+        let has_skipped = !wants_changes && subscription.has_changes();
+        let next = subscription.next_event(wants_changes);
+        if has_skipped {
+            self.pump_subscriptions();
+        }
+        next
+    }
+
+    /// Records that the application has finished with a revocation.
+    pub(crate) fn let_go(&mut self, subscription: u32, ownership: Ownership) {
+        if let Some(subscription) = self.subscriptions.get_mut(&subscription) {
+            subscription.let_go(ownership);
+        }
+        self.pump_subscriptions();
     }
 
     pub(crate) fn settle(&mut self, subscription: u32, item: Item) -> Result<(), ClientError> {
@@ -286,10 +273,8 @@ impl Engine {
             self.resolve_at = None;
             self.ask_for_topics();
         }
-        for line in self.lines.values_mut() {
-            line.on_timer(now);
-            line.pump(&mut self.link);
-        }
+        self.lines.values_mut().for_each(|line| line.on_timer(now));
+        self.pump_lines();
         for subscription in self.subscriptions.values_mut() {
             subscription.on_timer(now, &mut self.link);
         }
@@ -430,7 +415,12 @@ impl Engine {
         lines.chain(self.subscriptions.values_mut().filter_map(Subscription::open_topic))
     }
 
+    fn pump_lines(&mut self) {
+        self.lines.values_mut().for_each(|line| line.pump(&mut self.link, &self.subscriptions));
+    }
+
     fn pump_subscriptions(&mut self) {
+        self.end_transactions();
         for subscription in self.subscriptions.values_mut() {
             subscription.pump(&mut self.link, &mut self.effects);
         }

@@ -114,7 +114,8 @@ impl Observer for Recording {
                     SettleKind::Release => Record::Nack(Nack { settle, to: NackTo::Release }),
                 }
             }
-            What::Left { result } => Record::Operate(leave(event, *result)),
+            What::Left { result } => Record::Operate(operate(event, OperateKind::Leave, *result)),
+            What::Revoked => Record::Operate(operate(event, OperateKind::Revoke, Err(Outcome::Unknown))),
         };
         self.recorder.record(&record);
     }
@@ -145,7 +146,7 @@ fn publish<'a>(
         hash: Some(Cow::Borrowed(&note.hash)),
         commit: commit(event.position),
         epoch: epoch(event.position),
-        txn: None,
+        txn: event.txn.as_deref().map(Cow::Borrowed),
     }
 }
 
@@ -183,14 +184,14 @@ fn settle<'a>(event: &'a Event, msg: &'a str, delivery_id: u64, result: Result<(
         outcome: outcome(result),
         commit: commit(event.position),
         epoch: epoch(event.position),
-        txn: None,
+        txn: event.txn.as_deref().map(Cow::Borrowed),
     }
 }
 
-fn leave(event: &Event, result: Result<(), Outcome>) -> Operate<'_> {
+fn operate(event: &Event, kind: OperateKind, result: Result<(), Outcome>) -> Operate<'_> {
     Operate {
         client: Some(Cow::Borrowed(&event.client)),
-        kind: OperateKind::Leave,
+        kind,
         path: Cow::Borrowed(&event.place),
         msg: None,
         call: event.call_ns,

@@ -123,6 +123,7 @@ mod consumer;
 mod delivery;
 mod engine;
 mod errors;
+mod event;
 #[cfg(feature = "history")]
 mod history;
 mod message;
@@ -137,6 +138,7 @@ pub use client::{Client, Metadata, Node, Topic, TopicInfo};
 pub use consumer::Consumer;
 pub use delivery::Delivery;
 pub use errors::{ClientError, PublishError, ServerError, SettleError};
+pub use event::{Event, Ownership, Revocation};
 #[cfg(feature = "history")]
 pub use history::Recording;
 pub use message::Message;

@@ -4,7 +4,7 @@ use std::ops::Range;
 
 use bytes::BytesMut;
 use mortarmq_types::{Partition, ProducerId, ProducerSeq};
-use mortarmq_wire::ops::{Publish, PublishBatch, PublishOptions, PublishRecord};
+use mortarmq_wire::ops::{Publish, PublishBatch, PublishOptions, PublishRecord, Settle, SettleItem, Transaction};
 use mortarmq_wire::{EncodeError, List, RecordBody, write_body};
 
 /// A message to publish.
@@ -125,6 +125,27 @@ pub(crate) fn encode_publish_batch(
     scratch: &mut BytesMut,
     out: &mut BytesMut,
 ) -> Result<(), EncodeError> {
+    with_batch(messages, partition, scratch, |batch| batch.encode(out))
+}
+
+/// Appends a TXN frame. [`address_transaction`] fills in the handles, producer ID and sequence number at send time.
+pub(crate) fn encode_transaction(
+    items: &[SettleItem<'_>],
+    messages: &[Message<'_>],
+    partition: Partition,
+    scratch: &mut BytesMut,
+    out: &mut BytesMut,
+) -> Result<(), EncodeError> {
+    let acks = Settle { subscription_id: 0, items: List::from(items) };
+    with_batch(messages, partition, scratch, |batch| Transaction { acks, batch }.encode(out))
+}
+
+fn with_batch(
+    messages: &[Message<'_>],
+    partition: Partition,
+    scratch: &mut BytesMut,
+    encode: impl FnOnce(PublishBatch<'_>) -> Result<(), EncodeError>,
+) -> Result<(), EncodeError> {
     scratch.clear();
     let bodies = messages.iter().map(|message| message.write(scratch)).collect::<Result<Vec<_>, _>>()?;
     let records: Vec<PublishRecord<'_>> = messages
@@ -132,14 +153,25 @@ pub(crate) fn encode_publish_batch(
         .zip(bodies)
         .map(|(message, body)| PublishRecord { body: message.read(&scratch[body]), options: message.options() })
         .collect();
-    PublishBatch {
+    encode(PublishBatch {
         topic_id: 0,
         partition,
         producer_id: ProducerId::ZERO,
         first_producer_seq: ProducerSeq::ZERO,
         records: List::from(&records[..]),
-    }
-    .encode(out)
+    })
+}
+
+/// As [`address`], for a TXN. Its subscription and items precede the same fields.
+pub(crate) fn address_transaction(
+    frame: &mut [u8],
+    (subscription_id, items): (u16, usize),
+    topic_id: u16,
+    producer_id: u64,
+    number: u64,
+) {
+    frame[5..7].copy_from_slice(&subscription_id.to_be_bytes());
+    address(&mut frame[4 + items * ACK_ITEM_BYTES..], topic_id, producer_id, number);
 }
 
 /// Patches the fields that change on reconnect or renumbering. PUB and PUB_BATCH have them at the same offsets.
@@ -153,6 +185,8 @@ pub(crate) fn address(frame: &mut [u8], topic_id: u16, producer_id: u64, number:
     frame[17..25].copy_from_slice(&number.to_be_bytes());
 }
 
+/// The size of a settle item without an error text.
+const ACK_ITEM_BYTES: usize = 33;
 /// Approximate per-message overhead in bytes: the fixed fields of a PUB frame and the engine's bookkeeping.
 const FRAME_OVERHEAD: usize = 64;
 

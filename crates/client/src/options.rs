@@ -178,6 +178,13 @@ pub struct ConsumerOptions {
 }
 
 impl ConsumerOptions {
+    /// Makes the group exclusive: each partition belongs to one consumer at a time. All consumers of the group must ask for this.
+    /// [`Consumer::next_event`](crate::Consumer::next_event) reports the partitions.
+    #[must_use]
+    pub fn exclusive(self) -> Self {
+        self.set("type", "exclusive")
+    }
+
     /// Adds a group setting, such as `.set("lease_ms", 60_000)` or `.set("order", "none")`.
     ///
     /// The keys are listed in `docs/reference/settings.md`. If the group exists, the value must match its current

@@ -5,11 +5,12 @@ use std::sync::Arc;
 use std::task::{Context, Poll, ready};
 
 use mortarmq_types::{CommitIndex, Epoch, Partition, Seq};
-use mortarmq_wire::Outcome;
 use mortarmq_wire::ops::{PublishBatchOk, PublishOk};
+use mortarmq_wire::{EncodeError, Outcome};
 use tokio::sync::oneshot;
 
 use crate::client::{Handle, closed};
+use crate::delivery::Delivery;
 use crate::engine::{PublishResult, Window};
 use crate::errors::{ClientError, PublishError};
 use crate::message::Message;
@@ -106,6 +107,46 @@ impl Producer {
         self.line.handle.shared.with(|engine| engine.publish_batch(self.line.line, messages, place.weight, reply))?;
         place.keep();
         answer.await.unwrap_or_else(|_| Err(closed(Outcome::Unknown).into()))
+    }
+
+    /// Publishes messages and acks deliveries in one commit, so that a crash can neither lose nor duplicate the messages.
+    ///
+    /// The deliveries must come from one consumer of this producer's client. There must be at least one of each, and at most 1024
+    /// together. Their leases are renewed until the transaction has a result or the consumer is closed. Dropping the future after
+    /// its first poll may not cancel it. In a handler of [`Consumer::run`](crate::Consumer::run), return the result with
+    /// `.map(drop)`: `Ok` needs no further ack, and `Err` nacks.
+    ///
+    /// # Durability
+    /// On `Ok`, the acks and the messages are on disk on a majority of nodes (guarantees P1 and P6).
+    /// # Errors
+    /// With the outcome `refused`, nothing has changed and the deliveries can still be settled. `STALE_OWNER` means that a lease
+    /// was lost or already acked.
+    /// # Panics
+    /// If a delivery belongs to another client, or two belong to different consumers.
+    pub async fn publish_and_ack(
+        &self,
+        messages: &[Message<'_>],
+        deliveries: &[&Delivery],
+    ) -> Result<Vec<Published>, PublishError> {
+        let StreamHandle { handle, line, window } = &*self.line;
+        let no_delivery = || ClientError::from(EncodeError::BatchCount { field: "TXN item count", found: 0 });
+        let subscription = deliveries.first().ok_or_else(no_delivery)?.home.subscription;
+        let is_ours = |it: &&Delivery| {
+            it.home.shared.as_ptr() == Arc::as_ptr(&handle.shared) && it.home.subscription == subscription
+        };
+        assert!(
+            deliveries.iter().all(is_ours),
+            "a transaction acks deliveries of one consumer of its producer's client"
+        );
+        let place = window.enter(messages.len(), messages.iter().map(Message::weight).sum()).await;
+        let (reply, answer) = oneshot::channel();
+        handle
+            .shared
+            .with(|engine| engine.transact((*line, subscription), (messages, deliveries), place.weight, reply))?;
+        place.keep();
+        let published = answer.await.unwrap_or_else(|_| Err(closed(Outcome::Unknown).into()))?;
+        deliveries.iter().for_each(|delivery| delivery.lease.set_committed());
+        Ok(published)
     }
 
     /// Waits until every message sent so far has a result.

@@ -44,6 +44,8 @@ pub(crate) struct Event {
     pub(crate) ret_ns: Option<u64>,
     /// The log position in the response, if it has one.
     pub(crate) position: Option<Position>,
+    /// The transaction that it is part of.
+    pub(crate) txn: Option<String>,
     pub(crate) what: What,
 }
 
@@ -66,6 +68,7 @@ pub(crate) enum What {
     Left {
         result: Result<(), Outcome>,
     },
+    Revoked,
 }
 
 /// Details of a publish, kept until its response arrives.
@@ -211,6 +214,11 @@ impl Scribe {
         self.told(call_ns, self.returned(result), position, What::Left { result })
     }
 
+    /// Builds the event for a consumer that may lose a partition at any time after `call_ns`.
+    pub(crate) fn revoked(&self, call_ns: u64) -> ObservedEvent {
+        self.told(call_ns, None, None, What::Revoked)
+    }
+
     /// Builds the event for a join with an unknown outcome. The member that it may have created never receives anything
     /// and is lost in the end. It has a name of its own, so that its loss explains no lease of this consumer.
     pub(crate) fn abandoned_join(&self, call_ns: u64) -> ObservedEvent {
@@ -227,7 +235,7 @@ impl Scribe {
         let (client, place) = (Arc::clone(&self.client), Arc::clone(&self.place));
         ObservedEvent {
             observer: Arc::clone(&self.observer),
-            event: Event { client, place, call_ns, ret_ns, position, what },
+            event: Event { client, place, call_ns, ret_ns, position, txn: None, what },
         }
     }
 }
@@ -240,6 +248,10 @@ pub(crate) struct ObservedEvent {
 }
 
 impl ObservedEvent {
+    pub(crate) fn set_transaction(&mut self, txn: &str) {
+        self.event.txn = Some(txn.to_owned());
+    }
+
     pub(crate) fn tell(&self) {
         self.observer.observe(&self.event);
     }

@@ -53,6 +53,8 @@ impl Consumer {
     /// panics, its message is nacked. When `stop` completes, the consumer waits for the running handlers, settles their
     /// messages, releases prefetched messages and leaves the group.
     ///
+    /// A handler can publish together with its ack: see [`Producer::publish_and_ack`](crate::Producer::publish_and_ack).
+    ///
     /// The broker prefetches up to [`credit_messages`](crate::ConsumerOptions::credit_messages) messages (256 by
     /// default), which other consumers cannot receive. For slow handlers, set it to about twice `concurrency`.
     ///
@@ -157,7 +159,9 @@ impl Pool {
             Err(error) => (error.id(), Verdict::Nack { delay_ms: 0, error_text: "the handler panicked".to_owned() }),
         };
         let delivery = self.held.remove(&id).expect("every running handler has an entry in held");
-        settle(&delivery, &verdict);
+        if !delivery.lease.is_committed() {
+            settle(&delivery, &verdict);
+        }
         let key = key_of(&delivery)?;
         let waiting = self.waiting.get_mut(&key).expect("the key of a running handler is in waiting");
         let next = std::iter::from_fn(|| waiting.pop_front()).find(|next| !next.is_lost());

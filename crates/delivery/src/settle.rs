@@ -146,6 +146,20 @@ impl PathPartition {
         Ok(Settled::Done)
     }
 
+    /// Whether an ack of this delivery would succeed now. Unlike [`Self::settle`], this does not end an expired lease.
+    #[must_use]
+    pub fn is_live(&self, seq: Seq, delivery_id: DeliveryId, now: Now) -> bool {
+        let lease = self.entries.get(&seq).and_then(Entry::lease);
+        lease.is_some_and(|lease| lease.delivery_id == delivery_id && lease.deadline > now.lease)
+            && !self.is_purged(seq)
+    }
+
+    /// Whether this delivery is remembered to have ended with an ack.
+    #[must_use]
+    pub fn was_acked(&self, seq: Seq, delivery_id: DeliveryId, now: Now) -> bool {
+        self.runs.kind_of(seq, delivery_id, now.cluster) == Some(Kind::Ack)
+    }
+
     /// Responds to a settle whose delivery is not live, using the remembered settles.
     pub(crate) fn answer_settled(
         &self,

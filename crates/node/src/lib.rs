@@ -31,6 +31,7 @@ mod recovery;
 mod tasks;
 mod write;
 
+pub use api::admin::{AdminOperation, CatalogChange, DeadLetterOperation, Query};
 pub use api::backups::{BackupId, BackupOperation, PinnedBackup};
 pub use api::call::{Call, CallReply, CallResponse, GroupName, Receipt, Receive, Received, Settlement};
 pub use api::config::{NodeConfig, Now, PEERS_MAX, Peer, PeersError};
@@ -40,7 +41,7 @@ pub use api::options::Settings;
 pub use api::output::{Delivery, Output, ReadJob, ReadResult, SegmentWork};
 pub use api::refusal::settle_code;
 pub use api::reply::{CreditGranted, Failure, QueryReply, QueryResponse, Reply, Response};
-pub use api::request::{AdminOperation, CatalogChange, DeadLetterOperation, Query, Request, Subscribe, Unsent};
+pub use api::request::{Request, Source, Subscribe, Unsent};
 pub use api::views;
 pub use api::views::QueueView;
 pub use calls::CallCounts;

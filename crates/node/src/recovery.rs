@@ -344,6 +344,8 @@ impl NodeRecovery {
         // An only voter appends an entry as it starts. That entry must not look as if it overwrote these timestamps.
         let last_log_index = self.recovery.last_log_index();
         let replica = self.recovery.finish().map_err(NodeError::Recovery)?;
+        let last_log_index =
+            if Mutant::FirstEntryHidesTimestamps.is_on() { replica.last_log_index() } else { last_log_index };
         if last_log_index > replica.committed_log_index() {
             let stamp = self.stamps.back().map_or(clock.last_stamp(), |(_, stamp, _)| *stamp);
             clock.waits(last_log_index, stamp, received.min(now.monotonic));

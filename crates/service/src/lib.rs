@@ -4,7 +4,7 @@
 //! grants, ownership, per-identity limits and schemas, and turns each request into a [`mortarmq_node::Call`], which the node routes
 //! to the leader. The wire protocol keeps its own sessions, but uses the same [`access`] rules and schema validation.
 //!
-//! Start with [`Queue`] in `queue.rs`. Its operations are in `messages`, `admin`, `topics`, `profiles`, `links` and `users`.
+//! Start with [`Queue`] in `queue.rs`. Its operations are in `messages`, `transactions`, `admin`, `topics`, `profiles`, `links` and `users`.
 
 pub mod access;
 mod admin;
@@ -17,6 +17,7 @@ mod profiles;
 mod queue;
 mod schemas;
 mod topics;
+mod transactions;
 mod users;
 
 pub use backend::{Backend, Responder};
@@ -28,3 +29,4 @@ pub use mortarmq_schema as schema;
 pub use profiles::QueueEdit;
 pub use queue::Queue;
 pub use topics::{NewTopic, TopicChange};
+pub use transactions::Acks;

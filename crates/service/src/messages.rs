@@ -129,12 +129,7 @@ impl Queue {
         let _permit = self.produces.admit(caller, publish.messages.len())?;
         let bodies = &encode_bodies(publish)?;
         let attempt = |listing: Arc<Listing>| async move {
-            let values = publish.messages.iter().map(|message| &message.value);
-            let schema_version = match self.validate_quickly(topic, &listing, values.clone().map(|value| &**value)) {
-                Some(version) => version,
-                None => self.validate_against(topic, &listing, values.cloned().collect(), publish.is_batch).await?,
-            };
-            let call = Call::Publish(encode_run(publish, bodies, &listing, schema_version));
+            let call = Call::Publish(self.validated_run(topic, &listing, publish, bodies).await?);
             let reply = self.call(call, Outcome::Unknown).await;
             let CallResponse::Published(published) = reply.result? else { return Err(mismatch()) };
             Ok((reply.position, published))
@@ -145,8 +140,24 @@ impl Queue {
         }
     }
 
+    /// Checks the messages against the topic's schema, and encodes them as one command.
+    pub(crate) async fn validated_run(
+        &self,
+        topic: &str,
+        listing: &Arc<Listing>,
+        publish: &Publish,
+        bodies: &[Bytes],
+    ) -> Result<PublishRun, Failure> {
+        let values = publish.messages.iter().map(|message| &message.value);
+        let schema_version = match self.validate_quickly(topic, listing, values.clone().map(|value| &**value)) {
+            Some(version) => version,
+            None => self.validate_against(topic, listing, values.cloned().collect(), publish.is_batch).await?,
+        };
+        Ok(encode_run(publish, bodies, listing, schema_version))
+    }
+
     /// Finds the message of a batch that broke one of the topic's limits. Apply reports only the limit.
-    async fn blame_message(&self, topic: &str, publish: &Publish, failure: Failure) -> Failure {
+    pub(crate) async fn blame_message(&self, topic: &str, publish: &Publish, failure: Failure) -> Failure {
         if !matches!(failure.code, ErrorCode::UnknownPartition | ErrorCode::TooLarge) {
             return failure;
         }
@@ -293,7 +304,7 @@ impl Queue {
         found.map(Some).ok_or_else(|| Failure::new(ErrorCode::OffsetGone, text()))
     }
 
-    fn refuse_if_stopping(&self) -> Result<(), Failure> {
+    pub(crate) fn refuse_if_stopping(&self) -> Result<(), Failure> {
         if *self.backend.stopping().borrow() { Err(stopping(Outcome::Refused)) } else { Ok(()) }
     }
 }
@@ -319,7 +330,7 @@ impl Drop for Unsent<'_> {
 }
 
 /// Checks the limits of each message, and encodes its key, headers and value.
-fn encode_bodies(publish: &Publish) -> Result<Vec<Bytes>, Failure> {
+pub(crate) fn encode_bodies(publish: &Publish) -> Result<Vec<Bytes>, Failure> {
     let invalid = |text: String| Failure::new(ErrorCode::MalformedPayload, text);
     if !(1..=ITEMS_MAX).contains(&publish.messages.len()) {
         return Err(invalid(format!("a publish has 1 to {ITEMS_MAX} messages")));
@@ -359,7 +370,7 @@ fn encode_run(publish: &Publish, bodies: &[Bytes], listing: &Listing, schema_ver
     run.take().expect("one command was added")
 }
 
-fn check_group(group: &str) -> Result<(), Failure> {
+pub(crate) fn check_group(group: &str) -> Result<(), Failure> {
     check_name(group).map_err(|error| Failure::new(ErrorCode::InvalidTopic, format!("invalid group: {error}")))
 }
 

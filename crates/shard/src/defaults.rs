@@ -131,7 +131,7 @@ impl DefaultKey {
     #[must_use]
     pub const fn range(self) -> Range {
         match self {
-            Self::Setting(setting) => setting.range(),
+            Self::Setting(setting) => setting.inherited_range(),
             Self::ProducerWindow => Range::Between(64, 65_536),
             Self::ProducerIdleMs => Range::Between(600_000, AGE_MAX_MS),
             Self::IdempotencyWindowMs => Range::Between(60_000, 86_400_000),

@@ -4,6 +4,7 @@ use crate::command::Grant;
 use crate::dead_letter::Envelope;
 use crate::ledger::LedgerEvent;
 use crate::link_event::LinkEvent;
+use crate::state::assignment::Notice;
 use bytes::Bytes;
 use mortarmq_delivery::{Leased, MessageMeta};
 use mortarmq_types::{CommitIndex, KeyHash, MemberId, Partition, PathId, Position, Seq, TopicIncarnation};
@@ -45,6 +46,8 @@ pub enum Effect {
         /// The member.
         member: MemberId,
     },
+    /// Tell a member of an exclusive group that it gains or loses a partition.
+    Notice(PathId, Notice),
     /// A group's deliveries ended, by timeout or by a settle: credit may be free, and retries may be ready.
     PathMoved(PathId),
     /// An idle group was deleted, along with its unsettled messages.

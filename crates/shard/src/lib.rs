@@ -53,6 +53,7 @@ pub use retention::Retention;
 pub use schedule::Schedule;
 pub use settings::{GroupSettings, Setting, SettingError, SettingsPatch, TopicSettings};
 pub use snapshot::{SnapshotError, StateSnapshot};
+pub use state::assignment::{Assignment, Notice, NoticeKind};
 pub use state::links::Link;
 pub use state::paths::Gone;
 pub use state::{Path, State, Topic};

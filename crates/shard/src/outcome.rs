@@ -162,6 +162,20 @@ pub enum Refusal {
     /// The holder of a take is 0 or the id of a member of the group, or its take can no longer be repeated.
     #[error("the request's holder id is not available; nothing was leased")]
     HolderInUse,
+    /// An item of a transaction names no live lease, or one that an earlier item names.
+    #[error("item {item} does not name a live lease in this group; nothing was acked or stored")]
+    LeaseGone {
+        /// The first such item, counted in deliveries from 0.
+        item: usize,
+        /// Whether every item names a delivery that was already acked, as a repeat of the transaction does.
+        are_all_acked: bool,
+    },
+    /// The partition of a notice has since been revoked or has changed its owner.
+    #[error("the notice is no longer current")]
+    StaleNotice,
+    /// A take names an exclusive group.
+    #[error("the group is exclusive, so only its members on the wire protocol can receive from it")]
+    ExclusiveGroup,
     /// The command belongs to an apply version that is not in force.
     #[error("this request needs apply_version {needed}, but the cluster is at version {active}")]
     ApplyVersion {

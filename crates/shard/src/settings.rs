@@ -107,7 +107,8 @@ settings! {
     ExpireIdleMs = 43, "expire_idle_ms", Group, Range::Between(0, AGE_MAX_MS), 0,
         "Deletes the group and drops its unsettled messages after this long without a consumer, downtime included; \
          0 = never.";
-    Type = 44, "type", Group, Range::OnlyWord("shared"), 0, "How consumers share partitions. Fixed at creation.";
+    Type = 44, "type", Group, Range::Words("shared", "exclusive"), 0,
+        "With `exclusive`, each partition belongs to one consumer. Fixed at creation, and never inherited.";
 }
 
 /// The longest delay and the longest TTL of a message, in milliseconds: a hundred years.
@@ -215,7 +216,8 @@ impl SettingsPatch {
             if scope == Scope::Group && setting.scope() == Scope::Topic {
                 return Err(SettingError::NotHere { key: setting.key() });
             }
-            values.push((setting, setting.read(value)?));
+            let range = if scope == Scope::Topic { setting.inherited_range() } else { setting.range() };
+            values.push((setting, range.read(setting.key(), value)?));
         }
         values.sort_unstable_by_key(|(setting, _)| *setting);
         Ok(Self { values })
@@ -225,6 +227,12 @@ impl SettingsPatch {
     #[must_use]
     pub fn get(&self, setting: Setting) -> Option<u64> {
         self.values.iter().find(|(named, _)| *named == setting).map(|(_, value)| *value)
+    }
+
+    /// Whether it asks for an exclusive group.
+    #[must_use]
+    pub fn is_exclusive(&self) -> bool {
+        self.get(Setting::Type) == Some(1)
     }
 
     /// The group settings in the patch.
@@ -260,6 +268,12 @@ impl Setting {
     /// A value of the wrong kind or outside the range.
     pub fn read(self, value: &Value) -> Result<u64, SettingError> {
         self.range().read(self.key(), value)
+    }
+
+    /// The values that are accepted as the default of a topic or the cluster.
+    #[must_use]
+    pub const fn inherited_range(self) -> Range {
+        if matches!(self, Self::Type) { Range::OnlyWord("shared") } else { self.range() }
     }
 
     /// Whether it is fixed when the topic or group is created.
@@ -395,7 +409,7 @@ impl GroupSettings {
     /// The topic's defaults, overridden by the patch.
     #[must_use]
     pub fn new(topic: &TopicSettings, patch: &SettingsPatch) -> Self {
-        Self { values: overlay(|setting| topic.get(setting), patch) }
+        Self { values: overlay(|setting| if setting == Setting::Type { 0 } else { topic.get(setting) }, patch) }
     }
 
     /// Applies the patch.

@@ -31,6 +31,7 @@
 //! detected. Bodies are also validated field by field: an accepted snapshot passes [`Shard::check`], and its contents cannot make
 //! a later command fail an assertion.
 
+pub mod assignment;
 pub mod catalog;
 pub mod head;
 pub mod links;
@@ -271,7 +272,7 @@ impl Loading {
         }
         let partitions = of_topic.partitions.len();
         self.check_members(&body, id, &found)?;
-        if let Some(what) = found.alone_fault() {
+        if let Some(what) = found.alone_fault().or_else(|| found.assignment.as_ref()?.fault(&found)) {
             return Err(body.wrong(what, id.get()));
         }
         body.finish()?;
@@ -384,6 +385,7 @@ impl Loading {
             delays: ByTopic::default(),
             delayed: delayed as u64,
             idle: ByTopic::default(),
+            handovers: ByTopic::default(),
             groups_expired: head.groups_expired,
             ending: head.ending,
             entries: crate::state::entries::Entries::default(),

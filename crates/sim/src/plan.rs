@@ -165,6 +165,10 @@ settings! {
     resize_cut_percent = 0;
     /// Typical time between two backups, in milliseconds; 0 for none.
     backup_ms = 0;
+    /// Acks that are sent as transactions, per hundred.
+    transactions_percent = 0;
+    /// Whether each topic's last group with members is exclusive.
+    exclusive_groups = 0;
 }
 
 /// The complete input of a run.

@@ -5,6 +5,7 @@ mod cluster;
 mod links;
 mod losses;
 mod operations;
+mod transactions;
 mod visibility;
 
 use mortarmq_util::Rng;
@@ -21,6 +22,7 @@ pub fn draw(seed: u64) -> Plan {
     losses::add(&mut plan);
     visibility::add(&mut plan);
     operations::add(&mut plan);
+    transactions::add(&mut plan);
     plan.steps.sort_by_key(|step| step.at_us);
     plan
 }

@@ -226,4 +226,10 @@ pub const RARE_STATES: &[&str] = &[
     "backup restored",
     "backup update interrupted",
     "node directory restored",
+    "transaction committed",
+    "transaction repeated",
+    "transaction with a lost lease refused",
+    "transaction with a bad record refused",
+    "revocation confirmed",
+    "revocation timed out",
 ];

@@ -50,6 +50,8 @@ pub(crate) struct GroupPlan {
     pub(crate) window: u16,
     /// Whether its members never ask for messages.
     pub(crate) is_idle: bool,
+    /// Whether each partition belongs to one member.
+    pub(crate) is_exclusive: bool,
     /// The shortest lease that any of its consumers gets.
     pub(crate) least_lease_ms: u64,
     /// The incarnation in which a consumer last found it.
@@ -176,6 +178,9 @@ impl TopicPlan {
         if has_calls && settings.idle_members > 0 {
             (groups[0].is_idle, groups[0].window) = (true, 0);
         }
+        if let Some(last) = groups.iter_mut().rfind(|group| !group.is_queue() && !group.is_idle) {
+            last.is_exclusive = settings.exclusive_groups > 0;
+        }
         if has_calls && settings.short_leases > 0 {
             groups.iter_mut().for_each(|group| group.least_lease_ms = 0);
         }
@@ -239,6 +244,7 @@ impl GroupPlan {
             options,
             window,
             is_idle: false,
+            is_exclusive: false,
             least_lease_ms: lease_ms,
             made_in: None,
             may_have_changed: false,

@@ -187,6 +187,12 @@ mutants! {
     LeaderRemovesItself = "leader-removes-itself";
     /// A checkpoint deletes the files of a backup that is in progress.
     PinnedFileDeleted = "pinned-file-deleted";
+    /// A transaction acks its messages and reports its records as stored, but does not store them.
+    AckWithoutPublish = "ack-without-publish";
+    /// A partition goes to its next owner while the previous one may still settle its leases.
+    AssignedBeforeRevoked = "assigned-before-revoked";
+    /// An only voter that restarts forgets the timestamps of its uncommitted entries, so leases end early (P5).
+    FirstEntryHidesTimestamps = "first-entry-hides-timestamps";
 }
 
 impl Mutant {

@@ -282,7 +282,7 @@ registry! {
         "stop consuming the partition";
     StaleOwner = 0x0022
         [StaysOpen, Refused, RetryIsVain, Client] STALE_OWNER:
-        "the lease was lost and the message was redelivered",
+        "the lease has ended: the message was acked or was redelivered",
         "abandon this delivery";
     UnknownDelivery = 0x0023
         [StaysOpen, Unknown, RetryIsVain, Client] UNKNOWN_DELIVERY:
@@ -423,7 +423,6 @@ impl ErrorCode {
         matches!(
             self,
             Self::ProducerEpochStale
-                | Self::StaleGeneration
                 | Self::NotOwner
                 | Self::DlqPathOverflow
                 | Self::DlqUnavailable

@@ -63,9 +63,9 @@ ops! {
     Pull = 0x0B, "PULL";
     /// Renews a consumer's session, or leaves the group.
     Heartbeat = 0x0C, "HEARTBEAT";
-    /// Reserved: notifies a consumer that a partition was assigned or revoked. Not implemented.
+    /// Notifies a consumer that a partition was assigned or revoked.
     Notice = 0x0D, "NOTICE";
-    /// Reserved: acknowledges a NOTICE. Not implemented.
+    /// Acknowledges a NOTICE.
     ControlAck = 0x0E, "CONTROL_ACK";
     /// Sets or increases a subscription's credit window.
     Credit = 0x0F, "CREDIT";
@@ -75,7 +75,7 @@ ops! {
     Settle = 0x11, "SETTLE";
     /// Lists nodes and topics.
     Metadata = 0x12, "METADATA";
-    /// Reserved: settles and publishes atomically. Not implemented.
+    /// Acks and publishes atomically.
     Transaction = 0x13, "TXN";
 }
 

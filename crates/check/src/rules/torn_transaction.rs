@@ -8,7 +8,7 @@ use std::collections::BTreeMap;
 use super::Rule;
 use crate::finding::{Found, Sink};
 use crate::model::location::Location;
-use crate::model::operation::{MsgId, Outcome, Publish, Settle};
+use crate::model::operation::{MsgId, Name, Outcome, Publish, Settle};
 use crate::model::pair::{Case, Pair};
 
 /// The state of each transaction, indexed by the hash of its id.
@@ -68,22 +68,27 @@ impl Transactions {
 fn publish_took_effect(case: &Case<'_>, publish: &Publish) -> Option<bool> {
     let is_delivered = case.pairs.iter().any(|pair| !pair.deliveries.is_empty());
     match publish.outcome {
-        Outcome::Ok => Some(true),
+        Outcome::Ok => Some(is_delivered || !is_missing(case, publish)),
         Outcome::Refused => Some(false),
         Outcome::Unknown if case.publishes.len() > 1 => None,
         Outcome::Unknown if is_delivered => Some(true),
-        Outcome::Unknown => {
-            // In a drained run that dropped nothing, an undelivered message was not stored.
-            let end = case.context.end.as_ref().filter(|end| end.is_drained && publish.span.call <= end.at)?;
-            let mut paths = case.context.paths_of(publish.topic).peekable();
-            paths.peek()?;
-            let counts_nothing = paths.all(|path| {
-                let counters = end.balance.iter().find(|(name, _)| *name == path);
-                counters.is_some_and(|(_, counters)| counters.dropped == 0 && counters.dlq == 0)
-            });
-            counts_nothing.then_some(false)
-        }
+        Outcome::Unknown => is_missing(case, publish).then_some(false),
     }
+}
+
+/// Whether a message that was never delivered is known not to be stored: the run drained and dropped nothing.
+fn is_missing(case: &Case<'_>, publish: &Publish) -> bool {
+    let Some(end) = case.context.end.as_ref().filter(|end| end.is_drained && publish.span.call <= end.at) else {
+        return false;
+    };
+    // A child's groups prove nothing, because its link may not have existed then.
+    let is_own = |path: &Name| !case.is_copy_in(case.context.path(*path));
+    let mut paths = case.context.paths_of(publish.topic).filter(is_own).peekable();
+    paths.peek().is_some()
+        && paths.all(|path| {
+            let counters = end.balance.iter().find(|(name, _)| *name == path);
+            counters.is_some_and(|(_, counters)| counters.dropped == 0 && counters.dlq == 0)
+        })
 }
 
 /// Whether a settle took effect. `None` if unknown.

@@ -464,6 +464,25 @@ fn torn_transaction_is_found_when_a_part_was_refused() {
 }
 
 #[test]
+fn torn_transaction_is_found_when_a_group_of_the_target_never_gets_the_confirmed_output() {
+    let rules = |reader: Value| -> Vec<String> {
+        let balance = |path, count| json!({"path": path, "produced": count, "delivered": count, "dropped": 0, "dlq": 0, "depth": 0});
+        let records = [
+            json!({"op": "run", "v": 1, "paths": [{"path": "in/g", "topic": "in"}, reader]}),
+            json!({"op": "publish", "client": "p", "topic": "in", "msg": "1", "call": 1, "ret": 2, "outcome": "ok"}),
+            json!({"op": "deliver", "client": "w", "path": "in/g", "msg": "1", "call": 3, "ret": 4}),
+            json!({"op": "ack", "client": "w", "path": "in/g", "msg": "1", "call": 5, "ret": 6, "outcome": "ok", "txn": "t"}),
+            json!({"op": "publish", "client": "w", "topic": "out", "msg": "2", "call": 5, "ret": 6, "outcome": "ok", "txn": "t"}),
+            json!({"op": "end", "at": 9, "drained": true, "balance": [balance("in/g", 1), balance("last/g", 0)]}),
+        ];
+        found(&judge(&records, &Options::default())).into_iter().map(str::to_owned).collect()
+    };
+    let is_torn = |reader| rules(reader).iter().any(|rule| rule == "torn-transaction");
+    assert!(is_torn(json!({"path": "last/g", "topic": "out"})));
+    assert!(!is_torn(json!({"path": "last/g", "topic": "child", "source": "out"})), "the link may be younger");
+}
+
+#[test]
 fn no_linearization_is_found_when_a_nack_of_the_delivery_before_was_taken() {
     breaks("no-linearization", &[], &["delivery_id"], |records, random| {
         let at = expired(records, random)?;

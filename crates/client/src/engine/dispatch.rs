@@ -33,6 +33,8 @@ pub(crate) struct Dispatcher {
     /// Runs (deliveries of one key leased by one command) that the broker has ended. Their last messages may still be
     /// in transit.
     ended: VecDeque<EndedRun>,
+    /// The command whose deliveries were last discarded by a disconnect. A resume may bring the rest of their runs.
+    interrupted: Option<CommitIndex>,
     /// Releases to send. They are usually redundant, but in a group with `order = none` the broker does not release the
     /// deliveries that follow a nack.
     releases: Vec<Item>,
@@ -56,6 +58,8 @@ struct Held {
     lease_until: Instant,
     is_settling: bool,
     is_renewing: bool,
+    /// Whether a transaction that acks it has no result yet. Its lease is renewed even if the application has dropped it.
+    is_in_transaction: bool,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -91,7 +95,7 @@ impl Dispatcher {
         let key = (!delivery.key.is_empty()).then(|| (delivery.partition, delivery.key.clone()));
         let commit_index = delivery.position.commit_index;
         let is_ended = |run: &EndedRun| run.commit_index == commit_index && Some(&run.key) == key.as_ref();
-        if self.ended.iter().any(is_ended) {
+        if (key.is_some() && self.interrupted == Some(commit_index)) || self.ended.iter().any(is_ended) {
             delivery.lease.lose();
             self.releases.push(Item::of(&delivery, SettleKind::Release));
             return;
@@ -146,6 +150,39 @@ impl Dispatcher {
             held.is_settling = is_settling;
             held.note_renewal(&mut self.next_renewal);
         }
+    }
+
+    /// Marks whether a transaction is pending for this delivery.
+    pub(crate) fn set_in_transaction(&mut self, id: MessageId, delivery_id: DeliveryId, is_in_transaction: bool) {
+        if let Some(held) = self.held.get_mut(&id).filter(|held| held.delivery_id == delivery_id) {
+            held.is_in_transaction = is_in_transaction;
+        }
+    }
+
+    /// Whether any delivery of a partition is buffered, with the handler or being settled.
+    pub(crate) fn holds_any(&self, partition: Partition) -> bool {
+        self.held.keys().any(|id| id.partition == partition)
+    }
+
+    /// Releases every delivery that the handler has not been given, and the rest of their runs when those arrive.
+    pub(crate) fn interrupt(&mut self) {
+        // Deliveries arrive in commit order, so only the runs of the latest command can be incomplete.
+        let buffered = self.held.values().filter(|held| held.stage != Stage::Handed);
+        self.interrupted = buffered.map(|held| held.commit_index).max().or(self.interrupted);
+        self.release_buffered(|_| true);
+    }
+
+    /// Releases the deliveries of some partitions that the handler has not been given.
+    pub(crate) fn release_buffered(&mut self, is_wanted: impl Fn(Partition) -> bool) {
+        let (mut gone, kept): (VecDeque<_>, _) = self.ready.drain(..).partition(|ready| is_wanted(ready.partition));
+        self.ready = kept;
+        self.keys.retain(|(partition, _), line| {
+            if is_wanted(*partition) {
+                gone.append(&mut line.waiting);
+            }
+            !is_wanted(*partition) || self.held.get(&line.head).is_some_and(|head| head.stage == Stage::Handed)
+        });
+        self.drop_ended(gone);
     }
 
     /// Removes a settled delivery. `goes_back` means that it was not acked, so the rest of its run has ended too.
@@ -203,7 +240,8 @@ impl Dispatcher {
             if held.is_settling || held.is_renewing {
                 continue;
             }
-            let is_dropped = held.stage == Stage::Handed && Arc::strong_count(&held.lease) == 1;
+            let is_dropped =
+                held.stage == Stage::Handed && Arc::strong_count(&held.lease) == 1 && !held.is_in_transaction;
             let slack = Duration::from_millis(u64::from(held.lease_ms) / 8);
             if is_dropped && held.lease_until <= now {
                 dropped.push((*id, held.delivery_id));
@@ -234,7 +272,7 @@ impl Dispatcher {
     /// Removes all deliveries and returns a release for each one that has no pending settle.
     pub(crate) fn release_all(&mut self) -> Vec<Item> {
         let mut items = self.take_releases();
-        for (id, held) in self.held.drain().filter(|(_, held)| !held.is_settling) {
+        for (id, held) in self.held.drain().filter(|(_, held)| !held.is_settling && !held.is_in_transaction) {
             held.lease.lose();
             items.push(held.item(id, SettleKind::Release));
         }
@@ -261,6 +299,7 @@ impl Dispatcher {
             lease_until: now + lease,
             is_settling: false,
             is_renewing: false,
+            is_in_transaction: false,
         };
         held.note_renewal(&mut self.next_renewal);
         self.held.insert(id, held);

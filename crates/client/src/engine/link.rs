@@ -40,6 +40,8 @@ pub(crate) enum Sent {
     Heartbeat { subscription: u32 },
     /// A change to the subscription's credit window.
     Credit { subscription: u32 },
+    /// The confirmation of a revocation.
+    ControlAck { subscription: u32 },
     /// The HEARTBEAT that leaves the group.
     Leave { subscription: u32 },
     /// The subscription's SUB.
@@ -58,6 +60,7 @@ impl Sent {
             Self::Publish { op, .. } | Self::Call { op, .. } => *op,
             Self::Settle { .. } => Op::Settle,
             Self::Credit { .. } => Op::Credit,
+            Self::ControlAck { .. } => Op::ControlAck,
             Self::Heartbeat { .. } | Self::Leave { .. } => Op::Heartbeat,
             Self::Subscribe { .. } => Op::Subscribe,
             Self::Resolve { .. } => Op::Metadata,

@@ -14,28 +14,32 @@
 //! # Source
 //! P3; the producer sequence rules in docs/reference/wire-protocol.md.
 
+mod entry;
 mod plan;
 
-use std::collections::VecDeque;
+use std::collections::{BTreeMap, VecDeque};
 use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::{Buf, BytesMut};
 use mortarmq_types::{Partition, ProducerId, ProducerSeq, TopicIncarnation};
-use mortarmq_wire::ops::{PublishBatchOk, PublishOk};
-use mortarmq_wire::{DecodeError, ErrorCode, Op, Outcome};
+use mortarmq_wire::{DecodeError, ErrorCode, Outcome};
 use tokio::sync::oneshot;
 use tokio::time::Instant;
 
+pub(crate) use self::entry::Acks;
+
+use self::entry::{Decoded, Entry, Reply};
 use super::effects::{BatchResult, DoneResult, Effect, Effects, PublishResult, Weight, Window};
 use super::link::{Link, Sent};
+use super::settles::as_wire;
+use super::subscription::Subscription;
 use super::topic::TopicUse;
 use crate::backoff::{Backoff, WARN_AFTER, WARN_EVERY, random_producer_id};
 use crate::errors::{ClientError, PublishError, ServerError};
-use crate::message::{Message, address, encode_publish, encode_publish_batch};
+use crate::message::{Message, address, address_transaction, encode_publish, encode_publish_batch, encode_transaction};
 use crate::options::{ProducerOptions, ReconnectOptions};
-use crate::producer::Published;
-use crate::recording::{PublishNote, Scribe};
+use crate::recording::Scribe;
 
 #[derive(Debug)]
 pub(crate) struct ProducerStream {
@@ -78,27 +82,8 @@ pub(crate) struct ProducerStream {
     scribe: Option<Scribe>,
     /// Whether the producer was dropped. The stream is removed after its last response.
     pub(crate) is_released: bool,
-}
-
-#[derive(Debug)]
-struct Entry {
-    number: u64,
-    count: u16,
-    frame_len: usize,
-    weight: Weight,
-    is_in_flight: bool,
-    /// Whether an attempt got no response, or one with outcome `unknown`.
-    may_be_stored: bool,
-    /// `None` once the publish has a final result.
-    reply: Option<Reply>,
-    /// Details for the history; empty if recording is off.
-    notes: Vec<PublishNote>,
-}
-
-#[derive(Debug)]
-pub(crate) enum Reply {
-    One(oneshot::Sender<PublishResult>),
-    Batch(oneshot::Sender<BatchResult>),
+    /// The transactions that have ended, and whether each is committed, until their subscriptions are told.
+    pub(crate) ended_transactions: Vec<(Box<Acks>, bool)>,
 }
 
 #[derive(Clone, Copy, Debug, Default)]
@@ -151,6 +136,7 @@ impl ProducerStream {
             ended: None,
             scribe,
             is_released: false,
+            ended_transactions: Vec::new(),
         }
     }
 
@@ -174,7 +160,7 @@ impl ProducerStream {
         self.check_open()?;
         let start = self.frames.len();
         encode_publish(message, self.partition, scratch, &mut self.frames)?;
-        self.push(start, std::slice::from_ref(message), weight, Reply::One(reply));
+        self.push(start, std::slice::from_ref(message), weight, Reply::One(reply), None);
         Ok(())
     }
 
@@ -189,12 +175,33 @@ impl ProducerStream {
         self.check_open()?;
         let start = self.frames.len();
         encode_publish_batch(messages, self.partition, scratch, &mut self.frames)?;
-        self.push(start, messages, weight, Reply::Batch(reply));
+        self.push(start, messages, weight, Reply::Batch(reply), None);
         Ok(())
     }
 
-    /// Writes every entry that is ready to send to `link`.
-    pub(crate) fn pump(&mut self, link: &mut Link) {
+    /// Queues a batch that the broker stores together with the acks.
+    pub(crate) fn transact(
+        &mut self,
+        messages: &[Message<'_>],
+        acks: Acks,
+        scratch: &mut BytesMut,
+        weight: Weight,
+        reply: oneshot::Sender<BatchResult>,
+    ) -> Result<(), ClientError> {
+        self.check_open()?;
+        let (start, items) = (self.frames.len(), acks.items.iter().map(as_wire).collect::<Vec<_>>());
+        encode_transaction(&items, messages, self.partition, scratch, &mut self.frames)?;
+        self.push(start, messages, weight, Reply::Batch(reply), Some(Box::new(acks)));
+        Ok(())
+    }
+
+    /// The subscription of an entry that is a transaction.
+    pub(crate) fn subscription_of(&self, index: u64) -> Option<u32> {
+        Some(self.entries[(index - self.first_index) as usize].acks.as_ref()?.subscription)
+    }
+
+    /// Writes every entry that is ready to send to `link`. A transaction, and all after it, waits until its consumer has joined.
+    pub(crate) fn pump(&mut self, link: &mut Link, subscriptions: &BTreeMap<u32, Subscription>) {
         let Some(topic_id) = self.topic.handle() else { return };
         if self.is_draining || self.pause_until.is_some() || !link.is_up {
             return;
@@ -204,11 +211,19 @@ impl ProducerStream {
         while self.cursor.index < end {
             let Cursor { index, offset } = self.cursor;
             let entry = &mut self.entries[(index - self.first_index) as usize];
-            if let Some(reply) = &entry.reply {
+            if entry.reply.is_some() {
                 let frame = &mut self.frames[offset..offset + entry.frame_len];
-                address(frame, topic_id, self.producer_id, entry.number);
+                if let Some(acks) = &entry.acks {
+                    let Some(handle) = subscriptions.get(&acks.subscription).map_or(Some(0), Subscription::handle)
+                    else {
+                        return;
+                    };
+                    address_transaction(frame, (handle, acks.items.len()), topic_id, self.producer_id, entry.number);
+                } else {
+                    address(frame, topic_id, self.producer_id, entry.number);
+                }
                 link.out.extend_from_slice(frame);
-                link.sent.push_back(Sent::Publish { line: self.id, index, op: reply.op() });
+                link.sent.push_back(Sent::Publish { line: self.id, index, op: entry.op() });
                 entry.is_in_flight = true;
                 self.in_flight += 1;
             }
@@ -219,20 +234,22 @@ impl ProducerStream {
     /// Handles an OK.
     pub(crate) fn answered_ok(&mut self, index: u64, result: &[u8], effects: &mut Effects) {
         let at = self.landed(index);
-        let entry = &mut self.entries[at];
-        let outcome = match &entry.reply {
-            Some(Reply::One(_)) => PublishOk::decode(result).map(|ok| Decoded::One(Published::of(&ok))),
-            _ => PublishBatchOk::decode(result, usize::from(entry.count)).map(Decoded::Batch),
-        };
-        match outcome {
+        match self.entries[at].decode(result) {
             Ok(decoded) => self.confirm(at, decoded, effects),
             Err(reason) => self.give_up_unread(at, reason, effects),
         }
         self.after_answer(effects);
     }
 
-    /// Handles an ERR.
-    pub(crate) fn answered_error(&mut self, index: u64, error: ServerError, now: Instant, effects: &mut Effects) {
+    /// Handles an ERR. `is_retried` forces a retry of an error that is otherwise final.
+    pub(crate) fn answered_error(
+        &mut self,
+        index: u64,
+        error: ServerError,
+        is_retried: bool,
+        now: Instant,
+        effects: &mut Effects,
+    ) {
         let at = self.landed(index);
         let code = error.known_code();
         if self.is_draining && self.came_too_early(code) {
@@ -241,9 +258,9 @@ impl ProducerStream {
         }
         let is_open = error.outcome == Outcome::Unknown && code != Some(ErrorCode::SeqExpired);
         self.entries[at].may_be_stored |= is_open;
-        if error.retry_helps() && !self.is_time_up(now) {
+        if (is_retried || error.retry_helps()) && !self.is_time_up(now) {
             if is_open {
-                tell_lost(self.scribe.as_ref(), &mut self.entries[at], self.producer_id, effects);
+                self.entries[at].record(self.scribe.as_ref(), self.producer_id, Err(Outcome::Unknown), effects);
             }
             if now >= *self.warn_at.get_or_insert(now + WARN_AFTER) {
                 tracing::warn!(%error, "the broker keeps rejecting a publish; retrying");
@@ -265,7 +282,7 @@ impl ProducerStream {
     pub(crate) fn disconnected(&mut self, effects: &mut Effects) {
         for entry in &mut self.entries {
             if entry.is_in_flight {
-                tell_lost(self.scribe.as_ref(), entry, self.producer_id, effects);
+                entry.record(self.scribe.as_ref(), self.producer_id, Err(Outcome::Unknown), effects);
             }
             entry.may_be_stored |= entry.is_in_flight;
             entry.is_in_flight = false;
@@ -312,7 +329,7 @@ impl ProducerStream {
 
     /// Whether every publish has a final result.
     pub(crate) fn is_idle(&self) -> bool {
-        self.entries.is_empty() && self.in_flight == 0
+        self.entries.is_empty() && self.in_flight == 0 && self.ended_transactions.is_empty()
     }
 
     fn tell_opened(&mut self, result: DoneResult, effects: &mut Effects) {
@@ -325,7 +342,7 @@ impl ProducerStream {
         self.ended.clone().map_or(Ok(()), Err)
     }
 
-    fn push(&mut self, start: usize, messages: &[Message<'_>], weight: Weight, reply: Reply) {
+    fn push(&mut self, start: usize, messages: &[Message<'_>], weight: Weight, reply: Reply, acks: Option<Box<Acks>>) {
         let count = u16::try_from(messages.len()).expect("an encoded batch has at most 1024 records");
         let notes = self.scribe.as_ref().map_or_else(Vec::new, |scribe| scribe.calls(messages));
         let frame_len = self.frames.len() - start;
@@ -340,6 +357,7 @@ impl ProducerStream {
             may_be_stored: false,
             reply: Some(reply),
             notes,
+            acks,
         });
     }
 
@@ -357,13 +375,13 @@ impl ProducerStream {
         let entry = &mut self.entries[at];
         match (entry.reply.take(), decoded) {
             (Some(Reply::One(sender)), Decoded::One(published)) => {
-                tell(self.scribe.as_ref(), entry, self.producer_id, Ok(&[published]), effects);
+                entry.record(self.scribe.as_ref(), self.producer_id, Ok(&[published]), effects);
                 effects.push(Effect::Published(sender, Ok(published)));
                 effects.room(&self.window, entry.weight);
             }
-            (Some(Reply::Batch(sender)), Decoded::Batch(ok)) => {
-                let published = Published::of_batch(&ok);
-                tell(self.scribe.as_ref(), entry, self.producer_id, Ok(&published), effects);
+            (Some(Reply::Batch(sender)), Decoded::Batch(published)) => {
+                entry.record(self.scribe.as_ref(), self.producer_id, Ok(&published), effects);
+                self.ended_transactions.extend(entry.acks.take().map(|acks| (acks, true)));
                 effects.push(Effect::Batch(sender, Ok(published)));
                 effects.room(&self.window, entry.weight);
             }
@@ -379,7 +397,7 @@ impl ProducerStream {
 
     /// Handles an OK that cannot be decoded. The message is probably stored, but the outcome is reported as unknown.
     fn give_up_unread(&mut self, at: usize, reason: DecodeError, effects: &mut Effects) {
-        let op = self.entries[at].reply.as_ref().map_or(Op::Publish, Reply::op);
+        let op = self.entries[at].op();
         self.note_gap(self.entries[at].number, false);
         self.fail(at, ClientError::BadAnswer { op, reason }, effects);
     }
@@ -418,7 +436,8 @@ impl ProducerStream {
     fn fail(&mut self, at: usize, error: ClientError, effects: &mut Effects) {
         let entry = &mut self.entries[at];
         let Some(reply) = entry.reply.take() else { return };
-        tell(self.scribe.as_ref(), entry, self.producer_id, Err(error.outcome()), effects);
+        entry.record(self.scribe.as_ref(), self.producer_id, Err(error.outcome()), effects);
+        self.ended_transactions.extend(entry.acks.take().map(|acks| (acks, false)));
         let error = PublishError {
             producer_id: ProducerId::new(self.producer_id),
             producer_seq: ProducerSeq::new(entry.number),
@@ -457,42 +476,6 @@ impl ProducerStream {
         let since = *self.refused_since.get_or_insert(now);
         self.give_up_after.is_some_and(|limit| now.duration_since(since) >= limit)
     }
-}
-
-/// Records an entry's result in the history.
-fn tell(
-    scribe: Option<&Scribe>,
-    entry: &mut Entry,
-    producer_id: u64,
-    result: Result<&[Published], Outcome>,
-    effects: &mut Effects,
-) {
-    if let Some(scribe) = scribe {
-        effects.tell(scribe.published(std::mem::take(&mut entry.notes), producer_id, entry.number, result));
-    }
-}
-
-/// Records an attempt with an unknown outcome. The retry is recorded as a separate call, because the commit index in
-/// its response does not show when this attempt took effect.
-fn tell_lost(scribe: Option<&Scribe>, entry: &mut Entry, producer_id: u64, effects: &mut Effects) {
-    let Some(scribe) = scribe else { return };
-    effects.tell(scribe.published(entry.notes.clone(), producer_id, entry.number, Err(Outcome::Unknown)));
-    let now_ns = scribe.now_ns();
-    entry.notes.iter_mut().for_each(|note| note.call_ns = now_ns);
-}
-
-impl Reply {
-    const fn op(&self) -> Op {
-        match self {
-            Self::One(_) => Op::Publish,
-            Self::Batch(_) => Op::PublishBatch,
-        }
-    }
-}
-
-enum Decoded<'a> {
-    One(Published),
-    Batch(PublishBatchOk<'a>),
 }
 
 #[cfg(test)]

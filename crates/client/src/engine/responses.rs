@@ -2,7 +2,7 @@
 
 use bytes::{Buf, BytesMut};
 use mortarmq_types::TopicIncarnation;
-use mortarmq_wire::ops::{ErrorAnswer, Message, MetadataOk, OkAnswer, PullOk};
+use mortarmq_wire::ops::{ErrorAnswer, Message, MetadataOk, Notice, OkAnswer, PullOk};
 use mortarmq_wire::{DecodeError, ErrorCode, Op, ServerFrame, Split, split_frame};
 use tokio::time::Instant;
 
@@ -30,9 +30,7 @@ impl Engine {
         };
         read.advance(at);
         // Pump once per read, not per frame, so that the requests these responses unblock share one write.
-        for line in self.lines.values_mut() {
-            line.pump(&mut self.link);
-        }
+        self.pump_lines();
         for subscription in self.subscriptions.values_mut() {
             self.has_settles |= subscription.let_settles_wait();
         }
@@ -49,8 +47,7 @@ impl Engine {
                 self.on_message(&message, now);
                 Ok(())
             }
-            // NOTICE applies only to exclusive groups, which this client does not join.
-            Err(DecodeError::UnsupportedOp { op: Op::Notice }) => Ok(()),
+            Err(DecodeError::UnsupportedOp { op: Op::Notice }) => self.on_notice(payload),
             Err(error) => Err(format!("cannot decode a frame from the broker: {error}")),
         }
     }
@@ -63,6 +60,14 @@ impl Engine {
         }
     }
 
+    fn on_notice(&mut self, payload: &[u8]) -> Result<(), String> {
+        let notice = Notice::decode(payload).map_err(|error| format!("cannot decode a NOTICE: {error}"))?;
+        if let Some(known) = self.subscriptions.values_mut().find(|known| known.is_known_as(notice.subscription_id)) {
+            known.noticed(notice, &mut self.effects);
+        }
+        Ok(())
+    }
+
     fn on_ok(&mut self, answer: &OkAnswer<'_>, now: Instant) -> Result<(), String> {
         let OkAnswer { request_op, result } = *answer;
         if request_op == Op::Pull {
@@ -73,6 +78,10 @@ impl Engine {
             Sent::Publish { line, index, .. } => {
                 if let Some(line) = self.lines.get_mut(&line) {
                     line.answered_ok(index, result, effects);
+                    // A renewal that followed a transaction fails, which must not look like a lost lease.
+                    if !line.ended_transactions.is_empty() {
+                        self.end_transactions();
+                    }
                 }
             }
             Sent::Settle { subscription } => {
@@ -101,7 +110,7 @@ impl Engine {
                     subscription.heard();
                 }
             }
-            Sent::Credit { .. } | Sent::Ping => {}
+            Sent::Credit { .. } | Sent::ControlAck { .. } | Sent::Ping => {}
         }
         Ok(())
     }
@@ -133,7 +142,9 @@ impl Engine {
         match sent {
             Sent::Publish { line, index, .. } => {
                 if let Some(line) = self.lines.get_mut(&line) {
-                    line.answered_error(index, error, now, effects);
+                    let source = line.subscription_of(index).and_then(|id| self.subscriptions.get_mut(&id));
+                    let is_retried = source.is_some_and(|source| source.transaction_refused(&error, now, effects));
+                    line.answered_error(index, error, is_retried, now, effects);
                 }
             }
             Sent::Settle { subscription } => {
@@ -148,12 +159,12 @@ impl Engine {
             }
             Sent::Heartbeat { subscription } => {
                 if let Some(subscription) = self.subscriptions.get_mut(&subscription) {
-                    subscription.heartbeat_refused(&error, now);
+                    subscription.heartbeat_refused(&error, now, effects);
                 }
             }
-            Sent::Credit { subscription } => {
+            Sent::Credit { subscription } | Sent::ControlAck { subscription } => {
                 if let Some(subscription) = self.subscriptions.get_mut(&subscription) {
-                    subscription.word_refused(&error, now);
+                    subscription.word_refused(&error, now, effects);
                 }
             }
             Sent::Leave { subscription } => {

@@ -190,7 +190,7 @@ impl Settles {
     }
 }
 
-fn as_wire(item: &Item) -> SettleItem<'_> {
+pub(crate) fn as_wire(item: &Item) -> SettleItem<'_> {
     SettleItem {
         kind: item.kind,
         partition: item.message.partition,

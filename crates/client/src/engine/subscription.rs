@@ -5,23 +5,26 @@
 //! to settle deliveries from the old session until the broker reports their leases as lost.
 
 mod alive;
+mod ownership;
+mod requests;
 mod responses;
 mod resume;
 mod settings;
+mod transactions;
 
 use std::sync::Arc;
 use std::time::Duration;
 
-use bytes::BytesMut;
 use mortarmq_types::{CommitIndex, MemberId};
-use mortarmq_wire::ops::{Credit, CreditMode, Heartbeat, HeartbeatState, Message, Pull, SettleKind, Subscribe};
-use mortarmq_wire::{List, Outcome};
+use mortarmq_wire::Outcome;
+use mortarmq_wire::ops::{Heartbeat, HeartbeatState, Message, SettleKind, Subscribe};
 use tokio::sync::{Notify, oneshot};
 use tokio::time::Instant;
 
 pub(crate) use self::settings::Settings;
 
 use self::alive::Alive;
+use self::ownership::Partitions;
 use self::resume::Identity;
 use super::dispatch::Dispatcher;
 use super::effects::{DoneResult, Effect, Effects};
@@ -31,6 +34,7 @@ use super::topic::TopicUse;
 use crate::backoff::Backoff;
 use crate::delivery::Delivery;
 use crate::errors::{ClientError, SettleError};
+use crate::event::Event;
 use crate::options::{PullOptions, ReconnectOptions};
 use crate::recording::Scribe;
 use crate::settle::Home;
@@ -52,6 +56,11 @@ pub(crate) struct Subscription {
     is_credit_changed: bool,
     hand_over: Dispatcher,
     settles: Settles,
+    /// The number of transactions without a result.
+    transactions: usize,
+    partitions: Partitions,
+    /// Whether the application has read the consumer without asking for changes of ownership.
+    skips_changes: bool,
     /// Whether settles are held back until the handler has had a chance to run.
     settles_wait: bool,
     /// Builds history events, if recording is on.
@@ -101,10 +110,10 @@ struct Closing {
     reply: Option<oneshot::Sender<DoneResult>>,
 }
 
-/// The result of [`Subscription::next_delivery`].
+/// The result of [`Subscription::next_event`].
 #[derive(Debug)]
 pub(crate) enum Next {
-    Delivery(Delivery),
+    Event(Event),
     Error(ClientError),
     End,
     Wait,
@@ -131,6 +140,9 @@ impl Subscription {
             is_credit_changed: false,
             hand_over: Dispatcher::default(),
             settles: Settles::new(scribe.clone()),
+            transactions: 0,
+            partitions: Partitions::default(),
+            skips_changes: false,
             settles_wait: false,
             scribe,
             asked_ns: None,
@@ -169,13 +181,16 @@ impl Subscription {
         for item in self.hand_over.take_releases() {
             self.settles.push(item);
         }
-        if self.hand_over.has_ready() {
+        if self.skips_changes {
+            self.skip_changes();
+        }
+        if self.hand_over.has_ready() || self.has_changes() {
             effects.wake(&self.ready);
         }
         if self.ended.is_some() {
             return;
         }
-        let is_idle = self.settles.is_empty() && !self.is_requested;
+        let is_idle = self.settles.is_empty() && self.transactions == 0 && !self.is_requested;
         if self.member.is_none() && is_idle && self.closing.is_some() {
             return self.finish(effects);
         }
@@ -198,8 +213,12 @@ impl Subscription {
             self.send_settles(member, link);
         }
         self.send_pull(member, &mut link.out);
+        if self.closing.is_none() {
+            self.confirm_revocations(link);
+        }
         if let Some(closing) = &mut self.closing
             && self.settles.is_empty()
+            && self.transactions == 0
             && !closing.is_leave_sent
         {
             closing.is_leave_sent = true;
@@ -216,7 +235,7 @@ impl Subscription {
             let asked_ns = if is_sent_again { self.first_asked_ns } else { self.asked_ns };
             effects.tell(scribe.delivered(asked_ns.unwrap_or_default(), &delivery));
         }
-        if self.closing.is_some() {
+        if self.closing.is_some() || self.is_revoked(delivery.partition) {
             self.settles.push(Item::of(&delivery, SettleKind::Release));
         } else {
             self.settles.arrived(now);
@@ -224,9 +243,12 @@ impl Subscription {
         }
     }
 
-    pub(crate) fn next_delivery(&mut self) -> Next {
-        if let Some(delivery) = self.hand_over.pop_ready() {
-            return Next::Delivery(delivery);
+    /// Takes the next event. Without `wants_changes`, it is never a change of ownership.
+    pub(crate) fn next_event(&mut self, wants_changes: bool) -> Next {
+        self.skips_changes = !wants_changes;
+        let change = if wants_changes { self.next_change() } else { None };
+        if let Some(event) = change.or_else(|| self.hand_over.pop_ready().map(Event::Delivery)) {
+            return Next::Event(event);
         }
         match &self.ended {
             Some(error) if !self.is_end_told => {
@@ -303,6 +325,7 @@ impl Subscription {
     pub(crate) fn disconnected(&mut self, effects: &mut Effects) {
         self.topic.disconnected();
         self.member = None;
+        self.lose_partitions(effects);
         self.abandon_join(effects);
         self.alive.disconnected();
         self.heartbeat_at = None;
@@ -348,6 +371,7 @@ impl Subscription {
         // No leave was confirmed, so the session is left to expire.
         self.abandon_join(effects);
         self.lose_session(effects);
+        self.lose_partitions(effects);
         // Settling is no longer possible, so discard the buffered deliveries.
         drop(self.hand_over.release_all());
         let pull = self.pull.take().map(|pull| pull.reply);
@@ -373,73 +397,6 @@ impl Subscription {
 
     pub(crate) const fn ended(&self) -> Option<&ClientError> {
         self.ended.as_ref()
-    }
-
-    fn send_settles(&mut self, member: Member, link: &mut Link) {
-        if self.settles.wants_to_send() {
-            let (held, now) = (self.hand_over.held_count(), Instant::now());
-            let sent = self.settles.send(member.subscription_id, held, now, &mut link.out);
-            sent.expect("1024 items with error texts of 1 KiB fit a frame");
-            link.sent.push_back(Sent::Settle { subscription: self.home.subscription });
-        }
-    }
-
-    fn send_credit(&mut self, member: Member, link: &mut Link) {
-        let credit = Credit {
-            subscription_id: member.subscription_id,
-            membership_epoch: member.membership_epoch,
-            ownership_epoch: 0,
-            mode: CreditMode::Set,
-            credit_count: self.settings.credit_count,
-            credit_bytes: self.settings.credit_bytes,
-        };
-        credit.encode(&mut link.out);
-        link.sent.push_back(Sent::Credit { subscription: self.home.subscription });
-        self.member = Some(Member { is_pushed_to: credit.credit_count != 0, ..member });
-    }
-
-    fn send_subscribe(&mut self, topic_id: u16, link: &mut Link, effects: &mut Effects) {
-        let resume = self.identity.map(|identity| self.resume_options(identity));
-        let settings = &self.settings;
-        let credit_count = if self.closing.is_some() { 0 } else { settings.credit_count };
-        self.is_credit_asked = credit_count != 0;
-        self.is_credit_changed = false;
-        self.asked_ns = self.asked_ns.or_else(|| self.scribe.as_ref().map(Scribe::now_ns));
-        self.first_asked_ns = self.first_asked_ns.or(self.asked_ns);
-        let request = Subscribe {
-            group: &settings.group,
-            topic_id,
-            start: settings.start,
-            credit_count,
-            credit_bytes: settings.credit_bytes,
-            is_shared: true,
-            options: resume.as_deref().unwrap_or(&settings.options),
-        };
-        match request.encode(&mut link.out) {
-            Ok(()) => {
-                self.is_requested = true;
-                self.asks_to_live();
-                link.sent.push_back(Sent::Subscribe { subscription: self.home.subscription });
-            }
-            Err(error) => self.end(&error.into(), effects),
-        }
-    }
-
-    fn send_pull(&mut self, member: Member, out: &mut BytesMut) {
-        let Some(pull) = self.pull.as_mut().filter(|pull| !pull.is_sent) else { return };
-        pull.is_sent = true;
-        let request = Pull {
-            subscription_id: member.subscription_id,
-            member_id: member.member_id,
-            membership_epoch: member.membership_epoch,
-            assignment_epoch: member.assignment_epoch,
-            ownership_epochs: List::default(),
-            max_msgs: pull.limits.max_messages,
-            max_bytes: pull.limits.max_bytes,
-            wait_ms: pull.limits.wait_ms,
-            min_bytes: 0,
-        };
-        request.encode(out).expect("a PULL without ownership epochs has a constant size");
     }
 
     /// Completes a close, after leaving the group or when there is no session to leave.

@@ -9,7 +9,8 @@ use mortarmq_wire::{List, Op, Split, split_frame};
 use tokio::sync::oneshot;
 use tokio::time::Instant;
 
-use super::{Engine, PING_EVERY, Sent, Settings, Weight};
+use super::effects::Weight;
+use super::{Engine, PING_EVERY, Sent, Settings};
 use crate::message::Message;
 use crate::options::{ConsumerOptions, ProducerOptions, ReconnectOptions};
 

@@ -298,7 +298,7 @@ fn group_stats() -> GroupStats {
 fn groups() -> GroupsView {
     let settings = [("lease_ms".to_owned(), serde_json::json!(30_000))].into_iter().collect();
     let members = vec![MemberView { member: "00000000000000b2".to_owned(), held_messages: 12, held_bytes: 3000 }];
-    GroupsView { groups: vec![GroupView { stats: group_stats(), settings, members }] }
+    GroupsView { groups: vec![GroupView { stats: group_stats(), settings, members, assignment: None }] }
 }
 
 fn stats() -> StatsView {

@@ -42,6 +42,9 @@ pub(crate) struct Args {
     /// Consumer group; created if missing, starting at the earliest message
     #[arg(long, short, value_name = "NAME")]
     group: String,
+    /// Join an exclusive group, in which each partition belongs to one consumer
+    #[arg(long)]
+    exclusive: bool,
     /// Start a new group after the newest message; an existing group keeps its position
     #[arg(long)]
     tail: bool,
@@ -97,6 +100,7 @@ async fn subscribe(args: &Args) -> Result<(Client, Consumer), Failure> {
         start: if args.tail { StartPolicy::Latest } else { StartPolicy::Earliest },
         ..ConsumerOptions::default()
     };
+    let options = if args.exclusive { options.exclusive() } else { options };
     match session::patiently(args.timeout, client.consumer(&args.topic, &args.group, options)).await? {
         Ok(consumer) => Ok((client, consumer)),
         Err(error) => Err(session::failure_of_topic(&client, &args.topic, &error).await),

@@ -6,10 +6,10 @@ use mortarmq_shard::settings::Scope;
 use mortarmq_shard::{ChangeQueue, Command, CreateQueue, MoveStatus, Profile, Refusal, Setting, SettingsPatch};
 
 use crate::admin::changes::Change;
+use crate::api::admin::CatalogChange;
 use crate::api::options;
 use crate::api::refusal::failure;
 use crate::api::reply::Failure;
-use crate::api::request::CatalogChange;
 use crate::node::Node;
 
 impl Node {

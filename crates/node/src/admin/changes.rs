@@ -8,10 +8,10 @@ use mortarmq_types::{NodeId, PathId, Position, TopicIncarnation};
 
 use crate::admin::operations::unknown_group;
 use crate::admin::queries::unknown_topic;
+use crate::api::admin::AdminOperation;
 use crate::api::options;
 use crate::api::refusal::{failure, unknown};
 use crate::api::reply::{Failure, QueryResponse};
-use crate::api::request::AdminOperation;
 use crate::api::views::{defaults, groups, topics};
 use crate::node::Node;
 use crate::write::open_batch::WaiterKind;

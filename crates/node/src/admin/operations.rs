@@ -6,11 +6,11 @@ use mortarmq_types::{Partition, Position, WallTime};
 use mortarmq_wire::ErrorCode;
 
 use crate::admin::queries::{PendingQuery, unknown_topic};
+use crate::api::admin::AdminOperation;
 use crate::api::config::Now;
 use crate::api::output::{ReadJob, ReadResult};
 use crate::api::refusal::{failure, not_leading};
 use crate::api::reply::{Failure, QueryResponse};
-use crate::api::request::AdminOperation;
 use crate::node::Node;
 use crate::write::open_batch::WaiterKind;
 

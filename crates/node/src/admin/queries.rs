@@ -9,10 +9,10 @@ use mortarmq_types::{ClusterTime, ConnectionId, Mutant, NodeId, Partition, Posit
 use mortarmq_wire::{ErrorCode, RecordBody};
 
 use crate::admin::ages::leases_asked;
+use crate::api::admin::{AdminOperation, Query};
 use crate::api::config::Now;
 use crate::api::output::{Output, ReadJob, ReadResult};
 use crate::api::reply::{Failure, QueryReply, QueryResponse, Response};
-use crate::api::request::{AdminOperation, Query};
 use crate::api::views::{
     PeekView, PeekedMessage, balance, dead_letters, defaults, groups, links, metadata, stats, summary, topics,
 };

@@ -4,9 +4,9 @@ use mortarmq_shard::{LeaseStyle, PublishRun, Published, SettleKind};
 use mortarmq_types::{DeliveryId, MemberId, Partition, Position, Seq, TopicIncarnation};
 use serde::{Deserialize, Serialize};
 
+use crate::api::admin::{AdminOperation, Query};
 use crate::api::output::Delivery;
 use crate::api::reply::{Failure, QueryResponse};
-use crate::api::request::{AdminOperation, Query};
 
 /// A request with exactly one reply.
 #[derive(Clone, Debug, Deserialize, Serialize)]
@@ -21,6 +21,15 @@ pub enum Call {
         group: GroupName,
         /// At most [`ITEMS_MAX`](mortarmq_shard::command::ITEMS_MAX) leases, each with its action.
         items: Vec<(Receipt, SettleKind)>,
+    },
+    /// Acks leases and stores messages, atomically. If all were already acked, the response is [`CallResponse::Settled`].
+    Transaction {
+        /// The group that holds the leases.
+        group: GroupName,
+        /// The leases.
+        acks: Vec<Receipt>,
+        /// One batch publish.
+        run: PublishRun,
     },
     /// Runs a query.
     Query(Query),
@@ -87,7 +96,7 @@ pub struct CallReply {
 /// The response to a successful call.
 #[derive(Clone, Debug, Deserialize, Serialize)]
 pub enum CallResponse {
-    /// For [`Call::Publish`]: the location of each message.
+    /// For [`Call::Publish`] and [`Call::Transaction`]: the location of each message.
     Published(Vec<Published>),
     /// For [`Call::Receive`]. The driver must send the messages or make the call that [`Received::release`] returns.
     Received(Received),
@@ -129,7 +138,7 @@ impl Call {
     /// Whether it is on the data path, and so takes part in group commit.
     #[must_use]
     pub const fn needs_batch(&self) -> bool {
-        matches!(self, Self::Publish(_) | Self::Receive(_) | Self::Settle { .. })
+        matches!(self, Self::Publish(_) | Self::Receive(_) | Self::Settle { .. } | Self::Transaction { .. })
     }
 
     /// Its approximate memory footprint in bytes.
@@ -142,6 +151,7 @@ impl Call {
         let variable = match self {
             Self::Publish(run) => run.commands.len(),
             Self::Settle { items, .. } => items.iter().map(|item| size_of_val(item) + text(&item.1)).sum(),
+            Self::Transaction { acks, run, .. } => size_of_val(&acks[..]) + run.commands.len(),
             Self::Receive(_) | Self::Query(_) | Self::Admin(_) | Self::Sync => 0,
         };
         variable + size_of::<Self>()

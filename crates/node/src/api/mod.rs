@@ -1,5 +1,6 @@
 //! The types that a driver exchanges with a node: configuration, requests, replies and outputs.
 
+pub(crate) mod admin;
 pub(crate) mod backups;
 pub(crate) mod call;
 pub(crate) mod config;

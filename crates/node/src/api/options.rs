@@ -49,11 +49,19 @@ pub(crate) fn topic(text: &str, partitions: u16) -> Result<SettingsPatch, Failur
 }
 
 /// Parses the options of a SUB: group settings, the start position of a new group, and the session to resume.
-pub(crate) fn group(text: &str) -> Result<GroupOptions, Failure> {
+pub(crate) fn group(text: &str, is_exclusive: bool) -> Result<GroupOptions, Failure> {
     let mut object = object(text)?;
     let resume = object.remove("resume").map(|value| resume(&value)).transpose()?;
     let start = object.remove("start").map(|value| start(&value)).transpose().map_err(refused)?;
-    Ok(GroupOptions { settings: SettingsPatch::from_json(&object, Scope::Group).map_err(refused)?, start, resume })
+    let mut settings = SettingsPatch::from_json(&object, Scope::Group).map_err(refused)?;
+    if is_exclusive {
+        settings.add(Setting::Type, 1);
+    }
+    if settings.is_exclusive() != is_exclusive {
+        let text = "options.type contradicts bit 0 of SUB's flags, which is set for a shared group and clear for an exclusive one";
+        return Err(Failure::new(ErrorCode::InvalidTopic, text));
+    }
+    Ok(GroupOptions { settings, start, resume })
 }
 
 /// Parses the settings of a change. A key that is fixed at creation is rejected, whatever its value.
@@ -136,6 +144,10 @@ mod tests {
     use mortarmq_types::{DeliveryId, MemberId, Partition, Seq};
     use mortarmq_wire::ErrorCode;
 
+    fn shared(text: &str) -> Result<super::GroupOptions, super::Failure> {
+        group(text, false)
+    }
+
     #[test]
     fn options_are_an_object_of_known_keys() {
         assert_eq!(topic("", 0).expect("nothing is fine").values, []);
@@ -149,17 +161,17 @@ mod tests {
 
     #[test]
     fn a_start_is_a_word_or_places() {
-        let places = group("{\"start\":{\"2\":41}}").expect("places").start;
+        let places = shared("{\"start\":{\"2\":41}}").expect("places").start;
         assert_eq!(places, Some(StartPolicy::At(vec![(Partition::new(2), Seq::new(41))])));
-        assert_eq!(group("{\"start\":\"latest\"}").expect("a word").start, Some(StartPolicy::Latest));
-        assert!(group("{\"start\":{\"2\":0}}").is_err(), "sequences start at 1");
-        assert!(group("{\"start\":7}").is_err());
+        assert_eq!(shared("{\"start\":\"latest\"}").expect("a word").start, Some(StartPolicy::Latest));
+        assert!(shared("{\"start\":{\"2\":0}}").is_err(), "sequences start at 1");
+        assert!(shared("{\"start\":7}").is_err());
     }
 
     #[test]
     fn a_resume_is_exact_to_64_bits_and_its_secret_is_not_repeated() {
         let text = r#"{"lease_ms":5000,"resume":{"member_id":1,"secret":18446744073709551615,"held":[9223372036854775807,3]}}"#;
-        let read = group(text).expect("a resume");
+        let read = shared(text).expect("a resume");
         assert_eq!(read.settings.get(Setting::LeaseMs), Some(5000));
         let held = [3, 9_223_372_036_854_775_807].map(DeliveryId::new).into();
         assert_eq!(read.resume, Some(Resume { member: MemberId::new(1), secret: u64::MAX, held }));
@@ -174,7 +186,7 @@ mod tests {
             r#"{"member_id":1,"secret":77777,"held":[],"more":1}"#,
         ];
         for resume in bad {
-            let failure = group(&format!("{{\"resume\":{resume}}}")).expect_err(resume);
+            let failure = shared(&format!("{{\"resume\":{resume}}}")).expect_err(resume);
             assert_eq!(failure.code, ErrorCode::InvalidTopic, "{resume}");
             assert!(failure.message.starts_with("resume") && !failure.message.contains("77777"), "{failure:?}");
         }

@@ -104,8 +104,19 @@ pub enum Output {
         connection: ConnectionId,
         /// The subscription.
         subscription: u16,
+        /// The epoch of their partition's ownership; 0 in a shared group.
+        ownership_epoch: u64,
         /// The messages, in order.
         messages: Vec<Delivery>,
+    },
+    /// Send a notice on a connection, in order with the subscription's messages.
+    Notice {
+        /// The connection.
+        connection: ConnectionId,
+        /// The subscription.
+        subscription: u16,
+        /// The notice.
+        notice: mortarmq_shard::Notice,
     },
     /// Respond to a pull, after all its messages.
     PullEnded {

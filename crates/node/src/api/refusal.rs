@@ -34,7 +34,9 @@ pub(crate) fn failure(refusal: &Refusal) -> Failure {
         Refusal::NameCase { .. } | Refusal::TopicExists | Refusal::TopicMismatch { .. } => {
             ErrorCode::TopicExistsMismatch
         }
-        Refusal::GroupMismatch { .. } => ErrorCode::GroupExistsMismatch,
+        Refusal::GroupMismatch { .. } | Refusal::ExclusiveGroup => ErrorCode::GroupExistsMismatch,
+        Refusal::LeaseGone { .. } => ErrorCode::StaleOwner,
+        Refusal::StaleNotice => ErrorCode::StaleGeneration,
         Refusal::TooLarge { .. } => ErrorCode::TooLarge,
         Refusal::SeqGap { .. } => ErrorCode::SeqGap,
         Refusal::SeqExpired { .. } => ErrorCode::SeqExpired,

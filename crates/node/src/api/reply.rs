@@ -58,12 +58,14 @@ pub enum Response {
         member: MemberId,
         /// The secret needed to resume the session.
         secret: u64,
+        /// The group's membership and assignment epochs; 0 in a shared group.
+        epochs: (u32, u32),
     },
     /// A credit window was changed.
     Credit(CreditGranted),
     /// Deliveries were settled: one code for each.
     Settled(Vec<SettleCode>),
-    /// A session was kept alive or ended.
+    /// A session was kept alive or ended, or a notice was confirmed.
     Heartbeat,
 }
 

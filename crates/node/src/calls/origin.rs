@@ -14,12 +14,12 @@ use mortarmq_wire::{ErrorCode, Outcome};
 
 use super::links::ToLeader;
 use super::serve::Caller;
+use crate::api::admin::{AdminOperation, Query};
 use crate::api::call::{Call, CallReply, CallResponse, Received, Settlement};
 use crate::api::config::Now;
 use crate::api::output::Output;
 use crate::api::refusal::{back_pressure, failure, not_leading, unknown};
 use crate::api::reply::Failure;
-use crate::api::request::{AdminOperation, Query};
 use crate::node::Node;
 
 /// The calls that this node has accepted and not finished.
@@ -80,7 +80,7 @@ impl Open {
                 use AdminOperation::{Backup, BeginBackup, Transfer};
                 matches!(operation, Transfer { .. } | BeginBackup | Backup(..))
             }
-            Call::Receive(_) | Call::Settle { .. } | Call::Query(_) | Call::Sync => true,
+            Call::Receive(_) | Call::Settle { .. } | Call::Transaction { .. } | Call::Query(_) | Call::Sync => true,
         }
     }
 
@@ -102,7 +102,8 @@ impl Node {
         let backlog = self.calls.uplink.as_ref().map_or(0, |uplink| uplink.channel.backlog());
         let pending = self.calls.origin.bytes.max(backlog) + call.held_bytes();
         // Other calls are small, and refusing a settle would only keep memory in use for longer.
-        if matches!(call, Call::Publish(_)) && pending as u64 > self.config.max_pending_bytes {
+        if matches!(call, Call::Publish(_) | Call::Transaction { .. }) && pending as u64 > self.config.max_pending_bytes
+        {
             let failure = back_pressure("too many writes are waiting for the leader; nothing was stored: retry");
             return self.outputs.push_back(Output::Call { id, reply: self.failed(failure) });
         }
@@ -187,7 +188,8 @@ impl Node {
     /// Whether a publish or settle is in flight, whose caller would not learn its outcome if the node stopped now.
     #[must_use]
     pub fn has_writing_calls(&self) -> bool {
-        let is_write = |open: &Open| matches!(open.call, Call::Publish(_) | Call::Settle { .. });
+        let is_write =
+            |open: &Open| matches!(open.call, Call::Publish(_) | Call::Settle { .. } | Call::Transaction { .. });
         self.calls.origin.open.values().any(|open| is_write(open) && open.attempt.is_some())
     }
 

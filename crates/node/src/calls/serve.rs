@@ -7,8 +7,8 @@ use std::collections::{BTreeMap, VecDeque};
 
 use mortarmq_shard::command::ITEMS_MAX;
 use mortarmq_shard::settings::LEASE_MAX_MS;
-use mortarmq_shard::{LeaseStyle, Refusal, SettleCode, SettleKind};
-use mortarmq_types::{ConnectionId, MonotonicTime, Position};
+use mortarmq_shard::{LeaseStyle, Refusal, SettleCode, SettleItem, SettleKind};
+use mortarmq_types::{ConnectionId, MonotonicTime, PathId, Position};
 use mortarmq_wire::ErrorCode;
 
 use super::frame::LinkId;
@@ -18,7 +18,7 @@ use crate::api::config::Now;
 use crate::api::output::Output;
 use crate::api::refusal::{failure, not_leading};
 use crate::api::reply::{Failure, Reply, Response};
-use crate::api::request::Request;
+use crate::api::request::{Request, Source};
 use crate::consume::sends::Destination;
 use crate::node::Node;
 use crate::write::fold::{Single, fold};
@@ -80,7 +80,7 @@ impl Node {
     /// Starts serving a call.
     pub(super) fn serve_call(&mut self, now: Now, caller: Caller, call: Call, is_retry: bool) {
         let kind = match &call {
-            Call::Publish(_) => Kind::Publish,
+            Call::Publish(_) | Call::Transaction { .. } => Kind::Publish,
             Call::Settle { items, .. } => Kind::Settle { items: items.len() },
             Call::Query(_) | Call::Admin(_) => Kind::Query,
             Call::Sync => Kind::Sync,
@@ -113,10 +113,19 @@ impl Node {
         match call {
             Call::Publish(run) => self.admit_at(now, CALLS, slot, Request::Publish(run)),
             // The caller knows the incarnation, so it was committed before this ready leader's state and has been deleted since.
-            Call::Settle { group, .. } if !self.shard.state().topics.contains_key(&group.topic) => {
+            Call::Settle { group, .. } | Call::Transaction { group, .. }
+                if !self.shard.state().topics.contains_key(&group.topic) =>
+            {
                 self.fail_served(slot, failure(&Refusal::UnknownTopic));
             }
-            Call::Settle { group, items } => self.admit_at(now, CALLS, slot, self.settle_request(&group, items)),
+            Call::Settle { group, items } => {
+                let (path, items) = self.settle_items(&group, items);
+                self.admit_at(now, CALLS, slot, Request::SettleGroup { path, items });
+            }
+            Call::Transaction { group, acks, run } => {
+                let (path, acks) = self.settle_items(&group, acks.into_iter().map(|ack| (ack, SettleKind::Ack)));
+                self.admit_at(now, CALLS, slot, Request::Transaction { source: Source::Group(path), acks, run });
+            }
             Call::Receive(receive) => self.admit_take(now, slot, receive, is_retry),
             Call::Query(query) => self.handle_query(now, FIRST_ID + slot, query),
             Call::Admin(operation) => self.handle_act(now, FIRST_ID + slot, operation),
@@ -124,9 +133,13 @@ impl Node {
         }
     }
 
-    /// Builds the request for a settle. It goes through the log even if the group is unknown, because a deposed leader may not
-    /// know a group that exists.
-    fn settle_request(&self, group: &GroupName, items: Vec<(Receipt, SettleKind)>) -> Request {
+    /// Resolves a group and its receipts. The request goes through the log even if the group is unknown, because a deposed leader
+    /// may not know a group that exists.
+    fn settle_items(
+        &self,
+        group: &GroupName,
+        items: impl IntoIterator<Item = (Receipt, SettleKind)>,
+    ) -> (PathId, Vec<SettleItem>) {
         let topic = self.shard.state().topics.get(&group.topic);
         let path = topic.and_then(|topic| topic.paths.get(&group.name)).copied().unwrap_or_default();
         let single = |(receipt, kind): (Receipt, SettleKind)| Single {
@@ -135,7 +148,7 @@ impl Node {
             delivery_id: group.delivery_id(receipt),
             kind,
         };
-        Request::SettleGroup { path, items: fold(items.into_iter().map(single)) }
+        (path, fold(items.into_iter().map(single)))
     }
 
     /// The caller of a receive, query or admin operation has gone.
@@ -272,6 +285,14 @@ fn malformed(call: &Call, is_remote: bool) -> Option<Failure> {
     let is_invalid = |kind: &SettleKind| matches!(kind, SettleKind::ExtendFor { lease_ms } | SettleKind::Hide { for_ms: lease_ms } if is_too_long(*lease_ms));
     let text = match call {
         Call::Publish(run) if run.count != 1 || (is_remote && run.check().is_err()) => "the publish is malformed",
+        Call::Transaction { acks, run, .. }
+            if acks.is_empty()
+                || acks.len() >= ITEMS_MAX
+                || !run.is_one_batch()
+                || (is_remote && run.check().is_err()) =>
+        {
+            "the transaction is malformed"
+        }
         Call::Settle { items, .. } if items.len() > ITEMS_MAX => "a settle may name at most 1024 receipts",
         Call::Settle { items, .. } if items.iter().any(|(_, kind)| is_invalid(kind)) => LEASE_TOO_LONG,
         Call::Receive(receive) if receive.lease_ms.is_some_and(is_too_long) => LEASE_TOO_LONG,

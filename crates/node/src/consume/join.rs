@@ -17,10 +17,14 @@ use crate::write::open_batch::{NewSession, WaiterKind};
 
 impl Node {
     pub(crate) fn add_subscribe(&mut self, now: Now, connection: ConnectionId, slot: u64, subscribe: Subscribe) {
-        let GroupOptions { settings, start, resume } = match options::group(&subscribe.options) {
+        let GroupOptions { settings, start, resume } = match options::group(&subscribe.options, subscribe.is_exclusive)
+        {
             Ok(read) => read,
             Err(failure) => return self.answer(connection, slot, Err(failure)),
         };
+        if let Some(failure) = self.refusal_for_version().filter(|_| subscribe.is_exclusive) {
+            return self.answer(connection, slot, Err(failure));
+        }
         if let Some(resume) = resume {
             return self.add_resume(now, connection, slot, subscribe, resume);
         }
@@ -59,9 +63,11 @@ impl Node {
             Outcome::Refused(refusal) => return Err(failure(&refusal)),
             other => unreachable!("a join ends in Joined or Refused, not {other:?}"),
         };
-        let answer = Response::Subscribed { subscription: wanted.subscription, member, secret: wanted.secret };
         // The batch that created or resumed the member may also have ended it or deleted its topic. Then no session is needed.
         let found = self.shard.state().paths.get(&path).filter(|found| found.members.contains_key(&member));
+        let assignment = found.and_then(|found| found.assignment.as_ref());
+        let epochs = assignment.map_or((0, 0), |found| (found.membership_epoch, found.assignment_epoch));
+        let answer = Response::Subscribed { subscription: wanted.subscription, member, secret: wanted.secret, epochs };
         let Some(settings) = found.map(|found| found.settings.clone()) else { return Ok(answer) };
         if wanted.resumed.is_some() {
             self.end_subscription((path, member));
@@ -76,6 +82,7 @@ impl Node {
         self.wake_path(path);
         if let Some(destination) = destination {
             self.consumers.sends.close_gate(destination, slot);
+            self.notify_again((path, member), destination);
             if let Some(held) = wanted.resumed.as_ref().filter(|_| !Mutant::ResumeSendsNothing.is_on()) {
                 self.send_again((path, member), destination, held);
             }

@@ -1,9 +1,11 @@
 //! Consumers: sessions, pulls, waiting receives, scheduling of leases, and sending leased messages.
 
+mod batches;
 pub(crate) mod deliveries;
 mod in_flight;
 mod inspect;
 pub(crate) mod join;
+mod notices;
 pub(crate) mod pulls;
 pub(crate) mod requests;
 pub(crate) mod resume;

@@ -1,6 +1,8 @@
 //! Lease scheduling: proposes `Deliver` commands for members with credit and for parked pulls. A `Deliver` shares a batch with
 //! the publishes that feed it and the settles that free its credit, so a message costs one fsync from producer to consumer.
 
+use std::collections::BTreeMap;
+
 use mortarmq_delivery::PathPartition;
 use mortarmq_shard::command::{Deliver, STEPS_MAX};
 use mortarmq_shard::state::PartitionState;
@@ -13,7 +15,7 @@ use crate::node::Node;
 use crate::write::open_batch::WaiterKind;
 
 /// A batch with this many `Deliver` commands serves no further path. It is also the limit for the receives, and for the
-/// members, of one path.
+/// members, of one shared group.
 const DELIVERS_MAX: usize = 256;
 /// Extra index entries to include beyond the messages to lease, because some messages are skipped.
 const RANGE_MARGIN: usize = 64;
@@ -81,6 +83,10 @@ impl Node {
             return 0;
         }
         let mut receivers = self.receivers(id);
+        let owned = self.owned_partitions(id, path, published > 0);
+        // Only its owner can make progress in a partition, so no owner may be left out.
+        let most = owned.as_ref().map_or(most, |_| usize::MAX);
+        receivers.retain(|receiver| owned.as_ref().is_none_or(|owned| owned.contains_key(&receiver.member)));
         if receivers.is_empty() {
             return 0;
         }
@@ -93,7 +99,8 @@ impl Node {
         let first = usize::try_from(turn % receivers.len() as u64).expect("less than the number of receivers");
         receivers.rotate_left(first);
         receivers.truncate(most);
-        let share = waiting.div_ceil(receivers.len() as u64).clamp(1, u64::from(STEPS_MAX));
+        let share = if owned.is_some() { u64::MAX } else { waiting.div_ceil(receivers.len() as u64) };
+        let share = share.clamp(1, u64::from(STEPS_MAX));
         let mut planned = 0;
         let mut added = 0;
         for receiver in receivers {
@@ -105,11 +112,31 @@ impl Node {
                 break;
             }
             let max_messages = receiver.max_messages.min(u32::try_from(share).expect("clamped above"));
-            planned += usize::try_from(receiver.room.min(u64::from(max_messages))).expect("at most STEPS_MAX");
-            let ranges = self.ranges_among(id, turn, planned + RANGE_MARGIN, most - added, |_| true);
+            let room = usize::try_from(receiver.room.min(u64::from(max_messages))).expect("at most STEPS_MAX");
+            // The members of a shared group lease from the same partitions, so each needs the entries after the others' messages.
+            let own = owned.as_ref().map(|owned| &owned[&receiver.member]);
+            planned = if own.is_some() { room } else { planned + room };
+            let is_own = |number| own.is_none_or(|own| own.binary_search(&number).is_ok());
+            let ranges = self.ranges_among(id, turn, planned + RANGE_MARGIN, most - added, is_own);
             added += self.add_deliver(id, &receiver, max_messages, ranges);
         }
         added
+    }
+
+    /// In an exclusive group, the partitions that may have something to deliver, by owner.
+    fn owned_partitions(&self, id: PathId, path: &Path, has_publishes: bool) -> Option<BTreeMap<MemberId, Vec<usize>>> {
+        let assignment = path.assignment.as_ref()?;
+        // The partition of a message is not known until its publish is applied.
+        let may_all_gain = has_publishes || self.leader_state().proposer.has_proposed();
+        let mut owned: BTreeMap<MemberId, Vec<usize>> = BTreeMap::new();
+        for (number, (partition, found)) in path.partitions_of(&self.shard.state().topics[&path.topic]).enumerate() {
+            if let Some(owner) = assignment.receiver(number)
+                && (may_all_gain || self.may_lease_in(id, path, partition, found) > 0)
+            {
+                owned.entry(owner).or_default().push(number);
+            }
+        }
+        Some(owned)
     }
 
     fn add_deliver(&mut self, path: PathId, receiver: &Receiver, max_messages: u32, ranges: Vec<IndexRange>) -> usize {

@@ -28,6 +28,8 @@ pub(crate) struct Sends {
 pub(crate) enum Pending {
     /// Messages of one partition; those without a record wait for a read.
     Messages(Batch),
+    /// A change of the member's partitions.
+    Notice(mortarmq_shard::Notice),
     /// The response that ends a pull, queued after its messages.
     PullEnded(Result<u16, Failure>),
 }
@@ -198,7 +200,7 @@ impl Sends {
         gates.map(|(destination, slot)| (*destination, *slot)).collect()
     }
 
-    /// Drops the messages of an ended subscription. Pull responses in its queue become the error `why`.
+    /// Drops the messages and notices of an ended subscription. Pull responses in its queue become the error `why`.
     pub(crate) fn end(&mut self, destination: Destination, why: &Failure) {
         let Some(queue) = self.queues.get_mut(&destination) else { return };
         queue.retain(|pending| matches!(pending, Pending::PullEnded(_)));

@@ -154,6 +154,9 @@ impl Node {
             return self.fail_served(slot, failure);
         }
         let path = topic.paths.get(&receive.group.name).copied();
+        if path.is_some_and(|path| state.paths[&path].assignment.is_some()) {
+            return self.fail_served(slot, failure(&Refusal::ExclusiveGroup));
+        }
         let create = path.is_none().then(|| {
             let values = if receive.keeps_order { vec![(Setting::Order, 1)] } else { Vec::new() };
             let (given, group) = (SettingsPatch { values }, receive.group.name.clone());

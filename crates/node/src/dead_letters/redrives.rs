@@ -18,11 +18,11 @@ use mortarmq_types::{MonotonicTime, Partition, Position, TopicIncarnation};
 use mortarmq_wire::ErrorCode;
 
 use crate::admin::queries::{check_partition, unknown_topic};
+use crate::api::admin::DeadLetterOperation;
 use crate::api::config::Now;
 use crate::api::output::{ReadJob, ReadResult};
 use crate::api::refusal::{back_pressure, failure, unknown};
 use crate::api::reply::{Failure, QueryResponse};
-use crate::api::request::DeadLetterOperation;
 use crate::dead_letters::envelope::open_letter;
 use crate::dead_letters::run::{COMMAND_LETTERS, Run, SeqRange, count, refuse};
 use crate::node::Node;

@@ -8,8 +8,8 @@ use mortarmq_shard::{Command, DeadLetterCode, State};
 use mortarmq_types::{MonotonicTime, Partition, Position, Seq, TopicIncarnation};
 use mortarmq_wire::ErrorCode;
 
+use crate::api::admin::DeadLetterOperation;
 use crate::api::reply::Failure;
-use crate::api::request::DeadLetterOperation;
 use crate::dead_letters::envelope::OpenedDeadLetter;
 
 /// One redrive or purge.

@@ -1,16 +1,16 @@
 //! Admission control: a request becomes a command in the open batch, gets an immediate response, or is refused up front.
 
 use mortarmq_shard::command::{CreateTopic, ITEMS_MAX, Settle};
-use mortarmq_shard::{Command, SettleCode, SettleItem, SettleKind};
+use mortarmq_shard::{Command, PublishRun, Refusal, SettleCode, SettleItem, SettleKind};
 use mortarmq_types::{ConnectionId, Mutant, PathId, Seq};
 use mortarmq_wire::{ErrorCode, Outcome};
 
 use crate::admin::queries::PendingQuery;
 use crate::api::config::Now;
 use crate::api::options;
-use crate::api::refusal::{back_pressure, unknown};
+use crate::api::refusal::{back_pressure, failure, unknown};
 use crate::api::reply::{Failure, Reply, Response};
-use crate::api::request::Request;
+use crate::api::request::{Request, Source};
 use crate::calls::serve::CALLS;
 use crate::cluster::leadership::LeaderState;
 use crate::consume::requests::PullWanted;
@@ -26,7 +26,7 @@ impl Node {
             return;
         }
         let places = request.places();
-        let publishes = matches!(request, Request::Publish(_));
+        let publishes = matches!(request, Request::Publish(_) | Request::Transaction { .. });
         let Some(slot) = self.connections.take_slots(connection, places, publishes) else { return };
         let Some(request) = self.forward(now, (connection, slot), request) else { return };
         self.admit_at(now, connection, slot, request);
@@ -64,7 +64,7 @@ impl Node {
         if !is_local && let Some(failure) = self.refusal_to_serve() {
             return Some(failure);
         }
-        let Request::Publish(run) = request else { return None };
+        let (Request::Publish(run) | Request::Transaction { run, .. }) = request else { return None };
         if let Some(failure) = self.refusal_for_space() {
             return Some(failure);
         }
@@ -112,6 +112,11 @@ impl Node {
                 self.add_settle(connection, slot, path, items);
             }
             Request::SettleGroup { path, items } => self.add_settle(connection, slot, path, items),
+            Request::Transaction { source, acks, run } => self.add_transaction(connection, slot, source, acks, &run),
+            Request::ConfirmNotice { subscription, kind, ownership_epoch } => {
+                let Some(key) = self.subscription(connection, slot, subscription) else { return };
+                self.confirm_notice((connection, slot), key, kind, ownership_epoch);
+            }
             Request::Credit { subscription, add, messages, bytes } => {
                 let Some(key) = self.subscription(connection, slot, subscription) else { return };
                 let result = self.set_credit(key, add, messages, bytes);
@@ -134,6 +139,34 @@ impl Node {
             waiter = WaiterKind::Nobody;
         }
         self.add_command(&Command::Settle(Settle { path, items }), waiter);
+    }
+
+    fn add_transaction(
+        &mut self,
+        connection: ConnectionId,
+        slot: u64,
+        source: Source,
+        items: Vec<SettleItem>,
+        run: &PublishRun,
+    ) {
+        // Disk space may have run low while the request was parked.
+        if let Some(failure) = self.refusal_for_version().or_else(|| self.refusal_for_space()) {
+            return self.answer(connection, slot, Err(failure));
+        }
+        let path = match source {
+            Source::Group(path) => Some(path),
+            Source::Subscription(id) => self.subscription(connection, slot, id).map(|(path, _)| path),
+        };
+        if let Some(path) = path {
+            let waiter = WaiterKind::Connection { connection, slot };
+            self.proposer_mut().open.add_transaction(&Settle { path, items }, run, waiter);
+        }
+    }
+
+    /// The error for a request that needs apply version 2 while that is not in force. Older nodes could not decode its command.
+    pub(crate) fn refusal_for_version(&self) -> Option<Failure> {
+        let active = self.shard.state().defaults().apply_version;
+        (active < 2).then(|| failure(&Refusal::ApplyVersion { needed: 2, active }))
     }
 
     /// Whether all items ack live leases in the current state. [`Mutant::AckBeforeCommit`] confirms those before the commit.

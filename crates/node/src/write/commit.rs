@@ -123,6 +123,7 @@ impl Node {
                     let (topic, group) = (topic.unwrap_or_default(), group.clone());
                     self.outputs.push_back(Output::GroupExpired { topic, group, dropped });
                 }
+                Effect::Notice(path, notice) => self.notify(path, notice),
                 Effect::PathChanged(path) => self.follow_settings(now, path),
                 Effect::PathMoved(path) => self.wake_path(path),
                 Effect::TopicMoved(topic) => self.wake_topic(topic),
@@ -171,8 +172,11 @@ fn answer(outcome: Outcome, state: &State, connection: ConnectionId) -> Result<R
         Outcome::Refused(Refusal::SchemaVersion { .. }) if connection != CALLS => {
             Err(back_pressure("the topic's schema has just changed; nothing was stored: retry"))
         }
+        Outcome::Refused(Refusal::LeaseGone { are_all_acked: true, .. }) if connection == CALLS => {
+            Ok(Response::Settled(vec![SettleCode::Again]))
+        }
         Outcome::Refused(refusal) => Err(failure(&refusal)),
-        // Apart from the commands above, a connection only waits for the end of its own member.
+        // Apart from the commands above, a connection only waits for the end of its own member or of a revocation.
         Outcome::Done
         | Outcome::GroupDeclared { .. }
         | Outcome::Joined { .. }

@@ -3,6 +3,7 @@
 //! # Invariants
 //! 1. Every command of the batch has exactly one waiter, which may be [`WaiterKind::Nobody`].
 
+use mortarmq_shard::command::Settle;
 use mortarmq_shard::{BatchBuilder, Command, PublishRun, SettleItem, SettleKind};
 use mortarmq_types::{ConnectionId, DeliveryId, MonotonicTime, PathId, TopicIncarnation};
 use std::collections::{BTreeMap, BTreeSet};
@@ -82,8 +83,7 @@ impl OpenBatch {
     pub(super) fn add(&mut self, command: &Command, kind: WaiterKind) {
         let mut is_ack = false;
         if let Command::Settle(settle) = command {
-            *self.settled.entry(settle.path).or_default() +=
-                settle.items.iter().map(|item| u64::from(item.count)).sum::<u64>();
+            self.count_settles(settle);
             is_ack = settle.items.iter().all(|item: &SettleItem| item.kind == SettleKind::Ack);
         }
         self.builder.add(command);
@@ -102,6 +102,22 @@ impl OpenBatch {
     /// Adds publishes.
     pub(super) fn add_run(&mut self, run: &PublishRun, kind: WaiterKind) {
         self.builder.add_run(run);
+        self.count_publishes(run, kind);
+    }
+
+    /// Adds a transaction.
+    pub(super) fn add_transaction(&mut self, acks: &Settle, run: &PublishRun, kind: WaiterKind) {
+        self.builder.add_transaction(acks, run);
+        self.count_settles(acks);
+        self.count_publishes(run, kind);
+    }
+
+    fn count_settles(&mut self, settle: &Settle) {
+        *self.settled.entry(settle.path).or_default() +=
+            settle.items.iter().map(|item| u64::from(item.count)).sum::<u64>();
+    }
+
+    fn count_publishes(&mut self, run: &PublishRun, kind: WaiterKind) {
         *self.published.entry(run.topic).or_default() += u64::from(run.count);
         self.publishes += u64::from(run.count);
         self.waiters.push(Waiter { commands: run.count, kind });

@@ -72,6 +72,7 @@ impl BatchWork {
             | Effect::PathDeleted(_)
             | Effect::MemberEnded { .. }
             | Effect::PathMoved(_)
+            | Effect::Notice(..)
             | Effect::PathChanged(_)
             | Effect::GroupExpired { .. }
             | Effect::TopicMoved(_) => {}

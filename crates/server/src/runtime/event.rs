@@ -122,7 +122,7 @@ impl Event {
 }
 
 const fn is_publish(request: &Request) -> bool {
-    matches!(request, Request::Publish(_))
+    matches!(request, Request::Publish(_) | Request::Transaction { .. })
 }
 
 /// A message from the shard loop to a connection.
@@ -131,7 +131,9 @@ pub(crate) enum ToConnection {
     /// Responses, in request order.
     Replies(Vec<Reply>),
     /// Messages to send.
-    Deliveries { subscription: u16, messages: Vec<Delivery> },
+    Deliveries { subscription: u16, ownership_epoch: u64, messages: Vec<Delivery> },
+    /// A change of a subscription's partitions.
+    Notice { subscription: u16, notice: mortarmq_shard::Notice },
     /// The response to a pull.
     PullEnded { subscription: u16, position: Position, result: Result<u16, Failure> },
 }

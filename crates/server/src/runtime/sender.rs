@@ -216,6 +216,7 @@ fn size(message: &ToConnection) -> usize {
             let held = |message: &Delivery| message.record.body().len() + size_of::<Delivery>();
             PLACE_BYTES + messages.iter().map(held).sum::<usize>()
         }
+        ToConnection::Notice { .. } => PLACE_BYTES,
         ToConnection::Replies(_) | ToConnection::PullEnded { .. } => 0,
     }
 }
@@ -262,7 +263,7 @@ mod tests {
             record: open_record(&bytes.freeze()).expect("whole"),
             first_received: 0,
         };
-        ToConnection::Deliveries { subscription: 1, messages: vec![delivery] }
+        ToConnection::Deliveries { subscription: 1, ownership_epoch: 0, messages: vec![delivery] }
     }
 
     async fn is_too_slow(inlet: &ConnectionReceiver) -> bool {

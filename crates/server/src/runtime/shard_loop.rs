@@ -248,8 +248,11 @@ impl ShardLoop {
                 Output::PullEnded { connection, subscription, position, result } => {
                     self.tell(connection, ToConnection::PullEnded { subscription, position, result });
                 }
-                Output::Deliveries { connection, subscription, messages } => {
-                    let message = ToConnection::Deliveries { subscription, messages };
+                Output::Notice { connection, subscription, notice } => {
+                    self.tell(connection, ToConnection::Notice { subscription, notice });
+                }
+                Output::Deliveries { connection, subscription, ownership_epoch, messages } => {
+                    let message = ToConnection::Deliveries { subscription, ownership_epoch, messages };
                     match self.outlets.get(&connection).map(|outlet| outlet.send(message)) {
                         Some(Ok(waker)) => self.channels.wake_batcher.note(waker),
                         Some(Err(ToConnection::Deliveries { messages, .. })) => {

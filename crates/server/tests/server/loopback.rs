@@ -228,8 +228,8 @@ fn what_breaks_the_protocol_is_answered_behind_earlier_answers_and_closes() {
         (&[0, 0, 0, 0], ErrorCode::BadLength, 0, "length 0"),
         (&[0xFF, 0xFF, 0xFF, 0xFF], ErrorCode::BadLength, 0, "4294967295"),
         (&[0, 0, 0, 1, 0x7F], ErrorCode::UnknownOp, 0x7F, "0x7f"),
-        (&[0, 0, 0, 1, 0x13], ErrorCode::UnknownOp, 0x13, "TXN"),
-        (&[0, 0, 0, 1, 0x0E], ErrorCode::UnknownOp, 0x0E, "CONTROL_ACK"),
+        (&[0, 0, 0, 1, 0x13], ErrorCode::MalformedPayload, 0x13, "subscription_id"),
+        (&[0, 0, 0, 1, 0x0E], ErrorCode::MalformedPayload, 0x0E, "notice_id"),
         (&[0, 0, 0, 2, 0x03, 1], ErrorCode::MalformedPayload, 0x03, "topic_id"),
     ];
     for (bytes, code, op, words) in cases {
@@ -292,7 +292,7 @@ fn a_client_that_never_greets_is_told_so_and_closed() {
 }
 
 #[test]
-fn what_this_version_does_not_have_is_refused_by_name() {
+fn a_publish_needs_a_known_topic_and_a_usable_idempotency_key() {
     let folder = tempfile::tempdir().expect("a temporary folder");
     let node = start(folder.path());
     let mut client = Client::connect(node.addresses().client);
@@ -301,16 +301,6 @@ fn what_this_version_does_not_have_is_refused_by_name() {
     let refused = client.err();
     assert_eq!(refused.code, Some(ErrorCode::UnknownTopic));
     assert!(refused.text.contains("mortarmq topics create"), "{}", refused.text);
-    // SUB flags with bit 0 clear.
-    client.send(|out| {
-        let at = out.len();
-        subscribe_frame(out, topic, "h", 1);
-        let flags_at = at + 4 + 1 + 3 + 2 + 2 + 1 + 2 + 4;
-        out[flags_at..flags_at + 2].copy_from_slice(&[0, 0]);
-    });
-    let refused = client.err();
-    assert_eq!(refused.code, Some(ErrorCode::InvalidTopic));
-    assert!(refused.text.contains("exclusive"), "{}", refused.text);
     let keyed = PublishOptions { idempotency_key: Some(b"once"), ..PublishOptions::default() };
     client.send(|out| publish_frame_with(out, topic, (0, 0), b"", b"x", keyed));
     client.send(|out| publish_frame_with(out, topic, (7, 1), b"", b"other bytes", keyed));

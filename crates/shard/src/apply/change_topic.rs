@@ -2,8 +2,8 @@
 //!
 //! Settings apply from this command on. Group-scoped settings are defaults for groups created later; existing groups keep theirs.
 //! The partition count only grows, and the dead-letter topic grows with it. Every group of both topics consumes the new
-//! partitions from their first message. A group with no state for a partition does so implicitly, so no group is visited: a new
-//! partition costs one step, however many groups there are (see [`crate::state::path_partitions`]).
+//! partitions from their first message. A group with no state for a partition does so implicitly, so a new partition costs one
+//! step, however many groups there are (see [`crate::state::path_partitions`]). Exclusive groups assign it in the next batch.
 
 use super::attach;
 use super::create_topic::{FACTS_MAX, empty_partition};
@@ -94,5 +94,11 @@ fn grow(state: &mut State, id: TopicIncarnation, partitions: usize) {
     state.path_partitions_total += (partitions - have) * topic.counted_paths();
     for link in &topic.children {
         state.links.make(*link).partitions.resize(partitions, LinkPartition::new(Seq::FIRST));
+    }
+    for path in topic.paths.values().filter(|_| partitions > have).copied().collect::<Vec<_>>() {
+        if let Some(assignment) = state.path_mut(path).and_then(|path| path.assignment.as_mut()) {
+            assignment.owners.resize(partitions, None);
+            state.retime_handover(path);
+        }
     }
 }

@@ -4,6 +4,7 @@ use crate::command::{CreateGroup, StartPolicy};
 use crate::names::check_name;
 use crate::outcome::{Outcome, Refusal};
 use crate::settings::{GroupSettings, Setting};
+use crate::state::assignment::Assignment;
 use crate::state::path_partitions::PathPartitions;
 use crate::state::{PATH_PARTITIONS_MAX, PATHS_MAX, Path, State, Topic, topic_of};
 use mortarmq_delivery::PathPartition;
@@ -62,8 +63,9 @@ pub(super) fn insert(
     let topic = topic_of(&mut state.topics, incarnation).expect("looked up by the caller");
     topic.paths.insert(group.clone(), state.last_path);
     let (members, reserved, idle_since) = (BTreeMap::new(), None, Some(state.time));
-    let topic = incarnation;
-    let path = Path { topic, group, settings, partitions, members, idle_since, cursor: 0, reserved };
+    let owners = || Box::new(Assignment { owners: vec![None; topic.partitions.len()], ..Assignment::default() });
+    let (assignment, topic) = ((settings.get(Setting::Type) == 1).then(owners), incarnation);
+    let path = Path { topic, group, settings, partitions, members, idle_since, cursor: 0, reserved, assignment };
     if path.counts(&state.topics[&incarnation]) {
         state.paths_total += 1;
         state.path_partitions_total += state.topics[&incarnation].partitions.len();

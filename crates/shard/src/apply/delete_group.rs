@@ -48,6 +48,7 @@ pub(super) fn end(state: &mut State, id: PathId, left: u32, effects: &mut Vec<Ef
     }
     state.paths.remove(&id);
     state.idle.set(incarnation, id, None);
+    state.handovers.set(incarnation, id, None);
     let topic = topic_of(&mut state.topics, incarnation).expect("invariant 1: a group's topic exists");
     topic.paths.remove(&group);
     for number in 0..count {

@@ -44,7 +44,8 @@ pub(super) fn lease_next(
     let path = &state.paths[&deliver.path];
     let partitions = state.topics[&path.topic].partitions.len();
     let pinned = deliver.grant.as_take().and_then(|take| take.partition);
-    let (first, visits) = pinned.map_or((path.cursor, partitions), |partition| (partition.index(), 1));
+    let (first, visits) =
+        pinned.map_or((path.cursor_of(deliver.member), partitions), |partition| (partition.index(), 1));
     let (granted_at, mut count) = (state.position(), 0);
     for offset in 0..visits {
         if budget.is_spent() {
@@ -60,7 +61,7 @@ pub(super) fn lease_next(
         let path = state.path_mut(deliver.path).expect("looked up above; leasing removes no group");
         // Pinned takes leave the cursor alone, or they could starve the partitions that it keeps skipping.
         if pinned.is_none() {
-            path.cursor = (number + 1) % partitions;
+            path.set_cursor(deliver.member, (number + 1) % partitions);
         }
         if budget.is_isolated {
             // From now on, the lease identifies the consumer that must receive nothing else.
@@ -144,6 +145,9 @@ fn lease(state: &mut State, deliver: &Deliver, number: usize, budget: &mut Budge
     let now = state.now();
     let may_pass_over = state.has_room();
     let path = &state.paths[&deliver.path];
+    if !path.may_receive(deliver.member, number) {
+        return LeaseOutcome::default();
+    }
     let partition = &state.topics[&path.topic].partitions[number];
     let mut rules = path.settings.rules();
     if let Some(lease_ms) = deliver.grant.as_take().and_then(|take| take.lease_ms) {

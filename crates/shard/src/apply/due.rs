@@ -1,7 +1,7 @@
 //! Applies a batch's timestamp: advances the clock and processes the deadlines that are due.
 
 use super::moves::Steps;
-use super::{delayed, delete_group, ends};
+use super::{delayed, delete_group, ends, handover};
 use crate::command::{BatchTime, STEPS_MAX};
 use crate::effect::Effect;
 use crate::state::State;
@@ -59,6 +59,7 @@ pub(super) fn end_due(state: &mut State, effects: &mut Vec<Effect>) {
         // Retries may have become ready without any delivery ending.
         effects.push(Effect::PathMoved(id));
     }
+    handover::end_due(state, &mut budget, effects);
     delayed::tell_due(state, &mut budget, effects);
     expire_idle(state, budget, effects);
 }

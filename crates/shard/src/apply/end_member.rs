@@ -1,6 +1,6 @@
 //! `EndMember`: ends a session because the member left or timed out.
 
-use super::due;
+use super::{due, handover};
 use crate::command::{EndMember, STEPS_MAX};
 use crate::effect::Effect;
 use crate::outcome::{Outcome, Refusal};
@@ -22,5 +22,6 @@ pub(super) fn apply(state: &mut State, end: EndMember, effects: &mut Vec<Effect>
     effects.push(Effect::MemberEnded { path: end.path, member: end.member });
     let mut budget = STEPS_MAX;
     due::finish_ending(state, &mut budget, effects);
+    handover::membership_changed(state, end.path, end.member, effects);
     Outcome::Done
 }

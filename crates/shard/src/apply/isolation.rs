@@ -10,13 +10,15 @@
 //! does not extend its leases drains, the reservation passes to the next id.
 //!
 //! Pulled messages count like pushed ones, because the same worker holds both.
+//!
+//! In an exclusive group, only the owners of partitions with an isolated message take part. The other members are unaffected.
 
 use crate::command::Deliver;
 use crate::effect::Effect;
+use crate::settings::Setting;
 use crate::state::{Path, Reserved, State};
-use mortarmq_delivery::PathRules;
 use mortarmq_types::{LeaseTime, MemberId};
-use std::ops::Bound;
+use std::collections::BTreeSet;
 
 /// The messages that the member of a `Deliver` may receive.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -49,30 +51,41 @@ fn decide(path: &Path, asking: MemberId, now: LeaseTime, has_room: bool) -> (Sha
         return (of(alone), None);
     }
     let rules = path.settings.rules();
-    if !path.partitions.made().any(|(_, partition)| partition.has_alone(&rules, has_room)) {
-        return (Share::Others, None);
+    let mut isolating = path.partitions.made().filter(|(_, partition)| partition.has_alone(&rules, has_room));
+    let candidates: BTreeSet<MemberId> = match &path.assignment {
+        Some(assignment) => isolating.filter_map(|(number, _)| assignment.receiver(number)).collect(),
+        None if isolating.next().is_some() => path.members.keys().copied().collect(),
+        None => return (Share::Others, None),
+    };
+    let reserved = path.reserved.filter(|reserved| candidates.contains(&reserved.member));
+    if !candidates.contains(&asking) {
+        return (Share::Others, reserved);
     }
     if path.holds_nothing(asking) {
-        return (Share::Alone, path.reserved);
+        return (Share::Alone, reserved);
     }
-    let reserved = reserve(path, asking, &rules, now);
+    let reserved = reserve(path, reserved, &candidates, asking, now);
     (of(reserved.member), Some(reserved))
 }
 
 /// Chooses the member that must drain.
-fn reserve(path: &Path, asking: MemberId, rules: &PathRules, now: LeaseTime) -> Reserved {
-    let Some(reserved) = path.reserved else {
-        let held = |member: &MemberId| path.members[member].held_messages;
-        let least = path.members.keys().copied().min_by_key(|member| (held(member), *member));
+fn reserve(
+    path: &Path,
+    reserved: Option<Reserved>,
+    candidates: &BTreeSet<MemberId>,
+    asking: MemberId,
+    now: LeaseTime,
+) -> Reserved {
+    let Some(reserved) = reserved else {
+        let least = candidates.iter().copied().min_by_key(|member| (path.members[member].held_messages, *member));
         return Reserved { member: least.unwrap_or(asking), since: now };
     };
     if reserved.member != asking && path.holds_nothing(reserved.member) {
         return Reserved { member: asking, since: now };
     }
-    if now < reserved.since.after_ms(rules.lease_ms) {
+    if now < reserved.since.after_ms(path.settings.get(Setting::LeaseMs)) {
         return reserved;
     }
-    let mut behind = path.members.range((Bound::Excluded(reserved.member), Bound::Unbounded));
-    let next = behind.next().or_else(|| path.members.first_key_value()).map(|(member, _)| *member);
-    Reserved { member: next.unwrap_or(asking), since: now }
+    let next = candidates.iter().find(|member| **member > reserved.member).or(candidates.first());
+    Reserved { member: next.copied().unwrap_or(asking), since: now }
 }

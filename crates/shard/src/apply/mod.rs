@@ -24,6 +24,7 @@ mod end_member;
 mod ends;
 mod enqueue;
 mod feed;
+mod handover;
 mod isolation;
 mod join_group;
 mod move_task;
@@ -42,6 +43,7 @@ mod set_defaults;
 mod set_nodes;
 mod settle;
 mod take;
+mod transaction;
 mod trim;
 
 use crate::command::{Batch, BatchTime, Command, CommandError, Grant, STEPS_MAX};
@@ -172,7 +174,7 @@ fn run(state: &mut State, command: Command, copy_bytes_left: &mut u64, effects: 
         Command::SetDefaults(defaults) => set_defaults::apply(state, defaults, effects),
         Command::CreateTopic(create) => create_topic::apply(state, create).unwrap_or_else(Outcome::Refused),
         Command::DeleteTopic { name } => delete_topic::apply(state, &name, effects),
-        Command::JoinGroup(join) => join_group::apply(state, join),
+        Command::JoinGroup(join) => join_group::apply(state, join, effects),
         Command::EndMember(end) => end_member::apply(state, end, effects),
         Command::CreateGroup(create) => create_group::apply(state, create),
         Command::CreateQueue(create) => queue::create(state, create).unwrap_or_else(Outcome::Refused),
@@ -203,6 +205,8 @@ fn run(state: &mut State, command: Command, copy_bytes_left: &mut u64, effects: 
         Command::RaiseApplyVersion { version } => raise_apply_version::apply(state, version, effects),
         Command::SetNodes(table) => set_nodes::apply(state, table),
         Command::Restored => restored::apply(state, effects),
+        Command::Transaction(both) => transaction::apply(state, *both, effects).unwrap_or_else(Outcome::Refused),
+        Command::EndRevocation(end) => handover::end_revocation(state, end, effects),
     }
 }
 

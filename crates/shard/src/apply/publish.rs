@@ -58,6 +58,29 @@ pub(super) fn apply_batch(state: &mut State, batch: PublishBatch, effects: &mut 
     Outcome::PublishedBatch(batch.records.into_iter().zip(known).map(answer).collect())
 }
 
+/// Validates the batch of a transaction, and returns its original results if it is a repeat. It must be all new or all known.
+pub(super) fn find_whole(state: &mut State, batch: &PublishBatch) -> Result<Option<Vec<Published>>, Refusal> {
+    capacity::make(state, ENTRIES_PER_RECORD * batch.records.len() as u64);
+    let known = Admission::open(state, batch.topic, batch.requested, batch.producer_id)?.look_at_all(&batch.records)?;
+    match known.iter().flatten().count() {
+        0 => Ok(None),
+        count if count == known.len() => Ok(Some(known.into_iter().flatten().map(answer_again).collect())),
+        _ => Err(Refusal::SeqReused { found: batch.records[0].producer_seq }),
+    }
+}
+
+/// Checks the capacity for a batch that [`find_whole`] found to be new.
+pub(super) fn check_room(state: &mut State, batch: &PublishBatch) -> Result<(), Refusal> {
+    Admission::open(state, batch.topic, batch.requested, batch.producer_id)?.check_room(&batch.records)
+}
+
+/// Stores a batch that has passed [`check_room`].
+pub(super) fn store_all(state: &mut State, batch: PublishBatch, effects: &mut Vec<Effect>) -> Vec<Published> {
+    let admission = Admission::open(state, batch.topic, batch.requested, batch.producer_id);
+    let mut admission = admission.expect("the topic was checked, and acks remove none");
+    batch.records.into_iter().map(|record| admission.store_once(record, effects)).collect()
+}
+
 fn answer_again(known: Remembered) -> Published {
     Published { partition: known.partition, seq: known.seq, deduplicated: true }
 }

@@ -61,6 +61,9 @@ fn partitions_held(path: &Path, holder: MemberId) -> Vec<Partition> {
 
 fn check(state: &State, id: PathId, holder: MemberId, take: Take) -> Result<(), Refusal> {
     let path = state.paths.get(&id).ok_or(Refusal::UnknownGroup)?;
+    if path.assignment.is_some() {
+        return Err(Refusal::ExclusiveGroup);
+    }
     let partitions = state.topics[&path.topic].partitions.len();
     if let Some(requested) = take.partition.filter(|partition| partition.index() >= partitions) {
         let partitions = u16::try_from(partitions).expect("at most 1024 partitions");

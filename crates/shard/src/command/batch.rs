@@ -11,9 +11,10 @@
 //!
 //! All numbers are big-endian. The journal's checksum covers these bytes.
 
-use super::Command;
 use super::codec::{self, CommandError, Fields};
 use super::publish::PublishRun;
+use super::settle::put_settle;
+use super::{Command, Settle};
 use bytes::{BufMut, Bytes, BytesMut};
 use mortarmq_types::{ClusterTime, WallTime};
 
@@ -53,6 +54,8 @@ pub(super) const KIND_MOVE_MESSAGES: u8 = 30;
 pub(super) const KIND_END_MOVE: u8 = 31;
 pub(super) const KIND_SET_NODES: u8 = 32;
 pub(super) const KIND_RESTORED: u8 = 33;
+pub(super) const KIND_TRANSACTION: u8 = 34;
+pub(super) const KIND_END_REVOCATION: u8 = 35;
 
 const HEADER_BYTES: usize = 1 + 4 + 8 + 8 + 8;
 
@@ -93,7 +96,7 @@ impl BatchBuilder {
     /// Adds one command.
     ///
     /// # Panics
-    /// If the command is a publish. The connection encodes those: use [`Self::add_run`].
+    /// If the command has messages. The connection encodes those: use [`Self::add_run`] or [`Self::add_transaction`].
     pub fn add(&mut self, command: &Command) {
         codec::encode(&mut self.buffer, command);
         self.count += 1;
@@ -103,6 +106,15 @@ impl BatchBuilder {
     pub fn add_run(&mut self, run: &PublishRun) {
         self.buffer.extend_from_slice(&run.commands);
         self.count += run.count;
+    }
+
+    /// Adds a transaction. All items must be acks, and the run must be one batch publish.
+    pub fn add_transaction(&mut self, acks: &Settle, run: &PublishRun) {
+        let start = open_command(&mut self.buffer, KIND_TRANSACTION);
+        put_settle(&mut self.buffer, acks);
+        self.buffer.extend_from_slice(&run.commands);
+        close_command(&mut self.buffer, start);
+        self.count += 1;
     }
 
     /// The size of the batch so far, in bytes.

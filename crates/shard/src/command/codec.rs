@@ -3,16 +3,17 @@
 use super::batch::{
     KIND_ATTACH, KIND_CHANGE_DEFAULTS, KIND_CHANGE_GROUP, KIND_CHANGE_QUEUE, KIND_CHANGE_TOPIC, KIND_CHANGE_USER,
     KIND_CREATE_GROUP, KIND_CREATE_QUEUE, KIND_CREATE_TOPIC, KIND_DELETE_GROUP, KIND_DELETE_INCARNATION,
-    KIND_DELETE_TOPIC, KIND_DELIVER, KIND_DETACH, KIND_DROP_DEAD, KIND_END_MEMBER, KIND_END_MOVE, KIND_FEED,
-    KIND_JOIN_GROUP, KIND_MOVE_MESSAGES, KIND_PUBLISH, KIND_PUBLISH_BATCH, KIND_PURGE_PATH, KIND_RAISE_APPLY_VERSION,
-    KIND_REDRIVE, KIND_RESTORED, KIND_RESUME_MEMBER, KIND_SEEK_PATH, KIND_SET_DEFAULTS, KIND_SET_NODES, KIND_SETTLE,
-    KIND_START_MOVE, KIND_TRIM, close_command, open_command,
+    KIND_DELETE_TOPIC, KIND_DELIVER, KIND_DETACH, KIND_DROP_DEAD, KIND_END_MEMBER, KIND_END_MOVE, KIND_END_REVOCATION,
+    KIND_FEED, KIND_JOIN_GROUP, KIND_MOVE_MESSAGES, KIND_PUBLISH, KIND_PUBLISH_BATCH, KIND_PURGE_PATH,
+    KIND_RAISE_APPLY_VERSION, KIND_REDRIVE, KIND_RESTORED, KIND_RESUME_MEMBER, KIND_SEEK_PATH, KIND_SET_DEFAULTS,
+    KIND_SET_NODES, KIND_SETTLE, KIND_START_MOVE, KIND_TRANSACTION, KIND_TRIM, close_command, open_command,
 };
 use super::deliver::{get_deliver, put_deliver};
 use super::settle::{get_settle, put_settle};
+use super::transaction::get_transaction;
 use super::{
-    ChangeGroup, ChangeTopic, Command, CreateGroup, CreateTopic, EndMember, ITEMS_MAX, JoinGroup, ResumeMember,
-    SeekTarget, StartPolicy, Trim, catalog, dead_letters, links, move_tasks, publish,
+    ChangeGroup, ChangeTopic, Command, CreateGroup, CreateTopic, EndMember, EndRevocation, ITEMS_MAX, JoinGroup,
+    ResumeMember, SeekTarget, StartPolicy, Trim, catalog, dead_letters, links, move_tasks, publish,
 };
 use crate::defaults::{DefaultKey, Defaults, DefaultsPatch};
 use crate::nodes::NodeTable;
@@ -54,7 +55,7 @@ pub enum CommandError {
 /// Appends one command with its length and kind.
 pub(super) fn encode(out: &mut BytesMut, command: &Command) {
     match command {
-        Command::Publish(_) | Command::PublishBatch(_) => {
+        Command::Publish(_) | Command::PublishBatch(_) | Command::Transaction(_) => {
             panic!("publishes are encoded by the connection and added as a run")
         }
         Command::SetDefaults(defaults) => framed(out, KIND_SET_DEFAULTS, |out| put_defaults(out, defaults)),
@@ -77,12 +78,7 @@ pub(super) fn encode(out: &mut BytesMut, command: &Command) {
             put_target(out, target);
         }),
         Command::DeleteGroup { path } => framed(out, KIND_DELETE_GROUP, |out| out.put_u64(path.get())),
-        Command::ResumeMember(resume) => framed(out, KIND_RESUME_MEMBER, |out| {
-            out.put_u64(resume.topic.get());
-            put_text(out, &resume.group);
-            out.put_u64(resume.member.get());
-            out.put_u64(resume.secret_hash);
-        }),
+        Command::ResumeMember(resume) => framed(out, KIND_RESUME_MEMBER, |out| put_resume(out, resume)),
         Command::Trim(trim) => framed(out, KIND_TRIM, |out| {
             out.put_u64(trim.topic.get());
             out.put_u16(trim.partition.get());
@@ -120,7 +116,17 @@ pub(super) fn encode(out: &mut BytesMut, command: &Command) {
         Command::EndMove(end) => framed(out, KIND_END_MOVE, |out| move_tasks::put_end(out, end)),
         Command::SetNodes(table) => framed(out, KIND_SET_NODES, |out| table.encode(out)),
         Command::Restored => framed(out, KIND_RESTORED, |_| ()),
+        Command::EndRevocation(end) => framed(out, KIND_END_REVOCATION, |out| {
+            [end.path.get(), end.member.get(), end.ownership_epoch].into_iter().for_each(|field| out.put_u64(field));
+        }),
     }
+}
+
+fn put_resume(out: &mut BytesMut, resume: &ResumeMember) {
+    out.put_u64(resume.topic.get());
+    put_text(out, &resume.group);
+    out.put_u64(resume.member.get());
+    out.put_u64(resume.secret_hash);
 }
 
 /// Reads one command, without its length.
@@ -182,6 +188,8 @@ pub(super) fn decode(bytes: Bytes) -> Result<Command, CommandError> {
             Command::SetNodes(table.ok_or(CommandError::Field { field: "nodes", found: 0 })?)
         }
         KIND_RESTORED => Command::Restored,
+        KIND_TRANSACTION => Command::Transaction(Box::new(get_transaction(&mut fields)?)),
+        KIND_END_REVOCATION => Command::EndRevocation(get_end_revocation(&mut fields)?),
         found => return Err(CommandError::UnknownKind { found }),
     };
     if fields.is_empty() { Ok(command) } else { Err(CommandError::TrailingBytes) }
@@ -389,6 +397,11 @@ fn put_join(out: &mut BytesMut, join: &JoinGroup) {
 fn get_join(fields: &mut Fields) -> Result<JoinGroup, CommandError> {
     let CreateGroup { topic, group, settings, start } = get_group(fields)?;
     Ok(JoinGroup { topic, group, settings, start, member: MemberId::new(fields.u64()?), secret_hash: fields.u64()? })
+}
+
+fn get_end_revocation(fields: &mut Fields) -> Result<EndRevocation, CommandError> {
+    let (path, member) = (PathId::new(fields.u64()?), MemberId::new(fields.u64()?));
+    Ok(EndRevocation { path, member, ownership_epoch: fields.u64()? })
 }
 
 fn put_target(out: &mut BytesMut, target: &SeekTarget) {

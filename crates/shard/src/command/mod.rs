@@ -13,6 +13,7 @@ mod links;
 mod move_tasks;
 pub mod publish;
 mod settle;
+mod transaction;
 
 use crate::defaults::{Defaults, DefaultsPatch};
 use crate::idempotency::IdempotencyKey;
@@ -30,6 +31,7 @@ pub use links::{Feed, NewLink};
 pub use move_tasks::{EndMove, MoveMessages, MovedMessage, StartMove};
 pub use publish::{PublishRun, PublishRunBuilder};
 pub use settle::{Settle, SettleItem, SettleKind};
+pub use transaction::Transaction;
 
 /// The maximum number of items in a settle, and of records in a batch publish.
 pub const ITEMS_MAX: usize = 1024;
@@ -138,6 +140,10 @@ pub enum Command {
     SetNodes(NodeTable),
     /// Marks the start of a cluster that was restored from another one's data. Needs apply version 2.
     Restored,
+    /// Acks deliveries and stores messages atomically. Needs apply version 2.
+    Transaction(Box<Transaction>),
+    /// Ends the revocation of a partition before its deadline. Needs apply version 2.
+    EndRevocation(EndRevocation),
 }
 
 impl Command {
@@ -159,7 +165,10 @@ impl Command {
             | Self::EndMove(_)
             | Self::SetNodes(_)
             | Self::Restored
+            | Self::Transaction(_)
+            | Self::EndRevocation(_)
             | Self::Deliver(Deliver { grant: Grant::Take(_), .. }) => 2,
+            Self::JoinGroup(join) if join.settings.is_exclusive() => 2,
             Self::Publish(publish) if publish.record.is_of_version_2() => 2,
             Self::PublishBatch(batch) if batch.records.iter().any(PublishRecord::is_of_version_2) => 2,
             Self::Settle(settle) if settle.items.iter().any(|item| item.kind.is_of_version_2()) => 2,
@@ -207,6 +216,7 @@ impl Command {
             }
             // Per item: a timer, the remembered settle and a dead letter's index entry.
             Self::Settle(settle) => 3 * settle.items.len() + 3,
+            Self::Transaction(both) => 3 * both.acks.items.len() + 3 + OF_A_MESSAGE * both.batch.records.len(),
             Self::Redrive(_) | Self::DropDead(_) | Self::PurgePath { .. } | Self::SeekPath { .. } => all,
             Self::SetDefaults(_)
             | Self::CreateTopic(_)
@@ -216,6 +226,7 @@ impl Command {
             | Self::Detach { .. }
             | Self::EndMove(_)
             | Self::EndMember(_)
+            | Self::EndRevocation(_)
             | Self::DeleteGroup { .. }
             | Self::ResumeMember(_)
             | Self::Trim(_)
@@ -421,4 +432,15 @@ pub struct EndMember {
     pub member: MemberId,
     /// Whether it was lost (its leases end as `consumer_lost`) or left (`released`).
     pub lost: bool,
+}
+
+/// Confirms that a member of an exclusive group has stopped using a revoked partition.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct EndRevocation {
+    /// The group.
+    pub path: PathId,
+    /// The owner.
+    pub member: MemberId,
+    /// The ownership, which also identifies the partition.
+    pub ownership_epoch: u64,
 }

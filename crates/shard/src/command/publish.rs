@@ -23,6 +23,12 @@ pub struct PublishRun {
 }
 
 impl PublishRun {
+    /// Whether the run is one batch publish, as a transaction needs.
+    #[must_use]
+    pub fn is_one_batch(&self) -> bool {
+        self.count == 1 && self.commands.get(size_of::<u32>()) == Some(&KIND_PUBLISH_BATCH)
+    }
+
     /// Validates commands encoded by another node: each must be a publish to the topic. Returns whether every message has a
     /// producer id or an idempotency key, so that retries are deduplicated.
     ///

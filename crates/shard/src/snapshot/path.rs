@@ -22,13 +22,13 @@
 //! | pull_id | 8 | that pull's id on the node; 0 if none | as above |
 //! | granted_at | 8, 8 | leader epoch and commit index of the command that served it; 0, 0 if none | as above |
 //!
-//! The per-partition state has its own format: see `snapshot` in the delivery crate.
+//! In an exclusive group, the [`assignment`] follows. The per-partition state has its own format: see `snapshot` in the delivery crate.
 
-use super::SnapshotError;
 use super::head::Head;
 use super::section::{Body, put_settings, put_text};
+use super::{SnapshotError, assignment};
 use crate::names::check_name;
-use crate::settings::GroupSettings;
+use crate::settings::{GroupSettings, Setting};
 use crate::state::path_partitions::PathPartitions;
 use crate::state::{MEMBERS_MAX, Member, PartitionState, Path, Pulled, Reserved, Topic};
 use bytes::{BufMut, BytesMut};
@@ -64,6 +64,9 @@ pub(super) fn put(out: &mut BytesMut, path: &Path, numbers: impl ExactSizeIterat
         out.put_u64(granted_at.epoch.get());
         out.put_u64(granted_at.commit_index.get());
     }
+    if let Some(found) = &path.assignment {
+        assignment::put(out, found, path.members.keys());
+    }
 }
 
 /// Decodes a group and the numbers of its stored partitions, which have their own sections.
@@ -92,8 +95,13 @@ pub(super) fn take(
         return Err(body.wrong("idle_since", idle_since.get()));
     }
     let idle_since = members.is_empty().then_some(idle_since);
+    let assignment = match settings.get(Setting::Type) {
+        0 => None,
+        found if head.layout_version() < 2 => return Err(body.wrong("type", found)),
+        _ => Some(Box::new(assignment::take(body, topic.partitions.len(), members.keys())?)),
+    };
     let (topic, partitions) = (incarnation, PathPartitions::default());
-    Ok((Path { topic, group, settings, partitions, members, idle_since, cursor, reserved }, numbers))
+    Ok((Path { topic, group, settings, partitions, members, idle_since, cursor, reserved, assignment }, numbers))
 }
 
 /// Decodes strictly ascending partition numbers below the topic's partition count.

@@ -3,6 +3,7 @@
 use super::entries::Entries;
 use super::links::Link;
 use super::{Path, State, dead_letters_fault};
+use crate::settings::Setting;
 use mortarmq_types::{Partition, PathId, Seq};
 
 impl State {
@@ -43,6 +44,7 @@ impl State {
         self.timers.check();
         self.delays.check();
         self.idle.check();
+        self.handovers.check();
         self.entries.run_ages.check();
         self.check_entries();
         self.check_catalog();
@@ -62,7 +64,8 @@ impl State {
         let partitions: usize = made.map(|topic| topic.partitions.len()).sum();
         assert_eq!(self.partitions_total, partitions, "invariant 10: partitions");
         let Entries { of_paths, with_facts, run_ages, .. } = &self.entries;
-        let timed = self.timers.topics().chain(self.delays.topics()).chain(self.idle.topics());
+        let timed =
+            self.timers.topics().chain(self.delays.topics()).chain(self.idle.topics()).chain(self.handovers.topics());
         let kept = run_ages.topics().chain(of_paths.keys().copied()).chain(with_facts.keys().copied());
         for id in timed.chain(kept) {
             assert!(self.topics.contains_key(&id), "invariant 12: {id} is deleted");
@@ -82,6 +85,10 @@ impl State {
             assert!(granted_at <= now, "invariant 2, P10: a lease of {granted_at:?} at {now:?}");
         }
         assert_eq!(path.alone_fault(), None, "invariant 11: {id}");
+        let places = (path.settings.get(Setting::Type) == 1).then_some(topic.partitions.len());
+        assert_eq!(path.assignment.as_ref().map(|it| it.owners.len()), places, "invariant 13: {id}");
+        assert_eq!(path.assignment.as_ref().and_then(|it| it.fault(path)), None, "P5: the owners of {id}");
+        assert_eq!(self.handovers.time(path.topic, id), path.next_handover(self.gaps_ms), "invariant 13: {id}");
         assert_eq!(path.idle_since.is_some(), path.members.is_empty(), "invariant 9: {id}");
         let expires_at = path.expires_at().filter(|_| path.counts(topic));
         assert_eq!(self.idle.time(path.topic, id), expires_at, "invariant 9: {id} expires");

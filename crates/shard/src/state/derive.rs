@@ -47,6 +47,13 @@ impl State {
         self.idle.set(path.topic, id, due);
     }
 
+    /// Updates the timer of an exclusive group. Must be called after every change to its members or owners.
+    pub(crate) fn retime_handover(&mut self, id: PathId) {
+        if let Some(path) = self.paths.get(&id).filter(|path| path.assignment.is_some()) {
+            self.handovers.set(path.topic, id, path.next_handover(self.gaps_ms));
+        }
+    }
+
     /// Records activity in a group, which restarts its `expire_idle_ms`.
     pub(crate) fn restart_idle(&mut self, id: PathId) {
         if let Some(path) = self.paths.get_mut(&id) {
@@ -64,7 +71,10 @@ impl State {
             self.retime(id, Partition::from_index(number));
         }
         let paths: Vec<_> = self.paths.keys().copied().collect();
-        paths.into_iter().for_each(|id| self.retime_idle(id));
+        for id in paths {
+            self.retime_idle(id);
+            self.retime_handover(id);
+        }
         let partitions: Vec<_> = self
             .topics
             .iter()

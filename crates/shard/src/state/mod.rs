@@ -15,11 +15,13 @@
 //! 11. A member that holds an isolated message holds nothing else. A path has at most one such member, and while it has one, no
 //!     member is reserved. A reserved member is a current member.
 //! 12. Nothing remains of a deleted topic except memory waiting to be freed ([`paths`]).
+//! 13. Exactly the exclusive groups have an [`assignment`], with one place per partition and a timer for its next change.
 //!
 //! Snapshots are copy-on-write and share everything that grows with load. Topics, partitions, producer buckets and producer
 //! streams are behind `Arc`; index entries, unsettled messages and settle runs are in persistent collections. Data that changes
 //! while a snapshot exists is copied in small pieces, so no step of the loop pays for a full copy.
 
+pub mod assignment;
 mod check;
 mod derive;
 pub mod entries;
@@ -27,6 +29,7 @@ pub mod index_window;
 pub mod links;
 pub mod marks;
 mod member;
+mod path;
 pub mod path_partitions;
 pub mod paths;
 pub(crate) mod pins;
@@ -42,7 +45,7 @@ use crate::nodes::NodeTable;
 use crate::producer::Producers;
 use crate::retention::Kept;
 use crate::schedule::Schedule;
-use crate::settings::{Defaults, GroupSettings, Setting, TopicSettings};
+use crate::settings::{Defaults, Setting, TopicSettings};
 use crate::state::index_window::{IndexView, IndexWindow};
 use entries::Entries;
 use imbl::OrdMap;
@@ -52,7 +55,6 @@ use mortarmq_types::{
     Cause, ClusterTime, CommitIndex, DeliveryId, Epoch, KeyHash, LeaseTime, MemberId, Partition, PathId, Position, Seq,
     TopicIncarnation, WallTime,
 };
-use path_partitions::PathPartitions;
 use paths::Paths;
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::sync::Arc;
@@ -60,6 +62,8 @@ use timers::{ByTopic, PathPartitionId};
 
 pub(crate) use member::GrantKind;
 pub use member::{Member, Pulled};
+pub use path::Path;
+pub(crate) use path::Reserved;
 
 /// The maximum number of members in a group.
 pub const MEMBERS_MAX: usize = 4096;
@@ -114,6 +118,8 @@ pub struct State {
     pub(crate) delayed: u64,
     /// The expiry times of idle groups.
     pub(crate) idle: ByTopic<PathId>,
+    /// When a partition of each exclusive group next needs to change hands.
+    pub(crate) handovers: ByTopic<PathId>,
     /// The number of groups that have expired.
     pub groups_expired: u64,
     /// Members whose leases are still being ended, a bounded number per batch.
@@ -182,35 +188,6 @@ pub struct PartitionState {
     pub kept: Kept,
 }
 
-/// The durable state of one consumer group.
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Path {
-    /// The topic.
-    pub topic: TopicIncarnation,
-    /// The group's name.
-    pub group: String,
-    /// The group's settings.
-    pub settings: GroupSettings,
-    /// Its deliveries, by partition of the topic.
-    pub partitions: PathPartitions,
-    /// Its members.
-    pub members: BTreeMap<MemberId, Member>,
-    /// When the group became idle; `None` while it has members.
-    pub idle_since: Option<ClusterTime>,
-    /// The partition that the next `Deliver` visits first, for round-robin fairness.
-    pub(crate) cursor: usize,
-    /// The member that is draining so that it can receive an isolated message.
-    pub(crate) reserved: Option<Reserved>,
-}
-
-/// A member that receives no more messages until it holds none.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) struct Reserved {
-    pub(crate) member: MemberId,
-    /// When the reservation began.
-    pub(crate) since: LeaseTime,
-}
-
 impl State {
     /// The least time that delays count as missed. A smaller difference between wall time and cluster time is rounding, or skew
     /// between the clocks of two leaders.
@@ -260,7 +237,7 @@ impl State {
             return Some(self.time);
         }
         let delayed = self.delays.earliest().map(|due| ClusterTime::new(due.get().saturating_sub(self.missed_ms)));
-        self.timers.earliest().into_iter().chain(delayed).chain(self.idle.earliest()).min()
+        [self.timers.earliest(), delayed, self.idle.earliest(), self.handovers.earliest()].into_iter().flatten().min()
     }
 
     /// The topic with exactly this name, including case.
@@ -421,65 +398,6 @@ impl Topic {
     /// Mutable access to a partition.
     pub(crate) fn partition_mut(&mut self, number: usize) -> Option<&mut PartitionState> {
         self.partitions.get_mut(number).map(Arc::make_mut)
-    }
-}
-
-impl Path {
-    /// Whether the group counts toward the catalog limits. All do, except the `default` group of a dead-letter topic.
-    pub(crate) fn counts(&self, topic: &Topic) -> bool {
-        !(self.group == DEAD_LETTER_GROUP && topic.holds_dead_letters())
-    }
-
-    /// The time at which the group expires, if it is idle and `expire_idle_ms` is set.
-    pub(crate) fn expires_at(&self) -> Option<ClusterTime> {
-        let after_ms = self.settings.get(Setting::ExpireIdleMs);
-        self.idle_since.filter(|_| after_ms != 0).map(|since| since.after_ms(after_ms))
-    }
-
-    /// A copy of the group without its partitions, which a snapshot stores separately.
-    pub(crate) fn without_partitions(&self) -> Self {
-        let Self { topic, group, settings, partitions: _, members, idle_since, cursor, reserved } = self;
-        let (group, settings, members) = (group.clone(), settings.clone(), members.clone());
-        let (topic, idle_since, cursor, reserved) = (*topic, *idle_since, *cursor, *reserved);
-        let partitions = PathPartitions::default();
-        Self { topic, group, settings, partitions, members, idle_since, cursor, reserved }
-    }
-
-    /// The member that holds an isolated message. Holders of takes, and members whose session has ended, do not count.
-    pub(crate) fn alone_with(&self) -> Option<MemberId> {
-        let all = self.partitions.made().flat_map(|(_, partition)| partition.alone_with());
-        all.into_iter().find(|member| self.members.contains_key(member))
-    }
-
-    /// Whether the member holds no message, in any partition.
-    pub(crate) fn holds_nothing(&self, member: MemberId) -> bool {
-        !self.partitions.made().any(|(_, partition)| partition.holds(member))
-    }
-
-    /// The part of invariant 11 that the group violates, if any.
-    pub(crate) fn alone_fault(&self) -> Option<&'static str> {
-        let all = self.partitions.made().flat_map(|(_, partition)| partition.alone_with());
-        let mut alone = all.filter(|member| self.members.contains_key(member));
-        let is_member = |reserved: &Reserved| self.members.contains_key(&reserved.member);
-        let Some(member) = alone.next() else {
-            return self.reserved.is_some_and(|reserved| !is_member(&reserved)).then_some("reserved");
-        };
-        let held: usize = self.partitions.made().map(|(_, partition)| partition.held_by(member).count()).sum();
-        match self.reserved {
-            Some(_) => Some("reserved"),
-            None if held != 1 => Some("leases alongside an isolated message"),
-            None if alone.next().is_some() => Some("members"),
-            None => None,
-        }
-    }
-
-    /// The group's state in each partition of its topic, paired with that partition.
-    pub fn partitions_of<'a>(
-        &'a self,
-        topic: &'a Topic,
-    ) -> impl Iterator<Item = (&'a PathPartition, &'a PartitionState)> {
-        let found = topic.partitions.iter().map(|state| &**state);
-        self.partitions.all(topic.partitions.len()).zip(found)
     }
 }
 

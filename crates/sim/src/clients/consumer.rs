@@ -4,19 +4,21 @@
 mod calls;
 mod checks;
 mod ends;
+mod join;
+mod ownership;
 mod records;
 mod settles;
+mod transactions;
 mod visibility;
 
 use std::collections::{BTreeMap, VecDeque};
 
 use mortarmq_history::Outcome;
-use mortarmq_node::{ErrorCode, Reply, Request, Response, Subscribe};
-use mortarmq_shard::{Setting, StartPolicy};
+use mortarmq_node::{Reply, Request};
+use mortarmq_shard::Setting;
 use mortarmq_types::{ConnectionId, LeaseTime, MemberId, Partition, Seq, TopicIncarnation};
 use mortarmq_util::Rng;
 
-use crate::topics::LETTERS_GROUP;
 use crate::world::{Client, Event, ToClient, World};
 
 /// A consumer.
@@ -44,6 +46,9 @@ pub(crate) struct Consumer {
     forgotten_pulls: u64,
     /// Acks without a response, to be resent.
     unanswered: Vec<u64>,
+    /// Transactions without a response, to be repeated.
+    open_transactions: Vec<transactions::Transaction>,
+    partitions: ownership::Partitions,
     /// Send time of the last request that got a response. The session was alive then.
     heard_ns: u64,
     next_heartbeat_us: u64,
@@ -97,14 +102,16 @@ enum Expect {
     Found,
     Joined { is_resume: bool },
     Settled(Vec<PendingSettle>),
+    Transacted(transactions::Transaction),
+    Confirmed,
     Heartbeat { call: u64 },
     Left { call: u64 },
 }
 
 impl Expect {
-    /// Whether the response is to a member's settle or heartbeat, as opposed to a join or leave.
+    /// Whether the response is to a request of a member, as opposed to a join or leave.
     const fn is_of_a_member(&self) -> bool {
-        matches!(self, Self::Settled(_) | Self::Heartbeat { .. })
+        matches!(self, Self::Settled(_) | Self::Transacted(_) | Self::Confirmed | Self::Heartbeat { .. })
     }
 }
 
@@ -118,6 +125,8 @@ struct PendingSettle {
     /// A lease time that is not after the call.
     lease_time: LeaseTime,
     handle: visibility::Handle,
+    /// The attempt of a transaction that it is part of.
+    txn: Option<String>,
 }
 
 impl Consumer {
@@ -135,10 +144,12 @@ impl Consumer {
             expects: VecDeque::new(),
             held: BTreeMap::new(),
             plans: BTreeMap::new(),
-            last_token: HEARTBEAT,
+            last_token: CONFIRM,
             pull_is_open: false,
             forgotten_pulls: 0,
             unanswered: Vec::new(),
+            open_transactions: Vec::new(),
+            partitions: ownership::Partitions::default(),
             heard_ns: 0,
             next_heartbeat_us: 0,
             joined_call_ns: 0,
@@ -183,93 +194,8 @@ impl Consumer {
 }
 
 impl World {
-    pub(crate) fn connect_consumer(&mut self, number: usize) {
-        if self.consumers[number].connection.is_some() {
-            return;
-        }
-        let client = Client::Consumer(number);
-        let Some(connection) = self.open_link(client) else {
-            let at_us = self.now_us + self.net.delay(10_000, 60_000);
-            return self.at(at_us, Event::Connect { client });
-        };
-        self.consumers[number].connection = Some(connection);
-        self.find_topic(number);
-    }
-
-    fn find_topic(&mut self, number: usize) {
-        if self.consumers[number].group.is_none() && self.is_child_without_letters(self.consumers[number].topic) {
-            // With many such lookups, one would always be in flight, and the run could never end.
-            return self.find_later(number);
-        }
-        let consumer = &mut self.consumers[number];
-        let Some(connection) = consumer.connection else { return };
-        consumer.expects.push_back(Expect::Found);
-        let request = match consumer.group {
-            Some(_) => self.topics.declare(consumer.topic),
-            None => Request::Metadata { names: vec![format!("$dlq.{}", self.topics.get(consumer.topic).name)] },
-        };
-        self.send(connection, vec![request]);
-    }
-
-    fn find_later(&mut self, number: usize) {
-        let at_us = self.now_us + self.consumers[number].rng.delay(20_000, 100_000);
-        self.at(at_us, Event::Act { client: Client::Consumer(number), token: FIND });
-    }
-
-    /// Joins as a new member, or resumes the current one.
-    fn join(&mut self, number: usize) {
-        let consumer = &self.consumers[number];
-        if consumer.member.is_some_and(|member| Some(member.topic) != consumer.incarnation) {
-            // The topic was deleted, and the member's deliveries with it.
-            let heard_ns = consumer.heard_ns;
-            self.record_left(number, heard_ns, None);
-            self.be_another(number);
-        }
-        let resumed = self.consumers[number].member;
-        self.join_as(number, resumed);
-    }
-
-    /// Resumes the given member, or joins as a new one.
-    fn join_as(&mut self, number: usize, resumed: Option<Member>) {
-        let (member, secret) = (self.net.next_u64() >> 1 | 1, self.net.next_u64() >> 1);
-        let now_ns = self.now_ns();
-        let consumer = &mut self.consumers[number];
-        let (Some(connection), Some(topic)) = (consumer.connection, consumer.incarnation) else { return };
-        let (group, options, window) = match consumer.group {
-            Some(group) => {
-                let plan = &self.topics.get(consumer.topic).groups[group];
-                (plan.name.clone(), plan.options_in(topic), plan.window)
-            }
-            None => (LETTERS_GROUP.to_owned(), String::new(), 64),
-        };
-        let resume = resumed.map(|member| {
-            let held: Vec<String> = consumer.held.keys().map(u64::to_string).collect();
-            format!(
-                "\"resume\":{{\"member_id\":{},\"secret\":{},\"held\":[{}]}}",
-                member.id,
-                member.secret,
-                held.join(",")
-            )
-        });
-        let is_resume = resume.is_some();
-        let options: Vec<String> = [(!options.is_empty()).then_some(options), resume].into_iter().flatten().collect();
-        consumer.joined_call_ns = now_ns;
-        consumer.expects.push_back(Expect::Joined { is_resume });
-        let request = Request::Subscribe(Subscribe {
-            topic,
-            group,
-            start: StartPolicy::Earliest,
-            credit_messages: window,
-            credit_bytes: u32::MAX,
-            options: format!("{{{}}}", options.join(",")),
-            subscription: SUBSCRIPTION,
-            member: MemberId::new(member),
-            secret,
-        });
-        self.send(connection, vec![request]);
-    }
-
     pub(crate) fn consumer_lost(&mut self, number: usize) {
+        self.forget_partitions(number);
         let consumer = &mut self.consumers[number];
         let topic = consumer.incarnation.take();
         consumer.connection = None;
@@ -293,7 +219,8 @@ impl World {
                 }
                 // The join may have succeeded, and leased messages that never arrived.
                 Expect::Joined { is_resume: false } => self.joined_in_vain(number, topic),
-                Expect::Found | Expect::Joined { is_resume: true } | Expect::Heartbeat { .. } => {}
+                Expect::Transacted(transaction) => self.transaction_lost(number, transaction),
+                Expect::Found | Expect::Joined { is_resume: true } | Expect::Heartbeat { .. } | Expect::Confirmed => {}
             }
         }
     }
@@ -311,6 +238,7 @@ impl World {
             ToClient::Delivery { delivery, lease_ms, served_until_us } => {
                 self.delivered(number, &delivery, lease_ms, served_until_us);
             }
+            ToClient::Notice(notice) => self.noticed(number, notice),
             ToClient::PullEnded { .. } if self.consumers[number].forgotten_pulls > 0 => {
                 self.consumers[number].forgotten_pulls -= 1;
             }
@@ -332,6 +260,8 @@ impl World {
             Expect::Found => self.consumer_found(number, reply),
             Expect::Joined { is_resume } => self.consumer_joined(number, is_resume, reply),
             Expect::Settled(said) => self.settled(number, said, reply),
+            Expect::Transacted(transaction) => self.transacted(number, transaction, reply, false),
+            Expect::Confirmed => self.revocation_confirmed(number, &reply),
             Expect::Heartbeat { call } => {
                 if reply.result.is_ok() {
                     self.consumers[number].heard_ns = call;
@@ -341,86 +271,6 @@ impl World {
                 }
             }
             Expect::Left { call } => self.left(number, call, reply.result.is_ok().then_some(reply.position)),
-        }
-    }
-
-    fn consumer_found(&mut self, number: usize, reply: Reply) {
-        let topic = self.consumers[number].topic;
-        match reply.result {
-            Ok(Response::Declared { topic: incarnation, .. }) => {
-                if self.topics.learn(topic, incarnation) {
-                    self.topic_is_new(incarnation);
-                }
-                if self.topics.get(topic).current == Some(incarnation) {
-                    self.consumers[number].incarnation = Some(incarnation);
-                    return self.join(number);
-                }
-            }
-            Ok(Response::Metadata(view)) => {
-                if let (Some(found), Some(source)) = (view.topics.first(), self.topics.get(topic).current) {
-                    self.letters.insert(found.topic, source);
-                    self.consumers[number].incarnation = Some(found.topic);
-                    return self.join(number);
-                }
-            }
-            Ok(other) => return self.fail(format!("unexpected response to a topic lookup: {other:?}")),
-            Err(failure) => {
-                if self.sends_elsewhere(&failure) {
-                    let connection = self.consumers[number].connection;
-                    return self.go_elsewhere(connection);
-                }
-            }
-        }
-        self.find_later(number);
-    }
-
-    fn consumer_joined(&mut self, number: usize, is_resume: bool, reply: Reply) {
-        match reply.result {
-            Ok(Response::Subscribed { member, secret, .. }) => {
-                let life = self.era();
-                let consumer = &mut self.consumers[number];
-                let Some(topic) = consumer.incarnation else { return };
-                consumer.is_joined = true;
-                consumer.heard_ns = consumer.joined_call_ns;
-                consumer.member = Some(Member { id: member, secret, topic });
-                let (of_topic, group) = (consumer.topic, consumer.group);
-                group.into_iter().for_each(|group| self.topics.get_mut(of_topic).groups[group].made_in = Some(topic));
-                if !is_resume {
-                    // The planned actions belonged to the previous member.
-                    self.consumers[number].plans.clear();
-                }
-                if is_resume {
-                    self.tally.reach("resumed");
-                    let consumer = &self.consumers[number];
-                    if consumer.held.values().any(|held| held.life != life) {
-                        self.reach_across("resumed after a restart", "resumed after a failover");
-                    }
-                    self.expect_rest(number, member);
-                    self.settle_again(number);
-                }
-                self.consumers[number].next_heartbeat_us = 0;
-                self.heartbeat(number);
-                self.pull(number);
-            }
-            Ok(other) => self.fail(format!("unexpected response to a subscribe: {other:?}")),
-            Err(failure) if failure.code == ErrorCode::UnknownMember => {
-                if !is_resume {
-                    return self.fail(format!("a new consumer was rejected: {failure:?}"));
-                }
-                self.member_is_gone(number);
-            }
-            Err(failure) => {
-                let topic = self.consumers[number].incarnation.take();
-                self.note_mismatch(number, topic, &failure);
-                if !is_resume && failure.outcome == mortarmq_node::Outcome::Unknown {
-                    self.joined_in_vain(number, topic);
-                }
-                if self.sends_elsewhere(&failure) {
-                    let connection = self.consumers[number].connection;
-                    return self.go_elsewhere(connection);
-                }
-                self.find_later(number);
-            }
         }
     }
 
@@ -481,6 +331,7 @@ impl World {
             PULL if self.consumers[number].calls.is_some() => self.poll(number),
             PULL => self.pull(number),
             HEARTBEAT => self.heartbeat(number),
+            CONFIRM => self.confirm_revocation(number),
             _ => self.carry_out(number, token),
         }
     }
@@ -491,3 +342,4 @@ const SUBSCRIPTION: u16 = 1;
 const FIND: u64 = 1;
 const PULL: u64 = 2;
 const HEARTBEAT: u64 = 3;
+const CONFIRM: u64 = 4;

@@ -190,6 +190,7 @@ pub(crate) enum Input {
 #[derive(Debug)]
 pub(crate) enum ToClient {
     Replies(Vec<Reply>),
+    Notice(mortarmq_shard::Notice),
     /// A delivery, with the lease time that remained when it was sent.
     Delivery {
         delivery: Box<Delivery>,

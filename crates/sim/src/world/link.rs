@@ -217,6 +217,7 @@ impl World {
             match output {
                 Output::Replies { replies, .. } => messages.push(ToClient::Replies(replies)),
                 Output::PullEnded { result, .. } => messages.push(ToClient::PullEnded { result }),
+                Output::Notice { notice, .. } => messages.push(ToClient::Notice(notice)),
                 Output::Deliveries { subscription, messages: deliveries, .. } => {
                     let (fresh, spent): (Vec<_>, Vec<_>) =
                         deliveries.into_iter().partition(|delivery| now < delivery.send_before);

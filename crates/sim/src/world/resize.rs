@@ -50,7 +50,11 @@ impl World {
             return;
         };
         for node in self.in_use() {
-            let is_removed = self.identity_of(node).is_some_and(|it| it.incarnation <= table.retired(node_id(node)));
+            let is_removed = match self.identity_of(node) {
+                Some(identity) => identity.incarnation <= table.retired(node_id(node)),
+                // The file of a running node may be corrupt.
+                None => self.nodes[node].process.is_some() && table.status(node_id(node)) == Some(NodeStatus::Removed),
+            };
             if is_removed && node != leader && self.resizer.rng.one_in(3) {
                 self.switch_off(node);
             }
@@ -212,7 +216,13 @@ impl World {
     /// Describes an unfinished change.
     pub(super) fn describe_change(&self) -> String {
         let view = self.main_node().map(Node::cluster_view).map(|view| view.changes);
-        format!("the membership of machines {:?} is still changing: {view:?}", self.in_use())
+        let table = self.main_node().map(|node| &node.shard().state().nodes);
+        let incarnations =
+            self.in_use().into_iter().map(|node| (node, self.identity_of(node).map(|it| it.incarnation)));
+        format!(
+            "the membership of machines {:?} is still changing: {view:?}, {table:?}",
+            incarnations.collect::<Vec<_>>()
+        )
     }
 }
 

@@ -456,7 +456,9 @@ fn consumers(topics: &Topics, settings: &Settings) -> Vec<Consumer> {
     }
     (0..topics.len()).for_each(|topic| add(topic, None));
     let mut callers = 0;
-    for (topic, group) in topics.all_groups() {
+    for (topic, group) in
+        topics.all_groups().into_iter().filter(|(topic, group)| !topics.get(*topic).groups[*group].is_exclusive)
+    {
         let plan = topics.get(topic);
         for _ in 0..plan.parent.map_or(settings.call_consumers, |_| u64::from(plan.is_created_as_child)) {
             add(topic, Some(group));

@@ -198,20 +198,13 @@ impl World {
                     let at_us = self.now_us + self.disk_rng.delay(20, self.settings.read_us);
                     self.at(at_us, Event::Read { node, life: self.nodes[node].life, ticket });
                 }
-                Output::Replies { connection, .. } | Output::PullEnded { connection, .. } => {
+                Output::Replies { connection, .. }
+                | Output::PullEnded { connection, .. }
+                | Output::Notice { connection, .. } => {
                     self.note_told(node, &output);
                     self.transfer(connection, output);
                 }
-                Output::Deliveries { connection, subscription, .. } => {
-                    self.note_told(node, &output);
-                    self.expect_live(node, &output);
-                    if let Some(Output::Deliveries { messages, .. }) = self.transfer(connection, output)
-                        && let Some(process) = &mut self.nodes[node].process
-                    {
-                        process.node.handle_refused(now, connection, subscription, &messages);
-                    }
-                    self.note_congestion(node, connection);
-                }
+                Output::Deliveries { .. } => self.send_deliveries(node, now, output),
                 Output::Query { query, reply } => {
                     self.nodes[node].tell(reply.position);
                     let at_us = self.now_us + self.net.delay(20, self.settings.link_us);
@@ -231,6 +224,19 @@ impl World {
                 Output::GroupExpired { .. } | Output::DelaysAdvanced { .. } => {}
             }
         }
+    }
+
+    /// Sends deliveries to their connection, or hands them back to the node if the connection refuses them.
+    fn send_deliveries(&mut self, node: usize, now: Now, output: Output) {
+        let Output::Deliveries { connection, subscription, .. } = output else { unreachable!("the caller matched it") };
+        self.note_told(node, &output);
+        self.expect_live(node, &output);
+        if let Some(Output::Deliveries { messages, .. }) = self.transfer(connection, output)
+            && let Some(process) = &mut self.nodes[node].process
+        {
+            process.node.handle_refused(now, connection, subscription, &messages);
+        }
+        self.note_congestion(node, connection);
     }
 
     /// Records the positions reported to clients. No later crash may roll them back.
@@ -261,6 +267,10 @@ impl World {
                     self.trace.note(self.now_us, "delivery", &numbers);
                     self.trace.explain(|| format!("{:?} after {}", found.cause, found.previous));
                 }
+            }
+            Output::Notice { connection, notice, .. } => {
+                self.trace.note(self.now_us, "notice", &[connection.get(), notice.ownership_epoch]);
+                self.trace.explain(|| format!("{notice:?}"));
             }
             Output::PullEnded { connection, position, result, .. } => {
                 machine.tell(*position);

@@ -2,6 +2,7 @@
 
 pub mod ack;
 pub mod connect;
+pub mod control_ack;
 pub mod credit;
 pub mod declare;
 pub mod error;
@@ -9,6 +10,7 @@ pub mod heartbeat;
 pub mod message;
 pub mod metadata;
 pub mod nack;
+pub mod notice;
 pub mod ok;
 pub mod ping;
 pub mod publish;
@@ -16,9 +18,11 @@ pub mod publish_batch;
 pub mod pull;
 pub mod settle;
 pub mod subscribe;
+pub mod transaction;
 
 pub use ack::{Ack, AckOk, DeliveryRef};
 pub use connect::{Connect, ConnectOk};
+pub use control_ack::{ControlAck, ControlAckOk, ControlResult};
 pub use credit::{Credit, CreditMode, CreditOk};
 pub use declare::{Declare, DeclareOk};
 pub use error::ErrorAnswer;
@@ -26,6 +30,7 @@ pub use heartbeat::{Heartbeat, HeartbeatOk, HeartbeatState};
 pub use message::Message;
 pub use metadata::{Metadata, MetadataNode, MetadataOk, MetadataTopic, TopicState};
 pub use nack::{Nack, NackOk, NackReason};
+pub use notice::{Notice, NoticeKind};
 pub use ok::OkAnswer;
 pub use ping::{Ping, PingOk};
 pub use publish::{Publish, PublishOk, PublishOptions};
@@ -33,11 +38,13 @@ pub use publish_batch::{PublishBatch, PublishBatchOk, PublishRecord, RecordOk};
 pub use pull::{Pull, PullOk};
 pub use settle::{ItemCode, Settle, SettleItem, SettleKind, SettleOk};
 pub use subscribe::{StartPolicy, Subscribe, SubscribeOk};
+pub use transaction::{Transaction, TransactionOk};
 
 use crate::faults::DecodeError;
 use crate::op::Op;
 
-/// A frame sent by a client.
+/// A frame sent by a client, except [`Transaction`] and [`ControlAck`]. Those have only their own decoders, because new variants
+/// would break programs that match on this enum.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Request<'a> {
     /// CONNECT.
@@ -74,8 +81,8 @@ impl<'a> Request<'a> {
     /// Decodes a frame received by a server.
     ///
     /// # Errors
-    /// Returns a [`DecodeError`] whose [`code`](DecodeError::code) is the response. Server-only and unimplemented ops
-    /// map to `UNKNOWN_OP`.
+    /// Returns a [`DecodeError`] whose [`code`](DecodeError::code) is the response. Ops without a variant map to
+    /// `UNKNOWN_OP`.
     #[inline]
     pub fn decode(op: u8, payload: &'a [u8]) -> Result<Self, DecodeError> {
         let op = Op::from_number(op).ok_or(DecodeError::UnknownOp { number: op })?;
@@ -122,7 +129,7 @@ impl<'a> Request<'a> {
     }
 }
 
-/// A frame sent by a server.
+/// A frame sent by a server, except [`Notice`], which has only its own decoder.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum ServerFrame<'a> {
     /// OK. Decode the result with the type that matches the request, such as [`PublishOk`].

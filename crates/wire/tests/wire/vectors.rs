@@ -4,10 +4,11 @@
 use bytes::BytesMut;
 use mortarmq_types::Position;
 use mortarmq_wire::ops::{
-    AckOk, ConnectOk, CreditOk, DeclareOk, DeliveryRef, ErrorAnswer, HeartbeatOk, Message, MetadataOk, NackOk,
-    OkAnswer, PingOk, PublishBatchOk, PublishOk, PublishOptions, PullOk, SettleItem, SettleOk, SubscribeOk,
+    AckOk, ConnectOk, ControlAck, ControlAckOk, CreditOk, DeclareOk, DeliveryRef, ErrorAnswer, HeartbeatOk, Message,
+    MetadataOk, NackOk, Notice, OkAnswer, PingOk, PublishBatch, PublishBatchOk, PublishOk, PublishOptions, PullOk,
+    Settle, SettleItem, SettleOk, SubscribeOk, Transaction, TransactionOk,
 };
-use mortarmq_wire::{ErrorCode, Op, RecordBody, Request, ServerFrame, split_frame};
+use mortarmq_wire::{DecodeError, ErrorCode, Op, RecordBody, Request, ServerFrame, split_frame};
 use serde_json::{Map, Value, json};
 
 use crate::common::{encode_request, golden_file, golden_frame as frame_of, one_frame};
@@ -21,7 +22,10 @@ fn decode(vector: &Value, frame: &[u8]) -> Result<(Value, BytesMut), ErrorCode> 
     split_frame(frame).map_err(|error| error.code())?;
     let (op, payload) = one_frame(frame);
     let mut again = BytesMut::new();
-    let fields = if vector["from"] == "client" {
+    let fields = if let Some(fields) = own_codec(vector, payload, &mut again).map_err(|error| error.code())? {
+        assert_eq!(Op::from_number(op).map(Op::name), vector["op"].as_str());
+        fields
+    } else if vector["from"] == "client" {
         let request = Request::decode(op, payload).map_err(|error| error.code())?;
         assert_eq!(request.op().name(), vector["op"]);
         encode_request(&request, &mut again);
@@ -43,6 +47,37 @@ fn decode(vector: &Value, frame: &[u8]) -> Result<(Value, BytesMut), ErrorCode> 
         }
     };
     Ok((fields, again))
+}
+
+/// Decodes the frames that are not variants of `Request` or `ServerFrame`.
+fn own_codec(vector: &Value, payload: &[u8], again: &mut BytesMut) -> Result<Option<Value>, DecodeError> {
+    Ok(Some(match (vector["from"].as_str(), vector["op"].as_str()) {
+        (Some("client"), Some("TXN")) => {
+            let transaction = Transaction::decode(payload)?;
+            transaction.encode(again).expect("fits");
+            joined(settle_fields(&transaction.acks), batch_fields(&transaction.batch))
+        }
+        (Some("client"), Some("CONTROL_ACK")) => {
+            let ack = ControlAck::decode(payload)?;
+            ack.encode(again);
+            json!({
+                "notice_id": ack.notice_id, "notice_kind": ack.kind as u8, "group_id": ack.subscription_id,
+                "membership_epoch": ack.membership_epoch, "assignment_epoch": ack.assignment_epoch,
+                "ownership_epoch": ack.ownership_epoch, "result": ack.result as u8,
+            })
+        }
+        (Some("server"), Some("NOTICE")) => {
+            let notice = Notice::decode(payload)?;
+            notice.encode(again);
+            json!({
+                "notice_id": notice.notice_id, "kind": notice.kind as u8, "group_id": notice.subscription_id,
+                "membership_epoch": notice.membership_epoch, "assignment_epoch": notice.assignment_epoch,
+                "ownership_epoch": notice.ownership_epoch, "topic_id": notice.topic_id, "partition": notice.partition,
+                "member_id": notice.member_id,
+            })
+        }
+        _ => return Ok(None),
+    }))
 }
 
 #[test]
@@ -73,13 +108,12 @@ fn every_bad_vector_is_answered_with_its_code() {
 }
 
 #[test]
-fn every_op_and_every_ok_with_a_codec_has_a_vector() {
-    let without_codec = [Op::Notice, Op::ControlAck, Op::Transaction];
+fn every_op_and_every_ok_has_a_vector() {
     let vectors = vectors();
-    for op in Op::ALL.iter().filter(|op| !without_codec.contains(op)) {
+    for op in Op::ALL {
         let good = |key: &str| vectors.iter().any(|vector| vector[key] == op.name() && vector.get("error").is_none());
         assert!(good("op"), "{op} has no vector");
-        let is_answered = !matches!(op, Op::Err | Op::Ok | Op::Message);
+        let is_answered = !matches!(op, Op::Err | Op::Ok | Op::Message | Op::Notice);
         assert_eq!(good("request_op"), is_answered, "OK of {op}");
     }
 }
@@ -152,13 +186,7 @@ fn request_fields(request: &Request<'_>) -> Value {
             }),
             record(&publish.body, Some(&publish.options)),
         ),
-        Request::PublishBatch(batch) => {
-            let records = batch.records.iter().map(|item| record(&item.body, Some(&item.options)));
-            json!({
-                "topic_id": batch.topic_id, "partition": batch.partition, "producer_id": batch.producer_id,
-                "first_producer_seq": batch.first_producer_seq, "records": records.collect::<Vec<_>>(),
-            })
-        }
+        Request::PublishBatch(batch) => batch_fields(batch),
         Request::Subscribe(subscribe) => json!({
             "group": subscribe.group, "topic_id": subscribe.topic_id, "start_policy": subscribe.start as u8,
             "credit_count": subscribe.credit_count, "credit_bytes": subscribe.credit_bytes,
@@ -171,9 +199,7 @@ fn request_fields(request: &Request<'_>) -> Value {
                 "reason": nack.reason as u8, "delay_ms": nack.delay_ms, "error_text": bytes(nack.error_text),
             }),
         ),
-        Request::Settle(settle) => json!({
-            "subscription_id": settle.subscription_id, "items": settle.items.iter().map(item).collect::<Vec<_>>(),
-        }),
+        Request::Settle(settle) => settle_fields(settle),
         Request::Pull(pull) => json!({
             "subscription_id": pull.subscription_id, "member_id": pull.member_id,
             "membership_epoch": pull.membership_epoch, "assignment_epoch": pull.assignment_epoch,
@@ -193,12 +219,20 @@ fn request_fields(request: &Request<'_>) -> Value {
     }
 }
 
+fn batch_fields(batch: &PublishBatch<'_>) -> Value {
+    let records = batch.records.iter().map(|item| record(&item.body, Some(&item.options)));
+    json!({
+        "topic_id": batch.topic_id, "partition": batch.partition, "producer_id": batch.producer_id,
+        "first_producer_seq": batch.first_producer_seq, "records": records.collect::<Vec<_>>(),
+    })
+}
+
+fn settle_fields(settle: &Settle<'_>) -> Value {
+    json!({"subscription_id": settle.subscription_id, "items": settle.items.iter().map(item).collect::<Vec<_>>()})
+}
+
 /// Decodes the result of an OK. `expected` supplies only the number of items requested.
-fn ok_fields(
-    answer: &OkAnswer<'_>,
-    expected: &Value,
-    again: &mut BytesMut,
-) -> Result<Value, mortarmq_wire::DecodeError> {
+fn ok_fields(answer: &OkAnswer<'_>, expected: &Value, again: &mut BytesMut) -> Result<Value, DecodeError> {
     let result = answer.result;
     let count = |field: &str| expected[field].as_array().map_or(0, Vec::len);
     Ok(match answer.request_op {
@@ -235,6 +269,17 @@ fn ok_fields(
         Op::Pull => pull_ok(&PullOk::decode(result)?, again),
         Op::Credit => credit_ok(&CreditOk::decode(result)?, again),
         Op::Metadata => metadata_ok(&MetadataOk::decode(result)?, again),
+        Op::ControlAck => {
+            let ok = ControlAckOk::decode(result)?;
+            ok.encode(again);
+            position(ok.position)
+        }
+        Op::Transaction => {
+            let ok = TransactionOk::decode(result, count("codes"), count("records"))?;
+            ok.encode(again).expect("fits");
+            let (codes, unused) = (SettleOk { codes: ok.codes, position: ok.batch.position }, &mut BytesMut::new());
+            joined(settle_ok(&codes, unused), publish_batch_ok(&ok.batch, unused))
+        }
         op => panic!("{op} has no OK"),
     })
 }

@@ -169,3 +169,15 @@ fn closing_gives_back_all_but_what_is_being_settled() {
     assert_eq!(released, [id(1), id(2), id(4)]);
     assert!(held[0].is_lost() && !held[1].is_lost() && !hand_over.has_ready());
 }
+
+#[test]
+fn p8_the_rest_of_a_run_that_a_disconnect_released_is_not_dispatched() {
+    let (mut hand_over, now) = (Dispatcher::default(), Instant::now());
+    [1, 2].into_iter().for_each(|seq| hand_over.arrived(delivery(seq, seq, "a", 9), now));
+    assert_eq!(seqs(&handed(&mut hand_over)), [1]);
+    hand_over.interrupt();
+    hand_over.arrived(delivery(3, 3, "a", 9), now);
+    hand_over.settled(id(1), DeliveryId::new(1), false);
+    hand_over.arrived(delivery(2, 4, "a", 10), now);
+    assert_eq!(seqs(&handed(&mut hand_over)), [2]);
+}

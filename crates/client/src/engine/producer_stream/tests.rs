@@ -98,7 +98,7 @@ impl Bench {
         let value = self.next_value.to_be_bytes();
         self.line.publish(&Message::of(&value), &mut self.scratch, Weight::default(), sender)?;
         self.receipts.push((self.next_value, receiver));
-        self.line.pump(&mut self.link);
+        self.line.pump(&mut self.link, &BTreeMap::new());
         Ok(())
     }
 
@@ -106,7 +106,7 @@ impl Bench {
         self.link.reset(true);
         self.line.open_topic().map(super::TopicUse::ask);
         self.line.resolved(Some((7, TopicIncarnation::new(1))), &mut self.effects);
-        self.line.pump(&mut self.link);
+        self.line.pump(&mut self.link, &BTreeMap::new());
     }
 
     /// Breaks the connection and returns the requests that were in flight.
@@ -155,10 +155,10 @@ impl Bench {
             }
             Err(code) => {
                 let error = ServerError::from_answer(&ErrorAnswer::new(code, Op::Publish.number(), b"refused"));
-                self.line.answered_error(index, error, self.now, &mut self.effects);
+                self.line.answered_error(index, error, false, self.now, &mut self.effects);
             }
         }
-        self.line.pump(&mut self.link);
+        self.line.pump(&mut self.link, &BTreeMap::new());
     }
 
     /// Responds to the oldest request with the model's result.
@@ -177,7 +177,7 @@ impl Bench {
     fn pass_time(&mut self) {
         self.now += Duration::from_millis(10);
         self.line.on_timer(self.now);
-        self.line.pump(&mut self.link);
+        self.line.pump(&mut self.link, &BTreeMap::new());
     }
 
     fn serve_all(&mut self) {
@@ -262,13 +262,13 @@ fn p3_publish_refused_for_now_waits_as_long_as_the_broker_asks_and_holds_the_oth
     let (_, index) = bench.take().expect("it is sent");
     let mut answer = ErrorAnswer::new(ErrorCode::Backpressure, Op::Publish.number(), b"not now");
     answer.retry_after_ms = 700;
-    bench.line.answered_error(index, ServerError::from_answer(&answer), bench.now, &mut bench.effects);
+    bench.line.answered_error(index, ServerError::from_answer(&answer), false, bench.now, &mut bench.effects);
     bench.publish().unwrap();
     assert_eq!(bench.line.deadline(), Some(bench.now + Duration::from_millis(700)));
     for (wait_ms, sent) in [(699, &[][..]), (1, &[1, 2])] {
         bench.now += Duration::from_millis(wait_ms);
         bench.line.on_timer(bench.now);
-        bench.line.pump(&mut bench.link);
+        bench.line.pump(&mut bench.link, &BTreeMap::new());
         let numbers: Vec<u64> = bench.outgoing().iter().map(|attempt| attempt.number).collect();
         assert_eq!(numbers, sent);
     }
@@ -336,7 +336,7 @@ fn another_topic_of_the_same_name_gets_nothing() {
     bench.link.reset(true);
     bench.line.open_topic().map(super::TopicUse::ask);
     bench.line.resolved(Some((7, TopicIncarnation::new(2))), &mut bench.effects);
-    bench.line.pump(&mut bench.link);
+    bench.line.pump(&mut bench.link, &BTreeMap::new());
     assert!(bench.outgoing().is_empty());
     let outcomes: Vec<Outcome> = bench.results().into_iter().map(|(_, result)| result.unwrap_err().outcome()).collect();
     assert_eq!(outcomes, [Outcome::Unknown, Outcome::Refused]);

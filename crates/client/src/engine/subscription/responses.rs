@@ -64,17 +64,17 @@ impl Subscription {
     }
 
     /// Handles a rejected heartbeat.
-    pub(crate) fn heartbeat_refused(&mut self, error: &ServerError, now: Instant) {
+    pub(crate) fn heartbeat_refused(&mut self, error: &ServerError, now: Instant, effects: &mut Effects) {
         self.alive.answered(false);
-        self.word_refused(error, now);
+        self.word_refused(error, now, effects);
     }
 
-    /// Handles a rejected HEARTBEAT or CREDIT.
-    pub(crate) fn word_refused(&mut self, error: &ServerError, now: Instant) {
+    /// Handles a rejected HEARTBEAT, CREDIT or CONTROL_ACK.
+    pub(crate) fn word_refused(&mut self, error: &ServerError, now: Instant, effects: &mut Effects) {
         if error.known_code() == Some(ErrorCode::UnknownMember) {
-            self.join_again(now);
-        } else {
-            tracing::warn!(group = %self.settings.group, %error, "the broker rejected a heartbeat or credit update");
+            self.join_again(now, effects);
+        } else if error.known_code() != Some(ErrorCode::StaleGeneration) {
+            tracing::warn!(group = %self.settings.group, %error, "the broker rejected a request of the session");
         }
     }
 
@@ -110,7 +110,7 @@ impl Subscription {
             pull.is_sent = false;
         }
         if error.known_code() == Some(ErrorCode::UnknownMember) {
-            self.join_again(now);
+            self.join_again(now, effects);
         } else if !self.is_retried(&error, now) {
             self.pulled(Err(ClientError::from(Box::new(error))), effects);
         }
@@ -151,7 +151,7 @@ impl Subscription {
                 Outcome::Unknown => self.settles.put_back_open(items, effects),
             }
             if is_member_lost {
-                self.join_again(now);
+                self.join_again(now, effects);
             }
         } else {
             let error = ClientError::from(Box::new(error));
@@ -224,13 +224,14 @@ impl Subscription {
 
     /// Handles a subscription handle that the broker no longer knows. Handles end with the connection or with a change
     /// of leader, but the session may survive. The consumer resumes it after a backoff, and rejoins if that fails.
-    fn join_again(&mut self, now: Instant) {
+    pub(super) fn join_again(&mut self, now: Instant, effects: &mut Effects) {
         if self.closing.as_ref().is_some_and(|closing| closing.is_leave_sent) {
             // The consumer is leaving: an open pull fails with this error before the response to the leave arrives.
             return;
         }
         if self.member.take().is_some() {
             self.heartbeat_at = None;
+            self.lose_partitions(effects);
             let wait = self.backoff.next_wait();
             self.pause_until(now + wait);
         }

@@ -3,6 +3,7 @@
 use std::time::Duration;
 
 use mortarmq_wire::ops::{StartPolicy, Subscribe};
+use serde_json::Value;
 
 use crate::options::ConsumerOptions;
 
@@ -10,6 +11,7 @@ use crate::options::ConsumerOptions;
 #[derive(Debug)]
 pub(crate) struct Settings {
     pub(super) group: String,
+    pub(super) is_exclusive: bool,
     pub(super) options: Vec<u8>,
     pub(super) start: StartPolicy,
     pub(super) credit_count: u16,
@@ -24,24 +26,25 @@ impl Settings {
     }
 
     pub(crate) fn new(group: &str, options: ConsumerOptions) -> Self {
+        // Invalid JSON is left for the broker to reject.
+        let given: Value = serde_json::from_str(&options.options_json).unwrap_or_default();
         Self {
             group: group.to_owned(),
+            is_exclusive: given["type"] == "exclusive",
             start: options.start,
             credit_count: options.credit_messages.unwrap_or(Subscribe::GROUP_CREDIT_COUNT),
             credit_bytes: options.credit_bytes.unwrap_or(Subscribe::GROUP_CREDIT_BYTES),
             is_renewing: options.renew,
-            heartbeat_every: Duration::from_millis(session_ms(&options.options_json) / 3),
+            heartbeat_every: Duration::from_millis(session_ms(&given) / 3),
             options: options.options_json.into_bytes(),
         }
     }
 }
 
 /// The session timeout from the options, or else the shortest that a group can have. The SUB response does not include
-/// the group's timeout, and a consumer that heartbeats too rarely loses its leases. Invalid JSON is left for the broker
-/// to reject.
-fn session_ms(options_json: &str) -> u64 {
-    let options: Option<serde_json::Value> = serde_json::from_str(options_json).ok();
-    let asked = options.and_then(|options| options.get("session_ms")?.as_u64());
+/// the group's timeout, and a consumer that heartbeats too rarely loses its leases.
+fn session_ms(options: &Value) -> u64 {
+    let asked = options["session_ms"].as_u64();
     asked.unwrap_or(SHORTEST_SESSION_MS).clamp(MIN_SESSION_MS, MAX_SESSION_MS)
 }
 

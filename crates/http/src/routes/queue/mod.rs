@@ -1,11 +1,13 @@
-//! The routes of the work queue: produce, consume and ack.
+//! The routes of the work queue: produce, consume, ack and transaction.
 
 pub(crate) mod ack;
+mod batch;
 pub(crate) mod consume;
 mod handle;
 mod options;
 pub(crate) mod produce;
 pub(crate) mod produce_batch;
+pub(crate) mod transaction;
 
 use axum::response::Response;
 use mortarmq_shard::queue::QUEUE_GROUP;

@@ -93,16 +93,21 @@ pub(super) fn stored_headers(headers: &HeaderMap) -> Vec<(Bytes, Bytes)> {
     headers.iter().filter_map(stored).collect()
 }
 
+pub(super) fn refuse_if_draining(node: &Context) -> Result<(), Refusal> {
+    if node.api.process.is_draining() {
+        let text = "this node is being decommissioned and takes no new produce; nothing was stored: use another node";
+        return Err(Refusal::new(mortarmq_node::ErrorCode::ReadOnlyDegraded, text));
+    }
+    Ok(())
+}
+
 /// Publishes, and counts the result.
 pub(super) async fn publish(
     node: &Context,
     topic: &str,
     publish: Publish,
 ) -> Result<(Position, Vec<Published>), Refusal> {
-    if node.api.process.is_draining() {
-        let text = "this node is being decommissioned and takes no new produce; nothing was stored: use another node";
-        return Err(Refusal::new(mortarmq_node::ErrorCode::ReadOnlyDegraded, text));
-    }
+    refuse_if_draining(node)?;
     let (position, published) = node.queue().publish(&node.caller, topic, &publish).await?;
     let deduplicated = published.iter().filter(|message| message.deduplicated).count();
     let plain =

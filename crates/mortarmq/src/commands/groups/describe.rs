@@ -1,6 +1,6 @@
-//! `groups describe TOPIC/GROUP`: prints one row per consumer.
+//! `groups describe TOPIC/GROUP`: prints a group's consumers, and in an exclusive group their partitions.
 
-use mortarmq_admin_api::GroupView;
+use mortarmq_admin_api::{AssignmentView, GroupView, MemberView};
 
 use super::{PathName, path_name};
 use crate::admin::{Admin, AdminArgs, Route};
@@ -9,7 +9,8 @@ use crate::output::{Cell, RowArgs, Rows};
 
 /// List a group's consumers
 ///
-/// Columns: member, assignment_epoch and ownership_epoch (both unused), lag (of the whole group).
+/// Columns: member, assignment_epoch, ownership_epoch, lag. A shared group has no epochs, and lag is that of the whole group. An
+/// exclusive group has a row for each partition, and two more columns: partition and state (owned, revoking or unowned).
 #[derive(Debug, clap::Args)]
 #[command(after_help = "Examples:\n  mortarmq groups describe orders/billing")]
 pub(crate) struct Args {
@@ -28,7 +29,10 @@ pub(crate) fn run(args: &Args) -> Result<(), Failure> {
     let PathName { topic, group } = &args.path;
     let route = Route { path: &["v1", "topics", topic, "groups", group], query: &[] };
     let found: GroupView = Admin::new(&args.admin)?.get_of_topic(topic, route)?;
-    let mut rows = Rows::listed(&["member", "assignment_epoch", "ownership_epoch", "lag"], args.rows);
+    if let Some(assignment) = &found.assignment {
+        return print_owners(assignment, &found.members, args.rows);
+    }
+    let mut rows = Rows::listed(&COLUMNS[..4], args.rows);
     let mut members: Vec<Cell> = found.members.into_iter().map(|member| Cell::Text(member.member)).collect();
     if members.is_empty() {
         members.push(Cell::Absent);
@@ -38,3 +42,38 @@ pub(crate) fn run(args: &Args) -> Result<(), Failure> {
     }
     rows.finish()
 }
+
+/// Prints one row per partition, and then one for each consumer that has none.
+fn print_owners(assignment: &AssignmentView, members: &[MemberView], args: RowArgs) -> Result<(), Failure> {
+    let (mut rows, epoch) = (Rows::listed(COLUMNS, args), || Cell::Number(assignment.assignment_epoch.into()));
+    for owner in &assignment.partitions {
+        let state = match (&owner.member, owner.revoking) {
+            (None, _) => "unowned",
+            (Some(_), true) => "revoking",
+            (Some(_), false) => "owned",
+        };
+        rows.push(vec![
+            Cell::text(owner.member.as_deref()),
+            epoch(),
+            Cell::number(owner.member.as_ref().map(|_| owner.ownership_epoch)),
+            Cell::Number(owner.lag),
+            Cell::Number(owner.partition.into()),
+            Cell::Text(state.to_owned()),
+        ])?;
+    }
+    for MemberView { member, .. } in members {
+        if !assignment.partitions.iter().any(|owner| owner.member.as_ref() == Some(member)) {
+            rows.push(vec![
+                Cell::Text(member.clone()),
+                epoch(),
+                Cell::Absent,
+                Cell::Absent,
+                Cell::Absent,
+                Cell::Absent,
+            ])?;
+        }
+    }
+    rows.finish()
+}
+
+const COLUMNS: &[&str] = &["member", "assignment_epoch", "ownership_epoch", "lag", "partition", "state"];

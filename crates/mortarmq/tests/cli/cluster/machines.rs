@@ -3,6 +3,7 @@
 use std::collections::BTreeMap;
 use std::path::PathBuf;
 
+use mortarmq_client::{Client, ClientOptions, ReconnectOptions};
 use serde_json::{Value, json};
 
 use super::{LONG, SECRET};
@@ -120,4 +121,10 @@ impl Machines {
             (list.stderr.is_empty() && found.eq(voters.iter().map(|node| (Some(*node), true)))).then_some(())
         });
     }
+}
+
+/// Connects a client that finds a new leader quickly.
+pub(super) async fn connect(servers: &str) -> Client {
+    let reconnect = ReconnectOptions { initial_ms: 10, max_ms: 50, give_up_after: Some(LONG) };
+    Client::connect(ClientOptions { reconnect, ..ClientOptions::to(servers) }).await.expect("a node is up")
 }

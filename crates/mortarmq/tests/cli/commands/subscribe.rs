@@ -95,3 +95,23 @@ fn reading_can_start_at_the_tail_and_show_headers() {
     let row = broker.rows(&["sub", "orders", "-g", "g", "-n", "1", "--json", "--show-headers"]);
     assert!(row.contains("\"sequence\":4,") && row.contains(r#""headers":[{"name":"a","value":"b"},"#), "{row}");
 }
+
+#[test]
+fn an_exclusive_group_shows_its_owners_and_admits_only_exclusive_consumers() {
+    let (_folder, broker) = broker_with_topic(&[]);
+    let mut member = broker.command(&["sub", "orders", "-g", "g", "--exclusive", "-n", "1", "--timeout", "60s"]);
+    let member = member.stdout(Stdio::piped()).spawn().unwrap();
+    let states = || {
+        let rows = broker.run(&["groups", "describe", "orders/g"]).stdout;
+        let mut states: Vec<_> = rows.lines().map(|row| row.split('\t').nth(5).unwrap().to_owned()).collect();
+        states.dedup();
+        states
+    };
+    wait_for(Duration::from_secs(30), || (states() == ["owned"]).then_some(()));
+    let shared = broker.run(&["sub", "orders", "-g", "g", "-n", "1", "--timeout", "5s"]);
+    assert!(shared.code == Some(4) && shared.stderr.contains("exclusive"), "{shared:?}");
+
+    broker.rows(&["pub", "orders", "hello"]);
+    assert!(member.wait_with_output().unwrap().stdout.ends_with(b"hello\n"));
+    assert_eq!((states(), counters(&broker)), (vec!["unowned".to_owned()], "1 0 0 0".to_owned()));
+}

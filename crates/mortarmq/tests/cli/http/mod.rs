@@ -16,6 +16,7 @@ mod produce;
 mod schemas;
 mod summary;
 mod topics;
+mod transactions;
 mod users;
 
 use std::time::{Duration, Instant};

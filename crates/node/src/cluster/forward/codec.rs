@@ -227,6 +227,8 @@ fn put_request(out: &mut BytesMut, request: &Request) {
         | Request::Pull { .. }
         | Request::Settle { .. }
         | Request::SettleGroup { .. }
+        | Request::Transaction { .. }
+        | Request::ConfirmNotice { .. }
         | Request::Heartbeat { .. }) => panic!("{other:?} is not forwarded"),
     }
 }

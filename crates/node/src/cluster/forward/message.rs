@@ -62,6 +62,8 @@ pub(crate) fn forwardable(request: &Request) -> Option<bool> {
         | Request::Pull { .. }
         | Request::Settle { .. }
         | Request::SettleGroup { .. }
+        | Request::Transaction { .. }
+        | Request::ConfirmNotice { .. }
         | Request::Heartbeat { .. } => None,
     }
 }

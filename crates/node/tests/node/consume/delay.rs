@@ -27,6 +27,7 @@ fn restarted(rig: &Rig) -> Rig {
 /// Joins with a session that outlives the pauses of these tests.
 fn join(rig: &mut Rig, topic: TopicIncarnation, group: &str, subscription: u16, window: u16) {
     let subscribe = Subscribe {
+        is_exclusive: false,
         topic,
         group: group.to_owned(),
         start: StartPolicy::Earliest,

@@ -21,6 +21,7 @@ struct Worker {
 
 fn subscribe(topic: TopicIncarnation, member: u64, window: u16, options: &str) -> Request {
     Request::Subscribe(Subscribe {
+        is_exclusive: false,
         topic,
         group: "billing".to_owned(),
         start: StartPolicy::Earliest,

@@ -34,6 +34,7 @@ fn resume(topic: TopicIncarnation, subscription: u16, secret: u64, held: &[&Deli
     let options =
         format!("{{\"resume\":{{\"member_id\":{MEMBER},\"secret\":{secret},\"held\":[{}]}}}}", held.join(","));
     Request::Subscribe(Subscribe {
+        is_exclusive: false,
         topic,
         group: "billing".to_owned(),
         start: StartPolicy::Earliest,
@@ -50,7 +51,7 @@ fn resume(topic: TopicIncarnation, subscription: u16, secret: u64, held: &[&Deli
 /// Resumes the member on a connection, and expects OK with the original member ID and secret.
 fn resumed(rig: &mut Rig, connection: ConnectionId, topic: TopicIncarnation, held: &[&Delivery]) {
     let replies = rig.ask(connection, vec![resume(topic, 1, MEMBER, held)]).expect("no crash");
-    let Ok(Response::Subscribed { subscription: 1, member, secret: MEMBER }) = replies[0].result else {
+    let Ok(Response::Subscribed { subscription: 1, member, secret: MEMBER, .. }) = replies[0].result else {
         panic!("a resume repeats member and secret: {replies:?}")
     };
     assert_eq!(member, MemberId::new(MEMBER));

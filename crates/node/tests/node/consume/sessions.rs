@@ -23,6 +23,7 @@ fn rig() -> (MemoryDisk, Rig, TopicIncarnation) {
 /// A join with message and byte windows.
 fn join(topic: TopicIncarnation, subscription: u16, (messages, bytes): (u16, u32), options: &str) -> Request {
     Request::Subscribe(Subscribe {
+        is_exclusive: false,
         topic,
         group: "billing".to_owned(),
         start: StartPolicy::Earliest,

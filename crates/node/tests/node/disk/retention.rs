@@ -31,6 +31,7 @@ fn rig_with(options: RigOptions, settings: &str) -> (Rig, TopicIncarnation) {
 /// Joins with a session and leases that outlive the pauses of these tests.
 fn join(rig: &mut Rig, topic: TopicIncarnation, group: &str, subscription: u16, window: u16) {
     let subscribe = Subscribe {
+        is_exclusive: false,
         topic,
         group: group.to_owned(),
         start: StartPolicy::Earliest,
@@ -169,6 +170,7 @@ fn p5_what_a_consumer_holds_stays_with_its_file_until_it_is_done() {
     let mut rig = Rig::start(&rig.disk.after_process_kill(), options).expect("a kill loses nothing written");
     rig.connect(CONNECTION);
     let resume = Subscribe {
+        is_exclusive: false,
         topic,
         group: "billing".to_owned(),
         start: StartPolicy::Earliest,

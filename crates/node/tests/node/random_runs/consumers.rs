@@ -101,6 +101,7 @@ impl RandomRun {
             },
         );
         let request = Request::Subscribe(Subscribe {
+            is_exclusive: false,
             topic: path.0,
             group: path.1.clone(),
             start: StartPolicy::Earliest,

@@ -74,6 +74,7 @@ impl RandomRun {
         open.last_subscription += 1;
         let handle = open.last_subscription;
         let request = Request::Subscribe(Subscribe {
+            is_exclusive: false,
             topic: path.0,
             group: path.1.clone(),
             start: StartPolicy::Earliest,

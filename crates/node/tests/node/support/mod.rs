@@ -293,7 +293,7 @@ impl Rig {
                 Output::Replies { connection, replies } => {
                     self.replies.entry(connection).or_default().extend(replies);
                 }
-                Output::Deliveries { connection, subscription, messages } => {
+                Output::Deliveries { connection, subscription, messages, .. } => {
                     self.deliveries.extend(messages.into_iter().map(|message| (connection, subscription, message)));
                 }
                 Output::PullEnded { connection, subscription, result, .. } => {
@@ -320,6 +320,7 @@ impl Rig {
                 Output::DelaysAdvanced { ms } => self.delays_advanced_ms += ms,
                 Output::GroupExpired { topic, group, dropped } => self.expired.push((topic, group, dropped)),
                 Output::SendPeer { .. }
+                | Output::Notice { .. }
                 | Output::SendForward { .. }
                 | Output::SendCalls { .. }
                 | Output::SendCatchUp { .. }
@@ -537,6 +538,7 @@ impl Rig {
 /// A request that joins a group with a window.
 pub(crate) fn subscribe(topic: TopicIncarnation, group: &str, subscription: u16, member: u64, window: u16) -> Request {
     Request::Subscribe(Subscribe {
+        is_exclusive: false,
         topic,
         group: group.to_owned(),
         start: StartPolicy::Earliest,

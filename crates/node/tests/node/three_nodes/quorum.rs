@@ -115,6 +115,8 @@ fn a_follower_that_is_not_brought_up_is_named_and_is_no_part_of_a_majority_that_
     world.net.cut(Shape::Alone(third));
     world.run_for(400);
     assert_eq!(world.node(leader).expect("it runs").quorum_state(), 2, "read-only");
+    // Until the third node notices the cut, it forwards publishes and cannot know their outcome.
+    world.run_for(2500);
     let unknown = world.record.reached.get("publish unknown").copied();
     world.add_client(|me| Client::Producer(Producer::new(me, leader, topic, 9, 5000)));
     world.run_for(6000);
@@ -255,6 +257,7 @@ fn with_member(seed: u64) -> (World, TopicIncarnation, usize, ConnectionId) {
     let leader = world.wait_for_leader();
     let connection = world.connect(usize::MAX, leader).expect("it runs");
     let join = Request::Subscribe(Subscribe {
+        is_exclusive: false,
         topic,
         group: "workers".to_owned(),
         start: StartPolicy::Earliest,

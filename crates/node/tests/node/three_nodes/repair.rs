@@ -199,6 +199,7 @@ fn dead_letter(
 ) {
     let connection = world.connect(usize::MAX, leader).expect("it runs");
     let subscribe = Request::Subscribe(Subscribe {
+        is_exclusive: false,
         topic,
         group: "workers".to_owned(),
         start: StartPolicy::Earliest,

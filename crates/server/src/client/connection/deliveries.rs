@@ -3,6 +3,7 @@
 use std::collections::{BTreeMap, VecDeque};
 
 use mortarmq_node::{Delivery, ErrorCode, Failure, Reply, Unsent};
+use mortarmq_shard::Notice;
 use mortarmq_types::{MonotonicTime, Position};
 
 use super::outbox::Outbox;
@@ -24,7 +25,9 @@ pub(super) struct Backlog {
 #[derive(Debug)]
 enum Step {
     Replies(VecDeque<Reply>),
-    Deliveries(u16, VecDeque<Delivery>),
+    /// The subscription, the ownership epoch and the messages.
+    Deliveries(u16, u64, VecDeque<Delivery>),
+    Notice(u16, Notice),
     PullEnded(u16, Position, Result<u16, Failure>),
 }
 
@@ -36,8 +39,8 @@ impl Backlog {
     /// The size of the records that wait here.
     pub(super) fn record_bytes(&self) -> usize {
         let bytes = |step: &Step| match step {
-            Step::Deliveries(_, messages) => messages.iter().map(|message| message.record.body().len()).sum(),
-            Step::Replies(_) | Step::PullEnded(..) => 0,
+            Step::Deliveries(.., messages) => messages.iter().map(|message| message.record.body().len()).sum(),
+            Step::Replies(_) | Step::Notice(..) | Step::PullEnded(..) => 0,
         };
         self.steps.iter().map(bytes).sum()
     }
@@ -46,7 +49,10 @@ impl Backlog {
     pub(super) fn push(&mut self, message: ToConnection) {
         self.steps.push_back(match message {
             ToConnection::Replies(replies) => Step::Replies(replies.into()),
-            ToConnection::Deliveries { subscription, messages } => Step::Deliveries(subscription, messages.into()),
+            ToConnection::Deliveries { subscription, ownership_epoch, messages } => {
+                Step::Deliveries(subscription, ownership_epoch, messages.into())
+            }
+            ToConnection::Notice { subscription, notice } => Step::Notice(subscription, notice),
             ToConnection::PullEnded { subscription, position, result } => {
                 Step::PullEnded(subscription, position, result)
             }
@@ -77,7 +83,10 @@ impl Backlog {
                     }
                 }
             }
-            Step::Deliveries(subscription, messages) => {
+            Step::Notice(subscription, notice) => {
+                responses::write_notice(session, *subscription, notice, outbox.answers());
+            }
+            Step::Deliveries(subscription, ownership_epoch, messages) => {
                 let now = clock.monotonic();
                 while let Some(delivery) = messages.pop_front() {
                     if session.stage == Stage::Ending && !session.expected.has_pulls() {
@@ -88,7 +97,7 @@ impl Backlog {
                     if now >= delivery.send_before {
                         self.unsent.entry(*subscription).or_default().push(unsent(&delivery));
                     } else {
-                        write_delivery(session, outbox, *subscription, &delivery, now);
+                        write_delivery(session, outbox, (*subscription, *ownership_epoch), &delivery, now);
                         let written = self.written.entry(*subscription).or_default();
                         *written = written.saturating_add(1);
                     }
@@ -118,7 +127,9 @@ impl Backlog {
     pub(super) fn end(&mut self, session: &mut Session, outbox: &mut Outbox) {
         for step in self.steps.drain(..) {
             match step {
-                Step::Deliveries(subscription, messages) => {
+                // The member gets its notices again when it resumes.
+                Step::Notice(..) => {}
+                Step::Deliveries(subscription, _, messages) => {
                     self.unsent.entry(subscription).or_default().extend(messages.iter().map(unsent));
                 }
                 Step::Replies(replies) => {
@@ -153,14 +164,14 @@ fn counted(written: &mut BTreeMap<u16, u16>, subscription: u16, result: Result<u
 fn write_delivery(
     session: &mut Session,
     outbox: &mut Outbox,
-    subscription: u16,
+    (subscription, ownership_epoch): (u16, u64),
     delivery: &Delivery,
     now: MonotonicTime,
 ) {
     session.ack_latency.handle_sent(delivery.delivery_id, delivery.published_at);
     let handle = session.handles.handle_of(delivery.topic).expect("SUB referred to the topic by its handle");
     outbox.push_message(subscription, unsent(delivery), delivery.send_before, |out| {
-        responses::write_message(handle, subscription, delivery, now, out);
+        responses::write_message(handle, (subscription, ownership_epoch), delivery, now, out);
     });
 }
 

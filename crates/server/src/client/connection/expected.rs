@@ -16,6 +16,8 @@ pub(crate) struct Expected {
 #[derive(Clone, Copy, Debug)]
 struct ResponseSlot {
     op: u8,
+    /// The number of items of a TXN, whose response has a code for each.
+    acks: u16,
     bytes: u32,
     read_at: Instant,
 }
@@ -38,8 +40,18 @@ impl Expected {
     /// Records a request that was passed to the node. `op` is the raw op and `bytes` the size of its frame.
     pub(crate) fn push(&mut self, op: u8, bytes: usize) {
         let bytes = u32::try_from(bytes).expect("a frame has at most 16 MiB");
-        self.places.push_back(ResponseSlot { op, bytes, read_at: self.read_at });
+        self.places.push_back(ResponseSlot { op, acks: 0, bytes, read_at: self.read_at });
         self.bytes += u64::from(bytes);
+    }
+
+    /// Records that the latest request is a TXN with this many items.
+    pub(crate) fn note_acks(&mut self, acks: u16) {
+        self.places.back_mut().expect("the request was pushed").acks = acks;
+    }
+
+    /// The number of items of the oldest outstanding request, if it is a TXN.
+    pub(crate) fn oldest_acks(&self) -> usize {
+        self.places.front().map_or(0, |place| place.acks.into())
     }
 
     /// Removes the oldest outstanding request and returns its op.

@@ -5,6 +5,7 @@ use std::time::Instant;
 use bytes::{Buf, BytesMut};
 use mortarmq_node::{Failure, Request};
 use mortarmq_types::NodeId;
+use mortarmq_wire::ops::{ControlAck, Transaction};
 use mortarmq_wire::{DecodeError, ErrorCode, Op, Split, split_frame};
 
 use super::requests;
@@ -92,16 +93,30 @@ pub(crate) const OP_AT: usize = 4;
 const EARLY_FRAME_BYTES: usize = 66 << 10;
 
 fn take_frame(session: &mut Session, op: u8, payload: &[u8], frame_bytes: usize, out: &mut BytesMut) {
-    use mortarmq_wire::Request as Wire;
     let is_early = session.stage == Stage::BeforeConnect;
     if is_early && Op::from_number(op).is_some_and(|op| !op.allowed_before_connect()) {
         return session.refuse(op, frame_bytes, not_authenticated());
     }
-    let request = match Wire::decode(op, payload) {
-        Ok(request) => request,
-        Err(error) => return session.refuse(op, frame_bytes, failure_of(&error)),
-    };
-    match request {
+    if let Err(error) = take_request(session, op, payload, frame_bytes, out) {
+        session.refuse(op, frame_bytes, failure_of(&error));
+    }
+}
+
+fn take_request(
+    session: &mut Session,
+    op: u8,
+    payload: &[u8],
+    frame_bytes: usize,
+    out: &mut BytesMut,
+) -> Result<(), DecodeError> {
+    use mortarmq_wire::Request as Wire;
+    if op == Op::Transaction.number() {
+        return Transaction::decode(payload).map(|both| requests::publish::transaction(session, frame_bytes, &both));
+    }
+    if op == Op::ControlAck.number() {
+        return ControlAck::decode(payload).map(|ack| requests::consume::control_ack(session, frame_bytes, &ack));
+    }
+    match Wire::decode(op, payload)? {
         Wire::Publish(publish) => requests::publish::one(session, frame_bytes, &publish),
         Wire::PublishBatch(batch) => requests::publish::batch(session, frame_bytes, &batch),
         Wire::Settle(settle) => requests::settle::many(session, frame_bytes, &settle),
@@ -117,6 +132,7 @@ fn take_frame(session: &mut Session, op: u8, payload: &[u8], frame_bytes: usize,
         Wire::Connect(connect) => requests::connect(session, frame_bytes, &connect),
         Wire::ClientError => {}
     }
+    Ok(())
 }
 
 pub(super) fn failure_of(error: &DecodeError) -> Failure {

@@ -3,12 +3,13 @@
 use bytes::BytesMut;
 use mortarmq_node::views::MetadataView;
 use mortarmq_node::{Delivery, ErrorCode, Failure, Outcome, Reply, Response, settle_code};
-use mortarmq_shard::{Published, SettleCode};
+use mortarmq_shard::{Notice, Published, SettleCode};
 use mortarmq_types::{MonotonicTime, Position, TopicIncarnation};
-use mortarmq_wire::frame::WIRE_VERSION;
+use mortarmq_wire::frame::{MAX_BATCH_ITEMS, WIRE_VERSION};
 use mortarmq_wire::ops::{
-    AckOk, ConnectOk, CreditOk, DeclareOk, ErrorAnswer, HeartbeatOk, ItemCode, Message, MetadataNode, MetadataOk,
-    MetadataTopic, NackOk, PingOk, PublishBatchOk, PublishOk, PullOk, RecordOk, SettleOk, SubscribeOk, TopicState,
+    AckOk, ConnectOk, ControlAckOk, CreditOk, DeclareOk, ErrorAnswer, HeartbeatOk, ItemCode, Message, MetadataNode,
+    MetadataOk, MetadataTopic, NackOk, NoticeKind, PingOk, PublishBatchOk, PublishOk, PullOk, RecordOk, SettleOk,
+    SubscribeOk, TopicState, TransactionOk,
 };
 use mortarmq_wire::{EncodeError, List, Op, RecordBody};
 
@@ -26,10 +27,10 @@ pub(crate) enum AfterResponse {
 
 /// Appends the response to the oldest outstanding request.
 pub(crate) fn write_reply(session: &mut Session, reply: Reply, out: &mut BytesMut) -> AfterResponse {
-    let op = session.expected.pop();
+    let (acks, op) = (session.expected.oldest_acks(), session.expected.pop());
     let position = reply.position;
     let failure = match reply.result {
-        Ok(answer) => match write_answer(session, op, position, answer, out) {
+        Ok(answer) => match write_answer(session, (op, acks), position, answer, out) {
             Ok(()) => {
                 count(session, op, None);
                 return AfterResponse::GoesOn;
@@ -67,7 +68,7 @@ pub(crate) fn write_pull_end(
 /// If the record's body does not parse: only parsed bodies are stored, and the checksum was verified.
 pub(crate) fn write_message(
     handle: u16,
-    subscription: u16,
+    (subscription, ownership_epoch): (u16, u64),
     delivery: &Delivery,
     now: MonotonicTime,
     out: &mut BytesMut,
@@ -82,7 +83,7 @@ pub(crate) fn write_message(
         seq: delivery.seq,
         delivery_id: delivery.delivery_id,
         attempt: delivery.attempt,
-        ownership_epoch: 0,
+        ownership_epoch,
         producer_id: record.producer_id,
         producer_seq: record.producer_seq,
         body,
@@ -95,9 +96,33 @@ pub(crate) fn write_message(
     message.encode(out);
 }
 
+/// Appends a NOTICE frame.
+pub(crate) fn write_notice(session: &mut Session, subscription_id: u16, notice: &Notice, out: &mut BytesMut) {
+    let Notice { member: member_id, partition, ownership_epoch, membership_epoch, assignment_epoch, .. } = *notice;
+    let Some(subscription) = session.subscriptions.get(&subscription_id) else { return };
+    let topic_id = session.handles.handle_of(subscription.topic).expect("SUB referred to the topic by its handle");
+    let kind = match notice.kind {
+        mortarmq_shard::NoticeKind::Assign => NoticeKind::Assign,
+        mortarmq_shard::NoticeKind::Revoke => NoticeKind::Revoke,
+    };
+    let notice_id = kind.notice_id(ownership_epoch);
+    mortarmq_wire::ops::Notice {
+        notice_id,
+        kind,
+        subscription_id,
+        membership_epoch,
+        assignment_epoch,
+        ownership_epoch,
+        topic_id,
+        partition,
+        member_id,
+    }
+    .encode(out);
+}
+
 fn write_answer(
     session: &mut Session,
-    op: u8,
+    (op, acks): (u8, usize),
     position: Position,
     answer: Response,
     out: &mut BytesMut,
@@ -109,7 +134,7 @@ fn write_answer(
             }
             published_ok(published, position).encode(out);
         }
-        Response::PublishedBatch(records) => return write_batch(&records, position, out),
+        Response::PublishedBatch(records) => return write_batch(acks, &records, position, out),
         Response::Settled(codes) => return write_settled(op, &codes, position, out),
         Response::Pong if op == Op::Connect.number() => return write_connected(&session.identity, out),
         Response::Pong => PingOk.encode(out),
@@ -122,11 +147,10 @@ fn write_answer(
             DeclareOk { topic_id: 0, partition_count: 0, existed, incarnation, position }.encode(out);
         }
         Response::Metadata(view) => return write_metadata(session, &view, position, out),
-        Response::Subscribed { subscription, member, secret } => {
+        Response::Subscribed { subscription, member, secret, epochs: (membership_epoch, assignment_epoch) } => {
             if let Some(known) = session.subscriptions.get_mut(&subscription) {
                 known.member = Some(member);
             }
-            let (membership_epoch, assignment_epoch) = (0, 0);
             let (subscription_id, member_id) = (subscription, member);
             SubscribeOk { subscription_id, member_id, membership_epoch, assignment_epoch, secret, position }
                 .encode(out);
@@ -142,6 +166,7 @@ fn write_answer(
             };
             answer.encode(out);
         }
+        Response::Heartbeat if op == Op::ControlAck.number() => ControlAckOk { position }.encode(out),
         Response::Heartbeat => HeartbeatOk { position }.encode(out),
     }
     Ok(())
@@ -159,12 +184,20 @@ fn published_ok(published: Published, position: Position) -> PublishOk {
     PublishOk { seq, position, deduplicated, partition }
 }
 
-fn write_batch(records: &[Published], position: Position, out: &mut BytesMut) -> Result<(), Failure> {
+/// Appends the response to a TXN, or to a PUB_BATCH if there are no acks.
+fn write_batch(acks: usize, records: &[Published], position: Position, out: &mut BytesMut) -> Result<(), Failure> {
     let records: Vec<RecordOk> = records
         .iter()
         .map(|record| RecordOk { partition: record.partition, seq: record.seq, deduplicated: record.deduplicated })
         .collect();
-    PublishBatchOk { records: List::from(&records[..]), position }.encode(out).map_err(unfit)
+    let batch = PublishBatchOk { records: List::from(&records[..]), position };
+    static CODES: [ItemCode; MAX_BATCH_ITEMS] = [ItemCode::OK; MAX_BATCH_ITEMS];
+    let encoded = if acks == 0 {
+        batch.encode(out)
+    } else {
+        TransactionOk { codes: List::from(&CODES[..acks]), batch }.encode(out)
+    };
+    encoded.map_err(unfit)
 }
 
 /// SETTLE returns a code per delivery. For ACK and NACK, the single code is the response.

@@ -33,7 +33,7 @@ impl Relay {
 /// Whether the route belongs to this node itself, or to the work queue, which waits for the upgrade to complete.
 fn is_served_here(method: &Method, path: &str) -> bool {
     let action = path.strip_prefix("/v1/topics/").and_then(|rest| rest.split_once('/')).map(|(_, action)| action);
-    matches!(action, Some("produce" | "produce/batch" | "consume" | "ack" | "schema"))
+    matches!(action, Some("produce" | "produce/batch" | "consume" | "ack" | "transaction" | "schema"))
         || (method, path) == (&Method::POST, "/v1/topics")
         || path.starts_with("/v1/users")
         || path == "/v1/whoami"

@@ -42,7 +42,15 @@ impl Moving {
     pub(crate) fn target(&self, op: u8) -> Option<NodeId> {
         let needs_leader = matches!(
             Op::from_number(op)?,
-            Op::Subscribe | Op::Credit | Op::Pull | Op::Settle | Op::Ack | Op::Nack | Op::Heartbeat
+            Op::Subscribe
+                | Op::Credit
+                | Op::Pull
+                | Op::Settle
+                | Op::Ack
+                | Op::Nack
+                | Op::Heartbeat
+                | Op::Transaction
+                | Op::ControlAck
         );
         if needs_leader { self.relay.leader() } else { None }
     }

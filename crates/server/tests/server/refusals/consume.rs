@@ -9,7 +9,7 @@ use mortarmq_wire::ErrorCode::{
 use mortarmq_wire::Op;
 use mortarmq_wire::ops::{Credit, CreditMode, HeartbeatState, Pull, StartPolicy, Subscribe, SubscribeOk};
 
-use crate::refusals::{Node, Row, closing, frame, refused, with_byte};
+use crate::refusals::{Node, Row, closing, frame, raw, refused, with_byte};
 use crate::support::{
     Client, heartbeat_frame, publish_frame, pull_of, resume_options, subscribe_frame, subscribe_frame_with,
 };
@@ -40,10 +40,14 @@ pub(crate) const ROWS: &[Row] = &[
             (client, frame(|out| subscribe.encode(out).expect("it fits")))
         },
     ),
-    refused("an exclusive group", InvalidTopic, Op::Subscribe, &["exclusive", "bit 0"], |node| {
+    refused("options that contradict the exclusive flag", InvalidTopic, Op::Subscribe, &["type", "bit 0"], |node| {
         let (client, topic) = node.with_topic("one");
-        let subscribe = subscribe(topic, StartPolicy::Earliest, false);
+        let subscribe =
+            Subscribe { options: br#"{"type":"shared"}"#, ..subscribe(topic, StartPolicy::Earliest, false) };
         (client, frame(|out| subscribe.encode(out).expect("it fits")))
+    }),
+    refused("a CONTROL_ACK without a subscription", UnknownMember, Op::ControlAck, &["subscription 0"], |node| {
+        (node.client(), raw(0x0E, &[0; 28]))
     }),
     refused("a group's name with a slash", InvalidTopic, Op::Subscribe, &["group name", "1 to 200"], |node| {
         let (client, topic) = node.with_topic("one");

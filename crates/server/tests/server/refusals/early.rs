@@ -28,10 +28,7 @@ pub(crate) const ROWS: &[Row] = &[
     closing("an op of servers", UnknownOp, Op::Message as u8, &["MSG"], |node| (node.client(), raw(0x0A, b""))),
     closing("OK from a client", UnknownOp, Op::Ok as u8, &["OK"], |node| (node.client(), raw(0x09, b""))),
     closing("NOTICE from a client", UnknownOp, Op::Notice as u8, &["NOTICE"], |node| (node.client(), raw(0x0D, b""))),
-    closing("CONTROL_ACK, which is not there yet", UnknownOp, Op::ControlAck as u8, &["CONTROL_ACK"], |node| {
-        (node.client(), raw(0x0E, &[0; 40]))
-    }),
-    closing("TXN, which is not there yet", UnknownOp, Op::Transaction as u8, &["TXN"], |node| {
+    closing("a TXN without items", MalformedPayload, Op::Transaction as u8, &["TXN item count"], |node| {
         (node.client(), raw(0x13, &[0; 40]))
     }),
     closing("another version", UnsupportedVersion, 1, &["version 1", "requested 2", "upgrade"], |node| {

@@ -2,9 +2,9 @@
 
 use crate::command::{
     Batch, BatchBuilder, BatchTime, ChangeGroup, ChangeQueue, ChangeTopic, ChangeUser, Command, CommandError,
-    CreateGroup, CreateQueue, CreateTopic, DeadLetter, Deliver, DropDead, EndMember, Feed, Grant, IndexRange,
-    JoinGroup, NewLink, NextSchema, PublishExtras, PublishRunBuilder, Redrive, ResumeMember, SeekTarget, Settle,
-    SettleItem, SettleKind, StartPolicy, Take, Times, Trim, UserChange,
+    CreateGroup, CreateQueue, CreateTopic, DeadLetter, Deliver, DropDead, EndMember, EndRevocation, Feed, Grant,
+    IndexRange, JoinGroup, NewLink, NextSchema, PublishExtras, PublishRunBuilder, Redrive, ResumeMember, SeekTarget,
+    Settle, SettleItem, SettleKind, StartPolicy, Take, Times, Trim, UserChange,
 };
 use crate::defaults::{DefaultKey, DefaultsPatch};
 use crate::idempotency::IdempotencyKey;
@@ -256,6 +256,9 @@ fn queues() -> Vec<Command> {
 fn batch_of_version_2() -> Bytes {
     let mut builder = BatchBuilder::default();
     [version_2(500), catalog(), links(), queues()].concat().iter().for_each(|command| builder.add(command));
+    let (path, member) = (PathId::new(2), MemberId::new(77));
+    builder.add(&Command::EndRevocation(EndRevocation { path, member, ownership_epoch: 9 }));
+    add_transaction(&mut builder, SettleKind::Ack);
     let (topic, partition, plain) = (TopicIncarnation::new(1), Some(Partition::new(3)), PublishExtras::default());
     let mut run = PublishRunBuilder::default();
     run.add_asked(topic, Partition::ANY, (3, 2), &record(6), PublishExtras { partition, ..plain });
@@ -265,6 +268,14 @@ fn batch_of_version_2() -> Bytes {
     run.add_asked_batch(topic, Partition::ANY, ProducerId::new(9), [((3, 2), record(6), all)].into_iter());
     builder.add_run(&run.take().expect("three commands were added"));
     builder.close(stamp())
+}
+
+fn add_transaction(builder: &mut BatchBuilder, kind: SettleKind) {
+    let (partition, first_seq, first_delivery) = (Partition::new(3), Seq::new(9), DeliveryId::new(11));
+    let items = vec![SettleItem { partition, first_seq, first_delivery, count: 1, kind }];
+    let mut run = PublishRunBuilder::default();
+    run.add_batch(TopicIncarnation::new(1), Partition::ANY, ProducerId::new(9), [(3, 2, record(2))].into_iter());
+    builder.add_transaction(&Settle { path: PathId::new(2), items }, &run.take().expect("a batch was added"));
 }
 
 fn record(number: u64) -> NewRecord<'static> {
@@ -404,6 +415,18 @@ fn version_2_commands_round_trip_and_report_their_version() {
     assert!(read_all(batch_of_all()).expect("commands").iter().all(|command| command.apply_version() == 1));
     let whole = batch_of_version_2();
     assert!((0..whole.len()).all(|length| read_all(whole.slice(..length)).is_err()));
+}
+
+#[test]
+fn p11_a_transaction_decodes_only_if_it_acks() {
+    let decoded = |kind| {
+        let mut builder = BatchBuilder::default();
+        add_transaction(&mut builder, kind);
+        read_all(builder.close(stamp()))
+    };
+    let [Command::Transaction(both)] = &decoded(SettleKind::Ack).expect("commands")[..] else { panic!("one command") };
+    assert_eq!((both.acks.items[0].first_seq.get(), both.batch.records[0].producer_seq.get()), (9, 2));
+    assert_eq!(decoded(SettleKind::Release), Err(CommandError::Field { field: "ack", found: 0 }));
 }
 
 #[test]

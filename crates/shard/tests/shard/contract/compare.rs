@@ -104,6 +104,12 @@ fn compare_path(model: &mut Model, state: &State, id: PathId) -> Verdict {
     let members: Vec<_> = found.members.iter().map(|(member, it)| (*member, it.secret_hash)).collect();
     let expected: Vec<_> = model.paths[&id].members.iter().map(|(member, secret)| (*member, *secret)).collect();
     allowed!(members == expected, "members {members:?}, expected {expected:?}");
+    let owners = found.assignment.iter().flat_map(|assignment| assignment.ownerships());
+    let owners: Vec<_> =
+        owners.map(|(number, it)| (number, it.member, it.epoch, it.ends_at.map(|at| at.get()))).collect();
+    let expected = model.paths[&id].owners.by_partition.iter();
+    let expected: Vec<_> = expected.map(|(number, it)| (*number, it.member, it.epoch, it.ends_at)).collect();
+    allowed!(owners == expected, "owners {owners:?}, expected {expected:?}");
     for (member, it) in &found.members {
         let held = (u64::from(it.held_messages), it.held_bytes);
         let counted = model.paths[&id].pushed_to(*member, topic);
@@ -320,6 +326,12 @@ fn compare_next_due(model: &Model, state: &State) -> Verdict {
         dues.extend(kept.map(|message| message.due).filter(|due| *due > model.time));
     }
     dues.extend(model.paths.keys().filter_map(|id| model.expires_at(*id)));
+    for path in model.paths.values().filter(|path| path.is_exclusive()) {
+        let owners = &path.owners.by_partition;
+        dues.extend(owners.values().filter_map(|owner| Some(owner.ends_at? + model.gaps)));
+        // Partitions that were added are assigned at once.
+        dues.extend((owners.len() < path.partitions.len() && !path.members.is_empty()).then_some(model.gaps));
+    }
     let (found, expected) = (state.next_due().map(ClusterTime::get), dues.into_iter().min());
     // After the last group is deleted, due messages are reported again and dropped with the next batch.
     let is_told_anew = model.group_went && found.is_some_and(|due| due <= model.time);

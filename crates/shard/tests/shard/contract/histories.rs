@@ -147,6 +147,16 @@ const CASES_THAT_MATTER: &[&str] = &[
     "move task canceled",
     "move task failed",
     "second move task of a queue",
+    "transaction committed",
+    "transaction repeated",
+    "transaction with a lost lease",
+    "transaction whose leases are acked",
+    "transaction whose publish is refused",
+    "revocation confirmed",
+    "revocation timed out",
+    "lease released by a revocation",
+    "confirmation of a notice that is not current",
+    "isolated message in an exclusive group",
 ];
 
 const LEAST: u64 = 100;
@@ -341,7 +351,12 @@ fn steps(seed: u64, ops: &[u64]) -> Vec<Step> {
     let gap_ms = if random.below(12) == 0 { random.below(1500) } else { 0 };
     let snapshot = random.below(8) == 0;
     let at_once = |ops| Step { advance: Advance::Ms(0), gap_ms: 0, snapshot: false, ops };
-    match random.below(32) {
+    match random.below(34) {
+        32 => Op::transactions(random.next_u64()).into_iter().map(|op| at_once(vec![op])).collect(),
+        33 if random.coin() => {
+            let step = |(ms, op)| Step { advance: Advance::Ms(ms), gap_ms, snapshot, ops: vec![op] };
+            Op::exclusive_lifecycle(random.next_u64()).into_iter().map(step).collect()
+        }
         31 => vec![at_once(Op::take_until_isolated(random.next_u64()))],
         24 => {
             // The key repeats at the last instant of its window, at the first instant after it, or at another time.

@@ -2,11 +2,13 @@
 //! and a failing history stays meaningful when shrinking removes parts of it.
 
 mod catalog;
+mod exclusive;
 mod links;
 mod queues;
 
 use crate::contract::model::{Messages, Model, Stands, Topic};
 use catalog::CatalogOp;
+use exclusive::{EXCLUSIVE, TransactionOp};
 use links::{LinkOp, pick_link};
 use mortarmq_delivery::MessageMeta;
 use mortarmq_shard::command::{
@@ -16,8 +18,8 @@ use mortarmq_shard::command::{
 use mortarmq_shard::record::NewRecord;
 use mortarmq_shard::{
     BatchBuilder, Command, DefaultKey, DefaultsPatch, Grant, IdempotencyKey, IndexRange, JoinGroup, LeaseStyle,
-    NodeRow, NodeStatus, NodeTable, PublishRunBuilder, SeekTarget, Setting, SettingsPatch, SettleItem, SettleKind,
-    StartPolicy, Take, Times,
+    NodeRow, NodeStatus, NodeTable, PublishRun, PublishRunBuilder, SeekTarget, Setting, SettingsPatch, SettleItem,
+    SettleKind, StartPolicy, Take, Times,
 };
 use mortarmq_types::{DeliveryId, MemberId, NodeId, Partition, PathId, ProducerId, ProducerSeq, Seq, TopicIncarnation};
 use mortarmq_util::Rng;
@@ -65,6 +67,8 @@ pub(crate) enum Op {
     Catalog(CatalogOp),
     Link(LinkOp),
     Queue(QueueOp),
+    Transact(TransactionOp),
+    EndRevocation { pick: u64 },
 }
 
 /// The sequence number that a publish carries.
@@ -381,11 +385,13 @@ impl Op {
             }
             Self::DeleteTopic { name } => Command::DeleteTopic { name: topic_name(*name) },
             Self::Publish { topic, to, producer, number, records } => {
-                return add_publish(model, builder, (pick_topic(model, *topic), *to, *producer), *number, records);
+                let target = (pick_topic(model, *topic), *to, *producer);
+                return builder.add_run(&publish_run(model, target, *number, records, false));
             }
+            Self::Transact(op) => return op.add(model, builder, model.defaults().state_entries_max > 1000),
             Self::Join { topic, group, member, settings, start } => Command::JoinGroup(JoinGroup {
                 topic: pick_topic(model, *topic),
-                group: ["a", "b"][index(*group, 2)].to_owned(),
+                group: ["a", "b", "owned"][index(*group, 3)].to_owned(),
                 settings: settings.clone(),
                 start: start.clone(),
                 member: MemberId::new(*member),
@@ -479,6 +485,7 @@ impl Op {
                 Command::SetNodes(NodeTable { version, rows: [(NodeId::new(*node), row)].into() })
             }
             Self::Restored => Command::Restored,
+            Self::EndRevocation { pick } => exclusive::end_revocation(model, *pick),
             Self::Catalog(op) => op.command(model),
             Self::Link(op) => op.command(model),
             Self::Queue(op) => op.command(model),
@@ -547,6 +554,9 @@ fn letter_of(model: &Model, topic: TopicIncarnation, partition: Partition, pick:
 }
 
 fn pick_path(model: &Model, pick: u64) -> PathId {
+    if (EXCLUSIVE..=EXCLUSIVE + 600).contains(&pick) {
+        return model.paths.iter().find(|(_, path)| path.is_exclusive()).map_or(PathId::new(77), |(id, _)| *id);
+    }
     if pick == NEWEST {
         return model.paths.keys().next_back().copied().unwrap_or(model.last_path);
     }
@@ -679,13 +689,13 @@ fn records(random: &mut Rng) -> Vec<Record> {
         .collect()
 }
 
-fn add_publish(
+fn publish_run(
     model: &Model,
-    builder: &mut BatchBuilder,
     (topic, to, producer): (TopicIncarnation, Partition, u64),
     number: Number,
     records: &[Record],
-) {
+    is_batch: bool,
+) -> PublishRun {
     let producer = if matches!(number, Number::None) { 0 } else { producer };
     let last = model.last_number(topic, to, ProducerId::new(producer));
     let (first, variant) = match number {
@@ -720,12 +730,12 @@ fn add_publish(
         )
     });
     let all: Vec<_> = all.collect();
-    if let [(sizes, record, asked)] = &all[..] {
+    if let ([(sizes, record, asked)], false) = (&all[..], is_batch) {
         run.add_asked(topic, to, *sizes, record, *asked);
     } else {
         run.add_asked_batch(topic, to, ProducerId::new(producer), all.into_iter());
     }
-    builder.add_run(&run.take().expect("one was added"));
+    run.take().expect("one was added")
 }
 
 fn deliver(random: &mut Rng) -> Op {

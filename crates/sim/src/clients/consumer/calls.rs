@@ -6,17 +6,19 @@ use mortarmq_history::Outcome;
 use mortarmq_node::{
     Call, CallResponse, ErrorCode, GroupName, Receipt, Receive, Received, Reply, Response, Settlement, Single,
 };
-use mortarmq_shard::{LeaseStyle, SettleCode};
-use mortarmq_types::{LeaseTime, MonotonicTime, Partition};
+use mortarmq_shard::{LeaseStyle, SettleCode, SettleKind};
+use mortarmq_types::{LeaseTime, MonotonicTime, Partition, TopicIncarnation};
 
+use super::transactions::Transaction;
 use super::{Consumer, PULL, PendingSettle, What};
 use crate::world::{Caller, Client, Event, Replied, World};
 
 /// A consumer's calls in flight.
 #[derive(Default)]
 pub(crate) struct InFlight {
-    /// The settles, by the id of their call. Any other call is the receive.
+    /// The settles and transactions, by the id of their call. Any other call is the receive.
     settles: BTreeMap<u64, Vec<PendingSettle>>,
+    pub(super) transactions: BTreeMap<u64, Transaction>,
     /// The lease duration that the latest receive asked for.
     lease_ms: Option<u32>,
 }
@@ -86,22 +88,48 @@ impl World {
 
     /// Sends settles in one call.
     pub(super) fn call_settle(&mut self, number: usize, said: Vec<PendingSettle>, singles: Vec<Single>) {
+        let (group, items) = self.receipts(number, said[0].held.topic, singles);
+        let id = self.call(Caller::Client(Client::Consumer(number)), Call::Settle { group, items });
+        self.consumers[number].calls.get_or_insert_default().settles.insert(id, said);
+    }
+
+    /// The consumer's group, and its settles as a call names them.
+    pub(super) fn receipts(
+        &self,
+        number: usize,
+        topic: TopicIncarnation,
+        singles: Vec<Single>,
+    ) -> (GroupName, Vec<(Receipt, SettleKind)>) {
         let consumer = &self.consumers[number];
         let name = self.topics.get(consumer.topic).groups[consumer.group.unwrap_or(0)].name.clone();
-        let group = GroupName { topic: said[0].held.topic, name };
+        let group = GroupName { topic, name };
         let item = |Single { partition, seq, delivery_id, kind }| {
             // The mask is its own inverse.
             let nonce = group.delivery_id(Receipt { partition, seq, nonce: delivery_id.get() });
             (Receipt { partition, seq, nonce: nonce.get() }, kind)
         };
         let items = singles.into_iter().map(item).collect();
-        let id = self.call(Caller::Client(Client::Consumer(number)), Call::Settle { group, items });
-        self.consumers[number].calls.get_or_insert_default().settles.insert(id, said);
+        (group, items)
     }
 
     pub(crate) fn consumer_replied(&mut self, number: usize, replied: Replied) {
         if let Some(all) = self.consumers[number].calls.as_mut().and_then(|calls| calls.settles.remove(&replied.id)) {
             return self.settle_replied(number, all, replied);
+        }
+        if let Some(found) =
+            self.consumers[number].calls.as_mut().and_then(|calls| calls.transactions.remove(&replied.id))
+        {
+            let result = replied.reply.result.map(|response| match response {
+                CallResponse::Published(stored) => Response::PublishedBatch(stored),
+                // An earlier ack of the same deliveries was committed.
+                _ => Response::Settled(Vec::new()),
+            });
+            return self.transacted(
+                number,
+                found,
+                Reply { position: replied.reply.position, result },
+                replied.may_be_retried,
+            );
         }
         let is_empty = matches!(&replied.reply.result, Ok(CallResponse::Received(found)) if found.messages.is_empty());
         let repeat_us = if is_empty || self.is_healing { None } else { self.consumers[number].plan_repeat() };

@@ -1,6 +1,6 @@
 //! End of a consumer's membership: it leaves, crashes, learns that its session expired, or its node stops serving it.
 
-use mortarmq_history::Outcome;
+use mortarmq_history::{OperateKind, Outcome};
 use mortarmq_node::{ErrorCode, Failure, Request};
 use mortarmq_types::{Position, TopicIncarnation};
 
@@ -12,7 +12,7 @@ impl World {
     pub(super) fn joined_in_vain(&mut self, number: usize, topic: Option<TopicIncarnation>) {
         let Some(topic) = topic else { return };
         let call = self.consumers[number].joined_call_ns;
-        self.record_left_of(number, topic, call, None);
+        self.record_operation(number, OperateKind::Leave, topic, call, None);
         self.be_another(number);
     }
 
@@ -26,6 +26,7 @@ impl World {
 
     /// Discards the current member and gives the consumer a new identity.
     pub(super) fn be_another(&mut self, number: usize) {
+        self.forget_partitions(number);
         let consumer = &mut self.consumers[number];
         consumer.member = None;
         consumer.is_joined = false;
@@ -33,6 +34,7 @@ impl World {
         consumer.held.clear();
         consumer.plans.clear();
         consumer.unanswered.clear();
+        consumer.open_transactions.clear();
         consumer.forgotten_pulls += u64::from(std::mem::take(&mut consumer.pull_is_open));
     }
 
@@ -53,7 +55,8 @@ impl World {
                     let topic = self.consumers[number].incarnation;
                     self.joined_in_vain(number, topic);
                 }
-                Expect::Found | Expect::Joined { is_resume: true } | Expect::Heartbeat { .. } => {}
+                Expect::Transacted(transaction) => self.record_transaction(number, &transaction, Outcome::Unknown),
+                Expect::Found | Expect::Joined { is_resume: true } | Expect::Heartbeat { .. } | Expect::Confirmed => {}
             }
         }
         self.record_left(number, now_ns, None);

@@ -73,7 +73,7 @@ impl World {
             outcome,
             commit: position.map(|position| position.commit_index.get()),
             epoch: position.map(|position| position.epoch.get()),
-            txn: None,
+            txn: said.txn.clone().map(Cow::Owned),
         };
         (incarnation, settle)
     }
@@ -119,12 +119,13 @@ impl World {
     pub(super) fn record_left(&mut self, number: usize, call: u64, position: Option<mortarmq_types::Position>) {
         let Some(member) = self.consumers[number].member else { return };
         let call = if position.is_none() { call.min(self.session_end_ns(number)) } else { call };
-        self.record_left_of(number, member.topic, call, position);
+        self.record_operation(number, OperateKind::Leave, member.topic, call, position);
     }
 
-    pub(super) fn record_left_of(
+    pub(super) fn record_operation(
         &mut self,
         number: usize,
+        kind: OperateKind,
         topic: TopicIncarnation,
         call: u64,
         position: Option<mortarmq_types::Position>,
@@ -132,7 +133,7 @@ impl World {
         let (incarnation, path) = self.path_of(number, topic);
         let record = Record::Operate(Operate {
             client: Some(Cow::Owned(self.consumers[number].name())),
-            kind: OperateKind::Leave,
+            kind,
             path: Cow::Owned(path),
             msg: None,
             call,

@@ -10,6 +10,30 @@ use super::{Expect, Held, PendingSettle, SUBSCRIPTION, What};
 use crate::clients::value::{hash_of, read_value, value_of};
 use crate::world::{Client, Event, World};
 
+impl PendingSettle {
+    pub(super) fn single(&self) -> Single {
+        let kind = match &self.what {
+            What::Ack | What::AckLate | What::AckTwice => SettleKind::Ack,
+            What::Nack { delay_ms } => {
+                SettleKind::Nack { delay_ms: u32::try_from(*delay_ms).unwrap_or(u32::MAX), error: "not now".to_owned() }
+            }
+            What::Dead => SettleKind::DeadLetter { error: "never".to_owned() },
+            What::Release => SettleKind::Release,
+            What::Extend => SettleKind::Extend,
+            What::ExtendFor { lease_ms } => SettleKind::ExtendFor { lease_ms: *lease_ms },
+            What::AckMessage => SettleKind::AckMessage,
+            What::AckHidden => SettleKind::AckHidden,
+            What::Hide { for_ms } => SettleKind::Hide { for_ms: *for_ms },
+        };
+        Single {
+            partition: self.held.partition,
+            seq: self.held.seq,
+            delivery_id: DeliveryId::new(self.delivery_id),
+            kind,
+        }
+    }
+}
+
 impl World {
     /// Handles a delivery.
     pub(super) fn delivered(
@@ -35,10 +59,11 @@ impl World {
         let id = delivery.delivery_id.get();
         let life = self.era();
         let consumer = &self.consumers[number];
-        // In an ordered group, a lease ends with an earlier lease on its key. A dead letter may be redriven meanwhile.
+        // In an ordered group, a lease ends with an earlier lease on its key. A dead letter may be redriven, and a partition revoked.
         let ends_alone = consumer
             .group
-            .is_some_and(|group| known.key.is_none() || !self.topics.get(consumer.topic).groups[group].by_key);
+            .map(|group| &self.topics.get(consumer.topic).groups[group])
+            .is_some_and(|plan| (known.key.is_none() || !plan.by_key) && !plan.is_exclusive);
         if !consumer.is_joined || consumer.held.contains_key(&id) {
             // The delivery was in flight when the member left, or is a redundant resend.
             return;
@@ -48,6 +73,7 @@ impl World {
         }
         self.check_delivery(number, delivery);
         self.check_follower(number, delivery);
+        self.check_owner(number, delivery);
         let held = Held {
             topic: delivery.topic,
             message: known.message.clone(),
@@ -177,33 +203,18 @@ impl World {
             return;
         }
         let mut said = Vec::new();
-        let mut singles = Vec::new();
         for (delivery_id, what) in all {
             let Some(held) = self.consumers[number].held.get(&delivery_id).cloned() else { continue };
-            let kind = match &what {
-                What::Ack | What::AckLate | What::AckTwice => SettleKind::Ack,
-                What::Nack { delay_ms } => SettleKind::Nack {
-                    delay_ms: u32::try_from(*delay_ms).unwrap_or(u32::MAX),
-                    error: "not now".to_owned(),
-                },
-                What::Dead => SettleKind::DeadLetter { error: "never".to_owned() },
-                What::Release => SettleKind::Release,
-                What::Extend => SettleKind::Extend,
-                What::ExtendFor { lease_ms } => SettleKind::ExtendFor { lease_ms: *lease_ms },
-                What::AckMessage => SettleKind::AckMessage,
-                What::AckHidden => SettleKind::AckHidden,
-                What::Hide { for_ms } => SettleKind::Hide { for_ms: *for_ms },
-            };
-            let (partition, seq) = (held.partition, held.seq);
-            singles.push(Single { partition, seq, delivery_id: DeliveryId::new(delivery_id), kind });
             let lease_time = self.note_settle(number, delivery_id, &what);
             let handle = self.note_handle(number, delivery_id, &held, &what);
-            said.push(PendingSettle { delivery_id, held, what, call, lease_time, handle });
+            said.push(PendingSettle { delivery_id, held, what, call, lease_time, handle, txn: None });
         }
         if said.is_empty() {
             return;
         }
         self.tally.operations += said.len() as u64;
+        let Some(said) = self.try_transaction(number, said) else { return };
+        let singles = said.iter().map(PendingSettle::single).collect::<Vec<_>>();
         let consumer = &mut self.consumers[number];
         let Some(connection) = consumer.connection else { return self.call_settle(number, said, singles) };
         consumer.expects.push_back(Expect::Settled(said));

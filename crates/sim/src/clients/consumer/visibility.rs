@@ -137,7 +137,8 @@ impl World {
         if held.life != self.era() {
             self.reach_across("receive repeated after a restart", "receive repeated after a failover");
         }
-        let said = PendingSettle { delivery_id, held, what: What::Extend, call, lease_time, handle: Handle::Other };
+        let said =
+            PendingSettle { delivery_id, held, what: What::Extend, call, lease_time, handle: Handle::Other, txn: None };
         self.record_repeat(number, &said, lease_ms);
         true
     }

@@ -47,7 +47,8 @@ impl World {
 fn is_deliverable(state: &State, path: &Path, number: usize, member: Option<MemberId>) -> bool {
     let (partition, stored, rules) = (&path.partitions[number], stored(state, path, number), path.settings.rules());
     let is_at_limit = rules.max_in_flight != 0 && partition.in_flight() >= u64::from(rules.max_in_flight);
-    if is_at_limit || partition.is_moving() || state.entries() >= state.defaults().state_entries_max {
+    let is_of_another = member.is_some_and(|member| !path.may_receive(member, number));
+    if is_at_limit || is_of_another || partition.is_moving() || state.entries() >= state.defaults().state_entries_max {
         return false;
     }
     let partitions = || path.partitions.made().map(|(_, partition)| partition);

@@ -100,6 +100,7 @@ impl Consumer {
             }
         };
         let request = Request::Subscribe(Subscribe {
+            is_exclusive: false,
             topic: self.topic,
             group: "workers".to_owned(),
             start: StartPolicy::Earliest,

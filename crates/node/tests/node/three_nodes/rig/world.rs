@@ -530,6 +530,7 @@ impl World {
                 }
                 Output::SendPeer { to, message } => self.say(node, to, &PeerFrame::Log(message)),
                 Output::SendCatchUp { to, message } => self.say(node, to, &PeerFrame::CatchUp(message)),
+                Output::Notice { .. } => unreachable!("the rig has no exclusive group"),
                 Output::SendCalls { .. } if self.drops_calls_from == Some(node) => {}
                 Output::SendCalls { to, frame } => {
                     self.call_frames += 1;

@@ -1,12 +1,13 @@
-//! SUB, CREDIT, PULL and HEARTBEAT.
+//! SUB, CREDIT, PULL, HEARTBEAT and CONTROL_ACK.
 
 use bytes::BytesMut;
 use mortarmq_node::{Failure, Request, Subscribe as NodeSubscribe};
 use mortarmq_service::access::Action;
-use mortarmq_shard::StartPolicy;
+use mortarmq_shard::{NoticeKind, StartPolicy};
 use mortarmq_types::MemberId;
 use mortarmq_wire::ops::{
-    Credit, CreditMode, ErrorAnswer, Heartbeat, HeartbeatState, Pull, StartPolicy as WireStart, Subscribe,
+    ControlAck, Credit, CreditMode, ErrorAnswer, Heartbeat, HeartbeatState, NoticeKind as WireNotice, Pull,
+    StartPolicy as WireStart, Subscribe,
 };
 use mortarmq_wire::{ErrorCode, Op};
 
@@ -26,10 +27,6 @@ pub(crate) fn subscribe(session: &mut Session, frame_bytes: usize, subscribe: &S
 fn join(session: &mut Session, subscribe: &Subscribe<'_>) -> Result<NodeSubscribe, Failure> {
     let topic = topic_of(session, subscribe.topic_id)?;
     session.check_topic(Action::Consume, topic)?;
-    if !subscribe.is_shared {
-        let text = "exclusive groups are not implemented in this version; set bit 0 of SUB's flags (shared)";
-        return Err(Failure::new(ErrorCode::InvalidTopic, text));
-    }
     let options = options_text(subscribe.options)?;
     let (member, secret) = (MemberId::new(random::bits_63()?), random::bits_63()?);
     let Some(subscription) = session.handles.next_subscription() else {
@@ -40,6 +37,7 @@ fn join(session: &mut Session, subscribe: &Subscribe<'_>) -> Result<NodeSubscrib
     Ok(NodeSubscribe {
         topic,
         group: subscribe.group.to_owned(),
+        is_exclusive: !subscribe.is_shared,
         start: match subscribe.start {
             WireStart::Earliest => StartPolicy::Earliest,
             WireStart::Latest => StartPolicy::Latest,
@@ -92,6 +90,20 @@ pub(crate) fn heartbeat(session: &mut Session, frame_bytes: usize, heartbeat: &H
     let request =
         Request::Heartbeat { subscription: heartbeat.subscription_id, leave: heartbeat.state == HeartbeatState::Leave };
     session.ask(op, frame_bytes, request);
+}
+
+/// Handles CONTROL_ACK. The ownership epoch identifies the notice. The group's epochs change with other members' notices too.
+pub(crate) fn control_ack(session: &mut Session, frame_bytes: usize, ack: &ControlAck) {
+    let (op, ControlAck { subscription_id: subscription, ownership_epoch, .. }) = (Op::ControlAck.number(), *ack);
+    if ack.notice_id != ack.kind.notice_id(ownership_epoch) {
+        let text = "notice_id does not match ownership_epoch and notice_kind; copy all three from the NOTICE";
+        return session.refuse(op, frame_bytes, Failure::new(ErrorCode::StaleGeneration, text));
+    }
+    let kind = match ack.kind {
+        WireNotice::Assign => NoticeKind::Assign,
+        WireNotice::Revoke => NoticeKind::Revoke,
+    };
+    session.ask(op, frame_bytes, Request::ConfirmNotice { subscription, kind, ownership_epoch });
 }
 
 /// Rejects a member id that does not belong to the subscription.

@@ -1,27 +1,26 @@
-//! PUB and PUB_BATCH: the record is encoded here, once, together with its command.
+//! PUB, PUB_BATCH and TXN: the record is encoded here, once, together with its command.
 
-use mortarmq_node::Failure;
+use mortarmq_node::{Failure, Request, Source};
 use mortarmq_service::access::Action;
 use mortarmq_shard::record::NewRecord;
 use mortarmq_shard::settings::AGE_MAX_MS;
-use mortarmq_shard::{IdempotencyKey, PublishExtras, Times};
+use mortarmq_shard::{IdempotencyKey, PublishExtras, PublishRunBuilder, Times};
 use mortarmq_types::{ProducerId, ProducerSeq, TopicIncarnation};
-use mortarmq_wire::ops::{Publish, PublishBatch, PublishOptions};
+use mortarmq_wire::ops::{Publish, PublishBatch, PublishOptions, Transaction};
 use mortarmq_wire::{ErrorCode, Op, RecordBody};
 
-use super::topic_of;
+use super::{settle, topic_of};
 use crate::client::connection::session::Session;
 
 /// Handles PUB. Consecutive publishes of one read are merged into one run.
 pub(crate) fn one(session: &mut Session, frame_bytes: usize, publish: &Publish<'_>) {
     let op = Op::Publish.number();
-    let asked = asked_of("PUB", &publish.options);
-    let (topic, asked) = match asked.and_then(|asked| Ok((allowed(session, publish.topic_id)?, asked))) {
-        Ok(found) => found,
+    let topic = match check_times("PUB", &publish.options).and_then(|()| allowed(session, publish.topic_id)) {
+        Ok(topic) => topic,
         Err(failure) => return session.refuse(op, frame_bytes, failure),
     };
     let asked = match session.validate(topic, std::iter::once(publish.body.value())) {
-        Some(Ok(schema_version)) => PublishExtras { schema_version, ..asked },
+        Some(Ok(schema_version)) => extras(&publish.options, schema_version),
         Some(Err(failure)) => return session.refuse(op, frame_bytes, failure),
         None => return,
     };
@@ -36,37 +35,57 @@ pub(crate) fn one(session: &mut Session, frame_bytes: usize, publish: &Publish<'
 
 /// PUB_BATCH: one command.
 pub(crate) fn batch(session: &mut Session, frame_bytes: usize, batch: &PublishBatch<'_>) {
-    let op = Op::PublishBatch.number();
-    let asked = batch.records.iter().map(|record| asked_of("PUB_BATCH", &record.options));
-    let asked: Result<Vec<PublishExtras>, Failure> = asked.collect();
-    let (topic, asked) = match asked.and_then(|asked| Ok((allowed(session, batch.topic_id)?, asked))) {
-        Ok(found) => found,
-        Err(failure) => return session.refuse(op, frame_bytes, failure),
-    };
-    let schema_version = match session.validate(topic, batch.records.iter().map(|record| record.body.value())) {
-        Some(Ok(schema_version)) => schema_version,
-        Some(Err(failure)) => return session.refuse(op, frame_bytes, failure),
-        None => return,
-    };
+    let Some((topic, schema_version)) = check_batch(session, Op::PublishBatch, frame_bytes, batch) else { return };
     if batch.producer_id == ProducerId::ZERO {
         let without_key = batch.records.iter().filter(|record| record.options.idempotency_key.is_none());
         session.metrics.count_not_idempotent(without_key.count() as u64);
     }
-    let numbered = batch.records.iter().zip(numbers(batch.producer_id, batch.first_producer_seq));
-    let records: Vec<_> = numbered
-        .zip(asked)
-        .map(|((item, producer_seq), asked)| {
-            (
-                sizes(&item.body),
-                record(batch.producer_id, producer_seq, &item.body),
-                PublishExtras { schema_version, ..asked },
-            )
-        })
-        .collect();
-    let run = session.run_of(topic);
-    run.reserve(records.len(), frame_bytes);
-    run.add_asked_batch(topic, batch.partition, batch.producer_id, records.into_iter());
-    session.expected.push(op, frame_bytes);
+    add_batch(session.run_of(topic), (topic, schema_version), frame_bytes, batch);
+    session.expected.push(Op::PublishBatch.number(), frame_bytes);
+}
+
+/// Handles TXN. The grant to consume was checked by the SUB.
+pub(crate) fn transaction(session: &mut Session, frame_bytes: usize, both: &Transaction<'_>) {
+    let Some(target) = check_batch(session, Op::Transaction, frame_bytes, &both.batch) else { return };
+    let mut run = PublishRunBuilder::default();
+    add_batch(&mut run, target, frame_bytes, &both.batch);
+    let acks = settle::items_of(session, both.acks.items.iter().map(|item| settle::single(&item)).collect());
+    let (source, run) = (Source::Subscription(both.acks.subscription_id), run.take().expect("one batch was added"));
+    session.ask(Op::Transaction.number(), frame_bytes, Request::Transaction { source, acks, run });
+    session.expected.note_acks(u16::try_from(both.acks.items.len()).expect("at most 1024 items"));
+}
+
+/// Returns the topic and schema version of a valid batch. After `None`, it has been refused or is being validated.
+fn check_batch(
+    session: &mut Session,
+    op: Op,
+    frame_bytes: usize,
+    batch: &PublishBatch<'_>,
+) -> Option<(TopicIncarnation, u32)> {
+    let checked = batch.records.iter().try_for_each(|record| check_times(op.name(), &record.options));
+    let checked = match checked.and_then(|()| allowed(session, batch.topic_id)) {
+        Ok(topic) => {
+            let values = batch.records.iter().map(|record| record.body.value());
+            session.validate(topic, values)?.map(|schema_version| (topic, schema_version))
+        }
+        Err(failure) => Err(failure),
+    };
+    checked.map_err(|failure| session.refuse(op.number(), frame_bytes, failure)).ok()
+}
+
+fn add_batch(
+    run: &mut PublishRunBuilder,
+    (topic, schema_version): (TopicIncarnation, u32),
+    frame_bytes: usize,
+    batch: &PublishBatch<'_>,
+) {
+    let mut numbers = numbers(batch.producer_id, batch.first_producer_seq);
+    let records = batch.records.iter().map(|item| {
+        let producer_seq = numbers.next().expect("decoding has ruled out an overflow");
+        (sizes(&item.body), record(batch.producer_id, producer_seq, &item.body), extras(&item.options, schema_version))
+    });
+    run.reserve(records.len() + 1, frame_bytes);
+    run.add_asked_batch(topic, batch.partition, batch.producer_id, records);
 }
 
 /// Resolves a topic handle and checks that the client may publish to the topic.
@@ -92,25 +111,29 @@ fn sizes(body: &RecordBody<'_>) -> (u32, u32) {
     (narrow(body.payload_len()), narrow(body.value().len()))
 }
 
-/// Validates and returns a record's delay, TTL and idempotency key. A delay of 0 is none; a TTL of 0 is the topic's.
-fn asked_of(op: &str, options: &PublishOptions<'_>) -> Result<PublishExtras, Failure> {
-    let times = Times { delay_ms: options.delay_ms.unwrap_or(0), ttl_ms: options.ttl_ms.unwrap_or(0) };
-    for (field, ms) in [("delay_ms", times.delay_ms), ("ttl_ms", times.ttl_ms)] {
-        if ms > AGE_MAX_MS {
+fn check_times(op: &str, options: &PublishOptions<'_>) -> Result<(), Failure> {
+    for (field, ms) in [("delay_ms", options.delay_ms), ("ttl_ms", options.ttl_ms)] {
+        if let Some(ms) = ms.filter(|ms| *ms > AGE_MAX_MS) {
             let text = format!("{op} field {field} is {ms}; the maximum is {AGE_MAX_MS} (100 years)");
             return Err(Failure::new(ErrorCode::MalformedPayload, text));
         }
     }
-    Ok(PublishExtras {
-        times,
+    Ok(())
+}
+
+/// A record's optional parameters. A delay of 0 is none; a TTL of 0 is the topic's.
+fn extras(options: &PublishOptions<'_>, schema_version: u32) -> PublishExtras {
+    PublishExtras {
+        times: Times { delay_ms: options.delay_ms.unwrap_or(0), ttl_ms: options.ttl_ms.unwrap_or(0) },
         idempotency_key: options.idempotency_key.map(IdempotencyKey::of),
-        ..PublishExtras::default()
-    })
+        partition: None,
+        schema_version,
+    }
 }
 
 #[cfg(test)]
 mod tests {
-    use super::{asked_of, numbers};
+    use super::{check_times, extras, numbers};
     use mortarmq_shard::settings::AGE_MAX_MS;
     use mortarmq_shard::{IdempotencyKey, PublishExtras, Times};
     use mortarmq_types::{ProducerId, ProducerSeq};
@@ -129,6 +152,7 @@ mod tests {
     #[test]
     fn what_is_out_of_range_is_refused_by_name() {
         let of = |delay_ms, ttl_ms| PublishOptions { delay_ms, ttl_ms, idempotency_key: None };
+        let asked_of = |op, options: &PublishOptions<'_>| check_times(op, options).map(|()| extras(options, 0));
         let text = |options| asked_of("PUB", &options).expect_err("it is refused").message;
         assert_eq!(asked_of("PUB", &of(Some(0), None)).expect("no delay"), PublishExtras::default());
         let most = Times { delay_ms: AGE_MAX_MS, ttl_ms: AGE_MAX_MS };

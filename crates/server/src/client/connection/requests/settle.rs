@@ -43,6 +43,12 @@ fn one(session: &mut Session, op: Op, frame_bytes: usize, delivery: &DeliveryRef
 }
 
 fn ask(session: &mut Session, op: u8, frame_bytes: usize, subscription: u16, singles: Vec<Single>) {
+    let items = items_of(session, singles);
+    session.ask(op, frame_bytes, Request::Settle { subscription, items });
+}
+
+/// Merges settles into runs, and records the latency of the acks.
+pub(super) fn items_of(session: &mut Session, singles: Vec<Single>) -> Vec<mortarmq_shard::SettleItem> {
     if !session.ack_latency.is_empty() {
         let now = NodeClock.now().wall;
         for single in singles.iter().filter(|single| single.kind == SettleKind::Ack) {
@@ -51,10 +57,10 @@ fn ask(session: &mut Session, op: u8, frame_bytes: usize, subscription: u16, sin
             }
         }
     }
-    session.ask(op, frame_bytes, Request::Settle { subscription, items: fold(singles) });
+    fold(singles)
 }
 
-fn single(item: &SettleItem<'_>) -> Single {
+pub(super) fn single(item: &SettleItem<'_>) -> Single {
     let kind = match item.kind {
         WireKind::Ack => SettleKind::Ack,
         WireKind::Nack => SettleKind::Nack { delay_ms: item.delay_ms, error: words(item.error_text) },

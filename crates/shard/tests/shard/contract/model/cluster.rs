@@ -18,6 +18,7 @@ impl Model {
     pub(super) fn restored(&mut self, seen: &Seen<'_>) -> Verdict {
         self.nodes = NodeTable::default();
         self.last_delivery += 1 << 32;
+        self.paths.values_mut().for_each(|path| path.owners.last_epoch += 1 << 32);
         self.last_topic = TopicIncarnation::new(self.last_topic.get() + (1 << 32));
         self.last_path = PathId::new(self.last_path.get() + (1 << 32));
         let members = self.paths.iter().flat_map(|(id, path)| path.members.keys().map(|member| (*id, *member)));

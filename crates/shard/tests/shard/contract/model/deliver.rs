@@ -180,6 +180,7 @@ impl Model {
                 u64::from(call.lone && counted > 0 && matches!(deliver.grant, Grant::Take(_))),
                 "take of an isolated message",
             ),
+            (u64::from(call.lone && counted > 0 && path.is_exclusive()), "isolated message in an exclusive group"),
             (u64::from(share == Share::Nothing), "nothing for who is to become empty, or holds what is alone"),
         ] {
             (0..times).for_each(|_| self.reach(what));
@@ -231,14 +232,15 @@ impl Model {
         let partitions = path.partitions.len();
         let limits = Limits::of(path);
         let mut hand = Hand::new();
-        let (first, entries) = (path.turn, entries_of(path));
+        let own_turn = path.owners.turns.get(&call.member).copied().unwrap_or(0);
+        let (first, entries) = (if path.is_exclusive() { own_turn } else { path.turn }, entries_of(path));
         let due = self.due_of(path);
         for offset in 0..partitions {
             let number = (first + offset) % partitions;
             if call.room.is_spent() {
                 break;
             }
-            if call.pinned.is_some_and(|pinned| pinned != number) {
+            if call.pinned.is_some_and(|pinned| pinned != number) || !path.may_receive(call.member, number) {
                 continue;
             }
             let (added, choice) = (entries_of(path).saturating_sub(entries), call.passing[number]);
@@ -251,6 +253,7 @@ impl Model {
             let leased = partition.lease(call);
             if !leased.is_empty() {
                 path.turn = if call.pinned.is_some() { first } else { (number + 1) % partitions };
+                path.owners.turns.insert(call.member, path.turn);
                 hand.push((number, leased));
             }
         }
@@ -288,23 +291,32 @@ impl Model {
         if let Some((_, lease)) = alone.into_iter().find(|(_, lease)| path.members.contains_key(&lease.member)) {
             return (of(lease.member), None);
         }
-        if !self.has_lone(path, passing, None) {
-            return (Share::Others, None);
+        // In an exclusive group, only the owner of its partition can receive an isolated message.
+        let can_have = |member: &&MemberId| match path.is_exclusive() {
+            true => (0..path.partitions.len())
+                .any(|number| path.may_receive(**member, number) && self.has_lone(path, passing, Some(number))),
+            false => self.has_lone(path, passing, None),
+        };
+        let candidates: Vec<&MemberId> = path.members.keys().filter(can_have).collect();
+        let before = path.reserved.filter(|(member, _)| candidates.contains(&member));
+        if !candidates.contains(&&asking) {
+            return (Share::Others, before);
         }
         if held(asking) == 0 {
-            return (Share::Alone, path.reserved);
+            return (Share::Alone, before);
         }
         let now = self.lease_time();
         let topic = &self.topics[&path.topic];
-        let reserved = match path.reserved {
+        let reserved = match before {
             None => {
-                let least = path.members.keys().min_by_key(|member| (path.pushed_to(**member, topic).0, **member));
+                let least =
+                    candidates.iter().copied().min_by_key(|member| (path.pushed_to(**member, topic).0, **member));
                 (*least.expect("one asks"), now)
             }
             Some((member, _)) if member != asking && held(member) == 0 => (asking, now),
             Some((member, since)) if now < since + path.get(Setting::LeaseMs) => (member, since),
             Some((member, _)) => {
-                let next = path.members.keys().find(|other| **other > member).or(path.members.keys().next());
+                let next = candidates.iter().copied().find(|other| **other > member).or(candidates.first().copied());
                 (*next.expect("one asks"), now)
             }
         };

@@ -49,6 +49,7 @@ pub(super) fn of_command(effects: &[Effect], index: u64) -> Vec<&Effect> {
         | Effect::TopicDeleted(_)
         | Effect::PathDeleted(_)
         | Effect::MemberEnded { .. }
+        | Effect::Notice(..)
         | Effect::PathMoved(_)
         | Effect::TopicMoved(_) => None,
     };
@@ -204,8 +205,17 @@ impl Model {
     ) -> PathId {
         self.last_path = self.last_path.next();
         let idle_since = self.time;
-        let path =
-            Path { topic, group, settings, partitions, turn: 0, members: BTreeMap::new(), reserved: None, idle_since };
+        let path = Path {
+            topic,
+            group,
+            settings,
+            partitions,
+            turn: 0,
+            members: BTreeMap::new(),
+            reserved: None,
+            idle_since,
+            owners: Default::default(),
+        };
         self.paths.insert(self.last_path, path);
         self.last_path
     }

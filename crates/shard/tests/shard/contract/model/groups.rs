@@ -6,6 +6,7 @@ use super::{Fate, Model, Obligation, Path, Seen, Topic, Verdict, allowed};
 use mortarmq_shard::command::{CreateGroup, EndMember, JoinGroup, ResumeMember};
 use mortarmq_shard::{GroupSettings, Outcome, Refusal, Setting, StartPolicy};
 use mortarmq_types::{DropReason, MemberId, Partition, PathId, TopicIncarnation};
+use std::collections::btree_map::Entry;
 
 impl Model {
     pub(super) fn create_group(&mut self, create: &CreateGroup, seen: &Seen<'_>) -> Verdict {
@@ -42,7 +43,8 @@ impl Model {
             if !path.members.contains_key(&join.member) && granted_to(path, join.member).is_some() {
                 return seen.expect(&Outcome::Refused(Refusal::UnknownMember));
             }
-            if join.settings.values.iter().any(|(setting, value)| path.get(*setting) != *value) {
+            let is_other_type = join.settings.get(Setting::Type).unwrap_or(0) != path.get(Setting::Type);
+            if is_other_type || join.settings.values.iter().any(|(setting, value)| path.get(*setting) != *value) {
                 allowed!(
                     matches!(seen.outcome, Outcome::Refused(Refusal::GroupMismatch { .. })),
                     "its settings are others"
@@ -56,7 +58,10 @@ impl Model {
         let partitions = obligations(topic, &join.start);
         let path = found.unwrap_or_else(|| self.add_path(join.topic, join.group.clone(), settings, partitions));
         let members = &mut self.paths.get_mut(&path).expect("found or made").members;
-        members.entry(join.member).or_insert(join.secret_hash);
+        if let Entry::Vacant(place) = members.entry(join.member) {
+            place.insert(join.secret_hash);
+            self.rebalance(path);
+        }
         seen.expect(&Outcome::Joined { path, member: join.member })
     }
 
@@ -78,6 +83,7 @@ impl Model {
                 self.fail(end.path, number, seq, failure, "");
             }
         }
+        self.rebalance(end.path);
         seen.expect(&Outcome::Done)
     }
 

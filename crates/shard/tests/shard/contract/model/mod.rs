@@ -15,6 +15,7 @@ mod cluster;
 mod deliver;
 mod effects;
 mod ends;
+mod exclusive;
 mod feed;
 mod groups;
 mod links;
@@ -29,6 +30,7 @@ mod settle;
 mod take;
 mod time;
 mod topics;
+mod transaction;
 mod visibility;
 
 use mortarmq_shard::state::links::EndedLink;
@@ -86,6 +88,8 @@ pub(crate) struct Model {
     /// The ledger events expected from the current command.
     told: Vec<LedgerRow>,
     link_rows: Vec<links::LinkRow>,
+    /// The notices expected from the current batch.
+    notices: Vec<exclusive::Told>,
     /// Messages that the current command dead-lettered and that have no dead letter yet.
     deaths: Vec<ends::DeadMessage>,
     /// Deliveries that expired at this batch's timestamp.
@@ -194,6 +198,7 @@ pub(crate) struct Path {
     reserved: Option<(MemberId, u64)>,
     /// When its last member left, or its last take ran.
     idle_since: u64,
+    pub(crate) owners: exclusive::Owners,
 }
 
 /// A group's delivery state in one partition.
@@ -307,6 +312,7 @@ impl Model {
         );
         let effects = |index| effects::of_command(&applied.effects, index);
         self.stamp(applied);
+        self.hand_over_due();
         self.account(&effects(self.commit_index)).map_err(|text| format!("at the stamp: {text}"))?;
         self.expire_idle(applied)?;
         for (command, outcome) in commands.iter().zip(&applied.outcomes) {
@@ -316,6 +322,7 @@ impl Model {
                 .and_then(|()| self.account(&seen.effects))
                 .map_err(|text| format!("{command:?}\n  was answered {outcome:?}: {text}"))?;
         }
+        self.compare_notices(&applied.effects)?;
         for effect in &applied.effects {
             let (topic, partition) = match effect {
                 Effect::Append(append) => (append.topic, append.partition),
@@ -382,6 +389,8 @@ impl Model {
             Command::EndMove(end) => self.end_move(end, seen),
             Command::SetNodes(table) => self.set_nodes(table, seen),
             Command::Restored => self.restored(seen),
+            Command::Transaction(both) => self.transact(both, seen),
+            Command::EndRevocation(end) => self.end_revocation(end, seen),
         }
     }
 
@@ -552,6 +561,10 @@ impl Obligation {
 }
 
 impl Pair {
+    fn was_acked_by(&self, delivery: u64) -> bool {
+        self.settles.iter().any(|settled| (settled.delivery, settled.word) == (delivery, SettleVerb::Ack))
+    }
+
     pub(crate) fn owed() -> Self {
         Self { open: Some(Open::new()), ..Self::default() }
     }

@@ -83,9 +83,13 @@ impl Model {
         self.answer(&Request { topic, to, producer, records: &batch.records }, answers, seen)
     }
 
+    pub(super) fn make_room_for(&mut self, records: usize) {
+        self.make_room(ENTRIES_PER_RECORD * records as u64);
+    }
+
     /// Checks the response. A producer that was idle long enough may have been evicted, so either response is valid.
     fn answer(&mut self, request: &Request<'_>, answers: Result<&[Published], &Refusal>, seen: &Seen<'_>) -> Verdict {
-        self.make_room(ENTRIES_PER_RECORD * request.records.len() as u64);
+        self.make_room_for(request.records.len());
         let key = (request.to, request.producer);
         let idle_ms = self.idle_least_ms.unwrap_or(self.defaults().producer_idle_ms).max(IDLE_LEAST_MS);
         let line = self.topics.get(&request.topic).and_then(|topic| topic.lines.get(&key));

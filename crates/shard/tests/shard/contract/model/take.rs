@@ -3,7 +3,7 @@
 use super::ends::Failure;
 use super::{Model, Path, Seen, Verdict};
 use mortarmq_shard::command::Deliver;
-use mortarmq_shard::{Command, Grant, LeaseStyle, Outcome, Refusal, SettleKind, Take};
+use mortarmq_shard::{Command, Grant, LeaseStyle, Outcome, Refusal, Setting, SettleKind, Take};
 use mortarmq_types::MemberId;
 
 pub(super) fn is_of_version_2(command: &Command) -> bool {
@@ -17,7 +17,10 @@ pub(super) fn is_of_version_2(command: &Command) -> bool {
         | Command::EndMove(_)
         | Command::SetNodes(_)
         | Command::Restored
+        | Command::Transaction(_)
+        | Command::EndRevocation(_)
         | Command::ChangeUser(_) => true,
+        Command::JoinGroup(join) => join.settings.get(Setting::Type) == Some(1),
         Command::Deliver(deliver) => matches!(deliver.grant, Grant::Take(_)),
         Command::Settle(settle) => settle.items.iter().any(|item| {
             matches!(
@@ -39,6 +42,9 @@ impl Model {
     pub(super) fn take(&mut self, deliver: &Deliver, take: Take, seen: &Seen<'_>) -> Verdict {
         let refused = |refusal| seen.expect(&Outcome::Refused(refusal));
         let Some(path) = self.paths.get(&deliver.path) else { return refused(Refusal::UnknownGroup) };
+        if path.is_exclusive() {
+            return refused(Refusal::ExclusiveGroup);
+        }
         let partitions = u16::try_from(path.partitions.len()).expect("few");
         if let Some(requested) = take.partition.filter(|partition| partition.get() >= partitions) {
             return refused(Refusal::UnknownPartition { requested, partitions });

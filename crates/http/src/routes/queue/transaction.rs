@@ -1,0 +1,76 @@
+//! `POST /v1/topics/{topic}/transaction`: acks leases and stores messages in one commit.
+
+use bytes::Bytes;
+use mortarmq_node::{ErrorCode, Receipt};
+use mortarmq_service::Acks;
+use serde::Deserialize;
+use utoipa::ToSchema;
+
+use super::batch::{self, BatchAccepted, BatchMessage, Texts};
+use super::options::{ProduceOptions, refuse_if_draining};
+use super::{group_of, handle};
+use crate::body::{self, Bounded, RawBody};
+use crate::intake::Context;
+use crate::parameters::{Headers, Parameters, Segments};
+use crate::refusal::Refusal;
+use crate::response::RouteResult;
+
+/// The leases to ack and the messages to store: at most 1,024 together.
+#[derive(Deserialize, ToSchema)]
+#[serde(deny_unknown_fields)]
+struct Transaction<'a> {
+    #[schema(value_type = Vec<String>, required = true, min_items = 1, max_items = 100)]
+    receipt_handles: Option<Bounded<String, 100>>,
+    /// The topic that receives the messages.
+    topic: String,
+    #[serde(borrow)]
+    #[schema(value_type = Vec<BatchMessage>, required = true, min_items = 1, max_items = 1000)]
+    messages: Texts<'a>,
+}
+
+/// Ack and produce in one commit
+///
+/// All leases are acked and all messages are stored, or nothing changes. The request is always safe to repeat. The status 410
+/// means that a handle names no live lease; with `acked`, an earlier request has acked them all.
+#[utoipa::path(post, path = "/v1/topics/{topic}/transaction", operation_id = "transaction", tag = "queue",
+    params(
+        ("group" = Option<String>, Query, description = "The group that the messages were consumed in."),
+        ProduceOptions,
+    ),
+    request_body = Transaction,
+    responses((status = 202, description = "A majority of the nodes has fsynced the acks and the messages.", body = BatchAccepted)),
+)]
+pub(crate) async fn answer(
+    node: Context,
+    Segments(topic): Segments<String>,
+    parameters: Parameters,
+    body: RawBody,
+    Headers(headers): Headers,
+) -> RouteResult {
+    let group = group_of(&parameters)?;
+    let ((receipts, target), messages, _permit) = batch::read(&node, (&parameters, headers, &body), split).await?;
+    refuse_if_draining(&node)?;
+    let acks = Acks { topic: &topic, group: &group, receipts: &receipts };
+    match node.queue().transact(&node.caller, acks, &target, &messages).await? {
+        Some(stored) => batch::accepted(stored),
+        None => {
+            let text = "these handles have already acked their messages; this request changed nothing";
+            Err(Refusal::new(ErrorCode::StaleOwner, text).acked())
+        }
+    }
+}
+
+/// The leases and the target topic.
+type Terms = (Vec<Receipt>, String);
+
+fn split(body: &Bytes) -> Result<(Terms, Texts<'_>), Refusal> {
+    let Transaction { receipt_handles, topic, messages } = body::parse(body)?;
+    let handles = receipt_handles.map(|handles| handles.0).unwrap_or_default();
+    if handles.is_empty() {
+        return Err(Refusal::parameter("receipt_handles required: send 1 to 100"));
+    }
+    let parse = |(index, text): (usize, &String)| {
+        handle::parse(text).ok_or_else(|| Refusal::parameter(format!("receipt handle {index} is malformed")))
+    };
+    Ok(((handles.iter().enumerate().map(parse).collect::<Result<_, _>>()?, topic), messages))
+}

@@ -1,0 +1,304 @@
+//! The queries and operations of administrators.
+
+use mortarmq_admin_api::DeadLetterAction;
+use mortarmq_shard::{ChangeUser, EndMove, NewLink, NextSchema, Profile, SeekTarget, StartMove};
+use mortarmq_types::{NodeId, Partition, Seq, TopicIncarnation, WallTime};
+use serde::{Deserialize, Serialize};
+
+use crate::api::backups::{BackupId, BackupOperation};
+use crate::api::nodes::NodeChange;
+use crate::api::options::Settings;
+use crate::api::views::TopicSelection;
+
+/// An operator's query. The response is based on a read index of the current epoch.
+#[derive(Clone, Debug, PartialEq, Eq, Deserialize, Serialize)]
+pub enum Query {
+    /// Counters of all topics, or of one.
+    Stats {
+        /// The topic's name.
+        topic: Option<String>,
+    },
+    /// The balance of all groups, or of one topic's groups.
+    Balance {
+        /// The topic's name.
+        topic: Option<String>,
+    },
+    /// Totals over the selected topics, and one page of them.
+    Summary(TopicSelection),
+    /// All topics.
+    Topics,
+    /// One topic with its settings and partitions.
+    Topic {
+        /// The topic's name.
+        name: String,
+    },
+    /// The groups of one topic.
+    Groups {
+        /// The topic's name.
+        topic: String,
+    },
+    /// The children of one topic.
+    Children {
+        /// The topic's name.
+        topic: String,
+    },
+    /// Messages, without leasing any.
+    Peek {
+        /// The topic's name.
+        topic: String,
+        /// The partition.
+        partition: Partition,
+        /// The first sequence wanted.
+        from: Seq,
+        /// Maximum number of messages.
+        max: u32,
+    },
+    /// Dead letters of a topic, without leasing any.
+    DeadLetters {
+        /// The name of the source topic.
+        topic: String,
+        /// The partition.
+        partition: Partition,
+        /// The first sequence wanted, in the dead-letter topic.
+        from: Seq,
+        /// Maximum number of dead letters.
+        max: u32,
+    },
+    /// The progress of a topic's redrive or purge of dead letters.
+    DeadLetterProgress {
+        /// The name of the source topic.
+        topic: String,
+    },
+    /// The history of one message.
+    Trace {
+        /// The topic's name.
+        topic: String,
+        /// The partition.
+        partition: Partition,
+        /// The message.
+        seq: Seq,
+    },
+    /// The cluster's default settings.
+    Defaults,
+    /// The current leader. Any node that knows it responds; a follower reports the last leader that it heard from.
+    Leader,
+    /// The nodes of the cluster and their status.
+    Members,
+    /// A topic's queue with its profile, counts and move tasks.
+    Queue {
+        /// The topic's name.
+        topic: String,
+    },
+}
+
+impl Query {
+    /// The name of the queried topic, if any.
+    #[must_use]
+    pub fn topic(&self) -> Option<&str> {
+        match self {
+            Self::Stats { topic: name } | Self::Balance { topic: name } => name.as_deref(),
+            Self::Topic { name }
+            | Self::Groups { topic: name }
+            | Self::Children { topic: name }
+            | Self::Queue { topic: name }
+            | Self::Peek { topic: name, .. }
+            | Self::DeadLetters { topic: name, .. }
+            | Self::DeadLetterProgress { topic: name }
+            | Self::Trace { topic: name, .. } => Some(name),
+            Self::Summary(_) | Self::Topics | Self::Leader | Self::Members | Self::Defaults => None,
+        }
+    }
+}
+
+/// A change requested by an operator. The response is sent once it is applied.
+#[derive(Clone, Debug, PartialEq, Eq, Deserialize, Serialize)]
+pub enum AdminOperation {
+    /// Drops the unsettled messages of one or all of a topic's groups.
+    Purge {
+        /// The topic's name.
+        topic: String,
+        /// The group's name; `None` for all groups.
+        group: Option<String>,
+    },
+    /// Moves a group to another position.
+    Seek {
+        /// The topic's name.
+        topic: String,
+        /// The group's name.
+        group: String,
+        /// The target position.
+        to: SeekTarget,
+    },
+    /// Moves a group to the first messages published at or after a time.
+    SeekTime {
+        /// The topic's name.
+        topic: String,
+        /// The group's name.
+        group: String,
+        /// The time, by the leader's wall clock.
+        time: WallTime,
+    },
+    /// Deletes a group and drops its unsettled messages.
+    DeleteGroup {
+        /// The topic's name.
+        topic: String,
+        /// The group's name.
+        group: String,
+    },
+    /// Redrives or purges dead letters. The response is sent once all are processed, however long that takes.
+    DeadLetters(DeadLetterOperation),
+    /// Changes a topic's settings or adds partitions.
+    ChangeTopic {
+        /// The topic's name.
+        topic: String,
+        /// Settings and their values, as in the options of a DECLARE.
+        settings: Settings,
+    },
+    /// Changes a group's settings.
+    ChangeGroup {
+        /// The topic's name.
+        topic: String,
+        /// The group's name.
+        group: String,
+        /// Settings and their values, as in the options of a SUB.
+        settings: Settings,
+    },
+    /// Deletes a topic, with its groups and dead letters.
+    DeleteTopic {
+        /// The topic's name.
+        name: String,
+    },
+    /// Changes the cluster's default settings.
+    ChangeDefaults {
+        /// Keys and their values.
+        values: Settings,
+    },
+    /// Changes the catalog. Needs apply version 2.
+    Catalog(CatalogChange),
+    /// Transfers leadership. The response is sent once the transferee is the leader or the transfer has failed.
+    Transfer {
+        /// The transferee.
+        to: NodeId,
+    },
+    /// Readmits a node that lost its data, under the incarnation that it requested. The response is sent once it is admitted
+    /// as a learner. It is promoted when it has caught up.
+    Readmit {
+        /// The node.
+        node: NodeId,
+    },
+    /// Changes the node table. The response is sent once the table is applied; the membership follows it later.
+    Nodes(NodeChange),
+    /// Starts a backup. The response is sent once its checkpoint is written and pinned.
+    BeginBackup,
+    /// Reads from a backup or ends it.
+    Backup(BackupId, BackupOperation),
+}
+
+impl AdminOperation {
+    /// The name of the affected topic, if any.
+    #[must_use]
+    pub fn topic(&self) -> Option<&str> {
+        match self {
+            Self::Purge { topic, .. }
+            | Self::Seek { topic, .. }
+            | Self::SeekTime { topic, .. }
+            | Self::DeleteGroup { topic, .. }
+            | Self::ChangeTopic { topic, .. }
+            | Self::ChangeGroup { topic, .. }
+            | Self::DeleteTopic { name: topic }
+            | Self::DeadLetters(DeadLetterOperation { topic, .. }) => Some(topic),
+            Self::Catalog(_)
+            | Self::ChangeDefaults { .. }
+            | Self::Transfer { .. }
+            | Self::Readmit { .. }
+            | Self::Nodes(_)
+            | Self::BeginBackup
+            | Self::Backup(..) => None,
+        }
+    }
+}
+
+/// A change of topics, links, move tasks or users. It names a topic by incarnation, because the caller was authorized for that one.
+#[derive(Clone, Debug, PartialEq, Eq, Deserialize, Serialize)]
+pub enum CatalogChange {
+    /// Creates a topic with its queue, the group `default`.
+    CreateTopic {
+        /// The topic's name, which must be free.
+        name: String,
+        /// Topic settings. Group settings among them also apply to the queue.
+        settings: Settings,
+        /// Settings of the queue alone.
+        queue: Settings,
+        /// The name of the creator, if credentials are required.
+        owner: Option<String>,
+        /// The first schema, already compiled successfully.
+        schema: Option<String>,
+        /// The link that makes it a child.
+        link: Option<NewLink>,
+        /// The topic's profile.
+        profile: Option<Box<Profile>>,
+    },
+    /// Changes a topic's settings, its queue, its schema and its profile atomically.
+    ChangeTopic {
+        /// The topic.
+        topic: TopicIncarnation,
+        /// Topic settings.
+        settings: Settings,
+        /// Settings of the queue.
+        queue: Settings,
+        /// The next schema, already found to be compatible.
+        schema: Option<NextSchema>,
+        /// The next profile.
+        profile: Option<Box<Profile>>,
+    },
+    /// Deletes a topic.
+    DeleteTopic {
+        /// The topic.
+        topic: TopicIncarnation,
+        /// Its name, for the error if it is gone.
+        name: String,
+    },
+    /// Links a child to a parent. The response describes the parent.
+    Attach {
+        /// The child.
+        child: TopicIncarnation,
+        /// The parent and the terms.
+        link: NewLink,
+    },
+    /// Ends a link. The response counts the messages that were not copied yet as dropped.
+    Detach {
+        /// The parent.
+        parent: TopicIncarnation,
+        /// The child.
+        child: TopicIncarnation,
+    },
+    /// Creates, changes or deletes a user.
+    User(ChangeUser),
+    /// Starts a move task. Its id is the commit index of the response.
+    StartMove(StartMove),
+    /// Ends a move task. The response counts the messages that it moved as dropped.
+    EndMove(EndMove),
+}
+
+/// A selection of dead letters, and the action to take on them.
+#[derive(Clone, Debug, PartialEq, Eq, Deserialize, Serialize)]
+pub struct DeadLetterOperation {
+    /// The name of the source topic.
+    pub topic: String,
+    /// The action to take.
+    pub action: DeadLetterAction,
+    /// Their partition; `None` for all partitions.
+    pub partition: Option<Partition>,
+    /// Their sequences; empty for all unsettled dead letters.
+    pub sequences: Vec<Seq>,
+    /// Only dead letters with this reason, as it is named in their envelope.
+    pub reason: Option<String>,
+    /// Maximum number of dead letters.
+    pub limit: Option<u64>,
+    /// Maximum number per second; never 0.
+    pub rate: Option<u32>,
+    /// The longest wait for capacity in a group, in milliseconds; `None` for no limit.
+    pub wait_ms: Option<u64>,
+    /// Whether to only count them.
+    pub dry_run: bool,
+}

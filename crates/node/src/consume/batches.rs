@@ -1,0 +1,134 @@
+//! Prepares a queued batch of leased messages for sending: adds their records, and removes those that must not be sent.
+
+use mortarmq_delivery::PathPartition;
+use mortarmq_shard::Path;
+use mortarmq_shard::record::open_record;
+use mortarmq_types::{MonotonicTime, Partition, Seq, TopicIncarnation};
+
+use crate::api::output::Delivery;
+use crate::api::request::Unsent;
+use crate::consume::sends::{Batch, Slot, Unread};
+use crate::dead_letters::envelope::unwrapped;
+use crate::read::Reads;
+use crate::read::read_ahead::AHEAD_RECORDS;
+use crate::read::recent::Stored;
+use crate::read::unreadable::HeldBack;
+
+/// Combines a lease with its record, verifying the record's checksum once more before it is sent.
+pub(super) fn complete(
+    unread: &Unread,
+    topic: TopicIncarnation,
+    partition: Partition,
+    stored: &Stored,
+    held: &mut Vec<HeldBack>,
+) -> Slot {
+    let opened = match unread.place().is_letter {
+        true => unwrapped(&stored.record),
+        false => open_record(&stored.record).map_err(|error| error.to_string()),
+    };
+    let record = match opened {
+        Ok(record) => record,
+        Err(error) => {
+            held.push(unread.held_in(partition, error));
+            return Slot::Unreadable(unread.lease.seq);
+        }
+    };
+    Slot::Ready(Delivery {
+        topic,
+        partition,
+        seq: unread.lease.seq,
+        delivery_id: unread.lease.delivery_id,
+        attempt: unread.lease.attempt,
+        cause: unread.lease.cause,
+        previous: unread.lease.previous,
+        lease_until: unread.lease_until,
+        send_before: unread.send_before,
+        published_at: stored.published_at,
+        position: unread.position,
+        first_received: unread.lease.first_received,
+        record,
+    })
+}
+
+/// Whether several members share the records read for a path.
+pub(super) fn is_shared(path: Option<&Path>) -> bool {
+    path.is_some_and(|path| path.members.len() > 1)
+}
+
+/// Fills a batch from the read-ahead cache. Returns the deliveries whose records are unreadable.
+pub(super) fn fill(batch: &mut Batch, reads: &mut Reads, is_shared: bool) -> Vec<HeldBack> {
+    let mut held = Vec::new();
+    for slot in &mut batch.messages {
+        let Slot::Missing(unread) = slot else { continue };
+        if unread.place().is_letter {
+            continue;
+        }
+        if let Some(stored) = reads.take_ahead((batch.path, batch.partition), unread.lease.seq, is_shared) {
+            *slot = complete(unread, batch.topic, batch.partition, &stored, &mut held);
+        }
+    }
+    held
+}
+
+/// Whether a read from `first` should read ahead: the extra records would reach the path's position, and the missing
+/// ones take at most a quarter of `bytes`.
+pub(super) fn reads_ahead(batch: &Batch, first: Seq, path: Option<&Path>, bytes: u64, reads: &Reads) -> bool {
+    let sizes = batch.messages.iter().map(|slot| match slot {
+        Slot::Missing(unread) => u64::from(unread.lease.size_bytes),
+        Slot::Ready(_) | Slot::Unreadable(_) => 0,
+    });
+    let position = path.and_then(|path| path.partitions.get(batch.partition.index())).map(PathPartition::position);
+    bytes > 0
+        && sizes.sum::<u64>() <= bytes / 4
+        && position.is_some_and(|position| position.above(first) <= AHEAD_RECORDS)
+        && reads.has_room_ahead((batch.path, batch.partition))
+}
+
+/// Drops messages whose leases ended while they were queued; they are redelivered under new leases. The leases of
+/// messages queued after a held one end together with it (P8).
+///
+/// A call keeps the leases that expired by `keeps_until`. Its node then sees that the reply is late and receives again,
+/// whereas an empty reply would end the wait early. With a `lease_ms` of 0, the call wants such leases.
+pub(super) fn drop_ended(batch: &mut Batch, path: Option<&Path>, keeps_until: Option<MonotonicTime>) {
+    let partition = path.and_then(|path| path.partitions.get(batch.partition.index()));
+    let is_live = |delivery: &Delivery| {
+        let entry = partition.and_then(|partition| partition.lease_of(delivery.seq));
+        entry.and_then(|entry| entry.lease()).is_some_and(|lease| lease.delivery_id == delivery.delivery_id)
+    };
+    let is_kept = |delivery: &Delivery| is_live(delivery) || Some(delivery.lease_until) <= keeps_until;
+    batch.messages.retain(|slot| !matches!(slot, Slot::Ready(delivery) if !is_kept(delivery)));
+}
+
+/// Splits a batch into messages to send and leases to release. Later messages of the same key must not overtake one
+/// whose record is unreadable (P8), so they are released and delivered after it. All others are sent.
+pub(super) fn ready(batch: &mut Batch, path: Option<&Path>) -> (Vec<Delivery>, Vec<Unsent>) {
+    let mut messages = Vec::with_capacity(batch.messages.len());
+    let mut unsent = Vec::new();
+    let mut held_keys = Vec::new();
+    let partition = path.and_then(|path| path.partitions.get(batch.partition.index()));
+    // Take the key from the state: a dead letter with a corrupt source is still ordered by its key, but lacks the key's bytes.
+    let key_of = |seq| {
+        let entry = partition.and_then(|partition| partition.lease_of(seq));
+        entry.map(|entry| entry.key_hash).filter(|key| key.is_some())
+    };
+    for slot in std::mem::take(&mut batch.messages) {
+        match slot {
+            Slot::Unreadable(seq) => held_keys.extend(key_of(seq)),
+            Slot::Ready(delivery)
+                if !held_keys.is_empty() && key_of(delivery.seq).is_some_and(|key| held_keys.contains(&key)) =>
+            {
+                let (seq, delivery_id) = (delivery.seq, delivery.delivery_id);
+                unsent.push(Unsent { partition: batch.partition, seq, delivery_id });
+            }
+            Slot::Ready(delivery) => messages.push(delivery),
+            Slot::Missing(_) => unreachable!("a batch is sent only when no record is missing"),
+        }
+    }
+    (messages, unsent)
+}
+
+/// The epoch of the ownership of a batch's partition; 0 in a shared group.
+pub(super) fn ownership_epoch(batch: &Batch, path: Option<&Path>) -> u64 {
+    let owner = path.and_then(|path| path.assignment.as_ref()?.owners[batch.partition.index()]);
+    owner.map_or(0, |owner| owner.epoch)
+}

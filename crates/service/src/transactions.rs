@@ -1,0 +1,72 @@
+//! Transactions: acks and a publish in one commit. A lease can be acked only once, so a repeat needs no producer id to be safe.
+
+use std::sync::Arc;
+
+use mortarmq_node::{Call, CallResponse, ErrorCode, Failure, GroupName, Outcome, Receipt, Settlement};
+use mortarmq_shard::command::ITEMS_MAX;
+use mortarmq_shard::{Listing, Published};
+use mortarmq_types::Position;
+
+use crate::access::Action;
+use crate::login::Caller;
+use crate::messages::{Publish, check_group, encode_bodies};
+use crate::queue::{Queue, mismatch};
+
+/// The leases that a transaction acks.
+#[derive(Clone, Copy, Debug)]
+pub struct Acks<'a> {
+    /// Their topic.
+    pub topic: &'a str,
+    /// Their group.
+    pub group: &'a str,
+    /// At least one lease.
+    pub receipts: &'a [Receipt],
+}
+
+impl Queue {
+    /// Acks leases and stores messages in `target`, or does neither. Returns `None`, and changes nothing, if an earlier request
+    /// has acked all the leases.
+    ///
+    /// # Errors
+    /// With the outcome `refused`, nothing has changed and the leases go on. With `unknown`, everything or nothing has (P2).
+    pub async fn transact(
+        &self,
+        caller: &Caller,
+        acks: Acks<'_>,
+        target: &str,
+        publish: &Publish,
+    ) -> Result<Option<(Position, Vec<Published>)>, Failure> {
+        caller.require(Action::Consume, acks.topic)?;
+        caller.require(Action::Produce, target)?;
+        check_group(acks.group)?;
+        if acks.receipts.is_empty() || acks.receipts.len() + publish.messages.len() > ITEMS_MAX {
+            let text =
+                format!("a transaction has at least one ack, and at most {ITEMS_MAX} acks and messages together");
+            return Err(Failure::new(ErrorCode::MalformedPayload, text));
+        }
+        self.refuse_if_stopping()?;
+        let _permit = self.produces.admit(caller, publish.messages.len())?;
+        let bodies = &encode_bodies(publish)?;
+        let attempt = |source: Arc<Listing>, listing: Arc<Listing>| async move {
+            let run = self.validated_run(target, &listing, publish, bodies).await?;
+            let group = GroupName { topic: source.id, name: acks.group.to_owned() };
+            let reply =
+                self.call(Call::Transaction { group, acks: acks.receipts.to_vec(), run }, Outcome::Unknown).await;
+            match reply.result? {
+                CallResponse::Published(published) => Ok(Some((reply.position, published))),
+                CallResponse::Settled(results) if results == [Settlement::Again] => Ok(None),
+                CallResponse::Settled(_) => {
+                    let text = "the messages are acked, probably by this request: the leader changed before it reported the result";
+                    Err(Failure::new(ErrorCode::QuorumLost, text))
+                }
+                _ => Err(mismatch()),
+            }
+        };
+        let with_source =
+            |source: Arc<Listing>| self.with_listing(target, move |listing| attempt(Arc::clone(&source), listing));
+        match self.with_listing(acks.topic, with_source).await {
+            Err(failure) => Err(Box::pin(self.blame_message(target, publish, failure)).await),
+            done => done,
+        }
+    }
+}

@@ -1,0 +1,55 @@
+//! `Transaction`: acks deliveries and stores messages under one commit index. Everything is checked before anything changes.
+
+use super::{publish, settle};
+use crate::command::{Settle, Transaction};
+use crate::effect::Effect;
+use crate::outcome::{Outcome, Published, Refusal};
+use crate::state::State;
+use mortarmq_types::{DeliveryId, Mutant, Partition, Seq};
+use xxhash_rust::xxh3::xxh3_64_with_seed;
+
+pub(super) fn apply(state: &mut State, both: Transaction, effects: &mut Vec<Effect>) -> Result<Outcome, Refusal> {
+    let Transaction { acks, mut batch } = both;
+    // A sequence number that is reused with other acks is then a conflict, and not a repeat.
+    let acks_hash = hash(&acks);
+    batch.records.iter_mut().for_each(|record| record.content_hash ^= acks_hash);
+    if let Some(stored) = publish::find_whole(state, &batch)? {
+        return Ok(Outcome::PublishedBatch(stored));
+    }
+    check_leases(state, &acks)?;
+    publish::check_room(state, &batch)?;
+    settle::apply(state, acks, effects);
+    if Mutant::AckWithoutPublish.is_on() {
+        let claimed = Published { partition: Partition::ZERO, seq: Seq::FIRST, deduplicated: false };
+        return Ok(Outcome::PublishedBatch(vec![claimed; batch.records.len()]));
+    }
+    Ok(Outcome::PublishedBatch(publish::store_all(state, batch, effects)))
+}
+
+/// Checks that each item names a live lease of its own. An acked delivery fails too, or its output would be stored twice.
+fn check_leases(state: &State, acks: &Settle) -> Result<(), Refusal> {
+    let (now, path) = (state.now(), state.paths.get(&acks.path));
+    let partition = |number: Partition| path?.partitions.get(number.index());
+    let mut named = std::collections::BTreeSet::new();
+    let is_single = matches!(&acks.items[..], [item] if item.count == 1);
+    let is_gone = |(number, seq, id)| {
+        !partition(number).is_some_and(|found| found.is_live(seq, id, now)) || !(is_single || named.insert(id))
+    };
+    let Some(item) = deliveries(acks).position(is_gone) else { return Ok(()) };
+    let was_acked = |(number, seq, id)| partition(number).is_some_and(|found| found.was_acked(seq, id, now));
+    Err(Refusal::LeaseGone { item, are_all_acked: deliveries(acks).all(was_acked) })
+}
+
+fn deliveries(acks: &Settle) -> impl Iterator<Item = (Partition, Seq, DeliveryId)> {
+    acks.items.iter().flat_map(|item| {
+        (0..u64::from(item.count)).map(|place| {
+            let seq = Seq::new(item.first_seq.get().wrapping_add(place));
+            (item.partition, seq, DeliveryId::new(item.first_delivery.get().wrapping_add(place)))
+        })
+    })
+}
+
+/// Delivery ids are unique in the shard, so they identify the acks.
+fn hash(acks: &Settle) -> u64 {
+    deliveries(acks).fold(1, |hash, (.., id)| xxh3_64_with_seed(&id.get().to_be_bytes(), hash))
+}

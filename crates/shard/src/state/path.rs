@@ -1,0 +1,134 @@
+//! A path: the durable state of one consumer group.
+
+use super::assignment::Assignment;
+use super::path_partitions::PathPartitions;
+use super::{Member, PartitionState, Topic};
+use crate::dead_letter::DEAD_LETTER_GROUP;
+use crate::settings::{GroupSettings, Setting};
+use mortarmq_delivery::PathPartition;
+use mortarmq_types::{ClusterTime, LeaseTime, MemberId, TopicIncarnation};
+use std::collections::BTreeMap;
+
+/// The durable state of one consumer group.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Path {
+    /// The topic.
+    pub topic: TopicIncarnation,
+    /// The group's name.
+    pub group: String,
+    /// The group's settings.
+    pub settings: GroupSettings,
+    /// Its deliveries, by partition of the topic.
+    pub partitions: PathPartitions,
+    /// Its members.
+    pub members: BTreeMap<MemberId, Member>,
+    /// When the group became idle; `None` while it has members.
+    pub idle_since: Option<ClusterTime>,
+    /// The partition that the next `Deliver` visits first, for round-robin fairness.
+    pub(crate) cursor: usize,
+    /// The member that is draining so that it can receive an isolated message.
+    pub(crate) reserved: Option<Reserved>,
+    /// The owners of its partitions, if it is exclusive.
+    pub assignment: Option<Box<Assignment>>,
+}
+
+/// A member that receives no more messages until it holds none.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) struct Reserved {
+    pub(crate) member: MemberId,
+    /// When the reservation began.
+    pub(crate) since: LeaseTime,
+}
+
+impl Path {
+    /// Whether a member may be given the messages of a partition.
+    #[must_use]
+    pub fn may_receive(&self, member: MemberId, partition: usize) -> bool {
+        self.assignment.as_ref().is_none_or(|assignment| assignment.receiver(partition) == Some(member))
+    }
+
+    /// The partition that a member's next `Deliver` visits first.
+    pub(crate) fn cursor_of(&self, member: MemberId) -> usize {
+        self.assignment.as_ref().map_or(self.cursor, |it| it.cursors.get(&member).copied().unwrap_or_default())
+    }
+
+    pub(crate) fn set_cursor(&mut self, member: MemberId, partition: usize) {
+        match &mut self.assignment {
+            Some(assignment) => _ = assignment.cursors.insert(member, partition),
+            None => self.cursor = partition,
+        }
+    }
+
+    /// When a partition next needs to change hands, given the downtime so far.
+    pub(crate) fn next_handover(&self, gaps_ms: u64) -> Option<ClusterTime> {
+        let due = self.assignment.as_ref()?.next_due(!self.members.is_empty())?;
+        Some(ClusterTime::new(due.get()).after_ms(gaps_ms))
+    }
+
+    /// Whether the group counts toward the catalog limits. All do, except the `default` group of a dead-letter topic.
+    pub(crate) fn counts(&self, topic: &Topic) -> bool {
+        !(self.group == DEAD_LETTER_GROUP && topic.holds_dead_letters())
+    }
+
+    /// The time at which the group expires, if it is idle and `expire_idle_ms` is set.
+    pub(crate) fn expires_at(&self) -> Option<ClusterTime> {
+        let after_ms = self.settings.get(Setting::ExpireIdleMs);
+        self.idle_since.filter(|_| after_ms != 0).map(|since| since.after_ms(after_ms))
+    }
+
+    /// A copy of the group without its partitions, which a snapshot stores separately.
+    pub(crate) fn without_partitions(&self) -> Self {
+        let Self { topic, group, settings, partitions: _, members, idle_since, cursor, reserved, assignment } = self;
+        let (group, settings, members) = (group.clone(), settings.clone(), members.clone());
+        let (topic, idle_since, cursor, reserved) = (*topic, *idle_since, *cursor, *reserved);
+        let partitions = PathPartitions::default();
+        Self {
+            topic,
+            group,
+            settings,
+            partitions,
+            members,
+            idle_since,
+            cursor,
+            reserved,
+            assignment: assignment.clone(),
+        }
+    }
+
+    /// The member that holds an isolated message. Holders of takes, and members whose session has ended, do not count.
+    pub(crate) fn alone_with(&self) -> Option<MemberId> {
+        let all = self.partitions.made().flat_map(|(_, partition)| partition.alone_with());
+        all.into_iter().find(|member| self.members.contains_key(member))
+    }
+
+    /// Whether the member holds no message, in any partition.
+    pub(crate) fn holds_nothing(&self, member: MemberId) -> bool {
+        !self.partitions.made().any(|(_, partition)| partition.holds(member))
+    }
+
+    /// The part of invariant 11 that the group violates, if any.
+    pub(crate) fn alone_fault(&self) -> Option<&'static str> {
+        let all = self.partitions.made().flat_map(|(_, partition)| partition.alone_with());
+        let mut alone = all.filter(|member| self.members.contains_key(member));
+        let is_member = |reserved: &Reserved| self.members.contains_key(&reserved.member);
+        let Some(member) = alone.next() else {
+            return self.reserved.is_some_and(|reserved| !is_member(&reserved)).then_some("reserved");
+        };
+        let held: usize = self.partitions.made().map(|(_, partition)| partition.held_by(member).count()).sum();
+        match self.reserved {
+            Some(_) => Some("reserved"),
+            None if held != 1 => Some("leases alongside an isolated message"),
+            None if alone.next().is_some() => Some("members"),
+            None => None,
+        }
+    }
+
+    /// The group's state in each partition of its topic, paired with that partition.
+    pub fn partitions_of<'a>(
+        &'a self,
+        topic: &'a Topic,
+    ) -> impl Iterator<Item = (&'a PathPartition, &'a PartitionState)> {
+        let found = topic.partitions.iter().map(|state| &**state);
+        self.partitions.all(topic.partitions.len()).zip(found)
+    }
+}
