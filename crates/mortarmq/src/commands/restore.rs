@@ -15,7 +15,7 @@ use crate::output::{Cell, Progress, RowArgs, Rows, note, one_line, shell_word, u
 /// Runs offline and only reads the source. A backup is verified first. The data directory of one surviving node is restored to
 /// the end of its log; use that when a majority of the nodes is lost for good. Grow the result with `mortarmq members add`.
 ///
-/// Columns: commit_index and written_at of the last restored command, topics.
+/// Columns: commit_index and written_at of the last restored command, topics, and the epoch at the end of the source's log.
 #[derive(Debug, clap::Args)]
 #[command(after_help = "Examples:\n  mortarmq restore ./backup --data-dir ./restored")]
 pub(crate) struct Args {
@@ -48,9 +48,14 @@ pub(crate) fn run(args: &Args) -> Result<(), Failure> {
 }
 
 fn print(args: &Args, restored: &Restored) -> Result<(), Failure> {
-    let Restored { commit_index, written_at, topics, damaged } = restored;
+    let Restored { commit_index, epoch, written_at, topics, damaged } = restored;
     let mut rows = Rows::listed(COLUMNS, args.rows);
-    rows.push(vec![Cell::Number(commit_index.get()), Cell::Text(utc(written_at.get())), Cell::Number(*topics)])?;
+    rows.push(vec![
+        Cell::Number(commit_index.get()),
+        Cell::Text(utc(written_at.get())),
+        Cell::Number(*topics),
+        Cell::Number(epoch.get()),
+    ])?;
     rows.finish()?;
     for path in damaged {
         note(one_line(&format!(
@@ -83,4 +88,4 @@ fn not_restored(error: &RestoreError) -> Failure {
     Failure::local(chain(error), remedy)
 }
 
-const COLUMNS: &[&str] = &["commit_index", "written_at", "topics"];
+const COLUMNS: &[&str] = &["commit_index", "written_at", "topics", "epoch"];

@@ -34,6 +34,9 @@ use crate::write::open_batch::BATCH_MAX_BYTES;
 pub struct Restored {
     /// The last command that the source contains.
     pub commit_index: CommitIndex,
+    /// The epoch of the source's last log entry. Of several nodes, the one with the highest has every confirmed command that any of
+    /// them has; `commit_index` breaks a tie.
+    pub epoch: Epoch,
     /// The leader's wall clock at that command.
     pub written_at: WallTime,
     /// The number of topics.
@@ -100,9 +103,10 @@ pub fn restore(
     }
     let state = log.shard.state();
     let (commit_index, written_at, topics) = (state.commit_index, state.wall, state.topics.len() as u64);
+    let epoch = log.last_epoch;
     log.finish()?;
     identity.write(&**disk, target).map_err(ForeignData::Identity)?;
-    Ok(Restored { commit_index, written_at, topics, damaged })
+    Ok(Restored { commit_index, epoch, written_at, topics, damaged })
 }
 
 /// Checks the source. Returns its checkpoint and, if it is a node's directory, that node's configuration.
@@ -139,6 +143,8 @@ struct NewLog {
     entries: Vec<Entry>,
     bytes: usize,
     last_index: u64,
+    /// The epoch of the source's last entry of any kind.
+    last_epoch: Epoch,
     /// The highest term of the source.
     term: u64,
 }
@@ -155,7 +161,8 @@ impl NewLog {
         let created = Journal::recover(Arc::clone(disk), target, options, members.encode(), None, &mut |_| Ok(()));
         let (journal, _) = created.map_err(RecoverError::Journal)?;
         let (last_index, term) = loaded.map_or((0, 0), |loaded| (loaded.meta.log_index, loaded.meta.term));
-        let mut log = Self { journal, shard, entries: Vec::new(), bytes: 0, last_index, term };
+        let mut log =
+            Self { journal, shard, entries: Vec::new(), bytes: 0, last_index, last_epoch: Epoch::new(term), term };
         if loaded.is_some() {
             log.entries.push(Entry { log_index: last_index, term, kind: EntryKind::Snapshot, data: Bytes::new() });
             log.write()?;
@@ -190,6 +197,7 @@ impl NewLog {
     }
 
     fn add_all(&mut self, entries: Vec<Entry>) -> Result<(), RecoverError> {
+        self.last_epoch = entries.last().map_or(self.last_epoch, |entry| Epoch::new(entry.term));
         let mut commands = entries.into_iter().filter(|entry| entry.kind == EntryKind::Normal);
         commands.try_for_each(|entry| self.add(entry.term, entry.data))
     }

@@ -89,6 +89,8 @@ fn p1_the_directory_of_one_survivor_becomes_a_cluster_that_can_grow_again() {
     let fill_in = |word: &String| word.replace("DATA_DIR", &survivor).replace("NEW_DIR", &target);
     let restored = mortarmq().args(commands[0].iter().map(fill_in)).output().expect("it runs");
     assert!(restored.status.success(), "{restored:?}");
+    let epoch = String::from_utf8_lossy(&restored.stdout).trim_end().split('\t').nth(3).and_then(|it| it.parse().ok());
+    assert!(epoch >= Some(2_u64), "the log ends after the failover: {restored:?}");
     (0..3).for_each(|node| machines.start(node, &[0, 1, 2], true));
     machines.wait_until_ready(&[0]);
     for command in &commands[1..] {
