@@ -5,6 +5,7 @@
 
 mod consume;
 mod fanout;
+mod groups;
 mod http;
 mod measure;
 mod payload;
@@ -20,7 +21,7 @@ use std::time::Duration;
 
 use self::measure::Extent;
 use self::phase::{Kind, Load, Phase, Profile};
-use self::report::{CLUSTER_COLUMNS, COLUMNS, FANOUT_COLUMNS, HTTP_COLUMNS, Results, SHORT_COLUMNS, SQS_COLUMNS};
+use self::report::{CLUSTER_COLUMNS, COLUMNS, FANOUT_COLUMNS, HTTP_COLUMNS, RATIO_COLUMNS, Results, SHORT_COLUMNS};
 use self::target::{Side, Target};
 use mortarmq_text::units;
 
@@ -148,6 +149,13 @@ impl Bench {
                 return Err(Failure::arguments("the fanout profile measures only a local broker", "omit --server"));
             }
             Profile::Fanout => (phase::fanout(args.size, args.keys), 5, 3),
+            Profile::Groups if args.keys > 0 => {
+                return Err(Failure::arguments(
+                    "the groups profile measures messages that have no keys",
+                    "omit --keys",
+                ));
+            }
+            Profile::Groups => (groups::phases(args.size), 5, 3),
         };
         let named = phase::select(phases, &args.phase);
         let mut phases = named.map_err(|text| Failure::arguments(text, "choose from these phases, or omit --phase"))?;
@@ -260,9 +268,9 @@ impl Args {
             };
             return Ok(vec![Target::running(server)]);
         }
-        // The baseline servers have neither HTTP nor links.
+        // The baseline servers only publish and consume.
         let sides: &[Side] =
-            match self.no_floors || matches!(self.profile, Profile::Http | Profile::Sqs | Profile::Fanout) {
+            match self.no_floors || !matches!(self.profile, Profile::Quick | Profile::Reference | Profile::Cluster) {
                 true => &[Side::Broker],
                 false if self.nodes() == 1 => &[Side::Broker, Side::Echo, Side::Commit],
                 false => &[Side::Broker, Side::Echo, Side::Commit, Side::Single],
@@ -279,7 +287,7 @@ impl Args {
     fn rows(&self) -> Rows {
         let short = match self.nodes() {
             _ if self.profile == Profile::Http => HTTP_COLUMNS,
-            _ if self.profile == Profile::Sqs => SQS_COLUMNS,
+            _ if matches!(self.profile, Profile::Sqs | Profile::Groups) => RATIO_COLUMNS,
             _ if self.profile == Profile::Fanout => FANOUT_COLUMNS,
             1 => SHORT_COLUMNS,
             _ => CLUSTER_COLUMNS,
@@ -294,7 +302,7 @@ impl Args {
     fn row(&self, phase: &Phase, results: &Results) -> Vec<Cell> {
         match self.is_short() {
             true if self.profile == Profile::Http => report::short_of_http(phase, results),
-            true if self.profile == Profile::Sqs => report::short_of_sqs(phase, results),
+            true if matches!(self.profile, Profile::Sqs | Profile::Groups) => report::short_of_ratio(phase, results),
             true if self.profile == Profile::Fanout => report::short_of_fanout(phase, results),
             true if self.nodes() == 1 => report::short(phase, results),
             true => report::short_of_several(phase, results),

@@ -8,9 +8,12 @@ use std::time::{Duration, Instant};
 use mortarmq_client::{Client, Consumer, ConsumerOptions, SettleReceipt};
 use tokio::task::JoinSet;
 
-use super::measure::Plan;
+use super::measure::{Extent, Plan, Sample, watched};
 use super::payload::made_at;
-use crate::bench::Recorder;
+use super::phase::Load;
+use super::publish;
+use super::target::Target;
+use crate::bench::{Recorder, Span};
 use crate::errors::Failure;
 use crate::session;
 
@@ -22,21 +25,56 @@ pub(super) struct Consumed {
     pub(super) acked: Recorder,
 }
 
-/// Creates the consumer group, so that the broker or baseline server keeps later publishes for it.
-pub(super) async fn make_group(client: &Client, plan: &Plan) -> Result<(), Failure> {
-    let options = ConsumerOptions { credit_messages: Some(0), ..ConsumerOptions::default() };
-    let consumer = client.consumer(&plan.topic, GROUP, options).await.map_err(|error| session::failure(&error))?;
-    consumer.close().await.map_err(|error| session::failure(&error))
+/// Publishes a backlog, and measures how fast a group with these options acks it.
+pub(super) async fn backlog(
+    target: &Target,
+    topic: &str,
+    load: Load,
+    extent: Extent,
+    group: ConsumerOptions,
+) -> Result<Sample, Failure> {
+    let work = async |clients, plan: &Plan| {
+        let consumers = subscribe(clients, plan, group.clone()).await?;
+        Ok(run(consumers, plan, Some(extent.backlog)).await?.acked)
+    };
+    on_backlog(target, topic, (load, extent), group.clone(), work).await
+}
+
+/// Publishes a backlog, and measures `work`, which gets one connection per consumer and returns its acks.
+pub(super) async fn on_backlog(
+    target: &Target,
+    topic: &str,
+    (load, extent): (Load, Extent),
+    group: ConsumerOptions,
+    work: impl AsyncFnOnce(Vec<Client>, &Plan) -> Result<Recorder, Failure>,
+) -> Result<Sample, Failure> {
+    // No warm-up: the broker sends a full window of messages as soon as a consumer subscribes.
+    let epoch = Instant::now();
+    let plan = || Plan { topic: topic.to_owned(), load, span: Span::after(Duration::ZERO, extent.length), epoch };
+    let client = target.connect().await?;
+    // The group must exist first, so that a baseline server keeps the backlog.
+    let consumer = client.consumer(topic, GROUP, ConsumerOptions { credit_messages: Some(0), ..group }).await;
+    consumer.map_err(|error| session::failure(&error))?.close().await.map_err(|error| session::failure(&error))?;
+    publish::fill(&client, &plan(), extent.backlog).await?;
+    let clients = target.connect_all(load.consumers).await?;
+    let plan = plan();
+    let (acked, used) = watched(target, plan.span, work(clients, &plan)).await?;
+    let elapsed = if acked.messages() >= extent.backlog { acked.until_last() } else { acked.span() };
+    Ok(Sample::of(&acked, elapsed, used))
 }
 
 /// Subscribes one consumer on each connection.
-pub(super) async fn subscribe(clients: Vec<Client>, plan: &Plan) -> Result<Vec<Consumer>, Failure> {
+pub(super) async fn subscribe(
+    clients: Vec<Client>,
+    plan: &Plan,
+    group: ConsumerOptions,
+) -> Result<Vec<Consumer>, Failure> {
     let mut consumers = Vec::with_capacity(clients.len());
     for client in clients {
         let options = ConsumerOptions {
             credit_messages: Some(plan.load.credit),
             credit_bytes: Some(CREDIT_BYTES),
-            ..ConsumerOptions::default()
+            ..group.clone()
         };
         let consumer = client.consumer(&plan.topic, GROUP, options).await;
         consumers.push(consumer.map_err(|error| session::failure(&error))?);
@@ -103,4 +141,4 @@ const GROUP: &str = "bench";
 /// Large enough that byte credit is never the bottleneck.
 const CREDIT_BYTES: u32 = 64 * 1024 * 1024;
 /// How often an idle consumer checks whether the phase has ended.
-const CHECK_PERIOD: Duration = Duration::from_millis(50);
+pub(super) const CHECK_PERIOD: Duration = Duration::from_millis(50);

@@ -3,7 +3,7 @@
 use std::time::Instant;
 
 use mortarmq_admin_api::BalanceView;
-use mortarmq_client::Consumer;
+use mortarmq_client::{Consumer, ConsumerOptions};
 use serde::de::IgnoredAny;
 
 use super::measure::{Extent, Plan, Sample, WARM_UP, watched};
@@ -31,7 +31,8 @@ pub(super) async fn run(
         let client = target.make_topic(child).await?;
         attach(target, parent, child).await?;
         if number < load.consumers {
-            consumers.extend(consume::subscribe(vec![client], &plan(child, next_span())).await?);
+            consumers
+                .extend(consume::subscribe(vec![client], &plan(child, next_span()), ConsumerOptions::default()).await?);
         }
     }
     let stopped = consumers.pop_if(|_| phase.stops_consumer);

@@ -3,9 +3,11 @@
 use std::path::Path;
 use std::time::{Duration, Instant};
 
+use mortarmq_client::ConsumerOptions;
+
 use super::phase::{Kind, Load, Phase};
 use super::target::{Side, Target, sent_bytes};
-use super::{consume, fanout, http, publish};
+use super::{consume, fanout, groups, http, publish};
 use crate::bench::{Latency, Recorder, Span, Usage};
 use crate::errors::Failure;
 use crate::output::note;
@@ -111,36 +113,20 @@ pub(super) async fn run(target: &Target, topic: String, phase: &Phase, extent: E
 async fn on_topic(target: &Target, topic: String, phase: &Phase, extent: Extent) -> Result<Sample, Failure> {
     let load = phase.load;
     let epoch = Instant::now();
-    let plan = |warm_up, topic| Plan { topic, load, span: Span::after(warm_up, extent.length), epoch };
+    let plan = |topic| Plan { topic, load, span: Span::after(WARM_UP, extent.length), epoch };
     match phase.kind {
         Kind::Publish => {
             let clients = target.connect_all(load.producers).await?;
-            let plan = plan(WARM_UP, topic);
+            let plan = plan(topic);
             let (recorder, used) = watched(target, plan.span, publish::run(clients, &plan)).await?;
             Ok(Sample::of(&recorder, recorder.span(), used))
         }
-        Kind::Consume => {
-            let first = plan(Duration::ZERO, topic.clone());
-            let client = target.connect().await?;
-            consume::make_group(&client, &first).await?;
-            publish::fill(&client, &first, extent.backlog).await?;
-            let clients = target.connect_all(load.consumers).await?;
-            // No warm-up: the broker sends a full window of messages as soon as a consumer subscribes.
-            let plan = plan(Duration::ZERO, topic);
-            let consuming = async {
-                let consumers = consume::subscribe(clients, &plan).await?;
-                consume::run(consumers, &plan, Some(extent.backlog)).await
-            };
-            let (consumed, used) = watched(target, plan.span, consuming).await?;
-            let is_drained = consumed.acked.messages() >= extent.backlog;
-            let elapsed = if is_drained { consumed.acked.until_last() } else { consumed.acked.span() };
-            Ok(Sample::of(&consumed.acked, elapsed, used))
-        }
+        Kind::Consume => consume::backlog(target, &topic, load, extent, ConsumerOptions::default()).await,
         Kind::AtOnce => {
             let producers = target.connect_all(load.producers).await?;
             let clients = target.connect_all(load.consumers).await?;
-            let plan = plan(WARM_UP, topic);
-            let consumers = consume::subscribe(clients, &plan).await?;
+            let plan = plan(topic);
+            let consumers = consume::subscribe(clients, &plan, ConsumerOptions::default()).await?;
             let both = async { tokio::try_join!(publish::run(producers, &plan), consume::run(consumers, &plan, None)) };
             let ((published, consumed), used) = watched(target, plan.span, both).await?;
             Ok(Sample {
@@ -153,6 +139,7 @@ async fn on_topic(target: &Target, topic: String, phase: &Phase, extent: Extent)
         Kind::Http(phase) => http::run(target, &topic, phase, load, extent).await,
         Kind::Sqs(phase) => http::sqs::run(target, &topic, phase, load, extent).await,
         Kind::Fanout(phase) => fanout::run(target, &topic, phase, load, extent).await,
+        Kind::Group(phase) => groups::run(target, &topic, phase, load, extent).await,
         Kind::Idle => unreachable!("the idle phase does not use a topic"),
     }
 }

@@ -4,6 +4,8 @@ use std::net::SocketAddr;
 
 use clap::ValueEnum;
 
+use super::groups::GroupPhase;
+
 /// A set of phases with a default duration and number of runs.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, ValueEnum)]
 pub(super) enum Profile {
@@ -19,6 +21,8 @@ pub(super) enum Profile {
     Sqs,
     /// Publishes to a topic with children, compared with a topic without; takes a few minutes
     Fanout,
+    /// Transactions against a publish and an ack, and an exclusive group against a shared one; takes a few minutes
+    Groups,
 }
 
 /// A named workload.
@@ -47,6 +51,8 @@ pub(super) enum Kind {
     Sqs(SqsPhase),
     /// Publishes to a topic with children.
     Fanout(FanoutPhase),
+    /// Consumes a backlog in a group, and may publish each message to another topic.
+    Group(GroupPhase),
 }
 
 /// A workload on a topic with children. Each of the load's consumers reads a different child.
@@ -104,6 +110,7 @@ impl Phase {
             Kind::Http(http) => http.compared_with,
             Kind::Sqs(sqs) => Some(sqs.compared_with),
             Kind::Fanout(fanout) => Some(fanout.compared_with),
+            Kind::Group(group) => group.compared_with,
             Kind::Publish | Kind::Consume | Kind::AtOnce | Kind::Idle => None,
         }
     }

@@ -163,9 +163,9 @@ pub(super) fn short_of_http(phase: &Phase, results: &Results) -> Vec<Cell> {
     cells
 }
 
-/// Builds the human-readable row for the `sqs` profile, in the order of [`SQS_COLUMNS`].
-pub(super) fn short_of_sqs(phase: &Phase, results: &Results) -> Vec<Cell> {
-    short_with_ratio(phase, results, SQS_COLUMNS)
+/// Builds the human-readable row for the `sqs` and `groups` profiles, in the order of [`RATIO_COLUMNS`].
+pub(super) fn short_of_ratio(phase: &Phase, results: &Results) -> Vec<Cell> {
+    short_with_ratio(phase, results, RATIO_COLUMNS)
 }
 
 /// Builds the human-readable row for the `fanout` profile, in the order of [`FANOUT_COLUMNS`].
@@ -356,8 +356,8 @@ pub(super) const HTTP_COLUMNS: &[&str] = &[
     "KiB per waiting consumer",
 ];
 
-/// Human-readable columns for the `sqs` profile: all of [`HTTP_COLUMNS`] but the last.
-pub(super) const SQS_COLUMNS: &[&str] = HTTP_COLUMNS.split_at(HTTP_COLUMNS.len() - 1).0;
+/// Human-readable columns for the `sqs` and `groups` profiles: all of [`HTTP_COLUMNS`] but the last.
+pub(super) const RATIO_COLUMNS: &[&str] = HTTP_COLUMNS.split_at(HTTP_COLUMNS.len() - 1).0;
 
 /// Human-readable columns for the `fanout` profile: some of [`SHORT_COLUMNS`], then three more.
 pub(super) const FANOUT_COLUMNS: &[&str] = &[

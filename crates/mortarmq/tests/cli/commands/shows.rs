@@ -185,6 +185,17 @@ fn bench_compares_each_fanout_phase_with_another_phase_and_counts_the_copies() {
 }
 
 #[test]
+fn bench_compares_transactions_and_exclusive_groups_with_their_plain_forms() {
+    let (rows, _) = bench(&["--profile", "groups", "--runs", "1", "--no-floors"]);
+    for (phase, other) in
+        [("exclusive", "shared"), ("transaction-1", "separate-1"), ("transaction-100", "separate-100")]
+    {
+        let row = rows.iter().find(|row| row["phase"] == phase).expect(phase);
+        assert!(row["compared_with"] == other && row["of_compared_pct"].as_u64() > Some(0), "{row}");
+    }
+}
+
+#[test]
 fn bench_runs_the_phases_that_are_named_with_keys_and_several_consumers() {
     let args = ["--phase", "at-once", "--keys", "7", "--consumers", "3", "--producers", "4", "--outstanding", "8"];
     let (rows, _) = bench(&[&args[..], &["--no-floors", "--runs", "2"]].concat());
