@@ -23,6 +23,8 @@ const BUGS: &[(Mutant, &str)] = &[
     (Mutant::MoveKeepsSource, "P4: job"),
     (Mutant::LeaderRemovesItself, "goes on leading after its removal"),
     (Mutant::PinnedFileDeleted, "a file that a backup has pinned"),
+    (Mutant::AckWithoutPublish, "sequence, torn-transaction"),
+    (Mutant::AssignedBeforeRevoked, "P5: two members hold leases in partition"),
 ];
 
 #[test]
