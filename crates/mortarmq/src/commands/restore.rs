@@ -79,7 +79,7 @@ fn not_restored(error: &RestoreError) -> Failure {
     let remedy = match error {
         RestoreError::Files(BackupError::NotEmpty { .. }) => "choose a new or empty directory with --data-dir",
         RestoreError::Damaged(_) => {
-            "run mortarmq backup again, or use another backup; mortarmq verify lists all damage"
+            "take a new backup into an empty directory, or use another one; mortarmq verify lists all damage"
         }
         RestoreError::NoData(_) => "pass a directory that mortarmq backup wrote, or a node's data_dir",
         RestoreError::CatchingUp(_) => "use the directory of another node, or a backup",

@@ -1,6 +1,5 @@
 //! The `groups` profile: transactions against a separate publish and ack, and an exclusive group against a shared one.
 
-use std::sync::Arc;
 use std::time::Instant;
 
 use mortarmq_client::{Client, ConsumerOptions, Delivery, Message, Producer, ProducerOptions};
@@ -84,7 +83,7 @@ async fn forward_all(
     backlog: u64,
 ) -> Result<Recorder, Failure> {
     let options = ProducerOptions { max_outstanding: usize::from(plan.load.credit), ..ProducerOptions::default() };
-    let producer = Arc::new(clients[0].producer(output, options).await.map_err(|error| session::failure(&error))?);
+    let producer = clients[0].producer(output, options).await.map_err(|error| session::failure(&error))?;
     let mut consumer = consume::subscribe(clients, plan, ConsumerOptions::default()).await?.remove(0);
     let (mut acked, mut open, mut batch) = (Recorder::new(plan.span), JoinSet::new(), Vec::new());
     let mut check = tokio::time::interval(consume::CHECK_PERIOD);
@@ -98,7 +97,7 @@ async fn forward_all(
             Some(delivery) = consumer.next() => {
                 batch.push(delivery.map_err(|error| session::failure(&error))?);
                 if batch.len() == usize::from(plan.load.batch) {
-                    open.spawn(forward(Arc::clone(&producer), std::mem::take(&mut batch), work));
+                    open.spawn(forward(producer.clone(), std::mem::take(&mut batch), work));
                 }
             }
             _ = check.tick() => {}
@@ -111,7 +110,7 @@ async fn forward_all(
 }
 
 /// Publishes and acks one batch. Returns when it began, and its size.
-async fn forward(producer: Arc<Producer>, batch: Vec<Delivery>, work: Work) -> Result<(Instant, u64), Failure> {
+async fn forward(producer: Producer, batch: Vec<Delivery>, work: Work) -> Result<(Instant, u64), Failure> {
     let (begun, count) = (Instant::now(), batch.len() as u64);
     let messages: Vec<_> = batch.iter().map(|delivery| Message::of(&delivery.value)).collect();
     let published = match (work, &messages[..]) {

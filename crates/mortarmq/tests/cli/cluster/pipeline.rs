@@ -3,7 +3,6 @@
 
 use std::hash::{BuildHasher, RandomState};
 use std::process::{Child, Command, Stdio};
-use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use mortarmq_admin_api::BalanceView;
@@ -47,12 +46,12 @@ fn group() -> ConsumerOptions {
 
 async fn work(stage: usize, servers: &str) {
     let client = connect(servers).await;
-    let producer = Arc::new(client.producer(&topic(stage + 1), Default::default()).await.expect("the topic exists"));
+    let producer = client.producer(&topic(stage + 1), Default::default()).await.expect("the topic exists");
     // The middle stage has an exclusive group.
     let options = if stage == 1 { group().exclusive() } else { group() };
     let mut consumer = client.consumer(&topic(stage), "workers", options).await.expect("the topic exists");
     while let Some(delivery) = consumer.next().await {
-        let (delivery, producer) = (delivery.expect("the consumer goes on"), Arc::clone(&producer));
+        let (delivery, producer) = (delivery.expect("the consumer goes on"), producer.clone());
         tokio::spawn(async move {
             // Without some work per message, the pipeline would be empty after a few kills.
             tokio::time::sleep(Duration::from_millis(100)).await;
