@@ -26,8 +26,8 @@ pub(crate) struct Backups {
     /// By serial number: the pinned checkpoint, and the time of the last request.
     pins: BTreeMap<u64, (u64, MonotonicTime)>,
     last_serial: u64,
-    /// The query of each read in flight, by read ticket.
-    reads: BTreeMap<u64, u64>,
+    /// The query and the backup's serial number of each read in flight, by read ticket.
+    reads: BTreeMap<u64, (u64, u64)>,
     /// After a checkpoint was put off, no other is taken for a backup before this time.
     not_before: MonotonicTime,
 }
@@ -59,9 +59,7 @@ impl Node {
         let is_of_epoch = id.epoch == self.replica.epoch();
         let leader = self.leading.as_mut().filter(|_| is_of_epoch);
         let Some((_, used)) = leader.and_then(|leader| leader.backups.pins.get_mut(&id.serial)) else {
-            let text =
-                "the backup has ended: it was deleted or idle for a minute, the leader changed, or its disk is low";
-            return self.reply(query, Err(Failure::new(ErrorCode::UnknownBackup, text)));
+            return self.reply(query, Err(Failure::new(ErrorCode::UnknownBackup, ENDED)));
         };
         *used = now.monotonic;
         match operation {
@@ -76,19 +74,24 @@ impl Node {
             }
             BackupOperation::Read { file, offset, bytes } => {
                 let ticket = self.read(0, ReadJob::File { file, offset, bytes });
-                self.leader_state_mut().backups.reads.insert(ticket, query);
+                self.leader_state_mut().backups.reads.insert(ticket, (query, id.serial));
             }
         }
     }
 
     /// Consumes the result of a read for a backup. Returns any other result to the caller.
     pub(crate) fn backup_read(&mut self, ticket: u64, result: ReadResult) -> Option<ReadResult> {
-        let Some(query) = self.leading.as_mut().and_then(|leader| leader.backups.reads.remove(&ticket)) else {
+        let Some((query, serial)) = self.leading.as_mut().and_then(|leader| leader.backups.reads.remove(&ticket))
+        else {
             return Some(result);
         };
         let refused = |text| Failure { outcome: Outcome::Refused, ..Failure::new(ErrorCode::OffsetGone, text) };
         let response = match result {
             ReadResult::File(data) => Ok(QueryResponse::BackupPiece(data)),
+            // The file may have been deleted during the read.
+            _ if !self.leader_state().backups.pins.contains_key(&serial) => {
+                Err(Failure::new(ErrorCode::UnknownBackup, ENDED))
+            }
             ReadResult::Failed(reason) => Err(refused(reason)),
             _ => Err(refused("unexpected kind of read result".to_owned())),
         };
@@ -149,7 +152,7 @@ impl Node {
     /// Fails all requests when leadership ends.
     pub(crate) fn end_backups(&mut self, failure: &Failure) {
         self.fail_waiting_backups(failure);
-        for query in std::mem::take(&mut self.leader_state_mut().backups.reads).into_values() {
+        for (query, _) in std::mem::take(&mut self.leader_state_mut().backups.reads).into_values() {
             self.reply(query, Err(failure.clone()));
         }
     }
@@ -166,6 +169,7 @@ impl Node {
     }
 }
 
+const ENDED: &str = "the backup has ended: it was deleted or idle for a minute, the leader changed, or its disk is low";
 const BACKUPS_MAX: usize = 8;
 const IDLE_MS: u64 = 60_000;
 const CHECKPOINT_AGAIN_MS: u64 = 1000;
