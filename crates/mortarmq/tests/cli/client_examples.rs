@@ -125,24 +125,20 @@ fn p4_a_consumer_killed_between_effect_and_ack_has_one_effect_per_order() {
     let file = folder.path().join("effects.sqlite");
     let effects_file = [("EFFECTS", file.to_str().expect("a plain name"))];
     let [lingering, working] = ["600000", "0"].map(|linger_ms| [effects_file[0], ("LINGER_MS", linger_ms)]);
-    let mut killed_at = Vec::new();
-    for _ in 0..2 {
+    // The second consumer may get the same order again, or another.
+    let killed_at = [(); 2].map(|()| {
         let consumer = Example::start("idempotent_consumer", &broker, &lingering);
-        let line = consumer.line_with(": booked (");
+        let line = consumer.line_with("booked (");
         consumer.kill();
-        killed_at
-            .push(line.split(": booked").next().expect("an order").trim_start_matches("test example ... ").to_owned());
-        // Move past the first order, so that the second kill hits a different one.
-        if killed_at.len() == 1 {
-            let consumer = Example::start("idempotent_consumer", &broker, &working);
-            consumer.line_with(&format!("{}: already booked (consumer_lost)", killed_at[0]));
-            consumer.kill();
-        }
-    }
+        line.split(": ").next().expect("an order").trim_start_matches("test example ... ").to_owned()
+    });
     let consumer = Example::start("idempotent_consumer", &broker, &working);
-    let mut rest = vec![consumer.line_with(&format!("{}: already booked (consumer_lost)", killed_at[1]))];
     wait_for(LONG, || (counters(&broker, "bookkeeping") == [20, 0, 0]).then_some(()));
-    rest.extend(consumer.interrupt());
+    let lines = consumer.interrupt();
+    for order in killed_at {
+        let repeat = format!("{order}: already booked (consumer_lost)");
+        assert!(lines.iter().any(|line| line.contains(&repeat)), "{order}: {lines:?}");
+    }
     let effects = Connection::open(&file).expect("it is there");
     let orders: i64 = effects.query_row("SELECT count(*) FROM booked", (), |row| row.get(0)).expect("a count");
     assert_eq!(orders, 20);

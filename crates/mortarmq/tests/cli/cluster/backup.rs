@@ -80,6 +80,8 @@ fn p1_p9_a_backup_under_load_restores_everything_and_the_next_copies_only_new_da
 fn p1_the_directory_of_one_survivor_becomes_a_cluster_that_can_grow_again() {
     let mut machines = Machines::founded_by(&[3, 4, 5]);
     let load = Load::start(&machines);
+    machines.restart(machines.leader());
+    load.go_on();
     let (leader, confirmed) = (machines.leader(), load.confirmed());
     let (survivor, target) = (machines.path(&format!("node{leader}")), machines.path("node0"));
     assert!(restore(&survivor, &target).stderr.contains("is in use"));
