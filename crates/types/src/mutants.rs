@@ -193,6 +193,8 @@ mutants! {
     AssignedBeforeRevoked = "assigned-before-revoked";
     /// An only voter that restarts forgets the timestamps of its uncommitted entries, so leases end early (P5).
     FirstEntryHidesTimestamps = "first-entry-hides-timestamps";
+    /// A read that outlasts its backup reports the deleted file as lost.
+    EndedBackupLooksDamaged = "ended-backup-looks-damaged";
 }
 
 impl Mutant {

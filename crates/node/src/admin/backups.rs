@@ -85,11 +85,12 @@ impl Node {
         else {
             return Some(result);
         };
+        let has_ended = !self.leader_state().backups.pins.contains_key(&serial);
         let refused = |text| Failure { outcome: Outcome::Refused, ..Failure::new(ErrorCode::OffsetGone, text) };
         let response = match result {
             ReadResult::File(data) => Ok(QueryResponse::BackupPiece(data)),
             // The file may have been deleted during the read.
-            _ if !self.leader_state().backups.pins.contains_key(&serial) => {
+            _ if has_ended && !Mutant::EndedBackupLooksDamaged.is_on() => {
                 Err(Failure::new(ErrorCode::UnknownBackup, ENDED))
             }
             ReadResult::Failed(reason) => Err(refused(reason)),
