@@ -13,7 +13,7 @@ use mortarmq_wire::{ErrorCode, List, Op, Outcome, RecordBody, ServerFrame, write
 
 use crate::support::{
     Client, Received, ack_frame, config, connect_frame, declare_frame, get, heartbeat_frame, publish_frame,
-    publish_frame_with, pull_of, start, subscribe_frame,
+    publish_frame_with, pull_of, start,
 };
 
 const ONE_PARTITION: &str = "{\"partitions\":1}";
