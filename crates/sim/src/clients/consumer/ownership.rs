@@ -42,7 +42,9 @@ impl World {
         if notice.kind == NoticeKind::Assign {
             return;
         }
-        let pause_us = *consumer.rng.pick(&[10, 10, 20_000, 20_000, if is_healing { 10 } else { session_us * 2 }]);
+        // A late confirmation only just misses the deadline, because few connections last much longer.
+        let late_us = if is_healing { 10 } else { session_us + 50_000 };
+        let pause_us = *consumer.rng.pick(&[10, 10, 20_000, late_us, late_us]);
         consumer.partitions.to_confirm.push(notice.ownership_epoch);
         self.at(self.now_us + pause_us, Event::Act { client: Client::Consumer(number), token: CONFIRM });
         self.record_revocation(number);
