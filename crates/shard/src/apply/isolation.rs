@@ -52,32 +52,35 @@ fn decide(path: &Path, asking: MemberId, now: LeaseTime, has_room: bool) -> (Sha
     }
     let rules = path.settings.rules();
     let mut isolating = path.partitions.made().filter(|(_, partition)| partition.has_alone(&rules, has_room));
-    let candidates: BTreeSet<MemberId> = match &path.assignment {
-        Some(assignment) => isolating.filter_map(|(number, _)| assignment.receiver(number)).collect(),
-        None if isolating.next().is_some() => path.members.keys().copied().collect(),
+    let owners: Option<BTreeSet<MemberId>> = match &path.assignment {
+        Some(assignment) => Some(isolating.filter_map(|(number, _)| assignment.receiver(number)).collect()),
+        None if isolating.next().is_some() => None,
         None => return (Share::Others, None),
     };
-    let reserved = path.reserved.filter(|reserved| candidates.contains(&reserved.member));
-    if !candidates.contains(&asking) {
+    let takes_part = |member: &MemberId| {
+        owners.as_ref().map_or_else(|| path.members.contains_key(member), |owners| owners.contains(member))
+    };
+    let reserved = path.reserved.filter(|reserved| takes_part(&reserved.member));
+    if !takes_part(&asking) {
         return (Share::Others, reserved);
     }
     if path.holds_nothing(asking) {
         return (Share::Alone, reserved);
     }
-    let reserved = reserve(path, reserved, &candidates, asking, now);
+    let reserved = reserve(path, reserved, path.members.keys().copied().filter(takes_part), asking, now);
     (of(reserved.member), Some(reserved))
 }
 
-/// Chooses the member that must drain.
+/// Chooses the member that must drain, from `candidates` in ascending order.
 fn reserve(
     path: &Path,
     reserved: Option<Reserved>,
-    candidates: &BTreeSet<MemberId>,
+    mut candidates: impl Iterator<Item = MemberId> + Clone,
     asking: MemberId,
     now: LeaseTime,
 ) -> Reserved {
     let Some(reserved) = reserved else {
-        let least = candidates.iter().copied().min_by_key(|member| (path.members[member].held_messages, *member));
+        let least = candidates.min_by_key(|member| (path.members[member].held_messages, *member));
         return Reserved { member: least.unwrap_or(asking), since: now };
     };
     if reserved.member != asking && path.holds_nothing(reserved.member) {
@@ -86,6 +89,6 @@ fn reserve(
     if now < reserved.since.after_ms(path.settings.get(Setting::LeaseMs)) {
         return reserved;
     }
-    let next = candidates.iter().find(|member| **member > reserved.member).or(candidates.first());
-    Reserved { member: next.copied().unwrap_or(asking), since: now }
+    let next = candidates.clone().find(|member| *member > reserved.member).or_else(|| candidates.next());
+    Reserved { member: next.unwrap_or(asking), since: now }
 }
