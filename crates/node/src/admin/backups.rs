@@ -14,7 +14,7 @@ use mortarmq_wire::{ErrorCode, Outcome};
 use crate::api::backups::{BackupId, BackupOperation, PinnedBackup};
 use crate::api::config::Now;
 use crate::api::output::{ReadJob, ReadResult};
-use crate::api::refusal::{back_pressure, failure};
+use crate::api::refusal::back_pressure;
 use crate::api::reply::{Failure, QueryResponse};
 use crate::node::Node;
 
@@ -43,8 +43,8 @@ impl Node {
     /// Queues the start of a backup, whose read index is confirmed.
     pub(crate) fn begin_backup(&mut self, query: u64) {
         let (applied, backups) = (self.replica.applied_log_index(), &self.leader_state().backups);
-        if !self.takes_calls() {
-            self.reply(query, Err(failure(&mortarmq_shard::Refusal::ApplyVersion { needed: 2, active: 1 })));
+        if let Some(failure) = self.refusal_for_version() {
+            self.reply(query, Err(failure));
         } else if backups.pins.len() + backups.waiting.len() >= BACKUPS_MAX {
             let text =
                 format!("{BACKUPS_MAX} backups are in progress; an abandoned one ends after a minute: retry later");

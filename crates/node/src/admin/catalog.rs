@@ -14,8 +14,8 @@ use crate::node::Node;
 
 impl Node {
     pub(super) fn catalog_change(&self, change: CatalogChange) -> Result<(Command, Change), Failure> {
-        if !self.takes_calls() {
-            return Err(failure(&Refusal::ApplyVersion { needed: 2, active: 1 }));
+        if let Some(failure) = self.refusal_for_version() {
+            return Err(failure);
         }
         Ok(match change {
             CatalogChange::CreateTopic { name, settings, queue, owner, schema, link, profile } => {

@@ -166,7 +166,7 @@ impl Node {
     /// The error for a request that needs apply version 2 while that is not in force. Older nodes could not decode its command.
     pub(crate) fn refusal_for_version(&self) -> Option<Failure> {
         let active = self.shard.state().defaults().apply_version;
-        (active < 2).then(|| failure(&Refusal::ApplyVersion { needed: 2, active }))
+        (!self.takes_calls()).then(|| failure(&Refusal::ApplyVersion { needed: 2, active }))
     }
 
     /// Whether all items ack live leases in the current state. [`Mutant::AckBeforeCommit`] confirms those before the commit.

@@ -3,14 +3,13 @@
 use mortarmq_admin_api::{AddressRequest, Objection};
 use mortarmq_replica::NodeRole;
 use mortarmq_shard::nodes::ADDRESS_BYTES_MAX;
-use mortarmq_shard::{NodeAddresses, NodeRow, NodeStatus, NodeTable, Refusal};
+use mortarmq_shard::{NodeAddresses, NodeRow, NodeStatus, NodeTable};
 use mortarmq_types::NodeId;
 use mortarmq_wire::ErrorCode;
 
 use crate::admin::changes::Change;
 use crate::api::config::{PEERS_MAX, node_of, peer_of};
 use crate::api::nodes::{NodeChange, NodeEdit, SizeRule};
-use crate::api::refusal::failure;
 use crate::api::reply::{Failure, QueryResponse};
 use crate::cluster::peers::PeerState;
 use crate::node::Node;
@@ -124,8 +123,8 @@ impl Node {
 
     /// Returns the result of a request, and whether it differs from the current table.
     fn draft(&self, change: &NodeChange) -> Result<(Draft, bool), Failure> {
-        if !self.takes_calls() {
-            return Err(failure(&Refusal::ApplyVersion { needed: 2, active: 1 }));
+        if let Some(failure) = self.refusal_for_version() {
+            return Err(failure);
         }
         if !self.is_ready() || self.is_transferring() || !self.takes_change() {
             // A call is retried after this error.
