@@ -5,14 +5,13 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::time::{Duration, Instant};
 
-use mortarmq_admin_api::BalanceView;
-use mortarmq_client::{Client, ClientOptions, ConsumerOptions, Message, ProducerOptions, ReconnectOptions, Recording};
+use mortarmq_client::{Client, ClientOptions, ConsumerOptions, Message, ProducerOptions, Recording};
 use mortarmq_history::{Balance, Counters, End, Options, Record, Recorder};
 use tokio::runtime::Runtime;
 use tokio::task::JoinHandle;
 
 use super::LONG;
-use super::machines::Machines;
+use super::machines::{Machines, client_options};
 use crate::support::{run, wait_for};
 
 pub(super) struct Load {
@@ -38,8 +37,7 @@ impl Load {
         let recorder = Recorder::create(&history, Options::default()).expect("a file of our own");
         let options = ClientOptions {
             recording: Some(Recording::by_header(recorder.clone(), "id")),
-            reconnect: ReconnectOptions { initial_ms: 10, max_ms: 50, give_up_after: Some(LONG) },
-            ..ClientOptions::to(&machines.servers())
+            ..client_options(&machines.servers())
         };
         let (runtime, state) = (Runtime::new().expect("a runtime"), Arc::<State>::default());
         let connect = || runtime.block_on(Client::connect(options.clone())).expect("a node is up");
@@ -68,9 +66,7 @@ impl Load {
         state.stops_producing.store(true, Ordering::SeqCst);
         let longest = runtime.block_on(producer).expect("the producer succeeds");
         let path = wait_for(LONG, || {
-            let view: BalanceView =
-                serde_json::from_str(&machines.nodes[&machines.leader()].get("/v1/balance").ok()?.1).ok()?;
-            view.paths.into_iter().find(|path| path.topic == "load" && path.depth == 0)
+            machines.balance()?.paths.into_iter().find(|path| path.topic == "load" && path.depth == 0)
         });
         state.stops_consuming.store(true, Ordering::SeqCst);
         runtime.block_on(consumer).expect("the consumer succeeds");

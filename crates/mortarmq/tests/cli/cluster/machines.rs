@@ -3,6 +3,7 @@
 use std::collections::BTreeMap;
 use std::path::PathBuf;
 
+use mortarmq_admin_api::BalanceView;
 use mortarmq_client::{Client, ClientOptions, ReconnectOptions};
 use serde_json::{Value, json};
 
@@ -100,6 +101,11 @@ impl Machines {
         wait_for(LONG, || self.nodes.iter().find(leads).map(|(id, _)| *id))
     }
 
+    /// The leader's counters, unless it has just stopped.
+    pub(super) fn balance(&self) -> Option<BalanceView> {
+        serde_json::from_str(&self.nodes[&self.leader()].get("/v1/balance").ok()?.1).ok()
+    }
+
     pub(super) fn wait_until_ready(&self, nodes: &[usize]) {
         let is_ready = |node: &usize| self.nodes[node].get("/readyz").is_ok_and(|answer| answer.0 == 200);
         wait_for(LONG, || nodes.iter().all(is_ready).then_some(()));
@@ -123,8 +129,12 @@ impl Machines {
     }
 }
 
-/// Connects a client that finds a new leader quickly.
-pub(super) async fn connect(servers: &str) -> Client {
+/// The options of a client that finds a new leader quickly.
+pub(super) fn client_options(servers: &str) -> ClientOptions {
     let reconnect = ReconnectOptions { initial_ms: 10, max_ms: 50, give_up_after: Some(LONG) };
-    Client::connect(ClientOptions { reconnect, ..ClientOptions::to(servers) }).await.expect("a node is up")
+    ClientOptions { reconnect, ..ClientOptions::to(servers) }
+}
+
+pub(super) async fn connect(servers: &str) -> Client {
+    Client::connect(client_options(servers)).await.expect("a node is up")
 }

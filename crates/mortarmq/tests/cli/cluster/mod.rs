@@ -19,7 +19,7 @@ use std::net::TcpStream;
 use std::path::Path;
 use std::time::{Duration, Instant};
 
-use mortarmq_client::{Client, ClientOptions, Consumer, ConsumerOptions, Message, ProducerOptions, ReconnectOptions};
+use mortarmq_client::{Client, Consumer, ConsumerOptions, Message, ProducerOptions};
 use tempfile::TempDir;
 
 use crate::support::{Broker, wait_for};
@@ -111,9 +111,7 @@ impl Cluster {
     /// A client that knows these nodes only.
     async fn client_of(&self, nodes: &[usize]) -> Client {
         let servers: Vec<&str> = nodes.iter().map(|node| self.nodes[*node].client_addr.as_str()).collect();
-        let reconnect = ReconnectOptions { initial_ms: 10, max_ms: 50, give_up_after: Some(LONG) };
-        let options = ClientOptions { reconnect, ..ClientOptions::to(&servers.join(",")) };
-        Client::connect(options).await.expect("a node is up")
+        machines::connect(&servers.join(",")).await
     }
 }
 

@@ -77,13 +77,9 @@ async fn read_output(client: &Client) -> Vec<u64> {
     found
 }
 
-fn balance(machines: &Machines) -> Option<BalanceView> {
-    serde_json::from_str(&machines.nodes[&machines.leader()].get("/v1/balance").ok()?.1).ok()
-}
-
 /// The messages that the workers of each stage have acked.
 fn acked(machines: &Machines) -> Option<Vec<u64>> {
-    let view = balance(machines)?;
+    let view = machines.balance()?;
     let of_stage = |stage| view.paths.iter().find(|path| path.topic == topic(stage)).map_or(0, |path| path.delivered);
     Some((0..STAGES).map(of_stage).collect())
 }
@@ -129,7 +125,7 @@ fn p1_p6_a_pipeline_delivers_each_message_once_while_workers_and_leaders_are_kil
 
     let mut found = runtime.block_on(read_output(&client));
     let depth = |view: BalanceView| view.paths.iter().map(|path| path.depth).sum::<u64>();
-    assert_eq!(depth(wait_for(LONG, || balance(&machines))), 0, "messages are left over");
+    assert_eq!(depth(wait_for(LONG, || machines.balance())), 0, "messages are left over");
     found.sort_unstable();
     assert!(found.iter().copied().eq(0..MESSAGES), "a message is duplicated");
 }

@@ -10,7 +10,6 @@ use mortarmq_util::Rng;
 /// Acks and a publish in one command.
 #[derive(Clone, Debug)]
 pub(crate) struct TransactionOp {
-    path: u64,
     acks: Vec<Pick>,
     topic: u64,
     number: Number,
@@ -34,18 +33,11 @@ impl TransactionOp {
             Number::Back(0),
             Number::Ahead,
         ]);
-        Self {
-            path: 0,
-            acks,
-            topic: random.below(1 << 20),
-            number,
-            records: records(random),
-            times: random.between(1, 2),
-        }
+        Self { acks, topic: random.below(1 << 20), number, records: records(random), times: random.between(1, 2) }
     }
 
     pub(super) fn add(&self, model: &Model, builder: &mut BatchBuilder, may_repeat: bool) {
-        let path = pick_path(model, self.path);
+        let path = pick_path(model, 0);
         let acks =
             Settle { path, items: self.acks.iter().map(|pick| item(model, path, *pick, &SettleKind::Ack)).collect() };
         let run =
