@@ -35,6 +35,14 @@ pub use write_buffer::WriteBuffer;
 /// The unit that a device writes atomically, in bytes.
 pub const SECTOR_BYTES: usize = 512;
 
+/// The most bytes that a background writer should leave to one sync.
+///
+/// A sync flushes the device's whole write cache, so a journal batch waits for all bytes that other writers have sent before it.
+///
+/// # Source
+/// docs/internals/storage.md.
+pub(crate) const SYNC_STEP_BYTES: usize = 256 << 10;
+
 /// The most zeros written in one call, in bytes.
 ///
 /// The page cache may keep the data of one write as a single folio, and ext4 walks all blocks of a folio whenever one of them
@@ -167,6 +175,12 @@ pub trait DiskFile: Send + Sync {
         }
         Ok(())
     }
+
+    /// Hints that a written range should go to the device now, so that a later sync has less to do.
+    ///
+    /// # Durability
+    /// None. If the write fails, the next [`DiskFile::sync_data`] reports it.
+    fn start_writeback(&self, _range: Range<u64>) {}
 
     /// Makes all bytes written so far, and the length, durable.
     ///

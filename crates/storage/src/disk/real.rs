@@ -2,6 +2,7 @@
 
 use std::fs::{DirBuilder, File, OpenOptions, Permissions};
 use std::io;
+use std::ops::Range;
 use std::os::unix::fs::{DirBuilderExt, FileExt, OpenOptionsExt, PermissionsExt};
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
@@ -125,6 +126,10 @@ impl DiskFile for RealFile {
         self.write_all_at(&buffer[..blocks.start], offset)?;
         self.write_direct_at(&buffer[blocks.clone()], offset + blocks.start as u64)?;
         self.write_all_at(&buffer[blocks.end..], offset + blocks.end as u64)
+    }
+
+    fn start_writeback(&self, range: Range<u64>) {
+        platform::start_writeback(&self.0, range);
     }
 
     fn sync_data(&self) -> io::Result<()> {

@@ -39,6 +39,7 @@ impl Journal {
             self.roll_over(bytes)?;
         }
         self.file.fill_ahead(bytes)?;
+        self.file.prefill(bytes)?;
         let place = BatchPosition {
             shard: self.options.shard.get(),
             file: self.file.number,

@@ -8,7 +8,7 @@ use mortarmq_types::Mutant;
 use super::layout::{BLOCK_BYTES, FileHeader, Generations};
 use super::name::file_path;
 use super::{Journal, JournalError};
-use crate::disk::{Disk, DiskFile};
+use crate::disk::{Disk, DiskFile, SYNC_STEP_BYTES};
 
 /// The active file, to which batches are appended.
 pub(super) struct JournalFile {
@@ -21,6 +21,8 @@ pub(super) struct JournalFile {
     pub(super) zero_step_bytes: u64,
     /// Up to this offset the file holds synced zeros or an older generation. Batches never extend past it.
     pub(super) filled_bytes: u64,
+    /// The end of the zeros that [`Self::prefill`] has written.
+    prefilled_bytes: u64,
     /// The offset of the next batch.
     pub(super) position: u64,
     /// The highest index of any entry in the file; 0 if there are none.
@@ -84,6 +86,7 @@ impl JournalFile {
             file_bytes: header.file_bytes,
             zero_step_bytes: header.zero_step_bytes,
             filled_bytes: 0,
+            prefilled_bytes: 0,
             position: 0,
             newest_index: 0,
         }
@@ -125,11 +128,30 @@ impl JournalFile {
         }
         while filled_bytes < end {
             let to = (filled_bytes + self.zero_step_bytes).min(self.file_bytes);
-            self.zero(filled_bytes, to)?;
+            self.zero(filled_bytes.max(self.prefilled_bytes), to)?;
             filled_bytes = to;
         }
         self.file.sync_data().map_err(JournalError::io("sync", &self.path))?;
         self.filled_bytes = filled_bytes;
+        Ok(())
+    }
+
+    /// Zero-fills as much of the next step as is used of the current one after a batch of this size, so that no small batch
+    /// waits for a whole step. Smaller steps would do that too, but recovery could detect fewer truncated files.
+    ///
+    /// # Durability
+    /// The batch's sync covers the zeros. They count only once [`Self::fill_ahead`] has completed their step.
+    /// # Errors
+    /// Any disk error except a full disk, because this batch does not need the space.
+    pub(super) fn prefill(&mut self, bytes: u64) -> Result<(), JournalError> {
+        let last_byte = self.position + bytes - 1;
+        let piece_start = last_byte - last_byte % self.zero_step_bytes % SYNC_STEP_BYTES as u64;
+        let to = (piece_start + self.zero_step_bytes).min(self.file_bytes);
+        match self.zero(self.filled_bytes.max(self.prefilled_bytes), to) {
+            Ok(()) => self.prefilled_bytes = to,
+            Err(JournalError::DiskFull { .. }) => {}
+            Err(error) => return Err(error),
+        }
         Ok(())
     }
 

@@ -16,7 +16,7 @@ use crate::checkpoint::{
     CHECKPOINTS_DIR, CheckpointError, CheckpointFile, CheckpointMeta, CheckpointWritten, checkpoint_numbers,
     checkpoint_path, encode_head, is_unfinished, unfinished_path,
 };
-use crate::disk::{Disk, create_dir_durable};
+use crate::disk::{Disk, DiskFile, SYNC_STEP_BYTES, create_dir_durable};
 
 /// A checkpoint whose files are listed, and that any thread can write. At most one exists at a time, and none during a
 /// [`SegmentWriter::restore`]. Dropping it loses nothing: the next checkpoint does its work.
@@ -198,18 +198,30 @@ pub(crate) fn write_checkpoint_file(
 ) -> Result<(), CheckpointError> {
     let (aside, path) = (unfinished_path(dir, log_index), checkpoint_path(dir, log_index));
     let file = disk.create_new(&aside).map_err(CheckpointError::io_or_full("create", &aside))?;
-    let written = file.write_all_at(head, 0).and_then(|()| file.write_all_at(snapshot, head.len() as u64));
-    if let Err(error) = written {
-        let error = CheckpointError::io_or_full("write", &aside)(error);
+    if let Err(error) = write_in_steps(&*file, &aside, [head, snapshot]) {
         if matches!(error, CheckpointError::DiskFull { .. }) {
             // Free the space for other writers.
             remove(disk, &aside)?;
         }
         return Err(error);
     }
-    file.sync_data().map_err(CheckpointError::io("sync", &aside))?;
     disk.rename(&aside, &path).map_err(CheckpointError::io("rename", &aside))?;
     disk.sync_dir(dir).map_err(CheckpointError::io("sync", dir))
+}
+
+/// Writes and syncs a new file, a step at a time, so that no journal batch waits for all of it.
+fn write_in_steps(file: &dyn DiskFile, path: &Path, parts: [&[u8]; 2]) -> Result<(), CheckpointError> {
+    let sync = || file.sync_data().map_err(CheckpointError::io("sync", path));
+    let (mut written, mut synced) = (0, 0);
+    for chunk in parts.into_iter().flat_map(|part| part.chunks(SYNC_STEP_BYTES)) {
+        if written + chunk.len() - synced > SYNC_STEP_BYTES {
+            sync()?;
+            synced = written;
+        }
+        file.write_all_at(chunk, written as u64).map_err(CheckpointError::io_or_full("write", path))?;
+        written += chunk.len();
+    }
+    sync()
 }
 
 fn remove(disk: &dyn Disk, path: &Path) -> Result<(), CheckpointError> {

@@ -74,6 +74,9 @@ impl Tail {
                 file.write_buffer(&self.buffer)
             };
             written.map_err(failed_write("write", shared, self.identity))?;
+            // Only whole steps: the next append would dirty the last page again.
+            let step_start = |offset: u64| offset - offset % WRITEBACK_STEP_BYTES;
+            file.start_writeback(step_start(self.buffer.offset())..step_start(self.bytes()));
             self.fresh = None;
             sink.written.wrote(self.identity, &self.buffer);
             self.last_write_bytes = self.buffer.len();
@@ -108,6 +111,8 @@ fn failed_write(doing: &'static str, shared: &Shared, identity: FileIdentity) ->
     }
 }
 
+/// Written bytes go to the device in steps of this size. Left to one large sync, they would stall the journal.
+const WRITEBACK_STEP_BYTES: u64 = 64 << 10;
 /// The buffer capacity retained between flushes.
 const KEPT_BUFFER_BYTES: usize = 16 << 10;
 /// The most buffer capacity that is reserved in advance.

@@ -62,3 +62,24 @@ fn rule_2_a_write_that_ends_short_makes_no_checkpoint_and_loses_none() {
         }
     }
 }
+
+#[test]
+fn rule_2_a_large_checkpoint_is_synced_in_steps_and_a_failure_in_any_leaves_a_whole_one() {
+    let large: Vec<u8> = (0..1_u32 << 18).flat_map(u32::to_le_bytes).collect();
+    let write = |snapshot: &[u8]| {
+        let (disk, mut writer) = with_checkpoint();
+        let before = disk.operations();
+        writer.checkpoint(&meta(31), snapshot).expect("a checkpoint");
+        assert!(load(&disk.after_power_loss(1)).snapshot == snapshot);
+        (disk.syncs(), before + 1..=disk.operations())
+    };
+    let (syncs, operations) = write(&large);
+    assert_eq!(syncs, write(b"small").0 + 4, "one more for each 256 KiB");
+    for operation in operations {
+        let (disk, mut writer) = with_checkpoint();
+        disk.short_write_at(operation, 1);
+        writer.checkpoint(&meta(31), &large).expect_err("an operation failed");
+        let found = load(&disk.after_power_loss(operation));
+        assert!(found.meta == meta(30) || found.snapshot == large, "operation {operation}");
+    }
+}

@@ -2,10 +2,12 @@
 
 use std::fs::File;
 use std::io;
+use std::num::NonZeroU64;
+use std::ops::Range;
 use std::os::fd::AsRawFd;
 use std::os::unix::fs::FileExt;
 
-use rustix::fs::{FallocateFlags, Mode, OFlags, fallocate, open};
+use rustix::fs::{Advice, FallocateFlags, Mode, OFlags, fadvise, fallocate, open};
 use rustix::io::Errno;
 
 /// Makes a file's bytes and length durable.
@@ -16,6 +18,18 @@ pub(super) fn sync_data(file: &File) -> io::Result<()> {
 /// Makes a file or directory durable, with all of its metadata.
 pub(super) fn sync_all(file: &File) -> io::Result<()> {
     file.sync_all()
+}
+
+/// Starts writing the dirty pages of a range, without waiting for them.
+///
+/// # Source
+/// posix_fadvise(2): `POSIX_FADV_DONTNEED` may write dirty pages back, which Linux does, and frees only clean ones.
+/// `sync_file_range` would free none, but needs unsafe code.
+pub(super) fn start_writeback(file: &File, range: Range<u64>) {
+    if let Some(bytes) = NonZeroU64::new(range.end - range.start) {
+        // Without the hint, the next sync writes these pages.
+        let _ = fadvise(file, range.start, Some(bytes), Advice::DontNeed);
+    }
 }
 
 /// Allocates the first `bytes` of a file. Returns `false` if the file system cannot do that.

@@ -2,6 +2,7 @@
 
 use std::fs::File;
 use std::io;
+use std::ops::Range;
 
 pub(super) use sync_all as sync_data;
 
@@ -22,3 +23,6 @@ pub(super) fn allocate(_: &File, _: u64) -> io::Result<bool> {
 pub(super) fn write_direct_at(_: &File, _: &[u8], _: u64) -> io::Result<bool> {
     Ok(false)
 }
+
+/// Does nothing: the next sync writes the range.
+pub(super) fn start_writeback(_file: &File, _range: Range<u64>) {}

@@ -6,6 +6,7 @@ mod cut;
 mod every_subset;
 mod faults;
 mod full;
+mod prefill;
 mod release;
 mod round_trip;
 mod torn;

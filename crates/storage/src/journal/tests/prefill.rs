@@ -1,0 +1,57 @@
+//! Tests of steps that are large enough to be zero-filled gradually.
+
+use super::{batch, options, read, recover_with};
+use crate::disk::MemoryDisk;
+use crate::journal::{Journal, JournalBatch, JournalError, JournalOptions};
+
+fn large_steps() -> JournalOptions {
+    JournalOptions { file_bytes: 2 << 20, zero_step_bytes: 1 << 20, ..options() }
+}
+
+/// A new journal, and batches of which five fit into a step and ten into a file.
+fn start() -> (MemoryDisk, Journal, Vec<JournalBatch>) {
+    let disk = MemoryDisk::new();
+    let (journal, ..) = recover_with(&disk, large_steps()).expect("a new journal");
+    (disk, journal, (1..=12).map(|number| batch(number, &[190_000])).collect())
+}
+
+#[test]
+fn the_next_step_is_filled_in_pieces_without_more_syncs_and_the_file_reaches_the_size_to_be_recycled() {
+    let (disk, mut journal, batches) = start();
+    let before = disk.syncs();
+    for (batch, kib) in batches.iter().zip([1024, 1280, 1536, 1792, 1792, 2048]) {
+        journal.append(batch).expect("appended");
+        assert_eq!(read(&disk, 1).len(), kib << 10, "batch {}", batch.number);
+    }
+    assert_eq!(disk.syncs() - before, 7, "one for each batch, and one for the step");
+}
+
+#[test]
+fn rule_8_a_batch_that_fits_needs_no_space_for_the_next_step() {
+    let (disk, mut journal, batches) = start();
+    disk.set_capacity(Some(1400 << 10));
+    batches[..5].iter().for_each(|batch| journal.append(batch).expect("it fits into the first step"));
+    assert!(matches!(journal.append(&batches[5]), Err(JournalError::DiskFull { .. })));
+    disk.set_capacity(None);
+    batches[5..].iter().for_each(|batch| journal.append(batch).expect("there is space again"));
+    assert!(recover_with(&disk.after_power_loss(1), large_steps()).expect("recovered").2 == batches);
+}
+
+#[test]
+fn p1_a_crash_while_the_next_step_is_partly_filled_loses_no_acknowledged_batch() {
+    for operation in 1.. {
+        let (disk, mut journal, batches) = start();
+        disk.crash_at(disk.operations() + operation);
+        let acknowledged = batches.iter().take_while(|batch| journal.append(batch).is_ok()).count();
+        if acknowledged == batches.len() {
+            break;
+        }
+        for disk in (0..4).map(|seed| disk.after_power_loss(seed)).chain([disk.after_process_kill()]) {
+            let (mut journal, _, found) = recover_with(&disk, large_steps()).expect("recovered");
+            assert!(found.len() >= acknowledged && batches.starts_with(&found), "operation {operation}");
+            batches[found.len()..].iter().for_each(|batch| journal.append(batch).expect("appended"));
+            let (.., found) = recover_with(&disk.after_power_loss(1), large_steps()).expect("recovered again");
+            assert!(found == batches, "operation {operation}");
+        }
+    }
+}
