@@ -109,7 +109,8 @@ impl Node {
         // Work that needs a batch has to wait for the journal anyway.
         let moves = movers.next_wake(self.clock.last_turn());
         let batch = [due, dispatch.next_session_deadline(), redrives.next_wake(), moves].into_iter().flatten().min();
-        [remains, batch.filter(|_| self.can_propose()), dispatch.next_pull_deadline()].into_iter().flatten().min()
+        let batch = self.throttled_until().or(batch).filter(|_| self.can_propose());
+        [remains, batch, dispatch.next_pull_deadline()].into_iter().flatten().min()
     }
 
     /// Returns the next output, or `None` if there is nothing to do until the next input.

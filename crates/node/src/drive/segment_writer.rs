@@ -98,6 +98,12 @@ impl SegmentWorkWriter {
         self.segments.has_backlog()
     }
 
+    /// The number of partitions that the next flush writes to.
+    #[must_use]
+    pub fn buffered_partitions(&self) -> usize {
+        self.segments.writer.buffered_partitions()
+    }
+
     /// Whether more work may be added before the next flush.
     #[must_use]
     pub fn takes_more(&self) -> bool {

@@ -22,6 +22,7 @@ pub(crate) struct Proposer {
     overflow_bytes: u64,
     /// Batches that are proposed and not applied yet, oldest first.
     proposed: VecDeque<ProposedBatch>,
+    pub(super) last_proposed_at: MonotonicTime,
     /// Whether the next batch is proposed at once, even if it is empty.
     is_forced: bool,
     /// The state as it will be if all proposed batches commit. Only [`Mutant::DedupBeforeCommit`] uses it.
@@ -152,7 +153,8 @@ impl Node {
 
     /// Proposes the open batch if the journal is idle and there is a reason to. Returns whether it did.
     pub(crate) fn close_batch(&mut self, now: Now) -> bool {
-        if !self.can_propose() || (self.writes.lingers && self.missing() > 0) {
+        let is_throttled = self.throttled_until().is_some_and(|until| now.monotonic < until);
+        if !self.can_propose() || is_throttled || (self.writes.lingers && self.missing() > 0) {
             return false;
         }
         let is_transferring = self.is_transferring();
@@ -172,7 +174,7 @@ impl Node {
         assert!(!self.clock.has_stalled(now.monotonic), "clock invariant 2: a stall before {now:?} is not declared");
         let stamp = self.clock.stamp(now);
         let proposer = self.proposer_mut();
-        proposer.is_forced = false;
+        (proposer.is_forced, proposer.last_proposed_at) = (false, now.monotonic);
         let bytes = proposer.open.len() as u64;
         let (data, waiters) = proposer.open.close(stamp);
         if Mutant::DedupBeforeCommit.is_on() {

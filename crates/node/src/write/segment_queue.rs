@@ -3,10 +3,12 @@
 use std::collections::VecDeque;
 
 use mortarmq_shard::state::links::CHILDREN_MAX;
+use mortarmq_types::MonotonicTime;
 
 use crate::api::config::Now;
 use crate::api::output::{Output, SegmentWork};
 use crate::node::Node;
+use crate::write::open_batch::BATCH_MAX_BYTES;
 
 /// The tickets and sizes of unwritten segment work.
 #[derive(Debug, Default)]
@@ -69,15 +71,27 @@ impl Node {
         self.resume_reads(written);
     }
 
-    /// Whether the segment writer should stop collecting and write: a read waits, or there is enough for a large write.
-    pub fn waits_for_segments(&self) -> bool {
-        self.reads.has_deferred() || self.writes.segments.unwritten_bytes >= WORTH_A_WRITE_BYTES
+    /// Whether the segment writer should stop collecting and write: a read waits, or `enough_bytes` are unwritten.
+    pub fn waits_for_segments(&self, enough_bytes: u64) -> bool {
+        self.reads.has_deferred() || self.writes.segments.unwritten_bytes >= enough_bytes
     }
 
     /// Hands work to the segment writer under the next ticket.
     pub(crate) fn write_segments(&mut self, work: Vec<SegmentWork>, bytes: u64) {
         let ticket = self.writes.segments.push(bytes);
         self.outputs.push_back(Output::Segments { ticket, work });
+    }
+
+    /// Write throttling: the time before which the open batch is not proposed, unless the segment writer catches up.
+    ///
+    /// A producer has a bounded number of requests in flight, so this slows it before the backlog reaches the limit at which
+    /// publishes are refused. The delay is bounded, because acks share the batch and must commit even if the writer has stalled.
+    pub(crate) fn throttled_until(&self) -> Option<MonotonicTime> {
+        let proposer = &self.leading.as_ref()?.proposer;
+        let is_lagging = self.writes.segments.unwritten_bytes > self.config.unwritten_bytes_max / 2;
+        let delay_ms = (proposer.open.len().min(BATCH_MAX_BYTES) / THROTTLED_BYTES_PER_MS) as u64;
+        let applies = is_lagging && delay_ms > 0 && proposer.open.publishes() > 0 && !self.is_transferring();
+        applies.then(|| proposer.last_proposed_at.after_ms(delay_ms))
     }
 
     /// Whether the segment writer's backlog is so large that no more leases may be granted, nor entries accepted from the leader.
@@ -99,5 +113,5 @@ impl Node {
 
 /// The copies that unapplied entries may cause, as a multiple of the segment writer's limit.
 const EXPECTED_COPIES_FACTOR: u64 = 4;
-/// From this size on the bytes dominate the cost of a write, and collecting more would only hold memory.
-const WORTH_A_WRITE_BYTES: u64 = 1 << 20;
+/// About 16 MB/s, which is less than a working disk writes. A full batch waits for 256 ms at most.
+const THROTTLED_BYTES_PER_MS: usize = 16 << 10;

@@ -210,15 +210,15 @@ fn the_segment_writer_is_hurried_for_a_read_that_waits_and_for_much_and_not_for_
             .expect("no crash");
     };
     commit(&mut rig, publish(topic, 9, 1..2, b""));
-    assert!(!rig.node.waits_for_segments());
+    assert!(!rig.node.waits_for_segments(1 << 20));
     let trace = Query::Trace { topic: "orders".to_owned(), partition: Partition::ZERO, seq: Seq::FIRST };
     rig.node.handle_query(rig.now, 1, trace);
     rig.pump().expect("no crash");
-    assert!(rig.node.waits_for_segments());
+    assert!(rig.node.waits_for_segments(1 << 20));
     while rig.finish_one(0).expect("no crash") {}
-    assert!(!rig.node.waits_for_segments());
+    assert!(!rig.node.waits_for_segments(1 << 20));
     commit(&mut rig, publish(topic, 9, 2..302, &[7; 4096]));
-    assert!(rig.node.waits_for_segments());
+    assert!(rig.node.waits_for_segments(1 << 20));
 }
 
 #[test]

@@ -1,5 +1,6 @@
 //! The threads that do disk I/O for the node.
 
+pub(crate) mod flush_pace;
 pub(crate) mod journal_writer;
 pub(crate) mod read_pool;
 pub(crate) mod recovery;

@@ -10,13 +10,14 @@ use std::io;
 use std::sync::Arc;
 use std::sync::mpsc::{self, Receiver, RecvTimeoutError, Sender, SyncSender};
 use std::thread::JoinHandle;
-use std::time::{Duration, Instant};
+use std::time::Instant;
 
 use mortarmq_node::drive::{CheckpointJob, DiskSpace, Flushed, SegmentWorkWriter, Segments, UnreadableCopy, Waiting};
 use mortarmq_node::{CatchUpDone, CatchUpWork, SegmentWork};
 use mortarmq_shard::StateSnapshot;
 use mortarmq_storage::{CheckpointMeta, DamagedRange, RepairOutcome, StagingStep};
 
+use crate::disk::flush_pace::FlushPace;
 use crate::disk::space_watch::{self, FULL_PAUSE};
 use crate::runtime::event::Event;
 use crate::runtime::inbox::EventSender;
@@ -36,12 +37,13 @@ pub(crate) enum SegmentJob {
 pub(crate) struct SegmentSender {
     jobs: Sender<SegmentJob>,
     hurry: SyncSender<()>,
+    pace: Arc<FlushPace>,
 }
 
 /// Creates the sender, the job receiver and the wake-up receiver.
 pub(crate) fn channel() -> (SegmentSender, Receiver<SegmentJob>, Receiver<()>) {
     let ((jobs, taken), (hurry, hurried)) = (mpsc::channel(), mpsc::sync_channel(1));
-    (SegmentSender { jobs, hurry }, taken, hurried)
+    (SegmentSender { jobs, hurry, pace: Arc::default() }, taken, hurried)
 }
 
 impl SegmentSender {
@@ -52,6 +54,11 @@ impl SegmentSender {
         if !can_wait {
             self.hurry();
         }
+    }
+
+    /// The backlog for which the writer should be woken.
+    pub(crate) fn enough_bytes(&self) -> u64 {
+        self.pace.enough_bytes()
     }
 
     /// Cuts short the writer's current or next pause.
@@ -74,7 +81,9 @@ pub(crate) fn start(
 ) -> io::Result<(SegmentSender, JoinHandle<()>)> {
     let (sender, jobs, hurried) = channel();
     let writer = SegmentWorkWriter::new(segments, unwritten, Arc::clone(&room));
-    let behind = WriterState { writer, events, room, waiting: None, rests_until: None, told: None, checkpoint: None };
+    let pace = Arc::clone(&sender.pace);
+    let behind =
+        WriterState { writer, events, room, pace, waiting: None, rests_until: None, told: None, checkpoint: None };
     let thread = spawn("segments", move || behind.run(&jobs, &hurried))?;
     Ok((sender, thread))
 }
@@ -84,6 +93,7 @@ struct WriterState {
     writer: SegmentWorkWriter,
     events: EventSender,
     room: Arc<DiskSpace>,
+    pace: Arc<FlushPace>,
     /// Set while buffered data waits for disk space, with the time of the next attempt.
     waiting: Option<(Waiting, Instant)>,
     /// No write starts before this time, so that many batches share one write per file.
@@ -164,11 +174,16 @@ impl WriterState {
         if self.waiting.as_ref().is_some_and(|(_, again_at)| Instant::now() < *again_at) {
             return;
         }
+        let partitions = self.writer.buffered_partitions();
         match self.writer.flush() {
             Ok(Flushed::Nothing) => {}
             Ok(Flushed::Written { ticket }) => {
+                // After a checkpoint's own flush there is nothing left, which says nothing about the load.
+                if partitions > 0 {
+                    self.pace.note_flush(partitions);
+                }
                 self.tell_written(ticket);
-                self.rests_until = Some(Instant::now() + PACE);
+                self.rests_until = Some(Instant::now() + self.pace.pause());
             }
             Ok(Flushed::NoRoom(full)) => {
                 let meanwhile = "segment data is held in memory, and deliveries stop when it reaches 64 MiB";
@@ -328,10 +343,6 @@ pub(crate) fn tell_unreadable(copies: &[UnreadableCopy]) {
         );
     }
 }
-
-/// The interval between writes that nothing waits for. A journal batch has a few records for each of many files, and a write
-/// costs far more than a record does.
-const PACE: Duration = Duration::from_millis(50);
 
 #[cfg(test)]
 mod tests;

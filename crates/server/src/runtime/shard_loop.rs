@@ -58,6 +58,8 @@ pub(crate) struct ShardLoop {
     table_version: u64,
     /// When the last journal write started.
     journal_since: Instant,
+    /// Whether the segment writer was woken and has not written yet. A second wake-up would cancel the pause after that write.
+    is_flush_requested: bool,
     is_ready_told: bool,
     /// The conflict that was last logged.
     conflict: Option<Conflict>,
@@ -79,6 +81,7 @@ impl ShardLoop {
             catalog: Arc::default(),
             table_version: 0,
             journal_since: Instant::now(),
+            is_flush_requested: false,
             is_ready_told: false,
             conflict: None,
         }
@@ -115,7 +118,8 @@ impl ShardLoop {
             self.tell_leadership();
         }
         self.channels.wake_batcher.go();
-        if self.node.waits_for_segments() {
+        if !self.is_flush_requested && self.node.waits_for_segments(self.channels.segments.enough_bytes()) {
+            self.is_flush_requested = true;
             self.channels.segments.hurry();
         }
         self.log_conflict();
@@ -170,7 +174,10 @@ impl ShardLoop {
             Event::JournalWritten { ready_number, took } => {
                 self.turns.journal_written(&mut self.node, now, self.begun.elapsed(), took, ready_number);
             }
-            Event::SegmentsWritten { ticket } => self.node.handle_segments_written(now, ticket),
+            Event::SegmentsWritten { ticket } => {
+                self.is_flush_requested = false;
+                self.node.handle_segments_written(now, ticket);
+            }
             Event::CheckpointWritten { log_index, written } => {
                 self.node.handle_checkpoint_written(now, log_index, written);
             }

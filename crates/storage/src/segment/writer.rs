@@ -155,6 +155,12 @@ impl SegmentWriter {
         waiting.map(PartitionTail::buffered_bytes).sum()
     }
 
+    /// The number of partitions that the next flush writes to.
+    #[must_use]
+    pub fn buffered_partitions(&self) -> usize {
+        self.waiting.len()
+    }
+
     /// Writes all buffered bytes, with one write per file, and makes them visible.
     ///
     /// # Durability

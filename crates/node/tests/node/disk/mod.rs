@@ -5,4 +5,5 @@ mod crash_everywhere;
 mod flipped_bits;
 mod low_disk;
 mod retention;
+mod throttle;
 mod unreadable;
