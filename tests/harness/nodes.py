@@ -53,7 +53,7 @@ def _environment() -> dict[str, str]:
     return {name: value for name, value in os.environ.items() if not name.startswith(("MORTARMQ_", "NARAD_"))}
 
 
-def _free_port() -> int:
+def free_port() -> int:
     while True:
         with socket.socket() as probe:
             try:
@@ -68,7 +68,7 @@ class Node:
         directory.mkdir(parents=True, exist_ok=True)
         self.directory = directory
         self.config_file = directory / "node.json"
-        self.ports = {name: _free_port() for name in ("client", "peer", "admin", "http", "sqs")}
+        self.ports = {name: free_port() for name in ("client", "peer", "admin", "http", "sqs")}
         self.endpoint = f"http://{self.address('sqs')}"
         self.url = f"http://{self.address('http')}"
         self.console = f"http://{self.address('admin')}/"
