@@ -51,6 +51,9 @@ fn p11_verify_finds_a_killed_and_a_stopped_folder_sound_and_names_every_flipped_
     assert_eq!((in_use.code, in_use.stdout.as_str()), (Some(1), ""));
     assert!(in_use.stderr.contains("in use by another process\n  stop the node first"), "{}", in_use.stderr);
 
+    // The ledger is created last. A kill before its first write would leave an empty file, which `verify` notes.
+    let ledger = dir.join("topics/0000000000000001/0/0001.ledger");
+    wait_for(Duration::from_secs(30), || ledger.metadata().ok().filter(|file| file.len() > 0));
     broker.kill();
     let before = state(&dir);
     let killed = run(&["verify", &data_dir]);
