@@ -87,9 +87,9 @@ def measure_redis(load: Load) -> Result:
     return Result(float(row["rps"]), float(row["p50_latency_ms"]), float(row["p99_latency_ms"]))
 
 
-def cells(results: tuple[Result, ...]) -> str:
+def cells(results: tuple[Result, ...], *, has_latency: bool = True) -> str:
     rate, p50_ms, p99_ms = map(statistics.median, zip(*results, strict=True))
-    return f"{rate:,.0f} | {p50_ms:.2f} | {p99_ms:.2f}"
+    return f"{rate:,.0f} | {p50_ms:.2f} | {p99_ms:.2f}" if has_latency else f"{rate:,.0f} | |"
 
 
 def main() -> None:
@@ -97,7 +97,9 @@ def main() -> None:
     print("|---|---|--:|--:|--:|--:|--:|--:|")
     for load in LOADS:
         ours, redis = zip(*((measure_mortarmq(load), measure_redis(load)) for _ in range(ROUNDS)), strict=True)
-        print(f"| {load.name} | {load.connections}x{load.in_flight} | {cells(ours)} | {cells(redis)} |", flush=True)
+        # redis-benchmark times a pipeline only until its first reply.
+        theirs = cells(redis, has_latency=load.in_flight == 1)
+        print(f"| {load.name} | {load.connections}x{load.in_flight} | {cells(ours)} | {theirs} |", flush=True)
 
 
 if __name__ == "__main__":
