@@ -33,7 +33,7 @@ mod values;
 use std::process::ExitCode;
 
 /// mimalloc returns memory to the OS after a burst of large messages. The system allocator keeps it until the process
-/// exits.
+/// exits. It is built not to request huge pages, because each partly used one counts as 2 MiB of resident memory.
 #[global_allocator]
 static ALLOCATOR: mimalloc::MiMalloc = mimalloc::MiMalloc;
 

@@ -281,7 +281,7 @@ impl NodeRecovery {
         let (epoch, log_index) = (Epoch::new(entry.term), entry.log_index);
         let applied = self.shard.apply(entry.data, epoch).map_err(|source| NodeError::Command { log_index, source })?;
         check_supported(&self.config, &self.shard)?;
-        let mut batch = BatchWork::new((epoch, applied.stamp.wall), RECOVERY_TICKET);
+        let mut batch = BatchWork::new((epoch, applied.stamp.wall), RECOVERY_TICKET, applied.effects.len());
         for effect in applied.effects {
             match effect {
                 Effect::TopicDeleted(topic) => self.unwritten.recent.drop_topic(topic),

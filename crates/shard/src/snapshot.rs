@@ -84,6 +84,9 @@ struct PathSnapshot {
     partitions: Vec<(Partition, PathPartitionSnapshot)>,
 }
 
+/// A little more than an index entry or a remembered publish takes in a snapshot.
+const ENTRY_BYTES_ESTIMATE: usize = 24;
+
 impl StateSnapshot {
     /// The last command that the snapshot includes.
     #[must_use]
@@ -93,6 +96,9 @@ impl StateSnapshot {
 
     /// Appends the encoded snapshot to `out`. This is slow, so call it on a separate thread.
     pub fn encode(&self, out: &mut BytesMut) {
+        // Growing by doubling would copy the bytes again and leave as many in discarded buffers.
+        let entries: u64 = self.topics.values().map(|topic| topic.facts + topic.producers.entries()).sum();
+        out.reserve(entries as usize * ENTRY_BYTES_ESTIMATE);
         out.put_slice(&SNAPSHOT_MAGIC);
         let version = self.head.layout_version();
         out.put_u8(version);

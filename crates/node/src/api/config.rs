@@ -68,7 +68,7 @@ impl NodeConfig {
             node_incarnation,
             boot_id,
             max_pending_bytes: 64 << 20,
-            recent_bytes: 16 << 20,
+            recent_bytes: 8 << 20,
             read_ahead_bytes: 256 << 10,
             unwritten_bytes_max: 64 << 20,
             checkpoint_after_bytes: 512 << 20,

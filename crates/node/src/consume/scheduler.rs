@@ -72,6 +72,10 @@ impl Node {
         self.dispatch_mut().pulls.looked_at(id);
         let Some(path) = self.shard.state().paths.get(&id) else { return 0 };
         let published = if self.batch().published().contains_key(&path.topic) { self.batch().publishes() } else { 0 };
+        if published > 0 && path.members.is_empty() {
+            // Nobody can receive the messages, so there is no need to count them.
+            return 0;
+        }
         let waiting = self.may_lease(id, path) + published;
         if waiting == 0 {
             // Receives are woken by the append itself.

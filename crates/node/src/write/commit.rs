@@ -93,7 +93,7 @@ impl Node {
         if effects.is_empty() {
             return;
         }
-        let mut work = BatchWork::new((epoch, wall), self.writes.segments().last_ticket() + 1);
+        let mut work = BatchWork::new((epoch, wall), self.writes.segments().last_ticket() + 1, effects.len());
         let mut last_topic = None;
         for effect in effects {
             match effect {

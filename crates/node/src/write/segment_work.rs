@@ -27,9 +27,9 @@ pub(crate) struct BatchWork {
 }
 
 impl BatchWork {
-    /// Starts the work that the segment writer will receive under `ticket`.
-    pub(crate) const fn new(stamp: (Epoch, WallTime), ticket: u64) -> Self {
-        Self { items: Vec::new(), bytes: 0, copied_bytes: 0, stamp, ticket, topic: None, limit: None }
+    /// Starts the work that the segment writer will receive under `ticket`, for this many effects.
+    pub(crate) fn new(stamp: (Epoch, WallTime), ticket: u64, effects: usize) -> Self {
+        Self { items: Vec::with_capacity(effects), bytes: 0, copied_bytes: 0, stamp, ticket, topic: None, limit: None }
     }
 
     /// Adds the work of an effect, and caches its records until they are written. `state` is the state after the batch.

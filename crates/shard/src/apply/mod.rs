@@ -98,7 +98,9 @@ impl Shard {
     pub fn apply(&mut self, batch: Bytes, epoch: Epoch) -> Result<Applied, CommandError> {
         let mut batch = Batch::open(batch)?;
         let mut applied = Applied { first_index: self.state.commit_index.next(), ..Applied::default() };
-        applied.outcomes.reserve((batch.left as usize).min(64 * 1024));
+        let commands = (batch.left as usize).min(64 * 1024);
+        applied.outcomes.reserve(commands);
+        applied.effects.reserve(commands);
         applied.stamp = due::advance(&mut self.state, batch.stamp);
         let newest = self.state.last_topic;
         due::end_due(&mut self.state, &mut applied.effects);

@@ -18,7 +18,6 @@ mod platform;
 mod read_only;
 mod real;
 mod window;
-mod write_buffer;
 
 use std::io;
 use std::ops::Range;
@@ -30,7 +29,6 @@ pub use memory::{MemoryDisk, PowerLossOutcomes};
 pub(crate) use read_only::ReadOnly;
 pub use real::{RealDisk, make_private};
 pub(crate) use window::Window;
-pub use write_buffer::WriteBuffer;
 
 /// The unit that a device writes atomically, in bytes.
 pub const SECTOR_BYTES: usize = 512;
@@ -151,14 +149,14 @@ pub trait DiskFile: Send + Sync {
     /// Any file system error. Any part of the bytes may have been written.
     fn write_all_at(&self, bytes: &[u8], offset: u64) -> io::Result<()>;
 
-    /// Writes a buffer like [`DiskFile::write_all_at`]. A large buffer may bypass the page cache.
+    /// Like [`DiskFile::write_all_at`], but a large write may bypass the page cache.
     ///
     /// # Durability
     /// None until [`DiskFile::sync_data`]: the device has a cache too.
     /// # Errors
     /// As [`DiskFile::write_all_at`].
-    fn write_buffer(&self, buffer: &WriteBuffer) -> io::Result<()> {
-        self.write_all_at(buffer, buffer.offset())
+    fn write_bulk_at(&self, bytes: &[u8], offset: u64) -> io::Result<()> {
+        self.write_all_at(bytes, offset)
     }
 
     /// Writes zeros over a range, front to back, in chunks that are cheap to overwrite.

@@ -9,7 +9,7 @@ use std::sync::Arc;
 
 use rustix::fs::statvfs;
 
-use super::{Disk, DiskFile, WriteBuffer, freeing, parallel, platform};
+use super::{Disk, DiskFile, freeing, parallel, platform};
 
 /// The operating system's file system. Only their owner can access the files and directories that it creates.
 ///
@@ -107,6 +107,18 @@ fn named(dir: &Path) -> &Path {
     if dir.as_os_str().is_empty() { Path::new(".") } else { dir }
 }
 
+/// The alignment of a direct write in the file: the largest logical block size of common devices.
+///
+/// # Source
+/// open(2), "O_DIRECT".
+const DIRECT_ALIGN_BYTES: usize = 4096;
+
+/// The minimum size of a direct write. A smaller one goes through the page cache, which is faster for it and can serve later reads.
+///
+/// # Source
+/// docs/internals/storage.md.
+pub(super) const DIRECT_MIN_BYTES: usize = 512 << 10;
+
 struct RealFile(File);
 
 impl DiskFile for RealFile {
@@ -118,14 +130,16 @@ impl DiskFile for RealFile {
         FileExt::write_all_at(&self.0, bytes, offset)
     }
 
-    /// # Source
-    /// docs/internals/storage.md.
-    fn write_buffer(&self, buffer: &WriteBuffer) -> io::Result<()> {
-        let offset = buffer.offset();
-        let Some(blocks) = buffer.direct_range() else { return self.write_all_at(buffer, offset) };
-        self.write_all_at(&buffer[..blocks.start], offset)?;
-        self.write_direct_at(&buffer[blocks.clone()], offset + blocks.start as u64)?;
-        self.write_all_at(&buffer[blocks.end..], offset + blocks.end as u64)
+    fn write_bulk_at(&self, bytes: &[u8], offset: u64) -> io::Result<()> {
+        if bytes.len() < DIRECT_MIN_BYTES {
+            return self.write_all_at(bytes, offset);
+        }
+        let aligned = offset.next_multiple_of(DIRECT_ALIGN_BYTES as u64);
+        let (head, rest) = bytes.split_at((aligned - offset) as usize);
+        let (blocks, tail) = rest.split_at(rest.len() - rest.len() % DIRECT_ALIGN_BYTES);
+        self.write_all_at(head, offset)?;
+        self.write_direct_at(blocks, aligned)?;
+        self.write_all_at(tail, aligned + blocks.len() as u64)
     }
 
     fn start_writeback(&self, range: Range<u64>) {
@@ -165,8 +179,7 @@ impl RealFile {
 mod tests {
     use std::io::Write;
 
-    use super::{DiskFile, RealFile, WriteBuffer};
-    use crate::disk::write_buffer::DIRECT_MIN_BYTES;
+    use super::{DIRECT_MIN_BYTES, DiskFile, RealFile};
 
     /// Bytes that this thread has read from a device so far; 0 if the system does not count them.
     fn fetched_bytes() -> usize {
@@ -184,9 +197,8 @@ mod tests {
     #[test]
     fn a_large_buffer_goes_past_the_page_cache_and_a_small_one_into_it() {
         let written = |bytes| {
-            let (file, mut buffer) = (RealFile(tempfile::tempfile().expect("a temporary file")), WriteBuffer::at(100));
-            buffer.push(&vec![7; bytes]);
-            file.write_buffer(&buffer).expect("written");
+            let file = RealFile(tempfile::tempfile().expect("a temporary file"));
+            file.write_bulk_at(&vec![7; bytes], 100).expect("written");
             file
         };
         let dropped = written(DIRECT_MIN_BYTES / 2);

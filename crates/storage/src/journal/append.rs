@@ -51,7 +51,7 @@ impl Journal {
         let hash = encode_batch(&mut self.buffer, &place, batch);
         assert_eq!(self.buffer.len() as u64, bytes, "the encoded batch has its computed size");
         let file = &self.file;
-        file.file.write_buffer(&self.buffer).map_err(JournalError::io("write", &file.path))?;
+        file.file.write_bulk_at(&self.buffer, file.position).map_err(JournalError::io("write", &file.path))?;
         sync(&*file.file).map_err(JournalError::io("sync", &file.path))?;
         self.file.position += bytes;
         self.file.newest_index = self.file.newest_index.max(batch.newest_index());
@@ -59,7 +59,8 @@ impl Journal {
         self.previous_hash = hash;
         self.hard_state = batch.hard_state;
         // Do not keep the memory of one huge batch forever.
-        self.buffer.restart(self.file.position, KEPT_BUFFER_BYTES);
+        self.buffer.clear();
+        self.buffer.shrink_to(KEPT_BUFFER_BYTES);
         Ok(())
     }
 }

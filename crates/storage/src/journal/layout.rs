@@ -58,7 +58,7 @@ use bytes::{Buf, BufMut, Bytes};
 use xxhash_rust::xxh3::xxh3_64;
 
 use super::{Clock, HardState, JournalBatch, JournalEntry};
-use crate::disk::{SECTOR_BYTES, WriteBuffer};
+use crate::disk::SECTOR_BYTES;
 
 /// Batches begin and end at blocks of this size.
 pub(super) const BLOCK_BYTES: usize = 4096;
@@ -142,7 +142,7 @@ pub(super) enum Parsed<T> {
 
 /// Splits a payload into marked sectors.
 struct Sectors<'a> {
-    raw: &'a mut WriteBuffer,
+    raw: &'a mut Vec<u8>,
     generation: u64,
     batch: u64,
     first_sector: u32,
@@ -154,7 +154,7 @@ impl Sectors<'_> {
             self.begin_sector_if_full();
             let room = SECTOR_BYTES - self.raw.len() % SECTOR_BYTES;
             let (now, later) = payload.split_at(room.min(payload.len()));
-            self.raw.push(now);
+            self.raw.extend_from_slice(now);
             payload = later;
         }
     }
@@ -162,7 +162,7 @@ impl Sectors<'_> {
     fn finish(mut self) {
         while !self.raw.len().is_multiple_of(BLOCK_BYTES) {
             self.begin_sector_if_full();
-            self.raw.push_zeros(SECTOR_BYTES - self.raw.len() % SECTOR_BYTES);
+            self.raw.resize(self.raw.len().next_multiple_of(SECTOR_BYTES), 0);
         }
     }
 
@@ -172,7 +172,7 @@ impl Sectors<'_> {
         }
         // Files are at most 2^40 bytes (MAX_FILE_BYTES), so a sector's number fits.
         let sector = self.first_sector + (self.raw.len() / SECTOR_BYTES) as u32;
-        self.raw.push(&mark_bytes(self.generation, self.batch, sector));
+        self.raw.extend_from_slice(&mark_bytes(self.generation, self.batch, sector));
     }
 }
 
@@ -251,7 +251,7 @@ impl FileHeader {
             fields.put_u64_le(field);
         }
         fields.put_u32_le(0);
-        let mut raw = WriteBuffer::at(0);
+        let mut raw = Vec::new();
         let mut sectors = Sectors { raw: &mut raw, generation: self.generation, batch: 0, first_sector: 0 };
         sectors.push(&fields);
         sectors.push(&self.membership);
@@ -259,7 +259,7 @@ impl FileHeader {
         assert_eq!(raw.len(), BLOCK_BYTES, "the membership was checked to fit into one block");
         let crc = crc32c::crc32c(&raw);
         raw[FILE_CRC].copy_from_slice(&crc.to_le_bytes());
-        raw.to_vec()
+        raw
     }
 
     /// Reads block 0.
@@ -335,7 +335,7 @@ fn disk_bytes(payload_bytes: u64) -> Option<u64> {
 }
 
 /// Clears the buffer and encodes a batch into it. Returns the batch's hash, which the next batch stores.
-pub(super) fn encode_batch(raw: &mut WriteBuffer, place: &BatchPosition, batch: &JournalBatch) -> u64 {
+pub(super) fn encode_batch(raw: &mut Vec<u8>, place: &BatchPosition, batch: &JournalBatch) -> u64 {
     let header = BatchHeader {
         place: *place,
         entry_count: batch.entries.len() as u32,
@@ -344,7 +344,7 @@ pub(super) fn encode_batch(raw: &mut WriteBuffer, place: &BatchPosition, batch: 
         hard_state: batch.hard_state,
         clock: batch.clock,
     };
-    raw.restart(place.offset, usize::MAX);
+    raw.clear();
     raw.reserve(disk_bytes(header.payload_bytes).unwrap_or(0) as usize);
     // Each position is written once, and its sector number was checked when space for the batch was allocated.
     let first_sector = (place.offset / SECTOR_BYTES as u64) as u32;

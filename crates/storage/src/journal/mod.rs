@@ -34,7 +34,7 @@ use std::sync::Arc;
 use bytes::Bytes;
 use mortarmq_types::ShardId;
 
-use crate::disk::{Disk, WriteBuffer, is_full};
+use crate::disk::{Disk, is_full};
 use crate::identity::IdentityError;
 use layout::BLOCK_BYTES;
 pub(crate) use name::is_journal_file;
@@ -157,7 +157,7 @@ pub struct Journal {
     /// The hash of the last batch; 0 before the first.
     previous_hash: u64,
     /// The encoded batch. Reused to avoid an allocation on the hot path.
-    buffer: WriteBuffer,
+    buffer: Vec<u8>,
     poisoned: bool,
 }
 

@@ -20,7 +20,7 @@ use super::{
     TornTail,
 };
 use crate::checkpoint::list_if_there;
-use crate::disk::{Disk, ReadOnly, SECTOR_BYTES, Window, WriteBuffer, create_dir_durable};
+use crate::disk::{Disk, ReadOnly, SECTOR_BYTES, Window, create_dir_durable};
 
 /// The result of [`Journal::scan`].
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -84,7 +84,7 @@ impl Journal {
             file,
             next_batch,
             previous_hash,
-            buffer: WriteBuffer::default(),
+            buffer: Vec::new(),
             poisoned: false,
             disk,
             dir,

@@ -9,15 +9,16 @@ use super::FlushError;
 use super::files::Shared;
 use super::layout::FileIdentity;
 use super::written::Sink;
-use crate::disk::{DiskFile, WriteBuffer, is_full};
+use crate::disk::{DiskFile, is_full};
 
 /// A growing file.
 pub(crate) struct Tail {
     pub(crate) identity: FileIdentity,
     /// The handle from creation until the first write. Until then the file has no header, so it cannot be reopened.
     fresh: Option<Arc<dyn DiskFile>>,
-    /// The buffered bytes. Everything before the buffer's offset is written.
-    buffer: WriteBuffer,
+    written_bytes: u64,
+    /// The bytes that follow the written ones.
+    buffer: Vec<u8>,
     /// The size of the last write, as an estimate of the next. Growing the buffer by doubling would copy all of it again.
     last_write_bytes: usize,
 }
@@ -32,12 +33,12 @@ impl Tail {
 
     /// Returns the tail of a file that a checkpoint lists. Appends continue after the listed bytes.
     pub(crate) fn restored(identity: FileIdentity, written_bytes: u64) -> Self {
-        Self { identity, fresh: None, buffer: WriteBuffer::at(written_bytes), last_write_bytes: 0 }
+        Self { identity, fresh: None, written_bytes, buffer: Vec::new(), last_write_bytes: 0 }
     }
 
     /// The file's length once everything is written.
     pub(crate) fn bytes(&self) -> u64 {
-        self.buffer.offset() + self.buffer.len() as u64
+        self.written_bytes + self.buffer.len() as u64
     }
 
     /// The number of buffered bytes.
@@ -48,10 +49,10 @@ impl Tail {
     /// Adds bytes in memory.
     #[inline]
     pub(crate) fn push(&mut self, bytes: &[u8]) {
-        if bytes.len() > self.buffer.spare_bytes() {
+        if bytes.len() > self.buffer.capacity() - self.buffer.len() {
             self.make_room(bytes.len());
         }
-        self.buffer.push(bytes);
+        self.buffer.extend_from_slice(bytes);
     }
 
     /// Reserves twice the size of the last write in one step, once the buffer outgrows its retained capacity.
@@ -71,16 +72,18 @@ impl Tail {
                 file.len().and_then(|end| file.write_all_at(&self.buffer, end))
             } else {
                 // Only a positional write can be retried after a full disk: it puts the same bytes at the same offset.
-                file.write_buffer(&self.buffer)
+                file.write_bulk_at(&self.buffer, self.written_bytes)
             };
             written.map_err(failed_write("write", shared, self.identity))?;
             // Only whole steps: the next append would dirty the last page again.
             let step_start = |offset: u64| offset - offset % WRITEBACK_STEP_BYTES;
-            file.start_writeback(step_start(self.buffer.offset())..step_start(self.bytes()));
+            file.start_writeback(step_start(self.written_bytes)..step_start(self.bytes()));
             self.fresh = None;
             sink.written.wrote(self.identity, &self.buffer);
             self.last_write_bytes = self.buffer.len();
-            self.buffer.restart(self.bytes(), if sink.keeps_buffers { KEPT_BUFFER_BYTES } else { 0 });
+            self.written_bytes = self.bytes();
+            self.buffer.clear();
+            self.buffer.shrink_to(if sink.keeps_buffers { KEPT_BUFFER_BYTES } else { 0 });
         }
         if sink.written.unsynced_bytes(self.identity) >= sink.options.push_bytes {
             let failed = |source| FlushError::Io { doing: "sync", path: shared.path(&self.identity), source };
@@ -91,7 +94,7 @@ impl Tail {
     }
 
     fn file(&mut self, shared: &Shared) -> Result<Arc<dyn DiskFile>, FlushError> {
-        if self.buffer.offset() > 0 {
+        if self.written_bytes > 0 {
             return shared.open(self.identity).map_err(FlushError::Reopen);
         }
         if let Some(file) = &self.fresh {

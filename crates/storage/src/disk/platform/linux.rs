@@ -1,5 +1,6 @@
 //! The file operations that differ between operating systems, on Linux.
 
+use std::cell::RefCell;
 use std::fs::File;
 use std::io;
 use std::num::NonZeroU64;
@@ -7,6 +8,7 @@ use std::ops::Range;
 use std::os::fd::AsRawFd;
 use std::os::unix::fs::FileExt;
 
+use memmap2::MmapMut;
 use rustix::fs::{Advice, FallocateFlags, Mode, OFlags, fadvise, fallocate, open};
 use rustix::io::Errno;
 
@@ -47,7 +49,7 @@ pub(super) fn allocate(file: &File, bytes: u64) -> io::Result<bool> {
     }
 }
 
-/// Writes with `O_DIRECT`. Returns `false`, with nothing written, where that is not possible.
+/// Writes with `O_DIRECT`. Returns `false` where that is not possible, and the caller must then write all of the bytes.
 ///
 /// The flag applies to a descriptor, and readers share this one. So a second descriptor is opened for this write only. That
 /// keeps the number of open files constant, and works even if the file was renamed or unlinked.
@@ -60,8 +62,38 @@ pub(super) fn write_direct_at(file: &File, blocks: &[u8], offset: u64) -> io::Re
     let Ok(direct) = open(path, OFlags::WRONLY | OFlags::DIRECT | OFlags::CLOEXEC, Mode::empty()) else {
         return Ok(false);
     };
-    match File::from(direct).write_all_at(blocks, offset) {
-        Err(error) if Errno::from_io_error(&error) == Some(Errno::INVAL) => Ok(false),
-        written => written.map(|()| true),
+    let direct = File::from(direct);
+    let written = with_huge_page(|page| {
+        blocks.chunks(page.len()).zip((offset..).step_by(page.len())).try_for_each(|(piece, offset)| {
+            let staged = &mut page[..piece.len()];
+            staged.copy_from_slice(piece);
+            direct.write_all_at(staged, offset)
+        })
+    });
+    match written {
+        None => Ok(false),
+        Some(Err(error)) if Errno::from_io_error(&error) == Some(Errno::INVAL) => Ok(false),
+        Some(written) => written.map(|()| true),
     }
 }
+
+/// Calls `action` with this thread's buffer for direct writes. Returns `None` if the buffer cannot be mapped.
+///
+/// A direct write needs aligned memory, and the device handles each physically contiguous range separately. Copying the bytes
+/// into one huge page costs less than sending hundreds of small pages.
+fn with_huge_page<T>(action: impl FnOnce(&mut [u8]) -> T) -> Option<T> {
+    thread_local! {
+        // Twice the size, so that it contains an aligned page. The rest is never touched, so it uses no memory.
+        static MAPPING: RefCell<Option<MmapMut>> = RefCell::new(MmapMut::map_anon(2 * HUGE_PAGE_BYTES).ok().inspect(|mapping| {
+            // Small pages work too.
+            let _ = mapping.advise(memmap2::Advice::HugePage);
+        }));
+    }
+    MAPPING.with_borrow_mut(|mapping| {
+        let mapping = mapping.as_mut()?;
+        let start = mapping.as_ptr().align_offset(HUGE_PAGE_BYTES);
+        Some(action(&mut mapping[start..start + HUGE_PAGE_BYTES]))
+    })
+}
+
+const HUGE_PAGE_BYTES: usize = 2 << 20;

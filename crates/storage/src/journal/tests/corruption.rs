@@ -1,7 +1,7 @@
 //! Failure rule 3, corruption: durable data that has since changed is never truncated or skipped.
 
 use super::{batch, corrupt, options, overwrite, path, read, recover, written};
-use crate::disk::{Disk, MemoryDisk, SECTOR_BYTES, WriteBuffer};
+use crate::disk::{Disk, MemoryDisk, SECTOR_BYTES};
 use crate::journal::layout::{BLOCK_BYTES, BatchPosition, Generations, Mark, VERSION, batch_hash, encode_batch};
 use crate::journal::{JournalBatch, JournalError};
 
@@ -113,7 +113,7 @@ fn rule_3_a_batch_made_for_another_place_is_rotten_although_its_checksums_are_ri
         (BatchPosition { batch: 3, ..place }, "found batch 3, expected batch 2"),
         (BatchPosition { offset: 4096, ..place }, "the first sector of batch 2 is damaged"),
     ];
-    let mut raw = WriteBuffer::default();
+    let mut raw = Vec::new();
     for (other, expected) in others {
         encode_batch(&mut raw, &other, &batches[1]);
         overwrite(&disk, 1, 8192, &raw);

@@ -2,7 +2,7 @@
 
 use super::release::recover_covered;
 use super::{batch, corrupt, membership, overwrite, path, read, recover, written};
-use crate::disk::{Disk, MemoryDisk, SECTOR_BYTES, WriteBuffer};
+use crate::disk::{Disk, MemoryDisk, SECTOR_BYTES};
 use crate::journal::layout::{BLOCK_BYTES, BatchPosition, FileHeader, Generations, Parsed, encode_batch};
 use crate::journal::{JournalBatch, TornTail};
 
@@ -85,7 +85,7 @@ fn rule_3_an_older_generation_shows_that_a_block_did_not_arrive() {
         batch: 900,
         previous_hash: 5,
     };
-    let mut older = WriteBuffer::default();
+    let mut older = Vec::new();
     encode_batch(&mut older, &place, &batch(900, &[19_000]));
     assert_eq!(older.len(), 5 * BLOCK_BYTES);
     let newer = &file[BLOCK_BYTES..5 * BLOCK_BYTES];
