@@ -141,18 +141,23 @@ impl State {
     #[must_use]
     pub fn topic_setting(&self, topic: &Topic, setting: Setting) -> u64 {
         let is_retention = matches!(setting, Setting::RetentionMs | Setting::RetentionBytes | Setting::KeepSettled);
-        let source = source_name(&topic.name).filter(|_| is_retention);
-        let source = source.and_then(|name| self.names.get(&name.to_ascii_lowercase()));
-        source.map_or(topic, |source| &self.topics[source]).settings.get(setting)
+        if is_retention { self.retention_source(topic) } else { topic }.settings.get(setting)
+    }
+
+    /// The topic whose retention settings apply to this one.
+    fn retention_source<'a>(&'a self, topic: &'a Topic) -> &'a Topic {
+        let source = source_name(&topic.name).and_then(|name| self.names.get(&name.to_ascii_lowercase()));
+        source.map_or(topic, |source| &self.topics[source])
     }
 
     /// How long a topic keeps its messages.
     #[must_use]
     pub fn retention(&self, topic: &Topic) -> Retention {
+        let settings = &self.retention_source(topic).settings;
         Retention {
-            ms: self.topic_setting(topic, Setting::RetentionMs),
-            bytes: self.topic_setting(topic, Setting::RetentionBytes),
-            keep_settled: self.topic_setting(topic, Setting::KeepSettled) != 0,
+            ms: settings.get(Setting::RetentionMs),
+            bytes: settings.get(Setting::RetentionBytes),
+            keep_settled: settings.get(Setting::KeepSettled) != 0,
         }
     }
 

@@ -28,14 +28,16 @@ pub(super) fn record<'a>(
     effects: &mut Vec<Effect>,
 ) {
     let topic = state.paths[&path].topic;
-    let mut runs: Vec<LedgerEvent> = Vec::new();
+    let start = effects.len();
     for one in happened {
         let event = event(state, path, &one);
-        if !runs.last_mut().is_some_and(|run| run.absorb(&event)) {
-            runs.push(event);
+        if let [.., Effect::Ledger(last)] = &mut effects[start..]
+            && last.event.absorb(&event)
+        {
+            continue;
         }
+        effects.push(Effect::Ledger(LedgerEffect { topic, partition, event }));
     }
-    effects.extend(runs.into_iter().map(|event| Effect::Ledger(LedgerEffect { topic, partition, event })));
 }
 
 fn event(state: &State, path: PathId, happened: &Happened<'_>) -> LedgerEvent {
