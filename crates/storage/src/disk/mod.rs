@@ -133,6 +133,15 @@ pub trait Disk: Send + Sync {
     fn free_bytes(&self, dir: &Path) -> io::Result<u64>;
 }
 
+/// How likely written bytes are to be read soon, which decides how much it is worth to cache them.
+#[derive(Clone, Copy, Debug)]
+pub enum Reread {
+    /// Consumers may read them.
+    Likely,
+    /// Only a recovery reads them.
+    Unlikely,
+}
+
 /// An open file. Reads and writes are positional, so many threads can share one handle.
 pub trait DiskFile: Send + Sync {
     /// Fills `buffer` from `offset`.
@@ -155,7 +164,7 @@ pub trait DiskFile: Send + Sync {
     /// None until [`DiskFile::sync_data`]: the device has a cache too.
     /// # Errors
     /// As [`DiskFile::write_all_at`].
-    fn write_bulk_at(&self, bytes: &[u8], offset: u64) -> io::Result<()> {
+    fn write_bulk_at(&self, bytes: &[u8], offset: u64, _reread: Reread) -> io::Result<()> {
         self.write_all_at(bytes, offset)
     }
 

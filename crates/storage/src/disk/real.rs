@@ -9,7 +9,7 @@ use std::sync::Arc;
 
 use rustix::fs::statvfs;
 
-use super::{Disk, DiskFile, freeing, parallel, platform};
+use super::{Disk, DiskFile, Reread, freeing, parallel, platform};
 
 /// The operating system's file system. Only their owner can access the files and directories that it creates.
 ///
@@ -118,6 +118,8 @@ const DIRECT_ALIGN_BYTES: usize = 4096;
 /// # Source
 /// docs/internals/storage.md.
 pub(super) const DIRECT_MIN_BYTES: usize = 512 << 10;
+/// The same for bytes that gain nothing from being cached.
+const DIRECT_UNREAD_MIN_BYTES: usize = 64 << 10;
 
 struct RealFile(File);
 
@@ -130,8 +132,12 @@ impl DiskFile for RealFile {
         FileExt::write_all_at(&self.0, bytes, offset)
     }
 
-    fn write_bulk_at(&self, bytes: &[u8], offset: u64) -> io::Result<()> {
-        if bytes.len() < DIRECT_MIN_BYTES {
+    fn write_bulk_at(&self, bytes: &[u8], offset: u64, reread: Reread) -> io::Result<()> {
+        let direct_min_bytes = match reread {
+            Reread::Likely => DIRECT_MIN_BYTES,
+            Reread::Unlikely => DIRECT_UNREAD_MIN_BYTES,
+        };
+        if bytes.len() < direct_min_bytes {
             return self.write_all_at(bytes, offset);
         }
         let aligned = offset.next_multiple_of(DIRECT_ALIGN_BYTES as u64);
@@ -179,7 +185,7 @@ impl RealFile {
 mod tests {
     use std::io::Write;
 
-    use super::{DIRECT_MIN_BYTES, DiskFile, RealFile};
+    use super::{DIRECT_MIN_BYTES, DIRECT_UNREAD_MIN_BYTES, DiskFile, RealFile, Reread};
 
     /// Bytes that this thread has read from a device so far; 0 if the system does not count them.
     fn fetched_bytes() -> usize {
@@ -196,12 +202,12 @@ mod tests {
 
     #[test]
     fn a_large_buffer_goes_past_the_page_cache_and_a_small_one_into_it() {
-        let written = |bytes| {
+        let written = |bytes, reread| {
             let file = RealFile(tempfile::tempfile().expect("a temporary file"));
-            file.write_bulk_at(&vec![7; bytes], 100).expect("written");
+            file.write_bulk_at(&vec![7; bytes], 100, reread).expect("written");
             file
         };
-        let dropped = written(DIRECT_MIN_BYTES / 2);
+        let dropped = written(DIRECT_MIN_BYTES / 2, Reread::Likely);
         dropped.sync_data().expect("synced");
         #[cfg(target_os = "linux")]
         rustix::fs::fadvise(&dropped.0, 0, None, rustix::fs::Advice::DontNeed).expect("advised");
@@ -209,8 +215,10 @@ mod tests {
             return writeln!(std::io::stderr(), "SKIPPED: reads from a device are not counted here").expect("open");
         }
         // Reading may also fetch a block of file system metadata.
-        assert!(uncached_bytes(&written(DIRECT_MIN_BYTES - 1)) < DIRECT_MIN_BYTES / 2);
-        assert!(uncached_bytes(&written(DIRECT_MIN_BYTES)) > DIRECT_MIN_BYTES / 2);
+        for (reread, least) in [(Reread::Likely, DIRECT_MIN_BYTES), (Reread::Unlikely, DIRECT_UNREAD_MIN_BYTES)] {
+            assert!(uncached_bytes(&written(least - 1, reread)) < least / 2, "{reread:?}");
+            assert!(uncached_bytes(&written(least, reread)) > least / 2, "{reread:?}");
+        }
     }
 
     #[test]

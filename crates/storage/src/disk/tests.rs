@@ -7,6 +7,7 @@ use std::sync::atomic::{AtomicUsize, Ordering};
 
 use mortarmq_lossyfs::LossyFs;
 
+use super::Reread;
 use super::real::DIRECT_MIN_BYTES;
 use super::{Disk, MemoryDisk, RealDisk, ZERO_PIECE_BYTES, create_dir_durable, is_full};
 
@@ -84,7 +85,7 @@ fn a_buffer_of_any_size_covers_its_range_and_nothing_else_also_in_a_renamed_file
             let mut expected = vec![255; range.end.max(large) + 8192];
             file.write_all_at(&expected, 0).expect("written");
             let buffer = buffer_for(range.clone());
-            file.write_bulk_at(&buffer, range.start as u64).expect("written");
+            file.write_bulk_at(&buffer, range.start as u64, Reread::Likely).expect("written");
             expected[range.clone()].copy_from_slice(&buffer);
             let mut found = vec![1; expected.len()];
             file.read_exact_at(&mut found, 0).expect("read");
@@ -103,7 +104,7 @@ fn p11_who_reads_at_the_end_of_a_file_gets_what_was_appended_whichever_way_it_we
         let writer = scope.spawn(|| {
             for bytes in [DIRECT_MIN_BYTES + 777, 5000, DIRECT_MIN_BYTES + 9001].repeat(30) {
                 let end = written.load(Ordering::Relaxed);
-                file.write_bulk_at(&buffer_for(end..end + bytes), end as u64).expect("written");
+                file.write_bulk_at(&buffer_for(end..end + bytes), end as u64, Reread::Likely).expect("written");
                 written.store(end + bytes, Ordering::Release);
             }
         });
@@ -125,7 +126,7 @@ fn p1_a_large_buffer_is_durable_with_the_sync_of_its_file() {
         let buffer = buffer_for(100..2 * DIRECT_MIN_BYTES + 100);
         let file = RealDisk.create_new(&root.join("journal")).expect("created");
         RealDisk.sync_dir(root).expect("synced");
-        file.write_bulk_at(&buffer, 100).expect("written");
+        file.write_bulk_at(&buffer, 100, Reread::Likely).expect("written");
         file.sync_data().expect("synced");
         fs.lose_power(1);
         assert!(std::fs::read(root.join("journal")).expect("read")[100..] == buffer[..]);
@@ -137,7 +138,8 @@ fn rule_2_a_large_buffer_that_could_not_be_written_is_not_tried_another_way() {
     on_lossy_folder(|fs, root| {
         let file = RealDisk.create_new(&root.join("journal")).expect("created");
         fs.fail_next_write(1);
-        let error = file.write_bulk_at(&buffer_for(0..DIRECT_MIN_BYTES), 0).expect_err("the write fails");
+        let error =
+            file.write_bulk_at(&buffer_for(0..DIRECT_MIN_BYTES), 0, Reread::Likely).expect_err("the write fails");
         assert!(!is_full(&error), "{error}");
     });
 }
@@ -148,10 +150,10 @@ fn rule_8_a_large_buffer_without_room_says_so_and_is_written_when_there_is_some(
         let buffer = buffer_for(0..2 * DIRECT_MIN_BYTES + 100);
         let file = RealDisk.create_new(&root.join("segment")).expect("created");
         fs.set_capacity(Some(DIRECT_MIN_BYTES as u64));
-        let error = file.write_bulk_at(&buffer, 0).expect_err("half of it has no room");
+        let error = file.write_bulk_at(&buffer, 0, Reread::Likely).expect_err("half of it has no room");
         assert!(is_full(&error), "{error}");
         fs.set_capacity(None);
-        file.write_bulk_at(&buffer, 0).expect("written");
+        file.write_bulk_at(&buffer, 0, Reread::Likely).expect("written");
         assert!(std::fs::read(root.join("segment")).expect("read")[..] == buffer[..]);
     });
 }

@@ -6,7 +6,7 @@ use mortarmq_types::Mutant;
 
 use super::layout::{BatchPosition, batch_disk_bytes, encode_batch};
 use super::{Journal, JournalBatch, JournalError, MAX_FILE_BYTES};
-use crate::disk::{DiskFile, SECTOR_BYTES};
+use crate::disk::{DiskFile, Reread, SECTOR_BYTES};
 
 impl Journal {
     /// Appends a batch and waits until it is durable. The batch's own `number` is ignored.
@@ -51,7 +51,8 @@ impl Journal {
         let hash = encode_batch(&mut self.buffer, &place, batch);
         assert_eq!(self.buffer.len() as u64, bytes, "the encoded batch has its computed size");
         let file = &self.file;
-        file.file.write_bulk_at(&self.buffer, file.position).map_err(JournalError::io("write", &file.path))?;
+        let written = file.file.write_bulk_at(&self.buffer, file.position, Reread::Unlikely);
+        written.map_err(JournalError::io("write", &file.path))?;
         sync(&*file.file).map_err(JournalError::io("sync", &file.path))?;
         self.file.position += bytes;
         self.file.newest_index = self.file.newest_index.max(batch.newest_index());

@@ -383,7 +383,7 @@ impl<'a> Replay<'a> {
                 reused_generation: 0,
                 membership: self.recovered.membership.clone(),
             };
-            return JournalFile::create(self.disk, dir, &header);
+            return JournalFile::create(self.disk, dir, &header, 0);
         };
         let Replayed { mut window, path, header, last_valid, end, newest_index, tail } = current;
         let last_bytes = (end - last_valid) as usize;

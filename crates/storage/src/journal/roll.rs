@@ -8,7 +8,7 @@ use mortarmq_types::Mutant;
 use super::layout::{BLOCK_BYTES, FileHeader, Generations};
 use super::name::file_path;
 use super::{Journal, JournalError};
-use crate::disk::{Disk, DiskFile, SYNC_STEP_BYTES};
+use crate::disk::{Disk, DiskFile};
 
 /// The active file, to which batches are appended.
 pub(super) struct JournalFile {
@@ -40,17 +40,22 @@ pub(super) struct OlderFile {
 }
 
 impl JournalFile {
-    /// Creates a file: writes the first step of zeros, then the header.
+    /// Creates a file for a first batch of this size: extends it by the first step of zeros, then writes the header.
     ///
     /// # Durability
     /// The zeros, header and name are synced. An earlier crash leaves no file, or one with no valid header and no batches. The
     /// zeros are synced first, so a file that has a header but lacks them is known to be truncated.
     /// # Source
     /// Failure rule 3 (a new generation is fsynced before its file is used), failure rules 5 and 8.
-    pub(super) fn create(disk: &dyn Disk, dir: &Path, header: &FileHeader) -> Result<Self, JournalError> {
+    pub(super) fn create(
+        disk: &dyn Disk,
+        dir: &Path,
+        header: &FileHeader,
+        batch_bytes: u64,
+    ) -> Result<Self, JournalError> {
         let path = file_path(dir, header.file);
         let file = disk.create_new(&path).map_err(JournalError::io_or_full("create", &path))?;
-        let begun = Self::begin(disk, dir, header, file, path.clone());
+        let begun = Self::with_header(header, file, path.clone()).begin(disk, dir, header, batch_bytes);
         if matches!(begun, Err(JournalError::DiskFull { .. })) {
             // Free the space for other writers, and the name for the next attempt.
             disk.remove(&path).map_err(JournalError::io("remove", &path))?;
@@ -59,21 +64,20 @@ impl JournalFile {
     }
 
     fn begin(
+        mut self,
         disk: &dyn Disk,
         dir: &Path,
         header: &FileHeader,
-        file: Arc<dyn DiskFile>,
-        path: PathBuf,
+        batch_bytes: u64,
     ) -> Result<Self, JournalError> {
-        let mut created = Self::with_header(header, file, path);
-        created.fill_ahead(1)?;
-        created.file.write_all_at(&header.encode(), 0).map_err(JournalError::io("write", &created.path))?;
-        created.file.sync_data().map_err(JournalError::io("sync", &created.path))?;
+        self.fill_to(BLOCK_BYTES as u64, batch_bytes)?;
+        self.file.write_all_at(&header.encode(), 0).map_err(JournalError::io("write", &self.path))?;
+        self.file.sync_data().map_err(JournalError::io("sync", &self.path))?;
         if !Mutant::DirectoryNotSynced.is_on() {
             disk.sync_dir(dir).map_err(JournalError::io("sync", dir))?;
         }
-        created.position = BLOCK_BYTES as u64;
-        Ok(created)
+        self.position = BLOCK_BYTES as u64;
+        Ok(self)
     }
 
     /// Wraps a file that has this header. No part of it counts as zero-filled yet.
@@ -113,22 +117,25 @@ impl JournalFile {
         self.position.checked_add(bytes).is_some_and(|end| end <= self.file_bytes)
     }
 
-    /// Fills the file with zeros, in whole steps, so that a batch of this size can be written over them.
+    /// Extends the file with zeros, in whole steps, so that a batch of this size can be written over them.
     ///
     /// # Durability
-    /// The zeros and the file length are synced, so the batch's own sync has no metadata to write.
+    /// The zeros and the file length are synced.
     /// # Errors
     /// After [`JournalError::DiskFull`], `filled_bytes` is unchanged. Unsynced zeros do not count, and the next call writes them
     /// again.
     pub(super) fn fill_ahead(&mut self, bytes: u64) -> Result<(), JournalError> {
-        let end = self.position + bytes;
+        self.fill_to(self.position + bytes, bytes)
+    }
+
+    fn fill_to(&mut self, end: u64, batch_bytes: u64) -> Result<(), JournalError> {
         let mut filled_bytes = self.filled_bytes;
         if end <= filled_bytes {
             return Ok(());
         }
         while filled_bytes < end {
             let to = (filled_bytes + self.zero_step_bytes).min(self.file_bytes);
-            self.zero(filled_bytes.max(self.prefilled_bytes), to)?;
+            self.extend(filled_bytes.max(self.prefilled_bytes), to, batch_bytes)?;
             filled_bytes = to;
         }
         self.file.sync_data().map_err(JournalError::io("sync", &self.path))?;
@@ -145,14 +152,26 @@ impl JournalFile {
     /// Any disk error except a full disk, because this batch does not need the space.
     pub(super) fn prefill(&mut self, bytes: u64) -> Result<(), JournalError> {
         let last_byte = self.position + bytes - 1;
-        let piece_start = last_byte - last_byte % self.zero_step_bytes % SYNC_STEP_BYTES as u64;
+        let piece_start = last_byte - last_byte % self.zero_step_bytes % PREFILL_PIECE_BYTES;
         let to = (piece_start + self.zero_step_bytes).min(self.file_bytes);
-        match self.zero(self.filled_bytes.max(self.prefilled_bytes), to) {
+        match self.extend(self.filled_bytes.max(self.prefilled_bytes), to, bytes) {
             Ok(()) => self.prefilled_bytes = to,
             Err(JournalError::DiskFull { .. }) => {}
             Err(error) => return Err(error),
         }
         Ok(())
+    }
+
+    /// Makes a range at the end of the file read as zeros, and reserves its space; not synced.
+    ///
+    /// Written zeros save each batch a metadata update, but double the bytes written. That pays only for small batches.
+    fn extend(&self, from: u64, to: u64, batch_bytes: u64) -> Result<(), JournalError> {
+        if from >= to || batch_bytes < LARGE_BATCH_BYTES.min(self.zero_step_bytes) {
+            return self.zero(from, to);
+        }
+        // Part of the range may exist only in the page cache, after a failed sync before a restart. Allocating would skip it.
+        self.zero(from, self.file.len().map_err(JournalError::io("read", &self.path))?.min(to))?;
+        self.file.allocate(to).map_err(JournalError::io_or_full("write", &self.path))
     }
 
     /// Writes zeros, a step at a time; not synced.
@@ -186,7 +205,7 @@ impl Journal {
         };
         let begun = match &spare {
             Some(spare) => JournalFile::recycle(&*self.disk, &self.dir, &header, spare),
-            None => JournalFile::create(&*self.disk, &self.dir, &header),
+            None => JournalFile::create(&*self.disk, &self.dir, &header, first_batch_bytes),
         };
         match begun {
             Ok(next) => {
@@ -211,3 +230,8 @@ pub(super) fn filled_bytes(header: &FileHeader, length: u64) -> u64 {
         length / header.zero_step_bytes * header.zero_step_bytes
     }
 }
+
+/// The amount by which a file grows. Larger pieces delay fewer batches, but each for longer.
+const PREFILL_PIECE_BYTES: u64 = 64 << 10;
+/// Every batch of this size extends the file, so it has metadata to sync anyway.
+const LARGE_BATCH_BYTES: u64 = PREFILL_PIECE_BYTES;

@@ -9,7 +9,7 @@ use super::FlushError;
 use super::files::Shared;
 use super::layout::FileIdentity;
 use super::written::Sink;
-use crate::disk::{DiskFile, is_full};
+use crate::disk::{DiskFile, Reread, is_full};
 
 /// A growing file.
 pub(crate) struct Tail {
@@ -72,7 +72,7 @@ impl Tail {
                 file.len().and_then(|end| file.write_all_at(&self.buffer, end))
             } else {
                 // Only a positional write can be retried after a full disk: it puts the same bytes at the same offset.
-                file.write_bulk_at(&self.buffer, self.written_bytes)
+                file.write_bulk_at(&self.buffer, self.written_bytes, Reread::Likely)
             };
             written.map_err(failed_write("write", shared, self.identity))?;
             // Only whole steps: the next append would dirty the last page again.

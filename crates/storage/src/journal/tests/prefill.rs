@@ -19,11 +19,38 @@ fn start() -> (MemoryDisk, Journal, Vec<JournalBatch>) {
 fn the_next_step_is_filled_in_pieces_without_more_syncs_and_the_file_reaches_the_size_to_be_recycled() {
     let (disk, mut journal, batches) = start();
     let before = disk.syncs();
-    for (batch, kib) in batches.iter().zip([1024, 1280, 1536, 1792, 1792, 2048]) {
+    for (batch, kib) in batches.iter().zip([1216, 1408, 1600, 1792, 1984, 2048]) {
         journal.append(batch).expect("appended");
         assert_eq!(read(&disk, 1).len(), kib << 10, "batch {}", batch.number);
     }
     assert_eq!(disk.syncs() - before, 7, "one for each batch, and one for the step");
+}
+
+#[test]
+fn zeros_are_written_for_a_small_batch_and_only_allocated_for_a_large_one() {
+    // Starting a file takes one write for each 256 KiB of its first step, or one allocation.
+    let operations_to_roll_over = |bytes| {
+        let (disk, mut journal, _) = start();
+        journal.append(&batch(1, &[1_980_000])).expect("it nearly fills the file");
+        let before = disk.operations();
+        journal.append(&batch(2, &[bytes])).expect("appended");
+        assert!(read(&disk, 2).len() >= 1 << 20);
+        disk.operations() - before
+    };
+    assert!(operations_to_roll_over(64_000) < operations_to_roll_over(56_000));
+}
+
+#[test]
+fn rule_2_zeros_from_before_a_restart_are_written_again_because_their_sync_may_have_failed() {
+    let (disk, mut journal, batches) = start();
+    let operations_to_append = |journal: &mut Journal, batch| {
+        let before = disk.operations();
+        journal.append(batch).expect("appended");
+        disk.operations() - before
+    };
+    let usual = operations_to_append(&mut journal, &batches[0]);
+    let (mut journal, ..) = recover_with(&disk, large_steps()).expect("recovered");
+    assert!(operations_to_append(&mut journal, &batches[1]) > usual);
 }
 
 #[test]
@@ -39,8 +66,10 @@ fn rule_8_a_batch_that_fits_needs_no_space_for_the_next_step() {
 
 #[test]
 fn p1_a_crash_while_the_next_step_is_partly_filled_loses_no_acknowledged_batch() {
+    let sizes = [330_000, 50_000, 50_000].repeat(6);
+    let batches: Vec<_> = (1..).zip(sizes).map(|(number, bytes)| batch(number, &[bytes])).collect();
     for operation in 1.. {
-        let (disk, mut journal, batches) = start();
+        let (disk, mut journal, _) = start();
         disk.crash_at(disk.operations() + operation);
         let acknowledged = batches.iter().take_while(|batch| journal.append(batch).is_ok()).count();
         if acknowledged == batches.len() {
