@@ -91,6 +91,8 @@ struct OpenFiles {
 
 /// Far below the usual limit of 1,024 file descriptors per process, which connections also count against.
 const MAX_OPEN_FILES: usize = 256;
+/// The files that are closed at once. Finding the oldest scans the whole cache, and a flush to many partitions misses every time.
+const EVICTED_FILES: usize = MAX_OPEN_FILES / 8;
 
 impl Shared {
     pub(super) fn new(disk: Arc<dyn Disk>, topics: PathBuf) -> Self {
@@ -199,8 +201,9 @@ impl OpenFiles {
         self.uses += 1;
         self.files.insert(identity, (file, self.uses));
         if self.files.len() > MAX_OPEN_FILES {
-            let oldest = self.files.iter().min_by_key(|(_, (_, last_use))| *last_use).map(|(identity, _)| *identity);
-            self.files.remove(&oldest.expect("there are more than MAX_OPEN_FILES"));
+            let mut uses: Vec<u64> = self.files.values().map(|(_, last_use)| *last_use).collect();
+            let (_, oldest_kept, _) = uses.select_nth_unstable(EVICTED_FILES);
+            self.files.retain(|_, (_, last_use)| last_use >= oldest_kept);
         }
     }
 }
@@ -212,4 +215,25 @@ pub(crate) fn read_error(path: &Path, offset: u64, source: io::Error) -> ReadErr
         return ReadError::Corrupt { path, offset, what: "the file was cut short" };
     }
     ReadError::Io { path, offset, source }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::{Disk, EVICTED_FILES, FileIdentity, MAX_OPEN_FILES, OpenFiles, Partition, Path, TopicIncarnation};
+    use crate::disk::MemoryDisk;
+    use crate::segment::layout::Kind;
+
+    #[test]
+    fn rule_9_a_full_cache_closes_only_the_least_recently_used_files() {
+        let file = MemoryDisk::new().create_new(Path::new("file")).expect("created");
+        let (topic, partition) = (TopicIncarnation::new(1), Partition::ZERO);
+        let identity = |number: usize| FileIdentity { topic, partition, kind: Kind::Segment, number: number as u64 };
+        let mut open = OpenFiles::default();
+        for number in 0..=MAX_OPEN_FILES {
+            open.keep(identity(number), file.clone());
+            assert!(open.take(&identity(0)).is_some() && open.files.len() <= MAX_OPEN_FILES);
+        }
+        let closed: Vec<_> = (0..=MAX_OPEN_FILES).filter(|number| open.take(&identity(*number)).is_none()).collect();
+        assert_eq!(closed, Vec::from_iter(1..=EVICTED_FILES));
+    }
 }
