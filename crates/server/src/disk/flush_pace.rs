@@ -36,7 +36,7 @@ const PAUSE_MIN: Duration = Duration::from_millis(50);
 const PAUSE_MAX: Duration = Duration::from_secs(1);
 /// From these sizes on the bytes dominate the cost of a flush, and a larger one would delay the journal for longer.
 const BYTES_PER_PARTITION: u64 = 16 << 10;
-const BYTES_MIN: u64 = 512 << 10;
+const BYTES_MIN: u64 = 128 << 10;
 
 #[cfg(test)]
 mod tests {
@@ -45,7 +45,7 @@ mod tests {
     #[test]
     fn a_flush_collects_more_after_many_partitions_within_bounds_and_less_again_after_few() {
         let pace = FlushPace::default();
-        for (partitions, pause_ms, kib) in [(4, 50, 512), (256, 128, 4096), (usize::MAX, 1000, 8192), (1, 50, 512)] {
+        for (partitions, pause_ms, kib) in [(4, 50, 128), (256, 128, 4096), (usize::MAX, 1000, 8192), (1, 50, 128)] {
             pace.note_flush(partitions);
             assert_eq!((pace.pause().as_millis(), pace.enough_bytes()), (pause_ms, kib << 10), "{partitions}");
         }
