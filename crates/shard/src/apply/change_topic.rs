@@ -6,7 +6,7 @@
 //! step, however many groups there are (see [`crate::state::path_partitions`]). Exclusive groups assign it in the next batch.
 
 use super::attach;
-use super::create_topic::{FACTS_MAX, empty_partition};
+use super::create_topic::empty_partition;
 use crate::command::ChangeTopic;
 use crate::outcome::{Outcome, Refusal};
 use crate::settings::{Setting, SettingsPatch};
@@ -86,10 +86,11 @@ fn check_room(state: &State, groups: usize, added: usize) -> Result<(), Refusal>
 }
 
 fn grow(state: &mut State, id: TopicIncarnation, partitions: usize) {
+    let empty = Arc::new(empty_partition(state));
     let topic = topic_of(&mut state.topics, id).expect("looked up by the caller");
     let have = topic.partitions.len();
     // The new partitions share one empty state until they are written, as in a new topic.
-    topic.partitions.resize(partitions, Arc::new(empty_partition(FACTS_MAX)));
+    topic.partitions.resize(partitions, empty);
     topic.settings.change(&SettingsPatch { values: vec![(Setting::Partitions, partitions as u64)] });
     state.path_partitions_total += (partitions - have) * topic.counted_paths();
     for link in &topic.children {

@@ -16,8 +16,10 @@ use mortarmq_types::{Seq, TopicIncarnation};
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
-/// The index entries cached per partition: the number of messages that a group may pass over by default.
-pub(super) const FACTS_MAX: usize = 65_536;
+/// The index entries cached per partition. Under a backlog they are most of the state, and every checkpoint writes them again.
+const CACHED_ENTRIES_MAX: usize = 16_384;
+/// The same for a partition that is created at apply version 1.
+const CACHED_ENTRIES_MAX_V1: usize = 65_536;
 
 pub(super) fn apply(state: &mut State, create: CreateTopic) -> Result<Outcome, Refusal> {
     if let Some(incarnation) = find(state, &create.name)? {
@@ -55,7 +57,7 @@ pub(super) fn insert(state: &mut State, name: String, settings: TopicSettings) -
     let partitions = settings.partitions();
     state.last_topic = state.last_topic.next();
     // All partitions share one empty state. Each gets its own copy with its first message.
-    let empty = Arc::new(empty_partition(FACTS_MAX));
+    let empty = Arc::new(empty_partition(state));
     let topic = Topic {
         name,
         settings,
@@ -81,8 +83,9 @@ pub(super) fn insert(state: &mut State, name: String, settings: TopicSettings) -
 }
 
 /// A partition without messages.
-pub(super) fn empty_partition(facts_max: usize) -> PartitionState {
-    let (facts, schedule) = (IndexWindow::new(facts_max), Schedule::default());
+pub(super) fn empty_partition(state: &State) -> PartitionState {
+    let limit = if state.defaults().apply_version >= 2 { CACHED_ENTRIES_MAX } else { CACHED_ENTRIES_MAX_V1 };
+    let (facts, schedule) = (IndexWindow::new(limit), Schedule::default());
     PartitionState { last_seq: Seq::ZERO, bytes: 0, facts, schedule, pins: OrdMap::new(), kept: Kept::default() }
 }
 

@@ -172,3 +172,11 @@ fn p10_a_record_with_its_own_partition_opens_no_producer_stream_for_an_unknown_o
     bench.assert_restores();
     assert_eq!(outcomes, [Outcome::Refused(Refusal::UnknownPartition { requested, partitions: 1 })]);
 }
+
+#[test]
+fn a_partition_caches_fewer_index_entries_only_if_it_is_created_at_version_2() {
+    let mut bench = Bench::upgraded();
+    bench.accepts([Command::CreateTopic(CreateTopic { name: "newer".to_owned(), settings: SettingsPatch::default() })]);
+    let limits: Vec<_> = bench.shard.state().topics.values().map(|topic| topic.partitions[0].facts.limit()).collect();
+    assert_eq!(limits, [65_536, 16_384]);
+}
