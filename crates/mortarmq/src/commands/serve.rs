@@ -4,6 +4,7 @@ mod banner;
 mod curl;
 mod flags;
 mod logs;
+mod memory;
 mod reload;
 mod systemd;
 
@@ -106,6 +107,7 @@ fn serve(config: &Config, origins: &[Origin], reread: &dyn Fn() -> Result<Config
             tokio::select! {
                 () = stop.wanted() => false,
                 () = reload.wanted() => true,
+                never = memory::release_periodically() => match never {},
             }
         })
     };

@@ -107,6 +107,24 @@ impl Wire {
 
 #[test]
 #[cfg_attr(not(target_os = "linux"), ignore = "needs Linux")]
+fn rule_9_an_idle_node_returns_the_memory_of_a_burst() {
+    // Together less than the limits at which publishes are refused.
+    const COUNT: usize = 60;
+    const VALUE_BYTES: usize = 1_000_000;
+    let folder = tempfile::tempdir().expect("a folder");
+    let node = Broker::start(&folder.path().join("data"));
+    let mut producers: Vec<Wire> = (0..COUNT).map(|_| Wire::open(&node)).collect();
+    let before = node.memory_bytes("VmRSS");
+    std::thread::scope(|scope| {
+        for producer in &mut producers {
+            scope.spawn(|| producer.publish(VALUE_BYTES));
+        }
+    });
+    wait_for(LONG, || (node.memory_bytes("VmRSS") < before + COUNT * VALUE_BYTES * 3 / 4).then_some(()));
+}
+
+#[test]
+#[cfg_attr(not(target_os = "linux"), ignore = "needs Linux")]
 fn rule_9_idle_consumers_keep_no_buffer_of_a_large_message() {
     const COUNT: usize = 150;
     const VALUE_BYTES: usize = 400_000;
