@@ -117,6 +117,13 @@ fn schema(topic: &Topic, old: Option<&Topic>) -> Option<Difference> {
 fn groups(topic: &Topic, old: Option<&Topic>) -> Vec<Difference> {
     let wanted = topic.groups.iter().filter_map(|(name, settings)| {
         let (action, changed, detail) = compare(settings, old.and_then(|old| old.groups.get(name)))?;
+        if action == Action::Update && changed.contains_key("type") {
+            return Some((
+                Action::Conflict,
+                Subject::Group(name.clone(), changed),
+                format!("{detail}; a group's type cannot change"),
+            ));
+        }
         Some((action, Subject::Group(name.clone(), changed), detail))
     });
     let extra = old.iter().flat_map(|old| old.groups.keys()).filter(|name| !topic.groups.contains_key(*name));

@@ -58,6 +58,7 @@ fn nothing_is_deleted_and_a_conflict_or_a_mistake_changes_nothing() {
         ("[topics.orders]\npartitions = '2'\nschema = '{\"title\":\"a\",\"type\":\"object\"}'", 0, "already matches"),
         ("[topics.new]\n[topics.orders]\nschema = '{\"type\":\"string\"}'", 4, "schema orders: "),
         ("[topics.new]\n[topics.orders]\npartitions = 1", 4, "partitions can only grow"),
+        ("[topics.new]\n[topics.orders.groups.billing]\ntype = 'exclusive'", 4, "a group's type cannot change"),
         ("[topics.new]\n[topics.audit]\nparent = 'new'", 4, "detach it first"),
         ("[topics.new]\nparent = 'nobody'", 4, "the parent does not exist"),
         ("[topics.new]\nlease_sm = 1000", 2, "did you mean \"lease_ms\""),
