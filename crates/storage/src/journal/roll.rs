@@ -232,6 +232,6 @@ pub(super) fn filled_bytes(header: &FileHeader, length: u64) -> u64 {
 }
 
 /// The amount by which a file grows. Larger pieces delay fewer batches, but each for longer.
-const PREFILL_PIECE_BYTES: u64 = 64 << 10;
-/// Every batch of this size extends the file, so it has metadata to sync anyway.
-const LARGE_BATCH_BYTES: u64 = PREFILL_PIECE_BYTES;
+const PREFILL_PIECE_BYTES: u64 = 128 << 10;
+/// From this size on, at least every other batch extends the file, so it has metadata to sync anyway.
+const LARGE_BATCH_BYTES: u64 = PREFILL_PIECE_BYTES / 2;

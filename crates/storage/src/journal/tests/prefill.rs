@@ -19,7 +19,7 @@ fn start() -> (MemoryDisk, Journal, Vec<JournalBatch>) {
 fn the_next_step_is_filled_in_pieces_without_more_syncs_and_the_file_reaches_the_size_to_be_recycled() {
     let (disk, mut journal, batches) = start();
     let before = disk.syncs();
-    for (batch, kib) in batches.iter().zip([1216, 1408, 1600, 1792, 1984, 2048]) {
+    for (batch, kib) in batches.iter().zip([1152, 1408, 1536, 1792, 1920, 2048]) {
         journal.append(batch).expect("appended");
         assert_eq!(read(&disk, 1).len(), kib << 10, "batch {}", batch.number);
     }
