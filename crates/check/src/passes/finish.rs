@@ -41,7 +41,7 @@ impl Checker {
         self.judge_keys(&seen);
         let mut sink = std::mem::take(&mut self.sink);
         self.epochs.judge(&mut sink);
-        self.transactions.judge(&mut sink);
+        self.transactions.judge(&self.context, &self.books, &mut sink);
         going_back::judge_counters(&self.context, &mut sink);
         balance::judge(&self.context, &self.books, &mut sink);
         let (pairs, backlog) = self.close_books(&mut sink);

@@ -7,14 +7,18 @@ use std::collections::BTreeMap;
 
 use super::Rule;
 use crate::finding::{Found, Sink};
+use crate::model::context::Context;
 use crate::model::location::Location;
 use crate::model::operation::{MsgId, Name, Outcome, Publish, Settle};
 use crate::model::pair::{Case, Pair};
+use crate::passes::counts::PairCounts;
 
 /// The state of each transaction, indexed by the hash of its id.
 #[derive(Debug, Default)]
 pub(crate) struct Transactions {
     known: BTreeMap<u64, Parts>,
+    /// Publishes of undelivered messages for which only the final counters can tell whether they took effect.
+    undelivered: Vec<(u64, MsgId, Publish)>,
 }
 
 /// A part that took effect, and one that did not.
@@ -27,9 +31,14 @@ struct Parts {
 impl Transactions {
     /// Adds the operations of a message that belong to transactions.
     pub(crate) fn add(&mut self, case: &Case<'_>) {
+        let is_delivered = case.pairs.iter().any(|pair| !pair.deliveries.is_empty());
         for publish in &case.publishes {
-            if let Some(txn) = publish.txn {
-                self.note(txn, publish_took_effect(case, publish), case.msg, publish.at);
+            let Some(txn) = publish.txn else { continue };
+            match publish.outcome {
+                Outcome::Refused => self.note(txn, Some(false), case.msg, publish.at),
+                Outcome::Unknown if case.publishes.len() > 1 => self.note(txn, None, case.msg, publish.at),
+                _ if is_delivered => self.note(txn, Some(true), case.msg, publish.at),
+                _ => self.undelivered.push((txn, case.msg, (*publish).clone())),
             }
         }
         for pair in &case.pairs {
@@ -42,7 +51,13 @@ impl Transactions {
     }
 
     /// Reports transactions that took effect only in part.
-    pub(crate) fn judge(&self, sink: &mut Sink) {
+    pub(crate) fn judge(&mut self, context: &Context, counts: &PairCounts, sink: &mut Sink) {
+        for (txn, msg, publish) in std::mem::take(&mut self.undelivered) {
+            let is_confirmed = publish.outcome == Outcome::Ok;
+            let is_stored =
+                if is_missing(context, counts, &publish) { Some(false) } else { is_confirmed.then_some(true) };
+            self.note(txn, is_stored, msg, publish.at);
+        }
         for parts in self.known.values() {
             sink.judged(Rule::TornTransaction);
             if let (Some(done), Some(undone)) = (parts.done, parts.undone) {
@@ -64,31 +79,25 @@ impl Transactions {
     }
 }
 
-/// Whether the message was stored. `None` if unknown.
-fn publish_took_effect(case: &Case<'_>, publish: &Publish) -> Option<bool> {
-    let is_delivered = case.pairs.iter().any(|pair| !pair.deliveries.is_empty());
-    match publish.outcome {
-        Outcome::Ok => Some(is_delivered || !is_missing(case, publish)),
-        Outcome::Refused => Some(false),
-        Outcome::Unknown if case.publishes.len() > 1 => None,
-        Outcome::Unknown if is_delivered => Some(true),
-        Outcome::Unknown => is_missing(case, publish).then_some(false),
-    }
-}
-
-/// Whether a message that was never delivered is known not to be stored: the run drained and dropped nothing.
-fn is_missing(case: &Case<'_>, publish: &Publish) -> bool {
-    let Some(end) = case.context.end.as_ref().filter(|end| end.is_drained && publish.span.call <= end.at) else {
+/// Whether the final counters of a drained run show that a message that was never delivered is not stored.
+fn is_missing(context: &Context, counts: &PairCounts, publish: &Publish) -> bool {
+    let Some(end) = context.end.as_ref().filter(|end| end.is_drained && publish.span.call <= end.at) else {
         return false;
     };
-    // A child's groups prove nothing, because its link may not have existed then.
-    let is_own = |path: &Name| !case.is_copy_in(case.context.path(*path));
-    let mut paths = case.context.paths_of(publish.topic).filter(is_own).peekable();
-    paths.peek().is_some()
-        && paths.all(|path| {
-            let counters = end.balance.iter().find(|(name, _)| *name == path);
-            counters.is_some_and(|(_, counters)| counters.dropped == 0 && counters.dlq == 0)
-        })
+    // A child's groups prove nothing, because the link may not have existed when the message was published.
+    let is_own = |path: &Name| {
+        let info = context.path(*path);
+        info.sources.is_empty() || info.topic == Some(publish.topic)
+    };
+    let paths: Vec<Name> = context.paths_of(publish.topic).filter(is_own).collect();
+    let only_delivered = |path: &Name| context.end_counters(*path).is_some_and(|end| end.dropped == 0 && end.dlq == 0);
+    // As in the rule `loss`, every group must account for a confirmed message, and other messages' dead letters do not count.
+    let is_confirmed = publish.outcome == Outcome::Ok && publish.span.ret <= end.at;
+    let is_uncovered = |path: &Name| {
+        context.end_counters(*path).is_some()
+            && counts.paths.get(path).is_some_and(|book| book.covered(context, *path) == 0)
+    };
+    (!paths.is_empty() && paths.iter().all(only_delivered)) || (is_confirmed && paths.iter().any(is_uncovered))
 }
 
 /// Whether a settle took effect. `None` if unknown.

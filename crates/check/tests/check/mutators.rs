@@ -483,6 +483,39 @@ fn torn_transaction_is_found_when_a_group_of_the_target_never_gets_the_confirmed
 }
 
 #[test]
+fn torn_transaction_is_found_unless_the_counters_of_every_group_can_account_for_the_output() {
+    // Both groups of `out` dead-letter message 3, and neither receives the transaction's output.
+    let is_torn = |outcome: &str, ret: u64, dropped: [u64; 2]| {
+        let paths = json!([{"path": "in/g", "topic": "in"}, {"path": "out/a", "topic": "out"}, {"path": "out/b", "topic": "out"}]);
+        let mut balance =
+            vec![json!({"path": "in/g", "produced": 1, "delivered": 1, "dropped": 0, "dlq": 0, "depth": 0})];
+        let mut records = vec![
+            json!({"op": "run", "v": 1, "paths": paths}),
+            json!({"op": "publish", "client": "p", "topic": "in", "msg": "1", "call": 1, "ret": 2, "outcome": "ok"}),
+            json!({"op": "deliver", "client": "w", "path": "in/g", "msg": "1", "call": 3, "ret": 4}),
+            json!({"op": "ack", "client": "w", "path": "in/g", "msg": "1", "call": 5, "ret": 6, "outcome": "ok", "txn": "t"}),
+            json!({"op": "publish", "client": "w", "topic": "out", "msg": "2", "call": 5, "ret": ret, "outcome": outcome, "txn": "t"}),
+            json!({"op": "publish", "client": "p", "topic": "out", "msg": "3", "call": 7, "ret": 8, "outcome": "ok"}),
+        ];
+        for (path, at, dropped) in [("out/a", 10, dropped[0]), ("out/b", 20, dropped[1])] {
+            records.extend([
+                json!({"op": "deliver", "client": path, "path": path, "msg": "3", "call": at, "ret": at + 1}),
+                json!({"op": "nack", "client": path, "path": path, "msg": "3", "call": at + 2, "ret": at + 3, "outcome": "ok", "to": "dead"}),
+            ]);
+            balance.push(json!({"path": path, "produced": 1 + dropped, "delivered": 0, "dropped": dropped, "dlq": 1, "depth": 0}));
+        }
+        records.push(json!({"op": "end", "at": 30, "drained": true, "balance": balance}));
+        records[1..].sort_by_key(|record| record["ret"].as_u64().or(record["at"].as_u64()));
+        found(&judge(&records, &Options::default())).contains(&"torn-transaction")
+    };
+    assert!(is_torn("ok", 6, [0, 0]), "the dead letters are another message");
+    assert!(is_torn("ok", 6, [1, 0]), "one group is proof enough");
+    assert!(!is_torn("ok", 6, [1, 1]), "both groups may have dropped it");
+    assert!(!is_torn("ok", 31, [0, 0]), "it may have been stored after the counters were read");
+    assert!(!is_torn("unknown", 6, [1, 0]), "the second group may be younger than the message");
+}
+
+#[test]
 fn no_linearization_is_found_when_a_nack_of_the_delivery_before_was_taken() {
     breaks("no-linearization", &[], &["delivery_id"], |records, random| {
         let at = expired(records, random)?;

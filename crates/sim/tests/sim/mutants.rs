@@ -23,7 +23,7 @@ const BUGS: &[(Mutant, &str)] = &[
     (Mutant::MoveKeepsSource, "P4: job"),
     (Mutant::LeaderRemovesItself, "goes on leading after its removal"),
     (Mutant::PinnedFileDeleted, "a file that a backup has pinned"),
-    (Mutant::AckWithoutPublish, "found: loss, sequence"),
+    (Mutant::AckWithoutPublish, "sequence, torn-transaction"),
     (Mutant::AssignedBeforeRevoked, "P5: two members hold leases in partition"),
 ];
 
@@ -34,13 +34,4 @@ fn twenty_ordinary_seeds_detect_each_bug_in_the_delivery_rules() {
         let mut failures = (1..=20).filter_map(|seed| play(&draw(seed), Keep::default()).failure);
         assert!(failures.any(|text| text.contains(expected)), "no seed detects {}", mutant.name());
     }
-}
-
-#[test]
-fn twenty_seeds_with_transactions_report_an_ack_without_its_publish_as_torn() {
-    // Most runs report only the loss, and only three plans in eight have transactions.
-    mutants::choose(Some(Mutant::AckWithoutPublish));
-    let plans = (1..).map(draw).filter(|plan| plan.settings.transactions_percent > 0).take(20);
-    let mut failures = plans.filter_map(|plan| play(&plan, Keep::default()).failure);
-    assert!(failures.any(|text| text.contains("sequence, torn-transaction")));
 }
