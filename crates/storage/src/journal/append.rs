@@ -40,6 +40,7 @@ impl Journal {
         }
         self.file.fill_ahead(bytes)?;
         self.file.prefill(bytes)?;
+        self.file.zero_allocated(bytes)?;
         let place = BatchPosition {
             shard: self.options.shard.get(),
             file: self.file.number,

@@ -23,6 +23,10 @@ pub(super) struct JournalFile {
     pub(super) filled_bytes: u64,
     /// The end of the zeros that [`Self::prefill`] has written.
     prefilled_bytes: u64,
+    /// The end of the space that was allocated for large batches, without writing zeros.
+    allocated_bytes: u64,
+    /// A small batch that ends after this offset zero-fills a piece of the allocated space.
+    zeros_due_after: u64,
     /// The offset of the next batch.
     pub(super) position: u64,
     /// The highest index of any entry in the file; 0 if there are none.
@@ -91,6 +95,8 @@ impl JournalFile {
             zero_step_bytes: header.zero_step_bytes,
             filled_bytes: 0,
             prefilled_bytes: 0,
+            allocated_bytes: 0,
+            zeros_due_after: 0,
             position: 0,
             newest_index: 0,
         }
@@ -162,16 +168,43 @@ impl JournalFile {
         Ok(())
     }
 
+    /// Zero-fills the piece after a small batch of this size if that space is only allocated. Otherwise each small batch after a
+    /// burst of large ones would have metadata to sync, for up to two steps. A few small batches among large ones write no zeros.
+    ///
+    /// # Durability
+    /// None is needed: the space reads as zeros either way.
+    /// # Errors
+    /// Any disk error except a full disk.
+    pub(super) fn zero_allocated(&mut self, bytes: u64) -> Result<(), JournalError> {
+        let end = self.position + bytes;
+        if bytes >= self.large_batch_bytes() {
+            self.zeros_due_after = self.zeros_due_after.max(end + self.large_batch_bytes());
+        } else if end > self.zeros_due_after {
+            self.zeros_due_after = end.next_multiple_of(PREFILL_PIECE_BYTES);
+            match self.zero(end, self.zeros_due_after.min(self.allocated_bytes)) {
+                Ok(()) | Err(JournalError::DiskFull { .. }) => {}
+                Err(error) => return Err(error),
+            }
+        }
+        Ok(())
+    }
+
+    fn large_batch_bytes(&self) -> u64 {
+        LARGE_BATCH_BYTES.min(self.zero_step_bytes)
+    }
+
     /// Makes a range at the end of the file read as zeros, and reserves its space; not synced.
     ///
     /// Written zeros save each batch a metadata update, but double the bytes written. That pays only for small batches.
-    fn extend(&self, from: u64, to: u64, batch_bytes: u64) -> Result<(), JournalError> {
-        if from >= to || batch_bytes < LARGE_BATCH_BYTES.min(self.zero_step_bytes) {
+    fn extend(&mut self, from: u64, to: u64, batch_bytes: u64) -> Result<(), JournalError> {
+        if from >= to || batch_bytes < self.large_batch_bytes() {
             return self.zero(from, to);
         }
         // Part of the range may exist only in the page cache, after a failed sync before a restart. Allocating would skip it.
         self.zero(from, self.file.len().map_err(JournalError::io("read", &self.path))?.min(to))?;
-        self.file.allocate(to).map_err(JournalError::io_or_full("write", &self.path))
+        self.file.allocate(to).map_err(JournalError::io_or_full("write", &self.path))?;
+        self.allocated_bytes = to;
+        Ok(())
     }
 
     /// Writes zeros, a step at a time; not synced.

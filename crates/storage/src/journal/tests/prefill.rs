@@ -41,6 +41,24 @@ fn zeros_are_written_for_a_small_batch_and_only_allocated_for_a_large_one() {
 }
 
 #[test]
+fn a_run_of_small_batches_zero_fills_the_space_that_a_large_one_allocated() {
+    let (disk, mut journal, _) = start();
+    let mut batches = vec![batch(1, &[1_100_000])];
+    journal.append(&batches[0]).expect("it allocates the rest of the file");
+    let mut zeros_at_kib = Vec::new();
+    // One block each, with another large batch among them.
+    for number in 2..=120 {
+        batches.push(batch(number, &[if number == 70 { 200_000 } else { 100 }]));
+        let (before, offset) = (disk.operations(), journal.end().1);
+        journal.append(batches.last().expect("pushed")).expect("appended");
+        zeros_at_kib.extend((disk.operations() - before > 2).then_some(offset >> 10));
+    }
+    // The large batches end at 1,132 and 1,612 KiB. Zeros start 64 KiB later, and then follow at every multiple of 128 KiB.
+    assert_eq!(zeros_at_kib, [1196, 1280, 1676, 1792]);
+    assert!(recover_with(&disk.after_power_loss(1), large_steps()).expect("recovered").2 == batches);
+}
+
+#[test]
 fn rule_2_zeros_from_before_a_restart_are_written_again_because_their_sync_may_have_failed() {
     let (disk, mut journal, batches) = start();
     let operations_to_append = |journal: &mut Journal, batch| {
