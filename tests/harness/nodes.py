@@ -17,7 +17,8 @@ from typing import Any, NamedTuple
 from . import until
 
 # Below the ephemeral range, so that no outgoing connection takes the port of a node while it is down.
-_PORTS = itertools.count(random.randrange(12000, 30000))
+# Also below the ports of the Rust tests, which start at 20000 and may run at the same time.
+_PORTS = itertools.count(random.randrange(10000, 16000))
 
 
 class Response(NamedTuple):
