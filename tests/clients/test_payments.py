@@ -49,6 +49,7 @@ def progress(client):
     return groups["default"]["produced"], min(groups[it]["delivered"] if it in groups else 0 for it in GROUPS)
 
 
+@pytest.mark.long
 @pytest.mark.parametrize(
     ("language", "database"), [("python", "sqlite"), ("python", "postgres"), ("typescript", "postgres")]
 )

@@ -15,6 +15,8 @@ from support.clients import client
 from support.queues import INVALID, Queue, assert_error, bodies, fresh_name, rejected
 from support.workers import lines, produce, worker
 
+pytestmark = pytest.mark.long
+
 KILLS = 3
 
 
