@@ -3,7 +3,7 @@
 //! protocol ([`session`]), other broker commands the admin API ([`admin`]). Connection settings may come from
 //! [`contexts`]. Rows go to stdout through [`output`], everything else to stderr; [`errors`] defines failures and exit
 //! codes. `settings`, `values`, `tls`, `tokens`, `password` and `confirm` hold shared arguments, and `arguments` lets
-//! connection flags precede the command. `child_node`, `child_cluster` and `ports` run nodes as child processes. `bench`
+//! connection flags precede the command. `child` runs nodes as child processes. `bench`
 //! has the measurement tools and `baseline` the servers that the broker is compared with. `reference` (tests only)
 //! generates and checks docs/reference.
 
@@ -11,8 +11,7 @@ mod admin;
 mod arguments;
 mod baseline;
 mod bench;
-mod child_cluster;
-mod child_node;
+mod child;
 mod cli;
 mod commands;
 mod confirm;
@@ -21,7 +20,6 @@ mod errors;
 mod help;
 mod output;
 mod password;
-mod ports;
 #[cfg(test)]
 mod reference;
 mod session;

@@ -31,6 +31,11 @@ pub(crate) struct AdminArgs {
 }
 
 impl AdminArgs {
+    /// The arguments for a node that needs neither a token nor TLS.
+    pub(crate) fn at(url: &str) -> Self {
+        Self { admin: url.to_owned(), token: None, tls: TlsArgs::default(), context: ContextArg::default() }
+    }
+
     /// Whether all addresses are loopback addresses.
     pub(crate) fn is_loopback(&self) -> bool {
         let is_loopback = |host: &str| {

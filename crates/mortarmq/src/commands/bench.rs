@@ -26,7 +26,7 @@ use self::target::{Side, Target};
 use mortarmq_text::units;
 
 use crate::bench::{DiskBaseline, measure_disk};
-use crate::child_cluster::one_or_three;
+use crate::child::one_or_three;
 use crate::errors::Failure;
 use crate::output::{Cell, RowArgs, Rows, grouped, note};
 use crate::session::{self, ServerArgs};

@@ -11,7 +11,7 @@ use std::time::Duration;
 
 use tempfile::TempDir;
 
-use crate::child_cluster::one_or_three;
+use crate::child::one_or_three;
 use crate::errors::Failure;
 use crate::output::RowArgs;
 use crate::session;

@@ -44,7 +44,7 @@ pub(crate) struct TransferArgs {
 }
 
 /// The route that reports the leader.
-pub(crate) const ROUTE: Route<'static> = Route { path: &["v1", "cluster", "leader"], query: &[] };
+const ROUTE: Route<'static> = Route { path: &["v1", "cluster", "leader"], query: &[] };
 
 fn print(leader: LeaderView, rows: RowArgs) -> Result<(), Failure> {
     let mut rows = Rows::listed(&["leader_id", "leader_epoch", "quorum_state"], rows);

@@ -7,6 +7,7 @@ use std::path::{Path, PathBuf};
 use std::process::Stdio;
 use std::time::Duration;
 
+use mortarmq_testbed::cluster::{command, log_tail};
 use rustix::process::{Pid, Signal, kill_process};
 use tokio::io::{AsyncBufReadExt, BufReader};
 use tokio::process::{Child, Command};
@@ -14,8 +15,7 @@ use tokio::signal::unix::{SignalKind, signal};
 use tokio::sync::{mpsc, watch};
 use tokio::task::JoinSet;
 
-use crate::child_cluster::NODES;
-use crate::child_node::log_tail;
+use crate::child::{self, NODES};
 use crate::commands::serve::load_file;
 use crate::errors::Failure;
 use crate::output::{note, shell_word};
@@ -145,6 +145,7 @@ async fn supervise(
             }
         };
         if ready.is_some() {
+            let log = std::fs::read_to_string(&log).unwrap_or_default();
             let what = format!("{name} did not start: {}", log_tail(&log));
             return Err(Failure::local(what, "for other ports, pass a new directory and --port"));
         }
@@ -157,7 +158,7 @@ async fn supervise(
 
 fn spawn(file: &Path, log: &Path) -> Result<Child, Failure> {
     let log = File::options().create(true).append(true).open(log).map_err(|error| failed(&error))?;
-    let mut command = Command::from(crate::child_node::command()?);
+    let mut command = Command::from(command(child::binary()?));
     command.args(["serve", "--config"]).arg(file).arg("--data-dir").arg(file.with_extension(""));
     command.stdin(Stdio::null()).stdout(Stdio::piped()).stderr(log);
     // In its own process group, a node does not get the terminal's Ctrl-C. Our SIGTERM would then be a second signal.

@@ -13,6 +13,7 @@ mod produce;
 use std::path::PathBuf;
 use std::time::Duration;
 
+use mortarmq_testbed::cluster::Node;
 use mortarmq_text::units;
 use mortarmq_util::Rng;
 use tokio::task::JoinSet;
@@ -20,7 +21,7 @@ use tokio::task::JoinSet;
 use self::faults::Mortal;
 use self::ground::{Ground, Phase};
 use crate::admin::AdminArgs;
-use crate::child_node::ChildNode;
+use crate::child;
 use crate::errors::Failure;
 use crate::output::{RowArgs, grouped, note};
 use crate::session::{self, ServerArgs};
@@ -78,8 +79,8 @@ async fn soak(args: &Args) -> Result<(), Failure> {
             (None, ServerArgs { server: server.clone(), token, tls, context }, args.admin.clone())
         }
         None => {
-            let node = ChildNode::start(&folder.path().join("data"))?;
-            let at = (ServerArgs::at(&node.client), node.admin_args());
+            let node = child::start_node(&folder.path().join("data"))?;
+            let at = (ServerArgs::at(&node.client_addr), AdminArgs::at(&node.admin_addr));
             (Some(node), at.0, at.1)
         }
     };
@@ -108,10 +109,10 @@ async fn soak(args: &Args) -> Result<(), Failure> {
 async fn load(
     args: &Args,
     ground: &Ground,
-    node: Option<ChildNode>,
+    node: Option<Node>,
     seed: u64,
     limit: Duration,
-) -> Result<Option<ChildNode>, Failure> {
+) -> Result<Option<Node>, Failure> {
     let mut chances = (0..).map(|number| Rng::at(seed.wrapping_add(number)));
     let mut rng = || chances.next().expect("the range is unbounded");
     let mut workers = JoinSet::new();

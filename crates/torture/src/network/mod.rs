@@ -9,6 +9,8 @@ use std::net::TcpListener;
 use std::process::Command;
 use std::time::Duration;
 
+pub(crate) use mortarmq_testbed::cluster::Addresses;
+
 use crate::failure::{Failure, Outcome, machine};
 use relays::Relays;
 use spaces::Spaces;
@@ -25,15 +27,6 @@ pub enum Links {
     Relays,
     /// Every node has its own network namespace, in which packets can be dropped.
     Spaces,
-}
-
-/// The listen addresses of one node.
-#[derive(Clone, Debug)]
-pub(crate) struct Addresses {
-    pub(crate) client: String,
-    pub(crate) admin: String,
-    pub(crate) peer: String,
-    pub(crate) http: String,
 }
 
 /// The network of a cluster.

@@ -4,12 +4,12 @@ use std::path::Path;
 use std::time::{Duration, Instant};
 
 use mortarmq_client::{Client, TopicOptions};
+use mortarmq_testbed::cluster::{Cluster, Node, Process};
 
 use super::phase::Entry;
 use crate::admin::{Admin, AdminArgs, Route};
 use crate::bench::Usage;
-use crate::child_cluster::ChildCluster;
-use crate::child_node::ChildNode;
+use crate::child;
 use crate::errors::Failure;
 use crate::session::{self, ServerArgs};
 
@@ -36,10 +36,12 @@ pub(super) struct Target {
 enum Deployment {
     /// An external broker.
     Elsewhere(ServerArgs),
-    /// Local servers; clients connect to the first.
-    Servers(Vec<ChildNode>),
+    /// Local baseline servers; clients connect to the first.
+    Baseline(Vec<Process>),
+    /// A local node.
+    Node(Box<Node>),
     /// A local cluster; clients connect to the leader.
-    Cluster(ChildCluster),
+    Cluster(Cluster),
 }
 
 /// The leader's node id and epoch.
@@ -53,19 +55,18 @@ impl Target {
 
     /// Starts a local target under `folder`. `nodes` is the node count of the broker being measured.
     pub(super) fn start(side: Side, folder: &Path, nodes: u16) -> Result<Self, Failure> {
-        let floor = |kind: &str, name: &str, followers: &[ChildNode]| {
-            ChildNode::start_floor(kind, &folder.join(name), followers)
-        };
+        let floor =
+            |kind: &str, name: &str, followers: &[Process]| child::start_baseline(kind, &folder.join(name), followers);
         let place = match side {
-            Side::Broker if nodes > 1 => Deployment::Cluster(ChildCluster::start(folder)?),
-            Side::Broker => Deployment::Servers(vec![ChildNode::start(&folder.join("data"))?]),
-            Side::Single => Deployment::Servers(vec![ChildNode::start(&folder.join("single"))?]),
-            Side::Echo => Deployment::Servers(vec![floor("echo", "echo", &[])?]),
+            Side::Broker if nodes > 1 => Deployment::Cluster(child::start_cluster(folder)?),
+            Side::Broker => Deployment::Node(child::start_node(&folder.join("data"))?.into()),
+            Side::Single => Deployment::Node(child::start_node(&folder.join("single"))?.into()),
+            Side::Echo => Deployment::Baseline(vec![floor("echo", "echo", &[])?]),
             Side::Commit => {
                 let followers = (1..nodes).map(|number| floor("follow", &format!("commit-{number}"), &[]));
                 let mut servers = followers.collect::<Result<Vec<_>, _>>()?;
                 servers.insert(0, floor("commit", "commit", &servers)?);
-                Deployment::Servers(servers)
+                Deployment::Baseline(servers)
             }
         };
         Ok(Self { side, place })
@@ -78,7 +79,7 @@ impl Target {
 
     /// Returns the total resident memory of the target's processes, if they are local.
     pub(super) fn resident_bytes(&self) -> Option<u64> {
-        let each = self.processes().iter().map(|process| Usage::resident_bytes(process.pid()));
+        let each = self.processes().into_iter().map(|process| Usage::resident_bytes(process.pid()));
         each.reduce(|sum, next| Some(sum? + next?))?
     }
 
@@ -90,8 +91,8 @@ impl Target {
     /// Returns the admin endpoints to scrape for peer traffic; empty unless the target is a local cluster.
     pub(super) fn tellers(&self) -> Vec<AdminArgs> {
         match &self.place {
-            Deployment::Cluster(cluster) => cluster.nodes.iter().map(ChildNode::admin_args).collect(),
-            Deployment::Servers(_) | Deployment::Elsewhere(_) => Vec::new(),
+            Deployment::Cluster(cluster) => cluster.nodes.iter().map(|node| AdminArgs::at(&node.admin_addr)).collect(),
+            Deployment::Baseline(_) | Deployment::Node(_) | Deployment::Elsewhere(_) => Vec::new(),
         }
     }
 
@@ -100,7 +101,7 @@ impl Target {
         let Deployment::Cluster(cluster) = &self.place else { return Ok(None) };
         let begun = Instant::now();
         loop {
-            if let Some(leadership) = cluster.leader() {
+            if let Some(leadership) = cluster.leadership() {
                 return Ok(Some(leadership));
             }
             if begun.elapsed() > ELECTION_LIMIT {
@@ -137,13 +138,13 @@ impl Target {
             Entry::Broker | Entry::Leader => leader,
             Entry::Follower => (leader + 1) % nodes.len(),
         };
-        Ok(nodes[node].http.trim_start_matches("http://").to_owned())
+        Ok(nodes[node].banner_value("http").trim_start_matches("http://").to_owned())
     }
 
     /// Returns the SQS API address of a local broker, or of its leader, as `HOST:PORT`.
     pub(super) async fn sqs_address(&self) -> Result<String, Failure> {
         let leader = self.leadership().await?.map_or(0, |(leader, _)| leader);
-        Ok(self.processes()[leader].sqs.trim_start_matches("http://").to_owned())
+        Ok(self.processes()[leader].banner_value("sqs").trim_start_matches("http://").to_owned())
     }
 
     /// Makes a blocking request to the admin API of a local broker, or of its leader.
@@ -152,7 +153,7 @@ impl Target {
         request: impl FnOnce(&Admin) -> Result<T, Failure> + Send + 'static,
     ) -> Result<T, Failure> {
         let leader = self.leadership().await?.map_or(0, |(leader, _)| leader);
-        let admin = Admin::new(&self.processes()[leader].admin_args())?;
+        let admin = Admin::new(&AdminArgs::at(self.processes()[leader].banner_value("admin")))?;
         tokio::task::spawn_blocking(move || request(&admin)).await.expect("an admin request panicked")
     }
 
@@ -167,21 +168,20 @@ impl Target {
     }
 
     async fn server(&self) -> Result<ServerArgs, Failure> {
-        Ok(match &self.place {
-            Deployment::Elsewhere(server) => server.clone(),
-            Deployment::Servers(servers) => ServerArgs::at(&servers[0].client),
-            Deployment::Cluster(cluster) => {
-                let (leader, _) = self.leadership().await?.expect("a local cluster always reports its leader");
-                ServerArgs::at(&cluster.nodes[leader].client)
-            }
-        })
+        if let Deployment::Elsewhere(server) = &self.place {
+            return Ok(server.clone());
+        }
+
+        let leader = self.leadership().await?.map_or(0, |(leader, _)| leader);
+        Ok(ServerArgs::at(self.processes()[leader].banner_value("client")))
     }
 
-    fn processes(&self) -> &[ChildNode] {
+    fn processes(&self) -> Vec<&Process> {
         match &self.place {
-            Deployment::Elsewhere(_) => &[],
-            Deployment::Servers(servers) => servers,
-            Deployment::Cluster(cluster) => &cluster.nodes,
+            Deployment::Elsewhere(_) => Vec::new(),
+            Deployment::Baseline(servers) => servers.iter().collect(),
+            Deployment::Node(node) => vec![node.process()],
+            Deployment::Cluster(cluster) => cluster.nodes.iter().map(Node::process).collect(),
         }
     }
 }

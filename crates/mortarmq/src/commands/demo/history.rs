@@ -8,7 +8,7 @@ use mortarmq_check::{Report, check};
 use mortarmq_client::{Client, ClientOptions, Recording};
 use mortarmq_history::{Limits, Order, PathInfo, Reader, Record, Recorder, Run};
 
-use crate::child_node::ChildNode;
+use crate::child;
 use crate::commands::balance;
 use crate::errors::{Failure, chain};
 use crate::session;
@@ -52,7 +52,7 @@ impl History {
 
     /// Records that a node was killed at `call_ns` and was ready again at `ret_ns`.
     pub(super) fn killed(&self, node: u16, call_ns: u64, ret_ns: u64) {
-        self.recorder.record(&ChildNode::killed(node, call_ns, ret_ns));
+        self.recorder.record(&child::kill_record(node, call_ns, ret_ns));
     }
 
     /// Ends the history with the final counters and runs the checker. In strict mode, faults excuse nothing.

@@ -7,13 +7,14 @@ use std::time::Instant;
 
 use mortarmq_check::{AsText, Verdict};
 use mortarmq_client::{Recording, TopicOptions};
+use mortarmq_testbed::cluster::Node;
 use tempfile::TempDir;
 
 use self::counters::ObservedCounts;
 use super::failed;
 use super::history::{History, path_info};
-use crate::admin::Admin;
-use crate::child_node::ChildNode;
+use crate::admin::{Admin, AdminArgs};
+use crate::child;
 use crate::commands::{balance, trace};
 use crate::errors::Failure;
 use crate::output::{RowArgs, grouped, note};
@@ -21,8 +22,13 @@ use crate::session;
 
 /// Runs the single-node demo.
 pub(super) async fn demo(folder: &TempDir, rows: RowArgs) -> Result<(), Failure> {
-    let mut node = ChildNode::start(&folder.path().join("data"))?;
-    note(format_args!("started a node in {} (pid {}, {})", folder.path().display(), node.pid(), node.client));
+    let mut node = child::start_node(&folder.path().join("data"))?;
+    note(format_args!(
+        "started a node in {} (pid {}, {})",
+        folder.path().display(),
+        node.process().pid(),
+        node.client_addr
+    ));
     let mut counters = ObservedCounts::default();
     let history = History::begin(folder.path(), vec![path_info(TOPIC, GROUP, MAX_ATTEMPTS)])?;
     before_the_kill(&mut node, &mut counters, &history).await?;
@@ -31,12 +37,8 @@ pub(super) async fn demo(folder: &TempDir, rows: RowArgs) -> Result<(), Failure>
 }
 
 /// Publishes everything, consumes half, and kills the node while the consumer holds messages.
-async fn before_the_kill(
-    node: &mut ChildNode,
-    counters: &mut ObservedCounts,
-    history: &History,
-) -> Result<(), Failure> {
-    let client = history.connect_to(&node.client, "first").await?;
+async fn before_the_kill(node: &mut Node, counters: &mut ObservedCounts, history: &History) -> Result<(), Failure> {
+    let client = history.connect_to(&node.client_addr, "first").await?;
     let declared = client.declare_topic(TOPIC, TopicOptions::partitions(PARTITIONS)).await;
     declared.map_err(|error| session::failure(&error))?;
     note(format_args!("created topic {TOPIC} with {PARTITIONS} partitions"));
@@ -53,20 +55,20 @@ async fn before_the_kill(
     let acked = grouped(counters.acked.len() as u64);
     note(format_args!("consumed and acked {acked}; the consumer holds {} more without acking them", held.len()));
 
-    note(format_args!("kill -9 {}: the node crashes, and so does its consumer", node.pid()));
+    note(format_args!("kill -9 {}: the node crashes, and so does its consumer", node.process().pid()));
     let killed = Recording::now_ns();
-    node.kill()?;
+    node.kill();
     // Drop the consumer only after the kill: with the node running, it would release its leases.
     drop((held, consumer, client));
-    node.restart()?;
+    *node = child::start_node(&node.data_dir)?;
     history.killed(0, killed, Recording::now_ns());
-    note(format_args!("restarted the node (pid {}): {}", node.pid(), node.found));
+    note(format_args!("restarted the node (pid {}): {}", node.process().pid(), node.found));
     Ok(())
 }
 
 /// Consumes the remaining messages, including those that the lost consumer held.
-async fn after_the_kill(node: &ChildNode, counters: &mut ObservedCounts, history: &History) -> Result<(), Failure> {
-    let client = history.connect_to(&node.client, "second").await?;
+async fn after_the_kill(node: &Node, counters: &mut ObservedCounts, history: &History) -> Result<(), Failure> {
+    let client = history.connect_to(&node.client_addr, "second").await?;
     let mut consumer = load::subscribe(&client).await?;
     note("consuming the rest; the crashed consumer's messages are redelivered when its session expires");
     let started = Instant::now();
@@ -86,8 +88,8 @@ async fn after_the_kill(node: &ChildNode, counters: &mut ObservedCounts, history
 }
 
 /// Compares confirmed publishes with deliveries, fetches the node's counters and runs the checker.
-fn conclude(node: &ChildNode, counters: &ObservedCounts, history: History, rows: RowArgs) -> Result<(), Failure> {
-    let admin = Admin::new(&node.admin_args())?;
+fn conclude(node: &Node, counters: &ObservedCounts, history: History, rows: RowArgs) -> Result<(), Failure> {
+    let admin = Admin::new(&AdminArgs::at(&node.admin_addr))?;
     if let Some((partition, sequence)) = counters.redelivered {
         note(format_args!("\nmessage {sequence} of partition {partition} was delivered twice; its trace shows why:"));
         trace::print(&trace::fetch(&admin, TOPIC, partition, sequence)?, rows)?;

@@ -11,6 +11,7 @@ use mortarmq_admin_api::BalanceView;
 use mortarmq_check::{AsText, Report, Verdict};
 use mortarmq_client::{ConsumerOptions, PullOptions, Recording, TopicOptions};
 use mortarmq_history::PathInfo;
+use mortarmq_testbed::cluster::Cluster;
 use tempfile::TempDir;
 
 use self::audit::Auditor;
@@ -19,8 +20,8 @@ use self::tally::Tally;
 use self::work::{RATE, Work, subscribe};
 use super::failed;
 use super::history::{History, path_info};
-use crate::admin::Admin;
-use crate::child_cluster::{ChildCluster, NODES};
+use crate::admin::{Admin, AdminArgs};
+use crate::child::{self, NODES};
 use crate::commands::{balance, trace};
 use crate::errors::Failure;
 use crate::output::{RowArgs, grouped, note};
@@ -28,7 +29,7 @@ use crate::session;
 
 /// The cluster and the clients' observations.
 struct Stage {
-    cluster: ChildCluster,
+    cluster: Cluster,
     history: History,
     tally: Tally,
 }
@@ -36,13 +37,13 @@ struct Stage {
 /// Runs the three-node demo.
 pub(super) async fn demo(folder: &TempDir, rows: RowArgs) -> Result<(), Failure> {
     let begun = Instant::now();
-    let cluster = ChildCluster::start(folder.path())?;
+    let cluster = child::start_cluster(folder.path())?;
     note(format_args!(
         "started three local nodes, each with its own data directory under {}:",
         folder.path().display()
     ));
     for (id, node) in cluster.nodes.iter().enumerate() {
-        note(format_args!("  node {id}: pid {}, client address {}", node.pid(), node.client));
+        note(format_args!("  node {id}: pid {}, client address {}", node.process().pid(), node.client_addr));
     }
     let paths = vec![
         path_info(TOPIC, BILLING, MAX_ATTEMPTS),
@@ -72,19 +73,19 @@ pub(super) async fn demo(folder: &TempDir, rows: RowArgs) -> Result<(), Failure>
 impl Stage {
     /// Creates the topic and its groups, and starts the producer and the consumers.
     async fn begin_load(&self) -> Result<(Work, Vec<Work>), Failure> {
-        let client = self.cluster.connect(self.history.options("producer")).await?;
+        let client = child::connect(&self.cluster, self.history.options("producer")).await?;
         let declared = client.declare_topic(TOPIC, TopicOptions::partitions(PARTITIONS)).await;
         declared.map_err(|error| session::failure(&error))?;
         let mut consumers = Vec::new();
         for group in [BILLING, BILLING, SHIPPING] {
-            let client = self.cluster.connect(self.history.options(group)).await?;
+            let client = child::connect(&self.cluster, self.history.options(group)).await?;
             let consumer = subscribe(&client, group).await?;
             consumers.push(Work::consume(client, consumer, group, self.tally.clone()));
         }
         // The HTTP consumer uses a follower, which forwards its requests to the current leader.
         let (leader, _) = self.leader().await?;
         let followers = [1, 2].map(|step| (leader + step) % NODES);
-        let urls = followers.map(|node| self.cluster.nodes[node].http.clone());
+        let urls = followers.map(|node| self.cluster.nodes[node].http_addr.clone());
         let mut auditor = Auditor::new(urls.to_vec(), self.history.recorder(), self.tally.clone());
         // The first consume creates the group.
         tokio::task::block_in_place(|| auditor.poll())?;
@@ -117,9 +118,12 @@ impl Stage {
     /// Kills the leader and returns the time until the next order is confirmed.
     async fn kill_the_leader(&mut self) -> Result<Duration, Failure> {
         let (leader, _) = self.leader().await?;
-        note(format_args!("\nkill -9 {}: the leader, node {leader}, crashes", self.cluster.nodes[leader].pid()));
+        note(format_args!(
+            "\nkill -9 {}: the leader, node {leader}, crashes",
+            self.cluster.nodes[leader].process().pid()
+        ));
         let (killed, killed_ns) = (Instant::now(), Recording::now_ns());
-        self.cluster.kill(leader)?;
+        self.cluster.nodes[leader].kill();
         let silence =
             self.until(|stage| stage.tally.counts().confirmed_after(killed), "an order to be confirmed").await?;
         let (transferee, epoch) = self.leader().await?;
@@ -136,11 +140,11 @@ impl Stage {
     }
 
     fn restart(&mut self, node: usize, killed_ns: u64) -> Result<(), Failure> {
-        self.cluster.restart(node)?;
+        self.cluster.nodes[node].start()?;
         let id = u16::try_from(node).expect("a node id fits in u16");
         self.history.killed(id, killed_ns, Recording::now_ns());
         let again = &self.cluster.nodes[node];
-        note(format_args!("\nrestarted node {node} (pid {}): {}", again.pid(), again.found));
+        note(format_args!("\nrestarted node {node} (pid {}): {}", again.process().pid(), again.found));
         Ok(())
     }
 
@@ -173,7 +177,7 @@ impl Stage {
             "\norder {DEAD_ORDER} was nacked {MAX_ATTEMPTS} times and became a dead letter; its trace shows why:"
         ));
         trace::print(&trace::fetch(&self.operator().await?, TOPIC, partition, sequence)?, rows)?;
-        let client = self.cluster.connect(self.history.options("operator")).await?;
+        let client = child::connect(&self.cluster, self.history.options("operator")).await?;
         let options = ConsumerOptions { credit_messages: Some(0), ..ConsumerOptions::default() };
         let failure = |error| session::failure(&error);
         let consumer = client.consumer(DEAD_LETTERS, DEAD_LETTERS_GROUP, options).await.map_err(failure)?;
@@ -219,25 +223,25 @@ impl Stage {
 
     /// Waits for a leader and returns it with its epoch.
     async fn leader(&self) -> Result<(usize, u64), Failure> {
-        self.until(|stage| stage.cluster.leader(), "a leader").await
+        self.until(|stage| stage.cluster.leadership(), "a leader").await
     }
 
     /// Returns a client of the leader's admin API.
     async fn operator(&self) -> Result<Admin, Failure> {
         let (leader, _) = self.leader().await?;
-        Admin::new(&self.cluster.nodes[leader].admin_args())
+        Admin::new(&AdminArgs::at(&self.cluster.nodes[leader].admin_addr))
     }
 
     /// Fetches the counters of all groups from the leader.
     fn counters(&self) -> Result<BalanceView, Failure> {
-        let (leader, _) = self.cluster.leader().ok_or_else(|| failed("the cluster has no leader"))?;
-        balance::fetch(&Admin::new(&self.cluster.nodes[leader].admin_args())?, None)
+        let (leader, _) = self.cluster.leadership().ok_or_else(|| failed("the cluster has no leader"))?;
+        balance::fetch(&Admin::new(&AdminArgs::at(&self.cluster.nodes[leader].admin_addr))?, None)
     }
 
     /// Returns `Some` if every follower is at most `entries` log entries behind the leader.
     fn followers_within(&self, entries: u64) -> Option<()> {
-        let (leader, _) = self.cluster.leader()?;
-        let admin = Admin::new(&self.cluster.nodes[leader].admin_args()).ok()?;
+        let (leader, _) = self.cluster.leadership()?;
+        let admin = Admin::new(&AdminArgs::at(&self.cluster.nodes[leader].admin_addr)).ok()?;
         let known = crate::commands::broker::fetch(&admin).ok()?;
         let follows = known.peers.iter().filter_map(|peer| peer.replication.as_ref());
         let up_to_date = follows.filter(|follower| follower.state == "current" && follower.lag_entries <= entries);

@@ -21,7 +21,7 @@ pub(super) fn examine(file: Option<&Path>, data_dir: Option<&Path>) -> Result<Ve
                     "choose a directory with a UTF-8 path",
                 )
             })?;
-            Ok(("data_dir".to_owned(), folder.to_owned()))
+            Ok::<_, Failure>(("data_dir".to_owned(), folder.to_owned()))
         })
         .transpose()?
         .into_iter()

@@ -7,11 +7,12 @@ use std::thread::JoinHandle;
 use std::time::{Duration, Instant};
 
 use mortarmq_history::Recorder;
+use mortarmq_testbed::cluster::Node;
 use mortarmq_util::Rng;
 
 use super::consume::{Style, next};
 use super::ground::{AUDIT, BILLING, Ground};
-use crate::child_node::ChildNode;
+use crate::child;
 use crate::errors::Failure;
 
 /// Repeatedly kills and restarts the node until it is stopped.
@@ -22,12 +23,12 @@ pub(super) struct Killer {
 
 /// The running node and the number of times it was killed.
 pub(super) struct Killed {
-    pub(super) node: Option<ChildNode>,
+    pub(super) node: Option<Node>,
     pub(super) kills: u32,
 }
 
 impl Killer {
-    pub(super) fn start(is_killing: bool, node: Option<ChildNode>, ground: &Ground, mut rng: Rng) -> Self {
+    pub(super) fn start(is_killing: bool, node: Option<Node>, ground: &Ground, mut rng: Rng) -> Self {
         let (stop, stopped) = mpsc::channel();
         let recorder = ground.recorder.clone();
         let task = tokio::task::spawn_blocking(move || {
@@ -51,12 +52,12 @@ impl Killer {
     }
 }
 
-fn kill(node: &mut ChildNode, recorder: &Recorder, rng: &mut Rng) -> Result<(), Failure> {
+fn kill(node: &mut Node, recorder: &Recorder, rng: &mut Rng) -> Result<(), Failure> {
     let call = Ground::now_ns();
-    node.kill()?;
+    node.kill();
     std::thread::sleep(rng.ms(1, 400));
-    node.restart_in_place()?;
-    recorder.record(&ChildNode::killed(0, call, Ground::now_ns()));
+    node.start()?;
+    recorder.record(&child::kill_record(0, call, Ground::now_ns()));
     Ok(())
 }
 

@@ -1,8 +1,5 @@
 //! Test helpers: run the binary under test as a child broker process, and run commands against it.
 
-#[path = "../../../src/ports.rs"]
-pub(crate) mod ports;
-
 use std::fs::File;
 use std::io::{BufRead, BufReader, Read, Seek, SeekFrom, Write};
 use std::path::{Path, PathBuf};
@@ -10,6 +7,7 @@ use std::process::{Child, Command, Output, Stdio};
 use std::sync::mpsc;
 use std::time::{Duration, Instant};
 
+pub(crate) use mortarmq_testbed::cluster::ports;
 use ureq::tls::TlsConfig;
 
 /// A running broker. It is killed on drop.
