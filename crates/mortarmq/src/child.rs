@@ -1,12 +1,13 @@
 //! Runs this binary as a child process: the temporary nodes of `bench`, `soak` and `demo`, and the baseline servers of `bench`.
 
+use std::mem::ManuallyDrop;
 use std::path::{Path, PathBuf};
 use std::process::Stdio;
 use std::time::Duration;
 
 use mortarmq_client::{Client, ClientOptions, ReconnectOptions};
 use mortarmq_history::{Fault, Record};
-use mortarmq_testbed::cluster::{Addresses, Cluster, Node, Process, StartError, command};
+use mortarmq_testbed::cluster::{Cluster, Node, Process, Reservation, StartError, command};
 
 use crate::errors::Failure;
 use crate::session;
@@ -22,9 +23,7 @@ pub(crate) fn start_node(data_dir: &Path) -> Result<Node, Failure> {
 /// Starts three nodes under `folder` and waits until they are ready.
 pub(crate) fn start_cluster(folder: &Path) -> Result<Cluster, Failure> {
     let nodes = (0..NODES).map(|id| temporary_node(&folder.join(format!("node{id}"))));
-    let mut cluster = Cluster::new(nodes.collect::<Result<_, _>>()?, &random_text::<24>()?);
-    cluster.start()?;
-    Ok(cluster)
+    Ok(Cluster::start(nodes.collect::<Result<_, _>>()?, &random_text::<24>()?)?)
 }
 
 /// Starts a baseline server in its own directory and waits until it is ready. `followers` must already be running.
@@ -81,7 +80,10 @@ impl From<StartError> for Failure {
 }
 
 fn temporary_node(data_dir: &Path) -> Result<Node, StartError> {
-    let mut node = Node::new(&binary()?, data_dir, Addresses::claim()?);
+    // The ports are never released, because a client may outlive its node and keep reconnecting.
+    let listen = ManuallyDrop::new(Reservation::default()).addresses()?;
+
+    let mut node = Node::new(&binary()?, data_dir, listen);
     node.grace_period = GRACE_PERIOD;
     node.add_flags(&["--dev", "--listen-sqs", "127.0.0.1:0"]);
     // `bench` has thousands of waiting consumers, all with one identity.

@@ -2,17 +2,17 @@
 
 pub(crate) mod admin;
 pub(crate) mod disk;
-pub(crate) mod node;
 
 use std::path::{Path, PathBuf};
 use std::process::Command;
 use std::time::Duration;
 
 use mortarmq_admin_api::BalanceView;
+use mortarmq_testbed::cluster::{Node, Process, command};
+use rustix::process::Signal;
 
 use crate::cluster::admin::{AdminClient, TOKEN, TOKEN_SHA256};
 use crate::cluster::disk::Disk;
-use crate::cluster::node::Node;
 use crate::failure::{Failure, Outcome, ensure};
 use crate::ground::{Ground, Settings};
 use crate::network::{Addresses, NODES, Network};
@@ -23,16 +23,21 @@ use crate::wait::wait_for;
 /// A cluster of three nodes. Dropping it stops everything.
 pub(crate) struct Cluster {
     // Field order matters: nodes stop before their disks are unmounted and their network is removed.
-    nodes: Vec<Option<Node>>,
+    nodes: Vec<Node>,
+    states: [State; NODES],
     disks: Vec<Disk>,
     network: Network,
     operator: AdminClient,
     binary: PathBuf,
-    /// For each node, the older binary that it runs until it is upgraded.
-    old_binaries: Vec<Option<PathBuf>>,
-    folder: PathBuf,
-    settings: Settings,
     clock: Option<Clock>,
+}
+
+/// The state that a node is expected to be in.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum State {
+    Down,
+    Up,
+    Paused,
 }
 
 /// An adjustable wall clock for the nodes.
@@ -50,63 +55,73 @@ impl Cluster {
         };
         let library = tools::find_faketime().filter(|_| ground.has_own_clock);
         let mut cluster = Self {
-            nodes: (0..NODES).map(|_| None).collect(),
+            nodes: Vec::new(),
+            states: [State::Down; NODES],
             disks: (0..NODES).map(disk).collect::<Outcome<_>>()?,
             network: Network::make(ground.links)?,
             operator: AdminClient::new(),
             binary: options.binary.clone(),
-            old_binaries: vec![options.old_binary.clone().filter(|_| ground.starts_old); NODES],
-            folder: folder.to_path_buf(),
-            settings: ground.settings,
             clock: library.map(|library| Clock { library, file: folder.join("clock") }),
         };
         cluster.set_clock(0)?;
-        (0..NODES).try_for_each(|node| cluster.spawn(node))?;
-        (0..NODES).try_for_each(|node| cluster.wait_until_ready(node))?;
+
+        for id in 0..NODES {
+            let mut node = cluster.configure(id, ground.settings);
+            node.log = folder.join(format!("node{id}.log"));
+            if ground.starts_old
+                && let Some(old_binary) = &options.old_binary
+            {
+                node.program = cluster.network.command_line(id, old_binary.into());
+                node.environment.remove("MORTARMQ_LISTEN_HTTP");
+            }
+            cluster.nodes.push(node);
+            cluster.spawn(id)?;
+        }
+
+        for id in 0..NODES {
+            cluster.wait_until_ready(id)?;
+        }
         cluster.leader()?;
         Ok(cluster)
     }
 
+    fn configure(&self, id: usize, settings: Settings) -> Node {
+        let mut node = Node::new(&self.binary, &self.disks[id].data_dir(), self.network.of(id).clone());
+        node.program = self.network.command_line(id, self.binary.clone().into());
+        node.set_membership(id, &self.network.peers(id), PEER_SECRET);
+
+        let tokens = serde_json::json!([{"name": "torture", "sha256": TOKEN_SHA256, "grants": [{"action": "admin"}]}]);
+        node.add_flags(&["--tokens", &tokens.to_string()]);
+        match settings {
+            Settings::Small => node.add_flags(SMALL),
+            Settings::Usual => {}
+        }
+
+        if let Some(clock) = &self.clock {
+            node.set_env("LD_PRELOAD", clock.library.display());
+            node.set_env("FAKETIME_TIMESTAMP_FILE", clock.file.display());
+            node.set_env("FAKETIME_NO_CACHE", 1);
+            node.set_env("FAKETIME_DONT_FAKE_MONOTONIC", 1);
+        }
+        node
+    }
+
     /// Starts a node without waiting for it.
     pub(crate) fn spawn(&mut self, node: usize) -> Outcome {
-        let command = self.serve(node);
-        self.nodes[node] = Some(Node::start(command, &self.log(node))?);
+        self.nodes[node].spawn()?;
+        self.states[node] = State::Up;
         Ok(())
     }
 
     /// Makes a node run the current binary from its next start.
     pub(crate) fn replace_binary(&mut self, node: usize) {
-        self.old_binaries[node] = None;
-    }
-
-    /// Builds the command that runs a node.
-    fn serve(&self, node: usize) -> Command {
-        let old_binary = self.old_binaries[node].as_ref();
-        let mut command = unset(self.network.command(node, &old_binary.unwrap_or(&self.binary).to_string_lossy()));
-        let at = self.network.of(node);
-        let (id, peers) = (node.to_string(), self.network.peers(node));
-        let tokens = serde_json::json!([{"name": "torture", "sha256": TOKEN_SHA256, "grants": [{"action": "admin"}]}]);
-        command.args(["serve", "--node-id", &id, "--peers", &peers, "--peer-secret", PEER_SECRET]);
-        command.args(["--listen-client", &at.client, "--listen-admin", &at.admin, "--listen-peer", &at.peer]);
-        if old_binary.is_none() {
-            command.args(["--listen-http", &at.http]);
-        }
-        command.args(["--tokens", &tokens.to_string()]);
-        match self.settings {
-            Settings::Small => command.args(SMALL),
-            Settings::Usual => &mut command,
-        };
-        command.arg("--data-dir").arg(self.disks[node].data_dir());
-        if let Some(clock) = &self.clock {
-            command.env("LD_PRELOAD", &clock.library).env("FAKETIME_TIMESTAMP_FILE", &clock.file);
-            command.envs([("FAKETIME_NO_CACHE", "1"), ("FAKETIME_DONT_FAKE_MONOTONIC", "1")]);
-        }
-        command
+        self.nodes[node].program = self.network.command_line(node, self.binary.clone().into());
+        self.nodes[node].set_env("MORTARMQ_LISTEN_HTTP", &self.network.of(node).http);
     }
 
     /// Builds a command that runs the same binary as a client of `node`.
     pub(crate) fn client(&self, node: usize, subcommand: &str) -> Command {
-        let mut command = unset(Command::new(&self.binary));
+        let mut command = command(&self.binary);
         command.args([subcommand, "--server", &self.network.of(node).client]).env("MORTARMQ_TOKEN", TOKEN);
         command
     }
@@ -125,7 +140,7 @@ impl Cluster {
     pub(crate) fn wait_until_ready(&mut self, node: usize) -> Outcome {
         wait_for(&format!("node {node} is ready"), PATIENCE, || {
             self.check_alive()?;
-            Ok(self.node(node)?.is_ready().then_some(()))
+            Ok(self.process(node)?.is_ready().then_some(()))
         })
     }
 
@@ -209,27 +224,64 @@ impl Cluster {
 
     /// The nodes that are running and not paused.
     pub(crate) fn up(&self) -> Vec<usize> {
-        let is_up = |node: &usize| self.nodes[*node].as_ref().is_some_and(|node| !node.is_paused());
-        (0..NODES).filter(is_up).collect()
+        (0..NODES).filter(|node| self.states[*node] == State::Up).collect()
     }
 
-    /// Returns a node, which must be running.
-    pub(crate) fn node(&mut self, node: usize) -> Outcome<&mut Node> {
-        self.nodes[node].as_mut().ok_or_else(|| Failure::Broken(format!("node {node} is not running")))
+    /// Returns the process of a node, which must not be down.
+    pub(crate) fn process(&self, node: usize) -> Outcome<&Process> {
+        ensure(self.states[node] != State::Down, || format!("node {node} is not running"))?;
+        Ok(self.nodes[node].process())
     }
 
-    /// Removes a node that has exited or is about to be stopped.
-    pub(crate) fn take(&mut self, node: usize) -> Outcome<Node> {
-        self.nodes[node].take().ok_or_else(|| Failure::Broken(format!("node {node} is not running")))
+    /// Whether a node has logged `text` since it started.
+    pub(crate) fn has_logged(&self, node: usize, text: &str) -> Outcome<bool> {
+        Ok(self.process(node)?.log().is_ok_and(|log| log.contains(text)))
+    }
+
+    /// The last lines of a node's log, which are enough for a panic.
+    pub(crate) fn log_tail(&self, node: usize) -> String {
+        self.nodes[node].process().log_tail(3)
+    }
+
+    /// Sends SIGKILL, unless the node has exited, and waits until it is dead.
+    pub(crate) fn kill(&mut self, node: usize) -> Outcome {
+        self.process(node)?.kill();
+        self.states[node] = State::Down;
+        Ok(())
+    }
+
+    /// Sends SIGTERM and waits for a clean exit.
+    pub(crate) fn stop(&mut self, node: usize) -> Outcome {
+        let process = self.process(node)?;
+        process.signal(Signal::TERM);
+        let status = wait_for("a node exits after SIGTERM", PATIENCE, || Ok(process.exit_status()))?;
+
+        self.states[node] = State::Down;
+        ensure(status.success(), || format!("node {node} exited with {status} after SIGTERM: {}", self.log_tail(node)))
+    }
+
+    /// Sends SIGSTOP and waits until the node is paused.
+    pub(crate) fn pause(&mut self, node: usize) -> Outcome {
+        let is_paused = self.process(node)?.pause();
+        self.states[node] = State::Paused;
+        ensure(is_paused, || format!("node {node} exited instead of pausing: {}", self.log_tail(node)))
+    }
+
+    /// Sends SIGCONT.
+    pub(crate) fn resume(&mut self, node: usize) -> Outcome {
+        self.process(node)?.signal(Signal::CONT);
+        self.states[node] = State::Up;
+        Ok(())
     }
 
     /// Fails if a node has exited unexpectedly.
     pub(crate) fn check_alive(&mut self) -> Outcome {
-        for (number, place) in self.nodes.iter_mut().enumerate() {
-            let Some(node) = place else { continue };
-            if let Some(status) = node.ended()? {
-                let end = node.log_end();
-                return Err(Failure::Broken(format!("node {number} exited unexpectedly with {status}: {end}")));
+        for node in 0..NODES {
+            if let Ok(process) = self.process(node)
+                && let Some(status) = process.exit_status()
+            {
+                let tail = self.log_tail(node);
+                return Err(Failure::Broken(format!("node {node} exited unexpectedly with {status}: {tail}")));
             }
         }
         Ok(())
@@ -257,27 +309,13 @@ impl Cluster {
 
     /// Runs `mortarmq verify` on a stopped node's data, which must be intact.
     pub(crate) fn verify(&self, node: usize) -> Outcome {
-        ensure(self.nodes[node].is_none(), || format!("node {node} is still running"))?;
+        ensure(self.states[node] == State::Down, || format!("node {node} is still running"))?;
         let mut command = Command::new(&self.binary);
         command.arg("verify").arg(self.disks[node].data_dir());
         tools::run(&mut command)
             .map(drop)
             .map_err(|why| Failure::Broken(format!("verify failed on node {node}: {why}")))
     }
-
-    fn log(&self, node: usize) -> PathBuf {
-        self.folder.join(format!("node{node}.log"))
-    }
-}
-
-/// Removes the broker's `MORTARMQ_` variables from a command's environment.
-fn unset(mut command: Command) -> Command {
-    for (name, _) in std::env::vars_os() {
-        if name.to_string_lossy().starts_with("MORTARMQ_") {
-            command.env_remove(name);
-        }
-    }
-    command
 }
 
 /// The secret with which the nodes authenticate each other.

@@ -53,7 +53,7 @@ pub(crate) fn stop_all(cluster: &mut Cluster, leader: usize, counters: &BalanceV
     transfer(cluster, leader, counters, standing)?;
     for node in standing {
         if cluster.up().contains(node) {
-            cluster.take(*node)?.stop()?;
+            cluster.stop(*node)?;
         }
         cluster.verify(*node)?;
     }
@@ -76,7 +76,7 @@ fn compare(load: &Load, counters: &BalanceView) -> Outcome {
 
 /// Stops the leader gracefully and checks that the next leader reports the same counters.
 fn transfer(cluster: &mut Cluster, leader: usize, counters: &BalanceView, standing: &[usize]) -> Outcome {
-    cluster.take(leader)?.stop()?;
+    cluster.stop(leader)?;
     if standing.len() < 3 {
         // A single remaining node has no majority.
         return Ok(());

@@ -2,6 +2,7 @@
 
 use std::io;
 
+use mortarmq_testbed::cluster::StartError;
 use thiserror::Error;
 
 /// The reason why a run failed or was aborted.
@@ -18,6 +19,9 @@ pub enum Failure {
         /// The system's error.
         source: io::Error,
     },
+    /// A node could not be started.
+    #[error(transparent)]
+    Start(#[from] StartError),
     /// An external program failed.
     #[error("{command}: {said}")]
     Tool {

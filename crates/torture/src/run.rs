@@ -131,13 +131,13 @@ impl Run {
     /// Kills a node with SIGKILL.
     pub(crate) fn kill(&mut self, node: usize) -> Outcome {
         self.begin("kill", Some(node));
-        self.cluster.take(node)?.kill()
+        self.cluster.kill(node)
     }
 
     /// Stops a node with SIGTERM and waits for it to exit.
     pub(crate) fn stop(&mut self, node: usize) -> Outcome {
         self.begin("stop", Some(node));
-        self.cluster.take(node)?.stop()
+        self.cluster.stop(node)
     }
 
     /// Starts a node that is down, and does not wait.
@@ -180,12 +180,12 @@ impl Run {
     /// Pauses a node with SIGSTOP.
     pub(crate) fn pause(&mut self, node: usize) -> Outcome {
         self.begin("pause", Some(node));
-        self.cluster.node(node)?.pause()
+        self.cluster.pause(node)
     }
 
     /// Resumes a node with SIGCONT.
     pub(crate) fn resume(&mut self, node: usize) -> Outcome {
-        self.cluster.node(node)?.resume()?;
+        self.cluster.resume(node)?;
         self.end(Some(node));
         Ok(())
     }
@@ -195,7 +195,7 @@ impl Run {
         for node in nodes {
             self.begin("power", Some(*node));
         }
-        nodes.iter().try_for_each(|node| self.cluster.take(*node)?.kill())?;
+        nodes.iter().try_for_each(|node| self.cluster.kill(*node))?;
         for node in nodes {
             let seed = self.rng.below(u64::MAX);
             self.has_lost |= self.cluster.disk(*node).lose_power(seed)?;
@@ -292,20 +292,23 @@ impl Run {
     pub(crate) fn ends_saying(&mut self, node: usize, words: &[&str]) -> Outcome {
         wait_for(&format!("node {node} exits with an error"), PATIENCE, || {
             self.load.check_alive()?;
-            Ok(self.cluster.node(node)?.ended()?.map(drop))
+            Ok(self.cluster.process(node)?.exit_status())
         })?;
-        let ended = self.cluster.take(node)?;
-        let log = ended.log();
-        let missing: Vec<&&str> = words.iter().filter(|word| !log.contains(**word)).collect();
-        ensure(missing.is_empty(), || format!("node {node} exited without logging {missing:?}: {}", ended.log_end()))
+
+        for word in words {
+            let missing = || format!("node {node} exited without logging {word:?}: {}", self.cluster.log_tail(node));
+            ensure(self.cluster.has_logged(node, word)?, missing)?;
+        }
+        self.cluster.kill(node)
     }
 
     /// Waits until a newly started node logs `word`, becomes ready or exits.
     pub(crate) fn says(&mut self, node: usize, word: &str) -> Outcome {
         wait_for(&format!("node {node} logs {word:?}"), PATIENCE, || {
             self.load.check_alive()?;
-            let node = self.cluster.node(node)?;
-            Ok((node.log().contains(word) || node.is_ready() || node.ended()?.is_some()).then_some(()))
+            let process = self.cluster.process(node)?;
+            let has_passed = process.is_ready() || process.exit_status().is_some();
+            Ok((has_passed || self.cluster.has_logged(node, word)?).then_some(()))
         })
     }
 
@@ -313,7 +316,7 @@ impl Run {
     pub(crate) fn says_itself(&mut self, node: usize, word: &str) -> Outcome {
         wait_for(&format!("node {node} logs {word:?}"), PATIENCE, || {
             self.check_alive()?;
-            Ok(self.cluster.node(node)?.log().contains(word).then_some(()))
+            Ok(self.cluster.has_logged(node, word)?.then_some(()))
         })
     }
 
@@ -425,8 +428,8 @@ impl Run {
         self.cluster.set_clock(0)?;
         let up = self.cluster.up();
         for node in self.standing().into_iter().filter(|node| !up.contains(node)) {
-            match self.cluster.node(node) {
-                Ok(paused) => paused.resume()?,
+            match self.cluster.process(node) {
+                Ok(_) => self.cluster.resume(node)?,
                 Err(_) => self.start(node)?,
             }
         }

@@ -146,7 +146,7 @@ async fn supervise(
         };
         if ready.is_some() {
             let log = std::fs::read_to_string(&log).unwrap_or_default();
-            let what = format!("{name} did not start: {}", log_tail(&log));
+            let what = format!("{name} did not start: {}", log_tail(&log, 2));
             return Err(Failure::local(what, "for other ports, pass a new directory and --port"));
         }
         note(format_args!("{name} ended ({status}); restarting it in {} s", RESTART_DELAY.as_secs()));

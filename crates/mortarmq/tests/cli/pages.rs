@@ -137,7 +137,7 @@ impl Terminal {
 
     /// Compares the start of the node's banner with the page, which shows the default addresses.
     fn assert_banner(&self, step: &Step) {
-        let banner = self.broker.banner.join("\n").replace(&self.broker.client_addr, "127.0.0.1:7188");
+        let banner = self.broker.banner().join("\n").replace(&self.broker.client_addr, "127.0.0.1:7188");
         let banner = banner.replace(&self.broker.admin_addr, "http://127.0.0.1:7190");
         let banner = banner.replace(&self.broker.http_addr, DEFAULT_HTTP);
         let found = normalize_all(&banner.replace(&self.broker.data_dir(), "./data"));

@@ -83,7 +83,7 @@ fn the_banner_has_the_environment_for_clients_and_urls_follow_the_settings() {
          AWS_SECRET_ACCESS_KEY=dev",
         broker.sqs_addr
     );
-    assert!(broker.banner.contains(&export), "{:?}", broker.banner);
+    assert!(broker.banner().contains(&export), "{:?}", broker.banner());
     let created = call(&broker, "CreateQueue", json!({"QueueName": "jobs"}));
     assert_eq!(created, json!({"QueueUrl": "https://queue.example/000000000000/jobs"}));
     let read = call(&broker, "GetQueueAttributes", json!({"QueueUrl": "jobs", "AttributeNames": ["QueueArn"]}));

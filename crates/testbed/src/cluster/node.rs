@@ -6,7 +6,9 @@ use std::path::{Path, PathBuf};
 use std::process::{Command, Stdio};
 use std::time::Duration;
 
-use super::{Addresses, Process, StartError, peers};
+use serde_json::{Value, json};
+
+use super::{Addresses, Process, StartError};
 
 /// A node that can be killed and restarted. A change to its settings applies from its next start. Dropping it stops it.
 pub struct Node {
@@ -69,9 +71,12 @@ impl Node {
 
     /// Makes this node `id` of a cluster whose members it reaches at `members`. The secret stays out of the process list.
     pub fn set_membership(&mut self, id: usize, members: &[Addresses], secret: &str) {
+        let peer =
+            |(id, at): (usize, &Addresses)| json!({"id": id, "peer": at.peer, "client": at.client, "http": at.http});
+
         self.set_env("MORTARMQ_NODE_ID", id);
         self.set_env("MORTARMQ_LISTEN_PEER", self.listen.peer.clone());
-        self.set_env("MORTARMQ_PEERS", peers(members.iter().enumerate()));
+        self.set_env("MORTARMQ_PEERS", members.iter().enumerate().map(peer).collect::<Value>());
         self.set_env("MORTARMQ_PEER_SECRET", secret);
     }
 

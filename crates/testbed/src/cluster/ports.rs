@@ -5,7 +5,9 @@
 //! users of this scheme, in this process or another, then skip it.
 
 use std::hash::{BuildHasher, Hasher, RandomState};
-use std::net::{Ipv4Addr, TcpStream, UdpSocket};
+use std::net::{Ipv4Addr, SocketAddr, UdpSocket};
+
+use tokio::net::TcpSocket;
 
 use super::StartError;
 
@@ -22,36 +24,43 @@ pub struct Addresses {
     pub http: String,
 }
 
-impl Addresses {
-    /// Claims loopback addresses for the rest of the process.
+/// Loopback ports that no other reservation gets until this one is dropped.
+#[derive(Default)]
+pub struct Reservation(Vec<UdpSocket>);
+
+impl Reservation {
+    /// Claims the addresses of a node.
     ///
     /// # Errors
-    /// As [`claim`].
-    pub fn claim() -> Result<Self, StartError> {
-        let address = || claim().map(|port| format!("127.0.0.1:{port}"));
-        Ok(Self { client: address()?, admin: address()?, peer: address()?, http: address()? })
+    /// As [`Self::port`].
+    pub fn addresses(&mut self) -> Result<Addresses, StartError> {
+        let mut address = || self.port().map(|port| format!("127.0.0.1:{port}"));
+        Ok(Addresses { client: address()?, admin: address()?, peer: address()?, http: address()? })
     }
-}
 
-/// Claims an unused loopback port for the rest of the process.
-///
-/// # Errors
-/// If no port is free or the process cannot open more sockets.
-pub fn claim() -> Result<u16, StartError> {
-    let begin = (RandomState::new().build_hasher().finish() % u64::from(PORTS)) as u16;
-    let mut ports = (0..PORTS).map(|step| FIRST_PORT + (begin + step) % PORTS);
-    ports.find(|port| try_claim(*port)).ok_or(StartError::NoPorts)
-}
-
-/// Claims a port if it is free, and returns whether it was.
-pub fn try_claim(port: u16) -> bool {
-    let Ok(mark) = UdpSocket::bind((Ipv4Addr::LOCALHOST, port)) else { return false };
-    // Probe by connecting: a child forked by another thread could briefly inherit a listening socket.
-    let is_free = TcpStream::connect((Ipv4Addr::LOCALHOST, port)).is_err();
-    if is_free {
-        std::mem::forget(mark);
+    /// Claims any free port.
+    ///
+    /// # Errors
+    /// If no port is free or the process cannot open more sockets.
+    pub fn port(&mut self) -> Result<u16, StartError> {
+        let begin = (RandomState::new().build_hasher().finish() % u64::from(PORTS)) as u16;
+        let mut ports = (0..PORTS).map(|step| FIRST_PORT + (begin + step) % PORTS);
+        ports.find(|port| self.try_claim(*port)).ok_or(StartError::NoPorts)
     }
-    is_free
+
+    /// Claims a port if it is free, and returns whether it was.
+    pub fn try_claim(&mut self, port: u16) -> bool {
+        let address = SocketAddr::from((Ipv4Addr::LOCALHOST, port));
+        let Ok(mark) = UdpSocket::bind(address) else { return false };
+
+        // Bind as a node does, but do not listen: a child forked by another thread could briefly inherit the socket.
+        let Ok(probe) = TcpSocket::new_v4() else { return false };
+        let is_free = probe.set_reuseaddr(true).is_ok() && probe.bind(address).is_ok();
+        if is_free {
+            self.0.push(mark);
+        }
+        is_free
+    }
 }
 
 const FIRST_PORT: u16 = 20_000;

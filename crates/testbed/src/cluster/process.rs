@@ -79,20 +79,25 @@ impl Process {
     /// If it exits first or takes too long.
     pub fn wait_until_ready(&self) -> Result<(), StartError> {
         poll(READY_LIMIT, || self.banner.get());
-        if self.is_ready() { Ok(()) } else { Err(StartError::NotReady(log_tail(&self.log()))) }
+        if self.is_ready() { Ok(()) } else { Err(StartError::NotReady(self.log_tail(2))) }
     }
 
     /// What the process has logged.
     ///
-    /// # Panics
+    /// # Errors
     /// If the log cannot be read.
-    pub fn log(&self) -> String {
+    pub fn log(&self) -> io::Result<String> {
+        let mut file = File::open(&self.log)?;
+        file.seek(SeekFrom::Start(self.log_begin))?;
+
         let mut text = Vec::new();
-        let mut file = File::open(&self.log).expect("the log outlives the process");
-        file.seek(SeekFrom::Start(self.log_begin))
-            .and_then(|_| file.read_to_end(&mut text))
-            .expect("the log is a file");
-        String::from_utf8_lossy(&text).into_owned()
+        file.read_to_end(&mut text)?;
+        Ok(String::from_utf8_lossy(&text).into_owned())
+    }
+
+    /// The last `count` lines that the process has logged, as one line.
+    pub fn log_tail(&self, count: usize) -> String {
+        log_tail(&self.log().unwrap_or_default(), count)
     }
 
     /// The exit status, if the process has exited.
@@ -138,10 +143,10 @@ impl Drop for Process {
     }
 }
 
-/// The last two lines of a log, which hold the error and the remedy of a failed start.
-pub fn log_tail(log: &str) -> String {
+/// Joins the last `count` lines of a log. A failed start ends with two: the error and its remedy.
+pub fn log_tail(log: &str, count: usize) -> String {
     let lines: Vec<&str> = log.lines().map(str::trim).collect();
-    lines[lines.len().saturating_sub(2)..].join(" | ")
+    lines[lines.len().saturating_sub(count)..].join(" | ")
 }
 
 /// Reads on to the end of stdout, so that the process never blocks on a full pipe.

@@ -6,6 +6,7 @@ use mortarmq_admin_api::{
     BalanceView, BrokerStatus, GroupView, LeaderView, NodeList, PathBalance, Replication, TopicSummary,
 };
 use mortarmq_history::Counters;
+pub(crate) use mortarmq_testbed::cluster::agent;
 use serde::Deserialize;
 use serde::de::DeserializeOwned;
 
@@ -25,17 +26,6 @@ pub(crate) fn is_near(follower: &Replication) -> bool {
 pub(crate) const fn counters(path: &PathBalance) -> Counters {
     let PathBalance { produced, delivered, dropped, dlq, depth, .. } = *path;
     Counters { produced, delivered, dropped, dlq, depth }
-}
-
-/// Creates an HTTP client for the nodes that returns responses of any status.
-pub(crate) fn agent(timeout: Duration) -> ureq::Agent {
-    let config = ureq::Agent::config_builder()
-        .timeout_global(Some(timeout))
-        .http_status_as_error(false)
-        // The nodes are local, so ignore any proxy set in the environment.
-        .proxy(None)
-        .build();
-    config.new_agent()
 }
 
 /// A message that was read without a lease.

@@ -3,15 +3,13 @@
 mod relays;
 mod spaces;
 
-use std::hash::{BuildHasher, Hasher, RandomState};
-use std::io::ErrorKind;
-use std::net::TcpListener;
-use std::process::Command;
+use std::ffi::OsString;
 use std::time::Duration;
 
 pub(crate) use mortarmq_testbed::cluster::Addresses;
+use mortarmq_testbed::cluster::Reservation;
 
-use crate::failure::{Failure, Outcome, machine};
+use crate::failure::{Failure, Outcome};
 use relays::Relays;
 use spaces::Spaces;
 
@@ -33,6 +31,7 @@ pub enum Links {
 pub(crate) struct Network {
     addresses: Vec<Addresses>,
     kind: Kind,
+    _ports: Reservation,
 }
 
 enum Kind {
@@ -47,16 +46,18 @@ impl Network {
     /// # Errors
     /// If the ports, relays or namespaces cannot be set up.
     pub(crate) fn make(links: Links) -> Outcome<Self> {
-        if links == Links::Spaces {
-            let addresses = (0..NODES).map(Spaces::addresses).collect();
-            return Ok(Self { addresses, kind: Kind::Spaces(Spaces::make()?) });
-        }
-        let addresses = free_addresses()?;
-        let kind = match links {
-            Links::Relays => Kind::Relays(Relays::make(&addresses)?),
-            Links::Direct | Links::Spaces => Kind::Direct,
+        let mut ports = Reservation::default();
+        let addresses: Vec<Addresses> = match links {
+            Links::Direct | Links::Relays => (0..NODES).map(|_| ports.addresses()).collect::<Result<_, _>>()?,
+            Links::Spaces => (0..NODES).map(Spaces::addresses).collect(),
         };
-        Ok(Self { addresses, kind })
+
+        let kind = match links {
+            Links::Direct => Kind::Direct,
+            Links::Relays => Kind::Relays(Relays::make(&addresses)?),
+            Links::Spaces => Kind::Spaces(Spaces::make()?),
+        };
+        Ok(Self { addresses, kind, _ports: ports })
     }
 
     /// Returns a node's listen addresses.
@@ -64,23 +65,22 @@ impl Network {
         &self.addresses[node]
     }
 
-    /// Returns a node's peer list as JSON.
-    pub(crate) fn peers(&self, node: usize) -> String {
-        let peer = |other: usize| {
-            let dialled = match &self.kind {
-                Kind::Relays(relays) if other != node => relays.address(node, other),
-                _ => self.addresses[other].peer.clone(),
-            };
-            serde_json::json!({"id": other, "peer": dialled, "client": self.addresses[other].client})
-        };
-        serde_json::Value::from((0..NODES).map(peer).collect::<Vec<_>>()).to_string()
+    /// Returns the addresses at which `node` reaches each node.
+    pub(crate) fn peers(&self, node: usize) -> Vec<Addresses> {
+        let mut peers = self.addresses.clone();
+        if let Kind::Relays(relays) = &self.kind {
+            for other in (0..NODES).filter(|other| *other != node) {
+                peers[other].peer = relays.address(node, other);
+            }
+        }
+        peers
     }
 
-    /// Builds a command that runs in a node's network.
-    pub(crate) fn command(&self, node: usize, program: &str) -> Command {
+    /// Returns the command line that runs `program` in a node's network.
+    pub(crate) fn command_line(&self, node: usize, program: OsString) -> Vec<OsString> {
         match &self.kind {
-            Kind::Spaces(_) => Spaces::command(node, program),
-            Kind::Direct | Kind::Relays(_) => Command::new(program),
+            Kind::Spaces(_) => vec!["nsenter".into(), Spaces::nsenter_flag(node).into(), "--".into(), program],
+            Kind::Direct | Kind::Relays(_) => vec![program],
         }
     }
 
@@ -139,33 +139,3 @@ impl Network {
 fn unbreakable() -> Failure {
     Failure::Broken("the scenario's network setup does not support this link fault".to_owned())
 }
-
-/// Finds four free ports for each node. A node keeps them across restarts, so they are outside the ephemeral range:
-/// otherwise a client could take one while the node is down.
-fn free_addresses() -> Outcome<Vec<Addresses>> {
-    let failed = || machine("no free port");
-    let begin = RandomState::new().build_hasher().finish() % PORTS;
-    let drawn = (0..PORTS).filter_map(|step| u16::try_from(FIRST_PORT + (begin + step) % PORTS).ok());
-    // Hold all listeners until the last is bound, so that no port is chosen twice.
-    let listeners: Vec<TcpListener> =
-        drawn.filter_map(|port| TcpListener::bind(("127.0.0.1", port)).ok()).take(NODES * 4).collect();
-    if listeners.len() < NODES * 4 {
-        return Err(failed()(ErrorKind::AddrInUse.into()));
-    }
-    let found: Vec<String> = listeners
-        .iter()
-        .map(|listener| listener.local_addr().map(|address| address.to_string()))
-        .collect::<Result<_, _>>()
-        .map_err(failed())?;
-    let addresses = found.chunks(4).filter_map(|chunk| match chunk {
-        [client, admin, peer, http] => {
-            Some(Addresses { client: client.clone(), admin: admin.clone(), peer: peer.clone(), http: http.clone() })
-        }
-        _ => None,
-    });
-    Ok(addresses.collect())
-}
-
-/// Start of a range in which most systems have neither services nor ephemeral ports.
-const FIRST_PORT: u64 = 20_000;
-const PORTS: u64 = 10_000;

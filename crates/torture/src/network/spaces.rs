@@ -2,8 +2,6 @@
 //!
 //! The namespaces are created inside the program's sandbox ([`crate::sandbox`]) and are destroyed with it.
 
-use std::process::Command;
-
 use super::{Addresses, NODES};
 use crate::failure::Outcome;
 use crate::tools::sh;
@@ -40,11 +38,9 @@ impl Spaces {
         Addresses { client: at(7188), admin: at(7190), peer: at(7189), http: at(7191) }
     }
 
-    /// Builds a command that runs in a node's namespace. The program replaces the `nsenter` process.
-    pub(crate) fn command(node: usize, program: &str) -> Command {
-        let mut command = Command::new("nsenter");
-        command.arg(format!("--net=/run/netns/{}", space(node))).arg("--").arg(program);
-        command
+    /// The flag with which `nsenter` enters a node's namespace. Its program then replaces the `nsenter` process.
+    pub(crate) fn nsenter_flag(node: usize) -> String {
+        format!("--net=/run/netns/{}", space(node))
     }
 
     pub(crate) fn cut(from: usize, to: usize) -> Outcome {
@@ -74,7 +70,7 @@ impl Drop for Spaces {
 
 /// Applies an `nft` rule to a node's incoming packets.
 fn nft(node: usize, rule: &str) -> Outcome {
-    crate::tools::run(Spaces::command(node, "nft").arg(rule)).map(drop)
+    sh("nsenter", &[&Spaces::nsenter_flag(node), "--", "nft", rule])
 }
 
 fn space(node: usize) -> String {

@@ -32,7 +32,7 @@ fn numbers(broker: &Broker) -> BTreeSet<u64> {
 fn p1_p9_a_backup_under_load_restores_everything_and_the_next_copies_only_new_data() {
     let mut machines = Machines::founded_by(&[0, 1, 2]);
     let follower = (machines.leader() + 1) % 3;
-    let node = &machines.nodes[&follower];
+    let node = &machines.nodes[follower];
     node.rows(&["topics", "create", "orders", "--partitions", "1", "--set", "max_attempts=7"]);
     assert_eq!(node.run_with_stdin(&["schemas", "set", "orders", "-"], br#"{"type":"string"}"#).code, Some(0));
     node.rows(&["pub", "orders", &format!("\"{}\"", "x".repeat(50_000)), "--count", "60"]);
@@ -53,7 +53,7 @@ fn p1_p9_a_backup_under_load_restores_everything_and_the_next_copies_only_new_da
     let args = ["backup", &backup, "--max-rate", "1MiB", "--admin", &machines.admins()];
     let running = mortarmq().args(args).stdout(Stdio::piped()).stderr(Stdio::piped()).spawn().expect("the binary runs");
     wait_for(LONG, || std::fs::read_dir(Path::new(&backup).join("topics")).ok()?.next().map(drop));
-    machines.restart(machines.leader());
+    machines.crash_leader();
     let first = Done::of(running.wait_with_output().expect("it ends"));
     assert!(first.code == Some(0) && first.stderr.contains("; continuing"), "{first:?}");
     load.go_on();
@@ -80,28 +80,28 @@ fn p1_p9_a_backup_under_load_restores_everything_and_the_next_copies_only_new_da
 fn p1_the_directory_of_one_survivor_becomes_a_cluster_that_can_grow_again() {
     let mut machines = Machines::founded_by(&[3, 4, 5]);
     let load = Load::start(&machines);
-    machines.restart(machines.leader());
+    machines.crash_leader();
     load.go_on();
     let (leader, confirmed) = (machines.leader(), load.confirmed());
     let (survivor, target) = (machines.path(&format!("node{leader}")), machines.path("node0"));
     assert!(restore(&survivor, &target).stderr.contains("is in use"));
     drop(load);
-    machines.nodes.clear();
+    machines.kill(&[3, 4, 5]);
     let commands = runbook_commands("RB-8-majority-lost");
     let fill_in = |word: &String| word.replace("DATA_DIR", &survivor).replace("NEW_DIR", &target);
     let restored = mortarmq().args(commands[0].iter().map(fill_in)).output().expect("it runs");
     assert!(restored.status.success(), "{restored:?}");
     let epoch = String::from_utf8_lossy(&restored.stdout).trim_end().split('\t').nth(3).and_then(|it| it.parse().ok());
     assert!(epoch >= Some(2_u64), "the log ends after the failover: {restored:?}");
-    (0..3).for_each(|node| machines.start(node, &[0, 1, 2], true));
+    machines.launch(&[0, 1, 2], &[0, 1, 2], true);
     machines.wait_until_ready(&[0]);
     for command in &commands[1..] {
         let addresses = [("MORTARMQ_SERVER", machines.servers()), ("MORTARMQ_ADMIN", machines.admins())];
         let done = mortarmq().args(command).envs(addresses).output().expect("it runs");
         assert!(done.status.success(), "{command:?}: {done:?}");
     }
-    machines.nodes.remove(&0);
-    assert!(numbers(&machines.nodes[&machines.leader()]).is_superset(&(1..=confirmed).collect()));
+    machines.kill(&[0]);
+    assert!(numbers(&machines.nodes[machines.leader()]).is_superset(&(1..=confirmed).collect()));
 }
 
 fn files_under(dir: &Path) -> Vec<PathBuf> {

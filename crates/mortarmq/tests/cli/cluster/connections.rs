@@ -9,7 +9,7 @@ use mortarmq_types::{Partition, ProducerId, ProducerSeq};
 use mortarmq_wire::ops::{Connect, Declare, Ping, Publish, PublishOptions, StartPolicy, Subscribe};
 use mortarmq_wire::{ErrorCode, Op, Outcome, RecordBody, ServerFrame, write_body};
 
-use super::{Cluster, LONG, SECRET, others};
+use super::{Cluster, LONG, others};
 use crate::support::{Broker, wait_for};
 
 /// A connection on which the topic `orders` has the handle 1.
@@ -162,16 +162,12 @@ fn p12_consumers_that_connect_to_a_follower_at_once_are_served_up_to_the_limit_a
 
 #[test]
 fn rule_9_proxied_consumers_leave_storage_its_descriptors() {
-    let (ports, folder) = ([(); 3].map(|()| crate::support::free_port()), tempfile::tempdir().expect("a folder"));
-    let more = &["--listen-http", "off"];
-    let mut cluster = Cluster { nodes: Vec::new(), ports, folder, more, tls: Default::default() };
-    for node in 0..3 {
-        let flags = cluster.flags(node, SECRET);
-        let flags: Vec<&str> = flags.iter().map(String::as_str).collect();
-        let dir = cluster.folder.path().join(format!("node{node}"));
-        cluster.nodes.push(Broker::spawn_with_open_files(&dir, &flags, 900));
+    let mut cluster = Cluster::new(3, &["--listen-http", "off"]);
+    for node in &mut cluster.nodes {
+        node.set_prelude("ulimit -n 900");
     }
-    cluster.nodes.iter_mut().for_each(Broker::wait_until_ready);
+    cluster.start_all();
+
     let leader = &cluster.nodes[cluster.leader()];
     leader.rows(&["topics", "create", "wide", "--partitions", "128"]);
     let (follower, mut consumers) = (&cluster.nodes[others(cluster.leader())[0]], Vec::new());

@@ -29,10 +29,7 @@ async fn p4_the_first_pull_after_a_restart_of_all_nodes_gets_the_stored_messages
     publish(&client, 0, 3).await;
     client.close().await;
     cluster.nodes.iter_mut().for_each(|node| node.kill());
-    for node in 0..3 {
-        cluster.nodes[node] = cluster.spawn(node, super::SECRET);
-    }
-    cluster.nodes.iter_mut().for_each(|node| node.wait_until_ready());
+    cluster.start_all();
     let client = cluster.client().await;
     for group in 0..8 {
         let options = ConsumerOptions { credit_messages: Some(0), ..ConsumerOptions::default() };

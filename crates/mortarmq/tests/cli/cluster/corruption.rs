@@ -7,7 +7,7 @@ use std::path::{Path, PathBuf};
 
 use mortarmq_client::{Client, ConsumerOptions};
 
-use super::{Cluster, LONG, SECRET, others, publish};
+use super::{Cluster, LONG, others, publish};
 use crate::support::{Broker, wait_for};
 
 /// Lists the files with this extension under a directory, recursively.
@@ -88,7 +88,7 @@ async fn rule_3_a_record_that_rots_on_a_leader_or_a_follower_is_repaired_and_del
         cluster.restart(leader);
     }
     // Enable the scrub only now: counters are per process, and no node is killed after this.
-    cluster.more = &[];
+    cluster.nodes[second].set_flags(&[]);
     cluster.nodes[second].kill();
     cluster.restart(second);
     assert_eq!(cluster.leader(), corrupt, "it leads at last");
@@ -145,12 +145,6 @@ fn back_up(cluster: &Cluster, node: usize) -> impl FnOnce() + use<> {
     move || std::fs::remove_dir_all(&dir).and_then(|()| std::fs::rename(&copy, &dir)).expect("both exist")
 }
 
-/// Starts a node without waiting for it to become ready.
-fn spawn_again(cluster: &mut Cluster, node: usize) {
-    let flags = cluster.flags(node, SECRET);
-    cluster.nodes[node].spawn_again_with(&flags.iter().map(String::as_str).collect::<Vec<_>>());
-}
-
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn p1_a_follower_restored_from_an_old_copy_rebuilds_from_its_peers() {
     let mut cluster = Cluster::start();
@@ -168,7 +162,7 @@ async fn p1_a_follower_restored_from_an_old_copy_rebuilds_from_its_peers() {
     wait_for(LONG, || cluster.nodes[third].get("/readyz").is_ok_and(|(status, _)| status == 200).then_some(()));
     assert_eq!(cluster.nodes[restored].stop(), Some(0));
     restore();
-    spawn_again(&mut cluster, restored);
+    cluster.nodes[restored].spawn();
     let log = || cluster.nodes[restored].log_since_start();
     wait_for(LONG, || log().contains("voting and acknowledging again").then_some(()));
     assert!(log().contains("its data directory is an older copy"), "{}", log());
@@ -192,13 +186,14 @@ async fn p1_a_node_with_committed_entries_that_the_leader_lacks_keeps_them_and_s
     client.close().await;
     [keeper, restored].into_iter().for_each(|node| cluster.nodes[node].kill());
     restore();
-    [restored, absent].into_iter().for_each(|node| spawn_again(&mut cluster, node));
+    cluster.nodes[restored].spawn();
+    cluster.nodes[absent].spawn();
     cluster.leader_among(&[restored, absent]);
     let client = cluster.client_of(&[restored, absent]).await;
     client.declare_topic("orders", Default::default()).await.expect("a majority is up");
     publish(&client, 100, 5).await;
 
-    spawn_again(&mut cluster, keeper);
+    cluster.nodes[keeper].spawn();
     let node = &cluster.nodes[keeper];
     let says_so = |(status, body): (u16, String)| status == 503 && body.contains("DIVERGENT_COMMITTED");
     wait_for(LONG, || node.get("/readyz").is_ok_and(says_so).then_some(()));

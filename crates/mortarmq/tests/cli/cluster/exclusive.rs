@@ -164,7 +164,7 @@ fn p5_partitions_have_one_owner_and_move_only_if_they_must() {
     let of_four = group.balanced("abcd");
     assert_eq!([moved(&of_three, &of_four), owned_by("d", &of_four)], [revoked.clone(), revoked]);
 
-    machines.restart(machines.leader());
+    machines.crash_leader();
     group.wait_for_deliveries(&owned_by("abcd", &of_four));
     assert_eq!(group.balanced("abcd"), of_four, "a failover moves nothing");
 

@@ -20,90 +20,12 @@ use std::path::Path;
 use std::time::{Duration, Instant};
 
 use mortarmq_client::{Client, Consumer, ConsumerOptions, Message, ProducerOptions};
-use tempfile::TempDir;
 
-use crate::support::{Broker, wait_for};
+use crate::support::{Cluster, wait_for};
 
-const SECRET: &str = "a secret of these three nodes";
 const LONG: Duration = Duration::from_secs(30);
 
-/// Three nodes and their peer ports.
-struct Cluster {
-    nodes: Vec<Broker>,
-    ports: [u16; 3],
-    folder: TempDir,
-    /// Extra flags for every node.
-    more: &'static [&'static str],
-    /// Each node's TLS file flags, if peer links are encrypted.
-    tls: [Vec<String>; 3],
-}
-
 impl Cluster {
-    fn start() -> Self {
-        Self::start_with(&[])
-    }
-
-    fn start_with(more: &'static [&'static str]) -> Self {
-        Self::begin(more, |_, _| Vec::new())
-    }
-
-    /// Starts a cluster with TLS. `issue` takes a directory and a node name, and returns the node's TLS flags.
-    fn start_over_tls(issue: impl Fn(&Path, &str) -> Vec<String>) -> Self {
-        Self::begin(&[], issue)
-    }
-
-    fn begin(more: &'static [&'static str], issue: impl Fn(&Path, &str) -> Vec<String>) -> Self {
-        let ports = [(); 3].map(|()| crate::support::free_port());
-        let folder = tempfile::tempdir().expect("a folder");
-        let tls = [0, 1, 2].map(|node| issue(folder.path(), &format!("node{node}")));
-        let mut cluster = Self { nodes: Vec::new(), ports, folder, more, tls };
-        for node in 0..3 {
-            let node = cluster.spawn(node, SECRET);
-            cluster.nodes.push(node);
-        }
-        cluster.nodes.iter_mut().for_each(Broker::wait_until_ready);
-        cluster
-    }
-
-    fn flags(&self, node: usize, secret: &str) -> Vec<String> {
-        let peer =
-            |(id, port): (usize, &u16)| format!(r#"{{"id":{id},"peer":"127.0.0.1:{port}","client":"127.0.0.1:7188"}}"#);
-        let peers: Vec<String> = self.ports.iter().enumerate().map(peer).collect();
-        let listen = format!("127.0.0.1:{}", self.ports[node]);
-        let (id, peers) = (node.to_string(), format!("[{}]", peers.join(",")));
-        let flags = ["--node-id", &id, "--peers", &peers, "--listen-peer", &listen, "--peer-secret", secret];
-        flags
-            .into_iter()
-            .chain(["--disk-reserve-bytes", "0"])
-            .chain(self.more.iter().copied())
-            .map(str::to_owned)
-            .chain(self.tls[node].iter().cloned())
-            .collect()
-    }
-
-    fn spawn(&self, node: usize, secret: &str) -> Broker {
-        let flags = self.flags(node, secret);
-        let flags: Vec<&str> = flags.iter().map(String::as_str).collect();
-        Broker::spawn_with(&self.folder.path().join(format!("node{node}")), &flags)
-    }
-
-    fn restart(&mut self, node: usize) {
-        let flags = self.flags(node, SECRET);
-        let flags: Vec<&str> = flags.iter().map(String::as_str).collect();
-        self.nodes[node].restart_with(&flags);
-    }
-
-    /// Waits until one of `nodes` is the leader, and returns it.
-    fn leader_among(&self, nodes: &[usize]) -> usize {
-        let leads = "/readyz?role=leader";
-        let serves = |node: &&usize| self.nodes[**node].get(leads).is_ok_and(|answer| answer.0 == 200);
-        wait_for(LONG, || nodes.iter().find(serves).copied())
-    }
-
-    fn leader(&self) -> usize {
-        self.leader_among(&[0, 1, 2])
-    }
-
     async fn client(&self) -> Client {
         self.client_of(&[0, 1, 2]).await
     }
@@ -177,14 +99,15 @@ async fn rule_4_a_node_whose_journal_is_gone_stays_out_and_says_why() {
     let folder = cluster.folder.path().join(format!("node{emptied}"));
     // Without its journal, the node has lost its record of what it acknowledged.
     std::fs::rename(folder.join("journal"), cluster.folder.path().join("journal")).expect("it is there");
-    assert_stays_out(&cluster, emptied);
+    assert_stays_out(&mut cluster, emptied);
     assert!(!Path::new(&folder).join("journal").exists(), "it has not begun");
     publish(&client, 10, 10).await;
     client.close().await;
 }
 
-fn assert_stays_out(cluster: &Cluster, node: usize) {
-    let mut emptied = cluster.spawn(node, SECRET);
+fn assert_stays_out(cluster: &mut Cluster, node: usize) {
+    let emptied = &mut cluster.nodes[node];
+    emptied.spawn();
     assert_ne!(emptied.wait_for_end(), Some(0));
     let log = emptied.log_since_start();
     assert!(log.contains("this node's data is gone") && log.contains("must not vote"), "{log}");
@@ -215,7 +138,7 @@ async fn p10_strangers_change_nothing_and_a_node_with_another_secret_stays_out()
     // Open more connections than there are slots. Half send garbage, and the rest stay silent.
     let held: Vec<TcpStream> = (0..100)
         .map(|number| {
-            let mut stream = TcpStream::connect(("127.0.0.1", cluster.ports[leader])).expect("it listens");
+            let mut stream = TcpStream::connect(&cluster.nodes[leader].listen.peer).expect("it listens");
             if number % 2 == 0 {
                 // The node may have closed the connection already.
                 let _ = stream.write_all(&[number; 5000]);
@@ -227,14 +150,12 @@ async fn p10_strangers_change_nothing_and_a_node_with_another_secret_stays_out()
     drop(held);
     let stranger = others(leader)[0];
     cluster.nodes[stranger].kill();
-    let flags = cluster.flags(stranger, "another secret of one node");
-    let flags: Vec<&str> = flags.iter().map(String::as_str).collect();
-    cluster.nodes[stranger].restart_with(&flags);
+    cluster.nodes[stranger].restart_with(&["--peer-secret", "another secret of one node"]);
     wait_for(LONG, || cluster.nodes[stranger].log_since_start().contains("a different peer_secret").then_some(()));
     publish(&client, 10, 10).await;
     // With the right secret, the node rejoins.
     cluster.nodes[stranger].kill();
-    cluster.restart(stranger);
+    cluster.nodes[stranger].restart();
     let third = others(leader)[1];
     cluster.nodes[third].kill();
     publish(&client, 20, 10).await;

@@ -163,14 +163,12 @@ async fn doctor_names_what_is_wrong_between_the_nodes_and_what_to_type() {
     let log = cluster.nodes[leader].log_since_start();
     assert!(log.contains("store their data on the same device"), "failure rule 10: {log}");
     cluster.nodes[first].kill();
-    let address = format!("node {first} at 127.0.0.1:{} is unreachable", cluster.ports[first]);
+    let address = format!("node {first} at {} is unreachable", cluster.nodes[first].listen.peer);
     finds(&cluster, &format!("peer\tfinding\t{address}"));
     finds(&cluster, &format!("replication\tfinding\tnode {first} (follower): silent"));
     // Restart the node with a different client address in its peer list.
-    let flags: Vec<String> =
-        cluster.flags(first, super::SECRET).into_iter().map(|flag| flag.replace(":7188", ":7187")).collect();
-    let flags: Vec<&str> = flags.iter().map(String::as_str).collect();
-    cluster.nodes[first].restart_with(&flags);
+    cluster.advertise(first, "127.0.0.1:7187");
+    cluster.restart(first);
     let mismatch = format!("peers has different addresses or a different order on node {first},");
     let rows = finds(&cluster, &format!("peer_tables\tfinding\t{mismatch}"));
     assert!(rows.contains(&format!("peer\tok\tnode {first} at ")), "{rows}");

@@ -112,7 +112,7 @@ fn p1_p6_a_pipeline_delivers_each_message_once_while_workers_and_leaders_are_kil
         std::thread::sleep(Duration::from_millis(200 + draw as u64 % 601));
         kills += 1;
         if kills % 6 == 0 {
-            machines.restart(machines.leader());
+            machines.crash_leader();
         } else {
             let slot = draw % workers.len();
             workers[slot] = Worker::start(slot % STAGES, &machines);

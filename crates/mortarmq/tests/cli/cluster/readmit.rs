@@ -1,7 +1,7 @@
 //! Readmission: a node whose data directory was wiped waits until it is readmitted, catches up from the others, and is then a
 //! full voter. Its old data directory can no longer be used.
 
-use std::path::{Path, PathBuf};
+use std::path::Path;
 
 use mortarmq_client::ConsumerOptions;
 
@@ -9,17 +9,6 @@ use super::{Cluster, LONG, others, publish, take};
 use crate::support::{Done, wait_for};
 
 impl Cluster {
-    fn data(&self, node: usize) -> PathBuf {
-        self.folder.path().join(format!("node{node}"))
-    }
-
-    /// Restarts a node at the same addresses, without waiting for it.
-    fn start_again(&mut self, node: usize) {
-        let flags = self.flags(node, super::SECRET);
-        let flags: Vec<&str> = flags.iter().map(String::as_str).collect();
-        self.nodes[node].spawn_again_with(&flags);
-    }
-
     /// Kills a node, renames its data directory to `kept_as`, and moves `put` into its place if given.
     fn exchange(&mut self, node: usize, kept_as: &str, put: Option<&str>) {
         self.nodes[node].kill();
@@ -28,7 +17,7 @@ impl Cluster {
         if let Some(put) = put {
             std::fs::rename(folder.join(put), self.data(node)).expect("it was kept");
         }
-        self.start_again(node);
+        self.nodes[node].spawn();
     }
 
     fn readiness(&self, node: usize) -> (u16, String) {

@@ -2,6 +2,7 @@
 
 use std::time::Duration;
 
+use mortarmq_testbed::cluster::Addresses;
 use rustix::process::Signal;
 use serde_json::json;
 
@@ -16,45 +17,47 @@ use crate::support::{Done, run, wait_for};
 /// Goes from one node to three, five and three, and then replaces a dead one, with a SIGKILL in each step. Returns the longest
 /// wait for a confirmation.
 fn grow_and_shrink() -> Duration {
-    let mut machines = Machines::new();
+    let mut machines = Machines::idle();
     std::fs::rename(released::unpack(machines.folder.path()), machines.data(0)).expect("it was unpacked");
-    machines.start(0, &[], false);
+    machines.launch(&[0], &[], false);
     machines.wait_until_ready(&[0]);
     let (old_messages, load) = (machines.rows(&["peek", "orders"]), Load::start(&machines));
 
     machines.configure(0, &[0, 1, 2], true);
-    machines.nodes[&0].signal(Signal::HUP);
-    [1, 2].into_iter().for_each(|node| machines.start(node, &[0, 1, 2], true));
+    machines.nodes[0].signal(Signal::HUP);
+    machines.launch(&[1, 2], &[0, 1, 2], true);
     [1, 2].into_iter().for_each(|node| machines.wait_until_unready(node, "mortarmq members add"));
     let change = |machines: &mut Machines, args: &[&str], voters: &[usize]| {
         machines.rows(&[&["members"], args, &["--no-wait"]].concat());
         std::thread::sleep(Duration::from_millis(load.confirmed() % 400));
-        machines.restart(machines.leader());
+        machines.crash_leader();
         machines.wait_for_voters(voters);
         load.go_on();
     };
     change(&mut machines, &["add", "1", "2"], &[0, 1, 2]);
 
     // The configurations of the first three nodes never list the others.
-    [3, 4].into_iter().for_each(|node| machines.start(node, &[2, node], true));
-    let ([peer_3, client_3, _], [peer_4, client_4, _]) = (machines.addresses[3].clone(), machines.addresses[4].clone());
+    machines.launch(&[3], &[2, 3], true);
+    machines.launch(&[4], &[2, 4], true);
+    let Addresses { peer: peer_3, client: client_3, .. } = machines.nodes[3].listen.clone();
+    let Addresses { peer: peer_4, client: client_4, .. } = machines.nodes[4].listen.clone();
     let add = ["add", "3", "4", "--peer", &peer_3, "--peer", &peer_4, "--client", &client_3, "--client", &client_4];
     change(&mut machines, &add, &[0, 1, 2, 3, 4]);
 
     change(&mut machines, &["remove", "0", "1"], &[2, 3, 4]);
     for node in [0, 1] {
         machines.wait_until_unready(node, "this node was removed");
-        machines.nodes.remove(&node);
+        machines.kill(&[node]);
         assert_eq!(run(&["verify", machines.data(node).to_str().expect("text")]).code, Some(0));
     }
 
-    machines.nodes.remove(&2);
-    machines.start(5, &[3, 5], true);
+    machines.kill(&[2]);
+    machines.launch(&[5], &[3, 5], true);
     load.go_on();
-    let [peer, client, _] = &machines.addresses[5];
+    let Addresses { peer, client, .. } = &machines.nodes[5].listen;
     machines.rows(&["members", "replace", "2", "5", "--peer", peer, "--client", client]);
     machines.wait_for_voters(&[3, 4, 5]);
-    machines.nodes.remove(&machines.leader());
+    machines.kill(&[machines.leader()]);
     load.go_on();
     assert_eq!(machines.rows(&["peek", "orders"]), old_messages);
     load.check(&machines)
@@ -86,7 +89,7 @@ fn wait_until_down(machines: &Machines, node: usize) {
 #[test]
 fn p12_a_change_that_would_lose_the_majority_or_is_unwise_is_refused_with_its_reason() {
     let mut machines = Machines::founded_by(&[0, 1, 2]);
-    let [peer, client, _] = machines.addresses[3].clone();
+    let Addresses { peer, client, .. } = machines.nodes[3].listen.clone();
     let members = |args: &[&str]| machines.run(&[&["members"], args].concat());
     assert_refused(&members(&["remove", "2"]), "only 2 of 3 nodes would be left");
     assert_refused(&members(&["remove", "0", "1", "2", "--force"]), "no node would be left");
@@ -96,13 +99,13 @@ fn p12_a_change_that_would_lose_the_majority_or_is_unwise_is_refused_with_its_re
     assert_refused(&members(&["add", "3", "--peer", "a\u{1b}[2J:1", "--client", &client]), r#"address "a\u{1b}[2J:1""#);
     assert_refused(&members(&["add", "1", "--peer", &peer]), "node 1 is already in the cluster");
     assert_refused(
-        &members(&["replace", "2", "3", "--peer", &machines.addresses[0][0], "--client", &client]),
+        &members(&["replace", "2", "3", "--peer", &machines.nodes[0].listen.peer, "--client", &client]),
         "same address",
     );
 
     let leader = machines.leader();
     let (down, other) = ((leader + 1) % 3, ((leader + 2) % 3).to_string());
-    machines.nodes.remove(&down);
+    machines.kill(&[down]);
     wait_until_down(&machines, down);
     let lost =
         format!("would lose its majority: 2 of 2 nodes must be up to date, and these are down or behind: node {down}");
@@ -114,7 +117,7 @@ fn p12_a_change_that_would_lose_the_majority_or_is_unwise_is_refused_with_its_re
 #[test]
 fn the_runbook_gives_up_a_replacement_whose_new_node_never_starts() {
     let machines = Machines::founded_by(&[0, 1, 2]);
-    let [peer, client, _] = &machines.addresses[5];
+    let Addresses { peer, client, .. } = &machines.nodes[5].listen;
     machines.rows(&["members", "replace", "2", "5", "--peer", peer, "--client", client, "--no-wait"]);
     assert!(machines.run(&["members", "list"]).stderr.contains("waiting for the node"));
     for command in runbook_commands("RB-7-change-stalls") {
@@ -145,7 +148,7 @@ fn the_routes_of_work_queue_tools_remove_nodes_and_cancel_a_removal() {
     assert_eq!(http.get("/v1/cluster/moves").expect(200).json(), json!({"moves": []}));
 
     // A replacement that never starts keeps the old node in place, until the operator takes both back.
-    let add = json!({"add": [{"id": 3, "peer": machines.addresses[3][0], "client": "c:1"}], "remove": [first]});
+    let add = json!({"add": [{"id": 3, "peer": machines.nodes[3].listen.peer, "client": "c:1"}], "remove": [first]});
     http.post("/v1/cluster/members", add).expect(200);
     assert_eq!(http.get("/v1/cluster/members").expect(200).json()["members"][first]["draining"], true);
     http.delete(&route(first, "decommission")).expect(204);
@@ -163,11 +166,11 @@ fn the_routes_of_work_queue_tools_remove_nodes_and_cancel_a_removal() {
     http.delete(&route(first, "decommission")).expect_refused(409, "already removed");
 
     // The id returns with an empty directory, and then a dead node is forgotten.
-    machines.nodes.remove(&first);
+    machines.kill(&[first]);
     std::fs::remove_dir_all(machines.data(first)).expect("it is there");
-    machines.restart(first);
+    machines.nodes[first].spawn();
     machines.rows(&["members", "add", &first.to_string()]);
-    machines.nodes.remove(&second);
+    machines.kill(&[second]);
     wait_until_down(&machines, second);
     let forgotten = http.post(&route(second, "forget?force=true"), json!({})).expect(200).json();
     assert_eq!(forgotten, json!({"id": second.to_string(), "voter": true}));
@@ -177,50 +180,53 @@ fn the_routes_of_work_queue_tools_remove_nodes_and_cancel_a_removal() {
 
 #[test]
 fn a_node_that_missed_changes_finds_the_new_nodes_over_tls_and_one_can_move_or_lose_its_disk() {
-    let mut machines = Machines::new();
-    machines.flags = Ca::new().issue(machines.folder.path(), "node");
-    (0..3).for_each(|node| machines.start(node, &[0, 1, 2], false));
+    let mut machines = Machines::idle();
+    let tls = Ca::new().issue(machines.folder.path(), "node");
+    for node in &mut machines.nodes {
+        node.flags.extend(tls.clone());
+    }
+    machines.launch(&[0, 1, 2], &[0, 1, 2], false);
     machines.wait_until_ready(&[0, 1, 2]);
-    machines.nodes[&0].rows(&["topics", "create", "orders"]);
-    machines.nodes[&0].rows(&["pub", "orders", "first"]);
-    machines.nodes.remove(&0);
-    [3, 4].into_iter().for_each(|node| machines.start(node, &[1, 2, 3, 4], true));
+    machines.nodes[0].rows(&["topics", "create", "orders"]);
+    machines.nodes[0].rows(&["pub", "orders", "first"]);
+    machines.kill(&[0]);
+    machines.launch(&[3, 4], &[1, 2, 3, 4], true);
     machines.configure(1, &[0, 1, 2, 3, 4], true);
-    machines.restart(1);
+    machines.nodes[1].spawn();
     machines.wait_until_ready(&[1, 2]);
-    machines.nodes[&1].rows(&["members", "add", "3", "4"]);
+    machines.nodes[1].rows(&["members", "add", "3", "4"]);
     machines.rows(&["members", "remove", "1", "2"]);
-    machines.nodes.retain(|node, _| *node > 2);
+    machines.kill(&[1, 2]);
 
     // Node 0 knows only nodes that are gone.
-    machines.restart(0);
+    machines.nodes[0].spawn();
     machines.wait_until_ready(&[0]);
-    machines.addresses[3][0] = machines.addresses[5][0].clone();
-    machines.rows(&["members", "address", "3", "--peer", &machines.addresses[3][0]]);
-    machines.start(3, &[3, 4], true);
+    machines.nodes[3].listen.peer = machines.nodes[5].listen.peer.clone();
+    machines.rows(&["members", "address", "3", "--peer", &machines.nodes[3].listen.peer]);
+    machines.launch(&[3], &[3, 4], true);
     machines.wait_until_ready(&[0, 3, 4]);
 
-    machines.nodes.remove(&4);
+    machines.kill(&[4]);
     std::fs::remove_dir_all(machines.data(4)).expect("it is there");
-    machines.start(4, &[0, 4], false);
+    machines.launch(&[4], &[0, 4], false);
     wait_for(LONG, || (machines.run(&["members", "readmit", "4"]).code == Some(0)).then_some(()));
     machines.wait_for_voters(&[0, 3, 4]);
-    let tls = std::mem::take(&mut machines.flags);
-    machines.start(4, &[], false);
-    wait_for(LONG, || machines.nodes[&4].log_since_start().contains("set peers and peer_secret").then_some(()));
-    machines.flags = tls;
-    machines.start(4, &[0, 4], true);
+    machines.nodes[4].flags.retain(|flag| !tls.contains(flag));
+    machines.launch(&[4], &[], false);
+    wait_for(LONG, || machines.nodes[4].log_since_start().contains("set peers and peer_secret").then_some(()));
+    machines.nodes[4].flags.extend(tls.clone());
+    machines.launch(&[4], &[0, 4], true);
     machines.wait_until_ready(&[0, 3, 4]);
 
     // The last node of a cluster runs without peers, whatever has become of its copy of the node table.
     let remove = ["members", "remove", "0", "3", "--force"];
-    wait_for(LONG, || (machines.nodes[&4].run(&remove).code == Some(0)).then_some(()));
-    machines.nodes.retain(|node, _| *node == 4);
+    wait_for(LONG, || (machines.nodes[4].run(&remove).code == Some(0)).then_some(()));
+    machines.kill(&[0, 3]);
     machines.wait_for_voters(&[4]);
-    machines.flags.clear();
-    machines.nodes.clear();
+    machines.nodes[4].flags.retain(|flag| !tls.contains(flag));
+    machines.kill(&[4]);
     std::fs::write(machines.data(4).join("nodes"), "damaged").expect("written");
-    machines.start(4, &[], false);
+    machines.launch(&[4], &[], false);
     machines.wait_until_ready(&[4]);
     assert!(machines.rows(&["peek", "orders"]).ends_with("\tfirst\n"));
 }
@@ -230,14 +236,14 @@ fn rule_10_a_configuration_that_does_not_fit_the_members_is_rejected() {
     let mut machines = Machines::founded_by(&[0, 1, 2]);
     let reload = |peers: &[usize], join, cause: &str| {
         machines.configure(0, peers, join);
-        machines.nodes[&0].signal(Signal::HUP);
-        wait_for(LONG, || machines.nodes[&0].log_since_start().contains(cause).then_some(()));
+        machines.nodes[0].signal(Signal::HUP);
+        wait_for(LONG, || machines.nodes[0].log_since_start().contains(cause).then_some(()));
     };
     reload(&[0, 1, 2, 3], false, "set join = true");
     reload(&[0, 1, 3], true, "node 2 is in this cluster but not in peers");
     let mut start = |peers: &[usize], join, cause: &str| {
-        machines.start(0, peers, join);
-        let node = machines.nodes.get_mut(&0).expect("it was started");
+        machines.launch(&[0], peers, join);
+        let node = &mut machines.nodes[0];
         assert!(node.wait_for_end() == Some(1) && node.log_since_start().contains(cause), "{}", node.log_since_start());
     };
     start(&[0, 1, 3], true, "node 2 is in this cluster but not in peers");
@@ -245,6 +251,6 @@ fn rule_10_a_configuration_that_does_not_fit_the_members_is_rejected() {
     start(&[], false, "also needs peers");
 
     // Nodes that are to join never found a cluster of their own.
-    [3, 4].into_iter().for_each(|node| machines.start(node, &[3, 4], true));
+    machines.launch(&[3, 4], &[3, 4], true);
     machines.wait_until_unready(3, "node 4 (not ready yet): this node can only join a running cluster");
 }

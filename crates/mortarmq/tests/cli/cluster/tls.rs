@@ -5,8 +5,8 @@ use std::path::{Path, PathBuf};
 use mortarmq_client::ConsumerOptions;
 use rcgen::{BasicConstraints, CertificateParams, DnType, IsCa, Issuer, KeyPair};
 
-use super::{Cluster, LONG, SECRET, others, publish, take};
-use crate::support::{self, Broker, wait_for};
+use super::{Cluster, LONG, others, publish, take};
+use crate::support::{self, Broker, SECRET, wait_for};
 
 /// A CA with its private key, for issuing test certificates.
 pub(super) struct Ca {
@@ -44,21 +44,29 @@ impl Ca {
     }
 }
 
-/// Restarts a node with different TLS files, without waiting for it.
+/// Starts three nodes with certificates from `ca`.
+fn start_over_tls(ca: &Ca, flags: &[&str]) -> Cluster {
+    let mut cluster = Cluster::new(3, flags);
+    for (id, node) in cluster.nodes.iter_mut().enumerate() {
+        node.flags.extend(ca.issue(cluster.folder.path(), &format!("node{id}")));
+    }
+    cluster.start_all();
+    cluster
+}
+
+/// Restarts a node once with different TLS files, without waiting for it.
 fn start_again(cluster: &mut Cluster, node: usize, tls: Vec<String>) {
-    let former = std::mem::replace(&mut cluster.tls[node], tls);
-    let flags = cluster.flags(node, SECRET);
-    let flags: Vec<&str> = flags.iter().map(String::as_str).collect();
-    cluster.nodes[node].kill();
-    cluster.nodes[node].spawn_again_with(&flags);
-    cluster.tls[node] = former;
+    let node = &mut cluster.nodes[node];
+    let former = node.flags.clone();
+    node.spawn_again_with(&tls.iter().map(String::as_str).collect::<Vec<_>>());
+    node.flags = former;
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn p1_p6_p12_over_tls_nothing_is_lost_and_any_node_serves_whoever_leads() {
     let ca = Ca::new();
-    let mut cluster = Cluster::start_over_tls(|folder, node| ca.issue(folder, node));
-    assert!(cluster.nodes[0].banner.iter().any(|line| line.ends_with("(nodes 0, 1, 2, over TLS)")));
+    let mut cluster = start_over_tls(&ca, &[]);
+    assert!(cluster.nodes[0].banner().iter().any(|line| line.ends_with("(nodes 0, 1, 2, over TLS)")));
     let leader = cluster.leader();
     let client = cluster.client_of(&others(leader)).await;
     client.declare_topic("orders", Default::default()).await.expect("a majority is up");
@@ -86,13 +94,13 @@ async fn p1_p6_p12_over_tls_nothing_is_lost_and_any_node_serves_whoever_leads() 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn p1_a_node_that_was_away_catches_up_by_files_over_tls() {
     let ca = Ca::new();
-    super::catches_up_by_files(Cluster::begin(super::SMALL_FILES, |folder, node| ca.issue(folder, node))).await;
+    super::catches_up_by_files(start_over_tls(&ca, super::SMALL_FILES)).await;
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_node_of_another_ca_or_without_tls_stays_out_and_both_sides_say_what_to_do() {
     let (ca, other) = (Ca::new(), Ca::new());
-    let mut cluster = Cluster::start_over_tls(|folder, node| ca.issue(folder, node));
+    let mut cluster = start_over_tls(&ca, &[]);
     let client = cluster.client().await;
     client.declare_topic("orders", Default::default()).await.expect("a majority is up");
     let leader = cluster.leader();
@@ -130,10 +138,11 @@ async fn a_node_of_another_ca_or_without_tls_stays_out_and_both_sides_say_what_t
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn nodes_take_a_new_ca_one_after_the_other_and_publishes_go_on() {
     let (ca, next) = (Ca::new(), Ca::new());
-    let mut cluster = Cluster::start_over_tls(|folder, node| ca.issue(folder, node));
+    let mut cluster = start_over_tls(&ca, &[]);
     let client = cluster.client().await;
     client.declare_topic("orders", Default::default()).await.expect("a majority is up");
     let folder = cluster.folder.path().to_owned();
+    let ca_file = |node: usize| folder.join(format!("node{node}-ca.pem"));
     let reload = |cluster: &Cluster, node: usize, times: usize| {
         cluster.nodes[node].signal(rustix::process::Signal::HUP);
         let read = || cluster.nodes[node].log_since_start().matches("reloaded certificates and keys").count() == times;
@@ -143,18 +152,18 @@ async fn nodes_take_a_new_ca_one_after_the_other_and_publishes_go_on() {
     let pem = |ca: &Ca| ca.params.self_signed(&ca.key).expect("signed").pem();
     let (new, both) = (pem(&next), [pem(&ca), pem(&next)].concat());
     for node in 0..3 {
-        std::fs::write(&cluster.tls[node][5], &both).expect("written");
+        std::fs::write(ca_file(node), &both).expect("written");
         reload(&cluster, node, 1);
     }
     publish(&client, 0, 10).await;
     for node in 0..3 {
         next.issue(&folder, &format!("node{node}"));
-        std::fs::write(&cluster.tls[node][5], &both).expect("written");
+        std::fs::write(ca_file(node), &both).expect("written");
         reload(&cluster, node, 2);
     }
     publish(&client, 10, 10).await;
     for node in 0..3 {
-        std::fs::write(&cluster.tls[node][5], &new).expect("written");
+        std::fs::write(ca_file(node), &new).expect("written");
         reload(&cluster, node, 3);
     }
     // New links use the new CA.
@@ -202,11 +211,14 @@ fn what_init_writes_for_three_machines_is_a_cluster_over_tls() {
                 "--disk-reserve-bytes",
                 "0",
             ];
-            Broker::spawn_in(&at, &at.join("data"), &flags)
+            let mut broker = Broker::new(&at.join("data"), &flags);
+            broker.set_prelude(&format!("cd '{}'", at.display()));
+            broker.spawn();
+            broker
         })
         .collect();
     nodes.iter_mut().for_each(Broker::wait_until_ready);
-    assert!(nodes.iter().all(|node| node.banner.iter().any(|line| line.ends_with("over TLS)"))));
+    assert!(nodes.iter().all(|node| node.banner().iter().any(|line| line.ends_with("over TLS)"))));
     let (ca, token) = (path("node0/mortarmq-ca.pem"), printed(&done.stdout, "admin").to_owned());
     let ask = |node: &Broker, args: &[&str]| {
         let admin = node.admin_addr.trim_start_matches("https://");

@@ -6,8 +6,8 @@ use crate::support::{Broker, Done, run, run_with};
 
 /// Runs the banner's `curl` commands in a shell and asserts that the message arrives. `password` answers curl's prompt.
 fn assert_commands_work(broker: &Broker, token: &str, password: &str) {
-    let commands: Vec<_> = broker.banner.iter().filter(|line| line.starts_with("  curl ")).collect();
-    assert_eq!(commands.len(), 3, "{:?}", broker.banner);
+    let commands: Vec<_> = broker.banner().iter().filter(|line| line.starts_with("  curl ")).collect();
+    assert_eq!(commands.len(), 3, "{:?}", broker.banner());
     let mut printed = String::new();
     for command in commands {
         assert!([token, password].iter().all(|secret| secret.is_empty() || !command.contains(secret)), "{command}");

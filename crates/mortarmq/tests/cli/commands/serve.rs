@@ -7,9 +7,10 @@ use std::path::Path;
 use std::process::{Child, Command, Stdio};
 use std::time::Duration;
 
+use mortarmq_testbed::cluster::Reservation;
 use rustix::process::{Pid, Signal, kill_process};
 
-use crate::support::{Broker, Done, free_port, mortarmq, ports, run, run_with};
+use crate::support::{Broker, Done, free_port, mortarmq, run, run_with};
 
 /// A process that is stopped with SIGTERM on drop, and the lines that it printed before `ready`.
 struct Started(Child, String);
@@ -92,7 +93,9 @@ fn the_files_of_init_can_be_moved_and_the_health_check_needs_no_ca() {
 fn an_anonymous_node_warns_and_serves_any_host() {
     let folder = tempfile::tempdir().unwrap();
     let broker = Broker::start_with(&folder.path().join("data"), &["--allow-anonymous"]);
-    assert!(broker.log_since_start().contains("NO AUTHENTICATION") && broker.banner.concat().contains("OPEN: anyone"));
+    assert!(
+        broker.log_since_start().contains("NO AUTHENTICATION") && broker.banner().concat().contains("OPEN: anyone")
+    );
     let (mut stream, mut response) = (TcpStream::connect(&broker.http_addr["http://".len()..]).unwrap(), String::new());
     stream.write_all(b"GET /v1/topics HTTP/1.1\r\nHost: queue.example\r\nConnection: close\r\n\r\n").unwrap();
     stream.read_to_string(&mut response).unwrap();
@@ -115,9 +118,10 @@ fn init_gives_nodes_on_one_machine_their_own_addresses() {
 #[test]
 fn a_local_cluster_survives_a_killed_node_and_keeps_its_data() {
     let folder = tempfile::tempdir().unwrap();
+    let mut ports = Reservation::default();
     let offsets = || (0..3).flat_map(|node| 100 * node..100 * node + 4).skip(1);
     let port =
-        std::iter::repeat_with(free_port).find(|port| offsets().all(|offset| ports::try_claim(port + offset))).unwrap();
+        std::iter::repeat_with(free_port).find(|port| offsets().all(|offset| ports.try_claim(port + offset))).unwrap();
     let start = || {
         Started::of(
             mortarmq().args(["local-cluster", "-p", &port.to_string()]).current_dir(&folder).stderr(Stdio::piped()),

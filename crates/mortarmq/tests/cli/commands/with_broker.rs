@@ -21,7 +21,7 @@ fn columns(row: &str) -> Vec<&str> {
 fn serve_says_what_it_found_and_where_it_listens() {
     let (_folder, mut broker) = broker();
     assert_eq!(broker.found, "new");
-    let banner = broker.banner.join("\n");
+    let banner = broker.banner().join("\n");
     for part in [
         env!("CARGO_PKG_VERSION"),
         "node 0",

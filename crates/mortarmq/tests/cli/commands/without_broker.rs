@@ -1,12 +1,14 @@
 //! Tests that need no broker: arguments, exit codes, errors for an unreachable broker, and the error registry.
 
+use mortarmq_testbed::cluster::Reservation;
+
 use crate::support::{free_port, run};
 
 #[test]
 fn a_port_for_a_node_is_given_once_though_nobody_listens_on_it_and_not_at_all_when_somebody_does() {
-    assert!(!crate::support::ports::try_claim(free_port()));
+    assert!(!Reservation::default().try_claim(free_port()));
     let listener = std::net::TcpListener::bind("127.0.0.1:0").expect("a free port");
-    assert!(!crate::support::ports::try_claim(listener.local_addr().expect("bound").port()));
+    assert!(!Reservation::default().try_claim(listener.local_addr().expect("bound").port()));
 }
 
 #[test]

@@ -6,11 +6,11 @@ use serde_json::json;
 
 use super::client::{Api, column, handle, read_response};
 use super::let_requests_park;
-use super::nodes::Nodes;
+use crate::support::Cluster;
 
 #[test]
 fn only_health_checks_work_without_credentials() {
-    let node = Nodes::secured(1, &[]);
+    let node = Cluster::secured(1, &[]);
     let anonymous = node.apis[0].without("authorization").without("x-narad-client");
     assert_eq!(anonymous.get("/healthz").expect(200).json()["status"], "ok");
     assert_eq!(anonymous.get("/readyz").expect(200).json()["status"], "ready");
@@ -28,7 +28,7 @@ fn only_health_checks_work_without_credentials() {
 
 #[test]
 fn five_wrong_passwords_throttle_only_that_name_whether_or_not_it_exists() {
-    let node = Nodes::secured(1, &[]);
+    let node = Cluster::secured(1, &[]);
     let admin = &node.apis[0];
     let [_, bob] = ["anna", "bob"].map(|name| admin.create_user(name, json!([])));
     for name in ["anna", "nobody"] {
@@ -44,8 +44,8 @@ fn five_wrong_passwords_throttle_only_that_name_whether_or_not_it_exists() {
 
 #[test]
 fn without_credentials_only_loopback_and_listed_hosts_are_served() {
-    let (node, api) = Nodes::single_with(&["--http-allowed-hosts", r#"["queue.example"]"#]);
-    for api in [api, Api::new(&node.brokers[0].admin_addr)] {
+    let (node, api) = Cluster::single_with(&["--http-allowed-hosts", r#"["queue.example"]"#]);
+    for api in [api, Api::new(&node.nodes[0].admin_addr)] {
         let foreign = api.with("host", "rebound.example:7190");
         for path in ["/v1/topics", "/metrics", "/unknown"] {
             foreign.get(path).expect_refused(403, "http_allowed_hosts");
@@ -57,12 +57,12 @@ fn without_credentials_only_loopback_and_listed_hosts_are_served() {
             api.with("host", host).get("/v1/topics/orders").expect(404);
         }
     }
-    Nodes::secured(1, &[]).apis[0].with("host", "any.example").get("/v1/topics").expect(200);
+    Cluster::secured(1, &[]).apis[0].with("host", "any.example").get("/v1/topics").expect(200);
 }
 
 #[test]
 fn a_trace_shows_error_text_only_to_callers_that_may_consume() {
-    let node = Nodes::secured(1, &[]);
+    let node = Cluster::secured(1, &[]);
     let admin = &node.apis[0];
     let orders = admin.create("orders", json!({"partitions": 1}));
     orders.fill(1);
@@ -80,7 +80,7 @@ fn a_trace_shows_error_text_only_to_callers_that_may_consume() {
 
 #[test]
 fn a_deleted_user_cannot_finish_a_waiting_consume_or_a_slow_produce() {
-    let node = Nodes::secured(1, &[]);
+    let node = Cluster::secured(1, &[]);
     let admin = &node.apis[0];
     let orders = admin.create("orders", json!({}));
     let grants = ["produce", "consume"].map(|action| json!({"action": action, "patterns": ["*"]}));
@@ -144,7 +144,7 @@ const PERMISSIONS: &[Permission] = &[
 
 #[test]
 fn each_route_requires_its_grant_or_ownership() {
-    let node = Nodes::secured(1, &[]);
+    let node = Cluster::secured(1, &[]);
     let root = &node.apis[0];
     let grant = |action: &str, pattern: &str| json!({"action": action, "patterns": [pattern]});
     let users = [
@@ -204,7 +204,7 @@ const GUARD_CASES: &[GuardCase] = &[
 fn the_cross_site_guard_refuses_what_a_web_page_could_send() {
     let modes: [&[&str]; 3] = [&["--http-cross-site-guard", "strict"], &[], &["--http-cross-site-guard", "browser"]];
     for (mode, flags) in modes.into_iter().enumerate() {
-        let (_node, api) = Nodes::single_with(flags);
+        let (_node, api) = Cluster::single_with(flags);
         let orders = api.create("orders", json!({}));
         orders.fill(GUARD_CASES.len() as u64);
         let bare = api.without("x-narad-client");

@@ -6,7 +6,7 @@ use serde_json::{Value, json};
 
 use super::assert_elapsed_at_least;
 use super::client::{Topic, assert_fields, column, handle, sorted_payloads};
-use super::nodes::Nodes;
+use crate::support::Cluster;
 
 /// Asserts that the handle of `message` can no longer ack, extend or nack, and is not reported as acked.
 #[track_caller]
@@ -20,7 +20,7 @@ fn assert_stale(topic: &Topic, message: &Value) {
 
 #[test]
 fn p6_an_ack_is_final_and_its_repetition_says_so() {
-    let (_node, api) = Nodes::single();
+    let (_node, api) = Cluster::single();
     let orders = api.create("orders", json!({"partitions": 1}));
     orders.fill(4);
     let leased = orders.take_batch("max=4");
@@ -36,7 +36,7 @@ fn p6_an_ack_is_final_and_its_repetition_says_so() {
 
 #[test]
 fn a_handle_settles_only_the_lease_that_it_names() {
-    let (_node, api) = Nodes::single();
+    let (_node, api) = Cluster::single();
     let [orders, other] = ["orders", "other"].map(|name| api.create(name, json!({"partitions": 1})));
     orders.fill(2);
     other.fill(1);
@@ -52,7 +52,7 @@ fn a_handle_settles_only_the_lease_that_it_names() {
 
 #[test]
 fn p7_an_expired_lease_is_redelivered_under_a_new_handle() {
-    let (_node, api) = Nodes::single();
+    let (_node, api) = Cluster::single();
     let [untouched, orders] =
         ["untouched", "orders"].map(|name| api.create(name, json!({"visibility_timeout_ms": 1000})));
     untouched.fill(1);
@@ -72,7 +72,7 @@ fn p7_an_expired_lease_is_redelivered_under_a_new_handle() {
 
 #[test]
 fn extend_restarts_the_lease_and_keeps_the_handle() {
-    let (_node, api) = Nodes::single();
+    let (_node, api) = Cluster::single();
     let orders = api.create("orders", json!({"visibility_timeout_ms": 2400}));
     orders.fill(2);
     let (kept, abandoned) = (orders.take(""), orders.take(""));
@@ -90,7 +90,7 @@ fn extend_restarts_the_lease_and_keeps_the_handle() {
 
 #[test]
 fn lease_ms_sets_the_length_of_one_lease() {
-    let (_node, api) = Nodes::single();
+    let (_node, api) = Cluster::single();
     let orders = api.create("orders", json!({}));
     orders.fill(1);
     assert_eq!(orders.take("lease_ms=0")["attempt"], 1);
@@ -110,7 +110,7 @@ fn lease_ms_sets_the_length_of_one_lease() {
 
 #[test]
 fn a_nack_counts_an_attempt_and_a_release_does_not() {
-    let (_node, api) = Nodes::single();
+    let (_node, api) = Cluster::single();
     let orders = api.create("orders", json!({"partitions": 1}));
     orders.fill(2);
     let mut message = orders.take("");
@@ -135,7 +135,7 @@ fn a_nack_counts_an_attempt_and_a_release_does_not() {
 
 #[test]
 fn a_nack_with_a_delay_hides_the_message_for_that_long() {
-    let (_node, api) = Nodes::single();
+    let (_node, api) = Cluster::single();
     let orders = api.create("orders", json!({}));
     orders.fill(1);
     let mut message = orders.take("");
@@ -149,7 +149,7 @@ fn a_nack_with_a_delay_hides_the_message_for_that_long() {
 
 #[test]
 fn a_batch_ack_has_one_result_per_handle_in_order() {
-    let (_node, api) = Nodes::single();
+    let (_node, api) = Cluster::single();
     let orders = api.create("orders", json!({}));
     orders.fill(3);
     let leased = orders.take_batch("max=3");
@@ -175,7 +175,7 @@ fn a_batch_ack_has_one_result_per_handle_in_order() {
 
 #[test]
 fn dead_letters_can_be_consumed_replayed_and_redriven() {
-    let (_node, api) = Nodes::single();
+    let (_node, api) = Cluster::single();
     let orders = api.create("orders", json!({"partitions": 1, "max_attempts": 2}));
     orders.fill(2);
     for attempt in 1..=2 {

@@ -7,11 +7,11 @@ use serde_json::json;
 
 use super::MIB;
 use super::client::{assert_fields, column, handle, read_response};
-use super::nodes::Nodes;
+use crate::support::Cluster;
 
 #[test]
 fn json_bodies_are_strict_on_every_route() {
-    let (_node, api) = Nodes::single();
+    let (_node, api) = Cluster::single();
     let orders = api.create("orders", json!({"partitions": 1}));
     api.create("audit", json!({}));
     api.create_user("anna", json!([]));
@@ -61,7 +61,7 @@ fn json_bodies_are_strict_on_every_route() {
 
 #[test]
 fn an_invalid_setting_creates_no_topic() {
-    let (_node, api) = Nodes::single();
+    let (_node, api) = Cluster::single();
     for (field, value) in [
         ("partitions", json!(-1)),
         ("partitions", json!(1025)),
@@ -84,7 +84,7 @@ fn an_invalid_setting_creates_no_topic() {
 
 #[test]
 fn an_invalid_produce_stores_nothing() {
-    let (_node, api) = Nodes::single();
+    let (_node, api) = Cluster::single();
     let orders = api.create("orders", json!({"max_message_bytes": 100}));
     orders.produce("", "").expect_refused(400, "message required");
     orders.produce("", "x".repeat(101)).expect(413);
@@ -115,7 +115,7 @@ fn an_invalid_produce_stores_nothing() {
 
 #[test]
 fn an_invalid_consume_or_ack_changes_no_lease() {
-    let (_node, api) = Nodes::single();
+    let (_node, api) = Cluster::single();
     let orders = api.create("orders", json!({"partitions": 1}));
     orders.fill(2);
     let message = orders.take("");
@@ -156,7 +156,7 @@ fn an_invalid_consume_or_ack_changes_no_lease() {
 
 #[test]
 fn an_invalid_path_method_parameter_or_header_block_is_refused() {
-    let (_node, api) = Nodes::single();
+    let (_node, api) = Cluster::single();
     let orders = api.create("orders", json!({}));
     for limit in ["0", "-1", "x"] {
         api.get(&format!("/v1/topics?limit={limit}")).expect_refused(400, "limit");

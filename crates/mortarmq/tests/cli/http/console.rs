@@ -4,13 +4,12 @@ use serde_json::{Value, json};
 
 use super::LONG;
 use super::client::{Api, assert_fields};
-use super::nodes::Nodes;
-use crate::support::wait_for;
+use crate::support::{Cluster, wait_for};
 
 #[test]
 fn the_admin_listener_serves_the_files_to_anyone_and_no_data() {
-    let node = Nodes::secured(1, &[]);
-    let anonymous = Api::new(&node.brokers[0].admin_addr);
+    let node = Cluster::secured(1, &[]);
+    let anonymous = Api::new(&node.nodes[0].admin_addr);
     let files = [
         ("/", "text/html"),
         ("/console/main.js", "text/javascript"),
@@ -35,9 +34,9 @@ fn the_admin_listener_serves_the_files_to_anyone_and_no_data() {
 #[test]
 fn whoami_names_the_caller_and_its_grants() {
     let whoami = |api: &Api| api.get("/v1/whoami").expect(200).json();
-    let (_open, api) = Nodes::single();
+    let (_open, api) = Cluster::single();
     assert_eq!(whoami(&api), json!({"name": null, "admin": true, "grants": []}));
-    let node = Nodes::secured(1, &[]);
+    let node = Cluster::secured(1, &[]);
     let grants = json!([{"action": "consume", "patterns": ["orders*"]}]);
     let shop = node.apis[0].create_user("shop", grants.clone());
     assert_eq!(whoami(&shop), json!({"name": "shop", "admin": false, "grants": grants}));
@@ -46,7 +45,7 @@ fn whoami_names_the_caller_and_its_grants() {
 
 #[test]
 fn a_preview_cuts_each_payload_and_gives_its_size() {
-    let (_node, api) = Nodes::single();
+    let (_node, api) = Cluster::single();
     let topic = api.create("orders", json!({"partitions": 1}));
     topic.produce("", "123456").expect(202);
     topic.settle(&topic.take(""), "settle=dead").expect(204);
@@ -62,7 +61,7 @@ fn a_preview_cuts_each_payload_and_gives_its_size() {
 
 #[test]
 fn a_group_has_the_age_of_its_oldest_message_and_lease() {
-    let (_node, api) = Nodes::single();
+    let (_node, api) = Cluster::single();
     let topic = api.create("orders", json!({"partitions": 1}));
     let ages = || {
         let group = topic.get("/groups/default").expect(200).json();
@@ -76,7 +75,7 @@ fn a_group_has_the_age_of_its_oldest_message_and_lease() {
 
 #[test]
 fn a_follower_knows_the_disk_of_every_node_that_is_up() {
-    let mut cluster = Nodes::start(3, &[]);
+    let mut cluster = Cluster::serving(3, &[]);
     let [_, follower, other] = cluster.leader_and_followers();
     let api = cluster.apis[follower].clone();
     let disks = || {
@@ -89,6 +88,6 @@ fn a_follower_knows_the_disk_of_every_node_that_is_up() {
         peers.chain([&broker["health"]]).filter(is_plausible).count()
     };
     wait_for(LONG, || (disks() == 3).then_some(()));
-    cluster.brokers[other].kill();
+    cluster.nodes[other].kill();
     wait_for(LONG, || (disks() == 2).then_some(()));
 }

@@ -5,8 +5,8 @@ use std::time::{Instant, SystemTime, UNIX_EPOCH};
 use serde_json::{Value, json};
 
 use super::client::{Topic, assert_fields, handle, read_response, sorted_payloads};
-use super::nodes::Nodes;
 use super::{SOON, assert_elapsed_at_least, let_requests_park};
+use crate::support::Cluster;
 
 /// Starts a long poll, runs `event`, and returns the message that the poll receives well before its wait ends.
 fn woken_by(topic: &Topic, event: impl FnOnce()) -> Value {
@@ -21,7 +21,7 @@ fn woken_by(topic: &Topic, event: impl FnOnce()) -> Value {
 
 #[test]
 fn a_message_describes_its_delivery() {
-    let (_node, api) = Nodes::single();
+    let (_node, api) = Cluster::single();
     let orders = api.create("orders", json!({}));
     orders.produce("key=k&partition=1", "7").expect(202);
     api.send("HEAD", "/v1/topics/orders/consume", "").expect(405);
@@ -43,7 +43,7 @@ fn a_message_describes_its_delivery() {
 
 #[test]
 fn wait_is_a_go_duration_and_is_clamped() {
-    let (_node, api) = Nodes::single();
+    let (_node, api) = Cluster::single();
     let orders = api.create("orders", json!({}));
     for wait in ["-1s", "-1h", "0", "", "1ns", "5us", "5%C2%B5s", "5%CE%BCs", "%2B1ms", ".001s", "0h0m0.001s"] {
         let started = Instant::now();
@@ -63,7 +63,7 @@ fn wait_is_a_go_duration_and_is_clamped() {
 
 #[test]
 fn an_empty_poll_ends_at_the_configured_maximum_wait() {
-    let (_node, api) = Nodes::single_with(&["--http-max-wait-ms", "300"]);
+    let (_node, api) = Cluster::single_with(&["--http-max-wait-ms", "300"]);
     let orders = api.create("orders", json!({}));
     let started = Instant::now();
     assert_eq!(orders.consume("wait=1h").expect(204).header("x-narad-wait-clamped"), Some("300ms"));
@@ -73,7 +73,7 @@ fn an_empty_poll_ends_at_the_configured_maximum_wait() {
 
 #[test]
 fn max_returns_a_list_of_what_is_available() {
-    let (_node, api) = Nodes::single();
+    let (_node, api) = Cluster::single();
     let orders = api.create("orders", json!({}));
     orders.consume("max=5").expect(204);
     orders.fill(110);
@@ -90,7 +90,7 @@ fn max_returns_a_list_of_what_is_available() {
 
 #[test]
 fn a_pinned_consume_reads_one_partition_and_an_unpinned_one_visits_all() {
-    let (_node, api) = Nodes::single();
+    let (_node, api) = Cluster::single();
     let orders = api.create("orders", json!({}));
     let messages = (0..60).map(|number| json!({"payload": number, "partition": number % 3}));
     orders.produce_batch(Value::from_iter(messages)).expect(202);
@@ -102,7 +102,7 @@ fn a_pinned_consume_reads_one_partition_and_an_unpinned_one_visits_all() {
 
 #[test]
 fn a_poll_pinned_to_an_empty_partition_does_not_block_other_polls() {
-    let (_node, api) = Nodes::single();
+    let (_node, api) = Cluster::single();
     let orders = api.create("orders", json!({}));
     let pinned = api.open("GET", "/v1/topics/orders/consume?wait=10s&partition=3", 0);
     let message = woken_by(&orders, || drop(orders.produce("partition=0", "1").expect(202)));
@@ -114,7 +114,7 @@ fn a_poll_pinned_to_an_empty_partition_does_not_block_other_polls() {
 
 #[test]
 fn the_in_flight_cap_pauses_a_partition_until_a_slot_is_free() {
-    let (_node, api) = Nodes::single();
+    let (_node, api) = Cluster::single();
     let orders = api.create("orders", json!({"partitions": 1, "max_in_flight_per_partition": 2}));
     orders.fill(5);
     let leased = orders.take_batch("max=5");
@@ -131,7 +131,7 @@ fn the_in_flight_cap_pauses_a_partition_until_a_slot_is_free() {
 
 #[test]
 fn the_acked_ahead_cap_delivers_only_the_oldest_message_but_accepts_every_ack() {
-    let (_node, api) = Nodes::single();
+    let (_node, api) = Cluster::single();
     let orders = api.create("orders", json!({"partitions": 1, "max_acked_ahead_per_partition": 2}));
     orders.fill(6);
     let leased = orders.take_batch("max=4");
@@ -148,7 +148,7 @@ fn the_acked_ahead_cap_delivers_only_the_oldest_message_but_accepts_every_ack() 
 
 #[test]
 fn replay_reads_any_committed_message_and_leases_nothing() {
-    let (_node, api) = Nodes::single();
+    let (_node, api) = Cluster::single();
     let orders = api.create("orders", json!({"partitions": 1}));
     orders.fill(3);
     orders.settle(&orders.take(""), "").expect(204);
@@ -168,7 +168,7 @@ fn replay_reads_any_committed_message_and_leases_nothing() {
 
 #[test]
 fn replay_of_a_message_that_retention_removed_is_410() {
-    let (_node, api) = Nodes::single();
+    let (_node, api) = Cluster::single();
     let orders = api.create("orders", json!({"partitions": 1, "retention_bytes": 1024}));
     orders.fill(500);
     let started = Instant::now();
@@ -182,7 +182,7 @@ fn replay_of_a_message_that_retention_removed_is_410() {
 
 #[test]
 fn a_consumer_that_disconnects_while_waiting_holds_no_message() {
-    let cluster = Nodes::start(3, &[]);
+    let cluster = Cluster::serving(3, &[]);
     let orders = cluster.apis[0].create("orders", json!({}));
     for api in &cluster.apis {
         let polls: Vec<_> = (0..10).map(|_| api.open("GET", "/v1/topics/orders/consume?wait=10s", 0)).collect();

@@ -8,13 +8,12 @@ use rustix::process::Signal;
 use serde_json::{Value, json};
 
 use super::client::{Api, Response, assert_fields, handle, sorted_payloads};
-use super::nodes::Nodes;
 use super::{LONG, in_parallel};
-use crate::support::wait_for;
+use crate::support::{Cluster, wait_for};
 
 #[test]
 fn a_topic_is_usable_at_once_through_any_node() {
-    let cluster = Nodes::start(3, &[]);
+    let cluster = Cluster::serving(3, &[]);
     for round in 0..100 {
         let name = format!("orders-{round}");
         // Alternate the direction, so that every assignment of the three steps to nodes occurs.
@@ -29,7 +28,7 @@ fn a_topic_is_usable_at_once_through_any_node() {
 
 #[test]
 fn a_backlog_is_consumed_after_a_restart_without_a_false_204() {
-    let (mut node, api) = Nodes::single();
+    let (mut node, api) = Cluster::single();
     for signal in [Signal::TERM, Signal::KILL] {
         let name = format!("orders-{}", signal.as_raw());
         let orders = api.create(&name, json!({}));
@@ -37,9 +36,9 @@ fn a_backlog_is_consumed_after_a_restart_without_a_false_204() {
             let message = |number: u64| json!({"payload": number, "key": number.to_string(), "partition": number % 4});
             orders.produce_batch(Value::from_iter((batch * 1000..(batch + 1) * 1000).map(message))).expect(202);
         }
-        node.brokers[0].signal(signal);
-        node.brokers[0].wait_for_end();
-        node.restart(&[0]);
+        node.nodes[0].signal(signal);
+        node.nodes[0].wait_for_end();
+        node.serve(&[0]);
         let first = orders.take("partition=3");
         assert_eq!(first["payload"], 3);
         orders.settle(&first, "").expect(204);
@@ -88,7 +87,7 @@ fn consume_until_crash(api: &Api, confirmed: &Mutex<Confirmed>) {
 
 #[test]
 fn p1_p6_a_crash_under_load_loses_no_202_and_forgets_no_ack() {
-    let (mut node, api) = Nodes::single();
+    let (mut node, api) = Cluster::single();
     let orders = api.create("orders", json!({}));
     let confirmed = Mutex::new(Confirmed::default());
     for round in 0..3 {
@@ -104,10 +103,10 @@ fn p1_p6_a_crash_under_load_loses_no_202_and_forgets_no_ack() {
             while !has_enough_acks() && started.elapsed() < LONG {
                 std::thread::sleep(Duration::from_millis(10));
             }
-            node.brokers[0].kill();
+            node.nodes[0].kill();
         });
         assert!(has_enough_acks(), "the load stalled");
-        node.restart(&[0]);
+        node.serve(&[0]);
     }
     let mut remaining = Vec::new();
     wait_for(LONG, || {
@@ -122,18 +121,18 @@ fn p1_p6_a_crash_under_load_loses_no_202_and_forgets_no_ack() {
 
 #[test]
 fn p5_p6_a_lease_survives_the_death_of_the_leader_and_its_ack_is_final() {
-    let mut cluster = Nodes::start(3, &[]);
+    let mut cluster = Cluster::serving(3, &[]);
     let [leader, first, second] = cluster.leader_and_followers();
     let orders = cluster.apis[leader].create("orders", json!({"visibility_timeout_ms": 4000}));
     orders.fill(2);
     let (acked, abandoned) = (orders.take(""), orders.take(""));
-    cluster.brokers[leader].kill();
+    cluster.nodes[leader].kill();
     let [first, second] = [first, second].map(|node| cluster.apis[node].topic("orders"));
     let details = second.get("").expect(200).json();
     assert_eq!(details["partition_stats"].as_array().map(Vec::len), Some(4), "{details}");
     first.settle(&acked, "").expect(204);
     assert_eq!(second.settle(&acked, "").expect(410).json()["acked"], true);
-    cluster.restart(&[leader]);
+    cluster.serve(&[leader]);
     // The other lease started later, so by the time that it expires the acked message would have returned too.
     assert_fields(&orders.take("wait=10s"), json!({"payload": abandoned["payload"], "cause": "lease_expired"}));
     first.consume("").expect(204);
@@ -150,7 +149,7 @@ fn is_refused(response: Response) -> bool {
 
 #[test]
 fn p2_p12_without_a_majority_writes_fail_and_a_503_changed_nothing() {
-    let mut cluster = Nodes::secured(3, &["--publish-timeout-ms", "1000"]);
+    let mut cluster = Cluster::secured(3, &["--publish-timeout-ms", "1000"]);
     let [leader, first, second] = cluster.leader_and_followers();
     let api = cluster.apis[leader].clone();
     let orders = api.create("orders", json!({}));
@@ -158,8 +157,8 @@ fn p2_p12_without_a_majority_writes_fail_and_a_503_changed_nothing() {
     anna.get("/v1/topics").expect(200);
     orders.fill(1);
     let message = orders.take("lease_ms=600000");
-    cluster.brokers[first].kill();
-    cluster.brokers[second].kill();
+    cluster.nodes[first].kill();
+    cluster.nodes[second].kill();
     // The leader may append these before it notices that it is alone.
     let mut refused = in_parallel(4, |number| is_refused(orders.produce("", number.to_string())));
     wait_for(LONG, || (api.get("/readyz").status == 503).then_some(()));
@@ -175,7 +174,7 @@ fn p2_p12_without_a_majority_writes_fail_and_a_503_changed_nothing() {
     }));
     // The node cannot know whether a user of the catalog still exists.
     wait_for(LONG, || (anna.get("/v1/topics").status == 503).then_some(()));
-    cluster.restart(&[first, second]);
+    cluster.serve(&[first, second]);
     for number in sorted_payloads(&orders.drain("")) {
         assert!(!refused[number as usize], "message {number} got a 503 but was stored");
     }

@@ -3,7 +3,7 @@
 use serde_json::{Value, json};
 
 use super::client::{Topic, assert_fields, sorted_payloads};
-use super::nodes::Nodes;
+use crate::support::Cluster;
 
 /// Produces the payloads 0, 1 and 2 with one key, and 3 with another.
 fn produce_keyed(topic: &Topic) {
@@ -27,7 +27,7 @@ fn assert_ordered_by_key(topic: &Topic, query: &str) {
 
 #[test]
 fn the_group_default_leases_several_messages_of_one_key() {
-    let (_node, api) = Nodes::single();
+    let (_node, api) = Cluster::single();
     let orders = api.create("orders", json!({"partitions": 1}));
     produce_keyed(&orders);
     assert_eq!([(); 4].map(|()| orders.take("")["offset"].take()), [0, 1, 2, 3]);
@@ -35,7 +35,7 @@ fn the_group_default_leases_several_messages_of_one_key() {
 
 #[test]
 fn p8_order_by_key_is_a_topic_option_and_the_default_of_named_groups() {
-    let (_node, api) = Nodes::single();
+    let (_node, api) = Cluster::single();
     let ordered = api.create("ordered", json!({"partitions": 1, "order": "key"}));
     produce_keyed(&ordered);
     assert_ordered_by_key(&ordered, "");
@@ -46,7 +46,7 @@ fn p8_order_by_key_is_a_topic_option_and_the_default_of_named_groups() {
 
 #[test]
 fn p4_each_named_group_receives_every_message_from_the_earliest() {
-    let (_node, api) = Nodes::single();
+    let (_node, api) = Cluster::single();
     let orders = api.create("orders", json!({}));
     orders.fill(10);
     for query in ["", "group=billing"] {
@@ -67,15 +67,15 @@ fn p4_each_named_group_receives_every_message_from_the_earliest() {
 
 #[test]
 fn the_first_consume_creates_the_group_default_on_a_topic_of_the_wire_protocol() {
-    let (node, api) = Nodes::single();
-    node.brokers[0].rows(&["topics", "create", "orders"]);
-    node.brokers[0].rows(&["pub", "orders", "from the wire"]);
+    let (node, api) = Cluster::single();
+    node.nodes[0].rows(&["topics", "create", "orders"]);
+    node.nodes[0].rows(&["pub", "orders", "from the wire"]);
     let orders = api.topic("orders");
     orders.get("/groups/default").expect(404);
     assert_eq!(orders.take("")["payload"], "from the wire");
     let settings = json!({"order": "none", "retry_backoff_base_ms": 0, "max_in_flight": 1024, "max_acked_ahead": 1024});
     assert_fields(&orders.get("/groups/default").expect(200).json()["settings"], settings);
     orders.produce("", "from HTTP").expect(202);
-    let received = node.brokers[0].rows(&["sub", "orders", "--group", "wire", "--count", "2"]);
+    let received = node.nodes[0].rows(&["sub", "orders", "--group", "wire", "--count", "2"]);
     assert!(received.contains("from the wire") && received.contains("from HTTP"), "{received}");
 }

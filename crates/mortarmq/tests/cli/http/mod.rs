@@ -10,7 +10,6 @@ mod failures;
 mod groups;
 mod links;
 mod narad;
-mod nodes;
 mod overload;
 mod produce;
 mod schemas;

@@ -10,9 +10,8 @@ use std::time::{Duration, Instant};
 use serde_json::{Value, json};
 
 use super::client::{Api, Response, Topic, assert_fields, column, handle, read_response, sorted_payloads};
-use super::nodes::Nodes;
 use super::{LONG, SOON, in_parallel, let_requests_park};
-use crate::support::wait_for;
+use crate::support::{Cluster, wait_for};
 
 /// A client that sends each request to the next node.
 struct RoundRobin {
@@ -22,7 +21,7 @@ struct RoundRobin {
 
 impl RoundRobin {
     /// Sends the headers of the Go client.
-    fn go_client(cluster: &Nodes) -> Self {
+    fn go_client(cluster: &Cluster) -> Self {
         let agent = "narad-go/0.1.0";
         let headers = |api: &Api| api.with("x-narad-client", agent).with("user-agent", agent);
         let apis = cluster.apis.iter().map(|api| headers(api).with("accept", "application/json")).collect();
@@ -30,7 +29,7 @@ impl RoundRobin {
     }
 
     /// Sends only credentials, as the load driver does.
-    fn driver(cluster: &Nodes) -> Self {
+    fn driver(cluster: &Cluster) -> Self {
         let apis = cluster.apis.iter().map(|api| api.without("x-narad-client")).collect();
         Self { apis, turn: AtomicUsize::new(0) }
     }
@@ -61,7 +60,7 @@ fn assert_topic_types(topic: &Value) {
 
 #[test]
 fn the_go_client_manages_topics() {
-    let cluster = Nodes::secured(3, &[]);
+    let cluster = Cluster::secured(3, &[]);
     let go = RoundRobin::go_client(&cluster);
     for api in &go.apis {
         api.without("authorization").get("/readyz").expect(200);
@@ -114,7 +113,7 @@ fn the_go_client_manages_topics() {
 
 #[test]
 fn the_go_client_produces_consumes_settles_and_replays() {
-    let cluster = Nodes::secured(3, &[]);
+    let cluster = Cluster::secured(3, &[]);
     let go = RoundRobin::go_client(&cluster);
     go.json().create("orders", json!({"partitions": 3}));
     let (get, post) = (|| go.next().topic("orders"), || go.json().topic("orders"));
@@ -167,7 +166,7 @@ struct Load {
 impl Load {
     const MESSAGES: u64 = 300;
 
-    fn prepare(cluster: &Nodes, chaos: bool) -> Self {
+    fn prepare(cluster: &Cluster, chaos: bool) -> Self {
         let driver = RoundRobin::driver(cluster);
         let schema =
             json!({"type": "object", "properties": {"id": {"type": "integer"}}, "additionalProperties": false});
@@ -256,28 +255,28 @@ impl Load {
 
 #[test]
 fn the_load_driver_receives_every_message_exactly_once() {
-    let cluster = Nodes::secured(3, &[]);
+    let cluster = Cluster::secured(3, &[]);
     Load::prepare(&cluster, false).run(|| {});
 }
 
 #[test]
 fn the_load_driver_acks_every_message_while_leaders_crash() {
-    let mut cluster = Nodes::secured(3, &[]);
+    let mut cluster = Cluster::secured(3, &[]);
     let load = Load::prepare(&cluster, true);
     load.run(|| {
         for _ in 0..2 {
             let target = Load::MESSAGES.min(load.acked() + 30);
             wait_for(LONG, || (load.acked() >= target).then_some(()));
             let [leader, ..] = cluster.leader_and_followers();
-            cluster.brokers[leader].kill();
-            cluster.restart(&[leader]);
+            cluster.nodes[leader].kill();
+            cluster.serve(&[leader]);
         }
     });
 }
 
 #[test]
 fn deleting_a_topic_releases_its_waiting_consumers_on_every_node() {
-    let cluster = Nodes::secured(3, &[]);
+    let cluster = Cluster::secured(3, &[]);
     let driver = RoundRobin::driver(&cluster);
     driver.json().create("orders", json!({}));
     for api in &driver.apis {
@@ -296,7 +295,7 @@ fn deleting_a_topic_releases_its_waiting_consumers_on_every_node() {
 
 #[test]
 fn every_message_reaches_a_live_consumer_while_others_keep_cancelling() {
-    let cluster = Nodes::secured(3, &[]);
+    let cluster = Cluster::secured(3, &[]);
     let driver = RoundRobin::driver(&cluster);
     driver.json().create("orders", json!({"visibility_timeout_ms": 600_000}));
     let (received, produced_at) = (Mutex::new(Vec::new()), OnceLock::new());
@@ -325,7 +324,7 @@ fn every_message_reaches_a_live_consumer_while_others_keep_cancelling() {
 
 #[test]
 fn a_topic_that_is_deleted_under_load_and_recreated_has_no_old_message() {
-    let cluster = Nodes::secured(3, &[]);
+    let cluster = Cluster::secured(3, &[]);
     let driver = RoundRobin::driver(&cluster);
     let orders = || -> Topic { driver.json().topic("orders") };
     for round in 0..3 {

@@ -9,16 +9,15 @@ use std::time::{Duration, Instant};
 use serde_json::json;
 
 use super::client::{Api, gzip, read_response, zstd};
-use super::nodes::Nodes;
 use super::{LONG, MIB, in_parallel, let_requests_park};
-use crate::support::wait_for;
+use crate::support::{Cluster, wait_for};
 
 const BATCH: &str = "/v1/topics/orders/produce/batch";
 const SINGLE: &str = "/v1/topics/orders/produce";
 
 #[test]
 fn waiting_consumes_are_limited_per_user_and_a_batch_counts_as_its_max() {
-    let node = Nodes::secured(1, &["--max-consumes-per-identity", "4"]);
+    let node = Cluster::secured(1, &["--max-consumes-per-identity", "4"]);
     let admin = &node.apis[0];
     let orders = admin.create("orders", json!({}));
     let anna = admin.create_user("anna", json!([{"action": "consume", "patterns": ["*"]}])).topic("orders");
@@ -49,7 +48,7 @@ fn waiting_consumes_are_limited_per_user_and_a_batch_counts_as_its_max() {
 
 #[test]
 fn p2_a_produce_over_the_identity_limit_is_refused_and_not_stored() {
-    let (_node, api) = Nodes::single_with(&["--max-produces-per-identity", "2"]);
+    let (_node, api) = Cluster::single_with(&["--max-produces-per-identity", "2"]);
     let orders = api.create("orders", json!({}));
     orders.fill(10);
     let (throttled, started) = (AtomicBool::new(false), Instant::now());
@@ -75,11 +74,11 @@ fn p2_a_produce_over_the_identity_limit_is_refused_and_not_stored() {
 /// Runs `load` against a new node, and asserts that its memory stayed bounded, that nothing was stored, and that the
 /// node accepts a large batch afterward.
 fn assert_memory_stays_bounded(load: impl FnOnce(&Api)) {
-    let (node, api) = Nodes::single();
+    let (node, api) = Cluster::single();
     let orders = api.create("orders", json!({"schema": {"type": "object"}}));
-    let idle = node.brokers[0].memory_bytes("VmRSS");
+    let idle = node.nodes[0].memory_bytes("VmRSS");
     load(&api);
-    let growth_mib = (node.brokers[0].memory_bytes("VmHWM") - idle) / MIB;
+    let growth_mib = (node.nodes[0].memory_bytes("VmHWM") - idle) / MIB;
     println!("peak memory: {growth_mib} MiB above idle");
     assert!(growth_mib <= 512, "peak memory is {growth_mib} MiB above idle");
     assert_eq!(orders.stored(), 0);
@@ -176,8 +175,8 @@ fn unauthenticated_connections_with_large_heads_or_bodies_hold_little_memory() {
     let unfinished_body =
         |path| format!("POST {path} HTTP/1.1\r\ntransfer-encoding: chunked\r\n\r\nfffff\r\n{padding}{padding}");
     for request in [unfinished_body("/v1/topics"), unfinished_body("/healthz"), unfinished_head] {
-        let node = Nodes::secured(1, &[]);
-        let (api, broker) = (&node.apis[0], &node.brokers[0]);
+        let node = Cluster::secured(1, &[]);
+        let (api, broker) = (&node.apis[0], &node.nodes[0]);
         let idle = broker.memory_bytes("VmRSS");
         let connect = |address: &String| {
             let mut stream = TcpStream::connect(address).expect("the node listens");

@@ -5,8 +5,8 @@ use std::time::Instant;
 use serde_json::{Value, json};
 
 use super::client::{Response, assert_fields, column, gzip, sorted_payloads, zstd};
-use super::nodes::Nodes;
 use super::{MIB, assert_elapsed_at_least};
+use crate::support::Cluster;
 
 /// The `Mortar-Partition`, `Mortar-Sequence` and `Mortar-Deduplicated` headers of a 202.
 #[track_caller]
@@ -18,7 +18,7 @@ fn position(response: Response) -> [String; 3] {
 
 #[test]
 fn a_key_is_any_bytes_and_comes_back_as_valid_json() {
-    let (_node, api) = Nodes::single();
+    let (_node, api) = Cluster::single();
     let orders = api.create("orders", json!({}));
     let longest = "k".repeat(255);
     for (query, expected) in [
@@ -36,7 +36,7 @@ fn a_key_is_any_bytes_and_comes_back_as_valid_json() {
 
 #[test]
 fn a_payload_comes_back_as_verbatim_json_or_text_or_base64() {
-    let (_node, api) = Nodes::single();
+    let (_node, api) = Cluster::single();
     let orders = api.create("orders", json!({}));
     let nested = |levels: usize| "[".repeat(levels) + &"]".repeat(levels);
     let (deepest, too_deep, largest) = (nested(9000), nested(9001), "x".repeat(MIB));
@@ -65,7 +65,7 @@ fn a_payload_comes_back_as_verbatim_json_or_text_or_base64() {
 
 #[test]
 fn a_payload_comes_back_byte_for_byte_if_the_request_asks_for_base64() {
-    let (_node, api) = Nodes::single();
+    let (_node, api) = Cluster::single();
     let orders = api.create("orders", json!({"partitions": 1}));
     orders.produce("", r#" "a" "#).expect(202);
     let expected = json!({"payload": "ICJhIiA=", "payload_encoding": "base64", "value_base64": null});
@@ -85,7 +85,7 @@ fn a_payload_comes_back_byte_for_byte_if_the_request_asks_for_base64() {
 
 #[test]
 fn the_partition_is_the_explicit_one_or_the_fnv_hash_of_the_key_or_the_next_in_turn() {
-    let (_node, api) = Nodes::single();
+    let (_node, api) = Cluster::single();
     for partitions in [3, 7] {
         let topic = api.create(&format!("keyed-{partitions}"), json!({"partitions": partitions}));
         for (key, hash) in [
@@ -114,7 +114,7 @@ fn the_partition_is_the_explicit_one_or_the_fnv_hash_of_the_key_or_the_next_in_t
 
 #[test]
 fn produce_and_ack_report_their_log_position_in_headers() {
-    let (_node, api) = Nodes::single();
+    let (_node, api) = Cluster::single();
     let orders = api.create("orders", json!({}));
     assert_eq!(position(orders.produce("partition=2", "1")), ["2", "1", "false"]);
     assert_eq!(position(orders.produce("partition=2", "2")), ["2", "2", "false"]);
@@ -132,7 +132,7 @@ fn produce_and_ack_report_their_log_position_in_headers() {
 
 #[test]
 fn p3_an_idempotency_key_stores_a_message_once_even_across_a_crash() {
-    let (mut node, api) = Nodes::single();
+    let (mut node, api) = Cluster::single();
     let orders = api.create("orders", json!({}));
     let produce = |key: &str| position(orders.with("idempotency-key", key).produce("", "1"));
     let [partition, sequence, deduplicated] = produce("first");
@@ -141,8 +141,8 @@ fn p3_an_idempotency_key_stores_a_message_once_even_across_a_crash() {
     assert_eq!(produce("second")[2], "false");
     let batch = json!([{"payload": 1, "idempotency_key": "first"}, {"payload": 3, "idempotency_key": "third"}]);
     assert_eq!(orders.produce_batch(batch.clone()).expect(202).json()["accepted"], 2);
-    node.brokers[0].kill();
-    node.restart(&[0]);
+    node.nodes[0].kill();
+    node.serve(&[0]);
     assert_eq!(produce("first"), [&partition, &sequence, "true"]);
     orders.produce_batch(batch).expect(202);
     assert_eq!(sorted_payloads(&orders.drain("")), [1, 1, 3]);
@@ -150,7 +150,7 @@ fn p3_an_idempotency_key_stores_a_message_once_even_across_a_crash() {
 
 #[test]
 fn p3_a_producer_sequence_number_stores_a_message_once() {
-    let (_node, api) = Nodes::single();
+    let (_node, api) = Cluster::single();
     let orders = api.create("orders", json!({}));
     let numbered = |seq: &str| orders.with("mortar-producer-id", "77").with("mortar-producer-seq", seq);
     let [partition, sequence, _] = position(numbered("1").produce("", "1"));
@@ -170,7 +170,7 @@ fn p3_a_producer_sequence_number_stores_a_message_once() {
 
 #[test]
 fn a_delayed_message_waits_and_an_expired_one_is_dropped() {
-    let (_node, api) = Nodes::single();
+    let (_node, api) = Cluster::single();
     let expiring = api.create("expiring", json!({}));
     expiring.with("mortar-ttl-ms", "100").produce("", "1").expect(202);
     expiring.with("mortar-ttl-ms", "600000").produce("", "2").expect(202);
@@ -190,7 +190,7 @@ fn a_delayed_message_waits_and_an_expired_one_is_dropped() {
 
 #[test]
 fn only_message_tracing_and_cloudevents_headers_are_stored() {
-    let (_node, api) = Nodes::single();
+    let (_node, api) = Cluster::single();
     let orders = api.create("orders", json!({}));
     let trace = "00-0af7651916cd43dd8448eb211c80319c-b7ad6b7169203331-01";
     let sender = orders.with("Mortar-Header-tenant", "Acme Inc").with("traceparent", trace).with("ce-id", "7");
@@ -206,7 +206,7 @@ fn only_message_tracing_and_cloudevents_headers_are_stored() {
 
 #[test]
 fn a_batch_stores_each_payload_as_written_and_in_order() {
-    let (_node, api) = Nodes::single();
+    let (_node, api) = Cluster::single();
     let orders = api.create("orders", json!({"partitions": 3}));
     let body = r#"{"messages": [
         {"payload":  {"a": 1.50} , "key": "k"},
@@ -224,7 +224,7 @@ fn a_batch_stores_each_payload_as_written_and_in_order() {
 
 #[test]
 fn one_bad_message_refuses_the_whole_batch() {
-    let (_node, api) = Nodes::single();
+    let (_node, api) = Cluster::single();
     let orders = api.create("orders", json!({}));
     for (bad, status, cause) in [
         (json!({"key": "k"}), 400, "payload"),
@@ -255,7 +255,7 @@ fn one_bad_message_refuses_the_whole_batch() {
 
 #[test]
 fn a_batch_may_be_compressed_with_zstd_or_gzip() {
-    let (_node, api) = Nodes::single();
+    let (_node, api) = Cluster::single();
     let orders = api.create("orders", json!({}));
     let send = |encoding: &str, body: &[u8]| orders.with("content-encoding", encoding).post("/produce/batch", body);
     let body = br#"{"messages":[{"payload":7}]}"#;
@@ -272,7 +272,7 @@ fn a_batch_may_be_compressed_with_zstd_or_gzip() {
 
 #[test]
 fn a_batch_of_nearly_16_mib_is_stored() {
-    let (_node, api) = Nodes::single();
+    let (_node, api) = Cluster::single();
     let orders = api.create("orders", json!({"partitions": 1}));
     let payload = "x".repeat(MIB - 32);
     orders.produce_batch(vec![json!({"payload": payload}); 16]).expect(202);

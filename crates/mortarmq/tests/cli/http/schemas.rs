@@ -7,7 +7,7 @@ use mortarmq_client::{Client, ClientOptions, Message, Outcome, ProducerOptions};
 use serde_json::{Value, json};
 
 use super::client::assert_fields;
-use super::nodes::Nodes;
+use crate::support::Cluster;
 
 fn first_version() -> Value {
     let properties = json!({"id": {"type": "integer"}, "name": {"type": "string"}});
@@ -16,7 +16,7 @@ fn first_version() -> Value {
 
 #[test]
 fn a_payload_that_violates_the_schema_is_refused() {
-    let (_node, api) = Nodes::single();
+    let (_node, api) = Cluster::single();
     let mut schema = first_version();
     schema["properties"]["name"]["maxLength"] = 2.into();
     schema["properties"]["day"] = json!({"format": "date"});
@@ -53,7 +53,7 @@ fn a_payload_that_violates_the_schema_is_refused() {
 
 #[test]
 fn an_unacceptable_schema_creates_no_topic_and_fetches_nothing() {
-    let (_node, api) = Nodes::single();
+    let (_node, api) = Cluster::single();
     let listener = TcpListener::bind("127.0.0.1:0").expect("a free port");
     listener.set_nonblocking(true).expect("a socket");
     let url = format!("http://{}/schema.json", listener.local_addr().expect("it is bound"));
@@ -85,7 +85,7 @@ fn an_unacceptable_schema_creates_no_topic_and_fetches_nothing() {
 
 #[test]
 fn a_schema_only_widens_and_its_history_survives_a_restart() {
-    let (mut node, api) = Nodes::single();
+    let (mut node, api) = Cluster::single();
     let orders = api.create("orders", json!({}));
     let history = || orders.get("/schema").expect(200).json();
     assert_fields(&history(), json!({"topic": "orders", "version": 0, "versions": []}));
@@ -111,8 +111,8 @@ fn a_schema_only_widens_and_its_history_survives_a_restart() {
     assert_fields(&orders.get("").json(), json!({"schema_version": 1, "retention_ms": 604_800_000}));
     orders.patch(json!({"schema": second, "schema_base_version": 1})).expect(200);
     orders.patch(json!({"schema": second, "schema_base_version": 1})).expect_refused(409, "schema version conflict");
-    assert_eq!(node.brokers[0].stop(), Some(0));
-    node.restart(&[0]);
+    assert_eq!(node.nodes[0].stop(), Some(0));
+    node.serve(&[0]);
     let versions = json!([{"version": 1, "schema": first}, {"version": 2, "schema": second}]);
     assert_fields(&history(), json!({"version": 2, "versions": versions}));
     orders.produce("", r#"{"id":1,"email":2}"#).expect_refused(400, "/email");
@@ -121,7 +121,7 @@ fn a_schema_only_widens_and_its_history_survives_a_restart() {
 
 #[test]
 fn a_schema_change_applies_at_once_on_every_node() {
-    let cluster = Nodes::start(3, &[]);
+    let cluster = Cluster::serving(3, &[]);
     for round in 0..21 {
         let name = format!("orders-{round}");
         let changed = cluster.apis[round % 3].create(&name, json!({"partitions": 1}));
@@ -137,12 +137,12 @@ fn a_schema_change_applies_at_once_on_every_node() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn the_wire_protocol_enforces_the_schema_and_the_producer_continues() {
-    let cluster = Nodes::start(3, &[]);
+    let cluster = Cluster::serving(3, &[]);
     let [leader, follower, _] = cluster.leader_and_followers();
     for node in [leader, follower] {
         let name = format!("orders-{node}");
         let topic = cluster.apis[leader].create(&name, json!({}));
-        let mut options = ClientOptions::to(&cluster.brokers[node].client_addr);
+        let mut options = ClientOptions::to(&cluster.nodes[node].client_addr);
         // A closed connection must fail the test instead of being replaced.
         options.reconnect.give_up_after = Some(std::time::Duration::ZERO);
         let client = Client::connect(options).await.expect("the node runs");

@@ -3,7 +3,7 @@
 use serde_json::{Value, json};
 
 use super::client::{Api, assert_fields, column};
-use super::nodes::Nodes;
+use crate::support::Cluster;
 
 fn summary(api: &Api, query: &str) -> Value {
     api.get(&format!("/v1/summary?{query}")).expect(200).json()
@@ -11,7 +11,7 @@ fn summary(api: &Api, query: &str) -> Value {
 
 #[test]
 fn p9_totals_sum_every_group_and_count_dead_letters_with_their_topic() {
-    let cluster = Nodes::start(3, &[]);
+    let cluster = Cluster::serving(3, &[]);
     let api = &cluster.apis[cluster.leader_and_followers()[1]];
     let orders = api.create("orders", json!({"partitions": 1}));
     api.create("audit", json!({"parent": "orders", "fanout_delay_ms": 3_600_000}));
@@ -38,7 +38,7 @@ fn p9_totals_sum_every_group_and_count_dead_letters_with_their_topic() {
 
 #[test]
 fn search_selects_and_totals_cover_all_pages() {
-    let (_node, api) = Nodes::single();
+    let (_node, api) = Cluster::single();
     for (name, messages) in [("b-Orders", 2), ("A-orders", 1), ("c-orders", 3), ("d-orders", 3), ("mail", 50)] {
         api.create(name, json!({})).fill(messages);
     }
@@ -61,7 +61,7 @@ fn search_selects_and_totals_cover_all_pages() {
 
 #[test]
 fn a_caller_learns_nothing_of_topics_that_it_may_not_see() {
-    let node = Nodes::secured(1, &[]);
+    let node = Cluster::secured(1, &[]);
     let admin = &node.apis[0];
     let shop = admin.create_user("shop", json!([{"action": "produce", "patterns": ["orders*"]}]));
     admin.create("orders", json!({})).fill(2);

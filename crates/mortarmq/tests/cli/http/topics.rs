@@ -5,11 +5,11 @@ use std::time::{SystemTime, UNIX_EPOCH};
 use serde_json::json;
 
 use super::client::{Api, assert_fields, column};
-use super::nodes::Nodes;
+use crate::support::Cluster;
 
 #[test]
 fn a_new_topic_has_the_defaults_and_the_group_default() {
-    let (_node, api) = Nodes::single();
+    let (_node, api) = Cluster::single();
     let created = api.post("/v1/topics", json!({"name": "orders", "owner": "ignored"})).expect(201).json();
     let defaults = json!({
         "name": "orders", "partitions": 4, "retention_ms": 604_800_000, "visibility_timeout_ms": 30_000,
@@ -36,7 +36,7 @@ fn a_new_topic_has_the_defaults_and_the_group_default() {
 
 #[test]
 fn zero_selects_a_default_and_a_short_visibility_timeout_is_raised() {
-    let (_node, api) = Nodes::single();
+    let (_node, api) = Cluster::single();
     for (field, given, effective) in [
         ("partitions", 0, 4),
         ("partitions", 1, 1),
@@ -53,7 +53,7 @@ fn zero_selects_a_default_and_a_short_visibility_timeout_is_raised() {
 
 #[test]
 fn a_name_must_be_valid_and_differ_from_others_in_more_than_case() {
-    let (_node, api) = Nodes::single();
+    let (_node, api) = Cluster::single();
     api.create("Orders", json!({}));
     let same = api.post("/v1/topics", json!({"name": "Orders"})).expect_refused(409, "topic already exists");
     assert!(!same.text.contains("letter case"), "{same}");
@@ -68,7 +68,7 @@ fn a_name_must_be_valid_and_differ_from_others_in_more_than_case() {
 
 #[test]
 fn retention_is_forever_or_at_least_an_hour() {
-    let (_node, api) = Nodes::single();
+    let (_node, api) = Cluster::single();
     let changed = api.create("changed", json!({}));
     for retention_ms in [0, 3_600_000] {
         let expected = json!({"retention_ms": retention_ms});
@@ -88,7 +88,7 @@ fn retention_is_forever_or_at_least_an_hour() {
 
 #[test]
 fn a_patch_applies_all_of_its_fields_or_none() {
-    let (_node, api) = Nodes::single();
+    let (_node, api) = Cluster::single();
     let orders = api.create("orders", json!({"partitions": 2}));
     orders.patch(json!({})).expect(200);
     orders.patch(json!({"partitions": 2})).expect(200);
@@ -118,7 +118,7 @@ fn a_patch_applies_all_of_its_fields_or_none() {
 
 #[test]
 fn a_recreated_topic_keeps_nothing_of_the_deleted_one() {
-    let (_node, api) = Nodes::single();
+    let (_node, api) = Cluster::single();
     let orders = api.create("orders", json!({"partitions": 1, "schema": {"type": "integer"}}));
     orders.fill(3);
     let (old_id, old_message) = (orders.get("").json()["id"].clone(), orders.take(""));
@@ -140,7 +140,7 @@ fn a_recreated_topic_keeps_nothing_of_the_deleted_one() {
 
 #[test]
 fn a_page_of_topics_is_cut_before_grants_filter_it() {
-    let node = Nodes::secured(1, &[]);
+    let node = Cluster::secured(1, &[]);
     let admin = &node.apis[0];
     for name in ["e", "a", "d", "B", "c"] {
         admin.create(name, json!({"partitions": 1}));
@@ -160,9 +160,9 @@ fn a_page_of_topics_is_cut_before_grants_filter_it() {
 
 #[test]
 fn both_listeners_serve_the_queue_and_differ_only_in_the_member_list() {
-    let cluster = Nodes::start(3, &[]);
+    let cluster = Cluster::serving(3, &[]);
     let [leader, follower, _] = cluster.leader_and_followers();
-    let orders = Api::new(&cluster.brokers[follower].admin_addr).create("orders", json!({}));
+    let orders = Api::new(&cluster.nodes[follower].admin_addr).create("orders", json!({}));
     orders.produce("", "1").expect(202);
     orders.settle(&orders.take(""), "").expect(204);
     let http_addresses = json!(cluster.apis.iter().map(|api| &api.address).collect::<Vec<_>>());
@@ -173,7 +173,7 @@ fn both_listeners_serve_the_queue_and_differ_only_in_the_member_list() {
         assert_fields(&members[leader], json!({"leader": true, "voter": true, "status": "alive", "draining": false}));
         assert_fields(&members[follower], json!({"leader": false, "voter": true, "owned_partitions": 0}));
         assert!(members[leader]["owned_partitions"].as_u64() >= Some(4), "{members}");
-        let admin = Api::new(&cluster.brokers[node].admin_addr);
+        let admin = Api::new(&cluster.nodes[node].admin_addr);
         let members = admin.get("/v1/cluster/members").expect(200).json()["members"].take();
         assert_eq!(column(&members, "id"), json!([0, 1, 2]));
         assert_ne!(column(&members, "addr"), http_addresses);

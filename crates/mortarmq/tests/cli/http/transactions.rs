@@ -3,7 +3,7 @@
 use serde_json::{Value, json};
 
 use super::client::{Response, Topic, assert_fields, handle};
-use super::nodes::Nodes;
+use crate::support::Cluster;
 
 fn transact(source: &Topic, leased: &[&Value], topic: &str, payloads: Value) -> Response {
     let handles: Vec<_> = leased.iter().map(|message| handle(message)).collect();
@@ -13,7 +13,7 @@ fn transact(source: &Topic, leased: &[&Value], topic: &str, payloads: Value) -> 
 
 #[test]
 fn p6_a_repeated_transaction_is_stored_once() {
-    let (_node, api) = Nodes::single();
+    let (_node, api) = Cluster::single();
     let [orders, invoices] = ["orders", "invoices"].map(|name| api.create(name, json!({"partitions": 1})));
     orders.fill(2);
     let leased = orders.take_batch("max=2");
@@ -26,7 +26,7 @@ fn p6_a_repeated_transaction_is_stored_once() {
 
 #[test]
 fn p2_a_refused_transaction_changes_nothing_and_keeps_its_leases() {
-    let (_node, api) = Nodes::single();
+    let (_node, api) = Cluster::single();
     let orders = api.create("orders", json!({"partitions": 1}));
     let invoices = api.create("invoices", json!({"schema": {"type": "number"}}));
     orders.fill(2);
@@ -48,7 +48,7 @@ fn p2_a_refused_transaction_changes_nothing_and_keeps_its_leases() {
 
 #[test]
 fn a_transaction_needs_the_grants_of_both_topics() {
-    let node = Nodes::secured(1, &[]);
+    let node = Cluster::secured(1, &[]);
     let admin = &node.apis[0];
     let [orders, invoices] = ["orders", "invoices"].map(|name| admin.create(name, json!({})));
     orders.fill(1);

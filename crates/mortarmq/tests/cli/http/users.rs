@@ -4,8 +4,7 @@ use serde_json::{Value, json};
 
 use super::SOON;
 use super::client::{Api, assert_fields, column};
-use super::nodes::{ADMIN_PASSWORD, Nodes};
-use crate::support::wait_for;
+use crate::support::{ADMIN_PASSWORD, Cluster, wait_for};
 
 fn produce_grant() -> Value {
     json!([{"action": "produce", "patterns": ["orders*"]}])
@@ -13,7 +12,7 @@ fn produce_grant() -> Value {
 
 #[test]
 fn users_are_created_listed_changed_and_deleted() {
-    let node = Nodes::secured(1, &[]);
+    let node = Cluster::secured(1, &[]);
     let admin = &node.apis[0];
     admin.create("orders", json!({}));
     let body = json!({"username": "zoe", "password": "hunter2", "grants": produce_grant()});
@@ -44,7 +43,7 @@ fn users_are_created_listed_changed_and_deleted() {
 
 #[test]
 fn an_invalid_name_password_or_grant_is_refused() {
-    let node = Nodes::secured(1, &[]);
+    let node = Cluster::secured(1, &[]);
     let admin = &node.apis[0];
     let longest = "u".repeat(64);
     admin.post("/v1/users", json!({"username": longest, "password": "p".repeat(72)})).expect(201);
@@ -77,7 +76,7 @@ fn an_invalid_name_password_or_grant_is_refused() {
 
 #[test]
 fn only_root_grants_admin_and_nobody_changes_root_or_their_own_grants() {
-    let node = Nodes::secured(1, &[]);
+    let node = Cluster::secured(1, &[]);
     let root = &node.apis[0];
     let admin_grant = json!([{"action": "admin"}]);
     let operator = root.create_user("operator", admin_grant.clone());
@@ -105,7 +104,7 @@ fn only_root_grants_admin_and_nobody_changes_root_or_their_own_grants() {
 
 #[test]
 fn a_user_changes_only_its_own_password_and_must_know_the_current_one() {
-    let node = Nodes::secured(1, &[]);
+    let node = Cluster::secured(1, &[]);
     let admin = &node.apis[0];
     let anna = admin.create_user("anna", json!([]));
     admin.create_user("bob", json!([]));
@@ -122,7 +121,7 @@ fn a_user_changes_only_its_own_password_and_must_know_the_current_one() {
 
 #[test]
 fn users_and_owners_survive_a_crash_and_a_restart() {
-    let mut node = Nodes::secured(1, &[]);
+    let mut node = Cluster::secured(1, &[]);
     let admin = node.apis[0].clone();
     let anna = admin.create_user("anna", json!([{"action": "create", "patterns": ["*"]}]));
     anna.create("orders", json!({}));
@@ -133,9 +132,9 @@ fn users_and_owners_survive_a_crash_and_a_restart() {
     let users = admin.get("/v1/users/anna").json();
     // A crash recovers from the journal, and a graceful stop from a checkpoint.
     for signal in [rustix::process::Signal::KILL, rustix::process::Signal::TERM] {
-        node.brokers[0].signal(signal);
-        node.brokers[0].wait_for_end();
-        node.restart(&[0]);
+        node.nodes[0].signal(signal);
+        node.nodes[0].wait_for_end();
+        node.serve(&[0]);
         assert_eq!(admin.get("/v1/users/anna").json(), users);
         assert_eq!(admin.get("/v1/topics/orders").json()["owner"], "anna");
         admin.login("anna", "new").topic("orders").produce("", "1").expect(202);
@@ -146,7 +145,7 @@ fn users_and_owners_survive_a_crash_and_a_restart() {
 
 #[test]
 fn a_change_to_a_user_reaches_every_node_within_a_moment() {
-    let cluster = Nodes::secured(3, &[]);
+    let cluster = Cluster::secured(3, &[]);
     let [_, follower, _] = cluster.leader_and_followers();
     let admin = &cluster.apis[follower];
     admin.create("orders", json!({}));
@@ -167,7 +166,7 @@ fn a_change_to_a_user_reaches_every_node_within_a_moment() {
 
 #[test]
 fn creating_a_user_does_not_turn_security_on() {
-    let (_node, api) = Nodes::single();
+    let (_node, api) = Cluster::single();
     api.create_user("anna", json!([]));
     assert_eq!(column(&api.get("/v1/users").expect(200).json(), "username"), json!(["anna"]));
     let orders = api.login("anna", "wrong").create("orders", json!({}));

@@ -233,7 +233,7 @@ fn a_user_is_let_in_over_http_with_the_password_and_locked_after_five_wrong_ones
     // Configuring only a user still makes every listener require authentication.
     let users = format!("[{}]", hashed.stdout.trim());
     let broker = Broker::start_with(&folder.path().join("data"), &["--users", &users]);
-    assert!(broker.banner.iter().any(|line| line.contains("token or password required")), "{:?}", broker.banner);
+    assert!(broker.banner().iter().any(|line| line.contains("token or password required")), "{:?}", broker.banner());
     assert_eq!(broker.run(&["topics", "list"]).code, Some(4));
     let basic = |name: &str, password: &str| {
         use base64::Engine as _;

@@ -47,7 +47,7 @@ fn no_token_password_digest_or_key_is_printed_or_logged() {
         ];
         run_with(args, &environment, b"")
     };
-    let mut shown = broker.banner.join("\n");
+    let mut shown = broker.banner().join("\n");
     let mut take = |done: Done| {
         shown += &format!("{}{}", done.stdout, done.stderr);
         done.code

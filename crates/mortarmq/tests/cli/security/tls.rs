@@ -76,8 +76,8 @@ impl Begun {
 #[test]
 fn the_commands_that_init_prints_lead_to_a_first_message_over_tls() {
     let begun = Begun::new();
-    assert!(begun.broker.admin_addr.starts_with("https://"), "{:?}", begun.broker.banner);
-    assert!(begun.broker.banner.iter().any(|line| line.contains("over TLS")), "{:?}", begun.broker.banner);
+    assert!(begun.broker.admin_addr.starts_with("https://"), "{:?}", begun.broker.banner());
+    assert!(begun.broker.banner().iter().any(|line| line.contains("over TLS")), "{:?}", begun.broker.banner());
     assert!(!begun.printed.contains("unencrypted") && !begun.printed.contains("plaintext"), "{}", begun.printed);
     let commands: Vec<&str> =
         begun.printed.lines().filter_map(|line| line.strip_prefix("  ")).filter(|line| !line.is_empty()).collect();
@@ -103,7 +103,7 @@ fn the_commands_that_init_prints_lead_to_a_first_message_over_tls() {
         assert_eq!(done.code, Some(0), "{args:?}: {}", done.stderr);
     }
     // Use the command from the banner of `serve`.
-    let export = begun.broker.banner.iter().find(|line| line.trim().starts_with("export MORTARMQ_TLS_CA="));
+    let export = begun.broker.banner().iter().find(|line| line.trim().starts_with("export MORTARMQ_TLS_CA="));
     let export = export.expect("it says where the CA is").trim();
     assert_eq!(export, format!("export MORTARMQ_TLS_CA={}", begun.ca()));
     let token = begun.token("app");

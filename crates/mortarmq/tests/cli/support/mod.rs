@@ -1,150 +1,106 @@
 //! Test helpers: run the binary under test as a child broker process, and run commands against it.
 
+mod cluster;
+
 use std::fs::File;
-use std::io::{BufRead, BufReader, Read, Seek, SeekFrom, Write};
-use std::path::{Path, PathBuf};
-use std::process::{Child, Command, Output, Stdio};
-use std::sync::mpsc;
+use std::io::{Read, Write};
+use std::mem::ManuallyDrop;
+use std::ops::{Deref, DerefMut};
+use std::path::Path;
+use std::process::{Command, Output, Stdio};
 use std::time::{Duration, Instant};
 
-pub(crate) use mortarmq_testbed::cluster::ports;
+use mortarmq_testbed::cluster::{Node, Reservation, command};
+use rustix::process::Signal;
 use ureq::tls::TlsConfig;
 
-/// A running broker. It is killed on drop.
+pub(crate) use cluster::{ADMIN_PASSWORD, Cluster, SECRET};
+
+const BINARY: &str = env!("CARGO_BIN_EXE_mortarmq");
+
+/// Keeps the user's contexts and terminal out of the tests.
+const ENVIRONMENT: [(&str, &str); 2] = [("XDG_CONFIG_HOME", "/nonexistent"), ("TERM", "dumb")];
+
+/// A [`Node`] of the binary under test, with methods that panic on failure. It is killed on drop.
 pub(crate) struct Broker {
-    child: Child,
-    dir: PathBuf,
-    /// The client address: `127.0.0.1:PORT`.
-    pub(crate) client_addr: String,
-    /// The admin API address: `http://127.0.0.1:PORT`.
-    pub(crate) admin_addr: String,
-    /// The HTTP API address: `http://127.0.0.1:PORT`. It changes with a restart.
-    pub(crate) http_addr: String,
-    /// The SQS API address in the same form; empty unless the flags have `--listen-sqs`.
-    pub(crate) sqs_addr: String,
-    /// The banner's summary of the data directory: `new` or `recovered 2,000 messages in 0.1 s`.
-    pub(crate) found: String,
-    /// Every line that it printed up to `ready`.
-    pub(crate) banner: Vec<String>,
-    /// The output lines after the banner.
-    lines: mpsc::Receiver<String>,
-    log: PathBuf,
-    /// The length of the log when this process started.
-    log_begin: u64,
+    node: Node,
+    _ports: Reservation,
 }
 
 impl Broker {
-    /// Starts a broker on free ports with its data in `dir`, and waits until it is ready. Its log is `dir` with the
-    /// extension `log`.
+    /// Describes a broker on free ports with its data in `dir`, without starting it.
+    pub(crate) fn new(dir: &Path, flags: &[&str]) -> Self {
+        let mut ports = Reservation::default();
+        let mut node = Node::new(BINARY.as_ref(), dir, ports.addresses().expect("free ports"));
+        for (name, value) in ENVIRONMENT {
+            node.set_env(name, value);
+        }
+        node.set_env("CLICOLOR_FORCE", 0);
+
+        let mut broker = Self { node, _ports: ports };
+        broker.set_flags(flags);
+        broker
+    }
+
+    /// Starts a broker and waits until it is ready. Its log is `dir` with the extension `log`.
     pub(crate) fn start(dir: &Path) -> Self {
         Self::start_with(dir, &[])
     }
 
     /// As [`Self::start`], with more flags for `serve`.
     pub(crate) fn start_with(dir: &Path, flags: &[&str]) -> Self {
-        Self::start_at(dir, &address(), &address(), flags)
-    }
-
-    /// As [`Self::start_with`], without waiting until it is ready.
-    pub(crate) fn spawn_with(dir: &Path, flags: &[&str]) -> Self {
-        Self::spawn_at(dir, &address(), &address(), flags)
-    }
-
-    fn start_at(dir: &Path, client: &str, admin: &str, flags: &[&str]) -> Self {
-        let mut broker = Self::spawn_at(dir, client, admin, flags);
+        let mut broker = Self::spawn_with(dir, flags);
         broker.wait_until_ready();
         broker
     }
 
-    /// As [`Self::spawn_with`], with `folder` as the working directory.
-    pub(crate) fn spawn_in(folder: &Path, dir: &Path, flags: &[&str]) -> Self {
-        let mut command = mortarmq();
-        command.current_dir(folder);
-        Self::spawn_from(command, dir, [&address(), &address()], flags)
+    /// As [`Self::start_with`], without waiting until it is ready.
+    pub(crate) fn spawn_with(dir: &Path, flags: &[&str]) -> Self {
+        let mut broker = Self::new(dir, flags);
+        broker.spawn();
+        broker
     }
 
-    /// As [`Self::spawn_with`], with extra environment variables.
-    pub(crate) fn spawn_with_environment(dir: &Path, flags: &[&str], environment: &[(&str, &str)]) -> Self {
-        let mut command = mortarmq();
-        command.envs(environment.iter().copied());
-        Self::spawn_from(command, dir, [&address(), &address()], flags)
-    }
+    /// Replaces the flags for the next start.
+    pub(crate) fn set_flags(&mut self, flags: &[&str]) {
+        self.flags.clear();
+        self.add_flags(flags);
 
-    /// As [`Self::spawn_with`], under a hard limit on open files.
-    pub(crate) fn spawn_with_open_files(dir: &Path, flags: &[&str], limit: u32) -> Self {
-        let (binary, mut command) = (mortarmq(), Command::new("sh"));
-        for (name, value) in binary.get_envs() {
-            match value {
-                Some(value) => command.env(name, value),
-                None => command.env_remove(name),
-            };
-        }
-        command.args(["-c", &format!("ulimit -n {limit} && exec \"$0\" \"$@\"")]).arg(binary.get_program());
-        Self::spawn_from(command, dir, [&address(), &address()], flags)
-    }
-
-    /// As [`Self::spawn_with`], at these addresses.
-    pub(crate) fn spawn_at(dir: &Path, client: &str, admin: &str, flags: &[&str]) -> Self {
-        Self::spawn_from(mortarmq(), dir, [client, admin], flags)
-    }
-
-    fn spawn_from(mut command: Command, dir: &Path, [client, admin]: [&str; 2], flags: &[&str]) -> Self {
-        let log = dir.with_extension("log");
-        let log_file = File::options().create(true).append(true).open(&log).expect("the log can be written");
-        let log_begin = log_file.metadata().expect("it is open").len();
-        command.args(["serve", "--listen-client", client, "--listen-admin", admin]);
-        if !flags.contains(&"--listen-http") {
-            command.args(["--listen-http", "127.0.0.1:0"]);
-        }
         // `--dev` would override settings in the config file, and turn security off.
-        let has_password = command.get_envs().any(|(name, value)| name == "MORTARMQ_ADMIN_PASSWORD" && value.is_some());
-        if !flags.contains(&"--config") && !has_password {
-            command.arg("--dev");
+        if !flags.contains(&"--config") && !self.environment.contains_key("MORTARMQ_ADMIN_PASSWORD") {
+            self.add_flags(&["--dev"]);
             // Otherwise the tests would compete for the customary port.
             if !flags.contains(&"--listen-sqs") {
-                command.args(["--listen-sqs", "off"]);
+                self.add_flags(&["--listen-sqs", "off"]);
             }
         }
-        command.args(flags).arg("--data-dir").arg(dir).stdin(Stdio::null()).stdout(Stdio::piped()).stderr(log_file);
-        let mut child = command.spawn().expect("the binary runs");
-        let lines = lines_of(child.stdout.take().expect("stdout is piped"));
-        Self {
-            child,
-            dir: dir.to_path_buf(),
-            client_addr: String::new(),
-            admin_addr: String::new(),
-            http_addr: String::new(),
-            sqs_addr: String::new(),
-            found: String::new(),
-            banner: Vec::new(),
-            lines,
-            log,
-            log_begin,
-        }
     }
 
-    /// Simulates a crash with SIGKILL.
-    pub(crate) fn kill(&mut self) {
-        self.child.kill().expect("the broker can be killed");
-        self.child.wait().expect("and waited for");
+    /// Makes every start run a shell command first, such as `ulimit` or `cd`.
+    pub(crate) fn set_prelude(&mut self, prelude: &str) {
+        self.program = ["sh", "-c", &format!("{prelude} && exec \"$0\" \"$@\""), BINARY].map(Into::into).into();
     }
 
-    /// Starts it again with the same data, at the same addresses.
+    /// Kills it if it runs, and starts it with its current flags, without waiting.
+    pub(crate) fn spawn(&mut self) {
+        self.node.spawn().expect("the binary runs");
+    }
+
+    /// Starts it again with the same data and addresses, but without extra flags.
     pub(crate) fn restart(&mut self) {
         self.restart_with(&[]);
     }
 
     /// As [`Self::restart`], with more flags for `serve`.
     pub(crate) fn restart_with(&mut self, flags: &[&str]) {
-        let admin = self.admin_addr.trim_start_matches("http://").to_owned();
-        *self = Self::start_at(&self.dir, &self.client_addr, &admin, flags);
+        self.spawn_again_with(flags);
+        self.wait_until_ready();
     }
 
-    /// As [`Self::restart_with`], without waiting until it is ready. Keeps the known addresses.
+    /// As [`Self::restart_with`], without waiting until it is ready.
     pub(crate) fn spawn_again_with(&mut self, flags: &[&str]) {
-        let (client, admin) = (self.client_addr.clone(), self.admin_addr.clone());
-        *self = Self::spawn_at(&self.dir, &client, admin.trim_start_matches("http://"), flags);
-        (self.client_addr, self.admin_addr) = (client, admin);
+        self.set_flags(flags);
+        self.spawn();
     }
 
     /// Sends a GET to the admin listener and returns status and body. Fails if the broker is down.
@@ -160,8 +116,7 @@ impl Broker {
         tls: TlsConfig,
     ) -> Result<(u16, String), ureq::Error> {
         let config = ureq::Agent::config_builder().http_status_as_error(false).proxy(None).tls_config(tls);
-        let scheme = if self.admin_addr.contains("://") { "" } else { "http://" };
-        let mut request = config.build().new_agent().get(format!("{scheme}{}{path}", self.admin_addr));
+        let mut request = config.build().new_agent().get(format!("{}{path}", self.admin_addr));
         if let Some(authorization) = authorization {
             request = request.header("authorization", authorization);
         }
@@ -170,68 +125,57 @@ impl Broker {
     }
 
     /// Whether it has printed `ready`. Once it was killed the answer is final.
-    pub(crate) fn has_become_ready(&mut self) -> bool {
-        let has_ended = self.child.try_wait().expect("a child of ours").is_some();
-        while let Some(line) = if has_ended { self.lines.recv().ok() } else { self.lines.try_recv().ok() } {
-            self.take_line(line);
-        }
-        self.banner.iter().any(|line| line == "ready")
+    pub(crate) fn has_become_ready(&self) -> bool {
+        self.process().is_ready()
+    }
+
+    /// Every line that it printed up to `ready`.
+    pub(crate) fn banner(&self) -> &[String] {
+        self.process().banner()
     }
 
     /// Returns the log output since this process started.
     pub(crate) fn log_since_start(&self) -> String {
-        let mut file = File::open(&self.log).expect("the log is there");
-        file.seek(SeekFrom::Start(self.log_begin)).expect("the log only grows");
-        let mut text = Vec::new();
-        file.read_to_end(&mut text).expect("the log can be read");
-        String::from_utf8_lossy(&text).into_owned()
+        self.process().log().expect("the log can be read")
     }
 
     /// Returns a memory figure from `/proc/PID/status`, such as `VmRSS`.
     pub(crate) fn memory_bytes(&self, field: &str) -> usize {
-        let status = std::fs::read_to_string(format!("/proc/{}/status", self.child.id())).expect("the broker runs");
+        let status =
+            std::fs::read_to_string(format!("/proc/{}/status", self.process().pid())).expect("the broker runs");
         let value = status.lines().find_map(|line| line.strip_prefix(field)?.strip_prefix(':')).expect("the field");
         value.trim_end_matches("kB").trim().parse::<usize>().expect("a number of KiB") << 10
     }
 
     /// Sends SIGSTOP and waits until all threads have stopped.
     pub(crate) fn pause(&self) {
-        use rustix::process::{WaitId, WaitIdOptions};
-        let pid = rustix::process::Pid::from_child(&self.child);
-        rustix::process::kill_process(pid, rustix::process::Signal::STOP).expect("the broker runs");
-        // `NOWAIT` avoids reaping an exited process, because `child` would keep using its PID.
-        let options = WaitIdOptions::STOPPED | WaitIdOptions::EXITED | WaitIdOptions::NOWAIT;
-        let status = rustix::process::waitid(WaitId::Pid(pid), options).expect("a child of ours");
-        let is_stopped = status.as_ref().is_some_and(|status| status.stopped());
-        assert!(is_stopped, "the broker ended by itself: {status:?}; its log:\n{}", self.log_since_start());
+        assert!(self.process().pause(), "the broker ended by itself; its log:\n{}", self.log_since_start());
     }
 
     /// Resumes the broker after [`Self::pause`].
     pub(crate) fn resume(&self) {
-        let pid = rustix::process::Pid::from_child(&self.child);
-        rustix::process::kill_process(pid, rustix::process::Signal::CONT).expect("the broker is there");
+        self.signal(Signal::CONT);
     }
 
     /// Sends it a signal.
-    pub(crate) fn signal(&self, signal: rustix::process::Signal) {
-        let pid = rustix::process::Pid::from_child(&self.child);
-        rustix::process::kill_process(pid, signal).expect("the broker runs");
+    pub(crate) fn signal(&self, signal: Signal) {
+        self.process().signal(signal);
     }
 
     /// Stops the broker with SIGTERM and returns its exit code.
     pub(crate) fn stop(&mut self) -> Option<i32> {
-        self.signal(rustix::process::Signal::TERM);
+        self.signal(Signal::TERM);
         self.wait_for_end()
     }
 
     /// Waits for the broker to exit and returns its exit code.
     pub(crate) fn wait_for_end(&mut self) -> Option<i32> {
-        wait_for(Duration::from_secs(20), || self.child.try_wait().expect("a child of ours")).code()
+        self.process().wait_for_exit(Duration::from_secs(20)).expect("the broker exits in time").code()
     }
 
     /// The data directory.
     pub(crate) fn data_dir(&self) -> String {
-        self.dir.to_str().expect("temporary folders have names of text").to_owned()
+        self.data_dir.to_str().expect("temporary folders have names of text").to_owned()
     }
 
     /// A command of the binary that talks to this broker.
@@ -283,40 +227,23 @@ impl Broker {
 
     /// Waits until it has printed `ready`.
     pub(crate) fn wait_until_ready(&mut self) {
-        while !self.has_become_ready() {
-            let Ok(line) = self.lines.recv_timeout(Duration::from_secs(60)) else {
-                panic!(
-                    "the broker did not become ready; it printed {:?}; its log:\n{}",
-                    self.banner,
-                    self.log_since_start()
-                );
-            };
-            self.take_line(line);
+        if let Err(error) = self.node.wait_until_ready() {
+            panic!("{error}; it printed {:?}; its log:\n{}", self.banner(), self.log_since_start());
         }
-    }
-
-    fn take_line(&mut self, line: String) {
-        let (word, rest) = line.split_once(' ').unwrap_or((line.as_str(), ""));
-        let rest = rest.trim().to_owned();
-        match word {
-            "client" => self.client_addr = rest,
-            "admin" => self.admin_addr = rest,
-            "http" => self.http_addr = rest,
-            "sqs" => self.sqs_addr = rest,
-            "data" => {
-                self.found = rest.rsplit_once(" (").map_or("", |(_, found)| found.trim_end_matches(')')).to_owned();
-            }
-            _ => {}
-        }
-        self.banner.push(line);
     }
 }
 
-impl Drop for Broker {
-    fn drop(&mut self) {
-        // An error means that the process has already exited.
-        let _ = self.child.kill();
-        let _ = self.child.wait();
+impl Deref for Broker {
+    type Target = Node;
+
+    fn deref(&self) -> &Node {
+        &self.node
+    }
+}
+
+impl DerefMut for Broker {
+    fn deref_mut(&mut self) -> &mut Node {
+        &mut self.node
     }
 }
 
@@ -343,22 +270,7 @@ pub(crate) fn terminal() -> (File, File) {
 
 /// Returns a free port that no other test will get.
 pub(crate) fn free_port() -> u16 {
-    ports::claim().expect("a free port")
-}
-
-fn address() -> String {
-    format!("127.0.0.1:{}", free_port())
-}
-
-/// Reads lines on a background thread, so that the writer never blocks.
-fn lines_of(stdout: impl Read + Send + 'static) -> mpsc::Receiver<String> {
-    let (sender, lines) = mpsc::channel();
-    std::thread::spawn(move || {
-        for line in BufReader::new(stdout).lines().map_while(Result::ok) {
-            let _ = sender.send(line);
-        }
-    });
-    lines
+    ManuallyDrop::new(Reservation::default()).port().expect("a free port")
 }
 
 /// The result of a finished command.
@@ -385,16 +297,8 @@ impl Done {
 
 /// The binary under test, without the user's `MORTARMQ_` environment variables.
 pub(crate) fn mortarmq() -> Command {
-    let mut command = Command::new(env!("CARGO_BIN_EXE_mortarmq"));
-    for (name, _) in std::env::vars_os() {
-        if name.to_string_lossy().starts_with("MORTARMQ_") {
-            command.env_remove(name);
-        }
-    }
-    // Ignore the user's contexts too: this directory does not exist.
-    command.env("XDG_CONFIG_HOME", "/nonexistent");
-    // Color and progress bars must not depend on the terminal that runs the tests.
-    command.env("TERM", "dumb").env_remove("NO_COLOR").env_remove("CLICOLOR").env_remove("CLICOLOR_FORCE");
+    let mut command = command(BINARY);
+    command.envs(ENVIRONMENT).env_remove("NO_COLOR").env_remove("CLICOLOR").env_remove("CLICOLOR_FORCE");
     command
 }
 

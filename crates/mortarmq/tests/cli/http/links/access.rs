@@ -3,8 +3,8 @@
 use serde_json::json;
 
 use super::super::client::{Api, column};
-use super::super::nodes::Nodes;
 use super::{attach, detach, link_counters, wait_until_copied};
+use crate::support::Cluster;
 
 const OWNER_ONLY: &str = "only the topic owner or an admin may modify this topic";
 
@@ -20,7 +20,7 @@ fn users(root: &Api) -> [Api; 3] {
 
 #[test]
 fn attach_needs_the_owner_of_both_topics_and_detach_the_owner_of_one() {
-    let node = Nodes::secured(1, &[]);
+    let node = Cluster::secured(1, &[]);
     let root = &node.apis[0];
     let [anna, bob, eve] = users(root);
     let granted = root.create_user("granted", json!([{"action": "create", "patterns": ["*"]}]));
@@ -52,7 +52,7 @@ fn attach_needs_the_owner_of_both_topics_and_detach_the_owner_of_one() {
 
 #[test]
 fn a_response_does_not_show_whether_a_hidden_topic_exists() {
-    let node = Nodes::secured(1, &[]);
+    let node = Cluster::secured(1, &[]);
     let [anna, ..] = users(&node.apis[0]);
     let responses = |hidden: &str| {
         [

@@ -5,10 +5,9 @@ use std::time::{Duration, Instant};
 use serde_json::json;
 
 use super::super::client::{Topic, assert_fields, sorted_payloads};
-use super::super::nodes::Nodes;
 use super::super::{LONG, assert_elapsed_at_least};
 use super::link_counters;
-use crate::support::wait_for;
+use crate::support::{Cluster, wait_for};
 
 const DELAY_MS: u64 = 1500;
 const COUNT: u64 = 20;
@@ -53,14 +52,14 @@ fn assert_on_time(later: &Topic, produced: &Produced, serving: Instant) {
 
 #[test]
 fn delayed_copies_are_on_time_when_the_leader_is_killed_while_they_wait() {
-    let mut cluster = Nodes::start(3, &[]);
+    let mut cluster = Cluster::serving(3, &[]);
     let [leader, follower, _] = cluster.leader_and_followers();
     let api = cluster.apis[follower].clone();
     let (orders, later) = (api.create("orders", json!({})), api.topic("later"));
     let produced = produce(&orders);
     let is_time_to_kill = || count_copies(&later, &produced) > 0 || produced.before.elapsed() >= Duration::from_secs(1);
     wait_for(LONG, || is_time_to_kill().then_some(()));
-    cluster.brokers[leader].kill();
+    cluster.nodes[leader].kill();
     wait_for(LONG, || (orders.produce("", "1000").status == 202).then_some(()));
     assert_on_time(&later, &produced, Instant::now());
 }
@@ -68,11 +67,11 @@ fn delayed_copies_are_on_time_when_the_leader_is_killed_while_they_wait() {
 #[test]
 fn delayed_copies_are_on_time_across_a_restart_of_every_node() {
     for count in [1, 3] {
-        let mut nodes = Nodes::start(count, &[]);
-        let api = nodes.apis[0].clone();
+        let mut cluster = Cluster::serving(count, &[]);
+        let api = cluster.apis[0].clone();
         let produced = produce(&api.create("orders", json!({})));
-        nodes.brokers.iter_mut().for_each(|broker| broker.kill());
-        nodes.restart(&Vec::from_iter(0..count));
+        cluster.nodes.iter_mut().for_each(|broker| broker.kill());
+        cluster.serve(&Vec::from_iter(0..count));
         assert_on_time(&api.topic("later"), &produced, Instant::now());
         assert_fields(&link_counters(&api)[0], json!({"enqueued": COUNT, "copied": COUNT, "lag": 0}));
     }

@@ -10,8 +10,7 @@ use serde_json::{Value, json};
 
 use super::LONG;
 use super::client::{Api, Response, Topic, assert_fields, column, sorted_payloads};
-use super::nodes::Nodes;
-use crate::support::wait_for;
+use crate::support::{Cluster, wait_for};
 
 #[track_caller]
 fn attach(parent: &Topic, child: &str) -> Response {
@@ -37,7 +36,7 @@ fn link_counters(api: &Api) -> Value {
 
 #[test]
 fn a_child_gets_each_new_message_once_and_in_the_order_of_its_key() {
-    let cluster = Nodes::start(3, &[]);
+    let cluster = Cluster::serving(3, &[]);
     let [_, first, second] = cluster.leader_and_followers().map(|node| &cluster.apis[node]);
     let orders = first.create("orders", json!({"partitions": 3}));
     let audit = second.create("audit", json!({"partitions": 5}));
@@ -71,7 +70,7 @@ fn a_child_gets_each_new_message_once_and_in_the_order_of_its_key() {
 
 #[test]
 fn a_detached_child_keeps_its_messages_and_never_gets_those_of_the_gap() {
-    let (_node, api) = Nodes::single();
+    let (_node, api) = Cluster::single();
     let orders = api.create("orders", json!({"partitions": 3}));
     let created = api.post("/v1/topics", json!({"name": "audit", "parent": "orders", "partitions": 0}));
     let (created, audit) = (created.expect(201).json(), api.topic("audit"));
@@ -94,7 +93,7 @@ fn a_detached_child_keeps_its_messages_and_never_gets_those_of_the_gap() {
 
 #[test]
 fn p9_deleting_either_topic_ends_the_link_and_counts_what_it_had_not_copied() {
-    let (_node, api) = Nodes::single();
+    let (_node, api) = Cluster::single();
     let orders = api.create("orders", json!({"retention_ms": 0}));
     let [audit, spare] = ["audit", "spare"].map(|name| api.create(name, json!({"parent": "orders"})));
     let later = api.create("later", json!({"parent": "orders", "fanout_delay_ms": 600_000}));
@@ -123,7 +122,7 @@ fn p9_deleting_either_topic_ends_the_link_and_counts_what_it_had_not_copied() {
 
 #[test]
 fn a_child_shares_the_schemas_of_its_parent_until_it_is_detached() {
-    let (_node, api) = Nodes::single();
+    let (_node, api) = Cluster::single();
     let schema = |maximum: u64| json!({"schema": {"type": "integer", "maximum": maximum}});
     let versions = |topic: &Topic| topic.get("/schema").expect(200).json()["versions"].take();
     let orders = api.create("orders", schema(10));

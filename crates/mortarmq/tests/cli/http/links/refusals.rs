@@ -3,9 +3,9 @@
 use serde_json::json;
 
 use super::super::client::{Api, assert_fields};
-use super::super::nodes::Nodes;
 use super::super::{MIB, in_parallel};
 use super::{attach, detach, link_counters};
+use crate::support::Cluster;
 
 const HOUR_MS: u64 = 3_600_000;
 const YEAR_MS: u64 = 365 * 24 * HOUR_MS;
@@ -16,7 +16,7 @@ fn state(api: &Api) -> (String, serde_json::Value) {
 
 #[test]
 fn an_impossible_link_is_refused_and_changes_nothing() {
-    let (_node, api) = Nodes::single();
+    let (_node, api) = Cluster::single();
     api.create("orders", json!({"retention_ms": 2 * HOUR_MS}));
     api.create("audit", json!({"parent": "orders"}));
     api.create("free", json!({}));
@@ -67,7 +67,7 @@ fn an_impossible_link_is_refused_and_changes_nothing() {
 
 #[test]
 fn a_parent_takes_108_children() {
-    let (_node, api) = Nodes::single();
+    let (_node, api) = Cluster::single();
     let orders = api.create("orders", json!({"partitions": 1}));
     in_parallel(9, |thread| {
         (0..12).for_each(|number| drop(api.create(&format!("child-{thread}-{number}"), json!({"parent": "orders"}))));
@@ -84,7 +84,7 @@ fn a_parent_takes_108_children() {
 #[test]
 fn a_delay_child_takes_no_direct_produce_and_holds_its_parents_retention() {
     const CAUSE: &str = "direct produce to a delayed child topic is not allowed";
-    let (node, api) = Nodes::single();
+    let (node, api) = Cluster::single();
     let orders = api.create("orders", json!({"retention_ms": 2 * HOUR_MS}));
     let later = api.create("later", json!({}));
     orders.post("/children", json!({"child": "later", "delay_ms": HOUR_MS}).to_string()).expect(200);
@@ -93,7 +93,7 @@ fn a_delay_child_takes_no_direct_produce_and_holds_its_parents_retention() {
     let before = state(&api);
     later.produce("", "1").expect_refused(409, CAUSE);
     later.produce_batch(json!([{"payload": 1}, {"payload": 2}])).expect_refused(409, CAUSE);
-    let done = node.brokers[0].run(&["pub", "later", "1"]);
+    let done = node.nodes[0].run(&["pub", "later", "1"]);
     assert!(done.code == Some(4) && done.stderr.contains(CAUSE) && done.stderr.contains("LINK_CONFLICT"), "{done:?}");
     orders.patch(json!({"retention_ms": 2 * HOUR_MS - 1})).expect_refused(409, "too short");
     assert_eq!((state(&api), later.stored()), (before, 0));
