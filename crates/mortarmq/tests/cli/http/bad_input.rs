@@ -9,6 +9,11 @@ use super::MIB;
 use super::client::{assert_fields, column, handle, read_response};
 use crate::support::Cluster;
 
+/// Removes the value of `oldest_leased_s`, which changes with time alone.
+fn without_lease_age(json: &str) -> String {
+    json.split(r#""oldest_leased_s":"#).map(|part| part.trim_start_matches(char::is_numeric)).collect()
+}
+
 #[test]
 fn json_bodies_are_strict_on_every_route() {
     let (_node, api) = Cluster::single();
@@ -17,7 +22,10 @@ fn json_bodies_are_strict_on_every_route() {
     api.create_user("anna", json!([]));
     orders.fill(1);
     let message = orders.take("");
-    let state = || ["/v1/topics", "/v1/users", "/v1/topics/orders/groups"].map(|path| api.get(path).expect(200).text);
+    let state = || {
+        ["/v1/topics", "/v1/users", "/v1/topics/orders/groups"]
+            .map(|path| without_lease_age(&api.get(path).expect(200).text))
+    };
     let before = state();
     let routes = [
         ("POST", "/v1/topics", json!({"name": "new"})),
