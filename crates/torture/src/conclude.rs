@@ -4,10 +4,11 @@ use std::path::Path;
 
 use mortarmq_admin_api::BalanceView;
 use mortarmq_check::{AsText, Options, Verdict, check};
+use mortarmq_client::Recording;
 use mortarmq_history::{Limits, Operate, OperateKind, Reader, Record};
+use mortarmq_testbed::workload;
 
 use crate::cluster::Cluster;
-use crate::cluster::admin;
 use crate::copies;
 use crate::failure::{Failure, Outcome, ensure};
 use crate::load::{Load, check_links};
@@ -24,15 +25,15 @@ pub(crate) fn conclude(run: &mut Run) -> Outcome {
     run.goes_on()?;
     let standing = run.standing();
     let (cluster, load) = run.parts();
-    load.calm()?;
+    load.stop_producers()?;
     wait_for("every message is settled", DRAIN_LIMIT, || {
         cluster.check_alive()?;
         load.check_alive()?;
         let (_, counters) = cluster.counters()?;
-        Ok((Load::owed(&counters) == 0).then_some(()))
+        Ok((load.unsettled(&counters) == 0).then_some(()))
     })?;
     load.drain()?;
-    let call_ns = Load::now_ns();
+    let call_ns = Recording::now_ns();
     let (leader, counters) = cluster.counters()?;
     load.finish(&counters, leader, call_ns)?;
     compare(load, &counters)?;
@@ -43,7 +44,7 @@ pub(crate) fn conclude(run: &mut Run) -> Outcome {
 /// Checks that the counters balance and that no message is unsettled.
 pub(crate) fn check_settled(counters: &BalanceView) -> Outcome {
     counters.paths.iter().try_for_each(|path| {
-        let counters = admin::counters(path);
+        let counters = workload::counters(path);
         ensure(counters.balances() && counters.depth == 0, || format!("P9: {}: {counters:?}", path.path()))
     })
 }
@@ -83,7 +84,7 @@ fn transfer(cluster: &mut Cluster, leader: usize, counters: &BalanceView, standi
     }
     let (transferee, told) = cluster.counters()?;
     for (before, after) in counters.paths.iter().zip(&told.paths) {
-        ensure(before.path() == after.path() && admin::counters(before) == admin::counters(after), || {
+        ensure(before.path() == after.path() && workload::counters(before) == workload::counters(after), || {
             format!("P9: node {leader} reported {before:?}, but node {transferee} reports {after:?}")
         })?;
     }

@@ -3,6 +3,7 @@
 use std::io;
 
 use mortarmq_testbed::cluster::StartError;
+use mortarmq_testbed::workload;
 use thiserror::Error;
 
 /// The reason why a run failed or was aborted.
@@ -40,6 +41,16 @@ pub enum Failure {
 
 /// The result type of most functions in this crate.
 pub(crate) type Outcome<T = ()> = Result<T, Failure>;
+
+impl From<workload::Error> for Failure {
+    fn from(error: workload::Error) -> Self {
+        match error {
+            workload::Error::Client(error) => Self::Broken(format!("a client failed: {error}")),
+            workload::Error::Record(_) | workload::Error::Read(_) => Self::History(mortarmq_util::error_chain(&error)),
+            workload::Error::Broken(why) => Self::Broken(why),
+        }
+    }
+}
 
 /// Returns a `map_err` closure that wraps an I/O error as a machine failure.
 pub(crate) fn machine(what: impl Into<String>) -> impl FnOnce(io::Error) -> Failure {

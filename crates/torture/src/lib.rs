@@ -31,7 +31,7 @@ pub mod table;
 
 pub use failure::Failure;
 pub use ground::{Disks, Ground, Links, Protocol, Settings};
-pub use load::Counts;
+pub use mortarmq_testbed::workload::Counts;
 pub use run::{Cast, Ending, Run};
 pub use runner::{Options, run};
 pub use scenario::{Class, Scenario};

@@ -1,17 +1,17 @@
 //! One run of a scenario: the cluster under load, and the operations that scenarios are written with.
 
-use std::borrow::Cow;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
-use mortarmq_history::Fault;
+use mortarmq_client::Recording;
+use mortarmq_testbed::workload::Tally;
 use mortarmq_util::Rng;
 
 use crate::cluster::disk::Disk;
 use crate::cluster::{Cluster, PATIENCE};
 use crate::failure::{Failure, Outcome, ensure};
 use crate::ground::Protocol;
-use crate::load::{Failover, FirstResponses, Load, Tally};
+use crate::load::{Failover, FirstResponses, Load};
 use crate::network::NODES;
 use crate::wait::{pass, wait_for};
 
@@ -97,11 +97,11 @@ impl Run {
 
     /// Waits until every kind of HTTP request has succeeded again.
     pub(crate) fn serves_http(&mut self) -> Outcome {
-        self.tally().await_all_operations();
+        self.load.http().await_all_operations();
         self.goes_on()?;
-        match self.until("every kind of HTTP request succeeds", |run| run.tally().awaited_operations().is_empty()) {
+        match self.until("every kind of HTTP request succeeds", |run| run.load.http().awaited_operations().is_empty()) {
             Err(Failure::Broken(why)) => {
-                Err(broken(format!("{why}; missing: {:?}", self.tally().awaited_operations())))
+                Err(broken(format!("{why}; missing: {:?}", self.load.http().awaited_operations())))
             }
             other => other,
         }
@@ -449,7 +449,7 @@ impl Run {
 
     fn begin(&mut self, kind: &'static str, node: Option<usize>) {
         self.faults += 1;
-        self.open.push(Open { kind, node, call: Load::now_ns() });
+        self.open.push(Open { kind, node, call: Recording::now_ns() });
     }
 
     /// Ends and records the faults of `node`, or with `None` the faults that belong to no node.
@@ -461,13 +461,7 @@ impl Run {
     }
 
     fn record(&self, open: Open) {
-        let node = open.node.map(|node| Cow::Owned(node.to_string()));
-        self.load.record_fault(Fault {
-            kind: Cow::Borrowed(open.kind),
-            node,
-            call: open.call,
-            ret: Some(Load::now_ns()),
-        });
+        self.load.history().record_fault(open.kind, open.node, open.call);
     }
 }
 

@@ -5,11 +5,12 @@ use std::time::{Duration, Instant};
 
 use mortarmq_util::Rng;
 
+use crate::Counts;
 use crate::cluster::Cluster;
 use crate::conclude::{conclude, judge};
 use crate::failure::{Failure, Outcome, machine};
 use crate::ground::Ground;
-use crate::load::{CHILDREN, Counts, Load};
+use crate::load::{CHILDREN, Load};
 use crate::run::Run;
 use crate::scenario::Scenario;
 use crate::table::{Ended, Verdict};

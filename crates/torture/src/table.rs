@@ -3,7 +3,7 @@
 use std::fmt::Write as _;
 use std::time::Duration;
 
-use crate::load::Counts;
+use crate::Counts;
 use crate::scenario::Scenario;
 
 /// The result of one run.
@@ -186,7 +186,7 @@ mod tests {
     use std::time::Duration;
 
     use super::{Ended, Verdict, grouped, line, table};
-    use crate::load::Counts;
+    use crate::Counts;
 
     fn ended(name: &'static str, publishes: u64, verdict: Verdict) -> Ended {
         let counts = Counts { publishes, deliveries: 2 * publishes, acks: 1 };

@@ -80,7 +80,7 @@ pub const ARROWS: &[(&str, &[&str])] = &[
         "sim",
         &["util", "types", "admin-api", "wire", "delivery", "shard", "replica", "storage", "node", "history", "check"],
     ),
-    ("testbed", &["util", "types", "admin-api", "wire", "client", "history"]),
+    ("testbed", &["util", "admin-api", "client", "history", "check"]),
     (
         "mortarmq",
         &[

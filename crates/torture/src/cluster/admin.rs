@@ -2,11 +2,8 @@
 
 use std::time::Duration;
 
-use mortarmq_admin_api::{
-    BalanceView, BrokerStatus, GroupView, LeaderView, NodeList, PathBalance, Replication, TopicSummary,
-};
-use mortarmq_history::Counters;
-pub(crate) use mortarmq_testbed::cluster::agent;
+use mortarmq_admin_api::{BalanceView, BrokerStatus, GroupView, LeaderView, NodeList, Replication, TopicSummary};
+use mortarmq_testbed::cluster::agent;
 use serde::Deserialize;
 use serde::de::DeserializeOwned;
 
@@ -20,12 +17,6 @@ pub(crate) fn is_near(follower: &Replication) -> bool {
     follower.state == "current"
         && follower.lag_entries <= NEAR_ENTRIES
         && follower.silent_ms.is_some_and(|silent_ms| silent_ms < NEAR_MS)
-}
-
-/// The counters of a group, as a history records them.
-pub(crate) const fn counters(path: &PathBalance) -> Counters {
-    let PathBalance { produced, delivered, dropped, dlq, depth, .. } = *path;
-    Counters { produced, delivered, dropped, dlq, depth }
 }
 
 /// A message that was read without a lease.

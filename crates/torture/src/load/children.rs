@@ -1,44 +1,36 @@
 //! The children of the workload's topic: attaches them, and checks the counters of their links.
 
 use mortarmq_admin_api::BalanceView;
+use mortarmq_client::Recording;
 use mortarmq_history::{Operate, OperateKind, Record};
+use mortarmq_testbed::workload::mix::{CHILD_GROUP, Child, PARTITIONS};
 
-use super::site::{CHILD_GROUP, PARTITIONS, Site, TOPIC};
+use super::site::{Site, TOPIC};
 use crate::cluster::{Cluster, PATIENCE};
 use crate::failure::{Outcome, ensure};
 use crate::wait::wait_for;
 
-/// A child topic. It has one consumer group and gets no direct publishes.
-#[derive(Clone, Copy, Debug)]
-pub(crate) struct Child {
-    pub(crate) name: &'static str,
-    pub(crate) partitions: u16,
-    pub(crate) delay_ms: u64,
-}
-
-impl Child {
-    /// Attaches the child, retrying until the leader shows the link, and records that as one operation.
-    pub(super) fn attach(self, site: &Site, cluster: &mut Cluster) -> Outcome {
-        let call = Site::now_ns();
-        wait_for(&format!("{} is attached", self.name), PATIENCE, || {
-            let admin = &site.nodes[cluster.leader()?].admin;
-            let is_attached = cluster.operator().attach(admin, TOPIC, self.name, self.delay_ms)
-                || cluster.operator().topic(admin, self.name).is_some_and(|topic| topic.parent.is_some());
-            Ok(is_attached.then_some(()))
-        })?;
-        site.recorder.record(&Record::Operate(Operate {
-            client: None,
-            kind: OperateKind::Attach { delay_ms: self.delay_ms },
-            path: format!("{}/{}", self.name, CHILD_GROUP.name).into(),
-            msg: None,
-            call,
-            ret: Some(Site::now_ns()),
-            outcome: mortarmq_history::Outcome::Ok,
-            commit: None,
-            epoch: None,
-        }));
-        Ok(())
-    }
+/// Attaches the child, retrying until the leader shows the link, and records that as one operation.
+pub(super) fn attach(child: &Child, site: &Site, cluster: &mut Cluster) -> Outcome {
+    let call = Recording::now_ns();
+    wait_for(&format!("{} is attached", child.name), PATIENCE, || {
+        let admin = &site.nodes[cluster.leader()?].admin;
+        let is_attached = cluster.operator().attach(admin, TOPIC, child.name, child.delay_ms)
+            || cluster.operator().topic(admin, child.name).is_some_and(|topic| topic.parent.is_some());
+        Ok(is_attached.then_some(()))
+    })?;
+    site.history.record(&Record::Operate(Operate {
+        client: None,
+        kind: OperateKind::Attach { delay_ms: child.delay_ms },
+        path: format!("{}/{CHILD_GROUP}", child.name).into(),
+        msg: None,
+        call,
+        ret: Some(Recording::now_ns()),
+        outcome: mortarmq_history::Outcome::Ok,
+        commit: None,
+        epoch: None,
+    }));
+    Ok(())
 }
 
 /// Checks that every link balances and has dropped nothing, and that each child's group has exactly the copies that

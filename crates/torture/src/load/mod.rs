@@ -1,64 +1,52 @@
-//! The recorded workload of all scenarios: producers with and without sequence numbers, consumers in two groups, and scrapes.
+//! Runs the testbed's mixed workload for a scenario, and adds producers without sequence numbers, probes and scrapes.
 
 mod children;
-mod consume;
-mod drain;
-mod http;
-mod mortal;
 mod probe;
-mod produce;
-mod scrape;
 mod site;
-mod tally;
 mod unnumbered;
 
 use std::path::Path;
 use std::sync::Arc;
-use std::thread::JoinHandle;
 use std::time::Duration;
 
 use mortarmq_admin_api::{BalanceView, GroupView};
-use mortarmq_history::{Balance, End, Fault, Record};
+use mortarmq_client::Recording;
+use mortarmq_testbed::workload::http::HttpWorkload;
+use mortarmq_testbed::workload::mix::{AUDIT, BILLING, Child};
+use mortarmq_testbed::workload::{self, Clients, Draft, History, Phase, Tally, Traffic};
 use mortarmq_util::Rng;
-use tokio::runtime::Runtime;
-use tokio::task::JoinSet;
+use tokio::runtime::{Handle, Runtime};
 
+use crate::cluster::Cluster;
 use crate::cluster::admin::AdminClient;
-use crate::cluster::{Cluster, admin};
 use crate::failure::{Failure, Outcome, machine};
 use crate::ground::Protocol;
 use crate::network::Addresses;
 use crate::wait::wait_for;
-use children::Child;
 pub(crate) use children::{CHILDREN, check_links};
-pub(crate) use drain::pull_all;
-use mortal::Mortals;
 use probe::Probes;
 pub(crate) use probe::{Failover, FirstResponses};
-pub(crate) use site::Phase;
-use site::{DLQ, GROUPS, Site, TOPIC};
-pub use tally::Counts;
-pub(crate) use tally::Tally;
+use site::{Site, TOPIC};
 
 /// All clients of a run. Dropping it stops them.
 pub(crate) struct Load {
     // Declared before the runtime, so that these tasks are dropped first.
-    producers: JoinSet<Result<(), String>>,
-    consumers: JoinSet<Result<(), String>>,
-    mortals: Mortals,
+    clients: Clients,
     probes: Option<Probes>,
-    scrapes: Option<JoinHandle<Outcome>>,
     site: Site,
-    runtime: Option<Runtime>,
+    runtime: ClientRuntime,
     /// Number of bulk publishes so far.
     bulks: usize,
 }
 
+/// A runtime that, when dropped, abandons clients that are waiting for a cluster that will not return.
+struct ClientRuntime(Option<Runtime>);
+
 impl Load {
     /// Name prefix of the consumers that run for the whole workload and whose sessions outlast every failover.
-    pub(crate) const LASTING: &'static str = site::BILLING;
+    pub(crate) const LASTING: &'static str = BILLING;
 
-    /// Creates the topic and groups, and starts the history and the scrapes. `told` fetches a group's settings from
+    /// Creates the topic and groups, and starts the history and the scrapes. `fetch_group` fetches a group's settings from
     /// the leader.
     pub(crate) fn start(
         name: &str,
@@ -66,214 +54,170 @@ impl Load {
         children: &'static [Child],
         history: &Path,
         operator: &AdminClient,
-        told: impl Fn(&str, &str) -> Option<GroupView>,
+        fetch_group: impl Fn(&str, &str) -> Option<GroupView>,
     ) -> Outcome<Self> {
-        let site = Site::new(nodes, children, history)?;
+        let site = Site::new(nodes, children, History::create(history).map_err(workload::Error::Record)?);
         let runtime = tokio::runtime::Builder::new_multi_thread().worker_threads(2).enable_all().build();
-        let runtime = runtime.map_err(machine("cannot start the client runtime"))?;
-        within(&runtime, "the topic and groups are created", site.make_paths())?
-            .map_err(|error| Failure::Broken(format!("cannot create the topic and groups: {error}")))?;
-        site.record_run(name, told)?;
-        let scrapes = std::thread::Builder::new().name("scrapes".to_owned()).spawn({
-            let (site, operator) = (site.clone(), operator.clone());
-            move || scrape::run(&site, &operator)
+        let runtime = ClientRuntime(Some(runtime.map_err(machine("cannot start the client runtime"))?));
+
+        runtime.run("the topic and groups are created", site.mix.create_groups())?;
+        let paths = site.mix.describe_groups(|topic, group| {
+            fetch_group(topic, group).ok_or_else(|| format!("the leader does not report group {group} of {topic}"))
         });
-        let scrapes = Some(scrapes.map_err(machine("cannot start the scrape thread"))?);
-        let (producers, consumers, mortals, probes) = (JoinSet::new(), JoinSet::new(), Mortals::default(), None);
-        Ok(Self { producers, consumers, mortals, probes, scrapes, site, runtime: Some(runtime), bulks: 0 })
+        site.history.record_run(name, paths.map_err(Failure::Broken)?);
+
+        let mut clients = Clients::new(&site.mix.workload);
+        {
+            let _entered = runtime.handle().enter();
+            let site = site.clone();
+            let operator = operator.clone();
+            clients.consumers.spawn_blocking(move || scrape(&site, &operator));
+        }
+        Ok(Self { clients, probes: None, site, runtime, bulks: 0 })
     }
 
     /// Starts the producers and consumers of a protocol. Call it at most once per protocol.
     pub(crate) fn add_clients(&mut self, protocol: Protocol, rng: &mut Rng) -> Outcome {
-        let _entered = self.runtime.as_ref().expect("the runtime exists until drop").enter();
-        let site = &self.site;
+        let _entered = self.runtime.handle().enter();
         match protocol {
             Protocol::Wire => {
-                for (number, style) in consume::STYLES.iter().enumerate() {
-                    self.consumers.spawn(consume::run(site.clone(), *style, number, rng.fork()));
-                }
-                for number in 0..produce::PRODUCERS {
-                    self.producers.spawn(produce::run(site.clone(), number, rng.fork()));
-                }
+                self.site.mix.start(&mut self.clients, rng);
                 for number in 0..unnumbered::PRODUCERS {
-                    self.producers.spawn(unnumbered::run(site.clone(), number));
-                }
-                self.mortals = Mortals::start(site, rng)?;
-            }
-            Protocol::Http => {
-                for (number, style) in http::consume::STYLES.into_iter().enumerate() {
-                    self.consumers.spawn(http::consume::run(site.clone(), style, number, rng.fork()));
-                }
-                for (number, deduplication) in http::produce::PRODUCERS.into_iter().enumerate() {
-                    self.producers.spawn(http::produce::run(site.clone(), deduplication, number, rng.fork()));
+                    self.clients.producers.spawn(unnumbered::run(self.site.clone(), number));
                 }
             }
+            Protocol::Http => self.site.http.start_mixed(&mut self.clients, rng),
         }
-        Ok(())
+        Ok(self.clients.check_alive()?)
     }
 
     /// Starts a consumer on each child, and attaches the child.
     pub(crate) fn attach_children(&mut self, cluster: &mut Cluster, rng: &mut Rng) -> Outcome {
-        let runtime = self.runtime.as_ref().expect("the runtime exists until drop");
-        for (number, child) in self.site.children.iter().enumerate() {
-            let consumer = consume::run(self.site.clone(), consume::Style::of_child(child.name), number, rng.fork());
-            self.consumers.spawn_on(consumer, runtime.handle());
-            child.attach(&self.site, cluster)?;
+        let _entered = self.runtime.handle().enter();
+        for (index, child) in self.site.mix.children.iter().enumerate() {
+            self.site.mix.start_child_consumer(index, &mut self.clients, rng);
+            children::attach(child, &self.site, cluster)?;
         }
         Ok(())
     }
 
     /// Checks that a node answers produce, consume and ack with 503.
     pub(crate) fn expect_http_unavailable(&self, node: usize) -> Outcome {
-        let runtime = self.runtime.as_ref().expect("the runtime exists until drop");
-        within(runtime, "the queue routes respond", http::expect_unavailable(&self.site, node))?
-            .map_err(Failure::Broken)
+        self.runtime.run("the queue routes respond", self.site.http.expect_unavailable(node))
     }
 
     /// The clients' observations so far.
-    pub(crate) fn tally(&self) -> &Arc<Tally> {
+    pub(crate) fn tally(&self) -> &Tally {
         &self.site.tally
     }
 
-    /// Writes a fault into the history.
-    pub(crate) fn record_fault(&self, fault: Fault<'_>) {
-        self.site.recorder.record(&Record::Fault(fault));
+    pub(crate) const fn history(&self) -> &History {
+        &self.site.history
+    }
+
+    pub(crate) const fn http(&self) -> &HttpWorkload {
+        &self.site.http
     }
 
     /// Fails if a client has failed, which happens only if the broker broke its contract.
     pub(crate) fn check_alive(&mut self) -> Outcome {
-        if let Some(ended) = self.consumers.try_join_next() {
-            return Err(ended_early("a consumer", ended));
-        }
-        match self.producers.try_join_next() {
-            Some(ended) if self.site.phase() == Phase::Load => Err(ended_early("a producer", ended)),
-            Some(Ok(Err(why))) => Err(Failure::Broken(why)),
-            Some(_) | None => Ok(()),
-        }
+        Ok(self.clients.check_alive()?)
     }
 
     /// Starts one probe per node, a producer that waits for each response, and returns their responses.
     pub(crate) fn begin_probes(&mut self) -> Arc<FirstResponses> {
-        let _entered = self.runtime.as_ref().expect("the runtime exists until drop").enter();
-        let probes = Probes::begin(&self.site);
-        let answers = Arc::clone(&probes.answers);
-        self.probes = Some(probes);
-        answers
+        let _entered = self.runtime.handle().enter();
+        Arc::clone(&self.probes.insert(Probes::begin(&self.site)).answers)
     }
 
     /// Stops the probes once each has its last response.
     pub(crate) fn end_probes(&mut self) -> Outcome {
-        let (Some(probes), Some(runtime)) = (self.probes.take(), &self.runtime) else { return Ok(()) };
-        within(runtime, "every probe has a response", probes.end())?.map_err(Failure::Broken)
+        let Some(probes) = self.probes.take() else { return Ok(()) };
+        self.runtime.run("every probe has a response", probes.end())
     }
 
-    /// Publishes `messages` large messages and waits until they are confirmed.
+    /// Publishes `messages` large messages, a few at a time, and waits for the responses.
     pub(crate) fn bulk(&mut self, messages: usize) -> Outcome {
-        let runtime = self.runtime.as_ref().expect("the runtime exists until drop");
         self.bulks += 1;
-        within(runtime, "the large messages are confirmed", produce::bulk(&self.site, self.bulks, messages))?
-            .map_err(Failure::Broken)
+        let draft = |count| Draft::new(format!("b{}-{count}", self.bulks), BULK_BYTES);
+        let batches = (0..messages).step_by(BULK_BATCH).map(|first| (first..first + BULK_BATCH).map(draft).collect());
+
+        let traffic = Traffic { allows_rejections: true, ..Traffic::default() };
+        let producer = self.site.mix.workload.clone().produce(format!("bulk-{}", self.bulks), traffic, batches);
+        self.runtime.run("the large messages are confirmed", producer)
     }
 
     /// Stops publishing and waits for every response. From now on consumers ack every message.
-    pub(crate) fn calm(&mut self) -> Outcome {
-        self.site.set_phase(Phase::Calm);
+    pub(crate) fn stop_producers(&mut self) -> Outcome {
         self.site.tally.end_publishing();
-        wait_for("every publish has a response", DRAIN_LIMIT, || {
-            self.check_alive()?;
-            Ok(self.producers.is_empty().then_some(()))
-        })?;
-        self.mortals.join()
+        self.runtime.run("every publish has a response", self.clients.stop_producers())
     }
 
     /// Total depth of the groups and lag of the links. Excludes dead letters, which are read last.
-    pub(crate) fn owed(counters: &BalanceView) -> u64 {
-        let depths = counters.paths.iter().filter(|path| path.topic != DLQ).map(|path| path.depth);
-        depths.chain(counters.links.iter().map(|link| link.lag)).sum()
+    pub(crate) fn unsettled(&self, counters: &BalanceView) -> u64 {
+        self.site.mix.unsettled(counters) + counters.links.iter().map(|link| link.lag).sum::<u64>()
     }
 
     /// Stops the consumers and reads each group until it is empty twice.
     pub(crate) fn drain(&mut self) -> Outcome {
-        self.site.set_phase(Phase::End);
-        wait_for("every consumer closes", DRAIN_LIMIT, || match self.consumers.try_join_next() {
-            Some(Ok(Ok(()))) => Ok(None),
-            Some(ended) => Err(ended_early("a consumer", ended)),
-            None => Ok(self.consumers.is_empty().then_some(())),
-        })?;
-        if let Some(scrapes) = self.scrapes.take() {
-            scrapes.join().map_err(|_| Failure::Broken("the scrape thread panicked".to_owned()))??;
-        }
-        let runtime = self.runtime.as_ref().expect("the runtime exists until drop");
-        within(runtime, "every group is drained", drain::run(&self.site))?
-            .map_err(|error| Failure::Broken(format!("cannot drain a group: {error}")))
+        self.runtime.run("every consumer closes", self.clients.stop_consumers())?;
+        self.runtime.run("every group is drained", self.site.mix.drain())
     }
 
     /// Writes the final counters, which completes the history.
     pub(crate) fn finish(&self, counters: &BalanceView, node: usize, call_ns: u64) -> Outcome {
-        scrape::record(&self.site, counters, node, call_ns, Self::now_ns());
-        let balance =
-            counters.paths.iter().map(|path| Balance { path: path.path().into(), counters: admin::counters(path) });
-        let end = End { at: Self::now_ns(), drained: true, balance: balance.collect() };
-        self.site.recorder.record(&Record::End(end));
-        let finished = self.site.recorder.clone().finish();
-        finished.map_err(|error| Failure::History(format!("{error}: {}", error.source)))
+        self.site.history.record_scrape(counters, Some(node), call_ns);
+        self.site.history.record_end(&counters.paths);
+        Ok(self.site.history.close()?)
     }
 
     /// The paths of the groups, each of which must receive every confirmed message.
-    pub(crate) fn paths() -> impl Iterator<Item = String> {
-        GROUPS.iter().map(|group| format!("{TOPIC}/{}", group.name))
-    }
-
-    /// The current time on the history's clock, in nanoseconds.
-    pub(crate) fn now_ns() -> u64 {
-        Site::now_ns()
+    pub(crate) fn paths() -> [String; 2] {
+        [BILLING, AUDIT].map(|group| format!("{TOPIC}/{group}"))
     }
 }
 
-impl Drop for Load {
+impl ClientRuntime {
+    fn handle(&self) -> &Handle {
+        self.0.as_ref().expect("the runtime exists until drop").handle()
+    }
+
+    /// Runs client work with a timeout. `what` completes "waiting until" in an error message.
+    fn run(&self, what: &str, work: impl Future<Output = workload::Result>) -> Outcome {
+        let _entered = self.handle().enter();
+        let mut work = std::pin::pin!(work);
+        let poll = || Ok(self.handle().block_on(tokio::time::timeout(LOOK_EVERY, &mut work)).ok());
+        wait_for(what, DRAIN_LIMIT, poll)?
+            .map_err(|error| Failure::Broken(format!("while waiting until {what}: {error}")))
+    }
+}
+
+impl Drop for ClientRuntime {
     fn drop(&mut self) {
-        self.site.set_phase(Phase::End);
-        if let Some(runtime) = self.runtime.take() {
-            // Abandon clients that are waiting for a cluster that will not return.
+        if let Some(runtime) = self.0.take() {
             runtime.shutdown_timeout(Duration::from_secs(1));
         }
-        let _ = self.mortals.join();
-        if let Some(scrapes) = self.scrapes.take() {
-            let _ = scrapes.join();
-        }
     }
 }
 
-fn ended_early(who: &str, ended: Result<Result<(), String>, tokio::task::JoinError>) -> Failure {
-    Failure::Broken(match ended {
-        Ok(Ok(())) => format!("{who} exited unexpectedly"),
-        Ok(Err(why)) => why,
-        Err(panic) => format!("{who} panicked: {panic}"),
-    })
-}
-
-/// Runs client work with a timeout. `what` completes "waiting until" in the timeout message.
-fn within<T>(runtime: &Runtime, what: &str, work: impl Future<Output = T>) -> Outcome<T> {
-    runtime.block_on(async {
-        let mut work = std::pin::pin!(work);
-        let begun = std::time::Instant::now();
-        loop {
-            if let Ok(done) = tokio::time::timeout(LOOK_EVERY, &mut work).await {
-                return Ok(done);
-            }
-            if crate::wait::is_stopped() {
-                return Err(Failure::Stopped);
-            }
-            if begun.elapsed() > DRAIN_LIMIT {
-                return Err(Failure::Broken(format!(
-                    "timed out after {} s waiting until {what}",
-                    DRAIN_LIMIT.as_secs()
-                )));
+/// Records the counters of every node that responds, and checks those of the links, until the run ends.
+fn scrape(site: &Site, operator: &AdminClient) -> workload::Result {
+    while site.phase() < Phase::End {
+        for (node, addresses) in site.nodes.iter().enumerate() {
+            let call_ns = Recording::now_ns();
+            if let Some(counters) = operator.counters(&addresses.admin) {
+                site.history.record_scrape(&counters, Some(node), call_ns);
+                check_links(&counters).map_err(|failure| failure.to_string())?;
             }
         }
-    })
+        std::thread::sleep(SCRAPE_EVERY);
+    }
+    Ok(())
 }
 
 /// Longer than leases, sessions and all backoffs combined, on a busy machine.
 const DRAIN_LIMIT: Duration = Duration::from_secs(90);
 const LOOK_EVERY: Duration = Duration::from_millis(50);
+const SCRAPE_EVERY: Duration = Duration::from_millis(100);
+const BULK_BATCH: usize = 5;
+const BULK_BYTES: usize = 800 << 10;

@@ -5,18 +5,18 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::{Duration, Instant};
 
-use mortarmq_client::{Message, ProducerOptions};
+use mortarmq_client::{Message, ProducerOptions, ReconnectOptions};
+use mortarmq_testbed::workload::{self, Tasks, value_of};
 use tokio::sync::watch;
-use tokio::task::JoinSet;
 
-use super::site::{Site, TOPIC, value_of};
+use super::site::{Site, TOPIC};
 use crate::network::NODES;
 
 /// The probes for one failover. Each starts at a different node, so one is always connected to the node that fails.
 pub(crate) struct Probes {
     pub(crate) answers: Arc<FirstResponses>,
     stop: watch::Sender<bool>,
-    tasks: JoinSet<Result<(), String>>,
+    tasks: Tasks,
 }
 
 /// The time of each probe's first response in each epoch.
@@ -37,7 +37,10 @@ pub(crate) struct Failover {
 impl Probes {
     /// Starts the probes. Must be called inside a runtime.
     pub(crate) fn begin(site: &Site) -> Self {
-        let (answers, stop, mut tasks) = (Arc::<FirstResponses>::default(), watch::Sender::new(false), JoinSet::new());
+        let answers = Arc::<FirstResponses>::default();
+        let stop = watch::Sender::new(false);
+
+        let mut tasks = Tasks::default();
         let number = ROUNDS.fetch_add(1, Ordering::Relaxed);
         for node in 0..NODES {
             let (site, answers, stop) = (site.clone(), Arc::clone(&answers), stop.subscribe());
@@ -47,12 +50,9 @@ impl Probes {
     }
 
     /// Stops the probes once each has its last response.
-    pub(crate) async fn end(mut self) -> Result<(), String> {
+    pub(crate) async fn end(mut self) -> workload::Result {
         self.stop.send_replace(true);
-        while let Some(ended) = self.tasks.join_next().await {
-            ended.map_err(|error| error.to_string())??;
-        }
-        Ok(())
+        self.tasks.join().await
     }
 }
 
@@ -91,9 +91,12 @@ async fn run(
     node: usize,
     answers: &FirstResponses,
     mut stop: watch::Receiver<bool>,
-) -> Result<(), String> {
+) -> workload::Result {
     let name = format!("probe-{number}-{node}");
-    let client = site.connect_eagerly(&name, node).await;
+    let mut workload = site.mix.workload.via_node(node);
+    // Reconnect as soon as a node accepts the client again.
+    workload.options.reconnect = ReconnectOptions { initial_ms: 1, max_ms: 2, give_up_after: None };
+    let client = workload.connect(&name).await?;
     let options = ProducerOptions { max_outstanding: 1, ..ProducerOptions::default() };
     let producer = client.producer(TOPIC, options).await.map_err(|error| format!("{name}: {error}"))?;
     for count in 0_u64.. {
@@ -102,7 +105,7 @@ async fn run(
         // The history records a rejected or unanswered publish. The next publish is a new message.
         if let Ok(published) = producer.publish(Message::of(&value_of(&id, 100))).await {
             answers.note(node, published.epoch.get(), Instant::now());
-            site.tally.published(&id, called);
+            site.tally.record_confirm(&id, called);
         }
         if tokio::time::timeout(PAUSE, stop.wait_for(|stop| *stop)).await.is_ok() {
             break;

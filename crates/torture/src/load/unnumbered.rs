@@ -6,18 +6,20 @@ use std::borrow::Cow;
 use std::time::{Duration, Instant};
 
 use bytes::BytesMut;
+use mortarmq_client::Recording;
 use mortarmq_history::{Outcome, Publish as PublishRecord, Record};
+use mortarmq_testbed::workload::{self, Phase, hash_of, value_of};
 use mortarmq_types::{Partition, ProducerId, ProducerSeq};
 use mortarmq_wire::ops::{Connect, Declare, DeclareOk, Publish, PublishOk, PublishOptions};
 use mortarmq_wire::{Op, RecordBody, ServerFrame, Split, split_frame, write_body};
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::TcpStream;
 
-use super::site::{Phase, Site, TOPIC, hash_of, value_of};
+use super::site::{Site, TOPIC};
 use crate::cluster::admin::TOKEN;
 
 /// Publishes until the load phase ends, moving to the next node after any failure.
-pub(crate) async fn run(site: Site, number: usize) -> Result<(), String> {
+pub(crate) async fn run(site: Site, number: usize) -> workload::Result {
     let name = format!("unnumbered-{number}");
     let (mut count, mut node) = (0_u64, number);
     while site.phase() == Phase::Load {
@@ -86,18 +88,18 @@ impl TopicConnection {
         if publish.encode(&mut frame).is_err() {
             return false;
         }
-        let (call, called) = (Site::now_ns(), Instant::now());
+        let (call, called) = (Recording::now_ns(), Instant::now());
         let answer = self.ask(Op::Publish, &frame, |result| PublishOk::decode(result).ok()).await;
-        let ret = Site::now_ns();
+        let ret = Recording::now_ns();
         let (outcome, stored) = match answer {
             Response::Ok(stored) => (Outcome::Ok, Some(stored)),
             Response::Refused => (Outcome::Refused, None),
             Response::None => (Outcome::Unknown, None),
         };
         if stored.is_some() {
-            site.tally.published(id, called);
+            site.tally.record_confirm(id, called);
         }
-        site.recorder.record(&Record::Publish(PublishRecord {
+        site.history.record(&Record::Publish(PublishRecord {
             client: Some(Cow::Borrowed(client)),
             topic: Cow::Borrowed(TOPIC),
             msg: Cow::Borrowed(id),

@@ -7,15 +7,14 @@ use std::time::Duration;
 
 use mortarmq_admin_api::{BalanceView, PathBalance};
 use mortarmq_client::{
-    Client, ClientError, ClientOptions, Consumer, ConsumerOptions, Delivery, Message, ProducerOptions, TopicOptions,
+    Client, ClientError, ClientOptions, Consumer, ConsumerOptions, Message, ProducerOptions, TopicOptions,
 };
+use mortarmq_testbed::workload;
 use tokio::runtime::Runtime;
 
-use crate::cluster::admin;
 use crate::cluster::admin::TOKEN;
 use crate::conclude::check_settled;
 use crate::failure::{Failure, Outcome, ensure, machine};
-use crate::load::pull_all;
 use crate::network::Addresses;
 
 /// A canary topic with one group, and its confirmed messages.
@@ -65,8 +64,11 @@ impl Witness {
             let client = self.connect().await?;
             let consumer = consumer(&client).await?;
             let mut came = BTreeSet::new();
-            let note = |one: &Delivery| _ = came.insert(String::from_utf8_lossy(&one.value).into_owned());
-            pull_all(&consumer, note, |answer| answer.map_err(Box::<dyn Error>::from)).await?;
+            workload::pull_all(&consumer, |delivery, response| {
+                came.insert(String::from_utf8_lossy(&delivery.value).into_owned());
+                response.map_err(Box::<dyn Error>::from)
+            })
+            .await?;
             consumer.close().await?;
             client.close().await;
             Ok(came)
@@ -84,7 +86,7 @@ impl Witness {
     pub(super) fn check(&self, counters: &BalanceView) -> Outcome {
         let all = self.confirmed.len() as u64;
         let is_known = |path: &PathBalance| {
-            let counters = admin::counters(path);
+            let counters = workload::counters(path);
             path.topic == TOPIC && path.group == GROUP && [counters.produced, counters.delivered] == [all, all]
         };
         ensure(counters.paths.iter().any(is_known), || {

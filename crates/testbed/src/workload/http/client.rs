@@ -3,17 +3,18 @@
 use std::io::ErrorKind;
 use std::time::Duration;
 
+use mortarmq_client::Recording;
 use mortarmq_history::Outcome;
 use serde::de::DeserializeOwned;
 use ureq::http::HeaderMap;
 
-use crate::cluster::admin::{self, TOKEN};
-use crate::load::site::{Site, TOPIC};
+use super::HttpWorkload;
+use crate::cluster::agent;
 
 /// A client that sends its requests to one node at a time. Clones share their connections.
 #[derive(Clone)]
 pub(super) struct HttpClient {
-    pub(super) site: Site,
+    pub(super) http: HttpWorkload,
     /// The client's name in the history.
     pub(super) name: String,
     agent: ureq::Agent,
@@ -28,7 +29,8 @@ pub(super) struct Request {
     /// The body of a POST, or `None` for a GET.
     body: Option<Vec<u8>>,
     pub(super) headers: Vec<(&'static str, String)>,
-    pub(super) timeout: Duration,
+    /// Replaces the client's timeout.
+    pub(super) timeout: Option<Duration>,
 }
 
 /// The result of a request.
@@ -47,13 +49,13 @@ pub(super) struct Response {
 }
 
 impl HttpClient {
-    pub(super) fn new(site: &Site, name: String, node: usize) -> Self {
-        Self { site: site.clone(), name, agent: admin::agent(TIMEOUT), node: node % site.nodes.len() }
+    pub(super) fn new(http: &HttpWorkload, name: String, node: usize) -> Self {
+        Self { http: http.clone(), name, agent: agent(http.timeout), node: node % http.nodes.len() }
     }
 
     /// Sends later requests to the next node.
     pub(super) fn next_node(&mut self) {
-        self.node = (self.node + 1) % self.site.nodes.len();
+        self.node = (self.node + 1) % self.http.nodes.len();
     }
 
     /// Moves to the next node after a failed request. Pauses first, because all nodes may be down.
@@ -64,10 +66,18 @@ impl HttpClient {
 
     /// Sends a request once.
     pub(super) async fn send(&self, request: &Request) -> Response {
-        let url = format!("http://{}/v1/topics/{TOPIC}/{}", self.site.nodes[self.node].http, request.target);
-        let (agent, request) = (self.agent.clone(), request.clone());
+        let workload = &self.http.workload;
+        let url = format!("{}/v1/topics/{}/{}", self.http.nodes[self.node], workload.topic, request.target);
+        let mut request = request.clone();
+        request.timeout.get_or_insert(self.http.timeout);
+        if !workload.options.token.is_empty() {
+            let token = String::from_utf8_lossy(&workload.options.token);
+            request.headers.push(("authorization", format!("Bearer {token}")));
+        }
+
+        let agent = self.agent.clone();
         let sent = tokio::task::spawn_blocking(move || {
-            let call = Site::now_ns();
+            let call = Recording::now_ns();
             let (status, is_unsent, headers, body) = match request.run(&agent, &url) {
                 Ok((status, headers, body)) => (Some(status), false, headers, body),
                 Err(error) => {
@@ -75,7 +85,7 @@ impl HttpClient {
                     (None, is_unsent, HeaderMap::new(), error.to_string())
                 }
             };
-            Response { status, call, ret: Site::now_ns(), is_unsent, url, headers, body }
+            Response { status, call, ret: Recording::now_ns(), is_unsent, url, headers, body }
         });
         match sent.await {
             Ok(response) => response,
@@ -88,7 +98,7 @@ impl HttpClient {
 
 impl Request {
     pub(super) const fn get(target: String) -> Self {
-        Self { target, body: None, headers: Vec::new(), timeout: TIMEOUT }
+        Self { target, body: None, headers: Vec::new(), timeout: None }
     }
 
     pub(super) fn post(target: String, body: Vec<u8>) -> Self {
@@ -99,14 +109,13 @@ impl Request {
         let mut request = ureq::http::Request::builder()
             .method(if self.body.is_some() { "POST" } else { "GET" })
             .uri(url)
-            .header("authorization", format!("Bearer {TOKEN}"))
             .header("content-type", "application/json")
-            .header("x-narad-client", "torture");
+            .header("x-narad-client", "testbed");
         for (name, value) in self.headers {
             request = request.header(name, value);
         }
         let request = agent.configure_request(request.body(self.body.unwrap_or_default())?);
-        let (head, mut body) = agent.run(request.timeout_global(Some(self.timeout)).build())?.into_parts();
+        let (head, mut body) = agent.run(request.timeout_global(self.timeout).build())?.into_parts();
         Ok((head.status.as_u16(), head.headers, body.read_to_string()?))
     }
 }
@@ -161,8 +170,6 @@ impl std::fmt::Display for Response {
 
 /// A client moves to the next node after one in this many requests, so that it also returns to a faulty node.
 pub(super) const REQUESTS_PER_NODE: u64 = 25;
-/// Longer than a long poll plus the time that a node takes to report that it has no majority.
-const TIMEOUT: Duration = Duration::from_secs(3);
 const AFTER_A_FAILURE: Duration = Duration::from_millis(30);
 
 #[cfg(test)]

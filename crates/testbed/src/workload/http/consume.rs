@@ -6,21 +6,24 @@ use mortarmq_history::{Cause, Deliver, Outcome, Pull, Record};
 use mortarmq_util::Rng;
 use serde::Deserialize;
 use serde_json::value::RawValue;
-use tokio::task::JoinSet;
 
-use super::Operation;
 use super::client::{HttpClient, REQUESTS_PER_NODE, Request, Response};
 use super::settle::{Action, Lease, settle};
-use crate::load::site::{AUDIT, BILLING, LEASE_MS, Phase, Site, TOPIC, hash_of, id_of};
+use super::{HttpWorkload, Operation};
+use crate::workload::mix::{AUDIT, BILLING, LEASE_MS};
+use crate::workload::{Phase, Result, Tasks, hash_of, id_of};
 
 /// The group of a consumer, and the form of its requests.
 #[derive(Clone, Copy, Debug)]
-pub(crate) struct Style {
-    group: &'static str,
+pub struct Style {
+    /// The group's name.
+    pub group: &'static str,
+    /// Whether the group is ordered by key.
+    pub is_ordered: bool,
     /// The `max` of a batch consume, or `None` for a single message.
-    max: Option<u32>,
-    /// The lease duration to ask for, or `None` for the group's.
-    lease_ms: Option<u64>,
+    pub max: Option<u32>,
+    /// The lease duration to ask for, or `None` for the group's, which must be [`LEASE_MS`].
+    pub lease_ms: Option<u64>,
 }
 
 /// A message in a consume response.
@@ -51,12 +54,15 @@ struct Batch {
 ///
 /// # Errors
 /// A response that the API does not allow.
-pub(crate) async fn run(site: Site, style: Style, number: usize, mut rng: Rng) -> Result<(), String> {
-    let mut client = HttpClient::new(&site, format!("http-consumer-{number}"), number);
-    let mut handlers = JoinSet::new();
-    while site.phase() < Phase::End {
-        let leases = poll(&mut client, style, &mut rng).await?;
-        let is_calm = site.phase() > Phase::Load;
+pub(super) async fn run(http: HttpWorkload, style: Style, number: usize, mut rng: Rng) -> Result {
+    let mut client = HttpClient::new(&http, format!("http-consumer-{number}"), number);
+    let mut handlers = Tasks::default();
+    while http.workload.phase() < Phase::End {
+        // Sometimes disconnect while the request is waiting or being answered.
+        let disconnects = http.workload.phase() == Phase::Load && rng.one_in(30);
+        let leases = poll(&mut client, style, disconnects.then(|| rng.ms(1, 10))).await?;
+
+        let is_calm = http.workload.phase() > Phase::Load;
         let mut settler = client.clone();
         if rng.coin() {
             settler.next_node();
@@ -68,38 +74,34 @@ pub(crate) async fn run(site: Site, style: Style, number: usize, mut rng: Rng) -
                 handlers.spawn(handle(settler.clone(), lease, rng.fork()));
             }
         }
-        reap(&mut handlers, HANDLERS_MAX).await?;
+        handlers.shrink_to(HANDLERS_MAX).await?;
         if rng.one_in(REQUESTS_PER_NODE) {
             client.next_node();
         }
     }
-    reap(&mut handlers, 0).await
+    handlers.join().await
 }
 
-/// Collects the results of finished handlers, and waits until at most `limit` are running.
-async fn reap(handlers: &mut JoinSet<Result<(), String>>, limit: usize) -> Result<(), String> {
-    loop {
-        let ended = if handlers.len() > limit { handlers.join_next().await } else { handlers.try_join_next() };
-        let Some(ended) = ended else { return Ok(()) };
-        ended.map_err(|panic| format!("an HTTP consumer panicked: {panic}"))??;
-    }
+/// Sends one long poll, and acks its messages in one request.
+pub(super) async fn poll_and_ack(client: &mut HttpClient, style: Style) -> Result {
+    let leases = poll(client, style, None).await?;
+    if leases.is_empty() { Ok(()) } else { settle(client, &leases, Action::Ack).await }
 }
 
 /// Sends one long poll and records its deliveries.
-async fn poll(client: &mut HttpClient, style: Style, rng: &mut Rng) -> Result<Vec<Lease>, String> {
+async fn poll(client: &mut HttpClient, style: Style, timeout: Option<Duration>) -> Result<Vec<Lease>, String> {
     let max = style.max.map(|max| format!("&max={max}")).unwrap_or_default();
     let lease_ms = style.lease_ms.map(|lease_ms| format!("&lease_ms={lease_ms}")).unwrap_or_default();
     let mut request = Request::get(format!("consume?group={}&wait=300ms{max}{lease_ms}", style.group));
-    if client.site.phase() == Phase::Load && rng.one_in(30) {
-        // Disconnect while the request is waiting or being answered.
-        request.timeout = rng.ms(1, 10);
-    }
+    request.timeout = timeout;
+
     let response = client.send(&request).await;
     let outcome = response.outcome(&[200, 204])?;
     if outcome == Outcome::Unknown {
-        let (name, path) = (client.name.as_str().into(), format!("{TOPIC}/{}", style.group).into());
+        let name = client.name.as_str().into();
+        let path = client.http.workload.path(style.group).into();
         let pull = Pull { client: Some(name), path: Some(path), call: response.call, ret: None };
-        client.site.recorder.record(&Record::Pull(pull));
+        client.http.history.record(&Record::Pull(pull));
     }
     if outcome != Outcome::Ok {
         client.fail_over().await;
@@ -111,11 +113,11 @@ async fn poll(client: &mut HttpClient, style: Style, rng: &mut Rng) -> Result<Ve
         Some(_) => (response.json::<Batch>()?.messages, Operation::BatchConsume),
         None => (vec![response.json()?], Operation::Consume),
     };
-    client.site.tally.succeeded(operation);
+    client.http.succeeded(operation);
     let lease = |(index, message): (usize, &Message)| {
         let mut lease = record(client, style, &response, message)?;
         let follows_its_key = message.key.is_some() && messages[..index].iter().any(|other| other.key == message.key);
-        if style.group == BILLING && follows_its_key {
+        if style.is_ordered && follows_its_key {
             // In an ordered group the lease ends early if the earlier message fails.
             lease.live_until = 0;
         }
@@ -126,11 +128,12 @@ async fn poll(client: &mut HttpClient, style: Style, rng: &mut Rng) -> Result<Ve
 
 /// Records and counts a delivery.
 fn record(client: &HttpClient, style: Style, response: &Response, message: &Message) -> Result<Lease, String> {
-    let (path, value) = (format!("{TOPIC}/{}", style.group), message.payload.get().as_bytes());
+    let path = client.http.workload.path(style.group);
+    let value = message.payload.get().as_bytes();
     let msg = id_of(value).ok_or_else(|| format!("a message has no id: {response}"))?;
     let cause = Cause::from_word(&message.cause).ok_or_else(|| format!("unknown cause: {response}"))?;
     let lease_ms = style.lease_ms.unwrap_or(LEASE_MS);
-    client.site.recorder.record(&Record::Deliver(Deliver {
+    client.http.history.record(&Record::Deliver(Deliver {
         client: Some(client.name.as_str().into()),
         path: path.as_str().into(),
         msg: msg.as_str().into(),
@@ -150,16 +153,15 @@ fn record(client: &HttpClient, style: Style, response: &Response, message: &Mess
         origin: None,
         txn: None,
     }));
-    client.site.tally.delivered(&path, &msg);
-    client.site.tally.saw_clock(message.timestamp * 1_000);
+    client.http.tally.record_delivery(&path, &msg, cause.word(), message.timestamp * 1_000);
     let (handle, live_until) = (message.receipt_handle.clone(), response.call + lease_ms * 1_000_000);
     Ok(Lease { group: style.group, msg, delivery_id: message.delivery_id, handle, live_until })
 }
 
 /// Handles one message in a random way.
-async fn handle(mut client: HttpClient, lease: Lease, mut rng: Rng) -> Result<(), String> {
+async fn handle(mut client: HttpClient, lease: Lease, mut rng: Rng) -> Result {
     let mut lease = [lease];
-    if client.site.phase() > Phase::Load {
+    if client.http.workload.phase() > Phase::Load {
         return settle(&mut client, &lease, Action::Ack).await;
     }
     match rng.below(100) {
@@ -194,11 +196,11 @@ async fn handle(mut client: HttpClient, lease: Lease, mut rng: Rng) -> Result<()
 
 /// The consumers of a run. No lease is longer than the group's, because the checker assumes that an extend never
 /// shortens a lease.
-pub(crate) const STYLES: [Style; 4] = [
-    Style { group: BILLING, max: None, lease_ms: None },
-    Style { group: BILLING, max: Some(16), lease_ms: None },
-    Style { group: AUDIT, max: None, lease_ms: Some(LEASE_MS / 2) },
-    Style { group: AUDIT, max: Some(16), lease_ms: None },
+pub(super) const STYLES: [Style; 4] = [
+    Style { group: BILLING, is_ordered: true, max: None, lease_ms: None },
+    Style { group: BILLING, is_ordered: true, max: Some(16), lease_ms: None },
+    Style { group: AUDIT, is_ordered: false, max: None, lease_ms: Some(LEASE_MS / 2) },
+    Style { group: AUDIT, is_ordered: false, max: Some(16), lease_ms: None },
 ];
 /// Bounds the threads that a consumer's settles block during an outage.
 const HANDLERS_MAX: usize = 32;

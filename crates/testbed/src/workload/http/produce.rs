@@ -6,19 +6,20 @@
 use std::num::NonZeroU64;
 use std::time::{Duration, Instant};
 
+use mortarmq_client::Recording;
 use mortarmq_history::{Outcome, Publish, Record};
 use mortarmq_util::Rng;
 use serde::Deserialize;
 use serde_json::{Value, json};
 
-use super::Operation;
 use super::client::{HttpClient, REQUESTS_PER_NODE, Request, Response};
-use crate::load::produce::Draft;
-use crate::load::site::{Phase, Site, TOPIC, hash_of};
+use super::{HttpWorkload, Operation};
+use crate::workload::mix::random_drafts;
+use crate::workload::{Draft, Phase, Result, hash_of};
 
 /// How a producer makes retries safe.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum Deduplication {
+pub(super) enum Deduplication {
     /// `Mortar-Producer-Id` and `Mortar-Producer-Seq`.
     Sequence,
     /// The message's id as its idempotency key.
@@ -52,14 +53,15 @@ struct Batch {
 ///
 /// # Errors
 /// A response that the API does not allow.
-pub(crate) async fn run(site: Site, deduplication: Deduplication, number: usize, mut rng: Rng) -> Result<(), String> {
-    let client = HttpClient::new(&site, format!("http-producer-{number}"), number);
+pub(super) async fn run(http: HttpWorkload, deduplication: Deduplication, number: usize, mut rng: Rng) -> Result {
+    let client = HttpClient::new(&http, format!("http-producer-{number}"), number);
     let mut producer = Producer { client, deduplication, producer_id: 1 + (rng.next_u64() >> 2), next_seq: 1 };
-    let (prefix, mut count) = (format!("h{number}"), 0);
-    while site.phase() == Phase::Load {
+    let mut drafts = random_drafts(format!("h{number}"), MAX_FILLER_BYTES, rng.fork());
+
+    while http.workload.phase() == Phase::Load {
         let messages = if rng.one_in(8) { rng.between(2, 5) } else { 1 };
-        let drafts: Vec<Draft> = (0..messages).map(|_| Draft::next(&prefix, &mut count, &mut rng)).collect();
-        producer.publish(&drafts).await?;
+        let batch: Vec<Draft> = drafts.by_ref().take(messages as usize).collect();
+        producer.publish(&batch).await?;
         if rng.one_in(REQUESTS_PER_NODE) {
             producer.client.next_node();
         }
@@ -72,7 +74,7 @@ impl Producer {
     /// Publishes and records messages. After an unknown outcome, a deduplicating producer retries until it succeeds.
     async fn publish(&mut self, drafts: &[Draft]) -> Result<(), String> {
         let request = self.request(drafts);
-        let (call, called) = (Site::now_ns(), Instant::now());
+        let (call, called) = (Recording::now_ns(), Instant::now());
         let mut is_retrying = false;
         let (response, outcome) = loop {
             let response = self.client.send(&request).await;
@@ -89,9 +91,10 @@ impl Producer {
         if outcome == Outcome::Ok {
             // A refused publish does not consume its numbers, so the next one reuses them.
             self.next_seq += drafts.len() as u64;
-            let tally = &self.client.site.tally;
-            drafts.iter().for_each(|draft| tally.published(&draft.id, called));
-            tally.succeeded(if drafts.len() == 1 { Operation::Produce } else { Operation::BatchProduce });
+            for draft in drafts {
+                self.client.http.tally.record_confirm(&draft.id, called);
+            }
+            self.client.http.succeeded(if drafts.len() == 1 { Operation::Produce } else { Operation::BatchProduce });
         }
         Ok(())
     }
@@ -131,9 +134,9 @@ impl Producer {
         let mut stored = if outcome == Outcome::Ok { stored(response, drafts.len())? } else { Vec::new() }.into_iter();
         for (draft, producer_seq) in drafts.iter().zip(self.next_seq..) {
             let stored = stored.next();
-            self.client.site.recorder.record(&Record::Publish(Publish {
+            self.client.http.history.record(&Record::Publish(Publish {
                 client: Some(self.client.name.as_str().into()),
-                topic: TOPIC.into(),
+                topic: self.client.http.workload.topic.as_ref().into(),
                 msg: draft.id.as_str().into(),
                 key: (!draft.key.is_empty()).then(|| draft.key.as_str().into()),
                 call,
@@ -167,7 +170,9 @@ fn stored(response: &Response, count: usize) -> Result<Vec<Stored>, String> {
 }
 
 /// The producers of a run.
-pub(crate) const PRODUCERS: [Deduplication; 5] =
+pub(super) const PRODUCERS: [Deduplication; 5] =
     [Deduplication::Sequence, Deduplication::Sequence, Deduplication::Key, Deduplication::Key, Deduplication::None];
 /// Gives a few hundred publishes per second in total.
 const BETWEEN_SENDS: Duration = Duration::from_millis(20);
+/// Makes the journal grow fast enough to cause checkpoints and roll-overs.
+const MAX_FILLER_BYTES: u64 = 2_000;

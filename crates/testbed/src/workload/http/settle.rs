@@ -6,7 +6,8 @@ use serde_json::Value;
 
 use super::Operation;
 use super::client::{HttpClient, Request, Response};
-use crate::load::site::{LEASE_MS, TOPIC};
+use crate::workload::Result;
+use crate::workload::mix::LEASE_MS;
 
 /// A delivery that a consumer holds.
 pub(super) struct Lease {
@@ -41,7 +42,7 @@ struct Results {
 ///
 /// # Errors
 /// A response that the API does not allow, such as 410 for a live lease.
-pub(super) async fn settle(client: &mut HttpClient, leases: &[Lease], action: Action) -> Result<(), String> {
+pub(super) async fn settle(client: &mut HttpClient, leases: &[Lease], action: Action) -> Result {
     let mut open: Vec<&Lease> = leases.iter().collect();
     let mut may_be_settled = false;
     loop {
@@ -57,12 +58,17 @@ pub(super) async fn settle(client: &mut HttpClient, leases: &[Lease], action: Ac
             }
             record(client, lease, action, response, outcome)?;
             may_be_settled |= outcome == Outcome::Unknown;
+
+            let is_repeat = is_gone && was_unknown && may_be_repeat(action, response);
+            if action == Action::Ack && (outcome == Outcome::Ok || is_repeat) {
+                client.http.tally.record_ack(&client.http.workload.path(lease.group), &lease.msg);
+            }
             if outcome == Outcome::Ok {
-                client.site.tally.succeeded(operation);
+                client.http.succeeded(operation);
             } else if !is_gone {
                 retries.push(lease);
-            } else if response.ret < lease.live_until && !(was_unknown && may_be_repeat(action, response)) {
-                return Err(format!("P5: the lease of {} was still live, but {response}", lease.msg));
+            } else if response.ret < lease.live_until && !is_repeat {
+                return Err(format!("P5: the lease of {} was still live, but {response}", lease.msg).into());
             }
         }
         if retries.is_empty() {
@@ -139,7 +145,7 @@ fn record(
     let (commit, epoch) = (outcome == Outcome::Ok).then(|| response.position()).transpose()?.unzip();
     let settle = Settle {
         client: Some(client.name.as_str().into()),
-        path: format!("{TOPIC}/{}", lease.group).into(),
+        path: client.http.workload.path(lease.group).into(),
         msg: lease.msg.as_str().into(),
         delivery_id: Some(lease.delivery_id),
         call: response.call,
@@ -149,15 +155,12 @@ fn record(
         epoch,
         txn: None,
     };
-    client.site.recorder.record(&match action {
+    client.http.history.record(&match action {
         Action::Ack => Record::Ack(settle),
         Action::Nack => Record::Nack(Nack { settle, to: NackTo::Retry }),
         Action::Release => Record::Nack(Nack { settle, to: NackTo::Release }),
         Action::DeadLetter => Record::Nack(Nack { settle, to: NackTo::Dead }),
         Action::Extend { lease_ms } => Record::Extend(Extend { settle, lease_ms: lease_ms.or(Some(LEASE_MS)) }),
     });
-    if (action, outcome) == (Action::Ack, Outcome::Ok) {
-        client.site.tally.acked();
-    }
     Ok(())
 }
