@@ -5,12 +5,9 @@ use std::path::{Path, PathBuf};
 use std::process::Stdio;
 use std::time::Duration;
 
-use mortarmq_client::{Client, ClientOptions, ReconnectOptions};
-use mortarmq_history::{Fault, Record};
 use mortarmq_testbed::cluster::{Cluster, Node, Process, Reservation, StartError, command};
 
 use crate::errors::Failure;
-use crate::session;
 use crate::tokens::random_text;
 
 /// Starts a node on free ports and waits until it is ready.
@@ -40,18 +37,6 @@ pub(crate) fn start_baseline(kind: &str, folder: &Path, followers: &[Process]) -
     let process = Process::spawn(command, folder.with_extension("log"), GRACE_PERIOD)?;
     process.wait_until_ready()?;
     Ok(process)
-}
-
-/// Connects a client that knows all nodes. They are local, so its reconnect backoff is short.
-pub(crate) async fn connect(cluster: &Cluster, options: ClientOptions) -> Result<Client, Failure> {
-    let servers = cluster.nodes.iter().map(|node| node.client_addr.clone()).collect();
-    let reconnect = ReconnectOptions { initial_ms: 10, max_ms: 100, give_up_after: None };
-    Client::connect(ClientOptions { servers, reconnect, ..options }).await.map_err(|error| session::failure(&error))
-}
-
-/// Builds the history record of a kill, which lasts from the signal until the node is ready again.
-pub(crate) fn kill_record(node: u16, call_ns: u64, ret_ns: u64) -> Record<'static> {
-    Record::Fault(Fault { kind: "kill".into(), node: Some(node.to_string().into()), call: call_ns, ret: Some(ret_ns) })
 }
 
 /// Parses a node count.

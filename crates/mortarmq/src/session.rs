@@ -5,10 +5,11 @@ use std::future::Future;
 use std::time::Duration;
 
 use mortarmq_client::{Client, ClientError, ClientOptions, ErrorCode, Outcome, SettleError};
+use mortarmq_testbed::workload;
 use tokio::signal::unix::{Signal, SignalKind, signal};
 
 use crate::contexts::ContextArg;
-use crate::errors::{Failure, PASS_A_TOKEN};
+use crate::errors::{Failure, PASS_A_TOKEN, chain};
 use crate::output::note;
 use crate::tls::TlsArgs;
 
@@ -210,10 +211,21 @@ pub(crate) fn failure(error: &ClientError) -> Failure {
 /// # Errors
 /// If the settle request failed.
 pub(crate) fn is_settled(answer: Result<(), SettleError>) -> Result<bool, Failure> {
-    match answer {
-        Ok(()) => Ok(true),
-        Err(SettleError::LeaseLost | SettleError::UnknownDelivery) => Ok(false),
-        Err(SettleError::Failed(error)) => Err(failure(&error)),
+    workload::is_settled(answer).map_err(|error| failure(&error))
+}
+
+impl From<workload::Error> for Failure {
+    fn from(error: workload::Error) -> Self {
+        match &error {
+            workload::Error::Client(error) => failure(error),
+            workload::Error::Record(_) => {
+                Self::local(chain(&error), "check the free disk space; the history is incomplete")
+            }
+            workload::Error::Read(_) | workload::Error::Broken(_) => Self::local(
+                format!("the workload failed: {}", chain(&error)),
+                "this is a bug in MortarMQ; please report it",
+            ),
+        }
     }
 }
 

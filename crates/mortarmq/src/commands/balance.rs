@@ -1,7 +1,6 @@
 //! `balance [TOPIC]`: prints the counters of every consumer group and link, all at one commit index (P9).
 
 use mortarmq_admin_api::{BalanceView, LinkBalance, PathBalance};
-use mortarmq_history::{Balance as EndBalance, Counters, End, Record};
 
 use crate::admin::{Admin, AdminArgs, Route};
 use crate::errors::Failure;
@@ -30,17 +29,6 @@ pub(crate) struct Args {
     rows: RowArgs,
 }
 
-/// Converts a group's counters to the history format.
-pub(crate) const fn counters(path: &PathBalance) -> Counters {
-    Counters {
-        produced: path.produced,
-        delivered: path.delivered,
-        dropped: path.dropped,
-        dlq: path.dlq,
-        depth: path.depth,
-    }
-}
-
 /// Fetches the counters of one topic, or of all.
 pub(crate) fn fetch(admin: &Admin, topic: Option<&str>) -> Result<BalanceView, Failure> {
     let path = &["v1", "balance"];
@@ -61,15 +49,6 @@ fn unbalanced_groups(balance: &BalanceView) -> usize {
 
 fn unbalanced_links(balance: &BalanceView) -> usize {
     balance.links.iter().filter(|counters| counters.difference() != 0).count()
-}
-
-/// The end record of a history in which every group was drained.
-///
-/// # Units
-/// `at_ns` is in nanoseconds on the history's clock.
-pub(crate) fn end_record(balance: &BalanceView, at_ns: u64) -> Record<'static> {
-    let balance = balance.paths.iter().map(|path| EndBalance { path: path.path().into(), counters: counters(path) });
-    Record::End(End { at: at_ns, drained: true, balance: balance.collect() })
 }
 
 /// The summary line printed after the rows.

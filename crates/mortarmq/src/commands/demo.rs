@@ -3,8 +3,8 @@
 //!
 //! Progress goes to stderr; the balance and trace rows go to stdout.
 
-mod history;
 mod one;
+mod orders;
 mod three;
 
 use std::time::Duration;

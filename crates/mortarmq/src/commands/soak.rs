@@ -3,28 +3,27 @@
 //! The clients record their own observations. This command records the run's guarantees, faults, counters and final state, using
 //! the same recorder and clock.
 
-mod consume;
-mod drain;
-mod faults;
-mod ground;
+mod load;
 mod operate;
-mod produce;
 
 use std::path::PathBuf;
-use std::time::Duration;
+use std::sync::Arc;
+use std::time::{Duration, Instant};
 
+use mortarmq_client::{ClientOptions, ReconnectOptions, Recording};
 use mortarmq_testbed::cluster::Node;
+use mortarmq_testbed::workload::mix::Mix;
+use mortarmq_testbed::workload::{Clients, History, Workload};
 use mortarmq_text::units;
 use mortarmq_util::Rng;
-use tokio::task::JoinSet;
 
-use self::faults::Mortal;
-use self::ground::{Ground, Phase};
-use crate::admin::AdminArgs;
+use self::load::PublishCounts;
+use crate::admin::{Admin, AdminArgs};
 use crate::child;
-use crate::errors::Failure;
+use crate::commands::balance;
+use crate::errors::{Failure, chain};
 use crate::output::{RowArgs, grouped, note};
-use crate::session::{self, ServerArgs};
+use crate::session;
 use crate::values::within;
 
 /// Run a mixed workload with crashing consumers and record its history
@@ -59,6 +58,15 @@ pub(crate) struct Args {
     rows: RowArgs,
 }
 
+/// State shared by all parts of a soak.
+#[derive(Clone)]
+struct Soak {
+    mix: Mix,
+    admin: AdminArgs,
+    history: History,
+    published: Arc<PublishCounts>,
+}
+
 /// Runs the soak. Exits with 1 if the counters do not balance or messages remain.
 pub(crate) fn run(args: &Args) -> Result<(), Failure> {
     session::block_on(session::until_stopped(soak(args)))
@@ -73,92 +81,132 @@ async fn soak(args: &Args) -> Result<(), Failure> {
     })?;
     let seed = args.seed.unwrap_or_else(|| u64::from(getrandom::u32().unwrap_or_default()));
     note(format_args!("seed {seed}"));
-    let (node, server, admin) = match &args.server {
-        Some(server) => {
-            let AdminArgs { token, tls, context, .. } = args.admin.clone();
-            (None, ServerArgs { server: server.clone(), token, tls, context }, args.admin.clone())
-        }
+
+    let mut node = None;
+    let (servers, admin) = match &args.server {
+        Some(servers) => (servers.clone(), args.admin.clone()),
         None => {
-            let node = child::start_node(&folder.path().join("data"))?;
-            let at = (ServerArgs::at(&node.client_addr), AdminArgs::at(&node.admin_addr));
-            (Some(node), at.0, at.1)
+            let node = node.insert(child::start_node(&folder.path().join("data"))?);
+            (vec![node.client_addr.clone()], AdminArgs::at(&node.admin_addr))
         }
     };
-    let history = args.history.clone().unwrap_or_else(|| folder.path().join("history.jsonl.zst"));
-    let ground = Ground::prepare(server, admin, &history, seed).await?;
-    note(format_args!(
-        "running load on topic {} for {} s, recording to {}",
-        ground.topic,
-        args.seconds,
-        history.display()
-    ));
-    let limit = Duration::from_secs(u64::from(args.seconds));
-    let killed = load(args, &ground, node, seed, limit).await;
-    let result = match killed {
-        // Keep the node running until the groups are drained.
-        Ok(_node) => drain::run(&ground, args.rows).await,
-        Err(failure) => Err(failure),
-    };
-    ground.recorder.clone().finish().map_err(|error| {
-        Failure::local(crate::errors::chain(&error), "check the free disk space; the history is incomplete")
-    })?;
+
+    let file = args.history.clone().unwrap_or_else(|| folder.path().join("history.jsonl.zst"));
+    let history = History::create(&file)
+        .map_err(|error| Failure::local(chain(&error), "choose another file with --history FILE"))?;
+    let options = history.attach(ClientOptions {
+        servers,
+        token: admin.token.clone().unwrap_or_default().into_bytes(),
+        tls: admin.tls.options()?,
+        // A client that connects while the node is down waits for the restart.
+        reconnect: ReconnectOptions { give_up_after: Some(CONNECT_LIMIT), ..ReconnectOptions::default() },
+        ..ClientOptions::default()
+    });
+
+    let topic = format!("soak-{seed}");
+    let published = Arc::<PublishCounts>::default();
+    let mix = load::mix(Workload::new(&topic, options, published.clone()), args.rate);
+    let soak = Soak { mix, admin, history, published };
+    soak.mix.create_groups().await?;
+    soak.record_run()?;
+
+    note(format_args!("running load on topic {topic} for {} s, recording to {}", args.seconds, file.display()));
+    let result = soak.run(args, node.as_mut(), Rng::at(seed)).await;
+    soak.history.close()?;
     result
 }
 
-/// Runs the load for `limit`, then waits until the consumers have caught up. Returns the node, still running.
-async fn load(
-    args: &Args,
-    ground: &Ground,
-    node: Option<Node>,
-    seed: u64,
-    limit: Duration,
-) -> Result<Option<Node>, Failure> {
-    let mut chances = (0..).map(|number| Rng::at(seed.wrapping_add(number)));
-    let mut rng = || chances.next().expect("the range is unbounded");
-    let mut workers = JoinSet::new();
-    for style in consume::STYLES {
-        workers.spawn(consume::run(ground.clone(), *style, rng()));
-    }
-    let mut producers = JoinSet::new();
-    for number in 0..produce::PRODUCERS {
-        producers.spawn(produce::run(ground.clone(), number, args.rate, rng()));
-    }
-    let scrapes = tokio::task::spawn_blocking({
-        let ground = ground.clone();
-        move || operate::scrape(&ground)
-    });
-    let mortals = Mortal::start_all(ground, rng());
-    let operator = operate::run(ground.clone(), limit);
-    let killer = faults::Killer::start(args.kill, node, ground, rng());
+impl Soak {
+    /// Runs the load, the admin operations and the kills, and then drains the groups.
+    async fn run(&self, args: &Args, mut node: Option<&mut Node>, mut rng: Rng) -> Result<(), Failure> {
+        let duration = Duration::from_secs(u64::from(args.seconds));
+        let mut clients = Clients::new(&self.mix.workload);
+        self.mix.start(&mut clients, &mut rng);
+        self.start_scrapes(&mut clients)?;
+        let operator = tokio::spawn(self.clone().redrive_and_purge(duration));
 
-    let ends_early = async {
-        while let Some(ended) = workers.join_next().await {
-            ended.map_err(|error| failed(&error))??;
+        let started = Instant::now();
+        let mut next_kill = started + rng.ms(600, 1_800);
+        let mut kills = 0;
+        while started.elapsed() < duration || !operator.is_finished() {
+            clients.check_alive()?;
+            if args.kill
+                && Instant::now() >= next_kill
+                && let Some(node) = &mut node
+            {
+                self.kill(node, rng.ms(1, 400)).await?;
+                next_kill = Instant::now() + rng.ms(600, 1_800);
+                kills += 1;
+            }
+            tokio::time::sleep(TICK).await;
         }
-        Ok::<(), Failure>(())
-    };
-    tokio::select! {
-        // A worker that exits before it is stopped has failed.
-        ended = ends_early => ended?,
-        () = async { tokio::join!(tokio::time::sleep(limit), operator); } => {}
+
+        let kills = match kills {
+            0 => "no kills".to_owned(),
+            1 => "1 kill".to_owned(),
+            many => format!("{many} kills"),
+        };
+        note(format_args!("load finished with {kills}; draining the backlog"));
+        self.drain(clients).await?;
+        self.conclude(args.rows)
     }
-    let node = killer.stop().await?;
-    note(format_args!("load finished with {}; draining the backlog", faults::told(node.kills)));
-    ground.set_phase(Phase::Calm);
-    while let Some(ended) = producers.join_next().await {
-        let published = ended.map_err(|error| failed(&error))??;
-        note(format_args!("a producer published {} messages", grouped(published)));
+
+    async fn kill(&self, node: &mut Node, downtime: Duration) -> Result<(), Failure> {
+        let call_ns = Recording::now_ns();
+        node.kill();
+        tokio::time::sleep(downtime).await;
+        node.start()?;
+        self.history.record_fault("kill", Some(0), call_ns);
+        Ok(())
     }
-    mortals.stop()?;
-    drain::wait_until_empty(ground, &mut workers).await?;
-    ground.set_phase(Phase::End);
-    while let Some(ended) = workers.join_next().await {
-        ended.map_err(|error| failed(&error))??;
+
+    /// Stops the producers, waits until the consumers have caught up, and reads what is left.
+    async fn drain(&self, mut clients: Clients) -> Result<(), Failure> {
+        clients.stop_producers().await?;
+        for published in self.published.per_producer() {
+            note(format_args!("a producer published {} messages", grouped(published)));
+        }
+
+        let started = Instant::now();
+        loop {
+            clients.check_alive()?;
+            let soak = self.clone();
+            let balance = tokio::task::spawn_blocking(move || soak.balance(&Admin::new(&soak.admin)?)).await;
+            let unsettled = self.mix.unsettled(&balance.map_err(|error| failed(&error))??);
+            if unsettled == 0 {
+                break;
+            }
+            if started.elapsed() > DRAIN_LIMIT {
+                let seconds = DRAIN_LIMIT.as_secs();
+                return Err(failed(&format!("{unsettled} messages are still unsettled after {seconds} s")));
+            }
+            tokio::time::sleep(operate::SCRAPE_EVERY).await;
+        }
+
+        clients.stop_consumers().await?;
+        Ok(self.mix.drain().await?)
     }
-    scrapes.await.map_err(|error| failed(&error))?;
-    Ok(node.node)
+
+    /// Writes the `end` record and prints the balance.
+    fn conclude(&self, rows: RowArgs) -> Result<(), Failure> {
+        let counters = self.balance(&Admin::new(&self.admin)?)?;
+        self.history.record_end(&counters.paths);
+        balance::print(&counters, rows)?;
+
+        let left: u64 = counters.paths.iter().map(|counters| counters.depth).sum();
+        if left > 0 {
+            note(format_args!("{left} messages are still unsettled"));
+        }
+        if left == 0 && balance::unbalanced(&counters) == 0 { Ok(()) } else { Err(Failure::Verdict) }
+    }
 }
 
 fn failed(error: &dyn std::fmt::Display) -> Failure {
     Failure::local(format!("the soak failed: {error}"), "this is a bug in MortarMQ; please report it with the history")
 }
+
+/// Longer than a node restart.
+const CONNECT_LIMIT: Duration = Duration::from_secs(60);
+/// Longer than a lease, a session timeout and all backoffs combined, even on a busy machine.
+const DRAIN_LIMIT: Duration = Duration::from_secs(60);
+const TICK: Duration = Duration::from_millis(10);

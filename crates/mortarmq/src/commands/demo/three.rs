@@ -1,37 +1,32 @@
 //! Three-node demo: the leader is killed under load, the other two nodes fail over, and the killed node rejoins.
 
-mod audit;
 mod findings;
-mod tally;
 mod work;
 
 use std::time::{Duration, Instant};
 
 use mortarmq_admin_api::BalanceView;
-use mortarmq_check::{AsText, Report, Verdict};
-use mortarmq_client::{ConsumerOptions, PullOptions, Recording, TopicOptions};
+use mortarmq_check::Options;
+use mortarmq_client::{ConsumerOptions, Delivery, Recording};
 use mortarmq_history::PathInfo;
 use mortarmq_testbed::cluster::Cluster;
+use mortarmq_testbed::workload::Clients;
 use tempfile::TempDir;
 
-use self::audit::Auditor;
 use self::findings::Findings;
-use self::tally::Tally;
-use self::work::{RATE, Work, subscribe};
+use self::work::{AUDITOR, RATE};
 use super::failed;
-use super::history::{History, path_info};
+use super::orders::{BILLING, DEAD_LETTERS, Orders, TOPIC, path_info};
 use crate::admin::{Admin, AdminArgs};
 use crate::child::{self, NODES};
 use crate::commands::{balance, trace};
 use crate::errors::Failure;
 use crate::output::{RowArgs, grouped, note};
-use crate::session;
 
 /// The cluster and the clients' observations.
 struct Stage {
     cluster: Cluster,
-    history: History,
-    tally: Tally,
+    orders: Orders,
 }
 
 /// Runs the three-node demo.
@@ -45,51 +40,44 @@ pub(super) async fn demo(folder: &TempDir, rows: RowArgs) -> Result<(), Failure>
     for (id, node) in cluster.nodes.iter().enumerate() {
         note(format_args!("  node {id}: pid {}, client address {}", node.process().pid(), node.client_addr));
     }
+
     let paths = vec![
-        path_info(TOPIC, BILLING, MAX_ATTEMPTS),
-        path_info(TOPIC, SHIPPING, MAX_ATTEMPTS),
-        PathInfo { lease_ms: Some(audit::LEASE_MS), ..path_info(TOPIC, AUDIT, DEFAULT_MAX_ATTEMPTS) },
+        PathInfo { max_attempts: Some(MAX_ATTEMPTS), ..path_info(BILLING) },
+        PathInfo { max_attempts: Some(MAX_ATTEMPTS), ..path_info(SHIPPING) },
+        PathInfo { lease_ms: AUDITOR.lease_ms, ..path_info(AUDIT) },
         dead_letters(),
     ];
-    let mut stage = Stage { cluster, history: History::begin(folder.path(), paths)?, tally: Tally::default() };
+    let mut stage = Stage { cluster, orders: Orders::new(folder.path(), paths)? };
     let (leader, epoch) = stage.leader().await?;
     note(format_args!("node {leader} was elected leader (epoch {epoch}) {:.1} s after startup\n", seconds(begun)));
 
-    let (producer, consumers) = stage.begin_load().await?;
+    let mut clients = stage.begin_load().await?;
     tokio::time::sleep(BEFORE_THE_KILL).await;
     stage.tell_progress();
     let silence = stage.kill_the_leader().await?;
     stage.bring_back().await?;
-    producer.end().await?;
+
+    clients.stop_producers().await?;
     stage.tell_progress();
-    stage.work_off().await?;
-    for consumer in consumers {
-        consumer.end().await?;
-    }
+    let drained = stage.work_off().await;
+    // A failed consumer explains a backlog that does not drain.
+    clients.check_alive()?;
+    drained?;
+    clients.stop_consumers().await?;
+
     stage.read_the_dead_letter(rows).await?;
     stage.conclude(silence, rows).await
 }
 
 impl Stage {
     /// Creates the topic and its groups, and starts the producer and the consumers.
-    async fn begin_load(&self) -> Result<(Work, Vec<Work>), Failure> {
-        let client = child::connect(&self.cluster, self.history.options("producer")).await?;
-        let declared = client.declare_topic(TOPIC, TopicOptions::partitions(PARTITIONS)).await;
-        declared.map_err(|error| session::failure(&error))?;
-        let mut consumers = Vec::new();
-        for group in [BILLING, BILLING, SHIPPING] {
-            let client = child::connect(&self.cluster, self.history.options(group)).await?;
-            let consumer = subscribe(&client, group).await?;
-            consumers.push(Work::consume(client, consumer, group, self.tally.clone()));
-        }
+    async fn begin_load(&self) -> Result<Clients, Failure> {
         // The HTTP consumer uses a follower, which forwards its requests to the current leader.
         let (leader, _) = self.leader().await?;
         let followers = [1, 2].map(|step| (leader + step) % NODES);
         let urls = followers.map(|node| self.cluster.nodes[node].http_addr.clone());
-        let mut auditor = Auditor::new(urls.to_vec(), self.history.recorder(), self.tally.clone());
-        // The first consume creates the group.
-        tokio::task::block_in_place(|| auditor.poll())?;
-        consumers.push(Work::audit(auditor));
+        let clients = work::start(self.orders.workload(&self.cluster.nodes), &self.orders, urls.to_vec()).await?;
+
         note(format_args!(
             "a producer sends {RATE} orders per second to the topic {TOPIC}; \
              each is confirmed once two nodes have it on disk\n\
@@ -100,18 +88,17 @@ impl Stage {
              \x20   GET {}/v1/topics/{TOPIC}/consume?group={AUDIT}",
             followers[0], urls[0]
         ));
-        Ok((Work::produce(client, self.tally.clone()), consumers))
+        Ok(clients)
     }
 
     fn tell_progress(&self) {
-        let counts = self.tally.counts();
         note(format_args!(
             "  {} orders sent, {} confirmed; {BILLING} has acked {}, {SHIPPING} {}, {AUDIT} {} over HTTP",
-            grouped(counts.sent),
-            grouped(counts.confirmed.len() as u64),
-            grouped(counts.acked(BILLING)),
-            grouped(counts.acked(SHIPPING)),
-            grouped(counts.acked(AUDIT))
+            grouped(self.orders.tally.sent()),
+            grouped(self.orders.confirmed()),
+            grouped(self.orders.acked(BILLING)),
+            grouped(self.orders.acked(SHIPPING)),
+            grouped(self.orders.acked(AUDIT))
         ));
     }
 
@@ -125,7 +112,7 @@ impl Stage {
         let (killed, killed_ns) = (Instant::now(), Recording::now_ns());
         self.cluster.nodes[leader].kill();
         let silence =
-            self.until(|stage| stage.tally.counts().confirmed_after(killed), "an order to be confirmed").await?;
+            self.until(|stage| stage.orders.tally.confirmed_after(killed), "an order to be confirmed").await?;
         let (transferee, epoch) = self.leader().await?;
         note(format_args!(
             "node {transferee} was elected leader (epoch {epoch}); \
@@ -141,8 +128,7 @@ impl Stage {
 
     fn restart(&mut self, node: usize, killed_ns: u64) -> Result<(), Failure> {
         self.cluster.nodes[node].start()?;
-        let id = u16::try_from(node).expect("a node id fits in u16");
-        self.history.killed(id, killed_ns, Recording::now_ns());
+        self.orders.history.record_fault("kill", Some(node), killed_ns);
         let again = &self.cluster.nodes[node];
         note(format_args!("\nrestarted node {node} (pid {}): {}", again.process().pid(), again.found));
         Ok(())
@@ -172,32 +158,21 @@ impl Stage {
 
     /// Prints the trace of the order that always fails, then reads and acks its dead letter as an operator would.
     async fn read_the_dead_letter(&self, rows: RowArgs) -> Result<(), Failure> {
-        let (partition, sequence) = self.tally.counts().dead.ok_or_else(|| failed("no order became a dead letter"))?;
+        let position = self.orders.tally.redelivered().remove(&DEAD_ORDER.to_string());
+        let (partition, sequence) = position.ok_or_else(|| failed("no order became a dead letter"))?;
         note(format_args!(
             "\norder {DEAD_ORDER} was nacked {MAX_ATTEMPTS} times and became a dead letter; its trace shows why:"
         ));
         trace::print(&trace::fetch(&self.operator().await?, TOPIC, partition, sequence)?, rows)?;
-        let client = child::connect(&self.cluster, self.history.options("operator")).await?;
-        let options = ConsumerOptions { credit_messages: Some(0), ..ConsumerOptions::default() };
-        let failure = |error| session::failure(&error);
-        let consumer = client.consumer(DEAD_LETTERS, DEAD_LETTERS_GROUP, options).await.map_err(failure)?;
+
         let mut found = 0;
-        loop {
-            let pull = PullOptions { max_messages: 16, wait_ms: 200, ..PullOptions::default() };
-            let deliveries = consumer.pull(pull).await.map_err(failure)?;
-            if deliveries.is_empty() {
-                break;
-            }
-            for delivery in deliveries {
-                let reason =
-                    String::from_utf8_lossy(delivery.header("mortarmq-dlq-error").unwrap_or_default()).into_owned();
-                session::is_settled(delivery.ack().await)?;
-                note(format_args!("  read and acked the dead letter in {DEAD_LETTERS} (error: {reason})"));
-                found += 1;
-            }
-        }
-        consumer.close().await.map_err(failure)?;
-        client.close().await;
+        let print = |delivery: &Delivery| {
+            let reason = String::from_utf8_lossy(delivery.header("mortarmq-dlq-error").unwrap_or_default());
+            note(format_args!("  read and acked the dead letter in {DEAD_LETTERS} (error: {reason})"));
+            found += 1;
+        };
+        let dead_letters = self.orders.workload(&self.cluster.nodes).on_topic(DEAD_LETTERS);
+        dead_letters.drain(DEAD_LETTERS_GROUP, ConsumerOptions::default(), print).await?;
         if found == 1 { Ok(()) } else { Err(failed(&format!("expected 1 dead letter, found {found}"))) }
     }
 
@@ -207,17 +182,11 @@ impl Stage {
         note(format_args!("\nthe balance, from node {leader}:"));
         let counters = self.counters()?;
         balance::print(&counters, rows)?;
-        let counts = self.tally.counts();
-        let report = self.history.judge(&counters, true)?;
-        let findings = Findings { counts: &counts, balance: &counters, silence };
-        let mut faults = findings.faults();
-        if report.verdict != Verdict::Ok {
-            faults.push(format!("the checker's verdict is not OK:\n{}", AsText(&report)));
-        }
-        if !faults.is_empty() {
-            return Err(failed(&faults.join("; ")));
-        }
-        tell_the_end(&findings, &report);
+
+        let findings = Findings { orders: &self.orders, balance: &counters, silence };
+        let strict = Options { is_strict: true, ..Options::default() };
+        let rules = self.orders.check(&counters, &strict, findings.violations())?;
+        print_findings(&findings, rules);
         Ok(())
     }
 
@@ -264,22 +233,21 @@ impl Stage {
     }
 }
 
-fn tell_the_end(findings: &Findings<'_>, report: &Report) {
+fn print_findings(findings: &Findings<'_>, rules: usize) {
     note("\nguarantees and observed results:");
     for (promise, seen) in findings.lines() {
         note(format_args!("  {promise:<56}  {seen}"));
     }
-    let judged = report.rules.iter().filter(|line| line.judged > 0).count();
+
     note(format_args!(
-        "\nchecked the clients' history against {judged} rules, with no allowance for faults \
+        "\nchecked the clients' history against {rules} rules, with no allowance for faults \
          (mortarmq check --strict):\n\
-         verdict: {}\n\n\
+         verdict: OK\n\n\
          next steps:\n\
          \x20 mortarmq serve                 run a node, with its data in ./data\n\
          \x20 mortarmq bench                 measure the broker and the disk on this machine\n\
          \x20 mortarmq sim --seed 7          run the same code in a deterministic fault simulation\n\
-         to set up a cluster, see docs/operating/cluster.md",
-        report.verdict.word()
+         to set up a cluster, see docs/operating/cluster.md"
     ));
 }
 
@@ -300,16 +268,10 @@ fn dead_letters() -> PathInfo<'static> {
     }
 }
 
-const TOPIC: &str = "orders";
-const DEAD_LETTERS: &str = "$dlq.orders";
 const DEAD_LETTERS_GROUP: &str = "default";
-const BILLING: &str = "billing";
 const SHIPPING: &str = "shipping";
 const AUDIT: &str = "audit";
-const PARTITIONS: u16 = 4;
 const MAX_ATTEMPTS: u32 = 3;
-/// The attempt limit of a group that an HTTP consume creates.
-const DEFAULT_MAX_ATTEMPTS: u32 = 5;
 /// The order that billing always nacks.
 const DEAD_ORDER: u64 = 77;
 const BEFORE_THE_KILL: Duration = Duration::from_secs(2);

@@ -3,110 +3,108 @@
 use std::borrow::Cow;
 use std::time::Duration;
 
-use mortarmq_admin_api::{BalanceView, Committed, PathBalance};
-use mortarmq_history::{Operate, OperateKind, Outcome, Record, Scrape};
+use mortarmq_admin_api::{BalanceView, Committed};
+use mortarmq_client::Recording;
+use mortarmq_history::{Operate, OperateKind, Outcome, Record};
+use mortarmq_testbed::workload::mix::{AUDIT, BILLING};
+use mortarmq_testbed::workload::{Clients, Phase};
 use serde::de::IgnoredAny;
 use serde_json::{Value, json};
 
-use super::ground::{AUDIT, BILLING, Ground, Phase};
-use crate::admin::Route;
+use super::Soak;
+use crate::admin::{Admin, Route};
 use crate::commands::balance;
 use crate::errors::Failure;
 
-/// Records the counters periodically until the soak ends, including across node restarts.
-pub(super) fn scrape(ground: &Ground) {
-    let Ok(admin) = ground.operator() else { return };
-    while ground.phase() < Phase::End {
-        let call = Ground::now_ns();
-        if let Ok(balance) = balance::fetch(&admin, None) {
-            record_scrape(ground, &balance, call, Ground::now_ns());
-        }
-        std::thread::sleep(SCRAPE_EVERY);
+impl Soak {
+    /// Writes the `run` record, with the group settings that the broker reports.
+    pub(super) fn record_run(&self) -> Result<(), Failure> {
+        let admin = Admin::new(&self.admin)?;
+        let paths = self.mix.describe_groups(|topic, group| {
+            admin.get_of_topic(topic, Route { path: &["v1", "topics", topic, "groups", group], query: &[] })
+        })?;
+        self.history.record_run(&self.mix.workload.topic, paths);
+        Ok(())
     }
-}
 
-pub(super) fn record_scrape(ground: &Ground, balance: &BalanceView, call: u64, ret: u64) {
-    for counters in balance.paths.iter().filter(|counters| is_ours(ground, counters)) {
-        ground.recorder.record(&Record::Scrape(Scrape {
-            path: format!("{}/{}", counters.topic, counters.group).into(),
-            node: None,
-            call,
-            ret: Some(ret),
-            commit: Some(balance.commit_index),
-            epoch: Some(balance.epoch),
-            counters: balance::counters(counters),
-            stale: false,
-        }));
+    /// Fetches the broker's counters for the soak's groups.
+    pub(super) fn balance(&self, admin: &Admin) -> Result<BalanceView, Failure> {
+        let mut balance = balance::fetch(admin, None)?;
+        balance.paths.retain(|path| path.topic == *self.mix.workload.topic || path.topic == self.mix.dlq());
+        balance.without_group.clear();
+        Ok(balance)
     }
-}
 
-pub(super) fn is_ours(ground: &Ground, counters: &PathBalance) -> bool {
-    counters.topic == *ground.topic || counters.topic == *ground.dlq
-}
-
-/// Redrives dead letters periodically, and purges one group halfway through.
-pub(super) async fn run(ground: Ground, limit: Duration) {
-    let steps = (limit.as_millis() / REDRIVE_EVERY.as_millis()).max(2);
-    for step in 1..=steps {
-        tokio::time::sleep(limit / u32::try_from(steps + 1).unwrap_or(u32::MAX)).await;
-        let is_middle = step == steps / 2 + 1;
-        let ground = ground.clone();
-        let done = tokio::task::spawn_blocking(move || {
-            if is_middle {
-                purge(&ground);
+    /// Records the counters periodically until the soak ends, including across node restarts.
+    pub(super) fn start_scrapes(&self, clients: &mut Clients) -> Result<(), Failure> {
+        let soak = self.clone();
+        let admin = Admin::new(&self.admin)?;
+        clients.consumers.spawn_blocking(move || {
+            while soak.mix.workload.phase() < Phase::End {
+                let call_ns = Recording::now_ns();
+                if let Ok(balance) = soak.balance(&admin) {
+                    soak.history.record_scrape(&balance, None, call_ns);
+                }
+                std::thread::sleep(SCRAPE_EVERY);
             }
-            redrive(&ground);
+            Ok(())
         });
-        // A panic has already been printed; continue with the next step.
-        let _ = done.await;
+        Ok(())
+    }
+
+    /// Redrives dead letters periodically, and purges one group halfway through.
+    pub(super) async fn redrive_and_purge(self, limit: Duration) {
+        let steps = (limit.as_millis() / REDRIVE_EVERY.as_millis()).max(2);
+        for step in 1..=steps {
+            tokio::time::sleep(limit / u32::try_from(steps + 1).unwrap_or(u32::MAX)).await;
+            let is_middle = step == steps / 2 + 1;
+            let soak = self.clone();
+            let done = tokio::task::spawn_blocking(move || {
+                if is_middle {
+                    soak.operate(OperateKind::Purge, &[AUDIT], "purge", &json!({"group": AUDIT}));
+                }
+                soak.redrive();
+            });
+            // A panic has already been printed; continue with the next step.
+            let _ = done.await;
+        }
+    }
+
+    /// Redrives one dead letter per request. A bulk redrive reports the commit index of its last message, and the first
+    /// could be redelivered before that index.
+    fn redrive(&self) {
+        let body = json!({"action": "redrive", "limit": 1});
+        for _ in 0..REDRIVES {
+            self.operate(OperateKind::Redrive, &[BILLING, AUDIT], "dlq", &body);
+        }
+    }
+
+    fn operate(&self, kind: OperateKind, groups: &[&str], route: &str, body: &Value) {
+        let topic = &self.mix.workload.topic;
+        let call = Recording::now_ns();
+        let route = Route { path: &["v1", "topics", topic, route], query: &[] };
+        let answer =
+            Admin::new(&self.admin).and_then(|admin| admin.post_of_topic::<Committed<IgnoredAny>>(topic, route, body));
+        let ret = Recording::now_ns();
+
+        // Any failure is an unknown outcome: even a rejection may follow an earlier attempt that took effect.
+        let outcome = if answer.is_ok() { Outcome::Ok } else { Outcome::Unknown };
+        for group in groups {
+            self.history.record(&Record::Operate(Operate {
+                client: Some(Cow::Borrowed("operator")),
+                kind,
+                path: self.mix.workload.path(group).into(),
+                msg: None,
+                call,
+                ret: answer.is_ok().then_some(ret),
+                outcome,
+                commit: answer.as_ref().ok().map(|answer| answer.commit_index),
+                epoch: answer.as_ref().ok().map(|answer| answer.epoch),
+            }));
+        }
     }
 }
 
-/// Redrives one dead letter per request. A bulk redrive reports the commit index of its last message, and the first
-/// could be redelivered before that index.
-fn redrive(ground: &Ground) {
-    let body = json!({"action": "redrive", "limit": 1});
-    let [billing, audit] = [BILLING, AUDIT].map(|group| ground.path(group));
-    for _ in 0..REDRIVES {
-        operate(ground, OperateKind::Redrive, &[&billing, &audit], "dlq", &body);
-    }
-}
-
-fn purge(ground: &Ground) {
-    operate(ground, OperateKind::Purge, &[&ground.path(AUDIT)], "purge", &json!({"group": AUDIT}));
-}
-
-fn operate(ground: &Ground, kind: OperateKind, paths: &[&str], route: &str, body: &Value) {
-    let call = Ground::now_ns();
-    let route = Route { path: &["v1", "topics", &ground.topic, route], query: &[] };
-    let answer =
-        ground.operator().and_then(|admin| admin.post_of_topic::<Committed<IgnoredAny>>(&ground.topic, route, body));
-    let ret = Ground::now_ns();
-    // Any failure is an unknown outcome: even a rejection may follow an earlier attempt that took effect.
-    let outcome = if answer.is_ok() { Outcome::Ok } else { Outcome::Unknown };
-    for path in paths {
-        ground.recorder.record(&Record::Operate(Operate {
-            client: Some(Cow::Borrowed("operator")),
-            kind,
-            path: Cow::Borrowed(path),
-            msg: None,
-            call,
-            ret: answer.is_ok().then_some(ret),
-            outcome,
-            commit: answer.as_ref().ok().map(|answer| answer.commit_index),
-            epoch: answer.as_ref().ok().map(|answer| answer.epoch),
-        }));
-    }
-}
-
-/// Fetches the broker's counters for the soak's groups.
-pub(super) fn counters(ground: &Ground) -> Result<BalanceView, Failure> {
-    let mut balance = balance::fetch(&ground.operator()?, None)?;
-    balance.paths.retain(|counters| is_ours(ground, counters));
-    balance.without_group.clear();
-    Ok(balance)
-}
-
-const SCRAPE_EVERY: Duration = Duration::from_millis(100);
+pub(super) const SCRAPE_EVERY: Duration = Duration::from_millis(100);
 const REDRIVE_EVERY: Duration = Duration::from_millis(700);
 const REDRIVES: u32 = 10;
