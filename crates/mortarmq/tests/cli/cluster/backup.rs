@@ -4,6 +4,7 @@ use std::collections::BTreeSet;
 use std::path::{Path, PathBuf};
 use std::process::Stdio;
 
+use mortarmq_testbed::workload::id_of;
 use serde_json::json;
 
 use super::LONG;
@@ -25,7 +26,8 @@ fn restore(source: &str, target: &str) -> Done {
 /// The numbers that the load has published, as a node has them.
 fn numbers(broker: &Broker) -> BTreeSet<u64> {
     let rows = broker.rows(&["sub", "load", "--group", "audit", "--timeout", "1s"]);
-    rows.lines().map(|row| row.rsplit('\t').next().and_then(|value| value.parse().ok()).expect("a number")).collect()
+    let number = |row: &str| id_of(row.rsplit('\t').next()?.as_bytes())?.parse().ok();
+    rows.lines().map(|row| number(row).expect("a number")).collect()
 }
 
 #[test]

@@ -170,7 +170,7 @@ impl<G: Ground> Rounds<G> {
     fn finish(mut self) -> Hits {
         self.load.stop_producers();
         self.wait_until("the drain", |rounds| counters::depth(&rounds.broker) == 0);
-        self.load.stop();
+        self.load.stop_consumers();
         let traces = counters::check_final(&self.broker, &self.record);
         self.broker.kill();
         let verified = support::run(&["verify", &self.broker.data_dir()]);
