@@ -169,14 +169,14 @@ fn record(input: &[u8]) -> bool {
     let (bytes, seq) = (Bytes::from(bytes), Seq::new(9));
     let Ok(record) = open_record(&bytes) else { return false };
     let envelope = envelope();
-    let _ = (envelope::open_letter(seq, &bytes), envelope::dead_letter(&bytes, &envelope, true));
+    let _ = (envelope::parse_dead_letter(seq, &bytes), envelope::dead_letter(&bytes, &envelope, true));
     let Ok((body, _)) = RecordBody::parse(record.body(), record.has_headers) else { return false };
     let letter = envelope::dead_letter(&bytes, &envelope, false).expect("any valid message can be dead-lettered");
-    let opened = envelope::open_letter(seq, &letter).expect("an envelope").letter.expect("a delivery");
+    let opened = envelope::parse_dead_letter(seq, &letter).expect("an envelope").dead_letter.expect("a delivery");
     assert_eq!((opened.origin, opened.delivery, opened.path), (envelope.seq, envelope.delivery, envelope.path_id));
     assert_eq!(opened.size_bytes as usize, body.payload_len());
     let expected = (key_hash(body.key()), envelope.payload_bytes(opened.size_bytes));
-    assert_eq!(envelope::written(&letter, &envelope, expected), Some(envelope::Written::Message));
+    assert_eq!(envelope::classify(&letter, &envelope, expected), Some(envelope::DeadLetterContent::Message));
     let unwrapped = envelope::unwrapped(&letter).expect("an envelope");
     let (again, _) = RecordBody::parse(unwrapped.body(), unwrapped.has_headers).expect("a valid body");
     assert_eq!((again.key(), again.value()), (body.key(), body.value()));
@@ -200,7 +200,7 @@ fn envelope() -> Envelope {
 fn records() -> Vec<Vec<u8>> {
     let mut body = BytesMut::new();
     write_body(&mut body, b"key", Some(&[(b"name", b"value")]), b"payload").expect("within the limits");
-    let message = envelope::whole(7.into(), 8.into(), b"key", &body);
+    let message = envelope::encode_record(7.into(), 8.into(), b"key", &body);
     let letter = envelope::dead_letter(&message, &envelope(), false).expect("a valid message");
     [message, letter].map(|record| record[..record.len() - 4].to_vec()).into()
 }

@@ -75,9 +75,9 @@ impl Node {
     /// Whether this node still honors a promise made to another node. Promises about the log are waived while it
     /// rebuilds from peers: its log is incomplete then, and it sends nothing that depends on it.
     #[must_use]
-    pub fn keeps(&self, promise: Promise) -> bool {
-        let is_excused = self.is_rejoining() && matches!(promise, Promise::Log { .. });
-        is_excused || self.replica.keeps(promise)
+    pub fn honors(&self, promise: Promise) -> bool {
+        let is_exempt = self.is_rejoining() && matches!(promise, Promise::Log { .. });
+        is_exempt || self.replica.keeps(promise)
     }
 
     /// Asserts the numbered invariants of the node's subsystems.

@@ -59,4 +59,4 @@ pub use node::{Node, TICK_MS};
 pub use recovery::{NodeError, NodeRecovery};
 pub use tasks::disk_space::DiskState;
 pub use write::copies::{Copied, CopyWork};
-pub use write::fold::{Single, fold};
+pub use write::fold::{SingleSettle, fold};

@@ -140,7 +140,7 @@ impl Node {
                 }
                 return Some(output);
             }
-            if let Some(output) = self.poll_forward().or_else(|| self.poll_links()) {
+            if let Some(output) = self.poll_forward().or_else(|| self.poll_channels()) {
                 return Some(output);
             }
             if self.poll_transfer(now) || self.poll_change(now) {
@@ -165,7 +165,7 @@ impl Node {
     pub(crate) fn turn(&mut self, now: Now) {
         let stalled_ms = self.clock.turn(now.monotonic, self.is_halted(now.monotonic));
         if let Some(leader) = &mut self.leading {
-            leader.dispatch.excuse(stalled_ms);
+            leader.dispatch.extend_sessions(stalled_ms);
         }
     }
 
@@ -176,7 +176,7 @@ impl Node {
         match asked {
             ReplicaOutput::Append { ready_number, hard_state, entries } => {
                 if self.has_peers() && !self.is_leader() {
-                    self.note_stamps(now, &entries);
+                    self.note_timestamps(now, &entries);
                 }
                 self.append_to_journal(now, ready_number, hard_state, entries);
             }
@@ -188,7 +188,7 @@ impl Node {
                     self.handle_committed(now, entry);
                     self.replica.handle_applied(log_index);
                     if changes_members {
-                        self.members_changed(now, (log_index, term), had_peers);
+                        self.membership_changed(now, (log_index, term), had_peers);
                     }
                     self.count_applied(log_index, term, bytes);
                 }
@@ -196,7 +196,7 @@ impl Node {
             ReplicaOutput::ReadReady { token, log_index } => {
                 let applied = self.replica.applied_log_index();
                 assert!(log_index <= applied, "invariant 1: read index {log_index} is not applied, only {applied}");
-                self.answer_queries(token);
+                self.serve_queries(token);
             }
             ReplicaOutput::Role { leader, epoch, is_leader } => {
                 self.handle_role(now, Leadership { leader: leader.map(node_of), epoch, is_leader });

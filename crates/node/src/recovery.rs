@@ -29,12 +29,12 @@ pub enum NodeError {
     Recovery(#[source] mortarmq_replica::RecoveryError),
     /// The checkpoint's state snapshot is corrupt, or was written by another version.
     #[error("cannot read the checkpoint's state snapshot")]
-    Image(#[source] SnapshotError),
+    Snapshot(#[source] SnapshotError),
     /// The checkpoint or the journal belongs to another node, shard or set of voters.
-    #[error("the {of} belongs to {found}, not to {expected}: check data_dir")]
+    #[error("the {file_kind} belongs to {found}, not to {expected}: check data_dir")]
     Foreign {
         /// The kind of file: checkpoint or journal.
-        of: &'static str,
+        file_kind: &'static str,
         /// The owner recorded in the file.
         found: String,
         /// The identity of the node that is starting.
@@ -66,9 +66,9 @@ pub struct NodeRecovery {
     recovery: Recovery,
     shard: Shard,
     /// Log index, timestamp and number of commands of each entry that is not known to be committed.
-    stamps: VecDeque<(u64, ClusterTime, u32)>,
+    timestamps: VecDeque<(u64, ClusterTime, u32)>,
     /// The latest epoch whose leader has logged a timestamp.
-    stamped: Epoch,
+    timestamped_epoch: Epoch,
     /// The wall time of the last timestamp.
     last_wall: WallTime,
     last_clock: Option<Clock>,
@@ -87,7 +87,7 @@ struct Unwritten {
 }
 
 impl Unwritten {
-    fn nothing(config: &NodeConfig) -> Self {
+    fn empty(config: &NodeConfig) -> Self {
         Self { recent: Recent::new(config.recent_bytes), bytes: 0 }
     }
 }
@@ -110,12 +110,13 @@ impl NodeRecovery {
     pub fn from_checkpoint(config: NodeConfig, meta: &CheckpointMeta, snapshot: Bytes) -> Result<Self, NodeError> {
         mutants::leak_config(config.recent_bytes);
         let mut replica = config.replica().map_err(NodeError::Peers)?;
-        let shard = Shard::from_snapshot(snapshot).map_err(NodeError::Image)?;
-        let members = Membership::decode(&meta.membership).filter(|found| config.is_among(found, &shard.state().nodes));
+        let shard = Shard::from_snapshot(snapshot).map_err(NodeError::Snapshot)?;
+        let members =
+            Membership::decode(&meta.membership).filter(|found| config.is_listed_in(found, &shard.state().nodes));
         let Some(members) = members.filter(|_| meta.shard == config.shard) else {
-            let own = config.first_members().encode();
-            let (found, expected) = (named(meta.shard, &meta.membership), named(config.shard, &own));
-            return Err(NodeError::Foreign { of: "checkpoint", found, expected });
+            let own = config.initial_membership().encode();
+            let (found, expected) = (describe_owner(meta.shard, &meta.membership), describe_owner(config.shard, &own));
+            return Err(NodeError::Foreign { file_kind: "checkpoint", found, expected });
         };
         replica.members = members;
         replica.applied = meta.log_index;
@@ -131,16 +132,16 @@ impl NodeRecovery {
         checkpoints: Checkpoints,
     ) -> Result<Self, NodeError> {
         let recovery = Replica::recover_begin(replica).map_err(NodeError::Recovery)?;
-        let unwritten = Unwritten::nothing(&config);
+        let unwritten = Unwritten::empty(&config);
         let (last_wall, last_clock, has_freed) = (shard.state().wall, None, false);
         // A leader's first entry carries no timestamp, so use the epoch of the last applied command.
-        let stamped = shard.state().position().epoch;
+        let timestamped_epoch = shard.state().position().epoch;
         Ok(Self {
             config,
             recovery,
             shard,
-            stamps: VecDeque::new(),
-            stamped,
+            timestamps: VecDeque::new(),
+            timestamped_epoch,
             last_wall,
             last_clock,
             checkpoints,
@@ -195,12 +196,13 @@ impl NodeRecovery {
     /// [`NodeError::Foreign`].
     pub fn check_journal(&self, membership: &Bytes) -> Result<(), NodeError> {
         if Membership::decode(membership)
-            .is_some_and(|members| self.config.is_among(&members, &self.shard.state().nodes))
+            .is_some_and(|members| self.config.is_listed_in(&members, &self.shard.state().nodes))
         {
             return Ok(());
         }
-        let (found, expected) = (named(self.config.shard, membership), named(self.config.shard, &self.membership()));
-        Err(NodeError::Foreign { of: "journal", found, expected })
+        let (found, expected) =
+            (describe_owner(self.config.shard, membership), describe_owner(self.config.shard, &self.membership()));
+        Err(NodeError::Foreign { file_kind: "journal", found, expected })
     }
 
     /// Replays one journal batch. The driver passes the returned work to the segment writer.
@@ -211,25 +213,25 @@ impl NodeRecovery {
         let hard_state =
             HardState { term: batch.hard_state.term, vote: batch.hard_state.vote, commit: batch.hard_state.commit };
         let entries = batch.entries.into_iter().map(from_journal).collect::<Vec<_>>();
-        let mut brings_stamp = false;
+        let mut brings_timestamp = false;
         for entry in &entries {
             // Discard the timestamps of entries that a later leader overwrote.
-            while self.stamps.pop_back_if(|(last, ..)| *last >= entry.log_index).is_some() {}
+            while self.timestamps.pop_back_if(|(last, ..)| *last >= entry.log_index).is_some() {}
             if entry.kind != EntryKind::Normal || entry.data.is_empty() {
                 continue;
             }
-            let Batch { stamp, left: commands, .. } = Batch::open(entry.data.clone())
+            let Batch { stamp: timestamp, left: commands, .. } = Batch::open(entry.data.clone())
                 .map_err(|source| NodeError::Command { log_index: entry.log_index, source })?;
             if entry.log_index > self.checkpoints.applied_index() {
-                self.stamps.push_back((entry.log_index, stamp.time, commands));
-                (self.stamped, brings_stamp) = (self.stamped.max(Epoch::new(entry.term)), true);
+                self.timestamps.push_back((entry.log_index, timestamp.time, commands));
+                (self.timestamped_epoch, brings_timestamp) = (self.timestamped_epoch.max(Epoch::new(entry.term)), true);
             }
             // After a graceful stop, the checkpoint covers the last timestamp.
-            brings_stamp |= stamp.time == self.shard.state().time;
-            self.last_wall = if stamp.time >= self.shard.state().time { stamp.wall } else { self.last_wall };
+            brings_timestamp |= timestamp.time == self.shard.state().time;
+            self.last_wall = if timestamp.time >= self.shard.state().time { timestamp.wall } else { self.last_wall };
         }
         // In a cluster, a batch without a timestamp may come from a failed election, so it does not prove contact with a leader.
-        if brings_stamp || !self.has_peers() {
+        if brings_timestamp || !self.has_peers() {
             self.last_clock = Some(batch.clock);
         }
         let committed = self.recovery.handle_batch(hard_state, entries).map_err(NodeError::Recovery)?;
@@ -238,7 +240,7 @@ impl NodeRecovery {
 
     /// The commit index that the last command in the journal has, or gets once it is committed.
     pub(crate) fn last_command(&self) -> CommitIndex {
-        let pending: u64 = self.stamps.iter().map(|(.., commands)| u64::from(*commands)).sum();
+        let pending: u64 = self.timestamps.iter().map(|(.., commands)| u64::from(*commands)).sum();
         CommitIndex::new(self.shard.state().commit_index.get() + pending)
     }
 
@@ -246,7 +248,7 @@ impl NodeRecovery {
     /// batch, so it may not show this one.
     pub(crate) fn commit_through(&mut self, command: CommitIndex) -> Result<Vec<SegmentWork>, NodeError> {
         let (mut reached, mut log_index) = (self.shard.state().commit_index.get(), 0);
-        for (next, _, commands) in &self.stamps {
+        for (next, _, commands) in &self.timestamps {
             if reached < command.get() {
                 (reached, log_index) = (reached + u64::from(*commands), *next);
             }
@@ -267,7 +269,7 @@ impl NodeRecovery {
         }
         for entry in committed {
             self.checkpoints.note_applied(entry.log_index, entry.term, journal_bytes(&entry));
-            while self.stamps.pop_front_if(|(first, ..)| *first <= entry.log_index).is_some() {}
+            while self.timestamps.pop_front_if(|(first, ..)| *first <= entry.log_index).is_some() {}
 
             self.apply(entry, &mut work)?;
         }
@@ -299,7 +301,7 @@ impl NodeRecovery {
 
     /// Reports that the segment writer has written all work so far. Call it periodically: unwritten records are kept in memory.
     pub fn handle_segments_written(&mut self) {
-        self.unwritten = Unwritten::nothing(&self.config);
+        self.unwritten = Unwritten::empty(&self.config);
     }
 
     /// Returns the recovered node. All segment work must be written first. A sole voter starts an election immediately.
@@ -317,7 +319,7 @@ impl NodeRecovery {
     /// # Errors
     /// Same as [`Self::finish`].
     pub fn finish_unwritten(mut self, now: Now) -> Result<(Node, u64), NodeError> {
-        let Unwritten { recent, bytes } = std::mem::replace(&mut self.unwritten, Unwritten::nothing(&self.config));
+        let Unwritten { recent, bytes } = std::mem::replace(&mut self.unwritten, Unwritten::empty(&self.config));
         let mut node = self.into_node(now)?;
         node.reads.restore_recent(recent);
         let ticket = node.writes.note_unwritten(bytes);
@@ -337,7 +339,7 @@ impl NodeRecovery {
         } else {
             received
         };
-        let mut clock = ClusterClock::after((self.shard.state().time, self.stamped), received, now.monotonic);
+        let mut clock = ClusterClock::after((self.shard.state().time, self.timestamped_epoch), received, now.monotonic);
         if measured.is_none() && self.last_wall > WallTime::ZERO {
             clock.rebooted(self.last_wall);
         }
@@ -347,22 +349,22 @@ impl NodeRecovery {
         let last_log_index =
             if Mutant::FirstEntryHidesTimestamps.is_on() { replica.last_log_index() } else { last_log_index };
         if last_log_index > replica.committed_log_index() {
-            let stamp = self.stamps.back().map_or(clock.last_stamp(), |(_, stamp, _)| *stamp);
-            clock.waits(last_log_index, stamp, received.min(now.monotonic));
+            let timestamp = self.timestamps.back().map_or(clock.last_timestamp(), |(_, timestamp, _)| *timestamp);
+            clock.note_uncommitted(last_log_index, timestamp, received.min(now.monotonic));
         }
         let mut node = Node::new(self.config, self.shard, replica, clock, self.checkpoints);
         if self.has_freed {
             node.tasks.note_trim();
         }
         if node.has_peers() {
-            node.tell_members();
+            node.report_membership();
         }
         Ok(node)
     }
 }
 
 /// Formats a shard and its voters, each as node id and incarnation.
-fn named(shard: ShardId, membership: &[u8]) -> String {
+fn describe_owner(shard: ShardId, membership: &[u8]) -> String {
     let voter = |id: &[u8]| {
         let (node, incarnation) = id.split_at(id.len() / 2);
         let number = |bytes: &[u8]| bytes.iter().fold(0_u64, |number, byte| (number << 8) | u64::from(*byte));

@@ -127,7 +127,7 @@ impl Server {
         let (reads, mut threads) = read_pool::start(&segments.reader(), &events).map_err(StartError::Thread)?;
         let mut journal = JournalBatchWriter::new(journal, Arc::clone(&room));
         if let Some(mut promise) = entry.as_ref().and_then(|entry| entry.promise(&disk, &config.data_dir, identity)) {
-            journal.fulfil_with_first_batch(move || promise.fulfil());
+            journal.bootstrap_with_first_batch(move || promise.fulfil());
         }
         let mut writer = JournalWriter::new(journal, &metrics, &room, &status);
         // Holds one batch at a time: the node has only one write in flight.

@@ -5,11 +5,11 @@
 //! ticks so that no request waits. For messages from before the node started, the retention marks give a lower bound.
 //!
 //! # Invariants
-//! 1. Values and times in a timeline increase, and it holds at most [`MOMENTS_MAX`] samples.
+//! 1. Values and times in a timeline increase, and it holds at most [`SAMPLES_MAX`] samples.
 //! 2. An age is never too high, and too low by at most a quarter or three seconds. Anything from before the node started counts
 //!    as being as old as the node. The oldest lease is searched only among the messages that are scanned.
-//! 3. A tick samples at most [`PLACES_PER_TICK`] partitions. A response scans at most [`LEASES_PER_ANSWER`] messages for leases,
-//!    or [`LEASES_MIN`] per partition of each group if that is more.
+//! 3. A tick samples at most [`PARTITIONS_PER_TICK`] partitions. A response scans at most [`LEASES_PER_RESPONSE`] messages for
+//!    leases, or [`LEASES_MIN`] per partition of each group if that is more.
 
 use std::collections::{BTreeMap, VecDeque};
 
@@ -28,39 +28,39 @@ pub(crate) struct Ages {
     /// Time of the last tick.
     now: MonotonicTime,
     /// Start of the next sampling round.
-    next_look: MonotonicTime,
+    next_sample_at: MonotonicTime,
     /// The next partition to sample in this round; `None` once the round is complete.
-    next_place: Option<TopicPartition>,
+    next_partition: Option<TopicPartition>,
     /// The next timeline to check for a deleted topic.
-    next_kept: Option<TopicPartition>,
+    next_to_prune: Option<TopicPartition>,
 }
 
 /// Timestamped samples of a monotonic counter.
 #[derive(Debug, Default)]
 struct Timeline {
-    moments: VecDeque<(u64, MonotonicTime)>,
+    samples: VecDeque<(u64, MonotonicTime)>,
 }
 
 /// Sampling interval.
-const LOOK_MS: u64 = 1000;
+const SAMPLE_INTERVAL_MS: u64 = 1000;
 /// Maximum samples per timeline (1 KiB). Covering a week in 25% steps takes about 50.
-const MOMENTS_MAX: usize = 64;
+const SAMPLES_MAX: usize = 64;
 /// Partitions sampled per tick. Takes under a millisecond, and covers the maximum number of partitions within a second.
-const PLACES_PER_TICK: usize = 4096;
-const FIRST_PLACE: TopicPartition = (TopicIncarnation::new(0), Partition::ZERO);
+const PARTITIONS_PER_TICK: usize = 4096;
+const FIRST_PARTITION: TopicPartition = (TopicIncarnation::new(0), Partition::ZERO);
 /// Maximum messages scanned for leases per group and partition, starting from the lowest sequence.
 const LEASES_MAX: usize = 4096;
 /// Maximum over all partitions of all groups, so that a response takes only milliseconds.
-const LEASES_PER_ANSWER: usize = 65_536;
+const LEASES_PER_RESPONSE: usize = 65_536;
 /// Minimum per group and partition; overrides the total.
 const LEASES_MIN: usize = 4;
 
 /// The number of messages to scan for leases, per group and partition, in a response about these topics.
-pub(crate) fn leases_asked<'a>(topics: impl Iterator<Item = &'a Topic>) -> usize {
+pub(crate) fn lease_scan_limit<'a>(topics: impl Iterator<Item = &'a Topic>) -> usize {
     let path_partitions = topics.map(|topic| topic.paths.len() * topic.partitions.len()).sum();
     let each = share(path_partitions);
     assert!(
-        each == LEASES_MIN || each * path_partitions <= LEASES_PER_ANSWER,
+        each == LEASES_MIN || each * path_partitions <= LEASES_PER_RESPONSE,
         "invariant 3: {each} messages in each of {path_partitions} partitions"
     );
     each
@@ -68,61 +68,61 @@ pub(crate) fn leases_asked<'a>(topics: impl Iterator<Item = &'a Topic>) -> usize
 
 /// Divides the scan budget among `path_partitions` group partitions.
 fn share(path_partitions: usize) -> usize {
-    (LEASES_PER_ANSWER / path_partitions.max(1)).clamp(LEASES_MIN, LEASES_MAX)
+    (LEASES_PER_RESPONSE / path_partitions.max(1)).clamp(LEASES_MIN, LEASES_MAX)
 }
 
 /// Iterates over the partitions of all topics from the given one, each with its last sequence.
-fn places_from(state: &State, (topic, partition): TopicPartition) -> impl Iterator<Item = (TopicPartition, Seq)> {
+fn partitions_from(state: &State, (topic, partition): TopicPartition) -> impl Iterator<Item = (TopicPartition, Seq)> {
     state.topics.range(topic..).flat_map(move |(id, found)| {
         let seen = if *id == topic { partition.index() } else { 0 };
-        let places = found.partitions.iter().enumerate().skip(seen);
-        places.map(|(number, state)| ((*id, Partition::from_index(number)), state.last_seq))
+        let partitions = found.partitions.iter().enumerate().skip(seen);
+        partitions.map(|(number, state)| ((*id, Partition::from_index(number)), state.last_seq))
     })
 }
 
 impl Ages {
     /// Called on every tick. Starts a round when one is due, and samples the next batch of partitions.
-    pub(crate) fn look(&mut self, state: &State, now: MonotonicTime) {
+    pub(crate) fn sample(&mut self, state: &State, now: MonotonicTime) {
         self.now = now;
-        if now >= self.next_look {
-            self.next_look = now.after_ms(LOOK_MS);
-            self.commits.note(state.commit_index.get(), now);
+        if now >= self.next_sample_at {
+            self.next_sample_at = now.after_ms(SAMPLE_INTERVAL_MS);
+            self.commits.record(state.commit_index.get(), now);
             // An unfinished round continues instead of restarting.
-            self.next_place.get_or_insert(FIRST_PLACE);
-            self.next_kept.get_or_insert(FIRST_PLACE);
+            self.next_partition.get_or_insert(FIRST_PARTITION);
+            self.next_to_prune.get_or_insert(FIRST_PARTITION);
         }
-        self.forget_gone(|topic| state.topics.contains_key(&topic));
-        if let Some(from) = self.next_place {
-            self.look_at(places_from(state, from), now);
+        self.prune_deleted(|topic| state.topics.contains_key(&topic));
+        if let Some(from) = self.next_partition {
+            self.sample_partitions(partitions_from(state, from), now);
         }
     }
 
-    /// Samples one tick's worth of `places` and records where the next tick continues.
-    fn look_at(&mut self, mut places: impl Iterator<Item = (TopicPartition, Seq)>, now: MonotonicTime) {
+    /// Samples one tick's worth of `partitions` and records where the next tick continues.
+    fn sample_partitions(&mut self, mut partitions: impl Iterator<Item = (TopicPartition, Seq)>, now: MonotonicTime) {
         let before = self.partitions.len();
-        for (place, last_seq) in places.by_ref().take(PLACES_PER_TICK) {
+        for (key, last_seq) in partitions.by_ref().take(PARTITIONS_PER_TICK) {
             if last_seq != Seq::ZERO {
-                self.partitions.entry(place).or_default().note(last_seq.get(), now);
+                self.partitions.entry(key).or_default().record(last_seq.get(), now);
             }
         }
         let added = self.partitions.len() - before;
-        assert!(added <= PLACES_PER_TICK, "invariant 3: one tick added {added} timelines");
-        self.next_place = places.next().map(|(place, _)| place);
+        assert!(added <= PARTITIONS_PER_TICK, "invariant 3: one tick added {added} timelines");
+        self.next_partition = partitions.next().map(|(key, _)| key);
     }
 
     /// Checks one tick's worth of timelines and drops those of deleted topics.
-    fn forget_gone(&mut self, is_there: impl Fn(TopicIncarnation) -> bool) {
-        let Some(from) = self.next_kept else { return };
-        let mut kept = self.partitions.range(from..).map(|(place, _)| *place);
-        let gone: Vec<_> = kept.by_ref().take(PLACES_PER_TICK).filter(|(topic, _)| !is_there(*topic)).collect();
-        self.next_kept = kept.next();
-        for place in gone {
-            self.partitions.remove(&place);
+    fn prune_deleted(&mut self, is_there: impl Fn(TopicIncarnation) -> bool) {
+        let Some(from) = self.next_to_prune else { return };
+        let mut kept = self.partitions.range(from..).map(|(key, _)| *key);
+        let gone: Vec<_> = kept.by_ref().take(PARTITIONS_PER_TICK).filter(|(topic, _)| !is_there(*topic)).collect();
+        self.next_to_prune = kept.next();
+        for key in gone {
+            self.partitions.remove(&key);
         }
     }
 
-    /// Fills in the ages of a group's oldest ready and leased messages, scanning `leases_asked` messages per partition.
-    pub(crate) fn tell(&self, state: &State, path: &Path, leases_asked: usize, stats: &mut GroupStats) {
+    /// Fills in the ages of a group's oldest ready and leased messages, scanning `lease_scan_limit` messages per partition.
+    pub(crate) fn fill_ages(&self, state: &State, path: &Path, lease_scan_limit: usize, stats: &mut GroupStats) {
         let now = self.now;
         let topic = &state.topics[&path.topic];
         let (mut ready_ms, mut leased_ms) = (0, 0);
@@ -135,7 +135,7 @@ impl Ages {
                     if fell_due == ClusterTime::ZERO { u64::MAX } else { state.now().delay.since_ms(fell_due) };
                 ready_ms = ready_ms.max(seen.max(marked).min(since_due));
             }
-            if let Some(granted) = partition.first_granted(leases_asked) {
+            if let Some(granted) = partition.first_granted(lease_scan_limit) {
                 leased_ms = leased_ms.max(self.commits.age_ms(granted.get(), now));
             }
         }
@@ -146,38 +146,38 @@ impl Ages {
 
 impl Timeline {
     /// Records the counter's current value.
-    fn note(&mut self, number: u64, now: MonotonicTime) {
-        if self.moments.back().is_some_and(|(last, _)| *last >= number) {
+    fn record(&mut self, number: u64, now: MonotonicTime) {
+        if self.samples.back().is_some_and(|(last, _)| *last >= number) {
             return;
         }
-        if self.moments.len() == MOMENTS_MAX {
-            self.thin(now);
+        if self.samples.len() == SAMPLES_MAX {
+            self.downsample(now);
         }
         debug_assert!(
-            self.moments.back().is_none_or(|(_, last)| *last <= now),
+            self.samples.back().is_none_or(|(_, last)| *last <= now),
             "invariant 1: time went back to {now:?}"
         );
-        self.moments.push_back((number, now));
-        assert!(self.moments.len() <= MOMENTS_MAX, "invariant 1: a timeline has {} samples", self.moments.len());
+        self.samples.push_back((number, now));
+        assert!(self.samples.len() <= SAMPLES_MAX, "invariant 1: a timeline has {} samples", self.samples.len());
     }
 
     /// Drops the sample whose neighbours are closest together relative to their age.
-    fn thin(&mut self, now: MonotonicTime) {
+    fn downsample(&mut self, now: MonotonicTime) {
         let between = |at: usize| {
-            let (before, behind) = (self.moments[at - 1].1, self.moments[at + 1].1);
+            let (before, behind) = (self.samples[at - 1].1, self.samples[at + 1].1);
             // Fixed point (1/1024), to avoid floats.
             behind.since_ms(before).saturating_mul(1024) / now.since_ms(behind).max(1)
         };
-        let nearest = (1..self.moments.len() - 1).min_by_key(|at| between(*at));
+        let nearest = (1..self.samples.len() - 1).min_by_key(|at| between(*at));
         if let Some(at) = nearest {
-            self.moments.remove(at);
+            self.samples.remove(at);
         }
     }
 
     /// Time since the counter reached `number`; 0 if no sample has reached it yet.
     fn age_ms(&self, number: u64, now: MonotonicTime) -> u64 {
-        let reached = self.moments.partition_point(|(seen, _)| *seen < number);
-        let Some(&(seen, at)) = self.moments.get(reached) else { return 0 };
+        let reached = self.samples.partition_point(|(seen, _)| *seen < number);
+        let Some(&(seen, at)) = self.samples.get(reached) else { return 0 };
         assert!(seen >= number, "invariant 2: the sample {seen} predates {number}, so the age would be too high");
         now.since_ms(at)
     }
@@ -186,8 +186,8 @@ impl Timeline {
 #[cfg(test)]
 mod tests {
     use super::{
-        Ages, FIRST_PLACE, LEASES_MAX, LEASES_MIN, LEASES_PER_ANSWER, LOOK_MS, MOMENTS_MAX, PLACES_PER_TICK, Timeline,
-        TopicPartition, places_from, share,
+        Ages, FIRST_PARTITION, LEASES_MAX, LEASES_MIN, LEASES_PER_RESPONSE, PARTITIONS_PER_TICK, SAMPLE_INTERVAL_MS,
+        SAMPLES_MAX, Timeline, TopicPartition, partitions_from, share,
     };
     use mortarmq_shard::State;
     use mortarmq_types::{MonotonicTime, Partition, Seq, TopicIncarnation};
@@ -198,14 +198,14 @@ mod tests {
         let week = 7 * 24 * 3600;
         // One message and one sample per second.
         for second in 0..=week {
-            timeline.note(second + 1, MonotonicTime::new(second * 1000));
+            timeline.record(second + 1, MonotonicTime::new(second * 1000));
         }
-        assert!(timeline.moments.len() <= MOMENTS_MAX);
+        assert!(timeline.samples.len() <= SAMPLES_MAX);
         let now = MonotonicTime::new(week * 1000);
         let mut age = 1;
         while age < week {
-            let told = timeline.age_ms(week - age + 1, now) / 1000;
-            assert!(told <= age && told + age / 4 + 2 >= age, "{told} for {age} s");
+            let reported = timeline.age_ms(week - age + 1, now) / 1000;
+            assert!(reported <= age && reported + age / 4 + 2 >= age, "{reported} for {age} s");
             age += 1 + age / 50;
         }
         // A message that existed at the first sample is at least as old as that sample.
@@ -217,33 +217,33 @@ mod tests {
     fn what_stands_still_grows_old() {
         let mut timeline = Timeline::default();
         for second in 0..100 {
-            timeline.note(7, MonotonicTime::new(second * 1000));
+            timeline.record(7, MonotonicTime::new(second * 1000));
         }
         assert_eq!(timeline.age_ms(7, MonotonicTime::new(100_000)), 100_000);
     }
 
     #[test]
     fn many_partitions_are_looked_at_in_several_ticks_and_each_once_a_round() {
-        let places: Vec<(TopicPartition, Seq)> = (1..=10)
+        let partitions: Vec<(TopicPartition, Seq)> = (1..=10)
             .flat_map(|topic| {
                 (0..1000).map(move |number| (TopicIncarnation::new(topic), Partition::from_index(number)))
             })
-            .map(|place| (place, Seq::FIRST))
+            .map(|key| (key, Seq::FIRST))
             .collect();
-        let from = |from: TopicPartition| places.iter().copied().skip_while(move |(place, _)| *place < from);
-        let mut ages = Ages { next_place: Some(FIRST_PLACE), ..Ages::default() };
+        let from = |from: TopicPartition| partitions.iter().copied().skip_while(move |(key, _)| *key < from);
+        let mut ages = Ages { next_partition: Some(FIRST_PARTITION), ..Ages::default() };
         let mut looked = Vec::new();
-        while let Some(next) = ages.next_place {
-            ages.look_at(from(next), MonotonicTime::new(1 + looked.len() as u64));
+        while let Some(next) = ages.next_partition {
+            ages.sample_partitions(from(next), MonotonicTime::new(1 + looked.len() as u64));
             looked.push(ages.partitions.len());
         }
-        assert_eq!(looked, [PLACES_PER_TICK, 2 * PLACES_PER_TICK, 10_000]);
+        assert_eq!(looked, [PARTITIONS_PER_TICK, 2 * PARTITIONS_PER_TICK, 10_000]);
         // Timelines of deleted topics are dropped at the same bounded rate, and no others are.
-        ages.next_kept = Some(FIRST_PLACE);
-        while ages.next_kept.is_some() {
+        ages.next_to_prune = Some(FIRST_PARTITION);
+        while ages.next_to_prune.is_some() {
             let before = ages.partitions.len();
-            ages.forget_gone(|topic| topic.get() % 2 == 0);
-            assert!(ages.partitions.len() + PLACES_PER_TICK >= before);
+            ages.prune_deleted(|topic| topic.get() % 2 == 0);
+            assert!(ages.partitions.len() + PARTITIONS_PER_TICK >= before);
         }
         assert_eq!(ages.partitions.len(), 5000);
         assert!(ages.partitions.keys().all(|(topic, _)| topic.get() % 2 == 0));
@@ -252,17 +252,17 @@ mod tests {
     #[test]
     fn a_round_ends_and_the_next_begins_a_second_later() {
         let (mut ages, state) = (Ages::default(), State::default());
-        assert_eq!(places_from(&state, FIRST_PLACE).count(), 0);
-        ages.look(&state, MonotonicTime::new(5));
-        assert_eq!((ages.next_place, ages.next_kept), (None, None));
-        assert_eq!(ages.next_look, MonotonicTime::new(5 + LOOK_MS));
+        assert_eq!(partitions_from(&state, FIRST_PARTITION).count(), 0);
+        ages.sample(&state, MonotonicTime::new(5));
+        assert_eq!((ages.next_partition, ages.next_to_prune), (None, None));
+        assert_eq!(ages.next_sample_at, MonotonicTime::new(5 + SAMPLE_INTERVAL_MS));
     }
 
     #[test]
     fn an_answer_asks_a_bounded_number_of_messages_whatever_there_is() {
         assert_eq!([share(0), share(1), share(16)], [LEASES_MAX; 3]);
-        for path_partitions in 17..LEASES_PER_ANSWER / LEASES_MIN {
-            assert!(share(path_partitions) * path_partitions <= LEASES_PER_ANSWER);
+        for path_partitions in 17..LEASES_PER_RESPONSE / LEASES_MIN {
+            assert!(share(path_partitions) * path_partitions <= LEASES_PER_RESPONSE);
         }
         assert_eq!(share(usize::MAX), LEASES_MIN);
     }

@@ -116,7 +116,7 @@ impl Node {
         self.start_backups(now);
         let backups = &self.leader_state().backups;
         if !backups.waiting.is_empty() && now.monotonic >= backups.not_before && !self.is_writing_checkpoint() {
-            self.leader_state_mut().backups.not_before = now.monotonic.after_ms(CHECKPOINT_AGAIN_MS);
+            self.leader_state_mut().backups.not_before = now.monotonic.after_ms(CHECKPOINT_RETRY_MS);
             self.take_checkpoint_to_offer();
         }
     }
@@ -166,11 +166,11 @@ impl Node {
 
     /// Only a checkpoint deletes the files that a pin has kept.
     fn unpinned(&mut self, now: Now) {
-        self.want_checkpoint(now.monotonic);
+        self.request_checkpoint(now.monotonic);
     }
 }
 
 const ENDED: &str = "the backup has ended: it was deleted or idle for a minute, the leader changed, or its disk is low";
 const BACKUPS_MAX: usize = 8;
 const IDLE_MS: u64 = 60_000;
-const CHECKPOINT_AGAIN_MS: u64 = 1000;
+const CHECKPOINT_RETRY_MS: u64 = 1000;

@@ -36,9 +36,9 @@ pub(crate) enum Change {
 }
 
 impl Node {
-    /// Proposes `act` if it is one of these changes, and returns whether it is.
-    pub(crate) fn propose_change(&mut self, query: u64, act: &AdminOperation) -> bool {
-        let prepared = match act {
+    /// Proposes `operation` if it is one of these changes, and returns whether it is.
+    pub(crate) fn propose_change(&mut self, query: u64, operation: &AdminOperation) -> bool {
+        let prepared = match operation {
             AdminOperation::ChangeTopic { topic, settings } => self.topic_change(topic, settings),
             AdminOperation::ChangeGroup { topic, group, settings } => self.group_change(topic, group, settings),
             AdminOperation::DeleteTopic { name } => {
@@ -90,30 +90,30 @@ impl Node {
 
     /// Responds to a change whose command has been applied.
     pub(crate) fn change_applied(&mut self, query: u64, change: Change, outcome: Outcome, position: Position) {
-        let answer = match (outcome, change) {
+        let response = match (outcome, change) {
             (Outcome::Refused(refusal), _) => Err(failure(&refusal)),
             (Outcome::TopicDeleted { topic: None }, Change::Delete { name }) => Err(unknown_topic(&name)),
             (Outcome::TopicDeclared { topic, .. }, Change::Create) => self
-                .topic_as_it_is(topic)
+                .describe_topic(topic)
                 .map_err(|gone| unknown(gone.code, "the topic was created, and another request deleted it at once")),
             (Outcome::Moved { dropped, .. }, _) => Ok(QueryResponse::Moved(Moved { dropped, ..Moved::default() })),
             (_, Change::Delete { .. } | Change::Create | Change::Other) => Ok(QueryResponse::Done),
             (_, Change::Defaults) => Ok(QueryResponse::Defaults(defaults::view(self.shard.state()))),
             (_, Change::Nodes) => Ok(QueryResponse::Members(self.cluster_view())),
-            (_, Change::Topic { topic }) => self.topic_as_it_is(topic),
-            (_, Change::Group { path }) => self.group_as_it_is(path),
+            (_, Change::Topic { topic }) => self.describe_topic(topic),
+            (_, Change::Group { path }) => self.describe_group(path),
         };
-        self.reply_at(query, position, answer);
+        self.reply_at(query, position, response);
     }
 
     /// Describes the topic including later commands of the same batch, which may have deleted it.
-    fn topic_as_it_is(&self, id: TopicIncarnation) -> Result<QueryResponse, Failure> {
+    fn describe_topic(&self, id: TopicIncarnation) -> Result<QueryResponse, Failure> {
         let state = self.shard.state();
         let topic = state.topics.get(&id).ok_or_else(|| failure(&Refusal::UnknownTopic))?;
         Ok(QueryResponse::Topic(topics::describe(state, id, topic, self.leader().map(NodeId::get))))
     }
 
-    fn group_as_it_is(&self, path: PathId) -> Result<QueryResponse, Failure> {
+    fn describe_group(&self, path: PathId) -> Result<QueryResponse, Failure> {
         let state = self.shard.state();
         let found = state.paths.get(&path).ok_or_else(|| failure(&Refusal::UnknownGroup))?;
         Ok(QueryResponse::Group(groups::group(state, found, &self.admin.ages)))

@@ -14,7 +14,7 @@ use mortarmq_shard::State;
 use mortarmq_types::{MonotonicTime, PathId};
 
 use crate::admin::ages::Ages;
-use crate::admin::queries::Reading;
+use crate::admin::queries::PendingRead;
 
 /// Admin state that outlives a leadership. The leader's own is in [`queries::ReadIndexQueue`].
 #[derive(Debug, Default)]
@@ -22,7 +22,7 @@ pub(crate) struct Admin {
     /// The token of the last read index. It is never reused, so a late confirmation matches no newer request.
     last_token: u64,
     /// Peeks and traces that wait for a disk read, by read ticket.
-    reading: BTreeMap<u64, Reading>,
+    reading: BTreeMap<u64, PendingRead>,
     /// Seeks by time that wait for a disk read: the query and the group, by read ticket.
     seeking: BTreeMap<u64, (u64, PathId)>,
     ages: Ages,
@@ -31,7 +31,7 @@ pub(crate) struct Admin {
 impl Admin {
     /// Samples the state for the age metrics. Called with every tick.
     pub(crate) fn sample_ages(&mut self, state: &State, now: MonotonicTime) {
-        self.ages.look(state, now);
+        self.ages.sample(state, now);
     }
 
     /// Forgets the samples of a state that a snapshot has replaced.

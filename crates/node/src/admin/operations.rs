@@ -9,7 +9,7 @@ use crate::admin::queries::{PendingQuery, unknown_topic};
 use crate::api::admin::AdminOperation;
 use crate::api::config::Now;
 use crate::api::output::{ReadJob, ReadResult};
-use crate::api::refusal::{failure, not_leading};
+use crate::api::refusal::{failure, not_leader};
 use crate::api::reply::{Failure, QueryResponse};
 use crate::node::Node;
 use crate::write::open_batch::WaiterKind;
@@ -20,55 +20,55 @@ impl Node {
     /// # Errors
     /// The response is a refusal, and nothing changes, if this node is not the leader or the target does not exist. It is
     /// `unknown` if the change was proposed and this node does not know the result (failure rule 6).
-    pub fn handle_act(&mut self, now: Now, query: u64, act: AdminOperation) {
+    pub fn handle_admin(&mut self, now: Now, id: u64, operation: AdminOperation) {
         self.turn(now);
-        if let AdminOperation::Transfer { to } = act {
-            return self.begin_transfer(now, query, to);
+        if let AdminOperation::Transfer { to } = operation {
+            return self.begin_transfer(now, id, to);
         }
-        if let AdminOperation::Readmit { node } = act {
-            return self.begin_readmission(now, query, node);
+        if let AdminOperation::Readmit { node } = operation {
+            return self.begin_readmission(now, id, node);
         }
-        if let AdminOperation::Backup(id, operation) = act {
-            return self.continue_backup(now, query, id, operation);
+        if let AdminOperation::Backup(backup, step) = operation {
+            return self.continue_backup(now, id, backup, step);
         }
         match self.refusal_to_serve() {
-            None => self.await_read_index(PendingQuery::Operation { query, act }),
-            Some(failure) => self.reply(query, Err(failure)),
+            None => self.await_read_index(PendingQuery::Operation { query_id: id, operation }),
+            Some(failure) => self.reply(id, Err(failure)),
         }
     }
 
     /// Resolves an operation against the current state and proposes it.
-    pub(crate) fn propose_act(&mut self, query: u64, act: &AdminOperation) {
-        match act {
+    pub(crate) fn propose_operation(&mut self, query_id: u64, operation: &AdminOperation) {
+        match operation {
             AdminOperation::SeekTime { topic, group, time } => {
-                if let Err(failure) = self.begin_seek(query, topic, group, *time) {
-                    self.reply(query, Err(failure));
+                if let Err(failure) = self.begin_seek(query_id, topic, group, *time) {
+                    self.reply(query_id, Err(failure));
                 }
                 return;
             }
-            AdminOperation::DeadLetters(asked) => return self.begin_letters(query, asked),
-            AdminOperation::Nodes(change) => return self.change_nodes(query, change),
-            AdminOperation::BeginBackup => return self.begin_backup(query),
+            AdminOperation::DeadLetters(asked) => return self.begin_run(query_id, asked),
+            AdminOperation::Nodes(change) => return self.change_nodes(query_id, change),
+            AdminOperation::BeginBackup => return self.begin_backup(query_id),
             _ => {}
         }
-        if self.propose_change(query, act) {
+        if self.propose_change(query_id, operation) {
             return;
         }
-        match self.commands_of(act) {
-            Err(failure) => self.reply(query, Err(failure)),
+        match self.commands_of(operation) {
+            Err(failure) => self.reply(query_id, Err(failure)),
             // A topic without groups has nothing to purge.
-            Ok(commands) if commands.is_empty() => self.reply(query, Ok(QueryResponse::Moved(Moved::default()))),
-            Ok(commands) => self.add_commands(&commands, WaiterKind::Operator { query }),
+            Ok(commands) if commands.is_empty() => self.reply(query_id, Ok(QueryResponse::Moved(Moved::default()))),
+            Ok(commands) => self.add_commands(&commands, WaiterKind::Admin { query: query_id }),
         }
     }
 
     /// Builds the commands of an operation, one per group.
-    fn commands_of(&self, act: &AdminOperation) -> Result<Vec<Command>, Failure> {
+    fn commands_of(&self, operation: &AdminOperation) -> Result<Vec<Command>, Failure> {
         let state = self.shard.state();
-        let name = act.topic().unwrap_or_default();
+        let name = operation.topic().unwrap_or_default();
         let (_, topic) = state.topic_by_name(name).ok_or_else(|| unknown_topic(name))?;
         let path = |group: &str| topic.paths.get(group).copied().ok_or_else(|| unknown_group(name, group));
-        match act {
+        match operation {
             AdminOperation::Purge { group: None, .. } => {
                 Ok(topic.paths.values().map(|path| Command::PurgePath { path: *path }).collect())
             }
@@ -99,40 +99,40 @@ impl Node {
     }
 
     /// Looks up each partition's sequence for `time`, off the loop. Messages published meanwhile come after all of them.
-    fn begin_seek(&mut self, query: u64, name: &str, group: &str, time: WallTime) -> Result<(), Failure> {
+    fn begin_seek(&mut self, query_id: u64, name: &str, group: &str, time: WallTime) -> Result<(), Failure> {
         let state = self.shard.state();
         let (topic, found) = state.topic_by_name(name).ok_or_else(|| unknown_topic(name))?;
         let path = found.paths.get(group).copied().ok_or_else(|| unknown_group(name, group))?;
         let ends = found.partitions.iter().map(|partition| partition.last_seq.next()).collect();
         let ticket = self.read(self.writes.segments().last_ticket(), ReadJob::Since { topic, ends, time });
-        self.admin.seeking.insert(ticket, (query, path));
+        self.admin.seeking.insert(ticket, (query_id, path));
         Ok(())
     }
 
     /// Proposes a seek by time once its sequences are found. Returns whether the read belonged to such a seek.
     pub(crate) fn propose_seek(&mut self, ticket: u64, result: &ReadResult) -> bool {
-        let Some((query, path)) = self.admin.seeking.remove(&ticket) else { return false };
+        let Some((query_id, path)) = self.admin.seeking.remove(&ticket) else { return false };
         match result {
-            _ if !self.is_leader() => self.reply(query, Err(not_leading(self.leader()))),
+            _ if !self.is_leader() => self.reply(query_id, Err(not_leader(self.leader()))),
             ReadResult::Since(seqs) => {
-                let places = seqs.iter().enumerate().map(|(number, seq)| (Partition::from_index(number), *seq));
-                let command = Command::SeekPath { path, target: SeekTarget::At(places.collect()) };
-                self.add_commands(&[command], WaiterKind::Operator { query });
+                let positions = seqs.iter().enumerate().map(|(number, seq)| (Partition::from_index(number), *seq));
+                let command = Command::SeekPath { path, target: SeekTarget::At(positions.collect()) };
+                self.add_commands(&[command], WaiterKind::Admin { query: query_id });
             }
-            ReadResult::Failed(reason) => self.reply(query, Err(unreadable(reason))),
+            ReadResult::Failed(reason) => self.reply(query_id, Err(unreadable(reason))),
             ReadResult::Records(_)
             | ReadResult::Index(_)
             | ReadResult::Trace { .. }
             | ReadResult::File(_)
             | ReadResult::Range(_) => {
-                self.reply(query, Err(unreadable("unexpected kind of read result")));
+                self.reply(query_id, Err(unreadable("unexpected kind of read result")));
             }
         }
         true
     }
 
     /// Responds to an operation whose commands have been applied; `position` is that of the last command.
-    pub(crate) fn act_applied(&mut self, query: u64, outcomes: Vec<Outcome>, position: Position) {
+    pub(crate) fn operation_applied(&mut self, query_id: u64, outcomes: Vec<Outcome>, position: Position) {
         let is_one = outcomes.len() == 1;
         let mut sum = Moved::default();
         for outcome in outcomes {
@@ -144,18 +144,18 @@ impl Node {
                 }
                 // In a purge of several groups, one deleted meanwhile has nothing to purge. No other refusal is possible.
                 Outcome::Refused(Refusal::UnknownGroup) if !is_one => {}
-                Outcome::Refused(refusal) => return self.reply_at(query, position, Err(failure(&refusal))),
+                Outcome::Refused(refusal) => return self.reply_at(query_id, position, Err(failure(&refusal))),
                 other => unreachable!("a purge or seek ends in Moved or Refused, not {other:?}"),
             }
         }
-        self.reply_at(query, position, Ok(QueryResponse::Moved(sum)));
+        self.reply_at(query_id, position, Ok(QueryResponse::Moved(sum)));
     }
 }
 
 /// Rejects a seek to an unknown partition before it is proposed; apply would reject it too.
 fn check_target(to: &SeekTarget, count: usize) -> Result<(), Failure> {
-    let SeekTarget::At(places) = to else { return Ok(()) };
-    let Some((unknown, _)) = places.iter().find(|(partition, _)| partition.index() >= count) else { return Ok(()) };
+    let SeekTarget::At(positions) = to else { return Ok(()) };
+    let Some((unknown, _)) = positions.iter().find(|(partition, _)| partition.index() >= count) else { return Ok(()) };
     let partitions = u16::try_from(count).expect("at most 1024 partitions");
     Err(failure(&Refusal::UnknownPartition { requested: *unknown, partitions }))
 }

@@ -8,7 +8,7 @@ use mortarmq_shard::record::open_record;
 use mortarmq_types::{ClusterTime, ConnectionId, Mutant, NodeId, Partition, Position, Seq, TopicIncarnation};
 use mortarmq_wire::{ErrorCode, RecordBody};
 
-use crate::admin::ages::leases_asked;
+use crate::admin::ages::lease_scan_limit;
 use crate::api::admin::{AdminOperation, Query};
 use crate::api::config::Now;
 use crate::api::output::{Output, ReadJob, ReadResult};
@@ -36,12 +36,12 @@ pub(crate) struct ReadIndexQueue {
 #[derive(Debug)]
 pub(crate) enum PendingQuery {
     Query {
-        query: u64,
-        question: Query,
+        query_id: u64,
+        query: Query,
     },
     Operation {
-        query: u64,
-        act: AdminOperation,
+        query_id: u64,
+        operation: AdminOperation,
     },
     Metadata {
         connection: ConnectionId,
@@ -65,28 +65,28 @@ pub(crate) enum PendingQuery {
 
 /// A query that waits for a disk read.
 #[derive(Debug)]
-pub(crate) struct Reading {
-    pub(crate) query: u64,
+pub(crate) struct PendingRead {
+    pub(crate) query_id: u64,
     pub(crate) position: Position,
     pub(crate) freshness: Freshness,
     pub(crate) topic: TopicIncarnation,
     pub(crate) name: String,
     pub(crate) partition: Partition,
-    pub(crate) wanted: Wanted,
+    pub(crate) kind: ResponseKind,
 }
 
 /// The consistency of a response.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Freshness {
     /// Confirmed by a read index of the current epoch.
-    Present,
+    Confirmed,
     /// Taken from the local state, which may lag the committed state.
     Stale,
 }
 
 /// The kind of response to build from a read.
 #[derive(Clone, Copy, Debug)]
-pub(crate) enum Wanted {
+pub(crate) enum ResponseKind {
     Messages,
     DeadLetters,
     Trace(Seq),
@@ -96,7 +96,7 @@ impl ReadIndexQueue {
     /// Removes a queued query or operation whose requester has gone.
     fn forget(&mut self, gone: u64) {
         let is_other = |asked: &PendingQuery| match asked {
-            PendingQuery::Query { query, .. } | PendingQuery::Operation { query, .. } => *query != gone,
+            PendingQuery::Query { query_id, .. } | PendingQuery::Operation { query_id, .. } => *query_id != gone,
             PendingQuery::Metadata { .. }
             | PendingQuery::EmptyPull { .. }
             | PendingQuery::EmptyTake { .. }
@@ -111,51 +111,51 @@ impl ReadIndexQueue {
 
 impl Node {
     /// Handles an admin query.
-    pub fn handle_query(&mut self, now: Now, query: u64, question: Query) {
+    pub fn handle_query(&mut self, now: Now, query_id: u64, query: Query) {
         self.turn(now);
         if Mutant::StaleRead.is_on() || (Mutant::ReadWithoutIndex.is_on() && self.is_leader()) {
-            if let Some(result) = self.look_up(query, &question, Freshness::Present) {
-                self.reply(query, result);
+            if let Some(result) = self.look_up(query_id, &query, Freshness::Confirmed) {
+                self.reply(query_id, result);
             }
             return;
         }
-        if question == Query::Leader && !self.is_leader() && self.leader().is_some() {
+        if query == Query::Leader && !self.is_leader() && self.leader().is_some() {
             // The leader is known from its heartbeats, so this needs no read index.
             let view = self.leader_view();
-            return self.reply(query, Ok(QueryResponse::Leader(view)));
+            return self.reply(query_id, Ok(QueryResponse::Leader(view)));
         }
         match self.refusal_to_serve() {
-            None => self.await_read_index(PendingQuery::Query { query, question }),
-            Some(failure) => self.answer_without_index(query, &question, failure),
+            None => self.await_read_index(PendingQuery::Query { query_id, query }),
+            Some(failure) => self.respond_without_index(query_id, &query, failure),
         }
     }
 
     /// Responds without a read index. If no majority with a newer state is known, it serves the local state, marked stale. If
     /// another leader is known, or this node has no peers, it returns `failure`.
-    fn answer_without_index(&mut self, query: u64, question: &Query, failure: Failure) {
+    fn respond_without_index(&mut self, query_id: u64, query: &Query, failure: Failure) {
         let has_other_leader = !self.is_leader() && self.leader().is_some();
         if has_other_leader || !self.has_peers() {
-            return self.reply(query, Err(failure));
+            return self.reply(query_id, Err(failure));
         }
-        if let Some(result) = self.look_up(query, question, Freshness::Stale) {
-            self.reply_with(query, self.position(), Freshness::Stale, result);
+        if let Some(result) = self.look_up(query_id, query, Freshness::Stale) {
+            self.reply_with(query_id, self.position(), Freshness::Stale, result);
         }
     }
 
     /// The requester of a query or operation has gone. A redrive that is not finished stops where it is.
-    pub fn handle_query_gone(&mut self, now: Now, query: u64) {
+    pub fn handle_query_abandoned(&mut self, now: Now, query_id: u64) {
         self.turn(now);
-        self.forget_cluster_query(query);
+        self.forget_cluster_query(query_id);
         if let Some(leader) = &mut self.leading {
-            leader.queries.forget(query);
-            leader.redrives.forget(query);
-            leader.backups.forget(query);
+            leader.queries.forget(query_id);
+            leader.redrives.forget(query_id);
+            leader.backups.forget(query_id);
         }
     }
 
     /// Queues a query until this leader has confirmed the next read index.
-    pub(crate) fn await_read_index(&mut self, query: PendingQuery) {
-        self.leader_state_mut().queries.waiting.push(query);
+    pub(crate) fn await_read_index(&mut self, query_id: PendingQuery) {
+        self.leader_state_mut().queries.waiting.push(query_id);
     }
 
     /// Requests one read index for all waiting queries. Returns whether it did.
@@ -173,24 +173,24 @@ impl Node {
     }
 
     /// Serves the queries whose read index is confirmed from the current state.
-    pub(crate) fn answer_queries(&mut self, token: u64) {
+    pub(crate) fn serve_queries(&mut self, token: u64) {
         let Some(leader) = &mut self.leading else { return };
         let Some((_, asked)) = leader.queries.confirming.take_if(|(asked, _)| *asked == token) else { return };
         for asked in asked {
             match asked {
                 PendingQuery::Metadata { connection, slot, names } => {
                     let view = metadata::view(self.shard.state(), self.config.node_id, self.replica.epoch(), &names);
-                    self.answer(connection, slot, Ok(Response::Metadata(view)));
+                    self.respond(connection, slot, Ok(Response::Metadata(view)));
                 }
-                PendingQuery::Query { query, question } => {
-                    if let Some(result) = self.look_up(query, &question, Freshness::Present) {
-                        self.reply(query, result);
+                PendingQuery::Query { query_id, query } => {
+                    if let Some(result) = self.look_up(query_id, &query, Freshness::Confirmed) {
+                        self.reply(query_id, result);
                     }
                 }
-                PendingQuery::Operation { query, act } => self.propose_act(query, &act),
+                PendingQuery::Operation { query_id, operation } => self.propose_operation(query_id, &operation),
                 PendingQuery::EmptyPull { pull_id } => self.empty_pull_confirmed(pull_id),
                 PendingQuery::EmptyTake { slot } => self.empty_take_confirmed(slot),
-                PendingQuery::Heartbeat { connection, slot } => self.answer(connection, slot, Ok(Response::Heartbeat)),
+                PendingQuery::Heartbeat { connection, slot } => self.respond(connection, slot, Ok(Response::Heartbeat)),
             }
         }
     }
@@ -202,10 +202,12 @@ impl Node {
         for asked in asked {
             match asked {
                 PendingQuery::Metadata { connection, slot, .. } | PendingQuery::Heartbeat { connection, slot } => {
-                    self.answer(connection, slot, Err(failure.clone()));
+                    self.respond(connection, slot, Err(failure.clone()));
                 }
-                PendingQuery::Query { query, question } => self.answer_without_index(query, &question, failure.clone()),
-                PendingQuery::Operation { query, .. } => self.reply(query, Err(failure.clone())),
+                PendingQuery::Query { query_id, query } => {
+                    self.respond_without_index(query_id, &query, failure.clone())
+                }
+                PendingQuery::Operation { query_id, .. } => self.reply(query_id, Err(failure.clone())),
                 // All pulls and receives end with the leadership.
                 PendingQuery::EmptyPull { .. } | PendingQuery::EmptyTake { .. } => {}
             }
@@ -215,45 +217,45 @@ impl Node {
     /// Handles a finished read for a peek, trace, seek by time, dead-letter run or move task.
     pub(crate) fn handle_query_read(&mut self, ticket: u64, result: ReadResult) {
         if self.leading.as_ref().is_some_and(|leader| leader.redrives.is_reading(ticket)) {
-            return self.handle_letters_read(ticket, result);
+            return self.handle_dead_letters_read(ticket, result);
         }
         if self.propose_seek(ticket, &result) || self.keep_page(ticket, &result) {
             return;
         }
         let Some(reading) = self.admin.reading.remove(&ticket) else { return };
-        let answer = match result {
+        let response = match result {
             ReadResult::Records(records) => {
                 let found = records.into_iter().map(Stored::from);
                 let messages = found.filter_map(|stored| peeked(reading.partition, &stored)).collect();
-                Ok(self.tell_messages(reading.wanted, reading.topic, reading.name, messages))
+                Ok(self.messages_response(reading.kind, reading.topic, reading.name, messages))
             }
-            ReadResult::Trace { record, ledger } => self.tell_life(&reading, record, ledger),
+            ReadResult::Trace { record, ledger } => self.trace_response(&reading, record, ledger),
             ReadResult::Failed(text) => Err(Failure::new(ErrorCode::Internal, text)),
             ReadResult::Index(_) | ReadResult::Since(_) | ReadResult::File(_) | ReadResult::Range(_) => {
                 Err(Failure::new(ErrorCode::Internal, "unexpected kind of read result"))
             }
         };
-        self.reply_with(reading.query, reading.position, reading.freshness, answer);
+        self.reply_with(reading.query_id, reading.position, reading.freshness, response);
     }
 
-    pub(crate) fn reply(&mut self, query: u64, result: Result<QueryResponse, Failure>) {
-        self.reply_at(query, self.position(), result);
+    pub(crate) fn reply(&mut self, query_id: u64, result: Result<QueryResponse, Failure>) {
+        self.reply_at(query_id, self.position(), result);
     }
 
-    pub(crate) fn reply_at(&mut self, query: u64, position: Position, result: Result<QueryResponse, Failure>) {
-        self.reply_with(query, position, Freshness::Present, result);
+    pub(crate) fn reply_at(&mut self, query_id: u64, position: Position, result: Result<QueryResponse, Failure>) {
+        self.reply_with(query_id, position, Freshness::Confirmed, result);
     }
 
     fn reply_with(
         &mut self,
-        query: u64,
+        query_id: u64,
         position: Position,
         freshness: Freshness,
         result: Result<QueryResponse, Failure>,
     ) {
         let is_stale = freshness == Freshness::Stale;
         let reply = Box::new(QueryReply { position, is_stale, result });
-        self.outputs.push_back(Output::Query { query, reply });
+        self.outputs.push_back(Output::Query { query: query_id, reply });
     }
 
     pub(crate) fn leader_view(&self) -> LeaderView {
@@ -264,18 +266,18 @@ impl Node {
     /// Responds from the state, or starts a read and returns `None` to respond later.
     fn look_up(
         &mut self,
-        query: u64,
-        question: &Query,
+        query_id: u64,
+        query: &Query,
         freshness: Freshness,
     ) -> Option<Result<QueryResponse, Failure>> {
         let leader = self.leader().map(NodeId::get);
         let state = self.shard.state();
-        let topic = match question.topic().map(|name| state.topic_by_name(name).ok_or(name)).transpose() {
+        let topic = match query.topic().map(|name| state.topic_by_name(name).ok_or(name)).transpose() {
             Ok(topic) => topic,
             Err(name) => return Some(Err(unknown_topic(name))),
         };
         let named = || topic.expect("an unknown topic was rejected above");
-        let answer = match question {
+        let response = match query {
             Query::Stats { .. } => QueryResponse::Stats(self.stats(topic, freshness)),
             Query::Balance { topic } => QueryResponse::Balance(balance::view(state, topic.as_deref(), self.time())),
             Query::Summary(selection) => QueryResponse::Summary(summary::view(state, selection, self.time())),
@@ -294,9 +296,9 @@ impl Node {
                 if let Err(failure) = check_partition(topic, *partition) {
                     return Some(Err(failure));
                 }
-                let range = kept(topic, *partition, *from);
-                let asker = (query, freshness);
-                return self.peek(asker, Wanted::Messages, (id, name), *partition, range, *max);
+                let range = retained(topic, *partition, *from);
+                let requester = (query_id, freshness);
+                return self.peek(requester, ResponseKind::Messages, (id, name), *partition, range, *max);
             }
             Query::DeadLetters { partition, from, max, .. } => {
                 let (id, topic) = named();
@@ -307,9 +309,9 @@ impl Node {
                 let Some(dead) = state.dead_letters_of(id) else {
                     return Some(Ok(QueryResponse::DeadLetters(dead_letters::view(state, id, name, Vec::new()))));
                 };
-                let range = kept(&state.topics[&dead], *partition, *from);
-                let asker = (query, freshness);
-                return self.peek(asker, Wanted::DeadLetters, (dead, name), *partition, range, *max);
+                let range = retained(&state.topics[&dead], *partition, *from);
+                let requester = (query_id, freshness);
+                return self.peek(requester, ResponseKind::DeadLetters, (dead, name), *partition, range, *max);
             }
             Query::Trace { partition, seq, .. } => {
                 let (id, topic) = named();
@@ -317,11 +319,11 @@ impl Node {
                 if let Err(failure) = check_message(topic, *partition, *seq) {
                     return Some(Err(failure));
                 }
-                self.begin_trace((query, freshness), (id, name), *partition, *seq);
+                self.begin_trace((query_id, freshness), (id, name), *partition, *seq);
                 return None;
             }
         };
-        Some(Ok(answer))
+        Some(Ok(response))
     }
 
     fn stats(&self, only: Option<(TopicIncarnation, &Topic)>, freshness: Freshness) -> StatsView {
@@ -329,11 +331,11 @@ impl Node {
         let leader = self.leader().map(NodeId::get);
         let every = || state.topics.iter().map(|(id, topic)| (*id, &**topic)).collect();
         let shown: Vec<_> = only.map_or_else(every, |one| vec![one]);
-        let leases_asked = leases_asked(shown.iter().map(|(_, topic)| *topic));
+        let lease_scan_limit = lease_scan_limit(shown.iter().map(|(_, topic)| *topic));
         let row = |(id, topic): (TopicIncarnation, &Topic)| {
             let mut row = stats::topic_stats(state, id, topic, leader);
             for (path, group) in topic.paths.values().zip(&mut row.groups) {
-                self.admin.ages.tell(state, &state.paths[path], leases_asked, group);
+                self.admin.ages.fill_ages(state, &state.paths[path], lease_scan_limit, group);
             }
             row
         };
@@ -357,8 +359,8 @@ impl Node {
 
     fn peek(
         &mut self,
-        (query, freshness): (u64, Freshness),
-        wanted: Wanted,
+        (query_id, freshness): (u64, Freshness),
+        kind: ResponseKind,
         (topic, name): (TopicIncarnation, String),
         partition: Partition,
         range: std::ops::Range<Seq>,
@@ -377,28 +379,28 @@ impl Node {
                 messages.extend(peeked(partition, stored));
                 seq = seq.next();
             }
-            return Some(Ok(self.tell_messages(wanted, topic, name, messages)));
+            return Some(Ok(self.messages_response(kind, topic, name, messages)));
         }
         let (from, to) = (range.start, end.min(in_memory));
         let needed = self.reads.recent().needed_ticket(topic, partition);
         let ticket = self.read(needed, ReadJob::Records { topic, partition, from, to, max_bytes: PEEK_BYTES });
-        let reading = Reading { query, position: self.position(), freshness, topic, name, partition, wanted };
+        let reading = PendingRead { query_id, position: self.position(), freshness, topic, name, partition, kind };
         self.admin.reading.insert(ticket, reading);
         None
     }
 
-    fn tell_messages(
+    fn messages_response(
         &self,
-        wanted: Wanted,
+        kind: ResponseKind,
         topic: TopicIncarnation,
         name: String,
         messages: Vec<PeekedMessage>,
     ) -> QueryResponse {
-        match wanted {
-            Wanted::DeadLetters => {
+        match kind {
+            ResponseKind::DeadLetters => {
                 QueryResponse::DeadLetters(dead_letters::view(self.shard.state(), topic, name, messages))
             }
-            Wanted::Messages | Wanted::Trace(_) => QueryResponse::Peek(PeekView { topic: name, messages }),
+            ResponseKind::Messages | ResponseKind::Trace(_) => QueryResponse::Peek(PeekView { topic: name, messages }),
         }
     }
 }
@@ -420,7 +422,7 @@ pub(crate) fn check_partition(topic: &Topic, partition: Partition) -> Result<(),
 }
 
 /// The retained sequences of an existing partition, starting at `from`.
-fn kept(topic: &Topic, partition: Partition, from: Seq) -> std::ops::Range<Seq> {
+fn retained(topic: &Topic, partition: Partition, from: Seq) -> std::ops::Range<Seq> {
     let found = &topic.partitions[partition.index()];
     from.max(found.kept.first_seq)..found.last_seq.next()
 }

@@ -9,7 +9,7 @@ use mortarmq_storage::StoredRecord;
 use mortarmq_types::{Partition, Seq, TopicIncarnation};
 use mortarmq_wire::ErrorCode;
 
-use crate::admin::queries::{Freshness, Reading, Wanted};
+use crate::admin::queries::{Freshness, PendingRead, ResponseKind};
 use crate::api::output::ReadJob;
 use crate::api::reply::{Failure, QueryResponse};
 use crate::api::views::trace;
@@ -18,7 +18,7 @@ use crate::read::recent::Stored;
 
 impl Node {
     /// The first retained sequence of a partition, or `Seq::FIRST` if the topic does not exist.
-    fn kept_from(&self, topic: TopicIncarnation, partition: Partition) -> Seq {
+    fn first_retained(&self, topic: TopicIncarnation, partition: Partition) -> Seq {
         let topic = self.shard.state().topics.get(&topic);
         topic.map_or(Seq::FIRST, |topic| topic.partitions[partition.index()].kept.first_seq)
     }
@@ -26,31 +26,31 @@ impl Node {
     /// Starts a trace. The ledger is read once everything applied so far has been written to it.
     pub(crate) fn begin_trace(
         &mut self,
-        (query, freshness): (u64, Freshness),
+        (query_id, freshness): (u64, Freshness),
         (topic, name): (TopicIncarnation, String),
         partition: Partition,
         seq: Seq,
     ) {
         let ticket = self.read(self.writes.segments().last_ticket(), ReadJob::Trace { topic, partition, seq });
-        let (position, wanted) = (self.position(), Wanted::Trace(seq));
-        let reading = Reading { query, position, freshness, topic, name, partition, wanted };
+        let (position, kind) = (self.position(), ResponseKind::Trace(seq));
+        let reading = PendingRead { query_id, position, freshness, topic, name, partition, kind };
         self.admin.reading.insert(ticket, reading);
     }
 
-    pub(crate) fn tell_life(
+    pub(crate) fn trace_response(
         &self,
-        reading: &Reading,
+        reading: &PendingRead,
         record: Result<Option<StoredRecord>, String>,
         payloads: Vec<bytes::Bytes>,
     ) -> Result<QueryResponse, Failure> {
-        let Wanted::Trace(seq) = reading.wanted else {
+        let ResponseKind::Trace(seq) = reading.kind else {
             return Err(Failure::new(ErrorCode::Internal, "unexpected trace result for a read that is not a trace"));
         };
         let mut events = Vec::with_capacity(payloads.len() + 1);
-        let kept_from = self.kept_from(reading.topic, reading.partition);
+        let kept_from = self.first_retained(reading.topic, reading.partition);
         match record {
             Ok(Some(record)) => events.push(stored_event(&Stored::from(record))),
-            Ok(None) if seq < kept_from => events.push(gone_event(kept_from)),
+            Ok(None) if seq < kept_from => events.push(trimmed_event(kept_from)),
             Ok(None) => {}
             Err(reason) => events.push(unreadable_event(&reason)),
         }
@@ -64,11 +64,11 @@ impl Node {
             let Some(event) = event.of_message(seq) else { continue };
             events.push(ledger_event(self.shard.state(), &reading.name, &event));
         }
-        let mut standing = trace::standing(self.shard.state(), (reading.topic, reading.partition, seq), self.time());
-        for row in &mut standing {
+        let mut status = trace::statuses(self.shard.state(), (reading.topic, reading.partition, seq), self.time());
+        for row in &mut status {
             trace::resolve_settled(row, &events, seq >= kept_from);
         }
-        Ok(QueryResponse::Trace(TraceView { events, standing }))
+        Ok(QueryResponse::Trace(TraceView { events, standing: status }))
     }
 }
 
@@ -79,20 +79,20 @@ fn stored_event(stored: &Stored) -> TraceEvent {
         Err(error) => format!("unreadable: {error}"),
     };
     let (time_ms, commit_index) = (stored.published_at.get(), stored.position.commit_index.get());
-    TraceEvent { time_ms, commit_index, ..stored_somehow(detail) }
+    TraceEvent { time_ms, commit_index, ..stored_event_without_record(detail) }
 }
 
 /// The `stored` event of a message whose record retention has removed.
-fn gone_event(kept_from: Seq) -> TraceEvent {
-    stored_somehow(format!("record removed by retention: this partition starts at sequence {kept_from}"))
+fn trimmed_event(kept_from: Seq) -> TraceEvent {
+    stored_event_without_record(format!("record removed by retention: this partition starts at sequence {kept_from}"))
 }
 
 fn unreadable_event(reason: &str) -> TraceEvent {
-    stored_somehow(format!("unreadable: {reason}"))
+    stored_event_without_record(format!("unreadable: {reason}"))
 }
 
 /// A `stored` event without time or producer, which only the record holds.
-fn stored_somehow(detail: String) -> TraceEvent {
+fn stored_event_without_record(detail: String) -> TraceEvent {
     TraceEvent {
         time_ms: 0,
         commit_index: 0,
@@ -158,6 +158,6 @@ fn link_event(state: &State, topic: &str, event: &LinkEvent, seq: Seq) -> TraceE
         path,
         stage: stage.to_owned(),
         counterpart: found.zip(location).map(counterpart),
-        ..stored_somehow(detail)
+        ..stored_event_without_record(detail)
     }
 }

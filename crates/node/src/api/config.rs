@@ -83,7 +83,7 @@ impl NodeConfig {
 
     /// The initial membership of the log: all peers, each with its first data incarnation. A node with a later incarnation starts
     /// as a learner, and the log tells it when it was admitted and promoted. The order of the peers does not matter.
-    pub(crate) fn first_members(&self) -> Membership {
+    pub(crate) fn initial_membership(&self) -> Membership {
         let own = self.raft_id();
         if self.was_added {
             return Membership::unknown(own);
@@ -101,9 +101,9 @@ impl NodeConfig {
 
     /// Whether `members` contains this node with its current incarnation. Unless the cluster has a node table, the other nodes
     /// must be exactly the founders.
-    pub(crate) fn is_among(&self, members: &Membership, table: &NodeTable) -> bool {
+    pub(crate) fn is_listed_in(&self, members: &Membership, table: &NodeTable) -> bool {
         let has_changed = self.was_added || self.listed_nodes.is_some() || table.is_in_use();
-        let peers: BTreeSet<NodeId> = self.first_members().ids().map(node_of).collect();
+        let peers: BTreeSet<NodeId> = self.initial_membership().ids().map(node_of).collect();
         let named = members.ids().map(|id| u16::try_from(id >> 32).map(NodeId::new));
         let named: Result<BTreeSet<NodeId>, _> = named.collect();
         members.role(self.raft_id()).is_some() && named.is_ok_and(|named| has_changed || named == peers)
@@ -116,17 +116,21 @@ impl NodeConfig {
     pub(crate) fn replica(&self) -> Result<ReplicaConfig, PeersError> {
         let nodes: BTreeSet<NodeId> = self.peers.iter().map(|peer| peer.node_id).collect();
         if nodes.len() != self.peers.len() {
-            return Err(PeersError::Twice);
+            return Err(PeersError::Duplicate);
         }
         if self.peers.len() > PEERS_MAX {
             return Err(PeersError::TooMany { count: self.peers.len() });
         }
         let is_own = |peer: &Peer| peer.node_id == self.node_id && peer.data_incarnation <= self.data_incarnation;
         if !self.peers.is_empty() && !self.peers.iter().any(is_own) {
-            return Err(PeersError::NotAmong { node: self.node_id });
+            return Err(PeersError::NotListed { node: self.node_id });
         }
         let limits = Limits { keep_bytes: self.peer_lag_bytes, ..Limits::default() };
-        Ok(ReplicaConfig { limits, members: self.first_members(), ..ReplicaConfig::new(self.raft_id(), Vec::new()) })
+        Ok(ReplicaConfig {
+            limits,
+            members: self.initial_membership(),
+            ..ReplicaConfig::new(self.raft_id(), Vec::new())
+        })
     }
 
     /// Bytes of journal retained before a checkpoint. Followers are served from memory, so its only use is to refill that
@@ -187,10 +191,10 @@ pub(crate) fn node_of(raft_id: u64) -> NodeId {
 pub enum PeersError {
     /// A node is listed twice.
     #[error("a node is listed twice in peers")]
-    Twice,
+    Duplicate,
     /// The starting node is not listed, or is listed with another incarnation.
     #[error("node {node} is not listed in peers with the incarnation of its data")]
-    NotAmong {
+    NotListed {
         /// The node.
         node: NodeId,
     },
@@ -221,38 +225,38 @@ mod tests {
     use super::{Membership, NodeConfig, Peer, PeersError, node_of};
     use mortarmq_types::NodeId;
 
-    fn of_three(node: u16, order: [u16; 3]) -> NodeConfig {
+    fn three_node_config(node: u16, order: [u16; 3]) -> NodeConfig {
         let peer = |node| Peer { node_id: NodeId::new(node), data_incarnation: 1 };
         NodeConfig { peers: order.map(peer).to_vec(), ..NodeConfig::new(NodeId::new(node), [1; 16], 1) }
     }
 
     #[test]
     fn the_order_of_the_peers_does_not_matter() {
-        let (first, second) = (of_three(2, [0, 1, 2]), of_three(2, [2, 0, 1]));
-        assert_eq!(first.first_members(), second.first_members());
-        let nodes: Vec<u16> = second.first_members().ids().map(|id| node_of(id).get()).collect();
+        let (first, second) = (three_node_config(2, [0, 1, 2]), three_node_config(2, [2, 0, 1]));
+        assert_eq!(first.initial_membership(), second.initial_membership());
+        let nodes: Vec<u16> = second.initial_membership().ids().map(|id| node_of(id).get()).collect();
         assert_eq!(nodes, [0, 1, 2]);
         let alone = NodeConfig::new(NodeId::new(2), [1; 16], 1);
-        assert_eq!(&alone.first_members().encode()[..], ((2_u64 << 32) | 1).to_be_bytes());
+        assert_eq!(&alone.initial_membership().encode()[..], ((2_u64 << 32) | 1).to_be_bytes());
     }
 
     #[test]
     fn rule_4_a_node_with_a_later_life_of_its_data_learns_from_the_start() {
-        let mut later = of_three(2, [0, 1, 2]);
+        let mut later = three_node_config(2, [0, 1, 2]);
         later.data_incarnation = 77;
         let members = later.replica().expect("sound").members;
-        let id = |node: u64, life: u64| (node << 32) | life;
+        let id = |node: u64, incarnation: u64| (node << 32) | incarnation;
         assert_eq!(members, Membership::new(vec![id(0, 1), id(1, 1)], vec![id(2, 77)]));
         assert!(
-            later.is_among(&members, &Default::default())
-                && !of_three(2, [0, 1, 2]).is_among(&members, &Default::default()),
+            later.is_listed_in(&members, &Default::default())
+                && !three_node_config(2, [0, 1, 2]).is_listed_in(&members, &Default::default()),
             "another life of it"
         );
         let others = Membership::new(vec![id(0, 1), id(3, 1), id(2, 77)], vec![]);
         let fewer = Membership::new(vec![id(0, 1), id(2, 77)], vec![]);
-        assert!(!later.is_among(&others, &Default::default()) && !later.is_among(&fewer, &Default::default()));
+        assert!(!later.is_listed_in(&others, &Default::default()) && !later.is_listed_in(&fewer, &Default::default()));
         assert!(
-            later.is_among(&Membership::new(vec![id(0, 9), id(1, 1), id(2, 77)], vec![]), &Default::default()),
+            later.is_listed_in(&Membership::new(vec![id(0, 9), id(1, 1), id(2, 77)], vec![]), &Default::default()),
             "whatever lives the others have"
         );
     }
@@ -261,19 +265,19 @@ mod tests {
     fn journal_is_kept_for_peers_unless_it_is_said_how_much() {
         let alone = NodeConfig::new(NodeId::new(2), [1; 16], 1);
         assert_eq!((alone.kept_journal_bytes(false), alone.kept_journal_bytes(true)), (0, 64 << 20));
-        let said = NodeConfig { journal_keep_bytes: 7, ..of_three(1, [0, 1, 2]) };
-        assert_eq!(said.kept_journal_bytes(true), 7);
+        let configured = NodeConfig { journal_keep_bytes: 7, ..three_node_config(1, [0, 1, 2]) };
+        assert_eq!(configured.kept_journal_bytes(true), 7);
     }
 
     #[test]
     fn peers_that_cannot_be_the_voters_of_a_shard_are_refused() {
         let refused = |config: NodeConfig| config.replica().expect_err("refused");
-        assert_eq!(refused(of_three(2, [0, 1, 1])), PeersError::Twice);
-        assert_eq!(refused(of_three(3, [0, 1, 2])), PeersError::NotAmong { node: NodeId::new(3) });
-        let mut earlier_data = of_three(2, [0, 1, 2]);
+        assert_eq!(refused(three_node_config(2, [0, 1, 1])), PeersError::Duplicate);
+        assert_eq!(refused(three_node_config(3, [0, 1, 2])), PeersError::NotListed { node: NodeId::new(3) });
+        let mut earlier_data = three_node_config(2, [0, 1, 2]);
         earlier_data.data_incarnation = 0;
-        assert_eq!(refused(earlier_data), PeersError::NotAmong { node: NodeId::new(2) });
+        assert_eq!(refused(earlier_data), PeersError::NotListed { node: NodeId::new(2) });
         let peers = (0..10).map(|node| Peer { node_id: NodeId::new(node), data_incarnation: 1 }).collect();
-        assert_eq!(refused(NodeConfig { peers, ..of_three(2, [0, 1, 2]) }), PeersError::TooMany { count: 10 });
+        assert_eq!(refused(NodeConfig { peers, ..three_node_config(2, [0, 1, 2]) }), PeersError::TooMany { count: 10 });
     }
 }

@@ -96,13 +96,13 @@ fn start(value: &Value) -> Result<StartPolicy, SettingError> {
     match value {
         Value::String(word) if word == "earliest" => Ok(StartPolicy::Earliest),
         Value::String(word) if word == "latest" => Ok(StartPolicy::Latest),
-        Value::Object(places) if !places.is_empty() && places.len() <= 1024 => {
-            let place = |(partition, seq): (&String, &Value)| {
+        Value::Object(positions) if !positions.is_empty() && positions.len() <= 1024 => {
+            let position = |(partition, seq): (&String, &Value)| {
                 let partition: u16 = partition.parse().map_err(|_| bad())?;
                 let seq = seq.as_u64().filter(|seq| *seq > 0).ok_or_else(bad)?;
                 Ok((Partition::new(partition), Seq::new(seq)))
             };
-            Ok(StartPolicy::At(places.iter().map(place).collect::<Result<_, SettingError>>()?))
+            Ok(StartPolicy::At(positions.iter().map(position).collect::<Result<_, SettingError>>()?))
         }
         _ => Err(bad()),
     }
@@ -161,8 +161,8 @@ mod tests {
 
     #[test]
     fn a_start_is_a_word_or_places() {
-        let places = shared("{\"start\":{\"2\":41}}").expect("places").start;
-        assert_eq!(places, Some(StartPolicy::At(vec![(Partition::new(2), Seq::new(41))])));
+        let positions = shared("{\"start\":{\"2\":41}}").expect("places").start;
+        assert_eq!(positions, Some(StartPolicy::At(vec![(Partition::new(2), Seq::new(41))])));
         assert_eq!(shared("{\"start\":\"latest\"}").expect("a word").start, Some(StartPolicy::Latest));
         assert!(shared("{\"start\":{\"2\":0}}").is_err(), "sequences start at 1");
         assert!(shared("{\"start\":7}").is_err());

@@ -39,7 +39,7 @@ pub enum Output {
         work: Vec<SegmentWork>,
     },
     /// Queue the snapshot for the segment writer, after all earlier work. It writes a checkpoint and then calls
-    /// `handle_checkpoint_written`, or `handle_checkpoint_put_off` if the disk is full.
+    /// `handle_checkpoint_written`, or `handle_checkpoint_deferred` if the disk is full.
     Checkpoint {
         /// The checkpoint's metadata.
         meta: CheckpointMeta,
@@ -64,11 +64,11 @@ pub enum Output {
     },
     /// The membership changed, or is reported for the first time. New journal files record it, and messages from an earlier
     /// incarnation of a node are ignored from now on.
-    Members {
+    Membership {
         /// The encoded membership for journal file headers.
         membership: Bytes,
         /// Each node, with its data incarnation.
-        members: Vec<Peer>,
+        nodes: Vec<Peer>,
     },
     /// Read, then call `handle_read` with the ticket.
     Read {

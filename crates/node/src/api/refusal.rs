@@ -71,7 +71,7 @@ pub(crate) fn unknown(code: ErrorCode, message: &str) -> Failure {
 }
 
 /// The error of a node that is not the leader; nothing was proposed.
-pub(crate) fn not_leading(leader: Option<NodeId>) -> Failure {
+pub(crate) fn not_leader(leader: Option<NodeId>) -> Failure {
     let text = leader.map_or_else(
         || "this node knows of no leader; nothing was stored: retry shortly".to_owned(),
         |leader| format!("this node is not the leader; nothing was stored: send the request to node {leader}"),

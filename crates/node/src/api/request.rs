@@ -112,7 +112,7 @@ pub enum Source {
 impl Request {
     /// The number of slots that it takes in the reply order. A pull takes none, but counts as one.
     #[must_use]
-    pub fn places(&self) -> u64 {
+    pub fn reply_slots(&self) -> u64 {
         if let Self::Publish(run) = self { u64::from(run.count) } else { 1 }
     }
 

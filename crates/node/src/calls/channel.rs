@@ -29,13 +29,13 @@ pub(super) struct Channel {
     /// The number of chunks received.
     received: u64,
     /// Chunks that arrived before an earlier one, by number. They are part of the sender's window.
-    early: BTreeMap<u64, Bytes>,
+    out_of_order: BTreeMap<u64, Bytes>,
     /// Received bytes that do not form a complete item yet.
     partial: BytesMut,
     /// Bytes received since this end last sent an acknowledgement.
     unacked_bytes: usize,
     /// Whether to send a segment even without data.
-    owes_segment: bool,
+    must_send: bool,
 }
 
 /// The part of a frame that a channel reads and writes.
@@ -66,7 +66,7 @@ impl Channel {
 
     /// Has the next poll return a segment even without data, which shows the other end that this one is alive.
     pub(super) const fn keep_alive(&mut self) {
-        self.owes_segment = true;
+        self.must_send = true;
     }
 
     /// The next segment to send.
@@ -79,7 +79,7 @@ impl Channel {
         }
         let data = self.chunks.get(index).cloned();
         // Small amounts are acknowledged with the next data or tick, which halves the frames of a busy channel.
-        if !std::mem::take(&mut self.owes_segment) && data.is_none() && self.unacked_bytes < WINDOW_BYTES / 4 {
+        if !std::mem::take(&mut self.must_send) && data.is_none() && self.unacked_bytes < WINDOW_BYTES / 4 {
             return None;
         }
         let number = self.next;
@@ -100,9 +100,9 @@ impl Channel {
         self.next = self.next.max(self.acked);
         self.unacked_bytes += segment.data.len();
         if segment.number >= self.received && !segment.data.is_empty() {
-            self.early.insert(segment.number, segment.data.clone());
+            self.out_of_order.insert(segment.number, segment.data.clone());
         }
-        while let Some(chunk) = self.early.remove(&self.received) {
+        while let Some(chunk) = self.out_of_order.remove(&self.received) {
             self.received += 1;
             self.partial.extend_from_slice(&chunk);
         }
@@ -121,7 +121,7 @@ impl Channel {
         for buffer in [&mut self.unsent, &mut self.partial].into_iter().filter(|buffer| buffer.is_empty()) {
             *buffer = BytesMut::new();
         }
-        self.owes_segment |= self.unacked_bytes > 0;
+        self.must_send |= self.unacked_bytes > 0;
         self.stalled_ticks = if self.chunks.is_empty() { 0 } else { self.stalled_ticks + 1 };
         if self.stalled_ticks >= RESEND_TICKS {
             (self.next, self.stalled_ticks) = (self.acked, 0);

@@ -25,7 +25,7 @@ pub struct CallFrame {
     pub from: u64,
     pub(super) to: u64,
     pub(super) kind: FrameKind,
-    pub(super) link: LinkId,
+    pub(super) channel_id: ChannelId,
     pub(super) segment: Segment,
 }
 
@@ -42,7 +42,7 @@ pub(super) enum FrameKind {
 
 /// Identifies a link. It lasts at most one epoch.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) struct LinkId {
+pub(super) struct ChannelId {
     pub(super) epoch: Epoch,
     /// The caller's process.
     pub(super) incarnation: u64,
@@ -68,7 +68,7 @@ pub enum CallFrameError {
 
 impl CallFrame {
     /// Whether `bytes` start with the magic number of a call frame.
-    pub(crate) fn is_one(bytes: &[u8]) -> bool {
+    pub(crate) fn has_magic(bytes: &[u8]) -> bool {
         bytes.starts_with(MAGIC)
     }
 
@@ -77,7 +77,7 @@ impl CallFrame {
     }
 
     pub(crate) fn encode(&self, shard: ShardId, out: &mut BytesMut) {
-        let (start, LinkId { epoch, incarnation, serial }) = (out.len(), self.link);
+        let (start, ChannelId { epoch, incarnation, serial }) = (out.len(), self.channel_id);
         out.put_slice(MAGIC);
         out.put_u16(VERSION);
         out.put_u8(self.kind as u8);
@@ -107,8 +107,8 @@ impl CallFrame {
         };
         let shard = ShardId::new(bytes.get_u32());
         let [from, to, epoch, incarnation, serial, received, number] = std::array::from_fn(|_| bytes.get_u64());
-        let link = LinkId { epoch: Epoch::new(epoch), incarnation, serial };
-        Ok((shard, Self { from, to, kind, link, segment: Segment { received, number, data: bytes } }))
+        let channel_id = ChannelId { epoch: Epoch::new(epoch), incarnation, serial };
+        Ok((shard, Self { from, to, kind, channel_id, segment: Segment { received, number, data: bytes } }))
     }
 }
 
@@ -118,13 +118,13 @@ const HEADER_BYTES: usize = 4 + 2 + 1 + 4 + 7 * 8;
 
 #[cfg(test)]
 mod tests {
-    use super::{Bytes, BytesMut, CallFrame, Epoch, FrameKind, LinkId, Segment, ShardId};
+    use super::{Bytes, BytesMut, CallFrame, ChannelId, Epoch, FrameKind, Segment, ShardId};
 
     #[test]
     fn p11_a_frame_round_trips_and_every_truncation_or_bit_flip_is_rejected() {
-        let link = LinkId { epoch: Epoch::new(3), incarnation: 4, serial: 5 };
+        let channel_id = ChannelId { epoch: Epoch::new(3), incarnation: 4, serial: 5 };
         let segment = Segment { received: 6, number: 7, data: Bytes::from_static(b"chunk") };
-        let frame = CallFrame { from: 1, to: 2, kind: FrameKind::Replies, link, segment };
+        let frame = CallFrame { from: 1, to: 2, kind: FrameKind::Replies, channel_id, segment };
         let mut out = BytesMut::new();
         frame.encode(ShardId::new(9), &mut out);
         let golden = concat!(

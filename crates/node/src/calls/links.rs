@@ -8,7 +8,7 @@ use std::collections::BTreeMap;
 use serde::{Deserialize, Serialize};
 
 use super::channel::{Channel, Segment};
-use super::frame::{CallFrame, FrameKind, LinkId};
+use super::frame::{CallFrame, ChannelId, FrameKind};
 use super::serve::Caller;
 use crate::api::call::{Call, CallReply};
 use crate::api::config::{Now, node_of};
@@ -26,20 +26,20 @@ pub(super) enum ToLeader {
 
 /// A follower's link to the leader.
 #[derive(Debug)]
-pub(super) struct Uplink {
+pub(super) struct LeaderChannel {
     /// The leader's Raft id.
     to: u64,
-    id: LinkId,
+    id: ChannelId,
     pub(super) channel: Channel,
 }
 
 /// The leader's links, by the follower's Raft id and process. A closed link stays, so that late frames cannot reopen it.
 #[derive(Debug, Default)]
-pub(crate) struct Downlinks(BTreeMap<(u64, u64), Downlink>);
+pub(crate) struct FollowerChannels(BTreeMap<(u64, u64), FollowerChannel>);
 
 #[derive(Debug)]
-struct Downlink {
-    id: LinkId,
+struct FollowerChannel {
+    id: ChannelId,
     /// `None` once it is closed.
     channel: Option<Channel>,
     /// The number of its calls that await their reply.
@@ -47,10 +47,10 @@ struct Downlink {
     silent_ticks: u32,
 }
 
-impl Downlinks {
+impl FollowerChannels {
     /// Queues a reply, unless its link has ended.
-    pub(super) fn reply(&mut self, (from, link): (u64, LinkId), id: u64, reply: &CallReply) {
-        if let Some(found) = self.0.get_mut(&(from, link.incarnation)).filter(|found| found.id == link)
+    pub(super) fn reply(&mut self, (from, channel_id): (u64, ChannelId), id: u64, reply: &CallReply) {
+        if let Some(found) = self.0.get_mut(&(from, channel_id.incarnation)).filter(|found| found.id == channel_id)
             && let Some(channel) = &mut found.channel
         {
             found.open_calls -= 1;
@@ -64,113 +64,120 @@ impl Node {
     pub fn handle_call_frame(&mut self, now: Now, frame: CallFrame) {
         self.turn(now);
         let is_known = self.replica.members().may_speak(frame.from);
-        if frame.to != self.config.raft_id() || !is_known || frame.link.epoch != self.replica.epoch() {
+        if frame.to != self.config.raft_id() || !is_known || frame.channel_id.epoch != self.replica.epoch() {
             return;
         }
         match frame.kind {
-            FrameKind::Calls => self.take_calls(now, &frame),
-            _ if self.calls.uplink.as_ref().is_none_or(|uplink| uplink.id != frame.link) => {}
-            FrameKind::Replies => self.take_replies(now, &frame.segment),
-            FrameKind::Closed => self.close_uplink(now),
+            FrameKind::Calls => self.receive_calls(now, &frame),
+            _ if self.calls.leader_channel.as_ref().is_none_or(|upstream| upstream.id != frame.channel_id) => {}
+            FrameKind::Replies => self.receive_replies(now, &frame.segment),
+            FrameKind::Closed => self.close_leader_channel(now),
         }
     }
 
-    fn take_calls(&mut self, now: Now, frame: &CallFrame) {
+    fn receive_calls(&mut self, now: Now, frame: &CallFrame) {
         let Some(leader) = &mut self.leading else { return };
-        let (key, link) = ((frame.from, frame.link.incarnation), (frame.from, frame.link));
-        let known = leader.downlinks.0.get(&key).map(|known| known.id);
-        if known.is_none_or(|known| known.serial < frame.link.serial) {
+        let (key, channel_id) = ((frame.from, frame.channel_id.incarnation), (frame.from, frame.channel_id));
+        let known = leader.follower_channels.0.get(&key).map(|known| known.id);
+        if known.is_none_or(|known| known.serial < frame.channel_id.serial) {
             let channel = Some(Channel::default());
-            leader.downlinks.0.insert(key, Downlink { id: frame.link, channel, open_calls: 0, silent_ticks: 0 });
-            known.into_iter().for_each(|replaced| self.abandon_link(now, (frame.from, replaced)));
+            leader
+                .follower_channels
+                .0
+                .insert(key, FollowerChannel { id: frame.channel_id, channel, open_calls: 0, silent_ticks: 0 });
+            known.into_iter().for_each(|replaced| self.abandon_channel(now, (frame.from, replaced)));
         }
-        let downlink = self.leader_state_mut().downlinks.0.get_mut(&key).expect("inserted above");
-        let Some(channel) = downlink.channel.as_mut().filter(|_| downlink.id == frame.link) else {
-            let closed = self.frame_to(frame.from, FrameKind::Closed, frame.link, Segment::default());
+        let follower = self.leader_state_mut().follower_channels.0.get_mut(&key).expect("inserted above");
+        let Some(channel) = follower.channel.as_mut().filter(|_| follower.id == frame.channel_id) else {
+            let closed = self.frame_to(frame.from, FrameKind::Closed, frame.channel_id, Segment::default());
             return self.outputs.push_back(closed);
         };
         channel.handle(&frame.segment);
-        downlink.silent_ticks = 0;
+        follower.silent_ticks = 0;
         let items = std::iter::from_fn(|| channel.next_item::<ToLeader>()).collect::<Result<Vec<_>, _>>();
         let Ok(items) = items else {
-            downlink.channel = None;
-            return self.abandon_link(now, link);
+            follower.channel = None;
+            return self.abandon_channel(now, channel_id);
         };
-        downlink.open_calls += items.iter().filter(|item| matches!(item, ToLeader::Call { .. })).count();
+        follower.open_calls += items.iter().filter(|item| matches!(item, ToLeader::Call { .. })).count();
         for item in items {
             match item {
                 ToLeader::Call { id, call, is_retry } => {
-                    self.serve_call(now, Caller { link: Some(link), id }, call, is_retry)
+                    self.serve_call(now, Caller { channel: Some(channel_id), id }, call, is_retry)
                 }
-                ToLeader::Abandon { id } => self.abandon_served(now, Caller { link: Some(link), id }),
+                ToLeader::Abandon { id } => self.abandon_served(now, Caller { channel: Some(channel_id), id }),
             }
         }
     }
 
-    fn take_replies(&mut self, now: Now, segment: &Segment) {
-        let Some(Uplink { channel, .. }) = &mut self.calls.uplink else { return };
+    fn receive_replies(&mut self, now: Now, segment: &Segment) {
+        let Some(LeaderChannel { channel, .. }) = &mut self.calls.leader_channel else { return };
         channel.handle(segment);
         match std::iter::from_fn(|| channel.next_item::<(u64, CallReply)>()).collect::<Result<Vec<_>, _>>() {
             Ok(replies) => replies.into_iter().for_each(|(id, reply)| self.attempt_ended(now, id, reply)),
-            Err(_) => self.close_uplink(now),
+            Err(_) => self.close_leader_channel(now),
         }
     }
 
     /// The link to the leader, opened if necessary; `None` unless another node is known to lead.
-    pub(super) fn uplink(&mut self) -> Option<&mut Uplink> {
+    pub(super) fn leader_channel(&mut self) -> Option<&mut LeaderChannel> {
         let to = self.replica.leader().filter(|to| *to != self.replica.id() && self.leader() == Some(node_of(*to)))?;
-        if self.calls.uplink.is_none() {
-            self.calls.links_opened += 1;
-            let (incarnation, serial) = (self.config.node_incarnation, self.calls.links_opened);
-            let id = LinkId { epoch: self.replica.epoch(), incarnation, serial };
-            self.calls.uplink = Some(Uplink { to, id, channel: Channel::default() });
+        if self.calls.leader_channel.is_none() {
+            self.calls.channels_opened += 1;
+            let (incarnation, serial) = (self.config.node_incarnation, self.calls.channels_opened);
+            let id = ChannelId { epoch: self.replica.epoch(), incarnation, serial };
+            self.calls.leader_channel = Some(LeaderChannel { to, id, channel: Channel::default() });
         }
-        self.calls.uplink.as_mut()
+        self.calls.leader_channel.as_mut()
     }
 
     /// Ends the link to the leader. Its calls are retried or reported as `unknown`.
-    pub(crate) fn close_uplink(&mut self, now: Now) {
-        if self.calls.uplink.take().is_some() {
+    pub(crate) fn close_leader_channel(&mut self, now: Now) {
+        if self.calls.leader_channel.take().is_some() {
             self.interrupt_remote_calls(now);
         }
     }
 
     /// The next frame to send.
-    pub(crate) fn poll_links(&mut self) -> Option<Output> {
-        if let Some(uplink) = &mut self.calls.uplink {
-            let (to, id, segment) = (uplink.to, uplink.id, uplink.channel.poll()?);
+    pub(crate) fn poll_channels(&mut self) -> Option<Output> {
+        if let Some(upstream) = &mut self.calls.leader_channel {
+            let (to, id, segment) = (upstream.to, upstream.id, upstream.channel.poll()?);
             return Some(self.frame_to(to, FrameKind::Calls, id, segment));
         }
-        let mut links = self.leading.as_mut()?.downlinks.0.iter_mut();
+        let mut links = self.leading.as_mut()?.follower_channels.0.iter_mut();
         let (to, id, segment) =
-            links.find_map(|((to, _), link)| Some((*to, link.id, link.channel.as_mut()?.poll()?)))?;
+            links.find_map(|((to, _), channel_id)| Some((*to, channel_id.id, channel_id.channel.as_mut()?.poll()?)))?;
         Some(self.frame_to(to, FrameKind::Replies, id, segment))
     }
 
     /// Runs the links' timers. Silence is counted in ticks, so that a stall of this node is not blamed on another.
-    pub(super) fn tick_links(&mut self, now: Now) {
-        if let Some(uplink) = &mut self.calls.uplink {
-            uplink.channel.tick();
+    pub(super) fn tick_channels(&mut self, now: Now) {
+        if let Some(upstream) = &mut self.calls.leader_channel {
+            upstream.channel.tick();
             if !self.calls.origin.is_idle() {
-                uplink.channel.keep_alive();
+                upstream.channel.keep_alive();
             }
         }
         let mut closed = Vec::new();
-        for ((from, _), link) in self.leading.iter_mut().flat_map(|leader| &mut leader.downlinks.0) {
-            let Some(channel) = &mut link.channel else { continue };
+        for ((from, _), channel_id) in self.leading.iter_mut().flat_map(|leader| &mut leader.follower_channels.0) {
+            let Some(channel) = &mut channel_id.channel else { continue };
             channel.tick();
-            link.silent_ticks = if link.open_calls > 0 || channel.backlog() > 0 { link.silent_ticks + 1 } else { 0 };
-            if link.silent_ticks >= SILENT_TICKS_MAX {
-                link.channel = None;
-                self.calls.counts.links_closed += 1;
-                closed.push((*from, link.id));
+            channel_id.silent_ticks =
+                if channel_id.open_calls > 0 || channel.backlog() > 0 { channel_id.silent_ticks + 1 } else { 0 };
+            if channel_id.silent_ticks >= SILENT_TICKS_MAX {
+                channel_id.channel = None;
+                self.calls.counts.channels_closed += 1;
+                closed.push((*from, channel_id.id));
             }
         }
-        closed.into_iter().for_each(|link| self.abandon_link(now, link));
+        closed.into_iter().for_each(|channel_id| self.abandon_channel(now, channel_id));
     }
 
-    fn frame_to(&self, to: u64, kind: FrameKind, link: LinkId, segment: Segment) -> Output {
-        Output::SendCalls { to: node_of(to), frame: CallFrame { from: self.config.raft_id(), to, kind, link, segment } }
+    fn frame_to(&self, to: u64, kind: FrameKind, channel_id: ChannelId, segment: Segment) -> Output {
+        Output::SendCalls {
+            to: node_of(to),
+            frame: CallFrame { from: self.config.raft_id(), to, kind, channel_id, segment },
+        }
     }
 }
 

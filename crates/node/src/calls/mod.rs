@@ -12,18 +12,18 @@ pub(crate) mod serve;
 use mortarmq_types::MonotonicTime;
 
 use crate::api::config::Now;
-use crate::calls::links::Uplink;
+use crate::calls::links::LeaderChannel;
 use crate::calls::origin::Origin;
-use crate::calls::serve::Served;
+use crate::calls::serve::ServedCalls;
 use crate::node::{Node, TICK_MS};
 
-/// The state of calls that outlives a leadership. The leader's own is in [`links::Downlinks`] and in `consume`.
+/// The state of calls that outlives a leadership. The leader's own is in [`links::FollowerChannels`] and in `consume`.
 #[derive(Debug, Default)]
 pub(crate) struct Calls {
     origin: Origin,
-    served: Served,
-    uplink: Option<Uplink>,
-    links_opened: u64,
+    served: ServedCalls,
+    leader_channel: Option<LeaderChannel>,
+    channels_opened: u64,
     next_tick: MonotonicTime,
     pub(crate) counts: CallCounts,
 }
@@ -40,7 +40,7 @@ pub struct CallCounts {
     /// Those of them that were late (failure rule 7).
     pub released_late: u64,
     /// Links that this leader closed, because the follower was silent.
-    pub links_closed: u64,
+    pub channels_closed: u64,
 }
 
 impl Node {
@@ -48,7 +48,7 @@ impl Node {
     pub(crate) fn tick_calls(&mut self, now: Now) {
         if now.monotonic >= self.calls.next_tick {
             self.calls.next_tick = now.monotonic.after_ms(TICK_MS);
-            self.tick_links(now);
+            self.tick_channels(now);
             self.tick_origin(now);
         }
     }

@@ -18,14 +18,14 @@ use crate::api::admin::{AdminOperation, Query};
 use crate::api::call::{Call, CallReply, CallResponse, Received, Settlement};
 use crate::api::config::Now;
 use crate::api::output::Output;
-use crate::api::refusal::{back_pressure, failure, not_leading, unknown};
+use crate::api::refusal::{back_pressure, failure, not_leader, unknown};
 use crate::api::reply::Failure;
 use crate::node::Node;
 
 /// The calls that this node has accepted and not finished.
 #[derive(Debug, Default)]
 pub(super) struct Origin {
-    open: BTreeMap<u64, Open>,
+    open: BTreeMap<u64, PendingCall>,
     bytes: usize,
     deadlines: BTreeSet<(MonotonicTime, u64)>,
     /// Calls that wait for their next attempt, and whether to make it now.
@@ -38,7 +38,7 @@ pub(super) struct Origin {
 }
 
 #[derive(Debug)]
-struct Open {
+struct PendingCall {
     call: Call,
     accepted_at: MonotonicTime,
     deadline: MonotonicTime,
@@ -57,7 +57,7 @@ impl Origin {
         self.open.is_empty()
     }
 
-    fn remove(&mut self, id: u64) -> Option<Open> {
+    fn remove(&mut self, id: u64) -> Option<PendingCall> {
         let open = self.open.remove(&id)?;
         self.bytes -= open.call.held_bytes();
         self.deadlines.remove(&(open.deadline, id));
@@ -71,7 +71,7 @@ impl Origin {
     }
 }
 
-impl Open {
+impl PendingCall {
     /// Whether a second attempt cannot take effect in addition to the first.
     fn is_repeatable(&self) -> bool {
         match &self.call {
@@ -99,7 +99,7 @@ impl Node {
         if let Some(failure) = self.divergence().filter(|_| !matches!(call, Call::Query(_))) {
             return self.outputs.push_back(Output::Call { id, reply: self.failed(failure) });
         }
-        let backlog = self.calls.uplink.as_ref().map_or(0, |uplink| uplink.channel.backlog());
+        let backlog = self.calls.leader_channel.as_ref().map_or(0, |uplink| uplink.channel.backlog());
         let pending = self.calls.origin.bytes.max(backlog) + call.held_bytes();
         // Other calls are small, and refusing a settle would only keep memory in use for longer.
         if matches!(call, Call::Publish(_) | Call::Transaction { .. }) && pending as u64 > self.config.max_pending_bytes
@@ -129,9 +129,9 @@ impl Node {
         }
         match open.attempt {
             Some((true, _)) => {
-                self.calls.uplink.iter_mut().for_each(|link| link.channel.send(&ToLeader::Abandon { id }))
+                self.calls.leader_channel.iter_mut().for_each(|link| link.channel.send(&ToLeader::Abandon { id }))
             }
-            Some((false, _)) => self.abandon_served(now, Caller { link: None, id }),
+            Some((false, _)) => self.abandon_served(now, Caller { channel: None, id }),
             None if open.is_uncertain && matches!(open.call, Call::Receive(_)) => {}
             None => drop(self.calls.origin.remove(id)),
         }
@@ -143,15 +143,22 @@ impl Node {
         let deadline = accepted_at.after_ms(wait_ms.saturating_add(self.config.publish_timeout_ms));
         origin.bytes += call.held_bytes();
         origin.deadlines.insert((deadline, id));
-        let open =
-            Open { call, accepted_at, deadline, attempt: None, is_uncertain: false, is_awaited, last_failure: None };
+        let open = PendingCall {
+            call,
+            accepted_at,
+            deadline,
+            attempt: None,
+            is_uncertain: false,
+            is_awaited,
+            last_failure: None,
+        };
         assert!(origin.open.insert(id, open).is_none(), "invariant 1: call id {id} is reused");
         self.attempt(now, id);
     }
 
     /// Starts an attempt of a call, or queues it until one can start.
     fn attempt(&mut self, now: Now, id: u64) {
-        let (is_enabled, has_leader) = (self.takes_calls(), self.leader().is_some());
+        let (is_enabled, has_leader) = (self.supports_calls(), self.leader().is_some());
         let Some(open) = self.calls.origin.open.get(&id) else { return };
         let (mut call, is_retry) = (open.call.clone(), open.is_uncertain);
         if let Call::Receive(receive) = &mut call {
@@ -168,20 +175,20 @@ impl Node {
             _ if !is_enabled => None,
             Call::Query(_) if self.is_leader() => Some(false),
             _ if self.is_leader() => self.is_ready().then_some(false),
-            _ => self.uplink().map(|_| true),
+            _ => self.leader_channel().map(|_| true),
         };
         let Some(is_remote) = is_remote else { return self.retry_later(id) };
         self.calls.origin.open.get_mut(&id).expect("looked up above").attempt = Some((is_remote, now.monotonic));
         self.calls.counts.retries += u64::from(is_retry);
-        match &mut self.calls.uplink {
+        match &mut self.calls.leader_channel {
             Some(uplink) if is_remote => uplink.channel.send(&ToLeader::Call { id, call, is_retry }),
-            _ => self.serve_call(now, Caller { link: None, id }, call, is_retry),
+            _ => self.serve_call(now, Caller { channel: None, id }, call, is_retry),
         }
     }
 
     /// Whether apply version 2 is in force, which all calls but queries and the older admin operations need.
     #[must_use]
-    pub fn takes_calls(&self) -> bool {
+    pub fn supports_calls(&self) -> bool {
         self.shard.state().defaults().apply_version >= 2
     }
 
@@ -189,7 +196,7 @@ impl Node {
     #[must_use]
     pub fn has_writing_calls(&self) -> bool {
         let is_write =
-            |open: &Open| matches!(open.call, Call::Publish(_) | Call::Settle { .. } | Call::Transaction { .. });
+            |open: &PendingCall| matches!(open.call, Call::Publish(_) | Call::Settle { .. } | Call::Transaction { .. });
         self.calls.origin.open.values().any(|open| is_write(open) && open.attempt.is_some())
     }
 
@@ -204,7 +211,7 @@ impl Node {
 
     /// Handles the result of an attempt. Lease times in it count from the start of the attempt.
     pub(super) fn attempt_ended(&mut self, now: Now, id: u64, mut reply: CallReply) {
-        let is_enabled = self.takes_calls();
+        let is_enabled = self.supports_calls();
         let Some(open) = self.calls.origin.open.get_mut(&id) else { return self.discard(now, reply) };
         let Some((_, began_at)) = open.attempt.take() else { return };
         match &mut reply.result {
@@ -275,7 +282,7 @@ impl Node {
                 *failure = unknown(code, &format!("{INTERRUPTED} (a retry failed with {})", failure.code));
             }
             Err(failure) if open.is_read_only() && is_transient(failure) && failure.outcome == Outcome::Unknown => {
-                *failure = not_leading(None);
+                *failure = not_leader(None);
             }
             Err(_) | Ok(_) => {}
         }
@@ -319,7 +326,7 @@ impl Node {
 
     fn time_out(&mut self, now: Now, id: u64) {
         let active = self.shard.state().defaults().apply_version;
-        let needs_upgrade = !self.takes_calls() && self.leader().is_some();
+        let needs_upgrade = !self.supports_calls() && self.leader().is_some();
         let open = self.calls.origin.open.get_mut(&id).expect("a deadline is removed with its call");
         let failure = match (open.attempt, &open.call) {
             // These may take long, as a redrive does. They end with a reply or with the link, and may then be retried briefly.
@@ -330,7 +337,7 @@ impl Node {
             }
             (Some(_), _) => unknown(ErrorCode::QuorumLost, INTERRUPTED),
             (None, _) if needs_upgrade => failure(&Refusal::ApplyVersion { needed: 2, active }),
-            (None, _) => open.last_failure.take().unwrap_or_else(|| not_leading(None)),
+            (None, _) => open.last_failure.take().unwrap_or_else(|| not_leader(None)),
         };
         // The holder may have leases. Keep asking for them for another timeout, in order to release them.
         let cleanup = match &open.call {
@@ -347,7 +354,7 @@ impl Node {
             origin.deadlines.insert((deadline, id));
             origin.unsent.extend(attempt.is_none().then_some(id));
             let accepted_at = now.monotonic;
-            let open = Open {
+            let open = PendingCall {
                 call,
                 accepted_at,
                 deadline,

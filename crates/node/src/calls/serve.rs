@@ -11,25 +11,25 @@ use mortarmq_shard::{LeaseStyle, Refusal, SettleCode, SettleItem, SettleKind};
 use mortarmq_types::{ConnectionId, MonotonicTime, PathId, Position};
 use mortarmq_wire::ErrorCode;
 
-use super::frame::LinkId;
+use super::frame::ChannelId;
 use crate::admin::queries::PendingQuery;
 use crate::api::call::{Call, CallReply, CallResponse, GroupName, Receipt, Received, Settlement};
 use crate::api::config::Now;
 use crate::api::output::Output;
-use crate::api::refusal::{failure, not_leading};
+use crate::api::refusal::{failure, not_leader};
 use crate::api::reply::{Failure, Reply, Response};
 use crate::api::request::{Request, Source};
 use crate::consume::sends::Destination;
 use crate::node::Node;
-use crate::write::fold::{Single, fold};
+use crate::write::fold::{SingleSettle, fold};
 
 /// The connection on which all calls are admitted. Its responses are not ordered.
 pub(crate) const CALLS: ConnectionId = ConnectionId::MAX;
 
 /// The calls that this node is serving.
 #[derive(Debug, Default)]
-pub(super) struct Served {
-    slots: BTreeMap<u64, Serving>,
+pub(super) struct ServedCalls {
+    slots: BTreeMap<u64, ServedCall>,
     last_slot: u64,
     /// The slots of calls that can be abandoned, by [`Caller::key`].
     abandonable: BTreeMap<CallerKey, u64>,
@@ -43,13 +43,13 @@ type CallerKey = (Option<(u64, u64, u64)>, u64);
 #[derive(Clone, Copy, Debug)]
 pub(super) struct Caller {
     /// The Raft id of its node and the link; `None` for this node.
-    pub(super) link: Option<(u64, LinkId)>,
+    pub(super) channel: Option<(u64, ChannelId)>,
     /// The call's id on that node.
     pub(super) id: u64,
 }
 
 #[derive(Debug)]
-struct Serving {
+struct ServedCall {
     caller: Caller,
     arrived_at: MonotonicTime,
     kind: Kind,
@@ -72,7 +72,7 @@ enum Kind {
 
 impl Caller {
     fn key(self) -> CallerKey {
-        (self.link.map(|(from, link)| (from, link.incarnation, link.serial)), self.id)
+        (self.channel.map(|(from, channel)| (from, channel.incarnation, channel.serial)), self.id)
     }
 }
 
@@ -100,10 +100,10 @@ impl Node {
             Kind::Query => None,
             // A new leader's state may lack topics and groups that exist. A call that a leader held during its transfer would
             // lose its reply with the link, and so end with an unknown outcome.
-            _ if !self.is_ready() || self.is_transferring() => Some(not_leading(None)),
-            _ => self.refusal_to_serve().or_else(|| malformed(&call, caller.link.is_some())),
+            _ if !self.is_ready() || self.is_transferring() => Some(not_leader(None)),
+            _ => self.refusal_to_serve().or_else(|| malformed(&call, caller.channel.is_some())),
         };
-        self.calls.served.slots.insert(slot, Serving { caller, arrived_at: now.monotonic, kind });
+        self.calls.served.slots.insert(slot, ServedCall { caller, arrived_at: now.monotonic, kind });
         if let Some(failure) = refusal {
             return self.fail_served(slot, failure);
         }
@@ -128,7 +128,7 @@ impl Node {
             }
             Call::Receive(receive) => self.admit_take(now, slot, receive, is_retry),
             Call::Query(query) => self.handle_query(now, FIRST_ID + slot, query),
-            Call::Admin(operation) => self.handle_act(now, FIRST_ID + slot, operation),
+            Call::Admin(operation) => self.handle_admin(now, FIRST_ID + slot, operation),
             Call::Sync => self.await_read_index(PendingQuery::Heartbeat { connection: CALLS, slot }),
         }
     }
@@ -142,7 +142,7 @@ impl Node {
     ) -> (PathId, Vec<SettleItem>) {
         let topic = self.shard.state().topics.get(&group.topic);
         let path = topic.and_then(|topic| topic.paths.get(&group.name)).copied().unwrap_or_default();
-        let single = |(receipt, kind): (Receipt, SettleKind)| Single {
+        let single = |(receipt, kind): (Receipt, SettleKind)| SingleSettle {
             partition: receipt.partition,
             seq: receipt.seq,
             delivery_id: group.delivery_id(receipt),
@@ -157,16 +157,16 @@ impl Node {
         if matches!(self.calls.served.slots[&slot].kind, Kind::Receive { .. }) {
             return self.abandon_take(slot);
         }
-        self.handle_query_gone(now, FIRST_ID + slot);
-        self.fail_served(slot, not_leading(None));
+        self.handle_query_abandoned(now, FIRST_ID + slot);
+        self.fail_served(slot, not_leader(None));
     }
 
     /// Abandons the calls of a link that has closed. Their leases stay, because the replies may have arrived.
-    pub(super) fn abandon_link(&mut self, now: Now, link: (u64, LinkId)) {
-        let key = |id| Caller { link: Some(link), id }.key();
+    pub(super) fn abandon_channel(&mut self, now: Now, channel: (u64, ChannelId)) {
+        let key = |id| Caller { channel: Some(channel), id }.key();
         let ids: Vec<u64> =
             self.calls.served.abandonable.range(key(0)..=key(u64::MAX)).map(|((_, id), _)| *id).collect();
-        ids.into_iter().for_each(|id| self.abandon_served(now, Caller { link: Some(link), id }));
+        ids.into_iter().for_each(|id| self.abandon_served(now, Caller { channel: Some(channel), id }));
     }
 
     pub(crate) fn fail_served(&mut self, slot: u64, failure: Failure) {
@@ -184,7 +184,7 @@ impl Node {
                     .push_back((slot, CallReply { position: reply.position, is_stale: reply.is_stale, result }));
             }
             Output::Deliveries { connection, messages, .. } if let Some(slot) = slot_of(connection.get()) => {
-                if let Some(Serving { kind: Kind::Receive { received }, .. }) = served.slots.get_mut(&slot) {
+                if let Some(ServedCall { kind: Kind::Receive { received }, .. }) = served.slots.get_mut(&slot) {
                     received.messages.extend(messages);
                 }
             }
@@ -205,32 +205,32 @@ impl Node {
         let applied = self.connections.poll_call_reply().map(|(slot, reply)| (slot, served.reply_of(slot, reply)));
         let Some((slot, reply)) = applied.or_else(|| served.finished.pop_front()) else { return false };
         // An abandoned query may still be answered.
-        let Some(Serving { caller, kind, .. }) = served.slots.remove(&slot) else { return true };
+        let Some(ServedCall { caller, kind, .. }) = served.slots.remove(&slot) else { return true };
         if matches!(kind, Kind::Query | Kind::Receive { .. }) {
             served.abandonable.remove(&caller.key());
         }
-        match (caller.link, &mut self.leading) {
+        match (caller.channel, &mut self.leading) {
             (None, _) => self.attempt_ended(now, caller.id, reply),
-            (Some(link), Some(leader)) => leader.downlinks.reply(link, caller.id, &reply),
+            (Some(channel), Some(leader)) => leader.follower_channels.reply(channel, caller.id, &reply),
             (Some(_), None) => {}
         }
         true
     }
 }
 
-impl Served {
+impl ServedCalls {
     pub(super) fn is_idle(&self) -> bool {
         self.slots.is_empty() && self.abandonable.is_empty()
     }
 
     /// The number of messages that have been read for a receive.
     fn received_count(&self, slot: u64) -> usize {
-        let Some(Serving { kind: Kind::Receive { received }, .. }) = self.slots.get(&slot) else { return 0 };
+        let Some(ServedCall { kind: Kind::Receive { received }, .. }) = self.slots.get(&slot) else { return 0 };
         received.messages.len()
     }
 
     fn finish_receive(&mut self, slot: u64, position: Position) {
-        let Some(Serving { kind: Kind::Receive { received }, arrived_at, .. }) = self.slots.get_mut(&slot) else {
+        let Some(ServedCall { kind: Kind::Receive { received }, arrived_at, .. }) = self.slots.get_mut(&slot) else {
             return;
         };
         let mut messages = std::mem::take(&mut received.messages);

@@ -9,8 +9,8 @@ use crate::admin::backups::Backups;
 use crate::admin::queries::ReadIndexQueue;
 use crate::api::config::Now;
 use crate::api::output::Output;
-use crate::api::refusal::not_leading;
-use crate::calls::links::Downlinks;
+use crate::api::refusal::not_leader;
+use crate::calls::links::FollowerChannels;
 use crate::cluster::forward::streams::Streams;
 use crate::cluster::membership::MembershipChange;
 use crate::cluster::transfer::OutgoingTransfer;
@@ -44,11 +44,11 @@ pub(crate) struct LeaderState {
     /// Requests that other nodes have forwarded.
     pub(super) streams: Streams,
     /// The links on which other nodes send calls.
-    pub(crate) downlinks: Downlinks,
+    pub(crate) follower_channels: FollowerChannels,
     pub(super) membership: MembershipChange,
     pub(super) transfer: Option<OutgoingTransfer>,
     /// From this time on, a full disk, a stuck repair or a removal may start a transfer.
-    pub(super) gives_way_from: MonotonicTime,
+    pub(super) transfer_not_before: MonotonicTime,
     /// Whether the first batch of this leadership is applied. Only then does the state include all that earlier leaders committed.
     is_ready: bool,
 }
@@ -94,11 +94,11 @@ impl Node {
         if is_new_epoch || leadership.is_leader != before.is_leader {
             self.restart_forwarding(now);
         }
-        self.close_uplink(now);
+        self.close_leader_channel(now);
         self.retry_calls();
         let Leadership { leader, epoch, is_leader } = leadership;
         self.outputs.push_back(Output::Role { leader, epoch, is_leader });
-        self.tell_transfers();
+        self.respond_to_transfers();
     }
 
     fn begin_leadership(&mut self, now: Now) {
@@ -106,7 +106,7 @@ impl Node {
             !self.is_rejoining() || Mutant::RejoinVotes.is_on(),
             "P1: a node that is rebuilding from its peers cannot be the leader"
         );
-        let leader = self.leading.insert(LeaderState { gives_way_from: now.monotonic, ..LeaderState::default() });
+        let leader = self.leading.insert(LeaderState { transfer_not_before: now.monotonic, ..LeaderState::default() });
         leader.proposer.force_batch();
         if self.has_peers() {
             self.clock.begin_leadership();
@@ -115,7 +115,7 @@ impl Node {
     }
 
     /// The first batch of this leadership is applied, and with it the end of the previous leader's log.
-    pub(crate) fn settle_in(&mut self, now: Now) {
+    pub(crate) fn become_ready(&mut self, now: Now) {
         self.leader_state_mut().is_ready = true;
         self.begin_sessions(now);
         self.begin_retries();
@@ -126,8 +126,8 @@ impl Node {
     fn end_leadership(&mut self, now: Now) {
         self.end_transfer(now);
         self.end_membership_change();
-        self.clock.end_leadership(self.last_heard(), self.leader_state().proposer.undeclared_gap_ms());
-        let failure = not_leading(self.leader());
+        self.clock.end_leadership(self.last_contact(), self.leader_state().proposer.undeclared_downtime_ms());
+        let failure = not_leader(self.leader());
         self.abandon_writes(now, &failure);
         self.end_subscriptions(&failure);
         self.end_backups(&failure);

@@ -79,9 +79,9 @@ impl PeerFrame {
                 ForwardBody::Ask { requests, .. } => {
                     size_of::<ForwardMessage>() + requests.iter().map(Request::held_bytes).sum::<usize>()
                 }
-                ForwardBody::Answers { answers, .. } => {
+                ForwardBody::Answers { answers: responses, .. } => {
                     size_of::<ForwardMessage>()
-                        + answers.iter().map(|(_, replies)| size_of_val(&**replies)).sum::<usize>()
+                        + responses.iter().map(|(_, replies)| size_of_val(&**replies)).sum::<usize>()
                 }
             },
         }
@@ -108,7 +108,7 @@ impl PeerFrame {
             let (shard, message) = ForwardMessage::decode(bytes)?;
             return Ok((shard, Self::Forward(message)));
         }
-        if CallFrame::is_one(&bytes) {
+        if CallFrame::has_magic(&bytes) {
             let (shard, frame) = CallFrame::decode(bytes)?;
             return Ok((shard, Self::Calls(frame)));
         }
@@ -126,12 +126,12 @@ impl Node {
     ///
     /// # Panics
     /// As [`Node::handle_peer`].
-    pub fn handle_word(&mut self, now: Now, word: PeerFrame) {
-        match word {
+    pub fn handle_peer_frame(&mut self, now: Now, frame: PeerFrame) {
+        match frame {
             PeerFrame::Log(message) => self.handle_peer(now, message),
             PeerFrame::CatchUp(message) => self.handle_catch_up(now, *message),
             PeerFrame::Forward(message) => self.handle_forward(now, message),
-            PeerFrame::Calls(frame) => self.handle_call_frame(now, frame),
+            PeerFrame::Calls(calls) => self.handle_call_frame(now, calls),
         }
     }
 }

@@ -6,7 +6,7 @@ use mortarmq_types::{Epoch, MonotonicTime, Mutant, NodeId};
 use mortarmq_wire::ErrorCode;
 
 use crate::api::config::{Now, node_of};
-use crate::api::refusal::not_leading;
+use crate::api::refusal::not_leader;
 use crate::api::reply::Failure;
 use crate::node::{Node, TICK_MS};
 use crate::write::clock::STALL_MS;
@@ -32,7 +32,7 @@ pub struct PeerView {
     /// The node.
     pub node_id: NodeId,
     /// Whether it is a learner, which neither votes nor counts toward the quorum.
-    pub learns: bool,
+    pub is_learner: bool,
     /// Its replication state.
     pub state: PeerState,
     /// Replication lag; `None` if it needs entries that are no longer in memory.
@@ -52,7 +52,7 @@ pub struct PeerView {
 impl PeerState {
     /// The name used in the admin API and in metrics.
     #[must_use]
-    pub fn word(self) -> &'static str {
+    pub fn name(self) -> &'static str {
         self.into()
     }
 }
@@ -65,7 +65,7 @@ impl Node {
             return;
         }
         if self.is_rejoining() && !Mutant::RejoinVotes.is_on() {
-            return self.hear_while_rejoining(now, &message);
+            return self.handle_peer_while_rejoining(now, &message);
         }
         if let Some(conflict) = self.replica.conflict(&message) {
             return self.handle_conflict(conflict);
@@ -73,18 +73,18 @@ impl Node {
         // Backpressure: applied entries stay in memory until written, so drop new ones. The leader resends them.
         let is_behind = self.is_segment_writer_behind() || self.expects_too_many_copies();
         if message.has_entries() && (is_behind || self.waits_for_checkpoint(now, message.commit())) {
-            return self.say_if_stuck();
+            return self.report_if_stuck();
         }
-        self.hear_of_its_log(message.from());
+        self.clear_lost(message.from());
         let epoch = message.epoch();
         // A node that drops the leader's entries has no evidence that consumers could settle.
         if self.replica.handle_message(message) && !is_behind {
-            self.clock.heard(epoch, now.monotonic);
+            self.clock.note_contact(epoch, now.monotonic);
         }
     }
 
     /// Records the timestamps of entries received from the leader, whether or not they are committed.
-    pub(crate) fn note_stamps(&mut self, now: Now, entries: &[Entry]) {
+    pub(crate) fn note_timestamps(&mut self, now: Now, entries: &[Entry]) {
         if let Some(first) = entries.first() {
             self.clock.replaced(first.log_index);
         }
@@ -109,7 +109,7 @@ impl Node {
 
     /// Prepares for shutdown: the node campaigns only if no other node could be elected, and keeps trying to transfer leadership
     /// until it succeeds. The driver calls this once, before it disconnects its clients.
-    pub fn handle_stand_aside(&mut self, now: Now) {
+    pub fn handle_begin_shutdown(&mut self, now: Now) {
         self.turn(now);
         match self.is_leader() {
             // Requests in flight are finished first.
@@ -145,7 +145,7 @@ impl Node {
             };
             PeerView {
                 node_id: node_of(follower.id),
-                learns: follower.learns,
+                is_learner: follower.learns,
                 state,
                 lag_bytes: follower.lag_bytes,
                 lag_entries: follower.lag_entries,
@@ -181,7 +181,7 @@ impl Node {
     }
 
     /// The last time at which consumers could settle, as far as this leader knows.
-    pub(crate) fn last_heard(&self) -> MonotonicTime {
+    pub(crate) fn last_contact(&self) -> MonotonicTime {
         let heard = self.cluster.ticks.ago(self.replica.ticks_without_majority());
         self.leader_state().proposer.oldest_proposed_at().map_or(heard, |proposed| heard.min(proposed))
     }
@@ -190,7 +190,7 @@ impl Node {
     /// waited too long for one.
     pub(crate) fn refusal_to_serve(&self) -> Option<Failure> {
         if !self.is_leader() {
-            return self.divergence().or_else(|| Some(not_leading(self.cluster.leadership.leader)));
+            return self.divergence().or_else(|| Some(not_leader(self.cluster.leadership.leader)));
         }
         let text = if !self.has_majority() {
             "no quorum: too few nodes are reachable and able to accept writes; nothing was stored: retry shortly"

@@ -22,7 +22,7 @@ use crate::node::Node;
 pub(crate) struct Rejoin {
     /// The leader that was contacted, its epoch, and its last log index at that time.
     contact: Option<Contact>,
-    next_word: MonotonicTime,
+    next_report_at: MonotonicTime,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -30,7 +30,7 @@ struct Contact {
     leader: u64,
     epoch: Epoch,
     /// `None` until the leader has responded.
-    reach: Option<u64>,
+    last_log_index: Option<u64>,
 }
 
 impl Node {
@@ -46,46 +46,47 @@ impl Node {
     }
 
     /// Handles a Raft message during a rebuild: notes the leader and ignores the rest.
-    pub(crate) fn hear_while_rejoining(&mut self, now: Now, message: &PeerMessage) {
+    pub(crate) fn handle_peer_while_rejoining(&mut self, now: Now, message: &PeerMessage) {
         let is_outdated = message.is_a_leaders() && message.epoch() < self.replica.epoch();
         if is_outdated && !Mutant::LaterEpochUntold.is_on() {
             // This node raised its epoch in an election no peer saw. It cannot follow an older leader, so it sends its epoch.
-            return self.say(message.from(), Snapshot::default(), CatchUpBody::Lost);
+            return self.send_catch_up(message.from(), Snapshot::default(), CatchUpBody::Lost);
         }
         if self.is_installing() || !self.replica.follow(message) {
             return;
         }
-        let found = Contact { leader: message.from(), epoch: message.epoch(), reach: None };
+        let found = Contact { leader: message.from(), epoch: message.epoch(), last_log_index: None };
         let Some(rejoin) = &mut self.cluster.catch_up.rejoin else { return };
         if rejoin.contact.is_none_or(|known| (known.leader, known.epoch) != (found.leader, found.epoch)) {
-            *rejoin = Rejoin { contact: Some(found), next_word: now.monotonic };
+            *rejoin = Rejoin { contact: Some(found), next_report_at: now.monotonic };
         }
-        self.ask_for_all(now);
+        self.report_lost(now);
     }
 
     /// Periodically sends `Lost` to the leader, to report that this node has no data.
-    pub(crate) fn ask_for_all(&mut self, now: Now) {
+    pub(crate) fn report_lost(&mut self, now: Now) {
         let Some(rejoin) = &mut self.cluster.catch_up.rejoin else { return };
-        let Some(contact) = rejoin.contact.filter(|_| now.monotonic >= rejoin.next_word) else { return };
-        rejoin.next_word = now.monotonic.after_ms(WORD_MS);
-        self.say(contact.leader, Snapshot::default(), CatchUpBody::Lost);
+        let Some(contact) = rejoin.contact.filter(|_| now.monotonic >= rejoin.next_report_at) else { return };
+        rejoin.next_report_at = now.monotonic.after_ms(REPORT_INTERVAL_MS);
+        self.send_catch_up(contact.leader, Snapshot::default(), CatchUpBody::Lost);
     }
 
     /// Handles the leader's reply to `Lost`: its last log index when it first received `Lost` from this node.
-    pub(crate) fn hear_reach(&mut self, from: u64, reach: u64) {
+    pub(crate) fn handle_lost_reply(&mut self, from: u64, last_log_index: u64) {
         let epoch = self.replica.epoch();
         if let Some(contact) = self.cluster.catch_up.rejoin.as_mut().and_then(|rejoin| rejoin.contact.as_mut())
             && (contact.leader, contact.epoch) == (from, epoch)
         {
-            contact.reach.get_or_insert(reach);
+            contact.last_log_index.get_or_insert(last_log_index);
         }
     }
 
     /// Whether the leader's snapshot is acceptable. A rebuilding node needs one that covers all it may have acknowledged.
-    pub(crate) fn may_take(&self, snapshot: Snapshot) -> bool {
+    pub(crate) fn accepts_snapshot(&self, snapshot: Snapshot) -> bool {
         let Some(rejoin) = &self.cluster.catch_up.rejoin else { return true };
-        let reach = rejoin.contact.and_then(|contact| contact.reach);
-        reach.is_some_and(|reach| snapshot.log_index >= reach) || Mutant::RejoinTooEarly.is_on()
+        let last_log_index = rejoin.contact.and_then(|contact| contact.last_log_index);
+        last_log_index.is_some_and(|last_log_index| snapshot.log_index >= last_log_index)
+            || Mutant::RejoinTooEarly.is_on()
     }
 
     /// Ends the rebuild once the data directory records the install. The node then takes part normally.
@@ -97,4 +98,4 @@ impl Node {
     }
 }
 
-const WORD_MS: u64 = 500;
+const REPORT_INTERVAL_MS: u64 = 500;

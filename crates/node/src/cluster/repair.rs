@@ -9,7 +9,7 @@
 //!
 //! # Invariants
 //! 1. Memory is bounded: at most [`OPEN_MAX`] ranges are open, besides the one that blocks the segment writer, and at most
-//!    [`UNDER_WAY_MAX`] of them are being requested or written.
+//!    [`IN_FLIGHT_MAX`] of them are being requested or written.
 //! 2. A message is held until its record has been read again. A repair only resumes it, and is not abandoned before that.
 //!
 //! # Source
@@ -27,7 +27,7 @@ use crate::api::config::Now;
 use crate::api::output::Output;
 use crate::api::request::Unsent;
 use crate::cluster::catch_up::CatchUpWork;
-use crate::cluster::transfer::why_not;
+use crate::cluster::transfer::ineligibility;
 use crate::node::Node;
 use crate::read::index_ranges::PathPartitionId;
 
@@ -39,9 +39,9 @@ pub(crate) struct Repairs {
     reads: BTreeMap<u64, (u64, DamagedRange)>,
     repaired: u64,
     /// Held messages whose damage did not fit in `open`. Bounded by the number of entries that the groups have.
-    unplaced: BTreeSet<Held>,
+    overflow: BTreeSet<Held>,
     /// Since when only a checkpoint can unblock the segment writer.
-    hopeless_since: Option<MonotonicTime>,
+    needs_checkpoint_since: Option<MonotonicTime>,
 }
 
 /// A message that is held because its record is unreadable.
@@ -52,15 +52,15 @@ pub(crate) type Held = (PathId, Partition, Seq);
 struct Repair {
     step: Step,
     /// The data requested in this round.
-    question: RepairTarget,
+    target: RepairTarget,
     /// The peers that could not help in this round.
-    tried: BTreeMap<u64, Lack>,
+    tried: BTreeMap<u64, PeerFailure>,
     not_before: MonotonicTime,
     rounds: u32,
     /// The location of the copy that blocks the segment writer, if any.
     copy: Option<DamagedRange>,
     /// Whether no peer had that copy in the last round.
-    is_in_vain: bool,
+    is_copy_unavailable: bool,
     held: BTreeSet<Held>,
 }
 
@@ -78,8 +78,8 @@ enum RepairTarget {
 enum Step {
     /// No request is in flight.
     #[default]
-    Waits,
-    Asked {
+    Idle,
+    Requested {
         peer: u64,
         at: MonotonicTime,
     },
@@ -93,11 +93,11 @@ enum Step {
 
 /// The reason why a peer could not help.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-enum Lack {
+enum PeerFailure {
     /// It did not respond.
-    Silent,
+    NoResponse,
     /// It has not written the data yet, or has deleted it.
-    NotThere,
+    NotFound,
     /// Its data is damaged or does not match.
     Damaged,
 }
@@ -105,14 +105,14 @@ enum Lack {
 impl Repair {
     /// The range to request from peers.
     fn wanted(&self, range: DamagedRange) -> DamagedRange {
-        match self.question {
+        match self.target {
             RepairTarget::Source => range,
             RepairTarget::Copy { .. } => self.copy.unwrap_or(range),
         }
     }
 
-    fn is_lack_of_all(&self, others: usize, lack: impl Fn(Lack) -> bool) -> bool {
-        self.tried.values().filter(|found| lack(**found)).count() >= others
+    fn all_failed_with(&self, others: usize, failure: impl Fn(PeerFailure) -> bool) -> bool {
+        self.tried.values().filter(|found| failure(**found)).count() >= others
     }
 }
 
@@ -128,8 +128,10 @@ impl Repairs {
     }
 
     /// Whether the segment writer is blocked on a copy that no peer could supply.
-    pub(crate) fn waits_in_vain(&self) -> bool {
-        self.open.values().any(|repair| repair.copy.is_some() && repair.is_in_vain && repair.step == Step::Waits)
+    pub(crate) fn is_blocked_on_lost_copy(&self) -> bool {
+        self.open
+            .values()
+            .any(|repair| repair.copy.is_some() && repair.is_copy_unavailable && repair.step == Step::Idle)
     }
 
     /// Drops all open repairs after a snapshot has replaced the files. Remaining damage is detected again.
@@ -137,9 +139,9 @@ impl Repairs {
         self.open.clear();
     }
 
-    fn under_way(&self) -> usize {
-        let is_under_way = |repair: &&Repair| matches!(repair.step, Step::Asked { .. } | Step::Writing { .. });
-        self.open.values().filter(is_under_way).count()
+    fn in_flight(&self) -> usize {
+        let is_in_flight = |repair: &&Repair| matches!(repair.step, Step::Requested { .. } | Step::Writing { .. });
+        self.open.values().filter(is_in_flight).count()
     }
 }
 
@@ -152,7 +154,7 @@ impl Node {
             // Exempt from `OPEN_MAX`: otherwise the copy would lose a message that peers still have.
             self.cluster.repairs.open.entry(range).or_default();
         }
-        self.want_repair(range, None);
+        self.request_repair(range, None);
         if let Some(repair) = self.cluster.repairs.open.get_mut(&range) {
             repair.copy = copy.or(repair.copy);
         } else if copy.is_some() {
@@ -161,51 +163,51 @@ impl Node {
     }
 
     /// Registers damage; `held` is resumed after the repair. Does nothing on a node without peers.
-    pub(crate) fn want_repair(&mut self, range: DamagedRange, held: Option<Held>) {
+    pub(crate) fn request_repair(&mut self, range: DamagedRange, held: Option<Held>) {
         if !self.has_peers() {
             return;
         }
-        let has_room = self.cluster.repairs.open.len() < OPEN_MAX;
-        if !has_room && !self.cluster.repairs.open.contains_key(&range) {
-            self.cluster.repairs.unplaced.extend(held);
+        let has_capacity = self.cluster.repairs.open.len() < OPEN_MAX;
+        if !has_capacity && !self.cluster.repairs.open.contains_key(&range) {
+            self.cluster.repairs.overflow.extend(held);
             return;
         }
         let repair = self.cluster.repairs.open.entry(range).or_default();
         if repair.step == Step::Repaired {
             // The failed read predates the repair, or the range is corrupt again.
-            repair.step = Step::Waits;
+            repair.step = Step::Idle;
         }
         repair.held.extend(held);
     }
 
     /// Requests repair of a message whose index entry and record are both unreadable.
-    pub(crate) fn want_place_repaired(&mut self, (path, partition): PathPartitionId, seq: Seq) {
+    pub(crate) fn request_message_repair(&mut self, (path, partition): PathPartitionId, seq: Seq) {
         if let Some(topic) = self.shard.state().topic_read_by(path) {
-            self.want_repair(DamagedRange::Records { topic, partition, seq }, None);
+            self.request_repair(DamagedRange::Records { topic, partition, seq }, None);
         }
     }
 
     /// Advances all open repairs.
-    pub(crate) fn go_on_with_repairs(&mut self, now: Now) {
-        if (self.cluster.repairs.open.is_empty() && self.cluster.repairs.unplaced.is_empty()) || self.is_installing() {
+    pub(crate) fn advance_repairs(&mut self, now: Now) {
+        if (self.cluster.repairs.open.is_empty() && self.cluster.repairs.overflow.is_empty()) || self.is_installing() {
             return;
         }
         let all: Vec<DamagedRange> = self.cluster.repairs.open.keys().copied().collect();
-        let mut under_way = self.cluster.repairs.under_way();
+        let mut active = self.cluster.repairs.in_flight();
         for range in all {
-            self.go_on_with_repair(now, range, &mut under_way);
+            self.advance_repair(now, range, &mut active);
         }
-        let in_flight = self.cluster.repairs.under_way();
-        assert!(in_flight <= UNDER_WAY_MAX, "invariant 1: {in_flight} repairs are in flight");
-        self.give_way_if_stuck(now);
+        let in_flight = self.cluster.repairs.in_flight();
+        assert!(in_flight <= IN_FLIGHT_MAX, "invariant 1: {in_flight} repairs are in flight");
+        self.transfer_if_stuck(now);
         if self.cluster.repairs.open.len() <= OPEN_MAX / 2 {
             // Their damage was repaired with other ranges, or will be detected again now that there is capacity.
-            let unplaced = std::mem::take(&mut self.cluster.repairs.unplaced);
-            self.cluster.repairs.unplaced = self.resume_held(unplaced);
+            let overflow = std::mem::take(&mut self.cluster.repairs.overflow);
+            self.cluster.repairs.overflow = self.resume_held(overflow);
         }
     }
 
-    fn go_on_with_repair(&mut self, now: Now, range: DamagedRange, under_way: &mut usize) {
+    fn advance_repair(&mut self, now: Now, range: DamagedRange, in_flight: &mut usize) {
         let Some(repair) = self.cluster.repairs.open.get_mut(&range) else { return };
         let exists = |range: DamagedRange| self.shard.state().topics.contains_key(&range.topic());
         let is_there = exists(range) || repair.copy.is_some_and(exists);
@@ -221,39 +223,41 @@ impl Node {
                 }
                 return;
             }
-            Step::Asked { at, .. } if now.monotonic.since_ms(at) < ANSWER_MS => return,
-            Step::Asked { peer, .. } => {
-                *under_way -= 1;
-                (repair.step, _) = (Step::Waits, repair.tried.insert(peer, Lack::Silent));
+            Step::Requested { at, .. } if now.monotonic.since_ms(at) < RESPONSE_TIMEOUT_MS => return,
+            Step::Requested { peer, .. } => {
+                *in_flight -= 1;
+                (repair.step, _) = (Step::Idle, repair.tried.insert(peer, PeerFailure::NoResponse));
             }
-            Step::Waits => {}
+            Step::Idle => {}
         }
-        if now.monotonic < repair.not_before || *under_way >= UNDER_WAY_MAX {
+        if now.monotonic < repair.not_before || *in_flight >= IN_FLIGHT_MAX {
             return;
         }
-        match self.next_to_ask(range) {
+        match self.next_peer(range) {
             Some(peer) => {
-                *under_way += 1;
+                *in_flight += 1;
                 let repair = self.cluster.repairs.open.get_mut(&range).expect("looked up above");
-                repair.step = Step::Asked { peer, at: now.monotonic };
+                repair.step = Step::Requested { peer, at: now.monotonic };
                 let (file, at) = repair.wanted(range).name();
-                self.say(peer, Snapshot::default(), CatchUpBody::Ask { file, at });
+                self.send_catch_up(peer, Snapshot::default(), CatchUpBody::Ask { file, at });
             }
-            None if self.is_needless(range) => self.end_repair(range),
+            None if self.is_obsolete(range) => self.end_repair(range),
             None => self.end_round(now, range),
         }
     }
 
     /// Transfers leadership if this leader is blocked on a copy that no node has: it can neither read past it nor checkpoint, and
     /// needs another leader's checkpoint. Round-robin by node id reaches a healthy node even if two are blocked.
-    fn give_way_if_stuck(&mut self, now: Now) {
+    fn transfer_if_stuck(&mut self, now: Now) {
         let Some(leader) = &self.leading else { return };
-        if now.monotonic < leader.gives_way_from.after_ms(STUCK_LEADS_MS) || !self.cluster.repairs.waits_in_vain() {
+        if now.monotonic < leader.transfer_not_before.after_ms(STUCK_LEADER_MS)
+            || !self.cluster.repairs.is_blocked_on_lost_copy()
+        {
             return;
         }
-        let able = self.peers().into_iter().filter(|peer| why_not(peer).is_none());
+        let able = self.peers().into_iter().filter(|peer| ineligibility(peer).is_none());
         if let Some(transferee) = able.map(|peer| peer.node_id).min_by_key(|id| (*id < self.config.node_id, *id)) {
-            self.leader_state_mut().gives_way_from = now.monotonic;
+            self.leader_state_mut().transfer_not_before = now.monotonic;
             self.start_transfer(now, Some(transferee));
         }
     }
@@ -262,20 +266,20 @@ impl Node {
     /// The quorum may need the node, so it holds back only briefly unless the leader commits without it.
     pub(crate) fn waits_for_checkpoint(&mut self, now: Now, commit: u64) -> bool {
         let repairs = &mut self.cluster.repairs;
-        let is_hopeless =
-            |repair: &Repair| repair.copy.is_some() && repair.is_in_vain && repair.rounds >= HOPELESS_ROUNDS;
-        if !repairs.open.values().any(is_hopeless) || Mutant::StuckUntold.is_on() {
-            repairs.hopeless_since = None;
+        let needs_checkpoint =
+            |repair: &Repair| repair.copy.is_some() && repair.is_copy_unavailable && repair.rounds >= FAILED_ROUNDS_MAX;
+        if !repairs.open.values().any(needs_checkpoint) || Mutant::StuckUntold.is_on() {
+            repairs.needs_checkpoint_since = None;
             return false;
         }
         // Two such nodes must not hold back in step.
         let period_ms = HOLD_BACK_EVERY_MS + u64::from(self.config.node_id.get() % 16) * HOLD_BACK_MS;
-        let since = *repairs.hopeless_since.get_or_insert(now.monotonic);
+        let since = *repairs.needs_checkpoint_since.get_or_insert(now.monotonic);
         commit > self.replica.last_log_index() || now.monotonic.since_ms(since) % period_ms < HOLD_BACK_MS
     }
 
     /// The next peer to try: the leader first, then the others.
-    fn next_to_ask(&self, range: DamagedRange) -> Option<u64> {
+    fn next_peer(&self, range: DamagedRange) -> Option<u64> {
         let tried = &self.cluster.repairs.open.get(&range)?.tried;
         let (me, leader) = (self.replica.id(), self.replica.leader());
         let others = self.replica.members().ids();
@@ -283,7 +287,7 @@ impl Node {
     }
 
     /// Whether retention has removed the record and nothing waits for it. Peers delete it too, so the repair would never end.
-    fn is_needless(&self, range: DamagedRange) -> bool {
+    fn is_obsolete(&self, range: DamagedRange) -> bool {
         let DamagedRange::Records { topic, partition, seq } = range else { return false };
         let state = self.shard.state();
         let is_settled = |(path, partition, seq): &Held| {
@@ -292,7 +296,7 @@ impl Node {
         let found = state.topics.get(&topic).and_then(|topic| topic.partitions.get(partition.index()));
         found.is_some_and(|found| seq < found.kept.first_seq)
             && self.cluster.repairs.open.get(&range).is_some_and(|repair| {
-                let is_gone = repair.tried.values().all(|lack| *lack == Lack::NotThere);
+                let is_gone = repair.tried.values().all(|failure| *failure == PeerFailure::NotFound);
                 is_gone && repair.copy.is_none() && repair.held.iter().all(is_settled)
             })
     }
@@ -302,19 +306,19 @@ impl Node {
     fn end_round(&mut self, now: Now, range: DamagedRange) {
         let others = self.replica.members().ids().count() - 1;
         let Some(repair) = self.cluster.repairs.open.get_mut(&range) else { return };
-        if repair.question == RepairTarget::Source && repair.copy.is_some() {
-            let is_source_lost = repair.is_lack_of_all(others, |lack| lack == Lack::Damaged);
-            repair.question = RepairTarget::Copy { is_source_lost };
+        if repair.target == RepairTarget::Source && repair.copy.is_some() {
+            let is_source_lost = repair.all_failed_with(others, |failure| failure == PeerFailure::Damaged);
+            repair.target = RepairTarget::Copy { is_source_lost };
             return repair.tried.clear();
         }
-        let is_hopeless = repair.question == RepairTarget::Copy { is_source_lost: true }
-            && repair.is_lack_of_all(others, |lack| lack != Lack::Silent);
-        if is_hopeless && repair.copy.take().is_some() {
+        let needs_checkpoint = repair.target == RepairTarget::Copy { is_source_lost: true }
+            && repair.all_failed_with(others, |failure| failure != PeerFailure::NoResponse);
+        if needs_checkpoint && repair.copy.take().is_some() {
             self.outputs.push_back(Output::CatchUp { work: CatchUpWork::GiveUp { range } });
         }
-        (repair.question, repair.is_in_vain) = (RepairTarget::Source, repair.copy.is_some());
+        (repair.target, repair.is_copy_unavailable) = (RepairTarget::Source, repair.copy.is_some());
         repair.tried.clear();
-        repair.not_before = now.monotonic.after_ms(PAUSE_MS << repair.rounds.min(PAUSES_DOUBLE));
+        repair.not_before = now.monotonic.after_ms(BACKOFF_MS << repair.rounds.min(BACKOFF_DOUBLINGS));
         repair.rounds = repair.rounds.saturating_add(1);
     }
 
@@ -353,43 +357,43 @@ impl Node {
     }
 
     /// Handles a repair message. Returns any other catch-up message to the caller.
-    pub(crate) fn hear_of_damage(&mut self, now: Now, from: u64, word: CatchUpBody) -> Option<CatchUpBody> {
-        let lack = match word {
+    pub(crate) fn handle_repair_message(&mut self, now: Now, from: u64, body: CatchUpBody) -> Option<CatchUpBody> {
+        let failure = match body {
             CatchUpBody::Ask { file, at } => {
                 DamagedRange::of_name(&file, at).into_iter().for_each(|range| self.read_for_peer(from, range));
                 return None;
             }
             CatchUpBody::Intact { file, at, data } => {
-                if let Some((range, repair)) = self.asked(from, &file, at) {
+                if let Some((range, repair)) = self.pending_repair(from, &file, at) {
                     repair.step = Step::Writing { peer: from };
-                    let work = match repair.question {
+                    let work = match repair.target {
                         RepairTarget::Source => CatchUpWork::Repair { range, data },
-                        RepairTarget::Copy { .. } => CatchUpWork::TakeCopy { source: range, data },
+                        RepairTarget::Copy { .. } => CatchUpWork::AppendCopy { source: range, data },
                     };
                     self.outputs.push_back(Output::CatchUp { work });
                 }
                 return None;
             }
             CatchUpBody::None { ref file, at, is_damaged } => {
-                (file.clone(), at, if is_damaged { Lack::Damaged } else { Lack::NotThere })
+                (file.clone(), at, if is_damaged { PeerFailure::Damaged } else { PeerFailure::NotFound })
             }
             other => return Some(other),
         };
-        let (file, at, lack) = lack;
-        if let Some((_, repair)) = self.asked(from, &file, at) {
-            repair.tried.insert(from, lack);
-            repair.step = Step::Waits;
-            self.go_on_with_repairs(now);
+        let (file, at, failure) = failure;
+        if let Some((_, repair)) = self.pending_repair(from, &file, at) {
+            repair.tried.insert(from, failure);
+            repair.step = Step::Idle;
+            self.advance_repairs(now);
         }
         None
     }
 
     /// The repair that is waiting for this range from peer `from`, if any.
-    fn asked(&mut self, from: u64, file: &str, at: u64) -> Option<(DamagedRange, &mut Repair)> {
+    fn pending_repair(&mut self, from: u64, file: &str, at: u64) -> Option<(DamagedRange, &mut Repair)> {
         let wanted = DamagedRange::of_name(file, at)?;
         let mut open = self.cluster.repairs.open.iter_mut().map(|(range, repair)| (*range, repair));
         open.find(|(range, repair)| {
-            matches!(repair.step, Step::Asked { peer, .. } if peer == from) && repair.wanted(*range) == wanted
+            matches!(repair.step, Step::Requested { peer, .. } if peer == from) && repair.wanted(*range) == wanted
         })
     }
 
@@ -400,8 +404,8 @@ impl Node {
         let Step::Writing { peer } = repair.step else { return };
         match outcome {
             RepairOutcome::Refused { .. } => {
-                repair.tried.insert(peer, Lack::Damaged);
-                repair.step = Step::Waits;
+                repair.tried.insert(peer, PeerFailure::Damaged);
+                repair.step = Step::Idle;
             }
             RepairOutcome::Repaired { .. } | RepairOutcome::Intact => {
                 repair.step = Step::Repaired;
@@ -409,38 +413,38 @@ impl Node {
                 self.wake_topic(range.topic());
             }
         }
-        self.go_on_with_repairs(now);
+        self.advance_repairs(now);
     }
 
     /// Handles the segment writer's result for a copy from a peer. If the source is still damaged, the scrub will find it.
-    pub(crate) fn copy_taken(&mut self, now: Now, source: DamagedRange, outcome: &RepairOutcome) {
+    pub(crate) fn copy_appended(&mut self, now: Now, source: DamagedRange, outcome: &RepairOutcome) {
         let Some(repair) = self.cluster.repairs.open.get_mut(&source) else { return };
         let Step::Writing { peer } = repair.step else { return };
-        repair.step = Step::Waits;
+        repair.step = Step::Idle;
         match outcome {
-            RepairOutcome::Refused { .. } => _ = repair.tried.insert(peer, Lack::Damaged),
+            RepairOutcome::Refused { .. } => _ = repair.tried.insert(peer, PeerFailure::Damaged),
             RepairOutcome::Repaired { .. } | RepairOutcome::Intact => {
-                (repair.copy, repair.question) = (None, RepairTarget::Source);
+                (repair.copy, repair.target) = (None, RepairTarget::Source);
                 repair.tried.clear();
                 self.cluster.repairs.open.retain(|of, repair| *of != source || !repair.held.is_empty());
             }
         }
-        self.go_on_with_repairs(now);
+        self.advance_repairs(now);
     }
 }
 
 /// Maximum damaged ranges tracked at once. Damage beyond that is detected again later.
 const OPEN_MAX: usize = 1024;
 /// Maximum ranges being requested or written at once; a record can be 16 MiB.
-const UNDER_WAY_MAX: usize = 4;
+const IN_FLIGHT_MAX: usize = 4;
 /// Timeout for a peer's response.
-const ANSWER_MS: u64 = 2000;
+const RESPONSE_TIMEOUT_MS: u64 = 2000;
 /// Initial backoff after a round in which no peer could help. It doubles each time, up to 256 s.
-const PAUSE_MS: u64 = 2000;
-const PAUSES_DOUBLE: u32 = 7;
+const BACKOFF_MS: u64 = 2000;
+const BACKOFF_DOUBLINGS: u32 = 7;
 /// Time a blocked leader waits before a transfer. If the next is blocked too, requests that need no read are served meanwhile.
-const STUCK_LEADS_MS: u64 = 5000;
+const STUCK_LEADER_MS: u64 = 5000;
 /// After this many rounds in vain, about 6 s, a blocked follower seeks a checkpoint.
-const HOPELESS_ROUNDS: u32 = 3;
+const FAILED_ROUNDS_MAX: u32 = 3;
 const HOLD_BACK_MS: u64 = 300;
 const HOLD_BACK_EVERY_MS: u64 = 5000;

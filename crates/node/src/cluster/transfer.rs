@@ -9,7 +9,7 @@ use mortarmq_types::{MonotonicTime, NodeId};
 use mortarmq_wire::ErrorCode;
 
 use crate::api::config::Now;
-use crate::api::refusal::not_leading;
+use crate::api::refusal::not_leader;
 use crate::api::reply::{Failure, QueryResponse};
 use crate::cluster::forward::is_streams;
 use crate::cluster::forward::message::forwardable;
@@ -40,7 +40,7 @@ pub(super) struct OutgoingTransfer {
     to: Option<NodeId>,
     since: MonotonicTime,
     /// Whether the Raft transfer has been started.
-    is_asked: bool,
+    is_started: bool,
 }
 
 impl Transfers {
@@ -62,7 +62,7 @@ impl Node {
             return self.reply(query, Err(failure));
         }
         if self.cluster.leadership.leader == Some(to) {
-            return self.tell_leader(query);
+            return self.reply_with_leader(query);
         }
         self.cluster.transfers.waiting.push(Waiting { query, to, since: now.monotonic });
         self.start_transfer(now, Some(to));
@@ -73,7 +73,7 @@ impl Node {
         let Some(leader) = self.leading.as_mut().filter(|_| !self.replica.is_only_voter()) else { return };
         // A node that is stopping transfers to any node, which overrides an earlier choice.
         if leader.transfer.is_none() || to.is_none() {
-            leader.transfer = Some(OutgoingTransfer { to, since: now.monotonic, is_asked: false });
+            leader.transfer = Some(OutgoingTransfer { to, since: now.monotonic, is_started: false });
         }
     }
 
@@ -83,23 +83,23 @@ impl Node {
     }
 
     /// A leader whose disk is nearly full transfers leadership to a node that has free space.
-    pub(crate) fn give_way_for_room(&mut self, now: Now) {
+    pub(crate) fn transfer_if_disk_low(&mut self, now: Now) {
         let Some(leader) = &mut self.leading else { return };
-        let may = self.tasks.is_disk_low() && now.monotonic >= leader.gives_way_from;
+        let may = self.tasks.is_disk_low() && now.monotonic >= leader.transfer_not_before;
         if may && self.replica.has_transferee_with_room(NO_MAJORITY_TICKS) && self.replica.transfer(None).is_ok() {
-            leader.gives_way_from = now.monotonic.after_ms(GIVE_WAY_AGAIN_MS);
+            leader.transfer_not_before = now.monotonic.after_ms(TRANSFER_RETRY_MS);
         }
     }
 
     /// Starts the Raft transfer once requests in flight have drained or `DRAIN_MS` has passed. Returns whether it did.
     pub(crate) fn poll_transfer(&mut self, now: Now) -> bool {
         let Some(leader) = &mut self.leading else { return false };
-        let Some(giving) = leader.transfer.filter(|giving| !giving.is_asked) else { return false };
+        let Some(giving) = leader.transfer.filter(|giving| !giving.is_started) else { return false };
         let is_drained = leader.proposer.batch().is_empty() && !leader.proposer.has_proposed();
         if !is_drained && now.monotonic.since_ms(giving.since) < DRAIN_MS {
             return false;
         }
-        leader.transfer = Some(OutgoingTransfer { is_asked: true, ..giving });
+        leader.transfer = Some(OutgoingTransfer { is_started: true, ..giving });
         if giving.to.is_none() {
             self.replica.stand_aside();
         } else {
@@ -110,7 +110,7 @@ impl Node {
     }
 
     /// Forwards a parked request to the next leader when leadership ends. Returns the request if it cannot be forwarded.
-    pub(crate) fn keep_for_transferee(&mut self, now: Now, parked: Parked) -> Option<Parked> {
+    pub(crate) fn forward_to_transferee(&mut self, now: Now, parked: Parked) -> Option<Parked> {
         let Parked { connection, slot, ref request, .. } = parked;
         if !self.cluster.transfers.awaits_transferee(now.monotonic) || is_streams(connection) {
             return Some(parked);
@@ -126,7 +126,7 @@ impl Node {
     /// Ends the outgoing transfer when leadership ends.
     pub(crate) fn end_transfer(&mut self, now: Now) {
         match self.leader_state_mut().transfer.take() {
-            Some(OutgoingTransfer { is_asked: true, .. }) => {
+            Some(OutgoingTransfer { is_started: true, .. }) => {
                 self.cluster.transfers.transferee_awaited_until = Some(now.monotonic.after_ms(AWAIT_TRANSFEREE_MS));
             }
             // This stopping node lost leadership before the transfer started, and must not be re-elected.
@@ -143,17 +143,17 @@ impl Node {
     }
 
     /// Responds to waiting operators after the leader has changed or become known.
-    pub(crate) fn tell_transfers(&mut self) {
+    pub(crate) fn respond_to_transfers(&mut self) {
         let Some(leader) = self.cluster.leadership.leader else { return };
         self.cluster.transfers.transferee_awaited_until = None;
         for waiting in std::mem::take(&mut self.cluster.transfers.waiting) {
             match leader {
-                leader if leader == waiting.to => self.tell_leader(waiting.query),
+                leader if leader == waiting.to => self.reply_with_leader(waiting.query),
                 // The transfer has not happened yet.
                 leader if leader == self.config.node_id => self.cluster.transfers.waiting.push(waiting),
                 leader => {
                     let text = format!("node {leader} was elected instead of node {}", waiting.to);
-                    self.reply(waiting.query, Err(not_handed_over(&text)));
+                    self.reply(waiting.query, Err(transfer_failed(&text)));
                 }
             }
         }
@@ -163,8 +163,8 @@ impl Node {
     pub(crate) fn tick_transfers(&mut self, now: Now) {
         self.poll_transfer(now);
         let is_over = |giving: &OutgoingTransfer| {
-            let is_given_up = giving.is_asked && giving.to.is_some() && !self.replica.is_transferring();
-            is_given_up || now.monotonic.since_ms(giving.since) >= GIVE_MS
+            let is_given_up = giving.is_started && giving.to.is_some() && !self.replica.is_transferring();
+            is_given_up || now.monotonic.since_ms(giving.since) >= TRANSFER_TIMEOUT_MS
         };
         if self.leading.as_ref().and_then(|leader| leader.transfer.as_ref()).is_some_and(is_over) {
             // No node took over, so serve the parked requests here.
@@ -176,39 +176,39 @@ impl Node {
             if is_kept {
                 let text =
                     format!("node {} did not become the leader in time; this node is still the leader", waiting.to);
-                self.reply(waiting.query, Err(not_handed_over(&text)));
-            } else if now.monotonic.since_ms(waiting.since) >= GIVE_UP_MS {
-                let text = format!("this node knows of no leader after {GIVE_UP_MS} ms");
-                self.reply(waiting.query, Err(not_handed_over(&text)));
+                self.reply(waiting.query, Err(transfer_failed(&text)));
+            } else if now.monotonic.since_ms(waiting.since) >= REQUEST_TIMEOUT_MS {
+                let text = format!("this node knows of no leader after {REQUEST_TIMEOUT_MS} ms");
+                self.reply(waiting.query, Err(transfer_failed(&text)));
             } else {
                 self.cluster.transfers.waiting.push(waiting);
             }
         }
     }
 
-    fn tell_leader(&mut self, query: u64) {
+    fn reply_with_leader(&mut self, query: u64) {
         let view = self.leader_view();
         self.reply(query, Ok(QueryResponse::Leader(view)));
     }
 
     /// Checks that `to` could become the leader.
     fn check_transferee(&self, to: NodeId) -> Result<(), Failure> {
-        self.member(to, ErrorCode::MalformedPayload)?;
+        self.raft_id_of(to, ErrorCode::MalformedPayload)?;
         if self.cluster.leadership.leader == Some(to) {
             return Ok(());
         }
         if !self.is_leader() {
-            return Err(not_leading(self.cluster.leadership.leader));
+            return Err(not_leader(self.cluster.leadership.leader));
         }
         let view = self.peers().into_iter().find(|view| view.node_id == to);
-        view.and_then(|view| why_not(&view)).map_or(Ok(()), |text| Err(not_handed_over(&text)))
+        view.and_then(|view| ineligibility(&view)).map_or(Ok(()), |text| Err(transfer_failed(&text)))
     }
 }
 
 /// The reason why a follower cannot become the leader now, if any.
-pub(crate) fn why_not(view: &PeerView) -> Option<String> {
+pub(crate) fn ineligibility(view: &PeerView) -> Option<String> {
     let node = view.node_id;
-    if view.learns {
+    if view.is_learner {
         return Some(format!("node {node} is still joining and cannot be the leader yet"));
     }
     match view.state {
@@ -228,25 +228,25 @@ pub(crate) fn why_not(view: &PeerView) -> Option<String> {
 }
 
 /// The error for a transfer that did not happen; nothing else has changed.
-fn not_handed_over(why: &str) -> Failure {
+fn transfer_failed(why: &str) -> Failure {
     Failure::new(ErrorCode::MutationFenced, format!("leadership was not transferred: {why}"))
 }
 
 /// Time for a batch in flight to be applied, unless the disk or the peers are slow.
 const DRAIN_MS: u64 = 100;
 /// Timeout of the whole transfer. The replica aborts its part after 500 ms.
-const GIVE_MS: u64 = DRAIN_MS + 600;
+const TRANSFER_TIMEOUT_MS: u64 = DRAIN_MS + 600;
 /// A transferee announces itself immediately; otherwise an election finishes in about this time.
 const AWAIT_TRANSFEREE_MS: u64 = 1000;
 /// Longer than any election takes.
-const GIVE_UP_MS: u64 = 3000;
+const REQUEST_TIMEOUT_MS: u64 = 3000;
 
 /// A transfer request may be lost. It blocks proposals for 500 ms, so acks get twice that time before the next attempt.
-const GIVE_WAY_AGAIN_MS: u64 = 1500;
+const TRANSFER_RETRY_MS: u64 = 1500;
 
 #[cfg(test)]
 mod tests {
-    use super::why_not;
+    use super::ineligibility;
     use crate::cluster::peers::{PeerState, PeerView};
     use mortarmq_types::NodeId;
 
@@ -254,21 +254,21 @@ mod tests {
     fn a_node_that_cannot_lead_is_told_with_its_reason() {
         let view = |state, silent_ms| PeerView {
             node_id: NodeId::new(2),
-            learns: false,
+            is_learner: false,
             state,
             lag_bytes: Some(65 << 20),
             lag_entries: 7,
             silent_ms,
         };
-        assert_eq!(why_not(&view(PeerState::Current, Some(0))), None);
-        for (state, silent_ms, said) in [
+        assert_eq!(ineligibility(&view(PeerState::Current, Some(0))), None);
+        for (state, silent_ms, expected) in [
             (PeerState::Silent, Some(450), "last responded 450 ms ago"),
             (PeerState::Silent, None, "has not responded"),
             (PeerState::Lagging, Some(0), "is 65 MiB behind"),
             (PeerState::CatchUpRequired, Some(0), "from a snapshot"),
         ] {
-            let text = why_not(&view(state, silent_ms)).expect(said);
-            assert!(text.starts_with("node 2 ") && text.contains(said), "{text}");
+            let text = ineligibility(&view(state, silent_ms)).expect(expected);
+            assert!(text.starts_with("node 2 ") && text.contains(expected), "{text}");
         }
     }
 }

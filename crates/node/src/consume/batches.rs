@@ -22,7 +22,7 @@ pub(super) fn complete(
     stored: &Stored,
     held: &mut Vec<HeldBack>,
 ) -> Slot {
-    let opened = match unread.place().is_letter {
+    let opened = match unread.location().in_dlq {
         true => unwrapped(&stored.record),
         false => open_record(&stored.record).map_err(|error| error.to_string()),
     };
@@ -60,7 +60,7 @@ pub(super) fn fill(batch: &mut Batch, reads: &mut Reads, is_shared: bool) -> Vec
     let mut held = Vec::new();
     for slot in &mut batch.messages {
         let Slot::Missing(unread) = slot else { continue };
-        if unread.place().is_letter {
+        if unread.location().in_dlq {
             continue;
         }
         if let Some(stored) = reads.take_ahead((batch.path, batch.partition), unread.lease.seq, is_shared) {
@@ -81,7 +81,7 @@ pub(super) fn reads_ahead(batch: &Batch, first: Seq, path: Option<&Path>, bytes:
     bytes > 0
         && sizes.sum::<u64>() <= bytes / 4
         && position.is_some_and(|position| position.above(first) <= AHEAD_RECORDS)
-        && reads.has_room_ahead((batch.path, batch.partition))
+        && reads.can_read_ahead((batch.path, batch.partition))
 }
 
 /// Drops messages whose leases ended while they were queued; they are redelivered under new leases. The leases of

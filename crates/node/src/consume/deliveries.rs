@@ -32,7 +32,7 @@ impl Node {
         }
         let pull = match deliver.grant {
             Grant::Pull { node_incarnation, pull_id, .. } if node_incarnation == self.config.node_incarnation => {
-                self.dispatch().pulls.of_number(pull_id)
+                self.dispatch().pulls.by_deliver_id(pull_id)
             }
             Grant::Take(_) => return self.dispatch_mut().takes.keep_granted(deliver),
             Grant::Push { .. } | Grant::Pull { .. } => None,
@@ -41,14 +41,14 @@ impl Node {
         let connected =
             || self.dispatch().sessions.get((deliver.path, deliver.member)).and_then(|session| session.connection);
         let Some(destination) = pull.map(|(_, destination)| destination).or_else(connected) else { return };
-        if self.connections.is_turned_out(destination.0) {
+        if self.connections.is_evicted(destination.0) {
             let unsent = |lease: &Leased| Unsent {
                 partition: deliver.partition,
                 seq: lease.seq,
                 delivery_id: lease.delivery_id,
             };
             let unsent: Vec<Unsent> = deliver.leases.iter().map(unsent).collect();
-            return self.give_back(deliver.path, &unsent);
+            return self.release_unsent(deliver.path, &unsent);
         }
         let pull = pull.map(|(id, _)| id);
         if let Some(id) = pull {
@@ -116,7 +116,7 @@ impl Node {
         }
         let live = self.connections.subscriptions(connection);
         live.iter().for_each(|(_, (path, _))| self.wake_path(*path));
-        for destination in self.consumers.sends.waiting_of(connection) {
+        for destination in self.consumers.sends.queued_destinations(connection) {
             if !Mutant::LeaveKeepsQueue.is_on() || live.iter().any(|(subscription, _)| *subscription == destination.1) {
                 self.advance(destination);
             }
@@ -125,19 +125,19 @@ impl Node {
 
     /// Reports that a connection is being evicted for reading too slowly. It gets no more leases, and its unsent
     /// messages are released to other members immediately, because a resumed session would be just as slow.
-    pub fn handle_turned_out(&mut self, now: Now, connection: ConnectionId) {
+    pub fn handle_evicted(&mut self, now: Now, connection: ConnectionId) {
         self.turn(now);
-        let Some(refused) = self.connections.turn_out(connection) else { return };
+        let Some(refused) = self.connections.evict(connection) else { return };
         for (path, unsent) in refused {
-            self.give_back(path, &unsent);
+            self.release_unsent(path, &unsent);
         }
         for batch in self.consumers.sends.drop_connection(connection) {
-            self.give_back(batch.path, &batch.unsent());
+            self.release_unsent(batch.path, &batch.unsent());
         }
     }
 
     /// Reports messages that a closing connection did not accept. The driver then reports why it closes, through
-    /// [`Node::handle_turned_out`] or [`Node::handle_disconnected`].
+    /// [`Node::handle_evicted`] or [`Node::handle_disconnected`].
     pub fn handle_refused(&mut self, now: Now, connection: ConnectionId, subscription: u16, messages: &[Delivery]) {
         self.turn(now);
         let Some((path, _)) = self.connections.member(connection, subscription) else { return };
@@ -147,8 +147,8 @@ impl Node {
             delivery_id: message.delivery_id,
         };
         let unsent: Vec<Unsent> = messages.iter().map(unsent).collect();
-        if self.connections.is_turned_out(connection) {
-            return self.give_back(path, &unsent);
+        if self.connections.is_evicted(connection) {
+            return self.release_unsent(path, &unsent);
         }
         self.connections.keep_refused(connection, path, unsent);
     }
@@ -156,7 +156,7 @@ impl Node {
     /// Called when a connection's responses are sent: unblocks the subscriptions that waited for their SUB response.
     pub(crate) fn open_gates(&mut self, connection: ConnectionId) {
         for (destination, slot) in self.consumers.sends.gates_of(connection) {
-            if self.connections.is_answered(connection, slot) {
+            if self.connections.has_responded(connection, slot) {
                 self.consumers.sends.open_gate(destination);
                 self.advance(destination);
             }
@@ -203,21 +203,21 @@ impl Node {
             of_path = is_there.then_some(batch.path);
             for slot in &mut batch.messages {
                 let Slot::Missing(unread) = slot else { continue };
-                let (seq, place) = (unread.lease.seq, unread.place());
-                let Some(wanted) = wanted.filter(|wanted| wanted.first.is_letter == place.is_letter) else { continue };
-                if let Ok(at) = found.binary_search_by_key(&place.seq, |stored| stored.seq) {
+                let (seq, location) = (unread.lease.seq, unread.location());
+                let Some(wanted) = wanted.filter(|wanted| wanted.first.in_dlq == location.in_dlq) else { continue };
+                if let Ok(at) = found.binary_search_by_key(&location.seq, |stored| stored.seq) {
                     if is_shared {
-                        found[at] = found[at].clone().alone();
+                        found[at] = found[at].clone().detached();
                     }
                     *slot = complete(unread, batch.topic, batch.partition, &found[at], &mut held);
-                } else if wanted.first == place && found.front().is_none_or(|first| first.seq >= wanted.to) {
+                } else if wanted.first == location && found.front().is_none_or(|first| first.seq >= wanted.to) {
                     // Requested but not returned: the record is corrupt. It is not served (P11), and the message is held.
                     held.push(unread.held_in(batch.partition, reason.clone()));
-                    damaged.push((place, (batch.path, batch.partition, seq)));
+                    damaged.push((location, (batch.path, batch.partition, seq)));
                     *slot = Slot::Unreadable(seq);
                 }
             }
-            if let Some(wanted) = wanted.filter(|wanted| !wanted.first.is_letter) {
+            if let Some(wanted) = wanted.filter(|wanted| !wanted.first.in_dlq) {
                 let ahead = found.split_off(found.partition_point(|stored| stored.seq < wanted.to));
                 if is_there && !ahead.is_empty() {
                     self.reads.keep_ahead((batch.path, batch.partition), ahead);
@@ -226,20 +226,23 @@ impl Node {
         }
         if let Some(path) = of_path {
             self.hold(path, held);
-            self.want_records_repaired(&damaged);
+            self.request_record_repairs(&damaged);
         }
         self.advance(destination);
     }
 
     /// Requests repair of unreadable records, in a path's topic or in its dead-letter topic.
-    fn want_records_repaired(&mut self, damaged: &[(RecordLocation, Held)]) {
-        for (place, held) in damaged {
+    fn request_record_repairs(&mut self, damaged: &[(RecordLocation, Held)]) {
+        for (location, held) in damaged {
             let (path, partition, _) = held;
             let state = self.shard.state();
             let own = state.paths.get(path).map(|path| path.topic);
-            let topic = own.and_then(|topic| if place.is_letter { state.dead_letters_of(topic) } else { Some(topic) });
+            let topic = own.and_then(|topic| if location.in_dlq { state.dead_letters_of(topic) } else { Some(topic) });
             if let Some(topic) = topic {
-                self.want_repair(DamagedRange::Records { topic, partition: *partition, seq: place.seq }, Some(*held));
+                self.request_repair(
+                    DamagedRange::Records { topic, partition: *partition, seq: location.seq },
+                    Some(*held),
+                );
             }
         }
     }
@@ -260,9 +263,9 @@ impl Node {
                     held.push((batch.path, fill(batch, &mut self.reads, is_shared(path))));
                     if let Some(Missing { first, to }) = batch.missing() {
                         let bytes = self.config.read_ahead_bytes;
-                        let reads_ahead = !first.is_letter && reads_ahead(batch, first.seq, path, bytes, &self.reads);
+                        let reads_ahead = !first.in_dlq && reads_ahead(batch, first.seq, path, bytes, &self.reads);
                         let partition = batch.partition;
-                        let topic = match first.is_letter {
+                        let topic = match first.in_dlq {
                             // If the topic was deleted, there is nothing to read and no recipient.
                             true => self.shard.state().dead_letters_of(batch.topic).unwrap_or_default(),
                             false => batch.topic,
@@ -301,12 +304,12 @@ impl Node {
                 }
             }
         }
-        self.consumers.sends.tidy(destination);
+        self.consumers.sends.remove_if_empty(destination);
         for (path, held) in held {
             self.hold(path, held);
         }
         for (path, unsent) in held_back {
-            self.give_back(path, &unsent);
+            self.release_unsent(path, &unsent);
         }
         if let Some(job) = read {
             self.read_front(destination, job);
@@ -329,7 +332,7 @@ impl Node {
     }
 
     /// Forgets members and paths that were deleted with their topic. Until then they are treated like any missing path.
-    pub(crate) fn forget_gone(&mut self, gone: Vec<Gone>) {
+    pub(crate) fn forget_deleted(&mut self, gone: Vec<Gone>) {
         for one in gone {
             match one {
                 Gone::Member(path, member) => self.forget_member((path, member)),
@@ -347,7 +350,7 @@ impl Node {
         }
         self.leader_state_mut().feeds.forget(path);
         self.end_takes_of(path);
-        self.dispatch_mut().attention.remove(&path);
+        self.dispatch_mut().woken.remove(&path);
         for key in self.dispatch().sessions.of_path(path) {
             self.forget_member(key);
         }

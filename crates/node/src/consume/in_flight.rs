@@ -34,7 +34,7 @@ impl Node {
         let dispatch = self.dispatch_mut();
         let Some(found) = dispatch.in_flight.get_mut(&path) else { return };
         found.is_woken |=
-            dispatch.takes.has_promised(path) || (dispatch.pulls.has_proposed(path) && !Mutant::PullWakeupLost.is_on());
+            dispatch.takes.has_reserved(path) || (dispatch.pulls.has_proposed(path) && !Mutant::PullWakeupLost.is_on());
     }
 
     /// The log is applied up to `log_index`. Wakes the paths whose commands were based on outdated information.
@@ -43,7 +43,7 @@ impl Node {
         let applied: Vec<_> =
             leader.dispatch.in_flight.extract_if(.., |_, found| found.log_index <= log_index).collect();
         for (path, found) in applied {
-            if !self.dispatch().attention.contains(&path)
+            if !self.dispatch().woken.contains(&path)
                 && (found.is_woken || self.lagging_partitions(path) > found.lagging)
             {
                 self.wake_path(path);
@@ -53,7 +53,7 @@ impl Node {
 
     /// Whether another check of a path is already on its way, so that its last one is not final.
     pub(super) fn will_check_again(&self, path: PathId) -> bool {
-        self.dispatch().attention.contains(&path)
+        self.dispatch().woken.contains(&path)
             || self.dispatch().in_flight.get(&path).is_some_and(|found| found.is_woken)
             || self.reads.is_reading_index(path)
     }

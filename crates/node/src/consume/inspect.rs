@@ -38,6 +38,6 @@ impl Node {
 
     /// The group of each parked receive, and its partition or [`Partition::ANY`].
     pub fn waiting_receives(&self) -> impl Iterator<Item = (PathId, Partition)> {
-        self.leading.iter().flat_map(|leader| leader.dispatch.takes.lines())
+        self.leading.iter().flat_map(|leader| leader.dispatch.takes.queues())
     }
 }

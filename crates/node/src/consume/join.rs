@@ -20,18 +20,18 @@ impl Node {
         let GroupOptions { settings, start, resume } = match options::group(&subscribe.options, subscribe.is_exclusive)
         {
             Ok(read) => read,
-            Err(failure) => return self.answer(connection, slot, Err(failure)),
+            Err(failure) => return self.respond(connection, slot, Err(failure)),
         };
         if let Some(failure) = self.refusal_for_version().filter(|_| subscribe.is_exclusive) {
-            return self.answer(connection, slot, Err(failure));
+            return self.respond(connection, slot, Err(failure));
         }
         if let Some(resume) = resume {
             return self.add_resume(now, connection, slot, subscribe, resume);
         }
-        let names_none = matches!(&subscribe.start, StartPolicy::At(places) if places.is_empty());
+        let names_none = matches!(&subscribe.start, StartPolicy::At(positions) if positions.is_empty());
         if start.is_none() && names_none {
             let text = "start_policy 2 requires sequences: add \"start\": {\"PARTITION\": SEQUENCE} to the options";
-            return self.answer(connection, slot, Err(Failure::new(ErrorCode::InvalidTopic, text)));
+            return self.respond(connection, slot, Err(Failure::new(ErrorCode::InvalidTopic, text)));
         }
         let join = JoinGroup {
             topic: subscribe.topic,
@@ -67,8 +67,9 @@ impl Node {
         let found = self.shard.state().paths.get(&path).filter(|found| found.members.contains_key(&member));
         let assignment = found.and_then(|found| found.assignment.as_ref());
         let epochs = assignment.map_or((0, 0), |found| (found.membership_epoch, found.assignment_epoch));
-        let answer = Response::Subscribed { subscription: wanted.subscription, member, secret: wanted.secret, epochs };
-        let Some(settings) = found.map(|found| found.settings.clone()) else { return Ok(answer) };
+        let response =
+            Response::Subscribed { subscription: wanted.subscription, member, secret: wanted.secret, epochs };
+        let Some(settings) = found.map(|found| found.settings.clone()) else { return Ok(response) };
         if wanted.resumed.is_some() {
             self.end_subscription((path, member));
         }
@@ -84,10 +85,10 @@ impl Node {
             self.consumers.sends.close_gate(destination, slot);
             self.notify_again((path, member), destination);
             if let Some(held) = wanted.resumed.as_ref().filter(|_| !Mutant::ResumeSendsNothing.is_on()) {
-                self.send_again((path, member), destination, held);
+                self.resend_leases((path, member), destination, held);
             }
         }
-        Ok(answer)
+        Ok(response)
     }
 
     /// Opens a session for a member whose join has no waiter any more, so that the member expires instead of staying forever.

@@ -44,9 +44,9 @@ pub(crate) struct Dispatch {
     pulls: Pulls,
     takes: Takes,
     /// Paths that may have something to deliver.
-    attention: BTreeSet<PathId>,
+    woken: BTreeSet<PathId>,
     /// Paths that had nothing to deliver while batches were still in flight. They are checked again when one is applied.
-    looked_early: BTreeSet<PathId>,
+    checked_early: BTreeSet<PathId>,
     in_flight: BTreeMap<PathId, InFlight>,
     /// The path that the next batch serves first, because the last one had no capacity for it.
     first_path: PathId,
@@ -73,8 +73,8 @@ impl Consumers {
 
 impl Dispatch {
     /// Extends every session by a time in which no heartbeat could be received.
-    pub(crate) const fn excuse(&mut self, stalled_ms: u64) {
-        self.sessions.excuse(stalled_ms);
+    pub(crate) const fn extend_sessions(&mut self, stalled_ms: u64) {
+        self.sessions.extend_all(stalled_ms);
     }
 
     /// When the next session expires.
@@ -94,7 +94,7 @@ impl Dispatch {
 
     /// A batch was applied: paths that were checked before its messages existed are checked again.
     pub(crate) fn batch_applied(&mut self) {
-        self.attention.append(&mut self.looked_early);
+        self.woken.append(&mut self.checked_early);
         self.takes.batch_applied();
     }
 
@@ -130,21 +130,21 @@ impl Node {
     pub fn handle_no_more_requests(&mut self, now: Now, connection: ConnectionId) {
         self.turn(now);
         if let Some(leader) = &mut self.leading {
-            leader.dispatch.pulls.wait_no_longer(connection, now.monotonic);
+            leader.dispatch.pulls.end_waits(connection, now.monotonic);
         }
     }
 
     /// Marks a path as one that may have something to deliver. Only a leader delivers, so others ignore this.
     pub(crate) fn wake_path(&mut self, path: PathId) {
         if let Some(leader) = &mut self.leading {
-            leader.dispatch.attention.insert(path);
+            leader.dispatch.woken.insert(path);
         }
     }
 
     /// As [`Self::wake_path`], for every path of a topic.
     pub(crate) fn wake_topic(&mut self, topic: TopicIncarnation) {
         if let (Some(leader), Some(topic)) = (&mut self.leading, self.shard.state().topics.get(&topic)) {
-            leader.dispatch.attention.extend(topic.paths.values());
+            leader.dispatch.woken.extend(topic.paths.values());
         }
     }
 

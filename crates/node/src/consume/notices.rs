@@ -41,12 +41,12 @@ impl Node {
         let assignment = self.shard.state().paths.get(&path).and_then(|path| path.assignment.as_ref());
         let owner = assignment.and_then(|assignment| assignment.find(member, ownership_epoch));
         match (kind, owner.map(|(_, owner)| owner.ends_at.is_some())) {
-            (NoticeKind::Assign, Some(false)) => self.answer(connection, slot, Ok(Response::Heartbeat)),
+            (NoticeKind::Assign, Some(false)) => self.respond(connection, slot, Ok(Response::Heartbeat)),
             (NoticeKind::Revoke, Some(true)) => {
                 let command = Command::EndRevocation(EndRevocation { path, member, ownership_epoch });
                 self.add_command(&command, WaiterKind::Connection { connection, slot });
             }
-            _ => self.answer(connection, slot, Err(failure(&Refusal::StaleNotice))),
+            _ => self.respond(connection, slot, Err(failure(&Refusal::StaleNotice))),
         }
     }
 }

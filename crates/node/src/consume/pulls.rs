@@ -37,28 +37,28 @@ pub(crate) struct Pull {
     pub(crate) min_bytes: u64,
     pub(crate) deadline: MonotonicTime,
     /// The messages sent to it so far.
-    pub(crate) got_messages: u32,
+    pub(crate) sent_messages: u32,
     /// The bytes leased to it so far.
-    pub(crate) got_bytes: u64,
+    pub(crate) leased_bytes: u64,
     /// The id of its in-flight `Deliver`. The pull does not expire before that is applied.
     pub(crate) proposed: Option<u64>,
     /// The number of its batches in the send queue.
     pub(crate) unsent: u32,
     /// Whether a completed check of its path found nothing more for it. An empty response is based on a check, not only on a timeout.
-    pub(crate) looked: bool,
+    pub(crate) is_checked: bool,
     /// Whether it waits for a read index, which an empty response needs because no command produces it.
-    pub(crate) confirms: bool,
+    pub(crate) awaits_read_index: bool,
 }
 
 /// How long an expired pull or receive may still wait for messages that exist, when the disk is slow.
-pub(super) const LOOK_WITHIN_MS: u64 = 1000;
+pub(super) const CHECK_GRACE_MS: u64 = 1000;
 
 impl Pull {
     /// Whether the pull has reached its minimum or one of its limits.
     pub(crate) fn is_filled(&self) -> bool {
-        let enough = self.got_messages > 0 && self.got_bytes >= self.min_bytes;
-        let full = self.max_bytes != 0 && self.got_bytes >= self.max_bytes;
-        self.got_messages >= self.max_messages || enough || full
+        let enough = self.sent_messages > 0 && self.leased_bytes >= self.min_bytes;
+        let full = self.max_bytes != 0 && self.leased_bytes >= self.max_bytes;
+        self.sent_messages >= self.max_messages || enough || full
     }
 
     /// Whether it has no `Deliver` in flight and no messages waiting to be sent.
@@ -68,7 +68,7 @@ impl Pull {
 
     /// When its wait ends. An empty pull waits longer while its path is being checked.
     fn ends_at(&self) -> MonotonicTime {
-        if self.looked || self.got_messages > 0 { self.deadline } else { self.deadline.after_ms(LOOK_WITHIN_MS) }
+        if self.is_checked || self.sent_messages > 0 { self.deadline } else { self.deadline.after_ms(CHECK_GRACE_MS) }
     }
 }
 
@@ -115,7 +115,7 @@ impl Pulls {
     }
 
     /// The id and the destination of the pull that the `Deliver` with this id serves.
-    pub(crate) fn of_number(&self, number: u64) -> Option<(u64, Destination)> {
+    pub(crate) fn by_deliver_id(&self, number: u64) -> Option<(u64, Destination)> {
         let id = *self.proposed.get(&number)?;
         self.waiting.get(&id).map(|pull| (id, (pull.connection, pull.subscription)))
     }
@@ -124,7 +124,7 @@ impl Pulls {
     pub(crate) fn note_leased(&mut self, id: u64, deliver: &DeliverEffect) {
         if let Some(pull) = self.waiting.get_mut(&id) {
             pull.unsent += 1;
-            pull.got_bytes += deliver.leases.iter().map(|lease| u64::from(lease.size_bytes)).sum::<u64>();
+            pull.leased_bytes += deliver.leases.iter().map(|lease| u64::from(lease.size_bytes)).sum::<u64>();
         }
     }
 
@@ -139,7 +139,7 @@ impl Pulls {
     }
 
     /// Ends the wait of a connection's pulls. They still get the messages that are available when their path is checked.
-    pub(crate) fn wait_no_longer(&mut self, connection: ConnectionId, now: MonotonicTime) {
+    pub(crate) fn end_waits(&mut self, connection: ConnectionId, now: MonotonicTime) {
         for pull in self.waiting.values_mut().filter(|pull| pull.connection == connection) {
             pull.deadline = pull.deadline.min(now);
         }
@@ -151,31 +151,31 @@ impl Pulls {
     }
 
     /// Marks all pulls of a path as checked.
-    pub(crate) fn looked_at(&mut self, path: PathId) {
+    pub(crate) fn mark_checked(&mut self, path: PathId) {
         for pull in self.waiting.values_mut().filter(|pull| pull.path == path) {
-            pull.looked = true;
+            pull.is_checked = true;
         }
     }
 
     /// Records that messages may be available to a pull, so that only a `Deliver` completes its check.
     pub(crate) fn await_check(&mut self, id: u64) {
-        self.waiting.entry(id).and_modify(|pull| pull.looked = false);
+        self.waiting.entry(id).and_modify(|pull| pull.is_checked = false);
     }
 
     /// Records whether a pull waits for a read index.
-    pub(crate) fn confirms(&mut self, id: u64, confirms: bool) {
+    pub(crate) fn set_awaits_read_index(&mut self, id: u64, awaits_read_index: bool) {
         if let Some(pull) = self.waiting.get_mut(&id) {
-            pull.confirms = confirms;
+            pull.awaits_read_index = awaits_read_index;
         }
     }
 
     /// The idle pulls whose wait is over and that have no read index in flight.
     pub(crate) fn expired(&self, now: MonotonicTime) -> Vec<u64> {
-        self.matching(|pull| pull.is_idle() && !pull.confirms && pull.ends_at() <= now)
+        self.matching(|pull| pull.is_idle() && !pull.awaits_read_index && pull.ends_at() <= now)
     }
 
     pub(crate) fn next_deadline(&self) -> Option<MonotonicTime> {
-        self.iter().filter(|pull| pull.is_idle() && !pull.confirms).map(Pull::ends_at).min()
+        self.iter().filter(|pull| pull.is_idle() && !pull.awaits_read_index).map(Pull::ends_at).min()
     }
 
     pub(crate) fn len(&self) -> usize {
@@ -191,9 +191,9 @@ impl Node {
             return;
         };
         pull.unsent -= 1;
-        pull.got_messages += u32::try_from(count).expect("at most STEPS_MAX messages");
-        if pull.got_messages == 0 && pull.unsent == 0 {
-            pull.got_bytes = 0;
+        pull.sent_messages += u32::try_from(count).expect("at most STEPS_MAX messages");
+        if pull.sent_messages == 0 && pull.unsent == 0 {
+            pull.leased_bytes = 0;
         }
         if pull.is_idle() {
             // Checks of the path have skipped the pull while its messages were queued.
@@ -208,7 +208,7 @@ impl Node {
         self.dispatch_mut().pulls.applied(pull_id);
         let Some(pull) = self.dispatch().pulls.get(pull_id) else { return };
         if let Outcome::Delivered { too_large: Some(size_bytes), .. } = outcome
-            && pull.got_messages == 0
+            && pull.sent_messages == 0
         {
             let (connection, subscription) = (pull.connection, pull.subscription);
             let text = format!(
@@ -233,9 +233,9 @@ impl Node {
         };
         // A `Deliver` can miss stored messages: it may have lacked their index entries, or run out of steps.
         let may_find_more = self.will_check_again(id)
-            && self.shard.state().paths.get(&id).is_some_and(|path| self.may_lease(id, path) > 0);
+            && self.shard.state().paths.get(&id).is_some_and(|path| self.leasable(id, path) > 0);
         let pull = self.dispatch_mut().pulls.waiting.get_mut(&pull_id).expect("looked up above");
-        pull.looked = !may_find_more;
+        pull.is_checked = !may_find_more;
         if pull.is_filled() || pull.ends_at() <= now {
             self.finish_pull(pull_id);
         }
@@ -243,7 +243,7 @@ impl Node {
 
     pub(crate) fn finish_pull(&mut self, pull_id: u64) {
         let Some(pull) = self.dispatch_mut().pulls.remove(pull_id) else { return };
-        let count = u16::try_from(pull.got_messages).expect("max_messages has 16 bits");
+        let count = u16::try_from(pull.sent_messages).expect("max_messages has 16 bits");
         self.end_pull(pull.connection, pull.subscription, Ok(count));
     }
 
@@ -252,9 +252,9 @@ impl Node {
     pub(crate) fn expire_pulls(&mut self, now: Now) {
         let Some(leader) = &self.leading else { return };
         for id in leader.dispatch.pulls.expired(now.monotonic) {
-            let is_empty = self.dispatch().pulls.get(id).is_some_and(|pull| pull.got_messages == 0);
+            let is_empty = self.dispatch().pulls.get(id).is_some_and(|pull| pull.sent_messages == 0);
             if is_empty && self.has_peers() {
-                self.dispatch_mut().pulls.confirms(id, true);
+                self.dispatch_mut().pulls.set_awaits_read_index(id, true);
                 self.await_read_index(PendingQuery::EmptyPull { pull_id: id });
             } else {
                 self.finish_pull(id);
@@ -264,7 +264,7 @@ impl Node {
 
     /// The read index of an empty pull is confirmed. If a `Deliver` was proposed for it meanwhile, that one ends it.
     pub(crate) fn empty_pull_confirmed(&mut self, pull_id: u64) {
-        self.dispatch_mut().pulls.confirms(pull_id, false);
+        self.dispatch_mut().pulls.set_awaits_read_index(pull_id, false);
         let now = self.clock.last_turn();
         if self.dispatch().pulls.get(pull_id).is_some_and(|pull| pull.is_idle() && pull.ends_at() <= now) {
             self.finish_pull(pull_id);

@@ -19,15 +19,15 @@ impl Node {
     pub fn handle_unsent(&mut self, now: Now, connection: ConnectionId, subscription: u16, unsent: Vec<Unsent>) {
         self.turn(now);
         let Some((path, _)) = self.connections.member(connection, subscription) else { return };
-        self.give_back(path, &unsent);
+        self.release_unsent(path, &unsent);
     }
 
-    pub(crate) fn give_back(&mut self, path: PathId, unsent: &[Unsent]) {
-        self.settle_by_itself(path, unsent.iter().map(|lease| (*lease, SettleKind::Release)));
+    pub(crate) fn release_unsent(&mut self, path: PathId, unsent: &[Unsent]) {
+        self.add_broker_settles(path, unsent.iter().map(|lease| (*lease, SettleKind::Release)));
     }
 
     /// Adds settles that the broker itself issues for deliveries of a path.
-    pub(crate) fn settle_by_itself(&mut self, path: PathId, said: impl Iterator<Item = (Unsent, SettleKind)>) {
+    pub(crate) fn add_broker_settles(&mut self, path: PathId, settles: impl Iterator<Item = (Unsent, SettleKind)>) {
         let item = |(lease, kind): (Unsent, SettleKind)| SettleItem {
             partition: lease.partition,
             first_seq: lease.seq,
@@ -39,9 +39,9 @@ impl Node {
             // The next leader does not learn of these settles, so the leases run until they expire.
             return;
         }
-        let mut said = said.map(item).peekable();
-        while said.peek().is_some() {
-            let items = said.by_ref().take(ITEMS_MAX).collect();
+        let mut settles = settles.map(item).peekable();
+        while settles.peek().is_some() {
+            let items = settles.by_ref().take(ITEMS_MAX).collect();
             self.add_command(&Command::Settle(Settle { path, items }), WaiterKind::Nobody);
         }
     }
@@ -59,7 +59,7 @@ impl Node {
         if !leave {
             if !self.dispatch_mut().sessions.renew(key, now.monotonic) {
                 if Mutant::HeartbeatUnconfirmed.is_on() {
-                    return self.answer(connection, slot, Ok(Response::Heartbeat));
+                    return self.respond(connection, slot, Ok(Response::Heartbeat));
                 }
                 // A stalled leader may have been deposed, and the session ended elsewhere. A read index rules that out.
                 return self.await_read_index(PendingQuery::Heartbeat { connection, slot });
@@ -70,7 +70,7 @@ impl Node {
             return self.add_command(&command, WaiterKind::Connection { connection, slot });
         }
         if Mutant::LeaveKeepsQueue.is_on() {
-            self.consumers.sends.take_for_fresh((connection, subscription));
+            self.consumers.sends.mark_fresh((connection, subscription));
         } else {
             // Drop its queued messages: its leases are released, and the subscription id may soon belong to another member.
             self.end_subscription(key);
@@ -93,7 +93,7 @@ impl Node {
     ) -> Option<(PathId, MemberId)> {
         let found = self.connections.member(connection, subscription);
         if found.is_none() {
-            self.answer(connection, slot, Err(unknown_member(subscription)));
+            self.respond(connection, slot, Err(unknown_member(subscription)));
         }
         found
     }
@@ -125,7 +125,7 @@ impl Node {
         session.set_messages(messages, of_group);
         session.set_bytes(old_bytes.saturating_add(bytes).min(WINDOW_MAX_BYTES), bytes_of_group);
         session.credit_epoch += 1;
-        dispatch.attention.insert(path);
+        dispatch.woken.insert(path);
         Ok(Response::Credit(CreditGranted {
             window_messages: u16::try_from(session.window_messages).expect("bounded above"),
             window_bytes: u32::try_from(session.window_bytes).expect("bounded above"),
@@ -135,8 +135,8 @@ impl Node {
         }))
     }
 
-    pub(crate) fn admit_pull(&mut self, now: Now, connection: ConnectionId, wanted: &PullWanted) {
-        let subscription = wanted.subscription;
+    pub(crate) fn admit_pull(&mut self, now: Now, connection: ConnectionId, limits: &PullLimits) {
+        let subscription = limits.subscription;
         if !self.connections.is_open(connection) {
             return;
         }
@@ -152,16 +152,16 @@ impl Node {
             subscription,
             path,
             member,
-            max_messages: u32::from(wanted.max_messages),
-            max_bytes: u64::from(wanted.max_bytes),
-            min_bytes: u64::from(wanted.min_bytes),
-            deadline: now.monotonic.after_ms(u64::from(wanted.wait_ms)),
-            got_messages: 0,
-            got_bytes: 0,
+            max_messages: u32::from(limits.max_messages),
+            max_bytes: u64::from(limits.max_bytes),
+            min_bytes: u64::from(limits.min_bytes),
+            deadline: now.monotonic.after_ms(u64::from(limits.wait_ms)),
+            sent_messages: 0,
+            leased_bytes: 0,
             proposed: None,
             unsent: 0,
-            looked: false,
-            confirms: false,
+            is_checked: false,
+            awaits_read_index: false,
         };
         let leader = self.leading.as_mut().expect("a node that is not the leader has already rejected the pull");
         match leader.dispatch.pulls.park(pull, &mut self.consumers.last_pull_id) {
@@ -182,7 +182,7 @@ fn unknown_member(subscription: u16) -> Failure {
 }
 
 /// The limits of a pull request.
-pub(crate) struct PullWanted {
+pub(crate) struct PullLimits {
     pub(crate) subscription: u16,
     pub(crate) max_messages: u16,
     pub(crate) max_bytes: u32,

@@ -67,7 +67,7 @@ impl Node {
     ///
     /// # Source
     /// Wire rule 6; failure rule 7: a lease is released if it is not written within half of the time it had left at the resume.
-    pub(crate) fn send_again(&mut self, key: SessionKey, destination: Destination, held: &BTreeSet<DeliveryId>) {
+    pub(crate) fn resend_leases(&mut self, key: SessionKey, destination: Destination, held: &BTreeSet<DeliveryId>) {
         let (id, member) = key;
         let state = self.shard.state();
         let (now, begun) = (state.now(), self.clock.monotonic(state.time));

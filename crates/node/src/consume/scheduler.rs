@@ -26,7 +26,7 @@ struct Receiver {
     grant: Grant,
     max_messages: u32,
     /// The approximate number of messages that it can take once the open batch is applied.
-    room: u64,
+    capacity: u64,
     waiter: WaiterKind,
 }
 
@@ -36,10 +36,10 @@ impl Node {
         let Some(LeaderState { proposer, dispatch, .. }) = &mut self.leading else { return };
         for topic in proposer.batch().published().keys() {
             if let Some(topic) = self.shard.state().topics.get(topic) {
-                dispatch.attention.extend(topic.paths.values());
+                dispatch.woken.extend(topic.paths.values());
             }
         }
-        dispatch.attention.extend(proposer.batch().settled().keys());
+        dispatch.woken.extend(proposer.batch().settled().keys());
     }
 
     /// Adds a `Deliver` for every receiver of a path that may have something to deliver.
@@ -50,7 +50,7 @@ impl Node {
             return;
         }
         let dispatch = self.dispatch_mut();
-        let mut paths = std::mem::take(&mut dispatch.attention);
+        let mut paths = std::mem::take(&mut dispatch.woken);
         let mut paths = paths.split_off(&dispatch.first_path).into_iter().chain(paths).peekable();
         let mut total = 0;
         while let Some(id) = paths.next_if(|_| total < DELIVERS_MAX && !self.batch().is_full()) {
@@ -63,25 +63,25 @@ impl Node {
         }
         // The remaining paths go first next time, so that busy ones cannot starve them.
         self.dispatch_mut().first_path = paths.peek().copied().unwrap_or_default();
-        self.dispatch_mut().attention.extend(paths);
+        self.dispatch_mut().woken.extend(paths);
     }
 
     /// Adds at most `most` `Deliver` commands for one path, and returns how many. Leftover messages are scheduled
     /// later: every `Deliver` that makes progress wakes its path when it is applied.
     fn add_path(&mut self, id: PathId, most: usize) -> usize {
-        self.dispatch_mut().pulls.looked_at(id);
+        self.dispatch_mut().pulls.mark_checked(id);
         let Some(path) = self.shard.state().paths.get(&id) else { return 0 };
         let published = if self.batch().published().contains_key(&path.topic) { self.batch().publishes() } else { 0 };
         if published > 0 && path.members.is_empty() {
             // Nobody can receive the messages, so there is no need to count them.
             return 0;
         }
-        let waiting = self.may_lease(id, path) + published;
+        let waiting = self.leasable(id, path) + published;
         if waiting == 0 {
             // Receives are woken by the append itself.
             let is_early = self.leader_state().proposer.has_proposed() && !path.members.is_empty();
             if is_early && !Mutant::LookedEarlyForgotten.is_on() {
-                self.dispatch_mut().looked_early.insert(id);
+                self.dispatch_mut().checked_early.insert(id);
             }
             self.forget_caught_up(id);
             return 0;
@@ -116,10 +116,10 @@ impl Node {
                 break;
             }
             let max_messages = receiver.max_messages.min(u32::try_from(share).expect("clamped above"));
-            let room = usize::try_from(receiver.room.min(u64::from(max_messages))).expect("at most STEPS_MAX");
+            let capacity = usize::try_from(receiver.capacity.min(u64::from(max_messages))).expect("at most STEPS_MAX");
             // The members of a shared group lease from the same partitions, so each needs the entries after the others' messages.
             let own = owned.as_ref().map(|owned| &owned[&receiver.member]);
-            planned = if own.is_some() { room } else { planned + room };
+            planned = if own.is_some() { capacity } else { planned + capacity };
             let is_own = |number| own.is_none_or(|own| own.binary_search(&number).is_ok());
             let ranges = self.ranges_among(id, turn, planned + RANGE_MARGIN, most - added, is_own);
             added += self.add_deliver(id, &receiver, max_messages, ranges);
@@ -135,7 +135,7 @@ impl Node {
         let mut owned: BTreeMap<MemberId, Vec<usize>> = BTreeMap::new();
         for (number, (partition, found)) in path.partitions_of(&self.shard.state().topics[&path.topic]).enumerate() {
             if let Some(owner) = assignment.receiver(number)
-                && (may_all_gain || self.may_lease_in(id, path, partition, found) > 0)
+                && (may_all_gain || self.leasable_in(id, path, partition, found) > 0)
             {
                 owned.entry(owner).or_default().push(number);
             }
@@ -175,9 +175,9 @@ impl Node {
 
     /// Whether a consumer with credit waits for stored messages, or for messages that an ack in the open batch unblocks. With
     /// many candidate paths this is assumed, not checked.
-    pub(crate) fn is_anyone_waiting(&self) -> bool {
-        let (attention, settled) = (&self.dispatch().attention, self.batch().settled());
-        attention.len() + settled.len() > PATHS_LOOKED_AT
+    pub(crate) fn has_waiting_consumer(&self) -> bool {
+        let (attention, settled) = (&self.dispatch().woken, self.batch().settled());
+        attention.len() + settled.len() > PATHS_CHECKED_MAX
             || attention.iter().chain(settled.keys()).any(|id| self.is_awaited(*id))
     }
 
@@ -185,21 +185,20 @@ impl Node {
     /// pull counts, even if no message is available.
     fn is_awaited(&self, id: PathId) -> bool {
         let Some(path) = self.shard.state().paths.get(&id) else { return false };
-        if path.members.len() > MEMBERS_LOOKED_AT {
+        if path.members.len() > MEMBERS_CHECKED_MAX {
             return true;
         }
-        !self.dispatch().pulls.of_path(id).is_empty()
-            || (self.may_lease(id, path) > 0 && !self.receivers(id).is_empty())
+        !self.dispatch().pulls.of_path(id).is_empty() || (self.leasable(id, path) > 0 && !self.receivers(id).is_empty())
     }
 
     /// Estimates how many messages the path can lease once the open batch is applied, excluding that batch's publishes.
-    pub(super) fn may_lease(&self, id: PathId, path: &Path) -> u64 {
+    pub(super) fn leasable(&self, id: PathId, path: &Path) -> u64 {
         let topic = &self.shard.state().topics[&path.topic];
-        path.partitions_of(topic).map(|(partition, found)| self.may_lease_in(id, path, partition, found)).sum()
+        path.partitions_of(topic).map(|(partition, found)| self.leasable_in(id, path, partition, found)).sum()
     }
 
-    /// As [`Self::may_lease`], for one partition.
-    pub(super) fn may_lease_in(
+    /// As [`Self::leasable`], for one partition.
+    pub(super) fn leasable_in(
         &self,
         id: PathId,
         path: &Path,
@@ -224,7 +223,7 @@ impl Node {
         }
         if has_settles {
             // A settle may unblock later messages of its key, or free capacity under the limit.
-            waiting += partition.passed_over().saturating_sub(still(partition)) + u64::from(!may_offer);
+            waiting += partition.passed_over().saturating_sub(blocked_count(partition)) + u64::from(!may_offer);
         }
         waiting
     }
@@ -238,16 +237,16 @@ impl Node {
             if self.connections.is_congested(pull.connection) {
                 continue;
             }
-            let max_messages = (pull.max_messages - pull.got_messages).min(STEPS_MAX);
+            let max_messages = (pull.max_messages - pull.sent_messages).min(STEPS_MAX);
             receivers.push(Receiver {
                 member: pull.member,
                 grant: Grant::Pull {
                     node_incarnation: self.config.node_incarnation,
                     pull_id,
-                    max_bytes: pull.max_bytes.saturating_sub(pull.got_bytes).max(u64::from(pull.max_bytes != 0)),
+                    max_bytes: pull.max_bytes.saturating_sub(pull.leased_bytes).max(u64::from(pull.max_bytes != 0)),
                 },
                 max_messages,
-                room: u64::from(max_messages),
+                capacity: u64::from(max_messages),
                 waiter: WaiterKind::Pull { pull_id },
             });
         }
@@ -263,7 +262,7 @@ impl Node {
                     member,
                     grant: Grant::Push { window_messages, window_bytes },
                     max_messages: window_messages.min(STEPS_MAX),
-                    room: u64::from(window_messages.saturating_sub(held.held_messages)) + freed,
+                    capacity: u64::from(window_messages.saturating_sub(held.held_messages)) + freed,
                     waiter: WaiterKind::Nobody,
                 });
             }
@@ -273,12 +272,12 @@ impl Node {
 }
 
 /// The number of messages that settling other messages cannot unblock.
-fn still(partition: &PathPartition) -> u64 {
+fn blocked_count(partition: &PathPartition) -> u64 {
     partition.in_flight() + partition.scheduled() + partition.unreadable()
 }
 
 /// Before a batch lingers, a path with more members than this is assumed to have a waiting consumer, without checking.
-const MEMBERS_LOOKED_AT: usize = 64;
+const MEMBERS_CHECKED_MAX: usize = 64;
 
 /// Before a batch lingers, at most this many paths are checked for waiting consumers.
-const PATHS_LOOKED_AT: usize = 16;
+const PATHS_CHECKED_MAX: usize = 16;

@@ -73,7 +73,7 @@ pub(crate) struct Unread {
 /// The location of a record within a partition: in the topic itself, or in its dead-letter topic.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct RecordLocation {
-    pub(crate) is_letter: bool,
+    pub(crate) in_dlq: bool,
     pub(crate) seq: Seq,
 }
 
@@ -86,9 +86,9 @@ pub(crate) struct Missing {
 
 impl Unread {
     /// The location of its record. A redriven message is read from its dead letter.
-    pub(crate) fn place(&self) -> RecordLocation {
+    pub(crate) fn location(&self) -> RecordLocation {
         let source = self.lease.source;
-        RecordLocation { is_letter: source.is_some(), seq: source.unwrap_or(self.lease.seq) }
+        RecordLocation { in_dlq: source.is_some(), seq: source.unwrap_or(self.lease.seq) }
     }
 
     /// Describes this delivery as held because its record cannot be read.
@@ -113,13 +113,13 @@ impl Batch {
     /// The first run of consecutive records that are missing.
     pub(crate) fn missing(&self) -> Option<Missing> {
         let mut missing = self.messages.iter().filter_map(|slot| match slot {
-            Slot::Missing(unread) => Some(unread.place()),
+            Slot::Missing(unread) => Some(unread.location()),
             Slot::Ready(_) | Slot::Unreadable(_) => None,
         });
         let first = missing.next()?;
         let mut to = first.seq.next();
-        for place in missing {
-            if place != (RecordLocation { seq: to, ..first }) {
+        for location in missing {
+            if location != (RecordLocation { seq: to, ..first }) {
                 break;
             }
             to = to.next();
@@ -152,7 +152,7 @@ impl Sends {
     }
 
     /// For [`Mutant::LeaveKeepsQueue`](mortarmq_types::Mutant::LeaveKeepsQueue): marks a leaving member's queue as not delayed.
-    pub(crate) fn take_for_fresh(&mut self, destination: Destination) {
+    pub(crate) fn mark_fresh(&mut self, destination: Destination) {
         for pending in self.queues.get_mut(&destination).into_iter().flatten() {
             if let Pending::Messages(batch) = pending {
                 batch.has_waited = false;
@@ -161,12 +161,12 @@ impl Sends {
     }
 
     /// The subscriptions of a connection that have a queue, including those that have ended.
-    pub(crate) fn waiting_of(&self, connection: ConnectionId) -> Vec<Destination> {
+    pub(crate) fn queued_destinations(&self, connection: ConnectionId) -> Vec<Destination> {
         self.queues.range((connection, 0)..=(connection, u16::MAX)).map(|(destination, _)| *destination).collect()
     }
 
     /// Forgets a queue that is empty.
-    pub(crate) fn tidy(&mut self, destination: Destination) {
+    pub(crate) fn remove_if_empty(&mut self, destination: Destination) {
         if self.queues.get(&destination).is_some_and(VecDeque::is_empty) {
             self.queues.remove(&destination);
         }

@@ -19,15 +19,15 @@ pub(crate) type SessionKey = (PathId, MemberId);
 /// All sessions.
 ///
 /// # Invariants
-/// 1. `silent` holds each session once, under its deadline, unless its end is proposed.
-/// 2. Deadlines are stored as monotonic time minus the total downtime (`excused_ms`), so extending all sessions after a
+/// 1. `by_deadline` holds each session once, under its deadline, unless its end is proposed.
+/// 2. Deadlines are stored as monotonic time minus the total downtime (`extended_ms`), so extending all sessions after a
 ///    stall takes constant time.
 #[derive(Debug, Default)]
 pub(crate) struct Sessions {
     all: BTreeMap<SessionKey, Session>,
-    silent: BTreeSet<(MonotonicTime, SessionKey)>,
+    by_deadline: BTreeSet<(MonotonicTime, SessionKey)>,
     /// The total time during which no heartbeat could be received.
-    excused_ms: u64,
+    extended_ms: u64,
 }
 
 /// One session.
@@ -53,16 +53,16 @@ pub(crate) struct Session {
 
 impl Sessions {
     pub(crate) fn open(&mut self, key: SessionKey, session: Session) {
-        let session = Session { deadline: self.filed(session.deadline), ..session };
+        let session = Session { deadline: self.to_stored_time(session.deadline), ..session };
         if let Some(old) = self.all.insert(key, session) {
-            self.silent.remove(&(old.deadline, key));
+            self.by_deadline.remove(&(old.deadline, key));
         }
-        self.silent.insert((session.deadline, key));
+        self.by_deadline.insert((session.deadline, key));
     }
 
     pub(crate) fn close(&mut self, key: SessionKey) {
         if let Some(session) = self.all.remove(&key) {
-            self.silent.remove(&(session.deadline, key));
+            self.by_deadline.remove(&(session.deadline, key));
         }
     }
 
@@ -93,14 +93,14 @@ impl Sessions {
 
     /// Restarts a session's timeout. Returns `true` if it is too late, because the session's end is already proposed.
     pub(crate) fn renew(&mut self, key: SessionKey, now: MonotonicTime) -> bool {
-        let now = self.filed(now);
+        let now = self.to_stored_time(now);
         let Some(session) = self.all.get_mut(&key) else { return false };
         if session.ending {
             return true;
         }
-        self.silent.remove(&(session.deadline, key));
+        self.by_deadline.remove(&(session.deadline, key));
         session.deadline = now.after_ms(session.session_ms);
-        self.silent.insert((session.deadline, key));
+        self.by_deadline.insert((session.deadline, key));
         false
     }
 
@@ -116,35 +116,35 @@ impl Sessions {
 
     /// Returns an expired session, each only once. The caller proposes its end.
     pub(crate) fn poll_lost(&mut self, now: MonotonicTime) -> Option<SessionKey> {
-        let &(deadline, key) = self.silent.first()?;
-        if deadline > self.filed(now) {
+        let &(deadline, key) = self.by_deadline.first()?;
+        if deadline > self.to_stored_time(now) {
             return None;
         }
-        self.silent.remove(&(deadline, key));
+        self.by_deadline.remove(&(deadline, key));
         self.all.get_mut(&key).expect("invariant 1: every indexed session exists").ending = true;
         Some(key)
     }
 
     /// When the next session expires.
     pub(crate) fn next_deadline(&self) -> Option<MonotonicTime> {
-        self.silent.first().map(|(deadline, _)| deadline.after_ms(self.excused_ms))
+        self.by_deadline.first().map(|(deadline, _)| deadline.after_ms(self.extended_ms))
     }
 
     /// Extends every session by a time in which no heartbeat could be received.
-    pub(crate) const fn excuse(&mut self, stalled_ms: u64) {
-        self.excused_ms += stalled_ms;
+    pub(crate) const fn extend_all(&mut self, stalled_ms: u64) {
+        self.extended_ms += stalled_ms;
     }
 
     /// Asserts invariant 1.
     pub(super) fn check(&self) {
         let waiting = self.all.iter().filter(|(_, session)| !session.ending);
         let expected: BTreeSet<_> = waiting.map(|(key, session)| (session.deadline, *key)).collect();
-        assert_eq!(self.silent, expected, "invariant 1: each session is indexed once, under its deadline");
+        assert_eq!(self.by_deadline, expected, "invariant 1: each session is indexed once, under its deadline");
     }
 
     /// Converts monotonic time to the scale of stored deadlines. The downtime has already elapsed, so this cannot go below zero.
-    fn filed(&self, moment: MonotonicTime) -> MonotonicTime {
-        MonotonicTime::new(moment.since_ms(MonotonicTime::new(self.excused_ms)))
+    fn to_stored_time(&self, moment: MonotonicTime) -> MonotonicTime {
+        MonotonicTime::new(moment.since_ms(MonotonicTime::new(self.extended_ms)))
     }
 }
 
@@ -240,7 +240,7 @@ mod tests {
         sessions.renew(keys[1], at(600));
         assert_eq!(sessions.poll_lost(at(999)), None);
         assert_eq!(sessions.poll_lost(at(1000)), Some(keys[0]));
-        sessions.excuse(5000);
+        sessions.extend_all(5000);
         assert_eq!(sessions.poll_lost(at(5999)), None);
         assert_eq!(sessions.poll_lost(at(6000)), Some(keys[2]));
         assert_eq!(sessions.poll_lost(at(6600)), Some(keys[1]));
@@ -248,10 +248,10 @@ mod tests {
         // Downtime before a session began does not extend it.
         sessions.open(keys[0], Session::new(None, 1000, at(61_000)));
         assert_eq!(sessions.next_deadline(), Some(at(62_000)));
-        sessions.excuse(500);
+        sessions.extend_all(500);
         sessions.renew(keys[0], at(61_700));
         assert_eq!(sessions.next_deadline(), Some(at(62_700)));
-        sessions.excuse(500);
+        sessions.extend_all(500);
         assert_eq!((sessions.next_deadline(), sessions.poll_lost(at(63_199))), (Some(at(63_200)), None));
         assert_eq!(sessions.poll_lost(at(63_200)), Some(keys[0]));
     }

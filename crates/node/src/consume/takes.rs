@@ -23,7 +23,7 @@ use crate::api::config::Now;
 use crate::api::refusal::failure;
 use crate::api::reply::Failure;
 use crate::calls::serve::destination;
-use crate::consume::pulls::LOOK_WITHIN_MS;
+use crate::consume::pulls::CHECK_GRACE_MS;
 use crate::node::Node;
 use crate::write::open_batch::WaiterKind;
 
@@ -31,9 +31,9 @@ use crate::write::open_batch::WaiterKind;
 #[derive(Debug, Default)]
 pub(crate) struct Takes {
     waits: BTreeMap<u64, Wait>,
-    queued: BTreeSet<(Line, u64)>,
+    queued: BTreeSet<(QueueKey, u64)>,
     /// The number of messages that commands in flight are expected to lease.
-    promised: BTreeMap<Line, u64>,
+    reserved: BTreeMap<QueueKey, u64>,
     /// Receives whose leased messages are being read. They wait again if none can be sent.
     sending: BTreeMap<u64, Wait>,
     deadlines: BTreeSet<(MonotonicTime, u64)>,
@@ -45,13 +45,13 @@ pub(crate) struct Takes {
 }
 
 /// The queue in which a receive waits: its group, and its partition or [`Partition::ANY`].
-type Line = (PathId, Partition);
+type QueueKey = (PathId, Partition);
 
 #[derive(Debug)]
 struct Wait {
     receive: Receive,
     /// The group is 0 until it is created.
-    line: Line,
+    queue: QueueKey,
     deadline: MonotonicTime,
     /// The number of messages that its command in flight is expected to lease.
     proposed: Option<u64>,
@@ -76,8 +76,8 @@ impl Takes {
     }
 
     /// The first queued receive of a group, in this line or a later one.
-    fn first_from(&self, line: Line) -> Option<(Line, u64)> {
-        self.queued.range((line, 0)..).next().copied().filter(|((path, _), _)| *path == line.0)
+    fn first_from(&self, queue: QueueKey) -> Option<(QueueKey, u64)> {
+        self.queued.range((queue, 0)..).next().copied().filter(|((path, _), _)| *path == queue.0)
     }
 
     /// The queued receives that repeat this one. Its client may have given up on it and wait for them instead.
@@ -85,7 +85,7 @@ impl Takes {
         if wait.receive.style != LeaseStyle::Repeatable {
             return Vec::new();
         }
-        let slots = self.queued.range((wait.line, 0)..=(wait.line, u64::MAX)).map(|(_, slot)| *slot);
+        let slots = self.queued.range((wait.queue, 0)..=(wait.queue, u64::MAX)).map(|(_, slot)| *slot);
         slots.filter(|slot| self.waits[slot].receive.holder == wait.receive.holder).collect()
     }
 
@@ -94,13 +94,13 @@ impl Takes {
     }
 
     /// Whether a command in flight is expected to lease messages of a group.
-    pub(super) fn has_promised(&self, path: PathId) -> bool {
-        self.promised.range((path, Partition::ZERO)..=(path, Partition::ANY)).next().is_some()
+    pub(super) fn has_reserved(&self, path: PathId) -> bool {
+        self.reserved.range((path, Partition::ZERO)..=(path, Partition::ANY)).next().is_some()
     }
 
     /// The line of each parked receive.
-    pub(super) fn lines(&self) -> impl Iterator<Item = Line> {
-        self.waits.values().map(|wait| wait.line)
+    pub(super) fn queues(&self) -> impl Iterator<Item = QueueKey> {
+        self.waits.values().map(|wait| wait.queue)
     }
 
     pub(super) fn keep_granted(&mut self, deliver: DeliverEffect) {
@@ -114,23 +114,23 @@ impl Takes {
     }
 
     /// Records that a receive's command is no longer in flight.
-    fn land(&mut self, slot: u64) -> Option<&mut Wait> {
+    fn clear_in_flight(&mut self, slot: u64) -> Option<&mut Wait> {
         let wait = self.waits.get_mut(&slot)?;
         if let Some(count) = wait.proposed.take()
-            && let Some(promised) = self.promised.get_mut(&wait.line)
+            && let Some(reserved) = self.reserved.get_mut(&wait.queue)
         {
-            *promised -= count;
-            if *promised == 0 {
-                self.promised.remove(&wait.line);
+            *reserved -= count;
+            if *reserved == 0 {
+                self.reserved.remove(&wait.queue);
             }
         }
         Some(wait)
     }
 
     fn remove(&mut self, slot: u64) -> Option<Wait> {
-        self.land(slot);
+        self.clear_in_flight(slot);
         let wait = self.waits.remove(&slot)?;
-        self.queued.remove(&(wait.line, slot));
+        self.queued.remove(&(wait.queue, slot));
         self.deadlines.remove(&(wait.deadline, slot));
         self.overdue.remove(&slot);
         Some(wait)
@@ -138,7 +138,7 @@ impl Takes {
 
     pub(super) fn check(&self) {
         let idle = self.waits.iter().filter(|(_, wait)| wait.proposed.is_none());
-        let idle: BTreeSet<_> = idle.map(|(slot, wait)| (wait.line, *slot)).collect();
+        let idle: BTreeSet<_> = idle.map(|(slot, wait)| (wait.queue, *slot)).collect();
         assert_eq!(self.queued, idle, "invariant 1");
     }
 }
@@ -175,7 +175,7 @@ impl Node {
             after_ms != 0 && idle_ms.saturating_add(receive.wait_ms) >= after_ms / 2
         });
         let is_retry = is_retry || receive.style == LeaseStyle::Repeatable;
-        let line = (path.unwrap_or_default(), receive.partition.unwrap_or(Partition::ANY));
+        let queue = (path.unwrap_or_default(), receive.partition.unwrap_or(Partition::ANY));
         let (deadline, takes) = (now.monotonic.after_ms(receive.wait_ms), self.takes_mut());
         if receive.wait_ms == 0 {
             takes.overdue.insert(slot);
@@ -184,25 +184,25 @@ impl Node {
         }
         takes
             .waits
-            .insert(slot, Wait { receive, line, deadline, proposed: Some(0), confirmation: Confirmation::Missing });
+            .insert(slot, Wait { receive, queue, deadline, proposed: Some(0), confirmation: Confirmation::Missing });
         match create {
             Some(create) => self.add_command(&create, WaiterKind::Take { slot }),
             // A retry must reach the log even if nothing is ready, in order to collect the leases of its first attempt.
             None if is_retry || may_expire => {
                 self.propose_take(slot, 0, None);
-                self.wake_path(line.0);
+                self.wake_path(queue.0);
             }
             None => {
                 self.requeue(slot);
-                self.wake_path(line.0);
+                self.wake_path(queue.0);
             }
         }
     }
 
     fn requeue(&mut self, slot: u64) {
         let takes = self.takes_mut();
-        if let Some(line) = takes.land(slot).map(|wait| wait.line) {
-            takes.queued.insert((line, slot));
+        if let Some(queue) = takes.clear_in_flight(slot).map(|wait| wait.queue) {
+            takes.queued.insert((queue, slot));
             takes.is_check_due = true;
         }
     }
@@ -211,30 +211,30 @@ impl Node {
         let takes = self.takes_mut();
         let wait = takes.waits.get_mut(&slot).expect("the caller found the receive");
         wait.proposed = Some(expected);
-        takes.queued.remove(&(wait.line, slot));
+        takes.queued.remove(&(wait.queue, slot));
         if expected > 0 {
-            *takes.promised.entry(wait.line).or_default() += expected;
+            *takes.reserved.entry(wait.queue).or_default() += expected;
         }
         let Receive { holder, max_messages, max_bytes, lease_ms, partition, style, .. } = wait.receive;
         let grant = Grant::Take(Take { max_bytes, lease_ms, partition, style });
-        let command = Command::Deliver(Deliver { path: wait.line.0, member: holder, grant, max_messages, range });
+        let command = Command::Deliver(Deliver { path: wait.queue.0, member: holder, grant, max_messages, range });
         self.add_command(&command, WaiterKind::Take { slot });
     }
 
     /// Adds at most `most` commands for the receives that a group has messages for, and returns how many.
     pub(super) fn add_takes(&mut self, path: PathId, most: usize) -> usize {
         let (mut next, mut added) = (self.takes().first_from((path, Partition::ZERO)), 0);
-        while let Some((line @ (_, partition), _)) = next {
-            let (stored, partitions) = self.takeable(line);
-            let promised = self.takes().promised.get(&line).copied().unwrap_or(0);
+        while let Some((queue @ (_, partition), _)) = next {
+            let (stored, partitions) = self.takeable(queue);
+            let reserved = self.takes().reserved.get(&queue).copied().unwrap_or(0);
             // The partitions of the open batch's publishes are not known yet. Pinned receives wait until it is applied.
             let topic =
                 self.shard.state().paths.get(&path).filter(|_| partition == Partition::ANY).map(|path| path.topic);
             let published = topic.and_then(|topic| self.batch().published().get(&topic)).copied().unwrap_or(0);
-            let (ready, mut planned) = (stored.saturating_sub(promised) + published, 0);
+            let (ready, mut planned) = (stored.saturating_sub(reserved) + published, 0);
             let turn = self.consumers.next_turn(path);
             while let Some((_, slot)) =
-                self.takes().first_from(line).filter(|(found, _)| *found == line && planned < ready)
+                self.takes().first_from(queue).filter(|(found, _)| *found == queue && planned < ready)
             {
                 if added >= most || self.batch().is_full() {
                     self.wake_path(path);
@@ -243,7 +243,7 @@ impl Node {
                 let wanted = self.takes().waits[&slot].receive.max_messages.clamp(1, STEPS_MAX);
                 let expected = u64::from(wanted).min(ready - planned);
                 planned += expected;
-                let entries = usize::try_from(promised + planned).unwrap_or(usize::MAX);
+                let entries = usize::try_from(reserved + planned).unwrap_or(usize::MAX);
                 let range = self.ranges_among(path, turn, entries, 1, |number| partitions.contains(&number)).pop();
                 self.propose_take(slot, expected, range);
                 added += 1;
@@ -255,7 +255,7 @@ impl Node {
     }
 
     /// Estimates how many stored messages the receives of a line can lease, and lists the partitions that have any.
-    fn takeable(&self, (id, only): Line) -> (u64, BTreeSet<usize>) {
+    fn takeable(&self, (id, only): QueueKey) -> (u64, BTreeSet<usize>) {
         let state = self.shard.state();
         let Some(path) = state.paths.get(&id) else { return (0, BTreeSet::new()) };
         let (limit, freed) = (path.settings.get(Setting::MaxInFlight), self.batch().settled().get(&id).copied());
@@ -264,9 +264,9 @@ impl Node {
             if only != Partition::ANY && only.index() != number {
                 continue;
             }
-            let room =
+            let capacity =
                 if limit == 0 { u64::MAX } else { (limit + freed.unwrap_or(0)).saturating_sub(partition.in_flight()) };
-            let count = self.may_lease_in(id, path, partition, found).min(room);
+            let count = self.leasable_in(id, path, partition, found).min(capacity);
             total += count;
             partitions.extend((count > 0).then_some(number));
         }
@@ -278,13 +278,13 @@ impl Node {
         let takes = self.takes_mut();
         let granted = takes.granted.remove(&commit_index);
         let was_scheduled = takes.waits.get(&slot).is_some_and(|wait| wait.proposed != Some(0));
-        let Some(wait) = takes.land(slot) else { return };
+        let Some(wait) = takes.clear_in_flight(slot) else { return };
         let topic = wait.receive.group.topic;
         match (outcome, granted) {
-            (Outcome::Refused(refusal), _) => self.fail_take(slot, self.explain(topic, &refusal)),
+            (Outcome::Refused(refusal), _) => self.fail_take(slot, self.take_failure(topic, &refusal)),
             (Outcome::GroupDeclared { path, .. }, _) => {
                 // Later commands of the same batch may have deleted the group. A take then reports that.
-                wait.line.0 = path;
+                wait.queue.0 = path;
                 self.propose_take(slot, 0, None);
                 self.wake_path(path);
             }
@@ -292,7 +292,7 @@ impl Node {
                 let wait = takes.remove(slot);
                 let repeats = wait.as_ref().map(|wait| takes.repeats_of(wait)).unwrap_or_default();
                 takes.sending.extend(wait.map(|wait| (slot, wait)));
-                self.connections.note_call_answered();
+                self.connections.note_call_acked();
                 let is_recovered = granted.iter().any(|deliver| deliver.granted_at.commit_index < commit_index);
                 self.calls.counts.leases_recovered += u64::from(is_recovered);
                 if is_recovered {
@@ -305,10 +305,10 @@ impl Node {
             }
             _ if wait.receive.max_messages == 0 => self.finish_empty(slot),
             _ => {
-                let path = wait.line.0;
+                let path = wait.queue.0;
                 self.requeue(slot);
                 if self.shard.state().paths.get(&path).is_none() {
-                    self.fail_take(slot, self.explain(topic, &Refusal::UnknownGroup));
+                    self.fail_take(slot, self.take_failure(topic, &Refusal::UnknownGroup));
                 } else if !was_scheduled {
                     // The command carried no index entries, so it may have missed stored messages.
                     self.wake_path(path);
@@ -322,7 +322,7 @@ impl Node {
     pub(crate) fn take_waits_again(&mut self, slot: u64, count: usize) -> bool {
         let Some(takes) = self.leading.as_mut().map(|leader| &mut leader.dispatch.takes) else { return false };
         let Some(wait) = takes.sending.remove(&slot) else { return false };
-        let (path, is_late) = (wait.line.0, wait.deadline.after_ms(LOOK_WITHIN_MS) <= self.clock.last_turn());
+        let (path, is_late) = (wait.queue.0, wait.deadline.after_ms(CHECK_GRACE_MS) <= self.clock.last_turn());
         // A lease of 0 ms ends before its message can be held, so the receive would get the same message again.
         let wants_more = wait.receive.max_messages > 0 && wait.receive.lease_ms != Some(0);
         if count > 0 || is_late || !wants_more || !self.shard.state().paths.contains_key(&path) {
@@ -336,14 +336,14 @@ impl Node {
     }
 
     /// The error for a refusal. A missing group is reported as a missing topic if that is the cause.
-    fn explain(&self, topic: TopicIncarnation, refusal: &Refusal) -> Failure {
+    fn take_failure(&self, topic: TopicIncarnation, refusal: &Refusal) -> Failure {
         failure(if self.shard.state().topics.contains_key(&topic) { refusal } else { &Refusal::UnknownTopic })
     }
 
     /// Ends a receive with an error. Other receives may get the messages that it was promised.
     pub(crate) fn fail_take(&mut self, slot: u64, failure: Failure) {
         if let Some(wait) = self.takes_mut().remove(slot) {
-            self.wake_path(wait.line.0);
+            self.wake_path(wait.queue.0);
             self.fail_served(slot, failure);
         }
     }
@@ -368,7 +368,10 @@ impl Node {
     /// Ends the queued receives of a group that was deleted.
     pub(super) fn end_takes_of(&mut self, path: PathId) {
         while let Some((_, slot)) = self.takes().first_from((path, Partition::ZERO)) {
-            self.fail_take(slot, self.explain(self.takes().waits[&slot].receive.group.topic, &Refusal::UnknownGroup));
+            self.fail_take(
+                slot,
+                self.take_failure(self.takes().waits[&slot].receive.group.topic, &Refusal::UnknownGroup),
+            );
         }
     }
 
@@ -383,7 +386,7 @@ impl Node {
     pub(crate) fn wake_takers(&mut self, topic: TopicIncarnation) {
         let Some(dispatch) = self.leading.as_mut().map(|leader| &mut leader.dispatch) else { return };
         if let Some(topic) = self.shard.state().topics.get(&topic).filter(|_| !dispatch.takes.queued.is_empty()) {
-            dispatch.attention.extend(topic.paths.values().filter(|path| dispatch.takes.has_queued(**path)));
+            dispatch.woken.extend(topic.paths.values().filter(|path| dispatch.takes.has_queued(**path)));
         }
     }
 
@@ -403,11 +406,13 @@ impl Node {
         if !std::mem::take(&mut takes.is_check_due) || takes.overdue.is_empty() {
             return false;
         }
-        let mut is_empty: BTreeMap<Line, bool> = BTreeMap::new();
+        let mut is_empty: BTreeMap<QueueKey, bool> = BTreeMap::new();
         for slot in takes.overdue.clone() {
-            let Wait { line, deadline, proposed: None, confirmation, .. } = self.takes().waits[&slot] else { continue };
-            let is_late = deadline.after_ms(LOOK_WITHIN_MS) <= now.monotonic;
-            if !is_late && !*is_empty.entry(line).or_insert_with(|| self.has_nothing_for(line)) {
+            let Wait { queue, deadline, proposed: None, confirmation, .. } = self.takes().waits[&slot] else {
+                continue;
+            };
+            let is_late = deadline.after_ms(CHECK_GRACE_MS) <= now.monotonic;
+            if !is_late && !*is_empty.entry(queue).or_insert_with(|| self.has_nothing_for(queue)) {
                 continue;
             }
             match confirmation {
@@ -424,9 +429,9 @@ impl Node {
     }
 
     /// Whether a line has no messages, or the scheduler has done all that it can to lease them.
-    fn has_nothing_for(&self, line: Line) -> bool {
-        let is_busy = self.takes().promised.contains_key(&line) || self.will_check_again(line.0);
-        !is_busy || self.takeable(line).0 == 0
+    fn has_nothing_for(&self, queue: QueueKey) -> bool {
+        let is_busy = self.takes().reserved.contains_key(&queue) || self.will_check_again(queue.0);
+        !is_busy || self.takeable(queue).0 == 0
     }
 
     /// The read index that an overdue receive asked for is confirmed.

@@ -9,14 +9,14 @@ use super::run::{Found, Run};
 impl Run {
     /// The code that a command would now return for a dead letter; `None` if its topic is gone.
     pub(super) fn code_of(&self, state: &State, found: &Found) -> Option<DeadLetterCode> {
-        match &found.letter {
-            Some(letter) => state.redrive_code(self.dead_letters, found.partition, letter).ok(),
+        match &found.dead_letter {
+            Some(dead_letter) => state.redrive_code(self.dead_letters, found.partition, dead_letter).ok(),
             None => state.drop_code(self.dead_letters, found.partition, found.seq).ok(),
         }
     }
 
     /// Whether a dead letter with this code is retried later instead of being counted as refused.
-    pub(super) fn waits_out(&self, state: &State, found: &Found, code: DeadLetterCode) -> bool {
+    pub(super) fn is_retryable(&self, state: &State, found: &Found, code: DeadLetterCode) -> bool {
         // The dead-letter topic can be full too, of marks behind a dead letter that stays. Waiting would not free those.
         let can_leave = || state.drop_code(self.dead_letters, found.partition, found.seq) != Ok(DeadLetterCode::Full);
         self.may_wait && (code == DeadLetterCode::Moving || (code == DeadLetterCode::Full && can_leave()))
@@ -25,9 +25,9 @@ impl Run {
     /// How many of the next dead letters are worth proposing now. Starts and ends the wait.
     pub(super) fn capacity(&mut self, state: &State, now: MonotonicTime) -> usize {
         let Some(next) = self.found.front() else { return 0 };
-        if self.code_of(state, next).is_some_and(|code| self.waits_out(state, next, code)) {
+        if self.code_of(state, next).is_some_and(|code| self.is_retryable(state, next, code)) {
             self.waiting_since.get_or_insert(now);
-            if self.gives_up_at().is_none_or(|at| now < at) {
+            if self.wait_deadline().is_none_or(|at| now < at) {
                 return 0;
             }
             self.may_wait = false;
@@ -38,8 +38,8 @@ impl Run {
     }
 
     /// When the current wait reaches the request's limit.
-    pub(super) fn gives_up_at(&self) -> Option<MonotonicTime> {
-        Some(self.waiting_since?.after_ms(self.asked.wait_ms?))
+    pub(super) fn wait_deadline(&self) -> Option<MonotonicTime> {
+        Some(self.waiting_since?.after_ms(self.operation.wait_ms?))
     }
 
     /// The group whose consumers the run waits for.
@@ -51,7 +51,7 @@ impl Run {
 
     /// The group that the next dead letter returns to.
     fn next_group<'a>(&self, state: &'a State) -> Option<&'a Path> {
-        state.paths.get(&self.found.front()?.letter?.path).filter(|path| path.topic == self.topic)
+        state.paths.get(&self.found.front()?.dead_letter?.path).filter(|path| path.topic == self.topic)
     }
 
     fn free_entries(&self, state: &State) -> Option<u64> {

@@ -16,27 +16,27 @@ use mortarmq_wire::{RecordBody, write_body, write_body_with};
 
 /// A parsed dead letter.
 #[derive(Debug)]
-pub(crate) struct OpenedDeadLetter {
+pub(crate) struct ParsedDeadLetter {
     /// The reason why the message was dead-lettered.
     pub(crate) reason: String,
     /// The fields that a redrive needs; `None` if the source record was unreadable, so the dead letter has no value.
-    pub(crate) letter: Option<DeadLetter>,
+    pub(crate) dead_letter: Option<DeadLetter>,
 }
 
 /// Reads the envelope of a dead letter.
 ///
 /// # Errors
 /// The reason why the bytes are not a dead letter.
-pub(crate) fn open_letter(seq: Seq, record: &Bytes) -> Result<OpenedDeadLetter, String> {
+pub(crate) fn parse_dead_letter(seq: Seq, record: &Bytes) -> Result<ParsedDeadLetter, String> {
     let record = open_record(record).map_err(|error| error.to_string())?;
     let (body, _) = RecordBody::parse_stored(record.body(), record.has_headers).map_err(|error| error.to_string())?;
     let headers: Vec<Header<'_>> = body.headers().into_iter().flatten().collect();
     let (_, added) = split(&headers)?;
-    let text = |place: usize| String::from_utf8_lossy(added[place].1).into_owned();
-    let number = |place: usize| text(place).parse::<u64>().map_err(|_| format!("{:?} is not a number", text(place)));
+    let text = |index: usize| String::from_utf8_lossy(added[index].1).into_owned();
+    let number = |index: usize| text(index).parse::<u64>().map_err(|_| format!("{:?} is not a number", text(index)));
     let added_bytes: usize = added.iter().map(|(name, value)| name.len() + value.len()).sum();
     let delivery = DeliveryId::new(number(DELIVERY)?);
-    let letter = DeadLetter {
+    let dead_letter = DeadLetter {
         seq,
         path: PathId::new(number(PATH_ID)?),
         origin: Seq::new(number(SEQUENCE)?),
@@ -44,7 +44,7 @@ pub(crate) fn open_letter(seq: Seq, record: &Bytes) -> Result<OpenedDeadLetter, 
         key_hash: key_hash(body.key()),
         size_bytes: u32::try_from(body.payload_len() - added_bytes).map_err(|error| error.to_string())?,
     };
-    Ok(OpenedDeadLetter { reason: text(REASON), letter: (delivery != DeliveryId::ZERO).then_some(letter) })
+    Ok(ParsedDeadLetter { reason: text(REASON), dead_letter: (delivery != DeliveryId::ZERO).then_some(dead_letter) })
 }
 
 /// The message of a dead letter as its producer sent it.
@@ -85,7 +85,7 @@ fn with_headers(record: &Record, body: &RecordBody<'_>, headers: &[Header<'_>]) 
 
 /// The content of a dead letter written by a peer.
 #[derive(Debug, PartialEq, Eq)]
-pub(crate) enum Written {
+pub(crate) enum DeadLetterContent {
     /// The message.
     Message,
     /// The error that the peer got when it read the source record.
@@ -93,7 +93,11 @@ pub(crate) enum Written {
 }
 
 /// Classifies `record` if it is the dead letter with this envelope, key hash and payload size; otherwise returns `None`.
-pub(crate) fn written(record: &Bytes, envelope: &Envelope, (key, payload_bytes): (KeyHash, u32)) -> Option<Written> {
+pub(crate) fn classify(
+    record: &Bytes,
+    envelope: &Envelope,
+    (key, payload_bytes): (KeyHash, u32),
+) -> Option<DeadLetterContent> {
     let record = open_record(record).ok()?;
     let (body, _) = RecordBody::parse_stored(record.body(), record.has_headers).ok()?;
     let headers: Vec<Header<'_>> = body.headers().into_iter().flatten().collect();
@@ -101,7 +105,7 @@ pub(crate) fn written(record: &Bytes, envelope: &Envelope, (key, payload_bytes):
         // If the source had been forwarded before, the attempts and the origin came from it, and the size is an upper bound.
         let is_it = Forwarded { attempts: found.attempts, origin: found.origin, ..expected } == found;
         return (is_it && key_hash(body.key()) == key && body.payload_len() <= payload_bytes as usize)
-            .then_some(Written::Message);
+            .then_some(DeadLetterContent::Message);
     }
     let (own, added) = split(&headers).ok()?;
     let is_of = |envelope: &Envelope| {
@@ -110,12 +114,12 @@ pub(crate) fn written(record: &Bytes, envelope: &Envelope, (key, payload_bytes):
     };
     if is_of(envelope) {
         let is_it = key_hash(body.key()) == key && body.payload_len() == payload_bytes as usize;
-        return is_it.then_some(Written::Message);
+        return is_it.then_some(DeadLetterContent::Message);
     }
     let error = std::str::from_utf8(added[ERROR].1).ok().filter(|error| error.starts_with(CANNOT_BE_READ))?;
     let is_empty = own.is_empty() && body.key().is_empty() && body.value().is_empty();
-    let told = Envelope { error: error.to_owned(), delivery: DeliveryId::ZERO, ..envelope.clone() };
-    (is_empty && is_of(&told)).then_some(Written::Damage(told.error))
+    let reported = Envelope { error: error.to_owned(), delivery: DeliveryId::ZERO, ..envelope.clone() };
+    (is_empty && is_of(&reported)).then_some(DeadLetterContent::Damage(reported.error))
 }
 
 /// Whether a record has this key hash and payload size. The size of a forwarded dead letter may be an upper bound.
@@ -155,22 +159,22 @@ pub(crate) fn dead_letter(source: &Bytes, envelope: &Envelope, unwraps: bool) ->
     let added: Vec<Header<'_>> = headers.iter().map(|(name, value)| (name.as_bytes(), value.as_bytes())).collect();
     let mut out = BytesMut::new();
     write_body_with(&mut out, &body, &added).map_err(|error| error.to_string())?;
-    Ok(whole(record.producer_id, record.producer_seq, body.key(), &out))
+    Ok(encode_record(record.producer_id, record.producer_seq, body.key(), &out))
 }
 
 /// Builds the dead letter for an unreadable source.
-pub(crate) fn letter_without_value(envelope: &Envelope, reason: &str) -> Bytes {
-    let told = format!("{CANNOT_BE_READ}{reason}; its consumer said: {}", envelope.error);
-    let error = longest_start(&told, ERROR_MAX_BYTES).to_owned();
+pub(crate) fn dead_letter_without_value(envelope: &Envelope, reason: &str) -> Bytes {
+    let reported = format!("{CANNOT_BE_READ}{reason}; its consumer said: {}", envelope.error);
+    let error = longest_start(&reported, ERROR_MAX_BYTES).to_owned();
     // There is nothing to redrive, so no delivery id is recorded for a redrive to follow.
     let headers = Envelope { error, delivery: DeliveryId::ZERO, ..envelope.clone() }.headers();
     let added = headers.each_ref().map(|(name, value)| (name.as_bytes(), value.as_bytes()));
     let mut out = BytesMut::new();
     write_body(&mut out, b"", Some(&added), b"").expect("eight short headers are within every limit of a body");
-    whole(ProducerId::ZERO, ProducerSeq::ZERO, b"", &out)
+    encode_record(ProducerId::ZERO, ProducerSeq::ZERO, b"", &out)
 }
 
-pub(crate) fn whole(producer_id: ProducerId, producer_seq: ProducerSeq, key: &[u8], body: &[u8]) -> Bytes {
+pub(crate) fn encode_record(producer_id: ProducerId, producer_seq: ProducerSeq, key: &[u8], body: &[u8]) -> Bytes {
     let mut out = BytesMut::new();
     write_record(&mut out, &NewRecord { producer_id, producer_seq, key, has_headers: true, body });
     out.freeze()

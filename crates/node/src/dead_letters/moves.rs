@@ -18,7 +18,7 @@ use mortarmq_storage::DamagedRange;
 use mortarmq_types::{MonotonicTime, Partition, ProducerId, ProducerSeq, Seq, TopicIncarnation, WallTime};
 use mortarmq_wire::{RecordBody, write_body};
 
-use super::envelope::whole;
+use super::envelope::encode_record;
 use crate::write::open_batch::WaiterKind;
 use crate::{Node, Now, ReadJob, ReadResult};
 
@@ -152,7 +152,7 @@ impl Node {
                 Ok(message) => messages.push(message),
                 Err(fault) if messages.is_empty() => {
                     if fault == MoveFault::Unreadable {
-                        self.want_repair(DamagedRange::Records { topic, partition, seq }, None);
+                        self.request_repair(DamagedRange::Records { topic, partition, seq }, None);
                     }
                     return Command::EndMove(EndMove { topic, task: task.id, status: MoveStatus::Failed(fault) });
                 }
@@ -168,7 +168,7 @@ impl Node {
     /// Whether the open batch and the log can take a command with this page.
     fn has_space_for(&self, page: &Page) -> bool {
         let bytes = page.records.values().map(|record| record.len() + MESSAGE_OVERHEAD_BYTES).sum();
-        !self.batch().is_full() && self.log_takes(bytes)
+        !self.batch().is_full() && self.log_has_capacity(bytes)
     }
 
     fn movers(&mut self) -> &mut BTreeMap<TopicIncarnation, Mover> {
@@ -214,7 +214,7 @@ fn moved(seq: Seq, record: &Bytes, wall: WallTime) -> Option<(Option<Forwarded>,
     let mut write = |headers| write_body(&mut out, body.key(), Some(headers), body.value());
     write(&headers).or_else(|_| write(&headers[..headers.len() - 1])).ok()?;
     let payload_bytes = u32::try_from(RecordBody::parse(&out, true).ok()?.0.payload_len()).ok()?;
-    let record = whole(ProducerId::ZERO, ProducerSeq::ZERO, body.key(), &out);
+    let record = encode_record(ProducerId::ZERO, ProducerSeq::ZERO, body.key(), &out);
     Some((
         forwarded,
         MovedMessage { seq, to: TopicIncarnation::ZERO, key_hash: key_hash(body.key()), payload_bytes, record },

@@ -23,8 +23,8 @@ use crate::api::config::Now;
 use crate::api::output::{ReadJob, ReadResult};
 use crate::api::refusal::{back_pressure, failure, unknown};
 use crate::api::reply::{Failure, QueryResponse};
-use crate::dead_letters::envelope::open_letter;
-use crate::dead_letters::run::{COMMAND_LETTERS, Run, SeqRange, count, refuse};
+use crate::dead_letters::envelope::parse_dead_letter;
+use crate::dead_letters::run::{DEAD_LETTERS_PER_COMMAND, Run, SeqRange, count, refuse};
 use crate::node::Node;
 use crate::write::open_batch::WaiterKind;
 
@@ -53,12 +53,12 @@ impl Redrives {
 
 impl Node {
     /// Starts a run.
-    pub(crate) fn begin_letters(&mut self, query: u64, asked: &DeadLetterOperation) {
-        match self.new_run(asked) {
+    pub(crate) fn begin_run(&mut self, query: u64, operation: &DeadLetterOperation) {
+        match self.new_run(operation) {
             Ok(Some(run)) => _ = self.redrives().runs.insert(query, run),
             Ok(None) => {
                 let mut view = DeadLetterCounts::default();
-                asked.sequences.iter().for_each(|_| refuse(&mut view, DeadLetterCode::Unknown));
+                operation.sequences.iter().for_each(|_| refuse(&mut view, DeadLetterCode::Unknown));
                 self.reply(query, Ok(QueryResponse::Letters(view)));
             }
             Err(failure) => self.reply(query, Err(failure)),
@@ -66,16 +66,16 @@ impl Node {
     }
 
     /// Validates the request and plans the run; `None` if the topic has no dead letters.
-    fn new_run(&self, asked: &DeadLetterOperation) -> Result<Option<Run>, Failure> {
+    fn new_run(&self, operation: &DeadLetterOperation) -> Result<Option<Run>, Failure> {
         let state = self.shard.state();
-        let (topic, found) = state.topic_by_name(&asked.topic).ok_or_else(|| unknown_topic(&asked.topic))?;
-        if let Some(partition) = asked.partition {
+        let (topic, found) = state.topic_by_name(&operation.topic).ok_or_else(|| unknown_topic(&operation.topic))?;
+        if let Some(partition) = operation.partition {
             check_partition(found, partition)?;
         }
         let count = found.partitions.len();
-        if !asked.sequences.is_empty() && asked.partition.is_none() && count > 1 {
+        if !operation.sequences.is_empty() && operation.partition.is_none() && count > 1 {
             let text =
-                format!("topic {:?} has {count} partitions: specify the partition of the sequences", asked.topic);
+                format!("topic {:?} has {count} partitions: specify the partition of the sequences", operation.topic);
             return Err(Failure::new(ErrorCode::UnknownPartition, text));
         }
         if self.leader_state().redrives.runs.values().any(|run| run.topic == topic) {
@@ -92,43 +92,43 @@ impl Node {
         }
         let Some(dead_letters) = state.dead_letters_of(topic) else { return Ok(None) };
         let mut run = Run {
-            asked: asked.clone(),
+            operation: operation.clone(),
             topic,
             dead_letters,
-            places: VecDeque::new(),
+            ranges: VecDeque::new(),
             found: VecDeque::new(),
             is_reading: false,
             proposed: Vec::new(),
-            may_wait: asked.wait_ms != Some(0),
+            may_wait: operation.wait_ms != Some(0),
             waiting_since: None,
             view: DeadLetterCounts::default(),
-            paid_until_us: 0,
+            paced_until_us: 0,
             position: None,
         };
         let topic = &state.topics[&dead_letters];
-        let book = &state.paths[&topic.paths[DEAD_LETTER_GROUP]];
-        if asked.sequences.is_empty() {
-            let only = |number: &usize| asked.partition.is_none_or(|partition| partition.index() == *number);
-            run.places = (0..count)
+        let group = &state.paths[&topic.paths[DEAD_LETTER_GROUP]];
+        if operation.sequences.is_empty() {
+            let only = |number: &usize| operation.partition.is_none_or(|partition| partition.index() == *number);
+            run.ranges = (0..count)
                 .filter(only)
                 .map(|number| {
                     let found = &topic.partitions[number];
-                    let from = found.floor(&book.partitions[number]);
+                    let from = found.floor(&group.partitions[number]);
                     SeqRange { partition: Partition::from_index(number), from, to: found.last_seq.next() }
                 })
                 .collect();
         } else {
-            let partition = asked.partition.unwrap_or(Partition::ZERO);
-            run.name_places(partition, topic.partitions[partition.index()].last_seq);
+            let partition = operation.partition.unwrap_or(Partition::ZERO);
+            run.select_sequences(partition, topic.partitions[partition.index()].last_seq);
         }
         Ok(Some(run))
     }
 
     /// Advances every run: reads the next page and proposes as much as capacity and the rate limit allow.
-    pub(crate) fn add_letters(&mut self, now: Now) {
+    pub(crate) fn advance_runs(&mut self, now: Now) {
         let queries: Vec<u64> = self.redrives().runs.keys().copied().collect();
         for query in queries {
-            self.read_letters(query);
+            self.read_dead_letters(query);
             let run = self.leading.as_mut().and_then(|leader| leader.redrives.runs.get_mut(&query));
             let command = run.and_then(|run| run.next_command(self.shard.state(), now.monotonic));
             if let Some(command) = command {
@@ -138,16 +138,16 @@ impl Node {
         }
     }
 
-    fn read_letters(&mut self, query: u64) {
+    fn read_dead_letters(&mut self, query: u64) {
         let Some(run) = self.redrives().runs.get_mut(&query) else { return };
-        run.places.retain(|place| place.from < place.to);
-        if run.is_reading || run.is_full() || run.found.len() >= COMMAND_LETTERS {
+        run.ranges.retain(|range| range.from < range.to);
+        if run.is_reading || run.is_full() || run.found.len() >= DEAD_LETTERS_PER_COMMAND {
             return;
         }
-        let Some(&SeqRange { partition, from, to }) = run.places.front() else { return };
+        let Some(&SeqRange { partition, from, to }) = run.ranges.front() else { return };
         run.is_reading = true;
         let topic = run.dead_letters;
-        let to = to.min(from.plus(COMMAND_LETTERS as u64));
+        let to = to.min(from.plus(DEAD_LETTERS_PER_COMMAND as u64));
         let job = ReadJob::Records { topic, partition, from, to, max_bytes: PAGE_BYTES };
         // Dead letters are copies, so they are readable only after the segment writer has built them.
         let ticket = self.read(self.reads.recent().needed_ticket(topic, partition), job);
@@ -155,22 +155,22 @@ impl Node {
     }
 
     /// Handles a page of dead letters that has been read.
-    pub(crate) fn handle_letters_read(&mut self, ticket: u64, result: ReadResult) {
+    pub(crate) fn handle_dead_letters_read(&mut self, ticket: u64, result: ReadResult) {
         let Some(leader) = &mut self.leading else { return };
         let Some(query) = leader.redrives.reads.remove(&ticket) else { return };
         let Some(run) = leader.redrives.runs.get_mut(&query) else { return };
         assert!(std::mem::take(&mut run.is_reading), "invariant 1: a read ended that the run did not start");
-        let Some(&SeqRange { partition, from, to }) = run.places.front() else { return };
-        let end = to.min(from.plus(COMMAND_LETTERS as u64));
+        let Some(&SeqRange { partition, from, to }) = run.ranges.front() else { return };
+        let end = to.min(from.plus(DEAD_LETTERS_PER_COMMAND as u64));
         let state = self.shard.state();
-        let book =
+        let group =
             state.topics.get(&run.dead_letters).and_then(|topic| state.paths.get(topic.paths.get(DEAD_LETTER_GROUP)?));
-        let Some(book) = book.map(|book| &book.partitions[partition.index()]) else {
+        let Some(group) = group.map(|group| &group.partitions[partition.index()]) else {
             let failure = Failure::new(ErrorCode::UnknownTopic, "the topic was deleted during the operation");
             return self.end_run(query, failure);
         };
         let mut next = from;
-        let is_named = !run.asked.sequences.is_empty();
+        let is_named = !run.operation.sequences.is_empty();
         match result {
             ReadResult::Records(records) => {
                 // Reads are limited by bytes, so only an empty result means that the rest of the range is missing.
@@ -179,21 +179,25 @@ impl Node {
                     if run.is_full() {
                         break;
                     }
-                    run.miss(next..stored.seq);
+                    run.count_missing(next..stored.seq);
                     next = stored.seq.next();
-                    if is_named || book.owes(stored.seq, None) {
-                        run.take(partition, stored.seq, open_letter(stored.seq, &stored.record).ok());
+                    if is_named || group.owes(stored.seq, None) {
+                        run.enqueue_if_matching(
+                            partition,
+                            stored.seq,
+                            parse_dead_letter(stored.seq, &stored.record).ok(),
+                        );
                     }
                 }
                 if is_empty {
-                    run.miss(from..end);
+                    run.count_missing(from..end);
                     next = end;
                 }
             }
             ReadResult::Failed(_) => {
                 // The first record is corrupt; the following ones may be intact.
-                if is_named || book.owes(from, None) {
-                    run.take(partition, from, None);
+                if is_named || group.owes(from, None) {
+                    run.enqueue_if_matching(partition, from, None);
                 }
                 next = from.next();
             }
@@ -205,21 +209,21 @@ impl Node {
                 return self.end_run(query, Failure::new(ErrorCode::Internal, "unexpected kind of read result"));
             }
         }
-        if let Some(place) = run.places.front_mut() {
-            place.from = next;
+        if let Some(range) = run.ranges.front_mut() {
+            range.from = next;
         }
-        self.try_dry(query);
+        self.check_dry_run(query);
     }
 
     /// For a dry run, checks against the state which dead letters would be refused. Proposes nothing.
-    fn try_dry(&mut self, query: u64) {
+    fn check_dry_run(&mut self, query: u64) {
         let Some(leader) = &mut self.leading else { return };
-        let Some(run) = leader.redrives.runs.get_mut(&query).filter(|run| run.asked.dry_run) else { return };
+        let Some(run) = leader.redrives.runs.get_mut(&query).filter(|run| run.operation.dry_run) else { return };
         let state = self.shard.state();
         for found in std::mem::take(&mut run.found) {
             let code = run.code_of(state, &found);
             if let Some(code) =
-                code.filter(|code| *code != DeadLetterCode::Done && !run.waits_out(state, &found, *code))
+                code.filter(|code| *code != DeadLetterCode::Done && !run.is_retryable(state, &found, *code))
             {
                 count(&mut run.view, code);
             }
@@ -227,7 +231,7 @@ impl Node {
     }
 
     /// Records the outcome of a run's applied command.
-    pub(crate) fn letters_applied(&mut self, query: u64, outcome: Outcome, position: Position) {
+    pub(crate) fn run_command_applied(&mut self, query: u64, outcome: Outcome, position: Position) {
         // The requester may have gone.
         let Some(run) = self.leading.as_mut().and_then(|leader| leader.redrives.runs.get_mut(&query)) else { return };
         assert!(!run.proposed.is_empty(), "invariant 1: a command was applied that the run did not propose");
@@ -248,7 +252,7 @@ impl Node {
     /// Responds to a run that has nothing left to do.
     fn finish_run(&mut self, query: u64) {
         let is_done = |run: &Run| {
-            let has_all = run.is_full() || run.places.is_empty();
+            let has_all = run.is_full() || run.ranges.is_empty();
             has_all && !run.is_reading && run.proposed.is_empty() && run.found.is_empty()
         };
         if !self.redrives().runs.get(&query).is_some_and(is_done) {

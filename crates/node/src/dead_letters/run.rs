@@ -10,17 +10,17 @@ use mortarmq_wire::ErrorCode;
 
 use crate::api::admin::DeadLetterOperation;
 use crate::api::reply::Failure;
-use crate::dead_letters::envelope::OpenedDeadLetter;
+use crate::dead_letters::envelope::ParsedDeadLetter;
 
 /// One redrive or purge.
 #[derive(Debug)]
 pub(super) struct Run {
-    pub(super) asked: DeadLetterOperation,
+    pub(super) operation: DeadLetterOperation,
     /// The source topic and its dead-letter topic.
     pub(super) topic: TopicIncarnation,
     pub(super) dead_letters: TopicIncarnation,
     /// Ranges still to be read.
-    pub(super) places: VecDeque<SeqRange>,
+    pub(super) ranges: VecDeque<SeqRange>,
     /// Dead letters waiting to be proposed.
     pub(super) found: VecDeque<Found>,
     pub(super) is_reading: bool,
@@ -32,7 +32,7 @@ pub(super) struct Run {
     pub(super) waiting_since: Option<MonotonicTime>,
     pub(super) view: DeadLetterCounts,
     /// The time up to which the rate limit is used up, in microseconds of this node's clock.
-    pub(super) paid_until_us: u64,
+    pub(super) paced_until_us: u64,
     pub(super) position: Option<Position>,
 }
 
@@ -49,7 +49,7 @@ pub(super) struct Found {
     pub(super) partition: Partition,
     pub(super) seq: Seq,
     /// The fields that a redrive needs; `None` in a purge.
-    pub(super) letter: Option<DeadLetter>,
+    pub(super) dead_letter: Option<DeadLetter>,
 }
 
 impl Run {
@@ -68,58 +68,60 @@ impl Run {
     }
 
     /// Groups the requested sequences into ranges, and refuses those that cannot exist.
-    pub(super) fn name_places(&mut self, partition: Partition, last_seq: Seq) {
-        let named: BTreeSet<Seq> = self.asked.sequences.iter().copied().collect();
+    pub(super) fn select_sequences(&mut self, partition: Partition, last_seq: Seq) {
+        let named: BTreeSet<Seq> = self.operation.sequences.iter().copied().collect();
         for seq in named {
             if seq == Seq::ZERO || seq > last_seq {
                 refuse(&mut self.view, DeadLetterCode::Unknown);
                 continue;
             }
-            match self.places.back_mut().filter(|place| place.to == seq) {
-                Some(place) => place.to = seq.next(),
-                None => self.places.push_back(SeqRange { partition, from: seq, to: seq.next() }),
+            match self.ranges.back_mut().filter(|range| range.to == seq) {
+                Some(range) => range.to = seq.next(),
+                None => self.ranges.push_back(SeqRange { partition, from: seq, to: seq.next() }),
             }
         }
     }
 
     /// Whether the request's limit has been reached.
     pub(super) fn is_full(&self) -> bool {
-        self.asked.limit.is_some_and(|limit| self.view.matched >= limit)
+        self.operation.limit.is_some_and(|limit| self.view.matched >= limit)
     }
 
     /// Counts missing dead letters as refused, but only if they were requested by sequence.
-    pub(super) fn miss(&mut self, range: std::ops::Range<Seq>) {
-        if !self.asked.sequences.is_empty() {
+    pub(super) fn count_missing(&mut self, range: std::ops::Range<Seq>) {
+        if !self.operation.sequences.is_empty() {
             (0..range.end.above(range.start)).for_each(|_| refuse(&mut self.view, DeadLetterCode::Unknown));
         }
     }
 
     /// Queues a dead letter if it matches the request. An unreadable one has no `reason`, and can be purged but not redriven.
-    pub(super) fn take(&mut self, partition: Partition, seq: Seq, open: Option<OpenedDeadLetter>) {
-        let wanted = self.asked.reason.as_deref();
+    pub(super) fn enqueue_if_matching(&mut self, partition: Partition, seq: Seq, open: Option<ParsedDeadLetter>) {
+        let wanted = self.operation.reason.as_deref();
         let is_other = match &open {
             Some(open) => wanted.is_some_and(|wanted| open.reason != wanted),
-            None => wanted.is_some() && self.asked.action == DeadLetterAction::Purge,
+            None => wanted.is_some() && self.operation.action == DeadLetterAction::Purge,
         };
         if is_other {
             return;
         }
-        let letter = open.and_then(|open| open.letter);
-        match self.asked.action {
-            DeadLetterAction::Purge => self.found.push_back(Found { partition, seq, letter: None }),
-            DeadLetterAction::Redrive if letter.is_none() => return refuse(&mut self.view, DeadLetterCode::Unreadable),
-            DeadLetterAction::Redrive => self.found.push_back(Found { partition, seq, letter }),
+        let dead_letter = open.and_then(|open| open.dead_letter);
+        match self.operation.action {
+            DeadLetterAction::Purge => self.found.push_back(Found { partition, seq, dead_letter: None }),
+            DeadLetterAction::Redrive if dead_letter.is_none() => {
+                return refuse(&mut self.view, DeadLetterCode::Unreadable);
+            }
+            DeadLetterAction::Redrive => self.found.push_back(Found { partition, seq, dead_letter }),
         }
         self.view.matched += 1;
     }
 
     /// The next command, if one may be proposed now. It covers dead letters of one partition.
     pub(super) fn next_command(&mut self, state: &State, now: MonotonicTime) -> Option<Command> {
-        if !self.proposed.is_empty() || self.asked.dry_run {
+        if !self.proposed.is_empty() || self.operation.dry_run {
             return None;
         }
         let partition = self.found.front()?.partition;
-        let most = self.capacity(state, now).min(COMMAND_LETTERS).min(self.allowance(now));
+        let most = self.capacity(state, now).min(DEAD_LETTERS_PER_COMMAND).min(self.allowance(now));
         let count = self.found.iter().take(most).take_while(|found| found.partition == partition).count();
         if count == 0 {
             return None;
@@ -129,24 +131,24 @@ impl Run {
         self.proposed = self.found.drain(..count).collect();
         let taken = self.proposed.iter();
         let topic = self.dead_letters;
-        let command = match self.asked.action {
+        let command = match self.operation.action {
             DeadLetterAction::Redrive => {
-                let letters = taken.filter_map(|found| found.letter).collect();
-                Command::Redrive(Redrive { topic, partition, letters })
+                let dead_letters = taken.filter_map(|found| found.dead_letter).collect();
+                Command::Redrive(Redrive { topic, partition, letters: dead_letters })
             }
             DeadLetterAction::Purge => {
                 let seqs = taken.map(|found| found.seq).collect();
                 Command::DropDead(DropDead { topic, partition, seqs })
             }
         };
-        self.pay(count);
+        self.consume_allowance(count);
         Some(command)
     }
 
     /// Counts the results of the applied command, and queues again the dead letters that must wait.
     pub(super) fn handle_codes(&mut self, state: &State, codes: Vec<DeadLetterCode>) {
         for (found, code) in std::mem::take(&mut self.proposed).into_iter().zip(codes).rev() {
-            if self.waits_out(state, &found, code) {
+            if self.is_retryable(state, &found, code) {
                 self.found.push_front(found);
             } else {
                 count(&mut self.view, code);
@@ -157,17 +159,17 @@ impl Run {
     /// When the run needs a batch, if it is waiting for a time and not for an input.
     pub(super) fn next_wake(&self) -> Option<MonotonicTime> {
         if self.waiting_since.is_some() {
-            return self.gives_up_at();
+            return self.wait_deadline();
         }
         let is_paced = self.proposed.is_empty() && !self.found.is_empty();
-        is_paced.then(|| MonotonicTime::new(self.paid_until_us.div_ceil(1000)))
+        is_paced.then(|| MonotonicTime::new(self.paced_until_us.div_ceil(1000)))
     }
 
     pub(super) fn progress(&self, state: &State) -> DeadLetterRun {
-        let unread: u64 = self.places.iter().map(|place| place.to.above(place.from)).sum();
-        let allowed = self.asked.limit.map_or(u64::MAX, |limit| limit.saturating_sub(self.view.matched));
+        let unread: u64 = self.ranges.iter().map(|range| range.to.above(range.from)).sum();
+        let allowed = self.operation.limit.map_or(u64::MAX, |limit| limit.saturating_sub(self.view.matched));
         DeadLetterRun {
-            action: self.asked.action,
+            action: self.operation.action,
             counts: self.view.clone(),
             remaining: unread.min(allowed) + (self.found.len() + self.proposed.len()) as u64,
             waiting_for: self.waiting_for(state),
@@ -176,22 +178,22 @@ impl Run {
 
     /// Token bucket: how many dead letters are allowed now. The first is immediate; unused allowance accrues for up to 1 s.
     fn allowance(&mut self, now: MonotonicTime) -> usize {
-        let Some(rate) = self.asked.rate else { return usize::MAX };
+        let Some(rate) = self.operation.rate else { return usize::MAX };
         let now_us = now.get().saturating_mul(1000);
-        if now_us < self.paid_until_us {
+        if now_us < self.paced_until_us {
             return 0;
         }
-        self.paid_until_us = match self.paid_until_us {
+        self.paced_until_us = match self.paced_until_us {
             0 => now_us,
             paid => paid.max(now_us.saturating_sub(1_000_000)),
         };
-        let due = (now_us - self.paid_until_us) / cost_us(rate);
+        let due = (now_us - self.paced_until_us) / cost_us(rate);
         usize::try_from(due).unwrap_or(usize::MAX).saturating_add(1)
     }
 
-    fn pay(&mut self, count: usize) {
-        if let Some(rate) = self.asked.rate {
-            self.paid_until_us = self.paid_until_us.saturating_add(cost_us(rate).saturating_mul(count as u64));
+    fn consume_allowance(&mut self, count: usize) {
+        if let Some(rate) = self.operation.rate {
+            self.paced_until_us = self.paced_until_us.saturating_add(cost_us(rate).saturating_mul(count as u64));
         }
     }
 }
@@ -217,4 +219,4 @@ fn cost_us(rate: u32) -> u64 {
 }
 
 /// Dead letters per command and per page. Well below a command's step limit, so that a run does not stall other work.
-pub(super) const COMMAND_LETTERS: usize = 256;
+pub(super) const DEAD_LETTERS_PER_COMMAND: usize = 256;

@@ -17,9 +17,9 @@ pub struct DiskSpace {
     disk: Arc<dyn Disk>,
     data_dir: PathBuf,
     reserve: Reserve,
-    teller: Listener,
+    listener: Listener,
     /// The disk state last reported to the loop.
-    told: Mutex<Option<DiskState>>,
+    reported: Mutex<Option<DiskState>>,
     /// The number of writers waiting for space with the reserve exhausted.
     waiting: AtomicU32,
 }
@@ -33,27 +33,27 @@ pub enum DiskSpaceEvent<'a> {
     /// The loop must be notified: call `handle_disk`.
     State(DiskState),
     /// Free space became low.
-    Short {
+    Low {
         /// The disk state.
         state: DiskState,
         /// The current size of the reserve.
         held_bytes: u64,
     },
     /// There is enough free space again.
-    Enough {
+    Recovered {
         /// The disk state.
         state: DiskState,
         /// The current size of the reserve.
         held_bytes: u64,
     },
     /// Space was released from the reserve.
-    Given {
+    Released {
         /// The bytes released.
         bytes: u64,
         /// The remaining size of the reserve.
         left_bytes: u64,
         /// The kind of write that needed the space.
-        wanted_for: Use,
+        wanted_for: WriteKind,
     },
     /// The reserve grew.
     Grew {
@@ -61,14 +61,14 @@ pub enum DiskSpaceEvent<'a> {
         held_bytes: u64,
     },
     /// The reserve could not be truncated.
-    CannotCut(&'a io::Error),
+    CannotTruncate(&'a io::Error),
     /// The reserve could not grow; the next check retries.
     CannotGrow(&'a io::Error),
 }
 
 /// The kind of write that needs space.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Use {
+pub enum WriteKind {
     /// A batch waiting to be confirmed: an ack, a delivery or a delete.
     Journal,
     /// A checkpoint, which frees journal files and the files of deleted topics.
@@ -88,14 +88,14 @@ impl DiskSpace {
         data_dir: &Path,
         reserve_bytes: u64,
         journal_file_bytes: u64,
-        teller: impl Fn(DiskSpaceEvent<'_>) + Send + Sync + 'static,
+        listener: impl Fn(DiskSpaceEvent<'_>) + Send + Sync + 'static,
     ) -> io::Result<Self> {
         let margin_bytes = LOW_BYTES_MAX.min(journal_file_bytes.max(reserve_bytes / 4));
         let options = ReserveOptions { bytes: reserve_bytes, margin_bytes };
         let reserve = Reserve::open(Arc::clone(&disk), data_dir, options)?;
-        let (told, waiting) = (Mutex::new(None), AtomicU32::new(0));
-        let teller = Box::new(teller);
-        Ok(Self { disk, data_dir: data_dir.to_path_buf(), reserve, teller, told, waiting })
+        let (reported, waiting) = (Mutex::new(None), AtomicU32::new(0));
+        let listener = Box::new(listener);
+        Ok(Self { disk, data_dir: data_dir.to_path_buf(), reserve, listener, reported, waiting })
     }
 
     /// The directory.
@@ -106,47 +106,47 @@ impl DiskSpace {
 
     /// Releases space from the reserve. Returns whether it released any, in which case the failed write can be retried.
     /// `bytes` is the amount needed, if known.
-    pub fn make(&self, wanted_for: Use, bytes: u64) -> bool {
+    pub fn release_reserve(&self, wanted_for: WriteKind, bytes: u64) -> bool {
         // If the space is not enough for the whole checkpoint, keep it for writes that can be done in parts.
         let free_bytes = self.disk.free_bytes(&self.data_dir).unwrap_or(0);
-        if wanted_for == Use::Checkpoint && self.reserve.held_bytes().saturating_add(free_bytes) < bytes {
+        if wanted_for == WriteKind::Checkpoint && self.reserve.held_bytes().saturating_add(free_bytes) < bytes {
             return false;
         }
-        let keep_bytes = if wanted_for == Use::Segments { self.reserve.options().bytes / 4 } else { 0 };
+        let keep_bytes = if wanted_for == WriteKind::Segments { self.reserve.options().bytes / 4 } else { 0 };
         let given = self.reserve.give(bytes.max(STEP_BYTES), keep_bytes).unwrap_or_else(|error| {
-            (self.teller)(DiskSpaceEvent::CannotCut(&error));
+            (self.listener)(DiskSpaceEvent::CannotTruncate(&error));
             0
         });
         if given > 0 {
             let left_bytes = self.reserve.held_bytes();
-            (self.teller)(DiskSpaceEvent::Given { bytes: given, left_bytes, wanted_for });
-            self.tell();
+            (self.listener)(DiskSpaceEvent::Released { bytes: given, left_bytes, wanted_for });
+            self.report();
         }
         given > 0
     }
 
     /// Registers a writer as waiting for space until the returned guard is dropped.
     #[must_use]
-    pub fn wait(self: &Arc<Self>) -> Waiting {
+    pub fn wait(self: &Arc<Self>) -> WaitGuard {
         self.waiting.fetch_add(1, Ordering::Relaxed);
-        Waiting(Arc::clone(self))
+        WaitGuard(Arc::clone(self))
     }
 
     /// Refills the reserve if space allows, and reports the disk state to the loop. Call it once a second.
     pub fn check(&self) {
         match self.reserve.refill() {
-            Ok(true) => (self.teller)(DiskSpaceEvent::Grew { held_bytes: self.reserve.held_bytes() }),
+            Ok(true) => (self.listener)(DiskSpaceEvent::Grew { held_bytes: self.reserve.held_bytes() }),
             Ok(false) => {}
             // The next check retries. If the disk is failing, a write that matters will stop the process.
-            Err(error) => (self.teller)(DiskSpaceEvent::CannotGrow(&error)),
+            Err(error) => (self.listener)(DiskSpaceEvent::CannotGrow(&error)),
         }
-        self.tell();
+        self.report();
     }
 
-    fn tell(&self) {
+    fn report(&self) {
         let Ok(free_bytes) = self.disk.free_bytes(&self.data_dir) else { return };
-        let mut told = self.told.lock().unwrap_or_else(PoisonError::into_inner);
-        let was_low = told.is_some_and(|told| told.is_low);
+        let mut reported = self.reported.lock().unwrap_or_else(PoisonError::into_inner);
+        let was_low = reported.is_some_and(|reported| reported.is_low);
         let low_bytes = self.reserve.options().margin_bytes;
         // Hysteresis: return to normal only well above the threshold, so that the node does not flap between the two states.
         let enough_bytes = if was_low { low_bytes * 2 } else { low_bytes };
@@ -154,16 +154,16 @@ impl DiskSpace {
         let wanted_bytes = low_bytes * 2 + self.reserve.options().bytes - self.reserve.held_bytes();
         let missing_bytes = if is_low { wanted_bytes.saturating_sub(free_bytes) } else { 0 };
         let state = DiskState { is_low, free_bytes, missing_bytes };
-        let has_news = is_low || told.is_none_or(|told| told.is_low);
-        if has_news && *told != Some(state) {
-            *told = Some(state);
-            (self.teller)(DiskSpaceEvent::State(state));
+        let has_news = is_low || reported.is_none_or(|reported| reported.is_low);
+        if has_news && *reported != Some(state) {
+            *reported = Some(state);
+            (self.listener)(DiskSpaceEvent::State(state));
         }
-        drop(told);
+        drop(reported);
         let held_bytes = self.reserve.held_bytes();
         match (was_low, is_low) {
-            (false, true) => (self.teller)(DiskSpaceEvent::Short { state, held_bytes }),
-            (true, false) => (self.teller)(DiskSpaceEvent::Enough { state, held_bytes }),
+            (false, true) => (self.listener)(DiskSpaceEvent::Low { state, held_bytes }),
+            (true, false) => (self.listener)(DiskSpaceEvent::Recovered { state, held_bytes }),
             _ => {}
         }
     }
@@ -171,7 +171,7 @@ impl DiskSpace {
     /// Whether publishes are rejected because space is low.
     #[must_use]
     pub fn is_low(&self) -> bool {
-        self.told.lock().unwrap_or_else(PoisonError::into_inner).is_some_and(|told| told.is_low)
+        self.reported.lock().unwrap_or_else(PoisonError::into_inner).is_some_and(|reported| reported.is_low)
     }
 
     /// Whether a writer is waiting for space with the reserve exhausted.
@@ -188,9 +188,9 @@ impl DiskSpace {
 }
 
 /// A guard that counts a writer as waiting for space.
-pub struct Waiting(Arc<DiskSpace>);
+pub struct WaitGuard(Arc<DiskSpace>);
 
-impl Drop for Waiting {
+impl Drop for WaitGuard {
     fn drop(&mut self) {
         self.0.waiting.fetch_sub(1, Ordering::Relaxed);
     }

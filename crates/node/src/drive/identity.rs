@@ -35,7 +35,7 @@ pub enum ForeignData {
          an empty log: restore the data, or start it with an empty directory and readmit it: mortarmq members readmit \
          {node_id}", .path.display()
     )]
-    Gone {
+    JournalMissing {
         /// The data directory.
         path: PathBuf,
         /// The node.
@@ -44,9 +44,9 @@ pub enum ForeignData {
     /// The data belongs to another node, or to a cluster of other nodes.
     #[error(
         "{} belongs to node {} of a cluster of nodes {:?}, not to {}: check data_dir and node_id; {}",
-        .path.display(), .found.node_id, numbers(&.found.peers), named(*.expected, .peers), remedy(.peers)
+        .path.display(), .found.node_id, numbers(&.found.peers), describe_node(*.expected, .peers), remedy(.peers)
     )]
-    OfAnother {
+    OtherOwner {
         /// The data directory.
         path: PathBuf,
         /// The identity stored in the directory.
@@ -101,11 +101,15 @@ fn claim_for(
     cluster_id: Option<[u8; 16]>,
     new_cluster: impl FnOnce() -> io::Result<[u8; 16]>,
 ) -> Result<Identity, ForeignData> {
-    let (path, peers) = (data_dir.to_path_buf(), rising(peers));
+    let (path, peers) = (data_dir.to_path_buf(), sorted(peers));
     if let Some(found) = Identity::read(disk, data_dir).map_err(ForeignData::Identity)? {
         let is_of_cluster = found.peers == peers && cluster_id.is_none_or(|id| id == found.cluster_id);
         let is_mine = found.node_id == node_id && is_of_cluster;
-        return if is_mine { Ok(found) } else { Err(ForeignData::OfAnother { path, found, expected: node_id, peers }) };
+        return if is_mine {
+            Ok(found)
+        } else {
+            Err(ForeignData::OtherOwner { path, found, expected: node_id, peers })
+        };
     }
     let is_there = has_data(disk, data_dir).map_err(|source| ForeignData::Read { path: path.clone(), source })?;
     if is_there {
@@ -120,7 +124,7 @@ fn claim_for(
 /// rejected. `peers` are the nodes that founded the cluster, or none if they are not to be compared.
 ///
 /// # Errors
-/// As [`claim_as_peer`]; also [`ForeignData::Gone`] if the data has been lost.
+/// As [`claim_as_peer`]; also [`ForeignData::JournalMissing`] if the data has been lost.
 /// # Source
 /// Failure rule 4.
 pub fn find_as_peer(
@@ -134,10 +138,10 @@ pub fn find_as_peer(
     let Some(found) = Identity::read(disk, data_dir).map_err(ForeignData::Identity)? else {
         return if has_data { Err(ForeignData::Missing { path }) } else { Ok(None) };
     };
-    let peers = rising(peers);
+    let peers = sorted(peers);
     let are_other_founders = found.peers != peers && !found.peers.is_empty() && !peers.is_empty();
     if found.node_id != node_id || are_other_founders {
-        return Err(ForeignData::OfAnother { path, found, expected: node_id, peers });
+        return Err(ForeignData::OtherOwner { path, found, expected: node_id, peers });
     }
     let read = |source| ForeignData::Read { path: path.clone(), source };
     // A node that rebuilds from peers briefly has no journal.
@@ -146,7 +150,7 @@ pub fn find_as_peer(
     match found.state {
         // A node requests readmission only when it has no data.
         IdentityState::Asks if has_data => Err(ForeignData::Missing { path }),
-        IdentityState::Made if !is_whole => Err(ForeignData::Gone { path, node_id }),
+        IdentityState::Made if !is_whole => Err(ForeignData::JournalMissing { path, node_id }),
         IdentityState::Asks | IdentityState::Promise | IdentityState::Made => Ok(Some(found)),
     }
 }
@@ -159,14 +163,14 @@ pub fn find_as_peer(
 /// As [`claim_as_peer`].
 /// # Source
 /// Failure rule 4.
-pub fn promise(
+pub fn persist_bootstrap(
     disk: &dyn Disk,
     data_dir: &Path,
     node_id: NodeId,
     peers: &[NodeId],
     cluster_id: [u8; 16],
 ) -> Result<Identity, ForeignData> {
-    let (peers, incarnation) = (rising(peers), Identity::FIRST_INCARNATION);
+    let (peers, incarnation) = (sorted(peers), Identity::FIRST_INCARNATION);
     write(disk, data_dir, Identity { cluster_id, node_id, incarnation, peers, state: IdentityState::Promise })
 }
 
@@ -179,22 +183,22 @@ pub fn promise(
 /// As [`claim_as_peer`].
 /// # Source
 /// Failure rule 4; docs/internals/readmission.md.
-pub fn ask_to_return(
+pub fn persist_readmission_request(
     disk: &dyn Disk,
     data_dir: &Path,
     node_id: NodeId,
     peers: &[NodeId],
     (cluster_id, incarnation): ([u8; 16], u32),
 ) -> Result<Identity, ForeignData> {
-    let peers = rising(peers);
+    let peers = sorted(peers);
     write(disk, data_dir, Identity { cluster_id, node_id, incarnation, peers, state: IdentityState::Asks })
 }
 
 /// The incarnation that a node requests after losing its data. It is higher than any that the peers know of, and randomized so
 /// that two empty directories do not pick the same one. The range allows a few hundred successive readmissions.
 #[must_use]
-pub fn next_life(above: u32, random: u32) -> Option<u32> {
-    above.checked_add(1)?.checked_add(random % LIVES_DRAWN_FROM)
+pub fn next_incarnation(above: u32, random: u32) -> Option<u32> {
+    above.checked_add(1)?.checked_add(random % INCARNATION_RANGE)
 }
 
 fn write(disk: &dyn Disk, data_dir: &Path, identity: Identity) -> Result<Identity, ForeignData> {
@@ -202,7 +206,7 @@ fn write(disk: &dyn Disk, data_dir: &Path, identity: Identity) -> Result<Identit
     Ok(identity)
 }
 
-fn rising(peers: &[NodeId]) -> Vec<NodeId> {
+fn sorted(peers: &[NodeId]) -> Vec<NodeId> {
     let mut peers = peers.to_vec();
     peers.sort_unstable();
     peers
@@ -212,7 +216,7 @@ fn numbers(peers: &[NodeId]) -> Vec<u16> {
     peers.iter().map(|peer| peer.get()).collect()
 }
 
-fn named(node: NodeId, peers: &[NodeId]) -> String {
+fn describe_node(node: NodeId, peers: &[NodeId]) -> String {
     if peers == [node] {
         return format!("the single node {node}");
     }
@@ -227,11 +231,14 @@ const fn remedy(peers: &[NodeId]) -> &'static str {
 }
 
 /// Two directories that request readmission at the same time pick the same incarnation once in 16 million times.
-const LIVES_DRAWN_FROM: u32 = 1 << 24;
+const INCARNATION_RANGE: u32 = 1 << 24;
 
 #[cfg(test)]
 mod tests {
-    use super::{ForeignData, ask_to_return, claim, claim_as_peer, find_as_peer, next_life, promise};
+    use super::{
+        ForeignData, claim, claim_as_peer, find_as_peer, next_incarnation, persist_bootstrap,
+        persist_readmission_request,
+    };
     use mortarmq_storage::{Disk, Identity, MemoryDisk};
     use mortarmq_types::NodeId;
     use std::path::Path;
@@ -262,7 +269,7 @@ mod tests {
         let of_three = Identity { peers: [0, 1, 2].map(NodeId::new).to_vec(), ..claimed(&disk, 3).expect("its own") };
         let (disk, of_three) = (MemoryDisk::new(), Identity { node_id: NodeId::new(1), ..of_three });
         of_three.write(&disk, Path::new(DATA_DIR)).expect("an empty folder");
-        assert!(matches!(claimed(&disk, 1), Err(ForeignData::OfAnother { .. })), "a member of a cluster of three");
+        assert!(matches!(claimed(&disk, 1), Err(ForeignData::OtherOwner { .. })), "a member of a cluster of three");
     }
 
     #[test]
@@ -285,7 +292,7 @@ mod tests {
         let (dir, peers) = (Path::new(DATA_DIR), [0, 1, 2].map(NodeId::new));
         let found = || find_as_peer(&disk, dir, NodeId::new(1), &peers);
         assert_eq!(found().expect("empty"), None);
-        let mut promised = promise(&disk, dir, NodeId::new(1), &peers, [5; 16]).expect("an empty folder");
+        let mut promised = persist_bootstrap(&disk, dir, NodeId::new(1), &peers, [5; 16]).expect("an empty folder");
         assert_eq!(found().expect("its journal is rightly empty"), Some(promised.clone()));
         promised.fulfil(&disk, dir).expect("promised");
         let refused = found().expect_err("something was durable here").to_string();
@@ -297,25 +304,26 @@ mod tests {
         let disk = MemoryDisk::new();
         let (dir, peers) = (Path::new(DATA_DIR), [0, 1, 2].map(NodeId::new));
         let found = || find_as_peer(&disk, dir, NodeId::new(1), &peers);
-        let asks = ask_to_return(&disk, dir, NodeId::new(1), &peers, ([5; 16], 99)).expect("an empty folder");
+        let asks =
+            persist_readmission_request(&disk, dir, NodeId::new(1), &peers, ([5; 16], 99)).expect("an empty folder");
         assert_eq!(found().expect("it asks"), Some(asks));
-        let again = ask_to_return(&disk, dir, NodeId::new(1), &peers, ([5; 16], 100));
+        let again = persist_readmission_request(&disk, dir, NodeId::new(1), &peers, ([5; 16], 100));
         assert!(matches!(again, Err(ForeignData::Identity(_))), "another process of this folder");
         disk.create_dir_all(&dir.join("topics")).expect("no crash");
         disk.create_new(&dir.join("topics/something")).expect("no crash");
         assert!(matches!(found(), Err(ForeignData::Missing { .. })));
-        assert_eq!((next_life(1, 0), next_life(1, 1 << 24 | 5)), (Some(2), Some(7)));
-        assert_eq!((next_life(u32::MAX, 0), next_life(u32::MAX - 1, 7)), (None, None));
+        assert_eq!((next_incarnation(1, 0), next_incarnation(1, 1 << 24 | 5)), (Some(2), Some(7)));
+        assert_eq!((next_incarnation(u32::MAX, 0), next_incarnation(u32::MAX - 1, 7)), (None, None));
     }
 
     #[test]
     fn rule_4_data_without_an_identity_is_left_alone() {
-        for folder in ["journal", "checkpoints", "topics"] {
+        for dir in ["journal", "checkpoints", "topics"] {
             let disk = MemoryDisk::new();
-            let folder = Path::new(DATA_DIR).join(folder);
-            disk.create_dir_all(&folder).expect("an empty disk");
-            disk.create_new(&folder.join("something")).expect("an empty disk");
-            assert!(matches!(claimed(&disk, 0), Err(ForeignData::Missing { .. })), "{}", folder.display());
+            let dir = Path::new(DATA_DIR).join(dir);
+            disk.create_dir_all(&dir).expect("an empty disk");
+            disk.create_new(&dir.join("something")).expect("an empty disk");
+            assert!(matches!(claimed(&disk, 0), Err(ForeignData::Missing { .. })), "{}", dir.display());
             assert_eq!(disk.list(Path::new(DATA_DIR)).expect("it is there").len(), 1, "nothing was written");
         }
     }
@@ -327,7 +335,7 @@ mod tests {
         let file = disk.open(&Path::new(DATA_DIR).join("identity")).expect("it was written");
         file.write_all_at(&[0xFF], 9).expect("no crash");
         let refused = claimed(&disk, 3).expect_err("damaged");
-        let said = mortarmq_util::error_chain(&refused);
-        assert!(said.contains("/data/identity is damaged at offset"), "{said}");
+        let text = mortarmq_util::error_chain(&refused);
+        assert!(text.contains("/data/identity is damaged at offset"), "{text}");
     }
 }

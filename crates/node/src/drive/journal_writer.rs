@@ -6,32 +6,35 @@ use std::sync::Arc;
 use bytes::Bytes;
 use mortarmq_storage::{IdentityError, Journal, JournalBatch, JournalError, Released};
 
-use super::disk_space::{DiskSpace, Use};
+use super::disk_space::{DiskSpace, WriteKind};
 
 /// The journal, with the disk space that it may use.
 pub struct JournalBatchWriter {
     journal: Journal,
-    room: Arc<DiskSpace>,
+    disk_space: Arc<DiskSpace>,
     /// Set until the first batch is durable, if the data directory holds only a pending bootstrap.
-    fulfil: Option<Fulfil>,
+    complete_bootstrap: Option<CompleteBootstrap>,
     /// Whether the last batch is already durable and only the identity write is waiting for space.
     is_written: bool,
 }
 
 /// Turns a pending bootstrap into the final identity.
-type Fulfil = Box<dyn FnMut() -> Result<(), IdentityError> + Send>;
+type CompleteBootstrap = Box<dyn FnMut() -> Result<(), IdentityError> + Send>;
 
 impl JournalBatchWriter {
     /// Wraps a recovered journal.
     #[must_use]
-    pub fn new(journal: Journal, room: Arc<DiskSpace>) -> Self {
-        Self { journal, room, fulfil: None, is_written: false }
+    pub fn new(journal: Journal, disk_space: Arc<DiskSpace>) -> Self {
+        Self { journal, disk_space, complete_bootstrap: None, is_written: false }
     }
 
-    /// For a directory with only a pending bootstrap: `fulfil` runs once the first batch is durable and before that is
+    /// For a directory with only a pending bootstrap: `complete_bootstrap` runs once the first batch is durable and before that is
     /// reported (failure rule 4). It runs again if the disk was full.
-    pub fn fulfil_with_first_batch(&mut self, fulfil: impl FnMut() -> Result<(), IdentityError> + Send + 'static) {
-        self.fulfil = Some(Box::new(fulfil));
+    pub fn bootstrap_with_first_batch(
+        &mut self,
+        complete_bootstrap: impl FnMut() -> Result<(), IdentityError> + Send + 'static,
+    ) {
+        self.complete_bootstrap = Some(Box::new(complete_bootstrap));
     }
 
     /// The current journal file, and the offset of the next batch in it.
@@ -56,7 +59,7 @@ impl JournalBatchWriter {
         loop {
             match self.try_to_append(batch) {
                 Ok(()) => return self.journal.mark_newest().map(|()| None),
-                Err(JournalError::DiskFull { .. }) if self.room.make(Use::Journal, 0) => {}
+                Err(JournalError::DiskFull { .. }) if self.disk_space.release_reserve(WriteKind::Journal, 0) => {}
                 Err(full @ JournalError::DiskFull { .. }) => return Ok(Some(full)),
                 Err(error) => return Err(error),
             }
@@ -64,13 +67,13 @@ impl JournalBatchWriter {
     }
 
     fn try_to_append(&mut self, batch: &JournalBatch) -> Result<(), JournalError> {
-        let Some(fulfil) = &mut self.fulfil else { return self.journal.append(batch) };
+        let Some(complete_bootstrap) = &mut self.complete_bootstrap else { return self.journal.append(batch) };
         if !self.is_written {
             self.journal.append(batch)?;
             self.is_written = true;
         }
-        fulfil()?;
-        self.fulfil = None;
+        complete_bootstrap()?;
+        self.complete_bootstrap = None;
         Ok(())
     }
 
@@ -93,7 +96,7 @@ const SPARES_KEPT: usize = 1;
 #[cfg(test)]
 mod tests {
     use super::{Arc, Bytes, DiskSpace, Journal, JournalBatch, JournalBatchWriter, Path};
-    use crate::drive::promise;
+    use crate::drive::persist_bootstrap;
     use mortarmq_storage::{Disk, Identity, IdentityState, JournalOptions, MemoryDisk};
     use mortarmq_types::{NodeId, ShardId};
 
@@ -101,13 +104,14 @@ mod tests {
     fn rule_8_the_first_batch_waits_for_room_for_the_identity_and_is_written_once() {
         let (disk, data) = (MemoryDisk::new(), Path::new("data"));
         let shared: Arc<dyn Disk> = Arc::new(disk.clone());
-        let mut promised = promise(&disk, data, NodeId::ZERO, &[0, 1, 2].map(NodeId::new), [1; 16]).expect("written");
-        let room = DiskSpace::open(Arc::clone(&shared), data, 0, 0, |_| {}).expect("opened");
+        let mut promised =
+            persist_bootstrap(&disk, data, NodeId::ZERO, &[0, 1, 2].map(NodeId::new), [1; 16]).expect("written");
+        let disk_space = DiskSpace::open(Arc::clone(&shared), data, 0, 0, |_| {}).expect("opened");
         let options = JournalOptions::new(ShardId::ZERO);
         let (journal, _) =
             Journal::recover(Arc::clone(&shared), data, options, Bytes::new(), None, &mut |_| Ok(())).expect("new");
-        let mut journal = JournalBatchWriter::new(journal, Arc::new(room));
-        journal.fulfil_with_first_batch(move || promised.fulfil(&*shared, data));
+        let mut journal = JournalBatchWriter::new(journal, Arc::new(disk_space));
+        journal.bootstrap_with_first_batch(move || promised.fulfil(&*shared, data));
         let state = || Identity::read(&disk, data).expect("sound").expect("there").state;
 
         disk.set_capacity(Some(0));

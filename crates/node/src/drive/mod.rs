@@ -21,15 +21,17 @@ mod segments;
 mod turns;
 
 pub use check::verify;
-pub use disk_space::{DiskSpace, DiskSpaceEvent, Use, Waiting};
-pub use formation::{Outsider, PeerReport, Standing, Step, data_gone, next_step, next_step_to_join};
-pub use identity::{ForeignData, ask_to_return, claim, claim_as_peer, find_as_peer, next_life, promise};
+pub use disk_space::{DiskSpace, DiskSpaceEvent, WaitGuard, WriteKind};
+pub use formation::{DataState, Exclusion, PeerReport, Step, data_lost_message, next_step, next_step_to_join};
+pub use identity::{
+    ForeignData, claim, claim_as_peer, find_as_peer, next_incarnation, persist_bootstrap, persist_readmission_request,
+};
 pub use journal_writer::JournalBatchWriter;
 pub use nodes_file::{NODES_FILE, read_nodes, write_nodes};
 pub use read::read;
-pub use recover::{DriveOptions, RecoverError, RecoverStage, RecoverWatch, RecoveredNode, recover};
+pub use recover::{DriveOptions, RecoverError, RecoverObserver, RecoverStage, RecoveredNode, recover};
 pub use restore::{RestoreError, Restored, restore};
-pub use segment_writer::{CheckpointJob, Flushed, PutOff, SegmentWorkWriter};
+pub use segment_writer::{CheckpointJob, DeferReason, Flushed, SegmentWorkWriter};
 pub use segments::{SegmentError, Segments, Stuck, UnreadableCopy};
 pub use turns::{SlowReader, Turns};
 

@@ -13,7 +13,7 @@ use mortarmq_types::{CommitIndex, Mutant};
 use mortarmq_util::error_chain;
 
 use super::check::check;
-use super::disk_space::{DiskSpace, Use};
+use super::disk_space::{DiskSpace, WriteKind};
 use super::segments::{SegmentError, Segments, Stuck};
 use super::{FLUSH_BYTES, rejoin};
 use crate::api::config::{NodeConfig, Now};
@@ -66,7 +66,7 @@ pub enum RecoverStage {
 }
 
 /// The driver's hooks for recovery.
-pub trait RecoverWatch {
+pub trait RecoverObserver {
     /// Reads the clocks.
     fn now(&self) -> Now;
 
@@ -89,7 +89,7 @@ pub enum RecoverError {
     #[error(
         "the disk that holds {} is full, and {bytes} bytes of segment data are waiting to be written"
     , .path.display())]
-    NoRoom {
+    NoSpace {
         /// The data directory.
         path: PathBuf,
         /// The bytes that were pending when recovery gave up.
@@ -114,7 +114,7 @@ pub enum RecoverError {
     Install(#[source] StagingError),
     /// The segment directory cannot be used.
     #[error("cannot prepare the segment directory")]
-    Folder(#[source] DirectoryError),
+    Directory(#[source] DirectoryError),
     /// The journal cannot be recovered.
     #[error("cannot recover the journal")]
     Journal(#[source] JournalError),
@@ -179,8 +179,8 @@ pub fn recover(
     data_dir: &Path,
     config: NodeConfig,
     options: DriveOptions,
-    room: &DiskSpace,
-    watch: &mut dyn RecoverWatch,
+    disk_space: &DiskSpace,
+    observer: &mut dyn RecoverObserver,
 ) -> Result<RecoveredNode, RecoverError> {
     let found = Repairing::read(&**disk, data_dir).map_err(RecoverError::Repairing)?;
     let has_data =
@@ -193,21 +193,21 @@ pub fn recover(
     let is_over = found.map(|found| found.is_over(&**disk, data_dir)).transpose().map_err(RecoverError::Repairing)?;
     let mark = match found.filter(|_| is_over == Some(false)) {
         Some(mark) => mark,
-        None => match recover_whole(disk, data_dir, config.clone(), options, room, watch) {
+        None => match recover_intact(disk, data_dir, config.clone(), options, disk_space, observer) {
             Ok(node) => {
                 if found.is_some() || node.node.has_peers() {
                     Repairing::end(&**disk, data_dir).map_err(RecoverError::Repairing)?;
                 }
                 return Ok(node);
             }
-            Err(error) => rejoin::begin(&**disk, data_dir, &config, found, error, watch)?,
+            Err(error) => rejoin::begin(&**disk, data_dir, &config, found, error, observer)?,
         },
     };
-    match rejoin::start(disk, data_dir, config.clone(), options, mark, watch) {
+    match rejoin::start(disk, data_dir, config.clone(), options, mark, observer) {
         Err(error) => {
             // The journal started since the rebuild began is corrupt too.
-            let mark = rejoin::begin(&**disk, data_dir, &config, Some(mark), error, watch)?;
-            rejoin::start(disk, data_dir, config, options, mark, watch)
+            let mark = rejoin::begin(&**disk, data_dir, &config, Some(mark), error, observer)?;
+            rejoin::start(disk, data_dir, config, options, mark, observer)
         }
         started => started,
     }
@@ -218,13 +218,13 @@ pub fn recover(
 ///
 /// # Errors
 /// If a node cannot be built from the data. A torn tail is not an error.
-fn recover_whole(
+fn recover_intact(
     disk: &Arc<dyn Disk>,
     data_dir: &Path,
     config: NodeConfig,
     options: DriveOptions,
-    room: &DiskSpace,
-    watch: &mut dyn RecoverWatch,
+    disk_space: &DiskSpace,
+    observer: &mut dyn RecoverObserver,
 ) -> Result<RecoveredNode, RecoverError> {
     let is_unchecked = MASKED_BY_CHECK.iter().any(|mutant| mutant.is_on());
     let committed = if is_unchecked { CommitIndex::ZERO } else { check(&**disk, data_dir, config.clone())? };
@@ -238,47 +238,47 @@ fn recover_whole(
         None => load_checkpoint(&**disk, data_dir).map_err(RecoverError::Checkpoint)?,
     };
     let mut segments =
-        SegmentWriter::open(Arc::clone(disk), data_dir, options.segments).map_err(RecoverError::Folder)?;
+        SegmentWriter::open(Arc::clone(disk), data_dir, options.segments).map_err(RecoverError::Directory)?;
     let covered = loaded.as_ref().map(|loaded| Covered { log_index: loaded.meta.log_index });
     let checkpoint = covered.map(|covered| covered.log_index);
     if !is_new {
-        watch.note(RecoverStage::Begun { checkpoint });
+        observer.note(RecoverStage::Begun { checkpoint });
     }
     let mut recovery = restore(&mut segments, config, loaded)?;
     let membership = recovery.membership();
     if !is_new {
-        watch.note(RecoverStage::Replaying);
+        observer.note(RecoverStage::Replaying);
     }
     let mut behind = ReplayedSegments::new(Segments::new(segments));
     behind.segments.wait_for_repairs(recovery.has_peers());
     let recovered = Journal::recover(Arc::clone(disk), data_dir, options.journal, membership, covered, &mut |batch| {
-        behind.take_held(room, &mut recovery).map_err(|error| stop(&error))?;
+        behind.accept_held(disk_space, &mut recovery).map_err(|error| stop(&error))?;
         behind.held = recovery.handle_batch(batch).map_err(|error| stop(&error))?;
         Ok(())
     });
-    behind.check_room(&path)?;
+    behind.check_memory_limit(&path)?;
     let (mut journal, found) = recovered.map_err(RecoverError::Journal)?;
     if recovery.has_peers() {
         // Without this, a leader that lacks these entries could overwrite them unnoticed.
         behind.held.extend(recovery.commit_through(committed).map_err(RecoverError::Node)?);
     }
-    let taken = behind.take_held(room, &mut recovery);
-    behind.check_room(&path)?;
+    let taken = behind.accept_held(disk_space, &mut recovery);
+    behind.check_memory_limit(&path)?;
     taken.map_err(RecoverError::Segments)?;
     recovery.check_journal(&found.membership).map_err(RecoverError::Node)?;
     journal.set_membership(recovery.membership());
     let ReplayedSegments { mut segments, .. } = behind;
     if let Some(covered) = covered.filter(|_| is_installed) {
-        if let Some(batch) = recovery.begin_at_checkpoint(watch.now()).map_err(RecoverError::Node)? {
+        if let Some(batch) = recovery.begin_at_checkpoint(observer.now()).map_err(RecoverError::Node)? {
             journal.append(&batch).map_err(RecoverError::Journal)?;
         }
         finish_install(&**disk, data_dir, covered.log_index).map_err(RecoverError::Install)?;
     }
-    let full = segments.flush(room, Use::Segments).map_err(RecoverError::Segments)?;
+    let full = segments.flush(disk_space, WriteKind::Segments).map_err(RecoverError::Segments)?;
     let (node, unwritten) = if full.is_none() {
-        (recovery.finish(watch.now()).map_err(RecoverError::Node)?, None)
+        (recovery.finish(observer.now()).map_err(RecoverError::Node)?, None)
     } else {
-        let (node, ticket) = recovery.finish_unwritten(watch.now()).map_err(RecoverError::Node)?;
+        let (node, ticket) = recovery.finish_unwritten(observer.now()).map_err(RecoverError::Node)?;
         (node, Some(ticket))
     };
     Ok(RecoveredNode { node, journal, segments, unwritten, is_new, checkpoint, found })
@@ -296,7 +296,7 @@ fn restore(
             NodeRecovery::from_loaded(config, loaded)
         }
         None => {
-            segments.reset().map_err(RecoverError::Folder)?;
+            segments.reset().map_err(RecoverError::Directory)?;
             NodeRecovery::new(config)
         }
     }
@@ -316,52 +316,52 @@ struct ReplayedSegments {
     /// Flush once this many bytes are pending, so that a full disk is not retried on every batch.
     flush_at_bytes: u64,
     /// Whether the pending work exceeds the memory limit.
-    is_out_of_room: bool,
+    is_over_limit: bool,
     /// The corruption, if the pending work is waiting for a repair.
     damaged: Option<String>,
 }
 
 impl ReplayedSegments {
     fn new(segments: Segments) -> Self {
-        Self { segments, held: Vec::new(), flush_at_bytes: FLUSH_BYTES, is_out_of_room: false, damaged: None }
+        Self { segments, held: Vec::new(), flush_at_bytes: FLUSH_BYTES, is_over_limit: false, damaged: None }
     }
 
     /// Returns an error if the pending work exceeded the memory limit and startup must be aborted.
-    fn check_room(&self, path: &Path) -> Result<(), RecoverError> {
+    fn check_memory_limit(&self, path: &Path) -> Result<(), RecoverError> {
         let (path, bytes) = (path.to_path_buf(), self.segments.unwritten_bytes());
         match &self.damaged {
-            _ if !self.is_out_of_room => Ok(()),
+            _ if !self.is_over_limit => Ok(()),
             Some(reason) => Err(RecoverError::Damaged { reason: reason.clone(), bytes }),
-            None => Err(RecoverError::NoRoom { path, bytes }),
+            None => Err(RecoverError::NoSpace { path, bytes }),
         }
     }
 
-    fn take_held(&mut self, room: &DiskSpace, recovery: &mut NodeRecovery) -> Result<(), SegmentError> {
+    fn accept_held(&mut self, disk_space: &DiskSpace, recovery: &mut NodeRecovery) -> Result<(), SegmentError> {
         let work = std::mem::take(&mut self.held);
-        self.take(work, room, recovery)
+        self.accept(work, disk_space, recovery)
     }
 
-    fn take(
+    fn accept(
         &mut self,
         work: Vec<SegmentWork>,
-        room: &DiskSpace,
+        disk_space: &DiskSpace,
         recovery: &mut NodeRecovery,
     ) -> Result<(), SegmentError> {
-        self.segments.take(work, room)?;
+        self.segments.accept(work, disk_space)?;
         if self.segments.unwritten_bytes() < self.flush_at_bytes {
             return Ok(());
         }
-        if let Some(stuck) = self.segments.flush(room, Use::Segments)? {
+        if let Some(stuck) = self.segments.flush(disk_space, WriteKind::Segments)? {
             self.flush_at_bytes = self.segments.unwritten_bytes() + FLUSH_BYTES;
-            self.is_out_of_room = self.segments.unwritten_bytes() > UNWRITTEN_BYTES_MAX;
-            if !self.is_out_of_room {
+            self.is_over_limit = self.segments.unwritten_bytes() > UNWRITTEN_BYTES_MAX;
+            if !self.is_over_limit {
                 return Ok(());
             }
             return Err(match stuck {
-                Stuck::NoRoom(full) => SegmentError::Flush(full),
+                Stuck::NoSpace(full) => SegmentError::Flush(full),
                 Stuck::Damaged { reason, .. } => {
                     self.damaged = Some(reason.clone());
-                    SegmentError::Waits { reason }
+                    SegmentError::Blocked { reason }
                 }
             });
         }
@@ -403,14 +403,14 @@ mod tests {
         let (disk, data) = (MemoryDisk::new(), Path::new("data"));
         disk.create_dir_all(data).expect("a folder");
         let shared: Arc<dyn Disk> = Arc::new(disk.clone());
-        let room = DiskSpace::open(Arc::clone(&shared), data, 16 * MIB, 0, |_| {}).expect("opened");
+        let disk_space = DiskSpace::open(Arc::clone(&shared), data, 16 * MIB, 0, |_| {}).expect("opened");
         let segments = SegmentWriter::open(shared, data, SegmentOptions::default()).expect("an empty folder");
         let mut recovery = NodeRecovery::new(NodeConfig::new(NodeId::ZERO, [1; 16], 1)).expect("a new node");
         disk.set_capacity(Some(16 * MIB));
         let mut behind = ReplayedSegments::new(Segments::new(segments));
         let mut taken = 0;
         let error = loop {
-            match behind.take(work(), &room, &mut recovery) {
+            match behind.accept(work(), &disk_space, &mut recovery) {
                 Ok(()) => taken += MIB,
                 Err(error) => break error,
             }
@@ -419,12 +419,12 @@ mod tests {
         let (least, most) =
             (12 * MIB - FLUSH_BYTES + UNWRITTEN_BYTES_MAX, 12 * MIB + UNWRITTEN_BYTES_MAX + FLUSH_BYTES);
         assert!((least..=most).contains(&taken), "{} MiB", taken / MIB);
-        assert!(behind.is_out_of_room && error.to_string().contains("cannot write the segments"), "{error}");
+        assert!(behind.is_over_limit && error.to_string().contains("cannot write the segments"), "{error}");
         assert!(behind.segments.unwritten_bytes() > UNWRITTEN_BYTES_MAX);
         // With free space, everything is written.
         disk.set_capacity(None);
         for _ in 0..9 {
-            behind.take(work(), &room, &mut recovery).expect("there is room");
+            behind.accept(work(), &disk_space, &mut recovery).expect("there is room");
         }
         assert!(behind.segments.unwritten_bytes() < FLUSH_BYTES);
     }

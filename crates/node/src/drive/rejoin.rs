@@ -11,7 +11,7 @@ use mortarmq_storage::{
 };
 use mortarmq_util::error_chain;
 
-use super::recover::{DriveOptions, RecoverError, RecoverStage, RecoverWatch, RecoveredNode};
+use super::recover::{DriveOptions, RecoverError, RecoverObserver, RecoverStage, RecoveredNode};
 use super::segments::Segments;
 use crate::api::config::NodeConfig;
 use crate::recovery::{NodeError, NodeRecovery};
@@ -23,9 +23,9 @@ pub(super) fn begin(
     config: &NodeConfig,
     found: Option<Repairing>,
     error: RecoverError,
-    watch: &mut dyn RecoverWatch,
+    watch: &mut dyn RecoverObserver,
 ) -> Result<Repairing, RecoverError> {
-    if !config.expects_peers() || !is_rot(&error) {
+    if !config.expects_peers() || !is_corruption(&error) {
         return Err(error);
     }
     // A node that is rebuilding from peers has not voted since the rebuild began.
@@ -45,11 +45,11 @@ pub(super) fn start(
     mut config: NodeConfig,
     options: DriveOptions,
     mark: Repairing,
-    watch: &mut dyn RecoverWatch,
+    watch: &mut dyn RecoverObserver,
 ) -> Result<RecoveredNode, RecoverError> {
     // The only founder of a cluster that has grown would otherwise take itself for the only voter.
     config.was_added |= config.peers.is_empty();
-    let writer = SegmentWriter::open(Arc::clone(disk), data_dir, options.segments).map_err(RecoverError::Folder)?;
+    let writer = SegmentWriter::open(Arc::clone(disk), data_dir, options.segments).map_err(RecoverError::Directory)?;
     let mut recovery = NodeRecovery::new(config).map_err(RecoverError::Node)?;
     let (mut journal, found) = open(disk, data_dir, options, &mut recovery)?;
     recovery.check_journal(&found.membership).map_err(RecoverError::Node)?;
@@ -80,20 +80,22 @@ fn open(
 }
 
 /// Whether startup failed because data is corrupt or missing. Unknown formats and disk failures do not count.
-fn is_rot(error: &RecoverError) -> bool {
+fn is_corruption(error: &RecoverError) -> bool {
     match error {
-        RecoverError::Checkpoint(error) | RecoverError::Install(StagingError::Checkpoint(error)) => is_rotten(error),
+        RecoverError::Checkpoint(error) | RecoverError::Install(StagingError::Checkpoint(error)) => {
+            is_checkpoint_corrupt(error)
+        }
         RecoverError::Journal(error) => matches!(
             error,
             JournalError::Corrupt { .. } | JournalError::Unreadable { .. } | JournalError::Missing { .. }
         ),
         // The checkpoint's checksum is valid, so an unknown version means that a newer build wrote it and can read it.
-        RecoverError::Node(NodeError::Image(error)) => !matches!(error, SnapshotError::UnknownVersion { .. }),
+        RecoverError::Node(NodeError::Snapshot(error)) => !matches!(error, SnapshotError::UnknownVersion { .. }),
         RecoverError::Damaged { .. } | RecoverError::StartLost { .. } | RecoverError::EndLost { .. } => true,
         RecoverError::DataDir { .. }
-        | RecoverError::NoRoom { .. }
+        | RecoverError::NoSpace { .. }
         | RecoverError::Install(_)
-        | RecoverError::Folder(_)
+        | RecoverError::Directory(_)
         | RecoverError::Topics(_)
         | RecoverError::Segments(_)
         | RecoverError::Node(_)
@@ -102,7 +104,7 @@ fn is_rot(error: &RecoverError) -> bool {
     }
 }
 
-fn is_rotten(error: &CheckpointError) -> bool {
+fn is_checkpoint_corrupt(error: &CheckpointError) -> bool {
     matches!(
         error,
         CheckpointError::Damaged { .. }
@@ -114,11 +116,11 @@ fn is_rotten(error: &CheckpointError) -> bool {
 
 #[cfg(test)]
 mod tests {
-    use super::{NodeError, RecoverError, SnapshotError, is_rot};
+    use super::{NodeError, RecoverError, SnapshotError, is_corruption};
 
     #[test]
     fn p11_what_a_newer_build_has_written_is_not_set_aside_as_rotten() {
-        let is_set_aside = |error| is_rot(&RecoverError::Node(NodeError::Image(error)));
+        let is_set_aside = |error| is_corruption(&RecoverError::Node(NodeError::Snapshot(error)));
         assert!(!is_set_aside(SnapshotError::UnknownVersion { found: 200 }));
         assert!(is_set_aside(SnapshotError::NotAnImage));
     }

@@ -90,7 +90,7 @@ pub fn restore(
     let identity = Identity { cluster_id, node_id, incarnation, peers: vec![node_id], state: IdentityState::Made };
     let membership = Membership::new(vec![Peer { node_id, data_incarnation: incarnation }.raft_id()], Vec::new());
     let shard = loaded.as_ref().map(|loaded| Shard::from_snapshot(loaded.snapshot.clone())).transpose();
-    let shard = shard.map_err(|error| RecoverError::Node(NodeError::Image(error)))?.unwrap_or_default();
+    let shard = shard.map_err(|error| RecoverError::Node(NodeError::Snapshot(error)))?.unwrap_or_default();
     check_supported(&NodeConfig::new(node_id, [0; 16], 0), &shard).map_err(RecoverError::Node)?;
     let mut damaged = Vec::new();
     if let Some(mut copy) = loaded.clone() {
@@ -219,8 +219,8 @@ impl NewLog {
         let mut batch = BatchBuilder::default();
         batch.add(&Command::RaiseApplyVersion { version: Command::Restored.apply_version() });
         batch.add(&Command::Restored);
-        let stamp = BatchTime { time: self.shard.state().time, gap_ms: 0, wall: self.shard.state().wall };
-        self.add(self.term + 1, batch.close(stamp))?;
+        let timestamp = BatchTime { time: self.shard.state().time, gap_ms: 0, wall: self.shard.state().wall };
+        self.add(self.term + 1, batch.close(timestamp))?;
         self.write()
     }
 

@@ -15,7 +15,7 @@ use mortarmq_storage::{
 };
 
 use super::FLUSH_BYTES;
-use super::disk_space::{DiskSpace, Use};
+use super::disk_space::{DiskSpace, WriteKind};
 use super::segments::{SegmentError, Segments, Stuck, UnreadableCopy};
 use crate::api::output::SegmentWork;
 use crate::cluster::catch_up::{CatchUpDone, CatchUpWork};
@@ -23,7 +23,7 @@ use crate::cluster::catch_up::{CatchUpDone, CatchUpWork};
 /// The segment writer, with the last ticket that it has accepted but not written.
 pub struct SegmentWorkWriter {
     segments: Segments,
-    room: Arc<DiskSpace>,
+    disk_space: Arc<DiskSpace>,
     ticket: Option<u64>,
     staging: Staging,
 }
@@ -39,7 +39,7 @@ pub enum Flushed {
         ticket: u64,
     },
     /// The disk is full, and the writer's share of the reserve is exhausted. Nothing is lost; flush again later.
-    NoRoom(FlushError),
+    NoSpace(FlushError),
     /// A copy waits until its source is repaired: call `handle_damage`, and flush again later. Nothing is lost.
     Damaged {
         /// The source.
@@ -55,15 +55,15 @@ pub enum Flushed {
 pub struct CheckpointJob {
     pending: PendingCheckpoint,
     snapshot: Box<StateSnapshot>,
-    room: Arc<DiskSpace>,
+    disk_space: Arc<DiskSpace>,
 }
 
-/// Why a checkpoint was deferred: call `handle_checkpoint_put_off`. The previous checkpoint stays valid.
+/// Why a checkpoint was deferred: call `handle_checkpoint_deferred`. The previous checkpoint stays valid.
 #[derive(Debug, thiserror::Error)]
-pub enum PutOff {
+pub enum DeferReason {
     /// The disk is full.
     #[error(transparent)]
-    NoRoom(CheckpointError),
+    NoSpace(CheckpointError),
     /// Earlier work is waiting for the repair of a copy's source message.
     #[error("a dead letter or fan-out copy is waiting for the repair of its source message: {reason}")]
     Damaged {
@@ -75,9 +75,9 @@ pub enum PutOff {
 impl SegmentWorkWriter {
     /// Wraps recovered segments. `unwritten` is the ticket of the work that recovery left pending.
     #[must_use]
-    pub fn new(segments: Segments, unwritten: Option<u64>, room: Arc<DiskSpace>) -> Self {
+    pub fn new(segments: Segments, unwritten: Option<u64>, disk_space: Arc<DiskSpace>) -> Self {
         let staging = segments.writer.staging();
-        Self { segments, room, ticket: unwritten, staging }
+        Self { segments, disk_space, ticket: unwritten, staging }
     }
 
     /// Returns a reader of the written data. Clone it to read from any number of threads.
@@ -106,16 +106,16 @@ impl SegmentWorkWriter {
 
     /// Whether more work may be added before the next flush.
     #[must_use]
-    pub fn takes_more(&self) -> bool {
-        self.segments.gathered_bytes() < FLUSH_BYTES
+    pub fn accepts_more(&self) -> bool {
+        self.segments.buffered_bytes() < FLUSH_BYTES
     }
 
     /// Accepts the work of a batch.
     ///
     /// # Errors
     /// Any error is fatal: the process reports it and exits (failure rule 2).
-    pub fn take(&mut self, ticket: u64, work: Vec<SegmentWork>) -> Result<(), SegmentError> {
-        self.segments.take(work, &self.room)?;
+    pub fn accept(&mut self, ticket: u64, work: Vec<SegmentWork>) -> Result<(), SegmentError> {
+        self.segments.accept(work, &self.disk_space)?;
         self.ticket = Some(ticket);
         Ok(())
     }
@@ -128,8 +128,8 @@ impl SegmentWorkWriter {
         if self.ticket.is_none() {
             return Ok(Flushed::Nothing);
         }
-        Ok(match self.segments.flush(&self.room, Use::Segments)? {
-            Some(Stuck::NoRoom(full)) => Flushed::NoRoom(full),
+        Ok(match self.segments.flush(&self.disk_space, WriteKind::Segments)? {
+            Some(Stuck::NoSpace(full)) => Flushed::NoSpace(full),
             Some(Stuck::Damaged { range, copy, reason }) => Flushed::Damaged { range, copy, reason },
             None => self.ticket.take().map_or(Flushed::Nothing, |ticket| Flushed::Written { ticket }),
         })
@@ -145,29 +145,29 @@ impl SegmentWorkWriter {
         &mut self,
         meta: &CheckpointMeta,
         snapshot: Box<StateSnapshot>,
-    ) -> Result<Result<CheckpointJob, PutOff>, SegmentError> {
+    ) -> Result<Result<CheckpointJob, DeferReason>, SegmentError> {
         if self.segments.has_backlog() {
             // The backlog predates the snapshot, so it must be written before the checkpoint.
-            match self.segments.flush(&self.room, Use::Checkpoint)? {
+            match self.segments.flush(&self.disk_space, WriteKind::Checkpoint)? {
                 None => {}
-                Some(Stuck::NoRoom(FlushError::DiskFull { path })) => {
-                    return Ok(Err(PutOff::NoRoom(CheckpointError::DiskFull { path })));
+                Some(Stuck::NoSpace(FlushError::DiskFull { path })) => {
+                    return Ok(Err(DeferReason::NoSpace(CheckpointError::DiskFull { path })));
                 }
-                Some(Stuck::NoRoom(error)) => return Err(SegmentError::Flush(error)),
-                Some(Stuck::Damaged { reason, .. }) => return Ok(Err(PutOff::Damaged { reason })),
+                Some(Stuck::NoSpace(error)) => return Err(SegmentError::Flush(error)),
+                Some(Stuck::Damaged { reason, .. }) => return Ok(Err(DeferReason::Damaged { reason })),
             }
         }
         // The last of the reserve may go to pending records only if the snapshot fits too.
         let snapshot_bytes = LazyCell::new(|| encode(&snapshot).len() as u64);
-        let begun = with_reserve(&self.room, || {
+        let begun = with_reserve(&self.disk_space, || {
             let begun = self.segments.writer.begin_checkpoint(meta);
             begun.map_err(|error| (error, self.segments.unwritten_bytes() + *snapshot_bytes))
         })?;
-        Ok(begun.map(|pending| CheckpointJob { pending, snapshot, room: Arc::clone(&self.room) }))
+        Ok(begun.map(|pending| CheckpointJob { pending, snapshot, disk_space: Arc::clone(&self.disk_space) }))
     }
 
     /// Pins exactly these checkpoints, which followers or backups are reading.
-    pub fn hold(&mut self, checkpoints: Vec<u64>) {
+    pub fn pin(&mut self, checkpoints: Vec<u64>) {
         self.segments.writer.hold(checkpoints);
     }
 
@@ -202,9 +202,9 @@ impl SegmentWorkWriter {
                 let outcome = self.segments.writer.repair(&range, &data).map_err(SegmentError::Repair)?;
                 return Ok(CatchUpDone::Repaired { range, outcome });
             }
-            CatchUpWork::TakeCopy { source, data } => {
-                let outcome = self.segments.take_copy(source, &data)?;
-                return Ok(CatchUpDone::CopyTaken { source, outcome });
+            CatchUpWork::AppendCopy { source, data } => {
+                let outcome = self.segments.accept_copy(source, &data)?;
+                return Ok(CatchUpDone::CopyAppended { source, outcome });
             }
             CatchUpWork::FindUnwritten { range, peer } => {
                 let data = self.segments.unwritten(range).and_then(|record| record.give_unwritten());
@@ -231,12 +231,12 @@ impl CheckpointJob {
     /// On success, the checkpoint and all files that it lists are durable.
     /// # Errors
     /// Any error is fatal: the process reports it and exits (failure rule 2).
-    pub fn write(self) -> Result<Result<CheckpointWritten, PutOff>, SegmentError> {
-        let Self { pending, snapshot, room } = self;
+    pub fn write(self) -> Result<Result<CheckpointWritten, DeferReason>, SegmentError> {
+        let Self { pending, snapshot, disk_space } = self;
         let bytes = encode(&snapshot);
         // While it exists, the state machine copies whatever it changes.
         drop(snapshot);
-        with_reserve(&room, || pending.write(&bytes).map_err(|error| (error, bytes.len() as u64)))
+        with_reserve(&disk_space, || pending.write(&bytes).map_err(|error| (error, bytes.len() as u64)))
     }
 }
 
@@ -248,14 +248,15 @@ fn encode(snapshot: &StateSnapshot) -> BytesMut {
 
 /// Repeats a step of a checkpoint while the reserve can give the bytes that it reports with its error.
 fn with_reserve<T>(
-    room: &DiskSpace,
+    disk_space: &DiskSpace,
     mut step: impl FnMut() -> Result<T, (CheckpointError, u64)>,
-) -> Result<Result<T, PutOff>, SegmentError> {
+) -> Result<Result<T, DeferReason>, SegmentError> {
     loop {
         match step() {
             Ok(done) => return Ok(Ok(done)),
-            Err((CheckpointError::DiskFull { .. }, wanted_bytes)) if room.make(Use::Checkpoint, wanted_bytes) => {}
-            Err((full @ CheckpointError::DiskFull { .. }, _)) => return Ok(Err(PutOff::NoRoom(full))),
+            Err((CheckpointError::DiskFull { .. }, wanted_bytes))
+                if disk_space.release_reserve(WriteKind::Checkpoint, wanted_bytes) => {}
+            Err((full @ CheckpointError::DiskFull { .. }, _)) => return Ok(Err(DeferReason::NoSpace(full))),
             Err((error, _)) => return Err(SegmentError::Checkpoint(error)),
         }
     }

@@ -13,7 +13,7 @@ use mortarmq_storage::{
 };
 use mortarmq_util::error_chain;
 
-use super::disk_space::{DiskSpace, Use};
+use super::disk_space::{DiskSpace, WriteKind};
 use crate::api::output::SegmentWork;
 use crate::write::copies::{Copied, CopyWork};
 
@@ -40,7 +40,7 @@ pub enum SegmentError {
     Rejoin(#[source] RepairingError),
     /// The work queued after a message that needs repair exceeds the memory limit.
     #[error("too many writes are waiting for the repair of a message: {reason}")]
-    Waits {
+    Blocked {
         /// The corruption, with file and offset.
         reason: String,
     },
@@ -77,7 +77,7 @@ pub struct Segments {
 #[derive(Debug)]
 pub enum Stuck {
     /// The disk is full.
-    NoRoom(FlushError),
+    NoSpace(FlushError),
     /// A copy waits for the repair of its source.
     Damaged {
         /// The source.
@@ -134,11 +134,11 @@ impl Segments {
     }
 
     /// Accepts a peer's version of the copy of `source`, if that copy is blocking the backlog.
-    pub(super) fn take_copy(&mut self, source: DamagedRange, data: &Bytes) -> Result<RepairOutcome, SegmentError> {
+    pub(super) fn accept_copy(&mut self, source: DamagedRange, data: &Bytes) -> Result<RepairOutcome, SegmentError> {
         let Some(SegmentWork::Copy(copy)) = self.backlog.front().filter(|item| source_of(item) == Some(source)) else {
             return Ok(RepairOutcome::Intact);
         };
-        let (from, given) = (copy.from, copy.given(data));
+        let (from, given) = (copy.from, copy.validate_peer_copy(data));
         let copied = match given {
             Ok(copied) => copied,
             Err(what) => return Ok(RepairOutcome::Refused { what }),
@@ -156,12 +156,12 @@ impl Segments {
                 let SegmentRecord { topic, partition, seq, .. } = *record;
                 (DamagedRange::Records { topic, partition, seq } == range).then(|| record.clone())
             }
-            SegmentWork::Copy(copy) if copy.place() == range => {
+            SegmentWork::Copy(copy) if copy.location() == range => {
                 let MessageLocation { topic, partition, seq } = copy.from;
                 let stored = self.writer.reader().read_records(topic, partition, seq, seq.next(), 0).ok()?;
                 let stored = stored.into_iter().find(|found| found.seq == seq).map(|found| found.record);
                 let source = stored.or_else(|| Some(self.unwritten(copy.source())?.record))?;
-                Some(copy.clone().make(Ok(Some(source))).record)
+                Some(copy.clone().build(Ok(Some(source))).record)
             }
             _ => None,
         })
@@ -185,7 +185,7 @@ impl Segments {
     }
 
     /// Approximates [`Self::unwritten_bytes`] without visiting every partition.
-    pub(super) const fn gathered_bytes(&self) -> u64 {
+    pub(super) const fn buffered_bytes(&self) -> u64 {
         self.accepted_bytes + self.backlog_bytes
     }
 
@@ -195,32 +195,36 @@ impl Segments {
     }
 
     /// Accepts work, in order.
-    pub(super) fn take(&mut self, work: Vec<SegmentWork>, room: &DiskSpace) -> Result<(), SegmentError> {
+    pub(super) fn accept(&mut self, work: Vec<SegmentWork>, disk_space: &DiskSpace) -> Result<(), SegmentError> {
         let mut work = work.into_iter();
         if self.backlog.is_empty() {
             for item in work.by_ref() {
-                if let Taken::Not(item, _) = self.take_one(item, room, Use::Segments)? {
-                    self.put_off(item);
+                if let Acceptance::Blocked(item, _) = self.accept_one(item, disk_space, WriteKind::Segments)? {
+                    self.defer(item);
                     break;
                 }
             }
         }
-        work.for_each(|item| self.put_off(item));
+        work.for_each(|item| self.defer(item));
         Ok(())
     }
 
     /// Writes the buffered work, using the reserve if needed, and drains the backlog. Returns the reason if blocked. Nothing
     /// is lost: a full disk is not a failed write (failure rule 8), and a corrupt source waits for its repair.
-    pub(super) fn flush(&mut self, room: &DiskSpace, wanted_for: Use) -> Result<Option<Stuck>, SegmentError> {
+    pub(super) fn flush(
+        &mut self,
+        disk_space: &DiskSpace,
+        wanted_for: WriteKind,
+    ) -> Result<Option<Stuck>, SegmentError> {
         self.run = None;
         loop {
-            if let Some(full) = self.write(room, wanted_for)? {
-                return Ok(Some(Stuck::NoRoom(full)));
+            if let Some(full) = self.write(disk_space, wanted_for)? {
+                return Ok(Some(Stuck::NoSpace(full)));
             }
             let Some(item) = self.backlog.pop_front() else { return Ok(None) };
             self.backlog_bytes -= bytes(&item);
             // The copy's source is written now, so it can be read.
-            if let Taken::Not(item, why) = self.take_one(item, room, wanted_for)? {
+            if let Acceptance::Blocked(item, why) = self.accept_one(item, disk_space, wanted_for)? {
                 self.backlog_bytes += bytes(&item);
                 self.backlog.push_front(item);
                 if let Stuck::Damaged { .. } = why {
@@ -230,25 +234,30 @@ impl Segments {
         }
     }
 
-    fn put_off(&mut self, item: SegmentWork) {
+    fn defer(&mut self, item: SegmentWork) {
         self.backlog_bytes += bytes(&item);
         self.backlog.push_back(item);
     }
 
     /// Accepts one item. Returns it if it is a copy whose source is unreadable, or cannot be written for lack of space.
-    fn take_one(&mut self, item: SegmentWork, room: &DiskSpace, wanted_for: Use) -> Result<Taken, SegmentError> {
+    fn accept_one(
+        &mut self,
+        item: SegmentWork,
+        disk_space: &DiskSpace,
+        wanted_for: WriteKind,
+    ) -> Result<Acceptance, SegmentError> {
         // Copies can be far larger than the log entries that they come from, so one batch of work must not be buffered whole.
         if self.accepted_bytes > BUFFERED_BYTES_MAX
-            && let Some(full) = self.write(room, wanted_for)?
+            && let Some(full) = self.write(disk_space, wanted_for)?
         {
-            return Ok(Taken::Not(item, Stuck::NoRoom(full)));
+            return Ok(Acceptance::Blocked(item, Stuck::NoSpace(full)));
         }
         match item {
             SegmentWork::Append(record) => {
                 self.accepted_bytes += record.record.len() as u64;
                 self.writer.append(std::slice::from_ref(&record)).map_err(SegmentError::Append)?;
             }
-            SegmentWork::Copy(copy) => return self.append_copy(copy, room, wanted_for),
+            SegmentWork::Copy(copy) => return self.append_copy(copy, disk_space, wanted_for),
             SegmentWork::Ledger(event) => {
                 self.accepted_bytes += event.payload.len() as u64;
                 self.writer.append_ledger(std::slice::from_ref(&event)).map_err(SegmentError::Append)?;
@@ -263,17 +272,22 @@ impl Segments {
             SegmentWork::DropTopic(topic) => self.writer.drop_topic(topic),
             SegmentWork::Trim { topic, partition, below } => self.writer.trim(topic, partition, below),
         }
-        Ok(Taken::All)
+        Ok(Acceptance::Accepted)
     }
 
     /// Appends a copy of a record. The source must be written before it can be read.
-    fn append_copy(&mut self, copy: Box<CopyWork>, room: &DiskSpace, wanted_for: Use) -> Result<Taken, SegmentError> {
+    fn append_copy(
+        &mut self,
+        copy: Box<CopyWork>,
+        disk_space: &DiskSpace,
+        wanted_for: WriteKind,
+    ) -> Result<Acceptance, SegmentError> {
         let MessageLocation { topic, partition, seq } = copy.from;
-        if self.read_before(copy.from).is_none()
+        if self.cached_source(copy.from).is_none()
             && self.writer.reader().end_seq(topic, partition) <= seq
-            && let Some(full) = self.write(room, wanted_for)?
+            && let Some(full) = self.write(disk_space, wanted_for)?
         {
-            return Ok(Taken::Not(SegmentWork::Copy(copy), Stuck::NoRoom(full)));
+            return Ok(Acceptance::Blocked(SegmentWork::Copy(copy), Stuck::NoSpace(full)));
         }
         let source = self.read_source(&copy);
         let range = copy.source();
@@ -281,26 +295,26 @@ impl Segments {
             && self.has_peers
             && self.given_up != Some(range)
         {
-            let stuck = Stuck::Damaged { range, copy: copy.place(), reason: reason.clone() };
-            return Ok(Taken::Not(SegmentWork::Copy(copy), stuck));
+            let stuck = Stuck::Damaged { range, copy: copy.location(), reason: reason.clone() };
+            return Ok(Acceptance::Blocked(SegmentWork::Copy(copy), stuck));
         }
         self.accepted_bytes += u64::from(copy.payload_bytes());
-        self.append_copied(copy.from, copy.make(source))?;
-        Ok(Taken::All)
+        self.append_copied(copy.from, copy.build(source))?;
+        Ok(Acceptance::Accepted)
     }
 
     /// Reads the source of a copy, together with the sources of the copies that follow it.
     fn read_source(&mut self, copy: &CopyWork) -> Result<Option<Bytes>, String> {
-        if self.read_before(copy.from).is_none() {
+        if self.cached_source(copy.from).is_none() {
             let MessageLocation { topic, partition, seq } = copy.from;
             let read = self.writer.reader().read_records(topic, partition, seq, copy.run_end, RUN_BYTES);
             self.run = Some((copy.from, read.map_err(|error| error_chain(&error))?));
         }
-        Ok(self.read_before(copy.from).map(|found| found.record.clone()))
+        Ok(self.cached_source(copy.from).map(|found| found.record.clone()))
     }
 
     /// A source record, if the last read included it.
-    fn read_before(&self, from: MessageLocation) -> Option<&StoredRecord> {
+    fn cached_source(&self, from: MessageLocation) -> Option<&StoredRecord> {
         let (first, records) = self.run.as_ref()?;
         let offset = usize::try_from(from.seq.get().checked_sub(first.seq.get())?).ok()?;
         records.get(offset).filter(|found| MessageLocation { seq: found.seq, ..*first } == from)
@@ -311,7 +325,7 @@ impl Segments {
         self.writer.append(std::slice::from_ref(&copied.record)).map_err(SegmentError::Append)
     }
 
-    fn write(&mut self, room: &DiskSpace, wanted_for: Use) -> Result<Option<FlushError>, SegmentError> {
+    fn write(&mut self, disk_space: &DiskSpace, wanted_for: WriteKind) -> Result<Option<FlushError>, SegmentError> {
         loop {
             match self.writer.flush() {
                 Ok(()) => {
@@ -319,7 +333,7 @@ impl Segments {
                     return Ok(None);
                 }
                 Err(full @ FlushError::DiskFull { .. }) => {
-                    if !room.make(wanted_for, self.writer.buffered_bytes()) {
+                    if !disk_space.release_reserve(wanted_for, self.writer.buffered_bytes()) {
                         return Ok(Some(full));
                     }
                 }
@@ -335,10 +349,10 @@ const RUN_BYTES: usize = 1 << 20;
 const BUFFERED_BYTES_MAX: u64 = 16 << 20;
 
 /// Whether an item was accepted.
-enum Taken {
-    All,
+enum Acceptance {
+    Accepted,
     /// The item is blocked and returned to the caller.
-    Not(SegmentWork, Stuck),
+    Blocked(SegmentWork, Stuck),
 }
 
 /// The source of an item, if it is a copy.
@@ -366,7 +380,7 @@ fn bytes(item: &SegmentWork) -> u64 {
 mod tests {
     use super::Segments;
     use crate::api::output::SegmentWork;
-    use crate::drive::{DiskSpace, Use};
+    use crate::drive::{DiskSpace, WriteKind};
     use crate::write::copies::CopyWork;
     use bytes::BytesMut;
     use mortarmq_delivery::Death;
@@ -380,7 +394,7 @@ mod tests {
     use std::path::Path;
     use std::sync::Arc;
 
-    fn place(topic: u64, seq: u64) -> MessageLocation {
+    fn location(topic: u64, seq: u64) -> MessageLocation {
         MessageLocation { topic: TopicIncarnation::new(topic), partition: Partition::ZERO, seq: Seq::new(seq) }
     }
 
@@ -418,7 +432,7 @@ mod tests {
         };
         let (commit_index, key_hash, payload_bytes) = (CommitIndex::new(2), KeyHash::NONE, 0);
         let copy = CopyEffect { from, to, commit_index, key_hash, payload_bytes, envelope, unwraps: false };
-        SegmentWork::Copy(Box::new(CopyWork::of(copy, Epoch::new(1), WallTime::ZERO)))
+        SegmentWork::Copy(Box::new(CopyWork::for_dead_letter(copy, Epoch::new(1), WallTime::ZERO)))
     }
 
     #[test]
@@ -426,31 +440,31 @@ mod tests {
         let (disk, data) = (MemoryDisk::new(), Path::new("data"));
         disk.create_dir_all(data).expect("a folder");
         let shared: Arc<dyn Disk> = Arc::new(disk.clone());
-        let room = DiskSpace::open(Arc::clone(&shared), data, 16 << 20, 0, |_| {}).expect("opened");
+        let disk_space = DiskSpace::open(Arc::clone(&shared), data, 16 << 20, 0, |_| {}).expect("opened");
         let writer = SegmentWriter::open(shared, data, SegmentOptions::default()).expect("an empty folder");
         let reader = writer.reader();
         let mut segments = Segments::new(writer);
         // The segments' share of the reserve is released, and another process takes the space.
-        while room.make(Use::Segments, 0) {}
+        while disk_space.release_reserve(WriteKind::Segments, 0) {}
         disk.set_full(true);
-        segments.take(vec![append(place(1, 1), b"first")], &room).expect("taken");
+        segments.accept(vec![append(location(1, 1), b"first")], &disk_space).expect("taken");
         segments
-            .take(vec![dead_letter(place(1, 1), place(2, 1)), append(place(1, 2), &[7; 5000])], &room)
+            .accept(vec![dead_letter(location(1, 1), location(2, 1)), append(location(1, 2), &[7; 5000])], &disk_space)
             .expect("taken");
-        segments.take(vec![dead_letter(place(1, 2), place(2, 2))], &room).expect("taken");
-        segments.take(vec![append(place(1, 3), b"third")], &room).expect("nothing overtakes what waits");
+        segments.accept(vec![dead_letter(location(1, 2), location(2, 2))], &disk_space).expect("taken");
+        segments.accept(vec![append(location(1, 3), b"third")], &disk_space).expect("nothing overtakes what waits");
         for _ in 0..3 {
-            assert!(segments.flush(&room, Use::Segments).expect("no failed write").is_some());
+            assert!(segments.flush(&disk_space, WriteKind::Segments).expect("no failed write").is_some());
             assert!(segments.has_backlog() && segments.unwritten_bytes() > 5000, "what waits is counted");
         }
-        assert!(room.reserve_bytes() > 0);
-        segments.flush(&room, Use::Checkpoint).expect("no failed write");
-        assert_eq!(room.reserve_bytes(), 0, "for a checkpoint the rest of the reserve is given too");
+        assert!(disk_space.reserve_bytes() > 0);
+        segments.flush(&disk_space, WriteKind::Checkpoint).expect("no failed write");
+        assert_eq!(disk_space.reserve_bytes(), 0, "for a checkpoint the rest of the reserve is given too");
         disk.set_full(false);
-        assert!(segments.flush(&room, Use::Segments).expect("there is room").is_none());
+        assert!(segments.flush(&disk_space, WriteKind::Segments).expect("there is room").is_none());
         assert_eq!((segments.has_backlog(), segments.unwritten_bytes()), (false, 0));
         for (seq, value) in [(1, b"first".to_vec()), (2, vec![7; 5000])] {
-            let to = place(2, seq);
+            let to = location(2, seq);
             let read = reader.read_records(to.topic, to.partition, to.seq, to.seq.next(), usize::MAX).expect("read");
             let record = mortarmq_shard::record::open_record(&read[0].record).expect("a record");
             let (body, _) = mortarmq_wire::RecordBody::parse_stored(record.body(), true).expect("a body");

@@ -3,8 +3,8 @@
 //!
 //! One turn: pass the inputs to the node; [`Turns::relieve`]; [`Turns::before_outputs`]; execute the outputs. If a
 //! [tick is due](Turns::is_tick_due), call [`Turns::tick`] and execute the outputs again. Exit if the node
-//! [is stopped](Turns::is_stopped); otherwise sleep for [`Turns::patience_ms`], or for [`Turns::linger`] while the node
-//! [waits for producers](Turns::missing).
+//! [is stopped](Turns::is_stopped); otherwise sleep for [`Turns::sleep_timeout_ms`], or for [`Turns::linger`] while the node
+//! [waits for producers](Turns::awaited_producers).
 
 use std::collections::BTreeSet;
 use std::time::Duration;
@@ -30,7 +30,7 @@ pub struct Turns {
     next_tick: MonotonicTime,
     journal_writes: u32,
     /// The next batch may linger until this time.
-    gather_until: Duration,
+    linger_until: Duration,
     /// Whether the node was told to linger in this turn.
     lingers: bool,
     /// Connections that read messages more slowly than they arrive.
@@ -49,7 +49,7 @@ impl Turns {
             slow_reader,
             next_tick: MonotonicTime::ZERO,
             journal_writes: 0,
-            gather_until: Duration::ZERO,
+            linger_until: Duration::ZERO,
             lingers: false,
             congested: BTreeSet::new(),
             stop_by: None,
@@ -68,7 +68,7 @@ impl Turns {
     /// If no batch is in flight.
     pub fn journal_written(&mut self, node: &mut Node, now: Now, at: Duration, took: Duration, ready_number: u64) {
         self.journal_writes = self.journal_writes.checked_sub(1).expect("a journal write was in flight");
-        self.gather_until = at + (took * GATHER_WRITES).min(GATHER_MAX);
+        self.linger_until = at + (took * LINGER_WRITES).min(LINGER_MAX);
         node.handle_journal_written(now, ready_number);
     }
 
@@ -87,19 +87,19 @@ impl Turns {
     /// The remaining linger time of the next batch.
     #[must_use]
     pub const fn linger(&self, at: Duration) -> Duration {
-        self.gather_until.saturating_sub(at)
+        self.linger_until.saturating_sub(at)
     }
 
     /// The number of connections that a batch is lingering for; 0 if it is not lingering. This stays nonzero after the
     /// deadline, because the node was told to linger and must still be told to stop.
     #[must_use]
-    pub fn missing(&self, node: &Node) -> u64 {
-        if self.lingers && !self.is_journal_busy() { node.missing() } else { 0 }
+    pub fn awaited_producers(&self, node: &Node) -> u64 {
+        if self.lingers && !self.is_journal_busy() { node.awaited_producers() } else { 0 }
     }
 
     /// How long the loop may sleep, in milliseconds. At least 1, the clock's resolution: an earlier turn would find nothing due.
     #[must_use]
-    pub fn patience_ms(&self, node: &Node, now: MonotonicTime) -> u64 {
+    pub fn sleep_timeout_ms(&self, node: &Node, now: MonotonicTime) -> u64 {
         let wake = node.next_wake().map_or(self.next_tick, |wake| wake.min(self.next_tick));
         wake.since_ms(now).clamp(1, TICK_MS)
     }
@@ -145,7 +145,7 @@ impl Turns {
             self.transferring_until = Some(now.monotonic.after_ms(TRANSFER_MS));
         }
         // Take a checkpoint, so that the next start need not replay the applied entries.
-        node.handle_checkpoint_wanted(now);
+        node.handle_checkpoint_request(now);
     }
 
     /// Whether a shutdown was requested and all work in flight is written or has timed out.
@@ -153,17 +153,17 @@ impl Turns {
     pub fn is_stopped(&self, node: &Node, now: Now) -> bool {
         let is_written =
             !self.is_journal_busy() && !node.is_collecting() && (self.stop_by.is_none() || !node.has_writing_calls());
-        let hands_over = self.transferring_until.is_some_and(|until| now.monotonic < until) && node.is_ready();
-        let is_idle = is_written && !node.is_writing_checkpoint() && !hands_over;
+        let transfers = self.transferring_until.is_some_and(|until| now.monotonic < until) && node.is_ready();
+        let is_idle = is_written && !node.is_writing_checkpoint() && !transfers;
         self.stop_by.is_some_and(|stop_by| is_idle || now.monotonic >= stop_by)
     }
 }
 
 /// A batch lingers for returning producers for this many write times. Each producer that joins saves about one write, and
 /// with many connections it takes several write times to respond to them all and receive their next requests.
-const GATHER_WRITES: u32 = 8;
+const LINGER_WRITES: u32 = 8;
 /// Upper bound on the linger, however slow the disk is.
-const GATHER_MAX: Duration = Duration::from_millis(1);
+const LINGER_MAX: Duration = Duration::from_millis(1);
 /// How long a shutdown waits for the journal and the final checkpoint.
 const STOP_MS: u64 = 5000;
 /// The replica aborts a leadership transfer after 500 ms.

@@ -170,15 +170,15 @@ impl Node {
                 uncached.push(((id, Partition::from_index(number)), due));
             }
         }
-        for (place, due) in uncached {
+        for (key, due) in uncached {
             if budget.read_entries > 0
-                && let Some(from) = self.reads.index_wanted(topic, place, due.start, due.end)
-                && self.rounds(id).may_read(place.1, from, now)
+                && let Some(from) = self.reads.next_index_read(topic, key, due.start, due.end)
+                && self.rounds(id).may_read(key.1, from, now)
             {
-                self.read_index(topic, place, from, due.end.above(from).min(u64::from(READ_ENTRIES)) as u32);
+                self.read_index(topic, key, from, due.end.above(from).min(u64::from(READ_ENTRIES)) as u32);
                 budget.read_entries = budget.read_entries.saturating_sub(u64::from(READ_ENTRIES));
             }
-            self.add_ranged_feeds(topic, place, due, budget);
+            self.add_ranged_feeds(topic, key, due, budget);
         }
         cached
     }
@@ -187,18 +187,18 @@ impl Node {
     fn add_ranged_feeds(
         &mut self,
         topic: TopicIncarnation,
-        place @ (id, partition): PathPartitionId,
+        key @ (id, partition): PathPartitionId,
         mut due: std::ops::Range<Seq>,
         budget: &mut Budget,
     ) {
         for _ in 0..FEEDS_MAX {
             let most = due.end.above(due.start).min(u64::from(STEPS_MAX)) as usize;
-            let facts = self.reads.index_entries(topic, place, due.start).take(most).take_while(|fact| {
-                let has_room = !budget.is_spent();
-                budget.copy_bytes = budget.copy_bytes.saturating_sub(u64::from(fact.size_bytes) + COPY_OVERHEAD_BYTES);
-                has_room
+            let entries = self.reads.index_entries(topic, key, due.start).take(most).take_while(|entry| {
+                let has_capacity = !budget.is_spent();
+                budget.copy_bytes = budget.copy_bytes.saturating_sub(u64::from(entry.size_bytes) + COPY_OVERHEAD_BYTES);
+                has_capacity
             });
-            let range = IndexRange { partition, first: due.start, facts: facts.collect() };
+            let range = IndexRange { partition, first: due.start, facts: entries.collect() };
             if range.facts.is_empty() {
                 return;
             }

@@ -17,7 +17,7 @@ pub(crate) fn add_work(
     work: &mut Vec<SegmentWork>,
 ) -> u64 {
     let (mut bytes, run_end) = (0, feed.from.seq.plus(feed.copies.len() as u64));
-    for (offset, &PlacedCopy { partition, seq, fact }) in (0..).zip(&feed.copies) {
+    for (offset, &PlacedCopy { partition, seq, fact: entry }) in (0..).zip(&feed.copies) {
         let from = MessageLocation { seq: feed.from.seq.plus(offset), ..feed.from };
         let cached = recent.get(from.topic, from.partition, from.seq).map(|stored| stored.record.clone());
         let is_cached = cached.is_some();
@@ -26,18 +26,18 @@ pub(crate) fn add_work(
             partition,
             seq,
             commit_index: feed.commit_index,
-            key_hash: fact.key_hash,
-            payload_bytes: fact.size_bytes,
-            expires_at_ms: fact.expires_at_ms,
+            key_hash: entry.key_hash,
+            payload_bytes: entry.size_bytes,
+            expires_at_ms: entry.expires_at_ms,
             record: cached.unwrap_or_default(),
         };
         let record = segment_record(&append, epoch, wall);
         if is_cached {
             bytes += append.record.len() as u64;
             work.push(SegmentWork::Append(record));
-            recent.keep(append, epoch, wall, ticket);
+            recent.cache(append, epoch, wall, ticket);
         } else {
-            bytes += u64::from(fact.size_bytes) + size_of::<CopyWork>() as u64;
+            bytes += u64::from(entry.size_bytes) + size_of::<CopyWork>() as u64;
             work.push(SegmentWork::Copy(Box::new(CopyWork::unchanged(from, run_end, record))));
             recent.note_copy(feed.child, partition, ticket);
         }

@@ -22,16 +22,16 @@ pub(crate) type PathPartitionId = (PathId, Partition);
 /// Read-ahead of all lagging paths.
 #[derive(Debug, Default)]
 pub(crate) struct IndexRanges {
-    places: BTreeMap<PathPartitionId, Ahead>,
+    partitions: BTreeMap<PathPartitionId, Prefetched>,
     reads: BTreeMap<u64, PendingRead>,
     /// The tickets of reads that fetch records instead, because the index is damaged.
-    of_records: BTreeSet<u64>,
+    record_reads: BTreeSet<u64>,
 }
 
 /// An in-flight read.
 #[derive(Clone, Copy, Debug)]
 struct PendingRead {
-    place: PathPartitionId,
+    key: PathPartitionId,
     from: Seq,
 }
 
@@ -39,97 +39,97 @@ struct PendingRead {
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum FailedRead {
     /// The index read failed and the path still needs it: read the records instead.
-    OfIndex(PathPartitionId),
+    Index(PathPartitionId),
     /// The path needs the entries from this sequence on, and neither the index nor the records are readable.
-    OfRecords(PathPartitionId, Seq),
+    Records(PathPartitionId, Seq),
     /// The path has moved meanwhile, and needs another read.
     Moved(PathId),
 }
 
 #[derive(Debug, Default)]
-struct Ahead {
+struct Prefetched {
     first: Seq,
-    facts: VecDeque<MessageMeta>,
+    entries: VecDeque<MessageMeta>,
     reading: bool,
 }
 
 impl IndexRanges {
-    /// The index entries from `position` on, limited by [`useful`]; `None` if none are cached yet.
+    /// The index entries from `position` on, limited by [`take_leasable`]; `None` if none are cached yet.
     pub(crate) fn range(
         &mut self,
-        place: PathPartitionId,
+        key: PathPartitionId,
         position: Seq,
         most: usize,
         now: ClusterTime,
     ) -> Option<IndexRange> {
-        let ahead = self.places.get_mut(&place)?;
+        let ahead = self.partitions.get_mut(&key)?;
         ahead.drop_below(position);
-        if ahead.facts.is_empty() || ahead.first != position {
+        if ahead.entries.is_empty() || ahead.first != position {
             return None;
         }
-        let facts = useful(ahead.facts.iter().copied(), most, now);
-        Some(IndexRange { partition: place.1, first: position, facts })
+        let entries = take_leasable(ahead.entries.iter().copied(), most, now);
+        Some(IndexRange { partition: key.1, first: position, facts: entries })
     }
 
     /// Where the next read starts, for a path at `position` when the state has entries from `base` on; `None` if none is needed.
-    pub(crate) fn wants(&mut self, place: PathPartitionId, position: Seq, base: Seq) -> Option<Seq> {
-        let ahead = self.places.entry(place).or_default();
+    pub(crate) fn next_read(&mut self, key: PathPartitionId, position: Seq, base: Seq) -> Option<Seq> {
+        let ahead = self.partitions.entry(key).or_default();
         ahead.drop_below(position);
-        if ahead.facts.is_empty() || ahead.first != position {
-            ahead.facts.clear();
+        if ahead.entries.is_empty() || ahead.first != position {
+            ahead.entries.clear();
             ahead.first = position;
         }
-        let next = ahead.first.plus(ahead.facts.len() as u64);
-        (!ahead.reading && ahead.facts.len() < REFILL_BELOW && next < base).then_some(next)
+        let next = ahead.first.plus(ahead.entries.len() as u64);
+        (!ahead.reading && ahead.entries.len() < REFILL_BELOW && next < base).then_some(next)
     }
 
     /// Records an in-flight index read that starts at `from`.
-    pub(crate) fn reading(&mut self, ticket: u64, place: PathPartitionId, from: Seq) {
-        self.places.entry(place).or_default().reading = true;
-        self.reads.insert(ticket, PendingRead { place, from });
+    pub(crate) fn reading(&mut self, ticket: u64, key: PathPartitionId, from: Seq) {
+        self.partitions.entry(key).or_default().reading = true;
+        self.reads.insert(ticket, PendingRead { key, from });
     }
 
     /// Records an in-flight read of records in place of the index.
-    pub(crate) fn reading_records(&mut self, ticket: u64, place: PathPartitionId, from: Seq) {
-        self.reading(ticket, place, from);
-        self.of_records.insert(ticket);
+    pub(crate) fn reading_records(&mut self, ticket: u64, key: PathPartitionId, from: Seq) {
+        self.reading(ticket, key, from);
+        self.record_reads.insert(ticket);
     }
 
     /// Handles a failed read; `None` if the ticket belongs to another subsystem. A failed read of records has no
     /// fallback, and is retried when the path is next checked.
     pub(crate) fn read_failed(&mut self, ticket: u64) -> Option<FailedRead> {
         let read = self.reads.remove(&ticket)?;
-        let of_records = self.of_records.remove(&ticket);
-        if let Some(ahead) = self.places.get_mut(&read.place) {
+        let record_reads = self.record_reads.remove(&ticket);
+        if let Some(ahead) = self.partitions.get_mut(&read.key) {
             ahead.reading = false;
         }
-        Some(match of_records {
-            _ if self.has_moved(read) => FailedRead::Moved(read.place.0),
-            true => FailedRead::OfRecords(read.place, read.from),
-            false => FailedRead::OfIndex(read.place),
+        Some(match record_reads {
+            _ if self.has_moved(read) => FailedRead::Moved(read.key.0),
+            true => FailedRead::Records(read.key, read.from),
+            false => FailedRead::Index(read.key),
         })
     }
 
     /// Whether a read is in flight for any partition of a path.
     pub(crate) fn is_reading(&self, path: PathId) -> bool {
-        self.places.range((path, Partition::ZERO)..=(path, Partition::MAX)).any(|(_, ahead)| ahead.reading)
+        self.partitions.range((path, Partition::ZERO)..=(path, Partition::MAX)).any(|(_, ahead)| ahead.reading)
     }
 
     /// Whether a read fetches records in place of the index.
-    pub(crate) fn is_of_records(&self, ticket: u64) -> bool {
-        self.of_records.contains(&ticket)
+    pub(crate) fn is_record_read(&self, ticket: u64) -> bool {
+        self.record_reads.contains(&ticket)
     }
 
     /// The first sequence whose index entry is not cached.
-    pub(crate) fn next_unread(&self, place: PathPartitionId) -> Option<Seq> {
-        let ahead = self.places.get(&place)?;
-        Some(ahead.first.plus(ahead.facts.len() as u64))
+    pub(crate) fn next_unread(&self, key: PathPartitionId) -> Option<Seq> {
+        let ahead = self.partitions.get(&key)?;
+        Some(ahead.first.plus(ahead.entries.len() as u64))
     }
 
     /// Whether the path now needs a different range than was read. If so it must be woken, because it could not start
     /// another read while this one was in flight. Waking a path that has not moved would only repeat the same read.
     fn has_moved(&self, read: PendingRead) -> bool {
-        self.next_unread(read.place).is_some_and(|next| next != read.from)
+        self.next_unread(read.key).is_some_and(|next| next != read.from)
     }
 
     /// Caches the result of a read, and returns its path and partition if the path should be woken. Entries that do not
@@ -140,56 +140,56 @@ impl IndexRanges {
         entries: &[mortarmq_storage::IndexEntry],
     ) -> Option<PathPartitionId> {
         let read = self.reads.remove(&ticket)?;
-        self.of_records.remove(&ticket);
-        let (place, has_moved) = (read.place, self.has_moved(read));
-        let ahead = self.places.get_mut(&place)?;
+        self.record_reads.remove(&ticket);
+        let (key, has_moved) = (read.key, self.has_moved(read));
+        let ahead = self.partitions.get_mut(&key)?;
         ahead.reading = false;
         for entry in entries {
-            let next = ahead.first.plus(ahead.facts.len() as u64);
+            let next = ahead.first.plus(ahead.entries.len() as u64);
             if entry.seq == next {
                 let expires_at_ms = entry.expires_at_ms;
-                ahead.facts.push_back(MessageMeta {
+                ahead.entries.push_back(MessageMeta {
                     key_hash: entry.key_hash,
                     size_bytes: entry.payload_bytes,
                     expires_at_ms,
                 });
             }
         }
-        (has_moved || !entries.is_empty()).then_some(place)
+        (has_moved || !entries.is_empty()).then_some(key)
     }
 
     /// Forgets a path that has caught up or was deleted.
-    pub(crate) fn forget(&mut self, place: PathPartitionId) {
-        self.places.remove(&place);
+    pub(crate) fn forget(&mut self, key: PathPartitionId) {
+        self.partitions.remove(&key);
     }
 
     pub(crate) fn forget_path(&mut self, path: PathId) {
-        self.places.extract_if((path, Partition::ZERO)..=(path, Partition::MAX), |_, _| true).for_each(drop);
+        self.partitions.extract_if((path, Partition::ZERO)..=(path, Partition::MAX), |_, _| true).for_each(drop);
     }
 }
 
 /// Takes enough index entries to cover `most` leasable messages, up to the step limit of one command. Expired messages
 /// do not count toward `most`, because the command only drops them.
-fn useful(facts: impl Iterator<Item = MessageMeta>, most: usize, now: ClusterTime) -> Vec<MessageMeta> {
+fn take_leasable(entries: impl Iterator<Item = MessageMeta>, most: usize, now: ClusterTime) -> Vec<MessageMeta> {
     let mut left = most;
-    let is_wanted = |fact: &MessageMeta| {
+    let is_wanted = |entry: &MessageMeta| {
         let is_wanted = left > 0;
-        left = left.saturating_sub(usize::from(!fact.has_expired(now)));
+        left = left.saturating_sub(usize::from(!entry.has_expired(now)));
         is_wanted
     };
-    facts.take(STEPS_MAX as usize).take_while(is_wanted).collect()
+    entries.take(STEPS_MAX as usize).take_while(is_wanted).collect()
 }
 
-impl Ahead {
+impl Prefetched {
     /// Drops the entries that the path has passed. If an admin operation moved the path back before the cached range,
     /// drops all of them.
     fn drop_below(&mut self, position: Seq) {
         let gone = usize::try_from(position.above(self.first)).unwrap_or(usize::MAX);
-        if gone >= self.facts.len() || (position < self.first && !Mutant::ReadAheadKept.is_on()) {
-            self.facts.clear();
+        if gone >= self.entries.len() || (position < self.first && !Mutant::ReadAheadKept.is_on()) {
+            self.entries.clear();
             self.first = position;
         } else {
-            self.facts.drain(..gone);
+            self.entries.drain(..gone);
             self.first = position;
         }
     }
@@ -197,45 +197,45 @@ impl Ahead {
 
 impl Reads {
     /// Where the next index read starts, for a link that needs `position..end`; `None` if enough is in memory or being read.
-    pub(crate) fn index_wanted(
+    pub(crate) fn next_index_read(
         &mut self,
         topic: TopicIncarnation,
-        place: PathPartitionId,
+        key: PathPartitionId,
         position: Seq,
         end: Seq,
     ) -> Option<Seq> {
-        if self.recent.get(topic, place.1, position).is_some() {
-            self.ranges.forget(place);
+        if self.recent.get(topic, key.1, position).is_some() {
+            self.ranges.forget(key);
             return None;
         }
-        self.ranges.wants(place, position, end)
+        self.ranges.next_read(key, position, end)
     }
 
     /// The number of index entries that some readers hold or are reading.
     pub(crate) fn index_entries_held(&self, is_counted: impl Fn(PathId) -> bool) -> u64 {
-        let held = |ahead: &Ahead| ahead.facts.len() as u64 + u64::from(ahead.reading) * u64::from(READ_ENTRIES);
-        self.ranges.places.iter().filter(|((id, _), _)| is_counted(*id)).map(|(_, ahead)| held(ahead)).sum()
+        let held = |ahead: &Prefetched| ahead.entries.len() as u64 + u64::from(ahead.reading) * u64::from(READ_ENTRIES);
+        self.ranges.partitions.iter().filter(|((id, _), _)| is_counted(*id)).map(|(_, ahead)| held(ahead)).sum()
     }
 
     /// Frees the index entries below a link's positions.
     pub(crate) fn forget_index_below(&mut self, id: PathId, position: impl Fn(Partition) -> Seq) {
-        let is_spent = |(_, partition): &PathPartitionId, ahead: &mut Ahead| {
+        let is_spent = |(_, partition): &PathPartitionId, ahead: &mut Prefetched| {
             ahead.drop_below(position(*partition));
-            ahead.facts.is_empty() && !ahead.reading
+            ahead.entries.is_empty() && !ahead.reading
         };
-        self.ranges.places.extract_if((id, Partition::ZERO)..=(id, Partition::MAX), is_spent).for_each(drop);
+        self.ranges.partitions.extract_if((id, Partition::ZERO)..=(id, Partition::MAX), is_spent).for_each(drop);
     }
 
     /// The index entries from `first` on that are in memory, with their records or from a read.
     pub(crate) fn index_entries(
         &self,
         topic: TopicIncarnation,
-        place: PathPartitionId,
+        key: PathPartitionId,
         first: Seq,
     ) -> impl Iterator<Item = MessageMeta> {
-        let recent = self.recent.facts(topic, place.1, first);
-        let ahead = self.ranges.places.get(&place).filter(|ahead| recent.is_none() && ahead.first <= first);
-        let read = ahead.map(|ahead| ahead.facts.iter().copied().skip(first.above(ahead.first) as usize));
+        let recent = self.recent.index_entries(topic, key.1, first);
+        let ahead = self.ranges.partitions.get(&key).filter(|ahead| recent.is_none() && ahead.first <= first);
+        let read = ahead.map(|ahead| ahead.entries.iter().copied().skip(first.above(ahead.first) as usize));
         recent.into_iter().flatten().chain(read.into_iter().flatten())
     }
 }
@@ -275,19 +275,19 @@ impl Node {
             if ranges.len() >= ranges_max {
                 break;
             }
-            let place = (id, partition);
-            let facts_max = most.clamp(RANGE_LEAST, STEPS_MAX as usize);
+            let key = (id, partition);
+            let entries_max = most.clamp(RANGE_MIN, STEPS_MAX as usize);
             // Records in memory need no read, and may not be written yet.
-            if let Some(facts) = self.reads.recent.facts(topic, partition, position) {
-                let facts = useful(facts, facts_max, now);
-                most = most.saturating_sub(facts.len());
-                ranges.push(IndexRange { partition, first: position, facts });
+            if let Some(entries) = self.reads.recent.index_entries(topic, partition, position) {
+                let entries = take_leasable(entries, entries_max, now);
+                most = most.saturating_sub(entries.len());
+                ranges.push(IndexRange { partition, first: position, facts: entries });
                 continue;
             }
-            if let Some(from) = self.reads.ranges.wants(place, position, base) {
-                self.read_index(topic, place, from, READ_ENTRIES);
+            if let Some(from) = self.reads.ranges.next_read(key, position, base) {
+                self.read_index(topic, key, from, READ_ENTRIES);
             }
-            if let Some(range) = self.reads.ranges.range(place, position, facts_max, now) {
+            if let Some(range) = self.reads.ranges.range(key, position, entries_max, now) {
                 most = most.saturating_sub(range.facts.len());
                 ranges.push(range);
             }
@@ -296,8 +296,8 @@ impl Node {
     }
 
     /// Starts reading index entries for a path or link.
-    pub(crate) fn read_index(&mut self, topic: TopicIncarnation, place: PathPartitionId, from: Seq, max: u32) {
-        let partition = place.1;
+    pub(crate) fn read_index(&mut self, topic: TopicIncarnation, key: PathPartitionId, from: Seq, max: u32) {
+        let partition = key.1;
         // Entries that the state has evicted may not be written yet, and reading too early would repeatedly
         // find nothing. A record that is not in memory is either written or a copy in flight, so wait only for
         // copies: written records stay readable while the segment writer waits for disk space.
@@ -305,15 +305,15 @@ impl Node {
         let copied = self.reads.recent.needed_ticket(topic, partition);
         let needed = if is_written { copied } else { self.writes.segments().last_ticket() };
         let ticket = self.read(needed, ReadJob::Index { topic, partition, from, max });
-        self.reads.ranges.reading(ticket, place, from);
+        self.reads.ranges.reading(ticket, key, from);
     }
 
     pub(crate) fn forget_caught_up(&mut self, id: PathId) {
         let Some(path) = self.shard.state().paths.get(&id) else { return };
         for number in 0..self.shard.state().topics[&path.topic].partitions.len() {
-            let place = (id, Partition::from_index(number));
-            self.reads.ranges.forget(place);
-            self.reads.ahead.forget(place);
+            let key = (id, Partition::from_index(number));
+            self.reads.ranges.forget(key);
+            self.reads.ahead.forget(key);
         }
     }
 }
@@ -325,7 +325,7 @@ fn is_blocked(partition: &PathPartition, rules: &PathRules) -> bool {
 }
 
 /// The minimum entries for each lagging partition, so that one with nothing leasable cannot starve the others.
-const RANGE_LEAST: usize = 16;
+const RANGE_MIN: usize = 16;
 
 #[cfg(test)]
 mod tests {
@@ -335,59 +335,58 @@ mod tests {
     use super::{FailedRead, IndexRanges};
 
     /// Index entries whose key hash equals their sequence.
-    fn entries(seqs: std::ops::Range<u64>) -> Vec<IndexEntry> {
+    fn index_entries(seqs: std::ops::Range<u64>) -> Vec<IndexEntry> {
         let entry =
             |seq| IndexEntry { seq: Seq::new(seq), key_hash: KeyHash::new(seq), payload_bytes: 1, expires_at_ms: 0 };
         seqs.map(entry).collect()
     }
 
     fn keys(ranges: &mut IndexRanges, position: u64) -> Option<(u64, Vec<u64>)> {
-        let place = (PathId::new(1), Partition::ZERO);
-        let range = ranges.range(place, Seq::new(position), 10, ClusterTime::ZERO)?;
-        Some((range.first.get(), range.facts.iter().map(|fact| fact.key_hash.get()).collect()))
+        let key = (PathId::new(1), Partition::ZERO);
+        let range = ranges.range(key, Seq::new(position), 10, ClusterTime::ZERO)?;
+        Some((range.first.get(), range.facts.iter().map(|entry| entry.key_hash.get()).collect()))
     }
 
     #[test]
     fn p8_what_was_read_ahead_is_told_of_no_other_message_when_the_path_moves() {
-        let (mut ranges, place) = (IndexRanges::default(), (PathId::new(1), Partition::ZERO));
+        let (mut ranges, key) = (IndexRanges::default(), (PathId::new(1), Partition::ZERO));
         let base = Seq::new(1000);
-        assert_eq!(ranges.wants(place, Seq::new(100), base), Some(Seq::new(100)));
-        ranges.reading(7, place, Seq::new(100));
-        assert_eq!(ranges.read_done(7, &entries(100..103)), Some(place));
+        assert_eq!(ranges.next_read(key, Seq::new(100), base), Some(Seq::new(100)));
+        ranges.reading(7, key, Seq::new(100));
+        assert_eq!(ranges.read_done(7, &index_entries(100..103)), Some(key));
         assert_eq!(keys(&mut ranges, 100), Some((100, vec![100, 101, 102])));
         assert_eq!(keys(&mut ranges, 101), Some((101, vec![101, 102])));
         // A seek moves the group back, so no cached entry applies.
         assert_eq!(keys(&mut ranges, 50), None);
-        assert_eq!(ranges.wants(place, Seq::new(50), base), Some(Seq::new(50)));
-        ranges.reading(8, place, Seq::new(50));
+        assert_eq!(ranges.next_read(key, Seq::new(50), base), Some(Seq::new(50)));
+        ranges.reading(8, key, Seq::new(50));
         // Another seek moves it forward while that read is in flight.
         assert_eq!(keys(&mut ranges, 60), None);
-        assert_eq!(ranges.read_done(8, &entries(50..53)), Some(place));
+        assert_eq!(ranges.read_done(8, &index_entries(50..53)), Some(key));
         assert_eq!(keys(&mut ranges, 60), None);
-        assert_eq!(ranges.wants(place, Seq::new(60), base), Some(Seq::new(60)));
+        assert_eq!(ranges.next_read(key, Seq::new(60), base), Some(Seq::new(60)));
     }
 
     #[test]
     fn p4_a_path_that_moved_while_a_read_brought_nothing_is_looked_at_again_and_no_other() {
-        let (place, base) = ((PathId::new(1), Partition::ZERO), Seq::new(1000));
+        let (key, base) = ((PathId::new(1), Partition::ZERO), Seq::new(1000));
         // If the group has not moved, the same read would give the same result.
         for (moves_to, has_moved) in [(50, false), (60, true), (40, true)] {
             let reading = || {
                 let mut ranges = IndexRanges::default();
-                assert_eq!(ranges.wants(place, Seq::new(50), base), Some(Seq::new(50)));
-                ranges.reading(7, place, Seq::new(50));
-                assert_eq!(ranges.wants(place, Seq::new(moves_to), base), None, "one read at a time");
+                assert_eq!(ranges.next_read(key, Seq::new(50), base), Some(Seq::new(50)));
+                ranges.reading(7, key, Seq::new(50));
+                assert_eq!(ranges.next_read(key, Seq::new(moves_to), base), None, "one read at a time");
                 ranges
             };
             let mut ranges = reading();
-            assert_eq!(ranges.read_done(7, &[]), has_moved.then_some(place), "to {moves_to}");
-            assert_eq!(ranges.wants(place, Seq::new(moves_to), base), Some(Seq::new(moves_to)));
-            let failed = if has_moved { FailedRead::Moved(place.0) } else { FailedRead::OfIndex(place) };
+            assert_eq!(ranges.read_done(7, &[]), has_moved.then_some(key), "to {moves_to}");
+            assert_eq!(ranges.next_read(key, Seq::new(moves_to), base), Some(Seq::new(moves_to)));
+            let failed = if has_moved { FailedRead::Moved(key.0) } else { FailedRead::Index(key) };
             assert_eq!(reading().read_failed(7), Some(failed), "to {moves_to}");
             let mut ranges = reading();
-            ranges.reading_records(7, place, Seq::new(50));
-            let failed =
-                if has_moved { FailedRead::Moved(place.0) } else { FailedRead::OfRecords(place, Seq::new(50)) };
+            ranges.reading_records(7, key, Seq::new(50));
+            let failed = if has_moved { FailedRead::Moved(key.0) } else { FailedRead::Records(key, Seq::new(50)) };
             assert_eq!(ranges.read_failed(7), Some(failed), "to {moves_to}");
         }
     }

@@ -52,18 +52,18 @@ impl Reads {
     }
 
     /// Takes a record that was read ahead; see [`ReadAhead::take`].
-    pub(crate) fn take_ahead(&mut self, place: PathPartitionId, seq: Seq, is_shared: bool) -> Option<Stored> {
-        self.ahead.take(place, seq, is_shared)
+    pub(crate) fn take_ahead(&mut self, key: PathPartitionId, seq: Seq, is_shared: bool) -> Option<Stored> {
+        self.ahead.take(key, seq, is_shared)
     }
 
     /// Keeps records that were read beyond the requested ones.
-    pub(crate) fn keep_ahead(&mut self, place: PathPartitionId, records: VecDeque<Stored>) {
-        self.ahead.keep(place, records);
+    pub(crate) fn keep_ahead(&mut self, key: PathPartitionId, records: VecDeque<Stored>) {
+        self.ahead.keep(key, records);
     }
 
     /// Whether records that are read ahead for a path can be kept.
-    pub(crate) fn has_room_ahead(&self, place: PathPartitionId) -> bool {
-        self.ahead.has_room(place)
+    pub(crate) fn can_read_ahead(&self, key: PathPartitionId) -> bool {
+        self.ahead.has_capacity(key)
     }
 
     /// Drops records that were read ahead and not used lately.
@@ -115,17 +115,17 @@ impl Node {
                     self.wake_path(path);
                 }
             }
-            ReadResult::Records(records) if self.reads.ranges.is_of_records(ticket) => {
+            ReadResult::Records(records) if self.reads.ranges.is_record_read(ticket) => {
                 if let Some((path, _)) = self.reads.ranges.read_done(ticket, &index_of(&records)) {
                     self.wake_path(path);
                 }
             }
             ReadResult::Failed(reason) => match self.reads.ranges.read_failed(ticket) {
-                Some(FailedRead::OfIndex(place)) => self.read_facts_from_records(place),
+                Some(FailedRead::Index(key)) => self.read_index_from_records(key),
                 // Neither the index nor the record gives the message's key, so no later message may overtake it (P8, P11).
-                Some(FailedRead::OfRecords(place, from)) => {
+                Some(FailedRead::Records(key, from)) => {
                     self.reads.unreadable += 1;
-                    self.want_place_repaired(place, from);
+                    self.request_message_repair(key, from);
                 }
                 Some(FailedRead::Moved(path)) => {
                     self.wake_path(path);
@@ -157,10 +157,10 @@ impl Node {
     }
 
     /// Starts the next read-ahead of a path if its records run low.
-    pub(crate) fn refill_read_ahead(&mut self, topic: TopicIncarnation, place: PathPartitionId) {
-        let Some(from) = self.reads.ahead.take_refill(place) else { return };
-        let (partition, to, max_bytes) = (place.1, from.plus(AHEAD_RECORDS), self.config.read_ahead_bytes);
+    pub(crate) fn refill_read_ahead(&mut self, topic: TopicIncarnation, key: PathPartitionId) {
+        let Some(from) = self.reads.ahead.take_refill(key) else { return };
+        let (partition, to, max_bytes) = (key.1, from.plus(AHEAD_RECORDS), self.config.read_ahead_bytes);
         let ticket = self.read(0, ReadJob::Records { topic, partition, from, to, max_bytes });
-        self.reads.ahead.refilling(ticket, place);
+        self.reads.ahead.refilling(ticket, key);
     }
 }

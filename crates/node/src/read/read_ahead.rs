@@ -2,7 +2,7 @@
 //! as their leases commit. The next read starts when half of a long read has been consumed.
 //!
 //! # Invariants
-//! 1. At most [`PLACES_MAX`] (path, partition) pairs have a buffer, each of at most 1.5 reads: memory is bounded for any lag.
+//! 1. At most [`BUFFERS_MAX`] (path, partition) pairs have a buffer, each of at most 1.5 reads: memory is bounded for any lag.
 //! 2. The records in a buffer are sorted by sequence.
 
 use mortarmq_types::{MonotonicTime, PathId, Seq};
@@ -15,7 +15,7 @@ use crate::read::recent::Stored;
 /// The most records that a read fetches beyond the requested ones.
 pub(crate) const AHEAD_RECORDS: u64 = 1024;
 /// The most buffers, which hold 32 MiB in total by default. Further lagging paths read only what they need.
-const PLACES_MAX: usize = 64;
+const BUFFERS_MAX: usize = 64;
 /// A read with fewer records is not refilled early: it hit the end of the written data, or its records are worth a wait each.
 const LONG_READ_RECORDS: usize = 128;
 /// A buffer that is not used between two sweeps is dropped.
@@ -24,7 +24,7 @@ const SWEEP_MS: u64 = 1000;
 /// The records that were read ahead.
 #[derive(Debug, Default)]
 pub(crate) struct ReadAhead {
-    places: BTreeMap<PathPartitionId, Ahead>,
+    buffers: BTreeMap<PathPartitionId, Buffer>,
     /// In-flight refill reads, by ticket. No delivery waits for them yet.
     refills: BTreeMap<u64, PathPartitionId>,
     next_sweep: MonotonicTime,
@@ -32,7 +32,7 @@ pub(crate) struct ReadAhead {
 
 /// The buffer of one path in one partition.
 #[derive(Debug, Default)]
-struct Ahead {
+struct Buffer {
     records: VecDeque<Stored>,
     /// Whether it was used since the last sweep.
     is_used: bool,
@@ -42,40 +42,40 @@ struct Ahead {
 
 impl ReadAhead {
     /// Whether this path and partition has a buffer, or can get one.
-    pub(crate) fn has_room(&self, place: PathPartitionId) -> bool {
-        self.places.len() < PLACES_MAX || self.places.contains_key(&place)
+    pub(crate) fn has_capacity(&self, key: PathPartitionId) -> bool {
+        self.buffers.len() < BUFFERS_MAX || self.buffers.contains_key(&key)
     }
 
     /// Replaces a buffer with these records, which must be sorted by sequence.
-    pub(crate) fn keep(&mut self, place: PathPartitionId, records: VecDeque<Stored>) {
-        if records.is_empty() || !self.has_room(place) {
-            self.places.remove(&place);
+    pub(crate) fn keep(&mut self, key: PathPartitionId, records: VecDeque<Stored>) {
+        if records.is_empty() || !self.has_capacity(key) {
+            self.buffers.remove(&key);
             return;
         }
         let refill_below = refill_below(records.len());
         debug_assert!(records.iter().is_sorted_by_key(|record| record.seq), "invariant 2: records are in order");
-        self.places.insert(place, Ahead { records, is_used: true, refill_below });
-        assert!(self.places.len() <= PLACES_MAX, "invariant 1: {} paths have records read ahead", self.places.len());
+        self.buffers.insert(key, Buffer { records, is_used: true, refill_below });
+        assert!(self.buffers.len() <= BUFFERS_MAX, "invariant 1: {} paths have records read ahead", self.buffers.len());
     }
 
     /// The sequence to refill from, if the buffer runs low. Each refill is returned only once.
-    pub(crate) fn take_refill(&mut self, place: PathPartitionId) -> Option<Seq> {
-        let ahead = self.places.get_mut(&place).filter(|ahead| ahead.records.len() < ahead.refill_below)?;
+    pub(crate) fn take_refill(&mut self, key: PathPartitionId) -> Option<Seq> {
+        let ahead = self.buffers.get_mut(&key).filter(|ahead| ahead.records.len() < ahead.refill_below)?;
         ahead.refill_below = 0;
         ahead.records.back().map(|last| last.seq.next())
     }
 
     /// Records an in-flight refill read.
-    pub(crate) fn refilling(&mut self, ticket: u64, place: PathPartitionId) {
-        self.refills.insert(ticket, place);
+    pub(crate) fn refilling(&mut self, ticket: u64, key: PathPartitionId) {
+        self.refills.insert(ticket, key);
     }
 
     /// Buffers the result of a refill, and returns the result of any other read unchanged. A failed or non-contiguous
     /// refill is dropped: its records are read on demand, and any corruption is detected then.
     pub(crate) fn refilled(&mut self, ticket: u64, result: ReadResult) -> Option<ReadResult> {
-        let Some(place) = self.refills.remove(&ticket) else { return Some(result) };
+        let Some(key) = self.refills.remove(&ticket) else { return Some(result) };
         let ReadResult::Records(records) = result else { return None };
-        let ahead = self.places.get_mut(&place)?;
+        let ahead = self.buffers.get_mut(&key)?;
         if ahead.records.back()?.seq.next() == records.first()?.seq {
             ahead.refill_below = refill_below(records.len());
             ahead.records.extend(records.into_iter().map(Stored::from));
@@ -85,17 +85,17 @@ impl ReadAhead {
 
     /// Takes a record if it is buffered, and drops earlier ones, which the path has passed. With `is_shared` the record
     /// is copied, so that a slow member's queued messages do not each pin the buffer of a whole read.
-    pub(crate) fn take(&mut self, place: PathPartitionId, seq: Seq, is_shared: bool) -> Option<Stored> {
-        let ahead = self.places.get_mut(&place)?;
+    pub(crate) fn take(&mut self, key: PathPartitionId, seq: Seq, is_shared: bool) -> Option<Stored> {
+        let ahead = self.buffers.get_mut(&key)?;
         ahead.is_used = true;
         while ahead.records.front().is_some_and(|record| record.seq < seq) {
             ahead.records.pop_front();
         }
         let found = ahead.records.pop_front_if(|record| record.seq == seq);
         if ahead.records.is_empty() {
-            self.places.remove(&place);
+            self.buffers.remove(&key);
         }
-        found.map(|stored| if is_shared { stored.alone() } else { stored })
+        found.map(|stored| if is_shared { stored.detached() } else { stored })
     }
 
     /// Drops the buffers that were not used since the last sweep.
@@ -104,17 +104,17 @@ impl ReadAhead {
             return;
         }
         self.next_sweep = now.after_ms(SWEEP_MS);
-        self.places.retain(|_, ahead| std::mem::take(&mut ahead.is_used));
+        self.buffers.retain(|_, ahead| std::mem::take(&mut ahead.is_used));
     }
 
     /// Forgets a path that has caught up in a partition.
-    pub(crate) fn forget(&mut self, place: PathPartitionId) {
-        self.places.remove(&place);
+    pub(crate) fn forget(&mut self, key: PathPartitionId) {
+        self.buffers.remove(&key);
     }
 
     /// Forgets a deleted path.
     pub(crate) fn forget_path(&mut self, path: PathId) {
-        self.places.retain(|place, _| place.0 != path);
+        self.buffers.retain(|key, _| key.0 != path);
     }
 }
 
@@ -125,7 +125,7 @@ const fn refill_below(read_records: usize) -> usize {
 
 #[cfg(test)]
 mod tests {
-    use super::{PLACES_MAX, ReadAhead, SWEEP_MS};
+    use super::{BUFFERS_MAX, ReadAhead, SWEEP_MS};
     use crate::api::output::ReadResult;
     use crate::read::recent::Stored;
     use bytes::Bytes;
@@ -143,24 +143,24 @@ mod tests {
         seqs.map(stored).collect()
     }
 
-    fn place(path: u64) -> (PathId, Partition) {
+    fn key_of(path: u64) -> (PathId, Partition) {
         (PathId::new(path), Partition::ZERO)
     }
 
     fn take(ahead: &mut ReadAhead, path: u64, seq: u64) -> Option<u64> {
-        ahead.take(place(path), Seq::new(seq), path == 2).map(|stored| stored.seq.get())
+        ahead.take(key_of(path), Seq::new(seq), path == 2).map(|stored| stored.seq.get())
     }
 
     #[test]
     fn a_record_is_given_once_and_none_in_place_of_another() {
         let mut ahead = ReadAhead::default();
-        ahead.keep(place(1), records(10..20));
+        ahead.keep(key_of(1), records(10..20));
         assert_eq!(take(&mut ahead, 2, 10), None, "that is another path");
         assert_eq!(take(&mut ahead, 1, 9), None, "it was not read");
         assert_eq!((take(&mut ahead, 1, 10), take(&mut ahead, 1, 10)), (Some(10), None));
         assert_eq!((take(&mut ahead, 1, 15), take(&mut ahead, 1, 12)), (Some(15), None), "it went on");
         assert_eq!((take(&mut ahead, 1, 19), take(&mut ahead, 1, 20)), (Some(19), None));
-        assert!(ahead.places.is_empty(), "what is used up takes no place");
+        assert!(ahead.buffers.is_empty(), "what is used up takes no place");
     }
 
     #[test]
@@ -173,33 +173,33 @@ mod tests {
             ReadResult::Records(records(seqs).into_iter().map(record).collect())
         };
         let mut ahead = ReadAhead::default();
-        ahead.keep(place(1), records(0..200));
-        ahead.keep(place(2), records(0..100));
+        ahead.keep(key_of(1), records(0..200));
+        ahead.keep(key_of(2), records(0..100));
         assert!(take(&mut ahead, 1, 99).is_some() && take(&mut ahead, 2, 98).is_some());
-        assert_eq!((ahead.take_refill(place(1)), ahead.take_refill(place(2))), (None, None));
+        assert_eq!((ahead.take_refill(key_of(1)), ahead.take_refill(key_of(2))), (None, None));
         take(&mut ahead, 1, 100);
-        assert_eq!((ahead.take_refill(place(1)), ahead.take_refill(place(1))), (Some(Seq::new(200)), None));
-        (1..=3).for_each(|ticket| ahead.refilling(ticket, place(1)));
+        assert_eq!((ahead.take_refill(key_of(1)), ahead.take_refill(key_of(1))), (Some(Seq::new(200)), None));
+        (1..=3).for_each(|ticket| ahead.refilling(ticket, key_of(1)));
         assert!(ahead.refilled(1, ReadResult::Failed("rot".to_owned())).is_none());
         assert!(ahead.refilled(2, read(150..400)).is_none() && ahead.refilled(3, read(200..300)).is_none());
         assert!(ahead.refilled(4, read(300..400)).is_some(), "that is somebody else's");
-        assert!(ahead.places[&place(1)].records.iter().map(|record| record.seq.get()).eq(101..300));
+        assert!(ahead.buffers[&key_of(1)].records.iter().map(|record| record.seq.get()).eq(101..300));
     }
 
     #[test]
     fn rule_9_however_many_paths_lag_few_have_records_in_memory_and_none_that_nobody_asks_for() {
         let mut ahead = ReadAhead::default();
         for path in 0..200 {
-            ahead.keep(place(path), records(1..9));
+            ahead.keep(key_of(path), records(1..9));
         }
-        assert_eq!(ahead.places.len(), PLACES_MAX);
-        assert!(ahead.has_room(place(0)) && !ahead.has_room(place(199)));
+        assert_eq!(ahead.buffers.len(), BUFFERS_MAX);
+        assert!(ahead.has_capacity(key_of(0)) && !ahead.has_capacity(key_of(199)));
         let at = |sweeps: u64| MonotonicTime::ZERO.after_ms(sweeps * SWEEP_MS);
         ahead.sweep(at(1));
         assert_eq!(take(&mut ahead, 3, 1), Some(1));
         ahead.sweep(at(2));
-        assert_eq!(ahead.places.len(), 1, "the others were not asked for");
+        assert_eq!(ahead.buffers.len(), 1, "the others were not asked for");
         ahead.forget_path(PathId::new(3));
-        assert!(ahead.has_room(place(199)));
+        assert!(ahead.has_capacity(key_of(199)));
     }
 }

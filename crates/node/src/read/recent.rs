@@ -26,7 +26,7 @@ pub(crate) struct Stored {
 
 impl Stored {
     /// Copies the record's bytes, so that it does not pin the buffer that it was read into.
-    pub(crate) fn alone(self) -> Self {
+    pub(crate) fn detached(self) -> Self {
         Self { record: Bytes::copy_from_slice(&self.record), ..self }
     }
 }
@@ -44,15 +44,15 @@ impl From<StoredRecord> for Stored {
 
 /// A cached record, with the index entry that a path needs to lease it.
 #[derive(Debug)]
-struct Kept {
+struct Cached {
     stored: Stored,
-    fact: MessageMeta,
+    index_entry: MessageMeta,
 }
 
 /// The newest records of all partitions.
 #[derive(Debug)]
 pub(crate) struct Recent {
-    partitions: BTreeMap<(TopicIncarnation, Partition), VecDeque<Kept>>,
+    partitions: BTreeMap<(TopicIncarnation, Partition), VecDeque<Cached>>,
     /// The eviction queue, in append order: each record's location, and the ticket of the segment work that writes it.
     order: VecDeque<(MessageLocation, u64)>,
     /// For each partition with unwritten copies, the ticket that writes the last one.
@@ -64,7 +64,7 @@ pub(crate) struct Recent {
 
 /// The overhead per cached record: its two queue entries, spare queue capacity, and the framing around it in the
 /// command that carried it.
-const COST_BYTES: u64 = 2 * (size_of::<Kept>() + size_of::<(MessageLocation, u64)>()) as u64;
+const COST_BYTES: u64 = 2 * (size_of::<Cached>() + size_of::<(MessageLocation, u64)>()) as u64;
 
 impl Recent {
     pub(crate) fn new(limit_bytes: u64) -> Self {
@@ -77,7 +77,7 @@ impl Recent {
         topic: TopicIncarnation,
         partition: Partition,
         stored: Stored,
-        fact: MessageMeta,
+        index_entry: MessageMeta,
         ticket: u64,
     ) {
         self.bytes += stored.record.len() as u64 + COST_BYTES;
@@ -90,16 +90,16 @@ impl Recent {
         let records = self.partitions.entry((topic, partition)).or_default();
         let next = records.back().map_or(stored.seq, |last| last.stored.seq.next());
         assert_eq!(stored.seq, next, "invariant 2: the records of a partition are consecutive");
-        records.push_back(Kept { stored, fact });
+        records.push_back(Cached { stored, index_entry });
     }
 
     /// Caches an appended message. `ticket` names the segment work that writes it.
-    pub(crate) fn keep(&mut self, append: AppendEffect, epoch: Epoch, published_at: WallTime, ticket: u64) {
+    pub(crate) fn cache(&mut self, append: AppendEffect, epoch: Epoch, published_at: WallTime, ticket: u64) {
         let position = Position { epoch, commit_index: append.commit_index };
         let stored = Stored { seq: append.seq, position, published_at, record: append.record };
         let (key_hash, size_bytes, expires_at_ms) = (append.key_hash, append.payload_bytes, append.expires_at_ms);
-        let fact = MessageMeta { key_hash, size_bytes, expires_at_ms };
-        self.push(append.topic, append.partition, stored, fact, ticket);
+        let index_entry = MessageMeta { key_hash, size_bytes, expires_at_ms };
+        self.push(append.topic, append.partition, stored, index_entry, ticket);
     }
 
     /// Records that the segment work `ticket` copies a record into a partition.
@@ -120,8 +120,8 @@ impl Recent {
         while self.bytes > self.limit_bytes {
             let Some((oldest, _)) = self.order.pop_front_if(|(_, ticket)| *ticket <= written_ticket) else { return };
             let records = self.partitions.get_mut(&(oldest.topic, oldest.partition));
-            let gone = records.and_then(|records| records.pop_front_if(|kept| kept.stored.seq == oldest.seq));
-            self.bytes -= COST_BYTES + gone.map_or(0, |kept| kept.stored.record.len() as u64);
+            let gone = records.and_then(|records| records.pop_front_if(|cached| cached.stored.seq == oldest.seq));
+            self.bytes -= COST_BYTES + gone.map_or(0, |cached| cached.stored.record.len() as u64);
         }
     }
 
@@ -137,19 +137,19 @@ impl Recent {
 
     pub(crate) fn get(&self, topic: TopicIncarnation, partition: Partition, seq: Seq) -> Option<&Stored> {
         let records = self.partitions.get(&(topic, partition))?;
-        records.get(place_of(records, seq)?).map(|kept| &kept.stored)
+        records.get(index_of(records, seq)?).map(|cached| &cached.stored)
     }
 
     /// The index entries of consecutive messages from `from` on; `None` if `from` is not cached.
-    pub(crate) fn facts(
+    pub(crate) fn index_entries(
         &self,
         topic: TopicIncarnation,
         partition: Partition,
         from: Seq,
     ) -> Option<impl Iterator<Item = MessageMeta>> {
         let records = self.partitions.get(&(topic, partition))?;
-        let place = place_of(records, from).filter(|place| *place < records.len())?;
-        Some(records.range(place..).map(|kept| kept.fact))
+        let index = index_of(records, from).filter(|index| *index < records.len())?;
+        Some(records.range(index..).map(|cached| cached.index_entry))
     }
 
     /// The first cached sequence of a partition.
@@ -162,12 +162,12 @@ impl Recent {
     }
 }
 
-fn record_bytes(records: &VecDeque<Kept>) -> u64 {
-    records.iter().map(|kept| kept.stored.record.len() as u64).sum()
+fn record_bytes(records: &VecDeque<Cached>) -> u64 {
+    records.iter().map(|cached| cached.stored.record.len() as u64).sum()
 }
 
 /// The index of a sequence in its partition's queue. It may be past the end.
-fn place_of(records: &VecDeque<Kept>, seq: Seq) -> Option<usize> {
+fn index_of(records: &VecDeque<Cached>, seq: Seq) -> Option<usize> {
     let first = records.front()?.stored.seq;
     usize::try_from(seq.get().checked_sub(first.get())?).ok()
 }
@@ -185,8 +185,8 @@ mod tests {
     fn push(recent: &mut Recent, seq: u64) {
         let (position, record) = (Position::default(), Bytes::from_static(b"12345"));
         let stored = Stored { seq: Seq::new(seq), position, published_at: WallTime::ZERO, record };
-        let fact = MessageMeta { key_hash: KeyHash::NONE, size_bytes: 5, expires_at_ms: 0 };
-        recent.push(TOPIC, Partition::ZERO, stored, fact, seq);
+        let index_entry = MessageMeta { key_hash: KeyHash::NONE, size_bytes: 5, expires_at_ms: 0 };
+        recent.push(TOPIC, Partition::ZERO, stored, index_entry, seq);
     }
 
     #[test]

@@ -47,8 +47,8 @@ impl Node {
         };
         held.retain(|held| is_live(&held.lease));
         self.reads.unreadable += held.len() as u64;
-        let said = held.into_iter().map(|held| (held.lease, SettleKind::Hold { error: held.reason }));
-        self.settle_by_itself(path, said);
+        let settles = held.into_iter().map(|held| (held.lease, SettleKind::Hold { error: held.reason }));
+        self.add_broker_settles(path, settles);
     }
 
     /// Queues all held messages for a retry on a new leader, whose disk may be intact or may have been repaired.
@@ -72,22 +72,22 @@ impl Node {
             let of_path = left.iter().take(budget).take_while(|(of, _)| *of == path).count();
             let tried: Vec<_> = left.drain(..of_path).map(|(_, lease)| (lease, SettleKind::Resume)).collect();
             budget -= of_path;
-            self.settle_by_itself(path, tried.into_iter());
+            self.add_broker_settles(path, tried.into_iter());
         }
     }
 
     /// Falls back to reading records when the index is unreadable at a lagging path's position.
-    pub(crate) fn read_facts_from_records(&mut self, place: PathPartitionId) {
-        let (id, partition) = place;
+    pub(crate) fn read_index_from_records(&mut self, key: PathPartitionId) {
+        let (id, partition) = key;
         let Some(topic) = self.shard.state().topic_read_by(id) else { return };
-        let Some(from) = self.reads.ranges.next_unread(place) else { return };
+        let Some(from) = self.reads.ranges.next_unread(key) else { return };
         // A record does not hold its expiry time, and a copy would lose it for good, so a link skips no intact index entry.
         let count = if self.shard.state().links.get(id).is_some() { 1 } else { RECORDS_MAX };
         let job = ReadJob::Records { topic, partition, from, to: from.plus(count), max_bytes: RECORDS_BYTES };
         let ticket = self.read(self.writes.segments().last_ticket(), job);
-        self.reads.ranges.reading_records(ticket, place, from);
+        self.reads.ranges.reading_records(ticket, key, from);
         // The records serve this read; repair the index for later ones.
-        self.want_repair(DamagedRange::Records { topic, partition, seq: from }, None);
+        self.request_repair(DamagedRange::Records { topic, partition, seq: from }, None);
     }
 }
 

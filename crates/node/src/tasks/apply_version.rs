@@ -25,32 +25,32 @@ use crate::write::open_batch::WaiterKind;
 #[derive(Debug, Default)]
 pub(crate) struct ApplyVersions {
     /// Each node's last reported version, and when it arrived.
-    heard: BTreeMap<NodeId, (u32, MonotonicTime)>,
+    reported: BTreeMap<NodeId, (u32, MonotonicTime)>,
     /// The earliest time for the next report or proposal.
     not_before: MonotonicTime,
 }
 
 impl ApplyVersions {
     /// The version that a node supports, if it reported one recently. A silent node may have been downgraded.
-    fn of(&self, now: Now, member: u64) -> Option<u32> {
-        let (version, at) = self.heard.get(&node_of(member))?;
-        (now.monotonic.since_ms(*at) <= BELIEVED_MS).then_some(*version)
+    fn supported_by(&self, now: Now, member: u64) -> Option<u32> {
+        let (version, at) = self.reported.get(&node_of(member))?;
+        (now.monotonic.since_ms(*at) <= REPORT_TTL_MS).then_some(*version)
     }
 }
 
 impl Tasks {
     /// Records the highest version that another node supports.
-    pub(crate) fn hear_apply_version(&mut self, now: Now, from: u64, version: u32) {
-        self.apply_versions.heard.insert(node_of(from), (version, now.monotonic));
+    pub(crate) fn handle_apply_version(&mut self, now: Now, from: u64, version: u32) {
+        self.apply_versions.reported.insert(node_of(from), (version, now.monotonic));
     }
 }
 
 impl Node {
     /// On a follower, reports the highest supported version to the leader if it exceeds the one in effect.
-    pub(super) fn tell_apply_version(&mut self, now: Now) {
+    pub(super) fn report_apply_version(&mut self, now: Now) {
         if let Some(leader) = self.replica.leader().filter(|_| !self.is_leader() && self.wants_later_version(now)) {
-            self.tasks.apply_versions.not_before = now.monotonic.after_ms(AGAIN_MS);
-            self.say(
+            self.tasks.apply_versions.not_before = now.monotonic.after_ms(RETRY_MS);
+            self.send_catch_up(
                 leader,
                 Snapshot::default(),
                 CatchUpBody::Supports { apply_version: self.config.apply_version_max },
@@ -65,16 +65,17 @@ impl Node {
         }
         let others = || self.replica.members().ids().filter(|member| *member != self.replica.id());
         let of_all = others().try_fold(self.config.apply_version_max, |least, member| {
-            Some(least.min(self.tasks.apply_versions.of(now, member)?))
+            Some(least.min(self.tasks.apply_versions.supported_by(now, member)?))
         });
-        if let Some(version) = of_all.filter(|version| *version > in_force(&self.shard)) {
-            self.tasks.apply_versions.not_before = now.monotonic.after_ms(AGAIN_MS);
+        if let Some(version) = of_all.filter(|version| *version > active_version(&self.shard)) {
+            self.tasks.apply_versions.not_before = now.monotonic.after_ms(RETRY_MS);
             self.add_command(&Command::RaiseApplyVersion { version }, WaiterKind::Nobody);
         }
     }
 
     fn wants_later_version(&self, now: Now) -> bool {
-        self.config.apply_version_max > in_force(&self.shard) && now.monotonic >= self.tasks.apply_versions.not_before
+        self.config.apply_version_max > active_version(&self.shard)
+            && now.monotonic >= self.tasks.apply_versions.not_before
     }
 }
 
@@ -83,7 +84,7 @@ impl Node {
 /// # Errors
 /// [`NodeError::ApplyVersion`].
 pub(crate) fn check_supported(config: &NodeConfig, shard: &Shard) -> Result<(), NodeError> {
-    let (found, supported) = (in_force(shard), config.apply_version_max);
+    let (found, supported) = (active_version(shard), config.apply_version_max);
     if found > supported { Err(NodeError::ApplyVersion { found, supported }) } else { Ok(()) }
 }
 
@@ -94,11 +95,11 @@ pub(crate) fn assert_supported(config: &NodeConfig, shard: &Shard) {
     }
 }
 
-fn in_force(shard: &Shard) -> u32 {
+fn active_version(shard: &Shard) -> u32 {
     shard.state().defaults.as_ref().map_or(Defaults::BUILD.apply_version, |defaults| defaults.apply_version)
 }
 
 /// The retry interval for reports and proposals, either of which can be lost.
-const AGAIN_MS: u64 = 250;
+const RETRY_MS: u64 = 250;
 /// How long a node's report stays valid.
-const BELIEVED_MS: u64 = 4 * AGAIN_MS;
+const REPORT_TTL_MS: u64 = 4 * RETRY_MS;

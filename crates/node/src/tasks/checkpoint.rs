@@ -22,7 +22,7 @@ pub(crate) struct Checkpoints {
     /// The log index of the checkpoint being written.
     pub(super) writing: Option<u64>,
     /// When an extra checkpoint is due to free disk space.
-    pub(super) wanted_from: Option<MonotonicTime>,
+    pub(super) due_at: Option<MonotonicTime>,
     /// The log index of the last durable checkpoint.
     pub(super) durable: u64,
     /// Whether a follower could not use that checkpoint. It may be corrupt, so it is rewritten even if nothing was applied since.
@@ -91,7 +91,7 @@ impl Node {
     }
 
     /// Takes a checkpoint now, unless one is being written or nothing was applied since the last.
-    pub fn handle_checkpoint_wanted(&mut self, now: Now) {
+    pub fn handle_checkpoint_request(&mut self, now: Now) {
         self.turn(now);
         self.take_checkpoint();
     }
@@ -148,7 +148,7 @@ impl Node {
         (self.tasks.checkpoints.journal_bytes, self.tasks.checkpoints.copied_bytes) = (0, 0);
         self.tasks.checkpoints.writing = Some(log_index);
         (self.tasks.checkpoints.terms.0, self.tasks.checkpoints.commits.0) = (term, state.commit_index);
-        let holds = self.held_checkpoint().into_iter().chain(self.backup_checkpoints()).collect();
+        let holds = self.pinned_checkpoint().into_iter().chain(self.backup_checkpoints()).collect();
         self.outputs.push_back(Output::Checkpoint { meta, snapshot, holds });
     }
 

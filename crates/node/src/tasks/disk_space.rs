@@ -48,38 +48,38 @@ impl Node {
             if self.tasks.checkpoints.durable > 0 {
                 self.release_journal();
             }
-            self.want_checkpoint(now.monotonic);
-            self.tasks.retention.hurry();
-            self.free_room(now);
+            self.request_checkpoint(now.monotonic);
+            self.tasks.retention.restart_urgently();
+            self.reclaim_space(now);
         }
     }
 
     /// Reports that a checkpoint did not fit on disk. The previous one stays valid, and this one is retried later.
-    pub fn handle_checkpoint_put_off(&mut self, now: Now, log_index: u64) {
+    pub fn handle_checkpoint_deferred(&mut self, now: Now, log_index: u64) {
         self.turn(now);
         assert_eq!(self.tasks.checkpoints.writing.take(), Some(log_index), "one checkpoint is written at a time");
-        self.want_checkpoint(now.monotonic.after_ms(CHECKPOINT_RETRY_MS));
+        self.request_checkpoint(now.monotonic.after_ms(CHECKPOINT_RETRY_MS));
     }
 
     /// Takes the checkpoint that was requested to free space, once it is due.
-    pub(super) fn free_room(&mut self, now: Now) {
-        let is_due = self.tasks.checkpoints.wanted_from.is_some_and(|from| from <= now.monotonic);
+    pub(super) fn reclaim_space(&mut self, now: Now) {
+        let is_due = self.tasks.checkpoints.due_at.is_some_and(|from| from <= now.monotonic);
         if is_due && self.tasks.checkpoints.writing.is_none() {
-            self.tasks.checkpoints.wanted_from = None;
+            self.tasks.checkpoints.due_at = None;
             self.take_checkpoint();
         }
     }
 
     /// Requests a checkpoint at `from`. An earlier pending request takes precedence.
-    pub(crate) fn want_checkpoint(&mut self, from: MonotonicTime) {
-        let wanted_from = self.tasks.checkpoints.wanted_from.map_or(from, |earlier| earlier.min(from));
-        self.tasks.checkpoints.wanted_from = Some(wanted_from);
+    pub(crate) fn request_checkpoint(&mut self, from: MonotonicTime) {
+        let wanted_from = self.tasks.checkpoints.due_at.map_or(from, |earlier| earlier.min(from));
+        self.tasks.checkpoints.due_at = Some(wanted_from);
     }
 
     /// The next checkpoint removes a deleted topic's files. If space is low, requests that checkpoint immediately.
     pub(crate) fn note_topic_deleted(&mut self) {
         if self.tasks.disk.is_low {
-            self.want_checkpoint(MonotonicTime::ZERO);
+            self.request_checkpoint(MonotonicTime::ZERO);
         }
     }
 

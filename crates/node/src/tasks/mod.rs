@@ -11,14 +11,14 @@ use crate::node::Node;
 use crate::tasks::apply_version::ApplyVersions;
 use crate::tasks::checkpoint::Checkpoints;
 use crate::tasks::disk_space::DiskState;
-use crate::tasks::retention::Retaining;
+use crate::tasks::retention::RetentionScan;
 
 /// The state of the background tasks.
 #[derive(Debug)]
 pub(crate) struct Tasks {
     checkpoints: Checkpoints,
     disk: DiskState,
-    retention: Retaining,
+    retention: RetentionScan,
     apply_versions: ApplyVersions,
 }
 
@@ -44,7 +44,7 @@ impl Tasks {
 
     /// Starts again from an installed snapshot.
     pub(crate) fn restart_from(&mut self, checkpoints: Checkpoints) {
-        (self.checkpoints, self.retention) = (checkpoints, Retaining::default());
+        (self.checkpoints, self.retention) = (checkpoints, RetentionScan::default());
     }
 }
 
@@ -56,7 +56,7 @@ impl Node {
         self.add_lost_members(now);
         self.add_retries();
         self.add_trims(now);
-        self.add_letters(now);
+        self.advance_runs(now);
         self.add_moves(now);
         self.add_feeds(now);
         self.add_delivers();
@@ -66,22 +66,22 @@ impl Node {
     pub(crate) fn run_timed_tasks(&mut self, now: Now) {
         self.expire_pulls(now);
         self.expire_takes(now);
-        self.answer_overdue(now);
+        self.time_out_requests(now);
         self.tick_calls(now);
         self.tick_forwarded(now);
         self.tick_transfers(now);
         self.tick_membership(now);
         self.tick_backups(now);
-        self.want_trimmed_files_gone(now);
-        self.free_room(now);
-        self.give_way_for_room(now);
+        self.schedule_file_removal(now);
+        self.reclaim_space(now);
+        self.transfer_if_disk_low(now);
         self.offer_snapshots(now);
-        self.fetch_again(now);
-        self.go_on_with_repairs(now);
-        self.ask_for_all(now);
-        self.tell_apply_version(now);
+        self.retry_fetch(now);
+        self.advance_repairs(now);
+        self.report_lost(now);
+        self.report_apply_version(now);
         self.admin.sample_ages(self.shard.state(), now.monotonic);
         let gone = self.shard.give_back();
-        self.forget_gone(gone);
+        self.forget_deleted(gone);
     }
 }

@@ -20,48 +20,48 @@ type TopicPartition = (TopicIncarnation, Partition);
 
 /// The progress of the retention scan.
 #[derive(Clone, Debug, Default)]
-pub(crate) struct Retaining {
+pub(crate) struct RetentionScan {
     /// The next partition to check; `None` starts from the first.
     next: Option<TopicPartition>,
     /// When the next step is due.
-    next_look: MonotonicTime,
+    next_step_at: MonotonicTime,
     /// Partitions that may have more to trim than the last command could remove.
     unfinished: Vec<TopicPartition>,
     /// Whether this scan covers only topics that need not keep settled messages.
-    is_hurried: bool,
+    is_urgent: bool,
     /// Whether a trim may have freed files since a checkpoint was last requested.
     has_freed: bool,
 }
 
-impl Retaining {
+impl RetentionScan {
     /// Restarts the scan immediately because disk space is low, beginning with topics that can drop settled messages.
-    pub(crate) fn hurry(&mut self) {
-        (self.next, self.next_look, self.is_hurried) = (None, MonotonicTime::ZERO, true);
+    pub(crate) fn restart_urgently(&mut self) {
+        (self.next, self.next_step_at, self.is_urgent) = (None, MonotonicTime::ZERO, true);
     }
 
     /// Returns the partitions to check in this step, in order.
-    fn look(&mut self, now: Now, state: &State) -> Vec<TopicPartition> {
-        if now.monotonic < self.next_look {
+    fn next_partitions(&mut self, now: Now, state: &State) -> Vec<TopicPartition> {
+        if now.monotonic < self.next_step_at {
             return Vec::new();
         }
-        self.next_look = now.monotonic.after_ms(LOOK_EVERY_MS);
+        self.next_step_at = now.monotonic.after_ms(STEP_INTERVAL_MS);
         let first = self.next.unwrap_or((TopicIncarnation::ZERO, Partition::ZERO));
-        let topics = state.topics.range(first.0..).take(LOOKS_MAX);
-        let is_looked_at = |topic| !self.is_hurried || !state.retention(topic).keep_settled;
-        let mut places = topics.filter(|(_, topic)| is_looked_at(topic)).flat_map(|(id, topic)| {
+        let topics = state.topics.range(first.0..).take(CHECKS_MAX);
+        let is_looked_at = |topic| !self.is_urgent || !state.retention(topic).keep_settled;
+        let mut partitions = topics.filter(|(_, topic)| is_looked_at(topic)).flat_map(|(id, topic)| {
             let from = if *id == first.0 { first.1.index() } else { 0 };
             (from..topic.partitions.len()).map(|number| (*id, Partition::from_index(number)))
         });
-        let turn: Vec<TopicPartition> = places.by_ref().take(LOOKS_MAX).collect();
-        self.next = places.next().or_else(|| {
-            let last = state.topics.range(first.0..).nth(LOOKS_MAX);
+        let turn: Vec<TopicPartition> = partitions.by_ref().take(CHECKS_MAX).collect();
+        self.next = partitions.next().or_else(|| {
+            let last = state.topics.range(first.0..).nth(CHECKS_MAX);
             last.map(|(id, _)| (*id, Partition::ZERO))
         });
         if self.next.is_none() {
             // The scan is complete. After a hurried scan, a full one starts immediately to cover the skipped topics.
-            let pause_ms = if self.is_hurried { 0 } else { ROUND_PAUSE_MS };
-            self.next_look = now.monotonic.after_ms(pause_ms);
-            self.is_hurried = false;
+            let pause_ms = if self.is_urgent { 0 } else { ROUND_PAUSE_MS };
+            self.next_step_at = now.monotonic.after_ms(pause_ms);
+            self.is_urgent = false;
         }
         turn
     }
@@ -79,18 +79,18 @@ impl Node {
         if !self.is_ready() {
             return;
         }
-        let mut places = std::mem::take(&mut self.tasks.retention.unfinished);
-        if places.is_empty() {
-            places = self.tasks.retention.look(now, self.shard.state());
+        let mut partitions = std::mem::take(&mut self.tasks.retention.unfinished);
+        if partitions.is_empty() {
+            partitions = self.tasks.retention.next_partitions(now, self.shard.state());
         }
-        if places.is_empty() {
+        if partitions.is_empty() {
             return;
         }
         // Use the clock, not the last command's timestamp, which can be old on an idle shard.
         let time = self.clock.time(now.monotonic);
         let pace = if self.refusal_for_space().is_some() { TrimPace::Urgent } else { TrimPace::Normal };
         let mut left = TRIMS_MAX;
-        for (topic, partition) in places {
+        for (topic, partition) in partitions {
             let Some(below) = self.shard.state().trimmable(topic, partition, time, pace) else { continue };
             if left > 0 && !self.batch().is_full() {
                 left -= 1;
@@ -101,21 +101,21 @@ impl Node {
     }
 
     /// Schedules a checkpoint to remove the files that trims have freed: immediately if space is low, otherwise after a delay.
-    pub(super) fn want_trimmed_files_gone(&mut self, now: Now) {
+    pub(super) fn schedule_file_removal(&mut self, now: Now) {
         if std::mem::take(&mut self.tasks.retention.has_freed) {
-            let wait_ms = if self.tasks.disk.is_low { 0 } else { FILES_STAY_MS };
-            self.want_checkpoint(now.monotonic.after_ms(wait_ms));
+            let wait_ms = if self.tasks.disk.is_low { 0 } else { FILE_REMOVAL_DELAY_MS };
+            self.request_checkpoint(now.monotonic.after_ms(wait_ms));
         }
     }
 }
 
 /// The most partitions that one step checks, and the most topics that it visits, skipped ones included.
-const LOOKS_MAX: usize = 64;
+const CHECKS_MAX: usize = 64;
 /// The interval between the steps of a scan.
-const LOOK_EVERY_MS: u64 = 100;
+const STEP_INTERVAL_MS: u64 = 100;
 /// The pause between scans. Retention does not need sub-second precision.
 const ROUND_PAUSE_MS: u64 = 1000;
 /// The most trims per batch. Each takes up to a thousand steps to apply.
 const TRIMS_MAX: usize = 4;
 /// The delay from a trim to its checkpoint. Few trims free a whole file, and a checkpoint writes the entire state.
-const FILES_STAY_MS: u64 = 60_000;
+const FILE_REMOVAL_DELAY_MS: u64 = 60_000;

@@ -13,7 +13,7 @@ use crate::api::reply::{Failure, Reply, Response};
 use crate::api::request::{Request, Source};
 use crate::calls::serve::CALLS;
 use crate::cluster::leadership::LeaderState;
-use crate::consume::requests::PullWanted;
+use crate::consume::requests::PullLimits;
 use crate::node::Node;
 use crate::write::open_batch::{Waiter, WaiterKind};
 
@@ -21,22 +21,22 @@ impl Node {
     /// Admits one request.
     pub(crate) fn admit(&mut self, now: Now, connection: ConnectionId, request: Request) {
         if let Request::Pull { subscription, max_messages, max_bytes, min_bytes, wait_ms } = request {
-            let wanted = PullWanted { subscription, max_messages, max_bytes, min_bytes, wait_ms };
+            let wanted = PullLimits { subscription, max_messages, max_bytes, min_bytes, wait_ms };
             self.admit_pull(now, connection, &wanted);
             return;
         }
-        let places = request.places();
+        let slots = request.reply_slots();
         let publishes = matches!(request, Request::Publish(_) | Request::Transaction { .. });
-        let Some(slot) = self.connections.take_slots(connection, places, publishes) else { return };
+        let Some(slot) = self.connections.take_slots(connection, slots, publishes) else { return };
         let Some(request) = self.forward(now, (connection, slot), request) else { return };
         self.admit_at(now, connection, slot, request);
     }
 
     /// Admits a request that already has a slot in its connection's response order.
     pub(crate) fn admit_at(&mut self, now: Now, connection: ConnectionId, slot: u64, request: Request) {
-        let places = request.places();
+        let slots = request.reply_slots();
         if let Some(failure) = self.refuse_early(&request) {
-            self.answer_all(connection, slot, places, &failure);
+            self.respond_all(connection, slot, slots, &failure);
             if let (true, Request::Publish(run)) = (Mutant::RefusedAppended.is_on() && self.is_leader(), &request) {
                 self.proposer_mut().open.add_run(run, WaiterKind::Nobody);
             }
@@ -82,12 +82,12 @@ impl Node {
 
     fn add_request(&mut self, now: Now, connection: ConnectionId, slot: u64, request: Request) {
         match request {
-            Request::Ping => self.answer(connection, slot, Ok(Response::Pong)),
-            Request::Refused(failure) => self.answer(connection, slot, Err(failure)),
+            Request::Ping => self.respond(connection, slot, Ok(Response::Pong)),
+            Request::Refused(failure) => self.respond(connection, slot, Err(failure)),
             Request::Publish(run) => match self.refusal_for_space() {
                 // Disk space may have run low while the request was parked.
-                Some(failure) => self.answer_all(connection, slot, u64::from(run.count), &failure),
-                None if Mutant::DedupBeforeCommit.is_on() && self.answers_staged(connection, slot, &run) => {}
+                Some(failure) => self.respond_all(connection, slot, u64::from(run.count), &failure),
+                None if Mutant::DedupBeforeCommit.is_on() && self.respond_from_staged(connection, slot, &run) => {}
                 None => self.proposer_mut().open.add_run(&run, WaiterKind::Connection { connection, slot }),
             },
             Request::Declare { name, partitions, options } => match options::topic(&options, partitions) {
@@ -95,7 +95,7 @@ impl Node {
                     let command = Command::CreateTopic(CreateTopic { name, settings });
                     self.add_command(&command, WaiterKind::Connection { connection, slot });
                 }
-                Err(failure) => self.answer(connection, slot, Err(failure)),
+                Err(failure) => self.respond(connection, slot, Err(failure)),
             },
             Request::Delete { name } => {
                 self.add_command(&Command::DeleteTopic { name }, WaiterKind::Connection { connection, slot });
@@ -105,7 +105,7 @@ impl Node {
             Request::Settle { items, .. } if deliveries(&items) > ITEMS_MAX as u64 || items.len() > ITEMS_MAX => {
                 // Such a command could not be decoded from the log.
                 let text = format!("a settle request may contain at most {ITEMS_MAX} deliveries");
-                self.answer(connection, slot, Err(Failure::new(ErrorCode::MalformedPayload, text)));
+                self.respond(connection, slot, Err(Failure::new(ErrorCode::MalformedPayload, text)));
             }
             Request::Settle { subscription, items } => {
                 let Some((path, _)) = self.subscription(connection, slot, subscription) else { return };
@@ -120,7 +120,7 @@ impl Node {
             Request::Credit { subscription, add, messages, bytes } => {
                 let Some(key) = self.subscription(connection, slot, subscription) else { return };
                 let result = self.set_credit(key, add, messages, bytes);
-                self.answer(connection, slot, result);
+                self.respond(connection, slot, result);
             }
             Request::Heartbeat { subscription, leave } => {
                 let Some(key) = self.subscription(connection, slot, subscription) else { return };
@@ -135,7 +135,7 @@ impl Node {
         let mutant = if connection == CALLS { Mutant::CallAckBeforeCommit } else { Mutant::AckBeforeCommit };
         if mutant.is_on() && self.would_ack(path, &items) {
             let codes = vec![SettleCode::Done; deliveries(&items) as usize];
-            self.answer(connection, slot, Ok(Response::Settled(codes)));
+            self.respond(connection, slot, Ok(Response::Settled(codes)));
             waiter = WaiterKind::Nobody;
         }
         self.add_command(&Command::Settle(Settle { path, items }), waiter);
@@ -151,7 +151,7 @@ impl Node {
     ) {
         // Disk space may have run low while the request was parked.
         if let Some(failure) = self.refusal_for_version().or_else(|| self.refusal_for_space()) {
-            return self.answer(connection, slot, Err(failure));
+            return self.respond(connection, slot, Err(failure));
         }
         let path = match source {
             Source::Group(path) => Some(path),
@@ -166,7 +166,7 @@ impl Node {
     /// The error for a request that needs apply version 2 while that is not in force. Older nodes could not decode its command.
     pub(crate) fn refusal_for_version(&self) -> Option<Failure> {
         let active = self.shard.state().defaults().apply_version;
-        (!self.takes_calls()).then(|| failure(&Refusal::ApplyVersion { needed: 2, active }))
+        (!self.supports_calls()).then(|| failure(&Refusal::ApplyVersion { needed: 2, active }))
     }
 
     /// Whether all items ack live leases in the current state. [`Mutant::AckBeforeCommit`] confirms those before the commit.
@@ -174,23 +174,23 @@ impl Node {
         let Some(path) = self.shard.state().paths.get(&path) else { return false };
         items.iter().all(|item| {
             let Some(partition) = path.partitions.get(item.partition.index()) else { return false };
-            let is_live = |place: u64| {
-                let entry = partition.lease_of(Seq::new(item.first_seq.get() + place));
-                let wanted = item.first_delivery.get() + place;
+            let is_live = |offset: u64| {
+                let entry = partition.lease_of(Seq::new(item.first_seq.get() + offset));
+                let wanted = item.first_delivery.get() + offset;
                 entry.and_then(|entry| entry.lease()).is_some_and(|lease| lease.delivery_id.get() == wanted)
             };
             item.kind == SettleKind::Ack && (0..u64::from(item.count)).all(is_live)
         })
     }
 
-    pub(crate) fn answer(&mut self, connection: ConnectionId, slot: u64, result: Result<Response, Failure>) {
+    pub(crate) fn respond(&mut self, connection: ConnectionId, slot: u64, result: Result<Response, Failure>) {
         let reply = Reply { position: self.position(), result };
-        self.connections.answer(connection, slot, reply);
+        self.connections.respond(connection, slot, reply);
     }
 
-    pub(crate) fn answer_all(&mut self, connection: ConnectionId, slot: u64, places: u64, failure: &Failure) {
-        for place in 0..places {
-            self.answer(connection, slot + place, Err(failure.clone()));
+    pub(crate) fn respond_all(&mut self, connection: ConnectionId, slot: u64, slots: u64, failure: &Failure) {
+        for offset in 0..slots {
+            self.respond(connection, slot + offset, Err(failure.clone()));
         }
     }
 
@@ -217,9 +217,9 @@ impl Node {
             match waiter.kind {
                 WaiterKind::Nobody => {}
                 WaiterKind::Connection { connection, slot } | WaiterKind::Join { connection, slot, .. } => {
-                    self.answer_all(connection, slot, u64::from(waiter.commands), failure);
+                    self.respond_all(connection, slot, u64::from(waiter.commands), failure);
                 }
-                WaiterKind::Operator { query } | WaiterKind::Change { query, .. } => {
+                WaiterKind::Admin { query } | WaiterKind::Change { query, .. } => {
                     let text = "the change may or may not have been applied: check before you retry";
                     let message = if failure.outcome == Outcome::Unknown { text } else { &failure.message };
                     self.reply(query, Err(Failure { message: message.to_owned(), ..failure.clone() }));

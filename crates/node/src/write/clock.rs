@@ -20,16 +20,16 @@ pub(crate) const STALL_MS: u64 = 1000;
 pub(crate) struct ClusterClock {
     anchor_cluster: ClusterTime,
     anchor_monotonic: MonotonicTime,
-    last_stamp: ClusterTime,
+    last_timestamp: ClusterTime,
     last_turn: MonotonicTime,
-    gap_ms: u64,
+    downtime_ms: u64,
     /// The last time at which members are known to have been able to settle and renew: this node was the leader, or
     /// heard from a leader that had logged a timestamp.
     contact: MonotonicTime,
     /// The latest epoch with a timestamp in the log.
-    stamped: Epoch,
+    timestamped_epoch: Epoch,
     /// Messages received before this time may have been queued while this node was stalled, so they do not prove contact.
-    deaf_until: MonotonicTime,
+    ignore_contact_until: MonotonicTime,
     /// Timestamped log entries that are not known to be committed. No client has had a confirmation since the first of
     /// them arrived.
     uncommitted: VecDeque<Uncommitted>,
@@ -43,29 +43,29 @@ pub(crate) struct ClusterClock {
 #[derive(Clone, Copy, Debug)]
 struct Uncommitted {
     log_index: u64,
-    came: MonotonicTime,
+    received_at: MonotonicTime,
     /// The anchor and last timestamp before this entry, restored if it is overwritten.
     before: (ClusterTime, MonotonicTime, ClusterTime),
 }
 
 impl ClusterClock {
-    /// Creates a clock that continues from the highest timestamp in the log, which the leader of epoch `stamped` issued
+    /// Creates a clock that continues from the highest timestamp in the log, which the leader of epoch `timestamped_epoch` issued
     /// and this node received at `received`. The time since then is downtime.
     pub(crate) fn after(
-        (last_stamp, stamped): (ClusterTime, Epoch),
+        (last_timestamp, timestamped_epoch): (ClusterTime, Epoch),
         received: MonotonicTime,
         now: MonotonicTime,
     ) -> Self {
         let outage_ms = if Mutant::LeaseShortened.is_on() { 0 } else { now.since_ms(received) };
         Self {
-            anchor_cluster: last_stamp,
+            anchor_cluster: last_timestamp,
             anchor_monotonic: received.min(now),
-            last_stamp,
+            last_timestamp,
             last_turn: now,
-            gap_ms: outage_ms,
+            downtime_ms: outage_ms,
             contact: received.min(now),
-            stamped,
-            deaf_until: MonotonicTime::ZERO,
+            timestamped_epoch,
+            ignore_contact_until: MonotonicTime::ZERO,
             uncommitted: VecDeque::new(),
             is_new: false,
             unmeasured_since: None,
@@ -79,47 +79,47 @@ impl ClusterClock {
 
     /// Records contact with an epoch's leader. This only counts after its first timestamp: until then it accepts nothing,
     /// and the downtime since its predecessor is undeclared. If that timestamp never comes, the next leader declares it.
-    pub(crate) fn heard(&mut self, epoch: Epoch, now: MonotonicTime) {
-        if epoch <= self.stamped && now >= self.deaf_until {
+    pub(crate) fn note_contact(&mut self, epoch: Epoch, now: MonotonicTime) {
+        if epoch <= self.timestamped_epoch && now >= self.ignore_contact_until {
             self.contact = self.contact.max(now);
         }
     }
 
     /// Records a received log entry, with its timestamp and the epoch of the leader that issued it.
-    pub(crate) fn received(&mut self, log_index: u64, stamp: ClusterTime, epoch: Epoch, now: MonotonicTime) {
-        self.stamped = self.stamped.max(epoch);
+    pub(crate) fn received(&mut self, log_index: u64, timestamp: ClusterTime, epoch: Epoch, now: MonotonicTime) {
+        self.timestamped_epoch = self.timestamped_epoch.max(epoch);
         self.unmeasured_since = None;
-        self.waits(log_index, stamp, now);
-        self.heard(epoch, now);
+        self.note_uncommitted(log_index, timestamp, now);
+        self.note_contact(epoch, now);
     }
 
     /// Rolls back the timestamps of the entries from this index on, which were overwritten. Time that only they
     /// reported must not count as elapsed, or it would expire leases.
     pub(crate) fn replaced(&mut self, log_index: u64) {
         while let Some(gone) = self.uncommitted.pop_back_if(|last| last.log_index >= log_index) {
-            (self.anchor_cluster, self.anchor_monotonic, self.last_stamp) = gone.before;
+            (self.anchor_cluster, self.anchor_monotonic, self.last_timestamp) = gone.before;
         }
     }
 
     /// Continues from an installed snapshot, whose last timestamp was issued before `offered`. This node acknowledged
     /// nothing while it lacked the log, so contact with the leader since then proves nothing: all of that time is downtime.
-    pub(crate) fn go_on_from(&mut self, (stamp, epoch): (ClusterTime, Epoch), offered: MonotonicTime) {
+    pub(crate) fn resume_from_snapshot(&mut self, (timestamp, epoch): (ClusterTime, Epoch), offered: MonotonicTime) {
         self.replaced(0);
-        self.stamped = self.stamped.max(epoch);
+        self.timestamped_epoch = self.timestamped_epoch.max(epoch);
         (self.contact, self.unmeasured_since) = (offered, None);
-        if stamp >= self.last_stamp {
-            (self.anchor_cluster, self.anchor_monotonic, self.last_stamp) = (stamp, offered, stamp);
+        if timestamp >= self.last_timestamp {
+            (self.anchor_cluster, self.anchor_monotonic, self.last_timestamp) = (timestamp, offered, timestamp);
         }
     }
 
-    /// Records an entry that arrived at `came` and is not known to be committed. Later timestamps continue from its timestamp.
-    pub(crate) fn waits(&mut self, log_index: u64, stamp: ClusterTime, came: MonotonicTime) {
+    /// Records an entry that arrived at `received_at` and is not known to be committed. Later timestamps continue from its own.
+    pub(crate) fn note_uncommitted(&mut self, log_index: u64, timestamp: ClusterTime, received_at: MonotonicTime) {
         self.replaced(log_index);
         // Downtime needs only the oldest entry. Skip a timestamp that cannot be rolled back: lagging time expires nothing.
         if self.uncommitted.len() < UNCOMMITTED_MAX {
-            let before = (self.anchor_cluster, self.anchor_monotonic, self.last_stamp);
-            self.uncommitted.push_back(Uncommitted { log_index, came, before });
-            (self.anchor_cluster, self.anchor_monotonic, self.last_stamp) = (stamp, came, stamp);
+            let before = (self.anchor_cluster, self.anchor_monotonic, self.last_timestamp);
+            self.uncommitted.push_back(Uncommitted { log_index, received_at, before });
+            (self.anchor_cluster, self.anchor_monotonic, self.last_timestamp) = (timestamp, received_at, timestamp);
         }
     }
 
@@ -132,9 +132,9 @@ impl ClusterClock {
     /// the oldest uncommitted entry, whichever is earlier.
     pub(crate) fn begin_leadership(&mut self) {
         if let Some(first) = self.uncommitted.front() {
-            self.contact = self.contact.min(first.came);
+            self.contact = self.contact.min(first.received_at);
         }
-        (self.is_new, self.gap_ms) = (true, 0);
+        (self.is_new, self.downtime_ms) = (true, 0);
         if Mutant::LeaseShortenedOnFailover.is_on() {
             self.anchor_cluster = self.anchor_cluster.after_ms(3000);
         }
@@ -143,8 +143,8 @@ impl ClusterClock {
     /// Called when this node stops leading. Members could settle and renew until `contact`, less any downtime that no applied
     /// timestamp declared. If this node is also the next leader, it declares the rest of its old leadership as downtime too.
     pub(crate) fn end_leadership(&mut self, contact: MonotonicTime, undeclared_ms: u64) {
-        let gap_ms = std::mem::take(&mut self.gap_ms) + undeclared_ms;
-        self.contact = self.contact.max(MonotonicTime::new(contact.get().saturating_sub(gap_ms)));
+        let downtime_ms = std::mem::take(&mut self.downtime_ms) + undeclared_ms;
+        self.contact = self.contact.max(MonotonicTime::new(contact.get().saturating_sub(downtime_ms)));
     }
 
     /// Records a turn of the loop, and returns the downtime since the previous turn: the whole interval if commits are
@@ -152,9 +152,9 @@ impl ClusterClock {
     pub(crate) fn turn(&mut self, now: MonotonicTime, is_halted: bool) -> u64 {
         let bearable_ms = if is_halted { 0 } else { STALL_MS };
         let stalled_ms = now.since_ms(self.last_turn).saturating_sub(bearable_ms);
-        self.gap_ms += stalled_ms;
+        self.downtime_ms += stalled_ms;
         if stalled_ms > 0 && !is_halted {
-            self.deaf_until = now.after_ms(DEAF_MS);
+            self.ignore_contact_until = now.after_ms(IGNORE_CONTACT_MS);
         }
         self.last_turn = self.last_turn.max(now);
         stalled_ms
@@ -171,30 +171,30 @@ impl ClusterClock {
     }
 
     /// The last timestamp.
-    pub(crate) const fn last_stamp(&self) -> ClusterTime {
-        self.last_stamp
+    pub(crate) const fn last_timestamp(&self) -> ClusterTime {
+        self.last_timestamp
     }
 
     /// Records how long a journal write took. A loop stall during the write may be counted twice, which is safe: excess
     /// downtime lengthens leases and never shortens them.
-    pub(crate) fn journal_took(&mut self, took_ms: u64) {
-        self.gap_ms += took_ms.saturating_sub(STALL_MS);
+    pub(crate) fn note_journal_latency(&mut self, took_ms: u64) {
+        self.downtime_ms += took_ms.saturating_sub(STALL_MS);
     }
 
     /// Issues the timestamp for the batch that is being closed.
-    pub(crate) fn stamp(&mut self, now: Now) -> BatchTime {
-        let time = self.time(now.monotonic).max(self.last_stamp);
+    pub(crate) fn timestamp(&mut self, now: Now) -> BatchTime {
+        let time = self.time(now.monotonic).max(self.last_timestamp);
         if std::mem::take(&mut self.is_new) {
-            self.gap_ms = self.gap_ms.max(now.monotonic.since_ms(self.contact));
+            self.downtime_ms = self.downtime_ms.max(now.monotonic.since_ms(self.contact));
         }
         if let Some(since) = self.unmeasured_since.take() {
             // Leases gain at most the cluster time since the last timestamp. Delays count the rest.
-            self.gap_ms = self.gap_ms.max(now.wall.get().saturating_sub(since.get()));
+            self.downtime_ms = self.downtime_ms.max(now.wall.get().saturating_sub(since.get()));
         }
-        let gap_ms = std::mem::take(&mut self.gap_ms);
-        assert!(time >= self.last_stamp, "invariant 1: {time:?} is before {:?}", self.last_stamp);
-        self.last_stamp = time;
-        BatchTime { time, gap_ms, wall: now.wall }
+        let downtime_ms = std::mem::take(&mut self.downtime_ms);
+        assert!(time >= self.last_timestamp, "invariant 1: {time:?} is before {:?}", self.last_timestamp);
+        self.last_timestamp = time;
+        BatchTime { time, gap_ms: downtime_ms, wall: now.wall }
     }
 
     /// The current cluster time.
@@ -222,15 +222,15 @@ impl Ticks {
 
     /// The earliest time that can be described as `ticks` ticks ago.
     pub(crate) fn ago(&self, ticks: u64) -> MonotonicTime {
-        let place = usize::try_from(ticks).unwrap_or(usize::MAX);
-        self.last.get(place).copied().unwrap_or(MonotonicTime::ZERO)
+        let position = usize::try_from(ticks).unwrap_or(usize::MAX);
+        self.last.get(position).copied().unwrap_or(MonotonicTime::ZERO)
     }
 }
 
 /// Far more entries than a leader has in flight.
 const UNCOMMITTED_MAX: usize = 4096;
 /// After a stall, the messages that queued up during it are processed within this time.
-const DEAF_MS: u64 = 500;
+const IGNORE_CONTACT_MS: u64 = 500;
 /// A leader steps down after at most twenty ticks without hearing from a majority.
 const TICKS_MAX: usize = 64;
 
@@ -252,19 +252,19 @@ mod tests {
     fn p5_a_snapshot_makes_a_gap_of_all_time_since_it_was_offered() {
         let mut clock = fresh();
         clock.received(5, ClusterTime::new(10_000), Epoch::new(1), MonotonicTime::new(1000));
-        clock.waits(6, ClusterTime::new(10_050), MonotonicTime::new(1100));
+        clock.note_uncommitted(6, ClusterTime::new(10_050), MonotonicTime::new(1100));
         // The leader stays in contact, but this node does not count toward its quorum.
-        clock.heard(Epoch::new(1), MonotonicTime::new(8000));
-        clock.go_on_from((ClusterTime::new(15_000), Epoch::new(2)), MonotonicTime::new(5000));
+        clock.note_contact(Epoch::new(1), MonotonicTime::new(8000));
+        clock.resume_from_snapshot((ClusterTime::new(15_000), Epoch::new(2)), MonotonicTime::new(5000));
         clock.begin_leadership();
-        let stamp = clock.stamp(at(9000));
-        assert_eq!((stamp.time, stamp.gap_ms), (ClusterTime::new(19_000), 4000));
+        let timestamp = clock.timestamp(at(9000));
+        assert_eq!((timestamp.time, timestamp.gap_ms), (ClusterTime::new(19_000), 4000));
         // Contact after the install counts again, because this node is back in the quorum.
         let mut clock = fresh();
-        clock.go_on_from((ClusterTime::new(15_000), Epoch::new(2)), MonotonicTime::new(5000));
-        clock.heard(Epoch::new(2), MonotonicTime::new(8000));
+        clock.resume_from_snapshot((ClusterTime::new(15_000), Epoch::new(2)), MonotonicTime::new(5000));
+        clock.note_contact(Epoch::new(2), MonotonicTime::new(8000));
         clock.begin_leadership();
-        assert_eq!(clock.stamp(at(9000)).gap_ms, 1000);
+        assert_eq!(clock.timestamp(at(9000)).gap_ms, 1000);
     }
 
     #[test]
@@ -274,9 +274,9 @@ mod tests {
             MonotonicTime::new(10_000),
             MonotonicTime::new(17_000),
         );
-        let stamp = clock.stamp(at(17_040));
-        assert_eq!((stamp.time.get(), stamp.gap_ms), (7540, 7000));
-        let next = clock.stamp(at(17_050));
+        let timestamp = clock.timestamp(at(17_040));
+        assert_eq!((timestamp.time.get(), timestamp.gap_ms), (7540, 7000));
+        let next = clock.timestamp(at(17_050));
         assert_eq!((next.time.get(), next.gap_ms), (7550, 0));
     }
 
@@ -284,20 +284,20 @@ mod tests {
     fn p5_a_stall_beyond_a_second_is_a_gap() {
         let mut clock = fresh();
         assert_eq!(clock.turn(MonotonicTime::new(900), false), 0);
-        assert_eq!(clock.stamp(at(900)).gap_ms, 0);
+        assert_eq!(clock.timestamp(at(900)).gap_ms, 0);
         assert_eq!(clock.turn(MonotonicTime::new(5900), false), 4000);
-        let stamp = clock.stamp(at(5900));
-        assert_eq!((stamp.time.get(), stamp.gap_ms), (5900, 4000));
+        let timestamp = clock.timestamp(at(5900));
+        assert_eq!((timestamp.time.get(), timestamp.gap_ms), (5900, 4000));
     }
 
     #[test]
     fn p5_a_journal_that_takes_longer_than_a_second_is_a_gap() {
         let mut clock = fresh();
-        assert_eq!(clock.stamp(at(100)).gap_ms, 0);
-        clock.journal_took(900);
-        assert_eq!(clock.stamp(at(1000)).gap_ms, 0);
-        clock.journal_took(60_000);
-        assert_eq!(clock.stamp(at(61_000)).gap_ms, 59_000);
+        assert_eq!(clock.timestamp(at(100)).gap_ms, 0);
+        clock.note_journal_latency(900);
+        assert_eq!(clock.timestamp(at(1000)).gap_ms, 0);
+        clock.note_journal_latency(60_000);
+        assert_eq!(clock.timestamp(at(61_000)).gap_ms, 59_000);
     }
 
     #[test]
@@ -305,17 +305,21 @@ mod tests {
         let mut clock = fresh();
         clock.received(5, ClusterTime::new(70_000), Epoch::new(1), MonotonicTime::new(1000));
         clock.committed(5);
-        clock.heard(Epoch::new(1), MonotonicTime::new(1500));
+        clock.note_contact(Epoch::new(1), MonotonicTime::new(1500));
         clock.turn(MonotonicTime::new(2400), false);
         clock.begin_leadership();
-        let stamp = clock.stamp(at(2600));
-        assert_eq!((stamp.time.get(), stamp.gap_ms), (71_600, 1100), "600 ms are over, of 1700 since the stamp");
-        assert_eq!(clock.stamp(at(2700)).gap_ms, 0);
+        let timestamp = clock.timestamp(at(2600));
+        assert_eq!(
+            (timestamp.time.get(), timestamp.gap_ms),
+            (71_600, 1100),
+            "600 ms are over, of 1700 since the stamp"
+        );
+        assert_eq!(clock.timestamp(at(2700)).gap_ms, 0);
         // The node is partitioned at 3000, and is then re-elected.
         clock.end_leadership(MonotonicTime::new(3000), 0);
         clock.begin_leadership();
-        let stamp = clock.stamp(at(4000));
-        assert_eq!((stamp.time.get(), stamp.gap_ms), (73_000, 1000));
+        let timestamp = clock.timestamp(at(4000));
+        assert_eq!((timestamp.time.get(), timestamp.gap_ms), (73_000, 1000));
     }
 
     #[test]
@@ -323,9 +327,9 @@ mod tests {
         let mut clock = fresh();
         clock.received(5, ClusterTime::new(70_000), Epoch::new(1), MonotonicTime::new(1000));
         clock.committed(5);
-        clock.heard(Epoch::new(2), MonotonicTime::new(21_000));
+        clock.note_contact(Epoch::new(2), MonotonicTime::new(21_000));
         clock.begin_leadership();
-        assert_eq!(clock.stamp(at(21_500)).gap_ms, 20_500);
+        assert_eq!(clock.timestamp(at(21_500)).gap_ms, 20_500);
     }
 
     #[test]
@@ -335,9 +339,9 @@ mod tests {
         clock.committed(5);
         clock.turn(MonotonicTime::new(1000), false);
         clock.turn(MonotonicTime::new(11_000), false);
-        clock.heard(Epoch::new(1), MonotonicTime::new(11_000));
+        clock.note_contact(Epoch::new(1), MonotonicTime::new(11_000));
         clock.begin_leadership();
-        assert_eq!(clock.stamp(at(11_400)).gap_ms, 10_400);
+        assert_eq!(clock.timestamp(at(11_400)).gap_ms, 10_400);
     }
 
     #[test]
@@ -349,9 +353,9 @@ mod tests {
         clock.committed(5);
         // Another leader overwrites the last entry.
         clock.received(7, ClusterTime::new(3000), Epoch::new(2), MonotonicTime::new(3000));
-        clock.heard(Epoch::new(2), MonotonicTime::new(21_000));
+        clock.note_contact(Epoch::new(2), MonotonicTime::new(21_000));
         clock.begin_leadership();
-        assert_eq!(clock.stamp(at(21_500)).gap_ms, 20_000);
+        assert_eq!(clock.timestamp(at(21_500)).gap_ms, 20_000);
     }
 
     #[test]
@@ -365,22 +369,22 @@ mod tests {
             clock.received(7, ClusterTime::new(9000), Epoch::new(1), MonotonicTime::new(1600));
             replace(&mut clock);
             clock.begin_leadership();
-            let stamp = clock.stamp(at(3000));
-            (stamp.time.get(), stamp.gap_ms)
+            let timestamp = clock.timestamp(at(3000));
+            (timestamp.time.get(), timestamp.gap_ms)
         };
         // Overwritten by an earlier timestamp.
-        let by_stamp = |clock: &mut ClusterClock| {
+        let by_timestamp = |clock: &mut ClusterClock| {
             clock.received(6, ClusterTime::new(1400), Epoch::new(2), MonotonicTime::new(2000));
             clock.committed(6);
         };
-        assert_eq!(begin(&by_stamp), (2400, 1000));
+        assert_eq!(begin(&by_timestamp), (2400, 1000));
         // Overwritten by an entry without a timestamp: the preceding entries count.
         assert_eq!(begin(&|clock| clock.replaced(7)), (3000, 1500));
         assert_eq!(begin(&|clock| clock.replaced(6)), (3000, 1400));
         // The same holds if this node led in between and none of its timestamps reached a majority.
         let after_an_leadership = |clock: &mut ClusterClock| {
             clock.begin_leadership();
-            assert_eq!(clock.stamp(at(1700)).time.get(), 9100);
+            assert_eq!(clock.timestamp(at(1700)).time.get(), 9100);
             clock.end_leadership(MonotonicTime::new(1700), 0);
             clock.replaced(6);
         };
@@ -390,14 +394,14 @@ mod tests {
     #[test]
     fn p5_a_stall_that_no_applied_stamp_tells_of_is_a_gap_of_the_next_office_too() {
         // In one case no timestamp declares the stall; in the other, the timestamp that does is lost.
-        for is_stamped in [false, true] {
+        for is_timestamped in [false, true] {
             let mut clock = fresh();
             clock.turn(MonotonicTime::new(1000), false);
             clock.turn(MonotonicTime::new(11_000), false);
-            let undeclared_ms = if is_stamped { clock.stamp(at(11_000)).gap_ms } else { 0 };
+            let undeclared_ms = if is_timestamped { clock.timestamp(at(11_000)).gap_ms } else { 0 };
             clock.end_leadership(MonotonicTime::new(11_000), undeclared_ms);
             clock.begin_leadership();
-            assert_eq!(clock.stamp(at(11_500)).gap_ms, 9500, "stamped: {is_stamped}");
+            assert_eq!(clock.timestamp(at(11_500)).gap_ms, 9500, "stamped: {is_timestamped}");
         }
     }
 
@@ -411,19 +415,19 @@ mod tests {
     #[test]
     fn p5_while_nothing_is_committed_all_time_is_a_gap() {
         let mut clock = fresh();
-        let mut gap_ms = 0;
+        let mut downtime_ms = 0;
         for turn in 1..=100 {
             let is_halted = turn > 20;
             assert_eq!(clock.turn(MonotonicTime::new(turn * 50), is_halted), if is_halted { 50 } else { 0 });
-            gap_ms += clock.stamp(at(turn * 50)).gap_ms;
+            downtime_ms += clock.timestamp(at(turn * 50)).gap_ms;
         }
-        assert_eq!(gap_ms, 4000, "however often it is stamped meanwhile");
+        assert_eq!(downtime_ms, 4000, "however often it is stamped meanwhile");
     }
 
     #[test]
     fn p10_stamps_never_go_back_even_if_the_node_clock_does() {
         let mut clock = fresh();
-        assert_eq!(clock.stamp(at(50)).time.get(), 50);
-        assert_eq!(clock.stamp(at(20)).time.get(), 50);
+        assert_eq!(clock.timestamp(at(50)).time.get(), 50);
+        assert_eq!(clock.timestamp(at(20)).time.get(), 50);
     }
 }

@@ -34,62 +34,62 @@ impl Node {
             self.outputs.push_back(Output::DelaysAdvanced { ms });
         }
         let waiters = self.take_waiters(entry.log_index, epoch);
-        let Applied { first_index, outcomes, effects, gone, stamp } = applied;
-        self.carry_out(now, effects, epoch, stamp.wall);
-        self.forget_gone(gone);
+        let Applied { first_index, outcomes, effects, gone, stamp: timestamp } = applied;
+        self.execute_effects(now, effects, epoch, timestamp.wall);
+        self.forget_deleted(gone);
         if self.is_leader() && !self.is_ready() && epoch == self.replica.epoch() {
-            self.settle_in(now);
+            self.become_ready(now);
         }
         if !waiters.is_empty() {
             self.connections.begin_round();
         }
         self.delivers_applied(entry.log_index);
-        self.tell(now, waiters, outcomes, Positions { first_index, epoch });
+        self.respond_to_waiters(now, waiters, outcomes, Positions { first_index, epoch });
         if let Some(leader) = &mut self.leading {
             leader.dispatch.batch_applied();
         }
     }
 
-    fn tell(&mut self, now: Now, waiters: Vec<Waiter>, outcomes: Vec<Outcome>, mut told: Positions) {
+    fn respond_to_waiters(&mut self, now: Now, waiters: Vec<Waiter>, outcomes: Vec<Outcome>, mut positions: Positions) {
         let mut outcomes = outcomes.into_iter();
         for waiter in waiters {
-            if let WaiterKind::Operator { query } = waiter.kind {
+            if let WaiterKind::Admin { query } = waiter.kind {
                 let (mut taken, mut position) = (Vec::new(), self.position());
                 for _ in 0..waiter.commands {
                     taken.push(outcomes.next().expect("a batch has an outcome for each of its commands"));
-                    position = told.next();
+                    position = positions.next();
                 }
-                self.act_applied(query, taken, position);
+                self.operation_applied(query, taken, position);
                 continue;
             }
-            for place in 0..waiter.commands {
+            for offset in 0..waiter.commands {
                 let outcome = outcomes.next().expect("a batch has an outcome for each of its commands");
-                let position = told.next();
+                let position = positions.next();
                 assert!(position <= self.position(), "P1: a response would report {position:?}, which is not applied");
                 match &waiter.kind {
                     WaiterKind::Nobody => self.adopt(now, &outcome),
                     WaiterKind::Connection { connection, slot } => {
-                        let reply = Reply { position, result: answer(outcome, self.shard.state(), *connection) };
-                        self.connections.answer_applied(*connection, slot + u64::from(place), reply);
+                        let reply = Reply { position, result: to_response(outcome, self.shard.state(), *connection) };
+                        self.connections.respond_applied(*connection, slot + u64::from(offset), reply);
                     }
                     WaiterKind::Join { connection, slot, session } => {
                         let result = self.open_session(now, (*connection, *slot), session, outcome);
-                        self.connections.answer_applied(*connection, *slot, Reply { position, result });
+                        self.connections.respond_applied(*connection, *slot, Reply { position, result });
                     }
                     WaiterKind::Pull { pull_id } => self.pull_delivered(now, *pull_id, &outcome),
                     WaiterKind::Take { slot } => self.take_applied(*slot, outcome, position.commit_index),
                     WaiterKind::Feed(feed) => self.feed_applied(now, *feed, &outcome, position.commit_index),
-                    WaiterKind::Redrive { query } => self.letters_applied(*query, outcome, position),
+                    WaiterKind::Redrive { query } => self.run_command_applied(*query, outcome, position),
                     WaiterKind::Change { query, change } => {
                         self.change_applied(*query, (**change).clone(), outcome, position);
                     }
-                    WaiterKind::Operator { .. } => unreachable!("an admin operation gets a single response, see above"),
+                    WaiterKind::Admin { .. } => unreachable!("an admin operation gets a single response, see above"),
                 }
             }
         }
     }
 
-    fn carry_out(&mut self, now: Now, effects: Vec<Effect>, epoch: Epoch, wall: WallTime) {
+    fn execute_effects(&mut self, now: Now, effects: Vec<Effect>, epoch: Epoch, wall: WallTime) {
         if effects.is_empty() {
             return;
         }
@@ -152,7 +152,7 @@ impl Positions {
     }
 }
 
-fn answer(outcome: Outcome, state: &State, connection: ConnectionId) -> Result<Response, Failure> {
+fn to_response(outcome: Outcome, state: &State, connection: ConnectionId) -> Result<Response, Failure> {
     match outcome {
         Outcome::Published(published) => Ok(Response::Published(published)),
         Outcome::PublishedBatch(published) => Ok(Response::PublishedBatch(published)),

@@ -13,17 +13,17 @@ use crate::api::output::Output;
 use crate::api::reply::{Reply, Response};
 use crate::api::request::Unsent;
 use crate::calls::serve::CALLS;
-use crate::write::returning_producers::Returns;
+use crate::write::returning_producers::ReturningProducers;
 
 /// All connections of the node.
 #[derive(Debug, Default)]
 pub(crate) struct Connections {
     open: BTreeMap<ConnectionId, Connection>,
     /// Connections with responses to send.
-    answered: BTreeSet<ConnectionId>,
+    with_replies: BTreeSet<ConnectionId>,
     /// Responses on the connection [`CALLS`], by slot. They leave in the order in which they complete.
     call_replies: VecDeque<(u64, Reply)>,
-    returns: Returns,
+    returning: ReturningProducers,
 }
 
 /// One connection.
@@ -34,19 +34,19 @@ struct Connection {
     /// The slot whose response is sent next.
     head: u64,
     /// Reorder buffer: responses that completed out of order, indexed from `head`.
-    early: VecDeque<Option<Known>>,
+    reorder_buffer: VecDeque<Option<CompletedReply>>,
     /// Responses that are ready to send.
     replies: Vec<Reply>,
     /// The round in which its last publish was acknowledged; cleared if it publishes again in that round.
-    mark: u64,
+    acked_round: u64,
     /// The highest position reported so far.
-    told: Position,
+    reported: Position,
     /// Whether it carries requests forwarded by another node.
     is_relay: bool,
     /// Whether it reads too slowly. Meanwhile it gets no new leases, and no records are read for it.
     is_congested: bool,
     /// Whether it is being evicted for reading too slowly.
-    is_turned_out: bool,
+    is_evicted: bool,
     /// Deliveries that it did not accept while closing. On eviction they are released; otherwise its members keep them.
     refused: Vec<(PathId, Vec<Unsent>)>,
     /// Its subscriptions.
@@ -55,7 +55,7 @@ struct Connection {
 
 /// A completed response that waits for earlier ones.
 #[derive(Debug)]
-struct Known {
+struct CompletedReply {
     reply: Reply,
     /// Whether its position is that of its command, and so must not be raised.
     is_exact: bool,
@@ -73,9 +73,9 @@ impl Connections {
 
     /// Closes a connection and returns the members that were subscribed on it; `None` if it was not open.
     pub(crate) fn close(&mut self, connection: ConnectionId) -> Option<Vec<(PathId, MemberId)>> {
-        self.answered.remove(&connection);
+        self.with_replies.remove(&connection);
         let closed = self.open.remove(&connection)?;
-        self.returns.note_gone(closed.mark);
+        self.returning.note_closed(closed.acked_round);
         Some(closed.subscriptions.into_values().collect())
     }
 
@@ -123,18 +123,18 @@ impl Connections {
     }
 
     /// Marks a connection as evicted for reading too slowly, and returns the deliveries that it did not accept.
-    pub(crate) fn turn_out(&mut self, connection: ConnectionId) -> Option<Vec<(PathId, Vec<Unsent>)>> {
+    pub(crate) fn evict(&mut self, connection: ConnectionId) -> Option<Vec<(PathId, Vec<Unsent>)>> {
         let open = self.open.get_mut(&connection)?;
-        open.is_turned_out = true;
+        open.is_evicted = true;
         Some(std::mem::take(&mut open.refused))
     }
 
     pub(crate) fn is_congested(&self, connection: ConnectionId) -> bool {
-        self.open.get(&connection).is_some_and(|open| open.is_congested || open.is_turned_out)
+        self.open.get(&connection).is_some_and(|open| open.is_congested || open.is_evicted)
     }
 
-    pub(crate) fn is_turned_out(&self, connection: ConnectionId) -> bool {
-        self.open.get(&connection).is_some_and(|open| open.is_turned_out)
+    pub(crate) fn is_evicted(&self, connection: ConnectionId) -> bool {
+        self.open.get(&connection).is_some_and(|open| open.is_evicted)
     }
 
     pub(crate) fn len(&self) -> usize {
@@ -155,7 +155,7 @@ impl Connections {
     pub(crate) fn take_slots(&mut self, connection: ConnectionId, count: u64, publishes: bool) -> Option<u64> {
         let open = self.open.get_mut(&connection)?;
         if publishes {
-            self.returns.note_published(&mut open.mark);
+            self.returning.note_published(&mut open.acked_round);
         }
         let slot = open.next_slot;
         open.next_slot += count;
@@ -163,40 +163,40 @@ impl Connections {
     }
 
     /// Queues a response that is based on the current state. Responses to closed connections are dropped.
-    pub(crate) fn answer(&mut self, connection: ConnectionId, slot: u64, reply: Reply) {
-        self.file(connection, slot, Known { reply, is_exact: false });
+    pub(crate) fn respond(&mut self, connection: ConnectionId, slot: u64, reply: Reply) {
+        self.enqueue(connection, slot, CompletedReply { reply, is_exact: false });
     }
 
     /// Queues the result of a command, with the command's exact position.
-    pub(crate) fn answer_applied(&mut self, connection: ConnectionId, slot: u64, reply: Reply) {
-        self.file(connection, slot, Known { reply, is_exact: true });
+    pub(crate) fn respond_applied(&mut self, connection: ConnectionId, slot: u64, reply: Reply) {
+        self.enqueue(connection, slot, CompletedReply { reply, is_exact: true });
     }
 
-    fn file(&mut self, connection: ConnectionId, slot: u64, known: Known) {
-        let is_publish = matches!(known.reply.result, Ok(Response::Published(_) | Response::PublishedBatch(_)));
+    fn enqueue(&mut self, connection: ConnectionId, slot: u64, completed: CompletedReply) {
+        let is_publish = matches!(completed.reply.result, Ok(Response::Published(_) | Response::PublishedBatch(_)));
         if connection == CALLS {
-            if is_publish || matches!(known.reply.result, Ok(Response::Settled(_))) {
-                self.returns.note_call_answered();
+            if is_publish || matches!(completed.reply.result, Ok(Response::Settled(_))) {
+                self.returning.note_call_acked();
             }
-            return self.call_replies.push_back((slot, known.reply));
+            return self.call_replies.push_back((slot, completed.reply));
         }
         let Some(open) = self.open.get_mut(&connection) else { return };
         if is_publish {
-            self.returns.note_answered(&mut open.mark);
+            self.returning.note_acked(&mut open.acked_round);
         }
-        if open.file(slot, known) {
-            self.answered.insert(connection);
+        if open.enqueue(slot, completed) {
+            self.with_replies.insert(connection);
         }
     }
 
     /// Records that a call arrived which needs a batch.
     pub(crate) const fn note_call_arrived(&mut self) {
-        self.returns.note_call_arrived();
+        self.returning.note_call_arrived();
     }
 
     /// Records that a batch leased messages to a receive, whose caller is expected back with their acks.
-    pub(crate) const fn note_call_answered(&mut self) {
-        self.returns.note_call_answered();
+    pub(crate) const fn note_call_acked(&mut self) {
+        self.returning.note_call_acked();
     }
 
     /// Takes the next response to a call.
@@ -206,22 +206,22 @@ impl Connections {
 
     /// Starts a new round: a batch was applied, and its responses follow.
     pub(crate) const fn begin_round(&mut self) {
-        self.returns.begin_round();
+        self.returning.begin_round();
     }
 
     /// The number of connections acknowledged in this round that are expected to publish again soon and have not yet.
-    pub(crate) const fn missing(&self) -> u64 {
-        self.returns.missing()
+    pub(crate) const fn awaited_producers(&self) -> u64 {
+        self.returning.awaited()
     }
 
     /// Whether the response in this slot has left the reorder buffer.
-    pub(crate) fn is_answered(&self, connection: ConnectionId, slot: u64) -> bool {
+    pub(crate) fn has_responded(&self, connection: ConnectionId, slot: u64) -> bool {
         self.open.get(&connection).is_none_or(|open| open.head > slot)
     }
 
     /// Takes the responses that are ready for one connection.
     pub(crate) fn poll(&mut self) -> Option<Output> {
-        let connection = self.answered.pop_first()?;
+        let connection = self.with_replies.pop_first()?;
         let replies = std::mem::take(&mut self.open.get_mut(&connection)?.replies);
         Some(Output::Replies { connection, replies })
     }
@@ -229,37 +229,37 @@ impl Connections {
 
 impl Connection {
     /// Queues a response. Returns whether any response is ready to send.
-    fn file(&mut self, slot: u64, known: Known) -> bool {
+    fn enqueue(&mut self, slot: u64, completed: CompletedReply) -> bool {
         assert!(slot >= self.head && slot < self.next_slot, "invariant 1: slot {slot} gets one response, in order");
-        if slot == self.head && self.early.is_empty() {
-            self.release(known);
+        if slot == self.head && self.reorder_buffer.is_empty() {
+            self.release(completed);
             return true;
         }
-        let place = usize::try_from(slot - self.head).expect("a connection has a bounded number of open requests");
-        if self.early.len() <= place {
-            self.early.resize_with(place + 1, || None);
+        let index = usize::try_from(slot - self.head).expect("a connection has a bounded number of open requests");
+        if self.reorder_buffer.len() <= index {
+            self.reorder_buffer.resize_with(index + 1, || None);
         }
-        assert!(self.early[place].is_none(), "invariant 1: slot {slot} already has a response");
-        self.early[place] = Some(known);
-        while let Some(Some(_)) = self.early.front() {
-            if let Some(Some(known)) = self.early.pop_front() {
-                self.release(known);
+        assert!(self.reorder_buffer[index].is_none(), "invariant 1: slot {slot} already has a response");
+        self.reorder_buffer[index] = Some(completed);
+        while let Some(Some(_)) = self.reorder_buffer.front() {
+            if let Some(Some(completed)) = self.reorder_buffer.pop_front() {
+                self.release(completed);
             }
         }
-        if self.early.is_empty() {
+        if self.reorder_buffer.is_empty() {
             // An idle connection must not keep the capacity of its largest burst.
-            self.early = VecDeque::new();
+            self.reorder_buffer = VecDeque::new();
         }
         !self.replies.is_empty()
     }
 
     /// Releases the next response. Unless it is exact, its position is raised to the highest reported, where it is still valid.
-    fn release(&mut self, Known { mut reply, is_exact }: Known) {
+    fn release(&mut self, CompletedReply { mut reply, is_exact }: CompletedReply) {
         self.head += 1;
-        let before = self.told;
-        self.told = before.max(reply.position);
+        let before = self.reported;
+        self.reported = before.max(reply.position);
         if !self.is_relay && !is_exact {
-            reply.position = self.told;
+            reply.position = self.reported;
         }
         assert!(
             self.is_relay || is_exact || reply.position >= before,
@@ -295,8 +295,8 @@ mod tests {
         let id = ConnectionId::new(1);
         connections.open_relay(id);
         connections.take_slots(id, 2, false);
-        connections.answer(id, 1, reply(1));
-        connections.answer(id, 0, reply(2));
+        connections.respond(id, 1, reply(1));
+        connections.respond(id, 0, reply(2));
         assert_eq!(sent(&mut connections), [2, 1]);
     }
 
@@ -306,9 +306,9 @@ mod tests {
         let id = ConnectionId::new(1);
         connections.open(id);
         connections.take_slots(id, 3, false);
-        connections.answer_applied(id, 1, reply(1));
-        connections.answer(id, 2, reply(1));
-        connections.answer(id, 0, reply(3));
+        connections.respond_applied(id, 1, reply(1));
+        connections.respond(id, 2, reply(1));
+        connections.respond(id, 0, reply(3));
         assert_eq!(
             sent(&mut connections),
             [3, 1, 3],
@@ -322,12 +322,12 @@ mod tests {
         let id = ConnectionId::new(1);
         connections.open(id);
         assert_eq!(connections.take_slots(id, 4, false), Some(0));
-        connections.answer(id, 2, reply(2));
+        connections.respond(id, 2, reply(2));
         assert_eq!(sent(&mut connections), [0; 0]);
-        connections.answer(id, 0, reply(0));
+        connections.respond(id, 0, reply(0));
         assert_eq!(sent(&mut connections), [0]);
-        connections.answer(id, 1, reply(1));
-        connections.answer(id, 3, reply(0));
+        connections.respond(id, 1, reply(1));
+        connections.respond(id, 3, reply(0));
         assert_eq!(sent(&mut connections), [1, 2, 2], "a ping behind a write tells no earlier position (P10)");
     }
 }

@@ -9,7 +9,7 @@ use mortarmq_shard::{CopyEffect, Envelope, MessageLocation};
 use mortarmq_storage::{DamagedRange, SegmentRecord};
 use mortarmq_types::{Epoch, Seq, WallTime};
 
-use crate::dead_letters::envelope::{Written, dead_letter, is_copy, letter_without_value, written};
+use crate::dead_letters::envelope::{DeadLetterContent, classify, dead_letter, dead_letter_without_value, is_copy};
 
 /// A job for the segment writer: derive a record from another one.
 #[derive(Clone, Debug)]
@@ -38,7 +38,7 @@ pub struct Copied {
 impl CopyWork {
     /// Creates the job for a dead letter.
     #[must_use]
-    pub fn of(copy: CopyEffect, epoch: Epoch, published_at: WallTime) -> Self {
+    pub fn for_dead_letter(copy: CopyEffect, epoch: Epoch, published_at: WallTime) -> Self {
         let to = SegmentRecord {
             topic: copy.to.topic,
             partition: copy.to.partition,
@@ -71,7 +71,7 @@ impl CopyWork {
     /// and reports the damage in its error text. A link's copy is unreadable itself. Corrupt bytes are never copied (P11), and
     /// nothing is lost silently (P4).
     #[must_use]
-    pub fn make(self, source: Result<Option<Bytes>, String>) -> Copied {
+    pub fn build(self, source: Result<Option<Bytes>, String>) -> Copied {
         let source = source.and_then(|found| found.ok_or_else(|| "it is not in its segment".to_owned()));
         let made = match &self.envelope {
             Some(envelope) => source.and_then(|bytes| dead_letter(&bytes, envelope, self.unwraps)),
@@ -79,7 +79,7 @@ impl CopyWork {
         };
         let (record, unreadable) = match (made, &self.envelope) {
             (Ok(record), _) => (record, None),
-            (Err(reason), Some(envelope)) => (letter_without_value(envelope, &reason), Some(reason)),
+            (Err(reason), Some(envelope)) => (dead_letter_without_value(envelope, &reason), Some(reason)),
             (Err(reason), None) => (UNREADABLE, Some(reason)),
         };
         Copied { record: SegmentRecord { record, ..self.to }, unreadable }
@@ -92,7 +92,7 @@ impl CopyWork {
     }
 
     /// The location of the copy, used to request it from a peer that has already written it.
-    pub(crate) fn place(&self) -> DamagedRange {
+    pub(crate) fn location(&self) -> DamagedRange {
         let SegmentRecord { topic, partition, seq, .. } = self.to;
         DamagedRange::Records { topic, partition, seq }
     }
@@ -104,19 +104,19 @@ impl CopyWork {
     /// The reason why the data is not the expected record.
     /// # Source
     /// P4, P11; docs/internals/repair.md.
-    pub(crate) fn given(&self, data: &Bytes) -> Result<Copied, &'static str> {
-        let given = SegmentRecord::of_given(&self.place(), data)?;
+    pub(crate) fn validate_peer_copy(&self, data: &Bytes) -> Result<Copied, &'static str> {
+        let given = SegmentRecord::of_given(&self.location(), data)?;
         if (SegmentRecord { record: Bytes::new(), ..given.clone() }) != self.to {
             return Err("the record was written by a different command");
         }
         let expected = (given.key_hash, given.payload_bytes);
         let content = match &self.envelope {
-            Some(envelope) => written(&given.record, envelope, expected),
-            None => is_copy(&given.record, expected).then_some(Written::Message),
+            Some(envelope) => classify(&given.record, envelope, expected),
+            None => is_copy(&given.record, expected).then_some(DeadLetterContent::Message),
         };
         let unreadable = match content {
-            Some(Written::Message) => None,
-            Some(Written::Damage(reason)) => Some(reason),
+            Some(DeadLetterContent::Message) => None,
+            Some(DeadLetterContent::Damage(reason)) => Some(reason),
             None => return Err("the record is not a copy of this message"),
         };
         Ok(Copied { record: given, unreadable })
@@ -129,8 +129,8 @@ const UNREADABLE: Bytes = Bytes::from_static(&[0; RECORD_OVERHEAD_BYTES]);
 #[cfg(test)]
 mod tests {
     use super::{CopyWork, DamagedRange, SegmentRecord};
-    use crate::dead_letters::envelope::{CANNOT_BE_READ, whole};
-    use crate::dead_letters::envelope::{Written, is_copy, written};
+    use crate::dead_letters::envelope::{CANNOT_BE_READ, encode_record};
+    use crate::dead_letters::envelope::{DeadLetterContent, classify, is_copy};
     use bytes::{Bytes, BytesMut};
     use mortarmq_delivery::{Death, End, Ended, Grant};
     use mortarmq_shard::Forwarded;
@@ -151,7 +151,7 @@ mod tests {
     type Case<'a> = (&'a [u8], Option<Pairs<'a>>, &'a [u8], &'a str);
 
     /// A source record, and the copy job that the state machine emits when it is dead-lettered.
-    fn dying(key: &[u8], headers: Option<Pairs<'_>>, value: &[u8], names: &str) -> (Bytes, CopyWork) {
+    fn dead_letter_job(key: &[u8], headers: Option<Pairs<'_>>, value: &[u8], names: &str) -> (Bytes, CopyWork) {
         let mut body = BytesMut::new();
         write_body(&mut body, key, headers, value).expect("within the limits of a publish");
         let (parsed, _) = RecordBody::parse(&body, headers.is_some()).expect("just written");
@@ -176,14 +176,14 @@ mod tests {
             reason,
             &"e".repeat(600),
         );
-        let place = |topic| MessageLocation {
+        let location = |topic| MessageLocation {
             topic: TopicIncarnation::new(topic),
             partition: Partition::ZERO,
             seq: Seq::FIRST,
         };
         let copy = CopyEffect {
-            from: place(1),
-            to: place(2),
+            from: location(1),
+            to: location(2),
             commit_index: CommitIndex::new(7),
             key_hash: ended.key_hash,
             payload_bytes: envelope.payload_bytes(size_bytes),
@@ -199,7 +199,7 @@ mod tests {
             body: &body,
         };
         mortarmq_shard::record::write_record(&mut record, &new);
-        (record.freeze(), CopyWork::of(copy, Epoch::new(1), WallTime::new(8)))
+        (record.freeze(), CopyWork::for_dead_letter(copy, Epoch::new(1), WallTime::new(8)))
     }
 
     #[test]
@@ -216,8 +216,8 @@ mod tests {
             (&[b'k'; MAX_KEY_LEN], Some(&all), &value, &long),
         ];
         for (key, headers, value, names) in cases {
-            let (source, copy) = dying(key, headers, value, names);
-            let copied = copy.make(Ok(Some(source)));
+            let (source, copy) = dead_letter_job(key, headers, value, names);
+            let copied = copy.build(Ok(Some(source)));
             assert_eq!(copied.unreadable, None);
             let record = open_record(&copied.record.record).expect("a record");
             assert_eq!((record.producer_id.get(), record.producer_seq.get()), (3, 4));
@@ -232,26 +232,29 @@ mod tests {
             assert_eq!(pairs.len(), own + 8);
 
             // The envelope has everything a redrive needs, and the message round-trips unchanged.
-            let opened =
-                crate::dead_letters::envelope::open_letter(Seq::new(3), &copied.record.record).expect("a dead letter");
-            let letter = opened.letter.expect("it can be redriven");
-            assert_eq!((letter.path, letter.origin, letter.delivery), (PathId::MAX, Seq::MAX, DeliveryId::new(9)));
-            assert_eq!((letter.key_hash, opened.reason.as_str()), (key_hash(key), "consumer_lost"));
+            let opened = crate::dead_letters::envelope::parse_dead_letter(Seq::new(3), &copied.record.record)
+                .expect("a dead letter");
+            let dead_letter = opened.dead_letter.expect("it can be redriven");
+            assert_eq!(
+                (dead_letter.path, dead_letter.origin, dead_letter.delivery),
+                (PathId::MAX, Seq::MAX, DeliveryId::new(9))
+            );
+            assert_eq!((dead_letter.key_hash, opened.reason.as_str()), (key_hash(key), "consumer_lost"));
             let message = crate::dead_letters::envelope::unwrapped(&copied.record.record).expect("a message");
             let (body, _) = RecordBody::parse(message.body(), message.has_headers).expect("a body");
-            assert_eq!((body.key(), body.value(), body.payload_len()), (key, value, letter.size_bytes as usize));
+            assert_eq!((body.key(), body.value(), body.payload_len()), (key, value, dead_letter.size_bytes as usize));
             let found: Vec<_> = body.headers().into_iter().flatten().collect();
             assert_eq!((found, message.producer_id.get()), (headers.unwrap_or_default().to_vec(), 3));
-            let again = CopyWork { unwraps: true, ..dying(key, headers, value, names).1 };
-            let second = again.make(Ok(Some(copied.record.record.clone())));
+            let again = CopyWork { unwraps: true, ..dead_letter_job(key, headers, value, names).1 };
+            let second = again.build(Ok(Some(copied.record.record.clone())));
             assert_eq!((second.unreadable, second.record.record), (None, copied.record.record), "one envelope only");
         }
     }
 
     /// The job that dead-letters `source` again, into an ordinary topic if `from` is given.
-    fn dying_again(source: &Bytes, from: Option<u64>) -> CopyWork {
+    fn second_dead_letter_job(source: &Bytes, from: Option<u64>) -> CopyWork {
         let (_, size_bytes) = crate::read::unreadable::key_and_size(source).expect("a record");
-        let mut copy = dying(b"key", None, b"", "orders/default").1;
+        let mut copy = dead_letter_job(b"key", None, b"", "orders/default").1;
         let envelope = copy.envelope.as_mut().expect("a dead letter");
         envelope.forwarded_from = from.map(TopicIncarnation::new);
         copy.to.payload_bytes = envelope.payload_bytes(size_bytes);
@@ -261,10 +264,10 @@ mod tests {
     #[test]
     fn p4_a_message_with_the_most_headers_survives_a_cycle_of_dead_letter_topics() {
         let all = [(b"n".as_slice(), b"v".as_slice()); MAX_HEADERS];
-        let (mut record, _) = dying(b"key", Some(&all), b"value", "orders/default");
+        let (mut record, _) = dead_letter_job(b"key", Some(&all), b"value", "orders/default");
         for hop in 1..=20 {
-            let copy = dying_again(&record, Some(hop));
-            let copied = copy.clone().make(Ok(Some(record)));
+            let copy = second_dead_letter_job(&record, Some(hop));
+            let copied = copy.clone().build(Ok(Some(record)));
             assert_eq!(copied.unreadable, None);
             record = copied.record.record;
             let opened = open_record(&record).expect("a record");
@@ -279,9 +282,12 @@ mod tests {
             assert_eq!(body.payload_len() == copy.to.payload_bytes as usize, hop == 1, "later sizes are upper bounds");
             let expected = (copy.to.key_hash, copy.to.payload_bytes);
             assert!(is_copy(&record, expected), "a link's copy of it is accepted from a peer");
-            assert_eq!(written(&record, &copy.envelope.expect("set above"), expected), Some(Written::Message));
+            assert_eq!(
+                classify(&record, &copy.envelope.expect("set above"), expected),
+                Some(DeadLetterContent::Message)
+            );
         }
-        let copied = dying_again(&record, None).make(Ok(Some(record)));
+        let copied = second_dead_letter_job(&record, None).build(Ok(Some(record)));
         let message = crate::dead_letters::envelope::unwrapped(&copied.record.record).expect("it can be redriven");
         let (body, _) = RecordBody::parse(message.body(), true).expect("a body");
         assert_eq!((body.headers().expect("headers").count(), body.value()), (MAX_HEADERS, &b"value"[..]));
@@ -289,12 +295,12 @@ mod tests {
 
     #[test]
     fn p11_of_a_source_that_cannot_be_read_only_the_envelope_and_the_damage_are_told() {
-        let (source, copy) = dying(b"key", None, b"value", "orders/billing");
+        let (source, copy) = dead_letter_job(b"key", None, b"value", "orders/billing");
         let mut corrupt = source.to_vec();
         corrupt[20] ^= 1;
         let found = [Ok(None), Err("00.segment is damaged at offset 128".to_owned()), Ok(Some(Bytes::from(corrupt)))];
         for source in found {
-            let copied = copy.clone().make(source);
+            let copied = copy.clone().build(source);
             let reason = copied.unreadable.expect("it cannot be read");
             let record = open_record(&copied.record.record).expect("a record");
             let (body, _) = RecordBody::parse_stored(record.body(), record.has_headers).expect("a body");
@@ -303,17 +309,17 @@ mod tests {
             assert_eq!(pairs[2], (b"mortarmq-dlq-sequence".as_slice(), Seq::MAX.to_string().as_bytes()));
             let error = String::from_utf8_lossy(pairs[5].1);
             assert!(error.contains(&reason) && error.contains("its consumer said: eee"), "{error}");
-            let opened =
-                crate::dead_letters::envelope::open_letter(Seq::FIRST, &copied.record.record).expect("a dead letter");
-            assert!(opened.letter.is_none(), "a message without its bytes is not brought back");
+            let opened = crate::dead_letters::envelope::parse_dead_letter(Seq::FIRST, &copied.record.record)
+                .expect("a dead letter");
+            assert!(opened.dead_letter.is_none(), "a message without its bytes is not brought back");
             assert!(crate::dead_letters::envelope::unwrapped(&copied.record.record).is_err());
         }
-        let empty = whole(ProducerId::ZERO, ProducerSeq::ZERO, b"", b"");
-        assert!(copy.make(Ok(Some(empty))).unreadable.is_some(), "a record without a body is no message");
+        let empty = encode_record(ProducerId::ZERO, ProducerSeq::ZERO, b"", b"");
+        assert!(copy.build(Ok(Some(empty))).unreadable.is_some(), "a record without a body is no message");
     }
 
     /// The repair data that a node which has written this record returns for its location.
-    fn given_of(record: SegmentRecord) -> Bytes {
+    fn repair_data(record: SegmentRecord) -> Bytes {
         let (topic, partition, seq) = (record.topic, record.partition, record.seq);
         let disk = Arc::new(MemoryDisk::new());
         let mut writer = SegmentWriter::open(disk, Path::new("data"), SegmentOptions::default()).expect("opened");
@@ -326,16 +332,16 @@ mod tests {
     #[test]
     fn p11_from_another_node_only_the_copy_that_belongs_there_is_taken() {
         // Goal: an accepted copy matches the local one in all but the message, which is unknown. Method: vary each field.
-        let (source, copy) = dying(b"key", Some(&[(b"a", b"1")]), b"value", "orders/billing");
-        let made = copy.clone().make(Ok(Some(source.clone()))).record;
-        let data = given_of(made.clone());
-        let taken = copy.given(&data).expect("the same");
+        let (source, copy) = dead_letter_job(b"key", Some(&[(b"a", b"1")]), b"value", "orders/billing");
+        let made = copy.clone().build(Ok(Some(source.clone()))).record;
+        let data = repair_data(made.clone());
+        let taken = copy.validate_peer_copy(&data).expect("the same");
         assert_eq!((taken.record, taken.unreadable), (made.clone(), None));
-        for place in 0..data.len() {
+        for offset in 0..data.len() {
             let mut changed = data.to_vec();
-            changed[place] ^= 1;
-            assert!(copy.given(&changed.into()).is_err(), "a bit of byte {place} is another");
-            assert!(copy.given(&data.slice(..place)).is_err(), "cut to {place}");
+            changed[offset] ^= 1;
+            assert!(copy.validate_peer_copy(&changed.into()).is_err(), "a bit of byte {offset} is another");
+            assert!(copy.validate_peer_copy(&data.slice(..offset)).is_err(), "cut to {offset}");
         }
         let others = [
             SegmentRecord { commit_index: CommitIndex::new(8), ..made.clone() },
@@ -347,8 +353,8 @@ mod tests {
             SegmentRecord { record: source.clone(), ..made.clone() },
         ];
         let of_other = |key: &[u8], value: &[u8], names| {
-            let (source, other) = dying(key, Some(&[(b"a", b"1")]), value, names);
-            let record = other.make(Ok(Some(source))).record.record;
+            let (source, other) = dead_letter_job(key, Some(&[(b"a", b"1")]), value, names);
+            let record = other.build(Ok(Some(source))).record.record;
             SegmentRecord { record, ..made.clone() }
         };
         let messages = [
@@ -357,42 +363,44 @@ mod tests {
             of_other(b"key", b"value", "orders/shipping"),
         ];
         for other in others.into_iter().chain(messages) {
-            assert!(copy.given(&given_of(other.clone())).is_err(), "{other:?}");
+            assert!(copy.validate_peer_copy(&repair_data(other.clone())).is_err(), "{other:?}");
         }
     }
 
     #[test]
     fn p11_the_copy_of_a_link_is_the_unchanged_record_or_is_unreadable() {
-        let (source, letter) = dying(b"key", None, b"value", "orders/billing");
-        let to = SegmentRecord { payload_bytes: 8, expires_at_ms: 77, ..letter.to };
-        let copy = CopyWork::unchanged(letter.from, letter.run_end, to.clone());
-        let made = copy.clone().make(Ok(Some(source.clone()))).record;
+        let (source, dead_letter) = dead_letter_job(b"key", None, b"value", "orders/billing");
+        let to = SegmentRecord { payload_bytes: 8, expires_at_ms: 77, ..dead_letter.to };
+        let copy = CopyWork::unchanged(dead_letter.from, dead_letter.run_end, to.clone());
+        let made = copy.clone().build(Ok(Some(source.clone()))).record;
         assert_eq!(made, SegmentRecord { record: source, ..to.clone() });
-        assert_eq!(copy.given(&given_of(made.clone())).expect("the same").record, made);
+        assert_eq!(copy.validate_peer_copy(&repair_data(made.clone())).expect("the same").record, made);
         for (key, value) in [(b"kex", b"value".as_slice()), (b"key", b"values")] {
-            let record = dying(key, None, value, "orders/billing").0;
-            assert!(copy.given(&given_of(SegmentRecord { record, ..to.clone() })).is_err());
+            let record = dead_letter_job(key, None, value, "orders/billing").0;
+            assert!(copy.validate_peer_copy(&repair_data(SegmentRecord { record, ..to.clone() })).is_err());
         }
-        let lost = copy.make(Err("00.segment is damaged at offset 128".to_owned()));
+        let lost = copy.build(Err("00.segment is damaged at offset 128".to_owned()));
         assert!(lost.unreadable.is_some() && open_record(&lost.record.record).is_err());
     }
 
     #[test]
     fn p4_a_copy_that_tells_of_damage_is_taken_as_one_and_not_for_what_a_consumer_said() {
-        let (source, copy) = dying(b"key", None, b"value", "orders/billing");
-        let told = copy.clone().make(Err("00.segment is damaged at offset 128".to_owned())).record;
-        let taken = copy.given(&given_of(told.clone())).expect("that of this message");
-        assert_eq!(taken.record, told);
+        let (source, copy) = dead_letter_job(b"key", None, b"value", "orders/billing");
+        let copied = copy.clone().build(Err("00.segment is damaged at offset 128".to_owned())).record;
+        let taken = copy.validate_peer_copy(&repair_data(copied.clone())).expect("that of this message");
+        assert_eq!(taken.record, copied);
         assert!(taken.unreadable.is_some_and(|reason| reason.contains("offset 128")));
-        let (_, other) = dying(b"key", None, b"value", "orders/shipping");
-        let (of_other, payload_bytes) = (other.make(Err(String::new())).record.record, told.payload_bytes);
-        assert!(copy.given(&given_of(SegmentRecord { record: of_other, payload_bytes, ..told })).is_err());
+        let (_, other) = dead_letter_job(b"key", None, b"value", "orders/shipping");
+        let (of_other, payload_bytes) = (other.build(Err(String::new())).record.record, copied.payload_bytes);
+        assert!(
+            copy.validate_peer_copy(&repair_data(SegmentRecord { record: of_other, payload_bytes, ..copied })).is_err()
+        );
 
         let mut liar = copy;
         let error = &mut liar.envelope.as_mut().expect("a dead letter").error;
         *error = format!("{CANNOT_BE_READ}{}", "e".repeat(error.len() - CANNOT_BE_READ.len()));
-        let made = liar.clone().make(Ok(Some(source))).record;
-        let taken = liar.given(&given_of(made.clone())).expect("the same");
+        let made = liar.clone().build(Ok(Some(source))).record;
+        let taken = liar.validate_peer_copy(&repair_data(made.clone())).expect("the same");
         assert_eq!((taken.record, taken.unreadable), (made, None));
     }
 }

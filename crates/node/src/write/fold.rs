@@ -5,7 +5,7 @@ use mortarmq_types::{DeliveryId, Partition, Seq};
 
 /// One delivery that a client settles.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Single {
+pub struct SingleSettle {
     /// The message's partition.
     pub partition: Partition,
     /// The message's sequence in that partition.
@@ -19,7 +19,7 @@ pub struct Single {
 /// Merges adjacent acks with consecutive sequences and delivery ids in one partition. Order is preserved, so the result
 /// codes, one per delivery, match the items as the client sent them.
 #[must_use]
-pub fn fold(singles: impl IntoIterator<Item = Single>) -> Vec<SettleItem> {
+pub fn fold(singles: impl IntoIterator<Item = SingleSettle>) -> Vec<SettleItem> {
     let mut items: Vec<SettleItem> = Vec::new();
     for single in singles {
         if let Some(last) = items.last_mut()
@@ -40,7 +40,7 @@ pub fn fold(singles: impl IntoIterator<Item = Single>) -> Vec<SettleItem> {
 }
 
 /// Whether a delivery continues a run. The numbers come from a client, so they may overflow; that ends the run.
-fn follows(run: &SettleItem, single: &Single) -> bool {
+fn follows(run: &SettleItem, single: &SingleSettle) -> bool {
     let count = u64::from(run.count);
     run.kind == SettleKind::Ack
         && single.kind == SettleKind::Ack
@@ -51,17 +51,17 @@ fn follows(run: &SettleItem, single: &Single) -> bool {
 
 #[cfg(test)]
 mod tests {
-    use super::{Single, fold};
+    use super::{SingleSettle, fold};
     use mortarmq_shard::SettleKind;
     use mortarmq_types::{DeliveryId, Partition, Seq};
 
-    fn single(partition: u16, seq: u64, delivery_id: u64, kind: SettleKind) -> Single {
+    fn single(partition: u16, seq: u64, delivery_id: u64, kind: SettleKind) -> SingleSettle {
         let (seq, delivery_id) = (Seq::new(seq), DeliveryId::new(delivery_id));
-        Single { partition: Partition::new(partition), seq, delivery_id, kind }
+        SingleSettle { partition: Partition::new(partition), seq, delivery_id, kind }
     }
 
     /// Partition, first sequence, first delivery and count of each item.
-    fn folded(singles: Vec<Single>) -> Vec<(u16, u64, u64, u32)> {
+    fn folded(singles: Vec<SingleSettle>) -> Vec<(u16, u64, u64, u32)> {
         let row = |item: mortarmq_shard::SettleItem| {
             (item.partition.get(), item.first_seq.get(), item.first_delivery.get(), item.count)
         };

@@ -47,7 +47,7 @@ pub(crate) struct Piece {
 
 impl JournalQueue {
     /// Creates an empty queue for a journal that is durable up to this commit index.
-    pub(crate) fn behind(last_commit: u64) -> Self {
+    pub(crate) fn after(last_commit: u64) -> Self {
         Self { last_commit, ..Self::default() }
     }
 
@@ -109,7 +109,7 @@ impl Node {
         let since = self.writes.journal.writing_since.take().expect("invariant 3: a write was in flight");
         if !self.has_peers() {
             // Nothing was committed meanwhile, so no consumer could settle.
-            self.clock.journal_took(now.monotonic.since_ms(since));
+            self.clock.note_journal_latency(now.monotonic.since_ms(since));
         }
         self.replica.handle_persisted(ready_number);
         self.end_install();
@@ -123,7 +123,7 @@ impl Node {
     }
 
     /// Whether no journal write is queued or in flight.
-    pub(crate) fn is_journal_at_rest(&self) -> bool {
+    pub(crate) fn is_journal_idle(&self) -> bool {
         !self.writes.journal.is_writing() && self.writes.journal.waiting.is_empty()
     }
 
@@ -157,7 +157,7 @@ mod tests {
     }
 
     /// Number, commit index and log indexes of a piece.
-    fn told(piece: Option<Piece>) -> Option<(u64, u64, Vec<u64>)> {
+    fn summary(piece: Option<Piece>) -> Option<(u64, u64, Vec<u64>)> {
         let piece = piece?;
         Some((piece.number, piece.hard_state.commit, piece.entries.iter().map(|entry| entry.log_index).collect()))
     }
@@ -168,25 +168,25 @@ mod tests {
         queue.push(3, state(1, 0), vec![entry(1, 1, 10), entry(2, 1, 0)]);
         queue.push(4, state(1, 1), vec![entry(3, 1, 10)]);
         queue.push(5, state(2, 1), Vec::new());
-        assert_eq!(told(queue.pop()), Some((5, 1, vec![1, 2, 3])));
-        assert_eq!(told(queue.pop()), None);
+        assert_eq!(summary(queue.pop()), Some((5, 1, vec![1, 2, 3])));
+        assert_eq!(summary(queue.pop()), None);
     }
 
     #[test]
     fn rule_1_a_large_append_is_called_written_with_its_last_piece_and_nothing_is_committed_before_it_is_there() {
         let mut queue = JournalQueue::default();
         queue.push(1, state(1, 0), vec![entry(1, 1, 1)]);
-        assert_eq!(told(queue.pop()), Some((1, 0, vec![1])));
+        assert_eq!(summary(queue.pop()), Some((1, 0, vec![1])));
         queue.push(2, state(1, 4), (2..=4).map(|index| entry(index, 1, BATCH_MAX_BYTES)).collect());
-        let pieces: Vec<_> = std::iter::from_fn(|| told(queue.pop())).collect();
+        let pieces: Vec<_> = std::iter::from_fn(|| summary(queue.pop())).collect();
         assert_eq!(pieces, [(1, 2, vec![2]), (1, 3, vec![3]), (2, 4, vec![4])]);
     }
 
     #[test]
     fn p10_a_piece_of_the_first_append_after_a_start_does_not_take_back_what_was_committed() {
-        let mut queue = JournalQueue::behind(100);
+        let mut queue = JournalQueue::after(100);
         queue.push(1, state(1, 100), (101..=102).map(|index| entry(index, 1, BATCH_MAX_BYTES)).collect());
-        let pieces: Vec<_> = std::iter::from_fn(|| told(queue.pop())).collect();
+        let pieces: Vec<_> = std::iter::from_fn(|| summary(queue.pop())).collect();
         assert_eq!(pieces, [(0, 100, vec![101]), (1, 100, vec![102])]);
     }
 
@@ -195,7 +195,7 @@ mod tests {
         let mut queue = JournalQueue::default();
         queue.push(1, state(1, 0), vec![entry(1, 1, 1), entry(2, 1, 1)]);
         queue.push(2, state(2, 0), vec![entry(2, 2, 1)]);
-        let pieces: Vec<_> = std::iter::from_fn(|| told(queue.pop())).collect();
+        let pieces: Vec<_> = std::iter::from_fn(|| summary(queue.pop())).collect();
         assert_eq!(pieces, [(1, 0, vec![1, 2]), (2, 0, vec![2])]);
     }
 }

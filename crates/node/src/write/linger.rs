@@ -14,11 +14,11 @@ impl Node {
     }
 
     /// The number of connections that a lingering batch still expects a publish from; 0 if it should close at once.
-    pub fn missing(&self) -> u64 {
-        let missing = self.connections.missing();
+    pub fn awaited_producers(&self) -> u64 {
+        let missing = self.connections.awaited_producers();
         let Some(LeaderState { proposer, .. }) = self.leading.as_ref().filter(|_| missing > 0) else { return missing };
         let is_over = proposer.open.len() >= LINGER_MAX_BYTES || proposer.open.has_others() || proposer.has_overflow();
-        if proposer.is_forced() || is_over || self.is_anyone_waiting() { 0 } else { missing }
+        if proposer.is_forced() || is_over || self.has_waiting_consumer() { 0 } else { missing }
     }
 
     /// Whether any accepted request is not proposed yet.

@@ -33,7 +33,7 @@ impl Writes {
     /// The write path behind a journal that is durable up to the log index `committed`.
     pub(crate) fn new(committed: u64) -> Self {
         Self {
-            journal: JournalQueue::behind(committed),
+            journal: JournalQueue::after(committed),
             segments: SegmentQueue::default(),
             lingers: false,
             back_pressure: 0,

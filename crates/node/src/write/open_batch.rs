@@ -37,7 +37,7 @@ pub(crate) enum WaiterKind {
     /// Respond to a connection, and open a session for the member that joined or resumed.
     Join { connection: ConnectionId, slot: u64, session: NewSession },
     /// Respond to an admin operation once all of its commands are applied.
-    Operator { query: u64 },
+    Admin { query: u64 },
     /// Continue a redrive or purge of dead letters.
     Redrive { query: u64 },
     /// Respond to an admin request with the result of its change.
@@ -164,7 +164,7 @@ impl OpenBatch {
     }
 
     /// Timestamps and closes the batch. Returns its bytes and its waiters.
-    pub(super) fn close(&mut self, stamp: mortarmq_shard::BatchTime) -> (bytes::Bytes, Vec<Waiter>) {
+    pub(super) fn close(&mut self, timestamp: mortarmq_shard::BatchTime) -> (bytes::Bytes, Vec<Waiter>) {
         let awaited: u32 = self.waiters.iter().map(|waiter| waiter.commands).sum();
         assert_eq!(awaited, self.builder.count(), "invariant 1: every command has one waiter");
         self.published.clear();
@@ -172,7 +172,7 @@ impl OpenBatch {
         self.has_others = false;
         self.settled.clear();
         self.waited_since = None;
-        (self.builder.close(stamp), std::mem::take(&mut self.waiters))
+        (self.builder.close(timestamp), std::mem::take(&mut self.waiters))
     }
 
     /// Drops the batch because it can no longer be proposed, and returns its waiters.

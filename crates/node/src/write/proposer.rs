@@ -46,7 +46,7 @@ struct ProposedBatch {
     waiters: Vec<Waiter>,
     proposed_at: MonotonicTime,
     /// The downtime that its timestamp declares.
-    gap_ms: u64,
+    downtime_ms: u64,
     bytes: u64,
 }
 
@@ -75,8 +75,8 @@ impl Proposer {
     }
 
     /// The downtime that the oldest unapplied batch declares.
-    pub(crate) fn undeclared_gap_ms(&self) -> u64 {
-        self.proposed.front().map_or(0, |batch| batch.gap_ms)
+    pub(crate) fn undeclared_downtime_ms(&self) -> u64 {
+        self.proposed.front().map_or(0, |batch| batch.downtime_ms)
     }
 
     /// Bytes of all requests that are accepted and not applied yet.
@@ -126,19 +126,19 @@ impl Node {
 
     /// Whether a batch would enter the log now. Whatever can change this is an input, so nothing has to poll it.
     pub(crate) fn can_propose(&self) -> bool {
-        self.is_leader() && !self.writes.journal.is_writing() && self.has_majority() && self.log_takes(0)
+        self.is_leader() && !self.writes.journal.is_writing() && self.has_majority() && self.log_has_capacity(0)
     }
 
     /// Whether the log has space for this leader's open batch and `extra_bytes` more. Background tasks dequeue what they add
     /// to a batch, so there must be space for all of that beforehand.
-    pub(crate) fn log_takes(&self, extra_bytes: usize) -> bool {
+    pub(crate) fn log_has_capacity(&self, extra_bytes: usize) -> bool {
         self.replica.takes_proposal(self.batch().len().max(BATCH_MAX_BYTES) + TASKS_BYTES + extra_bytes)
     }
 
     /// The next time at which the state needs a batch. A deadline that a proposed batch already covers needs no second one.
     pub(crate) fn next_due(&self) -> Option<ClusterTime> {
         let (leader, due) = (self.leading.as_ref()?, self.shard.state().next_due()?);
-        (!leader.proposer.has_proposed() || due > self.clock.last_stamp()).then_some(due)
+        (!leader.proposer.has_proposed() || due > self.clock.last_timestamp()).then_some(due)
     }
 
     /// Whether the wall clock has jumped ahead since the last timestamp. Unless a batch records that, delays would count the jump
@@ -154,7 +154,7 @@ impl Node {
     /// Proposes the open batch if the journal is idle and there is a reason to. Returns whether it did.
     pub(crate) fn close_batch(&mut self, now: Now) -> bool {
         let is_throttled = self.throttled_until().is_some_and(|until| now.monotonic < until);
-        if !self.can_propose() || is_throttled || (self.writes.lingers && self.missing() > 0) {
+        if !self.can_propose() || is_throttled || (self.writes.lingers && self.awaited_producers() > 0) {
             return false;
         }
         let is_transferring = self.is_transferring();
@@ -172,19 +172,19 @@ impl Node {
             return false;
         }
         assert!(!self.clock.has_stalled(now.monotonic), "clock invariant 2: a stall before {now:?} is not declared");
-        let stamp = self.clock.stamp(now);
+        let timestamp = self.clock.timestamp(now);
         let proposer = self.proposer_mut();
         (proposer.is_forced, proposer.last_proposed_at) = (false, now.monotonic);
         let bytes = proposer.open.len() as u64;
-        let (data, waiters) = proposer.open.close(stamp);
+        let (data, waiters) = proposer.open.close(timestamp);
         if Mutant::DedupBeforeCommit.is_on() {
             self.stage(&data);
         }
         match self.replica.propose(data) {
             Ok(proposed) => {
                 let (log_index, epoch) = (proposed.log_index, proposed.epoch);
-                let (proposed_at, gap_ms) = (now.monotonic, stamp.gap_ms);
-                let batch = ProposedBatch { log_index, epoch, waiters, proposed_at, gap_ms, bytes };
+                let (proposed_at, downtime_ms) = (now.monotonic, timestamp.gap_ms);
+                let batch = ProposedBatch { log_index, epoch, waiters, proposed_at, downtime_ms, bytes };
                 self.proposer_mut().proposed.push_back(batch);
             }
             // `can_propose` has ruled out a full log.
@@ -209,7 +209,7 @@ impl Node {
 
     /// Times out requests. Those in a proposed or the open batch may still commit, so their outcome is `unknown`. Parked ones are
     /// refused: nothing of them was stored.
-    pub(crate) fn answer_overdue(&mut self, now: Now) {
+    pub(crate) fn time_out_requests(&mut self, now: Now) {
         let Some(leader) = &mut self.leading else { return };
         let timeout_ms = self.config.publish_timeout_ms;
         let is_overdue = |since: MonotonicTime| now.monotonic.since_ms(since) >= timeout_ms;
@@ -224,7 +224,7 @@ impl Node {
             let for_space = publish.and_then(|_| self.refusal_for_space());
             let failure = for_space
                 .unwrap_or_else(|| back_pressure("the journal is not accepting writes; nothing was stored: retry"));
-            self.answer_all(parked.connection, parked.slot, publish.map_or(1, u64::from), &failure);
+            self.respond_all(parked.connection, parked.slot, publish.map_or(1, u64::from), &failure);
         }
     }
 
@@ -237,8 +237,8 @@ impl Node {
         let waiters = self.proposer_mut().open.abandon();
         self.refuse_waiters(waiters);
         while let Some(parked) = self.proposer_mut().unpark_if(|_| true) {
-            let Some(parked) = self.keep_for_transferee(now, parked) else { continue };
-            self.answer_all(parked.connection, parked.slot, parked.request.places(), failure);
+            let Some(parked) = self.forward_to_transferee(now, parked) else { continue };
+            self.respond_all(parked.connection, parked.slot, parked.request.reply_slots(), failure);
         }
     }
 

@@ -18,7 +18,7 @@ pub(crate) struct BatchWork {
     pub(crate) bytes: u64,
     /// The part of `bytes` that links have copied.
     pub(crate) copied_bytes: u64,
-    stamp: (Epoch, WallTime),
+    timestamp: (Epoch, WallTime),
     ticket: u64,
     /// The topic of the last item.
     topic: Option<TopicIncarnation>,
@@ -28,29 +28,37 @@ pub(crate) struct BatchWork {
 
 impl BatchWork {
     /// Starts the work that the segment writer will receive under `ticket`, for this many effects.
-    pub(crate) fn new(stamp: (Epoch, WallTime), ticket: u64, effects: usize) -> Self {
-        Self { items: Vec::with_capacity(effects), bytes: 0, copied_bytes: 0, stamp, ticket, topic: None, limit: None }
+    pub(crate) fn new(timestamp: (Epoch, WallTime), ticket: u64, effects: usize) -> Self {
+        Self {
+            items: Vec::with_capacity(effects),
+            bytes: 0,
+            copied_bytes: 0,
+            timestamp,
+            ticket,
+            topic: None,
+            limit: None,
+        }
     }
 
     /// Adds the work of an effect, and caches its records until they are written. `state` is the state after the batch.
     pub(crate) fn add(&mut self, effect: Effect, state: &State, recent: &mut Recent) {
-        let (epoch, wall) = self.stamp;
+        let (epoch, wall) = self.timestamp;
         match effect {
             Effect::Append(append) => {
                 self.enter(append.topic, state);
                 self.bytes += append.record.len() as u64;
                 self.items.push(SegmentWork::Append(segment_record(&append, epoch, wall)));
-                recent.keep(append, epoch, wall, self.ticket);
+                recent.cache(append, epoch, wall, self.ticket);
             }
             Effect::Copy(copy) => {
                 self.enter(copy.to.topic, state);
                 self.bytes += u64::from(copy.payload_bytes);
                 recent.note_copy(copy.to.topic, copy.to.partition, self.ticket);
-                self.items.push(SegmentWork::Copy(Box::new(CopyWork::of(*copy, epoch, wall))));
+                self.items.push(SegmentWork::Copy(Box::new(CopyWork::for_dead_letter(*copy, epoch, wall))));
             }
             Effect::Feed(feed) => {
                 self.enter(feed.child, state);
-                let copied = records::add_work(&feed, self.stamp, (recent, self.ticket), &mut self.items);
+                let copied = records::add_work(&feed, self.timestamp, (recent, self.ticket), &mut self.items);
                 self.bytes += copied;
                 self.copied_bytes += copied;
             }

@@ -20,25 +20,27 @@ impl Node {
     }
 
     /// Responds to a run of publishes if all are duplicates in the staged state. Returns whether they were.
-    pub(crate) fn answers_staged(&mut self, connection: ConnectionId, slot: u64, run: &PublishRun) -> bool {
+    pub(crate) fn respond_from_staged(&mut self, connection: ConnectionId, slot: u64, run: &PublishRun) -> bool {
         let proposer = &self.leader_state().proposer;
         let Some(staged) = proposer.staged.as_ref().filter(|_| proposer.has_proposed()) else { return false };
         let (mut trial, mut builder) = (staged.clone(), BatchBuilder::default());
         builder.add_run(run);
-        let stamp = BatchTime { time: trial.state().time, ..BatchTime::default() };
-        let Ok(applied) = trial.apply(builder.close(stamp), self.replica.epoch()) else { return false };
-        let mut answers = Vec::with_capacity(applied.outcomes.len());
+        let timestamp = BatchTime { time: trial.state().time, ..BatchTime::default() };
+        let Ok(applied) = trial.apply(builder.close(timestamp), self.replica.epoch()) else { return false };
+        let mut responses = Vec::with_capacity(applied.outcomes.len());
         for outcome in applied.outcomes {
             match outcome {
-                Outcome::Published(published) if published.deduplicated => answers.push(Response::Published(published)),
+                Outcome::Published(published) if published.deduplicated => {
+                    responses.push(Response::Published(published))
+                }
                 Outcome::PublishedBatch(all) if all.iter().all(|published| published.deduplicated) => {
-                    answers.push(Response::PublishedBatch(all));
+                    responses.push(Response::PublishedBatch(all));
                 }
                 _ => return false,
             }
         }
-        for (place, answer) in (slot..).zip(answers) {
-            self.answer(connection, place, Ok(answer));
+        for (reply_slot, response) in (slot..).zip(responses) {
+            self.respond(connection, reply_slot, Ok(response));
         }
         true
     }

@@ -28,12 +28,12 @@ impl Linked {
         rig.connect(CONNECTION);
         let parent = rig.declare_with("orders", 1, parent_settings).unwrap();
         let child = rig.declare("audit", child_partitions).unwrap();
-        rig.act(attach(parent, child, delay_ms)).unwrap().result.unwrap();
+        rig.admin(attach(parent, child, delay_ms)).unwrap().result.unwrap();
         Self { rig, parent, child }
     }
 
     fn publish(&mut self, numbers: std::ops::Range<u64>) {
-        let replies = self.rig.ask(CONNECTION, vec![publish(self.parent, 0, numbers, b"")]).unwrap();
+        let replies = self.rig.request(CONNECTION, vec![publish(self.parent, 0, numbers, b"")]).unwrap();
         assert!(replies.iter().all(|reply| reply.result.is_ok()));
     }
 
@@ -71,9 +71,9 @@ impl Linked {
 #[test]
 fn one_journal_write_covers_a_publish_its_copy_and_the_lease_in_the_child() {
     let Linked { mut rig, parent, child } = Linked::new(RigOptions::DEFAULT, "", 1, 0);
-    rig.ask(CONNECTION, vec![subscribe(child, "billing", 1, 1, 10)]).unwrap();
+    rig.request(CONNECTION, vec![subscribe(child, "billing", 1, 1, 10)]).unwrap();
     rig.slow = true;
-    rig.ask(CONNECTION, vec![publish(parent, 0, 1..4, b"")]).unwrap();
+    rig.request(CONNECTION, vec![publish(parent, 0, 1..4, b"")]).unwrap();
     assert!(rig.finish_journal().unwrap());
     rig.pump().unwrap();
     assert_eq!(rig.take_deliveries().iter().map(number_of).collect::<Vec<_>>(), [1, 2, 3]);
@@ -86,12 +86,12 @@ fn p4_a_delay_link_copies_nothing_early_and_everything_once_also_across_restarts
         let options = RigOptions { checkpoint_after_bytes, ..FROM_DISK };
         let mut linked = Linked::new(options, "", 1, 5000);
         linked.publish(1..10_001);
-        linked.rig.pass(2000).unwrap();
+        linked.rig.advance(2000).unwrap();
         linked.publish(10_001..10_011);
         for (ms, copied) in [(2999, 0), (1, 10_000), (1999, 10_000), (1, 10_010), (9000, 10_010)] {
             let (disk, now) = (linked.rig.disk.clone(), linked.rig.now);
             linked.rig = Rig::start(&disk, RigOptions { now, ..options }).unwrap();
-            linked.rig.pass(ms).unwrap();
+            linked.rig.advance(ms).unwrap();
             assert_eq!(linked.copies(), (1..=copied).collect::<Vec<_>>());
         }
     }
@@ -102,11 +102,11 @@ fn rule_8_a_full_disk_pauses_a_link_and_retention_keeps_what_it_has_not_copied()
     let mut linked = Linked::new(FROM_DISK, r#"{"retention_bytes":1024}"#, 1, 1000);
     linked.publish(1..3001);
     linked.set_disk(FULL);
-    linked.rig.pass(10_000).unwrap();
+    linked.rig.advance(10_000).unwrap();
     let paused = linked.counters();
     assert_eq!((paused.copied, paused.lag, paused.due, linked.first_retained()), (0, 3000, 3000, 1));
     linked.set_disk(DiskState::default());
-    linked.rig.pass(5000).unwrap();
+    linked.rig.advance(5000).unwrap();
     assert_eq!(linked.copies(), (1..3001).collect::<Vec<_>>());
     assert!(linked.first_retained() > 2000, "retention continues after the copy");
 }
@@ -115,17 +115,17 @@ fn rule_8_a_full_disk_pauses_a_link_and_retention_keeps_what_it_has_not_copied()
 fn a_link_waits_for_a_full_schedule_without_spinning_and_does_not_hold_up_its_sibling() {
     let mut linked = Linked::new(RigOptions { max_delayed_per_partition: 1, ..RigOptions::DEFAULT }, "", 1, 0);
     let sibling = linked.rig.declare("search", 1).unwrap();
-    linked.rig.act(attach(linked.parent, sibling, 0)).unwrap().result.unwrap();
+    linked.rig.admin(attach(linked.parent, sibling, 0)).unwrap().result.unwrap();
     let delayed =
         |topic, number, delay_ms| publish_timed(topic, 0, number..number + 1, b"", Times { delay_ms, ttl_ms: 0 });
-    linked.rig.ask(CONNECTION, vec![delayed(linked.child, 1, 60_000), delayed(linked.parent, 2, 10_000)]).unwrap();
+    linked.rig.request(CONNECTION, vec![delayed(linked.child, 1, 60_000), delayed(linked.parent, 2, 10_000)]).unwrap();
     linked.publish(3..5);
     let before = linked.rig.node.position().commit_index.get();
-    linked.rig.pass(9000).unwrap();
+    linked.rig.advance(9000).unwrap();
     assert!(linked.rig.node.position().commit_index.get() - before <= 9000 / 250);
     assert_eq!(linked.copies(), [1]);
     assert_eq!(linked.rig.node.shard().state().topics[&sibling].partitions[0].last_seq.get(), 3);
-    linked.rig.pass(1500).unwrap();
+    linked.rig.advance(1500).unwrap();
     assert_eq!(linked.copies(), [1, 2, 3, 4], "once due, the message needs no schedule");
 }
 
@@ -135,9 +135,9 @@ fn a_corrupt_index_entry_costs_only_its_own_copy_the_expiry_time() {
     linked.publish(1..6);
     let index = format!("data/topics/{}/0/{:020}.index", linked.parent.to_hex(), 1);
     linked.rig.disk.flip_bit(index.as_ref(), 32 + 24 + 3, 4).unwrap();
-    linked.rig.pass(6000).unwrap();
+    linked.rig.advance(6000).unwrap();
     assert_eq!(linked.copies(), [1, 2, 3, 4, 5]);
-    linked.rig.ask(CONNECTION, vec![subscribe(linked.child, "billing", 1, 1, 10)]).unwrap();
+    linked.rig.request(CONNECTION, vec![subscribe(linked.child, "billing", 1, 1, 10)]).unwrap();
     assert_eq!(linked.rig.take_deliveries().iter().map(number_of).collect::<Vec<_>>(), [2]);
 }
 
@@ -145,7 +145,7 @@ fn a_corrupt_index_entry_costs_only_its_own_copy_the_expiry_time() {
 fn p7_a_trace_leads_to_the_copy_and_back_and_shows_what_a_detach_dropped() {
     let mut linked = Linked::new(RigOptions::DEFAULT, "", 2, 1000);
     linked.publish(1..5);
-    linked.rig.pass(1000).unwrap();
+    linked.rig.advance(1000).unwrap();
     linked.publish(5..7);
     let step = |rig: &mut Rig, topic, seq| {
         let event = trace_of(rig, topic, seq).events.last().unwrap();
@@ -155,11 +155,11 @@ fn p7_a_trace_leads_to_the_copy_and_back_and_shows_what_a_detach_dropped() {
     // Keyless messages go round-robin, starting with partition 1.
     assert_eq!(step(&mut linked.rig, "orders", 4), ("orders->audit", "copied", Some(("audit", 0, 2))));
     assert_eq!(step(&mut linked.rig, "audit", 2), ("orders->audit", "copied", Some(("orders", 0, 4))));
-    let standing = [4, 5].map(|seq| trace_of(&mut linked.rig, "orders", seq).standing[0].standing.as_str());
-    assert_eq!(standing, ["copied", "scheduled"]);
+    let status = [4, 5].map(|seq| trace_of(&mut linked.rig, "orders", seq).standing[0].standing.as_str());
+    assert_eq!(status, ["copied", "scheduled"]);
 
     let detach = CatalogChange::Detach { parent: linked.parent, child: linked.child };
-    linked.rig.act(AdminOperation::Catalog(detach)).unwrap().result.unwrap();
+    linked.rig.admin(AdminOperation::Catalog(detach)).unwrap().result.unwrap();
     assert_eq!(step(&mut linked.rig, "orders", 6), ("orders->audit", "dropped", None));
     let LinkBalance { attached, enqueued, copied, dropped, lag, .. } = linked.counters();
     assert_eq!((attached, enqueued, copied, dropped, lag), (false, 6, 4, 2, 0));

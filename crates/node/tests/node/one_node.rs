@@ -19,15 +19,15 @@ fn one_publish_that_finds_a_waiting_consumer_costs_one_fsync() {
     // Goal: from producer to consumer there is one fsync. Method: count the disk's syncs.
     let mut rig = rig();
     let topic = rig.declare("orders", 1).expect("no crash");
-    rig.ask(CONNECTION, vec![subscribe(topic, "billing", 1, 70, 10)]).expect("no crash");
+    rig.request(CONNECTION, vec![subscribe(topic, "billing", 1, 70, 10)]).expect("no crash");
     let before = rig.disk.syncs();
-    let replies = rig.ask(CONNECTION, vec![publish(topic, 9, 1..2, b"")]).expect("no crash");
+    let replies = rig.request(CONNECTION, vec![publish(topic, 9, 1..2, b"")]).expect("no crash");
     assert!(matches!(replies[0].result, Ok(Response::Published(_))), "{replies:?}");
     let delivered = rig.take_deliveries();
     assert_eq!((delivered.len(), number_of(&delivered[0])), (1, 1));
     assert_eq!(rig.disk.syncs() - before, 1, "publish and deliver share one fsync");
     let before = rig.disk.syncs();
-    rig.ask(CONNECTION, vec![publish(topic, 9, 2..102, b"")]).expect("no crash");
+    rig.request(CONNECTION, vec![publish(topic, 9, 2..102, b"")]).expect("no crash");
     assert_eq!(rig.disk.syncs() - before, 1, "a hundred publishes share one fsync with their first deliveries");
 }
 
@@ -35,12 +35,12 @@ fn one_publish_that_finds_a_waiting_consumer_costs_one_fsync() {
 fn a_settle_and_the_delivery_it_makes_room_for_share_one_fsync() {
     let mut rig = rig();
     let topic = rig.declare("orders", 1).expect("no crash");
-    rig.ask(CONNECTION, vec![subscribe(topic, "billing", 1, 70, 1)]).expect("no crash");
-    rig.ask(CONNECTION, vec![publish(topic, 9, 1..3, b"")]).expect("no crash");
+    rig.request(CONNECTION, vec![subscribe(topic, "billing", 1, 70, 1)]).expect("no crash");
+    rig.request(CONNECTION, vec![publish(topic, 9, 1..3, b"")]).expect("no crash");
     let first = rig.take_deliveries();
     assert_eq!(first.len(), 1, "the window is one message");
     let before = rig.disk.syncs();
-    rig.ask(CONNECTION, vec![settle(1, &first[0], SettleKind::Ack)]).expect("no crash");
+    rig.request(CONNECTION, vec![settle(1, &first[0], SettleKind::Ack)]).expect("no crash");
     assert_eq!(number_of(&rig.take_deliveries()[0]), 2);
     assert_eq!(rig.disk.syncs() - before, 1);
 }
@@ -56,7 +56,7 @@ fn answers_come_in_the_order_of_the_requests() {
         Request::Heartbeat { subscription: 5, leave: false },
         publish(topic, 9, 4..5, b""),
     ];
-    let replies = rig.ask(CONNECTION, requests).expect("no crash");
+    let replies = rig.request(CONNECTION, requests).expect("no crash");
     let codes: Vec<_> = replies.iter().map(|reply| reply.result.as_ref().err().map(|failure| failure.code)).collect();
     assert_eq!(codes, [None, None, None, None, Some(ErrorCode::UnknownMember), Some(ErrorCode::SeqGap)]);
     assert!(matches!(replies[2].result, Ok(Response::Metadata(_))));
@@ -69,17 +69,17 @@ fn answers_come_in_the_order_of_the_requests() {
 fn p7_a_silent_member_is_lost_and_another_gets_its_messages_with_the_cause() {
     let mut rig = rig();
     let topic = rig.declare("orders", 1).expect("no crash");
-    rig.ask(CONNECTION, vec![subscribe(topic, "billing", 1, 70, 10)]).expect("no crash");
-    rig.ask(CONNECTION, vec![publish(topic, 9, 1..2, b"")]).expect("no crash");
+    rig.request(CONNECTION, vec![subscribe(topic, "billing", 1, 70, 10)]).expect("no crash");
+    rig.request(CONNECTION, vec![publish(topic, 9, 1..2, b"")]).expect("no crash");
     let first = rig.take_deliveries();
     rig.node.handle_disconnected(rig.now, CONNECTION);
     let other = ConnectionId::new(2);
     rig.connect(other);
-    rig.ask(other, vec![subscribe(topic, "billing", 1, 71, 10)]).expect("no crash");
-    rig.pass(9000).expect("no crash");
-    rig.ask(other, vec![Request::Heartbeat { subscription: 1, leave: false }]).expect("no crash");
+    rig.request(other, vec![subscribe(topic, "billing", 1, 71, 10)]).expect("no crash");
+    rig.advance(9000).expect("no crash");
+    rig.request(other, vec![Request::Heartbeat { subscription: 1, leave: false }]).expect("no crash");
     assert!(rig.take_deliveries().is_empty(), "a broken connection is not the end of a session");
-    rig.pass(4000).expect("no crash");
+    rig.advance(4000).expect("no crash");
     let again = rig.take_deliveries();
     assert_eq!((again.len(), again[0].cause, again[0].attempt.get()), (1, Cause::ConsumerLost, 2));
     assert_eq!(again[0].previous, first[0].delivery_id);
@@ -89,11 +89,11 @@ fn p7_a_silent_member_is_lost_and_another_gets_its_messages_with_the_cause() {
 fn a_member_that_leaves_gives_back_what_it_holds() {
     let mut rig = rig();
     let topic = rig.declare("orders", 1).expect("no crash");
-    rig.ask(CONNECTION, vec![subscribe(topic, "billing", 1, 70, 10)]).expect("no crash");
-    rig.ask(CONNECTION, vec![publish(topic, 9, 1..2, b"")]).expect("no crash");
+    rig.request(CONNECTION, vec![subscribe(topic, "billing", 1, 70, 10)]).expect("no crash");
+    rig.request(CONNECTION, vec![publish(topic, 9, 1..2, b"")]).expect("no crash");
     rig.take_deliveries();
-    rig.ask(CONNECTION, vec![Request::Heartbeat { subscription: 1, leave: true }]).expect("no crash");
-    rig.ask(CONNECTION, vec![subscribe(topic, "billing", 2, 71, 10)]).expect("no crash");
+    rig.request(CONNECTION, vec![Request::Heartbeat { subscription: 1, leave: true }]).expect("no crash");
+    rig.request(CONNECTION, vec![subscribe(topic, "billing", 2, 71, 10)]).expect("no crash");
     let again = rig.take_deliveries();
     assert_eq!((again[0].cause, again[0].attempt.get()), (Cause::Released, 1));
 }
@@ -102,24 +102,24 @@ fn a_member_that_leaves_gives_back_what_it_holds() {
 fn a_pull_gets_what_is_there_or_waits_and_ends_empty() {
     let mut rig = rig();
     let topic = rig.declare("orders", 1).expect("no crash");
-    rig.ask(CONNECTION, vec![subscribe(topic, "billing", 1, 70, 0)]).expect("no crash");
+    rig.request(CONNECTION, vec![subscribe(topic, "billing", 1, 70, 0)]).expect("no crash");
     let pull =
         |max_messages, wait_ms| Request::Pull { subscription: 1, max_messages, max_bytes: 0, min_bytes: 0, wait_ms };
-    rig.ask(CONNECTION, vec![publish(topic, 9, 1..4, b"")]).expect("no crash");
+    rig.request(CONNECTION, vec![publish(topic, 9, 1..4, b"")]).expect("no crash");
     assert!(rig.take_deliveries().is_empty(), "a window of 0 is pushed nothing");
-    rig.ask(CONNECTION, vec![pull(2, 0)]).expect("no crash");
+    rig.request(CONNECTION, vec![pull(2, 0)]).expect("no crash");
     assert_eq!(rig.take_deliveries().len(), 2);
     assert!(matches!(rig.pulls.pop(), Some((_, 1, Ok(2)))));
-    rig.ask(CONNECTION, vec![pull(9, 1000)]).expect("no crash");
+    rig.request(CONNECTION, vec![pull(9, 1000)]).expect("no crash");
     assert!(matches!(rig.pulls.pop(), Some((_, 1, Ok(1)))), "what is there ends the wait");
-    rig.ask(CONNECTION, vec![pull(9, 1000), pull(9, 1000)]).expect("no crash");
+    rig.request(CONNECTION, vec![pull(9, 1000), pull(9, 1000)]).expect("no crash");
     let Some((_, 1, Err(refused))) = rig.pulls.pop() else { panic!("a second pull is refused") };
     assert_eq!(refused.code, ErrorCode::MaxWaitingPulls);
-    rig.pass(1500).expect("no crash");
+    rig.advance(1500).expect("no crash");
     assert!(matches!(rig.pulls.pop(), Some((_, 1, Ok(0)))), "nothing came in time");
     rig.take_deliveries();
-    rig.ask(CONNECTION, vec![pull(9, 60_000)]).expect("no crash");
-    rig.ask(CONNECTION, vec![publish(topic, 9, 4..5, b"")]).expect("no crash");
+    rig.request(CONNECTION, vec![pull(9, 60_000)]).expect("no crash");
+    rig.request(CONNECTION, vec![publish(topic, 9, 4..5, b"")]).expect("no crash");
     assert_eq!(rig.take_deliveries().len(), 1, "a parked pull is fed by the publish");
 }
 
@@ -129,14 +129,14 @@ fn p5_each_command_that_serves_a_pull_has_a_number_of_its_own() {
     // Method: pull at least 3 bytes and publish three one-byte messages, each of which is delivered at once.
     let mut rig = rig();
     let topic = rig.declare("orders", 1).expect("no crash");
-    rig.ask(CONNECTION, vec![subscribe(topic, "billing", 1, 70, 0)]).expect("no crash");
+    rig.request(CONNECTION, vec![subscribe(topic, "billing", 1, 70, 0)]).expect("no crash");
     let pull = Request::Pull { subscription: 1, max_messages: 9, max_bytes: 0, min_bytes: 3, wait_ms: 60_000 };
-    rig.ask(CONNECTION, vec![pull]).expect("no crash");
+    rig.request(CONNECTION, vec![pull]).expect("no crash");
     let mut pulls = Vec::new();
     let mut got = Vec::new();
     for seq in 1..4 {
         assert!(rig.pulls.is_empty(), "it waits for 3 bytes");
-        rig.ask(CONNECTION, vec![publish(topic, 9, seq..seq + 1, b"")]).expect("no crash");
+        rig.request(CONNECTION, vec![publish(topic, 9, seq..seq + 1, b"")]).expect("no crash");
         got.extend(rig.take_deliveries().iter().map(|delivery| delivery.seq.get()));
         let state = rig.node.shard().state();
         let path = state.paths.values().next().expect("billing");
@@ -155,9 +155,9 @@ fn behind_a_backlog() -> Rig {
     rig.connect(CONNECTION);
     let topic = rig.declare("orders", 1).expect("no crash");
     for first in (1..3001).step_by(500) {
-        rig.ask(CONNECTION, vec![publish(topic, 9, first..first + 500, b"")]).expect("no crash");
+        rig.request(CONNECTION, vec![publish(topic, 9, first..first + 500, b"")]).expect("no crash");
     }
-    rig.ask(CONNECTION, vec![subscribe(topic, "billing", 1, 70, 100)]).expect("no crash");
+    rig.request(CONNECTION, vec![subscribe(topic, "billing", 1, 70, 100)]).expect("no crash");
     rig
 }
 
@@ -171,7 +171,7 @@ fn a_backlog_beyond_memory_is_delivered_in_order_from_the_disk() {
         assert!(!delivered.is_empty(), "after {} messages none came", numbers.len());
         numbers.extend(delivered.iter().map(number_of));
         let acks = delivered.iter().map(|delivery| settle(1, delivery, SettleKind::Ack)).collect();
-        rig.ask(CONNECTION, acks).expect("no crash");
+        rig.request(CONNECTION, acks).expect("no crash");
     }
     assert!(numbers.iter().copied().eq(1..3001), "each once, in order");
     let Ok(QueryResponse::Balance(balance)) = rig.query(Query::Balance { topic: None }).expect("no crash").result
@@ -190,7 +190,7 @@ fn no_delivery_of_a_long_backlog_waits_for_its_records() {
     rig.slow = true;
     for first in (101..2901).step_by(100) {
         let acks = delivered.iter().map(|delivery| settle(1, delivery, SettleKind::Ack)).collect();
-        rig.ask(CONNECTION, acks).expect("no crash");
+        rig.request(CONNECTION, acks).expect("no crash");
         rig.finish_journal().and_then(|_| rig.pump()).expect("no crash");
         delivered = rig.take_deliveries();
         assert!(delivered.iter().map(number_of).eq(first..first + 100), "{} from {first} on", delivered.len());
@@ -204,7 +204,7 @@ fn the_segment_writer_is_hurried_for_a_read_that_waits_and_for_much_and_not_for_
     let topic = rig.declare("orders", 1).expect("no crash");
     rig.slow = true;
     let commit = |rig: &mut Rig, request| {
-        rig.ask(CONNECTION, vec![request])
+        rig.request(CONNECTION, vec![request])
             .and_then(|_| rig.finish_journal())
             .and_then(|_| rig.pump())
             .expect("no crash");
@@ -231,9 +231,9 @@ fn a_backlog_in_many_partitions_costs_few_reads_and_few_bytes_of_the_journal() {
     rig.connect(CONNECTION);
     let topic = rig.declare("orders", PARTITIONS).expect("no crash");
     for first in (1..=MESSAGES).step_by(500) {
-        rig.ask(CONNECTION, vec![publish(topic, 9, first..first + 500, b"")]).expect("no crash");
+        rig.request(CONNECTION, vec![publish(topic, 9, first..first + 500, b"")]).expect("no crash");
     }
-    rig.ask(CONNECTION, vec![subscribe(topic, "billing", 1, 70, 100)]).expect("no crash");
+    rig.request(CONNECTION, vec![subscribe(topic, "billing", 1, 70, 100)]).expect("no crash");
     let (mut numbers, mut deliveries) = (Vec::new(), 0);
     let mut last = [Seq::ZERO; PARTITIONS as usize];
     let before_bytes = rig.journal_bytes;
@@ -248,7 +248,7 @@ fn a_backlog_in_many_partitions_costs_few_reads_and_few_bytes_of_the_journal() {
         }
         numbers.extend(delivered.iter().map(number_of));
         let acks = delivered.iter().map(|delivery| settle(1, delivery, SettleKind::Ack)).collect();
-        rig.ask(CONNECTION, acks).expect("no crash");
+        rig.request(CONNECTION, acks).expect("no crash");
     }
     numbers.sort_unstable();
     assert!(numbers.iter().copied().eq(1..=MESSAGES), "each once");
@@ -262,29 +262,29 @@ fn a_backlog_in_many_partitions_costs_few_reads_and_few_bytes_of_the_journal() {
 fn p6_after_a_restart_acks_stay_final_leases_live_on_and_the_books_balance() {
     let mut rig = rig();
     let topic = rig.declare("orders", 1).expect("no crash");
-    rig.ask(CONNECTION, vec![subscribe(topic, "billing", 1, 70, 4)]).expect("no crash");
-    rig.ask(CONNECTION, vec![publish(topic, 9, 1..7, b"")]).expect("no crash");
+    rig.request(CONNECTION, vec![subscribe(topic, "billing", 1, 70, 4)]).expect("no crash");
+    rig.request(CONNECTION, vec![publish(topic, 9, 1..7, b"")]).expect("no crash");
     let held = rig.take_deliveries();
-    rig.ask(CONNECTION, vec![settle(1, &held[0], SettleKind::Ack)]).expect("no crash");
+    rig.request(CONNECTION, vec![settle(1, &held[0], SettleKind::Ack)]).expect("no crash");
     let last_delivery = rig.take_deliveries()[0].delivery_id;
     let options = RigOptions { now: rig.now, ..RigOptions::default() };
     let mut rig = Rig::start(&rig.disk.after_process_kill(), options).expect("a clean journal");
     rig.connect(CONNECTION);
     // A retried publish is deduplicated, even after the restart.
-    let replies = rig.ask(CONNECTION, vec![publish(topic, 9, 6..7, b"")]).expect("no crash");
+    let replies = rig.request(CONNECTION, vec![publish(topic, 9, 6..7, b"")]).expect("no crash");
     let Ok(Response::Published(published)) = &replies[0].result else { panic!("{replies:?}") };
     assert_eq!((published.seq, published.deduplicated), (Seq::new(6), true));
-    rig.ask(CONNECTION, vec![subscribe(topic, "billing", 1, 71, 100)]).expect("no crash");
+    rig.request(CONNECTION, vec![subscribe(topic, "billing", 1, 71, 100)]).expect("no crash");
     let fresh = rig.take_deliveries();
     assert_eq!(fresh.iter().map(number_of).collect::<Vec<_>>(), [6], "leases of the lost process live on (P5)");
     assert!(fresh[0].delivery_id > last_delivery, "P10");
     // A handle from before the restart can settle on any connection.
     let settle = settle_named(1, Partition::ZERO, held[1].seq, held[1].delivery_id, SettleKind::Ack);
-    let replies = rig.ask(CONNECTION, vec![settle]).expect("no crash");
+    let replies = rig.request(CONNECTION, vec![settle]).expect("no crash");
     assert!(matches!(&replies[0].result, Ok(Response::Settled(codes)) if codes == &[SettleCode::Done]));
     for _ in 0..6 {
-        rig.pass(3000).expect("no crash");
-        rig.ask(CONNECTION, vec![Request::Heartbeat { subscription: 1, leave: false }]).expect("no crash");
+        rig.advance(3000).expect("no crash");
+        rig.request(CONNECTION, vec![Request::Heartbeat { subscription: 1, leave: false }]).expect("no crash");
     }
     let again: Vec<(u64, Cause)> =
         rig.take_deliveries().iter().map(|delivery| (number_of(delivery), delivery.cause)).collect();
@@ -295,14 +295,14 @@ fn p6_after_a_restart_acks_stay_final_leases_live_on_and_the_books_balance() {
 fn p7_a_trace_tells_the_whole_life_of_a_message() {
     let mut rig = rig();
     let topic = rig.declare("orders", 1).expect("no crash");
-    rig.ask(CONNECTION, vec![subscribe(topic, "billing", 1, 70, 4)]).expect("no crash");
-    rig.ask(CONNECTION, vec![publish(topic, 9, 1..2, b"")]).expect("no crash");
+    rig.request(CONNECTION, vec![subscribe(topic, "billing", 1, 70, 4)]).expect("no crash");
+    rig.request(CONNECTION, vec![publish(topic, 9, 1..2, b"")]).expect("no crash");
     let first = rig.take_deliveries();
     let nack = SettleKind::Nack { delay_ms: 1, error: "no such customer".to_owned() };
-    rig.ask(CONNECTION, vec![settle(1, &first[0], nack)]).expect("no crash");
-    rig.pass(100).expect("no crash");
+    rig.request(CONNECTION, vec![settle(1, &first[0], nack)]).expect("no crash");
+    rig.advance(100).expect("no crash");
     let second = rig.take_deliveries();
-    rig.ask(CONNECTION, vec![settle(1, &second[0], SettleKind::Extend), settle(1, &second[0], SettleKind::Ack)])
+    rig.request(CONNECTION, vec![settle(1, &second[0], SettleKind::Extend), settle(1, &second[0], SettleKind::Ack)])
         .expect("no crash");
     let trace = |seq| Query::Trace { topic: "orders".to_owned(), partition: Partition::ZERO, seq: Seq::new(seq) };
     let Ok(QueryResponse::Trace(view)) = rig.query(trace(1)).expect("no crash").result else { panic!("a trace") };
@@ -332,18 +332,18 @@ fn p8_p11_a_rotten_record_is_not_served_and_its_key_waits_while_all_else_goes_on
     let mut rig = Rig::start(&MemoryDisk::new(), options).expect("a fresh disk");
     rig.connect(CONNECTION);
     let topic = rig.declare("orders", 1).expect("no crash");
-    rig.ask(CONNECTION, vec![publish(topic, 9, 1..4, b"anna")]).expect("no crash");
-    rig.ask(CONNECTION, vec![publish(topic, 9, 4..6, b"")]).expect("no crash");
-    let folder = std::path::PathBuf::from(format!("data/topics/{}/0", topic.to_hex()));
-    let names = rig.disk.list(&folder).expect("the partition has files");
+    rig.request(CONNECTION, vec![publish(topic, 9, 1..4, b"anna")]).expect("no crash");
+    rig.request(CONNECTION, vec![publish(topic, 9, 4..6, b"")]).expect("no crash");
+    let dir = std::path::PathBuf::from(format!("data/topics/{}/0", topic.to_hex()));
+    let names = rig.disk.list(&dir).expect("the partition has files");
     let segment = names.iter().find(|name| name.ends_with(".segment")).expect("a segment");
-    let file = rig.disk.open(&folder.join(segment)).expect("it can be opened");
+    let file = rig.disk.open(&dir.join(segment)).expect("it can be opened");
     let mut bytes = vec![0; usize::try_from(file.len().expect("a length")).expect("small")];
     file.read_exact_at(&mut bytes, 0).expect("it can be read");
     let at = bytes.windows(4).position(|window| window == b"anna").expect("the key of the first message");
     file.write_all_at(&[bytes[at] ^ 1], at as u64).expect("it can be written");
-    rig.ask(CONNECTION, vec![subscribe(topic, "billing", 1, 70, 10)]).expect("no crash");
-    rig.pass(5000).expect("no crash");
+    rig.request(CONNECTION, vec![subscribe(topic, "billing", 1, 70, 10)]).expect("no crash");
+    rig.advance(5000).expect("no crash");
     let mut numbers: Vec<u64> = rig.take_deliveries().iter().map(number_of).collect();
     numbers.sort_unstable();
     assert_eq!(numbers, [4, 5], "neither the rotten message nor those behind it in its key");
@@ -355,13 +355,13 @@ fn a_congested_connection_is_leased_nothing_more_until_it_keeps_up() {
     // Failure rule 9: messages that a slow reader cannot take are neither leased to it nor read for it.
     let mut rig = rig();
     let topic = rig.declare("orders", 1).expect("no crash");
-    rig.ask(CONNECTION, vec![subscribe(topic, "billing", 1, 70, 100)]).expect("no crash");
+    rig.request(CONNECTION, vec![subscribe(topic, "billing", 1, 70, 100)]).expect("no crash");
     rig.node.handle_congestion(rig.now, CONNECTION, true);
-    rig.ask(CONNECTION, vec![publish(topic, 9, 1..4, b"")]).expect("no crash");
+    rig.request(CONNECTION, vec![publish(topic, 9, 1..4, b"")]).expect("no crash");
     assert!(rig.take_deliveries().is_empty());
     let other = ConnectionId::new(2);
     rig.connect(other);
-    rig.ask(other, vec![subscribe(topic, "billing", 1, 71, 1)]).expect("no crash");
+    rig.request(other, vec![subscribe(topic, "billing", 1, 71, 1)]).expect("no crash");
     assert_eq!(rig.take_deliveries().len(), 1, "another member goes on");
     rig.node.handle_congestion(rig.now, CONNECTION, false);
     rig.pump().expect("no crash");
@@ -373,7 +373,7 @@ fn a_question_about_any_sequence_is_answered() {
     // Regression: a GET with the largest number crashed the node, which added to the client's position.
     let mut rig = rig();
     let topic = rig.declare("orders", 1).expect("no crash");
-    rig.ask(CONNECTION, vec![publish(topic, 9, 1..4, b"")]).expect("no crash");
+    rig.request(CONNECTION, vec![publish(topic, 9, 1..4, b"")]).expect("no crash");
     for seq in [0, 1, 3, 4, u64::MAX - 1, u64::MAX] {
         let (topic, partition, seq) = ("orders".to_owned(), Partition::ZERO, Seq::new(seq));
         let peek = Query::Peek { topic: topic.clone(), partition, from: seq, max: u32::MAX };

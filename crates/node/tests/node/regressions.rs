@@ -20,10 +20,11 @@ fn a_topic_that_is_deleted_in_the_batch_of_a_subscribe_ends_the_subscription() {
     let mut rig = rig();
     let topic = rig.declare("orders", 1).expect("no crash");
     let delete = Request::Delete { name: "orders".to_owned() };
-    let replies = rig.ask(CONNECTION, vec![subscribe(topic, "billing", 1, 70, 10), delete]).expect("no crash");
+    let replies = rig.request(CONNECTION, vec![subscribe(topic, "billing", 1, 70, 10), delete]).expect("no crash");
     assert!(matches!(replies[0].result, Ok(Response::Subscribed { .. })), "{replies:?}");
     assert!(matches!(replies[1].result, Ok(Response::Deleted { existed: true })), "{replies:?}");
-    let replies = rig.ask(CONNECTION, vec![Request::Heartbeat { subscription: 1, leave: false }]).expect("no crash");
+    let replies =
+        rig.request(CONNECTION, vec![Request::Heartbeat { subscription: 1, leave: false }]).expect("no crash");
     assert_eq!(replies[0].result.as_ref().expect_err("it has ended").code, ErrorCode::UnknownMember);
 }
 
@@ -32,10 +33,10 @@ fn p3_a_producer_that_was_idle_for_days_goes_on_with_its_numbers() {
     // The publish expired its own producer stream. Apply then crashed, and so did every recovery.
     let mut rig = rig();
     let topic = rig.declare("orders", 1).expect("no crash");
-    rig.ask(CONNECTION, vec![publish(topic, 9, 1..3, b"")]).expect("no crash");
+    rig.request(CONNECTION, vec![publish(topic, 9, 1..3, b"")]).expect("no crash");
     rig.now.monotonic = rig.now.monotonic.after_ms(3 * 86_400_000);
-    rig.pass(100).expect("no crash");
-    let replies = rig.ask(CONNECTION, vec![publish(topic, 9, 2..4, b"")]).expect("no crash");
+    rig.advance(100).expect("no crash");
+    let replies = rig.request(CONNECTION, vec![publish(topic, 9, 2..4, b"")]).expect("no crash");
     let stored: Vec<(u64, bool)> = replies
         .iter()
         .map(|reply| match &reply.result {
@@ -51,9 +52,9 @@ fn what_a_small_window_leaves_goes_to_the_larger_one_at_once() {
     // Messages were split evenly among members, so those that exceeded the small window waited for the next settle.
     let mut rig = rig();
     let topic = rig.declare("orders", 1).expect("no crash");
-    rig.ask(CONNECTION, vec![subscribe(topic, "billing", 1, 70, 1)]).expect("no crash");
-    rig.ask(CONNECTION, vec![subscribe(topic, "billing", 2, 71, 100)]).expect("no crash");
-    rig.ask(CONNECTION, vec![publish(topic, 9, 1..51, b"")]).expect("no crash");
+    rig.request(CONNECTION, vec![subscribe(topic, "billing", 1, 70, 1)]).expect("no crash");
+    rig.request(CONNECTION, vec![subscribe(topic, "billing", 2, 71, 100)]).expect("no crash");
+    rig.request(CONNECTION, vec![publish(topic, 9, 1..51, b"")]).expect("no crash");
     assert_eq!(rig.take_deliveries().len(), 50, "there is credit for all of them");
 }
 
@@ -62,12 +63,12 @@ fn a_pull_that_is_too_small_for_the_next_message_costs_no_endless_commands() {
     // The pull retried repeatedly, at one fsync each, until it timed out.
     let mut rig = rig();
     let topic = rig.declare("orders", 1).expect("no crash");
-    rig.ask(CONNECTION, vec![subscribe(topic, "billing", 1, 70, 0)]).expect("no crash");
-    rig.ask(CONNECTION, vec![publish(topic, 0, 100_000..100_002, b"")]).expect("no crash");
+    rig.request(CONNECTION, vec![subscribe(topic, "billing", 1, 70, 0)]).expect("no crash");
+    rig.request(CONNECTION, vec![publish(topic, 0, 100_000..100_002, b"")]).expect("no crash");
     let before = rig.disk.syncs();
     let pull = Request::Pull { subscription: 1, max_messages: 9, max_bytes: 3, min_bytes: 0, wait_ms: 1000 };
-    rig.ask(CONNECTION, vec![pull]).expect("no crash");
-    rig.pass(1500).expect("no crash");
+    rig.request(CONNECTION, vec![pull]).expect("no crash");
+    rig.advance(1500).expect("no crash");
     assert!(rig.pulls.pop().is_some(), "its wait ends");
     assert!(rig.disk.syncs() - before < 5, "{} fsyncs", rig.disk.syncs() - before);
 }
@@ -77,8 +78,8 @@ fn a_group_that_lags_in_more_partitions_than_a_batch_has_deliveries_catches_up()
     // Each lagging partition adds its own command, which made a batch's count underflow.
     let mut rig = rig();
     let topic = rig.declare("orders", 300).expect("no crash");
-    rig.ask(CONNECTION, vec![publish(topic, 0, 1..601, b"")]).expect("no crash");
-    rig.ask(CONNECTION, vec![subscribe(topic, "billing", 1, 70, 1000)]).expect("no crash");
+    rig.request(CONNECTION, vec![publish(topic, 0, 1..601, b"")]).expect("no crash");
+    rig.request(CONNECTION, vec![subscribe(topic, "billing", 1, 70, 1000)]).expect("no crash");
     let mut numbers: Vec<u64> = rig.take_deliveries().iter().map(number_of).collect();
     numbers.sort_unstable();
     assert!(numbers.iter().copied().eq(1..601), "{} messages", numbers.len());
@@ -89,7 +90,7 @@ fn a_settle_that_no_log_could_hold_is_refused_before_it_is_proposed() {
     // The command could be encoded but not decoded, which would have crashed the node and every recovery.
     let mut rig = rig();
     let topic = rig.declare("orders", 1).expect("no crash");
-    rig.ask(CONNECTION, vec![subscribe(topic, "billing", 1, 70, 10)]).expect("no crash");
+    rig.request(CONNECTION, vec![subscribe(topic, "billing", 1, 70, 10)]).expect("no crash");
     let item = SettleItem {
         partition: Partition::ZERO,
         first_seq: Seq::new(1),
@@ -100,7 +101,7 @@ fn a_settle_that_no_log_could_hold_is_refused_before_it_is_proposed() {
     let many = vec![SettleItem { count: 1, ..item.clone() }; 1025];
     let requests = [vec![item], many].map(|items| Request::Settle { subscription: 1, items });
     for request in requests {
-        let replies = rig.ask(CONNECTION, vec![request]).expect("no crash");
+        let replies = rig.request(CONNECTION, vec![request]).expect("no crash");
         assert_eq!(replies[0].result.as_ref().expect_err("too many").code, ErrorCode::MalformedPayload);
     }
 }
@@ -111,14 +112,14 @@ fn a_full_flight_costs_no_deliver_until_a_settle() {
     let topic = rig.declare("orders", 1).expect("no crash");
     let Request::Subscribe(mut wanted) = subscribe(topic, "billing", 1, 70, 100) else { unreachable!() };
     wanted.options = "{\"max_in_flight\":2}".to_owned();
-    rig.ask(CONNECTION, vec![Request::Subscribe(wanted)]).expect("no crash");
-    rig.ask(CONNECTION, vec![publish(topic, 9, 1..6, b"")]).expect("no crash");
+    rig.request(CONNECTION, vec![Request::Subscribe(wanted)]).expect("no crash");
+    rig.request(CONNECTION, vec![publish(topic, 9, 1..6, b"")]).expect("no crash");
     let held = rig.take_deliveries();
     assert_eq!(held.len(), 2);
     let before = rig.disk.syncs();
-    rig.pass(900).expect("no crash");
+    rig.advance(900).expect("no crash");
     assert_eq!(rig.disk.syncs(), before, "nothing is proposed while nothing can be leased");
-    rig.ask(CONNECTION, vec![settle(1, &held[0], SettleKind::Ack)]).expect("no crash");
+    rig.request(CONNECTION, vec![settle(1, &held[0], SettleKind::Ack)]).expect("no crash");
     assert_eq!(rig.take_deliveries().len(), 1);
 }
 
@@ -127,12 +128,13 @@ fn a_pull_without_wait_is_answered_empty_only_after_it_was_looked_for() {
     // A tick during the journal write ended the pull with no messages, although some were available.
     let mut rig = rig();
     let topic = rig.declare("orders", 1).expect("no crash");
-    rig.ask(CONNECTION, vec![subscribe(topic, "billing", 1, 70, 0), publish(topic, 9, 1..4, b"")]).expect("no crash");
+    rig.request(CONNECTION, vec![subscribe(topic, "billing", 1, 70, 0), publish(topic, 9, 1..4, b"")])
+        .expect("no crash");
     rig.slow = true;
-    rig.ask(CONNECTION, vec![publish(topic, 9, 4..5, b"")]).expect("no crash");
+    rig.request(CONNECTION, vec![publish(topic, 9, 4..5, b"")]).expect("no crash");
     let pull = Request::Pull { subscription: 1, max_messages: 9, max_bytes: 0, min_bytes: 0, wait_ms: 0 };
-    rig.ask(CONNECTION, vec![pull]).expect("no crash");
-    rig.pass(60).expect("no crash");
+    rig.request(CONNECTION, vec![pull]).expect("no crash");
+    rig.advance(60).expect("no crash");
     rig.catch_up().expect("no crash");
     let (_, _, result) = rig.pulls.pop().expect("the pull ends");
     assert_eq!(result.expect("no failure"), 4);
@@ -145,7 +147,7 @@ fn p9_balance_is_told_while_other_connections_write() {
     let other = ConnectionId::new(2);
     rig.connect(other);
     rig.slow = true;
-    rig.ask(other, vec![publish(topic, 9, 1..4, b"")]).expect("no crash");
+    rig.request(other, vec![publish(topic, 9, 1..4, b"")]).expect("no crash");
     let reply = rig.query(Query::Balance { topic: None }).expect("no crash");
     assert!(reply.result.is_ok());
 }
@@ -158,12 +160,12 @@ fn p4_a_member_that_joined_just_before_a_crash_is_lost_in_time() {
     let mut rig = Rig::start(&disk, RigOptions::default()).expect("a fresh disk");
     rig.connect(CONNECTION);
     let topic = rig.declare("orders", 1).expect("no crash");
-    rig.ask(CONNECTION, vec![subscribe(topic, "billing", 1, 70, 10)]).expect("no crash");
+    rig.request(CONNECTION, vec![subscribe(topic, "billing", 1, 70, 10)]).expect("no crash");
     drop(rig);
     let mut rig = Rig::start(&disk, RigOptions::default()).expect("the journal is sound");
     let members = |rig: &Rig| rig.node.shard().state().paths.values().map(|path| path.members.len()).sum::<usize>();
     assert_eq!(members(&rig), 1);
-    rig.pass(11_000).expect("no crash");
+    rig.advance(11_000).expect("no crash");
     assert_eq!(members(&rig), 0, "its session time was 10 s");
 }
 
@@ -173,7 +175,7 @@ fn p10_one_commit_index_has_one_epoch_also_after_a_start_that_applies_no_command
     // index with two epochs.
     let mut rig = rig();
     let topic = rig.declare("orders", 1).expect("no crash");
-    let replies = rig.ask(CONNECTION, vec![publish(topic, 9, 1..2, b"")]).expect("no crash");
+    let replies = rig.request(CONNECTION, vec![publish(topic, 9, 1..2, b"")]).expect("no crash");
     let before = replies[0].position;
     let options = RigOptions { now: rig.now, ..RigOptions::default() };
     let mut rig = Rig::start(&rig.disk.after_power_loss(5), options).expect("a clean journal");
@@ -184,7 +186,7 @@ fn p10_one_commit_index_has_one_epoch_also_after_a_start_that_applies_no_command
         (scrape.position, view.commit_index, view.epoch),
         (before, before.commit_index.get(), before.epoch.get())
     );
-    let replies = rig.ask(CONNECTION, vec![publish(topic, 9, 2..3, b"")]).expect("no crash");
+    let replies = rig.request(CONNECTION, vec![publish(topic, 9, 2..3, b"")]).expect("no crash");
     let after = replies[0].position;
     assert!(after.epoch > before.epoch && after.commit_index > before.commit_index, "{before:?}, then {after:?}");
 }

@@ -70,7 +70,7 @@ pub(crate) fn peers(others: &[NodeId], leadership: &LeadershipStatus, links: &Kn
 pub(crate) fn degraded(leadership: &LeadershipStatus) -> impl Iterator<Item = String> {
     leadership.peers.iter().filter_map(|view| {
         let node = view.node_id;
-        if view.learns {
+        if view.is_learner {
             return Some(format!("node {node} is being added or readmitted and does not vote yet"));
         }
         match view.state {
@@ -90,7 +90,7 @@ pub(crate) fn degraded(leadership: &LeadershipStatus) -> impl Iterator<Item = St
 
 fn replication(view: &PeerView) -> Replication {
     let PeerView { state, lag_entries, lag_bytes, silent_ms, .. } = *view;
-    Replication { state: state.word().to_owned(), lag_entries, lag_bytes, silent_ms }
+    Replication { state: state.name().to_owned(), lag_entries, lag_bytes, silent_ms }
 }
 
 #[cfg(test)]
@@ -102,7 +102,7 @@ mod tests {
     use mortarmq_types::NodeId;
 
     fn view(node: u16, state: PeerState, lag_bytes: Option<u64>, silent_ms: Option<u64>) -> PeerView {
-        PeerView { node_id: NodeId::new(node), learns: false, state, lag_bytes, lag_entries: 3, silent_ms }
+        PeerView { node_id: NodeId::new(node), is_learner: false, state, lag_bytes, lag_entries: 3, silent_ms }
     }
 
     #[test]

@@ -4,7 +4,7 @@
 use std::sync::Arc;
 use std::time::Instant;
 
-use mortarmq_node::drive::{self, DiskSpace, DriveOptions, RecoverError, RecoverStage, RecoverWatch, RecoveredNode};
+use mortarmq_node::drive::{self, DiskSpace, DriveOptions, RecoverError, RecoverObserver, RecoverStage, RecoveredNode};
 use mortarmq_node::{Node, NodeConfig, NodeTable, Now};
 use mortarmq_storage::{Disk, Identity, JournalOptions, SegmentOptions, TornTail};
 use mortarmq_types::ShardId;
@@ -63,7 +63,7 @@ pub(crate) fn recover(
 /// Logs recovery progress.
 struct Watch;
 
-impl RecoverWatch for Watch {
+impl RecoverObserver for Watch {
     fn now(&self) -> Now {
         NodeClock.now()
     }
@@ -82,7 +82,7 @@ impl RecoverWatch for Watch {
 impl From<RecoverError> for StartError {
     fn from(error: RecoverError) -> Self {
         match error {
-            RecoverError::NoRoom { path, bytes } => Self::NoRoom { path, bytes },
+            RecoverError::NoSpace { path, bytes } => Self::NoRoom { path, bytes },
             error => Self::Recover(error),
         }
     }
@@ -137,7 +137,7 @@ mod tests {
 
     #[test]
     fn rule_8_a_start_without_room_says_what_it_needs() {
-        let error = RecoverError::NoRoom { path: "data".into(), bytes: (64 << 20) + 1 };
+        let error = RecoverError::NoSpace { path: "data".into(), bytes: (64 << 20) + 1 };
         let told = StartError::from(error).to_string();
         assert!(told.contains("data needs at least 65 MiB more"), "{told}");
     }

@@ -12,7 +12,7 @@ use std::sync::mpsc::{self, Receiver, RecvTimeoutError, Sender, SyncSender};
 use std::thread::JoinHandle;
 use std::time::Instant;
 
-use mortarmq_node::drive::{CheckpointJob, DiskSpace, Flushed, SegmentWorkWriter, Segments, UnreadableCopy, Waiting};
+use mortarmq_node::drive::{CheckpointJob, DiskSpace, Flushed, SegmentWorkWriter, Segments, UnreadableCopy, WaitGuard};
 use mortarmq_node::{CatchUpDone, CatchUpWork, SegmentWork};
 use mortarmq_shard::StateSnapshot;
 use mortarmq_storage::{CheckpointMeta, DamagedRange, RepairOutcome, StagingStep};
@@ -95,7 +95,7 @@ struct WriterState {
     room: Arc<DiskSpace>,
     pace: Arc<FlushPace>,
     /// Set while buffered data waits for disk space, with the time of the next attempt.
-    waiting: Option<(Waiting, Instant)>,
+    waiting: Option<(WaitGuard, Instant)>,
     /// No write starts before this time, so that many batches share one write per file.
     rests_until: Option<Instant>,
     /// The corrupt range most recently logged as blocking a write.
@@ -124,7 +124,7 @@ impl WriterState {
                 match job {
                     SegmentJob::Work { ticket, work } => next = self.gather(ticket, work, jobs),
                     SegmentJob::Checkpoint { meta, snapshot, holds } => {
-                        self.writer.hold(holds);
+                        self.writer.pin(holds);
                         self.begin_checkpoint(meta, snapshot);
                     }
                     SegmentJob::CatchUp { work } => self.catch_up(work),
@@ -152,7 +152,7 @@ impl WriterState {
     /// kind, such as a checkpoint, to be run next.
     fn gather(&mut self, ticket: u64, work: Vec<SegmentWork>, jobs: &Receiver<SegmentJob>) -> Option<SegmentJob> {
         self.take(ticket, work);
-        while self.writer.takes_more() {
+        while self.writer.accepts_more() {
             match jobs.try_recv() {
                 Ok(SegmentJob::Work { ticket, work }) => self.take(ticket, work),
                 Ok(checkpoint) => return Some(checkpoint),
@@ -163,7 +163,7 @@ impl WriterState {
     }
 
     fn take(&mut self, ticket: u64, work: Vec<SegmentWork>) {
-        if let Err(error) = self.writer.take(ticket, work) {
+        if let Err(error) = self.writer.accept(ticket, work) {
             end_after_disk_failure("the segment writer", &error);
         }
         self.tell_unreadable();
@@ -185,7 +185,7 @@ impl WriterState {
                 self.tell_written(ticket);
                 self.rests_until = Some(Instant::now() + self.pace.pause());
             }
-            Ok(Flushed::NoRoom(full)) => {
+            Ok(Flushed::NoSpace(full)) => {
                 let meanwhile = "segment data is held in memory, and deliveries stop when it reaches 64 MiB";
                 let waiting = match self.waiting.take() {
                     Some((waiting, _)) => waiting,
@@ -237,7 +237,7 @@ impl WriterState {
                         tracing::warn!("no disk space for the leader's files; catch-up resumes when space is available")
                     }
                     CatchUpDone::Repaired { range, outcome } => tell_repaired(range, outcome),
-                    CatchUpDone::CopyTaken { source, outcome } => tell_copy_taken(source, outcome),
+                    CatchUpDone::CopyAppended { source, outcome } => tell_copy_taken(source, outcome),
                     CatchUpDone::GivenUp => {
                         tracing::error!("no peer has the data for a dead letter whose source message is corrupt")
                     }

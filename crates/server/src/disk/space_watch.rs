@@ -6,7 +6,7 @@ use std::sync::Arc;
 use std::sync::mpsc::{Receiver, RecvTimeoutError};
 use std::time::Duration;
 
-use mortarmq_node::drive::{DiskSpace, DiskSpaceEvent, Waiting};
+use mortarmq_node::drive::{DiskSpace, DiskSpaceEvent, WaitGuard};
 use mortarmq_storage::Disk;
 
 use crate::runtime::event::Event;
@@ -31,32 +31,32 @@ fn tell(data_dir: &Path, events: &EventSender, news: DiskSpaceEvent<'_>) {
     let data_dir = data_dir.display();
     match news {
         DiskSpaceEvent::State(state) => events.send(Event::Disk { state }),
-        DiskSpaceEvent::Short { state, held_bytes } => tracing::warn!(
+        DiskSpaceEvent::Low { state, held_bytes } => tracing::warn!(
             free_bytes = state.free_bytes,
             held_bytes,
             "the disk is nearly full: publishes are rejected, acks and deliveries continue; {} \
              (the data directory is {data_dir})",
             state.remedy()
         ),
-        DiskSpaceEvent::Enough { state, held_bytes } => {
+        DiskSpaceEvent::Recovered { state, held_bytes } => {
             tracing::info!(
                 free_bytes = state.free_bytes,
                 held_bytes,
                 "disk space is available again; accepting publishes"
             )
         }
-        DiskSpaceEvent::Given { bytes, left_bytes, wanted_for } => {
+        DiskSpaceEvent::Released { bytes, left_bytes, wanted_for } => {
             tracing::debug!(bytes, left_bytes, ?wanted_for, "released space from the disk reserve");
         }
         DiskSpaceEvent::Grew { held_bytes } => tracing::debug!(held_bytes, "the disk reserve grew"),
-        DiskSpaceEvent::CannotCut(error) => tracing::error!(%error, "cannot shrink the disk reserve"),
+        DiskSpaceEvent::CannotTruncate(error) => tracing::error!(%error, "cannot shrink the disk reserve"),
         DiskSpaceEvent::CannotGrow(error) => tracing::debug!(%error, "cannot grow the disk reserve"),
     }
 }
 
 /// Logs that a thread is waiting for disk space, with the consequence. The wait lasts until the returned guard is
 /// dropped.
-pub(crate) fn wait(room: &Arc<DiskSpace>, refused: &str, meanwhile: &str) -> Waiting {
+pub(crate) fn wait(room: &Arc<DiskSpace>, refused: &str, meanwhile: &str) -> WaitGuard {
     let data_dir = room.data_dir().display();
     tracing::warn!(
         "{refused}, and its share of the disk reserve is used up; {meanwhile}; free space on the disk that holds \

@@ -149,13 +149,13 @@ impl ShardLoop {
 
     /// Returns how long the loop may sleep, and which events should wake it.
     pub(crate) fn rest(&self) -> Rest {
-        let patience = || Duration::from_millis(self.turns.patience_ms(&self.node, self.clock.monotonic()));
+        let patience = || Duration::from_millis(self.turns.sleep_timeout_ms(&self.node, self.clock.monotonic()));
         // Requests that arrive during a write join the next batch. A slow write, as on a full disk, may take hours, and polling
         // for events is then no cheaper than being woken.
         if self.turns.is_journal_busy() && self.journal_since.elapsed() < WRITE_SOON_OVER {
             return Rest { at_most: patience().min(Rest::WRITING.at_most), ..Rest::WRITING };
         }
-        match self.turns.missing(&self.node) {
+        match self.turns.awaited_producers(&self.node) {
             0 => Rest { at_most: patience(), sleep: Sleep::Light },
             publishers => {
                 Rest { at_most: self.turns.linger(self.begun.elapsed()), sleep: Sleep::Gathering { publishers } }
@@ -167,10 +167,10 @@ impl ShardLoop {
         match event {
             Event::Requests { connection, requests } => self.node.handle_requests(now, connection, requests),
             Event::Peer { word, place } => {
-                self.node.handle_word(now, *word);
+                self.node.handle_peer_frame(now, *word);
                 drop(place);
             }
-            Event::Asking { peer } => self.node.handle_asking(now, peer),
+            Event::Asking { peer } => self.node.handle_admission_request(now, peer),
             Event::JournalWritten { ready_number, took } => {
                 self.turns.journal_written(&mut self.node, now, self.begun.elapsed(), took, ready_number);
             }
@@ -181,13 +181,13 @@ impl ShardLoop {
             Event::CheckpointWritten { log_index, written } => {
                 self.node.handle_checkpoint_written(now, log_index, written);
             }
-            Event::CheckpointPutOff { log_index } => self.node.handle_checkpoint_put_off(now, log_index),
+            Event::CheckpointPutOff { log_index } => self.node.handle_checkpoint_deferred(now, log_index),
             Event::CatchUpDone { done } => self.node.handle_catch_up_done(now, done),
             Event::Damaged { range, copy } => self.node.handle_damage(now, range, copy),
             Event::Disk { state } => self.node.handle_disk(now, state),
             Event::ReadDone { ticket, result } => self.node.handle_read(now, ticket, result),
             Event::NoMoreRequests { connection } => self.node.handle_no_more_requests(now, connection),
-            Event::TurnedOut { connection } => self.node.handle_turned_out(now, connection),
+            Event::TurnedOut { connection } => self.node.handle_evicted(now, connection),
             Event::Unsent { connection, subscription, unsent } => {
                 self.node.handle_unsent(now, connection, subscription, unsent);
             }
@@ -217,7 +217,7 @@ impl ShardLoop {
                 // The requester may be gone.
                 let _ = answer.send(self.node.gauges());
             }
-            Event::StandAside if self.node.has_peers() => self.node.handle_stand_aside(now),
+            Event::StandAside if self.node.has_peers() => self.node.handle_begin_shutdown(now),
             Event::StandAside => {}
             Event::Stop => self.turns.stop(&mut self.node, now),
         }
@@ -238,8 +238,8 @@ impl ShardLoop {
                     let job = SegmentJob::Checkpoint { meta, snapshot, holds };
                     self.channels.segments.send(job);
                 }
-                Output::Members { membership, members } => {
-                    self.channels.peers.tell_lives(&members);
+                Output::Membership { membership, nodes } => {
+                    self.channels.peers.tell_lives(&nodes);
                     let job = JournalJob::Membership { membership };
                     self.channels.journal.send(job).expect("the journal queue outlives the shard loop");
                 }
@@ -331,7 +331,7 @@ impl ShardLoop {
             self.questions.iter().filter(|(_, answer)| answer.is_closed()).map(|(query, _)| *query).collect();
         for query in gone {
             self.questions.remove(&query);
-            self.node.handle_query_gone(now, query);
+            self.node.handle_query_abandoned(now, query);
         }
     }
 
@@ -366,7 +366,7 @@ impl ShardLoop {
 
     fn tell_status(&mut self) {
         self.publish_catalog();
-        self.status.is_upgraded.store(self.node.takes_calls(), Ordering::Relaxed);
+        self.status.is_upgraded.store(self.node.supports_calls(), Ordering::Relaxed);
         self.status.is_draining.store(self.node.is_draining(), Ordering::Relaxed);
         let is_ready = self.node.is_ready();
         self.status.is_ready.store(is_ready, Ordering::Relaxed);

@@ -164,7 +164,7 @@ impl World {
         let site = match work {
             CatchUpWork::Install | CatchUpWork::Finish { .. } => Site::Install,
             CatchUpWork::Repair { .. }
-            | CatchUpWork::TakeCopy { .. }
+            | CatchUpWork::AppendCopy { .. }
             | CatchUpWork::FindUnwritten { .. }
             | CatchUpWork::GiveUp { .. } => Site::Segments,
             CatchUpWork::Begin { .. } | CatchUpWork::Check | CatchUpWork::Write { .. } | CatchUpWork::Abandon => {
@@ -191,7 +191,7 @@ impl World {
             CatchUpDone::Repaired { outcome: RepairOutcome::Repaired { .. }, .. } => {
                 self.tally.reach("corrupt record repaired");
             }
-            CatchUpDone::CopyTaken { outcome: RepairOutcome::Repaired { .. }, .. } => {
+            CatchUpDone::CopyAppended { outcome: RepairOutcome::Repaired { .. }, .. } => {
                 self.tally.reach("copy fetched from a peer");
             }
             _ => {}
@@ -211,11 +211,11 @@ impl World {
     ) -> Result<Option<SegmentJob>, String> {
         self.nodes[node].enter(Site::Segments);
         let Some(process) = &mut self.nodes[node].process else { return Ok(None) };
-        process.segments.take(ticket, work).map_err(|error| error_chain(&error))?;
-        while process.segments.takes_more() {
+        process.segments.accept(ticket, work).map_err(|error| error_chain(&error))?;
+        while process.segments.accepts_more() {
             match process.segment_jobs.pop_front() {
                 Some(SegmentJob::Work { ticket, work }) => {
-                    process.segments.take(ticket, work).map_err(|error| error_chain(&error))?;
+                    process.segments.accept(ticket, work).map_err(|error| error_chain(&error))?;
                 }
                 other => return Ok(other),
             }
@@ -228,7 +228,7 @@ impl World {
         match process.segments.flush().map_err(|error| error_chain(&error))? {
             Flushed::Nothing => {}
             Flushed::Written { ticket } => told.push(Input::SegmentsWritten { ticket }),
-            Flushed::NoRoom(_) => self.tally.reach("segments waited for disk space"),
+            Flushed::NoSpace(_) => self.tally.reach("segments waited for disk space"),
             Flushed::Damaged { range, copy, .. } => {
                 told.push(Input::Damaged { range, copy: Some(copy) });
                 self.tally.reach("copy waited for a repair");
@@ -248,7 +248,7 @@ impl World {
         told: &mut Vec<Input>,
     ) -> Result<(), String> {
         let (Some(process), log_index) = (&mut self.nodes[node].process, meta.log_index) else { return Ok(()) };
-        process.segments.hold(holds);
+        process.segments.pin(holds);
         if let Ok(job) = process.segments.begin_checkpoint(meta, snapshot).map_err(|error| error_chain(&error))? {
             let (job, rounds) = (Box::new(job), log_index % 4);
             process.segment_jobs.push_back(SegmentJob::WriteCheckpoint { log_index, job, rounds });

@@ -11,7 +11,7 @@ use std::path::{Path, PathBuf};
 use std::sync::{Arc, Mutex};
 
 use mortarmq_node::drive::{
-    DiskSpace, DiskSpaceEvent, DriveOptions, JournalBatchWriter, RecoverStage, RecoverWatch, RecoveredNode,
+    DiskSpace, DiskSpaceEvent, DriveOptions, JournalBatchWriter, RecoverObserver, RecoverStage, RecoveredNode,
     SegmentWorkWriter, SlowReader, Turns, recover,
 };
 use mortarmq_node::{NodeConfig, Now};
@@ -400,7 +400,7 @@ type DiskSpaceEvents = Arc<Mutex<Vec<mortarmq_node::DiskState>>>;
 /// The clock readings used during recovery.
 pub(super) struct Watch(pub(super) Now);
 
-impl RecoverWatch for Watch {
+impl RecoverObserver for Watch {
     fn now(&self) -> Now {
         self.0
     }

@@ -173,7 +173,7 @@ impl World {
         let Some(requests) = link.up.pop_front() else { return };
         let (node, is_open) = (link.node, link.is_open);
         if is_open {
-            link.expected += requests.iter().map(Request::places).sum::<u64>();
+            link.expected += requests.iter().map(Request::reply_slots).sum::<u64>();
             self.give(node, Input::Requests { connection, requests });
         }
     }

@@ -4,7 +4,7 @@ use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::path::PathBuf;
 use std::sync::{Arc, Mutex};
 
-use mortarmq_node::drive::{CheckpointJob, DiskSpace, JournalBatchWriter, SegmentWorkWriter, Turns, Waiting};
+use mortarmq_node::drive::{CheckpointJob, DiskSpace, JournalBatchWriter, SegmentWorkWriter, Turns, WaitGuard};
 use mortarmq_node::{DiskState, Node, Now, ReadJob};
 use mortarmq_shard::StateSnapshot;
 use mortarmq_storage::{CheckpointMeta, JournalBatch, MemoryDisk, Scrub, SegmentReader};
@@ -153,7 +153,7 @@ pub(crate) enum JournalState {
     Busy,
     /// The first job is waiting for free space. The wait is registered while the guard is held.
     NoRoom {
-        _waiting: Waiting,
+        _waiting: WaitGuard,
     },
 }
 

@@ -54,7 +54,7 @@ impl World {
     pub(super) fn look_at_promises(&mut self, node: usize) {
         let machine = &self.nodes[node];
         let Some(process) = &machine.process else { return };
-        let forgotten = machine.promises.all().find(|promise| !process.node.keeps(*promise));
+        let forgotten = machine.promises.all().find(|promise| !process.node.honors(*promise));
         if let Some(promise) = forgotten {
             self.fail(format!("P1: node {} lost a vote or acknowledgment that it had sent: {promise:?}", node + 1));
         }

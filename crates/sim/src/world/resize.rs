@@ -45,7 +45,7 @@ impl World {
         }
         let Some(leader) = self.leader().filter(|leader| self.last_leader() == Some(*leader)) else { return };
         let Some(table) =
-            self.main_node().filter(|node| node.takes_calls()).map(|node| node.shard().state().nodes.clone())
+            self.main_node().filter(|node| node.supports_calls()).map(|node| node.shard().state().nodes.clone())
         else {
             return;
         };
@@ -201,7 +201,7 @@ impl World {
             return;
         }
         let learners =
-            process.node.peers().into_iter().filter(|peer| peer.learns).map(|peer| usize::from(peer.node_id.get()));
+            process.node.peers().into_iter().filter(|peer| peer.is_learner).map(|peer| usize::from(peer.node_id.get()));
         let new: Vec<usize> = learners.chain([node]).collect();
         let old = (0..self.nodes.len()).filter(|other| !new.contains(other));
         let cut = self.peers.cut(old.flat_map(|to| new.iter().map(move |from| (*from, to))).collect());

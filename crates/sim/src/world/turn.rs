@@ -96,8 +96,8 @@ impl World {
         let machine = &self.nodes[node];
         let Some(process) = &machine.process else { return };
         let now = machine.clock.now(self.now_us).monotonic;
-        let mut patience_us = process.turns.patience_ms(&process.node, now) * 1000;
-        if process.turns.missing(&process.node) > 0 {
+        let mut patience_us = process.turns.sleep_timeout_ms(&process.node, now) * 1000;
+        if process.turns.awaited_producers(&process.node) > 0 {
             self.tally.reach("group commit linger");
             let linger = process.turns.linger(Duration::from_micros(self.now_us));
             patience_us = u64::try_from(linger.as_micros()).expect("at most a millisecond") + 1;
@@ -117,23 +117,23 @@ impl World {
                 let at = Duration::from_micros(self.now_us);
                 process.turns.journal_written(target, now, at, took, ready_number);
             }
-            Input::Peer { word } => target.handle_word(now, *word),
+            Input::Peer { word } => target.handle_peer_frame(now, *word),
             Input::HandOver => {
                 if target.handle_transfer(now, None).is_ok() {
                     self.tally.reach("leadership transferred");
                 }
             }
-            Input::StandAside => target.handle_stand_aside(now),
+            Input::StandAside => target.handle_begin_shutdown(now),
             Input::SegmentsWritten { ticket } => target.handle_segments_written(now, ticket),
             Input::CheckpointWritten { log_index, written } => {
                 target.handle_checkpoint_written(now, log_index, written)
             }
             Input::CatchUpDone { done } => target.handle_catch_up_done(now, *done),
-            Input::CheckpointPutOff { log_index } => target.handle_checkpoint_put_off(now, log_index),
+            Input::CheckpointPutOff { log_index } => target.handle_checkpoint_deferred(now, log_index),
             Input::Damaged { range, copy } => target.handle_damage(now, range, copy),
             Input::Disk { state } => target.handle_disk(now, state),
             Input::ReadDone { ticket, result } => target.handle_read(now, ticket, result),
-            Input::TurnedOut { connection } => target.handle_turned_out(now, connection),
+            Input::TurnedOut { connection } => target.handle_evicted(now, connection),
             Input::Unsent { connection, subscription, unsent } => {
                 target.handle_unsent(now, connection, subscription, unsent);
             }
@@ -146,8 +146,8 @@ impl World {
             Input::Query { query, question } => target.handle_query(now, query, question),
             Input::Call { id, call } => self.take_call(node, now, id, *call),
             Input::CallAbandoned { id } => self.take_abandoned(node, now, id),
-            Input::Act { query, act } => target.handle_act(now, query, act),
-            Input::Asking { peer } => target.handle_asking(now, peer),
+            Input::Act { query, act } => target.handle_admin(now, query, act),
+            Input::Asking { peer } => target.handle_admission_request(now, peer),
         }
     }
 
@@ -188,7 +188,7 @@ impl World {
                     process.segment_jobs.push_back(SegmentJob::Checkpoint { meta, snapshot, holds });
                     self.poke_segments(node);
                 }
-                Output::Members { membership, .. } => process.journal.set_membership(membership),
+                Output::Membership { membership, .. } => process.journal.set_membership(membership),
                 Output::ReleaseJournal { log_index, keep_bytes, frees_spares } => {
                     process.journal_jobs.push_back(JournalJob::Release { log_index, keep_bytes, frees_spares });
                     self.poke_journal(node);

@@ -25,7 +25,7 @@ pub(crate) fn view(state: &State, topic: Option<&str>, now: ClusterTime) -> Bala
     let without_group = topics
         .iter()
         .filter(|topic| topic.paths.is_empty())
-        .map(|topic| TopicWithoutGroup { topic: topic.name.clone(), messages: super::topics::kept_messages(topic) })
+        .map(|topic| TopicWithoutGroup { topic: topic.name.clone(), messages: super::topics::retained_messages(topic) })
         .collect();
     let links = super::links::balances(state, topic, now);
     BalanceView {

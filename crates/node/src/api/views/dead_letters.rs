@@ -7,7 +7,7 @@ use mortarmq_types::{Seq, TopicIncarnation};
 use serde::{Deserialize, Serialize};
 
 use super::peek::PeekedMessage;
-use super::trace::standing_of;
+use super::trace::group_status;
 
 /// The dead letters of one partition, starting at the requested sequence.
 #[derive(Clone, Debug, Deserialize, Serialize)]
@@ -36,10 +36,10 @@ pub(crate) fn view(
 ) -> DeadLettersView {
     let topic = state.topics.get(&topic);
     let path = topic.and_then(|topic| state.paths.get(topic.paths.get(DEAD_LETTER_GROUP)?));
-    DeadLettersView { topic: name, letters: messages.into_iter().map(|message| letter(path, message)).collect() }
+    DeadLettersView { topic: name, letters: messages.into_iter().map(|message| dead_letter(path, message)).collect() }
 }
 
-fn letter(path: Option<&Path>, message: PeekedMessage) -> DeadLetterView {
+fn dead_letter(path: Option<&Path>, message: PeekedMessage) -> DeadLetterView {
     // The last header with a name is the broker's: a client may have republished a dead letter, which then failed again.
     let header = |name: &str| {
         let found = message.headers.iter().rev().find(|(found, _)| found == name.as_bytes());
@@ -56,10 +56,10 @@ fn letter(path: Option<&Path>, message: PeekedMessage) -> DeadLetterView {
         attempts: header("mortarmq-dlq-attempts").parse().unwrap_or_default(),
         reason: header("mortarmq-dlq-reason"),
         error: header("mortarmq-dlq-error"),
-        standing: match partition.map_or("pending", |partition| standing_of(partition, seq, None)) {
+        standing: match partition.map_or("pending", |partition| group_status(partition, seq, None)) {
             // Only its history shows whether it was acked, redriven or purged, and a listing does not read that.
             "acked" => "settled",
-            standing => standing,
+            status => status,
         }
         .to_owned(),
     };

@@ -5,7 +5,7 @@ use mortarmq_shard::settings::Scope;
 use mortarmq_shard::{Assignment, Path, Setting, State, Topic};
 
 use super::stats::group_stats;
-use crate::admin::ages::{Ages, leases_asked};
+use crate::admin::ages::{Ages, lease_scan_limit};
 
 pub(crate) fn view(state: &State, topic: &Topic, ages: &Ages) -> GroupsView {
     GroupsView { groups: topic.paths.values().map(|id| group(state, &state.paths[id], ages)).collect() }
@@ -13,7 +13,7 @@ pub(crate) fn view(state: &State, topic: &Topic, ages: &Ages) -> GroupsView {
 
 pub(crate) fn group(state: &State, path: &Path, ages: &Ages) -> GroupView {
     let mut stats = group_stats(state, path);
-    ages.tell(state, path, leases_asked(std::iter::once(&*state.topics[&path.topic])), &mut stats);
+    ages.fill_ages(state, path, lease_scan_limit(std::iter::once(&*state.topics[&path.topic])), &mut stats);
     let settings = Setting::ALL
         .iter()
         .filter(|setting| setting.scope() == Scope::Group)

@@ -20,7 +20,7 @@ pub(crate) fn messages(topic: &Topic) -> u64 {
 }
 
 /// Messages that a topic retains.
-pub(crate) fn kept_messages(topic: &Topic) -> u64 {
+pub(crate) fn retained_messages(topic: &Topic) -> u64 {
     topic.partitions.iter().map(|partition| partition.last_seq.next().above(partition.kept.first_seq)).sum()
 }
 

@@ -20,7 +20,7 @@ pub(crate) fn resolve_settled(row: &mut TraceStanding, events: &[TraceEvent], is
 }
 
 /// A message's status in every group and link of its topic.
-pub(crate) fn standing(
+pub(crate) fn statuses(
     state: &State,
     (topic, partition, seq): (TopicIncarnation, Partition, Seq),
     now: ClusterTime,
@@ -29,7 +29,7 @@ pub(crate) fn standing(
     let number = partition.index();
     let due = topic.partitions[number].schedule.due_of(seq);
     let groups = topic.paths.iter().map(|(group, id)| {
-        (format!("{}/{group}", topic.name), standing_of(&state.paths[id].partitions[number], seq, due))
+        (format!("{}/{group}", topic.name), group_status(&state.paths[id].partitions[number], seq, due))
     });
     let in_link = |link: &Link| match &link.partitions[number] {
         own if seq < own.start => "not_owed",
@@ -39,12 +39,12 @@ pub(crate) fn standing(
     };
     let name = |link: &Link| link_name(&topic.name, &state.topics[&link.child].name);
     let links = state.links_from(topic).map(|link| (name(link), in_link(link)));
-    groups.chain(links).map(|(path, standing)| TraceStanding { path, standing: standing.to_owned() }).collect()
+    groups.chain(links).map(|(path, status)| TraceStanding { path, standing: status.to_owned() }).collect()
 }
 
 /// A message's status in one group; `acked` for every settled message. `due` is its due time, if it is in the
 /// partition's schedule.
-pub(crate) fn standing_of(path: &PathPartition, seq: Seq, due: Option<ClusterTime>) -> &'static str {
+pub(crate) fn group_status(path: &PathPartition, seq: Seq, due: Option<ClusterTime>) -> &'static str {
     match path.lease_of(seq).map(|entry| &entry.state) {
         Some(Standing::Waiting { .. }) => "pending",
         Some(Standing::Scheduled { .. }) => "scheduled",

@@ -21,18 +21,18 @@ use crate::tasks::apply_version::assert_supported;
 /// A follower's progress in fetching a snapshot.
 #[derive(Debug, Default)]
 pub(crate) struct Fetching {
-    goal: Option<Snapshot>,
-    /// The time at which `goal` was first offered.
+    target: Option<Snapshot>,
+    /// The time at which `target` was first offered.
     pub(super) offered: MonotonicTime,
     /// Whether a job for the snapshot is in flight at the segment writer.
     is_busy: bool,
-    wanted: Option<Wanted>,
+    wanted: Option<WantedFile>,
     /// Requested pieces by offset, with the time of the last request.
-    asked: BTreeMap<u64, MonotonicTime>,
+    requested: BTreeMap<u64, MonotonicTime>,
     /// Pieces received but not yet written.
     arrived: BTreeMap<u64, Bytes>,
     /// Set once the snapshot is complete.
-    pub(super) whole: Option<Box<Whole>>,
+    pub(super) complete: Option<Box<CompleteSnapshot>>,
     pub(super) phase: Phase,
     /// After running out of disk space, no fetch starts before this time.
     not_before: MonotonicTime,
@@ -45,9 +45,9 @@ pub(crate) struct Fetching {
 
 /// The state that the snapshot holds.
 #[derive(Debug)]
-pub(super) struct Whole {
+pub(super) struct CompleteSnapshot {
     pub(super) meta: CheckpointMeta,
-    pub(super) members: Membership,
+    pub(super) membership: Membership,
     pub(super) shard: Shard,
 }
 
@@ -64,7 +64,7 @@ pub(super) enum Phase {
 }
 
 #[derive(Debug, PartialEq, Eq)]
-struct Wanted {
+struct WantedFile {
     file: String,
     /// The next byte to be written.
     from: u64,
@@ -72,18 +72,18 @@ struct Wanted {
 }
 
 impl Fetching {
-    pub(super) fn is_under_way(&self) -> bool {
-        self.goal.is_some()
+    pub(super) fn is_in_progress(&self) -> bool {
+        self.target.is_some()
     }
 
     /// Whether the snapshot is complete and ready to install, with no job at the segment writer.
-    pub(super) fn is_whole(&self) -> bool {
-        self.whole.is_some() && !self.is_busy && self.phase == Phase::Fetching
+    pub(super) fn is_complete(&self) -> bool {
+        self.complete.is_some() && !self.is_busy && self.phase == Phase::Fetching
     }
 
     /// The size of the checkpoint file.
-    pub(super) fn goal_bytes(&self) -> u64 {
-        self.goal.map_or(0, |goal| goal.bytes)
+    pub(super) fn target_bytes(&self) -> u64 {
+        self.target.map_or(0, |target| target.bytes)
     }
 
     pub(super) fn end(&mut self) {
@@ -92,7 +92,7 @@ impl Fetching {
     }
 
     /// Counts a request against the rate limit, if that allows it before the next tick. A rate of 0 allows everything.
-    fn may_ask(&mut self, now: MonotonicTime, bytes: u64, bytes_per_s: u64) -> bool {
+    fn try_acquire_rate(&mut self, now: MonotonicTime, bytes: u64, bytes_per_s: u64) -> bool {
         let now_us = now.get() * 1000;
         let may = self.paced_until_us <= now_us + TICK_MS * 1000;
         if may && bytes_per_s > 0 {
@@ -103,7 +103,7 @@ impl Fetching {
 
     fn forget_pieces(&mut self) {
         self.wanted = None;
-        self.asked.clear();
+        self.requested.clear();
         self.arrived.clear();
     }
 }
@@ -111,41 +111,46 @@ impl Fetching {
 impl Node {
     /// Called after entries were dropped because of the segment writer's backlog. Sends `Stuck` if the writer is blocked on a
     /// copy that no node has: the backlog would never clear, while the leader assumes that its log is enough for this node.
-    pub(crate) fn say_if_stuck(&mut self) {
-        let is_stuck = self.cluster.repairs.waits_in_vain() && !self.is_leader() && !Mutant::StuckUntold.is_on();
+    pub(crate) fn report_if_stuck(&mut self) {
+        let is_stuck =
+            self.cluster.repairs.is_blocked_on_lost_copy() && !self.is_leader() && !Mutant::StuckUntold.is_on();
         if let Some(leader) = self.replica.leader().filter(|_| is_stuck) {
-            self.say(leader, Snapshot::default(), CatchUpBody::Stuck { log_index: self.replica.last_log_index() });
+            self.send_catch_up(
+                leader,
+                Snapshot::default(),
+                CatchUpBody::Stuck { log_index: self.replica.last_log_index() },
+            );
         }
     }
 
     /// Handles the leader's offer of a snapshot.
-    pub(super) fn take_offer(&mut self, now: Now, snapshot: Snapshot) {
+    pub(super) fn handle_offer(&mut self, now: Now, snapshot: Snapshot) {
         if let Some(conflict) = self.replica.conflict_at(snapshot.log_index, snapshot.term) {
             return self.handle_conflict(conflict);
         }
         if !self.replica.lacks(snapshot.log_index, snapshot.term) {
             // The leader does not know that this node has it, e.g. from an install before a crash. This acknowledges it.
-            let members = self.replica.members().clone();
-            self.replica.install(snapshot.log_index, snapshot.term, &members);
+            let membership = self.replica.members().clone();
+            self.replica.install(snapshot.log_index, snapshot.term, &membership);
             return self.abandon_snapshot();
         }
         let fetching = &mut self.cluster.catch_up.fetching;
-        let is_known = fetching.goal == Some(snapshot);
+        let is_known = fetching.target == Some(snapshot);
         if is_known || fetching.is_busy || now.monotonic < fetching.not_before {
             return;
         }
         fetching.end();
-        (fetching.goal, fetching.offered) = (Some(snapshot), now.monotonic);
+        (fetching.target, fetching.offered) = (Some(snapshot), now.monotonic);
         fetching.staged = Some(snapshot.log_index);
-        self.ask_writer(CatchUpWork::Begin { log_index: snapshot.log_index, bytes: snapshot.bytes });
+        self.submit_to_writer(CatchUpWork::Begin { log_index: snapshot.log_index, bytes: snapshot.bytes });
     }
 
     /// Discards the fetched data, because this node has caught up from the log.
     fn abandon_snapshot(&mut self) {
         let fetching = &mut self.cluster.catch_up.fetching;
-        if fetching.goal.is_some() && !fetching.is_busy {
+        if fetching.target.is_some() && !fetching.is_busy {
             fetching.end();
-            self.ask_writer(CatchUpWork::Abandon);
+            self.submit_to_writer(CatchUpWork::Abandon);
         }
     }
 
@@ -153,22 +158,22 @@ impl Node {
     pub(super) fn forget_snapshot(&mut self, snapshot: Snapshot) {
         let fetching = &mut self.cluster.catch_up.fetching;
         // A complete snapshot no longer depends on the leader.
-        if fetching.goal == Some(snapshot) && fetching.whole.is_none() {
+        if fetching.target == Some(snapshot) && fetching.complete.is_none() {
             fetching.end();
         }
     }
 
     /// Handles a received piece of a file.
-    pub(super) fn take_piece(&mut self, now: Now, snapshot: Snapshot, file: &str, offset: u64, data: Bytes) {
+    pub(super) fn handle_piece(&mut self, now: Now, snapshot: Snapshot, file: &str, offset: u64, data: Bytes) {
         let fetching = &mut self.cluster.catch_up.fetching;
         let Some(wanted) = fetching.wanted.as_ref().filter(|wanted| wanted.file == file) else { return };
-        if fetching.goal != Some(snapshot) || data.len() as u64 != piece_bytes(offset, wanted.to) {
+        if fetching.target != Some(snapshot) || data.len() as u64 != piece_bytes(offset, wanted.to) {
             return;
         }
-        if fetching.asked.remove(&offset).is_some() {
+        if fetching.requested.remove(&offset).is_some() {
             fetching.arrived.insert(offset, data);
         }
-        self.go_on(now);
+        self.advance_fetch(now);
     }
 
     /// Handles the segment writer's result for a snapshot job.
@@ -187,71 +192,71 @@ impl Node {
                 fetching.staged = None;
                 return;
             }
-            CatchUpDone::Installed => return self.go_on_from_snapshot(),
-            CatchUpDone::Step(_) if fetching.goal.is_none() => return,
-            CatchUpDone::Step(step) => self.take_step(now, step),
+            CatchUpDone::Installed => return self.switch_to_snapshot(),
+            CatchUpDone::Step(_) if fetching.target.is_none() => return,
+            CatchUpDone::Step(step) => self.handle_staging_step(now, step),
             CatchUpDone::Repaired { .. }
-            | CatchUpDone::CopyTaken { .. }
+            | CatchUpDone::CopyAppended { .. }
             | CatchUpDone::Found { .. }
             | CatchUpDone::GivenUp => {
                 unreachable!("not the result of a snapshot job")
             }
         }
-        self.go_on(now);
+        self.advance_fetch(now);
     }
 
-    fn take_step(&mut self, now: Now, step: StagingStep) {
+    fn handle_staging_step(&mut self, now: Now, step: StagingStep) {
         let fetching = &mut self.cluster.catch_up.fetching;
         match step {
             StagingStep::Wants { file, from, to } => {
                 if fetching.wanted.as_ref().is_none_or(|wanted| wanted.file != file || wanted.from > from) {
                     fetching.forget_pieces();
                 }
-                fetching.wanted = Some(Wanted { file, from, to });
+                fetching.wanted = Some(WantedFile { file, from, to });
             }
-            StagingStep::Checking => self.ask_writer(CatchUpWork::Check),
-            StagingStep::Whole { meta, snapshot } => self.take_whole(meta, snapshot),
+            StagingStep::Checking => self.submit_to_writer(CatchUpWork::Check),
+            StagingStep::Whole { meta, snapshot } => self.validate_snapshot(meta, snapshot),
             StagingStep::Diverged => self.reject_snapshot(),
             StagingStep::NoRoom => {
                 fetching.end();
-                fetching.not_before = now.monotonic.after_ms(NO_ROOM_MS);
+                fetching.not_before = now.monotonic.after_ms(NO_SPACE_BACKOFF_MS);
             }
             StagingStep::Lost => {
                 // Tell the leader, or it would forever resend bytes that are corrupt there and that no other node has.
-                let goal = fetching.goal;
+                let target = fetching.target;
                 fetching.end();
-                if let (Some(goal), Some(leader)) = (goal, self.replica.leader().filter(|_| !self.is_leader())) {
-                    self.say(leader, goal, CatchUpBody::Gone);
+                if let (Some(target), Some(leader)) = (target, self.replica.leader().filter(|_| !self.is_leader())) {
+                    self.send_catch_up(leader, target, CatchUpBody::Gone);
                 }
             }
         }
     }
 
     /// Validates a complete snapshot. One that does not belong to this node or cannot be decoded is never installed (P11).
-    fn take_whole(&mut self, meta: CheckpointMeta, snapshot: Bytes) {
+    fn validate_snapshot(&mut self, meta: CheckpointMeta, snapshot: Bytes) {
         let fetching = &mut self.cluster.catch_up.fetching;
         fetching.forget_pieces();
-        let goal = fetching.goal.unwrap_or_default();
-        let members = Membership::decode(&meta.membership).filter(|_| meta.shard == self.config.shard);
-        let is_it = (meta.log_index, meta.term) == (goal.log_index, goal.term);
-        match (Shard::from_snapshot(snapshot), members) {
-            (Ok(shard), Some(members)) if is_it && self.config.is_among(&members, &shard.state().nodes) => {
+        let target = fetching.target.unwrap_or_default();
+        let membership = Membership::decode(&meta.membership).filter(|_| meta.shard == self.config.shard);
+        let is_it = (meta.log_index, meta.term) == (target.log_index, target.term);
+        match (Shard::from_snapshot(snapshot), membership) {
+            (Ok(shard), Some(membership)) if is_it && self.config.is_listed_in(&membership, &shard.state().nodes) => {
                 assert_supported(&self.config, &shard);
-                fetching.whole = Some(Box::new(Whole { meta, members, shard }));
+                fetching.complete = Some(Box::new(CompleteSnapshot { meta, membership, shard }));
             }
             _ => fetching.end(),
         }
     }
 
     /// Writes the next piece, and requests as many more as fit in the window.
-    fn go_on(&mut self, now: Now) {
+    fn advance_fetch(&mut self, now: Now) {
         let fetching = &mut self.cluster.catch_up.fetching;
-        let (Some(goal), Some(wanted)) = (fetching.goal, fetching.wanted.as_ref()) else { return };
+        let (Some(target), Some(wanted)) = (fetching.target, fetching.wanted.as_ref()) else { return };
         let (from, to, file) = (wanted.from, wanted.to, wanted.file.clone());
         if !fetching.is_busy
             && let Some(data) = fetching.arrived.remove(&from)
         {
-            self.ask_writer(CatchUpWork::Write { offset: from, data });
+            self.submit_to_writer(CatchUpWork::Write { offset: from, data });
         }
         let Some(leader) = self.replica.leader() else { return };
         // A voter is not limited, because the quorum may be waiting for it.
@@ -263,40 +268,41 @@ impl Node {
         // Do not request the piece that is being written again.
         let mut offset = if fetching.is_busy { from + piece_bytes(from, to) } else { from };
         while offset < end {
-            if !fetching.asked.contains_key(&offset) && !fetching.arrived.contains_key(&offset) {
-                if !fetching.may_ask(now.monotonic, piece_bytes(offset, to), bytes_per_s) {
+            if !fetching.requested.contains_key(&offset) && !fetching.arrived.contains_key(&offset) {
+                if !fetching.try_acquire_rate(now.monotonic, piece_bytes(offset, to), bytes_per_s) {
                     break;
                 }
-                fetching.asked.insert(offset, now.monotonic);
+                fetching.requested.insert(offset, now.monotonic);
                 wanted.push(offset);
             }
             offset += piece_bytes(offset, to);
         }
         let pieces =
-            fetching.asked.range(from..).map(|(at, _)| at).chain(fetching.arrived.range(from..).map(|(at, _)| at));
+            fetching.requested.range(from..).map(|(at, _)| at).chain(fetching.arrived.range(from..).map(|(at, _)| at));
         debug_assert!(
             pieces.max().is_none_or(|last| *last < from + WINDOW_BYTES),
             "invariant 2: a piece lies outside the window"
         );
         for offset in wanted {
-            self.fetch(leader, goal, (&file, offset, to));
+            self.fetch(leader, target, (&file, offset, to));
         }
     }
 
-    fn fetch(&mut self, leader: u64, goal: Snapshot, (file, offset, to): (&str, u64, u64)) {
+    fn fetch(&mut self, leader: u64, target: Snapshot, (file, offset, to): (&str, u64, u64)) {
         let bytes = u32::try_from(piece_bytes(offset, to)).expect("bounded by the piece size");
-        self.say(leader, goal, CatchUpBody::Fetch { file: file.to_owned(), offset, bytes });
+        self.send_catch_up(leader, target, CatchUpBody::Fetch { file: file.to_owned(), offset, bytes });
     }
 
     /// Requests again the pieces that did not arrive in time.
-    pub(crate) fn fetch_again(&mut self, now: Now) {
+    pub(crate) fn retry_fetch(&mut self, now: Now) {
         let applied = self.replica.applied_log_index();
         let fetching = &mut self.cluster.catch_up.fetching;
-        if fetching.goal.is_none() && !fetching.is_busy && fetching.staged.is_some_and(|staged| staged <= applied) {
+        if fetching.target.is_none() && !fetching.is_busy && fetching.staged.is_some_and(|staged| staged <= applied) {
             // This node has caught up from the log after all.
-            return self.ask_writer(CatchUpWork::Abandon);
+            return self.submit_to_writer(CatchUpWork::Abandon);
         }
-        let (Some(goal), Some(wanted), Some(leader)) = (fetching.goal, &fetching.wanted, self.replica.leader()) else {
+        let (Some(target), Some(wanted), Some(leader)) = (fetching.target, &fetching.wanted, self.replica.leader())
+        else {
             return;
         };
         if self.leading.is_some() {
@@ -304,20 +310,20 @@ impl Node {
         }
         let (file, to) = (wanted.file.clone(), wanted.to);
         let mut late = Vec::new();
-        for (offset, asked_at) in &mut fetching.asked {
+        for (offset, asked_at) in &mut fetching.requested {
             if now.monotonic.since_ms(*asked_at) >= RETRY_MS {
                 *asked_at = now.monotonic;
                 late.push(*offset);
             }
         }
         for offset in late {
-            self.fetch(leader, goal, (&file, offset, to));
+            self.fetch(leader, target, (&file, offset, to));
         }
-        self.go_on(now);
+        self.advance_fetch(now);
     }
 
     /// Sends a job to the segment writer, which must have no snapshot job in flight.
-    pub(super) fn ask_writer(&mut self, work: CatchUpWork) {
+    pub(super) fn submit_to_writer(&mut self, work: CatchUpWork) {
         let is_busy = std::mem::replace(&mut self.cluster.catch_up.fetching.is_busy, true);
         assert!(!is_busy, "invariant 1: the segment writer already has a snapshot job");
         self.outputs.push_back(Output::CatchUp { work });
@@ -335,4 +341,4 @@ const PIECE_BYTES: u64 = 128 << 10;
 const WINDOW_BYTES: u64 = 1 << 20;
 const RETRY_MS: u64 = 400;
 /// Backoff after running out of disk space, to allow time for some to be freed.
-const NO_ROOM_MS: u64 = 5000;
+const NO_SPACE_BACKOFF_MS: u64 = 5000;

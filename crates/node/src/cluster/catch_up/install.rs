@@ -6,7 +6,7 @@
 use mortarmq_types::{ClusterTime, Mutant};
 
 use super::CatchUpWork;
-use super::fetch::{Phase, Whole};
+use super::fetch::{CompleteSnapshot, Phase};
 use crate::api::output::SegmentWork;
 use crate::node::Node;
 use crate::tasks::checkpoint::Checkpoints;
@@ -19,13 +19,13 @@ impl Node {
 
     /// Starts the install if the snapshot is complete and nothing is in flight. Returns whether it started or abandoned it.
     pub(crate) fn begin_install(&mut self) -> bool {
-        if !self.cluster.catch_up.fetching.is_whole() || self.is_leader() || !self.is_at_rest() {
+        if !self.cluster.catch_up.fetching.is_complete() || self.is_leader() || !self.is_quiescent() {
             return false;
         }
-        let Some(whole) = &self.cluster.catch_up.fetching.whole else { return false };
+        let Some(whole) = &self.cluster.catch_up.fetching.complete else { return false };
         if !self.replica.lacks(whole.meta.log_index, whole.meta.term) {
             self.cluster.catch_up.fetching.end();
-            self.ask_writer(CatchUpWork::Abandon);
+            self.submit_to_writer(CatchUpWork::Abandon);
             return true;
         }
         if !self.can_lead_to(&whole.shard) {
@@ -33,23 +33,23 @@ impl Node {
             return true;
         }
         self.cluster.catch_up.fetching.phase = Phase::Files;
-        self.ask_writer(CatchUpWork::Install);
+        self.submit_to_writer(CatchUpWork::Install);
         true
     }
 
     /// Whether nothing is in flight in the journal, the segment writer, a checkpoint or the replica. Segment work blocked on a
     /// copy that no node has is ignored: it would never finish, and the snapshot contains all of its results.
-    fn is_at_rest(&self) -> bool {
-        let is_written = self.writes.segments().is_empty() || self.cluster.repairs.waits_in_vain();
+    fn is_quiescent(&self) -> bool {
+        let is_written = self.writes.segments().is_empty() || self.cluster.repairs.is_blocked_on_lost_copy();
         let is_written = is_written && !self.is_writing_checkpoint();
-        is_written && self.is_journal_at_rest() && self.replica.is_at_rest()
+        is_written && self.is_journal_idle() && self.replica.is_at_rest()
     }
 
     /// Switches to the snapshot's state in memory, now that a restart would recover it from disk.
-    pub(super) fn go_on_from_snapshot(&mut self) {
-        let whole = self.cluster.catch_up.fetching.whole.take().expect("the snapshot is complete in this phase");
+    pub(super) fn switch_to_snapshot(&mut self) {
+        let whole = self.cluster.catch_up.fetching.complete.take().expect("the snapshot is complete in this phase");
         let offered = self.cluster.catch_up.fetching.offered;
-        let Whole { meta, members, mut shard } = *whole;
+        let CompleteSnapshot { meta, membership, mut shard } = *whole;
         if Mutant::DedupLostInSnapshot.is_on() {
             shard.forget_producers();
         }
@@ -59,20 +59,20 @@ impl Node {
         self.consumers.forget_paths();
         self.admin.forget_ages();
         self.cluster.repairs.forget();
-        let bytes = self.cluster.catch_up.fetching.goal_bytes();
+        let bytes = self.cluster.catch_up.fetching.target_bytes();
         self.tasks.restart_from(Checkpoints::at(meta.log_index, meta.term).with_bytes(bytes));
-        self.go_on_with_segments();
+        self.reapply_segment_size();
         // The timestamp predates the offer. Contact since then proves nothing, because this node acknowledged nothing.
-        let stamped = self.shard.state().position().epoch;
-        self.clock.go_on_from((ClusterTime::new(meta.last_stamp_ms), stamped), offered);
-        let began = self.replica.install(meta.log_index, meta.term, &members);
+        let timestamped = self.shard.state().position().epoch;
+        self.clock.resume_from_snapshot((ClusterTime::new(meta.last_stamp_ms), timestamped), offered);
+        let began = self.replica.install(meta.log_index, meta.term, &membership);
         assert!(began, "P1: the log already holds entry {}, or this node is not a follower", meta.log_index);
-        self.tell_members();
+        self.report_membership();
         self.cluster.catch_up.fetching.phase = Phase::Journal { log_index: meta.log_index };
     }
 
     /// Reapplies the segment size, because the command that set it may be among the skipped entries.
-    fn go_on_with_segments(&mut self) {
+    fn reapply_segment_size(&mut self) {
         let Some(bytes) = self.shard.state().defaults.as_ref().map(|defaults| defaults.segment_max_bytes) else {
             return;
         };
@@ -87,7 +87,7 @@ impl Node {
         }
         self.cluster.catch_up.fetching.end();
         self.cluster.catch_up.fetching.installed += 1;
-        self.ask_writer(CatchUpWork::Finish { log_index });
+        self.submit_to_writer(CatchUpWork::Finish { log_index });
         self.release_journal();
     }
 }

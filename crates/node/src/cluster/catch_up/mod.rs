@@ -59,7 +59,7 @@ pub enum CatchUpWork {
         data: Bytes,
     },
     /// Append a copy as a peer has written it, because no node has its source.
-    TakeCopy {
+    AppendCopy {
         /// The source.
         source: DamagedRange,
         /// The peer's data at the copy's location.
@@ -83,7 +83,10 @@ impl CatchUpWork {
     /// Whether the job must wait for a running checkpoint, which removes files and directories that a fetch may use.
     #[must_use]
     pub const fn waits_for_checkpoint(&self) -> bool {
-        !matches!(self, Self::Repair { .. } | Self::TakeCopy { .. } | Self::FindUnwritten { .. } | Self::GiveUp { .. })
+        !matches!(
+            self,
+            Self::Repair { .. } | Self::AppendCopy { .. } | Self::FindUnwritten { .. } | Self::GiveUp { .. }
+        )
     }
 }
 
@@ -106,7 +109,7 @@ pub enum CatchUpDone {
         outcome: RepairOutcome,
     },
     /// A copy from a peer has been processed.
-    CopyTaken {
+    CopyAppended {
         /// Its source.
         source: DamagedRange,
         /// The result.
@@ -157,24 +160,26 @@ impl Node {
             return;
         }
         let (from, snapshot) = (message.from, message.snapshot);
-        let Some(word) = self.hear_of_damage(now, from, message.word) else { return };
-        match word {
+        let Some(body) = self.handle_repair_message(now, from, message.word) else { return };
+        match body {
             CatchUpBody::Fetch { file, offset, bytes } => {
                 return self.serve(now, from, snapshot, (file, offset, bytes));
             }
-            CatchUpBody::Lost => return self.serve_all(now, from),
+            CatchUpBody::Lost => return self.handle_lost(now, from),
             CatchUpBody::Stuck { log_index } => return self.cluster.catch_up.serving.note_stuck(from, log_index),
-            CatchUpBody::Supports { apply_version } => return self.tasks.hear_apply_version(now, from, apply_version),
+            CatchUpBody::Supports { apply_version } => {
+                return self.tasks.handle_apply_version(now, from, apply_version);
+            }
             CatchUpBody::Gone if self.is_leader() => return self.renew_offer(snapshot),
             _ => {}
         }
         if self.is_leader() || self.replica.leader() != Some(from) {
             return;
         }
-        match word {
-            CatchUpBody::Offer if self.may_take(snapshot) => self.take_offer(now, snapshot),
-            CatchUpBody::Reaches { log_index } => self.hear_reach(from, log_index),
-            CatchUpBody::Piece { file, offset, data } => self.take_piece(now, snapshot, &file, offset, data),
+        match body {
+            CatchUpBody::Offer if self.accepts_snapshot(snapshot) => self.handle_offer(now, snapshot),
+            CatchUpBody::Reaches { log_index } => self.handle_lost_reply(from, log_index),
+            CatchUpBody::Piece { file, offset, data } => self.handle_piece(now, snapshot, &file, offset, data),
             CatchUpBody::Gone => self.forget_snapshot(snapshot),
             CatchUpBody::Offer
             | CatchUpBody::Fetch { .. }
@@ -195,7 +200,7 @@ impl Node {
         self.turn(now);
         match done {
             CatchUpDone::Repaired { range, outcome } => self.repair_done(now, range, &outcome),
-            CatchUpDone::CopyTaken { source, outcome } => self.copy_taken(now, source, &outcome),
+            CatchUpDone::CopyAppended { source, outcome } => self.copy_appended(now, source, &outcome),
             CatchUpDone::Found { range, peer, data } => self.supply(peer, range, data),
             CatchUpDone::GivenUp => {}
             done => self.fetched(now, done),
@@ -211,12 +216,12 @@ impl Node {
     /// Whether this node is fetching or installing a snapshot.
     #[must_use]
     pub fn is_catching_up(&self) -> bool {
-        self.cluster.catch_up.fetching.is_under_way()
+        self.cluster.catch_up.fetching.is_in_progress()
     }
 
-    pub(crate) fn say(&mut self, to: u64, snapshot: Snapshot, word: CatchUpBody) {
+    pub(crate) fn send_catch_up(&mut self, to: u64, snapshot: Snapshot, body: CatchUpBody) {
         let (from, epoch) = (self.replica.id(), self.replica.epoch());
-        let message = CatchUpMessage { from, to, epoch, snapshot, word };
+        let message = CatchUpMessage { from, to, epoch, snapshot, word: body };
         let to: NodeId = node_of(to);
         self.outputs.push_back(Output::SendCatchUp { to, message: Box::new(message) });
     }

@@ -70,9 +70,9 @@ impl Node {
         if !behind.is_empty() {
             serving.used = now.monotonic;
         }
-        let is_over = !leads || now.monotonic.since_ms(serving.used) > HOLD_MS || self.tasks.is_disk_low();
+        let is_over = !leads || now.monotonic.since_ms(serving.used) > PIN_MS || self.tasks.is_disk_low();
         if is_over && serving.offered.is_some() {
-            self.end_hold();
+            self.unpin_snapshot();
         }
         if behind.is_empty() || is_over || now.monotonic < self.cluster.catch_up.serving.next_offer {
             return;
@@ -80,7 +80,7 @@ impl Node {
         let Some(snapshot) = self.snapshot_to_offer() else { return };
         self.cluster.catch_up.serving.next_offer = now.monotonic.after_ms(OFFER_MS);
         for to in behind {
-            self.say(to, snapshot, CatchUpBody::Offer);
+            self.send_catch_up(to, snapshot, CatchUpBody::Offer);
         }
     }
 
@@ -114,17 +114,17 @@ impl Node {
     pub(super) fn renew_offer(&mut self, snapshot: Snapshot) {
         if self.cluster.catch_up.serving.offered == Some(snapshot) && !Mutant::UnsoundOffered.is_on() {
             self.suspect_checkpoint(snapshot.log_index);
-            self.end_hold();
+            self.unpin_snapshot();
         }
     }
 
-    fn end_hold(&mut self) {
+    fn unpin_snapshot(&mut self) {
         self.cluster.catch_up.serving.offered = None;
         self.replica.hold_log_from(None);
     }
 
     /// Handles `Lost`: replies with the last log index, and later offers a checkpoint that covers it.
-    pub(super) fn serve_all(&mut self, now: Now, from: u64) {
+    pub(super) fn handle_lost(&mut self, now: Now, from: u64) {
         if !self.is_leader() || self.replica.members().role(from).is_none() {
             return;
         }
@@ -132,11 +132,11 @@ impl Node {
         let known = self.cluster.catch_up.serving.lost.entry(from).or_insert(reached);
         known.1 = now.monotonic;
         let log_index = known.0;
-        self.say(from, Snapshot::default(), CatchUpBody::Reaches { log_index });
+        self.send_catch_up(from, Snapshot::default(), CatchUpBody::Reaches { log_index });
     }
 
     /// Clears a node's `Lost` record on a Raft message, which a rebuilding node never sends. A second loss needs a newer index.
-    pub(crate) fn hear_of_its_log(&mut self, from: u64) {
+    pub(crate) fn clear_lost(&mut self, from: u64) {
         self.cluster.catch_up.serving.lost.remove(&from);
     }
 
@@ -146,7 +146,7 @@ impl Node {
             return;
         }
         if self.cluster.catch_up.serving.offered != Some(snapshot) {
-            return self.say(to, snapshot, CatchUpBody::Gone);
+            return self.send_catch_up(to, snapshot, CatchUpBody::Gone);
         }
         self.cluster.catch_up.serving.used = now.monotonic;
         if self.cluster.catch_up.serving.reads.len() < READS_MAX {
@@ -170,11 +170,11 @@ impl Node {
             match data {
                 Some(data) => {
                     *self.cluster.catch_up.serving.sent.entry(to).or_default() += data.len() as u64;
-                    self.say(to, snapshot, CatchUpBody::Piece { file, offset, data });
+                    self.send_catch_up(to, snapshot, CatchUpBody::Piece { file, offset, data });
                 }
                 None => {
                     self.renew_offer(snapshot);
-                    self.say(to, snapshot, CatchUpBody::Gone);
+                    self.send_catch_up(to, snapshot, CatchUpBody::Gone);
                 }
             }
         }
@@ -192,7 +192,7 @@ impl Node {
     }
 
     /// The log index of the checkpoint whose files are pinned because followers are fetching them.
-    pub(crate) fn held_checkpoint(&self) -> Option<u64> {
+    pub(crate) fn pinned_checkpoint(&self) -> Option<u64> {
         self.cluster.catch_up.serving.offered.map(|snapshot| snapshot.log_index)
     }
 }
@@ -204,4 +204,4 @@ const LOST_MS: u64 = 3000;
 /// Interval between offers.
 const OFFER_MS: u64 = 500;
 /// How long a snapshot stays pinned after a follower last needed it.
-const HOLD_MS: u64 = 10_000;
+const PIN_MS: u64 = 10_000;

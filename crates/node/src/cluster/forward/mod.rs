@@ -66,7 +66,7 @@ impl Node {
         } else {
             let failure =
                 back_pressure("too many requests are being forwarded to the leader; nothing was stored: retry");
-            self.answer_all(connection, slot, request.places(), &failure);
+            self.respond_all(connection, slot, request.reply_slots(), &failure);
         }
         None
     }
@@ -121,12 +121,12 @@ impl Node {
             for place in 0..places {
                 // No state was read. This node's position would also raise those of later, already completed responses.
                 let (position, result) = (Position::default(), Err(failure.clone()));
-                self.connections.answer(connection, slot + place, Reply { position, result });
+                self.connections.respond(connection, slot + place, Reply { position, result });
             }
             return;
         };
         for (place, reply) in (0..).zip(replies) {
-            self.connections.answer(connection, slot + place, reply);
+            self.connections.respond(connection, slot + place, reply);
         }
     }
 }

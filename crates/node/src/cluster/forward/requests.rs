@@ -98,7 +98,7 @@ impl ForwardedRequests {
         request: Request,
         is_repeatable: bool,
     ) {
-        let places = request.places();
+        let places = request.reply_slots();
         if self.pending.is_empty() {
             self.since = now;
         }

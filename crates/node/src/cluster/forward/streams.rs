@@ -142,7 +142,7 @@ impl Stream {
             let is_next = number == self.taken + 1;
             if is_next && self.taken - self.answered < REQUESTS_MAX as u64 {
                 self.taken = number;
-                self.waiting.push_back((number, request.places()));
+                self.waiting.push_back((number, request.reply_slots()));
                 new.push(request);
             }
         }

@@ -23,7 +23,7 @@ use mortarmq_wire::ErrorCode;
 
 use crate::api::config::{Now, peer_of};
 use crate::api::output::{Output, SegmentWork};
-use crate::api::refusal::{not_leading, unknown};
+use crate::api::refusal::{not_leader, unknown};
 use crate::api::reply::Failure;
 use crate::node::Node;
 use crate::write::open_batch::WaiterKind;
@@ -34,7 +34,7 @@ use readmission::not_readmitted;
 #[derive(Debug, Default)]
 pub(crate) struct MembershipChange {
     /// The change to propose as soon as the log accepts it.
-    wanted: Option<Wanted>,
+    queued: Option<QueuedChange>,
     /// The change that is proposed but not yet applied.
     proposed: Option<Proposal>,
     /// The version of the node table that this leader last proposed to replace.
@@ -42,7 +42,7 @@ pub(crate) struct MembershipChange {
 }
 
 #[derive(Clone, Copy, Debug)]
-struct Wanted {
+struct QueuedChange {
     change: Change,
     /// The operator's query, if one waits for the change.
     query: Option<u64>,
@@ -59,13 +59,13 @@ struct Proposal {
 impl MembershipChange {
     /// Whether no change of Raft's membership is waiting or in flight.
     pub(crate) const fn is_idle(&self) -> bool {
-        self.wanted.is_none() && self.proposed.is_none()
+        self.queued.is_none() && self.proposed.is_none()
     }
 
     /// Detaches a query whose requester has gone.
     pub(crate) fn forget(&mut self, query: u64) {
         for waiting in [
-            self.wanted.as_mut().map(|wanted| &mut wanted.query),
+            self.queued.as_mut().map(|queued| &mut queued.query),
             self.proposed.as_mut().map(|proposed| &mut proposed.query),
         ] {
             if let Some(waiting) = waiting.filter(|waiting| **waiting == Some(query)) {
@@ -77,7 +77,7 @@ impl MembershipChange {
 
 impl Node {
     /// The Raft id of a member, or an error with this code that lists the members.
-    pub(crate) fn member(&self, node: NodeId, code: ErrorCode) -> Result<u64, Failure> {
+    pub(crate) fn raft_id_of(&self, node: NodeId, code: ErrorCode) -> Result<u64, Failure> {
         self.replica.members().life_of(node.get().into()).ok_or_else(|| {
             let nodes: Vec<String> = self.cluster_view().members.iter().map(|view| view.id.to_string()).collect();
             Failure::new(code, format!("node {node} is not in this cluster, whose nodes are {}", nodes.join(", ")))
@@ -85,7 +85,7 @@ impl Node {
     }
 
     /// Whether this leader may start a change (invariant 1).
-    fn takes_change(&self) -> bool {
+    fn may_start_change(&self) -> bool {
         let membership = &self.leader_state().membership;
         membership.is_idle()
             && membership.replaced_table != Some(self.shard.state().nodes.version)
@@ -94,15 +94,15 @@ impl Node {
 
     /// Proposes a new node table, which has the version of the current one.
     fn propose_table(&mut self, table: NodeTable, waiter: WaiterKind) {
-        assert!(self.takes_change(), "invariant 1: another change is in flight");
+        assert!(self.may_start_change(), "invariant 1: another change is in flight");
         self.leader_state_mut().membership.replaced_table = Some(table.version);
         self.add_command(&Command::SetNodes(table), waiter);
     }
 
     /// Has a change proposed as soon as the log accepts it. `query` is the operator who waits for it, if any.
-    fn want_change(&mut self, now: Now, change: Change, query: Option<u64>) {
-        assert!(self.takes_change(), "invariant 1: another change is in flight");
-        self.leader_state_mut().membership.wanted = Some(Wanted { change, query, since: now.monotonic });
+    fn queue_change(&mut self, now: Now, change: Change, query: Option<u64>) {
+        assert!(self.may_start_change(), "invariant 1: another change is in flight");
+        self.leader_state_mut().membership.queued = Some(QueuedChange { change, query, since: now.monotonic });
     }
 
     /// Expires old requests and changes that were not proposed in time, and starts the next step.
@@ -111,11 +111,11 @@ impl Node {
         if !self.is_leader() {
             return;
         }
-        if let Some(wanted) = self.leader_state_mut().membership.wanted
-            && now.monotonic.since_ms(wanted.since) >= WANTED_MS
+        if let Some(queued) = self.leader_state_mut().membership.queued
+            && now.monotonic.since_ms(queued.since) >= QUEUED_TIMEOUT_MS
         {
-            self.leader_state_mut().membership.wanted = None;
-            if let Some(query) = wanted.query {
+            self.leader_state_mut().membership.queued = None;
+            if let Some(query) = queued.query {
                 self.reply(query, Err(not_readmitted("timed out proposing the membership change: retry")));
             }
         }
@@ -124,13 +124,15 @@ impl Node {
 
     /// Proposes the waiting membership change once the log accepts one. Returns whether it tried.
     pub(crate) fn poll_change(&mut self, _now: Now) -> bool {
-        if self.leading.as_ref().is_none_or(|leader| leader.membership.wanted.is_none())
+        if self.leading.as_ref().is_none_or(|leader| leader.membership.queued.is_none())
             || !self.can_propose()
             || !self.replica.takes_change()
         {
             return false;
         }
-        let Some(Wanted { change, query, .. }) = self.leader_state_mut().membership.wanted.take() else { return false };
+        let Some(QueuedChange { change, query, .. }) = self.leader_state_mut().membership.queued.take() else {
+            return false;
+        };
         match self.replica.propose_change(change) {
             Ok(proposed) => {
                 let (log_index, epoch) = (proposed.log_index, proposed.epoch);
@@ -150,8 +152,8 @@ impl Node {
     }
 
     /// Handles an applied membership change, given its log index and term.
-    pub(crate) fn members_changed(&mut self, now: Now, (log_index, term): (u64, u64), had_peers: bool) {
-        self.tell_members();
+    pub(crate) fn membership_changed(&mut self, now: Now, (log_index, term): (u64, u64), had_peers: bool) {
+        self.report_membership();
         if self.has_peers() != had_peers {
             self.write_segments(vec![SegmentWork::HasPeers(self.has_peers())], 0);
         }
@@ -163,8 +165,8 @@ impl Node {
         };
         let is_it = (proposal.log_index, proposal.epoch) == (log_index, Epoch::new(term));
         match proposal.query {
-            Some(query) if is_it => self.tell_cluster(query),
-            Some(query) => self.reply(query, Err(not_known())),
+            Some(query) if is_it => self.reply_with_cluster(query),
+            Some(query) => self.reply(query, Err(outcome_unknown())),
             None => {}
         }
         // An even number of voters should not last until the next tick.
@@ -173,27 +175,27 @@ impl Node {
 
     /// Fails waiting operators when leadership ends. The next leader continues from the log.
     pub(crate) fn end_membership_change(&mut self) {
-        let MembershipChange { wanted, proposed, .. } = std::mem::take(&mut self.leader_state_mut().membership);
-        if let Some(query) = wanted.and_then(|wanted| wanted.query) {
-            self.reply(query, Err(not_leading(self.cluster.leadership.leader)));
+        let MembershipChange { queued, proposed, .. } = std::mem::take(&mut self.leader_state_mut().membership);
+        if let Some(query) = queued.and_then(|queued| queued.query) {
+            self.reply(query, Err(not_leader(self.cluster.leadership.leader)));
         }
         if let Some(query) = proposed.and_then(|proposed| proposed.query) {
-            self.reply(query, Err(not_known()));
+            self.reply(query, Err(outcome_unknown()));
         }
     }
 
     /// Reports the current membership to the driver.
-    pub(crate) fn tell_members(&mut self) {
+    pub(crate) fn report_membership(&mut self) {
         let members = self.replica.members();
         let peers = members.ids().map(peer_of).filter(|peer| peer.data_incarnation > 0).collect();
-        self.outputs.push_back(Output::Members { membership: members.encode(), members: peers });
+        self.outputs.push_back(Output::Membership { membership: members.encode(), nodes: peers });
     }
 }
 
-fn not_known() -> Failure {
+fn outcome_unknown() -> Failure {
     let text = "the leader changed, so the result is unknown: check mortarmq members list, then retry if needed";
     unknown(ErrorCode::MutationFenced, text)
 }
 
 /// Timeout for the log to accept a change.
-const WANTED_MS: u64 = 3000;
+const QUEUED_TIMEOUT_MS: u64 = 3000;

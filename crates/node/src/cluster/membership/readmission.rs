@@ -12,7 +12,7 @@ use mortarmq_types::{MonotonicTime, NodeId};
 use mortarmq_wire::ErrorCode;
 
 use crate::api::config::{Now, Peer, node_of};
-use crate::api::refusal::not_leading;
+use crate::api::refusal::not_leader;
 use crate::api::reply::Failure;
 use crate::cluster::peers::NO_MAJORITY_TICKS;
 use crate::node::Node;
@@ -21,41 +21,42 @@ use crate::node::Node;
 #[derive(Debug, Default)]
 pub(crate) struct Readmissions {
     /// By node: the incarnations that ask to be admitted, each with the time of its last request.
-    asking: BTreeMap<NodeId, BTreeMap<u32, MonotonicTime>>,
+    requests: BTreeMap<NodeId, BTreeMap<u32, MonotonicTime>>,
 }
 
 impl Readmissions {
     /// The incarnations of `node` that currently ask to be admitted.
-    pub(super) fn lives(&self, node: NodeId) -> impl Iterator<Item = u32> + '_ {
-        self.asking.get(&node).into_iter().flat_map(|lives| lives.keys().copied())
+    pub(super) fn incarnations(&self, node: NodeId) -> impl Iterator<Item = u32> + '_ {
+        self.requests.get(&node).into_iter().flat_map(|incarnations| incarnations.keys().copied())
     }
 
     /// All current requests.
     pub(super) fn all(&self) -> impl Iterator<Item = Peer> + '_ {
-        let peers = |node_id| self.lives(node_id).map(move |data_incarnation| Peer { node_id, data_incarnation });
-        self.asking.keys().copied().flat_map(peers)
+        let peers =
+            |node_id| self.incarnations(node_id).map(move |data_incarnation| Peer { node_id, data_incarnation });
+        self.requests.keys().copied().flat_map(peers)
     }
 
     pub(super) fn expire(&mut self, now: MonotonicTime) {
-        self.asking.retain(|_, lives| {
-            lives.retain(|_, heard| now.since_ms(*heard) < ASKING_MS);
-            !lives.is_empty()
+        self.requests.retain(|_, incarnations| {
+            incarnations.retain(|_, heard| now.since_ms(*heard) < REQUEST_TTL_MS);
+            !incarnations.is_empty()
         });
     }
 }
 
 impl Node {
     /// Records that a node with an empty data directory asks to be admitted, under the incarnation in `peer`.
-    pub fn handle_asking(&mut self, now: Now, peer: Peer) {
+    pub fn handle_admission_request(&mut self, now: Now, peer: Peer) {
         self.turn(now);
-        let asking = &mut self.cluster.readmissions.asking;
-        let has_room = asking.len() < NODES_MAX || asking.contains_key(&peer.node_id);
-        if !has_room || peer.node_id == self.config.node_id || peer.data_incarnation == 0 {
+        let requests = &mut self.cluster.readmissions.requests;
+        let has_capacity = requests.len() < NODES_MAX || requests.contains_key(&peer.node_id);
+        if !has_capacity || peer.node_id == self.config.node_id || peer.data_incarnation == 0 {
             return;
         }
-        let lives = asking.entry(peer.node_id).or_default();
-        if lives.len() < LIVES_MAX || lives.contains_key(&peer.data_incarnation) {
-            lives.insert(peer.data_incarnation, now.monotonic);
+        let incarnations = requests.entry(peer.node_id).or_default();
+        if incarnations.len() < INCARNATIONS_MAX || incarnations.contains_key(&peer.data_incarnation) {
+            incarnations.insert(peer.data_incarnation, now.monotonic);
         }
     }
 
@@ -64,16 +65,16 @@ impl Node {
         match self.check_readmission(node) {
             Err(failure) => self.reply(query, Err(failure)),
             // The node is already admitted and is catching up.
-            Ok(None) => self.tell_cluster(query),
-            Ok(Some(change)) => self.want_change(now, change, Some(query)),
+            Ok(None) => self.reply_with_cluster(query),
+            Ok(Some(change)) => self.queue_change(now, change, Some(query)),
         }
     }
 
     /// Validates a readmission. Returns the change that admits the node, or `None` if it is already admitted.
     fn check_readmission(&self, node: NodeId) -> Result<Option<Change>, Failure> {
-        let old = self.member(node, ErrorCode::MalformedPayload)?;
+        let old = self.raft_id_of(node, ErrorCode::MalformedPayload)?;
         if !self.is_leader() {
-            return Err(not_leading(self.cluster.leadership.leader));
+            return Err(not_leader(self.cluster.leadership.leader));
         }
         if node == self.config.node_id {
             return Err(not_readmitted(&format!("node {node} is the leader and has its data")));
@@ -81,9 +82,9 @@ impl Node {
         if let Some(failure) = self.refusal_to_serve() {
             return Err(failure);
         }
-        let lives: Vec<u32> = self.cluster.readmissions.lives(node).collect();
-        let life = match lives[..] {
-            [] if self.is_heard(old) => {
+        let incarnations: Vec<u32> = self.cluster.readmissions.incarnations(node).collect();
+        let incarnation = match incarnations[..] {
+            [] if self.is_reachable(old) => {
                 return Err(not_readmitted(&format!("node {node} is running and has its data")));
             }
             [] => {
@@ -91,25 +92,25 @@ impl Node {
                     "node {node} has not requested readmission: start it with an empty data directory, then retry"
                 )));
             }
-            [life] => life,
+            [incarnation] => incarnation,
             [_, _, ..] => {
                 return Err(not_readmitted(&format!(
                     "{} processes with empty data directories request readmission as node {node}: stop all but one",
-                    lives.len()
+                    incarnations.len()
                 )));
             }
         };
-        let new = Peer { node_id: node, data_incarnation: life }.raft_id();
+        let new = Peer { node_id: node, data_incarnation: incarnation }.raft_id();
         if new == old {
             return Ok(None);
         }
         if new < old {
             return Err(not_readmitted(&format!(
-                "node {node} requested incarnation {life}, which is not newer than its previous one; it will send a \
+                "node {node} requested incarnation {incarnation}, which is not newer than its previous one; it will send a \
                  new request shortly"
             )));
         }
-        if self.is_heard(old) {
+        if self.is_reachable(old) {
             return Err(not_readmitted(&format!(
                 "node {node} was just seen with its data, and another process requests readmission under its id: \
                  stop that process if the node is running, or retry if the node has gone down"
@@ -125,7 +126,7 @@ impl Node {
             let other = node_of(other);
             return Err(not_readmitted(&format!("node {other} is being readmitted: wait until it is a voter")));
         }
-        if !self.takes_change() {
+        if !self.may_start_change() {
             return Err(not_readmitted("another membership change is in progress: retry shortly"));
         }
         if !self.replica.has_majority_without(old, NO_MAJORITY_TICKS) {
@@ -138,7 +139,7 @@ impl Node {
     }
 
     /// Whether this leader has recently heard from a follower.
-    pub(super) fn is_heard(&self, id: u64) -> bool {
+    pub(super) fn is_reachable(&self, id: u64) -> bool {
         let is_it = |follower: &Follower| {
             follower.id == id && follower.silent_ticks.is_some_and(|ticks| ticks < NO_MAJORITY_TICKS)
         };
@@ -152,7 +153,7 @@ pub(super) fn not_readmitted(why: &str) -> Failure {
 }
 
 /// Lifetime of a request. A waiting node repeats it several times a second.
-const ASKING_MS: u64 = 3000;
+const REQUEST_TTL_MS: u64 = 3000;
 /// Nodes and incarnations per node that are tracked; more than the processes anyone would start by mistake.
 const NODES_MAX: usize = 64;
-const LIVES_MAX: usize = 8;
+const INCARNATIONS_MAX: usize = 8;

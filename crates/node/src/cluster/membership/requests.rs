@@ -22,7 +22,7 @@ struct Draft {
 }
 
 impl Draft {
-    fn object(&mut self, code: &str, message: String) {
+    fn add_objection(&mut self, code: &str, message: String) {
         self.objections.push(Objection { code: code.to_owned(), message });
     }
 
@@ -44,10 +44,13 @@ impl Draft {
                      another id",
                     row.addresses.peer
                 );
-                self.object("already_member", text);
+                self.add_objection("already_member", text);
             }
             Some(row) if row.status == NodeStatus::Leaving => {
-                self.object("still_leaving", format!("node {node} is being removed: wait, or choose another id"));
+                self.add_objection(
+                    "still_leaving",
+                    format!("node {node} is being removed: wait, or choose another id"),
+                );
             }
             _ => {
                 let (status, incarnation) = (NodeStatus::Wanted, self.table.retired(node));
@@ -59,7 +62,7 @@ impl Draft {
     fn readdress(&mut self, node: NodeId, request: &AddressRequest) -> Result<(), Failure> {
         let row = self.row(node)?;
         if row.status == NodeStatus::Removed {
-            self.object("already_removed", format!("node {node} was removed"));
+            self.add_objection("already_removed", format!("node {node} was removed"));
             return Ok(());
         }
         let (NodeAddresses { peer, client, http }, request) = (row.addresses.clone(), request.clone());
@@ -76,12 +79,12 @@ impl Draft {
             }
         }
         let wanted: Vec<NodeId> = self.table.with_status(NodeStatus::Wanted).collect();
-        for (place, node) in wanted.iter().enumerate() {
+        for (position, node) in wanted.iter().enumerate() {
             let peer = |node: &NodeId| &self.table.rows[node].addresses.peer;
             if let Some(other) =
-                wanted[..place].iter().find(|other| peer(other) == peer(node) && !peer(node).is_empty())
+                wanted[..position].iter().find(|other| peer(other) == peer(node) && !peer(node).is_empty())
             {
-                self.object(
+                self.add_objection(
                     "address_in_use",
                     format!("nodes {other} and {node} have the same address, {}", peer(node)),
                 );
@@ -114,7 +117,7 @@ impl Node {
             Ok((Draft { objections, .. }, _)) if change.dry_run || !objections.is_empty() => {
                 self.reply(query, Ok(QueryResponse::Objections(objections)));
             }
-            Ok((_, false)) => self.tell_cluster(query),
+            Ok((_, false)) => self.reply_with_cluster(query),
             Ok((draft, true)) => {
                 self.propose_table(draft.table, WaiterKind::Change { query, change: Box::new(Change::Nodes) });
             }
@@ -126,7 +129,7 @@ impl Node {
         if let Some(failure) = self.refusal_for_version() {
             return Err(failure);
         }
-        if !self.is_ready() || self.is_transferring() || !self.takes_change() {
+        if !self.is_ready() || self.is_transferring() || !self.may_start_change() {
             // A call is retried after this error.
             let text = "another membership change is in progress; nothing was changed: retry shortly";
             return Err(Failure::new(ErrorCode::ReadOnlyDegraded, text));
@@ -144,7 +147,7 @@ impl Node {
                 self.mark_leaving(&mut draft, *node)?;
                 sizes = *rule;
             }
-            NodeEdit::Keep { node } => self.keep(&mut draft, *node)?,
+            NodeEdit::Keep { node } => self.cancel_removal(&mut draft, *node)?,
             NodeEdit::Address { node, addresses } => draft.readdress(*node, addresses)?,
         }
         let is_changed = draft.table != before;
@@ -170,7 +173,7 @@ impl Node {
                     "node {node} has no address for other nodes: set peers, peer_secret and join = true in its \
                      configuration, and send it SIGHUP"
                 );
-                draft.object("address_unknown", text);
+                draft.add_objection("address_unknown", text);
             }
             let row = NodeRow { status: NodeStatus::Wanted, incarnation: 0, addresses: addresses.unwrap_or_default() };
             draft.table.rows.insert(node, row);
@@ -193,14 +196,14 @@ impl Node {
             let text = format!("node {node} is the leader and cannot be forgotten: decommission it instead");
             return Err(Failure::new(ErrorCode::MalformedPayload, text));
         }
-        if self.replica.members().life_of(node.get().into()).is_some_and(|id| self.is_heard(id)) {
-            draft.object("node_alive", format!("node {node} is running: decommission it instead"));
+        if self.replica.members().life_of(node.get().into()).is_some_and(|id| self.is_reachable(id)) {
+            draft.add_objection("node_alive", format!("node {node} is running: decommission it instead"));
         }
         Ok(())
     }
 
     /// Cancels the removal of a node that is still a member.
-    fn keep(&self, draft: &mut Draft, node: NodeId) -> Result<(), Failure> {
+    fn cancel_removal(&self, draft: &mut Draft, node: NodeId) -> Result<(), Failure> {
         let incarnation = draft.table.retired(node);
         let row = draft.row(node)?;
         match row.status {
@@ -210,7 +213,7 @@ impl Node {
             }
             NodeStatus::Leaving | NodeStatus::Removed => {
                 let text = format!("node {node} was already removed: empty its data directory, and add it again");
-                draft.object("already_removed", text);
+                draft.add_objection("already_removed", text);
             }
         }
         Ok(())
@@ -227,7 +230,7 @@ impl Node {
         };
         let down: Vec<String> = wanted.iter().filter(is_down).map(|node| format!("node {node}")).collect();
         if count == 0 {
-            return draft.object("no_receivers", "no node would be left".to_owned());
+            return draft.add_objection("no_receivers", "no node would be left".to_owned());
         }
         if count - down.len() <= count / 2 {
             let text = format!(
@@ -236,16 +239,16 @@ impl Node {
                 count / 2 + 1,
                 down.join(", ")
             );
-            draft.object("no_healthy_majority", text);
+            draft.add_objection("no_healthy_majority", text);
         }
         if count > PEERS_MAX || draft.table.active().count() > 2 * PEERS_MAX {
-            draft.object("too_many_voters", format!("a cluster can have at most {PEERS_MAX} nodes"));
+            draft.add_objection("too_many_voters", format!("a cluster can have at most {PEERS_MAX} nodes"));
         } else if count < 3 && count < voters && sizes != SizeRule::Any {
             let text = format!("only {count} of {voters} nodes would be left, so any failure would stop the cluster");
-            draft.object("below_min_voters", text);
+            draft.add_objection("below_min_voters", text);
         } else if count.is_multiple_of(2) && sizes == SizeRule::Odd {
             let text = format!("{count} nodes would tolerate no more failures than {}", count - 1);
-            draft.object("even_voters", text);
+            draft.add_objection("even_voters", text);
         }
     }
 }

@@ -26,17 +26,17 @@ impl Node {
     /// Starts the next step, if there is one and nothing is in flight.
     pub(super) fn take_next_step(&mut self, now: Now) {
         let is_settled = self.replica.members().learners().is_empty() && self.pending_nodes().next().is_none();
-        if is_settled || !self.is_ready() || self.is_transferring() || !self.takes_change() {
+        if is_settled || !self.is_ready() || self.is_transferring() || !self.may_start_change() {
             return;
         }
         match self.next_step() {
             None => {}
-            Some(Step::Change(change)) => self.want_change(now, change, None),
-            Some(Step::Transfer(to)) if now.monotonic >= self.leader_state().gives_way_from => {
-                self.leader_state_mut().gives_way_from = now.monotonic.after_ms(TRANSFER_AGAIN_MS);
+            Some(Step::Change(change)) => self.queue_change(now, change, None),
+            Some(Step::Transfer(to)) if now.monotonic >= self.leader_state().transfer_not_before => {
+                self.leader_state_mut().transfer_not_before = now.monotonic.after_ms(TRANSFER_RETRY_MS);
                 self.start_transfer(now, Some(to));
             }
-            Some(Step::Retire(node)) if self.log_takes(0) => {
+            Some(Step::Retire(node)) if self.log_has_capacity(0) => {
                 let mut table = NodeTable::clone(&self.shard.state().nodes);
                 let row = table.rows.get_mut(&node).expect("a leaving node is listed");
                 (row.status, row.addresses) = (NodeStatus::Removed, NodeAddresses::default());
@@ -67,7 +67,7 @@ impl Node {
             let voters = members.voters().iter().copied().filter(|voter| voter != id);
             (is_staffed && self.is_up_to_date(voters)).then_some(Step::Change(Change::Remove { id: *id }))
         };
-        let is_unreachable = |id: &&u64| **id != self.replica.id() && !self.is_heard(**id);
+        let is_unreachable = |id: &&u64| **id != self.replica.id() && !self.is_reachable(**id);
         if let Some(step) = leaving.iter().filter(is_unreachable).find_map(removal) {
             return Some(step);
         }
@@ -111,7 +111,7 @@ impl Node {
     /// The incarnations under which a node that is not a member asks to be added.
     pub(super) fn candidates(&self, node: NodeId) -> impl Iterator<Item = u32> + '_ {
         let retired = self.shard.state().nodes.retired(node);
-        self.cluster.readmissions.lives(node).filter(move |life| *life > retired)
+        self.cluster.readmissions.incarnations(node).filter(move |incarnation| *incarnation > retired)
     }
 
     /// The Raft id to add a node under, if exactly one process asks for it.
@@ -138,4 +138,4 @@ impl Node {
 /// Maximum lag of a node that counts as caught up: a few batches in flight.
 const LAG_ENTRIES_MAX: u64 = 64;
 /// A failed transfer blocks proposals for 500 ms, so writes get twice that time before the next attempt.
-const TRANSFER_AGAIN_MS: u64 = 1500;
+const TRANSFER_RETRY_MS: u64 = 1500;

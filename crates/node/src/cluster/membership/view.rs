@@ -11,7 +11,7 @@ use crate::cluster::peers::{PeerState, PeerView};
 use crate::node::Node;
 
 impl Node {
-    pub(super) fn tell_cluster(&mut self, query: u64) {
+    pub(super) fn reply_with_cluster(&mut self, query: u64) {
         let view = self.cluster_view();
         self.reply(query, Ok(QueryResponse::Members(view)));
     }
@@ -75,7 +75,7 @@ impl Node {
     fn catch_up_progress(&self, id: u64) -> String {
         let Peer { node_id, data_incarnation } = peer_of(id);
         match self.peers().iter().find(|view| view.node_id == node_id).map(|view| view.state) {
-            _ if self.candidates(node_id).any(|life| life > data_incarnation) => {
+            _ if self.candidates(node_id).any(|incarnation| incarnation > data_incarnation) => {
                 format!("it has lost its data: mortarmq members readmit {node_id}")
             }
             Some(PeerState::Silent) | None => "waiting for it to respond at its peer address".to_owned(),
@@ -93,7 +93,7 @@ impl Node {
             Some(NodeRole::Voter) => "voter",
             Some(NodeRole::Learner) | None => "learner",
         };
-        let state = if is_self && self.is_leader() { Some("leading") } else { view.map(|view| view.state.word()) };
+        let state = if is_self && self.is_leader() { Some("leading") } else { view.map(|view| view.state.name()) };
         NodeView {
             id: node_id.get(),
             incarnation: data_incarnation,

@@ -22,15 +22,15 @@ impl Node {
         let is_blocked = self.cluster.repairs.open.values().any(|repair| repair.copy.is_some());
         match result {
             // Release 0.1.0 would take an unwritten record for a damaged one.
-            ReadResult::Range(None) if is_blocked && self.takes_calls() => {
+            ReadResult::Range(None) if is_blocked && self.supports_calls() => {
                 self.outputs.push_back(Output::CatchUp { work: CatchUpWork::FindUnwritten { range, peer } });
             }
             ReadResult::Range(data) => self.supply(peer, range, data),
             _ => {
                 // The range is damaged here too. A third node may have it intact.
-                self.want_repair(range, None);
+                self.request_repair(range, None);
                 let (file, at) = range.name();
-                self.say(peer, Snapshot::default(), CatchUpBody::None { file, at, is_damaged: true });
+                self.send_catch_up(peer, Snapshot::default(), CatchUpBody::None { file, at, is_damaged: true });
             }
         }
         None
@@ -39,11 +39,11 @@ impl Node {
     /// Sends a peer the data of a range, or tells it that this node does not have it.
     pub(crate) fn supply(&mut self, peer: u64, range: DamagedRange, data: Option<Bytes>) {
         let (file, at) = range.name();
-        let word = match data {
+        let body = match data {
             Some(data) => CatchUpBody::Intact { file, at, data },
             None => CatchUpBody::None { file, at, is_damaged: false },
         };
-        self.say(peer, Snapshot::default(), word);
+        self.send_catch_up(peer, Snapshot::default(), body);
     }
 }
 

@@ -40,7 +40,7 @@ fn refused(reply: &QueryReply) -> (ErrorCode, &str) {
 }
 
 fn ack(rig: &mut Rig, connection: ConnectionId, delivery: &Delivery) -> Result<SettleCode, ErrorCode> {
-    let replies = rig.ask(connection, vec![settle(1, delivery, SettleKind::Ack)]).expect("no crash");
+    let replies = rig.request(connection, vec![settle(1, delivery, SettleKind::Ack)]).expect("no crash");
     match &replies[0].result {
         Ok(Response::Settled(codes)) => Ok(codes[0]),
         Err(failure) => Err(failure.code),
@@ -54,15 +54,15 @@ fn p4_a_topic_grows_under_a_producer_and_a_consumer_that_notice_nothing_and_it_s
     let mut rig = Rig::start(&disk, RigOptions::default()).expect("a fresh disk");
     rig.connect(CONNECTION);
     let topic = rig.declare("orders", 1).expect("no crash");
-    rig.ask(CONNECTION, vec![subscribe(topic, "billing", 1, 70, 1000)]).expect("no crash");
-    rig.ask(CONNECTION, vec![publish(topic, 9, 1..11, b"")]).expect("no crash");
-    let reply = rig.act(set_topic(r#"{"partitions":3,"ttl_ms":60000}"#)).expect("no crash");
+    rig.request(CONNECTION, vec![subscribe(topic, "billing", 1, 70, 1000)]).expect("no crash");
+    rig.request(CONNECTION, vec![publish(topic, 9, 1..11, b"")]).expect("no crash");
+    let reply = rig.admin(set_topic(r#"{"partitions":3,"ttl_ms":60000}"#)).expect("no crash");
     let Ok(QueryResponse::Topic(view)) = &reply.result else { panic!("{reply:?}") };
     assert_eq!((view.summary.partitions, view.partition_stats.len()), (3, 3));
     assert_eq!((&view.settings["partitions"], &view.settings["ttl_ms"]), (&3.into(), &60_000.into()));
     assert_eq!(reply.position, rig.node.position());
     // The same producer continues its sequence numbers, and the same member receives from all partitions.
-    rig.ask(CONNECTION, vec![publish(topic, 9, 11..41, b"")]).expect("no crash");
+    rig.request(CONNECTION, vec![publish(topic, 9, 11..41, b"")]).expect("no crash");
     let held = rig.take_deliveries();
     let numbers: BTreeSet<u64> = held.iter().map(number_of).collect();
     assert_eq!(numbers, (1..41).collect());
@@ -73,7 +73,7 @@ fn p4_a_topic_grows_under_a_producer_and_a_consumer_that_notice_nothing_and_it_s
     }
     // A declaration is compared with the current partition count.
     let declare = |partitions| Request::Declare { name: "orders".to_owned(), partitions, options: String::new() };
-    let replies = rig.ask(CONNECTION, vec![declare(3), declare(1)]).expect("no crash");
+    let replies = rig.request(CONNECTION, vec![declare(3), declare(1)]).expect("no crash");
     assert!(replies[0].result.is_ok());
     assert_eq!(replies[1].result.as_ref().expect_err("another count").code, ErrorCode::TopicExistsMismatch);
     rig.node.shard().check();
@@ -93,15 +93,15 @@ fn p4_a_topic_with_more_groups_than_a_command_has_steps_grows_at_once() {
     let topic = rig.declare("orders", 1).expect("no crash");
     for group in 0..1100_u16 {
         let request = subscribe(topic, &format!("g{group}"), group + 1, 70 + u64::from(group), 3);
-        rig.ask(CONNECTION, vec![request]).expect("no crash");
+        rig.request(CONNECTION, vec![request]).expect("no crash");
     }
     let before = rig.node.position().commit_index;
-    let reply = rig.act(set_topic(r#"{"partitions":20}"#)).expect("no crash");
+    let reply = rig.admin(set_topic(r#"{"partitions":20}"#)).expect("no crash");
     assert_eq!(rig.node.position().commit_index, before.next(), "by one command");
     let Ok(QueryResponse::Topic(view)) = &reply.result else { panic!("{reply:?}") };
     assert_eq!(view.summary.partitions, 20);
     // Every group receives messages from the new partitions.
-    rig.ask(CONNECTION, vec![publish(topic, 9, 1..21, b"")]).expect("no crash");
+    rig.request(CONNECTION, vec![publish(topic, 9, 1..21, b"")]).expect("no crash");
     let given = rig.take_deliveries();
     assert_eq!(given.len(), 3 * 1100);
     assert!(given.iter().any(|delivery| delivery.partition.get() > 0), "of the new ones");
@@ -115,26 +115,26 @@ fn windows_sessions_and_limits_of_a_group_follow_its_settings() {
     rig.connect(other);
     let topic = rig.declare("orders", 1).expect("no crash");
     // One member uses the group's window; the other sets its own.
-    rig.ask(CONNECTION, vec![subscribe(topic, "billing", 1, 70, u16::MAX)]).expect("no crash");
-    rig.ask(other, vec![subscribe(topic, "billing", 1, 71, 3)]).expect("no crash");
-    let reply = rig.act(set_group(r#"{"credit_count":5,"session_ms":2000,"max_in_flight":6}"#)).expect("no crash");
+    rig.request(CONNECTION, vec![subscribe(topic, "billing", 1, 70, u16::MAX)]).expect("no crash");
+    rig.request(other, vec![subscribe(topic, "billing", 1, 71, 3)]).expect("no crash");
+    let reply = rig.admin(set_group(r#"{"credit_count":5,"session_ms":2000,"max_in_flight":6}"#)).expect("no crash");
     let Ok(QueryResponse::Group(view)) = &reply.result else { panic!("{reply:?}") };
     assert_eq!((&view.settings["credit_count"], view.members.len()), (&5.into(), 2));
-    rig.ask(CONNECTION, vec![publish(topic, 9, 1..31, b"")]).expect("no crash");
+    rig.request(CONNECTION, vec![publish(topic, 9, 1..31, b"")]).expect("no crash");
     let held = |rig: &Rig| -> Vec<u32> {
         let path = rig.node.shard().state().paths.values().next().expect("a path");
         path.members.values().map(|member| member.held_messages).collect()
     };
     assert_eq!(held(&rig).iter().sum::<u32>(), 6, "max_in_flight");
-    rig.act(set_group(r#"{"max_in_flight":0}"#)).expect("no crash");
+    rig.admin(set_group(r#"{"max_in_flight":0}"#)).expect("no crash");
     assert_eq!(held(&rig), [5, 3], "the group's window, and the one that was asked for; nobody had to ask again");
-    rig.act(set_group(r#"{"credit_count":9}"#)).expect("no crash");
+    rig.admin(set_group(r#"{"credit_count":9}"#)).expect("no crash");
     assert_eq!(held(&rig), [9, 3]);
     // The session now expires after two seconds without a heartbeat.
     rig.take_deliveries();
-    rig.pass(1900).expect("no crash");
+    rig.advance(1900).expect("no crash");
     assert_eq!(held(&rig).len(), 2);
-    rig.pass(200).expect("no crash");
+    rig.advance(200).expect("no crash");
     assert_eq!(held(&rig).len(), 0, "both are lost");
 }
 
@@ -142,10 +142,10 @@ fn windows_sessions_and_limits_of_a_group_follow_its_settings() {
 fn settings_that_cannot_be_are_refused_by_name_and_change_nothing() {
     let mut rig = rig();
     let topic = rig.declare("orders", 2).expect("no crash");
-    rig.ask(CONNECTION, vec![subscribe(topic, "billing", 1, 70, 0)]).expect("no crash");
+    rig.request(CONNECTION, vec![subscribe(topic, "billing", 1, 70, 0)]).expect("no crash");
     let before = rig.node.shard().state().topics[&topic].settings.clone();
     let invalid = ErrorCode::InvalidTopic;
-    for (act, code, text) in [
+    for (operation, code, text) in [
         (
             set_topic(r#"{"ttl_ms":5,"leese_ms":1}"#),
             invalid,
@@ -167,36 +167,36 @@ fn settings_that_cannot_be_are_refused_by_name_and_change_nothing() {
             "invalid value \"sideways\" for order: expected \"none\" or \"key\"",
         ),
     ] {
-        let reply = rig.act(act.clone()).expect("no crash");
+        let reply = rig.admin(operation.clone()).expect("no crash");
         let (found, message) = refused(&reply);
-        assert_eq!(found, code, "{act:?}");
-        assert!(message.starts_with(text), "{act:?}: {message}");
+        assert_eq!(found, code, "{operation:?}");
+        assert!(message.starts_with(text), "{operation:?}: {message}");
     }
     assert_eq!(rig.node.shard().state().topics[&topic].settings, before);
     let nowhere = AdminOperation::ChangeTopic { topic: "ordres".to_owned(), settings: Settings::new() };
-    assert_eq!(refused(&rig.act(nowhere).expect("no crash")).0, ErrorCode::UnknownTopic);
+    assert_eq!(refused(&rig.admin(nowhere).expect("no crash")).0, ErrorCode::UnknownTopic);
     let nobody = AdminOperation::ChangeGroup {
         topic: "orders".to_owned(),
         group: "nobody".to_owned(),
         settings: Settings::new(),
     };
-    assert_eq!(refused(&rig.act(nobody).expect("no crash")).0, ErrorCode::UnknownGroup);
+    assert_eq!(refused(&rig.admin(nobody).expect("no crash")).0, ErrorCode::UnknownGroup);
 }
 
 #[test]
 fn p8_a_group_gives_up_its_order_and_takes_it_up_again_while_messages_are_out() {
     let mut rig = rig();
     let topic = rig.declare("orders", 1).expect("no crash");
-    rig.ask(CONNECTION, vec![subscribe(topic, "billing", 1, 70, 3)]).expect("no crash");
-    rig.ask(CONNECTION, vec![publish(topic, 9, 1..4, b"k")]).expect("no crash");
+    rig.request(CONNECTION, vec![subscribe(topic, "billing", 1, 70, 3)]).expect("no crash");
+    rig.request(CONNECTION, vec![publish(topic, 9, 1..4, b"k")]).expect("no crash");
     let held = rig.take_deliveries();
     assert_eq!(held.iter().map(number_of).collect::<Vec<_>>(), [1, 2, 3], "together, in order");
-    rig.ask(CONNECTION, vec![publish(topic, 9, 4..7, b"k")]).expect("no crash");
+    rig.request(CONNECTION, vec![publish(topic, 9, 4..7, b"k")]).expect("no crash");
     assert_eq!(ack(&mut rig, CONNECTION, &held[2]), Ok(SettleCode::Done));
     assert_eq!(rig.take_deliveries().len(), 0, "the key is out");
-    rig.act(set_group(r#"{"order":"none"}"#)).expect("no crash");
+    rig.admin(set_group(r#"{"order":"none"}"#)).expect("no crash");
     assert_eq!(rig.take_deliveries().iter().map(number_of).collect::<Vec<_>>(), [4], "nothing waits, and nobody asks");
-    rig.act(set_group(r#"{"order":"key"}"#)).expect("no crash");
+    rig.admin(set_group(r#"{"order":"key"}"#)).expect("no crash");
     assert_eq!(ack(&mut rig, CONNECTION, &held[1]), Ok(SettleCode::Done));
     assert_eq!(rig.take_deliveries().len(), 0, "5 waits for 1 and 4 from here on");
     assert_eq!(ack(&mut rig, CONNECTION, &held[0]), Ok(SettleCode::Done));
@@ -205,7 +205,7 @@ fn p8_a_group_gives_up_its_order_and_takes_it_up_again_while_messages_are_out() 
 }
 
 /// Deliveries for one topic name, by incarnation.
-type Given = BTreeMap<TopicIncarnation, Vec<(Cause, u64)>>;
+type Delivered = BTreeMap<TopicIncarnation, Vec<(Cause, u64)>>;
 
 #[test]
 fn p10_a_topic_that_is_deleted_under_load_and_made_again_has_nothing_of_the_former() {
@@ -214,48 +214,48 @@ fn p10_a_topic_that_is_deleted_under_load_and_made_again_has_nothing_of_the_form
     // segment writer are slow, and half of the incarnations include a restart.
     let disk = MemoryDisk::new();
     let mut rig = Rig::start(&disk, RigOptions { recent_bytes: 200, ..RigOptions::default() }).expect("a fresh disk");
-    let mut given = Given::new();
+    let mut given = Delivered::new();
     let mut incarnations = Vec::new();
-    for life in 1..=20_u64 {
+    for round in 1..=20_u64 {
         rig.connect(CONNECTION);
         let topic = rig.declare("orders", 1).expect("no crash");
         assert!(!incarnations.contains(&topic), "an incarnation is never used again");
         incarnations.push(topic);
-        rig.ask(CONNECTION, vec![subscribe(topic, "billing", 1, 100 + life, 50)]).expect("no crash");
+        rig.request(CONNECTION, vec![subscribe(topic, "billing", 1, 100 + round, 50)]).expect("no crash");
         // Sequence numbers restart at 1 in each incarnation. A leftover deduplication window would treat them as retries.
-        let first = life * 1000;
-        let replies = rig.ask(CONNECTION, vec![publish_from(topic, life, first)]).expect("no crash");
-        for (place, reply) in (1..).zip(&replies) {
+        let first = round * 1000;
+        let replies = rig.request(CONNECTION, vec![publish_from(topic, round, first)]).expect("no crash");
+        for (number, reply) in (1..).zip(&replies) {
             let Ok(Response::Published(published)) = &reply.result else { panic!("{reply:?}") };
-            assert_eq!((published.seq, published.deduplicated), (Seq::new(place), false), "life {life}");
+            assert_eq!((published.seq, published.deduplicated), (Seq::new(number), false), "life {round}");
         }
         let held = rig.take_deliveries();
         for delivery in &held {
             assert_eq!(delivery.topic, topic);
             given.entry(topic).or_default().push((delivery.cause, number_of(delivery)));
         }
-        rig.slow = life % 3 == 0;
+        rig.slow = round % 3 == 0;
         // Send together: more publishes, a settle, the deletion, then another publish and settle.
         let delete = Request::Delete { name: "orders".to_owned() };
-        let nack = |delivery: &Delivery| settle(1, delivery, SettleKind::DeadLetter { error: format!("life {life}") });
+        let nack = |delivery: &Delivery| settle(1, delivery, SettleKind::DeadLetter { error: format!("life {round}") });
         let requests = vec![
             publish_from(topic, 0, first + 100),
             nack(&held[0]),
             delete,
             publish_from(topic, 0, first + 200),
             settle(1, &held[1], SettleKind::Ack),
-            subscribe(topic, "billing", 2, 200 + life, 50),
+            subscribe(topic, "billing", 2, 200 + round, 50),
         ];
-        if life % 2 == 0 {
+        if round % 2 == 0 {
             rig.node.handle_requests(rig.now, CONNECTION, requests);
             rig.pump().expect("no crash");
             rig.catch_up().expect("no crash");
         } else {
-            rig.ask(CONNECTION, requests).expect("no crash");
-            let act = AdminOperation::DeleteTopic { name: "orders".to_owned() };
+            rig.request(CONNECTION, requests).expect("no crash");
+            let again = AdminOperation::DeleteTopic { name: "orders".to_owned() };
             rig.slow = false;
             rig.catch_up().expect("no crash");
-            assert_eq!(refused(&rig.act(act).expect("no crash")).0, ErrorCode::UnknownTopic, "it is gone already");
+            assert_eq!(refused(&rig.admin(again).expect("no crash")).0, ErrorCode::UnknownTopic, "it is gone already");
         }
         rig.slow = false;
         rig.catch_up().expect("no crash");
@@ -263,19 +263,19 @@ fn p10_a_topic_that_is_deleted_under_load_and_made_again_has_nothing_of_the_form
         let state = rig.node.shard().state();
         assert!(state.topics.is_empty() && state.paths.is_empty(), "its dead letters went with it");
         rig.node.shard().check();
-        if life % 4 == 0 {
+        if round % 4 == 0 {
             drop(rig);
             let options =
-                RigOptions { boot: u8::try_from(life).expect("small"), recent_bytes: 200, ..RigOptions::default() };
+                RigOptions { boot: u8::try_from(round).expect("small"), recent_bytes: 200, ..RigOptions::default() };
             rig = Rig::start(&disk, options).expect("it recovers");
         } else {
             rig.node.handle_disconnected(rig.now, CONNECTION);
             rig.replies.clear();
         }
     }
-    for (life, topic) in (1..).zip(&incarnations) {
-        let expected: Vec<(Cause, u64)> = (0..5).map(|place| (Cause::First, life * 1000 + place)).collect();
-        assert_eq!(given[topic], expected, "life {life}: its own messages, each for the first time");
+    for (round, topic) in (1..).zip(&incarnations) {
+        let expected: Vec<(Cause, u64)> = (0..5).map(|number| (Cause::First, round * 1000 + number)).collect();
+        assert_eq!(given[topic], expected, "life {round}: its own messages, each for the first time");
     }
 }
 
@@ -288,14 +288,14 @@ fn publish_from(topic: TopicIncarnation, producer: u64, first: u64) -> Request {
 fn a_topic_is_deleted_by_an_operator_with_all_that_is_its_own() {
     let mut rig = rig();
     let topic = rig.declare("orders", 1).expect("no crash");
-    rig.ask(CONNECTION, vec![subscribe(topic, "billing", 1, 70, 5)]).expect("no crash");
-    rig.ask(CONNECTION, vec![publish(topic, 9, 1..4, b"")]).expect("no crash");
+    rig.request(CONNECTION, vec![subscribe(topic, "billing", 1, 70, 5)]).expect("no crash");
+    rig.request(CONNECTION, vec![publish(topic, 9, 1..4, b"")]).expect("no crash");
     let held = rig.take_deliveries();
     let dead = settle(1, &held[0], SettleKind::DeadLetter { error: String::new() });
-    rig.ask(CONNECTION, vec![dead]).expect("no crash");
-    let letters = AdminOperation::DeleteTopic { name: "$dlq.orders".to_owned() };
-    assert_eq!(refused(&rig.act(letters).expect("no crash")).0, ErrorCode::InvalidTopic);
-    let reply = rig.act(AdminOperation::DeleteTopic { name: "orders".to_owned() }).expect("no crash");
+    rig.request(CONNECTION, vec![dead]).expect("no crash");
+    let dead_letters = AdminOperation::DeleteTopic { name: "$dlq.orders".to_owned() };
+    assert_eq!(refused(&rig.admin(dead_letters).expect("no crash")).0, ErrorCode::InvalidTopic);
+    let reply = rig.admin(AdminOperation::DeleteTopic { name: "orders".to_owned() }).expect("no crash");
     assert!(matches!(reply.result, Ok(QueryResponse::Done)), "{reply:?}");
     assert_eq!(ack(&mut rig, CONNECTION, &held[1]), Err(ErrorCode::UnknownMember), "the subscription ended with it");
     assert!(rig.node.shard().state().topics.is_empty());
@@ -310,22 +310,22 @@ fn p4_a_group_that_nobody_uses_expires_by_itself_also_over_a_restart() {
     let mut rig = Rig::start(&disk, RigOptions::default()).expect("a fresh disk");
     rig.connect(CONNECTION);
     let topic = rig.declare("orders", 1).expect("no crash");
-    rig.ask(CONNECTION, vec![subscribe(topic, "billing", 1, 70, 5)]).expect("no crash");
-    rig.ask(CONNECTION, vec![publish(topic, 9, 1..11, b"")]).expect("no crash");
-    rig.act(set_group(r#"{"expire_idle_ms":60000}"#)).expect("no crash");
+    rig.request(CONNECTION, vec![subscribe(topic, "billing", 1, 70, 5)]).expect("no crash");
+    rig.request(CONNECTION, vec![publish(topic, 9, 1..11, b"")]).expect("no crash");
+    rig.admin(set_group(r#"{"expire_idle_ms":60000}"#)).expect("no crash");
     // A silent member's session expires after 10 s. The group is idle from then on.
-    rig.pass(65_000).expect("no crash");
+    rig.advance(65_000).expect("no crash");
     assert_eq!(rig.node.shard().state().paths.len(), 1, "it has been idle for 55 s");
     let now = rig.now;
     drop(rig);
     let mut rig = Rig::start(&disk, RigOptions { now, ..RigOptions::default() }).expect("it recovers");
     assert_eq!((rig.node.shard().state().paths.len(), rig.expired.len()), (1, 0));
-    rig.pass(6000).expect("no crash");
+    rig.advance(6000).expect("no crash");
     assert_eq!(rig.expired, [("orders".to_owned(), "billing".to_owned(), 10)], "nobody had to ask");
     assert_eq!((rig.node.shard().state().paths.len(), rig.node.shard().state().groups_expired), (0, 1));
     // The trace shows what happened to the message.
-    let question = Query::Trace { topic: "orders".to_owned(), partition: Partition::ZERO, seq: Seq::new(9) };
-    let Ok(QueryResponse::Trace(view)) = rig.query(question).expect("no crash").result else { panic!("a trace") };
+    let query = Query::Trace { topic: "orders".to_owned(), partition: Partition::ZERO, seq: Seq::new(9) };
+    let Ok(QueryResponse::Trace(view)) = rig.query(query).expect("no crash").result else { panic!("a trace") };
     assert!(view.events.iter().any(|event| event.cause.as_deref() == Some("group_deleted")), "{:?}", view.events);
     rig.node.check();
 }
@@ -334,9 +334,9 @@ fn p4_a_group_that_nobody_uses_expires_by_itself_also_over_a_restart() {
 fn with_so_many_acked_past_the_oldest_nothing_new_comes_until_that_is_settled() {
     let mut rig = rig();
     let topic = rig.declare("orders", 1).expect("no crash");
-    rig.ask(CONNECTION, vec![subscribe(topic, "billing", 1, 70, 4)]).expect("no crash");
-    rig.act(set_group(r#"{"max_acked_ahead":6}"#)).expect("no crash");
-    rig.ask(CONNECTION, vec![publish(topic, 9, 1..31, b"")]).expect("no crash");
+    rig.request(CONNECTION, vec![subscribe(topic, "billing", 1, 70, 4)]).expect("no crash");
+    rig.admin(set_group(r#"{"max_acked_ahead":6}"#)).expect("no crash");
+    rig.request(CONNECTION, vec![publish(topic, 9, 1..31, b"")]).expect("no crash");
     let mut held: BTreeMap<u64, Delivery> = BTreeMap::new();
     let mut acked = 0;
     loop {
@@ -347,7 +347,7 @@ fn with_so_many_acked_past_the_oldest_nothing_new_comes_until_that_is_settled() 
         acked += 1;
     }
     assert_eq!(acked, 8, "six, and what was out by then");
-    rig.pass(1000).expect("no crash");
+    rig.advance(1000).expect("no crash");
     assert!(rig.take_deliveries().is_empty());
     let first = held.remove(&1).expect("the oldest is held");
     assert_eq!(ack(&mut rig, CONNECTION, &first), Ok(SettleCode::Done));

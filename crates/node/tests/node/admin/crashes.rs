@@ -17,7 +17,7 @@ use mortarmq_util::Rng;
 use crate::support::{CONNECTION, Crashed, Rig, RigOptions, number_of, publish, settle, subscribe};
 
 /// Settled messages are acked or dropped. Dead letters have their own test.
-const NOTHING_DIES: &str = "{\"max_attempts\":0}";
+const NO_DEAD_LETTERS: &str = "{\"max_attempts\":0}";
 
 /// The clients' observations. The topic has one partition, so a message's number is its sequence.
 #[derive(Default)]
@@ -29,14 +29,14 @@ struct Record {
     /// Confirmed acks and drops. These messages must not be delivered.
     settled: BTreeSet<u64>,
     /// Acks and drops that were sent. These messages need not be delivered.
-    excused: BTreeSet<u64>,
+    may_be_settled: BTreeSet<u64>,
     /// Whether a seek back, or a deletion, was ever sent.
-    brought_back: bool,
+    may_be_replayed: bool,
     deleted: bool,
     held: BTreeSet<u64>,
     last_delivery: DeliveryId,
     commit_index: CommitIndex,
-    answered: u32,
+    responses: u32,
     restarted: bool,
 }
 
@@ -49,7 +49,7 @@ impl Record {
         assert!(delivery.delivery_id > self.last_delivery, "P10: delivery {} was used", delivery.delivery_id);
         self.last_delivery = delivery.delivery_id;
         if delivery.cause == Cause::Replayed {
-            assert!(self.brought_back, "P7: nobody brought {number} back");
+            assert!(self.may_be_replayed, "P7: nobody brought {number} back");
             assert_eq!((delivery.attempt.get(), delivery.previous), (1, DeliveryId::ZERO), "P7: {number}");
         }
         self.held.insert(number);
@@ -62,8 +62,8 @@ impl Record {
             if number_of(&delivery).is_multiple_of(4) && !self.restarted {
                 continue;
             }
-            self.excused.insert(number_of(&delivery));
-            let replies = rig.ask(CONNECTION, vec![settle(subscription, &delivery, SettleKind::Ack)])?;
+            self.may_be_settled.insert(number_of(&delivery));
+            let replies = rig.request(CONNECTION, vec![settle(subscription, &delivery, SettleKind::Ack)])?;
             match &replies[0].result {
                 Ok(Response::Settled(codes)) if codes[0] == SettleCode::Done => {
                     self.settled.insert(number_of(&delivery));
@@ -81,7 +81,7 @@ impl Record {
             let number = self.confirmed + 1;
             self.sent = self.sent.max(number);
             let key = keys[usize::try_from(number % 3).expect("small")];
-            let replies = rig.ask(CONNECTION, vec![publish(self.topic, 9, number..number + 1, key)])?;
+            let replies = rig.request(CONNECTION, vec![publish(self.topic, 9, number..number + 1, key)])?;
             assert!(
                 matches!(&replies[0].result, Ok(Response::Published(stored)) if stored.seq.get() == number),
                 "{replies:?}"
@@ -92,21 +92,21 @@ impl Record {
     }
 
     /// Sends an admin operation. It may drop the messages in `may`, and has dropped those in `does` once it is confirmed.
-    fn act(&mut self, rig: &mut Rig, act: AdminOperation, may: &[u64], does: &[u64]) -> Result<(), Crashed> {
-        self.excused.extend(may);
-        let reply = rig.act(act)?;
+    fn admin(&mut self, rig: &mut Rig, operation: AdminOperation, may: &[u64], does: &[u64]) -> Result<(), Crashed> {
+        self.may_be_settled.extend(may);
+        let reply = rig.admin(operation)?;
         assert!(matches!(&reply.result, Ok(QueryResponse::Moved(_))), "{reply:?}");
         assert!(reply.position.commit_index > self.commit_index, "P10: {reply:?}");
         self.commit_index = reply.position.commit_index;
         self.settled.extend(does);
-        self.answered += 1;
+        self.responses += 1;
         Ok(())
     }
 
     fn purge(&mut self, rig: &mut Rig) -> Result<(), Crashed> {
         // An unconfirmed publish may have been stored, and purged with the others.
         let (may, all): (Vec<u64>, Vec<u64>) = ((1..=self.sent).collect(), (1..=self.confirmed).collect());
-        self.act(rig, AdminOperation::Purge { topic: "orders".to_owned(), group: None }, &may, &all)?;
+        self.admin(rig, AdminOperation::Purge { topic: "orders".to_owned(), group: None }, &may, &all)?;
         self.held.clear();
         // The deliveries in flight are no longer valid.
         rig.take_deliveries();
@@ -115,20 +115,20 @@ impl Record {
 
     fn seek(&mut self, rig: &mut Rig, to: u64, is_back: bool) -> Result<(), Crashed> {
         let at = SeekTarget::At(vec![(Partition::ZERO, Seq::new(to))]);
-        let act = AdminOperation::Seek { topic: "orders".to_owned(), group: "billing".to_owned(), to: at };
+        let operation = AdminOperation::Seek { topic: "orders".to_owned(), group: "billing".to_owned(), to: at };
         if !is_back {
             // Existing leases continue.
             rig.take_deliveries().iter().for_each(|delivery| self.deliver(delivery));
             let below: Vec<u64> = (1..to).collect();
             let dropped: Vec<u64> = below.iter().copied().filter(|number| !self.held.contains(number)).collect();
-            return self.act(rig, act, &below, &dropped);
+            return self.admin(rig, operation, &below, &dropped);
         }
         // These may be redelivered before the response, and must be after it.
-        self.brought_back = true;
+        self.may_be_replayed = true;
         let back = |number: &u64| *number >= to;
         self.settled.retain(|number| !back(number));
-        self.act(rig, act, &[], &[])?;
-        self.excused.retain(|number| !back(number));
+        self.admin(rig, operation, &[], &[])?;
+        self.may_be_settled.retain(|number| !back(number));
         Ok(())
     }
 
@@ -136,10 +136,10 @@ impl Record {
         // Later deliveries may belong to a new group of the same name.
         self.deleted = true;
         self.settled.clear();
-        let act = AdminOperation::DeleteGroup { topic: "orders".to_owned(), group: "billing".to_owned() };
+        let operation = AdminOperation::DeleteGroup { topic: "orders".to_owned(), group: "billing".to_owned() };
         let all: Vec<u64> = (1..=self.sent).collect();
-        self.act(rig, act, &all, &[])?;
-        self.excused.clear();
+        self.admin(rig, operation, &all, &[])?;
+        self.may_be_settled.clear();
         self.held.clear();
         rig.take_deliveries();
         Ok(())
@@ -148,8 +148,8 @@ impl Record {
 
 fn script(rig: &mut Rig, record: &mut Record) -> Result<(), Crashed> {
     rig.connect(CONNECTION);
-    record.topic = rig.declare_with("orders", 1, NOTHING_DIES)?;
-    rig.ask(CONNECTION, vec![subscribe(record.topic, "billing", 1, 70, 6)])?;
+    record.topic = rig.declare_with("orders", 1, NO_DEAD_LETTERS)?;
+    rig.request(CONNECTION, vec![subscribe(record.topic, "billing", 1, 70, 6)])?;
     record.publish(rig, 12)?;
     for _ in 0..6 {
         record.handle(rig, 1)?;
@@ -157,7 +157,7 @@ fn script(rig: &mut Rig, record: &mut Record) -> Result<(), Crashed> {
     record.seek(rig, 3, true)?;
     record.handle(rig, 1)?;
     record.publish(rig, 16)?;
-    rig.node.handle_checkpoint_wanted(rig.now);
+    rig.node.handle_checkpoint_request(rig.now);
     rig.pump()?;
     record.handle(rig, 1)?;
     record.purge(rig)?;
@@ -166,33 +166,33 @@ fn script(rig: &mut Rig, record: &mut Record) -> Result<(), Crashed> {
     record.seek(rig, 22, false)?;
     record.handle(rig, 1)?;
     record.seek(rig, 20, true)?;
-    rig.node.handle_checkpoint_wanted(rig.now);
+    rig.node.handle_checkpoint_request(rig.now);
     rig.pump()?;
     record.handle(rig, 1)?;
     record.delete(rig)?;
-    rig.ask(CONNECTION, vec![subscribe(record.topic, "billing", 2, 71, 4)])?;
+    rig.request(CONNECTION, vec![subscribe(record.topic, "billing", 2, 71, 4)])?;
     record.handle(rig, 2)?;
     record.seek(rig, 2, true)?;
     record.handle(rig, 2)
 }
 
 /// Consumes the remaining messages after the crash.
-fn judge(rig: &mut Rig, record: &mut Record) -> Result<(), Crashed> {
+fn verify(rig: &mut Rig, record: &mut Record) -> Result<(), Crashed> {
     record.restarted = true;
     assert!(rig.node.position().commit_index >= record.commit_index, "P10: an answered act is gone");
     rig.node.shard().check();
     rig.connect(CONNECTION);
-    record.topic = rig.declare_with("orders", 1, NOTHING_DIES)?;
+    record.topic = rig.declare_with("orders", 1, NO_DEAD_LETTERS)?;
     let sent = record.sent;
     record.publish(rig, sent)?;
-    rig.ask(CONNECTION, vec![subscribe(record.topic, "billing", 1, 99, 100)])?;
+    rig.request(CONNECTION, vec![subscribe(record.topic, "billing", 1, 99, 100)])?;
     for _ in 0..20 {
         record.handle(rig, 1)?;
-        rig.pass(3000)?;
-        rig.ask(CONNECTION, vec![Request::Heartbeat { subscription: 1, leave: false }])?;
+        rig.advance(3000)?;
+        rig.request(CONNECTION, vec![Request::Heartbeat { subscription: 1, leave: false }])?;
     }
     for number in 1..=record.confirmed {
-        assert!(record.excused.contains(&number), "P4: {number} is owed and never came");
+        assert!(record.may_be_settled.contains(&number), "P4: {number} is owed and never came");
     }
     let Ok(QueryResponse::Balance(balance)) = rig.query(Query::Balance { topic: None })?.result else {
         panic!("the books are told")
@@ -207,7 +207,7 @@ fn options() -> RigOptions {
     RigOptions { journal_file_bytes: 1 << 18, ..RigOptions::default() }
 }
 
-fn play(crash_at: Option<u64>) -> (MemoryDisk, Record, RigOptions) {
+fn run_script(crash_at: Option<u64>) -> (MemoryDisk, Record, RigOptions) {
     let disk = MemoryDisk::new();
     if let Some(operation) = crash_at {
         disk.crash_at(operation);
@@ -225,18 +225,18 @@ fn play(crash_at: Option<u64>) -> (MemoryDisk, Record, RigOptions) {
 
 #[test]
 fn p4_p6_p9_an_answered_act_holds_after_a_power_loss_at_every_disk_operation() {
-    let (disk, mut record, after) = play(None);
+    let (disk, mut record, after) = run_script(None);
     let operations = disk.operations();
-    assert_eq!(record.answered, 6, "the script does its work");
+    assert_eq!(record.responses, 6, "the script does its work");
     let mut rig = Rig::start(&disk.after_process_kill(), after).expect("a kill loses nothing written");
     assert!(rig.from_checkpoint);
-    judge(&mut rig, &mut record).expect("this disk does not fail");
+    verify(&mut rig, &mut record).expect("this disk does not fail");
     for operation in 1..=operations {
         for seed in 0..2 {
-            let (disk, mut record, after) = play(Some(operation));
+            let (disk, mut record, after) = run_script(Some(operation));
             let mut rig = Rig::start(&disk.after_power_loss(operation * 31 + seed), after)
                 .unwrap_or_else(|error| panic!("operation {operation}, seed {seed}: no recovery: {error:?}"));
-            judge(&mut rig, &mut record).expect("this disk does not fail");
+            verify(&mut rig, &mut record).expect("this disk does not fail");
         }
     }
     println!("{operations} disk operations, each cut twice");
@@ -249,7 +249,7 @@ struct RandomRun {
     record: Record,
     subscription: u16,
     options: RigOptions,
-    deaths: u32,
+    crashes: u32,
     replays: u32,
 }
 
@@ -258,7 +258,8 @@ impl RandomRun {
         self.subscription += 1;
         let member = 100 + u64::from(self.subscription);
         let window = u16::try_from(1 + self.random.below(9)).expect("small");
-        self.rig.ask(CONNECTION, vec![subscribe(self.record.topic, "billing", self.subscription, member, window)])?;
+        self.rig
+            .request(CONNECTION, vec![subscribe(self.record.topic, "billing", self.subscription, member, window)])?;
         Ok(())
     }
 
@@ -267,8 +268,9 @@ impl RandomRun {
         match self.random.below(24) {
             0..7 => self.record.publish(&mut self.rig, confirmed + 1 + self.random.below(4))?,
             7..12 => {
-                self.rig.pass(1 + self.random.below(3000))?;
-                self.rig.ask(CONNECTION, vec![Request::Heartbeat { subscription: self.subscription, leave: false }])?;
+                self.rig.advance(1 + self.random.below(3000))?;
+                self.rig
+                    .request(CONNECTION, vec![Request::Heartbeat { subscription: self.subscription, leave: false }])?;
             }
             12 => self.record.purge(&mut self.rig)?,
             13 => {
@@ -277,7 +279,8 @@ impl RandomRun {
             }
             14 => {
                 // The member's leases end and its messages are redelivered.
-                self.rig.ask(CONNECTION, vec![Request::Heartbeat { subscription: self.subscription, leave: true }])?;
+                self.rig
+                    .request(CONNECTION, vec![Request::Heartbeat { subscription: self.subscription, leave: true }])?;
                 self.rig.take_deliveries();
                 self.join()?;
             }
@@ -289,7 +292,7 @@ impl RandomRun {
                 self.record.seek(&mut self.rig, to, is_back)?;
             }
             20 => {
-                self.rig.node.handle_checkpoint_wanted(self.rig.now);
+                self.rig.node.handle_checkpoint_request(self.rig.now);
                 self.rig.pump()?;
             }
             21 => self.rig.disk.crash_at(self.rig.disk.operations() + 1 + self.random.below(9)),
@@ -299,8 +302,8 @@ impl RandomRun {
     }
 
     /// Crashes the process and restarts it from what survived on disk.
-    fn die(&mut self) {
-        self.deaths += 1;
+    fn crash_and_restart(&mut self) {
+        self.crashes += 1;
         self.options.now = self.rig.now;
         self.options.now.monotonic = self.options.now.monotonic.after_ms(700);
         self.rig =
@@ -312,17 +315,18 @@ impl RandomRun {
     /// Continues consuming from the new process.
     fn resume(&mut self) {
         self.rig.connect(CONNECTION);
-        let resume = |life: &mut Self| -> Result<(), Crashed> {
-            life.join()?;
+        let resume = |run: &mut Self| -> Result<(), Crashed> {
+            run.join()?;
             // The new member receives every message that the crashed process leased, whether or not it arrived.
             for _ in 0..8 {
-                life.record.handle(&mut life.rig, life.subscription)?;
-                life.rig.pass(5000)?;
-                life.rig.ask(CONNECTION, vec![Request::Heartbeat { subscription: life.subscription, leave: false }])?;
+                run.record.handle(&mut run.rig, run.subscription)?;
+                run.rig.advance(5000)?;
+                run.rig
+                    .request(CONNECTION, vec![Request::Heartbeat { subscription: run.subscription, leave: false }])?;
             }
-            let sent = life.record.sent;
-            life.record.publish(&mut life.rig, sent)?;
-            life.record.handle(&mut life.rig, life.subscription)
+            let sent = run.record.sent;
+            run.record.publish(&mut run.rig, sent)?;
+            run.record.handle(&mut run.rig, run.subscription)
         };
         resume(self).expect("this disk does not fail yet");
     }
@@ -330,29 +334,30 @@ impl RandomRun {
 
 #[test]
 fn p4_p6_p7_p9_acts_in_any_order_hold_over_deaths_at_any_moment() {
-    let (first, lives) = (number("MORTARMQ_SEED", 1), number("MORTARMQ_LIVES", 60));
-    let (mut deaths, mut answered, mut replays) = (0, 0, 0);
-    for seed in first..first + lives {
+    let (first, runs) = (number("MORTARMQ_SEED", 1), number("MORTARMQ_LIVES", 60));
+    let (mut crashes, mut responses, mut replays) = (0, 0, 0);
+    for seed in first..first + runs {
         println!("seed {seed}");
         let rig = Rig::start(&MemoryDisk::new(), options()).expect("a fresh disk");
         let random = Rng::new(seed);
         let record = Record::default();
-        let mut life = RandomRun { random, rig, record, subscription: 0, options: options(), deaths: 0, replays: 0 };
-        life.rig.connect(CONNECTION);
-        life.record.topic = life.rig.declare_with("orders", 1, NOTHING_DIES).expect("no crash yet");
-        life.join().expect("no crash yet");
+        let mut run = RandomRun { random, rig, record, subscription: 0, options: options(), crashes: 0, replays: 0 };
+        run.rig.connect(CONNECTION);
+        run.record.topic = run.rig.declare_with("orders", 1, NO_DEAD_LETTERS).expect("no crash yet");
+        run.join().expect("no crash yet");
         for _ in 0..120 {
-            if life.step().is_err() {
-                life.die();
-                life.resume();
+            if run.step().is_err() {
+                run.crash_and_restart();
+                run.resume();
             }
         }
-        life.die();
-        judge(&mut life.rig, &mut life.record).expect("this disk does not fail");
-        (deaths, answered, replays) = (deaths + life.deaths, answered + life.record.answered, replays + life.replays);
+        run.crash_and_restart();
+        verify(&mut run.rig, &mut run.record).expect("this disk does not fail");
+        (crashes, responses, replays) =
+            (crashes + run.crashes, responses + run.record.responses, replays + run.replays);
     }
-    println!("{lives} lives, {deaths} deaths, {answered} acts answered, {replays} seeks back");
-    assert!(lives < 60 || (deaths > 200 && answered > 1500 && replays > 500), "the lives do little");
+    println!("{runs} lives, {crashes} deaths, {responses} acts answered, {replays} seeks back");
+    assert!(runs < 60 || (crashes > 200 && responses > 1500 && replays > 500), "the lives do little");
 }
 
 #[expect(clippy::disallowed_methods, reason = "the seed of a test comes from outside")]

@@ -25,23 +25,23 @@ fn rig(disk: &MemoryDisk, groups: u16) -> (Rig, TopicIncarnation, TopicIncarnati
     let small = rig.declare("other", 1).expect("no crash");
     for group in 1..=groups {
         let join = subscribe(large, &format!("g{group}"), group, u64::from(group), 1);
-        rig.ask(CONSUMERS, vec![join]).expect("no crash");
+        rig.request(CONSUMERS, vec![join]).expect("no crash");
     }
-    rig.ask(CONNECTION, vec![subscribe(small, "billing", 1, 9000, 10)]).expect("no crash");
+    rig.request(CONNECTION, vec![subscribe(small, "billing", 1, 9000, 10)]).expect("no crash");
     (rig, large, small)
 }
 
 fn pulls(rig: &mut Rig) {
     let pull =
         |subscription| Request::Pull { subscription, max_messages: 9, max_bytes: 0, min_bytes: 0, wait_ms: 60_000 };
-    rig.ask(CONSUMERS, (1..=GROUPS).map(pull).collect()).expect("no crash");
+    rig.request(CONSUMERS, (1..=GROUPS).map(pull).collect()).expect("no crash");
 }
 
 #[test]
 fn p2_p9_a_topic_with_thousands_of_groups_is_deleted_under_load_in_turns_of_bounded_steps() {
     let (mut rig, large, small) = rig(&MemoryDisk::new(), GROUPS);
     pulls(&mut rig);
-    rig.ask(CONNECTION, vec![publish(large, 9, 1..3, b"")]).expect("no crash");
+    rig.request(CONNECTION, vec![publish(large, 9, 1..3, b"")]).expect("no crash");
     let held = rig.take_deliveries();
     assert_eq!(held.len(), 2 * usize::from(GROUPS), "everybody holds one by a push and one by a pull");
     pulls(&mut rig);
@@ -55,7 +55,7 @@ fn p2_p9_a_topic_with_thousands_of_groups_is_deleted_under_load_in_turns_of_boun
         publish(small, 9, 4..7, b""),
         Request::Declare { name: "orders".to_owned(), partitions: 1, options: String::new() },
     ];
-    let replies = rig.ask(CONNECTION, requests).expect("no crash");
+    let replies = rig.request(CONNECTION, requests).expect("no crash");
     let codes: Vec<_> = replies.iter().map(|reply| reply.result.as_ref().map_err(|failure| failure.code)).collect();
     assert_eq!(codes.len(), 3 + 3 + 1 + 3 + 3 + 1);
     assert!(codes[..6].iter().all(|code| matches!(code, Ok(Response::Published(_)))), "{codes:?}");
@@ -70,15 +70,15 @@ fn p2_p9_a_topic_with_thousands_of_groups_is_deleted_under_load_in_turns_of_boun
     let ended = rig.pulls.len();
     assert!(ended <= 4 * STEPS_MAX as usize, "{ended} members were told with the first batches");
     // Cleanup is incremental. No turn exceeds its step limit, and requests are still served meanwhile.
-    let (mut turns, mut told) = (0, ended);
+    let (mut turns, mut reported) = (0, ended);
     while rig.node.shard().has_remains() {
         assert!(rig.node.next_wake().is_some_and(|wake| wake <= rig.now.monotonic), "it goes on by itself");
         rig.node.handle_tick(rig.now);
         rig.pump().expect("no crash");
-        assert!(rig.pulls.len() - told <= STEPS_MAX as usize, "{} members in a turn", rig.pulls.len() - told);
-        (turns, told) = (turns + 1, rig.pulls.len());
+        assert!(rig.pulls.len() - reported <= STEPS_MAX as usize, "{} members in a turn", rig.pulls.len() - reported);
+        (turns, reported) = (turns + 1, rig.pulls.len());
         if turns % 5 == 0 {
-            let replies = rig.ask(CONNECTION, vec![Request::Ping]).expect("no crash");
+            let replies = rig.request(CONNECTION, vec![Request::Ping]).expect("no crash");
             assert!(matches!(replies[0].result, Ok(Response::Pong)));
         }
     }
@@ -89,7 +89,7 @@ fn p2_p9_a_topic_with_thousands_of_groups_is_deleted_under_load_in_turns_of_boun
     assert_eq!(gone.len(), usize::from(GROUPS), "every pull has ended");
     assert!(rig.pulls.iter().all(|(.., result)| result.as_ref().is_err_and(|it| it.code == ErrorCode::UnknownMember)));
     let ack = settle(1, &held[0], SettleKind::Ack);
-    let replies = rig.ask(CONSUMERS, vec![ack]).expect("no crash");
+    let replies = rig.request(CONSUMERS, vec![ack]).expect("no crash");
     assert_eq!(replies[0].result.as_ref().expect_err("it has ended").code, ErrorCode::UnknownMember);
     rig.node.shard().check();
 }
@@ -101,13 +101,13 @@ fn p1_p10_a_deletion_that_a_restart_cuts_is_done_and_a_topic_made_again_is_anoth
     for with_checkpoint in [false, true] {
         let disk = MemoryDisk::new();
         let (mut rig, large, _) = rig(&disk, 300);
-        rig.ask(CONNECTION, vec![publish(large, 9, 1..9, b"")]).expect("no crash");
+        rig.request(CONNECTION, vec![publish(large, 9, 1..9, b"")]).expect("no crash");
         let delete = Request::Delete { name: "orders".to_owned() };
         let declare = Request::Declare { name: "orders".to_owned(), partitions: 2, options: String::new() };
-        rig.ask(CONNECTION, vec![delete, declare]).expect("no crash");
+        rig.request(CONNECTION, vec![delete, declare]).expect("no crash");
         assert!(rig.node.shard().has_remains());
         if with_checkpoint {
-            rig.node.handle_checkpoint_wanted(rig.now);
+            rig.node.handle_checkpoint_request(rig.now);
             rig.pump().expect("no crash");
             assert_eq!(rig.checkpoints, 1);
         }
@@ -120,7 +120,7 @@ fn p1_p10_a_deletion_that_a_restart_cuts_is_done_and_a_topic_made_again_is_anoth
         assert!(again > large && topic.partitions.len() == 2 && topic.paths.is_empty(), "P10");
         assert_eq!(rig.node.shard().state().paths, before.paths);
         rig.connect(CONNECTION);
-        rig.ask(CONNECTION, vec![subscribe(again, "g1", 1, 9001, 100), publish(again, 9, 1..4, b"")])
+        rig.request(CONNECTION, vec![subscribe(again, "g1", 1, 9001, 100), publish(again, 9, 1..4, b"")])
             .expect("no crash");
         let given: Vec<_> =
             rig.take_deliveries().iter().filter(|it| it.topic == again).map(crate::support::number_of).collect();
@@ -138,7 +138,7 @@ fn p1_p10_a_deletion_that_a_restart_cuts_is_done_and_a_topic_made_again_is_anoth
 fn a_node_that_has_nothing_to_apply_gives_back_what_was_deleted_turn_by_turn() {
     // Goal: memory is freed without waiting for another command. Method: only ticks follow the deletion's batch.
     let (mut rig, ..) = rig(&MemoryDisk::new(), 300);
-    rig.ask(CONNECTION, vec![Request::Delete { name: "orders".to_owned() }]).expect("no crash");
+    rig.request(CONNECTION, vec![Request::Delete { name: "orders".to_owned() }]).expect("no crash");
     let deleted = rig.node.position();
     let mut turns = 0;
     while rig.node.shard().has_remains() && turns < 100 {

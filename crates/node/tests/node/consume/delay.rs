@@ -38,22 +38,22 @@ fn join(rig: &mut Rig, topic: TopicIncarnation, group: &str, subscription: u16, 
         member: MemberId::new(u64::from(subscription)),
         secret: 1,
     };
-    let replies = rig.ask(CONNECTION, vec![Request::Subscribe(subscribe)]).expect("no crash");
+    let replies = rig.request(CONNECTION, vec![Request::Subscribe(subscribe)]).expect("no crash");
     assert!(matches!(replies[0].result, Ok(Response::Subscribed { .. })), "{replies:?}");
 }
 
 fn send(rig: &mut Rig, topic: TopicIncarnation, number: u64, key: &[u8], delay_ms: u64, ttl_ms: u64) {
     let request = publish_timed(topic, 0, number..number + 1, key, Times { delay_ms, ttl_ms });
-    let replies = rig.ask(CONNECTION, vec![request]).expect("no crash");
+    let replies = rig.request(CONNECTION, vec![request]).expect("no crash");
     assert!(matches!(replies[0].result, Ok(Response::Published(_))), "{replies:?}");
 }
 
 /// Waits while sending heartbeats, and returns the delivered numbers in order.
-fn come_within(rig: &mut Rig, subscription: u16, ms: u64) -> Vec<u64> {
+fn delivered_within(rig: &mut Rig, subscription: u16, ms: u64) -> Vec<u64> {
     let end = rig.now.monotonic.after_ms(ms);
     while rig.now.monotonic < end {
-        rig.pass(end.since_ms(rig.now.monotonic).min(100_000)).expect("no crash");
-        rig.ask(CONNECTION, vec![Request::Heartbeat { subscription, leave: false }]).expect("no crash");
+        rig.advance(end.since_ms(rig.now.monotonic).min(100_000)).expect("no crash");
+        rig.request(CONNECTION, vec![Request::Heartbeat { subscription, leave: false }]).expect("no crash");
     }
     rig.take_deliveries().iter().map(number_of).collect()
 }
@@ -67,7 +67,7 @@ fn ack_all(rig: &mut Rig, subscription: u16) -> Vec<u64> {
         }
         for delivery in deliveries {
             acked.push(number_of(&delivery));
-            rig.ask(CONNECTION, vec![settle(subscription, &delivery, SettleKind::Ack)]).expect("no crash");
+            rig.request(CONNECTION, vec![settle(subscription, &delivery, SettleKind::Ack)]).expect("no crash");
         }
     }
 }
@@ -76,7 +76,7 @@ fn delayed(rig: &Rig) -> usize {
     rig.node.shard().state().topics.values().map(|topic| topic.partitions[0].schedule.len()).sum()
 }
 
-fn passes_of(others: u64) {
+fn check_others_pass(others: u64) {
     // Goal: a long-delayed message blocks neither its key nor the position, and costs its group no entry. Method: many messages
     // with its key overtake it, some while an earlier one is unsettled. Then it falls due.
     let options = RigOptions { recent_bytes: 1 << 16, journal_file_bytes: 8 << 20, ..RigOptions::default() };
@@ -85,7 +85,7 @@ fn passes_of(others: u64) {
     send(&mut rig, topic, 0, b"k", DAY_MS, 0);
     let mut came = 0;
     for first in (1..=others).step_by(500) {
-        rig.ask(CONNECTION, vec![publish(topic, 0, first..first + 500, b"k")]).expect("no crash");
+        rig.request(CONNECTION, vec![publish(topic, 0, first..first + 500, b"k")]).expect("no crash");
         let deliveries = rig.take_deliveries();
         let (first, last) = (&deliveries[0], &deliveries[deliveries.len() - 1]);
         assert_eq!(number_of(first), came + 1);
@@ -93,7 +93,7 @@ fn passes_of(others: u64) {
         assert_eq!(number_of(last), came + u64::from(count), "P8: in order, and all but the delayed one");
         let (first_seq, first_delivery, kind) = (first.seq, first.delivery_id, SettleKind::Ack);
         let item = mortarmq_shard::SettleItem { partition: Partition::ZERO, first_seq, first_delivery, count, kind };
-        rig.ask(CONNECTION, vec![Request::Settle { subscription: 1, items: vec![item] }]).expect("no crash");
+        rig.request(CONNECTION, vec![Request::Settle { subscription: 1, items: vec![item] }]).expect("no crash");
         came += u64::from(count);
     }
     assert_eq!(came, others);
@@ -101,13 +101,13 @@ fn passes_of(others: u64) {
     let path = state.paths.values().next().expect("the group");
     assert_eq!((path.partitions[0].passed_over(), path.partitions[0].delayed()), (0, 1));
     assert_eq!((state.counters(path).delivered, state.counters(path).depth), (others, 1), "P9");
-    assert_eq!(come_within(&mut rig, 1, DAY_MS - 1), [0_u64; 0]);
-    assert_eq!(come_within(&mut rig, 1, 1), [0], "and not a millisecond later");
+    assert_eq!(delivered_within(&mut rig, 1, DAY_MS - 1), [0_u64; 0]);
+    assert_eq!(delivered_within(&mut rig, 1, 1), [0], "and not a millisecond later");
 }
 
 #[test]
 fn p4_a_message_delayed_for_a_day_stops_nobody() {
-    passes_of(crate::support::backlog());
+    check_others_pass(crate::support::backlog());
 }
 
 #[test]
@@ -117,22 +117,22 @@ fn p4_messages_come_in_the_order_of_their_due_times_and_sequences() {
     for (number, delay_ms) in [(1, 5000), (2, 1000), (3, 3000), (4, 1000), (5, 5000), (6, 0)] {
         send(&mut rig, topic, number, b"", delay_ms, 0);
     }
-    assert_eq!(come_within(&mut rig, 1, 6000), [6, 2, 4, 3, 1, 5]);
+    assert_eq!(delivered_within(&mut rig, 1, 6000), [6, 2, 4, 3, 1, 5]);
     // With no consumer for a while, the messages that fell due meanwhile arrive in the same order.
     let (mut rig, topic) = rig_with(RigOptions::default());
     for (number, delay_ms) in [(1, 5000), (2, 1000), (3, 3000), (4, 1000), (5, 5000), (6, 0)] {
         send(&mut rig, topic, number, b"", delay_ms, 0);
     }
     join(&mut rig, topic, "billing", 1, 1);
-    assert_eq!(come_within(&mut rig, 1, 6000), [6]);
+    assert_eq!(delivered_within(&mut rig, 1, 6000), [6]);
     let mut order = Vec::new();
     let held = rig.node.shard().state().paths.values().next().expect("the group").partitions[0].unsettled().next();
     let (seq, delivery_id) = held.map(|(seq, entry)| (seq, entry.lease().expect("6").delivery_id)).expect("6");
     let ack = crate::support::settle_named(1, Partition::ZERO, seq, delivery_id, SettleKind::Ack);
-    rig.ask(CONNECTION, vec![ack]).expect("no crash");
+    rig.request(CONNECTION, vec![ack]).expect("no crash");
     while let [delivery] = &rig.take_deliveries()[..] {
         order.push(number_of(delivery));
-        rig.ask(CONNECTION, vec![settle(1, delivery, SettleKind::Ack)]).expect("no crash");
+        rig.request(CONNECTION, vec![settle(1, delivery, SettleKind::Ack)]).expect("no crash");
     }
     assert_eq!(order, [2, 4, 3, 1, 5]);
 }
@@ -146,9 +146,9 @@ fn p8_a_message_joins_its_key_when_it_is_due_while_an_earlier_one_is_leased() {
     send(&mut rig, topic, 3, b"k", 0, 0);
     let first = rig.take_deliveries().remove(0);
     join(&mut rig, topic, "billing", 2, 100);
-    assert_eq!(come_within(&mut rig, 1, 2000), [0_u64; 0], "2 is due and waits for 1, as 3 does");
-    rig.ask(CONNECTION, vec![Request::Heartbeat { subscription: 2, leave: false }]).expect("no crash");
-    rig.ask(CONNECTION, vec![settle(1, &first, SettleKind::Ack)]).expect("no crash");
+    assert_eq!(delivered_within(&mut rig, 1, 2000), [0_u64; 0], "2 is due and waits for 1, as 3 does");
+    rig.request(CONNECTION, vec![Request::Heartbeat { subscription: 2, leave: false }]).expect("no crash");
+    rig.request(CONNECTION, vec![settle(1, &first, SettleKind::Ack)]).expect("no crash");
     let next: Vec<u64> = rig.take_deliveries().iter().map(number_of).collect();
     assert!(next == [2] || next == [2, 3], "its place is before 3: {next:?}");
 }
@@ -162,8 +162,8 @@ fn p4_a_group_that_comes_later_waits_for_what_is_delayed() {
     assert_eq!(ack_all(&mut rig, 1), [2]);
     join(&mut rig, topic, "audit", 2, 100);
     assert_eq!(ack_all(&mut rig, 2), [2]);
-    assert_eq!(come_within(&mut rig, 1, 4000), [0_u64; 0]);
-    rig.pass(1000).expect("no crash");
+    assert_eq!(delivered_within(&mut rig, 1, 4000), [0_u64; 0]);
+    rig.advance(1000).expect("no crash");
     assert_eq!(rig.take_deliveries().iter().map(number_of).collect::<Vec<_>>(), [1, 1], "one for each group");
     assert_eq!(delayed(&rig), 0);
 }
@@ -178,9 +178,9 @@ fn p4_a_restart_delivers_nothing_early_and_forgets_nothing() {
         send(&mut rig, topic, 3, b"", 0, 0);
         send(&mut rig, topic, 4, b"", 60_000, 30_000);
         assert_eq!(ack_all(&mut rig, 1), [3]);
-        rig.pass(4000).expect("no crash");
+        rig.advance(4000).expect("no crash");
         if from_checkpoint {
-            rig.node.handle_checkpoint_wanted(rig.now);
+            rig.node.handle_checkpoint_request(rig.now);
             rig.pump().expect("no crash");
         }
         let before = rig.node.shard().state().clone();
@@ -188,13 +188,13 @@ fn p4_a_restart_delivers_nothing_early_and_forgets_nothing() {
         assert_eq!(rig.from_checkpoint, from_checkpoint);
         assert_eq!(rig.node.shard().state().topics, before.topics);
         join(&mut rig, topic, "billing", 2, 100);
-        assert_eq!(come_within(&mut rig, 2, 5999), [0_u64; 0]);
-        rig.pass(1).expect("no crash");
+        assert_eq!(delivered_within(&mut rig, 2, 5999), [0_u64; 0]);
+        rig.advance(1).expect("no crash");
         assert_eq!(ack_all(&mut rig, 2), [2]);
-        assert_eq!(come_within(&mut rig, 2, 9999), [0_u64; 0]);
-        rig.pass(1).expect("no crash");
+        assert_eq!(delivered_within(&mut rig, 2, 9999), [0_u64; 0]);
+        rig.advance(1).expect("no crash");
         assert_eq!(ack_all(&mut rig, 2), [1]);
-        assert_eq!(come_within(&mut rig, 2, 60_000), [0_u64; 0], "4 has expired before it was due");
+        assert_eq!(delivered_within(&mut rig, 2, 60_000), [0_u64; 0], "4 has expired before it was due");
         let state = rig.node.shard().state();
         let path = state.paths.values().next().expect("the group");
         assert_eq!(path.partitions[0].dropped_by(DropReason::Ttl), 1);
@@ -227,7 +227,7 @@ fn p2_more_delayed_messages_than_may_wait_are_refused_and_nothing_is_stored() {
     let (mut rig, topic) = rig_with(RigOptions { max_delayed_per_partition: 10, ..RigOptions::default() });
     join(&mut rig, topic, "billing", 1, 100);
     let late = Times { delay_ms: 1000, ttl_ms: 0 };
-    let replies = rig.ask(CONNECTION, vec![publish_timed(topic, 9, 1..13, b"", late)]).expect("no crash");
+    let replies = rig.request(CONNECTION, vec![publish_timed(topic, 9, 1..13, b"", late)]).expect("no crash");
     assert!(replies[..10].iter().all(|reply| matches!(reply.result, Ok(Response::Published(_)))));
     for (reply, code) in replies[10..].iter().zip([ErrorCode::Backpressure, ErrorCode::SeqGap]) {
         let failure = reply.result.as_ref().expect_err("it is refused");
@@ -236,8 +236,8 @@ fn p2_more_delayed_messages_than_may_wait_are_refused_and_nothing_is_stored() {
     }
     let state = rig.node.shard().state();
     assert_eq!(state.topics[&topic].partitions[0].last_seq, Seq::new(10));
-    assert_eq!(come_within(&mut rig, 1, 1000), (1..11).collect::<Vec<_>>());
-    let replies = rig.ask(CONNECTION, vec![publish_timed(topic, 9, 11..13, b"", late)]).expect("no crash");
+    assert_eq!(delivered_within(&mut rig, 1, 1000), (1..11).collect::<Vec<_>>());
+    let replies = rig.request(CONNECTION, vec![publish_timed(topic, 9, 11..13, b"", late)]).expect("no crash");
     assert!(replies.iter().all(|reply| matches!(reply.result, Ok(Response::Published(_)))), "its numbers are free");
 }
 
@@ -247,25 +247,25 @@ fn p4_what_expired_is_dropped_and_counted_and_its_life_tells_so() {
     send(&mut rig, topic, 1, b"", 0, 1000);
     send(&mut rig, topic, 2, b"", 0, 90_000);
     send(&mut rig, topic, 3, b"", DAY_MS, 0);
-    rig.pass(1000).expect("no crash");
+    rig.advance(1000).expect("no crash");
     join(&mut rig, topic, "billing", 1, 1);
     let first = rig.take_deliveries().remove(0);
     assert_eq!(number_of(&first), 2, "1 expired before it could be offered");
     let progress = |delivery| settle(1, delivery, SettleKind::Extend);
     for _ in 0..5 {
-        rig.pass(20_000).expect("no crash");
-        rig.ask(CONNECTION, vec![progress(&first)]).expect("no crash");
+        rig.advance(20_000).expect("no crash");
+        rig.request(CONNECTION, vec![progress(&first)]).expect("no crash");
     }
-    rig.ask(CONNECTION, vec![settle(1, &first, SettleKind::Ack)]).expect("no crash");
-    let standing = |rig: &mut Rig, seq| {
+    rig.request(CONNECTION, vec![settle(1, &first, SettleKind::Ack)]).expect("no crash");
+    let status = |rig: &mut Rig, seq| {
         let view = trace_of(rig, "orders", seq);
         let stages: Vec<_> = view.events.iter().map(|event| (event.stage.as_str(), event.cause.as_deref())).collect();
         (stages, view.standing[0].standing.as_str())
     };
-    assert_eq!(standing(&mut rig, 1), (vec![("stored", None), ("dropped", Some("ttl"))], "dropped"));
-    let (stages, last) = standing(&mut rig, 2);
+    assert_eq!(status(&mut rig, 1), (vec![("stored", None), ("dropped", Some("ttl"))], "dropped"));
+    let (stages, last) = status(&mut rig, 2);
     assert_eq!((stages.last(), last), (Some(&("acked", None)), "acked"), "a leased message finishes its lease");
-    assert_eq!(standing(&mut rig, 3), (vec![("stored", None)], "scheduled"));
+    assert_eq!(status(&mut rig, 3), (vec![("stored", None)], "scheduled"));
     let Ok(QueryResponse::Stats(stats)) = rig.query(Query::Stats { topic: None }).expect("no crash").result else {
         panic!("stats")
     };
@@ -274,7 +274,7 @@ fn p4_what_expired_is_dropped_and_counted_and_its_life_tells_so() {
     assert_eq!((group.dropped_by.get("ttl"), group.scheduled, group.partitions[0].floor), (Some(&1), 1, 3));
 }
 
-fn drops_of(messages: u64) {
+fn check_expired_drops(messages: u64) {
     // Goal: no command drops more than 1,024 messages, and dropping continues unprompted. Method: a consumer joins a topic whose
     // messages have all expired. Check the command indexes and the counters.
     let options = RigOptions { recent_bytes: 1 << 16, journal_file_bytes: 8 << 20, ..RigOptions::default() };
@@ -282,12 +282,12 @@ fn drops_of(messages: u64) {
     rig.connect(CONNECTION);
     let declare =
         Request::Declare { name: "orders".to_owned(), partitions: 1, options: r#"{"ttl_ms":1000}"#.to_owned() };
-    let replies = rig.ask(CONNECTION, vec![declare]).expect("no crash");
+    let replies = rig.request(CONNECTION, vec![declare]).expect("no crash");
     let Ok(Response::Declared { topic, .. }) = replies[0].result else { panic!("{replies:?}") };
     for first in (0..messages).step_by(1000) {
-        rig.ask(CONNECTION, vec![publish(topic, 0, first..first + 1000, b"k")]).expect("no crash");
+        rig.request(CONNECTION, vec![publish(topic, 0, first..first + 1000, b"k")]).expect("no crash");
     }
-    rig.pass(1000).expect("no crash");
+    rig.advance(1000).expect("no crash");
     let before = rig.node.shard().state().commit_index;
     join(&mut rig, topic, "billing", 1, 1);
     let state = rig.node.shard().state();
@@ -302,7 +302,7 @@ fn drops_of(messages: u64) {
 
 #[test]
 fn p4_an_expired_backlog_is_dropped_a_thousand_at_a_time() {
-    drops_of(crate::support::backlog());
+    check_expired_drops(crate::support::backlog());
 }
 
 #[test]
@@ -325,7 +325,7 @@ fn only_delays_count_the_wall_time_of_a_long_outage() {
         let mut rig = Rig::start(&rig.disk.after_power_loss(7), options).expect("recovered");
         assert_eq!(rig.delays_advanced_ms, advanced_ms, "{case}");
         // The count survives a checkpoint, and is not repeated.
-        rig.node.handle_checkpoint_wanted(rig.now);
+        rig.node.handle_checkpoint_request(rig.now);
         rig.pump().expect("no crash");
         let mut rig = Rig::start(&rig.disk.clone(), options).expect("recovered");
         rig.connect(CONNECTION);
@@ -337,8 +337,8 @@ fn only_delays_count_the_wall_time_of_a_long_outage() {
             if advanced_ms > 0 { vec![1, 2] } else { vec![2] },
             "{case}: TTL and retention do not count it"
         );
-        assert_eq!(come_within(&mut rig, 1, 59_000), [0_u64; 0], "{case}");
-        assert_eq!(come_within(&mut rig, 1, 1500), if advanced_ms > 0 { vec![3] } else { vec![] }, "{case}");
+        assert_eq!(delivered_within(&mut rig, 1, 59_000), [0_u64; 0], "{case}");
+        assert_eq!(delivered_within(&mut rig, 1, 1500), if advanced_ms > 0 { vec![3] } else { vec![] }, "{case}");
     }
 }
 
@@ -347,7 +347,7 @@ fn a_correction_of_the_wall_clock_does_not_count_as_part_of_a_later_outage() {
     let (mut rig, topic) = rig_with(RigOptions::default());
     send(&mut rig, topic, 1, b"", DAY_MS, 0);
     rig.now.wall = WallTime::new(rig.now.wall.get() + 30 * DAY_MS);
-    rig.pass(200).expect("no crash");
+    rig.advance(200).expect("no crash");
     let now = Now { monotonic: rig.now.monotonic.after_ms(11_000), wall: WallTime::new(rig.now.wall.get() + 11_000) };
     let rig =
         Rig::start(&rig.disk.after_power_loss(7), RigOptions { now, ..RigOptions::default() }).expect("recovered");

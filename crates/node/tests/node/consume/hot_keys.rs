@@ -15,11 +15,11 @@ const OTHER: ConnectionId = ConnectionId::new(2);
 fn publish_all(rig: &mut Rig, topic: TopicIncarnation, count: u64) {
     for first in (1..=count).step_by(50) {
         let numbers = first..(first + 50).min(count + 1);
-        rig.ask(CONNECTION, vec![publish(topic, 9, numbers.clone(), b"hot")]).expect("no crash");
+        rig.request(CONNECTION, vec![publish(topic, 9, numbers.clone(), b"hot")]).expect("no crash");
         for number in numbers {
             let key = format!("key-{number}");
             let number = 1_000_000 + number;
-            rig.ask(CONNECTION, vec![publish(topic, 0, number..number + 1, key.as_bytes())]).expect("no crash");
+            rig.request(CONNECTION, vec![publish(topic, 0, number..number + 1, key.as_bytes())]).expect("no crash");
         }
     }
 }
@@ -34,11 +34,11 @@ fn consume(rig: &mut Rig, connection: ConnectionId) -> Vec<u64> {
         }
         numbers.extend(mine.iter().map(number_of));
         let settles: Vec<Request> = mine.iter().map(|one| settle(1, one, SettleKind::Ack)).collect();
-        rig.ask(connection, settles).expect("no crash");
+        rig.request(connection, settles).expect("no crash");
     }
 }
 
-fn standing(rig: &mut Rig, seq: u64) -> &'static str {
+fn status(rig: &mut Rig, seq: u64) -> &'static str {
     &trace_of(rig, "orders", seq).standing[0].standing
 }
 
@@ -56,13 +56,13 @@ fn hot_key(count: u64, options: RigOptions, checkpoint: bool) {
     rig.connect(CONNECTION);
     let topic = rig.declare("orders", 1).expect("no crash");
     // An idle member holds the first hot message.
-    rig.ask(CONNECTION, vec![subscribe(topic, "billing", 1, 70, 1)]).expect("no crash");
-    rig.ask(CONNECTION, vec![publish(topic, 8, 1..2, b"hot")]).expect("no crash");
+    rig.request(CONNECTION, vec![subscribe(topic, "billing", 1, 70, 1)]).expect("no crash");
+    rig.request(CONNECTION, vec![publish(topic, 8, 1..2, b"hot")]).expect("no crash");
     let first = rig.take_deliveries();
     assert_eq!(first.len(), 1);
     publish_all(&mut rig, topic, count);
     rig.connect(OTHER);
-    rig.ask(OTHER, vec![subscribe(topic, "billing", 1, 71, 256)]).expect("no crash");
+    rig.request(OTHER, vec![subscribe(topic, "billing", 1, 71, 256)]).expect("no crash");
     let others = consume(&mut rig, OTHER);
     assert!(others.iter().copied().eq(1_000_001..1_000_001 + count), "all others, in their order: {}", others.len());
     assert_eq!(depth(&mut rig), (count, count + 1), "P9");
@@ -70,19 +70,19 @@ fn hot_key(count: u64, options: RigOptions, checkpoint: bool) {
     assert_eq!(packed(&rig), count - 1023, "1,023 of them are entries behind the first, the rest is packed");
     // The last 50 hot messages precede the last 50 others.
     for (seq, expected) in [(1, "leased"), (2, "pending"), (2 * count - 50, "pending"), (2 * count, "acked")] {
-        assert_eq!(standing(&mut rig, seq), expected, "message {seq}");
+        assert_eq!(status(&mut rig, seq), expected, "message {seq}");
     }
     if checkpoint {
-        rig.node.handle_checkpoint_wanted(rig.now);
+        rig.node.handle_checkpoint_request(rig.now);
         rig.pump().expect("no crash");
     }
     let mut rig = Rig::start(&disk, RigOptions { now: rig.now, ..options }).expect("it recovers");
     assert_eq!((rig.from_checkpoint, packed(&rig)), (checkpoint, count - 1023));
     assert_eq!(depth(&mut rig), (count, count + 1), "P9");
     // The first message's lease ends with its session, and it is redelivered first.
-    rig.pass(40_000).expect("no crash");
+    rig.advance(40_000).expect("no crash");
     rig.connect(OTHER);
-    rig.ask(OTHER, vec![subscribe(topic, "billing", 1, 72, 256)]).expect("no crash");
+    rig.request(OTHER, vec![subscribe(topic, "billing", 1, 72, 256)]).expect("no crash");
     let hot = consume(&mut rig, OTHER);
     assert_eq!(hot.len() as u64, count + 1);
     assert!(hot[0] == 1 && hot[1..].iter().copied().eq(1..=count), "P8: exact to the end");

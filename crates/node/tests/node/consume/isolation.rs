@@ -48,7 +48,7 @@ fn counters(rig: &mut Rig) -> Path {
 }
 
 /// Adds workers until the pool is full.
-fn hire(
+fn fill_pool(
     rig: &mut Rig,
     topic: TopicIncarnation,
     crew: &mut Vec<Worker>,
@@ -59,7 +59,7 @@ fn hire(
         *next += 1;
         let connection = ConnectionId::new(*next);
         rig.connect(connection);
-        let replies = rig.ask(connection, vec![subscribe(topic, 100 + *next, window, options)]).expect("no crash");
+        let replies = rig.request(connection, vec![subscribe(topic, 100 + *next, window, options)]).expect("no crash");
         assert!(replies[0].result.is_ok(), "{replies:?}");
         crew.push(Worker { connection, window });
     }
@@ -74,15 +74,15 @@ fn work(workers: u64, window: u16, options: &str, poison: &[u64], crashes: bool)
     let mut crew: Vec<Worker> = Vec::new();
     rig.connect(ConnectionId::new(1));
     let topic = rig.declare("orders", 1).expect("no crash");
-    rig.ask(ConnectionId::new(1), vec![publish(topic, 9, 1..MESSAGES + 1, b"")]).expect("no crash");
+    rig.request(ConnectionId::new(1), vec![publish(topic, 9, 1..MESSAGES + 1, b"")]).expect("no crash");
     let mut attempts = BTreeMap::new();
     let mut quiet = 0;
     for round in 0..4000 {
-        hire(&mut rig, topic, &mut crew, &mut next, (workers, window, options));
+        fill_pool(&mut rig, topic, &mut crew, &mut next, (workers, window, options));
         for worker in crew.iter().filter(|worker| worker.window == 0) {
             let (max_messages, wait_ms) = (256, 0);
             let pull = Request::Pull { subscription: 1, max_messages, max_bytes: 0, min_bytes: 0, wait_ms };
-            rig.ask(worker.connection, vec![pull]).expect("no crash");
+            rig.request(worker.connection, vec![pull]).expect("no crash");
         }
         let all = std::mem::take(&mut rig.deliveries);
         quiet = if all.is_empty() { quiet + 1 } else { 0 };
@@ -102,9 +102,10 @@ fn work(workers: u64, window: u16, options: &str, poison: &[u64], crashes: bool)
             let mine = all.iter().filter(|(connection, ..)| *connection == worker.connection);
             let requests: Vec<_> = mine.map(|(_, _, one)| settle(1, one, SettleKind::Ack)).collect();
             if !requests.is_empty() {
-                rig.ask(worker.connection, requests).expect("no crash");
+                rig.request(worker.connection, requests).expect("no crash");
             }
-            rig.ask(worker.connection, vec![Request::Heartbeat { subscription: 1, leave: false }]).expect("no crash");
+            rig.request(worker.connection, vec![Request::Heartbeat { subscription: 1, leave: false }])
+                .expect("no crash");
         }
         for worker in &dead {
             rig.node.handle_disconnected(rig.now, worker.connection);
@@ -117,15 +118,15 @@ fn work(workers: u64, window: u16, options: &str, poison: &[u64], crashes: bool)
                 rig.connect(worker.connection);
                 let member = 100 + worker.connection.get();
                 let options = format!("{{\"resume\":{{\"member_id\":{member},\"secret\":{member},\"held\":[]}}}}");
-                let replies = rig.ask(worker.connection, vec![subscribe(topic, member, window, &options)]);
+                let replies = rig.request(worker.connection, vec![subscribe(topic, member, window, &options)]);
                 assert!(replies.expect("no crash")[0].result.is_ok(), "a session outlives the broker");
             }
         }
         for _ in 0..6 {
-            rig.pass(250).expect("no crash");
+            rig.advance(250).expect("no crash");
             for worker in &crew {
                 let beat = Request::Heartbeat { subscription: 1, leave: false };
-                rig.ask(worker.connection, vec![beat]).expect("no crash");
+                rig.request(worker.connection, vec![beat]).expect("no crash");
             }
         }
     }
@@ -141,19 +142,22 @@ fn check(rig: &mut Rig, attempts: &BTreeMap<u64, u32>, poison: &[u64], max_attem
         let allowed = if poison.contains(number) { max_attempts } else { 3 };
         assert!(*most <= allowed, "message {number} came up to attempt {most}");
     }
-    let letters = Query::DeadLetters {
+    let dead_letters = Query::DeadLetters {
         topic: "orders".to_owned(),
         partition: mortarmq_types::Partition::ZERO,
         from: mortarmq_types::Seq::FIRST,
         max: 10,
     };
-    let Ok(QueryResponse::DeadLetters(letters)) = rig.query(letters).expect("no crash").result else {
+    let Ok(QueryResponse::DeadLetters(dead_letters)) = rig.query(dead_letters).expect("no crash").result else {
         panic!("letters")
     };
-    let told: Vec<_> =
-        letters.letters.iter().map(|letter| (letter.info.origin.sequence, letter.info.reason.as_str())).collect();
+    let reported: Vec<_> = dead_letters
+        .letters
+        .iter()
+        .map(|dead_letter| (dead_letter.info.origin.sequence, dead_letter.info.reason.as_str()))
+        .collect();
     let mut expected: Vec<_> = poison.iter().map(|number| (*number, "consumer_lost")).collect();
-    let mut sorted = told.clone();
+    let mut sorted = reported.clone();
     sorted.sort_unstable();
     expected.sort_unstable();
     assert_eq!(sorted, expected);

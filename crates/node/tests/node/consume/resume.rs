@@ -22,8 +22,8 @@ fn rig_on(disk: &MemoryDisk, options: RigOptions) -> (Rig, TopicIncarnation, Vec
     let mut rig = Rig::start(disk, options).expect("a fresh disk");
     rig.connect(CONNECTION);
     let topic = rig.declare("orders", 1).expect("no crash");
-    rig.ask(CONNECTION, vec![subscribe(topic, "billing", 1, MEMBER, 10)]).expect("no crash");
-    rig.ask(CONNECTION, vec![publish(topic, 9, 1..5, b"")]).expect("no crash");
+    rig.request(CONNECTION, vec![subscribe(topic, "billing", 1, MEMBER, 10)]).expect("no crash");
+    rig.request(CONNECTION, vec![publish(topic, 9, 1..5, b"")]).expect("no crash");
     let delivered = rig.take_deliveries();
     assert_eq!(delivered.len(), 4);
     (rig, topic, delivered)
@@ -50,7 +50,7 @@ fn resume(topic: TopicIncarnation, subscription: u16, secret: u64, held: &[&Deli
 
 /// Resumes the member on a connection, and expects OK with the original member ID and secret.
 fn resumed(rig: &mut Rig, connection: ConnectionId, topic: TopicIncarnation, held: &[&Delivery]) {
-    let replies = rig.ask(connection, vec![resume(topic, 1, MEMBER, held)]).expect("no crash");
+    let replies = rig.request(connection, vec![resume(topic, 1, MEMBER, held)]).expect("no crash");
     let Ok(Response::Subscribed { subscription: 1, member, secret: MEMBER, .. }) = replies[0].result else {
         panic!("a resume repeats member and secret: {replies:?}")
     };
@@ -58,12 +58,12 @@ fn resumed(rig: &mut Rig, connection: ConnectionId, topic: TopicIncarnation, hel
 }
 
 fn refused(rig: &mut Rig, connection: ConnectionId, request: Request) -> Failure {
-    let replies = rig.ask(connection, vec![request]).expect("no crash");
+    let replies = rig.request(connection, vec![request]).expect("no crash");
     replies[0].result.clone().expect_err("it is refused")
 }
 
 fn acked(rig: &mut Rig, connection: ConnectionId, delivery: &Delivery) -> bool {
-    let replies = rig.ask(connection, vec![settle(1, delivery, SettleKind::Ack)]).expect("no crash");
+    let replies = rig.request(connection, vec![settle(1, delivery, SettleKind::Ack)]).expect("no crash");
     matches!(&replies[0].result, Ok(Response::Settled(codes)) if codes == &[SettleCode::Done])
 }
 
@@ -95,14 +95,14 @@ fn p5_p7_after_a_broken_connection_comes_again_unchanged_what_the_member_does_no
     let (mut rig, topic, first) = rig();
     reconnect(&mut rig);
     // Another member waits throughout and receives none of these messages.
-    rig.ask(SECOND, vec![subscribe(topic, "billing", 2, 71, 10)]).expect("no crash");
-    rig.pass(5000).expect("no crash");
+    rig.request(SECOND, vec![subscribe(topic, "billing", 2, 71, 10)]).expect("no crash");
+    rig.advance(5000).expect("no crash");
     resumed(&mut rig, SECOND, topic, &[&first[0], &first[2]]);
     let again = rig.take_deliveries();
     let expected: Vec<_> = [&first[1], &first[3]].map(identity).into();
     assert_eq!(again.iter().map(identity).collect::<Vec<_>>(), expected, "unchanged, the deadline too");
     assert!(first.iter().all(|delivery| acked(&mut rig, SECOND, delivery)), "handles of the broken connection settle");
-    rig.pass(60_000).expect("no crash");
+    rig.advance(60_000).expect("no crash");
     assert_eq!((ids(&rig.take_deliveries()), redeliveries(&mut rig)), (vec![], 0));
 }
 
@@ -112,9 +112,9 @@ fn p5_what_was_queued_for_a_broken_connection_waits_for_the_resume() {
     let options = RigOptions { recent_bytes: 0, ..RigOptions::default() };
     let (mut rig, topic, first) = rig_on(&MemoryDisk::new(), options);
     let credit = |messages| Request::Credit { subscription: 1, add: false, messages, bytes: u32::MAX };
-    rig.ask(CONNECTION, vec![credit(4), publish(topic, 9, 5..9, b"key")]).expect("no crash");
+    rig.request(CONNECTION, vec![credit(4), publish(topic, 9, 5..9, b"key")]).expect("no crash");
     rig.slow = true;
-    rig.ask(CONNECTION, vec![credit(10)]).expect("no crash");
+    rig.request(CONNECTION, vec![credit(10)]).expect("no crash");
     while rig.finish_journal().expect("no crash") {
         rig.pump().expect("no crash");
     }
@@ -126,8 +126,8 @@ fn p5_what_was_queued_for_a_broken_connection_waits_for_the_resume() {
     assert!(rig.take_deliveries().is_empty());
     resumed(&mut rig, SECOND, topic, &first.iter().collect::<Vec<_>>());
     let late = rig.take_deliveries();
-    let told: Vec<_> = late.iter().map(|one| (number_of(one), one.cause, one.attempt.get())).collect();
-    assert_eq!(told, [5, 6, 7, 8].map(|number| (number, Cause::First, 1)), "P8: in the order of their leases");
+    let reported: Vec<_> = late.iter().map(|one| (number_of(one), one.cause, one.attempt.get())).collect();
+    assert_eq!(reported, [5, 6, 7, 8].map(|number| (number, Cause::First, 1)), "P8: in the order of their leases");
     assert_eq!(redeliveries(&mut rig), 0);
 }
 
@@ -135,7 +135,7 @@ fn p5_what_was_queued_for_a_broken_connection_waits_for_the_resume() {
 fn p5_what_is_leased_while_the_connection_breaks_waits_for_the_resume() {
     let (mut rig, topic, first) = rig();
     rig.slow = true;
-    rig.ask(CONNECTION, vec![publish(topic, 9, 5..7, b"")]).expect("no crash");
+    rig.request(CONNECTION, vec![publish(topic, 9, 5..7, b"")]).expect("no crash");
     // The journal is writing the batch with the publish and the `Deliver`.
     reconnect(&mut rig);
     rig.slow = false;
@@ -151,7 +151,7 @@ fn p5_a_pause_of_the_node_ends_no_lease_even_if_it_polls_before_its_next_input()
     let (mut rig, _, first) = rig();
     rig.now.monotonic = rig.now.monotonic.after_ms(60_000);
     rig.pump().expect("no crash");
-    rig.pass(2000).expect("no crash");
+    rig.advance(2000).expect("no crash");
     assert_eq!((ids(&rig.take_deliveries()), redeliveries(&mut rig)), (vec![], 0));
     assert!(first.iter().all(|delivery| acked(&mut rig, CONNECTION, delivery)), "62 s into a lease of 30 s");
 }
@@ -162,7 +162,7 @@ fn p5_a_member_resumes_after_a_restart_of_the_broker() {
         let disk = MemoryDisk::new();
         let (mut rig, topic, first) = rig_on(&disk, RigOptions::default());
         if has_checkpoint {
-            rig.node.handle_checkpoint_wanted(rig.now);
+            rig.node.handle_checkpoint_request(rig.now);
             rig.pump().expect("no crash");
         }
         let mut options = RigOptions::default();
@@ -171,7 +171,7 @@ fn p5_a_member_resumes_after_a_restart_of_the_broker() {
         let mut rig = Rig::start(&disk, options).expect("the journal is sound");
         assert_eq!(rig.from_checkpoint, has_checkpoint);
         rig.connect(SECOND);
-        rig.pass(9000).expect("no crash");
+        rig.advance(9000).expect("no crash");
         resumed(&mut rig, SECOND, topic, &[&first[0]]);
         let again = rig.take_deliveries();
         let same = |delivery: &Delivery| (delivery.delivery_id, delivery.cause, delivery.position);
@@ -192,13 +192,13 @@ fn a_wrong_secret_is_answered_like_a_member_that_is_gone() {
     // Failed attempts do not renew the session.
     rig.node.handle_disconnected(rig.now, CONNECTION);
     for _ in 0..12 {
-        rig.pass(1000).expect("no crash");
+        rig.advance(1000).expect("no crash");
         refused(&mut rig, SECOND, resume(topic, 1, MEMBER + 1, &[]));
     }
     let gone = refused(&mut rig, SECOND, resume(topic, 1, MEMBER, &[]));
     assert_eq!(gone, wrong, "one answer for both");
-    rig.ask(SECOND, vec![subscribe(topic, "billing", 2, 71, 10)]).expect("no crash");
-    rig.pass(2000).expect("no crash");
+    rig.request(SECOND, vec![subscribe(topic, "billing", 2, 71, 10)]).expect("no crash");
+    rig.advance(2000).expect("no crash");
     let lost: Vec<_> = rig.take_deliveries().iter().map(|one| (one.cause, one.attempt.get())).collect();
     assert_eq!(lost, [(Cause::ConsumerLost, 2); 3], "P7");
 }
@@ -208,18 +208,18 @@ fn of_two_connections_that_resume_a_member_the_later_one_has_it() {
     let (mut rig, topic, first) = rig();
     rig.connect(SECOND);
     let pull = Request::Pull { subscription: 1, max_messages: 9, max_bytes: 0, min_bytes: 0, wait_ms: 60_000 };
-    rig.ask(CONNECTION, vec![pull]).expect("no crash");
+    rig.request(CONNECTION, vec![pull]).expect("no crash");
     resumed(&mut rig, SECOND, topic, &first.iter().collect::<Vec<_>>());
     let (connection, _, ended) = rig.pulls.pop().expect("the earlier one's pull ends");
     assert_eq!((connection, ended.map_err(|failure| failure.code)), (CONNECTION, Err(ErrorCode::UnknownMember)));
-    rig.ask(SECOND, vec![publish(topic, 9, 5..7, b"")]).expect("no crash");
+    rig.request(SECOND, vec![publish(topic, 9, 5..7, b"")]).expect("no crash");
     let to: Vec<_> = rig.deliveries.iter().map(|(connection, ..)| *connection).collect();
     assert_eq!(to, [SECOND; 2], "pushes go to the later one only");
     let heartbeat = Request::Heartbeat { subscription: 1, leave: true };
     assert_eq!(refused(&mut rig, CONNECTION, heartbeat).code, ErrorCode::UnknownMember, "it cannot end the session");
     // Closing the earlier connection does not affect the session either.
     rig.node.handle_disconnected(rig.now, CONNECTION);
-    rig.ask(SECOND, vec![publish(topic, 9, 7..8, b"")]).expect("no crash");
+    rig.request(SECOND, vec![publish(topic, 9, 7..8, b"")]).expect("no crash");
     assert_eq!(rig.take_deliveries().len(), 3);
     assert_eq!(redeliveries(&mut rig), 0);
 }
@@ -227,9 +227,9 @@ fn of_two_connections_that_resume_a_member_the_later_one_has_it() {
 #[test]
 fn a_member_resumes_on_the_same_connection_too() {
     let (mut rig, topic, first) = rig();
-    rig.ask(CONNECTION, vec![resume(topic, 2, MEMBER, &[&first[0]])]).expect("no crash");
+    rig.request(CONNECTION, vec![resume(topic, 2, MEMBER, &[&first[0]])]).expect("no crash");
     let again: Vec<_> = rig.deliveries.iter().map(|(_, subscription, one)| (*subscription, one.delivery_id)).collect();
-    assert_eq!(again, [1, 2, 3].map(|place: usize| (2, first[place].delivery_id)));
+    assert_eq!(again, [1, 2, 3].map(|position: usize| (2, first[position].delivery_id)));
     assert!(!acked(&mut rig, CONNECTION, &first[0]), "subscription 1 has ended");
 }
 
@@ -240,7 +240,7 @@ fn a_resume_renews_the_session_and_leaves_the_leases_as_they_are() {
     rig.node.handle_disconnected(rig.now, CONNECTION);
     // Reconnect every 9 s. The 10 s session never expires, and the 30 s leases keep their original deadlines.
     for number in 2..5 {
-        rig.pass(9000).expect("no crash");
+        rig.advance(9000).expect("no crash");
         let connection = ConnectionId::new(number);
         rig.connect(connection);
         resumed(&mut rig, connection, topic, &[]);
@@ -252,10 +252,10 @@ fn a_resume_renews_the_session_and_leaves_the_leases_as_they_are() {
         rig.node.handle_disconnected(rig.now, connection);
     }
     rig.connect(SECOND);
-    rig.pass(3500).expect("no crash");
+    rig.advance(3500).expect("no crash");
     resumed(&mut rig, SECOND, topic, &[]);
     assert_eq!(ids(&rig.take_deliveries()), [], "leases that are over are not sent again");
-    rig.pass(3000).expect("no crash");
+    rig.advance(3000).expect("no crash");
     let later: Vec<_> = rig.take_deliveries().iter().map(|one| one.cause).collect();
     assert_eq!(later, [Cause::LeaseExpired; 4], "P7");
 }
@@ -266,15 +266,15 @@ fn a_resume_in_time_is_not_overtaken_by_the_end_of_the_session() {
     let (mut rig, topic, first) = rig();
     rig.node.handle_disconnected(rig.now, CONNECTION);
     rig.connect(SECOND);
-    rig.pass(9500).expect("no crash");
+    rig.advance(9500).expect("no crash");
     rig.slow = true;
-    rig.ask(SECOND, vec![publish(topic, 9, 5..6, b"")]).expect("no crash");
+    rig.request(SECOND, vec![publish(topic, 9, 5..6, b"")]).expect("no crash");
     rig.now.monotonic = rig.now.monotonic.after_ms(499);
     rig.node.handle_requests(rig.now, SECOND, vec![resume(topic, 1, MEMBER, &[])]);
     rig.now.monotonic = rig.now.monotonic.after_ms(1);
     rig.slow = false;
     rig.catch_up().expect("no crash");
-    rig.pass(5000).expect("no crash");
+    rig.advance(5000).expect("no crash");
     let again = rig.take_deliveries();
     assert_eq!(ids(&again)[..4], ids(&first));
     rig.replies.clear();
@@ -287,14 +287,14 @@ fn leases_that_are_due_and_not_ended_yet_are_not_sent_again() {
     let mut rig = Rig::start(&MemoryDisk::new(), RigOptions::default()).expect("a fresh disk");
     rig.connect(CONNECTION);
     let topic = rig.declare("orders", 1).expect("no crash");
-    rig.ask(CONNECTION, vec![publish(topic, 9, 1..1501, b"")]).expect("no crash");
-    rig.ask(CONNECTION, vec![subscribe(topic, "billing", 1, MEMBER, 2000)]).expect("no crash");
+    rig.request(CONNECTION, vec![publish(topic, 9, 1..1501, b"")]).expect("no crash");
+    rig.request(CONNECTION, vec![subscribe(topic, "billing", 1, MEMBER, 2000)]).expect("no crash");
     let first = rig.take_deliveries();
     assert_eq!(first.len(), 1500);
     let until = first[0].lease_until;
     while rig.now.monotonic.after_ms(500) < until {
-        rig.pass(500).expect("no crash");
-        rig.ask(CONNECTION, vec![Request::Heartbeat { subscription: 1, leave: false }]).expect("no crash");
+        rig.advance(500).expect("no crash");
+        rig.request(CONNECTION, vec![Request::Heartbeat { subscription: 1, leave: false }]).expect("no crash");
     }
     reconnect(&mut rig);
     rig.now.monotonic = until;
@@ -308,32 +308,32 @@ fn a_member_that_leaves_is_sent_nothing_on_a_connection_that_is_gone() {
     rig.connect(SECOND);
     rig.slow = true;
     // The member leaves and disconnects while the journal is writing the batch that leases the message to it.
-    rig.ask(SECOND, vec![publish(topic, 9, 5..6, b"")]).expect("no crash");
-    rig.ask(CONNECTION, vec![Request::Heartbeat { subscription: 1, leave: true }]).expect("no crash");
+    rig.request(SECOND, vec![publish(topic, 9, 5..6, b"")]).expect("no crash");
+    rig.request(CONNECTION, vec![Request::Heartbeat { subscription: 1, leave: true }]).expect("no crash");
     rig.node.handle_disconnected(rig.now, CONNECTION);
     rig.slow = false;
     rig.catch_up().expect("no crash");
     assert_eq!(ids(&rig.take_deliveries()), []);
-    rig.ask(SECOND, vec![subscribe(topic, "billing", 1, 71, 10)]).expect("no crash");
+    rig.request(SECOND, vec![subscribe(topic, "billing", 1, 71, 10)]).expect("no crash");
     assert!(rig.take_deliveries().iter().all(|one| one.cause == Cause::Released), "LEAVE gives back");
 }
 
 #[test]
 fn what_a_connection_refuses_goes_to_others_if_it_is_turned_out_and_stays_if_it_breaks() {
-    for is_turned_out in [false, true] {
+    for is_evicted in [false, true] {
         let (mut rig, topic, first) = rig();
         rig.node.handle_refused(rig.now, CONNECTION, 1, &first[2..3]);
-        if is_turned_out {
-            rig.node.handle_turned_out(rig.now, CONNECTION);
+        if is_evicted {
+            rig.node.handle_evicted(rig.now, CONNECTION);
         }
         rig.node.handle_refused(rig.now, CONNECTION, 1, &first[3..]);
         reconnect(&mut rig);
-        rig.ask(SECOND, vec![subscribe(topic, "billing", 2, 71, 10)]).expect("no crash");
+        rig.request(SECOND, vec![subscribe(topic, "billing", 2, 71, 10)]).expect("no crash");
         let to_others: Vec<_> = rig.take_deliveries().iter().map(|one| (number_of(one), one.cause)).collect();
         let expected = [(3, Cause::Released), (4, Cause::Released)];
-        assert_eq!(to_others, if is_turned_out { expected.to_vec() } else { vec![] });
+        assert_eq!(to_others, if is_evicted { expected.to_vec() } else { vec![] });
         resumed(&mut rig, SECOND, topic, &[]);
-        let kept = if is_turned_out { &first[..2] } else { &first[..] };
+        let kept = if is_evicted { &first[..2] } else { &first[..] };
         assert_eq!(ids(&rig.take_deliveries()), ids(kept));
     }
 }
@@ -343,11 +343,11 @@ fn what_a_pull_got_on_a_broken_connection_comes_again_by_push() {
     let mut rig = Rig::start(&MemoryDisk::new(), RigOptions::default()).expect("a fresh disk");
     rig.connect(CONNECTION);
     let topic = rig.declare("orders", 1).expect("no crash");
-    rig.ask(CONNECTION, vec![subscribe(topic, "billing", 1, MEMBER, 0)]).expect("no crash");
-    rig.ask(CONNECTION, vec![publish(topic, 9, 1..30, b"")]).expect("no crash");
+    rig.request(CONNECTION, vec![subscribe(topic, "billing", 1, MEMBER, 0)]).expect("no crash");
+    rig.request(CONNECTION, vec![publish(topic, 9, 1..30, b"")]).expect("no crash");
     rig.slow = true;
     let pull = Request::Pull { subscription: 1, max_messages: 20, max_bytes: 0, min_bytes: 0, wait_ms: 0 };
-    rig.ask(CONNECTION, vec![pull]).expect("no crash");
+    rig.request(CONNECTION, vec![pull]).expect("no crash");
     reconnect(&mut rig);
     rig.slow = false;
     rig.catch_up().expect("no crash");
@@ -405,7 +405,7 @@ fn a_member_that_is_ended_in_the_batch_that_finds_it_is_gone() {
     rig.replies.clear();
     assert_eq!(refused(&mut rig, SECOND, heartbeat).code, ErrorCode::UnknownMember);
     assert_eq!(rig.node.gauges().sessions, 0);
-    rig.pass(60_000).expect("no crash");
+    rig.advance(60_000).expect("no crash");
 }
 
 #[test]
@@ -413,19 +413,20 @@ fn a_pull_whose_bytes_hold_no_message_is_told_so() {
     let mut rig = Rig::start(&MemoryDisk::new(), RigOptions::default()).expect("a fresh disk");
     rig.connect(CONNECTION);
     let topic = rig.declare("orders", 1).expect("no crash");
-    rig.ask(CONNECTION, vec![subscribe(topic, "billing", 1, MEMBER, 0)]).expect("no crash");
+    rig.request(CONNECTION, vec![subscribe(topic, "billing", 1, MEMBER, 0)]).expect("no crash");
     let pull = |max_bytes| Request::Pull { subscription: 1, max_messages: 9, max_bytes, min_bytes: 0, wait_ms: 60_000 };
     // The pull waits while the topic is empty, and gets a response as soon as the message arrives.
-    rig.ask(CONNECTION, vec![pull(5)]).expect("no crash");
-    rig.ask(CONNECTION, vec![publish(topic, 9, 1..2, b"a key")]).expect("no crash");
+    rig.request(CONNECTION, vec![pull(5)]).expect("no crash");
+    rig.request(CONNECTION, vec![publish(topic, 9, 1..2, b"a key")]).expect("no crash");
     let (.., result) = rig.pulls.pop().expect("it is answered");
     let failure = result.expect_err("the message takes 6 bytes");
     assert_eq!(failure.code, ErrorCode::MessageExceedsCredit);
     assert!(failure.message.contains("has 6 bytes, but max_bytes is 5"), "{}", failure.message);
-    rig.ask(CONNECTION, vec![pull(6)]).expect("no crash");
+    rig.request(CONNECTION, vec![pull(6)]).expect("no crash");
     assert_eq!((rig.pulls.pop().expect("answered").2, rig.take_deliveries().len()), (Ok(1), 1));
     // Messages that fit are delivered, and the rest wait for the next pull.
-    rig.ask(CONNECTION, vec![publish(topic, 9, 2..4, b""), publish(topic, 9, 4..5, b"a long key")]).expect("no crash");
-    rig.ask(CONNECTION, vec![pull(4)]).expect("no crash");
+    rig.request(CONNECTION, vec![publish(topic, 9, 2..4, b""), publish(topic, 9, 4..5, b"a long key")])
+        .expect("no crash");
+    rig.request(CONNECTION, vec![pull(4)]).expect("no crash");
     assert_eq!(rig.take_deliveries().iter().map(number_of).collect::<Vec<_>>(), [2, 3]);
 }

@@ -39,7 +39,7 @@ fn join(topic: TopicIncarnation, subscription: u16, (messages, bytes): (u16, u32
 fn set_group(rig: &mut Rig, text: &str) {
     let settings: Settings = serde_json::from_str(text).expect("an object");
     let (topic, group) = ("orders".to_owned(), "billing".to_owned());
-    let reply = rig.act(AdminOperation::ChangeGroup { topic, group, settings }).expect("no crash");
+    let reply = rig.admin(AdminOperation::ChangeGroup { topic, group, settings }).expect("no crash");
     assert!(reply.result.is_ok(), "{reply:?}");
 }
 
@@ -56,13 +56,13 @@ fn members(rig: &Rig) -> usize {
 /// Acks every delivery received.
 fn ack_all(rig: &mut Rig) {
     for (connection, subscription, delivery) in std::mem::take(&mut rig.deliveries) {
-        rig.ask(connection, vec![settle(subscription, &delivery, SettleKind::Ack)]).expect("no crash");
+        rig.request(connection, vec![settle(subscription, &delivery, SettleKind::Ack)]).expect("no crash");
     }
 }
 
 fn credit(rig: &mut Rig, add: bool, messages: u16, bytes: u32) -> CreditGranted {
     let request = Request::Credit { subscription: 1, add, messages, bytes };
-    match rig.ask(CONNECTION, vec![request]).expect("no crash").remove(0).result {
+    match rig.request(CONNECTION, vec![request]).expect("no crash").remove(0).result {
         Ok(Response::Credit(granted)) => granted,
         other => panic!("credit is granted, not {other:?}"),
     }
@@ -73,35 +73,35 @@ fn a_member_is_lost_after_the_silence_that_its_group_allows_and_not_before() {
     for session_ms in SESSIONS_MS {
         let (disk, mut rig, topic) = rig();
         let options = format!("{{\"session_ms\":{session_ms}}}");
-        rig.ask(CONNECTION, vec![join(topic, 1, GROUPS, &options)]).expect("no crash");
+        rig.request(CONNECTION, vec![join(topic, 1, GROUPS, &options)]).expect("no crash");
         let nearly = session_ms - 200;
         let words = [
             Request::Heartbeat { subscription: 1, leave: false },
             Request::Pull { subscription: 1, max_messages: 1, max_bytes: 0, min_bytes: 0, wait_ms: 0 },
         ];
         for word in words {
-            rig.pass(nearly).expect("no crash");
+            rig.advance(nearly).expect("no crash");
             assert_eq!(members(&rig), 1, "{session_ms} ms are not over: {word:?} renews it");
-            rig.ask(CONNECTION, vec![word]).expect("no crash");
+            rig.request(CONNECTION, vec![word]).expect("no crash");
         }
-        rig.pass(nearly).expect("no crash");
+        rig.advance(nearly).expect("no crash");
         assert_eq!(members(&rig), 1);
         // A request that does not count as a heartbeat does not renew the session.
         credit(&mut rig, false, 3, u32::MAX);
-        rig.pass(300).expect("no crash");
+        rig.advance(300).expect("no crash");
         assert_eq!(members(&rig), 0, "it was silent for {session_ms} ms");
         let beat = Request::Heartbeat { subscription: 1, leave: false };
-        let replies = rig.ask(CONNECTION, vec![beat, join(topic, 2, GROUPS, "")]).expect("no crash");
+        let replies = rig.request(CONNECTION, vec![beat, join(topic, 2, GROUPS, "")]).expect("no crash");
         assert_eq!(replies[0].result.as_ref().expect_err("it is gone").code, ErrorCode::UnknownMember);
         // A restart gives every member a full session timeout, however much was left.
-        rig.pass(nearly).expect("no crash");
+        rig.advance(nearly).expect("no crash");
         let now = rig.now;
         drop(rig);
         let options = RigOptions { now, ..RigOptions::default() };
         let mut rig = Rig::start(&disk.after_power_loss(1), options).expect("it recovers");
-        rig.pass(nearly).expect("no crash");
+        rig.advance(nearly).expect("no crash");
         assert_eq!(members(&rig), 1, "a full {session_ms} ms again");
-        rig.pass(300).expect("no crash");
+        rig.advance(300).expect("no crash");
         assert_eq!(members(&rig), 0);
     }
 }
@@ -111,13 +111,13 @@ fn p7_a_heartbeat_that_comes_when_the_end_is_proposed_is_not_told_that_the_sessi
     // Goal: after OK, a member has its full session timeout, during which no lease ends as `consumer_lost`. Method: the heartbeat
     // arrives while a slow journal is writing the session's expiry.
     let (_, mut rig, topic) = rig();
-    rig.ask(CONNECTION, vec![join(topic, 1, GROUPS, r#"{"session_ms":1500}"#)]).expect("no crash");
-    rig.pass(1400).expect("no crash");
+    rig.request(CONNECTION, vec![join(topic, 1, GROUPS, r#"{"session_ms":1500}"#)]).expect("no crash");
+    rig.advance(1400).expect("no crash");
     rig.slow = true;
-    rig.pass(300).expect("no crash");
+    rig.advance(300).expect("no crash");
     let beat = Request::Heartbeat { subscription: 1, leave: false };
     rig.node.handle_requests(rig.now, CONNECTION, vec![beat]);
-    rig.pass(100).expect("no crash");
+    rig.advance(100).expect("no crash");
     assert_eq!(members(&rig), 1, "its end is not committed");
     assert!(rig.replies.get(&CONNECTION).is_none_or(Vec::is_empty), "neither is the answer known");
     rig.slow = false;
@@ -132,10 +132,10 @@ fn a_settle_is_no_sign_of_life_of_its_member() {
     // Only HEARTBEAT, SUB and PULL renew a session. Settles without heartbeats may come from a worker thread that is draining the
     // queue of an abandoned client.
     let (_, mut rig, topic) = rig();
-    rig.ask(CONNECTION, vec![join(topic, 1, GROUPS, r#"{"session_ms":1500}"#)]).expect("no crash");
+    rig.request(CONNECTION, vec![join(topic, 1, GROUPS, r#"{"session_ms":1500}"#)]).expect("no crash");
     for number in 1..=4 {
-        rig.ask(CONNECTION, vec![crate::support::publish_one(topic, 9, number, number, b"")]).expect("no crash");
-        rig.pass(400).expect("no crash");
+        rig.request(CONNECTION, vec![crate::support::publish_one(topic, 9, number, number, b"")]).expect("no crash");
+        rig.advance(400).expect("no crash");
         ack_all(&mut rig);
     }
     assert_eq!(members(&rig), 0);
@@ -148,17 +148,17 @@ fn a_member_that_nobody_waits_for_any_more_is_lost_in_the_time_of_its_group() {
         let (_, mut rig, topic) = rig();
         rig.slow = true;
         let options = format!("{{\"session_ms\":{session_ms}}}");
-        rig.ask(CONNECTION, vec![join(topic, 1, GROUPS, &options)]).expect("no crash");
-        rig.pass(6000).expect("no crash");
+        rig.request(CONNECTION, vec![join(topic, 1, GROUPS, &options)]).expect("no crash");
+        rig.advance(6000).expect("no crash");
         let replies = rig.replies.remove(&CONNECTION).expect("it is answered by now");
         assert_eq!(replies[0].result.as_ref().expect_err("nobody knows").code, ErrorCode::QuorumLost);
         assert!(rig.node.shard().state().paths.is_empty());
         rig.slow = false;
         rig.catch_up().expect("no crash");
         assert_eq!(members(&rig), 1);
-        rig.pass(session_ms - 200).expect("no crash");
+        rig.advance(session_ms - 200).expect("no crash");
         assert_eq!(members(&rig), 1, "{session_ms} ms are not over");
-        rig.pass(400).expect("no crash");
+        rig.advance(400).expect("no crash");
         assert_eq!(members(&rig), 0);
     }
 }
@@ -168,14 +168,14 @@ fn windows_are_those_of_the_group_exactly_while_its_member_asked_for_no_others()
     // Goal: rule 8, for messages and for bytes. Method: use two-byte messages and odd byte windows. A message that does not fully
     // fit is not delivered while others are held.
     let (_, mut rig, topic) = rig();
-    rig.ask(CONNECTION, vec![join(topic, 1, GROUPS, r#"{"credit_count":4,"credit_bytes":11}"#)]).expect("no crash");
-    rig.ask(CONNECTION, vec![join(topic, 2, (3, 5), "")]).expect("no crash");
-    rig.ask(CONNECTION, vec![crate::support::publish_values(topic, 9, 1, 10..100)]).expect("no crash");
+    rig.request(CONNECTION, vec![join(topic, 1, GROUPS, r#"{"credit_count":4,"credit_bytes":11}"#)]).expect("no crash");
+    rig.request(CONNECTION, vec![join(topic, 2, (3, 5), "")]).expect("no crash");
+    rig.request(CONNECTION, vec![crate::support::publish_values(topic, 9, 1, 10..100)]).expect("no crash");
     assert_eq!(held(&rig), [(4, 8), (2, 4)], "four messages, and five bytes");
     // Settling one message makes room for one more.
     let first = rig.deliveries.iter().position(|(_, subscription, _)| *subscription == 1).expect("it has some");
     let (_, _, delivery) = rig.deliveries.remove(first);
-    rig.ask(CONNECTION, vec![settle(1, &delivery, SettleKind::Ack)]).expect("no crash");
+    rig.request(CONNECTION, vec![settle(1, &delivery, SettleKind::Ack)]).expect("no crash");
     assert_eq!(held(&rig), [(4, 8), (2, 4)]);
     for (change, expected) in [
         (r#"{"credit_bytes":7}"#, (3, 6)),
@@ -192,30 +192,39 @@ fn windows_are_those_of_the_group_exactly_while_its_member_asked_for_no_others()
 #[test]
 fn credit_is_set_added_taken_from_the_group_and_told_as_it_is() {
     let (_, mut rig, topic) = rig();
-    rig.ask(CONNECTION, vec![join(topic, 1, (0, 0), r#"{"credit_count":4,"credit_bytes":101}"#)]).expect("no crash");
-    rig.ask(CONNECTION, vec![crate::support::publish_values(topic, 9, 1, 10..100)]).expect("no crash");
+    rig.request(CONNECTION, vec![join(topic, 1, (0, 0), r#"{"credit_count":4,"credit_bytes":101}"#)])
+        .expect("no crash");
+    rig.request(CONNECTION, vec![crate::support::publish_values(topic, 9, 1, 10..100)]).expect("no crash");
     assert_eq!(held(&rig), [(0, 0)]);
-    let told = |granted: &CreditGranted| {
+    let reported = |granted: &CreditGranted| {
         (granted.window_messages, granted.window_bytes, granted.held_messages, granted.held_bytes, granted.credit_epoch)
     };
     // The response reports what the member held at the time of the request, and more deliveries follow at once.
-    assert_eq!(told(&credit(&mut rig, false, 2, u32::MAX)), (2, 101, 0, 0, 1));
+    assert_eq!(reported(&credit(&mut rig, false, 2, u32::MAX)), (2, 101, 0, 0, 1));
     assert_eq!(held(&rig), [(2, 4)]);
-    assert_eq!(told(&credit(&mut rig, true, 1, 0)), (3, 101, 2, 4, 2));
+    assert_eq!(reported(&credit(&mut rig, true, 1, 0)), (3, 101, 2, 4, 2));
     assert_eq!(held(&rig), [(3, 6)]);
     // A window that was added to becomes the member's own. One inherited from the group follows the group's setting.
     set_group(&mut rig, r#"{"credit_count":9,"credit_bytes":8}"#);
     assert_eq!(held(&rig), [(3, 6)]);
-    assert_eq!(told(&credit(&mut rig, false, u16::MAX, 7)), (9, 7, 3, 6, 3));
+    assert_eq!(reported(&credit(&mut rig, false, u16::MAX, 7)), (9, 7, 3, 6, 3));
     set_group(&mut rig, r#"{"credit_count":8,"credit_bytes":100}"#);
-    assert_eq!(told(&credit(&mut rig, true, 0, 0)), (8, 7, 3, 6, 4), "its messages followed, its bytes are its own");
-    assert_eq!(told(&credit(&mut rig, false, 4, u32::MAX)), (4, 100, 3, 6, 5));
+    assert_eq!(
+        reported(&credit(&mut rig, true, 0, 0)),
+        (8, 7, 3, 6, 4),
+        "its messages followed, its bytes are its own"
+    );
+    assert_eq!(reported(&credit(&mut rig, false, 4, u32::MAX)), (4, 100, 3, 6, 5));
     set_group(&mut rig, r#"{"credit_count":20,"credit_bytes":9}"#);
-    assert_eq!(told(&credit(&mut rig, true, 0, 0)), (4, 9, 4, 8, 6), "its bytes followed, its messages are its own");
+    assert_eq!(
+        reported(&credit(&mut rig, true, 0, 0)),
+        (4, 9, 4, 8, 6),
+        "its bytes followed, its messages are its own"
+    );
     // Adding the group's window adds its current size once.
-    assert_eq!(told(&credit(&mut rig, true, u16::MAX, u32::MAX)), (24, 18, 4, 8, 7));
+    assert_eq!(reported(&credit(&mut rig, true, u16::MAX, u32::MAX)), (24, 18, 4, 8, 7));
     set_group(&mut rig, r#"{"credit_count":30,"credit_bytes":1000}"#);
-    assert_eq!(told(&credit(&mut rig, true, 0, 0)), (24, 18, 9, 18, 8), "and takes over neither");
+    assert_eq!(reported(&credit(&mut rig, true, 0, 0)), (24, 18, 9, 18, 8), "and takes over neither");
     // The sentinel values for the group's window are never reported as a window.
     let most = (u16::MAX - 1, u32::MAX - 1);
     let granted = credit(&mut rig, false, most.0, most.1);

@@ -11,7 +11,7 @@ use mortarmq_types::{Cause, Partition, Seq, TopicIncarnation};
 
 use crate::support::{CONNECTION, Crashed, Rig, RigOptions, number_of, publish, settle, subscribe};
 
-const AT_ONCE: &str = "{\"max_attempts\":3,\"retry_backoff_base_ms\":0}";
+const NO_BACKOFF: &str = "{\"max_attempts\":3,\"retry_backoff_base_ms\":0}";
 
 fn rig() -> Rig {
     let mut rig = Rig::start(&MemoryDisk::new(), RigOptions::default()).expect("a fresh disk");
@@ -21,9 +21,9 @@ fn rig() -> Rig {
 
 /// A topic with one partition, a member of its group `billing`, and messages.
 fn with_messages(rig: &mut Rig, numbers: std::ops::Range<u64>, key: &[u8]) -> TopicIncarnation {
-    let topic = rig.declare_with("orders", 1, AT_ONCE).expect("no crash");
-    rig.ask(CONNECTION, vec![subscribe(topic, "billing", 1, 70, 100)]).expect("no crash");
-    rig.ask(CONNECTION, vec![publish(topic, 9, numbers, key)]).expect("no crash");
+    let topic = rig.declare_with("orders", 1, NO_BACKOFF).expect("no crash");
+    rig.request(CONNECTION, vec![subscribe(topic, "billing", 1, 70, 100)]).expect("no crash");
+    rig.request(CONNECTION, vec![publish(topic, 9, numbers, key)]).expect("no crash");
     topic
 }
 
@@ -35,8 +35,8 @@ fn reject(error: &str) -> SettleKind {
     SettleKind::DeadLetter { error: error.to_owned() }
 }
 
-fn say(rig: &mut Rig, delivery: &Delivery, kind: SettleKind) -> Result<SettleCode, Crashed> {
-    let replies = rig.ask(CONNECTION, vec![settle(1, delivery, kind)])?;
+fn send_settle(rig: &mut Rig, delivery: &Delivery, kind: SettleKind) -> Result<SettleCode, Crashed> {
+    let replies = rig.request(CONNECTION, vec![settle(1, delivery, kind)])?;
     match &replies[0].result {
         Ok(Response::Settled(codes)) => Ok(codes[0]),
         other => panic!("a settle is answered with codes, not {other:?}"),
@@ -45,8 +45,8 @@ fn say(rig: &mut Rig, delivery: &Delivery, kind: SettleKind) -> Result<SettleCod
 
 fn peek(rig: &mut Rig, topic: &str, partition: u16) -> Vec<PeekedMessage> {
     let partition = Partition::new(partition);
-    let question = Query::Peek { topic: topic.to_owned(), partition, from: Seq::FIRST, max: 1000 };
-    match rig.query(question).expect("no crash").result {
+    let query = Query::Peek { topic: topic.to_owned(), partition, from: Seq::FIRST, max: 1000 };
+    match rig.query(query).expect("no crash").result {
         Ok(QueryResponse::Peek(view)) => view.messages,
         other => panic!("a peek is answered with messages, not {other:?}"),
     }
@@ -60,8 +60,8 @@ fn added(message: &PeekedMessage) -> Vec<(String, String)> {
 
 /// Produced, delivered, dead and depth of a group.
 fn counters(rig: &mut Rig, topic: &str, group: &str) -> [u64; 4] {
-    let question = Query::Balance { topic: Some(topic.to_owned()) };
-    let Ok(QueryResponse::Balance(view)) = rig.query(question).expect("no crash").result else {
+    let query = Query::Balance { topic: Some(topic.to_owned()) };
+    let Ok(QueryResponse::Balance(view)) = rig.query(query).expect("no crash").result else {
         panic!("the books are told")
     };
     let path = view.paths.iter().find(|path| path.group == group).expect("the path is there");
@@ -80,20 +80,20 @@ fn flip(rig: &Rig, topic: TopicIncarnation, seq: u64) {
         let ends = |path: &PathBuf| path.extension().is_some_and(|found| found == ending);
         files_of(&rig.disk, topic).into_keys().find(ends).expect("a file")
     };
-    let (index, mut place) = (rig.disk.open(&file("index")).expect("it is there"), [0; 4]);
-    index.read_exact_at(&mut place, 32 + (seq - 1) * 24 + 12).expect("it has a line");
+    let (index, mut position) = (rig.disk.open(&file("index")).expect("it is there"), [0; 4]);
+    index.read_exact_at(&mut position, 32 + (seq - 1) * 24 + 12).expect("it has a line");
     // Skip the record's headers.
-    let offset = u64::from(u32::from_le_bytes(place)) + 48 + 20;
+    let offset = u64::from(u32::from_le_bytes(position)) + 48 + 20;
     rig.disk.flip_bit(&file("segment"), offset, 0).expect("inside the file");
 }
 
 /// The files of a topic with their bytes.
 fn files_of(disk: &MemoryDisk, topic: TopicIncarnation) -> BTreeMap<PathBuf, Vec<u8>> {
-    let folder = Path::new("data/topics").join(topic.to_hex());
+    let dir = Path::new("data/topics").join(topic.to_hex());
     let mut found = BTreeMap::new();
-    for partition in disk.list(&folder).unwrap_or_default() {
-        for name in disk.list(&folder.join(&partition)).expect("a folder") {
-            let path = folder.join(&partition).join(name);
+    for partition in disk.list(&dir).unwrap_or_default() {
+        for name in disk.list(&dir.join(&partition)).expect("a folder") {
+            let path = dir.join(&partition).join(name);
             let file = disk.open(&path).expect("a file");
             let mut bytes = vec![0; usize::try_from(file.len().expect("a length")).expect("small")];
             file.read_exact_at(&mut bytes, 0).expect("all of it");
@@ -110,10 +110,10 @@ fn p4_a_poison_message_dies_after_its_attempts_and_keeps_its_bytes_and_its_reaso
     for attempt in 1..=3 {
         let delivered = rig.take_deliveries();
         assert_eq!((number_of(&delivered[0]), delivered[0].attempt.get()), (1, attempt), "P8: the key waits for 1");
-        assert_eq!(say(&mut rig, &delivered[0], nack("no such customer")).expect("no crash"), SettleCode::Done);
+        assert_eq!(send_settle(&mut rig, &delivered[0], nack("no such customer")).expect("no crash"), SettleCode::Done);
     }
     let mut rest = rig.take_deliveries();
-    assert_eq!(say(&mut rig, &rest[0], SettleKind::Ack).expect("no crash"), SettleCode::Done);
+    assert_eq!(send_settle(&mut rig, &rest[0], SettleKind::Ack).expect("no crash"), SettleCode::Done);
     rest.extend(rig.take_deliveries());
     let rest: Vec<(u64, u32, Cause)> =
         rest.iter().map(|delivery| (number_of(delivery), delivery.attempt.get(), delivery.cause)).collect();
@@ -142,19 +142,19 @@ fn p7_the_trace_of_a_dead_message_tells_where_it_went_and_that_of_its_dead_lette
     let mut rig = rig();
     with_messages(&mut rig, 1..2, b"");
     let delivered = rig.take_deliveries();
-    say(&mut rig, &delivered[0], reject("broken")).expect("no crash");
+    send_settle(&mut rig, &delivered[0], reject("broken")).expect("no crash");
     let trace = |rig: &mut Rig, topic: &str| {
-        let question = Query::Trace { topic: topic.to_owned(), partition: Partition::ZERO, seq: Seq::FIRST };
-        let Ok(QueryResponse::Trace(view)) = rig.query(question).expect("no crash").result else {
+        let query = Query::Trace { topic: topic.to_owned(), partition: Partition::ZERO, seq: Seq::FIRST };
+        let Ok(QueryResponse::Trace(view)) = rig.query(query).expect("no crash").result else {
             panic!("a life is told")
         };
         view
     };
     let view = trace(&mut rig, "orders");
-    let told: Vec<_> =
+    let reported: Vec<_> =
         view.events.iter().map(|event| (event.stage.as_str(), event.cause.as_deref(), event.detail.as_str())).collect();
     assert_eq!(
-        told[1..],
+        reported[1..],
         [("leased", Some("first"), ""), ("dead", Some("rejected"), "sequence 1 of $dlq.orders: broken")]
     );
     assert_eq!((view.standing[0].path.as_str(), view.standing[0].standing.as_str()), ("orders/billing", "dead"));
@@ -172,9 +172,9 @@ fn p6_a_rejected_message_is_dead_at_once_and_once() {
     with_messages(&mut rig, 1..3, b"");
     let delivered = rig.take_deliveries();
     for _ in 0..2 {
-        assert_eq!(say(&mut rig, &delivered[0], reject("broken")).expect("no crash"), SettleCode::Done);
+        assert_eq!(send_settle(&mut rig, &delivered[0], reject("broken")).expect("no crash"), SettleCode::Done);
     }
-    assert_eq!(say(&mut rig, &delivered[0], SettleKind::Ack).expect("no crash"), SettleCode::Unknown);
+    assert_eq!(send_settle(&mut rig, &delivered[0], SettleKind::Ack).expect("no crash"), SettleCode::Unknown);
     assert_eq!(added(&peek(&mut rig, "$dlq.orders", 0)[0])[4].1, "rejected");
     assert_eq!(counters(&mut rig, "orders", "billing"), [2, 0, 1, 1]);
     assert_eq!(counters(&mut rig, "$dlq.orders", "default"), [1, 0, 0, 1]);
@@ -188,14 +188,14 @@ fn p4_dead_letters_are_consumed_like_any_message_and_wait_for_their_bytes() {
         let mut rig = rig();
         let topic = with_messages(&mut rig, 1..4, b"");
         let delivered = rig.take_deliveries();
-        say(&mut rig, &delivered[0], reject("first")).expect("no crash");
+        send_settle(&mut rig, &delivered[0], reject("first")).expect("no crash");
         let dead = dead_letters_of(&rig, "orders");
-        rig.ask(CONNECTION, vec![subscribe(dead, "default", 2, 80, 10)]).expect("no crash");
+        rig.request(CONNECTION, vec![subscribe(dead, "default", 2, 80, 10)]).expect("no crash");
         assert_eq!(number_of_dead(&rig.take_deliveries()), [1]);
         (rig.slow, rig.writes_late) = (true, true);
         // Reject one at a time, so that the second dies in the batch that delivers the first one's dead letter.
         for delivery in &delivered[1..] {
-            rig.ask(CONNECTION, vec![settle(1, delivery, reject("later"))]).expect("no crash");
+            rig.request(CONNECTION, vec![settle(1, delivery, reject("later"))]).expect("no crash");
             assert!(rig.finish_journal().expect("no crash"));
             rig.pump().expect("no crash");
         }
@@ -215,13 +215,13 @@ fn p4_a_peek_waits_for_dead_letters_that_are_not_written_yet() {
     with_messages(&mut rig, 1..2, b"");
     let delivered = rig.take_deliveries();
     (rig.slow, rig.writes_late) = (true, true);
-    rig.ask(CONNECTION, vec![settle(1, &delivered[0], reject("broken"))]).expect("no crash");
+    rig.request(CONNECTION, vec![settle(1, &delivered[0], reject("broken"))]).expect("no crash");
     assert!(rig.finish_journal().expect("no crash"));
     rig.pump().expect("no crash");
     let before = rig.record_reads;
     let topic = "$dlq.orders".to_owned();
-    let question = Query::Peek { topic, partition: Partition::ZERO, from: Seq::FIRST, max: 9 };
-    rig.node.handle_query(rig.now, 99, question);
+    let query = Query::Peek { topic, partition: Partition::ZERO, from: Seq::FIRST, max: 9 };
+    rig.node.handle_query(rig.now, 99, query);
     rig.pump().expect("no crash");
     assert_eq!(rig.record_reads, before, "there is nothing to read yet");
     rig.catch_up().expect("no crash");
@@ -244,15 +244,15 @@ fn p9_a_dead_letter_that_is_settled_stays_where_it_is_in_both_books() {
     let mut rig = rig();
     with_messages(&mut rig, 1..3, b"");
     for delivery in rig.take_deliveries() {
-        say(&mut rig, &delivery, reject("")).expect("no crash");
+        send_settle(&mut rig, &delivery, reject("")).expect("no crash");
     }
     let dead = dead_letters_of(&rig, "orders");
-    rig.ask(CONNECTION, vec![subscribe(dead, "default", 2, 80, 10)]).expect("no crash");
+    rig.request(CONNECTION, vec![subscribe(dead, "default", 2, 80, 10)]).expect("no crash");
     let delivered = rig.take_deliveries();
-    rig.ask(CONNECTION, vec![settle(2, &delivered[0], SettleKind::Ack)]).expect("no crash");
+    rig.request(CONNECTION, vec![settle(2, &delivered[0], SettleKind::Ack)]).expect("no crash");
     // A rejected dead letter stays in its topic and is redelivered after the group's backoff.
-    rig.ask(CONNECTION, vec![settle(2, &delivered[1], reject("again"))]).expect("no crash");
-    rig.pass(1500).expect("no crash");
+    rig.request(CONNECTION, vec![settle(2, &delivered[1], reject("again"))]).expect("no crash");
+    rig.advance(1500).expect("no crash");
     let again = rig.take_deliveries();
     assert_eq!((again[0].seq, again[0].cause), (delivered[1].seq, Cause::Nacked));
     assert_eq!(counters(&mut rig, "orders", "billing"), [2, 0, 2, 0]);
@@ -269,21 +269,22 @@ fn p1_a_restart_by_replay_and_one_by_checkpoint_give_the_same_dead_letters() {
         with_messages(&mut rig, 1..60, b"anna");
         for round in 0..40 {
             for delivery in rig.take_deliveries().into_iter().take(2) {
-                say(&mut rig, &delivery, if round % 3 == 0 { nack("no") } else { reject("never") }).expect("no crash");
+                send_settle(&mut rig, &delivery, if round % 3 == 0 { nack("no") } else { reject("never") })
+                    .expect("no crash");
             }
         }
         let dead = dead_letters_of(&rig, "orders");
-        let letters = |rig: &mut Rig| {
+        let dead_letters = |rig: &mut Rig| {
             let found = peek(rig, "$dlq.orders", 0).into_iter();
-            found.map(|letter| (letter.sequence, letter.record)).collect::<Vec<_>>()
+            found.map(|dead_letter| (dead_letter.sequence, dead_letter.record)).collect::<Vec<_>>()
         };
-        let before = (files_of(&rig.disk, dead), letters(&mut rig));
+        let before = (files_of(&rig.disk, dead), dead_letters(&mut rig));
         assert!(before.1.len() > 20 && before.0.len() == 2, "{} dead letters in {:?}", before.1.len(), before.0.keys());
         let options = RigOptions { now: rig.now, ..options };
         let mut rig = Rig::start(&rig.disk.after_power_loss(3), options).expect("a clean journal");
         assert_eq!(rig.from_checkpoint, checkpoint_after_bytes < 1 << 20);
         rig.connect(CONNECTION);
-        assert_eq!((files_of(&rig.disk, dead), letters(&mut rig)), before);
+        assert_eq!((files_of(&rig.disk, dead), dead_letters(&mut rig)), before);
     }
 }
 
@@ -293,7 +294,7 @@ fn p11_a_dead_message_whose_record_is_rotten_leaves_its_envelope_and_the_damage(
     let topic = with_messages(&mut rig, 1..3, b"anna");
     let delivered = rig.take_deliveries();
     flip(&rig, topic, 1);
-    say(&mut rig, &delivered[0], reject("broken")).expect("no crash");
+    send_settle(&mut rig, &delivered[0], reject("broken")).expect("no crash");
     let found = peek(&mut rig, "$dlq.orders", 0);
     assert_eq!(
         (&found[0].key[..], &found[0].value[..]),
@@ -303,7 +304,11 @@ fn p11_a_dead_message_whose_record_is_rotten_leaves_its_envelope_and_the_damage(
     let error = &added(&found[0])[5].1;
     assert!(error.contains(".segment is damaged at offset") && error.ends_with("its consumer said: broken"), "{error}");
     assert_eq!(counters(&mut rig, "orders", "billing"), [2, 0, 1, 1]);
-    assert_eq!(say(&mut rig, &delivered[1], SettleKind::Ack).expect("no crash"), SettleCode::Stale, "P8: released");
+    assert_eq!(
+        send_settle(&mut rig, &delivered[1], SettleKind::Ack).expect("no crash"),
+        SettleCode::Stale,
+        "P8: released"
+    );
     let again = rig.take_deliveries();
     assert_eq!(again.iter().map(number_of).collect::<Vec<_>>(), [2], "its key goes on");
 }
@@ -315,16 +320,16 @@ fn p8_a_dead_letter_without_its_key_s_bytes_waits_with_its_key_all_the_same() {
     let mut rig = rig();
     let topic = with_messages(&mut rig, 1..3, b"anna");
     let first = rig.take_deliveries().remove(0);
-    say(&mut rig, &first, reject("broken")).expect("no crash");
+    send_settle(&mut rig, &first, reject("broken")).expect("no crash");
     let second = rig.take_deliveries().remove(0);
     assert_eq!(number_of(&second), 2);
     flip(&rig, topic, 2);
-    say(&mut rig, &second, reject("broken")).expect("no crash");
+    send_settle(&mut rig, &second, reject("broken")).expect("no crash");
     let found = peek(&mut rig, "$dlq.orders", 0);
     assert_eq!((&found[0].key[..], &found[1].key[..]), (b"anna".as_slice(), b"".as_slice()));
-    let letters = dead_letters_of(&rig, "orders");
-    flip(&rig, letters, 1);
-    rig.ask(CONNECTION, vec![subscribe(letters, "default", 2, 71, 100)]).expect("no crash");
+    let dead_letters = dead_letters_of(&rig, "orders");
+    flip(&rig, dead_letters, 1);
+    rig.request(CONNECTION, vec![subscribe(dead_letters, "default", 2, 71, 100)]).expect("no crash");
     let delivered = rig.take_deliveries();
     assert!(delivered.is_empty(), "{delivered:?}");
     assert_eq!(rig.node.gauges().unreadable, 1);
@@ -343,7 +348,7 @@ fn a_topic_deleted_right_after_takes_its_dead_letters_along_also_in_a_replay() {
             delivered.iter().map(|delivery| settle(1, delivery, reject("broken"))).collect();
         requests.push(Request::Delete { name: "orders".to_owned() });
         // Use few batches, so that the copies are still queued in the writer when the topic is deleted.
-        rig.ask(CONNECTION, requests).expect("no crash");
+        rig.request(CONNECTION, requests).expect("no crash");
         assert!(rig.node.shard().state().topics.is_empty());
         let options = RigOptions { now: rig.now, ..options };
         let mut rig = Rig::start(&rig.disk.after_process_kill(), options).expect("the replay finds every source");
@@ -352,7 +357,7 @@ fn a_topic_deleted_right_after_takes_its_dead_letters_along_also_in_a_replay() {
         // Reusing the names creates new topics.
         with_messages(&mut rig, 1..2, b"");
         let delivered = rig.take_deliveries();
-        say(&mut rig, &delivered[0], reject("again")).expect("no crash");
+        send_settle(&mut rig, &delivered[0], reject("again")).expect("no crash");
         assert!(dead_letters_of(&rig, "orders") > topic);
         assert_eq!(peek(&mut rig, "$dlq.orders", 0).len(), 1);
     }
@@ -362,33 +367,33 @@ fn a_topic_deleted_right_after_takes_its_dead_letters_along_also_in_a_replay() {
 #[derive(Default)]
 struct ScriptLog {
     /// Numbers of messages that were rejected, or nacked on their last attempt.
-    killed: BTreeSet<u64>,
-    /// The confirmed subset of `killed`.
+    failed: BTreeSet<u64>,
+    /// The confirmed subset of `failed`.
     dead: BTreeSet<u64>,
     acked: BTreeSet<u64>,
 }
 
-fn script(rig: &mut Rig, said: &mut ScriptLog) -> Result<(), Crashed> {
+fn script(rig: &mut Rig, log: &mut ScriptLog) -> Result<(), Crashed> {
     rig.connect(CONNECTION);
-    let topic = rig.declare_with("orders", 2, AT_ONCE)?;
-    rig.ask(CONNECTION, vec![subscribe(topic, "billing", 1, 70, 100)])?;
+    let topic = rig.declare_with("orders", 2, NO_BACKOFF)?;
+    rig.request(CONNECTION, vec![subscribe(topic, "billing", 1, 70, 100)])?;
     for round in 0..6_u64 {
         let key = [b"".as_slice(), b"anna", b"bert"][usize::try_from(round % 3).expect("small")];
-        rig.ask(CONNECTION, vec![publish(topic, 9, round * 3 + 1..round * 3 + 4, key)])?;
+        rig.request(CONNECTION, vec![publish(topic, 9, round * 3 + 1..round * 3 + 4, key)])?;
         for delivery in rig.take_deliveries() {
             let number = number_of(&delivery);
             let (kind, of) = match number % 3 {
-                0 => (SettleKind::Ack, &mut said.acked),
-                1 => (reject("broken"), &mut said.killed),
-                _ if delivery.attempt.get() == 3 => (nack("no such customer"), &mut said.killed),
+                0 => (SettleKind::Ack, &mut log.acked),
+                1 => (reject("broken"), &mut log.failed),
+                _ if delivery.attempt.get() == 3 => (nack("no such customer"), &mut log.failed),
                 _ => {
-                    say(rig, &delivery, nack("no such customer"))?;
+                    send_settle(rig, &delivery, nack("no such customer"))?;
                     continue;
                 }
             };
             of.insert(number);
-            if say(rig, &delivery, kind)? == SettleCode::Done && !number.is_multiple_of(3) {
-                said.dead.insert(number);
+            if send_settle(rig, &delivery, kind)? == SettleCode::Done && !number.is_multiple_of(3) {
+                log.dead.insert(number);
             }
         }
     }
@@ -396,47 +401,47 @@ fn script(rig: &mut Rig, said: &mut ScriptLog) -> Result<(), Crashed> {
 }
 
 /// Checks after the crash that each message has exactly one dead letter or is unsettled. Confirmed deaths must persist.
-fn judge(rig: &mut Rig, said: &ScriptLog) {
+fn verify(rig: &mut Rig, log: &ScriptLog) {
     rig.connect(CONNECTION);
     let mut origins = BTreeMap::new();
     for partition in 0..2 {
         if rig.node.shard().state().topic_by_name("$dlq.orders").is_none() {
             break;
         }
-        for letter in peek(rig, "$dlq.orders", partition) {
-            let number: u64 = std::str::from_utf8(&letter.value).expect("its value").parse().expect("a number");
-            let headers = added(&letter);
+        for dead_letter in peek(rig, "$dlq.orders", partition) {
+            let number: u64 = std::str::from_utf8(&dead_letter.value).expect("its value").parse().expect("a number");
+            let headers = added(&dead_letter);
             let (reason, error) = (headers[4].1.as_str(), headers[5].1.as_str());
             let expected = if number % 3 == 1 { ("rejected", "broken") } else { ("nacked", "no such customer") };
             assert_eq!((reason, error), expected, "number {number}");
-            assert_eq!((headers[1].1.parse(), letter.partition), (Ok(partition), partition));
-            assert_eq!(origins.insert(number, letter.sequence), None, "number {number} has two dead letters");
+            assert_eq!((headers[1].1.parse(), dead_letter.partition), (Ok(partition), partition));
+            assert_eq!(origins.insert(number, dead_letter.sequence), None, "number {number} has two dead letters");
         }
     }
-    for number in &said.dead {
+    for number in &log.dead {
         assert!(
             origins.contains_key(number),
             "P1: {number} was dead, which was confirmed, and its dead letter is gone"
         );
     }
     for number in origins.keys() {
-        assert!(said.killed.contains(number), "nobody said that {number} is to die");
+        assert!(log.failed.contains(number), "nobody said that {number} is to die");
     }
     if rig.node.shard().state().topic_by_name("orders").is_none() || rig.node.shard().state().paths.is_empty() {
         return;
     }
     let [produced, delivered, dlq, depth] = counters(rig, "orders", "billing");
     assert_eq!(dlq, origins.len() as u64, "P9: as many are counted as there are");
-    assert!(delivered <= said.acked.len() as u64 && depth <= produced);
+    assert!(delivered <= log.acked.len() as u64 && depth <= produced);
     // Unsettled messages are delivered, and dead ones are not.
     let topic = rig.node.shard().state().topic_by_name("orders").expect("looked at above").0;
-    rig.ask(CONNECTION, vec![subscribe(topic, "billing", 1, 71, 100)]).expect("no crash");
+    rig.request(CONNECTION, vec![subscribe(topic, "billing", 1, 71, 100)]).expect("no crash");
     for _ in 0..12 {
-        rig.pass(3000).expect("no crash");
-        rig.ask(CONNECTION, vec![Request::Heartbeat { subscription: 1, leave: false }]).expect("no crash");
+        rig.advance(3000).expect("no crash");
+        rig.request(CONNECTION, vec![Request::Heartbeat { subscription: 1, leave: false }]).expect("no crash");
         for delivery in rig.take_deliveries() {
             assert!(!origins.contains_key(&number_of(&delivery)), "P6: {} is dead", number_of(&delivery));
-            say(rig, &delivery, SettleKind::Ack).expect("no crash");
+            send_settle(rig, &delivery, SettleKind::Ack).expect("no crash");
         }
     }
     let [produced, delivered, dead, depth] = counters(rig, "orders", "billing");
@@ -452,27 +457,27 @@ fn p1_p6_p9_a_power_loss_at_any_operation_leaves_one_dead_letter_or_an_owed_mess
         if let Some(operation) = crash_at {
             disk.crash_at(operation);
         }
-        let (mut said, mut after) = (ScriptLog::default(), options);
+        let (mut log, mut after) = (ScriptLog::default(), options);
         if let Ok(mut rig) = Rig::start(&disk, options) {
-            let ended = script(&mut rig, &mut said);
+            let ended = script(&mut rig, &mut log);
             assert_eq!(ended.is_err(), crash_at.is_some(), "{ended:?}");
             after.now = rig.now;
         }
         after.now.monotonic = after.now.monotonic.after_ms(700);
-        (disk, said, after)
+        (disk, log, after)
     };
-    let (disk, said, after) = play(None);
-    assert!(said.dead.len() >= 8 && said.acked.len() >= 5, "the script does its work: {:?}", said.dead);
+    let (disk, log, after) = play(None);
+    assert!(log.dead.len() >= 8 && log.acked.len() >= 5, "the script does its work: {:?}", log.dead);
     let operations = disk.operations();
     let mut rig = Rig::start(&disk.after_process_kill(), after).expect("a kill loses nothing written");
     assert!(rig.from_checkpoint, "the script goes over a checkpoint");
-    judge(&mut rig, &said);
+    verify(&mut rig, &log);
     for operation in 1..=operations {
-        let (disk, said, after) = play(Some(operation));
+        let (disk, log, after) = play(Some(operation));
         let kept = disk.after_power_loss(operation * 31);
         let mut rig =
             Rig::start(&kept, after).unwrap_or_else(|error| panic!("operation {operation}: no recovery: {error:?}"));
-        judge(&mut rig, &said);
+        verify(&mut rig, &log);
     }
     println!("{operations} disk operations, each cut once");
 }

@@ -24,13 +24,13 @@ fn rig_with(options: RigOptions) -> Rig {
 /// Dead-letters all messages of a one-partition topic and returns their deliveries. Dead letters keep the same sequences.
 fn with_dead(rig: &mut Rig, count: u64, key: &[u8]) -> (TopicIncarnation, Vec<Delivery>) {
     let topic = rig.declare_with("orders", 1, TWICE).expect("no crash");
-    rig.ask(CONNECTION, vec![subscribe(topic, "billing", 1, 70, 100)]).expect("no crash");
-    rig.ask(CONNECTION, vec![publish(topic, 9, 1..count + 1, key)]).expect("no crash");
+    rig.request(CONNECTION, vec![subscribe(topic, "billing", 1, 70, 100)]).expect("no crash");
+    rig.request(CONNECTION, vec![publish(topic, 9, 1..count + 1, key)]).expect("no crash");
     let mut dead = Vec::new();
     while (dead.len() as u64) < count {
         for delivery in rig.take_deliveries() {
             // When a message dies, later messages with its key are redelivered.
-            if say(rig, &delivery, reject("broken")).expect("no crash") == SettleCode::Done {
+            if send_settle(rig, &delivery, reject("broken")).expect("no crash") == SettleCode::Done {
                 dead.push(delivery);
             }
         }
@@ -43,8 +43,8 @@ fn reject(error: &str) -> SettleKind {
     SettleKind::DeadLetter { error: error.to_owned() }
 }
 
-fn say(rig: &mut Rig, delivery: &Delivery, kind: SettleKind) -> Result<SettleCode, Crashed> {
-    let replies = rig.ask(CONNECTION, vec![settle(1, delivery, kind)])?;
+fn send_settle(rig: &mut Rig, delivery: &Delivery, kind: SettleKind) -> Result<SettleCode, Crashed> {
+    let replies = rig.request(CONNECTION, vec![settle(1, delivery, kind)])?;
     match &replies[0].result {
         Ok(Response::Settled(codes)) => Ok(codes[0]),
         other => panic!("a settle is answered with codes, not {other:?}"),
@@ -65,12 +65,12 @@ fn all(action: DeadLetterAction) -> DeadLetterOperation {
     }
 }
 
-fn named(action: DeadLetterAction, sequences: &[u64]) -> DeadLetterOperation {
+fn by_sequence(action: DeadLetterAction, sequences: &[u64]) -> DeadLetterOperation {
     DeadLetterOperation { sequences: sequences.iter().map(|seq| Seq::new(*seq)).collect(), ..all(action) }
 }
 
-fn letters(rig: &mut Rig, act: DeadLetterOperation) -> DeadLetterCounts {
-    match rig.act(AdminOperation::DeadLetters(act)).expect("no crash").result {
+fn run_operation(rig: &mut Rig, operation: DeadLetterOperation) -> DeadLetterCounts {
+    match rig.admin(AdminOperation::DeadLetters(operation)).expect("no crash").result {
         Ok(QueryResponse::Letters(view)) => view,
         other => panic!("it is answered with counts, not {other:?}"),
     }
@@ -86,8 +86,8 @@ fn view(matched: u64, done: u64, refused: &[(&'static str, u64)]) -> DeadLetterC
 
 /// Produced, delivered, dropped, dead and depth of a group.
 fn counters(rig: &mut Rig, topic: &str, group: &str) -> [u64; 5] {
-    let question = Query::Balance { topic: Some(topic.to_owned()) };
-    let Ok(QueryResponse::Balance(view)) = rig.query(question).expect("no crash").result else {
+    let query = Query::Balance { topic: Some(topic.to_owned()) };
+    let Ok(QueryResponse::Balance(view)) = rig.query(query).expect("no crash").result else {
         panic!("the books are told")
     };
     let path = view.paths.iter().find(|path| path.group == group).expect("the path is there");
@@ -100,12 +100,12 @@ fn dead_letters_of(rig: &Rig, topic: &str) -> TopicIncarnation {
 }
 
 fn segments_of(disk: &MemoryDisk, topic: TopicIncarnation) -> Vec<PathBuf> {
-    let folder = Path::new("data/topics").join(topic.to_hex());
+    let dir = Path::new("data/topics").join(topic.to_hex());
     let mut found = Vec::new();
-    for partition in disk.list(&folder).unwrap_or_default() {
-        let names = disk.list(&folder.join(&partition)).expect("a folder");
+    for partition in disk.list(&dir).unwrap_or_default() {
+        let names = disk.list(&dir.join(&partition)).expect("a folder");
         let segments = names.into_iter().filter(|name| name.ends_with(".segment"));
-        found.extend(segments.map(|name| folder.join(&partition).join(name)));
+        found.extend(segments.map(|name| dir.join(&partition).join(name)));
     }
     found
 }
@@ -123,7 +123,7 @@ fn damage(rig: &Rig, topic: TopicIncarnation) {
 }
 
 /// Caches nothing, so every delivery is read from disk.
-fn forgetful() -> RigOptions {
+fn uncached() -> RigOptions {
     RigOptions { recent_bytes: 0, ..RigOptions::default() }
 }
 
@@ -132,7 +132,7 @@ fn p4_p7_p9_a_redriven_message_comes_as_it_was_with_cause_and_previous_delivery(
     let mut rig = rig_with(RigOptions::default());
     let (topic, dead) = with_dead(&mut rig, 3, b"anna");
     assert_eq!(counters(&mut rig, "orders", "billing"), [3, 0, 0, 3, 0]);
-    assert_eq!(letters(&mut rig, named(DeadLetterAction::Redrive, &[1])), view(1, 1, &[]));
+    assert_eq!(run_operation(&mut rig, by_sequence(DeadLetterAction::Redrive, &[1])), view(1, 1, &[]));
     assert_eq!(counters(&mut rig, "orders", "billing"), [4, 0, 0, 3, 1]);
     assert_eq!(counters(&mut rig, "$dlq.orders", "default"), [3, 0, 1, 0, 2]);
     let came = rig.take_deliveries().remove(0);
@@ -140,17 +140,21 @@ fn p4_p7_p9_a_redriven_message_comes_as_it_was_with_cause_and_previous_delivery(
     assert_eq!((came.attempt.get(), came.cause, came.previous), (1, Cause::Redriven, dead[0].delivery_id));
     assert_eq!(came.record, dead[0].record, "producer, key, headers and value are those that were published");
     // The dead letter is settled and the message is unsettled again. Neither is brought back twice.
-    assert_eq!(letters(&mut rig, named(DeadLetterAction::Redrive, &[1])), view(1, 0, &[("settled", 1)]));
+    assert_eq!(run_operation(&mut rig, by_sequence(DeadLetterAction::Redrive, &[1])), view(1, 0, &[("settled", 1)]));
     let back = AdminOperation::Seek {
         topic: "$dlq.orders".to_owned(),
         group: "default".to_owned(),
         to: SeekTarget::At(vec![(Partition::ZERO, Seq::FIRST)]),
     };
-    rig.act(back).expect("no crash");
-    let is_refused = letters(&mut rig, named(DeadLetterAction::Redrive, &[1]));
+    rig.admin(back).expect("no crash");
+    let is_refused = run_operation(&mut rig, by_sequence(DeadLetterAction::Redrive, &[1]));
     assert_eq!(is_refused, view(1, 0, &[("unsettled", 1)]), "a second redrive is refused meanwhile");
-    assert_eq!(say(&mut rig, &came, SettleKind::Ack).expect("no crash"), SettleCode::Done);
-    assert_eq!(letters(&mut rig, named(DeadLetterAction::Redrive, &[1])), view(1, 1, &[]), "and done after that");
+    assert_eq!(send_settle(&mut rig, &came, SettleKind::Ack).expect("no crash"), SettleCode::Done);
+    assert_eq!(
+        run_operation(&mut rig, by_sequence(DeadLetterAction::Redrive, &[1])),
+        view(1, 1, &[]),
+        "and done after that"
+    );
     let again = rig.take_deliveries().remove(0);
     assert_eq!((number_of(&again), again.cause, again.previous), (1, Cause::Redriven, dead[0].delivery_id));
 }
@@ -159,28 +163,28 @@ fn p4_p7_p9_a_redriven_message_comes_as_it_was_with_cause_and_previous_delivery(
 fn p4_a_redriven_message_needs_its_own_record_no_more_and_dies_again_with_the_right_bytes_and_one_envelope() {
     // Goal: a redrive reads the dead letter, since retention may have removed the original. Method: make the topic's segments
     // unreadable. The message is delivered, dies and is redriven four times, each from the latest dead letter.
-    let mut rig = rig_with(forgetful());
+    let mut rig = rig_with(uncached());
     let (topic, dead) = with_dead(&mut rig, 1, b"anna");
     damage(&rig, topic);
     let mut previous = dead[0].delivery_id;
     for round in 1..=4_u64 {
-        assert_eq!(letters(&mut rig, all(DeadLetterAction::Redrive)), view(1, 1, &[]), "round {round}");
+        assert_eq!(run_operation(&mut rig, all(DeadLetterAction::Redrive)), view(1, 1, &[]), "round {round}");
         let came = rig.take_deliveries().remove(0);
         assert_eq!((came.previous, &came.record), (previous, &dead[0].record), "round {round}");
         previous = came.delivery_id;
-        assert_eq!(say(&mut rig, &came, reject("still broken")).expect("no crash"), SettleCode::Done);
-        let question = Query::DeadLetters {
+        assert_eq!(send_settle(&mut rig, &came, reject("still broken")).expect("no crash"), SettleCode::Done);
+        let query = Query::DeadLetters {
             topic: "orders".to_owned(),
             partition: Partition::ZERO,
             from: Seq::new(round + 1),
             max: 9,
         };
-        let Ok(QueryResponse::DeadLetters(found)) = rig.query(question).expect("no crash").result else {
+        let Ok(QueryResponse::DeadLetters(found)) = rig.query(query).expect("no crash").result else {
             panic!("dead letters are told")
         };
-        let letter = &found.letters[0];
-        assert_eq!((letter.info.origin.sequence, letter.info.error.as_str()), (1, "still broken"));
-        assert_eq!((letter.message.headers.len(), &letter.message.value[..]), (8, b"1".as_slice()));
+        let dead_letter = &found.letters[0];
+        assert_eq!((dead_letter.info.origin.sequence, dead_letter.info.error.as_str()), (1, "still broken"));
+        assert_eq!((dead_letter.message.headers.len(), &dead_letter.message.value[..]), (8, b"1".as_slice()));
         let state = rig.node.shard().state();
         let partition = &state.topics[&dead_letters_of(&rig, "orders")].partitions[0];
         assert_eq!(partition.lowest_pin(), None, "round {round}: its source is free");
@@ -190,46 +194,46 @@ fn p4_a_redriven_message_needs_its_own_record_no_more_and_dies_again_with_the_ri
 
 #[test]
 fn p4_a_message_whose_record_retention_has_taken_is_redriven_from_its_dead_letter() {
-    let options = RigOptions { segment_bytes: 4096, ..forgetful() };
+    let options = RigOptions { segment_bytes: 4096, ..uncached() };
     let mut rig = rig_with(options);
     let settings = "{\"max_attempts\":2,\"keep_settled\":false}";
     let topic = rig.declare_with("orders", 1, settings).expect("no crash");
-    rig.ask(CONNECTION, vec![subscribe(topic, "billing", 1, 70, 100)]).expect("no crash");
-    rig.ask(CONNECTION, vec![publish(topic, 9, 1..2, b"anna")]).expect("no crash");
+    rig.request(CONNECTION, vec![subscribe(topic, "billing", 1, 70, 100)]).expect("no crash");
+    rig.request(CONNECTION, vec![publish(topic, 9, 1..2, b"anna")]).expect("no crash");
     let dead = rig.take_deliveries().remove(0);
-    assert_eq!(say(&mut rig, &dead, reject("broken")).expect("no crash"), SettleCode::Done);
+    assert_eq!(send_settle(&mut rig, &dead, reject("broken")).expect("no crash"), SettleCode::Done);
     for first in (2..202).step_by(10) {
-        rig.ask(CONNECTION, vec![publish(topic, 9, first..first + 10, b"")]).expect("no crash");
+        rig.request(CONNECTION, vec![publish(topic, 9, first..first + 10, b"")]).expect("no crash");
         for delivery in rig.take_deliveries() {
-            assert_eq!(say(&mut rig, &delivery, SettleKind::Ack).expect("no crash"), SettleCode::Done);
+            assert_eq!(send_settle(&mut rig, &delivery, SettleKind::Ack).expect("no crash"), SettleCode::Done);
         }
     }
     // Retention runs once a second, and the files are deleted after a checkpoint.
-    rig.pass(3000).expect("no crash");
-    rig.node.handle_checkpoint_wanted(rig.now);
+    rig.advance(3000).expect("no crash");
+    rig.node.handle_checkpoint_request(rig.now);
     rig.pump().expect("no crash");
     let partition = &rig.node.shard().state().topics[&topic].partitions[0];
     assert!(partition.kept.first_seq > dead.seq, "its record is trimmed");
     let first = Path::new("data/topics").join(topic.to_hex()).join("0").join(format!("{:020}.segment", 1));
     assert!(!segments_of(&rig.disk, topic).contains(&first), "and its file is gone");
-    assert_eq!(letters(&mut rig, all(DeadLetterAction::Redrive)), view(1, 1, &[]));
+    assert_eq!(run_operation(&mut rig, all(DeadLetterAction::Redrive)), view(1, 1, &[]));
     let came = rig.take_deliveries().remove(0);
     assert_eq!((came.seq, came.cause, came.previous), (dead.seq, Cause::Redriven, dead.delivery_id));
     assert_eq!(came.record, dead.record);
-    assert_eq!(say(&mut rig, &came, SettleKind::Ack).expect("no crash"), SettleCode::Done);
+    assert_eq!(send_settle(&mut rig, &came, SettleKind::Ack).expect("no crash"), SettleCode::Done);
     assert_eq!(counters(&mut rig, "orders", "billing"), [202, 201, 0, 1, 0]);
 }
 
 #[test]
 fn rule_3_a_redriven_message_whose_dead_letter_rots_is_held_and_its_dead_letter_stays_pinned() {
-    let mut rig = rig_with(forgetful());
+    let mut rig = rig_with(uncached());
     with_dead(&mut rig, 1, b"");
     let dead = dead_letters_of(&rig, "orders");
-    rig.ask(CONNECTION, vec![Request::Heartbeat { subscription: 1, leave: true }]).expect("no crash");
-    assert_eq!(letters(&mut rig, all(DeadLetterAction::Redrive)), view(1, 1, &[]));
+    rig.request(CONNECTION, vec![Request::Heartbeat { subscription: 1, leave: true }]).expect("no crash");
+    assert_eq!(run_operation(&mut rig, all(DeadLetterAction::Redrive)), view(1, 1, &[]));
     damage(&rig, dead);
     let topic = rig.node.shard().state().topic_by_name("orders").expect("there").0;
-    rig.ask(CONNECTION, vec![subscribe(topic, "billing", 2, 71, 100)]).expect("no crash");
+    rig.request(CONNECTION, vec![subscribe(topic, "billing", 2, 71, 100)]).expect("no crash");
     assert!(rig.take_deliveries().is_empty(), "P11");
     let state = rig.node.shard().state();
     assert_eq!(state.topics[&dead].partitions[0].lowest_pin(), Some(Seq::FIRST));
@@ -238,14 +242,14 @@ fn rule_3_a_redriven_message_whose_dead_letter_rots_is_held_and_its_dead_letter_
 
 #[test]
 fn p11_a_dead_letter_that_cannot_be_read_is_not_redriven_but_can_be_purged() {
-    let mut rig = rig_with(forgetful());
+    let mut rig = rig_with(uncached());
     with_dead(&mut rig, 3, b"");
     damage(&rig, dead_letters_of(&rig, "orders"));
     let dry = DeadLetterOperation { dry_run: true, ..all(DeadLetterAction::Redrive) };
-    assert_eq!(letters(&mut rig, dry), view(3, 0, &[("unreadable", 3)]));
-    assert_eq!(letters(&mut rig, all(DeadLetterAction::Redrive)), view(3, 0, &[("unreadable", 3)]));
-    assert_eq!(letters(&mut rig, named(DeadLetterAction::Purge, &[2, 7])), view(2, 1, &[("unknown", 1)]));
-    assert_eq!(letters(&mut rig, all(DeadLetterAction::Purge)), view(2, 2, &[]));
+    assert_eq!(run_operation(&mut rig, dry), view(3, 0, &[("unreadable", 3)]));
+    assert_eq!(run_operation(&mut rig, all(DeadLetterAction::Redrive)), view(3, 0, &[("unreadable", 3)]));
+    assert_eq!(run_operation(&mut rig, by_sequence(DeadLetterAction::Purge, &[2, 7])), view(2, 1, &[("unknown", 1)]));
+    assert_eq!(run_operation(&mut rig, all(DeadLetterAction::Purge)), view(2, 2, &[]));
     assert_eq!(counters(&mut rig, "$dlq.orders", "default"), [3, 0, 3, 0, 0]);
 }
 
@@ -253,14 +257,14 @@ fn p11_a_dead_letter_that_cannot_be_read_is_not_redriven_but_can_be_purged() {
 fn p11_a_message_that_died_without_its_bytes_is_not_redriven() {
     let mut rig = rig_with(RigOptions::default());
     let topic = rig.declare_with("orders", 1, TWICE).expect("no crash");
-    rig.ask(CONNECTION, vec![subscribe(topic, "billing", 1, 70, 100)]).expect("no crash");
-    rig.ask(CONNECTION, vec![publish(topic, 9, 1..2, b"")]).expect("no crash");
+    rig.request(CONNECTION, vec![subscribe(topic, "billing", 1, 70, 100)]).expect("no crash");
+    rig.request(CONNECTION, vec![publish(topic, 9, 1..2, b"")]).expect("no crash");
     damage(&rig, topic);
     let delivery = rig.take_deliveries().remove(0);
-    say(&mut rig, &delivery, reject("broken")).expect("no crash");
-    assert_eq!(letters(&mut rig, all(DeadLetterAction::Redrive)), view(1, 0, &[("unreadable", 1)]));
+    send_settle(&mut rig, &delivery, reject("broken")).expect("no crash");
+    assert_eq!(run_operation(&mut rig, all(DeadLetterAction::Redrive)), view(1, 0, &[("unreadable", 1)]));
     assert_eq!(counters(&mut rig, "orders", "billing"), [1, 0, 0, 1, 0]);
-    assert_eq!(letters(&mut rig, all(DeadLetterAction::Purge)), view(1, 1, &[]));
+    assert_eq!(run_operation(&mut rig, all(DeadLetterAction::Purge)), view(1, 1, &[]));
 }
 
 #[test]
@@ -268,20 +272,20 @@ fn p8_redriven_messages_keep_the_order_of_their_key() {
     // Goal: messages redriven out of order are delivered in order, and newer messages wait for them.
     let mut rig = rig_with(RigOptions::default());
     let (topic, _) = with_dead(&mut rig, 5, b"anna");
-    rig.ask(CONNECTION, vec![Request::Heartbeat { subscription: 1, leave: true }]).expect("no crash");
-    rig.ask(CONNECTION, vec![publish(topic, 9, 6..8, b"anna")]).expect("no crash");
+    rig.request(CONNECTION, vec![Request::Heartbeat { subscription: 1, leave: true }]).expect("no crash");
+    rig.request(CONNECTION, vec![publish(topic, 9, 6..8, b"anna")]).expect("no crash");
     for seq in [4, 2, 5] {
-        assert_eq!(letters(&mut rig, named(DeadLetterAction::Redrive, &[seq])), view(1, 1, &[]));
+        assert_eq!(run_operation(&mut rig, by_sequence(DeadLetterAction::Redrive, &[seq])), view(1, 1, &[]));
     }
-    rig.ask(CONNECTION, vec![subscribe(topic, "billing", 1, 71, 1)]).expect("no crash");
+    rig.request(CONNECTION, vec![subscribe(topic, "billing", 1, 71, 1)]).expect("no crash");
     let mut came = Vec::new();
     while let Some(delivery) = rig.take_deliveries().pop() {
         came.push(number_of(&delivery));
         if came.len() == 1 {
             // The message goes ahead of those not yet offered, even while another one is leased.
-            assert_eq!(letters(&mut rig, named(DeadLetterAction::Redrive, &[3])), view(1, 1, &[]));
+            assert_eq!(run_operation(&mut rig, by_sequence(DeadLetterAction::Redrive, &[3])), view(1, 1, &[]));
         }
-        say(&mut rig, &delivery, SettleKind::Ack).expect("no crash");
+        send_settle(&mut rig, &delivery, SettleKind::Ack).expect("no crash");
     }
     assert_eq!(came, [2, 3, 4, 5, 6, 7]);
 }
@@ -290,14 +294,14 @@ fn p8_redriven_messages_keep_the_order_of_their_key() {
 fn letters_are_chosen_by_partition_reason_and_number_and_a_dry_run_only_counts() {
     let mut rig = rig_with(RigOptions::default());
     let topic = rig.declare_with("orders", 3, TWICE).expect("no crash");
-    rig.ask(CONNECTION, vec![subscribe(topic, "billing", 1, 70, 1000)]).expect("no crash");
-    rig.ask(CONNECTION, vec![publish(topic, 9, 1..601, b"")]).expect("no crash");
+    rig.request(CONNECTION, vec![subscribe(topic, "billing", 1, 70, 1000)]).expect("no crash");
+    rig.request(CONNECTION, vec![publish(topic, 9, 1..601, b"")]).expect("no crash");
     let mut dead: BTreeMap<(u16, &str), u64> = BTreeMap::new();
     for _ in 0..2 {
         for delivery in rig.take_deliveries() {
             let rejected = number_of(&delivery).is_multiple_of(4);
             let kind = if rejected { reject("no") } else { SettleKind::Nack { delay_ms: 0, error: String::new() } };
-            say(&mut rig, &delivery, kind).expect("no crash");
+            send_settle(&mut rig, &delivery, kind).expect("no crash");
             if rejected || delivery.attempt.get() == 2 {
                 let reason = if rejected { "rejected" } else { "nacked" };
                 *dead.entry((delivery.partition.get(), reason)).or_default() += 1;
@@ -305,7 +309,7 @@ fn letters_are_chosen_by_partition_reason_and_number_and_a_dry_run_only_counts()
         }
     }
     assert_eq!(dead.values().sum::<u64>(), 600, "{dead:?}");
-    let dry = |act: DeadLetterOperation| DeadLetterOperation { dry_run: true, ..act };
+    let dry = |operation: DeadLetterOperation| DeadLetterOperation { dry_run: true, ..operation };
     let with = |partition: Option<u16>, reason: Option<&str>| DeadLetterOperation {
         partition: partition.map(Partition::new),
         reason: reason.map(str::to_owned),
@@ -313,39 +317,48 @@ fn letters_are_chosen_by_partition_reason_and_number_and_a_dry_run_only_counts()
     };
     let before = rig.node.position().commit_index;
     let sum = |wanted: &str| dead.iter().filter(|((_, reason), _)| *reason == wanted).map(|(_, count)| count).sum();
-    assert_eq!(letters(&mut rig, dry(with(None, None))), view(600, 0, &[]));
-    assert_eq!(letters(&mut rig, dry(with(None, Some("rejected")))), view(sum("rejected"), 0, &[]));
-    assert_eq!(letters(&mut rig, dry(with(Some(1), Some("nacked")))), view(dead[&(1, "nacked")], 0, &[]));
-    assert_eq!(letters(&mut rig, dry(with(None, Some("bored")))), view(0, 0, &[]));
-    assert_eq!(letters(&mut rig, dry(DeadLetterOperation { limit: Some(0), ..with(None, None) })), view(0, 0, &[]));
+    assert_eq!(run_operation(&mut rig, dry(with(None, None))), view(600, 0, &[]));
+    assert_eq!(run_operation(&mut rig, dry(with(None, Some("rejected")))), view(sum("rejected"), 0, &[]));
+    assert_eq!(run_operation(&mut rig, dry(with(Some(1), Some("nacked")))), view(dead[&(1, "nacked")], 0, &[]));
+    assert_eq!(run_operation(&mut rig, dry(with(None, Some("bored")))), view(0, 0, &[]));
+    assert_eq!(
+        run_operation(&mut rig, dry(DeadLetterOperation { limit: Some(0), ..with(None, None) })),
+        view(0, 0, &[])
+    );
     assert_eq!(rig.node.position().commit_index, before, "nothing was proposed");
     let some = DeadLetterOperation { limit: Some(280), ..with(None, None) };
-    assert_eq!(letters(&mut rig, some), view(280, 280, &[]));
-    assert_eq!(letters(&mut rig, dry(with(None, None))), view(320, 0, &[]), "what is redriven is meant no more");
-    let purged =
-        letters(&mut rig, DeadLetterOperation { action: DeadLetterAction::Purge, ..with(Some(2), Some("rejected")) });
+    assert_eq!(run_operation(&mut rig, some), view(280, 280, &[]));
+    assert_eq!(run_operation(&mut rig, dry(with(None, None))), view(320, 0, &[]), "what is redriven is meant no more");
+    let purged = run_operation(
+        &mut rig,
+        DeadLetterOperation { action: DeadLetterAction::Purge, ..with(Some(2), Some("rejected")) },
+    );
     assert_eq!((purged.done, purged.matched), (purged.matched, purged.done));
-    let left = letters(&mut rig, with(None, None));
+    let left = run_operation(&mut rig, with(None, None));
     assert_eq!((left.matched, left.done), (320 - purged.done, 320 - purged.done));
     assert_eq!(counters(&mut rig, "$dlq.orders", "default"), [600, 0, 600, 0, 0]);
     let [produced, _, _, died, depth] = counters(&mut rig, "orders", "billing");
     assert_eq!((produced, died, depth), (1200 - purged.done, 600, 600 - purged.done));
 
-    let refused = |rig: &mut Rig, act: DeadLetterOperation| match rig
-        .act(AdminOperation::DeadLetters(act))
+    let refused = |rig: &mut Rig, operation: DeadLetterOperation| match rig
+        .admin(AdminOperation::DeadLetters(operation))
         .expect("no crash")
         .result
     {
         Err(failure) => failure.code,
         other => panic!("it is refused, not {other:?}"),
     };
-    assert_eq!(refused(&mut rig, named(DeadLetterAction::Redrive, &[1])), ErrorCode::UnknownPartition, "of which one?");
+    assert_eq!(
+        refused(&mut rig, by_sequence(DeadLetterAction::Redrive, &[1])),
+        ErrorCode::UnknownPartition,
+        "of which one?"
+    );
     assert_eq!(refused(&mut rig, with(Some(3), None)), ErrorCode::UnknownPartition);
     let other = DeadLetterOperation { topic: "parcels".to_owned(), ..all(DeadLetterAction::Purge) };
     assert_eq!(refused(&mut rig, other), ErrorCode::UnknownTopic);
     rig.declare("parcels", 1).expect("no crash");
-    let nothing = DeadLetterOperation { topic: "parcels".to_owned(), ..named(DeadLetterAction::Purge, &[4]) };
-    assert_eq!(letters(&mut rig, nothing), view(1, 0, &[("unknown", 1)]), "nothing ever died there");
+    let nothing = DeadLetterOperation { topic: "parcels".to_owned(), ..by_sequence(DeadLetterAction::Purge, &[4]) };
+    assert_eq!(run_operation(&mut rig, nothing), view(1, 0, &[("unknown", 1)]), "nothing ever died there");
 }
 
 #[test]
@@ -353,22 +366,22 @@ fn a_second_redrive_of_a_topic_waits_for_the_first_and_a_rate_is_kept() {
     // Goal: a rate of 20 per second holds, and no other operation interferes. Method: advance the clock manually.
     let mut rig = rig_with(RigOptions::default());
     with_dead(&mut rig, 60, b"");
-    rig.ask(CONNECTION, vec![Request::Heartbeat { subscription: 1, leave: true }]).expect("no crash");
+    rig.request(CONNECTION, vec![Request::Heartbeat { subscription: 1, leave: true }]).expect("no crash");
     let slow = DeadLetterOperation { rate: Some(20), ..all(DeadLetterAction::Redrive) };
-    let query = rig.begin_act(AdminOperation::DeadLetters(slow)).expect("no crash");
+    let query = rig.begin_admin(AdminOperation::DeadLetters(slow)).expect("no crash");
     let mut before = 0;
     for half in 1..=5_u64 {
-        let refused = rig.act(AdminOperation::DeadLetters(all(DeadLetterAction::Purge))).expect("no crash").result;
+        let refused = rig.admin(AdminOperation::DeadLetters(all(DeadLetterAction::Purge))).expect("no crash").result;
         assert!(matches!(&refused, Err(failure) if failure.code == ErrorCode::Backpressure), "{refused:?}");
-        rig.pass(500).expect("no crash");
+        rig.advance(500).expect("no crash");
         let depth = counters(&mut rig, "orders", "billing")[4];
         assert!(depth <= half * 10 + 1 && depth > before, "half second {half}: {depth} are back");
         before = depth;
     }
-    rig.pass(3000).expect("no crash");
+    rig.advance(3000).expect("no crash");
     let answered = rig.queries.remove(&query).expect("it is done").result;
     assert!(matches!(&answered, Ok(QueryResponse::Letters(found)) if *found == view(60, 60, &[])), "{answered:?}");
-    assert_eq!(letters(&mut rig, all(DeadLetterAction::Purge)), view(0, 0, &[]), "the next one may begin");
+    assert_eq!(run_operation(&mut rig, all(DeadLetterAction::Purge)), view(0, 0, &[]), "the next one may begin");
 }
 
 /// Dead-letters 600 messages, and lets their group hold 40 entries.
@@ -377,7 +390,7 @@ fn with_small_group() -> Rig {
     with_dead(&mut rig, 600, b"");
     let settings = serde_json::from_str(r#"{"max_passed_over":40}"#).expect("an object");
     let change = AdminOperation::ChangeGroup { topic: "orders".to_owned(), group: "billing".to_owned(), settings };
-    assert!(rig.act(change).expect("no crash").result.is_ok());
+    assert!(rig.admin(change).expect("no crash").result.is_ok());
     rig
 }
 
@@ -394,9 +407,9 @@ fn progress(rig: &mut Rig) -> Option<(u64, u64, Option<String>)> {
 #[test]
 fn p4_a_redrive_larger_than_its_group_waits_for_the_consumers_and_keeps_the_order() {
     let mut rig = with_small_group();
-    let query = rig.begin_act(AdminOperation::DeadLetters(all(DeadLetterAction::Redrive))).expect("no crash");
+    let query = rig.begin_admin(AdminOperation::DeadLetters(all(DeadLetterAction::Redrive))).expect("no crash");
     let written = rig.journal_bytes;
-    rig.pass(2000).expect("no crash");
+    rig.advance(2000).expect("no crash");
     assert_eq!(progress(&mut rig), Some((40, 560, Some("billing".to_owned()))));
     assert_eq!(rig.journal_bytes, written, "a waiting redrive proposes nothing");
     assert!(rig.node.next_wake().is_none_or(|wake| wake > rig.now.monotonic), "and does not poll");
@@ -406,7 +419,7 @@ fn p4_a_redrive_larger_than_its_group_waits_for_the_consumers_and_keeps_the_orde
         assert!(!delivered.is_empty(), "the redrive stopped after {}", numbers.len());
         numbers.extend(delivered.iter().map(number_of));
         let acks = delivered.iter().map(|delivery| settle(1, delivery, SettleKind::Ack)).collect();
-        rig.ask(CONNECTION, acks).expect("no crash");
+        rig.request(CONNECTION, acks).expect("no crash");
     }
     assert_eq!(numbers, (1..=600).collect::<Vec<u64>>());
     let answered = rig.queries.remove(&query).expect("it is done").result;
@@ -418,14 +431,14 @@ fn p4_a_redrive_larger_than_its_group_waits_for_the_consumers_and_keeps_the_orde
 fn a_redrive_refuses_what_does_not_fit_once_it_has_waited_for_its_limit() {
     let mut rig = with_small_group();
     let limited = DeadLetterOperation { wait_ms: Some(1000), ..all(DeadLetterAction::Redrive) };
-    let query = rig.begin_act(AdminOperation::DeadLetters(limited)).expect("no crash");
+    let query = rig.begin_admin(AdminOperation::DeadLetters(limited)).expect("no crash");
     // Progress restarts the wait.
-    rig.pass(600).expect("no crash");
+    rig.advance(600).expect("no crash");
     let first = rig.take_deliveries().remove(0);
-    say(&mut rig, &first, SettleKind::Ack).expect("no crash");
-    rig.pass(999).expect("no crash");
+    send_settle(&mut rig, &first, SettleKind::Ack).expect("no crash");
+    rig.advance(999).expect("no crash");
     assert_eq!(progress(&mut rig), Some((41, 559, Some("billing".to_owned()))));
-    rig.pass(1).expect("no crash");
+    rig.advance(1).expect("no crash");
     let answered = rig.queries.remove(&query).expect("it is done").result;
     let expected = view(600, 41, &[("full", 559)]);
     assert!(matches!(&answered, Ok(QueryResponse::Letters(found)) if *found == expected), "{answered:?}");
@@ -434,9 +447,9 @@ fn a_redrive_refuses_what_does_not_fit_once_it_has_waited_for_its_limit() {
 #[test]
 fn a_waiting_redrive_ends_when_its_group_is_deleted() {
     let mut rig = with_small_group();
-    let query = rig.begin_act(AdminOperation::DeadLetters(all(DeadLetterAction::Redrive))).expect("no crash");
+    let query = rig.begin_admin(AdminOperation::DeadLetters(all(DeadLetterAction::Redrive))).expect("no crash");
     let delete = AdminOperation::DeleteGroup { topic: "orders".to_owned(), group: "billing".to_owned() };
-    rig.act(delete).expect("no crash");
+    rig.admin(delete).expect("no crash");
     let answered = rig.queries.remove(&query).expect("it is done").result;
     let expected = view(600, 40, &[("group_gone", 560)]);
     assert!(matches!(&answered, Ok(QueryResponse::Letters(found)) if *found == expected), "{answered:?}");
@@ -447,15 +460,15 @@ fn a_redrive_ends_when_nobody_waits_for_it_and_can_be_asked_for_again() {
     let mut rig = rig_with(RigOptions::default());
     with_dead(&mut rig, 30, b"");
     let slow = DeadLetterOperation { rate: Some(10), ..all(DeadLetterAction::Redrive) };
-    let query = rig.begin_act(AdminOperation::DeadLetters(slow)).expect("no crash");
-    rig.pass(1000).expect("no crash");
-    rig.node.handle_query_gone(rig.now, query);
+    let query = rig.begin_admin(AdminOperation::DeadLetters(slow)).expect("no crash");
+    rig.advance(1000).expect("no crash");
+    rig.node.handle_query_abandoned(rig.now, query);
     let back = counters(&mut rig, "orders", "billing")[0] - 30;
     assert!((5..=11).contains(&back), "{back} are back after a second");
-    rig.pass(5000).expect("no crash");
+    rig.advance(5000).expect("no crash");
     assert_eq!(counters(&mut rig, "orders", "billing")[0] - 30, back, "nothing goes on");
     assert!(!rig.queries.contains_key(&query));
-    assert_eq!(letters(&mut rig, all(DeadLetterAction::Redrive)), view(30 - back, 30 - back, &[]));
+    assert_eq!(run_operation(&mut rig, all(DeadLetterAction::Redrive)), view(30 - back, 30 - back, &[]));
 }
 
 #[test]
@@ -463,10 +476,10 @@ fn p9_a_topic_that_is_deleted_meanwhile_ends_its_redrive() {
     let mut rig = rig_with(RigOptions::default());
     with_dead(&mut rig, 30, b"");
     let slow = DeadLetterOperation { rate: Some(10), ..all(DeadLetterAction::Redrive) };
-    let query = rig.begin_act(AdminOperation::DeadLetters(slow)).expect("no crash");
-    rig.pass(300).expect("no crash");
-    rig.ask(CONNECTION, vec![Request::Delete { name: "orders".to_owned() }]).expect("no crash");
-    rig.pass(3000).expect("no crash");
+    let query = rig.begin_admin(AdminOperation::DeadLetters(slow)).expect("no crash");
+    rig.advance(300).expect("no crash");
+    rig.request(CONNECTION, vec![Request::Delete { name: "orders".to_owned() }]).expect("no crash");
+    rig.advance(3000).expect("no crash");
     let answered = rig.queries.remove(&query).expect("it is answered").result;
     assert!(matches!(&answered, Err(failure) if failure.code == ErrorCode::UnknownTopic), "{answered:?}");
 }
@@ -475,11 +488,11 @@ fn p9_a_topic_that_is_deleted_meanwhile_ends_its_redrive() {
 fn p4_the_end_of_a_group_is_told_and_its_dead_letters_stay() {
     let mut rig = rig_with(RigOptions::default());
     let (topic, _) = with_dead(&mut rig, 2, b"");
-    assert_eq!(letters(&mut rig, named(DeadLetterAction::Redrive, &[1])), view(1, 1, &[]));
+    assert_eq!(run_operation(&mut rig, by_sequence(DeadLetterAction::Redrive, &[1])), view(1, 1, &[]));
     let delete = AdminOperation::DeleteGroup { topic: "orders".to_owned(), group: "billing".to_owned() };
-    rig.act(delete).expect("no crash");
-    rig.ask(CONNECTION, vec![subscribe(topic, "billing", 2, 71, 1)]).expect("no crash");
-    assert_eq!(letters(&mut rig, all(DeadLetterAction::Redrive)), view(1, 0, &[("group_gone", 1)]));
+    rig.admin(delete).expect("no crash");
+    rig.request(CONNECTION, vec![subscribe(topic, "billing", 2, 71, 1)]).expect("no crash");
+    assert_eq!(run_operation(&mut rig, all(DeadLetterAction::Redrive)), view(1, 0, &[("group_gone", 1)]));
     let state = rig.node.shard().state();
     assert_eq!(state.topics[&dead_letters_of(&rig, "orders")].partitions[0].lowest_pin(), None);
 }
@@ -488,7 +501,7 @@ fn p4_the_end_of_a_group_is_told_and_its_dead_letters_stay() {
 fn p7_both_traces_tell_of_a_redrive() {
     let mut rig = rig_with(RigOptions::default());
     let (_, dead) = with_dead(&mut rig, 1, b"");
-    letters(&mut rig, all(DeadLetterAction::Redrive));
+    run_operation(&mut rig, all(DeadLetterAction::Redrive));
     let trace = |rig: &mut Rig, topic: &str| {
         let view = trace_of(rig, topic, 1);
         let rows: Vec<_> = view
@@ -500,35 +513,35 @@ fn p7_both_traces_tell_of_a_redrive() {
         (rows, view.standing[0].standing.as_str())
     };
     let follows = format!("follows delivery {}", dead[0].delivery_id);
-    let (rows, standing) = trace(&mut rig, "orders");
+    let (rows, status) = trace(&mut rig, "orders");
     let expected = [
         ("leased", Some("first"), String::new()),
         ("dead", Some("rejected"), "sequence 1 of $dlq.orders: broken".to_owned()),
         ("redriven", None, format!("{follows}, from sequence 1 of $dlq.orders")),
         ("leased", Some("redriven"), follows.clone()),
     ];
-    assert_eq!((&rows[..], standing), (&expected[..], "leased"));
-    let (rows, standing) = trace(&mut rig, "$dlq.orders");
+    assert_eq!((&rows[..], status), (&expected[..], "leased"));
+    let (rows, status) = trace(&mut rig, "$dlq.orders");
     assert_eq!(rows, [("dropped", Some("redriven"), "to orders/billing 0:1".to_owned())]);
-    assert_eq!(standing, "dropped");
+    assert_eq!(status, "dropped");
     let came = rig.take_deliveries().remove(0);
-    say(&mut rig, &came, SettleKind::Ack).expect("no crash");
+    send_settle(&mut rig, &came, SettleKind::Ack).expect("no crash");
     assert_eq!(trace(&mut rig, "orders").1, "acked");
 }
 
 #[test]
 fn p5_a_member_that_resumes_is_sent_a_redriven_message_again_from_its_dead_letter() {
-    let mut rig = rig_with(forgetful());
+    let mut rig = rig_with(uncached());
     let (topic, dead) = with_dead(&mut rig, 1, b"anna");
     damage(&rig, topic);
-    letters(&mut rig, all(DeadLetterAction::Redrive));
+    run_operation(&mut rig, all(DeadLetterAction::Redrive));
     let came = rig.take_deliveries().remove(0);
     rig.node.handle_disconnected(rig.now, CONNECTION);
     rig.connect(CONNECTION);
     let Request::Subscribe(subscribe) = subscribe(topic, "billing", 1, 0, 100) else { unreachable!("made as one") };
     let options = format!("{{\"resume\":{{\"member_id\":{0},\"secret\":{0},\"held\":[]}}}}", 70);
     let replies = rig
-        .ask(CONNECTION, vec![Request::Subscribe(mortarmq_node::Subscribe { options, ..subscribe })])
+        .request(CONNECTION, vec![Request::Subscribe(mortarmq_node::Subscribe { options, ..subscribe })])
         .expect("no crash");
     if replies[0].result.is_err() {
         panic!("the member is there: {replies:?}");
@@ -547,7 +560,7 @@ struct ScriptLog {
     /// The group's and the dead letters' counters when an admin operation was confirmed.
     produced: u64,
     dropped: u64,
-    acts: u32,
+    operations: u32,
     last_delivery: DeliveryId,
 }
 
@@ -569,23 +582,23 @@ impl ScriptLog {
             let dies = delivery.cause == Cause::First
                 || (number.is_multiple_of(3) && delivery.previous.get() < 20 && delivery.cause == Cause::Redriven);
             if dies {
-                say(rig, &delivery, reject("broken"))?;
+                send_settle(rig, &delivery, reject("broken"))?;
                 continue;
             }
             self.may_be_acked.insert(number);
-            if say(rig, &delivery, SettleKind::Ack)? == SettleCode::Done {
+            if send_settle(rig, &delivery, SettleKind::Ack)? == SettleCode::Done {
                 self.acked.insert(number);
             }
         }
         Ok(())
     }
 
-    fn act(&mut self, rig: &mut Rig, act: DeadLetterOperation) -> Result<u64, Crashed> {
-        let reply = rig.act(AdminOperation::DeadLetters(act))?;
+    fn admin(&mut self, rig: &mut Rig, operation: DeadLetterOperation) -> Result<u64, Crashed> {
+        let reply = rig.admin(AdminOperation::DeadLetters(operation))?;
         let Ok(QueryResponse::Letters(found)) = reply.result else { panic!("counts, not {reply:?}") };
         assert_eq!((found.matched, found.refused.len()), (found.done, 0), "{found:?}");
         (self.produced, self.dropped) = produced_and_dropped(rig);
-        self.acts += 1;
+        self.operations += 1;
         Ok(found.done)
     }
 }
@@ -602,71 +615,71 @@ fn produced_and_dropped(rig: &Rig) -> (u64, u64) {
 }
 
 fn checkpoint(rig: &mut Rig) -> Result<(), Crashed> {
-    rig.node.handle_checkpoint_wanted(rig.now);
+    rig.node.handle_checkpoint_request(rig.now);
     rig.pump()
 }
 
-fn script(rig: &mut Rig, said: &mut ScriptLog) -> Result<(), Crashed> {
+fn script(rig: &mut Rig, log: &mut ScriptLog) -> Result<(), Crashed> {
     rig.connect(CONNECTION);
     let topic = rig.declare_with("orders", 1, TWICE)?;
-    rig.ask(CONNECTION, vec![subscribe(topic, "billing", 1, 70, 100)])?;
+    rig.request(CONNECTION, vec![subscribe(topic, "billing", 1, 70, 100)])?;
     let keys: [&[u8]; 3] = [b"", b"anna", b"bert"];
     for number in 1..=9 {
         let key = keys[usize::try_from(number % 3).expect("small")];
-        rig.ask(CONNECTION, vec![publish(topic, 9, number..number + 1, key)])?;
-        said.confirmed = number;
+        rig.request(CONNECTION, vec![publish(topic, 9, number..number + 1, key)])?;
+        log.confirmed = number;
     }
     for _ in 0..3 {
-        said.handle(rig)?;
+        log.handle(rig)?;
     }
-    said.act(rig, named(DeadLetterAction::Redrive, &[2, 3, 4]))?;
+    log.admin(rig, by_sequence(DeadLetterAction::Redrive, &[2, 3, 4]))?;
     checkpoint(rig)?;
     for _ in 0..3 {
-        said.handle(rig)?;
+        log.handle(rig)?;
     }
-    said.may_be_purged = 1;
-    said.act(rig, named(DeadLetterAction::Purge, &[5]))?;
-    said.act(rig, DeadLetterOperation { limit: Some(3), ..all(DeadLetterAction::Redrive) })?;
+    log.may_be_purged = 1;
+    log.admin(rig, by_sequence(DeadLetterAction::Purge, &[5]))?;
+    log.admin(rig, DeadLetterOperation { limit: Some(3), ..all(DeadLetterAction::Redrive) })?;
     for _ in 0..3 {
-        said.handle(rig)?;
+        log.handle(rig)?;
     }
     checkpoint(rig)?;
-    said.act(rig, all(DeadLetterAction::Redrive))?;
+    log.admin(rig, all(DeadLetterAction::Redrive))?;
     for _ in 0..3 {
-        said.handle(rig)?;
+        log.handle(rig)?;
     }
     checkpoint(rig)
 }
 
 /// Checks after the crash that no counter decreased, every message is reachable, and no acked one is delivered.
-fn judge(rig: &mut Rig, said: &mut ScriptLog) {
+fn verify(rig: &mut Rig, log: &mut ScriptLog) {
     rig.node.shard().check();
     let (produced, dropped) = produced_and_dropped(rig);
-    assert!(produced >= said.produced && dropped >= said.dropped, "P1: an act that was answered is gone");
+    assert!(produced >= log.produced && dropped >= log.dropped, "P1: an act that was answered is gone");
     rig.connect(CONNECTION);
     let Some((topic, _)) = rig.node.shard().state().topic_by_name("orders") else {
-        assert_eq!(said.confirmed, 0);
+        assert_eq!(log.confirmed, 0);
         return;
     };
     // The original records are no longer needed: dead messages are read from their dead letters.
-    rig.ask(CONNECTION, vec![subscribe(topic, "billing", 1, 71, 100)]).expect("no crash");
+    rig.request(CONNECTION, vec![subscribe(topic, "billing", 1, 71, 100)]).expect("no crash");
     for round in 0..24 {
         for delivery in rig.take_deliveries() {
-            let number = said.deliver(&delivery);
-            said.may_be_acked.insert(number);
-            if say(rig, &delivery, SettleKind::Ack).expect("no crash") == SettleCode::Done {
-                said.acked.insert(number);
+            let number = log.deliver(&delivery);
+            log.may_be_acked.insert(number);
+            if send_settle(rig, &delivery, SettleKind::Ack).expect("no crash") == SettleCode::Done {
+                log.acked.insert(number);
             }
         }
         if round % 4 == 3 {
-            let found = letters(rig, all(DeadLetterAction::Redrive));
+            let found = run_operation(rig, all(DeadLetterAction::Redrive));
             assert_eq!((found.matched, found.refused.len()), (found.done, 0), "{found:?}");
         }
-        rig.pass(3000).expect("no crash");
-        rig.ask(CONNECTION, vec![Request::Heartbeat { subscription: 1, leave: false }]).expect("no crash");
+        rig.advance(3000).expect("no crash");
+        rig.request(CONNECTION, vec![Request::Heartbeat { subscription: 1, leave: false }]).expect("no crash");
     }
-    let lost: Vec<u64> = (1..=said.confirmed).filter(|number| !said.may_be_acked.contains(number)).collect();
-    assert!(lost.len() as u64 <= said.may_be_purged, "P4: {lost:?} are neither delivered nor dropped");
+    let lost: Vec<u64> = (1..=log.confirmed).filter(|number| !log.may_be_acked.contains(number)).collect();
+    assert!(lost.len() as u64 <= log.may_be_purged, "P4: {lost:?} are neither delivered nor dropped");
     assert_eq!(counters(rig, "orders", "billing")[4], 0, "P9");
     if let Some((dead, topic)) = rig.node.shard().state().topic_by_name("$dlq.orders") {
         assert_eq!(topic.partitions[0].lowest_pin(), None, "all are settled");
@@ -685,26 +698,26 @@ fn p1_p4_p6_p9_a_power_loss_at_any_operation_around_redrives_loses_nothing_and_b
         if let Some(operation) = crash_at {
             disk.crash_at(operation);
         }
-        let (mut said, mut after) = (ScriptLog::default(), options);
+        let (mut log, mut after) = (ScriptLog::default(), options);
         if let Ok(mut rig) = Rig::start(&disk, options) {
-            let ended = script(&mut rig, &mut said);
+            let ended = script(&mut rig, &mut log);
             assert_eq!(ended.is_err(), crash_at.is_some(), "{ended:?}");
             after.now = rig.now;
         }
         after.now.monotonic = after.now.monotonic.after_ms(700);
-        (disk, said, after)
+        (disk, log, after)
     };
-    let (disk, mut said, after) = play(None);
-    assert!(said.acts == 4 && said.acked.len() >= 6, "the script does its work: {:?}", said.acked);
+    let (disk, mut log, after) = play(None);
+    assert!(log.operations == 4 && log.acked.len() >= 6, "the script does its work: {:?}", log.acked);
     let operations = disk.operations();
     let mut rig = Rig::start(&disk.after_process_kill(), after).expect("a kill loses nothing written");
     assert!(rig.from_checkpoint);
-    judge(&mut rig, &mut said);
+    verify(&mut rig, &mut log);
     for operation in 1..=operations {
-        let (disk, mut said, after) = play(Some(operation));
+        let (disk, mut log, after) = play(Some(operation));
         let mut rig = Rig::start(&disk.after_power_loss(operation * 31), after)
             .unwrap_or_else(|error| panic!("operation {operation}: no recovery: {error:?}"));
-        judge(&mut rig, &mut said);
+        verify(&mut rig, &mut log);
     }
     println!("{operations} disk operations");
 }
@@ -719,18 +732,18 @@ fn p5_p8_slow_reads_and_writes_of_dead_letters_change_no_order() {
         (rig.slow, rig.writes_late) = (true, true);
         rig.node.handle_requests(rig.now, CONNECTION, vec![publish(topic, 9, 3..5, b"anna")]);
         rig.pump().expect("no crash");
-        let query = rig.begin_act(AdminOperation::DeadLetters(all(DeadLetterAction::Redrive))).expect("no crash");
+        let query = rig.begin_admin(AdminOperation::DeadLetters(all(DeadLetterAction::Redrive))).expect("no crash");
         let mut step = order;
         let mut came = Vec::new();
         for _ in 0..200 {
-            let is_under_way = rig.finish_one(step % 3).expect("no crash");
+            let is_in_flight = rig.finish_one(step % 3).expect("no crash");
             step = step / 3 + 1;
             for delivery in rig.take_deliveries() {
                 came.push(number_of(&delivery));
                 rig.node.handle_requests(rig.now, CONNECTION, vec![settle(1, &delivery, SettleKind::Ack)]);
                 rig.pump().expect("no crash");
             }
-            if !is_under_way && came.len() == 4 {
+            if !is_in_flight && came.len() == 4 {
                 break;
             }
         }

@@ -50,7 +50,7 @@ struct Record {
     /// Confirmed acks that no later admin operation may have undone.
     acked: BTreeSet<u64>,
     /// Messages that may be permanently settled by an ack, purge or seek that was sent, or by a dead-letter purge.
-    excused: BTreeSet<u64>,
+    may_be_settled: BTreeSet<u64>,
     /// Messages that an operator may have redriven.
     redriven: BTreeSet<u64>,
     replayed: bool,
@@ -118,16 +118,16 @@ impl RandomRun {
         let topic = rig.declare_with("orders", 1, settings).expect("no crash yet");
         let (random, drops) = (Rng::new(seed), !seed.is_multiple_of(3));
         let (record, held) = (Record::default(), Vec::new());
-        let mut life = Self { random, rig, record, topic, subscription: 0, options, held, is_mild: false, drops };
-        life.join().expect("no crash yet");
-        life
+        let mut run = Self { random, rig, record, topic, subscription: 0, options, held, is_mild: false, drops };
+        run.join().expect("no crash yet");
+        run
     }
 
     fn join(&mut self) -> Result<(), Crashed> {
         self.subscription += 1;
         let window = u16::try_from(1 + self.random.below(9)).expect("small");
         let member = 100 + u64::from(self.subscription);
-        self.rig.ask(CONNECTION, vec![subscribe(self.topic, "billing", self.subscription, member, window)])?;
+        self.rig.request(CONNECTION, vec![subscribe(self.topic, "billing", self.subscription, member, window)])?;
         Ok(())
     }
 
@@ -136,7 +136,7 @@ impl RandomRun {
         let key = [&b""[..], b"anna", b"bert"][usize::try_from(number % 3).expect("small")];
         self.record.keys.insert(number, key.to_vec());
         self.record.sent = self.record.sent.max(number);
-        let replies = self.rig.ask(CONNECTION, vec![publish(self.topic, 9, number..number + 1, key)])?;
+        let replies = self.rig.request(CONNECTION, vec![publish(self.topic, 9, number..number + 1, key)])?;
         let Ok(Response::Published(stored)) = &replies[0].result else { panic!("it is stored, not {replies:?}") };
         assert_eq!(stored.seq.get(), number, "P3, P10");
         self.record.confirmed = number;
@@ -156,8 +156,8 @@ impl RandomRun {
         if self.held.is_empty() {
             return Ok(());
         }
-        let place = self.random.below(self.held.len() as u64);
-        let delivery = self.held.remove(usize::try_from(place).expect("small"));
+        let position = self.random.below(self.held.len() as u64);
+        let delivery = self.held.remove(usize::try_from(position).expect("small"));
         let (number, is_redriven) = (number_of(&delivery), delivery.cause == Cause::Redriven);
         let kind = match self.random.below(8) {
             _ if self.is_mild => SettleKind::Ack,
@@ -167,9 +167,9 @@ impl RandomRun {
             _ => SettleKind::DeadLetter { error: "never".to_owned() },
         };
         if kind == SettleKind::Ack {
-            self.record.excused.insert(number);
+            self.record.may_be_settled.insert(number);
         }
-        let replies = self.rig.ask(CONNECTION, vec![settle(self.subscription, &delivery, kind.clone())])?;
+        let replies = self.rig.request(CONNECTION, vec![settle(self.subscription, &delivery, kind.clone())])?;
         let Ok(Response::Settled(codes)) = &replies[0].result else { return Ok(()) };
         if codes[0] != SettleCode::Done {
             return Ok(());
@@ -192,7 +192,7 @@ impl RandomRun {
     }
 
     /// Redrives or purges some dead letters.
-    fn letters(&mut self) -> Result<(), Crashed> {
+    fn redrive_or_purge(&mut self) -> Result<(), Crashed> {
         let state = self.rig.node.shard().state();
         let last = state.dead_letters_of(self.topic).map_or(0, |dead| state.topics[&dead].partitions[0].last_seq.get());
         let is_purge = self.random.below(6) == 0 && self.drops;
@@ -204,11 +204,11 @@ impl RandomRun {
         let limit = (self.random.below(2) == 0).then(|| 1 + self.random.below(3));
         let (partition, reason, rate, dry_run) = (None, None, None, false);
         let topic = "orders".to_owned();
-        let act =
+        let operation =
             DeadLetterOperation { topic, action, partition, sequences, reason, limit, rate, wait_ms: Some(0), dry_run };
         // The affected messages are unknown until the operation completes. They are dead ones, not acked ones.
         match action {
-            DeadLetterAction::Purge => self.record.excused.extend(1..=self.record.sent),
+            DeadLetterAction::Purge => self.record.may_be_settled.extend(1..=self.record.sent),
             DeadLetterAction::Redrive => {
                 let many: Vec<u64> = (1..=self.record.sent).collect();
                 if self.record.replayed {
@@ -219,10 +219,10 @@ impl RandomRun {
             }
         }
         let before = self.sources();
-        let reply = self.rig.act(AdminOperation::DeadLetters(act.clone()))?;
+        let reply = self.rig.admin(AdminOperation::DeadLetters(operation.clone()))?;
         let Ok(QueryResponse::Letters(view)) = reply.result else { panic!("counts, not {reply:?}") };
         let refused: u64 = view.refused.values().sum();
-        assert_eq!(view.matched, view.done + refused, "{act:?}: {view:?}");
+        assert_eq!(view.matched, view.done + refused, "{operation:?}: {view:?}");
         for reason in view.refused.keys() {
             self.record.reach(format!("refused: {reason}"));
         }
@@ -251,7 +251,7 @@ impl RandomRun {
             self.record.reach("redriven after a replay");
         }
         for number in new {
-            if !self.record.excused.insert(number + (1 << 40)) {
+            if !self.record.may_be_settled.insert(number + (1 << 40)) {
                 self.record.reach("redriven once more");
             }
         }
@@ -267,12 +267,12 @@ impl RandomRun {
         let to = 1 + self.random.below(self.record.confirmed + 1);
         let (topic, group) = if self.random.below(3) == 0 { ("$dlq.orders", "default") } else { ("orders", "billing") };
         // The messages whose dead letters a forward seek drops are unknown until it completes.
-        self.record.excused.extend(if group == "default" { 1..self.record.sent + 1 } else { 1..to });
+        self.record.may_be_settled.extend(if group == "default" { 1..self.record.sent + 1 } else { 1..to });
         self.record.replayed = true;
         self.record.acked.clear();
         let at = SeekTarget::At(vec![(Partition::ZERO, Seq::new(to))]);
-        let act = AdminOperation::Seek { topic: topic.to_owned(), group: group.to_owned(), to: at };
-        self.rig.act(act)?;
+        let operation = AdminOperation::Seek { topic: topic.to_owned(), group: group.to_owned(), to: at };
+        self.rig.admin(operation)?;
         Ok(())
     }
 
@@ -289,7 +289,7 @@ impl RandomRun {
         };
         let settings = std::iter::once((key.to_owned(), value)).collect();
         let (topic, group) = ("orders".to_owned(), "billing".to_owned());
-        self.rig.act(AdminOperation::ChangeGroup { topic, group, settings })?;
+        self.rig.admin(AdminOperation::ChangeGroup { topic, group, settings })?;
         self.record.reach("settings changed");
         Ok(())
     }
@@ -299,22 +299,22 @@ impl RandomRun {
             40 | 41 => self.change()?,
             0..8 => self.publish()?,
             8..24 => self.settle_one()?,
-            24..31 => self.letters()?,
+            24..31 => self.redrive_or_purge()?,
             31 if self.drops => self.seek()?,
             32 if self.drops && self.random.below(4) == 0 => {
-                self.record.excused.extend(1..=self.record.sent);
-                self.rig.act(AdminOperation::Purge { topic: "orders".to_owned(), group: None })?;
+                self.record.may_be_settled.extend(1..=self.record.sent);
+                self.rig.admin(AdminOperation::Purge { topic: "orders".to_owned(), group: None })?;
                 self.record.reach("path purged");
                 self.rig.take_deliveries().iter().for_each(|delivery| _ = self.record.deliver(delivery));
                 self.held.clear();
             }
             32 if self.drops && self.random.below(4) == 0 => {
                 // Later deliveries belong to a new group of the same name.
-                self.record.excused.extend(1..=self.record.sent);
+                self.record.may_be_settled.extend(1..=self.record.sent);
                 self.record.acked.clear();
                 self.record.replayed = true;
                 let (topic, group) = ("orders".to_owned(), "billing".to_owned());
-                self.rig.act(AdminOperation::DeleteGroup { topic, group })?;
+                self.rig.admin(AdminOperation::DeleteGroup { topic, group })?;
                 self.record.reach("group deleted");
                 self.take();
                 self.held.clear();
@@ -325,21 +325,22 @@ impl RandomRun {
                 let state = self.rig.node.shard().state();
                 let Some(dead) = state.dead_letters_of(self.topic) else { return Ok(()) };
                 self.take();
-                self.rig.ask(CONNECTION, vec![subscribe(dead, "default", 900, 900, 2)])?;
+                self.rig.request(CONNECTION, vec![subscribe(dead, "default", 900, 900, 2)])?;
                 self.rig.deliveries.retain(|(_, subscription, _)| *subscription != 900);
-                self.letters()?;
+                self.redrive_or_purge()?;
                 self.rig.deliveries.retain(|(_, subscription, _)| *subscription != 900);
-                self.rig.ask(CONNECTION, vec![Request::Heartbeat { subscription: 900, leave: true }])?;
+                self.rig.request(CONNECTION, vec![Request::Heartbeat { subscription: 900, leave: true }])?;
                 self.rig.deliveries.retain(|(_, subscription, _)| *subscription != 900);
             }
             34 => {
-                self.rig.node.handle_checkpoint_wanted(self.rig.now);
+                self.rig.node.handle_checkpoint_request(self.rig.now);
                 self.rig.pump()?;
             }
             35 => self.rig.disk.crash_at(self.rig.disk.operations() + 1 + self.random.below(9)),
             _ => {
-                self.rig.pass(1 + self.random.below(3000))?;
-                self.rig.ask(CONNECTION, vec![Request::Heartbeat { subscription: self.subscription, leave: false }])?;
+                self.rig.advance(1 + self.random.below(3000))?;
+                self.rig
+                    .request(CONNECTION, vec![Request::Heartbeat { subscription: self.subscription, leave: false }])?;
             }
         }
         self.take();
@@ -347,7 +348,7 @@ impl RandomRun {
     }
 
     /// Crashes the process and restarts it from what survived on disk.
-    fn die(&mut self) {
+    fn crash_and_restart(&mut self) {
         self.record.reach("death");
         self.options.now = self.rig.now;
         self.options.now.monotonic = self.options.now.monotonic.after_ms(700);
@@ -368,13 +369,13 @@ impl RandomRun {
 
     /// Redrives and acks everything on a reliable disk. Nothing may remain unsettled or pinned.
     fn end(&mut self) {
-        self.die();
+        self.crash_and_restart();
         self.is_mild = true;
         // Small limits would restrict how many messages are redriven at a time.
         let settings = [("max_passed_over", 65_536), ("max_in_flight", 0)]
             .map(|(key, value)| (key.to_owned(), Value::from(value)));
         let (topic, group, settings) = ("orders".to_owned(), "billing".to_owned(), settings.into_iter().collect());
-        self.rig.act(AdminOperation::ChangeGroup { topic, group, settings }).expect("no crash");
+        self.rig.admin(AdminOperation::ChangeGroup { topic, group, settings }).expect("no crash");
         for round in 0..60 {
             self.take();
             while !self.held.is_empty() {
@@ -389,7 +390,7 @@ impl RandomRun {
                 let (action, sequences) = (DeadLetterAction::Redrive, Vec::new());
                 let (partition, reason, limit, rate, dry_run) = (None, None, None, None, false);
                 let topic = "orders".to_owned();
-                let act = DeadLetterOperation {
+                let operation = DeadLetterOperation {
                     topic,
                     action,
                     partition,
@@ -400,17 +401,17 @@ impl RandomRun {
                     wait_ms: Some(0),
                     dry_run,
                 };
-                self.rig.act(AdminOperation::DeadLetters(act)).expect("no crash");
+                self.rig.admin(AdminOperation::DeadLetters(operation)).expect("no crash");
             }
-            self.rig.pass(3000).expect("no crash");
+            self.rig.advance(3000).expect("no crash");
             let beat = Request::Heartbeat { subscription: self.subscription, leave: false };
-            self.rig.ask(CONNECTION, vec![beat]).expect("no crash");
+            self.rig.request(CONNECTION, vec![beat]).expect("no crash");
         }
         let lost: Vec<u64> =
-            (1..=self.record.confirmed).filter(|number| !self.record.excused.contains(number)).collect();
+            (1..=self.record.confirmed).filter(|number| !self.record.may_be_settled.contains(number)).collect();
         assert!(lost.is_empty(), "P4: {lost:?} are neither acked nor dropped");
-        let question = Query::Balance { topic: Some("orders".to_owned()) };
-        let Ok(QueryResponse::Balance(view)) = self.rig.query(question).expect("no crash").result else {
+        let query = Query::Balance { topic: Some("orders".to_owned()) };
+        let Ok(QueryResponse::Balance(view)) = self.rig.query(query).expect("no crash").result else {
             panic!("the books are told")
         };
         let counters = &view.paths[0];
@@ -426,23 +427,23 @@ impl RandomRun {
 
 #[test]
 fn p4_p6_p7_p9_redrives_keep_every_promise_in_random_lives() {
-    let (first, lives) = (number("MORTARMQ_SEED", 1), number("MORTARMQ_LIVES", 150));
+    let (first, runs) = (number("MORTARMQ_SEED", 1), number("MORTARMQ_LIVES", 150));
     let mut reached: BTreeMap<String, u64> = BTreeMap::new();
-    for seed in first..first + lives {
+    for seed in first..first + runs {
         println!("seed {seed}");
-        let mut life = RandomRun::new(seed);
+        let mut run = RandomRun::new(seed);
         for _ in 0..260 {
-            if life.step().is_err() {
-                life.die();
+            if run.step().is_err() {
+                run.crash_and_restart();
             }
         }
-        life.end();
-        for (what, times) in life.record.reached {
+        run.end();
+        for (what, times) in run.record.reached {
             *reached.entry(what).or_default() += times;
         }
     }
-    println!("{lives} lives: {reached:#?}");
-    for what in REACHED.iter().filter(|_| lives >= 150) {
+    println!("{runs} lives: {reached:#?}");
+    for what in REACHED.iter().filter(|_| runs >= 150) {
         assert!(reached.get(*what).is_some_and(|times| *times >= 5), "hardly any life met {what:?}: {reached:#?}");
     }
 }

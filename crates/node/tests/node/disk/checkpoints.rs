@@ -33,13 +33,13 @@ fn journal_files(rig: &Rig) -> Vec<String> {
 fn p1_a_start_goes_on_from_a_checkpoint_and_the_journal_before_it_is_gone() {
     let mut rig = rig();
     let topic = rig.declare("orders", 2).expect("no crash");
-    rig.ask(CONNECTION, vec![subscribe(topic, "billing", 1, 70, 100)]).expect("no crash");
+    rig.request(CONNECTION, vec![subscribe(topic, "billing", 1, 70, 100)]).expect("no crash");
     let mut acked = Vec::new();
     for first in (1..4001).step_by(50) {
-        rig.ask(CONNECTION, vec![publish(topic, 9, first..first + 50, b"")]).expect("no crash");
+        rig.request(CONNECTION, vec![publish(topic, 9, first..first + 50, b"")]).expect("no crash");
         for delivery in rig.take_deliveries() {
             if !number_of(&delivery).is_multiple_of(7) || number_of(&delivery) < 3000 {
-                rig.ask(CONNECTION, vec![settle(1, &delivery, SettleKind::Ack)]).expect("no crash");
+                rig.request(CONNECTION, vec![settle(1, &delivery, SettleKind::Ack)]).expect("no crash");
                 acked.push(number_of(&delivery));
             }
         }
@@ -57,7 +57,7 @@ fn p1_a_start_goes_on_from_a_checkpoint_and_the_journal_before_it_is_gone() {
     assert_eq!(counters(after), counters(&before), "P9");
     assert_eq!(after.last_delivery, before.last_delivery, "P10");
     rig.connect(CONNECTION);
-    let replies = rig.ask(CONNECTION, vec![publish(topic, 9, 4000..4001, b"")]).expect("no crash");
+    let replies = rig.request(CONNECTION, vec![publish(topic, 9, 4000..4001, b"")]).expect("no crash");
     assert!(
         matches!(&replies[0].result, Ok(Response::Published(published)) if published.deduplicated),
         "P3: {replies:?}"
@@ -68,16 +68,16 @@ fn p1_a_start_goes_on_from_a_checkpoint_and_the_journal_before_it_is_gone() {
         let Ok(QueryResponse::Peek(view)) = rig.query(peek(from)).expect("no crash").result else { panic!("a peek") };
         assert_eq!(view.messages.len(), 3, "P1: messages from {from} on are there");
     }
-    rig.ask(CONNECTION, vec![subscribe(topic, "billing", 1, 71, 1000)]).expect("no crash");
+    rig.request(CONNECTION, vec![subscribe(topic, "billing", 1, 71, 1000)]).expect("no crash");
     let mut again = Vec::new();
     for _ in 0..15 {
         for delivery in rig.take_deliveries() {
             assert!(!acked.contains(&number_of(&delivery)), "P6: an acked message came again");
             again.push(number_of(&delivery));
-            rig.ask(CONNECTION, vec![settle(1, &delivery, SettleKind::Ack)]).expect("no crash");
+            rig.request(CONNECTION, vec![settle(1, &delivery, SettleKind::Ack)]).expect("no crash");
         }
-        rig.pass(3000).expect("no crash");
-        rig.ask(CONNECTION, vec![Request::Heartbeat { subscription: 1, leave: false }]).expect("no crash");
+        rig.advance(3000).expect("no crash");
+        rig.request(CONNECTION, vec![Request::Heartbeat { subscription: 1, leave: false }]).expect("no crash");
     }
     assert_eq!(again.len() + acked.len(), 4000, "P4: the rest came");
 }
@@ -86,13 +86,13 @@ fn p1_a_start_goes_on_from_a_checkpoint_and_the_journal_before_it_is_gone() {
 fn no_file_of_a_deleted_topic_goes_before_a_checkpoint_covers_the_deletion() {
     let mut rig = rig();
     let topic = rig.declare("orders", 1).expect("no crash");
-    rig.ask(CONNECTION, vec![publish(topic, 9, 1..50, b"")]).expect("no crash");
-    let folder = format!("data/topics/{}", topic.to_hex());
-    rig.ask(CONNECTION, vec![Request::Delete { name: "orders".to_owned() }]).expect("no crash");
-    assert!(rig.disk.exists(Path::new(&folder)).expect("a look"), "no checkpoint covers the deletion yet");
-    rig.node.handle_checkpoint_wanted(rig.now);
+    rig.request(CONNECTION, vec![publish(topic, 9, 1..50, b"")]).expect("no crash");
+    let dir = format!("data/topics/{}", topic.to_hex());
+    rig.request(CONNECTION, vec![Request::Delete { name: "orders".to_owned() }]).expect("no crash");
+    assert!(rig.disk.exists(Path::new(&dir)).expect("a look"), "no checkpoint covers the deletion yet");
+    rig.node.handle_checkpoint_request(rig.now);
     rig.pump().expect("no crash");
-    assert!(!rig.disk.exists(Path::new(&folder)).expect("a look"), "the checkpoint freed it");
+    assert!(!rig.disk.exists(Path::new(&dir)).expect("a look"), "the checkpoint freed it");
 }
 
 #[test]
@@ -100,7 +100,7 @@ fn a_checkpoint_is_not_taken_twice_of_the_same_state() {
     let mut rig = rig();
     rig.declare("orders", 1).expect("no crash");
     for _ in 0..3 {
-        rig.node.handle_checkpoint_wanted(rig.now);
+        rig.node.handle_checkpoint_request(rig.now);
         rig.pump().expect("no crash");
     }
     assert_eq!(rig.checkpoints, 1);
@@ -123,7 +123,7 @@ fn the_journal_of_a_small_state_stays_short_and_its_files_are_used_in_turn() {
     let topic = rig.declare("orders", 1).expect("no crash");
     let key = vec![7; 1 << 15];
     for first in (1..6401).step_by(16) {
-        rig.ask(CONNECTION, vec![publish(topic, 9, first..first + 16, &key)]).expect("no crash");
+        rig.request(CONNECTION, vec![publish(topic, 9, first..first + 16, &key)]).expect("no crash");
     }
     assert_eq!(rig.checkpoints, 6, "one for each 32 MiB");
     let files = rig.disk.list(Path::new("data/journal")).expect("the journal's folder").len();

@@ -22,20 +22,20 @@ fn rig() -> Rig {
 }
 
 /// Reports the disk state to the node.
-fn tell(rig: &mut Rig, disk: DiskState) {
+fn report_disk(rig: &mut Rig, disk: DiskState) {
     rig.node.handle_disk(rig.now, disk);
     rig.pump().expect("no crash");
 }
 
-fn ask(rig: &mut Rig, request: Request) -> Vec<Result<Response, Failure>> {
-    let replies = rig.ask(CONNECTION, vec![request]).expect("no crash");
+fn request(rig: &mut Rig, request: Request) -> Vec<Result<Response, Failure>> {
+    let replies = rig.request(CONNECTION, vec![request]).expect("no crash");
     replies.into_iter().map(|reply| reply.result).collect()
 }
 
 fn codes(results: &[Result<Response, Failure>]) -> Vec<(ErrorCode, Outcome)> {
     let failure = |result: &Result<Response, Failure>| match result {
         Err(failure) => (failure.code, failure.outcome),
-        Ok(answer) => panic!("not refused: {answer:?}"),
+        Ok(response) => panic!("not refused: {response:?}"),
     };
     results.iter().map(failure).collect()
 }
@@ -48,33 +48,33 @@ fn is_acked(results: &[Result<Response, Failure>]) -> bool {
 fn rule_8_publishes_are_refused_while_room_is_short_and_all_else_goes_on() {
     let mut rig = rig();
     let topic = rig.declare("orders", 1).expect("no crash");
-    ask(&mut rig, publish(topic, 9, 1..11, b""));
-    tell(&mut rig, LOW);
-    let refused = ask(&mut rig, publish(topic, 9, 11..14, b""));
+    request(&mut rig, publish(topic, 9, 1..11, b""));
+    report_disk(&mut rig, LOW);
+    let refused = request(&mut rig, publish(topic, 9, 11..14, b""));
     assert_eq!(codes(&refused), [(ErrorCode::StorageHighWatermark, Outcome::Refused); 3], "P2");
     let Err(failure) = &refused[0] else { panic!("refused") };
     assert!(failure.retry_after_ms > 0 && failure.message.contains("3 MiB free"), "{failure:?}");
     for remedy in ["free 125 MiB", "delete topics", "disk_reserve_bytes"] {
         assert!(failure.message.contains(remedy), "it says what to do: {}", failure.message);
     }
-    ask(&mut rig, subscribe(topic, "billing", 1, 70, 4));
+    request(&mut rig, subscribe(topic, "billing", 1, 70, 4));
     let mut acked = 0;
     while acked < 10 {
         let deliveries = rig.take_deliveries();
         assert!(!deliveries.is_empty(), "deliveries go on behind {acked}");
         for delivery in deliveries {
-            assert!(is_acked(&ask(&mut rig, settle(1, &delivery, SettleKind::Ack))), "acks go on");
+            assert!(is_acked(&request(&mut rig, settle(1, &delivery, SettleKind::Ack))), "acks go on");
             acked += 1;
         }
     }
     let other = rig.declare("other", 1).expect("topics can be made");
     assert!(matches!(
-        ask(&mut rig, Request::Delete { name: "other".to_owned() })[..],
+        request(&mut rig, Request::Delete { name: "other".to_owned() })[..],
         [Ok(Response::Deleted { existed: true })]
     ));
     assert!(!rig.node.shard().state().topics.contains_key(&other));
-    tell(&mut rig, FINE);
-    let stored = ask(&mut rig, publish(topic, 9, 11..14, b""));
+    report_disk(&mut rig, FINE);
+    let stored = request(&mut rig, publish(topic, 9, 11..14, b""));
     let seqs: Vec<u64> = stored
         .iter()
         .map(|result| match result {
@@ -97,10 +97,10 @@ fn rule_8_a_publish_that_waits_for_its_batch_is_refused_when_room_becomes_short(
     rig.pump().expect("no crash");
     rig.node.handle_requests(rig.now, CONNECTION, vec![publish(topic, 2, 1..60_000, b"")]);
     rig.node.handle_requests(rig.now, other, vec![publish(topic, 3, 1..3, b""), Request::Metadata { names: vec![] }]);
-    tell(&mut rig, LOW);
+    report_disk(&mut rig, LOW);
     let third = ConnectionId::new(3);
     rig.connect(third);
-    let refused = rig.ask(third, vec![publish(topic, 4, 1..2, b"")]).expect("no crash");
+    let refused = rig.request(third, vec![publish(topic, 4, 1..2, b"")]).expect("no crash");
     assert_eq!(refused.len(), 1, "one that comes now is refused at once");
     rig.catch_up().expect("no crash");
     let replies = rig.replies.remove(&CONNECTION).unwrap_or_default();
@@ -117,42 +117,42 @@ fn rule_8_the_node_frees_what_it_can_when_room_becomes_short() {
     let options = RigOptions { journal_keep_bytes: 1 << 40, checkpoint_after_bytes: 1 << 20, ..RigOptions::default() };
     let mut rig = rig_with(options);
     let topic = rig.declare("orders", 1).expect("no crash");
-    ask(&mut rig, publish(topic, 9, 1..11, b""));
+    request(&mut rig, publish(topic, 9, 1..11, b""));
     assert_eq!((rig.checkpoints, rig.releases.len()), (0, 0));
-    tell(&mut rig, LOW);
+    report_disk(&mut rig, LOW);
     assert_eq!(rig.checkpoints, 1, "at once");
     let covered = rig.node.shard().state().commit_index.get();
     assert!(matches!(rig.releases[..], [(log_index, 0, true)] if log_index >= 3), "{:?} {covered}", rig.releases);
     rig.declare("next", 1).expect("no crash");
-    tell(&mut rig, DiskState { free_bytes: 1, ..LOW });
-    rig.pass(60_000).expect("no crash");
+    report_disk(&mut rig, DiskState { free_bytes: 1, ..LOW });
+    rig.advance(60_000).expect("no crash");
     assert_eq!(rig.checkpoints, 1, "once as long as little happens");
     // As the journal grows, checkpoints are more frequent than usual.
-    ask(&mut rig, subscribe(topic, "billing", 1, 70, 1));
+    request(&mut rig, subscribe(topic, "billing", 1, 70, 1));
     let mut rounds = 0;
     while rig.checkpoints == 1 {
         rounds += 1;
         assert!(rounds < 100, "an eighth of a MiB of journal gathers");
         for delivery in rig.take_deliveries() {
-            ask(&mut rig, settle(1, &delivery, SettleKind::Nack { delay_ms: 0, error: Default::default() }));
+            request(&mut rig, settle(1, &delivery, SettleKind::Nack { delay_ms: 0, error: Default::default() }));
         }
-        rig.pass(100).expect("no crash");
-        ask(&mut rig, Request::Heartbeat { subscription: 1, leave: false });
+        rig.advance(100).expect("no crash");
+        request(&mut rig, Request::Heartbeat { subscription: 1, leave: false });
     }
     // A checkpoint removes the files of a deleted topic.
     let before = rig.checkpoints;
-    ask(&mut rig, Request::Delete { name: "orders".to_owned() });
-    rig.pass(100).expect("no crash");
+    request(&mut rig, Request::Delete { name: "orders".to_owned() });
+    rig.advance(100).expect("no crash");
     assert_eq!(rig.checkpoints, before + 1);
     // A second low-disk episode releases the journal files kept since the first.
-    tell(&mut rig, FINE);
+    report_disk(&mut rig, FINE);
     rig.releases.clear();
-    tell(&mut rig, LOW);
+    report_disk(&mut rig, LOW);
     assert!(matches!(rig.releases.first(), Some((_, 0, true))), "{:?}", rig.releases);
-    tell(&mut rig, FINE);
+    report_disk(&mut rig, FINE);
     rig.declare("last", 1).expect("no crash");
     rig.releases.clear();
-    rig.node.handle_checkpoint_wanted(rig.now);
+    rig.node.handle_checkpoint_request(rig.now);
     rig.pump().expect("no crash");
     assert!(matches!(rig.releases[..], [(_, keep, false)] if keep == 1 << 40), "{:?}", rig.releases);
 }
@@ -161,24 +161,24 @@ fn rule_8_the_node_frees_what_it_can_when_room_becomes_short() {
 fn rule_8_a_checkpoint_without_room_is_tried_again() {
     let mut rig = rig();
     rig.declare("orders", 1).expect("no crash");
-    rig.no_room = true;
-    tell(&mut rig, LOW);
-    assert_eq!((rig.put_off, rig.node.is_writing_checkpoint()), (1, false));
-    rig.pass(4000).expect("no crash");
-    assert_eq!(rig.put_off, 1, "not at once");
-    rig.pass(2000).expect("no crash");
-    assert_eq!(rig.put_off, 2);
-    rig.no_room = false;
-    rig.pass(6000).expect("no crash");
-    assert_eq!((rig.put_off, rig.checkpoints), (2, 1));
+    rig.no_space = true;
+    report_disk(&mut rig, LOW);
+    assert_eq!((rig.deferred_checkpoints, rig.node.is_writing_checkpoint()), (1, false));
+    rig.advance(4000).expect("no crash");
+    assert_eq!(rig.deferred_checkpoints, 1, "not at once");
+    rig.advance(2000).expect("no crash");
+    assert_eq!(rig.deferred_checkpoints, 2);
+    rig.no_space = false;
+    rig.advance(6000).expect("no crash");
+    assert_eq!((rig.deferred_checkpoints, rig.checkpoints), (2, 1));
 }
 
 #[test]
 fn rule_6_whoever_waits_behind_a_journal_without_room_is_answered_truthfully() {
     let mut rig = rig();
     let topic = rig.declare("orders", 1).expect("no crash");
-    ask(&mut rig, publish(topic, 9, 1..4, b""));
-    ask(&mut rig, subscribe(topic, "billing", 1, 70, 10));
+    request(&mut rig, publish(topic, 9, 1..4, b""));
+    request(&mut rig, subscribe(topic, "billing", 1, 70, 10));
     let deliveries = rig.take_deliveries();
     rig.slow = true;
     let send = |rig: &mut Rig, request| {
@@ -189,9 +189,9 @@ fn rule_6_whoever_waits_behind_a_journal_without_room_is_answered_truthfully() {
     send(&mut rig, settle(1, &deliveries[1], SettleKind::Ack));
     send(&mut rig, publish(topic, 5, 1..60_000, b""));
     send(&mut rig, settle(1, &deliveries[2], SettleKind::Ack));
-    rig.pass(TIMEOUT_MS - 500).expect("no crash");
+    rig.advance(TIMEOUT_MS - 500).expect("no crash");
     assert!(!rig.replies.contains_key(&CONNECTION), "nothing is known yet");
-    rig.pass(1000).expect("no crash");
+    rig.advance(1000).expect("no crash");
     let results: Vec<_> =
         rig.replies.remove(&CONNECTION).unwrap_or_default().into_iter().map(|reply| reply.result).collect();
     assert_eq!(results.len(), 60_002, "all are answered");
@@ -209,21 +209,21 @@ fn rule_6_whoever_waits_behind_a_journal_without_room_is_answered_truthfully() {
         panic!("a balance");
     };
     assert_eq!((counters.paths[0].delivered, counters.paths[0].depth), (2, 60_000), "P9: {counters:?}");
-    assert!(is_acked(&ask(&mut rig, settle(1, &deliveries[2], SettleKind::Ack))), "it holds its lease still");
+    assert!(is_acked(&request(&mut rig, settle(1, &deliveries[2], SettleKind::Ack))), "it holds its lease still");
 }
 
 #[test]
 fn p5_no_lease_ends_while_the_journal_waits_for_room() {
     let mut rig = rig();
     let topic = rig.declare("orders", 1).expect("no crash");
-    ask(&mut rig, publish(topic, 9, 1..2, b""));
-    ask(&mut rig, subscribe(topic, "billing", 1, 70, 10));
+    request(&mut rig, publish(topic, 9, 1..2, b""));
+    request(&mut rig, subscribe(topic, "billing", 1, 70, 10));
     let delivery = rig.take_deliveries().remove(0);
     rig.slow = true;
     rig.node.handle_requests(rig.now, CONNECTION, vec![publish(topic, 9, 2..3, b"")]);
     rig.pump().expect("no crash");
     for _ in 0..20 {
-        rig.pass(5000).expect("no crash");
+        rig.advance(5000).expect("no crash");
         rig.node.handle_requests(rig.now, CONNECTION, vec![Request::Heartbeat { subscription: 1, leave: false }]);
         rig.pump().expect("no crash");
     }
@@ -234,25 +234,25 @@ fn p5_no_lease_ends_while_the_journal_waits_for_room() {
     rig.replies.clear();
     let late: Vec<_> = rig.take_deliveries().iter().map(|delivery| (number_of(delivery), delivery.cause)).collect();
     assert_eq!(late, [(2, Cause::First)], "the other did not come again");
-    assert!(is_acked(&ask(&mut rig, settle(1, &delivery, SettleKind::Ack))), "100 s into a lease of 30 s");
+    assert!(is_acked(&request(&mut rig, settle(1, &delivery, SettleKind::Ack))), "100 s into a lease of 30 s");
 }
 
 #[test]
 fn rule_8_what_is_on_disk_is_delivered_while_the_segment_writer_waits_for_room() {
     let mut rig = rig_with(RigOptions { recent_bytes: 1, ..RigOptions::default() });
     let topic = rig.declare("orders", 1).expect("no crash");
-    ask(&mut rig, subscribe(topic, "early", 1, 70, 1000));
-    ask(&mut rig, publish(topic, 9, 1..101, b""));
+    request(&mut rig, subscribe(topic, "early", 1, 70, 1000));
+    request(&mut rig, publish(topic, 9, 1..101, b""));
     // Every group has passed the messages, so the state drops them. They are written, so the cache does too.
     for delivery in rig.take_deliveries() {
-        ask(&mut rig, settle(1, &delivery, SettleKind::Ack));
+        request(&mut rig, settle(1, &delivery, SettleKind::Ack));
     }
-    rig.no_room = true;
-    ask(&mut rig, publish(topic, 9, 101..111, b""));
+    rig.no_space = true;
+    request(&mut rig, publish(topic, 9, 101..111, b""));
     let other = ConnectionId::new(2);
     rig.connect(other);
-    rig.ask(other, vec![subscribe(topic, "late", 1, 71, 1000)]).expect("no crash");
-    rig.pass(100).expect("no crash");
+    rig.request(other, vec![subscribe(topic, "late", 1, 71, 1000)]).expect("no crash");
+    rig.advance(100).expect("no crash");
     let mut numbers: Vec<u64> =
         rig.deliveries.iter().filter(|(to, ..)| *to == other).map(|(.., message)| number_of(message)).collect();
     numbers.sort_unstable();
@@ -264,15 +264,15 @@ fn rule_8_what_is_on_disk_is_delivered_while_the_segment_writer_waits_for_room()
 fn rule_8_without_room_for_more_effects_deliveries_wait_and_settles_go_on() {
     let mut rig = rig_with(RigOptions { unwritten_bytes_max: 20_000, ..RigOptions::default() });
     let topic = rig.declare("orders", 1).expect("no crash");
-    ask(&mut rig, publish(topic, 9, 1..1001, b""));
-    ask(&mut rig, subscribe(topic, "billing", 1, 70, 10));
+    request(&mut rig, publish(topic, 9, 1..1001, b""));
+    request(&mut rig, subscribe(topic, "billing", 1, 70, 10));
     let mut held = rig.take_deliveries();
-    tell(&mut rig, LOW);
-    rig.no_room = true;
+    report_disk(&mut rig, LOW);
+    rig.no_space = true;
     let mut rounds = 0;
     loop {
         for delivery in std::mem::take(&mut held) {
-            assert!(is_acked(&ask(&mut rig, settle(1, &delivery, SettleKind::Ack))), "settles are never refused");
+            assert!(is_acked(&request(&mut rig, settle(1, &delivery, SettleKind::Ack))), "settles are never refused");
         }
         held = rig.take_deliveries();
         if held.is_empty() {
@@ -283,7 +283,7 @@ fn rule_8_without_room_for_more_effects_deliveries_wait_and_settles_go_on() {
     }
     let unwritten_bytes = rig.node.gauges().unwritten_bytes;
     assert!((20_000..40_000).contains(&unwritten_bytes), "{unwritten_bytes} bytes wait in memory");
-    rig.no_room = false;
+    rig.no_space = false;
     rig.catch_up().expect("no crash");
     rig.pump().expect("no crash");
     assert_eq!((rig.node.gauges().unwritten_bytes, rig.take_deliveries().len()), (0, 10), "then they go on");
@@ -292,23 +292,23 @@ fn rule_8_without_room_for_more_effects_deliveries_wait_and_settles_go_on() {
 #[test]
 fn rule_8_a_start_without_room_serves_what_it_could_not_write() {
     // Kill and restart on a full disk, so that the journal's messages cannot be written to segments.
-    let mut rig = rig_with(RigOptions { no_room: true, ..RigOptions::default() });
+    let mut rig = rig_with(RigOptions { no_space: true, ..RigOptions::default() });
     let topic = rig.declare("orders", 1).expect("no crash");
-    ask(&mut rig, publish(topic, 9, 1..101, b""));
-    ask(&mut rig, subscribe(topic, "billing", 1, 70, 1000));
+    request(&mut rig, publish(topic, 9, 1..101, b""));
+    request(&mut rig, subscribe(topic, "billing", 1, 70, 1000));
     let first = rig.take_deliveries().remove(0);
-    ask(&mut rig, settle(1, &first, SettleKind::Ack));
-    let options = RigOptions { no_room: true, now: rig.now, ..RigOptions::default() };
+    request(&mut rig, settle(1, &first, SettleKind::Ack));
+    let options = RigOptions { no_space: true, now: rig.now, ..RigOptions::default() };
     let mut rig = Rig::start(&rig.disk.after_process_kill(), options).expect("it starts");
     assert!(rig.left_bytes > 3000, "{} bytes wait", rig.left_bytes);
-    tell(&mut rig, LOW);
+    report_disk(&mut rig, LOW);
     rig.connect(CONNECTION);
-    assert_eq!(codes(&ask(&mut rig, publish(topic, 9, 101..102, b""))).len(), 1);
-    ask(&mut rig, subscribe(topic, "audit", 1, 71, 1000));
+    assert_eq!(codes(&request(&mut rig, publish(topic, 9, 101..102, b""))).len(), 1);
+    request(&mut rig, subscribe(topic, "audit", 1, 71, 1000));
     let deliveries = rig.take_deliveries();
     assert_eq!(deliveries.iter().map(number_of).collect::<Vec<_>>(), (1..101).collect::<Vec<_>>());
     for delivery in &deliveries {
-        assert!(is_acked(&ask(&mut rig, settle(1, delivery, SettleKind::Ack))));
+        assert!(is_acked(&request(&mut rig, settle(1, delivery, SettleKind::Ack))));
     }
     assert_eq!(rig.node.gauges().unreadable, 0);
     let unwritten_bytes = rig.node.gauges().unwritten_bytes;
@@ -316,14 +316,14 @@ fn rule_8_a_start_without_room_serves_what_it_could_not_write() {
     let written_bytes = unwritten_bytes - rig.node.gauges().unwritten_bytes;
     assert_eq!(written_bytes, rig.left_bytes, "what came since is not what the recovery left");
     // Space is available again. Everything is written to segments and read from them.
-    rig.no_room = false;
+    rig.no_space = false;
     rig.catch_up().expect("no crash");
-    tell(&mut rig, FINE);
+    report_disk(&mut rig, FINE);
     assert_eq!(rig.node.gauges().unwritten_bytes, 0);
     let trace = Query::Trace { topic: "orders".to_owned(), partition: Partition::ZERO, seq: Seq::new(50) };
-    let Ok(QueryResponse::Trace(life)) = rig.query(trace).expect("no crash").result else { panic!("a trace") };
-    assert!(life.events.iter().any(|event| event.stage == "stored"), "{life:?}");
-    assert!(life.events.iter().any(|event| event.stage == "acked" && event.path == "orders/audit"), "{life:?}");
+    let Ok(QueryResponse::Trace(history)) = rig.query(trace).expect("no crash").result else { panic!("a trace") };
+    assert!(history.events.iter().any(|event| event.stage == "stored"), "{history:?}");
+    assert!(history.events.iter().any(|event| event.stage == "acked" && event.path == "orders/audit"), "{history:?}");
 }
 
 #[test]
@@ -332,19 +332,19 @@ fn rule_8_a_dead_letter_that_waits_for_room_reaches_every_path_once_there_is_som
     // message needs the index, so it too must wait for the writer.
     let mut rig = rig();
     let topic = rig.declare("orders", 1).expect("no crash");
-    ask(&mut rig, publish(topic, 9, 1..2, b""));
-    ask(&mut rig, subscribe(topic, "billing", 1, 70, 10));
+    request(&mut rig, publish(topic, 9, 1..2, b""));
+    request(&mut rig, subscribe(topic, "billing", 1, 70, 10));
     let dying = rig.take_deliveries().remove(0);
-    rig.no_room = true;
-    assert!(is_acked(&ask(&mut rig, settle(1, &dying, SettleKind::DeadLetter { error: String::new() }))));
+    rig.no_space = true;
+    assert!(is_acked(&request(&mut rig, settle(1, &dying, SettleKind::DeadLetter { error: String::new() }))));
     let dead = rig.node.shard().state().topic_by_name("$dlq.orders").expect("it has dead letters").0;
-    ask(&mut rig, subscribe(dead, "default", 2, 71, 10));
-    ask(&mut rig, subscribe(dead, "audit", 3, 72, 10));
-    rig.pass(1000).expect("no crash");
+    request(&mut rig, subscribe(dead, "default", 2, 71, 10));
+    request(&mut rig, subscribe(dead, "audit", 3, 72, 10));
+    rig.advance(1000).expect("no crash");
     assert!(rig.take_deliveries().is_empty(), "nobody has its bytes yet");
-    rig.no_room = false;
+    rig.no_space = false;
     rig.catch_up().expect("no crash");
-    rig.pass(100).expect("no crash");
+    rig.advance(100).expect("no crash");
     let mut reached: Vec<u16> = rig.deliveries.iter().map(|(_, subscription, _)| *subscription).collect();
     reached.sort_unstable();
     assert_eq!((reached, rig.node.gauges().unreadable), (vec![2, 3], 0));
@@ -352,22 +352,22 @@ fn rule_8_a_dead_letter_that_waits_for_room_reaches_every_path_once_there_is_som
 
 #[test]
 fn rule_8_dead_letters_that_a_start_could_not_write_are_not_taken_for_damaged() {
-    let mut rig = rig_with(RigOptions { no_room: true, ..RigOptions::default() });
+    let mut rig = rig_with(RigOptions { no_space: true, ..RigOptions::default() });
     let topic = rig.declare("orders", 1).expect("no crash");
-    ask(&mut rig, publish(topic, 9, 1..2, b""));
-    ask(&mut rig, subscribe(topic, "billing", 1, 70, 10));
+    request(&mut rig, publish(topic, 9, 1..2, b""));
+    request(&mut rig, subscribe(topic, "billing", 1, 70, 10));
     let dying = rig.take_deliveries().remove(0);
-    assert!(is_acked(&ask(&mut rig, settle(1, &dying, SettleKind::DeadLetter { error: String::new() }))));
+    assert!(is_acked(&request(&mut rig, settle(1, &dying, SettleKind::DeadLetter { error: String::new() }))));
     // Add a command so that the settle is not the last entry, which is applied only once the node is the leader.
     rig.declare("other", 1).expect("no crash");
-    let options = RigOptions { no_room: true, now: rig.now, ..RigOptions::default() };
+    let options = RigOptions { no_space: true, now: rig.now, ..RigOptions::default() };
     let mut rig = Rig::start(&rig.disk.after_process_kill(), options).expect("it starts");
     rig.connect(CONNECTION);
     let dead = rig.node.shard().state().topic_by_name("$dlq.orders").expect("it has dead letters").0;
-    ask(&mut rig, subscribe(dead, "default", 2, 71, 10));
-    rig.pass(1000).expect("no crash");
+    request(&mut rig, subscribe(dead, "default", 2, 71, 10));
+    rig.advance(1000).expect("no crash");
     assert_eq!((rig.take_deliveries().len(), rig.node.gauges().unreadable), (0, 0), "its bytes are not made yet");
-    rig.no_room = false;
+    rig.no_space = false;
     rig.catch_up().expect("no crash");
     assert_eq!((rig.take_deliveries().len(), rig.node.gauges().unreadable), (1, 0));
 }

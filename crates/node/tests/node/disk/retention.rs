@@ -42,31 +42,31 @@ fn join(rig: &mut Rig, topic: TopicIncarnation, group: &str, subscription: u16, 
         member: MemberId::new(u64::from(subscription)),
         secret: 1,
     };
-    let replies = rig.ask(CONNECTION, vec![Request::Subscribe(subscribe)]).expect("no crash");
+    let replies = rig.request(CONNECTION, vec![Request::Subscribe(subscribe)]).expect("no crash");
     assert!(matches!(replies[0].result, Ok(Response::Subscribed { .. })), "{replies:?}");
 }
 
 /// Advances time while sending heartbeats for `subscriptions`.
-fn pass(rig: &mut Rig, ms: u64, subscriptions: &[u16]) {
+fn advance(rig: &mut Rig, ms: u64, subscriptions: &[u16]) {
     let end = rig.now.monotonic.after_ms(ms);
     while rig.now.monotonic < end {
-        rig.pass(end.since_ms(rig.now.monotonic).min(100_000)).expect("no crash");
+        rig.advance(end.since_ms(rig.now.monotonic).min(100_000)).expect("no crash");
         for subscription in subscriptions {
             let beat = Request::Heartbeat { subscription: *subscription, leave: false };
-            rig.ask(CONNECTION, vec![beat]).expect("no crash");
+            rig.request(CONNECTION, vec![beat]).expect("no crash");
         }
     }
 }
 
 fn store(rig: &mut Rig, topic: TopicIncarnation, numbers: std::ops::Range<u64>) {
     for number in numbers.step_by(10) {
-        rig.ask(CONNECTION, vec![publish(topic, 0, number..number + 10, b"")]).expect("no crash");
+        rig.request(CONNECTION, vec![publish(topic, 0, number..number + 10, b"")]).expect("no crash");
     }
 }
 
 fn ack(rig: &mut Rig, subscription: u16, deliveries: &[Delivery]) {
     for delivery in deliveries {
-        let replies = rig.ask(CONNECTION, vec![settle(subscription, delivery, SettleKind::Ack)]).expect("no crash");
+        let replies = rig.request(CONNECTION, vec![settle(subscription, delivery, SettleKind::Ack)]).expect("no crash");
         assert!(
             matches!(&replies[0].result, Ok(Response::Settled(codes)) if codes[0] == SettleCode::Done),
             "{replies:?}"
@@ -75,7 +75,7 @@ fn ack(rig: &mut Rig, subscription: u16, deliveries: &[Delivery]) {
 }
 
 fn checkpoint(rig: &mut Rig) {
-    rig.node.handle_checkpoint_wanted(rig.now);
+    rig.node.handle_checkpoint_request(rig.now);
     rig.pump().expect("no crash");
 }
 
@@ -93,9 +93,9 @@ fn segments(disk: &MemoryDisk, topic: TopicIncarnation) -> Vec<u64> {
 }
 
 fn bytes_on_disk(disk: &MemoryDisk, topic: TopicIncarnation) -> u64 {
-    let folder = PathBuf::from("data/topics").join(topic.to_hex()).join("0");
-    let names = disk.list(&folder).unwrap_or_default();
-    names.iter().map(|name| disk.open(&folder.join(name)).expect("listed").len().expect("a file")).sum()
+    let dir = PathBuf::from("data/topics").join(topic.to_hex()).join("0");
+    let names = disk.list(&dir).unwrap_or_default();
+    names.iter().map(|name| disk.open(&dir.join(name)).expect("listed").len().expect("a file")).sum()
 }
 
 /// Peeks at every message from sequence `from` on, page by page.
@@ -119,16 +119,16 @@ fn p4_p9_messages_go_at_their_age_their_files_too_and_nothing_is_proposed_in_vai
     store(&mut rig, topic, 1..501);
     let deliveries = rig.take_deliveries();
     ack(&mut rig, 1, &deliveries[..20]);
-    rig.ask(CONNECTION, vec![Request::Heartbeat { subscription: 1, leave: true }]).expect("no crash");
+    rig.request(CONNECTION, vec![Request::Heartbeat { subscription: 1, leave: true }]).expect("no crash");
     rig.take_deliveries();
     let (before, files) = (bytes_on_disk(&rig.disk, topic), segments(&rig.disk, topic));
     assert!(files.len() > 8, "{files:?}");
     let commands = rig.node.position().commit_index;
-    pass(&mut rig, HOUR_MS - 2000, &[]);
+    advance(&mut rig, HOUR_MS - 2000, &[]);
     assert_eq!((first_seq(&rig), rig.node.position().commit_index), (1, commands), "a little too early");
-    pass(&mut rig, 5000, &[]);
+    advance(&mut rig, 5000, &[]);
     assert_eq!((first_seq(&rig), segments(&rig.disk, topic)), (501, files), "a replay may still need the files");
-    pass(&mut rig, 65_000, &[]);
+    advance(&mut rig, 65_000, &[]);
     assert_eq!((rig.checkpoints, segments(&rig.disk, topic).len()), (1, 1), "only the newest stays");
     assert!(bytes_on_disk(&rig.disk, topic) * 4 < before);
     let Ok(QueryResponse::Balance(balance)) = rig.query(Query::Balance { topic: None }).expect("no crash").result
@@ -146,7 +146,7 @@ fn p4_p9_messages_go_at_their_age_their_files_too_and_nothing_is_proposed_in_vai
     assert_eq!((partition.first_seq, partition.last_seq, partition.size_bytes), (501, 500, 0));
     assert_eq!(view.settings["retention_ms"], 3_600_000);
     let commands = rig.node.position().commit_index;
-    pass(&mut rig, HOUR_MS, &[]);
+    advance(&mut rig, HOUR_MS, &[]);
     assert_eq!((rig.node.position().commit_index, rig.checkpoints), (commands, 1), "nothing is left to do");
     store(&mut rig, topic, 501..511);
     join(&mut rig, topic, "audit", 2, 50);
@@ -161,7 +161,7 @@ fn p5_what_a_consumer_holds_stays_with_its_file_until_it_is_done() {
     store(&mut rig, topic, 1..201);
     let held = rig.take_deliveries();
     assert_eq!(held.iter().map(number_of).collect::<Vec<_>>(), [1, 2]);
-    pass(&mut rig, HOUR_MS + 5000, &[1]);
+    advance(&mut rig, HOUR_MS + 5000, &[1]);
     checkpoint(&mut rig);
     assert_eq!((first_seq(&rig), segments(&rig.disk, topic)[0]), (201, 1));
     assert!(peek(&mut rig, 1).is_empty(), "nobody else is given it");
@@ -181,12 +181,12 @@ fn p5_what_a_consumer_holds_stays_with_its_file_until_it_is_done() {
         member: MemberId::new(999),
         secret: 998,
     };
-    rig.ask(CONNECTION, vec![Request::Subscribe(resume)]).expect("no crash");
+    rig.request(CONNECTION, vec![Request::Subscribe(resume)]).expect("no crash");
     let again = rig.take_deliveries();
     assert_eq!(again.iter().map(number_of).collect::<Vec<_>>(), [1, 2], "unchanged");
     ack(&mut rig, 1, &again[..1]);
     let nack = SettleKind::Nack { delay_ms: 0, error: "later".to_owned() };
-    rig.ask(CONNECTION, vec![settle(1, &again[1], nack)]).expect("no crash");
+    rig.request(CONNECTION, vec![settle(1, &again[1], nack)]).expect("no crash");
     checkpoint(&mut rig);
     assert_eq!(segments(&rig.disk, topic).len(), 1);
     store(&mut rig, topic, 201..211);
@@ -200,18 +200,18 @@ fn p5_what_a_consumer_holds_stays_with_its_file_until_it_is_done() {
 #[test]
 fn p7_of_a_message_that_is_gone_a_trace_tells_what_is_left() {
     // The history goes with its file, unless that is too small to be worth replacing.
-    for (options, standing) in [(SMALL, "gone"), (LARGE, "acked")] {
+    for (options, status) in [(SMALL, "gone"), (LARGE, "acked")] {
         let (mut rig, topic) = rig_with(options, r#"{"retention_ms":3600000}"#);
         join(&mut rig, topic, "billing", 1, 100);
         store(&mut rig, topic, 1..101);
         let deliveries = rig.take_deliveries();
         ack(&mut rig, 1, &deliveries);
-        pass(&mut rig, HOUR_MS + 5000, &[1]);
-        let life = trace_of(&mut rig, "orders", 1);
-        let detail = &life.events[0].detail;
+        advance(&mut rig, HOUR_MS + 5000, &[1]);
+        let history = trace_of(&mut rig, "orders", 1);
+        let detail = &history.events[0].detail;
         let is_removed = detail.ends_with("record removed by retention: this partition starts at sequence 101");
-        assert_eq!((is_removed, &*life.standing[0].standing), (standing == "gone", standing));
-        assert_eq!(life.events.iter().any(|event| event.stage == "acked"), standing == "acked");
+        assert_eq!((is_removed, &*history.standing[0].standing), (status == "gone", status));
+        assert_eq!(history.events.iter().any(|event| event.stage == "acked"), status == "acked");
     }
 }
 
@@ -220,7 +220,7 @@ fn p4_by_bytes_a_partition_keeps_what_is_promised_and_little_more_on_disk() {
     let (mut rig, topic) = rig_with(SMALL, r#"{"retention_bytes":20000,"retention_ms":0}"#);
     for first in (1..3001).step_by(100) {
         store(&mut rig, topic, first..first + 100);
-        pass(&mut rig, 1200, &[]);
+        advance(&mut rig, 1200, &[]);
         let partition = &rig.node.shard().state().topics[&topic].partitions[0];
         assert!(partition.kept_bytes() >= partition.bytes.min(20_000) && partition.kept_bytes() < 21_000);
     }
@@ -238,7 +238,7 @@ fn rule_8_where_room_is_short_what_is_settled_goes_at_once() {
     store(&mut rig, topic, 1..201);
     store(&mut rig, other, 1..201);
     // Retention has just run, and would run again in a second.
-    pass(&mut rig, 1100, &[1]);
+    advance(&mut rig, 1100, &[1]);
     let deliveries = rig.take_deliveries();
     ack(&mut rig, 1, &deliveries[..150]);
     assert_eq!(first_seq(&rig), 1);
@@ -246,7 +246,7 @@ fn rule_8_where_room_is_short_what_is_settled_goes_at_once() {
     rig.pump().expect("no crash");
     let first = first_seq(&rig);
     assert!(first > 100 && first <= 151, "{first}");
-    pass(&mut rig, 100, &[1]);
+    advance(&mut rig, 100, &[1]);
     assert!(segments(&rig.disk, topic)[1] > first, "with a checkpoint of its own");
     assert_eq!(segments(&rig.disk, other)[0], 1);
     let counters = rig.node.shard().state().counters(rig.node.shard().state().paths.values().next().expect("billing"));
@@ -258,7 +258,7 @@ const LARGE: RigOptions = RigOptions { segment_bytes: 64 << 20, journal_file_byt
 
 fn store_large(rig: &mut Rig, topic: TopicIncarnation, count: u64) {
     for _ in 0..count {
-        rig.ask(CONNECTION, vec![Request::Publish(run_of(topic, 0, 0, &[b'7'; 50_000], b""))]).expect("no crash");
+        rig.request(CONNECTION, vec![Request::Publish(run_of(topic, 0, 0, &[b'7'; 50_000], b""))]).expect("no crash");
     }
 }
 
@@ -271,7 +271,7 @@ fn rule_8_a_disk_that_is_full_of_acked_messages_is_freed_with_its_newest_segment
     ack(&mut rig, 1, &deliveries);
     assert!(bytes_on_disk(&rig.disk, topic) > 2_000_000);
     rig.node.handle_disk(rig.now, DiskState { is_low: true, ..DiskState::default() });
-    pass(&mut rig, 1500, &[1]);
+    advance(&mut rig, 1500, &[1]);
     assert_eq!(segments(&rig.disk, topic), [41]);
     assert!(bytes_on_disk(&rig.disk, topic) < 20_000);
 
@@ -285,12 +285,12 @@ fn rule_8_a_disk_that_is_full_of_acked_messages_is_freed_with_its_newest_segment
 fn rule_8_an_upgrade_frees_the_newest_segments_that_version_1_kept() {
     let (mut rig, topic) = rig_with(RigOptions { apply_version_max: 1, ..LARGE }, r#"{"retention_ms":3600000}"#);
     store_large(&mut rig, topic, 40);
-    pass(&mut rig, HOUR_MS + 60_000, &[]);
+    advance(&mut rig, HOUR_MS + 60_000, &[]);
     checkpoint(&mut rig);
     assert_eq!((first_seq(&rig), segments(&rig.disk, topic)), (41, vec![1]));
 
     let mut rig = Rig::start(&rig.disk.clone(), RigOptions { now: rig.now, ..LARGE }).expect("recovered");
-    pass(&mut rig, 2000, &[]);
+    advance(&mut rig, 2000, &[]);
     checkpoint(&mut rig);
     assert_eq!(segments(&rig.disk, topic), [41]);
 }
@@ -299,7 +299,7 @@ fn rule_8_an_upgrade_frees_the_newest_segments_that_version_1_kept() {
 fn retention_bytes_bounds_the_files_of_a_partition_whatever_the_segment_size() {
     let (mut rig, topic) = rig_with(LARGE, r#"{"retention_bytes":1000000}"#);
     store_large(&mut rig, topic, 100);
-    pass(&mut rig, 2000, &[]);
+    advance(&mut rig, 2000, &[]);
     checkpoint(&mut rig);
     let bytes = bytes_on_disk(&rig.disk, topic);
     assert!((1_000_000..1_400_000).contains(&bytes), "{bytes} bytes");
@@ -309,12 +309,12 @@ fn retention_bytes_bounds_the_files_of_a_partition_whatever_the_segment_size() {
 fn retention_bytes_bounds_the_history_of_a_nack_loop_and_keeps_its_message() {
     let (mut rig, topic) = rig_with(LARGE, r#"{"retention_bytes":100000,"max_attempts":0}"#);
     join(&mut rig, topic, "billing", 1, 1);
-    rig.ask(CONNECTION, vec![publish(topic, 0, 1..2, b"")]).expect("no crash");
+    rig.request(CONNECTION, vec![publish(topic, 0, 1..2, b"")]).expect("no crash");
     for _ in 0..1500 {
         let nack = SettleKind::Nack { delay_ms: 1, error: "e".repeat(1000) };
         let delivery = rig.take_deliveries().pop().expect("it comes again");
-        rig.ask(CONNECTION, vec![settle(1, &delivery, nack)]).expect("no crash");
-        rig.pass(2).expect("no crash");
+        rig.request(CONNECTION, vec![settle(1, &delivery, nack)]).expect("no crash");
+        rig.advance(2).expect("no crash");
     }
     checkpoint(&mut rig);
     let bytes = bytes_on_disk(&rig.disk, topic);
@@ -331,14 +331,14 @@ fn p4_a_delayed_message_is_retained_from_its_due_time() {
     let (mut rig, topic) = rig_with(SMALL, r#"{"retention_ms":3600000}"#);
     store(&mut rig, topic, 1..11);
     let times = Times { delay_ms: 2 * HOUR_MS, ttl_ms: 0 };
-    rig.ask(CONNECTION, vec![publish_timed(topic, 0, 11..12, b"", times)]).expect("no crash");
-    pass(&mut rig, HOUR_MS + 5000, &[]);
+    rig.request(CONNECTION, vec![publish_timed(topic, 0, 11..12, b"", times)]).expect("no crash");
+    advance(&mut rig, HOUR_MS + 5000, &[]);
     checkpoint(&mut rig);
     let mut rig = Rig::start(&rig.disk.after_power_loss(1), RigOptions { now: rig.now, ..SMALL }).expect("recovered");
     rig.connect(CONNECTION);
-    pass(&mut rig, 2 * HOUR_MS - 7000, &[]);
+    advance(&mut rig, 2 * HOUR_MS - 7000, &[]);
     assert_eq!(peek(&mut rig, 1), [11], "earlier messages go at their own age");
-    pass(&mut rig, 4000, &[]);
+    advance(&mut rig, 4000, &[]);
     assert_eq!(first_seq(&rig), 12);
 }
 
@@ -348,31 +348,31 @@ fn p12_many_partitions_take_their_turns_and_others_go_on_between() {
     let (mut rig, _) = rig_with(options, "");
     let many = rig.declare_with("many", 1000, r#"{"retention_ms":3600000}"#).expect("no crash");
     store(&mut rig, many, 1..1001);
-    pass(&mut rig, HOUR_MS - 3000, &[]);
+    advance(&mut rig, HOUR_MS - 3000, &[]);
     let commands = rig.node.position().commit_index.get();
-    pass(&mut rig, 30_000, &[]);
+    advance(&mut rig, 30_000, &[]);
     let topic = &rig.node.shard().state().topics[&many];
     assert!(topic.partitions.iter().all(|partition| partition.kept.first_seq == Seq::new(2)));
     assert_eq!(rig.node.position().commit_index.get() - commands, 1000, "one command each");
 }
 
-fn delayed_ones_stop_nobody(count: u64) {
+fn check_delayed_trim(count: u64) {
     // Under apply version 1, messages can pass their age limit before they are due.
     let options = RigOptions { journal_file_bytes: 64 << 20, apply_version_max: 1, ..RigOptions::DEFAULT };
     let (mut rig, topic) = rig_with(options, r#"{"retention_ms":3600000}"#);
     join(&mut rig, topic, "billing", 1, 1000);
     let times = Times { delay_ms: 24 * HOUR_MS, ttl_ms: 0 };
     for first in (1..=count).step_by(1000) {
-        rig.ask(CONNECTION, vec![publish_timed(topic, 0, first..first + 1000, b"", times)]).expect("no crash");
+        rig.request(CONNECTION, vec![publish_timed(topic, 0, first..first + 1000, b"", times)]).expect("no crash");
     }
-    pass(&mut rig, HOUR_MS - 1000, &[1]);
+    advance(&mut rig, HOUR_MS - 1000, &[1]);
     // Slow the disk, so that the following work is done one batch at a time.
     rig.slow = true;
     let (mut batches, mut came) = (0, 0);
     while !rig.node.shard().state().topics[&topic].partitions[0].schedule.is_empty() {
         if batches % 10 == 0 {
             let number = count + 1 + batches / 10;
-            rig.ask(CONNECTION, vec![publish(topic, 0, number..number + 1, b"")]).expect("no crash");
+            rig.request(CONNECTION, vec![publish(topic, 0, number..number + 1, b"")]).expect("no crash");
         }
         rig.now.monotonic = rig.now.monotonic.after_ms(5);
         rig.node.handle_tick(rig.now);
@@ -382,7 +382,7 @@ fn delayed_ones_stop_nobody(count: u64) {
         came += rig.take_deliveries().len() as u64;
         batches += 1;
         if batches % 100 == 0 {
-            rig.ask(CONNECTION, vec![Request::Heartbeat { subscription: 1, leave: false }]).expect("no crash");
+            rig.request(CONNECTION, vec![Request::Heartbeat { subscription: 1, leave: false }]).expect("no crash");
         }
         assert!(came + 3 >= batches / 10, "{came} came in {batches} batches");
     }
@@ -396,7 +396,7 @@ fn delayed_ones_stop_nobody(count: u64) {
 
 #[test]
 fn p4_delayed_messages_that_go_stop_nobody() {
-    delayed_ones_stop_nobody(crate::support::backlog());
+    check_delayed_trim(crate::support::backlog());
 }
 
 const KEEP_BYTES: u64 = 3000;
@@ -409,18 +409,18 @@ struct Record {
     sent: u64,
     confirmed: u64,
     /// Acks that were sent, and those that were confirmed.
-    excused: BTreeSet<u64>,
+    may_be_settled: BTreeSet<u64>,
     acked: BTreeSet<u64>,
     held: Vec<Delivery>,
     /// The first retained sequence at the last check, and the number of trims observed.
     first_seq: u64,
     trims: u32,
-    brought_back: bool,
+    may_be_replayed: bool,
 }
 
 impl Record {
     /// Records the first retained sequence. Later deliveries must be at or above it.
-    fn look(&mut self, rig: &Rig) {
+    fn observe(&mut self, rig: &Rig) {
         let first = first_seq(rig);
         assert!(first >= self.first_seq, "P10: {first} is kept, and it was {}", self.first_seq);
         self.trims += u32::from(first > self.first_seq);
@@ -433,9 +433,9 @@ impl Record {
         while self.confirmed < to {
             let number = self.confirmed + 1;
             self.sent = self.sent.max(number);
-            let replies = rig.ask(CONNECTION, vec![publish(self.topic, 9, number..number + 1, b"")])?;
+            let replies = rig.request(CONNECTION, vec![publish(self.topic, 9, number..number + 1, b"")])?;
             let stored =
-                |answer: &Response| matches!(answer, Response::Published(stored) if stored.seq.get() == number);
+                |response: &Response| matches!(response, Response::Published(stored) if stored.seq.get() == number);
             assert!(replies[0].result.as_ref().is_ok_and(stored), "P3, P10: {replies:?}");
             self.confirmed = number;
         }
@@ -450,7 +450,7 @@ impl Record {
             let number = number_of(&delivery);
             assert_eq!(delivery.seq.get(), number, "P10: a sequence was given twice");
             assert!(number <= self.sent, "number {number} was never sent");
-            assert!(self.brought_back || !self.acked.contains(&number), "P6: {number} was acked, and comes again");
+            assert!(self.may_be_replayed || !self.acked.contains(&number), "P6: {number} was acked, and comes again");
             assert!(
                 number >= self.first_seq,
                 "P6: {number} comes, and retention had dropped it below {}",
@@ -460,7 +460,7 @@ impl Record {
                 _ if number.is_multiple_of(4) => self.held.push(delivery),
                 _ if number.is_multiple_of(5) && delivery.cause == Cause::First => {
                     let nack = SettleKind::Nack { delay_ms: 0, error: "later".to_owned() };
-                    rig.ask(CONNECTION, vec![settle(subscription, &delivery, nack)])?;
+                    rig.request(CONNECTION, vec![settle(subscription, &delivery, nack)])?;
                 }
                 _ => self.ack(rig, subscription, &delivery)?,
             }
@@ -469,73 +469,73 @@ impl Record {
     }
 
     fn ack(&mut self, rig: &mut Rig, subscription: u16, delivery: &Delivery) -> Result<(), Crashed> {
-        self.excused.insert(number_of(delivery));
-        let replies = rig.ask(CONNECTION, vec![settle(subscription, delivery, SettleKind::Ack)])?;
-        let done = |answer: &Response| matches!(answer, Response::Settled(codes) if codes[0] == SettleCode::Done);
+        self.may_be_settled.insert(number_of(delivery));
+        let replies = rig.request(CONNECTION, vec![settle(subscription, delivery, SettleKind::Ack)])?;
+        let done = |response: &Response| matches!(response, Response::Settled(codes) if codes[0] == SettleCode::Done);
         assert!(replies[0].result.as_ref().is_ok_and(done), "P5: a live lease is acked, not {replies:?}");
         self.acked.insert(number_of(delivery));
         Ok(())
     }
 
     /// Acks every other held delivery and nacks the rest.
-    fn let_go(&mut self, rig: &mut Rig, subscription: u16) -> Result<(), Crashed> {
-        for (place, delivery) in std::mem::take(&mut self.held).into_iter().enumerate() {
-            if place % 2 == 0 {
+    fn settle_held(&mut self, rig: &mut Rig, subscription: u16) -> Result<(), Crashed> {
+        for (position, delivery) in std::mem::take(&mut self.held).into_iter().enumerate() {
+            if position % 2 == 0 {
                 self.ack(rig, subscription, &delivery)?;
             } else {
-                rig.ask(CONNECTION, vec![settle(subscription, &delivery, SettleKind::Release)])?;
+                rig.request(CONNECTION, vec![settle(subscription, &delivery, SettleKind::Release)])?;
             }
         }
         Ok(())
     }
 }
 
-fn beat(rig: &mut Rig, subscription: u16, ms: u64) -> Result<(), Crashed> {
-    rig.pass(ms)?;
-    rig.ask(CONNECTION, vec![Request::Heartbeat { subscription, leave: false }]).map(drop)
+fn heartbeat(rig: &mut Rig, subscription: u16, ms: u64) -> Result<(), Crashed> {
+    rig.advance(ms)?;
+    rig.request(CONNECTION, vec![Request::Heartbeat { subscription, leave: false }]).map(drop)
 }
 
 /// Publishes more than is retained and holds leases across trims, with checkpoints before, between and after them.
 fn script(rig: &mut Rig, record: &mut Record) -> Result<(), Crashed> {
     rig.connect(CONNECTION);
     record.topic = rig.declare_with("orders", 1, BY_BYTES)?;
-    rig.ask(CONNECTION, vec![subscribe(record.topic, "billing", 1, 70, 12)])?;
+    rig.request(CONNECTION, vec![subscribe(record.topic, "billing", 1, 70, 12)])?;
     for round in 1..=6 {
         record.publish(rig, round * 30)?;
         record.handle(rig, 1)?;
-        record.look(rig);
-        beat(rig, 1, 1100)?;
+        record.observe(rig);
+        heartbeat(rig, 1, 1100)?;
         record.handle(rig, 1)?;
         if round % 2 == 0 {
-            rig.node.handle_checkpoint_wanted(rig.now);
+            rig.node.handle_checkpoint_request(rig.now);
             rig.pump()?;
-            record.let_go(rig, 1)?;
+            record.settle_held(rig, 1)?;
         }
         record.handle(rig, 1)?;
-        record.look(rig);
+        record.observe(rig);
     }
-    rig.node.handle_checkpoint_wanted(rig.now);
+    rig.node.handle_checkpoint_request(rig.now);
     rig.pump()
 }
 
 /// After the crash, publishes again, consumes the remaining messages and checks everything that is retained.
-fn judge(rig: &mut Rig, record: &mut Record) {
+fn verify(rig: &mut Rig, record: &mut Record) {
     rig.connect(CONNECTION);
     record.topic = rig.declare_with("orders", 1, BY_BYTES).expect("no crash");
-    record.look(rig);
+    record.observe(rig);
     let sent = record.sent;
     record.publish(rig, sent).expect("no crash");
-    rig.ask(CONNECTION, vec![subscribe(record.topic, "billing", 2, 99, 200)]).expect("no crash");
+    rig.request(CONNECTION, vec![subscribe(record.topic, "billing", 2, 99, 200)]).expect("no crash");
     for _ in 0..25 {
         record.handle(rig, 2).expect("no crash");
-        record.let_go_all(rig).expect("no crash");
+        record.ack_all_held(rig).expect("no crash");
         record.handle(rig, 2).expect("no crash");
-        record.look(rig);
-        beat(rig, 2, 3000).expect("no crash");
+        record.observe(rig);
+        heartbeat(rig, 2, 3000).expect("no crash");
     }
-    record.look(rig);
+    record.observe(rig);
     for number in record.first_seq..=record.confirmed {
-        assert!(record.excused.contains(&number), "P4: {number} is owed and never came");
+        assert!(record.may_be_settled.contains(&number), "P4: {number} is owed and never came");
     }
     let state = rig.node.shard().state();
     let counters = state.counters(state.paths.values().next().expect("billing"));
@@ -550,7 +550,7 @@ fn judge(rig: &mut Rig, record: &mut Record) {
 
 impl Record {
     /// Acks every delivery that the second consumer holds.
-    fn let_go_all(&mut self, rig: &mut Rig) -> Result<(), Crashed> {
+    fn ack_all_held(&mut self, rig: &mut Rig) -> Result<(), Crashed> {
         for delivery in std::mem::take(&mut self.held) {
             // Leases from before the crash belong to another member and end with its session.
             let partition = &rig.node.shard().state().paths.values().next().expect("billing").partitions[0];
@@ -569,7 +569,7 @@ impl Record {
 /// Small files of every kind.
 const TINY: RigOptions = RigOptions { segment_bytes: 1024, journal_file_bytes: 1 << 18, ..RigOptions::DEFAULT };
 
-fn play(crash_at: Option<u64>) -> (MemoryDisk, Record, RigOptions) {
+fn run_script(crash_at: Option<u64>) -> (MemoryDisk, Record, RigOptions) {
     let disk = MemoryDisk::new();
     if let Some(operation) = crash_at {
         disk.crash_at(operation);
@@ -586,17 +586,17 @@ fn play(crash_at: Option<u64>) -> (MemoryDisk, Record, RigOptions) {
 
 #[test]
 fn p1_p4_p6_p10_a_power_loss_at_every_disk_operation_around_trims_loses_nothing_that_is_kept() {
-    let (disk, mut record, after) = play(None);
+    let (disk, mut record, after) = run_script(None);
     let operations = disk.operations();
     assert!(record.trims >= 3 && first_seq_of(&disk, after) > 60, "the script does its work: {} trims", record.trims);
     let mut rig = Rig::start(&disk.after_process_kill(), after).expect("a kill loses nothing written");
     assert!(rig.from_checkpoint);
-    judge(&mut rig, &mut record);
+    verify(&mut rig, &mut record);
     for operation in Sample::one_in(13).of(1..=operations) {
-        let (disk, mut record, after) = play(Some(operation));
+        let (disk, mut record, after) = run_script(Some(operation));
         let mut rig = Rig::start(&disk.after_power_loss(operation * 31), after)
             .unwrap_or_else(|error| panic!("operation {operation}: no recovery: {error:?}"));
-        judge(&mut rig, &mut record);
+        verify(&mut rig, &mut record);
     }
     println!("{operations} disk operations");
 }
@@ -609,62 +609,62 @@ fn first_seq_of(disk: &MemoryDisk, options: RigOptions) -> u64 {
 fn p4_p6_p9_p10_retention_among_acts_and_deaths_at_any_moment() {
     // Goal: trims, backward seeks, checkpoints and crashes are safe in any order. Method: random runs on an in-memory disk,
     // checked as above.
-    let (mut deaths, mut trims) = (0, 0);
+    let (mut crashes, mut trims) = (0, 0);
     for seed in 1..=40 {
         let mut random = Rng::new(seed);
         let mut rig = Rig::start(&MemoryDisk::new(), TINY).expect("a fresh disk");
         rig.connect(CONNECTION);
         let topic = rig.declare_with("orders", 1, BY_BYTES).expect("no crash");
-        let mut record = Record { topic, brought_back: true, ..Record::default() };
+        let mut record = Record { topic, may_be_replayed: true, ..Record::default() };
         let mut subscription = 1;
-        rig.ask(CONNECTION, vec![subscribe(topic, "billing", 1, 71, 9)]).expect("no crash");
+        rig.request(CONNECTION, vec![subscribe(topic, "billing", 1, 71, 9)]).expect("no crash");
         for _ in 0..80 {
             if random_step(&mut rig, &mut record, &mut random, subscription).is_ok() {
                 continue;
             }
-            deaths += 1;
+            crashes += 1;
             let mut options = RigOptions { now: rig.now, ..TINY };
             options.now.monotonic = options.now.monotonic.after_ms(700);
             rig = Rig::start(&rig.disk.after_power_loss(random.below(1 << 20)), options).expect("a recovery");
             rig.connect(CONNECTION);
-            record.look(&rig);
+            record.observe(&rig);
             record.held.clear();
             subscription += 1;
             let member = 70 + u64::from(subscription);
-            rig.ask(CONNECTION, vec![subscribe(topic, "billing", subscription, member, 9)]).expect("no crash");
+            rig.request(CONNECTION, vec![subscribe(topic, "billing", subscription, member, 9)]).expect("no crash");
         }
         rig.disk.crash_at(u64::MAX);
         let options = RigOptions { now: rig.now, ..TINY };
         let mut rig = Rig::start(&rig.disk.after_process_kill(), options).expect("a kill loses nothing written");
-        judge(&mut rig, &mut record);
+        verify(&mut rig, &mut record);
         trims += record.trims;
     }
-    println!("{deaths} deaths, {trims} trims");
-    assert!(deaths > 100 && trims > 200, "the lives do little: {deaths} deaths, {trims} trims");
+    println!("{crashes} deaths, {trims} trims");
+    assert!(crashes > 100 && trims > 200, "the lives do little: {crashes} deaths, {trims} trims");
 }
 
 fn random_step(rig: &mut Rig, record: &mut Record, random: &mut Rng, subscription: u16) -> Result<(), Crashed> {
     let confirmed = record.confirmed;
     match random.below(20) {
         0..8 => record.publish(rig, confirmed + 1 + random.below(12))?,
-        8..13 => beat(rig, subscription, 1 + random.below(2500))?,
-        13 | 14 => record.let_go(rig, subscription)?,
+        8..13 => heartbeat(rig, subscription, 1 + random.below(2500))?,
+        13 | 14 => record.settle_held(rig, subscription)?,
         15 => {
             let to = SeekTarget::At(vec![(Partition::ZERO, Seq::new(1 + random.below(confirmed + 1)))]);
             // Skipped messages need not be delivered, whether or not the seek is confirmed.
-            record.excused.extend(1..=record.sent);
-            rig.act(AdminOperation::Seek { topic: "orders".to_owned(), group: "billing".to_owned(), to })?;
+            record.may_be_settled.extend(1..=record.sent);
+            rig.admin(AdminOperation::Seek { topic: "orders".to_owned(), group: "billing".to_owned(), to })?;
             record.held.clear();
             rig.take_deliveries();
         }
         16 | 17 => {
-            rig.node.handle_checkpoint_wanted(rig.now);
+            rig.node.handle_checkpoint_request(rig.now);
             rig.pump()?;
         }
         18 => rig.disk.crash_at(rig.disk.operations() + 1 + random.below(9)),
         _ => {}
     }
     record.handle(rig, subscription)?;
-    record.look(rig);
+    record.observe(rig);
     Ok(())
 }

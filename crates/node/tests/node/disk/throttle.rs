@@ -27,7 +27,7 @@ fn send(rig: &mut Rig, topic: TopicIncarnation, number: u64, bytes: usize) -> Op
 
 /// Lets time pass and the journal write, but not the segment writer.
 fn reply_after(rig: &mut Rig, ms: u64) -> Option<Reply> {
-    rig.pass(ms).and_then(|()| rig.pump()).expect("no crash");
+    rig.advance(ms).and_then(|()| rig.pump()).expect("no crash");
     rig.finish_journal().and_then(|_| rig.pump()).expect("no crash");
     rig.replies.remove(&CONNECTION)?.pop()
 }

@@ -57,11 +57,11 @@ fn drain(rig: &mut Rig) -> Vec<u64> {
         }
         seen.extend(delivered.iter().map(number_of));
         let acks = delivered.iter().map(|delivery| settle(1, delivery, SettleKind::Ack)).collect();
-        rig.ask(CONNECTION, acks).expect("no crash");
+        rig.request(CONNECTION, acks).expect("no crash");
     }
 }
 
-fn standing(rig: &mut Rig, seq: u64) -> &'static str {
+fn status(rig: &mut Rig, seq: u64) -> &'static str {
     &trace_of(rig, "orders", seq).standing[0].standing
 }
 
@@ -72,45 +72,42 @@ fn rule_3_a_rotten_record_is_held_and_only_its_key_waits() {
     let topic = rig.declare("orders", 1).expect("no crash");
     // 1 a, 2 b, 3 a, 4 b, 5 a, 6 without a key.
     for (number, key) in [(1, "a"), (2, "b"), (3, "a"), (4, "b"), (5, "a"), (6, "")] {
-        rig.ask(CONNECTION, vec![publish(topic, 9, number..number + 1, key.as_bytes())]).expect("no crash");
+        rig.request(CONNECTION, vec![publish(topic, 9, number..number + 1, key.as_bytes())]).expect("no crash");
     }
     // Without a checkpoint, startup would rebuild the segment from the journal.
-    rig.node.handle_checkpoint_wanted(rig.now);
+    rig.node.handle_checkpoint_request(rig.now);
     rig.pump().expect("no crash");
     let (segment, corrupt) = (file(&disk, ".segment"), end_of_record(&disk, 3) - 1);
     flip(&disk, &segment, corrupt);
-    rig.ask(CONNECTION, vec![subscribe(topic, "billing", 1, 70, 100)]).expect("no crash");
+    rig.request(CONNECTION, vec![subscribe(topic, "billing", 1, 70, 100)]).expect("no crash");
     let delivered = rig.take_deliveries();
     assert_eq!(delivered.iter().map(number_of).collect::<Vec<_>>(), [1, 2, 4, 6], "P8: nothing passes 3 in its key");
     let acks = delivered.iter().map(|delivery| settle(1, delivery, SettleKind::Ack)).collect();
-    rig.ask(CONNECTION, acks).expect("no crash");
+    rig.request(CONNECTION, acks).expect("no crash");
     // However long it waits, the message is neither delivered nor dropped, and uses no attempt.
-    rig.pass(120_000).expect("no crash");
-    rig.ask(CONNECTION, vec![subscribe(topic, "billing", 2, 71, 100)]).expect("no crash");
+    rig.advance(120_000).expect("no crash");
+    rig.request(CONNECTION, vec![subscribe(topic, "billing", 2, 71, 100)]).expect("no crash");
     assert_eq!(numbers(&mut rig), [0_u64; 0]);
-    assert_eq!(
-        (standing(&mut rig, 3), standing(&mut rig, 5), rig.node.gauges().unreadable),
-        ("unreadable", "pending", 1)
-    );
+    assert_eq!((status(&mut rig, 3), status(&mut rig, 5), rig.node.gauges().unreadable), ("unreadable", "pending", 1));
     rig.node.check();
 
     // A restart retries the read, holds the message back again and reports the cause.
     drop(rig);
     let mut rig = start(&disk);
-    assert_eq!(standing(&mut rig, 3), "pending", "tried again");
-    rig.ask(CONNECTION, vec![subscribe(topic, "billing", 1, 72, 100)]).expect("no crash");
-    assert_eq!((numbers(&mut rig), standing(&mut rig, 3)), (Vec::new(), "unreadable"));
+    assert_eq!(status(&mut rig, 3), "pending", "tried again");
+    rig.request(CONNECTION, vec![subscribe(topic, "billing", 1, 72, 100)]).expect("no crash");
+    assert_eq!((numbers(&mut rig), status(&mut rig, 3)), (Vec::new(), "unreadable"));
 
     // After the repair, every message is delivered in order on its first attempt.
     drop(rig);
     flip(&disk, &segment, corrupt);
     let mut rig = start(&disk);
-    rig.ask(CONNECTION, vec![subscribe(topic, "billing", 1, 73, 100)]).expect("no crash");
+    rig.request(CONNECTION, vec![subscribe(topic, "billing", 1, 73, 100)]).expect("no crash");
     for (number, cause) in [(3, Cause::Released), (5, Cause::Released)] {
         let delivered = rig.take_deliveries();
-        let told: Vec<_> = delivered.iter().map(|one| (number_of(one), one.attempt.get(), one.cause)).collect();
-        assert_eq!(told, [(number, 1, cause)]);
-        rig.ask(CONNECTION, vec![settle(1, &delivered[0], SettleKind::Ack)]).expect("no crash");
+        let reported: Vec<_> = delivered.iter().map(|one| (number_of(one), one.attempt.get(), one.cause)).collect();
+        assert_eq!(reported, [(number, 1, cause)]);
+        rig.request(CONNECTION, vec![settle(1, &delivered[0], SettleKind::Ack)]).expect("no crash");
     }
     rig.node.check();
 }
@@ -120,16 +117,16 @@ fn rule_3_many_rotten_records_stop_nobody_else() {
     let disk = MemoryDisk::new();
     let mut rig = start(&disk);
     let topic = rig.declare("orders", 1).expect("no crash");
-    rig.ask(CONNECTION, vec![publish(topic, 9, 1..61, b"")]).expect("no crash");
+    rig.request(CONNECTION, vec![publish(topic, 9, 1..61, b"")]).expect("no crash");
     let (segment, corrupt) = (file(&disk, ".segment"), 10_u64..50);
     for seq in corrupt.clone().step_by(3) {
         flip(&disk, &segment, end_of_record(&disk, seq) - 1);
     }
-    rig.ask(CONNECTION, vec![subscribe(topic, "billing", 1, 70, 7)]).expect("no crash");
+    rig.request(CONNECTION, vec![subscribe(topic, "billing", 1, 70, 7)]).expect("no crash");
     let mut seen = drain(&mut rig);
     seen.sort_unstable();
-    let sound = (1..61).filter(|seq| !corrupt.clone().step_by(3).any(|corrupt| corrupt == *seq));
-    assert_eq!(seen, sound.collect::<Vec<u64>>(), "credit of what never left is free again");
+    let intact = (1..61).filter(|seq| !corrupt.clone().step_by(3).any(|corrupt| corrupt == *seq));
+    assert_eq!(seen, intact.collect::<Vec<u64>>(), "credit of what never left is free again");
     rig.node.check();
 }
 
@@ -138,9 +135,9 @@ fn one_corrupt_of_three(corrupt: u64) -> (Rig, TopicIncarnation) {
     let disk = MemoryDisk::new();
     let mut rig = start(&disk);
     let topic = rig.declare("orders", 1).expect("no crash");
-    rig.ask(CONNECTION, vec![publish(topic, 9, 1..4, b"")]).expect("no crash");
+    rig.request(CONNECTION, vec![publish(topic, 9, 1..4, b"")]).expect("no crash");
     flip(&disk, &file(&disk, ".segment"), end_of_record(&disk, corrupt) - 1);
-    rig.ask(CONNECTION, vec![subscribe(topic, "billing", 1, 70, 0)]).expect("no crash");
+    rig.request(CONNECTION, vec![subscribe(topic, "billing", 1, 70, 0)]).expect("no crash");
     (rig, topic)
 }
 
@@ -149,7 +146,7 @@ fn rule_3_a_pull_counts_only_what_arrives_and_goes_on_past_a_corrupt_record() {
     for (corrupt, max_messages, arrive) in [(2, 10, &[1, 3][..]), (1, 1, &[2])] {
         let (mut rig, _) = one_corrupt_of_three(corrupt);
         let pull = Request::Pull { subscription: 1, max_messages, max_bytes: 0, min_bytes: 0, wait_ms: 1000 };
-        rig.ask(CONNECTION, vec![pull]).expect("no crash");
+        rig.request(CONNECTION, vec![pull]).expect("no crash");
         assert_eq!(numbers(&mut rig), arrive);
         assert_eq!(rig.pulls, [(CONNECTION, 1, Ok(arrive.len() as u16))]);
     }
@@ -186,19 +183,19 @@ fn rule_3_a_damaged_index_stops_nobody() {
         let mut rig = start(&disk);
         let topic = rig.declare("orders", 1).expect("no crash");
         for (number, key) in [(1, "a"), (2, "b"), (3, "a"), (4, "b"), (5, "a"), (6, "")] {
-            rig.ask(CONNECTION, vec![publish(topic, 9, number..number + 1, key.as_bytes())]).expect("no crash");
+            rig.request(CONNECTION, vec![publish(topic, 9, number..number + 1, key.as_bytes())]).expect("no crash");
         }
         let index = file(&disk, ".index");
         for seq in damaged {
             flip(&disk, &index, 32 + (seq - 1) * 24 + seq % 24);
         }
-        rig.ask(CONNECTION, vec![subscribe(topic, "billing", 1, 70, 100)]).expect("no crash");
+        rig.request(CONNECTION, vec![subscribe(topic, "billing", 1, 70, 100)]).expect("no crash");
         let seen = drain(&mut rig);
         let mut all = seen.clone();
         all.sort_unstable();
         assert_eq!(all, [1, 2, 3, 4, 5, 6], "damaged: {damaged:?}");
-        let place = |number| seen.iter().position(|seen| *seen == number).expect("it came");
-        assert!(place(1) < place(3) && place(3) < place(5) && place(2) < place(4), "P8: {seen:?}");
+        let position = |number| seen.iter().position(|seen| *seen == number).expect("it came");
+        assert!(position(1) < position(3) && position(3) < position(5) && position(2) < position(4), "P8: {seen:?}");
         assert_eq!(rig.node.gauges().unreadable, 0);
     }
 }
@@ -211,19 +208,19 @@ fn p4_a_path_that_is_moved_past_damage_while_it_is_read_goes_on_by_itself() {
     let mut rig = start(&disk);
     let topic = rig.declare("orders", 1).expect("no crash");
     for number in 1..7 {
-        rig.ask(CONNECTION, vec![publish(topic, 9, number..number + 1, b"")]).expect("no crash");
+        rig.request(CONNECTION, vec![publish(topic, 9, number..number + 1, b"")]).expect("no crash");
     }
     let (record, index) = (end_of_record(&disk, 1) - 1, file(&disk, ".index"));
     flip(&disk, &file(&disk, ".segment"), record);
     flip(&disk, &index, 33);
     rig.slow = true;
-    rig.ask(CONNECTION, vec![subscribe(topic, "billing", 1, 70, 100)]).expect("no crash");
+    rig.request(CONNECTION, vec![subscribe(topic, "billing", 1, 70, 100)]).expect("no crash");
     while rig.record_reads == 0 {
         assert!(rig.finish_one(0).expect("no crash"), "the records are read in place of the index");
     }
     let to = SeekTarget::At(vec![(Partition::ZERO, Seq::new(4))]);
-    let act = AdminOperation::Seek { topic: "orders".to_owned(), group: "billing".to_owned(), to };
-    rig.begin_act(act).expect("no crash");
+    let operation = AdminOperation::Seek { topic: "orders".to_owned(), group: "billing".to_owned(), to };
+    rig.begin_admin(operation).expect("no crash");
     while rig.finish_journal().expect("no crash") {
         rig.pump().expect("no crash");
     }
@@ -242,16 +239,16 @@ fn p7_what_waits_for_a_read_until_its_lease_has_ended_is_sent_under_the_next_one
     let disk = MemoryDisk::new();
     let mut rig = start(&disk);
     let topic = rig.declare("orders", 1).expect("no crash");
-    rig.ask(CONNECTION, vec![publish(topic, 9, 1..4, b"")]).expect("no crash");
+    rig.request(CONNECTION, vec![publish(topic, 9, 1..4, b"")]).expect("no crash");
     rig.slow = true;
-    rig.ask(CONNECTION, vec![subscribe(topic, "billing", 1, 70, 100)]).expect("no crash");
+    rig.request(CONNECTION, vec![subscribe(topic, "billing", 1, 70, 100)]).expect("no crash");
     while rig.record_reads == 0 {
         assert!(rig.finish_one(0).expect("no crash"), "leased, and being read");
     }
     // The session stays alive while the read outlasts the lease.
     for _ in 0..9 {
-        rig.pass(4_000).expect("no crash");
-        rig.ask(CONNECTION, vec![Request::Heartbeat { subscription: 1, leave: false }]).expect("no crash");
+        rig.advance(4_000).expect("no crash");
+        rig.request(CONNECTION, vec![Request::Heartbeat { subscription: 1, leave: false }]).expect("no crash");
         while rig.finish_journal().expect("no crash") {
             rig.pump().expect("no crash");
         }
@@ -259,7 +256,8 @@ fn p7_what_waits_for_a_read_until_its_lease_has_ended_is_sent_under_the_next_one
     assert_eq!(numbers(&mut rig), [0_u64; 0]);
     rig.slow = false;
     rig.catch_up().expect("no crash");
-    let told: Vec<_> = rig.take_deliveries().iter().map(|one| (number_of(one), one.attempt.get(), one.cause)).collect();
-    assert_eq!(told, [1, 2, 3].map(|number| (number, 2, Cause::LeaseExpired)));
+    let reported: Vec<_> =
+        rig.take_deliveries().iter().map(|one| (number_of(one), one.attempt.get(), one.cause)).collect();
+    assert_eq!(reported, [1, 2, 3].map(|number| (number, 2, Cause::LeaseExpired)));
     rig.node.check();
 }

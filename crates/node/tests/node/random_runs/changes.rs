@@ -81,7 +81,7 @@ impl RandomRun {
     }
 
     pub(crate) fn begin_redrive(&mut self, topic: TopicIncarnation, act: AdminOperation) -> Result<(), Crashed> {
-        let query = self.rig.begin_act(act)?;
+        let query = self.rig.begin_admin(act)?;
         self.changes.push(Change { query, topic: Some(topic), partitions: None, is_redrive: true });
         Ok(())
     }
@@ -92,7 +92,7 @@ impl RandomRun {
         partitions: Option<u16>,
         act: AdminOperation,
     ) -> Result<(), Crashed> {
-        let query = self.rig.begin_act(act)?;
+        let query = self.rig.begin_admin(act)?;
         self.changes.push(Change { query, topic, partitions, is_redrive: false });
         Ok(())
     }

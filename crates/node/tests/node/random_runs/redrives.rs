@@ -22,7 +22,7 @@ impl RandomRun {
         let mut done = 0;
         for topic in topics {
             let act = self.redrive_of(*topic, None);
-            let reply = self.rig.act(AdminOperation::DeadLetters(act))?;
+            let reply = self.rig.admin(AdminOperation::DeadLetters(act))?;
             let Ok(QueryResponse::Letters(view)) = reply.result else { panic!("a redrive was answered {reply:?}") };
             assert_eq!(view.matched, view.done + view.refused.values().sum::<u64>(), "{view:?}");
             let is_waiting = view.refused.keys().all(|reason| *reason == "full");

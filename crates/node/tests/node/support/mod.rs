@@ -43,9 +43,9 @@ pub(crate) struct Rig {
     /// Whether journal writes, segment writes and reads are deferred until [`Rig::finish_one`].
     pub(crate) slow: bool,
     /// Whether the segment writer is out of disk space, and so keeps its work queued.
-    pub(crate) no_room: bool,
+    pub(crate) no_space: bool,
     /// Checkpoints postponed for lack of disk space.
-    pub(crate) put_off: u64,
+    pub(crate) deferred_checkpoints: u64,
     /// Bytes of effects that the recovery left to the segment writer.
     pub(crate) left_bytes: u64,
     /// Journal release requests: the last entry to release, the bytes to keep, and whether to delete spare files.
@@ -64,8 +64,8 @@ pub(crate) struct Rig {
     /// Whether recovery discarded a torn batch.
     pub(crate) torn: bool,
     /// The activity behind each disk operation since the start, if tracked.
-    pub(crate) doing: Option<BTreeMap<u64, Doing>>,
-    under_way: PendingWork,
+    pub(crate) activity: Option<BTreeMap<u64, Activity>>,
+    in_flight: PendingWork,
     journal: Journal,
     segments: SegmentWriter,
     reader: SegmentReader,
@@ -86,7 +86,7 @@ const CHECKED_PER_OUTPUT: u64 = 2000;
 
 /// The activity that a disk operation belongs to.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
-pub(crate) enum Doing {
+pub(crate) enum Activity {
     Recovery,
     /// Appending a batch to the current file.
     Append,
@@ -120,15 +120,15 @@ pub(crate) struct RigOptions {
     pub(crate) journal_keep_bytes: u64,
     pub(crate) unwritten_bytes_max: u64,
     /// Whether the segment writer starts out of disk space.
-    pub(crate) no_room: bool,
+    pub(crate) no_space: bool,
     /// The number of steps in which a journal file is zero-filled.
     pub(crate) zero_steps: u64,
     pub(crate) spare_files: u32,
     pub(crate) segment_bytes: u64,
     /// Bytes written to a segment, index or ledger file between syncs.
     pub(crate) push_bytes: u64,
-    /// Whether [`Rig::doing`] is recorded.
-    pub(crate) is_watched: bool,
+    /// Whether [`Rig::activity`] is recorded.
+    pub(crate) tracks_activity: bool,
     pub(crate) apply_version_max: u32,
 }
 
@@ -143,12 +143,12 @@ impl RigOptions {
         max_delayed_per_partition: 1_000_000,
         journal_keep_bytes: 0,
         unwritten_bytes_max: 64 << 20,
-        no_room: false,
+        no_space: false,
         zero_steps: 4,
         spare_files: 1,
         segment_bytes: 1 << 16,
         push_bytes: 1 << 16,
-        is_watched: false,
+        tracks_activity: false,
         apply_version_max: mortarmq_shard::APPLY_VERSION_MAX,
     };
 
@@ -210,8 +210,8 @@ impl Rig {
         let (membership, journal_options) = (recovery.membership(), options.journal());
         let mut on_batch = |batch| {
             let work = recovery.handle_batch(batch).map_err(|error| RecoverStop { reason: error.to_string() })?;
-            let taken = take(&mut segments, work);
-            let written = if options.no_room { taken } else { taken.and_then(|()| segments.flush().map_err(crashed)) };
+            let taken = apply_work(&mut segments, work);
+            let written = if options.no_space { taken } else { taken.and_then(|()| segments.flush().map_err(crashed)) };
             written.map_err(|crash| RecoverStop { reason: crash.0 })
         };
         let (journal, recovered) =
@@ -239,10 +239,10 @@ impl Rig {
             index_reads: 0,
             journal_bytes: 0,
             torn: recovered.torn.is_some(),
-            doing: options.is_watched.then(BTreeMap::new),
-            under_way: PendingWork { written, ..PendingWork::default() },
-            no_room: options.no_room,
-            put_off: 0,
+            activity: options.tracks_activity.then(BTreeMap::new),
+            in_flight: PendingWork { written, ..PendingWork::default() },
+            no_space: options.no_space,
+            deferred_checkpoints: 0,
             releases: Vec::new(),
             journal,
             reader: segments.reader(),
@@ -250,7 +250,7 @@ impl Rig {
             last_query: 0,
             unchecked: 0,
         };
-        rig.note(begun, Doing::Recovery);
+        rig.note(begun, Activity::Recovery);
         rig.pump()?;
         assert!(rig.node.is_ready(), "a single voter leads at once");
         Ok(rig)
@@ -269,7 +269,7 @@ impl Rig {
         while let Some(output) = self.node.poll_output(self.now) {
             match output {
                 Output::Journal { ready_number, batch } => {
-                    let before = self.under_way.journal.replace((ready_number, batch));
+                    let before = self.in_flight.journal.replace((ready_number, batch));
                     assert!(before.is_none(), "one journal write is under way at a time");
                     self.unless_slow(Self::finish_journal)?;
                 }
@@ -277,17 +277,17 @@ impl Rig {
                     // Usually the bytes are written at once, and only the completion notice is deferred.
                     let (now, later) = if self.writes_late { (Vec::new(), work) } else { (work, Vec::new()) };
                     let begun = self.disk.operations();
-                    take(&mut self.segments, now)?;
-                    if !self.no_room && !self.writes_late {
+                    apply_work(&mut self.segments, now)?;
+                    if !self.no_space && !self.writes_late {
                         self.segments.flush().map_err(crashed)?;
                     }
-                    self.note(begun, Doing::Segments);
-                    self.under_way.written.push_back((ticket, later));
+                    self.note(begun, Activity::Segments);
+                    self.in_flight.written.push_back((ticket, later));
                     self.unless_slow(Self::finish_segments)?;
                 }
                 Output::Read { ticket, job } => {
                     self.count_read(&job);
-                    self.under_way.reads.push_back((ticket, job));
+                    self.in_flight.reads.push_back((ticket, job));
                     self.unless_slow(Self::finish_read)?;
                 }
                 Output::Replies { connection, replies } => {
@@ -299,13 +299,13 @@ impl Rig {
                 Output::PullEnded { connection, subscription, result, .. } => {
                     self.pulls.push((connection, subscription, result));
                 }
-                Output::Query { query, reply } => {
-                    self.queries.insert(query, *reply);
+                Output::Query { query: query_id, reply } => {
+                    self.queries.insert(query_id, *reply);
                 }
                 Output::Call { id, reply } => _ = self.calls.insert(id, reply),
-                Output::Checkpoint { meta, .. } if self.no_room => {
-                    self.put_off += 1;
-                    self.node.handle_checkpoint_put_off(self.now, meta.log_index);
+                Output::Checkpoint { meta, .. } if self.no_space => {
+                    self.deferred_checkpoints += 1;
+                    self.node.handle_checkpoint_deferred(self.now, meta.log_index);
                 }
                 Output::Checkpoint { meta, snapshot, .. } => self.write_checkpoint(&meta, &snapshot)?,
                 Output::ReleaseJournal { log_index, keep_bytes, frees_spares } => {
@@ -315,7 +315,7 @@ impl Rig {
                     if frees_spares {
                         self.journal.drop_spares(1).map_err(crashed)?;
                     }
-                    self.note(begun, Doing::Release);
+                    self.note(begun, Activity::Release);
                 }
                 Output::DelaysAdvanced { ms } => self.delays_advanced_ms += ms,
                 Output::GroupExpired { topic, group, dropped } => self.expired.push((topic, group, dropped)),
@@ -325,7 +325,7 @@ impl Rig {
                 | Output::SendCalls { .. }
                 | Output::SendCatchUp { .. }
                 | Output::CatchUp { .. }
-                | Output::Members { .. }
+                | Output::Membership { .. }
                 | Output::Role { .. } => {}
             }
             self.check();
@@ -338,7 +338,7 @@ impl Rig {
         snapshot.encode(&mut bytes);
         let begun = self.disk.operations();
         let written = self.segments.checkpoint(meta, &bytes).map_err(crashed)?;
-        self.note(begun, Doing::Checkpoint);
+        self.note(begun, Activity::Checkpoint);
         self.checkpoints += 1;
         self.node.handle_checkpoint_written(self.now, meta.log_index, written);
         Ok(())
@@ -349,8 +349,8 @@ impl Rig {
         self.unchecked += 1;
         let state = self.node.shard().state();
         // A check visits every entry, and every group in every partition.
-        let places: usize = state.topics.values().map(|topic| topic.paths.len() * topic.partitions.len()).sum();
-        if self.unchecked >= (state.entries() + 50 * places as u64) / CHECKED_PER_OUTPUT {
+        let slots: usize = state.topics.values().map(|topic| topic.paths.len() * topic.partitions.len()).sum();
+        if self.unchecked >= (state.entries() + 50 * slots as u64) / CHECKED_PER_OUTPUT {
             self.unchecked = 0;
             self.node.check();
         }
@@ -358,8 +358,8 @@ impl Rig {
 
     /// Completes one pending operation, chosen by `which`. Returns whether there was one.
     pub(crate) fn finish_one(&mut self, which: u64) -> Result<bool, Crashed> {
-        for place in 0..3 {
-            let finished = match (which + place) % 3 {
+        for position in 0..3 {
+            let finished = match (which + position) % 3 {
                 0 => self.finish_journal()?,
                 1 => self.finish_segments()?,
                 _ => self.finish_read()?,
@@ -383,50 +383,50 @@ impl Rig {
     }
 
     pub(crate) fn finish_journal(&mut self) -> Result<bool, Crashed> {
-        let Some((ready_number, batch)) = self.under_way.journal.take() else { return Ok(false) };
+        let Some((ready_number, batch)) = self.in_flight.journal.take() else { return Ok(false) };
         let (begun, files) = (self.disk.operations(), self.journal_names());
         self.journal_bytes += batch.entries.iter().map(|entry| entry.data.len() as u64).sum::<u64>();
         self.journal.append(&batch).map_err(crashed)?;
-        self.note(begun, Doing::Append);
+        self.note(begun, Activity::Append);
         let is_new = |name: &String| name.ends_with(".journal") && !files.contains(name);
         let names = self.journal_names();
         if names.iter().any(is_new) {
-            let doing = if names.len() == files.len() { Doing::Recycling } else { Doing::RollOver };
-            self.note(begun, doing);
+            let activity = if names.len() == files.len() { Activity::Recycling } else { Activity::RollOver };
+            self.note(begun, activity);
             // The batch itself is written and synced last.
-            self.note(self.disk.operations() - 2, Doing::Append);
+            self.note(self.disk.operations() - 2, Activity::Append);
         }
         self.node.handle_journal_written(self.now, ready_number);
         Ok(true)
     }
 
     fn journal_names(&self) -> Vec<String> {
-        if self.doing.is_none() {
+        if self.activity.is_none() {
             return Vec::new();
         }
         self.disk.list(Path::new("data/journal")).expect("the journal's folder")
     }
 
-    /// Attributes the disk operations since `begun` to `doing`.
-    fn note(&mut self, begun: u64, doing: Doing) {
-        if let Some(noted) = &mut self.doing {
-            noted.extend((begun + 1..=self.disk.operations()).map(|operation| (operation, doing)));
+    /// Attributes the disk operations since `begun` to `activity`.
+    fn note(&mut self, begun: u64, activity: Activity) {
+        if let Some(noted) = &mut self.activity {
+            noted.extend((begun + 1..=self.disk.operations()).map(|operation| (operation, activity)));
         }
     }
 
     fn finish_segments(&mut self) -> Result<bool, Crashed> {
-        if self.no_room {
+        if self.no_space {
             return Ok(false);
         }
-        let Some((ticket, work)) = self.under_way.written.pop_front() else { return Ok(false) };
-        take(&mut self.segments, work)?;
+        let Some((ticket, work)) = self.in_flight.written.pop_front() else { return Ok(false) };
+        apply_work(&mut self.segments, work)?;
         self.segments.flush().map_err(crashed)?;
         self.node.handle_segments_written(self.now, ticket);
         Ok(true)
     }
 
     fn finish_read(&mut self) -> Result<bool, Crashed> {
-        let Some((ticket, job)) = self.under_way.reads.pop_front() else { return Ok(false) };
+        let Some((ticket, job)) = self.in_flight.reads.pop_front() else { return Ok(false) };
         let result = self.read(job);
         self.node.handle_read(self.now, ticket, result);
         Ok(true)
@@ -465,7 +465,7 @@ impl Rig {
     }
 
     /// Advances the clock and ticks the node, in steps too small to count as a stall.
-    pub(crate) fn pass(&mut self, ms: u64) -> Result<(), Crashed> {
+    pub(crate) fn advance(&mut self, ms: u64) -> Result<(), Crashed> {
         let end = self.now.monotonic.after_ms(ms);
         while self.now.monotonic < end {
             let step = end.since_ms(self.now.monotonic).min(500);
@@ -482,31 +482,31 @@ impl Rig {
     }
 
     /// Sends requests, executes the resulting outputs and returns the responses.
-    pub(crate) fn ask(&mut self, connection: ConnectionId, requests: Vec<Request>) -> Result<Vec<Reply>, Crashed> {
+    pub(crate) fn request(&mut self, connection: ConnectionId, requests: Vec<Request>) -> Result<Vec<Reply>, Crashed> {
         self.node.handle_requests(self.now, connection, requests);
         self.pump()?;
         Ok(self.replies.remove(&connection).unwrap_or_default())
     }
 
-    pub(crate) fn query(&mut self, question: Query) -> Result<QueryReply, Crashed> {
+    pub(crate) fn query(&mut self, query: Query) -> Result<QueryReply, Crashed> {
         self.last_query += 1;
-        self.node.handle_query(self.now, self.last_query, question);
+        self.node.handle_query(self.now, self.last_query, query);
         self.pump()?;
         self.catch_up()?;
         Ok(self.queries.remove(&self.last_query).expect("a query is answered"))
     }
 
     /// Sends an admin operation and returns its response once it is applied.
-    pub(crate) fn act(&mut self, act: AdminOperation) -> Result<QueryReply, Crashed> {
-        let query = self.begin_act(act)?;
+    pub(crate) fn admin(&mut self, operation: AdminOperation) -> Result<QueryReply, Crashed> {
+        let query_id = self.begin_admin(operation)?;
         self.catch_up()?;
-        Ok(self.queries.remove(&query).expect("an act is answered"))
+        Ok(self.queries.remove(&query_id).expect("an act is answered"))
     }
 
     /// Sends an admin operation without waiting, and returns its query number.
-    pub(crate) fn begin_act(&mut self, act: AdminOperation) -> Result<u64, Crashed> {
+    pub(crate) fn begin_admin(&mut self, operation: AdminOperation) -> Result<u64, Crashed> {
         self.last_query += 1;
-        self.node.handle_act(self.now, self.last_query, act);
+        self.node.handle_admin(self.now, self.last_query, operation);
         self.pump()?;
         Ok(self.last_query)
     }
@@ -522,7 +522,7 @@ impl Rig {
         options: &str,
     ) -> Result<TopicIncarnation, Crashed> {
         let request = Request::Declare { name: name.to_owned(), partitions, options: options.to_owned() };
-        let replies = self.ask(CONNECTION, vec![request])?;
+        let replies = self.request(CONNECTION, vec![request])?;
         match &replies[0].result {
             Ok(mortarmq_node::Response::Declared { topic, .. }) => Ok(*topic),
             other => panic!("a declare is answered with a topic, not {other:?}"),
@@ -652,7 +652,7 @@ fn body(key: &[u8], value: &[u8]) -> BytesMut {
     out
 }
 
-fn take(segments: &mut SegmentWriter, work: Vec<SegmentWork>) -> Result<(), Crashed> {
+fn apply_work(segments: &mut SegmentWriter, work: Vec<SegmentWork>) -> Result<(), Crashed> {
     for work in work {
         match work {
             SegmentWork::Append(record) => segments.append(&[record]).map_err(crashed)?,
@@ -663,7 +663,7 @@ fn take(segments: &mut SegmentWriter, work: Vec<SegmentWork>) -> Result<(), Cras
                 }
                 let read = reader.read_records(from.topic, from.partition, from.seq, from.seq.next(), usize::MAX);
                 let source = read.map(|mut records| records.pop().map(|found| found.record));
-                let copied = copy.make(source.map_err(|error| error.to_string()));
+                let copied = copy.build(source.map_err(|error| error.to_string()));
                 segments.append(&[copied.record]).map_err(crashed)?;
             }
             SegmentWork::Ledger(record) => segments.append_ledger(&[record]).map_err(crashed)?,
@@ -683,7 +683,7 @@ fn take(segments: &mut SegmentWriter, work: Vec<SegmentWork>) -> Result<(), Cras
 
 /// Finishes recovery. Returns the node and the ticket of any unwritten segment work.
 fn finish(recovery: NodeRecovery, options: &RigOptions) -> Result<(Node, Option<u64>), NodeError> {
-    if options.no_room {
+    if options.no_space {
         return recovery.finish_unwritten(options.now).map(|(node, ticket)| (node, Some(ticket)));
     }
     Ok((recovery.finish(options.now)?, None))
@@ -703,8 +703,8 @@ fn claim(disk: &MemoryDisk, data_dir: &Path) -> Result<(), Crashed> {
 
 /// The trace of a message in partition 0. It is leaked, so that tests can return its texts and compare them with literals.
 pub(crate) fn trace_of(rig: &mut Rig, topic: &str, seq: u64) -> &'static TraceView {
-    let query = Query::Trace { topic: topic.to_owned(), partition: Partition::ZERO, seq: Seq::new(seq) };
-    match rig.query(query).expect("no crash").result {
+    let query_id = Query::Trace { topic: topic.to_owned(), partition: Partition::ZERO, seq: Seq::new(seq) };
+    match rig.query(query_id).expect("no crash").result {
         Ok(QueryResponse::Trace(view)) => Box::leak(Box::new(view)),
         other => panic!("a trace, not {other:?}"),
     }

@@ -25,7 +25,7 @@ fn replace_build(world: &mut World, node: usize, apply_version_max: u32) {
 }
 
 /// The active apply version on each running node.
-fn in_force(world: &World) -> Vec<u32> {
+fn active_version(world: &World) -> Vec<u32> {
     (0..3).filter_map(|node| Some(world.node(node)?.shard().state().defaults.as_ref()?.apply_version)).collect()
 }
 
@@ -41,7 +41,7 @@ fn left_behind(options: NodeOptions) -> World {
     let node = world.node_mut(leader).expect("it runs");
     let epoch = node.position().epoch;
     node.handle_catch_up(now, CatchUpMessage { from, to, epoch, snapshot: Snapshot::default(), word });
-    assert!(world.run_until(1000, |world| in_force(world) == [2, 2]));
+    assert!(world.run_until(1000, |world| active_version(world) == [2, 2]));
     world
 }
 
@@ -50,7 +50,7 @@ fn the_version_rises_to_what_all_support_and_not_before() {
     let mut world = working(OPTIONS);
     for (node, supported, expected) in [(0, 3, 1), (1, 3, 1), (2, 2, 2), (2, 3, 3)] {
         replace_build(&mut world, node, supported);
-        assert_eq!(in_force(&world), [expected; 3], "node {node} supports {supported}");
+        assert_eq!(active_version(&world), [expected; 3], "node {node} supports {supported}");
     }
     world.end();
 }
@@ -63,7 +63,7 @@ fn a_node_that_was_given_its_former_build_again_holds_the_version_back() {
     let other = 1 - world.leader().expect("all is well");
     replace_build(&mut world, other, 1);
     replace_build(&mut world, 2, 2);
-    assert_eq!(in_force(&world), [1; 3]);
+    assert_eq!(active_version(&world), [1; 3]);
     world.end();
 }
 

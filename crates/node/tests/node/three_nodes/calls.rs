@@ -22,7 +22,7 @@ impl Cluster {
     fn new() -> Self {
         let mut world = World::new(70, OPTIONS);
         let topic = world.declare("orders", 1);
-        assert!(world.run_until(2000, |world| (0..3).all(|node| world.node(node).unwrap().takes_calls())));
+        assert!(world.run_until(2000, |world| (0..3).all(|node| world.node(node).unwrap().supports_calls())));
         let leader = world.wait_for_leader();
         let mut cluster = Self { world, topic, leader, follower: (leader + 1) % 3, last_holder: 0 };
         // The first receive creates the group.
@@ -167,7 +167,7 @@ fn p2_a_call_that_finds_no_leader_is_refused_and_never_stored() {
 fn p12_a_transfer_of_leadership_fails_no_publish() {
     let mut cluster = Cluster::new();
     let (leader, now) = (cluster.leader, cluster.world.now(cluster.leader));
-    cluster.world.node_mut(leader).unwrap().handle_stand_aside(now);
+    cluster.world.node_mut(leader).unwrap().handle_begin_shutdown(now);
     let ids: Vec<u64> = (0..3).map(|node| cluster.publish(node, 1 + node as u64)).collect();
     for id in ids {
         assert!(cluster.reply(id).result.is_ok());

@@ -6,14 +6,14 @@ use mortarmq_node::PeerState;
 use mortarmq_storage::Disk;
 use mortarmq_util::testing::Sample;
 
-use super::quorum::set_room;
+use super::quorum::set_disk_low;
 use super::rig::machine::{Crash, NodeOptions};
 use super::rig::net::Shape;
 use super::rig::setup::{OPTIONS, loaded_for};
 use super::rig::world::{Event, World};
 
 /// Keeps little log in memory and in the journal, so a node that is away for a second needs a snapshot.
-const LITTLE: NodeOptions = NodeOptions { peer_lag_bytes: 20_000, journal_keep_bytes: 0, ..OPTIONS };
+const SHORT_LOG: NodeOptions = NodeOptions { peer_lag_bytes: 20_000, journal_keep_bytes: 0, ..OPTIONS };
 
 /// A cluster under load, with a follower that was cut off for a while.
 fn behind(seed: u64, options: NodeOptions) -> (World, usize, usize) {
@@ -34,7 +34,7 @@ fn installed(world: &World, node: usize) -> u64 {
 
 #[test]
 fn p1_a_follower_that_was_away_for_long_fetches_what_it_lacks_and_holds_the_same() {
-    let (mut world, leader, behind) = behind(5, LITTLE);
+    let (mut world, leader, behind) = behind(5, SHORT_LOG);
     assert_eq!(state(&world, leader, behind), PeerState::Silent);
     world.net.heal();
     let is_behind = |world: &World| {
@@ -58,23 +58,23 @@ fn p1_a_follower_that_was_away_for_long_fetches_what_it_lacks_and_holds_the_same
 #[test]
 fn p12_a_leader_whose_disk_gives_no_checkpoint_gives_way_though_a_follower_needs_one() {
     for is_full in [true, false] {
-        let (mut world, leader, behind) = behind(6, LITTLE);
+        let (mut world, leader, behind) = behind(6, SHORT_LOG);
         if is_full {
-            set_room(&mut world, leader, true);
+            set_disk_low(&mut world, leader, true);
         } else {
             (world.machines[leader].sync_us, world.machines[leader].holds_segments) = (60_000_000, true);
         }
         world.run_for(200);
         let confirmed = world.record.published_us.len();
         world.net.heal();
-        let goes_on = |world: &World| installed(world, behind) > 0 && world.record.published_us.len() > confirmed;
-        assert!(world.run_until(5000, goes_on), "two sound nodes wait for the third (full: {is_full})");
+        let continues = |world: &World| installed(world, behind) > 0 && world.record.published_us.len() > confirmed;
+        assert!(world.run_until(5000, continues), "two sound nodes wait for the third (full: {is_full})");
     }
 }
 
 /// A short run in which a follower crashes while catching up. Returns whether the crash was triggered.
 fn crashed(seed: u64, crash: Crash) -> bool {
-    let mut world = World::new(seed, NodeOptions { peer_lag_bytes: 3000, ..LITTLE });
+    let mut world = World::new(seed, NodeOptions { peer_lag_bytes: 3000, ..SHORT_LOG });
     let topic = world.declare("orders", 1);
     let producer = world.add_producer(topic, 1, 4000);
     world.add_consumer(topic);
@@ -132,7 +132,7 @@ struct Fetching {
 }
 
 fn fetching(seed: u64) -> Fetching {
-    let (mut world, leader, behind) = behind(seed, LITTLE);
+    let (mut world, leader, behind) = behind(seed, SHORT_LOG);
     world.net.delay_us = 20_000;
     world.net.heal();
     assert!(world.run_until(5000, |world| world.pieces.len() >= 2), "it fetches");
@@ -147,7 +147,7 @@ fn checkpoints(world: &World, node: usize) -> usize {
 
 fn take_checkpoint(world: &mut World, node: usize) {
     let now = world.now(node);
-    world.node_mut(node).expect("it runs").handle_checkpoint_wanted(now);
+    world.node_mut(node).expect("it runs").handle_checkpoint_request(now);
     world.dispatch(node);
     world.run_for(50);
 }
@@ -202,7 +202,7 @@ fn p12_another_leader_offers_a_snapshot_of_its_own_and_what_is_there_serves() {
 
 #[test]
 fn two_followers_behind_fetch_at_the_same_time() {
-    let mut world = World::new(12, NodeOptions { nodes: 5, ..LITTLE });
+    let mut world = World::new(12, NodeOptions { nodes: 5, ..SHORT_LOG });
     let topic = world.declare("orders", 2);
     for id in 1..=2 {
         world.add_producer(topic, id, 2000);

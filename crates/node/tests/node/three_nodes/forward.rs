@@ -11,20 +11,20 @@ use super::rig::world::World;
 use crate::support::run_of;
 
 /// Adds a producer that never switches nodes.
-fn add_staying(world: &mut World, topic: TopicIncarnation, id: u64, node: usize, every_us: u64) {
+fn add_pinned_producer(world: &mut World, topic: TopicIncarnation, id: u64, node: usize, every_us: u64) {
     let producer = world.add_producer(topic, id, every_us);
     let Client::Producer(found) = &mut world.clients[producer] else { unreachable!("just added") };
     (found.line.node, found.line.stays) = (node, true);
 }
 
 /// Opens a test-owned connection to a follower.
-fn aside(world: &mut World) -> (usize, ConnectionId) {
+fn connect_to_follower(world: &mut World) -> (usize, ConnectionId) {
     let node = (world.wait_for_leader() + 1) % 3;
     assert!(world.run_until(1000, |world| world.node(node).is_some_and(|node| node.leader().is_some())));
     (node, world.connect(usize::MAX, node).expect("it runs"))
 }
 
-fn answers(world: &mut World, count: usize) -> Vec<Reply> {
+fn responses(world: &mut World, count: usize) -> Vec<Reply> {
     assert!(world.run_until(10_000, |world| world.heard.len() >= count), "{:?}", world.heard);
     world.heard.drain(..).map(|(_, reply)| reply).collect()
 }
@@ -38,7 +38,7 @@ fn p12_clients_are_served_by_whatever_node_they_ask() {
     let mut world = World::new(50, OPTIONS);
     let topic = world.declare("orders", 2);
     for (id, node) in (1..=6).zip([0, 1, 2, 0, 1, 2]) {
-        add_staying(&mut world, topic, id, node, 2000);
+        add_pinned_producer(&mut world, topic, id, node, 2000);
     }
     world.add_consumer(topic);
     world.run_for(3000);
@@ -57,7 +57,7 @@ fn p3_nothing_is_stored_twice_or_lost_by_its_forwarder_though_messages_are_and_l
         let mut world = World::new(seed, OPTIONS);
         let topic = world.declare("orders", 2);
         for (id, node) in [(0, 0), (1, 0), (0, 1), (2, 1), (0, 2), (3, 2)] {
-            add_staying(&mut world, topic, id, node, 3000);
+            add_pinned_producer(&mut world, topic, id, node, 3000);
         }
         world.add_consumer(topic);
         (world.net.lost_one_in, world.net.doubled_one_in, world.net.late_one_in) = (20, 5, 50);
@@ -76,13 +76,13 @@ fn p3_nothing_is_stored_twice_or_lost_by_its_forwarder_though_messages_are_and_l
 #[test]
 fn what_is_declared_and_asked_elsewhere_is_answered_in_order_and_as_the_leader_says() {
     let mut world = World::new(55, OPTIONS);
-    let (_, connection) = aside(&mut world);
+    let (_, connection) = connect_to_follower(&mut world);
     let name = || "orders".to_owned();
     let declare = |partitions| Request::Declare { name: name(), partitions, options: String::new() };
     for request in [declare(3), declare(3), Request::Ping, Request::Metadata { names: Vec::new() }, declare(2)] {
         world.send(connection, request);
     }
-    let replies = answers(&mut world, 5);
+    let replies = responses(&mut world, 5);
     let Ok(Response::Declared { topic, partitions: 3, existed: false, .. }) = replies[0].result else {
         panic!("{replies:?}")
     };
@@ -97,7 +97,7 @@ fn what_is_declared_and_asked_elsewhere_is_answered_in_order_and_as_the_leader_s
     for request in [publish(topic, 7, 1), publish(topic, 7, 3), Request::Delete { name: name() }] {
         world.send(connection, request);
     }
-    let replies = answers(&mut world, 3);
+    let replies = responses(&mut world, 3);
     assert!(matches!(replies[0].result, Ok(Response::Published(_))), "{replies:?}");
     assert_eq!(replies[1].result.as_ref().expect_err("2 is missing").code, ErrorCode::SeqGap);
     assert!(matches!(replies[2].result, Ok(Response::Deleted { existed: true })), "{replies:?}");
@@ -107,7 +107,7 @@ fn what_is_declared_and_asked_elsewhere_is_answered_in_order_and_as_the_leader_s
 fn rule_6_when_the_leader_is_lost_what_it_may_have_stored_is_unknown() {
     let mut world = World::new(56, OPTIONS);
     let topic = world.declare("orders", 1);
-    let (_, connection) = aside(&mut world);
+    let (_, connection) = connect_to_follower(&mut world);
     let leader = world.wait_for_leader();
     // The leader receives forwarded requests, but its own messages are dropped.
     world.net.cut(Shape::Mute(leader));
@@ -118,7 +118,7 @@ fn rule_6_when_the_leader_is_lost_what_it_may_have_stored_is_unknown() {
     assert!(world.heard.is_empty());
     world.kill(leader);
     // Numbered or not, a new leader may reject a publish that this one stored, so it must not be reported as not stored (P2).
-    for reply in answers(&mut world, 3) {
+    for reply in responses(&mut world, 3) {
         let failure = reply.result.as_ref().expect_err("nobody knows");
         assert_eq!((failure.code, failure.outcome), (ErrorCode::QuorumLost, Outcome::Unknown));
     }
@@ -128,13 +128,13 @@ fn rule_6_when_the_leader_is_lost_what_it_may_have_stored_is_unknown() {
 fn p2_without_a_leader_what_has_left_is_unknown_in_time_and_what_comes_then_is_refused() {
     let mut world = World::new(57, OPTIONS);
     let topic = world.declare("orders", 1);
-    let (node, connection) = aside(&mut world);
+    let (node, connection) = connect_to_follower(&mut world);
     world.net.cut(Shape::Alone(node));
     world.send(connection, publish(topic, 7, 1));
     world.run_for(3000);
     assert_eq!(world.node(node).expect("it runs").leader(), None);
     world.send(connection, publish(topic, 7, 2));
-    let replies = answers(&mut world, 2);
+    let replies = responses(&mut world, 2);
     let outcomes: Vec<_> =
         replies.iter().map(|reply| reply.result.as_ref().expect_err("nobody leads").outcome).collect();
     assert_eq!(outcomes, [Outcome::Unknown, Outcome::Refused]);
@@ -144,7 +144,7 @@ fn p2_without_a_leader_what_has_left_is_unknown_in_time_and_what_comes_then_is_r
 fn p12_a_follower_that_has_lost_its_leader_does_not_hold_requests_for_the_whole_timeout() {
     let mut world = World::new(58, OPTIONS);
     let topic = world.declare("orders", 1);
-    let (node, connection) = aside(&mut world);
+    let (node, connection) = connect_to_follower(&mut world);
     world.net.cut(Shape::Alone(node));
     world.send(connection, publish(topic, 7, 1));
     world.send(connection, Request::Metadata { names: Vec::new() });

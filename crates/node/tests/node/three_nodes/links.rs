@@ -13,7 +13,7 @@ use crate::support::run_of;
 fn linked(options: NodeOptions, delays_ms: &[u64]) -> (World, TopicIncarnation, usize) {
     let mut world = World::new(12, options);
     let topic = world.declare("orders", 1);
-    assert!(world.run_until(2000, |world| (0..3).all(|node| world.node(node).unwrap().takes_calls())));
+    assert!(world.run_until(2000, |world| (0..3).all(|node| world.node(node).unwrap().supports_calls())));
     let leader = world.wait_for_leader();
     for (number, delay_ms) in delays_ms.iter().enumerate() {
         let child = world.declare(&format!("child-{number}"), 1);

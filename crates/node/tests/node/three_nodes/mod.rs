@@ -98,22 +98,22 @@ const REACHED: &[&str] = &[
 /// `MORTARMQ_LIVES=500` does more runs; `MORTARMQ_SEED=N MORTARMQ_LIVES=1` replays one.
 #[test]
 fn every_promise_holds_in_random_lives_of_a_cluster() {
-    let (first, lives) = (number("MORTARMQ_SEED", 1), number("MORTARMQ_LIVES", Sample::one_in(5).share(LIVES)));
+    let (first, runs) = (number("MORTARMQ_SEED", 1), number("MORTARMQ_LIVES", Sample::one_in(5).share(RUNS)));
     let mut reached = std::collections::BTreeMap::<String, u64>::new();
-    for seed in first..first + lives {
-        let told = ReplayHint(seed);
-        for (what, times) in random_run::live(seed, STEPS) {
+    for seed in first..first + runs {
+        let hint = ReplayHint(seed);
+        for (what, times) in random_run::run(seed, STEPS) {
             *reached.entry(what).or_default() += times;
         }
-        std::mem::forget(told);
+        std::mem::forget(hint);
     }
-    println!("{lives} lives: {reached:#?}");
-    for what in REACHED.iter().filter(|_| lives >= LIVES) {
+    println!("{runs} lives: {reached:#?}");
+    for what in REACHED.iter().filter(|_| runs >= RUNS) {
         assert!(reached.contains_key(*what), "no life met {what:?}: {reached:#?}");
     }
 }
 
-const LIVES: u64 = 10;
+const RUNS: u64 = 10;
 const STEPS: u64 = 12;
 
 /// Prints how to replay the run if it panics.

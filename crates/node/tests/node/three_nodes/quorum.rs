@@ -148,7 +148,7 @@ fn p2_a_leader_whose_followers_answer_and_acknowledge_nothing_refuses_what_it_co
     world.end();
 }
 
-pub(crate) fn set_room(world: &mut World, node: usize, is_low: bool) {
+pub(crate) fn set_disk_low(world: &mut World, node: usize, is_low: bool) {
     let (now, free_bytes) = (world.now(node), if is_low { 1 << 20 } else { 1 << 40 });
     world.node_mut(node).expect("it runs").handle_disk(now, DiskState { is_low, free_bytes, missing_bytes: 0 });
     world.dispatch(node);
@@ -165,10 +165,10 @@ fn rule_8_publishes_stop_when_no_majority_has_room_and_what_frees_room_goes_on()
     world.add_consumer(topic);
     world.run_for(500);
     // One of three nodes is full, so a majority still has free space.
-    set_room(&mut world, others[0], true);
+    set_disk_low(&mut world, others[0], true);
     world.run_for(500);
     assert!(!world.record.reached.contains_key("publish refused"), "{:?}", world.record.reached);
-    set_room(&mut world, others[1], true);
+    set_disk_low(&mut world, others[1], true);
     world.run_for(300);
     let confirmed = world.record.published_us.len();
     let connection = world.connect(usize::MAX, leader).expect("it runs");
@@ -179,7 +179,7 @@ fn rule_8_publishes_stop_when_no_majority_has_room_and_what_frees_room_goes_on()
     assert!(matches!(world.heard[..], [(_, Reply { result: Ok(Response::Deleted { existed: true }), .. })]));
     assert_eq!(world.leader(), Some(leader), "nobody could do better");
     // The leader learns that space is free again, even though nothing is being written.
-    others.iter().for_each(|node| set_room(&mut world, *node, false));
+    others.iter().for_each(|node| set_disk_low(&mut world, *node, false));
     world.run_for(500);
     assert!(world.record.published_us.len() > confirmed);
     world.end();
@@ -196,7 +196,7 @@ fn rule_8_a_leader_without_room_gives_way_to_one_that_has_it() {
     world.run_for(500);
     let leader = world.wait_for_leader();
     let (full, free) = ((leader + 1) % 3, (leader + 2) % 3);
-    set_room(&mut world, leader, true);
+    set_disk_low(&mut world, leader, true);
     world.run_for(500);
     assert_ne!(world.leader(), Some(leader));
     let transferee = world.wait_for_leader();
@@ -204,11 +204,11 @@ fn rule_8_a_leader_without_room_gives_way_to_one_that_has_it() {
     let confirmed = world.record.published_us.len();
     world.run_for(200);
     assert!(world.record.published_us.len() > confirmed, "P12");
-    set_room(&mut world, full, true);
-    set_room(&mut world, free, true);
+    set_disk_low(&mut world, full, true);
+    set_disk_low(&mut world, free, true);
     world.run_for(500);
     assert_eq!(world.leader(), Some(transferee));
-    (0..3).for_each(|node| set_room(&mut world, node, false));
+    (0..3).for_each(|node| set_disk_low(&mut world, node, false));
     world.end();
 }
 
@@ -219,7 +219,7 @@ fn rule_8_a_leader_without_room_offers_the_office_again_if_the_offer_is_lost() {
     world.run_for(500);
     // Too short for an election, but long enough for the leader to attempt a transfer.
     world.net.cut(Shape::Mute(leader));
-    set_room(&mut world, leader, true);
+    set_disk_low(&mut world, leader, true);
     world.run_for(100);
     world.net.heal();
     world.run_for(700);

@@ -11,7 +11,7 @@ use super::rig::setup::OPTIONS;
 use super::rig::world::{Event, World, rng_of};
 
 /// Executes one run and returns the states that it reached.
-pub(crate) fn live(seed: u64, steps: u64) -> BTreeMap<String, u64> {
+pub(crate) fn run(seed: u64, steps: u64) -> BTreeMap<String, u64> {
     let (mut random, mut of_logs) = (rng_of(seed, 1), rng_of(seed, 5));
     let nodes = if random.one_in(4) { 5 } else { 3 };
     let options = NodeOptions {
@@ -40,7 +40,7 @@ pub(crate) fn live(seed: u64, steps: u64) -> BTreeMap<String, u64> {
         let pause_ms = *random.pick(&[5, 60, 300, 1200, 3000]);
         world.run_for(1 + random.below(pause_ms));
         let node = usize::try_from(random.below(nodes as u64)).expect("few");
-        strike(&mut world, &mut random, node);
+        inject_fault(&mut world, &mut random, node);
     }
     world.record.reach(if nodes == 5 { "five nodes" } else { "three nodes" });
     world.end();
@@ -50,7 +50,7 @@ pub(crate) fn live(seed: u64, steps: u64) -> BTreeMap<String, u64> {
     world.record.reached
 }
 
-fn strike(world: &mut World, random: &mut Rng, node: usize) {
+fn inject_fault(world: &mut World, random: &mut Rng, node: usize) {
     let back_us = 1000 * random.range(50, 3000);
     match random.below(16) {
         0 => {
@@ -112,7 +112,7 @@ fn strike(world: &mut World, random: &mut Rng, node: usize) {
         _ => {
             let now = world.now(node);
             if let Some(found) = world.node_mut(node) {
-                found.handle_checkpoint_wanted(now);
+                found.handle_checkpoint_request(now);
                 world.dispatch(node);
             }
         }

@@ -5,7 +5,9 @@ use std::collections::BTreeMap;
 use std::path::Path;
 
 use mortarmq_admin_api::NodeView;
-use mortarmq_node::drive::{PeerReport, Standing, Step, ask_to_return, find_as_peer, next_life, next_step};
+use mortarmq_node::drive::{
+    DataState, PeerReport, Step, find_as_peer, next_incarnation, next_step, persist_readmission_request,
+};
 use mortarmq_node::{AdminOperation, ErrorCode, Node, Peer, QueryResponse};
 use mortarmq_storage::{Disk, Identity, IdentityState, MemoryDisk};
 use mortarmq_types::NodeId;
@@ -26,11 +28,11 @@ impl World {
     }
 
     /// A wiped node queries all reachable running nodes and acts on their reports. It starts once it is admitted.
-    pub(crate) fn enter(&mut self, node: usize) {
+    pub(crate) fn join(&mut self, node: usize) {
         if self.machines[node].process.is_some() || !self.machines[node].is_wiped {
             return;
         }
-        let entered = self.try_to_enter(node);
+        let entered = self.try_to_join(node);
         match entered {
             Ok(true) => {
                 self.machines[node].is_wiped = false;
@@ -46,29 +48,32 @@ impl World {
         }
     }
 
-    fn try_to_enter(&mut self, node: usize) -> Result<bool, String> {
+    fn try_to_join(&mut self, node: usize) -> Result<bool, String> {
         let (disk, dir) = (self.machines[node].disk.clone(), Path::new(DATA_DIR));
         let ids: Vec<NodeId> = (0..self.machines.len()).map(node_id).collect();
         let mut identity = find_as_peer(&disk, dir, node_id(node), &ids).map_err(|error| error_chain(&error))?;
         let own = match &identity {
-            None => (Standing::Empty, 0),
-            Some(Identity { state: IdentityState::Asks, incarnation, .. }) => (Standing::Asks(CLUSTER), *incarnation),
-            Some(Identity { state: IdentityState::Promise, incarnation, .. }) => {
-                (Standing::Promised(CLUSTER), *incarnation)
+            None => (DataState::Empty, 0),
+            Some(Identity { state: IdentityState::Asks, incarnation, .. }) => {
+                (DataState::AwaitingAdmission(CLUSTER), *incarnation)
             }
-            Some(Identity { incarnation, .. }) => (Standing::Member(CLUSTER), *incarnation),
+            Some(Identity { state: IdentityState::Promise, incarnation, .. }) => {
+                (DataState::PendingBootstrap(CLUSTER), *incarnation)
+            }
+            Some(Identity { incarnation, .. }) => (DataState::Established(CLUSTER), *incarnation),
         };
-        let heard = self.told_to(node, own);
+        let heard = self.reports_for(node, own);
         let others: Vec<NodeId> = ids.iter().copied().filter(|id| *id != node_id(node)).collect();
         let failed = |error: &dyn std::error::Error| error_chain(error);
         match next_step(node_id(node), own, &others, &heard) {
-            Step::Ask { cluster, above } => {
-                let life = next_life(above, self.random.next_u64() as u32).expect("far from the last");
+            Step::RequestAdmission { cluster, above } => {
+                let requested = next_incarnation(above, self.random.next_u64() as u32).expect("far from the last");
                 match &mut identity {
                     None => {
-                        ask_to_return(&disk, dir, node_id(node), &ids, (cluster, life)).map_err(|e| failed(&e))?;
+                        persist_readmission_request(&disk, dir, node_id(node), &ids, (cluster, requested))
+                            .map_err(|e| failed(&e))?;
                     }
-                    Some(identity) => identity.ask_as(&disk, dir, life).map_err(|error| failed(&error))?,
+                    Some(identity) => identity.ask_as(&disk, dir, requested).map_err(|error| failed(&error))?,
                 }
                 Ok(false)
             }
@@ -78,13 +83,13 @@ impl World {
                 Ok(false)
             }
             Step::Begin(_) => Ok(true),
-            Step::Outside(_) | Step::Wait(_) => Ok(false),
-            step @ (Step::Promise(_) | Step::Stop(_)) => panic!("node {node}: {step:?}"),
+            Step::AwaitAdmission(_) | Step::Wait(_) => Ok(false),
+            step @ (Step::PersistBootstrap(_) | Step::Stop(_)) => panic!("node {node}: {step:?}"),
         }
     }
 
     /// Collects the other nodes' reports for a node that requests admission. They record the request.
-    fn told_to(&mut self, node: usize, (standing, life): (Standing, u32)) -> BTreeMap<NodeId, PeerReport> {
+    fn reports_for(&mut self, node: usize, (state, incarnation): (DataState, u32)) -> BTreeMap<NodeId, PeerReport> {
         let mut heard = BTreeMap::new();
         for other in (0..self.machines.len()).filter(|other| *other != node) {
             if self.net.carry(node, other).is_empty() || self.net.carry(other, node).is_empty() {
@@ -92,11 +97,11 @@ impl World {
             }
             let now = self.now(other);
             let Some(found) = self.node_mut(other) else { continue };
-            if matches!(standing, Standing::Asks(_)) {
-                found.handle_asking(now, Peer { node_id: node_id(node), data_incarnation: life });
+            if matches!(state, DataState::AwaitingAdmission(_)) {
+                found.handle_admission_request(now, Peer { node_id: node_id(node), data_incarnation: incarnation });
             }
-            let life_of_asker = view(found, node).incarnation;
-            heard.insert(node_id(other), PeerReport { standing: Standing::Member(CLUSTER), life_of_asker });
+            let requester_incarnation = view(found, node).incarnation;
+            heard.insert(node_id(other), PeerReport { state: DataState::Established(CLUSTER), requester_incarnation });
             self.dispatch(other);
         }
         heard
@@ -109,7 +114,7 @@ impl World {
             let Some(leader) = self.leader() else { continue };
             let number = self.act(leader, AdminOperation::Readmit { node: node_id(node) });
             self.run_until(4000, |world| world.answers.contains_key(&number));
-            match self.answers.get(&number).map(|answer| &answer.result) {
+            match self.answers.get(&number).map(|response| &response.result) {
                 Some(Ok(QueryResponse::Members(_))) => return,
                 Some(Ok(other)) => panic!("{other:?}"),
                 Some(Err(_)) | None => {}
@@ -147,12 +152,12 @@ fn view(found: &Node, node: usize) -> NodeView {
 }
 
 /// Keeps little log in memory, so a new node catches up from a snapshot.
-const BY_FILES: NodeOptions =
+const BY_SNAPSHOT: NodeOptions =
     NodeOptions { peer_lag_bytes: 20_000, checkpoint_after_bytes: 1_500_000, journal_keep_bytes: 0, ..OPTIONS };
 
 #[test]
 fn rule_4_a_wiped_node_is_readmitted_under_load_and_then_any_other_may_go() {
-    for (seed, options) in Sample::one_in(2).of([(91, OPTIONS), (92, BY_FILES)]) {
+    for (seed, options) in Sample::one_in(2).of([(91, OPTIONS), (92, BY_SNAPSHOT)]) {
         let (mut world, leader, node) = loaded(seed, options);
         let third = 3 - leader - node;
         world.wipe(node);
@@ -181,12 +186,12 @@ fn rule_4_a_wiped_node_is_readmitted_under_load_and_then_any_other_may_go() {
 
 #[test]
 fn p12_a_checkpoint_of_before_its_admission_is_of_no_use_to_a_node_and_a_quiet_leader_makes_a_newer_one() {
-    let (mut world, leader, node) = loaded(102, BY_FILES);
+    let (mut world, leader, node) = loaded(102, BY_SNAPSHOT);
     world.run_for(1000);
     world.wind_down();
     world.run_for(3000);
     let now = world.now(leader);
-    world.node_mut(leader).expect("it leads").handle_checkpoint_wanted(now);
+    world.node_mut(leader).expect("it leads").handle_checkpoint_request(now);
     world.dispatch(leader);
     world.run_for(200);
     world.wipe(node);
@@ -223,7 +228,7 @@ fn p1_what_a_learner_acknowledges_counts_only_once_it_is_promoted() {
 #[test]
 fn p12_the_readmission_goes_on_when_the_leader_that_began_it_goes() {
     for seed in 94..97 {
-        let (mut world, leader, node) = loaded(seed, BY_FILES);
+        let (mut world, leader, node) = loaded(seed, BY_SNAPSHOT);
         world.wipe(node);
         world.start(node);
         world.readmit(node);
@@ -271,7 +276,7 @@ fn rule_4_an_earlier_life_whose_disk_comes_back_is_heard_no_more() {
 fn rule_4_a_crash_at_any_operation_of_its_beginning_leaves_a_node_that_asks_or_is_brought_up() {
     let (sample, mut met) = (Sample::one_in(4), 0);
     for operation in sample.of((0..48).step_by(3)) {
-        let (mut world, _, node) = loaded(99, BY_FILES);
+        let (mut world, _, node) = loaded(99, BY_SNAPSHOT);
         world.wipe(node);
         let disk = world.machines[node].disk.clone();
         disk.crash_at(operation + 1);
@@ -290,9 +295,9 @@ fn rule_4_a_crash_at_any_operation_of_its_beginning_leaves_a_node_that_asks_or_i
 fn rule_4_what_cannot_be_readmitted_is_refused_by_name() {
     let (mut world, leader, node) = loaded(100, OPTIONS);
     let third = 3 - leader - node;
-    let fenced = |(code, text): (ErrorCode, String), said: &str| {
+    let fenced = |(code, text): (ErrorCode, String), message: &str| {
         assert_eq!(code, ErrorCode::MutationFenced, "{text}");
-        assert!(text.contains(said), "{text}");
+        assert!(text.contains(message), "{text}");
     };
     let (code, text) = world.refusal(leader, 7);
     assert_eq!(code, ErrorCode::MalformedPayload);
@@ -307,14 +312,14 @@ fn rule_4_what_cannot_be_readmitted_is_refused_by_name() {
     let now = world.now(leader);
     for data_incarnation in [500, 600] {
         let peer = Peer { node_id: node_id(node), data_incarnation };
-        world.node_mut(leader).expect("it runs").handle_asking(now, peer);
+        world.node_mut(leader).expect("it runs").handle_admission_request(now, peer);
     }
     fenced(world.refusal(leader, node), "2 processes");
     world.run_for(4000);
     // A request that uses the id of a running node.
     let now = world.now(leader);
     let peer = Peer { node_id: node_id(third), data_incarnation: 500 };
-    world.node_mut(leader).expect("it runs").handle_asking(now, peer);
+    world.node_mut(leader).expect("it runs").handle_admission_request(now, peer);
     fenced(world.refusal(leader, third), "another process requests readmission under its id");
     world.start(node);
     world.readmit(node);
@@ -349,16 +354,16 @@ fn rule_4_a_learner_whose_data_is_lost_again_is_replaced_by_a_third_life_without
 
 #[test]
 fn rule_4_a_node_is_readmitted_again_and_its_journal_may_rot_after_it() {
-    let (mut world, leader, node) = loaded(101, BY_FILES);
+    let (mut world, leader, node) = loaded(101, BY_SNAPSHOT);
     let mut last = 1;
     for _ in 0..2 {
         world.wipe(node);
         world.start(node);
         world.readmit(node);
         world.wait_for_voters();
-        let life = view(world.node(leader).expect("it leads"), node).incarnation;
-        assert!(life > last);
-        last = life;
+        let incarnation = view(world.node(leader).expect("it leads"), node).incarnation;
+        assert!(incarnation > last);
+        last = incarnation;
         world.run_for(500);
     }
     world.kill(node);

@@ -15,10 +15,10 @@ use super::rig::world::World;
 const SHORT: NodeOptions = NodeOptions { checkpoint_after_bytes: 1_500_000, ..OPTIONS };
 
 /// The newest file with this suffix in a subdirectory of the data directory.
-fn newest(world: &World, node: usize, folder: &str, ending: &str) -> PathBuf {
-    let folder = Path::new(DATA_DIR).join(folder);
-    let names = world.machines[node].disk.list(&folder).expect("a folder");
-    folder.join(names.into_iter().rfind(|name| name.ends_with(ending)).expect("a file of this kind"))
+fn newest(world: &World, node: usize, dir: &str, ending: &str) -> PathBuf {
+    let dir = Path::new(DATA_DIR).join(dir);
+    let names = world.machines[node].disk.list(&dir).expect("a folder");
+    dir.join(names.into_iter().rfind(|name| name.ends_with(ending)).expect("a file of this kind"))
 }
 
 /// The offset of a journal file's last batch. It is followed by zeros, or by stale data if the file was reused.
@@ -37,7 +37,7 @@ fn is_rejoining(world: &World, node: usize) -> bool {
 }
 
 /// Corrupts one part of a stopped node's data.
-fn rot(world: &World, node: usize, part: &str) {
+fn corrupt(world: &World, node: usize, part: &str) {
     match part {
         "journal" => flip(world, node, &newest(world, node, "journal", ".journal"), 3 * 4096 + 100),
         "header" => flip(world, node, &Path::new(DATA_DIR).join("journal/00000001.journal"), 17),
@@ -63,7 +63,7 @@ fn rot(world: &World, node: usize, part: &str) {
 
 fn take_checkpoint(world: &mut World, node: usize) {
     let now = world.now(node);
-    world.node_mut(node).expect("it runs").handle_checkpoint_wanted(now);
+    world.node_mut(node).expect("it runs").handle_checkpoint_request(now);
     world.dispatch(node);
     world.run_for(100);
 }
@@ -75,7 +75,7 @@ fn p1_a_follower_whose_journal_or_checkpoint_rots_is_brought_up_by_the_others() 
         take_checkpoint(&mut world, node);
         world.run_for(300);
         world.kill(node);
-        rot(&world, node, part);
+        corrupt(&world, node, part);
         world.run_for(200);
         world.start(node);
         assert!(is_rejoining(&world, node), "{part}");
@@ -100,7 +100,7 @@ fn p1_a_follower_whose_journal_or_checkpoint_rots_is_brought_up_by_the_others() 
 fn p1_a_leader_whose_journal_rots_while_it_is_down_is_brought_up_by_its_follower() {
     let (mut world, leader, _) = loaded(35, SHORT);
     world.kill(leader);
-    rot(&world, leader, "journal");
+    corrupt(&world, leader, "journal");
     world.run_for(1500);
     assert!(world.leader().is_some_and(|other| other != leader));
     world.start(leader);
@@ -114,7 +114,7 @@ fn p1_a_node_that_is_brought_up_at_once_under_the_same_leader_is_heard_by_it_aga
     // The leader still remembers the entries that the node had acknowledged.
     let (mut world, leader, node) = loaded(36, SHORT);
     world.lose_power(node);
-    rot(&world, node, "journal");
+    corrupt(&world, node, "journal");
     world.start(node);
     assert!(is_rejoining(&world, node));
     assert!(world.run_until(10_000, |world| !is_rejoining(world, node)));
@@ -140,7 +140,7 @@ fn p1_a_node_that_is_brought_up_twice_in_a_row_has_all_that_it_confirmed_in_betw
     for _ in 0..3 {
         let had = world.node(node).expect("it runs").position().commit_index;
         world.kill(node);
-        rot(&world, node, "journal");
+        corrupt(&world, node, "journal");
         world.start(node);
         assert!(is_rejoining(&world, node));
         assert!(world.run_until(10_000, |world| !is_rejoining(world, node)));
@@ -157,7 +157,7 @@ fn p1_a_node_that_has_not_everything_yet_elects_nobody() {
     let (mut world, leader, node) = loaded(37, SHORT);
     let third = 3 - leader - node;
     world.kill(node);
-    rot(&world, node, "journal");
+    corrupt(&world, node, "journal");
     // Only the leader and the node with the corrupt journal had the latest confirmed entries.
     world.kill(leader);
     world.start(node);
@@ -177,7 +177,7 @@ fn p1_what_only_the_leader_and_a_node_had_that_lost_it_is_not_lost() {
     world.run_for(1000);
     // The third node lacks the entries confirmed since. The other follower loses its journal, and the third returns.
     world.kill(node);
-    rot(&world, node, "journal");
+    corrupt(&world, node, "journal");
     world.net.heal();
     world.start(node);
     assert!(world.run_until(10_000, |world| !is_rejoining(world, node)));
@@ -196,7 +196,7 @@ fn p12_a_node_that_lost_all_does_not_keep_another_from_catching_up_whose_word_is
     world.net.cut(Shape::Alone(third));
     world.run_for(2000);
     world.kill(node);
-    rot(&world, node, "journal");
+    corrupt(&world, node, "journal");
     // No follower is left to acknowledge the leader's new proposals.
     world.run_for(100);
     world.net.heal();
@@ -231,7 +231,7 @@ fn p1_a_crash_at_any_operation_of_such_a_start_leaves_a_node_that_is_brought_up(
     for operation in sample.of((0..40).step_by(2)) {
         let (mut world, _, node) = loaded(40, SHORT);
         world.kill(node);
-        rot(&world, node, "journal");
+        corrupt(&world, node, "journal");
         let disk = &world.machines[node].disk;
         disk.crash_at(disk.operations() + operation);
         let (now_us, options) = (world.now_us, world.options);
@@ -256,7 +256,7 @@ fn p1_a_crash_at_any_operation_of_the_install_that_follows_leaves_a_node_that_is
     for operation in sample.of((1..60).step_by(4)) {
         let (mut world, _, node) = loaded(41, SHORT);
         world.kill(node);
-        rot(&world, node, "journal");
+        corrupt(&world, node, "journal");
         let is_power = operation % 8 == 1;
         world.machines[node].crash = Some(Crash { pieces: None, operation, is_power, is_armed: false });
         world.start(node);

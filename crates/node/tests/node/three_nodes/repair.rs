@@ -20,13 +20,13 @@ const FROM_DISK: NodeOptions = NodeOptions { recent_bytes: 0, ..OPTIONS };
 /// The first file of a topic with this suffix.
 fn file(world: &World, node: usize, topic: TopicIncarnation, ending: &str) -> PathBuf {
     let disk = &world.machines[node].disk;
-    let folder = Path::new(DATA_DIR).join("topics").join(topic.to_hex()).join("0");
-    let name = disk.list(&folder).expect("a folder").into_iter().find(|name| name.ends_with(ending));
-    folder.join(name.expect("a file of this kind"))
+    let dir = Path::new(DATA_DIR).join("topics").join(topic.to_hex()).join("0");
+    let name = disk.list(&dir).expect("a folder").into_iter().find(|name| name.ends_with(ending));
+    dir.join(name.expect("a file of this kind"))
 }
 
 /// Corrupts a file by flipping every bit in a range.
-fn rot(world: &World, node: usize, path: &Path, offset: u64, bytes: usize) {
+fn corrupt(world: &World, node: usize, path: &Path, offset: u64, bytes: usize) {
     let file = world.machines[node].disk.open(path).expect("it is there");
     let mut found = vec![0; bytes];
     file.read_exact_at(&mut found, offset).expect("inside the file");
@@ -35,7 +35,7 @@ fn rot(world: &World, node: usize, path: &Path, offset: u64, bytes: usize) {
 }
 
 /// The offset of a sequence's record, according to the first segment's index.
-fn begin_of(world: &World, node: usize, topic: TopicIncarnation, seq: u64) -> u64 {
+fn record_offset(world: &World, node: usize, topic: TopicIncarnation, seq: u64) -> u64 {
     let index = world.machines[node].disk.open(&file(world, node, topic, ".index")).expect("an index");
     let mut offset = [0; 4];
     index.read_exact_at(&mut offset, 32 + (seq - 1) * 24 + 12).expect("it has a line");
@@ -46,7 +46,7 @@ fn begin_of(world: &World, node: usize, topic: TopicIncarnation, seq: u64) -> u6
 pub(crate) fn checkpoint_everywhere(world: &mut World) {
     for node in 0..3 {
         let now = world.now(node);
-        world.node_mut(node).expect("it runs").handle_checkpoint_wanted(now);
+        world.node_mut(node).expect("it runs").handle_checkpoint_request(now);
         world.dispatch(node);
     }
     world.run_for(300);
@@ -97,13 +97,13 @@ fn rule_3_a_record_that_rots_on_the_leader_is_repaired_from_a_follower_and_its_m
     let (mut world, topic, leader) = filled(21);
     let path = file(&world, leader, topic, ".segment");
     for seq in [3, 7, 8] {
-        let at = begin_of(&world, leader, topic, seq);
+        let at = record_offset(&world, leader, topic, seq);
         // Corrupt the position of one message and the record of the others.
-        rot(&world, leader, &path, at + if seq == 3 { 5 } else { 60 }, 8);
+        corrupt(&world, leader, &path, at + if seq == 3 { 5 } else { 60 }, 8);
     }
     // This range also covers neighboring records.
-    let at = begin_of(&world, leader, topic, 20);
-    rot(&world, leader, &path, at, 500);
+    let at = record_offset(&world, leader, topic, 20);
+    corrupt(&world, leader, &path, at, 500);
     world.add_consumer(topic);
     assert!(world.run_until(5000, |world| repaired(world, leader) >= 4), "{}", repaired(&world, leader));
     assert!(world.node(leader).expect("it runs").gauges().unreadable >= 4, "they were held");
@@ -117,7 +117,13 @@ fn rule_3_a_record_that_rots_on_the_leader_is_repaired_from_a_follower_and_its_m
 fn p4_a_message_is_resumed_however_late_its_hold_is_committed() {
     for is_crowded in [false, true] {
         let (mut world, topic, leader) = filled_for(21, 6000);
-        rot(&world, leader, &file(&world, leader, topic, ".segment"), begin_of(&world, leader, topic, 3) + 60, 8);
+        corrupt(
+            &world,
+            leader,
+            &file(&world, leader, topic, ".segment"),
+            record_offset(&world, leader, topic, 3) + 60,
+            8,
+        );
         world.add_consumer(topic);
         if is_crowded {
             // Fill the repair queue, so that this record does not fit.
@@ -148,7 +154,7 @@ fn rule_3_what_rots_on_a_follower_is_found_by_its_scrub_and_repaired_in_every_ki
     let follower = (leader + 1) % 3;
     for (ending, at, bytes) in [(".segment", 0, 4), (".segment", 700, 600), (".index", 90, 60), (".ledger", 300, 400)] {
         let path = file(&world, follower, topic, ending);
-        rot(&world, follower, &path, at, bytes);
+        corrupt(&world, follower, &path, at, bytes);
         // A header is read when its file is opened, so only the next process hits a corrupt one.
         assert!(scrub(&mut world, follower) > 0, "{ending} at {at}");
         assert!(
@@ -171,10 +177,10 @@ fn rule_3_what_rots_on_a_follower_is_found_by_its_scrub_and_repaired_in_every_ki
 #[test]
 fn rule_3_what_no_other_node_has_stays_held_until_one_has_it() {
     let (mut world, topic, leader) = filled(23);
-    let at = begin_of(&world, leader, topic, 5) + 60;
+    let at = record_offset(&world, leader, topic, 5) + 60;
     for node in 0..3 {
         let path = file(&world, node, topic, ".segment");
-        rot(&world, node, &path, at, 8);
+        corrupt(&world, node, &path, at, 8);
     }
     world.add_consumer(topic);
     assert!(world.run_until(5000, |world| world.node(leader).expect("it runs").gauges().unreadable > 0));
@@ -183,7 +189,7 @@ fn rule_3_what_no_other_node_has_stays_held_until_one_has_it() {
     // Undo the corruption on one node, as if restoring from a backup.
     let other = (leader + 2) % 3;
     let path = file(&world, other, topic, ".segment");
-    rot(&world, other, &path, at, 8);
+    corrupt(&world, other, &path, at, 8);
     assert!(world.run_until(60_000, |world| repaired(world, leader) == 1), "it asks again");
     assert!(world.run_until(60_000, |world| (0..3).all(|node| repaired(world, node) == 1 || node == other)));
     world.end();
@@ -195,7 +201,7 @@ fn dead_letter(
     topic: TopicIncarnation,
     leader: usize,
     seqs: std::ops::Range<u64>,
-    rots: &[(usize, u64)],
+    corruptions: &[(usize, u64)],
 ) {
     let connection = world.connect(usize::MAX, leader).expect("it runs");
     let subscribe = Request::Subscribe(Subscribe {
@@ -221,10 +227,10 @@ fn dead_letter(
     let all_leased = |world: &World| seqs.clone().all(|seq| delivery(world, seq).is_some());
     assert!(world.run_until(1000, all_leased), "they are leased");
     world.run_for(50);
-    for (node, seq) in rots {
-        let at = begin_of(world, *node, topic, *seq) + 60;
+    for (node, seq) in corruptions {
+        let at = record_offset(world, *node, topic, *seq) + 60;
         let path = file(world, *node, topic, ".segment");
-        rot(world, *node, &path, at, 8);
+        corrupt(world, *node, &path, at, 8);
     }
     let item = |first_delivery, seq| SettleItem {
         partition: Partition::ZERO,
@@ -256,13 +262,13 @@ fn dead_letter_two(world: &mut World, topic: TopicIncarnation, leader: usize, se
 }
 
 /// The dead letters on a node's disk, each with its value.
-fn letters_of(world: &World, node: usize, topic: TopicIncarnation) -> Vec<StoredRecord> {
+fn dead_letters_of(world: &World, node: usize, topic: TopicIncarnation) -> Vec<StoredRecord> {
     let state = world.node(node).expect("it runs").shard().state();
-    let letters = state.dead_letters_of(topic).expect("it has some");
+    let dead_letters = state.dead_letters_of(topic).expect("it has some");
     let reader = &world.machines[node].process.as_ref().expect("it runs").reader;
-    let read = reader.read_records(letters, Partition::ZERO, Seq::FIRST, Seq::MAX, usize::MAX).expect("sound");
-    for letter in &read {
-        let record = mortarmq_shard::record::open_record(&letter.record).expect("sound");
+    let read = reader.read_records(dead_letters, Partition::ZERO, Seq::FIRST, Seq::MAX, usize::MAX).expect("sound");
+    for dead_letter in &read {
+        let record = mortarmq_shard::record::open_record(&dead_letter.record).expect("sound");
         let (body, _) = mortarmq_wire::RecordBody::parse_stored(record.body(), true).expect("a body");
         assert!(!body.value().is_empty(), "node {node}: {body:?}");
     }
@@ -277,7 +283,7 @@ fn p4_a_dead_letter_waits_for_the_repair_of_its_message_and_has_its_value_on_eve
     assert!(world.run_until(5000, |world| repaired(world, leader) == 1 && repaired(world, follower) == 1));
     world.run_for(500);
     for node in 0..3 {
-        assert_eq!(letters_of(&world, node, topic).len(), 2, "node {node}");
+        assert_eq!(dead_letters_of(&world, node, topic).len(), 2, "node {node}");
     }
     world.check_equal();
 }
@@ -292,8 +298,8 @@ fn p4_a_dead_letter_waits_for_its_message_however_much_else_is_damaged() {
         world.node_mut(leader).expect("it runs").handle_damage(now, range, None);
     }
     dead_letter_two(&mut world, topic, leader, 5);
-    assert!(world.run_until(5000, |world| (0..3).all(|node| letters_of(world, node, topic).len() == 2)));
-    assert_eq!(letters_of(&world, leader, topic), letters_of(&world, (leader + 2) % 3, topic));
+    assert!(world.run_until(5000, |world| (0..3).all(|node| dead_letters_of(world, node, topic).len() == 2)));
+    assert_eq!(dead_letters_of(&world, leader, topic), dead_letters_of(&world, (leader + 2) % 3, topic));
 }
 
 #[test]
@@ -315,7 +321,7 @@ fn p4_a_start_that_makes_dead_letters_anew_waits_for_the_repair_too() {
 const SHORT: NodeOptions = NodeOptions { segment_bytes: 4096, ..FROM_DISK };
 
 /// Dead-letters messages from sequence 5 on while a follower's writes are stalled, and corrupts two records there.
-fn rotten_at_follower(
+fn corrupt_at_follower(
     seed: u64,
     options: NodeOptions,
     settings: &str,
@@ -346,7 +352,7 @@ fn is_gone(world: &World, but: usize, topic: TopicIncarnation, seq: u64) -> bool
 /// Dead-letters two messages. The other nodes delete the originals but keep the dead letters.
 fn gone_elsewhere(seed: u64) -> (World, TopicIncarnation, usize, usize) {
     let settings = r#"{"retention_bytes":20000,"retention_ms":0}"#;
-    let (mut world, topic, leader, follower) = rotten_at_follower(seed, SHORT, settings, 2);
+    let (mut world, topic, leader, follower) = corrupt_at_follower(seed, SHORT, settings, 2);
     assert!(world.run_until(20_000, |world| is_gone(world, follower, topic, 6)), "the others let go of the messages");
     world.wind_down();
     (world, topic, leader, follower)
@@ -356,7 +362,7 @@ fn gone_elsewhere(seed: u64) -> (World, TopicIncarnation, usize, usize) {
 fn p4_a_dead_letter_whose_message_is_rotten_here_and_gone_elsewhere_is_taken_from_another_node() {
     let (mut world, topic, _, follower) = gone_elsewhere(28);
     world.machines[follower].holds_segments = false;
-    assert!(world.run_until(2000, |world| letters_of(world, follower, topic).len() == 2), "it waits for ever");
+    assert!(world.run_until(2000, |world| dead_letters_of(world, follower, topic).len() == 2), "it waits for ever");
     world.run_for(500);
     checkpoint_everywhere(&mut world);
     assert_eq!(repaired(&world, follower), 0, "there was nothing to repair it from");
@@ -377,10 +383,11 @@ fn rule_3_a_record_that_every_node_has_let_go_is_not_asked_for_for_ever() {
 fn p4_where_the_dead_letter_is_gone_too_the_leaders_checkpoint_is_installed_though_segments_wait() {
     let little = NodeOptions { peer_lag_bytes: 20_000, journal_keep_bytes: 0, ..SHORT };
     let settings = r#"{"retention_bytes":3000,"retention_ms":0}"#;
-    let (mut world, topic, leader, follower) = rotten_at_follower(32, little, settings, 60);
-    let letters = world.node(leader).expect("it runs").shard().state().dead_letters_of(topic).expect("it has some");
+    let (mut world, topic, leader, follower) = corrupt_at_follower(32, little, settings, 60);
+    let dead_letters =
+        world.node(leader).expect("it runs").shard().state().dead_letters_of(topic).expect("it has some");
     world.net.cut(Shape::Alone(follower));
-    let all_gone = |world: &World| is_gone(world, follower, topic, 6) && is_gone(world, follower, letters, 2);
+    let all_gone = |world: &World| is_gone(world, follower, topic, 6) && is_gone(world, follower, dead_letters, 2);
     assert!(world.run_until(20_000, all_gone), "the others let go of both");
     world.run_for(2000);
     world.machines[follower].holds_segments = false;
@@ -401,9 +408,10 @@ fn p4_where_the_dead_letter_is_gone_too_the_leaders_checkpoint_is_installed_thou
 #[test]
 fn p12_a_leader_that_waits_for_a_dead_letter_which_is_gone_everywhere_gives_way() {
     let settings = r#"{"retention_bytes":3000,"retention_ms":0}"#;
-    let (mut world, topic, leader, stuck) = rotten_at_follower(32, SHORT, settings, 60);
-    let letters = world.node(leader).expect("it runs").shard().state().dead_letters_of(topic).expect("it has some");
-    let all_gone = |world: &World| is_gone(world, stuck, topic, 6) && is_gone(world, stuck, letters, 2);
+    let (mut world, topic, leader, stuck) = corrupt_at_follower(32, SHORT, settings, 60);
+    let dead_letters =
+        world.node(leader).expect("it runs").shard().state().dead_letters_of(topic).expect("it has some");
+    let all_gone = |world: &World| is_gone(world, stuck, topic, 6) && is_gone(world, stuck, dead_letters, 2);
     assert!(world.run_until(20_000, all_gone), "the others let go of both");
     world.machines[stuck].holds_segments = false;
     let now = world.now(leader);
@@ -417,9 +425,10 @@ fn p12_a_leader_that_waits_for_a_dead_letter_which_is_gone_everywhere_gives_way(
 /// Blocks a follower behind a dead letter that the others have deleted, together with its source.
 fn blocked_follower() -> (World, TopicIncarnation, usize, usize) {
     let settings = r#"{"retention_bytes":3000,"retention_ms":0}"#;
-    let (mut world, topic, leader, stuck) = rotten_at_follower(32, SHORT, settings, 60);
-    let letters = world.node(leader).expect("it runs").shard().state().dead_letters_of(topic).expect("it has some");
-    let all_gone = |world: &World| is_gone(world, stuck, topic, 6) && is_gone(world, stuck, letters, 2);
+    let (mut world, topic, leader, stuck) = corrupt_at_follower(32, SHORT, settings, 60);
+    let dead_letters =
+        world.node(leader).expect("it runs").shard().state().dead_letters_of(topic).expect("it has some");
+    let all_gone = |world: &World| is_gone(world, stuck, topic, 6) && is_gone(world, stuck, dead_letters, 2);
     assert!(world.run_until(20_000, all_gone), "the others let go of both");
     world.machines[stuck].holds_segments = false;
     assert!(world.run_until(2000, |world| world.node(stuck).expect("it runs").gauges().repairing > 0));
@@ -456,21 +465,22 @@ fn p4_nodes_that_are_all_blocked_recover_and_lose_no_dead_letter() {
     world.run_for(100);
     // The only intact copy of this message waits in the backlog of the blocked follower.
     dead_letter(&mut world, other, leader, 5..6, &[(leader, 5), (third, 5)]);
-    let has_letter = |world: &World, node| letters_of(world, node, other).len() == 1;
-    assert!(world.run_until(3000, |world| has_letter(world, leader) && has_letter(world, third)));
-    assert_eq!(letters_of(&world, leader, other), letters_of(&world, third, other));
+    let has_dead_letter = |world: &World, node| dead_letters_of(world, node, other).len() == 1;
+    assert!(world.run_until(3000, |world| has_dead_letter(world, leader) && has_dead_letter(world, third)));
+    assert_eq!(dead_letters_of(&world, leader, other), dead_letters_of(&world, third, other));
     assert!(world.run_until(60_000, |world| world.node(stuck).expect("it runs").installed_snapshots() == 1));
-    assert!(has_letter(&world, stuck));
+    assert!(has_dead_letter(&world, stuck));
 }
 
 #[test]
 fn p11_a_dead_letter_is_not_taken_from_a_node_where_it_is_rotten() {
     let (mut world, topic, leader, follower) = gone_elsewhere(31);
-    let letters = world.node(leader).expect("it runs").shard().state().dead_letters_of(topic).expect("it has some");
-    let path = file(&world, leader, letters, ".segment");
-    rot(&world, leader, &path, begin_of(&world, leader, letters, 1) + 60, 8);
+    let dead_letters =
+        world.node(leader).expect("it runs").shard().state().dead_letters_of(topic).expect("it has some");
+    let path = file(&world, leader, dead_letters, ".segment");
+    corrupt(&world, leader, &path, record_offset(&world, leader, dead_letters, 1) + 60, 8);
     world.machines[follower].holds_segments = false;
-    assert!(world.run_until(2000, |world| letters_of(world, follower, topic).len() == 2), "the third has it");
+    assert!(world.run_until(2000, |world| dead_letters_of(world, follower, topic).len() == 2), "the third has it");
     // The leader detected its own corruption while serving the repair request.
     assert!(world.run_until(5000, |world| repaired(world, leader) == 1));
     world.run_for(500);
@@ -482,7 +492,7 @@ fn p11_a_dead_letter_is_not_taken_from_a_node_where_it_is_rotten() {
 fn p4_a_dead_letter_that_was_taken_is_taken_again_after_a_crash() {
     let (mut world, topic, _, follower) = gone_elsewhere(30);
     world.machines[follower].holds_segments = false;
-    assert!(world.run_until(2000, |world| letters_of(world, follower, topic).len() == 1), "one of two");
+    assert!(world.run_until(2000, |world| dead_letters_of(world, follower, topic).len() == 1), "one of two");
     for is_power in [false, true] {
         if is_power {
             world.lose_power(follower);
@@ -490,7 +500,7 @@ fn p4_a_dead_letter_that_was_taken_is_taken_again_after_a_crash() {
             world.kill(follower);
         }
         world.start(follower);
-        assert!(world.run_until(5000, |world| letters_of(world, follower, topic).len() == 2), "power: {is_power}");
+        assert!(world.run_until(5000, |world| dead_letters_of(world, follower, topic).len() == 2), "power: {is_power}");
     }
     world.run_for(500);
     checkpoint_everywhere(&mut world);
@@ -501,8 +511,8 @@ fn p4_a_dead_letter_that_was_taken_is_taken_again_after_a_crash() {
 fn p12_a_leader_that_is_gone_in_the_middle_of_a_repair_is_no_harm() {
     let (mut world, topic, leader) = filled(24);
     let path = file(&world, leader, topic, ".segment");
-    let at = begin_of(&world, leader, topic, 5) + 60;
-    rot(&world, leader, &path, at, 8);
+    let at = record_offset(&world, leader, topic, 5) + 60;
+    corrupt(&world, leader, &path, at, 8);
     world.net.delay_us = 20_000;
     world.add_consumer(topic);
     assert!(world.run_until(5000, |world| world.node(leader).expect("it runs").gauges().repairing > 0));
@@ -523,8 +533,8 @@ fn p1_a_crash_at_any_operation_of_a_repair_loses_nothing() {
         for is_power in [false, true] {
             let (mut world, topic, leader) = filled(25);
             let path = file(&world, leader, topic, ".segment");
-            let at = begin_of(&world, leader, topic, 5) + 60;
-            rot(&world, leader, &path, at, 8);
+            let at = record_offset(&world, leader, topic, 5) + 60;
+            corrupt(&world, leader, &path, at, 8);
             world.machines[leader].crash = Some(Crash { pieces: None, operation, is_power, is_armed: false });
             world.add_consumer(topic);
             world.run_until(5000, |world| world.machines[leader].crash.is_none());
@@ -544,7 +554,7 @@ fn p1_a_crash_at_any_operation_of_a_repair_loses_nothing() {
 fn copy_corrupt(nodes: &[usize]) -> (World, TopicIncarnation, usize) {
     let mut world = World::new(31, FROM_DISK);
     let (topic, child) = (world.declare("orders", 1), world.declare("audit", 1));
-    assert!(world.run_until(2000, |world| (0..3).all(|node| world.node(node).unwrap().takes_calls())));
+    assert!(world.run_until(2000, |world| (0..3).all(|node| world.node(node).unwrap().supports_calls())));
     let leader = world.wait_for_leader();
     world.act(leader, attach(topic, child, 3000));
     world.run_for(100);
@@ -553,7 +563,7 @@ fn copy_corrupt(nodes: &[usize]) -> (World, TopicIncarnation, usize) {
     world.wind_down();
     world.run_for(500);
     for node in nodes.iter().map(|offset| (leader + offset) % 3) {
-        rot(&world, node, &file(&world, node, topic, ".segment"), begin_of(&world, node, topic, 5) + 60, 8);
+        corrupt(&world, node, &file(&world, node, topic, ".segment"), record_offset(&world, node, topic, 5) + 60, 8);
     }
     world.machines.iter_mut().for_each(|machine| machine.lost_sources = usize::from(nodes.len() == 3));
     world.run_for(8000);

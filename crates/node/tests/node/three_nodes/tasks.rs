@@ -10,12 +10,12 @@ use super::rig::world::World;
 use crate::support::run_of;
 
 /// The limit on proposed but uncommitted bytes.
-const UNDER_WAY_MAX: usize = 64 << 20;
+const IN_FLIGHT_MAX: usize = 64 << 20;
 /// The size of a batch header.
 const BATCH_HEADER: usize = 29;
 
 /// Members whose sessions all started with the same leader's epoch and are never renewed.
-fn deserted(seed: u64) -> (World, TopicIncarnation) {
+fn with_abandoned_members(seed: u64) -> (World, TopicIncarnation) {
     let mut world = World::new(seed, OPTIONS);
     let topic = world.declare("orders", 1);
     let consumers: Vec<usize> = (0..8).map(|_| world.add_consumer(topic)).collect();
@@ -54,14 +54,14 @@ fn fill(world: &mut World, leader: usize, topic: TopicIncarnation, entry_bytes: 
 fn the_end_of_a_member_is_proposed_also_when_the_log_has_no_room_for_it_at_first() {
     // Goal: the leader's own proposals are not lost when the log rejects their batch. Method: when eight sessions expire, the log
     // has slightly less capacity left than the expiry commands need.
-    let (mut world, _) = deserted(13);
+    let (mut world, _) = with_abandoned_members(13);
     assert!(world.run_until(5000, |world| members(world) == 0), "nobody renews");
     let lost_us = world.now_us;
-    let (mut world, topic) = deserted(13);
+    let (mut world, topic) = with_abandoned_members(13);
     world.run_for((lost_us - world.now_us) / 1000 - 100);
     let leader = world.wait_for_leader();
     world.net.cut(Shape::Alone(leader));
-    (0..4).for_each(|_| fill(&mut world, leader, topic, UNDER_WAY_MAX / 4 - 25));
+    (0..4).for_each(|_| fill(&mut world, leader, topic, IN_FLIGHT_MAX / 4 - 25));
     assert_eq!(members(&world), 8);
     world.run_for(150);
     world.net.heal();

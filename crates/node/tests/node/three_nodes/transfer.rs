@@ -40,7 +40,7 @@ fn p2_a_leader_that_gives_its_office_away_refuses_nobody_who_publishes_at_it() {
         let confirmed = world.record.published_us.len();
         if seed % 2 == 0 {
             let now = world.now(leader);
-            world.node_mut(leader).expect("it runs").handle_stand_aside(now);
+            world.node_mut(leader).expect("it runs").handle_begin_shutdown(now);
             world.dispatch(leader);
         } else {
             let transferee = node((leader + 1) % 3);
@@ -110,7 +110,7 @@ fn p4_a_message_that_is_stored_during_a_failed_transfer_reaches_its_subscriber()
     let mut world = World::new(81, OPTIONS);
     let [other, topic] = ["other", "orders"].map(|name| world.declare(name, 1));
     world.add_consumer(topic);
-    assert!(world.run_until(2000, |world| (0..3).all(|node| world.node(node).expect("it runs").takes_calls())));
+    assert!(world.run_until(2000, |world| (0..3).all(|node| world.node(node).expect("it runs").supports_calls())));
     world.run_for(300);
     let leader = world.wait_for_leader();
     let transferee = (leader + 1) % 3;

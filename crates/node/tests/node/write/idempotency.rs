@@ -18,12 +18,12 @@ const KEYS: u64 = 24;
 /// Publishes of these keys, in one read; the value is text.
 fn publish_once(topic: TopicIncarnation, producer: (u64, u64), keys: &[u64], text: &str) -> Request {
     let mut run = PublishRunBuilder::default();
-    for (place, key) in (0..).zip(keys) {
+    for (position, key) in (0..).zip(keys) {
         let mut body = BytesMut::new();
         body.put_u16(0);
         body.put_u32(u32::try_from(text.len()).expect("short"));
         body.put_slice(text.as_bytes());
-        let number = if producer.0 == 0 { 0 } else { producer.1 + place };
+        let number = if producer.0 == 0 { 0 } else { producer.1 + position };
         let (producer_id, producer_seq) = (ProducerId::new(producer.0), ProducerSeq::new(number));
         let record = NewRecord { producer_id, producer_seq, key: b"", has_headers: false, body: &body };
         let once = Some(IdempotencyKey::of(format!("key {key}").as_bytes()));
@@ -37,13 +37,13 @@ type MessageId = (u16, u64);
 
 /// Publishes the keys and compares each response with the first one for its key.
 fn send(rig: &mut Rig, first: &mut BTreeMap<u64, MessageId>, request: Request, keys: &[u64]) -> Result<(), Crashed> {
-    let replies = rig.ask(CONNECTION, vec![request])?;
+    let replies = rig.request(CONNECTION, vec![request])?;
     for (key, reply) in keys.iter().zip(&replies) {
         let Ok(Response::Published(published)) = &reply.result else { panic!("{reply:?}") };
-        let place = (published.partition.get(), published.seq.get());
+        let position = (published.partition.get(), published.seq.get());
         match first.get(key) {
-            Some(known) => assert_eq!((place, published.deduplicated), (*known, true), "P3: key {key}"),
-            None => _ = first.insert(*key, place),
+            Some(known) => assert_eq!((position, published.deduplicated), (*known, true), "P3: key {key}"),
+            None => _ = first.insert(*key, position),
         }
     }
     Ok(())
@@ -59,7 +59,7 @@ fn script(rig: &mut Rig, first: &mut BTreeMap<u64, MessageId>, topic: &mut Topic
         let again = [from + 3, from / 2, from];
         send(rig, first, publish_once(*topic, (7, 1 + from / 4 * 3), &again, "two"), &again)?;
         if from % 8 == 0 {
-            rig.node.handle_checkpoint_wanted(rig.now);
+            rig.node.handle_checkpoint_request(rig.now);
             rig.catch_up()?;
         }
     }
@@ -106,17 +106,17 @@ fn rule_9_at_the_bound_a_new_key_is_refused_by_name_and_the_known_ones_are_answe
     rig.connect(CONNECTION);
     let topic = rig.declare("orders", 1).expect("no crash");
     let values = serde_json::from_str(r#"{"state_entries_max":1000}"#).expect("an object");
-    let reply = rig.act(mortarmq_node::AdminOperation::ChangeDefaults { values }).expect("no crash");
+    let reply = rig.admin(mortarmq_node::AdminOperation::ChangeDefaults { values }).expect("no crash");
     assert!(matches!(&reply.result, Ok(QueryResponse::Defaults(view)) if view.defaults["state_entries_max"] == 1000));
     let keys: Vec<u64> = (0..1001).collect();
-    let replies = rig.ask(CONNECTION, vec![publish_once(topic, (0, 0), &keys, "x")]).expect("no crash");
+    let replies = rig.request(CONNECTION, vec![publish_once(topic, (0, 0), &keys, "x")]).expect("no crash");
     let refused = replies[1000].result.as_ref().expect_err("there is no room");
     assert_eq!(refused.code, ErrorCode::QuotaExceeded);
     assert!(refused.message.contains("cannot track a new idempotency key"), "{}", refused.message);
-    let replies = rig.ask(CONNECTION, vec![publish_once(topic, (0, 0), &keys[..1000], "y")]).expect("no crash");
-    for (place, reply) in (1..).zip(&replies) {
+    let replies = rig.request(CONNECTION, vec![publish_once(topic, (0, 0), &keys[..1000], "y")]).expect("no crash");
+    for (position, reply) in (1..).zip(&replies) {
         assert!(
-            matches!(&reply.result, Ok(Response::Published(known)) if known.deduplicated && known.seq.get() == place),
+            matches!(&reply.result, Ok(Response::Published(known)) if known.deduplicated && known.seq.get() == position),
             "{reply:?}"
         );
     }
@@ -124,7 +124,7 @@ fn rule_9_at_the_bound_a_new_key_is_refused_by_name_and_the_known_ones_are_answe
         panic!("defaults")
     };
     // A minute later the keys may be evicted.
-    rig.pass(61_000).expect("no crash");
-    let replies = rig.ask(CONNECTION, vec![publish_once(topic, (0, 0), &[5000], "x")]).expect("no crash");
+    rig.advance(61_000).expect("no crash");
+    let replies = rig.request(CONNECTION, vec![publish_once(topic, (0, 0), &[5000], "x")]).expect("no crash");
     assert!(replies[0].result.is_ok(), "{replies:?}");
 }

@@ -59,11 +59,11 @@ impl Publishers {
     /// Publishes from one publisher, executes all outputs and returns the number of responses.
     fn publish(&mut self, publisher: usize) -> usize {
         let request = self.next(publisher);
-        self.ask(connection(publisher), request)
+        self.request(connection(publisher), request)
     }
 
-    fn ask(&mut self, connection: ConnectionId, request: Request) -> usize {
-        let replies = self.rig.ask(connection, vec![request]).expect("no crash").len();
+    fn request(&mut self, connection: ConnectionId, request: Request) -> usize {
+        let replies = self.rig.request(connection, vec![request]).expect("no crash").len();
         replies + self.replies()
     }
 
@@ -79,11 +79,11 @@ fn connection(publisher: usize) -> ConnectionId {
 #[test]
 fn a_batch_is_closed_when_all_are_back_that_were_answered_before() {
     let mut crowd = Publishers::eager(10);
-    assert_eq!(crowd.rig.node.missing(), 10);
+    assert_eq!(crowd.rig.node.awaited_producers(), 10);
     assert_eq!((0..9).map(|publisher| crowd.publish(publisher)).sum::<usize>(), 0);
-    assert_eq!(crowd.rig.node.missing(), 1);
+    assert_eq!(crowd.rig.node.awaited_producers(), 1);
     assert_eq!(crowd.publish(9), 10, "all in one batch");
-    assert_eq!(crowd.rig.node.missing(), 10);
+    assert_eq!(crowd.rig.node.awaited_producers(), 10);
 }
 
 #[test]
@@ -96,13 +96,13 @@ fn nobody_is_waited_for_who_does_not_use_to_come_back() {
         crowd.round(0..10);
         crowd.round(0..10);
     }
-    let expected = crowd.rig.node.missing();
+    let expected = crowd.rig.node.awaited_producers();
     assert!((8..=10).contains(&expected), "{expected}");
     let mut crowd = Publishers::new(30);
     for first in (0..30).cycle().step_by(10).take(30) {
         crowd.round(first..first + 10);
     }
-    assert_eq!(crowd.rig.node.missing(), 0);
+    assert_eq!(crowd.rig.node.awaited_producers(), 0);
 }
 
 #[test]
@@ -110,7 +110,7 @@ fn a_batch_that_is_large_already_waits_for_nobody() {
     let mut crowd = Publishers::eager(10);
     assert_eq!(crowd.publish(0), 0, "it waits for the others");
     let request = publish(crowd.topic, 100, 1..41, &[7; 4096]);
-    assert_eq!(crowd.ask(connection(1), request), 41);
+    assert_eq!(crowd.request(connection(1), request), 41);
 }
 
 #[test]
@@ -146,13 +146,13 @@ fn a_delivery_for_new_credit_is_not_held_back() {
     let mut crowd = Publishers::eager(10);
     crowd.rig.node.handle_linger(false);
     crowd.rig.connect(CONSUMER);
-    crowd.ask(CONSUMER, subscribe(crowd.topic, "billing", 1, 70, 4));
+    crowd.request(CONSUMER, subscribe(crowd.topic, "billing", 1, 70, 4));
     assert_eq!(crowd.rig.take_deliveries().len(), 4);
     crowd.round(0..10);
     crowd.rig.node.handle_linger(true);
     assert_eq!(crowd.publish(0), 0, "it waits for nine more");
     let more = Request::Credit { subscription: 1, add: true, messages: 3, bytes: 0 };
-    assert_eq!(crowd.ask(CONSUMER, more), 2, "and takes the publish along");
+    assert_eq!(crowd.request(CONSUMER, more), 2, "and takes the publish along");
     assert_eq!(crowd.rig.take_deliveries().len(), 3);
 }
 
@@ -161,12 +161,12 @@ fn a_settle_is_not_held_back_as_its_consumer_waits_for_what_comes_next() {
     let mut crowd = Publishers::eager(10);
     crowd.rig.node.handle_linger(false);
     crowd.rig.connect(CONSUMER);
-    crowd.ask(CONSUMER, subscribe(crowd.topic, "billing", 1, 70, 4));
+    crowd.request(CONSUMER, subscribe(crowd.topic, "billing", 1, 70, 4));
     let first = crowd.rig.take_deliveries();
     crowd.round(0..10);
     crowd.rig.node.handle_linger(true);
     assert_eq!(crowd.publish(0), 0, "it waits for nine more");
-    assert_eq!(crowd.ask(CONSUMER, settle(1, &first[0], SettleKind::Ack)), 2);
+    assert_eq!(crowd.request(CONSUMER, settle(1, &first[0], SettleKind::Ack)), 2);
     assert_eq!(crowd.rig.take_deliveries().len(), 1);
 }
 
@@ -176,7 +176,7 @@ fn an_ack_of_a_consumer_that_keeps_up_joins_the_batch_of_the_publishes_and_any_o
         let mut crowd = Publishers::eager(10);
         crowd.rig.node.handle_linger(false);
         crowd.rig.connect(CONSUMER);
-        crowd.ask(CONSUMER, subscribe(crowd.topic, "billing", 1, 70, 1000));
+        crowd.request(CONSUMER, subscribe(crowd.topic, "billing", 1, 70, 1000));
         let first = crowd.rig.take_deliveries();
         assert_eq!(first.len(), 190, "it has all there is; a publish with number 0 is refused");
         // No one published during the join, so the node must relearn which publishers return.
@@ -185,10 +185,10 @@ fn an_ack_of_a_consumer_that_keeps_up_joins_the_batch_of_the_publishes_and_any_o
         crowd.rig.node.handle_linger(true);
         assert_eq!(crowd.publish(0), 0, "it waits for nine more");
         let is_ack = kind == SettleKind::Ack;
-        let answers = crowd.ask(CONSUMER, settle(1, &first[0], kind));
-        assert_eq!(answers, if is_ack { 0 } else { 2 });
+        let responses = crowd.request(CONSUMER, settle(1, &first[0], kind));
+        assert_eq!(responses, if is_ack { 0 } else { 2 });
         if is_ack {
-            assert_eq!(crowd.rig.node.missing(), 9);
+            assert_eq!(crowd.rig.node.awaited_producers(), 9);
             assert_eq!((1..10).map(|publisher| crowd.publish(publisher)).sum::<usize>(), 11, "all in one batch");
             assert_eq!(crowd.rig.take_deliveries().len(), 10);
         }
@@ -200,11 +200,11 @@ fn a_batch_that_nothing_more_goes_into_is_not_held_back() {
     let mut crowd = Publishers::eager(10);
     let (topic, key) = (crowd.topic, [7; 1024]);
     assert_eq!(crowd.publish(0), 0, "it waits for nine more");
-    crowd.rig.connect(STRANGER);
+    crowd.rig.connect(NEW_PUBLISHER);
     let full = [0..2000, 2000..5000].map(|numbers| publish(topic, 90, numbers, &key));
-    let replies = crowd.rig.ask(STRANGER, full.into()).expect("no crash");
+    let replies = crowd.rig.request(NEW_PUBLISHER, full.into()).expect("no crash");
     assert_eq!(replies.len(), 5000, "with these it is full");
 }
 
 /// A publisher that has never received a response.
-const STRANGER: ConnectionId = ConnectionId::new(2000);
+const NEW_PUBLISHER: ConnectionId = ConnectionId::new(2000);

@@ -10,8 +10,8 @@ use std::time::Duration;
 use bytes::BytesMut;
 use mortarmq_node::NodeTable;
 use mortarmq_node::drive::{
-    ForeignData, Outsider, PeerReport, Standing, Step, ask_to_return, data_gone, find_as_peer, next_life, next_step,
-    next_step_to_join, promise,
+    DataState, Exclusion, ForeignData, PeerReport, Step, data_lost_message, find_as_peer, next_incarnation, next_step,
+    next_step_to_join, persist_bootstrap, persist_readmission_request,
 };
 use mortarmq_storage::{Disk, Identity, IdentityState};
 use mortarmq_transport::mac::{MacReader, MacWriter, read_length, read_payload};
@@ -35,7 +35,7 @@ pub enum AssemblyError {
     Folder(ForeignData),
     /// The other nodes report that it is not part of their cluster.
     #[error(transparent)]
-    Outsider(Outsider),
+    Outsider(Exclusion),
     /// The node has used up its incarnation numbers.
     #[error("this node was readmitted too many times: no incarnation numbers are left")]
     NoLifeLeft,
@@ -61,10 +61,12 @@ pub(super) async fn assemble(
         let others = own.directory.others(own.node);
         let (heard, failed) = match standing {
             // An established node needs no reports from its peers.
-            Standing::Member(_) => Default::default(),
-            Standing::Empty | Standing::Promised(_) => ask_all(own, standing, &others).await,
+            DataState::Established(_) => Default::default(),
+            DataState::Empty | DataState::PendingBootstrap(_) => ask_all(own, standing, &others).await,
             // The hello carries the incarnation that the node wants to be admitted as.
-            Standing::Asks(_) => ask_all(&OwnSide { incarnation: life, ..own.clone() }, standing, &others).await,
+            DataState::AwaitingAdmission(_) => {
+                ask_all(&OwnSide { incarnation: life, ..own.clone() }, standing, &others).await
+            }
         };
         let step = match founders(own) {
             [] => next_step_to_join((standing, life), &others, &heard),
@@ -80,7 +82,7 @@ pub(super) async fn assemble(
         let text = reason(&step, own, &failed);
         why.say(&text);
         if said.0.as_ref() != Some(&step) || said.1.elapsed() > SAY_AGAIN {
-            let is_gone = matches!(step, Step::Outside(_)) && !own.nodes.is_empty();
+            let is_gone = matches!(step, Step::AwaitAdmission(_)) && !own.nodes.is_empty();
             if is_gone {
                 tracing::warn!("{text}")
             } else {
@@ -107,16 +109,16 @@ fn go_on(
     let folder = |error| AssemblyError::Folder(ForeignData::Identity(error));
     match (step, identity) {
         (Step::Begin(_), Some(identity)) => Ok(Some(identity.clone())),
-        (Step::Promise(cluster), _) => {
+        (Step::PersistBootstrap(cluster), _) => {
             let cluster = cluster.map_or_else(draw, Ok).map_err(AssemblyError::Random)?;
-            promise(disk, data_dir, own.node, &own.nodes, cluster).map(Some).map_err(AssemblyError::Folder)
+            persist_bootstrap(disk, data_dir, own.node, &own.nodes, cluster).map(Some).map_err(AssemblyError::Folder)
         }
-        (Step::Ask { cluster, above }, identity) => {
+        (Step::RequestAdmission { cluster, above }, identity) => {
             let random = getrandom::u32().map_err(|error| AssemblyError::Random(io::Error::other(error)))?;
-            let life = next_life(*above, random).ok_or(AssemblyError::NoLifeLeft)?;
+            let life = next_incarnation(*above, random).ok_or(AssemblyError::NoLifeLeft)?;
             tracing::info!(incarnation = life, "this node has no data; asking to be admitted as a new incarnation");
             let Some(mut identity) = identity.cloned() else {
-                let asks = ask_to_return(disk, data_dir, own.node, founders(own), (*cluster, life));
+                let asks = persist_readmission_request(disk, data_dir, own.node, founders(own), (*cluster, life));
                 return asks.map(Some).map_err(AssemblyError::Folder);
             };
             identity.ask_as(disk, data_dir, life).map_err(folder)?;
@@ -129,7 +131,7 @@ fn go_on(
             Ok(Some(identity))
         }
         (Step::Stop(outsider), _) => Err(AssemblyError::Outsider(*outsider)),
-        (Step::Wait(_) | Step::Outside(_) | Step::Begin(_) | Step::Admitted, _) => Ok(None),
+        (Step::Wait(_) | Step::AwaitAdmission(_) | Step::Begin(_) | Step::Admitted, _) => Ok(None),
     }
 }
 
@@ -138,15 +140,17 @@ fn reason(step: &Step, own: &OwnSide, failed: &BTreeMap<NodeId, DialError>) -> S
     let (node, table) = (own.node, own.directory.table());
     let is_listed = table.active().any(|(listed, _)| listed == node);
     let open = match step {
-        Step::Outside(_) if own.nodes.is_empty() || (table.is_in_use() && !is_listed) => {
+        Step::AwaitAdmission(_) if own.nodes.is_empty() || (table.is_in_use() && !is_listed) => {
             return format!(
                 "this node has no data and waits to be admitted: mortarmq members add {node}, or if it is already a \
                  member, mortarmq members readmit {node}"
             );
         }
-        Step::Outside(member) => return data_gone(node, *member),
+        Step::AwaitAdmission(member) => return data_lost_message(node, *member),
         Step::Wait(open) => open.as_slice(),
-        Step::Begin(_) | Step::Promise(_) | Step::Ask { .. } | Step::Admitted | Step::Stop(_) => &[],
+        Step::Begin(_) | Step::PersistBootstrap(_) | Step::RequestAdmission { .. } | Step::Admitted | Step::Stop(_) => {
+            &[]
+        }
     };
     let why = |node: &NodeId| failed.get(node).map_or_else(|| "not ready yet".to_owned(), |error| error_chain(error));
     let open: Vec<String> = open.iter().map(|node| format!("node {node} ({})", why(node))).collect();
@@ -157,12 +161,12 @@ fn reason(step: &Step, own: &OwnSide, failed: &BTreeMap<NodeId, DialError>) -> S
     format!("waiting for {}: {rule}", open.join(", "))
 }
 
-fn standing(identity: Option<&Identity>) -> (Standing, u32) {
-    let Some(identity) = identity else { return (Standing::Empty, 0) };
+fn standing(identity: Option<&Identity>) -> (DataState, u32) {
+    let Some(identity) = identity else { return (DataState::Empty, 0) };
     let standing = match identity.state {
-        IdentityState::Promise => Standing::Promised(identity.cluster_id),
-        IdentityState::Asks => Standing::Asks(identity.cluster_id),
-        IdentityState::Made => Standing::Member(identity.cluster_id),
+        IdentityState::Promise => DataState::PendingBootstrap(identity.cluster_id),
+        IdentityState::Asks => DataState::AwaitingAdmission(identity.cluster_id),
+        IdentityState::Made => DataState::Established(identity.cluster_id),
     };
     (standing, identity.incarnation)
 }
@@ -176,7 +180,7 @@ fn draw() -> io::Result<[u8; 16]> {
 /// Queries the state of every peer's data directory, and adopts their node tables. Returns the reports and the failures.
 async fn ask_all(
     own: &OwnSide,
-    standing: Standing,
+    standing: DataState,
     others: &[NodeId],
 ) -> (BTreeMap<NodeId, PeerReport>, BTreeMap<NodeId, DialError>) {
     let mut asked = JoinSet::new();
@@ -188,7 +192,7 @@ async fn ask_all(
     while let Some(answer) = asked.join_next().await {
         match answer.expect("a peer query neither panics nor is canceled") {
             (node, Ok((told, table))) => {
-                if standing.cluster().is_none_or(|cluster| told.standing == Standing::Member(cluster)) {
+                if standing.cluster().is_none_or(|cluster| told.state == DataState::Established(cluster)) {
                     own.directory.adopt(Arc::new(table));
                 }
                 heard.insert(node, told);

@@ -4,7 +4,7 @@ use std::net::SocketAddr;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
-use mortarmq_node::drive::Standing;
+use mortarmq_node::drive::DataState;
 use mortarmq_storage::{Disk, Identity, IdentityError, IdentityState};
 use mortarmq_transport::Mutual;
 use mortarmq_types::NodeId;
@@ -150,7 +150,7 @@ impl PendingBootstrap {
     /// Completes the bootstrap after the first batch is durable and before it is reported. An empty journal then means data loss.
     pub(crate) fn fulfil(&mut self) -> Result<(), IdentityError> {
         self.identity.fulfil(&*self.disk, &self.data_dir)?;
-        self.gate.show(Standing::Member(self.identity.cluster_id));
+        self.gate.show(DataState::Established(self.identity.cluster_id));
         Ok(())
     }
 }

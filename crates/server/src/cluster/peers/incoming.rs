@@ -6,7 +6,7 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
 use bytes::BytesMut;
-use mortarmq_node::drive::{PeerReport, Standing};
+use mortarmq_node::drive::{DataState, PeerReport};
 use mortarmq_node::{Peer, PeerFrame};
 use mortarmq_transport::Stream;
 use mortarmq_transport::mac::{MacReader, MacWriter, read_length, read_payload};
@@ -38,7 +38,7 @@ struct Shown {
     /// Link status, and the metadata that this node sends with each heartbeat.
     known: Arc<Known>,
     /// The data directory's state, once it has been inspected.
-    standing: Option<Standing>,
+    standing: Option<DataState>,
     /// The destination of peer messages, once the shard loop is running.
     events: Option<EventSender>,
     /// The handlers for proxied connections, once this node serves.
@@ -51,7 +51,7 @@ impl Gate {
     }
 
     /// Publishes the data directory's new state, which must already be durable.
-    pub(crate) fn show(&self, standing: Standing) {
+    pub(crate) fn show(&self, standing: DataState) {
         self.shown().standing = Some(standing);
     }
 
@@ -275,18 +275,18 @@ impl Link {
         read_payload(&mut stream, &mut opener, length).await?;
         let mut out = BytesMut::new();
         // If the state is not known yet, close without a response. The peer retries.
-        let (standing, life_of_asker, table) = {
+        let (state, requester_incarnation, table) = {
             let shown = gate.shown();
-            let Some(standing) = shown.standing else { return Ok(()) };
+            let Some(state) = shown.standing else { return Ok(()) };
             if let Some(events) = shown.events.as_ref().filter(|_| incarnation > 0) {
                 events.send(Event::Asking { peer: Peer { node_id: from, data_incarnation: incarnation } });
             }
             let table = shown.own.directory.table();
             // Only the applied log tells whether the peer is a member.
             let life = shown.events.as_ref().map_or(0, |_| shown.own.lives.of(from).max(table.retired(from)).max(1));
-            (standing, life, table)
+            (state, life, table)
         };
-        let told = PeerReport { standing, life_of_asker };
+        let told = PeerReport { state, requester_incarnation };
         MacWriter::new(&keys.of_listener).seal(&mut out, |out| put_told(out, told, &table));
         stream.write_all(&out).await?;
         stream.flush().await

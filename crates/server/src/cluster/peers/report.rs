@@ -2,21 +2,21 @@
 
 use bytes::{BufMut, Bytes, BytesMut};
 use mortarmq_node::NodeTable;
-use mortarmq_node::drive::{PeerReport, Standing};
+use mortarmq_node::drive::{DataState, PeerReport};
 
 /// Encodes a report: kind u8, cluster 16 bytes and, for an established node (kind 3), the requester's known incarnation u32.
 /// Kind 2 is the older form of kind 3, without the incarnation. Kind 5 is kind 3 followed by the node table.
 pub(super) fn put_told(out: &mut BytesMut, told: PeerReport, table: &NodeTable) {
-    let (kind, cluster) = match told.standing {
-        Standing::Empty => (0, [0; 16]),
-        Standing::Promised(cluster) => (1, cluster),
-        Standing::Member(cluster) => (if table.is_in_use() { 5 } else { 3 }, cluster),
-        Standing::Asks(cluster) => (4, cluster),
+    let (kind, cluster) = match told.state {
+        DataState::Empty => (0, [0; 16]),
+        DataState::PendingBootstrap(cluster) => (1, cluster),
+        DataState::Established(cluster) => (if table.is_in_use() { 5 } else { 3 }, cluster),
+        DataState::AwaitingAdmission(cluster) => (4, cluster),
     };
     out.put_u8(kind);
     out.put_slice(&cluster);
-    if matches!(told.standing, Standing::Member(_)) {
-        out.put_u32(told.life_of_asker);
+    if matches!(told.state, DataState::Established(_)) {
+        out.put_u32(told.requester_incarnation);
     }
     if kind == 5 {
         table.encode(out);
@@ -28,16 +28,16 @@ pub(super) fn read_told(bytes: &Bytes) -> Option<(PeerReport, NodeTable)> {
     let (kind, rest) = bytes.split_first()?;
     let (&cluster, rest) = rest.split_first_chunk::<16>()?;
     let life = rest.split_first_chunk().map(|(life, table)| (u32::from_be_bytes(*life), table));
-    let (standing, life_of_asker, table) = match (kind, rest, life) {
-        (0, [], _) => (Standing::Empty, 0, None),
-        (1, [], _) => (Standing::Promised(cluster), 0, None),
-        (2, [], _) => (Standing::Member(cluster), 0, None),
-        (3, _, Some((life, []))) => (Standing::Member(cluster), life, None),
-        (4, [], _) => (Standing::Asks(cluster), 0, None),
-        (5, _, Some((life, table))) => (Standing::Member(cluster), life, Some(NodeTable::decode(table)?)),
+    let (standing, requester_incarnation, table) = match (kind, rest, life) {
+        (0, [], _) => (DataState::Empty, 0, None),
+        (1, [], _) => (DataState::PendingBootstrap(cluster), 0, None),
+        (2, [], _) => (DataState::Established(cluster), 0, None),
+        (3, _, Some((life, []))) => (DataState::Established(cluster), life, None),
+        (4, [], _) => (DataState::AwaitingAdmission(cluster), 0, None),
+        (5, _, Some((life, table))) => (DataState::Established(cluster), life, Some(NodeTable::decode(table)?)),
         _ => return None,
     };
-    Some((PeerReport { standing, life_of_asker }, table.unwrap_or_default()))
+    Some((PeerReport { state: standing, requester_incarnation }, table.unwrap_or_default()))
 }
 
 /// Encodes the frame with which a link announces the node table.
@@ -57,20 +57,20 @@ const TABLE_MAGIC: &[u8] = b"MMQT";
 
 #[cfg(test)]
 mod tests {
-    use super::{Bytes, BytesMut, NodeTable, PeerReport, Standing, put_told, read_told};
+    use super::{Bytes, BytesMut, DataState, NodeTable, PeerReport, put_told, read_told};
 
     #[test]
     fn what_a_node_is_told_comes_back_as_it_was_and_nothing_else_does() {
         let cluster = [7; 16];
         let standings = [
-            (Standing::Empty, 0, 0),
-            (Standing::Promised(cluster), 0, 0),
-            (Standing::Member(cluster), 9, 0),
-            (Standing::Member(cluster), 9, 12),
-            (Standing::Asks(cluster), 0, 0),
+            (DataState::Empty, 0, 0),
+            (DataState::PendingBootstrap(cluster), 0, 0),
+            (DataState::Established(cluster), 9, 0),
+            (DataState::Established(cluster), 9, 12),
+            (DataState::AwaitingAdmission(cluster), 0, 0),
         ];
-        for (standing, life_of_asker, version) in standings {
-            let (told, mut out) = (PeerReport { standing, life_of_asker }, BytesMut::new());
+        for (standing, requester_incarnation, version) in standings {
+            let (told, mut out) = (PeerReport { state: standing, requester_incarnation }, BytesMut::new());
             let table = NodeTable { version, ..NodeTable::default() };
             put_told(&mut out, told, &table);
             let bytes = out.freeze();
@@ -78,7 +78,7 @@ mod tests {
             assert!((0..bytes.len()).all(|cut| read_told(&bytes.slice(..cut)).is_none()), "{standing:?}");
         }
         let of_before: Bytes = [2].into_iter().chain(cluster).collect();
-        assert_eq!(read_told(&of_before).map(|(told, _)| told.life_of_asker), Some(0));
+        assert_eq!(read_told(&of_before).map(|(told, _)| told.requester_incarnation), Some(0));
         let unknown: Bytes = [6].into_iter().chain(cluster).collect();
         assert_eq!(read_told(&unknown), None);
     }

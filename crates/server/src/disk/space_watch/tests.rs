@@ -4,7 +4,7 @@ use super::{open, wait};
 use crate::runtime::event::Event;
 use crate::runtime::inbox::{Inbox, inbox};
 use mortarmq_node::DiskState;
-use mortarmq_node::drive::{DiskSpace, Use};
+use mortarmq_node::drive::{DiskSpace, WriteKind};
 use mortarmq_storage::{Disk, DiskFile, MemoryDisk};
 use std::path::Path;
 use std::sync::Arc;
@@ -73,7 +73,7 @@ fn rule_8_the_loop_is_told_at_once_when_the_reserve_is_touched() {
     let mut bench = Bench::new();
     bench.check();
     bench.leave(0);
-    assert!(bench.room.make(Use::Journal, 0));
+    assert!(bench.room.release_reserve(WriteKind::Journal, 0));
     assert_eq!(
         bench.told(),
         [DiskState { is_low: true, free_bytes: 4 * MIB, missing_bytes: 8 * MIB }],
@@ -92,13 +92,16 @@ fn rule_8_the_loop_is_told_at_once_when_the_reserve_is_touched() {
 fn rule_8_the_last_quarter_is_for_what_is_confirmed_and_for_what_frees_room() {
     let bench = Bench::new();
     bench.leave(0);
-    while bench.room.make(Use::Segments, 0) {}
+    while bench.room.release_reserve(WriteKind::Segments, 0) {}
     assert_eq!(bench.room.reserve_bytes(), 4 * MIB);
     bench.leave(0);
-    assert!(!bench.room.make(Use::Checkpoint, 5 * MIB), "not for one that finds too little all the same");
+    assert!(
+        !bench.room.release_reserve(WriteKind::Checkpoint, 5 * MIB),
+        "not for one that finds too little all the same"
+    );
     assert_eq!(bench.room.reserve_bytes(), 4 * MIB);
-    assert!(bench.room.make(Use::Checkpoint, 3 * MIB));
-    assert_eq!((bench.room.reserve_bytes(), bench.room.make(Use::Journal, 0)), (0, false));
+    assert!(bench.room.release_reserve(WriteKind::Checkpoint, 3 * MIB));
+    assert_eq!((bench.room.reserve_bytes(), bench.room.release_reserve(WriteKind::Journal, 0)), (0, false));
 }
 
 #[test]

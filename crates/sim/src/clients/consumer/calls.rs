@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 
 use mortarmq_history::Outcome;
 use mortarmq_node::{
-    Call, CallResponse, ErrorCode, GroupName, Receipt, Receive, Received, Reply, Response, Settlement, Single,
+    Call, CallResponse, ErrorCode, GroupName, Receipt, Receive, Received, Reply, Response, Settlement, SingleSettle,
 };
 use mortarmq_shard::{LeaseStyle, SettleCode, SettleKind};
 use mortarmq_types::{LeaseTime, MonotonicTime, Partition, TopicIncarnation};
@@ -87,7 +87,7 @@ impl World {
     }
 
     /// Sends settles in one call.
-    pub(super) fn call_settle(&mut self, number: usize, said: Vec<PendingSettle>, singles: Vec<Single>) {
+    pub(super) fn call_settle(&mut self, number: usize, said: Vec<PendingSettle>, singles: Vec<SingleSettle>) {
         let (group, items) = self.receipts(number, said[0].held.topic, singles);
         let id = self.call(Caller::Client(Client::Consumer(number)), Call::Settle { group, items });
         self.consumers[number].calls.get_or_insert_default().settles.insert(id, said);
@@ -98,12 +98,12 @@ impl World {
         &self,
         number: usize,
         topic: TopicIncarnation,
-        singles: Vec<Single>,
+        singles: Vec<SingleSettle>,
     ) -> (GroupName, Vec<(Receipt, SettleKind)>) {
         let consumer = &self.consumers[number];
         let name = self.topics.get(consumer.topic).groups[consumer.group.unwrap_or(0)].name.clone();
         let group = GroupName { topic, name };
-        let item = |Single { partition, seq, delivery_id, kind }| {
+        let item = |SingleSettle { partition, seq, delivery_id, kind }| {
             // The mask is its own inverse.
             let nonce = group.delivery_id(Receipt { partition, seq, nonce: delivery_id.get() });
             (Receipt { partition, seq, nonce: nonce.get() }, kind)

@@ -1,7 +1,7 @@
 //! A consumer's handling of deliveries: choosing, sending and retrying settles.
 
 use mortarmq_history::Outcome;
-use mortarmq_node::{Delivery, ErrorCode, Failure, Reply, Request, Response, Single, fold};
+use mortarmq_node::{Delivery, ErrorCode, Failure, Reply, Request, Response, SingleSettle, fold};
 use mortarmq_shard::{SettleCode, SettleKind};
 use mortarmq_types::{DeliveryId, MemberId};
 
@@ -11,7 +11,7 @@ use crate::clients::value::{hash_of, read_value, value_of};
 use crate::world::{Client, Event, World};
 
 impl PendingSettle {
-    pub(super) fn single(&self) -> Single {
+    pub(super) fn single(&self) -> SingleSettle {
         let kind = match &self.what {
             What::Ack | What::AckLate | What::AckTwice => SettleKind::Ack,
             What::Nack { delay_ms } => {
@@ -25,7 +25,7 @@ impl PendingSettle {
             What::AckHidden => SettleKind::AckHidden,
             What::Hide { for_ms } => SettleKind::Hide { for_ms: *for_ms },
         };
-        Single {
+        SingleSettle {
             partition: self.held.partition,
             seq: self.held.seq,
             delivery_id: DeliveryId::new(self.delivery_id),

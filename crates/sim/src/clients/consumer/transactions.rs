@@ -4,7 +4,7 @@
 use std::borrow::Cow;
 
 use mortarmq_history::{Outcome, Publish, Record};
-use mortarmq_node::{Call, ErrorCode, Failure, Reply, Request, Response, Single, Source, fold};
+use mortarmq_node::{Call, ErrorCode, Failure, Reply, Request, Response, SingleSettle, Source, fold};
 use mortarmq_shard::record::NewRecord;
 use mortarmq_shard::{PublishRun, PublishRunBuilder, Published, SettleCode};
 use mortarmq_types::{Partition, Position, ProducerId, ProducerSeq, TopicIncarnation};
@@ -73,7 +73,8 @@ impl World {
             self.consumers[number].expects.push_back(Expect::Transacted(transaction));
             return self.send(connection, vec![request]);
         }
-        let (group, items) = self.receipts(number, transaction.acks[0].held.topic, singles.collect::<Vec<Single>>());
+        let (group, items) =
+            self.receipts(number, transaction.acks[0].held.topic, singles.collect::<Vec<SingleSettle>>());
         let call = Call::Transaction { group, acks: items.into_iter().map(|(receipt, _)| receipt).collect(), run };
         let id = self.call(Caller::Client(Client::Consumer(number)), call);
         self.consumers[number].calls.get_or_insert_default().transactions.insert(id, transaction);

@@ -256,12 +256,12 @@ impl World {
 
     /// Counts the rare paths that the calls of a process have taken, when it or the run ends.
     pub(super) fn tally_calls(&mut self, node: usize) {
-        let CallCounts { retries, leases_recovered, released, released_late, links_closed } = self.call_counts(node);
+        let CallCounts { retries, leases_recovered, released, released_late, channels_closed } = self.call_counts(node);
         self.tally.reach_times("call retried by its node", retries);
         self.tally.reach_times("retried receive got its first leases", leases_recovered);
         self.tally.reach_times("abandoned receive released", released - released_late);
         self.tally.reach_times("late receive released", released_late);
-        self.tally.reach_times("silent link closed", links_closed);
+        self.tally.reach_times("silent link closed", channels_closed);
     }
 }
 

@@ -13,7 +13,7 @@ impl World {
     /// After a node's turn, checks that it has not gone idle with a message that a waiting consumer could get.
     pub(in crate::world) fn expect_no_starved_consumer(&mut self, node: usize) {
         let Some(process) = &self.nodes[node].process else { return };
-        let is_lingering = process.turns.missing(&process.node) > 0;
+        let is_lingering = process.turns.awaited_producers(&process.node) > 0;
         if !process.node.is_idle_leader() || is_lingering || !process.reads.is_empty() || !process.inbox.is_empty() {
             return;
         }

@@ -7,8 +7,8 @@ use std::collections::BTreeMap;
 use std::path::Path;
 
 use mortarmq_node::drive::{
-    ForeignData, JournalBatchWriter, PeerReport, Standing, Step, ask_to_return, claim, claim_as_peer, find_as_peer,
-    next_life, next_step, next_step_to_join, promise,
+    DataState, ForeignData, JournalBatchWriter, PeerReport, Step, claim, claim_as_peer, find_as_peer, next_incarnation,
+    next_step, next_step_to_join, persist_bootstrap, persist_readmission_request,
 };
 use mortarmq_node::{AdminOperation, Peer};
 use mortarmq_storage::{Identity, IdentityState, MemoryDisk};
@@ -66,7 +66,7 @@ impl World {
     pub(crate) fn with_promise(&self, node: usize, mut journal: JournalBatchWriter) -> JournalBatchWriter {
         if let Some(mut promise) = self.identity_of(node).filter(|identity| identity.state == IdentityState::Promise) {
             let disk = self.nodes[node].disk.clone();
-            journal.fulfil_with_first_batch(move || promise.fulfil(&disk, Path::new(DATA_DIR)));
+            journal.bootstrap_with_first_batch(move || promise.fulfil(&disk, Path::new(DATA_DIR)));
         }
         journal
     }
@@ -84,7 +84,7 @@ impl World {
         match &self.founders(node)[..] {
             [] => match find_as_peer(disk, dir, node_id(node), &[]) {
                 // A fault deleted the only journal file. Recovery must name that file, as it must on a founder.
-                Err(ForeignData::Gone { .. }) if lacks_file => Ok(self.identity_of(node)),
+                Err(ForeignData::JournalMissing { .. }) if lacks_file => Ok(self.identity_of(node)),
                 found => found,
             }?
             .ok_or(ForeignData::Missing { path: dir.into() }),
@@ -135,12 +135,13 @@ impl World {
             _ => next_step_to_join(own, &others, &heard),
         };
         match (step, &mut identity) {
-            (Step::Ask { cluster, above }, identity) => {
-                let life = next_life(above, self.loss.next_u64() as u32).ok_or("incarnation numbers are exhausted")?;
+            (Step::RequestAdmission { cluster, above }, identity) => {
+                let life =
+                    next_incarnation(above, self.loss.next_u64() as u32).ok_or("incarnation numbers are exhausted")?;
                 match identity {
                     Some(identity) => identity.ask_as(&disk, dir, life).map_err(|error| failed(&error))?,
                     None => {
-                        let asks = ask_to_return(&disk, dir, node_id(node), &ids, (cluster, life));
+                        let asks = persist_readmission_request(&disk, dir, node_id(node), &ids, (cluster, life));
                         asks.map_err(|error| failed(&error))?;
                     }
                 }
@@ -151,12 +152,12 @@ impl World {
                 // The earlier incarnation's votes and acknowledgments do not bind the new one.
                 self.nodes[node].promises = Promises::default();
             }
-            (Step::Promise(cluster), _) => {
-                promise(&disk, dir, node_id(node), &ids, cluster.unwrap_or(CLUSTER_ID))
+            (Step::PersistBootstrap(cluster), _) => {
+                persist_bootstrap(&disk, dir, node_id(node), &ids, cluster.unwrap_or(CLUSTER_ID))
                     .map_err(|error| failed(&error))?;
             }
             (Step::Begin(_), _) => return Ok(true),
-            (Step::Outside(_), _) => self.have_readmitted(node),
+            (Step::AwaitAdmission(_), _) => self.have_readmitted(node),
             (Step::Wait(_), _) => {}
             (step, _) => return Err(format!("{step:?}")),
         }
@@ -164,7 +165,7 @@ impl World {
     }
 
     /// Queries the peers on behalf of `node` and returns their reports. The peers record the query.
-    fn told_to(&mut self, node: usize, (standing, life): (Standing, u32)) -> BTreeMap<NodeId, PeerReport> {
+    fn told_to(&mut self, node: usize, (standing, life): (DataState, u32)) -> BTreeMap<NodeId, PeerReport> {
         let mut heard = BTreeMap::new();
         for other in (0..self.nodes.len()).filter(|other| *other != node) {
             let is_cut = self.peers.is_cut(node, other) || self.peers.is_cut(other, node);
@@ -173,14 +174,17 @@ impl World {
                 let identity = self.identity_of(other);
                 heard.insert(
                     node_id(other),
-                    PeerReport { standing: self::standing(identity.as_ref()).0, life_of_asker: 0 },
+                    PeerReport { state: self::standing(identity.as_ref()).0, requester_incarnation: 0 },
                 );
             }
             let stands_still = machine.paused_until_us > self.now_us;
             let Some(process) = machine.process.as_ref().filter(|_| !is_cut && !stands_still) else { continue };
-            let life_of_asker = process.node.incarnation_of(node_id(node));
-            heard.insert(node_id(other), PeerReport { standing: Standing::Member(CLUSTER_ID), life_of_asker });
-            if matches!(standing, Standing::Asks(_)) {
+            let requester_incarnation = process.node.incarnation_of(node_id(node));
+            heard.insert(
+                node_id(other),
+                PeerReport { state: DataState::Established(CLUSTER_ID), requester_incarnation },
+            );
+            if matches!(standing, DataState::AwaitingAdmission(_)) {
                 let peer = Peer { node_id: node_id(node), data_incarnation: life };
                 self.give(other, Input::Asking { peer });
             }
@@ -195,12 +199,12 @@ impl World {
     }
 }
 
-fn standing(identity: Option<&Identity>) -> (Standing, u32) {
-    let Some(identity) = identity else { return (Standing::Empty, 0) };
+fn standing(identity: Option<&Identity>) -> (DataState, u32) {
+    let Some(identity) = identity else { return (DataState::Empty, 0) };
     let standing = match identity.state {
-        IdentityState::Asks => Standing::Asks(CLUSTER_ID),
-        IdentityState::Promise => Standing::Promised(CLUSTER_ID),
-        IdentityState::Made => Standing::Member(CLUSTER_ID),
+        IdentityState::Asks => DataState::AwaitingAdmission(CLUSTER_ID),
+        IdentityState::Promise => DataState::PendingBootstrap(CLUSTER_ID),
+        IdentityState::Made => DataState::Established(CLUSTER_ID),
     };
     (standing, identity.incarnation)
 }

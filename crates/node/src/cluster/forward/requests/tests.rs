@@ -127,8 +127,8 @@ proptest! {
                 let new = streams.take(KEY, first, answered, requests).expect("one stream");
                 connection = Some(new.connection);
                 for request in new.requests {
-                    taken.push(request.places());
-                    open.extend((0..request.places()).map(|_| ()));
+                    taken.push(request.reply_slots());
+                    open.extend((0..request.reply_slots()).map(|_| ()));
                 }
             }
             if let (Some(connection), true) = (connection, fate != 3 && !open.is_empty()) {

@@ -54,7 +54,7 @@ pub(crate) fn publish(rig: &mut Rig, message: &Message<'_>) {
     let mut run = PublishRunBuilder::default();
     let bytes = |bytes: usize| u32::try_from(bytes).expect("small");
     run.add(message.topic, message.partition, bytes(payload_bytes), bytes(message.value.len()), &record);
-    let replies = rig.ask(CONNECTION, vec![Request::Publish(run.take().expect("one record"))]).expect("no crash");
+    let replies = rig.request(CONNECTION, vec![Request::Publish(run.take().expect("one record"))]).expect("no crash");
     assert!(replies[0].result.is_ok(), "{replies:?}");
 }
 
@@ -73,7 +73,7 @@ fn build_with(before_large: u64, before_zeros: u64) -> Option<(MemoryDisk, RigOp
     rig.connect(CONNECTION);
     let orders = rig.declare("orders", 2).expect("no crash");
     let audit = rig.declare("audit", 1).expect("no crash");
-    rig.ask(CONNECTION, vec![subscribe(orders, "billing", 1, 70, 3)]).expect("no crash");
+    rig.request(CONNECTION, vec![subscribe(orders, "billing", 1, 70, 3)]).expect("no crash");
     let mut number = 0_u64;
     let mut round = |rig: &mut Rig, rounds: u64| {
         for _ in 0..rounds {
@@ -93,12 +93,12 @@ fn build_with(before_large: u64, before_zeros: u64) -> Option<(MemoryDisk, RigOp
                     1 if delivery.attempt.get() == 1 => SettleKind::Release,
                     _ => SettleKind::Ack,
                 };
-                rig.ask(CONNECTION, vec![settle(1, &delivery, kind)]).expect("no crash");
+                rig.request(CONNECTION, vec![settle(1, &delivery, kind)]).expect("no crash");
             }
         }
     };
     round(&mut rig, 12);
-    rig.node.handle_checkpoint_wanted(rig.now);
+    rig.node.handle_checkpoint_request(rig.now);
     rig.pump().expect("no crash");
     round(&mut rig, 6);
     let publish_value = |rig: &mut Rig, value: &[u8]| {
@@ -106,7 +106,7 @@ fn build_with(before_large: u64, before_zeros: u64) -> Option<(MemoryDisk, RigOp
         publish(rig, &Message { topic, partition, number: 0, key: b"", headers: &[], value });
     };
     (0..before_large).for_each(|_| publish_value(&mut rig, b"filler"));
-    rig.node.handle_checkpoint_wanted(rig.now);
+    rig.node.handle_checkpoint_request(rig.now);
     rig.pump().expect("no crash");
     assert_eq!(rig.checkpoints, 2);
     // Too large for the rest of the file.

@@ -33,7 +33,7 @@ impl Intact {
         assert_eq!(findings(&disk), [], "the folder is sound");
         let mut rig = Rig::start(&disk.after_process_kill(), options).expect("a sound folder");
         assert!(rig.from_checkpoint);
-        let mut served = reads::look(&mut rig).expect("no crash");
+        let mut served = reads::inspect(&mut rig).expect("no crash");
         reads::deliver(&mut rig, &mut served).expect("no crash");
         assert!(served.failures().is_empty() && served.deliveries.len() == served.peeks.len(), "{served:?}");
         Self { disk, options, units, served }
@@ -55,7 +55,7 @@ fn bit_of(offset: u64) -> u8 {
 }
 
 /// Whether `offset` locates damage to `byte`: it must be in the same checked unit, at or before the byte.
-fn names(unit: &Unit, byte: u64, offset: u64) -> bool {
+fn locates(unit: &Unit, byte: u64, offset: u64) -> bool {
     (unit.begin..=byte).contains(&offset)
 }
 
@@ -65,19 +65,19 @@ fn is_index(unit: &Unit) -> bool {
     unit.path.extension().is_some_and(|extension| extension == "index")
 }
 
-/// Whether `text` reports damage to `byte`, with the file and an offset that [`names`] accepts.
-fn text_names(unit: &Unit, byte: u64, text: &str) -> bool {
+/// Whether `text` reports damage to `byte`, with the file and an offset that [`locates`] accepts.
+fn text_locates(unit: &Unit, byte: u64, text: &str) -> bool {
     let Some((_, behind)) = text.split_once(&format!("{} is damaged at offset ", unit.path.display())) else {
         return false;
     };
     let digits: String = behind.chars().take_while(char::is_ascii_digit).collect();
-    digits.parse().is_ok_and(|offset| names(unit, byte, offset))
+    digits.parse().is_ok_and(|offset| locates(unit, byte, offset))
 }
 
 /// Calls `check` for every sampled byte of the units, on both cores, with a bit flipped on a copy of the disk. Counts the bytes
 /// by unit kind and by the result of `check`.
 fn sweep(
-    sound: &Intact,
+    intact: &Intact,
     wanted: fn(Kind) -> bool,
     check: impl Fn(&MemoryDisk, &Unit, u64) -> &'static str + Sync,
 ) -> BTreeMap<(Kind, &'static str), u64> {
@@ -88,9 +88,9 @@ fn sweep(
         for thread in 0..THREADS {
             let (counts, check) = (&counts, &check);
             scope.spawn(move || {
-                for unit in sound.units.iter().filter(|unit| wanted(unit.kind)) {
+                for unit in intact.units.iter().filter(|unit| wanted(unit.kind)) {
                     for byte in unit.bytes.clone().filter(|byte| byte % THREADS == thread && sample.includes(*byte)) {
-                        let disk = sound.disk.after_process_kill();
+                        let disk = intact.disk.after_process_kill();
                         disk.flip_bit(&unit.path, byte, bit_of(byte)).expect("there");
                         let what = check(&disk, unit, byte);
                         *counts.lock().expect("no panic").entry((unit.kind, what)).or_insert(0) += 1;
@@ -104,22 +104,22 @@ fn sweep(
 
 #[test]
 fn the_folder_holds_everything_that_a_node_keeps() {
-    let sound = Intact::new();
+    let intact = Intact::new();
     let mut bytes: BTreeMap<Kind, u64> = BTreeMap::new();
-    for unit in &sound.units {
+    for unit in &intact.units {
         *bytes.entry(unit.kind).or_default() += unit.bytes.end - unit.bytes.start;
     }
     println!("bytes by kind: {bytes:?}");
     assert_eq!(bytes.len(), 19, "every kind of byte is there: {bytes:?}");
-    let last = sound.units.iter().rfind(|unit| unit.kind == Kind::JournalBatch).expect("a batch");
-    let file = directory::read(&sound.disk, &last.path);
+    let last = intact.units.iter().rfind(|unit| unit.kind == Kind::JournalBatch).expect("a batch");
+    let file = directory::read(&intact.disk, &last.path);
     let batch = &file[last.bytes.start as usize..last.bytes.end as usize];
     // Strip the sector marks.
     let payload: Vec<u8> = batch.chunks(512).flat_map(|sector| &sector[24..]).copied().collect();
     let last_used = payload.iter().rposition(|byte| *byte != 0).expect("the record's checksum");
     let longest = payload[..last_used].split(|byte| *byte != 0).map(<[u8]>::len).max();
     assert!(longest >= Some(directory::ZEROS), "the last batch holds a value of zeros: {longest:?}");
-    let stages: String = sound.served.traces.values().flatten().cloned().collect();
+    let stages: String = intact.served.traces.values().flatten().cloned().collect();
     for word in ["leased", "lease_ended", "acked", "nacked", "released", "no such customer"] {
         assert!(stages.contains(word), "{word} is in no trace");
     }
@@ -127,17 +127,17 @@ fn the_folder_holds_everything_that_a_node_keeps() {
 
 #[test]
 fn p11_verify_names_a_flipped_bit_in_every_byte_that_counts() {
-    let sound = Intact::new();
+    let intact = Intact::new();
     let counts = sweep(
-        &sound,
+        &intact,
         |_| true,
         |disk, unit, byte| {
             let findings = findings(disk);
             let story = || format!("{:?}, byte {byte}: {findings:?}", unit);
             assert!(findings.iter().all(|finding| finding.path == unit.path), "another file is blamed: {}", story());
-            let named = findings.iter().any(|finding| names(unit, byte, finding.offset));
+            let named = findings.iter().any(|finding| locates(unit, byte, finding.offset));
             assert!(named || findings.is_empty(), "named in the wrong place: {}", story());
-            let is_damage = findings.iter().any(|finding| finding.is_damage && names(unit, byte, finding.offset));
+            let is_damage = findings.iter().any(|finding| finding.is_damage && locates(unit, byte, finding.offset));
             if unit.kind.is_used() {
                 assert!(is_damage, "not named as damage: {}", story());
             }
@@ -163,24 +163,24 @@ fn p11_verify_names_a_flipped_bit_in_every_byte_that_counts() {
 
 #[test]
 fn p11_a_start_refuses_a_flipped_bit_in_journal_and_checkpoint_and_no_unused_byte_changes_what_is_served() {
-    let sound = Intact::new();
+    let intact = Intact::new();
     let counts = sweep(
-        &sound,
-        |kind| kind.stops_the_start() || !kind.is_used(),
+        &intact,
+        |kind| kind.prevents_startup() || !kind.is_used(),
         |disk, unit, byte| {
             let story = || format!("{unit:?}, byte {byte}");
-            let mut rig = match Rig::start(disk, sound.options) {
+            let mut rig = match Rig::start(disk, intact.options) {
                 Ok(rig) => rig,
                 Err(crash) => {
-                    assert!(text_names(unit, byte, &crash.0), "{}: refused without a name: {}", story(), crash.0);
+                    assert!(text_locates(unit, byte, &crash.0), "{}: refused without a name: {}", story(), crash.0);
                     return "refused";
                 }
             };
-            assert!(!unit.kind.stops_the_start(), "P11: {}: the start goes over it", story());
+            assert!(!unit.kind.prevents_startup(), "P11: {}: the start goes over it", story());
             // Reading everything is the slowest step, so sample it.
             if byte.is_multiple_of(8) {
-                let served = reads::look(&mut rig).expect("no crash");
-                served.must_be_part_of(&sound.served, &story);
+                let served = reads::inspect(&mut rig).expect("no crash");
+                served.assert_subset_of(&intact.served, &story);
                 assert!(served.failures().is_empty(), "{}: {:?}", story(), served.failures());
             }
             "started"
@@ -199,34 +199,34 @@ fn p11_a_start_refuses_a_flipped_bit_in_journal_and_checkpoint_and_no_unused_byt
 
 #[test]
 fn p11_a_read_names_a_flipped_bit_in_segment_index_and_ledger_and_never_serves_it() {
-    let sound = Intact::new();
+    let intact = Intact::new();
     let counts = sweep(
-        &sound,
-        |kind| kind.is_used() && !kind.stops_the_start(),
+        &intact,
+        |kind| kind.is_used() && !kind.prevents_startup(),
         |disk, unit, byte| {
             let story = || format!("{unit:?}, byte {byte}");
-            let mut rig = match Rig::start(disk, sound.options) {
+            let mut rig = match Rig::start(disk, intact.options) {
                 Ok(rig) => rig,
                 Err(crash) => {
                     // Startup appends after the listed bytes, so it opens the active files and reports damaged headers.
-                    assert!(text_names(unit, byte, &crash.0), "{}: {}", story(), crash.0);
+                    assert!(text_locates(unit, byte, &crash.0), "{}: {}", story(), crash.0);
                     let is_header = matches!(unit.kind, Kind::SegmentHeader | Kind::IndexHeader | Kind::LedgerHeader);
                     assert!(is_header, "{}: the start reads it: {}", story(), crash.0);
                     return "refused by the start";
                 }
             };
-            let mut served = reads::look(&mut rig).unwrap_or_else(|crash| panic!("{}: {}", story(), crash.0));
+            let mut served = reads::inspect(&mut rig).unwrap_or_else(|crash| panic!("{}: {}", story(), crash.0));
             let failed_peeks = served.peeks.values().filter(|read| read.is_err()).count();
             let failures = served.failures();
             if is_index(unit) {
                 assert!(failures.is_empty(), "{}: what it says stands in the records too: {failures:?}", story());
                 reads::deliver(&mut rig, &mut served).expect("no crash");
-                served.must_be_part_of(&sound.served, &story);
+                served.assert_subset_of(&intact.served, &story);
                 return "read from the records";
             }
             assert!(!failures.is_empty(), "P11: {}: no read fails", story());
             for failure in failures {
-                assert!(text_names(unit, byte, failure), "{}: {failure}", story());
+                assert!(text_locates(unit, byte, failure), "{}: {failure}", story());
             }
             match unit.kind {
                 Kind::Record => assert_eq!(failed_peeks, 1, "{}: others are held back", story()),
@@ -237,12 +237,12 @@ fn p11_a_read_names_a_flipped_bit_in_segment_index_and_ledger_and_never_serves_i
             }
             if let Err(crash) = reads::deliver(&mut rig, &mut served) {
                 // A delivery is recorded in the ledger, whose file was damaged.
-                assert!(text_names(unit, byte, &crash.0), "{}: {}", story(), crash.0);
+                assert!(text_locates(unit, byte, &crash.0), "{}: {}", story(), crash.0);
             }
-            served.must_be_part_of(&sound.served, &story);
-            let held = served.peeks.iter().filter(|(_, read)| read.is_err()).map(|(place, _)| place);
-            for place in held {
-                assert!(!served.deliveries.contains_key(place), "P11: {}: {place:?} is delivered", story());
+            served.assert_subset_of(&intact.served, &story);
+            let held = served.peeks.iter().filter(|(_, read)| read.is_err()).map(|(position, _)| position);
+            for position in held {
+                assert!(!served.deliveries.contains_key(position), "P11: {}: {position:?} is delivered", story());
             }
             "named by the read"
         },
@@ -253,11 +253,11 @@ fn p11_a_read_names_a_flipped_bit_in_segment_index_and_ledger_and_never_serves_i
 #[test]
 fn p11_a_running_node_never_serves_a_flipped_bit_listed_or_not() {
     // Flip and restore one bit at a time under a single running node. The headers of open files are not read again.
-    let sound = Intact::new();
-    let mut rig = Rig::start(&sound.disk.after_process_kill(), sound.options).expect("a sound folder");
-    let mut expected = reads::look(&mut rig).expect("no crash");
+    let intact = Intact::new();
+    let mut rig = Rig::start(&intact.disk.after_process_kill(), intact.options).expect("a sound folder");
+    let mut expected = reads::inspect(&mut rig).expect("no crash");
     let listed: BTreeMap<_, _> =
-        units(&sound.disk).into_iter().map(|unit| ((unit.path, unit.begin), unit.kind)).collect();
+        units(&intact.disk).into_iter().map(|unit| ((unit.path, unit.begin), unit.kind)).collect();
     let is_header = |unit: &Unit| unit.begin == 0;
     let of_topics: Vec<Unit> = units(&rig.disk.after_process_kill())
         .into_iter()
@@ -274,17 +274,17 @@ fn p11_a_running_node_never_serves_a_flipped_bit_listed_or_not() {
                 continue;
             }
             rig.disk.flip_bit(&unit.path, byte, bit_of(byte)).expect("there");
-            let served = reads::look(&mut rig).expect("no crash");
+            let served = reads::inspect(&mut rig).expect("no crash");
             let story = || format!("{unit:?}, byte {byte}");
             expected.deliveries.clear();
-            served.must_be_part_of(&expected, &story);
+            served.assert_subset_of(&expected, &story);
             let failures = served.failures();
             assert_eq!(failures.is_empty(), is_index(&unit), "P11: {}: {failures:?}", story());
-            assert!(failures.iter().all(|failure| text_names(&unit, byte, failure)), "{}: {failures:?}", story());
+            assert!(failures.iter().all(|failure| text_locates(&unit, byte, failure)), "{}: {failures:?}", story());
             rig.disk.flip_bit(&unit.path, byte, bit_of(byte)).expect("there");
             not_listed += u64::from(is_not_listed);
         }
     }
     assert!(not_listed > sample.share(800), "only {not_listed} bytes that no checkpoint lists");
-    assert_eq!(reads::look(&mut rig).expect("no crash").peeks, expected.peeks, "all bits are flipped back");
+    assert_eq!(reads::inspect(&mut rig).expect("no crash").peeks, expected.peeks, "all bits are flipped back");
 }

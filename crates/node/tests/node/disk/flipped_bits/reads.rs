@@ -30,30 +30,30 @@ impl Served {
         reads.filter_map(|read| read.as_ref().err()).collect()
     }
 
-    /// Asserts that everything served matches what `sound` served.
-    pub(crate) fn must_be_part_of(&self, sound: &Self, story: &dyn Fn() -> String) {
-        assert_eq!(self.counters, sound.counters, "{}: P9", story());
-        assert_eq!(self.peeks.len(), sound.peeks.len(), "{}: a message is gone unnoticed", story());
-        assert_eq!(self.traces.len(), sound.traces.len(), "{}: a life is gone unnoticed", story());
-        let of_records = (&self.stored, &sound.stored);
-        for (reads, expected) in [(&self.peeks, &sound.peeks), (&self.traces, &sound.traces), of_records] {
-            for (place, read) in reads {
+    /// Asserts that everything served matches what `intact` served.
+    pub(crate) fn assert_subset_of(&self, intact: &Self, story: &dyn Fn() -> String) {
+        assert_eq!(self.counters, intact.counters, "{}: P9", story());
+        assert_eq!(self.peeks.len(), intact.peeks.len(), "{}: a message is gone unnoticed", story());
+        assert_eq!(self.traces.len(), intact.traces.len(), "{}: a life is gone unnoticed", story());
+        let of_records = (&self.stored, &intact.stored);
+        for (reads, expected) in [(&self.peeks, &intact.peeks), (&self.traces, &intact.traces), of_records] {
+            for (position, read) in reads {
                 assert!(
-                    read.is_err() || read == &expected[place],
-                    "{}: P11: {place:?} served {read:?}, not {:?}",
+                    read.is_err() || read == &expected[position],
+                    "{}: P11: {position:?} served {read:?}, not {:?}",
                     story(),
-                    expected[place]
+                    expected[position]
                 );
             }
         }
-        for (place, delivery) in &self.deliveries {
-            assert_eq!(Some(delivery), sound.deliveries.get(place), "{}: P11: {place:?} delivered", story());
+        for (position, delivery) in &self.deliveries {
+            assert_eq!(Some(delivery), intact.deliveries.get(position), "{}: P11: {position:?} delivered", story());
         }
     }
 }
 
 /// Peeks at and traces every message.
-pub(crate) fn look(rig: &mut Rig) -> Result<Served, Crashed> {
+pub(crate) fn inspect(rig: &mut Rig) -> Result<Served, Crashed> {
     let mut served = Served::default();
     let topics: Vec<(String, Vec<u64>)> = rig
         .node
@@ -68,21 +68,23 @@ pub(crate) fn look(rig: &mut Rig) -> Result<Served, Crashed> {
             let number = u16::try_from(number).expect("few");
             let partition = Partition::new(number);
             for seq in 1..=last {
-                let place = (topic.clone(), number, seq);
+                let position = (topic.clone(), number, seq);
                 let peek = Query::Peek { topic: topic.clone(), partition, from: Seq::new(seq), max: 1 };
-                served.peeks.insert(place.clone(), peeked(rig, peek, seq)?);
+                served.peeks.insert(position.clone(), peeked(rig, peek, seq)?);
                 let trace = Query::Trace { topic: topic.clone(), partition, seq: Seq::new(seq) };
-                let life = match rig.query(trace)?.result {
+                let history = match rig.query(trace)?.result {
                     Ok(QueryResponse::Trace(view)) => {
                         let (stored, others) = view.events.split_first().expect("it was stored");
                         let unreadable = stored.detail.strip_prefix("unreadable: ").map(str::to_owned);
-                        served.stored.insert(place.clone(), unreadable.map_or_else(|| Ok(format!("{stored:?}")), Err));
+                        served
+                            .stored
+                            .insert(position.clone(), unreadable.map_or_else(|| Ok(format!("{stored:?}")), Err));
                         Ok(format!("{others:?}"))
                     }
                     Ok(other) => panic!("a trace is answered with a life, not {other:?}"),
                     Err(failure) => Err(failure.message),
                 };
-                served.traces.insert(place, life);
+                served.traces.insert(position, history);
             }
         }
     }
@@ -110,11 +112,11 @@ pub(crate) fn deliver(rig: &mut Rig, served: &mut Served) -> Result<(), Crashed>
     let topics: Vec<_> = rig.node.shard().state().topics.iter().map(|(id, topic)| (*id, topic.name.clone())).collect();
     for (number, (topic, name)) in topics.into_iter().enumerate() {
         let subscription = u16::try_from(number).expect("few") + 7;
-        rig.ask(CONNECTION, vec![subscribe(topic, "everything", subscription, 700 + number as u64, 1000)])?;
+        rig.request(CONNECTION, vec![subscribe(topic, "everything", subscription, 700 + number as u64, 1000)])?;
         for delivery in rig.take_deliveries() {
-            let place = (name.clone(), delivery.partition.get(), delivery.seq.get());
+            let position = (name.clone(), delivery.partition.get(), delivery.seq.get());
             let text = format!("{} {:?}", delivery.published_at, delivery.record);
-            assert!(served.deliveries.insert(place, text).is_none(), "each message once");
+            assert!(served.deliveries.insert(position, text).is_none(), "each message once");
         }
     }
     Ok(())

@@ -58,7 +58,7 @@ fn last_batch(over_zeros: bool) -> LastBatch {
             }
         }
         if !over_zeros && seq % 10 == 5 {
-            rig.node.handle_checkpoint_wanted(rig.now);
+            rig.node.handle_checkpoint_request(rig.now);
             rig.pump().expect("no crash");
         }
     }
@@ -67,7 +67,7 @@ fn last_batch(over_zeros: bool) -> LastBatch {
 
 impl LastBatch {
     /// A disk that holds only the pieces of the batch that `arrived` selects.
-    fn in_part(&self, piece: usize, arrived: impl Fn(usize) -> bool) -> MemoryDisk {
+    fn partially_written(&self, piece: usize, arrived: impl Fn(usize) -> bool) -> MemoryDisk {
         let disk = self.before.after_process_kill();
         let new = read(&self.after, &self.path);
         let file = disk.open(&self.path).expect("there");
@@ -101,7 +101,7 @@ impl LastBatch {
         let zeros = [0; ZEROS];
         let expected: &[&[u8]] = if is_whole { &[&zeros, value] } else { &[value] };
         assert_eq!(values, expected, "{story}: never half");
-        assert!(reads::look(&mut rig).expect("no crash").failures().is_empty(), "{story}");
+        assert!(reads::inspect(&mut rig).expect("no crash").failures().is_empty(), "{story}");
     }
 }
 
@@ -110,18 +110,18 @@ fn rule_3_a_last_batch_of_zeros_is_cut_whatever_subset_of_it_is_lost_and_never_h
     for over_zeros in [true, false] {
         let last = last_batch(over_zeros);
         for arrived in 0..8_u32 {
-            let disk = last.in_part(BLOCK, |block| arrived >> block & 1 == 1);
+            let disk = last.partially_written(BLOCK, |block| arrived >> block & 1 == 1);
             let story = format!("over zeros {over_zeros}, blocks {arrived:03b}");
             last.check(&disk, arrived == 7, arrived != 0, &story);
         }
         for sector in 0..24 {
             let story = format!("over zeros {over_zeros}, sector {sector}");
-            last.check(&last.in_part(SECTOR, |at| at == sector), false, true, &format!("{story} alone"));
-            last.check(&last.in_part(SECTOR, |at| at != sector), false, true, &format!("{story} lost"));
+            last.check(&last.partially_written(SECTOR, |at| at == sector), false, true, &format!("{story} alone"));
+            last.check(&last.partially_written(SECTOR, |at| at != sector), false, true, &format!("{story} lost"));
         }
         for seed in 1..150_u64 {
             let arrived = seed.wrapping_mul(0x9E37_79B9_7F4A_7C15) >> 40;
-            let disk = last.in_part(SECTOR, |sector| arrived >> sector & 1 == 1);
+            let disk = last.partially_written(SECTOR, |sector| arrived >> sector & 1 == 1);
             let story = format!("over zeros {over_zeros}, sectors {arrived:024b}");
             last.check(&disk, arrived == (1 << 24) - 1, arrived != 0, &story);
         }

@@ -24,11 +24,11 @@ pub(crate) enum Kind {
     CheckpointHeader,
     CheckpointMembership,
     CheckpointList,
-    CheckpointImage,
+    CheckpointSnapshot,
     SegmentHeader,
     Record,
     IndexHeader,
-    IndexLine,
+    IndexEntry,
     LedgerHeader,
     LedgerEntryHeader,
     LedgerEvent,
@@ -43,9 +43,9 @@ impl Kind {
     }
 
     /// Whether damage to this kind must prevent startup.
-    pub(crate) fn stops_the_start(self) -> bool {
+    pub(crate) fn prevents_startup(self) -> bool {
         use Kind::{
-            CheckpointHeader, CheckpointImage, CheckpointList, CheckpointMembership, Identity, JournalBatch,
+            CheckpointHeader, CheckpointList, CheckpointMembership, CheckpointSnapshot, Identity, JournalBatch,
             JournalHeader,
         };
         matches!(
@@ -56,7 +56,7 @@ impl Kind {
                 | CheckpointHeader
                 | CheckpointMembership
                 | CheckpointList
-                | CheckpointImage
+                | CheckpointSnapshot
         )
     }
 }
@@ -88,7 +88,7 @@ pub(crate) fn units(disk: &MemoryDisk) -> Vec<Unit> {
             Some("journal") => file.journal(),
             Some("checkpoint") => file.checkpoint(),
             Some(kind @ ("segment" | "index" | "ledger")) => {
-                file.of_a_topic(kind);
+                file.topic_file(kind);
                 file.cut_at(listed.get(&path).copied().unwrap_or(0));
             }
             None if path.ends_with("identity") => file.add(Kind::Identity, 0..bytes.len() as u64, 0),
@@ -165,10 +165,10 @@ impl File<'_> {
         self.add(Kind::CheckpointHeader, 0..88, 0);
         self.add(Kind::CheckpointMembership, 88..membership_end, 88);
         self.add(Kind::CheckpointList, membership_end..list_end, membership_end);
-        self.add(Kind::CheckpointImage, list_end..self.length(), list_end);
+        self.add(Kind::CheckpointSnapshot, list_end..self.length(), list_end);
     }
 
-    fn of_a_topic(&mut self, kind: &str) {
+    fn topic_file(&mut self, kind: &str) {
         let header = match kind {
             "segment" => Kind::SegmentHeader,
             "index" => Kind::IndexHeader,
@@ -184,7 +184,7 @@ impl File<'_> {
             };
             match kind {
                 "segment" => self.add(Kind::Record, offset..end, offset),
-                "index" => self.add(Kind::IndexLine, offset..end, offset),
+                "index" => self.add(Kind::IndexEntry, offset..end, offset),
                 _ => {
                     self.add(Kind::LedgerEntryHeader, offset..offset + 24, offset);
                     self.add(Kind::LedgerEvent, offset + 24..end, offset);

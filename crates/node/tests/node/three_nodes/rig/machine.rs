@@ -5,7 +5,7 @@ use std::path::Path;
 use std::sync::Arc;
 
 use mortarmq_node::drive::{
-    CheckpointJob, DiskSpace, DriveOptions, Flushed, JournalBatchWriter, PutOff, RecoverStage, RecoverWatch,
+    CheckpointJob, DeferReason, DiskSpace, DriveOptions, Flushed, JournalBatchWriter, RecoverObserver, RecoverStage,
     SegmentWorkWriter, claim_as_peer, read, recover,
 };
 use mortarmq_node::{CatchUpDone, CatchUpWork, Node, NodeConfig, Now, Peer, ReadJob, ReadResult, SegmentWork};
@@ -264,19 +264,21 @@ impl Process {
             }
             match job {
                 SegmentJob::Work { ticket, work } => {
-                    self.segments.take(ticket, work).map_err(|error| error_chain(&error))?;
+                    self.segments.accept(ticket, work).map_err(|error| error_chain(&error))?;
                 }
                 SegmentJob::CatchUp { work } => {
                     let done = self.segments.catch_up(work).map_err(|error| error_chain(&error))?;
                     told.push(ThreadEvent::CatchUp { done });
                 }
                 SegmentJob::Checkpoint { meta, snapshot, holds } => {
-                    self.segments.hold(holds);
+                    self.segments.pin(holds);
                     let begun = self.segments.begin_checkpoint(&meta, snapshot);
                     let done = begun.and_then(|begun| begun.map_or_else(|why| Ok(Err(why)), CheckpointJob::write));
                     match done.map_err(|error| error_chain(&error))? {
                         Ok(written) => told.push(ThreadEvent::Checkpoint { log_index: meta.log_index, written }),
-                        Err(PutOff::Damaged { .. }) => told.push(ThreadEvent::PutOff { log_index: meta.log_index }),
+                        Err(DeferReason::Damaged { .. }) => {
+                            told.push(ThreadEvent::PutOff { log_index: meta.log_index })
+                        }
                         Err(error) => return Err(format!("these disks have room: {error}")),
                     }
                 }
@@ -286,7 +288,7 @@ impl Process {
             Flushed::Written { ticket } => told.push(ThreadEvent::Segments { ticket }),
             Flushed::Damaged { range, copy, .. } => told.push(ThreadEvent::Damaged { range, copy }),
             Flushed::Nothing => {}
-            Flushed::NoRoom(error) => return Err(format!("these disks have room: {error}")),
+            Flushed::NoSpace(error) => return Err(format!("these disks have room: {error}")),
         }
         Ok(told)
     }
@@ -322,7 +324,7 @@ pub(crate) fn files(disk: &MemoryDisk) -> Vec<(String, Vec<u8>)> {
 
 struct Watch(Now);
 
-impl RecoverWatch for Watch {
+impl RecoverObserver for Watch {
     fn now(&self) -> Now {
         self.0
     }

@@ -247,7 +247,7 @@ impl World {
             Event::Client { client, connection, heard } => self.client_hears(client, connection, heard),
             Event::Wake { client } => self.client_wakes(client),
             Event::Start { node } => self.start(node),
-            Event::Enter { node } => self.enter(node),
+            Event::Enter { node } => self.join(node),
             Event::Heal => self.heal(),
             Event::FastDisk { node } => self.machines[node].sync_us = 300,
         }
@@ -266,7 +266,7 @@ impl World {
             if let PeerFrame::Log(message) = &word {
                 assert_eq!(message.from() >> 32, from as u64, "a message names its sender");
             }
-            node.handle_word(now, word);
+            node.handle_peer_frame(now, word);
             self.dispatch(to);
         }
     }
@@ -296,7 +296,7 @@ impl World {
             return;
         }
         if self.machines[node].is_wiped {
-            return self.enter(node);
+            return self.join(node);
         }
         let (now_us, options) = (self.now_us, self.options);
         if let Err(error) = self.machines[node].start(node, now_us, options) {
@@ -396,7 +396,7 @@ impl World {
     pub(crate) fn act(&mut self, node: usize, act: mortarmq_node::AdminOperation) -> u64 {
         self.last_question += 1;
         let (number, now) = (self.last_question, self.now(node));
-        self.node_mut(node).expect("it runs").handle_act(now, number, act);
+        self.node_mut(node).expect("it runs").handle_admin(now, number, act);
         self.dispatch(node);
         number
     }
@@ -491,7 +491,7 @@ impl World {
             ThreadEvent::Journal { ready_number } => found.handle_journal_written(now, ready_number),
             ThreadEvent::Segments { ticket } => found.handle_segments_written(now, ticket),
             ThreadEvent::Checkpoint { log_index, written } => found.handle_checkpoint_written(now, log_index, written),
-            ThreadEvent::PutOff { log_index } => found.handle_checkpoint_put_off(now, log_index),
+            ThreadEvent::PutOff { log_index } => found.handle_checkpoint_deferred(now, log_index),
             ThreadEvent::Damaged { range, copy } => found.handle_damage(now, range, Some(copy)),
             ThreadEvent::CatchUp { done } => found.handle_catch_up_done(now, done),
             ThreadEvent::Read { ticket, result } => found.handle_read(now, ticket, result),
@@ -517,7 +517,7 @@ impl World {
                     process.journal_jobs.push_back(JournalJob::Release { log_index, keep_bytes, frees_spares });
                     self.poke_journal(node, false);
                 }
-                Output::Members { membership, .. } => process.journal.set_membership(membership),
+                Output::Membership { membership, .. } => process.journal.set_membership(membership),
                 Output::Segments { ticket, work } => self.give_segments(node, SegmentJob::Work { ticket, work }),
                 Output::CatchUp { work } => self.give_segments(node, SegmentJob::CatchUp { work }),
                 Output::Checkpoint { meta, snapshot, holds } => {

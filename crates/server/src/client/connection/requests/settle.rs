@@ -1,6 +1,6 @@
 //! SETTLE, ACK and NACK, which all map to the same node request.
 
-use mortarmq_node::{Failure, Request, Single, fold};
+use mortarmq_node::{Failure, Request, SingleSettle, fold};
 use mortarmq_shard::SettleKind;
 use mortarmq_wire::ops::{Ack, DeliveryRef, Nack, NackReason, Settle, SettleItem, SettleKind as WireKind};
 use mortarmq_wire::{ErrorCode, Op};
@@ -38,17 +38,18 @@ fn one(session: &mut Session, op: Op, frame_bytes: usize, delivery: &DeliveryRef
         let text = "topic_id does not match the delivery; use the topic_id from the MSG frame";
         return session.refuse(op.number(), frame_bytes, Failure::new(ErrorCode::UnknownDelivery, text));
     }
-    let single = Single { partition: delivery.partition, seq: delivery.seq, delivery_id: delivery.delivery_id, kind };
+    let single =
+        SingleSettle { partition: delivery.partition, seq: delivery.seq, delivery_id: delivery.delivery_id, kind };
     ask(session, op.number(), frame_bytes, delivery.subscription_id, vec![single]);
 }
 
-fn ask(session: &mut Session, op: u8, frame_bytes: usize, subscription: u16, singles: Vec<Single>) {
+fn ask(session: &mut Session, op: u8, frame_bytes: usize, subscription: u16, singles: Vec<SingleSettle>) {
     let items = items_of(session, singles);
     session.ask(op, frame_bytes, Request::Settle { subscription, items });
 }
 
 /// Merges settles into runs, and records the latency of the acks.
-pub(super) fn items_of(session: &mut Session, singles: Vec<Single>) -> Vec<mortarmq_shard::SettleItem> {
+pub(super) fn items_of(session: &mut Session, singles: Vec<SingleSettle>) -> Vec<mortarmq_shard::SettleItem> {
     if !session.ack_latency.is_empty() {
         let now = NodeClock.now().wall;
         for single in singles.iter().filter(|single| single.kind == SettleKind::Ack) {
@@ -60,7 +61,7 @@ pub(super) fn items_of(session: &mut Session, singles: Vec<Single>) -> Vec<morta
     fold(singles)
 }
 
-pub(super) fn single(item: &SettleItem<'_>) -> Single {
+pub(super) fn single(item: &SettleItem<'_>) -> SingleSettle {
     let kind = match item.kind {
         WireKind::Ack => SettleKind::Ack,
         WireKind::Nack => SettleKind::Nack { delay_ms: item.delay_ms, error: words(item.error_text) },
@@ -68,7 +69,7 @@ pub(super) fn single(item: &SettleItem<'_>) -> Single {
         WireKind::Release => SettleKind::Release,
         WireKind::DeadLetter => SettleKind::DeadLetter { error: words(item.error_text) },
     };
-    Single { partition: item.partition, seq: item.seq, delivery_id: item.delivery_id, kind }
+    SingleSettle { partition: item.partition, seq: item.seq, delivery_id: item.delivery_id, kind }
 }
 
 /// Decodes a consumer's error text lossily, so that it is kept even if it is not valid UTF-8.
