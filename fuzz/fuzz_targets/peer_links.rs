@@ -24,7 +24,7 @@ use std::sync::LazyLock;
 
 use bytes::{Bytes, BytesMut};
 use channel::{Channel, Segment};
-use handshake::{Hello, Lane, OwnSide, Secret, Welcome, answered, proved};
+use handshake::{Hello, Lane, LocalNode, Secret, Welcome, verify_proof, verify_welcome};
 use mortarmq_node::{
     AdminOperation, Call, CallReply, CallResponse, ErrorCode, Failure, GroupName, Query, QueryResponse, Receipt,
     SeekTarget, Settlement,
@@ -64,33 +64,33 @@ fn hello(input: &[u8]) -> bool {
         changed
     };
     for wrong in [&changed(&welcome.bytes)[..], rest] {
-        assert!(answered(&dialer, &hello, &bytes, wrong).is_err(), "a forged welcome is accepted");
+        assert!(verify_welcome(&dialer, &hello, &bytes, wrong).is_err(), "a forged welcome is accepted");
     }
-    let answer = answered(&dialer, &hello, &bytes, &welcome.bytes);
+    let answer = verify_welcome(&dialer, &hello, &bytes, &welcome.bytes);
     assert_eq!(answer.as_ref().err(), welcome.verdict.as_ref().err());
     let Ok((proof, keys)) = answer else { return false };
     for wrong in [&changed(&proof)[..], rest] {
-        assert!(proved(&listener, &bytes, &welcome.bytes, wrong).is_err(), "a forged proof is accepted");
+        assert!(verify_proof(&listener, &bytes, &welcome.bytes, wrong).is_err(), "a forged proof is accepted");
     }
-    let others = proved(&listener, &bytes, &welcome.bytes, &proof).expect("the proof is valid");
-    assert_eq!((keys.of_dialler, keys.of_listener), (others.of_dialler, others.of_listener));
+    let others = verify_proof(&listener, &bytes, &welcome.bytes, &proof).expect("the proof is valid");
+    assert_eq!((keys.dialer, keys.listener), (others.dialer, others.listener));
     true
 }
 
-fn side(node: u16) -> OwnSide {
-    OwnSide {
+fn side(node: u16) -> LocalNode {
+    LocalNode {
         node: NodeId::new(node),
         incarnation: 1,
         cluster: Some([7; 16]),
         nodes: [0, 1, 2].map(NodeId::new).into(),
         secret: Secret::new("sixteen bytes or more").expect("long enough"),
-        lives: incarnations::Incarnations::default(),
+        incarnations: incarnations::Incarnations::default(),
     }
 }
 
 fn hellos() -> Vec<Vec<u8>> {
     let hello = |lane| Hello::new(&side(0), NodeId::new(1), lane, [8; 32]).encode();
-    [Lane::Ask, Lane::Log].map(hello).map(|bytes| [&[0, 0, 0, 0, bytes.len() as u8], &bytes[..]].concat()).into()
+    [Lane::Query, Lane::Log].map(hello).map(|bytes| [&[0, 0, 0, 0, bytes.len() as u8], &bytes[..]].concat()).into()
 }
 
 /// Seals each line as a frame, then flips, removes or repeats bytes. Only the frames before the change may be read.
@@ -205,7 +205,7 @@ fn replies() -> Vec<Vec<u8>> {
 }
 
 fn card(input: &[u8]) -> bool {
-    let Some((card, now_ms)) = card::Card::read(input) else { return false };
+    let Some((card, now_ms)) = card::NodeMetadata::read(input) else { return false };
     let mut again = BytesMut::new();
     card.put(now_ms, &mut again);
     assert_eq!(again, input);
@@ -222,10 +222,10 @@ mod runtime {
 }
 
 fn report(input: &[u8]) -> bool {
-    let Some(report) = report::read_told(&Bytes::copy_from_slice(input)) else { return false };
+    let Some(report) = report::read_report(&Bytes::copy_from_slice(input)) else { return false };
     let mut again = BytesMut::new();
-    report::put_told(&mut again, report);
-    assert_eq!(report::read_told(&again.freeze()), Some(report));
+    report::put_report(&mut again, report);
+    assert_eq!(report::read_report(&again.freeze()), Some(report));
     true
 }
 

@@ -90,7 +90,7 @@ fn run(input: &[u8], [read_bytes, write_bytes]: [u8; 2], mut output: &[u8]) -> R
         (stream.readable_bytes, stream.writable_bytes) = (read_bytes, write_bytes);
         match socket.read(&mut stream, &mut received) {
             Ok(0) => end = End::Closed,
-            Err(error) if WebFault::of(&error).is_some() => end = End::Fault,
+            Err(error) if WebFault::from_io(&error).is_some() => end = End::Fault,
             read => _ = unless_blocked(read),
         }
         if !output.is_empty() && !stream.written.is_empty() {

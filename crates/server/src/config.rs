@@ -22,7 +22,7 @@ use mortarmq_service::access::User;
 use mortarmq_shard::{DefaultKey, Defaults};
 use mortarmq_types::NodeId;
 
-use self::addresses::Reach;
+use self::addresses::BindScope;
 use crate::client::web_socket::Origins;
 
 pub use crate::client::connection::deadlines::Timeouts;
@@ -177,26 +177,26 @@ impl Config {
         let mut settings = Settings::default();
         if let Some(path) = file {
             for (key, value) in file::read(path)? {
-                settings.set(&key, value::Given::Json(value), Source::File(path.to_path_buf()))?;
+                settings.set(&key, value::RawValue::Json(value), Source::File(path.to_path_buf()))?;
             }
         }
         // The alias comes first, so that the variable with the broker's own prefix takes precedence.
         let (alias, environment): (Vec<_>, Vec<_>) =
             environment.into_iter().partition(|(name, _)| name == PASSWORD_ALIAS);
         for (name, text) in alias {
-            settings.set("admin_password", value::Given::Text(text), Source::Environment(name))?;
+            settings.set("admin_password", value::RawValue::Text(text), Source::Environment(name))?;
         }
         for (name, text) in environment {
             let Some(key) = name.strip_prefix(ENVIRONMENT_PREFIX).map(str::to_ascii_lowercase) else { continue };
             if CLIENT_VARIABLES.contains(&key.as_str()) {
                 continue;
             }
-            settings.set(&key, value::Given::Text(text), Source::Environment(name))?;
+            settings.set(&key, value::RawValue::Text(text), Source::Environment(name))?;
         }
         for (name, text) in flags {
             let key = name.trim_start_matches("--").replace('-', "_");
             let shown = format!("--{}", key.replace('_', "-"));
-            settings.set(&key, value::Given::Text(text), Source::Flag(shown))?;
+            settings.set(&key, value::RawValue::Text(text), Source::Flag(shown))?;
         }
         settings.finish()
     }
@@ -207,23 +207,19 @@ impl Config {
 struct Settings {
     set: Vec<(&'static Key, Value, Source)>,
     /// The initial defaults for topic and group settings.
-    of_topics: Vec<(DefaultKey, u64)>,
+    topic_defaults: Vec<(DefaultKey, u64)>,
 }
 
 impl Settings {
-    fn set(&mut self, name: &str, given: value::Given, source: Source) -> Result<(), ConfigError> {
+    fn set(&mut self, name: &str, given: value::RawValue, source: Source) -> Result<(), ConfigError> {
         let Some(key) = KEYS.iter().find(|key| key.name == name) else {
             if let Some(key) = DefaultKey::named(name) {
-                return self.set_of_topics(key, given, source);
+                return self.set_topic_default(key, given, source);
             }
-            return Err(ConfigError::UnknownKey {
-                key: name.to_owned(),
-                source_place: source,
-                nearest: keys::nearest(name),
-            });
+            return Err(ConfigError::UnknownKey { key: name.to_owned(), origin: source, nearest: keys::nearest(name) });
         };
-        if let Status::NotYet(reason) = key.status {
-            return Err(ConfigError::NotYet { key: key.name, source_place: source, reason });
+        if let Status::Unsupported(reason) = key.status {
+            return Err(ConfigError::Unsupported { key: key.name, origin: source, reason });
         }
         let value = given.parse(key, &source)?;
         self.set.retain(|(other, _, _)| other.name != key.name);
@@ -231,16 +227,21 @@ impl Settings {
         Ok(())
     }
 
-    fn set_of_topics(&mut self, key: DefaultKey, given: value::Given, source: Source) -> Result<(), ConfigError> {
+    fn set_topic_default(
+        &mut self,
+        key: DefaultKey,
+        given: value::RawValue,
+        source: Source,
+    ) -> Result<(), ConfigError> {
         let value = given.json(key.key());
         let number = key.read(&value).map_err(|_| ConfigError::Value {
             key: key.key(),
             found: value::shown(value.to_string()),
-            source_place: source,
+            origin: source,
             expected: format!("expected {}", key.range().accepted()),
         })?;
-        self.of_topics.retain(|(other, _)| *other != key);
-        self.of_topics.push((key, number));
+        self.topic_defaults.retain(|(other, _)| *other != key);
+        self.topic_defaults.push((key, number));
         Ok(())
     }
 
@@ -251,13 +252,13 @@ impl Settings {
                 initial.set(key, value.number());
             }
         }
-        self.of_topics.iter().for_each(|(key, number)| initial.set(*key, *number));
+        self.topic_defaults.iter().for_each(|(key, number)| initial.set(*key, *number));
         initial
     }
 
     fn initial_set(&self) -> Vec<DefaultKey> {
         let of_the_shard = self.set.iter().filter_map(|(key, ..)| DefaultKey::named(key.name));
-        of_the_shard.chain(self.of_topics.iter().map(|(key, _)| *key)).collect()
+        of_the_shard.chain(self.topic_defaults.iter().map(|(key, _)| *key)).collect()
     }
 
     fn find(&self, name: &str) -> Option<&(&'static Key, Value, Source)> {
@@ -289,7 +290,7 @@ impl Settings {
         let (tokens, users) = (value("tokens").tokens(), with_root(value("users").users(), value("admin_password")));
         let has_credentials = !tokens.is_empty() || !users.is_empty();
         let allow_anonymous = value("allow_anonymous").flag() && !has_credentials;
-        let reach = Reach::of(has_credentials, allow_anonymous);
+        let reach = BindScope::new(has_credentials, allow_anonymous);
         let checked = |name, address| addresses::check(name, address, find(name).is_some(), reach);
         let address = |name: &'static str| checked(name, value(name).address());
         let optional = |name| value(name).optional_address().map(|address| checked(name, address)).transpose();
@@ -310,7 +311,7 @@ impl Settings {
             is_listen_http_set: find("listen_http").is_some(),
             http: mortarmq_http::Options {
                 max_wait_ms: value("http_max_wait_ms").number(),
-                cross_site_guard: value("http_cross_site_guard").word().parse().expect("the key lists the modes"),
+                cross_site_guard: value("http_cross_site_guard").choice().parse().expect("the key lists the modes"),
             },
             listen_sqs: optional("listen_sqs")?,
             is_listen_sqs_set: find("listen_sqs").is_some(),
@@ -348,8 +349,8 @@ impl Settings {
             tls: tls::check(file("tls_cert"), file("tls_key"))?,
             metrics_enabled: value("metrics_enabled").flag(),
             metrics_per_partition: value("metrics_per_partition").flag(),
-            log_level: value("log_level").word(),
-            log_format: value("log_format").word(),
+            log_level: value("log_level").choice(),
+            log_format: value("log_format").choice(),
         })
     }
 }
@@ -357,7 +358,7 @@ impl Settings {
 impl Config {
     /// Whether clients must authenticate.
     #[must_use]
-    pub fn asks_for_credentials(&self) -> bool {
+    pub fn requires_credentials(&self) -> bool {
         !self.tokens.is_empty() || !self.users.is_empty()
     }
 

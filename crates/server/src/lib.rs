@@ -38,12 +38,12 @@ pub use mortarmq_service::schema;
 
 pub use client::sockets::Sockets;
 pub use client::web_socket::Origins;
-pub use cluster::peers::AssemblyError;
+pub use cluster::peers::BootstrapError;
 pub use config::{Config, ConfigError, Origin, Source};
 pub use disk::recovery::RecoverySummary;
-pub use host::file_system::{FileSystem, Keeps, file_system, known_file_system};
+pub use host::file_system::{Backing, FileSystem, file_system, known_file_system};
 pub use host::machine::free_bytes;
-pub use host::open_files::{FILES_WANTED, TooFewFiles, client_places};
+pub use host::open_files::{FILES_WANTED, TooFewFiles, client_permits};
 pub use mortarmq_http::CrossSiteGuard;
 pub use mortarmq_node::drive::{ForeignData, RecoverError, RestoreError, Restored, restore, verify};
 pub use mortarmq_sqs::is_key_id as is_sqs_key_id;

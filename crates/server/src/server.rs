@@ -31,7 +31,7 @@ use crate::config::Config;
 use crate::disk::journal_writer::JournalWriter;
 use crate::disk::recovery::{Recovered, RecoverySummary, messages, recover};
 use crate::disk::{read_pool, scrub, segment_writer, space_watch};
-use crate::host::open_files::{Permits, places};
+use crate::host::open_files::{Permits, permits};
 use crate::metrics::Metrics;
 use crate::runtime::event::Event;
 use crate::runtime::inbox::{EventSender, inbox};
@@ -69,7 +69,7 @@ pub struct Running {
     certificates: Certificates,
     access: Access,
     data_dir: PathBuf,
-    places: Permits,
+    permits: Permits,
     /// For the connections that other nodes proxy, should this one gain peers.
     handlers: Handlers,
 }
@@ -81,7 +81,7 @@ struct Process {
     all_closed: mpsc::Receiver<()>,
     shared: Arc<Shared>,
     peers: Peers,
-    room: Arc<DiskSpace>,
+    space: Arc<DiskSpace>,
     /// Dropping this stops the disk watch.
     watch_disk: std_mpsc::Sender<()>,
     /// Dropping this stops the scrub.
@@ -101,7 +101,7 @@ impl Server {
         // A bad certificate or a port in use must fail the start before anything is modified.
         let certificates = Certificates::read(&config)?;
         let lock = lock(&config)?;
-        let places = places(&config).map_err(StartError::OpenFiles)?;
+        let permits = permits(&config).map_err(StartError::OpenFiles)?;
         let (metrics, status) = (Arc::new(Metrics::new()), Arc::new(Status::new()));
         let (events, inbox) = inbox();
         let disk: Arc<dyn Disk> = Arc::new(RealDisk);
@@ -110,14 +110,14 @@ impl Server {
         runtime.spawn(round.run());
         // Check ownership first, so that another node's data is never modified. This writes only to a new directory.
         let peers = Peers::default();
-        let (identity, entry) = cluster::identity(&config, &*disk, (&runtime, &peers), &certificates, places)?;
-        let (room, cluster_id) = (room(&config, &disk, &events)?, identity.cluster_id);
-        let Recovered { drive, begun } = recover(&config, (&identity, &peers.directory.table()), &disk, &room)?;
+        let (identity, peer) = cluster::identity(&config, &*disk, (&runtime, &peers), &certificates, permits)?;
+        let (space, cluster_id) = (open_disk_space(&config, &disk, &events)?, identity.cluster_id);
+        let Recovered { drive, begun } = recover(&config, (&identity, &peers.directory.table()), &disk, &space)?;
         let RecoveredNode { node, journal, segments, unwritten, is_new, found: Found { torn, .. }, .. } = drive;
         peers.directory.adopt(Arc::clone(&node.shard().state().nodes));
         let has_peers = node.has_peers();
         cluster::check_peers(&config, &identity.peers, &peers.directory.table(), has_peers)?;
-        runtime.spawn(nodes_file::keep(peers.directory.clone(), disk.clone(), config.data_dir.clone(), cluster_id));
+        runtime.spawn(nodes_file::save(peers.directory.clone(), disk.clone(), config.data_dir.clone(), cluster_id));
         if let Err(error) = mortarmq_storage::make_private(&config.data_dir) {
             tracing::warn!(%error, "cannot close the data directory to other users");
         }
@@ -125,47 +125,47 @@ impl Server {
             metrics.count_torn_tail();
         }
         let (reads, mut threads) = read_pool::start(&segments.reader(), &events).map_err(StartError::Thread)?;
-        let mut journal = JournalBatchWriter::new(journal, Arc::clone(&room));
-        if let Some(mut promise) = entry.as_ref().and_then(|entry| entry.promise(&disk, &config.data_dir, identity)) {
-            journal.bootstrap_with_first_batch(move || promise.fulfil());
+        let mut journal = JournalBatchWriter::new(journal, Arc::clone(&space));
+        if let Some(mut pending) = peer.as_ref().and_then(|peer| peer.bootstrap(&disk, &config.data_dir, identity)) {
+            journal.bootstrap_with_first_batch(move || pending.complete());
         }
-        let mut writer = JournalWriter::new(journal, &metrics, &room, &status);
+        let mut writer = JournalWriter::new(journal, &metrics, &space, &status);
         // Holds one batch at a time: the node has only one write in flight.
         let (journal, jobs) = std_mpsc::channel();
-        let (segments, thread) = segment_writer::start(segments, unwritten, events.clone(), Arc::clone(&room))
+        let (segments, thread) = segment_writer::start(segments, unwritten, events.clone(), Arc::clone(&space))
             .map_err(StartError::Thread)?;
         threads.push(thread);
         let scrub = scrub::start_for(&config, disk, Arc::clone(&metrics), events.clone());
         let (scrub, scrubs) = scrub.map_err(StartError::Thread)?;
-        let (watch_disk, watches) = watch_disk(&config, &room, &metrics, &status, &peers)?;
+        let (watch_disk, watches) = watch_disk(&config, &space, &metrics, &status, &peers)?;
         threads.extend([scrubs, watches]);
         let ((ready, is_ready), found) = (std_mpsc::sync_channel(1), messages(&node));
         let shared = Arc::new(Shared::new(events, &config, metrics, Arc::clone(&status)));
-        if let Some(entry) = &entry {
-            entry.open(&runtime, shared.events());
-            shared.relay.get_or_init(|| Arc::new(entry.relay(&status)));
+        if let Some(peer) = &peer {
+            peer.open(&runtime, shared.events());
+            shared.relay.get_or_init(|| Arc::new(peer.relay(&status)));
         }
-        let channels = Channels { events: inbox, journal, segments, reads, wake_batcher, peers: peers.links(), ready };
+        let channels = Channels { events: inbox, journal, segments, reads, wake_batcher, peers: peers.sender(), ready };
         let shard_loop = ShardLoop::new(node, channels, status);
         // Join these first: the other threads end when the loop drops its ends of their channels.
-        let of_shard = shard_threads::start(shard_loop, jobs, move |job, later| writer.carry_out(job, later));
+        let of_shard = shard_threads::start(shard_loop, jobs, move |job, later| writer.execute(job, later));
         threads.splice(..0, of_shard.map_err(StartError::Thread)?);
         let (alive, all_closed) = mpsc::channel(1);
-        let process = Process { runtime, all_closed, shared, peers, room, watch_disk, scrub, threads, _lock: lock };
+        let process = Process { runtime, all_closed, shared, peers, space, watch_disk, scrub, threads, _lock: lock };
         // A cluster node does not wait here. It serves once there is a leader, and reports its own readiness.
         let counted = if has_peers { Ok(found) } else { is_ready.recv_timeout(READY_TIME) };
         let listeners =
-            Listeners { process: &process, config: &config, cluster_id, acceptor: certificates.acceptor(), places };
-        let counted = counted.map_err(|_| not_ready(&config, &process.room));
+            Listeners { process: &process, config: &config, cluster_id, acceptor: certificates.acceptor(), permits };
+        let counted = counted.map_err(|_| not_ready(&config, &process.space));
         let (messages, (mut addresses, handlers)) =
-            match counted.and_then(|count| Ok((count, listeners.open(alive, entry.as_ref())?))) {
+            match counted.and_then(|count| Ok((count, listeners.open(alive, peer.as_ref())?))) {
                 Ok(listening) => listening,
                 Err(error) => return Err(process.end_with(error)),
             };
-        addresses.peer = entry.map(|entry| entry.address);
+        addresses.peer = peer.map(|peer| peer.address);
         let recovery = RecoverySummary { is_new, messages, seconds: begun.elapsed().as_secs_f64(), torn };
         let (access, data_dir) = (process.shared.queue.access().clone(), config.data_dir);
-        Ok(Running { addresses, recovery, process: Some(process), certificates, access, data_dir, places, handlers })
+        Ok(Running { addresses, recovery, process: Some(process), certificates, access, data_dir, permits, handlers })
     }
 }
 
@@ -234,8 +234,8 @@ impl Process {
 
     /// Shuts down in order: connections, shard loop, storage threads, runtime. The directory lock is released last.
     fn end(self) {
-        let Self { runtime, mut all_closed, shared, peers: _, room: _, watch_disk, scrub, threads, _lock } = self;
-        shared.send(Event::StandAside);
+        let Self { runtime, mut all_closed, shared, peers: _, space: _, watch_disk, scrub, threads, _lock } = self;
+        shared.send(Event::BeginShutdown);
         shared.stop.send_replace(true);
         let closed = runtime.block_on(async {
             // Nothing is ever sent; the channel closes with the last connection.
@@ -266,40 +266,44 @@ fn lock(config: &Config) -> Result<DirectoryLock, StartError> {
 }
 
 /// Returns the reason why the node did not become ready in time.
-fn not_ready(config: &Config, room: &DiskSpace) -> StartError {
+fn not_ready(config: &Config, space: &DiskSpace) -> StartError {
     // On a full disk, the journal cannot write the leader's first batch.
-    let is_full = room.is_full();
-    if is_full { StartError::NoRoom { path: config.data_dir.clone(), bytes: STEP_BYTES } } else { StartError::NotReady }
+    let is_full = space.is_full();
+    if is_full {
+        StartError::NoSpace { path: config.data_dir.clone(), bytes: STEP_BYTES }
+    } else {
+        StartError::NotReady
+    }
 }
 
 /// Starts the disk watch, which ends when the returned sender is dropped.
 fn watch_disk(
     config: &Config,
-    room: &Arc<DiskSpace>,
+    space: &Arc<DiskSpace>,
     metrics: &Arc<Metrics>,
     status: &Arc<Status>,
     peers: &Peers,
 ) -> Result<(std_mpsc::Sender<()>, JoinHandle<()>), StartError> {
     let health = HealthSampler {
         data_dir: config.data_dir.clone(),
-        room: Arc::clone(room),
+        disk_space: Arc::clone(space),
         metrics: Arc::clone(metrics),
         status: Arc::clone(status),
-        links: Arc::clone(&peers.known),
+        peer_statuses: Arc::clone(&peers.statuses),
     };
     health.sample();
     let (watch, ended) = std_mpsc::channel();
-    let thread = threads::spawn("disk", move || space_watch::watch(&health.room, &ended, || health.sample()));
+    let thread = threads::spawn("disk", move || space_watch::watch(&health.disk_space, &ended, || health.sample()));
     Ok((watch, thread.map_err(StartError::Thread)?))
 }
 
 /// Allocates the disk reserve before any other write, and makes the disk state the loop's first event.
-fn room(config: &Config, disk: &Arc<dyn Disk>, events: &EventSender) -> Result<Arc<DiskSpace>, StartError> {
+fn open_disk_space(config: &Config, disk: &Arc<dyn Disk>, events: &EventSender) -> Result<Arc<DiskSpace>, StartError> {
     let (path, reserve_bytes) = (&config.data_dir, config.disk_reserve_bytes);
-    let room = space_watch::open(Arc::clone(disk), path, reserve_bytes, config.journal_file_bytes, events.clone())
+    let space = space_watch::open(Arc::clone(disk), path, reserve_bytes, config.journal_file_bytes, events.clone())
         .map_err(|source| StartError::Reserve { path: path.clone(), source })?;
-    room.check();
-    Ok(Arc::new(room))
+    space.check();
+    Ok(Arc::new(space))
 }
 
 /// Waits for SIGTERM or SIGINT.

@@ -47,7 +47,7 @@ fn values(kind: Kind) -> String {
         Kind::Path => "directory".to_owned(),
         Kind::File => "file or `none`".to_owned(),
         Kind::Flag => "`true`, `false`".to_owned(),
-        Kind::Word(names) => names.iter().map(|name| format!("`{name}`")).collect::<Vec<_>>().join(", "),
+        Kind::Choice(names) => names.iter().map(|name| format!("`{name}`")).collect::<Vec<_>>().join(", "),
         Kind::Tokens | Kind::Users | Kind::Origins | Kind::Hosts | Kind::Peers => "list".to_owned(),
         Kind::Url => "URL or `none`".to_owned(),
         Kind::Region => "name".to_owned(),
@@ -72,7 +72,7 @@ fn every_key_is_on_the_page_and_nothing_else() {
     page += INITIAL_VALUES;
     page += RESERVED;
     for key in KEYS {
-        if let Status::NotYet(reason) = key.status {
+        if let Status::Unsupported(reason) = key.status {
             let _ = writeln!(page, "- `{}`: {reason}.", key.name);
         }
     }

@@ -33,7 +33,7 @@ pub(crate) struct AdminHandle {
     pub(crate) metrics_enabled: bool,
     pub(crate) metrics_per_partition: bool,
     pub(crate) data_dir: PathBuf,
-    pub(crate) room: Arc<DiskSpace>,
+    pub(crate) disk_space: Arc<DiskSpace>,
     pub(crate) stopping: watch::Receiver<bool>,
 }
 
@@ -50,9 +50,9 @@ impl Process for AdminHandle {
             quorum_state: status.quorum_state.load(Ordering::Relaxed),
             role: role(self.node_id, leadership.leader),
             leader_id: leadership.leader.map(NodeId::get),
-            peers: health::peers(&others, &leadership, &self.peers.known),
+            peers: health::peers(&others, &leadership, &self.peers.statuses),
             health: *status.health.lock().unwrap_or_else(PoisonError::into_inner),
-            removed: self.peers.known.why_replaced().is_some(),
+            removed: self.peers.statuses.why_replaced().is_some(),
         }
     }
 
@@ -64,22 +64,23 @@ impl Process for AdminHandle {
         let rejoining = status.is_rejoining.load(Ordering::Relaxed).then(|| {
             "this node is new, or its data is corrupt or out of date; rebuilding from peers, not voting or acknowledging until done".to_owned()
         });
-        let replaced = self.peers.known.why_replaced();
+        let replaced = self.peers.statuses.why_replaced();
         let unready = replaced
             .or(rejoining)
             .or_else(|| health::why_not_ready(role, status.is_ready.load(Ordering::Relaxed), &leadership));
         // A new cluster activates version 2 within moments. One that is being upgraded cannot, and must become ready anyway.
         let is_upgraded = status.is_upgraded.load(Ordering::Relaxed);
-        let is_activating = !is_upgraded && status.first_led_at.get().is_none_or(|at| at.elapsed() < ACTIVATION_TIME);
+        let is_activating =
+            !is_upgraded && status.first_leader_at.get().is_none_or(|at| at.elapsed() < ACTIVATION_TIME);
         let unready =
             unready.or_else(|| is_activating.then(|| "waiting for all nodes to activate apply_version 2".to_owned()));
         let outdated =
             (!is_upgraded).then(|| "the HTTP work queue is unavailable until every node is upgraded".to_owned());
         let damaged = self.shared.metrics.scrub_damaged();
         let corrupt = (damaged > 0).then(|| format!("the scrub found {damaged} corrupt ranges; see the log"));
-        let room = [("disk_low", self.room.is_low()), ("disk_full", self.room.is_full())];
-        let room = room.into_iter().filter(|(_, holds)| *holds).map(|(name, _)| name.to_owned());
-        let degraded = room.chain(corrupt).chain(outdated).chain(health::degraded(&leadership)).collect();
+        let disk_space = [("disk_low", self.disk_space.is_low()), ("disk_full", self.disk_space.is_full())];
+        let disk_space = disk_space.into_iter().filter(|(_, holds)| *holds).map(|(name, _)| name.to_owned());
+        let degraded = disk_space.chain(corrupt).chain(outdated).chain(health::degraded(&leadership)).collect();
         Readiness { ready: unready.is_none() && !stopping, role, why: unready.unwrap_or_default(), degraded, stopping }
     }
 
@@ -120,7 +121,7 @@ impl AdminHandle {
             Some(_) | None => None,
         };
         let file_system = file_system(&self.data_dir).ok();
-        let sent_to_peers = self.peers.known.sent_bytes();
+        let sent_to_peers = self.peers.statuses.sent_bytes();
         self.shared.metrics.render(&Scrape {
             stats: stats.as_ref(),
             broker: &self.broker(),
@@ -130,10 +131,10 @@ impl AdminHandle {
             repaired: gauges.repaired,
             is_rejoining: self.shared.status.is_rejoining.load(Ordering::Relaxed),
             sent_to_peers: &sent_to_peers,
-            journal_bytes: machine::folder_bytes(&self.data_dir.join("journal")),
+            journal_bytes: machine::dir_bytes(&self.data_dir.join("journal")),
             checkpoint_age: machine::newest_age(&self.data_dir.join("checkpoints")),
-            reserve_bytes: self.room.reserve_bytes(),
-            is_disk_low: self.room.is_low(),
+            reserve_bytes: self.disk_space.reserve_bytes(),
+            is_disk_low: self.disk_space.is_low(),
             disk_free_bytes: machine::free_bytes(&self.data_dir),
             file_system: file_system.as_ref().map(|found| found.name.as_str()),
             open_files_limit: open_files::limit(),
@@ -142,15 +143,15 @@ impl AdminHandle {
         })
     }
 
-    async fn query(&self, question: Query) -> Option<QueryReply> {
-        let (answer, answered) = oneshot::channel();
-        self.shared.send(Event::Query { question, answer });
+    async fn query(&self, query: Query) -> Option<QueryReply> {
+        let (responder, answered) = oneshot::channel();
+        self.shared.send(Event::Query { query, responder });
         answered.await.ok()
     }
 
     async fn gauges(&self) -> Option<Gauges> {
-        let (answer, answered) = oneshot::channel();
-        self.shared.send(Event::Gauges { answer });
+        let (responder, answered) = oneshot::channel();
+        self.shared.send(Event::Gauges { responder });
         answered.await.ok()
     }
 }

@@ -8,7 +8,7 @@ use mortarmq_node::drive::DiskSpace;
 use mortarmq_node::{PeerState, PeerView};
 use mortarmq_types::NodeId;
 
-use crate::cluster::peers::Known;
+use crate::cluster::peers::PeerStatuses;
 use crate::host::machine;
 use crate::metrics::Metrics;
 use crate::runtime::shared::{LeadershipStatus, Status};
@@ -16,11 +16,11 @@ use crate::runtime::shared::{LeadershipStatus, Status};
 /// Samples the state of this node's storage, so that neither a request nor a heartbeat waits for the disk.
 pub(crate) struct HealthSampler {
     pub(crate) data_dir: PathBuf,
-    pub(crate) room: Arc<DiskSpace>,
+    pub(crate) disk_space: Arc<DiskSpace>,
     pub(crate) metrics: Arc<Metrics>,
     pub(crate) status: Arc<Status>,
     /// The peer links, which report it to the other nodes.
-    pub(crate) links: Arc<Known>,
+    pub(crate) peer_statuses: Arc<PeerStatuses>,
 }
 
 impl HealthSampler {
@@ -28,11 +28,11 @@ impl HealthSampler {
         let health = machine::space(&self.data_dir).map(|space| NodeHealth {
             disk_free_bytes: space.free_bytes,
             disk_total_bytes: space.total_bytes,
-            disk_low: self.room.is_low(),
+            disk_low: self.disk_space.is_low(),
             corrupt_ranges: u32::try_from(self.metrics.scrub_damaged()).unwrap_or(u32::MAX),
         });
         *self.status.health.lock().unwrap_or_else(PoisonError::into_inner) = health;
-        self.links.set_own_health(health);
+        self.peer_statuses.set_own_health(health);
     }
 }
 
@@ -50,17 +50,17 @@ pub(crate) fn why_not_ready(role: Role, serves: bool, leadership: &LeadershipSta
     match role {
         Role::Leader if serves => None,
         Role::Leader => Some("this node is the leader but is still applying its log".to_owned()),
-        Role::Follower if leadership.catches_up => Some("catching up from the leader's snapshot".to_owned()),
+        Role::Follower if leadership.is_catching_up => Some("catching up from the leader's snapshot".to_owned()),
         Role::Follower => None,
         Role::None => leadership.divergence.clone().or_else(|| Some("no leader is known to this node".to_owned())),
     }
 }
 
 /// Returns the status of each other node, ordered by id.
-pub(crate) fn peers(others: &[NodeId], leadership: &LeadershipStatus, links: &Known) -> Vec<PeerStatus> {
+pub(crate) fn peers(others: &[NodeId], leadership: &LeadershipStatus, peer_statuses: &PeerStatuses) -> Vec<PeerStatus> {
     let status = |node: &NodeId| {
         let view = leadership.peers.iter().find(|view| view.node_id == *node);
-        let link = links.status(*node);
+        let link = peer_statuses.status(*node);
         PeerStatus { id: node.get(), link, replication: view.map(replication) }
     };
     others.iter().map(status).collect()
@@ -113,7 +113,7 @@ mod tests {
             [Role::None, Role::Leader, Role::Follower]
         );
         let well = LeadershipStatus::default();
-        let behind = LeadershipStatus { catches_up: true, ..LeadershipStatus::default() };
+        let behind = LeadershipStatus { is_catching_up: true, ..LeadershipStatus::default() };
         assert_eq!(why_not_ready(Role::Follower, false, &well), None);
         assert_eq!(why_not_ready(Role::Leader, true, &well), None);
         for (role, leadership) in [(Role::Follower, &behind), (Role::Leader, &well), (Role::None, &well)] {
@@ -133,9 +133,9 @@ mod tests {
             ],
             ..LeadershipStatus::default()
         };
-        let told: Vec<String> = degraded(&leadership).collect();
+        let reported: Vec<String> = degraded(&leadership).collect();
         assert_eq!(
-            told,
+            reported,
             [
                 "node 1 lags by 70 MiB",
                 "node 3 is catching up from a snapshot",

@@ -19,34 +19,34 @@ use tokio::time::{Instant, Sleep, sleep};
 
 use crate::admin::read_limit::{Progress, ReadLimit};
 use crate::client::listener::with_tls;
-use crate::client::reject::TurnAway;
+use crate::client::reject::Rejecter;
 
 /// Accepts HTTP connections.
 pub(crate) struct AdminListener {
     listener: TcpListener,
     /// If set, the listener accepts only TLS.
     acceptor: Option<Acceptor>,
-    places: Arc<Semaphore>,
-    turn_away: TurnAway,
+    permits: Arc<Semaphore>,
+    rejecter: Rejecter,
 }
 
 impl AdminListener {
     pub(crate) fn new(listener: TcpListener, acceptor: Option<Acceptor>, most: u32) -> Self {
         let text = format!("connection limit of {most} reached (max_connections); close idle connections\n");
-        let turn_away = TurnAway::new(answer("503 Service Unavailable", &text).into());
-        Self { listener, acceptor, places: Arc::new(Semaphore::new(most as usize)), turn_away }
+        let rejecter = Rejecter::new(plain_response("503 Service Unavailable", &text).into());
+        Self { listener, acceptor, permits: Arc::new(Semaphore::new(most as usize)), rejecter }
     }
 
     /// Rejects a connection over the limit. With TLS it is closed silently, because a response would cost a handshake.
     fn refuse(&self, socket: TcpStream) {
         if self.acceptor.is_none() {
-            self.turn_away.refuse(socket);
+            self.rejecter.refuse(socket);
         }
     }
 }
 
 /// A plain-text response that closes the connection.
-fn answer(status: &str, text: &str) -> String {
+fn plain_response(status: &str, text: &str) -> String {
     format!(
         "HTTP/1.1 {status}\r\ncontent-type: text/plain; charset=utf-8\r\ncontent-length: {}\r\n\
          connection: close\r\n\r\n{text}",
@@ -62,14 +62,14 @@ impl axum::serve::Listener for AdminListener {
         loop {
             match self.listener.accept().await {
                 Ok((socket, address)) => {
-                    let Ok(place) = Arc::clone(&self.places).try_acquire_owned() else {
+                    let Ok(permit) = Arc::clone(&self.permits).try_acquire_owned() else {
                         self.refuse(socket);
                         continue;
                     };
                     // Without it, the tail of a response may wait for the client's delayed ACK. A failure only costs latency.
                     let _ = socket.set_nodelay(true);
                     let Some(stream) = with_tls(self.acceptor.as_ref(), socket) else { continue };
-                    return (AdminStream::new(stream, IdleTimeouts::DEFAULT, place), address);
+                    return (AdminStream::new(stream, IdleTimeouts::DEFAULT, permit), address);
                 }
                 Err(error) => crate::client::listener::pause_after(&error).await,
             }
@@ -83,9 +83,9 @@ impl axum::serve::Listener for AdminListener {
 
 /// Whether the connection's current request is exempt from the request timeout.
 #[derive(Clone, Debug, Default)]
-pub(crate) struct Unlimited(Arc<AtomicBool>);
+pub(crate) struct TimeoutExemption(Arc<AtomicBool>);
 
-impl Unlimited {
+impl TimeoutExemption {
     pub(crate) fn set(&self, is_exempt: bool) {
         self.0.store(is_exempt, Ordering::Relaxed);
     }
@@ -130,39 +130,39 @@ enum Phase {
 pub(crate) struct AdminStream {
     stream: Stream,
     /// Whether the peer connected without TLS and was told that TLS is required.
-    is_told: bool,
-    patience: IdleTimeouts,
+    is_tls_notice_sent: bool,
+    timeouts: IdleTimeouts,
     phase: Phase,
-    is_patient: Unlimited,
-    alarm: Pin<Box<Sleep>>,
+    exemption: TimeoutExemption,
+    timer: Pin<Box<Sleep>>,
     read_limit: ReadLimit,
-    _place: OwnedSemaphorePermit,
+    _permit: OwnedSemaphorePermit,
 }
 
 impl AdminStream {
-    fn new(stream: Stream, patience: IdleTimeouts, place: OwnedSemaphorePermit) -> Self {
-        let alarm = Box::pin(sleep(patience.first));
-        let (phase, is_patient) = (Phase::Idle, Unlimited::default());
+    fn new(stream: Stream, timeouts: IdleTimeouts, permit: OwnedSemaphorePermit) -> Self {
+        let timer = Box::pin(sleep(timeouts.first));
+        let (phase, exemption) = (Phase::Idle, TimeoutExemption::default());
         Self {
             stream,
-            is_told: false,
-            patience,
+            is_tls_notice_sent: false,
+            timeouts,
             phase,
-            is_patient,
-            alarm,
+            exemption,
+            timer,
             read_limit: ReadLimit::default(),
-            _place: place,
+            _permit: permit,
         }
     }
 
     /// Wraps a stream that another node proxies to this one.
-    pub(crate) fn carried(stream: Stream, place: OwnedSemaphorePermit) -> Self {
-        Self::new(stream, IdleTimeouts::DEFAULT, place)
+    pub(crate) fn proxied(stream: Stream, permit: OwnedSemaphorePermit) -> Self {
+        Self::new(stream, IdleTimeouts::DEFAULT, permit)
     }
 
     /// Returns the flag with which a handler exempts its request from the timeout.
-    pub(crate) fn patience(&self) -> Unlimited {
-        self.is_patient.clone()
+    pub(crate) fn exemption(&self) -> TimeoutExemption {
+        self.exemption.clone()
     }
 
     /// Returns the state through which the handler reports the progress of each request.
@@ -170,28 +170,28 @@ impl AdminStream {
         Arc::clone(&self.read_limit.progress)
     }
 
-    fn enter(&mut self, phase: Phase, patience: Duration) {
+    fn enter(&mut self, phase: Phase, timeout: Duration) {
         self.phase = phase;
-        self.alarm.as_mut().reset(Instant::now() + patience);
+        self.timer.as_mut().reset(Instant::now() + timeout);
     }
 
     /// Pending until the inactivity timeout expires.
-    fn poll_alarm<T>(&mut self, context: &mut Context<'_>) -> Poll<io::Result<T>> {
-        ready!(self.alarm.as_mut().poll(context));
-        if self.phase == Phase::Request && self.is_patient.0.load(Ordering::Relaxed) {
-            self.enter(Phase::Request, self.patience.request);
-            ready!(self.alarm.as_mut().poll(context));
+    fn poll_timeout<T>(&mut self, context: &mut Context<'_>) -> Poll<io::Result<T>> {
+        ready!(self.timer.as_mut().poll(context));
+        if self.phase == Phase::Request && self.exemption.0.load(Ordering::Relaxed) {
+            self.enter(Phase::Request, self.timeouts.request);
+            ready!(self.timer.as_mut().poll(context));
         }
         Poll::Ready(Err(io::ErrorKind::TimedOut.into()))
     }
 
     /// Responds in plain HTTP that the listener requires TLS.
-    fn tell_of_tls(&mut self) {
-        self.is_told = true;
+    fn send_tls_notice(&mut self) {
+        self.is_tls_notice_sent = true;
         self.stream.drop_tls();
         let text = "this address requires TLS; use https:// with the broker's CA\n";
         // Best effort: the response fits in the socket buffer unless the peer has stopped reading.
-        let _ = self.stream.try_write(answer("400 Bad Request", text).as_bytes());
+        let _ = self.stream.try_write(plain_response("400 Bad Request", text).as_bytes());
     }
 
     /// Discards input until the peer closes. Closing with unread bytes would make the kernel drop the response.
@@ -202,19 +202,19 @@ impl AdminStream {
             match Pin::new(&mut self.stream).poll_read(context, &mut rest) {
                 Poll::Ready(Ok(())) if !rest.filled().is_empty() => {}
                 Poll::Ready(ended) => return Poll::Ready(ended),
-                Poll::Pending => return self.poll_alarm(context),
+                Poll::Pending => return self.poll_timeout(context),
             }
         }
     }
 
     fn after_write<T>(&mut self, context: &mut Context<'_>, written: Poll<io::Result<T>>) -> Poll<io::Result<T>> {
         match written {
-            Poll::Ready(_) => self.enter(Phase::Idle, self.patience.idle),
+            Poll::Ready(_) => self.enter(Phase::Idle, self.timeouts.idle),
             Poll::Pending => {
                 if self.phase != Phase::Stalled {
-                    self.enter(Phase::Stalled, self.patience.stall);
+                    self.enter(Phase::Stalled, self.timeouts.stall);
                 }
-                return self.poll_alarm(context);
+                return self.poll_timeout(context);
             }
         }
         written
@@ -227,29 +227,29 @@ impl AsyncRead for AdminStream {
         context: &mut Context<'_>,
         buffer: &mut ReadBuf<'_>,
     ) -> Poll<io::Result<()>> {
-        if self.is_told {
+        if self.is_tls_notice_sent {
             return self.poll_drained(context);
         }
-        let Poll::Ready(allowance) = self.read_limit.poll_allowance(context) else { return self.poll_alarm(context) };
+        let Poll::Ready(allowance) = self.read_limit.poll_allowance(context) else { return self.poll_timeout(context) };
         let before = buffer.filled().len();
         match Pin::new(&mut (&mut self.stream).take(allowance)).poll_read(context, buffer) {
             Poll::Ready(Err(error)) if TlsFault::of(&error) == Some(TlsFault::NotTls) => {
-                self.tell_of_tls();
+                self.send_tls_notice();
                 self.poll_drained(context)
             }
             Poll::Ready(result) => {
                 self.read_limit.handle_read(buffer.filled().len() - before);
                 if self.phase == Phase::Idle && buffer.filled().len() > before {
-                    let patience = self.patience.request;
-                    self.enter(Phase::Request, patience);
+                    let timeout = self.timeouts.request;
+                    self.enter(Phase::Request, timeout);
                 }
                 // Check the request timeout even after a read, so that trickling bytes cannot extend it.
-                if let Poll::Ready(late) = self.poll_alarm(context) {
+                if let Poll::Ready(late) = self.poll_timeout(context) {
                     return Poll::Ready(late);
                 }
                 Poll::Ready(result)
             }
-            Poll::Pending => self.poll_alarm(context),
+            Poll::Pending => self.poll_timeout(context),
         }
     }
 }
@@ -304,26 +304,26 @@ mod tests {
     const SHORT: Duration = Duration::from_millis(40);
     const LONG: Duration = Duration::from_secs(60);
 
-    async fn pair(patience: IdleTimeouts) -> (AdminStream, TcpStream) {
+    async fn pair(timeouts: IdleTimeouts) -> (AdminStream, TcpStream) {
         let listener = TcpListener::bind("127.0.0.1:0").await.expect("a free port");
         let address = listener.local_addr().expect("an address");
         let (peer, accepted) = tokio::join!(TcpStream::connect(address), listener.accept());
-        let place = Arc::new(Semaphore::new(1)).try_acquire_owned().expect("a place");
+        let permit = Arc::new(Semaphore::new(1)).try_acquire_owned().expect("a place");
         let accepted = Stream::plain(accepted.expect("accepted").0);
-        (AdminStream::new(accepted, patience, place), peer.expect("connected"))
+        (AdminStream::new(accepted, timeouts, permit), peer.expect("connected"))
     }
 
-    const PATIENT: IdleTimeouts = IdleTimeouts { first: LONG, request: LONG, stall: LONG, idle: LONG };
+    const LONG_TIMEOUTS: IdleTimeouts = IdleTimeouts { first: LONG, request: LONG, stall: LONG, idle: LONG };
 
     #[tokio::test]
     async fn rule_9_an_operator_connection_that_says_nothing_breaks() {
-        let (mut stream, _peer) = pair(IdleTimeouts { first: SHORT, ..PATIENT }).await;
+        let (mut stream, _peer) = pair(IdleTimeouts { first: SHORT, ..LONG_TIMEOUTS }).await;
         assert_eq!(stream.read_u8().await.expect_err("nothing comes").kind(), ErrorKind::TimedOut);
     }
 
     #[tokio::test]
     async fn rule_9_a_request_that_comes_byte_by_byte_breaks_its_connection() {
-        let (mut stream, mut peer) = pair(IdleTimeouts { request: 4 * SHORT, ..PATIENT }).await;
+        let (mut stream, mut peer) = pair(IdleTimeouts { request: 4 * SHORT, ..LONG_TIMEOUTS }).await;
         let drip = tokio::spawn(async move {
             while peer.write_all(b"G").await.is_ok() {
                 tokio::time::sleep(SHORT / 4).await;
@@ -340,26 +340,26 @@ mod tests {
 
     #[tokio::test]
     async fn rule_9_a_peer_that_does_not_read_its_answer_breaks_its_connection() {
-        let (mut stream, mut peer) = pair(IdleTimeouts { stall: SHORT, ..PATIENT }).await;
+        let (mut stream, mut peer) = pair(IdleTimeouts { stall: SHORT, ..LONG_TIMEOUTS }).await;
         peer.write_all(b"GET").await.expect("written");
         assert_eq!(stream.read_u8().await.expect("a byte"), b'G');
-        let answer = vec![0; 64 << 20];
-        assert_eq!(stream.write_all(&answer).await.expect_err("nobody reads").kind(), ErrorKind::TimedOut);
+        let response = vec![0; 64 << 20];
+        assert_eq!(stream.write_all(&response).await.expect_err("nobody reads").kind(), ErrorKind::TimedOut);
     }
 
     /// Like `pair`, but over TLS. The handshake has not run yet.
-    async fn tls_pair(patience: IdleTimeouts) -> (AdminStream, Stream, tempfile::TempDir) {
-        let folder = tempfile::tempdir().expect("a folder");
-        let (certificate, key) = (folder.path().join("cert.pem"), folder.path().join("key.pem"));
+    async fn tls_pair(timeouts: IdleTimeouts) -> (AdminStream, Stream, tempfile::TempDir) {
+        let dir = tempfile::tempdir().expect("a folder");
+        let (certificate, key) = (dir.path().join("cert.pem"), dir.path().join("key.pem"));
         let made = rcgen::generate_simple_self_signed(vec!["localhost".to_owned()]).expect("a certificate");
         std::fs::write(&certificate, made.cert.pem()).expect("written");
         std::fs::write(&key, made.signing_key.serialize_pem()).expect("written");
-        let (mut stream, peer) = pair(patience).await;
+        let (mut stream, peer) = pair(timeouts).await;
         let acceptor = Acceptor::from_files(&certificate, &key).expect("they are right");
         let plain = std::mem::replace(&mut stream.stream, Stream::plain(unused().await));
         stream.stream = acceptor.accept(plain.finish()).expect("a server");
         let connector = Connector::new(&Roots::File(certificate)).expect("it is right");
-        (stream, connector.connect(peer, "localhost").expect("a name"), folder)
+        (stream, connector.connect(peer, "localhost").expect("a name"), dir)
     }
 
     async fn unused() -> TcpStream {
@@ -369,7 +369,7 @@ mod tests {
 
     #[tokio::test]
     async fn rule_9_over_tls_a_peer_that_does_not_read_cannot_keep_its_connection() {
-        let (mut stream, mut peer, _folder) = tls_pair(IdleTimeouts { stall: SHORT, ..PATIENT }).await;
+        let (mut stream, mut peer, _dir) = tls_pair(IdleTimeouts { stall: SHORT, ..LONG_TIMEOUTS }).await;
         let (greeted, read) = tokio::join!(peer.handshake(), async {
             // Drive the handshake. No data arrives yet.
             tokio::time::timeout(SHORT, stream.read_u8()).await
@@ -378,8 +378,8 @@ mod tests {
         assert!(read.is_err(), "{read:?}");
         peer.write_all(b"G").await.expect("written");
         assert_eq!(stream.read_u8().await.expect("a byte"), b'G');
-        let answer = vec![0; 64 << 20];
-        assert_eq!(stream.write_all(&answer).await.expect_err("nobody reads").kind(), ErrorKind::TimedOut);
+        let response = vec![0; 64 << 20];
+        assert_eq!(stream.write_all(&response).await.expect_err("nobody reads").kind(), ErrorKind::TimedOut);
         for _ in 0..2 {
             let ended = tokio::time::timeout(LONG / 2, stream.shutdown()).await.expect("it does not hang");
             assert_eq!(ended.expect_err("nobody reads").kind(), ErrorKind::TimedOut);
@@ -390,7 +390,7 @@ mod tests {
 
     #[tokio::test]
     async fn over_tls_an_operator_who_reads_late_keeps_the_connection_for_the_next_request() {
-        let (mut stream, mut peer, _folder) = tls_pair(IdleTimeouts { stall: 10 * SHORT, ..PATIENT }).await;
+        let (mut stream, mut peer, _dir) = tls_pair(IdleTimeouts { stall: 10 * SHORT, ..LONG_TIMEOUTS }).await;
         let (greeted, read) = tokio::join!(peer.handshake(), tokio::time::timeout(SHORT, stream.read_u8()));
         greeted.expect("they agree");
         assert!(read.is_err(), "{read:?}");
@@ -399,8 +399,8 @@ mod tests {
         while let Ok(bytes) = tokio::time::timeout(SHORT, stream.write(&piece)).await {
             written += bytes.expect("it is open");
         }
-        let mut answer = vec![0; written];
-        let (flushed, read) = tokio::join!(stream.flush(), peer.read_exact(&mut answer));
+        let mut response = vec![0; written];
+        let (flushed, read) = tokio::join!(stream.flush(), peer.read_exact(&mut response));
         flushed.expect("it goes");
         read.expect("all of it");
         tokio::time::sleep(15 * SHORT).await;
@@ -410,7 +410,7 @@ mod tests {
 
     #[tokio::test]
     async fn rule_9_a_handshake_counts_for_the_time_to_the_first_byte() {
-        let (mut stream, mut peer, _folder) = tls_pair(IdleTimeouts { first: 4 * SHORT, ..PATIENT }).await;
+        let (mut stream, mut peer, _dir) = tls_pair(IdleTimeouts { first: 4 * SHORT, ..LONG_TIMEOUTS }).await;
         let (greeted, read) = tokio::join!(peer.handshake(), stream.read_u8());
         greeted.expect("they agree");
         assert_eq!(read.expect_err("nothing comes behind it").kind(), ErrorKind::TimedOut);
@@ -418,10 +418,10 @@ mod tests {
 
     #[tokio::test]
     async fn a_request_that_takes_its_time_keeps_its_connection_until_it_is_answered() {
-        let (mut stream, mut peer) = pair(IdleTimeouts { request: SHORT, ..PATIENT }).await;
+        let (mut stream, mut peer) = pair(IdleTimeouts { request: SHORT, ..LONG_TIMEOUTS }).await;
         peer.write_all(b"POST").await.expect("written");
         stream.read_exact(&mut [0; 4]).await.expect("a request");
-        let patient = stream.is_patient.clone();
+        let patient = stream.exemption.clone();
         patient.0.store(true, std::sync::atomic::Ordering::Relaxed);
         let read = tokio::time::timeout(5 * SHORT, stream.read_u8()).await;
         assert!(read.is_err(), "nothing came and nothing broke: {read:?}");
@@ -431,7 +431,7 @@ mod tests {
 
     #[tokio::test]
     async fn an_operator_who_asks_again_in_time_keeps_the_connection() {
-        let (mut stream, mut peer) = pair(IdleTimeouts { first: SHORT, ..PATIENT }).await;
+        let (mut stream, mut peer) = pair(IdleTimeouts { first: SHORT, ..LONG_TIMEOUTS }).await;
         for _ in 0..2 {
             peer.write_all(b"G").await.expect("written");
             assert_eq!(stream.read_u8().await.expect("a byte"), b'G');

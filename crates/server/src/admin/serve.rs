@@ -28,7 +28,7 @@ pub(crate) struct HttpServer {
     pub(crate) router: Router,
     pub(crate) hosts: HostCheck,
     /// Whether a request is exempt from the request timeout.
-    pub(crate) takes_long: fn(&Request<Incoming>) -> bool,
+    pub(crate) is_long_running: fn(&Request<Incoming>) -> bool,
     /// The proxy to a leader of an older version; `None` on a single node, and for connections that are already proxied.
     pub(crate) relay: Option<Arc<Relay>>,
     pub(crate) stopping: watch::Receiver<bool>,
@@ -49,16 +49,17 @@ impl HttpServer {
 
     /// Serves one connection. If the client closes it, the request in progress is dropped, which ends a consume's wait.
     pub(crate) async fn serve(self, stream: AdminStream, address: IpAddr) {
-        let (router, patience, progress) =
-            (TowerToHyperService::new(self.router), stream.patience(), stream.progress());
-        let (hosts, relay, stopping, takes_long) = (&self.hosts, &self.relay, &self.stopping, self.takes_long);
-        let (router, patience, progress) = (&router, &patience, &progress);
-        let answer = |mut request: Request<Incoming>| {
+        let (router, exemption, progress) =
+            (TowerToHyperService::new(self.router), stream.exemption(), stream.progress());
+        let (hosts, relay, stopping, is_long_running) =
+            (&self.hosts, &self.relay, &self.stopping, self.is_long_running);
+        let (router, exemption, progress) = (&router, &exemption, &progress);
+        let respond = |mut request: Request<Incoming>| {
             // hyper may read the body before it first polls the future.
             request.extensions_mut().insert(progress.begin_request());
             async move {
                 request.extensions_mut().insert(ClientAddress(address));
-                patience.set(takes_long(&request));
+                exemption.set(is_long_running(&request));
                 let target = relay
                     .as_ref()
                     .and_then(|relay| Some((relay, relay.admin_target(request.method(), request.uri().path())?)));
@@ -70,7 +71,7 @@ impl HttpServer {
                     (Ok(()), Some((relay, leader))) => Box::pin(relay.proxy(leader, request.map(Body::new))).await,
                     (Ok(()), None) => router.call(request).await?,
                 };
-                patience.set(false);
+                exemption.set(false);
                 if progress.end_request() || is_rejected || *stopping.borrow() {
                     response.headers_mut().insert(CONNECTION, HeaderValue::from_static("close"));
                 }
@@ -80,7 +81,7 @@ impl HttpServer {
         // The stream has its own timeouts.
         let mut builder = http1::Builder::new();
         builder.header_read_timeout(None).max_buf_size(BUFFER_BYTES_MAX);
-        if let Err(error) = builder.serve_connection(TokioIo::new(stream), service_fn(answer)).await {
+        if let Err(error) = builder.serve_connection(TokioIo::new(stream), service_fn(respond)).await {
             tracing::debug!(%error, "HTTP connection failed");
         }
     }
@@ -89,7 +90,7 @@ impl HttpServer {
 /// Whether a request is exempt from the request timeout: a consume waits, a redrive runs at the requested rate, and a backup
 /// waits for a checkpoint. The headers are already read and the body has its own timeout, so a slow sender cannot hold the
 /// connection open.
-pub(crate) fn takes_long<B>(request: &Request<B>) -> bool {
+pub(crate) fn is_long_running<B>(request: &Request<B>) -> bool {
     let path = request.uri().path();
     path.ends_with("/consume")
         || (request.method() == Method::POST && (path.ends_with("/dlq") || path == "/v1/backups"))

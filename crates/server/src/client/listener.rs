@@ -16,8 +16,8 @@ use crate::client::connection::frame_stream::FrameStream;
 use crate::client::connection::intake::NO_OP;
 use crate::client::connection::serve;
 use crate::client::connection::session::Identity;
-use crate::client::reject::TurnAway;
-use crate::client::web_socket::{Origins, no_place};
+use crate::client::reject::Rejecter;
+use crate::client::web_socket::{Origins, over_limit};
 use crate::runtime::shared::Shared;
 use crate::runtime::threads::AbortOnPanic;
 
@@ -45,12 +45,12 @@ impl ClientHandler {
     }
 
     /// Serves a connection that holds a permit, until it ends.
-    async fn serve(self, line: FrameStream, identity: Identity, place: OwnedSemaphorePermit) {
+    async fn serve(self, line: FrameStream, identity: Identity, permit: OwnedSemaphorePermit) {
         // The upgrade fails once the listener has shut down; drop the late connection.
         let Some(alive) = self.alive.upgrade() else { return };
         let id = self.shared.next_connection();
         serve(line, id, identity, self.shared, self.stopping).await;
-        drop((place, alive));
+        drop((permit, alive));
     }
 
     /// Rejects a client proxied by another node, which passes the error on.
@@ -64,9 +64,9 @@ impl ClientHandler {
     }
 
     /// Serves a client proxied by another node.
-    pub(crate) async fn serve_relayed(&self, stream: Stream, place: OwnedSemaphorePermit) {
-        let identity = Identity { is_carried: true, ..self.identity.clone() };
-        self.clone().serve(FrameStream::plain(stream), identity, place).await;
+    pub(crate) async fn serve_relayed(&self, stream: Stream, permit: OwnedSemaphorePermit) {
+        let identity = Identity { is_proxied: true, ..self.identity.clone() };
+        self.clone().serve(FrameStream::plain(stream), identity, permit).await;
     }
 }
 
@@ -77,18 +77,18 @@ pub(crate) struct ClientListener {
     pub(crate) acceptor: Option<Acceptor>,
     /// If set, the listener uses WebSocket and accepts browser pages from these origins.
     pub(crate) origins: Option<Arc<Origins>>,
-    pub(crate) door: ClientHandler,
+    pub(crate) handler: ClientHandler,
     pub(crate) alive: mpsc::Sender<()>,
 }
 
 impl ClientListener {
     /// Creates the matching WebSocket listener, which has its own connection limit of the same size.
-    pub(crate) fn beside(&self, listener: TcpListener, origins: &Origins) -> Self {
+    pub(crate) fn for_web_socket(&self, listener: TcpListener, origins: &Origins) -> Self {
         Self {
             listener,
             acceptor: self.acceptor.clone(),
             origins: Some(Arc::new(origins.clone())),
-            door: self.door.clone(),
+            handler: self.handler.clone(),
             alive: self.alive.clone(),
         }
     }
@@ -96,13 +96,13 @@ impl ClientListener {
     /// Accepts connections until the node stops.
     pub(crate) async fn run(mut self) {
         let _guard = AbortOnPanic;
-        let most = self.door.max_connections;
-        let places = Arc::new(Semaphore::new(most as usize));
-        let turn_away = TurnAway::new(refusal(most, self.origins.is_some()));
+        let most = self.handler.max_connections;
+        let permits = Arc::new(Semaphore::new(most as usize));
+        let rejecter = Rejecter::new(refusal(most, self.origins.is_some()));
         loop {
             let accepted = tokio::select! {
                 accepted = self.listener.accept() => accepted,
-                _ = async { self.door.stopping.wait_for(|is_stopping| *is_stopping).await.is_ok() } => return,
+                _ = async { self.handler.stopping.wait_for(|is_stopping| *is_stopping).await.is_ok() } => return,
             };
             let stream = match accepted {
                 Ok((stream, _)) => stream,
@@ -111,11 +111,11 @@ impl ClientListener {
                     continue;
                 }
             };
-            let Ok(place) = Arc::clone(&places).try_acquire_owned() else {
-                self.door.shared.metrics.count_connection_refused();
+            let Ok(permit) = Arc::clone(&permits).try_acquire_owned() else {
+                self.handler.shared.metrics.count_connection_refused();
                 // With TLS, close silently: a response would cost a handshake.
                 if self.acceptor.is_none() {
-                    turn_away.refuse(stream);
+                    rejecter.refuse(stream);
                 }
                 continue;
             };
@@ -123,13 +123,13 @@ impl ClientListener {
             if let Err(error) = stream.set_nodelay(true) {
                 tracing::debug!(%error, "TCP_NODELAY");
             }
-            let identity = self.door.identity.reached_at(stream.local_addr().ok().map(|address| address.ip()));
+            let identity = self.handler.identity.reached_at(stream.local_addr().ok().map(|address| address.ip()));
             let Some(stream) = with_tls(self.acceptor.as_ref(), stream) else { continue };
             let line = match &self.origins {
                 None => FrameStream::plain(stream),
                 Some(origins) => FrameStream::web(stream, Arc::clone(origins)),
             };
-            let serving = self.door.clone().serve(line, identity, place);
+            let serving = self.handler.clone().serve(line, identity, permit);
             tokio::spawn(async move {
                 let _guard = AbortOnPanic;
                 serving.await;
@@ -162,7 +162,7 @@ fn refusal(max_connections: u32, is_web: bool) -> Bytes {
         "connection limit of {max_connections} reached (max_connections); close idle connections or raise the limit"
     );
     if is_web {
-        return no_place(&text).into();
+        return over_limit(&text).into();
     }
     let mut out = BytesMut::new();
     ErrorAnswer::new(ErrorCode::QuotaExceeded, NO_OP, text.as_bytes()).encode(&mut out);

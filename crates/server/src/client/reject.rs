@@ -12,34 +12,34 @@ use tokio::sync::Semaphore;
 use crate::client::connection::closing::linger;
 
 /// Rejects connections with a fixed response.
-pub(crate) struct TurnAway {
-    answer: Bytes,
-    places: Arc<Semaphore>,
+pub(crate) struct Rejecter {
+    response: Bytes,
+    permits: Arc<Semaphore>,
 }
 
-impl TurnAway {
-    pub(crate) fn new(answer: Bytes) -> Self {
-        Self { answer, places: Arc::new(Semaphore::new(AT_ONCE)) }
+impl Rejecter {
+    pub(crate) fn new(response: Bytes) -> Self {
+        Self { response, permits: Arc::new(Semaphore::new(CONCURRENT_MAX)) }
     }
 
     /// Responds and closes. Waiting for the peer to read ties up a file descriptor, so in a flood most are closed at once.
     pub(crate) fn refuse(&self, mut stream: TcpStream) {
-        let Ok(place) = Arc::clone(&self.places).try_acquire_owned() else {
+        let Ok(permit) = Arc::clone(&self.permits).try_acquire_owned() else {
             // Best effort: if the peer has sent something, the close resets the connection.
-            let _ = stream.into_std().and_then(|mut socket| socket.write(&self.answer));
+            let _ = stream.into_std().and_then(|mut socket| socket.write(&self.response));
             return;
         };
-        let answer = self.answer.clone();
+        let response = self.response.clone();
         tokio::spawn(async move {
-            let written = tokio::time::timeout(WRITE_TIME, stream.write_all(&answer)).await;
+            let written = tokio::time::timeout(WRITE_TIME, stream.write_all(&response)).await;
             if matches!(written, Ok(Ok(()))) {
                 linger(stream).await;
             }
-            drop(place);
+            drop(permit);
         });
     }
 }
 
 /// The rejected connections that each listener keeps open. [`crate::host::open_files`] reserves their descriptors.
-const AT_ONCE: usize = 6;
+const CONCURRENT_MAX: usize = 6;
 const WRITE_TIME: Duration = Duration::from_secs(1);

@@ -12,7 +12,7 @@ pub(crate) struct Certificates {
 }
 
 struct Peers {
-    sides: Mutual,
+    mutual: Mutual,
     files: MutualFiles,
     /// This node's host in `peers`.
     host: String,
@@ -40,8 +40,8 @@ impl Certificates {
         let of_peers = config.cluster.as_ref().and_then(|cluster| cluster.tls_of(config.node_id));
         let peers = of_peers.map(|(files, host)| {
             let (files, host) = (files.clone(), host.to_owned());
-            let sides = Mutual::from_files(&files, &host).map_err(StartError::PeerTls);
-            sides.map(|sides| Peers { sides, files, host })
+            let mutual = Mutual::from_files(&files, &host).map_err(StartError::PeerTls);
+            mutual.map(|mutual| Peers { mutual, files, host })
         });
         self.peers = peers.transpose()?;
         Ok(())
@@ -54,7 +54,7 @@ impl Certificates {
 
     /// For the links between nodes.
     pub(crate) fn peers(&self) -> Option<&Mutual> {
-        self.peers.as_ref().map(|peers| &peers.sides)
+        self.peers.as_ref().map(|peers| &peers.mutual)
     }
 
     /// Reloads all certificates, or none on an error. Returns `false` if none are configured.
@@ -65,8 +65,8 @@ impl Certificates {
         if let Some((acceptor, files)) = &self.clients {
             acceptor.reload(&files.certificate, &files.key)?;
         }
-        if let Some(Peers { sides, files, host }) = &self.peers {
-            sides.reload(files, host)?;
+        if let Some(Peers { mutual, files, host }) = &self.peers {
+            mutual.reload(files, host)?;
         }
         Ok(self.clients.is_some() || self.peers.is_some())
     }

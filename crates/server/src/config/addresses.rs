@@ -6,7 +6,7 @@ use super::ConfigError;
 
 /// The addresses that a node may listen on.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) enum Reach {
+pub(super) enum BindScope {
     /// Only loopback.
     Loopback,
     /// Any address.
@@ -15,8 +15,8 @@ pub(super) enum Reach {
     Everywhere,
 }
 
-impl Reach {
-    pub(super) const fn of(has_credentials: bool, allow_anonymous: bool) -> Self {
+impl BindScope {
+    pub(super) const fn new(has_credentials: bool, allow_anonymous: bool) -> Self {
         match (has_credentials, allow_anonymous) {
             (true, _) => Self::Any,
             (false, true) => Self::Everywhere,
@@ -33,15 +33,15 @@ pub(super) fn check(
     key: &'static str,
     address: SocketAddr,
     is_set: bool,
-    reach: Reach,
+    scope: BindScope,
 ) -> Result<SocketAddr, ConfigError> {
-    match (reach, is_set) {
-        (Reach::Everywhere, false) => Ok((Ipv4Addr::UNSPECIFIED, address.port()).into()),
-        (Reach::Loopback, false) => Ok((Ipv4Addr::LOCALHOST, address.port()).into()),
+    match (scope, is_set) {
+        (BindScope::Everywhere, false) => Ok((Ipv4Addr::UNSPECIFIED, address.port()).into()),
+        (BindScope::Loopback, false) => Ok((Ipv4Addr::LOCALHOST, address.port()).into()),
         // `::ffff:127.0.0.1` is loopback too.
-        (Reach::Loopback, true) if !address.ip().to_canonical().is_loopback() => {
+        (BindScope::Loopback, true) if !address.ip().to_canonical().is_loopback() => {
             Err(ConfigError::NotLoopback { key, address })
         }
-        (Reach::Loopback | Reach::Everywhere, true) | (Reach::Any, _) => Ok(address),
+        (BindScope::Loopback | BindScope::Everywhere, true) | (BindScope::Any, _) => Ok(address),
     }
 }

@@ -25,40 +25,40 @@ pub enum ConfigError {
         reason: String,
     },
     /// No such key.
-    #[error("unknown key {key:?} in {place}{hint}", place = .source_place, hint = nearest_hint(.nearest))]
+    #[error("unknown key {key:?} in {place}{hint}", place = .origin, hint = nearest_hint(.nearest))]
     UnknownKey {
         /// The key given.
         key: String,
         /// Where it was given.
-        source_place: Source,
+        origin: Source,
         /// The nearest valid key, if one is near.
         nearest: Option<&'static str>,
     },
     /// A key for a feature that this version lacks.
-    #[error("{key} in {source_place}: {reason}; remove the key")]
-    NotYet {
+    #[error("{key} in {origin}: {reason}; remove the key")]
+    Unsupported {
         /// The key.
         key: &'static str,
         /// Where it was given.
-        source_place: Source,
+        origin: Source,
         /// The missing feature.
         reason: &'static str,
     },
     /// An invalid value.
-    #[error("{key} = {found} in {source_place}: {expected}")]
+    #[error("{key} = {found} in {origin}: {expected}")]
     Value {
         /// The key.
         key: &'static str,
         /// The value given, unless it may contain a secret.
         found: String,
         /// Where it was given.
-        source_place: Source,
+        origin: Source,
         /// The accepted values, or a remedy.
         expected: String,
     },
     /// A certificate without a key, or a key without a certificate.
     #[error("{set} is set but {missing} is not; set both for TLS, or neither")]
-    HalfTls {
+    IncompleteTls {
         /// The key that is set.
         set: &'static str,
         /// The key that is missing.
@@ -69,7 +69,7 @@ pub enum ConfigError {
         "{set} is set but {missing} is not; set peer_tls_cert, peer_tls_key and peer_tls_ca for TLS between nodes, \
          or none of them"
     )]
-    PartOfPeerTls {
+    IncompletePeerTls {
         /// A key that is set.
         set: &'static str,
         /// A key that is missing.

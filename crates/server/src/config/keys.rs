@@ -39,7 +39,7 @@ pub enum Kind {
     /// `true` or `false`.
     Flag,
     /// One of these names.
-    Word(&'static [&'static str]),
+    Choice(&'static [&'static str]),
     /// Tokens, as `hash-token` prints them.
     Tokens,
     /// Users, as `hash-password` prints them.
@@ -62,7 +62,7 @@ pub enum Status {
     /// The key is supported.
     Ready,
     /// The key is reserved for a feature that this version lacks; the text names the feature.
-    NotYet(&'static str),
+    Unsupported(&'static str),
 }
 
 const TLS_CA: &str = "this version does not support client certificates";
@@ -115,7 +115,7 @@ pub const KEYS: &[Key] = &[
     ),
     ready(
         "http_cross_site_guard",
-        Kind::Word(&["strict", "standard", "browser"]),
+        Kind::Choice(&["strict", "standard", "browser"]),
         "standard",
         "HTTP writes that need a JSON or binary content type: all, those with a body or browser headers, or only the latter",
     ),
@@ -231,7 +231,7 @@ pub const KEYS: &[Key] = &[
         "PEM certificate chain, leaf first; the client, WebSocket, HTTP, SQS and admin listeners then require TLS",
     ),
     ready("tls_key", Kind::File, "none", "PEM private key for `tls_cert` (RSA, ECDSA or Ed25519); set both or neither"),
-    not_yet("tls_ca", TLS_CA),
+    unsupported("tls_ca", TLS_CA),
     ready(
         "peer_secret",
         Kind::Secret(16),
@@ -271,13 +271,13 @@ pub const KEYS: &[Key] = &[
     ready("metrics_per_partition", Kind::Flag, "true", "Include the series that have a `partition` label"),
     ready(
         "log_level",
-        Kind::Word(&["error", "warn", "info", "debug", "trace"]),
+        Kind::Choice(&["error", "warn", "info", "debug", "trace"]),
         "info",
         "Minimum level of the log, which goes to stderr",
     ),
     ready(
         "log_format",
-        Kind::Word(&["text", "json"]),
+        Kind::Choice(&["text", "json"]),
         "text",
         "Log format; `json` writes one `{time, level, target, message, fields}` object per line",
     ),
@@ -331,8 +331,8 @@ const fn ready(name: &'static str, kind: Kind, default: &'static str, descriptio
     Key { name, kind, default, description, status: Status::Ready }
 }
 
-const fn not_yet(name: &'static str, reason: &'static str) -> Key {
-    Key { name, kind: Kind::Flag, default: "", description: "", status: Status::NotYet(reason) }
+const fn unsupported(name: &'static str, reason: &'static str) -> Key {
+    Key { name, kind: Kind::Flag, default: "", description: "", status: Status::Unsupported(reason) }
 }
 
 /// The default of a key that can be set.
@@ -346,11 +346,11 @@ pub(super) fn nearest(name: &str) -> Option<&'static str> {
     let likeness = |key: &Key| strsim::jaro_winkler(key.name, name);
     let settable = KEYS.iter().filter(|key| matches!(key.status, Status::Ready));
     let best = settable.max_by(|left, right| likeness(left).total_cmp(&likeness(right)))?;
-    (likeness(best) >= NEAR_ENOUGH).then_some(best.name)
+    (likeness(best) >= SIMILARITY_MIN).then_some(best.name)
 }
 
 /// Below this, a suggestion confuses more than it helps.
-const NEAR_ENOUGH: f64 = 0.8;
+const SIMILARITY_MIN: f64 = 0.8;
 
 #[cfg(test)]
 mod tests {

@@ -8,7 +8,7 @@ use super::{ConfigError, Source};
 
 /// Resolves the path of a file that must exist.
 pub(super) fn file(path: PathBuf, source: Option<&Source>) -> PathBuf {
-    let resolved = beside(&path, source);
+    let resolved = resolve_relative(&path, source);
     if !resolved.exists() && path.exists() { path } else { resolved }
 }
 
@@ -17,12 +17,12 @@ pub(super) fn file(path: PathBuf, source: Option<&Source>) -> PathBuf {
 /// # Errors
 /// If both places hold a node's data. The wrong choice would look like a loss of messages.
 pub(super) fn data_dir(path: PathBuf, source: Option<&Source>) -> Result<PathBuf, ConfigError> {
-    let resolved = beside(&path, source);
+    let resolved = resolve_relative(&path, source);
     match [&path, &resolved].map(|dir| dir.join("identity").canonicalize().ok()) {
         [Some(here), Some(there)] if here != there => Err(ConfigError::Value {
             key: "data_dir",
             found: format!("{:?}", path.display().to_string()),
-            source_place: source.cloned().unwrap_or(Source::Default),
+            origin: source.cloned().unwrap_or(Source::Default),
             expected: format!(
                 "both {} and {} hold a node's data; use an absolute path",
                 path.display(),
@@ -34,7 +34,7 @@ pub(super) fn data_dir(path: PathBuf, source: Option<&Source>) -> Result<PathBuf
     }
 }
 
-fn beside(path: &std::path::Path, source: Option<&Source>) -> PathBuf {
+fn resolve_relative(path: &std::path::Path, source: Option<&Source>) -> PathBuf {
     match source {
         Some(Source::File(file)) if file.parent().is_some_and(|dir| !dir.as_os_str().is_empty()) => {
             // Collecting the components drops a `.` in the middle.

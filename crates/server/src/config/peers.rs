@@ -120,7 +120,7 @@ pub(super) fn check(
     let refused = |found: String, expected: &str| ConfigError::Value {
         key: "peers",
         found,
-        source_place: source.clone(),
+        origin: source.clone(),
         expected: expected.to_owned(),
     };
     if peers.is_empty() && join {
@@ -176,7 +176,7 @@ mod tests {
         assert_eq!(cluster.nodes(), [0, 1].map(NodeId::new));
         assert_eq!([0, 1].map(|node| cluster.host(NodeId::new(node))), ["[::1]", "a"]);
         assert_eq!(checked(1, "[]", None), Ok(None), "a single node");
-        for (node, peers, secret, said) in [
+        for (node, peers, secret, expected) in [
             (2, TWO, Some("sixteen letters!"), "node_id 2 is not in the list"),
             (1, TWO, None, "set peer_secret too"),
             (1, &TWO[..TWO.find(",{").expect("two")].replace('}', "}]"), None, "omit peers"),
@@ -186,8 +186,8 @@ mod tests {
             (1, r#"[{"id":1,"peer":"a:1","client":"a:1","htpp":"a:1"}]"#, None, "unknown field `htpp`"),
             (1, r#"[{"id":1,"peer":"a:1","client":"a:1"},{"id":1,"peer":"b:1","client":"b:1"}]"#, None, "the same id"),
         ] {
-            let refused = checked(node, peers, secret).expect_err(said);
-            assert!(refused.contains(said), "{refused}");
+            let refused = checked(node, peers, secret).expect_err(expected);
+            assert!(refused.contains(expected), "{refused}");
         }
     }
 }

@@ -21,7 +21,7 @@ impl Config {
     }
 
     fn lacks_sqs_secret(&self) -> bool {
-        self.asks_for_credentials() && self.sqs.secret.is_none()
+        self.requires_credentials() && self.sqs.secret.is_none()
     }
 }
 

@@ -15,10 +15,10 @@ fn with_flags(flags: &[(&str, &str)]) -> Result<Config, ConfigError> {
 }
 
 fn file(name: &str, text: &str) -> (tempfile::TempDir, PathBuf) {
-    let folder = tempfile::tempdir().expect("a temporary folder");
-    let path = folder.path().join(name);
+    let dir = tempfile::tempdir().expect("a temporary folder");
+    let path = dir.path().join(name);
     std::fs::write(&path, text).expect("a file in it");
-    (folder, path)
+    (dir, path)
 }
 
 #[test]
@@ -33,7 +33,7 @@ fn without_anything_the_defaults_hold_and_listen_on_this_machine() {
 
 #[test]
 fn flags_win_over_environment_and_environment_over_file() {
-    let (_folder, path) = file(
+    let (_dir, path) = file(
         "node.toml",
         "node_id = 1\npoll_max_wait_ms = 1\nmax_pending_bytes = \"2MiB\"\nlog_level = \"warn\"\nmetrics_enabled = false\n",
     );
@@ -57,7 +57,7 @@ fn flags_win_over_environment_and_environment_over_file() {
 
 #[test]
 fn json_and_toml_say_the_same() {
-    let (_folder, json) = file("node.json", r#"{"data_dir":"/x","journal_file_bytes":2097152}"#);
+    let (_dir, json) = file("node.json", r#"{"data_dir":"/x","journal_file_bytes":2097152}"#);
     let (_other, toml) = file("node.toml", "data_dir = \"/x\"\njournal_file_bytes = \"2MiB\"\n");
     let (from_json, _) = Config::load(Some(&json), [], []).expect("JSON");
     let (from_toml, _) = Config::load(Some(&toml), [], []).expect("TOML");
@@ -68,7 +68,7 @@ fn json_and_toml_say_the_same() {
 #[test]
 fn a_file_of_another_kind_or_with_a_fault_is_refused_by_name() {
     for (name, text) in [("node.yaml", "a: 1"), ("node.json", "{"), ("node.toml", "= 1"), ("node.json", "[]")] {
-        let (_folder, path) = file(name, text);
+        let (_dir, path) = file(name, text);
         let error = Config::load(Some(&path), [], []).expect_err(name);
         assert!(matches!(error, ConfigError::Syntax { .. }), "{name}: {error}");
         assert!(error.to_string().contains(name), "{error}");
@@ -88,7 +88,7 @@ fn an_unknown_key_stops_the_start_with_the_nearest_valid_name() {
 #[test]
 fn what_is_not_there_yet_is_refused_by_name_when_it_is_set() {
     let error = with_flags(&[("tls_ca", "[]")]).expect_err("reserved");
-    assert!(matches!(error, ConfigError::NotYet { .. }) && error.to_string().starts_with("tls_ca"), "{error}");
+    assert!(matches!(error, ConfigError::Unsupported { .. }) && error.to_string().starts_with("tls_ca"), "{error}");
 }
 
 #[test]
@@ -106,7 +106,7 @@ fn the_root_password_enables_security_and_only_then_may_the_http_listener_be_pub
 fn a_cluster_is_read_from_a_file_and_its_secret_is_never_shown() {
     let peers = r#"[{"id":1,"peer":"a:7189","client":"a:7188"},{"id":2,"peer":"b:7189","client":"b:7188"}]"#;
     let text = format!(r#"{{"node_id":2,"peers":{peers},"peer_secret":"a secret of the cluster"}}"#);
-    let (_folder, path) = file("node.json", &text);
+    let (_dir, path) = file("node.json", &text);
     let (config, origins) = Config::load(Some(&path), [], []).expect("sound");
     let cluster = config.cluster.expect("of two nodes");
     assert_eq!((cluster.nodes().len(), cluster.listen_peer.port()), (2, 7189));
@@ -147,7 +147,7 @@ fn with_credentials_a_node_may_be_reached_and_without_it_is_on_this_machine_by_i
 
 #[test]
 fn tokens_that_are_wrong_are_refused_without_a_digest_in_the_text() {
-    let (_folder, path) = file("node.json", &format!("{{\"tokens\": {}}}", TOKENS.replace("admin", "fly")));
+    let (_dir, path) = file("node.json", &format!("{{\"tokens\": {}}}", TOKENS.replace("admin", "fly")));
     for error in [
         Config::load(Some(&path), [], []).expect_err("no such action"),
         with_flags(&[("tokens", &TOKENS.replace("25b", "25"))]).expect_err("a digit is missing"),
@@ -162,10 +162,10 @@ fn tokens_that_are_wrong_are_refused_without_a_digest_in_the_text() {
 fn a_certificate_comes_with_its_key_or_not_at_all() {
     for (set, missing) in [("tls-cert", "tls_key"), ("tls-key", "tls_cert")] {
         let error = with_flags(&[(set, "/x.pem")]).expect_err("one of two");
-        assert!(matches!(error, ConfigError::HalfTls { .. }) && error.to_string().contains(missing), "{error}");
+        assert!(matches!(error, ConfigError::IncompleteTls { .. }) && error.to_string().contains(missing), "{error}");
         with_flags(&[(set, "none")]).expect("as if it was not given");
     }
-    let (_folder, path) = file("node.toml", "tls_cert = \"/c.pem\"\ntls_key = \"/k.pem\"\n");
+    let (_dir, path) = file("node.toml", "tls_cert = \"/c.pem\"\ntls_key = \"/k.pem\"\n");
     let (config, _) = Config::load(Some(&path), pairs(&[("MORTARMQ_TLS_CA", "/ca.pem")]), []).expect("both");
     let files = config.tls.expect("both are set");
     assert_eq!((files.certificate, files.key), (PathBuf::from("/c.pem"), PathBuf::from("/k.pem")));
@@ -212,7 +212,7 @@ fn a_value_that_the_key_does_not_take_is_refused_with_what_it_takes() {
 
 #[test]
 fn initial_values_of_the_cluster_can_be_set_and_which_were_is_known() {
-    let (_folder, path) = file("node.toml", "lease_ms = 5000\norder = \"none\"\nstate_entries_max = 5000\n");
+    let (_dir, path) = file("node.toml", "lease_ms = 5000\norder = \"none\"\nstate_entries_max = 5000\n");
     let environment = pairs(&[("MORTARMQ_LEASE_MS", "6000"), ("MORTARMQ_PARTITION_DEFAULT_COUNT", "2")]);
     let flags = pairs(&[("--segment-max-bytes", "1MiB")]);
     let (config, _) = Config::load(Some(&path), environment, flags).expect("all of it is good");
@@ -223,7 +223,7 @@ fn initial_values_of_the_cluster_can_be_set_and_which_were_is_known() {
     set.sort_unstable();
     assert_eq!(set, ["lease_ms", "order", "partition_default_count", "segment_max_bytes", "state_entries_max"]);
     assert_eq!(with_flags(&[]).expect("nothing").initial_set, []);
-    let (_folder, path) = file("node.toml", "lease_ms = 5\n");
+    let (_dir, path) = file("node.toml", "lease_ms = 5\n");
     let error = Config::load(Some(&path), [], []).expect_err("too short").to_string();
     assert!(error.contains("lease_ms = 5") && error.contains("from 1000 to 43200000"), "{error}");
 }
@@ -249,7 +249,7 @@ fn no_error_shows_a_secret_wherever_a_mistake_puts_it() {
         ("a.json", r#"{"admin_password": null}"#, "expected a password"),
     ];
     for (name, text, cause) in cases {
-        let (_folder, path) = file(name, &text.replace("SECRET", "pi-is-31415926-or-so"));
+        let (_dir, path) = file(name, &text.replace("SECRET", "pi-is-31415926-or-so"));
         let error = Config::load(Some(&path), [], []).expect_err(text).to_string();
         assert!(error.contains(cause) && !error.contains("31415926"), "{text}: {error}");
     }
@@ -259,7 +259,7 @@ fn no_error_shows_a_secret_wherever_a_mistake_puts_it() {
 fn values_are_read_as_people_write_them() {
     let text = "\u{feff}log_level = 'DEBUG '\r\npublish_timeout_ms = '2s'\r\njournal_file_bytes = '10MB'\r\n\
                 max_message_bytes = '4MiB'\r\nlease_ms = '2m'\r\nmetrics_enabled = 'False'\r\ndata_dir = '~/mq'\r\n";
-    let (_folder, path) = file("node.TOML", text);
+    let (_dir, path) = file("node.TOML", text);
     let (config, _) = Config::load(Some(&path), [], []).unwrap();
     assert_eq!((config.log_level, config.metrics_enabled), ("debug", false));
     assert_eq!((config.publish_timeout_ms, config.journal_file_bytes), (2000, 10_000_000));
@@ -279,7 +279,7 @@ fn a_value_that_would_be_misread_is_rejected_with_its_cause() {
         (b"{\n\"data_dir\":\"caf\xe9\"}", "line 2 is not valid UTF-8"),
         (b"\xff\xfe{\0}\0", "UTF-16"),
     ] {
-        let (_folder, path) = file("node.json", "");
+        let (_dir, path) = file("node.json", "");
         std::fs::write(&path, text).unwrap();
         let error = mortarmq_util::error_chain(&Config::load(Some(&path), [], []).unwrap_err());
         assert!(error.contains(cause), "{error}");

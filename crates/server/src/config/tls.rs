@@ -20,8 +20,8 @@ pub(super) fn check(certificate: Option<PathBuf>, key: Option<PathBuf>) -> Resul
     match (certificate, key) {
         (None, None) => Ok(None),
         (Some(certificate), Some(key)) => Ok(Some(TlsFiles { certificate, key })),
-        (Some(_), None) => Err(ConfigError::HalfTls { set: "tls_cert", missing: "tls_key" }),
-        (None, Some(_)) => Err(ConfigError::HalfTls { set: "tls_key", missing: "tls_cert" }),
+        (Some(_), None) => Err(ConfigError::IncompleteTls { set: "tls_cert", missing: "tls_key" }),
+        (None, Some(_)) => Err(ConfigError::IncompleteTls { set: "tls_key", missing: "tls_cert" }),
     }
 }
 
@@ -32,9 +32,9 @@ pub(super) fn check_peers([certificate, key, ca]: [Option<PathBuf>; 3]) -> Resul
     if let (Some(certificate), Some(key), Some(ca)) = (certificate, key, ca) {
         return Ok(Some(MutualFiles { certificate, key, ca }));
     }
-    let first = |is_given| given.iter().position(|given| *given == is_given).map(|place| names[place]);
+    let first = |is_given| given.iter().position(|given| *given == is_given).map(|position| names[position]);
     match (first(true), first(false)) {
-        (Some(set), Some(missing)) => Err(ConfigError::PartOfPeerTls { set, missing }),
+        (Some(set), Some(missing)) => Err(ConfigError::IncompletePeerTls { set, missing }),
         _ => Ok(None),
     }
 }

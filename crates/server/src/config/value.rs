@@ -35,7 +35,7 @@ pub enum Value {
     /// A boolean.
     Flag(bool),
     /// One of the names that the key accepts.
-    Word(&'static str),
+    Choice(&'static str),
     /// A validated text, or none.
     Text(Option<String>),
     /// Tokens.
@@ -51,14 +51,14 @@ pub enum Value {
 }
 
 /// A value as it was written.
-pub(super) enum Given {
+pub(super) enum RawValue {
     /// In a file.
     Json(serde_json::Value),
     /// In the environment or as a flag.
     Text(String),
 }
 
-impl Given {
+impl RawValue {
     /// The value of a key as JSON. Text that is not valid JSON becomes a string, and a size or duration a number.
     pub(super) fn json(self, key: &str) -> serde_json::Value {
         let value = match self {
@@ -70,8 +70,7 @@ impl Given {
 
     /// Parses the value according to the key's type.
     pub(super) fn parse(self, key: &Key, source: &Source) -> Result<Value, ConfigError> {
-        let refused =
-            |found, expected| ConfigError::Value { key: key.name, found, source_place: source.clone(), expected };
+        let refused = |found, expected| ConfigError::Value { key: key.name, found, origin: source.clone(), expected };
         let text = match self {
             Self::Text(text) | Self::Json(serde_json::Value::String(text)) => text,
             // Otherwise a path or a password would be the word `null`, or the text of a list.
@@ -124,7 +123,9 @@ impl Value {
             Kind::Region => sqs::is_region(text).then(|| Self::Text(Some(text.to_owned()))),
             Kind::Secret(least) => read_secret(text, least).map(Self::Secret),
             Kind::Password => read_root(text).ok().map(Self::Root),
-            Kind::Word(words) => words.iter().find(|word| word.eq_ignore_ascii_case(text)).map(|word| Self::Word(word)),
+            Kind::Choice(choices) => {
+                choices.iter().find(|choice| choice.eq_ignore_ascii_case(text)).map(|choice| Self::Choice(choice))
+            }
         }
     }
 
@@ -193,9 +194,9 @@ impl Value {
         text.clone()
     }
 
-    pub(super) fn word(&self) -> &'static str {
-        let Self::Word(word) = self else { panic!("expected a name, found {self:?}") };
-        word
+    pub(super) fn choice(&self) -> &'static str {
+        let Self::Choice(choice) = self else { panic!("expected a name, found {self:?}") };
+        choice
     }
 }
 
@@ -212,7 +213,7 @@ impl std::fmt::Display for Value {
             Self::File(Some(path)) => path.display().fmt(formatter),
             Self::File(None) => formatter.write_str(NO_FILE),
             Self::Flag(flag) => flag.fmt(formatter),
-            Self::Word(word) => word.fmt(formatter),
+            Self::Choice(choice) => choice.fmt(formatter),
             Self::Text(text) => formatter.write_str(text.as_deref().unwrap_or(NO_FILE)),
             // Show only the names.
             Self::Tokens(tokens) => {
@@ -248,7 +249,7 @@ impl Kind {
             Self::Path => "expected a directory".to_owned(),
             Self::File => format!("expected the path of a file, or {NO_FILE}"),
             Self::Flag => "expected true or false".to_owned(),
-            Self::Word(words) => format!("expected one of {}", words.join(", ")),
+            Self::Choice(choices) => format!("expected one of {}", choices.join(", ")),
             Self::Tokens => "expected a list of entries from `mortarmq hash-token`".to_owned(),
             Self::Users => "expected a list of entries from `mortarmq hash-password`".to_owned(),
             Self::Peers => peers::EXPECTED.to_owned(),

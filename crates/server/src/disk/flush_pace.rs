@@ -26,7 +26,7 @@ impl FlushPace {
     }
 
     /// The backlog that ends the pause early.
-    pub(crate) fn enough_bytes(&self) -> u64 {
+    pub(crate) fn threshold_bytes(&self) -> u64 {
         (BYTES_PER_PARTITION * u64::from(self.partitions.load(Ordering::Relaxed))).clamp(BYTES_MIN, FLUSH_BYTES)
     }
 }
@@ -47,7 +47,7 @@ mod tests {
         let pace = FlushPace::default();
         for (partitions, pause_ms, kib) in [(4, 50, 128), (256, 128, 4096), (usize::MAX, 1000, 8192), (1, 50, 128)] {
             pace.note_flush(partitions);
-            assert_eq!((pace.pause().as_millis(), pace.enough_bytes()), (pause_ms, kib << 10), "{partitions}");
+            assert_eq!((pace.pause().as_millis(), pace.threshold_bytes()), (pause_ms, kib << 10), "{partitions}");
         }
     }
 }

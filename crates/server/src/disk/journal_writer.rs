@@ -41,7 +41,7 @@ pub(crate) enum JournalJob {
 pub(crate) struct JournalWriter {
     journal: JournalBatchWriter,
     metrics: Arc<Metrics>,
-    room: Arc<DiskSpace>,
+    disk_space: Arc<DiskSpace>,
     status: Arc<Status>,
 }
 
@@ -49,17 +49,17 @@ impl JournalWriter {
     pub(crate) fn new(
         journal: JournalBatchWriter,
         metrics: &Arc<Metrics>,
-        room: &Arc<DiskSpace>,
+        disk_space: &Arc<DiskSpace>,
         status: &Arc<Status>,
     ) -> Self {
-        Self { journal, metrics: Arc::clone(metrics), room: Arc::clone(room), status: Arc::clone(status) }
+        Self { journal, metrics: Arc::clone(metrics), disk_space: Arc::clone(disk_space), status: Arc::clone(status) }
     }
 
     /// Runs a job and returns the event for the shard loop, if any. While it waits for disk space it also runs jobs
     /// from `later`.
     ///
     /// A full disk does not block shutdown: a batch that was not written was never acknowledged.
-    pub(crate) fn carry_out(&mut self, job: JournalJob, later: &Receiver<JournalJob>) -> Option<Event> {
+    pub(crate) fn execute(&mut self, job: JournalJob, later: &Receiver<JournalJob>) -> Option<Event> {
         match job {
             JournalJob::Append { ready_number, batch } => match self.append(&batch, later) {
                 Some(took) => return Some(Event::JournalWritten { ready_number, took }),
@@ -93,7 +93,11 @@ impl JournalWriter {
                 return None;
             }
             waiting.get_or_insert_with(|| {
-                space_watch::wait(&self.room, &full.to_string(), "no writes are acknowledged until space is available")
+                space_watch::wait(
+                    &self.disk_space,
+                    &full.to_string(),
+                    "no writes are acknowledged until space is available",
+                )
             });
             match jobs.recv_timeout(FULL_PAUSE) {
                 // Releasing journal files after a checkpoint frees space.
@@ -144,10 +148,10 @@ mod tests {
     const MIB: u64 = 1 << 20;
     const FILE_BYTES: u64 = 64 << 10;
 
-    struct Bench {
+    struct Fixture {
         disk: MemoryDisk,
         status: Arc<Status>,
-        room: Arc<DiskSpace>,
+        disk_space: Arc<DiskSpace>,
         jobs: Sender<JournalJob>,
         thread: JoinHandle<()>,
         events: Inbox,
@@ -158,26 +162,27 @@ mod tests {
         JournalOptions { shard: ShardId::ZERO, file_bytes: FILE_BYTES, zero_step_bytes: FILE_BYTES / 4, spare_files: 2 }
     }
 
-    fn bench(reserve_bytes: u64) -> Bench {
+    fn fixture(reserve_bytes: u64) -> Fixture {
         let (disk, data) = (MemoryDisk::new(), Path::new("data"));
         disk.create_dir_all(data).expect("a folder");
         disk.set_capacity(Some(32 * MIB));
         let shared: Arc<dyn Disk> = Arc::new(disk.clone());
         let (sender, events) = inbox();
-        let room = space_watch::open(Arc::clone(&shared), data, reserve_bytes, 0, sender.clone()).expect("opened");
-        let room = Arc::new(room);
+        let disk_space =
+            space_watch::open(Arc::clone(&shared), data, reserve_bytes, 0, sender.clone()).expect("opened");
+        let disk_space = Arc::new(disk_space);
         let found = Journal::recover(shared, data, options(), bytes::Bytes::new(), None, &mut |_| Ok(()));
         let status = Arc::new(Status::new());
-        let journal = JournalBatchWriter::new(found.expect("a new journal").0, Arc::clone(&room));
-        let mut writer = JournalWriter::new(journal, &Arc::new(Metrics::new()), &room, &status);
+        let journal = JournalBatchWriter::new(found.expect("a new journal").0, Arc::clone(&disk_space));
+        let mut writer = JournalWriter::new(journal, &Arc::new(Metrics::new()), &disk_space, &status);
         let (jobs, taken) = channel();
         let thread = std::thread::spawn(move || {
-            taken.iter().filter_map(|job| writer.carry_out(job, &taken)).for_each(|event| sender.send(event));
+            taken.iter().filter_map(|job| writer.execute(job, &taken)).for_each(|event| sender.send(event));
         });
-        Bench { disk, status, room, jobs, thread, events, sent: 0 }
+        Fixture { disk, status, disk_space, jobs, thread, events, sent: 0 }
     }
 
-    impl Bench {
+    impl Fixture {
         /// Fills the disk, except for the reserve.
         fn fill(&self) {
             let held: u64 = 32 * MIB - self.disk.free_bytes(Path::new("data")).expect("looked");
@@ -211,12 +216,12 @@ mod tests {
 
     #[test]
     fn rule_8_a_journal_without_room_goes_on_from_the_reserve_and_then_waits() {
-        let mut bench = bench(8 * MIB);
-        bench.fill();
+        let mut fixture = fixture(8 * MIB);
+        fixture.fill();
         let mut confirmed = 0;
         loop {
-            let number = bench.send();
-            if !bench.is_written(number, SHORT) {
+            let number = fixture.send();
+            if !fixture.is_written(number, SHORT) {
                 break;
             }
             confirmed = number;
@@ -224,13 +229,13 @@ mod tests {
         // Each file holds one batch, which fills three of the file's four allocation steps.
         let used_bytes = confirmed * FILE_BYTES / 4 * 3;
         assert!((7 * MIB..=9 * MIB).contains(&used_bytes), "all of the reserve was used: {used_bytes}");
-        assert!(bench.room.is_full() && bench.room.is_low() && bench.room.reserve_bytes() == 0);
-        bench.disk.set_capacity(None);
-        assert!(bench.is_written(confirmed + 1, LONG), "it goes on when there is room");
-        assert!(!bench.room.is_full());
+        assert!(fixture.disk_space.is_full() && fixture.disk_space.is_low() && fixture.disk_space.reserve_bytes() == 0);
+        fixture.disk.set_capacity(None);
+        assert!(fixture.is_written(confirmed + 1, LONG), "it goes on when there is room");
+        assert!(!fixture.disk_space.is_full());
         // Every confirmed batch is on disk.
         let found = Mutex::new(0);
-        let shared: Arc<dyn Disk> = Arc::new(bench.disk.after_power_loss(7));
+        let shared: Arc<dyn Disk> = Arc::new(fixture.disk.after_power_loss(7));
         Journal::recover(shared, Path::new("data"), options(), bytes::Bytes::new(), None, &mut |_| {
             *found.lock().expect("one thread") += 1;
             Ok(())
@@ -241,20 +246,20 @@ mod tests {
 
     #[test]
     fn rule_8_what_a_checkpoint_frees_lets_a_waiting_journal_go_on() {
-        let mut bench = bench(0);
+        let mut fixture = fixture(0);
         for _ in 0..6 {
-            let number = bench.send();
-            assert!(bench.is_written(number, LONG));
+            let number = fixture.send();
+            assert!(fixture.is_written(number, LONG));
         }
-        bench.fill();
+        fixture.fill();
         while {
-            let number = bench.send();
-            bench.is_written(number, SHORT)
+            let number = fixture.send();
+            fixture.is_written(number, SHORT)
         } {}
-        let waits_for = bench.sent;
-        bench.jobs.send(JournalJob::Release { log_index: 4, keep_bytes: 0, frees_spares: true }).expect("it runs");
-        assert!(bench.is_written(waits_for, LONG), "room was made behind its back");
-        let shared: Arc<dyn Disk> = Arc::new(bench.disk.clone());
+        let waits_for = fixture.sent;
+        fixture.jobs.send(JournalJob::Release { log_index: 4, keep_bytes: 0, frees_spares: true }).expect("it runs");
+        assert!(fixture.is_written(waits_for, LONG), "room was made behind its back");
+        let shared: Arc<dyn Disk> = Arc::new(fixture.disk.clone());
         let covered = Some(Covered { log_index: 4 });
         Journal::recover(shared, Path::new("data"), options(), bytes::Bytes::new(), covered, &mut |_| Ok(()))
             .expect("nothing else went");
@@ -262,23 +267,23 @@ mod tests {
 
     #[test]
     fn rule_8_a_full_disk_does_not_hold_up_a_stop() {
-        let mut bench = bench(0);
-        bench.fill();
+        let mut fixture = fixture(0);
+        fixture.fill();
         while {
-            let number = bench.send();
-            bench.is_written(number, SHORT)
+            let number = fixture.send();
+            fixture.is_written(number, SHORT)
         } {}
-        assert!(bench.room.is_full());
-        bench.status.is_stopping.store(true, Ordering::Relaxed);
+        assert!(fixture.disk_space.is_full());
+        fixture.status.is_stopping.store(true, Ordering::Relaxed);
         let begun = std::time::Instant::now();
-        while bench.room.is_full() {
+        while fixture.disk_space.is_full() {
             assert!(begun.elapsed() < LONG, "it gives up although the loop is still there");
             std::thread::sleep(Duration::from_millis(5));
         }
-        drop(bench.jobs);
-        bench.thread.join().expect("it ends");
+        drop(fixture.jobs);
+        fixture.thread.join().expect("it ends");
         assert!(
-            std::iter::from_fn(|| bench.events.pop()).all(|event| !matches!(event, Event::JournalWritten { .. })),
+            std::iter::from_fn(|| fixture.events.pop()).all(|event| !matches!(event, Event::JournalWritten { .. })),
             "and claims nothing"
         );
     }

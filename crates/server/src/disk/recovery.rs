@@ -10,7 +10,7 @@ use mortarmq_storage::{Disk, Identity, JournalOptions, SegmentOptions, TornTail}
 use mortarmq_types::ShardId;
 
 use crate::config::Config;
-use crate::disk::segment_writer::tell_unreadable;
+use crate::disk::segment_writer::log_unreadable;
 use crate::runtime::clock::{NodeClock, boot_id};
 use crate::server::StartError;
 
@@ -38,7 +38,7 @@ pub(crate) fn recover(
     config: &Config,
     (identity, table): (&Identity, &NodeTable),
     disk: &Arc<dyn Disk>,
-    room: &DiskSpace,
+    disk_space: &DiskSpace,
 ) -> Result<Recovered, StartError> {
     let begun = Instant::now();
     let file_bytes = config.journal_file_bytes;
@@ -48,22 +48,22 @@ pub(crate) fn recover(
     let journal = JournalOptions { file_bytes, spare_files, ..JournalOptions::new(ShardId::ZERO) };
     let options = DriveOptions { journal, segments: SegmentOptions::default() };
     let node = node_config(config, identity, table)?;
-    let mut drive = drive::recover(disk, &config.data_dir, node, options, room, &mut Watch)?;
-    tell_unreadable(&drive.segments.take_unreadable());
+    let mut drive = drive::recover(disk, &config.data_dir, node, options, disk_space, &mut ProgressLogger)?;
+    log_unreadable(&drive.segments.take_unreadable());
     if drive.unwritten.is_some() {
         let bytes = drive.segments.unwritten_bytes();
         tracing::warn!(bytes, "started with segment data held in memory, waiting for disk space or a repair");
     }
     if !drive.is_new {
-        tell(&drive, begun);
+        log_recovery(&drive, begun);
     }
     Ok(Recovered { drive, begun })
 }
 
 /// Logs recovery progress.
-struct Watch;
+struct ProgressLogger;
 
-impl RecoverObserver for Watch {
+impl RecoverObserver for ProgressLogger {
     fn now(&self) -> Now {
         NodeClock.now()
     }
@@ -82,14 +82,14 @@ impl RecoverObserver for Watch {
 impl From<RecoverError> for StartError {
     fn from(error: RecoverError) -> Self {
         match error {
-            RecoverError::NoSpace { path, bytes } => Self::NoRoom { path, bytes },
+            RecoverError::NoSpace { path, bytes } => Self::NoSpace { path, bytes },
             error => Self::Recover(error),
         }
     }
 }
 
 /// Logs what recovery replayed and which crash leftovers it removed.
-fn tell(drive: &RecoveredNode, begun: Instant) {
+fn log_recovery(drive: &RecoveredNode, begun: Instant) {
     let found = &drive.found;
     if let Some(file) = &found.unfinished_file {
         tracing::info!(file = %file.display(), "removed a journal file that a crash left without any batch");
@@ -138,7 +138,7 @@ mod tests {
     #[test]
     fn rule_8_a_start_without_room_says_what_it_needs() {
         let error = RecoverError::NoSpace { path: "data".into(), bytes: (64 << 20) + 1 };
-        let told = StartError::from(error).to_string();
-        assert!(told.contains("data needs at least 65 MiB more"), "{told}");
+        let reported = StartError::from(error).to_string();
+        assert!(reported.contains("data needs at least 65 MiB more"), "{reported}");
     }
 }

@@ -54,12 +54,12 @@ struct Pace {
 
 impl Pace {
     fn run(&self, mut scrub: Scrub, metrics: &Metrics, mut on_damage: impl FnMut(DamagedRange)) {
-        let (mut told, mut named) = (BTreeSet::new(), 0);
+        let (mut reported, mut named) = (BTreeSet::new(), 0);
         let step_bytes = STEP_BYTES.min(self.bytes_per_s);
         loop {
             let step = scrub.step(step_bytes, &mut |finding| {
-                tell(&finding, &mut told);
-                if let Some(range) = finding.range().filter(|_| named < TOLD_MAX) {
+                log_finding(&finding, &mut reported);
+                if let Some(range) = finding.range().filter(|_| named < REPORTED_MAX) {
                     named += 1;
                     on_damage(range);
                 }
@@ -67,7 +67,7 @@ impl Pace {
             let pause = match step {
                 Ok(ScrubStep::Read { bytes }) => {
                     metrics.count_scrubbed(bytes);
-                    self.worth(bytes)
+                    self.read_duration(bytes)
                 }
                 Ok(ScrubStep::PassDone(pass)) => {
                     metrics.count_scrub_pass(pass.damaged);
@@ -87,14 +87,15 @@ impl Pace {
     }
 
     /// The time that reading `bytes` takes at the configured rate.
-    fn worth(&self, bytes: u64) -> Duration {
+    fn read_duration(&self, bytes: u64) -> Duration {
         Duration::from_micros(bytes.saturating_mul(1_000_000) / self.bytes_per_s)
     }
 }
 
 /// Logs each corruption once, not on every pass.
-fn tell(finding: &Finding, told: &mut BTreeSet<(PathBuf, u64)>) {
-    if !finding.is_damage || told.len() >= TOLD_MAX || !told.insert((finding.path.clone(), finding.offset)) {
+fn log_finding(finding: &Finding, reported: &mut BTreeSet<(PathBuf, u64)>) {
+    if !finding.is_damage || reported.len() >= REPORTED_MAX || !reported.insert((finding.path.clone(), finding.offset))
+    {
         return;
     }
     let (path, offset, what) = (finding.path.display(), finding.offset, &finding.what);
@@ -113,7 +114,7 @@ const STEP_BYTES: u64 = 256 << 10;
 /// The pause between passes. A small data directory is read almost instantly, and once a minute is enough.
 const BETWEEN_PASSES: Duration = Duration::from_secs(60);
 /// The limit on corrupt ranges reported individually. The metric counts all of them.
-const TOLD_MAX: usize = 1024;
+const REPORTED_MAX: usize = 1024;
 
 #[cfg(test)]
 mod tests {

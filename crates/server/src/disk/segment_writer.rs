@@ -36,14 +36,14 @@ pub(crate) enum SegmentJob {
 /// The shard loop's handle to the segment writer.
 pub(crate) struct SegmentSender {
     jobs: Sender<SegmentJob>,
-    hurry: SyncSender<()>,
+    wake: SyncSender<()>,
     pace: Arc<FlushPace>,
 }
 
 /// Creates the sender, the job receiver and the wake-up receiver.
 pub(crate) fn channel() -> (SegmentSender, Receiver<SegmentJob>, Receiver<()>) {
-    let ((jobs, taken), (hurry, hurried)) = (mpsc::channel(), mpsc::sync_channel(1));
-    (SegmentSender { jobs, hurry, pace: Arc::default() }, taken, hurried)
+    let ((jobs, taken), (wake, woken)) = (mpsc::channel(), mpsc::sync_channel(1));
+    (SegmentSender { jobs, wake, pace: Arc::default() }, taken, woken)
 }
 
 impl SegmentSender {
@@ -52,19 +52,19 @@ impl SegmentSender {
         let can_wait = matches!(job, SegmentJob::Work { .. });
         self.jobs.send(job).expect("the segment thread outlives the shard loop");
         if !can_wait {
-            self.hurry();
+            self.wake();
         }
     }
 
     /// The backlog for which the writer should be woken.
-    pub(crate) fn enough_bytes(&self) -> u64 {
-        self.pace.enough_bytes()
+    pub(crate) fn threshold_bytes(&self) -> u64 {
+        self.pace.threshold_bytes()
     }
 
     /// Cuts short the writer's current or next pause.
-    pub(crate) fn hurry(&self) {
+    pub(crate) fn wake(&self) {
         // A full channel means that a wake-up is already pending.
-        let _ = self.hurry.try_send(());
+        let _ = self.wake.try_send(());
     }
 }
 
@@ -77,14 +77,22 @@ pub(crate) fn start(
     segments: Segments,
     unwritten: Option<u64>,
     events: EventSender,
-    room: Arc<DiskSpace>,
+    disk_space: Arc<DiskSpace>,
 ) -> io::Result<(SegmentSender, JoinHandle<()>)> {
-    let (sender, jobs, hurried) = channel();
-    let writer = SegmentWorkWriter::new(segments, unwritten, Arc::clone(&room));
+    let (sender, jobs, woken) = channel();
+    let writer = SegmentWorkWriter::new(segments, unwritten, Arc::clone(&disk_space));
     let pace = Arc::clone(&sender.pace);
-    let behind =
-        WriterState { writer, events, room, pace, waiting: None, rests_until: None, told: None, checkpoint: None };
-    let thread = spawn("segments", move || behind.run(&jobs, &hurried))?;
+    let behind = WriterState {
+        writer,
+        events,
+        disk_space,
+        pace,
+        waiting: None,
+        paused_until: None,
+        logged_damage: None,
+        checkpoint: None,
+    };
+    let thread = spawn("segments", move || behind.run(&jobs, &woken))?;
     Ok((sender, thread))
 }
 
@@ -92,23 +100,23 @@ pub(crate) fn start(
 struct WriterState {
     writer: SegmentWorkWriter,
     events: EventSender,
-    room: Arc<DiskSpace>,
+    disk_space: Arc<DiskSpace>,
     pace: Arc<FlushPace>,
     /// Set while buffered data waits for disk space, with the time of the next attempt.
     waiting: Option<(WaitGuard, Instant)>,
     /// No write starts before this time, so that many batches share one write per file.
-    rests_until: Option<Instant>,
+    paused_until: Option<Instant>,
     /// The corrupt range most recently logged as blocking a write.
-    told: Option<DamagedRange>,
+    logged_damage: Option<DamagedRange>,
     /// The thread of the last checkpoint.
     checkpoint: Option<JoinHandle<()>>,
 }
 
 impl WriterState {
-    fn run(mut self, jobs: &Receiver<SegmentJob>, hurried: &Receiver<()>) {
+    fn run(mut self, jobs: &Receiver<SegmentJob>, woken: &Receiver<()>) {
         self.flush();
         loop {
-            self.rest(hurried);
+            self.pause(woken);
             // With unwritten data, wake up periodically to retry the write.
             let job = if self.writer.has_unwritten() {
                 jobs.recv_timeout(FULL_PAUSE)
@@ -122,7 +130,7 @@ impl WriterState {
             };
             while let Some(job) = next.take() {
                 match job {
-                    SegmentJob::Work { ticket, work } => next = self.gather(ticket, work, jobs),
+                    SegmentJob::Work { ticket, work } => next = self.accept_queued(ticket, work, jobs),
                     SegmentJob::Checkpoint { meta, snapshot, holds } => {
                         self.writer.pin(holds);
                         self.begin_checkpoint(meta, snapshot);
@@ -141,20 +149,25 @@ impl WriterState {
 
     /// Sleeps until the next write is due or is requested early. New work does not wake the thread, because the node keeps
     /// unwritten data in memory.
-    fn rest(&mut self, hurried: &Receiver<()>) {
-        if let Some(until) = self.rests_until.take() {
+    fn pause(&mut self, woken: &Receiver<()>) {
+        if let Some(until) = self.paused_until.take() {
             // A wake-up, a timeout and a closed channel all end the pause.
-            let _ = hurried.recv_timeout(until.saturating_duration_since(Instant::now()));
+            let _ = woken.recv_timeout(until.saturating_duration_since(Instant::now()));
         }
     }
 
     /// Takes `work` and a bounded amount of queued work, so that they share the same writes. Returns the first job of another
     /// kind, such as a checkpoint, to be run next.
-    fn gather(&mut self, ticket: u64, work: Vec<SegmentWork>, jobs: &Receiver<SegmentJob>) -> Option<SegmentJob> {
-        self.take(ticket, work);
+    fn accept_queued(
+        &mut self,
+        ticket: u64,
+        work: Vec<SegmentWork>,
+        jobs: &Receiver<SegmentJob>,
+    ) -> Option<SegmentJob> {
+        self.accept(ticket, work);
         while self.writer.accepts_more() {
             match jobs.try_recv() {
-                Ok(SegmentJob::Work { ticket, work }) => self.take(ticket, work),
+                Ok(SegmentJob::Work { ticket, work }) => self.accept(ticket, work),
                 Ok(checkpoint) => return Some(checkpoint),
                 Err(_) => break,
             }
@@ -162,11 +175,11 @@ impl WriterState {
         None
     }
 
-    fn take(&mut self, ticket: u64, work: Vec<SegmentWork>) {
+    fn accept(&mut self, ticket: u64, work: Vec<SegmentWork>) {
         if let Err(error) = self.writer.accept(ticket, work) {
             end_after_disk_failure("the segment writer", &error);
         }
-        self.tell_unreadable();
+        self.log_unreadable();
     }
 
     /// Writes the pending data, if the disk has space.
@@ -182,35 +195,35 @@ impl WriterState {
                 if partitions > 0 {
                     self.pace.note_flush(partitions);
                 }
-                self.tell_written(ticket);
-                self.rests_until = Some(Instant::now() + self.pace.pause());
+                self.report_written(ticket);
+                self.paused_until = Some(Instant::now() + self.pace.pause());
             }
             Ok(Flushed::NoSpace(full)) => {
                 let meanwhile = "segment data is held in memory, and deliveries stop when it reaches 64 MiB";
                 let waiting = match self.waiting.take() {
                     Some((waiting, _)) => waiting,
-                    None => space_watch::wait(&self.room, &full.to_string(), meanwhile),
+                    None => space_watch::wait(&self.disk_space, &full.to_string(), meanwhile),
                 };
                 self.waiting = Some((waiting, Instant::now() + FULL_PAUSE));
             }
             Ok(Flushed::Damaged { range, copy, reason }) => {
-                if self.told.replace(range) != Some(range) {
+                if self.logged_damage.replace(range) != Some(range) {
                     tracing::error!("a dead letter cannot be written until its source message is repaired: {reason}");
                 }
                 self.events.send(Event::Damaged { range, copy: Some(copy) });
             }
             Err(error) => end_after_disk_failure("the segment writer", &error),
         }
-        self.tell_unreadable();
+        self.log_unreadable();
     }
 
-    fn tell_written(&mut self, ticket: u64) {
+    fn report_written(&mut self, ticket: u64) {
         self.waiting = None;
         self.events.send(Event::SegmentsWritten { ticket });
     }
 
-    fn tell_unreadable(&mut self) {
-        tell_unreadable(&self.writer.take_unreadable());
+    fn log_unreadable(&mut self) {
+        log_unreadable(&self.writer.take_unreadable());
     }
 
     fn catch_up(&mut self, work: CatchUpWork) {
@@ -236,8 +249,8 @@ impl WriterState {
                     CatchUpDone::Step(StagingStep::NoRoom) => {
                         tracing::warn!("no disk space for the leader's files; catch-up resumes when space is available")
                     }
-                    CatchUpDone::Repaired { range, outcome } => tell_repaired(range, outcome),
-                    CatchUpDone::CopyAppended { source, outcome } => tell_copy_taken(source, outcome),
+                    CatchUpDone::Repaired { range, outcome } => log_repaired(range, outcome),
+                    CatchUpDone::CopyAppended { source, outcome } => log_copy_appended(source, outcome),
                     CatchUpDone::GivenUp => {
                         tracing::error!("no peer has the data for a dead letter whose source message is corrupt")
                     }
@@ -260,7 +273,7 @@ impl WriterState {
         tracing::debug!(log_index, "checkpoint begun");
         let job = match self.writer.begin_checkpoint(&meta, snapshot) {
             Ok(Ok(job)) => job,
-            Ok(Err(why)) => return self.events.send(put_off(log_index, &why)),
+            Ok(Err(why)) => return self.events.send(defer_checkpoint(log_index, &why)),
             Err(error) => end_after_disk_failure("the segment writer", &error),
         };
         self.waiting = None;
@@ -268,7 +281,9 @@ impl WriterState {
         let events = self.events.clone();
         match spawn("checkpoint", move || events.send(write_checkpoint(job, &meta, begun))) {
             Ok(thread) => self.checkpoint = Some(thread),
-            Err(error) => self.events.send(put_off(log_index, &format_args!("cannot start a thread: {error}"))),
+            Err(error) => {
+                self.events.send(defer_checkpoint(log_index, &format_args!("cannot start a thread: {error}")))
+            }
         }
     }
 
@@ -296,18 +311,18 @@ fn write_checkpoint(job: CheckpointJob, meta: &CheckpointMeta, begun: Instant) -
             );
             Event::CheckpointWritten { log_index, written }
         }
-        Ok(Err(why)) => put_off(log_index, &why),
+        Ok(Err(why)) => defer_checkpoint(log_index, &why),
         Err(error) => end_after_disk_failure("the checkpoint", &error),
     }
 }
 
-fn put_off(log_index: u64, why: &dyn Display) -> Event {
+fn defer_checkpoint(log_index: u64, why: &dyn Display) -> Event {
     tracing::warn!("{why}: checkpoint postponed; the previous one remains valid");
-    Event::CheckpointPutOff { log_index }
+    Event::CheckpointDeferred { log_index }
 }
 
 /// Logs the result of a repair.
-fn tell_repaired(range: &DamagedRange, outcome: &RepairOutcome) {
+fn log_repaired(range: &DamagedRange, outcome: &RepairOutcome) {
     let (file, at) = range.name();
     match outcome {
         RepairOutcome::Repaired { bytes } => {
@@ -321,7 +336,7 @@ fn tell_repaired(range: &DamagedRange, outcome: &RepairOutcome) {
 }
 
 /// Logs the result of copying a dead letter from a peer, which is needed when no peer still has its source message.
-fn tell_copy_taken(source: &DamagedRange, outcome: &RepairOutcome) {
+fn log_copy_appended(source: &DamagedRange, outcome: &RepairOutcome) {
     let (file, at) = source.name();
     match outcome {
         RepairOutcome::Repaired { bytes } => {
@@ -335,7 +350,7 @@ fn tell_copy_taken(source: &DamagedRange, outcome: &RepairOutcome) {
 }
 
 /// Logs dead letters whose source message could not be read.
-pub(crate) fn tell_unreadable(copies: &[UnreadableCopy]) {
+pub(crate) fn log_unreadable(copies: &[UnreadableCopy]) {
     for copy in copies {
         tracing::error!(
             topic = copy.from.topic.to_hex(), partition = %copy.from.partition, seq = %copy.from.seq,

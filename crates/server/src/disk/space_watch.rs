@@ -24,12 +24,14 @@ pub(crate) fn open(
     events: EventSender,
 ) -> io::Result<DiskSpace> {
     let shown = data_dir.to_path_buf();
-    DiskSpace::open(disk, data_dir, reserve_bytes, journal_file_bytes, move |news| tell(&shown, &events, news))
+    DiskSpace::open(disk, data_dir, reserve_bytes, journal_file_bytes, move |event| {
+        handle_event(&shown, &events, event)
+    })
 }
 
-fn tell(data_dir: &Path, events: &EventSender, news: DiskSpaceEvent<'_>) {
+fn handle_event(data_dir: &Path, events: &EventSender, event: DiskSpaceEvent<'_>) {
     let data_dir = data_dir.display();
-    match news {
+    match event {
         DiskSpaceEvent::State(state) => events.send(Event::Disk { state }),
         DiskSpaceEvent::Low { state, held_bytes } => tracing::warn!(
             free_bytes = state.free_bytes,
@@ -56,24 +58,24 @@ fn tell(data_dir: &Path, events: &EventSender, news: DiskSpaceEvent<'_>) {
 
 /// Logs that a thread is waiting for disk space, with the consequence. The wait lasts until the returned guard is
 /// dropped.
-pub(crate) fn wait(room: &Arc<DiskSpace>, refused: &str, meanwhile: &str) -> WaitGuard {
-    let data_dir = room.data_dir().display();
+pub(crate) fn wait(disk_space: &Arc<DiskSpace>, refused: &str, meanwhile: &str) -> WaitGuard {
+    let data_dir = disk_space.data_dir().display();
     tracing::warn!(
         "{refused}, and its share of the disk reserve is used up; {meanwhile}; free space on the disk that holds \
          {data_dir}"
     );
-    room.wait()
+    disk_space.wait()
 }
 
 /// Checks free space once a second and then calls `report`, until the sender of `ended` is dropped.
-pub(crate) fn watch(room: &DiskSpace, ended: &Receiver<()>, report: impl Fn()) {
-    while ended.recv_timeout(LOOK_EVERY) == Err(RecvTimeoutError::Timeout) {
-        room.check();
+pub(crate) fn watch(disk_space: &DiskSpace, ended: &Receiver<()>, report: impl Fn()) {
+    while ended.recv_timeout(CHECK_INTERVAL) == Err(RecvTimeoutError::Timeout) {
+        disk_space.check();
         report();
     }
 }
 
-const LOOK_EVERY: Duration = Duration::from_secs(1);
+const CHECK_INTERVAL: Duration = Duration::from_secs(1);
 /// The retry interval while waiting for disk space.
 pub(crate) const FULL_PAUSE: Duration = Duration::from_millis(200);
 

@@ -9,40 +9,40 @@ pub struct FileSystem {
     /// Its name as in `/proc/filesystems`, or its magic number if it is unrecognized.
     pub name: String,
     /// How it stores data.
-    pub keeps: Keeps,
+    pub backing: Backing,
 }
 
 /// How a file system stores data, which determines its durability.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Keeps {
+pub enum Backing {
     /// On a local disk.
-    OnDisk,
+    Disk,
     /// In memory, so a power loss destroys it.
-    InMemory,
+    Memory,
     /// On another machine, which determines how fsync, locks and full disks behave.
-    OverNetwork,
+    Network,
     /// In a container layer, which is deleted with the container.
-    InLayer,
+    ContainerLayer,
     /// On a copy-on-write disk. Every write allocates new blocks, so preallocation reserves no space.
-    CopiedOnWrite,
+    CopyOnWrite,
     /// Through a user-space program (FUSE), whose fsync behavior is unknown.
-    ByProgram,
+    Fuse,
 }
 
 /// Detects the file system that holds a directory.
 ///
 /// # Errors
 /// An I/O error, for example if the directory does not exist.
-pub fn file_system(folder: &Path) -> io::Result<FileSystem> {
-    super::platform::file_system(folder)
+pub fn file_system(dir: &Path) -> io::Result<FileSystem> {
+    super::platform::file_system(dir)
 }
 
 /// Classifies a file system by its number in linux/magic.h.
 #[cfg(target_os = "linux")]
 pub(super) fn file_system_by_magic(magic: u32) -> FileSystem {
     match KNOWN.iter().find(|(number, ..)| *number == magic) {
-        Some((_, name, keeps)) => FileSystem { name: (*name).to_owned(), keeps: *keeps },
-        None => FileSystem { name: format!("{magic:#x}"), keeps: Keeps::OnDisk },
+        Some((_, name, backing)) => FileSystem { name: (*name).to_owned(), backing: *backing },
+        None => FileSystem { name: format!("{magic:#x}"), backing: Backing::Disk },
     }
 }
 
@@ -50,34 +50,34 @@ pub(super) fn file_system_by_magic(magic: u32) -> FileSystem {
 #[must_use]
 pub fn known_file_system(name: &str) -> FileSystem {
     let known = KNOWN.iter().find(|(_, known, _)| *known == name);
-    FileSystem { name: name.to_owned(), keeps: known.map_or(Keeps::OnDisk, |(_, _, keeps)| *keeps) }
+    FileSystem { name: name.to_owned(), backing: known.map_or(Backing::Disk, |(_, _, backing)| *backing) }
 }
 
-const KNOWN: &[(u32, &str, Keeps)] = &[
-    (0x0000_ef53, "ext4", Keeps::OnDisk),
-    (0x5846_5342, "xfs", Keeps::OnDisk),
-    (0xf2f5_2010, "f2fs", Keeps::OnDisk),
-    (0x3153_464a, "jfs", Keeps::OnDisk),
-    (0x0102_1994, "tmpfs", Keeps::InMemory),
-    (0x8584_58f6, "ramfs", Keeps::InMemory),
-    (0x0000_6969, "nfs", Keeps::OverNetwork),
-    (0x0000_517b, "smb", Keeps::OverNetwork),
-    (0xff53_4d42, "cifs", Keeps::OverNetwork),
-    (0xfe53_4d42, "smb2", Keeps::OverNetwork),
-    (0x00c3_6400, "ceph", Keeps::OverNetwork),
-    (0x0102_1997, "9p", Keeps::OverNetwork),
-    (0x5346_414f, "afs", Keeps::OverNetwork),
-    (0x0bd0_0bd0, "lustre", Keeps::OverNetwork),
-    (0x794c_7630, "overlay", Keeps::InLayer),
-    (0x9123_683e, "btrfs", Keeps::CopiedOnWrite),
-    (0x2fc1_2fc1, "zfs", Keeps::CopiedOnWrite),
-    (0x4253_5041, "apfs", Keeps::CopiedOnWrite),
-    (0x6573_5546, "fuse", Keeps::ByProgram),
+const KNOWN: &[(u32, &str, Backing)] = &[
+    (0x0000_ef53, "ext4", Backing::Disk),
+    (0x5846_5342, "xfs", Backing::Disk),
+    (0xf2f5_2010, "f2fs", Backing::Disk),
+    (0x3153_464a, "jfs", Backing::Disk),
+    (0x0102_1994, "tmpfs", Backing::Memory),
+    (0x8584_58f6, "ramfs", Backing::Memory),
+    (0x0000_6969, "nfs", Backing::Network),
+    (0x0000_517b, "smb", Backing::Network),
+    (0xff53_4d42, "cifs", Backing::Network),
+    (0xfe53_4d42, "smb2", Backing::Network),
+    (0x00c3_6400, "ceph", Backing::Network),
+    (0x0102_1997, "9p", Backing::Network),
+    (0x5346_414f, "afs", Backing::Network),
+    (0x0bd0_0bd0, "lustre", Backing::Network),
+    (0x794c_7630, "overlay", Backing::ContainerLayer),
+    (0x9123_683e, "btrfs", Backing::CopyOnWrite),
+    (0x2fc1_2fc1, "zfs", Backing::CopyOnWrite),
+    (0x4253_5041, "apfs", Backing::CopyOnWrite),
+    (0x6573_5546, "fuse", Backing::Fuse),
 ];
 
 #[cfg(test)]
 mod tests {
-    use super::{KNOWN, Keeps, file_system, known_file_system};
+    use super::{Backing, KNOWN, file_system, known_file_system};
 
     #[test]
     #[cfg_attr(not(target_os = "linux"), ignore = "needs Linux")]
@@ -85,7 +85,7 @@ mod tests {
         let proc = std::fs::read_to_string("/proc/mounts").expect("a Linux machine");
         if proc.lines().any(|line| line.split(' ').nth(1) == Some("/dev/shm") && line.contains(" tmpfs ")) {
             let found = file_system("/dev/shm".as_ref()).expect("it is there");
-            assert_eq!((found.name.as_str(), found.keeps), ("tmpfs", Keeps::InMemory));
+            assert_eq!((found.name.as_str(), found.backing), ("tmpfs", Backing::Memory));
             assert_eq!(known_file_system("tmpfs"), found);
         }
         assert_eq!(file_system("/proc".as_ref()).expect("it is there").name, "0x9fa0");

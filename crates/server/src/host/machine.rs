@@ -5,8 +5,8 @@ use std::time::Duration;
 
 /// Free bytes on the device that holds a directory; `None` if unknown.
 #[must_use]
-pub fn free_bytes(folder: &Path) -> Option<u64> {
-    space(folder).map(|space| space.free_bytes)
+pub fn free_bytes(dir: &Path) -> Option<u64> {
+    space(dir).map(|space| space.free_bytes)
 }
 
 /// The space of a device.
@@ -16,15 +16,15 @@ pub(crate) struct Space {
 }
 
 /// The space of the device that holds a directory; `None` if unknown.
-pub(crate) fn space(folder: &Path) -> Option<Space> {
-    let found = rustix::fs::statvfs(folder).ok()?;
+pub(crate) fn space(dir: &Path) -> Option<Space> {
+    let found = rustix::fs::statvfs(dir).ok()?;
     let bytes = |blocks: u64| blocks.checked_mul(found.f_frsize);
     Some(Space { free_bytes: bytes(found.f_bavail)?, total_bytes: bytes(found.f_blocks)? })
 }
 
 /// The total size of a directory's files, excluding subdirectories.
-pub(crate) fn folder_bytes(folder: &Path) -> u64 {
-    let Ok(entries) = std::fs::read_dir(folder) else { return 0 };
+pub(crate) fn dir_bytes(dir: &Path) -> u64 {
+    let Ok(entries) = std::fs::read_dir(dir) else { return 0 };
     entries
         .filter_map(|entry| entry.ok()?.metadata().ok())
         .filter(std::fs::Metadata::is_file)
@@ -33,8 +33,8 @@ pub(crate) fn folder_bytes(folder: &Path) -> u64 {
 }
 
 /// The wall-clock age of a directory's most recently modified file; `None` if it has no files.
-pub(crate) fn newest_age(folder: &Path) -> Option<Duration> {
-    let entries = std::fs::read_dir(folder).ok()?;
+pub(crate) fn newest_age(dir: &Path) -> Option<Duration> {
+    let entries = std::fs::read_dir(dir).ok()?;
     let written = entries.filter_map(|entry| entry.ok()?.metadata().ok()?.modified().ok());
     // If the clock went backward, the age is 0.
     Some(written.max()?.elapsed().unwrap_or_default())
@@ -53,17 +53,17 @@ pub(crate) fn resident_bytes() -> Option<u64> {
 
 #[cfg(test)]
 mod tests {
-    use super::{folder_bytes, free_bytes, newest_age, resident_bytes};
+    use super::{dir_bytes, free_bytes, newest_age, resident_bytes};
 
     #[test]
     fn the_machine_tells_what_metrics_show() {
-        let folder = tempfile::tempdir().expect("a temporary folder");
-        std::fs::write(folder.path().join("a"), [0; 100]).expect("a file");
-        std::fs::create_dir(folder.path().join("b")).expect("a folder");
-        assert_eq!(folder_bytes(folder.path()), 100);
-        assert!(newest_age(folder.path()).is_some_and(|age| age.as_secs() < 3600));
-        assert_eq!(newest_age(&folder.path().join("b")), None);
-        assert!(free_bytes(folder.path()).is_some());
+        let dir = tempfile::tempdir().expect("a temporary folder");
+        std::fs::write(dir.path().join("a"), [0; 100]).expect("a file");
+        std::fs::create_dir(dir.path().join("b")).expect("a folder");
+        assert_eq!(dir_bytes(dir.path()), 100);
+        assert!(newest_age(dir.path()).is_some_and(|age| age.as_secs() < 3600));
+        assert_eq!(newest_age(&dir.path().join("b")), None);
+        assert!(free_bytes(dir.path()).is_some());
         assert_eq!(resident_bytes().is_some_and(|bytes| bytes > 1 << 20), cfg!(target_os = "linux"));
     }
 }

@@ -35,7 +35,7 @@ pub struct TooFewFiles {
 
 /// Raises the soft open file limit to the hard limit, and divides the descriptors that storage does not need among the
 /// listeners.
-pub(crate) fn places(config: &Config) -> Result<Permits, TooFewFiles> {
+pub(crate) fn permits(config: &Config) -> Result<Permits, TooFewFiles> {
     let (max_connections, pools) = (config.max_connections, config.connection_pools());
     let Rlimit { current, maximum } = getrlimit(Resource::Nofile);
     let wanted = maximum.or(OPEN_FILES_MAX);
@@ -45,16 +45,16 @@ pub(crate) fn places(config: &Config) -> Result<Permits, TooFewFiles> {
     }
     // `None` means unlimited.
     let limit = getrlimit(Resource::Nofile).current.unwrap_or(u64::MAX);
-    let places = divide(limit, max_connections, pools).ok_or(TooFewFiles { limit })?;
-    if places.clients < max_connections {
+    let permits = divide(limit, max_connections, pools).ok_or(TooFewFiles { limit })?;
+    if permits.clients < max_connections {
         tracing::warn!(
             "the open file limit of {limit} allows {} client connections instead of {max_connections} \
              (max_connections); raise it (ulimit -n {})",
-            places.clients,
+            permits.clients,
             files_wanted(max_connections, pools)
         );
     }
-    Ok(if config.cluster.is_some() { places.with_handshakes(limit, pools) } else { places })
+    Ok(if config.cluster.is_some() { permits.with_handshakes(limit, pools) } else { permits })
 }
 
 /// An open file limit that allows `max_connections` in each of `pools` pools, and at least [`FILES_WANTED`].
@@ -68,8 +68,8 @@ fn files_wanted(max_connections: u32, pools: u32) -> u64 {
 /// # Source
 /// docs/reference/configuration.md, `max_connections`.
 #[must_use]
-pub fn client_places(limit: u64, max_connections: u32, pools: u32) -> Option<u32> {
-    divide(limit, max_connections, pools).map(|places| places.clients)
+pub fn client_permits(limit: u64, max_connections: u32, pools: u32) -> Option<u32> {
+    divide(limit, max_connections, pools).map(|permits| permits.clients)
 }
 
 /// The open file limit of this process; `None` if unlimited.
@@ -109,7 +109,7 @@ pub const FILES_WANTED: u32 = 16_384;
 
 #[cfg(test)]
 mod tests {
-    use super::{FILES_WANTED, LIMIT_MIN, Permits, RESERVED, client_places, divide, files_wanted};
+    use super::{FILES_WANTED, LIMIT_MIN, Permits, RESERVED, client_permits, divide, files_wanted};
 
     #[test]
     fn rule_9_connections_never_take_the_file_handles_of_storage() {
@@ -136,7 +136,7 @@ mod tests {
     fn the_suggested_limit_is_enough() {
         assert_eq!(files_wanted(4096, 3), u64::from(FILES_WANTED));
         for (wanted, pools) in [(1, 1), (4096, 3), (4096, 4), (1_000_000, 4)] {
-            assert_eq!(client_places(files_wanted(wanted, pools), wanted, pools), Some(wanted));
+            assert_eq!(client_permits(files_wanted(wanted, pools), wanted, pools), Some(wanted));
         }
     }
 }

@@ -78,7 +78,7 @@ impl Requests {
     pub(super) fn series(&self) -> Vec<Series> {
         let help = "Wire protocol requests by op and result code; OK means success";
         let mut requests = Series::counter("mortarmq_requests", help);
-        let (mut pushed_back, mut without_room) = (0, 0);
+        let (mut pushed_back, mut without_space) = (0, 0);
         for (op, row) in Op::ALL.iter().zip(self.counts.chunks(COLUMNS)) {
             let names = std::iter::once("OK").chain(ErrorCode::ALL.iter().map(|code| code.name()));
             for (name, count) in names.zip(row) {
@@ -88,7 +88,7 @@ impl Requests {
                 }
             }
             pushed_back += row[column(ErrorCode::Backpressure)].load(Ordering::Relaxed);
-            without_room += row[column(ErrorCode::StorageHighWatermark)].load(Ordering::Relaxed);
+            without_space += row[column(ErrorCode::StorageHighWatermark)].load(Ordering::Relaxed);
         }
         let total = |name, help, count| Series::counter(name, help).with(&[], count);
         vec![
@@ -99,7 +99,7 @@ impl Requests {
             total(
                 "mortarmq_publishes_refused_for_space",
                 "Publish requests rejected for lack of disk space (STORAGE_HIGH_WATERMARK)",
-                without_room,
+                without_space,
             ),
         ]
     }

@@ -15,8 +15,8 @@ use crate::runtime::sender::ConnectionSender;
 
 /// An input to the shard loop.
 pub(crate) enum Event {
-    /// A connection opened. Its output goes to `outlet`.
-    Connected { connection: ConnectionId, outlet: ConnectionSender },
+    /// A connection opened. Its output goes to `sender`.
+    Connected { connection: ConnectionId, sender: ConnectionSender },
     /// A connection closed.
     Disconnected { connection: ConnectionId },
     /// Requests from a connection, in order.
@@ -24,7 +24,7 @@ pub(crate) enum Event {
     /// A connection will send no more requests. It closes once all are answered.
     NoMoreRequests { connection: ConnectionId },
     /// A connection is being closed as a slow consumer.
-    TurnedOut { connection: ConnectionId },
+    Evicted { connection: ConnectionId },
     /// Unsent deliveries that a connection releases.
     Unsent { connection: ConnectionId, subscription: u16, unsent: Vec<Unsent> },
     /// A call of the queue service.
@@ -34,13 +34,13 @@ pub(crate) enum Event {
     /// A call whose reply nobody waits for.
     DetachedCall { call: Box<Call> },
     /// A query about this node's own state, for metrics. Unlike a call, it never goes to another node.
-    Query { question: Query, answer: oneshot::Sender<QueryReply> },
+    Query { query: Query, responder: oneshot::Sender<QueryReply> },
     /// A request for the node's gauges, for metrics.
-    Gauges { answer: oneshot::Sender<Gauges> },
+    Gauges { responder: oneshot::Sender<Gauges> },
     /// A message from a peer. The permit is released once the message is handled.
-    Peer { word: Box<PeerFrame>, place: OwnedSemaphorePermit },
+    Peer { frame: Box<PeerFrame>, permit: OwnedSemaphorePermit },
     /// A node that has lost its data requests readmission.
-    Asking { peer: Peer },
+    AdmissionRequest { peer: Peer },
     /// A batch is durable. `took` is the duration of the write.
     JournalWritten { ready_number: u64, took: Duration },
     /// Segment work is done.
@@ -48,7 +48,7 @@ pub(crate) enum Event {
     /// A checkpoint is durable.
     CheckpointWritten { log_index: u64, written: mortarmq_storage::CheckpointWritten },
     /// A checkpoint was postponed for lack of disk space.
-    CheckpointPutOff { log_index: u64 },
+    CheckpointDeferred { log_index: u64 },
     /// A catch-up job is done.
     CatchUpDone { done: CatchUpDone },
     /// A segment, index or ledger range is corrupt. If it blocks a copy in the segment writer, `copy` is the destination.
@@ -58,7 +58,7 @@ pub(crate) enum Event {
     /// A read is done.
     ReadDone { ticket: u64, result: ReadResult },
     /// The node is about to stop and starts closing its clients, so another node may take over leadership.
-    StandAside,
+    BeginShutdown,
     /// Finish all pending work, then end the loop.
     Stop,
 }
@@ -85,7 +85,7 @@ impl Deferrable {
 
 impl Event {
     /// Summarizes an event that can wait for a journal write, since handling it sooner changes nothing. `None` if it is urgent.
-    pub(crate) fn patience(&self) -> Option<Deferrable> {
+    pub(crate) fn deferrable(&self) -> Option<Deferrable> {
         match self {
             Self::Requests { requests, .. } => Some(Deferrable {
                 publishers: u64::from(requests.iter().any(is_publish)),
@@ -96,11 +96,11 @@ impl Event {
                 Some(Deferrable { publishers: 1, bytes: call.held_bytes(), has_others: false })
             }
             Self::SegmentsWritten { .. } => Some(Deferrable::default()),
-            Self::Asking { .. }
+            Self::AdmissionRequest { .. }
             | Self::Connected { .. }
             | Self::NoMoreRequests { .. }
             | Self::Disconnected { .. }
-            | Self::TurnedOut { .. }
+            | Self::Evicted { .. }
             | Self::Unsent { .. }
             | Self::Query { .. }
             | Self::Call { .. }
@@ -108,10 +108,10 @@ impl Event {
             | Self::DetachedCall { .. }
             | Self::Gauges { .. }
             | Self::Peer { .. }
-            | Self::StandAside
+            | Self::BeginShutdown
             | Self::JournalWritten { .. }
             | Self::CheckpointWritten { .. }
-            | Self::CheckpointPutOff { .. }
+            | Self::CheckpointDeferred { .. }
             | Self::CatchUpDone { .. }
             | Self::Damaged { .. }
             | Self::Disk { .. }

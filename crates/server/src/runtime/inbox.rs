@@ -2,7 +2,7 @@
 //!
 //! A wake-up costs about as much as handling a message. While the shard thread writes the journal, a request can only join the
 //! next batch, so it wakes no thread and is picked up after the write. The standby thread is woken for urgent events or a large
-//! backlog, and checks by itself after [`PATIENCE`]. Group commit linger is different: while a batch waits for connections to
+//! backlog, and checks by itself after [`DEFER_MAX`]. Group commit linger is different: while a batch waits for connections to
 //! publish again, any other request may end the wait, so it wakes the loop.
 //!
 //! # Invariants
@@ -19,7 +19,7 @@ use crate::runtime::event::{Deferrable, Event};
 
 /// The shard loop's receiving end.
 pub(crate) struct Inbox {
-    door: Arc<InboxState>,
+    state: Arc<InboxState>,
     /// Events taken from the queue but not yet handled.
     taken: VecDeque<Event>,
 }
@@ -29,56 +29,56 @@ pub(crate) struct EventSender(Arc<InboxState>);
 
 /// Coordinates the two threads: the shard thread reports when it leaves the loop, and the standby thread waits on it.
 #[derive(Clone)]
-pub(crate) struct Presence(Arc<InboxState>);
+pub(crate) struct StandbyHandle(Arc<InboxState>);
 
 /// Selects the events that wake a sleeping thread.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Sleep {
     /// Every event.
-    Light,
-    /// A journal write is in flight. Deferrable events wait until they total [`WORTH_BYTES`].
+    AnyEvent,
+    /// A journal write is in flight. Deferrable events wait until they total [`WAKE_BYTES`].
     Writing,
-    /// The next batch lingers for `publishers` connections. Publishes wait until all have arrived or they total [`WORTH_BYTES`].
+    /// The next batch lingers for `publishers` connections. Publishes wait until all have arrived or they total [`WAKE_BYTES`].
     /// Any other request may end the linger.
-    Gathering { publishers: u64 },
+    Lingering { publishers: u64 },
 }
 
 /// How the loop sleeps until its next turn.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) struct Rest {
+pub(crate) struct SleepPlan {
     /// The timeout, after which work is due even without events.
-    pub(crate) at_most: Duration,
+    pub(crate) timeout: Duration,
     pub(crate) sleep: Sleep,
 }
 
-impl Rest {
+impl SleepPlan {
     /// The sleep used from the start of a journal write.
-    pub(crate) const WRITING: Self = Self { at_most: PATIENCE, sleep: Sleep::Writing };
+    pub(crate) const WRITING: Self = Self { timeout: DEFER_MAX, sleep: Sleep::Writing };
 }
 
 struct InboxState {
-    room: Mutex<Capacity>,
+    queue: Mutex<EventQueue>,
     /// The shard thread sleeps on this.
-    woken: Condvar,
+    shard_wakeup: Condvar,
     /// The standby thread sleeps on this.
-    called: Condvar,
+    standby_wakeup: Condvar,
 }
 
 #[derive(Default)]
-struct Capacity {
+struct EventQueue {
     events: VecDeque<Event>,
     /// A summary of the deferrable events in the queue.
-    patient: Deferrable,
+    deferrable: Deferrable,
     /// Whether any queued event is urgent.
     is_urgent: bool,
     /// The shard thread's sleep mode, if it is asleep and has not been woken.
-    sleeps: Option<Sleep>,
+    shard_sleep: Option<Sleep>,
     /// Whether the shard thread is busy with the journal.
-    is_away: bool,
+    is_in_journal: bool,
     /// How many times it has left the loop for the journal.
-    absences: u64,
+    journal_jobs: u64,
     /// The standby thread's sleep mode, if it is asleep and has not been woken.
-    stand_in_sleeps: Option<Sleep>,
+    standby_sleep: Option<Sleep>,
     /// The number of live senders.
     senders: usize,
     /// Whether the receiving end still exists.
@@ -87,179 +87,181 @@ struct Capacity {
 
 /// Creates an inbox and returns both ends.
 pub(crate) fn inbox() -> (EventSender, Inbox) {
-    let room = Mutex::new(Capacity { senders: 1, is_open: true, ..Capacity::default() });
-    let door = Arc::new(InboxState { room, woken: Condvar::new(), called: Condvar::new() });
-    (EventSender(Arc::clone(&door)), Inbox { door, taken: VecDeque::new() })
+    let queue = Mutex::new(EventQueue { senders: 1, is_open: true, ..EventQueue::default() });
+    let state = Arc::new(InboxState { queue, shard_wakeup: Condvar::new(), standby_wakeup: Condvar::new() });
+    (EventSender(Arc::clone(&state)), Inbox { state, taken: VecDeque::new() })
 }
 
-impl Capacity {
-    fn push(&mut self, event: Event, patience: Option<Deferrable>) {
-        match patience {
-            Some(patience) => self.patient.add(patience),
+impl EventQueue {
+    fn push(&mut self, event: Event, deferrable: Option<Deferrable>) {
+        match deferrable {
+            Some(deferrable) => self.deferrable.add(deferrable),
             None => self.is_urgent = true,
         }
         self.events.push_back(event);
     }
 
     /// Whether the queued events should wake a thread in this sleep mode.
-    fn ends(&self, sleep: Sleep) -> bool {
-        let is_worth_it = self.is_urgent || self.patient.bytes >= WORTH_BYTES;
+    fn should_wake(&self, sleep: Sleep) -> bool {
+        let is_worth_it = self.is_urgent || self.deferrable.bytes >= WAKE_BYTES;
         match sleep {
-            Sleep::Light => is_worth_it || !self.events.is_empty(),
+            Sleep::AnyEvent => is_worth_it || !self.events.is_empty(),
             Sleep::Writing => is_worth_it,
-            Sleep::Gathering { publishers } => {
-                is_worth_it || self.patient.has_others || self.patient.publishers >= publishers
+            Sleep::Lingering { publishers } => {
+                is_worth_it || self.deferrable.has_others || self.deferrable.publishers >= publishers
             }
         }
     }
 
     /// The sleep state of the thread that runs the next turn.
     const fn sleeper(&mut self) -> &mut Option<Sleep> {
-        if self.is_away { &mut self.stand_in_sleeps } else { &mut self.sleeps }
+        if self.is_in_journal { &mut self.standby_sleep } else { &mut self.shard_sleep }
     }
 }
 
 impl InboxState {
-    fn room(&self) -> MutexGuard<'_, Capacity> {
+    fn lock(&self) -> MutexGuard<'_, EventQueue> {
         // A panic elsewhere ends the process, so lock poisoning can be ignored.
-        self.room.lock().unwrap_or_else(PoisonError::into_inner)
+        self.queue.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
     /// Wakes the thread that runs the next turn, and clears its sleep state so that later senders skip the wake-up.
-    fn wake(&self, mut room: MutexGuard<'_, Capacity>) {
-        *room.sleeper() = None;
-        let bed = if room.is_away { &self.called } else { &self.woken };
-        drop(room);
-        bed.notify_one();
+    fn wake(&self, mut queue: MutexGuard<'_, EventQueue>) {
+        *queue.sleeper() = None;
+        let sleeper = if queue.is_in_journal { &self.standby_wakeup } else { &self.shard_wakeup };
+        drop(queue);
+        sleeper.notify_one();
     }
 }
 
 impl EventSender {
     /// Sends an event, or drops it if the loop has ended.
     pub(crate) fn send(&self, event: Event) {
-        let patience = event.patience();
-        let mut room = self.0.room();
-        if !room.is_open {
+        let deferrable = event.deferrable();
+        let mut queue = self.0.lock();
+        if !queue.is_open {
             return;
         }
-        room.push(event, patience);
-        let sleep = *room.sleeper();
-        if sleep.is_some_and(|sleep| room.ends(sleep)) {
-            self.0.wake(room);
+        queue.push(event, deferrable);
+        let sleep = *queue.sleeper();
+        if sleep.is_some_and(|sleep| queue.should_wake(sleep)) {
+            self.0.wake(queue);
         }
     }
 }
 
 impl Clone for EventSender {
     fn clone(&self) -> Self {
-        self.0.room().senders += 1;
+        self.0.lock().senders += 1;
         Self(Arc::clone(&self.0))
     }
 }
 
 impl Drop for EventSender {
     fn drop(&mut self) {
-        let mut room = self.0.room();
-        room.senders -= 1;
-        if room.senders == 0 {
-            drop(room);
-            self.0.woken.notify_one();
+        let mut queue = self.0.lock();
+        queue.senders -= 1;
+        if queue.senders == 0 {
+            drop(queue);
+            self.0.shard_wakeup.notify_one();
         }
     }
 }
 
 impl Inbox {
     /// Blocks the shard thread until there is work; it may wake spuriously. Returns `false` once no more events can arrive.
-    pub(crate) fn wait(&mut self, rest: Rest) -> bool {
+    pub(crate) fn wait(&mut self, plan: SleepPlan) -> bool {
         if !self.taken.is_empty() {
             return true;
         }
-        let mut room = self.door.room();
-        if room.events.is_empty() && room.senders > 0 {
-            room.sleeps = Some(rest.sleep);
-            (room, _) = self.door.woken.wait_timeout(room, rest.at_most).unwrap_or_else(PoisonError::into_inner);
-            room.sleeps = None;
+        let mut queue = self.state.lock();
+        if queue.events.is_empty() && queue.senders > 0 {
+            queue.shard_sleep = Some(plan.sleep);
+            (queue, _) =
+                self.state.shard_wakeup.wait_timeout(queue, plan.timeout).unwrap_or_else(PoisonError::into_inner);
+            queue.shard_sleep = None;
         }
-        Self::take(&mut self.taken, &mut room);
-        !self.taken.is_empty() || room.senders > 0
+        Self::take(&mut self.taken, &mut queue);
+        !self.taken.is_empty() || queue.senders > 0
     }
 
     /// Ends a turn. Events that were taken but not handled count as urgent, because their summary is lost.
     pub(crate) fn end_turn(&self) {
         if !self.taken.is_empty() {
-            self.door.room().is_urgent = true;
+            self.state.lock().is_urgent = true;
         }
     }
 
     /// Returns the handle that coordinates the loop's two threads.
-    pub(crate) fn presence(&self) -> Presence {
-        Presence(Arc::clone(&self.door))
+    pub(crate) fn standby_handle(&self) -> StandbyHandle {
+        StandbyHandle(Arc::clone(&self.state))
     }
 
     /// Returns the next event without blocking.
     pub(crate) fn pop(&mut self) -> Option<Event> {
         if self.taken.is_empty() {
-            Self::take(&mut self.taken, &mut self.door.room());
+            Self::take(&mut self.taken, &mut self.state.lock());
         }
         self.taken.pop_front()
     }
 
     /// Takes all queued events. Reuses the previous buffer, unless a burst has made it large.
-    fn take(taken: &mut VecDeque<Event>, room: &mut Capacity) {
+    fn take(taken: &mut VecDeque<Event>, queue: &mut EventQueue) {
         if taken.capacity() > KEPT_EVENTS {
             *taken = VecDeque::new();
         }
-        swap(taken, &mut room.events);
-        (room.patient, room.is_urgent) = (Deferrable::default(), false);
+        swap(taken, &mut queue.events);
+        (queue.deferrable, queue.is_urgent) = (Deferrable::default(), false);
     }
 }
 
-impl Presence {
+impl StandbyHandle {
     /// Records that the shard thread has released the loop to work on the journal.
-    pub(crate) fn leave(&self) {
-        let mut room = self.0.room();
-        room.is_away = true;
-        room.absences += 1;
+    pub(crate) fn begin_journal_job(&self) {
+        let mut queue = self.0.lock();
+        queue.is_in_journal = true;
+        queue.journal_jobs += 1;
         // A standby thread that is already polling for earlier writes covers this one too, and needs no wake-up.
-        if room.stand_in_sleeps.is_some_and(|sleep| sleep != Sleep::Writing || room.ends(sleep)) {
-            self.0.wake(room);
+        if queue.standby_sleep.is_some_and(|sleep| sleep != Sleep::Writing || queue.should_wake(sleep)) {
+            self.0.wake(queue);
         }
     }
 
     /// Records that the shard thread is back, and queues the job's resulting event, if any.
-    pub(crate) fn come_back(&self, event: Option<Event>) {
-        let mut room = self.0.room();
-        room.is_away = false;
-        if let Some(event) = event.filter(|_| room.is_open) {
-            room.push(event, None);
+    pub(crate) fn end_journal_job(&self, event: Option<Event>) {
+        let mut queue = self.0.lock();
+        queue.is_in_journal = false;
+        if let Some(event) = event.filter(|_| queue.is_open) {
+            queue.push(event, None);
         }
     }
 
-    /// Blocks the standby thread until a turn is due while the shard thread is away. `rest` applies until the shard thread has
+    /// Blocks the standby thread until a turn is due while the shard thread is away. `plan` applies until the shard thread has
     /// returned. Returns `false` once the loop has ended.
-    pub(crate) fn wait_as_stand_in(&self, mut rest: Rest) -> bool {
-        let mut room = self.0.room();
+    pub(crate) fn wait_as_standby(&self, mut plan: SleepPlan) -> bool {
+        let mut queue = self.0.lock();
         let mut is_idle = false;
-        while room.is_open {
-            if room.is_away && room.ends(rest.sleep) {
+        while queue.is_open {
+            if queue.is_in_journal && queue.should_wake(plan.sleep) {
                 return true;
             }
-            let absences = room.absences;
+            let journal_jobs = queue.journal_jobs;
             if is_idle {
-                room.stand_in_sleeps = Some(Sleep::Light);
-                room = self.0.called.wait(room).unwrap_or_else(PoisonError::into_inner);
+                queue.standby_sleep = Some(Sleep::AnyEvent);
+                queue = self.0.standby_wakeup.wait(queue).unwrap_or_else(PoisonError::into_inner);
             } else {
-                room.stand_in_sleeps = Some(rest.sleep);
-                (room, _) = self.0.called.wait_timeout(room, rest.at_most).unwrap_or_else(PoisonError::into_inner);
+                queue.standby_sleep = Some(plan.sleep);
+                (queue, _) =
+                    self.0.standby_wakeup.wait_timeout(queue, plan.timeout).unwrap_or_else(PoisonError::into_inner);
             }
-            let is_called = room.stand_in_sleeps.take().is_none();
-            if room.is_away && !is_called {
+            let is_called = queue.standby_sleep.take().is_none();
+            if queue.is_in_journal && !is_called {
                 return true;
             }
-            if room.absences != absences || !room.is_away {
-                rest = Rest::WRITING;
+            if queue.journal_jobs != journal_jobs || !queue.is_in_journal {
+                plan = SleepPlan::WRITING;
             }
-            is_idle = room.absences == absences && !room.is_away;
+            is_idle = queue.journal_jobs == journal_jobs && !queue.is_in_journal;
         }
         false
     }
@@ -267,11 +269,11 @@ impl Presence {
 
 impl Drop for Inbox {
     fn drop(&mut self) {
-        let mut room = self.door.room();
-        room.is_open = false;
-        let left = take(&mut room.events);
-        drop(room);
-        self.door.called.notify_one();
+        let mut queue = self.state.lock();
+        queue.is_open = false;
+        let left = take(&mut queue.events);
+        drop(queue);
+        self.state.standby_wakeup.notify_one();
         // Dropping the events tells their requesters that no response will come.
         drop(left);
     }
@@ -287,7 +289,7 @@ impl Inbox {
                 return Some(event);
             }
             let left = until.saturating_duration_since(std::time::Instant::now());
-            if left.is_zero() || !self.wait(Rest { at_most: left, sleep: Sleep::Light }) {
+            if left.is_zero() || !self.wait(SleepPlan { timeout: left, sleep: Sleep::AnyEvent }) {
                 return None;
             }
         }
@@ -296,16 +298,16 @@ impl Inbox {
 
 /// The longest that a request or a due timer waits during a journal write; a healthy disk finishes sooner. The standby thread
 /// polls at this interval while batches are being written, and each poll costs as much as a message.
-const PATIENCE: Duration = Duration::from_millis(5);
+const DEFER_MAX: Duration = Duration::from_millis(5);
 /// At this many bytes of requests, it pays to build their commands during the journal write rather than after it. That is about
 /// a hundred small messages, which cost many times as much as the wake-up.
-const WORTH_BYTES: usize = 32 << 10;
+const WAKE_BYTES: usize = 32 << 10;
 /// The largest event buffer that is kept for reuse.
 const KEPT_EVENTS: usize = 4096;
 
 #[cfg(test)]
 mod tests {
-    use super::{EventSender, Rest, Sleep, WORTH_BYTES, inbox};
+    use super::{EventSender, Sleep, SleepPlan, WAKE_BYTES, inbox};
     use crate::runtime::event::Event;
     use bytes::Bytes;
     use mortarmq_node::Request;
@@ -320,7 +322,7 @@ mod tests {
     }
 
     fn heavy() -> Event {
-        let names = vec!["n".repeat(WORTH_BYTES)];
+        let names = vec!["n".repeat(WAKE_BYTES)];
         Event::Requests { connection: ConnectionId::new(1), requests: vec![Request::Metadata { names }] }
     }
 
@@ -334,13 +336,13 @@ mod tests {
 
     /// Whether `event` wakes a loop in the given sleep mode.
     fn wakes(sender: &EventSender, sleep: Sleep, event: Event) -> bool {
-        *sender.0.room().sleeper() = Some(sleep);
+        *sender.0.lock().sleeper() = Some(sleep);
         sender.send(event);
-        sender.0.room().sleeper().take().is_none()
+        sender.0.lock().sleeper().take().is_none()
     }
 
-    const fn long(sleep: Sleep) -> Rest {
-        Rest { at_most: LONG, sleep }
+    const fn long(sleep: Sleep) -> SleepPlan {
+        SleepPlan { timeout: LONG, sleep }
     }
 
     fn until(holds: impl Fn() -> bool) {
@@ -351,21 +353,25 @@ mod tests {
         }
     }
 
-    /// Puts a standby thread to sleep with `rest`, runs `act`, and returns how long the thread took to get a turn.
-    fn stood_in_after(rest: Rest, is_away: bool, act: impl FnOnce(&EventSender, &super::Presence)) -> Duration {
+    /// Puts a standby thread to sleep with `plan`, runs `action`, and returns how long the thread took to get a turn.
+    fn standby_delay(
+        plan: SleepPlan,
+        is_in_journal: bool,
+        action: impl FnOnce(&EventSender, &super::StandbyHandle),
+    ) -> Duration {
         let (sender, inbox) = inbox();
-        let (presence, begun) = (inbox.presence(), Instant::now());
-        if is_away {
-            presence.leave();
+        let (presence, begun) = (inbox.standby_handle(), Instant::now());
+        if is_in_journal {
+            presence.begin_journal_job();
         }
         std::thread::scope(|scope| {
             // Dropping the inbox ends the standby thread, even if an assertion fails.
             let _inbox = inbox;
-            let stand_in = scope.spawn(|| presence.wait_as_stand_in(rest));
-            until(|| stand_in.is_finished() || sender.0.room().stand_in_sleeps.is_some());
-            act(&sender, &presence);
-            until(|| stand_in.is_finished());
-            assert!(stand_in.join().expect("it does not panic"), "it has a turn");
+            let standby = scope.spawn(|| presence.wait_as_standby(plan));
+            until(|| standby.is_finished() || sender.0.lock().standby_sleep.is_some());
+            action(&sender, &presence);
+            until(|| standby.is_finished());
+            assert!(standby.join().expect("it does not panic"), "it has a turn");
         });
         begun.elapsed()
     }
@@ -375,8 +381,8 @@ mod tests {
         for event in [ping(1), Event::Stop] {
             let ((sender, mut inbox), begun) = (inbox(), Instant::now());
             std::thread::scope(|scope| {
-                scope.spawn(move || assert!(inbox.wait(long(Sleep::Light))));
-                until(|| sender.0.room().sleeps.is_some());
+                scope.spawn(move || assert!(inbox.wait(long(Sleep::AnyEvent))));
+                until(|| sender.0.lock().shard_sleep.is_some());
                 sender.send(event);
             });
             assert!(begun.elapsed() < LONG);
@@ -385,28 +391,28 @@ mod tests {
 
     #[test]
     fn what_cannot_wait_calls_the_stand_in_whether_it_comes_during_a_write_or_before() {
-        assert!(stood_in_after(long(Sleep::Writing), true, |sender, _| sender.send(Event::Stop)) < LONG);
-        let before = |sender: &EventSender, presence: &super::Presence| {
+        assert!(standby_delay(long(Sleep::Writing), true, |sender, _| sender.send(Event::Stop)) < LONG);
+        let before = |sender: &EventSender, presence: &super::StandbyHandle| {
             sender.send(Event::Stop);
-            assert!(sender.0.room().stand_in_sleeps.is_some(), "the shard's thread is there");
-            presence.leave();
+            assert!(sender.0.lock().standby_sleep.is_some(), "the shard's thread is there");
+            presence.begin_journal_job();
         };
-        assert!(stood_in_after(long(Sleep::Writing), false, before) < LONG);
+        assert!(standby_delay(long(Sleep::Writing), false, before) < LONG);
     }
 
     #[test]
     fn rule_2_a_write_that_hangs_gives_the_stand_in_a_turn_though_nothing_comes() {
-        let after_a_quiet_time = |sender: &EventSender, presence: &super::Presence| {
-            until(|| sender.0.room().stand_in_sleeps == Some(Sleep::Light));
-            presence.leave();
+        let after_a_quiet_time = |sender: &EventSender, presence: &super::StandbyHandle| {
+            until(|| sender.0.lock().standby_sleep == Some(Sleep::AnyEvent));
+            presence.begin_journal_job();
         };
-        assert!(stood_in_after(Rest::WRITING, false, after_a_quiet_time) < LONG);
+        assert!(standby_delay(SleepPlan::WRITING, false, after_a_quiet_time) < LONG);
         // The standby thread began a long sleep during a write that has since finished.
-        let next_write = |_: &EventSender, presence: &super::Presence| {
-            presence.come_back(None);
-            presence.leave();
+        let next_write = |_: &EventSender, presence: &super::StandbyHandle| {
+            presence.end_journal_job(None);
+            presence.begin_journal_job();
         };
-        assert!(stood_in_after(long(Sleep::Light), true, next_write) < LONG);
+        assert!(standby_delay(long(Sleep::AnyEvent), true, next_write) < LONG);
     }
 
     #[test]
@@ -415,14 +421,14 @@ mod tests {
         (1..=2).for_each(|number| sender.send(ping(number)));
         assert!(inbox.pop().is_some());
         inbox.end_turn();
-        assert!(sender.0.room().ends(Sleep::Writing) && sender.0.room().ends(Sleep::Light));
+        assert!(sender.0.lock().should_wake(Sleep::Writing) && sender.0.lock().should_wake(Sleep::AnyEvent));
     }
 
     #[test]
     fn while_the_journal_writes_only_what_cannot_wait_wakes_and_much_that_can() {
         let wakes = |event| {
             let (sender, inbox) = inbox();
-            inbox.presence().leave();
+            inbox.standby_handle().begin_journal_job();
             wakes(&sender, Sleep::Writing, event)
         };
         assert!(!wakes(ping(1)), "it joins the next batch anyway");
@@ -435,7 +441,7 @@ mod tests {
 
     #[test]
     fn while_a_batch_gathers_publishers_wait_for_their_number_and_nothing_else_does() {
-        let linger = Sleep::Gathering { publishers: 3 };
+        let linger = Sleep::Lingering { publishers: 3 };
         let (sender, mut inbox) = inbox();
         assert!(!wakes(&sender, linger, publishes(2)));
         assert!(!wakes(&sender, linger, publishes(2)));
@@ -453,7 +459,7 @@ mod tests {
 
     #[test]
     fn what_can_wait_does_not_wait_long() {
-        assert!(stood_in_after(Rest::WRITING, true, |sender, _| sender.send(ping(1))) < LONG);
+        assert!(standby_delay(SleepPlan::WRITING, true, |sender, _| sender.send(ping(1))) < LONG);
     }
 
     #[test]
@@ -476,23 +482,23 @@ mod tests {
         let (sender, mut inbox) = inbox();
         let other = sender.clone();
         drop(sender);
-        assert!(inbox.wait(Rest { at_most: Duration::ZERO, sleep: Sleep::Light }), "one is left");
+        assert!(inbox.wait(SleepPlan { timeout: Duration::ZERO, sleep: Sleep::AnyEvent }), "one is left");
         other.send(ping(1));
         drop(other);
-        assert!(inbox.wait(long(Sleep::Light)) && inbox.pop().is_some(), "what was sent is taken");
-        assert!(!inbox.wait(long(Sleep::Light)));
+        assert!(inbox.wait(long(Sleep::AnyEvent)) && inbox.pop().is_some(), "what was sent is taken");
+        assert!(!inbox.wait(long(Sleep::AnyEvent)));
 
         let (sender, mut inbox) = super::inbox();
-        let (answer, mut asked) = tokio::sync::oneshot::channel();
-        sender.send(Event::Gauges { answer });
-        assert!(inbox.wait(long(Sleep::Light)));
+        let (responder, mut asked) = tokio::sync::oneshot::channel();
+        sender.send(Event::Gauges { responder });
+        assert!(inbox.wait(long(Sleep::AnyEvent)));
         let (later, mut never) = tokio::sync::oneshot::channel();
-        sender.send(Event::Gauges { answer: later });
+        sender.send(Event::Gauges { responder: later });
         drop(inbox);
         let (last, mut neither) = tokio::sync::oneshot::channel();
-        sender.send(Event::Gauges { answer: last });
-        for answer in [&mut asked, &mut never, &mut neither] {
-            assert!(matches!(answer.try_recv(), Err(tokio::sync::oneshot::error::TryRecvError::Closed)));
+        sender.send(Event::Gauges { responder: last });
+        for responder in [&mut asked, &mut never, &mut neither] {
+            assert!(matches!(responder.try_recv(), Err(tokio::sync::oneshot::error::TryRecvError::Closed)));
         }
     }
 }

@@ -21,18 +21,18 @@ pub(crate) struct ConnectionSender(Arc<Queued>);
 pub(crate) struct ConnectionReceiver(Arc<Queued>);
 
 /// Signals when a channel's backlog is too large.
-pub(crate) struct Pile(Arc<Queued>);
+pub(crate) struct OverflowSignal(Arc<Queued>);
 
-impl Pile {
+impl OverflowSignal {
     /// Waits until the backlog is too large.
-    pub(crate) async fn too_high(&self) {
-        self.0.too_many.notified().await;
+    pub(crate) async fn wait(&self) {
+        self.0.overflow.notified().await;
     }
 }
 
 /// The combined backlog of all connections' channels.
 #[derive(Debug)]
-pub(crate) struct Piles {
+pub(crate) struct BacklogBudget {
     bytes: AtomicUsize,
     /// The output that connections have taken from their channels and not written yet.
     held_bytes: AtomicUsize,
@@ -41,7 +41,7 @@ pub(crate) struct Piles {
     budget_bytes: usize,
 }
 
-impl Piles {
+impl BacklogBudget {
     pub(crate) fn new(budget_bytes: usize) -> Self {
         Self { bytes: AtomicUsize::new(0), held_bytes: AtomicUsize::new(0), count: AtomicUsize::new(0), budget_bytes }
     }
@@ -52,21 +52,21 @@ struct Queued {
     channel: Mutex<Channel>,
     /// The memory held by the queued messages.
     bytes: AtomicUsize,
-    /// This connection's part of [`Piles::held_bytes`].
+    /// This connection's part of [`BacklogBudget::held_bytes`].
     held_bytes: AtomicUsize,
-    all: Arc<Piles>,
-    too_many: Notify,
+    budget: Arc<BacklogBudget>,
+    overflow: Notify,
 }
 
 struct Channel {
     /// The queued messages, each with its size in memory.
     messages: VecDeque<(ToConnection, usize)>,
     /// The waker of a waiting receiver.
-    waits: Option<Waker>,
+    waker: Option<Waker>,
     /// Whether the receiver is still open.
-    is_taken: bool,
+    has_receiver: bool,
     /// Whether the sender still exists.
-    is_fed: bool,
+    has_sender: bool,
 }
 
 impl Channel {
@@ -93,30 +93,30 @@ impl Queued {
         }
         let before = self.bytes.fetch_add(bytes, Ordering::Relaxed);
         if before == 0 {
-            self.all.count.fetch_add(1, Ordering::Relaxed);
+            self.budget.count.fetch_add(1, Ordering::Relaxed);
         }
-        let all_bytes = self.all.bytes.fetch_add(bytes, Ordering::Relaxed) + bytes;
-        let sharers = self.all.count.load(Ordering::Relaxed).clamp(1, SHARERS_MAX);
-        let share = self.all.budget_bytes / sharers;
-        all_bytes > self.all.budget_bytes && before + bytes > share
+        let all_bytes = self.budget.bytes.fetch_add(bytes, Ordering::Relaxed) + bytes;
+        let sharers = self.budget.count.load(Ordering::Relaxed).clamp(1, SHARES_MAX);
+        let share = self.budget.budget_bytes / sharers;
+        all_bytes > self.budget.budget_bytes && before + bytes > share
     }
 
     fn remove(&self, bytes: usize) {
         if bytes == 0 {
             return;
         }
-        self.all.bytes.fetch_sub(bytes, Ordering::Relaxed);
+        self.budget.bytes.fetch_sub(bytes, Ordering::Relaxed);
         if self.bytes.fetch_sub(bytes, Ordering::Relaxed) == bytes {
-            self.all.count.fetch_sub(1, Ordering::Relaxed);
+            self.budget.count.fetch_sub(1, Ordering::Relaxed);
         }
     }
 }
 
-/// Creates a channel that counts toward `all`, and returns both ends.
-pub(crate) fn outlet(all: &Arc<Piles>) -> (ConnectionSender, ConnectionReceiver) {
-    let channel = Channel { messages: VecDeque::new(), waits: None, is_taken: true, is_fed: true };
+/// Creates a channel that counts toward `budget`, and returns both ends.
+pub(crate) fn connection_channel(budget: &Arc<BacklogBudget>) -> (ConnectionSender, ConnectionReceiver) {
+    let channel = Channel { messages: VecDeque::new(), waker: None, has_receiver: true, has_sender: true };
     let (channel, bytes, held_bytes) = (Mutex::new(channel), AtomicUsize::new(0), AtomicUsize::new(0));
-    let queued = Arc::new(Queued { channel, bytes, held_bytes, all: Arc::clone(all), too_many: Notify::new() });
+    let queued = Arc::new(Queued { channel, bytes, held_bytes, budget: Arc::clone(budget), overflow: Notify::new() });
     (ConnectionSender(Arc::clone(&queued)), ConnectionReceiver(queued))
 }
 
@@ -125,15 +125,15 @@ impl ConnectionSender {
     pub(crate) fn send(&self, message: ToConnection) -> Result<Option<Waker>, ToConnection> {
         let bytes = size(&message);
         let mut channel = self.0.channel();
-        if !channel.is_taken {
+        if !channel.has_receiver {
             return Err(message);
         }
         // Count before unlocking: the receiver subtracts the bytes as soon as it can see the message.
         if self.0.add(bytes) {
-            self.0.too_many.notify_one();
+            self.0.overflow.notify_one();
         }
         channel.messages.push_back((message, bytes));
-        Ok(channel.waits.take())
+        Ok(channel.waker.take())
     }
 
     /// Bytes of messages that wait in the channel.
@@ -145,10 +145,10 @@ impl ConnectionSender {
 impl Drop for ConnectionSender {
     fn drop(&mut self) {
         let mut channel = self.0.channel();
-        channel.is_fed = false;
-        let waits = channel.waits.take();
+        channel.has_sender = false;
+        let waker = channel.waker.take();
         drop(channel);
-        waits.into_iter().for_each(Waker::wake);
+        waker.into_iter().for_each(Waker::wake);
     }
 }
 
@@ -165,10 +165,10 @@ impl ConnectionReceiver {
             self.0.remove(bytes);
             return Poll::Ready(Some(message));
         }
-        if !channel.is_fed {
+        if !channel.has_sender {
             return Poll::Ready(None);
         }
-        match &mut channel.waits {
+        match &mut channel.waker {
             Some(waker) => waker.clone_from(context.waker()),
             none => *none = Some(context.waker().clone()),
         }
@@ -185,20 +185,20 @@ impl ConnectionReceiver {
     /// Reports how much unwritten output the connection holds outside the channel. Returns whether the output of all
     /// connections exceeds the budget.
     pub(crate) fn hold(&self, bytes: usize) -> bool {
-        let (all, before) = (&self.0.all, self.0.held_bytes.swap(bytes, Ordering::Relaxed));
+        let (budget, before) = (&self.0.budget, self.0.held_bytes.swap(bytes, Ordering::Relaxed));
         // Atomic addition wraps, so this also subtracts.
-        all.held_bytes.fetch_add(bytes.wrapping_sub(before), Ordering::Relaxed);
-        all.held_bytes.load(Ordering::Relaxed) + all.bytes.load(Ordering::Relaxed) > all.budget_bytes
+        budget.held_bytes.fetch_add(bytes.wrapping_sub(before), Ordering::Relaxed);
+        budget.held_bytes.load(Ordering::Relaxed) + budget.bytes.load(Ordering::Relaxed) > budget.budget_bytes
     }
 
     /// Rejects new messages. Queued ones can still be received.
     pub(crate) fn close(&mut self) {
-        self.0.channel().is_taken = false;
+        self.0.channel().has_receiver = false;
     }
 
     /// Returns the signal for an excessive backlog.
-    pub(crate) fn pile(&self) -> Pile {
-        Pile(Arc::clone(&self.0))
+    pub(crate) fn overflow_signal(&self) -> OverflowSignal {
+        OverflowSignal(Arc::clone(&self.0))
     }
 }
 
@@ -214,25 +214,25 @@ fn size(message: &ToConnection) -> usize {
     match message {
         ToConnection::Deliveries { messages, .. } => {
             let held = |message: &Delivery| message.record.body().len() + size_of::<Delivery>();
-            PLACE_BYTES + messages.iter().map(held).sum::<usize>()
+            SLOT_BYTES + messages.iter().map(held).sum::<usize>()
         }
-        ToConnection::Notice { .. } => PLACE_BYTES,
+        ToConnection::Notice { .. } => SLOT_BYTES,
         ToConnection::Replies(_) | ToConnection::PullEnded { .. } => 0,
     }
 }
 
 /// The size of one channel slot.
-const PLACE_BYTES: usize = size_of::<(ToConnection, usize)>();
+const SLOT_BYTES: usize = size_of::<(ToConnection, usize)>();
 /// The slots that an empty channel keeps allocated: 2 KiB at most.
 const KEPT_MESSAGES: usize = 32;
-const _: () = assert!(KEPT_MESSAGES * PLACE_BYTES <= 2048);
+const _: () = assert!(KEPT_MESSAGES * SLOT_BYTES <= 2048);
 /// The budget is divided into at most this many shares. With the default 256 MiB, a share is at least 8 MiB, or four default
 /// windows, so a fan-out to hundreds of consumers does not disconnect those that stay within their window.
-const SHARERS_MAX: usize = 32;
+const SHARES_MAX: usize = 32;
 
 #[cfg(test)]
 mod tests {
-    use super::{ConnectionReceiver, KEPT_MESSAGES, PLACE_BYTES, Piles, outlet, size};
+    use super::{BacklogBudget, ConnectionReceiver, KEPT_MESSAGES, SLOT_BYTES, connection_channel, size};
     use crate::runtime::event::ToConnection;
     use bytes::BytesMut;
     use mortarmq_node::Delivery;
@@ -266,71 +266,75 @@ mod tests {
         ToConnection::Deliveries { subscription: 1, ownership_epoch: 0, messages: vec![delivery] }
     }
 
-    async fn is_too_slow(inlet: &ConnectionReceiver) -> bool {
-        let pile = inlet.pile();
-        tokio::select! { biased; () = pile.too_high() => true, () = std::future::ready(()) => false }
+    async fn is_too_slow(receiver: &ConnectionReceiver) -> bool {
+        let overflow = receiver.overflow_signal();
+        tokio::select! { biased; () = overflow.wait() => true, () = std::future::ready(()) => false }
     }
 
     #[tokio::test]
     async fn rule_9_a_consumer_that_lets_too_much_pile_up_is_told() {
         let one = size(&deliveries());
-        let (outlet, mut inlet) = outlet(&Arc::new(Piles::new(2 * one)));
+        let (sender, mut receiver) = connection_channel(&Arc::new(BacklogBudget::new(2 * one)));
         for _ in 0..100 {
             // A reader that keeps up never counts as too slow, regardless of volume.
-            outlet.send(deliveries()).expect("open");
-            outlet.send(deliveries()).expect("open");
-            assert!(inlet.recv().await.is_some() && inlet.try_recv().is_some());
+            sender.send(deliveries()).expect("open");
+            sender.send(deliveries()).expect("open");
+            assert!(receiver.recv().await.is_some() && receiver.try_recv().is_some());
         }
-        assert!(!is_too_slow(&inlet).await);
+        assert!(!is_too_slow(&receiver).await);
         for _ in 0..3 {
-            outlet.send(deliveries()).expect("open");
+            sender.send(deliveries()).expect("open");
         }
-        assert!(is_too_slow(&inlet).await);
-        inlet.close();
-        assert!(outlet.send(deliveries()).is_err(), "what cannot be sent comes back");
-        assert_eq!((0..4).filter_map(|_| inlet.try_recv()).count(), 3, "and what was sent can be taken out");
+        assert!(is_too_slow(&receiver).await);
+        receiver.close();
+        assert!(sender.send(deliveries()).is_err(), "what cannot be sent comes back");
+        assert_eq!((0..4).filter_map(|_| receiver.try_recv()).count(), 3, "and what was sent can be taken out");
     }
 
     #[tokio::test]
     async fn rule_9_a_channel_gives_back_the_room_that_a_rush_has_made() {
-        assert!(size(&deliveries()) > PLACE_BYTES, "what is small counts too");
-        let (outlet, mut inlet) = outlet(&Arc::new(Piles::new(usize::MAX)));
+        assert!(size(&deliveries()) > SLOT_BYTES, "what is small counts too");
+        let (sender, mut receiver) = connection_channel(&Arc::new(BacklogBudget::new(usize::MAX)));
         for takes_at_once in [false, true] {
             for _ in 0..10_000 {
-                outlet.send(deliveries()).expect("open");
+                sender.send(deliveries()).expect("open");
             }
-            assert!(inlet.0.channel().messages.capacity() >= 10_000);
+            assert!(receiver.0.channel().messages.capacity() >= 10_000);
             for _ in 0..10_000 {
-                let message = if takes_at_once { inlet.try_recv() } else { inlet.recv().await };
+                let message = if takes_at_once { receiver.try_recv() } else { receiver.recv().await };
                 assert!(message.is_some());
             }
-            assert!(inlet.0.channel().messages.capacity() <= KEPT_MESSAGES);
+            assert!(receiver.0.channel().messages.capacity() <= KEPT_MESSAGES);
         }
     }
 
     #[tokio::test]
     async fn rule_9_many_slow_consumers_share_one_bound_and_one_that_keeps_up_is_spared() {
         let one = size(&deliveries());
-        let all = Arc::new(Piles::new(8 * one));
-        let slow: Vec<_> = (0..4).map(|_| outlet(&all)).collect();
-        for (outlet, _) in &slow {
-            outlet.send(deliveries()).expect("open");
-            outlet.send(deliveries()).expect("open");
+        let budget = Arc::new(BacklogBudget::new(8 * one));
+        let slow: Vec<_> = (0..4).map(|_| connection_channel(&budget)).collect();
+        for (sender, _) in &slow {
+            sender.send(deliveries()).expect("open");
+            sender.send(deliveries()).expect("open");
         }
-        for (_, inlet) in &slow {
-            assert!(!is_too_slow(inlet).await, "together they hold what they may");
+        for (_, receiver) in &slow {
+            assert!(!is_too_slow(receiver).await, "together they hold what they may");
         }
-        let (keeps_up, mut its_inlet) = outlet(&all);
+        let (keeps_up, mut its_receiver) = connection_channel(&budget);
         keeps_up.send(deliveries()).expect("open");
-        assert!(!is_too_slow(&its_inlet).await, "it has less than its share");
-        assert!(its_inlet.recv().await.is_some());
+        assert!(!is_too_slow(&its_receiver).await, "it has less than its share");
+        assert!(its_receiver.recv().await.is_some());
         slow[0].0.send(deliveries()).expect("open");
         assert!(is_too_slow(&slow[0].1).await, "3 of 9 are more than a share of 2");
-        for (outlet, mut inlet) in slow {
-            inlet.close();
-            assert!(outlet.send(deliveries()).is_err());
-            while inlet.try_recv().is_some() {}
+        for (sender, mut receiver) in slow {
+            receiver.close();
+            assert!(sender.send(deliveries()).is_err());
+            while receiver.try_recv().is_some() {}
         }
-        assert_eq!((all.bytes.load(Ordering::Relaxed), all.count.load(Ordering::Relaxed)), (0, 0), "all is given back");
+        assert_eq!(
+            (budget.bytes.load(Ordering::Relaxed), budget.count.load(Ordering::Relaxed)),
+            (0, 0),
+            "all is given back"
+        );
     }
 }

@@ -15,14 +15,14 @@ use mortarmq_shard::state::State;
 use mortarmq_types::{ConnectionId, Epoch, NodeId};
 use tokio::sync::oneshot;
 
-use crate::cluster::peers::PeerLinks;
+use crate::cluster::peers::PeerSender;
 use crate::disk::journal_writer::JournalJob;
 use crate::disk::read_pool::ReadTask;
 use crate::disk::recovery::messages;
 use crate::disk::segment_writer::{SegmentJob, SegmentSender};
 use crate::runtime::clock::NodeClock;
 use crate::runtime::event::{Event, ToConnection};
-use crate::runtime::inbox::{Inbox, Presence, Rest, Sleep};
+use crate::runtime::inbox::{Inbox, Sleep, SleepPlan, StandbyHandle};
 use crate::runtime::sender::ConnectionSender;
 use crate::runtime::shared::{LeadershipStatus, Status};
 use crate::runtime::wake_batcher::WakeBatcher;
@@ -34,7 +34,7 @@ pub(crate) struct Channels {
     pub(crate) segments: SegmentSender,
     pub(crate) reads: Sender<ReadTask>,
     pub(crate) wake_batcher: WakeBatcher,
-    pub(crate) peers: PeerLinks,
+    pub(crate) peers: PeerSender,
     /// Receives the message count once, when the node starts serving. Only then is the whole log applied.
     pub(crate) ready: SyncSender<u64>,
 }
@@ -45,12 +45,12 @@ pub(crate) struct ShardLoop {
     channels: Channels,
     status: Arc<Status>,
     clock: NodeClock,
-    outlets: HashMap<ConnectionId, ConnectionSender>,
+    senders: HashMap<ConnectionId, ConnectionSender>,
     turns: Turns,
     /// The origin of the times passed to `turns`.
     begun: Instant,
-    questions: HashMap<u64, oneshot::Sender<QueryReply>>,
-    last_question: u64,
+    queries: HashMap<u64, oneshot::Sender<QueryReply>>,
+    last_query_id: u64,
     calls: HashMap<u64, Responder>,
     /// The catalog that was last published to the other threads.
     catalog: Arc<Catalog>,
@@ -60,7 +60,7 @@ pub(crate) struct ShardLoop {
     journal_since: Instant,
     /// Whether the segment writer was woken and has not written yet. A second wake-up would cancel the pause after that write.
     is_flush_requested: bool,
-    is_ready_told: bool,
+    is_ready_reported: bool,
     /// The conflict that was last logged.
     conflict: Option<Conflict>,
 }
@@ -72,30 +72,30 @@ impl ShardLoop {
             channels,
             status,
             clock: NodeClock,
-            outlets: HashMap::new(),
+            senders: HashMap::new(),
             turns: Turns::new(SLOW_READER),
             begun: Instant::now(),
-            questions: HashMap::new(),
-            last_question: 0,
+            queries: HashMap::new(),
+            last_query_id: 0,
             calls: HashMap::new(),
             catalog: Arc::default(),
             table_version: 0,
             journal_since: Instant::now(),
             is_flush_requested: false,
-            is_ready_told: false,
+            is_ready_reported: false,
             conflict: None,
         }
     }
 
     /// Returns the handle that coordinates the loop's two threads.
-    pub(crate) fn presence(&self) -> Presence {
-        self.channels.events.presence()
+    pub(crate) fn standby_handle(&self) -> StandbyHandle {
+        self.channels.events.standby_handle()
     }
 
     /// Waits for work and runs one turn. Returns whether the loop should continue.
     pub(crate) fn wait_and_turn(&mut self) -> bool {
-        let rest = self.rest();
-        self.channels.events.wait(rest) && self.turn()
+        let plan = self.sleep_plan();
+        self.channels.events.wait(plan) && self.turn()
     }
 
     /// Runs one turn. Returns `false` once a stop was requested and all pending writes are complete.
@@ -106,28 +106,28 @@ impl ShardLoop {
             self.handle(now, event);
         }
         self.channels.events.end_turn();
-        let outlets = &self.outlets;
+        let senders = &self.senders;
         self.turns
-            .relieve(&mut self.node, now, |connection| outlets.get(&connection).map(ConnectionSender::queued_bytes));
+            .relieve(&mut self.node, now, |connection| senders.get(&connection).map(ConnectionSender::queued_bytes));
         self.turns.before_outputs(&mut self.node, self.begun.elapsed());
         self.dispatch_outputs(now);
         if self.turns.is_tick_due(&self.node, now) {
-            self.note_gone(now);
+            self.note_abandoned_queries(now);
             self.turns.tick(&mut self.node, now);
             self.dispatch_outputs(now);
-            self.tell_leadership();
+            self.publish_leadership();
         }
-        self.channels.wake_batcher.go();
-        if !self.is_flush_requested && self.node.waits_for_segments(self.channels.segments.enough_bytes()) {
+        self.channels.wake_batcher.flush();
+        if !self.is_flush_requested && self.node.waits_for_segments(self.channels.segments.threshold_bytes()) {
             self.is_flush_requested = true;
-            self.channels.segments.hurry();
+            self.channels.segments.wake();
         }
         self.log_conflict();
-        self.tell_status();
+        self.publish_status();
         !self.turns.is_stopped(&self.node, now)
     }
 
-    fn tell_role(&self, is_leader: bool, leader: Option<NodeId>, epoch: Epoch) {
+    fn log_role(&self, is_leader: bool, leader: Option<NodeId>, epoch: Epoch) {
         match leader {
             _ if !self.node.has_peers() => tracing::debug!(is_leader, "role changed"),
             _ if is_leader => tracing::info!(%epoch, "this node is the leader"),
@@ -137,7 +137,7 @@ impl ShardLoop {
     }
 
     /// Warns about configured initial values that differ from the cluster's current defaults.
-    fn tell_initial_values(&self) {
+    fn warn_of_initial_values(&self) {
         for (key, configured, used) in self.node.initial_differences() {
             tracing::warn!(
                 configured = %key.show(configured), used = %key.show(used),
@@ -148,17 +148,17 @@ impl ShardLoop {
     }
 
     /// Returns how long the loop may sleep, and which events should wake it.
-    pub(crate) fn rest(&self) -> Rest {
-        let patience = || Duration::from_millis(self.turns.sleep_timeout_ms(&self.node, self.clock.monotonic()));
+    pub(crate) fn sleep_plan(&self) -> SleepPlan {
+        let timeout = || Duration::from_millis(self.turns.sleep_timeout_ms(&self.node, self.clock.monotonic()));
         // Requests that arrive during a write join the next batch. A slow write, as on a full disk, may take hours, and polling
         // for events is then no cheaper than being woken.
-        if self.turns.is_journal_busy() && self.journal_since.elapsed() < WRITE_SOON_OVER {
-            return Rest { at_most: patience().min(Rest::WRITING.at_most), ..Rest::WRITING };
+        if self.turns.is_journal_busy() && self.journal_since.elapsed() < WRITE_POLL_MAX {
+            return SleepPlan { timeout: timeout().min(SleepPlan::WRITING.timeout), ..SleepPlan::WRITING };
         }
         match self.turns.awaited_producers(&self.node) {
-            0 => Rest { at_most: patience(), sleep: Sleep::Light },
+            0 => SleepPlan { timeout: timeout(), sleep: Sleep::AnyEvent },
             publishers => {
-                Rest { at_most: self.turns.linger(self.begun.elapsed()), sleep: Sleep::Gathering { publishers } }
+                SleepPlan { timeout: self.turns.linger(self.begun.elapsed()), sleep: Sleep::Lingering { publishers } }
             }
         }
     }
@@ -166,11 +166,11 @@ impl ShardLoop {
     fn handle(&mut self, now: Now, event: Event) {
         match event {
             Event::Requests { connection, requests } => self.node.handle_requests(now, connection, requests),
-            Event::Peer { word, place } => {
-                self.node.handle_peer_frame(now, *word);
-                drop(place);
+            Event::Peer { frame, permit } => {
+                self.node.handle_peer_frame(now, *frame);
+                drop(permit);
             }
-            Event::Asking { peer } => self.node.handle_admission_request(now, peer),
+            Event::AdmissionRequest { peer } => self.node.handle_admission_request(now, peer),
             Event::JournalWritten { ready_number, took } => {
                 self.turns.journal_written(&mut self.node, now, self.begun.elapsed(), took, ready_number);
             }
@@ -181,28 +181,28 @@ impl ShardLoop {
             Event::CheckpointWritten { log_index, written } => {
                 self.node.handle_checkpoint_written(now, log_index, written);
             }
-            Event::CheckpointPutOff { log_index } => self.node.handle_checkpoint_deferred(now, log_index),
+            Event::CheckpointDeferred { log_index } => self.node.handle_checkpoint_deferred(now, log_index),
             Event::CatchUpDone { done } => self.node.handle_catch_up_done(now, done),
             Event::Damaged { range, copy } => self.node.handle_damage(now, range, copy),
             Event::Disk { state } => self.node.handle_disk(now, state),
             Event::ReadDone { ticket, result } => self.node.handle_read(now, ticket, result),
             Event::NoMoreRequests { connection } => self.node.handle_no_more_requests(now, connection),
-            Event::TurnedOut { connection } => self.node.handle_evicted(now, connection),
+            Event::Evicted { connection } => self.node.handle_evicted(now, connection),
             Event::Unsent { connection, subscription, unsent } => {
                 self.node.handle_unsent(now, connection, subscription, unsent);
             }
-            Event::Connected { connection, outlet } => {
-                self.outlets.insert(connection, outlet);
+            Event::Connected { connection, sender } => {
+                self.senders.insert(connection, sender);
                 self.node.handle_connected(connection);
             }
             Event::Disconnected { connection } => {
-                self.outlets.remove(&connection);
+                self.senders.remove(&connection);
                 self.node.handle_disconnected(now, connection);
             }
-            Event::Query { question, answer } => {
-                self.last_question += 1;
-                self.questions.insert(self.last_question, answer);
-                self.node.handle_query(now, self.last_question, question);
+            Event::Query { query, responder: reply_to } => {
+                self.last_query_id += 1;
+                self.queries.insert(self.last_query_id, reply_to);
+                self.node.handle_query(now, self.last_query_id, query);
             }
             Event::Call { id, call, responder } => {
                 self.calls.insert(id, responder);
@@ -213,12 +213,12 @@ impl ShardLoop {
                 self.node.handle_call_abandoned(now, id);
             }
             Event::DetachedCall { call } => self.node.handle_detached_call(now, *call),
-            Event::Gauges { answer } => {
+            Event::Gauges { responder: reply_to } => {
                 // The requester may be gone.
-                let _ = answer.send(self.node.gauges());
+                let _ = reply_to.send(self.node.gauges());
             }
-            Event::StandAside if self.node.has_peers() => self.node.handle_begin_shutdown(now),
-            Event::StandAside => {}
+            Event::BeginShutdown if self.node.has_peers() => self.node.handle_begin_shutdown(now),
+            Event::BeginShutdown => {}
             Event::Stop => self.turns.stop(&mut self.node, now),
         }
     }
@@ -239,7 +239,7 @@ impl ShardLoop {
                     self.channels.segments.send(job);
                 }
                 Output::Membership { membership, nodes } => {
-                    self.channels.peers.tell_lives(&nodes);
+                    self.channels.peers.set_incarnations(&nodes);
                     let job = JournalJob::Membership { membership };
                     self.channels.journal.send(job).expect("the journal queue outlives the shard loop");
                 }
@@ -251,17 +251,17 @@ impl ShardLoop {
                     let task = ReadTask { ticket, job };
                     self.channels.reads.send(task).expect("the read pool outlives the shard loop");
                 }
-                Output::Replies { connection, replies } => self.tell(connection, ToConnection::Replies(replies)),
+                Output::Replies { connection, replies } => self.send_to(connection, ToConnection::Replies(replies)),
                 Output::PullEnded { connection, subscription, position, result } => {
-                    self.tell(connection, ToConnection::PullEnded { subscription, position, result });
+                    self.send_to(connection, ToConnection::PullEnded { subscription, position, result });
                 }
                 Output::Notice { connection, subscription, notice } => {
-                    self.tell(connection, ToConnection::Notice { subscription, notice });
+                    self.send_to(connection, ToConnection::Notice { subscription, notice });
                 }
                 Output::Deliveries { connection, subscription, ownership_epoch, messages } => {
                     let message = ToConnection::Deliveries { subscription, ownership_epoch, messages };
-                    match self.outlets.get(&connection).map(|outlet| outlet.send(message)) {
-                        Some(Ok(waker)) => self.channels.wake_batcher.note(waker),
+                    match self.senders.get(&connection).map(|sender| sender.send(message)) {
+                        Some(Ok(waker)) => self.channels.wake_batcher.add(waker),
                         Some(Err(ToConnection::Deliveries { messages, .. })) => {
                             self.node.handle_refused(now, connection, subscription, &messages);
                         }
@@ -270,9 +270,9 @@ impl ShardLoop {
                     self.note_congestion(now, connection);
                 }
                 Output::Query { query, reply } => {
-                    if let Some(answer) = self.questions.remove(&query) {
+                    if let Some(reply_to) = self.queries.remove(&query) {
                         // The requester may be gone.
-                        let _ = answer.send(*reply);
+                        let _ = reply_to.send(*reply);
                     }
                 }
                 Output::GroupExpired { topic, group, dropped } => {
@@ -287,8 +287,8 @@ impl ShardLoop {
                 Output::SendCalls { to, frame } => self.channels.peers.send(to, PeerFrame::Calls(frame)),
                 Output::Call { id, reply } => self.reply_to_call(now, id, reply),
                 Output::Role { is_leader, leader, epoch } => {
-                    self.tell_leadership();
-                    self.tell_role(is_leader, leader, epoch);
+                    self.publish_leadership();
+                    self.log_role(is_leader, leader, epoch);
                 }
             }
         }
@@ -299,7 +299,7 @@ impl ShardLoop {
         // The caller may look at the catalog next, and must not find it older than the reply.
         self.publish_catalog();
         if let Some(responder) = self.calls.remove(&id) {
-            self.channels.wake_batcher.note_reply(responder, reply);
+            self.channels.wake_batcher.add_reply(responder, reply);
         } else if let Ok(CallResponse::Received(received)) = reply.result
             && let Some(release) = received.release()
         {
@@ -311,7 +311,7 @@ impl ShardLoop {
     fn publish_catalog(&mut self) {
         let State { catalog, nodes, .. } = self.node.shard().state();
         if std::mem::replace(&mut self.table_version, nodes.version) != nodes.version {
-            self.channels.peers.tell_table(Arc::clone(nodes));
+            self.channels.peers.set_table(Arc::clone(nodes));
         }
         if !Arc::ptr_eq(catalog, &self.catalog) {
             self.catalog = Arc::clone(catalog);
@@ -321,31 +321,32 @@ impl ShardLoop {
 
     /// Notifies the node if a connection reads deliveries more slowly than they are produced.
     fn note_congestion(&mut self, now: Now, connection: ConnectionId) {
-        let queued_bytes = self.outlets.get(&connection).map_or(0, ConnectionSender::queued_bytes);
+        let queued_bytes = self.senders.get(&connection).map_or(0, ConnectionSender::queued_bytes);
         self.turns.congest(&mut self.node, now, connection, queued_bytes);
     }
 
     /// Notifies the node of queries whose caller has gone.
-    fn note_gone(&mut self, now: Now) {
+    fn note_abandoned_queries(&mut self, now: Now) {
         let gone: Vec<u64> =
-            self.questions.iter().filter(|(_, answer)| answer.is_closed()).map(|(query, _)| *query).collect();
-        for query in gone {
-            self.questions.remove(&query);
-            self.node.handle_query_abandoned(now, query);
+            self.queries.iter().filter(|(_, reply_to)| reply_to.is_closed()).map(|(query_id, _)| *query_id).collect();
+        for query_id in gone {
+            self.queries.remove(&query_id);
+            self.node.handle_query_abandoned(now, query_id);
         }
     }
 
     /// Sends a message to a connection, or drops it if the connection is gone.
-    fn tell(&mut self, connection: ConnectionId, message: ToConnection) {
-        if let Some(Ok(waker)) = self.outlets.get(&connection).map(|outlet| outlet.send(message)) {
-            self.channels.wake_batcher.note(waker);
+    fn send_to(&mut self, connection: ConnectionId, message: ToConnection) {
+        if let Some(Ok(waker)) = self.senders.get(&connection).map(|sender| sender.send(message)) {
+            self.channels.wake_batcher.add(waker);
         }
     }
 
-    fn tell_leadership(&self) {
-        let (leader, catches_up, peers) = (self.node.leader(), self.node.is_catching_up(), self.node.peers());
+    fn publish_leadership(&self) {
+        let (leader, is_catching_up, peers) = (self.node.leader(), self.node.is_catching_up(), self.node.peers());
         let divergence = self.node.divergence().map(|failure| format!("{}: {}", failure.code.name(), failure.message));
-        self.status.tell_leadership(LeadershipStatus { leader, catches_up, divergence, peers }, self.node.is_leader());
+        self.status
+            .set_leadership(LeadershipStatus { leader, is_catching_up, divergence, peers }, self.node.is_leader());
     }
 
     /// Logs a new conflict with the leader's log.
@@ -364,7 +365,7 @@ impl ShardLoop {
         }
     }
 
-    fn tell_status(&mut self) {
+    fn publish_status(&mut self) {
         self.publish_catalog();
         self.status.is_upgraded.store(self.node.supports_calls(), Ordering::Relaxed);
         self.status.is_draining.store(self.node.is_draining(), Ordering::Relaxed);
@@ -374,9 +375,9 @@ impl ShardLoop {
             tracing::info!("rebuild from peers complete; voting and acknowledging again");
         }
         self.status.quorum_state.store(self.node.quorum_state(), Ordering::Relaxed);
-        if is_ready && !self.is_ready_told {
-            self.is_ready_told = true;
-            self.tell_initial_values();
+        if is_ready && !self.is_ready_reported {
+            self.is_ready_reported = true;
+            self.warn_of_initial_values();
             // The receiver may have timed out.
             let _ = self.channels.ready.try_send(messages(&self.node));
         }
@@ -388,21 +389,21 @@ const EVENTS_PER_TURN: usize = 512;
 /// Deliveries to a connection pause above 4 MiB of backlog (two default windows), until it has read most of it.
 const SLOW_READER: SlowReader = SlowReader { congested_bytes: 4 << 20, relieved_bytes: 1 << 20 };
 /// Once a journal write has taken this long, the loop stops polling and sleeps as usual.
-const WRITE_SOON_OVER: Duration = Duration::from_millis(20);
+const WRITE_POLL_MAX: Duration = Duration::from_millis(20);
 
 #[cfg(test)]
 mod tests {
-    use super::{Channels, ShardLoop, WRITE_SOON_OVER};
-    use crate::cluster::peers::PeerLinks;
+    use super::{Channels, ShardLoop, WRITE_POLL_MAX};
+    use crate::cluster::peers::PeerSender;
     use crate::disk::journal_writer::JournalJob;
     use crate::disk::read_pool::ReadTask;
     use crate::disk::segment_writer::{self, SegmentJob};
     use crate::runtime::clock::NodeClock;
     use crate::runtime::event::{Event, ToConnection};
     use crate::runtime::inbox::{EventSender, Sleep, inbox};
-    use crate::runtime::sender::{ConnectionReceiver, Piles, outlet};
+    use crate::runtime::sender::{BacklogBudget, ConnectionReceiver, connection_channel};
     use crate::runtime::shared::Status;
-    use crate::runtime::wake_batcher::{Round, wake_batcher};
+    use crate::runtime::wake_batcher::{WakeTask, wake_batcher};
     use mortarmq_node::{NodeConfig, NodeRecovery, Reply, Request, Response};
     use mortarmq_shard::PublishRunBuilder;
     use mortarmq_shard::record::NewRecord;
@@ -414,16 +415,16 @@ mod tests {
     const CONNECTION: ConnectionId = ConnectionId::new(1);
 
     /// A manually stepped shard loop and its channels.
-    struct Bench {
+    struct Fixture {
         shard_loop: ShardLoop,
         events: EventSender,
         journal: Receiver<JournalJob>,
         segments: Receiver<SegmentJob>,
-        inlet: ConnectionReceiver,
-        _others: (Receiver<ReadTask>, Receiver<u64>, Round),
+        receiver: ConnectionReceiver,
+        _others: (Receiver<ReadTask>, Receiver<u64>, WakeTask),
     }
 
-    impl Bench {
+    impl Fixture {
         /// A leader with one connection.
         fn new() -> Self {
             let recovery = NodeRecovery::new(NodeConfig::new(NodeId::ZERO, [1; 16], 1)).expect("a valid configuration");
@@ -431,22 +432,22 @@ mod tests {
             let ((events, inbox), (journal, written)) = (inbox(), channel());
             let ((segments, worked, _), (reads, read)) = (segment_writer::channel(), channel());
             let ((wake_batcher, round), (ready, is_ready)) = (wake_batcher(), sync_channel(1));
-            let peers = PeerLinks::default();
+            let peers = PeerSender::default();
             let channels = Channels { events: inbox, journal, segments, reads, wake_batcher, peers, ready };
-            let (outlet, inlet) = outlet(&Arc::new(Piles::new(usize::MAX)));
-            events.send(Event::Connected { connection: CONNECTION, outlet });
+            let (sender, receiver) = connection_channel(&Arc::new(BacklogBudget::new(usize::MAX)));
+            events.send(Event::Connected { connection: CONNECTION, sender });
             let shard_loop = ShardLoop::new(node, channels, Arc::new(Status::new()));
             let _others = (read, is_ready, round);
-            let mut bench = Self { shard_loop, events, journal: written, segments: worked, inlet, _others };
-            while !bench.shard_loop.node.is_ready() {
-                bench.turn();
+            let mut fixture = Self { shard_loop, events, journal: written, segments: worked, receiver, _others };
+            while !fixture.shard_loop.node.is_ready() {
+                fixture.turn();
             }
-            bench
+            fixture
         }
 
         /// Runs one turn of the loop, then its writers. Returns whether the loop continues.
         fn turn(&mut self) -> bool {
-            let goes_on = self.shard_loop.wait_and_turn();
+            let continues = self.shard_loop.wait_and_turn();
             self.write();
             for job in self.segments.try_iter() {
                 self.events.send(match job {
@@ -457,7 +458,7 @@ mod tests {
                     }
                 });
             }
-            goes_on
+            continues
         }
 
         /// Writes the pending journal batches and returns their count.
@@ -470,17 +471,17 @@ mod tests {
             appended.map(|ready_number| self.events.send(Event::JournalWritten { ready_number, took })).count()
         }
 
-        fn ask(&self, request: Request) {
+        fn request(&self, request: Request) {
             self.events.send(Event::Requests { connection: CONNECTION, requests: vec![request] });
         }
 
         fn replies(&mut self) -> Vec<Reply> {
-            let sent = std::iter::from_fn(|| self.inlet.try_recv());
+            let sent = std::iter::from_fn(|| self.receiver.try_recv());
             sent.flat_map(|sent| if let ToConnection::Replies(replies) = sent { replies } else { Vec::new() }).collect()
         }
 
         fn declare(&mut self) -> TopicIncarnation {
-            self.ask(Request::Declare { name: "orders".to_owned(), partitions: 1, options: String::new() });
+            self.request(Request::Declare { name: "orders".to_owned(), partitions: 1, options: String::new() });
             loop {
                 self.turn();
                 if let Some(reply) = self.replies().pop() {
@@ -501,54 +502,55 @@ mod tests {
 
     #[test]
     fn a_journal_write_that_takes_long_is_not_looked_after_every_millisecond() {
-        let mut bench = Bench::new();
-        let topic = bench.declare();
-        bench.ask(publishes(topic, 1));
-        while !bench.shard_loop.turns.is_journal_busy() {
-            bench.shard_loop.wait_and_turn();
+        let mut fixture = Fixture::new();
+        let topic = fixture.declare();
+        fixture.request(publishes(topic, 1));
+        while !fixture.shard_loop.turns.is_journal_busy() {
+            fixture.shard_loop.wait_and_turn();
         }
-        bench.shard_loop.journal_since = Instant::now() + Duration::from_secs(3600);
-        assert_eq!(bench.shard_loop.rest().sleep, Sleep::Writing, "it has only just begun");
-        bench.shard_loop.journal_since = Instant::now();
-        while bench.shard_loop.journal_since.elapsed() < WRITE_SOON_OVER {
+        fixture.shard_loop.journal_since = Instant::now() + Duration::from_secs(3600);
+        assert_eq!(fixture.shard_loop.sleep_plan().sleep, Sleep::Writing, "it has only just begun");
+        fixture.shard_loop.journal_since = Instant::now();
+        while fixture.shard_loop.journal_since.elapsed() < WRITE_POLL_MAX {
             std::thread::yield_now();
         }
-        assert_eq!(bench.shard_loop.rest().sleep, Sleep::Light);
+        assert_eq!(fixture.shard_loop.sleep_plan().sleep, Sleep::AnyEvent);
     }
 
     #[test]
     fn rule_2_while_a_write_hangs_the_loop_goes_on_and_confirms_nothing() {
         // Use the shard's real threads, with a journal that writes only when the test allows it.
         const LONG: Duration = Duration::from_secs(20);
-        let mut bench = Bench::new();
-        let topic = bench.declare();
-        bench.ask(publishes(topic, 1));
-        let Bench { shard_loop, events, journal, segments, mut inlet, _others } = bench;
-        let ((begins, begun), (go_on, may_go_on)) = (channel(), channel::<()>());
+        let mut fixture = Fixture::new();
+        let topic = fixture.declare();
+        fixture.request(publishes(topic, 1));
+        let Fixture { shard_loop, events, journal, segments, mut receiver, _others } = fixture;
+        let ((begins, begun), (go_on, may_continue)) = (channel(), channel::<()>());
         let write = move |job, _: &_| {
             let JournalJob::Append { ready_number, .. } = job else { return None };
-            let _ = (begins.send(()), may_go_on.recv());
+            let _ = (begins.send(()), may_continue.recv());
             Some(Event::JournalWritten { ready_number, took: Duration::ZERO })
         };
         let threads = crate::runtime::shard_threads::start(shard_loop, journal, write).expect("two threads");
         begun.recv_timeout(LONG).expect("the publish is being written");
-        let ((outlet, mut other), connection) = (outlet(&Arc::new(Piles::new(usize::MAX))), ConnectionId::new(2));
-        let wait_for_answer = |inlet: &mut ConnectionReceiver| {
+        let ((sender, mut other), connection) =
+            (connection_channel(&Arc::new(BacklogBudget::new(usize::MAX))), ConnectionId::new(2));
+        let wait_for_response = |receiver: &mut ConnectionReceiver| {
             let since = Instant::now();
-            while inlet.try_recv().is_none() {
+            while receiver.try_recv().is_none() {
                 assert!(since.elapsed() < LONG, "no answer comes");
                 std::thread::yield_now();
             }
         };
-        events.send(Event::Connected { connection, outlet });
+        events.send(Event::Connected { connection, sender });
         // The second ping has no urgent event ahead of it.
         for _ in 0..2 {
             events.send(Event::Requests { connection, requests: vec![Request::Ping] });
-            wait_for_answer(&mut other);
+            wait_for_response(&mut other);
         }
-        assert!(inlet.try_recv().is_none(), "P1: it is not on disk");
+        assert!(receiver.try_recv().is_none(), "P1: it is not on disk");
         drop(go_on);
-        wait_for_answer(&mut inlet);
+        wait_for_response(&mut receiver);
         events.send(Event::Stop);
         for job in segments {
             if let SegmentJob::Checkpoint { meta, .. } = job {
@@ -560,19 +562,19 @@ mod tests {
 
     #[test]
     fn at_a_stop_no_batch_is_held_back_and_all_that_was_asked_is_answered() {
-        let mut bench = Bench::new();
-        let topic = bench.declare();
-        bench.ask(publishes(topic, 10));
-        while !bench.shard_loop.turns.is_journal_busy() {
-            bench.shard_loop.wait_and_turn();
+        let mut fixture = Fixture::new();
+        let topic = fixture.declare();
+        fixture.request(publishes(topic, 10));
+        while !fixture.shard_loop.turns.is_journal_busy() {
+            fixture.shard_loop.wait_and_turn();
         }
         // In the same turn, the journal becomes idle and the next batch has fewer publishes than this one.
-        assert_eq!(bench.write(), 1);
-        bench.ask(publishes(topic, 3));
-        bench.events.send(Event::Stop);
-        assert!(bench.shard_loop.wait_and_turn(), "three publishes are not answered yet");
-        assert_eq!((bench.shard_loop.node.is_collecting(), bench.write()), (false, 1), "they wait for no others");
-        while bench.turn() {}
-        assert_eq!(bench.replies().iter().filter(|reply| reply.result.is_ok()).count(), 13);
+        assert_eq!(fixture.write(), 1);
+        fixture.request(publishes(topic, 3));
+        fixture.events.send(Event::Stop);
+        assert!(fixture.shard_loop.wait_and_turn(), "three publishes are not answered yet");
+        assert_eq!((fixture.shard_loop.node.is_collecting(), fixture.write()), (false, 1), "they wait for no others");
+        while fixture.turn() {}
+        assert_eq!(fixture.replies().iter().filter(|reply| reply.result.is_ok()).count(), 13);
     }
 }

@@ -17,37 +17,39 @@ use std::thread::JoinHandle;
 
 use crate::disk::journal_writer::JournalJob;
 use crate::runtime::event::Event;
-use crate::runtime::inbox::{Presence, Rest};
+use crate::runtime::inbox::{SleepPlan, StandbyHandle};
 use crate::runtime::shard_loop::ShardLoop;
 use crate::runtime::threads::spawn;
 
 /// Holds the loop until it ends. Dropping the loop closes its channels, which stops the other threads.
-struct Seat {
+struct SharedLoop {
     shard_loop: Mutex<Option<ShardLoop>>,
-    presence: Presence,
+    standby_handle: StandbyHandle,
 }
 
 /// Starts both threads, which end once the loop has ended and all jobs are done. `jobs` receives the loop's journal jobs, and
-/// `carry_out` is [`JournalWriter::carry_out`](crate::disk::journal_writer::JournalWriter::carry_out).
+/// `execute` is [`JournalWriter::execute`](crate::disk::journal_writer::JournalWriter::execute).
 pub(crate) fn start(
     shard_loop: ShardLoop,
     jobs: Receiver<JournalJob>,
-    mut carry_out: impl FnMut(JournalJob, &Receiver<JournalJob>) -> Option<Event> + Send + 'static,
+    mut execute: impl FnMut(JournalJob, &Receiver<JournalJob>) -> Option<Event> + Send + 'static,
 ) -> io::Result<[JoinHandle<()>; 2]> {
-    let seat = Arc::new(Seat { presence: shard_loop.presence(), shard_loop: Mutex::new(Some(shard_loop)) });
-    let (own, stand_in) = (Arc::clone(&seat), Arc::clone(&seat));
-    let stand_in = spawn("stand-in-0", move || stand_in.stand_in())?;
+    let shared =
+        Arc::new(SharedLoop { standby_handle: shard_loop.standby_handle(), shard_loop: Mutex::new(Some(shard_loop)) });
+    let (own, standby) = (Arc::clone(&shared), Arc::clone(&shared));
+    let standby = spawn("stand-in-0", move || standby.run_standby())?;
     let turns_and_writes = move || {
         while let Some(job) = own.turn_until_job(&jobs) {
-            own.presence.leave();
-            own.presence.come_back(carry_out(job, &jobs));
+            own.standby_handle.begin_journal_job();
+            own.standby_handle.end_journal_job(execute(job, &jobs));
         }
     };
-    let thread = spawn("shard-0", turns_and_writes).inspect_err(|_| *seat.shard_loop.lock().expect(NO_PANIC) = None)?;
-    Ok([thread, stand_in])
+    let thread =
+        spawn("shard-0", turns_and_writes).inspect_err(|_| *shared.shard_loop.lock().expect(NO_PANIC) = None)?;
+    Ok([thread, standby])
 }
 
-impl Seat {
+impl SharedLoop {
     /// Runs the loop until there is a journal job. Returns `None` once the loop has ended and no jobs remain.
     fn turn_until_job(&self, jobs: &Receiver<JournalJob>) -> Option<JournalJob> {
         let mut shard_loop = self.shard_loop.lock().expect(NO_PANIC);
@@ -61,14 +63,14 @@ impl Seat {
         }
     }
 
-    fn stand_in(&self) {
-        let mut rest = Rest::WRITING;
-        while self.presence.wait_as_stand_in(rest) {
-            rest = Rest::WRITING;
+    fn run_standby(&self) {
+        let mut rest = SleepPlan::WRITING;
+        while self.standby_handle.wait_as_standby(rest) {
+            rest = SleepPlan::WRITING;
             // If the lock is held, the shard thread is back.
             let Ok(mut shard_loop) = self.shard_loop.try_lock() else { continue };
             shard_loop.take_if(|shard_loop| !shard_loop.turn());
-            rest = shard_loop.as_ref().map_or(rest, ShardLoop::rest);
+            rest = shard_loop.as_ref().map_or(rest, ShardLoop::sleep_plan);
         }
     }
 }

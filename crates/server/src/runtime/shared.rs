@@ -20,7 +20,7 @@ use crate::runtime::backend::LoopBackend;
 use crate::runtime::clock::NodeClock;
 use crate::runtime::event::Event;
 use crate::runtime::inbox::EventSender;
-use crate::runtime::sender::Piles;
+use crate::runtime::sender::BacklogBudget;
 
 /// State shared by all connections of a process.
 pub(crate) struct Shared {
@@ -35,7 +35,7 @@ pub(crate) struct Shared {
     /// The connection timeouts.
     pub(crate) timeouts: Timeouts,
     /// The combined backlog of slow consumers.
-    pub(crate) piles: Arc<Piles>,
+    pub(crate) backlog_budget: Arc<BacklogBudget>,
     pub(crate) metrics: Arc<Metrics>,
     pub(crate) status: Arc<Status>,
     /// The proxy to the leader, once the node listens for peers.
@@ -56,12 +56,12 @@ pub(crate) struct Status {
     /// 0 healthy, 1 degraded, 2 read-only.
     pub(crate) quorum_state: AtomicU8,
     /// The leader's id plus one if another node is the leader; otherwise 0.
-    led_by: AtomicU32,
+    remote_leader: AtomicU32,
     leadership: Mutex<LeadershipStatus>,
     /// The state of the storage, which the disk watch samples.
     pub(crate) health: Mutex<Option<NodeHealth>>,
     /// When this process first knew of a leader.
-    pub(crate) first_led_at: OnceLock<Instant>,
+    pub(crate) first_leader_at: OnceLock<Instant>,
     /// Whether apply version 2 is in force.
     pub(crate) is_upgraded: AtomicBool,
     catalog: RwLock<Arc<Catalog>>,
@@ -73,7 +73,7 @@ pub(crate) struct LeadershipStatus {
     /// The leader, if known.
     pub(crate) leader: Option<NodeId>,
     /// Whether this node is catching up from the leader's snapshot.
-    pub(crate) catches_up: bool,
+    pub(crate) is_catching_up: bool,
     /// The reason why this node has left the cluster, if its committed log conflicts with the leader's.
     pub(crate) divergence: Option<String>,
     /// The followers' replication status, if this node is the leader.
@@ -85,8 +85,8 @@ impl Status {
     pub(crate) fn new() -> Self {
         let no = || AtomicBool::new(false);
         let (is_ready, is_rejoining, is_stopping) = (no(), no(), no());
-        let (quorum_state, led_by) = (AtomicU8::new(READ_ONLY), AtomicU32::new(0));
-        let (leadership, health, first_led_at, is_upgraded, catalog) = Default::default();
+        let (quorum_state, remote_leader) = (AtomicU8::new(READ_ONLY), AtomicU32::new(0));
+        let (leadership, health, first_leader_at, is_upgraded, catalog) = Default::default();
         Self {
             started: Instant::now(),
             is_ready,
@@ -94,10 +94,10 @@ impl Status {
             is_draining: no(),
             is_stopping,
             quorum_state,
-            led_by,
+            remote_leader,
             leadership,
             health,
-            first_led_at,
+            first_leader_at,
             is_upgraded,
             catalog,
         }
@@ -118,18 +118,18 @@ impl Status {
     }
 
     /// Publishes the leadership status.
-    pub(crate) fn tell_leadership(&self, leadership: LeadershipStatus, is_leader: bool) {
+    pub(crate) fn set_leadership(&self, leadership: LeadershipStatus, is_leader: bool) {
         if leadership.leader.is_some() {
-            self.first_led_at.get_or_init(Instant::now);
+            self.first_leader_at.get_or_init(Instant::now);
         }
         let elsewhere = leadership.leader.filter(|_| !is_leader);
-        self.led_by.store(elsewhere.map_or(0, |leader| u32::from(leader.get()) + 1), Ordering::Relaxed);
+        self.remote_leader.store(elsewhere.map_or(0, |leader| u32::from(leader.get()) + 1), Ordering::Relaxed);
         *self.leadership.lock().unwrap_or_else(PoisonError::into_inner) = leadership;
     }
 
     /// The leader, if it is another node.
     pub(crate) fn leader_elsewhere(&self) -> Option<NodeId> {
-        let number = self.led_by.load(Ordering::Relaxed).checked_sub(1)?;
+        let number = self.remote_leader.load(Ordering::Relaxed).checked_sub(1)?;
         u16::try_from(number).ok().map(NodeId::new)
     }
 }
@@ -140,7 +140,8 @@ impl Shared {
     pub(crate) fn new(events: EventSender, config: &Config, metrics: Arc<Metrics>, status: Arc<Status>) -> Self {
         let permits = usize::try_from(config.receive_budget_bytes).unwrap_or(usize::MAX).min(Semaphore::MAX_PERMITS);
         let receive_budget = Arc::new(Semaphore::new(permits));
-        let piles = Arc::new(Piles::new(usize::try_from(config.send_budget_bytes).unwrap_or(usize::MAX)));
+        let backlog_budget =
+            Arc::new(BacklogBudget::new(usize::try_from(config.send_budget_bytes).unwrap_or(usize::MAX)));
         let (stop, stopping) = watch::channel(false);
         let backend = Arc::new(LoopBackend::new(events.clone(), Arc::clone(&status), stopping));
         let access = Access::new(config.tokens.clone(), config.users.clone());
@@ -152,7 +153,7 @@ impl Shared {
             stop,
             receive_budget,
             timeouts: config.timeouts,
-            piles,
+            backlog_budget,
             metrics,
             status,
             relay: OnceLock::new(),

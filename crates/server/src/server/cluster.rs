@@ -12,9 +12,9 @@ use tokio::runtime::Handle;
 
 use super::{Process, Running, StartError};
 use crate::cluster::certificates::Certificates;
-use crate::cluster::peers::{Entry, Peers, StartupAdmin, Why};
+use crate::cluster::peers::{PeerEndpoint, Peers, StartupAdmin, WaitReason};
 use crate::config::Config;
-use crate::host::open_files::{Permits, places};
+use crate::host::open_files::{Permits, permits};
 
 /// Establishes the data directory's identity. In a cluster, also starts the peer listener and returns it.
 pub(super) fn identity(
@@ -22,25 +22,25 @@ pub(super) fn identity(
     disk: &dyn Disk,
     (runtime, peers): (&Handle, &Peers),
     certificates: &Certificates,
-    places: Permits,
-) -> Result<(Identity, Option<Entry>), StartError> {
+    permits: Permits,
+) -> Result<(Identity, Option<PeerEndpoint>), StartError> {
     peers.directory.adopt(Arc::new(stored_table(config, disk)));
     let Some(cluster) = &config.cluster else {
-        return Ok((identity_alone(config, disk).map_err(StartError::ForeignData)?, None));
+        return Ok((single_node_identity(config, disk).map_err(StartError::ForeignData)?, None));
     };
     peers.configure(cluster, &config.data_dir, certificates.peers());
-    let mut entry = Entry::begin(runtime, config.node_id, cluster, peers, certificates.peers(), places)?;
-    let why = Why::default();
-    let room = StartupAdmin::open(runtime, config.listen_admin, certificates.acceptor(), why.clone())?;
-    let identity = runtime.block_on(entry.identity(disk, &config.data_dir, &why));
-    room.close(runtime);
-    let identity = identity.map_err(StartError::Assembly)?;
+    let mut endpoint = PeerEndpoint::begin(runtime, config.node_id, cluster, peers, certificates.peers(), permits)?;
+    let why = WaitReason::default();
+    let startup_admin = StartupAdmin::open(runtime, config.listen_admin, certificates.acceptor(), why.clone())?;
+    let identity = runtime.block_on(endpoint.identity(disk, &config.data_dir, &why));
+    startup_admin.close(runtime);
+    let identity = identity.map_err(StartError::Bootstrap)?;
     peers.directory.set_founders(&identity.peers);
-    Ok((identity, Some(entry)))
+    Ok((identity, Some(endpoint)))
 }
 
 /// The identity of a node without `peers`. It may be the last one of a cluster that has shrunk, which only its log can tell.
-fn identity_alone(config: &Config, disk: &dyn Disk) -> Result<Identity, ForeignData> {
+fn single_node_identity(config: &Config, disk: &dyn Disk) -> Result<Identity, ForeignData> {
     if disk.exists(&config.data_dir.join(drive::NODES_FILE)).unwrap_or(false)
         && let Some(identity) = drive::find_as_peer(disk, &config.data_dir, config.node_id, &[])?
     {
@@ -91,21 +91,22 @@ impl Running {
             peers.configure(cluster, &config.data_dir, self.certificates.peers());
             return Ok(None);
         }
-        let needed = places(config).map_err(StartError::OpenFiles)?;
-        if needed.clients < self.places.clients || needed.admins < self.places.admins {
+        let needed = permits(config).map_err(StartError::OpenFiles)?;
+        if needed.clients < self.permits.clients || needed.admins < self.permits.admins {
             return Err(StartError::NeedsRestart("the open file limit leaves no descriptors for peers"));
         }
         let Process { runtime, shared, .. } = process;
         self.certificates.read_peers(config)?;
-        let mut entry = Entry::begin(runtime, config.node_id, cluster, peers, self.certificates.peers(), needed)?;
+        let mut endpoint =
+            PeerEndpoint::begin(runtime, config.node_id, cluster, peers, self.certificates.peers(), needed)?;
         peers.directory.set_founders(&founders);
         peers.configure(cluster, &config.data_dir, self.certificates.peers());
-        let identity = runtime.block_on(entry.identity(&RealDisk, &config.data_dir, &Why::default()));
-        identity.map_err(StartError::Assembly)?;
-        entry.open(runtime, shared.events());
-        shared.relay.get_or_init(|| Arc::new(entry.relay(&shared.status)));
-        entry.open_doors(self.handlers.clone());
-        self.addresses.peer = Some(entry.address);
-        Ok(Some(entry.address))
+        let identity = runtime.block_on(endpoint.identity(&RealDisk, &config.data_dir, &WaitReason::default()));
+        identity.map_err(StartError::Bootstrap)?;
+        endpoint.open(runtime, shared.events());
+        shared.relay.get_or_init(|| Arc::new(endpoint.relay(&shared.status)));
+        endpoint.serve_proxied(self.handlers.clone());
+        self.addresses.peer = Some(endpoint.address);
+        Ok(Some(endpoint.address))
     }
 }

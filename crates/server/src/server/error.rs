@@ -10,7 +10,7 @@ use mortarmq_transport::FileFault;
 use mortarmq_types::NodeId;
 
 use super::READY_TIME;
-use crate::cluster::peers::AssemblyError;
+use crate::cluster::peers::BootstrapError;
 use crate::host::open_files::TooFewFiles;
 
 /// The reason why a node failed to start, or to apply new `peers`.
@@ -32,7 +32,7 @@ pub enum StartError {
         "the disk is full: {} needs at least {} MiB more to start; free some space and start again, no data is lost",
         .path.display(), .bytes.div_ceil(1 << 20)
     )]
-    NoRoom {
+    NoSpace {
         /// The data directory.
         path: PathBuf,
         /// The bytes left to write when the start failed, or one growth step of a journal file.
@@ -43,7 +43,7 @@ pub enum StartError {
     ForeignData(#[source] ForeignData),
     /// The node cannot join its cluster.
     #[error("this node cannot join its cluster")]
-    Assembly(#[source] AssemblyError),
+    Bootstrap(#[source] BootstrapError),
     /// The data belongs to a cluster of several nodes, but the configuration is that of a single node.
     #[error("this node's cluster has other nodes: set peers and peer_secret")]
     NoPeers,

@@ -16,7 +16,7 @@ use crate::admin::serve::{self, HttpServer};
 use crate::admin::sqs::SqsHandle;
 use crate::client::connection::session::Identity;
 use crate::client::listener::{ClientHandler, ClientListener};
-use crate::cluster::peers::Entry;
+use crate::cluster::peers::PeerEndpoint;
 use crate::cluster::relay::Handlers;
 use crate::config::Config;
 use crate::host::open_files::Permits;
@@ -27,7 +27,7 @@ pub(super) struct Listeners<'a> {
     pub(super) config: &'a Config,
     pub(super) cluster_id: [u8; 16],
     pub(super) acceptor: Option<Acceptor>,
-    pub(super) places: Permits,
+    pub(super) permits: Permits,
 }
 
 type Bound = (TcpListener, SocketAddr);
@@ -38,9 +38,9 @@ impl Listeners<'_> {
     pub(super) fn open(
         &self,
         alive: mpsc::Sender<()>,
-        entry: Option<&Entry>,
+        entry: Option<&PeerEndpoint>,
     ) -> Result<(Addresses, Handlers), StartError> {
-        let Self { process: Process { runtime, shared, peers, .. }, config, places, .. } = self;
+        let Self { process: Process { runtime, shared, peers, .. }, config, permits, .. } = self;
         let (listener, client) = self.bind("listen_client", config.listen_client)?;
         let (admin_listener, admin) = self.bind("listen_admin", config.listen_admin)?;
         let (ws_listener, ws) = self.bind_optional("listen_ws", config.listen_ws, None)?.unzip();
@@ -54,19 +54,20 @@ impl Listeners<'_> {
             client_address: client,
             peers: peers.directory.clone(),
             poll_max_wait_ms: u16::try_from(config.poll_max_wait_ms).unwrap_or(u16::MAX),
-            is_carried: false,
+            is_proxied: false,
         };
-        let door = ClientHandler::new(identity, Arc::clone(shared), places.clients, shared.stop.subscribe(), &alive);
+        let handler =
+            ClientHandler::new(identity, Arc::clone(shared), permits.clients, shared.stop.subscribe(), &alive);
         let acceptor = self.acceptor.clone();
-        let clients = ClientListener { listener, acceptor, origins: None, door: door.clone(), alive };
+        let clients = ClientListener { listener, acceptor, origins: None, handler: handler.clone(), alive };
         if let Some(listener) = ws_listener {
-            runtime.spawn(clients.beside(listener, &config.ws_origins).run());
+            runtime.spawn(clients.for_web_socket(listener, &config.ws_origins).run());
         }
         runtime.spawn(clients.run());
         if let Some(listener) = sqs_listener {
             self.serve_sqs(listener);
         }
-        let handlers = self.serve_http(admin_listener, http_listener, door, entry);
+        let handlers = self.serve_http(admin_listener, http_listener, handler, entry);
         Ok((Addresses { client, ws, admin, http, sqs, peer: None }, handlers))
     }
 
@@ -76,9 +77,9 @@ impl Listeners<'_> {
         admin_listener: TcpListener,
         http_listener: Option<TcpListener>,
         clients: ClientHandler,
-        entry: Option<&Entry>,
+        entry: Option<&PeerEndpoint>,
     ) -> Handlers {
-        let Self { process: Process { shared, room, peers, .. }, config, places, cluster_id, .. } = self;
+        let Self { process: Process { shared, space, peers, .. }, config, permits, cluster_id, .. } = self;
         let handle = AdminHandle {
             scrapes: Semaphore::new(handle::SCRAPES_MAX),
             node_id: config.node_id,
@@ -88,14 +89,14 @@ impl Listeners<'_> {
             metrics_enabled: config.metrics_enabled,
             metrics_per_partition: config.metrics_per_partition,
             data_dir: config.data_dir.clone(),
-            room: Arc::clone(room),
+            disk_space: Arc::clone(space),
             stopping: shared.stop.subscribe(),
         };
         let api = Api::new(Arc::clone(&shared.queue), handle, config.http);
         let server = |listener| HttpServer {
             router: mortarmq_http::router(Arc::clone(&api), listener),
             hosts: self.hosts(),
-            takes_long: serve::takes_long,
+            is_long_running: serve::is_long_running,
             relay: shared.relay.get().cloned(),
             stopping: shared.stop.subscribe(),
         };
@@ -104,11 +105,11 @@ impl Listeners<'_> {
         admin.router = admin.router.merge(mortarmq_console::router());
         let handlers = Handlers { clients, operators: HttpServer { relay: None, ..admin.clone() } };
         if let Some(entry) = entry {
-            entry.open_doors(handlers.clone());
+            entry.serve_proxied(handlers.clone());
         }
-        self.serve(admin, admin_listener, places.admins);
+        self.serve(admin, admin_listener, permits.admins);
         if let Some(listener) = http_listener {
-            self.serve(server(Listener::Http), listener, places.clients);
+            self.serve(server(Listener::Http), listener, permits.clients);
         }
         handlers
     }
@@ -122,11 +123,11 @@ impl Listeners<'_> {
             // The API checks the host itself, because the rule depends on the method and the signature.
             hosts: self.hosts().or_any(true),
             // Only the body tells whether a request is a long poll.
-            takes_long: |_| true,
+            is_long_running: |_| true,
             relay: None,
             stopping: shared.stop.subscribe(),
         };
-        self.serve(server, listener, self.places.clients);
+        self.serve(server, listener, self.permits.clients);
     }
 
     fn hosts(&self) -> HostCheck {

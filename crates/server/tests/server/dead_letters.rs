@@ -7,8 +7,8 @@ use crate::support::{Client, publish_frame, settle_item, start};
 
 #[test]
 fn a_message_is_dead_lettered_by_settle_and_by_nack_and_consumed_from_there() {
-    let folder = tempfile::tempdir().expect("a temporary folder");
-    let node = start(folder.path());
+    let dir = tempfile::tempdir().expect("a temporary folder");
+    let node = start(dir.path());
     let mut client = Client::connect(node.addresses().client);
     let topic = client.declare("orders", "{\"partitions\":1}");
     let subscription = client.subscribe(topic, "g", u16::MAX).subscription_id;

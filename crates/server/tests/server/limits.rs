@@ -67,8 +67,8 @@ fn read_until(client: &mut Client, is_end: impl Fn(&ServerFrame<'_>) -> bool) ->
 fn rule_9_a_slow_consumer_is_told_so_and_what_it_did_not_take_goes_to_another() {
     // The node bounds its memory by disconnecting slow consumers, without losing a message. With a small limit and a consumer
     // that reads nothing, a second consumer must get exactly the remaining messages immediately.
-    let folder = tempfile::tempdir().expect("a temporary folder");
-    let mut config = config(folder.path(), &[]);
+    let dir = tempfile::tempdir().expect("a temporary folder");
+    let mut config = config(dir.path(), &[]);
     config.send_budget_bytes = 4 << 20;
     let node = start_with(config);
     let mut producer = Client::connect(node.addresses().client);
@@ -87,8 +87,8 @@ fn rule_9_a_slow_consumer_is_told_so_and_what_it_did_not_take_goes_to_another() 
         assert_eq!(other.ack_all(joined.subscription_id, &[message]), [0]);
     }
     assert!(released > 0, "some had been leased to the slow consumer");
-    let is_turned_out = |frame: &ServerFrame<'_>| matches!(frame, ServerFrame::Error(error) if error.known_code() == Some(ErrorCode::SlowConsumer));
-    let taken: BTreeSet<u64> = read_until(&mut slow, is_turned_out).into_iter().map(|(seq, _)| seq).collect();
+    let is_evicted = |frame: &ServerFrame<'_>| matches!(frame, ServerFrame::Error(error) if error.known_code() == Some(ErrorCode::SlowConsumer));
+    let taken: BTreeSet<u64> = read_until(&mut slow, is_evicted).into_iter().map(|(seq, _)| seq).collect();
     assert_eq!(slow.try_frame(), None, "the connection closes behind SLOW_CONSUMER");
     assert!(taken.is_disjoint(&rest), "{taken:?} {rest:?}");
     assert_eq!(&taken | &rest, (1..=MESSAGES).collect());
@@ -100,8 +100,8 @@ fn rule_9_a_slow_consumer_is_told_so_and_what_it_did_not_take_goes_to_another() 
 fn rule_7_what_a_stalled_socket_held_up_is_not_sent_once_its_lease_is_spent() {
     // Leases are checked just before each write. A consumer reads nothing until its leases have expired and another consumer has
     // the messages. Messages still unsent by then must not reach the first consumer.
-    let folder = tempfile::tempdir().expect("a temporary folder");
-    let node = start(folder.path());
+    let dir = tempfile::tempdir().expect("a temporary folder");
+    let node = start(dir.path());
     fill(&node, "{\"partitions\":1,\"retry_backoff_base_ms\":0,\"lease_ms\":1000,\"credit_count\":1}");
     let mut stalled = greedy(&node);
     assert!(stalled.has_message_within(Duration::from_secs(5)));
@@ -119,7 +119,8 @@ fn rule_7_what_a_stalled_socket_held_up_is_not_sent_once_its_lease_is_spent() {
         }
     }
     stalled.send(|out| Ping.encode(out));
-    let is_pong = |frame: &ServerFrame<'_>| matches!(frame, ServerFrame::Ok(answer) if answer.request_op == Op::Ping);
+    let is_pong =
+        |frame: &ServerFrame<'_>| matches!(frame, ServerFrame::Ok(response) if response.request_op == Op::Ping);
     let taken = read_until(&mut stalled, is_pong);
     let in_time = taken.iter().filter(|(_, cause)| *cause == Cause::First).count() as u64;
     assert!((1..MESSAGES).contains(&in_time), "{in_time} of {MESSAGES} left before the socket stalled");
@@ -130,15 +131,15 @@ fn rule_7_what_a_stalled_socket_held_up_is_not_sent_once_its_lease_is_spent() {
 fn rule_9_a_flood_of_metadata_is_answered_one_by_one_while_others_are_served() {
     // Large responses must not pile up. One client requests all topics thousands of times in one write and reads nothing. Another
     // client is served immediately, and the first then gets every response in order.
-    const QUESTIONS: usize = 3000;
-    let folder = tempfile::tempdir().expect("a temporary folder");
-    let node = start(folder.path());
+    const REQUESTS: usize = 3000;
+    let dir = tempfile::tempdir().expect("a temporary folder");
+    let node = start(dir.path());
     let mut client = Client::connect(node.addresses().client);
     for number in 0..40 {
         client.declare(&format!("{number}-{}", "long".repeat(40)), "{\"partitions\":1}");
     }
     let mut flood = BytesMut::new();
-    for _ in 0..QUESTIONS {
+    for _ in 0..REQUESTS {
         Metadata { topics: List::default() }.encode(&mut flood).expect("it fits");
     }
     Ping.encode(&mut flood);
@@ -146,7 +147,7 @@ fn rule_9_a_flood_of_metadata_is_answered_one_by_one_while_others_are_served() {
     let mut other = Client::connect(node.addresses().client);
     let topic = other.declare("orders", EAGER);
     other.publish(topic, b"at once");
-    for _ in 0..QUESTIONS {
+    for _ in 0..REQUESTS {
         assert_eq!(client.ok().0, Op::Metadata);
     }
     assert_eq!(client.ok().0, Op::Ping);
@@ -158,8 +159,8 @@ fn requests_beyond_those_that_may_be_open_are_taken_in_their_turn_and_answered_b
     // Frames read while too many requests are in flight must still be handled. More pings than the limit arrive in a few reads,
     // and the peer sends nothing after them.
     const PINGS: usize = 30_000;
-    let folder = tempfile::tempdir().expect("a temporary folder");
-    let node = start(folder.path());
+    let dir = tempfile::tempdir().expect("a temporary folder");
+    let node = start(dir.path());
     let mut client = Client::connect(node.addresses().client);
     let mut pings = BytesMut::new();
     for _ in 0..PINGS {
@@ -176,8 +177,8 @@ fn requests_beyond_those_that_may_be_open_are_taken_in_their_turn_and_answered_b
 
 #[test]
 fn rule_9_a_client_without_a_place_is_told_why_even_if_it_speaks_first() {
-    let folder = tempfile::tempdir().expect("a temporary folder");
-    let node = start_with(config(folder.path(), &[("max-connections", "1")]));
+    let dir = tempfile::tempdir().expect("a temporary folder");
+    let node = start_with(config(dir.path(), &[("max-connections", "1")]));
     let address = node.addresses().client;
     let first = Client::connect(address);
     let mut second = Client::open(address);
@@ -192,8 +193,8 @@ fn rule_9_a_client_without_a_place_is_told_why_even_if_it_speaks_first() {
 
 #[test]
 fn rule_9_the_admin_listener_has_a_bound_of_its_own_and_says_so() {
-    let folder = tempfile::tempdir().expect("a temporary folder");
-    let node = start_with(config(folder.path(), &[("max-connections", "2")]));
+    let dir = tempfile::tempdir().expect("a temporary folder");
+    let node = start_with(config(dir.path(), &[("max-connections", "2")]));
     let address = node.addresses().admin;
     let ask = || get(address, "/healthz", "");
     assert_eq!(ask().0, 200, "{:?}", ask());
@@ -219,8 +220,8 @@ fn is_refused(address: std::net::SocketAddr) -> bool {
 fn rule_9_strangers_take_nothing_of_the_receive_budget() {
     // Unauthenticated peers must not block other clients' large frames. With the smallest budget, enough of them to exhaust it
     // each begin a maximum-size frame. While they wait, a client sends a large frame.
-    let folder = tempfile::tempdir().expect("a temporary folder");
-    let node = start_with(config(folder.path(), &[("receive-budget-bytes", "32MiB")]));
+    let dir = tempfile::tempdir().expect("a temporary folder");
+    let node = start_with(config(dir.path(), &[("receive-budget-bytes", "32MiB")]));
     let mut client = Client::connect(node.addresses().client);
     let topic = client.declare("orders", EAGER);
     let strangers: Vec<Client> = (0..8)
@@ -244,10 +245,10 @@ fn rule_9_strangers_take_nothing_of_the_receive_budget() {
 #[test]
 fn rule_9_messages_that_stalled_consumers_have_begun_to_read_count_toward_the_send_budget() {
     // Each consumer has one message, which has left its channel but does not fit in its socket.
-    let folder = tempfile::tempdir().expect("a temporary folder");
-    let mut config = config(folder.path(), &[]);
+    let dir = tempfile::tempdir().expect("a temporary folder");
+    let mut config = config(dir.path(), &[]);
     config.send_budget_bytes = 20 << 20;
-    config.timeouts.crawl = Duration::from_millis(500);
+    config.timeouts.slow_grace = Duration::from_millis(500);
     let node = start_with(config);
     let mut producer = Client::connect(node.addresses().client);
     let topic = producer.declare("orders", "{\"partitions\":1,\"max_message_bytes\":16000000}");
@@ -271,8 +272,8 @@ fn rule_9_messages_that_stalled_consumers_have_begun_to_read_count_toward_the_se
 
 #[test]
 fn rule_9_every_client_of_a_flood_beyond_the_limit_gets_the_error() {
-    let folder = tempfile::tempdir().expect("a temporary folder");
-    let node = start_with(config(folder.path(), &[("max-connections", "1")]));
+    let dir = tempfile::tempdir().expect("a temporary folder");
+    let node = start_with(config(dir.path(), &[("max-connections", "1")]));
     let first = Client::connect(node.addresses().client);
     let mut flood: Vec<Client> = (0..100).map(|_| Client::open(node.addresses().client)).collect();
     for client in &mut flood {

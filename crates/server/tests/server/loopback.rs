@@ -22,8 +22,8 @@ const ONE_PARTITION: &str = "{\"partitions\":1}";
 fn a_pipeline_cut_at_odd_places_is_answered_in_order() {
     // Framing must not depend on how the bytes arrive. Of 100 publishes, the first half is sent in one write with other requests,
     // and the rest a few bytes at a time.
-    let folder = tempfile::tempdir().expect("a temporary folder");
-    let node = start(folder.path());
+    let dir = tempfile::tempdir().expect("a temporary folder");
+    let node = start(dir.path());
     let mut client = Client::open(node.addresses().client);
     let mut first = BytesMut::new();
     connect_frame(&mut first);
@@ -54,8 +54,8 @@ fn a_pipeline_cut_at_odd_places_is_answered_in_order() {
 
 #[test]
 fn p1_p6_a_restart_keeps_what_is_unsettled_and_nothing_that_was_acked() {
-    let folder = tempfile::tempdir().expect("a temporary folder");
-    let node = start(folder.path());
+    let dir = tempfile::tempdir().expect("a temporary folder");
+    let node = start(dir.path());
     assert!(node.recovery().is_new);
     let mut client = Client::connect(node.addresses().client);
     let topic = client.declare("orders", ONE_PARTITION);
@@ -75,7 +75,7 @@ fn p1_p6_a_restart_keeps_what_is_unsettled_and_nothing_that_was_acked() {
     drop(client);
     node.stop();
 
-    let node = start(folder.path());
+    let node = start(dir.path());
     assert_eq!((node.recovery().is_new, node.recovery().messages), (false, 20));
     let mut client = Client::connect(node.addresses().client);
     let topic = client.declare("orders", "");
@@ -89,8 +89,8 @@ fn p1_p6_a_restart_keeps_what_is_unsettled_and_nothing_that_was_acked() {
 
 #[test]
 fn p5_p7_leases_outlive_a_restart_and_end_with_the_session_that_held_them() {
-    let folder = tempfile::tempdir().expect("a temporary folder");
-    let node = start(folder.path());
+    let dir = tempfile::tempdir().expect("a temporary folder");
+    let node = start(dir.path());
     let mut client = Client::connect(node.addresses().client);
     let topic = client.declare("orders", ONE_PARTITION);
     client.publish(topic, b"work");
@@ -98,7 +98,7 @@ fn p5_p7_leases_outlive_a_restart_and_end_with_the_session_that_held_them() {
     let first = client.message();
     drop(client);
     node.stop();
-    let node = start(folder.path());
+    let node = start(dir.path());
     let mut client = Client::connect(node.addresses().client);
     let topic = client.declare("orders", "");
     let joined = client.subscribe(topic, "g", u16::MAX);
@@ -114,8 +114,8 @@ fn p5_p7_leases_outlive_a_restart_and_end_with_the_session_that_held_them() {
 
 #[test]
 fn a_pull_waits_for_messages_and_takes_no_place_in_the_order() {
-    let folder = tempfile::tempdir().expect("a temporary folder");
-    let node = start(folder.path());
+    let dir = tempfile::tempdir().expect("a temporary folder");
+    let node = start(dir.path());
     let mut client = Client::connect(node.addresses().client);
     let topic = client.declare("jobs", ONE_PARTITION);
     let joined = client.subscribe(topic, "workers", 0);
@@ -127,17 +127,17 @@ fn a_pull_waits_for_messages_and_takes_no_place_in_the_order() {
     });
     assert_eq!(client.ok().0, Op::Ping, "the pull holds nothing up");
     let mut seen = BTreeMap::new();
-    for place in 0..3 {
+    for position in 0..3 {
         let (op, payload) = client.frame();
         let name = match ServerFrame::decode(op, &payload).expect("a good frame") {
             ServerFrame::Message(message) => {
                 assert_eq!(message.body.value(), b"work");
                 "MSG"
             }
-            ServerFrame::Ok(answer) => answer.request_op.name(),
+            ServerFrame::Ok(response) => response.request_op.name(),
             ServerFrame::Error(error) => panic!("{error:?}"),
         };
-        seen.insert(name, place);
+        seen.insert(name, position);
     }
     assert!(seen["MSG"] < seen["PULL"] && seen.contains_key("PUB"), "{seen:?}");
     let mut stranger = pull_of(&joined, 1, 0);
@@ -150,8 +150,8 @@ fn a_pull_waits_for_messages_and_takes_no_place_in_the_order() {
 
 #[test]
 fn metadata_gives_handles_and_a_leave_gives_leases_back() {
-    let folder = tempfile::tempdir().expect("a temporary folder");
-    let node = start(folder.path());
+    let dir = tempfile::tempdir().expect("a temporary folder");
+    let node = start(dir.path());
     let mut producer = Client::connect(node.addresses().client);
     let topic = producer.declare("orders", ONE_PARTITION);
     producer.publish(topic, b"once");
@@ -178,8 +178,8 @@ fn metadata_gives_handles_and_a_leave_gives_leases_back() {
 
 #[test]
 fn single_acks_progress_and_batches_speak_the_same_contract() {
-    let folder = tempfile::tempdir().expect("a temporary folder");
-    let node = start(folder.path());
+    let dir = tempfile::tempdir().expect("a temporary folder");
+    let node = start(dir.path());
     let mut client = Client::connect(node.addresses().client);
     let topic = client.declare("orders", ONE_PARTITION);
     let mut body = BytesMut::new();
@@ -197,8 +197,8 @@ fn single_acks_progress_and_batches_speak_the_same_contract() {
         client.send(|out| batch.encode(out).expect("it fits"));
         let (op, result) = client.ok();
         assert_eq!(op, Op::PublishBatch);
-        let answer = PublishBatchOk::decode(&result, 3).expect("a good result");
-        let rows: Vec<_> = answer.records.iter().map(|record| (record.seq.get(), record.deduplicated)).collect();
+        let response = PublishBatchOk::decode(&result, 3).expect("a good result");
+        let rows: Vec<_> = response.records.iter().map(|record| (record.seq.get(), record.deduplicated)).collect();
         assert_eq!(rows, [(1, is_repeated), (2, is_repeated), (3, is_repeated)]);
     }
     client.send(|out| publish_frame(out, topic, 7, 9, b"", b"ahead"));
@@ -221,8 +221,8 @@ fn single_acks_progress_and_batches_speak_the_same_contract() {
 
 #[test]
 fn what_breaks_the_protocol_is_answered_behind_earlier_answers_and_closes() {
-    let folder = tempfile::tempdir().expect("a temporary folder");
-    let node = start(folder.path());
+    let dir = tempfile::tempdir().expect("a temporary folder");
+    let node = start(dir.path());
     let address = node.addresses().client;
     let cases: [(&[u8], ErrorCode, u8, &str); 6] = [
         (&[0, 0, 0, 0], ErrorCode::BadLength, 0, "length 0"),
@@ -253,8 +253,8 @@ fn what_breaks_the_protocol_is_answered_behind_earlier_answers_and_closes() {
 
 #[test]
 fn before_connect_only_ping_and_err_are_taken() {
-    let folder = tempfile::tempdir().expect("a temporary folder");
-    let node = start(folder.path());
+    let dir = tempfile::tempdir().expect("a temporary folder");
+    let node = start(dir.path());
     let address = node.addresses().client;
     let mut early = Client::open(address);
     early.send(|out| {
@@ -281,8 +281,8 @@ fn before_connect_only_ping_and_err_are_taken() {
 
 #[test]
 fn a_client_that_never_greets_is_told_so_and_closed() {
-    let folder = tempfile::tempdir().expect("a temporary folder");
-    let node = start(folder.path());
+    let dir = tempfile::tempdir().expect("a temporary folder");
+    let node = start(dir.path());
     let mut client = Client::open(node.addresses().client);
     client.send(|out| Ping.encode(out));
     assert_eq!(client.ok().0, Op::Ping);
@@ -293,8 +293,8 @@ fn a_client_that_never_greets_is_told_so_and_closed() {
 
 #[test]
 fn a_publish_needs_a_known_topic_and_a_usable_idempotency_key() {
-    let folder = tempfile::tempdir().expect("a temporary folder");
-    let node = start(folder.path());
+    let dir = tempfile::tempdir().expect("a temporary folder");
+    let node = start(dir.path());
     let mut client = Client::connect(node.addresses().client);
     let topic = client.declare("orders", ONE_PARTITION);
     client.send(|out| publish_frame(out, 99, 0, 0, b"", b"x"));
@@ -325,8 +325,8 @@ fn a_publish_needs_a_known_topic_and_a_usable_idempotency_key() {
 
 #[test]
 fn p4_publishes_with_a_delay_and_a_life_come_late_or_never() {
-    let folder = tempfile::tempdir().expect("a temporary folder");
-    let node = start(folder.path());
+    let dir = tempfile::tempdir().expect("a temporary folder");
+    let node = start(dir.path());
     let mut client = Client::connect(node.addresses().client);
     let topic = client.declare("orders", ONE_PARTITION);
     let options = |delay_ms, ttl_ms| PublishOptions { delay_ms, ttl_ms, idempotency_key: None };
@@ -360,8 +360,8 @@ fn p4_publishes_with_a_delay_and_a_life_come_late_or_never() {
 
 #[test]
 fn rule_9_large_frames_go_through_a_small_budget_one_after_the_other() {
-    let folder = tempfile::tempdir().expect("a temporary folder");
-    let node = Server::start(config(folder.path(), &[("receive-budget-bytes", "32MiB")])).expect("the node starts");
+    let dir = tempfile::tempdir().expect("a temporary folder");
+    let node = Server::start(config(dir.path(), &[("receive-budget-bytes", "32MiB")])).expect("the node starts");
     let address = node.addresses().client;
     Client::connect(address).declare("big", "{\"partitions\":1,\"max_message_bytes\":16000000}");
     let senders: Vec<_> = (0..4u8)
@@ -392,18 +392,18 @@ fn rule_9_large_frames_go_through_a_small_budget_one_after_the_other() {
 
 #[test]
 fn rule_10_two_nodes_that_share_a_data_directory_are_refused() {
-    let folder = tempfile::tempdir().expect("a temporary folder");
-    let node = start(folder.path());
-    let second = Server::start(config(folder.path(), &[]));
+    let dir = tempfile::tempdir().expect("a temporary folder");
+    let node = start(dir.path());
+    let second = Server::start(config(dir.path(), &[]));
     assert!(matches!(second, Err(StartError::Lock(_))));
     node.stop();
-    start(folder.path()).stop();
+    start(dir.path()).stop();
 }
 
 #[test]
 fn beyond_the_limit_a_client_is_told_why_it_is_turned_away() {
-    let folder = tempfile::tempdir().expect("a temporary folder");
-    let node = Server::start(config(folder.path(), &[("max-connections", "1")])).expect("the node starts");
+    let dir = tempfile::tempdir().expect("a temporary folder");
+    let node = Server::start(config(dir.path(), &[("max-connections", "1")])).expect("the node starts");
     let first = Client::connect(node.addresses().client);
     let refused = Client::open(node.addresses().client).closing_err();
     assert_eq!(refused.code, Some(ErrorCode::QuotaExceeded));
@@ -414,8 +414,8 @@ fn beyond_the_limit_a_client_is_told_why_it_is_turned_away() {
 
 #[test]
 fn a_stop_answers_what_is_in_flight() {
-    let folder = tempfile::tempdir().expect("a temporary folder");
-    let node = start(folder.path());
+    let dir = tempfile::tempdir().expect("a temporary folder");
+    let node = start(dir.path());
     let mut client = Client::connect(node.addresses().client);
     let topic = client.declare("orders", ONE_PARTITION);
     client.send(|out| {
@@ -430,7 +430,7 @@ fn a_stop_answers_what_is_in_flight() {
         assert_eq!(op, Op::Ok.number());
         answered += 1;
     }
-    let node = start(folder.path());
+    let node = start(dir.path());
     // All requests arrived in the same read as the first, so all were answered.
     assert_eq!((answered, node.recovery().messages), (500, 500));
     node.stop();
@@ -438,8 +438,8 @@ fn a_stop_answers_what_is_in_flight() {
 
 #[test]
 fn p9_the_admin_listener_tells_health_and_metrics() {
-    let folder = tempfile::tempdir().expect("a temporary folder");
-    let node = start(folder.path());
+    let dir = tempfile::tempdir().expect("a temporary folder");
+    let node = start(dir.path());
     let mut client = Client::connect(node.addresses().client);
     let topic = client.declare("orders", ONE_PARTITION);
     client.publish(topic, b"x");

@@ -13,8 +13,8 @@ use crate::support::{Client, config, pull_of};
 fn a_pull_ends_at_once_when_nothing_more_can_come() {
     // A pull must not wait for messages that its own limits exclude. There are three 10-byte messages. Each case waits a minute
     // unless something ends it, which exceeds the test's timeout.
-    let folder = tempfile::tempdir().expect("a folder");
-    let node = Server::start(config(folder.path(), &[("poll-max-wait-ms", "60000")])).expect("the node starts");
+    let dir = tempfile::tempdir().expect("a folder");
+    let node = Server::start(config(dir.path(), &[("poll-max-wait-ms", "60000")])).expect("the node starts");
     let mut client = Client::connect(node.addresses().client);
     let topic = client.declare("orders", "{\"partitions\":1}");
     for _ in 0..3 {
@@ -51,8 +51,8 @@ fn a_pull_ends_at_once_when_nothing_more_can_come() {
 fn a_client_that_asks_nothing_more_gets_the_answers_to_its_pulls_and_then_the_end() {
     // A peer that half-closes its connection still gets its responses, but pulls stop waiting because the peer may be gone. Two
     // one-minute pulls, one that finds messages and one that does not, are sent together with the shutdown.
-    let folder = tempfile::tempdir().expect("a folder");
-    let node = Server::start(config(folder.path(), &[("poll-max-wait-ms", "60000")])).expect("the node starts");
+    let dir = tempfile::tempdir().expect("a folder");
+    let node = Server::start(config(dir.path(), &[("poll-max-wait-ms", "60000")])).expect("the node starts");
     let mut producer = Client::connect(node.addresses().client);
     let topic = producer.declare("orders", "{\"partitions\":1}");
     producer.declare("none", "{\"partitions\":1}");
@@ -74,8 +74,8 @@ fn a_client_that_asks_nothing_more_gets_the_answers_to_its_pulls_and_then_the_en
     for _ in 0..3 {
         match client.ok() {
             (Op::Pull, result) => {
-                let answer = PullOk::decode(&result).expect("a good result");
-                counts.insert(answer.subscription_id, answer.message_count);
+                let response = PullOk::decode(&result).expect("a good result");
+                counts.insert(response.subscription_id, response.message_count);
             }
             (op, _) => pongs += u32::from(op == Op::Ping),
         }
@@ -89,8 +89,8 @@ fn a_client_that_asks_nothing_more_gets_the_answers_to_its_pulls_and_then_the_en
 #[test]
 fn rule_7_a_pull_does_not_count_the_messages_that_were_withdrawn_from_its_slow_reader() {
     // The socket holds only some of the 15 MB. The reader waits until the leases have ended and another consumer is served.
-    let folder = tempfile::tempdir().expect("a folder");
-    let node = Server::start(config(folder.path(), &[])).expect("the node starts");
+    let dir = tempfile::tempdir().expect("a folder");
+    let node = Server::start(config(dir.path(), &[])).expect("the node starts");
     let [mut slow, mut other] = [(); 2].map(|()| Client::connect(node.addresses().client));
     let topic = slow.declare("orders", "{\"partitions\":1,\"lease_ms\":1000,\"retry_backoff_base_ms\":0}");
     for _ in 0..15 {
@@ -116,8 +116,8 @@ fn rule_7_a_pull_does_not_count_the_messages_that_were_withdrawn_from_its_slow_r
 
 #[test]
 fn a_stop_answers_the_pulls_that_are_open() {
-    let folder = tempfile::tempdir().expect("a folder");
-    let node = Server::start(config(folder.path(), &[("poll-max-wait-ms", "60000")])).expect("the node starts");
+    let dir = tempfile::tempdir().expect("a folder");
+    let node = Server::start(config(dir.path(), &[("poll-max-wait-ms", "60000")])).expect("the node starts");
     let mut client = Client::connect(node.addresses().client);
     let topic = client.declare("orders", "{\"partitions\":1}");
     let joined = client.subscribe(topic, "g", 0);

@@ -9,8 +9,8 @@ use crate::support::{Client, Received, resume_options, start, subscribe_frame_wi
 
 #[test]
 fn p5_p7_a_member_goes_on_over_a_broken_connection_and_a_restart_without_a_redelivery() {
-    let folder = tempfile::tempdir().expect("a temporary folder");
-    let node = start(folder.path());
+    let dir = tempfile::tempdir().expect("a temporary folder");
+    let node = start(dir.path());
     let mut client = Client::connect(node.addresses().client);
     let topic = client.declare("orders", "{\"partitions\":1}");
     let joined = client.subscribe(topic, "g", u16::MAX);
@@ -36,7 +36,7 @@ fn p5_p7_a_member_goes_on_over_a_broken_connection_and_a_restart_without_a_redel
     // The connection is still open when the node stops. Its pending output must not be lost either.
     client.publish(topic, b"late");
     node.stop();
-    let node = start(folder.path());
+    let node = start(dir.path());
     let mut client = Client::connect(node.addresses().client);
     let topic = client.declare("orders", "");
     let again = client.resume(topic, "g", &joined, &first);
@@ -54,8 +54,8 @@ fn p5_p7_a_member_goes_on_over_a_broken_connection_and_a_restart_without_a_redel
 #[test]
 fn p7_what_never_left_a_broken_connection_comes_at_its_first_delivery() {
     // More data than the sockets can buffer is in flight to a client that reads nothing and then disappears.
-    let folder = tempfile::tempdir().expect("a temporary folder");
-    let node = start(folder.path());
+    let dir = tempfile::tempdir().expect("a temporary folder");
+    let node = start(dir.path());
     let mut client = Client::connect(node.addresses().client);
     let topic = client.declare("orders", "{\"partitions\":1}");
     let joined = client.subscribe_with(topic, "g", "{\"credit_bytes\":67108864}");

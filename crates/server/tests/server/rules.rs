@@ -20,11 +20,11 @@ use crate::support::{
 
 const ONE: &str = "{\"partitions\":1}";
 /// Long enough to catch an unexpected push, and short enough for a test.
-const A_WHILE: Duration = Duration::from_millis(100);
+const QUIET_PERIOD: Duration = Duration::from_millis(100);
 
 struct Node {
     running: Running,
-    _folder: tempfile::TempDir,
+    _dir: tempfile::TempDir,
 }
 
 impl Node {
@@ -33,10 +33,10 @@ impl Node {
     }
 
     fn with(change: impl FnOnce(&mut Config)) -> Self {
-        let folder = tempfile::tempdir().expect("a temporary folder");
-        let mut config = config(folder.path(), &[("poll-max-wait-ms", "60000")]);
+        let dir = tempfile::tempdir().expect("a temporary folder");
+        let mut config = config(dir.path(), &[("poll-max-wait-ms", "60000")]);
         change(&mut config);
-        Self { running: Server::start(config).expect("the node starts"), _folder: folder }
+        Self { running: Server::start(config).expect("the node starts"), _dir: dir }
     }
 
     fn client(&self) -> Client {
@@ -61,16 +61,16 @@ fn credit(joined: &SubscribeOk, mode: CreditMode, credit_count: u16, credit_byte
 }
 
 /// Sends CREDIT. Returns the granted and held amounts, in messages and bytes.
-fn ask_credit(client: &mut Client, credit: &Credit) -> [u64; 4] {
+fn send_credit(client: &mut Client, credit: &Credit) -> [u64; 4] {
     client.send(|out| credit.encode(out));
     let (op, result) = client.ok();
     assert_eq!(op, Op::Credit);
-    let answer = CreditOk::decode(&result).expect("a good result");
+    let response = CreditOk::decode(&result).expect("a good result");
     [
-        u64::from(answer.granted_count),
-        u64::from(answer.granted_bytes),
-        u64::from(answer.outstanding_count),
-        u64::from(answer.outstanding_bytes),
+        u64::from(response.granted_count),
+        u64::from(response.granted_bytes),
+        u64::from(response.outstanding_count),
+        u64::from(response.outstanding_bytes),
     ]
 }
 
@@ -89,20 +89,20 @@ fn rule_9_the_default_window_is_256_messages_a_full_one_is_silence_and_each_sett
     }
     let joined = client.subscribe(topic, "g", u16::MAX);
     let mut held: Vec<Received> = (0..256).map(|_| client.message()).collect();
-    assert!(!client.has_message_within(A_WHILE), "the window is full");
+    assert!(!client.has_message_within(QUIET_PERIOD), "the window is full");
     // Requests are still served, and a pull does not count against the window.
     assert_eq!(
-        ask_credit(&mut client, &credit(&joined, CreditMode::Set, u16::MAX, u32::MAX)),
+        send_credit(&mut client, &credit(&joined, CreditMode::Set, u16::MAX, u32::MAX)),
         [256, 2 << 20, 256, 1280]
     );
     let pulled = client.pull(&joined, 10, 0);
     assert_eq!(pulled.len(), 10, "NO_CREDIT is never for PULL");
     assert_eq!(client.ack_all(joined.subscription_id, &pulled), [0; 10]);
-    assert!(!client.has_message_within(A_WHILE), "and gives nothing back to it");
+    assert!(!client.has_message_within(QUIET_PERIOD), "and gives nothing back to it");
     let first = held.remove(0);
     assert_eq!(client.ack_all(joined.subscription_id, &[first]), [0]);
     assert_eq!(client.message().seq.get(), 267);
-    assert!(!client.has_message_within(A_WHILE), "one for one");
+    assert!(!client.has_message_within(QUIET_PERIOD), "one for one");
     node.running.stop();
 }
 
@@ -115,25 +115,25 @@ fn credit_sets_or_raises_the_window_and_every_end_of_a_delivery_frees_its_place(
         client.publish(topic, b"12345");
     }
     let joined = client.subscribe(topic, "g", 0);
-    assert!(!client.has_message_within(A_WHILE), "without credit nothing is pushed");
+    assert!(!client.has_message_within(QUIET_PERIOD), "without credit nothing is pushed");
     let set = |count, bytes| credit(&joined, CreditMode::Set, count, bytes);
-    assert_eq!(ask_credit(&mut client, &set(2, 1000)), [2, 1000, 0, 0]);
+    assert_eq!(send_credit(&mut client, &set(2, 1000)), [2, 1000, 0, 0]);
     let mut held = vec![client.message(), client.message()];
-    assert!(!client.has_message_within(A_WHILE));
-    assert_eq!(ask_credit(&mut client, &credit(&joined, CreditMode::Add, 1, 500)), [3, 1500, 2, 10]);
+    assert!(!client.has_message_within(QUIET_PERIOD));
+    assert_eq!(send_credit(&mut client, &credit(&joined, CreditMode::Add, 1, 500)), [3, 1500, 2, 10]);
     held.push(client.message());
     for kind in [SettleKind::Ack, SettleKind::Nack, SettleKind::DeadLetter] {
         let ended = held.remove(0);
         assert_eq!(client.settle(joined.subscription_id, &[ended], kind), [0]);
         held.push(client.message());
-        assert!(!client.has_message_within(A_WHILE), "{kind:?} frees one place");
+        assert!(!client.has_message_within(QUIET_PERIOD), "{kind:?} frees one place");
     }
     // Shrinking the window revokes no deliveries. Pushes resume when it has capacity again.
-    assert_eq!(ask_credit(&mut client, &set(1, 1000)), [1, 1000, 3, 15]);
+    assert_eq!(send_credit(&mut client, &set(1, 1000)), [1, 1000, 3, 15]);
     for left in [2, 1] {
         let ended = held.remove(0);
         assert_eq!(client.ack_all(joined.subscription_id, &[ended]), [0]);
-        assert!(!client.has_message_within(A_WHILE), "{left} are held");
+        assert!(!client.has_message_within(QUIET_PERIOD), "{left} are held");
     }
     let last = held.remove(0);
     assert_eq!(client.ack_all(joined.subscription_id, &[last]), [0]);
@@ -152,11 +152,11 @@ fn a_message_larger_than_the_byte_window_comes_alone_when_the_window_is_empty() 
     let joined = client.subscribe_with(topic, "g", "{\"credit_bytes\":100,\"order\":\"none\"}");
     let small = client.message();
     assert_eq!(small.value.len(), 60);
-    assert!(!client.has_message_within(A_WHILE), "the large one waits until nothing is held");
+    assert!(!client.has_message_within(QUIET_PERIOD), "the large one waits until nothing is held");
     assert_eq!(client.ack_all(joined.subscription_id, &[small]), [0]);
     let large = client.message();
     assert_eq!(large.value.len(), 500);
-    assert!(!client.has_message_within(A_WHILE), "it is alone");
+    assert!(!client.has_message_within(QUIET_PERIOD), "it is alone");
     assert_eq!(client.ack_all(joined.subscription_id, &[large]), [0]);
     assert_eq!(client.message().value.len(), 60);
     node.running.stop();
@@ -195,7 +195,7 @@ fn epochs_of_a_shared_group_are_0_in_answers_and_ignored_in_requests() {
     client.send(|out| Heartbeat { subscription_id, member_id, membership_epoch, assignment_epoch, state }.encode(out));
     assert_eq!(client.ok().0, Op::Heartbeat);
     let zero = credit(&joined, CreditMode::Set, 0, 0);
-    ask_credit(&mut client, &Credit { membership_epoch: 9, ownership_epoch: 9, ..zero });
+    send_credit(&mut client, &Credit { membership_epoch: 9, ownership_epoch: 9, ..zero });
     let epochs = [9_u64, 8];
     let pull = Pull {
         membership_epoch,
@@ -232,7 +232,7 @@ fn only_heartbeat_sub_and_pull_renew_a_session() {
             Ping.encode(out);
         });
         // The session may end just before these arrive. They are then rejected, and the message is already in flight.
-        if (0..3).any(|_| client.answer().is_err()) {
+        if (0..3).any(|_| client.response().is_err()) {
             assert!(begun.elapsed() >= Duration::from_millis(900), "refused while its session lasted");
             break;
         }
@@ -378,8 +378,8 @@ fn p3_a_retry_is_found_before_it_is_placed_and_lines_are_by_the_partition_of_the
     let at = |stored: &PublishOk| (stored.partition.get(), stored.seq.get());
     // The topic has one producer stream, whichever partition the broker picks. It picks them round-robin.
     let first: Vec<PublishOk> = (1..=6).map(|seq| publish(Partition::ANY, seq, b"", b"x")).collect();
-    let places: BTreeSet<u16> = first.iter().map(|stored| stored.partition.get()).collect();
-    assert_eq!((places.len(), first.iter().filter(|stored| stored.deduplicated).count()), (3, 0));
+    let positions: BTreeSet<u16> = first.iter().map(|stored| stored.partition.get()).collect();
+    assert_eq!((positions.len(), first.iter().filter(|stored| stored.deduplicated).count()), (3, 0));
     // A retry returns the original position and does not advance the round-robin.
     for seq in [1, 2, 3] {
         let again = publish(Partition::ANY, seq, b"", b"x");

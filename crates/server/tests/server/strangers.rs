@@ -27,8 +27,8 @@ fn a_hundred_busy_connections_are_served_beside_a_thousand_idle_ones_and_none_is
     if passed_in_own_process() {
         return;
     }
-    let folder = tempfile::tempdir().expect("a folder");
-    let node = start(folder.path());
+    let dir = tempfile::tempdir().expect("a folder");
+    let node = start(dir.path());
     let address = node.addresses().client;
     let mut first = Client::connect(address);
     let topic = first.declare("orders", "{\"partitions\":1}");
@@ -61,7 +61,7 @@ fn a_hundred_busy_connections_are_served_beside_a_thousand_idle_ones_and_none_is
 #[derive(Default)]
 struct Tally {
     /// The node sent an ERR.
-    answered: AtomicUsize,
+    rejected: AtomicUsize,
     /// The node closed the connection silently.
     closed: AtomicUsize,
     /// The peer went silent or did not wait for a response.
@@ -79,8 +79,8 @@ fn rule_9_strangers_with_garbage_and_half_frames_keep_nobody_from_being_served()
     let wanted = number_of("MORTARMQ_STRANGERS");
     let strangers = wanted.unwrap_or(400);
     let per_s = wanted.map(|_| number_of("MORTARMQ_STRANGERS_PER_S").unwrap_or(500));
-    let folder = tempfile::tempdir().expect("a folder");
-    let node = Server::start(config(folder.path(), &[("receive-budget-bytes", "32MiB")])).expect("the node starts");
+    let dir = tempfile::tempdir().expect("a folder");
+    let node = Server::start(config(dir.path(), &[("receive-budget-bytes", "32MiB")])).expect("the node starts");
     let address = node.addresses().client;
     let mut client = Client::connect(address);
     let topic = client.declare("orders", "{\"partitions\":1}");
@@ -102,7 +102,7 @@ fn rule_9_strangers_with_garbage_and_half_frames_keep_nobody_from_being_served()
                             let due = begun + Duration::from_secs_f64(number as f64 / per_s as f64);
                             std::thread::sleep(due.saturating_duration_since(Instant::now()));
                         }
-                        held.extend(visit(address, number as u64, &tally));
+                        held.extend(misbehave(address, number as u64, &tally));
                         if held.len() >= HELD_MAX {
                             held.drain(..HELD_MAX / 2);
                         }
@@ -119,14 +119,14 @@ fn rule_9_strangers_with_garbage_and_half_frames_keep_nobody_from_being_served()
         publisher.join().expect("the client")
     });
     let count = |found: &AtomicUsize| found.load(Ordering::Relaxed);
-    let (answered, closed, left) = (count(&tally.answered), count(&tally.closed), count(&tally.left));
-    assert_eq!(answered + closed + left, strangers);
-    assert!(answered > strangers / 4 && left > 0, "{answered} {closed} {left}: most are told what is wrong");
+    let (rejected, closed, left) = (count(&tally.rejected), count(&tally.closed), count(&tally.left));
+    assert_eq!(rejected + closed + left, strangers);
+    assert!(rejected > strangers / 4 && left > 0, "{rejected} {closed} {left}: most are told what is wrong");
     assert_eq!(client.publish(topic, b"last").seq.get(), (quiet.len() + noisy.len()) as u64 + 1);
     let grown = resident_bytes().saturating_sub(before);
     let (p99_quiet, p99_noisy) = (p99(&mut quiet), p99(&mut noisy));
     println!(
-        "{strangers} strangers: {answered} answered, {closed} closed, {left} left; p99 of {} publishes {p99_noisy:?}, of {} \
+        "{strangers} strangers: {rejected} answered, {closed} closed, {left} left; p99 of {} publishes {p99_noisy:?}, of {} \
          in the quiet {p99_quiet:?}; {grown} bytes more in memory",
         noisy.len(),
         quiet.len()
@@ -142,10 +142,10 @@ fn number_of(variable: &str) -> Option<usize> {
     std::env::var(variable).ok().map(|text| text.parse().expect("a number"))
 }
 
-/// Publishes one message at a time while `goes_on` returns true. Returns the latencies.
-fn publish_for(client: &mut Client, topic: u16, goes_on: impl Fn(usize) -> bool) -> Vec<Duration> {
+/// Publishes one message at a time while `continues` returns true. Returns the latencies.
+fn publish_for(client: &mut Client, topic: u16, continues: impl Fn(usize) -> bool) -> Vec<Duration> {
     let mut took = Vec::new();
-    while goes_on(took.len()) {
+    while continues(took.len()) {
         let begun = Instant::now();
         client.publish(topic, b"a message of a client that is no stranger");
         took.push(begun.elapsed());
@@ -154,7 +154,7 @@ fn publish_for(client: &mut Client, topic: u16, goes_on: impl Fn(usize) -> bool)
 }
 
 /// Runs one misbehaving peer. Returns its connection if it stays open and idle.
-fn visit(address: SocketAddr, number: u64, tally: &Tally) -> Option<TcpStream> {
+fn misbehave(address: SocketAddr, number: u64, tally: &Tally) -> Option<TcpStream> {
     let mut rng = mortarmq_util::Rng::new(number);
     let mut draw = |end: u64| rng.below(end);
     let Ok(mut stream) = TcpStream::connect(address) else {
@@ -162,7 +162,7 @@ fn visit(address: SocketAddr, number: u64, tally: &Tally) -> Option<TcpStream> {
         return None;
     };
     stream.set_read_timeout(Some(Duration::from_secs(20))).expect("a time-out");
-    let (out, is_answered) = words(number, &mut draw);
+    let (out, is_answered) = bad_input(number, &mut draw);
     // A byte at a time, or all at once.
     let piece_bytes = if draw(4) == 0 { 1 + draw(20) as usize } else { out.len().max(1) };
     for piece in out.chunks(piece_bytes) {
@@ -179,16 +179,16 @@ fn visit(address: SocketAddr, number: u64, tally: &Tally) -> Option<TcpStream> {
         tally.left.fetch_add(1, Ordering::Relaxed);
         return None;
     }
-    let mut answer = Vec::new();
+    let mut response = Vec::new();
     // A reset also counts as a close, because the peer's bytes may have been in flight.
-    let _ = stream.read_to_end(&mut answer);
-    let ended = if answer.is_empty() { &tally.closed } else { &tally.answered };
+    let _ = stream.read_to_end(&mut response);
+    let ended = if response.is_empty() { &tally.closed } else { &tally.rejected };
     ended.fetch_add(1, Ordering::Relaxed);
     None
 }
 
 /// Generates a misbehaving peer's bytes, and whether the node responds to them immediately.
-fn words(number: u64, draw: &mut impl FnMut(u64) -> u64) -> (BytesMut, bool) {
+fn bad_input(number: u64, draw: &mut impl FnMut(u64) -> u64) -> (BytesMut, bool) {
     let mut out = BytesMut::new();
     let is_answered = match number % 8 {
         // Garbage, which soon has an invalid length or op.

@@ -20,24 +20,24 @@ const LONGER: Duration = Duration::from_millis(1600);
 
 struct Node {
     running: Running,
-    _folder: tempfile::TempDir,
+    _dir: tempfile::TempDir,
 }
 
 impl Node {
     /// Starts a node on which only the timeouts set by `change` can expire.
     fn start(change: impl FnOnce(&mut Timeouts)) -> Self {
-        let folder = tempfile::tempdir().expect("a temporary folder");
-        let mut config = config(folder.path(), &[("receive-budget-bytes", "32MiB")]);
+        let dir = tempfile::tempdir().expect("a temporary folder");
+        let mut config = config(dir.path(), &[("receive-budget-bytes", "32MiB")]);
         let mut timeouts = Timeouts {
             connect: NEVER,
             keepalive: NEVER,
-            half_frame_idle: NEVER,
-            half_frame_total: NEVER,
-            crawl: NEVER,
+            partial_frame_idle: NEVER,
+            partial_frame_total: NEVER,
+            slow_grace: NEVER,
         };
         change(&mut timeouts);
         config.timeouts = timeouts;
-        Self { running: Server::start(config).expect("the node starts"), _folder: folder }
+        Self { running: Server::start(config).expect("the node starts"), _dir: dir }
     }
 
     fn client(&self) -> Client {
@@ -58,16 +58,16 @@ fn closed_without_err(client: &mut Client) {
 
 #[test]
 fn the_time_outs_of_a_node_are_those_of_the_protocol() {
-    let folder = tempfile::tempdir().expect("a temporary folder");
+    let dir = tempfile::tempdir().expect("a temporary folder");
     let seconds = Duration::from_secs;
     let protocol = Timeouts {
         connect: seconds(5),
         keepalive: seconds(45),
-        half_frame_idle: seconds(10),
-        half_frame_total: seconds(120),
-        crawl: seconds(10),
+        partial_frame_idle: seconds(10),
+        partial_frame_total: seconds(120),
+        slow_grace: seconds(10),
     };
-    assert_eq!(config(folder.path(), &[]).timeouts, protocol);
+    assert_eq!(config(dir.path(), &[]).timeouts, protocol);
 }
 
 #[test]
@@ -95,7 +95,7 @@ fn a_connection_without_a_complete_frame_is_closed_without_an_err_and_one_that_p
 
 #[test]
 fn rule_9_half_a_frame_that_brings_nothing_more_ends_its_connection_without_an_err() {
-    let node = Node::start(|timeouts| timeouts.half_frame_idle = SHORT);
+    let node = Node::start(|timeouts| timeouts.partial_frame_idle = SHORT);
     // A partial length, a full length, an op, and a partial payload.
     let parts = [&[0][..], &[0, 0, 0, 9], &[0, 0, 0, 9, 3], &[0, 0, 0, 9, 3, 0, 1]];
     let mut quiet = node.client();
@@ -115,7 +115,7 @@ fn rule_9_half_a_frame_that_brings_nothing_more_ends_its_connection_without_an_e
 
 #[test]
 fn rule_9_a_frame_that_is_never_complete_ends_its_connection_however_many_bytes_come() {
-    let node = Node::start(|timeouts| (timeouts.half_frame_idle, timeouts.half_frame_total) = (SHORT, 3 * SHORT));
+    let node = Node::start(|timeouts| (timeouts.partial_frame_idle, timeouts.partial_frame_total) = (SHORT, 3 * SHORT));
     let mut client = node.client();
     let begun = Instant::now();
     client.write(&[0, 0, 0xFF, 0xFF, Op::Publish as u8]);
@@ -132,7 +132,8 @@ fn rule_9_a_frame_that_is_never_complete_ends_its_connection_however_many_bytes_
 
 #[test]
 fn a_slow_frame_that_becomes_whole_in_time_is_taken() {
-    let node = Node::start(|timeouts| (timeouts.half_frame_idle, timeouts.half_frame_total) = (2 * SHORT, 20 * SHORT));
+    let node =
+        Node::start(|timeouts| (timeouts.partial_frame_idle, timeouts.partial_frame_total) = (2 * SHORT, 20 * SHORT));
     let mut client = node.client();
     let topic = client.declare("orders", "{\"partitions\":1}");
     let mut out = BytesMut::new();
@@ -185,7 +186,7 @@ fn rule_9_a_peer_that_takes_nothing_of_what_is_sent_to_it_is_given_up() {
 
 #[test]
 fn rule_9_a_large_frame_that_crawls_makes_room_for_one_that_does_not() {
-    let node = Node::start(|timeouts| timeouts.crawl = SHORT);
+    let node = Node::start(|timeouts| timeouts.slow_grace = SHORT);
     let mut client = node.client();
     let topic = client.declare("orders", "{\"partitions\":1,\"max_message_bytes\":16000000}");
     // Two clients hold nearly all of the receive budget and send an occasional byte.

@@ -23,7 +23,7 @@ use tungstenite::client::IntoClientRequest;
 use crate::support::{Client, config, connect_frame, declare_frame, publish_frame, subscribe_frame};
 
 /// Writes a CA, a certificate for this machine and its key. Returns a node configuration that uses them.
-fn tls_config(folder: &Path) -> Config {
+fn tls_config(dir: &Path) -> Config {
     let ca_key = rcgen::KeyPair::generate().expect("a key");
     let mut ca = rcgen::CertificateParams::new(Vec::new()).expect("no names");
     ca.is_ca = rcgen::IsCa::Ca(rcgen::BasicConstraints::Unconstrained);
@@ -32,25 +32,25 @@ fn tls_config(folder: &Path) -> Config {
     let params = rcgen::CertificateParams::new(names).expect("names");
     let certificate = params.signed_by(&key, &rcgen::Issuer::from_params(&ca, &ca_key)).expect("signed");
     let write = |name: &str, text: String| {
-        let path = folder.join(name);
+        let path = dir.join(name);
         std::fs::write(&path, text).expect("written");
         path.to_str().expect("text").to_owned()
     };
     write("ca.pem", ca.self_signed(&ca_key).expect("signed").pem());
     let (certificate, key) = (write("cert.pem", certificate.pem()), write("key.pem", key.serialize_pem()));
-    config(&folder.join("data"), &[("tls-cert", &certificate), ("tls-key", &key), ("listen-ws", "127.0.0.1:0")])
+    config(&dir.join("data"), &[("tls-cert", &certificate), ("tls-key", &key), ("listen-ws", "127.0.0.1:0")])
 }
 
 struct Node {
     running: Running,
-    folder: tempfile::TempDir,
+    dir: tempfile::TempDir,
 }
 
 impl Node {
     fn start() -> Self {
-        let folder = tempfile::tempdir().expect("a folder");
-        let running = Server::start(tls_config(folder.path())).expect("it starts");
-        Self { running, folder }
+        let dir = tempfile::tempdir().expect("a folder");
+        let running = Server::start(tls_config(dir.path())).expect("it starts");
+        Self { running, dir }
     }
 
     fn client(&self) -> SocketAddr {
@@ -60,7 +60,7 @@ impl Node {
     fn options(&self) -> ClientOptions {
         ClientOptions {
             servers: vec![self.client().to_string()],
-            tls: Some(TlsOptions { roots: Roots::File(self.folder.path().join("ca.pem")) }),
+            tls: Some(TlsOptions { roots: Roots::File(self.dir.path().join("ca.pem")) }),
             ..ClientOptions::default()
         }
     }
@@ -69,7 +69,7 @@ impl Node {
 /// A TLS stream that trusts only this node's CA.
 fn tls_stream(node: &Node, address: SocketAddr) -> StreamOwned<ClientConnection, TcpStream> {
     let mut roots = RootCertStore::empty();
-    let ca = CertificateDer::from_pem_file(node.folder.path().join("ca.pem")).expect("a certificate");
+    let ca = CertificateDer::from_pem_file(node.dir.path().join("ca.pem")).expect("a certificate");
     roots.add(ca).expect("a CA");
     let provider = Arc::new(rustls::crypto::ring::default_provider());
     let config = ClientConfig::builder_with_provider(provider).with_safe_default_protocol_versions().expect("1.2, 1.3");
@@ -89,10 +89,10 @@ fn block_on<T>(client: impl Future<Output = T>) -> T {
 /// Reads until the connection closes or breaks.
 fn read_to_end(stream: &mut TcpStream) -> Vec<u8> {
     stream.set_read_timeout(Some(Duration::from_secs(20))).expect("a time-out");
-    let mut told = Vec::new();
-    match stream.read_to_end(&mut told) {
+    let mut reported = Vec::new();
+    match stream.read_to_end(&mut reported) {
         Err(error) if error.kind() != ErrorKind::ConnectionReset => panic!("it stays open: {error}"),
-        _ => told,
+        _ => reported,
     }
 }
 
@@ -188,15 +188,15 @@ fn a_client_without_tls_is_told_to_speak_it() {
     let mut admin = TcpStream::connect(node.running.addresses().admin).expect("it listens");
     admin.write_all(b"GET /healthz HTTP/1.1\r\nhost: x\r\n\r\n").expect("sent");
     admin.shutdown(std::net::Shutdown::Write).expect("open");
-    let told = String::from_utf8(read_to_end(&mut admin)).expect("text");
-    assert!(told.starts_with("HTTP/1.1 400 ") && told.contains("https://"), "{told}");
+    let reported = String::from_utf8(read_to_end(&mut admin)).expect("text");
+    assert!(reported.starts_with("HTTP/1.1 400 ") && reported.contains("https://"), "{reported}");
 }
 
 #[test]
 fn a_client_with_tls_is_told_what_is_wrong_on_which_side() {
     let (node, other) = (Node::start(), Node::start());
-    let folder = tempfile::tempdir().expect("a folder");
-    let plain = crate::support::start(&folder.path().join("data"));
+    let dir = tempfile::tempdir().expect("a folder");
+    let plain = crate::support::start(&dir.path().join("data"));
     block_on(async {
         let refused = TlsClient::connect(ClientOptions { tls: other.options().tls, ..node.options() }).await;
         let error = refused.expect_err("another CA");
@@ -221,12 +221,12 @@ fn a_client_with_tls_is_told_what_is_wrong_on_which_side() {
 
 #[test]
 fn files_that_are_wrong_stop_the_start_before_anything_is_touched() {
-    let folder = tempfile::tempdir().expect("a folder");
-    let config = tls_config(folder.path());
-    std::fs::write(folder.path().join("key.pem"), "no key").expect("written");
+    let dir = tempfile::tempdir().expect("a folder");
+    let config = tls_config(dir.path());
+    std::fs::write(dir.path().join("key.pem"), "no key").expect("written");
     let Err(error) = Server::start(config) else { panic!("it started") };
     assert!(matches!(&error, StartError::Tls(fault) if fault.to_string().contains("key.pem")), "{error:?}");
-    assert!(!folder.path().join("data").exists(), "the data folder was made");
+    assert!(!dir.path().join("data").exists(), "the data folder was made");
 }
 
 /// Reads a binary WebSocket message, which holds one frame. Returns its op and payload, or `None` on close.

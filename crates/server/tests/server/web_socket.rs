@@ -36,7 +36,7 @@ impl Browser {
 
     fn connect(address: SocketAddr) -> Self {
         let mut browser = Self::open(address);
-        assert_eq!(browser.ask(connect_frame).0, Op::Connect);
+        assert_eq!(browser.request(connect_frame).0, Op::Connect);
         browser
     }
 
@@ -61,7 +61,7 @@ impl Browser {
         }
     }
 
-    fn ask(&mut self, encode: impl FnOnce(&mut BytesMut)) -> (Op, Vec<u8>) {
+    fn request(&mut self, encode: impl FnOnce(&mut BytesMut)) -> (Op, Vec<u8>) {
         self.send(encode);
         self.ok()
     }
@@ -75,28 +75,28 @@ impl Browser {
     }
 }
 
-fn start(folder: &std::path::Path) -> (Running, SocketAddr) {
-    let node = Server::start(config(folder, &[("listen-ws", "127.0.0.1:0")])).expect("the node starts");
+fn start(dir: &std::path::Path) -> (Running, SocketAddr) {
+    let node = Server::start(config(dir, &[("listen-ws", "127.0.0.1:0")])).expect("the node starts");
     let address = node.addresses().ws.expect("it listens");
     (node, address)
 }
 
 #[test]
 fn messages_of_all_sizes_go_both_ways_and_to_clients_of_the_plain_listener() {
-    let folder = tempfile::tempdir().expect("a folder");
-    let (node, address) = start(folder.path());
+    let dir = tempfile::tempdir().expect("a folder");
+    let (node, address) = start(dir.path());
     let mut browser = Browser::connect(address);
-    browser.ask(|out| declare_frame(out, "orders", "{\"partitions\":1,\"max_message_bytes\":16776192}"));
+    browser.request(|out| declare_frame(out, "orders", "{\"partitions\":1,\"max_message_bytes\":16776192}"));
     // Sizes near the header and buffer size boundaries, and the maximum.
     let sizes = [0, 1, 60, 125, 126, 65_000, 65_535, 65_536, 70_000, 1 << 20, (16 << 20) - 1024];
     for (number, size) in sizes.into_iter().enumerate() {
         let fill = u8::try_from(number).expect("small");
-        let (op, result) = browser.ask(|out| publish_frame(out, 1, 0, 0, b"", &vec![fill; size]));
+        let (op, result) = browser.request(|out| publish_frame(out, 1, 0, 0, b"", &vec![fill; size]));
         let published = PublishOk::decode(&result).expect("a good result");
         assert_eq!((op, published.seq.get(), published.partition), (Op::Publish, number as u64 + 1, Partition::ZERO));
     }
     let options = "{\"credit_bytes\":40000000,\"order\":\"none\"}";
-    let (_, result) = browser.ask(|out| crate::support::subscribe_frame_with(out, 1, "web", u16::MAX, options));
+    let (_, result) = browser.request(|out| crate::support::subscribe_frame_with(out, 1, "web", u16::MAX, options));
     SubscribeOk::decode(&result).expect("a good result");
     for (number, size) in sizes.into_iter().enumerate() {
         let (op, payload) = browser.frame().expect("a message");
@@ -113,8 +113,8 @@ fn messages_of_all_sizes_go_both_ways_and_to_clients_of_the_plain_listener() {
 
 #[test]
 fn a_ping_is_answered_and_a_close_ends_behind_the_answers() {
-    let folder = tempfile::tempdir().expect("a folder");
-    let (node, address) = start(folder.path());
+    let dir = tempfile::tempdir().expect("a folder");
+    let (node, address) = start(dir.path());
     let mut browser = Browser::connect(address);
     browser.socket.send(Web::Ping(b"there?".to_vec().into())).expect("sent");
     assert_eq!(browser.socket.read().expect("an answer"), Web::Pong(b"there?".to_vec().into()));
@@ -131,8 +131,8 @@ fn a_ping_is_answered_and_a_close_ends_behind_the_answers() {
 
 #[test]
 fn a_message_that_is_no_frame_is_told_so_and_closed_behind_earlier_answers() {
-    let folder = tempfile::tempdir().expect("a folder");
-    let (node, address) = start(folder.path());
+    let dir = tempfile::tempdir().expect("a folder");
+    let (node, address) = start(dir.path());
     let mut two = BytesMut::new();
     Ping.encode(&mut two);
     Ping.encode(&mut two);
@@ -161,8 +161,8 @@ fn a_message_that_is_no_frame_is_told_so_and_closed_behind_earlier_answers() {
 
 #[test]
 fn pages_of_other_origins_may_not_connect() {
-    let folder = tempfile::tempdir().expect("a folder");
-    let (node, address) = start(folder.path());
+    let dir = tempfile::tempdir().expect("a folder");
+    let (node, address) = start(dir.path());
     let refused = Browser::of_origin(address, Some("https://evil.example")).map(|_| ()).expect_err("another origin");
     assert!(refused.contains("403"), "{refused}");
     Browser::of_origin(address, Some("http://localhost:3000")).expect("this machine");
@@ -171,9 +171,9 @@ fn pages_of_other_origins_may_not_connect() {
 
 #[test]
 fn rule_9_a_web_socket_without_a_place_is_told_why() {
-    let folder = tempfile::tempdir().expect("a folder");
+    let dir = tempfile::tempdir().expect("a folder");
     let flags = [("listen-ws", "127.0.0.1:0"), ("max-connections", "1")];
-    let node = Server::start(config(folder.path(), &flags)).expect("the node starts");
+    let node = Server::start(config(dir.path(), &flags)).expect("the node starts");
     let address = node.addresses().ws.expect("it listens");
     let _first = Browser::connect(address);
     let refused = Browser::of_origin(address, None).map(|_| ()).expect_err("no place");
@@ -186,17 +186,17 @@ fn rule_9_a_web_socket_without_a_place_is_told_why() {
 fn pings_of_a_web_socket_are_no_frames_and_keep_no_connection_alive() {
     // Automatic pings from a proxy or browser must not hide an idle client. With a short keepalive, a connection that sends only
     // WebSocket pings is closed, and one that sends protocol pings stays open.
-    let folder = tempfile::tempdir().expect("a folder");
-    let mut config = config(folder.path(), &[("listen-ws", "127.0.0.1:0")]);
+    let dir = tempfile::tempdir().expect("a folder");
+    let mut config = config(dir.path(), &[("listen-ws", "127.0.0.1:0")]);
     config.timeouts.keepalive = Duration::from_millis(1600);
     let node = Server::start(config).expect("the node starts");
     let address = node.addresses().ws.expect("it listens");
     let begun = std::time::Instant::now();
     let (mut browser, mut alive) = (Browser::connect(address), Browser::connect(address));
     loop {
-        assert_eq!(alive.ask(|out| Ping.encode(out)).0, Op::Ping);
+        assert_eq!(alive.request(|out| Ping.encode(out)).0, Op::Ping);
         let answered = browser.socket.send(Web::Ping(b"there?".to_vec().into())).is_ok()
-            && browser.socket.read().is_ok_and(|answer| matches!(answer, Web::Pong(_)));
+            && browser.socket.read().is_ok_and(|response| matches!(response, Web::Pong(_)));
         if !answered {
             break;
         }
@@ -204,15 +204,15 @@ fn pings_of_a_web_socket_are_no_frames_and_keep_no_connection_alive() {
         std::thread::sleep(Duration::from_millis(50));
     }
     assert!(begun.elapsed() >= Duration::from_millis(1500), "too early");
-    assert_eq!(alive.ask(|out| Ping.encode(out)).0, Op::Ping);
+    assert_eq!(alive.request(|out| Ping.encode(out)).0, Op::Ping);
     node.stop();
 }
 
 #[test]
 fn rule_9_a_handshake_that_is_not_done_in_time_ends_the_connection() {
     // The CONNECT timeout includes the handshake. Send nothing, half a request head, or a full head without CONNECT.
-    let folder = tempfile::tempdir().expect("a folder");
-    let mut config = config(folder.path(), &[("listen-ws", "127.0.0.1:0")]);
+    let dir = tempfile::tempdir().expect("a folder");
+    let mut config = config(dir.path(), &[("listen-ws", "127.0.0.1:0")]);
     config.timeouts.connect = Duration::from_millis(800);
     let node = Server::start(config).expect("the node starts");
     let address = node.addresses().ws.expect("it listens");
@@ -221,8 +221,8 @@ fn rule_9_a_handshake_that_is_not_done_in_time_ends_the_connection() {
         let mut stream = TcpStream::connect(address).expect("the node listens");
         stream.set_read_timeout(Some(Duration::from_secs(20))).expect("a time-out");
         stream.write_all(begun.as_bytes()).expect("written");
-        let mut told = Vec::new();
-        stream.read_to_end(&mut told).expect("it ends");
+        let mut reported = Vec::new();
+        stream.read_to_end(&mut reported).expect("it ends");
         assert!(since.elapsed() >= Duration::from_millis(700), "{begun:?}: too early");
     }
     let mut silent = Browser::open(address);

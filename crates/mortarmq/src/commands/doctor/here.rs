@@ -54,7 +54,7 @@ fn who_may(config: &Config) -> Row {
     let optional = config.listen_ws.into_iter().chain(config.listen_http).chain(config.listen_sqs);
     let mut addresses = optional.chain([config.listen_client, config.listen_admin]);
     let is_reached = addresses.any(|address| !address.ip().to_canonical().is_loopback());
-    match (is_reached, !config.asks_for_credentials(), config.tls.is_some()) {
+    match (is_reached, !config.requires_credentials(), config.tls.is_some()) {
         (false, true, _) => Row::ok(CHECK, "loopback only; no credentials are required"),
         (false, false, _) => Row::ok(CHECK, "loopback only; every listener requires credentials"),
         (true, true, _) => {

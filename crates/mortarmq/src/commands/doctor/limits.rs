@@ -2,7 +2,7 @@
 
 use std::path::Path;
 
-use mortarmq_server::{FILES_WANTED, FileSystem, Keeps, client_places};
+use mortarmq_server::{Backing, FILES_WANTED, FileSystem, client_permits};
 
 use super::Row;
 use crate::output::{grouped, shell_word};
@@ -12,25 +12,25 @@ pub(super) fn file_system(found: &FileSystem) -> Row {
     const CHECK: &str = "file_system";
     const MOVE: &str = "mortarmq serve --data-dir DIR      (use a local ext4 or xfs disk)";
     let name = &found.name;
-    match found.keeps {
-        Keeps::OnDisk => Row::ok(CHECK, name),
-        Keeps::InMemory => Row::finding(CHECK, format!("{name}: data is held in memory and lost on reboot"), MOVE),
-        Keeps::OverNetwork => Row::finding(
+    match found.backing {
+        Backing::Disk => Row::ok(CHECK, name),
+        Backing::Memory => Row::finding(CHECK, format!("{name}: data is held in memory and lost on reboot"), MOVE),
+        Backing::Network => Row::finding(
             CHECK,
             format!("{name}: network file system; its fsync and locking guarantees cannot be verified"),
             MOVE,
         ),
-        Keeps::InLayer => Row::finding(
+        Backing::ContainerLayer => Row::finding(
             CHECK,
             format!("{name}: container layer; the data is deleted with the container"),
             "docker run --volume VOLUME:DIR      (and --data-dir DIR)",
         ),
-        Keeps::CopiedOnWrite => Row::finding(
+        Backing::CopyOnWrite => Row::finding(
             CHECK,
             format!("{name}: copy-on-write, so the disk reserve does not guarantee free space; monitor the pool"),
             MOVE,
         ),
-        Keeps::ByProgram => Row::finding(
+        Backing::Fuse => Row::finding(
             CHECK,
             format!("{name}: user-space file system; its fsync guarantees cannot be verified"),
             MOVE,
@@ -42,7 +42,7 @@ pub(super) fn file_system(found: &FileSystem) -> Row {
 pub(super) fn open_files(limit: u64, max_connections: u32, client_listeners: u32) -> Row {
     const CHECK: &str = "open_files";
     let raise = format!("ulimit -n {FILES_WANTED}      (systemd: LimitNOFILE={FILES_WANTED})");
-    match client_places(limit, max_connections, client_listeners) {
+    match client_permits(limit, max_connections, client_listeners) {
         None => Row::finding(CHECK, format!("the limit of {} is too low to start a node", grouped(limit)), raise),
         Some(places) if places < max_connections => Row::finding(
             CHECK,
@@ -101,16 +101,16 @@ const P99_US_MAX: u64 = 100_000;
 
 #[cfg(test)]
 mod tests {
-    use mortarmq_server::{FileSystem, Keeps};
+    use mortarmq_server::{Backing, FileSystem};
 
     use super::{file_system, free_space, fsync, open_files};
     use crate::commands::doctor::State;
 
     #[test]
     fn every_rule_has_a_side_where_all_is_well_and_one_with_a_command() {
-        let on = |keeps| file_system(&FileSystem { name: "x".to_owned(), keeps });
-        assert_eq!(on(Keeps::OnDisk).state, State::Ok);
-        let lossy = [Keeps::InMemory, Keeps::OverNetwork, Keeps::InLayer, Keeps::CopiedOnWrite, Keeps::ByProgram];
+        let on = |backing| file_system(&FileSystem { name: "x".to_owned(), backing });
+        assert_eq!(on(Backing::Disk).state, State::Ok);
+        let lossy = [Backing::Memory, Backing::Network, Backing::ContainerLayer, Backing::CopyOnWrite, Backing::Fuse];
         let well = [open_files(16_384, 4096, 1), free_space(1 << 30, 1 << 30, None), fsync(10_000, 100_000, 1)];
         for row in well {
             assert!(row.state == State::Ok && row.command.is_none(), "{row:?}");

@@ -89,7 +89,7 @@ fn banner(config: &Config, running: &Running) -> String {
 /// The command that points AWS clients at the SQS listener, followed by an empty line.
 fn aws_environment(config: &Config, scheme: &str, address: SocketAddr) -> String {
     let host = reachable(address);
-    let keys = if config.asks_for_credentials() {
+    let keys = if config.requires_credentials() {
         "  # and the keys from: mortarmq sqs-key NAME"
     } else {
         "AWS_ACCESS_KEY_ID=dev AWS_SECRET_ACCESS_KEY=dev"

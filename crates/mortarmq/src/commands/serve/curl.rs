@@ -32,7 +32,7 @@ pub(super) fn commands(config: &Config, address: SocketAddr, ca: Option<&Path>) 
 
 /// The flag that authenticates without showing a secret: the shell supplies a token, or curl prompts for a password.
 fn credentials(config: &Config) -> String {
-    if !config.asks_for_credentials() {
+    if !config.requires_credentials() {
         return String::new();
     }
     if !config.tokens.is_empty() {

@@ -90,7 +90,7 @@ fn flag(key: &Key) -> Arg {
     let (is_hidden, help) = match key.status {
         Status::Ready => (false, format!("{}{} [default: {}]", key.description, accepted(key.kind), key.default)),
         // Hidden but accepted, so that the error gives the reason instead of reporting an unknown flag.
-        Status::NotYet(reason) => (true, reason.to_owned()),
+        Status::Unsupported(reason) => (true, reason.to_owned()),
     };
     let argument = Arg::new(key.name);
     // A switch alone means true.
@@ -108,7 +108,7 @@ fn flag(key: &Key) -> Arg {
 fn accepted(kind: Kind) -> String {
     match kind {
         Kind::Number(low, high) => format!(" [range: {low} to {high}]"),
-        Kind::Word(names) => format!(" [possible values: {}]", names.join(", ")),
+        Kind::Choice(names) => format!(" [possible values: {}]", names.join(", ")),
         Kind::Bytes(..)
         | Kind::Address
         | Kind::AddressOrOff
@@ -135,7 +135,7 @@ const fn value_name(kind: Kind) -> &'static str {
         Kind::Path => "DIR",
         Kind::File => "FILE",
         Kind::Flag => "BOOL",
-        Kind::Word(..) | Kind::Region => "NAME",
+        Kind::Choice(..) | Kind::Region => "NAME",
         Kind::Url => "URL",
         Kind::Secret(_) | Kind::Password => "SECRET",
         Kind::Tokens | Kind::Users | Kind::Origins | Kind::Hosts | Kind::Peers => "JSON",

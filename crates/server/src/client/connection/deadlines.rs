@@ -16,12 +16,12 @@ pub struct Timeouts {
     /// too, so the connection would otherwise hold its memory forever.
     pub keepalive: Duration,
     /// Time allowed without a new byte of a partial frame.
-    pub half_frame_idle: Duration,
+    pub partial_frame_idle: Duration,
     /// From the first byte of a frame to its last.
-    pub half_frame_total: Duration,
+    pub partial_frame_total: Duration,
     /// Grace period for a slow frame that holds receive budget while other connections wait for it, and for a consumer that
     /// reads nothing while the send budget is exceeded.
-    pub crawl: Duration,
+    pub slow_grace: Duration,
 }
 
 impl Timeouts {
@@ -29,9 +29,9 @@ impl Timeouts {
     pub const PROTOCOL: Self = Self {
         connect: Duration::from_millis(CONNECT_TIMEOUT_MS),
         keepalive: Duration::from_millis(KEEPALIVE_TIMEOUT_MS),
-        half_frame_idle: Duration::from_millis(HALF_FRAME_IDLE_MS),
-        half_frame_total: Duration::from_millis(HALF_FRAME_TOTAL_MS),
-        crawl: Duration::from_secs(10),
+        partial_frame_idle: Duration::from_millis(HALF_FRAME_IDLE_MS),
+        partial_frame_total: Duration::from_millis(HALF_FRAME_TOTAL_MS),
+        slow_grace: Duration::from_secs(10),
     };
 }
 
@@ -53,7 +53,7 @@ pub(crate) struct Deadlines {
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Verdict {
     /// Keep the connection open.
-    GoOn,
+    KeepOpen,
     /// Respond with `AUTH_TIMEOUT`, then close.
     NoConnect,
     /// Close without an ERR, for this reason.
@@ -99,16 +99,16 @@ impl Deadlines {
     }
 
     /// Whether the partial frame, with `received_bytes` so far, is arriving so slowly that it must yield its budget to others.
-    pub(crate) fn is_crawling(&self, now: Instant, received_bytes: usize) -> bool {
+    pub(crate) fn is_too_slow(&self, now: Instant, received_bytes: usize) -> bool {
         self.frame_begun.is_some_and(|begun| {
-            let under_way = now.saturating_duration_since(begun);
-            under_way >= self.timeouts.crawl && (received_bytes as u64) < under_way.as_secs() * CRAWL_BYTES
+            let in_flight = now.saturating_duration_since(begun);
+            in_flight >= self.timeouts.slow_grace && (received_bytes as u64) < in_flight.as_secs() * MIN_BYTES_PER_S
         })
     }
 
     /// Whether the peer has read nothing for so long that it must yield the memory of its output to others.
     pub(crate) fn is_stalled(&self, now: Instant) -> bool {
-        self.stalled_since.is_some_and(|since| now.saturating_duration_since(since) >= self.timeouts.crawl)
+        self.stalled_since.is_some_and(|since| now.saturating_duration_since(since) >= self.timeouts.slow_grace)
     }
 
     /// Checks whether a timeout has expired.
@@ -117,13 +117,13 @@ impl Deadlines {
     /// docs/reference/wire-protocol.md, "Frames".
     pub(crate) fn verdict(&self, now: Instant) -> Verdict {
         let over = |since: Instant, time: Duration| now.saturating_duration_since(since) >= time;
-        let Timeouts { connect, keepalive, half_frame_idle, half_frame_total, crawl: _ } = self.timeouts;
+        let Timeouts { connect, keepalive, partial_frame_idle, partial_frame_total, slow_grace: _ } = self.timeouts;
         if !self.is_connected && over(self.opened, connect) {
             return Verdict::NoConnect;
         }
         // A partial frame has its own timeouts, so that a large frame may take longer than the keepalive.
         match self.frame_begun {
-            Some(begun) if over(begun, half_frame_total) || over(self.last_byte, half_frame_idle) => {
+            Some(begun) if over(begun, partial_frame_total) || over(self.last_byte, partial_frame_idle) => {
                 return Verdict::Close("timed out waiting for the rest of a frame");
             }
             None if over(self.last_frame, keepalive) => {
@@ -134,12 +134,12 @@ impl Deadlines {
         if self.stalled_since.is_some_and(|since| over(since, keepalive)) {
             return Verdict::Close("the peer has stopped reading");
         }
-        Verdict::GoOn
+        Verdict::KeepOpen
     }
 }
 
 /// The minimum bytes per second, after the grace period, of a frame that blocks others. The largest then takes about a minute.
-const CRAWL_BYTES: u64 = 256 << 10;
+const MIN_BYTES_PER_S: u64 = 256 << 10;
 
 #[cfg(test)]
 mod tests {
@@ -160,17 +160,17 @@ mod tests {
         let mut deadlines = Deadlines::new(Timeouts::PROTOCOL, opened);
         let at = |ms| opened + Duration::from_millis(ms);
         deadlines.handle_read(at(4000), true, false);
-        assert_eq!(deadlines.verdict(at(4999)), Verdict::GoOn);
+        assert_eq!(deadlines.verdict(at(4999)), Verdict::KeepOpen);
         assert_eq!(deadlines.verdict(at(5000)), Verdict::NoConnect);
         deadlines.handle_connect();
-        assert_eq!(deadlines.verdict(at(5000)), Verdict::GoOn);
+        assert_eq!(deadlines.verdict(at(5000)), Verdict::KeepOpen);
     }
 
     #[test]
     fn a_silent_connection_is_closed_after_45_s() {
         let (mut deadlines, at) = connected();
         deadlines.handle_read(at(10), true, false);
-        assert_eq!(deadlines.verdict(at(54)), Verdict::GoOn);
+        assert_eq!(deadlines.verdict(at(54)), Verdict::KeepOpen);
         assert!(matches!(deadlines.verdict(at(55)), Verdict::Close(_)));
     }
 
@@ -178,29 +178,29 @@ mod tests {
     fn half_a_frame_is_given_up_after_10_s_of_silence_or_120_s_in_all() {
         let (mut deadlines, at) = connected();
         deadlines.handle_read(at(0), true, true);
-        assert_eq!(deadlines.verdict(at(9)), Verdict::GoOn);
+        assert_eq!(deadlines.verdict(at(9)), Verdict::KeepOpen);
         assert!(matches!(deadlines.verdict(at(10)), Verdict::Close(_)));
         let (mut slow, at) = connected();
         for second in (0..120).step_by(5) {
             slow.handle_read(at(second), false, true);
-            assert_eq!(slow.verdict(at(second)), Verdict::GoOn);
+            assert_eq!(slow.verdict(at(second)), Verdict::KeepOpen);
         }
         slow.handle_read(at(119), false, true);
         assert!(matches!(slow.verdict(at(120)), Verdict::Close(_)));
         slow.handle_read(at(120), true, true);
-        assert_eq!(slow.verdict(at(120)), Verdict::GoOn, "the frame was completed and another begun");
+        assert_eq!(slow.verdict(at(120)), Verdict::KeepOpen, "the frame was completed and another begun");
     }
 
     #[test]
     fn rule_9_a_frame_that_crawls_is_told_from_one_that_keeps_its_pace() {
         let (mut deadlines, at) = connected();
-        assert!(!deadlines.is_crawling(at(40), 0), "there is no frame");
+        assert!(!deadlines.is_too_slow(at(40), 0), "there is no frame");
         deadlines.handle_read(at(0), false, true);
-        assert!(!deadlines.is_crawling(at(9), 1), "it may begin slowly");
-        assert!(deadlines.is_crawling(at(10), (10 << 18) - 1));
-        assert!(!deadlines.is_crawling(at(10), 10 << 18));
+        assert!(!deadlines.is_too_slow(at(9), 1), "it may begin slowly");
+        assert!(deadlines.is_too_slow(at(10), (10 << 18) - 1));
+        assert!(!deadlines.is_too_slow(at(10), 10 << 18));
         deadlines.handle_not_reading(at(11));
-        assert!(!deadlines.is_crawling(at(20), 1), "nothing was read by our own choice");
+        assert!(!deadlines.is_too_slow(at(20), 1), "nothing was read by our own choice");
     }
 
     #[test]
@@ -210,7 +210,7 @@ mod tests {
         for second in 1..=60 {
             deadlines.handle_not_reading(at(second));
         }
-        assert_eq!(deadlines.verdict(at(69)), Verdict::GoOn);
+        assert_eq!(deadlines.verdict(at(69)), Verdict::KeepOpen);
         assert!(matches!(deadlines.verdict(at(70)), Verdict::Close(_)), "10 s after reading went on");
     }
 
@@ -220,9 +220,9 @@ mod tests {
         deadlines.handle_stalled(at(1));
         deadlines.handle_stalled(at(40));
         deadlines.handle_not_reading(at(45));
-        assert_eq!(deadlines.verdict(at(45)), Verdict::GoOn);
+        assert_eq!(deadlines.verdict(at(45)), Verdict::KeepOpen);
         assert!(matches!(deadlines.verdict(at(46)), Verdict::Close(_)));
         deadlines.handle_written();
-        assert_eq!(deadlines.verdict(at(46)), Verdict::GoOn);
+        assert_eq!(deadlines.verdict(at(46)), Verdict::KeepOpen);
     }
 }

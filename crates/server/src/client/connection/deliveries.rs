@@ -66,30 +66,31 @@ impl Backlog {
 
     /// Writes as much of the oldest channel message as fits in the outbox.
     pub(super) fn write_some(&mut self, session: &mut Session, outbox: &mut Outbox, clock: NodeClock) -> AfterResponse {
-        let Some(step) = self.steps.front_mut() else { return AfterResponse::GoesOn };
+        let Some(step) = self.steps.front_mut() else { return AfterResponse::KeepOpen };
         match step {
             Step::Replies(replies) => {
                 // Take one latency sample per batch, from the oldest request, which waited longest.
-                if let (Some(read_at), Some(Reply { result: Ok(_), .. })) = (session.expected.oldest(), replies.front())
+                if let (Some(read_at), Some(Reply { result: Ok(_), .. })) =
+                    (session.outstanding.oldest(), replies.front())
                 {
                     session.metrics.count_commit(read_at.elapsed());
                 }
                 while let Some(reply) = replies.pop_front() {
-                    if responses::write_reply(session, reply, outbox.answers()) == AfterResponse::Closes {
-                        return AfterResponse::Closes;
+                    if responses::write_reply(session, reply, outbox.response_buffer()) == AfterResponse::Close {
+                        return AfterResponse::Close;
                     }
                     if outbox.is_full() {
-                        return AfterResponse::GoesOn;
+                        return AfterResponse::KeepOpen;
                     }
                 }
             }
             Step::Notice(subscription, notice) => {
-                responses::write_notice(session, *subscription, notice, outbox.answers());
+                responses::write_notice(session, *subscription, notice, outbox.response_buffer());
             }
             Step::Deliveries(subscription, ownership_epoch, messages) => {
                 let now = clock.monotonic();
                 while let Some(delivery) = messages.pop_front() {
-                    if session.stage == Stage::Ending && !session.expected.has_pulls() {
+                    if session.stage == Stage::Ending && !session.outstanding.has_pulls() {
                         // This connection can no longer settle it; the consumer receives it when it resumes. Deliveries for
                         // a pull are still sent, because the pull's response counts them.
                         continue;
@@ -102,17 +103,17 @@ impl Backlog {
                         *written = written.saturating_add(1);
                     }
                     if outbox.is_full() {
-                        return AfterResponse::GoesOn;
+                        return AfterResponse::KeepOpen;
                     }
                 }
             }
             Step::PullEnded(subscription, position, result) => {
                 let result = counted(&mut self.written, *subscription, result.clone());
-                responses::write_pull_end(session, *subscription, *position, &result, outbox.answers());
+                responses::write_pull_end(session, *subscription, *position, &result, outbox.response_buffer());
             }
         }
         self.steps.pop_front();
-        AfterResponse::GoesOn
+        AfterResponse::KeepOpen
     }
 
     /// Adds deliveries withdrawn from the outbox to those to release.
@@ -134,12 +135,12 @@ impl Backlog {
                 }
                 Step::Replies(replies) => {
                     for reply in replies {
-                        responses::write_reply(session, reply, outbox.answers());
+                        responses::write_reply(session, reply, outbox.response_buffer());
                     }
                 }
                 Step::PullEnded(subscription, position, result) => {
                     let result = counted(&mut self.written, subscription, result);
-                    responses::write_pull_end(session, subscription, position, &result, outbox.answers());
+                    responses::write_pull_end(session, subscription, position, &result, outbox.response_buffer());
                 }
             }
         }

@@ -6,8 +6,8 @@ use std::time::Instant;
 
 /// The outstanding requests, oldest first. Pulls are answered out of order, so they are only counted.
 #[derive(Debug)]
-pub(crate) struct Expected {
-    places: VecDeque<ResponseSlot>,
+pub(crate) struct Outstanding {
+    slots: VecDeque<ResponseSlot>,
     bytes: u64,
     read_at: Instant,
     pulls: usize,
@@ -22,9 +22,9 @@ struct ResponseSlot {
     read_at: Instant,
 }
 
-impl Expected {
+impl Outstanding {
     pub(crate) fn new(now: Instant) -> Self {
-        Self { places: VecDeque::new(), bytes: 0, read_at: now, pulls: 0 }
+        Self { slots: VecDeque::new(), bytes: 0, read_at: now, pulls: 0 }
     }
 
     /// Sets the read time for requests pushed from now on.
@@ -34,24 +34,24 @@ impl Expected {
 
     /// When the oldest outstanding request was read.
     pub(crate) fn oldest(&self) -> Option<Instant> {
-        self.places.front().map(|place| place.read_at)
+        self.slots.front().map(|slot| slot.read_at)
     }
 
     /// Records a request that was passed to the node. `op` is the raw op and `bytes` the size of its frame.
     pub(crate) fn push(&mut self, op: u8, bytes: usize) {
         let bytes = u32::try_from(bytes).expect("a frame has at most 16 MiB");
-        self.places.push_back(ResponseSlot { op, acks: 0, bytes, read_at: self.read_at });
+        self.slots.push_back(ResponseSlot { op, acks: 0, bytes, read_at: self.read_at });
         self.bytes += u64::from(bytes);
     }
 
     /// Records that the latest request is a TXN with this many items.
     pub(crate) fn note_acks(&mut self, acks: u16) {
-        self.places.back_mut().expect("the request was pushed").acks = acks;
+        self.slots.back_mut().expect("the request was pushed").acks = acks;
     }
 
     /// The number of items of the oldest outstanding request, if it is a TXN.
     pub(crate) fn oldest_acks(&self) -> usize {
-        self.places.front().map_or(0, |place| place.acks.into())
+        self.slots.front().map_or(0, |slot| slot.acks.into())
     }
 
     /// Removes the oldest outstanding request and returns its op.
@@ -59,15 +59,15 @@ impl Expected {
     /// # Panics
     /// If no request is outstanding: the node responds to each request once.
     pub(crate) fn pop(&mut self) -> u8 {
-        let place = self.places.pop_front().expect("the node responds to each request once");
-        self.bytes -= u64::from(place.bytes);
-        place.op
+        let slot = self.slots.pop_front().expect("the node responds to each request once");
+        self.bytes -= u64::from(slot.bytes);
+        slot.op
     }
 
     /// Frees the queue if it is empty.
     pub(crate) fn free_if_empty(&mut self) {
-        if self.places.is_empty() {
-            self.places = VecDeque::new();
+        if self.slots.is_empty() {
+            self.slots = VecDeque::new();
         }
     }
 
@@ -91,7 +91,7 @@ impl Expected {
 
     /// Whether no request is outstanding, including pulls.
     pub(crate) fn is_empty(&self) -> bool {
-        self.places.is_empty() && self.pulls == 0
+        self.slots.is_empty() && self.pulls == 0
     }
 
     /// Whether reading must pause because 1024 requests or 8 MiB are outstanding.
@@ -99,51 +99,51 @@ impl Expected {
     /// # Source
     /// docs/operating/sizing.md.
     pub(crate) fn is_full(&self) -> bool {
-        self.places.len() + self.pulls >= OPEN_REQUESTS_MAX || self.bytes >= OPEN_BYTES_MAX
+        self.slots.len() + self.pulls >= OPEN_REQUESTS_MAX || self.bytes >= OPEN_BYTES_MAX
     }
 }
 
 const OPEN_REQUESTS_MAX: usize = 1024;
 const OPEN_BYTES_MAX: u64 = 8 << 20;
 /// The size charged to a request whose response may be large. It pauses reading until the response arrives.
-pub(crate) const ALONE_BYTES: usize = OPEN_BYTES_MAX as usize;
+pub(crate) const LARGE_RESPONSE_BYTES: usize = OPEN_BYTES_MAX as usize;
 
 #[cfg(test)]
 mod tests {
     use std::time::Instant;
 
-    use super::{Expected, OPEN_BYTES_MAX, OPEN_REQUESTS_MAX};
+    use super::{OPEN_BYTES_MAX, OPEN_REQUESTS_MAX, Outstanding};
 
     #[test]
     fn rule_9_a_connection_is_not_read_while_too_many_requests_are_open() {
-        let mut expected = Expected::new(Instant::now());
+        let mut outstanding = Outstanding::new(Instant::now());
         for _ in 1..OPEN_REQUESTS_MAX {
-            expected.push(3, 10);
+            outstanding.push(3, 10);
         }
-        assert!(!expected.is_full());
-        expected.push(7, 10);
-        assert!(expected.is_full());
-        assert_eq!(expected.pop(), 3);
-        assert!(!expected.is_full());
-        expected.push_pull();
-        assert!(expected.is_full(), "a pull is a request too");
+        assert!(!outstanding.is_full());
+        outstanding.push(7, 10);
+        assert!(outstanding.is_full());
+        assert_eq!(outstanding.pop(), 3);
+        assert!(!outstanding.is_full());
+        outstanding.push_pull();
+        assert!(outstanding.is_full(), "a pull is a request too");
         for _ in 1..OPEN_REQUESTS_MAX {
-            expected.pop();
+            outstanding.pop();
         }
-        assert!(!expected.is_empty(), "a pull is to be answered too");
-        expected.pop_pull();
-        assert!(expected.is_empty());
-        assert!(!expected.is_full());
+        assert!(!outstanding.is_empty(), "a pull is to be answered too");
+        outstanding.pop_pull();
+        assert!(outstanding.is_empty());
+        assert!(!outstanding.is_full());
     }
 
     #[test]
     fn rule_9_a_connection_is_not_read_while_too_many_bytes_are_open() {
-        let mut expected = Expected::new(Instant::now());
-        expected.push(3, OPEN_BYTES_MAX as usize - 1);
-        assert!(!expected.is_full());
-        expected.push(3, 1);
-        assert!(expected.is_full());
-        assert_eq!((expected.pop(), expected.pop()), (3, 3));
-        assert!(expected.is_empty() && !expected.is_full());
+        let mut outstanding = Outstanding::new(Instant::now());
+        outstanding.push(3, OPEN_BYTES_MAX as usize - 1);
+        assert!(!outstanding.is_full());
+        outstanding.push(3, 1);
+        assert!(outstanding.is_full());
+        assert_eq!((outstanding.pop(), outstanding.pop()), (3, 3));
+        assert!(outstanding.is_empty() && !outstanding.is_full());
     }
 }

@@ -19,14 +19,14 @@ pub(crate) struct FrameStream {
 
 /// The I/O directions to wait for.
 #[derive(Clone, Copy, Debug)]
-pub(crate) struct Wants {
+pub(crate) struct Interest {
     pub(crate) read: bool,
     pub(crate) write: bool,
 }
 
 /// The result of polling a stream.
 #[derive(Debug)]
-pub(crate) enum Moved {
+pub(crate) enum IoEvent {
     /// The result of a read; `WouldBlock` after a spurious wake-up.
     Read(io::Result<usize>),
     /// The stream is writable again.
@@ -44,26 +44,31 @@ impl FrameStream {
         Self { stream, web: Some(Box::new(WebSocket::new(origins))) }
     }
 
-    /// Polls for the I/O in `wants`. Space for one read is reserved in `into` only once the stream is readable.
-    pub(crate) fn poll_moved(&mut self, context: &mut Context<'_>, wants: Wants, into: &mut BytesMut) -> Poll<Moved> {
-        if wants.write
+    /// Polls for the I/O in `interest`. Space for one read is reserved in `into` only once the stream is readable.
+    pub(crate) fn poll_io(
+        &mut self,
+        context: &mut Context<'_>,
+        interest: Interest,
+        into: &mut BytesMut,
+    ) -> Poll<IoEvent> {
+        if interest.write
             && let Poll::Ready(ready) = self.stream.poll_writable(context)
         {
-            return Poll::Ready(Moved::Writable(ready));
+            return Poll::Ready(IoEvent::Writable(ready));
         }
-        if !wants.read {
+        if !interest.read {
             return Poll::Pending;
         }
         let Some(web) = &mut self.web else {
-            return self.stream.poll_read_buf(context, READ_BYTES, into).map(Moved::Read);
+            return self.stream.poll_read_buf(context, READ_BYTES, into).map(IoEvent::Read);
         };
         if !web.is_readable()
             && let Err(error) = ready!(self.stream.poll_readable(context))
         {
-            return Poll::Ready(Moved::Read(Err(error)));
+            return Poll::Ready(IoEvent::Read(Err(error)));
         }
         into.reserve(READ_BYTES);
-        Poll::Ready(Moved::Read(web.read(&mut self.stream, into)))
+        Poll::Ready(IoEvent::Read(web.read(&mut self.stream, into)))
     }
 
     pub(super) fn try_read_buf(&mut self, into: &mut BytesMut) -> io::Result<usize> {

@@ -13,7 +13,7 @@ use super::session::{Session, Stage};
 
 /// The result of decoding the receive buffer.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub(crate) struct Taken {
+pub(crate) struct Decoded {
     /// The number of complete frames.
     pub(crate) frames: usize,
     /// The total length of the trailing partial frame; 0 if there is none.
@@ -21,38 +21,38 @@ pub(crate) struct Taken {
     /// Whether input was left undecoded because too many requests are outstanding, or a publish is being validated.
     pub(crate) is_held: bool,
     /// The node to which the next frame and all later ones must be proxied.
-    pub(crate) moves_to: Option<NodeId>,
+    pub(crate) proxy_to: Option<NodeId>,
 }
 
 /// Consumes complete frames from `input` until too many requests are outstanding. Appends unordered responses to `out`.
-pub(crate) fn take_frames(session: &mut Session, input: &mut BytesMut, out: &mut BytesMut, now: Instant) -> Taken {
-    session.expected.handle_read(now);
+pub(crate) fn decode_frames(session: &mut Session, input: &mut BytesMut, out: &mut BytesMut, now: Instant) -> Decoded {
+    session.outstanding.handle_read(now);
     session.has_schemas = session.queue.catalog().has_schemas();
-    let mut taken = Taken::default();
+    let mut decoded = Decoded::default();
     let mut at = 0;
     while !matches!(session.stage, Stage::Ending | Stage::Rejected) {
-        if session.expected.is_full() || session.validation.is_running() {
-            taken.is_held = at < input.len();
+        if session.outstanding.is_full() || session.validation.is_running() {
+            decoded.is_held = at < input.len();
             break;
         }
         match split_frame(&input[at..]) {
             Ok(Split::Frame { op, payload, consumed }) => {
-                taken.moves_to = session.moving.as_ref().and_then(|moving| moving.target(op));
-                if taken.moves_to.is_some() {
+                decoded.proxy_to = session.moving.as_ref().and_then(|moving| moving.target(op));
+                if decoded.proxy_to.is_some() {
                     break;
                 }
-                take_frame(session, op, payload, consumed, out);
+                handle_frame(session, op, payload, consumed, out);
                 if !session.validation.is_running() {
                     at += consumed;
-                    taken.frames += 1;
+                    decoded.frames += 1;
                 }
             }
             Ok(Split::Incomplete { needed }) => {
                 let begun = &input[at..];
-                taken.pending_bytes = if begun.is_empty() { 0 } else { begun.len() + needed };
+                decoded.pending_bytes = if begun.is_empty() { 0 } else { begun.len() + needed };
                 match begun.get(OP_AT) {
-                    Some(op) if session.stage == Stage::BeforeConnect && taken.pending_bytes > EARLY_FRAME_BYTES => {
-                        refuse_large(session, *op, taken.pending_bytes);
+                    Some(op) if session.stage == Stage::BeforeConnect && decoded.pending_bytes > EARLY_FRAME_BYTES => {
+                        refuse_large(session, *op, decoded.pending_bytes);
                     }
                     Some(_) | None => break,
                 }
@@ -61,7 +61,7 @@ pub(crate) fn take_frames(session: &mut Session, input: &mut BytesMut, out: &mut
         }
     }
     input.advance(at);
-    taken
+    decoded
 }
 
 /// Rejects an oversized frame from an unauthenticated client as soon as its header arrives, so that such clients cannot
@@ -92,17 +92,17 @@ pub(crate) const OP_AT: usize = 4;
 /// The largest CONNECT takes 65,806 bytes; a newer client may add something to it.
 const EARLY_FRAME_BYTES: usize = 66 << 10;
 
-fn take_frame(session: &mut Session, op: u8, payload: &[u8], frame_bytes: usize, out: &mut BytesMut) {
+fn handle_frame(session: &mut Session, op: u8, payload: &[u8], frame_bytes: usize, out: &mut BytesMut) {
     let is_early = session.stage == Stage::BeforeConnect;
     if is_early && Op::from_number(op).is_some_and(|op| !op.allowed_before_connect()) {
         return session.refuse(op, frame_bytes, not_authenticated());
     }
-    if let Err(error) = take_request(session, op, payload, frame_bytes, out) {
+    if let Err(error) = handle_request(session, op, payload, frame_bytes, out) {
         session.refuse(op, frame_bytes, failure_of(&error));
     }
 }
 
-fn take_request(
+fn handle_request(
     session: &mut Session,
     op: u8,
     payload: &[u8],
@@ -128,7 +128,7 @@ fn take_request(
         Wire::Subscribe(subscribe) => requests::consume::subscribe(session, frame_bytes, &subscribe),
         Wire::Declare(declare) => requests::topics::declare(session, frame_bytes, &declare),
         Wire::Metadata(metadata) => requests::topics::metadata(session, frame_bytes, &metadata),
-        Wire::Ping(_) => session.ask(op, frame_bytes, Request::Ping),
+        Wire::Ping(_) => session.enqueue(op, frame_bytes, Request::Ping),
         Wire::Connect(connect) => requests::connect(session, frame_bytes, &connect),
         Wire::ClientError => {}
     }
@@ -141,7 +141,7 @@ pub(super) fn failure_of(error: &DecodeError) -> Failure {
 
 #[cfg(test)]
 mod tests {
-    use super::{Taken, take_frames};
+    use super::{Decoded, decode_frames};
     use crate::client::connection::session::{Identity, Session};
     use bytes::BytesMut;
     use mortarmq_types::NodeId;
@@ -149,52 +149,52 @@ mod tests {
     use mortarmq_wire::ops::{Connect, Metadata, Ping};
     use std::time::Instant;
 
-    fn greeted() -> Session {
+    fn connected_session() -> Session {
         let client_address = ([127, 0, 0, 1], 7188).into();
         let identity = Identity {
             node_id: NodeId::new(0),
             client_address,
             peers: Default::default(),
             poll_max_wait_ms: 0,
-            is_carried: false,
+            is_proxied: false,
         };
         let mut session = Session::for_tests(identity);
         let mut input = BytesMut::new();
         Connect { token: b"", client_name: b"" }.encode(&mut input).expect("it fits");
-        assert_eq!(take(&mut session, &mut input).frames, 1);
-        session.expected.pop();
+        assert_eq!(decode(&mut session, &mut input).frames, 1);
+        session.outstanding.pop();
         session
     }
 
-    fn take(session: &mut Session, input: &mut BytesMut) -> Taken {
-        take_frames(session, input, &mut BytesMut::new(), Instant::now())
+    fn decode(session: &mut Session, input: &mut BytesMut) -> Decoded {
+        decode_frames(session, input, &mut BytesMut::new(), Instant::now())
     }
 
     #[test]
     fn rule_9_one_read_brings_no_more_requests_than_may_be_open() {
-        let (mut session, mut input) = (greeted(), BytesMut::new());
+        let (mut session, mut input) = (connected_session(), BytesMut::new());
         for _ in 0..3000 {
             Ping.encode(&mut input);
         }
-        let first = take(&mut session, &mut input);
+        let first = decode(&mut session, &mut input);
         assert_eq!((first.frames, first.is_held), (1024, true));
-        assert_eq!(take(&mut session, &mut input).frames, 0);
-        session.expected.pop();
-        assert_eq!(take(&mut session, &mut input).frames, 1);
+        assert_eq!(decode(&mut session, &mut input).frames, 0);
+        session.outstanding.pop();
+        assert_eq!(decode(&mut session, &mut input).frames, 1);
     }
 
     #[test]
     fn rule_9_a_connection_has_one_answer_at_a_time_that_may_be_large() {
-        let (mut session, mut input) = (greeted(), BytesMut::new());
+        let (mut session, mut input) = (connected_session(), BytesMut::new());
         for _ in 0..2 {
             Metadata { topics: List::default() }.encode(&mut input).expect("it fits");
         }
         input.extend_from_slice(&[0, 0]);
-        assert_eq!(take(&mut session, &mut input), Taken { frames: 1, is_held: true, ..Taken::default() });
-        session.expected.pop();
-        assert_eq!(take(&mut session, &mut input), Taken { frames: 1, is_held: true, ..Taken::default() });
-        session.expected.pop();
-        let rest = take(&mut session, &mut input);
+        assert_eq!(decode(&mut session, &mut input), Decoded { frames: 1, is_held: true, ..Decoded::default() });
+        session.outstanding.pop();
+        assert_eq!(decode(&mut session, &mut input), Decoded { frames: 1, is_held: true, ..Decoded::default() });
+        session.outstanding.pop();
+        let rest = decode(&mut session, &mut input);
         assert_eq!((rest.frames, rest.pending_bytes, rest.is_held), (0, 4, false));
     }
 }

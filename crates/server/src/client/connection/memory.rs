@@ -42,7 +42,7 @@ impl Connection {
             // The error is stuck behind a partly written message, which cannot be withdrawn.
             return Some("the peer has stopped reading while the send budget is exceeded");
         }
-        self.turn_out();
+        self.evict();
         None
     }
 }

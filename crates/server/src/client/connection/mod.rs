@@ -42,13 +42,13 @@ use tokio::sync::watch;
 use crate::client::web_socket::WebFault;
 use crate::cluster::relay::Moving;
 use crate::runtime::event::Event;
-use crate::runtime::sender::{ConnectionReceiver, outlet};
+use crate::runtime::sender::{ConnectionReceiver, connection_channel};
 use crate::runtime::shared::Shared;
 use closing::{end_tls, linger};
 use deadlines::{Deadlines, Verdict};
 use deliveries::Backlog;
-use frame_stream::{FrameStream, Moved, Wants};
-use intake::{NO_OP, take_frames};
+use frame_stream::{FrameStream, Interest, IoEvent};
+use intake::{NO_OP, decode_frames};
 use memory::KEPT_INPUT_BYTES;
 use outbox::Outbox;
 use receive_budget::Grant;
@@ -63,8 +63,8 @@ pub(crate) async fn serve(
     shared: Arc<Shared>,
     stopping: watch::Receiver<bool>,
 ) {
-    let (outlet, inbox) = outlet(&shared.piles);
-    shared.send(Event::Connected { connection: id, outlet });
+    let (sender, inbox) = connection_channel(&shared.backlog_budget);
+    shared.send(Event::Connected { connection: id, sender });
     shared.metrics.count_connection_opened();
     let mut connection = Connection::new(stream, id, identity, Arc::clone(&shared), inbox);
     let end = connection.run(stopping.clone()).await;
@@ -73,12 +73,12 @@ pub(crate) async fn serve(
         Err(error) => tracing::debug!(connection = id.get(), %error, "connection failed"),
     }
     // The leases are not released: a consumer that resumes receives the same deliveries again.
-    connection.take_back();
+    connection.withdraw_deliveries();
     shared.send(Event::Disconnected { connection: id });
     shared.metrics.count_connection_closed();
-    let rights = connection.session.rights.take();
-    let (mut stream, handover) = connection.into_stream();
-    if let (Ok(_), Some(Handover { moving, to, input }), Some(rights)) = (&end, handover, rights) {
+    let rights = connection.session.permissions.take();
+    let (mut stream, proxy_state) = connection.into_stream();
+    if let (Ok(_), Some(ProxyState { moving, to, input }), Some(rights)) = (&end, proxy_state, rights) {
         // Boxed, so that connections that are never proxied do not pay for this large future.
         let proxy = Box::pin(moving.proxy(&mut stream, input, to, &shared, stopping));
         if let Some(Err(error)) = shared.queue.access().until_revoked(&rights, proxy).await {
@@ -101,7 +101,7 @@ struct Connection {
     /// Whether `input` holds frames that wait because too many requests are outstanding.
     is_held: bool,
     /// The node that the frames in `input` are for. Proxying starts once all earlier requests are answered.
-    moves_to: Option<NodeId>,
+    proxy_to: Option<NodeId>,
     grant: Grant,
     outbox: Outbox,
     backlog: Backlog,
@@ -115,7 +115,7 @@ struct Connection {
 }
 
 /// The state with which a connection is proxied to the leader.
-struct Handover {
+struct ProxyState {
     moving: Box<Moving>,
     to: NodeId,
     input: BytesMut,
@@ -125,7 +125,7 @@ struct Handover {
 #[derive(Clone, Copy, Debug)]
 enum Signal {
     /// The connection's backlog exceeds its share of the send budget.
-    PileTooHigh,
+    BacklogOverflow,
     /// The node is stopping.
     Stop,
     /// The configured tokens were replaced.
@@ -145,7 +145,7 @@ impl Connection {
         let grant = Grant::new(Arc::clone(&shared.receive_budget));
         let deadlines = Deadlines::new(shared.timeouts, Instant::now());
         // One hop at most: a proxied connection is never proxied again.
-        let relay = shared.relay.get().filter(|_| !identity.is_carried);
+        let relay = shared.relay.get().filter(|_| !identity.is_proxied);
         let moving = relay.map(|relay| Box::new(Moving::new(Arc::clone(relay))));
         let mut session = Session::new(identity, Arc::clone(&shared.queue), Arc::clone(&shared.metrics));
         session.moving = moving;
@@ -157,7 +157,7 @@ impl Connection {
             inbox,
             input: BytesMut::new(),
             is_held: false,
-            moves_to: None,
+            proxy_to: None,
             grant,
             outbox: Outbox::default(),
             backlog: Backlog::default(),
@@ -169,45 +169,45 @@ impl Connection {
     }
 
     /// Drops everything but the stream and, if the connection is to be proxied, the state for that.
-    fn into_stream(self) -> (FrameStream, Option<Handover>) {
-        let Self { stream, input, session, moves_to, .. } = self;
-        (stream, session.moving.zip(moves_to).map(|(moving, to)| Handover { moving, to, input }))
+    fn into_stream(self) -> (FrameStream, Option<ProxyState>) {
+        let Self { stream, input, session, proxy_to, .. } = self;
+        (stream, session.moving.zip(proxy_to).map(|(moving, to)| ProxyState { moving, to, input }))
     }
 
     /// Runs until the connection is done, and returns the reason for the log.
     async fn run(&mut self, stopping: watch::Receiver<bool>) -> io::Result<&'static str> {
         // Create these futures once, so that they stay registered across wakeups, which happen twice per request.
-        let pile = self.inbox.pile();
-        let (mut too_high, mut stop) = (pin!(pile.too_high()), pin!(asked_to_stop(stopping)));
+        let overflow = self.inbox.overflow_signal();
+        let (mut too_high, mut stop) = (pin!(overflow.wait()), pin!(stop_requested(stopping)));
         let mut check = tokio::time::interval(CHECK_PERIOD);
         check.set_missed_tick_behavior(tokio::time::MissedTickBehavior::Delay);
-        let (mut reload, wake_flag) = (pin!(self.shared.queue.access().replaced()), WakeFlag::of_this_task().await);
+        let (mut reload, wake_flag) = (pin!(self.shared.queue.access().replaced()), WakeFlag::for_current_task().await);
         loop {
             self.flush()?;
             if self.is_done() {
                 return Ok("all requests are complete");
             }
-            if self.moves_to.is_some() && self.is_answered() {
+            if self.proxy_to.is_some() && self.is_drained() {
                 // The leader may have changed in the meantime.
-                self.take_input();
-                if self.moves_to.is_some() {
+                self.decode_input();
+                if self.proxy_to.is_some() {
                     return Ok("proxying to the leader");
                 }
                 continue;
             }
-            if self.is_held && self.has_room() {
-                self.take_input();
+            if self.is_held && self.has_capacity() {
+                self.decode_input();
                 continue;
             }
-            let wants = Wants { read: self.may_read(), write: self.is_blocked || self.stream.wants_write() };
-            let (may_turn_out, may_stop) = (!self.is_last_written, self.session.stage != Stage::Ending);
+            let wants = Interest { read: self.may_read(), write: self.is_blocked || self.stream.wants_write() };
+            let (may_evict, may_stop) = (!self.is_last_written, self.session.stage != Stage::Ending);
             let mut poll_signal = |context: &mut Context<'_>| {
                 if reload.as_mut().poll(context).is_ready() {
                     reload.set(self.shared.queue.access().replaced());
                     return Poll::Ready(Signal::Reload);
                 }
-                if may_turn_out && too_high.as_mut().poll(context).is_ready() {
-                    return Poll::Ready(Signal::PileTooHigh);
+                if may_evict && too_high.as_mut().poll(context).is_ready() {
+                    return Poll::Ready(Signal::BacklogOverflow);
                 }
                 if may_stop && stop.as_mut().poll(context).is_ready() {
                     return Poll::Ready(Signal::Stop);
@@ -225,16 +225,16 @@ impl Connection {
                 () = self.grant.granted(), if self.grant.is_waiting() => {}
                 () = self.session.validation.finish(), if self.session.validation.is_running() => {}
                 () = sleep_until(self.reject_at), if self.reject_at.is_some() => self.reject(),
-                moved = poll_fn(|context| self.stream.poll_moved(context, wants, &mut self.input)),
+                moved = poll_fn(|context| self.stream.poll_io(context, wants, &mut self.input)),
                     if wants.read || wants.write => match moved
                 {
-                    Moved::Read(read) => self.handle_read(read)?,
-                    Moved::Writable(ready) => {
+                    IoEvent::Read(read) => self.handle_read(read)?,
+                    IoEvent::Writable(ready) => {
                         ready?;
                         self.is_blocked = false;
                     }
                 },
-                message = self.inbox.recv(), if self.may_take() => match message {
+                message = self.inbox.recv(), if self.may_decode() => match message {
                     Some(message) => self.backlog.push(message),
                     None => return Ok("the node has stopped"),
                 },
@@ -245,11 +245,16 @@ impl Connection {
     /// Handles a signal. Returns the reason if the connection must end.
     fn handle_signal(&mut self, signal: Signal) -> io::Result<Option<&'static str>> {
         match signal {
-            Signal::PileTooHigh => self.turn_out(),
+            Signal::BacklogOverflow => self.evict(),
             Signal::Stop => self.end_requests(),
             Signal::Reload => {
                 let is_revoked = |rights| self.shared.queue.access().is_revoked(rights);
-                return Ok(self.session.rights.as_ref().is_some_and(is_revoked).then_some("its token was revoked"));
+                return Ok(self
+                    .session
+                    .permissions
+                    .as_ref()
+                    .is_some_and(is_revoked)
+                    .then_some("its token was revoked"));
             }
             Signal::Check => {
                 // Read first: bytes already in the socket arrived in time, even if this task was late.
@@ -263,30 +268,30 @@ impl Connection {
         Ok(None)
     }
 
-    fn has_room(&self) -> bool {
+    fn has_capacity(&self) -> bool {
         let takes_more = matches!(self.session.stage, Stage::BeforeConnect | Stage::Open);
-        !self.session.expected.is_full()
+        !self.session.outstanding.is_full()
             && !self.outbox.is_full()
             && takes_more
             && !self.session.validation.is_running()
     }
 
     fn may_read(&self) -> bool {
-        self.has_room() && !self.is_held && self.moves_to.is_none() && !self.grant.is_waiting()
+        self.has_capacity() && !self.is_held && self.proxy_to.is_none() && !self.grant.is_waiting()
     }
 
     /// Whether no request is outstanding and all output has been written.
-    fn is_answered(&self) -> bool {
+    fn is_drained(&self) -> bool {
         let is_written = self.outbox.is_empty() && self.backlog.is_empty() && !self.stream.wants_write();
-        is_written && self.session.expected.is_empty() && self.session.stage == Stage::Open
+        is_written && self.session.outstanding.is_empty() && self.session.stage == Stage::Open
     }
 
-    fn may_take(&self) -> bool {
+    fn may_decode(&self) -> bool {
         self.backlog.is_empty() && !self.is_last_written
     }
 
     fn is_done(&self) -> bool {
-        let is_answered = self.session.stage == Stage::Ending && self.session.expected.is_empty();
+        let is_answered = self.session.stage == Stage::Ending && self.session.outstanding.is_empty();
         self.outbox.is_empty() && !self.stream.wants_write() && (self.is_last_written || is_answered)
     }
 
@@ -301,9 +306,9 @@ impl Connection {
         match read {
             // The peer has half-closed, but may still read its responses.
             Ok(0) => self.end_requests(),
-            Ok(_) => self.take_input(),
+            Ok(_) => self.decode_input(),
             Err(error) if error.kind() == io::ErrorKind::WouldBlock => {}
-            Err(error) => match WebFault::of(&error) {
+            Err(error) => match WebFault::from_io(&error) {
                 Some(fault) => {
                     self.session.refuse(NO_OP, 0, Failure::new(ErrorCode::BadLength, fault.to_string()));
                     self.send_requests();
@@ -324,24 +329,24 @@ impl Connection {
         self.shared.send(Event::NoMoreRequests { connection: self.id });
     }
 
-    fn take_input(&mut self) {
+    fn decode_input(&mut self) {
         let now = Instant::now();
         let was_large = self.input.len() > KEPT_INPUT_BYTES;
-        let taken = take_frames(&mut self.session, &mut self.input, self.outbox.answers(), now);
+        let decoded = decode_frames(&mut self.session, &mut self.input, self.outbox.response_buffer(), now);
         if self.session.stage != Stage::BeforeConnect {
             self.deadlines.handle_connect();
         }
         if self.session.stage == Stage::Rejected {
             self.reject_at = Some(tokio::time::Instant::now() + WRONG_TOKEN_DELAY);
         }
-        (self.is_held, self.moves_to) = (taken.is_held, taken.moves_to);
-        self.deadlines.handle_read(now, taken.frames > 0, taken.pending_bytes > 0);
+        (self.is_held, self.proxy_to) = (decoded.is_held, decoded.proxy_to);
+        self.deadlines.handle_read(now, decoded.frames > 0, decoded.pending_bytes > 0);
         self.send_requests();
         // Unauthenticated clients use no receive budget; their frames are small.
         let is_early = self.session.stage == Stage::BeforeConnect;
         // A frame keeps its reservation while it is validated.
         if !self.session.validation.is_running() {
-            self.grant.ask(if is_early { 0 } else { taken.pending_bytes });
+            self.grant.reserve(if is_early { 0 } else { decoded.pending_bytes });
         }
         self.fit_input(was_large);
     }
@@ -380,11 +385,11 @@ impl Connection {
         if !self.may_read() {
             self.deadlines.handle_not_reading(now);
         }
-        if self.grant.is_contended() && self.deadlines.is_crawling(now, self.input.len()) {
+        if self.grant.is_contended() && self.deadlines.is_too_slow(now, self.input.len()) {
             return Some("a large frame is arriving too slowly while other connections wait for receive budget");
         }
         match self.deadlines.verdict(now) {
-            Verdict::GoOn => None,
+            Verdict::KeepOpen => None,
             Verdict::Close(reason) => Some(reason),
             Verdict::NoConnect => {
                 self.deadlines.handle_connect();
@@ -404,24 +409,24 @@ impl Connection {
     }
 
     /// Closes a slow consumer's connection: writes the completed responses, then the error.
-    fn turn_out(&mut self) {
-        self.shared.send(Event::TurnedOut { connection: self.id });
-        self.take_back();
+    fn evict(&mut self) {
+        self.shared.send(Event::Evicted { connection: self.id });
+        self.withdraw_deliveries();
         self.send_unsent();
         let text =
             "the consumer is reading messages too slowly; reconnect with a smaller window, or pull fewer at a time";
-        ErrorAnswer::new(ErrorCode::SlowConsumer, NO_OP, text.as_bytes()).encode(self.outbox.answers());
+        ErrorAnswer::new(ErrorCode::SlowConsumer, NO_OP, text.as_bytes()).encode(self.outbox.response_buffer());
         self.session.stage = Stage::Ending;
         self.is_last_written = true;
     }
 
     /// Withdraws every delivery with no byte written yet, and moves pending responses to the outbox.
-    fn take_back(&mut self) {
+    fn withdraw_deliveries(&mut self) {
         self.inbox.close();
         while let Some(message) = self.inbox.try_recv() {
             self.backlog.push(message);
         }
-        let unwritten = self.outbox.take_unwritten();
+        let unwritten = self.outbox.withdraw_unwritten();
         self.backlog.add_unsent(unwritten);
         self.backlog.end(&mut self.session, &mut self.outbox);
     }
@@ -433,7 +438,7 @@ async fn sleep_until(moment: Option<tokio::time::Instant>) {
     tokio::time::sleep_until(moment).await;
 }
 
-async fn asked_to_stop(mut stopping: watch::Receiver<bool>) {
+async fn stop_requested(mut stopping: watch::Receiver<bool>) {
     // An error means that the sender is gone, which also ends the wait.
     let _ = stopping.wait_for(|is_stopping| *is_stopping).await;
 }
@@ -450,7 +455,7 @@ mod tests {
     use crate::metrics::Metrics;
     use crate::runtime::event::Event;
     use crate::runtime::inbox::{Inbox, inbox};
-    use crate::runtime::sender::{ConnectionSender, outlet};
+    use crate::runtime::sender::{ConnectionSender, connection_channel};
     use crate::runtime::shared::{Shared, Status};
     use mortarmq_node::{ErrorCode, Request, Unsent};
     use mortarmq_transport::Stream;
@@ -460,13 +465,13 @@ mod tests {
     use tokio::net::{TcpListener, TcpStream};
 
     /// A connection that no task serves, with its peer's end and the shard loop's end.
-    struct Bench {
+    struct Fixture {
         connection: Connection,
         events: Inbox,
         _ends: (TcpStream, ConnectionSender),
     }
 
-    async fn bench() -> Bench {
+    async fn fixture() -> Fixture {
         let listener = TcpListener::bind("127.0.0.1:0").await.expect("a free port");
         let client_address = listener.local_addr().expect("bound");
         let peer = TcpStream::connect(client_address).await.expect("it listens");
@@ -474,23 +479,23 @@ mod tests {
         let (sender, events) = inbox();
         let (config, _) = Config::load(None, [], []).expect("the defaults");
         let shared = Arc::new(Shared::new(sender, &config, Arc::new(Metrics::new()), Arc::new(Status::new())));
-        let (outlet, inlet) = outlet(&shared.piles);
+        let (channel, receiver) = connection_channel(&shared.backlog_budget);
         let identity = Identity {
             node_id: NodeId::ZERO,
             client_address,
             peers: Default::default(),
             poll_max_wait_ms: 1000,
-            is_carried: false,
+            is_proxied: false,
         };
         let line = FrameStream::plain(Stream::plain(socket));
-        let connection = Connection::new(line, ConnectionId::new(1), identity, shared, inlet);
-        Bench { connection, events, _ends: (peer, outlet) }
+        let connection = Connection::new(line, ConnectionId::new(1), identity, shared, receiver);
+        Fixture { connection, events, _ends: (peer, channel) }
     }
 
     #[tokio::test]
     async fn a_peer_is_not_blamed_once_what_it_did_not_take_was_taken_back() {
-        let mut bench = bench().await;
-        let connection = &mut bench.connection;
+        let mut fixture = fixture().await;
+        let connection = &mut fixture.connection;
         let unsent = Unsent { partition: Partition::ZERO, seq: Seq::FIRST, delivery_id: DeliveryId::new(1) };
         let encode = |out: &mut bytes::BytesMut| out.extend_from_slice(b"a message whose lease is half spent");
         connection.outbox.push_message(1, unsent, MonotonicTime::ZERO, encode);
@@ -502,12 +507,12 @@ mod tests {
         assert!(matches!(connection.deadlines.verdict(at(50)), Verdict::Close(_)), "it takes nothing");
         connection.write().expect("nothing is written");
         assert!(connection.outbox.is_empty(), "too late for it");
-        assert_eq!(connection.deadlines.verdict(at(50)), Verdict::GoOn, "nothing waits for the peer");
+        assert_eq!(connection.deadlines.verdict(at(50)), Verdict::KeepOpen, "nothing waits for the peer");
     }
 
     #[tokio::test]
     async fn a_wrong_token_is_told_so_even_if_the_node_stops_meanwhile() {
-        let Bench { mut connection, mut events, _ends } = bench().await;
+        let Fixture { mut connection, mut events, _ends } = fixture().await;
         connection.session.stage = Stage::Rejected;
         connection.reject_at = Some(tokio::time::Instant::now() + Duration::from_secs(1));
         connection.end_requests();

@@ -1,7 +1,7 @@
 //! A connection's write buffer. It tracks which buffered messages are still unsent and can be withdrawn.
 //!
 //! # Invariants
-//! 1. `marks` lists, in order, exactly the MSG frames of which no byte has been passed to the operating system.
+//! 1. `deliveries` lists, in order, exactly the MSG frames of which no byte has been passed to the operating system.
 
 use std::collections::VecDeque;
 use std::ops::Range;
@@ -16,14 +16,14 @@ pub(crate) struct Outbox {
     bytes: BytesMut,
     /// The offset of `bytes` in the connection's output stream.
     start: u64,
-    marks: VecDeque<Mark>,
+    deliveries: VecDeque<BufferedDelivery>,
     /// Whether a large message has grown the buffer. `BytesMut::capacity` cannot tell, because it omits the written part.
     is_large: bool,
 }
 
 /// A buffered delivery with no byte written yet.
 #[derive(Clone, Debug)]
-struct Mark {
+struct BufferedDelivery {
     /// The byte range of its frame in the connection's output stream.
     frame: Range<u64>,
     send_before: MonotonicTime,
@@ -44,7 +44,7 @@ impl Outbox {
 
     /// Whether any buffered delivery can still be withdrawn.
     pub(crate) fn has_messages(&self) -> bool {
-        !self.marks.is_empty()
+        !self.deliveries.is_empty()
     }
 
     /// The bytes to write next.
@@ -53,7 +53,7 @@ impl Outbox {
     }
 
     /// Returns the buffer, for appending a response frame.
-    pub(crate) fn answers(&mut self) -> &mut BytesMut {
+    pub(crate) fn response_buffer(&mut self) -> &mut BytesMut {
         &mut self.bytes
     }
 
@@ -67,7 +67,7 @@ impl Outbox {
     ) {
         let from = self.end();
         encode(&mut self.bytes);
-        self.marks.push_back(Mark { frame: from..self.end(), send_before, subscription, unsent });
+        self.deliveries.push_back(BufferedDelivery { frame: from..self.end(), send_before, subscription, unsent });
     }
 
     /// Discards the first `bytes` bytes, which the socket has accepted.
@@ -75,8 +75,8 @@ impl Outbox {
         self.is_large |= self.bytes.len() > KEPT_BYTES;
         self.bytes.advance(bytes);
         self.start += bytes as u64;
-        while self.marks.front().is_some_and(|mark| mark.frame.start < self.start) {
-            self.marks.pop_front();
+        while self.deliveries.front().is_some_and(|delivery| delivery.frame.start < self.start) {
+            self.deliveries.pop_front();
         }
         if self.is_large {
             self.free_if_empty();
@@ -94,36 +94,36 @@ impl Outbox {
     ///
     /// # Source
     /// Failure rule 7: checked just before each socket write.
-    pub(crate) fn take_spent(&mut self, now: MonotonicTime) -> Vec<(u16, Unsent)> {
-        if self.marks.iter().all(|mark| now < mark.send_before) {
+    pub(crate) fn withdraw_overdue(&mut self, now: MonotonicTime) -> Vec<(u16, Unsent)> {
+        if self.deliveries.iter().all(|delivery| now < delivery.send_before) {
             return Vec::new();
         }
-        self.take_back(|mark| mark.send_before <= now)
+        self.withdraw(|delivery| delivery.send_before <= now)
     }
 
     /// Withdraws every delivery with no byte written yet. Called when the connection ends.
-    pub(crate) fn take_unwritten(&mut self) -> Vec<(u16, Unsent)> {
-        self.take_back(|_| true)
+    pub(crate) fn withdraw_unwritten(&mut self) -> Vec<(u16, Unsent)> {
+        self.withdraw(|_| true)
     }
 
-    fn take_back(&mut self, is_taken: impl Fn(&Mark) -> bool) -> Vec<(u16, Unsent)> {
+    fn withdraw(&mut self, is_taken: impl Fn(&BufferedDelivery) -> bool) -> Vec<(u16, Unsent)> {
         let old = std::mem::take(&mut self.bytes);
         let at = |position: u64| usize::try_from(position - self.start).expect("a mark is within the buffer");
-        let (mut taken, mut kept) = (Vec::new(), VecDeque::with_capacity(self.marks.len()));
+        let (mut taken, mut kept) = (Vec::new(), VecDeque::with_capacity(self.deliveries.len()));
         let (mut copied_to, mut removed) = (0, 0);
-        for mark in &self.marks {
-            if is_taken(mark) {
-                self.bytes.extend_from_slice(&old[copied_to..at(mark.frame.start)]);
-                copied_to = at(mark.frame.end);
-                removed += mark.frame.end - mark.frame.start;
-                taken.push((mark.subscription, mark.unsent));
+        for delivery in &self.deliveries {
+            if is_taken(delivery) {
+                self.bytes.extend_from_slice(&old[copied_to..at(delivery.frame.start)]);
+                copied_to = at(delivery.frame.end);
+                removed += delivery.frame.end - delivery.frame.start;
+                taken.push((delivery.subscription, delivery.unsent));
             } else {
-                let frame = mark.frame.start - removed..mark.frame.end - removed;
-                kept.push_back(Mark { frame, ..mark.clone() });
+                let frame = delivery.frame.start - removed..delivery.frame.end - removed;
+                kept.push_back(BufferedDelivery { frame, ..delivery.clone() });
             }
         }
         self.bytes.extend_from_slice(&old[copied_to..]);
-        self.marks = kept;
+        self.deliveries = kept;
         taken
     }
 
@@ -155,16 +155,16 @@ mod tests {
     #[test]
     fn rule_7_a_message_whose_lease_is_half_spent_is_taken_back_before_it_is_written() {
         let mut outbox = Outbox::default();
-        outbox.answers().extend_from_slice(b"ok.");
+        outbox.response_buffer().extend_from_slice(b"ok.");
         push(&mut outbox, 1, "one.", 100);
-        outbox.answers().extend_from_slice(b"ok.");
+        outbox.response_buffer().extend_from_slice(b"ok.");
         push(&mut outbox, 2, "two.", 50);
         push(&mut outbox, 3, "three.", 100);
-        outbox.answers().extend_from_slice(b"end");
-        assert_eq!(numbers(&outbox.take_spent(MonotonicTime::new(49))), [0; 0]);
-        assert_eq!(numbers(&outbox.take_spent(MonotonicTime::new(50))), [2]);
+        outbox.response_buffer().extend_from_slice(b"end");
+        assert_eq!(numbers(&outbox.withdraw_overdue(MonotonicTime::new(49))), [0; 0]);
+        assert_eq!(numbers(&outbox.withdraw_overdue(MonotonicTime::new(50))), [2]);
         assert_eq!(outbox.unwritten(), b"ok.one.ok.three.end");
-        assert_eq!(numbers(&outbox.take_spent(MonotonicTime::new(100))), [1, 3]);
+        assert_eq!(numbers(&outbox.withdraw_overdue(MonotonicTime::new(100))), [1, 3]);
         assert_eq!(outbox.unwritten(), b"ok.ok.end");
     }
 
@@ -175,10 +175,10 @@ mod tests {
         push(&mut outbox, 2, "two.", 10);
         push(&mut outbox, 3, "three.", 90);
         outbox.handle_written(5);
-        assert_eq!(numbers(&outbox.take_spent(MonotonicTime::new(50))), [0; 0]);
+        assert_eq!(numbers(&outbox.withdraw_overdue(MonotonicTime::new(50))), [0; 0]);
         assert_eq!(outbox.unwritten(), b"wo.three.");
         outbox.handle_written(3);
-        assert_eq!(numbers(&outbox.take_unwritten()), [3]);
+        assert_eq!(numbers(&outbox.withdraw_unwritten()), [3]);
         assert!(outbox.is_empty());
     }
 
@@ -188,9 +188,9 @@ mod tests {
         push(&mut outbox, 1, "one.", 10);
         push(&mut outbox, 2, "two.", 90);
         push(&mut outbox, 3, "three.", 90);
-        assert_eq!(numbers(&outbox.take_spent(MonotonicTime::new(10))), [1]);
+        assert_eq!(numbers(&outbox.withdraw_overdue(MonotonicTime::new(10))), [1]);
         outbox.handle_written(4);
-        assert_eq!(numbers(&outbox.take_unwritten()), [3]);
+        assert_eq!(numbers(&outbox.withdraw_unwritten()), [3]);
         assert!(outbox.is_empty());
     }
 }

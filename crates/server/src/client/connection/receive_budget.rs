@@ -25,7 +25,7 @@ impl Grant {
     }
 
     /// Reserves budget for the frame being received (0 if none) and releases the previous frame's reservation.
-    pub(crate) fn ask(&mut self, frame_bytes: usize) {
+    pub(crate) fn reserve(&mut self, frame_bytes: usize) {
         let frame_bytes = if frame_bytes <= FREE_BYTES { 0 } else { frame_bytes };
         let frame_bytes = u32::try_from(frame_bytes).expect("a frame has at most 16 MiB");
         if frame_bytes == self.frame_bytes {
@@ -79,15 +79,15 @@ mod tests {
     async fn rule_9_large_frames_wait_for_the_budget_and_small_ones_do_not() {
         let budget = Arc::new(Semaphore::new(1 << 20));
         let (mut first, mut second) = (Grant::new(Arc::clone(&budget)), Grant::new(Arc::clone(&budget)));
-        first.ask(1 << 20);
+        first.reserve(1 << 20);
         assert!(!first.is_waiting());
-        second.ask(FREE_BYTES);
+        second.reserve(FREE_BYTES);
         assert!(!second.is_waiting());
-        second.ask(FREE_BYTES + 1);
+        second.reserve(FREE_BYTES + 1);
         assert!(second.is_waiting());
         assert!(first.is_contended() && !second.is_contended());
         // The first frame is complete, and a small one follows.
-        first.ask(10);
+        first.reserve(10);
         second.granted().await;
         assert!(!second.is_waiting());
         assert_eq!(budget.available_permits(), (1 << 20) - FREE_BYTES - 1);

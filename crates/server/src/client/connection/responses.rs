@@ -20,20 +20,20 @@ use crate::host::random;
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum AfterResponse {
     /// The connection stays open.
-    GoesOn,
+    KeepOpen,
     /// The connection closes once the response is written.
-    Closes,
+    Close,
 }
 
 /// Appends the response to the oldest outstanding request.
 pub(crate) fn write_reply(session: &mut Session, reply: Reply, out: &mut BytesMut) -> AfterResponse {
-    let (acks, op) = (session.expected.oldest_acks(), session.expected.pop());
+    let (acks, op) = (session.outstanding.oldest_acks(), session.outstanding.pop());
     let position = reply.position;
     let failure = match reply.result {
-        Ok(answer) => match write_answer(session, (op, acks), position, answer, out) {
+        Ok(response) => match write_response(session, (op, acks), position, response, out) {
             Ok(()) => {
                 count(session, op, None);
-                return AfterResponse::GoesOn;
+                return AfterResponse::KeepOpen;
             }
             Err(failure) => failure,
         },
@@ -41,7 +41,7 @@ pub(crate) fn write_reply(session: &mut Session, reply: Reply, out: &mut BytesMu
     };
     count(session, op, Some(failure.code));
     write_failure(op, 0, position, &failure, out);
-    if failure.code.closes() { AfterResponse::Closes } else { AfterResponse::GoesOn }
+    if failure.code.closes() { AfterResponse::Close } else { AfterResponse::KeepOpen }
 }
 
 /// Appends the response to a pull.
@@ -52,7 +52,7 @@ pub(crate) fn write_pull_end(
     result: &Result<u16, Failure>,
     out: &mut BytesMut,
 ) {
-    session.expected.pop_pull();
+    session.outstanding.pop_pull();
     session.metrics.count_request(Op::Pull, result.as_ref().err().map(|failure| failure.code));
     match result {
         Ok(message_count) => {
@@ -120,14 +120,14 @@ pub(crate) fn write_notice(session: &mut Session, subscription_id: u16, notice: 
     .encode(out);
 }
 
-fn write_answer(
+fn write_response(
     session: &mut Session,
     (op, acks): (u8, usize),
     position: Position,
-    answer: Response,
+    response: Response,
     out: &mut BytesMut,
 ) -> Result<(), Failure> {
-    match answer {
+    match response {
         Response::Published(published) => {
             if published.deduplicated {
                 session.metrics.count_deduplicated();
@@ -156,7 +156,7 @@ fn write_answer(
                 .encode(out);
         }
         Response::Credit(granted) => {
-            let answer = CreditOk {
+            let response = CreditOk {
                 granted_count: granted.window_messages,
                 granted_bytes: granted.window_bytes,
                 outstanding_count: granted.held_messages,
@@ -164,7 +164,7 @@ fn write_answer(
                 credit_epoch: granted.credit_epoch,
                 position,
             };
-            answer.encode(out);
+            response.encode(out);
         }
         Response::Heartbeat if op == Op::ControlAck.number() => ControlAckOk { position }.encode(out),
         Response::Heartbeat => HeartbeatOk { position }.encode(out),
@@ -197,7 +197,7 @@ fn write_batch(acks: usize, records: &[Published], position: Position, out: &mut
     } else {
         TransactionOk { codes: List::from(&CODES[..acks]), batch }.encode(out)
     };
-    encoded.map_err(unfit)
+    encoded.map_err(oversized)
 }
 
 /// SETTLE returns a code per delivery. For ACK and NACK, the single code is the response.
@@ -205,7 +205,7 @@ fn write_settled(op: u8, codes: &[SettleCode], position: Position, out: &mut Byt
     if op == Op::Settle.number() {
         let code = |code: &SettleCode| settle_code(*code).map_or(ItemCode::OK, ItemCode::from);
         let codes: Vec<ItemCode> = codes.iter().map(code).collect();
-        return SettleOk { codes: List::from(&codes[..]), position }.encode(out).map_err(unfit);
+        return SettleOk { codes: List::from(&codes[..]), position }.encode(out).map_err(oversized);
     }
     assert_eq!(codes.len(), 1, "ACK and NACK settle exactly one delivery");
     match settle_code(codes[0]) {
@@ -218,7 +218,7 @@ fn write_settled(op: u8, codes: &[SettleCode], position: Position, out: &mut Byt
 
 fn write_connected(identity: &Identity, out: &mut BytesMut) -> Result<(), Failure> {
     let server_version = env!("CARGO_PKG_VERSION").as_bytes();
-    ConnectOk { node_id: identity.node_id, wire_version: WIRE_VERSION, server_version }.encode(out).map_err(unfit)
+    ConnectOk { node_id: identity.node_id, wire_version: WIRE_VERSION, server_version }.encode(out).map_err(oversized)
 }
 
 fn write_metadata(
@@ -269,9 +269,9 @@ fn handle_of(session: &mut Session, topic: TopicIncarnation, name: &str) -> Resu
 }
 
 fn write_failure(op: u8, subscription: u16, position: Position, failure: &Failure, out: &mut BytesMut) {
-    let numbered = (failure.code == ErrorCode::Internal).then(|| numbered(op, &failure.message));
+    let numbered = (failure.code == ErrorCode::Internal).then(|| log_internal_error(op, &failure.message));
     let message = numbered.as_ref().unwrap_or(&failure.message);
-    let answer = ErrorAnswer {
+    let response = ErrorAnswer {
         code: failure.code.number(),
         request_op: op,
         message: message.as_bytes(),
@@ -280,12 +280,12 @@ fn write_failure(op: u8, subscription: u16, position: Position, failure: &Failur
         position,
         subscription_id: subscription,
     };
-    answer.encode(out);
+    response.encode(out);
 }
 
 /// Logs an internal error and returns its text. Both include the same diagnostic id, so that a report can be matched to
 /// the log.
-fn numbered(op: u8, message: &str) -> String {
+fn log_internal_error(op: u8, message: &str) -> String {
     // If the RNG fails, the entry can still be found by its time.
     let number = random::bits_63().unwrap_or(0);
     tracing::error!(diagnostic_id = %format_args!("{number:016x}"), op, message, "request failed with INTERNAL");
@@ -293,7 +293,7 @@ fn numbered(op: u8, message: &str) -> String {
 }
 
 /// An oversized response to a valid request is a bug. The request has been applied.
-fn unfit(error: EncodeError) -> Failure {
+fn oversized(error: EncodeError) -> Failure {
     tracing::error!(%error, "response does not fit in a frame");
     Failure::new(ErrorCode::Internal, format!("the response does not fit in a frame ({error})"))
 }

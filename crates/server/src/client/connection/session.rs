@@ -12,7 +12,7 @@ use mortarmq_shard::PublishRunBuilder;
 use mortarmq_types::{MemberId, NodeId, TopicIncarnation};
 
 use super::ack_latency::AckLatency;
-use super::expected::Expected;
+use super::expected::Outstanding;
 use super::validation::Validation;
 use crate::cluster::peers::Directory;
 use crate::cluster::relay::Moving;
@@ -24,16 +24,16 @@ pub(crate) struct Session {
     pub(crate) metrics: Arc<Metrics>,
     pub(crate) stage: Stage,
     /// The client's permissions; `None` before CONNECT.
-    pub(crate) rights: Option<Rights>,
+    pub(crate) permissions: Option<Rights>,
     pub(crate) queue: Arc<Queue>,
     pub(crate) validation: Validation,
     /// Whether any topic had a schema when the current input was read.
     pub(crate) has_schemas: bool,
     pub(crate) handles: Handles,
     /// The client's permissions on each topic that has a handle.
-    topic_rights: BTreeMap<TopicIncarnation, TopicRights>,
+    topic_permissions: BTreeMap<TopicIncarnation, TopicPermissions>,
     pub(crate) subscriptions: BTreeMap<u16, Subscription>,
-    pub(crate) expected: Expected,
+    pub(crate) outstanding: Outstanding,
     pub(crate) ack_latency: AckLatency,
     /// The state needed to proxy this connection to the leader; `None` if it cannot be proxied.
     pub(crate) moving: Option<Box<Moving>>,
@@ -53,7 +53,7 @@ pub(crate) struct Identity {
     /// The longest that a PULL waits.
     pub(crate) poll_max_wait_ms: u16,
     /// Whether another node proxies this connection.
-    pub(crate) is_carried: bool,
+    pub(crate) is_proxied: bool,
 }
 
 impl Identity {
@@ -84,7 +84,7 @@ pub(crate) enum Stage {
 
 /// The client's permissions on one topic.
 #[derive(Clone, Debug)]
-struct TopicRights {
+struct TopicPermissions {
     name: Box<str>,
     produce: bool,
     consume: bool,
@@ -104,14 +104,14 @@ impl Session {
             identity,
             metrics,
             stage: Stage::BeforeConnect,
-            rights: None,
+            permissions: None,
             queue,
             validation: Validation::Idle,
             has_schemas: false,
             handles: Handles::default(),
-            topic_rights: BTreeMap::new(),
+            topic_permissions: BTreeMap::new(),
             subscriptions: BTreeMap::new(),
-            expected: Expected::new(Instant::now()),
+            outstanding: Outstanding::new(Instant::now()),
             ack_latency: AckLatency::default(),
             moving: None,
             requests: Vec::new(),
@@ -126,9 +126,9 @@ impl Session {
         if let Some(moving) = &mut self.moving {
             moving.name(handle, topic, name);
         }
-        let may = |action| self.rights.as_ref().is_some_and(|rights| rights.may(action, name));
+        let may = |action| self.permissions.as_ref().is_some_and(|permissions| permissions.may(action, name));
         let (produce, consume) = (may(Action::Produce), may(Action::Consume));
-        self.topic_rights.insert(topic, TopicRights { name: name.into(), produce, consume });
+        self.topic_permissions.insert(topic, TopicPermissions { name: name.into(), produce, consume });
         Some(handle)
     }
 
@@ -141,19 +141,19 @@ impl Session {
         if !self.has_schemas && matches!(self.validation, Validation::Idle) {
             return Some(Ok(0));
         }
-        let name = self.topic_rights.get(&topic).map_or("", |rights| &rights.name);
+        let name = self.topic_permissions.get(&topic).map_or("", |permissions| &permissions.name);
         self.validation.check(&self.queue, (topic, name), values)
     }
 
     /// Whether the client may see the topic.
     pub(crate) fn may_see(&self, name: &str) -> bool {
-        self.rights.as_ref().is_some_and(|rights| rights.may_see(name))
+        self.permissions.as_ref().is_some_and(|permissions| permissions.may_see(name))
     }
 
     /// Checks that a grant allows `action` on the named topic.
     pub(crate) fn check(&self, action: Action, name: &str) -> Result<(), Failure> {
-        match &self.rights {
-            Some(rights) if rights.may(action, name) => Ok(()),
+        match &self.permissions {
+            Some(permissions) if permissions.may(action, name) => Ok(()),
             Some(_) | None => Err(forbidden(action, name)),
         }
     }
@@ -163,26 +163,26 @@ impl Session {
         if self.queue.access().is_open() {
             return Ok(());
         }
-        let Some(rights) = self.topic_rights.get(&topic) else { return Err(forbidden(action, "")) };
+        let Some(permissions) = self.topic_permissions.get(&topic) else { return Err(forbidden(action, "")) };
         let is_allowed = match action {
-            Action::Produce => rights.produce,
-            Action::Consume => rights.consume,
+            Action::Produce => permissions.produce,
+            Action::Consume => permissions.consume,
             Action::Create | Action::Admin => false,
         };
-        if is_allowed { Ok(()) } else { Err(forbidden(action, &rights.name)) }
+        if is_allowed { Ok(()) } else { Err(forbidden(action, &permissions.name)) }
     }
 
     /// Queues a request whose response is sent in request order.
-    pub(crate) fn ask(&mut self, op: u8, frame_bytes: usize, request: Request) {
+    pub(crate) fn enqueue(&mut self, op: u8, frame_bytes: usize, request: Request) {
         self.close_run();
         self.requests.push(request);
-        self.expected.push(op, frame_bytes);
+        self.outstanding.push(op, frame_bytes);
     }
 
     /// Adds a request that is answered out of order: a pull.
-    pub(crate) fn ask_unordered(&mut self, request: Request) {
+    pub(crate) fn enqueue_unordered(&mut self, request: Request) {
         self.close_run();
-        self.expected.push_pull();
+        self.outstanding.push_pull();
         self.requests.push(request);
     }
 
@@ -191,7 +191,7 @@ impl Session {
         if failure.code.closes() {
             self.stage = Stage::Ending;
         }
-        self.ask(op, frame_bytes, Request::Refused(failure));
+        self.enqueue(op, frame_bytes, Request::Refused(failure));
     }
 
     /// Returns the publish run for `topic`. A run holds one topic, so a run for another topic is closed first.
@@ -213,7 +213,7 @@ impl Session {
         // The builder shares its allocation with the last run, and would keep it alive.
         self.close_run();
         self.run = PublishRunBuilder::default();
-        self.expected.free_if_empty();
+        self.outstanding.free_if_empty();
     }
 
     fn close_run(&mut self) {

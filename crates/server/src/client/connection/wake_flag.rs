@@ -10,27 +10,27 @@ use std::task::{Context, Poll, Wake, Waker};
 
 /// Wakes one task, and remembers that it did.
 pub(super) struct WakeFlag {
-    has_rung: AtomicBool,
+    is_woken: AtomicBool,
     task: Waker,
 }
 
 impl WakeFlag {
     /// Creates a flag that wakes the calling task. No other task may use it.
-    pub(super) async fn of_this_task() -> Arc<Self> {
+    pub(super) async fn for_current_task() -> Arc<Self> {
         let task = poll_fn(|context| Poll::Ready(context.waker().clone())).await;
-        Arc::new(Self { has_rung: AtomicBool::new(true), task })
+        Arc::new(Self { is_woken: AtomicBool::new(true), task })
     }
 
     /// Calls `poll`, unless it was pending last time and has not triggered its waker since.
     pub(super) fn poll<T>(self: &Arc<Self>, poll: impl FnOnce(&mut Context<'_>) -> Poll<T>) -> Poll<T> {
         // Clear the flag before polling, so that a wake-up during the poll is not lost. The load usually avoids a write.
-        if !self.has_rung.load(Ordering::Acquire) || !self.has_rung.swap(false, Ordering::AcqRel) {
+        if !self.is_woken.load(Ordering::Acquire) || !self.is_woken.swap(false, Ordering::AcqRel) {
             return Poll::Pending;
         }
         let polled = poll(&mut Context::from_waker(&Waker::from(Arc::clone(self))));
         if polled.is_ready() {
             // A ready future has registered no waker, so poll again next time.
-            self.has_rung.store(true, Ordering::Release);
+            self.is_woken.store(true, Ordering::Release);
         }
         polled
     }
@@ -38,7 +38,7 @@ impl WakeFlag {
 
 impl Wake for WakeFlag {
     fn wake(self: Arc<Self>) {
-        self.has_rung.store(true, Ordering::Release);
+        self.is_woken.store(true, Ordering::Release);
         self.task.wake_by_ref();
     }
 }
@@ -53,15 +53,15 @@ mod tests {
 
     #[tokio::test]
     async fn what_is_pending_is_asked_again_only_once_it_has_rung_and_what_was_ready_at_once() {
-        let wake_flag = WakeFlag::of_this_task().await;
+        let wake_flag = WakeFlag::for_current_task().await;
         let (sender, mut receiver) = tokio::sync::mpsc::unbounded_channel();
-        let mut asked = 0;
+        let mut polls = 0;
         let mut ask = || {
             let polled = wake_flag.poll(|context| {
-                asked += 1;
+                polls += 1;
                 receiver.poll_recv(context)
             });
-            (polled, asked)
+            (polled, polls)
         };
         assert_eq!([ask(), ask()], [(Poll::Pending, 1); 2]);
         sender.send(7).and_then(|()| sender.send(8)).expect("it is open");
@@ -73,7 +73,7 @@ mod tests {
     async fn a_ring_wakes_the_task() {
         let (sender, mut receiver) = tokio::sync::mpsc::unbounded_channel();
         let task = tokio::spawn(async move {
-            let wake_flag = WakeFlag::of_this_task().await;
+            let wake_flag = WakeFlag::for_current_task().await;
             poll_fn(|_| wake_flag.poll(|context| receiver.poll_recv(context))).await
         });
         // Let the task run until it blocks.

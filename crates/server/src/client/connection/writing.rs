@@ -20,7 +20,7 @@ impl Connection {
                 return;
             }
             let behind = self.backlog.write_some(&mut self.session, &mut self.outbox, self.shared.clock);
-            self.is_last_written = behind == AfterResponse::Closes;
+            self.is_last_written = behind == AfterResponse::Close;
             self.send_unsent();
         }
     }
@@ -28,7 +28,7 @@ impl Connection {
     pub(super) fn write(&mut self) -> io::Result<()> {
         while !self.outbox.is_empty() && !self.is_blocked {
             if self.outbox.has_messages() {
-                let spent = self.outbox.take_spent(self.shared.clock.monotonic());
+                let spent = self.outbox.withdraw_overdue(self.shared.clock.monotonic());
                 self.backlog.add_unsent(spent);
                 self.send_unsent();
             }

@@ -23,7 +23,7 @@ impl WebFault {
     }
 
     /// Extracts the fault from a read error, if it holds one.
-    pub(crate) fn of(error: &io::Error) -> Option<Self> {
+    pub(crate) fn from_io(error: &io::Error) -> Option<Self> {
         error.get_ref()?.downcast_ref().copied()
     }
 }

@@ -21,7 +21,7 @@ pub(super) enum HandshakeResult {
 }
 
 /// Validates the opening handshake received so far.
-pub(super) fn answer(begun: &[u8], origins: &Origins) -> HandshakeResult {
+pub(super) fn respond(begun: &[u8], origins: &Origins) -> HandshakeResult {
     let (head_bytes, request) = match Request::try_parse(begun) {
         Ok(Some(parsed)) => parsed,
         Ok(None) if begun.len() < HEAD_BYTES_MAX => return HandshakeResult::Incomplete,
@@ -54,7 +54,7 @@ fn refuse(status: &str, reason: &str) -> HandshakeResult {
 }
 
 /// The response to a connection over the limit.
-pub(crate) fn no_place(reason: &str) -> String {
+pub(crate) fn over_limit(reason: &str) -> String {
     match refuse("503 Service Unavailable", reason) {
         HandshakeResult::Refuse { text } | HandshakeResult::Accept { text, .. } => text,
         HandshakeResult::Incomplete => String::new(),

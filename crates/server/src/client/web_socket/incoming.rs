@@ -11,7 +11,7 @@ use super::fault::WebFault;
 /// The decoder's state.
 #[derive(Debug, Default)]
 pub(super) struct Incoming {
-    part: Option<Part>,
+    part: Option<PartialFrame>,
     /// The message being received.
     message: Option<Progress>,
     ping: Option<Vec<u8>>,
@@ -21,7 +21,7 @@ pub(super) struct Incoming {
 
 /// A partially received WebSocket frame.
 #[derive(Debug)]
-struct Part {
+struct PartialFrame {
     mask: [u8; 4],
     /// The payload bytes received so far, modulo the mask length.
     at: usize,
@@ -45,8 +45,8 @@ struct Progress {
 impl Progress {
     fn add(&mut self, bytes: &[u8]) {
         let from = usize::try_from(self.bytes).unwrap_or(usize::MAX).min(self.length.len());
-        for (place, byte) in self.length[from..].iter_mut().zip(bytes) {
-            *place = *byte;
+        for (position, byte) in self.length[from..].iter_mut().zip(bytes) {
+            *position = *byte;
         }
         self.bytes += bytes.len() as u64;
     }
@@ -74,11 +74,11 @@ impl Incoming {
 
     /// Consumes `raw`, except for a partial header, and appends the wire protocol bytes to `into`. Input after a fault or a
     /// Close frame is discarded.
-    pub(super) fn take(&mut self, raw: &mut BytesMut, into: &mut BytesMut) {
+    pub(super) fn decode(&mut self, raw: &mut BytesMut, into: &mut BytesMut) {
         while self.fault.is_none() && !self.is_closed {
             let moved = match &self.part {
-                None => self.take_header(raw),
-                Some(_) => self.take_part(raw, into),
+                None => self.decode_header(raw),
+                Some(_) => self.decode_payload(raw, into),
             };
             match moved {
                 Ok(true) => {}
@@ -90,7 +90,7 @@ impl Incoming {
     }
 
     /// Parses the next frame header. Returns `false` if it is incomplete.
-    fn take_header(&mut self, raw: &mut BytesMut) -> Result<bool, WebFault> {
+    fn decode_header(&mut self, raw: &mut BytesMut) -> Result<bool, WebFault> {
         let mut cursor = Cursor::new(&raw[..]);
         let parsed = FrameHeader::parse(&mut cursor).map_err(|_| WebFault::Protocol("invalid frame header"))?;
         let Some((header, left)) = parsed else { return Ok(false) };
@@ -114,12 +114,12 @@ impl Incoming {
             OpCode::Control(_) => return Err(WebFault::Protocol("a control frame is too long or fragmented")),
             OpCode::Data(_) => return Err(WebFault::Protocol("message fragments are out of order")),
         };
-        self.part = Some(Part { mask, at: 0, left, kind });
+        self.part = Some(PartialFrame { mask, at: 0, left, kind });
         Ok(true)
     }
 
     /// Consumes the payload of the current WebSocket frame. Returns whether it is complete.
-    fn take_part(&mut self, raw: &mut BytesMut, into: &mut BytesMut) -> Result<bool, WebFault> {
+    fn decode_payload(&mut self, raw: &mut BytesMut, into: &mut BytesMut) -> Result<bool, WebFault> {
         let part = self.part.as_mut().expect("the caller checked that a part is in progress");
         let bytes = usize::try_from(part.left).unwrap_or(usize::MAX).min(raw.len());
         for (number, byte) in raw[..bytes].iter_mut().enumerate() {
@@ -145,7 +145,7 @@ impl Incoming {
         if part.left > 0 {
             return Ok(false);
         }
-        let Some(Part { kind, .. }) = self.part.take() else { return Ok(false) };
+        let Some(PartialFrame { kind, .. }) = self.part.take() else { return Ok(false) };
         self.end_part(kind)?;
         Ok(true)
     }

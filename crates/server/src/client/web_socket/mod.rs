@@ -26,7 +26,7 @@ use mortarmq_transport::Stream;
 
 pub(crate) use fault::WebFault;
 use handshake::HandshakeResult;
-pub(crate) use handshake::no_place;
+pub(crate) use handshake::over_limit;
 use incoming::Incoming;
 pub use origins::Origins;
 use outgoing::Outgoing;
@@ -82,7 +82,7 @@ impl WebSocket {
             self.raw.reserve(READ_BYTES);
             let read = stream.try_read_buf(&mut self.raw);
             if matches!(read, Ok(1..)) {
-                self.take(into);
+                self.decode(into);
             }
             if self.raw.is_empty() {
                 // An idle connection holds no buffer.
@@ -126,9 +126,9 @@ impl WebSocket {
         self.incoming.is_closed() || self.stage == Stage::Refused
     }
 
-    fn take(&mut self, into: &mut BytesMut) {
+    fn decode(&mut self, into: &mut BytesMut) {
         if self.stage == Stage::Handshake {
-            match handshake::answer(&self.raw, &self.origins) {
+            match handshake::respond(&self.raw, &self.origins) {
                 HandshakeResult::Incomplete => return,
                 HandshakeResult::Accept { head_bytes, text } => {
                     self.raw.advance(head_bytes);
@@ -142,7 +142,7 @@ impl WebSocket {
                 }
             }
         }
-        self.incoming.take(&mut self.raw, into);
+        self.incoming.decode(&mut self.raw, into);
         if let Some(payload) = self.incoming.take_ping() {
             self.outgoing.pong(payload);
         }

@@ -19,7 +19,7 @@ impl Origins {
     /// Whether a page of this origin may connect.
     pub(crate) fn allows(&self, origin: &str) -> bool {
         self.listed.iter().any(|entry| match entry.as_str() {
-            LOOPBACK => is_of_this_machine(origin),
+            LOOPBACK => is_loopback(origin),
             listed => listed.eq_ignore_ascii_case(origin),
         })
     }
@@ -39,7 +39,7 @@ fn is_origin(text: &str) -> bool {
     is_plain(scheme) && is_plain(host) && !host.contains('/')
 }
 
-fn is_of_this_machine(origin: &str) -> bool {
+fn is_loopback(origin: &str) -> bool {
     let Some((_, host)) = origin.split_once("://") else { return false };
     LOOPBACK_HOSTS.iter().any(|name| {
         let rest = host.strip_prefix(name);

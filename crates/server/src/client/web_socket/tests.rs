@@ -5,7 +5,7 @@ use tungstenite::protocol::frame::FrameHeader;
 use tungstenite::protocol::frame::coding::{Control, Data, OpCode};
 
 use super::fault::WebFault;
-use super::handshake::{HandshakeResult, answer};
+use super::handshake::{HandshakeResult, respond};
 use super::incoming::Incoming;
 use super::{HEAD_BYTES_MAX, Origins};
 
@@ -33,13 +33,13 @@ fn frame(bytes: u8) -> Vec<u8> {
 }
 
 /// The decoded bytes, the last ping, whether the socket was closed, and any fault.
-type Taken = (Vec<u8>, Option<Vec<u8>>, bool, Option<WebFault>);
+type Decoded = (Vec<u8>, Option<Vec<u8>>, bool, Option<WebFault>);
 
-fn take(stream: &[u8], piece_bytes: usize) -> Taken {
+fn decode(stream: &[u8], piece_bytes: usize) -> Decoded {
     let (mut incoming, mut raw, mut into) = (Incoming::default(), BytesMut::new(), BytesMut::new());
     for piece in stream.chunks(piece_bytes) {
         raw.extend_from_slice(piece);
-        incoming.take(&mut raw, &mut into);
+        incoming.decode(&mut raw, &mut into);
         assert!(raw.len() < 14, "invariant 1: {} bytes are kept", raw.len());
     }
     (into.to_vec(), incoming.take_ping(), incoming.is_closed(), incoming.fault())
@@ -61,7 +61,7 @@ fn frames_come_out_the_same_however_messages_are_cut() {
     part(&mut stream, Data::Binary, true, &frame(5));
     let expected = [frame(9), second, frame(1)].concat();
     for piece_bytes in 1..=stream.len() {
-        let (into, ping, is_closed, fault) = take(&stream, piece_bytes);
+        let (into, ping, is_closed, fault) = decode(&stream, piece_bytes);
         assert_eq!(into, expected, "in pieces of {piece_bytes}");
         assert_eq!((ping.as_deref(), is_closed, fault), (Some(&b"are you there"[..]), true, None));
     }
@@ -111,7 +111,7 @@ fn what_is_no_frame_in_a_message_is_found_and_nothing_behind_it_is_taken() {
     ];
     for (name, stream, is_expected) in cases {
         for piece_bytes in [1, 2, 7, stream.len()] {
-            let (into, _, is_closed, fault) = take(&stream, piece_bytes);
+            let (into, _, is_closed, fault) = decode(&stream, piece_bytes);
             assert!(is_expected(fault), "{name}: {fault:?}");
             assert!(into.starts_with(&good) && into.len() <= 2 * good.len() && !is_closed, "{name}: {into:?}");
         }
@@ -131,20 +131,20 @@ fn only_a_request_to_become_a_web_socket_is_accepted() {
         let mut begun = request(more).into_bytes();
         let head = begun.len();
         begun.extend_from_slice(b"\x82");
-        let HandshakeResult::Accept { head_bytes, text } = answer(&begun, &origins) else {
+        let HandshakeResult::Accept { head_bytes, text } = respond(&begun, &origins) else {
             panic!("{more} is accepted")
         };
         assert_eq!(head_bytes, head);
         // RFC 6455, 1.3.
         assert!(text.starts_with("HTTP/1.1 101") && text.contains("s3pPLMBiTxaQ9kYGzzhZRbK+xOo="), "{text}");
         for end in 0..head {
-            assert!(matches!(answer(&begun[..end], &origins), HandshakeResult::Incomplete), "cut at {end}");
+            assert!(matches!(respond(&begun[..end], &origins), HandshakeResult::Incomplete), "cut at {end}");
         }
     }
     // Any path is accepted. Offered subprotocols and extensions are not negotiated.
     let more = "sec-websocket-protocol: mqtt\r\nsec-websocket-extensions: permessage-deflate\r\n";
     let begun = request(more).replace("GET /", "GET /any/path?x=1");
-    let HandshakeResult::Accept { text, .. } = answer(begun.as_bytes(), &origins) else {
+    let HandshakeResult::Accept { text, .. } = respond(begun.as_bytes(), &origins) else {
         panic!("{begun:?} is accepted")
     };
     assert!(
@@ -163,7 +163,7 @@ fn only_a_request_to_become_a_web_socket_is_accepted() {
         ("\0\0\0\x19\x01".to_owned(), "400"),
         (long, "431"),
     ] {
-        let HandshakeResult::Refuse { text } = answer(begun.as_bytes(), &origins) else {
+        let HandshakeResult::Refuse { text } = respond(begun.as_bytes(), &origins) else {
             panic!("{begun:?} is refused")
         };
         assert!(text.starts_with(&format!("HTTP/1.1 {status}")), "{begun:?}: {text}");

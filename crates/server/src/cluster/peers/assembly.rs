@@ -21,24 +21,24 @@ use tokio::io::AsyncWriteExt;
 use tokio::task::JoinSet;
 use tokio::time::{Instant, sleep, timeout};
 
-use super::handshake::{Lane, OwnSide};
-use super::incoming::Gate;
+use super::handshake::{Lane, LocalNode};
+use super::incoming::InboundState;
 use super::outgoing::{DialError, connect_to};
-use super::report::{REPORT_BYTES_MAX, read_told};
-use super::startup_admin::Why;
+use super::report::{REPORT_BYTES_MAX, read_report};
+use super::startup_admin::WaitReason;
 
 /// The reason why a node cannot join its cluster.
 #[derive(Debug, thiserror::Error)]
-pub enum AssemblyError {
+pub enum BootstrapError {
     /// The data directory does not belong to this node.
     #[error(transparent)]
-    Folder(ForeignData),
+    DataDir(ForeignData),
     /// The other nodes report that it is not part of their cluster.
     #[error(transparent)]
-    Outsider(Exclusion),
+    Excluded(Exclusion),
     /// The node has used up its incarnation numbers.
     #[error("this node was readmitted too many times: no incarnation numbers are left")]
-    NoLifeLeft,
+    IncarnationsExhausted,
     /// The system's random number generator failed.
     #[error("cannot read from the system's random number generator")]
     Random(#[source] io::Error),
@@ -46,33 +46,33 @@ pub enum AssemblyError {
 
 /// Returns the identity of this node's data once the cluster exists. Until then, waits and reports which peers are missing.
 /// A node without data asks to be admitted to a cluster that exists, and waits for that.
-pub(super) async fn assemble(
+pub(super) async fn bootstrap(
     (disk, data_dir): (&dyn Disk, &Path),
-    own: &OwnSide,
-    gate: &Gate,
-    why: &Why,
-) -> Result<Identity, AssemblyError> {
-    let found = || find_as_peer(disk, data_dir, own.node, &own.nodes).map_err(AssemblyError::Folder);
+    own: &LocalNode,
+    gate: &InboundState,
+    why: &WaitReason,
+) -> Result<Identity, BootstrapError> {
+    let found = || find_as_peer(disk, data_dir, own.node, &own.nodes).map_err(BootstrapError::DataDir);
     let mut identity = found()?;
-    let mut said = (None, Instant::now());
+    let mut logged = (None, Instant::now());
     loop {
-        let (standing, life) = standing(identity.as_ref());
-        gate.show(standing);
+        let (state, incarnation) = data_state(identity.as_ref());
+        gate.publish(state);
         let others = own.directory.others(own.node);
-        let (heard, failed) = match standing {
+        let (heard, failed) = match state {
             // An established node needs no reports from its peers.
             DataState::Established(_) => Default::default(),
-            DataState::Empty | DataState::PendingBootstrap(_) => ask_all(own, standing, &others).await,
+            DataState::Empty | DataState::PendingBootstrap(_) => query_peers(own, state, &others).await,
             // The hello carries the incarnation that the node wants to be admitted as.
             DataState::AwaitingAdmission(_) => {
-                ask_all(&OwnSide { incarnation: life, ..own.clone() }, standing, &others).await
+                query_peers(&LocalNode { incarnation, ..own.clone() }, state, &others).await
             }
         };
         let step = match founders(own) {
-            [] => next_step_to_join((standing, life), &others, &heard),
-            [_, ..] => next_step(own.node, (standing, life), &others, &heard),
+            [] => next_step_to_join((state, incarnation), &others, &heard),
+            [_, ..] => next_step(own.node, (state, incarnation), &others, &heard),
         };
-        if let Some(next) = go_on(&step, (disk, data_dir), own, identity.as_ref())? {
+        if let Some(next) = execute_step(&step, (disk, data_dir), own, identity.as_ref())? {
             if matches!(step, Step::Begin(_)) {
                 return Ok(next);
             }
@@ -80,63 +80,67 @@ pub(super) async fn assemble(
             continue;
         }
         let text = reason(&step, own, &failed);
-        why.say(&text);
-        if said.0.as_ref() != Some(&step) || said.1.elapsed() > SAY_AGAIN {
+        why.set(&text);
+        if logged.0.as_ref() != Some(&step) || logged.1.elapsed() > LOG_REPEAT_INTERVAL {
             let is_gone = matches!(step, Step::AwaitAdmission(_)) && !own.nodes.is_empty();
             if is_gone {
                 tracing::warn!("{text}")
             } else {
                 tracing::info!("{text}")
             }
-            said = (Some(step), Instant::now());
+            logged = (Some(step), Instant::now());
         }
-        sleep(ASK_PAUSE).await;
+        sleep(POLL_INTERVAL).await;
     }
 }
 
 /// The nodes that founded the cluster or are about to; none if `peers` may list other nodes.
-fn founders(own: &OwnSide) -> &[NodeId] {
+fn founders(own: &LocalNode) -> &[NodeId] {
     if own.directory.table().is_in_use() { &[] } else { &own.nodes }
 }
 
 /// Executes a step. Returns the node's identity afterward, or `None` if the node must keep waiting.
-fn go_on(
+fn execute_step(
     step: &Step,
     (disk, data_dir): (&dyn Disk, &Path),
-    own: &OwnSide,
+    own: &LocalNode,
     identity: Option<&Identity>,
-) -> Result<Option<Identity>, AssemblyError> {
-    let folder = |error| AssemblyError::Folder(ForeignData::Identity(error));
+) -> Result<Option<Identity>, BootstrapError> {
+    let dir = |error| BootstrapError::DataDir(ForeignData::Identity(error));
     match (step, identity) {
         (Step::Begin(_), Some(identity)) => Ok(Some(identity.clone())),
         (Step::PersistBootstrap(cluster), _) => {
-            let cluster = cluster.map_or_else(draw, Ok).map_err(AssemblyError::Random)?;
-            persist_bootstrap(disk, data_dir, own.node, &own.nodes, cluster).map(Some).map_err(AssemblyError::Folder)
+            let cluster = cluster.map_or_else(random_id, Ok).map_err(BootstrapError::Random)?;
+            persist_bootstrap(disk, data_dir, own.node, &own.nodes, cluster).map(Some).map_err(BootstrapError::DataDir)
         }
         (Step::RequestAdmission { cluster, above }, identity) => {
-            let random = getrandom::u32().map_err(|error| AssemblyError::Random(io::Error::other(error)))?;
-            let life = next_incarnation(*above, random).ok_or(AssemblyError::NoLifeLeft)?;
-            tracing::info!(incarnation = life, "this node has no data; asking to be admitted as a new incarnation");
+            let random = getrandom::u32().map_err(|error| BootstrapError::Random(io::Error::other(error)))?;
+            let incarnation = next_incarnation(*above, random).ok_or(BootstrapError::IncarnationsExhausted)?;
+            tracing::info!(
+                incarnation = incarnation,
+                "this node has no data; asking to be admitted as a new incarnation"
+            );
             let Some(mut identity) = identity.cloned() else {
-                let asks = persist_readmission_request(disk, data_dir, own.node, founders(own), (*cluster, life));
-                return asks.map(Some).map_err(AssemblyError::Folder);
+                let asks =
+                    persist_readmission_request(disk, data_dir, own.node, founders(own), (*cluster, incarnation));
+                return asks.map(Some).map_err(BootstrapError::DataDir);
             };
-            identity.ask_as(disk, data_dir, life).map_err(folder)?;
+            identity.ask_as(disk, data_dir, incarnation).map_err(dir)?;
             Ok(Some(identity))
         }
         (Step::Admitted, Some(identity)) => {
             let mut identity = identity.clone();
-            identity.admit(disk, data_dir).map_err(folder)?;
+            identity.admit(disk, data_dir).map_err(dir)?;
             tracing::info!(incarnation = identity.incarnation, "admitted; catching up from peers");
             Ok(Some(identity))
         }
-        (Step::Stop(outsider), _) => Err(AssemblyError::Outsider(*outsider)),
+        (Step::Stop(exclusion), _) => Err(BootstrapError::Excluded(*exclusion)),
         (Step::Wait(_) | Step::AwaitAdmission(_) | Step::Begin(_) | Step::Admitted, _) => Ok(None),
     }
 }
 
 /// Describes what the node is waiting for.
-fn reason(step: &Step, own: &OwnSide, failed: &BTreeMap<NodeId, DialError>) -> String {
+fn reason(step: &Step, own: &LocalNode, failed: &BTreeMap<NodeId, DialError>) -> String {
     let (node, table) = (own.node, own.directory.table());
     let is_listed = table.active().any(|(listed, _)| listed == node);
     let open = match step {
@@ -161,41 +165,41 @@ fn reason(step: &Step, own: &OwnSide, failed: &BTreeMap<NodeId, DialError>) -> S
     format!("waiting for {}: {rule}", open.join(", "))
 }
 
-fn standing(identity: Option<&Identity>) -> (DataState, u32) {
+fn data_state(identity: Option<&Identity>) -> (DataState, u32) {
     let Some(identity) = identity else { return (DataState::Empty, 0) };
-    let standing = match identity.state {
+    let state = match identity.state {
         IdentityState::Promise => DataState::PendingBootstrap(identity.cluster_id),
         IdentityState::Asks => DataState::AwaitingAdmission(identity.cluster_id),
         IdentityState::Made => DataState::Established(identity.cluster_id),
     };
-    (standing, identity.incarnation)
+    (state, identity.incarnation)
 }
 
-fn draw() -> io::Result<[u8; 16]> {
+fn random_id() -> io::Result<[u8; 16]> {
     let mut cluster = [0; 16];
     getrandom::fill(&mut cluster).map_err(io::Error::other)?;
     Ok(cluster)
 }
 
 /// Queries the state of every peer's data directory, and adopts their node tables. Returns the reports and the failures.
-async fn ask_all(
-    own: &OwnSide,
-    standing: DataState,
+async fn query_peers(
+    own: &LocalNode,
+    state: DataState,
     others: &[NodeId],
 ) -> (BTreeMap<NodeId, PeerReport>, BTreeMap<NodeId, DialError>) {
-    let mut asked = JoinSet::new();
+    let mut queries = JoinSet::new();
     for node in others.iter().copied() {
         let own = own.clone();
-        asked.spawn(async move { (node, ask(&own, node).await) });
+        queries.spawn(async move { (node, query_peer(&own, node).await) });
     }
     let (mut heard, mut failed) = (BTreeMap::new(), BTreeMap::new());
-    while let Some(answer) = asked.join_next().await {
-        match answer.expect("a peer query neither panics nor is canceled") {
-            (node, Ok((told, table))) => {
-                if standing.cluster().is_none_or(|cluster| told.state == DataState::Established(cluster)) {
+    while let Some(response) = queries.join_next().await {
+        match response.expect("a peer query neither panics nor is canceled") {
+            (node, Ok((report, table))) => {
+                if state.cluster().is_none_or(|cluster| report.state == DataState::Established(cluster)) {
                     own.directory.adopt(Arc::new(table));
                 }
-                heard.insert(node, told);
+                heard.insert(node, report);
             }
             (node, Err(error)) => drop(failed.insert(node, error)),
         }
@@ -203,22 +207,22 @@ async fn ask_all(
     (heard, failed)
 }
 
-async fn ask(own: &OwnSide, node: NodeId) -> Result<(PeerReport, NodeTable), DialError> {
-    let (mut stream, keys) = connect_to(own, node, Lane::Ask).await?;
-    let asked = async {
+async fn query_peer(own: &LocalNode, node: NodeId) -> Result<(PeerReport, NodeTable), DialError> {
+    let (mut stream, keys) = connect_to(own, node, Lane::Query).await?;
+    let queries = async {
         let mut out = BytesMut::new();
-        MacWriter::new(&keys.of_dialler).seal(&mut out, |_| ());
+        MacWriter::new(&keys.dialer).seal(&mut out, |_| ());
         stream.write_all(&out).await?;
         stream.flush().await?;
-        let mut opener = MacReader::new(&keys.of_listener);
+        let mut opener = MacReader::new(&keys.listener);
         let length = read_length(&mut stream).await?.min(REPORT_BYTES_MAX);
-        let answer = read_payload(&mut stream, &mut opener, length).await?;
-        read_told(&answer).ok_or_else(|| io::Error::new(io::ErrorKind::InvalidData, "unrecognized response"))
+        let response = read_payload(&mut stream, &mut opener, length).await?;
+        read_report(&response).ok_or_else(|| io::Error::new(io::ErrorKind::InvalidData, "unrecognized response"))
     };
     let late = |_| Err(io::Error::new(io::ErrorKind::TimedOut, "timed out waiting for a response"));
-    Ok(timeout(ANSWER_TIME, asked).await.unwrap_or_else(late)?)
+    Ok(timeout(RESPONSE_TIMEOUT, queries).await.unwrap_or_else(late)?)
 }
 
-const ASK_PAUSE: Duration = Duration::from_millis(100);
-const SAY_AGAIN: Duration = Duration::from_secs(10);
-const ANSWER_TIME: Duration = Duration::from_secs(1);
+const POLL_INTERVAL: Duration = Duration::from_millis(100);
+const LOG_REPEAT_INTERVAL: Duration = Duration::from_secs(10);
+const RESPONSE_TIMEOUT: Duration = Duration::from_secs(1);

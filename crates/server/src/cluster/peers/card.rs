@@ -16,7 +16,7 @@ use crate::runtime::clock::boot_id;
 
 /// A node's metadata, excluding its clock.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub(crate) struct Card {
+pub(crate) struct NodeMetadata {
     /// A digest of the peer list, including addresses.
     pub(crate) peers: [u8; DIGEST_BYTES],
     /// A digest of the machine and device that hold the data; zeros if unknown.
@@ -25,10 +25,14 @@ pub(crate) struct Card {
     pub(crate) version: String,
 }
 
-impl Card {
+impl NodeMetadata {
     /// Builds this node's metadata.
     pub(crate) fn own(peers: &[PeerAddress], data_dir: &Path) -> Self {
-        Self { peers: of_peers(peers), device: of_device(data_dir), version: env!("CARGO_PKG_VERSION").to_owned() }
+        Self {
+            peers: peers_digest(peers),
+            device: device_digest(data_dir),
+            version: env!("CARGO_PKG_VERSION").to_owned(),
+        }
     }
 
     /// Appends the metadata and the current time to `out`.
@@ -40,15 +44,15 @@ impl Card {
     }
 
     /// Decodes a heartbeat into the sender's metadata and wall clock. Returns `None` if it is empty or unrecognized.
-    pub(crate) fn read(mut sign: &[u8]) -> Option<(Self, u64)> {
-        if sign.len() < HEAD_BYTES || sign.len() > SIGN_MAX {
+    pub(crate) fn read(mut heartbeat: &[u8]) -> Option<(Self, u64)> {
+        if heartbeat.len() < HEAD_BYTES || heartbeat.len() > HEARTBEAT_BYTES_MAX {
             return None;
         }
-        let now_ms = sign.get_u64();
+        let now_ms = heartbeat.get_u64();
         let (mut peers, mut device) = ([0; DIGEST_BYTES], [0; DIGEST_BYTES]);
-        sign.copy_to_slice(&mut peers);
-        sign.copy_to_slice(&mut device);
-        let version = std::str::from_utf8(sign).ok()?.to_owned();
+        heartbeat.copy_to_slice(&mut peers);
+        heartbeat.copy_to_slice(&mut device);
+        let version = std::str::from_utf8(heartbeat).ok()?.to_owned();
         Some((Self { peers, device, version }, now_ms))
     }
 
@@ -68,7 +72,7 @@ pub(crate) fn wall_ms() -> u64 {
 }
 
 /// Digests the peer list in its configured order, as release 0.1.0 does.
-fn of_peers(peers: &[PeerAddress]) -> [u8; DIGEST_BYTES] {
+fn peers_digest(peers: &[PeerAddress]) -> [u8; DIGEST_BYTES] {
     let mut hash = Sha256::new();
     for peer in peers {
         hash.update(peer.id.to_be_bytes());
@@ -78,32 +82,32 @@ fn of_peers(peers: &[PeerAddress]) -> [u8; DIGEST_BYTES] {
             hash.update([0]);
         }
     }
-    cut(hash)
+    truncate(hash)
 }
 
 /// Digests the boot id and device number. Containers on one machine share the first, and the second if they share a disk.
-fn of_device(data_dir: &Path) -> [u8; DIGEST_BYTES] {
-    let (Ok(boot), Ok(folder)) = (boot_id(), std::fs::metadata(data_dir)) else { return [0; DIGEST_BYTES] };
+fn device_digest(data_dir: &Path) -> [u8; DIGEST_BYTES] {
+    let (Ok(boot), Ok(dir)) = (boot_id(), std::fs::metadata(data_dir)) else { return [0; DIGEST_BYTES] };
     let mut hash = Sha256::new();
     hash.update(boot);
-    hash.update(folder.dev().to_be_bytes());
-    cut(hash)
+    hash.update(dir.dev().to_be_bytes());
+    truncate(hash)
 }
 
-fn cut(hash: Sha256) -> [u8; DIGEST_BYTES] {
+fn truncate(hash: Sha256) -> [u8; DIGEST_BYTES] {
     let whole = hash.finalize();
-    std::array::from_fn(|place| whole[place])
+    std::array::from_fn(|position| whole[position])
 }
 
 const DIGEST_BYTES: usize = 8;
 const HEAD_BYTES: usize = 8 + 2 * DIGEST_BYTES;
 const VERSION_MAX: usize = 32;
 /// The maximum size of a heartbeat.
-pub(crate) const SIGN_MAX: usize = HEAD_BYTES + VERSION_MAX;
+pub(crate) const HEARTBEAT_BYTES_MAX: usize = HEAD_BYTES + VERSION_MAX;
 
 #[cfg(test)]
 mod tests {
-    use super::{Card, SIGN_MAX};
+    use super::{HEARTBEAT_BYTES_MAX, NodeMetadata};
     use crate::config::PeerAddress;
     use bytes::BytesMut;
 
@@ -114,37 +118,37 @@ mod tests {
 
     #[test]
     fn a_card_comes_as_it_was_sent_and_nothing_else_is_taken_for_one() {
-        let folder = tempfile::tempdir().expect("a folder");
-        let card = Card { version: "9".repeat(40), ..Card::own(&peers("a:2", None), folder.path()) };
+        let dir = tempfile::tempdir().expect("a folder");
+        let metadata = NodeMetadata { version: "9".repeat(40), ..NodeMetadata::own(&peers("a:2", None), dir.path()) };
         let mut out = BytesMut::new();
-        card.put(1_700_000_000_123, &mut out);
-        assert_eq!(out.len(), SIGN_MAX);
-        let (read, now_ms) = Card::read(&out).expect("a card");
+        metadata.put(1_700_000_000_123, &mut out);
+        assert_eq!(out.len(), HEARTBEAT_BYTES_MAX);
+        let (read, now_ms) = NodeMetadata::read(&out).expect("a card");
         assert_eq!((read.version.len(), now_ms), (32, 1_700_000_000_123));
-        assert_eq!((read.peers, read.device), (card.peers, card.device));
+        assert_eq!((read.peers, read.device), (metadata.peers, metadata.device));
         for length in 0..24 {
-            assert_eq!(Card::read(&out[..length]), None, "{length} bytes");
+            assert_eq!(NodeMetadata::read(&out[..length]), None, "{length} bytes");
         }
         out.extend_from_slice(b"1");
-        assert_eq!(Card::read(&out), None, "too long");
-        assert_eq!(Card::read(&[0xff; 30]), None, "no text");
+        assert_eq!(NodeMetadata::read(&out), None, "too long");
+        assert_eq!(NodeMetadata::read(&[0xff; 30]), None, "no text");
     }
 
     #[test]
     #[cfg_attr(not(target_os = "linux"), ignore = "needs Linux")]
     fn lists_of_nodes_differ_by_any_address_and_devices_by_folder() {
-        let folder = tempfile::tempdir().expect("a folder");
-        let own = |peers: &[PeerAddress]| Card::own(peers, folder.path());
-        let card = own(&peers("a:2", None));
-        assert_eq!(card, own(&peers("a:2", None)));
+        let dir = tempfile::tempdir().expect("a folder");
+        let own = |peers: &[PeerAddress]| NodeMetadata::own(peers, dir.path());
+        let metadata = own(&peers("a:2", None));
+        assert_eq!(metadata, own(&peers("a:2", None)));
         for other in [peers("a:3", None), peers("a:2", Some("a:3")), [peers("a:2", None), peers("b:2", None)].concat()]
         {
-            assert_ne!(card.peers, own(&other).peers);
+            assert_ne!(metadata.peers, own(&other).peers);
         }
-        assert!(card.shares_device(&own(&peers("a:3", None))));
-        let elsewhere = Card::own(&peers("a:2", None), std::path::Path::new("/proc"));
-        assert!(!card.shares_device(&elsewhere));
-        let nowhere = Card::own(&[], std::path::Path::new("/nonexistent"));
+        assert!(metadata.shares_device(&own(&peers("a:3", None))));
+        let elsewhere = NodeMetadata::own(&peers("a:2", None), std::path::Path::new("/proc"));
+        assert!(!metadata.shares_device(&elsewhere));
+        let nowhere = NodeMetadata::own(&[], std::path::Path::new("/nonexistent"));
         assert!(!nowhere.shares_device(&nowhere.clone()), "what cannot be told is not the same");
     }
 }

@@ -11,16 +11,16 @@ use mortarmq_types::NodeId;
 use tokio::net::TcpListener;
 use tokio::runtime::Handle;
 
-use super::assembly::{AssemblyError, assemble};
-use super::card::Card;
+use super::assembly::{BootstrapError, bootstrap};
+use super::card::NodeMetadata;
 use super::directory::Directory;
-use super::handshake::OwnSide;
+use super::handshake::LocalNode;
 use super::incarnations::Incarnations;
-use super::incoming::{Gate, PeerListener};
-use super::known::Known;
-use super::outgoing::{PeerLinks, Queues};
-use super::startup_admin::Why;
-use super::tls::Threshold;
+use super::incoming::{InboundState, PeerListener};
+use super::known::PeerStatuses;
+use super::outgoing::{PeerSender, Queues};
+use super::startup_admin::WaitReason;
+use super::tls::TlsGuard;
 use crate::cluster::relay::{Handlers, ProxySlots, Relay};
 use crate::config::Cluster;
 use crate::host::open_files::Permits;
@@ -34,8 +34,8 @@ use crate::server::StartError;
 pub(crate) struct Peers {
     pub(crate) directory: Directory,
     /// The link status reported to operators.
-    pub(crate) known: Arc<Known>,
-    pub(super) lives: Incarnations,
+    pub(crate) statuses: Arc<PeerStatuses>,
+    pub(super) incarnations: Incarnations,
     pub(super) queues: Arc<Queues>,
 }
 
@@ -43,26 +43,26 @@ impl Peers {
     /// Applies the `peers` of a configuration.
     pub(crate) fn configure(&self, cluster: &Cluster, data_dir: &Path, tls: Option<&Mutual>) {
         self.directory.configure(&cluster.peers, tls);
-        self.known.set_own(Card::own(&cluster.peers, data_dir));
+        self.statuses.set_own(NodeMetadata::own(&cluster.peers, data_dir));
     }
 
     /// The shard loop's handle.
-    pub(crate) fn links(&self) -> PeerLinks {
-        PeerLinks(self.clone())
+    pub(crate) fn sender(&self) -> PeerSender {
+        PeerSender(self.clone())
     }
 }
 
 /// A node's peer listener and the state needed to join its cluster.
-pub(crate) struct Entry {
-    own: OwnSide,
+pub(crate) struct PeerEndpoint {
+    own: LocalNode,
     peers: Peers,
-    gate: Arc<Gate>,
+    inbound: Arc<InboundState>,
     slots: ProxySlots,
     /// The peer listener's address.
     pub(crate) address: SocketAddr,
 }
 
-impl Entry {
+impl PeerEndpoint {
     /// Starts listening. Until the links are opened, only queries about the data directory's state are answered.
     pub(crate) fn begin(
         runtime: &Handle,
@@ -75,17 +75,17 @@ impl Entry {
         let failed = |source| StartError::Bind { key: "listen_peer", address: cluster.listen_peer, source };
         let listener = runtime.block_on(TcpListener::bind(cluster.listen_peer)).map_err(failed)?;
         let address = listener.local_addr().map_err(failed)?;
-        let Peers { directory, known, lives, .. } = peers.clone();
+        let Peers { directory, statuses, incarnations, .. } = peers.clone();
         let (nodes, secret) = (cluster.founders(&directory.table()), cluster.secret.clone());
-        let own = OwnSide { node, incarnation: 0, cluster: None, nodes, secret, lives, directory };
+        let own = LocalNode { node, incarnation: 0, cluster: None, nodes, secret, incarnations, directory };
         // Report no state until the data directory is inspected: a bootstrapping peer must not mistake it for empty.
-        let gate = Arc::new(Gate::new(own.clone(), known));
-        let threshold = Arc::new(Threshold::new(tls.cloned()));
+        let inbound = Arc::new(InboundState::new(own.clone(), statuses));
+        let tls_guard = Arc::new(TlsGuard::new(tls.cloned()));
         let slots = ProxySlots::new(node, permits.clients);
         runtime.spawn(
-            PeerListener { listener, gate: Arc::clone(&gate), threshold }.run(permits.handshakes, slots.clone()),
+            PeerListener { listener, inbound: Arc::clone(&inbound), tls_guard }.run(permits.handshakes, slots.clone()),
         );
-        Ok(Self { own, peers: peers.clone(), gate, slots, address })
+        Ok(Self { own, peers: peers.clone(), inbound, slots, address })
     }
 
     /// Returns the data directory's identity. If it has none, waits for the other nodes to establish one.
@@ -93,9 +93,9 @@ impl Entry {
         &mut self,
         disk: &dyn Disk,
         data_dir: &Path,
-        why: &Why,
-    ) -> Result<Identity, AssemblyError> {
-        let identity = assemble((disk, data_dir), &self.own, &self.gate, why).await?;
+        why: &WaitReason,
+    ) -> Result<Identity, BootstrapError> {
+        let identity = bootstrap((disk, data_dir), &self.own, &self.inbound, why).await?;
         (self.own.incarnation, self.own.cluster) = (identity.incarnation, Some(identity.cluster_id));
         self.own.nodes.clone_from(&identity.peers);
         Ok(identity)
@@ -104,21 +104,21 @@ impl Entry {
     /// Starts passing peer messages to the shard loop, and from then on keeps links to the nodes in the directory.
     pub(crate) fn open(&self, runtime: &Handle, events: EventSender) {
         // Accept links before dialing, because the peers dial back at once.
-        self.gate.open(self.own.clone(), events);
-        let (own, Peers { directory, known, queues, .. }) = (self.own.clone(), self.peers.clone());
+        self.inbound.open(self.own.clone(), events);
+        let (own, Peers { directory, statuses, queues, .. }) = (self.own.clone(), self.peers.clone());
         let (mut changes, _entered) = (directory.changes(), runtime.enter());
-        queues.update(&own, &known);
+        queues.update(&own, &statuses);
         runtime.spawn(async move {
             let _guard = AbortOnPanic;
             while changes.changed().await.is_ok() {
-                queues.update(&own, &known);
+                queues.update(&own, &statuses);
             }
         });
     }
 
     /// Starts serving connections proxied by other nodes. Called once this node serves.
-    pub(crate) fn open_doors(&self, doors: Handlers) {
-        self.gate.open_doors(doors);
+    pub(crate) fn serve_proxied(&self, handlers: Handlers) {
+        self.inbound.serve_proxied(handlers);
     }
 
     /// Creates the relay that proxies this node's connections to the leader.
@@ -127,14 +127,14 @@ impl Entry {
     }
 
     /// Returns the pending bootstrap, if any, to complete once the first batch is durable.
-    pub(crate) fn promise(
+    pub(crate) fn bootstrap(
         &self,
         disk: &Arc<dyn Disk>,
         data_dir: &Path,
         identity: Identity,
     ) -> Option<PendingBootstrap> {
-        let (disk, data_dir, gate) = (Arc::clone(disk), data_dir.to_path_buf(), Arc::clone(&self.gate));
-        (identity.state == IdentityState::Promise).then_some(PendingBootstrap { disk, data_dir, identity, gate })
+        let (disk, data_dir, inbound) = (Arc::clone(disk), data_dir.to_path_buf(), Arc::clone(&self.inbound));
+        (identity.state == IdentityState::Promise).then_some(PendingBootstrap { disk, data_dir, identity, inbound })
     }
 }
 
@@ -143,14 +143,14 @@ pub(crate) struct PendingBootstrap {
     disk: Arc<dyn Disk>,
     data_dir: PathBuf,
     identity: Identity,
-    gate: Arc<Gate>,
+    inbound: Arc<InboundState>,
 }
 
 impl PendingBootstrap {
     /// Completes the bootstrap after the first batch is durable and before it is reported. An empty journal then means data loss.
-    pub(crate) fn fulfil(&mut self) -> Result<(), IdentityError> {
+    pub(crate) fn complete(&mut self) -> Result<(), IdentityError> {
         self.identity.fulfil(&*self.disk, &self.data_dir)?;
-        self.gate.show(DataState::Established(self.identity.cluster_id));
+        self.inbound.publish(DataState::Established(self.identity.cluster_id));
         Ok(())
     }
 }

@@ -9,7 +9,7 @@
 //! | magic `MMQL` u32 | version u16, the highest that both support |
 //! | lowest and highest version u16 each | verdict u8: 0 if accepted, otherwise the rejection reason |
 //! | lane u8, from u16, to u16, incarnation u32 | node u16, incarnation u32 |
-//! | cluster 16 bytes, zeros on the `Ask` lane | cluster 16 bytes, or zeros |
+//! | cluster 16 bytes, zeros on the `Query` lane | cluster 16 bytes, or zeros |
 //! | nonce 32 bytes | nonce 32 bytes |
 //! | count u8, the founders' ids u16 each, ascending | proof 32 bytes |
 
@@ -29,7 +29,7 @@ impl Secret {
     /// Creates a secret. Returns `None` if it is short enough to guess, or too long.
     #[must_use]
     pub fn new(text: &str) -> Option<Self> {
-        (SECRET_LEAST..=SECRET_MOST).contains(&text.len()).then(|| Self(text.to_owned()))
+        (SECRET_BYTES_MIN..=SECRET_BYTES_MAX).contains(&text.len()).then(|| Self(text.to_owned()))
     }
 
     /// The secret itself, for deriving keys of another kind.
@@ -37,9 +37,9 @@ impl Secret {
         &self.0
     }
 
-    fn mac(&self, word: &str, parts: &[&[u8]]) -> Hmac<Sha256> {
+    fn mac(&self, label: &str, parts: &[&[u8]]) -> Hmac<Sha256> {
         let mut mac = Hmac::new_from_slice(self.0.as_bytes()).expect("HMAC accepts a key of any length");
-        mac.update(word.as_bytes());
+        mac.update(label.as_bytes());
         parts.iter().for_each(|part| mac.update(part));
         mac
     }
@@ -52,40 +52,53 @@ impl std::fmt::Debug for Secret {
 }
 
 /// The kind of traffic that a link carries.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[derive(Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Lane {
     /// Queries about a peer's data directory, and their responses.
-    Ask,
+    Query,
     /// Votes, heartbeats and responses.
-    Words,
+    Control,
     /// Log entries.
     Log,
     /// A client connection proxied to the leader.
     Clients,
     /// An admin connection proxied to the leader.
-    Operators,
+    Admin,
 }
 
 impl Lane {
-    const ALL: [Self; 5] = [Self::Ask, Self::Words, Self::Log, Self::Clients, Self::Operators];
+    const ALL: [Self; 5] = [Self::Query, Self::Control, Self::Log, Self::Clients, Self::Admin];
 
     fn number(self) -> u8 {
         self as u8
     }
 
-    fn of(number: u8) -> Option<Self> {
+    fn from_number(number: u8) -> Option<Self> {
         Self::ALL.get(usize::from(number)).copied()
     }
 
     /// Whether each peer has only one link on this lane, so that a new link replaces the previous one.
     pub(crate) fn is_single(self) -> bool {
-        !matches!(self, Self::Clients | Self::Operators)
+        !matches!(self, Self::Clients | Self::Admin)
+    }
+}
+
+/// The `lane` field of log lines, whose values stay the same across releases.
+impl std::fmt::Debug for Lane {
+    fn fmt(&self, formatter: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        formatter.write_str(match self {
+            Self::Query => "Ask",
+            Self::Control => "Words",
+            Self::Log => "Log",
+            Self::Clients => "Clients",
+            Self::Admin => "Operators",
+        })
     }
 }
 
 /// This node's side of a handshake.
 #[derive(Clone, Debug)]
-pub(crate) struct OwnSide {
+pub(crate) struct LocalNode {
     pub(crate) node: NodeId,
     /// The incarnation of its data; 0 while it has none.
     pub(crate) incarnation: u32,
@@ -95,17 +108,17 @@ pub(crate) struct OwnSide {
     pub(crate) nodes: Vec<NodeId>,
     pub(crate) secret: Secret,
     /// The current incarnation of each node.
-    pub(crate) lives: Incarnations,
+    pub(crate) incarnations: Incarnations,
     pub(crate) directory: Directory,
 }
 
-impl OwnSide {
+impl LocalNode {
     /// Checks that an incarnation of another node was neither removed nor replaced.
     pub(super) fn check_incarnation(&self, node: NodeId, incarnation: u32) -> Result<(), Refusal> {
         if self.directory.is_removed(node, incarnation) {
             return Err(Refusal::Removed);
         }
-        if self.lives.is_over(node, incarnation) { Err(Refusal::Replaced) } else { Ok(()) }
+        if self.incarnations.is_replaced(node, incarnation) { Err(Refusal::Replaced) } else { Ok(()) }
     }
 }
 
@@ -116,7 +129,7 @@ pub(crate) struct Hello {
     pub(crate) lane: Lane,
     pub(crate) from: NodeId,
     to: NodeId,
-    /// The dialer's incarnation. On the `Ask` lane, the incarnation that it wants to be readmitted as.
+    /// The dialer's incarnation. On the `Query` lane, the incarnation that it wants to be readmitted as.
     pub(crate) incarnation: u32,
     cluster: [u8; 16],
     nonce: Nonce,
@@ -127,8 +140,8 @@ type Nonce = [u8; 32];
 
 /// A link's MAC keys, named after the side that sends with each.
 pub(crate) struct Keys {
-    pub(crate) of_dialler: [u8; 32],
-    pub(crate) of_listener: [u8; 32],
+    pub(crate) dialer: [u8; 32],
+    pub(crate) listener: [u8; 32],
 }
 
 /// The reason why a peer handshake failed.
@@ -166,7 +179,7 @@ pub(crate) enum Refusal {
     Replaced,
     /// The log records a later incarnation of the listening node.
     #[error("the other node has data from an earlier incarnation that was replaced")]
-    Earlier,
+    ListenerReplaced,
     /// The connecting node was removed from the cluster.
     #[error("this node was removed from the cluster and can be shut down; to add it again, empty its data_dir first")]
     Removed,
@@ -185,24 +198,24 @@ impl Refusal {
         Self::OtherCluster,
         Self::NotOpen,
         Self::Replaced,
-        Self::Earlier,
+        Self::ListenerReplaced,
         Self::Removed,
         Self::Unknown,
     ];
 
     fn number(self) -> u8 {
-        Self::ALL.iter().position(|refusal| *refusal == self).map_or(0, |place| place as u8 + 1)
+        Self::ALL.iter().position(|refusal| *refusal == self).map_or(0, |position| position as u8 + 1)
     }
 
-    fn of(number: u8) -> Option<Self> {
+    fn from_number(number: u8) -> Option<Self> {
         Self::ALL.get(usize::from(number).checked_sub(1)?).copied()
     }
 }
 
 impl Hello {
     /// Builds this node's hello to `to`.
-    pub(crate) fn new(own: &OwnSide, to: NodeId, lane: Lane, nonce: Nonce) -> Self {
-        let cluster = if lane == Lane::Ask { None } else { own.cluster };
+    pub(crate) fn new(own: &LocalNode, to: NodeId, lane: Lane, nonce: Nonce) -> Self {
+        let cluster = if lane == Lane::Query { None } else { own.cluster };
         Self {
             versions: (VERSION, VERSION),
             lane,
@@ -236,7 +249,7 @@ impl Hello {
             return Err(Refusal::Garbage);
         }
         let versions = (bytes.get_u16(), bytes.get_u16());
-        let lane = Lane::of(bytes.get_u8()).ok_or(Refusal::Garbage)?;
+        let lane = Lane::from_number(bytes.get_u8()).ok_or(Refusal::Garbage)?;
         let (from, to) = (NodeId::new(bytes.get_u16()), NodeId::new(bytes.get_u16()));
         let incarnation = bytes.get_u32();
         let (mut cluster, mut nonce) = ([0; 16], [0; 32]);
@@ -251,7 +264,7 @@ impl Hello {
     }
 
     /// Checks whether this node accepts the hello. `is_open` is whether its shard loop is running.
-    fn judge(&self, own: &OwnSide, is_open: bool) -> Result<(), Refusal> {
+    fn validate(&self, own: &LocalNode, is_open: bool) -> Result<(), Refusal> {
         if !(self.versions.0..=self.versions.1).contains(&VERSION) {
             return Err(Refusal::Version);
         }
@@ -263,15 +276,15 @@ impl Hello {
         if are_founders && self.nodes != own.nodes {
             return Err(Refusal::OtherPeers);
         }
-        if self.lane == Lane::Ask {
+        if self.lane == Lane::Query {
             return Ok(());
         }
         if own.cluster.ok_or(Refusal::NotOpen)? != self.cluster {
             return Err(Refusal::OtherCluster);
         }
         own.check_incarnation(self.from, self.incarnation)?;
-        // An unknown node sends the table that lists it on the `Words` lane.
-        if self.lane != Lane::Words && own.directory.dials(self.from).is_empty() {
+        // An unknown node sends the table that lists it on the `Control` lane.
+        if self.lane != Lane::Control && own.directory.dials(self.from).is_empty() {
             return Err(Refusal::Unknown);
         }
         if is_open { Ok(()) } else { Err(Refusal::NotOpen) }
@@ -285,8 +298,8 @@ pub(crate) struct Welcome {
 }
 
 impl Welcome {
-    pub(crate) fn new(own: &OwnSide, hello: &Hello, hello_bytes: &[u8], is_open: bool, nonce: Nonce) -> Self {
-        let verdict = hello.judge(own, is_open);
+    pub(crate) fn new(own: &LocalNode, hello: &Hello, hello_bytes: &[u8], is_open: bool, nonce: Nonce) -> Self {
+        let verdict = hello.validate(own, is_open);
         let mut bytes = Vec::with_capacity(WELCOME_BYTES);
         bytes.put_u16(VERSION);
         bytes.put_u8(verdict.err().map_or(0, Refusal::number));
@@ -294,15 +307,15 @@ impl Welcome {
         bytes.put_u32(own.incarnation);
         bytes.put_slice(&own.cluster.unwrap_or_default());
         bytes.put_slice(&nonce);
-        let proof = own.secret.mac(LISTENER_PROVES, &[hello_bytes, &bytes]).finalize().into_bytes();
+        let proof = own.secret.mac(LISTENER_PROOF_LABEL, &[hello_bytes, &bytes]).finalize().into_bytes();
         bytes.put_slice(&proof);
         Self { bytes, verdict }
     }
 }
 
 /// Verifies the welcome on the dialer's side. Returns the dialer's proof and the keys, or the reason for the failure.
-pub(crate) fn answered(
-    own: &OwnSide,
+pub(crate) fn verify_welcome(
+    own: &LocalNode,
     hello: &Hello,
     hello_bytes: &[u8],
     welcome: &[u8],
@@ -312,8 +325,8 @@ pub(crate) fn answered(
     else {
         return Err(Refusal::Garbage);
     };
-    own.secret.mac(LISTENER_PROVES, &[hello_bytes, fields]).verify_slice(proof).map_err(|_| Refusal::Secret)?;
-    if let Some(refusal) = Refusal::of(fields[2]) {
+    own.secret.mac(LISTENER_PROOF_LABEL, &[hello_bytes, fields]).verify_slice(proof).map_err(|_| Refusal::Secret)?;
+    if let Some(refusal) = Refusal::from_number(fields[2]) {
         return Err(refusal);
     }
     let mut fields = fields;
@@ -325,22 +338,22 @@ pub(crate) fn answered(
     if NodeId::new(node) != hello.to {
         return Err(Refusal::OtherNode);
     }
-    if hello.lane != Lane::Ask && own.check_incarnation(hello.to, incarnation).is_err() {
-        return Err(Refusal::Earlier);
+    if hello.lane != Lane::Query && own.check_incarnation(hello.to, incarnation).is_err() {
+        return Err(Refusal::ListenerReplaced);
     }
-    let proof = own.secret.mac(DIALLER_PROVES, &[hello_bytes, welcome]).finalize().into_bytes().to_vec();
+    let proof = own.secret.mac(DIALER_PROOF_LABEL, &[hello_bytes, welcome]).finalize().into_bytes().to_vec();
     Ok((proof, keys(&own.secret, hello_bytes, welcome)))
 }
 
 /// Verifies on the listener's side that the dialer knows the secret, and returns the keys.
-pub(crate) fn proved(own: &OwnSide, hello_bytes: &[u8], welcome: &[u8], proof: &[u8]) -> Result<Keys, Refusal> {
-    own.secret.mac(DIALLER_PROVES, &[hello_bytes, welcome]).verify_slice(proof).map_err(|_| Refusal::Secret)?;
+pub(crate) fn verify_proof(own: &LocalNode, hello_bytes: &[u8], welcome: &[u8], proof: &[u8]) -> Result<Keys, Refusal> {
+    own.secret.mac(DIALER_PROOF_LABEL, &[hello_bytes, welcome]).verify_slice(proof).map_err(|_| Refusal::Secret)?;
     Ok(keys(&own.secret, hello_bytes, welcome))
 }
 
 fn keys(secret: &Secret, hello: &[u8], welcome: &[u8]) -> Keys {
-    let key = |word| secret.mac(word, &[hello, welcome]).finalize().into_bytes().into();
-    Keys { of_dialler: key(DIALLER_SEALS), of_listener: key(LISTENER_SEALS) }
+    let key = |label| secret.mac(label, &[hello, welcome]).finalize().into_bytes().into();
+    Keys { dialer: key(DIALER_MAC_LABEL), listener: key(LISTENER_MAC_LABEL) }
 }
 
 /// Random bytes for one handshake.
@@ -353,18 +366,18 @@ pub(crate) fn nonce() -> std::io::Result<Nonce> {
 /// The maximum size of a handshake message.
 pub(crate) const MESSAGE_MAX: usize = HELLO_BYTES + 2 * u8::MAX as usize;
 /// A shorter secret is too easy to guess.
-const SECRET_LEAST: usize = 16;
-const SECRET_MOST: usize = 1024;
+const SECRET_BYTES_MIN: usize = 16;
+const SECRET_BYTES_MAX: usize = 1024;
 const MAGIC: u32 = u32::from_be_bytes(*b"MMQL");
 /// The only version of the peer protocol so far.
 const VERSION: u16 = 1;
 const HELLO_BYTES: usize = 4 + 2 + 2 + 1 + 2 + 2 + 4 + 16 + 32 + 1;
 const PROOF_BYTES: usize = 32;
 const WELCOME_BYTES: usize = 2 + 1 + 2 + 4 + 16 + 32 + PROOF_BYTES;
-const LISTENER_PROVES: &str = "mortarmq peer 1: listener proves";
-const DIALLER_PROVES: &str = "mortarmq peer 1: dialler proves";
-const LISTENER_SEALS: &str = "mortarmq peer 1: listener seals";
-const DIALLER_SEALS: &str = "mortarmq peer 1: dialler seals";
+const LISTENER_PROOF_LABEL: &str = "mortarmq peer 1: listener proves";
+const DIALER_PROOF_LABEL: &str = "mortarmq peer 1: dialler proves";
+const LISTENER_MAC_LABEL: &str = "mortarmq peer 1: listener seals";
+const DIALER_MAC_LABEL: &str = "mortarmq peer 1: dialler seals";
 
 #[cfg(test)]
 mod tests;

@@ -37,7 +37,7 @@ const BYTES: usize = 22;
 #[cfg(test)]
 mod tests {
     use super::{BytesMut, NodeHealth, put, read};
-    use crate::cluster::peers::card::Card;
+    use crate::cluster::peers::card::NodeMetadata;
 
     #[test]
     fn a_report_is_read_back_and_never_taken_for_metadata() {
@@ -45,7 +45,7 @@ mod tests {
         let mut frame = BytesMut::new();
         put(health, &mut frame);
         assert_eq!(*frame, [1, 1, 0, 0, 0, 0, 0, 0, 0, 2, 0, 0, 1, 0, 0, 0, 0, 0, 0, 0, 0, 3]);
-        assert_eq!((read(&frame), Card::read(&frame)), (Some(health), None));
+        assert_eq!((read(&frame), NodeMetadata::read(&frame)), (Some(health), None));
         assert!((0..frame.len()).all(|length| read(&frame[..length]).is_none()));
         assert_eq!((read(&[1; 24]), read(&[2; 22])), (None, None));
     }

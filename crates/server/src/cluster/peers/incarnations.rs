@@ -12,23 +12,23 @@ pub(crate) struct Incarnations(Arc<Mutex<BTreeMap<NodeId, u32>>>);
 
 impl Incarnations {
     /// Replaces the incarnations with those of `members`.
-    pub(crate) fn tell(&self, members: &[Peer]) {
-        let mut lives = self.lock();
-        lives.clear();
+    pub(crate) fn update(&self, members: &[Peer]) {
+        let mut incarnations = self.lock();
+        incarnations.clear();
         for Peer { node_id, data_incarnation } in members {
-            let life = lives.entry(*node_id).or_default();
-            *life = (*life).max(*data_incarnation);
+            let incarnation = incarnations.entry(*node_id).or_default();
+            *incarnation = (*incarnation).max(*data_incarnation);
         }
     }
 
     /// A node's current incarnation; 0 while unknown.
-    pub(crate) fn of(&self, node: NodeId) -> u32 {
+    pub(crate) fn get(&self, node: NodeId) -> u32 {
         self.lock().get(&node).copied().unwrap_or_default()
     }
 
-    /// Whether a later incarnation has replaced `life`. One newer than the known one is accepted, because this node is lagging.
-    pub(crate) fn is_over(&self, node: NodeId, life: u32) -> bool {
-        self.of(node) > life
+    /// Whether `incarnation` has been replaced. One newer than the known one is accepted, because this node is lagging.
+    pub(crate) fn is_replaced(&self, node: NodeId, incarnation: u32) -> bool {
+        self.get(node) > incarnation
     }
 
     fn lock(&self) -> MutexGuard<'_, BTreeMap<NodeId, u32>> {

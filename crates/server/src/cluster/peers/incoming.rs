@@ -18,12 +18,12 @@ use tokio::task::AbortHandle;
 use tokio::time::{Instant, sleep_until, timeout};
 
 use super::card::wall_ms;
-use super::handshake::{Hello, Keys, Lane, MESSAGE_MAX, OwnSide, Welcome, nonce, proved};
+use super::handshake::{Hello, Keys, Lane, LocalNode, MESSAGE_MAX, Welcome, nonce, verify_proof};
 use super::health_report;
-use super::known::Known;
+use super::known::PeerStatuses;
 use super::messages::{read_message, write_message};
-use super::report::{REPORT_BYTES_MAX, put_told, read_table};
-use super::tls::{Threshold, bound, carried, recognise};
+use super::report::{REPORT_BYTES_MAX, put_report, read_table};
+use super::tls::{TlsGuard, channel_binding, proxied_stream, verify_host};
 use crate::client::listener::pause_after;
 use crate::cluster::relay::{Handlers, ProxySlots};
 use crate::runtime::event::Event;
@@ -31,42 +31,42 @@ use crate::runtime::inbox::EventSender;
 use crate::runtime::threads::AbortOnPanic;
 
 /// The node state that inbound links see, during and after startup.
-pub(crate) struct Gate(Mutex<Shown>);
+pub(crate) struct InboundState(Mutex<Published>);
 
-struct Shown {
-    own: OwnSide,
+struct Published {
+    own: LocalNode,
     /// Link status, and the metadata that this node sends with each heartbeat.
-    known: Arc<Known>,
+    statuses: Arc<PeerStatuses>,
     /// The data directory's state, once it has been inspected.
-    standing: Option<DataState>,
+    data_state: Option<DataState>,
     /// The destination of peer messages, once the shard loop is running.
     events: Option<EventSender>,
     /// The handlers for proxied connections, once this node serves.
-    doors: Option<Arc<Handlers>>,
+    handlers: Option<Arc<Handlers>>,
 }
 
-impl Gate {
-    pub(crate) fn new(own: OwnSide, known: Arc<Known>) -> Self {
-        Self(Mutex::new(Shown { own, known, standing: None, events: None, doors: None }))
+impl InboundState {
+    pub(crate) fn new(own: LocalNode, statuses: Arc<PeerStatuses>) -> Self {
+        Self(Mutex::new(Published { own, statuses, data_state: None, events: None, handlers: None }))
     }
 
     /// Publishes the data directory's new state, which must already be durable.
-    pub(crate) fn show(&self, standing: DataState) {
-        self.shown().standing = Some(standing);
+    pub(crate) fn publish(&self, data_state: DataState) {
+        self.published().data_state = Some(data_state);
     }
 
     /// Starts passing peer messages to the shard loop.
-    pub(crate) fn open(&self, own: OwnSide, events: EventSender) {
-        let mut shown = self.shown();
-        (shown.own, shown.events) = (own, Some(events));
+    pub(crate) fn open(&self, own: LocalNode, events: EventSender) {
+        let mut published = self.published();
+        (published.own, published.events) = (own, Some(events));
     }
 
     /// Starts serving connections proxied by other nodes. Called once this node serves.
-    pub(crate) fn open_doors(&self, doors: Handlers) {
-        self.shown().doors = Some(Arc::new(doors));
+    pub(crate) fn serve_proxied(&self, handlers: Handlers) {
+        self.published().handlers = Some(Arc::new(handlers));
     }
 
-    fn shown(&self) -> MutexGuard<'_, Shown> {
+    fn published(&self) -> MutexGuard<'_, Published> {
         self.0.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }
@@ -74,8 +74,8 @@ impl Gate {
 /// Accepts links from other nodes.
 pub(crate) struct PeerListener {
     pub(crate) listener: TcpListener,
-    pub(crate) gate: Arc<Gate>,
-    pub(super) threshold: Arc<Threshold>,
+    pub(crate) inbound: Arc<InboundState>,
+    pub(super) tls_guard: Arc<TlsGuard>,
 }
 
 impl PeerListener {
@@ -86,7 +86,7 @@ impl PeerListener {
         let links: Arc<Mutex<BTreeMap<(NodeId, u8), AbortHandle>>> = Arc::default();
         loop {
             // Further connections wait in the listen queue, where they take no file descriptor.
-            let place = Arc::clone(&handshakes).acquire_owned().await.expect("the semaphore is never closed");
+            let permit = Arc::clone(&handshakes).acquire_owned().await.expect("the semaphore is never closed");
             let stream = match self.listener.accept().await {
                 Ok((stream, _)) => stream,
                 Err(error) => {
@@ -95,26 +95,27 @@ impl PeerListener {
                 }
             };
             let (slots, handshakes) = (slots.clone(), Arc::clone(&handshakes));
-            let (gate, links, threshold) = (Arc::clone(&self.gate), Arc::clone(&links), Arc::clone(&self.threshold));
+            let (inbound, links, tls_guard) =
+                (Arc::clone(&self.inbound), Arc::clone(&links), Arc::clone(&self.tls_guard));
             tokio::spawn(async move {
                 let _guard = AbortOnPanic;
                 let handshake = async {
                     await_first_byte(&stream, &handshakes).await?;
-                    meet(stream, &gate, &threshold).await
+                    accept_handshake(stream, &inbound, &tls_guard).await
                 };
-                match timeout(MEET_TIME, handshake).await {
-                    Ok(Ok(Some(link))) if !link.lane.is_single() => {
-                        let doors = gate.shown().doors.clone();
-                        if let Some(doors) = doors {
-                            link.serve(&doors, &slots, place).await;
+                match timeout(HANDSHAKE_TIMEOUT, handshake).await {
+                    Ok(Ok(Some(connection))) if !connection.lane.is_single() => {
+                        let handlers = inbound.published().handlers.clone();
+                        if let Some(handlers) = handlers {
+                            connection.serve(&handlers, &slots, permit).await;
                         }
                     }
-                    Ok(Ok(Some(link))) => {
-                        let key = (link.from, link.lane as u8);
+                    Ok(Ok(Some(connection))) => {
+                        let key = (connection.from, connection.lane as u8);
                         let task = tokio::spawn(async move {
                             let _guard = AbortOnPanic;
-                            let from = link.from;
-                            if let Err(error) = link.run(&gate).await {
+                            let from = connection.from;
+                            if let Err(error) = connection.run(&inbound).await {
                                 tracing::debug!(peer = %from, %error, "incoming peer link closed");
                             }
                         });
@@ -146,7 +147,7 @@ fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
 }
 
 /// An authenticated link from another node.
-pub(super) struct Link {
+pub(super) struct InboundConnection {
     pub(super) stream: Stream,
     pub(super) keys: Keys,
     from: NodeId,
@@ -158,28 +159,32 @@ pub(super) struct Link {
 }
 
 /// Runs the listener's side of the handshake. Returns the link if it succeeds.
-pub(super) async fn meet(socket: TcpStream, gate: &Gate, threshold: &Threshold) -> io::Result<Option<Link>> {
+pub(super) async fn accept_handshake(
+    socket: TcpStream,
+    inbound: &InboundState,
+    tls_guard: &TlsGuard,
+) -> io::Result<Option<InboundConnection>> {
     socket.set_nodelay(true)?;
-    let Some(mut stream) = threshold.accept(socket).await? else { return Ok(None) };
+    let Some(mut stream) = tls_guard.accept(socket).await? else { return Ok(None) };
     let bytes = read_message(&mut stream, MESSAGE_MAX).await?;
     let Ok(hello) = Hello::decode(&bytes) else { return Ok(None) };
     let (own, is_open) = {
-        let shown = gate.shown();
-        (shown.own.clone(), shown.events.is_some())
+        let published = inbound.published();
+        (published.own.clone(), published.events.is_some())
     };
     let dials = own.directory.dials(hello.from);
-    let Some(mut stream) = recognise(stream, &dials).await? else { return Ok(None) };
-    let bytes = bound(bytes, &stream)?;
+    let Some(mut stream) = verify_host(stream, &dials).await? else { return Ok(None) };
+    let bytes = channel_binding(bytes, &stream)?;
     let welcome = Welcome::new(&own, &hello, &bytes, is_open, nonce()?);
     write_message(&mut stream, &welcome.bytes).await?;
     if welcome.verdict.is_err() {
         return Ok(None);
     }
     let proof = read_message(&mut stream, MESSAGE_MAX).await?;
-    match proved(&own, &bytes, &welcome.bytes, &proof) {
+    match verify_proof(&own, &bytes, &welcome.bytes, &proof) {
         Ok(keys) => {
             let Hello { from, incarnation, lane, .. } = hello;
-            Ok(Some(Link { stream, keys, from, incarnation, lane, is_known: !dials.is_empty() }))
+            Ok(Some(InboundConnection { stream, keys, from, incarnation, lane, is_known: !dials.is_empty() }))
         }
         Err(refusal) => {
             tracing::warn!(claims = %hello.from, "peer link rejected: {refusal}");
@@ -188,28 +193,28 @@ pub(super) async fn meet(socket: TcpStream, gate: &Gate, threshold: &Threshold) 
     }
 }
 
-impl Link {
-    async fn run(self, gate: &Gate) -> io::Result<()> {
-        if self.lane == Lane::Ask {
-            return timeout(MEET_TIME, self.answer(gate)).await?;
+impl InboundConnection {
+    async fn run(self, inbound: &InboundState) -> io::Result<()> {
+        if self.lane == Lane::Query {
+            return timeout(HANDSHAKE_TIMEOUT, self.serve_query(inbound)).await?;
         }
-        let (known, events, own) = {
-            let shown = gate.shown();
-            (Arc::clone(&shown.known), shown.events.clone(), shown.own.clone())
+        let (statuses, events, own) = {
+            let published = inbound.published();
+            (Arc::clone(&published.statuses), published.events.clone(), published.own.clone())
         };
         if !self.is_known {
-            return timeout(MEET_TIME, self.read_introduction(&own)).await?;
+            return timeout(HANDSHAKE_TIMEOUT, self.read_introduction(&own)).await?;
         }
         let Some(events) = events else { return Ok(()) };
         let Self { stream, keys, from, incarnation, lane, .. } = self;
         let check_incarnation = || own.check_incarnation(from, incarnation).map_err(io::Error::other);
-        known.arrived(from);
+        statuses.arrived(from);
         let (mut reader, mut writer) = split(stream);
-        let (mut opener, mut sealer) = (MacReader::new(&keys.of_dialler), MacWriter::new(&keys.of_listener));
-        let bytes_max = if lane == Lane::Log { LOG_BYTES_MAX } else { WORD_BYTES_MAX };
-        let places = Arc::new(Semaphore::new(bytes_max));
+        let (mut opener, mut sealer) = (MacReader::new(&keys.dialer), MacWriter::new(&keys.listener));
+        let bytes_max = if lane == Lane::Log { LOG_BYTES_MAX } else { CONTROL_BYTES_MAX };
+        let permits = Arc::new(Semaphore::new(bytes_max));
         // When to send the next heartbeat, and the next health report.
-        let (mut sign_at, mut report_at) = (None::<Instant>, Instant::now());
+        let (mut heartbeat_at, mut report_at) = (None::<Instant>, Instant::now());
         loop {
             let length = {
                 // Keep this read alive across heartbeats: canceling it would lose a partially read length.
@@ -219,90 +224,93 @@ impl Link {
                     let mut out = BytesMut::new();
                     tokio::select! {
                         length = &mut read => break length?,
-                        () = sleep_until(sign_at.unwrap_or_else(Instant::now)), if sign_at.is_some() => {
-                            sign_at = None;
-                            sealer.seal(&mut out, |out| known.own().put(wall_ms(), out));
+                        () = sleep_until(heartbeat_at.unwrap_or_else(Instant::now)), if heartbeat_at.is_some() => {
+                            heartbeat_at = None;
+                            sealer.seal(&mut out, |out| statuses.own().put(wall_ms(), out));
                         }
                         () = sleep_until(report_at), if lane != Lane::Log => {
                             report_at = Instant::now() + health_report::INTERVAL;
                             // A removed node may be silent, and learns of its removal when it reconnects.
                             check_incarnation()?;
-                            let Some(health) = known.own_health() else { continue };
+                            let Some(health) = statuses.own_health() else { continue };
                             sealer.seal(&mut out, |out| health_report::put(health, out));
                         }
                     }
                     writer.write_all(&out).await?;
                     writer.flush().await?;
-                    known.sent(from, out.len());
+                    statuses.sent(from, out.len());
                 }
             };
             let weight = u32::try_from(length.clamp(1, bytes_max)).unwrap_or(u32::MAX);
-            let place = Arc::clone(&places).acquire_many_owned(weight).await.expect("the semaphore is never closed");
+            let permit = Arc::clone(&permits).acquire_many_owned(weight).await.expect("the semaphore is never closed");
             let payload = read_payload(&mut reader, &mut opener, length).await?;
             check_incarnation()?;
-            sign_at.get_or_insert_with(|| Instant::now() + SIGN_PAUSE);
+            heartbeat_at.get_or_insert_with(|| Instant::now() + HEARTBEAT_INTERVAL);
             if let Some(table) = read_table(&payload) {
                 own.directory.adopt(Arc::new(table));
                 continue;
             }
             match PeerFrame::decode(payload) {
-                Ok((_, word)) => events.send(Event::Peer { word: Box::new(word), place }),
+                Ok((_, word)) => events.send(Event::Peer { frame: Box::new(word), permit }),
                 Err(error) => tracing::warn!(peer = %from, %error, "dropped a peer message that cannot be decoded"),
             }
         }
     }
 
     /// Takes only the node table from an unknown peer. If that lists the peer, its next link is checked like any other.
-    async fn read_introduction(mut self, own: &OwnSide) -> io::Result<()> {
+    async fn read_introduction(mut self, own: &LocalNode) -> io::Result<()> {
         let length = read_length(&mut self.stream).await?.min(REPORT_BYTES_MAX);
-        let frame = read_payload(&mut self.stream, &mut MacReader::new(&self.keys.of_dialler), length).await?;
+        let frame = read_payload(&mut self.stream, &mut MacReader::new(&self.keys.dialer), length).await?;
         own.directory.adopt(Arc::new(read_table(&frame).unwrap_or_default()));
         Ok(())
     }
 
     /// Serves a connection that the peer proxies.
-    async fn serve(self, doors: &Handlers, slots: &ProxySlots, handshake: OwnedSemaphorePermit) {
+    async fn serve(self, handlers: &Handlers, slots: &ProxySlots, handshake: OwnedSemaphorePermit) {
         let Self { stream, keys, lane, .. } = self;
-        let stream = carried(stream, MacReader::new(&keys.of_dialler), MacWriter::new(&keys.of_listener));
-        doors.serve(lane, stream, slots, handshake).await;
+        let stream = proxied_stream(stream, MacReader::new(&keys.dialer), MacWriter::new(&keys.listener));
+        handlers.serve(lane, stream, slots, handshake).await;
     }
 
     /// Answers one query about the state of this node's data directory.
-    async fn answer(self, gate: &Gate) -> io::Result<()> {
+    async fn serve_query(self, inbound: &InboundState) -> io::Result<()> {
         let Self { mut stream, keys, from, incarnation, .. } = self;
-        let mut opener = MacReader::new(&keys.of_dialler);
-        let length = read_length(&mut stream).await?.min(QUESTION_MAX);
+        let mut opener = MacReader::new(&keys.dialer);
+        let length = read_length(&mut stream).await?.min(QUERY_BYTES_MAX);
         read_payload(&mut stream, &mut opener, length).await?;
         let mut out = BytesMut::new();
         // If the state is not known yet, close without a response. The peer retries.
         let (state, requester_incarnation, table) = {
-            let shown = gate.shown();
-            let Some(state) = shown.standing else { return Ok(()) };
-            if let Some(events) = shown.events.as_ref().filter(|_| incarnation > 0) {
-                events.send(Event::Asking { peer: Peer { node_id: from, data_incarnation: incarnation } });
+            let published = inbound.published();
+            let Some(state) = published.data_state else { return Ok(()) };
+            if let Some(events) = published.events.as_ref().filter(|_| incarnation > 0) {
+                events.send(Event::AdmissionRequest { peer: Peer { node_id: from, data_incarnation: incarnation } });
             }
-            let table = shown.own.directory.table();
+            let table = published.own.directory.table();
             // Only the applied log tells whether the peer is a member.
-            let life = shown.events.as_ref().map_or(0, |_| shown.own.lives.of(from).max(table.retired(from)).max(1));
-            (state, life, table)
+            let current = published
+                .events
+                .as_ref()
+                .map_or(0, |_| published.own.incarnations.get(from).max(table.retired(from)).max(1));
+            (state, current, table)
         };
-        let told = PeerReport { state, requester_incarnation };
-        MacWriter::new(&keys.of_listener).seal(&mut out, |out| put_told(out, told, &table));
+        let report = PeerReport { state, requester_incarnation };
+        MacWriter::new(&keys.listener).seal(&mut out, |out| put_report(out, report, &table));
         stream.write_all(&out).await?;
         stream.flush().await
     }
 }
 
 /// The time allowed for authentication.
-const MEET_TIME: Duration = Duration::from_secs(2);
+const HANDSHAKE_TIMEOUT: Duration = Duration::from_secs(2);
 /// Long enough for one lost packet on a local network.
 const SILENCE_UNDER_LOAD: Duration = Duration::from_millis(250);
 /// The per-link limit on bytes that are read but not yet handled by the shard loop.
 const LOG_BYTES_MAX: usize = 32 << 20;
-const WORD_BYTES_MAX: usize = 1 << 20;
+const CONTROL_BYTES_MAX: usize = 1 << 20;
 /// The minimum interval between the heartbeats that acknowledge a peer's traffic.
-const SIGN_PAUSE: Duration = Duration::from_millis(250);
-const QUESTION_MAX: usize = 64;
+const HEARTBEAT_INTERVAL: Duration = Duration::from_millis(250);
+const QUERY_BYTES_MAX: usize = 64;
 
 #[cfg(test)]
 mod tests {

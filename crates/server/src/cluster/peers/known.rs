@@ -9,13 +9,13 @@ use mortarmq_admin_api::{LinkStatus, NodeHealth};
 use mortarmq_types::NodeId;
 use tokio::sync::watch;
 
-use super::card::Card;
+use super::card::NodeMetadata;
 use super::health_report;
 
 /// The status of all links, shared by the link tasks and the admin API.
 #[derive(Default)]
-pub(crate) struct Known {
-    own: Mutex<Card>,
+pub(crate) struct PeerStatuses {
+    own: Mutex<NodeMetadata>,
     own_health: Mutex<Option<NodeHealth>>,
     peers: Mutex<BTreeMap<NodeId, Peer>>,
     /// The reason that a peer gave for permanently rejecting this node.
@@ -26,10 +26,10 @@ pub(crate) struct Known {
 struct Peer {
     address: String,
     /// How many of the two outbound links are up.
-    links_up: u8,
+    connections_up: u8,
     /// The reason for the last connection failure or link loss.
     error: Option<String>,
-    card: Option<Card>,
+    metadata: Option<NodeMetadata>,
     /// Its last health report, and when that arrived.
     health: Option<(NodeHealth, Instant)>,
     clock_ahead_ms: i64,
@@ -41,7 +41,7 @@ struct Peer {
     arrivals: watch::Sender<()>,
 }
 
-impl Known {
+impl PeerStatuses {
     /// Sets the nodes that there are links to, each with its address.
     pub(super) fn list(&self, others: &BTreeMap<NodeId, String>) {
         let mut peers = self.lock();
@@ -50,11 +50,11 @@ impl Known {
     }
 
     /// This node's metadata.
-    pub(super) fn own(&self) -> Card {
+    pub(super) fn own(&self) -> NodeMetadata {
         self.own.lock().unwrap_or_else(PoisonError::into_inner).clone()
     }
 
-    pub(super) fn set_own(&self, own: Card) {
+    pub(super) fn set_own(&self, own: NodeMetadata) {
         *self.own.lock().unwrap_or_else(PoisonError::into_inner) = own;
     }
 
@@ -70,7 +70,7 @@ impl Known {
 
     /// Records that a link is up.
     pub(crate) fn connected(&self, node: NodeId) {
-        self.with(node, |peer| peer.links_up += 1);
+        self.with(node, |peer| peer.connections_up += 1);
     }
 
     /// Records that the peer has opened a link to this node.
@@ -86,9 +86,9 @@ impl Known {
     }
 
     /// Records that a link went down.
-    pub(crate) fn broke(&self, node: NodeId, error: &str) {
+    pub(crate) fn disconnected(&self, node: NodeId, error: &str) {
         self.with(node, |peer| {
-            peer.links_up = peer.links_up.saturating_sub(1);
+            peer.connections_up = peer.connections_up.saturating_sub(1);
             peer.error = Some(error.to_owned());
         });
     }
@@ -110,21 +110,21 @@ impl Known {
     }
 
     /// Records a peer's heartbeat. Returns `true` the first time that the peer turns out to share this node's storage device.
-    pub(crate) fn heard(&self, node: NodeId, sign: &[u8], now_ms: u64) -> bool {
-        let Some((card, their_ms)) = Card::read(sign) else { return false };
-        let shares_device = self.own().shares_device(&card);
+    pub(crate) fn handle_heartbeat(&self, node: NodeId, heartbeat: &[u8], now_ms: u64) -> bool {
+        let Some((metadata, their_ms)) = NodeMetadata::read(heartbeat) else { return false };
+        let shares_device = self.own().shares_device(&metadata);
         let ahead = i128::from(their_ms) - i128::from(now_ms);
         let mut is_news = false;
         self.with(node, |peer| {
             peer.clock_ahead_ms = i64::try_from(ahead).unwrap_or(if ahead < 0 { i64::MIN } else { i64::MAX });
             is_news = shares_device && !std::mem::replace(&mut peer.is_warned, shares_device);
-            peer.card = Some(card);
+            peer.metadata = Some(metadata);
         });
         is_news
     }
 
     /// Records a peer's health report.
-    pub(crate) fn reported(&self, node: NodeId, health: NodeHealth, arrived: Instant) {
+    pub(crate) fn handle_health_report(&self, node: NodeId, health: NodeHealth, arrived: Instant) {
         self.with(node, |peer| peer.health = Some((health, arrived)));
     }
 
@@ -142,15 +142,15 @@ impl Known {
     pub(crate) fn status(&self, node: NodeId) -> Option<LinkStatus> {
         let (own, peers) = (self.own(), self.lock());
         let peer = peers.get(&node)?;
-        let is_up = peer.links_up > 0;
+        let is_up = peer.connections_up > 0;
         Some(LinkStatus {
             address: peer.address.clone(),
             up: is_up,
             error: peer.error.clone().filter(|_| !is_up),
-            version: peer.card.as_ref().map(|card| card.version.clone()),
-            clock_ahead_ms: peer.card.as_ref().map(|_| peer.clock_ahead_ms),
-            same_peers: peer.card.as_ref().map(|card| card.peers == own.peers),
-            same_device: peer.card.as_ref().map(|card| own.shares_device(card)),
+            version: peer.metadata.as_ref().map(|metadata| metadata.version.clone()),
+            clock_ahead_ms: peer.metadata.as_ref().map(|_| peer.clock_ahead_ms),
+            same_peers: peer.metadata.as_ref().map(|metadata| metadata.peers == own.peers),
+            same_device: peer.metadata.as_ref().map(|metadata| own.shares_device(metadata)),
             health: peer
                 .health
                 .filter(|(_, at)| is_up && at.elapsed() < health_report::MAX_AGE)
@@ -158,9 +158,9 @@ impl Known {
         })
     }
 
-    fn with(&self, node: NodeId, act: impl FnOnce(&mut Peer)) {
+    fn with(&self, node: NodeId, update: impl FnOnce(&mut Peer)) {
         if let Some(peer) = self.lock().get_mut(&node) {
-            act(peer);
+            update(peer);
         }
     }
 
@@ -171,65 +171,65 @@ impl Known {
 
 #[cfg(test)]
 mod tests {
-    use super::{Card, Instant, Known, NodeHealth, health_report};
+    use super::{Instant, NodeHealth, NodeMetadata, PeerStatuses, health_report};
     use bytes::BytesMut;
     use mortarmq_types::NodeId;
 
-    fn card(peers: u8, device: u8) -> Card {
-        Card { peers: [peers; 8], device: [device; 8], version: "1.2.3".to_owned() }
+    fn node_metadata(peers: u8, device: u8) -> NodeMetadata {
+        NodeMetadata { peers: [peers; 8], device: [device; 8], version: "1.2.3".to_owned() }
     }
 
-    fn known_of(nodes: &[NodeId]) -> Known {
-        let known = Known::default();
-        known.set_own(card(1, 1));
-        known.list(&nodes.iter().map(|node| (*node, "b:7189".to_owned())).collect());
-        known
+    fn statuses_of(nodes: &[NodeId]) -> PeerStatuses {
+        let statuses = PeerStatuses::default();
+        statuses.set_own(node_metadata(1, 1));
+        statuses.list(&nodes.iter().map(|node| (*node, "b:7189".to_owned())).collect());
+        statuses
     }
 
-    fn sign(card: &Card, now_ms: u64) -> BytesMut {
+    fn encode_heartbeat(metadata: &NodeMetadata, now_ms: u64) -> BytesMut {
         let mut out = BytesMut::new();
-        card.put(now_ms, &mut out);
+        metadata.put(now_ms, &mut out);
         out
     }
 
     #[test]
     fn what_a_node_says_of_itself_is_compared_and_one_device_is_told_once() {
         let node = NodeId::new(1);
-        let known = known_of(&[node]);
-        let status = || known.status(node).expect("it is known");
-        known.failed(node, "nobody answers");
+        let statuses = statuses_of(&[node]);
+        let status = || statuses.status(node).expect("it is known");
+        statuses.failed(node, "nobody answers");
         let found = status();
         assert_eq!(
             (found.address.as_str(), found.up, found.error.as_deref()),
             ("b:7189", false, Some("nobody answers"))
         );
         assert_eq!((found.version, found.same_peers), (None, None), "it has said nothing");
-        known.connected(node);
-        assert!(!known.heard(node, b"", 0), "an empty sign says nothing");
-        assert!(!known.heard(node, &sign(&card(1, 2), 5000), 2000));
+        statuses.connected(node);
+        assert!(!statuses.handle_heartbeat(node, b"", 0), "an empty sign says nothing");
+        assert!(!statuses.handle_heartbeat(node, &encode_heartbeat(&node_metadata(1, 2), 5000), 2000));
         let found = status();
         assert_eq!((found.up, found.error, found.clock_ahead_ms), (true, None, Some(3000)));
         assert_eq!((found.same_peers, found.same_device), (Some(true), Some(false)));
         assert_eq!(found.version.as_deref(), Some("1.2.3"));
-        let here = sign(&card(2, 1), 1000);
-        assert_eq!([(); 2].map(|()| known.heard(node, &here, 2000)), [true, false], "once");
+        let here = encode_heartbeat(&node_metadata(2, 1), 1000);
+        assert_eq!([(); 2].map(|()| statuses.handle_heartbeat(node, &here, 2000)), [true, false], "once");
         let found = status();
         assert_eq!((found.clock_ahead_ms, found.same_peers, found.same_device), (Some(-1000), Some(false), Some(true)));
-        known.broke(node, "reset");
+        statuses.disconnected(node, "reset");
         assert_eq!((status().up, status().error.as_deref()), (false, Some("reset")));
-        assert_eq!(known.status(NodeId::new(2)), None);
+        assert_eq!(statuses.status(NodeId::new(2)), None);
     }
 
     #[test]
     fn a_health_report_is_shown_only_while_it_is_recent() {
         let node = NodeId::new(1);
-        let known = known_of(&[node]);
+        let statuses = statuses_of(&[node]);
         let health = NodeHealth { disk_free_bytes: 1, disk_total_bytes: 2, disk_low: true, corrupt_ranges: 0 };
-        let shown = || known.status(node).expect("it is known").health;
-        known.connected(node);
-        known.reported(node, health, Instant::now());
+        let shown = || statuses.status(node).expect("it is known").health;
+        statuses.connected(node);
+        statuses.handle_health_report(node, health, Instant::now());
         assert_eq!(shown(), Some(health));
-        known.reported(
+        statuses.handle_health_report(
             node,
             health,
             Instant::now().checked_sub(health_report::MAX_AGE).expect("the clock is that old"),
@@ -240,13 +240,13 @@ mod tests {
     #[test]
     fn what_is_sent_is_counted_for_each_node_and_goes_on_when_a_link_breaks() {
         let [one, other] = [NodeId::new(1), NodeId::new(2)];
-        let known = known_of(&[one, other]);
-        known.connected(one);
-        known.sent(one, 100);
-        known.broke(one, "reset");
-        known.connected(one);
-        known.sent(one, 7);
-        known.sent(NodeId::new(3), 1);
-        assert_eq!(known.sent_bytes(), [(one, 107), (other, 0)]);
+        let statuses = statuses_of(&[one, other]);
+        statuses.connected(one);
+        statuses.sent(one, 100);
+        statuses.disconnected(one, "reset");
+        statuses.connected(one);
+        statuses.sent(one, 7);
+        statuses.sent(NodeId::new(3), 1);
+        assert_eq!(statuses.sent_bytes(), [(one, 107), (other, 0)]);
     }
 }

@@ -29,11 +29,11 @@ mod rig;
 mod startup_admin;
 mod tls;
 
-pub use assembly::AssemblyError;
+pub use assembly::BootstrapError;
 pub(crate) use directory::Directory;
-pub(crate) use entry::{Entry, Peers};
-pub(crate) use handshake::{Lane, OwnSide, Secret};
-pub(crate) use known::Known;
-pub(crate) use outgoing::{DialError, PeerLinks, connect_to};
-pub(crate) use startup_admin::{StartupAdmin, Why};
-pub(crate) use tls::carried;
+pub(crate) use entry::{PeerEndpoint, Peers};
+pub(crate) use handshake::{Lane, LocalNode, Secret};
+pub(crate) use known::PeerStatuses;
+pub(crate) use outgoing::{DialError, PeerSender, connect_to};
+pub(crate) use startup_admin::{StartupAdmin, WaitReason};
+pub(crate) use tls::proxied_stream;

@@ -13,7 +13,7 @@ use super::directory::Directory;
 use crate::runtime::threads::AbortOnPanic;
 
 /// Writes the table whenever it changes, until the process ends.
-pub(crate) async fn keep(directory: Directory, disk: Arc<dyn Disk>, data_dir: PathBuf, cluster_id: [u8; 16]) {
+pub(crate) async fn save(directory: Directory, disk: Arc<dyn Disk>, data_dir: PathBuf, cluster_id: [u8; 16]) {
     let _guard = AbortOnPanic;
     let (mut changes, mut written) = (directory.changes(), 0);
     loop {

@@ -18,11 +18,11 @@ use tokio::io::{AsyncWriteExt, ReadHalf, WriteHalf, split};
 use tokio::net::TcpStream;
 use tokio::time::{Instant, sleep, timeout};
 
-use super::card::{SIGN_MAX, wall_ms};
+use super::card::{HEARTBEAT_BYTES_MAX, wall_ms};
 use super::entry::Peers;
-use super::handshake::{Hello, Keys, Lane, OwnSide, Refusal, answered, nonce};
+use super::handshake::{Hello, Keys, Lane, LocalNode, Refusal, nonce, verify_welcome};
 use super::health_report;
-use super::known::Known;
+use super::known::PeerStatuses;
 use super::messages::{read_message, write_message};
 use super::tls::{self, TlsRefusal};
 use crate::runtime::threads::AbortOnPanic;
@@ -31,9 +31,9 @@ use queue::Queue;
 
 /// The shard loop's handle to the other nodes. Dropping it closes all outbound links.
 #[derive(Default)]
-pub(crate) struct PeerLinks(pub(super) Peers);
+pub(crate) struct PeerSender(pub(super) Peers);
 
-/// The queues of the `Words` and `Log` links to each node; `None` once the shard loop has ended.
+/// The queues of the `Control` and `Log` links to each node; `None` once the shard loop has ended.
 pub(super) struct Queues(RwLock<Option<BTreeMap<NodeId, [Arc<Queue>; 2]>>>);
 
 impl Default for Queues {
@@ -57,27 +57,27 @@ impl Dial {
     }
 }
 
-impl PeerLinks {
+impl PeerSender {
     /// Updates the current incarnation of each node.
-    pub(crate) fn tell_lives(&self, members: &[Peer]) {
-        self.0.lives.tell(members);
+    pub(crate) fn set_incarnations(&self, members: &[Peer]) {
+        self.0.incarnations.update(members);
     }
 
     /// Passes on the node table of the applied log.
-    pub(crate) fn tell_table(&self, table: Arc<NodeTable>) {
+    pub(crate) fn set_table(&self, table: Arc<NodeTable>) {
         self.0.directory.adopt(table);
     }
 
     /// Queues a message for a peer. A full queue drops messages, as a network would.
-    pub(crate) fn send(&self, to: NodeId, word: PeerFrame) {
+    pub(crate) fn send(&self, to: NodeId, frame: PeerFrame) {
         let queues = self.0.queues.0.read().unwrap_or_else(PoisonError::into_inner);
         let Some([words, log]) = queues.as_ref().and_then(|queues| queues.get(&to)) else { return };
-        let queue = if word.is_bulk() { log } else { words };
-        queue.push(word);
+        let queue = if frame.is_bulk() { log } else { words };
+        queue.push(frame);
     }
 }
 
-impl Drop for PeerLinks {
+impl Drop for PeerSender {
     fn drop(&mut self) {
         let queues = self.0.queues.0.write().unwrap_or_else(PoisonError::into_inner).take();
         queues.iter().flat_map(BTreeMap::values).flatten().for_each(|queue| queue.close());
@@ -86,54 +86,56 @@ impl Drop for PeerLinks {
 
 impl Queues {
     /// Opens and closes links so that they match the directory, and announces its table. Must run within the runtime.
-    pub(super) fn update(&self, own: &OwnSide, known: &Arc<Known>) {
+    pub(super) fn update(&self, own: &LocalNode, statuses: &Arc<PeerStatuses>) {
         let others = own.directory.nodes().into_iter().filter(|(node, _)| *node != own.node);
         let others: BTreeMap<NodeId, String> = others.map(|(node, addresses)| (node, addresses.peer)).collect();
         let mut queues = self.0.write().unwrap_or_else(PoisonError::into_inner);
         let Some(queues) = queues.as_mut() else { return };
         let removed = queues.extract_if(.., |node, _| !others.contains_key(node));
         removed.flat_map(|(_, queues)| queues).for_each(|queue| queue.close());
-        known.list(&others);
+        statuses.list(&others);
         for node in others.into_keys() {
             let open = |lane| {
-                let (own, known, queue) = (own.clone(), Arc::clone(known), Arc::new(Queue::new(lane)));
-                tokio::spawn(OutgoingLink { own, node, lane, known, queue: Arc::clone(&queue) }.keep(pause));
+                let (own, statuses, queue) = (own.clone(), Arc::clone(statuses), Arc::new(Queue::new(lane)));
+                tokio::spawn(
+                    OutboundConnection { own, node, lane, statuses, queue: Arc::clone(&queue) }.maintain(pause),
+                );
                 queue
             };
-            let [words, _] = queues.entry(node).or_insert_with(|| [Lane::Words, Lane::Log].map(open));
+            let [words, _] = queues.entry(node).or_insert_with(|| [Lane::Control, Lane::Log].map(open));
             words.announce(own.directory.table());
         }
     }
 }
 
 /// An outbound link that reconnects whenever it fails.
-struct OutgoingLink {
-    own: OwnSide,
+struct OutboundConnection {
+    own: LocalNode,
     node: NodeId,
     lane: Lane,
-    known: Arc<Known>,
+    statuses: Arc<PeerStatuses>,
     queue: Arc<Queue>,
 }
 
-impl OutgoingLink {
-    async fn keep(self, pause: fn() -> Duration) {
+impl OutboundConnection {
+    async fn maintain(self, pause: fn() -> Duration) {
         let _guard = AbortOnPanic;
-        let mut said = None;
+        let mut logged = None;
         while !self.queue.is_closed() {
-            let mut arrival = self.known.next_arrival(self.node);
+            let mut arrival = self.statuses.next_arrival(self.node);
             match connect_to(&self.own, self.node, self.lane).await {
                 Ok((stream, keys)) => {
-                    said = None;
+                    logged = None;
                     tracing::info!(peer = %self.node, lane = ?self.lane, "connected");
                     self.queue.set_up(true);
                     self.queue.announce(self.own.directory.table());
-                    self.known.connected(self.node);
+                    self.statuses.connected(self.node);
                     let ended = self.run(stream, &keys).await;
                     // Ignore incoming connections from the time when the link was up.
-                    arrival = self.known.next_arrival(self.node);
+                    arrival = self.statuses.next_arrival(self.node);
                     self.queue.set_up(false);
                     let text = ended.as_ref().err().map_or_else(String::new, ToString::to_string);
-                    self.known.broke(self.node, &text);
+                    self.statuses.disconnected(self.node, &text);
                     if let Err(error) = ended {
                         tracing::warn!(
                             peer = %self.node, lane = ?self.lane, %error,
@@ -144,16 +146,16 @@ impl OutgoingLink {
                 // Log each reason once: there are several attempts per second.
                 Err(error) => {
                     let text = error_chain(&error);
-                    self.known.failed(self.node, &text);
+                    self.statuses.failed(self.node, &text);
                     if matches!(error, DialError::Refused(Refusal::Replaced | Refusal::Removed))
-                        && self.known.replaced(&text)
+                        && self.statuses.replaced(&text)
                     {
                         tracing::error!(peer = %self.node, "{text}");
                     }
-                    if said.as_ref() != Some(&text) {
-                        let address = self.known.status(self.node).map(|link| link.address);
+                    if logged.as_ref() != Some(&text) {
+                        let address = self.statuses.status(self.node).map(|connection| connection.address);
                         tracing::warn!(peer = %self.node, address, "cannot connect to peer: {text}");
-                        said = Some(text);
+                        logged = Some(text);
                     }
                 }
             }
@@ -166,20 +168,20 @@ impl OutgoingLink {
     /// Sends until the link fails or the queue is closed.
     async fn run(&self, stream: Stream, keys: &Keys) -> io::Result<()> {
         let (reader, writer) = split(stream);
-        let answers = AckTimer(Mutex::new(None));
-        let opener = MacReader::new(&keys.of_listener);
+        let responses = AckTimer(Mutex::new(None));
+        let opener = MacReader::new(&keys.listener);
         tokio::select! {
-            written = self.write(writer, MacWriter::new(&keys.of_dialler), &answers) => written,
-            read = answers.read(reader, opener, |sign| self.heard(sign)) => read,
-            () = answers.missed() => Err(io::Error::new(io::ErrorKind::TimedOut, "the peer stopped responding")),
+            written = self.write(writer, MacWriter::new(&keys.dialer), &responses) => written,
+            read = responses.read(reader, opener, |heartbeat| self.handle_heartbeat(heartbeat)) => read,
+            () = responses.missed() => Err(io::Error::new(io::ErrorKind::TimedOut, "the peer stopped responding")),
         }
     }
 
     /// Handles a peer's health report, or its heartbeat, which may include its metadata.
-    fn heard(&self, sign: &[u8]) {
-        if let Some(health) = health_report::read(sign) {
-            self.known.reported(self.node, health, Instant::now().into_std());
-        } else if self.known.heard(self.node, sign, wall_ms()) {
+    fn handle_heartbeat(&self, heartbeat: &[u8]) {
+        if let Some(health) = health_report::read(heartbeat) {
+            self.statuses.handle_health_report(self.node, health, Instant::now().into_std());
+        } else if self.statuses.handle_heartbeat(self.node, heartbeat, wall_ms()) {
             tracing::warn!(
                 peer = %self.node,
                 "this node and the peer store their data on the same device, so one disk failure loses both; give \
@@ -188,13 +190,18 @@ impl OutgoingLink {
         }
     }
 
-    async fn write(&self, mut writer: WriteHalf<Stream>, mut sealer: MacWriter, answers: &AckTimer) -> io::Result<()> {
+    async fn write(
+        &self,
+        mut writer: WriteHalf<Stream>,
+        mut sealer: MacWriter,
+        responses: &AckTimer,
+    ) -> io::Result<()> {
         let mut out = BytesMut::new();
         while self.queue.take(&mut sealer, &mut out).await {
-            answers.owed();
+            responses.start();
             writer.write_all(&out).await?;
             writer.flush().await?;
-            self.known.sent(self.node, out.len());
+            self.statuses.sent(self.node, out.len());
             out.clear();
             if out.capacity() > KEPT_BYTES {
                 out = BytesMut::new();
@@ -212,26 +219,26 @@ impl AckTimer {
         self.0.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    fn owed(&self) {
+    fn start(&self) {
         self.since().get_or_insert_with(Instant::now);
     }
 
     async fn read(&self, mut reader: ReadHalf<Stream>, mut opener: MacReader, heard: impl Fn(&[u8])) -> io::Result<()> {
         loop {
             let length = read_length(&mut reader).await?;
-            let sign = read_payload(&mut reader, &mut opener, length.min(SIGN_MAX)).await?;
+            let heartbeat = read_payload(&mut reader, &mut opener, length.min(HEARTBEAT_BYTES_MAX)).await?;
             // A health report is sent unasked, so it does not show that the peer receives anything.
-            if health_report::read(&sign).is_none() {
+            if health_report::read(&heartbeat).is_none() {
                 *self.since() = None;
             }
-            heard(&sign);
+            heard(&heartbeat);
         }
     }
 
     async fn missed(&self) {
         loop {
-            sleep(PATIENCE / 4).await;
-            if self.since().is_some_and(|since| since.elapsed() > PATIENCE) {
+            sleep(ACK_TIMEOUT / 4).await;
+            if self.since().is_some_and(|since| since.elapsed() > ACK_TIMEOUT) {
                 return;
             }
         }
@@ -265,7 +272,7 @@ impl From<io::Error> for DialError {
 }
 
 /// Connects to a node at any of its addresses. Returns the stream and the keys for both directions, or the first error.
-pub(crate) async fn connect_to(own: &OwnSide, node: NodeId, lane: Lane) -> Result<(Stream, Keys), DialError> {
+pub(crate) async fn connect_to(own: &LocalNode, node: NodeId, lane: Lane) -> Result<(Stream, Keys), DialError> {
     let mut first = None;
     for dial in own.directory.dials(node) {
         match connect(own, &dial, lane).await {
@@ -277,7 +284,7 @@ pub(crate) async fn connect_to(own: &OwnSide, node: NodeId, lane: Lane) -> Resul
     Err(first.unwrap_or(DialError::NoAddress))
 }
 
-pub(super) async fn connect(own: &OwnSide, dial: &Dial, lane: Lane) -> Result<(Stream, Keys), DialError> {
+pub(super) async fn connect(own: &LocalNode, dial: &Dial, lane: Lane) -> Result<(Stream, Keys), DialError> {
     let addresses = dial.address.resolve().await.map_err(DialError::Dns)?;
     let begun = async {
         let socket = TcpStream::connect(&addresses[..]).await?;
@@ -287,9 +294,9 @@ pub(super) async fn connect(own: &OwnSide, dial: &Dial, lane: Lane) -> Result<(S
         let bytes = hello.encode();
         write_message(&mut stream, &bytes).await?;
         let welcome = read_message(&mut stream, super::handshake::MESSAGE_MAX).await.map_err(tls::failed)?;
-        TlsRefusal::of_notice(&welcome).map_or(Ok(()), |refusal| Err(DialError::Tls(refusal)))?;
-        let bytes = tls::bound(bytes, &stream)?;
-        let (proof, keys) = answered(own, &hello, &bytes, &welcome).map_err(DialError::Refused)?;
+        TlsRefusal::from_notice(&welcome).map_or(Ok(()), |refusal| Err(DialError::Tls(refusal)))?;
+        let bytes = tls::channel_binding(bytes, &stream)?;
+        let (proof, keys) = verify_welcome(own, &hello, &bytes, &welcome).map_err(DialError::Refused)?;
         write_message(&mut stream, &proof).await?;
         Ok((stream, keys))
     };
@@ -306,7 +313,7 @@ pub(super) async fn connect(own: &OwnSide, dial: &Dial, lane: Lane) -> Result<(S
 /// A reconnect delay with jitter, because all nodes redial each other after a failure.
 fn pause() -> Duration {
     let jitter = getrandom::u32().unwrap_or_default() % PAUSE_JITTER_MS;
-    Duration::from_millis(u64::from(PAUSE_LEAST_MS + jitter))
+    Duration::from_millis(u64::from(PAUSE_MIN_MS + jitter))
 }
 
 /// A write buffer that has grown beyond this size is freed.
@@ -314,14 +321,14 @@ const KEPT_BYTES: usize = 2 << 20;
 /// The time allowed for the TCP connection and the handshakes, without DNS.
 const CONNECT_TIME: Duration = Duration::from_secs(1);
 /// A peer that acknowledges no traffic for this long is redialed.
-const PATIENCE: Duration = Duration::from_secs(3);
-const PAUSE_LEAST_MS: u32 = 50;
+const ACK_TIMEOUT: Duration = Duration::from_secs(3);
+const PAUSE_MIN_MS: u32 = 50;
 const PAUSE_JITTER_MS: u32 = 100;
 
 #[cfg(test)]
 mod tests {
-    use super::super::rig::{dial_to, listening, side};
-    use super::{Arc, Duration, Lane, OutgoingLink, Queue, connect, timeout};
+    use super::super::rig::{dial_to, listening, local_node};
+    use super::{Arc, Duration, Lane, OutboundConnection, Queue, connect, timeout};
     use crate::cluster::relay::ProxySlots;
     use crate::config::PeerAddress;
     use crate::runtime::inbox::inbox;
@@ -329,28 +336,28 @@ mod tests {
     #[tokio::test]
     async fn p12_a_node_that_is_back_is_dialled_as_soon_as_it_dials() {
         // Node 0 has failed to dial node 1 and would back off for an hour.
-        let ((here, known), (there, _)) = (listening(0, None).await, listening(1, None).await);
-        let (to_here, dial, lane) = (dial_to(0, &here.listener), dial_to(1, &there.listener), Lane::Words);
-        let own = side(0);
+        let ((here, statuses), (there, _)) = (listening(0, None).await, listening(1, None).await);
+        let (to_here, dial, lane) = (dial_to(0, &here.listener), dial_to(1, &there.listener), Lane::Control);
+        let own = local_node(0);
         own.directory.configure(
             &[PeerAddress { id: 1, peer: dial.address.text().into(), client: String::new(), http: None }],
             None,
         );
-        here.gate.open(side(0), inbox().0);
-        tokio::spawn(here.run(1, ProxySlots::new(side(0).node, 1)));
-        let line = OutgoingLink { own, node: dial.node, lane, known, queue: Arc::new(Queue::new(lane)) };
-        tokio::spawn(line.keep(|| Duration::from_secs(3600)));
+        here.inbound.open(local_node(0), inbox().0);
+        tokio::spawn(here.run(1, ProxySlots::new(local_node(0).node, 1)));
+        let line = OutboundConnection { own, node: dial.node, lane, statuses, queue: Arc::new(Queue::new(lane)) };
+        tokio::spawn(line.maintain(|| Duration::from_secs(3600)));
         drop(there.listener.accept().await.expect("it is dialled"));
-        let _link = connect(&side(1), &to_here, lane).await.expect("node 0 listens");
+        let _link = connect(&local_node(1), &to_here, lane).await.expect("node 0 listens");
         assert!(timeout(Duration::from_secs(30), there.listener.accept()).await.is_ok(), "it is not dialled again");
     }
 
     #[tokio::test]
     async fn p12_connections_beyond_the_handshake_limit_wait_for_their_turn() {
         let (listener, _) = listening(0, None).await;
-        let (own, dial) = (side(1), dial_to(0, &listener.listener));
+        let (own, dial) = (local_node(1), dial_to(0, &listener.listener));
         tokio::spawn(listener.run(1, ProxySlots::new(own.node, 1)));
-        let ask = || connect(&own, &dial, Lane::Ask);
+        let ask = || connect(&own, &dial, Lane::Query);
         let connected = tokio::join!(ask(), ask(), ask());
         for result in <[_; 3]>::from(connected) {
             result.expect("the listener accepts it");

@@ -6,8 +6,8 @@ use mortarmq_node::drive::{DataState, PeerReport};
 
 /// Encodes a report: kind u8, cluster 16 bytes and, for an established node (kind 3), the requester's known incarnation u32.
 /// Kind 2 is the older form of kind 3, without the incarnation. Kind 5 is kind 3 followed by the node table.
-pub(super) fn put_told(out: &mut BytesMut, told: PeerReport, table: &NodeTable) {
-    let (kind, cluster) = match told.state {
+pub(super) fn put_report(out: &mut BytesMut, report: PeerReport, table: &NodeTable) {
+    let (kind, cluster) = match report.state {
         DataState::Empty => (0, [0; 16]),
         DataState::PendingBootstrap(cluster) => (1, cluster),
         DataState::Established(cluster) => (if table.is_in_use() { 5 } else { 3 }, cluster),
@@ -15,8 +15,8 @@ pub(super) fn put_told(out: &mut BytesMut, told: PeerReport, table: &NodeTable) 
     };
     out.put_u8(kind);
     out.put_slice(&cluster);
-    if matches!(told.state, DataState::Established(_)) {
-        out.put_u32(told.requester_incarnation);
+    if matches!(report.state, DataState::Established(_)) {
+        out.put_u32(report.requester_incarnation);
     }
     if kind == 5 {
         table.encode(out);
@@ -24,20 +24,22 @@ pub(super) fn put_told(out: &mut BytesMut, told: PeerReport, table: &NodeTable) 
 }
 
 /// Decodes a peer's report on its data directory, and its node table, which is empty unless it sent one.
-pub(super) fn read_told(bytes: &Bytes) -> Option<(PeerReport, NodeTable)> {
+pub(super) fn read_report(bytes: &Bytes) -> Option<(PeerReport, NodeTable)> {
     let (kind, rest) = bytes.split_first()?;
     let (&cluster, rest) = rest.split_first_chunk::<16>()?;
-    let life = rest.split_first_chunk().map(|(life, table)| (u32::from_be_bytes(*life), table));
-    let (standing, requester_incarnation, table) = match (kind, rest, life) {
+    let incarnation = rest.split_first_chunk().map(|(incarnation, table)| (u32::from_be_bytes(*incarnation), table));
+    let (state, requester_incarnation, table) = match (kind, rest, incarnation) {
         (0, [], _) => (DataState::Empty, 0, None),
         (1, [], _) => (DataState::PendingBootstrap(cluster), 0, None),
         (2, [], _) => (DataState::Established(cluster), 0, None),
-        (3, _, Some((life, []))) => (DataState::Established(cluster), life, None),
+        (3, _, Some((incarnation, []))) => (DataState::Established(cluster), incarnation, None),
         (4, [], _) => (DataState::AwaitingAdmission(cluster), 0, None),
-        (5, _, Some((life, table))) => (DataState::Established(cluster), life, Some(NodeTable::decode(table)?)),
+        (5, _, Some((incarnation, table))) => {
+            (DataState::Established(cluster), incarnation, Some(NodeTable::decode(table)?))
+        }
         _ => return None,
     };
-    Some((PeerReport { state: standing, requester_incarnation }, table.unwrap_or_default()))
+    Some((PeerReport { state, requester_incarnation }, table.unwrap_or_default()))
 }
 
 /// Encodes the frame with which a link announces the node table.
@@ -57,29 +59,29 @@ const TABLE_MAGIC: &[u8] = b"MMQT";
 
 #[cfg(test)]
 mod tests {
-    use super::{Bytes, BytesMut, DataState, NodeTable, PeerReport, put_told, read_told};
+    use super::{Bytes, BytesMut, DataState, NodeTable, PeerReport, put_report, read_report};
 
     #[test]
     fn what_a_node_is_told_comes_back_as_it_was_and_nothing_else_does() {
         let cluster = [7; 16];
-        let standings = [
+        let states = [
             (DataState::Empty, 0, 0),
             (DataState::PendingBootstrap(cluster), 0, 0),
             (DataState::Established(cluster), 9, 0),
             (DataState::Established(cluster), 9, 12),
             (DataState::AwaitingAdmission(cluster), 0, 0),
         ];
-        for (standing, requester_incarnation, version) in standings {
-            let (told, mut out) = (PeerReport { state: standing, requester_incarnation }, BytesMut::new());
+        for (state, requester_incarnation, version) in states {
+            let (report, mut out) = (PeerReport { state, requester_incarnation }, BytesMut::new());
             let table = NodeTable { version, ..NodeTable::default() };
-            put_told(&mut out, told, &table);
+            put_report(&mut out, report, &table);
             let bytes = out.freeze();
-            assert_eq!(read_told(&bytes), Some((told, table)));
-            assert!((0..bytes.len()).all(|cut| read_told(&bytes.slice(..cut)).is_none()), "{standing:?}");
+            assert_eq!(read_report(&bytes), Some((report, table)));
+            assert!((0..bytes.len()).all(|cut| read_report(&bytes.slice(..cut)).is_none()), "{state:?}");
         }
         let of_before: Bytes = [2].into_iter().chain(cluster).collect();
-        assert_eq!(read_told(&of_before).map(|(told, _)| told.requester_incarnation), Some(0));
+        assert_eq!(read_report(&of_before).map(|(report, _)| report.requester_incarnation), Some(0));
         let unknown: Bytes = [6].into_iter().chain(cluster).collect();
-        assert_eq!(read_told(&unknown), None);
+        assert_eq!(read_report(&unknown), None);
     }
 }

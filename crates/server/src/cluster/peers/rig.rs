@@ -7,38 +7,38 @@ use mortarmq_types::NodeId;
 use tokio::net::TcpListener;
 
 use super::directory::Directory;
-use super::handshake::{OwnSide, Secret};
+use super::handshake::{LocalNode, Secret};
 use super::incarnations::Incarnations;
-use super::incoming::{Gate, PeerListener};
-use super::known::Known;
+use super::incoming::{InboundState, PeerListener};
+use super::known::PeerStatuses;
 use super::outgoing::Dial;
-use super::tls::Threshold;
+use super::tls::TlsGuard;
 use crate::config::PeerAddress;
 
 /// What a node says of itself.
-pub(super) fn side(node: u16) -> OwnSide {
+pub(super) fn local_node(node: u16) -> LocalNode {
     let secret = Secret::new("a secret of the cluster").expect("long enough");
     let peer = |id, peer: &str| PeerAddress { id, client: peer.to_owned(), peer: peer.to_owned(), http: None };
     let directory = Directory::default();
     directory.configure(&[peer(0, "localhost:1"), peer(1, "127.0.0.1:1")], None);
-    OwnSide {
+    LocalNode {
         directory,
         node: NodeId::new(node),
         incarnation: 1,
         cluster: Some([7; 16]),
         nodes: [0, 1].map(NodeId::new).to_vec(),
         secret,
-        lives: Incarnations::default(),
+        incarnations: Incarnations::default(),
     }
 }
 
 /// The listener of a node whose loop does not run yet, and what it knows of its links.
-pub(super) async fn listening(node: u16, tls: Option<Mutual>) -> (PeerListener, Arc<Known>) {
+pub(super) async fn listening(node: u16, tls: Option<Mutual>) -> (PeerListener, Arc<PeerStatuses>) {
     let listener = TcpListener::bind("127.0.0.1:0").await.expect("a free port");
-    let known = Arc::new(Known::default());
-    known.list(&[(NodeId::new(1 - node), String::new())].into());
-    let gate = Arc::new(Gate::new(side(node), Arc::clone(&known)));
-    (PeerListener { listener, gate, threshold: Arc::new(Threshold::new(tls)) }, known)
+    let statuses = Arc::new(PeerStatuses::default());
+    statuses.list(&[(NodeId::new(1 - node), String::new())].into());
+    let inbound = Arc::new(InboundState::new(local_node(node), Arc::clone(&statuses)));
+    (PeerListener { listener, inbound, tls_guard: Arc::new(TlsGuard::new(tls)) }, statuses)
 }
 
 /// The way to a node, without TLS.

@@ -19,10 +19,10 @@ use crate::server::StartError;
 
 /// The latest reason why the node is waiting to join its cluster.
 #[derive(Clone, Debug, Default)]
-pub(crate) struct Why(Arc<Mutex<String>>);
+pub(crate) struct WaitReason(Arc<Mutex<String>>);
 
-impl Why {
-    pub(crate) fn say(&self, why: &str) {
+impl WaitReason {
+    pub(crate) fn set(&self, why: &str) {
         why.clone_into(&mut self.0.lock().unwrap_or_else(PoisonError::into_inner));
     }
 
@@ -43,16 +43,16 @@ impl StartupAdmin {
         runtime: &Handle,
         address: SocketAddr,
         acceptor: Option<Acceptor>,
-        why: Why,
+        why: WaitReason,
     ) -> Result<Self, StartError> {
         let failed = |source| StartError::Bind { key: "listen_admin", address, source };
         let listener = runtime.block_on(TcpListener::bind(address)).map_err(failed)?;
         if let Ok(bound) = listener.local_addr() {
             tracing::debug!(admin = %bound, "startup admin listener is up");
         }
-        let router = Router::new().route("/healthz", get(lives)).fallback(refuse).with_state(why);
+        let router = Router::new().route("/healthz", get(liveness)).fallback(refuse).with_state(why);
         let task = runtime.spawn(async move {
-            if let Err(error) = axum::serve(AdminListener::new(listener, acceptor, PLACES), router).await {
+            if let Err(error) = axum::serve(AdminListener::new(listener, acceptor, CONNECTIONS_MAX), router).await {
                 tracing::error!(%error, "startup admin listener failed");
             }
         });
@@ -67,11 +67,11 @@ impl StartupAdmin {
     }
 }
 
-async fn lives() -> Response {
+async fn liveness() -> Response {
     closing((axum::http::StatusCode::OK, axum::Json(serde_json::json!({"status": "ok"}))).into_response())
 }
 
-async fn refuse(State(why): State<Why>) -> Response {
+async fn refuse(State(why): State<WaitReason>) -> Response {
     closing(mortarmq_http::refused(Failure::new(ErrorCode::ReadOnlyDegraded, why.text())))
 }
 
@@ -82,4 +82,4 @@ fn closing(mut response: Response) -> Response {
 }
 
 /// The connection limit, which is enough for clients that poll.
-const PLACES: u32 = 16;
+const CONNECTIONS_MAX: u32 = 16;

@@ -28,16 +28,16 @@ use crate::config::host_of;
 pub(crate) enum TlsRefusal {
     /// Only the other node has TLS configured.
     #[error("the other node requires TLS; set peer_tls_cert, peer_tls_key and peer_tls_ca on this node too")]
-    Wanted,
+    Required,
     /// Only this node has TLS configured.
     #[error("the other node does not use TLS; set peer_tls_cert, peer_tls_key and peer_tls_ca on that node too")]
-    NotThere,
+    NotConfigured,
     /// This node's certificate does not match its host in the other node's `peers`.
     #[error(
         "the other node rejected this node's certificate: it must name the host of this node's address in the other \
          node's peers"
     )]
-    OtherName,
+    NameMismatch,
     /// This node rejected the other node's certificate.
     #[error(
         "the other node's certificate was rejected: {0}; it must be issued by peer_tls_ca for the host of its \
@@ -51,7 +51,7 @@ pub(crate) enum TlsRefusal {
 
 impl TlsRefusal {
     /// The rejections that a listener can send as notices.
-    const NOTICES: [Self; 3] = [Self::Wanted, Self::NotThere, Self::OtherName];
+    const NOTICES: [Self; 3] = [Self::Required, Self::NotConfigured, Self::NameMismatch];
 
     fn notice(&self) -> Vec<u8> {
         let number = Self::NOTICES.iter().position(|refusal| refusal == self);
@@ -59,7 +59,7 @@ impl TlsRefusal {
     }
 
     /// Decodes the response to a hello as a rejection notice, if it is one.
-    pub(super) fn of_notice(message: &[u8]) -> Option<Self> {
+    pub(super) fn from_notice(message: &[u8]) -> Option<Self> {
         let [number] = message.strip_prefix(NOTICE)? else { return None };
         Self::NOTICES.get(usize::from(*number)).cloned()
     }
@@ -81,33 +81,33 @@ pub(super) async fn begin(socket: TcpStream, address: &str, tls: Option<&Mutual>
 pub(super) fn failed(error: io::Error) -> DialError {
     DialError::Tls(match TlsFault::of(&error) {
         None => return DialError::Unreachable(error),
-        Some(TlsFault::NotTls) => TlsRefusal::NotThere,
+        Some(TlsFault::NotTls) => TlsRefusal::NotConfigured,
         Some(TlsFault::Certificate { reason }) => TlsRefusal::Certificate(reason),
         Some(TlsFault::Broken { reason }) => TlsRefusal::Broken(reason),
     })
 }
 
 /// Returns the bytes that the handshake proofs cover: the hello, and the TLS channel binding that only the two ends know.
-pub(super) fn bound(mut hello: Vec<u8>, stream: &Stream) -> io::Result<Vec<u8>> {
+pub(super) fn channel_binding(mut hello: Vec<u8>, stream: &Stream) -> io::Result<Vec<u8>> {
     hello.extend(stream.binding()?.iter().flatten());
     Ok(hello)
 }
 
 /// Returns the stream for a proxied connection: the TLS stream if there is one, otherwise MAC-protected frames.
-pub(crate) fn carried(stream: Stream, opener: MacReader, sealer: MacWriter) -> Stream {
+pub(crate) fn proxied_stream(stream: Stream, opener: MacReader, sealer: MacWriter) -> Stream {
     if stream.is_tls() { stream } else { Stream::sealed(stream.finish(), opener, sealer) }
 }
 
 /// Applies the TLS checks to inbound connections before any peer message is handled.
-pub(super) struct Threshold {
+pub(super) struct TlsGuard {
     tls: Option<Mutual>,
     /// When each rejection was logged, by address and reason. A rejected node retries several times per second.
-    said: Mutex<BTreeMap<(IpAddr, String), Instant>>,
+    logged_at: Mutex<BTreeMap<(IpAddr, String), Instant>>,
 }
 
-impl Threshold {
+impl TlsGuard {
     pub(super) fn new(tls: Option<Mutual>) -> Self {
-        Self { tls, said: Mutex::default() }
+        Self { tls, logged_at: Mutex::default() }
     }
 
     /// Accepts a connection, with TLS if configured. Returns `None` if it is rejected.
@@ -119,57 +119,57 @@ impl Threshold {
         }
         let refusal = match (&self.tls, first == [TLS_HANDSHAKE]) {
             (None, false) => return Ok(Some(Stream::plain(socket))),
-            (Some(tls), true) => return self.greet(tls.accept(socket)?, from).await,
+            (Some(tls), true) => return self.negotiate(tls.accept(socket)?, from).await,
             (Some(_), false) => {
-                self.say(
+                self.log_rejection(
                     from,
                     "the remote end does not use TLS; if it is a node, set peer_tls_cert, peer_tls_key and \
                      peer_tls_ca on it too",
                 );
-                TlsRefusal::Wanted
+                TlsRefusal::Required
             }
             (None, true) => {
-                self.say(
+                self.log_rejection(
                     from,
                     "the remote end uses TLS; if it is a node, set peer_tls_cert, peer_tls_key and peer_tls_ca on \
                      this node too",
                 );
-                TlsRefusal::NotThere
+                TlsRefusal::NotConfigured
             }
         };
         refuse(Stream::plain(socket), &refusal).await.map(|()| None)
     }
 
-    async fn greet(&self, mut stream: Stream, from: IpAddr) -> io::Result<Option<Stream>> {
+    async fn negotiate(&self, mut stream: Stream, from: IpAddr) -> io::Result<Option<Stream>> {
         let Err(error) = stream.handshake().await else { return Ok(Some(stream)) };
         match TlsFault::of(&error) {
             None => return Err(error),
             Some(TlsFault::Certificate { reason }) => {
-                self.say(from, &format!("its certificate is not accepted: {reason}"))
+                self.log_rejection(from, &format!("its certificate is not accepted: {reason}"))
             }
-            Some(fault) => self.say(from, &fault.to_string()),
+            Some(fault) => self.log_rejection(from, &fault.to_string()),
         }
         linger(stream.finish()).await;
         Ok(None)
     }
 
-    fn say(&self, from: IpAddr, text: &str) {
-        let mut said = self.said.lock().unwrap_or_else(PoisonError::into_inner);
-        said.retain(|_, when| when.elapsed() < SAY_AGAIN);
+    fn log_rejection(&self, from: IpAddr, text: &str) {
+        let mut logged_at = self.logged_at.lock().unwrap_or_else(PoisonError::into_inner);
+        logged_at.retain(|_, when| when.elapsed() < LOG_REPEAT_INTERVAL);
         // Bound the log: real peers connect from only a few addresses.
-        if said.len() < SAID_MAX && said.insert((from, text.to_owned()), Instant::now()).is_none() {
+        if logged_at.len() < LOGGED_MAX && logged_at.insert((from, text.to_owned()), Instant::now()).is_none() {
             tracing::warn!(%from, "peer link rejected: {text}");
         }
     }
 }
 
 /// Returns the stream if its certificate names a host at which this node dials the node that it claims to be.
-pub(super) async fn recognise(stream: Stream, dials: &[Dial]) -> io::Result<Option<Stream>> {
+pub(super) async fn verify_host(stream: Stream, dials: &[Dial]) -> io::Result<Option<Stream>> {
     let check = |dial: &Dial| stream.check_peer_name(host_of(dial.address.text()));
     let checked = dials.iter().filter(|_| stream.is_tls()).map(check).reduce(Result::or);
     let (Some(Err(error)), Some(Dial { node, .. })) = (checked, dials.first()) else { return Ok(Some(stream)) };
     tracing::warn!(claims = %node, "peer link rejected: {error}; it must name the host of that node's address in peers");
-    refuse(stream, &TlsRefusal::OtherName).await.map(|()| None)
+    refuse(stream, &TlsRefusal::NameMismatch).await.map(|()| None)
 }
 
 async fn refuse(mut stream: Stream, refusal: &TlsRefusal) -> io::Result<()> {
@@ -183,8 +183,8 @@ const NOTICE: &[u8] = b"MMQN";
 /// The first byte of a TLS handshake. A hello starts with the high byte of a small length instead.
 const TLS_HANDSHAKE: u8 = 22;
 /// How long a repeated log message is suppressed.
-const SAY_AGAIN: Duration = Duration::from_secs(60);
-const SAID_MAX: usize = 64;
+const LOG_REPEAT_INTERVAL: Duration = Duration::from_secs(60);
+const LOGGED_MAX: usize = 64;
 
 #[cfg(test)]
 mod tests;

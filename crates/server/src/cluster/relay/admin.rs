@@ -45,7 +45,7 @@ fn is_served_here(method: &Method, path: &str) -> bool {
 }
 
 async fn carry(relay: &Relay, leader: NodeId, request: Request) -> Response {
-    let (stream, slot) = match relay.dial(leader, Lane::Operators).await {
+    let (stream, slot) = match relay.dial(leader, Lane::Admin).await {
         Ok(connected) => connected,
         Err(failure) => return mortarmq_http::refused(failure),
     };

@@ -24,12 +24,12 @@ impl Handlers {
         let slot = match slots.take() {
             Ok(slot) => slot,
             // The proxying node reports the failure to its client.
-            Err(_) if lane == Lane::Operators => return,
+            Err(_) if lane == Lane::Admin => return,
             Err(failure) => return self.clients.refuse_relayed(stream, &failure).await,
         };
         drop(handshake);
-        if lane == Lane::Operators {
-            self.operators.clone().serve(AdminStream::carried(stream, slot), Ipv4Addr::UNSPECIFIED.into()).await;
+        if lane == Lane::Admin {
+            self.operators.clone().serve(AdminStream::proxied(stream, slot), Ipv4Addr::UNSPECIFIED.into()).await;
         } else {
             self.clients.serve_relayed(stream, slot).await;
         }

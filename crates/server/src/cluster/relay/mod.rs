@@ -27,7 +27,7 @@ use mortarmq_util::error_chain;
 use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 use tokio::time::{sleep, timeout};
 
-use crate::cluster::peers::{DialError, Lane, OwnSide, carried, connect_to};
+use crate::cluster::peers::{DialError, Lane, LocalNode, connect_to, proxied_stream};
 use crate::runtime::shared::Status;
 
 pub(crate) use client::Moving;
@@ -36,7 +36,7 @@ pub(crate) use slots::ProxySlots;
 
 /// Opens proxy connections to the current leader.
 pub(crate) struct Relay {
-    own: OwnSide,
+    own: LocalNode,
     status: Arc<Status>,
     slots: ProxySlots,
     /// Limits the handshakes in flight, so that a burst of clients does not crowd the leader's peer listener.
@@ -44,7 +44,7 @@ pub(crate) struct Relay {
 }
 
 impl Relay {
-    pub(crate) fn new(own: OwnSide, status: Arc<Status>, slots: ProxySlots) -> Self {
+    pub(crate) fn new(own: LocalNode, status: Arc<Status>, slots: ProxySlots) -> Self {
         Self { own, status, slots, dials: Semaphore::new(DIALS_MAX) }
     }
 
@@ -74,7 +74,7 @@ impl Relay {
         };
         let connected = timeout(DIAL_TIME, attempts).await;
         let (stream, keys) = connected.unwrap_or(Err(cause)).map_err(|cause| unreachable(to, &cause))?;
-        Ok((carried(stream, MacReader::new(&keys.of_listener), MacWriter::new(&keys.of_dialler)), slot))
+        Ok((proxied_stream(stream, MacReader::new(&keys.listener), MacWriter::new(&keys.dialer)), slot))
     }
 }
 

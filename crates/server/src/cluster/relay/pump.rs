@@ -10,7 +10,7 @@ use mortarmq_wire::{ErrorCode, Outcome};
 use tokio::time::{Instant, MissedTickBehavior, interval, timeout};
 
 use super::leases::{BUFFERED_BYTES, LeaseCheck, LeaseError, Pauses, TICK};
-use crate::client::connection::frame_stream::{FrameStream, Moved, Wants};
+use crate::client::connection::frame_stream::{FrameStream, Interest, IoEvent};
 use crate::client::connection::intake::NO_OP;
 use crate::runtime::shared::Shared;
 
@@ -46,17 +46,17 @@ pub(super) async fn pump(
         if is_leader_ended && !has_output {
             return Ok(());
         }
-        let of_client = Wants { read: requests.len() < BUFFERED_BYTES && !is_client_ended, write: has_output };
-        let of_leader = Wants {
+        let of_client = Interest { read: requests.len() < BUFFERED_BYTES && !is_client_ended, write: has_output };
+        let of_leader = Interest {
             read: responses.len() < BUFFERED_BYTES && !is_leader_ended,
             write: !requests.is_empty() || leader.wants_write(),
         };
         let io = async {
             tokio::select! {
-                moved = poll_fn(|context| client.poll_moved(context, of_client, &mut requests)) => {
+                moved = poll_fn(|context| client.poll_io(context, of_client, &mut requests)) => {
                     is_client_ended |= is_end(moved)?;
                 }
-                moved = poll_fn(|context| leader.poll_moved(context, of_leader, &mut responses)) => {
+                moved = poll_fn(|context| leader.poll_io(context, of_leader, &mut responses)) => {
                     is_leader_ended |= is_end(moved)?;
                 }
             }
@@ -108,20 +108,20 @@ pub(super) async fn send_last(client: &mut FrameStream, mut out: BytesMut) -> io
             if out.is_empty() && !client.wants_write() {
                 return Ok(());
             }
-            let wants = Wants { read: false, write: true };
-            is_end(poll_fn(|context| client.poll_moved(context, wants, &mut BytesMut::new())).await)?;
+            let wants = Interest { read: false, write: true };
+            is_end(poll_fn(|context| client.poll_io(context, wants, &mut BytesMut::new())).await)?;
         }
     };
     timeout(LAST_WRITE_TIME, sent).await?
 }
 
 /// Whether the stream has reached its end.
-fn is_end(moved: Moved) -> io::Result<bool> {
+fn is_end(moved: IoEvent) -> io::Result<bool> {
     match moved {
-        Moved::Read(Ok(bytes)) => Ok(bytes == 0),
-        Moved::Read(Err(error)) if error.kind() == io::ErrorKind::WouldBlock => Ok(false),
-        Moved::Read(Err(error)) => Err(error),
-        Moved::Writable(ready) => ready.map(|()| false),
+        IoEvent::Read(Ok(bytes)) => Ok(bytes == 0),
+        IoEvent::Read(Err(error)) if error.kind() == io::ErrorKind::WouldBlock => Ok(false),
+        IoEvent::Read(Err(error)) => Err(error),
+        IoEvent::Writable(ready) => ready.map(|()| false),
     }
 }
 

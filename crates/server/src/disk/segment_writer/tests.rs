@@ -50,36 +50,37 @@ fn work(topic: u64, seq: u64, bytes: u64) -> Vec<SegmentWork> {
     })]
 }
 
-struct Bench {
+struct Fixture {
     disk: MemoryDisk,
-    room: Arc<DiskSpace>,
+    disk_space: Arc<DiskSpace>,
     reader: SegmentReader,
     jobs: SegmentSender,
     thread: JoinHandle<()>,
     events: Inbox,
 }
 
-impl Bench {
+impl Fixture {
     fn new(reserve_bytes: u64) -> Self {
         let disk = MemoryDisk::new();
         disk.create_dir_all(data()).expect("a folder");
         disk.set_capacity(Some(CAPACITY_BYTES));
         let shared: Arc<dyn Disk> = Arc::new(disk.clone());
         let (sender, events) = inbox();
-        let room = space_watch::open(Arc::clone(&shared), data(), reserve_bytes, 0, sender.clone()).expect("opened");
-        let room = Arc::new(room);
+        let disk_space =
+            space_watch::open(Arc::clone(&shared), data(), reserve_bytes, 0, sender.clone()).expect("opened");
+        let disk_space = Arc::new(disk_space);
         // Recovering from a checkpoint requires a journal.
         let options = JournalOptions::new(ShardId::ZERO);
         Journal::recover(Arc::clone(&shared), data(), options, bytes::Bytes::new(), None, &mut |_| Ok(()))
             .expect("a new journal");
         let writer = SegmentWriter::open(shared, data(), SegmentOptions::default()).expect("an empty folder");
         let reader = writer.reader();
-        let (jobs, thread) = start(Segments::new(writer), None, sender, Arc::clone(&room)).expect("a thread");
-        Self { disk, room, reader, jobs, thread, events }
+        let (jobs, thread) = start(Segments::new(writer), None, sender, Arc::clone(&disk_space)).expect("a thread");
+        Self { disk, disk_space, reader, jobs, thread, events }
     }
 
     /// Fills the disk, except for `bytes` and the reserve.
-    fn leave(&self, bytes: u64) {
+    fn leave_free(&self, bytes: u64) {
         self.disk.set_capacity(None);
         self.disk.set_capacity(Some(CAPACITY_BYTES));
         let held = CAPACITY_BYTES - self.disk.free_bytes(data()).expect("looked");
@@ -102,7 +103,7 @@ impl Bench {
             match self.events.next_within(within)? {
                 Event::SegmentsWritten { ticket } => return Some(Events::Written(ticket)),
                 Event::CheckpointWritten { log_index, .. } => return Some(Events::Checkpoint(log_index)),
-                Event::CheckpointPutOff { log_index } => return Some(Events::PutOff(log_index)),
+                Event::CheckpointDeferred { log_index } => return Some(Events::Deferred(log_index)),
                 Event::Disk { .. } => {}
                 _ => panic!("no other word of the segment writer"),
             }
@@ -120,114 +121,114 @@ impl Bench {
 enum Events {
     Written(u64),
     Checkpoint(u64),
-    PutOff(u64),
+    Deferred(u64),
 }
 
 #[test]
 fn rule_8_a_full_disk_pauses_the_writer_until_there_is_room() {
-    let mut bench = Bench::new(0);
-    bench.leave(0);
-    bench.send(7, work(1, 1, 100));
-    assert_eq!(bench.next(SHORT), None, "nothing is written");
-    bench.send(8, work(1, 2, 100));
-    assert_eq!(bench.next(SHORT), None);
-    assert!(bench.room.is_full());
-    bench.disk.set_capacity(None);
-    assert_eq!(bench.next(LONG), Some(Events::Written(8)), "without another word from the loop");
-    assert!(bench.is_readable(1, 1) && bench.is_readable(1, 2) && !bench.room.is_full());
+    let mut fixture = Fixture::new(0);
+    fixture.leave_free(0);
+    fixture.send(7, work(1, 1, 100));
+    assert_eq!(fixture.next(SHORT), None, "nothing is written");
+    fixture.send(8, work(1, 2, 100));
+    assert_eq!(fixture.next(SHORT), None);
+    assert!(fixture.disk_space.is_full());
+    fixture.disk.set_capacity(None);
+    assert_eq!(fixture.next(LONG), Some(Events::Written(8)), "without another word from the loop");
+    assert!(fixture.is_readable(1, 1) && fixture.is_readable(1, 2) && !fixture.disk_space.is_full());
 }
 
 #[test]
 fn rule_8_segments_take_from_the_reserve_but_for_its_last_quarter() {
-    let mut bench = Bench::new(16 * MIB);
-    bench.leave(0);
+    let mut fixture = Fixture::new(16 * MIB);
+    fixture.leave_free(0);
     let mut written = 0;
     loop {
-        bench.send(written + 1, work(1, written + 1, MIB));
-        if bench.next(SHORT) != Some(Events::Written(written + 1)) {
+        fixture.send(written + 1, work(1, written + 1, MIB));
+        if fixture.next(SHORT) != Some(Events::Written(written + 1)) {
             break;
         }
         written += 1;
     }
     assert!((10..=12).contains(&written), "{written} MiB written");
-    assert_eq!((bench.room.reserve_bytes(), bench.room.is_low()), (4 * MIB, true));
+    assert_eq!((fixture.disk_space.reserve_bytes(), fixture.disk_space.is_low()), (4 * MIB, true));
     // The rest of the reserve is for the checkpoint, which first writes the pending records.
-    bench.checkpoint(9);
-    assert_eq!(bench.next(LONG), Some(Events::Written(written + 1)));
-    assert_eq!(bench.next(LONG), Some(Events::Checkpoint(9)));
-    assert!(bench.is_readable(1, written + 1));
+    fixture.checkpoint(9);
+    assert_eq!(fixture.next(LONG), Some(Events::Written(written + 1)));
+    assert_eq!(fixture.next(LONG), Some(Events::Checkpoint(9)));
+    assert!(fixture.is_readable(1, written + 1));
 }
 
 #[test]
 fn rule_8_a_checkpoint_without_room_is_put_off_and_the_one_before_stays_good() {
-    let mut bench = Bench::new(0);
-    bench.checkpoint(3);
-    assert_eq!(bench.next(LONG), Some(Events::Checkpoint(3)));
-    bench.leave(0);
-    bench.checkpoint(5);
-    assert_eq!(bench.next(LONG), Some(Events::PutOff(5)), "and not waited for");
-    let loaded = load_checkpoint(&bench.disk.after_process_kill(), data()).expect("good").expect("there");
+    let mut fixture = Fixture::new(0);
+    fixture.checkpoint(3);
+    assert_eq!(fixture.next(LONG), Some(Events::Checkpoint(3)));
+    fixture.leave_free(0);
+    fixture.checkpoint(5);
+    assert_eq!(fixture.next(LONG), Some(Events::Deferred(5)), "and not waited for");
+    let loaded = load_checkpoint(&fixture.disk.after_process_kill(), data()).expect("good").expect("there");
     assert_eq!(loaded.meta.log_index, 3);
-    bench.disk.set_capacity(None);
-    bench.checkpoint(6);
-    assert_eq!(bench.next(LONG), Some(Events::Checkpoint(6)), "the writer goes on");
+    fixture.disk.set_capacity(None);
+    fixture.checkpoint(6);
+    assert_eq!(fixture.next(LONG), Some(Events::Checkpoint(6)), "the writer goes on");
 }
 
 #[test]
 fn rule_8_a_deleted_topic_makes_room_although_its_own_records_wait_for_some() {
-    let mut bench = Bench::new(0);
-    bench.send(1, work(1, 1, 8 * MIB));
-    assert_eq!(bench.next(LONG), Some(Events::Written(1)));
-    bench.leave(MIB);
-    bench.send(2, work(1, 2, 8 * MIB));
-    bench.send(3, work(2, 1, 2 * MIB));
-    assert_eq!(bench.next(SHORT), None);
-    bench.send(4, vec![SegmentWork::DropTopic(TopicIncarnation::new(1))]);
-    bench.checkpoint(9);
+    let mut fixture = Fixture::new(0);
+    fixture.send(1, work(1, 1, 8 * MIB));
+    assert_eq!(fixture.next(LONG), Some(Events::Written(1)));
+    fixture.leave_free(MIB);
+    fixture.send(2, work(1, 2, 8 * MIB));
+    fixture.send(3, work(2, 1, 2 * MIB));
+    assert_eq!(fixture.next(SHORT), None);
+    fixture.send(4, vec![SegmentWork::DropTopic(TopicIncarnation::new(1))]);
+    fixture.checkpoint(9);
     // The deleted topic's pending records are dropped. A checkpoint must first write the other topic's, so it is deferred until
     // there is enough space for them. The checkpoint then frees the deleted topic's disk space.
-    let mut told = bench.next(LONG);
-    while told == Some(Events::PutOff(9)) {
-        bench.leave(3 * MIB);
-        bench.checkpoint(9);
-        told = bench.next(LONG);
+    let mut reported = fixture.next(LONG);
+    while reported == Some(Events::Deferred(9)) {
+        fixture.leave_free(3 * MIB);
+        fixture.checkpoint(9);
+        reported = fixture.next(LONG);
     }
-    assert_eq!(told, Some(Events::Written(4)));
-    while told != Some(Events::Checkpoint(9)) {
-        told = bench.next(LONG);
-        if told == Some(Events::PutOff(9)) {
-            bench.checkpoint(9);
+    assert_eq!(reported, Some(Events::Written(4)));
+    while reported != Some(Events::Checkpoint(9)) {
+        reported = fixture.next(LONG);
+        if reported == Some(Events::Deferred(9)) {
+            fixture.checkpoint(9);
         }
     }
-    assert!(bench.is_readable(2, 1) && !bench.is_readable(1, 1));
-    assert!(bench.disk.free_bytes(data()).expect("looked") > 8 * MIB, "the topic's files are gone");
+    assert!(fixture.is_readable(2, 1) && !fixture.is_readable(1, 1));
+    assert!(fixture.disk.free_bytes(data()).expect("looked") > 8 * MIB, "the topic's files are gone");
 }
 
 #[test]
 fn rule_8_a_full_disk_does_not_hold_up_a_stop() {
-    let mut bench = Bench::new(0);
-    bench.leave(0);
-    bench.send(7, work(1, 1, 100));
-    drop(bench.jobs);
-    bench.thread.join().expect("it ends");
+    let mut fixture = Fixture::new(0);
+    fixture.leave_free(0);
+    fixture.send(7, work(1, 1, 100));
+    drop(fixture.jobs);
+    fixture.thread.join().expect("it ends");
     assert!(
-        std::iter::from_fn(|| bench.events.pop()).all(|event| matches!(event, Event::Disk { .. })),
+        std::iter::from_fn(|| fixture.events.pop()).all(|event| matches!(event, Event::Disk { .. })),
         "and claims nothing"
     );
 }
 
 #[test]
 fn appends_do_not_wait_for_the_syncs_of_a_checkpoint() {
-    let mut bench = Bench::new(0);
-    bench.send(1, (1..=200).flat_map(|topic| work(topic, 1, 10)).collect());
-    assert_eq!(bench.next(LONG), Some(Events::Written(1)));
+    let mut fixture = Fixture::new(0);
+    fixture.send(1, (1..=200).flat_map(|topic| work(topic, 1, 10)).collect());
+    assert_eq!(fixture.next(LONG), Some(Events::Written(1)));
     // At this latency the checkpoint would take minutes.
-    bench.disk.set_sync_latency(Duration::from_millis(300));
-    bench.checkpoint(9);
-    bench.send(2, work(1, 2, 10));
-    assert_eq!(bench.next(LONG), Some(Events::Written(2)));
-    bench.disk.set_sync_latency(Duration::ZERO);
-    assert_eq!(bench.next(LONG), Some(Events::Checkpoint(9)));
+    fixture.disk.set_sync_latency(Duration::from_millis(300));
+    fixture.checkpoint(9);
+    fixture.send(2, work(1, 2, 10));
+    assert_eq!(fixture.next(LONG), Some(Events::Written(2)));
+    fixture.disk.set_sync_latency(Duration::ZERO);
+    assert_eq!(fixture.next(LONG), Some(Events::Checkpoint(9)));
 }
 
 #[test]
@@ -237,6 +238,6 @@ fn work_lets_the_writer_rest_and_a_checkpoint_does_not() {
     assert!(hurried.try_recv().is_err());
     let snapshot = Box::new(Shard::default().snapshot());
     sender.send(SegmentJob::Checkpoint { meta: CheckpointMeta::default(), snapshot, holds: Vec::new() });
-    sender.hurry();
+    sender.wake();
     assert_eq!(hurried.try_iter().count(), 1, "it is told once, however many wait");
 }

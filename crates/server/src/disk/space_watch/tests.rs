@@ -12,33 +12,33 @@ use std::sync::Arc;
 const MIB: u64 = 1 << 20;
 
 /// A 64 MiB disk with a 16 MiB reserve. Free space counts as low below 4 MiB, and recovers at 8 MiB.
-struct Bench {
+struct Fixture {
     disk: MemoryDisk,
-    room: Arc<DiskSpace>,
+    disk_space: Arc<DiskSpace>,
     events: Inbox,
     filler: Arc<dyn DiskFile>,
 }
 
-impl Bench {
+impl Fixture {
     fn new() -> Self {
         let (disk, data) = (MemoryDisk::new(), Path::new("data"));
         disk.create_dir_all(data).expect("a folder");
         disk.set_capacity(Some(64 * MIB));
         let filler = disk.create_new(Path::new("data/filler")).expect("a file");
         let (sender, events) = inbox();
-        let room = open(Arc::new(disk.clone()), data, 16 * MIB, MIB, sender).expect("opened");
-        Self { disk, room: Arc::new(room), events, filler }
+        let disk_space = open(Arc::new(disk.clone()), data, 16 * MIB, MIB, sender).expect("opened");
+        Self { disk, disk_space: Arc::new(disk_space), events, filler }
     }
 
     /// Simulates another process filling the disk until `free_bytes` remain.
-    fn leave(&self, free_bytes: u64) {
+    fn leave_free(&self, free_bytes: u64) {
         let held = self.filler.len().expect("length");
         let all = self.disk.free_bytes(Path::new("data")).expect("looked") + held;
         self.filler.set_len(all - free_bytes).expect("it fits");
     }
 
     /// The disk states reported to the shard loop since the last call.
-    fn told(&mut self) -> Vec<DiskState> {
+    fn reported(&mut self) -> Vec<DiskState> {
         std::iter::from_fn(|| self.events.pop())
             .map(|event| match event {
                 Event::Disk { state } => state,
@@ -48,70 +48,77 @@ impl Bench {
     }
 
     fn check(&mut self) -> Vec<(bool, u64)> {
-        self.room.check();
-        self.told().into_iter().map(|state| (state.is_low, state.free_bytes / MIB)).collect()
+        self.disk_space.check();
+        self.reported().into_iter().map(|state| (state.is_low, state.free_bytes / MIB)).collect()
     }
 }
 
 #[test]
 fn rule_8_the_loop_is_told_when_room_is_short_and_when_there_is_plenty_again() {
-    let mut bench = Bench::new();
-    assert_eq!((bench.check(), bench.room.is_low()), (vec![(false, 48)], false));
-    bench.leave(4 * MIB);
-    assert_eq!(bench.check(), [], "no news");
-    bench.leave(4 * MIB - 1);
-    assert_eq!((bench.check(), bench.room.is_low()), (vec![(true, 3)], true));
-    bench.leave(8 * MIB - 1);
-    assert_eq!(bench.check(), [(true, 7)], "a little is not enough");
-    bench.leave(8 * MIB);
-    assert_eq!((bench.check(), bench.room.is_low()), (vec![(false, 8)], false));
-    assert_eq!(bench.room.reserve_bytes(), 16 * MIB, "nobody needed it");
+    let mut fixture = Fixture::new();
+    assert_eq!((fixture.check(), fixture.disk_space.is_low()), (vec![(false, 48)], false));
+    fixture.leave_free(4 * MIB);
+    assert_eq!(fixture.check(), [], "no news");
+    fixture.leave_free(4 * MIB - 1);
+    assert_eq!((fixture.check(), fixture.disk_space.is_low()), (vec![(true, 3)], true));
+    fixture.leave_free(8 * MIB - 1);
+    assert_eq!(fixture.check(), [(true, 7)], "a little is not enough");
+    fixture.leave_free(8 * MIB);
+    assert_eq!((fixture.check(), fixture.disk_space.is_low()), (vec![(false, 8)], false));
+    assert_eq!(fixture.disk_space.reserve_bytes(), 16 * MIB, "nobody needed it");
 }
 
 #[test]
 fn rule_8_the_loop_is_told_at_once_when_the_reserve_is_touched() {
-    let mut bench = Bench::new();
-    bench.check();
-    bench.leave(0);
-    assert!(bench.room.release_reserve(WriteKind::Journal, 0));
+    let mut fixture = Fixture::new();
+    fixture.check();
+    fixture.leave_free(0);
+    assert!(fixture.disk_space.release_reserve(WriteKind::Journal, 0));
     assert_eq!(
-        bench.told(),
+        fixture.reported(),
         [DiskState { is_low: true, free_bytes: 4 * MIB, missing_bytes: 8 * MIB }],
         "before the next look"
     );
-    assert_eq!(bench.room.reserve_bytes(), 12 * MIB);
+    assert_eq!(fixture.disk_space.reserve_bytes(), 12 * MIB);
     // Until the reserve is fully restored, space counts as low no matter how much is free.
-    bench.leave(11 * MIB);
-    bench.check();
-    assert!(bench.room.is_low() && bench.room.reserve_bytes() == 16 * MIB, "it takes what is beyond the margin");
-    bench.leave(9 * MIB);
-    assert_eq!(bench.check(), [(false, 9)]);
+    fixture.leave_free(11 * MIB);
+    fixture.check();
+    assert!(
+        fixture.disk_space.is_low() && fixture.disk_space.reserve_bytes() == 16 * MIB,
+        "it takes what is beyond the margin"
+    );
+    fixture.leave_free(9 * MIB);
+    assert_eq!(fixture.check(), [(false, 9)]);
 }
 
 #[test]
 fn rule_8_the_last_quarter_is_for_what_is_confirmed_and_for_what_frees_room() {
-    let bench = Bench::new();
-    bench.leave(0);
-    while bench.room.release_reserve(WriteKind::Segments, 0) {}
-    assert_eq!(bench.room.reserve_bytes(), 4 * MIB);
-    bench.leave(0);
+    let fixture = Fixture::new();
+    fixture.leave_free(0);
+    while fixture.disk_space.release_reserve(WriteKind::Segments, 0) {}
+    assert_eq!(fixture.disk_space.reserve_bytes(), 4 * MIB);
+    fixture.leave_free(0);
     assert!(
-        !bench.room.release_reserve(WriteKind::Checkpoint, 5 * MIB),
+        !fixture.disk_space.release_reserve(WriteKind::Checkpoint, 5 * MIB),
         "not for one that finds too little all the same"
     );
-    assert_eq!(bench.room.reserve_bytes(), 4 * MIB);
-    assert!(bench.room.release_reserve(WriteKind::Checkpoint, 3 * MIB));
-    assert_eq!((bench.room.reserve_bytes(), bench.room.release_reserve(WriteKind::Journal, 0)), (0, false));
+    assert_eq!(fixture.disk_space.reserve_bytes(), 4 * MIB);
+    assert!(fixture.disk_space.release_reserve(WriteKind::Checkpoint, 3 * MIB));
+    assert_eq!(
+        (fixture.disk_space.reserve_bytes(), fixture.disk_space.release_reserve(WriteKind::Journal, 0)),
+        (0, false)
+    );
 }
 
 #[test]
 fn who_waits_for_room_shows() {
-    let bench = Bench::new();
-    assert!(!bench.room.is_full());
-    let waiting = (wait(&bench.room, "no room", "it waits"), wait(&bench.room, "no room", "it waits too"));
-    assert!(bench.room.is_full());
+    let fixture = Fixture::new();
+    assert!(!fixture.disk_space.is_full());
+    let waiting =
+        (wait(&fixture.disk_space, "no room", "it waits"), wait(&fixture.disk_space, "no room", "it waits too"));
+    assert!(fixture.disk_space.is_full());
     drop(waiting.0);
-    assert!(bench.room.is_full());
+    assert!(fixture.disk_space.is_full());
     drop(waiting.1);
-    assert!(!bench.room.is_full());
+    assert!(!fixture.disk_space.is_full());
 }

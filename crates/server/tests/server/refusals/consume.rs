@@ -86,7 +86,7 @@ pub(crate) const ROWS: &[Row] = &[
         (client, frame(|out| resume(out, topic, &member, member.secret ^ 1)))
     }),
     refused("a pull without a subscription", UnknownMember, Op::Pull, &["subscription 5", "subscribe again"], |node| {
-        let pull = Pull { subscription_id: 5, ..pull_of(&nobody(), 1, 0) };
+        let pull = Pull { subscription_id: 5, ..pull_of(&unknown_subscription(), 1, 0) };
         (node.client(), frame(|out| pull.encode(out).expect("it fits")))
     }),
     refused("a pull of another member", UnknownMember, Op::Pull, &["member_id", "SUB response"], |node| {
@@ -119,7 +119,7 @@ pub(crate) const ROWS: &[Row] = &[
         },
     ),
     refused("a heartbeat without a subscription", UnknownMember, Op::Heartbeat, &["subscribe again"], |node| {
-        (node.client(), frame(|out| heartbeat_frame(out, &nobody(), HeartbeatState::Active)))
+        (node.client(), frame(|out| heartbeat_frame(out, &unknown_subscription(), HeartbeatState::Active)))
     }),
     refused("a heartbeat of another member", UnknownMember, Op::Heartbeat, &["member_id"], |node| {
         let (client, mut joined) = joined(node);
@@ -154,7 +154,7 @@ fn joined(node: &Node) -> (Client, SubscribeOk) {
 }
 
 /// A subscription that the node never issued.
-fn nobody() -> SubscribeOk {
+fn unknown_subscription() -> SubscribeOk {
     SubscribeOk {
         subscription_id: 4,
         member_id: MemberId::new(12),

@@ -18,13 +18,13 @@ pub(crate) const ROWS: &[Row] = &[
         (node.client(), BytesMut::from(&[1, 0, 0, 1][..]))
     }),
     closing("length 0 before CONNECT", BadLength, 0, &["use the MortarMQ protocol"], |node| {
-        (node.stranger(), BytesMut::from(&[0, 0, 0, 0][..]))
+        (node.before_connect(), BytesMut::from(&[0, 0, 0, 0][..]))
     }),
     closing("op 0", UnknownOp, 0, &["0x00"], |node| (node.client(), raw(0, b""))),
     closing("an op that nobody has", UnknownOp, 0x7F, &["0x7f"], |node| (node.client(), raw(0x7F, b"x"))),
     closing("a reserved op", UnknownOp, 0x80, &["0x80"], |node| (node.client(), raw(0x80, b""))),
     closing("op 255", UnknownOp, 0xFF, &["0xff"], |node| (node.client(), raw(0xFF, b""))),
-    closing("an unknown op before CONNECT", UnknownOp, 0x7F, &["0x7f"], |node| (node.stranger(), raw(0x7F, b""))),
+    closing("an unknown op before CONNECT", UnknownOp, 0x7F, &["0x7f"], |node| (node.before_connect(), raw(0x7F, b""))),
     closing("an op of servers", UnknownOp, Op::Message as u8, &["MSG"], |node| (node.client(), raw(0x0A, b""))),
     closing("OK from a client", UnknownOp, Op::Ok as u8, &["OK"], |node| (node.client(), raw(0x09, b""))),
     closing("NOTICE from a client", UnknownOp, Op::Notice as u8, &["NOTICE"], |node| (node.client(), raw(0x0D, b""))),
@@ -33,41 +33,41 @@ pub(crate) const ROWS: &[Row] = &[
     }),
     closing("another version", UnsupportedVersion, 1, &["version 1", "requested 2", "upgrade"], |node| {
         // The rest of the frame is not read.
-        (node.stranger(), raw(1, &[2]))
+        (node.before_connect(), raw(1, &[2]))
     }),
     closing("client_flags", MalformedPayload, 1, &["client_flags"], |node| {
-        (node.stranger(), with_byte(frame(connect_frame), 2, 1))
+        (node.before_connect(), with_byte(frame(connect_frame), 2, 1))
     }),
     closing("a CONNECT that ends early", MalformedPayload, 1, &["token", "fix the sender"], |node| {
-        (node.stranger(), raw(1, &[1, 0, 0, 0, 9, b't']))
+        (node.before_connect(), raw(1, &[1, 0, 0, 0, 9, b't']))
     }),
     closing("a second CONNECT", MalformedPayload, 1, &["once", "open a new connection"], |node| {
         (node.client(), frame(connect_frame))
     }),
     closing("a publish before CONNECT", NotAuthenticated, Op::Publish as u8, &["CONNECT first"], |node| {
-        (node.stranger(), frame(|out| publish_frame(out, 1, 0, 0, b"", b"x")))
+        (node.before_connect(), frame(|out| publish_frame(out, 1, 0, 0, b"", b"x")))
     }),
     closing("a declare before CONNECT", NotAuthenticated, Op::Declare as u8, &["CONNECT first"], |node| {
-        (node.stranger(), frame(|out| declare_frame(out, "early", "")))
+        (node.before_connect(), frame(|out| declare_frame(out, "early", "")))
     }),
     closing("the beginning of a large publish before CONNECT", NotAuthenticated, 3, &["CONNECT first"], |node| {
         // The node does not wait for the rest or charge it to the receive budget.
-        (node.stranger(), BytesMut::from(&[1, 0, 0, 0, 3, 0][..]))
+        (node.before_connect(), BytesMut::from(&[1, 0, 0, 0, 3, 0][..]))
     }),
     closing("the beginning of a CONNECT of 16 MiB", BadLength, 1, &["until CONNECT succeeds", "67584"], |node| {
-        (node.stranger(), BytesMut::from(&[1, 0, 0, 0, 1, 1][..]))
+        (node.before_connect(), BytesMut::from(&[1, 0, 0, 0, 1, 1][..]))
     }),
 ];
 
-pub(crate) const GUARDED_ROWS: &[Row] = &[
+pub(crate) const AUTH_ROWS: &[Row] = &[
     closing("a wrong token", AuthFailed, 1, &["authentication failed", "check the token"], |node| {
-        (node.stranger(), connect_with(b"reader-secret-0002"))
+        (node.before_connect(), connect_with(b"reader-secret-0002"))
     }),
     closing("no token", AuthFailed, 1, &["authentication failed", "check the token"], |node| {
-        (node.stranger(), connect_with(b""))
+        (node.before_connect(), connect_with(b""))
     }),
     closing("a token that is too long for one", AuthFailed, 1, &["authentication failed"], |node| {
-        (node.stranger(), connect_with(&[b'x'; 65_535]))
+        (node.before_connect(), connect_with(&[b'x'; 65_535]))
     }),
     refused("no grant to create", Forbidden, Op::Declare, &["create", "\"orders-2\"", "grant"], |node| {
         (node.client_with(READER), frame(|out| declare_frame(out, "orders-2", "")))

@@ -28,10 +28,10 @@ struct Row {
     op: u8,
     outcome: Outcome,
     /// Substrings expected in the error text: the cause and the remedy.
-    says: &'static [&'static str],
+    substrings: &'static [&'static str],
     closes: bool,
     /// Sets up the case, and returns the connection and the bytes to send on it.
-    ask: fn(&Node) -> (Client, BytesMut),
+    request: fn(&Node) -> (Client, BytesMut),
 }
 
 /// A case in which the connection stays open.
@@ -39,10 +39,10 @@ const fn refused(
     name: &'static str,
     code: ErrorCode,
     op: Op,
-    says: &'static [&'static str],
-    ask: fn(&Node) -> (Client, BytesMut),
+    substrings: &'static [&'static str],
+    request: fn(&Node) -> (Client, BytesMut),
 ) -> Row {
-    Row { name, code, op: op as u8, outcome: Outcome::Refused, says, closes: false, ask }
+    Row { name, code, op: op as u8, outcome: Outcome::Refused, substrings, closes: false, request }
 }
 
 /// A case in which the node closes the connection.
@@ -50,10 +50,10 @@ const fn closing(
     name: &'static str,
     code: ErrorCode,
     op: u8,
-    says: &'static [&'static str],
-    ask: fn(&Node) -> (Client, BytesMut),
+    substrings: &'static [&'static str],
+    request: fn(&Node) -> (Client, BytesMut),
 ) -> Row {
-    Row { name, code, op, outcome: Outcome::Refused, says, closes: true, ask }
+    Row { name, code, op, outcome: Outcome::Refused, substrings, closes: true, request }
 }
 
 impl Row {
@@ -66,7 +66,7 @@ impl Row {
 struct Node {
     running: Running,
     token: &'static [u8],
-    folder: tempfile::TempDir,
+    dir: tempfile::TempDir,
 }
 
 impl Node {
@@ -76,7 +76,7 @@ impl Node {
     }
 
     /// A node with three tokens: full access to topics `shop*`, consume-only access to them, and an operator's.
-    fn guarded() -> Self {
+    fn with_tokens() -> Self {
         let token = |name: &str, sha256: &str, grants: &str| {
             format!("{{\"name\":\"{name}\",\"sha256\":\"{sha256}\",\"grants\":[{grants}]}}")
         };
@@ -87,9 +87,9 @@ impl Node {
     }
 
     fn start(flags: &[(&str, &str)], token: &'static [u8]) -> Self {
-        let folder = tempfile::tempdir().expect("a folder");
-        let running = Server::start(config(folder.path(), flags)).expect("the node starts");
-        Self { running, token, folder }
+        let dir = tempfile::tempdir().expect("a folder");
+        let running = Server::start(config(dir.path(), flags)).expect("the node starts");
+        Self { running, token, dir }
     }
 
     fn address(&self) -> SocketAddr {
@@ -97,7 +97,7 @@ impl Node {
     }
 
     /// A connection that has not sent CONNECT.
-    fn stranger(&self) -> Client {
+    fn before_connect(&self) -> Client {
         Client::open(self.address())
     }
 
@@ -107,7 +107,7 @@ impl Node {
     }
 
     fn client_with(&self, token: &[u8]) -> Client {
-        let mut client = self.stranger();
+        let mut client = self.before_connect();
         client.send(|out| Connect { token, client_name: b"refusals" }.encode(out).expect("it fits"));
         assert_eq!(client.ok().0, Op::Connect);
         client
@@ -127,31 +127,31 @@ impl Node {
         let stats: Value = serde_json::from_str(&body).expect("JSON");
         let topic = |topic: &Value| {
             let last: Vec<&Value> = items(&topic["partitions"]).iter().map(|found| &found["last_seq"]).collect();
-            let book = |group: &Value| -> Map<String, Value> {
+            let balance = |group: &Value| -> Map<String, Value> {
                 let keys = ["group", "produced", "delivered", "dropped", "dlq", "depth"];
                 keys.iter().map(|key| ((*key).to_owned(), group[*key].clone())).collect()
             };
-            let counters: Vec<_> = items(&topic["groups"]).iter().map(book).collect();
+            let counters: Vec<_> = items(&topic["groups"]).iter().map(balance).collect();
             serde_json::json!({"topic": topic["topic"], "id": topic["id"], "last_seq": last, "books": counters})
         };
         items(&stats["topics"]).iter().map(topic).collect()
     }
 
-    fn judge(&self, row: &Row) {
+    fn verify(&self, row: &Row) {
         let name = row.name;
         // If the test fails, the last row printed is the failing one.
         println!("row: {name}");
-        let (mut client, request) = (row.ask)(self);
+        let (mut client, request) = (row.request)(self);
         let before = self.counters();
         client.write(&request);
         let refused = client.err();
         assert_eq!(refused.code, Some(row.code), "{name}: {}", refused.text);
         assert_eq!((refused.request_op, refused.outcome), (row.op, row.outcome), "{name}: {}", refused.text);
-        for part in row.says {
+        for part in row.substrings {
             assert!(refused.text.contains(part), "{name}: {part:?} is not in {:?}", refused.text);
         }
         assert!(refused.text.len() <= 512, "{name}");
-        for inside in [".rs", "::", "panicked", "Some(", "Error", self.folder.path().to_str().expect("text")] {
+        for inside in [".rs", "::", "panicked", "Some(", "Error", self.dir.path().to_str().expect("text")] {
             assert!(!refused.text.contains(inside), "{name}: {inside:?} is nobody's business: {:?}", refused.text);
         }
         assert_eq!(row.code.closes(), row.closes, "{name}: the registry says otherwise");
@@ -196,17 +196,17 @@ fn every_refusal_has_its_code_says_what_to_do_and_stores_nothing() {
     let node = Node::open();
     let tables = [early::ROWS, topics::ROWS, publish::ROWS, consume::ROWS, settle::ROWS];
     for row in tables.into_iter().flatten() {
-        node.judge(row);
+        node.verify(row);
     }
     node.running.stop();
 }
 
 #[test]
 fn every_refusal_of_a_guarded_node_has_its_code_says_what_to_do_and_stores_nothing() {
-    let node = Node::guarded();
+    let node = Node::with_tokens();
     node.client().declare("orders", "");
-    for row in early::GUARDED_ROWS {
-        node.judge(row);
+    for row in early::AUTH_ROWS {
+        node.verify(row);
     }
     node.running.stop();
 }
@@ -214,8 +214,8 @@ fn every_refusal_of_a_guarded_node_has_its_code_says_what_to_do_and_stores_nothi
 #[test]
 fn whoever_does_not_send_connect_in_time_is_told_so_and_closed() {
     let node = Node::open();
-    let mut silent = node.stranger();
-    let mut chatty = node.stranger();
+    let mut silent = node.before_connect();
+    let mut chatty = node.before_connect();
     chatty.send(|out| Ping.encode(out));
     assert_eq!(chatty.ok().0, Op::Ping, "a sign of life is no CONNECT");
     for client in [&mut silent, &mut chatty] {

@@ -15,11 +15,11 @@ const ABANDON_STALE: &str = "was redelivered; abandon this delivery";
 pub(crate) const ROWS: &[Row] = &[
     refused("an ack without a subscription", UnknownMember, Op::Ack, &["subscription 6", "subscribe again"], |node| {
         let (client, topic) = node.with_topic("one");
-        (client, frame(|out| ack_frame(out, 6, topic, &made_up(), false)))
+        (client, frame(|out| ack_frame(out, 6, topic, &undelivered(), false)))
     }),
     refused("an ack of a delivery that never was", UnknownDelivery, Op::Ack, &[ABANDON_UNKNOWN], |node| {
         let held = Held::new(node, "made-up");
-        let ack = frame(|out| ack_frame(out, held.joined.subscription_id, held.topic, &made_up(), false));
+        let ack = frame(|out| ack_frame(out, held.joined.subscription_id, held.topic, &undelivered(), false));
         (held.client, ack)
     })
     .unknown(),
@@ -71,7 +71,7 @@ pub(crate) const ROWS: &[Row] = &[
         (held.client, with_byte(nack, 30, 3))
     }),
     refused("a settle without a subscription", UnknownMember, Op::Settle, &["subscription 6"], |node| {
-        let items = [settle_item(&made_up(), SettleKind::Ack)];
+        let items = [settle_item(&undelivered(), SettleKind::Ack)];
         let settle = Settle { subscription_id: 6, items: List::from(&items[..]) };
         (node.client(), frame(|out| settle.encode(out).expect("it fits")))
     }),
@@ -79,7 +79,7 @@ pub(crate) const ROWS: &[Row] = &[
         (node.client(), raw(Op::Settle as u8, &[0, 1, 0, 0]))
     }),
     closing("an unknown kind of settle", MalformedPayload, Op::Settle as u8, &["kind", "5"], |node| {
-        let items = [settle_item(&made_up(), SettleKind::Ack)];
+        let items = [settle_item(&undelivered(), SettleKind::Ack)];
         let settle = Settle { subscription_id: 1, items: List::from(&items[..]) };
         (node.client(), with_byte(frame(|out| settle.encode(out).expect("it fits")), 4, 5))
     }),
@@ -117,7 +117,7 @@ impl Held {
 }
 
 /// A message that the node never delivered.
-fn made_up() -> Received {
+fn undelivered() -> Received {
     Received {
         partition: Partition::ZERO,
         seq: Seq::FIRST,

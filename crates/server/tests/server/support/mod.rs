@@ -81,7 +81,7 @@ impl Client {
     /// Opens a connection without sending CONNECT.
     pub(crate) fn open(address: SocketAddr) -> Self {
         let stream = TcpStream::connect(address).expect("the node listens");
-        stream.set_read_timeout(Some(PATIENCE)).expect("a time-out");
+        stream.set_read_timeout(Some(TIMEOUT)).expect("a time-out");
         stream.set_nodelay(true).expect("no delay");
         Self { stream, buffer: BytesMut::new(), early: VecDeque::new() }
     }
@@ -122,13 +122,13 @@ impl Client {
                 Ok(0) => return None,
                 Ok(bytes) => self.buffer.extend_from_slice(&chunk[..bytes]),
                 Err(error) if error.kind() == ErrorKind::ConnectionReset => return None,
-                Err(error) => panic!("no frame within {PATIENCE:?}: {error}"),
+                Err(error) => panic!("no frame within {TIMEOUT:?}: {error}"),
             }
         }
     }
 
     /// Reads the next response: an OK's request op and result, or an ERR. Buffers any messages that precede it.
-    pub(crate) fn answer(&mut self) -> Result<(Op, Vec<u8>), Refused> {
+    pub(crate) fn response(&mut self) -> Result<(Op, Vec<u8>), Refused> {
         loop {
             let (op, payload) = self.frame();
             match ServerFrame::decode(op, &payload).expect("a good frame") {
@@ -141,12 +141,12 @@ impl Client {
 
     /// Reads the next response, which must be an OK.
     pub(crate) fn ok(&mut self) -> (Op, Vec<u8>) {
-        self.answer().expect("OK expected")
+        self.response().expect("OK expected")
     }
 
     /// Reads the next response, which must be an ERR.
     pub(crate) fn err(&mut self) -> Refused {
-        self.answer().map(|(request_op, _)| request_op).expect_err("ERR expected")
+        self.response().map(|(request_op, _)| request_op).expect_err("ERR expected")
     }
 
     /// Returns the next message, from the buffer or else from the next frame.
@@ -157,7 +157,7 @@ impl Client {
         let (op, payload) = self.frame();
         match ServerFrame::decode(op, &payload).expect("a good frame") {
             ServerFrame::Message(message) => received(&message),
-            ServerFrame::Ok(answer) => panic!("MSG expected, got OK to {}", answer.request_op),
+            ServerFrame::Ok(response) => panic!("MSG expected, got OK to {}", response.request_op),
             ServerFrame::Error(error) => panic!("MSG expected, got {:?}", refused(&error)),
         }
     }
@@ -167,7 +167,7 @@ impl Client {
         self.stream.set_read_timeout(Some(time)).expect("a time-out");
         let mut byte = [0];
         let found = !self.early.is_empty() || !self.buffer.is_empty() || self.stream.peek(&mut byte).is_ok();
-        self.stream.set_read_timeout(Some(PATIENCE)).expect("a time-out");
+        self.stream.set_read_timeout(Some(TIMEOUT)).expect("a time-out");
         found
     }
 
@@ -198,8 +198,8 @@ impl Client {
         self.send(|out| Metadata { topics: List::from(&names[..]) }.encode(out).expect("it fits"));
         let (op, result) = self.ok();
         assert_eq!(op, Op::Metadata);
-        let answer = MetadataOk::decode(&result).expect("a good result");
-        answer.topics.iter().next().expect("the topic is there").topic_id
+        let response = MetadataOk::decode(&result).expect("a good result");
+        response.topics.iter().next().expect("the topic is there").topic_id
     }
 
     /// Joins a group with the group's window and returns the subscription.
@@ -265,8 +265,8 @@ impl Client {
         });
         let (op, result) = self.ok();
         assert_eq!(op, Op::Settle);
-        let answer = SettleOk::decode(&result, items.len()).expect("a good result");
-        answer.codes.iter().map(|code| code.number()).collect()
+        let response = SettleOk::decode(&result, items.len()).expect("a good result");
+        response.codes.iter().map(|code| code.number()).collect()
     }
 }
 
@@ -398,4 +398,4 @@ fn received(message: &Message<'_>) -> Received {
     }
 }
 
-const PATIENCE: Duration = Duration::from_secs(20);
+const TIMEOUT: Duration = Duration::from_secs(20);

@@ -19,7 +19,7 @@ use crate::host::random;
 /// Handles SUB. The subscription id is assigned here, so that requests pipelined after it can use it.
 pub(crate) fn subscribe(session: &mut Session, frame_bytes: usize, subscribe: &Subscribe<'_>) {
     match join(session, subscribe) {
-        Ok(join) => session.ask(Op::Subscribe.number(), frame_bytes, Request::Subscribe(join)),
+        Ok(join) => session.enqueue(Op::Subscribe.number(), frame_bytes, Request::Subscribe(join)),
         Err(failure) => session.refuse(Op::Subscribe.number(), frame_bytes, failure),
     }
 }
@@ -61,18 +61,18 @@ pub(crate) fn credit(session: &mut Session, frame_bytes: usize, credit: &Credit)
         messages: credit.credit_count,
         bytes: credit.credit_bytes,
     };
-    session.ask(Op::Credit.number(), frame_bytes, request);
+    session.enqueue(Op::Credit.number(), frame_bytes, request);
 }
 
 /// Handles PULL. Its response is unordered, so a rejection is written at once.
 pub(crate) fn pull(session: &mut Session, pull: &Pull<'_>, out: &mut BytesMut) {
     if let Err(failure) = check_member(session, pull.subscription_id, pull.member_id) {
-        let mut answer = ErrorAnswer::new(failure.code, Op::Pull.number(), failure.message.as_bytes());
-        answer.subscription_id = pull.subscription_id;
+        let mut response = ErrorAnswer::new(failure.code, Op::Pull.number(), failure.message.as_bytes());
+        response.subscription_id = pull.subscription_id;
         session.metrics.count_request(Op::Pull, Some(failure.code));
-        return answer.encode(out);
+        return response.encode(out);
     }
-    session.ask_unordered(Request::Pull {
+    session.enqueue_unordered(Request::Pull {
         subscription: pull.subscription_id,
         max_messages: pull.max_msgs,
         max_bytes: pull.max_bytes,
@@ -89,7 +89,7 @@ pub(crate) fn heartbeat(session: &mut Session, frame_bytes: usize, heartbeat: &H
     }
     let request =
         Request::Heartbeat { subscription: heartbeat.subscription_id, leave: heartbeat.state == HeartbeatState::Leave };
-    session.ask(op, frame_bytes, request);
+    session.enqueue(op, frame_bytes, request);
 }
 
 /// Handles CONTROL_ACK. The ownership epoch identifies the notice. The group's epochs change with other members' notices too.
@@ -103,7 +103,7 @@ pub(crate) fn control_ack(session: &mut Session, frame_bytes: usize, ack: &Contr
         WireNotice::Assign => NoticeKind::Assign,
         WireNotice::Revoke => NoticeKind::Revoke,
     };
-    session.ask(op, frame_bytes, Request::ConfirmNotice { subscription, kind, ownership_epoch });
+    session.enqueue(op, frame_bytes, Request::ConfirmNotice { subscription, kind, ownership_epoch });
 }
 
 /// Rejects a member id that does not belong to the subscription.
@@ -138,10 +138,10 @@ mod tests {
             client_address,
             peers: Default::default(),
             poll_max_wait_ms: 0,
-            is_carried: false,
+            is_proxied: false,
         };
         let mut session = Session::for_tests(identity);
-        session.rights = session.queue.access().rights_of(b"");
+        session.permissions = session.queue.access().rights_of(b"");
         let topic_id = session.handle_of(TopicIncarnation::new(1), "orders").expect("the first");
         let (credit_count, credit_bytes) = (0, Subscribe::GROUP_CREDIT_BYTES);
         let wanted = Subscribe {

@@ -27,12 +27,12 @@ pub(crate) fn connect(session: &mut Session, frame_bytes: usize, connect: &Conne
         return;
     };
     tracing::debug!(%client_name, token = rights.name().unwrap_or_default(), "client connected");
-    session.rights = Some(rights);
+    session.permissions = Some(rights);
     if let Some(moving) = &mut session.moving {
         moving.greet(connect);
     }
     session.stage = Stage::Open;
-    session.ask(op, frame_bytes, Request::Ping);
+    session.enqueue(op, frame_bytes, Request::Ping);
 }
 
 /// Resolves a topic handle.

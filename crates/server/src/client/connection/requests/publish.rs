@@ -30,7 +30,7 @@ pub(crate) fn one(session: &mut Session, frame_bytes: usize, publish: &Publish<'
     let sizes = sizes(&publish.body);
     let record = record(publish.producer_id, publish.producer_seq, &publish.body);
     session.run_of(topic).add_asked(topic, publish.partition, sizes, &record, asked);
-    session.expected.push(op, frame_bytes);
+    session.outstanding.push(op, frame_bytes);
 }
 
 /// PUB_BATCH: one command.
@@ -41,7 +41,7 @@ pub(crate) fn batch(session: &mut Session, frame_bytes: usize, batch: &PublishBa
         session.metrics.count_not_idempotent(without_key.count() as u64);
     }
     add_batch(session.run_of(topic), (topic, schema_version), frame_bytes, batch);
-    session.expected.push(Op::PublishBatch.number(), frame_bytes);
+    session.outstanding.push(Op::PublishBatch.number(), frame_bytes);
 }
 
 /// Handles TXN. The grant to consume was checked by the SUB.
@@ -51,8 +51,8 @@ pub(crate) fn transaction(session: &mut Session, frame_bytes: usize, both: &Tran
     add_batch(&mut run, target, frame_bytes, &both.batch);
     let acks = settle::items_of(session, both.acks.items.iter().map(|item| settle::single(&item)).collect());
     let (source, run) = (Source::Subscription(both.acks.subscription_id), run.take().expect("one batch was added"));
-    session.ask(Op::Transaction.number(), frame_bytes, Request::Transaction { source, acks, run });
-    session.expected.note_acks(u16::try_from(both.acks.items.len()).expect("at most 1024 items"));
+    session.enqueue(Op::Transaction.number(), frame_bytes, Request::Transaction { source, acks, run });
+    session.outstanding.note_acks(u16::try_from(both.acks.items.len()).expect("at most 1024 items"));
 }
 
 /// Returns the topic and schema version of a valid batch. After `None`, it has been refused or is being validated.

@@ -12,7 +12,7 @@ use crate::runtime::clock::NodeClock;
 pub(crate) fn many(session: &mut Session, frame_bytes: usize, settle: &Settle<'_>) {
     let op = Op::Settle.number();
     let singles = settle.items.iter().map(|item| single(&item)).collect();
-    ask(session, op, frame_bytes, settle.subscription_id, singles);
+    enqueue(session, op, frame_bytes, settle.subscription_id, singles);
 }
 
 /// ACK, or PROGRESS.
@@ -24,9 +24,9 @@ pub(crate) fn ack(session: &mut Session, frame_bytes: usize, ack: &Ack) {
 /// NACK.
 pub(crate) fn nack(session: &mut Session, frame_bytes: usize, nack: &Nack<'_>) {
     let kind = match nack.reason {
-        NackReason::Retry => SettleKind::Nack { delay_ms: nack.delay_ms, error: words(nack.error_text) },
+        NackReason::Retry => SettleKind::Nack { delay_ms: nack.delay_ms, error: error_text(nack.error_text) },
         NackReason::Release => SettleKind::Release,
-        NackReason::DeadLetter => SettleKind::DeadLetter { error: words(nack.error_text) },
+        NackReason::DeadLetter => SettleKind::DeadLetter { error: error_text(nack.error_text) },
     };
     one(session, Op::Nack, frame_bytes, &nack.delivery, kind);
 }
@@ -40,12 +40,12 @@ fn one(session: &mut Session, op: Op, frame_bytes: usize, delivery: &DeliveryRef
     }
     let single =
         SingleSettle { partition: delivery.partition, seq: delivery.seq, delivery_id: delivery.delivery_id, kind };
-    ask(session, op.number(), frame_bytes, delivery.subscription_id, vec![single]);
+    enqueue(session, op.number(), frame_bytes, delivery.subscription_id, vec![single]);
 }
 
-fn ask(session: &mut Session, op: u8, frame_bytes: usize, subscription: u16, singles: Vec<SingleSettle>) {
+fn enqueue(session: &mut Session, op: u8, frame_bytes: usize, subscription: u16, singles: Vec<SingleSettle>) {
     let items = items_of(session, singles);
-    session.ask(op, frame_bytes, Request::Settle { subscription, items });
+    session.enqueue(op, frame_bytes, Request::Settle { subscription, items });
 }
 
 /// Merges settles into runs, and records the latency of the acks.
@@ -64,15 +64,15 @@ pub(super) fn items_of(session: &mut Session, singles: Vec<SingleSettle>) -> Vec
 pub(super) fn single(item: &SettleItem<'_>) -> SingleSettle {
     let kind = match item.kind {
         WireKind::Ack => SettleKind::Ack,
-        WireKind::Nack => SettleKind::Nack { delay_ms: item.delay_ms, error: words(item.error_text) },
+        WireKind::Nack => SettleKind::Nack { delay_ms: item.delay_ms, error: error_text(item.error_text) },
         WireKind::Progress => SettleKind::Extend,
         WireKind::Release => SettleKind::Release,
-        WireKind::DeadLetter => SettleKind::DeadLetter { error: words(item.error_text) },
+        WireKind::DeadLetter => SettleKind::DeadLetter { error: error_text(item.error_text) },
     };
     SingleSettle { partition: item.partition, seq: item.seq, delivery_id: item.delivery_id, kind }
 }
 
 /// Decodes a consumer's error text lossily, so that it is kept even if it is not valid UTF-8.
-fn words(bytes: &[u8]) -> String {
+fn error_text(bytes: &[u8]) -> String {
     String::from_utf8_lossy(bytes).into_owned()
 }

@@ -5,7 +5,7 @@ use mortarmq_service::access::Action;
 use mortarmq_wire::ops::{Declare, Metadata};
 use mortarmq_wire::{DecodeError, ErrorCode, Op};
 
-use crate::client::connection::expected::ALONE_BYTES;
+use crate::client::connection::expected::LARGE_RESPONSE_BYTES;
 use crate::client::connection::intake::failure_of;
 use crate::client::connection::session::Session;
 
@@ -18,11 +18,11 @@ pub(crate) fn declare(session: &mut Session, frame_bytes: usize, declare: &Decla
         return session.refuse(op, frame_bytes, failure);
     }
     if declare.delete {
-        return session.ask(op, frame_bytes, Request::Delete { name });
+        return session.enqueue(op, frame_bytes, Request::Delete { name });
     }
     match options_text(declare.options) {
         Ok(options) => {
-            session.ask(op, frame_bytes, Request::Declare { name, partitions: declare.partition_count, options });
+            session.enqueue(op, frame_bytes, Request::Declare { name, partitions: declare.partition_count, options });
         }
         Err(failure) => session.refuse(op, frame_bytes, failure),
     }
@@ -39,7 +39,7 @@ pub(crate) fn metadata(session: &mut Session, frame_bytes: usize, metadata: &Met
     let names = metadata.topics.iter().map(|name| String::from_utf8_lossy(name).into_owned()).collect();
     // With thousands of topics the response can be 100,000 times the size of the request, so allow only one at a time
     // per connection.
-    session.ask(Op::Metadata.number(), frame_bytes + ALONE_BYTES, Request::Metadata { names });
+    session.enqueue(Op::Metadata.number(), frame_bytes + LARGE_RESPONSE_BYTES, Request::Metadata { names });
 }
 
 /// Checks the size and encoding of the JSON options. The node parses them.

@@ -1,6 +1,6 @@
 //! Tests of the peer handshake.
 
-use super::{Hello, Lane, OwnSide, Refusal, Secret, Welcome, answered, proved};
+use super::{Hello, Lane, LocalNode, Refusal, Secret, Welcome, verify_proof, verify_welcome};
 use crate::cluster::peers::Directory;
 use crate::cluster::peers::incarnations::Incarnations;
 use crate::config::PeerAddress;
@@ -10,66 +10,75 @@ use mortarmq_types::NodeId;
 
 const CLUSTER: [u8; 16] = [7; 16];
 
-fn node(node: u16) -> OwnSide {
+fn node(node: u16) -> LocalNode {
     let nodes = [0, 1, 2].map(NodeId::new).to_vec();
     let secret = Secret::new("a secret of the cluster").expect("long enough");
-    let (lives, directory) = (Incarnations::default(), Directory::default());
+    let (incarnations, directory) = (Incarnations::default(), Directory::default());
     directory
         .configure(&[0, 1, 2].map(|id| PeerAddress { id, peer: "a:1".into(), client: "a:2".into(), http: None }), None);
-    OwnSide { node: NodeId::new(node), incarnation: 1, cluster: Some(CLUSTER), nodes, secret, lives, directory }
+    LocalNode {
+        node: NodeId::new(node),
+        incarnation: 1,
+        cluster: Some(CLUSTER),
+        nodes,
+        secret,
+        incarnations,
+        directory,
+    }
 }
 
 /// Runs a full handshake and asserts that both sides derive the same keys.
-fn shake(dialler: &OwnSide, to: u16, listener: &OwnSide, lane: Lane, is_open: bool) -> Result<(), Refusal> {
-    let bytes = Hello::new(dialler, NodeId::new(to), lane, [1; 32]).encode();
+fn handshake(dialer: &LocalNode, to: u16, listener: &LocalNode, lane: Lane, is_open: bool) -> Result<(), Refusal> {
+    let bytes = Hello::new(dialer, NodeId::new(to), lane, [1; 32]).encode();
     let hello = Hello::decode(&bytes)?;
     let welcome = Welcome::new(listener, &hello, &bytes, is_open, [2; 32]);
-    let (proof, keys) = answered(dialler, &hello, &bytes, &welcome.bytes)?;
+    let (proof, keys) = verify_welcome(dialer, &hello, &bytes, &welcome.bytes)?;
     welcome.verdict?;
-    let others = proved(listener, &bytes, &welcome.bytes, &proof)?;
-    assert_eq!((keys.of_dialler, keys.of_listener), (others.of_dialler, others.of_listener));
-    assert_ne!(keys.of_dialler, keys.of_listener);
+    let others = verify_proof(listener, &bytes, &welcome.bytes, &proof)?;
+    assert_eq!((keys.dialer, keys.listener), (others.dialer, others.listener));
+    assert_ne!(keys.dialer, keys.listener);
     Ok(())
 }
 
 #[test]
 fn nodes_of_one_cluster_make_a_link_and_others_are_told_why_not() {
-    assert_eq!(shake(&node(0), 1, &node(1), Lane::Log, true), Ok(()));
-    assert_eq!(shake(&node(0), 1, &node(1), Lane::Words, false), Err(Refusal::NotOpen));
-    assert_eq!(shake(&node(0), 1, &node(1), Lane::Ask, false), Ok(()), "a node that starts can be asked");
-    let other = OwnSide { secret: Secret::new("another secret of it").expect("long enough"), ..node(1) };
-    assert_eq!(shake(&node(0), 1, &other, Lane::Words, true), Err(Refusal::Secret));
-    assert_eq!(shake(&node(0), 1, &node(2), Lane::Words, true), Err(Refusal::OtherNode));
-    assert_eq!(shake(&node(0), 0, &node(0), Lane::Words, true), Err(Refusal::OtherNode), "itself");
-    let other = OwnSide { nodes: [1, 2, 3].map(NodeId::new).to_vec(), ..node(1) };
-    assert_eq!(shake(&node(0), 1, &other, Lane::Ask, true), Err(Refusal::OtherPeers));
-    let other = OwnSide { cluster: Some([8; 16]), ..node(1) };
-    assert_eq!(shake(&node(0), 1, &other, Lane::Log, true), Err(Refusal::OtherCluster));
-    assert_eq!(shake(&node(0), 1, &OwnSide { cluster: None, ..node(1) }, Lane::Log, true), Err(Refusal::NotOpen));
+    assert_eq!(handshake(&node(0), 1, &node(1), Lane::Log, true), Ok(()));
+    assert_eq!(handshake(&node(0), 1, &node(1), Lane::Control, false), Err(Refusal::NotOpen));
+    assert_eq!(handshake(&node(0), 1, &node(1), Lane::Query, false), Ok(()), "a node that starts can be asked");
+    let other = LocalNode { secret: Secret::new("another secret of it").expect("long enough"), ..node(1) };
+    assert_eq!(handshake(&node(0), 1, &other, Lane::Control, true), Err(Refusal::Secret));
+    assert_eq!(handshake(&node(0), 1, &node(2), Lane::Control, true), Err(Refusal::OtherNode));
+    assert_eq!(handshake(&node(0), 0, &node(0), Lane::Control, true), Err(Refusal::OtherNode), "itself");
+    let other = LocalNode { nodes: [1, 2, 3].map(NodeId::new).to_vec(), ..node(1) };
+    assert_eq!(handshake(&node(0), 1, &other, Lane::Query, true), Err(Refusal::OtherPeers));
+    let other = LocalNode { cluster: Some([8; 16]), ..node(1) };
+    assert_eq!(handshake(&node(0), 1, &other, Lane::Log, true), Err(Refusal::OtherCluster));
+    assert_eq!(handshake(&node(0), 1, &LocalNode { cluster: None, ..node(1) }, Lane::Log, true), Err(Refusal::NotOpen));
 }
 
 #[test]
 fn rule_4_an_earlier_life_makes_no_link_in_either_direction() {
-    let knows = |node: OwnSide, life: u32| {
-        node.lives.tell(&[Peer { node_id: NodeId::new(2), data_incarnation: life }]);
+    let knows = |node: LocalNode, incarnation: u32| {
+        node.incarnations.update(&[Peer { node_id: NodeId::new(2), data_incarnation: incarnation }]);
         node
     };
-    let later = OwnSide { incarnation: 9, ..node(2) };
-    for lane in [Lane::Words, Lane::Log, Lane::Clients, Lane::Operators] {
-        assert_eq!(shake(&node(2), 1, &knows(node(1), 9), lane, true), Err(Refusal::Replaced));
-        assert_eq!(shake(&knows(node(1), 9), 2, &node(2), lane, true), Err(Refusal::Earlier));
-        assert_eq!(shake(&later, 1, &knows(node(1), 9), lane, true), Ok(()));
-        assert_eq!(shake(&later, 1, &knows(node(1), 1), lane, true), Ok(()), "whoever lags hears it");
-        assert_eq!(shake(&knows(node(1), 9), 2, &later, lane, true), Ok(()));
+    let later = LocalNode { incarnation: 9, ..node(2) };
+    for lane in [Lane::Control, Lane::Log, Lane::Clients, Lane::Admin] {
+        assert_eq!(handshake(&node(2), 1, &knows(node(1), 9), lane, true), Err(Refusal::Replaced));
+        assert_eq!(handshake(&knows(node(1), 9), 2, &node(2), lane, true), Err(Refusal::ListenerReplaced));
+        assert_eq!(handshake(&later, 1, &knows(node(1), 9), lane, true), Ok(()));
+        assert_eq!(handshake(&later, 1, &knows(node(1), 1), lane, true), Ok(()), "whoever lags hears it");
+        assert_eq!(handshake(&knows(node(1), 9), 2, &later, lane, true), Ok(()));
     }
-    assert_eq!(shake(&node(2), 1, &knows(node(1), 9), Lane::Ask, true), Ok(()), "it may ask");
+    assert_eq!(handshake(&node(2), 1, &knows(node(1), 9), Lane::Query, true), Ok(()), "it may ask");
 }
 
 #[test]
 fn links_follow_the_node_table() {
-    let (added, listener) = (OwnSide { nodes: Vec::new(), incarnation: 9, ..node(3) }, node(1));
-    let verdicts =
-        |dialler: &OwnSide| [Lane::Ask, Lane::Words, Lane::Log].map(|lane| shake(dialler, 1, &listener, lane, true));
+    let (added, listener) = (LocalNode { nodes: Vec::new(), incarnation: 9, ..node(3) }, node(1));
+    let verdicts = |dialer: &LocalNode| {
+        [Lane::Query, Lane::Control, Lane::Log].map(|lane| handshake(dialer, 1, &listener, lane, true))
+    };
     assert_eq!(verdicts(&added), [Ok(()), Ok(()), Err(Refusal::Unknown)]);
 
     let row = |status, incarnation| NodeRow { status, incarnation, addresses: Default::default() };
@@ -78,37 +87,37 @@ fn links_follow_the_node_table() {
     listener.directory.adopt(NodeTable { version: 1, rows }.into());
     assert_eq!(verdicts(&added), [Ok(()); 3]);
     assert_eq!(verdicts(&node(2)), [Ok(()), Err(Refusal::Removed), Err(Refusal::Removed)]);
-    assert_eq!(shake(&listener, 2, &node(2), Lane::Words, true), Err(Refusal::Earlier));
-    let other_peers = OwnSide { nodes: [1, 3].map(NodeId::new).to_vec(), ..added };
+    assert_eq!(handshake(&listener, 2, &node(2), Lane::Control, true), Err(Refusal::ListenerReplaced));
+    let other_peers = LocalNode { nodes: [1, 3].map(NodeId::new).to_vec(), ..added };
     assert_eq!(verdicts(&other_peers), [Ok(()); 3]);
 }
 
 #[test]
 fn a_handshake_of_which_one_bit_was_changed_makes_no_link() {
-    let (dialler, listener) = (node(0), node(1));
-    let bytes = Hello::new(&dialler, NodeId::new(1), Lane::Log, [1; 32]).encode();
+    let (dialer, listener) = (node(0), node(1));
+    let bytes = Hello::new(&dialer, NodeId::new(1), Lane::Log, [1; 32]).encode();
     let hello = Hello::decode(&bytes).expect("sound");
     for bit in 0..bytes.len() * 8 {
         let mut changed = bytes.clone();
         changed[bit / 8] ^= 1 << (bit % 8);
         let Ok(heard) = Hello::decode(&changed) else { continue };
         let welcome = Welcome::new(&listener, &heard, &changed, true, [2; 32]);
-        assert!(answered(&dialler, &hello, &bytes, &welcome.bytes).is_err(), "bit {bit} of the hello");
+        assert!(verify_welcome(&dialer, &hello, &bytes, &welcome.bytes).is_err(), "bit {bit} of the hello");
     }
     let welcome = Welcome::new(&listener, &hello, &bytes, true, [2; 32]).bytes;
-    let (proof, _) = answered(&dialler, &hello, &bytes, &welcome).expect("sound");
+    let (proof, _) = verify_welcome(&dialer, &hello, &bytes, &welcome).expect("sound");
     for bit in 0..welcome.len() * 8 {
         let mut changed = welcome.clone();
         changed[bit / 8] ^= 1 << (bit % 8);
-        assert!(answered(&dialler, &hello, &bytes, &changed).is_err(), "bit {bit} of the welcome");
+        assert!(verify_welcome(&dialer, &hello, &bytes, &changed).is_err(), "bit {bit} of the welcome");
     }
     for bit in 0..proof.len() * 8 {
         let mut changed = proof.clone();
         changed[bit / 8] ^= 1 << (bit % 8);
-        assert!(proved(&listener, &bytes, &welcome, &changed).is_err(), "bit {bit} of the proof");
+        assert!(verify_proof(&listener, &bytes, &welcome, &changed).is_err(), "bit {bit} of the proof");
     }
     for cut in 0..welcome.len() {
-        assert!(answered(&dialler, &hello, &bytes, &welcome[..cut]).is_err());
+        assert!(verify_welcome(&dialer, &hello, &bytes, &welcome[..cut]).is_err());
     }
     assert!((0..bytes.len()).all(|cut| Hello::decode(&bytes[..cut]).is_err()));
 }

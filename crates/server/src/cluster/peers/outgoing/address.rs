@@ -116,7 +116,7 @@ mod tests {
     use super::super::{Dial, connect};
     use super::{Address, Duration, SocketAddr, io};
     use crate::cluster::peers::Lane;
-    use crate::cluster::peers::rig::{dial_to, listening, side};
+    use crate::cluster::peers::rig::{dial_to, listening, local_node};
     use crate::cluster::relay::ProxySlots;
     use mortarmq_util::error_chain;
 
@@ -156,7 +156,7 @@ mod tests {
     async fn attempt(dial: &mut Dial, lookup: fn(&str) -> Found) -> Result<(), String> {
         dial.address.lookup = lookup;
         dial.address.state.send_modify(|state| state.begun = None);
-        connect(&side(0), dial, Lane::Ask).await.map(drop).map_err(|error| error_chain(&error))
+        connect(&local_node(0), dial, Lane::Query).await.map(drop).map_err(|error| error_chain(&error))
     }
 
     async fn finish_lookup(dial: &Dial) {

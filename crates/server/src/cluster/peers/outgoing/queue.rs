@@ -26,7 +26,7 @@ struct Waiting {
     messages: VecDeque<PeerFrame>,
     bytes: usize,
     is_up: bool,
-    is_over: bool,
+    is_closed: bool,
 }
 
 impl Queue {
@@ -43,8 +43,8 @@ impl Queue {
         let bytes = message.held_bytes();
         match self.lane {
             // Keep these while the link is down, since a vote is requested only once. When full, drop the oldest.
-            Lane::Words | Lane::Ask | Lane::Clients | Lane::Operators => {
-                if waiting.messages.len() >= WORDS_MAX {
+            Lane::Control | Lane::Query | Lane::Clients | Lane::Admin => {
+                if waiting.messages.len() >= CONTROL_MESSAGES_MAX {
                     waiting.bytes -= waiting.messages.pop_front().map_or(0, |message| message.held_bytes());
                 }
             }
@@ -62,7 +62,7 @@ impl Queue {
 
     /// Sends the node table next, if there is one and this is the lane for it.
     pub(super) fn announce(&self, table: Arc<NodeTable>) {
-        if self.lane == Lane::Words && table.is_in_use() {
+        if self.lane == Lane::Control && table.is_in_use() {
             self.waiting().table = Some(table);
             self.wake.notify_one();
         }
@@ -70,12 +70,12 @@ impl Queue {
 
     /// Ends the link.
     pub(super) fn close(&self) {
-        self.waiting().is_over = true;
+        self.waiting().is_closed = true;
         self.wake.notify_one();
     }
 
     pub(super) fn is_closed(&self) -> bool {
-        self.waiting().is_over
+        self.waiting().is_closed
     }
 
     pub(super) fn set_up(&self, is_up: bool) {
@@ -93,7 +93,7 @@ impl Queue {
         loop {
             let taken: Vec<PeerFrame> = {
                 let mut waiting = self.waiting();
-                if waiting.is_over {
+                if waiting.is_closed {
                     return false;
                 }
                 if let Some(table) = waiting.table.take() {
@@ -123,7 +123,7 @@ impl Queue {
 }
 
 /// The limit on queued control messages per link: more than a node sends between two clock readings.
-const WORDS_MAX: usize = 256;
+const CONTROL_MESSAGES_MAX: usize = 256;
 /// The limit on log bytes queued for one node.
 const LOG_BYTES_MAX: usize = 32 << 20;
 /// The bytes to encode before each write.

@@ -4,14 +4,14 @@ use mortarmq_transport::{Mutual, MutualFiles, Stream};
 use rcgen::{BasicConstraints, CertificateParams, IsCa, Issuer, KeyPair};
 
 use super::super::handshake::{Keys, Lane};
-use super::super::incoming::{Link, PeerListener, meet};
+use super::super::incoming::{InboundConnection, PeerListener, accept_handshake};
 use super::super::outgoing::{Dial, DialError, connect};
-use super::super::rig::{dial_to, listening, side};
+use super::super::rig::{dial_to, listening, local_node};
 use super::TlsRefusal;
 
 /// A CA for node certificates, with its files.
 struct Ca {
-    folder: tempfile::TempDir,
+    dir: tempfile::TempDir,
     params: CertificateParams,
     key: KeyPair,
 }
@@ -20,10 +20,9 @@ impl Ca {
     fn new() -> Self {
         let mut params = CertificateParams::new(Vec::new()).expect("no names");
         params.is_ca = IsCa::Ca(BasicConstraints::Unconstrained);
-        let ca =
-            Self { folder: tempfile::tempdir().expect("a folder"), params, key: KeyPair::generate().expect("a key") };
+        let ca = Self { dir: tempfile::tempdir().expect("a folder"), params, key: KeyPair::generate().expect("a key") };
         let pem = ca.params.self_signed(&ca.key).expect("signed").pem();
-        std::fs::write(ca.folder.path().join("ca.pem"), pem).expect("written");
+        std::fs::write(ca.dir.path().join("ca.pem"), pem).expect("written");
         ca
     }
 
@@ -31,7 +30,7 @@ impl Ca {
         let key = KeyPair::generate().expect("a key");
         let params = CertificateParams::new(vec![host.to_owned()]).expect("a name");
         let certificate = params.signed_by(&key, &Issuer::from_params(&self.params, &self.key)).expect("signed");
-        let path = |name: &str| self.folder.path().join(name);
+        let path = |name: &str| self.dir.path().join(name);
         let files = MutualFiles { certificate: path("cert.pem"), key: path("key.pem"), ca: path("ca.pem") };
         std::fs::write(&files.certificate, certificate.pem()).expect("written");
         std::fs::write(&files.key, key.serialize_pem()).expect("written");
@@ -40,17 +39,20 @@ impl Ca {
 }
 
 /// Node 0, known as `localhost`, dials node 1, known as `127.0.0.1`.
-async fn dial(dialler: Option<Mutual>, listener: Option<Mutual>) -> (Result<(Stream, Keys), DialError>, Option<Link>) {
-    let (PeerListener { listener: socket, gate, threshold }, _) = listening(1, listener).await;
-    let (own, dial) = (side(0), Dial { tls: dialler, ..dial_to(1, &socket) });
-    let met = async { meet(socket.accept().await.expect("somebody comes").0, &gate, &threshold).await };
-    let (dialled, met) = tokio::join!(connect(&own, &dial, Lane::Ask), met);
-    (dialled, met.ok().flatten())
+async fn dial(
+    dialer: Option<Mutual>,
+    listener: Option<Mutual>,
+) -> (Result<(Stream, Keys), DialError>, Option<InboundConnection>) {
+    let (PeerListener { listener: socket, inbound, tls_guard }, _) = listening(1, listener).await;
+    let (own, dial) = (local_node(0), Dial { tls: dialer, ..dial_to(1, &socket) });
+    let met = async { accept_handshake(socket.accept().await.expect("somebody comes").0, &inbound, &tls_guard).await };
+    let (dialed, met) = tokio::join!(connect(&own, &dial, Lane::Query), met);
+    (dialed, met.ok().flatten())
 }
 
-fn refused((dialled, met): (Result<(Stream, Keys), DialError>, Option<Link>)) -> TlsRefusal {
+fn refused((dialed, met): (Result<(Stream, Keys), DialError>, Option<InboundConnection>)) -> TlsRefusal {
     assert!(met.is_none(), "there is a link");
-    match dialled {
+    match dialed {
         Err(DialError::Tls(refusal)) => refusal,
         Err(other) => panic!("{other:?}"),
         Ok(_) => panic!("there is a link"),
@@ -60,35 +62,35 @@ fn refused((dialled, met): (Result<(Stream, Keys), DialError>, Option<Link>)) ->
 #[tokio::test]
 async fn a_link_is_encrypted_if_both_have_the_files_and_its_proofs_are_of_this_session() {
     let ca = Ca::new();
-    let (dialled, met) = dial(ca.node("localhost"), ca.node("127.0.0.1")).await;
-    let (stream, keys) = dialled.expect("they are of one cluster");
+    let (dialed, met) = dial(ca.node("localhost"), ca.node("127.0.0.1")).await;
+    let (stream, keys) = dialed.expect("they are of one cluster");
     let link = met.expect("a link");
     assert!(stream.is_tls() && link.stream.is_tls());
-    assert_eq!((keys.of_dialler, keys.of_listener), (link.keys.of_dialler, link.keys.of_listener));
+    assert_eq!((keys.dialer, keys.listener), (link.keys.dialer, link.keys.listener));
     let hello = b"hello".to_vec();
-    let bound = super::bound(hello.clone(), &stream).expect("it is done");
-    assert_eq!(bound, super::bound(hello.clone(), &link.stream).expect("it is done"));
-    let (dialled, _) = dial(ca.node("localhost"), ca.node("127.0.0.1")).await;
-    let (again, _) = dialled.expect("they are of one cluster");
-    assert_ne!(bound, super::bound(hello.clone(), &again).expect("it is done"));
+    let bound = super::channel_binding(hello.clone(), &stream).expect("it is done");
+    assert_eq!(bound, super::channel_binding(hello.clone(), &link.stream).expect("it is done"));
+    let (dialed, _) = dial(ca.node("localhost"), ca.node("127.0.0.1")).await;
+    let (again, _) = dialed.expect("they are of one cluster");
+    assert_ne!(bound, super::channel_binding(hello.clone(), &again).expect("it is done"));
     // Without TLS files, the nodes still connect, unencrypted.
-    let (dialled, met) = dial(None, None).await;
-    let (stream, _) = dialled.expect("they are of one cluster");
+    let (dialed, met) = dial(None, None).await;
+    let (stream, _) = dialed.expect("they are of one cluster");
     assert!(!stream.is_tls() && !met.expect("a link").stream.is_tls());
-    assert_eq!(super::bound(hello.clone(), &stream).expect("nothing to do"), hello);
+    assert_eq!(super::channel_binding(hello.clone(), &stream).expect("nothing to do"), hello);
 }
 
 #[tokio::test]
 async fn a_node_with_tls_and_one_without_make_no_link_and_each_is_told_what_to_set_where() {
     let ca = Ca::new();
-    assert_eq!(refused(dial(None, ca.node("127.0.0.1")).await), TlsRefusal::Wanted);
-    assert_eq!(refused(dial(ca.node("localhost"), None).await), TlsRefusal::NotThere);
+    assert_eq!(refused(dial(None, ca.node("127.0.0.1")).await), TlsRefusal::Required);
+    assert_eq!(refused(dial(ca.node("localhost"), None).await), TlsRefusal::NotConfigured);
 }
 
 #[tokio::test]
 async fn a_certificate_that_names_no_host_of_the_claimed_node_makes_no_link_in_either_direction() {
     let (ca, other) = (Ca::new(), Ca::new());
-    assert_eq!(refused(dial(ca.node("another"), ca.node("127.0.0.1")).await), TlsRefusal::OtherName);
+    assert_eq!(refused(dial(ca.node("another"), ca.node("127.0.0.1")).await), TlsRefusal::NameMismatch);
     let refusal = refused(dial(ca.node("localhost"), ca.node("another")).await);
     assert!(refusal.to_string().contains("it is not valid for 127.0.0.1, only for another"), "{refusal}");
     let refusal = refused(dial(ca.node("localhost"), other.node("127.0.0.1")).await);
@@ -98,9 +100,9 @@ async fn a_certificate_that_names_no_host_of_the_claimed_node_makes_no_link_in_e
 #[test]
 fn a_notice_is_one_and_nothing_else_is() {
     for refusal in TlsRefusal::NOTICES {
-        assert_eq!(TlsRefusal::of_notice(&refusal.notice()), Some(refusal));
+        assert_eq!(TlsRefusal::from_notice(&refusal.notice()), Some(refusal));
     }
     for other in [&b""[..], b"MMQN", b"MMQN\x03", b"MMQN\0\0", b"MMQL\0"] {
-        assert_eq!(TlsRefusal::of_notice(other), None, "{other:?}");
+        assert_eq!(TlsRefusal::from_notice(other), None, "{other:?}");
     }
 }
