@@ -54,7 +54,7 @@ impl Queue {
                 self.call(Call::Transaction { group, acks: acks.receipts.to_vec(), run }, Outcome::Unknown).await;
             match reply.result? {
                 CallResponse::Published(published) => Ok(Some((reply.position, published))),
-                CallResponse::Settled(results) if results == [Settlement::Again] => Ok(None),
+                CallResponse::Settled(results) if results == [Settlement::Duplicate] => Ok(None),
                 CallResponse::Settled(_) => {
                     let text = "the messages are acked, probably by this request: the leader changed before it reported the result";
                     Err(Failure::new(ErrorCode::QuorumLost, text))

@@ -51,7 +51,7 @@ pub(super) fn node_id(text: &str) -> Result<NodeId, Refusal> {
 /// Changes the node table.
 pub(super) async fn edit(node: &Context, edit: NodeEdit) -> Result<Committed<ClusterView>, Refusal> {
     match change(node, operation(node, edit, false)).await? {
-        (position, QueryResponse::Members(view)) => Ok(committed(position, view)),
+        (position, QueryResponse::Nodes(view)) => Ok(committed(position, view)),
         (_, QueryResponse::Objections(reasons)) => Err(Refusal::objections(reasons)),
         _ => Err(Refusal::other_answer()),
     }

@@ -102,7 +102,7 @@ fn sizes(parameters: &Parameters) -> Result<SizeRule, Refusal> {
 
 /// Whether a node is a voter, and the number of partitions that it leads.
 async fn role(node: &Context, id: NodeId) -> Result<(bool, u64), Refusal> {
-    let (_, QueryResponse::Members(cluster)) = ask(node, Query::Members).await? else {
+    let (_, QueryResponse::Nodes(cluster)) = ask(node, Query::Nodes).await? else {
         return Err(Refusal::other_answer());
     };
     let member = cluster.members.iter().find(|member| member.id == id.get());

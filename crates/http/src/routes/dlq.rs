@@ -50,7 +50,7 @@ pub(crate) async fn answer(node: Context, Segments(topic): Segments<String>, par
     else {
         return Err(Refusal::other_answer());
     };
-    let letters = view.letters.iter().map(|letter| DeadLetter {
+    let letters = view.dead_letters.iter().map(|letter| DeadLetter {
         info: letter.info.clone(),
         message: Message::exact(&view.topic, &letter.message, encoding, preview),
     });

@@ -26,7 +26,7 @@ pub(crate) async fn answer(
     parameters: Parameters,
 ) -> RouteResult {
     let detail = parameters.flag("detail")?;
-    let (mark, QueryResponse::Members(cluster)) = ask(&node, Query::Members).await? else {
+    let (mark, QueryResponse::Nodes(cluster)) = ask(&node, Query::Nodes).await? else {
         return Err(Refusal::other_answer());
     };
     let (broker, addresses) = (node.api.process.broker(), node.api.process.addresses());

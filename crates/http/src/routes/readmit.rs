@@ -21,8 +21,7 @@ pub(crate) async fn answer(
     Segments(id): Segments<String>,
     JsonBody(ReadmitRequest {}): JsonBody<ReadmitRequest>,
 ) -> RouteResult {
-    let (position, QueryResponse::Members(view)) =
-        change(&node, AdminOperation::Readmit { node: node_id(&id)? }).await?
+    let (position, QueryResponse::Nodes(view)) = change(&node, AdminOperation::Readmit { node: node_id(&id)? }).await?
     else {
         return Err(Refusal::other_answer());
     };

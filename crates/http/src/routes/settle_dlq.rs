@@ -23,7 +23,7 @@ pub(crate) async fn answer(
     Segments(topic): Segments<String>,
     JsonBody(request): JsonBody<DeadLetterRequest>,
 ) -> RouteResult {
-    let (position, QueryResponse::Letters(view)) = change(&node, operation(request, topic)?).await? else {
+    let (position, QueryResponse::DeadLetterCounts(view)) = change(&node, operation(request, topic)?).await? else {
         return Err(Refusal::other_answer());
     };
     json(&committed(position, view))

@@ -84,11 +84,11 @@ impl FakeNode {
             AdminOperation::Transfer { to } => {
                 QueryResponse::Leader(LeaderView { leader_id: Some(to.get()), leader_epoch: 4, quorum_state: 0 })
             }
-            AdminOperation::Readmit { node } => QueryResponse::Members(cluster(node.get(), 77, "learner")),
+            AdminOperation::Readmit { node } => QueryResponse::Nodes(cluster(node.get(), 77, "learner")),
             AdminOperation::Nodes(_) | AdminOperation::BeginBackup | AdminOperation::Backup(..) => QueryResponse::Done,
             AdminOperation::DeadLetters(_) => {
                 let refused = [("leased".to_owned(), 1), ("unsettled".to_owned(), 2)].into();
-                QueryResponse::Letters(DeadLetterCounts { matched: 9, done: 6, refused })
+                QueryResponse::DeadLetterCounts(DeadLetterCounts { matched: 9, done: 6, refused })
             }
             AdminOperation::Purge { .. }
             | AdminOperation::Seek { .. }
@@ -182,7 +182,7 @@ impl FakeNode {
             | Query::Balance { topic: None }
             | Query::Topics
             | Query::Leader
-            | Query::Members
+            | Query::Nodes
             | Query::Summary(_)
             | Query::Defaults => {}
         }
@@ -205,15 +205,15 @@ impl FakeNode {
             }
             Query::Peek { topic, .. } => QueryResponse::Peek(PeekView { topic, messages: self.messages.clone() }),
             Query::DeadLetters { topic, .. } => {
-                let letters = self.messages.iter().cloned().map(dead_letter).collect();
-                QueryResponse::DeadLetters(DeadLettersView { topic: format!("$dlq.{topic}"), letters })
+                let dead_letters = self.messages.iter().cloned().map(dead_letter).collect();
+                QueryResponse::DeadLetters(DeadLettersView { topic: format!("$dlq.{topic}"), dead_letters })
             }
             Query::DeadLetterProgress { .. } => QueryResponse::DeadLetterProgress(Default::default()),
             Query::Trace { .. } => QueryResponse::Trace(trace()),
             Query::Queue { .. } => unreachable!("no route makes this query"),
             Query::Summary(_) => QueryResponse::Summary(mortarmq_admin_api::SummaryView::default()),
             Query::Defaults => QueryResponse::Defaults(defaults()),
-            Query::Members => QueryResponse::Members(cluster(0, 1, "voter")),
+            Query::Nodes => QueryResponse::Nodes(cluster(0, 1, "voter")),
             Query::Leader => QueryResponse::Leader(LeaderView { leader_id: Some(0), leader_epoch: 3, quorum_state: 0 }),
         })
     }

@@ -99,7 +99,7 @@ impl Node {
             (Outcome::Moved { dropped, .. }, _) => Ok(QueryResponse::Moved(Moved { dropped, ..Moved::default() })),
             (_, Change::Delete { .. } | Change::Create | Change::Other) => Ok(QueryResponse::Done),
             (_, Change::Defaults) => Ok(QueryResponse::Defaults(defaults::view(self.shard.state()))),
-            (_, Change::Nodes) => Ok(QueryResponse::Members(self.cluster_view())),
+            (_, Change::Nodes) => Ok(QueryResponse::Nodes(self.cluster_view())),
             (_, Change::Topic { topic }) => self.describe_topic(topic),
             (_, Change::Group { path }) => self.describe_group(path),
         };

@@ -289,7 +289,7 @@ impl Node {
             Query::DeadLetterProgress { .. } => QueryResponse::DeadLetterProgress(self.run_progress(named().0)),
             Query::Defaults => QueryResponse::Defaults(defaults::view(state)),
             Query::Leader => QueryResponse::Leader(self.leader_view()),
-            Query::Members => QueryResponse::Members(self.cluster_view()),
+            Query::Nodes => QueryResponse::Nodes(self.cluster_view()),
             Query::Peek { partition, from, max, .. } => {
                 let (id, topic) = named();
                 let name = topic.name.clone();

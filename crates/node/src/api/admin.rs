@@ -83,7 +83,8 @@ pub enum Query {
     /// The current leader. Any node that knows it responds; a follower reports the last leader that it heard from.
     Leader,
     /// The nodes of the cluster and their status.
-    Members,
+    #[serde(rename = "Members")]
+    Nodes,
     /// A topic's queue with its profile, counts and move tasks.
     Queue {
         /// The topic's name.
@@ -105,7 +106,7 @@ impl Query {
             | Self::DeadLetters { topic: name, .. }
             | Self::DeadLetterProgress { topic: name }
             | Self::Trace { topic: name, .. } => Some(name),
-            Self::Summary(_) | Self::Topics | Self::Leader | Self::Members | Self::Defaults => None,
+            Self::Summary(_) | Self::Topics | Self::Leader | Self::Nodes | Self::Defaults => None,
         }
     }
 }

@@ -127,7 +127,8 @@ pub enum Settlement {
     /// This call applied the action, but it was retried, and its first attempt may have done so before the reply's position.
     Retried,
     /// An earlier call had applied the same action.
-    Again,
+    #[serde(rename = "Again")]
+    Duplicate,
     /// The receipt names no live lease, and this call changed nothing.
     Gone,
     /// The receipt names no live lease, possibly because an interrupted attempt of this call ended it (failure rule 6).

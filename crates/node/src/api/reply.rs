@@ -144,12 +144,14 @@ pub enum QueryResponse {
     Trace(TraceView),
     /// For [`crate::Query::Leader`] and [`crate::AdminOperation::Transfer`].
     Leader(LeaderView),
-    /// For [`crate::Query::Members`], [`crate::AdminOperation::Readmit`] and [`crate::AdminOperation::Nodes`].
-    Members(ClusterView),
+    /// For [`crate::Query::Nodes`], [`crate::AdminOperation::Readmit`] and [`crate::AdminOperation::Nodes`].
+    #[serde(rename = "Members")]
+    Nodes(ClusterView),
     /// For every [`crate::AdminOperation`] that seeks, purges or deletes a group, or detaches a child.
     Moved(Moved),
     /// For [`crate::AdminOperation::DeadLetters`].
-    Letters(DeadLetterCounts),
+    #[serde(rename = "Letters")]
+    DeadLetterCounts(DeadLetterCounts),
     /// For [`crate::AdminOperation::ChangeGroup`]. [`crate::AdminOperation::ChangeTopic`] returns the topic.
     Group(GroupView),
     /// For the deletion of a topic and every change of a user.

@@ -250,7 +250,7 @@ impl Node {
             Ok(CallResponse::Settled(results)) if open.is_uncertain => {
                 for result in results {
                     *result = match *result {
-                        Settlement::Done | Settlement::Retried | Settlement::Again => Settlement::Retried,
+                        Settlement::Done | Settlement::Retried | Settlement::Duplicate => Settlement::Retried,
                         Settlement::Gone | Settlement::Unknown => Settlement::Unknown,
                     };
                 }

@@ -247,7 +247,7 @@ impl ServedCalls {
     fn reply_of(&self, slot: u64, Reply { position, result }: Reply) -> CallReply {
         let settlement = |code| match code {
             SettleCode::Done => Settlement::Done,
-            SettleCode::Again => Settlement::Again,
+            SettleCode::Again => Settlement::Duplicate,
             SettleCode::Stale | SettleCode::Unknown => Settlement::Gone,
         };
         let result = match (result, self.slots.get(&slot).map(|serving| &serving.kind)) {

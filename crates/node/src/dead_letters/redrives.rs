@@ -59,7 +59,7 @@ impl Node {
             Ok(None) => {
                 let mut view = DeadLetterCounts::default();
                 operation.sequences.iter().for_each(|_| refuse(&mut view, DeadLetterCode::Unknown));
-                self.reply(query, Ok(QueryResponse::Letters(view)));
+                self.reply(query, Ok(QueryResponse::DeadLetterCounts(view)));
             }
             Err(failure) => self.reply(query, Err(failure)),
         }
@@ -260,7 +260,7 @@ impl Node {
         }
         let run = self.redrives().runs.remove(&query).expect("looked up above");
         let position = run.position.unwrap_or_else(|| self.position());
-        self.reply_at(query, position, Ok(QueryResponse::Letters(run.view)));
+        self.reply_at(query, position, Ok(QueryResponse::DeadLetterCounts(run.view)));
     }
 
     /// Stops a run with an error.

@@ -199,7 +199,7 @@ impl World {
             (MoverCall::Publish { message }, Ok(CallResponse::Published(all))) => self.job_confirmed(message, all[0]),
             (MoverCall::Receive { queue }, Ok(CallResponse::Received(received))) => self.settle_jobs(queue, &received),
             (MoverCall::Ack { message, place }, Ok(CallResponse::Settled(results))) => {
-                let is_acked = matches!(results[0], Settlement::Done | Settlement::Retried | Settlement::Again);
+                let is_acked = matches!(results[0], Settlement::Done | Settlement::Retried | Settlement::Duplicate);
                 if is_acked && *self.mover.acked.entry(message).or_insert(place) != place {
                     self.fail(format!("P4: job {message} was acked at two positions"));
                 }

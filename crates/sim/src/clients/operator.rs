@@ -309,7 +309,7 @@ impl World {
             }
             _ => return,
         };
-        if let (Deed::Redrive { .. }, Some(QueryReply { result: Ok(QueryResponse::Letters(view)), .. })) =
+        if let (Deed::Redrive { .. }, Some(QueryReply { result: Ok(QueryResponse::DeadLetterCounts(view)), .. })) =
             (asked.deed, &reply)
             && view.done > 0
             && !self.is_healing

@@ -82,7 +82,7 @@ async fn settle(request: &Request<'_>, name: &str, mut items: Vec<Item>) -> Resu
 
 fn result_of(kind: &SettleKind, settlement: Settlement) -> Result<(), Error> {
     match settlement {
-        Settlement::Done | Settlement::Retried | Settlement::Again => Ok(()),
+        Settlement::Done | Settlement::Retried | Settlement::Duplicate => Ok(()),
         // This kind acks the message whatever its delivery, so it was settled before.
         Settlement::Gone if matches!(kind, SettleKind::AckMessage) => Ok(()),
         Settlement::Gone => Err(Error::invalid(

@@ -147,8 +147,8 @@ fn outcome_of(settlement: Settlement, kind: &SettleKind) -> Result<(), Refusal> 
     };
     match settlement {
         Settlement::Done | Settlement::Retried => Ok(()),
-        Settlement::Again if *kind == SettleKind::Ack => Err(gone().acked()),
-        Settlement::Again | Settlement::Gone => Err(gone()),
+        Settlement::Duplicate if *kind == SettleKind::Ack => Err(gone().acked()),
+        Settlement::Duplicate | Settlement::Gone => Err(gone()),
         Settlement::Unknown => {
             let text =
                 "the lease has ended, possibly by this request: the leader changed before it reported the result";

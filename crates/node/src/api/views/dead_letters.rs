@@ -15,7 +15,8 @@ pub struct DeadLettersView {
     /// The dead-letter topic's name.
     pub topic: String,
     /// The dead letters, ascending.
-    pub letters: Vec<DeadLetterView>,
+    #[serde(rename = "letters")]
+    pub dead_letters: Vec<DeadLetterView>,
 }
 
 /// One dead letter.
@@ -36,7 +37,10 @@ pub(crate) fn view(
 ) -> DeadLettersView {
     let topic = state.topics.get(&topic);
     let path = topic.and_then(|topic| state.paths.get(topic.paths.get(DEAD_LETTER_GROUP)?));
-    DeadLettersView { topic: name, letters: messages.into_iter().map(|message| dead_letter(path, message)).collect() }
+    DeadLettersView {
+        topic: name,
+        dead_letters: messages.into_iter().map(|message| dead_letter(path, message)).collect(),
+    }
 }
 
 fn dead_letter(path: Option<&Path>, message: PeekedMessage) -> DeadLetterView {

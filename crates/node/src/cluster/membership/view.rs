@@ -13,7 +13,7 @@ use crate::node::Node;
 impl Node {
     pub(super) fn reply_with_cluster(&mut self, query: u64) {
         let view = self.cluster_view();
-        self.reply(query, Ok(QueryResponse::Members(view)));
+        self.reply(query, Ok(QueryResponse::Nodes(view)));
     }
 
     /// The membership as this node knows it. Only the leader knows the state and lag of the other nodes.

@@ -152,7 +152,7 @@ fn check(rig: &mut Rig, attempts: &BTreeMap<u64, u32>, poison: &[u64], max_attem
         panic!("letters")
     };
     let reported: Vec<_> = dead_letters
-        .letters
+        .dead_letters
         .iter()
         .map(|dead_letter| (dead_letter.info.origin.sequence, dead_letter.info.reason.as_str()))
         .collect();

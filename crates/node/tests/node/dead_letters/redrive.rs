@@ -71,7 +71,7 @@ fn by_sequence(action: DeadLetterAction, sequences: &[u64]) -> DeadLetterOperati
 
 fn run_operation(rig: &mut Rig, operation: DeadLetterOperation) -> DeadLetterCounts {
     match rig.admin(AdminOperation::DeadLetters(operation)).expect("no crash").result {
-        Ok(QueryResponse::Letters(view)) => view,
+        Ok(QueryResponse::DeadLetterCounts(view)) => view,
         other => panic!("it is answered with counts, not {other:?}"),
     }
 }
@@ -182,7 +182,7 @@ fn p4_a_redriven_message_needs_its_own_record_no_more_and_dies_again_with_the_ri
         let Ok(QueryResponse::DeadLetters(found)) = rig.query(query).expect("no crash").result else {
             panic!("dead letters are told")
         };
-        let dead_letter = &found.letters[0];
+        let dead_letter = &found.dead_letters[0];
         assert_eq!((dead_letter.info.origin.sequence, dead_letter.info.error.as_str()), (1, "still broken"));
         assert_eq!((dead_letter.message.headers.len(), &dead_letter.message.value[..]), (8, b"1".as_slice()));
         let state = rig.node.shard().state();
@@ -380,7 +380,10 @@ fn a_second_redrive_of_a_topic_waits_for_the_first_and_a_rate_is_kept() {
     }
     rig.advance(3000).expect("no crash");
     let answered = rig.queries.remove(&query).expect("it is done").result;
-    assert!(matches!(&answered, Ok(QueryResponse::Letters(found)) if *found == view(60, 60, &[])), "{answered:?}");
+    assert!(
+        matches!(&answered, Ok(QueryResponse::DeadLetterCounts(found)) if *found == view(60, 60, &[])),
+        "{answered:?}"
+    );
     assert_eq!(run_operation(&mut rig, all(DeadLetterAction::Purge)), view(0, 0, &[]), "the next one may begin");
 }
 
@@ -423,7 +426,10 @@ fn p4_a_redrive_larger_than_its_group_waits_for_the_consumers_and_keeps_the_orde
     }
     assert_eq!(numbers, (1..=600).collect::<Vec<u64>>());
     let answered = rig.queries.remove(&query).expect("it is done").result;
-    assert!(matches!(&answered, Ok(QueryResponse::Letters(found)) if *found == view(600, 600, &[])), "{answered:?}");
+    assert!(
+        matches!(&answered, Ok(QueryResponse::DeadLetterCounts(found)) if *found == view(600, 600, &[])),
+        "{answered:?}"
+    );
     assert_eq!(progress(&mut rig), None);
 }
 
@@ -441,7 +447,7 @@ fn a_redrive_refuses_what_does_not_fit_once_it_has_waited_for_its_limit() {
     rig.advance(1).expect("no crash");
     let answered = rig.queries.remove(&query).expect("it is done").result;
     let expected = view(600, 41, &[("full", 559)]);
-    assert!(matches!(&answered, Ok(QueryResponse::Letters(found)) if *found == expected), "{answered:?}");
+    assert!(matches!(&answered, Ok(QueryResponse::DeadLetterCounts(found)) if *found == expected), "{answered:?}");
 }
 
 #[test]
@@ -452,7 +458,7 @@ fn a_waiting_redrive_ends_when_its_group_is_deleted() {
     rig.admin(delete).expect("no crash");
     let answered = rig.queries.remove(&query).expect("it is done").result;
     let expected = view(600, 40, &[("group_gone", 560)]);
-    assert!(matches!(&answered, Ok(QueryResponse::Letters(found)) if *found == expected), "{answered:?}");
+    assert!(matches!(&answered, Ok(QueryResponse::DeadLetterCounts(found)) if *found == expected), "{answered:?}");
 }
 
 #[test]
@@ -595,7 +601,7 @@ impl ScriptLog {
 
     fn admin(&mut self, rig: &mut Rig, operation: DeadLetterOperation) -> Result<u64, Crashed> {
         let reply = rig.admin(AdminOperation::DeadLetters(operation))?;
-        let Ok(QueryResponse::Letters(found)) = reply.result else { panic!("counts, not {reply:?}") };
+        let Ok(QueryResponse::DeadLetterCounts(found)) = reply.result else { panic!("counts, not {reply:?}") };
         assert_eq!((found.matched, found.refused.len()), (found.done, 0), "{found:?}");
         (self.produced, self.dropped) = produced_and_dropped(rig);
         self.operations += 1;
@@ -748,7 +754,7 @@ fn p5_p8_slow_reads_and_writes_of_dead_letters_change_no_order() {
             }
         }
         let answered = rig.queries.remove(&query).expect("it is done").result;
-        assert!(matches!(&answered, Ok(QueryResponse::Letters(found)) if found.done == 2), "{answered:?}");
+        assert!(matches!(&answered, Ok(QueryResponse::DeadLetterCounts(found)) if found.done == 2), "{answered:?}");
         let at = |number| came.iter().position(|found| *found == number).expect("it came");
         assert!(at(1) < at(2) && at(3) < at(4), "order {order}: {came:?}");
         assert_eq!(rig.node.gauges().unreadable, 0, "order {order}");

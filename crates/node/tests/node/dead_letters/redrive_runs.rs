@@ -220,7 +220,7 @@ impl RandomRun {
         }
         let before = self.sources();
         let reply = self.rig.admin(AdminOperation::DeadLetters(operation.clone()))?;
-        let Ok(QueryResponse::Letters(view)) = reply.result else { panic!("counts, not {reply:?}") };
+        let Ok(QueryResponse::DeadLetterCounts(view)) = reply.result else { panic!("counts, not {reply:?}") };
         let refused: u64 = view.refused.values().sum();
         assert_eq!(view.matched, view.done + refused, "{operation:?}: {view:?}");
         for reason in view.refused.keys() {

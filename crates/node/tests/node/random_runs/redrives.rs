@@ -23,7 +23,9 @@ impl RandomRun {
         for topic in topics {
             let act = self.redrive_of(*topic, None);
             let reply = self.rig.admin(AdminOperation::DeadLetters(act))?;
-            let Ok(QueryResponse::Letters(view)) = reply.result else { panic!("a redrive was answered {reply:?}") };
+            let Ok(QueryResponse::DeadLetterCounts(view)) = reply.result else {
+                panic!("a redrive was answered {reply:?}")
+            };
             assert_eq!(view.matched, view.done + view.refused.values().sum::<u64>(), "{view:?}");
             let is_waiting = view.refused.keys().all(|reason| *reason == "full");
             assert!(is_waiting, "all of them can be redriven while nothing is unsettled: {view:?}");

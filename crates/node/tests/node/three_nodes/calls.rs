@@ -106,7 +106,7 @@ fn p6_an_ack_is_done_once_and_a_repeat_is_told_apart() {
     let mut cluster = Cluster::new();
     cluster.store();
     let received = cluster.receive_now(cluster.follower);
-    for expected in [Settlement::Done, Settlement::Again] {
+    for expected in [Settlement::Done, Settlement::Duplicate] {
         let id = cluster.ack((cluster.leader + 2) % 3, &received);
         assert_eq!(cluster.settled(id), [expected]);
     }

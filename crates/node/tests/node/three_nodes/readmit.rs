@@ -115,7 +115,7 @@ impl World {
             let number = self.act(leader, AdminOperation::Readmit { node: node_id(node) });
             self.run_until(4000, |world| world.answers.contains_key(&number));
             match self.answers.get(&number).map(|response| &response.result) {
-                Some(Ok(QueryResponse::Members(_))) => return,
+                Some(Ok(QueryResponse::Nodes(_))) => return,
                 Some(Ok(other)) => panic!("{other:?}"),
                 Some(Err(_)) | None => {}
             }

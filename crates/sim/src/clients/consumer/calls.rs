@@ -191,7 +191,7 @@ impl World {
                 self.record_settle(number, &said, None, Outcome::Unknown, None);
             }
             codes.push(match result {
-                Settlement::Done | Settlement::Retried | Settlement::Again => SettleCode::Done,
+                Settlement::Done | Settlement::Retried | Settlement::Duplicate => SettleCode::Done,
                 Settlement::Gone => SettleCode::Stale,
                 Settlement::Unknown if may_be_retried => {
                     self.tally.reach("settle outcome unknown after a retry");
